@@ -8,6 +8,7 @@
 mod applied;
 mod aside;
 mod clock;
+mod commits;
 mod config;
 mod encoding;
 mod error;

@@ -10,20 +10,21 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures::FutureExt;
+use futures::{FutureExt, Stream, future::BoxFuture, stream::BoxStream};
 use onceward_core::cluster::{MemberId, ShardId};
 use onceward_storage::{SnapshotFile, StorageError};
 use onceward_transport::{CallError, Lane, Links, RefusalCode, Request};
 use openraft::{
     OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2,
     errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable},
-    network::{Backoff, RPCOption},
-    raft::SnapshotResponse,
+    network::{Backoff, RPCOption, stream_append_sequential},
+    raft::{SnapshotResponse, StreamAppendResult},
 };
 use tokio::time::{Instant, sleep};
 
 use crate::{
     aside::aside,
+    commits,
     config::Timing,
     encoding::Malformed,
     frames::{self, Method, SnapshotPiece, Transfer},
@@ -212,6 +213,9 @@ async fn next_piece(mut file: SnapshotFile) -> Result<(SnapshotFile, Option<Byte
     read.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
 }
 
+/// A member's answers to appends, in their order.
+type Answers<'s> = BoxStream<'s, Result<StreamAppendResult<Types>, RPCError<Types>>>;
+
 impl RaftNetworkV2<Types> for Member {
     type SnapshotData = SnapshotRows;
 
@@ -241,6 +245,20 @@ impl RaftNetworkV2<Types> for Member {
             // openraft takes it for granted that nothing conflicts with the beginning of the log.
             AppendResponse::Conflict if rpc.prev_log_id.is_none() => Err(unreadable(Malformed("append response"))),
             response => Ok(response),
+        }
+    }
+
+    fn stream_append<'s, S>(
+        &'s mut self,
+        appends: S,
+        option: RPCOption,
+    ) -> BoxFuture<'s, Result<Answers<'s>, RPCError<Types>>>
+    where
+        S: Stream<Item = AppendRequest> + OptionalSend + Unpin + 'static,
+    {
+        match self.appends {
+            Appends::Entries => stream_append_sequential(self, Box::pin(commits::with_next_entry(appends)), option),
+            Appends::Heartbeats => stream_append_sequential(self, appends, option),
         }
     }
 

@@ -1,0 +1,68 @@
+//! Followers learn of a commit with the next entry, if that comes soon.
+//!
+//! openraft sends an append without entries as soon as an entry is committed. A shard proposes its next entry a moment later, so
+//! each entry would cost two round trips, and the next one would wait for the second. Only followers wait for the news: the
+//! leader applies and answers without them.
+
+use std::time::Duration;
+
+use futures::{Stream, StreamExt, stream};
+use tokio::time::{Instant, timeout_at};
+
+use crate::types::AppendRequest;
+
+/// How long an append without entries waits for one with entries. An idle follower applies this much later.
+const COMMIT_WAIT: Duration = Duration::from_millis(2);
+
+/// The appends to one follower, without the empty ones that the next one replaces. That one begins at the same place in the
+/// log and has the same commit or a later one, and openraft takes its answer for both.
+pub(crate) fn with_next_entry(appends: impl Stream<Item = AppendRequest> + Unpin) -> impl Stream<Item = AppendRequest> {
+    stream::unfold(appends.fuse(), |mut appends| async move {
+        let mut append = appends.next().await?;
+        let until = Instant::now() + COMMIT_WAIT;
+        while append.entries.is_empty()
+            && let Ok(Some(next)) = timeout_at(until, appends.next()).await
+        {
+            append = next;
+        }
+        Some((append, appends))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::sleep_until;
+
+    use super::*;
+    use crate::types::{Entry, Payload, Vote, log_id};
+
+    /// An append: when it is made or sent in ms, its commit, and how many entries it has.
+    type Append = (u64, u64, usize);
+
+    async fn sent(made: &[Append]) -> Vec<Append> {
+        let began = Instant::now();
+        let made = stream::iter(made).then(|&(at_ms, commit, entries)| async move {
+            sleep_until(began + Duration::from_millis(at_ms)).await;
+            AppendRequest {
+                vote: Vote::new_committed(1, 1),
+                prev_log_id: Some(log_id(1, commit)),
+                leader_commit: Some(log_id(1, commit)),
+                entries: vec![Entry { log_id: log_id(1, commit + 1), payload: Payload::Blank }; entries],
+            }
+        });
+        let seen = |append: AppendRequest| {
+            (began.elapsed().as_millis() as u64, append.leader_commit.unwrap().index, append.entries.len())
+        };
+        with_next_entry(Box::pin(made)).map(seen).collect().await
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_commit_goes_with_the_next_entry_and_entries_never_wait() {
+        assert_eq!(sent(&[(0, 1, 1), (0, 2, 0), (1, 2, 1), (1, 3, 1)]).await, [(0, 1, 1), (1, 2, 1), (1, 3, 1)]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_last_commit_goes_alone_if_no_entry_follows() {
+        assert_eq!(sent(&[(0, 1, 0), (1, 2, 0), (50, 2, 1), (60, 3, 0)]).await, [(2, 2, 0), (50, 2, 1), (60, 3, 0)]);
+    }
+}
