@@ -23,6 +23,7 @@ use crate::{
     sender::{Answered, Exchange, Post},
     signature::{SigningKey, sign},
     stats::Stats,
+    unrecorded::Urgency,
     vault::{Use, Vault, VaultError},
     verdict::verdict,
 };
@@ -52,7 +53,7 @@ pub(crate) struct Delivery {
 /// How an attempt ended.
 #[derive(Debug)]
 pub(crate) enum Ended {
-    Made(Box<DeliveryOutcome>),
+    Made(Box<DeliveryOutcome>, Urgency),
     /// This node doesn't lead any more, or its lease has ended.
     NotLeading,
     /// The delivery isn't pending any more, or its endpoint takes no deliveries.
@@ -93,6 +94,7 @@ impl Revealed {
 struct Ready {
     found: Found,
     revealed: Revealed,
+    message_id: String,
     signature: String,
     started_wall_ms: u64,
 }
@@ -100,7 +102,12 @@ struct Ready {
 impl Node {
     pub(crate) async fn attempt(&self, feed: &dyn Feed, delivery: Delivery) -> Ended {
         match self.prepare(feed, delivery).await {
-            Ok(ready) => Ended::Made(Box::new(self.send(delivery, ready).await)),
+            Ok(ready) => {
+                let is_ordered = ready.found.delivery.is_ordered;
+                let outcome = self.send(delivery, ready).await;
+                let urgency = Urgency::of(outcome.verdict, is_ordered);
+                Ended::Made(Box::new(outcome), urgency)
+            }
             Err(ended) => ended,
         }
     }
@@ -128,15 +135,14 @@ impl Node {
         let started_wall_ms = self.clock.wall_ms();
         let message_id = delivery.item.message.to_string();
         let signature = sign(&revealed.keys, &message_id, started_wall_ms / 1_000, &found.delivery.payload);
-        Ok(Ready { found, revealed, signature, started_wall_ms })
+        Ok(Ready { found, revealed, message_id, signature, started_wall_ms })
     }
 
     async fn send(
         &self,
         Delivery { endpoint, item, .. }: Delivery,
-        Ready { found: Found { target, delivery }, revealed, signature, started_wall_ms }: Ready,
+        Ready { found: Found { target, delivery }, revealed, message_id, signature, started_wall_ms }: Ready,
     ) -> DeliveryOutcome {
-        let message_id = item.message.to_string();
         let span = delivery.trace.map(|trace| Span::part_of(trace, "deliver", SpanKind::Client)).unwrap_or_default();
         let post = Post {
             app: endpoint.app,

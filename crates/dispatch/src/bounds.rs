@@ -61,6 +61,9 @@ pub const OUTCOME_BYTES_MAX: usize = 512 << 10;
 pub const UNRECORDED_MAX: usize = 4_096;
 /// The bytes of these outcomes.
 pub const UNRECORDED_BYTES_MAX: usize = 8 << 20;
+/// Successes wait until the last report began this long ago, so that many share a log entry. If the leader is lost, the next one
+/// sends them again.
+pub const REPORT_EVERY: Duration = Duration::from_millis(10);
 /// How long a report may take before its result counts as unknown.
 pub const RECORD_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause before a report is repeated. It doubles each time, from the first value to the second.

@@ -32,7 +32,7 @@ use crate::{
     permits::{EndpointHealth, Permit, Weight},
     recording::Recording,
     throttle::{Throttle, take_all},
-    unrecorded::Unrecorded,
+    unrecorded::{Unrecorded, Urgency},
 };
 
 /// The behaviour of the actor. One value serves all shards.
@@ -52,7 +52,7 @@ pub(crate) enum Signal {
         after: Option<EndpointKey>,
     },
     Touched(Touched),
-    /// The timer of a lane has run out.
+    /// The timer of a lane or of the next report has run out.
     Tick,
     Permit(EndpointHealth, Permit),
     Ended(Delivery, Ended),
@@ -410,7 +410,7 @@ impl Dispatcher {
         self.running = self.running.saturating_sub(1);
         self.lanes.end(delivery, Instant::now());
         match ended {
-            Ended::Made(outcome) => self.made(delivery, *outcome),
+            Ended::Made(outcome, urgency) => self.made(delivery, *outcome, urgency),
             Ended::NotLeading | Ended::NothingToDo => self.give_up(delivery, AGAIN),
             Ended::Crashed => {
                 self.node.stats.crashed.add(1);
@@ -420,7 +420,7 @@ impl Dispatcher {
         self.lanes.settle(delivery.endpoint);
     }
 
-    fn made(&mut self, delivery: Delivery, outcome: DeliveryOutcome) {
+    fn made(&mut self, delivery: Delivery, outcome: DeliveryOutcome, urgency: Urgency) {
         if self.phase == Phase::Following {
             debug!(shard = %self.feed.shard(), message_id = %outcome.message, "an outcome is left to the next leader");
             self.give_up(delivery, Duration::ZERO);
@@ -429,7 +429,7 @@ impl Dispatcher {
         if let Some(lane) = self.lanes.get(delivery.endpoint) {
             lane.learn(outcome.verdict == Verdict::Succeeded);
         }
-        self.unrecorded.push(delivery, outcome);
+        self.unrecorded.push(delivery, outcome, urgency);
     }
 
     /// This attempt will never be recorded, so its delivery is read again after a pause.
@@ -446,7 +446,7 @@ impl Dispatcher {
 
     fn report(&mut self, myself: &ActorRef<Signal>) {
         let (Phase::CatchingUp(term) | Phase::Leading(term)) = self.phase else { return };
-        let Some(outcomes) = self.unrecorded.next_report() else { return };
+        let Some(outcomes) = self.unrecorded.next_report(Instant::now()) else { return };
         let (node, feed, terms) = (self.node.clone(), self.feed.clone(), self.term.subscribe());
         tokio::spawn(Recording::new(myself.clone()).run(node, feed, term, terms, outcomes));
     }
@@ -472,7 +472,8 @@ impl Dispatcher {
     }
 
     fn set_timer(&mut self, myself: &ActorRef<Signal>) {
-        let Some(at) = self.lanes.next_look().into_iter().chain(self.rests_until).min() else { return };
+        let times = [self.lanes.next_look(), self.rests_until, self.unrecorded.next_report_at()];
+        let Some(at) = times.into_iter().flatten().min() else { return };
         if self.timer.as_ref().is_some_and(|(planned, _)| *planned <= at) {
             return;
         }

@@ -1,16 +1,19 @@
 //! Outcomes that wait for the log. A shard has one report under way at a time, and outcomes that arrive meanwhile go
 //! into the next one. Applications take turns in a report, and none may fill the queue, so large answers to one
 //! application delay no other.
+//!
+//! A log entry costs as much as several deliveries. So outcomes that nothing waits for gather for a moment.
 
 use onceward_core::{
     command::BATCH_ROWS_MAX,
     fair::{Shares, Turns},
     webhooks::{AppId, DeliveryOutcome, Verdict, bounds::OUTCOMES_MAX},
 };
+use tokio::time::Instant;
 
 use crate::{
     attempt::Delivery,
-    bounds::{OUTCOME_BYTES_MAX, UNRECORDED_BYTES_MAX, UNRECORDED_MAX},
+    bounds::{OUTCOME_BYTES_MAX, REPORT_EVERY, UNRECORDED_BYTES_MAX, UNRECORDED_MAX},
 };
 
 /// About how much an outcome takes in addition to its texts.
@@ -18,17 +21,38 @@ const OUTCOME_BYTES: usize = 128;
 /// The least that an outcome counts for, so that no more than [`UNRECORDED_MAX`] can wait.
 const WEIGHT_MIN: usize = UNRECORDED_BYTES_MAX / UNRECORDED_MAX;
 
+/// How soon an outcome must be recorded.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Urgency {
+    /// Something follows from it: a retry, a notice, or the next message of a queue.
+    Now,
+    Soon,
+}
+
+impl Urgency {
+    pub(crate) fn of(verdict: Verdict, is_ordered: bool) -> Urgency {
+        if verdict == Verdict::Succeeded && !is_ordered { Urgency::Soon } else { Urgency::Now }
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct Unrecorded {
     waiting: Turns<AppId, (Delivery, DeliveryOutcome)>,
     shares: Shares<AppId>,
     /// What the current report contains.
     reported: Vec<Reported>,
+    /// The next report waits until then. `None`: it has an urgent outcome, or the last one was full.
+    gathers_until: Option<Instant>,
 }
 
 impl Default for Unrecorded {
     fn default() -> Unrecorded {
-        Unrecorded { waiting: Turns::default(), shares: Shares::new(UNRECORDED_BYTES_MAX), reported: Vec::new() }
+        Unrecorded {
+            waiting: Turns::default(),
+            shares: Shares::new(UNRECORDED_BYTES_MAX),
+            reported: Vec::new(),
+            gathers_until: None,
+        }
     }
 }
 
@@ -40,14 +64,27 @@ pub(crate) struct Reported {
 }
 
 impl Unrecorded {
-    pub(crate) fn push(&mut self, delivery: Delivery, outcome: DeliveryOutcome) {
+    pub(crate) fn push(&mut self, delivery: Delivery, outcome: DeliveryOutcome, urgency: Urgency) {
+        if urgency == Urgency::Now {
+            self.gathers_until = None;
+        }
         self.shares.take(outcome.app, weight(&outcome));
         self.waiting.push(outcome.app, (delivery, outcome));
     }
 
-    /// The next report. `None` if one is under way, or if there is nothing to report. From now on it is under way.
-    pub(crate) fn next_report(&mut self) -> Option<Vec<DeliveryOutcome>> {
-        if !self.reported.is_empty() || self.waiting.is_empty() {
+    /// Whether outcomes wait and no report is under way.
+    fn has_next(&self) -> bool {
+        self.reported.is_empty() && !self.waiting.is_empty()
+    }
+
+    /// When the next report begins, if it only waits for that time.
+    pub(crate) fn next_report_at(&self) -> Option<Instant> {
+        self.gathers_until.filter(|_| self.has_next())
+    }
+
+    /// The next report. `None` if one is under way, or if there is nothing to report yet. From now on it is under way.
+    pub(crate) fn next_report(&mut self, now: Instant) -> Option<Vec<DeliveryOutcome>> {
+        if !self.has_next() || self.gathers_until.is_some_and(|until| now < until) {
             return None;
         }
         let (mut outcomes, mut bytes, mut rows) = (Vec::new(), 0, 0);
@@ -62,6 +99,7 @@ impl Unrecorded {
             self.reported.push(Reported { delivery, again: matches!(outcome.verdict, Verdict::Retry { .. }) });
             outcomes.push(outcome);
         }
+        self.gathers_until = self.waiting.is_empty().then(|| now + REPORT_EVERY);
         Some(outcomes)
     }
 
@@ -102,7 +140,6 @@ mod tests {
         time::ShardTime,
         webhooks::{DueItem, EndpointId, EndpointKey, MessageId, ReceiverAnswer},
     };
-    use tokio::time::Instant;
 
     use super::*;
     use crate::permits::EndpointHealth;
@@ -137,38 +174,62 @@ mod tests {
         let mut unrecorded = Unrecorded::default();
         (0..count)
             .map(|number| outcome(number, body_bytes))
-            .for_each(|(delivery, made)| unrecorded.push(delivery, made));
+            .for_each(|(delivery, made)| unrecorded.push(delivery, made, Urgency::Now));
         unrecorded
     }
 
     #[test]
     fn one_report_is_under_way_and_what_comes_meanwhile_is_the_next() {
         let mut unrecorded = with(3, 0);
-        assert_eq!(unrecorded.next_report().map(|report| report.len()), Some(3));
+        assert_eq!(unrecorded.next_report(Instant::now()).map(|report| report.len()), Some(3));
         let (delivery, made) = outcome(9, 0);
-        unrecorded.push(delivery, made);
-        assert!(unrecorded.next_report().is_none());
+        unrecorded.push(delivery, made, Urgency::Now);
+        assert!(unrecorded.next_report(Instant::now()).is_none());
         assert_eq!(unrecorded.end_report().len(), 3);
-        assert_eq!(unrecorded.next_report().map(|report| report.len()), Some(1));
+        assert_eq!(unrecorded.next_report(Instant::now()).map(|report| report.len()), Some(1));
         assert!(!unrecorded.is_empty());
         unrecorded.end_report();
-        assert!(unrecorded.is_empty() && unrecorded.next_report().is_none());
+        assert!(unrecorded.is_empty() && unrecorded.next_report(Instant::now()).is_none());
+    }
+
+    #[test]
+    fn successes_gather_behind_a_report_unless_something_waits_for_an_outcome() {
+        let now = Instant::now();
+        let behind_a_report = |verdict, is_ordered| {
+            let mut unrecorded = with(1, 0);
+            unrecorded.next_report(now).unwrap();
+            let (delivery, made) = outcome(9, 0);
+            unrecorded.push(delivery, made, Urgency::of(verdict, is_ordered));
+            assert_eq!(unrecorded.next_report_at(), None, "no timer while a report is under way");
+            unrecorded.end_report();
+            unrecorded
+        };
+        let mut success = behind_a_report(Verdict::Succeeded, false);
+        assert_eq!((success.next_report(now), success.next_report_at()), (None, Some(now + REPORT_EVERY)));
+        assert!(success.next_report(now + REPORT_EVERY).is_some());
+        assert!(behind_a_report(Verdict::Succeeded, true).next_report(now).is_some());
+        assert!(behind_a_report(Verdict::Gone, false).next_report(now).is_some());
+        let mut many = with(OUTCOMES_MAX as u64 + 1, 0);
+        many.next_report(now).unwrap();
+        many.end_report();
+        assert!(many.next_report(now).is_some(), "what didn't fit follows at once");
     }
 
     #[test]
     fn reports_are_bounded_in_outcomes_and_bytes_and_so_is_what_waits() {
         let mut many = with(OUTCOMES_MAX as u64 + 1, 0);
-        assert_eq!(many.next_report().map(|report| report.len()), Some(OUTCOMES_MAX));
+        assert_eq!(many.next_report(Instant::now()).map(|report| report.len()), Some(OUTCOMES_MAX));
         let mut large = with(100, 16 << 10);
-        let report = large.next_report().unwrap();
+        let report = large.next_report(Instant::now()).unwrap();
         let bytes: usize = report.iter().map(size).sum();
         assert!(bytes <= OUTCOME_BYTES_MAX && report.len() >= 30, "{}", report.len());
         let given_up = |(delivery, made)| (delivery, DeliveryOutcome { verdict: Verdict::Exhausted, ..made });
         let mut given_up_all = Unrecorded::default();
         (0..256)
             .map(|number| given_up(outcome(number, 0)))
-            .for_each(|(delivery, made)| given_up_all.push(delivery, made));
-        let rows: usize = given_up_all.next_report().unwrap().iter().map(DeliveryOutcome::rows_estimate).sum();
+            .for_each(|(delivery, made)| given_up_all.push(delivery, made, Urgency::Now));
+        let rows: usize =
+            given_up_all.next_report(Instant::now()).unwrap().iter().map(DeliveryOutcome::rows_estimate).sum();
         assert!(rows <= BATCH_ROWS_MAX && rows > BATCH_ROWS_MAX / 2, "{rows}: each tells all operational endpoints");
     }
 
@@ -180,8 +241,8 @@ mod tests {
         let other = AppId::parse(&format!("app_{:027}", 1)).unwrap();
         assert!(unrecorded.has_share(other));
         let (delivery, made) = outcome_of(other, 1, 0);
-        unrecorded.push(delivery, made);
-        assert!(unrecorded.next_report().unwrap().iter().any(|outcome| outcome.app == other));
+        unrecorded.push(delivery, made, Urgency::Now);
+        assert!(unrecorded.next_report(Instant::now()).unwrap().iter().any(|outcome| outcome.app == other));
         assert!(with(UNRECORDED_MAX as u64 / 2 - 1, 0).has_share(AppId::OPERATIONAL));
         assert!(!with(UNRECORDED_MAX as u64 / 2, 0).has_share(AppId::OPERATIONAL));
         assert_eq!(unrecorded.forget().len(), count - unrecorded.end_report().len() + 1);

@@ -61,6 +61,8 @@ pub struct PendingDelivery {
     pub tries: u16,
     /// See [`super::DeliveryOutcome::asked`].
     pub asked: Option<u16>,
+    /// It is the first of a queue, so the next message waits until its outcome is recorded.
+    pub is_ordered: bool,
     pub payload: Bytes,
     /// The call that published the message, if it was traced.
     pub trace: Option<TraceContext>,
@@ -160,6 +162,7 @@ pub fn pending_delivery(
         sequence: Some(delivery.sequence).filter(|_| endpoint.app != AppId::OPERATIONAL),
         tries: delivery.tries,
         asked: delivery.asked_from.map(|_| delivery.asked),
+        is_ordered: delivery.place.is_some(),
         payload,
         trace: delivery.trace,
     }))
