@@ -23,9 +23,11 @@ pub(crate) const KEEP_BYTES_LOW: u64 = 1 << 20;
 pub(crate) const HELD_BACK_MAX: u64 = 4;
 /// A state of up to this many bytes is sent in a moment, and is worth no log.
 pub(crate) const SMALL_STATE_BYTES: u64 = 16 << 20;
-/// Rows in the overlay at which they are written behind. Entries wait if twice as many are there.
-const FLUSH_ROWS: usize = 8192;
-/// Bytes in the overlay at which they are written behind. Likewise.
+/// Rows in the overlay at which they are written behind. The log waits while the engine takes them, so they are few.
+const FLUSH_ROWS: usize = 4096;
+/// Entries wait if so many times these rows are there: one entry alone may change thousands.
+pub(crate) const FLUSHES_BEHIND_MAX: usize = 4;
+/// Bytes in the overlay at which they are written behind. Entries wait if twice as many are there.
 const FLUSH_BYTES: usize = 2 << 20;
 /// Dirty rows are written behind this long after the first of them at the latest. A row that changes often is written once in
 /// this time. After a crash, the log of this time is applied again, which takes a fraction of it.

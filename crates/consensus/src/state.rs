@@ -43,7 +43,7 @@ use tokio::{
 
 use crate::{
     applied::Applied,
-    config::GroupConfig,
+    config::{FLUSHES_BEHIND_MAX, GroupConfig},
     error::ConsensusError,
     log::Log,
     types::{Entry, LogId, Payload, SnapshotMeta, StoredMembers, Types},
@@ -137,7 +137,8 @@ impl State {
             shard,
             snapshots: SnapshotDir::open(&config.snapshot_dir, shard)?,
             room,
-            flush_rows: config.flush_rows,
+            // Replicas apply the same rows. With the same bound they would all be busy at once, and no majority would be quick.
+            flush_rows: config.flush_rows + config.flush_rows / 8 * config.place,
             flush_bytes: config.flush_bytes,
             writing: Mutex::default(),
             dirty: Notify::new(),
@@ -324,7 +325,7 @@ impl State {
         if rows >= self.flush_rows || bytes >= self.flush_bytes {
             self.full.notify_one();
         }
-        let is_too_full = rows >= 2 * self.flush_rows || bytes >= 2 * self.flush_bytes;
+        let is_too_full = rows >= FLUSHES_BEHIND_MAX * self.flush_rows || bytes >= 2 * self.flush_bytes;
         Ok(AppliedEntry { replies, is_too_full, was_slow: took >= SLOW_APPLY })
     }
 

@@ -37,6 +37,12 @@ pub const SCAN_PAGE_ROWS: usize = 1024;
 /// Bytes of one page of a merged scan.
 pub const SCAN_PAGE_BYTES: usize = 1 << 20;
 
+/// A block of memory for changed rows. One row that is still in use keeps its whole block, so blocks are small.
+pub const ARENA_BLOCK_BYTES: usize = 8 << 10;
+
+/// A larger key or value keeps its own memory, so that at most an eighth of a block stays empty.
+pub const ARENA_PART_BYTES_MAX: usize = ARENA_BLOCK_BYTES / 8;
+
 /// Rows that each shard keeps after they were read or flushed, with what the memory for a row costs beside its bytes.
 /// With nine shards 18 MiB, for some 70 000 warm buckets of a node; they cost a tenth of what the engine takes for one.
 pub const RECENT_BYTES_MAX: usize = 2 << 20;

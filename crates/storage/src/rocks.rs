@@ -149,11 +149,12 @@ impl Store for RocksStore {
 
     fn write(&self, set: &WriteSet) -> Result<(), StorageError> {
         let mut batch = WriteBatch::with_capacity_bytes(set.bytes() + set.len() * 4);
+        let families = Family::ALL.map(|family| self.family(family));
         for op in set.iter() {
             match op {
-                Op::Put { family, key, value } => batch.put_cf(self.family(family), key, value),
-                Op::Delete { family, key } => batch.delete_cf(self.family(family), key),
-                Op::DeleteRange { family, from, to } => batch.delete_range_cf(self.family(family), from, to),
+                Op::Put { family, key, value } => batch.put_cf(families[family.index()], key, value),
+                Op::Delete { family, key } => batch.delete_cf(families[family.index()], key),
+                Op::DeleteRange { family, from, to } => batch.delete_range_cf(families[family.index()], from, to),
             }
         }
         self.db.write(batch).map_err(|error| self.error(error))?;
@@ -375,6 +376,10 @@ fn database_options(sizes: &StoreOptions, warnings: &Warnings) -> Options {
     options.create_missing_column_families(true);
     // The log is synced by its writer, and everything else rides along.
     options.set_manual_wal_flush(true);
+    // Rows are written in the order of their keys. One writer at a time inserts each behind the last without a search.
+    options.set_allow_concurrent_memtable_write(false);
+    // A writer that has to wait sleeps, and leaves its core to the one that it waits for.
+    options.set_enable_write_thread_adaptive_yield(false);
     options.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
     options.set_track_and_verify_wals_in_manifest(true);
     // In a recycled file old records could pass for the tail of the new ones.

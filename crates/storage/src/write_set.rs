@@ -43,8 +43,9 @@ impl WriteSet {
         Self::default()
     }
 
-    pub fn with_capacity_bytes(bytes: usize) -> Self {
-        WriteSet { buffer: Vec::with_capacity(bytes), len: 0 }
+    /// With room for this many changes, whose keys and values have this many bytes together.
+    pub fn with_capacity(changes: usize, bytes: usize) -> Self {
+        WriteSet { buffer: Vec::with_capacity(changes * HEAD_BYTES + bytes), len: 0 }
     }
 
     pub fn put(&mut self, family: Family, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {

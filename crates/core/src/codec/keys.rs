@@ -100,15 +100,16 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// Whether an entry may soon read a row again that another one has written.
+    /// Whether a row is likely to be read again soon after it was written to the disk. Most deliveries have ended by then.
     pub fn is_read_again(row: &[u8]) -> bool {
-        use Kind::{Attempt, AttemptOfEndpoint, Due, Message, Payload};
-        !matches!(Kind::of(row), Some(Message | Payload | Due | Attempt | AttemptOfEndpoint))
+        use Kind::{Attempt, AttemptOfEndpoint, Delivery, Due, Message, Payload};
+        !matches!(Kind::of(row), Some(Message | Payload | Delivery | Due | Attempt | AttemptOfEndpoint))
     }
 
     /// The kind of a row by its key.
     pub fn of(key: &[u8]) -> Option<Kind> {
-        const KINDS: [Kind; 44] = [
+        /// In the order of their tags, which begin at 1.
+        static KINDS: [Kind; 44] = [
             Kind::Clock,
             Kind::SyncedRevision,
             Kind::PolicyChain,
@@ -155,7 +156,7 @@ impl Kind {
             Kind::Consumer,
         ];
         let tag = *key.first()?;
-        KINDS.into_iter().find(|&kind| kind as u8 == tag)
+        KINDS.get(usize::from(tag).checked_sub(1)?).copied()
     }
 
     /// What all keys of this kind begin with.

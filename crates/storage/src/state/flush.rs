@@ -9,6 +9,7 @@ use onceward_core::rows::Table;
 
 use super::TABLES;
 use super::layers::Layers;
+use super::overlay::Overlay;
 use super::rows::ShardRows;
 use super::scan::{Order, Span, newest};
 use crate::keys::{self, StatePrefix};
@@ -28,7 +29,10 @@ impl Flush {
     /// Writes all of it as one set, not synced. It must only be called while the shard's log on disk covers the applied
     /// position; the order of writes keeps it so through a crash.
     pub fn write(&self) -> Result<(), StorageError> {
-        let mut set = WriteSet::new();
+        let head_key = keys::state_head(self.shard);
+        let rows: usize = self.layers.newest_first().map(Overlay::rows_changed).sum();
+        let bytes = self.layers.newest_first().map(Overlay::bytes).sum::<usize>() + rows * size_of::<StatePrefix>();
+        let mut set = WriteSet::with_capacity(rows + 1, bytes + head_key.len() + self.head.len());
         let mut key = keys::state_prefix(self.shard, self.generation).to_vec();
         for table in TABLES {
             for (row_key, value) in newest(self.layers.newest_first(), table, Span::ALL, Order::Ascending) {
@@ -40,7 +44,7 @@ impl Flush {
                 }
             }
         }
-        set.put(Family::RaftMeta, keys::state_head(self.shard), &self.head);
+        set.put(Family::RaftMeta, head_key, &self.head);
         self.store.write(&set)
     }
 }

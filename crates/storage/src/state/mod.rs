@@ -8,6 +8,7 @@
 //! One applies, and has the [`ShardState`] to himself. Everybody else reads and writes behind through [`ShardRows`],
 //! which stand at the last applied position: whatever an entry waits for while it is applied, they don't wait for it.
 
+mod arena;
 mod flush;
 mod frozen;
 mod head;
@@ -25,6 +26,7 @@ use bytes::Bytes;
 use onceward_core::cluster::ShardId;
 use onceward_core::rows::{ReadRows, Row, Rows, RowsError, Table};
 
+use self::arena::Arena;
 pub use self::flush::Flush;
 pub use self::frozen::FrozenState;
 use self::head::Head;
@@ -46,6 +48,7 @@ pub struct ShardState {
     generation_next: u32,
     /// What changed since the applied position was stated last: nobody else sees it.
     unshared: Overlay,
+    arena: Arena,
     /// What changed before that and may not be on the disk yet. Taken when it is first needed, and let go with every
     /// applied position: a layer that nobody else holds takes newer rows in, and one that was written is forgotten.
     layers: OnceCell<Layers>,
@@ -68,6 +71,7 @@ impl ShardState {
             generation_next: head.generation + 1,
             head,
             unshared: Overlay::default(),
+            arena: Arena::default(),
             layers: OnceCell::new(),
             expiry_floor: RefCell::new(Some(Bytes::new())),
             engine_reads: Cell::new(0),
@@ -144,14 +148,12 @@ impl ReadRows for ShardState {
         if table == Table::State
             && let Some(value) = self.rows.recent().get(key, u64::MAX)
         {
-            return Ok(Some(value));
+            return Ok(value);
         }
         self.engine_reads.set(self.engine_reads.get() + 1);
         let stored = self.stored().get(table, key)?;
-        if table == Table::State
-            && let Some(value) = &stored
-        {
-            self.rows.recent().put_read(key, value, u64::MAX);
+        if table == Table::State {
+            self.rows.recent().put_read(key, stored.as_ref(), u64::MAX);
         }
         Ok(stored)
     }
@@ -184,11 +186,11 @@ impl Rows for ShardState {
                 *floor = Some(key.clone());
             }
         }
-        self.unshared.set(table, key, Some(value));
+        self.unshared.set(table, self.arena.keep(key), Some(self.arena.keep(value)));
     }
 
     fn delete(&mut self, table: Table, key: Bytes) {
-        self.unshared.set(table, key, None);
+        self.unshared.set(table, self.arena.keep(key), None);
     }
 }
 

@@ -16,7 +16,8 @@ use crate::limits::{RECENT_BYTES_MAX, RECENT_ROW_BYTES, RECENT_VALUE_BYTES_MAX};
 type Rows = HashMap<Box<[u8]>, Kept>;
 
 struct Kept {
-    value: Bytes,
+    /// `None`: there is no such row.
+    value: Option<Bytes>,
     /// The number of the flush.
     since: u64,
 }
@@ -33,7 +34,7 @@ pub(super) struct Recent {
 
 impl Recent {
     /// A row as it was on the disk after a flush, if that is known. Who applies asks for `u64::MAX`.
-    pub(super) fn get(&mut self, key: &[u8], flush: u64) -> Option<Bytes> {
+    pub(super) fn get(&mut self, key: &[u8], flush: u64) -> Option<Option<Bytes>> {
         if !Kind::is_read_again(key) {
             return None;
         }
@@ -61,15 +62,18 @@ impl Recent {
         }
         match value {
             // In memory of its own: a slice would keep all that it was cut from.
-            Some(value) if value.len() <= RECENT_VALUE_BYTES_MAX => self.keep(key, Bytes::copy_from_slice(value)),
+            Some(value) if value.len() <= RECENT_VALUE_BYTES_MAX => self.keep(key, Some(Bytes::copy_from_slice(value))),
             _ => self.remove(key),
         }
     }
 
     /// A row that was read from the disk as it was after a flush. It isn't kept if another flush may have replaced it.
-    pub(super) fn put_read(&mut self, key: &[u8], value: &Bytes, flush: u64) {
-        if flush >= self.flush && value.len() <= RECENT_VALUE_BYTES_MAX && Kind::is_read_again(key) {
-            self.keep(key, value.clone());
+    ///
+    /// That a row is absent is kept only if its key is just a tag. A shard has few of those, and requests ask for them all the time.
+    pub(super) fn put_read(&mut self, key: &[u8], value: Option<&Bytes>, flush: u64) {
+        let is_worth_it = value.map_or(key.len() == 1, |value| value.len() <= RECENT_VALUE_BYTES_MAX);
+        if flush >= self.flush && is_worth_it && Kind::is_read_again(key) {
+            self.keep(key, value.cloned());
         }
     }
 
@@ -78,7 +82,7 @@ impl Recent {
         *self = Recent { flush: self.flush + 1, ..Recent::default() };
     }
 
-    fn keep(&mut self, key: &[u8], value: Bytes) {
+    fn keep(&mut self, key: &[u8], value: Option<Bytes>) {
         self.old.remove(key);
         self.insert(key.into(), Kept { value, since: self.flush });
     }
@@ -104,7 +108,7 @@ impl Recent {
 }
 
 fn cost(key: &[u8], kept: &Kept) -> usize {
-    key.len() + kept.value.len() + RECENT_ROW_BYTES
+    key.len() + kept.value.as_ref().map_or(0, Bytes::len) + RECENT_ROW_BYTES
 }
 
 #[cfg(test)]
@@ -127,16 +131,28 @@ mod tests {
     fn who_reads_the_disk_as_it_was_gets_no_later_row_and_brings_no_earlier_one_back() {
         let mut recent = Recent::default();
         let [old, new] = ["old", "new"].map(Bytes::from);
-        recent.put_read(b"row", &old, 0);
-        assert_eq!(recent.get(b"row", 0), Some(old.clone()));
+        recent.put_read(b"row", Some(&old), 0);
+        assert_eq!(recent.get(b"row", 0), Some(Some(old.clone())));
         recent.begin_flush();
-        recent.put_read(b"row", &old, 0);
+        recent.put_read(b"row", Some(&old), 0);
         recent.put(b"row", Some(&new));
-        recent.put_read(b"row", &old, 0);
-        assert_eq!((recent.get(b"row", 0), recent.get(b"row", 1)), (None, Some(new)));
+        recent.put_read(b"row", Some(&old), 0);
+        assert_eq!((recent.get(b"row", 0), recent.get(b"row", 1)), (None, Some(Some(new))));
         recent.clear();
-        recent.put_read(b"row", &old, 1);
+        recent.put_read(b"row", Some(&old), 1);
         assert_eq!(recent.get(b"row", NOW), None, "it was of another state");
+    }
+
+    #[test]
+    fn a_single_row_is_known_to_be_absent_until_it_is_written() {
+        let (mut recent, row, value) = (Recent::default(), Kind::EventTypes.prefix(), Bytes::from("value"));
+        recent.put_read(&row, None, 0);
+        recent.put_read(b"one of many", None, 0);
+        assert_eq!((recent.get(&row, NOW), recent.get(b"one of many", NOW)), (Some(None), None));
+        recent.begin_flush();
+        recent.put(&row, Some(&value));
+        recent.put_read(&row, None, 0);
+        assert_eq!(recent.get(&row, NOW), Some(Some(value)));
     }
 
     #[test]
@@ -144,7 +160,7 @@ mod tests {
         let mut recent = Recent::default();
         let value = Bytes::from(vec![0; 1000]);
         recent.put(b"used", Some(&value));
-        let rows = 10 * RECENT_BYTES_MAX / cost(&[0; 8], &Kept { value: value.clone(), since: 0 });
+        let rows = 10 * RECENT_BYTES_MAX / cost(&[0; 8], &Kept { value: Some(value.clone()), since: 0 });
         for number in 0..rows as u64 {
             recent.put(&number.to_be_bytes(), Some(&value));
             assert!(recent.get(b"used", NOW).is_some());

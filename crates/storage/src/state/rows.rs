@@ -138,12 +138,10 @@ impl ReadRows for RowsView<'_> {
             return self.stored().get(table, key);
         }
         if let Some(value) = self.rows.recent().get(key, self.flush) {
-            return Ok(Some(value));
+            return Ok(value);
         }
         let stored = self.stored().get(table, key)?;
-        if let Some(value) = &stored {
-            self.rows.recent().put_read(key, value, self.flush);
-        }
+        self.rows.recent().put_read(key, stored.as_ref(), self.flush);
         Ok(stored)
     }
 

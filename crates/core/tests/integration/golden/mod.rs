@@ -554,3 +554,10 @@ fn rows_of_webhooks() {
     assert_rows("webhook_rows.hex", &webhooks::data_shard());
     assert_rows("webhook_system_rows.hex", &webhooks::system_shard());
 }
+
+#[test]
+fn a_tag_names_its_own_kind() {
+    use onceward_core::codec::keys::Kind;
+    let known: Vec<(u8, Kind)> = (0..=u8::MAX).filter_map(|tag| Some((tag, Kind::of(&[tag])?))).collect();
+    assert!(known.len() >= 44 && known.iter().all(|(tag, kind)| kind.prefix() == [*tag]), "{known:?}");
+}
