@@ -187,3 +187,10 @@ pub(crate) fn next_due(rows: &dyn ReadRows) -> Result<Option<NextDue>, RowsError
     let found = first.first().and_then(|(key, _)| keys::parse_due(key));
     Ok(found.map(|(at, row)| NextDue { at, is_job: Kind::of(&row) == Some(Kind::Job) }))
 }
+
+/// Whether a job is among the first `limit` rows that are due at `up_to`.
+pub fn has_due_job(rows: &dyn ReadRows, up_to: ShardTime, limit: u32) -> Result<bool, RowsError> {
+    let first = rows.scan(Table::Expiry, &[], None, limit as usize)?;
+    let mut filed = first.iter().filter_map(|(key, _)| keys::parse_due(key));
+    Ok(filed.any(|(at, row)| at <= up_to && Kind::of(&row) == Some(Kind::Job)))
+}

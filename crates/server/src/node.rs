@@ -65,6 +65,7 @@ pub async fn config(settings: &Settings, on_fatal: OnFatal) -> Result<NodeConfig
         tuning: Tuning {
             waiters_max: settings.http.max_in_flight.div_ceil(2) as usize,
             min_free_bytes: settings.storage.min_free_bytes,
+            job_rate: settings.webhooks.job_rate,
             ..tuning(&settings.raft)
         },
         clock: clock(),

@@ -84,6 +84,8 @@ pub struct Tuning {
     pub waiters_max: usize,
     /// With less than this free on the disk, the node refuses commands that add data. 0 turns this off.
     pub min_free_bytes: u64,
+    /// How many messages a job sends again in a second, at most.
+    pub job_rate: u32,
 }
 
 /// Half of the requests that the HTTP port handles at once by default.
@@ -92,6 +94,9 @@ const WAITERS_MAX: usize = 2_048;
 /// Enough for the write-ahead logs (128 MiB), memtables that are being flushed, a running compaction, and hours of the
 /// commands that are still accepted.
 const MIN_FREE_BYTES: u64 = 1 << 30;
+
+/// A million messages take about three minutes. Faster nodes keep the rest of their time for new messages.
+const JOB_RATE: u32 = 7_000;
 
 impl Default for Tuning {
     fn default() -> Self {
@@ -103,6 +108,7 @@ impl Default for Tuning {
             keep_bytes: KEEP_BYTES,
             waiters_max: WAITERS_MAX,
             min_free_bytes: MIN_FREE_BYTES,
+            job_rate: JOB_RATE,
         }
     }
 }

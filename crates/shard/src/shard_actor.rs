@@ -18,7 +18,7 @@ use onceward_core::{
     command::{Command, Reply},
     faults::{self, Fault},
     limits::{CheckCommand, CheckReply, DecodedPolicies, LeaderBuckets},
-    machine::NextDue,
+    machine::{NextDue, has_due_job},
     time::ShardTime,
     webhooks::{bounds::ENDPOINTS_MAX, endpoints_of},
 };
@@ -337,13 +337,14 @@ impl Actor for ShardActor {
         let watch = tokio::spawn(async move {
             while leadership.changed().await.is_ok() && myself.cast(Message::Leadership).is_ok() {}
         });
+        let expiry = Pace::new(Instant::now(), shard.surroundings.tuning.job_rate);
         Ok(ShardActorState {
             shard,
             began_term: 0,
             logs_spends: false,
             spends_timer: false,
             recovering_clock: false,
-            expiry: Pace::new(Instant::now()),
+            expiry,
             scan: None,
             leadership_watch: watch.abort_handle(),
         })
@@ -506,7 +507,10 @@ impl ShardActorState {
             return Ok(());
         }
         let late = Duration::from_micros(now.since_us(due));
-        let limit = self.expiry.begin(late, Instant::now(), self.shard.group.apply_stats().time);
+        let limit = self.expiry.begin(late, is_job, Instant::now(), self.shard.group.apply_stats().time);
+        if is_job || self.shard.group.read(|rows| has_due_job(rows, now, limit))? {
+            self.expiry.note_job(late, Instant::now());
+        }
         let command = Command::Expire { up_to: now, limit };
         let (shard, nudge) = (self.shard.clone(), Nudge::new(myself, Message::Expired));
         tokio::spawn(async move {

@@ -27,14 +27,16 @@ use crate::{
 
 /// How many deliveries of an endpoint may be due or queued when a job adds one. New messages wait behind no more than these.
 const AHEAD_MAX: usize = 512;
-/// How long a job waits if all of these are still due: the receiver is slow, or the endpoint is disabled.
-const FULL_US: u64 = 500_000;
+/// If all of these are still due, a job waits as long again as it has waited since its last piece, within these bounds. So it
+/// goes on before a quick receiver runs out of messages, and costs little if the endpoint is disabled.
+const FULL_WAIT_US_MIN: u64 = 10_000;
+const FULL_WAIT_US_MAX: u64 = 500_000;
 /// How many messages a piece sends, so that its entry doesn't delay the next ones.
-const PIECE_SENT_MAX: usize = 128;
+pub const PIECE_SENT_MAX: usize = 64;
 /// Messages that a piece looks at, for the same reason.
 const PIECE_MESSAGES_MAX: usize = 2_048;
-/// Messages read at a time.
-const CHUNK_ROWS: usize = 128;
+/// Messages read at a time: what a piece needs if it sends them all.
+const CHUNK_ROWS: usize = PIECE_SENT_MAX;
 /// With more endpoints, the deliveries of an application are not scanned for those to one of them.
 const SCANNED_ENDPOINTS_MAX: usize = 4;
 /// Jobs of an endpoint that run at the same time.
@@ -227,7 +229,8 @@ impl WebhookTx<'_> {
         let queued = usize::try_from(state.queued).unwrap_or(usize::MAX);
         let mut room = AHEAD_MAX.saturating_sub(due.len().saturating_add(queued)).min(PIECE_SENT_MAX);
         if room == 0 {
-            return Ok(Verdict::FileAt(self.now.plus_us(FULL_US)));
+            let wait_us = self.now.since_us(job.updated_at).clamp(FULL_WAIT_US_MIN, FULL_WAIT_US_MAX);
+            return Ok(Verdict::FileAt(self.now.plus_us(wait_us)));
         }
         let looked_at_before = job.looked_at;
         loop {

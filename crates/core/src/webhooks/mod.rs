@@ -48,7 +48,7 @@ pub use endpoint::{
 pub use event_type::{EventTypeChange, EventTypePatch, EventTypeSpec, EventTypeView, ValidatedTypes, validated_types};
 pub use gate_event::GateEvent;
 pub use id::{AppId, DeliveryAttemptId, EndpointId, Id, JobId, MessageId, Nonce, PortalTokenId};
-pub use job::{ChangeJob, JobState, JobView, StartJob, Which};
+pub use job::{ChangeJob, JobState, JobView, PIECE_SENT_MAX, StartJob, Which};
 pub(crate) use message::Earlier;
 pub use message::{ExpungeAttempt, ExpungeMessage, MessageView, NewMessage, Publish, endpoints_of};
 pub use names::{AppRef, EndpointRef, LabelError, MessageRef, Name, NameError, check_channel, check_tag};

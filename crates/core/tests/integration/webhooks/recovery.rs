@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use onceward_core::{codec::keys::Kind, webhooks::*};
+use onceward_core::{codec::keys::Kind, machine::has_due_job, time::ShardTime, webhooks::*};
 
 use super::{HOUR_US, RETRY, SECOND_US, expire_all, sequence};
 use crate::kit::{Shard, webhooks::*};
@@ -189,6 +189,36 @@ fn a_job_leaves_room_for_new_messages_and_goes_on_until_all_are_sent() {
     assert_eq!(shard.rows_of(Kind::Job), 0, "it is forgotten in the end");
 }
 
+#[test]
+fn a_job_without_room_looks_again_soon_and_then_less_and_less_often() {
+    let mut shard = Shard::with_acme();
+    let endpoint = shard.endpoint(everything());
+    for _ in 0..512 {
+        shard.publish(message("{}"));
+    }
+    shard.job(endpoint, Which::Sent);
+    shard.now += 1;
+    let waits_ms = [(); 9].map(|()| {
+        shard.expire();
+        let next = shard.machine.next_due(&shard.rows).unwrap().unwrap().at.0;
+        (next - std::mem::replace(&mut shard.now, next)) / 1_000
+    });
+    assert_eq!(waits_ms, [10, 10, 20, 40, 80, 160, 320, 500, 500]);
+}
+
+#[test]
+fn a_job_is_noticed_behind_rows_that_expire() {
+    let mut shard = Shard::with_acme();
+    let endpoint = shard.endpoint(everything());
+    for _ in 0..3 {
+        shard.publish(message("{}"));
+    }
+    shard.now += RETENTION_US;
+    shard.job(endpoint, Which::Sent);
+    let is_among = |later_us, limit| has_due_job(&shard.rows, ShardTime(shard.now + later_us), limit).unwrap();
+    assert_eq!([is_among(1, 3), is_among(1, 4), is_among(0, 4)], [false, true, false]);
+}
+
 /// Its deliveries are read together with those of other endpoints, also of deleted ones, whose number isn't known.
 #[test]
 fn a_job_finds_its_deliveries_among_those_of_any_number_of_endpoints() {
@@ -255,7 +285,7 @@ fn a_job_can_be_cancelled_and_resumed_and_ends_with_its_endpoint() {
     assert!(matches!(shard.act(change(false)), WebhookReply::Job(job) if job.state == JobState::Running));
     shard.now += 1;
     shard.expire();
-    assert_eq!((sent, deliver(&mut shard, endpoint).len()), (128, 128), "a piece is small");
+    assert_eq!((sent, deliver(&mut shard, endpoint).len()), (64, 64), "a piece is small");
 
     for _ in 1..8 {
         shard.job(endpoint, Which::Succeeded);
