@@ -57,6 +57,9 @@ pub struct Options {
     /// How many pending deliveries `webhooks-pending` creates, and how many messages `webhooks-replay` sends again
     #[arg(long, default_value_t = 50_000)]
     pending: u32,
+    /// How many idempotency keys a second expire on the shard of the job in `webhooks-replay`
+    #[arg(long, default_value_t = 0)]
+    expiring: u32,
     /// How often `failover` kills a leader
     #[arg(long, default_value_t = 10)]
     rounds: u16,

@@ -135,9 +135,9 @@ pub async fn webhooks(target: &Target, options: &Options) {
             let url = receiver::listen(board.clone()).await.expect("a port on loopback");
             let apps = Rc::new(Apps::make(target, options.endpoints, 1, &url).await);
             for rate in RATES_PER_S {
-                at_rate(target, options, &apps, &board, rate, Through::Leader).await;
+                at_rate(target, &apps, &board, rate, Through::Leader, measured(options)).await;
             }
-            at_rate(target, options, &apps, &board, RATES_PER_S[0], Through::AnyNode).await;
+            at_rate(target, &apps, &board, RATES_PER_S[0], Through::AnyNode, measured(options)).await;
             sustained(target, options, &apps, &board).await;
 
             report::line("each message to", format!("{COPIES} endpoints"));
@@ -149,29 +149,45 @@ pub async fn webhooks(target: &Target, options: &Options) {
         .await;
 }
 
-/// Publishes messages one after the other at a steady rate, however long the answers take.
-async fn at_rate(target: &Target, options: &Options, apps: &Rc<Apps>, board: &Rc<Board>, rate: u32, through: Through) {
+/// Waits for as long as a scenario is measured, from its first poll.
+async fn measured(options: &Options) {
+    tokio::time::sleep(Duration::from_secs(options.seconds)).await;
+}
+
+/// Publishes messages at a steady rate, however long the answers take. After warming up, it measures them while `meanwhile` runs.
+/// Returns their p99 in µs.
+async fn at_rate(
+    target: &Target,
+    apps: &Rc<Apps>,
+    board: &Rc<Board>,
+    rate: u32,
+    through: Through,
+    meanwhile: impl Future<Output = ()>,
+) -> u64 {
     const PUBLISHERS: usize = 32;
     let (ticks, refused) = (Rc::new(Cell::new(0_u32)), Rc::<Cell<u64>>::default());
     let began = Instant::now();
-    let length = WARM_UP + Duration::from_secs(options.seconds);
+    let stop = Rc::<Cell<bool>>::default();
     let mut publishers = JoinSet::new();
     for _ in 0..PUBLISHERS {
         let (apps, board, ticks, refused) = (apps.clone(), board.clone(), ticks.clone(), refused.clone());
+        let stop = stop.clone();
         let mut publisher = Publisher::open(target, through).await;
         publishers.spawn_local(async move {
             loop {
                 let at = Duration::from_secs(1) * ticks.replace(ticks.get() + 1) / rate;
-                if at >= length {
+                tokio::time::sleep(at.saturating_sub(began.elapsed())).await;
+                if stop.get() {
                     return;
                 }
-                tokio::time::sleep(at.saturating_sub(began.elapsed())).await;
                 refused.set(refused.get() + u64::from(!publisher.publish(&apps, &board).await));
             }
         });
     }
     tokio::time::sleep(WARM_UP).await;
     board.measure(true);
+    meanwhile.await;
+    stop.set(true);
     publishers.join_all().await;
     drain(board).await;
     board.measure(false);
@@ -181,6 +197,7 @@ async fn at_rate(target: &Target, options: &Options, apps: &Rc<Apps>, board: &Rc
     if refused.get() > 0 {
         report::line("publishes that were not accepted", refused.get());
     }
+    latency_us.value_at_quantile(0.99)
 }
 
 /// Publishes as many messages as are delivered, and no more.
@@ -203,7 +220,7 @@ async fn sustained(target: &Target, options: &Options, apps: &Rc<Apps>, board: &
     tokio::time::sleep(WARM_UP).await;
     let (before, delivered_before) = (Usage::look(target).await, board.delivered());
     board.measure(true);
-    tokio::time::sleep(Duration::from_secs(options.seconds)).await;
+    measured(options).await;
     board.measure(false);
     let (spent, delivered) = (before.until(&Usage::look(target).await), board.delivered() - delivered_before);
     let latency_us = board.take_latency_us();
@@ -274,22 +291,48 @@ pub async fn replay(target: &Target, options: &Options) {
             publish_all(target, options, &late, &missed, messages).await;
             call(target, Method::PATCH, &endpoint, &json!({ "disabled": false })).await;
             report::resident(resident_mib(target));
+            let _expiring = let_keys_expire(target, &late, options.expiring).await;
             report::line("other messages, before the replay", "");
-            at_rate(target, options, &apps, &live, LIVE_PER_S, Through::Leader).await;
+            // The disks are still busy with what was published. Beside that, the replay would look harmless.
+            tokio::time::sleep(SETTLE).await;
+            let before_us = at_rate(target, &apps, &live, LIVE_PER_S, Through::Leader, measured(options)).await;
 
-            let began = Instant::now();
             let since =
                 json!({ "since": OffsetDateTime::from(SystemTime::now() - DAY).format(&Rfc3339).expect("a date") });
-            call(target, Method::POST, &format!("{endpoint}/recover"), &since).await;
-            report::line("other messages, during the replay", "");
-            tokio::join!(at_rate(target, options, &apps, &live, LIVE_PER_S, Through::Leader), async {
+            let replaying = async {
+                let began = Instant::now();
+                call(target, Method::POST, &format!("{endpoint}/recover"), &since).await;
                 drain(&missed).await;
                 let took = began.elapsed().as_secs_f64();
-                report::line("replayed", format!("in {took:.1} s, {:.0}/s", messages as f64 / took));
-            });
+                report::line("replayed", format!("in {took:.1} s, {:.0}/s", missed.delivered() as f64 / took));
+                report::line("other messages, during the replay", "");
+            };
+            let during_us = at_rate(target, &apps, &live, LIVE_PER_S, Through::Leader, replaying).await;
+            report::line("their p99, during over before", format!("{:.1}", during_us as f64 / before_us as f64));
             report::resident(resident_mib(target));
         })
         .await;
+}
+
+/// Begins short-lived idempotency keys in the account of the first application, until the tasks are dropped.
+async fn let_keys_expire(target: &Target, apps: &Apps, per_s: u32) -> JoinSet<()> {
+    let (mut tasks, callers) = (JoinSet::new(), per_s.min(32));
+    for caller in 0..callers {
+        let mut connection = Connection::open(&target.addresses[apps.leaders[0]]).await.expect("every node listens");
+        let mut ticks = tokio::time::interval(Duration::from_secs(callers.into()) / per_s);
+        let mut body = json!({ "account": apps.path(0), "fingerprint": "f", "lease_ms": 1_000, "ttl_ms": 1_000 });
+        tasks.spawn_local(async move {
+            for number in 0_u64.. {
+                ticks.tick().await;
+                body["key"] = format!("{caller}-{number}").into();
+                let answer = connection.call(&post("/v1/idempotency/begin", &body.to_string())).await;
+                if !matches!(answer, Ok(201)) {
+                    return report::line("a key was not begun", format!("{answer:?}"));
+                }
+            }
+        });
+    }
+    tasks
 }
 
 /// Publishes this many messages as fast as possible.
