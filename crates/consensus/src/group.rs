@@ -409,7 +409,8 @@ impl Group {
         let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow_watched();
         if metrics.state == ServerState::Leader {
-            let alone = metrics.membership_config.membership().voter_ids().eq([self.inner.me.to_u64()]);
+            let mut voters = metrics.membership_config.membership().get_joint_config().iter().flatten();
+            let alone = voters.all(|voter| *voter == self.inner.me.to_u64());
             let is_heard = alone || faults::active(Fault::IgnoreLease);
             return if is_heard {
                 Some(Duration::ZERO)

@@ -222,7 +222,8 @@ impl Sender {
                 Err(unanswered) => return Err(unanswered.failure),
             }
         }
-        let mut connection = self.connect(post.app, &url).await?;
+        // Boxed, because handshakes take kilobytes that most attempts would only carry around.
+        let mut connection = Box::pin(self.connect(post.app, &url)).await?;
         let response = connection.send(request).await.map_err(|unanswered| unanswered.failure)?;
         self.read(post.app, origin, connection, response, answered).await
     }
@@ -345,9 +346,10 @@ fn headers(url: &Url, post: &Post<'_>, names: &[SignedNames]) -> Result<HeaderMa
         headers.insert(AUTHORIZATION, value(&credentials)?);
     }
     let (message_id, signature) = (value(post.message_id)?, value(post.signature)?);
+    let timestamp_s = HeaderValue::from(post.timestamp_s);
     for [id, timestamp, signed] in names {
         headers.insert(id, message_id.clone());
-        headers.insert(timestamp, HeaderValue::from(post.timestamp_s));
+        headers.insert(timestamp, timestamp_s.clone());
         headers.insert(signed, signature.clone());
     }
     if let Some(sequence) = post.sequence {
@@ -355,6 +357,9 @@ fn headers(url: &Url, post: &Post<'_>, names: &[SignedNames]) -> Result<HeaderMa
     }
     if let Some(trace) = post.trace {
         headers.insert(TRACEPARENT, value(&trace.to_string())?);
+    }
+    if post.headers.is_empty() {
+        return Ok(headers);
     }
     let own = headers.keys().cloned().chain([SEQUENCE]).collect::<Vec<_>>();
     for (name, text) in &post.headers {

@@ -19,6 +19,12 @@ pub(crate) async fn spelling(names: impl Iterator<Item = &str> + Clone) -> Exten
     let mut text = "GET / HTTP/1.1\r\nconnection: close\r\n".to_owned();
     names.for_each(|name| text.extend([name, ": 1\r\n"]));
     text.push_str("\r\n");
+    // Boxed, so that deliveries without such names don't carry a server around.
+    Box::pin(read(text)).await
+}
+
+/// What hyper notes about this request.
+async fn read(text: String) -> Extensions {
     let (mut writer, reader) = duplex(text.len());
     let (sender, read) = std::sync::mpsc::sync_channel(1);
     let service = service_fn(|request: Request<Incoming>| {

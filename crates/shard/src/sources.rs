@@ -1,6 +1,9 @@
 //! The real clock and the real randomness, for the traits in `core`.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::{
+    cell::RefCell,
+    time::{SystemTime, UNIX_EPOCH},
+};
 
 use onceward_core::seams::{Clock, Entropy};
 use rustix::time::{ClockId, clock_gettime};
@@ -28,8 +31,18 @@ pub struct OsEntropy;
 
 impl Entropy for OsEntropy {
     fn nonce(&self) -> u128 {
-        let mut bytes = [0; 16];
-        getrandom::fill(&mut bytes).expect("the operating system gives random numbers once it has booted");
-        u128::from_le_bytes(bytes)
+        /// Every message and every attempt needs a nonce, so one system call fetches this many.
+        const NONCES: usize = 32;
+        thread_local! {
+            static UNUSED: RefCell<Vec<[u8; 16]>> = const { RefCell::new(Vec::new()) };
+        }
+        UNUSED.with_borrow_mut(|unused| {
+            if unused.is_empty() {
+                unused.resize(NONCES, [0; 16]);
+                getrandom::fill(unused.as_flattened_mut())
+                    .expect("the operating system gives random numbers once it has booted");
+            }
+            u128::from_le_bytes(unused.pop().expect("it was just filled"))
+        })
     }
 }

@@ -140,7 +140,8 @@ impl Webhooks {
             return Err(ServiceError::Unknown);
         }
         if operational && !matches!(reply, WebhookReply::Refused(_)) {
-            operational::copy_to_all(&self.router, deadline).await;
+            // Boxed, so that the future of every other call stays small.
+            Box::pin(operational::copy_to_all(&self.router, deadline)).await;
         }
         Ok(reply)
     }

@@ -8,7 +8,7 @@ pub mod keys;
 use std::cell::Cell;
 
 use bytes::Bytes;
-use serde::{Serialize, de::DeserializeOwned};
+use serde::{Deserialize as _, Serialize, de::DeserializeOwned};
 
 /// The first byte of every encoded value.
 pub const FORMAT_VERSION: u8 = 1;
@@ -30,8 +30,8 @@ pub enum DecodeError {
     UnknownVersion(u8),
     #[error("malformed: {0}")]
     Malformed(String),
-    #[error("{0} bytes left over behind the value")]
-    TrailingBytes(usize),
+    #[error("bytes left over behind the value")]
+    TrailingBytes,
 }
 
 /// Encodes a value as a version byte and MessagePack. Structs are arrays of their fields, in order; enum variants have
@@ -55,12 +55,13 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     if version != FORMAT_VERSION {
         return Err(DecodeError::UnknownVersion(version));
     }
-    let mut deserializer = rmp_serde::Deserializer::new(body);
+    let mut deserializer = rmp_serde::Deserializer::from_read_ref(body);
     deserializer.set_max_depth(DEPTH_MAX);
     let value = T::deserialize(&mut deserializer).map_err(|error| DecodeError::Malformed(error.to_string()))?;
-    match deserializer.get_ref().len() {
-        0 => Ok(value),
-        left => Err(DecodeError::TrailingBytes(left)),
+    // A reader that borrows its input doesn't say where it is. It is at the end if no further value begins.
+    match bool::deserialize(&mut deserializer) {
+        Err(rmp_serde::decode::Error::InvalidMarkerRead(_)) => Ok(value),
+        _ => Err(DecodeError::TrailingBytes),
     }
 }
 
@@ -76,7 +77,10 @@ mod tests {
 
         assert_eq!(decode::<u64>(&[]), Err(DecodeError::Empty));
         assert_eq!(decode::<u64>(&[9, 1]), Err(DecodeError::UnknownVersion(9)));
-        assert_eq!(decode::<u64>(&[FORMAT_VERSION, 1, 1]), Err(DecodeError::TrailingBytes(1)));
+        for (byte, count) in (0..=u8::MAX).flat_map(|byte| (1..8).map(move |count| (byte, count))) {
+            let bytes = [vec![FORMAT_VERSION, 1], vec![byte; count]].concat();
+            assert_eq!(decode::<u64>(&bytes), Err(DecodeError::TrailingBytes), "{bytes:02x?}");
+        }
         assert!(matches!(decode::<u64>(&[FORMAT_VERSION, 0xcf, 1]), Err(DecodeError::Malformed(_))));
     }
 

@@ -19,7 +19,7 @@ use super::{
     portal::{self, CreatePortalToken},
     resend::Resend,
     rows::RequestRow,
-    transaction::WebhookTx,
+    transaction::{WebhookTx, find_app_id},
 };
 use crate::{
     codec::keys,
@@ -195,10 +195,10 @@ impl WebhookCommand {
             | Action::Skip(Skip { app, .. })
             | Action::MoveConsumer(MoveConsumer { app, .. })
             | Action::StartJob(StartJob { app, .. })
-            | Action::Publish(Publish { app, .. }) => tx.find_app(app)?,
+            | Action::Publish(Publish { app, .. }) => find_app_id(tx.rows, app)?,
             _ => None,
         };
-        Ok(within.map_or_else(|| request.scope.clone(), |app| app.id.to_string()))
+        Ok(within.map_or_else(|| request.scope.clone(), |app| app.to_string()))
     }
 
     fn act(&self, tx: &mut WebhookTx<'_>) -> Result<WebhookReply, RowsError> {

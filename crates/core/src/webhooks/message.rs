@@ -11,7 +11,7 @@ use super::{
     names::{AppRef, EndpointRef, MessageRef, Name},
     outcome::DeliveryStatus,
     rows::{AttemptRow, DeliveryRow, Digest, EventIdRow, MessageRow},
-    transaction::{WebhookTx, find_app, find_message},
+    transaction::{WebhookTx, find_app, find_app_id, find_message},
 };
 use crate::{
     codec::keys,
@@ -107,12 +107,12 @@ pub struct MessageView {
 
 impl Publish {
     pub(super) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: Stamp) -> Changed {
-        let app = tx.find_app(&self.app)?.ok_or(Refusal::NoApp)?;
+        let app = find_app_id(tx.rows, &self.app)?.ok_or(Refusal::NoApp)?;
         let only = match &self.only {
-            Some(endpoint) => Some(tx.find_endpoint(app.id, endpoint)?.ok_or(Refusal::NoEndpoint)?.key.endpoint),
+            Some(endpoint) => Some(tx.find_endpoint(app, endpoint)?.ok_or(Refusal::NoEndpoint)?.key.endpoint),
             None => None,
         };
-        let (message, repeated) = self.message.publish(tx, app.id, stamp, self.retention_us, only)?;
+        let (message, repeated) = self.message.publish(tx, app, stamp, self.retention_us, only)?;
         Ok(WebhookReply::Published { message, repeated })
     }
 }

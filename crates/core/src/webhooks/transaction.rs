@@ -162,6 +162,14 @@ pub(super) fn find_app(rows: &(impl ReadRows + ?Sized), app: &AppRef) -> Result<
     Ok(read(rows, &keys::app(id))?.map(|row| StoredApp { id, row }))
 }
 
+/// The id of an application that exists. A uid is removed together with its application, so its row is enough.
+pub(super) fn find_app_id(rows: &(impl ReadRows + ?Sized), app: &AppRef) -> Result<Option<AppId>, RowsError> {
+    match app {
+        AppRef::Uid(uid) => read(rows, &keys::app_uid(uid.as_str())),
+        AppRef::Id(_) | AppRef::Operational => Ok(find_app(rows, app)?.map(|app| app.id)),
+    }
+}
+
 /// The owner of operational endpoints. Its row only counts them.
 fn cluster_itself() -> AppRow {
     let spec = AppSpec { name: String::new(), rate_limit: None, metadata: Default::default() };

@@ -27,7 +27,6 @@ use axum::{
     extract::{Request, State},
     handler::Handler,
     http::{Method, Uri},
-    middleware::{Next, from_fn_with_state},
     response::{IntoResponse, Response},
     routing::{MethodFilter, on},
 };
@@ -388,8 +387,10 @@ impl Operations {
         let operation = Operation { method, path, access: access.into(), body_bytes_max };
         let filter = Method::try_from(method).ok().and_then(|method| MethodFilter::try_from(method).ok());
         let filter = filter.expect("operations have methods that the router knows");
-        let authorize = from_fn_with_state(Authorize { app: self.app.clone(), operation }, authorize);
-        self.router = self.router.route(path, on(filter, handler).route_layer(authorize));
+        // Not a layer: each layer costs every request several allocations.
+        let authorized =
+            move |State(app), request| async move { Authorize { app, operation }.answer(handler, request).await };
+        self.router = self.router.route(path, on(filter, authorized));
         self.list.push(operation);
         self
     }
@@ -454,14 +455,14 @@ struct Authorize {
     operation: Operation,
 }
 
-async fn authorize(State(authorize): State<Authorize>, request: Request, next: Next) -> Response {
-    match authorize.admit(request).await {
-        Ok(request) => next.run(request).await,
-        Err(problem) => problem.into_response(),
-    }
-}
-
 impl Authorize {
+    async fn answer<T>(&self, handler: impl Handler<T, App>, request: Request) -> Response {
+        match self.admit(request).await {
+            Ok(request) => handler.call(request, self.app.clone()).await,
+            Err(problem) => problem.into_response(),
+        }
+    }
+
     /// Returns the request if its caller may use the operation.
     async fn admit(&self, request: Request) -> Result<Request, Problem> {
         // A proxy that asks a gate passes on what its client sent, which may be anything.
@@ -470,7 +471,8 @@ impl Authorize {
             Some(token) => {
                 let context = call::context(request.extensions());
                 let deadline = Deadline::of(&context, request.headers())?;
-                self.check_customer(&context, &token, deadline).await?;
+                // Boxed, so that the future of every other request stays small.
+                Box::pin(self.check_customer(&context, &token, deadline)).await?;
             }
             None => self.check(&request)?,
         }
@@ -527,10 +529,7 @@ impl CheckRoute {
     }
 
     pub async fn answer(&self, request: Request) -> Response {
-        match self.0.admit(request).await {
-            Ok(request) => limits::check::check.call(request, self.0.app.clone()).await,
-            Err(problem) => problem.into_response(),
-        }
+        self.0.answer(limits::check::check, request).await
     }
 }
 
