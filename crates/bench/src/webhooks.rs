@@ -29,6 +29,8 @@ const RATES_PER_S: [u32; 2] = [40, 200];
 const OUTSTANDING_MAX: usize = 1_000;
 /// The size of a payload without its number.
 const PAYLOAD_BYTES: usize = 200;
+/// Nodes close idle connections, so one that was not used for this long is opened again.
+const IDLE_MAX: Duration = Duration::from_secs(20);
 const DAY: Duration = Duration::from_secs(86_400);
 /// How many endpoints a message goes to if it goes to several.
 const COPIES: u32 = 10;
@@ -53,7 +55,9 @@ struct Apps {
 
 /// A publisher's connections, one to each node.
 struct Publisher {
-    connections: Vec<Connection>,
+    /// Each with the time of its last use.
+    connections: Vec<(Connection, Instant)>,
+    addresses: Vec<String>,
     through: Through,
 }
 
@@ -96,13 +100,17 @@ async fn leader(target: &Target, app: &str) -> usize {
     0
 }
 
+async fn connect(address: &str) -> (Connection, Instant) {
+    (Connection::open(address).await.expect("every node listens"), Instant::now())
+}
+
 impl Publisher {
     async fn open(target: &Target, through: Through) -> Publisher {
         let mut connections = Vec::new();
         for address in &target.addresses {
-            connections.push(Connection::open(address).await.expect("every node listens"));
+            connections.push(connect(address).await);
         }
-        Publisher { connections, through }
+        Publisher { connections, addresses: target.addresses.clone(), through }
     }
 
     /// Returns whether the message was accepted.
@@ -112,7 +120,12 @@ impl Publisher {
             Through::Leader => apps.leaders[number % apps.leaders.len()],
             Through::AnyNode => number % self.connections.len(),
         };
-        let accepted = matches!(self.connections[place].call(&apps.message(number)).await, Ok(202));
+        if self.connections[place].1.elapsed() > IDLE_MAX {
+            self.connections[place] = connect(&self.addresses[place]).await;
+        }
+        let (connection, used) = &mut self.connections[place];
+        *used = Instant::now();
+        let accepted = matches!(connection.call(&apps.message(number)).await, Ok(202));
         if !accepted {
             board.withdraw(number);
         }
