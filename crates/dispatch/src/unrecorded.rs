@@ -24,8 +24,9 @@ const WEIGHT_MIN: usize = UNRECORDED_BYTES_MAX / UNRECORDED_MAX;
 /// How soon an outcome must be recorded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Urgency {
-    /// Something follows from it: a retry, a notice, or the next message of a queue.
+    /// It is a failure, or the next message of a queue waits for it.
     Now,
+    /// It may wait for others, see [`REPORT_EVERY`].
     Soon,
 }
 

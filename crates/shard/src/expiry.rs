@@ -47,7 +47,7 @@ struct Begun {
 }
 
 impl Pace {
-    /// A job sends at most `job_rate` messages a second.
+    /// A job sends up to `job_rate` messages a second. If expiry itself needs more entries, each may take a piece along.
     pub(crate) fn new(now: Instant, job_rate: u32) -> Pace {
         Pace {
             rows_max: ROWS_MAX,
