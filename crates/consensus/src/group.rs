@@ -16,7 +16,6 @@ use onceward_core::{
     codec,
     command::{Command, EntryBatch, Reply},
     faults::{self, Fault},
-    machine::NextDue,
     rows::{ReadRows, RowsError},
     seams::Clock,
     time::ShardTime,
@@ -367,7 +366,7 @@ impl Group {
     }
 
     /// The first due time among the shard's rows.
-    pub fn next_due(&self) -> Result<Option<NextDue>, RowsError> {
+    pub fn next_due(&self) -> Result<Option<ShardTime>, RowsError> {
         self.inner.state.next_due()
     }
 

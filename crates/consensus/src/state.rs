@@ -19,7 +19,7 @@ use onceward_core::{
     cluster::ShardId,
     command::Reply,
     limits::AppliedLimits,
-    machine::{Machine, NextDue},
+    machine::Machine,
     rows::{ReadRows, RowsError},
     time::ShardTime,
 };
@@ -163,7 +163,7 @@ impl State {
         self.read(|rows| Machine::new(self.shard).clock(rows))
     }
 
-    pub(crate) fn next_due(&self) -> Result<Option<NextDue>, RowsError> {
+    pub(crate) fn next_due(&self) -> Result<Option<ShardTime>, RowsError> {
         self.read(|rows| Machine::new(self.shard).next_due(rows))
     }
 

@@ -19,8 +19,8 @@ use crate::{
     system::{SystemCommand, SystemReply},
     time::ShardTime,
     webhooks::{
-        Action, AppId, AppRef, CopyOperational, DeliveryOutcome, NOTICE_ROWS, NewMessage, RecordOutcomes,
-        WebhookCommand, WebhookReply,
+        Action, AppId, AppRef, CopyOperational, DeliveryOutcome, NOTICE_ROWS, NewMessage, PIECE_WORK_MAX,
+        RecordOutcomes, WebhookCommand, WebhookReply,
     },
 };
 
@@ -70,6 +70,8 @@ pub enum Command {
     SettleRecord(SettleRecordCommand),
     Spend(SpendCommand),
     Credit(CreditCommand),
+    /// Lets the job or removal go on whose turn it is.
+    RunPieces,
 }
 
 /// The reply to a [`Command`]. The table below says which reply belongs to which command.
@@ -108,6 +110,7 @@ pub enum Reply {
     SettleRecord(SettleRecordReply),
     /// The spends were taken.
     Spend,
+    RunPieces,
 }
 
 operations! {
@@ -188,7 +191,7 @@ impl Command {
     /// operational endpoints; data shards have everything else.
     pub(crate) fn belongs_on(&self, shard: ShardId) -> bool {
         match self {
-            Command::Expire { .. } => true,
+            Command::Expire { .. } | Command::RunPieces => true,
             Command::System(_) => shard.is_system(),
             Command::Webhook(command) => command.action.is_of_system() == shard.is_system(),
             Command::Check(_)
@@ -232,6 +235,7 @@ impl Command {
             | Command::DeleteRecord(_)
             | Command::SettleRecord(_)
             | Command::Expire { .. }
+            | Command::RunPieces
             | Command::RecordOutcomes(_)
             | Command::CopyPolicies(_)
             | Command::CopyOperational(_)
@@ -262,6 +266,7 @@ impl Command {
             Command::Settle(_)
             | Command::CopyPolicies(_)
             | Command::Expire { .. }
+            | Command::RunPieces
             | Command::System(_)
             | Command::RecordOutcomes(_)
             | Command::CopyOperational(_)
@@ -298,6 +303,7 @@ impl Command {
                 ROWS_OF_OTHERS + NOTICE_ROWS
             }
             Command::Expire { limit, .. } => *limit as usize,
+            Command::RunPieces => PIECE_WORK_MAX,
             Command::Spend(spend) => spend.items.len(),
             _ => ROWS_OF_OTHERS,
         }
@@ -317,7 +323,7 @@ impl Command {
                 Command::Refund(refund) => refund.policy.len() + refund.key.len() + refund.request_id.len(),
                 Command::Reset(reset) => reset.policy.len() + reset.key.len(),
                 Command::Credit(credit) => credit.policy.len() + credit.key.len(),
-                Command::Settle(_) | Command::Expire { .. } => 0,
+                Command::Settle(_) | Command::Expire { .. } | Command::RunPieces => 0,
                 Command::Begin(begin) => {
                     let id = match &begin.attempt {
                         AttemptId::Given(id) => id.len(),

@@ -96,6 +96,10 @@ impl Machine {
                 Reply::CopyPolicies { synced_revision: command.apply(&mut self.turn(rows, now))? }
             }
             Command::Expire { up_to, limit } => Reply::Expire { removed: self.expire(rows, now, *up_to, *limit)? },
+            Command::RunPieces => {
+                self.webhook_tx(rows, now).run_pieces()?;
+                Reply::RunPieces
+            }
             Command::System(command) => Reply::System(command.apply(rows)?),
             Command::Begin(command) => Reply::Begin(command.apply(&mut self.record_tx(rows, now))?),
             Command::Complete(command) => {
@@ -160,18 +164,10 @@ impl Machine {
         self.clock.map_or_else(|| clock(rows), Ok)
     }
 
-    /// The first row that is due, now or later.
-    pub fn next_due(&self, rows: &dyn ReadRows) -> Result<Option<NextDue>, RowsError> {
+    /// When the first row of the expiry table is due.
+    pub fn next_due(&self, rows: &dyn ReadRows) -> Result<Option<ShardTime>, RowsError> {
         next_due(rows)
     }
-}
-
-/// What `Expire` handles next.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct NextDue {
-    pub at: ShardTime,
-    /// It is a job that goes on, and no row that expires.
-    pub is_job: bool,
 }
 
 pub(crate) fn clock(rows: &(impl ReadRows + ?Sized)) -> Result<ShardTime, RowsError> {
@@ -182,15 +178,7 @@ pub(crate) fn succession(rows: &(impl ReadRows + ?Sized)) -> Result<Succession, 
     Ok(read(rows, &keys::SUCCESSION)?.unwrap_or_default())
 }
 
-pub(crate) fn next_due(rows: &dyn ReadRows) -> Result<Option<NextDue>, RowsError> {
+pub(crate) fn next_due(rows: &dyn ReadRows) -> Result<Option<ShardTime>, RowsError> {
     let first = rows.scan(Table::Expiry, &[], None, 1)?;
-    let found = first.first().and_then(|(key, _)| keys::parse_due(key));
-    Ok(found.map(|(at, row)| NextDue { at, is_job: Kind::of(&row) == Some(Kind::Job) }))
-}
-
-/// Whether a job is among the first `limit` rows that are due at `up_to`.
-pub fn has_due_job(rows: &dyn ReadRows, up_to: ShardTime, limit: u32) -> Result<bool, RowsError> {
-    let first = rows.scan(Table::Expiry, &[], None, limit as usize)?;
-    let mut filed = first.iter().filter_map(|(key, _)| keys::parse_due(key));
-    Ok(filed.any(|(at, row)| at <= up_to && Kind::of(&row) == Some(Kind::Job)))
+    Ok(first.first().and_then(|(key, _)| keys::parse_due(key)).map(|(at, _)| at))
 }

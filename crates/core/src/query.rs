@@ -183,9 +183,7 @@ pub fn answer(shard: ShardId, rows: &dyn ReadRows, query: &Query) -> Result<Answ
         return Ok(Answer::Misrouted);
     }
     Ok(match query {
-        Query::Clock => {
-            Answer::Clock { clock: machine::clock(rows)?, next_due: machine::next_due(rows)?.map(|next| next.at) }
-        }
+        Query::Clock => Answer::Clock { clock: machine::clock(rows)?, next_due: machine::next_due(rows)? },
         Query::SyncedRevision => Answer::SyncedRevision(limits::synced_revision(rows)?),
         Query::Policy { name } => Answer::Policy(system::policy(rows, name)?),
         Query::Policies { after, limit } => {

@@ -84,7 +84,7 @@ pub struct Tuning {
     pub waiters_max: usize,
     /// With less than this free on the disk, the node refuses commands that add data. 0 turns this off.
     pub min_free_bytes: u64,
-    /// How many messages a job sends again in a second, at most.
+    /// How many messages the jobs of a shard send again in a second, at most.
     pub job_rate: u32,
 }
 

@@ -51,6 +51,7 @@ mod operational;
 mod outcome;
 mod peer_port;
 mod pending;
+mod pieces;
 mod places;
 mod policies;
 mod reconcile;

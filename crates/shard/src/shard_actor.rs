@@ -1,6 +1,6 @@
 //! A shard on this node: the handle that others call, and the actor that turns queued commands into log entries.
 //!
-//! The actor only decides when to propose, and keeps the expiry timer. Other tasks wait for replication, the state is
+//! The actor only decides when to propose, and keeps the timer for what comes due. Other tasks wait for replication, the state is
 //! in the group, and the queue survives a crash of the actor.
 
 use std::{
@@ -18,9 +18,9 @@ use onceward_core::{
     command::{Command, Reply},
     faults::{self, Fault},
     limits::{CheckCommand, CheckReply, DecodedPolicies, LeaderBuckets},
-    machine::{NextDue, has_due_job},
+    rows::RowsError,
     time::ShardTime,
-    webhooks::{bounds::ENDPOINTS_MAX, endpoints_of},
+    webhooks::{bounds::ENDPOINTS_MAX, endpoints_of, next_piece},
 };
 use onceward_trace::{Span, SpanKind};
 use parking_lot::Mutex;
@@ -33,10 +33,10 @@ use tokio::{
 use tracing::{debug, error, warn};
 
 use crate::{
-    clock,
-    expiry::Pace,
+    clock, expiry,
     outcome::{NotApplied, Outcome, Ticket},
     pending::{Job, Pending},
+    pieces,
     surroundings::Surroundings,
     touches::Touches,
     waiting::Waiting,
@@ -51,11 +51,11 @@ const LOG_SPENDS_AGAIN: Duration = Duration::from_millis(100);
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How soon after a change the expiry table is scanned again, so that rows that come due in between share one entry.
 /// Commands check due times themselves, so a row that is removed late is never used.
-const EXPIRY_SCAN_DELAY: Duration = Duration::from_millis(100);
+const SCAN_DELAY: Duration = Duration::from_millis(100);
 /// The next scan of a leader that has lost its majority.
-const EXPIRY_SCAN_AGAIN: Duration = Duration::from_secs(1);
-/// The longest pause between two scans of the expiry table.
-const EXPIRY_SLEEP_MAX: Duration = Duration::from_secs(3600);
+const SCAN_AGAIN: Duration = Duration::from_secs(1);
+/// The longest pause between two scans.
+const SCAN_SLEEP_MAX: Duration = Duration::from_secs(3600);
 
 /// Reads from other nodes that may wait for one shard. They don't count against the connection's limit, so a slow shard
 /// doesn't block reads of others.
@@ -91,10 +91,12 @@ pub(crate) enum Message {
     Leadership,
     /// The shard clock was recovered, or could not be.
     ClockRecovered,
-    /// Look at the expiry table.
-    ScanExpiry,
+    /// Look for rows that expire and for pieces that are due.
+    Scan,
     /// The `Expire` under way was resolved.
     Expired,
+    /// The same for `RunPieces`.
+    RanPieces,
     /// A check was answered from memory, and nothing was waiting to be logged.
     Spent,
     /// Log what was answered from memory.
@@ -268,7 +270,7 @@ impl Shard {
     /// How long the first due row has been waiting; `None` if none is due or this node doesn't lead.
     pub(crate) fn expiry_late(&self) -> Option<Duration> {
         self.leads().ok()?;
-        let (now, due) = (self.group.shard_clock()?, self.group.next_due().ok()??.at);
+        let (now, due) = (self.group.shard_clock()?, self.group.next_due().ok()??);
         (due < now).then(|| Duration::from_micros(now.since_us(due)))
     }
 
@@ -276,7 +278,7 @@ impl Shard {
     pub(crate) fn clock_now(&self) -> Option<ShardTime> {
         let now = self.group.shard_clock();
         if now.is_none() {
-            self.tell(Message::ScanExpiry);
+            self.tell(Message::Scan);
         }
         now
     }
@@ -318,7 +320,8 @@ pub(crate) struct ShardActorState {
     spends_timer: bool,
     /// A clock recovery is under way.
     recovering_clock: bool,
-    expiry: Pace,
+    expiry: expiry::Pace,
+    pieces: pieces::Pace,
     scan: Option<(Instant, AbortHandle)>,
     leadership_watch: AbortHandle,
 }
@@ -337,14 +340,15 @@ impl Actor for ShardActor {
         let watch = tokio::spawn(async move {
             while leadership.changed().await.is_ok() && myself.cast(Message::Leadership).is_ok() {}
         });
-        let expiry = Pace::new(Instant::now(), shard.surroundings.tuning.job_rate);
+        let pieces = pieces::Pace::new(Instant::now(), shard.surroundings.tuning.job_rate);
         Ok(ShardActorState {
             shard,
             began_term: 0,
             logs_spends: false,
             spends_timer: false,
             recovering_clock: false,
-            expiry,
+            expiry: expiry::Pace::new(Instant::now()),
+            pieces,
             scan: None,
             leadership_watch: watch.abort_handle(),
         })
@@ -370,24 +374,28 @@ impl Actor for ShardActor {
             }
             Message::Proposed => {
                 state.flush(&myself);
-                state.scan_within(EXPIRY_SCAN_DELAY, &myself);
+                state.scan_within(SCAN_DELAY, &myself);
             }
             Message::Leadership => {
                 let term = state.shard.leadership.borrow().term;
                 state.shard.buckets.lock().enter(term);
                 state.flush(&myself);
-                state.scan_within(EXPIRY_SCAN_DELAY, &myself);
+                state.scan_within(SCAN_DELAY, &myself);
             }
             Message::ClockRecovered => {
                 state.recovering_clock = false;
                 state.flush(&myself);
             }
-            Message::ScanExpiry => {
+            Message::Scan => {
                 state.scan = None;
-                state.scan_expiry(&myself)?;
+                state.scan(&myself)?;
             }
             Message::Expired => {
                 let rest = state.expiry.end(Instant::now(), state.shard.group.apply_stats().time);
+                state.scan_within(rest, &myself);
+            }
+            Message::RanPieces => {
+                let rest = state.pieces.end(Instant::now());
                 state.scan_within(rest, &myself);
             }
             #[cfg(test)]
@@ -460,7 +468,7 @@ impl ShardActorState {
         });
     }
 
-    /// Schedules a scan of the expiry table within `delay`, unless one is due earlier.
+    /// Schedules a scan within `delay`, unless one is due earlier.
     fn scan_within(&mut self, delay: Duration, myself: &ActorRef<Message>) {
         let at = Instant::now() + delay;
         if self.scan.as_ref().is_some_and(|(planned, _)| *planned <= at) {
@@ -469,59 +477,77 @@ impl ShardActorState {
         let myself = myself.clone();
         let timer = tokio::spawn(async move {
             tokio::time::sleep_until(at).await;
-            let _ = myself.cast(Message::ScanExpiry);
+            let _ = myself.cast(Message::Scan);
         });
         if let Some((_, earlier)) = self.scan.replace((at, timer.abort_handle())) {
             earlier.abort();
         }
     }
 
-    /// If this node leads the shard: proposes an `Expire` if a row is due, otherwise schedules the next scan.
-    fn scan_expiry(&mut self, myself: &ActorRef<Message>) -> Result<(), ActorProcessingErr> {
-        if self.expiry.is_under_way() {
-            return Ok(());
-        }
+    /// If this node leads the shard: proposes what is due, and schedules the next scan.
+    fn scan(&mut self, myself: &ActorRef<Message>) -> Result<(), ActorProcessingErr> {
         match self.shard.leads() {
             Ok(()) => {}
             // No message comes when this leader regains its majority.
             Err(NotApplied::NoQuorum) => {
-                self.scan_within(EXPIRY_SCAN_AGAIN, myself);
+                self.scan_within(SCAN_AGAIN, myself);
                 return Ok(());
             }
             Err(_) => return Ok(()),
         }
         let Some(now) = self.shard.group.shard_clock() else {
             self.recover_clock(myself);
-            self.scan_within(EXPIRY_SCAN_DELAY, myself);
+            self.scan_within(SCAN_DELAY, myself);
             return Ok(());
         };
-        let Some(NextDue { at: due, is_job }) = self.shard.group.next_due()? else { return Ok(()) };
-        if due > now {
-            let sleep = Duration::from_micros(due.since_us(now)).clamp(Duration::from_millis(1), EXPIRY_SLEEP_MAX);
-            self.scan_within(sleep, myself);
-            return Ok(());
+        self.expire_if_due(now, myself)?;
+        self.run_pieces_if_due(now, myself)?;
+        Ok(())
+    }
+
+    /// Whether something that is `due` may begin. If it isn't due yet or has to `rest`, a scan is scheduled for then.
+    fn may_begin(&mut self, due: ShardTime, now: ShardTime, rest: Duration, myself: &ActorRef<Message>) -> bool {
+        let wait = Duration::from_micros(due.since_us(now)).max(rest);
+        if !wait.is_zero() {
+            self.scan_within(wait.clamp(Duration::from_millis(1), SCAN_SLEEP_MAX), myself);
         }
-        let rest = self.expiry.rest(Instant::now(), is_job);
-        if !rest.is_zero() {
-            self.scan_within(rest, myself);
-            return Ok(());
+        wait.is_zero()
+    }
+
+    fn expire_if_due(&mut self, now: ShardTime, myself: &ActorRef<Message>) -> Result<(), RowsError> {
+        if !self.expiry.is_under_way()
+            && let Some(due) = self.shard.group.next_due()?
+            && self.may_begin(due, now, self.expiry.rest(Instant::now()), myself)
+        {
+            let late = Duration::from_micros(now.since_us(due));
+            let limit = self.expiry.begin(late, Instant::now(), self.shard.group.apply_stats().time);
+            self.execute_own(Command::Expire { up_to: now, limit }, Nudge::new(myself, Message::Expired));
         }
-        let late = Duration::from_micros(now.since_us(due));
-        let limit = self.expiry.begin(late, is_job, Instant::now(), self.shard.group.apply_stats().time);
-        if is_job || self.shard.group.read(|rows| has_due_job(rows, now, limit))? {
-            self.expiry.note_job(late, Instant::now());
+        Ok(())
+    }
+
+    fn run_pieces_if_due(&mut self, now: ShardTime, myself: &ActorRef<Message>) -> Result<(), RowsError> {
+        if !self.pieces.is_under_way()
+            && let Some(due) = self.shard.group.read(|rows| next_piece(rows))?
+            && self.may_begin(due, now, self.pieces.rest(Instant::now()), myself)
+        {
+            self.pieces.begin(Instant::now());
+            self.execute_own(Command::RunPieces, Nudge::new(myself, Message::RanPieces));
         }
-        let command = Command::Expire { up_to: now, limit };
-        let (shard, nudge) = (self.shard.clone(), Nudge::new(myself, Message::Expired));
+        Ok(())
+    }
+
+    /// Executes a command for which no caller waits.
+    fn execute_own(&self, command: Command, then: Nudge) {
+        let shard = self.shard.clone();
         tokio::spawn(async move {
             let outcome = shard.execute(command, Instant::now() + PROPOSAL_TIMEOUT).await;
-            debug!(shard = %shard.id, ?outcome, "expired");
+            debug!(shard = %shard.id, ?outcome, "handled what was due");
             if let Outcome::Applied(Reply::Expire { removed }) = outcome {
                 shard.surroundings.stats.rows_expired.add(removed.into());
             }
-            drop(nudge);
+            drop(then);
         });
-        Ok(())
     }
 }
 

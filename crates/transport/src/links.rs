@@ -18,7 +18,7 @@ use crate::error::TransportError;
 
 /// The version of everything on the wire: the handshake, the frames and the bodies that other crates put into them.
 /// Nodes with different versions refuse each other.
-pub const PROTOCOL_VERSION: u16 = 4;
+pub const PROTOCOL_VERSION: u16 = 5;
 
 /// What a node says about itself when a connection begins. Both sides send theirs, and the handshake authenticates it.
 ///

@@ -97,6 +97,10 @@ pub enum Kind {
     Numbered = 43,
     /// How far a consumer has read an endpoint's messages.
     Consumer = 44,
+    /// The next piece of a job or a removal, by its due time.
+    Piece = 45,
+    /// The due time of the first piece.
+    NextPiece = 46,
 }
 
 impl Kind {
@@ -109,7 +113,7 @@ impl Kind {
     /// The kind of a row by its key.
     pub fn of(key: &[u8]) -> Option<Kind> {
         /// In the order of their tags, which begin at 1.
-        static KINDS: [Kind; 44] = [
+        static KINDS: [Kind; 46] = [
             Kind::Clock,
             Kind::SyncedRevision,
             Kind::PolicyChain,
@@ -154,6 +158,8 @@ impl Kind {
             Kind::Queued,
             Kind::Numbered,
             Kind::Consumer,
+            Kind::Piece,
+            Kind::NextPiece,
         ];
         let tag = *key.first()?;
         KINDS.get(usize::from(tag).checked_sub(1)?).copied()
@@ -183,6 +189,7 @@ pub static IDS: Bytes = Bytes::from_static(&[Kind::Ids as u8]);
 pub static EVENT_TYPES: Bytes = Bytes::from_static(&[Kind::EventTypes as u8]);
 pub static GATES: Bytes = Bytes::from_static(&[Kind::Gates as u8]);
 pub static SUCCESSION: Bytes = Bytes::from_static(&[Kind::Succession as u8]);
+pub static NEXT_PIECE: Bytes = Bytes::from_static(&[Kind::NextPiece as u8]);
 pub static OPERATIONAL_REVISION: Bytes = Bytes::from_static(&[Kind::OperationalRevision as u8]);
 
 pub fn policy_chain(name: &str) -> Bytes {
@@ -451,6 +458,15 @@ pub fn due(at: ShardTime, row: &[u8]) -> Bytes {
 pub fn parse_due(key: &Bytes) -> Option<(ShardTime, Bytes)> {
     let at = u64::from_be_bytes(key.get(..DUE_LEN)?.try_into().ok()?);
     Some((ShardTime(at), key.slice(DUE_LEN..)))
+}
+
+/// The next piece of the job or removal with this row.
+pub fn piece(at: ShardTime, row: &[u8]) -> Bytes {
+    of_ids(Kind::Piece, &[], &due(at, row))
+}
+
+pub fn parse_piece(key: &Bytes) -> Option<(ShardTime, Bytes)> {
+    key.starts_with(&Kind::Piece.prefix()).then(|| parse_due(&key.slice(1..)))?
 }
 
 /// The policy and the key of a bucket's row.

@@ -143,7 +143,7 @@ pub(super) fn delete(tx: &mut WebhookTx<'_>, app: &AppRef) -> Changed {
         tx.touch(endpoint);
     }
     tx.subscribers.forget(found.id);
-    tx.clear_app(found.id);
+    tx.clear_app(found.id)?;
     Ok(WebhookReply::Done)
 }
 

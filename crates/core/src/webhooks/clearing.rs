@@ -7,17 +7,17 @@ use super::{
     dispatch::EndpointKey,
     id::{AppId, DeliveryAttemptId, EndpointId},
     outcome::DeliveryStatus,
+    pieces::Progress,
     rows::{AttemptRow, ClearedTo, DeliveryRow},
     transaction::WebhookTx,
 };
 use crate::{
     codec::keys::{self, Kind},
-    expire::Verdict,
     rows::{RowsError, Table, corrupt, decode},
 };
 
-/// The work of one piece, in the units of [`WebhookTx::work`], so that an entry doesn't delay the next ones.
-const PIECE_WORK_MAX: usize = 1_024;
+/// The work of one piece, in the units of [`WebhookTx::work`]. A job's piece causes about as much.
+pub(crate) const PIECE_WORK_MAX: usize = 256;
 /// Rows read at a time: at most half a megabyte, as an attempt contains the receiver's answer.
 const CHUNK_ROWS: usize = 32;
 /// All kinds of rows whose keys begin with an application's id. Rows of the first three kinds are removed with their
@@ -46,23 +46,23 @@ const KINDS_OF_ENDPOINT: [Kind; 6] =
 
 impl WebhookTx<'_> {
     /// Starts the removal of a deleted application's rows.
-    pub(super) fn clear_app(&mut self, app: AppId) {
-        self.clear(keys::clearing_app(app), keys::rows_of_app(Kind::Endpoint, app));
+    pub(super) fn clear_app(&mut self, app: AppId) -> Result<(), RowsError> {
+        self.clear(keys::clearing_app(app), keys::rows_of_app(Kind::Endpoint, app))
     }
 
     /// Starts the removal of a deleted endpoint's pending deliveries and of its lists.
-    pub(super) fn clear_endpoint(&mut self, endpoint: EndpointKey) {
+    pub(super) fn clear_endpoint(&mut self, endpoint: EndpointKey) -> Result<(), RowsError> {
         let first = keys::rows_of_endpoint(KINDS_OF_ENDPOINT[0], endpoint);
-        self.clear(keys::clearing_endpoint(endpoint), first);
+        self.clear(keys::clearing_endpoint(endpoint), first)
     }
 
-    fn clear(&mut self, row: Bytes, from: Bytes) {
-        self.file(&row, self.now);
-        self.put(row, &ClearedTo(Some(from)));
+    fn clear(&mut self, row: Bytes, from: Bytes) -> Result<(), RowsError> {
+        self.put(row.clone(), &ClearedTo(Some(from)));
+        self.begin_pieces(&row)
     }
 
     /// Removes the next piece. `row` names the deleted application or endpoint.
-    pub(super) fn clear_on(&mut self, row: &[u8], cleared_to: ClearedTo) -> Result<Verdict, RowsError> {
+    pub(super) fn clear_on(&mut self, row: &Bytes, cleared_to: ClearedTo) -> Result<Progress, RowsError> {
         let prefixes = prefixes(row)?;
         let ClearedTo(mut last) = cleared_to;
         let first = match &last {
@@ -71,18 +71,24 @@ impl WebhookTx<'_> {
         };
         let first = first.ok_or_else(|| corrupt(Table::State, row, "cleared to a row of something else"))?;
         for prefix in &prefixes[first..] {
-            if !self.remove_rows(prefix, &mut last)? {
-                self.put(Bytes::copy_from_slice(row), &ClearedTo(last));
-                return Ok(Verdict::FileAt(self.now.plus_us(1)));
+            if !self.remove_rows(prefix, &mut last, PIECE_WORK_MAX)? {
+                self.put(row.clone(), &ClearedTo(last));
+                return Ok(Progress::GoesOn);
             }
         }
-        Ok(Verdict::Remove)
+        self.delete(row.clone());
+        Ok(Progress::Ended)
     }
 
     /// Removes the rows that begin with `prefix`, starting after `last`, and sets `last` to the last removed row.
-    /// False: this piece is large enough, and there may be more rows.
-    pub(super) fn remove_rows(&mut self, prefix: &[u8], last: &mut Option<Bytes>) -> Result<bool, RowsError> {
-        while self.work() < PIECE_WORK_MAX {
+    /// False: the work has reached `work_max`, and there may be more rows.
+    pub(super) fn remove_rows(
+        &mut self,
+        prefix: &[u8],
+        last: &mut Option<Bytes>,
+        work_max: usize,
+    ) -> Result<bool, RowsError> {
+        while self.work() < work_max {
             let behind = last.as_deref().filter(|last| last.starts_with(prefix));
             let found = self.rows.scan(Table::State, prefix, behind, CHUNK_ROWS)?;
             let is_end = found.len() < CHUNK_ROWS;

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::{
     endpoint::{EndpointSpec, Headers},
-    id::{AppId, EndpointId, MessageId},
+    id::{AppId, EndpointId, Id, MessageId},
     rows::{AppRow, DeliveryRow, EndpointRow, EndpointState},
     sealed::Sealed,
     secret::Secret,
@@ -28,6 +28,18 @@ pub struct EndpointKey {
 pub struct DueItem {
     pub at: ShardTime,
     pub message: MessageId,
+}
+
+impl DueItem {
+    /// Sorts before all deliveries that are due at this time.
+    pub fn before(at: ShardTime) -> DueItem {
+        DueItem { at, message: MessageId(Id::ZERO) }
+    }
+
+    /// Whether it became due when its message was published.
+    pub fn is_new(&self) -> bool {
+        self.at == self.message.0.at()
+    }
 }
 
 /// A due delivery and the size of its payload, which is known without reading it.

@@ -262,7 +262,7 @@ impl DeleteEndpoint {
         }
         tx.subscribers.forget(app.id);
         tx.touch(found.key);
-        tx.clear_endpoint(found.key);
+        tx.clear_endpoint(found.key)?;
         app.row.endpoints = app.row.endpoints.saturating_sub(1);
         tx.put(keys::app(app.id), &app.row);
         operational::note_change(tx, app.id)?;

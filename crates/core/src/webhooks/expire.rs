@@ -1,5 +1,4 @@
-//! Handles due rows of webhooks. Messages are removed after their retention, stored replies and tokens after their time, and the
-//! rows of deleted applications and endpoints piece by piece. Jobs go on.
+//! Handles due rows of webhooks. Messages are removed after their retention, and stored replies, tokens and ended jobs after their time.
 
 use super::{
     dispatch::EndpointKey,
@@ -16,6 +15,8 @@ use crate::{
 
 /// More than a message can have: each of its deliveries is for another endpoint, also one that was deleted since.
 const DELIVERIES_MAX: usize = 1 << 16;
+/// The work of removing a message at a time, in the units of [`WebhookTx::work`].
+const MESSAGE_WORK_MAX: usize = 1_024;
 /// How often a message is checked that is kept beyond its retention because it still has to be delivered.
 const PINNED_US: u64 = 3_600_000_000;
 
@@ -31,10 +32,11 @@ impl WebhookTx<'_> {
                 let is_over = request.expires_at <= self.now;
                 Ok(if is_over { Verdict::Remove } else { Verdict::FileAt(request.expires_at) })
             }
-            Some(Kind::Job) => self.continue_job(row, decode(row, &value)?),
+            Some(Kind::Job) => self.expire_job(row, decode(row, &value)?),
             // These are filed once, for their end.
             Some(Kind::PortalToken | Kind::DeletedEndpoint) => Ok(Verdict::Remove),
-            _ => self.clear_on(row, decode(row, &value)?),
+            // A removal that began when pieces had no queue of their own.
+            _ => self.begin_pieces(row).map(|()| Verdict::Leave),
         }
     }
 
@@ -61,7 +63,7 @@ impl WebhookTx<'_> {
         }
         // Each round starts at the beginning, because a message has few of these rows.
         for prefix in [keys::attempts_of(app, id), keys::deliveries_of(app, id)] {
-            if !self.remove_rows(&prefix, &mut None)? {
+            if !self.remove_rows(&prefix, &mut None, MESSAGE_WORK_MAX)? {
                 return Ok(Verdict::FileAt(self.now.plus_us(1)));
             }
         }

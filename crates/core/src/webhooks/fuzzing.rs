@@ -41,7 +41,7 @@ pub fn row(kind: Kind, row: &[u8]) -> bool {
         Kind::Queue => survives::<QueueRow>(row).is_some(),
         Kind::Queued => survives::<QueuedRow>(row).is_some(),
         Kind::EventTypes => survives::<EventTypesRow>(row).is_some(),
-        Kind::OperationalRevision | Kind::Consumer => survives::<u64>(row).is_some(),
+        Kind::OperationalRevision | Kind::Consumer | Kind::NextPiece => survives::<u64>(row).is_some(),
         Kind::Message => {
             let Some(message) = survives::<MessageRow>(row) else { return false };
             assert!(message.payload_expires_at.is_some() || message.next_expiry() == message.expires_at);
@@ -58,6 +58,7 @@ pub fn row(kind: Kind, row: &[u8]) -> bool {
         Kind::Due => survives::<u32>(row).is_some(),
         // Whatever bytes, as they came in.
         Kind::Payload => true,
+        Kind::Piece => row.is_empty(),
         _ => false,
     }
 }
@@ -86,12 +87,12 @@ mod tests {
                 continue;
             };
             let kind = Kind::of(&bytes(key)).expect("a kind");
-            let is_newer = (Kind::Job as u8..=Kind::Consumer as u8).contains(&(kind as u8));
+            let is_newer = (Kind::Job as u8..=Kind::NextPiece as u8).contains(&(kind as u8));
             if (Kind::Ids as u8..=Kind::OperationalRevision as u8).contains(&(kind as u8)) || is_newer {
                 assert!(row(kind, &bytes(value)), "{kind:?} {value}");
                 kinds.insert(kind as u8);
             }
         }
-        assert_eq!(kinds.len(), 25, "every kind of row of webhooks is in the golden files");
+        assert_eq!(kinds.len(), 27, "every kind of row of webhooks is in the golden files");
     }
 }

@@ -13,6 +13,7 @@ use super::{
     id::{AppId, EndpointId, Id, JobId, MessageId},
     names::{AppRef, EndpointRef},
     outcome::DeliveryStatus,
+    pieces::Progress,
     query::MessageFilter,
     rows::{DeliveryRow, EndpointRow, EndpointState, MessageRow},
     transaction::WebhookTx,
@@ -25,8 +26,8 @@ use crate::{
     time::ShardTime,
 };
 
-/// How many deliveries of an endpoint may be due or queued when a job adds one. New messages wait behind no more than these.
-const AHEAD_MAX: usize = 512;
+/// How many deliveries of an endpoint may be due or queued when a job adds one.
+pub const AHEAD_MAX: usize = 512;
 /// If all of these are still due, a job waits as long again as it has waited since its last piece, within these bounds. So it
 /// goes on before a quick receiver runs out of messages, and costs little if the endpoint is disabled.
 const FULL_WAIT_US_MIN: u64 = 10_000;
@@ -93,6 +94,9 @@ pub(super) struct JobRow {
     /// All deliveries that were due earlier have ended. So nobody has to look for them again.
     #[serde(default)]
     pub ended_before: ShardTime,
+    /// Its next piece is in the queue. That of a cancelled job stays there until its turn.
+    #[serde(default)]
+    pub has_piece: bool,
 }
 
 /// A job in the API.
@@ -129,9 +133,10 @@ impl StartJob {
             updated_at: tx.now,
             created_wall_ms: stamp.wall_ms,
             ended_before: ShardTime::ZERO,
+            has_piece: false,
         };
         let id = JobId(tx.next_id(stamp.nonce)?);
-        Ok(run(tx, id, job, state))
+        run(tx, id, job, state)
     }
 }
 
@@ -157,7 +162,7 @@ impl ChangeJob {
                     return Err(Refusal::NoEndpoint.into());
                 }
                 let state = with_room(tx, endpoint)?;
-                Ok(run(tx, self.job, JobRow { state: JobState::Running, updated_at: tx.now, ..job }, state))
+                run(tx, self.job, JobRow { state: JobState::Running, updated_at: tx.now, ..job }, state)
             }
             _ => Ok(WebhookReply::Job(job.view(self.job))),
         }
@@ -173,14 +178,13 @@ fn with_room(tx: &WebhookTx<'_>, endpoint: EndpointKey) -> Changed<EndpointState
     Ok(state)
 }
 
-fn run(tx: &mut WebhookTx<'_>, id: JobId, job: JobRow, mut of_endpoint: EndpointState) -> WebhookReply {
+fn run(tx: &mut WebhookTx<'_>, id: JobId, job: JobRow, mut of_endpoint: EndpointState) -> Changed {
     let endpoint = EndpointKey { app: job.app, endpoint: job.endpoint };
     of_endpoint.jobs.push(id);
     tx.put(keys::endpoint_state(endpoint), &of_endpoint);
-    let row = keys::job(id);
-    tx.file(&row, tx.now);
-    tx.put(row, &job);
-    WebhookReply::Job(job.view(id))
+    let view = job.view(id);
+    tx.keep_running(keys::job(id), job)?;
+    Ok(WebhookReply::Job(view))
 }
 
 /// A row before the first message since `wall_ms`. Ids contain the shard's clock, so the place is found by halving.
@@ -206,31 +210,50 @@ fn first_since(tx: &WebhookTx<'_>, app: AppId, wall_ms: u64) -> Result<Bytes, Ro
 }
 
 impl WebhookTx<'_> {
+    /// Decides about a job whose row is due in the expiry table.
+    pub(super) fn expire_job(&mut self, row: &[u8], job: JobRow) -> Result<Verdict, RowsError> {
+        if job.state == JobState::Running {
+            // It was resumed, or it began when pieces had no queue of their own.
+            self.keep_running(Bytes::copy_from_slice(row), job)?;
+            return Ok(Verdict::Leave);
+        }
+        let gone_at = job.updated_at.plus_us(SHOWN_US);
+        Ok(if gone_at <= self.now { Verdict::Remove } else { Verdict::FileAt(gone_at) })
+    }
+
+    /// Stores a job that runs. However often it is resumed, it has one place in the queue of pieces.
+    fn keep_running(&mut self, row: Bytes, job: JobRow) -> Result<(), RowsError> {
+        if !job.has_piece {
+            self.begin_pieces(&row)?;
+        }
+        self.put(row, &JobRow { has_piece: true, ..job });
+        Ok(())
+    }
+
     /// Does the next piece of a job.
-    pub(super) fn continue_job(&mut self, row: &[u8], mut job: JobRow) -> Result<Verdict, RowsError> {
+    pub(super) fn continue_job(&mut self, row: &Bytes, mut job: JobRow) -> Result<Progress, RowsError> {
         if job.state != JobState::Running {
-            let gone_at = job.updated_at.plus_us(SHOWN_US);
-            return Ok(if gone_at <= self.now { Verdict::Remove } else { Verdict::FileAt(gone_at) });
+            self.put(row.clone(), &JobRow { has_piece: false, ..job });
+            return Ok(Progress::Ended);
         }
         let id = keys::ids(row).next().map(JobId).ok_or_else(|| corrupt(Table::State, row, "not a job's key"))?;
         let endpoint = EndpointKey { app: job.app, endpoint: job.endpoint };
-        let again = Verdict::FileAt(self.now.plus_us(1));
         let subscribers = self.subscribers.of(self.rows, job.app)?;
         let Some(subscriber) = subscribers.iter().find(|known| known.id == job.endpoint) else {
             self.end_job(id, job, JobState::Failed)?;
-            return Ok(Verdict::FileAt(self.now.plus_us(SHOWN_US)));
+            return Ok(Progress::Ended);
         };
         // Nothing becomes due at an earlier time than that of an entry.
-        let first = keys::delivery_due(endpoint, DueItem { at: job.ended_before, message: MessageId(Id::ZERO) });
+        let first = keys::delivery_due(endpoint, DueItem::before(job.ended_before));
         let due = self.rows.scan(Table::State, &keys::due_of(endpoint), Some(&first), AHEAD_MAX)?;
         let oldest = due.first().and_then(|(key, _)| keys::parse_delivery_due(key));
-        job.ended_before = oldest.map_or(self.now, |(_, item)| item.at);
+        job.ended_before = oldest.map_or(self.now, |(_, item)| item.at.min(self.now));
         let mut state = self.endpoint_state(endpoint)?;
         let queued = usize::try_from(state.queued).unwrap_or(usize::MAX);
         let mut room = AHEAD_MAX.saturating_sub(due.len().saturating_add(queued)).min(PIECE_SENT_MAX);
         if room == 0 {
             let wait_us = self.now.since_us(job.updated_at).clamp(FULL_WAIT_US_MIN, FULL_WAIT_US_MAX);
-            return Ok(Verdict::FileAt(self.now.plus_us(wait_us)));
+            return Ok(Progress::WaitsUntil(self.now.plus_us(wait_us)));
         }
         let looked_at_before = job.looked_at;
         loop {
@@ -275,11 +298,11 @@ impl WebhookTx<'_> {
             }
             if is_over {
                 self.end_job(id, job, JobState::Finished)?;
-                return Ok(Verdict::FileAt(self.now.plus_us(SHOWN_US)));
+                return Ok(Progress::Ended);
             }
             if is_enough {
-                self.put(Bytes::copy_from_slice(row), &JobRow { updated_at: self.now, ..job });
-                return Ok(again);
+                self.put(row.clone(), &JobRow { updated_at: self.now, ..job });
+                return Ok(Progress::GoesOn);
             }
         }
     }
@@ -318,7 +341,9 @@ impl WebhookTx<'_> {
             self.put(row, &of_endpoint);
             self.touch(endpoint);
         }
-        let job = JobRow { state, updated_at: self.now, ..job };
+        let has_piece = job.has_piece && state == JobState::Cancelled;
+        let job = JobRow { state, updated_at: self.now, has_piece, ..job };
+        self.file(&keys::job(id), self.now.plus_us(SHOWN_US));
         self.put(keys::job(id), &job);
         Ok(job)
     }

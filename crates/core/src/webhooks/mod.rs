@@ -22,6 +22,7 @@ mod names;
 mod operational;
 mod ordering;
 mod outcome;
+mod pieces;
 mod polling;
 mod portal;
 mod query;
@@ -35,6 +36,7 @@ mod subscribers;
 mod transaction;
 
 pub use app::{AppPatch, AppSpec, AppView, CreateApp, PatchApp, PutApp};
+pub(crate) use clearing::PIECE_WORK_MAX;
 pub(crate) use command::Stamp;
 pub use command::{Action, Refusal, RequestKey, WebhookCommand, WebhookReply};
 pub use dispatch::{
@@ -48,7 +50,7 @@ pub use endpoint::{
 pub use event_type::{EventTypeChange, EventTypePatch, EventTypeSpec, EventTypeView, ValidatedTypes, validated_types};
 pub use gate_event::GateEvent;
 pub use id::{AppId, DeliveryAttemptId, EndpointId, Id, JobId, MessageId, Nonce, PortalTokenId};
-pub use job::{ChangeJob, JobState, JobView, PIECE_SENT_MAX, StartJob, Which};
+pub use job::{AHEAD_MAX, ChangeJob, JobState, JobView, PIECE_SENT_MAX, StartJob, Which};
 pub(crate) use message::Earlier;
 pub use message::{ExpungeAttempt, ExpungeMessage, MessageView, NewMessage, Publish, endpoints_of};
 pub use names::{AppRef, EndpointRef, LabelError, MessageRef, Name, NameError, check_channel, check_tag};
@@ -58,6 +60,7 @@ pub(crate) use outcome::NOTICE_ROWS;
 pub use outcome::{
     AttemptStatus, AttemptView, DeliveryOutcome, DeliveryStatus, ReceiverAnswer, RecordOutcomes, Verdict,
 };
+pub use pieces::next_piece;
 pub use polling::{MoveConsumer, MoveTo, PolledMessage, PolledMessages, ReadFrom};
 pub use portal::{CreatePortalToken, PortalTokenView, TokenHash};
 pub use query::{

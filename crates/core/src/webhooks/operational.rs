@@ -59,7 +59,7 @@ impl CopyOperational {
             tx.delete(keys::endpoint(key));
             tx.delete(keys::endpoint_state(key));
             tx.touch(key);
-            tx.clear_endpoint(key);
+            tx.clear_endpoint(key)?;
         }
         for endpoint in &self.endpoints {
             let row = endpoint.row(tx.now);

@@ -432,19 +432,13 @@ fn copied_policies_leave_no_gap_and_a_stale_copy_changes_nothing() {
 fn only_full_buckets_expire_and_only_what_is_due() {
     let mut shard = Shard::with("1/s", 10);
     shard.check(1);
-    assert_eq!(
-        shard.machine.next_due(&shard.rows).unwrap().map(|next| next.at),
-        Some(ShardTime(shard.now + 61 * SECOND_US))
-    );
+    assert_eq!(shard.machine.next_due(&shard.rows).unwrap(), Some(ShardTime(shard.now + 61 * SECOND_US)));
     shard.now += 61 * SECOND_US - 1;
     assert_eq!(shard.expire(), 0);
     shard.check(10);
     shard.now += 1;
     assert_eq!(shard.expire(), 1, "it moved and is filed anew");
-    assert_eq!(
-        shard.machine.next_due(&shard.rows).unwrap().map(|next| next.at),
-        Some(ShardTime(shard.now + 70 * SECOND_US - 1))
-    );
+    assert_eq!(shard.machine.next_due(&shard.rows).unwrap(), Some(ShardTime(shard.now + 70 * SECOND_US - 1)));
     shard.now += 70 * SECOND_US;
     assert_eq!(shard.expire(), 1);
     assert!(shard.rows.expiry.is_empty());

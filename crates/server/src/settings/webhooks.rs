@@ -32,7 +32,7 @@ section! {
         retention_days: u32 = RETENTION_DAYS_DEFAULT as u32, in 1..=3_650;
         /// How many attempts this node makes at once. One application gets at most half of them.
         in_flight_max: u32 = 1_024, in 16..=65_536;
-        /// How many messages a job sends again in a second, at most.
+        /// How many messages the jobs of a shard send again in a second, at most.
         job_rate: u32 = Tuning::default().job_rate, in 1_000..=1_000_000;
         /// Ranges of addresses that webhooks may reach although they aren't public.
         allow_private: List<Cidr> = List(Vec::new());

@@ -124,6 +124,7 @@ fn commands() -> Vec<Command> {
         .map(Command::System),
     );
     commands.push(Command::Credit(CreditCommand { policy: "=5/min".into(), key: "k".into(), cost: 1 }));
+    commands.push(Command::RunPieces);
     commands
 }
 
@@ -166,6 +167,7 @@ fn replies() -> Vec<Reply> {
         Reply::Misrouted,
         Reply::Check(CheckReply::AwaitsHolds(decision.clone())),
         Reply::Hold(HoldReply::AwaitsHolds(decision)),
+        Reply::RunPieces,
     ]);
     replies
 }
@@ -559,5 +561,5 @@ fn rows_of_webhooks() {
 fn a_tag_names_its_own_kind() {
     use onceward_core::codec::keys::Kind;
     let known: Vec<(u8, Kind)> = (0..=u8::MAX).filter_map(|tag| Some((tag, Kind::of(&[tag])?))).collect();
-    assert!(known.len() >= 44 && known.iter().all(|(tag, kind)| kind.prefix() == [*tag]), "{known:?}");
+    assert!(known.len() >= 46 && known.iter().all(|(tag, kind)| kind.prefix() == [*tag]), "{known:?}");
 }

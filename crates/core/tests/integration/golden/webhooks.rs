@@ -556,6 +556,8 @@ pub fn keys() -> Vec<(&'static str, Bytes)> {
         ("event_type", k::event_type("invoice.paid")),
         ("event_types", k::EVENT_TYPES.clone()),
         ("operational_revision", k::OPERATIONAL_REVISION.clone()),
+        ("piece", k::piece(ShardTime(7), &k::clearing_endpoint(endpoint))),
+        ("next_piece", k::NEXT_PIECE.clone()),
     ]
 }
 

@@ -173,6 +173,7 @@ fn command() -> impl Strategy<Value = Command> {
         1 => (policy_text(), key_text()).prop_map(|(policy, key)| Command::Reset(ResetCommand { policy, key })),
         1 => (policy_text(), key_text(), number())
             .prop_map(|(policy, key, cost)| Command::Credit(CreditCommand { policy, key, cost })),
+        1 => Just(Command::RunPieces),
         2 => items().prop_map(|items| Command::Spend(SpendCommand { items })),
         4 => (number(), number(), vec(change(), 0..4))
             .prop_map(|(from, to, changes)| Command::CopyPolicies(CopyPolicies { from, to, changes })),

@@ -368,7 +368,7 @@ proptest! {
         }
         let expire = Command::Expire { up_to: ShardTime(u64::MAX), limit: 100 };
         // One by one: the first error ends an entry.
-        for command in commands.into_iter().chain([expire]) {
+        for command in commands.into_iter().chain([expire, Command::RunPieces]) {
             let mut shard = shard.reopened();
             let _ = shard.machine.apply(&mut shard.rows, &batch_of(vec![command]));
         }

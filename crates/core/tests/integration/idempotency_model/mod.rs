@@ -407,8 +407,7 @@ impl Trial {
             assert_eq!(live, Vec::from_iter(expected));
         }
         self.assert_lists();
-        let (clock, next_due) =
-            (ShardTime(now), self.shard.machine.next_due(&self.shard.rows).unwrap().map(|next| next.at));
+        let (clock, next_due) = (ShardTime(now), self.shard.machine.next_due(&self.shard.rows).unwrap());
         assert_eq!(self.shard.ask(Query::Clock), Answer::Clock { clock, next_due });
     }
 

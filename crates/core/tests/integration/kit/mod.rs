@@ -17,6 +17,7 @@ use onceward_core::{
     machine::Machine,
     rows::{ReadRows, Row, Rows, RowsError, Table},
     time::ShardTime,
+    webhooks::next_piece,
 };
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -260,6 +261,13 @@ impl Shard {
             Reply::Settle(reply) => reply,
             other => panic!("{other:?}"),
         }
+    }
+
+    /// Returns whether a piece was due.
+    pub fn run_pieces(&mut self) -> bool {
+        let is_due = next_piece(&self.rows).unwrap().is_some_and(|at| at.0 <= self.now);
+        assert_eq!(self.apply(Command::RunPieces), Reply::RunPieces);
+        is_due
     }
 
     pub fn expire(&mut self) -> u32 {

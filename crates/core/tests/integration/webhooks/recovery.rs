@@ -2,7 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use onceward_core::{codec::keys::Kind, machine::has_due_job, time::ShardTime, webhooks::*};
+use bytes::Bytes;
+use onceward_core::{
+    codec::keys::{self, Kind},
+    time::ShardTime,
+    webhooks::*,
+};
 
 use super::{HOUR_US, RETRY, SECOND_US, expire_all, sequence};
 use crate::kit::{Shard, webhooks::*};
@@ -172,7 +177,7 @@ fn a_job_leaves_room_for_new_messages_and_goes_on_until_all_are_sent() {
     let mut sent = Vec::new();
     while sent.len() < MESSAGES {
         shard.now += 100_000;
-        shard.expire();
+        shard.run_pieces();
         // It goes on from its rows alone.
         shard = shard.reopened();
         let due = deliver(&mut shard, endpoint);
@@ -181,7 +186,7 @@ fn a_job_leaves_room_for_new_messages_and_goes_on_until_all_are_sent() {
     }
     assert_eq!(sent, ids, "the oldest first, each once");
     shard.now += 100_000;
-    shard.expire();
+    shard.run_pieces();
     let view = shard.job_view(job);
     assert_eq!((view.state, view.sent, view.looked_at), (JobState::Finished, MESSAGES as u64, MESSAGES as u64));
     shard.now += 15 * DAY_US;
@@ -199,24 +204,91 @@ fn a_job_without_room_looks_again_soon_and_then_less_and_less_often() {
     shard.job(endpoint, Which::Sent);
     shard.now += 1;
     let waits_ms = [(); 9].map(|()| {
-        shard.expire();
-        let next = shard.machine.next_due(&shard.rows).unwrap().unwrap().at.0;
+        shard.run_pieces();
+        let next = next_piece(&shard.rows).unwrap().unwrap().0;
         (next - std::mem::replace(&mut shard.now, next)) / 1_000
     });
     assert_eq!(waits_ms, [10, 10, 20, 40, 80, 160, 320, 500, 500]);
 }
 
-#[test]
-fn a_job_is_noticed_behind_rows_that_expire() {
+/// Endpoints that have missed a thousand messages.
+fn with_missed<const ENDPOINTS: usize>() -> (Shard, [EndpointKey; ENDPOINTS]) {
     let mut shard = Shard::with_acme();
-    let endpoint = shard.endpoint(everything());
-    for _ in 0..3 {
+    for _ in 0..1_000 {
         shard.publish(message("{}"));
     }
+    let endpoints = [(); ENDPOINTS].map(|()| shard.endpoint(everything()));
+    (shard, endpoints)
+}
+
+fn run_entries(shard: &mut Shard, entries: usize) {
+    for _ in 0..entries {
+        shard.now += 1;
+        shard.run_pieces();
+    }
+}
+
+#[test]
+fn jobs_and_removals_wait_for_no_rows_that_expire() {
+    let (mut shard, [endpoint, deleted]) = with_missed();
     shard.now += RETENTION_US;
-    shard.job(endpoint, Which::Sent);
-    let is_among = |later_us, limit| has_due_job(&shard.rows, ShardTime(shard.now + later_us), limit).unwrap();
-    assert_eq!([is_among(1, 3), is_among(1, 4), is_among(0, 4)], [false, true, false]);
+    let job = shard.job(endpoint, Which::Missing);
+    shard.delete_endpoint(deleted);
+    run_entries(&mut shard, 1);
+    assert_eq!((shard.job_view(job).sent, shard.rows_of(Kind::Clearing)), (64, 0));
+    assert_eq!(shard.rows_of(Kind::Message), 1_000);
+}
+
+#[test]
+fn jobs_take_turns_however_often_one_is_resumed() {
+    let (mut shard, endpoints) = with_missed::<2>();
+    let jobs = endpoints.map(|endpoint| shard.job(endpoint, Which::Missing));
+    for cancel in [true, false].repeat(5) {
+        shard.now += 1;
+        shard.act(Action::ChangeJob(ChangeJob { job: jobs[0], cancel }));
+    }
+    run_entries(&mut shard, 6);
+    assert_eq!(jobs.map(|job| shard.job_view(job).sent), [3 * 64; 2]);
+}
+
+#[test]
+fn jobs_without_room_use_up_no_turn_of_another() {
+    let (mut shard, [full, other]) = with_missed();
+    for _ in 0..8 {
+        shard.job(full, Which::Missing);
+    }
+    run_entries(&mut shard, 8);
+    let job = shard.job(other, Which::Missing);
+    run_entries(&mut shard, 1);
+    assert_eq!((shard.pending(full).len(), shard.job_view(job).sent), (512, 64));
+}
+
+#[test]
+fn a_job_makes_no_more_due_because_a_retry_lies_in_the_future() {
+    let (mut shard, [endpoint]) = with_missed();
+    let failed = shard.publish(message("{}"));
+    shard.report_one(endpoint, failed, 0, Verdict::Retry { after_us: HOUR_US });
+    shard.job(endpoint, Which::Missing);
+    run_entries(&mut shard, 20);
+    assert_eq!(shard.pending(endpoint).len(), 512);
+}
+
+#[test]
+fn jobs_and_removals_that_were_filed_in_the_expiry_table_go_on() {
+    let (mut shard, [endpoint, deleted]) = with_missed();
+    let job = shard.job(endpoint, Which::Missing);
+    shard.delete_endpoint(deleted);
+    shard.rows.state.retain(|key, _| !matches!(Kind::of(key), Some(Kind::Piece | Kind::NextPiece)));
+    // The row of a job had one field less. Its number follows the version, and the field is one byte.
+    let mut older = shard.rows.state[&keys::job(job)].to_vec();
+    older[1] -= 1;
+    older.pop();
+    shard.rows.state.insert(keys::job(job), older.into());
+    for row in [keys::job(job), keys::clearing_endpoint(deleted)] {
+        shard.rows.expiry.insert(keys::due(ShardTime(shard.now), &row), Bytes::new());
+    }
+    expire_all(&mut shard);
+    assert_eq!((shard.job_view(job).sent, shard.rows_of(Kind::Clearing)), (512, 0));
 }
 
 /// Its deliveries are read together with those of other endpoints, also of deleted ones, whose number isn't known.
@@ -276,7 +348,7 @@ fn a_job_can_be_cancelled_and_resumed_and_ends_with_its_endpoint() {
     shard.set_disabled(endpoint, false);
     let job = shard.job(endpoint, Which::Failed);
     shard.now += 1;
-    shard.expire();
+    shard.run_pieces();
     let change = |cancel| Action::ChangeJob(ChangeJob { job, cancel });
     assert!(matches!(shard.act(change(true)), WebhookReply::Job(job) if job.state == JobState::Cancelled));
     let sent = deliver(&mut shard, endpoint).len();
@@ -284,7 +356,7 @@ fn a_job_can_be_cancelled_and_resumed_and_ends_with_its_endpoint() {
     assert_eq!(deliver(&mut shard, endpoint).len(), 0);
     assert!(matches!(shard.act(change(false)), WebhookReply::Job(job) if job.state == JobState::Running));
     shard.now += 1;
-    shard.expire();
+    shard.run_pieces();
     assert_eq!((sent, deliver(&mut shard, endpoint).len()), (64, 64), "a piece is small");
 
     for _ in 1..8 {

@@ -79,8 +79,8 @@ fn a_deleted_application_leaves_nothing_behind_and_is_removed_in_bounded_steps()
     while rows_of_apps(&shard) > 0 {
         let before = rows_of_apps(&shard);
         shard.now += 1;
-        shard.apply(Command::Expire { up_to: ShardTime(u64::MAX), limit: 1 });
-        assert!(before - rows_of_apps(&shard) <= 1_100, "a step of {}", before - rows_of_apps(&shard));
+        shard.run_pieces();
+        assert!(before - rows_of_apps(&shard) <= 320, "a step of {}", before - rows_of_apps(&shard));
         late(&mut shard);
         steps += 1;
     }
@@ -154,7 +154,7 @@ fn clear_under_watch(shard: &mut Shard) -> usize {
     let (mut removed, mut entries) = (BTreeSet::new(), 0);
     while shard.rows_of(Kind::Clearing) > 0 {
         shard.now += 1;
-        let commands = vec![Command::Expire { up_to: ShardTime(u64::MAX), limit: u32::MAX }];
+        let commands = vec![Command::RunPieces];
         let batch = EntryBatch { stamp: ShardTime(shard.now), commands, term: 0 };
         let mut rows = Watched { rows: &mut shard.rows, removed: &mut removed, read_bytes: Cell::new(0) };
         shard.machine.apply(&mut rows, &batch).expect("memory rows are sound");

@@ -225,7 +225,7 @@ impl Trial {
             Step::Expire { passing, before_us, limit } => {
                 let stamp = self.stamp(passing);
                 let up_to = ShardTime(self.reference.now.max(stamp).saturating_sub(*before_us));
-                self.last = vec![Command::Expire { up_to, limit: *limit }];
+                self.last = vec![Command::Expire { up_to, limit: *limit }, Command::RunPieces];
                 self.entry(stamp);
             }
             // That a key is completed once, its own model shows.
@@ -466,7 +466,7 @@ impl Trial {
     /// Whatever is pending is delivered in the end; then, long after, only applications and endpoints are left.
     fn end(&mut self, limit: u32) {
         // What was deleted is cleared away first, so that there is nothing else in the due index.
-        for _ in 0..2 {
+        while next_piece(&self.shard.rows).unwrap().is_some() {
             self.step(&Step::Expire { passing: Passing::By(1), before_us: 0, limit: u32::MAX });
         }
         let mut outcomes = Vec::new();

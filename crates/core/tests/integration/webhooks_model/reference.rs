@@ -83,7 +83,7 @@ impl Reference {
                 self.tokens += 1;
                 assert_eq!(*token, self.tokens);
             }
-            (Command::Expire { .. }, Reply::Expire { .. }) => {}
+            (Command::Expire { .. }, Reply::Expire { .. }) | (Command::RunPieces, Reply::RunPieces) => {}
             other => panic!("{other:?}"),
         }
         0
