@@ -38,6 +38,8 @@ pub const FAILING_STREAK: u32 = 3;
 pub const LANE_SHARE: usize = 4;
 /// How many deliveries are read ahead of their attempts.
 pub const READ_AHEAD: usize = 64;
+/// After this many new messages, one that is sent again has its turn. So retries and jobs go on at an endpoint that is always busy.
+pub const OVERTAKING_MAX: usize = 8;
 /// The most attempts to one endpoint that are in flight or not yet recorded.
 pub const LANE_UNRECORDED_MAX: usize = 288;
 /// An idle endpoint is forgotten after this time. That is longer than the window of its rate limit, and long enough

@@ -371,7 +371,7 @@ impl Dispatcher {
         let shard = self.feed.shard();
         let (target, has_jobs, found) = read(&*self.feed, |rows| {
             // Read the clock before the due deliveries, so that none can appear in between that is due earlier.
-            let clock = Machine::new(shard).clock(rows)?;
+            let clock = Machine::new(shard).clock(rows)?.min(now);
             let target = webhooks::target(rows, endpoint, now)?;
             let due = |(after, limit)| webhooks::due(rows, endpoint, now, after, limit).map(|due| (due, limit, clock));
             Ok((target, webhooks::has_jobs(rows, endpoint)?, wanted.map(due).transpose()?))

@@ -1,14 +1,15 @@
 //! What the dispatcher knows about one endpoint. Its pending deliveries stay in the rows. Only the next ones are here.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 
 use onceward_core::{
     time::ShardTime,
-    webhooks::{DueDelivery, DueItem},
+    webhooks::{AHEAD_MAX, DueDelivery, DueItem},
 };
 use tokio::time::Instant;
 
 use crate::{
+    ahead::Ahead,
     bounds::{
         FAILING_STREAK, LANE_FAILING_MAX, LANE_HEALTHY_MAX, LANE_IDLE, LANE_NEW_MAX, LANE_UNRECORDED_MAX, READ_AHEAD,
     },
@@ -26,13 +27,14 @@ pub(crate) struct Rates {
 
 #[derive(Debug)]
 pub(crate) struct Lane {
-    /// Deliveries that are due, read, and not started.
-    ahead: VecDeque<DueDelivery>,
+    ahead: Ahead,
     /// Deliveries that are started but not recorded. They are still in the rows, and must not be started again.
     marks: BTreeSet<DueItem>,
     running: InFlight,
     /// The rows may have due deliveries that aren't in `ahead`.
     unread: bool,
+    /// New messages may be among them.
+    new_unread: bool,
     /// The endpoint may have changed since its row was last read.
     pub changed: bool,
     /// When the rows will have a due delivery.
@@ -52,7 +54,6 @@ pub(crate) struct Lane {
     /// at its stamp or later. Without this, each read would have to skip the rows that were deleted since the store
     /// last cleaned up.
     floor: Option<DueItem>,
-    recorded: Option<DueItem>,
     pub rates: Rates,
     pub throttle: Option<Throttle>,
     used: Instant,
@@ -67,10 +68,11 @@ pub(crate) struct Lane {
 impl Lane {
     pub(crate) fn new(now: Instant) -> Lane {
         Lane {
-            ahead: VecDeque::new(),
+            ahead: Ahead::default(),
             marks: BTreeSet::new(),
             running: InFlight::default(),
             unread: false,
+            new_unread: false,
             changed: false,
             due_at: None,
             not_before: None,
@@ -80,7 +82,6 @@ impl Lane {
             pacing: Pacing::new(),
             has_jobs: false,
             floor: None,
-            recorded: None,
             rates: Rates::default(),
             throttle: None,
             used: now,
@@ -93,6 +94,7 @@ impl Lane {
     /// The endpoint may have a due delivery, or it was changed.
     pub(crate) fn touch(&mut self) {
         self.unread = true;
+        self.new_unread = true;
         self.changed = true;
         self.closed = false;
     }
@@ -135,31 +137,37 @@ impl Lane {
 
     /// From where the rows must be read, and how many. `None` if they need not be read.
     pub(crate) fn wants_rows(&self) -> Option<(Option<DueItem>, usize)> {
-        (self.ahead.is_empty() && self.unread).then(|| (self.floor, self.marks.len() + READ_AHEAD))
+        let ahead = if self.seeks_new() { AHEAD_MAX + READ_AHEAD } else { READ_AHEAD };
+        (self.unread && (self.ahead.is_empty() || self.seeks_new())).then(|| (self.floor, self.marks.len() + ahead))
     }
 
-    /// Takes the deliveries that were read as [`Lane::wants_rows`] said. `clock` is the shard clock that the rows had
-    /// before, so everything that appears later is due no earlier.
+    /// Whether to look for new messages behind the old ones, as far as a job fills the rows. A failing endpoint isn't worth it.
+    fn seeks_new(&self) -> bool {
+        let has_only_old = self.ahead.new_len() == 0 && !self.ahead.is_empty();
+        self.new_unread && has_only_old && self.health() != EndpointHealth::Failing
+    }
+
+    /// Takes the deliveries that were read as [`Lane::wants_rows`] said. All others, also those that appear later, come after
+    /// these or are due no earlier than `clock`.
     pub(crate) fn take_rows(&mut self, found: Vec<DueDelivery>, limit: usize, next: Option<Instant>, clock: ShardTime) {
-        if let Some(recorded) = self.recorded
-            && recorded.at < clock
-            && found.first().is_none_or(|first| recorded < first.item)
-        {
-            self.floor = Some(recorded);
-        }
-        self.unread = found.len() >= limit;
+        self.floor = Some(DueItem::before(found.first().map_or(clock, |first| first.item.at.min(clock))));
         self.due_at = next;
-        self.ahead.extend(found.into_iter().filter(|due| !self.marks.contains(&due.item)));
+        let (sought_new, is_full) = (self.seeks_new(), found.len() >= limit);
+        let is_cut = self.ahead.replace(found.into_iter().filter(|due| !self.marks.contains(&due.item)));
+        self.unread = is_full || is_cut;
+        if sought_new {
+            self.new_unread = self.ahead.new_len() >= READ_AHEAD;
+        }
     }
 
     /// The next delivery to start.
     pub(crate) fn next(&self) -> Option<DueDelivery> {
-        self.ahead.front().copied()
+        self.ahead.next()
     }
 
     /// Takes the next delivery. It counts as started.
     pub(crate) fn start(&mut self, now: Instant) -> Option<DueDelivery> {
-        let next = self.ahead.pop_front()?;
+        let next = self.ahead.take()?;
         self.marks.insert(next.item);
         self.running.attempts += 1;
         self.running.payload_bytes += next.payload_bytes as usize;
@@ -195,7 +203,6 @@ impl Lane {
     /// The outcome of a delivery is in the rows.
     pub(crate) fn record(&mut self, item: DueItem) {
         self.marks.remove(&item);
-        self.recorded = self.recorded.max(Some(item));
     }
 
     /// A started delivery will not be recorded. It must be read again.
@@ -218,7 +225,6 @@ impl Lane {
         self.not_before = None;
         self.held_back = false;
         self.floor = None;
-        self.recorded = None;
     }
 
     /// When the endpoint must be looked at again if nothing happens before.
@@ -247,12 +253,16 @@ impl Lane {
 mod tests {
     use std::time::Duration;
 
-    use onceward_core::webhooks::MessageId;
+    use bytes::Bytes;
+    use onceward_core::codec;
 
     use super::*;
+    use crate::bounds::OVERTAKING_MAX;
 
+    /// A message that was published at this time.
     fn item(at: u64) -> DueItem {
-        DueItem { at: ShardTime(at), message: MessageId::parse(&format!("msg_{at:027}")).unwrap() }
+        let id = Bytes::from([&at.to_be_bytes()[..], &[1; 12]].concat());
+        DueItem { at: ShardTime(at), message: codec::decode(&codec::encode(&id)).unwrap() }
     }
 
     fn due(at: u64) -> DueDelivery {
@@ -279,7 +289,11 @@ mod tests {
             assert_eq!(lane.wants_rows(), None);
             lane.start(Instant::now()).unwrap();
         }
-        assert_eq!(lane.wants_rows(), Some((None, 2 * READ_AHEAD)), "what is in flight is read again, and left out");
+        assert_eq!(
+            lane.wants_rows(),
+            Some((Some(DueItem::before(ShardTime(0))), 2 * READ_AHEAD)),
+            "what is in flight is read again, and left out"
+        );
         lane.take_rows(dues(0..READ_AHEAD as u64 + 1), 2 * READ_AHEAD, None, ShardTime(1_000));
         assert_eq!(lane.start(Instant::now()), Some(due(READ_AHEAD as u64)));
         assert_eq!((lane.start(Instant::now()), lane.wants_rows()), (None, None));
@@ -293,17 +307,39 @@ mod tests {
         lane.record(item(20));
         lane.touch();
         lane.take_rows(dues([10, 30]), 64, None, ShardTime(100));
-        assert_eq!(lane.floor, None, "10 is still in flight");
+        assert_eq!(lane.floor, Some(DueItem::before(ShardTime(10))), "10 is still in flight");
         lane.record(item(10));
         lane.touch();
         lane.take_rows(dues([30]), 64, None, ShardTime(20));
-        assert_eq!(lane.floor, None, "something may come in that is due at 20");
+        assert_eq!(lane.floor, Some(DueItem::before(ShardTime(20))), "something may come in that is due at 20");
         lane.touch();
         lane.take_rows(dues([30]), 64, None, ShardTime(100));
-        assert_eq!(lane.floor, Some(item(20)));
+        assert_eq!(lane.floor, Some(DueItem::before(ShardTime(30))));
         lane.stop();
         lane.touch();
         assert_eq!(lane.wants_rows().map(|(floor, _)| floor), Some(None), "another leader may have been in between");
+    }
+
+    #[test]
+    fn new_messages_overtake_those_of_a_job_but_do_not_starve_them() {
+        let again = |at| DueDelivery { item: DueItem { at: ShardTime(1_000), ..item(at) }, payload_bytes: 100 };
+        let deliver = |lane: &mut Lane, rows: &mut Vec<DueDelivery>| {
+            if let Some((_, limit)) = lane.wants_rows() {
+                lane.take_rows(rows.iter().copied().take(limit).collect(), limit, None, ShardTime(1_000));
+            }
+            let started = lane.start(Instant::now())?;
+            lane.record(started.item);
+            rows.retain(|due| *due != started);
+            Some(started.item.is_new())
+        };
+        let (mut lane, mut rows) = (touched(), (0..AHEAD_MAX as u64).map(again).collect());
+        assert_eq!([(); 3].map(|()| deliver(&mut lane, &mut rows)), [Some(false); 3]);
+        rows.extend(dues(2_000..2_000 + 20 * OVERTAKING_MAX as u64));
+        lane.touch();
+        let order: Vec<bool> = std::iter::from_fn(|| deliver(&mut lane, &mut rows)).collect();
+        let round = [&[true; OVERTAKING_MAX][..], &[false]].concat();
+        assert!(order.starts_with(&round.repeat(20)), "{order:?}");
+        assert_eq!(rows, []);
     }
 
     #[test]
@@ -316,7 +352,7 @@ mod tests {
                 count += usize::from(lane.start(Instant::now()).is_some());
             }
             assert_eq!(lane.in_flight(), InFlight { attempts: count, payload_bytes: 100 * count });
-            (lane.running, lane.marks, lane.ahead) = (InFlight::default(), BTreeSet::new(), VecDeque::new());
+            (lane.running, lane.marks, lane.ahead) = (InFlight::default(), BTreeSet::new(), Ahead::default());
             lane.unread = true;
             (count, lane.health())
         };

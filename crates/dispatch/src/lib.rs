@@ -13,6 +13,7 @@
 //!   these are reached; [`spelling`], headers with capitals
 //! - [`signature`]: Standard Webhooks, with keys from the [`vault`]
 
+mod ahead;
 mod attempt;
 pub mod bounds;
 mod config;

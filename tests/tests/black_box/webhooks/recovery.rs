@@ -95,6 +95,28 @@ async fn a_job_sends_all_that_came_while_an_endpoint_was_disabled_although_its_l
     assert_eq!(tasks["data"], json!([read]));
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_message_does_not_wait_for_those_that_a_job_sends_to_the_same_endpoint() {
+    const MISSED: usize = 300;
+    let cluster = cluster().start().await;
+    let (receiver, api) = (Receiver::start().await, cluster.api(1));
+    api.create_app("shop").await;
+    let since = api.webhooks_get("/app/shop").await.json()["createdAt"].clone();
+    for _ in 0..MISSED {
+        api.publish("shop", "t", &json!({})).await;
+    }
+    let endpoint = api.create_endpoint("shop", &receiver, "/", json!({"rateLimit": 5})).await.id;
+    let replay = format!("/app/shop/endpoint/{endpoint}/replay-missing");
+    let job = api.webhooks("POST", &replay, &json!({ "since": since })).await.expect_status(202).json();
+    let job = format!("/background-task/{}", job["id"].as_str().unwrap());
+    until("all are due", SOON, async || api.webhooks_get(&job).await.json()["status"] == "finished").await;
+
+    let new = api.publish("shop", "t", &json!({})).await.id;
+    let before = receiver.distinct("/");
+    let came = receiver.wait("/", before + 10, SOON).await;
+    assert!(came.iter().any(|delivery| delivery.id() == new), "it is not among the next ten after {before}");
+}
+
 /// Receivers from Svix may want Basic authentication, or have only the public half of a key.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deliveries_carry_the_credentials_of_their_url_and_a_signature_for_the_public_half_of_a_key() {

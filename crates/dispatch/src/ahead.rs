@@ -1,0 +1,57 @@
+//! An endpoint's deliveries that are due, read, and not started. New messages go before those that are sent again, so a job
+//! doesn't make them late.
+
+use std::collections::VecDeque;
+
+use onceward_core::webhooks::DueDelivery;
+
+use crate::bounds::{OVERTAKING_MAX, READ_AHEAD};
+
+#[derive(Debug, Default)]
+pub(crate) struct Ahead {
+    new: VecDeque<DueDelivery>,
+    old: VecDeque<DueDelivery>,
+    /// How many new ones were taken since the last old one.
+    overtaking: usize,
+}
+
+impl Ahead {
+    /// Keeps the first deliveries of each kind. Returns whether any were left out.
+    pub(crate) fn replace(&mut self, found: impl Iterator<Item = DueDelivery>) -> bool {
+        self.clear();
+        let mut is_cut = false;
+        for due in found {
+            let kind = if due.item.is_new() { &mut self.new } else { &mut self.old };
+            if kind.len() < READ_AHEAD { kind.push_back(due) } else { is_cut = true }
+        }
+        is_cut
+    }
+
+    pub(crate) fn clear(&mut self) {
+        self.new.clear();
+        self.old.clear();
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.new.is_empty() && self.old.is_empty()
+    }
+
+    pub(crate) fn new_len(&self) -> usize {
+        self.new.len()
+    }
+
+    pub(crate) fn next(&self) -> Option<DueDelivery> {
+        let (new, old) = (self.new.front(), self.old.front());
+        if self.overtaking < OVERTAKING_MAX { new.or(old) } else { old.or(new) }.copied()
+    }
+
+    pub(crate) fn take(&mut self) -> Option<DueDelivery> {
+        if self.next()?.item.is_new() {
+            self.overtaking += 1;
+            self.new.pop_front()
+        } else {
+            self.overtaking = 0;
+            self.old.pop_front()
+        }
+    }
+}
