@@ -30,7 +30,8 @@ pub struct Board {
     outstanding: Cell<usize>,
     /// The time from the start of the publish to the first byte of the delivery, while it is measured.
     latency_us: RefCell<Histogram<u64>>,
-    measuring: Cell<bool>,
+    /// The number of the first message that is measured.
+    measured_from: Cell<Option<usize>>,
     delivered: Cell<u64>,
     repeated: Cell<u64>,
     /// Wakes a publisher that waits for room.
@@ -52,7 +53,7 @@ impl Board {
             copies,
             outstanding: Cell::new(0),
             latency_us: RefCell::new(Histogram::new_with_bounds(1, 600_000_000, 3).expect("bounds in order")),
-            measuring: Cell::new(false),
+            measured_from: Cell::new(None),
             delivered: Cell::new(0),
             repeated: Cell::new(0),
             progress: Notify::new(),
@@ -98,7 +99,7 @@ impl Board {
     }
 
     pub fn measure(&self, measuring: bool) {
-        self.measuring.set(measuring);
+        self.measured_from.set(measuring.then(|| self.published.borrow().len()));
     }
 
     /// Returns what was measured so far, and starts again from zero.
@@ -116,7 +117,7 @@ impl Board {
             return self.repeated.set(self.repeated.get() + 1);
         }
         message.missing &= !bit;
-        if self.measuring.get() {
+        if self.measured_from.get().is_some_and(|from| number >= from) {
             let micros = first_byte.saturating_duration_since(message.at).as_micros() as u64;
             self.latency_us.borrow_mut().saturating_record(micros);
         }

@@ -6,11 +6,15 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
+use hdrhistogram::Histogram;
 use onceward_tests::process_stats::disk_bytes;
 use reqwest::Method;
 use serde_json::{Value, json};
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
-use tokio::task::{JoinSet, LocalSet};
+use tokio::{
+    sync::Notify,
+    task::{JoinSet, LocalSet},
+};
 
 use crate::{
     Options,
@@ -23,7 +27,8 @@ use crate::{
     usage::{Usage, resident_mib},
 };
 
-const RATES_PER_S: [u32; 2] = [40, 200];
+/// Messages a second, and their way.
+const STEADY: [(u32, Through); 3] = [(40, Through::Leader), (200, Through::Leader), (40, Through::AnyNode)];
 /// How many deliveries may be outstanding at the sustained maximum. Messages that are published faster are not
 /// sustained.
 const OUTSTANDING_MAX: usize = 1_000;
@@ -147,10 +152,11 @@ pub async fn webhooks(target: &Target, options: &Options) {
             let board = Rc::new(Board::new(1));
             let url = receiver::listen(board.clone()).await.expect("a port on loopback");
             let apps = Rc::new(Apps::make(target, options.endpoints, 1, &url).await);
-            for rate in RATES_PER_S {
-                at_rate(target, &apps, &board, rate, Through::Leader, measured(options)).await;
+            for (rate, through) in STEADY {
+                let latency_us = at_rate(target, &apps, &board, rate, through, measured(options)).await;
+                let detour = if through == Through::AnyNode { ", any node" } else { "" };
+                report::latency(&format!("at {rate}/s{detour}: p50 / p99 / max ms"), &latency_us);
             }
-            at_rate(target, &apps, &board, RATES_PER_S[0], Through::AnyNode, measured(options)).await;
             sustained(target, options, &apps, &board).await;
 
             report::line("each message to", format!("{COPIES} endpoints"));
@@ -168,7 +174,7 @@ async fn measured(options: &Options) {
 }
 
 /// Publishes messages at a steady rate, however long the answers take. After warming up, it measures them while `meanwhile` runs.
-/// Returns their p99 in µs.
+/// Returns their latency in µs.
 async fn at_rate(
     target: &Target,
     apps: &Rc<Apps>,
@@ -176,7 +182,7 @@ async fn at_rate(
     rate: u32,
     through: Through,
     meanwhile: impl Future<Output = ()>,
-) -> u64 {
+) -> Histogram<u64> {
     const PUBLISHERS: usize = 32;
     let (ticks, refused) = (Rc::new(Cell::new(0_u32)), Rc::<Cell<u64>>::default());
     let began = Instant::now();
@@ -204,13 +210,10 @@ async fn at_rate(
     publishers.join_all().await;
     drain(board).await;
     board.measure(false);
-    let latency_us = board.take_latency_us();
-    let detour = if through == Through::AnyNode { ", any node" } else { "" };
-    report::latency(&format!("at {rate}/s{detour}: p50 / p99 / max ms"), &latency_us);
     if refused.get() > 0 {
         report::line("publishes that were not accepted", refused.get());
     }
-    latency_us.value_at_quantile(0.99)
+    board.take_latency_us()
 }
 
 /// Publishes as many messages as are delivered, and no more.
@@ -284,9 +287,10 @@ pub async fn pending(target: &Target, options: &Options) {
         .await;
 }
 
-/// A job sends what came while an endpoint was disabled, while other messages are published.
+/// A job sends what came while an endpoint was disabled, while new messages are published to it and to others.
 pub async fn replay(target: &Target, options: &Options) {
     const LIVE_PER_S: u32 = 40;
+    const SAME_PER_S: u32 = 7;
     let messages = options.pending as usize;
     report::heading("webhooks-replay", &format!("{messages} messages that came while an endpoint was disabled"));
     let local = LocalSet::new();
@@ -305,23 +309,33 @@ pub async fn replay(target: &Target, options: &Options) {
             call(target, Method::PATCH, &endpoint, &json!({ "disabled": false })).await;
             report::resident(resident_mib(target));
             let _expiring = let_keys_expire(target, &late, options.expiring).await;
-            report::line("other messages, before the replay", "");
             // The disks are still busy with what was published. Beside that, the replay would look harmless.
             tokio::time::sleep(SETTLE).await;
             let before_us = at_rate(target, &apps, &live, LIVE_PER_S, Through::Leader, measured(options)).await;
 
             let since =
                 json!({ "since": OffsetDateTime::from(SystemTime::now() - DAY).format(&Rfc3339).expect("a date") });
+            let ended = Notify::new();
             let replaying = async {
                 let began = Instant::now();
                 call(target, Method::POST, &format!("{endpoint}/recover"), &since).await;
                 drain(&missed).await;
                 let took = began.elapsed().as_secs_f64();
-                report::line("replayed", format!("in {took:.1} s, {:.0}/s", missed.delivered() as f64 / took));
-                report::line("other messages, during the replay", "");
+                report::line(
+                    "replayed",
+                    format!("in {took:.1} s, {:.0}/s", messages.saturating_sub(missed.outstanding()) as f64 / took),
+                );
+                ended.notify_one();
             };
-            let during_us = at_rate(target, &apps, &live, LIVE_PER_S, Through::Leader, replaying).await;
-            report::line("their p99, during over before", format!("{:.1}", during_us as f64 / before_us as f64));
+            let (same_us, during_us) = tokio::join!(
+                at_rate(target, &late, &missed, SAME_PER_S, Through::Leader, replaying),
+                at_rate(target, &apps, &live, LIVE_PER_S, Through::Leader, ended.notified()),
+            );
+            report::latency("others before: p50 / p99 / max ms", &before_us);
+            report::latency("others meanwhile: p50 / p99 / max ms", &during_us);
+            let [before, during] = [before_us, during_us].map(|latency_us| latency_us.value_at_quantile(0.99) as f64);
+            report::line("their p99, meanwhile over before", format!("{:.1}", during / before));
+            report::latency("same endpoint: p50 / p99 / max ms", &same_us);
             report::resident(resident_mib(target));
         })
         .await;
