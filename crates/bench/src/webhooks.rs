@@ -254,11 +254,17 @@ async fn sustained(target: &Target, options: &Options, apps: &Rc<Apps>, board: &
     report::resident(resident_mib(target));
 }
 
-/// Waits until nothing is outstanding, or until nothing more arrives.
+/// Waits until nothing is outstanding, or until it gets no less. New messages may come and go meanwhile.
 async fn drain(board: &Board) {
     const SILENCE_MAX: Duration = Duration::from_secs(10);
     while board.outstanding() > 0 {
-        if tokio::time::timeout(SILENCE_MAX, board.progress()).await.is_err() {
+        let before = board.outstanding();
+        let gets_less = async {
+            while board.outstanding() >= before {
+                board.progress().await;
+            }
+        };
+        if tokio::time::timeout(SILENCE_MAX, gets_less).await.is_err() {
             return report::line("never delivered", board.outstanding());
         }
     }

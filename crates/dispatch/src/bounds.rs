@@ -36,9 +36,9 @@ pub const FAILING_STREAK: u32 = 3;
 /// One endpoint may use a quarter of the free attempts of the node. An application may exceed its share by as much for
 /// endpoints that have nothing in flight, so that many slow endpoints leave room for its other ones.
 pub const LANE_SHARE: usize = 4;
-/// How many deliveries are read ahead of their attempts.
+/// How many new deliveries are kept ahead of their attempts, and how many others.
 pub const READ_AHEAD: usize = 64;
-/// After this many new messages, one that is sent again has its turn. So retries and jobs go on at an endpoint that is always busy.
+/// After this many new messages, one that is sent again has its turn. So it is also sent to an endpoint that is always busy.
 pub const OVERTAKING_MAX: usize = 8;
 /// The most attempts to one endpoint that are in flight or not yet recorded.
 pub const LANE_UNRECORDED_MAX: usize = 288;

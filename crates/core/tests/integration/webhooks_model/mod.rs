@@ -466,7 +466,7 @@ impl Trial {
     /// Whatever is pending is delivered in the end; then, long after, only applications and endpoints are left.
     fn end(&mut self, limit: u32) {
         // What was deleted is cleared away first, so that there is nothing else in the due index.
-        while next_piece(&self.shard.rows).unwrap().is_some() {
+        for _ in 0..2 {
             self.step(&Step::Expire { passing: Passing::By(1), before_us: 0, limit: u32::MAX });
         }
         let mut outcomes = Vec::new();
