@@ -124,7 +124,6 @@ fn commands() -> Vec<Command> {
         .map(Command::System),
     );
     commands.push(Command::Credit(CreditCommand { policy: "=5/min".into(), key: "k".into(), cost: 1 }));
-    commands.push(Command::RunPieces);
     commands
 }
 
@@ -167,7 +166,6 @@ fn replies() -> Vec<Reply> {
         Reply::Misrouted,
         Reply::Check(CheckReply::AwaitsHolds(decision.clone())),
         Reply::Hold(HoldReply::AwaitsHolds(decision)),
-        Reply::RunPieces,
     ]);
     replies
 }
@@ -281,6 +279,8 @@ fn entries_and_their_replies() {
     let (command, replies) = settling();
     lines.push(numbered("Command", first_command, bytes_of(&command)));
     lines.extend(replies.iter().zip(first_reply..).map(|(reply, n)| numbered("Reply", n, bytes_of(reply))));
+    lines.push(numbered("Command", first_command + 1, bytes_of(&Command::RunPieces)));
+    lines.push(numbered("Reply", first_reply + replies.len(), bytes_of(&Reply::RunPieces)));
     assert_golden("log.hex", &lines);
 }
 

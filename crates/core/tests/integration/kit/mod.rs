@@ -148,7 +148,7 @@ impl Shard {
 
     /// Every row of the limits that can expire is filed exactly once. Of the other mechanisms, each that can expire is
     /// filed at least once, idempotency records that are indeterminate excepted; what is filed for one that is gone goes
-    /// when it comes up. Nothing else is filed.
+    /// when it comes up. Nothing else is filed. Jobs and removals may have a piece in the queue instead.
     fn assert_rows_are_filed(&self) {
         const AT_LEAST_ONCE: [Kind; 7] = [
             Kind::Record,
@@ -160,6 +160,8 @@ impl Shard {
             Kind::DeletedEndpoint,
         ];
         let mut filed: Vec<&[u8]> = self.rows.expiry.keys().map(|key| &key[8..]).collect();
+        let queued = self.rows_with_a_piece();
+        filed.extend(queued.iter().map(|row| &row[..]));
         filed.sort_unstable();
         let of_kinds = |kinds: RangeInclusive<u8>| {
             self.rows.state.keys().map(AsRef::as_ref).filter(move |key: &&[u8]| kinds.contains(&key[0]))
@@ -170,6 +172,16 @@ impl Shard {
         }
         filed.retain(|row| !AT_LEAST_ONCE.iter().any(|&kind| Kind::of(row) == Some(kind)));
         assert_eq!(filed, of_kinds(4..=6).collect::<Vec<_>>());
+    }
+
+    /// Only jobs and removals have a piece in the queue, one each, and the time of the first one is noted.
+    fn rows_with_a_piece(&self) -> Vec<Bytes> {
+        let (times, mut rows): (Vec<_>, Vec<_>) = self.rows.state.keys().filter_map(keys::parse_piece).unzip();
+        assert_eq!(next_piece(&self.rows).unwrap(), times.first().copied());
+        assert!(rows.iter().all(|row| matches!(Kind::of(row), Some(Kind::Job | Kind::Clearing))), "{rows:?}");
+        rows.sort_unstable();
+        assert!(rows.windows(2).all(|pair| pair[0] != pair[1]), "{rows:?}");
+        rows
     }
 
     pub fn copy(&mut self, name: &str, policy: Option<Policy>) {
