@@ -97,10 +97,14 @@ pub enum Kind {
     Numbered = 43,
     /// How far a consumer has read an endpoint's messages.
     Consumer = 44,
-    /// The next piece of a job or a removal, by its due time.
-    Piece = 45,
-    /// The due time of the first piece.
-    NextPiece = 46,
+    /// The next turn of an application that has jobs or removals, by its due time.
+    Turn = 45,
+    /// The due time of the first turn.
+    NextTurn = 46,
+    /// The next piece of a job or a removal, by application and due time.
+    Piece = 47,
+    /// The due time of an application's first piece.
+    NextPiece = 48,
 }
 
 impl Kind {
@@ -113,7 +117,7 @@ impl Kind {
     /// The kind of a row by its key.
     pub fn of(key: &[u8]) -> Option<Kind> {
         /// In the order of their tags, which begin at 1.
-        static KINDS: [Kind; 46] = [
+        static KINDS: [Kind; 48] = [
             Kind::Clock,
             Kind::SyncedRevision,
             Kind::PolicyChain,
@@ -158,6 +162,8 @@ impl Kind {
             Kind::Queued,
             Kind::Numbered,
             Kind::Consumer,
+            Kind::Turn,
+            Kind::NextTurn,
             Kind::Piece,
             Kind::NextPiece,
         ];
@@ -189,7 +195,7 @@ pub static IDS: Bytes = Bytes::from_static(&[Kind::Ids as u8]);
 pub static EVENT_TYPES: Bytes = Bytes::from_static(&[Kind::EventTypes as u8]);
 pub static GATES: Bytes = Bytes::from_static(&[Kind::Gates as u8]);
 pub static SUCCESSION: Bytes = Bytes::from_static(&[Kind::Succession as u8]);
-pub static NEXT_PIECE: Bytes = Bytes::from_static(&[Kind::NextPiece as u8]);
+pub static NEXT_TURN: Bytes = Bytes::from_static(&[Kind::NextTurn as u8]);
 pub static OPERATIONAL_REVISION: Bytes = Bytes::from_static(&[Kind::OperationalRevision as u8]);
 
 pub fn policy_chain(name: &str) -> Bytes {
@@ -460,13 +466,9 @@ pub fn parse_due(key: &Bytes) -> Option<(ShardTime, Bytes)> {
     Some((ShardTime(at), key.slice(DUE_LEN..)))
 }
 
-/// The next piece of the job or removal with this row.
-pub fn piece(at: ShardTime, row: &[u8]) -> Bytes {
-    of_ids(Kind::Piece, &[], &due(at, row))
-}
-
-pub fn parse_piece(key: &Bytes) -> Option<(ShardTime, Bytes)> {
-    key.starts_with(&Kind::Piece.prefix()).then(|| parse_due(&key.slice(1..)))?
+/// A turn or a piece: a key as in the expiry table, behind the prefix of its queue.
+pub fn due_in(prefix: &[u8], at: ShardTime, row: &[u8]) -> Bytes {
+    [prefix, &due(at, row)].concat().into()
 }
 
 /// The policy and the key of a bucket's row.

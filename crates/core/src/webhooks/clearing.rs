@@ -7,7 +7,7 @@ use super::{
     dispatch::EndpointKey,
     id::{AppId, DeliveryAttemptId, EndpointId},
     outcome::DeliveryStatus,
-    pieces::Progress,
+    pieces::{Progress, app_of},
     rows::{AttemptRow, ClearedTo, DeliveryRow},
     transaction::WebhookTx,
 };
@@ -58,7 +58,7 @@ impl WebhookTx<'_> {
 
     fn clear(&mut self, row: Bytes, from: Bytes) -> Result<(), RowsError> {
         self.put(row.clone(), &ClearedTo(Some(from)));
-        self.begin_pieces(&row)
+        self.begin_pieces(app_of(&row)?, &row)
     }
 
     /// Removes the next piece. `row` names the deleted application or endpoint.

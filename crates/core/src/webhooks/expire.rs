@@ -4,6 +4,7 @@ use super::{
     dispatch::EndpointKey,
     id::{AppId, EndpointId, MessageId},
     outcome::DeliveryStatus,
+    pieces::app_of,
     rows::{DeliveryRow, MessageRow, RequestRow},
     transaction::WebhookTx,
 };
@@ -36,7 +37,7 @@ impl WebhookTx<'_> {
             // These are filed once, for their end.
             Some(Kind::PortalToken | Kind::DeletedEndpoint) => Ok(Verdict::Remove),
             // A removal that began when pieces had no queue of their own.
-            _ => self.begin_pieces(row).map(|()| Verdict::Leave),
+            _ => self.begin_pieces(app_of(row)?, row).map(|()| Verdict::Leave),
         }
     }
 

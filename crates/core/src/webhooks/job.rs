@@ -12,6 +12,7 @@ use super::{
     endpoint::EndpointSpec,
     id::{AppId, EndpointId, Id, JobId, MessageId},
     names::{AppRef, EndpointRef},
+    ordering::Ordering,
     outcome::DeliveryStatus,
     pieces::Progress,
     query::MessageFilter,
@@ -26,7 +27,7 @@ use crate::{
     time::ShardTime,
 };
 
-/// How many deliveries of an endpoint may be due or queued when a job adds one.
+/// The backlog of an endpoint up to which a job adds deliveries.
 pub const AHEAD_MAX: usize = 512;
 /// If all of these are still due, a job waits as long again as it has waited since its last piece, within these bounds. So it
 /// goes on before a quick receiver runs out of messages, and costs little if the endpoint is disabled.
@@ -224,7 +225,7 @@ impl WebhookTx<'_> {
     /// Stores a job that runs. However often it is resumed, it has one place in the queue of pieces.
     fn keep_running(&mut self, row: Bytes, job: JobRow) -> Result<(), RowsError> {
         if !job.has_piece {
-            self.begin_pieces(&row)?;
+            self.begin_pieces(job.app, &row)?;
         }
         self.put(row, &JobRow { has_piece: true, ..job });
         Ok(())
@@ -243,14 +244,12 @@ impl WebhookTx<'_> {
             self.end_job(id, job, JobState::Failed)?;
             return Ok(Progress::Ended);
         };
+        let due = self.due_since(endpoint, job.ended_before)?;
         // Nothing becomes due at an earlier time than that of an entry.
-        let first = keys::delivery_due(endpoint, DueItem::before(job.ended_before));
-        let due = self.rows.scan(Table::State, &keys::due_of(endpoint), Some(&first), AHEAD_MAX)?;
-        let oldest = due.first().and_then(|(key, _)| keys::parse_delivery_due(key));
-        job.ended_before = oldest.map_or(self.now, |(_, item)| item.at.min(self.now));
+        job.ended_before = due.first().map_or(self.now, |oldest| oldest.at);
         let mut state = self.endpoint_state(endpoint)?;
-        let queued = usize::try_from(state.queued).unwrap_or(usize::MAX);
-        let mut room = AHEAD_MAX.saturating_sub(due.len().saturating_add(queued)).min(PIECE_SENT_MAX);
+        let backlog = self.backlog(endpoint, subscriber.row.spec.ordering, &due, state.queued)?;
+        let mut room = AHEAD_MAX.saturating_sub(backlog).min(PIECE_SENT_MAX);
         if room == 0 {
             let wait_us = self.now.since_us(job.updated_at).clamp(FULL_WAIT_US_MIN, FULL_WAIT_US_MAX);
             return Ok(Progress::WaitsUntil(self.now.plus_us(wait_us)));
@@ -305,6 +304,38 @@ impl WebhookTx<'_> {
                 return Ok(Progress::GoesOn);
             }
         }
+    }
+
+    /// The first [`AHEAD_MAX`] deliveries that became due from `since` until now. Later retries don't keep an endpoint busy.
+    fn due_since(&self, endpoint: EndpointKey, since: ShardTime) -> Result<Vec<DueItem>, RowsError> {
+        let first = keys::delivery_due(endpoint, DueItem::before(since));
+        let rows = self.rows.scan(Table::State, &keys::due_of(endpoint), Some(&first), AHEAD_MAX)?;
+        let items = rows.iter().filter_map(|(key, _)| Some(keys::parse_delivery_due(key)?.1));
+        Ok(items.take_while(|item| item.at <= self.now).collect())
+    }
+
+    /// Counts the deliveries that are `due`, and those of the `queued` ones that a job has to wait for, up to about [`AHEAD_MAX`].
+    /// A key that is blocked or waits for a retry must not hold up other keys, so its queue doesn't count.
+    fn backlog(
+        &self,
+        endpoint: EndpointKey,
+        ordering: Ordering,
+        due: &[DueItem],
+        queued: u64,
+    ) -> Result<usize, RowsError> {
+        let with = |queued: u64| due.len() + queued.min(AHEAD_MAX as u64) as usize;
+        // With room for a whole piece anyway, no queue has to be read.
+        if ordering == Ordering::Fifo || with(queued) + PIECE_SENT_MAX <= AHEAD_MAX {
+            return Ok(with(queued));
+        }
+        let mut moving = 0;
+        for first in due {
+            if moving >= queued || with(moving) >= AHEAD_MAX {
+                break;
+            }
+            moving += self.queued_behind(endpoint, first.message)?;
+        }
+        Ok(with(moving))
     }
 
     /// Reads the deliveries of `messages` to an endpoint. A scan of a few endpoints' rows costs much less than to look for each.

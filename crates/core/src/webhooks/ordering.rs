@@ -136,6 +136,13 @@ impl WebhookTx<'_> {
         Ok(())
     }
 
+    /// How many messages were lined up behind this one, also those that were skipped since.
+    pub(super) fn queued_behind(&self, endpoint: EndpointKey, message: MessageId) -> Result<u64, RowsError> {
+        let Some(place) = self.delivery(endpoint, message)?.and_then(|delivery| delivery.place) else { return Ok(0) };
+        let queue: Option<QueueRow> = read(self.rows, &keys::queue(endpoint, &place.queue))?;
+        Ok(queue.map_or(0, |queue| queue.last.saturating_sub(place.ticket)))
+    }
+
     /// One message less waits. A deleted endpoint has no state any more.
     fn count_out(&mut self, endpoint: EndpointKey) -> Result<(), RowsError> {
         let row = keys::endpoint_state(endpoint);

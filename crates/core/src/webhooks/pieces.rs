@@ -1,10 +1,11 @@
 //! Long work is done piece by piece: jobs, and the removal of deleted applications and endpoints.
 //!
-//! Each has one row in a queue, which says when its next piece is due. So they take turns, and none waits for rows that expire.
+//! Applications take turns in a queue of the shard, and the work of each takes turns in a queue of that application. So nothing
+//! waits for rows that expire, and an application with many jobs gets no more pieces than its neighbour with one.
 
 use bytes::Bytes;
 
-use super::{job::PIECE_SENT_MAX, transaction::WebhookTx};
+use super::{id::AppId, job::PIECE_SENT_MAX, transaction::WebhookTx};
 use crate::{
     codec::keys::{self, Kind},
     rows::{ReadRows, RowsError, Table, corrupt, decode, read},
@@ -26,58 +27,97 @@ pub(super) enum Progress {
 
 /// When the next piece is due. `None`: there is no such work.
 pub fn next_piece(rows: &(impl ReadRows + ?Sized)) -> Result<Option<ShardTime>, RowsError> {
-    read(rows, &keys::NEXT_PIECE)
+    read(rows, &keys::NEXT_TURN)
 }
 
-impl WebhookTx<'_> {
-    /// Queues the first piece of the job or removal with this row.
-    pub(super) fn begin_pieces(&mut self, row: &[u8]) -> Result<(), RowsError> {
-        let at = self.queue_piece(row, self.now);
-        if next_piece(self.rows)?.is_none_or(|next| at < next) {
-            self.put(keys::NEXT_PIECE.clone(), &at);
+/// Items by their due time. Each is the key of a row.
+struct Queue {
+    prefix: Bytes,
+    /// The row with the first due time. A scan from the beginning would have to skip all rows that storage has not cleaned up yet.
+    head: Bytes,
+}
+
+impl Queue {
+    /// The applications that have pieces.
+    fn of_shard() -> Queue {
+        Queue { prefix: Bytes::copy_from_slice(&Kind::Turn.prefix()), head: keys::NEXT_TURN.clone() }
+    }
+
+    /// The jobs and removals of an application.
+    fn of_app(app: AppId) -> Queue {
+        Queue { prefix: keys::rows_of_app(Kind::Piece, app), head: keys::rows_of_app(Kind::NextPiece, app) }
+    }
+
+    fn first_due(&self, tx: &WebhookTx<'_>) -> Result<Option<ShardTime>, RowsError> {
+        read(tx.rows, &self.head)
+    }
+
+    /// The item is due later than the clock, so that it comes after all that are due already.
+    fn push(&self, tx: &mut WebhookTx<'_>, item: &[u8], due: ShardTime) -> Result<(), RowsError> {
+        let at = due.max(tx.now.plus_us(1));
+        tx.rows.put(Table::State, keys::due_in(&self.prefix, at, item), Bytes::new());
+        if self.first_due(tx)?.is_none_or(|first| at < first) {
+            tx.put(self.head.clone(), &at);
         }
         Ok(())
     }
 
-    /// Returns the due time. It is later than the clock, so that the piece comes after all that are due already.
-    fn queue_piece(&mut self, row: &[u8], due: ShardTime) -> ShardTime {
-        let at = due.max(self.now.plus_us(1));
-        self.rows.put(Table::State, keys::piece(at, row), Bytes::new());
-        at
+    /// Takes the first item, if it is due.
+    fn pop(&self, tx: &mut WebhookTx<'_>) -> Result<Option<Bytes>, RowsError> {
+        let Some(first) = self.first_due(tx)?.filter(|first| *first <= tx.now) else { return Ok(None) };
+        let rows = tx.rows.scan(Table::State, &self.prefix, Some(&keys::due_in(&self.prefix, first, &[])), 2)?;
+        let parse = |key: &Bytes| {
+            keys::parse_due(&key.slice(self.prefix.len()..)).ok_or_else(|| corrupt(Table::State, key, "no due time"))
+        };
+        let (key, _) = rows.first().ok_or_else(|| corrupt(Table::State, &self.head, "its queue is empty"))?;
+        tx.delete(key.clone());
+        match rows.get(1) {
+            Some((next, _)) => tx.put(self.head.clone(), &parse(next)?.0),
+            None => tx.delete(self.head.clone()),
+        }
+        Ok(Some(parse(key)?.1))
+    }
+}
+
+/// The application whose id begins this key.
+pub(super) fn app_of(row: &[u8]) -> Result<AppId, RowsError> {
+    keys::ids(row).next().map(AppId).ok_or_else(|| corrupt(Table::State, row, "names no application"))
+}
+
+impl WebhookTx<'_> {
+    /// Queues the first piece of the job or removal with this row. An application that has other work keeps its place.
+    pub(super) fn begin_pieces(&mut self, app: AppId, row: &[u8]) -> Result<(), RowsError> {
+        let pieces = Queue::of_app(app);
+        if pieces.first_due(self)?.is_none() {
+            Queue::of_shard().push(self, &keys::app(app), self.now)?;
+        }
+        pieces.push(self, row, self.now)
     }
 
     /// Runs the first piece that is due, and the next ones as long as these are small.
     pub(crate) fn run_pieces(&mut self) -> Result<(), RowsError> {
-        let Some(first) = next_piece(self.rows)? else { return Ok(()) };
-        // A scan from the beginning would have to skip all pieces that storage has not cleaned up yet.
-        let mut next = self.piece_after(&keys::piece(first, &[]))?;
-        for _ in 0..SMALL_PIECES_MAX {
-            let Some((at, row)) = next.take_if(|(at, _)| *at <= self.now) else { break };
-            let key = keys::piece(at, &row);
-            self.delete(key.clone());
-            let progress = self.run_piece(&row)?;
-            match progress {
-                Progress::GoesOn => _ = self.queue_piece(&row, self.now),
-                Progress::WaitsUntil(due) => _ = self.queue_piece(&row, due),
-                Progress::Ended => {}
+        let (turns, mut left) = (Queue::of_shard(), SMALL_PIECES_MAX);
+        while left > 0
+            && let Some(app) = turns.pop(self)?
+        {
+            let pieces = Queue::of_app(app_of(&app)?);
+            while left > 0
+                && let Some(row) = pieces.pop(self)?
+            {
+                let progress = self.run_piece(&row)?;
+                match progress {
+                    Progress::GoesOn => pieces.push(self, &row, self.now)?,
+                    Progress::WaitsUntil(due) => pieces.push(self, &row, due)?,
+                    Progress::Ended => {}
+                }
+                let is_enough = progress == Progress::GoesOn || self.work() >= PIECE_SENT_MAX;
+                left = if is_enough { 0 } else { left - 1 };
             }
-            next = self.piece_after(&key)?;
-            if progress == Progress::GoesOn || self.work() >= PIECE_SENT_MAX {
-                break;
+            if let Some(due) = pieces.first_due(self)? {
+                turns.push(self, &app, due)?;
             }
-        }
-        match next {
-            Some((at, _)) => self.put(keys::NEXT_PIECE.clone(), &at),
-            None => self.delete(keys::NEXT_PIECE.clone()),
         }
         Ok(())
-    }
-
-    fn piece_after(&self, key: &[u8]) -> Result<Option<(ShardTime, Bytes)>, RowsError> {
-        let Some((key, _)) = self.rows.scan(Table::State, &Kind::Piece.prefix(), Some(key), 1)?.pop() else {
-            return Ok(None);
-        };
-        keys::parse_piece(&key).map(Some).ok_or_else(|| corrupt(Table::State, &key, "no due time"))
     }
 
     fn run_piece(&mut self, row: &Bytes) -> Result<Progress, RowsError> {

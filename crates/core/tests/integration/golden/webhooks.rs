@@ -556,8 +556,8 @@ pub fn keys() -> Vec<(&'static str, Bytes)> {
         ("event_type", k::event_type("invoice.paid")),
         ("event_types", k::EVENT_TYPES.clone()),
         ("operational_revision", k::OPERATIONAL_REVISION.clone()),
-        ("piece", k::piece(ShardTime(7), &k::clearing_endpoint(endpoint))),
-        ("next_piece", k::NEXT_PIECE.clone()),
+        ("turn", k::due_in(&k::Kind::Turn.prefix(), ShardTime(7), &k::app(endpoint.app))),
+        ("next_turn", k::NEXT_TURN.clone()),
     ]
 }
 

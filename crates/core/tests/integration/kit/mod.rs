@@ -17,7 +17,7 @@ use onceward_core::{
     machine::Machine,
     rows::{ReadRows, Row, Rows, RowsError, Table},
     time::ShardTime,
-    webhooks::next_piece,
+    webhooks::{AppId, next_piece},
 };
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -174,10 +174,22 @@ impl Shard {
         assert_eq!(filed, of_kinds(4..=6).collect::<Vec<_>>());
     }
 
-    /// Only jobs and removals have a piece in the queue, one each, and the time of the first one is noted.
+    /// The items of a queue, whose first due time must be noted in the row `head`.
+    fn queue(&self, prefix: &[u8], head: &[u8]) -> Vec<Bytes> {
+        let rows = self.rows.scan(Table::State, prefix, None, usize::MAX).unwrap();
+        let items = rows.iter().map(|(key, _)| keys::parse_due(&key.slice(prefix.len()..)).unwrap());
+        let (times, items): (Vec<_>, Vec<_>) = items.unzip();
+        assert_eq!(self.rows.state.get(head), times.first().map(codec::encode).as_ref());
+        items
+    }
+
+    /// Only jobs and removals have a piece, one each, and exactly their applications have a turn.
     fn rows_with_a_piece(&self) -> Vec<Bytes> {
-        let (times, mut rows): (Vec<_>, Vec<_>) = self.rows.state.keys().filter_map(keys::parse_piece).unzip();
-        assert_eq!(next_piece(&self.rows).unwrap(), times.first().copied());
+        let (apps, mut rows) = (self.queue(&Kind::Turn.prefix(), &keys::NEXT_TURN), Vec::new());
+        for app in apps.iter().flat_map(|row| keys::ids(row)).map(AppId) {
+            rows.extend(self.queue(&keys::rows_of_app(Kind::Piece, app), &keys::rows_of_app(Kind::NextPiece, app)));
+        }
+        assert_eq!((apps.len(), rows.len()), (self.rows_of(Kind::NextPiece), self.rows_of(Kind::Piece)));
         assert!(rows.iter().all(|row| matches!(Kind::of(row), Some(Kind::Job | Kind::Clearing))), "{rows:?}");
         rows.sort_unstable();
         assert!(rows.windows(2).all(|pair| pair[0] != pair[1]), "{rows:?}");

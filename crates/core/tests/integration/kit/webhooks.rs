@@ -350,7 +350,7 @@ impl Shard {
 
     /// Begins a job over all messages of an endpoint.
     pub fn job(&mut self, endpoint: EndpointKey, which: Which) -> JobId {
-        let (app, filter) = (acme(), MessageFilter::default());
+        let (app, filter) = (AppRef::Id(endpoint.app), MessageFilter::default());
         let endpoint = EndpointRef::Id(endpoint.endpoint);
         match self.act(Action::StartJob(StartJob { app, endpoint, which, filter })) {
             WebhookReply::Job(job) => job.id,

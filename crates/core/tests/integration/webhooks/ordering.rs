@@ -155,6 +155,24 @@ fn a_job_keeps_the_order_too() {
     assert_eq!(got, ids);
 }
 
+#[test]
+fn a_job_waits_for_the_queue_of_a_key_only_while_that_moves() {
+    for verdict in [Verdict::Exhausted, Verdict::Retry { after_us: HOUR_US }] {
+        let mut shard = Shard::with_acme();
+        let stuck: Vec<MessageId> = (0..600).map(|_| shard.publish(about("stuck"))).collect();
+        let other = shard.publish(about("other"));
+        let endpoint = shard.endpoint(ordered(Ordering::FifoByKey));
+        let job = shard.job(endpoint, Which::Missing);
+        expire_all(&mut shard);
+        assert_eq!(shard.job_view(job).sent, 512);
+
+        report(&mut shard, endpoint, stuck[0], verdict);
+        shard.now += SECOND_US;
+        expire_all(&mut shard);
+        assert_eq!((shard.job_view(job).state, shard.due_now(endpoint)), (JobState::Finished, vec![other]));
+    }
+}
+
 #[derive(Debug, Clone)]
 enum Step {
     Publish(usize),

@@ -264,13 +264,32 @@ fn jobs_without_room_use_up_no_turn_of_another() {
 }
 
 #[test]
-fn a_job_makes_no_more_due_because_a_retry_lies_in_the_future() {
-    let (mut shard, [endpoint]) = with_missed();
-    let failed = shard.publish(message("{}"));
-    shard.report_one(endpoint, failed, 0, Verdict::Retry { after_us: HOUR_US });
-    shard.job(endpoint, Which::Missing);
-    run_entries(&mut shard, 20);
-    assert_eq!(shard.pending(endpoint).len(), 512);
+fn an_application_with_many_jobs_gets_no_more_pieces_than_one_with_a_single_job() {
+    let (mut shard, endpoints) = with_missed::<5>();
+    let neighbour = AppRef::Id(shard.app("neighbour").id);
+    for _ in 0..500 {
+        let (app, message) = (neighbour.clone(), message("{}"));
+        shard.act(Action::Publish(Publish { app, message, retention_us: RETENTION_US, only: None }));
+    }
+    let many = endpoints.map(|endpoint| shard.job(endpoint, Which::Missing));
+    let endpoint = shard.endpoint_of(neighbour, None, everything());
+    let single = shard.job(endpoint, Which::Missing);
+    run_entries(&mut shard, 10);
+    assert_eq!((many.map(|job| shard.job_view(job).sent), shard.job_view(single).sent), ([64; 5], 5 * 64));
+}
+
+#[test]
+fn retries_that_are_due_later_neither_stop_a_job_nor_lift_its_bound() {
+    for retries in [1, 512] {
+        let (mut shard, [endpoint]) = with_missed();
+        for _ in 0..retries {
+            let failed = shard.publish(message("{}"));
+            shard.report_one(endpoint, failed, 0, Verdict::Retry { after_us: HOUR_US });
+        }
+        let job = shard.job(endpoint, Which::Missing);
+        run_entries(&mut shard, 20);
+        assert_eq!(shard.job_view(job).sent, 512, "{retries} retries");
+    }
 }
 
 #[test]
@@ -278,7 +297,10 @@ fn jobs_and_removals_that_were_filed_in_the_expiry_table_go_on() {
     let (mut shard, [endpoint, deleted]) = with_missed();
     let job = shard.job(endpoint, Which::Missing);
     shard.delete_endpoint(deleted);
-    shard.rows.state.retain(|key, _| !matches!(Kind::of(key), Some(Kind::Piece | Kind::NextPiece)));
+    shard
+        .rows
+        .state
+        .retain(|key, _| !matches!(Kind::of(key), Some(Kind::Turn | Kind::NextTurn | Kind::Piece | Kind::NextPiece)));
     // The row of a job had one field less. Its number follows the version, and the field is one byte.
     let mut older = shard.rows.state[&keys::job(job)].to_vec();
     older[1] -= 1;
