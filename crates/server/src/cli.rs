@@ -1,6 +1,12 @@
 //! The command line: the commands that run a node, and those of [`onceward_cli`], which ask one.
 
-use std::{io, net::SocketAddr, path::PathBuf, process::ExitCode, time::Duration};
+use std::{
+    io::{self, Write},
+    net::SocketAddr,
+    path::PathBuf,
+    process::ExitCode,
+    time::Duration,
+};
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
@@ -141,10 +147,14 @@ pub fn run() -> ExitCode {
             Ok(ExitCode::SUCCESS)
         }
     };
-    outcome.unwrap_or_else(|failure| {
-        eprintln!("onceward: {failure}");
-        ExitCode::from(failure.exit_code())
-    })
+    outcome.unwrap_or_else(|failure| ExitCode::from(report(failure)))
+}
+
+/// Prints a failure and returns its exit code.
+fn report(failure: Failure) -> u8 {
+    // Standard error may be a file on the disk that is full.
+    let _ = writeln!(io::stderr(), "onceward: {failure}");
+    failure.exit_code()
 }
 
 fn ask(command: onceward_cli::Command) -> Result<ExitCode, Failure> {
@@ -178,13 +188,16 @@ fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
     runtime.map_err(|error| Failure::Start(format!("cannot start threads: {error}")))
 }
 
+/// Runs a node, and ends the process with it.
 fn start(sources: Sources, settings: Settings) -> Result<(), Failure> {
     logging::start(&settings.log);
     let runtime = runtime()?;
     let outcome = runtime.block_on(process::run(sources, settings));
-    // The last task closes the store. RocksDB must not be running any more when the process unloads its library.
+    // Usually, the last task closes the store.
     runtime.shutdown_timeout(CLOSE_TIMEOUT);
-    outcome
+    // After a failure, another thread may still use or close it. A normal exit would destroy RocksDB's global locks under that
+    // thread, and the process would abort. This is `_exit`, which runs no destructors.
+    signal_hook::low_level::exit(outcome.map_or_else(report, |()| 0).into())
 }
 
 fn init(_sources: Sources, settings: Settings) -> Result<(), Failure> {

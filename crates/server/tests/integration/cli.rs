@@ -128,8 +128,8 @@ fn config_check_prints_what_is_in_effect_and_no_secret() {
     assert!(text.parse::<toml::Table>().is_ok());
 }
 
-#[test]
-fn a_peer_port_in_use_ends_the_start_with_3_and_only_when_the_data_directory_is_closed() {
+/// Runs a node that fails after it has opened its data directory.
+fn start_with_peer_port_in_use(environment: &[(&str, &str)]) -> Output {
     let dir = tempfile::tempdir().unwrap();
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let file = dir.path().join("node.toml");
@@ -143,7 +143,21 @@ fn a_peer_port_in_use_ends_the_start_with_3_and_only_when_the_data_directory_is_
     fs::write(&file, config).unwrap();
     let file = file.to_str().unwrap();
     assert!(onceward(&["init", "--config", file]).status.success());
-    let started = onceward(&["start", "--config", file]);
+    let mut start = Command::new(env!("CARGO_BIN_EXE_onceward"));
+    start.args(["start", "--config", file]).env_clear().envs(environment.iter().copied()).output().unwrap()
+}
+
+/// They would destroy RocksDB's locks while a thread may still close the store.
+#[cfg(target_env = "gnu")]
+#[test]
+fn a_node_ends_without_running_the_destructors_of_its_libraries() {
+    let said = stderr(&start_with_peer_port_in_use(&[("LD_DEBUG", "files")]));
+    assert!(said.contains("calling init") && !said.contains("calling fini"), "{said}");
+}
+
+#[test]
+fn a_peer_port_in_use_ends_the_start_with_3_and_only_when_the_data_directory_is_closed() {
+    let started = start_with_peer_port_in_use(&[]);
     assert_eq!(started.status.code(), Some(3), "{}", stderr(&started));
     assert!(stderr(&started).contains("in use"), "{}", stderr(&started));
     let last = stderr(&started).lines().last().unwrap_or_default().to_owned();
