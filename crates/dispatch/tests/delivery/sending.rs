@@ -185,14 +185,14 @@ async fn an_endless_answer_is_read_as_far_as_it_is_kept() {
 async fn retry_after_is_read_in_seconds_and_as_a_date() {
     let at = |seconds: u64| httpdate(Duration::from_secs(seconds));
     for (value, low_s, high_s) in [
-        ("120".to_owned(), 120, 120),
-        ("2.5".to_owned(), 2, 2),
-        (at(3_600), 3_595, 3_600),
-        ("Sun, 06 Nov 1994 08:49:37 GMT".to_owned(), 0, 0),
+        ("120".to_owned(), 120.0, 120.0),
+        ("2.5".to_owned(), 2.5, 2.5),
+        (at(3_600), 3_595.0, 3_601.0),
+        ("Sun, 06 Nov 1994 08:49:37 GMT".to_owned(), 0.0, 0.0),
     ] {
         let head = format!("retry-after: {value}\r\ncontent-length: 0\r\n");
         let answered = answered_with(Answer::Bytes(http("503 Busy", &head, b""))).await;
-        let seconds = answered.retry_after.unwrap().as_secs();
+        let seconds = answered.retry_after.unwrap().as_secs_f64();
         assert!((low_s..=high_s).contains(&seconds), "{value}: {seconds}");
     }
     for value in ["soon", "-1", "", "99999999999999999999999"] {

@@ -102,6 +102,38 @@ async fn a_receiver_that_says_410_gets_nothing_more_and_what_comes_then_is_kept_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_receiver_can_abort_a_message_or_disable_its_endpoint_with_a_header() {
+    let cluster = cluster().set("webhooks.retry_schedule_ms", schedule(&[600_000])).start().await;
+    let (receiver, api) = (Receiver::start().await, cluster.api(1));
+    for (wish, is_retried, is_disabled) in
+        [("other", true, false), ("abort-message", false, false), ("disable", false, true)]
+    {
+        let path = format!("/{wish}");
+        app(&api, wish, &receiver, &path).await;
+        receiver.behave(&path, answers(500, &[("webhook-delivery", wish)], b""));
+        let message = api.publish(wish, "t", &json!({})).await;
+        api.wait_attempts(wish, &message.id, 1, SOON).await;
+        let destinations = api.webhooks_get(&format!("/app/{wish}/msg/{}/endpoint", message.id)).await.json();
+        assert_eq!(destinations["data"][0]["nextAttempt"].is_string(), is_retried, "{wish}: {destinations}");
+        assert_eq!(endpoint(&api, wish).await["disabled"], is_disabled, "{wish}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deliveries_carry_their_signature_under_each_prefix_that_is_set() {
+    let cluster = cluster().set("webhooks.header_prefixes", vec!["webhook", "acme"]).start().await;
+    let (receiver, api) = (Receiver::start().await, cluster.api(1));
+    let endpoint = app(&api, "prefixes", &receiver, "/prefixes").await;
+    api.publish("prefixes", "t", &json!({})).await;
+    let delivery = &receiver.wait("/prefixes", 1, SOON).await[0];
+    assert!(delivery.is_signed_with(&endpoint.secret), "{delivery:?}");
+    for name in ["id", "timestamp", "signature"] {
+        assert_eq!(delivery.header(&format!("acme-{name}")), delivery.header(&format!("webhook-{name}")));
+        assert_eq!(delivery.headers.get(format!("svix-{name}")), None);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_redirect_is_a_failure_and_is_never_followed() {
     let cluster = node().await;
     let (receiver, api) = (Receiver::start().await, cluster.api(1));

@@ -13,6 +13,14 @@ async fn an_endpoint_whose_name_resolves_slowly_is_made_with_time_left_to_store_
 }
 
 #[tokio::test]
+async fn a_url_is_stored_in_its_normal_form() {
+    let api = with_endpoint().await;
+    let path = "/app/acme/endpoint/one";
+    made(call(&api, "PATCH", path, json!({"url": "HTTPS://Example.com:443/a/../Hook"})).await, 200);
+    assert_eq!(made(get(&api, path).await, 200)["url"], "https://example.com/Hook");
+}
+
+#[tokio::test]
 async fn the_password_of_a_url_is_never_shown() {
     let api = with_endpoint().await;
     let path = "/app/acme/endpoint/one";
