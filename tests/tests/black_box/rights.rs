@@ -85,6 +85,7 @@ const OPERATIONS: &[(&str, &str, Asks)] = &[
     ("POST", "/api/v1/app/{app_id}/endpoint/{endpoint_id}/replay-missing", Right("webhooks")),
     ("POST", "/api/v1/app/{app_id}/endpoint/{endpoint_id}/bulk-replay", Right("webhooks")),
     ("POST", "/api/v1/auth/app-portal-access/{app_id}", Right("webhooks")),
+    ("POST", "/api/v1/auth/dashboard-access/{app_id}", Right("webhooks")),
     ("POST", "/api/v1/auth/logout", Token),
     ("GET", "/api/v1/app/{app_id}/msg", Right("publish")),
     ("DELETE", "/api/v1/app/{app_id}/msg/{msg_id}/content", Right("webhooks")),

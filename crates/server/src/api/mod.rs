@@ -242,6 +242,7 @@ impl Operations {
             .add_recovery()
             .add_polling()
             .add("POST", "/api/v1/auth/app-portal-access/{app_id}", Right::Webhooks, body, access::app_portal_access)
+            .add("POST", "/api/v1/auth/dashboard-access/{app_id}", Right::Webhooks, body, access::dashboard_access)
             .add("POST", "/api/v1/auth/logout", AnyToken, 0, access::logout)
             .add("GET", "/api/v1/app/{app_id}/msg", Customer(Right::Publish), 0, message::list_messages)
             .add("POST", "/api/v1/app/{app_id}/msg", Right::Publish, message, message::create_message)

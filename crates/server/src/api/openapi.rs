@@ -78,6 +78,7 @@ use crate::{auth::Access, settings::Right};
         webhooks::endpoint_message::get_stats,
         webhooks::endpoint_message::send_example,
         webhooks::portal_access::app_portal_access,
+        webhooks::portal_access::dashboard_access,
         webhooks::portal_access::logout,
         webhooks::job::recover,
         webhooks::job::replay_missing,

@@ -13,6 +13,7 @@ use super::{SOON, Svix, id};
 async fn attempts() {
     let svix = Svix::start(&[50, 50]).await;
     pages(&svix).await;
+    pages_of_a_message(&svix).await;
     there_and_back(&svix).await;
     filters(&svix).await;
     destinations(&svix).await;
@@ -20,9 +21,23 @@ async fn attempts() {
     sending_again(&svix).await;
 }
 
-/// An instant for a query.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_message_without_an_answer_is_being_sent_only_while_its_schedule_goes_on() {
+    for (waits_ms, status) in [(&[600_000][..], 3), (&[], 2)] {
+        let svix = Svix::start(waits_ms).await;
+        let app = svix.app().await;
+        svix.receiver.behave("/resets", Behaviour::Reset);
+        let endpoint = svix.endpoint(&app, "/resets").await;
+        publish(&svix, &app, 1).await;
+        let attempt = &svix.wait(&format!("{app}/attempt/endpoint/{endpoint}/"), 1).await[0];
+        assert_eq!(attempt["responseStatusCode"], 0, "{attempt}");
+        assert_eq!(svix.list(&format!("{app}/endpoint/{endpoint}/msg/?status={status}")).await.len(), 1);
+    }
+}
+
+/// An instant as Svix's tests write it into queries.
 fn at(instant: OffsetDateTime) -> String {
-    instant.format(&Rfc3339).unwrap()
+    instant.format(&Rfc3339).unwrap().replace('T', " ").replace('Z', " UTC")
 }
 
 fn instant(attempt: &Value) -> OffsetDateTime {
@@ -36,15 +51,9 @@ async fn publish(svix: &Svix, app: &str, count: usize) {
     }
 }
 
-async fn pages(svix: &Svix) {
-    let app = svix.app().await;
-    let endpoint = svix.endpoint(&app, "/pages").await;
-    let path = format!("{app}/attempt/endpoint/{endpoint}/");
-    for n in 0..6 {
-        publish(svix, &app, 1).await;
-        svix.wait(&path, n + 1).await;
-    }
-    let all = svix.list(&path).await;
+/// Reads a list of six attempts forwards and backwards, and returns them.
+async fn six_in_pages(svix: &Svix, path: &str) -> Vec<Value> {
+    let all = svix.wait(path, 6).await;
     let first = svix.get(&format!("{path}?limit=3")).await;
     assert_eq!(first["data"], json!(all[..3]));
     for iterator in [id(&all[2]), first["iterator"].as_str().unwrap()] {
@@ -57,6 +66,33 @@ async fn pages(svix: &Svix) {
         let before = svix.get(&format!("{path}?limit=2&iterator={back}")).await;
         assert_eq!((&before["data"], &before["done"]), (&json!(all[..1]), &json!(true)));
     }
+    all
+}
+
+async fn pages_of_a_message(svix: &Svix) {
+    let app = svix.app().await;
+    for _ in 0..6 {
+        svix.endpoint(&app, "/six").await;
+    }
+    let sent = svix.publish(&app, json!({ "eventType": "a", "payload": {} })).await;
+    let path = format!("{app}/attempt/msg/{}/", id(&sent));
+    let all = six_in_pages(svix, &path).await;
+    let first = all.iter().map(instant).min().unwrap();
+    let end = all.iter().map(instant).max().unwrap() + Duration::from_millis(1);
+    for (bound, instant, count) in [("after", first, 6), ("after", end, 0), ("before", first, 0), ("before", end, 6)] {
+        assert_eq!(svix.list(&format!("{path}?{bound}={}", at(instant))).await.len(), count, "{bound} {instant}");
+    }
+}
+
+async fn pages(svix: &Svix) {
+    let app = svix.app().await;
+    let endpoint = svix.endpoint(&app, "/pages").await;
+    let path = format!("{app}/attempt/endpoint/{endpoint}/");
+    for n in 0..6 {
+        publish(svix, &app, 1).await;
+        svix.wait(&path, n + 1).await;
+    }
+    let all = six_in_pages(svix, &path).await;
     let since = svix.list(&format!("{path}?after={}", at(instant(&all[3])))).await;
     assert_eq!(since, all[..4], "`after` includes its instant");
     assert_eq!(svix.list(&format!("{path}?before={}", at(instant(&all[2])))).await, all[3..]);

@@ -50,6 +50,7 @@ async fn settings(svix: &Svix) {
     svix.changes(&path, &changes).await;
     let capitals = svix.call("PUT", &path, json!({ "url": "http://Example.COM/Foo" }), 200).await;
     assert_eq!(capitals["url"], "http://example.com/Foo");
+    svix.call("PUT", &format!("{list}made-by-its-path/"), json!({ "url": "http://example.com/" }), 201).await;
     let other = svix.app().await;
     svix.call("GET", &format!("{other}/endpoint/{}/", id(&made)), Value::Null, 404).await;
     svix.call("DELETE", &path, Value::Null, 204).await;

@@ -16,6 +16,7 @@ async fn applications_and_event_types() {
     customers(&svix).await;
     for path in ["/health/ping/", "/health/ping"] {
         svix.call("GET", path, Value::Null, 204).await;
+        svix.call("HEAD", path, Value::Null, 204).await;
     }
 }
 
@@ -81,7 +82,7 @@ async fn event_types(svix: &Svix) {
         json!({ "archived": true }),
     ];
     svix.changes("/event-type/moved/", &changes).await;
-    svix.call("PUT", "/event-type/other/", json!({ "description": "made by its path" }), 201).await;
+    svix.call("PUT", "/event-type/other/", json!({ "name": "moved", "description": "made by its path" }), 201).await;
     let invalid = json!({ "name": "bad-schema", "description": "", "schemas": { "1": { "readOnly": 15 } } });
     svix.call("POST", "/event-type/", invalid, 422).await;
 }
@@ -106,12 +107,20 @@ async fn customers(svix: &Svix) {
         assert_eq!(ask(apis[0].clone(), "GET", "/event-type/flagged/").await, sees, "{flags}");
         assert_eq!(ask(apis[1].clone(), "GET", &format!("{mine}/")).await, 200);
         assert_eq!(ask(apis[2].clone(), "GET", &format!("{other}/")).await, 403);
-        for (method, path) in
-            [("POST", "/app/"), ("GET", "/app/"), ("PUT", &*format!("{mine}/")), ("DELETE", &format!("{mine}/"))]
-        {
+        for (method, path) in [
+            ("POST", "/app/"),
+            ("GET", "/app/"),
+            ("POST", &*format!("/auth/dashboard-access/{app}/")),
+            ("PUT", &*format!("{mine}/")),
+            ("DELETE", &format!("{mine}/")),
+        ] {
             assert_eq!(ask(apis[0].clone(), method, path).await, 403, "{method} {path}");
         }
     }
+
+    let (older, json) = (format!("/api/v1/auth/dashboard-access/{app}/"), [("content-type", "application/json")]);
+    let link = svix.cluster.api(1).send("POST", &older, &json, b"null".to_vec()).await.unwrap().expect_status(200);
+    assert!(link.json()["url"].as_str().unwrap().contains("/portal#"), "{link:?}");
 
     let (access, uid) = ("/auth/app-portal-access/made-by-access/", "made-by-access");
     svix.call("POST", access, json!({ "featureFlags": [] }), 404).await;

@@ -12,13 +12,13 @@ use axum::{
     extract::{FromRequestParts, Query},
     http::request::Parts,
 };
+use chrono::{DateTime, Utc};
 use onceward_core::webhooks::{
     Id, LabelError, MessageFilter, Name, Page, PageIn,
     bounds::{FILTER_MAX, PAGE_DEFAULT, PAGE_MAX},
     check_channel, check_tag,
 };
 use serde::Serialize;
-use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use utoipa::ToSchema;
 
 use crate::api::{
@@ -153,7 +153,12 @@ impl Parameters {
 
     /// An instant in display time. In a query, a plus that wasn't encoded is a space.
     pub fn instant(&mut self, name: &str) -> Option<u64> {
-        self.parsed(name, INSTANT_ALLOWED, |value| wall_ms_of(value).or_else(|| wall_ms_of(&value.replace(' ', "+"))))
+        self.parsed(name, INSTANT_ALLOWED, |value| {
+            wall_ms_of(value).or_else(|| {
+                let (time, offset) = value.rsplit_once(' ')?;
+                wall_ms_of(&format!("{time}+{offset}"))
+            })
+        })
     }
 
     /// Returns `read` if all parameters are valid.
@@ -164,11 +169,11 @@ impl Parameters {
 
 pub const INSTANT_ALLOWED: &str = "an instant like 2026-01-02T03:04:05Z";
 
-/// Reads an instant (RFC 3339).
+/// Reads an instant as Svix does: RFC 3339, also with spaces, with `UTC`, or without the colon of the offset.
 pub fn wall_ms_of(text: &str) -> Option<u64> {
-    let at = OffsetDateTime::parse(text, &Rfc3339).ok()?;
+    let at: DateTime<Utc> = text.parse().ok()?;
     // Nothing here is older than 1970.
-    Some(u64::try_from(at.unix_timestamp_nanos() / 1_000_000).unwrap_or(0))
+    Some(u64::try_from(at.timestamp_millis()).unwrap_or(0))
 }
 
 /// The instant some days ago, and five minutes more for callers who count from now.

@@ -127,7 +127,34 @@ pub async fn app_portal_access(
         make(&app, &caller, application, &owner, deadline).await?;
     }
     let token = token::create(&app, owner, feature_flags, Duration::from_secs(expiry_s), deadline).await?;
-    Ok(Json(PortalAccessOut { url: format!("{}/portal#{token}", base(&app, &headers)), token }))
+    Ok(link(&app, &headers, token))
+}
+
+/// Returns a link to the portal that is valid for a week. Older SDKs call this instead of `app-portal-access`.
+#[utoipa::path(
+    post, path = "/api/v1/auth/dashboard-access/{app_id}", tag = "webhooks",
+    operation_id = "v1.authentication.dashboard-access",
+    params(("app_id" = String, Path, description = "id or uid")),
+    responses(
+        (status = 200, description = "the link, and the token in it", body = PortalAccessOut),
+        (status = 404, description = "not_found: no such application", body = HttpErrorBody),
+        (status = 422, description = "invalid_request", body = ValidationErrorBody),
+        (status = 503, description = "unavailable: there is no new link", body = HttpErrorBody),
+        (status = 504, description = "outcome_unknown: repeat the call", body = HttpErrorBody),
+    )
+)]
+pub async fn dashboard_access(
+    State(app): State<App>,
+    Owner(owner): Owner,
+    Deadline(deadline): Deadline,
+    headers: HeaderMap,
+) -> Result<Json<PortalAccessOut>, Problem> {
+    let token = token::create(&app, owner, Vec::new(), Duration::from_secs(WEEK_S), deadline).await?;
+    Ok(link(&app, &headers, token))
+}
+
+fn link(app: &App, headers: &HeaderMap, token: String) -> Json<PortalAccessOut> {
+    Json(PortalAccessOut { url: format!("{}/portal#{token}", base(app, headers)), token })
 }
 
 /// Where customers reach this cluster: the configured address, or the one that this call came to.
