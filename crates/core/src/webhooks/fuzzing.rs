@@ -41,7 +41,7 @@ pub fn row(kind: Kind, row: &[u8]) -> bool {
         Kind::Queue => survives::<QueueRow>(row).is_some(),
         Kind::Queued => survives::<QueuedRow>(row).is_some(),
         Kind::EventTypes => survives::<EventTypesRow>(row).is_some(),
-        Kind::OperationalRevision | Kind::Consumer | Kind::NextPiece => survives::<u64>(row).is_some(),
+        Kind::OperationalRevision | Kind::Consumer | Kind::NextTurn | Kind::NextPiece => survives::<u64>(row).is_some(),
         Kind::Message => {
             let Some(message) = survives::<MessageRow>(row) else { return false };
             assert!(message.payload_expires_at.is_some() || message.next_expiry() == message.expires_at);
@@ -58,7 +58,7 @@ pub fn row(kind: Kind, row: &[u8]) -> bool {
         Kind::Due => survives::<u32>(row).is_some(),
         // Whatever bytes, as they came in.
         Kind::Payload => true,
-        Kind::Piece => row.is_empty(),
+        Kind::Turn | Kind::Piece => row.is_empty(),
         _ => false,
     }
 }
@@ -93,6 +93,6 @@ mod tests {
                 kinds.insert(kind as u8);
             }
         }
-        assert_eq!(kinds.len(), 27, "every kind of row of webhooks is in the golden files");
+        assert_eq!(kinds.len(), 29, "every kind of row of webhooks is in the golden files");
     }
 }
