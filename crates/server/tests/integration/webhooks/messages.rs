@@ -171,18 +171,18 @@ async fn complete_takes_messages_and_answers_what_became_of_them() {
 async fn times_are_read_in_the_forms_that_svix_reads() {
     let api = with_endpoint().await;
     let message = publish(&api, json!({"eventType": "t", "payload": {}})).await;
-    assert_eq!(message["timestamp"], "2026-01-02T03:04:05.006Z");
+    assert_eq!(message["timestamp"], "2026-01-02T03:04:07.006Z");
     for (time, zone) in [
-        ("2026-01-02T03:04:05", "Z"),
-        ("2026-01-02%2003:04:05", "%20UTC"),
-        ("2026-01-02T04:04:05", "%2B0100"),
-        ("2026-01-02%2004:04:05", "+01:00"),
-        ("2026-1-2t2:04:05", "%20-01:00"),
+        ("2026-01-02T03:04:07", "Z"),
+        ("2026-01-02%2003:04:07", "%20UTC"),
+        ("2026-01-02T04:04:07", "%2B0100"),
+        ("2026-01-02%2004:04:07", "+01:00"),
+        ("2026-1-2t2:04:07", "%20-01:00"),
     ] {
         for (fraction, found) in [("006", 1), ("007", 0)] {
             let path = format!("/app/acme/msg?after={time}.{fraction}{zone}");
             assert_eq!(ids(&made(get(&api, &path).await, 200)).len(), found, "{path}");
         }
     }
-    made(get(&api, "/app/acme/msg?after=2026-01-02T03:04:05").await, 422);
+    made(get(&api, "/app/acme/msg?after=2026-01-02T03:04:07").await, 422);
 }
