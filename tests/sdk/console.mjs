@@ -1,49 +1,12 @@
-// Looks at the console of a cluster in Chromium.
-//
-// console.mjs MODULES URL [URL ...]: the directory with the packages, and the URLs of the nodes. It limits a key, finds it on
-// the page, changes the policy there and sees the key pass. Then it looks at every page in light and dark, wide and narrow.
-// With CONSOLE_PICTURES=DIRECTORY, it stores pictures of the pages there.
+// Looks at the console of a cluster in Chromium. It limits a key, finds it on the page, changes the policy there and sees the key
+// pass. Then it looks at every page. See browser.mjs for the arguments.
 
 import assert from "node:assert/strict";
-import { readFileSync } from "node:fs";
-import { createRequire } from "node:module";
-import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 
-const [modules, ...urls] = process.argv.slice(2);
-const require = createRequire(join(modules, "node_modules", "x.js"));
-const { chromium } = require("playwright-core");
-const axe = readFileSync(require.resolve("axe-core/axe.min.js"), "utf8");
-const pictures = process.env.CONSOLE_PICTURES;
+import { browser, call, done, everybodyCanUse, hasFocus, urls, watch } from "./browser.mjs";
 
-let turn = 0;
-async function call(method, path, body) {
-  const url = urls[turn++ % urls.length] + path;
-  return await fetch(url, { method, headers: { "content-type": "application/json" }, body: JSON.stringify(body) });
-}
-async function done(method, path, body) {
-  const answer = await call(method, path, body);
-  assert.ok(answer.ok, `${method} ${path}: ${answer.status} ${await answer.clone().text()}`);
-  return answer;
-}
 const check = async (policy, key) => (await call("POST", "/v1/limits/check", { checks: [{ policy, key }] })).status;
-
-const program = ["/usr/bin/chromium", "/usr/bin/chromium-browser", "/usr/bin/google-chrome"].find((path) => {
-  try {
-    return readFileSync(path, { flag: "r" }).length;
-  } catch {
-    return false;
-  }
-});
-const quiet = ["--disable-quic", "--disable-background-networking", "--disable-component-update", "--disable-sync"];
-const browser = await chromium.launch({ executablePath: process.env.CHROMIUM ?? program, args: quiet });
-
-/** Fails if a page runs or loads anything that its policy forbids. */
-function watch(page) {
-  page.on("pageerror", (error) => assert.fail(`${page.url()}: ${error.message}`));
-  page.on("console", (message) => assert.ok(!message.text().includes("Content Security Policy"), message.text()));
-  return page;
-}
 
 async function aLimitedKeyPassesAfterItsPolicyIsChanged() {
   await done("PUT", "/v1/policies/login", { rate: "1/h", burst: 2 });
@@ -53,7 +16,12 @@ async function aLimitedKeyPassesAfterItsPolicyIsChanged() {
   for (let n = 0; n < 5; n++) came.push(await check("login", "mallory"));
   assert.deepEqual(came, [200, 200, 429, 429, 429]);
   // The page brings it by itself.
-  await page.locator("section", { hasText: "Refused most" }).getByRole("link", { name: "mallory" }).click({ timeout: 5_000 });
+  const mallory = page.locator("section", { hasText: "Refused most" }).getByRole("link", { name: "mallory" });
+  await mallory.focus({ timeout: 5_000 });
+  // The second request is sent long after the answer to the first was used.
+  for (let times = 0; times < 2; times++) await page.waitForResponse(/\/now/);
+  assert.ok(await hasFocus(mallory), "new figures took the focus away");
+  await page.keyboard.press("Enter");
   await page.getByText("It is refused, for").waitFor();
   await page.getByLabel("Rate").fill("100/s");
   await page.getByLabel("Tokens of a full bucket").fill("100");
@@ -114,35 +82,11 @@ const PAGES = {
   cluster: "/cluster",
 };
 
-async function everybodyCanUseEveryPage() {
-  for (const colorScheme of ["light", "dark"]) {
-    for (const width of [1280, 390]) {
-      // The check for accessibility is a script of its own.
-      const context = await browser.newContext({ colorScheme, viewport: { width, height: 860 }, bypassCSP: true });
-      const page = await context.newPage();
-      for (const [name, path] of Object.entries(PAGES)) {
-        const where = `${name}, ${colorScheme}, ${width} wide`;
-        await page.goto(`${urls[2]}/console${path}`);
-        if (pictures) await page.screenshot({ path: join(pictures, `${name}-${colorScheme}-${width}.png`) });
-        await page.evaluate(axe);
-        const { violations } = await page.evaluate(() => globalThis.axe.run());
-        const told = violations.map((found) => `${found.id}: ${found.nodes[0].html}`);
-        assert.deepEqual(told, [], where);
-        const beyond = await page.evaluate(() => document.documentElement.scrollWidth - innerWidth);
-        assert.ok(beyond <= 0, `${where}: ${beyond} pixels lie beyond the screen`);
-        await page.keyboard.press("Tab");
-        assert.equal(await page.evaluate(() => document.activeElement.textContent), "Skip to the content", where);
-      }
-      await context.close();
-    }
-  }
-}
-
 try {
   await aLimitedKeyPassesAfterItsPolicyIsChanged();
   await aKeyIsSettled();
   await life();
-  await everybodyCanUseEveryPage();
+  await everybodyCanUse(Object.fromEntries(Object.entries(PAGES).map(([name, path]) => [name, `${urls[2]}/console${path}`])));
 } finally {
   await browser.close();
 }

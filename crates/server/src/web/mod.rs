@@ -33,6 +33,7 @@ use crate::{
 
 const STYLE: &str = concat!("style-", env!("CARGO_PKG_VERSION"), ".css");
 const HTMX: &str = "htmx-2.0.11.js";
+const LIVE: &str = concat!("live-", env!("CARGO_PKG_VERSION"), ".js");
 pub const PORTAL: &str = concat!("portal-", env!("CARGO_PKG_VERSION"), ".js");
 pub const CONSOLE: &str = concat!("console-", env!("CARGO_PKG_VERSION"), ".js");
 pub const PLOT: &str = "uplot-1.6.32.js";
@@ -60,6 +61,7 @@ pub async fn asset(PathSegments(file): PathSegments<String>) -> Result<Response,
     let (kind, text) = match file.as_str() {
         STYLE => ("text/css", include_str!("assets/style.css")),
         HTMX => ("text/javascript", include_str!("assets/htmx-2.0.11.min.js")),
+        LIVE => ("text/javascript", include_str!("assets/live.js")),
         PORTAL => ("text/javascript", include_str!("assets/portal.js")),
         CONSOLE => ("text/javascript", include_str!("assets/console.js")),
         PLOT => ("text/javascript", include_str!("assets/uplot-1.6.32.min.js")),
@@ -96,7 +98,7 @@ impl Frame<'_> {
                     meta name="htmx-config" content=r#"{"includeIndicatorStyles":false,"allowEval":false}"#;
                     title { (self.title) " – " (self.name) }
                     @for style in [&[STYLE], self.styles].concat() { link rel="stylesheet" href=(file(style)); }
-                    @for script in [&[HTMX], self.scripts].concat() { script src=(file(script)) defer {} }
+                    @for script in [&[HTMX, LIVE], self.scripts].concat() { script src=(file(script)) defer {} }
                 }
                 body class=(self.root.trim_start_matches('/')) {
                     a.skip href="#main" { "Skip to the content" }

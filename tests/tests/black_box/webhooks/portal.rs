@@ -1,12 +1,22 @@
-//! The pages where customers manage their endpoints, as a browser without JavaScript uses them.
+//! The pages where customers manage their endpoints, in Chromium and as a browser without JavaScript uses them.
 
 use onceward_tests::{
     client::{Answer, Api},
     receiver::{Behaviour, Receiver},
 };
 use serde_json::json;
+use tokio::process::Command;
 
 use super::{SOON, cluster, schedule, until};
+use crate::scripts::{installed, works};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_customer_needs_only_the_keyboard_and_can_use_every_page_on_any_screen() {
+    let mut cluster = cluster().start().await;
+    let mut script = Command::new("node");
+    script.arg("sdk/portal.mjs").arg(installed("ONCEWARD_SDK_JAVASCRIPT"));
+    works(script, &mut cluster).await;
+}
 
 /// A customer's browser. It keeps the token of the link.
 struct Browser {

@@ -1,0 +1,116 @@
+// Uses the portal in Chromium, with the keyboard alone: from the link to a delivered example, and on to a failed message that is
+// sent again. Then it looks at every page. See browser.mjs for the arguments.
+
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { createServer } from "node:http";
+import { text } from "node:stream/consumers";
+
+import { browser, done, everybodyCanUse, hasFocus, watch } from "./browser.mjs";
+
+const received = [];
+let status = 200;
+const receiver = createServer(async (request, response) => {
+  received.push(await text(request));
+  if (status === 200) response.end("thank you");
+  else response.writeHead(status, { "webhook-delivery": "abort-message" }).end("the database is down");
+});
+await once(receiver.listen(0, "127.0.0.1"), "listening");
+
+const page = watch(await browser.newPage());
+const link = (name) => page.getByRole("link", { name, exact: true }).first();
+const button = (name) => page.getByRole("button", { name, exact: true });
+const shown = (words) => page.getByText(words).first().waitFor();
+
+async function tabTo(element) {
+  await element.waitFor();
+  await page.waitForLoadState();
+  for (let tabs = 0; !(await hasFocus(element)); tabs++) {
+    assert.ok(tabs < 60, `the keyboard doesn't reach ${element}`);
+    await page.keyboard.press("Tab");
+  }
+}
+
+async function press(element, key = "Enter") {
+  await tabTo(element);
+  await page.keyboard.press(key);
+}
+
+async function type(element, words) {
+  await tabTo(element);
+  await page.keyboard.type(words);
+}
+
+async function fromTheLinkToADeliveredExample() {
+  await done("POST", "/api/v1/app", { name: "Shop", uid: "shop" });
+  const schemas = { 1: { type: "object", examples: [{ order: 18 }] } };
+  await done("POST", "/api/v1/event-type", { name: "order.paid", description: "An order is paid", schemas });
+  const { url } = await (await done("POST", "/api/v1/auth/app-portal-access/shop", {})).json();
+  await page.goto(url, { waitUntil: "commit" });
+  await press(link("Add an endpoint"));
+  assert.ok(!page.url().includes("appsk_"), "the token stays in the address");
+  await type(page.getByLabel("Address"), `http://127.0.0.1:${receiver.address().port}/webhooks`);
+  await press(page.getByRole("checkbox", { name: "order.paid" }), "Space");
+  await press(button("Save"));
+  await shown("Gets order.paid");
+  await type(page.getByLabel("Event type"), "order");
+  await press(button("Send an example"));
+  await shown("Delivered");
+  assert.deepEqual(received, ['{"order":18}']);
+}
+
+async function theListOfMessagesKeepsThePlaceOfItsReader() {
+  await tabTo(link("Failed"));
+  const table = await page.getByRole("table").elementHandle();
+  // The second request is sent long after the answer to the first was used.
+  for (let times = 0; times < 2; times++) await page.waitForResponse(/\/messages\?/);
+  assert.ok(await table.evaluate((found) => found.isConnected), "the list was replaced although nothing has changed");
+  status = 500;
+  await done("POST", "/api/v1/app/shop/msg", { eventType: "order.paid", payload: { order: 19 } });
+  await page.getByRole("cell", { name: "Failed" }).waitFor();
+  assert.ok(await hasFocus(link("Failed")), "a new message took the focus away");
+}
+
+async function aFailedMessageIsSentAgain() {
+  await press(link("order.paid"));
+  await press(page.locator("summary", { hasText: "answer 500" }).first());
+  await shown("the database is down");
+  status = 200;
+  const again = once(receiver, "request");
+  await press(button("Send it again"));
+  await again;
+  await shown("The message is on its way again");
+}
+
+async function theSecretIsCopiedAndReplaced() {
+  const copied = async () => {
+    await press(page.getByText("Show the secret"));
+    await press(button("Copy"));
+    await button("Copied").waitFor();
+    return await page.evaluate(() => navigator.clipboard.readText());
+  };
+  await page.context().grantPermissions(["clipboard-read", "clipboard-write"]);
+  await press(link("Back to the endpoint"));
+  const first = await copied();
+  await press(button("Make a new secret"));
+  await shown("There is a new secret");
+  const endpoint = new URL(page.url()).pathname.replace("/portal", "/api/v1/app/shop");
+  const { key } = await (await done("GET", `${endpoint}/secret`)).json();
+  assert.equal(await copied(), key);
+  assert.notEqual(first, key);
+}
+
+try {
+  await fromTheLinkToADeliveredExample();
+  await theListOfMessagesKeepsThePlaceOfItsReader();
+  await aFailedMessageIsSentAgain();
+  const message = page.url();
+  await theSecretIsCopiedAndReplaced();
+  const [endpoint, portal] = [page.url().split("?")[0], new URL("/portal", message).href];
+  const pages = { endpoints: portal, new: `${portal}/new`, types: `${portal}/event-types`, endpoint, edit: `${endpoint}/edit`, message };
+  await everybodyCanUse(pages, await page.context().cookies());
+} finally {
+  await browser.close();
+  receiver.close();
+  receiver.closeAllConnections();
+}
