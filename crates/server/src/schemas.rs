@@ -15,6 +15,8 @@ use crate::{api::json::shown, service::Service};
 
 /// The largest compiled pattern of a schema. Larger ones would take long to match.
 const PATTERN_BYTES_MAX: usize = 256 << 10;
+/// The longest reason in an error. The validator's sentences fit, but they may list any number of names.
+const REASON_CHARS_MAX: usize = 200;
 
 /// The schemas of this node. They are compiled when the first message needs them.
 #[derive(Default)]
@@ -83,7 +85,7 @@ fn compile(schema: &Value) -> Result<Validator, ValidationError<'static>> {
 /// An error, without the values that it is about.
 fn told(error: &ValidationError<'_>) -> String {
     let place = error.instance_path().to_string();
-    let what = shown(&error.masked().to_string());
+    let what: String = error.masked().to_string().chars().take(REASON_CHARS_MAX).collect();
     if place.is_empty() { what } else { format!("{what}, at {}", shown(&place)) }
 }
 
@@ -101,5 +103,13 @@ mod tests {
         assert_eq!(wrong, ["4", "3", "2"]);
         assert_eq!(versions(schemas)[0].0, "10");
         assert!(errors("[]").is_empty() && errors("{}").is_empty());
+    }
+
+    #[test]
+    fn a_reason_is_a_whole_sentence_unless_it_lists_long_names() {
+        let (_, reason) = errors(r#"{"1": {"type": 7}}"#).remove(0);
+        assert!(reason.ends_with("listed in the 'anyOf' keyword, at /type"), "{reason}");
+        let schema = compile(&serde_json::json!({ "required": ["a".repeat(1_000)] })).unwrap();
+        assert_eq!(told(&schema.validate(&serde_json::json!({})).unwrap_err()).len(), REASON_CHARS_MAX);
     }
 }
