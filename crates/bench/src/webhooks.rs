@@ -323,15 +323,14 @@ pub async fn replay(target: &Target, options: &Options) {
                 json!({ "since": OffsetDateTime::from(SystemTime::now() - DAY).format(&Rfc3339).expect("a date") });
             let ended = Notify::new();
             let replaying = async {
-                let began = Instant::now();
+                let before = Usage::look(target).await;
                 call(target, Method::POST, &format!("{endpoint}/recover"), &since).await;
                 drain(&missed).await;
-                let took = began.elapsed().as_secs_f64();
-                report::line(
-                    "replayed",
-                    format!("in {took:.1} s, {:.0}/s", messages.saturating_sub(missed.outstanding()) as f64 / took),
-                );
                 ended.notify_one();
+                let spent = before.until(&Usage::look(target).await);
+                let (sent, took) = (messages.saturating_sub(missed.outstanding()), spent.elapsed.as_secs_f64());
+                report::line("replayed", format!("in {took:.1} s, {:.0}/s", sent as f64 / took));
+                report::spent("message", sent as u64, &spent);
             };
             let (same_us, during_us) = tokio::join!(
                 at_rate(target, &late, &missed, SAME_PER_S, Through::Leader, replaying),
