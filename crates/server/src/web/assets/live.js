@@ -1,4 +1,4 @@
-// Some parts of a page are read again every two seconds. That must not take the place of somebody who reads or tabs through them.
+// Some parts of a page are read again every two seconds. Somebody who reads or tabs through them must not lose their place.
 document.addEventListener("htmx:beforeSwap", ({ detail }) => {
   if (!detail.shouldSwap) return;
   const part = detail.target;
