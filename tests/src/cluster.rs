@@ -15,7 +15,7 @@ use tempfile::TempDir;
 
 use crate::{
     client::{Api, ClusterStatus, Outcome},
-    config::{Settings, TOKEN},
+    config::{NodeAddress, Settings, TOKEN},
     failpoints::{self, Failpoints},
     layout::Layout,
     links::{Network, NetworkKind},
@@ -167,6 +167,21 @@ impl Cluster {
             with_failpoints: None,
             programs: BTreeMap::new(),
         }
+    }
+
+    /// Writes the settings of one more node on loopback, which name no other node. It is not started, and is no member.
+    pub fn add_node(&mut self) -> u16 {
+        assert!(self.network.is_none(), "only nodes without a network between them can be added");
+        let id = self.nodes.len() as u16 + 1;
+        let address = NodeAddress { id, ..Layout::new(NetworkKind::Direct, 1).addresses.remove(0) };
+        let node =
+            Node::new(&address, Api::new(format!("http://{}", address.http)), self.dir.path().join(id.to_string()));
+        let own = Settings::new(&address, std::slice::from_ref(&address), &node.data_dir, self.data_shards);
+        own.write(&node.config_file);
+        self.settings.insert(id, own);
+        self.clients.push(node.api.clone());
+        self.nodes.push(node);
+        id
     }
 
     pub fn dir(&self) -> &Path {
@@ -321,7 +336,7 @@ impl Cluster {
         self.placement().account_shard(account).0
     }
 
-    /// The nodes that vote in a shard.
+    /// The nodes that vote in a shard at the founding.
     pub fn voters(&self, shard: u16) -> Vec<u16> {
         self.placement().voters(ShardId(shard)).iter().map(|node| node.0).collect()
     }
@@ -423,10 +438,15 @@ impl Cluster {
     /// Asks all nodes for the state hashes of their shards until the replicas of each shard have the same index. Panics
     /// if replicas with the same index have different hashes. Nothing may write meanwhile.
     pub async fn assert_equal_state(&mut self) -> BTreeMap<u16, String> {
+        self.assert_equal_state_of(&self.ids().collect::<Vec<_>>()).await
+    }
+
+    /// Like [`Cluster::assert_equal_state`], for a cluster that has only these nodes.
+    pub async fn assert_equal_state_of(&self, nodes: &[u16]) -> BTreeMap<u16, String> {
         let deadline = Instant::now() + READY_MAX;
         loop {
             let mut statuses = Vec::new();
-            for api in self.apis() {
+            for api in nodes.iter().map(|id| self.api(*id)) {
                 statuses.push(api.get("/v1/cluster?state_hash=true").await.expect_status(200).parse::<ClusterStatus>());
             }
             let hashes = compare_hashes(&statuses);

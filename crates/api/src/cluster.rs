@@ -6,6 +6,7 @@ use axum::{
 };
 use onceward_core::{
     cluster::NodeId,
+    layout::{Layout, Replica, Role},
     system::{NodeReply, ReplaceState},
 };
 use onceward_http::{
@@ -33,6 +34,31 @@ pub struct ClusterBody {
     warnings: Vec<String>,
     nodes: Vec<ClusterNodeBody>,
     shards: Vec<ClusterShardBody>,
+    /// Each data shard has this many replicas, if there are enough nodes. Null while this node waits to join its cluster.
+    replicas: Option<u8>,
+    /// Whether no node joins or is being drained, and no replica has to move.
+    settled: bool,
+    /// The nodes that were told to join, and are no members yet.
+    awaited: Vec<AwaitedNodeBody>,
+}
+
+#[derive(Serialize, ToSchema)]
+#[schema(as = AwaitedNode)]
+pub struct AwaitedNodeBody {
+    id: u16,
+    peer_address: String,
+    /// Why it has not joined yet.
+    detail: String,
+}
+
+#[derive(Serialize, ToSchema)]
+#[schema(as = Replica)]
+pub struct ReplicaBody {
+    node: u16,
+    /// No two replicas that a shard ever has on one node have the same.
+    serial: u16,
+    /// `voter`, `learner`, or while a replica moves `joining` and `leaving`.
+    role: &'static str,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -54,6 +80,9 @@ pub struct ClusterNodeBody {
     max_format: Option<u16>,
     /// How far its wall clock is ahead of this node's. Null if that isn't known.
     wall_clock_offset_ms: Option<i64>,
+    /// Its `node.zone`.
+    zone: Option<String>,
+    draining: bool,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -71,6 +100,7 @@ pub struct ClusterShardBody {
     /// The last index that this node's replica has applied. Null if this node has none.
     applied_index: Option<u64>,
     members: Vec<u16>,
+    replicas: Vec<ReplicaBody>,
     #[serde(skip_serializing_if = "Option::is_none")]
     state_hash: Option<StateHashBody>,
 }
@@ -84,6 +114,12 @@ pub struct StateHashBody {
 }
 
 fn answer_body(status: ClusterStatus) -> ClusterBody {
+    let layout = status.layout.as_deref();
+    let member = |id| layout?.nodes.get(&id);
+    let replicas = |shard| layout.iter().flat_map(|layout| &layout.shard(shard).replicas).map(replica_body).collect();
+    let awaited = status.awaited.into_iter().filter_map(|(id, detail)| {
+        Some(AwaitedNodeBody { id: id.0, peer_address: layout?.awaited.get(&id)?.clone(), detail })
+    });
     let nodes = status.nodes.into_iter().map(|node| ClusterNodeBody {
         id: node.id.0,
         http_address: node.http_address,
@@ -94,6 +130,8 @@ fn answer_body(status: ClusterStatus) -> ClusterBody {
         version: node.build.map(|build| build.name()),
         max_format: node.build.map(|build| build.max_format.0),
         wall_clock_offset_ms: node.wall_clock_offset_ms,
+        zone: member(node.id).map(|member| member.zone.clone()).filter(|zone| !zone.is_empty()),
+        draining: member(node.id).is_some_and(|member| member.is_draining),
     });
     let shards = status.shards.into_iter().map(|shard| ClusterShardBody {
         id: shard.id.0,
@@ -103,6 +141,7 @@ fn answer_body(status: ClusterStatus) -> ClusterBody {
         last_log_index: shard.last_log_index,
         applied_index: shard.applied_index,
         members: shard.members.iter().map(|member| member.0).collect(),
+        replicas: replicas(shard.id),
         state_hash: shard
             .state_hash
             .map(|state| StateHashBody { applied_index: state.applied_index, hash: state.hash }),
@@ -115,7 +154,26 @@ fn answer_body(status: ClusterStatus) -> ClusterBody {
         warnings: status.warnings,
         nodes: nodes.collect(),
         shards: shards.collect(),
+        replicas: layout.map(|layout| layout.replicas),
+        settled: layout.is_some_and(Layout::is_settled),
+        awaited: awaited.collect(),
     }
+}
+
+fn replica_body(replica: &Replica) -> ReplicaBody {
+    let role = match replica.role {
+        Role::Voter => "voter",
+        Role::Joining => "joining",
+        Role::Leaving => "leaving",
+        Role::Learner => "learner",
+    };
+    ReplicaBody { node: replica.node.0, serial: replica.serial, role }
+}
+
+/// Reads the id of a node from a path.
+pub(crate) fn node_id(text: &str) -> Result<NodeId, Problem> {
+    let id = text.parse::<u16>().ok().filter(|id| *id > 0 && !text.starts_with('+'));
+    id.map(NodeId).ok_or_else(|| Problem::invalid("the node id must be a whole number from 1 to 65535"))
 }
 
 /// Shows the nodes and shards of the cluster, as this node sees them.
@@ -169,10 +227,7 @@ pub async fn replace_node(
     Deadline(deadline): Deadline,
     PathSegments(id): PathSegments<String>,
 ) -> Result<Json<ReplacementBody>, Problem> {
-    let node = id.parse::<u16>().ok().filter(|node| *node > 0 && !id.starts_with('+'));
-    let Some(node) = node else {
-        return Err(Problem::invalid("the node id must be a whole number from 1 to 65535"));
-    };
+    let NodeId(node) = node_id(&id)?;
     match app.service.replace(NodeId(node), deadline).await? {
         NodeReply::Recorded(record) => {
             warn!(node, "the node may come back with an empty data directory");

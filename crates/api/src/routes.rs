@@ -8,9 +8,9 @@ use onceward_http::{
 use onceward_settings::Right;
 
 use crate::{
-    App,
+    App, audit, backups,
     bounds::{COMPLETE_BODY_BYTES_MAX, LIMITS_BODY_BYTES_MAX, POLICY_BODY_BYTES_MAX},
-    cluster, health, idempotency, limits, policies, reencrypt, webhooks,
+    cluster, health, idempotency, layout, limits, policies, reencrypt, restored, webhooks,
 };
 
 pub fn routes(app: &App) -> Routes {
@@ -23,6 +23,9 @@ pub fn routes(app: &App) -> Routes {
         cluster::cluster => Unbound(Right::Cluster);
         cluster::replace_node => Unbound(Right::Cluster);
         cluster::finish_upgrade => Unbound(Right::Cluster);
+        layout::join_node => Unbound(Right::Cluster), LIMITS_BODY_BYTES_MAX;
+        layout::drain_node => Unbound(Right::Cluster);
+        layout::put_replicas => Unbound(Right::Cluster), LIMITS_BODY_BYTES_MAX;
         reencrypt::reencrypt => Unbound(Right::Cluster);
         policies::list_policies => Unbound(Right::Limits);
         policies::get_policy => Unbound(Right::Limits);
@@ -39,5 +42,6 @@ pub fn routes(app: &App) -> Routes {
         idempotency::read::read_key => Right::Keys;
         idempotency::delete::delete_key => Unbound(Right::Policies);
     };
-    check.modified(&limits::headers::Described).merge(others).merge(webhooks::routes(app))
+    let operations = audit::routes(app).merge(backups::routes(app)).merge(restored::routes(app));
+    check.modified(&limits::headers::Described).merge(others).merge(operations).merge(webhooks::routes(app))
 }

@@ -6,19 +6,22 @@
 //! - `output`, [`failure`], `escape`: what people and programs get to read
 //! - [`local`], `running`: clusters on this machine
 
-mod client;
+mod audit;
+pub mod client;
 mod dev;
 mod endpoint;
 mod escape;
 pub mod failure;
 mod key;
+mod layout;
 mod limit;
 pub mod local;
 mod message;
-mod output;
+pub mod output;
 mod policy;
 mod reencrypt;
 mod replace;
+mod restored;
 mod running;
 mod status;
 pub mod target;
@@ -54,6 +57,16 @@ pub enum Command {
     /// Manages the endpoints that get webhook messages.
     #[command(subcommand)]
     Endpoint(endpoint::EndpointCommand),
+    /// Adds a node to the cluster, and waits until it has its share of the replicas.
+    Join(layout::JoinArgs),
+    /// Moves all replicas off nodes, and takes those out of the cluster.
+    Drain(layout::DrainArgs),
+    /// Sets how many replicas each data shard has, and waits until they have.
+    Replicas(layout::ReplicasArgs),
+    /// Prints the audit log as JSON lines.
+    Audit(audit::AuditArgs),
+    /// Shows and ends what a restored cluster holds back.
+    Restored(restored::RestoredArgs),
     /// Lets a node that lost its disk come back with an empty data directory.
     Replace(replace::ReplaceArgs),
     /// Finishes an upgrade, after all nodes run the new version.
@@ -73,6 +86,11 @@ pub async fn run(command: Command) -> Result<ExitCode, Failure> {
         Command::Key(command) => key::run(command).await,
         Command::Message(command) => message::run(command).await,
         Command::Endpoint(command) => endpoint::run(command).await,
+        Command::Join(args) => layout::join(args).await,
+        Command::Drain(args) => layout::drain(args).await,
+        Command::Replicas(args) => layout::replicas(args).await,
+        Command::Audit(args) => audit::run(args).await,
+        Command::Restored(args) => restored::run(args).await,
         Command::Replace(args) => replace::run(args).await,
         Command::Upgrade(command) => upgrade::run(command).await,
         Command::Reencrypt(args) => reencrypt::run(args).await,

@@ -23,20 +23,38 @@ pub struct StatusArgs {
 }
 
 #[derive(Deserialize)]
-struct Cluster {
+pub struct Cluster {
     /// The node that answered.
-    node_id: u16,
+    pub node_id: u16,
     version: String,
     format: Option<u16>,
     #[serde(default)]
     warnings: Vec<String>,
-    nodes: Vec<Node>,
+    pub nodes: Vec<Node>,
     shards: Vec<Shard>,
+    pub replicas: Option<u8>,
+    #[serde(default)]
+    pub settled: bool,
+    #[serde(default)]
+    awaited: Vec<Awaited>,
 }
 
 #[derive(Deserialize)]
-struct Node {
+struct Awaited {
     id: u16,
+    peer_address: String,
+    detail: String,
+}
+
+#[derive(Deserialize)]
+struct Replica {
+    node: u16,
+    role: String,
+}
+
+#[derive(Deserialize)]
+pub struct Node {
+    pub id: u16,
     http_address: String,
     reachable: bool,
     /// Why it is not ready.
@@ -44,6 +62,9 @@ struct Node {
     version: Option<String>,
     max_format: Option<u16>,
     wall_clock_offset_ms: Option<i64>,
+    zone: Option<String>,
+    #[serde(default)]
+    pub draining: bool,
 }
 
 #[derive(Deserialize)]
@@ -51,6 +72,8 @@ struct Shard {
     id: u16,
     leader: Option<u16>,
     format: Option<u16>,
+    #[serde(default)]
+    replicas: Vec<Replica>,
 }
 
 pub async fn run(args: StatusArgs) -> Result<ExitCode, Failure> {
@@ -83,20 +106,47 @@ fn text(answer: &Answer) -> Result<(String, ExitCode), Failure> {
         cluster.nodes.len(),
         cluster.node_id,
         cluster.version,
-        table(["NODE", "HTTP", "STATE", "LEADS", "CLOCK", "VERSION"], rows)
+        table(["NODE", "HTTP", "STATE", "LEADS", "CLOCK", "VERSION", "REPLICAS", "ZONE"], rows)
     );
     let not_ready = cluster
         .nodes
         .iter()
+        .filter(|node| !node.draining)
         .filter_map(|node| Some(format!("Node {} is not ready: {}.", node.id, node.detail.as_ref()?)));
     let troubles: Vec<String> =
         not_ready.chain(cluster.warnings.iter().map(|warning| format!("Settings: {warning}."))).collect();
-    let notes: Vec<String> = format_note(&cluster).into_iter().chain(troubles.iter().cloned()).collect();
+    let notes: Vec<String> =
+        format_note(&cluster).into_iter().chain(changes(&cluster)).chain(troubles.iter().cloned()).collect();
     if !notes.is_empty() {
         text = format!("{}\n\n{}", text.trim_end(), notes.join("\n"));
     }
     let healthy = up == cluster.nodes.len() && leaderless.is_empty() && troubles.is_empty();
     Ok((text, if healthy { ExitCode::SUCCESS } else { ExitCode::from(EXIT_NO) }))
+}
+
+/// Says which nodes join or are drained, and which replica moves.
+pub fn changes(cluster: &Cluster) -> Vec<String> {
+    let awaited =
+        cluster.awaited.iter().map(|it| format!("Node {} is awaited at {}: {}.", it.id, it.peer_address, it.detail));
+    let draining =
+        cluster.nodes.iter().filter(|node| node.draining).map(|node| format!("Node {} is being drained.", node.id));
+    let moves = cluster.shards.iter().filter_map(|shard| {
+        let with = |role| shard.replicas.iter().find(|replica| replica.role == role).map(|replica| replica.node);
+        Some(match (with("leaving"), with("joining")) {
+            (Some(from), Some(to)) => format!("Shard {} moves from node {from} to node {to}.", shard.id),
+            (None, Some(to)) => format!("Shard {} gets a voter on node {to}.", shard.id),
+            (Some(from), None) => format!("Shard {} gives up its voter on node {from}.", shard.id),
+            (None, None) => return None,
+        })
+    });
+    let is_waiting = cluster.replicas.is_some() && !cluster.settled;
+    let down = cluster.nodes.iter().filter(|node| is_waiting && !node.reachable && !node.draining);
+    let down = down.map(|node| format!("Moves may wait for node {}, which is unreachable.", node.id));
+    awaited.chain(draining).chain(moves).chain(down).collect()
+}
+
+fn replicas_on(node: u16, cluster: &Cluster) -> usize {
+    cluster.shards.iter().filter(|shard| shard.replicas.iter().any(|replica| replica.node == node)).count()
 }
 
 /// Says which format the cluster has, and how far an upgrade has come. Version 0.1.0 names no format.
@@ -112,7 +162,7 @@ fn format_note(cluster: &Cluster) -> Option<String> {
     })
 }
 
-fn row(node: &Node, cluster: &Cluster) -> [String; 6] {
+fn row(node: &Node, cluster: &Cluster) -> [String; 8] {
     let leads = cluster.shards.iter().filter(|shard| shard.leader == Some(node.id)).count();
     let clock = match node.wall_clock_offset_ms {
         _ if node.id == cluster.node_id => "–".to_owned(),
@@ -121,6 +171,7 @@ fn row(node: &Node, cluster: &Cluster) -> [String; 6] {
     };
     let state = match (node.reachable, &node.detail) {
         (false, _) => "unreachable",
+        _ if node.draining => "draining",
         (true, Some(_)) => "not ready",
         (true, None) => "up",
     };
@@ -132,6 +183,8 @@ fn row(node: &Node, cluster: &Cluster) -> [String; 6] {
         leads,
         clock,
         node.version.clone().unwrap_or_else(|| "unknown".to_owned()),
+        replicas_on(node.id, cluster).to_string(),
+        node.zone.clone().unwrap_or_else(|| "–".to_owned()),
     ]
 }
 
@@ -158,7 +211,7 @@ mod tests {
         assert_eq!(code, ExitCode::from(EXIT_NO));
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(lines[0], "2 of 3 nodes are up, no leader for shards 1 (seen from node 1, version 0.1.0)");
-        assert_eq!(lines[4], "2      10.0.0.2:4001   up            1 shard    -3 ms     unknown");
-        assert_eq!(lines[5], "3      10.0.0.3:4001   unreachable   0 shards   unknown   unknown");
+        assert_eq!(lines[4], "2      10.0.0.2:4001   up            1 shard    -3 ms     unknown   0          –");
+        assert_eq!(lines[5], "3      10.0.0.3:4001   unreachable   0 shards   unknown   unknown   0          –");
     }
 }

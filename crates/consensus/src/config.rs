@@ -64,6 +64,8 @@ pub struct Timing {
     pub append: Duration,
     /// A snapshot chunk that takes longer than this times out and is retried.
     pub snapshot_piece: Duration,
+    /// A snapshot for a replica that is moving in is sent no faster than this.
+    pub move_bytes_per_s: u64,
 }
 
 impl Default for Timing {
@@ -74,6 +76,7 @@ impl Default for Timing {
             election_max: Duration::from_millis(700),
             append: Duration::from_secs(2),
             snapshot_piece: Duration::from_secs(10),
+            move_bytes_per_s: 32 << 20,
         }
     }
 }

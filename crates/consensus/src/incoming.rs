@@ -116,6 +116,11 @@ impl Incoming {
         aside(move || receiving.take(piece.offset, &piece.bytes)).await.map_err(|error| error.to_string())?
     }
 
+    /// Drops the transfer that is under way.
+    pub(crate) fn abandon(&self) {
+        lock(&self.transfer).take();
+    }
+
     /// Returns the current transfer if it is the one that `from` names in `sent`.
     pub(crate) fn expected(&self, from: MemberId, sent: &Transfer) -> Result<Arc<Receiving>, String> {
         let transfer = lock(&self.transfer);

@@ -66,6 +66,63 @@ pub(crate) async fn replace(raft: &Raft, old: MemberId, new: MemberId) -> Result
     raft.change_membership(change, false).await.map(drop).map_err(change_failed)
 }
 
+/// Takes the steps toward these members that need no waiting for a replica, and returns whether the group has them. The voters
+/// change only when the new ones have caught up, and when a majority of them all has answered within `lease`. Nothing changes
+/// after `term`.
+pub(crate) async fn approach(
+    raft: &Raft,
+    term: u64,
+    (voters, learners): (&BTreeSet<MemberId>, &BTreeSet<MemberId>),
+    lease: Duration,
+) -> Result<bool, ConsensusError> {
+    let present = || {
+        let metrics = raft.metrics();
+        let metrics = metrics.borrow_watched();
+        match metrics.state == ServerState::Leader && metrics.current_term == term {
+            true => {
+                Ok((members(&metrics), followers_in_step(&metrics, TokioInstant::now() - lease), member(metrics.id)))
+            }
+            false => Err(ConsensusError::NotLeader { hint: metrics.current_leader.map(member) }),
+        }
+    };
+    for new in voters.iter().chain(learners) {
+        present()?;
+        add_learner(raft, *new).await?;
+    }
+    let ((voting, _, joint), in_step, me) = present()?;
+    if voting != *voters || joint {
+        let is_in_step = |voter: &&MemberId| **voter == me || in_step.iter().any(|(_, _, other)| other == *voter);
+        if !voters.difference(&voting).all(|new| is_in_step(&new))
+            || voters.iter().filter(is_in_step).count() <= voters.len() / 2
+        {
+            return Ok(false);
+        }
+        let change = ChangeMembers::ReplaceAllVoters(voters.iter().map(|voter| voter.to_u64()).collect());
+        raft.change_membership(change, true).await.map_err(change_failed)?;
+    }
+    let ((voting, learning, joint), ..) = present()?;
+    let unwanted: BTreeSet<u64> =
+        learning.difference(learners).filter(|it| !voters.contains(it)).map(|it| it.to_u64()).collect();
+    if !unwanted.is_empty() {
+        raft.change_membership(ChangeMembers::RemoveNodes(unwanted), false).await.map_err(change_failed)?;
+    }
+    let metrics = raft.metrics();
+    let metrics = metrics.borrow_watched();
+    let is_committed = metrics.membership_config.log_id().as_ref() <= metrics.cluster_committed.as_ref();
+    Ok(voting == *voters && !joint && is_committed)
+}
+
+/// Returns the members that lack only a few entries and have answered since then, each after its last index and its last answer.
+fn followers_in_step(metrics: &RaftMetrics<Types>, answered_since: TokioInstant) -> Vec<(u64, TokioInstant, MemberId)> {
+    let needed = metrics.last_log_index.unwrap_or(0).saturating_sub(CAUGHT_UP_ENTRIES);
+    let in_step = |id: u64| {
+        let matched = metrics.replication.as_ref()?.get(&id)?.as_ref()?.index;
+        let answered = *(*metrics.heartbeat.as_ref()?.get(&id)?)?;
+        (matched >= needed && answered >= answered_since).then_some((matched, answered, member(id)))
+    };
+    metrics.membership_config.membership().nodes().filter_map(|(id, _)| in_step(*id)).collect()
+}
+
 /// Waits until `new` lacks only a few entries.
 async fn catch_up(raft: &Raft, new: MemberId) -> Result<(), ConsensusError> {
     let mut metrics = raft.metrics();
@@ -158,17 +215,10 @@ fn best_follower(
     answered_since: TokioInstant,
     may_lead: impl Fn(MemberId) -> bool,
 ) -> Option<MemberId> {
-    let (replication, heard) = (metrics.replication.as_ref()?, metrics.heartbeat.as_ref()?);
-    let needed = metrics.last_log_index.unwrap_or(0).saturating_sub(CAUGHT_UP_ENTRIES);
-    let followers = metrics.membership_config.membership().voter_ids().filter(|id| *id != me.to_u64());
-    let followers = followers.filter(|id| may_lead(member(*id)));
-    followers
-        .filter_map(|id| {
-            let (matched, answered) = (replication.get(&id)?.as_ref()?.index, (*heard.get(&id)?)?);
-            (matched >= needed && *answered >= answered_since).then_some((matched, answered, id))
-        })
-        .max()
-        .map(|(_, _, id)| member(id))
+    let (voters, ..) = members(metrics);
+    let in_step = followers_in_step(metrics, answered_since).into_iter();
+    let followers = in_step.filter(|(_, _, it)| *it != me && voters.contains(it) && may_lead(*it));
+    followers.max().map(|(_, _, best)| best)
 }
 
 #[cfg(test)]

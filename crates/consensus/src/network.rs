@@ -80,7 +80,7 @@ impl Network {
 
     /// Sends a snapshot that openraft has not asked for, and returns whether the member accepted it from this leader.
     pub(crate) async fn push_snapshot(&self, target: u64, vote: Vote, state: Arc<State>) -> bool {
-        let sent = self.member(target, Appends::Entries).send_snapshot(vote, state).await;
+        let sent = self.member(target, Appends::Entries).send_snapshot(vote, state, false).await;
         sent.is_ok_and(|response| response.vote == vote)
     }
 
@@ -152,7 +152,12 @@ impl Member {
 
     /// Sends the current rows of `state` as a snapshot. The snapshot's file is written only after the member has
     /// confirmed that it has space for the rows.
-    async fn send_snapshot(&self, vote: Vote, state: Arc<State>) -> Result<SnapshotResponse<Types>, RPCError<Types>> {
+    async fn send_snapshot(
+        &self,
+        vote: Vote,
+        state: Arc<State>,
+        is_paced: bool,
+    ) -> Result<SnapshotResponse<Types>, RPCError<Types>> {
         let timeout = self.network.timing.snapshot_piece;
         let failed = |error| self.failed(RPCTypes::InstallSnapshot, timeout, error);
         let offer = frames::snapshot_offer(self.target, &state.bytes_on_disk());
@@ -166,7 +171,7 @@ impl Member {
             Err(error) => return Err(self.postponed(&error).await),
         };
         let transfer = Transfer { vote, number: TRANSFERS.fetch_add(1, Ordering::Relaxed), bytes: file.bytes() };
-        let mut offset = 0;
+        let (mut offset, began) = (0, Instant::now());
         loop {
             let bytes = match next_piece(file).await {
                 Ok((rest, Some(bytes))) => {
@@ -180,6 +185,10 @@ impl Member {
             let body = frames::snapshot_piece(self.target, &SnapshotPiece { transfer, offset, bytes });
             self.insist(Method::SnapshotPiece, body).await.map_err(failed)?;
             offset += length;
+            if is_paced {
+                let due = Duration::from_secs_f64(offset as f64 / self.network.timing.move_bytes_per_s as f64);
+                sleep(due.saturating_sub(began.elapsed())).await;
+            }
         }
         let body = frames::snapshot_install(self.target, &transfer);
         let answer = self.insist(Method::SnapshotInstall, body).await.map_err(failed)?;
@@ -298,7 +307,9 @@ impl RaftNetworkV2<Types> for Member {
             return Err(StreamingError::Unreachable(Unreachable::from_string("the rows are not in a state yet")));
         };
         self.network.lagging.sent(self.target, snapshot.meta.last_log_id.map_or(0, |id| id.index));
-        let send = self.send_snapshot(vote, state);
+        // A voter that lags may be needed for the majority, and so may a replacement.
+        let votes = snapshot.meta.last_membership.voter_ids().any(|voter| member(voter).node == self.target.node);
+        let send = self.send_snapshot(vote, state, self.target.serial > 0 && !votes);
         futures::select_biased! {
             closed = Box::pin(cancel.fuse()) => Err(StreamingError::Closed(closed)),
             sent = Box::pin(send.fuse()) => Ok(sent?),

@@ -15,10 +15,9 @@ use crate::{
 pub const DATA_SHARDS_DEFAULT: u16 = 8;
 /// With the supported cluster sizes, more shards than this only add heartbeats.
 pub const DATA_SHARDS_MAX: u16 = 64;
-/// The supported numbers of nodes. An even number tolerates no more failures than one node less. Larger clusters are
-/// untested.
+/// A cluster is founded with one of these numbers of nodes. More nodes can join later.
 pub const CLUSTER_SIZES: [usize; 3] = [1, 3, 5];
-/// Voters of a shard from three nodes on.
+/// A cluster of three or more nodes is founded with this many voters in each shard.
 pub const REPLICATION_FACTOR: usize = 3;
 
 /// A node's number in the configuration, 1 or greater. It stays when the node is replaced.
@@ -38,30 +37,37 @@ impl fmt::Display for NodeId {
 #[serde(transparent)]
 pub struct Generation(pub u32);
 
-/// A Raft member: a node in one of its generations, packed into the id that the Raft library wants.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+/// A Raft member: one replica on a node in one of its generations, packed into the id that the Raft library wants.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MemberId {
     pub node: NodeId,
     pub generation: Generation,
+    /// The [serial](crate::layout::Replica::serial) of the replica. Those of the founding have 0.
+    pub serial: u16,
 }
 
 impl MemberId {
     pub const fn new(node: NodeId, generation: Generation) -> Self {
-        MemberId { node, generation }
+        MemberId { node, generation, serial: 0 }
+    }
+
+    pub const fn with_serial(self, serial: u16) -> Self {
+        MemberId { serial, ..self }
     }
 
     pub const fn to_u64(self) -> u64 {
-        ((self.generation.0 as u64) << 16) | self.node.0 as u64
+        ((self.serial as u64) << 48) | ((self.generation.0 as u64) << 16) | self.node.0 as u64
     }
 
     pub const fn from_u64(id: u64) -> Self {
-        MemberId { node: NodeId(id as u16), generation: Generation((id >> 16) as u32) }
+        MemberId { node: NodeId(id as u16), generation: Generation((id >> 16) as u32), serial: (id >> 48) as u16 }
     }
 }
 
 impl fmt::Display for MemberId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}", self.node.0, self.generation.0)
+        write!(f, "{}.{}", self.node.0, self.generation.0)?;
+        if self.serial == 0 { Ok(()) } else { write!(f, ".{}", self.serial) }
     }
 }
 
@@ -96,7 +102,7 @@ impl Manifest {
         (0..=self.data_shards).map(ShardId)
     }
 
-    /// The nodes that vote in a shard, in the order in which they should lead it. The first one initialises the shard.
+    /// The nodes that vote in a shard at the founding, in the order in which they should lead it. The first one initialises the shard.
     /// Shard g starts at node g mod n, and in every other round the followers swap places. So leaders are spread
     /// evenly, even when a node is down.
     pub fn voters(&self, shard: ShardId) -> Vec<NodeId> {
@@ -195,7 +201,7 @@ mod tests {
 
     #[test]
     fn member_ids_survive_packing() {
-        let member = MemberId::new(NodeId(3), Generation(70_000));
+        let member = MemberId::new(NodeId(3), Generation(70_000)).with_serial(40_000);
         assert_eq!(MemberId::from_u64(member.to_u64()), member);
     }
 }

@@ -75,6 +75,10 @@ pub enum Fault {
     GiveBackAdds,
     /// The commands of an entry ignore the holds in memory.
     LogIgnoresHolds,
+    /// A replica that is added has the name that one of the shard had on that node before.
+    ReuseReplicaName,
+    /// A restored shard goes on from the fencing token in the backup.
+    TokensFromBackup,
 }
 
 /// Whether the log refuses the entry that is proposed now. openraft seldom does so while a leadership goes on, and then for
@@ -149,7 +153,7 @@ mod chosen {
     }
 
     impl Fault {
-        pub const ALL: [Fault; 33] = [
+        pub const ALL: [Fault; 35] = [
             Fault::SkipFsync,
             Fault::ReadWithoutReadIndex,
             Fault::AnswerBeforeApply,
@@ -183,6 +187,8 @@ mod chosen {
             Fault::EvictUnlogged,
             Fault::GiveBackAdds,
             Fault::LogIgnoresHolds,
+            Fault::ReuseReplicaName,
+            Fault::TokensFromBackup,
         ];
 
         pub const fn name(self) -> &'static str {
@@ -220,6 +226,8 @@ mod chosen {
                 Fault::EvictUnlogged => "evict-unlogged",
                 Fault::GiveBackAdds => "give-back-adds",
                 Fault::LogIgnoresHolds => "log-ignores-holds",
+                Fault::ReuseReplicaName => "reuse-replica-name",
+                Fault::TokensFromBackup => "tokens-from-backup",
             }
         }
     }

@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock};
 
 use futures::{
     future::BoxFuture,
-    stream::{self, BoxStream, StreamExt},
+    stream::{BoxStream, StreamExt},
 };
 use onceward_core::{
     cluster::ShardId,
@@ -78,7 +78,7 @@ async fn dispatch_over(ports: Vec<ShardPort>, config: DispatchConfig) -> Result<
     Dispatch::start(config, feeds, Box::new(SystemResolver), node::clock(), Arc::new(OsEntropy)).await
 }
 
-/// A shard's replica on this node.
+/// Whichever replica of a shard this node has.
 struct ShardFeed(ShardPort);
 
 impl Feed for ShardFeed {
@@ -87,15 +87,7 @@ impl Feed for ShardFeed {
     }
 
     fn terms(&self) -> BoxStream<'static, Option<u64>> {
-        let mut leadership = self.0.leadership();
-        leadership.mark_changed();
-        let changes = stream::unfold(leadership, |mut leadership| async move {
-            // An error means that the group has ended.
-            leadership.changed().await.ok()?;
-            let now = *leadership.borrow_and_update();
-            Some((now.am_leader.then_some(now.term), leadership))
-        });
-        changes.boxed()
+        self.0.terms().boxed()
     }
 
     fn catch_up(&self) -> BoxFuture<'_, bool> {

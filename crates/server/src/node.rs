@@ -57,7 +57,9 @@ pub async fn config(
             job_rate: settings.webhooks.job_rate,
             max_format: settings.node.max_format.map_or(Format::NEWEST, Format),
             accepts_old_copy: settings.node.accept_old_copy,
-            ..tuning(&settings.raft)
+            zone: settings.node.zone.clone().unwrap_or_default(),
+            replicas: settings.cluster.replicas as u8,
+            ..tuning(&settings.raft, settings.cluster.move_bytes_per_s)
         },
         clock: clock(),
         entropy: Arc::new(OsEntropy),
@@ -94,13 +96,14 @@ pub fn store_options(settings: &StorageSettings) -> StoreOptions {
     }
 }
 
-fn tuning(settings: &RaftSettings) -> Tuning {
+fn tuning(settings: &RaftSettings, move_bytes_per_s: u64) -> Tuning {
     let ms = |ms: u32| Duration::from_millis(u64::from(ms));
     Tuning {
         timing: Timing {
             heartbeat: ms(settings.heartbeat_ms),
             election_min: ms(settings.election_min_ms),
             election_max: ms(settings.election_max_ms),
+            move_bytes_per_s,
             ..Timing::default()
         },
         snapshot_every_entries: settings.snapshot_entries,

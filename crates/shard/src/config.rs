@@ -6,7 +6,7 @@ use onceward_consensus::{
     ConsensusError, KEEP_BYTES, KEEP_ENTRIES, SNAPSHOT_EVERY_BYTES, SNAPSHOT_EVERY_ENTRIES, Timing,
 };
 use onceward_core::{
-    cluster::NodeId,
+    cluster::{NodeId, REPLICATION_FACTOR},
     format::Format,
     seams::{Clock, Entropy},
 };
@@ -59,7 +59,7 @@ pub struct NodeConfig {
     pub node: NodeId,
     /// Holds the files that aren't in the store.
     pub data_dir: PathBuf,
-    /// All nodes of the cluster, this one included.
+    /// The nodes in the settings, this one included. The layout has the others.
     pub peers: BTreeMap<NodeId, PeerConfig>,
     pub store: Arc<dyn Store>,
     /// Writes the logs to that store. The node stops it.
@@ -93,6 +93,10 @@ pub struct Tuning {
     pub max_format: Format,
     /// The node takes part even if its directory is an old copy.
     pub accepts_old_copy: bool,
+    /// Replicas spread over zones. It is empty if the node names none.
+    pub zone: String,
+    /// The replicas of each data shard, until the layout has a number of its own.
+    pub replicas: u8,
 }
 
 /// Half of the requests that the HTTP port handles at once by default.
@@ -118,6 +122,8 @@ impl Default for Tuning {
             job_rate: JOB_RATE,
             max_format: Format::NEWEST,
             accepts_old_copy: false,
+            zone: String::new(),
+            replicas: REPLICATION_FACTOR as u8,
         }
     }
 }

@@ -6,18 +6,20 @@ use std::{
     time::Duration,
 };
 
-use futures::future::{join, join_all};
-use onceward_consensus::GroupStatus;
+use bytes::Bytes;
+use futures::future::{join, join_all, join3};
+use onceward_consensus::{Group, GroupStatus};
 use onceward_core::cluster::{MemberId, NodeEntry, NodeId, ShardId};
 use onceward_core::format::Format;
-use onceward_transport::Build;
+use onceward_core::layout::{Layout, Role};
+use onceward_transport::{Build, CallError, Lane, Request};
 use tokio::time::timeout;
 use tracing::warn;
 
 use crate::{
     actor::shard_actor::Shard,
     hashing::{Hashes, StateHashStatus},
-    membership::{formats, lifecycle::Shared, replacing},
+    membership::{formats, lifecycle::Shared},
     routing::{
         router::Router,
         wire::{self, Method, Probed},
@@ -39,6 +41,10 @@ pub struct ClusterStatus {
     pub warnings: Vec<String>,
     pub nodes: Vec<NodeStatus>,
     pub shards: Vec<ShardStatus>,
+    /// `None` until the node is a member.
+    pub layout: Option<Arc<Layout>>,
+    /// Why each awaited node has not joined yet.
+    pub awaited: BTreeMap<NodeId, String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -88,13 +94,8 @@ impl Readiness {
     }
 }
 
-/// How far each replica must have applied its log before it is ready.
-pub(crate) struct Recovery {
-    targets: BTreeMap<ShardId, Target>,
-}
-
-/// Everything that may have been committed when the node started.
-struct Target {
+/// How far a replica must have applied its log before it is ready: all that may have been committed when it was opened.
+pub(crate) struct Target {
     /// The end of its own log at the start.
     log_index: u64,
     /// The committed index that it first heard of. It is greater than the own log's if the replica was away.
@@ -102,6 +103,10 @@ struct Target {
 }
 
 impl Target {
+    pub(crate) fn new(group: &Group) -> Target {
+        Target { log_index: group.last_log_index().unwrap_or(0), committed_index: OnceLock::new() }
+    }
+
     fn is_reached(&self, status: &GroupStatus) -> bool {
         let Some(told) = status.committed_index else { return false };
         let committed = *self.committed_index.get_or_init(|| told);
@@ -111,47 +116,37 @@ impl Target {
     }
 }
 
-impl Recovery {
-    pub(crate) fn new<'a>(shards: impl Iterator<Item = &'a Arc<Shard>>) -> Recovery {
-        let target = |shard: &Shard| Target {
-            log_index: shard.group.last_log_index().unwrap_or(0),
-            committed_index: OnceLock::new(),
-        };
-        Recovery { targets: shards.map(|shard| (shard.id, target(shard))).collect() }
-    }
+/// Whether the replica here is of use: it had data when the node started, or has caught up since then. A new disk has nothing at
+/// first.
+pub(crate) fn is_informed(shard: &Shard) -> bool {
+    shard.recovery.log_index > 0 || shard.recovery.is_reached(&shard.group.status())
+}
 
-    /// Whether the replica here is of use: it had data when the node started, or has caught up since then. A new disk has
-    /// nothing at first.
-    pub(crate) fn is_informed(&self, shard: &Shard) -> bool {
-        let target = self.targets.get(&shard.id);
-        target.is_none_or(|target| target.log_index > 0 || target.is_reached(&shard.group.status()))
-    }
-
-    pub(crate) fn readiness(&self, router: &Router) -> Readiness {
-        let waiting_shards: Vec<ShardId> =
-            router.local_shards().filter(|shard| !self.is_ready(router, shard)).map(|shard| shard.id).collect();
-        let disk = &router.surroundings.disk;
-        if waiting_shards.is_empty() && disk.is_low() {
-            return Readiness::not_ready(disk.describe());
-        }
-        if waiting_shards.is_empty() {
-            return Readiness { ready: true, detail: "serving".to_owned(), waiting_shards };
-        }
+pub(crate) fn readiness(router: &Router) -> Readiness {
+    let (surroundings, layout) = (&router.surroundings, router.surroundings.layout());
+    let waiting = router.local_shards().filter(|shard| shard.is_settled() && !is_ready(router, &layout, shard));
+    let waiting_shards: Vec<ShardId> = waiting.map(|shard| shard.id).collect();
+    if !waiting_shards.is_empty() {
         let list = waiting_shards.iter().map(ShardId::to_string).collect::<Vec<_>>().join(", ");
-        Readiness {
-            ready: false,
-            detail: format!("no leader heard of, not caught up, or no vote yet, in shards {list}"),
-            waiting_shards,
-        }
+        let detail = format!("no leader heard of, not caught up, or no vote yet, in shards {list}");
+        Readiness { ready: false, detail, waiting_shards }
+    } else if surroundings.disk.is_low() {
+        Readiness::not_ready(surroundings.disk.describe())
+    } else if layout.nodes.get(&surroundings.me.node).is_none_or(|node| node.is_draining) {
+        Readiness::not_ready("the node is being drained")
+    } else if layout.is_forming {
+        Readiness::not_ready("the restored shards have yet to reach the other nodes")
+    } else {
+        Readiness { ready: true, detail: "serving".to_owned(), waiting_shards }
     }
+}
 
-    fn is_ready(&self, router: &Router, shard: &Shard) -> bool {
-        let status = shard.group.status();
-        shard.live_leader().is_some()
-            && has_its_place(router, shard, &status.voters)
-            && self.targets.get(&shard.id).is_none_or(|target| target.is_reached(&status))
-            && has_founding_format(router, shard)
-    }
+fn is_ready(router: &Router, layout: &Layout, shard: &Shard) -> bool {
+    let status = shard.group.status();
+    shard.live_leader().is_some()
+        && has_its_place(layout, shard, &status.voters)
+        && shard.recovery.is_reached(&status)
+        && has_founding_format(router, shard)
 }
 
 /// The shards of a new cluster rise to its format a moment after their first election. Until then, they would act like an older
@@ -161,11 +156,11 @@ fn has_founding_format(router: &Router, shard: &Shard) -> bool {
     founded <= Format::TWO || shard.group.format().is_ok_and(|format| format >= founded || format == Format::ONE)
 }
 
-/// Whether this node votes if the manifest says that it should. A replacement needs a while until it does. Until then
+/// Whether this node votes if the layout says that it should. A replacement needs a while until it does. Until then
 /// no other node may be stopped, or the shard loses its majority.
-fn has_its_place(router: &Router, shard: &Shard, voters: &BTreeSet<MemberId>) -> bool {
-    let Surroundings { me, manifest, .. } = router.surroundings.as_ref();
-    !manifest.voters(shard.id).contains(&me.node) || votes_alone(*me, voters)
+fn has_its_place(layout: &Layout, shard: &Shard, voters: &BTreeSet<MemberId>) -> bool {
+    let me = shard.group.me();
+    layout.shard(shard.id).on(me.node).is_none_or(|replica| replica.role != Role::Voter) || votes_alone(me, voters)
 }
 
 /// Whether this generation of the node votes and no earlier one does. While both vote, both count for the majority.
@@ -183,27 +178,47 @@ impl ClusterStatus {
             warnings: Vec::new(),
             nodes: Vec::new(),
             shards: Vec::new(),
+            layout: None,
+            awaited: BTreeMap::new(),
         }
     }
 }
 
 pub(crate) async fn cluster(node: &Shared, router: &Arc<Router>, state_hash: bool) -> ClusterStatus {
     let surroundings = &router.surroundings;
-    let manifest = replacing::current_manifest(&surroundings.manifest, &replacing::registry(router));
-    let nodes = join_all(manifest.nodes.iter().map(|entry| node_status(node, surroundings, entry)));
+    let (manifest, layout) = (&surroundings.manifest, surroundings.layout());
+    let nodes = join_all(layout.nodes.values().map(|member| node_status(node, surroundings, &member.entry)));
+    let awaited = join_all(layout.awaited.keys().map(async |id| (*id, why_awaited(node, *id).await)));
     let hashes = async {
         let hash = || hash_all(router.clone());
         if state_hash { node.hashing.ask(hash).await.unwrap_or_default() } else { Arc::default() }
     };
-    let (nodes, hashes) = join(nodes, hashes).await;
+    let (nodes, awaited, hashes) = join3(nodes, awaited, hashes).await;
     let shards = manifest.shards().map(|id| shard_status(router, id, hashes.get(&id).cloned())).collect();
     ClusterStatus {
         cluster_id: Some(manifest.cluster_id),
         node: surroundings.me.node,
         format: Some(formats::of_cluster(router)),
-        warnings: node.warnings(&manifest),
+        warnings: node.warnings(&layout),
         nodes,
         shards,
+        layout: Some(layout),
+        awaited: awaited.into_iter().collect(),
+    }
+}
+
+async fn why_awaited(node: &Shared, id: NodeId) -> String {
+    let (method, body) = (Method::Probe.code(), Bytes::new());
+    let request = Request { lane: Lane::Control, method, shard: ShardId::SYSTEM, body, timeout: PROBE_TIMEOUT };
+    let why = match node.links().call(id, request).await.map(|body| wire::decode::<Probed>(&body)) {
+        Ok(Ok(Probed { cluster_id: None, .. })) => "it answers, and is about to be admitted".to_owned(),
+        Ok(_) => "its data directory is not empty".to_owned(),
+        Err(CallError::NotSent(why)) => why,
+        Err(error) => error.to_string(),
+    };
+    match node.config.peers.get(&id) {
+        Some(peer) => format!("{why} (this node dials {}, which its cluster.nodes names)", peer.peer_address),
+        None => why,
     }
 }
 
@@ -257,7 +272,7 @@ fn shard_status(router: &Router, id: ShardId, state_hash: Option<StateHashStatus
             format: None,
             last_log_index: None,
             applied_index: None,
-            members: router.surroundings.manifest.holders(id),
+            members: router.surroundings.layout().shard(id).replicas.iter().map(|replica| replica.node).collect(),
             state_hash: None,
         };
     };
@@ -281,7 +296,7 @@ fn shard_status(router: &Router, id: ShardId, state_hash: Option<StateHashStatus
 async fn hash_all(router: Arc<Router>) -> Hashes {
     let mut hashes = Hashes::new();
     for shard in router.local_shards() {
-        if let Some(hash) = hash(shard).await {
+        if let Some(hash) = hash(&shard).await {
             hashes.insert(shard.id, hash);
         }
     }
@@ -290,6 +305,7 @@ async fn hash_all(router: Arc<Router>) -> Hashes {
 
 async fn hash(shard: &Shard) -> Option<StateHashStatus> {
     match shard.group.state_hash().await {
+        _ if shard.group.has_stopped() => None,
         Ok(hash) => Some(StateHashStatus { applied_index: hash.applied_index, hash: hash.hash }),
         Err(error) => {
             warn!(shard = %shard.id, %error, "no state hash");

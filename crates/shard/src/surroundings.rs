@@ -3,12 +3,13 @@
 use std::sync::Arc;
 
 use onceward_core::{
-    cluster::{Manifest, MemberId},
+    cluster::{Manifest, MemberId, NodeId},
+    layout::Layout,
     seams::{Clock, Entropy},
     webhooks::Nonce,
 };
 use onceward_transport::NodeLinks;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 
 use crate::{
     background::Background,
@@ -20,8 +21,10 @@ use crate::{
 /// Shared by everything that runs on a serving node.
 pub(crate) struct Surroundings {
     pub me: MemberId,
-    /// As of the node's adoption. Only node ids and shards may be read from it, because they never change.
+    /// As of the node's adoption. Only the cluster's id and shards may be read from it, because they never change.
     pub manifest: Manifest,
+    /// The newest layout that this node has seen, with the newest generation of each node.
+    pub layout: watch::Sender<Arc<Layout>>,
     pub links: Arc<dyn NodeLinks>,
     pub clock: Arc<dyn Clock>,
     pub entropy: Arc<dyn Entropy>,
@@ -33,6 +36,17 @@ pub(crate) struct Surroundings {
     pub tuning: Tuning,
     /// Ends the process.
     pub on_fatal: OnFatal,
+}
+
+impl Surroundings {
+    pub(crate) fn layout(&self) -> Arc<Layout> {
+        self.layout.borrow().clone()
+    }
+
+    /// Returns the other members of the cluster.
+    pub(crate) fn others(&self) -> Vec<NodeId> {
+        self.layout.borrow().nodes.keys().copied().filter(|node| *node != self.me.node).collect()
+    }
 }
 
 /// Draws the random part of the ids that a command creates.

@@ -35,9 +35,11 @@ enum Kind {
     Purged = 3,
     ClockPair = 4,
     StateHead = 5,
+    Replica = 6,
     Identity = 16,
     Manifest = 17,
     Starts = 18,
+    Layout = 19,
 }
 
 /// Returns the key of the entry at `index` in a shard's log.
@@ -97,6 +99,16 @@ pub const fn clock_pair(shard: ShardId) -> MetaKey {
 /// [`crate::ShardState`].
 pub(crate) const fn state_head(shard: ShardId) -> MetaKey {
     meta(shard, Kind::StateHead)
+}
+
+/// Returns the key of the row that says which replica of the shard this node has. Without it, that is the one of the founding.
+pub const fn replica(shard: ShardId) -> MetaKey {
+    meta(shard, Kind::Replica)
+}
+
+/// Returns the key of the newest layout that this node has seen.
+pub const fn layout() -> MetaKey {
+    meta(NODE, Kind::Layout)
 }
 
 /// Returns the key of the row that says which node this data directory belongs to.
@@ -177,6 +189,8 @@ mod tests {
         assert_eq!(purged(shard), [1, 2, 3]);
         assert_eq!(clock_pair(shard), [1, 2, 4]);
         assert_eq!(state_head(shard), [1, 2, 5]);
+        assert_eq!(replica(shard), [1, 2, 6]);
+        assert_eq!(layout(), [255, 255, 19]);
         assert_eq!(identity(), [255, 255, 16]);
         assert_eq!(manifest(), [255, 255, 17]);
         assert_eq!(starts(), [255, 255, 18]);

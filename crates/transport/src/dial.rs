@@ -11,6 +11,7 @@ use onceward_core::cluster::NodeId;
 use tokio::net::TcpStream;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio_util::sync::CancellationToken;
 
 use crate::frame::{Frame, body_bytes_max};
 use crate::handshake::{self, HandshakeError, Proofs};
@@ -29,6 +30,8 @@ pub(crate) struct PeerLinks {
     lanes: [LaneLink; 4],
     /// What the peer said when it last refused this node. `None` once it has admitted it.
     refusal: Mutex<Option<String>>,
+    /// It ends the tasks that dial.
+    pub forgotten: CancellationToken,
 }
 
 struct LaneLink {
@@ -50,7 +53,13 @@ impl PeerLinks {
             let reason = format!("not yet connected to node {node}").into();
             LaneLink { lane, state: watch::Sender::new(LinkState::Down { reason, failures: 0 }), wanted: Notify::new() }
         });
-        PeerLinks { node, address: Mutex::new(address), lanes, refusal: Mutex::new(None) }
+        PeerLinks {
+            node,
+            address: Mutex::new(address),
+            lanes,
+            refusal: Mutex::new(None),
+            forgotten: CancellationToken::new(),
+        }
     }
 
     fn link(&self, lane: Lane) -> &LaneLink {

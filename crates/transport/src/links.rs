@@ -280,6 +280,12 @@ pub trait NodeLinks: Links {
     /// Why this node refused to talk to us when we last dialled it. `None` if it admitted us, or was never dialled.
     fn last_refusal(&self, node: NodeId) -> Option<String>;
 
+    /// Begins to dial a node at `host:port`, or changes its address. It does nothing for this node itself.
+    fn set_peer(&self, node: NodeId, address: String);
+
+    /// Closes all connections with a node, and stops dialling it.
+    fn forget_peer(&self, node: NodeId);
+
     /// Closes all connections with a node. New ones must pass the [`Doorkeeper`] again.
     fn drop_connections_of(&self, node: NodeId);
 

@@ -112,23 +112,6 @@ impl TcpLinks {
         self.local
     }
 
-    /// Adds a peer, or changes its address (`host:port`) and dials it again. An entry for this node itself is ignored.
-    pub fn set_peer(&self, node: NodeId, address: String) {
-        if node == self.own {
-            return;
-        }
-        let mut peers = self.peers.write().unwrap_or_else(PoisonError::into_inner);
-        if let Some(peer) = peers.get(&node) {
-            peer.set_address(address);
-            return;
-        }
-        let peer = Arc::new(PeerLinks::new(node, address));
-        for lane in Lane::ALL {
-            self.shared.spawn(dial::keep(self.shared.clone(), peer.clone(), lane));
-        }
-        peers.insert(node, peer);
-    }
-
     fn call_peer(
         &self,
         to: NodeId,
@@ -193,6 +176,30 @@ impl NodeLinks for TcpLinks {
 
     fn last_refusal(&self, node: NodeId) -> Option<String> {
         self.peer(node)?.refusal()
+    }
+
+    fn set_peer(&self, node: NodeId, address: String) {
+        if node == self.own {
+            return;
+        }
+        let mut peers = self.peers.write().unwrap_or_else(PoisonError::into_inner);
+        if let Some(peer) = peers.get(&node) {
+            peer.set_address(address);
+            return;
+        }
+        let peer = Arc::new(PeerLinks::new(node, address));
+        for lane in Lane::ALL {
+            let keep = dial::keep(self.shared.clone(), peer.clone(), lane);
+            self.shared.spawn(peer.forgotten.clone().run_until_cancelled_owned(keep).map(drop));
+        }
+        peers.insert(node, peer);
+    }
+
+    fn forget_peer(&self, node: NodeId) {
+        self.drop_connections_of(node);
+        if let Some(peer) = self.peers.write().unwrap_or_else(PoisonError::into_inner).remove(&node) {
+            peer.forgotten.cancel();
+        }
     }
 
     fn drop_connections_of(&self, node: NodeId) {

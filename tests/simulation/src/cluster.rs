@@ -205,10 +205,9 @@ impl Cluster {
         let mut leaders = self.controls.leaders.lock();
         for machine in &self.machines {
             for port in machine.live().and_then(|live| live.ports.get()).into_iter().flatten() {
-                let leadership = *port.leadership().borrow();
-                let (shard, term) = (port.shard().0, leadership.term);
+                let (shard, term) = (port.shard().0, port.term().unwrap_or(0));
                 let known = leaders.of_shards.get(&shard).map_or(0, |(term, _)| *term);
-                if leadership.am_leader && term > known {
+                if term > known {
                     leaders.of_shards.insert(shard, (term, machine.id));
                     leaders.changes += 1;
                     let (at_us, node) = (self.controls.world.now_us(), Some(machine.id.0));

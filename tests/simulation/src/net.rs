@@ -516,6 +516,16 @@ impl NodeLinks for MachineLinks {
         self.net.state.lock().connections.get(&(self.me, node))?.refusal.clone()
     }
 
+    fn set_peer(&self, node: NodeId, _address: String) {
+        if node != self.me {
+            self.net.state.lock().connections.entry((self.me, node)).or_default();
+        }
+    }
+
+    fn forget_peer(&self, node: NodeId) {
+        self.drop_connections_of(node);
+    }
+
     fn drop_connections_of(&self, node: NodeId) {
         self.net.hang_up((self.me, node));
         self.net.hang_up((node, self.me));

@@ -144,6 +144,9 @@ fn the_examples_work_on_a_new_cluster() {
             true => "onceward-demo api --listen 127.0.0.1:8080 &\n",
             false => "",
         };
+        // The secret of the nodes, for a page that adds one.
+        let secret = r#"sed -n 's/^secret = "\(.*\)"/\1/p' "$TMPDIR"/onceward-dev-*/node-1.toml >peers.secret"#;
+        let secret = if page.contains("\"peers.secret\"") { secret } else { "" };
         let receiver = blocks.iter().find(|(info, block)| *info == "python" && block.contains("WEBHOOK_SECRET"));
         let python = env::var("ONCEWARD_SDK_PYTHON");
         let received = match (receiver, python) {
@@ -163,7 +166,7 @@ fn the_examples_work_on_a_new_cluster() {
             continue;
         }
         println!("{name}");
-        run(shell, &format!("{api}start_dev 'onceward dev'\n{commands}{received}"), dir.path());
+        run(shell, &format!("{api}start_dev 'onceward dev'\n{secret}\n{commands}{received}"), dir.path());
         count += 1;
     }
     assert!(count >= 8, "only {count} pages have examples");

@@ -5,8 +5,11 @@
 
 mod ahead;
 mod attempts;
+mod audit;
+mod backups;
 mod bad_input;
 mod certificates;
+mod chart;
 mod clients;
 mod clocks;
 mod console;
@@ -20,6 +23,7 @@ mod expiry;
 mod failure_modes;
 mod gate_clients;
 mod gates;
+mod growing;
 mod hostile_bodies;
 mod http_edge;
 mod idempotency;
@@ -37,6 +41,7 @@ mod policies;
 mod proxies;
 mod rates;
 mod released;
+mod restores;
 mod rights;
 mod scripts;
 mod short_commands;

@@ -111,6 +111,14 @@ pub enum Kind {
     Conversion = 50,
     /// From format 3 on: the bucket that the keys of a policy begin with, while that isn't a full one.
     DefaultBucket = 51,
+    /// System shard, from format 3 on: the layout, once it has changed.
+    Layout = 52,
+    /// System shard, from format 3 on: the audit log.
+    Audit = 53,
+    /// System shard, from format 3 on: the backup under way, and the last good one.
+    Backups = 54,
+    /// From format 3 on: what a shard remembers of the restore that made it.
+    Restored = 55,
 }
 
 impl Kind {
@@ -123,7 +131,7 @@ impl Kind {
     /// The kind of a row by its key.
     pub fn of(key: &[u8]) -> Option<Kind> {
         /// In the order of their tags, which begin at 1.
-        static KINDS: [Kind; 51] = [
+        static KINDS: [Kind; 55] = [
             Kind::Clock,
             Kind::SyncedRevision,
             Kind::PolicyChain,
@@ -175,6 +183,10 @@ impl Kind {
             Kind::Format,
             Kind::Conversion,
             Kind::DefaultBucket,
+            Kind::Layout,
+            Kind::Audit,
+            Kind::Backups,
+            Kind::Restored,
         ];
         let tag = *key.first()?;
         KINDS.get(usize::from(tag).checked_sub(1)?).copied()
@@ -196,6 +208,10 @@ const _: () = assert!(REVISION_LEN == 9 && NODE_LEN == 3 && HOLD_LEN == 17 && DU
 
 /// The keys of rows that exist once in a shard.
 pub static CLOCK: Bytes = Bytes::from_static(&[Kind::Clock as u8]);
+pub static LAYOUT: Bytes = Bytes::from_static(&[Kind::Layout as u8]);
+pub static BACKUPS: Bytes = Bytes::from_static(&[Kind::Backups as u8]);
+pub static RESTORED: Bytes = Bytes::from_static(&[Kind::Restored as u8]);
+pub static AUDIT_HEAD: Bytes = Bytes::from_static(&[Kind::Audit as u8]);
 pub static SYNCED_REVISION: Bytes = Bytes::from_static(&[Kind::SyncedRevision as u8]);
 pub static POLICY_TOTALS: Bytes = Bytes::from_static(&[Kind::PolicyTotals as u8]);
 pub static MANIFEST: Bytes = Bytes::from_static(&[Kind::Manifest as u8]);
@@ -255,6 +271,11 @@ pub fn revision(revision: u64) -> Bytes {
     bytes.put_u64(revision);
     debug_assert_eq!(bytes.len(), REVISION_LEN);
     bytes.freeze()
+}
+
+/// An event of the audit log, by its section and number.
+pub fn audit_event(section: u8, number: u64) -> Bytes {
+    [&[Kind::Audit as u8, section][..], &number.to_be_bytes()].concat().into()
 }
 
 pub fn node(id: NodeId) -> Bytes {

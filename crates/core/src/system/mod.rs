@@ -1,8 +1,9 @@
-//! The system shard: the policies, the gates, the limits for Envoys and the node registry. Every node has a replica of it.
+//! The system shard: the policies, the gates, the limits for Envoys, the node registry and the layout. Every node has a replica of it.
 
 mod domains;
 mod gate_set;
 mod gates;
+mod layout;
 mod nodes;
 mod policies;
 
@@ -10,18 +11,23 @@ pub use domains::Domain;
 pub use gate_set::{GateSet, gates_newer};
 pub use gates::{Gate, GatePage, GateReply, GatesHead};
 pub(crate) use gates::{gates, head as gates_head};
+pub(crate) use layout::layout;
 pub(crate) use nodes::nodes;
 pub use nodes::{NodeRecord, NodeReply, ReplaceState};
 pub use policies::{POLICIES_BYTES_MAX, POLICIES_MAX, PolicyReply};
-pub(crate) use policies::{policies, policy, policy_changes};
+pub(crate) use policies::{policies, policies_beyond, policy, policy_changes};
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    audit::{AuditCommand, AuditReply},
+    backup::{BackupCommand, BackupReply},
     cluster::{Generation, Manifest, NodeEntry, NodeId},
     gates::{GateName, GateSpec, HashSecret},
+    layout::Layout,
     limits::{PolicyName, PolicySpec},
     operation::answers,
     rows::{Rows, RowsError},
+    time::ShardTime,
 };
 
 /// A change of the system shard.
@@ -75,6 +81,12 @@ pub enum SystemCommand {
     DeleteDomain {
         name: String,
     },
+    /// From format 3 on: replaces the layout whose revision is one less.
+    PutLayout(Box<Layout>),
+    /// From format 3 on.
+    Audit(AuditCommand),
+    /// From format 3 on.
+    Backup(BackupCommand),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -83,6 +95,10 @@ pub enum SystemReply {
     Node(NodeReply),
     Done,
     Gate(GateReply),
+    /// False: another change came first.
+    LayoutPut(bool),
+    Audit(AuditReply),
+    Backup(BackupReply),
 }
 
 answers! {
@@ -90,10 +106,13 @@ answers! {
     PolicyReply { SystemReply::Policy(reply) => reply }
     NodeReply { SystemReply::Node(reply) => reply }
     GateReply { SystemReply::Gate(reply) => reply }
+    bool { SystemReply::LayoutPut(is_put) => is_put }
+    AuditReply { SystemReply::Audit(reply) => reply }
+    BackupReply { SystemReply::Backup(reply) => reply }
 }
 
 impl SystemCommand {
-    pub(crate) fn apply(&self, rows: &mut dyn Rows) -> Result<SystemReply, RowsError> {
+    pub(crate) fn apply(&self, rows: &mut dyn Rows, now: ShardTime) -> Result<SystemReply, RowsError> {
         Ok(match self {
             SystemCommand::PutPolicy { name, spec } => SystemReply::Policy(policies::put(rows, name, spec)?),
             SystemCommand::DeletePolicy { name } => SystemReply::Policy(policies::delete(rows, name)?),
@@ -116,6 +135,9 @@ impl SystemCommand {
                 SystemReply::Gate(domains::put(rows, name, text, secret)?)
             }
             SystemCommand::DeleteDomain { name } => SystemReply::Gate(domains::delete(rows, name)?),
+            SystemCommand::PutLayout(next) => SystemReply::LayoutPut(layout::put(rows, next)?),
+            SystemCommand::Audit(command) => SystemReply::Audit(command.apply(rows)?),
+            SystemCommand::Backup(command) => SystemReply::Backup(command.apply(rows, now)?),
         })
     }
 }

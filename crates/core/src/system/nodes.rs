@@ -80,7 +80,7 @@ pub(super) fn finish_replace(
     Ok(record(rows, NodeRecord { replace: ReplaceState::No, ..found }))
 }
 
-fn record(rows: &mut dyn Rows, record: NodeRecord) -> NodeReply {
+pub(super) fn record(rows: &mut dyn Rows, record: NodeRecord) -> NodeReply {
     rows.put(Table::State, keys::node(record.entry.id), codec::encode(&record));
     NodeReply::Recorded(record)
 }

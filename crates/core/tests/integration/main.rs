@@ -3,6 +3,8 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod ahead;
+mod audit;
+mod backups;
 mod commands;
 mod gates;
 mod golden;
@@ -10,11 +12,13 @@ mod hostile;
 mod idempotency;
 mod idempotency_model;
 mod kit;
+mod layout;
 mod leader;
 mod model;
 mod peer_lessons;
 mod placement;
 mod policy_changes;
+mod restore;
 mod system;
 mod webhooks;
 mod webhooks_model;

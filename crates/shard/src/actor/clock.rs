@@ -1,11 +1,14 @@
 //! Recovers the shard clock of a leader that restarted. It has received no entry yet, so it asks the other replicas.
 
-use std::{iter, time::Duration};
+use std::{collections::BTreeSet, iter, time::Duration};
 
 use bytes::Bytes;
-use futures::{StreamExt, stream::FuturesUnordered};
+use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
 use onceward_consensus::Group;
-use onceward_core::{cluster::ShardId, time::ShardTime};
+use onceward_core::{
+    cluster::{NodeId, ShardId},
+    time::ShardTime,
+};
 use onceward_transport::{Lane, Request};
 use tokio::time::sleep;
 use tracing::{info, warn};
@@ -25,7 +28,8 @@ const ASK_PAUSE: Duration = Duration::from_millis(100);
 /// Sets the group's clock once a majority of the shard's voters, this one included, has reported theirs. Without a
 /// majority it returns and sets nothing; the next flush tries again.
 pub(crate) async fn recover(group: &Group, shard: ShardId, surroundings: &Surroundings) {
-    let voters = surroundings.manifest.voters(shard);
+    let sets = group.voter_sets();
+    let voters: BTreeSet<NodeId> = sets.iter().flatten().map(|voter| voter.node).collect();
     let own = reading(group);
     let mut others = Vec::new();
     let mut asked: FuturesUnordered<_> = voters
@@ -39,15 +43,22 @@ pub(crate) async fn recover(group: &Group, shard: ShardId, surroundings: &Surrou
                 body: Bytes::new(),
                 timeout: ASK_TIMEOUT,
             };
-            surroundings.links.call(*node, request)
+            surroundings.links.call(*node, request).map(move |answer| (*node, answer))
         })
         .collect();
-    while let Some(answer) = asked.next().await {
+    while let Some((node, answer)) = asked.next().await {
         if let Some(reading) = answer.ok().and_then(|body| wire::decode::<ClockReading>(&body).ok()) {
-            others.push(reading);
+            others.push((node, reading));
         }
     }
-    match agree(own, &others, voters.len()) {
+    // While the members change, each set of voters needs its majority.
+    let agreed = sets.iter().map(|set| {
+        let of_set = others.iter().filter(|(node, _)| set.iter().any(|voter| voter.node == *node));
+        // The leader's own reading counts, so one more is needed in a set without it.
+        let size = if set.contains(&group.me()) { set.len() } else { set.len() + 2 };
+        agree(own, &of_set.map(|(_, reading)| *reading).collect::<Vec<_>>(), size)
+    });
+    match agreed.min().flatten() {
         Some(stamp) => {
             info!(%shard, stamp_us = stamp.0, replicas = others.len() + 1, "recovered the shard clock");
             group.adopt_clock(stamp);

@@ -4,15 +4,16 @@
 //! in the group, and the queue survives a crash of the actor.
 
 use std::{
+    collections::BTreeSet,
     sync::{
         Arc,
-        atomic::{AtomicU64, AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
     time::Duration,
 };
 
 use arc_swap::ArcSwapOption;
-use onceward_consensus::{Group, Leadership, Moved, ProposeError};
+use onceward_consensus::{ConsensusError, Group, Leadership, Moved, ProposeError};
 use onceward_core::{
     cluster::{NodeId, ShardId},
     command::{Command, Reply},
@@ -43,6 +44,7 @@ use crate::{
         waiting::Waiting,
     },
     routing::outcome::{NotApplied, Outcome, Ticket},
+    status::Target,
     surroundings::Surroundings,
 };
 
@@ -78,6 +80,9 @@ pub(crate) struct Shard {
     in_flight: AtomicU64,
     /// How many want the shard closed.
     pub(super) closers: AtomicUsize,
+    /// The replica neither joins nor leaves.
+    is_settled: AtomicBool,
+    pub recovery: Target,
     pub(super) leadership: watch::Receiver<Leadership>,
     pending: Pending,
     actor: ArcSwapOption<ActorRef<Message>>,
@@ -138,6 +143,8 @@ impl Shard {
         }));
         Arc::new(Shard {
             id,
+            is_settled: AtomicBool::new(true),
+            recovery: Target::new(&group),
             group,
             waiting,
             touches,
@@ -165,6 +172,23 @@ impl Shard {
         } else {
             Err(NotApplied::NoQuorum)
         }
+    }
+
+    /// Whether the replica neither joins nor leaves. Only then does its silence mean that the shard has no leader.
+    pub(crate) fn is_settled(&self) -> bool {
+        self.is_settled.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_settled(&self, is_settled: bool) {
+        if self.is_settled.swap(is_settled, Ordering::Relaxed) && !is_settled {
+            self.waiting.wake(&Moved::All);
+        }
+    }
+
+    /// Logs what was answered from memory, and hands the shard to one of these nodes.
+    pub(crate) async fn hand_over_to(&self, nodes: &BTreeSet<NodeId>) -> Result<(), ConsensusError> {
+        let _closed = self.close().await;
+        self.group.handover_to(nodes).await
     }
 
     /// The leader, if this replica heard from it within the lease.

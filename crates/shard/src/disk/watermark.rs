@@ -114,11 +114,9 @@ async fn hand_over(router: &Router) {
     if roomy.is_empty() {
         return;
     }
-    join_all(led.into_iter().map(|shard| async {
-        let _closed = shard.close().await;
-        match shard.group.handover_to(&roomy).await {
-            Ok(()) => {}
-            Err(error) => debug!(shard = %shard.id, %error, "no other node takes the shard over"),
+    join_all(led.iter().map(|shard| async {
+        if let Err(error) = shard.hand_over_to(&roomy).await {
+            debug!(shard = %shard.id, %error, "no other node takes the shard over");
         }
     }))
     .await;
@@ -127,7 +125,7 @@ async fn hand_over(router: &Router) {
 /// The other nodes that answer and report enough free space.
 async fn with_room(surroundings: &Surroundings) -> BTreeSet<NodeId> {
     let links: &dyn Links = surroundings.links.as_ref();
-    let others = surroundings.manifest.nodes.iter().map(|node| node.id).filter(|id| *id != surroundings.me.node);
+    let others = surroundings.others().into_iter();
     let asked = others.map(|node| async move { (node, wire::probe(links, node).await) });
     let has_room = |(node, probed): (NodeId, Option<Probed>)| probed.filter(|probed| !probed.disk_is_low).map(|_| node);
     join_all(asked).await.into_iter().filter_map(has_room).collect()

@@ -64,19 +64,19 @@ pub(crate) fn build_of(surroundings: &Surroundings, node: NodeId) -> Option<Buil
 /// Raises the shards that this node leads to the cluster's format, until all replicas here have this build's newest one.
 pub(crate) async fn follow(router: Arc<Router>, store: Arc<dyn Store>) {
     let lags = |shard: &Shard, target| shard.group.format().is_ok_and(|format| format < target);
-    while router.local_shards().any(|shard| lags(shard, Format::NEWEST)) {
+    while router.local_shards().any(|shard| lags(&shard, Format::NEWEST)) {
         let target = of_cluster(&router);
-        let led = router.local_shards().filter(|shard| shard.leads().is_ok() && lags(shard, target));
+        let led: Vec<_> = router.local_shards().filter(|shard| shard.leads().is_ok() && lags(shard, target)).collect();
         // One shard after the other, because each snapshot takes room on both disks.
         for shard in led {
-            if lags(shard, Format::TWO) && !shard.group.equalize().await {
+            if lags(&shard, Format::TWO) && !shard.group.equalize().await {
                 continue;
             }
             if let Outcome::Applied(format) = raise(&router, shard.id, target, Instant::now() + STEP_TIMEOUT).await {
                 info!(shard = %shard.id, %format, "the shard has risen");
             }
         }
-        let is_rising = router.local_shards().any(|shard| lags(shard, target));
+        let is_rising = router.local_shards().any(|shard| lags(&shard, target));
         sleep(if is_rising { RISING_INTERVAL } else { IDLE_INTERVAL }).await;
     }
     // A node that joined while the cluster rose was not asked to mark its directory.
@@ -96,7 +96,8 @@ pub(crate) async fn finish(node: &Shared, router: &Router, deadline: Instant) ->
         return Ok(Upgrade::Finished { from, to: from });
     }
     let surroundings = router.surroundings.as_ref();
-    let members = || surroundings.manifest.nodes.iter().map(|entry| entry.id);
+    let layout = surroundings.layout();
+    let members = || layout.nodes.keys().copied();
     let builds = join_all(members().map(|member| async move {
         // A node that hangs is still connected.
         let is_up = member == surroundings.me.node || wire::probe(surroundings.links.as_ref(), member).await.is_some();
@@ -114,11 +115,15 @@ pub(crate) async fn finish(node: &Shared, router: &Router, deadline: Instant) ->
     }
     raise(router, ShardId::SYSTEM, to, deadline).await.into_result()?;
     // The leaders would do this in a moment. This way, the new features are there when the call returns.
-    let data_shards = surroundings.manifest.shards().filter(|shard| !shard.is_system());
-    for outcome in join_all(data_shards.map(|shard| raise(router, shard, to, deadline))).await {
-        outcome.into_result().map_err(|_| ServiceError::Unknown)?;
-    }
+    raise_data_shards(router, to, deadline).await.map_err(|_| ServiceError::Unknown)?;
     Ok(Upgrade::Finished { from, to })
+}
+
+/// Returns once all data shards have this format, which the cluster must have.
+pub(crate) async fn raise_data_shards(router: &Router, to: Format, deadline: Instant) -> Result<(), ServiceError> {
+    let data_shards = router.surroundings.manifest.shards().filter(|shard| !shard.is_system());
+    let raised = join_all(data_shards.map(|shard| raise(router, shard, to, deadline))).await;
+    raised.into_iter().try_for_each(|outcome| outcome.into_result().map(drop))
 }
 
 async fn ask_to_mark(node: &Shared, member: NodeId, format: Format) -> bool {

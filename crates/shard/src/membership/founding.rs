@@ -7,6 +7,7 @@ use futures::future::join_all;
 use onceward_core::{
     cluster::{CLUSTER_SIZES, DATA_SHARDS_MAX, Generation, Manifest, NodeEntry, NodeId, ShardId},
     format::Format,
+    layout::Layout,
     seams::Entropy,
 };
 use onceward_storage::{StorageError, Store};
@@ -82,8 +83,8 @@ pub(crate) fn check_nodes(config: &NodeConfig) -> Result<(), String> {
 }
 
 /// Asks every other node who it is, until all have answered, and returns the manifest with the newest format that
-/// all support. The other nodes are adopted by
-/// any member that meets them, see [`adopt_known`].
+/// all support. The other nodes are adopted by any member that meets them, see [`adopt_known`]. `None`: a member of a cluster
+/// that exists already has let this node in.
 pub(crate) async fn gather(
     links: &dyn NodeLinks,
     own: NodeEntry,
@@ -91,8 +92,11 @@ pub(crate) async fn gather(
     others: &[NodeId],
     cluster_id: u128,
     data_shards: u16,
-) -> Manifest {
+) -> Option<Manifest> {
     loop {
+        if others.iter().any(|node| links.peer_hello(*node).is_some_and(|hello| hello.cluster_id.is_some())) {
+            return None;
+        }
         let ask = async |node| Some((wire::probe(links, node).await?, links.peer_hello(node)?.build()));
         let asked = join_all(others.iter().map(|node| async move { (*node, ask(*node).await) })).await;
         let missing: Vec<String> =
@@ -113,16 +117,18 @@ pub(crate) async fn gather(
         }
         if foreign.is_empty() {
             nodes.sort_by_key(|entry| entry.id);
-            return Manifest { cluster_id, data_shards, nodes, format };
+            return Some(Manifest { cluster_id, data_shards, nodes, format });
         }
         warn!(nodes = foreign.join(", "), "already belong to a cluster; this one is not founded with them");
         sleep(ASK_PAUSE * 4).await;
     }
 }
 
-/// Adopts every node that is standing by with the data directory that the manifest names for it. Every member does
+/// Adopts every node that is standing by with the data directory that the layout names for it. Every member does
 /// this.
-pub(crate) async fn adopt_known(surroundings: &Surroundings, manifest: &Manifest) {
+pub(crate) async fn adopt_known(surroundings: &Surroundings, layout: &Layout, format: Format) {
+    let nodes = layout.nodes.values().map(|node| node.entry.clone()).collect();
+    let manifest = Manifest { nodes, format, ..surroundings.manifest };
     for expected in manifest.nodes.iter().filter(|entry| entry.id != surroundings.me.node) {
         let Some(hello) = surroundings.links.peer_hello(expected.id) else { continue };
         if hello.cluster_id.is_some() || hello.incarnation != expected.incarnation {
@@ -132,7 +138,10 @@ pub(crate) async fn adopt_known(surroundings: &Surroundings, manifest: &Manifest
             lane: Lane::Control,
             method: Method::Adopt.code(),
             shard: ShardId::SYSTEM,
-            body: wire::encode(&Adopt { manifest: manifest.clone() }),
+            body: wire::encode(&Adopt {
+                manifest: manifest.clone(),
+                layout: layout.is_stored().then(|| layout.clone()),
+            }),
             timeout: ASK_TIMEOUT,
         };
         match surroundings.links.call(expected.id, request).await {

@@ -68,7 +68,13 @@ impl Identity {
         }
     }
 
-    /// 0 until the node was replaced for the first time.
+    /// A founder names no cluster in handshakes. So the members of one that exists already can take it for the replacement of a
+    /// lost disk.
+    pub(crate) fn member_of(&self) -> Option<u128> {
+        self.cluster_id().filter(|_| matches!(self.membership, Membership::Member { .. }))
+    }
+
+    /// 0 for a node of the founding that was never replaced.
     pub(crate) fn generation(&self) -> Generation {
         match &self.membership {
             Membership::Member { manifest } => {

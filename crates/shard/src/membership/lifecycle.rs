@@ -10,10 +10,13 @@ use std::{
 
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
-use onceward_core::cluster::{Manifest, MemberId, NodeId};
+use onceward_core::{
+    cluster::{Manifest, MemberId},
+    layout::Layout,
+};
 use onceward_transport::NodeLinks;
 use parking_lot::Mutex;
-use tokio::sync::{Semaphore, SetOnce};
+use tokio::sync::{Semaphore, SetOnce, watch};
 use tracing::warn;
 
 use crate::{
@@ -21,6 +24,7 @@ use crate::{
     config::{NodeConfig, StartError},
     disk::space::Disk,
     hashing::Hashing,
+    layout::{following, planning},
     membership::{
         formats,
         identity::{Identity, Membership},
@@ -29,7 +33,7 @@ use crate::{
     },
     routing::wire::Probed,
     stats::Stats,
-    status::Readiness,
+    status::{self, Readiness},
     surroundings::Surroundings,
 };
 
@@ -45,6 +49,8 @@ pub(crate) struct Shared {
     pub stats: Arc<Stats>,
     pub disk: Arc<Disk>,
     stopping: AtomicBool,
+    /// The node was drained, and serves no more.
+    left: AtomicBool,
     /// Held while the node becomes a member, so that this happens only once.
     entering: tokio::sync::Mutex<()>,
     pub hashing: Hashing,
@@ -72,6 +78,7 @@ impl Shared {
             stats: Arc::default(),
             disk: Arc::new(Disk::new(config.tuning.min_free_bytes)),
             stopping: AtomicBool::new(false),
+            left: AtomicBool::new(false),
             entering: tokio::sync::Mutex::default(),
             hashing: Hashing::default(),
             background: Arc::default(),
@@ -102,49 +109,57 @@ impl Shared {
         }
     }
 
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.stopping.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn has_left(&self) -> bool {
+        self.left.load(Ordering::Acquire)
+    }
+
     pub(crate) fn readiness(&self) -> Readiness {
-        if self.stopping.load(Ordering::Acquire) {
+        if self.is_stopping() {
             return Readiness::not_ready("the node is stopping");
         }
         match self.serving.load().as_ref() {
-            Some(serving) => serving.recovery.readiness(&serving.router),
+            Some(serving) => status::readiness(&serving.router),
             None => Readiness::not_ready(self.why_standing_by()),
         }
     }
 
-    /// Says how the configured nodes differ from the members of the cluster.
-    pub(crate) fn warnings(&self, manifest: &Manifest) -> Vec<String> {
-        let is_member = |node: &NodeId| manifest.nodes.iter().any(|entry| entry.id == *node);
-        let strangers = self.config.peers.keys().filter(|node| !is_member(node)).map(|node| {
-            format!(
-                "node {node} is in cluster.nodes, but the cluster was founded without it, and its members can't change"
-            )
+    /// Says how the configured nodes differ from the members of the cluster. A stored layout has the addresses itself.
+    pub(crate) fn warnings(&self, layout: &Layout) -> Vec<String> {
+        if layout.is_stored() {
+            return Vec::new();
+        }
+        let strangers = self.config.peers.keys().filter(|node| !layout.nodes.contains_key(node)).map(|node| {
+            format!("node {node} is in cluster.nodes, but the cluster was founded without it: `onceward join` adds it")
         });
-        let missing = manifest.nodes.iter().filter(|entry| !self.config.peers.contains_key(&entry.id)).map(|entry| {
-            format!(
-                "node {} is a member of the cluster, but it is missing in cluster.nodes, so it is not reached",
-                entry.id
-            )
+        let missing = layout.nodes.keys().filter(|node| !self.config.peers.contains_key(node)).map(|node| {
+            format!("node {node} is a member of the cluster, but it is missing in cluster.nodes, so it is not reached")
         });
         strangers.chain(missing).collect()
     }
 
     pub(crate) fn why_standing_by(&self) -> String {
+        if self.has_left() {
+            return following::was_drained(self.config.node);
+        }
         let others = self.config.peers.keys().filter(|node| **node != self.config.node);
         let refusal = self.links.get().and_then(|links| others.into_iter().find_map(|node| links.last_refusal(*node)));
         match (refusal, &self.identity.lock().membership) {
             (Some(refusal), _) => refusal,
             (None, Membership::Empty) => {
-                "standing by with an empty data directory until a founder takes this node in".to_owned()
+                "standing by with an empty data directory until a founder takes this node in, or `onceward join` names it".to_owned()
             }
             (None, _) => "not yet a serving member: waiting for the other nodes of the cluster".to_owned(),
         }
     }
 
-    /// Makes the node a member and starts serving. Does nothing if it already serves.
-    pub(crate) async fn enter(&self, manifest: Manifest) -> Result<(), StartError> {
+    /// Makes the node a member and starts serving. Does nothing if it has done so before. `layout` comes with an adoption.
+    pub(crate) async fn enter(self: &Arc<Self>, manifest: Manifest, layout: Option<Layout>) -> Result<(), StartError> {
         let _entering = self.entering.lock().await;
-        if self.serving.load().is_some() {
+        if self.entered.initialized() || self.has_left() {
             return Ok(());
         }
         formats::mark(self, manifest.format).await.map_err(StartError::Config)?;
@@ -155,26 +170,55 @@ impl Shared {
         };
         let me = MemberId::new(identity.node, identity.generation());
         let store = self.config.store.clone();
-        blocking(move || identity.save(store.as_ref())).await?;
-        self.warnings(&manifest).iter().for_each(|warning| warn!("{warning}"));
-        let surroundings = Arc::new(self.surroundings(me, manifest));
+        blocking({
+            let store = store.clone();
+            move || {
+                layout
+                    .map_or(Ok(()), |layout| following::save(store.as_ref(), &layout))
+                    .and_then(|()| identity.save(store.as_ref()))
+            }
+        })
+        .await?;
+        let layout = following::load(store.as_ref(), &manifest)?;
+        if !layout.nodes.contains_key(&me.node) {
+            self.left.store(true, Ordering::Release);
+            warn!("{}", self.why_standing_by());
+            return Ok(());
+        }
+        self.warnings(&layout).iter().for_each(|warning| warn!("{warning}"));
+        if layout.is_stored() {
+            following::dial(self, None, &layout);
+        }
+        let surroundings = Arc::new(self.surroundings(me, manifest, layout));
         let serving = Arc::new(Serving::start(&self.config, surroundings.clone()).await?);
         self.serving.store(Some(serving.clone()));
         // Connections must be made again: this node identifies itself as a member now, and checks the others'
         // directories.
-        for node in surroundings.manifest.nodes.iter().filter(|entry| entry.id != me.node) {
-            surroundings.links.drop_connections_of(node.id);
-        }
+        surroundings.others().into_iter().for_each(|node| surroundings.links.drop_connections_of(node));
         serving.run().await?;
         self.background.spawn(formats::follow(serving.router.clone(), self.config.store.clone()));
+        self.background.spawn(planning::run(self.clone(), serving.router.clone()));
+        self.background.spawn(following::run(self.clone(), serving));
         self.entered.set(()).expect("a node becomes a member once");
         Ok(())
     }
 
-    fn surroundings(&self, me: MemberId, manifest: Manifest) -> Surroundings {
+    /// Turns a founder into an empty directory, because its cluster exists already.
+    pub(crate) async fn stand_by(&self) -> Result<(), StartError> {
+        let _entering = self.entering.lock().await;
+        warn!("the other nodes have a cluster already, so this one founds none and stands by");
+        let identity = Identity { membership: Membership::Empty, ..self.identity.lock().clone() };
+        let (store, saved) = (self.config.store.clone(), identity.clone());
+        blocking(move || saved.save(store.as_ref())).await?;
+        *self.identity.lock() = identity;
+        Ok(())
+    }
+
+    fn surroundings(&self, me: MemberId, manifest: Manifest, layout: Layout) -> Surroundings {
         Surroundings {
             me,
             manifest,
+            layout: watch::Sender::new(Arc::new(layout)),
             links: self.links().clone(),
             clock: self.config.clock.clone(),
             entropy: self.config.entropy.clone(),
@@ -185,6 +229,17 @@ impl Shared {
             tuning: self.config.tuning.clone(),
             on_fatal: self.config.on_fatal.clone(),
         }
+    }
+
+    /// The layout no longer has this node. It refuses all requests and peers from now on.
+    pub(crate) async fn leave(&self) {
+        self.left.store(true, Ordering::Release);
+        let Some(serving) = self.serving.swap(None) else { return };
+        serving.idempotency.stop_waiting();
+        serving.webhooks.stop_waiting();
+        serving.stop().await;
+        serving.router.surroundings.others().into_iter().for_each(|node| self.links().forget_peer(node));
+        self.background.stop();
     }
 
     /// Hands leaderships over, then stops everything. The store is let go with the last handle to the node.

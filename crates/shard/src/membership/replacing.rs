@@ -7,7 +7,8 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use onceward_core::{
-    cluster::{Generation, Manifest, MemberId, NodeEntry, NodeId, ShardId},
+    cluster::{MemberId, NodeEntry, NodeId, ShardId},
+    layout::Layout,
     query::{self, Query},
     system::{NodeRecord, NodeReply, ReplaceState, SystemCommand, SystemReply},
 };
@@ -43,22 +44,15 @@ pub(crate) fn registry(router: &Router) -> Vec<NodeRecord> {
     answer.ok().and_then(|answer| answer.try_into().ok()).unwrap_or_default()
 }
 
-/// The manifest with the current entries of the registry.
-pub(crate) fn current_manifest(founded: &Manifest, records: &[NodeRecord]) -> Manifest {
-    let mut manifest = founded.clone();
-    for entry in &mut manifest.nodes {
-        if let Some(record) = records.iter().find(|record| record.entry.id == entry.id) {
-            *entry = record.entry.clone();
-        }
-    }
-    manifest
-}
-
 /// An operator reports that the node lost its disk.
 pub(crate) async fn begin(router: &Router, node: NodeId, deadline: Instant) -> Result<NodeReply, ServiceError> {
     let manifest = &router.surroundings.manifest;
+    // The registry also has the nodes that were drained.
+    if !router.surroundings.layout().nodes.contains_key(&node) {
+        return Ok(NodeReply::NotFound);
+    }
     let reply = ask(router, SystemCommand::BeginReplace { node }, deadline).await?;
-    if reply != NodeReply::NotFound || !manifest.nodes.iter().any(|entry| entry.id == node) {
+    if reply != NodeReply::NotFound {
         return Ok(reply);
     }
     // The cluster is so new that its manifest isn't in the registry yet.
@@ -77,10 +71,10 @@ pub(crate) async fn take_care(router: Arc<Router>) {
     // Sending a shard's state can take long, and nodes that wait to be adopted must not wait for it.
     let mut placing = JoinSet::new();
     loop {
-        let records = registry(&router);
-        let manifest = current_manifest(&router.surroundings.manifest, &records);
-        let manifest = Manifest { format: formats::of_cluster(&router), ..manifest };
-        founding::adopt_known(&router.surroundings, &manifest).await;
+        let mut records = registry(&router);
+        let layout = router.surroundings.layout().with_registry(&records);
+        records.retain(|record| layout.nodes.contains_key(&record.entry.id));
+        founding::adopt_known(&router.surroundings, &layout, formats::of_cluster(&router)).await;
         let leads_system = router.local(ShardId::SYSTEM).is_some_and(|shard| shard.leads().is_ok());
         if leads_system && records.is_empty() {
             let manifest = router.surroundings.manifest.clone();
@@ -91,20 +85,21 @@ pub(crate) async fn take_care(router: Arc<Router>) {
         }
         while placing.try_join_next().is_some() {}
         if placing.is_empty() {
-            placing.spawn(place(router.clone(), manifest, records));
+            placing.spawn(place(router.clone(), layout, records));
         }
         sleep(if start.elapsed() < FOUNDING_TIME { FOUNDING_INTERVAL } else { CARE_INTERVAL }).await;
     }
 }
 
-/// Adds every node to the shards led here that it should hold, and records replacements that are complete.
-async fn place(router: Arc<Router>, manifest: Manifest, records: Vec<NodeRecord>) {
-    for entry in manifest.nodes.iter().filter(|entry| is_here(&router.surroundings, entry)) {
-        fill_led_shards(&router, entry).await;
+/// Adds every node to the shards led here that it should hold, and records replacements that are complete. Once the layout is
+/// stored, [`reshaping`](crate::layout::reshaping) adds them.
+async fn place(router: Arc<Router>, layout: Layout, records: Vec<NodeRecord>) {
+    for node in layout.nodes.values().filter(|node| !layout.is_stored() && is_here(&router.surroundings, &node.entry)) {
+        fill_led_shards(&router, &layout, &node.entry).await;
     }
     for record in records.iter().filter(|record| record.replace == ReplaceState::Filling) {
         let leads_system = router.local(ShardId::SYSTEM).is_some_and(|shard| shard.leads().is_ok());
-        if leads_system && is_filled(&router, record).await {
+        if leads_system && is_filled(&router, &layout, record).await {
             let (node, generation) = (record.entry.id, record.entry.generation);
             info!(%node, "the replacement votes in all its shards");
             submit(&router, SystemCommand::FinishReplace { node, generation }).await;
@@ -141,11 +136,10 @@ async fn admit(router: &Router, record: &NodeRecord) {
 
 /// For every shard led here that the node should hold: replaces an older generation of the node by the present one, or
 /// adds it as a learner if the shard has none.
-async fn fill_led_shards(router: &Router, entry: &NodeEntry) {
+async fn fill_led_shards(router: &Router, layout: &Layout, entry: &NodeEntry) {
     let new = MemberId::new(entry.id, entry.generation);
     for shard in router.local_shards() {
-        let manifest = &router.surroundings.manifest;
-        if !manifest.holders(shard.id).contains(&new.node) || shard.leads().is_err() {
+        if layout.shard(shard.id).on(new.node).is_none() || shard.leads().is_err() {
             continue;
         }
         let status = shard.group.status();
@@ -167,21 +161,14 @@ fn is_older(member: MemberId, new: MemberId) -> bool {
 }
 
 /// Whether, in every shard that the node should hold, the new generation is a member and no old one is.
-async fn is_filled(router: &Router, record: &NodeRecord) -> bool {
-    let new = MemberId::new(record.entry.id, record.entry.generation);
-    for shard in router.surroundings.manifest.shards() {
-        if !router.surroundings.manifest.holders(shard).contains(&new.node) {
-            continue;
-        }
+async fn is_filled(router: &Router, layout: &Layout, record: &NodeRecord) -> bool {
+    for shard in layout.shard_ids() {
+        let Some(replica) = layout.shard(shard).on(record.entry.id) else { continue };
+        let new = MemberId::new(replica.node, record.entry.generation).with_serial(replica.serial);
         let Some(members) = members(router, shard).await else { return false };
-        let votes = router.surroundings.manifest.voters(shard).contains(&new.node);
-        let place = if votes { &members.voters } else { &members.learners };
-        let is_in = place.contains(&new.to_u64());
-        let old_is_out = (0..new.generation.0).all(|generation| {
-            let old = MemberId::new(new.node, Generation(generation)).to_u64();
-            !members.voters.contains(&old) && !members.learners.contains(&old)
-        });
-        if !(is_in && old_is_out) {
+        let place = if replica.role.will_vote() { &members.voters } else { &members.learners };
+        let mut all = members.voters.iter().chain(&members.learners);
+        if !place.contains(&new.to_u64()) || all.any(|member| is_older(MemberId::from_u64(*member), new)) {
             return false;
         }
     }
@@ -191,9 +178,9 @@ async fn is_filled(router: &Router, record: &NodeRecord) -> bool {
 /// The members of a shard, from its leader. Asks every voter if the leader isn't known.
 async fn members(router: &Router, shard: ShardId) -> Option<Members> {
     let believed = router.believed_leader(shard);
-    for node in believed.into_iter().chain(router.surroundings.manifest.voters(shard)) {
+    for node in believed.into_iter().chain(router.surroundings.layout().voters(shard)) {
         let members = if node == router.surroundings.me.node {
-            router.local(shard).map(|shard| members_here(shard))
+            router.local(shard).map(|shard| members_here(&shard))
         } else {
             ask_for_members(router, shard, node).await
         };

@@ -50,9 +50,9 @@ const ANSWER_MARGIN: Duration = Duration::from_millis(20);
 /// How long after the last deadline of a bundle its answer is still accepted.
 const ANSWER_GRACE: Duration = Duration::from_millis(500);
 
-/// The outgoing side: a queue and a task for each other node.
+/// The outgoing side: a queue and a task for each node that a command was sent to.
 pub(crate) struct Forwarder {
-    queues: BTreeMap<NodeId, Queue>,
+    queues: Mutex<BTreeMap<NodeId, Queue>>,
     surroundings: Arc<Surroundings>,
 }
 
@@ -76,16 +76,17 @@ impl Queue {
 
 impl Forwarder {
     pub(crate) fn new(surroundings: Arc<Surroundings>) -> Forwarder {
-        let others = surroundings.manifest.nodes.iter().map(|node| node.id).filter(|id| *id != surroundings.me.node);
-        let queues = others
-            .map(|node| {
-                let (queue, jobs) = mpsc::channel(QUEUE_MAX);
-                let bytes = Arc::<AtomicUsize>::default();
-                tokio::spawn(forward_to(node, jobs, bytes.clone(), surroundings.clone()));
-                (node, Queue { jobs: queue, bytes })
-            })
-            .collect();
-        Forwarder { queues, surroundings }
+        Forwarder { queues: Mutex::default(), surroundings }
+    }
+
+    fn push(&self, node: NodeId, shard: ShardId, job: Job) -> Result<(), NotApplied> {
+        let begin = || {
+            let (queue, jobs) = mpsc::channel(QUEUE_MAX);
+            let bytes = Arc::<AtomicUsize>::default();
+            tokio::spawn(forward_to(node, jobs, bytes.clone(), self.surroundings.clone()));
+            Queue { jobs: queue, bytes }
+        };
+        self.queues.lock().entry(node).or_insert_with(begin).push(shard, job)
     }
 
     /// Sends the command to `node`. `NotApplied` means that it is safe to try another node.
@@ -96,9 +97,6 @@ impl Forwarder {
         command: Command,
         deadline: Instant,
     ) -> Outcome<Reply> {
-        let Some(queue) = self.queues.get(&node) else {
-            return Outcome::NotApplied(NotApplied::NotLeader { hint: None });
-        };
         let (reply, mut answer) = oneshot::channel();
         let ticket = Ticket::default();
         let size = command.size_estimate();
@@ -111,7 +109,7 @@ impl Forwarder {
                 self.surroundings.stats.commands_forwarded.add(1);
                 tokio::spawn(bundle.send(node, self.surroundings.clone(), span));
             }
-        } else if let Err(why) = queue.push(shard, job) {
+        } else if let Err(why) = self.push(node, shard, job) {
             return Outcome::NotApplied(why);
         }
         match timeout_at(deadline, &mut answer).await {

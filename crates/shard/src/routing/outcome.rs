@@ -44,11 +44,13 @@ pub(crate) enum NotApplied {
 }
 
 /// Why a call has no answer, as the HTTP contract distinguishes it.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ServiceError {
     /// 503: definitely not applied.
+    #[error("not applied: {reason}")]
     Unavailable { reason: String, retry_after_ms: u64 },
     /// 504: it may or may not have been applied.
+    #[error("the outcome is unknown")]
     Unknown,
 }
 

@@ -29,6 +29,7 @@ use tracing::debug;
 use crate::{
     actor::shard_actor::Shard,
     background::blocking,
+    layout::replicas::Slot,
     routing::{
         forward,
         forward::{Check, Forwarder, not_carried_out},
@@ -55,7 +56,8 @@ const PROBE_EVERY: Duration = Duration::from_millis(250);
 
 pub(crate) struct Router {
     pub surroundings: Arc<Surroundings>,
-    shards: BTreeMap<ShardId, Arc<Shard>>,
+    /// The index is the shard's id.
+    slots: Vec<Arc<Slot>>,
     forwarder: Forwarder,
     remote: BTreeMap<ShardId, RemoteView>,
 }
@@ -99,33 +101,39 @@ impl Sent<'_> {
 }
 
 /// Where to try next.
-#[derive(Clone, Copy)]
-enum Route<'a> {
-    Here(&'a Arc<Shard>),
+enum Route {
+    Here(Arc<Shard>),
     There(NodeId),
     Nowhere,
 }
 
 impl Router {
-    pub(crate) fn new(surroundings: Arc<Surroundings>, shards: BTreeMap<ShardId, Arc<Shard>>) -> Router {
+    pub(crate) fn new(surroundings: Arc<Surroundings>, slots: Vec<Arc<Slot>>) -> Router {
         let forwarder = Forwarder::new(surroundings.clone());
         let remote = surroundings.manifest.shards().map(|shard| (shard, RemoteView::default())).collect();
-        Router { surroundings, shards, forwarder, remote }
+        Router { surroundings, slots, forwarder, remote }
     }
 
-    pub(crate) fn local(&self, shard: ShardId) -> Option<&Arc<Shard>> {
-        self.shards.get(&shard)
+    pub(crate) fn local(&self, shard: ShardId) -> Option<Arc<Shard>> {
+        self.slots.get(usize::from(shard.0))?.get()
     }
 
-    pub(crate) fn local_shards(&self) -> impl Iterator<Item = &Arc<Shard>> {
-        self.shards.values()
+    /// Returns the replica here, unless it joins or leaves.
+    pub(crate) fn settled(&self, shard: ShardId) -> Option<Arc<Shard>> {
+        self.local(shard).filter(|local| local.is_settled())
+    }
+
+    pub(crate) fn local_shards(&self) -> impl Iterator<Item = Arc<Shard>> {
+        self.slots.iter().filter_map(|slot| slot.get())
     }
 
     /// The node that probably leads `shard`.
     pub(crate) fn believed_leader(&self, shard: ShardId) -> Option<NodeId> {
-        match self.shards.get(&shard) {
-            Some(local) => local.live_leader(),
-            None => **self.remote.get(&shard)?.leader.load(),
+        let me = self.surroundings.me.node;
+        match self.local(shard) {
+            Some(local) if local.is_settled() => local.live_leader(),
+            Some(local) if local.leads().is_ok() => Some(me),
+            _ => self.remote.get(&shard)?.leader.load().filter(|node| *node != me),
         }
     }
 
@@ -148,6 +156,11 @@ impl Router {
         self.submit_command(shard, Sent::Command(&operation.into()), deadline).await.reply_to::<O>()
     }
 
+    /// Works like [`Router::submit`], and returns whatever the reply is.
+    pub(crate) async fn submit_any(&self, shard: ShardId, command: &Command, deadline: Instant) -> Outcome<Reply> {
+        self.submit_command(shard, Sent::Command(command), deadline).await
+    }
+
     /// Works like [`Router::submit`]. Another node may answer from its memory; this node's memory is not asked.
     pub(crate) async fn submit_check(
         &self,
@@ -162,12 +175,12 @@ impl Router {
         let mut tries = Tries::new(deadline);
         loop {
             let route = self.route(shard, tries.number);
-            let outcome = match (route, sent) {
+            let outcome = match (&route, sent) {
                 (Route::Here(local), _) => local.execute(sent.to_command(), deadline).await,
                 (Route::There(node), Sent::Check(check)) => {
-                    forward::forward_check(&self.surroundings, node, shard, check, deadline).await
+                    forward::forward_check(&self.surroundings, *node, shard, check, deadline).await
                 }
-                (Route::There(node), _) => self.forwarder.forward(node, shard, sent.to_command(), deadline).await,
+                (Route::There(node), _) => self.forwarder.forward(*node, shard, sent.to_command(), deadline).await,
                 (Route::Nowhere, _) => Outcome::NotApplied(NotApplied::NoQuorum),
             };
             match (outcome, route) {
@@ -227,20 +240,21 @@ impl Router {
         self.ask(shard, query, deadline).await.answer()
     }
 
-    async fn ask(&self, shard: ShardId, query: Query, deadline: Instant) -> Outcome<Answer> {
+    /// Works like [`Router::query`], and returns whatever the answer is.
+    pub(crate) async fn ask(&self, shard: ShardId, query: Query, deadline: Instant) -> Outcome<Answer> {
         if faults::active(Fault::ReadWithoutReadIndex)
             && let Some(local) = self.local(shard)
         {
-            return read_here(local, &query).await;
+            return read_here(&local, &query).await;
         }
         let mut tries = Tries::new(deadline);
         loop {
             let route = self.route(shard, tries.number);
-            let outcome = match route {
+            let outcome = match &route {
                 Route::Here(local) => timeout_at(deadline, answer_here(local, &query))
                     .await
                     .unwrap_or(Outcome::NotApplied(NotApplied::DeadlinePassed)),
-                Route::There(node) => self.query_there(node, shard, &query, deadline).await,
+                Route::There(node) => self.query_there(*node, shard, &query, deadline).await,
                 Route::Nowhere => Outcome::NotApplied(NotApplied::NoQuorum),
             };
             let Outcome::NotApplied(why) = outcome else {
@@ -259,11 +273,11 @@ impl Router {
     /// Whether the shard has been without a leader for so long that it makes no sense to wait.
     pub(crate) fn quorum_is_lost(&self, shard: ShardId) -> bool {
         let Some(view) = self.remote.get(&shard) else { return false };
-        let local = self.shards.get(&shard);
+        let local = self.settled(shard);
         let lease = self.surroundings.tuning.timing.leader_lease();
         let lost_after = lease.mul_f64(QUORUM_LOST_AFTER_LEASES);
         // A replica here knows how long its leader has been silent, so nobody has to try first.
-        if let Some(silence) = local.and_then(|local| local.group.silence()) {
+        if let Some(silence) = local.as_ref().and_then(|local| local.group.silence()) {
             return silence > lease + lost_after;
         }
         view.leaderless
@@ -272,20 +286,21 @@ impl Router {
             .is_some_and(|leaderless| leaderless.is_lost(Instant::now(), lost_after, local.is_none()))
     }
 
-    fn route(&self, shard: ShardId, attempt: u32) -> Route<'_> {
-        let believed = self.believed_leader(shard);
-        if let Some(local) = self.shards.get(&shard) {
-            return match believed {
-                Some(node) if node == self.surroundings.me.node => Route::Here(local),
-                Some(node) => Route::There(node),
-                None => Route::Nowhere,
-            };
+    fn route(&self, shard: ShardId, attempt: u32) -> Route {
+        let me = self.surroundings.me.node;
+        match self.believed_leader(shard) {
+            Some(node) if node == me => self.local(shard).map_or(Route::Nowhere, Route::Here),
+            Some(node) => Route::There(node),
+            None if self.settled(shard).is_some() => Route::Nowhere,
+            // No replica here knows the leader, so this node asks the voters in turn until one names it.
+            None => {
+                let Some(view) = self.remote.get(&shard) else { return Route::Nowhere };
+                let mut voters = self.surroundings.layout.borrow().voters(shard);
+                voters.retain(|voter| *voter != me);
+                let turn = view.turn.load(Ordering::Relaxed).wrapping_add(attempt as usize);
+                voters.get(turn % voters.len().max(1)).copied().map_or(Route::Nowhere, Route::There)
+            }
         }
-        // This node holds no replica: it asks the voters in turn until one names the leader.
-        let voters = self.surroundings.manifest.voters(shard);
-        let turn = self.remote.get(&shard).map_or(0, |view| view.turn.load(Ordering::Relaxed));
-        let node = believed.or_else(|| voters.get(turn.wrapping_add(attempt as usize) % voters.len().max(1)).copied());
-        node.map_or(Route::Nowhere, Route::There)
     }
 
     async fn query_there(&self, node: NodeId, shard: ShardId, query: &Query, deadline: Instant) -> Outcome<Answer> {
@@ -355,7 +370,7 @@ impl Router {
             }
         }
         let pause = tries.next_pause(Instant::now()).ok_or(NotApplied::NoQuorum)?;
-        match self.shards.get(&shard) {
+        match self.settled(shard) {
             // The pause ends early when there is a new leader. It may not be ready yet, so the pauses start short
             // again.
             Some(local) => {
@@ -448,6 +463,7 @@ async fn read_here(shard: &Shard, query: &Query) -> Outcome<Answer> {
         shard.group.read(|rows| query::answer(shard.id, rows, query))
     };
     match answer {
+        _ if shard.group.has_stopped() => Outcome::NotApplied(NotApplied::NotLeader { hint: None }),
         Ok(answer) => Outcome::Applied(answer),
         Err(error) => {
             // A row that can't be read is fatal where it is applied; a read only reports it.

@@ -21,7 +21,6 @@ const LOCAL_BUCKETS_MAX: usize = 100_000;
 type BucketKey = (String, String);
 
 pub(crate) struct LocalBuckets {
-    nodes: u16,
     clock: Arc<dyn Clock>,
     buckets: Mutex<Buckets>,
 }
@@ -40,14 +39,20 @@ struct Buckets {
 }
 
 impl LocalBuckets {
-    pub(crate) fn new(nodes: usize, clock: Arc<dyn Clock>) -> LocalBuckets {
-        let nodes = u16::try_from(nodes).expect("a cluster has a handful of nodes");
-        LocalBuckets { nodes, clock, buckets: Mutex::default() }
+    pub(crate) fn new(clock: Arc<dyn Clock>) -> LocalBuckets {
+        LocalBuckets { clock, buckets: Mutex::default() }
     }
 
     /// Decides `items`, all or nothing, each by its policy's `on_unavailable`. Takes from the buckets only if all items
-    /// are allowed and `take` is set; otherwise the results only report the present state.
-    pub(crate) fn decide(&self, items: &[CheckItem], policies: &[Arc<Policy>], take: bool) -> Vec<ItemResult> {
+    /// are allowed and `take` is set; otherwise the results only report the present state. This node is one of
+    /// `nodes` that share each limit.
+    pub(crate) fn decide(
+        &self,
+        items: &[CheckItem],
+        policies: &[Arc<Policy>],
+        nodes: u16,
+        take: bool,
+    ) -> Vec<ItemResult> {
         let now_us = self.clock.monotonic_us();
         let mut buckets = self.buckets.lock();
         let mut drafts: HashMap<BucketKey, Draft> = HashMap::new();
@@ -63,7 +68,7 @@ impl LocalBuckets {
                 (Allowance::Limit(terms), OnUnavailable::Deny) => untouched(&terms, false),
                 (Allowance::Limit(terms), OnUnavailable::Local) => {
                     let draft = drafts.entry(bucket_key(item)).or_insert_with_key(|key| {
-                        let share = terms.share(self.nodes);
+                        let share = terms.share(nodes);
                         let bucket = buckets.find_or_make(key, || LocalBucket::new(&share, now_us));
                         Draft { bucket, share, cost: cost_on_bucket(items, item) }
                     });
@@ -190,21 +195,21 @@ mod tests {
     #[test]
     fn a_local_bucket_starts_empty_and_fills_to_the_nodes_share() {
         let clock = Arc::new(SetClock::default());
-        let (local, policy) = (LocalBuckets::new(3, clock.clone()), policy());
-        assert_eq!(allowed(&local.decide(&[item("k", 1)], std::slice::from_ref(&policy), true)), [false]);
+        let (local, policy) = (LocalBuckets::new(clock.clone()), policy());
+        assert_eq!(allowed(&local.decide(&[item("k", 1)], std::slice::from_ref(&policy), 3, true)), [false]);
         clock.0.store(1_000_000, Ordering::Relaxed);
-        let result = &local.decide(&[item("k", 1)], std::slice::from_ref(&policy), true)[0];
+        let result = &local.decide(&[item("k", 1)], std::slice::from_ref(&policy), 3, true)[0];
         assert_eq!((result.allowed, result.limit, result.remaining), (true, 3, 0));
         clock.0.store(3_600_000_000, Ordering::Relaxed);
-        assert_eq!(local.decide(&[item("k", 1)], std::slice::from_ref(&policy), true)[0].remaining, 2);
+        assert_eq!(local.decide(&[item("k", 1)], std::slice::from_ref(&policy), 3, true)[0].remaining, 2);
     }
 
     /// Keys that were forgotten for newer ones, and began anew from full.
     #[test]
     fn a_key_that_is_forgotten_for_newer_ones_starts_from_empty() {
         let clock = Arc::new(SetClock::default());
-        let (local, policy) = (LocalBuckets::new(3, clock.clone()), policy());
-        let is_allowed = |key: &str| local.decide(&[item(key, 1)], std::slice::from_ref(&policy), true)[0].allowed;
+        let (local, policy) = (LocalBuckets::new(clock.clone()), policy());
+        let is_allowed = |key: &str| local.decide(&[item(key, 1)], std::slice::from_ref(&policy), 3, true)[0].allowed;
         for n in 0..LOCAL_BUCKETS_MAX {
             assert!(!is_allowed(&n.to_string()));
         }
@@ -219,8 +224,8 @@ mod tests {
     /// With the shard, 9 at once are admitted.
     #[test]
     fn a_cost_above_the_nodes_share_may_be_asked_for_again() {
-        let (local, policy) = (LocalBuckets::new(3, Arc::new(SetClock::default())), policy());
-        let result = &local.decide(&[item("k", 9)], std::slice::from_ref(&policy), true)[0];
+        let (local, policy) = (LocalBuckets::new(Arc::new(SetClock::default())), policy());
+        let result = &local.decide(&[item("k", 9)], std::slice::from_ref(&policy), 3, true)[0];
         assert_eq!((result.allowed, result.limit, result.retry_after_us), (false, 3, Some(RETRY_AFTER_US)));
     }
 
@@ -232,8 +237,8 @@ mod tests {
             overrides: BTreeMap::from([("big".to_owned(), more)]),
             ..draft()
         });
-        let local = LocalBuckets::new(3, Arc::new(SetClock::default()));
-        let results = local.decide(&[item("big", 20), item("k", 1)], &[policy.clone(), policy.clone()], true);
+        let local = LocalBuckets::new(Arc::new(SetClock::default()));
+        let results = local.decide(&[item("big", 20), item("k", 1)], &[policy.clone(), policy.clone()], 3, true);
         assert_eq!(
             results.iter().map(|result| (result.allowed, result.limit)).collect::<Vec<_>>(),
             [(true, 50), (true, 9)]
@@ -243,12 +248,13 @@ mod tests {
     #[test]
     fn a_denied_group_takes_nothing_and_says_what_is_left() {
         let clock = Arc::new(SetClock::default());
-        let (local, policy) = (LocalBuckets::new(3, clock.clone()), policy());
-        local.decide(&[item("full", 1), item("empty", 1)], &[policy.clone(), policy.clone()], true);
+        let (local, policy) = (LocalBuckets::new(clock.clone()), policy());
+        local.decide(&[item("full", 1), item("empty", 1)], &[policy.clone(), policy.clone()], 3, true);
         clock.0.store(2_000_000, Ordering::Relaxed);
-        assert_eq!(allowed(&local.decide(&[item("empty", 2)], std::slice::from_ref(&policy), true)), [true]);
+        assert_eq!(allowed(&local.decide(&[item("empty", 2)], std::slice::from_ref(&policy), 3, true)), [true]);
         for _ in 0..2 {
-            let results = local.decide(&[item("full", 1), item("empty", 1)], &[policy.clone(), policy.clone()], true);
+            let results =
+                local.decide(&[item("full", 1), item("empty", 1)], &[policy.clone(), policy.clone()], 3, true);
             assert_eq!(allowed(&results), [true, false]);
             assert_eq!(results[0].remaining, 2, "nothing was taken");
         }

@@ -20,7 +20,7 @@ use tracing::warn;
 use crate::{
     actor::shard_actor::Shard,
     routing::{outcome::ServiceError, router::Router, wire, wire::Method},
-    status::Recovery,
+    status::is_informed,
 };
 
 /// How soon a replica that begins empty is looked at again.
@@ -157,12 +157,13 @@ impl GateView {
     /// Waits until every node uses the gates of this revision. Returns those that don't by the deadline.
     async fn reach_everywhere(&self, router: &Router, revision: u64, deadline: Instant) -> Vec<NodeId> {
         let me = router.surroundings.me.node;
-        let reached = join_all(router.surroundings.manifest.nodes.iter().map(|node| async move {
-            let reached = match node.id == me {
+        let layout = router.surroundings.layout();
+        let reached = join_all(layout.nodes.keys().map(|&node| async move {
+            let reached = match node == me {
                 true => self.reach(revision, deadline).await,
-                false => ask_to_reach(router, node.id, revision, deadline).await,
+                false => ask_to_reach(router, node, revision, deadline).await,
             };
-            (node.id, reached)
+            (node, reached)
         }));
         reached.await.into_iter().filter(|(_, reached)| !reached).map(|(node, _)| node).collect()
     }
@@ -175,9 +176,9 @@ impl GateView {
     }
 
     /// Follows the replica until the group ends.
-    pub(crate) async fn follow(self: Arc<Self>, system: Arc<Shard>, recovery: Arc<Recovery>) {
+    pub(crate) async fn follow(self: Arc<Self>, system: Arc<Shard>) {
         let mut applied = system.group.applied_index();
-        while !recovery.is_informed(&system) {
+        while !is_informed(&system) {
             sleep(INFORMED_PAUSE).await;
         }
         loop {

@@ -20,7 +20,7 @@ const RECONCILE_TIMEOUT: Duration = Duration::from_secs(2);
 /// While this node leads the system shard, brings lagging data shards to the newest revisions, and drops tombstones
 /// that every data shard has seen.
 pub(crate) async fn reconcile(router: Arc<Router>) {
-    let Some(system) = router.local(ShardId::SYSTEM).cloned() else { return };
+    let Some(system) = router.local(ShardId::SYSTEM) else { return };
     let (mut policies, mut operational) = (Reached::default(), Reached::default());
     let mut forgotten = 0;
     let mut ticks = interval(RECONCILE_INTERVAL);

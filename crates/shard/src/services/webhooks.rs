@@ -3,7 +3,11 @@
 //!
 //! Changes of operational endpoints are copied to every data shard, like changes of policies.
 
-use std::{cmp::Ordering, sync::Arc, time::Duration};
+use std::{
+    cmp::Ordering,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use futures::future::try_join_all;
 use onceward_core::{
@@ -94,7 +98,7 @@ impl Webhooks {
         deadline: Instant,
     ) -> Result<WebhookAnswer, ServiceError> {
         let patience = deadline.saturating_duration_since(Instant::now());
-        let mut place = None;
+        let (replica, mut place) = (OnceLock::new(), None);
         loop {
             let answer = self.query(query.clone(), Instant::now() + patience).await?;
             let WebhookAnswer::Polled(polled) = &answer else { return Ok(answer) };
@@ -103,7 +107,8 @@ impl Webhooks {
             }
             let Ok(_permit) = self.waiters.try_acquire() else { return Ok(answer) };
             let endpoint = EndpointKey { app: polled.app, endpoint: polled.endpoint };
-            let local = self.surroundings.manifest.id_shard(&endpoint.app.0).and_then(|shard| self.router.local(shard));
+            let shard = self.surroundings.manifest.id_shard(&endpoint.app.0);
+            let local = replica.get_or_init(|| self.router.settled(shard?));
             let coming = async {
                 match (local, &mut place) {
                     // Look once more before waiting: something may have come in between.

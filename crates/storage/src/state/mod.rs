@@ -11,6 +11,7 @@
 //! being applied, even if that entry waits for the disk.
 
 mod arena;
+mod erase;
 mod flush;
 mod frozen;
 mod head;
@@ -29,6 +30,7 @@ use onceward_core::cluster::ShardId;
 use onceward_core::rows::{ReadRows, Row, Rows, RowsError, Table};
 
 use self::arena::Arena;
+pub use self::erase::erase_shard;
 pub use self::flush::Flush;
 pub use self::frozen::FrozenState;
 use self::head::Head;

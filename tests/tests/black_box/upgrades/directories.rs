@@ -13,7 +13,7 @@ use onceward_tests::{client::Api, cluster::Cluster, receiver::Receiver};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::{PATIENCE, command, until, wall_clocks::WallClocks};
+use crate::{PATIENCE, command, growing, until, wall_clocks::WallClocks};
 
 /// These fields count down, so they depend on the moment of the call.
 const COUNTDOWNS: [&str; 3] = ["reset_after_ms", "retry_after_ms", "reset_ms"];
@@ -167,6 +167,14 @@ async fn opens(name: &str, format: u64) {
     assert_eq!(version == "0.1.0\n", format == 2, "the release of format 2 opens only its own text: {version}");
     assert_eq!(command(&stored.cluster, 2, &["upgrade", "finish"]).0, 0);
     stored.assert_goes_on().await;
+    if name.ends_with("stopped") {
+        let cluster = &mut stored.cluster;
+        let new = growing::add(cluster, 2);
+        cluster.wait_ready(new).await;
+        growing::drain(cluster, 2, &["1"]).await;
+        growing::settled(cluster, &[2, 3, new]).await;
+        assert_eq!(cluster.assert_equal_state_of(&[2, 3, new]).await.len(), 3);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

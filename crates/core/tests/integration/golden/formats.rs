@@ -147,6 +147,35 @@ fn values_are_reencrypted_only_at_format_3_and_only_if_they_are_unchanged() {
 }
 
 #[test]
+fn a_layout_is_stored_only_over_the_revision_before_it() {
+    use onceward_core::{
+        cluster::{NodeEntry, NodeId, ShardId},
+        layout::{Layout, Move},
+        query,
+        system::{SystemCommand, SystemReply},
+    };
+    let manifest = Manifest { cluster_id: 1, data_shards: 1, nodes: vec![super::entry()], format: Format::THREE };
+    let mut layout = Layout::restored(&manifest, 3, [(NodeId(9), "c:4101".to_owned())].into());
+    layout.admit(NodeEntry { id: NodeId(8), ..super::entry() }, "b".to_owned());
+    layout.begin_move(Move { shard: ShardId(1), from: Some(super::entry().id), to: Some(NodeId(8)) });
+    let put = Command::System(SystemCommand::PutLayout(Box::new(layout)));
+    let mut shard = Shard::system();
+    let replies = [true, false].map(|is_put| Reply::System(SystemReply::LayoutPut(is_put)));
+    assert_eq!([shard.apply(put.clone()), shard.apply(put.clone())], replies);
+    let answer = query::answer(ShardId::SYSTEM, &shard.rows, &Query::Layout).unwrap();
+    assert!(matches!(&answer, Answer::Layout(Some(_), registry) if registry.len() == 2), "{answer:?}");
+    let added = [
+        ("key", keys::LAYOUT.clone()),
+        ("row", shard.rows.state[&keys::LAYOUT].clone()),
+        ("put", bytes_of(&put)),
+        ("was-put", bytes_of(&replies[0])),
+        ("query", bytes_of(&Query::Layout)),
+        ("answer", bytes_of(&answer)),
+    ];
+    assert_golden("format-3/layout.hex", &added.map(|(name, bytes)| (name.to_owned(), bytes)));
+}
+
+#[test]
 fn a_result_says_when_more_is_left_only_at_format_3() {
     let mut shard = Shard::with("1/s", 5);
     assert_eq!(shard.check(2).more_after_us, None);

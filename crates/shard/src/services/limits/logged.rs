@@ -327,7 +327,8 @@ impl Run {
                 OnUnavailable::Deny => Degraded::Denied,
             });
         }
-        let results = self.limits.local.decide(&part.items, &known, take && !denied);
+        let nodes = self.limits.surroundings.layout().nodes.len() as u16;
+        let results = self.limits.local.decide(&part.items, &known, nodes, take && !denied);
         let allowed = results.iter().all(|result| result.allowed);
         Ok(self.note(part, Decision { allowed, results }, Verdict::Denied))
     }

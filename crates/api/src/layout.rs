@@ -1,0 +1,161 @@
+//! `/v1/cluster`: nodes that join, nodes that are drained, and the number of replicas.
+
+use axum::{Json, extract::State};
+use onceward_core::{
+    cluster::NodeId,
+    layout::{Layout, Order, OrderRefusal, REPLICA_COUNTS},
+};
+use onceward_http::{
+    call::{Deadline, JsonBody, PathSegments},
+    json::{Field, Validator, object, read_object, shown},
+    openapi::{NotApplied, SafeToRepeat},
+    problem::{Code, Problem},
+};
+use onceward_settings::is_host_port;
+use serde::Serialize;
+use tokio::time::Instant;
+use utoipa::ToSchema;
+
+use crate::{App, cluster::node_id};
+
+/// The longest name in the DNS, a colon and a port.
+const ADDRESS_BYTES_MAX: usize = 259;
+
+#[derive(ToSchema)]
+#[schema(as = JoinRequest)]
+pub struct JoinBody {
+    /// `host:port` of the node's peer port, as the other nodes reach it.
+    #[schema(value_type = String, max_length = 259)]
+    peer_address: Field<String>,
+}
+
+#[derive(ToSchema)]
+#[schema(as = ReplicasRequest)]
+pub struct ReplicasBody {
+    /// 3 or 5.
+    #[schema(value_type = u8)]
+    replicas: Field<u64>,
+}
+
+object!(JoinBody { peer_address });
+object!(ReplicasBody { replicas });
+
+/// Where a node stands after the call. `GET /v1/cluster` shows how it goes on.
+#[derive(Serialize, ToSchema)]
+#[schema(as = Standing)]
+pub struct StandingBody {
+    id: u16,
+    /// `awaited`, `member`, `draining` or `gone`.
+    state: &'static str,
+}
+
+#[derive(Serialize, ToSchema)]
+#[schema(as = Replicas)]
+pub struct ReplicasAnswerBody {
+    replicas: u8,
+}
+
+/// Lets a node join the cluster.
+///
+/// The node runs with an empty data directory, before or after this call. Replicas move to it while the cluster serves. For a
+/// member, the call ends its draining, and gives it the new address if it doesn't answer at its old one.
+#[utoipa::path(
+    post, path = "/v1/cluster/nodes/{id}/join", tag = "cluster", params(("id" = u16, Path)), request_body = JoinBody,
+    responses(
+        (status = 200, description = "the node is awaited, or is a member already", body = StandingBody),
+        (status = 400, description = "invalid_request"),
+        (status = 409, description = "conflict: the number or the address is taken, or the upgrade is not finished"),
+        NotApplied,
+        SafeToRepeat,
+    )
+)]
+pub async fn join_node(
+    State(app): State<App>,
+    Deadline(deadline): Deadline,
+    PathSegments(id): PathSegments<String>,
+    JsonBody(body): JsonBody,
+) -> Result<Json<StandingBody>, Problem> {
+    const ALLOWED: &str = "host:port, like \"10.0.0.4:4101\"";
+    let node = node_id(&id)?;
+    let mut validator = Validator::default();
+    let body: JoinBody = read_object(&body, &mut validator)?;
+    let address = validator.required(body.peer_address, || "peer_address".to_owned(), ALLOWED);
+    let is_plain =
+        |address: &str| address.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.:[]%".contains(&byte));
+    if let Some(address) =
+        address.as_deref().filter(|it| it.len() > ADDRESS_BYTES_MAX || !is_plain(it) || !is_host_port(it))
+    {
+        validator.refuse("peer_address", format!("must be {ALLOWED}, not {:?}", shown(address)));
+    }
+    let peer_address = validator.finish(address)?;
+    Ok(standing(node, &give(&app, Order::Join { node, peer_address }, deadline).await?))
+}
+
+/// Moves all replicas off a node, and then takes it out of the cluster.
+///
+/// The node may be down. For a node that is awaited, the call ends the wait.
+#[utoipa::path(
+    post, path = "/v1/cluster/nodes/{id}/drain", tag = "cluster", params(("id" = u16, Path)),
+    responses(
+        (status = 200, description = "the node is being drained", body = StandingBody),
+        (status = 400, description = "invalid_request"),
+        (status = 404, description = "not_found: no such node, or it is drained already"),
+        (status = 409, description = "conflict: too few healthy nodes would stay, or the upgrade is not finished"),
+        NotApplied,
+        SafeToRepeat,
+    )
+)]
+pub async fn drain_node(
+    State(app): State<App>,
+    Deadline(deadline): Deadline,
+    PathSegments(id): PathSegments<String>,
+) -> Result<Json<StandingBody>, Problem> {
+    let node = node_id(&id)?;
+    Ok(standing(node, &give(&app, Order::Drain { node }, deadline).await?))
+}
+
+/// Sets how many replicas each data shard has.
+///
+/// Replicas are added or removed while the cluster serves.
+#[utoipa::path(
+    put, path = "/v1/cluster/replicas", tag = "cluster", request_body = ReplicasBody,
+    responses(
+        (status = 200, description = "the number is set", body = ReplicasAnswerBody),
+        (status = 400, description = "invalid_request"),
+        (status = 409, description = "conflict: there are too few nodes, or the upgrade is not finished"),
+        NotApplied,
+        SafeToRepeat,
+    )
+)]
+pub async fn put_replicas(
+    State(app): State<App>,
+    Deadline(deadline): Deadline,
+    JsonBody(body): JsonBody,
+) -> Result<Json<ReplicasAnswerBody>, Problem> {
+    let mut validator = Validator::default();
+    let body: ReplicasBody = read_object(&body, &mut validator)?;
+    let asked = validator.required(body.replicas, || "replicas".to_owned(), "3 or 5");
+    let replicas = REPLICA_COUNTS.into_iter().find(|count| asked == Some(u64::from(*count)));
+    if let (Some(asked), None) = (asked, replicas) {
+        validator.refuse("replicas", format!("must be 3 or 5, not {asked}"));
+    }
+    let layout = give(&app, Order::Replicas(validator.finish(replicas)?), deadline).await?;
+    Ok(Json(ReplicasAnswerBody { replicas: layout.replicas }))
+}
+
+async fn give(app: &App, order: Order, deadline: Instant) -> Result<Layout, Problem> {
+    app.service.order(order, deadline).await?.map_err(|refusal| match refusal {
+        OrderRefusal::NoSuchNode(_) => Problem::not_found(refusal.to_string()),
+        _ => Problem::new(Code::Conflict, refusal.to_string()),
+    })
+}
+
+fn standing(id: NodeId, layout: &Layout) -> Json<StandingBody> {
+    let state = match layout.nodes.get(&id) {
+        Some(node) if node.is_draining => "draining",
+        Some(_) => "member",
+        None if layout.awaited.contains_key(&id) => "awaited",
+        None => "gone",
+    };
+    Json(StandingBody { id: id.0, state })
+}

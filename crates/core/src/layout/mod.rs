@@ -1,0 +1,262 @@
+//! The layout says which nodes a cluster has, and which of them have the replicas of each shard.
+//!
+//! It is one row of the system shard, and is replaced as a whole. [`orders`] are what people change in it, and [`plan`] chooses
+//! the moves that follow. A cluster that never changed has no such row: its layout follows from the manifest.
+
+mod orders;
+mod plan;
+
+use std::collections::BTreeMap;
+
+pub use orders::{Order, OrderRefusal};
+pub use plan::{Move, Survey};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    cluster::{Manifest, MemberId, NodeEntry, NodeId, REPLICATION_FACTOR, ShardId},
+    faults::{self, Fault},
+    format::Format,
+    system::NodeRecord,
+};
+
+/// Every node has links to all others, and a replica of the system shard.
+pub const NODES_MAX: usize = 32;
+/// A shard may have this many replicas.
+pub const REPLICA_COUNTS: [u8; 2] = [3, 5];
+/// No shard has more voters, except during a move.
+pub const VOTERS_MAX: usize = 5;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Layout {
+    /// It grows by one with each change. The layout that follows from the manifest has 0.
+    pub revision: u64,
+    /// Each data shard should have this many replicas, if there are enough nodes.
+    pub replicas: u8,
+    pub nodes: BTreeMap<NodeId, LayoutNode>,
+    /// These nodes join once they answer at this peer address from an empty data directory.
+    pub awaited: BTreeMap<NodeId, String>,
+    /// The index is the shard's id.
+    pub shards: Vec<ShardLayout>,
+    /// The cluster was restored on one node, and its shards have yet to reach the others.
+    pub is_forming: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LayoutNode {
+    /// The registry has a later generation if the node was replaced.
+    pub entry: NodeEntry,
+    /// It is empty if the node names none.
+    pub zone: String,
+    /// The node gives all its replicas away, and then leaves the cluster.
+    pub is_draining: bool,
+    /// It joined later, so its peer address is the one that it was ordered with, and not the one that it names for itself.
+    pub has_joined: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShardLayout {
+    pub replicas: Vec<Replica>,
+    /// The serial of the newest replica that the shard has had.
+    last_serial: u16,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Replica {
+    pub node: NodeId,
+    /// It is a part of the replica's name in Raft. So a shard that comes back to a node doesn't use a name whose votes were deleted.
+    pub serial: u16,
+    /// Voters campaign in the order of their places.
+    pub place: u8,
+    pub role: Role,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Role {
+    Voter,
+    /// It votes once it has caught up.
+    Joining,
+    /// It stops voting once those that join have caught up. Its node keeps it until the move is finished.
+    Leaving,
+    /// Only the system shard has replicas that never vote.
+    Learner,
+}
+
+impl Role {
+    /// Returns whether the replica votes after the move that is under way.
+    pub fn will_vote(self) -> bool {
+        matches!(self, Role::Voter | Role::Joining)
+    }
+}
+
+impl ShardLayout {
+    pub fn on(&self, node: NodeId) -> Option<Replica> {
+        self.replicas.iter().copied().find(|replica| replica.node == node)
+    }
+
+    /// Returns the nodes whose replicas have this role.
+    pub fn with_role(&self, role: Role) -> impl Iterator<Item = NodeId> {
+        self.replicas.iter().filter(move |replica| replica.role == role).map(|replica| replica.node)
+    }
+
+    pub fn is_moving(&self) -> bool {
+        self.replicas.iter().any(|replica| matches!(replica.role, Role::Joining | Role::Leaving))
+    }
+
+    /// Adds a replica under a new name, at the first place that is free.
+    fn add(&mut self, node: NodeId, role: Role) {
+        if !faults::active(Fault::ReuseReplicaName) {
+            self.last_serial += 1;
+        }
+        let is_free =
+            |place: &u8| self.replicas.iter().all(|other| other.place != *place || other.role == Role::Leaving);
+        let place = (0..u8::MAX).find(is_free).expect("there are few replicas");
+        self.replicas.push(Replica { node, serial: self.last_serial, place, role });
+    }
+
+    fn has_names_left(&self) -> bool {
+        self.last_serial < u16::MAX
+    }
+}
+
+impl Layout {
+    /// The layout can change from this format on.
+    pub const FORMAT: Format = Format::THREE;
+
+    /// Returns the layout with which the cluster was founded.
+    pub fn founded(manifest: &Manifest) -> Layout {
+        let shard = |id| {
+            let voters = manifest.voters(id);
+            let replica = |(place, node)| Replica {
+                node,
+                serial: 0,
+                place,
+                role: if voters.contains(&node) { Role::Voter } else { Role::Learner },
+            };
+            ShardLayout { replicas: (0..).zip(manifest.holders(id)).map(replica).collect(), last_serial: 0 }
+        };
+        let node = |entry: &NodeEntry| {
+            (entry.id, LayoutNode { entry: entry.clone(), zone: String::new(), is_draining: false, has_joined: false })
+        };
+        Layout {
+            revision: 0,
+            replicas: REPLICATION_FACTOR as u8,
+            nodes: manifest.nodes.iter().map(node).collect(),
+            awaited: BTreeMap::new(),
+            shards: manifest.shards().map(shard).collect(),
+            is_forming: false,
+        }
+    }
+
+    /// Returns the first layout of a restored cluster. `manifest` names the one node that has the data, and the `others` join by
+    /// themselves.
+    pub fn restored(manifest: &Manifest, replicas: u8, others: BTreeMap<NodeId, String>) -> Layout {
+        Layout { revision: 1, replicas, is_forming: !others.is_empty(), awaited: others, ..Layout::founded(manifest) }
+    }
+
+    pub fn is_stored(&self) -> bool {
+        self.revision > 0
+    }
+
+    pub fn shard(&self, shard: ShardId) -> &ShardLayout {
+        &self.shards[usize::from(shard.0)]
+    }
+
+    pub fn shard_ids(&self) -> impl Iterator<Item = ShardId> + use<> {
+        (0..self.shards.len() as u16).map(ShardId)
+    }
+
+    /// Returns the nodes that may lead a shard now.
+    pub fn voters(&self, shard: ShardId) -> Vec<NodeId> {
+        let replicas = self.shard(shard).replicas.iter();
+        replicas.filter(|replica| replica.role != Role::Learner).map(|replica| replica.node).collect()
+    }
+
+    /// Returns how many replicas of data shards a node has.
+    pub fn load(&self, node: NodeId) -> usize {
+        self.shards[1..].iter().filter(|shard| shard.on(node).is_some()).count()
+    }
+
+    /// Returns the layout with the newest generation of each node.
+    pub fn with_registry(&self, records: &[NodeRecord]) -> Layout {
+        let mut layout = self.clone();
+        for NodeRecord { entry, .. } in records {
+            if let Some(node) = layout.nodes.get_mut(&entry.id).filter(|node| node.entry.generation < entry.generation)
+            {
+                let peer_address = if node.has_joined { &node.entry.peer_address } else { &entry.peer_address };
+                node.entry = NodeEntry { peer_address: peer_address.clone(), ..entry.clone() };
+            }
+        }
+        layout
+    }
+
+    /// Returns the Raft members that a shard should have after the move that is under way: its voters, and its learners.
+    pub fn members(&self, shard: ShardId) -> (Vec<MemberId>, Vec<MemberId>) {
+        let named = |wanted: &dyn Fn(Role) -> bool| {
+            let replicas = self.shard(shard).replicas.iter().filter(|replica| wanted(replica.role));
+            let name = |replica: &Replica| {
+                Some(
+                    MemberId::new(replica.node, self.nodes.get(&replica.node)?.entry.generation)
+                        .with_serial(replica.serial),
+                )
+            };
+            replicas.filter_map(name).collect()
+        };
+        (named(&Role::will_vote), named(&|role| shard.is_system() && !role.will_vote()))
+    }
+
+    /// Makes an awaited node a member, with a replica of the system shard.
+    pub fn admit(&mut self, entry: NodeEntry, zone: String) {
+        self.awaited.remove(&entry.id);
+        self.shards[0].add(entry.id, Role::Learner);
+        self.nodes.insert(entry.id, LayoutNode { entry, zone, is_draining: false, has_joined: true });
+    }
+
+    /// Lets the draining nodes go that vote nowhere any more, and returns them.
+    pub fn release_drained(&mut self) -> Vec<NodeId> {
+        let votes = |node| self.shards.iter().any(|shard| shard.on(node).is_some_and(|it| it.role != Role::Learner));
+        let drained = self.nodes.iter().filter(|(id, node)| node.is_draining && !votes(**id));
+        let drained: Vec<NodeId> = drained.map(|(id, _)| *id).collect();
+        self.nodes.retain(|id, _| !drained.contains(id));
+        self.shards[0].replicas.retain(|replica| !drained.contains(&replica.node));
+        drained
+    }
+
+    pub fn begin_move(&mut self, Move { shard: id, from, to }: Move) {
+        let shard = &mut self.shards[usize::from(id.0)];
+        for replica in &mut shard.replicas {
+            if Some(replica.node) == from {
+                replica.role = Role::Leaving;
+            } else if Some(replica.node) == to {
+                replica.role = Role::Joining;
+            }
+        }
+        if let Some(to) = to.filter(|to| shard.on(*to).is_none()) {
+            shard.add(to, Role::Joining);
+        }
+    }
+
+    /// Turns a move around. That is always safe, because both nodes keep their replicas until the move is finished.
+    pub fn reverse_move(&mut self, shard: ShardId) {
+        for replica in &mut self.shards[usize::from(shard.0)].replicas {
+            replica.role = match replica.role {
+                Role::Joining => Role::Leaving,
+                Role::Leaving => Role::Joining,
+                other => other,
+            };
+        }
+    }
+
+    /// The shard has committed the members that [`Layout::members`] names.
+    pub fn finish_move(&mut self, shard: ShardId) {
+        let replicas = &mut self.shards[usize::from(shard.0)].replicas;
+        replicas.retain(|replica| shard.is_system() || replica.role.will_vote());
+        for replica in replicas {
+            replica.role = if replica.role.will_vote() { Role::Voter } else { Role::Learner };
+        }
+    }
+
+    /// Returns the nodes that are not being drained.
+    fn staying(&self) -> impl Iterator<Item = NodeId> {
+        self.nodes.iter().filter(|(_, node)| !node.is_draining).map(|(id, _)| *id)
+    }
+}

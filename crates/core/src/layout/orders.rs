@@ -1,0 +1,99 @@
+//! What people can change in a layout, and when they are refused.
+
+use std::collections::BTreeSet;
+
+use super::{Layout, NODES_MAX};
+use crate::cluster::NodeId;
+
+/// Repeating an order changes nothing.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Order {
+    /// For a member, this changes its address and ends its draining.
+    Join { node: NodeId, peer_address: String },
+    /// For an awaited node, this ends the wait.
+    Drain { node: NodeId },
+    /// The number is one of [`REPLICA_COUNTS`](super::REPLICA_COUNTS).
+    Replicas(u8),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum OrderRefusal {
+    #[error("the nodes and replicas can change from format {} on: `onceward upgrade finish` raises it", Layout::FORMAT)]
+    NotRisen,
+    #[error("there is no node {0}")]
+    NoSuchNode(NodeId),
+    #[error("a cluster has at most {NODES_MAX} nodes")]
+    TooManyNodes,
+    #[error("node {0} has this peer address")]
+    AddressTaken(NodeId),
+    #[error("node {node} is a member already, and answers at {peer_address}: give the new node another number")]
+    IsMember { node: NodeId, peer_address: String },
+    #[error("the shards need {needed} of the nodes, and {left} would stay: let another node join first")]
+    TooFewLeft { needed: usize, left: usize },
+    #[error("{replicas} replicas need as many nodes, and the cluster has {nodes}: let more nodes join first")]
+    TooFewNodes { replicas: u8, nodes: usize },
+    #[error("the shards need {needed} healthy nodes that stay, and these are down or have a full disk: {}", list(.down))]
+    TooFewHealthy { needed: usize, down: Vec<NodeId> },
+}
+
+fn list(nodes: &[NodeId]) -> String {
+    nodes.iter().map(|node| format!("node {node}")).collect::<Vec<_>>().join(", ")
+}
+
+impl Layout {
+    /// Changes the layout as ordered. `healthy` are the nodes that answer and have room.
+    pub fn obey(&mut self, order: &Order, healthy: &BTreeSet<NodeId>) -> Result<(), OrderRefusal> {
+        match *order {
+            Order::Join { node, ref peer_address } => self.join(node, peer_address, healthy),
+            Order::Drain { node } => self.drain(node, healthy),
+            Order::Replicas(replicas) => {
+                let nodes = self.staying().count();
+                if replicas > self.replicas && usize::from(replicas) > nodes {
+                    return Err(OrderRefusal::TooFewNodes { replicas, nodes });
+                }
+                self.replicas = replicas;
+                Ok(())
+            }
+        }
+    }
+
+    fn join(&mut self, id: NodeId, address: &str, healthy: &BTreeSet<NodeId>) -> Result<(), OrderRefusal> {
+        let members = self.nodes.iter().map(|(id, node)| (id, &node.entry.peer_address));
+        if let Some((other, _)) = members.chain(&self.awaited).find(|(other, own)| **other != id && *own == address) {
+            return Err(OrderRefusal::AddressTaken(*other));
+        }
+        let is_full = self.nodes.len() + self.awaited.len() >= NODES_MAX || !self.shards[0].has_names_left();
+        match self.nodes.get_mut(&id) {
+            Some(node) if node.entry.peer_address != address && healthy.contains(&id) => {
+                return Err(OrderRefusal::IsMember { node: id, peer_address: node.entry.peer_address.clone() });
+            }
+            Some(node) => (node.entry.peer_address, node.is_draining) = (address.to_owned(), false),
+            None if is_full && !self.awaited.contains_key(&id) => return Err(OrderRefusal::TooManyNodes),
+            None => drop(self.awaited.insert(id, address.to_owned())),
+        }
+        Ok(())
+    }
+
+    fn drain(&mut self, id: NodeId, healthy: &BTreeSet<NodeId>) -> Result<(), OrderRefusal> {
+        if self.awaited.remove(&id).is_some() {
+            return Ok(());
+        }
+        let others: Vec<NodeId> = self.staying().filter(|other| *other != id).collect();
+        let node = self.nodes.get_mut(&id).ok_or(OrderRefusal::NoSuchNode(id))?;
+        if node.is_draining {
+            return Ok(());
+        }
+        // A cluster that has never had enough nodes for its replicas may go back to one.
+        let (left, replicas) = (others.len(), usize::from(self.replicas));
+        let needed = if left + 1 >= replicas { replicas } else { left.max(1) };
+        if left < needed {
+            return Err(OrderRefusal::TooFewLeft { needed, left });
+        }
+        let down: Vec<NodeId> = others.into_iter().filter(|other| !healthy.contains(other)).collect();
+        if left - down.len() < needed {
+            return Err(OrderRefusal::TooFewHealthy { needed, down });
+        }
+        node.is_draining = true;
+        Ok(())
+    }
+}

@@ -1,0 +1,127 @@
+//! Chooses the next move. Replicas spread over zones first, then by their number and bytes, and leaders spread last.
+//!
+//! A move that only balances lowers a sum of squares, so there is an end to them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{Layout, Role, ShardLayout, VOTERS_MAX};
+use crate::cluster::{NodeId, ShardId};
+
+/// What the nodes say of themselves at one moment.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Survey {
+    /// These nodes answer and have room.
+    pub healthy: BTreeSet<NodeId>,
+    pub leaders: BTreeMap<ShardId, NodeId>,
+    pub bytes: BTreeMap<ShardId, u64>,
+}
+
+/// A shard gains a voter, loses one, or both.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Move {
+    pub shard: ShardId,
+    pub from: Option<NodeId>,
+    pub to: Option<NodeId>,
+}
+
+/// The move with the least of these comes first.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    only_balances: bool,
+    gives_up_staying: bool,
+    gives_up_healthy: bool,
+    /// These two are what the move adds to the sums of squares: of the shard's voters in each zone, and of the replicas on each node.
+    zones: i64,
+    load: i64,
+    /// The bytes of the node that gets the replica, less those of the node that gives it.
+    bytes: i128,
+}
+
+impl Layout {
+    /// Returns the move to begin now. One shard moves at a time, and one without a leader holds up no other.
+    pub fn next_move(&self, survey: &Survey) -> Option<Move> {
+        let led = || self.shard_ids().filter(|shard| survey.leaders.contains_key(shard));
+        if led().any(|shard| self.shard(shard).is_moving()) {
+            return None;
+        }
+        let may_balance = self.nodes.keys().all(|node| survey.healthy.contains(node));
+        let ranked = led().flat_map(|shard| self.possible_moves(shard, survey)).map(|it| (self.rank(it, survey), it));
+        let useful =
+            ranked.filter(|(rank, _)| !rank.only_balances || (may_balance && (rank.zones, rank.load) < (0, 0)));
+        useful.min_by(|(a, _), (b, _)| a.cmp(b)).map(|(_, chosen)| chosen)
+    }
+
+    /// Returns a data shard whose leader has too many, and the voter that should take it over.
+    pub fn next_handover(&self, survey: &Survey) -> Option<(ShardId, NodeId)> {
+        let led = || survey.leaders.iter().filter(|(shard, _)| !shard.is_system());
+        let leads = |node: NodeId| led().filter(|(_, leader)| **leader == node).count();
+        if !self.nodes.keys().all(|node| survey.healthy.contains(node)) || led().count() + 1 < self.shards.len() {
+            return None;
+        }
+        led().find_map(|(shard, leader)| {
+            let least = self.shard(*shard).with_role(Role::Voter).min_by_key(|node| leads(*node))?;
+            (leads(least) + 1 < leads(*leader)).then_some((*shard, least))
+        })
+    }
+
+    /// Returns whether no node joins or drains, and no replica has to move.
+    pub fn is_settled(&self) -> bool {
+        let all_well = Survey {
+            healthy: self.nodes.keys().copied().collect(),
+            leaders: self.shard_ids().map(|shard| (shard, NodeId(0))).collect(),
+            bytes: BTreeMap::new(),
+        };
+        !self.is_stored()
+            || (self.awaited.is_empty()
+                && self.staying().count() == self.nodes.len()
+                && !self.shards.iter().any(ShardLayout::is_moving)
+                && self.next_move(&all_well).is_none())
+    }
+
+    /// Returns how many voters a shard should have. Four would survive no more failures than three.
+    fn voters_wanted(&self, shard: ShardId) -> usize {
+        let nodes = self.staying().count();
+        let most = if shard.is_system() && nodes >= VOTERS_MAX { VOTERS_MAX } else { usize::from(self.replicas) };
+        nodes.min(most)
+    }
+
+    /// Returns the moves that bring a shard nearer to its number of voters or keep that, and leave it a healthy majority.
+    fn possible_moves(&self, id: ShardId, survey: &Survey) -> Vec<Move> {
+        let shard = self.shard(id);
+        let voters: Vec<NodeId> = shard.with_role(Role::Voter).collect();
+        let wanted = self.voters_wanted(id);
+        let free = self.staying().filter(|node| survey.healthy.contains(node) && !voters.contains(node));
+        let free = free.filter(|_| shard.has_names_left());
+        let tos: Vec<_> = if voters.len() > wanted { vec![None] } else { free.map(Some).collect() };
+        let froms: Vec<_> = if voters.len() < wanted { vec![None] } else { voters.iter().copied().map(Some).collect() };
+        let moves = froms.iter().flat_map(|&from| tos.iter().map(move |&to| Move { shard: id, from, to }));
+        let keeps_majority = |Move { from, to, .. }: &Move| {
+            let after = || voters.iter().filter(|node| Some(**node) != *from).chain(to);
+            after().filter(|node| survey.healthy.contains(node)).count() > after().count() / 2
+        };
+        moves.filter(keeps_majority).collect()
+    }
+
+    fn rank(&self, Move { shard, from, to }: Move, survey: &Survey) -> Rank {
+        let zone = |node: NodeId| &self.nodes[&node].zone;
+        let others = || self.shard(shard).with_role(Role::Voter).filter(|node| Some(*node) != from);
+        let in_zone = |node: NodeId| others().filter(|other| zone(*other) == zone(node)).count() as i64;
+        let load = |node: NodeId| match shard.is_system() {
+            true => 0,
+            false => self.load(node) as i64 - i64::from(Some(node) == from),
+        };
+        let bytes = |node: NodeId| -> i128 {
+            let held = survey.bytes.iter().filter(|(shard, _)| self.shard(**shard).on(node).is_some());
+            held.map(|(_, bytes)| i128::from(*bytes)).sum()
+        };
+        let gives_up_staying = from.is_some_and(|node| !self.nodes[&node].is_draining);
+        Rank {
+            only_balances: gives_up_staying && to.is_some(),
+            gives_up_staying,
+            gives_up_healthy: from.is_some_and(|node| survey.healthy.contains(&node)),
+            zones: to.map_or(0, in_zone) - from.map_or(0, in_zone),
+            load: to.map_or(0, load) - from.map_or(0, load),
+            bytes: to.map_or(0, bytes) - from.map_or(0, bytes),
+        }
+    }
+}

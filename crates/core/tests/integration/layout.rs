@@ -1,0 +1,204 @@
+//! Layouts: whatever is ordered, the moves come to an end, keep majorities, spread the replicas, and use no name twice.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use onceward_core::{
+    cluster::{Generation, Manifest, NodeEntry, NodeId, ShardId},
+    format::Format,
+    layout::{Layout, NODES_MAX, Order, OrderRefusal, Role, Survey},
+};
+use proptest::{collection::vec, prelude::*};
+
+fn entry(id: u16) -> NodeEntry {
+    let (http_address, peer_address) = (format!("n{id}:4001"), format!("n{id}:4101"));
+    NodeEntry { id: NodeId(id), generation: Generation(0), incarnation: id.into(), http_address, peer_address }
+}
+
+fn join(id: u16) -> Order {
+    Order::Join { node: NodeId(id), peer_address: entry(id).peer_address }
+}
+
+fn drain(id: u16) -> Order {
+    Order::Drain { node: NodeId(id) }
+}
+
+/// Does what the planner and the leaders of the shards do.
+struct Model {
+    layout: Layout,
+    zones: u16,
+    down: BTreeSet<NodeId>,
+    names: BTreeSet<(ShardId, NodeId, u16)>,
+}
+
+impl Model {
+    fn new(nodes: u16, data_shards: u16, zones: u16) -> Model {
+        let manifest =
+            Manifest { cluster_id: 1, data_shards, nodes: (1..=nodes).map(entry).collect(), format: Format::THREE };
+        let mut layout = Layout { revision: 1, ..Layout::founded(&manifest) };
+        layout.nodes.iter_mut().for_each(|(id, node)| node.zone = (id.0 % zones).to_string());
+        let names =
+            layout.shard_ids().flat_map(|id| layout.shard(id).replicas.iter().map(move |it| (id, it.node, it.serial)));
+        Model { names: names.collect(), layout, zones, down: BTreeSet::new() }
+    }
+
+    fn survey(&self) -> Survey {
+        let healthy: BTreeSet<NodeId> =
+            self.layout.nodes.keys().copied().filter(|id| !self.down.contains(id)).collect();
+        let leader = |shard| {
+            let (up, down): (Vec<_>, Vec<_>) = self.voters(shard).into_iter().partition(|id| healthy.contains(id));
+            (up.len() > down.len()).then(|| (shard, up[0]))
+        };
+        Survey { leaders: self.layout.shard_ids().filter_map(leader).collect(), healthy, bytes: BTreeMap::new() }
+    }
+
+    fn voters(&self, shard: ShardId) -> Vec<NodeId> {
+        self.layout.shard(shard).with_role(Role::Voter).collect()
+    }
+
+    fn order(&mut self, order: &Order) -> Result<(), OrderRefusal> {
+        let healthy = self.survey().healthy;
+        self.layout.obey(order, &healthy)?;
+        for id in self.layout.awaited.clone().into_keys() {
+            self.layout.admit(entry(id.0), (id.0 % self.zones).to_string());
+        }
+        Ok(())
+    }
+
+    /// Makes one move, or begins it and turns it around. Returns whether there was one.
+    fn step(&mut self, reverses: bool) -> bool {
+        self.layout.release_drained();
+        let survey = self.survey();
+        let Some(chosen) = self.layout.next_move(&survey) else { return false };
+        let (shard, before) = (chosen.shard, self.voters(chosen.shard));
+        self.layout.begin_move(chosen);
+        assert_eq!(self.layout.next_move(&survey).filter(|it| it.shard == shard), None);
+        if let Some(to) = chosen.to.filter(|_| !shard.is_system()) {
+            let name = (shard, to, self.layout.shard(shard).on(to).unwrap().serial);
+            assert!(self.names.insert(name), "{name:?} is used twice");
+        }
+        if reverses {
+            self.layout.reverse_move(shard);
+        }
+        self.layout.finish_move(shard);
+        let after = self.voters(shard);
+        let healthy = |voters: &[NodeId]| voters.iter().filter(|id| survey.healthy.contains(id)).count();
+        assert!(!reverses || after == before);
+        assert!(healthy(&after) > after.len() / 2, "{chosen:?} leaves no majority");
+        assert!(healthy(&after) >= healthy(&before) || after.len() < before.len(), "{chosen:?}");
+        true
+    }
+
+    fn settle(&mut self) -> usize {
+        (0..2_000).find(|_| !self.step(false)).expect("the moves come to an end")
+    }
+
+    fn loads(&self) -> Vec<usize> {
+        self.layout.nodes.keys().map(|id| self.layout.load(*id)).collect()
+    }
+}
+
+#[derive(Debug, Clone)]
+enum Event {
+    Order(Order),
+    Toggle(u16),
+    Step { reverses: bool },
+}
+
+fn event() -> impl Strategy<Value = Event> {
+    prop_oneof![
+        3 => (1..=9_u16).prop_map(|id| Event::Order(join(id))),
+        2 => (1..=9_u16).prop_map(|id| Event::Order(drain(id))),
+        1 => prop_oneof![Just(3), Just(5)].prop_map(|replicas| Event::Order(Order::Replicas(replicas))),
+        1 => (1..=9_u16).prop_map(Event::Toggle),
+        12 => proptest::bool::weighted(0.2).prop_map(|reverses| Event::Step { reverses }),
+    ]
+}
+
+proptest! {
+    #[test]
+    fn any_orders_end_in_a_layout_that_is_spread(
+        founded in prop_oneof![Just(1_u16), Just(3), Just(5)],
+        data_shards in 1..=12_u16,
+        zones in 1..=4_u16,
+        events in vec(event(), 0..120),
+    ) {
+        let mut model = Model::new(founded, data_shards, zones);
+        for event in events {
+            match event {
+                Event::Order(order) => drop(model.order(&order)),
+                Event::Toggle(id) => model.down = &model.down ^ &[NodeId(id)].into(),
+                Event::Step { reverses } => drop(model.step(reverses)),
+            }
+        }
+        model.down.clear();
+        model.settle();
+        let layout = &model.layout;
+        prop_assert!(layout.is_settled());
+        let (nodes, replicas) = (layout.nodes.len(), usize::from(layout.replicas));
+        let zones_of = |ids: &[NodeId]| ids.iter().map(|id| &layout.nodes[id].zone).collect::<BTreeSet<_>>().len();
+        let zones = zones_of(&layout.nodes.keys().copied().collect::<Vec<_>>());
+        for shard in layout.shard_ids() {
+            let voters = model.voters(shard);
+            prop_assert_eq!(voters.len(), if shard.is_system() && nodes >= 5 { 5 } else { nodes.min(replicas) });
+            prop_assert_eq!(zones_of(&voters), zones.min(voters.len()));
+            let places: BTreeSet<u8> = layout.shard(shard).replicas.iter().map(|replica| replica.place).collect();
+            prop_assert_eq!(places.len(), layout.shard(shard).replicas.len());
+        }
+        prop_assert_eq!(layout.shard(ShardId::SYSTEM).replicas.len(), nodes);
+        let loads = model.loads();
+        prop_assert!(zones > 1 || loads.iter().max().unwrap() - loads.iter().min().unwrap() <= 1, "{:?}", loads);
+    }
+}
+
+#[test]
+fn nine_nodes_get_their_shares_with_the_fewest_moves_and_lead_in_turn() {
+    let mut model = Model::new(3, 9, 1);
+    (4..=9).for_each(|id| model.order(&join(id)).unwrap());
+    assert_eq!(model.settle(), 18 + 2, "three replicas for each new node, and two more voters of the system shard");
+    assert_eq!(model.loads(), [3; 9]);
+    let mut survey = model.survey();
+    let handovers = (0..100).map_while(|_| {
+        let (shard, to) = model.layout.next_handover(&survey)?;
+        assert!(model.voters(shard).contains(&to));
+        survey.leaders.insert(shard, to)
+    });
+    assert!((1..100).contains(&handovers.count()));
+    let leads = |node| survey.leaders.iter().filter(|(shard, leader)| !shard.is_system() && leader.0 == node).count();
+    assert!((1..=9).all(|node| leads(node) <= 2), "{survey:?}");
+}
+
+#[test]
+fn of_equal_nodes_the_one_with_the_most_bytes_gives_a_replica() {
+    let mut model = Model::new(5, 5, 1);
+    model.settle();
+    model.order(&join(6)).unwrap();
+    let heavy = ShardId(3);
+    let survey = Survey { bytes: [(heavy, 1 << 30)].into(), ..model.survey() };
+    assert!(model.voters(heavy).contains(&model.layout.next_move(&survey).unwrap().from.unwrap()));
+}
+
+#[test]
+fn orders_that_would_cost_replicas_or_a_majority_are_refused_and_change_nothing() {
+    let mut model = Model::new(3, 4, 1);
+    let refused = |model: &mut Model, order: Order| {
+        let before = model.layout.clone();
+        let refusal = model.order(&order).unwrap_err();
+        assert_eq!(model.layout, before);
+        refusal
+    };
+    assert_eq!(refused(&mut model, drain(3)), OrderRefusal::TooFewLeft { needed: 3, left: 2 });
+    assert_eq!(refused(&mut model, drain(7)), OrderRefusal::NoSuchNode(NodeId(7)));
+    assert_eq!(refused(&mut model, Order::Replicas(5)), OrderRefusal::TooFewNodes { replicas: 5, nodes: 3 });
+    let at = |id, address: &str| Order::Join { node: NodeId(id), peer_address: address.to_owned() };
+    assert_eq!(refused(&mut model, at(4, "n1:4101")), OrderRefusal::AddressTaken(NodeId(1)));
+    assert!(matches!(refused(&mut model, at(1, "other:1")), OrderRefusal::IsMember { .. }));
+    model.order(&join(4)).unwrap();
+    model.down.insert(NodeId(2));
+    assert_eq!(refused(&mut model, drain(3)), OrderRefusal::TooFewHealthy { needed: 3, down: vec![NodeId(2)] });
+    model.order(&drain(2)).unwrap();
+    model.settle();
+    assert_eq!(model.layout.nodes.keys().map(|id| id.0).collect::<Vec<_>>(), [1, 3, 4], "a dead node can be drained");
+    (5..).take(NODES_MAX - 3).for_each(|id| model.order(&join(id)).unwrap());
+    assert_eq!(refused(&mut model, join(99)), OrderRefusal::TooManyNodes);
+    assert_eq!(refused(&mut Model::new(1, 1, 1), drain(1)), OrderRefusal::TooFewLeft { needed: 1, left: 0 });
+}

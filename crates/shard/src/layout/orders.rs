@@ -1,0 +1,37 @@
+//! Carries out what people order: a node joins, a node is drained, or the shards get another number of replicas.
+
+use onceward_core::layout::{Layout, Order, OrderRefusal};
+use tokio::time::Instant;
+
+use crate::{
+    layout::{put, read, survey},
+    membership::{formats, lifecycle::Shared},
+    routing::{outcome::ServiceError, router::Router},
+};
+
+/// Puts the order into the layout, and returns that. The moves follow later.
+pub(crate) async fn give(
+    node: &Shared,
+    router: &Router,
+    order: &Order,
+    deadline: Instant,
+) -> Result<Result<Layout, OrderRefusal>, ServiceError> {
+    if formats::of_cluster(router) < Layout::FORMAT {
+        return Ok(Err(OrderRefusal::NotRisen));
+    }
+    let layout = read(router, deadline).await?;
+    let healthy = survey::of(&layout, &survey::ask(node, layout.nodes.keys().copied()).await).healthy;
+    loop {
+        let before = read(router, deadline).await?;
+        let mut layout = before.clone();
+        if !layout.is_stored() {
+            layout.replicas = node.config.tuning.replicas;
+        }
+        if let Err(refusal) = layout.obey(order, &healthy) {
+            return Ok(Err(refusal));
+        }
+        if layout == before || put(router, layout.clone(), deadline).await? {
+            return Ok(Ok(layout));
+        }
+    }
+}

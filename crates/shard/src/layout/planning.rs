@@ -1,0 +1,139 @@
+//! The leader of the system shard admits awaited nodes, begins moves, lets drained nodes go, and spreads the leaders.
+
+use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
+
+use onceward_core::{
+    cluster::{Generation, NodeId, REPLICATION_FACTOR, ShardId},
+    layout::{Layout, Role, Survey},
+};
+use onceward_transport::{Lane, Request};
+use tokio::time::{Instant, timeout};
+use tracing::{debug, info, warn};
+
+use crate::{
+    layout::{
+        IDLE_INTERVAL, STEP_TIMEOUT, put,
+        survey::{self, Report},
+    },
+    membership::{formats, lifecycle::Shared, replacing},
+    routing::{
+        router::Router,
+        wire::{self, Method},
+    },
+};
+
+/// A move is turned around when the node that it goes to has not been healthy for this long. A restart takes less.
+const PATIENCE: Duration = Duration::from_secs(10);
+/// The planner looks this often while nodes join or drain, replicas move, or leaders change.
+const BUSY_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Plans while this node leads the system shard, until the node stops.
+pub(crate) async fn run(node: Arc<Shared>, router: Arc<Router>) {
+    let mut changes = router.surroundings.layout.subscribe();
+    let mut planner = Planner { node: &node, router: &router, stalled: BTreeMap::new() };
+    loop {
+        let layout = changes.borrow_and_update().clone();
+        let leads = router.local(ShardId::SYSTEM).is_some_and(|system| system.leads().is_ok());
+        let is_busy = if leads && planner.is_needed(&layout) { planner.round(&layout).await } else { false };
+        if !leads {
+            planner.stalled.clear();
+        }
+        // Either the layout has changed, or the time is up.
+        let _ = timeout(if is_busy { BUSY_INTERVAL } else { IDLE_INTERVAL }, changes.changed()).await;
+    }
+}
+
+struct Planner<'a> {
+    node: &'a Shared,
+    router: &'a Router,
+    /// Since when the move of a shard has been waiting for a node that is not healthy.
+    stalled: BTreeMap<ShardId, Instant>,
+}
+
+impl Planner<'_> {
+    /// A cluster stays as it was founded until somebody gives an order, or the settings name zones or more replicas.
+    fn is_needed(&self, layout: &Layout) -> bool {
+        let tuning = &self.node.config.tuning;
+        let is_asked_for = !tuning.zone.is_empty() || usize::from(tuning.replicas) != REPLICATION_FACTOR;
+        layout.is_stored() || (is_asked_for && formats::of_cluster(self.router) >= Layout::FORMAT)
+    }
+
+    /// Makes one change, and returns whether more may follow soon.
+    async fn round(&mut self, layout: &Layout) -> bool {
+        let reports = survey::ask(self.node, layout.nodes.keys().chain(layout.awaited.keys()).copied()).await;
+        let survey = survey::of(layout, &reports);
+        let mut next = layout.clone();
+        if !layout.is_stored() {
+            next.replicas = self.node.config.tuning.replicas;
+        }
+        self.take_reports(&mut next, &reports);
+        let drained = next.release_drained();
+        self.reverse_stalled(&mut next, &survey);
+        let begun = next.next_move(&survey).inspect(|chosen| next.begin_move(*chosen));
+        next.is_forming &= !next.is_settled();
+        if next == *layout {
+            return !layout.is_settled() || self.spread_leaders(layout, &survey).await;
+        }
+        match put(self.router, next, Instant::now() + STEP_TIMEOUT).await {
+            Ok(true) => {
+                drained.iter().for_each(|node| info!(%node, "the node is drained, and no longer a member"));
+                if let Some(begun) = begun {
+                    let [from, to] = [begun.from, begun.to].map(|node| node.map(|node| node.0));
+                    info!(shard = %begun.shard, from, to, "a replica begins to move");
+                }
+            }
+            outcome => debug!(?outcome, "the layout is not changed yet"),
+        }
+        true
+    }
+
+    /// Notes the zones and addresses of members, and admits the awaited nodes that stand by.
+    fn take_reports(&self, layout: &mut Layout, reports: &BTreeMap<NodeId, Report>) {
+        for (id, report @ Report { probed, zone, .. }) in reports {
+            if let Some(address) = layout.awaited.get(id).filter(|_| probed.cluster_id.is_none()) {
+                let former = replacing::registry(self.router).into_iter().find(|record| record.entry.id == *id);
+                // Generation 0 is for the founding.
+                let generation = Generation(former.map_or(0, |former| former.entry.generation.0).saturating_add(1));
+                let mut entry = probed.entry(*id, generation);
+                entry.peer_address.clone_from(address);
+                layout.admit(entry, zone.clone());
+            } else if survey::is_of_member(layout, *id, report)
+                && let Some(node) = layout.nodes.get_mut(id)
+            {
+                node.zone.clone_from(zone);
+                node.entry.http_address.clone_from(&probed.http_address);
+                // A node without `cluster.nodes` names the address at which it listens.
+                let is_any =
+                    probed.peer_address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_unspecified());
+                if !node.has_joined && !is_any {
+                    node.entry.peer_address.clone_from(&probed.peer_address);
+                }
+            }
+        }
+    }
+
+    fn reverse_stalled(&mut self, layout: &mut Layout, survey: &Survey) {
+        for shard in layout.shard_ids() {
+            if layout.shard(shard).with_role(Role::Joining).all(|node| survey.healthy.contains(&node)) {
+                self.stalled.remove(&shard);
+            } else if self.stalled.entry(shard).or_insert_with(Instant::now).elapsed() > PATIENCE {
+                warn!(%shard, "a move is turned around, because its node is down or has a full disk");
+                self.stalled.remove(&shard);
+                layout.reverse_move(shard);
+            }
+        }
+    }
+
+    /// Asks one leader that has too many shards to hand one over, and returns whether it did.
+    async fn spread_leaders(&self, layout: &Layout, survey: &Survey) -> bool {
+        let Some((shard, to)) = layout.next_handover(survey) else { return false };
+        let leader = survey.leaders[&shard];
+        if leader == self.node.config.node {
+            let Some(shard) = self.router.local(shard) else { return false };
+            return shard.hand_over_to(&[to].into()).await.is_ok();
+        }
+        let (method, body) = (Method::HandOver.code(), wire::encode(&to));
+        let request = Request { lane: Lane::Control, method, shard, body, timeout: STEP_TIMEOUT };
+        self.node.links().call(leader, request).await.is_ok()
+    }
+}

@@ -1,0 +1,169 @@
+//! The replicas on this node: they are opened, run, stopped and deleted here.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use arc_swap::ArcSwapOption;
+use futures::future::join_all;
+use onceward_consensus::{ConsensusError, Group, GroupConfig};
+use onceward_core::{
+    cluster::ShardId,
+    codec,
+    layout::{Layout, Replica, Role, VOTERS_MAX},
+};
+use onceward_storage::{Family, StorageError, Store, WriteSet, erase_shard, keys};
+use parking_lot::Mutex;
+use ractor::{Actor, ActorRef};
+use tokio::{sync::watch, task::JoinHandle, time::timeout};
+use tracing::info;
+
+use crate::{
+    actor::{
+        shard_actor::Shard,
+        supervisor::{self, Supervisor},
+    },
+    background::blocking,
+    config::{NodeConfig, StartError},
+    surroundings::Surroundings,
+};
+
+/// How long a replica that stops waits for its actor.
+const ACTOR_STOP_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The replica of one shard on this node, while there is one.
+#[derive(Default)]
+pub(crate) struct Slot {
+    shard: ArcSwapOption<Shard>,
+    changes: watch::Sender<()>,
+}
+
+impl Slot {
+    pub(crate) fn get(&self) -> Option<Arc<Shard>> {
+        self.shard.load_full()
+    }
+
+    /// Returns a watch that is told when a replica comes or goes.
+    pub(crate) fn changes(&self) -> watch::Receiver<()> {
+        self.changes.subscribe()
+    }
+
+    fn set(&self, shard: Option<Arc<Shard>>) {
+        self.shard.store(shard);
+        self.changes.send_replace(());
+    }
+}
+
+/// The supervisor of a replica's actor, and its task.
+type Supervising = (ActorRef<supervisor::Start>, JoinHandle<()>);
+
+pub(crate) struct Replicas {
+    config: NodeConfig,
+    surroundings: Arc<Surroundings>,
+    /// The index is the shard's id.
+    pub slots: Vec<Arc<Slot>>,
+    supervisors: Mutex<BTreeMap<ShardId, Supervising>>,
+}
+
+impl Replicas {
+    /// Opens the replicas that this node has in the layout. Their groups don't run yet.
+    pub(crate) async fn open(config: &NodeConfig, surroundings: Arc<Surroundings>) -> Result<Replicas, StartError> {
+        let layout = surroundings.layout();
+        let slots = layout.shard_ids().map(|_| Arc::default()).collect();
+        let replicas = Replicas { config: config.clone(), surroundings, slots, supervisors: Mutex::default() };
+        for id in layout.shard_ids() {
+            replicas.open_one(&layout, id).await?;
+        }
+        Ok(replicas)
+    }
+
+    /// Deletes the replicas that the layout no longer has here, and runs those that it has added.
+    pub(crate) async fn follow(&self, layout: &Layout) -> Result<(), StartError> {
+        for (id, slot) in layout.shard_ids().zip(&self.slots) {
+            let (wanted, present) = (layout.shard(id).on(self.surroundings.me.node), slot.get());
+            if let Some(shard) = &present {
+                shard.set_settled(is_settled(id, wanted));
+            }
+            // The system shard stays until the node stops serving.
+            if id.is_system() || wanted.map(|it| it.serial) == present.as_ref().map(|shard| shard.group.me().serial) {
+                continue;
+            }
+            if let Some(shard) = present {
+                slot.set(None);
+                self.stop_one(&shard).await;
+                info!(shard = %id, "the replica here is deleted");
+            }
+            if let Some(shard) = self.open_one(layout, id).await? {
+                shard.group.run();
+            }
+        }
+        Ok(())
+    }
+
+    /// Stops all replicas. Leaderships must be handed over before.
+    pub(crate) async fn stop(&self) {
+        let shards: Vec<_> = self.slots.iter().filter_map(|slot| slot.get()).collect();
+        join_all(shards.iter().map(|shard| self.stop_one(shard))).await;
+    }
+
+    async fn open_one(&self, layout: &Layout, id: ShardId) -> Result<Option<Arc<Shard>>, StartError> {
+        let wanted = layout.shard(id).on(self.surroundings.me.node);
+        if layout.is_stored() {
+            let store = self.config.store.clone();
+            blocking(move || keep_only(store.as_ref(), id, wanted.map(|replica| replica.serial))).await?;
+        }
+        let Some(replica) = wanted else { return Ok(None) };
+        let shard = Shard::new(id, self.open_group(id, replica).await?, self.surroundings.clone());
+        shard.set_settled(is_settled(id, wanted));
+        let supervisor = Actor::spawn(None, Supervisor, shard.clone()).await;
+        self.supervisors.lock().insert(id, supervisor.map_err(|error| StartError::Actor(error.to_string()))?);
+        self.slots[usize::from(id.0)].set(Some(shard.clone()));
+        Ok(Some(shard))
+    }
+
+    async fn open_group(&self, id: ShardId, replica: Replica) -> Result<Group, ConsensusError> {
+        let Replicas { config, surroundings, .. } = self;
+        let tuning = &surroundings.tuning;
+        let mut group =
+            GroupConfig::new(id, surroundings.me.with_serial(replica.serial), config.data_dir.join("snapshots"));
+        group.place = usize::from(replica.place) % VOTERS_MAX;
+        group.data_shards = surroundings.manifest.data_shards;
+        group.timing = tuning.timing.clone();
+        group.snapshot_every_entries = tuning.snapshot_every_entries;
+        group.snapshot_every_bytes = tuning.snapshot_every_bytes;
+        group.keep_entries = tuning.keep_entries;
+        group.keep_bytes = tuning.keep_bytes;
+        group.min_free_bytes = tuning.min_free_bytes;
+        let (links, clock) = (surroundings.links.clone(), surroundings.clock.clone());
+        Group::open(group, config.store.clone(), config.log_writer.clone(), links, clock, config.on_fatal.clone()).await
+    }
+
+    async fn stop_one(&self, shard: &Shard) {
+        let supervisor = self.supervisors.lock().remove(&shard.id);
+        if let Some((supervisor, ended)) = supervisor {
+            supervisor.stop(None);
+            let _ = timeout(ACTOR_STOP_TIMEOUT, ended).await;
+        }
+        shard.group.stop().await;
+    }
+}
+
+/// A replica that joins or leaves may hear nothing from its leader although the shard serves.
+fn is_settled(shard: ShardId, replica: Option<Replica>) -> bool {
+    shard.is_system() || replica.is_some_and(|replica| replica.role == Role::Voter)
+}
+
+/// Deletes what the store has of a shard, unless it is of the replica with this serial.
+fn keep_only(store: &dyn Store, shard: ShardId, serial: Option<u16>) -> Result<(), StorageError> {
+    let corrupt = |error: codec::DecodeError| StorageError::Corrupt {
+        place: format!("the replica row of shard {shard}"),
+        detail: error.to_string(),
+    };
+    let row = store.get(Family::RaftMeta, &keys::replica(shard))?;
+    if row.map_or(Ok(Some(0)), |row| codec::decode(&row)).map_err(corrupt)? == serial {
+        return Ok(());
+    }
+    let mut set = WriteSet::new();
+    erase_shard(store, shard, &mut set)?;
+    set.put(Family::RaftMeta, keys::replica(shard), codec::encode(&serial));
+    store.write(&set)?;
+    store.sync()
+}

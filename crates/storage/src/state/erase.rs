@@ -1,0 +1,24 @@
+//! This module deletes everything that a node has of a shard.
+
+use onceward_core::cluster::ShardId;
+
+use super::{TABLES, head::Head};
+use crate::{Family, StorageError, Store, WriteSet, keys};
+
+/// The next replica skips this many generations. So an install that the former one still has under way can't touch its rows.
+const GENERATIONS_SKIPPED: u32 = 1 << 12;
+
+/// Adds the deletion of a shard's log, vote and rows to `set`. The shard's group must have stopped.
+pub fn erase_shard(store: &dyn Store, shard: ShardId, set: &mut WriteSet) -> Result<(), StorageError> {
+    let head =
+        store.get(Family::RaftMeta, &keys::state_head(shard))?.map(|row| Head::decode(shard, row)).transpose()?;
+    let generation = head.unwrap_or_default().generation + GENERATIONS_SKIPPED;
+    set.put(Family::RaftMeta, keys::state_head(shard), Head { generation, applied: None }.encode());
+    for key in [keys::vote, keys::committed, keys::purged, keys::clock_pair] {
+        set.delete(Family::RaftMeta, key(shard));
+    }
+    let (log, rows) = (keys::log(shard), keys::state_before(shard, generation));
+    set.delete_range(Family::RaftLog, log.from, log.to);
+    TABLES.into_iter().for_each(|table| set.delete_range(Family::of(table), rows.from, rows.to));
+    Ok(())
+}

@@ -1,0 +1,317 @@
+//! Nodes join and are drained while the cluster serves, with the commands that an operator uses.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use onceward_tests::{
+    client::{Api, Outcome},
+    cluster::Cluster,
+    load::Load,
+    receiver::Receiver,
+};
+use serde_json::{Value, json};
+
+use crate::{PATIENCE, command, fixed, until};
+
+const BURST: u64 = 1_000_000_000;
+
+fn peer_address(cluster: &mut Cluster, node: u16) -> String {
+    format!("127.0.0.1:{}", cluster.node(node).peer_port)
+}
+
+/// Runs a command that must succeed, and returns what it printed. Other tasks go on meanwhile.
+fn run(cluster: &Cluster, asked: u16, arguments: &[&str]) -> String {
+    let (status, shown) = tokio::task::block_in_place(|| command(cluster, asked, arguments));
+    assert_eq!(status, 0, "{arguments:?}: {shown}");
+    shown
+}
+
+/// Starts a new node, and orders it to join without waiting.
+pub fn add(cluster: &mut Cluster, asked: u16) -> u16 {
+    let node = cluster.add_node();
+    cluster.start(node);
+    let address = peer_address(cluster, node);
+    run(cluster, asked, &["join", &node.to_string(), &address, "--no-wait"]);
+    node
+}
+
+/// A drain is refused while a node doesn't answer in time, which happens on a busy machine.
+pub async fn drain(cluster: &Cluster, asked: u16, nodes: &[&str]) {
+    until("the drain is accepted", PATIENCE, async || {
+        let (status, shown) = command(cluster, asked, &[&["drain", "--no-wait"], nodes].concat());
+        assert!(status == 0 || shown.contains("are down"), "{shown}");
+        status == 0
+    })
+    .await;
+}
+
+async fn status(api: &Api) -> Value {
+    api.get("/v1/cluster").await.expect_status(200).json()
+}
+
+fn ids(list: &Value, field: &str) -> Vec<u16> {
+    list.as_array().unwrap().iter().map(|item| item[field].as_u64().unwrap() as u16).collect()
+}
+
+/// Waits until each of these nodes is ready and says that the cluster is settled with just them. Returns the voters of each shard.
+pub async fn settled(cluster: &Cluster, nodes: &[u16]) -> Vec<Vec<u16>> {
+    let mut seen = Value::Null;
+    for node in nodes {
+        let api = cluster.api(*node);
+        until(&format!("node {node} is settled among {nodes:?}"), 3 * PATIENCE, async || {
+            if !api.is_ready().await {
+                return false;
+            }
+            seen = status(&api).await;
+            seen["settled"] == true && ids(&seen["nodes"], "id") == nodes
+        })
+        .await;
+    }
+    let voters = |shard: &Value| {
+        let voters = shard["replicas"].as_array().unwrap().iter().filter(|replica| replica["role"] == "voter");
+        ids(&voters.cloned().collect(), "node")
+    };
+    seen["shards"].as_array().unwrap().iter().map(voters).collect()
+}
+
+async fn begin(api: &Api, account: &str) -> Option<Value> {
+    let body = json!({ "account": account, "key": "k", "fingerprint": "f", "attempt_id": "a", "lease_ms": 600_000 });
+    let answer = api.try_json("POST", "/v1/idempotency/begin", &body).await.ok()?;
+    (answer.status < 300).then(|| answer.json())
+}
+
+/// Returns an account on each data shard.
+fn accounts(cluster: &Cluster) -> Vec<String> {
+    let named = (0..500).map(|n| format!("account-{n}")).map(|name| (cluster.shard_of_account(&name), name));
+    named.collect::<BTreeMap<_, _>>().into_values().collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_node_grows_to_three_and_nine_and_shrinks_to_three_others_under_load() {
+    let builder =
+        Cluster::builder().nodes(1).data_shards(3).set("raft.snapshot_entries", 100).set("raft.snapshot_bytes", 16_384);
+    let mut cluster = builder.set("webhooks.allow_private", vec!["127.0.0.0/8".to_owned()]).start().await;
+    let (first, receiver) = (cluster.api(1), Receiver::start().await);
+    first.settle_policy("p", fixed(BURST)).await;
+    first.create_event_type("order.paid").await;
+    let (keys, accounts) = (cluster.key_on_every_shard("p"), accounts(&cluster));
+    for account in &accounts {
+        first.create_app(account).await;
+        first.create_endpoint(account, &receiver, "/hook", json!({})).await;
+    }
+    let load = Load::start(std::slice::from_ref(&first), "p", &keys, 2);
+
+    add(&mut cluster, 1);
+    // This node is awaited before it runs.
+    let third = cluster.add_node();
+    let address = peer_address(&mut cluster, third);
+    run(&cluster, 1, &["join", "3", &address, "--no-wait"]);
+    until("node 3 is awaited", PATIENCE, async || command(&cluster, 1, &["status"]).1.contains("Node 3 is awaited at"))
+        .await;
+    cluster.start(third);
+    assert!(run(&cluster, 1, &["join", "3", &address]).contains("Node 3 is a member"));
+    assert!(settled(&cluster, &[1, 2, 3]).await.iter().all(|voters| voters.len() == 3));
+
+    for _ in 4..=9 {
+        let node = cluster.add_node();
+        cluster.set(node, "webhooks.allow_private", vec!["127.0.0.0/8".to_owned()]);
+        cluster.start(node);
+        let address = peer_address(&mut cluster, node);
+        run(&cluster, 2, &["join", &node.to_string(), &address, "--no-wait"]);
+    }
+    let voters = settled(&cluster, &[1, 2, 3, 4, 5, 6, 7, 8, 9]).await;
+    assert_eq!(voters[0].len(), 5);
+    assert_eq!(voters[1..].concat().into_iter().collect::<BTreeSet<_>>().len(), 9, "each node has one replica");
+
+    let everywhere = Load::start(&cluster.apis(), "p", &keys, 2);
+    drain(&cluster, 9, &["1", "2", "3", "4", "5", "6"]).await;
+    assert!(run(&cluster, 9, &["drain", "6"]).contains("Drained: 6"));
+    assert!(settled(&cluster, &[7, 8, 9]).await.iter().all(|voters| voters.len() == 3));
+    let mut tally = load.stop().await;
+    tally.add(everywhere.stop().await);
+    tally.assert_only_expected_statuses();
+    until("node 1 serves no more", PATIENCE, async || first.get("/readyz").await.body.contains("was drained")).await;
+    first.check("p", &keys[0]).await.expect_status(503);
+    (1..=6).for_each(|node| cluster.kill(node));
+
+    // No node of the founding is left, and the settings of the others name nobody.
+    cluster.kill_together(&[7, 8, 9]);
+    (7..=9).for_each(|node| cluster.start(node));
+    settled(&cluster, &[7, 8, 9]).await;
+    cluster.wait_serving_through(&[7], "p").await;
+    for key in &keys {
+        let (used, admitted) = (BURST - cluster.api(7).remaining("p", key).await, tally.admitted[key]);
+        let unknown = tally.unknown.get(key).copied().unwrap_or(0) + tally.degraded;
+        assert!((admitted..=admitted + unknown).contains(&used), "{key}: {used} are used, {tally:?}");
+    }
+    for account in &accounts {
+        let message = json!({ "eventType": "order.paid", "eventId": "e", "payload": {} }).to_string();
+        let is_published = async || cluster.api(8).try_publish(account, &message).await.is_ok_and(|it| it.status < 500);
+        until("a message is published", PATIENCE, is_published).await;
+    }
+    until("the replicas that moved deliver", PATIENCE, async || receiver.distinct("/hook") == accounts.len()).await;
+    cluster.assert_equal_state_of(&[7, 8, 9]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn five_replicas_serve_every_account_with_two_nodes_dead_and_three_spread_over_the_zones() {
+    let mut cluster = Cluster::builder().nodes(5).data_shards(5).set("cluster.replicas", 5).prepare();
+    let zones = ["a", "a", "a", "b", "c"];
+    cluster.ids().for_each(|node| cluster.set(node, "node.zone", zones[usize::from(node) - 1]));
+    cluster.node(1).init();
+    cluster.start_all();
+    cluster.wait_all_ready().await;
+    until("five replicas are wanted", PATIENCE, async || status(&cluster.api(1)).await["replicas"] == 5).await;
+    run(&cluster, 1, &["replicas", "5"]);
+    let all = [1, 2, 3, 4, 5];
+    assert!(settled(&cluster, &all).await.iter().all(|voters| voters.len() == 5));
+
+    cluster.kill_together(&[1, 2]);
+    for account in accounts(&cluster) {
+        until(&account, PATIENCE, async || begin(&cluster.api(4), &account).await.is_some()).await;
+    }
+    let (_, shown) = command(&cluster, 4, &["drain", "5"]);
+    assert!(shown.contains("need 5 of the nodes, and 4 would stay"), "{shown}");
+    cluster.start(1);
+    cluster.start(2);
+
+    run(&cluster, 4, &["replicas", "3"]);
+    for voters in &settled(&cluster, &all).await[1..] {
+        assert_eq!(
+            voters.iter().map(|node| zones[usize::from(*node) - 1]).collect::<BTreeSet<_>>().len(),
+            3,
+            "{voters:?}"
+        );
+        assert_eq!(voters.len(), 3);
+    }
+    cluster.kill_together(&[1, 2]);
+    let (_, shown) = command(&cluster, 4, &["drain", "5"]);
+    assert!(shown.contains("node 1, node 2") || shown.contains("not applied"), "{shown}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn moves_go_on_after_kills_and_a_number_joins_again_with_replicas_of_new_names() {
+    let mut cluster = Cluster::builder().data_shards(4).start().await;
+    cluster.api(1).settle_policy("p", fixed(10)).await;
+    let (accounts, mut tokens) = (accounts(&cluster), Vec::new());
+    for account in &accounts {
+        tokens.push(begin(&cluster.api(1), account).await.unwrap()["token"].clone());
+    }
+    let names = async |cluster: &Cluster| -> BTreeSet<String> {
+        let seen = status(&cluster.api(1)).await;
+        let shards = seen["shards"].as_array().unwrap().iter();
+        let on_4 =
+            |shard: &Value| Some(shard["replicas"].as_array()?.iter().find(|it| it["node"] == 4)?["serial"].clone());
+        shards.filter_map(|shard| Some(format!("{} {}", shard["id"], on_4(shard)?))).collect()
+    };
+
+    add(&mut cluster, 1);
+    cluster.node(4).wait_log(0, "the shard's actor runs", PATIENCE).await;
+    cluster.kill_all();
+    cluster.start_all();
+    settled(&cluster, &[1, 2, 3, 4]).await;
+    let before = names(&cluster).await;
+    assert_eq!(before.len(), 4, "the system shard, and three of twelve replicas");
+
+    // A dead node is drained, and its directory is refused afterwards.
+    cluster.kill(4);
+    drain(&cluster, 1, &["4"]).await;
+    settled(&cluster, &[1, 2, 3]).await;
+    cluster.start(4);
+    let says_so = async || cluster.api(4).try_get("/readyz").await.is_ok_and(|it| it.body.contains("was drained"));
+    until("node 4 knows that it was drained", PATIENCE, says_so).await;
+    cluster.kill(4);
+
+    cluster.node(4).wipe();
+    cluster.start(4);
+    let address = peer_address(&mut cluster, 4);
+    run(&cluster, 1, &["join", "4", &address]);
+    settled(&cluster, &[1, 2, 3, 4]).await;
+    assert!(names(&cluster).await.is_disjoint(&before));
+
+    // The founder loses its disk, and `init` runs again as it does at each start of a pod.
+    cluster.kill(1);
+    cluster.node(1).wipe();
+    cluster.node(1).init();
+    cluster.start(1);
+    until("node 1 may come back", PATIENCE, async || command(&cluster, 2, &["replace", "1"]).0 == 0).await;
+    settled(&cluster, &[1, 2, 3, 4]).await;
+    cluster.kill(2);
+    cluster.wait_serving("p").await;
+    for (account, token) in accounts.iter().zip(&tokens) {
+        let has_token = async || begin(&cluster.api(1), account).await.is_some_and(|begun| begun["token"] == *token);
+        until(account, PATIENCE, has_token).await;
+        let other = json!({ "account": account, "key": "k", "fingerprint": "other" });
+        let is_taken = async || cluster.api(1).try_json("POST", "/v1/idempotency/begin", &other).await.unwrap().status == 422;
+        until(account, PATIENCE, is_taken).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_that_is_drained_costs_no_token() {
+    const TAKEN: &str = "onceward_tokens_taken_for_former_leaders_total";
+    let mut cluster = Cluster::builder().data_shards(3).start().await;
+    cluster.api(1).settle_policy("p", json!({ "rate": "1000/s", "burst": 1_000_000 })).await;
+    let (keys, mut nodes) = (cluster.key_on_every_shard("p"), vec![1, 2, 3]);
+    // On a busy machine a leader may also be voted out, which does cost tokens. Then the next node is tried.
+    for _ in 0..6 {
+        let old = cluster.leader_of_shard(1).await;
+        nodes.retain(|node| *node != old);
+        let apis: Vec<Api> = nodes.iter().map(|node| cluster.api(*node)).collect();
+        let mut taken = 0.0;
+        for api in &apis {
+            taken -= api.metric(TAKEN).await;
+        }
+        let load = Load::start(&apis, "p", &keys, 2);
+        nodes.push(add(&mut cluster, nodes[0]));
+        until("the node has joined", PATIENCE, async || cluster.api(nodes[2]).is_ready().await).await;
+        drain(&cluster, nodes[0], &[&old.to_string()]).await;
+        settled(&cluster, &nodes).await;
+        cluster.kill(old);
+        // A debit is taken when the former leader's lease has ended, and its bucket is used after that.
+        tokio::time::sleep(std::time::Duration::from_secs(2)).await;
+        assert!(load.stop().await.count(&Outcome::Done) > 0);
+        for node in &nodes {
+            taken += cluster.api(*node).metric(TAKEN).await;
+        }
+        if taken == 0.0 {
+            return;
+        }
+    }
+    panic!("each drain cost tokens");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn wrong_orders_are_refused_with_the_reason() {
+    let mut cluster = Cluster::builder().nodes(1).data_shards(1).set("node.max_format", 2).start().await;
+    let refused = async |api: &Api, method: &str, path: &str, body: Value, status: u16, reason: &str| {
+        let answer = api.try_json(method, &format!("/v1/cluster/{path}"), &body).await.unwrap().expect_status(status);
+        assert!(answer.json()["detail"].as_str().unwrap().contains(reason), "{answer:?}");
+    };
+    let api = cluster.api(1);
+    refused(&api, "POST", "nodes/2/join", json!({ "peer_address": "127.0.0.1:1" }), 409, "onceward upgrade finish")
+        .await;
+    for address in ["", "host", "host:0", "http://host:1", "a b:1", "a\n:1", &format!("{}:1", "a".repeat(300))] {
+        refused(&api, "POST", "nodes/2/join", json!({ "peer_address": address }), 400, "must be host:port").await;
+    }
+    refused(&api, "POST", "nodes/0/drain", json!({}), 400, "from 1 to 65535").await;
+    refused(&api, "PUT", "replicas", json!({ "replicas": 4 }), 400, "must be 3 or 5").await;
+
+    cluster.node(1).stop().await;
+    cluster.set(1, "node.max_format", 3);
+    cluster.start(1);
+    cluster.wait_ready(1).await;
+    run(&cluster, 1, &["upgrade", "finish"]);
+    refused(&api, "POST", "nodes/1/drain", json!({}), 409, "let another node join first").await;
+    refused(&api, "POST", "nodes/2/drain", json!({}), 404, "there is no node 2").await;
+    refused(&api, "PUT", "replicas", json!({ "replicas": 5 }), 409, "let more nodes join first").await;
+
+    // A node with another secret stays awaited, and the status says why.
+    let stranger = cluster.add_node();
+    cluster.set(stranger, "peers.secret", "another secret that is long enough");
+    cluster.start(stranger);
+    let address = peer_address(&mut cluster, stranger);
+    run(&cluster, 1, &["join", "2", &address, "--no-wait"]);
+    until("the reason is shown", PATIENCE, async || command(&cluster, 1, &["status"]).1.contains("secret")).await;
+    run(&cluster, 1, &["drain", "2"]);
+    settled(&cluster, &[1]).await;
+}
