@@ -1,0 +1,239 @@
+//! The settings and commands that the Helm chart renders run a real cluster. `scripts/chart-test` shows what Kubernetes itself does
+//! with the chart.
+
+mod release;
+
+use std::fs;
+
+use onceward_tests::{loopback::rerun_in_namespace, node::Node, prerequisites::skip};
+use serde_json::{Value, json};
+
+use crate::{
+    PATIENCE,
+    docs::{ROOT, is_installed},
+    until,
+};
+use release::{Release, of_kind, render};
+
+const SETTINGS: &str = "[storage]\nmin_free_bytes = 0\n";
+
+fn lacks_helm() -> bool {
+    let lacks = !is_installed("helm");
+    if lacks {
+        skip("the chart needs helm, which scripts/test installs");
+    }
+    lacks
+}
+
+/// The values of a small release, with some more.
+fn values(more: Value) -> Value {
+    let mut values =
+        json!({ "image": { "repository": "onceward" }, "dataShards": 2, "drainMs": 0, "settings": SETTINGS });
+    values.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+    values
+}
+
+/// Repeats a command in a pod until it succeeds, because a leader may change at any time. Returns what it printed.
+async fn exec(release: &Release, pod: u16, line: &str) -> String {
+    let mut said = Err(String::new());
+    until(line, PATIENCE, async || {
+        said = release.exec(pod, line).inspect_err(|why| println!("{line}: {why}"));
+        said.is_ok()
+    })
+    .await;
+    said.unwrap()
+}
+
+/// Runs a command that the runbook shows.
+async fn exec_as_documented(release: &Release, pod: u16, line: &str) -> String {
+    let page = fs::read_to_string(format!("{ROOT}/docs/runbook/kubernetes.md")).unwrap();
+    assert!(page.contains(&format!("kubectl exec onceward-{pod} -- {line}")), "the runbook lacks {line}");
+    exec(release, pod, line).await
+}
+
+/// Repeats the upgrade until its job succeeds, and returns whether it has replaced the pods.
+async fn upgrade(release: &mut Release, name: &str, value: Value) -> bool {
+    let mut outcome = Err(String::new());
+    until("the upgrade succeeds", PATIENCE, async || {
+        outcome = release.upgrade(name, value.clone()).await.inspect_err(|why| println!("the job failed: {why}"));
+        outcome.is_ok()
+    })
+    .await;
+    outcome.unwrap()
+}
+
+async fn cluster(release: &Release) -> Value {
+    release.api(2, "admin.token").get("/v1/cluster").await.json()
+}
+
+/// Waits until the members are the pods, and no replica moves.
+async fn wait_settled(release: &Release) {
+    release.wait_all_started().await;
+    until("the members are the pods", PATIENCE, async || {
+        let cluster = cluster(release).await;
+        let members: Vec<&Value> = cluster["nodes"].as_array().unwrap().iter().map(|node| &node["id"]).collect();
+        json!(members) == json!(release.ids()) && cluster["settled"] == true
+    })
+    .await;
+}
+
+async fn store_key(release: &Release) {
+    until("the key is stored", PATIENCE, async || {
+        // An attempt whose outcome was unknown may have stored it.
+        let _ = release.exec(1, "onceward key begin shop order-17 --lease 3600");
+        release.exec(1, "onceward key list shop").is_ok_and(|keys| keys.contains("order-17"))
+    })
+    .await;
+}
+
+async fn assert_has_key(release: &Release) {
+    assert!(exec(release, 1, "onceward key list shop").await.contains("order-17"));
+}
+
+/// Gives the pod a new volume, and waits until its log says what to do.
+async fn lose_volume(release: &mut Release, pod: u16) {
+    release.lose_volume(pod);
+    let advice = format!("`onceward replace {pod}`");
+    until("the pod is told what to do", PATIENCE, async || release.log(pod).contains(&advice)).await;
+    assert!(!release.passes(pod, "startupProbe").await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_release_is_installed_upgraded_scaled_and_mended() {
+    if lacks_helm() || rerun_in_namespace() {
+        return;
+    }
+    // The nodes begin as if they ran the release before.
+    let held_back = format!("{SETTINGS}[node]\nmax_format = 2\n");
+    let mut release = Release::install(values(json!({ "settings": held_back })), None);
+    release.wait_all_started().await;
+    assert!(exec_as_documented(&release, 1, "onceward status").await.starts_with("3 of 3 nodes are up"));
+    store_key(&release).await;
+    let founded = cluster(&release).await;
+    assert_eq!((&founded["format"], founded["shards"].as_array().unwrap().len()), (&json!(2), 3));
+
+    assert!(upgrade(&mut release, "settings", json!(SETTINGS)).await, "new settings replace the pods");
+    exec_as_documented(&release, 1, "onceward upgrade finish").await;
+
+    assert!(!upgrade(&mut release, "replicas", json!(5)).await, "scaling replaces no pod");
+    wait_settled(&release).await;
+    assert_eq!(cluster(&release).await["nodes"][4]["zone"], "zone-5");
+
+    lose_volume(&mut release, 1).await;
+    exec_as_documented(&release, 2, "onceward replace 1").await;
+    release.wait_started(1).await;
+    // Node 5 is drained while it is not there, and node 4 while it serves.
+    lose_volume(&mut release, 5).await;
+    upgrade(&mut release, "replicas", json!(3)).await;
+    wait_settled(&release).await;
+
+    upgrade(&mut release, "replicas", json!(4)).await;
+    wait_settled_with_old_volume(&mut release, 4).await;
+    release.stop(4).await;
+    release.start(4);
+    release.wait_started(4).await;
+    assert!(!release.log(4).contains("starts empty"), "a member keeps its data");
+
+    // Without a quorum, a pod stays in the Service, and nothing is scaled down.
+    [2, 3, 4].into_iter().for_each(|pod| release.kill(pod));
+    until("node 1 has no quorum", PATIENCE, async || !release.passes(1, "startupProbe").await).await;
+    assert!(release.passes(1, "readinessProbe").await && release.passes(1, "livenessProbe").await);
+    let refusal = release.upgrade("replicas", json!(3)).await.unwrap_err();
+    assert!(refusal.contains("None of the nodes 1 to 3 is ready") || refusal.contains("onceward:"), "{refusal}");
+
+    release.kill(1);
+    release.scale();
+    wait_settled(&release).await;
+    assert_eq!(cluster(&release).await["cluster_id"], founded["cluster_id"]);
+    assert_has_key(&release).await;
+}
+
+/// A pod sets its old data aside only if a founder is ready as it starts. Otherwise the runbook says to delete the pod.
+async fn wait_settled_with_old_volume(release: &mut Release, pod: u16) {
+    until("the pod sets its old data aside", PATIENCE, async || {
+        let log = release.log(pod);
+        let is_aside = log.contains("so it starts empty");
+        if !is_aside && log.contains("the node has started") {
+            release.kill(pod);
+            release.start(pod);
+        }
+        is_aside
+    })
+    .await;
+    wait_settled(release).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_scheduled_backup_is_restored_into_a_new_release() {
+    if lacks_helm() || rerun_in_namespace() {
+        return;
+    }
+    let shared = tempfile::tempdir().unwrap();
+    let mut values = values(json!({
+        "volumes": [{ "name": "shared", "hostPath": { "path": shared.path() } }],
+        "volumeMounts": [{ "name": "shared", "mountPath": "/mnt/backups" }],
+    }));
+    let mut former = Release::install(values.clone(), None);
+    former.wait_all_started().await;
+    store_key(&former).await;
+    let former_id = cluster(&former).await["cluster_id"].clone();
+    upgrade(&mut former, "backup", json!({ "to": "/mnt/backups" })).await;
+    until("a backup is complete", PATIENCE, async || {
+        let metrics = former.api(1, "metrics.token").get("/metrics").await.expect_status(200).body;
+        let mut times =
+            metrics.lines().filter_map(|line| line.strip_prefix("onceward_backup_last_success_timestamp_seconds "));
+        times.any(|time| time.parse::<f64>().unwrap() > 0.0)
+    })
+    .await;
+    let secret = former.secret.clone();
+    drop(former);
+
+    values["existingSecret"] = json!("former");
+    values["restore"] = json!({ "from": "/mnt/backups", "doubtUnknownKeys": true });
+    let mut release = Release::install(values, Some(secret));
+    wait_settled(&release).await;
+    assert_ne!(cluster(&release).await["cluster_id"], former_id);
+    assert_has_key(&release).await;
+    exec_as_documented(&release, 1, "onceward restored").await;
+    let restored: Value = serde_json::from_str(&exec(&release, 1, "onceward restored --json").await).unwrap();
+    assert_eq!(restored["unknown_keys_doubted"], true);
+
+    // The backup doesn't come back on a new volume, although the values still name it.
+    lose_volume(&mut release, 1).await;
+}
+
+#[test]
+fn bad_values_are_refused_by_name_and_good_ones_fit_together() {
+    if lacks_helm() {
+        return;
+    }
+    for (bad, named) in [
+        (json!({ "image": {} }), "image.repository is missing"),
+        (json!({ "replicas": 2 }), "replicas"),
+        (json!({ "replica": 4 }), "replica"),
+        (json!({ "dataShards": 65 }), "dataShards"),
+        (json!({ "shardReplicas": 4 }), "shardReplicas"),
+        (json!({ "shardReplicas": 5 }), "replicas must be at least that"),
+        (json!({ "backup": { "to": "gs://bucket" } }), "gs://bucket"),
+        (json!({ "backup": { "to": "/var/lib/onceward" } }), "a volume that all pods share"),
+        (json!({ "restore": { "from": "s3://bucket" } }), "set existingSecret"),
+    ] {
+        let refusal = render(&values(bad.clone())).expect_err(&bad.to_string());
+        assert!(refusal.contains(named), "{bad}: {refusal}");
+    }
+
+    let objects = render(&values(json!({ "existingSecret": "own", "serviceMonitor": { "enabled": true } }))).unwrap();
+    assert!(of_kind(&objects, "Secret").is_none());
+    let monitor = &of_kind(&objects, "ServiceMonitor").unwrap()["spec"];
+    assert_eq!(
+        monitor["endpoints"][0]["authorization"]["credentials"],
+        json!({ "name": "own", "key": "metrics.token" })
+    );
+    let set = &of_kind(&objects, "StatefulSet").unwrap()["spec"];
+    let is_peers = |object: &&Value| object["kind"] == "Service" && object["metadata"]["name"] == set["serviceName"];
+    let peers = objects.iter().find(is_peers).unwrap();
+    assert_eq!(monitor["selector"]["matchLabels"], peers["metadata"]["labels"]);
+    assert_eq!(peers["spec"]["publishNotReadyAddresses"], true);
+    let version = String::from_utf8(Node::run(&["--version"]).stdout).unwrap();
+    assert_eq!(set["template"]["spec"]["containers"][0]["image"], version.trim().replace(' ', ":"), "see Chart.yaml");
+}
