@@ -68,3 +68,16 @@ pub const UNAVAILABLE_RETRY_AFTER_MS: u64 = 1_000;
 
 /// One year: common clients overflow when `Retry-After` is much larger.
 pub const RETRY_AFTER_S_MAX: u64 = 365 * 86_400;
+
+/// A call waits for an audit event at most for its timeout divided by this, which is 250 ms by default.
+pub const AUDIT_WAIT_DIVISOR: u32 = 8;
+/// A node tries this long to replicate an audit event, which outlasts an election or a restart.
+pub const AUDIT_RETRY_FOR: Duration = Duration::from_secs(60);
+pub const AUDIT_RETRY_PAUSE: Duration = Duration::from_millis(250);
+/// This many events of each section may wait on a node. Further ones are only in its log.
+pub const AUDIT_BACKLOG_MAX: usize = 1_024;
+/// A node sends this many events of each section at once, so that they can't fill the queue of the system shard.
+pub const AUDIT_IN_FLIGHT_MAX: usize = 16;
+/// An audit event has this much of a path, and of each name beside it. The longest key fits unless it is percent-encoded.
+pub const AUDIT_PATH_BYTES_MAX: usize = 1_024;
+pub const AUDIT_NAME_BYTES_MAX: usize = 512;

@@ -37,6 +37,8 @@ pub struct Context {
     /// The other end of the connection.
     pub peer: IpAddr,
     pub client: IpAddr,
+    /// The request's id is made of this, unless the caller brings one.
+    pub(crate) serial: u64,
     /// The operation that it was routed to. Empty before that.
     pub operation: OnceLock<Operation>,
     /// Who makes the request. Set before the handler runs, except for operations that are open to everybody.
@@ -90,7 +92,7 @@ pub fn context(extensions: &axum::http::Extensions) -> Arc<Context> {
 }
 
 /// How long the caller waits: `Onceward-Timeout-Ms`, or the default, which is also the maximum.
-fn patience(headers: &HeaderMap) -> Result<Duration, Problem> {
+pub(crate) fn patience(headers: &HeaderMap) -> Result<Duration, Problem> {
     let mut values = headers.get_all(const { header::HeaderName::from_static("onceward-timeout-ms") }).iter();
     let Some(value) = values.next() else { return Ok(Duration::from_millis(DEADLINE_MS_MAX)) };
     let text = value.to_str().unwrap_or_default();

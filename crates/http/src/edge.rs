@@ -85,7 +85,8 @@ impl Edge {
         B::Error: Into<axum::BoxError>,
     {
         let started = Instant::now();
-        let request_id = request_id::of_request(request.headers());
+        let serial = request_id::next_serial();
+        let request_id = request_id::with_serial(request.headers(), serial);
         let traceparent = request_id::traceparent(request.headers());
         // With this span, log lines name the request. It costs a check more than its decision, and nothing is logged about a
         // single check unless the level is `debug`.
@@ -99,6 +100,7 @@ impl Edge {
             frontend: self.frontend.clone(),
             peer,
             client: client::of_request(&self.frontend.settings.trusted_proxies.0, peer, request.headers()),
+            serial,
             operation: OnceLock::new(),
             caller: OnceLock::new(),
             deadline: OnceLock::new(),

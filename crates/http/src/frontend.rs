@@ -7,7 +7,7 @@ use onceward_shard::Service;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-use crate::{auth::Authenticator, metrics::Metrics, sampling::Sampling};
+use crate::{audit::Recorder, auth::Authenticator, metrics::Metrics, sampling::Sampling};
 
 pub struct Frontend {
     /// The number of this node.
@@ -21,6 +21,7 @@ pub struct Frontend {
     pub buffered: Arc<Semaphore>,
     /// It is cancelled when the node begins to stop. Then `/readyz` answers 503.
     pub stopping: CancellationToken,
+    pub(crate) recorder: Recorder,
     /// The shards know the tokens of customers.
     pub(crate) service: Arc<dyn Service>,
 }
@@ -35,6 +36,7 @@ impl Frontend {
             sampling: Sampling::new(settings),
             buffered: Arc::new(Semaphore::new(settings.http.max_buffered_bytes as usize)),
             stopping: CancellationToken::new(),
+            recorder: Recorder::new(service.clone()),
             service,
         })
     }

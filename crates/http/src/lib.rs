@@ -6,10 +6,12 @@
 //! - [`Edge`], [`Routes`], [`call`]: the way of a request to its handler, and what the handler reads of it
 //! - [`Frontend`]: the state that all listeners have in common
 //! - [`auth`], [`client`]: who calls, and from where
+//! - [`audit`]: the record of calls that change the configuration or read a secret
 //! - [`json`]: reading and checking bodies
 //! - [`problem`], [`svix`]: errors, in our format and in Svix's
 //! - [`openapi`], [`metrics`]: what a node tells about its operations
 
+pub mod audit;
 pub mod auth;
 pub mod bounds;
 pub mod call;

@@ -19,22 +19,35 @@ pub const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
 
 /// The caller's id if it is visible ASCII and not too long, otherwise a new one.
 pub fn of_request(headers: &HeaderMap) -> HeaderValue {
+    with_serial(headers, next_serial())
+}
+
+/// Works like [`of_request`], and returns the same id for the same serial.
+pub(crate) fn with_serial(headers: &HeaderMap, serial: u64) -> HeaderValue {
     match headers.get(REQUEST_ID) {
         Some(id)
             if (1..=REQUEST_ID_BYTES_MAX).contains(&id.len()) && id.as_bytes().iter().all(u8::is_ascii_graphic) =>
         {
             id.clone()
         }
-        _ => fresh(),
+        _ => of_serial(serial),
     }
 }
 
 /// A random number of this process, followed by a counter. That is unique and needs no randomness for each request.
 pub fn fresh() -> HeaderValue {
-    static PROCESS: LazyLock<u64> = LazyLock::new(|| RandomState::new().hash_one("request ids"));
+    of_serial(next_serial())
+}
+
+pub(crate) fn next_serial() -> u64 {
     static NEXT: AtomicU64 = AtomicU64::new(0);
+    NEXT.fetch_add(1, Ordering::Relaxed)
+}
+
+fn of_serial(serial: u64) -> HeaderValue {
+    static PROCESS: LazyLock<u64> = LazyLock::new(|| RandomState::new().hash_one("request ids"));
     const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    let number = (u128::from(*PROCESS) << 64) | u128::from(NEXT.fetch_add(1, Ordering::Relaxed));
+    let number = (u128::from(*PROCESS) << 64) | u128::from(serial);
     let text: [u8; 32] = std::array::from_fn(|at| DIGITS[(number >> (4 * (31 - at))) as usize & 15]);
     HeaderValue::from_bytes(&text).expect("hex digits are visible ASCII")
 }

@@ -10,6 +10,7 @@ use axum::{
     extract::Request,
     handler::Handler,
     http::{Method, Uri},
+    middleware::from_fn_with_state,
     response::{IntoResponse, Response},
     routing::{MethodFilter, on},
 };
@@ -17,6 +18,7 @@ use futures::future::BoxFuture;
 use utoipa::{Modify, openapi::OpenApi};
 
 use crate::{
+    audit::{self, Audited, Rules},
     auth::{self, Access, Caller},
     call::{Context, Deadline, context},
     problem::{Code, Problem},
@@ -56,6 +58,7 @@ pub struct Operation {
 pub(crate) struct Route {
     pub operation: Operation,
     pub description: &'static OpenApi,
+    audited: Option<Audited>,
     handler: Arc<dyn Fn(Request) -> BoxFuture<'static, Response> + Send + Sync>,
 }
 
@@ -83,7 +86,8 @@ impl Routes {
     {
         let (method, path) = method_and_path(description);
         let handler = Arc::new(move |request| handler.clone().call(request, state.clone()));
-        self.routes.push(Route { operation: Operation { method, path, access, body_bytes_max }, description, handler });
+        let operation = Operation { method, path, access, body_bytes_max };
+        self.routes.push(Route { operation, description, audited: None, handler });
     }
 
     /// Pages for people. They authenticate by themselves, and are not in the OpenAPI document.
@@ -114,6 +118,12 @@ impl Routes {
         Routes { shortcut: self.routes.first().cloned(), ..self }
     }
 
+    /// Records calls of these operations and pages in the audit log. The shortcut is never audited.
+    pub fn audited(mut self, rules: Rules) -> Routes {
+        self.routes.iter_mut().for_each(|route| route.audited = rules(route.operation.method, route.operation.path));
+        Routes { pages: self.pages.layer(from_fn_with_state(rules, audit::page)), ..self }
+    }
+
     pub fn operations(&self) -> impl Iterator<Item = Operation> {
         self.routes.iter().map(|route| route.operation)
     }
@@ -124,8 +134,14 @@ impl Routes {
             let filter = Method::try_from(route.operation.method).ok().and_then(|method| method.try_into().ok());
             let filter: MethodFilter = filter.expect("operations have methods that the router knows");
             let path = route.operation.path;
-            // This is no layer, because each layer costs every request several allocations.
-            router = router.route(path, on(filter, async move |request: Request| route.answer(request).await));
+            // These are no layers, because each layer costs every request several allocations.
+            let answer = match route.audited {
+                None => on(filter, async move |request: Request| route.answer(request).await),
+                Some(audited) => on(filter, async move |request: Request| {
+                    audit::around(audited, request, |request| route.answer(request)).await
+                }),
+            };
+            router = router.route(path, answer);
         }
         router.fallback(unknown_path).method_not_allowed_fallback(unknown_method)
     }
@@ -166,6 +182,11 @@ impl Route {
             None if may_be_customer => context.frontend.authenticator.identify(request.headers(), context.client),
             None => context.frontend.authenticator.identify(&auth::of_proxy(request.headers()), context.client),
         };
+        if self.audited.is_some()
+            && let Ok(caller) = &caller
+        {
+            Box::pin(audit::identified(caller, caller.check_access(access).is_ok())).await;
+        }
         match caller.and_then(|caller| caller.check_access(access).map(|()| caller)) {
             Ok(caller) => context.caller.set(caller).expect("a request is routed once"),
             Err(problem) => return problem.into_response(),

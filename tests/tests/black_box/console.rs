@@ -40,6 +40,15 @@ async fn overrides_warnings_and_failing_endpoints_can_be_read_on_any_screen() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_audit_log_and_the_nodes_that_are_awaited_can_be_read_on_any_screen() {
+    let builder = Cluster::builder().nodes(1).data_shards(1).set("node.zone", "west-1");
+    let mut cluster = builder.set("webhooks.allow_private", vec!["127.0.0.0/8".to_owned()]).start().await;
+    let mut script = Command::new("node");
+    script.arg("sdk/audit.mjs").arg(installed("ONCEWARD_SDK_JAVASCRIPT"));
+    works(script, &mut cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_query_of_the_board_and_the_alerts_finds_data_in_a_real_prometheus() {
     let dir = tempfile::tempdir().unwrap();
     issue(dir.path(), 1, &authority(), 2_100);
@@ -69,7 +78,8 @@ async fn only_tokens_with_the_right_open_the_console_and_no_other_site_can_use_i
     let cluster = Cluster::builder().nodes(1).data_shards(1).set("auth.tokens", tokens).start().await;
     let api = cluster.api(1);
     let own = "same-origin";
-    let pages = ["", "/now", "/policies", "/policy/api", "/keys", "/gates", "/webhooks", "/cluster", "/cluster/now"];
+    let pages =
+        ["", "/now", "/policies", "/policy/api", "/keys", "/gates", "/webhooks", "/cluster", "/cluster/now", "/audit"];
     for page in pages.map(|page| format!("/console{page}")) {
         let stranger = api.get(&page).await.expect_status(401);
         assert!(stranger.body.contains("Sign in") && stranger.header("content-security-policy").is_some(), "{page}");

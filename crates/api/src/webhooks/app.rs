@@ -13,6 +13,7 @@ use onceward_core::webhooks::{
     bounds::TITLE_BYTES_MAX,
 };
 use onceward_http::{
+    audit,
     auth::Caller,
     call::Deadline,
     json::{Field, Object, Validator, object, read_tolerantly},
@@ -215,13 +216,18 @@ pub async fn create_app(
     let parsed = parse(&call.body);
     // Check this first: a token that is bound to an account may create only the application of that account.
     let named = parsed.as_ref().ok().and_then(|(uid, _)| uid.as_ref().map(Name::as_str)).unwrap_or_default();
+    if !named.is_empty() {
+        audit::about("uid", named);
+    }
     caller.check_account(named)?;
     let (uid, spec) = parsed?;
     let get_if_exists = parameters.flag("get_if_exists", false);
     let get_if_exists = parameters.finish_tolerantly(get_if_exists)?;
     let request = call.request(uid.as_ref().map_or("", Name::as_str));
     let action = Action::CreateApp(CreateApp { uid, spec, get_if_exists });
-    Ok(stored(change(&app, action, request, deadline).await?))
+    let made: (AppView, bool) = change(&app, action, request, deadline).await?;
+    audit::about("application", made.0.id);
+    Ok(stored(made))
 }
 
 /// Returns an application.

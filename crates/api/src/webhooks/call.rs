@@ -214,7 +214,7 @@ where
 }
 
 /// Refuses what older nodes in the cluster would not understand.
-fn check_format(app: &App, what: &str, needed: Format) -> Result<(), Problem> {
+pub(crate) fn check_format(app: &App, what: &str, needed: Format) -> Result<(), Problem> {
     if needed <= Format::TWO {
         return Ok(());
     }

@@ -16,6 +16,7 @@ use onceward_core::webhooks::{
 };
 use onceward_dispatch::SigningKey;
 use onceward_http::{
+    audit,
     call::Deadline,
     json::{Elements, Field, Validator, object, read_tolerantly, shown},
     openapi::{NoQuorum, NotApplied, SafeToRepeat},
@@ -443,7 +444,9 @@ pub async fn create(
     let (headers, secret) = (seal_headers(app, headers), seal_secret(app, &secret.unwrap_or_else(secret::draw)));
     let retention_us = app.webhooks.retention_us();
     let create = CreateEndpoint { app: owner.0, uid, spec, headers, secret, retention_us };
-    change(app, Action::CreateEndpoint(create), request, deadline).await
+    let made: (EndpointView, bool) = change(app, Action::CreateEndpoint(create), request, deadline).await?;
+    audit::about("endpoint", made.0.id);
+    Ok(made)
 }
 
 /// Checks an endpoint as far as that needs the network, and encrypts its password.

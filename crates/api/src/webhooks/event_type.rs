@@ -12,6 +12,7 @@ use onceward_core::webhooks::{
     bounds::{DESCRIPTION_BYTES_MAX, PAGE_MAX, SCHEMAS_BYTES_MAX},
 };
 use onceward_http::{
+    audit,
     auth::Caller,
     call::Deadline,
     json::{Field, RawObject, Validator, object, read_tolerantly, shown},
@@ -311,6 +312,7 @@ pub async fn create_event_type(
     call: Call,
 ) -> Result<Response, Problem> {
     let (name, spec) = parse(&call.body)?;
+    audit::about("name", name.as_str());
     check_schemas(&app, spec.schemas.as_deref(), spec.validates)?;
     let request = call.request(EVENT_TYPE_SCOPE);
     let action = Action::EventType(EventTypeChange::Create { name, spec });

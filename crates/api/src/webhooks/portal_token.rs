@@ -7,7 +7,11 @@ use onceward_core::{
     seams::Entropy,
     webhooks::{Action, AppRef, CreatePortalToken, Name, PortalTokenId},
 };
-use onceward_http::{auth::customer::hash, problem::Problem};
+use onceward_http::{
+    audit,
+    auth::customer::{hash, link_name},
+    problem::Problem,
+};
 use onceward_shard::OsEntropy;
 use tokio::time::Instant;
 
@@ -31,5 +35,6 @@ pub async fn create(
     let ttl_us = u64::try_from(ttl.as_micros()).unwrap_or(u64::MAX);
     let create = CreatePortalToken { app: owner, hash: hash(&secret), ttl_us, feature_flags };
     let id: PortalTokenId = change(app, Action::CreatePortalToken(create), None, deadline).await?;
+    audit::about("link", link_name(id));
     Ok(format!("{id}.{secret}"))
 }

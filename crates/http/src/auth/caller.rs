@@ -3,12 +3,14 @@
 use std::sync::Arc;
 
 use onceward_core::{
+    audit::Actor,
     idempotency::Account,
     limits::Policy,
     webhooks::{EventTypeSpec, Name, PortalTokenId, PortalTokenView},
 };
 use onceward_settings::{Expiry, Right, SecretHash, TokenSettings};
 
+use super::customer::link_name;
 use crate::problem::{Code, Problem};
 
 /// What an operation requires of its caller.
@@ -97,6 +99,16 @@ impl Caller {
     /// The customer's token that the request was made with.
     pub fn portal_token(&self) -> Option<PortalTokenId> {
         Some(self.portal()?.id)
+    }
+
+    /// Returns the caller as the audit log names it.
+    pub(crate) fn actor(&self) -> Actor {
+        let Some(token) = &self.0 else { return Actor::Anybody };
+        let account = token.account.as_ref().map(|account| account.as_str().to_owned());
+        match &token.portal {
+            Some(portal) => Actor::Customer { link: link_name(portal.id), account: account.unwrap_or_default() },
+            None => Actor::Token { name: token.name.clone(), account },
+        }
     }
 
     /// Whether an event type is shown. Customers don't see those with a flag that their token lacks.

@@ -19,6 +19,11 @@ pub fn hash(secret: &str) -> TokenHash {
     SecretHash::of(secret.as_bytes()).0
 }
 
+/// Names a token in the audit log. The prefix is left out, so that nobody takes the name for a leaked token.
+pub fn link_name(id: PortalTokenId) -> String {
+    id.to_string().trim_start_matches(PortalTokenId::PREFIX).to_owned()
+}
+
 /// A token that is valid now, and what it opens.
 pub async fn recognise(
     frontend: &Frontend,

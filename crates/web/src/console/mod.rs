@@ -10,7 +10,7 @@ mod session;
 use std::{sync::Arc, time::Duration};
 
 use axum::{
-    Router,
+    Extension, Router,
     extract::{Query, Request, State},
     middleware::from_fn,
     response::{IntoResponse, Redirect, Response},
@@ -20,11 +20,13 @@ use bytes::Bytes;
 use maud::Markup;
 use onceward_api::{App, idempotency, limits, now_ms, policies, webhooks::portal_token};
 use onceward_core::{
+    audit::{AuditQuery, Cursor, Section},
     limits::{CheckItem, Mode, PolicyName, bounds::SPEC_BYTES_MAX},
     webhooks::AppRef,
 };
 use onceward_gateway::{Gateway, gates::routes::explain};
 use onceward_http::{
+    audit,
     auth::Access::Unbound,
     call::{Deadline, PathSegments},
     problem::{Problem, policy_not_found},
@@ -41,6 +43,8 @@ use crate::{page, page::Form, portal};
 
 /// Keys of each shard that are shown at once. When they are settled, the next ones appear.
 const UNSETTLED_MAX: u32 = 50;
+/// Events of the audit log that are shown at once.
+const EVENTS_MAX: usize = 50;
 /// The form of a policy has all keys that are exempt or denied, and a browser may send three bytes for each of theirs.
 const POLICY_FORM_BYTES_MAX: usize = 4 * SPEC_BYTES_MAX;
 /// How long the page of an application stays open.
@@ -82,6 +86,7 @@ pub fn router() -> Router<Arc<Console>> {
         .route("/console/webhooks/open", post(open_application))
         .route("/console/cluster", get(cluster_page))
         .route("/console/cluster/now", get(cluster_part))
+        .route("/console/audit", get(audit_page))
         .route("/console/session", post(session::open))
         .route("/console/sign-out", post(session::close))
         .route_layer(from_fn(page::protect))
@@ -209,6 +214,11 @@ async fn change_policy(
     let before = stored(&console, &policy, deadline).await?;
     let body = pages::policy::changed(before.clone(), &form).to_string().into_bytes();
     let wanted = policies::parse(&name, &body);
+    // The audit log takes the outcome from this, because the form is shown again with the status 200.
+    let refused = wanted.as_ref().err().cloned().map(Extension);
+    if form.one("try") == "true" {
+        audit::about("saved", "no");
+    }
     let told = match wanted {
         Err(problem) => pages::wrong(&problem),
         Ok(wanted) if form.one("try") == "true" => {
@@ -223,7 +233,7 @@ async fn change_policy(
         }
     };
     let shown = Shown { key: form.one("key").to_owned(), ..Shown::default() };
-    Ok(show_policy(&console, &session, &before, &form, &shown, Some(told), deadline).await?.into_response())
+    Ok((refused, show_policy(&console, &session, &before, &form, &shown, Some(told), deadline).await?).into_response())
 }
 
 /// Fills a key's bucket.
@@ -236,6 +246,7 @@ async fn fill(
 ) -> Result<Redirect, Trouble> {
     session.check(Unbound(Right::Policies))?;
     let key = form.one("key").to_owned();
+    audit::about("key", &key);
     let back = page::query(&[("key", &key), ("done", "filled")]);
     limits::reset::fill(&console.api, policy.clone(), key, deadline).await?;
     Ok(Redirect::to(&format!("/console/policy/{policy}?{back}")))
@@ -262,6 +273,8 @@ async fn settle(
 ) -> Result<Redirect, Trouble> {
     let caller = session.check(Unbound(Right::Policies))?;
     let (account, key) = (form.one("account").to_owned(), form.one("key").to_owned());
+    audit::about("account", &account);
+    audit::about("key", &key);
     match action.as_str() {
         "done" => {
             let status =
@@ -331,9 +344,33 @@ async fn open_application(
 ) -> Result<Response, Trouble> {
     session.check(Unbound(Right::Webhooks))?;
     let owner = AppRef::parse(form.one("app").trim()).map_err(|error| Problem::invalid(error.to_string()))?;
+    audit::about("application", form.one("app").trim());
     let flags = Vec::new();
     let token = portal_token::create(&console.api, owner, flags, PORTAL_TTL, deadline).await?;
     Ok(portal::enter(&console.api, &token)?)
+}
+
+/// The query of the page of the audit log.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Events {
+    section: String,
+    /// Only events with smaller numbers are shown.
+    before: String,
+}
+
+async fn audit_page(
+    State(console): State<Arc<Console>>,
+    session: Session,
+    Deadline(deadline): Deadline,
+    Query(shown): Query<Events>,
+) -> Result<Markup, Trouble> {
+    let (section, from) = (Section::parse(&shown.section), shown.before.parse().map_or(Cursor::NEWEST, Cursor::Before));
+    let query = AuditQuery { section, from, limit: EVENTS_MAX as u32 + 1 };
+    let mut entries = onceward_api::audit::page(&console.api, query, deadline).await?;
+    let older = (entries.len() > EVENTS_MAX).then(|| entries[EVENTS_MAX - 1].number);
+    entries.truncate(EVENTS_MAX);
+    Ok(session.page("Audit", pages::audit::content(&entries, section, older)))
 }
 
 async fn cluster_page(State(console): State<Arc<Console>>, session: Session) -> Markup {

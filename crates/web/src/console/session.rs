@@ -13,6 +13,7 @@ use axum::{
 };
 use maud::Markup;
 use onceward_http::{
+    audit,
     auth::{Access, Caller},
     call::context,
     problem::{Code, Problem},
@@ -57,10 +58,14 @@ impl FromRequestParts<Arc<Console>> for Session {
         if let Some(token) = token {
             headers.insert(AUTHORIZATION, token);
         }
-        let caller = console.api.frontend.authenticator.identify(&headers, client).and_then(|caller| {
-            caller.check_access(Access::Unbound(Right::Cluster))?;
-            Ok(caller)
-        });
+        let caller = match console.api.frontend.authenticator.identify(&headers, client) {
+            Ok(caller) => {
+                let access = caller.check_access(Access::Unbound(Right::Cluster));
+                audit::identified(&caller, access.is_ok()).await;
+                access.map(|()| caller)
+            }
+            Err(problem) => Err(problem),
+        };
         match caller {
             Ok(caller) => Ok(Session { caller, viewer: if has_token { Viewer::SignedIn } else { Viewer::Local } }),
             Err(problem) if problem.code == Code::Unauthorized && !has_token => Err(sign_in(None)),

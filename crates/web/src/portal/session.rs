@@ -8,6 +8,7 @@ use axum::{
 use onceward_api::{App, webhooks::call::change};
 use onceward_core::webhooks::{Action, AppRef, AppView, EventTypeSpec, PortalTokenId};
 use onceward_http::{
+    audit,
     auth::{Caller, customer},
     call::{Deadline, context},
     problem::{Code, Problem},
@@ -49,7 +50,11 @@ impl FromRequestParts<App> for Session {
             Err(problem) => Err(problem),
         };
         match recognised {
-            Ok((token, view)) => Ok(Session { app: view.app.clone(), token, caller: Caller::customer(token, view) }),
+            Ok((token, view)) => {
+                let session = Session { app: view.app.clone(), token, caller: Caller::customer(token, view) };
+                audit::identified(&session.caller, true).await;
+                Ok(session)
+            }
             Err(problem) if problem.code == Code::Unauthorized => {
                 Err(sign_in(Some("This link is no longer valid. Open the page again from where you found the link.")))
             }

@@ -3,7 +3,10 @@
 use std::collections::BTreeMap;
 
 use maud::{Markup, html};
-use onceward_core::cluster::NodeId;
+use onceward_core::{
+    cluster::NodeId,
+    layout::{LayoutNode, Role, ShardLayout},
+};
 use onceward_shard::ClusterStatus;
 
 use super::{live, number};
@@ -23,7 +26,7 @@ pub fn content(now: &Markup) -> Markup {
 /// What an operator should look at.
 fn troubles(status: &ClusterStatus, reports: &BTreeMap<NodeId, NodeReport>) -> Vec<String> {
     let mut troubles: Vec<String> = status.warnings.iter().map(|warning| format!("Settings: {warning}.")).collect();
-    for node in &status.nodes {
+    for node in status.nodes.iter().filter(|node| !is_draining(status, node.id)) {
         if let Some(Some(why)) = &node.not_ready {
             troubles.push(format!("Node {} is not ready: {why}.", node.id));
         }
@@ -55,6 +58,49 @@ fn troubles(status: &ClusterStatus, reports: &BTreeMap<NodeId, NodeReport>) -> V
     troubles
 }
 
+fn member(status: &ClusterStatus, node: NodeId) -> Option<&LayoutNode> {
+    status.layout.as_ref()?.nodes.get(&node)
+}
+
+fn is_draining(status: &ClusterStatus, node: NodeId) -> bool {
+    member(status, node).is_some_and(|member| member.is_draining)
+}
+
+/// Says which nodes join or are drained, and which replica moves.
+fn changes(status: &ClusterStatus) -> Vec<String> {
+    let Some(layout) = &status.layout else { return Vec::new() };
+    let awaited = status
+        .awaited
+        .iter()
+        .filter_map(|(node, why)| Some(format!("Node {node} is awaited at {}: {why}.", layout.awaited.get(node)?)));
+    let draining = layout.nodes.iter().filter(|(_, node)| node.is_draining);
+    let draining = draining.map(|(node, _)| format!("Node {node} is being drained."));
+    let moves = layout.shard_ids().filter_map(|shard| {
+        let with = |role| layout.shard(shard).with_role(role).next();
+        Some(match (with(Role::Leaving), with(Role::Joining)) {
+            (Some(from), Some(to)) => format!("Shard {shard} moves from node {from} to node {to}."),
+            (None, Some(to)) => format!("Shard {shard} gets a voter on node {to}."),
+            (Some(from), None) => format!("Shard {shard} gives up its voter on node {from}."),
+            (None, None) => return None,
+        })
+    });
+    let down =
+        status.nodes.iter().filter(|node| !node.reachable && !is_draining(status, node.id) && !layout.is_settled());
+    let down = down.map(|node| format!("Moves may wait for node {}, which is unreachable.", node.id));
+    awaited.chain(draining).chain(moves).chain(down).collect()
+}
+
+/// Lists the nodes that have a replica of a shard.
+fn holders(shard: &ShardLayout) -> String {
+    let holders = shard.replicas.iter().map(|replica| match replica.role {
+        Role::Voter => replica.node.to_string(),
+        Role::Joining => format!("{} (joining)", replica.node),
+        Role::Leaving => format!("{} (leaving)", replica.node),
+        Role::Learner => format!("{} (learner)", replica.node),
+    });
+    holders.collect::<Vec<_>>().join(", ")
+}
+
 fn replica(report: &NodeReport, shard: u16) -> Option<&Replica> {
     report.replicas.iter().find(|replica| replica.shard == shard)
 }
@@ -75,11 +121,14 @@ fn bytes(value: u64) -> String {
 }
 
 pub fn now(status: &ClusterStatus, reports: &BTreeMap<NodeId, NodeReport>) -> Markup {
-    let troubles = troubles(status, reports);
+    let (troubles, changes) = (troubles(status, reports), changes(status));
+    let zone = |node| member(status, node).map_or("", |member| member.zone.as_str());
+    let has_zones = status.nodes.iter().any(|node| !zone(node.id).is_empty());
     html! {
         @if status.cluster_id.is_none() { p.notice { "This node waits to join its cluster." } }
-        @if troubles.is_empty() { p.notice.good { "Nothing needs your attention." } }
+        @if troubles.is_empty() && changes.is_empty() { p.notice.good { "Nothing needs your attention." } }
         @for trouble in &troubles { p.notice.bad { (trouble) } }
+        @for change in &changes { p.notice.url { (change) } }
         section {
             h2 { "Nodes" }
             @if let Some(format) = status.format {
@@ -91,11 +140,15 @@ pub fn now(status: &ClusterStatus, reports: &BTreeMap<NodeId, NodeReport>) -> Ma
                 }
             }
             table {
-                thead { tr { th { "Node" } th { "Version" } th { "Leads" } th.number { "Waiting commands" } th.number { "Deliveries" } th.number { "Data" } th.number { "Log" } th.number { "Free disk" } } }
+                thead { tr { th { "Node" } @if has_zones { th { "Zone" } } th { "Version" } th { "Leads" } th.number { "Waiting commands" } th.number { "Deliveries" } th.number { "Data" } th.number { "Log" } th.number { "Free disk" } } }
                 tbody {
                     @for node in &status.nodes {
                         tr {
-                            td data-label="Node" { (node.id) " " span.quiet { (node.http_address) } }
+                            td data-label="Node" {
+                                (node.id) " " span.quiet { (node.http_address) }
+                                @if is_draining(status, node.id) { " " span.pill { "Draining" } }
+                            }
+                            @if has_zones { td.url data-label="Zone" { (zone(node.id)) } }
                             td data-label="Version" { @if let Some(build) = node.build { (build.name()) } }
                             @match reports.get(&node.id) {
                                 None => td colspan="6" { span.pill.bad { "Not reachable" } },
@@ -116,7 +169,7 @@ pub fn now(status: &ClusterStatus, reports: &BTreeMap<NodeId, NodeReport>) -> Ma
         section {
             h2 { "Shards" }
             table {
-                thead { tr { th { "Shard" } th { "Leader" } th.number { "Entries" } th { "Behind" } } }
+                thead { tr { th { "Shard" } th { "Leader" } th { "On nodes" } th.number { "Entries" } th { "Behind" } } }
                 tbody {
                     @for shard in &status.shards {
                         @let lags = lags(shard.id.0, reports);
@@ -124,6 +177,7 @@ pub fn now(status: &ClusterStatus, reports: &BTreeMap<NodeId, NodeReport>) -> Ma
                         tr {
                             td data-label="Shard" { @if shard.id.is_system() { "System" } @else { (shard.id) } }
                             td data-label="Leader" { @match shard.leader { Some(leader) => { "Node " (leader) }, None => { span.pill.bad { "None" } } } }
+                            td data-label="On nodes" { @if let Some(layout) = &status.layout { (holders(layout.shard(shard.id))) } }
                             td.number data-label="Entries" { (number(entries.unwrap_or(0))) }
                             td data-label="Behind" {
                                 @let behind: Vec<String> = lags.iter().filter(|(_, lag)| **lag > 0).map(|(node, lag)| format!("node {node}: {lag}")).collect();
@@ -139,7 +193,48 @@ pub fn now(status: &ClusterStatus, reports: &BTreeMap<NodeId, NodeReport>) -> Ma
 
 #[cfg(test)]
 mod tests {
+    use onceward_core::{
+        cluster::{Generation, Manifest, NodeEntry},
+        layout::Layout,
+    };
+
     use super::*;
+
+    #[test]
+    fn nodes_that_come_or_go_are_named_and_so_are_replicas_that_move() {
+        let entry = |id| NodeEntry {
+            id: NodeId(id),
+            generation: Generation(0),
+            incarnation: 1,
+            http_address: String::new(),
+            peer_address: String::new(),
+        };
+        let nodes = (1..=3).map(entry).collect();
+        let mut layout = Layout::founded(&Manifest { cluster_id: 1, data_shards: 1, nodes, format: Layout::FORMAT });
+        layout.awaited.insert(NodeId(4), "four:4101".to_owned());
+        layout.nodes.get_mut(&NodeId(3)).unwrap().is_draining = true;
+        let replicas = &mut layout.shards[1].replicas;
+        replicas.sort_by_key(|replica| replica.node);
+        (replicas[1].role, replicas[2].role) = (Role::Joining, Role::Leaving);
+        assert_eq!(holders(&layout.shards[1]), "1, 2 (joining), 3 (leaving)");
+        let status = ClusterStatus {
+            cluster_id: Some(1),
+            node: NodeId(1),
+            format: Some(Layout::FORMAT),
+            warnings: Vec::new(),
+            nodes: Vec::new(),
+            shards: Vec::new(),
+            layout: Some(layout.into()),
+            awaited: [(NodeId(4), "it is silent".to_owned())].into(),
+        };
+        let page = now(&status, &BTreeMap::new()).into_string();
+        let told = [
+            "Node 4 is awaited at four:4101: it is silent.",
+            "Node 3 is being drained.",
+            "moves from node 3 to node 2.",
+        ];
+        assert!(told.iter().all(|sentence| page.contains(sentence)), "{page}");
+    }
 
     #[test]
     fn sizes_have_binary_units() {

@@ -1,5 +1,6 @@
 //! What the console looks like, with a file for each page. Nothing here asks or changes anything.
 
+pub mod audit;
 pub mod cluster;
 pub mod gates;
 pub mod keys;
@@ -26,6 +27,7 @@ const PAGES: &[(&str, &str)] = &[
     ("/console/gates", "Gates"),
     ("/console/webhooks", "Webhooks"),
     ("/console/cluster", "Cluster"),
+    ("/console/audit", "Audit"),
 ];
 
 /// An error, as a page.

@@ -1,0 +1,59 @@
+//! `onceward audit`: prints the audit log as JSON lines.
+
+use std::{process::ExitCode, time::Duration};
+
+use clap::Args;
+use serde::Deserialize;
+
+use crate::{
+    client::{Answer, Question},
+    escape::clean,
+    failure::Failure,
+    output::print,
+    target::Target,
+};
+
+const FOLLOW_PAUSE: Duration = Duration::from_secs(1);
+
+/// The oldest event comes first. The token needs the right `cluster`.
+#[derive(Args)]
+pub struct AuditArgs {
+    /// Prints only events with greater numbers.
+    #[arg(long, value_name = "NUMBER", default_value_t = 0)]
+    after: u64,
+    /// Prints only the events of one section.
+    #[arg(long, value_parser = ["cluster", "services", "tenants", "forbidden"])]
+    section: Option<String>,
+    /// Goes on printing new events until Ctrl-C, also through an outage.
+    #[arg(long)]
+    follow: bool,
+    #[command(flatten)]
+    target: Target,
+}
+
+#[derive(Deserialize)]
+struct Event {
+    number: u64,
+}
+
+pub async fn run(AuditArgs { mut after, section, follow, target }: AuditArgs) -> Result<ExitCode, Failure> {
+    let client = target.client()?;
+    let mut is_following = false;
+    loop {
+        let question = Question::get(&["v1", "audit"]).query("after", after);
+        let question = section.iter().fold(question, |question, section| question.query("section", section));
+        let page = match client.ask(&question).await {
+            Err(_) | Ok(Answer { status: 500.., .. }) if is_following => String::new(),
+            answer => answer?.succeeded()?.text,
+        };
+        is_following = follow;
+        match page.lines().last() {
+            Some(last) => {
+                after = Answer { status: 200, text: clean(last) }.parse::<Event>()?.number;
+                print(&clean(&page))?;
+            }
+            None if follow => tokio::time::sleep(FOLLOW_PAUSE).await,
+            None => return Ok(ExitCode::SUCCESS),
+        }
+    }
+}

@@ -1,0 +1,163 @@
+//! Records who changes the configuration or reads a secret, in the API and on the pages alike.
+//!
+//! The [`Rules`] say which operations are audited, and no other one passes through here. A change is recorded before its handler
+//! acts and again with its outcome, so that it leaves a trace if the node is killed. A secret is recorded before it is sent.
+
+mod recorder;
+
+use std::{
+    fmt::Display,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
+
+use axum::{
+    extract::{MatchedPath, Request, State},
+    http::StatusCode,
+    middleware::Next,
+    response::Response,
+};
+use onceward_core::{
+    audit::{Actor, Event, Section},
+    cluster::NodeId,
+};
+pub(crate) use recorder::Recorder;
+use recorder::Storing;
+
+use crate::{
+    auth::Caller,
+    bounds::{AUDIT_NAME_BYTES_MAX, AUDIT_PATH_BYTES_MAX, AUDIT_WAIT_DIVISOR},
+    call::{Context, context, patience},
+    problem::Problem,
+    request_id, svix,
+};
+
+/// Says how an operation or a page is audited, by its method and the pattern of its path.
+pub type Rules = fn(&str, &str) -> Option<Audited>;
+
+/// The section is that of a caller who has the right, and is bound to no account.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Audited {
+    Change(Section),
+    Secret(Section),
+}
+
+tokio::task_local! {
+    static CALL: Arc<Call>;
+}
+
+/// An audited call that is under way.
+struct Call {
+    audited: Audited,
+    context: Arc<Context>,
+    /// The call waits this long for each of its events to be replicated.
+    wait: Duration,
+    draft: Mutex<Draft>,
+}
+
+struct Draft {
+    event: Event,
+    /// `None` until the caller is known. Anybody could fill the log with the calls of strangers.
+    section: Option<Section>,
+    started: Option<Storing>,
+}
+
+impl Call {
+    fn new(audited: Audited, request: &Request) -> Call {
+        let context = context(request.extensions());
+        let request_id = request_id::with_serial(request.headers(), context.serial);
+        let event = Event {
+            wall_ms: 0,
+            node: NodeId(context.frontend.node),
+            request_id: request_id.to_str().unwrap_or_default().to_owned(),
+            actor: Actor::Anybody,
+            client: context.client.to_string(),
+            method: request.method().to_string(),
+            path: cut(request.uri().path(), AUDIT_PATH_BYTES_MAX),
+            about: Vec::new(),
+            status: None,
+        };
+        // A call with a wrong header is refused at once.
+        let wait = patience(request.headers()).unwrap_or_default() / AUDIT_WAIT_DIVISOR;
+        Call { audited, context, wait, draft: Mutex::new(Draft { event, section: None, started: None }) }
+    }
+
+    fn draft(&self) -> MutexGuard<'_, Draft> {
+        self.draft.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn record(&self, status: Option<StatusCode>) {
+        let (section, mut event, started) = {
+            let mut draft = self.draft();
+            (draft.section, draft.event.clone(), draft.started.take())
+        };
+        let Some(section) = section else { return };
+        event.wall_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
+        event.status = status.map(|status| status.as_u16());
+        let storing = self.context.frontend.recorder.record(section, event, started, self.wait).await;
+        self.draft().started = storing;
+    }
+}
+
+/// Has `answer` answer a request, and records the outcome if it has [`identified`] the caller.
+pub(crate) async fn around<F>(audited: Audited, request: Request, answer: impl FnOnce(Request) -> F) -> Response
+where
+    F: Future<Output = Response>,
+{
+    let call = Arc::new(Call::new(audited, &request));
+    let is_webhooks = svix::is_webhooks(request.uri().path());
+    let mut response = CALL.scope(call.clone(), answer(request)).await;
+    if is_webhooks {
+        // This may change the status.
+        response = svix::rewrite(response);
+    }
+    // A page may show a problem with the status 200.
+    let status = response.extensions().get::<Problem>().map_or(response.status(), |problem| problem.status);
+    call.record(Some(status)).await;
+    response
+}
+
+/// The layer around all pages.
+pub(crate) async fn page(State(rules): State<Rules>, request: Request, next: Next) -> Response {
+    let path = request.extensions().get::<MatchedPath>();
+    match path.and_then(|path| rules(request.method().as_str(), path.as_str())) {
+        Some(audited) => around(audited, request, |request| next.run(request)).await,
+        None => next.run(request).await,
+    }
+}
+
+/// Says who makes the call, and whether it has the right. Await this before anything is changed. It does nothing if the call is
+/// not audited.
+pub async fn identified(caller: &Caller, has_right: bool) {
+    let Ok(call) = CALL.try_with(Arc::clone) else { return };
+    let (Audited::Change(usual) | Audited::Secret(usual)) = call.audited;
+    let section = match caller.bound_to() {
+        Some(_) => Section::Tenants,
+        None if has_right => usual,
+        None => Section::Forbidden,
+    };
+    {
+        let mut draft = call.draft();
+        (draft.section, draft.event.actor) = (Some(section), caller.actor());
+    }
+    if has_right && matches!(call.audited, Audited::Change(_)) {
+        call.record(None).await;
+    }
+}
+
+/// Adds a name to the event of the call, because its path lacks it. Never pass a secret.
+pub fn about(name: &'static str, value: impl Display) {
+    // Not every call is audited.
+    let _ = CALL.try_with(|call| {
+        let about = &mut call.draft().event.about;
+        about.retain(|(known, _)| known != name);
+        about.push((name.to_owned(), cut(&value.to_string(), AUDIT_NAME_BYTES_MAX)));
+    });
+}
+
+fn cut(text: &str, bytes_max: usize) -> String {
+    match text.char_indices().find(|(at, letter)| at + letter.len_utf8() > bytes_max) {
+        Some((end, _)) => format!("{}…", &text[..end]),
+        None => text.to_owned(),
+    }
+}

@@ -1,0 +1,133 @@
+//! Brings events to the system shard. A call waits only briefly for that, and never fails because of it: an event that is not
+//! replicated in time is written to this node's log before the call goes on.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use onceward_core::{
+    audit::{self, AuditCommand, AuditReply, Event, Section},
+    cluster::ShardId,
+    command::Reply,
+    system::{SystemCommand, SystemReply},
+};
+use onceward_shard::{Service, ServiceError};
+use tokio::{
+    sync::{Semaphore, oneshot},
+    task::JoinHandle,
+    time::{Instant, sleep, timeout, timeout_at},
+};
+use tracing::warn;
+
+use crate::bounds::{AUDIT_BACKLOG_MAX, AUDIT_IN_FLIGHT_MAX, AUDIT_RETRY_FOR, AUDIT_RETRY_PAUSE, DEADLINE_MS_MAX};
+
+/// The task that stores an event. It returns the event's number.
+pub(super) type Storing = JoinHandle<Option<u64>>;
+
+pub(crate) struct Recorder {
+    service: Arc<dyn Service>,
+    /// Each section has its own, so that the events of tenants don't hold up those of operators.
+    lanes: [Arc<Lane>; Section::ALL.len()],
+}
+
+struct Lane {
+    backlog: Arc<Semaphore>,
+    in_flight: Semaphore,
+    /// An event was late, and none was stored since. Calls don't wait then.
+    is_late: AtomicBool,
+}
+
+impl Recorder {
+    pub(crate) fn new(service: Arc<dyn Service>) -> Recorder {
+        let lane = |_| {
+            let backlog = Arc::new(Semaphore::new(AUDIT_BACKLOG_MAX));
+            Arc::new(Lane { backlog, in_flight: Semaphore::new(AUDIT_IN_FLIGHT_MAX), is_late: AtomicBool::new(false) })
+        };
+        Recorder { service, lanes: Section::ALL.map(lane) }
+    }
+
+    /// Returns when the event is replicated or in this node's log, at the latest after `wait`. It replaces the one that `started`
+    /// stores.
+    pub(super) async fn record(
+        &self,
+        section: Section,
+        event: Event,
+        started: Option<Storing>,
+        wait: Duration,
+    ) -> Option<Storing> {
+        if self.service.format() < audit::FORMAT {
+            log(section, &event, "not replicated: this node is no member of a cluster with format 3");
+            return None;
+        }
+        let lane = &self.lanes[section as usize];
+        let Ok(room) = lane.backlog.clone().try_acquire_owned() else {
+            log(section, &event, "not replicated: too many events are waiting");
+            return None;
+        };
+        let wait = if lane.is_late.load(Ordering::Relaxed) { Duration::ZERO } else { wait };
+        let (tell, stored) = oneshot::channel();
+        let mut command = AuditCommand { section, event: Box::new(event.clone()), replaces: None, is_resent: false };
+        let (service, its_lane, until) = (self.service.clone(), lane.clone(), Instant::now() + AUDIT_RETRY_FOR);
+        // The task goes on when the caller has its answer, or has hung up.
+        let storing = tokio::spawn(async move {
+            let _room = room;
+            if let Some(started) = started {
+                command.replaces = started.await.ok().flatten();
+            }
+            let number = timeout_at(until, its_lane.store(service.as_ref(), &mut command, tell)).await.ok();
+            if number.is_none() {
+                log(section, &command.event, "not replicated: the system shard did not take it");
+            }
+            number
+        });
+        if !matches!(timeout(wait, stored).await, Ok(Ok(()))) {
+            lane.is_late.store(true, Ordering::Relaxed);
+            log(section, &event, "not replicated yet");
+        }
+        Some(storing)
+    }
+}
+
+impl Lane {
+    /// Tries until the event is stored, and returns its number. `tell` hears of it only if the first try succeeds.
+    async fn store(&self, service: &dyn Service, command: &mut AuditCommand, tell: oneshot::Sender<()>) -> u64 {
+        let mut tell = Some(tell);
+        let _turn = self.in_flight.acquire().await.expect("nobody closes it");
+        loop {
+            let deadline = Instant::now() + Duration::from_millis(DEADLINE_MS_MAX);
+            let reply = service.submit(ShardId::SYSTEM, SystemCommand::Audit(command.clone()).into(), deadline).await;
+            if let Ok(Reply::System(SystemReply::Audit(AuditReply(Some(number))))) = reply {
+                self.is_late.store(false, Ordering::Relaxed);
+                // The call may have stopped waiting.
+                let _ = tell.map(|tell| tell.send(()));
+                return number;
+            }
+            tell = None;
+            command.is_resent |= matches!(reply, Err(ServiceError::Unknown));
+            sleep(AUDIT_RETRY_PAUSE).await;
+        }
+    }
+}
+
+/// The log quotes and escapes each text, so none can forge a line.
+fn log(section: Section, event: &Event, why: &str) {
+    warn!(
+        why,
+        section = section.as_str(),
+        request_id = event.request_id.as_str(),
+        token = event.actor.token(),
+        link = event.actor.link(),
+        account = event.actor.account(),
+        client = event.client.as_str(),
+        method = event.method.as_str(),
+        path = event.path.as_str(),
+        about = ?event.about,
+        outcome = event.outcome().as_str(),
+        status = event.status,
+        "audit event"
+    );
+}
