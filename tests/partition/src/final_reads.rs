@@ -177,10 +177,10 @@ fn taken(history: &History) -> BTreeSet<(&str, &str, &String)> {
     taken.map(|delivery| (delivery.app.as_str(), delivery.endpoint.as_str(), &delivery.event_id)).collect()
 }
 
-/// (application, endpoint, event id) of accepted messages that were not answered with 2xx.
+/// (application, endpoint, event id) of messages that may be accepted, and were not answered with 2xx.
 fn undelivered(history: &History) -> Vec<(String, String, String)> {
     let (taken, endpoints) = (taken(history), endpoints(history));
-    let accepted = history.operations.iter().filter(|operation| is_accepted(operation));
+    let accepted = history.operations.iter().filter(|operation| may_be_accepted(operation));
     let messages = accepted.flat_map(|operation| messages(&operation.call));
     let deliveries = messages.flat_map(|message| {
         let endpoints = endpoints.get(&message.app).into_iter().flatten();
@@ -190,9 +190,10 @@ fn undelivered(history: &History) -> Vec<(String, String, String)> {
     open.map(|(app, endpoint, event_id)| (app.to_owned(), endpoint.to_owned(), event_id.clone())).collect()
 }
 
-fn is_accepted(operation: &Operation) -> bool {
+/// A call without an answer may have published its messages, whose deliveries must end, too.
+fn may_be_accepted(operation: &Operation) -> bool {
     matches!(
         &operation.outcome,
-        Outcome::Answered { reply: Reply::Completed { .. } | Reply::Message { digest: None, .. } }
+        Outcome::Unknown | Outcome::Answered { reply: Reply::Completed { .. } | Reply::Message { digest: None, .. } }
     )
 }
