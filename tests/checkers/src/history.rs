@@ -26,6 +26,8 @@ pub enum Record {
     Leader(Leader),
     Recovery(Recovery),
     ApiCall(ApiCall),
+    Replica(Replica),
+    Restore(Restore),
 }
 
 /// The first record: the parameters of the run, so that it can be repeated.
@@ -457,6 +459,29 @@ pub struct StateHash {
     pub hash: String,
 }
 
+/// The replica of a shard that a node says it has, recorded whenever an observer sees a change.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Replica {
+    pub at_us: u64,
+    pub node: u16,
+    pub shard: u16,
+    /// A part of the replica's name. `None` if the node has no replica of the shard.
+    pub serial: Option<u16>,
+}
+
+/// A backup was taken, the cluster went on and was destroyed, and a new one was made of the backup.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Restore {
+    /// The backup has everything that was acknowledged before this time.
+    pub backup_from_us: u64,
+    /// The backup has nothing that was asked for after this time.
+    pub backup_until_us: u64,
+    /// The old cluster is gone, and no node of the new one runs yet.
+    pub at_us: u64,
+    /// Until this time, one node may have been the whole new cluster.
+    pub formed_us: u64,
+}
+
 /// Something that was done to the cluster, from its start until it was undone.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Nemesis {
@@ -525,6 +550,8 @@ pub struct History {
     pub leaders: Vec<Leader>,
     pub recoveries: Vec<Recovery>,
     pub api_calls: Vec<ApiCall>,
+    pub replicas: Vec<Replica>,
+    pub restores: Vec<Restore>,
 }
 
 impl History {
@@ -559,7 +586,14 @@ impl History {
             Record::Leader(leader) => self.leaders.push(leader),
             Record::Recovery(recovery) => self.recoveries.push(recovery),
             Record::ApiCall(call) => self.api_calls.push(call),
+            Record::Replica(replica) => self.replicas.push(replica),
+            Record::Restore(restore) => self.restores.push(restore),
         }
+    }
+
+    /// Counts the restores before this time. The records of one cluster have the same count.
+    pub(crate) fn restores_before(&self, us: u64) -> usize {
+        self.restores.iter().filter(|restore| restore.at_us < us).count()
     }
 }
 

@@ -26,11 +26,27 @@ mod recovery;
 mod refusals;
 mod replicas;
 mod sequences;
+mod surviving;
 mod time;
 mod together;
 
 pub use exercised::exercised;
-use verdict::Checker;
+use history::History;
+pub use surviving::surviving;
+use verdict::{Checker, Verdict};
+
+/// Judges a history by all promises, in their order.
+pub fn judge(history: &History) -> Vec<Verdict> {
+    let surviving = surviving(history);
+    let judge = |checker: Box<dyn Checker>| {
+        let mut verdict = checker.check(&surviving);
+        if !history.restores.is_empty() {
+            checker.check_across_restores(history, &mut verdict);
+        }
+        verdict
+    };
+    all().into_iter().map(judge).collect()
+}
 
 /// The checkers of all promises, in their order.
 pub fn all() -> Vec<Box<dyn Checker>> {

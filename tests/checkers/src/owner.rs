@@ -33,7 +33,7 @@ impl Checker for Owner {
             if verdict.violations.len() > told {
                 continue;
             }
-            match record::judge(writes()) {
+            match record::judge(writes(), &history.restores) {
                 (Judgement::Linearizable, _) => linearizable += 1,
                 (Judgement::Undecided, _) => undecided += 1,
                 (Judgement::Violated(_), blamed) => verdict.violated(unexplained(name, blamed)),
@@ -46,6 +46,34 @@ impl Checker for Owner {
         verdict.judged("keys linearizable", linearizable);
         verdict.measured("keys whose linearizability was not decided", undecided.to_string());
         verdict.told_briefly()
+    }
+
+    /// A restored cluster can't know which keys got tokens after the backup. So its tokens must be greater than all that
+    /// the account has had.
+    fn check_across_restores(&self, history: &History, verdict: &mut Verdict) {
+        // These are the least and the greatest token that each cluster gave to each account.
+        let mut given: BTreeMap<&str, BTreeMap<usize, (u64, u64)>> = BTreeMap::new();
+        for ((account, _), operations) in record::by_key(history) {
+            for (operation, _, token) in won(&operations) {
+                let cluster = history.restores_before(operation.invoked_us);
+                if cluster == history.restores_before(operation.returned_us) {
+                    let (least, greatest) = given.entry(account).or_default().entry(cluster).or_insert((token, token));
+                    (*least, *greatest) = (token.min(*least), token.max(*greatest));
+                }
+            }
+        }
+        let mut compared = 0;
+        for (account, clusters) in &given {
+            for ((_, greatest), (cluster, (least, _))) in clusters.values().zip(clusters.iter().skip(1)) {
+                compared += 1;
+                if least <= greatest {
+                    verdict.violated(format!(
+                        "account {account}: token {least} was given after restore {cluster}, and token {greatest} before it"
+                    ));
+                }
+            }
+        }
+        verdict.judged("accounts with tokens before and after a restore", compared);
     }
 }
 

@@ -168,12 +168,12 @@ fn records(history: &History, verdict: &mut Verdict) -> usize {
         if !operations.iter().any(is_read) {
             continue;
         }
-        match record::judge(operations.iter().copied()) {
+        match record::judge(operations.iter().copied(), &history.restores) {
             (Judgement::Linearizable, _) => linearizable += 1,
             (Judgement::Undecided, _) => undecided += 1,
             (Judgement::Violated(_), blamed) => {
                 let writes = operations.iter().copied().filter(|operation| !is_read(operation));
-                if !matches!(record::judge(writes), (Judgement::Violated(_), _)) {
+                if !matches!(record::judge(writes, &history.restores), (Judgement::Violated(_), _)) {
                     verdict.violated(unexplained(&name, blamed));
                 }
             }

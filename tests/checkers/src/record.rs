@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, marker::PhantomData};
 
 use crate::{
     bounds::{RESEND_PAUSE_US, at_least_us},
-    history::{Call, History, Message, Operation, Reply},
+    history::{Call, History, Message, Operation, Reply, Restore},
     linear::{self, Judgement, Model, Span},
 };
 
@@ -39,20 +39,25 @@ pub(crate) fn key_of(call: &Call) -> Option<KeyName<'_>> {
 }
 
 /// Judges the calls on one key. Also returns the call that cannot be explained, if there is one.
-pub(crate) fn judge<'a>(operations: impl Iterator<Item = &'a Operation>) -> (Judgement, Option<&'a Operation>) {
-    let mut spans = Vec::new();
+pub(crate) fn judge<'a>(
+    operations: impl Iterator<Item = &'a Operation>,
+    restores: &[Restore],
+) -> (Judgement, Option<&'a Operation>) {
+    let restore =
+        |restore: &Restore| Span { invoked_us: restore.at_us, returned_us: Some(restore.at_us + 1), call: None };
+    let mut spans: Vec<_> = restores.iter().map(restore).collect();
     for operation in operations {
         let reply = operation.reply();
         if reply.is_none() && matches!(operation.call, Call::GetRecord { .. }) {
             continue;
         }
         let returned_us = reply.map(|_| operation.returned_us);
-        spans.push(Span { invoked_us: operation.invoked_us, returned_us, call: Asked { operation, reply } });
+        spans.push(Span { invoked_us: operation.invoked_us, returned_us, call: Some(Asked { operation, reply }) });
         spans.extend(second_win(operation));
     }
     let judgement = linear::judge(&Record(PhantomData), &spans);
-    let blamed = if let Judgement::Violated(at) = judgement { Some(spans[at].call.operation) } else { None };
-    (judgement, blamed)
+    let blamed = if let Judgement::Violated(at) = judgement { spans[at].call.as_ref() } else { None };
+    (judgement, blamed.map(|asked| asked.operation))
 }
 
 /// Whether the key may have been deleted.
@@ -65,11 +70,11 @@ pub(crate) fn may_be_deleted(operations: &[&Operation]) -> bool {
 /// If a node doesn't know the outcome of a `begin`, it sends it again with the same attempt. A copy that the network
 /// delayed gets the key when it is free again because it was abandoned, deleted or its lease ended. So one call can win
 /// twice.
-fn second_win(operation: &Operation) -> Option<Span<Asked<'_>>> {
+fn second_win(operation: &Operation) -> Option<Span<Option<Asked<'_>>>> {
     let Call::Begin { .. } = &operation.call else { return None };
     let took_us = operation.returned_us - operation.invoked_us;
     let may_be_resent = operation.reply().is_none() || took_us >= RESEND_PAUSE_US;
-    let call = Asked { operation, reply: None };
+    let call = Some(Asked { operation, reply: None });
     may_be_resent.then_some(Span { invoked_us: operation.invoked_us, returned_us: None, call })
 }
 
@@ -109,17 +114,21 @@ struct Holding<'a> {
 }
 
 impl<'a> Model for Record<'a> {
-    type Call = Asked<'a>;
+    /// `None` stands for a restore.
+    type Call = Option<Asked<'a>>;
     type State = State<'a>;
 
     fn initial(&self) -> State<'a> {
         State { token_max: 0, record: RecordState::Absent }
     }
 
-    fn step(&self, state: &State<'a>, asked: &Asked<'a>, until_us: u64) -> Vec<State<'a>> {
+    fn step(&self, state: &State<'a>, asked: &Option<Asked<'a>>, until_us: u64) -> Vec<State<'a>> {
         let absent = State { record: RecordState::Absent, ..state.clone() };
         let views = std::iter::once(state.clone()).chain(state.may_be_gone(until_us).then_some(absent));
-        views.flat_map(|view| view.after(asked, until_us)).collect()
+        match asked {
+            Some(asked) => views.flat_map(|view| view.after(asked, until_us)).collect(),
+            None => views.map(State::restored).collect(),
+        }
     }
 }
 
@@ -130,6 +139,14 @@ impl<'a> State<'a> {
             RecordState::Held(holding) => !holding.hold && until_us >= holding.lapses_us.saturating_add(holding.ttl_us),
             RecordState::Completed { expires_us, .. } => until_us >= *expires_us,
         }
+    }
+
+    /// A restore makes a record in progress indeterminate, with a token that nobody has.
+    fn restored(mut self) -> State<'a> {
+        if let RecordState::Held(holding) = &mut self.record {
+            *holding = Holding { token: Some(u64::MAX), attempt: "", hold: true, lapses_us: 0, ..*holding };
+        }
+        self
     }
 
     fn after(self, asked: &Asked<'a>, until_us: u64) -> Vec<State<'a>> {

@@ -1,9 +1,10 @@
-//! G8: replicas agree. At the same applied index of a shard, all replicas have the same state.
+//! G8: replicas agree. At the same applied index of a shard, all replicas have the same state. A replica that
+//! was deleted never comes back under its name, because it has forgotten its votes and its log.
 
 use std::collections::BTreeMap;
 
 use crate::{
-    history::{History, StateHash},
+    history::{History, Replica, StateHash},
     time::seconds,
     verdict::{Checker, Verdict},
 };
@@ -17,12 +18,12 @@ impl Checker for Replicas {
 
     fn check(&self, history: &History) -> Verdict {
         let mut verdict = Verdict::new(self.promise());
-        let mut states: BTreeMap<(u16, u64), Vec<&StateHash>> = BTreeMap::new();
+        let mut states: BTreeMap<(usize, u16, u64), Vec<&StateHash>> = BTreeMap::new();
         for told in &history.state_hashes {
-            states.entry((told.shard, told.applied_index)).or_default().push(told);
+            states.entry((history.restores_before(told.at_us), told.shard, told.applied_index)).or_default().push(told);
         }
         let mut compared = 0;
-        for ((shard, index), told) in &states {
+        for ((_, shard, index), told) in &states {
             compared += usize::from(told.iter().any(|other| other.node != told[0].node));
             if let Some(other) = told.iter().find(|other| other.hash != told[0].hash) {
                 verdict.violated(format!(
@@ -37,6 +38,24 @@ impl Checker for Replicas {
             }
         }
         verdict.judged("states of several replicas compared", compared);
+        names_are_new(history, &mut verdict);
         verdict.told_briefly()
     }
+}
+
+fn names_are_new(history: &History, verdict: &mut Verdict) {
+    let mut had: BTreeMap<(usize, u16, u16), Vec<Option<u16>>> = BTreeMap::new();
+    let mut returns = 0;
+    for &Replica { at_us, node, shard, serial } in &history.replicas {
+        let serials = had.entry((history.restores_before(at_us), node, shard)).or_default();
+        if let Some(name) = serial.filter(|_| serials.last() != Some(&serial)) {
+            returns += usize::from(serials.iter().any(Option::is_some));
+            if serials.contains(&serial) {
+                let at = seconds(at_us);
+                verdict.violated(format!("shard {shard} came back to node {node} at {at} with its old serial {name}"));
+            }
+        }
+        serials.push(serial);
+    }
+    verdict.judged("replicas that came back to a node", returns);
 }

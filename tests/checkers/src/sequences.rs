@@ -1,5 +1,5 @@
 //! G6: sequences. Each endpoint gets 1, 2, 3 … in the order of commits and without gaps, with one message for each
-//! number. An ordered endpoint also gets them one after the other.
+//! number. An ordered endpoint also gets them one after the other. The numbers may jump once for each restore.
 
 use std::collections::{BTreeMap, btree_map::Entry};
 
@@ -13,6 +13,9 @@ use crate::{
 
 pub struct Sequences;
 
+/// No endpoint of a run gets this many messages, so a greater step between two numbers is a jump and not a gap.
+const JUMP_MIN: u64 = 1_000_000;
+
 impl Checker for Sequences {
     fn promise(&self) -> &'static str {
         "G6"
@@ -21,12 +24,8 @@ impl Checker for Sequences {
     fn check(&self, history: &History) -> Verdict {
         let mut verdict = Verdict::new(self.promise());
         let (published, known) = (messages::published(history), endpoints::endpoints(history));
-        let mut logs: BTreeMap<EndpointName<'_>, Vec<&Delivery>> = BTreeMap::new();
-        for delivery in &history.deliveries {
-            logs.entry((&delivery.app, &delivery.endpoint)).or_default().push(delivery);
-        }
         let (mut endpoints, mut numbers, mut unjudged) = (0, 0, 0);
-        for (name, log) in logs {
+        for (name, log) in logs(history) {
             // If the endpoint was created again, its numbers begin at 1 again.
             if known.get(&name).is_some_and(|known| known.may_be_deleted) {
                 unjudged += 1;
@@ -35,10 +34,11 @@ impl Checker for Sequences {
             let numbered = numbered(name, &log, &mut verdict);
             let created = known.get(&name).map(|known| known.first_us).filter(|first_us| *first_us != u64::MAX);
             let first_us = created.unwrap_or(0);
-            has_no_gaps(name, &log, &numbered, first_us, &published, &mut verdict);
+            let jumps = jumps(&numbered, history.restores.len());
+            has_no_gaps(name, &log, &numbered, &jumps, first_us, &published, &mut verdict);
             keeps_order(name, &numbered, &published, &mut verdict);
             if name.1.starts_with(ORDERED) {
-                one_after_the_other(name, &log, &mut verdict);
+                one_after_the_other(name, &log, &jumps, &mut verdict);
             }
             endpoints += 1;
             numbers += numbered.len();
@@ -48,6 +48,46 @@ impl Checker for Sequences {
         verdict.measured("endpoints that may have been deleted and made anew", unjudged.to_string());
         verdict.told_briefly()
     }
+
+    /// A restored cluster can't know which numbers were sent after the backup. So a message that it has accepted must have
+    /// a greater number than all that came before the restore.
+    fn check_across_restores(&self, history: &History, verdict: &mut Verdict) {
+        let (published, known) = (messages::published(history), endpoints::endpoints(history));
+        let mut compared = 0;
+        for (name @ (app, endpoint), log) in logs(history) {
+            if known.get(&name).is_some_and(|known| known.may_be_deleted) {
+                continue;
+            }
+            for at_us in history.restores.iter().map(|restore| restore.at_us) {
+                let before = log.iter().filter(|it| it.at_us < at_us).map(|it| it.sequence).max();
+                let is_new = |it: &&&Delivery| published[&(app, it.event_id.as_str())].first_us > at_us;
+                let after = log.iter().filter(is_new).map(|it| it.sequence).min();
+                let Some((before, after)) = before.zip(after) else { continue };
+                compared += 1;
+                if after <= before {
+                    verdict.violated(format!(
+                        "endpoint {app}/{endpoint}: number {after} was given after the restore at {}, and number {before} before it",
+                        seconds(at_us)
+                    ));
+                }
+            }
+        }
+        verdict.judged("endpoints with numbers before and after a restore", compared);
+    }
+}
+
+fn logs(history: &History) -> BTreeMap<EndpointName<'_>, Vec<&Delivery>> {
+    let mut logs: BTreeMap<EndpointName<'_>, Vec<&Delivery>> = BTreeMap::new();
+    for delivery in &history.deliveries {
+        logs.entry((&delivery.app, &delivery.endpoint)).or_default().push(delivery);
+    }
+    logs
+}
+
+/// Returns the first number behind each jump, with the last one before it.
+fn jumps(numbered: &BTreeMap<u64, &str>, restores: usize) -> BTreeMap<u64, u64> {
+    let steps = numbered.keys().copied().zip([0].into_iter().chain(numbered.keys().copied()));
+    steps.filter(|(to, from)| to - from > JUMP_MIN).take(restores).collect()
 }
 
 fn numbered<'a>(
@@ -80,6 +120,7 @@ fn has_no_gaps(
     (app, endpoint): EndpointName<'_>,
     log: &[&Delivery],
     numbered: &BTreeMap<u64, &str>,
+    jumps: &BTreeMap<u64, u64>,
     first_us: u64,
     published: &BTreeMap<Event<'_>, Published<'_>>,
     verdict: &mut Verdict,
@@ -89,7 +130,8 @@ fn has_no_gaps(
         verdict.violated(format!("endpoint {app}/{endpoint}: number 0"));
     }
     let last_us = log.iter().filter(|delivery| delivery.sequence == last).map(|delivery| delivery.at_us).min();
-    let missing = last.saturating_sub(numbered.range(1..).count() as u64);
+    let skipped: u64 = jumps.iter().map(|(to, from)| to - from - 1).sum();
+    let missing = last.saturating_sub(skipped + numbered.range(1..).count() as u64);
     let arrived: std::collections::HashSet<&str> = numbered.values().copied().collect();
     let elsewhere =
         published.range((app, "")..).take_while(|((of, _), _)| *of == app).filter(|((_, event_id), message)| {
@@ -98,7 +140,9 @@ fn has_no_gaps(
         });
     let unseen = elsewhere.count() as u64;
     if missing > unseen {
-        let gap = (1..=last).find(|number| !numbered.contains_key(number)).unwrap_or(last);
+        let stops =
+            [&0].into_iter().chain(numbered.keys()).filter(|number| !jumps.values().any(|from| from == *number));
+        let gap = stops.map(|number| number + 1).find(|number| !numbered.contains_key(number)).unwrap_or(last);
         verdict.violated(format!(
             "endpoint {app}/{endpoint}: {missing} numbers up to {last} never arrived, the first one is {gap}, but only {unseen} messages may still arrive"
         ));
@@ -106,20 +150,24 @@ fn has_no_gaps(
 }
 
 /// An ordered endpoint gets a message only after it has accepted the one before.
-fn one_after_the_other((app, endpoint): EndpointName<'_>, log: &[&Delivery], verdict: &mut Verdict) {
+fn one_after_the_other(
+    (app, endpoint): EndpointName<'_>,
+    log: &[&Delivery],
+    jumps: &BTreeMap<u64, u64>,
+    verdict: &mut Verdict,
+) {
     let mut taken: BTreeMap<u64, u64> = BTreeMap::new();
     for delivery in log.iter().filter(|delivery| delivery.answered.is_some_and(|status| status / 100 == 2)) {
         let first_us = taken.entry(delivery.sequence).or_insert(delivery.at_us);
         *first_us = delivery.at_us.min(*first_us);
     }
-    for delivery in log.iter().filter(|delivery| delivery.sequence > 1) {
-        let before = taken.get(&(delivery.sequence - 1));
-        if before.is_none_or(|before_us| *before_us > delivery.at_us) {
+    for delivery in log {
+        let before = jumps.get(&delivery.sequence).copied().unwrap_or(delivery.sequence.saturating_sub(1));
+        if before > 0 && taken.get(&before).is_none_or(|before_us| *before_us > delivery.at_us) {
             verdict.violated(format!(
-                "endpoint {app}/{endpoint}: number {} came at {}, before number {} was accepted",
+                "endpoint {app}/{endpoint}: number {} came at {}, before number {before} was accepted",
                 delivery.sequence,
-                seconds(delivery.at_us),
-                delivery.sequence - 1
+                seconds(delivery.at_us)
             ));
         }
     }

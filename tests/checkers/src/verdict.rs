@@ -27,7 +27,10 @@ const VIOLATIONS_TOLD_MAX: usize = 20;
 /// Judges one promise.
 pub trait Checker {
     fn promise(&self) -> &'static str;
+    /// Judges what has [survived](crate::surviving) all restores.
     fn check(&self, history: &History) -> Verdict;
+    /// Judges the part of the promise that also holds for what a restore has lost. This gets the whole history.
+    fn check_across_restores(&self, _history: &History, _verdict: &mut Verdict) {}
 }
 
 impl Verdict {

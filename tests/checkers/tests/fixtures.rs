@@ -126,6 +126,16 @@ const FIXTURES: &[(&str, &str)] = &[
     ("g10-median", "the median loss of a leader took 1.600000 s"),
     ("g11-denied", "bucket api/owner: 1 denied at 3.001000 s, although at most 1 of 5 were taken"),
     ("g11-held-ahead", "bucket api/owner: 15 denied at 3.001000 s, although at most 0 of 15 were taken"),
+    ("g2-restored-token", "account acct: token 7 was given after restore 1, and token 7 before it"),
+    ("g2-restored-taken-over", "no order of calls explains Begin"),
+    ("g2-restored-gate", "payment p1: a gate called the API at"),
+    ("g3-restored-message", "message acct/e1: accepted by 1.001000 s, but lost"),
+    ("g6-restored-number", "number 1 was given after the restore at 5.000000 s, and number 1 before it"),
+    ("g6-restored-gap", "never arrived, the first one is 1800000000000001"),
+    ("g7-restored-endpoint", "endpoint acct/hook: no order of calls explains GetEndpoint"),
+    ("g8-restored-states", "shard 2 at index 70: node 1 had aa11"),
+    ("g8-replica-name", "shard 2 came back to node 4 at 3.000000 s with its old serial 1"),
+    ("g9-restored-alone", "node 1, without a majority, answered Started"),
 ];
 
 fn text(name: &str, twin: &str) -> String {
@@ -135,7 +145,7 @@ fn text(name: &str, twin: &str) -> String {
 
 fn judge(name: &str, twin: &str) -> Vec<Verdict> {
     let history = History::read(text(name, twin).as_bytes()).expect("every line is a record");
-    all().iter().map(|checker| checker.check(&history)).collect()
+    onceward_checkers::judge(&history)
 }
 
 #[test]

@@ -3,7 +3,10 @@
 //! it, and a flow has the conditions of all of them. An observer watches who leads and which processes end. Probes
 //! check whether shards serve.
 
+mod backups;
 mod builds;
+mod layouts;
+mod members;
 mod observer;
 mod probes;
 
@@ -32,6 +35,7 @@ use tokio::{
 
 use self::builds::Builds;
 pub use self::builds::{Build, Old};
+pub use self::members::REPLICAS;
 pub use self::observer::Observed;
 pub use self::probes::{PROBE_POLICY, SLOW_POLICY, Tally};
 use crate::recorder::Recorder;
@@ -86,8 +90,12 @@ struct Inner {
     gates: Vec<Api>,
     /// A key of the probes' policy on every data shard.
     probe_keys: Vec<String>,
-    /// The voters of every shard.
-    voters: Vec<Vec<u16>>,
+    /// The voters of every shard at the founding.
+    founding_voters: Vec<Vec<u16>>,
+    /// The nodes that have not been drained, or have joined again.
+    members: Mutex<BTreeSet<u16>>,
+    program: PathBuf,
+    fault: Option<String>,
     recorder: Recorder,
     cluster: tokio::sync::Mutex<Cluster>,
     /// Only a mixed cluster has these.
@@ -99,6 +107,8 @@ struct Inner {
     /// run holds the second.
     links: Turns,
     processes: Turns,
+    /// The nemesis that changes the members or deletes their directories holds this.
+    layout: Turns,
 }
 
 /// Lets one nemesis at a time act.
@@ -154,7 +164,7 @@ impl Arena {
             }
         }
         let mut cluster = builder.prepare();
-        let builds = options.old.map(|old| Builds::new(old, program, options.fault));
+        let builds = options.old.map(|old| Builds::new(old, program.clone(), options.fault.clone()));
         if let Some(builds) = &builds {
             cluster.ids().for_each(|node| builds.install(cluster.node(node), Build::Old));
         }
@@ -173,7 +183,10 @@ impl Arena {
             direct: cluster.apis(),
             gates: cluster.gates(),
             probe_keys: cluster.key_on_every_shard(PROBE_POLICY),
-            voters: (0..=options.data_shards).map(|shard| cluster.voters(shard)).collect(),
+            founding_voters: (0..=options.data_shards).map(|shard| cluster.voters(shard)).collect(),
+            members: Mutex::new(cluster.ids().collect()),
+            program,
+            fault: options.fault,
             recorder,
             cluster: tokio::sync::Mutex::new(cluster),
             builds,
@@ -182,6 +195,7 @@ impl Arena {
             observer: Mutex::default(),
             links: Turns::default(),
             processes: Turns::default(),
+            layout: Turns::default(),
         };
         let arena = Arena { inner: Arc::new(inner) };
         arena.create_policies().await?;
@@ -210,6 +224,7 @@ impl Arena {
         self.inner.host
     }
 
+    /// All nodes, including those that stand by.
     pub fn nodes(&self) -> Vec<u16> {
         (1..=self.inner.nodes).collect()
     }
@@ -223,9 +238,10 @@ impl Arena {
         (0..=self.inner.data_shards).collect()
     }
 
-    /// The nodes that vote in a shard. There are three of them, even in a cluster of five.
-    pub(crate) fn voters(&self, shard: u16) -> &[u16] {
-        &self.inner.voters[usize::from(shard)]
+    /// The nodes that vote in a shard now.
+    pub(crate) fn voters(&self, shard: u16) -> Vec<u16> {
+        let voters = self.observed(|observed| observed.layouts.voters(shard));
+        voters.unwrap_or_else(|| self.inner.founding_voters[usize::from(shard)].clone())
     }
 
     /// What the cluster did wrong outside the history, with a sentence for each. An example is a process that ended
@@ -241,6 +257,12 @@ impl Arena {
         if !wrong.contains(&sentence) {
             wrong.push(sentence);
         }
+    }
+
+    /// Fails the run because a change never ended. No further nemesis acts, because each would only wait for its timeout.
+    pub(crate) fn give_up(&self, sentence: String) {
+        self.inner.observed.lock().is_given_up = true;
+        self.note_wrong(sentence);
     }
 
     /// Copies the logs of the nodes into a directory, as `node-N.log`.
@@ -500,10 +522,10 @@ impl Arena {
         timeout(ANSWER_MAX, self.observer_of(node).is_ready()).await.unwrap_or(false)
     }
 
-    /// Whether a node is ready within [`READY_MAX`].
+    /// Whether a node is ready within [`READY_MAX`], or stands by.
     pub(crate) async fn wait_ready(&self, node: u16) -> bool {
         let wait = async {
-            while !self.is_ready(node).await {
+            while self.is_member(node) && !self.is_ready(node).await {
                 sleep(ASK_EVERY).await;
             }
         };

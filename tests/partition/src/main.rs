@@ -227,7 +227,7 @@ fn tell(finished: &Finished, dir: &Path) -> Outcome {
 fn options(arguments: Arguments) -> Result<Options, String> {
     let Arguments { command: _, nemesis, order, time, seed, nodes, workload, rate, net, out, fault, old, old_format } =
         arguments;
-    let kinds: Vec<Kind> = nemesis::parse(&nemesis, nodes)?;
+    let kinds: Vec<Kind> = nemesis::parse(&nemesis, nodes, old.is_some() || old_format.is_some())?;
     let seed = seed.unwrap_or_else(|| getrandom::u32().map(u64::from).unwrap_or_default());
     Ok(Options {
         nemesis: Chosen::new(&nemesis, kinds),

@@ -16,8 +16,6 @@ use crate::{
     workload,
 };
 
-const NODES: u16 = 3;
-
 /// A fault, and a run that shows it.
 #[derive(Debug, Clone, Copy)]
 pub struct Mutation {
@@ -35,7 +33,7 @@ pub struct Mutation {
     pub promises: &'static [&'static str],
 }
 
-pub const MUTATIONS: [Mutation; 24] = [
+pub const MUTATIONS: [Mutation; 26] = [
     Mutation {
         fault: "skip-fsync",
         what: "a write is acknowledged before it has left the process",
@@ -300,18 +298,41 @@ pub const MUTATIONS: [Mutation; 24] = [
         old_format: Some(2),
         promises: &["G8"],
     },
+    Mutation {
+        fault: "tokens-from-backup",
+        what: "a restored shard goes on from the fencing token in the backup",
+        workload: "idempotency",
+        nemesis: "backup-restore",
+        seed: 1,
+        seconds: 10,
+        rate: 100.0,
+        old_format: None,
+        promises: &["G2"],
+    },
+    Mutation {
+        fault: "reuse-replica-name",
+        what: "a shard that comes back to a node has the name of its deleted replica there",
+        workload: "idempotency",
+        nemesis: "drain,join",
+        seed: 1,
+        seconds: 30,
+        rate: 60.0,
+        old_format: None,
+        promises: &["G8"],
+    },
 ];
 
 impl Mutation {
     /// The options of its run, with or without the fault.
     pub fn options(&self, out: &Path, with_fault: bool) -> Options {
         let name = if with_fault { self.fault.to_owned() } else { format!("{}-absent", self.fault) };
+        let kinds = nemesis::parse(self.nemesis, u16::MAX, self.old_format.is_some()).expect("the table names nemeses");
         Options {
-            nemesis: Chosen::new(self.nemesis, nemesis::parse(self.nemesis, NODES).expect("the table names nemeses")),
+            nodes: kinds.iter().map(|kind| kind.nodes_min()).max().expect("a list has a nemesis"),
+            nemesis: Chosen::new(self.nemesis, kinds),
             order: Order::InTurn,
             time: Duration::from_secs(self.seconds),
             seed: self.seed,
-            nodes: NODES,
             workload: Chosen::new(self.workload, workload::parse(self.workload).expect("the table names workloads")),
             rate: self.rate,
             net: Net::Proxy,

@@ -170,7 +170,7 @@ async fn play_in(
 
 /// Judges a history together with what was wrong with the cluster, and writes the report.
 fn judged(dir: &Path, history: History, wrong: Vec<String>) -> Result<Finished> {
-    let mut verdicts: Vec<Verdict> = onceward_checkers::all().iter().map(|checker| checker.check(&history)).collect();
+    let mut verdicts = onceward_checkers::judge(&history);
     let nodes = history.run.as_ref().map_or(0, |run| run.nodes);
     verdicts.push(Verdict {
         judged: vec![("nodes".to_owned(), nodes.into())],
@@ -188,7 +188,11 @@ fn judged(dir: &Path, history: History, wrong: Vec<String>) -> Result<Finished> 
 
 /// Nemeses that were requested, but had no time to act.
 fn never_acted(history: &History) -> Vec<String> {
-    let asked = history.run.as_ref().and_then(|run| nemesis::parse(&run.nemesis, run.nodes).ok()).unwrap_or_default();
+    let asked = history
+        .run
+        .as_ref()
+        .and_then(|run| nemesis::parse(&run.nemesis, run.nodes, run.is_mixed()).ok())
+        .unwrap_or_default();
     let acted = |name: &str| history.nemeses.iter().any(|nemesis| nemesis.name == name);
     let missing = asked.into_iter().map(nemesis::Kind::name).filter(|name| !acted(name));
     missing.map(|name| format!("nemesis {name} never acted: the run is too short for all of its nemeses")).collect()

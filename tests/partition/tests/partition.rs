@@ -1,5 +1,5 @@
 //! The partition suite in short: some combined nemeses with all workloads, two of them in network namespaces, an
-//! upgrade, and a few seeded faults that must be caught. Long runs are made with `scripts/partition`.
+//! upgrade, a restore, and a few seeded faults that must be caught. Long runs are made with `scripts/partition`.
 
 #![allow(clippy::unwrap_used)]
 
@@ -24,6 +24,8 @@ const NEMESES: &str =
     "one-way,corrupt,client-links,kill-all,pause-leader,wall-clock-strobe,disk-full,snapshots,replace-node";
 /// These write limits, keys, messages and policies, and take little time to set up.
 const MIXED_WORKLOADS: &str = "ahead,publishing,registers";
+/// These have tokens and sequence numbers, and checks that are answered from memory.
+const RESTORED_WORKLOADS: &str = "ahead,publishing";
 const NODES: u16 = 3;
 /// On a busy machine, a nemesis may come too late to have an effect. Then the run proves too little, and is repeated.
 const ATTEMPTS: usize = 2;
@@ -35,7 +37,7 @@ fn out() -> &'static Path {
 }
 
 fn nemeses(words: &str) -> Chosen<Kind> {
-    Chosen::new(words, nemesis::parse(words, NODES).unwrap())
+    Chosen::new(words, nemesis::parse(words, 5, false).unwrap())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -103,6 +105,21 @@ async fn while_nodes_are_upgraded_and_stepped_back_every_promise_is_kept() {
         rate: 100.0,
         out: out().join("mixed"),
         old: Some(Old::Format(2)),
+        ..combined()
+    };
+    kept_and_shown(&options).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn while_nodes_leave_and_join_and_after_a_restore_every_promise_is_kept() {
+    let options = Options {
+        nemesis: nemeses("join,backup-restore"),
+        order: Order::InTurn,
+        time: Duration::from_secs(1),
+        nodes: 5,
+        workload: Chosen::new(RESTORED_WORKLOADS, workload::parse(RESTORED_WORKLOADS).unwrap()),
+        rate: 60.0,
+        out: out().join("restored"),
         ..combined()
     };
     kept_and_shown(&options).await;

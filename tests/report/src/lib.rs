@@ -48,6 +48,8 @@ fn records(history: &History) -> impl Iterator<Item = Record> {
         .chain(history.isolations.iter().cloned().map(Record::Isolation))
         .chain(history.recoveries.iter().cloned().map(Record::Recovery))
         .chain(history.api_calls.iter().cloned().map(Record::ApiCall))
+        .chain(history.replicas.iter().cloned().map(Record::Replica))
+        .chain(history.restores.iter().copied().map(Record::Restore))
 }
 
 /// What was done to the cluster, in order, with one line for each nemesis.

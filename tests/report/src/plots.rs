@@ -279,7 +279,8 @@ fn histogram(title: &'static str, sorted_us: &[u64], bound_us: u64) -> Markup {
 
 /// What buckets admitted, compared with their limits.
 pub fn buckets(history: &History, timeline: &Timeline) -> Markup {
-    let mut buckets = buckets::buckets(history);
+    let history = onceward_checkers::surviving(history);
+    let mut buckets = buckets::buckets(&history);
     if buckets.is_empty() {
         return html! {};
     }

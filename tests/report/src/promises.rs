@@ -62,7 +62,10 @@ pub fn words(promise: &str) -> (&'static str, &'static str) {
         ),
         "G6" => ("Sequences without gaps", "Each endpoint is sent 1, 2, 3 … in the order of publishing."),
         "G7" => ("Reads are linearizable", "No node gives an answer that is older than one that somebody got before."),
-        "G8" => ("Replicas agree", "At an equal applied index, replicas have equal state."),
+        "G8" => (
+            "Replicas agree",
+            "At an equal applied index, replicas have equal state. No replica comes back under its old name.",
+        ),
         "G9" => ("Errors say what happened", "What was refused never took effect, and no unexpected error occurs."),
         "cluster" => (
             "The cluster stays healthy",

@@ -71,7 +71,7 @@ fn every_seeded_fault_is_caught_within_four_hundred_seeds() {
         Fault::ChangeUndrained,
         Fault::GiveBackAdds,
     ];
-    const LEFT_OUT: [Fault; 9] = [
+    const LEFT_OUT: [Fault; 11] = [
         // Few seeds have an isolation that is long enough. `scripts/partition mutations` has such isolations.
         Fault::IgnoreLease,
         // These need a rare order of events, or a full memory. The test `succession` of onceward-core catches them.
@@ -84,6 +84,9 @@ fn every_seeded_fault_is_caught_within_four_hundred_seeds() {
         Fault::SkipInJob,
         Fault::CommitOnRead,
         Fault::RowBeforeRise,
+        // No simulated node joins or is drained, and no simulated cluster is restored.
+        Fault::ReuseReplicaName,
+        Fault::TokensFromBackup,
     ];
     for fault in Fault::ALL.into_iter().filter(|fault| !LEFT_OUT.contains(fault)) {
         let (name, out) = (fault.name(), tempfile::tempdir().expect("a directory can be made"));

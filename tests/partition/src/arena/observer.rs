@@ -1,5 +1,5 @@
-//! Watches a cluster from outside as long as the arena exists: who leads which shard, which wall clock is wrong, and
-//! which process ended unexpectedly.
+//! Watches a cluster from outside as long as the arena exists: who leads which shard, where its replicas are, which wall
+//! clock is wrong, and which process ended unexpectedly.
 
 use std::{
     collections::BTreeMap,
@@ -8,14 +8,14 @@ use std::{
     time::Duration,
 };
 
-use onceward_checkers::history::{Leader, Record};
+use onceward_checkers::history::{Leader, Record, Replica};
 use onceward_tests::{client::ClusterStatus, node::Node};
 use tokio::{
     task::{JoinHandle, JoinSet},
     time::{sleep, timeout},
 };
 
-use super::{ANSWER_MAX, Arena, Inner};
+use super::{ANSWER_MAX, Arena, Inner, layouts::Layouts};
 
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
@@ -34,11 +34,26 @@ pub struct Observed {
     pub wall_clock_offsets_ms: BTreeMap<u16, i64>,
     /// See [`Arena::wrong`].
     pub wrong: Vec<String>,
+    /// See [`Arena::give_up`].
+    pub is_given_up: bool,
+    pub(super) layouts: Layouts,
 }
 
 impl Observed {
     pub fn leader(&self, shard: u16) -> Option<u16> {
         self.leaders.get(&shard).and_then(|(_, leader)| *leader)
+    }
+
+    /// Returns how often a node gained or lost a replica.
+    pub fn replicas_changed(&self) -> u64 {
+        self.layouts.changes
+    }
+
+    /// The terms and replicas of a restored cluster have nothing to do with those of the former one.
+    pub(super) fn forget_cluster(&mut self) {
+        self.leaders.clear();
+        self.led.clear();
+        self.layouts = Layouts::default();
     }
 
     /// Adds what the nodes said at about the same time. Returns the shards that changed.
@@ -89,15 +104,17 @@ async fn look(inner: &Weak<Inner>) -> Option<()> {
     let arena = Arena { inner: inner.upgrade()? };
     let mut asked = JoinSet::new();
     for api in arena.direct() {
-        asked.spawn(async move {
-            let answer = timeout(ANSWER_MAX, api.try_get("/v1/cluster")).await.ok()?.ok()?;
-            serde_json::from_str::<ClusterStatus>(&answer.body).ok()
-        });
+        asked.spawn(async move { Some(timeout(ANSWER_MAX, api.try_get("/v1/cluster")).await.ok()?.ok()?.body) });
     }
-    let statuses: Vec<ClusterStatus> = asked.join_all().await.into_iter().flatten().collect();
+    let bodies: Vec<String> = asked.join_all().await.into_iter().flatten().collect();
+    let statuses: Vec<ClusterStatus> = bodies.iter().filter_map(|body| serde_json::from_str(body).ok()).collect();
     let at_us = arena.inner.recorder.now_us();
     for (shard, term, node) in arena.inner.observed.lock().take(&statuses) {
         arena.inner.recorder.record(Record::Leader(Leader { at_us, shard, term, node }));
+    }
+    let views = bodies.iter().filter_map(|body| serde_json::from_str(body).ok());
+    for (node, shard, serial) in arena.inner.observed.lock().layouts.take(views) {
+        arena.inner.recorder.record(Record::Replica(Replica { at_us, node, shard, serial }));
     }
     arena.restart_ended().await;
     Some(())

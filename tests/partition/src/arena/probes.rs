@@ -122,14 +122,14 @@ impl Arena {
         Outcome::of(&self.probe(self.observer_of(node), shard).await) == Outcome::Done
     }
 
-    /// Waits until each of these shards has served through each of these nodes.
+    /// Waits until each of these shards has served through each of these nodes that is a member.
     pub(crate) async fn wait_serving(&self, nodes: &[u16], shards: &[u16]) {
         let mut probes = JoinSet::new();
         for &node in nodes {
             for &shard in shards {
                 let arena = self.clone();
                 probes.spawn(async move {
-                    while !arena.serves(node, shard).await {
+                    while arena.is_member(node) && !arena.serves(node, shard).await {
                         sleep(PROBE_PAUSE).await;
                     }
                 });
@@ -138,7 +138,7 @@ impl Arena {
         probes.join_all().await;
     }
 
-    /// Waits until every shard serves through every node. Returns how long that took.
+    /// Waits until every shard serves through every member. Returns how long that took.
     pub(crate) async fn wait_healed(&self) -> Duration {
         let began = Instant::now();
         let served = timeout(HEALED_MAX, self.wait_serving(&self.nodes(), &self.shards())).await;
@@ -226,7 +226,7 @@ impl Arena {
         loop {
             let hashes = self.ask_hashes().await;
             let apart: Vec<String> =
-                self.shards().into_iter().filter_map(|shard| apart(shard, self.voters(shard), &hashes)).collect();
+                self.shards().into_iter().filter_map(|shard| apart(shard, &self.voters(shard), &hashes)).collect();
             if apart.is_empty() || Instant::now() >= deadline {
                 return apart;
             }

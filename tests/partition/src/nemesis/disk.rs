@@ -59,7 +59,7 @@ pub async fn fsync_error(turn: &mut Turn) -> Bite {
     let led = turn.arena.led_by(node);
     turn.arena.expect_exit(node);
     turn.arena.fail(node, |failpoints| failpoints.sync_fails = true).await;
-    let (other, shard) = (turn.nodes_but(node)[0], turn.arena.data_shards());
+    let (other, shard) = (turn.member_but(node), turn.arena.data_shards());
     let ended = tokio::select! {
         ended = turn.arena.wait_exit(node, EXIT_MAX) => ended,
         // This makes sure that there is something to sync.
@@ -80,13 +80,13 @@ pub async fn fsync_error(turn: &mut Turn) -> Bite {
 pub async fn snapshots(turn: &mut Turn) -> Bite {
     let _cut = turn.arena.take_links().await;
     let shard = turn.draw.between(1, turn.arena.data_shards().into()) as u16;
-    let away = *turn.draw.pick(turn.arena.voters(shard));
+    let away = *turn.draw.pick(&turn.arena.voters(shard));
     let others = turn.nodes_but(away);
     let before = turn.arena.snapshots_installed().await;
     turn.arena.lay(turn.layer, &across(&[away], &others), Condition::hold()).await;
     tokio::select! {
         () = turn.last() => {}
-        () = turn.arena.press(others[0], shard) => {}
+        () = turn.arena.press(turn.member_but(away), shard) => {}
     }
     turn.arena.lift(turn.layer).await;
     turn.undone().await;

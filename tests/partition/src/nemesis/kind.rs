@@ -27,6 +27,9 @@ pub enum Kind {
     FsyncError,
     Snapshots,
     ReplaceNode,
+    Drain,
+    Join,
+    BackupRestore,
     ChangeBuilds,
     FinishUpgrade,
 }
@@ -40,6 +43,8 @@ enum Group {
     Processes,
     /// The whole disk of a node, which can only be restored from other nodes.
     Membership,
+    /// Which nodes are members, and where the replicas are.
+    Layout,
     WallClocks,
     /// Each of these nemeses is a group of its own.
     Other,
@@ -47,7 +52,7 @@ enum Group {
 
 impl Kind {
     /// The nemeses that can be chosen by name. The plan of a mixed run adds the other two.
-    pub const ALL: [Kind; 21] = [
+    pub const ALL: [Kind; 24] = [
         LeaderIsolated,
         RandomHalves,
         OneWay,
@@ -69,6 +74,9 @@ impl Kind {
         FsyncError,
         Snapshots,
         ReplaceNode,
+        Drain,
+        Join,
+        BackupRestore,
     ];
 
     pub fn name(self) -> &'static str {
@@ -94,14 +102,17 @@ impl Kind {
             FsyncError => "fsync-error",
             Snapshots => "snapshots",
             ReplaceNode => "replace-node",
+            Drain => "drain",
+            Join => "join",
+            BackupRestore => "backup-restore",
             ChangeBuilds => "change-builds",
             FinishUpgrade => "finish-upgrade",
         }
     }
 
-    /// A bridge needs two nodes on each side.
+    /// A bridge needs two nodes on each side, and three nodes must stay when others are drained.
     pub fn nodes_min(self) -> u16 {
-        if self == Bridge { 5 } else { 3 }
+        if matches!(self, Bridge | Drain | Join) { 5 } else { 3 }
     }
 
     /// How long the nemesis acts. Undoing it may take longer.
@@ -112,6 +123,8 @@ impl Kind {
             KillAll | RollingRestart | FsyncError | ReplaceNode | ChangeBuilds | FinishUpgrade => seconds(5, 8),
             // These take two or three leaders, one after the other.
             LeaderIsolated | KillLeader | PauseLeader => seconds(12, 15),
+            // Each of these makes many moves, one after the other.
+            Drain | Join => seconds(12, 15),
             _ => seconds(8, 12),
         }
     }
@@ -122,6 +135,7 @@ impl Kind {
             KillOne | KillLeader | KillAll | PauseLeader | RollingRestart | FsyncError | ChangeBuilds
             | FinishUpgrade => Group::Processes,
             ReplaceNode => Group::Membership,
+            Drain | Join | BackupRestore => Group::Layout,
             WallClock | WallClockStrobe => Group::WallClocks,
             SlowLinks | FlakyLinks | Corrupt | ClientLinks | ClockRate | DiskFull | SlowFsync => Group::Other,
         }
@@ -138,29 +152,35 @@ impl Kind {
     }
 
     /// Whether the two may act at the same time. A node is replaced only while no other nemesis takes away nodes or
-    /// links and no disk is full, because the other nodes must have all of its data and must be able to send it.
+    /// links and no disk is full, because the other nodes must have all of its data and must be able to send it. A
+    /// client that is cut off during a restore might build on an answer of the old cluster.
     pub fn goes_with(self, other: Kind) -> bool {
         let apart = |one: Kind, two: Kind| {
-            one.group() == Group::Membership && (two.cuts() || two.runs_processes() || two == DiskFull)
+            let disturbs = two.cuts() || two.runs_processes() || two == DiskFull || two.group() == Group::Layout;
+            (one.group() == Group::Membership && disturbs) || (one, two) == (BackupRestore, ClientLinks)
         };
         let same_group = self.group() == other.group() && self.group() != Group::Other;
         self != other && !same_group && !apart(self, other) && !apart(other, self)
     }
 }
 
-/// Reads `all`, or names with commas between them, for a cluster with this many nodes.
-pub fn parse(spec: &str, nodes: u16) -> Result<Vec<Kind>, String> {
-    let possible = |kind: &Kind| kind.nodes_min() <= nodes;
+/// Reads `all`, or names with commas between them, for a cluster with this many nodes, which may be mixed.
+pub fn parse(spec: &str, nodes: u16, is_mixed: bool) -> Result<Vec<Kind>, String> {
+    let lack = |kind: Kind| match kind {
+        _ if nodes < kind.nodes_min() => Some(format!("{} nodes", kind.nodes_min())),
+        _ if is_mixed && kind.group() == Group::Layout => Some("a cluster without old nodes".to_owned()),
+        _ => None,
+    };
     if spec == "all" {
-        return Ok(Kind::ALL.into_iter().filter(possible).collect());
+        return Ok(Kind::ALL.into_iter().filter(|kind| lack(*kind).is_none()).collect());
     }
     let known = || Kind::ALL.map(Kind::name).join(", ");
     let mut kinds = Vec::new();
     for name in spec.split(',').map(str::trim).filter(|name| !name.is_empty()) {
         let kind = Kind::ALL.into_iter().find(|kind| kind.name() == name);
         let kind = kind.ok_or_else(|| format!("there is no nemesis `{name}`; the nemeses are: all, {}", known()))?;
-        if !possible(&kind) {
-            return Err(format!("{name} needs {} nodes", kind.nodes_min()));
+        if let Some(lack) = lack(kind) {
+            return Err(format!("{name} needs {lack}"));
         }
         kinds.push(kind);
     }
@@ -183,6 +203,9 @@ mod tests {
 
     #[test]
     fn every_name_is_read_back_and_an_unknown_one_is_told_which_there_are() {
+        assert!(parse("backup-restore", 3, true).unwrap_err().contains("old nodes"));
+        assert!(!parse("all", 5, true).unwrap().contains(&Drain));
+        let parse = |spec, nodes| parse(spec, nodes, false);
         for kind in Kind::ALL {
             assert_eq!(parse(kind.name(), 5), Ok(vec![kind]));
         }

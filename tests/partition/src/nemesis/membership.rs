@@ -13,6 +13,7 @@ const ASK_EVERY: Duration = Duration::from_millis(100);
 
 /// This acts only while all nodes are up and serve, so that the others have everything that was on the disk.
 pub async fn replace_node(turn: &mut Turn) -> Bite {
+    let _layout = turn.arena.take_layout().await;
     let node = turn.draw_node();
     let others = turn.nodes_but(node);
     let _links = turn.arena.take_links().await;

@@ -5,9 +5,11 @@
 mod clock;
 mod disk;
 mod kind;
+mod layout;
 mod membership;
 mod network;
 mod process;
+mod restore;
 mod schedule;
 mod turn;
 pub(crate) mod upgrade;
@@ -24,8 +26,9 @@ pub use self::turn::KILLED_WITH_UNAPPLIED;
 use self::turn::{Bite, Turn};
 use crate::{arena::Arena, load::Pause, recorder::Recorder};
 
-/// Runs a plan, and leaves the cluster healed. `progress` gets what begins. The plan ends early if two builds have
-/// diverged: the run has failed then, and further nemeses would only wait for their timeouts.
+/// Runs a plan, and leaves the cluster healed and with all its nodes. `progress` gets what begins. The plan ends early if
+/// two builds have diverged or a change never ends: the run has failed then, and further nemeses would only wait for their
+/// timeouts.
 pub async fn play(arena: &mut Arena, plan: &Plan, recorder: &Recorder, pause: &Pause, progress: &dyn Fn(&str)) {
     for bout in &plan.bouts {
         let alone = bout.steps.len() == 1;
@@ -49,10 +52,15 @@ pub async fn play(arena: &mut Arena, plan: &Plan, recorder: &Recorder, pause: &P
         } else {
             arena.record_hashes().await;
         }
-        if arena.has_diverged() {
+        if arena.has_diverged() || arena.observed(|observed| observed.is_given_up) {
             return;
         }
         sleep(bout.calm).await;
+    }
+    if !arena.outsiders().is_empty()
+        && let Err(error) = layout::rejoin(arena).await
+    {
+        arena.give_up(format!("{error:#}"));
     }
     arena.record_hashes().await;
 }
@@ -82,11 +90,20 @@ async fn act(mut turn: Turn) {
         Kind::FsyncError => disk::fsync_error(&mut turn).await,
         Kind::Snapshots => disk::snapshots(&mut turn).await,
         Kind::ReplaceNode => membership::replace_node(&mut turn).await,
+        Kind::Drain => layout::drain(&mut turn).await.unwrap_or_else(|error| failed(&turn, &error)),
+        Kind::Join => layout::join(&mut turn).await.unwrap_or_else(|error| failed(&turn, &error)),
+        Kind::BackupRestore => restore::backup_restore(&mut turn).await.unwrap_or_else(|error| failed(&turn, &error)),
         Kind::ChangeBuilds => upgrade::change_builds(&mut turn).await,
         Kind::FinishUpgrade => upgrade::finish_upgrade(&mut turn).await,
     };
     let until_us = recorder.now_us();
     recorder.record(Record::Nemesis(Nemesis { from_us, until_us, name: name.to_owned(), target, effects }));
+}
+
+fn failed(turn: &Turn, error: &anyhow::Error) -> Bite {
+    let at_s = turn.recorder.now_us() / 1_000_000;
+    turn.arena.give_up(format!("{} failed {at_s} s after the start: {error:#}", turn.step.kind.name()));
+    Turn::bite("failed", [])
 }
 
 /// Measures the recovery after many nemeses, each of which has undone itself.

@@ -9,9 +9,11 @@ fn seconds(seconds: u64) -> Duration {
 fn a_seed_means_the_same_plan_for_ever() {
     let in_turn = plan(&[Kind::KillLeader, Kind::SlowLinks], Order::InTurn, seconds(60), 7).to_string();
     assert_eq!(in_turn, include_str!("golden/in-turn.txt"));
-    let combined = plan(&Kind::ALL, Order::Combined, seconds(60), 7).to_string();
+    // A list of names keeps its plan. `all` gets another one whenever a nemesis is added.
+    let kinds = &Kind::ALL[..21];
+    let combined = plan(kinds, Order::Combined, seconds(60), 7).to_string();
     assert_eq!(combined, include_str!("golden/combined.txt"));
-    assert_ne!(plan(&Kind::ALL, Order::Combined, seconds(60), 8).to_string(), combined);
+    assert_ne!(plan(kinds, Order::Combined, seconds(60), 8).to_string(), combined);
 }
 
 #[test]
@@ -70,11 +72,12 @@ fn combined_several_act_at_once() {
 fn a_run_says_beforehand_which_nemeses_it_is_too_short_for() {
     assert_eq!(too_short(plan, &Kind::ALL, Order::InTurn, seconds(10), 1), None);
     assert_eq!(too_short(plan, &Kind::ALL, Order::Combined, seconds(600), 1), None);
-    let warning = too_short(plan, &Kind::ALL, Order::Combined, seconds(60), 7).unwrap();
+    let kinds = &Kind::ALL[..21];
+    let warning = too_short(plan, kinds, Order::Combined, seconds(60), 7).unwrap();
     assert!(warning.contains("kill-leader") && !warning.contains("slow-links"), "{warning}");
     let (_, enough) = warning.rsplit_once("--time ").unwrap();
     let enough = seconds(enough.trim_end_matches('s').parse().unwrap());
-    assert_eq!(too_short(plan, &Kind::ALL, Order::Combined, enough, 7), None);
+    assert_eq!(too_short(plan, kinds, Order::Combined, enough, 7), None);
 }
 
 #[test]

@@ -12,13 +12,16 @@ use tokio::{
 
 use super::Step;
 use crate::{
-    arena::{Arena, Tally},
+    arena::{Arena, Observed, Tally},
     load::Pause,
     recorder::Recorder,
 };
 
 /// The effect of killing leaders that had answered checks and not applied them yet.
 pub const KILLED_WITH_UNAPPLIED: &str = "killed_with_unapplied_checks";
+
+/// The effect of nodes gaining or losing replicas.
+pub const REPLICAS_CHANGED: &str = "replicas_changed";
 
 pub struct Turn {
     pub arena: Arena,
@@ -101,8 +104,9 @@ impl Turn {
         Duration::from_millis(self.draw.between(least, most))
     }
 
+    /// A random member.
     pub fn draw_node(&mut self) -> u16 {
-        *self.draw.pick(&self.arena.nodes())
+        *self.draw.pick(&self.arena.members())
     }
 
     /// The leader of a random shard, which may be the system shard.
@@ -115,10 +119,15 @@ impl Turn {
         self.arena.nodes().into_iter().filter(|other| *other != node).collect()
     }
 
+    pub fn member_but(&self, node: u16) -> u16 {
+        self.arena.members().into_iter().find(|other| *other != node).expect("a cluster has three members or more")
+    }
+
     async fn counters(&self) -> BTreeMap<&'static str, u64> {
         let mut counted = self.arena.network_counters().await;
         counted.insert("leaders_changed", self.arena.observed(|observed| observed.leaders_changed));
         counted.insert(KILLED_WITH_UNAPPLIED, self.arena.observed(|observed| observed.killed_with_unapplied));
+        counted.insert(REPLICAS_CHANGED, self.arena.observed(Observed::replicas_changed));
         counted
     }
 

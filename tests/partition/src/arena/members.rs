@@ -1,0 +1,135 @@
+//! Nodes are drained and join again, as an operator would order it. Every node has a process all the time. One that is
+//! no member stands by with an empty data directory.
+
+use std::time::Duration;
+
+use anyhow::{Result, anyhow};
+use onceward_tests::{client::Answer, cluster::Cluster};
+use serde_json::{Value, json};
+use tokio::{
+    sync::OwnedMutexGuard,
+    time::{sleep, timeout},
+};
+
+use super::{ANSWER_MAX, ASK_EVERY, Arena, READY_MAX};
+
+/// The shards have this many replicas between two nemeses.
+pub const REPLICAS: u8 = 3;
+/// Other nemeses may hold up a change for a whole bout.
+pub(super) const CHANGE_MAX: Duration = Duration::from_secs(120);
+pub(super) const ORDER_EVERY: Duration = Duration::from_millis(200);
+
+impl Arena {
+    pub(crate) fn members(&self) -> Vec<u16> {
+        self.inner.members.lock().iter().copied().collect()
+    }
+
+    pub(crate) fn is_member(&self, node: u16) -> bool {
+        self.inner.members.lock().contains(&node)
+    }
+
+    /// Returns the nodes that stand by.
+    pub(crate) fn outsiders(&self) -> Vec<u16> {
+        self.nodes().into_iter().filter(|node| !self.is_member(*node)).collect()
+    }
+
+    /// Like [`Arena::take_links`], for the members and their directories. Take this before links and processes.
+    pub(crate) async fn take_layout(&self) -> OwnedMutexGuard<()> {
+        self.inner.layout.clone().lock_owned().await
+    }
+
+    /// Drains these nodes at the same time, and lets each stand by as soon as the cluster has let it go.
+    pub(crate) async fn drain(&self, nodes: &[u16]) -> Result<()> {
+        let drain = async |node: &u16| -> Result<()> {
+            // A node may show an old layout, but the answer to an order comes from the newest one.
+            let path = format!("/v1/cluster/nodes/{node}/drain");
+            self.order("POST", &path, json!({}), |answer| answer.status == 404).await?;
+            self.inner.members.lock().remove(node);
+            let mut cluster = self.inner.cluster.lock().await;
+            cluster.kill(*node);
+            cluster.node(*node).wipe();
+            self.start_answering(&mut cluster, &[*node]).await;
+            Ok(())
+        };
+        futures::future::try_join_all(nodes.iter().map(drain)).await.map(drop)
+    }
+
+    /// Makes the nodes that stand by members. Replicas move to them afterwards.
+    pub(crate) async fn admit_outsiders(&self) -> Result<()> {
+        let admit = async |node: u16| -> Result<()> {
+            let (host, _) = self.observer_of(node).url.rsplit_once(':').expect("a node has a port");
+            let port = self.inner.cluster.lock().await.node(node).peer_port;
+            let body = json!({ "peer_address": format!("{}:{port}", host.trim_start_matches("http://")) });
+            let is_in = |answer: &Answer| answer.status == 200 && answer.json()["state"] == "member";
+            self.order("POST", &format!("/v1/cluster/nodes/{node}/join"), body, is_in).await?;
+            self.inner.members.lock().insert(node);
+            Ok(())
+        };
+        futures::future::try_join_all(self.outsiders().into_iter().map(admit)).await.map(drop)
+    }
+
+    /// Gives the shards this many replicas, and waits until they have them.
+    pub(crate) async fn set_replicas(&self, replicas: u8) -> Result<()> {
+        self.order("PUT", "/v1/cluster/replicas", json!({ "replicas": replicas }), |answer| answer.status == 200)
+            .await?;
+        self.wait_settled(replicas).await
+    }
+
+    /// Waits until all members say that nothing moves any more.
+    pub(crate) async fn wait_settled(&self, replicas: u8) -> Result<()> {
+        let members = self.inner.members.lock().clone();
+        let wait = async {
+            while !self.observed(|observed| observed.layouts.are_settled(&members, replicas)) {
+                sleep(ASK_EVERY).await;
+            }
+        };
+        timeout(CHANGE_MAX, wait).await.map_err(|_| self.stuck(&format!("the nodes {members:?} don't settle")))
+    }
+
+    /// Repeats an order through one member after the other, until `is_done` accepts the answer. It waits for the answer of a
+    /// frozen node, too, which might otherwise obey after the opposite order.
+    pub(super) async fn order(
+        &self,
+        method: &str,
+        path: &str,
+        body: Value,
+        is_done: impl Fn(&Answer) -> bool,
+    ) -> Result<()> {
+        let mut last = String::new();
+        let insist = async {
+            for turn in 0.. {
+                let members = self.members();
+                let answer = self.observer_of(members[turn % members.len()]).try_json(method, path, &body).await;
+                match answer {
+                    Ok(answer) if is_done(&answer) => return,
+                    Ok(Answer { status: 200 | 409 | 503 | 504, body, .. }) => last = body,
+                    Ok(Answer { status, body, .. }) => {
+                        self.note_wrong(format!("{path} was answered with {status}: {body}"))
+                    }
+                    Err(_) => {}
+                }
+                sleep(ORDER_EVERY).await;
+            }
+        };
+        timeout(CHANGE_MAX, insist).await.map_err(|_| self.stuck(&format!("{path} is still answered with {last}")))
+    }
+
+    fn stuck(&self, how: &str) -> anyhow::Error {
+        anyhow!("{how} after {CHANGE_MAX:?}: {}", self.observed(|observed| observed.layouts.describe()))
+    }
+
+    /// Starts nodes and waits until they answer. Before that, a SIGTERM of another nemesis would end them in disorder.
+    pub(super) async fn start_answering(&self, cluster: &mut Cluster, nodes: &[u16]) {
+        nodes.iter().for_each(|node| cluster.start(*node));
+        let wait = async {
+            for &node in nodes {
+                let ask = || timeout(ANSWER_MAX, self.observer_of(node).try_get("/readyz"));
+                while cluster.node(node).is_running() && !matches!(ask().await, Ok(Ok(_))) {
+                    sleep(ASK_EVERY).await;
+                }
+            }
+        };
+        // If a node never answers, what waits for it next reports that.
+        let _ = timeout(READY_MAX, wait).await;
+    }
+}

@@ -1,0 +1,40 @@
+//! The nemesis that destroys the whole cluster, and makes a new one of a backup.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use onceward_checkers::history::{Record, Restore};
+use tokio::time::sleep;
+
+use super::turn::{Bite, Turn};
+use crate::arena::REPLICAS;
+
+/// The holds of checks that ended before the nemesis are given back within this time, so the backup has none of them.
+const BEFORE: Duration = Duration::from_secs(1);
+/// The cluster goes on for this long after the backup, and gives out the tokens and numbers that must not be given again.
+const LOST_MS: (u64, u64) = (1_500, 3_000);
+/// Clients give up their calls within this time, so none of them builds on an answer of the old cluster.
+const DEAD: Duration = Duration::from_secs(2);
+
+/// Other nemeses may kill nodes during the backup, and while the restored shards spread to the other nodes.
+pub async fn backup_restore(turn: &mut Turn) -> Result<Bite> {
+    let (node, lost) = (*turn.draw.pick(&turn.arena.nodes()), turn.draw_ms(LOST_MS.0, LOST_MS.1));
+    let Turn { arena, recorder, .. } = &*turn;
+    let _layout = arena.take_layout().await;
+    sleep(BEFORE).await;
+    let backup = arena.back_up().await?;
+    sleep(lost).await;
+    let processes = arena.take_processes().await;
+    let (restored, ()) = tokio::join!(arena.restore(&backup, node), sleep(DEAD));
+    restored?;
+    let at_us = recorder.now_us();
+    arena.start_restored().await;
+    drop(processes);
+    let formed = arena.wait_settled(REPLICAS).await;
+    let (backup_from_us, backup_until_us) = backup.taken_us.into_inner();
+    recorder.record(Record::Restore(Restore { backup_from_us, backup_until_us, at_us, formed_us: recorder.now_us() }));
+    formed?;
+    arena.release_deliveries().await?;
+    turn.undone().await;
+    Ok(Turn::bite(format!("on node {node}"), [("clusters_restored", 1)]))
+}
