@@ -66,6 +66,19 @@ groups:
         annotations:
           summary: "The certificate {{ $labels.setting }} of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}."
 
+      - alert: OncewardBackupIsOld
+        expr: time() - max(onceward_backup_last_success_timestamp_seconds) > 93600
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "The cluster has no good backup from the last 26 hours."
+
+      - alert: OncewardBackupsFail
+        expr: sum by (instance) (increase(onceward_backups_failed_total[1h])) > 2
+        labels: { severity: warning }
+        annotations:
+          summary: "Scheduled backups fail on {{ $labels.instance }}. Its log names the cause."
+
       - alert: OncewardLeadersChange
         expr: sum(increase(onceward_raft_terms_total[15m])) > 100
         labels: { severity: warning }

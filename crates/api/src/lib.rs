@@ -4,7 +4,11 @@
 //! here. [`routes()`] lists all operations. The other doors call the plain functions behind the handlers.
 
 pub mod bounds;
+pub mod audit;
+mod backups;
 pub mod cluster;
+mod layout;
+mod restored;
 pub mod health;
 pub mod idempotency;
 pub mod instant;
@@ -48,6 +52,8 @@ pub struct ApiState {
     pub dispatch: Arc<OnceLock<Dispatch>>,
     /// Encrypts and decrypts the confidential parts of endpoints.
     vault: Vault,
+    /// The pace of backups through this node.
+    backup_bytes_per_s: u64,
     /// Decides which URLs endpoints may have.
     url_guard: Arc<dyn UrlGuard>,
     /// The time in the signatures of polled messages.
@@ -70,6 +76,7 @@ impl App {
             schemas: Schemas::default(),
             dispatch: Arc::default(),
             vault: settings.webhooks.vault(),
+            backup_bytes_per_s: settings.backup.bytes_per_s,
             url_guard,
             clock,
         }))

@@ -4,9 +4,9 @@ use std::{fmt::Display, fs, path::PathBuf, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
-use hyper::{Method, Request, Uri, client::conn::http1, header};
+use hyper::{Method, Request, Response, Uri, body::Incoming, client::conn::http1, header};
 use hyper_util::rt::TokioIo;
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::{
@@ -51,6 +51,13 @@ pub struct Answer {
     pub text: String,
 }
 
+/// An answer whose body is still to be read.
+pub struct Download {
+    response: Response<Incoming>,
+    /// The node may be silent for this long.
+    patience: Duration,
+}
+
 /// Why there is no answer.
 enum Unanswered {
     /// The question was not sent, so another node can be asked.
@@ -89,9 +96,11 @@ impl Question {
     }
 }
 
-/// Encodes more than necessary. Dots, too: a key `..` must not be taken for the folder above.
+/// Encodes more than necessary. Dots, too: a key `..` must not be taken for the folder above. Hyphens stay, because
+/// routes have them.
 fn encoded(text: &str) -> String {
-    utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
+    const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-');
+    utf8_percent_encode(text, ENCODED).to_string()
 }
 
 impl Answer {
@@ -111,6 +120,32 @@ impl Answer {
     pub fn parse<T: DeserializeOwned>(&self) -> Result<T, Failure> {
         let parsed = serde_json::from_str(&self.text);
         parsed.map_err(|error| Failure::new(format!("cannot read the answer ({error}): {}", self.text)))
+    }
+}
+
+impl Download {
+    pub fn is_success(&self) -> bool {
+        self.response.status().is_success()
+    }
+
+    pub fn header(&self, name: &str) -> Option<&str> {
+        self.response.headers().get(name)?.to_str().ok()
+    }
+
+    /// Returns the next part of the body, or `None` at its end.
+    pub async fn part(&mut self) -> Result<Option<Bytes>, String> {
+        let patience = self.patience;
+        let frame = timeout(patience, self.response.body_mut().frame()).await;
+        let frame = frame.map_err(|_| format!("the node was silent for {patience:?}"))?;
+        Ok(frame.transpose().map_err(|error| error.to_string())?.and_then(|frame| frame.into_data().ok()))
+    }
+
+    pub async fn whole(mut self) -> Result<Answer, String> {
+        let mut body = Vec::new();
+        while let Some(part) = self.part().await? {
+            body.extend_from_slice(&part);
+        }
+        Ok(Answer { status: self.response.status().as_u16(), text: String::from_utf8_lossy(&body).into_owned() })
     }
 }
 
@@ -135,8 +170,37 @@ impl Client {
             };
             reasons.push(format!("{} ({reason})", shown(node)));
         }
-        let advice = "Start a cluster with `onceward dev`, or name a node with --url or ONCEWARD_URL.";
-        Err(Failure::new(format!("no node answers: {}", reasons.join(", "))).with_advice(advice))
+        Err(nobody_answers(&reasons))
+    }
+
+    /// Asks a question that is safe to repeat, and whose answer may be long. The first `skipped` nodes are asked last.
+    pub async fn download(&self, question: &Question, skipped: usize) -> Result<Download, Failure> {
+        let mut reasons = Vec::new();
+        for at in 0..self.nodes.len() {
+            let node = &self.nodes[(skipped + at) % self.nodes.len()];
+            match self.download_from(node, question).await {
+                Ok(download) => return Ok(download),
+                Err(Unanswered::NotSent(reason) | Unanswered::Lost(reason)) => {
+                    reasons.push(format!("{} ({reason})", shown(node)));
+                }
+            }
+        }
+        Err(nobody_answers(&reasons))
+    }
+
+    async fn download_from(&self, node: &Uri, question: &Question) -> Result<Download, Unanswered> {
+        let lost = |error: hyper::Error| Unanswered::Lost(error.to_string());
+        let request = self.request(node, question)?;
+        let connected = timeout(CONNECT_MAX, self.connect(node)).await;
+        let stream = connected.map_err(|_| Unanswered::NotSent(format!("no connection after {CONNECT_MAX:?}")))??;
+        let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(lost)?;
+        // It ends when the answer is dropped.
+        tokio::spawn(connection);
+        let patience = ANSWER_MAX + question.waits;
+        let response = timeout(patience, sender.send_request(request)).await;
+        let response =
+            response.map_err(|_| Unanswered::Lost(format!("no answer after {patience:?}")))?.map_err(lost)?;
+        Ok(Download { response, patience })
     }
 
     async fn ask_node(&self, node: &Uri, question: &Question) -> Result<Answer, Unanswered> {
@@ -177,6 +241,11 @@ impl Client {
         };
         request.body(Full::new(body)).map_err(|error| Unanswered::NotSent(error.to_string()))
     }
+}
+
+fn nobody_answers(reasons: &[String]) -> Failure {
+    let advice = "Start a cluster with `onceward dev`, or name a node with --url or ONCEWARD_URL.";
+    Failure::new(format!("no node answers: {}", reasons.join(", "))).with_advice(advice)
 }
 
 /// A node as people write it.

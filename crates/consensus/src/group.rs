@@ -22,7 +22,7 @@ use onceward_core::{
     seams::Clock,
     time::ShardTime,
 };
-use onceward_storage::{Family, LogWriter, Store, keys};
+use onceward_storage::{Family, FrozenState, LogWriter, Store, keys};
 use onceward_transport::Links;
 use openraft::{
     EmptyNode, Instant as _, ReadPolicy, ServerState,
@@ -613,6 +613,39 @@ impl Group {
         })
     }
 
+    /// Takes the steps toward these members that need no waiting for a replica. It returns whether the group has committed them.
+    /// Only the leader of `term` can do this, and it must be among the `voters`.
+    pub fn approach<'a>(
+        &'a self,
+        term: u64,
+        voters: &'a BTreeSet<MemberId>,
+        learners: &'a BTreeSet<MemberId>,
+    ) -> Operation<'a, Result<bool, ConsensusError>> {
+        Box::pin(async move {
+            self.expect_started()?;
+            membership::approach(&self.inner.raft, term, (voters, learners), self.inner.config.timing.election_max)
+                .await
+        })
+    }
+
+    /// Returns the sets of voters that must each agree by a majority. There are two during a membership change.
+    pub fn voter_sets(&self) -> Vec<BTreeSet<MemberId>> {
+        let metrics = self.inner.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let sets = metrics.membership_config.membership().get_joint_config().iter();
+        sets.map(|set| set.iter().copied().map(member).collect()).collect()
+    }
+
+    /// Returns whether [`Group::stop`] was called. The rows may be deleted after that, so what was read from them doesn't count.
+    pub fn has_stopped(&self) -> bool {
+        self.inner.stopping.load(Ordering::Relaxed)
+    }
+
+    /// Returns about how many bytes the rows take on disk.
+    pub fn state_bytes(&self) -> u64 {
+        self.inner.state.bytes_on_disk()
+    }
+
     pub fn status(&self) -> GroupStatus {
         let inner = &self.inner;
         let am_leader = inner.leadership.borrow().am_leader;
@@ -644,6 +677,12 @@ impl Group {
         let hashed = aside(move || state.hash()).await;
         let (applied_index, hash) = hashed.map_err(|error| ConsensusError::Stopped(error.to_string()))??;
         Ok(StateHash { applied_index, hash })
+    }
+
+    /// Returns the term and the index of the last applied entry, and a fixed view of the rows after it. The call blocks
+    /// its thread while it flushes the rows.
+    pub fn freeze(&self) -> Result<(u64, u64, FrozenState<'_>), ConsensusError> {
+        self.inner.state.freeze_at()
     }
 
     /// Returns how many bytes the entries in this member's log take.
@@ -679,6 +718,7 @@ impl Group {
             // happened.
             drop(inner.raft.shutdown().await);
             inner.abort_tasks();
+            inner.incoming.abandon();
             let state = Arc::clone(&inner.state);
             match aside(move || state.flush()).await {
                 Ok(Ok(())) => {}
@@ -703,9 +743,10 @@ impl Group {
     }
 }
 
-/// Checks that the sender is the candidate or leader that the vote names, because no member may speak for another.
+/// Checks that the sender is the candidate or leader that the vote names, because no member may speak for another. A link
+/// names the node and its generation, and no replica.
 fn expect_sender(from: MemberId, vote: &Vote) -> Result<(), String> {
-    if vote.leader_id.voted_for == from.to_u64() {
+    if member(vote.leader_id.voted_for).with_serial(0) == from {
         return Ok(());
     }
     Err(format!("member {from} sends what is member {}'s", member(vote.leader_id.voted_for)))

@@ -271,10 +271,16 @@ impl State {
 
     /// Returns the applied index and the hash of the rows at that index. It blocks while it reads all rows.
     pub(crate) fn hash(&self) -> Result<(u64, String), ConsensusError> {
+        let (_, index, frozen) = self.freeze_at()?;
+        Ok((index, frozen.hash()?.to_string()))
+    }
+
+    /// Works like [`State::freeze`], and also returns the term and the index of the last entry in the view.
+    pub(crate) fn freeze_at(&self) -> Result<(u64, u64, FrozenState<'_>), ConsensusError> {
         let frozen = self.freeze()?;
         let applied = frozen.applied().map(|applied| decode_applied(self.shard, applied)).transpose()?;
-        let index = applied.and_then(|applied| applied.log_id).map_or(0, |id| id.index);
-        Ok((index, frozen.hash()?.to_string()))
+        let (term, index) = applied.and_then(|applied| applied.log_id).map_or((0, 0), |id| (id.leader_id.term, id.index));
+        Ok((term, index, frozen))
     }
 
     /// Returns the replies that applying `batch` would give now, and changes nothing.

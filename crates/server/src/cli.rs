@@ -21,7 +21,7 @@ use rustix::{
     process::{Pid, Signal, getppid, set_parent_process_death_signal, umask},
 };
 
-use crate::{logging, node, process, process::Failure};
+use crate::{backup, logging, node, process, process::Failure, restore};
 
 /// Rate limits, idempotency keys and webhooks on a cluster of equal nodes. To try it: onceward dev
 #[derive(Parser)]
@@ -39,6 +39,12 @@ enum Command {
     Start(StartArgs),
     /// Founds a cluster and prints its id. Run it on one of the nodes, while that is stopped. It is safe to repeat.
     Init(SettingsArgs),
+    /// Takes a backup while the cluster serves, and prints its id. It also lists and verifies backups.
+    Backup(backup::command::BackupArgs),
+    /// Makes the first data directory of a new cluster from a backup.
+    Restore(restore::RestoreArgs),
+    /// Makes a new cluster from the data directories that are left, after the majority is lost for good.
+    Recover(restore::RecoverArgs),
     /// Checks settings, and writes those of a cluster on this machine.
     #[command(subcommand)]
     Config(ConfigCommand),
@@ -65,7 +71,7 @@ struct StartArgs {
 
 /// Flags override ONCEWARD_SECTION__NAME variables, which override the file.
 #[derive(Args)]
-struct SettingsArgs {
+pub(crate) struct SettingsArgs {
     /// The settings as TOML. cluster/onceward.example.toml documents all of them.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
@@ -133,6 +139,9 @@ pub fn run() -> ExitCode {
             start(sources, settings)
         }),
         Command::Init(args) => with_settings(args, init),
+        Command::Backup(args) => backup::command::run(args),
+        Command::Restore(args) => restore::restore(args),
+        Command::Recover(args) => restore::recover(args),
         Command::Config(ConfigCommand::Check(args)) => with_settings(args, |_, settings| {
             print!("{}", settings::effective(&settings));
             settings.warnings().iter().for_each(|warning| eprintln!("onceward: warning: {warning}"));
@@ -173,16 +182,23 @@ fn with_settings(
     act: impl FnOnce(Sources, Settings) -> Result<(), Failure>,
 ) -> Result<ExitCode, Failure> {
     let sources = args.sources();
-    match settings::load(&sources) {
-        Ok(settings) => act(sources, settings).map(|()| ExitCode::SUCCESS),
-        Err(error) => {
-            eprintln!("onceward: settings:\n{error}");
-            std::process::exit(i32::from(EXIT_USAGE));
-        }
-    }
+    let settings = load(&sources);
+    act(sources, settings).map(|()| ExitCode::SUCCESS)
 }
 
-fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
+pub(crate) fn load_settings(args: SettingsArgs) -> Settings {
+    load(&args.sources())
+}
+
+/// Ends the process if the settings are wrong.
+fn load(sources: &Sources) -> Settings {
+    settings::load(sources).unwrap_or_else(|error| {
+        eprintln!("onceward: settings:\n{error}");
+        std::process::exit(i32::from(EXIT_USAGE));
+    })
+}
+
+pub(crate) fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     runtime.map_err(|error| Failure::Start(format!("cannot start threads: {error}")))
 }

@@ -2,8 +2,10 @@
 //!
 //! - [`cli`], [`process`], [`logging`], [`traces`]: the process
 //! - [`node`], [`dispatch`]: the node that the settings describe, and the deliveries of its shards
+//! - `backup`, `restore`: taking backups, and making a cluster from one
 //! - [`Doors`]: the API, the gateway and the pages, put together
 
+mod backup;
 mod certificates;
 pub mod cli;
 mod descriptors;
@@ -14,6 +16,7 @@ pub mod failpoints;
 pub mod logging;
 pub mod node;
 pub mod process;
+mod restore;
 pub mod traces;
 
 pub use doors::Doors;

@@ -25,6 +25,7 @@ use tracing::{error, info, warn};
 
 use crate::{
     Doors,
+    backup::schedule::Schedule,
     certificates::{self, Watched},
     descriptors::Budget,
     dispatch,
@@ -61,6 +62,7 @@ pub async fn run(sources: Sources, mut settings: Settings) -> Result<(), Failure
     let mut stop_signals = StopSignals::new().map_err(at_start)?;
     let mut hangup = signal(SignalKind::hangup()).map_err(at_start)?;
     settings.warnings().iter().for_each(|warning| warn!("{warning}"));
+    let schedule = Schedule::new(&settings).map_err(Failure::Start)?;
     let budget = Budget::apply(&mut settings);
     let listener = Listener::bind(&settings.http).await.map_err(at_start)?;
     let gate_listener = Listener::bind_gates(&settings).await.map_err(at_start)?;
@@ -119,6 +121,7 @@ pub async fn run(sources: Sources, mut settings: Settings) -> Result<(), Failure
         serving.push(RateLimiter::new(doors.api.clone(), domains).serve(listener, stop.clone()));
         info!(%envoy, "Envoys may ask about limits");
     }
+    serving.extend(schedule.map(|schedule| schedule.begin(Arc::new(node.clone()), doors.frontend.clone())));
     info!(node = settings.node.id, http = %address, peers = %settings.peers.listen, version = env!("CARGO_PKG_VERSION"), "the node has started");
 
     loop {
@@ -179,17 +182,17 @@ fn reload(sources: &Sources, frontend: &Frontend) {
 }
 
 /// The signals that stop a node in order.
-struct StopSignals {
+pub(crate) struct StopSignals {
     terminate: Signal,
     interrupt: Signal,
 }
 
 impl StopSignals {
-    fn new() -> io::Result<StopSignals> {
+    pub(crate) fn new() -> io::Result<StopSignals> {
         Ok(StopSignals { terminate: signal(SignalKind::terminate())?, interrupt: signal(SignalKind::interrupt())? })
     }
 
-    async fn next(&mut self) {
+    pub(crate) async fn next(&mut self) {
         tokio::select! {
             _ = self.terminate.recv() => {}
             _ = self.interrupt.recv() => {}

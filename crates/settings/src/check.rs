@@ -6,13 +6,14 @@ use onceward_core::format::Format;
 use onceward_core::{
     cluster::CLUSTER_SIZES,
     idempotency::Account,
+    layout::REPLICA_COUNTS,
     webhooks::bounds::{RETRIES_MAX, RETRY_PAUSE_S_MAX},
 };
 use onceward_dispatch::Proxy;
 use url::Url;
 
 use crate::{
-    PeerSecurity, Right, Role, Secret, Settings, TokenSettings, gates::is_link_local, schema::InvalidSetting,
+    PeerSecurity, Right, Role, Secret, Settings, TokenSettings, backup::check_backup, gates::is_link_local, schema::InvalidSetting,
     webhooks::HEADER_PREFIXES_MAX,
 };
 
@@ -60,6 +61,7 @@ pub(super) fn check(settings: &mut Settings, errors: &mut Vec<InvalidSetting>) {
     check_raft(settings, errors);
     check_webhooks(settings, errors);
     check_gates(settings, errors);
+    check_backup(settings, errors);
     let is_url = |text: &String| Url::parse(text).is_ok_and(|url| matches!(url.scheme(), "http" | "https"));
     if let Some(endpoint) = settings.traces.endpoint.as_ref().filter(|endpoint| !is_url(endpoint)) {
         errors.push(InvalidSetting(format!(
@@ -117,6 +119,19 @@ fn check_nodes(settings: &Settings, errors: &mut Vec<InvalidSetting>) {
         let (min, max) = formats.into_inner();
         errors.push(InvalidSetting(format!("node.max_format must be from {min} to {max}, not {format}")));
     }
+    let is_zone = |zone: &str| {
+        (1..=63).contains(&zone.len())
+            && zone.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
+    };
+    if let Some(zone) = settings.node.zone.as_deref().filter(|zone| !is_zone(zone)) {
+        errors.push(InvalidSetting(format!(
+            "node.zone must be 1 to 63 letters, digits, dots, hyphens and underscores, not {zone:?}"
+        )));
+    }
+    let replicas = settings.cluster.replicas;
+    if !REPLICA_COUNTS.map(u16::from).contains(&replicas) {
+        errors.push(InvalidSetting(format!("cluster.replicas must be 3 or 5, not {replicas}")));
+    }
     let nodes = settings.nodes();
     if !CLUSTER_SIZES.contains(&nodes.len()) {
         errors.push(InvalidSetting(format!("cluster.nodes must be 1, 3 or 5 nodes, not {}", nodes.len())));
@@ -139,7 +154,8 @@ fn check_nodes(settings: &Settings, errors: &mut Vec<InvalidSetting>) {
     }
 }
 
-fn is_host_port(address: &str) -> bool {
+/// Returns whether the text is `host:port`.
+pub fn is_host_port(address: &str) -> bool {
     let Some((host, port)) = address.rsplit_once(':') else { return false };
     let is_v6 = host.starts_with('[') && host.ends_with(']');
     !host.is_empty()

@@ -4,6 +4,7 @@
 //! checked [`Settings`], or all errors by name. `cluster/onceward.example.toml` documents each setting, and a test
 //! compares the two.
 
+mod backup;
 mod check;
 mod gates;
 mod load;
@@ -13,10 +14,12 @@ mod webhooks;
 
 use std::{collections::BTreeSet, net::SocketAddr, path::PathBuf};
 
+pub use backup::BackupSettings;
+pub use check::is_host_port;
 pub use check::SettingsError;
 pub use gates::{GateSettings, Upstream, is_link_local, origin};
 pub use load::{Override, Sources, effective, load};
-use onceward_core::cluster::{DATA_SHARDS_DEFAULT, DATA_SHARDS_MAX};
+use onceward_core::cluster::{DATA_SHARDS_DEFAULT, DATA_SHARDS_MAX, REPLICATION_FACTOR};
 use onceward_dispatch::Cidr;
 pub use schema::{Declared, List, Secret, Setting};
 use schema::{choice, section};
@@ -36,6 +39,7 @@ section! {
         envoy: EnvoySettings = EnvoySettings::default();
         raft: RaftSettings = RaftSettings::default();
         storage: StorageSettings = StorageSettings::default();
+        backup: BackupSettings = BackupSettings::default();
         log: LogSettings = LogSettings::default();
         traces: TraceSettings = TraceSettings::default();
     }
@@ -62,6 +66,8 @@ section! {
         max_format: Option<u16> = None;
         /// The node takes part even if its data directory is an old copy.
         accept_old_copy: bool = false;
+        /// The replicas of a shard spread over zones.
+        zone: Option<String> = None;
     }
 }
 
@@ -157,7 +163,11 @@ section! {
     ClusterSettings {
         /// Used only once, when the cluster is founded.
         data_shards: u16 = DATA_SHARDS_DEFAULT, in 1..=DATA_SHARDS_MAX;
-        /// All nodes, including this one. If it is empty, this node is a cluster of its own.
+        /// Used until the cluster first changes its nodes or replicas.
+        replicas: u16 = REPLICATION_FACTOR as u16;
+        /// A replica that moves gets its rows no faster than this.
+        move_bytes_per_s: u64 = 32 << 20, in 64 << 10..=16 << 30;
+        /// The nodes of the founding, including this one. A node that joins names only itself. If it is empty, this node is a cluster of its own.
         nodes: Vec<NodeAddress> = Vec::new();
     }
 }

@@ -52,6 +52,8 @@ choice! {
         Cluster = "cluster",
         /// `/metrics`.
         Metrics = "metrics",
+        /// Taking backups, which reads everything, secrets included.
+        Backups = "backups",
     }
 }
 
@@ -69,7 +71,7 @@ choice! {
 
 impl Right {
     /// Rights that a token bound to an account never has, because they concern all accounts.
-    pub const NEVER_BOUND: [Right; 3] = [Right::Policies, Right::Gates, Right::Cluster];
+    pub const NEVER_BOUND: [Right; 4] = [Right::Policies, Right::Gates, Right::Cluster, Right::Backups];
 }
 
 impl Role {

@@ -9,6 +9,7 @@
 //! - [`routing`]: the way to the leader of a shard
 //! - [`actor`]: the actor of each shard on this node
 //! - [`membership`]: how a node joins its cluster; [`surroundings`]: what its parts share then
+//! - [`layout`]: how nodes join and leave, and how replicas move
 //! - [`disk`]: what a node does while its disk is nearly full
 //! - [`status`], [`hashing`], [`stats`]: what a node tells about itself
 
@@ -21,6 +22,7 @@ mod faulty_clock;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
 mod hashing;
+mod layout;
 mod membership;
 mod node;
 mod routing;
@@ -43,12 +45,17 @@ pub use faulty_clock::{ClockFaults, FaultyClock};
 pub use hashing::StateHashStatus;
 pub use membership::founding::{FoundError, found};
 pub use membership::{formats::Upgrade, founding::Founded};
+pub use membership::{
+    remains::{BestReplica, Remains, ShardRemains},
+    restoring::{Loading, NewCluster, Restoration, RestoreError},
+};
 pub use node::Node;
 pub use onceward_transport::Build;
 pub use routing::{leaders::noting_leader, outcome::ServiceError};
 pub use service::{Served, Service};
 pub use services::reencrypt::{Cursor, Encrypt, Reencrypted};
 pub use services::{
+    export::{BackupStatus, Export},
     gates::{DomainWrite, GateWrite, Gates},
     idempotency::{BeginAnswer, BeginRequest},
     limits::{CheckAnswer, CheckError, CheckRequest, Degraded},

@@ -5,7 +5,9 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
 use onceward_core::{
+    backup::backups,
     cluster::{Generation, NodeId, ShardId},
+    command::{Command, Reply},
     format::Format,
     gates::{GateName, GateSpec},
     idempotency::{
@@ -13,7 +15,9 @@ use onceward_core::{
         ExtendCommand, ExtendReply, Key, RecordPage, RecordState, RecordView, SettleRecordCommand, SettleRecordReply,
         Unsettled,
     },
+    layout::{Layout, Order, OrderRefusal},
     limits::{CreditCommand, Policy, PolicyName, PolicySpec, RefundCommand, RefundReply, ResetCommand, ResetReply},
+    query::{Answer, Query},
     system::{Gate, NodeReply, SystemCommand},
     webhooks::{AppView, Page, PageIn, ValidatedTypes, WebhookAnswer, WebhookQuery, WebhookReply, validated_types},
 };
@@ -26,6 +30,7 @@ use crate::{
     background::blocking,
     config::{NodeConfig, StartError},
     disk::watermark,
+    layout::orders,
     membership::{
         format1,
         formats::{self, Upgrade},
@@ -39,6 +44,7 @@ use crate::{
     routing::{outcome::ServiceError, peer_port::PeerPort, wire::Method},
     service::{Served, Service},
     services::{
+        export::{self, BackupStatus, Export},
         gates,
         gates::{DomainWrite, GateWrite, Gates},
         idempotency::{BeginAnswer, BeginRequest},
@@ -95,7 +101,7 @@ impl Node {
         let port = Arc::new(PeerPort::new(&shared));
         shared.set_links(shared.config.network.open(port.clone(), port).await?);
         match identity.membership {
-            Membership::Member { manifest } => shared.enter(manifest).await?,
+            Membership::Member { manifest } => shared.enter(manifest, None).await?,
             Membership::Founder { cluster_id, data_shards } => {
                 shared.background.spawn(found_cluster(shared.clone(), cluster_id, data_shards));
             }
@@ -114,12 +120,12 @@ impl Node {
         }
     }
 
-    /// The data shards that have a replica here. Waits until the node serves; the ports work until it stops.
+    /// A port for each data shard. Waits until the node serves; the ports work until it stops.
     pub async fn shard_ports(&self) -> Vec<ShardPort> {
         self.shared.entered.wait().await;
         let serving = self.shared.serving.load();
-        let shards = serving.iter().flat_map(|serving| serving.router.local_shards());
-        shards.filter(|shard| !shard.id.is_system()).cloned().map(ShardPort::new).collect()
+        let slots = serving.iter().flat_map(|serving| (0..).zip(&serving.replicas.slots).skip(1));
+        slots.map(|(id, slot)| ShardPort::new(ShardId(id), slot.clone())).collect()
     }
 
     /// Sets how this node answers [`Service::ask_all`]. Only the first call counts.
@@ -321,6 +327,18 @@ impl Service for Node {
         })
     }
 
+    fn order(&self, order: Order, deadline: Instant) -> Served<'_, Result<Layout, OrderRefusal>> {
+        Box::pin(async move { orders::give(&self.shared, &self.serving()?.router, &order, deadline).await })
+    }
+
+    fn submit(&self, shard: ShardId, command: Command, deadline: Instant) -> Served<'_, Reply> {
+        Box::pin(async move { self.serving()?.router.submit_any(shard, &command, deadline).await.into_result() })
+    }
+
+    fn query(&self, shard: ShardId, query: Query, deadline: Instant) -> Served<'_, Answer> {
+        Box::pin(async move { self.serving()?.router.ask(shard, query, deadline).await.into_result() })
+    }
+
     fn format(&self) -> Format {
         self.serving().map(|serving| formats::of_cluster(&serving.router)).unwrap_or_default()
     }
@@ -333,6 +351,14 @@ impl Service for Node {
         Box::pin(async move { reencrypt::page(&self.serving()?.router, from, encrypt, deadline).await })
     }
 
+    fn backup_status(&self, deadline: Instant) -> Served<'_, BackupStatus> {
+        Box::pin(async move { export::status(&self.serving()?.router, deadline).await })
+    }
+
+    fn export(&self, shard: ShardId, bytes_per_s: u64, deadline: Instant) -> Served<'_, Option<Export>> {
+        Box::pin(async move { export::begin(self.serving()?, shard, bytes_per_s, deadline).await })
+    }
+
     fn shards(&self) -> Vec<ShardStatus> {
         self.shared.serving.load().as_ref().map_or_else(Vec::new, |serving| status::shards(&serving.router))
     }
@@ -341,7 +367,7 @@ impl Service for Node {
         Box::pin(async move {
             let (me, links) = (self.shared.config.node, self.shared.links());
             let own = self.shared.answer.get().map(|answer| (me, answer(&question)));
-            let others = self.shared.config.peers.keys().copied().filter(|node| *node != me);
+            let others = self.serving().map(|serving| serving.router.surroundings.others()).unwrap_or_default();
             let ask = |node| {
                 let request = Request {
                     lane: Lane::Data,
@@ -352,7 +378,7 @@ impl Service for Node {
                 };
                 async move { Some((node, links.call(node, request).await.ok()?)) }
             };
-            join_all(others.map(ask)).await.into_iter().flatten().chain(own).collect()
+            join_all(others.into_iter().map(ask)).await.into_iter().flatten().chain(own).collect()
         })
     }
 
@@ -369,6 +395,9 @@ impl Service for Node {
         stats.disk_is_low = self.shared.disk.is_low();
         if let Some(serving) = self.shared.serving.load().as_ref() {
             stats.format = Some(formats::of_cluster(&serving.router));
+            let system = serving.router.local(ShardId::SYSTEM);
+            let last_backup = system.and_then(|system| system.group.read(|rows| backups(rows)).ok()?.last);
+            stats.last_backup_ms = last_backup.map(|backup| backup.began_ms);
             for shard in serving.router.local_shards() {
                 let leadership = *shard.group.leadership().borrow();
                 stats.commands_queued += shard.queued() as u64;
@@ -398,8 +427,14 @@ async fn found_cluster(shared: Arc<Shared>, cluster_id: u128, data_shards: u16) 
     let others: Vec<NodeId> = shared.config.peers.keys().copied().filter(|node| *node != own.id).collect();
     let max_format = shared.config.tuning.max_format;
     let manifest = founding::gather(shared.links().as_ref(), own, max_format, &others, cluster_id, data_shards).await;
-    info!(cluster_id = format!("{cluster_id:032x}"), "the cluster is founded");
-    if let Err(error) = shared.enter(manifest).await {
+    let entered = match manifest {
+        Some(manifest) => {
+            info!(cluster_id = format!("{cluster_id:032x}"), "the cluster is founded");
+            shared.enter(manifest, None).await
+        }
+        None => shared.stand_by().await,
+    };
+    if let Err(error) = entered {
         (shared.config.on_fatal)(format!("founding the cluster: {error}"));
     }
 }

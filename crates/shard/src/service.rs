@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use onceward_core::{
     cluster::{NodeId, ShardId},
+    command::{Command, Reply},
     format::Format,
     gates::{GateName, GateSpec},
     idempotency::{
@@ -14,14 +15,16 @@ use onceward_core::{
         ExtendCommand, ExtendReply, Key, RecordPage, RecordState, RecordView, SettleRecordCommand, SettleRecordReply,
         Unsettled,
     },
+    layout::{Layout, Order, OrderRefusal},
     limits::{CreditCommand, Policy, PolicyName, PolicySpec, RefundCommand, RefundReply, ResetCommand, ResetReply},
+    query::{Answer, Query},
     system::{Gate, NodeReply},
     webhooks::{AppView, Page, PageIn, ValidatedTypes, WebhookAnswer, WebhookQuery, WebhookReply},
 };
 use tokio::time::Instant;
 
 use crate::{
-    BeginAnswer, BeginRequest, CheckAnswer, CheckError, CheckRequest, ClusterStatus, Cursor, DomainWrite, Encrypt,
+    BackupStatus, Export, BeginAnswer, BeginRequest, CheckAnswer, CheckError, CheckRequest, ClusterStatus, Cursor, DomainWrite, Encrypt,
     GateWrite, Gates, NodeStats, PolicyWrite, Readiness, Reencrypted, ServiceError, ShardStatus, Upgrade, WebhookCall,
 };
 
@@ -90,12 +93,23 @@ pub trait Service: Send + Sync + 'static {
     fn cluster(&self, state_hash: bool) -> BoxFuture<'_, ClusterStatus>;
     /// Allows `node` to come back with an empty data directory, because it lost its disk.
     fn replace(&self, node: NodeId, deadline: Instant) -> Served<'_, NodeReply>;
+    /// Changes the nodes or replicas that the cluster should have, and returns the layout. The moves follow later.
+    fn order(&self, order: Order, deadline: Instant) -> Served<'_, Result<Layout, OrderRefusal>>;
+    /// Sends one command to the leader of a shard. The caller makes sure that the cluster's format has it.
+    fn submit(&self, shard: ShardId, command: Command, deadline: Instant) -> Served<'_, Reply>;
+    /// Asks the leader of a shard. The caller makes sure that the cluster's format has the query.
+    fn query(&self, shard: ShardId, query: Query, deadline: Instant) -> Served<'_, Answer>;
     /// The format of the cluster, as far as this node knows. A feature of a newer format must not be used yet.
     fn format(&self) -> Format;
     /// Raises the cluster to this build's newest format. After that, no node can go back to an older build.
     fn finish_upgrade(&self, deadline: Instant) -> Served<'_, Upgrade>;
     /// Replaces the confidential values of the next endpoints by what `encrypt` makes of them.
     fn reencrypt<'a>(&'a self, from: Cursor, encrypt: Encrypt<'a>, deadline: Instant) -> Served<'a, Reencrypted>;
+    /// What a backup consists of, and the last good one. The caller makes sure that the cluster's format has backups.
+    fn backup_status(&self, deadline: Instant) -> Served<'_, BackupStatus>;
+    /// Reads a shard for a backup, with the same condition. The deadline is for finding its leader. `None`: there is no
+    /// such shard.
+    fn export(&self, shard: ShardId, bytes_per_s: u64, deadline: Instant) -> Served<'_, Option<Export>>;
     /// The shards as this node knows them, without asking anybody.
     fn shards(&self) -> Vec<ShardStatus>;
     /// Asks all nodes, this one too, and returns the answers of those that are reached soon.

@@ -78,6 +78,8 @@ pub struct NodeStats {
     pub disk_free_bytes: Option<u64>,
     /// The disk is nearly full, and commands that add data are refused.
     pub disk_is_low: bool,
+    /// The wall time at which the last good backup began, as far as this node knows.
+    pub last_backup_ms: Option<u64>,
 }
 
 impl Stats {

@@ -74,7 +74,12 @@ fn values(row: &mut EndpointRow) -> impl Iterator<Item = (Use, &mut Sealed)> {
     secrets.map(|secret| (Use::Signing, secret.key_mut())).chain(headers).chain(password)
 }
 
-pub(crate) fn confidential(rows: &dyn ReadRows, after: Option<EndpointKey>) -> Result<ConfidentialPage, RowsError> {
+/// Returns the confidential values in the row of an endpoint.
+pub(crate) fn sealed_values(key: &[u8], row: &[u8]) -> Result<Vec<Sealed>, RowsError> {
+    Ok(values(&mut decode(key, row)?).map(|(_, value)| value.clone()).collect())
+}
+
+pub fn confidential(rows: &dyn ReadRows, after: Option<EndpointKey>) -> Result<ConfidentialPage, RowsError> {
     let after: Option<Bytes> = after.map(keys::endpoint);
     let (mut endpoints, mut bytes) = (Vec::new(), 0);
     for (key, value) in rows.scan(Table::State, &Kind::Endpoint.prefix(), after.as_deref(), PAGE_ROWS)? {

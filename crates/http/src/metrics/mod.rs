@@ -81,6 +81,7 @@ pub struct Metrics {
     pub refused_in_flight: Counter,
     pub refused_bodies: Counter,
     pub refused_connections: Counter,
+    pub backups_failed: Counter,
 }
 
 impl Default for Metrics {
@@ -143,6 +144,8 @@ impl Default for Metrics {
             "Requests refused because too many large bodies were in memory",
             refused_bodies.clone(),
         );
+        let backups_failed = Counter::default();
+        registry.register("backups_failed", "Scheduled backups that failed on this node", backups_failed.clone());
         let refused_connections = Counter::default();
         registry.register(
             "http_refused_connections",
@@ -171,6 +174,7 @@ impl Default for Metrics {
             refused_in_flight,
             refused_bodies,
             refused_connections,
+            backups_failed,
         }
     }
 }

@@ -92,6 +92,11 @@ pub fn registry(stats: &NodeStats) -> Registry {
     registry.register("build_info", "Always 1, with this node's version and the newest format that it supports", build);
     let format = ConstGauge::new(i64::from(stats.format.map_or(0, |format| format.0)));
     registry.register("cluster_format", "The format of the cluster, or 0 while this node waits to join it", format);
+    registry.register(
+        "backup_last_success_timestamp_seconds",
+        "When the last good backup of the cluster began, in seconds since 1970, or 0 if there was none",
+        ConstGauge::new(stats.last_backup_ms.unwrap_or(0) as f64 / 1e3),
+    );
     let live_bytes = Family::<[(&str, &str); 1], Gauge>::default();
     for family in onceward_storage::Family::ALL {
         let bytes = store.families[family.index()].live_bytes;

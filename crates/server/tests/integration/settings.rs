@@ -176,7 +176,7 @@ const REFUSED: &[(&str, &[&str])] = &[
         "[[auth.tokens]]",
         &[
             "auth.tokens[0].name is missing",
-            "auth.tokens[0].rights is missing: a list of \"limits\", \"keys\", \"publish\", \"webhooks\", \"policies\", \"gates\", \"cluster\", \"metrics\"; or auth.tokens[0].role, which is \"admin\", \"service\"",
+            "auth.tokens[0].rights is missing: a list of \"limits\", \"keys\", \"publish\", \"webhooks\", \"policies\", \"gates\", \"cluster\", \"metrics\", \"backups\"; or auth.tokens[0].role, which is \"admin\", \"service\"",
             "auth.tokens[0] has no secret: set one of secret, secret_file and secret_sha256",
         ],
     ),
@@ -234,6 +234,11 @@ const REFUSED: &[(&str, &[&str])] = &[
         "[[auth.tokens]]\nname = \"a\"\nrole = \"admin\"\nsecret = \"0123456789abcdef\"\n[[auth.tokens]]\nname = \"b\"\nrole = \"service\"\nsecret_sha256 = \"9f9f5111f7b27a781f1f1ddde5ebc2dd2b796bfc7365c9c28b548e564176929f\"",
         &["auth.tokens[1].secret is the same as another token's"],
     ),
+    ("backup.to = \"gs://bucket\"", &["backup.to must be a directory, or like \"s3://bucket/prefix\""]),
+    ("backup.to = \"s3://\"", &["backup.to must be a directory"]),
+    ("node.data_dir = \"data\"\nbackup.to = \"./data/backups\"", &["backup.to is inside node.data_dir"]),
+    ("backup.keep = 0", &["backup.keep must be from 1 to 10000, not 0"]),
+    ("backup.s3_endpoint = \"minio:9000\"", &["backup.s3_endpoint must be a URL"]),
     ("[http]\nlisten = ", &["line 2"]),
     ("[node]\ndata_dir = \"\"", &["node.data_dir is empty"]),
     (

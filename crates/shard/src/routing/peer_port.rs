@@ -9,7 +9,7 @@ use std::{
 use bytes::Bytes;
 use futures::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use onceward_core::{
-    cluster::{DATA_SHARDS_MAX, Manifest, MemberId, NodeId, ShardId},
+    cluster::{DATA_SHARDS_MAX, Generation, Manifest, MemberId, NodeId, ShardId},
     command::{Command, Reply},
     faults::{self, Fault},
     limits::{CheckCommand, CheckItem, HoldId, Mode},
@@ -24,6 +24,7 @@ use tokio::time::Instant;
 use crate::{
     actor::clock,
     background::blocking,
+    layout::{following, survey},
     membership::{formats, identity::Identity, lifecycle::Shared, replacing, serving::Serving},
     routing::{
         forward,
@@ -33,6 +34,7 @@ use crate::{
         wire,
         wire::{Adopt, Forward, Forwarded, METHODS_FROM, Method, Queried, QueryRequest, Traced, WireOutcome},
     },
+    services::export,
 };
 
 /// Connects the links with the node. The links may outlive the node, so the reference is weak.
@@ -54,7 +56,7 @@ fn hello(node: &Shared) -> Hello {
     let (identity, build) = (node.identity.lock(), Build::own(node.config.tuning.max_format));
     Hello {
         version: PROTOCOL_VERSION,
-        cluster_id: identity.cluster_id(),
+        cluster_id: identity.member_of(),
         node: identity.node,
         generation: identity.generation(),
         incarnation: identity.incarnation,
@@ -69,14 +71,18 @@ impl Doorkeeper for PeerPort {
 
     fn admit(&self, peer: &Hello) -> Result<(), String> {
         let Some(node) = self.node.upgrade() else { return Err(STOPPED.to_owned()) };
-        if !node.config.peers.contains_key(&peer.node) {
+        // The settings of a node that joins name no other node, and those of the members don't name it.
+        if !node.config.peers.contains_key(&peer.node) && peer.cluster_id.is_none() && node.serving.load().is_none() {
             return Err(format!("node {} is not among the configured nodes of the cluster", peer.node));
         }
-        let own = node.identity.lock().cluster_id();
+        let own = node.identity.lock().member_of();
         if let (Some(own), Some(other)) = (own, peer.cluster_id)
             && own != other
         {
             return Err(format!("this node belongs to cluster {own:032x}, node {} to {other:032x}", peer.node));
+        }
+        if node.has_left() {
+            return Err(following::was_drained(node.config.node));
         }
         if !node.config.tuning.accepts_old_copy {
             node.starts.expect_known(peer).inspect_err(|why| (node.config.on_fatal)(why.clone()))?;
@@ -101,13 +107,9 @@ impl Doorkeeper for PeerPort {
     }
 }
 
-/// Admits only the data directory that the cluster knows for the node, or an empty one if the node is being replaced.
+/// Admits only the data directory that the cluster knows for the node, or an empty one if the node joins or is being replaced.
 fn admit_to_cluster(router: &Router, peer: &Hello) -> Result<(), String> {
-    let records = replacing::registry(router);
-    let manifest = replacing::current_manifest(&router.surroundings.manifest, &records);
-    let Some(known) = manifest.nodes.iter().find(|entry| entry.id == peer.node) else {
-        return Err(format!("the cluster was founded without node {}", peer.node));
-    };
+    let (layout, records) = following::newest(router).map_err(|error| error.to_string())?;
     let (node, build, format) = (peer.node, peer.build(), formats::of_cluster(router));
     if build.max_format < format {
         return Err(format!(
@@ -116,6 +118,18 @@ fn admit_to_cluster(router: &Router, peer: &Hello) -> Result<(), String> {
             build.max_format
         ));
     }
+    let Some(known) = layout.nodes.get(&node).map(|member| &member.entry) else {
+        let former = records.iter().find(|record| record.entry.id == node).filter(|_| layout.is_stored());
+        return match peer.cluster_id {
+            None if layout.awaited.contains_key(&node) => Ok(()),
+            Some(_) if former.is_some_and(|former| former.entry.generation >= peer.generation) => {
+                Err(following::was_drained(node))
+            }
+            // This node may not have heard yet that the other one has joined.
+            Some(_) if peer.generation > Generation(0) => Ok(()),
+            _ => Err(format!("node {node} is no member of the cluster: `onceward join` makes it one")),
+        };
+    };
     if known.incarnation == peer.incarnation {
         return Ok(());
     }
@@ -166,6 +180,7 @@ impl Handler for PeerPort {
             let node = node.ok_or_else(|| Refusal::new(RefusalCode::Unavailable, STOPPED))?;
             match Method::from_code(request.method) {
                 Some(Method::Probe) => Ok(wire::encode(&node.probed())),
+                Some(Method::Report) => Ok(wire::encode(&survey::report(&node))),
                 Some(Method::Readiness) => Ok(wire::encode(&node.readiness().why_not())),
                 Some(Method::Mark) => {
                     let invalid = |why| Refusal::new(RefusalCode::Invalid, why);
@@ -208,12 +223,16 @@ impl PeerPort {
 }
 
 async fn adopt(node: &Arc<Shared>, request: Inbound) -> Result<Bytes, Refusal> {
-    let Adopt { manifest } = wire::decode(&request.body).map_err(|error| Refusal::new(RefusalCode::Invalid, error))?;
+    let Adopt { manifest, layout } =
+        wire::decode(&request.body).map_err(|error| Refusal::new(RefusalCode::Invalid, error))?;
     judge_adoption(&node.identity.lock(), &request.from.hello, &manifest)
         .map_err(|why| Refusal::new(RefusalCode::WrongMember, why))?;
+    if layout.as_ref().is_some_and(|layout| layout.shards.len() != manifest.shards().count()) {
+        return Err(Refusal::new(RefusalCode::Invalid, "the layout has other shards than the manifest"));
+    }
     // In a task of its own, so that it isn't cancelled half-way when the caller disconnects.
     let entering = node.clone();
-    let entered = tokio::spawn(async move { entering.enter(manifest).await }).await;
+    let entered = tokio::spawn(async move { entering.enter(manifest, layout).await }).await;
     let failed = match entered {
         Ok(Ok(())) => return Ok(Bytes::new()),
         Ok(Err(error)) => error.to_string(),
@@ -247,6 +266,10 @@ async fn handle(serving: &Serving, request: Inbound, method: Option<Method>) -> 
     if method == Some(Method::Forward) {
         return execute(router, request).await.map_err(invalid);
     }
+    if method == Some(Method::Export) {
+        let exported = export::answer(serving, request.shard, wire::decode(&request.body).map_err(invalid)?).await;
+        return exported.map(|it| wire::encode(&it)).map_err(|why| Refusal::new(RefusalCode::Unavailable, why));
+    }
     let Some(shard) = router.local(request.shard) else {
         return Err(Refusal::new(RefusalCode::Unavailable, format!("shard {} is not on this node", request.shard)));
     };
@@ -263,7 +286,7 @@ async fn handle(serving: &Serving, request: Inbound, method: Option<Method>) -> 
                 return Err(Refusal::new(RefusalCode::Overloaded, "too many reads of the shard wait"));
             };
             request.caller.free_place();
-            Ok(wire::encode(&match router::answer_here(shard, &query).await {
+            Ok(wire::encode(&match router::answer_here(&shard, &query).await {
                 Outcome::Applied(answer) => Queried::Answer(Box::new(answer)),
                 Outcome::NotApplied(NotApplied::NotLeader { hint }) => Queried::NotLeader { hint },
                 Outcome::NotApplied(_) | Outcome::Unknown => Queried::NoQuorum,
@@ -284,7 +307,12 @@ async fn handle(serving: &Serving, request: Inbound, method: Option<Method>) -> 
             Ok(wire::encode(&serving.gates.reach(revision, request.deadline).await))
         }
         Some(Method::Clock) => Ok(wire::encode(&clock::reading(&shard.group))),
-        Some(Method::Members) => Ok(wire::encode(&replacing::members_here(shard))),
+        Some(Method::Members) => Ok(wire::encode(&replacing::members_here(&shard))),
+        Some(Method::HandOver) => {
+            let to: NodeId = wire::decode(&request.body).map_err(invalid)?;
+            let handed = shard.hand_over_to(&[to].into()).await;
+            handed.map(|()| Bytes::new()).map_err(|error| Refusal::new(RefusalCode::Unavailable, error.to_string()))
+        }
         _ => Err(invalid(format!("method {} is unknown", request.method))),
     }
 }

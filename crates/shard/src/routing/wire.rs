@@ -7,6 +7,7 @@ use onceward_core::{
     cluster::{Generation, Manifest, NodeEntry, NodeId, ShardId},
     codec,
     command::{Command, Reply},
+    layout::Layout,
     query::{Answer, Query},
     time::ShardTime,
     trace::TraceContext,
@@ -54,6 +55,12 @@ pub(crate) enum Method {
     HoldAhead,
     /// From format 3 on, the end of such a hold: (`HoldId`, whether it is spent) → whether there was one.
     SettleAhead,
+    /// From format 3 on, what a planner needs to know of the receiver: nothing → `Report`.
+    Report,
+    /// From format 3 on, the receiver hands a shard to a node: `NodeId` → nothing.
+    HandOver,
+    /// From format 3 on, a step of reading a shard for a backup: `ExportCall` → `Exported`.
+    Export,
 }
 
 impl Method {
@@ -62,7 +69,7 @@ impl Method {
     }
 
     pub(crate) fn from_code(code: u8) -> Option<Method> {
-        const ALL: [Method; 14] = [
+        const ALL: [Method; 17] = [
             Method::Forward,
             Method::Query,
             Method::Clock,
@@ -77,6 +84,9 @@ impl Method {
             Method::Mark,
             Method::HoldAhead,
             Method::SettleAhead,
+            Method::Report,
+            Method::HandOver,
+            Method::Export,
         ];
         ALL.into_iter().find(|method| method.code() == code)
     }
@@ -211,6 +221,9 @@ impl Probed {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Adopt {
     pub manifest: Manifest,
+    /// `None` while the cluster is as it was founded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub layout: Option<Layout>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -301,7 +314,7 @@ mod tests {
                 encode(&ClockReading { log_term: Some(4), living: None, guess: ShardTime(9) }),
             ),
             (name(Method::Probe, "answer"), encode(&probed)),
-            (name(Method::Adopt, "request"), encode(&Adopt { manifest: manifest() })),
+            (name(Method::Adopt, "request"), encode(&Adopt { manifest: manifest(), layout: None })),
             (
                 name(Method::Members, "answer"),
                 encode(&Members { led_here: true, voters: vec![1, 65538], learners: vec![] }),
@@ -359,6 +372,21 @@ mod tests {
     }
 
     #[test]
+    fn format_3_adds_exports() {
+        use crate::services::export::{ExportCall, Exported};
+        let bodies = [
+            ("begin", encode(&ExportCall::Begin { id: 7, bytes_per_s: 1 << 20 })),
+            ("next", encode(&ExportCall::Next { id: 7 })),
+            ("end", encode(&ExportCall::End { id: 7 })),
+            ("begun", encode(&Exported::Begun { term: 2, index: 300 })),
+            ("piece", encode(&Exported::Piece("rows".into()))),
+            ("ended", encode(&Exported::Ended)),
+        ];
+        let named = bodies.map(|(what, body)| (format!("{} {what}", Method::Export.code()), body));
+        assert_golden("golden/format-3/export.txt", named.into());
+    }
+
+    #[test]
     fn a_borrowed_check_is_encoded_as_its_command() {
         for request_id in [None, Some("req-1")] {
             let command = CheckCommand { request_id: request_id.map(str::to_owned), ..check() };
@@ -368,9 +396,9 @@ mod tests {
 
     #[test]
     fn every_method_is_found_by_its_code() {
-        for code in METHODS_FROM..METHODS_FROM + 14 {
+        for code in METHODS_FROM..METHODS_FROM + 17 {
             assert_eq!(Method::from_code(code).map(Method::code), Some(code));
         }
-        assert_eq!(Method::from_code(METHODS_FROM + 14), None);
+        assert_eq!(Method::from_code(METHODS_FROM + 17), None);
     }
 }

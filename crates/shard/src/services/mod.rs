@@ -2,9 +2,11 @@
 //!
 //! [`limits`] decides checks over several shards, with [`fallback`] for those that don't answer. [`idempotency`] and
 //! [`webhooks`] know which calls are safe to retry, and [`places`] bounds their large answers. [`policies`], [`operational`]
-//! and [`gates`] write to the system shard; [`copies`] and [`reconcile`] bring that to every data shard.
+//! and [`gates`] write to the system shard; [`copies`] and [`reconcile`] bring that to every data shard. [`export`] reads
+//! whole shards for backups.
 
 pub(crate) mod copies;
+pub(crate) mod export;
 pub(crate) mod fallback;
 pub(crate) mod gates;
 pub(crate) mod idempotency;

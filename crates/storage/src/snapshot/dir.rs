@@ -9,7 +9,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use onceward_core::cluster::ShardId;
 
 use super::file::SnapshotFile;
-use super::{RowHasher, format};
 use crate::limits::CHUNK_BYTES;
 use crate::{FrozenState, Room, StorageError};
 
@@ -45,22 +44,10 @@ impl SnapshotDir {
         let file = File::options().read(true).write(true).create_new(true).open(&path);
         let snapshot = SnapshotFile::new(file.map_err(|error| failed("creating", error))?, path.clone());
         let mut writer = BufWriter::with_capacity(CHUNK_BYTES, snapshot.file());
-        let mut append = |bytes: &[u8]| {
-            room.expect(bytes.len() as u64)?;
-            writer.write_all(bytes).map_err(|error| failed("writing", error))
-        };
-        append(&format::header(self.shard, frozen.applied()))?;
-        let mut hasher = RowHasher::new();
-        let mut chunk = format::ChunkBuilder::new();
-        frozen.visit(|table, key, value| {
-            hasher.row(table, key, value);
-            chunk.push(table, key, value);
-            if chunk.is_full() { append(&chunk.finish()) } else { Ok(()) }
+        frozen.pieces(|piece, _| {
+            room.expect(piece.len() as u64)?;
+            writer.write_all(&piece).map_err(|error| failed("writing", error))
         })?;
-        if !chunk.is_empty() {
-            append(&chunk.finish())?;
-        }
-        append(&format::footer(hasher.rows(), hasher.finish()))?;
         writer.flush().map_err(|error| failed("writing", error))?;
         drop(writer);
         snapshot.written()

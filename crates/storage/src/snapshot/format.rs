@@ -76,8 +76,8 @@ impl ChunkBuilder {
         self.body.len() >= CHUNK_BYTES
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.body.is_empty()
+    pub(super) fn row_bytes(&self) -> usize {
+        self.body.len()
     }
 
     /// Returns the chunk of the rows that were pushed so far, and starts an empty one.

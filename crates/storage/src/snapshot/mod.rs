@@ -3,7 +3,8 @@
 //!
 //! The engine already stores the state, so a node writes no snapshot files for its own use. A leader writes the rows to
 //! a file only for a member that its log can't bring up to date, and deletes the file after sending it. The receiver
-//! loads each piece as it arrives: see [`Install`](crate::Install).
+//! loads each piece as it arrives: see [`Install`](crate::Install). A backup keeps the same pieces, so every later release
+//! must read this layout.
 //!
 //! All numbers are big-endian. Each `crc` is a CRC32C (u32) of all the preceding bytes of its piece.
 //!
@@ -22,8 +23,11 @@ mod dir;
 mod file;
 pub(crate) mod format;
 mod hash;
+mod pieces;
+mod reader;
 
 pub use self::dir::SnapshotDir;
 pub use self::file::SnapshotFile;
 pub(crate) use self::hash::RowHasher;
 pub use self::hash::StateHash;
+pub use self::reader::SnapshotReader;

@@ -21,6 +21,7 @@ use onceward_core::format::Format;
 use onceward_core::{
     cluster::{Generation, NodeEntry, NodeId, ShardId},
     gates::{GateName, GateSpec, HashSecret},
+    layout::{Layout, Order, OrderRefusal},
     idempotency::{
         AbandonCommand, AbandonReply, Account, Body as StoredBody, CompleteCommand, CompleteReply, DeleteRecordCommand,
         DeleteRecordReply, ExtendCommand, ExtendReply, Key, Lease, RecordPage, RecordState, RecordView, Replay,
@@ -366,6 +367,9 @@ impl Service for Fake {
             node: NodeId(1),
             format: Some(Format::TWO),
             warnings: Vec::new(),
+            notices: Vec::new(),
+            layout: None,
+            awaited: BTreeMap::new(),
             nodes: vec![NodeStatus {
                 build: Some(Build { version: [0, 1, 0], max_format: Format::TWO }),
                 not_ready: None,
@@ -404,6 +408,32 @@ impl Service for Fake {
             script.policies.clone()?;
             Ok(Reencrypted::Page { replaced: 0, next: None })
         })
+    }
+
+    fn order(&self, order: Order, deadline: Instant) -> Served<'_, Result<Layout, OrderRefusal>> {
+        self.call(format!("order {order:?}"), deadline, |script| {
+            script.policies.clone()?;
+            Ok(Err(OrderRefusal::NotRisen))
+        })
+    }
+
+    fn submit(&self, _: ShardId, _: onceward_core::command::Command, _: Instant) -> Served<'_, onceward_core::command::Reply> {
+        Box::pin(std::future::ready(Err(ServiceError::Unknown)))
+    }
+
+    fn query(&self, _: ShardId, _: onceward_core::query::Query, _: Instant) -> Served<'_, onceward_core::query::Answer> {
+        Box::pin(std::future::ready(Err(ServiceError::Unknown)))
+    }
+
+    fn backup_status(&self, deadline: Instant) -> Served<'_, onceward_shard::BackupStatus> {
+        self.call("backup status".to_owned(), deadline, |script| {
+            script.policies.clone()?;
+            Ok(onceward_shard::BackupStatus { cluster_id: 7, data_shards: 8, last: None })
+        })
+    }
+
+    fn export(&self, shard: ShardId, _: u64, deadline: Instant) -> Served<'_, Option<onceward_shard::Export>> {
+        self.call(format!("export {shard}"), deadline, |script| script.policies.clone().map(|_| None))
     }
 
     fn replace(&self, node: NodeId, deadline: Instant) -> Served<'_, NodeReply> {

@@ -1,0 +1,84 @@
+//! Finds the backups in a place.
+
+use std::collections::BTreeSet;
+
+use futures::{StreamExt, TryStreamExt, stream};
+
+use crate::{Backup, Error, Manifest, Place, name};
+
+/// A manifest of 65 shards takes a fiftieth of this.
+const MANIFEST_BYTES_MAX: usize = 1 << 20;
+const MANIFESTS_AT_ONCE: usize = 8;
+
+/// A backup in a place. Only its manifest was read.
+pub struct Listed {
+    /// The name of its folder, which is empty if the place is the backup's own folder.
+    pub folder: String,
+    pub manifest: Result<Manifest, Error>,
+}
+
+impl Listed {
+    pub fn id(&self) -> &str {
+        self.manifest.as_ref().map_or(&self.folder, |manifest| &manifest.id)
+    }
+
+    /// A backup that is still being written looks the same.
+    pub fn is_cut_off(&self) -> bool {
+        matches!(self.manifest, Err(Error::CutOff { .. }))
+    }
+}
+
+impl Place {
+    /// Returns all backups, the oldest first. If the place is the folder of a backup, it returns that one.
+    pub async fn list(&self) -> Result<Vec<Listed>, Error> {
+        let contents = self.files.list("").await?;
+        let mut folders: Vec<String> = contents.folders.into_iter().filter(|it| name::parts(it).is_some()).collect();
+        if folders.is_empty() && contents.files.keys().any(|file| name::is_own_file(file)) {
+            folders.push(String::new());
+        }
+        let reading: Vec<_> = folders.into_iter().map(|folder| self.listed(folder)).collect();
+        let mut listed: Vec<Listed> = stream::iter(reading).buffered(MANIFESTS_AT_ONCE).try_collect().await?;
+        // An id has only whole seconds.
+        listed.sort_by_cached_key(|it| {
+            let time = name::parts(it.id()).map(|(time, _)| time.to_owned());
+            (time, it.manifest.as_ref().map_or(u64::MAX, |manifest| manifest.began_ms))
+        });
+        Ok(listed)
+    }
+
+    /// Returns the backup with this id, or else the newest that is not cut off. It never takes an older backup in the
+    /// place of a damaged one, and it doesn't choose between clusters.
+    pub async fn choose(&self, id: Option<&str>) -> Result<Backup, Error> {
+        let mut listed = self.list().await?;
+        listed.retain(|it| id.is_none_or(|id| it.id() == id));
+        let clusters: BTreeSet<&str> = listed.iter().filter_map(|it| Some(name::parts(it.id())?.1)).collect();
+        if clusters.len() > 1 {
+            return Err(Error::Refused(format!(
+                "{self} has backups of {} clusters: name one by its id, which `onceward backup list` shows",
+                clusters.len()
+            )));
+        }
+        match listed.into_iter().max_by_key(|it| !it.is_cut_off()) {
+            Some(Listed { folder, manifest }) => Ok(Backup { manifest: manifest?, place: self.clone(), folder }),
+            None => Err(Error::Refused(match id {
+                Some(id) => format!("there is no backup {id} in {self}: `onceward backup list` shows all"),
+                None => format!("there is no backup in {self}"),
+            })),
+        }
+    }
+
+    async fn listed(&self, folder: String) -> Result<Listed, Error> {
+        let backup = self.show(&folder);
+        let Some(mut parts) = self.files.read(&folder, name::MANIFEST).await? else {
+            let detail = format!("it has no {}, so it was interrupted or is still being written", name::MANIFEST);
+            return Ok(Listed { folder, manifest: Err(Error::CutOff { backup, detail }) });
+        };
+        let mut bytes = Vec::new();
+        while bytes.len() <= MANIFEST_BYTES_MAX
+            && let Some(part) = parts.try_next().await?
+        {
+            bytes.extend_from_slice(&part);
+        }
+        Ok(Listed { manifest: Manifest::decode(&bytes, &backup), folder })
+    }
+}

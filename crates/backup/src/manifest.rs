@@ -1,0 +1,121 @@
+//! The manifest says what a backup consists of. It is JSON, and has a checksum of its own.
+
+use std::collections::BTreeSet;
+
+use onceward_core::{
+    cluster::{DATA_SHARDS_MAX, ShardId},
+    format::Format,
+};
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+use crate::{Error, name};
+
+/// The checksum is the SHA-256 of the file with these digits in its place.
+const BLANK: &str = "0000000000000000000000000000000000000000000000000000000000000000";
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Manifest {
+    pub format: Format,
+    pub id: String,
+    /// 32 hex digits.
+    pub cluster_id: String,
+    pub data_shards: u16,
+    /// The version of the program that wrote the backup.
+    pub version: String,
+    /// The backup has everything that was acknowledged before this wall time.
+    pub began_ms: u64,
+    pub ended_ms: u64,
+    /// Retention deletes only backups of the schedule.
+    pub scheduled: bool,
+    /// The ids of the `webhooks.keys` that are needed to read the secrets of endpoints.
+    pub key_ids: BTreeSet<u32>,
+    /// This many secrets, headers and passwords of endpoints are not encrypted.
+    pub clear_secrets: u64,
+    /// The index is the shard's id.
+    pub shards: Vec<ShardFile>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShardFile {
+    pub shard: ShardId,
+    /// The rows are those after the entry with this index and term.
+    pub index: u64,
+    pub term: u64,
+    pub rows: u64,
+    /// The hash of the rows, which every replica had at that index.
+    pub hash: String,
+    /// The size and the checksum of the file.
+    pub bytes: u64,
+    pub sha256: String,
+}
+
+#[derive(Serialize)]
+struct Stored<'a> {
+    checksum: &'a str,
+    #[serde(flatten)]
+    manifest: &'a Manifest,
+}
+
+/// The manifests of all formats have these fields.
+#[derive(Deserialize)]
+struct Head {
+    checksum: String,
+    format: Format,
+    version: String,
+}
+
+impl Manifest {
+    /// Returns [`Manifest::began_ms`] as RFC 3339.
+    pub fn began(&self) -> String {
+        name::time(self.began_ms)
+    }
+
+    /// Returns the size of all shards' files.
+    pub fn bytes(&self) -> u64 {
+        self.shards.iter().fold(0, |sum, file| sum.saturating_add(file.bytes))
+    }
+
+    pub(crate) fn encode(&self) -> String {
+        let stored = Stored { checksum: BLANK, manifest: self };
+        let text = serde_json::to_string_pretty(&stored).expect("strings and numbers are JSON") + "\n";
+        text.replacen(BLANK, &hex(&Sha256::digest(&text)), 1)
+    }
+
+    /// `backup` is for messages.
+    pub(crate) fn decode(bytes: &[u8], backup: &str) -> Result<Manifest, Error> {
+        let damaged = |detail: &dyn std::fmt::Display| Error::Damaged {
+            backup: backup.to_owned(),
+            detail: format!("{}: {detail}", name::MANIFEST),
+        };
+        let text = str::from_utf8(bytes).map_err(|error| damaged(&error))?;
+        let Head { checksum, format, version } = serde_json::from_str(text).map_err(|error| damaged(&error))?;
+        if hex(&Sha256::digest(text.replacen(&checksum, BLANK, 1))) != checksum {
+            return Err(damaged(&"its checksum is wrong"));
+        }
+        if format > Format::NEWEST {
+            return Err(Error::Refused(format!(
+                "the backup {backup} has format {format}, and this program reads formats up to {}: use version {} or a later one",
+                Format::NEWEST,
+                version.escape_debug()
+            )));
+        }
+        let manifest: Manifest = serde_json::from_str(text).map_err(|error| damaged(&error))?;
+        let has_all = manifest.shards.iter().map(|file| file.shard.0).eq(0..=manifest.data_shards);
+        if !has_all || !(1..=DATA_SHARDS_MAX).contains(&manifest.data_shards) {
+            return Err(damaged(&"it doesn't name each shard once"));
+        }
+        if name::parts(&manifest.id).is_none() || !is_cluster_id(&manifest.cluster_id) {
+            return Err(damaged(&"it has an id that is none"));
+        }
+        Ok(manifest)
+    }
+}
+
+pub(crate) fn is_cluster_id(text: &str) -> bool {
+    text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+pub(crate) fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}

@@ -1,0 +1,40 @@
+//! The names of a backup and of its files. An id like `20270131T020000Z-1f0c9a7e-5b2d41` has the time at which the backup
+//! began, the start of its cluster's id, and a random part.
+
+use onceward_core::cluster::ShardId;
+use time::OffsetDateTime;
+
+pub(crate) const MANIFEST: &str = "manifest.json";
+const CLUSTER_DIGITS: usize = 8;
+
+pub(crate) fn shard_file(shard: ShardId) -> String {
+    format!("shard-{:02}.rows", shard.0)
+}
+
+/// Whether a backup may have written a file of this name.
+pub(crate) fn is_own_file(name: &str) -> bool {
+    name.starts_with(MANIFEST) || (name.starts_with("shard-") && name.contains(".rows"))
+}
+
+pub(crate) fn new_id(began_ms: u64, cluster_id: &str, random: u32) -> String {
+    format!("{}-{cluster_id:.CLUSTER_DIGITS$}-{:06x}", compact_time(began_ms), random >> 8)
+}
+
+/// Returns the time and the start of the cluster's id, or `None` if this is no id of a backup.
+pub(crate) fn parts(id: &str) -> Option<(&str, &str)> {
+    let [time, cluster, random] = id.split('-').collect::<Vec<_>>()[..] else { return None };
+    let is_hex = |text: &str, digits| text.len() == digits && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let is_time = time.replace(|letter: char| letter.is_ascii_digit(), "0") == "00000000T000000Z";
+    (is_time && is_hex(cluster, CLUSTER_DIGITS) && is_hex(random, 6)).then_some((time, cluster))
+}
+
+/// These texts sort by time.
+pub(crate) fn compact_time(wall_ms: u64) -> String {
+    time(wall_ms).replace(['-', ':'], "")
+}
+
+/// Writes a time as RFC 3339, in whole seconds.
+pub(crate) fn time(wall_ms: u64) -> String {
+    let at = OffsetDateTime::from_unix_timestamp((wall_ms / 1_000) as i64).unwrap_or(OffsetDateTime::UNIX_EPOCH);
+    format!("{}T{:02}:{:02}:{:02}Z", at.date(), at.hour(), at.minute(), at.second())
+}

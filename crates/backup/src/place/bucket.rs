@@ -1,0 +1,249 @@
+//! Backups in an S3 bucket.
+
+use std::{env, mem, path::PathBuf, time::Duration};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt};
+use object_store::{
+    MultipartUpload, ObjectStore, ObjectStoreExt, PutPayload, RetryConfig,
+    aws::{AmazonS3, AmazonS3Builder},
+    path::Path,
+};
+use tokio::runtime::Handle;
+use url::Url;
+
+use super::{Contents, Files, NewFile, Parts, http::Connector};
+use crate::Error;
+
+/// Files are sent in parts of this size, one at a time. S3 takes 10,000 parts, so a shard's file may have 156 GiB.
+const PART_BYTES: usize = 16 << 20;
+/// A request that fails is repeated until this time is over, so a store can restart meanwhile.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// How to reach an S3 store. This has no `Debug`, because it contains a secret.
+#[derive(Clone, Default)]
+pub struct S3 {
+    /// The default is Amazon's.
+    pub endpoint: Option<String>,
+    pub region: Option<String>,
+    /// A PEM file with CAs besides the public ones.
+    pub ca: Option<PathBuf>,
+    pub access_key_id: Option<String>,
+    pub secret_access_key: Option<String>,
+    pub session_token: Option<String>,
+    /// Without keys, the role of the pod, container or machine is used. Nothing else leads to a metadata service.
+    pub role: bool,
+}
+
+impl S3 {
+    /// Reads the variables of the settings `backup.s3_*`, or else those that Amazon's tools read.
+    pub fn from_env() -> S3 {
+        // A value that comes from a file often ends with a line break.
+        let read = |name: &&str| env::var(name).ok().map(|value| value.trim().to_owned()).filter(|it| !it.is_empty());
+        let first = |names: &[&str]| names.iter().find_map(read);
+        S3 {
+            endpoint: first(&["ONCEWARD_BACKUP__S3_ENDPOINT", "AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"]),
+            region: first(&["ONCEWARD_BACKUP__S3_REGION", "AWS_REGION", "AWS_DEFAULT_REGION"]),
+            ca: first(&["ONCEWARD_BACKUP__S3_CA", "AWS_CA_BUNDLE"]).map(PathBuf::from),
+            access_key_id: first(&["AWS_ACCESS_KEY_ID"]),
+            secret_access_key: first(&["AWS_SECRET_ACCESS_KEY"]),
+            session_token: first(&["AWS_SESSION_TOKEN"]),
+            role: first(&["ONCEWARD_BACKUP__S3_ROLE"]).is_some_and(|value| value == "true"),
+        }
+    }
+
+    /// The library panics on values that don't fit into a URL or a header, so they are checked here.
+    fn builder(&self) -> Result<AmazonS3Builder, &'static str> {
+        let is_printable = |text: &String| text.bytes().all(|byte| byte.is_ascii_graphic());
+        if !self.access_key_id.iter().chain(&self.session_token).all(is_printable) {
+            return Err("AWS_ACCESS_KEY_ID or AWS_SESSION_TOKEN has a space or a character that is not ASCII");
+        }
+        let mut builder = match (&self.access_key_id, &self.secret_access_key) {
+            (Some(id), Some(secret)) => AmazonS3Builder::new().with_access_key_id(id).with_secret_access_key(secret),
+            (None, None) if self.role => AmazonS3Builder::from_env(),
+            // Without this, the library would ask the machine's metadata service.
+            _ => {
+                return Err("there are no credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or \
+                            ONCEWARD_BACKUP__S3_ROLE=true for the role of this pod or machine");
+            }
+        };
+        if let Some(token) = &self.session_token {
+            builder = builder.with_token(token);
+        }
+        if let Some(region) = &self.region {
+            builder = builder.with_region(Some(region).filter(|it| is_name(it)).ok_or("the region is no name")?);
+        }
+        if let Some(endpoint) = &self.endpoint {
+            let url = Url::parse(endpoint).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
+            let url = url.filter(|url| url.as_str().parse::<hyper::Uri>().is_ok());
+            builder = builder.with_endpoint(url.ok_or("the endpoint must be a URL like https://s3.example.com:9000")?);
+        }
+        Ok(builder)
+    }
+}
+
+fn is_name(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte))
+}
+
+#[derive(Clone)]
+pub(super) struct Bucket {
+    store: AmazonS3,
+    name: String,
+    prefix: Path,
+}
+
+impl Bucket {
+    /// `location` is `bucket` or `bucket/prefix`.
+    pub(super) fn open(location: &str, s3: &S3) -> Result<Bucket, Error> {
+        let refused = |why: &dyn std::fmt::Display| Error::Refused(format!("s3://{location}: {why}"));
+        let (name, prefix) = location.split_once('/').unwrap_or((location, ""));
+        if !is_name(name) {
+            return Err(refused(&"it must be like s3://bucket/prefix"));
+        }
+        let prefix = Path::parse(prefix).map_err(|error| refused(&error))?;
+        let builder = s3.builder().map_err(|why| refused(&why))?.with_bucket_name(name);
+        let connector = Connector::new(s3.ca.as_deref()).map_err(|why| refused(&why))?;
+        let retry = RetryConfig { max_retries: 1_000, retry_timeout: RETRY_TIMEOUT, ..RetryConfig::default() };
+        // Not every store has the call that deletes several objects.
+        let builder = builder.with_http_connector(connector).with_retry(retry).with_disable_bulk_delete(true);
+        Ok(Bucket { store: builder.build().map_err(|error| refused(&error))?, name: name.to_owned(), prefix })
+    }
+
+    fn path(&self, parts: &[&str]) -> Path {
+        parts.iter().filter(|part| !part.is_empty()).fold(self.prefix.clone(), |path, part| path.join(*part))
+    }
+
+    fn failed(&self, path: &Path, error: object_store::Error) -> Error {
+        Error::Store { place: format!("s3://{}/{path}", self.name), detail: error.to_string() }
+    }
+}
+
+#[async_trait]
+impl Files for Bucket {
+    async fn list(&self, folder: &str) -> Result<Contents, Error> {
+        let path = self.path(&[folder]);
+        let listed = self.store.list_with_delimiter(Some(&path)).await.map_err(|error| self.failed(&path, error))?;
+        let name = |path: &Path| path.filename().map(str::to_owned);
+        Ok(Contents {
+            folders: listed.common_prefixes.iter().filter_map(name).collect(),
+            files: listed.objects.iter().filter_map(|object| Some((name(&object.location)?, object.size))).collect(),
+        })
+    }
+
+    async fn read(&self, folder: &str, name: &str) -> Result<Option<Parts>, Error> {
+        let (path, bucket) = (self.path(&[folder, name]), self.clone());
+        match self.store.get(&path).await {
+            Ok(object) => Ok(Some(object.into_stream().map_err(move |error| bucket.failed(&path, error)).boxed())),
+            Err(object_store::Error::NotFound { .. }) => Ok(None),
+            Err(error) => Err(self.failed(&path, error)),
+        }
+    }
+
+    async fn create(&self, folder: &str, name: &str) -> Result<Box<dyn NewFile>, Error> {
+        let path = self.path(&[folder, name]);
+        Ok(Box::new(Upload { bucket: self.clone(), path, unsent: Vec::new(), unsent_bytes: 0, multipart: None }))
+    }
+
+    async fn remove(&self, folder: &str, name: &str) -> Result<(), Error> {
+        let path = self.path(&[folder, name]);
+        match self.store.delete(&path).await {
+            Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
+            Err(error) => Err(self.failed(&path, error)),
+        }
+    }
+}
+
+struct Upload {
+    bucket: Bucket,
+    path: Path,
+    unsent: Vec<Bytes>,
+    unsent_bytes: usize,
+    /// A file that is smaller than a part needs none.
+    multipart: Option<Box<dyn MultipartUpload>>,
+}
+
+impl Upload {
+    fn take_unsent(&mut self) -> PutPayload {
+        self.unsent_bytes = 0;
+        mem::take(&mut self.unsent).into_iter().collect()
+    }
+
+    async fn send_part(&mut self) -> object_store::Result<()> {
+        let part = self.take_unsent();
+        let multipart = match &mut self.multipart {
+            Some(multipart) => multipart,
+            none => none.insert(self.bucket.store.put_multipart(&self.path).await?),
+        };
+        multipart.put_part(part).await
+    }
+
+    async fn send_rest(&mut self) -> object_store::Result<()> {
+        let (is_empty, rest) = (self.unsent_bytes == 0, self.take_unsent());
+        let Some(multipart) = &mut self.multipart else {
+            return self.bucket.store.put(&self.path, rest).await.map(drop);
+        };
+        if !is_empty {
+            multipart.put_part(rest).await?;
+        }
+        multipart.complete().await?;
+        self.multipart = None;
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl NewFile for Upload {
+    async fn write(&mut self, mut bytes: Bytes) -> Result<(), Error> {
+        while !bytes.is_empty() {
+            // Some stores want all parts but the last to have the same size.
+            let fitting = bytes.split_to(bytes.len().min(PART_BYTES - self.unsent_bytes));
+            self.unsent_bytes += fitting.len();
+            self.unsent.push(fitting);
+            if self.unsent_bytes == PART_BYTES {
+                self.send_part().await.map_err(|error| self.bucket.failed(&self.path, error))?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn finish(mut self: Box<Self>) -> Result<(), Error> {
+        self.send_rest().await.map_err(|error| self.bucket.failed(&self.path, error))
+    }
+}
+
+impl Drop for Upload {
+    /// A store keeps the parts of an upload until it is completed or aborted.
+    fn drop(&mut self) {
+        if let (Some(mut multipart), Ok(runtime)) = (self.multipart.take(), Handle::try_current()) {
+            runtime.spawn(async move { multipart.abort().await });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Opening sends nothing, so a broken guard can't reach any address from here.
+    #[test]
+    fn a_bucket_is_refused_without_both_keys_and_with_values_that_fit_no_request() {
+        let text = |text: &str| Some(text.to_owned());
+        let good = S3 { access_key_id: text("id"), secret_access_key: text("secret"), ..S3::default() };
+        assert!(Bucket::open("bucket/a/b/", &good).is_ok());
+        for (location, s3, cause) in [
+            ("bucket", S3::default(), "there are no credentials"),
+            ("bucket", S3 { secret_access_key: None, role: true, ..good.clone() }, "there are no credentials"),
+            ("bucket", S3 { session_token: text("a\nb"), ..good.clone() }, "AWS_SESSION_TOKEN"),
+            ("bucket", S3 { region: text("a b"), ..good.clone() }, "region"),
+            ("bucket", S3 { endpoint: text("127.0.0.1:9000"), ..good.clone() }, "endpoint"),
+            ("bucket", S3 { ca: Some("no-such-file".into()), ..good.clone() }, "no-such-file"),
+            ("/prefix", good.clone(), "s3://bucket/prefix"),
+            ("bucket/../other", good.clone(), "illegal"),
+        ] {
+            let refusal = Bucket::open(location, &s3).err().map(|error| error.to_string()).unwrap_or_default();
+            assert!(refusal.contains(cause), "{cause}: {refusal}");
+        }
+    }
+}

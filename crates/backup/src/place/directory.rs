@@ -1,0 +1,130 @@
+//! Backups in a directory. Only their owner may read them.
+
+use std::{
+    io::{self, ErrorKind},
+    path::{Path, PathBuf},
+};
+
+use async_trait::async_trait;
+use bytes::{Bytes, BytesMut};
+use futures::{StreamExt, stream};
+use tokio::{
+    fs::{self, DirBuilder, File},
+    io::{AsyncReadExt, AsyncWriteExt},
+};
+
+use super::{Contents, Files, NewFile, Parts};
+use crate::Error;
+
+const READ_BYTES: usize = 1 << 20;
+/// A file is synced after this many bytes. One large sync would delay the log of a node on the same disk.
+const SYNC_BYTES: usize = 4 << 20;
+
+pub(super) struct Directory(pub PathBuf);
+
+fn failed(path: &Path) -> impl Fn(io::Error) -> Error + '_ {
+    move |error| Error::Store { place: path.display().to_string(), detail: error.to_string() }
+}
+
+/// A backup may be deleted while somebody looks at it.
+fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+async fn sync_directory(path: &Path) -> io::Result<()> {
+    File::open(if path.as_os_str().is_empty() { Path::new(".") } else { path }).await?.sync_all().await
+}
+
+/// Makes a directory and those above it, durably.
+async fn make_directory(path: &Path) -> io::Result<()> {
+    let missing = path.ancestors().take_while(|above| !above.as_os_str().is_empty() && !above.exists()).count();
+    DirBuilder::new().recursive(true).mode(0o700).create(path).await?;
+    let changed: Vec<&Path> = path.ancestors().skip(1).take(missing).collect();
+    for directory in changed {
+        sync_directory(directory).await?;
+    }
+    Ok(())
+}
+
+#[async_trait]
+impl Files for Directory {
+    async fn list(&self, folder: &str) -> Result<Contents, Error> {
+        let (path, mut contents) = (self.0.join(folder), Contents::default());
+        let Some(mut entries) = if_found(fs::read_dir(&path).await).map_err(failed(&path))? else {
+            return Ok(contents);
+        };
+        while let Some(entry) = entries.next_entry().await.map_err(failed(&path))? {
+            let metadata = if_found(fs::metadata(entry.path()).await).map_err(failed(&path))?;
+            match (entry.file_name().into_string(), metadata) {
+                (Ok(name), Some(metadata)) if metadata.is_dir() => contents.folders.push(name),
+                (Ok(name), Some(metadata)) => _ = contents.files.insert(name, metadata.len()),
+                _ => {}
+            }
+        }
+        Ok(contents)
+    }
+
+    async fn read(&self, folder: &str, name: &str) -> Result<Option<Parts>, Error> {
+        let path = self.0.join(folder).join(name);
+        let Some(file) = if_found(File::open(&path).await).map_err(failed(&path))? else { return Ok(None) };
+        let parts = stream::try_unfold((file, path), |(mut file, path)| async move {
+            let mut part = BytesMut::with_capacity(READ_BYTES);
+            let read = file.read_buf(&mut part).await.map_err(failed(&path))?;
+            Ok::<_, Error>((read > 0).then(|| (part.freeze(), (file, path))))
+        });
+        Ok(Some(parts.boxed()))
+    }
+
+    async fn create(&self, folder: &str, name: &str) -> Result<Box<dyn NewFile>, Error> {
+        let folder = self.0.join(folder);
+        make_directory(&folder).await.map_err(failed(&folder))?;
+        let (part, path) = (folder.join(format!("{name}.part")), folder.join(name));
+        let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&part).await;
+        let file = file.map_err(failed(&part))?;
+        Ok(Box::new(PartFile { file, folder, part, path, unsynced_bytes: 0 }))
+    }
+
+    async fn remove(&self, folder: &str, name: &str) -> Result<(), Error> {
+        let folder = self.0.join(folder);
+        let path = folder.join(name);
+        if_found(fs::remove_file(&path).await).map_err(failed(&path))?;
+        // This fails while the folder has other files.
+        if fs::remove_dir(&folder).await.is_err() {
+            if_found(sync_directory(&folder).await).map_err(failed(&folder))?;
+        }
+        Ok(())
+    }
+}
+
+struct PartFile {
+    file: File,
+    folder: PathBuf,
+    /// The file has this name until it is finished.
+    part: PathBuf,
+    path: PathBuf,
+    unsynced_bytes: usize,
+}
+
+#[async_trait]
+impl NewFile for PartFile {
+    async fn write(&mut self, bytes: Bytes) -> Result<(), Error> {
+        self.file.write_all(&bytes).await.map_err(failed(&self.part))?;
+        // Tokio writes in the background, and a sync would not report that write's error.
+        self.file.flush().await.map_err(failed(&self.part))?;
+        self.unsynced_bytes += bytes.len();
+        if self.unsynced_bytes >= SYNC_BYTES {
+            self.unsynced_bytes = 0;
+            self.file.sync_data().await.map_err(failed(&self.part))?;
+        }
+        Ok(())
+    }
+
+    async fn finish(self: Box<Self>) -> Result<(), Error> {
+        self.file.sync_all().await.map_err(failed(&self.part))?;
+        fs::rename(&self.part, &self.path).await.map_err(failed(&self.path))?;
+        sync_directory(&self.folder).await.map_err(failed(&self.folder))
+    }
+}

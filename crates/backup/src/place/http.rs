@@ -1,0 +1,90 @@
+//! The HTTP client through which the S3 library sends its requests.
+
+use std::{error::Error, io, iter::successors, path::Path, sync::Arc, time::Duration};
+
+use async_trait::async_trait;
+use futures::stream;
+use http_body_util::{BodyExt, StreamBody};
+use hyper::body::Incoming;
+use hyper_rustls::HttpsConnector;
+use hyper_util::{
+    client::legacy::{Client, connect},
+    rt::TokioExecutor,
+};
+use object_store::{
+    ClientOptions,
+    client::{
+        HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody, HttpResponse,
+        HttpResponseBody, HttpService,
+    },
+};
+use tokio::time::timeout;
+use tokio_rustls::rustls::{
+    ClientConfig, RootCertStore,
+    crypto::ring,
+    pki_types::{CertificateDer, pem::PemObject},
+};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// A store has this long to take a request and begin its answer, and again for each further part of the answer.
+const SILENCE_MAX: Duration = Duration::from_secs(60);
+
+#[derive(Debug, Clone)]
+pub(super) struct Connector(Client<HttpsConnector<connect::HttpConnector>, HttpRequestBody>);
+
+impl Connector {
+    /// The client trusts the public CAs, and those in the file `ca`.
+    pub(super) fn new(ca: Option<&Path>) -> Result<Connector, String> {
+        let mut roots = RootCertStore { roots: webpki_roots::TLS_SERVER_ROOTS.to_vec() };
+        if let Some(ca) = ca {
+            let failed = |error: &dyn Error| format!("{}: {error}", ca.display());
+            for certificate in CertificateDer::pem_file_iter(ca).map_err(|error| failed(&error))? {
+                roots.add(certificate.map_err(|error| failed(&error))?).map_err(|error| failed(&error))?;
+            }
+        }
+        let tls = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+            .with_safe_default_protocol_versions()
+            .expect("ring supports the default versions")
+            .with_root_certificates(roots)
+            .with_no_client_auth();
+        let mut tcp = connect::HttpConnector::new();
+        tcp.enforce_http(false);
+        tcp.set_nodelay(true);
+        tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
+        Ok(Connector(Client::builder(TokioExecutor::new()).build(HttpsConnector::from((tcp, tls)))))
+    }
+}
+
+impl HttpConnector for Connector {
+    fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
+        Ok(HttpClient::new(self.clone()))
+    }
+}
+
+#[async_trait]
+impl HttpService for Connector {
+    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let answer = timeout(SILENCE_MAX, self.0.request(request)).await;
+        let answer = answer.map_err(|error| failure(HttpErrorKind::Timeout, &error))?;
+        // The library repeats requests after errors of both kinds, and all of ours are safe to repeat.
+        let answer = answer.map_err(|error| {
+            failure(if error.is_connect() { HttpErrorKind::Connect } else { HttpErrorKind::Request }, &error)
+        })?;
+        Ok(answer.map(timed))
+    }
+}
+
+fn timed(body: Incoming) -> HttpResponseBody {
+    HttpResponseBody::new(StreamBody::new(stream::try_unfold(body, |mut body| async move {
+        let frame =
+            timeout(SILENCE_MAX, body.frame()).await.map_err(|error| failure(HttpErrorKind::Timeout, &error))?;
+        let frame = frame.transpose().map_err(|error| failure(HttpErrorKind::Interrupted, &error))?;
+        Ok::<_, HttpError>(frame.map(|frame| (frame, body)))
+    })))
+}
+
+/// The client's own message lacks the causes.
+fn failure(kind: HttpErrorKind, error: &(dyn Error + 'static)) -> HttpError {
+    let causes: Vec<String> = successors(Some(error), |&error| error.source()).map(ToString::to_string).collect();
+    HttpError::new(kind, io::Error::other(causes.join(": ")))
+}

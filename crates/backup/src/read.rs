@@ -1,0 +1,97 @@
+//! Reads the shards of a backup, and checks them against its manifest.
+
+use bytes::Bytes;
+use futures::TryStreamExt;
+use onceward_core::cluster::ShardId;
+use onceward_storage::SnapshotReader;
+use sha2::{Digest, Sha256};
+
+use crate::{Error, Manifest, Place, ShardFile, manifest::hex, name, place::Parts};
+
+/// A backup whose manifest is sound. Its files are checked when they are read.
+pub struct Backup {
+    pub manifest: Manifest,
+    pub(crate) place: Place,
+    pub(crate) folder: String,
+}
+
+impl Backup {
+    /// Reads all files, and checks their sizes, checksums and hashes.
+    pub async fn verify(&self) -> Result<(), Error> {
+        for file in &self.manifest.shards {
+            let mut pieces = self.pieces(file.shard).await?;
+            while pieces.next().await?.is_some() {}
+        }
+        Ok(())
+    }
+
+    /// Opens the file of a shard.
+    pub async fn pieces(&self, shard: ShardId) -> Result<Pieces, Error> {
+        let (backup, name) = (self.place.show(&self.folder), name::shard_file(shard));
+        let expected = self.manifest.shards.get(usize::from(shard.0)).cloned();
+        let (Some(expected), Some(parts)) = (expected, self.place.files.read(&self.folder, &name).await?) else {
+            return Err(Error::CutOff { backup, detail: format!("{name} is missing") });
+        };
+        Ok(Pieces { backup, expected, parts, reader: SnapshotReader::new(shard), sha256: Sha256::new(), bytes: 0 })
+    }
+}
+
+/// The pieces of one shard's snapshot. Only a few of them are in memory at a time.
+pub struct Pieces {
+    backup: String,
+    expected: ShardFile,
+    parts: Parts,
+    reader: SnapshotReader,
+    sha256: Sha256,
+    bytes: u64,
+}
+
+impl Pieces {
+    /// Returns the header, the chunks, the footer and then `None`. The footer comes only if the whole file is what the
+    /// manifest names.
+    pub async fn next(&mut self) -> Result<Option<Bytes>, Error> {
+        while self.reader.whole().is_none() {
+            let Some(piece) = self.reader.next_piece(|_, _, _| Ok(())).map_err(|why| self.damaged(&why))? else {
+                if !self.read_more().await? {
+                    return Err(self.ends_early());
+                }
+                continue;
+            };
+            if let Some((rows, hash)) = self.reader.whole() {
+                self.read_more().await?;
+                let ShardFile { bytes, sha256, .. } = &self.expected;
+                if (self.bytes, &hex(&self.sha256.clone().finalize())) != (*bytes, sha256) {
+                    return Err(self.damaged("its size or checksum is not the one in the manifest"));
+                }
+                if (rows, &hash.to_string()) != (self.expected.rows, &self.expected.hash) {
+                    return Err(self.damaged("its rows are not those that the manifest names"));
+                }
+            }
+            return Ok(Some(piece));
+        }
+        Ok(None)
+    }
+
+    /// Returns false at the end of the file.
+    async fn read_more(&mut self) -> Result<bool, Error> {
+        let Some(part) = self.parts.try_next().await? else { return Ok(false) };
+        self.bytes += part.len() as u64;
+        self.sha256.update(&part);
+        self.reader.push(&part);
+        Ok(true)
+    }
+
+    fn ends_early(&self) -> Error {
+        let ShardFile { shard, bytes, .. } = self.expected;
+        if self.bytes >= bytes {
+            return self.damaged("a piece is longer than the file");
+        }
+        let detail = format!("{} has {} of its {bytes} bytes", name::shard_file(shard), self.bytes);
+        Error::CutOff { backup: self.backup.clone(), detail }
+    }
+
+    fn damaged(&self, why: &str) -> Error {
+        let detail = format!("{}: {why}", name::shard_file(self.expected.shard));
+        Error::Damaged { backup: self.backup.clone(), detail }
+    }
+}

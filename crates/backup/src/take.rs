@@ -1,0 +1,202 @@
+//! Takes a backup: the data shards one after the other, then the system shard, then the manifest.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::{TryStreamExt, stream::BoxStream};
+use onceward_core::{
+    backup::Secrets,
+    cluster::{DATA_SHARDS_MAX, ShardId},
+    format::Format,
+};
+use onceward_storage::SnapshotReader;
+use sha2::{Digest, Sha256};
+use tokio::time::{Instant, sleep, timeout};
+use tracing::warn;
+
+use crate::{
+    Error, Manifest, Place, ShardFile,
+    manifest::{hex, is_cluster_id},
+    name,
+};
+
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// A backup that failed tries to remove its files for this long.
+const CLEAN_UP_MAX: Duration = Duration::from_secs(5);
+
+/// The cluster that is backed up. A call that fails with [`Error::Unavailable`] is repeated.
+#[async_trait]
+pub trait Source: Sync {
+    async fn cluster(&self) -> Result<Cluster, Error>;
+    /// Begins to read a shard, with everything that was acknowledged before the call.
+    async fn shard(&self, shard: ShardId) -> Result<ShardStream, Error>;
+    /// Tells the cluster that this backup is stored.
+    async fn note(&self, manifest: &Manifest) -> Result<(), Error>;
+}
+
+#[derive(Debug, Clone, serde::Deserialize)]
+pub struct Cluster {
+    pub cluster_id: String,
+    pub format: Format,
+    pub data_shards: u16,
+    /// The wall clock of a node.
+    pub now_ms: u64,
+}
+
+pub struct ShardStream {
+    pub cluster_id: String,
+    pub term: u64,
+    pub index: u64,
+    /// The shard's snapshot, in parts of any size.
+    pub parts: BoxStream<'static, Result<Bytes, String>>,
+}
+
+pub enum Progress<'a> {
+    /// This many bytes of the shard are written.
+    Copying { shard: ShardId, bytes: u64 },
+    /// `done` of `all` shards are stored now.
+    Stored { file: &'a ShardFile, done: usize, all: usize },
+    /// A step has failed, and begins again.
+    Retrying(&'a Error),
+}
+
+pub struct Plan<'a> {
+    pub source: &'a dyn Source,
+    pub place: &'a Place,
+    pub scheduled: bool,
+    /// A step is repeated for this long after its first failure, while the cluster is unavailable.
+    pub patience: Duration,
+    pub progress: &'a (dyn Fn(Progress<'_>) + Sync),
+}
+
+/// Takes a backup, unless `stop` ends first. A backup that fails or is stopped removes its files if it can.
+pub async fn take(plan: &Plan<'_>, stop: impl Future<Output = ()>) -> Result<Manifest, Error> {
+    let mut stop = std::pin::pin!(stop);
+    let stopped = || Error::Refused("the backup was stopped before its end".to_owned());
+    let cluster = tokio::select! {
+        cluster = plan.patiently(|| plan.source.cluster()) => cluster?,
+        () = &mut stop => return Err(stopped()),
+    };
+    check(&cluster)?;
+    let random = getrandom::u32().map_err(|error| Error::Refused(format!("no random numbers: {error}")))?;
+    let id = name::new_id(cluster.now_ms, &cluster.cluster_id, random);
+    let written = tokio::select! {
+        written = plan.write(&cluster, &id) => written,
+        () = &mut stop => Err(stopped()),
+    };
+    if written.is_err() {
+        // What stays has no manifest, or is a whole backup.
+        let _ = timeout(CLEAN_UP_MAX, plan.place.delete(&id)).await;
+    }
+    let manifest = written?;
+    let noted = tokio::select! {
+        biased;
+        noted = plan.patiently(|| plan.source.note(&manifest)) => noted,
+        () = &mut stop => Err(Error::Refused("the command was stopped".to_owned())),
+    };
+    let unnoted = |error| format!("{} is complete, but the cluster has not noted it: {error}", plan.place.show(&id));
+    noted.map(|()| manifest).map_err(|error| Error::Unavailable(unnoted(error)))
+}
+
+fn check(cluster: &Cluster) -> Result<(), Error> {
+    if cluster.format > Format::NEWEST {
+        return Err(Error::Refused(format!(
+            "the cluster has format {}, and this program knows formats up to {}: use the version that the nodes run",
+            cluster.format,
+            Format::NEWEST
+        )));
+    }
+    let is_possible = is_cluster_id(&cluster.cluster_id) && (1..=DATA_SHARDS_MAX).contains(&cluster.data_shards);
+    if is_possible { Ok(()) } else { Err(Error::Refused("the answer describes no cluster of Onceward".to_owned())) }
+}
+
+impl Plan<'_> {
+    async fn write(&self, cluster: &Cluster, id: &str) -> Result<Manifest, Error> {
+        let began = Instant::now();
+        // A place that can't be listed ends the backup before a shard is read. One that refuses deletions doesn't.
+        self.place.files.list("").await?;
+        if let Err(error) = self.place.sweep(&cluster.cluster_id, cluster.now_ms).await {
+            warn!(%error, "the files of interrupted backups were not removed");
+        }
+        let (mut shards, mut secrets) = (Vec::new(), Secrets::default());
+        for shard in (1..=cluster.data_shards).chain([0]).map(ShardId) {
+            let (file, found) = self.patiently(|| self.copy(cluster, id, shard)).await?;
+            let (done, all) = (shards.len() + 1, usize::from(cluster.data_shards) + 1);
+            (self.progress)(Progress::Stored { file: &file, done, all });
+            shards.push(file);
+            secrets.key_ids.extend(found.key_ids);
+            secrets.clear += found.clear;
+        }
+        shards.rotate_right(1);
+        if self.patiently(|| self.source.cluster()).await?.format != cluster.format {
+            return Err(Error::Refused("the cluster's format rose during the backup: take another".to_owned()));
+        }
+        let manifest = Manifest {
+            format: cluster.format,
+            id: id.to_owned(),
+            cluster_id: cluster.cluster_id.clone(),
+            data_shards: cluster.data_shards,
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            began_ms: cluster.now_ms,
+            ended_ms: cluster.now_ms.saturating_add(began.elapsed().as_millis() as u64),
+            scheduled: self.scheduled,
+            key_ids: secrets.key_ids,
+            clear_secrets: secrets.clear,
+            shards,
+        };
+        if !self.place.has_files(id, &manifest).await? {
+            let detail = "files of the backup were removed or changed while it was taken".to_owned();
+            return Err(Error::Store { place: self.place.show(id), detail });
+        }
+        let mut file = self.place.files.create(id, name::MANIFEST).await?;
+        file.write(manifest.encode().into()).await?;
+        file.finish().await?;
+        Ok(manifest)
+    }
+
+    /// Copies a shard into its file. Each piece is checked on its way, so the file is finished only if it is whole.
+    async fn copy(&self, cluster: &Cluster, id: &str, shard: ShardId) -> Result<(ShardFile, Secrets), Error> {
+        let ShardStream { cluster_id, term, index, mut parts } = self.source.shard(shard).await?;
+        if cluster_id != cluster.cluster_id {
+            return Err(Error::Refused("the nodes that were asked belong to different clusters".to_owned()));
+        }
+        let broken = |why: String| Error::Unavailable(format!("shard {shard} did not arrive whole: {why}"));
+        let mut file = self.place.files.create(id, &name::shard_file(shard)).await?;
+        let (mut reader, mut secrets) = (SnapshotReader::new(shard), Secrets::default());
+        let (mut sha256, mut bytes) = (Sha256::new(), 0);
+        loop {
+            let piece =
+                reader.next_piece(|table, key, value| secrets.note(table, key, value).map_err(|e| e.to_string()));
+            let Some(piece) = piece.map_err(broken)? else {
+                let part = parts.try_next().await.map_err(broken)?;
+                reader.push(&part.ok_or_else(|| broken("the node stopped sending".to_owned()))?);
+                continue;
+            };
+            sha256.update(&piece);
+            bytes += piece.len() as u64;
+            file.write(piece).await?;
+            (self.progress)(Progress::Copying { shard, bytes });
+            if let Some((rows, hash)) = reader.whole() {
+                file.finish().await?;
+                let (hash, sha256) = (hash.to_string(), hex(&sha256.finalize()));
+                return Ok((ShardFile { shard, index, term, rows, hash, bytes, sha256 }, secrets));
+            }
+        }
+    }
+
+    async fn patiently<T, F: Future<Output = Result<T, Error>>>(&self, step: impl Fn() -> F) -> Result<T, Error> {
+        let mut first_failure = None;
+        loop {
+            match step().await {
+                Err(error @ Error::Unavailable(_))
+                    if first_failure.get_or_insert_with(Instant::now).elapsed() < self.patience =>
+                {
+                    (self.progress)(Progress::Retrying(&error));
+                }
+                outcome => return outcome,
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+}

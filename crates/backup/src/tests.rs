@@ -1,0 +1,259 @@
+//! Backups of a made-up cluster in real directories.
+
+use std::{
+    fs,
+    future::pending,
+    os::unix::fs::PermissionsExt,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::{StreamExt, stream};
+use onceward_core::{
+    cluster::ShardId,
+    format::Format,
+    rows::{Rows, Table},
+};
+use onceward_storage::{MemoryStore, ShardState};
+use tempfile::TempDir;
+use tokio::sync::Notify;
+
+use crate::{Cluster, Error, Manifest, Place, Plan, S3, ShardStream, Source, take};
+
+const HOUR_MS: u64 = 3_600_000;
+
+/// What happens to the next stream of shard 2.
+#[derive(Clone, Copy)]
+enum Mishap {
+    EndsEarly,
+    FlipsABit,
+    LacksItsRows,
+    OtherCluster,
+    Hangs,
+}
+
+#[derive(Default)]
+struct Fake {
+    cluster: u128,
+    hour: u64,
+    mishaps: Mutex<Vec<Mishap>>,
+    hangs: Notify,
+    calls: Mutex<Vec<String>>,
+}
+
+fn pieces(shard: ShardId) -> Vec<Vec<u8>> {
+    let mut state = ShardState::open(Arc::new(MemoryStore::new()), shard).unwrap();
+    state.put(Table::State, Bytes::from_static(b"\xfekey"), format!("a row of shard {shard}").into());
+    state.set_applied(Bytes::from_static(b"position"));
+    state.flush().unwrap();
+    let mut pieces = Vec::new();
+    let collect = |piece, _| {
+        pieces.push(piece);
+        Ok(())
+    };
+    state.rows().freeze().unwrap().pieces(collect).unwrap();
+    pieces
+}
+
+#[async_trait]
+impl Source for Fake {
+    async fn cluster(&self) -> Result<Cluster, Error> {
+        let cluster_id = format!("{:032x}", self.cluster.reverse_bits());
+        Ok(Cluster { cluster_id, format: Format::THREE, data_shards: 2, now_ms: self.hour * HOUR_MS })
+    }
+
+    async fn shard(&self, shard: ShardId) -> Result<ShardStream, Error> {
+        self.calls.lock().unwrap().push(shard.to_string());
+        let (mut cluster_id, mut pieces) = (self.cluster().await?.cluster_id, pieces(shard));
+        let mishap = if shard.0 == 2 { self.mishaps.lock().unwrap().pop() } else { None };
+        match mishap {
+            Some(Mishap::EndsEarly) => _ = pieces.pop(),
+            Some(Mishap::FlipsABit) => pieces[1][12] ^= 1,
+            Some(Mishap::LacksItsRows) => _ = pieces.remove(1),
+            Some(Mishap::OtherCluster) => cluster_id = "f".repeat(32),
+            Some(Mishap::Hangs) => {
+                self.hangs.notify_one();
+                pending().await
+            }
+            None => {}
+        }
+        let parts: Vec<_> = pieces.concat().chunks(7).map(|part| Ok(Bytes::copy_from_slice(part))).collect();
+        Ok(ShardStream { cluster_id, term: 2, index: 40, parts: stream::iter(parts).boxed() })
+    }
+
+    async fn note(&self, _: &Manifest) -> Result<(), Error> {
+        self.calls.lock().unwrap().push("note".to_owned());
+        Ok(())
+    }
+}
+
+struct Store {
+    dir: PathBuf,
+    place: Place,
+    _temporary: TempDir,
+}
+
+impl Store {
+    fn new() -> Store {
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = temporary.path().join("not/there/yet");
+        Store { place: open(&dir), dir, _temporary: temporary }
+    }
+
+    fn plan<'a>(&'a self, source: &'a Fake) -> Plan<'a> {
+        Plan { source, place: &self.place, scheduled: true, patience: Duration::MAX, progress: &|_| {} }
+    }
+
+    async fn take(&self, cluster: u128, hour: u64) -> Manifest {
+        take(&self.plan(&Fake { cluster, hour, ..Fake::default() }), pending()).await.unwrap()
+    }
+
+    fn file(&self, of: &Manifest, name: &str) -> PathBuf {
+        self.dir.join(&of.id).join(name)
+    }
+
+    async fn ids(&self) -> Vec<String> {
+        self.place.list().await.unwrap().iter().map(|listed| listed.id().to_owned()).collect()
+    }
+
+    async fn verify(&self, id: Option<&str>) -> Result<Manifest, Error> {
+        let backup = self.place.choose(id).await?;
+        backup.verify().await.map(|()| backup.manifest)
+    }
+
+    async fn refusal(&self, id: Option<&str>) -> String {
+        self.verify(id).await.unwrap_err().to_string()
+    }
+}
+
+fn open(dir: &Path) -> Place {
+    Place::open(dir.to_str().unwrap(), &S3::default()).unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shard_that_arrives_broken_is_read_again_and_the_system_shard_comes_last() {
+    let store = Store::new();
+    let mishaps = vec![Mishap::EndsEarly, Mishap::FlipsABit, Mishap::LacksItsRows].into();
+    let source = Fake { mishaps, ..Fake::default() };
+    let manifest = take(&store.plan(&source), pending()).await.unwrap();
+    assert_eq!(source.calls.lock().unwrap().join(" "), "1 2 2 2 2 0 note");
+
+    // The backup's own folder is a place, too.
+    let backup = open(&store.dir.join(&manifest.id)).choose(None).await.unwrap();
+    assert_eq!(backup.manifest, manifest);
+    for shard in (0..=2).map(ShardId) {
+        let mut read = backup.pieces(shard).await.unwrap();
+        for piece in pieces(shard) {
+            assert_eq!(read.next().await.unwrap().unwrap(), piece);
+        }
+        assert_eq!(read.next().await, Ok(None));
+    }
+    let mode = |name| fs::metadata(store.file(&manifest, name)).unwrap().permissions().mode() & 0o777;
+    assert_eq!(["", "manifest.json", "shard-01.rows"].map(mode), [0o700, 0o600, 0o600]);
+}
+
+#[tokio::test]
+async fn a_backup_that_fails_or_is_stopped_leaves_nothing_and_disturbs_no_other() {
+    let store = Store::new();
+    for (mishap, cause) in [(Mishap::EndsEarly, "stopped sending"), (Mishap::OtherCluster, "different clusters")] {
+        let source = Fake { mishaps: vec![mishap].into(), ..Fake::default() };
+        let error = take(&Plan { patience: Duration::ZERO, ..store.plan(&source) }, pending()).await.unwrap_err();
+        assert!(error.to_string().contains(cause), "{error}");
+        assert_eq!(source.calls.lock().unwrap().join(" "), "1 2");
+        assert_eq!(fs::read_dir(&store.dir).unwrap().count(), 0);
+    }
+
+    // Another backup of the same second runs from its start to its end, while this one is half done.
+    let (source, mut other) = (Fake { mishaps: vec![Mishap::Hangs].into(), ..Fake::default() }, None);
+    let stop = async {
+        source.hangs.notified().await;
+        other = Some(store.take(0, 0).await);
+        assert_eq!(store.ids().await.len(), 2);
+    };
+    assert!(take(&store.plan(&source), stop).await.unwrap_err().to_string().contains("stopped"));
+    assert_eq!(store.ids().await.len(), 1);
+    assert_eq!(store.verify(None).await.ok(), other);
+}
+
+#[tokio::test]
+async fn every_changed_missing_or_added_byte_is_noticed() {
+    let store = Store::new();
+    let manifest = store.take(1, 1).await;
+    for name in ["manifest.json", "shard-01.rows"] {
+        let file = store.file(&manifest, name);
+        let whole = fs::read(&file).unwrap();
+        let flipped = (0..whole.len()).map(|at| [&whole[..at], &[whole[at] ^ 1], &whole[at + 1..]].concat());
+        let cut = (0..whole.len()).map(|at| whole[..at].to_vec());
+        let replaced = fs::read(store.file(&manifest, "shard-02.rows")).unwrap();
+        for bytes in flipped.chain(cut).chain([[&whole[..], b" "].concat(), replaced]) {
+            fs::write(&file, &bytes).unwrap();
+            let error = store.verify(None).await.unwrap_err();
+            assert!(error.is_damage() && error.to_string().contains(name), "{error}");
+        }
+        fs::remove_file(&file).unwrap();
+        assert!(store.refusal(None).await.contains("is cut off"));
+        fs::write(&file, whole).unwrap();
+    }
+    assert_eq!(store.verify(None).await, Ok(manifest.clone()));
+
+    // These manifests are sound in themselves.
+    for (change, cause) in [
+        ((|it| it.shards[1].sha256 = it.shards[2].sha256.clone()) as fn(&mut Manifest), "checksum is not the one"),
+        (|it| it.shards[1].hash = it.shards[2].hash.clone(), "rows are not those"),
+        (|it| it.shards.swap(1, 2), "each shard once"),
+        (|it| it.format = Format(Format::NEWEST.0 + 1), "or a later one"),
+    ] {
+        let mut changed = manifest.clone();
+        change(&mut changed);
+        fs::write(store.file(&manifest, "manifest.json"), changed.encode()).unwrap();
+        assert!(store.refusal(None).await.contains(cause), "{cause}");
+    }
+}
+
+#[tokio::test]
+async fn the_newest_backup_is_chosen_unless_that_would_be_a_guess() {
+    let store = Store::new();
+    assert!(store.refusal(None).await.contains("there is no backup in"));
+    let (newer, older, cut_off) = (store.take(1, 2).await, store.take(1, 1).await, store.take(1, 3).await);
+    fs::remove_file(store.file(&cut_off, "manifest.json")).unwrap();
+    assert_eq!(store.verify(None).await, Ok(newer.clone()));
+    assert!(store.refusal(Some(&cut_off.id)).await.contains("is cut off"));
+    assert!(store.refusal(Some("../other")).await.contains("there is no backup ../other"));
+
+    fs::write(store.file(&newer, "manifest.json"), "{}").unwrap();
+    assert!(store.refusal(None).await.contains("is damaged"));
+    store.take(2, 4).await;
+    assert!(store.refusal(None).await.contains("backups of 2 clusters"));
+    assert_eq!(store.verify(Some(&older.id)).await, Ok(older));
+}
+
+#[tokio::test]
+async fn retention_counts_only_whole_scheduled_backups_of_its_own_cluster() {
+    let store = Store::new();
+    let (foreign, foreign_cut_off) = (store.take(2, 1).await, store.take(2, 2).await);
+    let source = Fake { cluster: 1, hour: 3, ..Fake::default() };
+    let by_hand = take(&Plan { scheduled: false, ..store.plan(&source) }, pending()).await.unwrap();
+    let (killed, oldest, older) = (store.take(1, 4).await, store.take(1, 5).await, store.take(1, 6).await);
+    let (broken, running) = (store.take(1, 7).await, store.take(1, 8).await);
+    for backup in [&foreign_cut_off, &killed, &running] {
+        fs::remove_file(store.file(backup, "manifest.json")).unwrap();
+    }
+    fs::write(store.file(&broken, "shard-01.rows"), "").unwrap();
+    let stay = |more: &[&Manifest]| -> Vec<String> {
+        [&[&foreign, &foreign_cut_off, &by_hand], more].concat().iter().map(|it| it.id.clone()).collect()
+    };
+
+    let newest = store.take(1, 30).await;
+    assert_eq!(store.place.prune(&newest, 2).await, Ok(vec![oldest.id]));
+    assert_eq!(store.ids().await, stay(&[&older, &broken, &running, &newest]));
+
+    // The clock was set back, and somebody keeps notes beside a backup.
+    fs::write(store.file(&newest, "notes.txt"), "").unwrap();
+    let last = store.take(1, 9).await;
+    assert_eq!(store.place.prune(&last, 1).await, Ok(vec![newest.id.clone(), older.id]));
+    assert_eq!(store.verify(Some(&last.id)).await, Ok(last));
+    assert!(store.file(&newest, "notes.txt").exists());
+}

@@ -1,0 +1,64 @@
+//! The schedule of backups: one node at a time has the turn, and only a good backup postpones the next one.
+
+use onceward_core::{
+    backup::{BackupCommand, BackupReply, GoodBackup, backups},
+    cluster::NodeId,
+    codec,
+    command::{Command, Reply},
+    system::{SystemCommand, SystemReply},
+};
+
+use crate::{golden::assert_golden, kit::Shard};
+
+const S: u64 = 1_000_000;
+
+fn turn(node: u16) -> BackupCommand {
+    BackupCommand::TakeTurn { node: NodeId(node), every_s: 100, lease_s: 10 }
+}
+
+fn note(id: &str, scheduled_by: Option<u16>) -> BackupCommand {
+    let backup = GoodBackup { id: id.to_owned(), began_ms: 1_800_000_000_000, bytes: 5_000 };
+    BackupCommand::Note { backup, scheduled_by: scheduled_by.map(NodeId) }
+}
+
+/// Returns how many seconds the sender must wait.
+fn at(shard: &mut Shard, second: u64, command: BackupCommand) -> u64 {
+    shard.now = second * S;
+    match shard.apply(Command::System(SystemCommand::Backup(command))) {
+        Reply::System(SystemReply::Backup(BackupReply::Done)) => 0,
+        Reply::System(SystemReply::Backup(BackupReply::Wait { us })) => us / S,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn a_turn_is_one_nodes_until_it_runs_out_and_the_interval_counts_from_the_start_of_a_good_backup() {
+    let shard = &mut Shard::system();
+    assert_eq!([at(shard, 10, turn(1)), at(shard, 11, turn(2))], [0, 9]);
+    assert_eq!([at(shard, 15, turn(1)), at(shard, 21, turn(2))], [0, 4], "node 1 has extended its turn");
+    assert_eq!([at(shard, 25, turn(2)), at(shard, 26, turn(1))], [0, 9], "node 1 was silent for too long");
+
+    at(shard, 27, note("late", Some(1)));
+    at(shard, 28, note("by-hand", None));
+    assert_eq!(backups(&shard.rows).unwrap().last.unwrap().id, "by-hand");
+    assert_eq!(at(shard, 30, turn(2)), 0, "neither has ended the turn or moved the schedule");
+
+    at(shard, 33, note("scheduled", Some(2)));
+    assert_eq!([at(shard, 34, turn(2)), at(shard, 35, turn(1)), at(shard, 125, turn(3))], [91, 90, 0]);
+}
+
+#[test]
+fn the_commands_and_the_row_are_as_the_golden_file_has_them() {
+    let mut shard = Shard::system();
+    let mut lines = Vec::new();
+    for (second, name, command) in
+        [(1, "turn", turn(1)), (2, "note", note("id", Some(1))), (3, "early", turn(2)), (200, "due", turn(2))]
+    {
+        shard.now = second * S;
+        let command = Command::System(SystemCommand::Backup(command));
+        lines.push((format!("{name}-command"), codec::encode(&command)));
+        lines.push((format!("{name}-reply"), codec::encode(&shard.apply(command))));
+    }
+    lines.push(("row".to_owned(), codec::encode(&backups(&shard.rows).unwrap())));
+    assert_golden("format-3/backups.txt", &lines);
+}

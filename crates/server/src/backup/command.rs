@@ -1,0 +1,136 @@
+//! `onceward backup` and `onceward backup list`.
+
+use std::{
+    io::{self, Write},
+    process::ExitCode,
+    sync::Mutex,
+    time::{Duration, Instant},
+};
+
+use clap::{Args, Subcommand};
+use onceward_backup::{Error, Listed, Place, Plan, Progress, S3, take};
+use onceward_cli::{
+    output::{print, table},
+    target::Target,
+};
+use serde_json::{Value, json};
+
+use super::{PATIENCE, clear_text_warning, remote::Remote};
+use crate::{
+    cli::runtime,
+    process::{Failure, StopSignals},
+    restore,
+};
+
+/// Progress within a shard, and retries, are printed no more often than this.
+const PROGRESS_EVERY: Duration = Duration::from_secs(2);
+
+#[derive(Args)]
+#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
+pub(crate) struct BackupArgs {
+    #[command(subcommand)]
+    command: Option<BackupCommand>,
+    /// A directory, or s3://BUCKET/PREFIX. The backup gets a folder of its own there. For S3, set AWS_ACCESS_KEY_ID,
+    /// AWS_SECRET_ACCESS_KEY, and AWS_REGION or AWS_ENDPOINT_URL.
+    #[arg(long, value_name = "PLACE", required = true)]
+    to: Option<String>,
+    /// Prints the manifest as JSON, instead of the id.
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    target: Target,
+}
+
+#[derive(Subcommand)]
+enum BackupCommand {
+    /// Lists the backups in a place, the oldest first. It reads only their manifests.
+    List {
+        /// A directory, or s3://BUCKET/PREFIX.
+        #[arg(long, value_name = "PLACE")]
+        from: String,
+        /// Prints the manifests as JSON.
+        #[arg(long)]
+        json: bool,
+    },
+    /// Restores a backup beside the cluster and compares its hashes. It delivers nothing.
+    Verify(Box<restore::VerifyArgs>),
+}
+
+fn failed(error: impl ToString) -> Failure {
+    Failure::Start(error.to_string())
+}
+
+pub(crate) fn run(BackupArgs { command, to, json, target }: BackupArgs) -> Result<ExitCode, Failure> {
+    let text = match command {
+        Some(BackupCommand::Verify(args)) => return restore::verify(*args),
+        Some(BackupCommand::List { from, json }) => runtime()?.block_on(list(&from, json)).map_err(failed)?,
+        None => runtime()?.block_on(back_up(&to.unwrap_or_default(), json, target))?,
+    };
+    print(&text).map(|()| ExitCode::SUCCESS).map_err(failed)
+}
+
+/// Standard error may be a file on the disk that is full.
+fn tell(line: &str) {
+    let _ = writeln!(io::stderr(), "{line}");
+}
+
+async fn back_up(to: &str, json: bool, target: Target) -> Result<String, Failure> {
+    let place = Place::open(to, &S3::from_env()).map_err(failed)?;
+    let source = Remote::new(target.client().map_err(failed)?);
+    let told_at = Mutex::new(Instant::now());
+    let progress = |progress: Progress<'_>| {
+        let Ok(mut told_at) = told_at.lock() else { return };
+        tell(&match progress {
+            Progress::Stored { file, done, all } => {
+                format!("{done}/{all}: shard {} has {} rows in {}", file.shard, file.rows, size(file.bytes))
+            }
+            _ if told_at.elapsed() < PROGRESS_EVERY => return,
+            Progress::Copying { shard, bytes } => format!("shard {shard}: {} so far", size(bytes)),
+            Progress::Retrying(error) => format!("trying again: {error}"),
+        });
+        *told_at = Instant::now();
+    };
+    let mut signals = StopSignals::new().map_err(failed)?;
+    let plan = Plan { source: &source, place: &place, scheduled: false, patience: PATIENCE, progress: &progress };
+    let manifest = take(&plan, signals.next()).await.map_err(failed)?;
+    let (location, began) = (place.show(&manifest.id), manifest.began());
+    tell(&format!("{location} has everything from before {began}, in {}.", size(manifest.bytes())));
+    if !manifest.key_ids.is_empty() {
+        let ids: Vec<String> = manifest.key_ids.iter().map(u32::to_string).collect();
+        tell(&format!("A restore needs these webhooks.keys, which are not in the backup: {}.", ids.join(", ")));
+    }
+    if let Some(warning) = clear_text_warning(&manifest) {
+        tell(&format!("onceward: warning: {warning}"));
+    }
+    Ok(if json { json!(manifest).to_string() } else { manifest.id })
+}
+
+async fn list(from: &str, json: bool) -> Result<String, Error> {
+    let listed = Place::open(from, &S3::from_env())?.list().await?;
+    let state = |listed: &Listed| match &listed.manifest {
+        Ok(_) => "complete",
+        Err(Error::CutOff { .. }) => "incomplete",
+        Err(Error::Damaged { .. }) => "damaged",
+        Err(_) => "too_new",
+    };
+    if json {
+        let entry = |it: &Listed| json!({ "id": it.id(), "state": state(it), "manifest": it.manifest.as_ref().ok() });
+        return Ok(listed.iter().map(entry).collect::<Value>().to_string());
+    }
+    let rows = listed.iter().map(|it| {
+        let [began, size, taken] = it.manifest.as_ref().map_or_else(
+            |_| Default::default(),
+            |it| [it.began(), size(it.bytes()), if it.scheduled { "schedule" } else { "command" }.to_owned()],
+        );
+        [it.id().to_owned(), state(it).to_owned(), began, size, taken]
+    });
+    Ok(table(["ID", "STATE", "BEGAN", "SIZE", "TAKEN BY"], rows))
+}
+
+fn size(bytes: u64) -> String {
+    match bytes {
+        0..1_000_000 => format!("{} kB", bytes.div_ceil(1_000)),
+        1_000_000..1_000_000_000 => format!("{:.1} MB", bytes as f64 / 1e6),
+        _ => format!("{:.2} GB", bytes as f64 / 1e9),
+    }
+}

@@ -1,0 +1,34 @@
+//! Takes backups: on a person's [`command`] through the HTTP API ([`remote`]), or by the [`schedule`] of the settings.
+
+pub(crate) mod command;
+mod remote;
+pub(crate) mod schedule;
+
+use std::time::Duration;
+
+use onceward_backup::{Manifest, S3};
+use onceward_settings::BackupSettings;
+
+/// A backup waits this long for a shard that is unavailable. An election takes a second or two.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+/// Returns the way to the store: the settings, and the environment for what they lack.
+pub(crate) fn s3(settings: &BackupSettings) -> S3 {
+    let environment = S3::from_env();
+    S3 {
+        endpoint: settings.s3_endpoint.clone().or(environment.endpoint),
+        region: settings.s3_region.clone().or(environment.region),
+        ca: settings.s3_ca.clone().or(environment.ca),
+        role: settings.s3_role,
+        ..environment
+    }
+}
+
+fn clear_text_warning(manifest: &Manifest) -> Option<String> {
+    (manifest.clear_secrets > 0).then(|| {
+        format!(
+            "the backup has secrets of webhook endpoints in clear text ({} in all): set webhooks.keys, and run `onceward reencrypt`",
+            manifest.clear_secrets
+        )
+    })
+}

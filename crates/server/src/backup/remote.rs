@@ -1,0 +1,77 @@
+//! A cluster as the source of a backup, read through its HTTP API.
+
+use std::{
+    sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
+    time::Duration,
+};
+
+use axum::http::Method;
+use futures::{StreamExt, stream};
+use onceward_backup::{Cluster, Error, Manifest, ShardStream, Source};
+use onceward_cli::client::{Client, Download, Question};
+use onceward_core::cluster::ShardId;
+use serde_json::json;
+
+/// A node may be silent for this much longer than usual. It gives up on the shard's leader before that.
+const SILENCE: Duration = Duration::from_secs(16);
+
+pub(super) struct Remote {
+    client: Client,
+    /// After a refusal the next node is asked first, because this one may be cut off from the others.
+    turn: AtomicUsize,
+    /// If no node answers the first call, the address is probably wrong, and waiting makes no sense.
+    was_reached: AtomicBool,
+}
+
+impl Remote {
+    pub(super) fn new(client: Client) -> Remote {
+        Remote { client, turn: AtomicUsize::new(0), was_reached: AtomicBool::new(false) }
+    }
+
+    /// Returns an answer that is a success.
+    async fn ask(&self, question: Question) -> Result<Download, Error> {
+        let is_first = !self.was_reached.swap(true, Relaxed);
+        let answer = self.client.download(&question.waits(SILENCE), self.turn.load(Relaxed)).await;
+        let answer = answer.map_err(|failure| match is_first {
+            true => Error::Refused(failure.to_string()),
+            false => Error::Unavailable(failure.to_string().lines().next().unwrap_or_default().to_owned()),
+        })?;
+        if answer.is_success() {
+            return Ok(answer);
+        }
+        self.turn.fetch_add(1, Relaxed);
+        let answer = answer.whole().await.map_err(Error::Unavailable)?;
+        let advice = "A backup needs nodes of this version, and `onceward upgrade finish` after an upgrade.";
+        let failure = answer.failure().advise("not_found", advice).to_string();
+        Err(if answer.status >= 500 { Error::Unavailable(failure) } else { Error::Refused(failure) })
+    }
+}
+
+#[async_trait::async_trait]
+impl Source for Remote {
+    async fn cluster(&self) -> Result<Cluster, Error> {
+        let answer = self.ask(Question::get(&["v1", "cluster", "backup"])).await?;
+        answer.whole().await.map_err(Error::Unavailable)?.parse().map_err(|failure| Error::Refused(failure.to_string()))
+    }
+
+    async fn shard(&self, shard: ShardId) -> Result<ShardStream, Error> {
+        let answer = self.ask(Question::get(&["v1", "cluster", "backup", "shards", &shard.to_string()])).await?;
+        let number = |name| answer.header(name)?.parse().ok();
+        let (Some(cluster_id), Some(term), Some(index)) = (
+            answer.header("onceward-cluster-id").map(str::to_owned),
+            number("onceward-term"),
+            number("onceward-index"),
+        ) else {
+            return Err(Error::Refused("the answer lacks Onceward's headers: does a proxy remove them?".to_owned()));
+        };
+        let parts = stream::try_unfold(answer, |mut answer| async move {
+            Ok::<_, String>(answer.part().await?.map(|part| (part, answer)))
+        });
+        Ok(ShardStream { cluster_id, term, index, parts: parts.boxed() })
+    }
+
+    async fn note(&self, manifest: &Manifest) -> Result<(), Error> {
+        let body = json!({ "id": manifest.id, "began_ms": manifest.began_ms, "bytes": manifest.bytes() });
+        self.ask(Question::new(Method::PUT, &["v1", "cluster", "backup", "last"], Some(body))).await.map(drop)
+    }
+}

@@ -1,0 +1,174 @@
+//! Takes backups by the settings. Each node with `backup.to` asks the system shard for the turn, which is a lease, so one
+//! node at a time takes a backup, and another one takes over if that node dies or fails.
+
+use std::{sync::Arc, time::Duration};
+
+use onceward_api::now_ms;
+use onceward_backup::{Cluster, Error, Manifest, Place, Plan, Progress, ShardStream, Source, take};
+use onceward_core::{
+    backup::{self, BackupCommand, BackupReply, GoodBackup},
+    cluster::{NodeId, ShardId},
+    command::{Command, Reply},
+    system::{SystemCommand, SystemReply},
+};
+use onceward_http::Frontend;
+use onceward_settings::{BackupSettings, Settings};
+use onceward_shard::{BackupStatus, Export, Service, ServiceError};
+use tokio::{
+    task::JoinHandle,
+    time::{Instant, sleep},
+};
+use tracing::{debug, error, info, warn};
+
+use super::{PATIENCE, clear_text_warning, s3};
+
+/// The lease is as long as the interval, within these bounds. Its holder extends it after a third of that time.
+const LEASE_S_MIN: u32 = 3;
+const LEASE_S_MAX: u32 = 60;
+/// A node asks again after this long if the cluster can't answer.
+const ASK_AGAIN: Duration = Duration::from_secs(1);
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(crate) struct Schedule {
+    settings: BackupSettings,
+    me: NodeId,
+    place: Place,
+}
+
+impl Schedule {
+    /// Returns `None` if the node takes no backups. It doesn't reach the place, which may be away when the node starts.
+    pub(crate) fn new(settings: &Settings) -> Result<Option<Schedule>, String> {
+        let Some(to) = &settings.backup.to else { return Ok(None) };
+        let place = Place::open(to, &s3(&settings.backup)).map_err(|error| format!("backup.to: {error}"))?;
+        Ok(Some(Schedule { settings: settings.backup.clone(), me: NodeId(settings.node.id), place }))
+    }
+
+    /// Follows the schedule until the node stops.
+    pub(crate) fn begin(self, service: Arc<dyn Service>, frontend: Arc<Frontend>) -> JoinHandle<()> {
+        tokio::spawn(Running { schedule: self, service, frontend }.run())
+    }
+}
+
+struct Running {
+    schedule: Schedule,
+    service: Arc<dyn Service>,
+    frontend: Arc<Frontend>,
+}
+
+impl Running {
+    async fn run(self) {
+        let stopping = &self.frontend.stopping;
+        while stopping.run_until_cancelled(self.wait_for_turn()).await.is_some() {
+            match self.back_up().await {
+                Ok(manifest) => _ = stopping.run_until_cancelled(self.prune(&manifest)).await,
+                Err(_) if stopping.is_cancelled() => {}
+                Err(error) => {
+                    self.frontend.metrics.backups_failed.inc();
+                    error!(%error, "a scheduled backup has failed");
+                    // The lease runs out meanwhile, so that a node whose store works can take over.
+                    stopping.run_until_cancelled(sleep(2 * self.lease())).await;
+                }
+            }
+        }
+    }
+
+    fn lease(&self) -> Duration {
+        Duration::from_secs(self.schedule.settings.every_s.clamp(LEASE_S_MIN, LEASE_S_MAX).into())
+    }
+
+    async fn take_turn(&self) -> Result<BackupReply, Error> {
+        let (every_s, lease_s) = (self.schedule.settings.every_s, self.lease().as_secs() as u32);
+        self.submit(BackupCommand::TakeTurn { node: self.schedule.me, every_s, lease_s }).await
+    }
+
+    async fn wait_for_turn(&self) {
+        let mut has_warned = false;
+        loop {
+            let is_supported = self.service.format() >= backup::FORMAT;
+            if !is_supported && !has_warned && !self.service.shards().is_empty() {
+                has_warned = true;
+                warn!("scheduled backups begin after `onceward upgrade finish`");
+            }
+            match if is_supported { self.take_turn().await.ok() } else { None } {
+                Some(BackupReply::Done) => return,
+                Some(BackupReply::Wait { us }) => sleep(Duration::from_micros(us)).await,
+                None => sleep(ASK_AGAIN).await,
+            }
+        }
+    }
+
+    /// Extends the turn, and ends if another node has got it.
+    async fn keep_turn(&self) {
+        loop {
+            sleep(self.lease() / 3).await;
+            if let Ok(BackupReply::Wait { .. }) = self.take_turn().await {
+                return;
+            }
+        }
+    }
+
+    async fn back_up(&self) -> Result<Manifest, Error> {
+        let progress = |progress: Progress<'_>| {
+            if let Progress::Retrying(error) = progress {
+                debug!(%error, "a step of the backup is repeated");
+            }
+        };
+        let place = &self.schedule.place;
+        let plan = Plan { source: self, place, scheduled: true, patience: PATIENCE, progress: &progress };
+        let stop = async { _ = self.frontend.stopping.run_until_cancelled(self.keep_turn()).await };
+        let manifest = take(&plan, stop).await?;
+        info!(backup = place.show(&manifest.id), bytes = manifest.bytes(), "a scheduled backup is stored");
+        if let Some(warning) = clear_text_warning(&manifest) {
+            warn!("{warning}");
+        }
+        Ok(manifest)
+    }
+
+    async fn prune(&self, newest: &Manifest) {
+        match self.schedule.place.prune(newest, self.schedule.settings.keep).await {
+            Ok(deleted) => deleted.iter().for_each(|id| info!(id, "an old backup is deleted")),
+            Err(error) => warn!(%error, "old backups were not deleted"),
+        }
+    }
+
+    async fn submit(&self, command: BackupCommand) -> Result<BackupReply, Error> {
+        let command = Command::System(SystemCommand::Backup(command));
+        match self.service.submit(ShardId::SYSTEM, command, deadline()).await.map_err(unavailable)? {
+            Reply::System(SystemReply::Backup(reply)) => Ok(reply),
+            _ => Err(unavailable(ServiceError::Unknown)),
+        }
+    }
+}
+
+fn deadline() -> Instant {
+    Instant::now() + CALL_TIMEOUT
+}
+
+fn unavailable(error: ServiceError) -> Error {
+    Error::Unavailable(match error {
+        ServiceError::Unavailable { reason, .. } => reason,
+        ServiceError::Unknown => "the shard's leader did not answer".to_owned(),
+    })
+}
+
+#[async_trait::async_trait]
+impl Source for Running {
+    async fn cluster(&self) -> Result<Cluster, Error> {
+        let BackupStatus { cluster_id, data_shards, .. } =
+            self.service.backup_status(deadline()).await.map_err(unavailable)?;
+        let cluster_id = format!("{cluster_id:032x}");
+        Ok(Cluster { cluster_id, format: self.service.format(), data_shards, now_ms: now_ms() })
+    }
+
+    async fn shard(&self, shard: ShardId) -> Result<ShardStream, Error> {
+        let export = self.service.export(shard, self.schedule.settings.bytes_per_s, deadline()).await;
+        let Export { cluster_id, term, index, pieces } =
+            export.map_err(unavailable)?.ok_or_else(|| Error::Refused(format!("there is no shard {shard}")))?;
+        Ok(ShardStream { cluster_id: format!("{cluster_id:032x}"), term, index, parts: pieces })
+    }
+
+    async fn note(&self, manifest: &Manifest) -> Result<(), Error> {
+        let backup = GoodBackup { id: manifest.id.clone(), began_ms: manifest.began_ms, bytes: manifest.bytes() };
+        self.submit(BackupCommand::Note { backup, scheduled_by: Some(self.schedule.me) }).await.map(drop)
+    }
+}

@@ -1,0 +1,222 @@
+//! Reads a shard's rows at one applied index, for a backup.
+//!
+//! The leader freezes its rows behind ReadIndex. A thread there makes the pieces of a snapshot from them, one for each
+//! call, so no file is written and a slow reader costs no memory. The frozen rows outlast the leadership and the replica.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, mpsc},
+    thread,
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures::stream::{self, BoxStream, StreamExt};
+use onceward_consensus::Group;
+use onceward_core::{
+    backup::{Backups, GoodBackup},
+    cluster::{NodeId, ShardId},
+    query::Query,
+};
+use onceward_storage::StorageError;
+use onceward_transport::{Lane, Request};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::{runtime::Handle, sync::oneshot, time::Instant};
+use tracing::debug;
+
+use crate::{
+    membership::serving::Serving,
+    routing::{
+        leaders::noting_leader,
+        outcome::ServiceError,
+        router::Router,
+        wire::{self, Method},
+    },
+};
+
+/// A node runs at most this many exports at once. Each has a thread, and keeps the engine from removing old rows.
+const EXPORTS_MAX: usize = 4;
+/// An export ends if nobody asks for its next piece for this long.
+const IDLE_MAX: Duration = Duration::from_secs(60);
+/// The largest piece takes five seconds at the lowest pace.
+const CALL_TIMEOUT: Duration = Duration::from_secs(15);
+/// With this nice value, requests get the processor before an export does.
+const NICE: i32 = 10;
+
+const MOVED: &str = "the shard has moved to another node";
+
+/// What a backup must know of its cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BackupStatus {
+    pub cluster_id: u128,
+    pub data_shards: u16,
+    pub last: Option<GoodBackup>,
+}
+
+/// A shard's rows, with everything that was acknowledged before the export began.
+pub struct Export {
+    pub cluster_id: u128,
+    pub term: u64,
+    pub index: u64,
+    /// The pieces of a snapshot. An error ends them.
+    pub pieces: BoxStream<'static, Result<Bytes, String>>,
+}
+
+/// The caller draws the id, so that it can end an export whose beginning it has not heard of.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum ExportCall {
+    Begin { id: u128, bytes_per_s: u64 },
+    Next { id: u128 },
+    End { id: u128 },
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Exported {
+    Begun { term: u64, index: u64 },
+    Piece(Bytes),
+    Ended,
+}
+
+/// The thread of an export answers one of these after the other.
+type Demand = oneshot::Sender<Result<Exported, String>>;
+
+/// The exports that run on this node.
+#[derive(Default)]
+pub(crate) struct Exports(Mutex<BTreeMap<u128, mpsc::Sender<Demand>>>);
+
+pub(crate) async fn status(router: &Router, deadline: Instant) -> Result<BackupStatus, ServiceError> {
+    let Backups { last, .. } = router.query(ShardId::SYSTEM, Query::Backups, deadline).await.into_result()?;
+    let manifest = &router.surroundings.manifest;
+    Ok(BackupStatus { cluster_id: manifest.cluster_id, data_shards: manifest.data_shards, last })
+}
+
+/// Begins an export on the shard's leader. Returns `None` if the cluster has no such shard.
+pub(crate) async fn begin(
+    serving: Arc<Serving>,
+    shard: ShardId,
+    bytes_per_s: u64,
+    deadline: Instant,
+) -> Result<Option<Export>, ServiceError> {
+    let surroundings = serving.router.surroundings.clone();
+    if shard.0 > surroundings.manifest.data_shards {
+        return Ok(None);
+    }
+    // The node that answers a query is the leader.
+    let (answer, leader) = noting_leader(serving.router.ask(shard, Query::Clock, deadline)).await;
+    answer.into_result()?;
+    let id = surroundings.entropy.nonce();
+    let reader = Reader(Exporter { serving, node: leader.unwrap_or(surroundings.me.node), shard }, id);
+    let unavailable = |reason| ServiceError::Unavailable { reason, retry_after_ms: 1_000 };
+    let begun = reader.0.call(ExportCall::Begin { id, bytes_per_s }).await.map_err(unavailable)?;
+    let Exported::Begun { term, index } = begun else { return Err(unavailable("the export has ended".to_owned())) };
+    let pieces = stream::try_unfold(reader, move |reader| async move {
+        match reader.0.call(ExportCall::Next { id }).await? {
+            Exported::Piece(piece) => Ok(Some((piece, reader))),
+            Exported::Begun { .. } | Exported::Ended => Ok::<_, String>(None),
+        }
+    });
+    Ok(Some(Export { cluster_id: surroundings.manifest.cluster_id, term, index, pieces: pieces.boxed() }))
+}
+
+/// The node that exports a shard, which may be this one.
+#[derive(Clone)]
+struct Exporter {
+    serving: Arc<Serving>,
+    node: NodeId,
+    shard: ShardId,
+}
+
+impl Exporter {
+    async fn call(&self, call: ExportCall) -> Result<Exported, String> {
+        let Exporter { serving, node, shard } = self;
+        let surroundings = &serving.router.surroundings;
+        if *node == surroundings.me.node {
+            return answer(serving, *shard, call).await;
+        }
+        let (method, body) = (Method::Export.code(), wire::encode(&call));
+        let request = Request { lane: Lane::Snapshot, method, shard: *shard, body, timeout: CALL_TIMEOUT };
+        wire::decode(&surroundings.links.call(*node, request).await.map_err(|error| format!("node {node}: {error}"))?)
+    }
+}
+
+/// Dropping this ends the export with this id.
+struct Reader(Exporter, u128);
+
+impl Drop for Reader {
+    fn drop(&mut self) {
+        let (exporter, id) = (self.0.clone(), self.1);
+        if let Ok(runtime) = Handle::try_current() {
+            runtime.spawn(async move { exporter.call(ExportCall::End { id }).await });
+        }
+    }
+}
+
+/// Answers a call about an export on this node.
+pub(crate) async fn answer(serving: &Serving, shard: ShardId, call: ExportCall) -> Result<Exported, String> {
+    let exports = &serving.exports;
+    let id = match call {
+        ExportCall::Begin { id, bytes_per_s } => {
+            let local = serving.router.local(shard).ok_or(MOVED)?;
+            local.group.read_index().await.map_err(|error| error.to_string())?;
+            exports.start(id, local.group.clone(), bytes_per_s)?;
+            id
+        }
+        ExportCall::Next { id } => id,
+        ExportCall::End { id } => {
+            exports.0.lock().remove(&id);
+            return Ok(Exported::Ended);
+        }
+    };
+    let (demand, answer) = oneshot::channel();
+    // If the export is gone, the demand is dropped.
+    let _ = exports.0.lock().get(&id).map(move |demands| demands.send(demand));
+    answer.await.map_err(|_| "the export has ended".to_owned())?
+}
+
+impl Exports {
+    fn start(self: &Arc<Exports>, id: u128, group: Group, bytes_per_s: u64) -> Result<(), String> {
+        let mut running = self.0.lock();
+        if running.len() >= EXPORTS_MAX {
+            return Err(format!("the shard's leader sends {EXPORTS_MAX} shards to other backups already"));
+        }
+        let ((sender, demands), exports) = (mpsc::channel(), Arc::downgrade(self));
+        let run = move || {
+            let ended = export(&group, bytes_per_s, &demands).map(|()| Exported::Ended);
+            debug!(shard = %group.shard(), ?ended, "an export has ended");
+            let _ = give(&demands, ended);
+            if let Some(exports) = exports.upgrade() {
+                exports.0.lock().remove(&id);
+            }
+        };
+        thread::Builder::new().name("export".to_owned()).spawn(run).map_err(|error| error.to_string())?;
+        running.insert(id, sender);
+        Ok(())
+    }
+}
+
+fn export(group: &Group, bytes_per_s: u64, demands: &mpsc::Receiver<Demand>) -> Result<(), String> {
+    let applied = *group.applied_index().borrow();
+    let (term, index, frozen) = group.freeze().map_err(|error| error.to_string())?;
+    // A replica that was deleted in the meantime looks like an empty shard.
+    if index < applied {
+        return Err(MOVED.to_owned());
+    }
+    // Freezing takes a lock that others wait for, so the priority falls only now. On Linux it is this thread's own.
+    let _ = rustix::process::setpriority_process(None, NICE);
+    give(demands, Ok(Exported::Begun { term, index })).map_err(|error| error.to_string())?;
+    let mut begun = Instant::now();
+    let paced = frozen.pieces(|piece, row_bytes| {
+        let takes = Duration::from_secs_f64(row_bytes as f64 / bytes_per_s.max(1) as f64);
+        thread::sleep(takes.min(CALL_TIMEOUT).saturating_sub(begun.elapsed()));
+        begun = Instant::now();
+        give(demands, Ok(Exported::Piece(piece.into())))
+    });
+    paced.map_err(|error| error.to_string())
+}
+
+/// Waits for the next demand, and answers it.
+fn give(demands: &mpsc::Receiver<Demand>, answer: Result<Exported, String>) -> Result<(), StorageError> {
+    let given = demands.recv_timeout(IDLE_MAX).ok().and_then(|demand| demand.send(answer).ok());
+    given.ok_or_else(|| StorageError::Failed { place: "an export".to_owned(), detail: "nobody reads it".to_owned() })
+}

@@ -1,0 +1,74 @@
+//! This module cuts a stream of bytes into the pieces of a snapshot, and checks that they make a whole one.
+
+use bytes::{Bytes, BytesMut};
+use onceward_core::cluster::ShardId;
+use onceward_core::rows::Table;
+
+use super::format::{self, Piece};
+use super::{RowHasher, StateHash};
+
+/// This reader takes a shard's snapshot in parts of any size. It keeps only the bytes that it has not returned yet. Its
+/// errors describe the problem as text, and after one the reader must be dropped.
+pub struct SnapshotReader {
+    shard: ShardId,
+    unread: BytesMut,
+    hasher: RowHasher,
+    has_header: bool,
+    has_footer: bool,
+}
+
+impl SnapshotReader {
+    pub fn new(shard: ShardId) -> Self {
+        SnapshotReader {
+            shard,
+            unread: BytesMut::new(),
+            hasher: RowHasher::new(),
+            has_header: false,
+            has_footer: false,
+        }
+    }
+
+    pub fn push(&mut self, bytes: &[u8]) {
+        self.unread.extend_from_slice(bytes);
+    }
+
+    /// Verifies and returns the next piece, and shows its rows to `visit`. `None` means that more bytes are needed.
+    pub fn next_piece(
+        &mut self,
+        mut visit: impl FnMut(Table, &[u8], &[u8]) -> Result<(), String>,
+    ) -> Result<Option<Bytes>, String> {
+        let length = match self.has_header {
+            _ if self.has_footer && !self.unread.is_empty() => {
+                return Err("there is something behind its end".to_owned());
+            }
+            false => self.unread.first_chunk().map(format::header_length),
+            true => self.unread.first_chunk().map(format::piece_length),
+        };
+        let Some(length) = length.transpose()?.filter(|length| *length <= self.unread.len()) else { return Ok(None) };
+        let piece = self.unread.split_to(length).freeze();
+        match format::decode(&piece)? {
+            Piece::Header { shard, .. } if shard != self.shard => {
+                return Err(format!("it is of shard {shard}, expected shard {}", self.shard));
+            }
+            Piece::Header { .. } => self.has_header = true,
+            Piece::Rows(body) => {
+                let mut body = &body[..];
+                while !body.is_empty() {
+                    let (table, key, value) = format::take_row(&mut body)?;
+                    self.hasher.row(table, key, value);
+                    visit(table, key, value)?;
+                }
+            }
+            Piece::Footer { rows, hash } if (rows, hash) != (self.hasher.rows(), self.hasher.finish()) => {
+                return Err("its rows are not those that its footer names".to_owned());
+            }
+            Piece::Footer { .. } => self.has_footer = true,
+        }
+        Ok(Some(piece))
+    }
+
+    /// Returns the number of rows and their hash, once the footer has confirmed them.
+    pub fn whole(&self) -> Option<(u64, StateHash)> {
+        self.has_footer.then(|| (self.hasher.rows(), self.hasher.finish()))
+    }
+}

@@ -1,0 +1,219 @@
+//! Taking backups of real clusters: by command and by schedule, while nodes die and disks fill.
+
+use std::{
+    fs,
+    path::Path,
+    process::{Child, Command, Stdio},
+};
+
+use onceward_tests::{
+    client::{Api, applied_indexes},
+    cluster::Cluster,
+    node::{Node, binary},
+    prerequisites::skip,
+};
+use serde_json::{Value, json};
+
+use crate::{PATIENCE, command, until};
+
+const LAST_GOOD: &str = "onceward_backup_last_success_timestamp_seconds";
+/// A real backup of two data shards. It has the policy `api`, a completed key, and an endpoint whose secret is encrypted.
+const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../crates/backup/golden/format-3");
+
+fn text(path: &Path) -> &str {
+    path.to_str().unwrap()
+}
+
+/// Repeats a call until its outcome is known, and returns the answer.
+async fn settled(api: &Api, method: &str, path: &str, body: Value) -> Value {
+    let mut last = None;
+    until(path, PATIENCE, async || last.insert(api.try_json(method, path, &body).await.unwrap()).status < 500).await;
+    let answer = last.unwrap();
+    assert!(answer.status < 300, "{answer:?}");
+    answer.json()
+}
+
+fn list(place: &Path) -> Vec<Value> {
+    let output = Node::run(&["backup", "list", "--json", "--from", text(place)]);
+    serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"))
+}
+
+fn complete(place: &Path) -> Vec<Value> {
+    list(place).into_iter().filter(|it| it["state"] == "complete").map(|it| it["manifest"].clone()).collect()
+}
+
+/// A backup that runs through node 1, and has the other nodes to fall back on.
+struct Running(Child);
+
+impl Running {
+    /// Returns when the backup has begun to write a shard, or has ended.
+    async fn begin(cluster: &Cluster, place: &Path) -> Running {
+        let mut command = Command::new(binary());
+        command.args(["backup", "--to", text(place)]).stdout(Stdio::null());
+        command.args(cluster.apis().iter().flat_map(|api| ["--url", &api.url]));
+        let folders = || fs::read_dir(place).map_or(0, Iterator::count);
+        let (before, running) = (folders(), Running(command.spawn().unwrap()));
+        until("the backup has a folder", PATIENCE, async || folders() > before).await;
+        running
+    }
+
+    fn succeeds(mut self) -> bool {
+        self.0.wait().unwrap().success()
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_has_the_rows_of_the_cluster_and_outlasts_kills() {
+    let builder = Cluster::builder().data_shards(1).set("webhooks.allow_private", vec!["127.0.0.0/8".to_owned()]);
+    let mut cluster = builder.set("backup.bytes_per_s", 1 << 20).start().await;
+    let (api, place) = (cluster.api(1), cluster.dir().join("backups"));
+    settled(&api, "POST", "/api/v1/app?get_if_exists=true", json!({ "name": "shop", "uid": "shop" })).await;
+    settled(&api, "POST", "/api/v1/app/shop/endpoint", json!({ "url": "http://127.0.0.1:9/", "disabled": true })).await;
+    // These make several pieces, which take two seconds at the pace.
+    for n in 0..10 {
+        let (key, response) = (format!("key-{n}"), json!({ "status": 200, "body": "x".repeat(220_000) }));
+        let begin = json!({ "account": "shop", "key": key, "fingerprint": "f", "attempt_id": "attempt-number-one", "lease_ms": 600_000 });
+        let token = &settled(&api, "POST", "/v1/idempotency/begin", begin).await["token"];
+        let done = json!({ "account": "shop", "key": key, "token": token, "response": response });
+        settled(&api, "POST", "/v1/idempotency/complete", done).await;
+    }
+    assert_eq!(api.metric(LAST_GOOD).await, 0.0);
+
+    // It is taken through a follower, right after the last answer.
+    let acknowledged = applied_indexes(&cluster.apis()).await[&1];
+    let follower = cluster.leader_of_shard(1).await % 3 + 1;
+    let (status, printed) = command(&cluster, follower, &["backup", "--to", text(&place)]);
+    assert!(status == 0 && printed.contains("2/2: shard 0") && printed.contains("in clear text"), "{printed}");
+    let first = complete(&place).remove(0);
+    assert!(printed.starts_with(first["id"].as_str().unwrap()), "{printed}");
+    assert!(first["ended_ms"].as_u64().unwrap() - first["began_ms"].as_u64().unwrap() >= 2_000, "it kept its pace");
+    // The hash covers the shard clock, so it can be compared only if no entry has come since.
+    let hash = cluster.assert_equal_data().await.remove(&1).unwrap();
+    let index = api.cluster().await.shards[1].applied_index.unwrap();
+    assert!(first["shards"][1]["hash"] == hash || first["shards"][1]["index"].as_u64().unwrap() < index, "{first}");
+    assert!(first["shards"][1]["index"].as_u64().unwrap() >= acknowledged, "{first}");
+    let began_s = first["began_ms"].as_f64().unwrap() / 1e3;
+    for api in cluster.apis() {
+        until("every node knows the backup", PATIENCE, async || api.metric(LAST_GOOD).await == began_s).await;
+    }
+
+    // Of three commands at once, one is killed. The others lose the node that sends the shard.
+    let leader = cluster.leader_of_shard(1).await;
+    drop(Running::begin(&cluster, &place).await);
+    let running = [Running::begin(&cluster, &place).await, Running::begin(&cluster, &place).await];
+    cluster.kill(leader);
+    assert_eq!(running.map(Running::succeeds), [true, true]);
+    let all = complete(&place);
+    assert!(all.len() >= 3 && list(&place).len() == 4, "{:#?}", list(&place));
+    for manifest in all {
+        assert!(manifest["shards"][1]["rows"].as_u64().unwrap() > 30, "each key has three rows: {manifest}");
+        let id = manifest["id"].as_str().unwrap();
+        let output = Node::run(&["backup", "verify", "--from", text(&place), "--backup", id]);
+        assert!(output.status.success(), "{output:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_schedule_goes_on_past_a_broken_store_and_a_dead_node_and_keeps_so_many() {
+    let dir = tempfile::tempdir().unwrap();
+    let (place, broken) = (dir.path().join("backups"), dir.path().join("file"));
+    fs::write(&broken, "").unwrap();
+    let builder = Cluster::builder().data_shards(1).set("backup.every_s", 1).set("backup.keep", 2);
+    let mut cluster = builder.env(1, "ONCEWARD_BACKUP__TO", text(&broken.join("backups"))).start().await;
+    let api = cluster.api(1);
+    until("node 1 fails", PATIENCE, async || api.metric("onceward_backups_failed_total").await > 0.0).await;
+    assert_eq!(api.metric(LAST_GOOD).await, 0.0);
+
+    for node in [2, 3] {
+        cluster.kill(node);
+        cluster.set(node, "backup.to", text(&place));
+        cluster.start(node);
+    }
+    let mut seen = Vec::new();
+    let mut keeps_two_after = async |count: usize| {
+        until("old backups make way", PATIENCE, async || {
+            let kept = complete(&place);
+            seen.extend(kept.iter().filter(|it| !seen.contains(*it)).cloned().collect::<Vec<_>>());
+            seen.len() >= count && kept.len() == 2
+        })
+        .await;
+    };
+    keeps_two_after(3).await;
+    let taker = if cluster.node(2).log().contains("a scheduled backup is stored") { 2 } else { 3 };
+    cluster.kill(taker);
+    let heir = cluster.node(5 - taker);
+    heir.wait_log(heir.log().len(), "a scheduled backup is stored", PATIENCE).await;
+    keeps_two_after(4).await;
+    until("node 1 knows of it", PATIENCE, async || api.metric(LAST_GOOD).await > 0.0).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_is_refused_with_the_cause_and_works_once_that_is_gone() {
+    let token = |name: &str, rights: &[&str]| {
+        let token = json!({ "name": name, "secret": format!("the-secret-of-{name}"), "rights": rights });
+        toml::Value::try_from(token).unwrap()
+    };
+    let tokens = vec![token("cron", &["backups"]), token("ops", &["cluster", "webhooks", "keys"])];
+    let builder = Cluster::builder().nodes(1).data_shards(1).set("auth.tokens", tokens);
+    let mut cluster = builder.env(1, "ONCEWARD_NODE__MAX_FORMAT", "2").start().await;
+    let place = cluster.dir().join("backups");
+    let back_up = |cluster: &Cluster, name: &str, to: &str| {
+        command(cluster, 1, &["backup", "--to", to, "--token", &format!("the-secret-of-{name}")])
+    };
+    let refused = |(status, printed): (i32, String), cause: &str| {
+        assert!(status == 3 && printed.contains(cause), "{cause}: {printed}");
+    };
+    refused(back_up(&cluster, "cron", text(&place)), "onceward upgrade finish");
+    cluster.node(1).stop().await;
+    cluster.node(1).remove_env("ONCEWARD_NODE__MAX_FORMAT");
+    cluster.start(1);
+    cluster.wait_ready(1).await;
+    let finish = ["upgrade", "finish", "--token", "the-secret-of-ops"];
+    until("the upgrade is finished", PATIENCE, async || command(&cluster, 1, &finish).0 == 0).await;
+
+    refused(back_up(&cluster, "ops", text(&place)), r#"lacks the right "backups""#);
+    refused(back_up(&cluster, "cron", "ftp://127.0.0.1/backups"), "neither a directory nor");
+    assert!(!place.exists());
+
+    // The disk exists only in a namespace, and goes with it.
+    if !rustix::process::geteuid().is_root() {
+        return skip("mounting a small disk takes root");
+    }
+    fs::create_dir(&place).unwrap();
+    let script = r#"mount -t tmpfs -o size=256k small "$PLACE" && head -c 252k /dev/zero >"$PLACE/ballast" &&
+        ! "$@" && test "$(ls "$PLACE")" = ballast && rm "$PLACE/ballast" && "$@""#;
+    let mut shell = Command::new("unshare");
+    shell.args(["--mount", "sh", "-c", script, "sh"]).env("PLACE", &place).arg(binary());
+    shell.args(["backup", "--to", text(&place), "--url", &cluster.api(1).url, "--token", "the-secret-of-cron"]);
+    let output = shell.output().unwrap();
+    assert!(output.status.success() && String::from_utf8_lossy(&output.stderr).contains("No space left"), "{output:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_golden_backup_of_format_3_is_restored() {
+    let key = toml::Value::try_from(json!({ "id": 7, "secret": "the key of the golden backup, which is no secret" }));
+    let mut cluster = Cluster::builder().nodes(1).data_shards(2).set("webhooks.keys", vec![key.unwrap()]).prepare();
+    let output = Node::run(&["restore", "--from", GOLDEN, "--config", text(&cluster.node(1).config_file)]);
+    assert!(output.status.success(), "{output:?}");
+    cluster.start_all();
+    cluster.wait_all_ready().await;
+    let api = cluster.api(1);
+    assert_eq!(settled(&api, "GET", "/v1/policies/api", json!({})).await["rate"], "100/min");
+    let begin = json!({ "account": "shop", "key": "order-17", "fingerprint": "9f86d081" });
+    assert_eq!(settled(&api, "POST", "/v1/idempotency/begin", begin).await["response"]["body"], "paid");
+    let secret = settled(&api, "GET", "/api/v1/app/shop/endpoint/orders/secret", json!({})).await;
+    assert_eq!(secret["key"], "whsec_YSBnb2xkZW4gc2VjcmV0IG9mIDMyIGJ5dGVzIGxvbmc=");
+
+    // A backup of it needs the same key, and has no secret in clear text.
+    let place = cluster.dir().join("backups");
+    let (status, printed) = command(&cluster, 1, &["backup", "--to", text(&place)]);
+    assert!(status == 0 && !printed.contains("clear text"), "{printed}");
+    assert_eq!(complete(&place)[0]["key_ids"], json!([7]));
+}
