@@ -26,6 +26,7 @@ mod log;
 mod maintenance;
 mod membership;
 mod network;
+pub mod restore;
 mod state;
 #[cfg(test)]
 mod tests;

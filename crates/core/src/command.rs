@@ -17,6 +17,7 @@ use crate::{
         RefundCommand, RefundReply, ResetCommand, ResetReply, SettleCommand, SettleReply, SpendCommand,
     },
     operation::operations,
+    restore::{Restored, Resume},
     system::{SystemCommand, SystemReply},
     time::ShardTime,
     webhooks::{
@@ -78,6 +79,7 @@ pub enum Command {
     RaiseFormat(RaiseFormat),
     Reencrypt(Reencrypt),
     Ahead(AheadCommand),
+    Resume(Resume),
 }
 
 /// The reply to a [`Command`]. The table below says which reply belongs to which command.
@@ -122,6 +124,8 @@ pub enum Reply {
     /// How many values were replaced. `None`: the shard's format doesn't have this command yet.
     Reencrypt(Option<u32>),
     Ahead,
+    /// `None`: the shard was never restored.
+    Resume(Option<Box<Restored>>),
 }
 
 operations! {
@@ -144,6 +148,7 @@ operations! {
     CopyOperational(CopyOperational) -> u64 { Reply::CopyOperational { revision } => revision }
     RaiseFormat(RaiseFormat) -> Format { Reply::RaiseFormat(format) => format }
     Reencrypt(Reencrypt) -> Option<u32> { Reply::Reencrypt(replaced) => replaced }
+    Resume(Resume) -> Option<Restored> { Reply::Resume(restored) => restored.map(|restored| *restored) }
 }
 
 /// Upper bound of what an encoded command or item takes besides its strings: tags, lengths, integers.
@@ -204,7 +209,11 @@ impl Command {
     /// operational endpoints; data shards have everything else.
     pub(crate) fn belongs_on(&self, shard: ShardId) -> bool {
         match self {
-            Command::Expire { .. } | Command::RunPieces | Command::RaiseFormat(_) | Command::Reencrypt(_) => true,
+            Command::Expire { .. }
+            | Command::RunPieces
+            | Command::RaiseFormat(_)
+            | Command::Reencrypt(_)
+            | Command::Resume(_) => true,
             Command::System(_) => shard.is_system(),
             Command::Webhook(command) => command.action.is_of_system() == shard.is_system(),
             Command::Check(_)
@@ -254,6 +263,7 @@ impl Command {
             | Command::CopyPolicies(_)
             | Command::CopyOperational(_)
             | Command::RaiseFormat(_)
+            | Command::Resume(_)
             // Their checks were answered: they are logged whatever the disk says.
             | Command::Spend(_)
             | Command::Ahead(_) => false,
@@ -289,6 +299,7 @@ impl Command {
             | Command::RaiseFormat(_)
             | Command::Reencrypt(_)
             | Command::Spend(_)
+            | Command::Resume(_)
             | Command::Ahead(_) => Caller::Cluster,
         }
     }
@@ -343,7 +354,11 @@ impl Command {
                 Command::Refund(refund) => refund.policy.len() + refund.key.len() + refund.request_id.len(),
                 Command::Reset(reset) => reset.policy.len() + reset.key.len(),
                 Command::Credit(credit) => credit.policy.len() + credit.key.len(),
-                Command::Settle(_) | Command::Expire { .. } | Command::RunPieces | Command::RaiseFormat(_) => 0,
+                Command::Settle(_)
+                | Command::Expire { .. }
+                | Command::RunPieces
+                | Command::RaiseFormat(_)
+                | Command::Resume(_) => 0,
                 Command::Begin(begin) => {
                     let id = match &begin.attempt {
                         AttemptId::Given(id) => id.len(),

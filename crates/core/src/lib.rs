@@ -3,6 +3,8 @@
 //! The input is a command, the stamp of its log entry and the shard's rows. The output is changed rows and a reply.
 //! Nothing here knows about HTTP, Raft, RocksDB, tokio, clocks or randomness: everything that varies is an argument.
 
+pub mod audit;
+pub mod backup;
 pub mod cluster;
 pub mod codec;
 pub mod command;
@@ -13,12 +15,14 @@ pub mod format;
 pub mod format1;
 pub mod gates;
 pub mod idempotency;
+pub mod layout;
 pub mod limits;
 pub mod machine;
 pub mod operation;
 pub mod paging;
 pub mod placement;
 pub mod query;
+pub mod restore;
 pub mod rows;
 pub mod seams;
 mod shard_id;

@@ -107,7 +107,7 @@ impl Machine {
                 self.webhook_tx(rows, now).run_pieces()?;
                 Reply::RunPieces
             }
-            Command::System(command) => Reply::System(command.apply(rows)?),
+            Command::System(command) => Reply::System(command.apply(rows, now)?),
             Command::Begin(command) => Reply::Begin(command.apply(&mut self.record_tx(rows, now))?),
             Command::Complete(command) => {
                 let mut tx = RecordTx::new(rows, now, &mut self.moved);
@@ -124,6 +124,7 @@ impl Machine {
             Command::CopyOperational(command) => {
                 Reply::CopyOperational { revision: command.apply(&mut self.webhook_tx(rows, now))? }
             }
+            Command::Resume(command) => Reply::Resume(command.apply(rows, &mut self.moved)?.map(Box::new)),
             Command::RaiseFormat(command) => Reply::RaiseFormat(command.apply(rows)?),
             Command::Reencrypt(command) => Reply::Reencrypt(command.apply(&mut self.webhook_tx(rows, now))?),
         })
@@ -155,8 +156,8 @@ impl Machine {
         })
     }
 
-    /// The rows that others wait for and that changed since the last call: idempotency records whose attempt ended, and
-    /// endpoints whose target or due deliveries changed.
+    /// The rows that others wait for and that changed since the last call: idempotency records whose attempt ended,
+    /// endpoints whose target or due deliveries changed, and the row of a restore whose deliveries were released.
     pub fn take_moved(&mut self) -> Vec<Bytes> {
         std::mem::take(&mut self.moved)
     }

@@ -4,12 +4,16 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    audit::{AuditPage, AuditQuery},
+    backup::{self, Backups},
     cluster::ShardId,
     gates::GateName,
     idempotency::{self, Account, Key, RecordPage, RecordState, RecordView, Replay, Unsettled},
+    layout::Layout,
     limits::{self, CheckReply, CopyPolicies, DecodedPolicies, PeekQuery, Policy, PolicyChange},
     machine,
     operation::answers,
+    restore::Restored,
     rows::{ReadRows, RowsError},
     system::{self, GatePage, GatesHead, NodeRecord},
     time::ShardTime,
@@ -80,18 +84,29 @@ pub enum Query {
     Confidential {
         after: Option<EndpointKey>,
     },
+    /// System shard, from format 3 on: the stored layout and the node registry.
+    Layout,
+    /// System shard, from format 3 on.
+    Audit(AuditQuery),
+    /// System shard, from format 3 on.
+    Backups,
+    /// Any shard, from format 3 on.
+    Restored,
 }
 
 impl Query {
     /// Whether a shard of this kind can answer it.
     fn belongs_on(&self, shard: ShardId) -> bool {
         match self {
-            Query::Clock | Query::Confidential { .. } => true,
+            Query::Clock | Query::Confidential { .. } | Query::Restored => true,
             Query::Webhook(query) => query.belongs_on(shard),
             Query::Policy { .. }
             | Query::Policies { .. }
             | Query::PolicyChanges { .. }
             | Query::Nodes
+            | Query::Layout
+            | Query::Audit(_)
+            | Query::Backups
             | Query::GatesHead
             | Query::Gates { .. } => shard.is_system(),
             Query::SyncedRevision
@@ -110,6 +125,7 @@ impl Query {
             Query::Policies { .. }
             | Query::PolicyChanges { .. }
             | Query::Confidential { .. }
+            | Query::Audit(_)
             | Query::Records { .. }
             | Query::Gates { .. }
             | Query::Unsettled { .. } => true,
@@ -117,6 +133,9 @@ impl Query {
             Query::Policy { .. }
             | Query::SyncedRevision
             | Query::Nodes
+            | Query::Layout
+            | Query::Backups
+            | Query::Restored
             | Query::Clock
             | Query::GatesHead
             | Query::Record { .. }
@@ -163,6 +182,10 @@ pub enum Answer {
     Gates(GatePage),
     Unsettled(Vec<Unsettled>),
     Confidential(ConfidentialPage),
+    Layout(Option<Box<Layout>>, Vec<NodeRecord>),
+    Audit(AuditPage),
+    Backups(Box<Backups>),
+    Restored(Option<Box<Restored>>),
 }
 
 answers! {
@@ -182,6 +205,10 @@ answers! {
     GatePage { Answer::Gates(page) => page }
     Vec<Unsettled> { Answer::Unsettled(records) => records }
     ConfidentialPage { Answer::Confidential(page) => page }
+    (Option<Box<Layout>>, Vec<NodeRecord>) { Answer::Layout(layout, records) => (layout, records) }
+    AuditPage { Answer::Audit(page) => page }
+    Backups { Answer::Backups(backups) => *backups }
+    Option<Restored> { Answer::Restored(restored) => restored.map(|restored| *restored) }
 }
 
 /// Answers a query from a shard's rows.
@@ -202,6 +229,10 @@ pub fn answer(shard: ShardId, rows: &dyn ReadRows, query: &Query) -> Result<Answ
             Answer::PolicyChanges { from: *since, to, changes, head }
         }
         Query::Nodes => Answer::Nodes(system::nodes(rows)?),
+        Query::Layout => Answer::Layout(system::layout(rows)?.map(Box::new), system::nodes(rows)?),
+        Query::Audit(query) => Answer::Audit(query.answer(rows)?),
+        Query::Backups => Answer::Backups(Box::new(backup::backups(rows)?)),
+        Query::Restored => Answer::Restored(Restored::of(rows)?.map(Box::new)),
         Query::GatesHead => Answer::GatesHead(system::gates_head(rows)?),
         Query::Gates { after } => Answer::Gates(system::gates(rows, after.as_ref())?),
         Query::Record { account, key } => Answer::Record(idempotency::read_record(rows, account, key)?),

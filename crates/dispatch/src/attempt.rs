@@ -151,6 +151,7 @@ impl Node {
             timestamp_s: started_wall_ms / 1_000,
             signature: &signature,
             sequence: delivery.sequence,
+            skipped: delivery.skipped,
             trace: span.context(),
             headers: revealed.headers.iter().map(|(name, value)| (name.as_str(), &value[..])).collect(),
             body: delivery.payload,

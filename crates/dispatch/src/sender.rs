@@ -24,7 +24,7 @@ use hyper::{
 use onceward_core::{
     seams::Clock,
     trace::TraceContext,
-    webhooks::{AppId, bounds::ANSWER_BYTES_MAX},
+    webhooks::{AppId, Skipped, bounds::ANSWER_BYTES_MAX},
 };
 use onceward_pool::Pool;
 use percent_encoding::percent_decode_str;
@@ -47,6 +47,7 @@ const AGENT: HeaderValue = HeaderValue::from_static(concat!("Onceward/", env!("C
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 const WISH: HeaderName = HeaderName::from_static("webhook-delivery");
 const SEQUENCE: HeaderName = HeaderName::from_static("onceward-sequence");
+const SKIPPED: HeaderName = HeaderName::from_static("onceward-sequence-skipped");
 const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
 /// Headers that frame the request or control the connection. The endpoint's own headers can't set them.
 const OF_THE_CONNECTION: [&str; 9] = [
@@ -72,6 +73,8 @@ pub struct Post<'p> {
     pub timestamp_s: u64,
     pub signature: &'p str,
     pub sequence: Option<u64>,
+    /// The numbers before `sequence` that a restore has jumped over.
+    pub skipped: Option<Skipped>,
     /// The attempt, if it is traced.
     pub trace: Option<TraceContext>,
     /// The endpoint's own headers. Those with reserved names are not sent.
@@ -368,6 +371,9 @@ fn headers(url: &Url, post: &Post<'_>, names: &[SignedNames]) -> Result<HeaderMa
     }
     if let Some(sequence) = post.sequence {
         headers.insert(SEQUENCE, HeaderValue::from(sequence));
+    }
+    if let Some(Skipped { first, last }) = post.skipped {
+        headers.insert(SKIPPED, value(&format!("{first}-{last}"))?);
     }
     if let Some(trace) = post.trace {
         headers.insert(TRACEPARENT, value(&trace.to_string())?);

@@ -22,6 +22,7 @@ use crate::limits::{
 use crate::power_loss::cut_lost_end;
 use crate::private;
 use crate::reserve::{Reserve, free_bytes};
+use crate::unfinished;
 use crate::version;
 use crate::{Family, FamilyStats, Op, StorageError, Store, StoreStats, StoreView, Visitor, WriteSet};
 
@@ -90,6 +91,12 @@ impl RocksStore {
     /// If a power loss left holes in the unsynced end of the write-ahead logs, that end is cut off. Any other damage is
     /// an error.
     pub fn open(dir: &Path, options: &StoreOptions) -> Result<Self, StorageError> {
+        unfinished::refuse(dir)?;
+        RocksStore::open_unguarded(dir, options)
+    }
+
+    /// Works like [`RocksStore::open`], even if a restore has not finished in the directory.
+    pub(crate) fn open_unguarded(dir: &Path, options: &StoreOptions) -> Result<Self, StorageError> {
         private::open(dir)?;
         refuse_headless(dir)?;
         let format = Mutex::new(version::open(dir)?);

@@ -158,7 +158,7 @@ pub struct CompletedBody {
         (
             status = 409,
             description = "in_progress: another attempt holds the key; indeterminate: an attempt ended without an \
-                outcome, and the key was begun with `hold`",
+                outcome, and the key was begun with `hold`, or a restore may have lost its outcome",
             body = ProblemMembers,
             headers(("Retry-After" = u64, description = "with in_progress: seconds, rounded up, at least 1"))
         ),
@@ -204,7 +204,8 @@ pub async fn begin(
         BeginAnswer::Indeterminate => Err(Problem::new(
             Code::Indeterminate,
             "an attempt on this key ended without an outcome, and the key was begun with on_lease_expiry \"hold\": its \
-             owner can still complete or abandon it, or a person can settle or delete it",
+             owner can still complete or abandon it, or a person can settle or delete it. Or a restore may have lost \
+             the outcome of this key: see `onceward restored`",
         )),
         BeginAnswer::FingerprintMismatch => Err(Problem::new(
             Code::FingerprintMismatch,

@@ -3,6 +3,7 @@
 use axum::{Json, extract::State};
 use onceward_core::idempotency::{SettleRecordCommand, SettleRecordReply};
 use onceward_http::{
+    audit,
     auth::Caller,
     call::{CountedBody, Deadline},
     json::{Field, Object, Validator, object, read_object},
@@ -60,7 +61,7 @@ pub struct SettledBody {
 /// Stores the outcome of an `indeterminate` key whose work was done.
 ///
 /// Retries then get this response. Repeating the call with the same response returns the same answer. If the work was
-/// not done, delete the key instead.
+/// not done, delete the key instead. While a restored cluster doubts unknown keys, those can be settled, too.
 #[utoipa::path(
     post, path = "/v1/idempotency/settle", tag = "idempotency", request_body = SettleBody,
     responses(
@@ -100,6 +101,8 @@ pub async fn record(
     deadline: tokio::time::Instant,
 ) -> Result<SettledBody, Problem> {
     let (account, key) = (command.account.clone(), command.key.clone());
+    audit::about("account", account.as_str());
+    audit::about("key", &key);
     match app.service.settle_record(command, deadline).await? {
         SettleRecordReply::Completed { completed_wall_ms, expires_wall_ms } => {
             info!(account = account.as_str(), key = key.as_str(), "idempotency key settled");

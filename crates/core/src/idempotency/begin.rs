@@ -45,7 +45,7 @@ impl BeginCommand {
     pub(crate) fn apply(&self, tx: &mut RecordTx<'_>) -> Result<BeginReply, RowsError> {
         let found = tx.find(&self.account, &self.key)?;
         if let Some((record, phase)) = found.present() {
-            if record.fingerprint != self.fingerprint {
+            if !record.is_for(&self.fingerprint) {
                 return Ok(BeginReply::FingerprintMismatch);
             }
             match (phase, record.attempt()) {
@@ -68,6 +68,8 @@ impl BeginCommand {
                 // The lease is over, so this is a new attempt, even with the same attempt_id.
                 _ => {}
             }
+        } else if tx.doubts_unknown_keys()? {
+            return Ok(BeginReply::Indeterminate);
         }
         let created_wall_ms = found.present().map_or(self.wall_ms, |(record, _)| record.created_wall_ms);
         let attempt = Attempt {

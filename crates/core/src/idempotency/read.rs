@@ -45,7 +45,7 @@ pub(crate) fn replay(
     let now = machine::clock(rows)?;
     let Some((row, record)) = find(rows, account, key)? else { return Ok(None) };
     match completion(&record, now) {
-        Some(completion) if record.fingerprint == fingerprint => {
+        Some(completion) if record.is_for(fingerprint) => {
             let completed_wall_ms = completion.completed_wall_ms;
             Ok(Some(Replay { response: response(rows, &row)?, completed_wall_ms }))
         }

@@ -2,7 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::response::{Digest, Response};
+use super::{
+    bounds::TTL_MS_DEFAULT,
+    response::{Digest, Response},
+};
 use crate::{
     faults::{self, Fault},
     time::ShardTime,
@@ -111,7 +114,26 @@ impl Completion {
     }
 }
 
+/// No attempt gets this token. It marks a record that was settled without a `begin`, and so has no fingerprint.
+const NEVER_BEGUN: u64 = 0;
+
 impl Record {
+    /// Returns the record of a key whose own record was lost in a restore.
+    pub(super) fn never_begun(completion: Completion) -> Record {
+        Record {
+            token: NEVER_BEGUN,
+            fingerprint: String::new(),
+            created_wall_ms: completion.completed_wall_ms,
+            ttl_us: TTL_MS_DEFAULT * 1_000,
+            state: State::Completed(completion),
+        }
+    }
+
+    /// Whether it belongs to the request with this fingerprint.
+    pub(super) fn is_for(&self, fingerprint: &str) -> bool {
+        self.fingerprint == fingerprint || self.token == NEVER_BEGUN
+    }
+
     pub(super) fn completed(&self, completion: Completion) -> Record {
         Record {
             token: self.token,

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Account, Key, RecordTx,
-    record::{Completion, Phase},
+    record::{Completion, Phase, Record},
     response::Response,
 };
 use crate::rows::RowsError;
@@ -39,8 +39,17 @@ impl SettleRecordCommand {
     /// owner had completed it.
     pub(crate) fn apply(&self, tx: &mut RecordTx<'_>) -> Result<SettleRecordReply, RowsError> {
         let found = tx.find(&self.account, &self.key)?;
-        let Some((record, phase)) = found.present() else { return Ok(SettleRecordReply::NotFound) };
         let digest = self.response.digest();
+        let completion = Completion::new(tx.now, self.wall_ms, digest, &self.response, Vec::new());
+        let Some((record, phase)) = found.present() else {
+            if !tx.doubts_unknown_keys()? {
+                return Ok(SettleRecordReply::NotFound);
+            }
+            let record = Record::never_begun(completion.clone());
+            tx.put_completed(found, &record, &self.response);
+            let expires_wall_ms = record.expires_wall_ms(&completion);
+            return Ok(SettleRecordReply::Completed { completed_wall_ms: self.wall_ms, expires_wall_ms });
+        };
         if let Some(completion) = record.completion() {
             return Ok(match completion.digest == digest {
                 true => SettleRecordReply::Completed {
@@ -54,7 +63,6 @@ impl SettleRecordCommand {
             let ends_at = record.attempt().map_or(tx.now, |attempt| attempt.lease_ends_at);
             return Ok(SettleRecordReply::InProgress { lease_remaining_us: ends_at.since_us(tx.now) });
         }
-        let completion = Completion::new(tx.now, self.wall_ms, digest, &self.response, Vec::new());
         let expires_wall_ms = record.expires_wall_ms(&completion);
         let record = record.completed(completion);
         tx.put_completed(found, &record, &self.response);

@@ -13,6 +13,7 @@ use crate::{
     cluster::ShardId,
     codec::{self, keys},
     expire::Verdict,
+    restore::Restored,
     rows::{Rows, RowsError, Table, corrupt, decode, read},
     time::ShardTime,
     webhooks::{Subscribers, WebhookTx},
@@ -66,6 +67,23 @@ impl<'a> RecordTx<'a> {
         let token = next.ok_or_else(|| corrupt(Table::State, &keys::TOKENS, "no greater token is left"))?;
         self.rows.put(Table::State, keys::TOKENS.clone(), codec::encode(&token));
         Ok(token)
+    }
+
+    /// Whether a key without a record counts as indeterminate, because a restore may have lost that record.
+    pub(super) fn doubts_unknown_keys(&self) -> Result<bool, RowsError> {
+        Ok(Restored::of(self.rows)?.is_some_and(|restored| restored.doubts_keys))
+    }
+
+    /// Makes a restored record indeterminate if it has an attempt, and returns whether it did. It gets `token`, which nobody has,
+    /// because another attempt may have fenced its owner in the lost time.
+    pub(crate) fn restore(&mut self, row: &Bytes, value: &[u8], token: u64) -> Result<bool, RowsError> {
+        let found = RecordSlot { row: row.clone(), stored: Some(decode(row, value)?), now: self.now };
+        let Some((record, attempt)) = found.present().and_then(|(record, _)| Some((record, record.attempt()?))) else {
+            return Ok(false);
+        };
+        let record = Record { token, state: State::Indeterminate(attempt.clone()), ..record.clone() };
+        self.put(found, &record);
+        Ok(true)
     }
 
     /// Writes a completed record and its response.

@@ -11,7 +11,10 @@ use super::{
     turn::{Found, Turn, read_default},
 };
 use crate::{
-    codec::{self, keys},
+    codec::{
+        self,
+        keys::{self, Kind},
+    },
     rows::{ReadRows, RowsError, Table, read},
 };
 
@@ -50,6 +53,24 @@ impl CopyPolicies {
         turn.rows.put(Table::State, keys::SYNCED_REVISION.clone(), codec::encode(&self.to));
         Ok(self.to)
     }
+}
+
+/// Gives a restored shard exactly these policies, which the system shard has at `revision`. The changes that the shard has missed
+/// are no longer known there, because tombstones are dropped.
+pub(crate) fn copy_anew(turn: &mut Turn<'_>, revision: u64, policies: &[Policy]) -> Result<(), RowsError> {
+    let live: BTreeSet<_> = policies.iter().map(|policy| keys::policy_chain(policy.name.as_str())).collect();
+    for (row, _) in turn.rows.scan(Table::State, &Kind::PolicyChain.prefix(), None, usize::MAX)? {
+        if !live.contains(&row) {
+            turn.rows.delete(Table::State, row);
+        }
+    }
+    for policy in policies {
+        if turn.chain(policy.name.as_str())?.is_none_or(|chain| chain.newest().revision != policy.revision) {
+            put_policy(turn, policy)?;
+        }
+    }
+    turn.rows.put(Table::State, keys::SYNCED_REVISION.clone(), codec::encode(&revision));
+    Ok(())
 }
 
 fn put_policy(turn: &mut Turn<'_>, policy: &Policy) -> Result<(), RowsError> {

@@ -34,7 +34,7 @@ pub use ahead::{AheadCommand, LeaderFill};
 pub use bucket::{Bucket, Grant};
 pub use chain::PolicyChain;
 pub use check::{CheckCommand, CheckItem, CheckReply, Decision, ItemResult, Mode, Refusal};
-pub(crate) use copy_policies::synced_revision;
+pub(crate) use copy_policies::{copy_anew, synced_revision};
 pub use copy_policies::{CopyPolicies, PolicyChange};
 pub use credit::CreditCommand;
 pub use draft::{OverrideDraft, PolicyDraft};

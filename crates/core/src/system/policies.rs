@@ -179,6 +179,25 @@ pub(super) fn forget_deleted(rows: &mut dyn Rows, through: u64) -> Result<(), Ro
     Ok(())
 }
 
+/// Returns the newest revision and all policies, for a restore. If a data shard has `copied` revisions that the system shard has
+/// lost, the policies first get new revisions beyond those.
+pub(crate) fn policies_beyond(rows: &mut dyn Rows, copied: u64) -> Result<(u64, Vec<Policy>), RowsError> {
+    let (_, changes, _) = policy_changes(rows, 0, u32::MAX)?;
+    let mut policies: Vec<Policy> = changes.into_iter().filter_map(|change| change.policy).collect();
+    let mut totals = Totals::read(rows)?;
+    if copied > totals.revision {
+        totals.revision = copied;
+        for policy in &mut policies {
+            totals.forget(rows, &PolicyRow::Live(policy.clone()));
+            totals.revision = totals.revision.saturating_add(1);
+            policy.revision = totals.revision;
+            totals.remember(rows, &policy.name, &PolicyRow::Live(policy.clone()));
+        }
+        totals.write(rows);
+    }
+    Ok((totals.revision, policies))
+}
+
 /// The index by revision, in order, read a chunk at a time.
 struct Changes {
     after: bytes::Bytes,

@@ -5,12 +5,14 @@ use bytes::Bytes;
 use super::{
     endpoint::{EndpointSpec, Headers},
     id::{AppId, EndpointId, Id, MessageId},
+    restore::{Skipped, skipped_before},
     rows::{AppRow, DeliveryRow, EndpointRow, EndpointState, Resends},
     sealed::Sealed,
     secret::Secret,
 };
 use crate::{
     codec::keys::{self, Kind},
+    restore::Restored,
     rows::{ReadRows, RowsError, Table, corrupt, decode, read},
     time::ShardTime,
     trace::TraceContext,
@@ -70,6 +72,8 @@ pub struct Target {
 pub struct PendingDelivery {
     /// `None` for operational messages, because each shard sends its own.
     pub sequence: Option<u64>,
+    /// The latest jump of the numbers before `sequence`.
+    pub skipped: Option<Skipped>,
     pub tries: u16,
     /// How many attempts of the retry schedule were made. `None`: a person has asked for this attempt, and the schedule has its
     /// next one already.
@@ -130,8 +134,11 @@ fn parse(row: &[u8]) -> Result<(EndpointKey, DueItem), RowsError> {
     keys::parse_delivery_due(row).ok_or_else(|| corrupt(Table::State, row, "not a due delivery's key"))
 }
 
-/// Where an endpoint's deliveries go; `None` if it is deleted, or if its receiver polls.
+/// Where an endpoint's deliveries go; `None` if it is deleted, if its receiver polls, or while a restore holds deliveries.
 pub fn target(rows: &dyn ReadRows, endpoint: EndpointKey, now: ShardTime) -> Result<Option<Target>, RowsError> {
+    if Restored::of(rows)?.is_some_and(|restored| restored.holds_deliveries) {
+        return Ok(None);
+    }
     let row: Option<EndpointRow> = read(rows, &keys::endpoint(endpoint))?;
     let Some(row) = row.filter(|row| !row.spec.polled) else { return Ok(None) };
     let app: Option<AppRow> = match endpoint.app {
@@ -176,6 +183,7 @@ pub fn pending_delivery(
     let Resends { tries: resent, scheduled } = delivery.resends;
     Ok(Some(PendingDelivery {
         sequence: Some(delivery.sequence).filter(|_| endpoint.app != AppId::OPERATIONAL),
+        skipped: skipped_before(rows, endpoint, delivery.sequence)?,
         tries: delivery.tries,
         scheduled_tries: scheduled.is_none().then(|| delivery.tries.saturating_sub(resent)),
         asked: delivery.asked_from.map(|_| delivery.asked),

@@ -31,6 +31,7 @@ mod read;
 mod reencrypt;
 mod removable;
 mod resend;
+mod restore;
 mod rows;
 mod sealed;
 mod secret;
@@ -57,6 +58,7 @@ pub(crate) use message::Earlier;
 pub use message::{ExpungeAttempt, ExpungeMessage, MessageView, NewMessage, Publish, endpoints_of};
 pub use names::{AppRef, EndpointRef, LabelError, MessageRef, Name, NameError, check_channel, check_tag};
 pub use operational::{CopyOperational, OPERATIONAL_TYPES, OperationalEndpoint};
+pub(crate) use operational::{all as all_operational, revision as operational_revision};
 pub use ordering::{Ordering, Skip};
 pub(crate) use outcome::NOTICE_ROWS;
 pub use outcome::{
@@ -70,9 +72,10 @@ pub use query::{
     WebhookQuery,
 };
 pub(crate) use read::answer;
-pub(crate) use reencrypt::confidential;
-pub use reencrypt::{ConfidentialPage, Reencrypt, Replacement};
+pub(crate) use reencrypt::sealed_values;
+pub use reencrypt::{ConfidentialPage, Reencrypt, Replacement, confidential};
 pub use resend::Resend;
+pub use restore::Skipped;
 pub use sealed::{Sealed, Use};
 pub use secret::{Secret, SecretKind, SecretLength};
 pub(crate) use subscribers::Subscribers;

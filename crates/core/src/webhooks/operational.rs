@@ -102,12 +102,12 @@ impl OperationalEndpoint {
 }
 
 /// The revision of the operational endpoints on this shard.
-pub(super) fn revision(rows: &(impl ReadRows + ?Sized)) -> Result<u64, RowsError> {
+pub(crate) fn revision(rows: &(impl ReadRows + ?Sized)) -> Result<u64, RowsError> {
     Ok(read(rows, &keys::OPERATIONAL_REVISION)?.unwrap_or(0))
 }
 
 /// On the system shard: all operational endpoints, for copying.
-pub(super) fn all(rows: &dyn ReadRows) -> Result<CopyOperational, RowsError> {
+pub(crate) fn all(rows: &dyn ReadRows) -> Result<CopyOperational, RowsError> {
     let now = machine::clock(rows)?;
     let endpoints = Subscribers::default().of(rows, AppId::OPERATIONAL)?;
     let endpoints = endpoints.iter().map(|known| OperationalEndpoint::of(known.id, known.row.clone(), now));

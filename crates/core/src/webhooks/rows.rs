@@ -12,6 +12,7 @@ use super::{
     names::Name,
     ordering::QueueId,
     outcome::{AttemptStatus, DeliveryStatus, ReceiverAnswer},
+    restore::Skipped,
     secret::Secret,
 };
 use crate::{time::ShardTime, trace::TraceContext};
@@ -65,6 +66,9 @@ pub(super) struct EndpointState {
     pub queued: u64,
     /// If its receiver polls: the number up to which a consumer has committed.
     pub committed: u64,
+    /// The numbers that restores have jumped over, in ascending order.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub skipped: Vec<Skipped>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -34,6 +34,7 @@ pub fn post(url: &str) -> Post<'_> {
         timestamp_s: 1_700_000_000,
         signature: "v1,abc v1,def",
         sequence: Some(7),
+        skipped: None,
         trace: None,
         headers: Vec::new(),
         body: Bytes::from_static(b"{\"a\": 1}"),

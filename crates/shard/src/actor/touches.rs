@@ -41,6 +41,8 @@ impl Touches {
         match moved {
             Moved::Limits { .. } => {}
             Moved::All => *gathered = Touched::All,
+            // The deliveries that a restore held are released.
+            Moved::Rows(rows) if rows.contains(&keys::RESTORED) => *gathered = Touched::All,
             Moved::Rows(rows) => gathered.add(rows.iter().filter_map(|row| endpoint_of(row))),
         }
         if !gathered.is_empty() {

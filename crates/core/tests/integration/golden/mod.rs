@@ -40,7 +40,7 @@ fn bytes_of_hex(hex: &str) -> Bytes {
 }
 
 /// One file of lines `name hex`.
-fn assert_golden(file: &str, lines: &[(String, Bytes)]) {
+pub(crate) fn assert_golden(file: &str, lines: &[(String, Bytes)]) {
     let text = lines.iter().fold(String::new(), |mut text, (name, bytes)| {
         writeln!(text, "{name} {}", hex(bytes)).unwrap();
         text
@@ -57,7 +57,7 @@ fn assert_golden(file: &str, lines: &[(String, Bytes)]) {
 }
 
 /// The bytes, after making sure that they read as the same value.
-fn bytes_of<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: &T) -> Bytes {
+pub(crate) fn bytes_of<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: &T) -> Bytes {
     let bytes = codec::encode(value);
     assert_eq!(codec::decode::<T>(&bytes).as_ref(), Ok(value));
     bytes

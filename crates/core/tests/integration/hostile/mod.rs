@@ -15,6 +15,7 @@ use onceward_core::{
     limits::{bounds, *},
     placement::Placement,
     query::{Answer, Query, answer},
+    restore::Resume,
     rows::RowsError,
     system::SystemCommand,
     time::ShardTime,
@@ -210,6 +211,7 @@ fn command() -> impl Strategy<Value = Command> {
         1 => (policy_text(), key_text(), number())
             .prop_map(|(policy, key, cost)| Command::Credit(CreditCommand { policy, key, cost })),
         1 => Just(Command::RunPieces),
+        1 => select(vec![Resume::Deliveries, Resume::UnknownKeys]).prop_map(Command::Resume),
         2 => items().prop_map(|items| Command::Spend(SpendCommand { items })),
         3 => Just(Command::RaiseFormat(RaiseFormat { to: Format::THREE })),
         6 => ahead_command().prop_map(Command::Ahead),

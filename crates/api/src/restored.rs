@@ -1,0 +1,139 @@
+//! `/v1/cluster/restored`: what a restored cluster may have lost, and what it holds back.
+
+use axum::{Json, extract::State};
+use futures::future::try_join_all;
+use onceward_core::{
+    cluster::ShardId,
+    operation::Operation,
+    query::Query,
+    restore::{Restored, Resume},
+};
+use onceward_http::{
+    Routes,
+    auth::Access::Unbound,
+    call::Deadline,
+    openapi::{NotApplied, SafeToRepeat},
+    problem::{Code, Problem},
+    routes,
+};
+use onceward_settings::Right;
+use onceward_shard::ServiceError;
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use crate::{App, instant::Instant};
+
+pub(crate) fn routes(app: &App) -> Routes {
+    routes! { app;
+        get_restored => Unbound(Right::Cluster);
+        release_deliveries => Unbound(Right::Cluster);
+        trust_unknown_keys => Unbound(Right::Cluster);
+    }
+}
+
+/// The latest restore of the cluster. Without one, the other fields are null, 0 or false.
+#[derive(Default, Serialize, ToSchema)]
+#[schema(as = Restored)]
+pub struct RestoredBody {
+    /// Whether `onceward restore` or `onceward recover` made this cluster.
+    restored: bool,
+    /// Where its data came from, in words.
+    source: Option<String>,
+    former_cluster_id: Option<String>,
+    /// What the former cluster did from this time on may be missing.
+    #[schema(value_type = Option<String>, format = "date-time")]
+    lost_from: Option<Instant>,
+    #[schema(value_type = Option<String>, format = "date-time")]
+    restored_at: Option<Instant>,
+    /// How many idempotency keys had no outcome at the restore, and so began as `indeterminate`.
+    indeterminate_keys: u64,
+    /// No webhook is sent.
+    deliveries_held: bool,
+    /// A key without a record counts as `indeterminate`.
+    unknown_keys_doubted: bool,
+}
+
+impl From<Restored> for RestoredBody {
+    fn from(restored: Restored) -> RestoredBody {
+        RestoredBody {
+            restored: true,
+            source: Some(restored.source),
+            former_cluster_id: Some(format!("{:032x}", restored.former_cluster_id)),
+            lost_from: Some(Instant::of_wall_ms(restored.lost_from_wall_ms)),
+            restored_at: Some(Instant::of_wall_ms(restored.restored_wall_ms)),
+            indeterminate_keys: restored.indeterminate,
+            deliveries_held: restored.holds_deliveries,
+            unknown_keys_doubted: restored.doubts_keys,
+        }
+    }
+}
+
+/// Says which time a restored cluster may have lost, and what it holds back.
+#[utoipa::path(
+    get, path = "/v1/cluster/restored", tag = "cluster",
+    responses((status = 200, description = "the latest restore, if there was one", body = RestoredBody), NotApplied)
+)]
+pub async fn get_restored(State(app): State<App>, Deadline(deadline): Deadline) -> Result<Json<RestoredBody>, Problem> {
+    Ok(Json(read(&app, deadline).await?.map(RestoredBody::from).unwrap_or_default()))
+}
+
+/// Lets a restored cluster send webhooks.
+///
+/// The deliveries that were pending in the backup are sent, even if the former cluster has sent them since.
+#[utoipa::path(
+    post, path = "/v1/cluster/restored/release-deliveries", tag = "cluster",
+    responses(
+        (status = 200, description = "deliveries are released, now or before", body = RestoredBody),
+        (status = 409, description = "conflict: the cluster was never restored"),
+        NotApplied,
+        SafeToRepeat,
+    )
+)]
+pub async fn release_deliveries(
+    State(app): State<App>,
+    Deadline(deadline): Deadline,
+) -> Result<Json<RestoredBody>, Problem> {
+    resume(&app, Resume::Deliveries, deadline).await
+}
+
+/// Lets a restored cluster begin idempotency keys of which it has no record.
+///
+/// A key whose record was lost then runs again, unless it was settled before.
+#[utoipa::path(
+    post, path = "/v1/cluster/restored/trust-unknown-keys", tag = "cluster",
+    responses(
+        (status = 200, description = "unknown keys can begin, from now on or since before", body = RestoredBody),
+        (status = 409, description = "conflict: the cluster was never restored"),
+        NotApplied,
+        SafeToRepeat,
+    )
+)]
+pub async fn trust_unknown_keys(
+    State(app): State<App>,
+    Deadline(deadline): Deadline,
+) -> Result<Json<RestoredBody>, Problem> {
+    resume(&app, Resume::UnknownKeys, deadline).await
+}
+
+async fn read(app: &App, deadline: tokio::time::Instant) -> Result<Option<Restored>, ServiceError> {
+    if app.service.format() < Restored::FORMAT {
+        // A node that doesn't serve yet knows no format. It must answer 503, as it does to this query.
+        return app.service.query(ShardId::SYSTEM, Query::Clock, deadline).await.map(|_| None);
+    }
+    app.service.query(ShardId::SYSTEM, Query::Restored, deadline).await?.try_into().map_err(|_| ServiceError::Unknown)
+}
+
+/// The system shard comes last, so it shows something as held back for as long as any shard may hold it back.
+async fn resume(app: &App, what: Resume, deadline: tokio::time::Instant) -> Result<Json<RestoredBody>, Problem> {
+    if read(app, deadline).await?.is_none() {
+        return Err(Problem::new(Code::Conflict, "this cluster was never restored, so it holds nothing back"));
+    }
+    let send = |shard| app.service.submit(shard, what.into(), deadline);
+    let data_shards = app.service.shards().into_iter().map(|shard| shard.id).filter(|shard| !shard.is_system());
+    let sent = async {
+        try_join_all(data_shards.map(send)).await.ok()?;
+        Resume::reply(send(ShardId::SYSTEM).await.ok()?).ok()?
+    };
+    // After any failure, some shards may have applied it.
+    Ok(Json(sent.await.ok_or(ServiceError::Unknown)?.into()))
+}

@@ -1,0 +1,78 @@
+//! `onceward restored`: shows what a restored cluster may have lost, and ends what it holds back.
+
+use std::process::ExitCode;
+
+use clap::{Args, ValueEnum};
+use hyper::Method;
+use serde::Deserialize;
+
+use crate::{
+    client::Question,
+    failure::Failure,
+    output::{Format, pairs},
+    target::Target,
+};
+
+/// The token needs the right `cluster`. It is safe to repeat.
+#[derive(Args)]
+pub struct RestoredArgs {
+    /// Without one, it only shows the state.
+    action: Option<Action>,
+    #[command(flatten)]
+    format: Format,
+    #[command(flatten)]
+    target: Target,
+}
+
+#[derive(Clone, Copy, ValueEnum)]
+enum Action {
+    /// Sends webhooks again, also those that the former cluster may have sent.
+    ReleaseDeliveries,
+    /// Lets idempotency keys begin that have no record. Lost keys that were not settled then run again.
+    TrustUnknownKeys,
+}
+
+#[derive(Deserialize)]
+struct Restored {
+    restored: bool,
+    source: Option<String>,
+    former_cluster_id: Option<String>,
+    lost_from: Option<String>,
+    restored_at: Option<String>,
+    indeterminate_keys: u64,
+    deliveries_held: bool,
+    unknown_keys_doubted: bool,
+}
+
+pub async fn run(RestoredArgs { action, format, target }: RestoredArgs) -> Result<ExitCode, Failure> {
+    let post = |name| Question::new(Method::POST, &["v1", "cluster", "restored", name], None);
+    let question = match action {
+        None => Question::get(&["v1", "cluster", "restored"]),
+        Some(Action::ReleaseDeliveries) => post("release-deliveries"),
+        Some(Action::TrustUnknownKeys) => post("trust-unknown-keys"),
+    };
+    let answer = target.client()?.ask(&question).await?.succeeded()?;
+    format.print(&answer, &text(answer.parse()?))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn text(restored: Restored) -> String {
+    if !restored.restored {
+        return "This cluster was never restored.".to_owned();
+    }
+    let deliveries =
+        if restored.deliveries_held { "held until `onceward restored release-deliveries`" } else { "released" };
+    let unknown_keys = match restored.unknown_keys_doubted {
+        true => "indeterminate until `onceward restored trust-unknown-keys`",
+        false => "begin as new keys",
+    };
+    pairs([
+        ("source", restored.source),
+        ("former cluster", restored.former_cluster_id),
+        ("lost from", restored.lost_from),
+        ("restored at", restored.restored_at),
+        ("keys without an outcome", Some(format!("{} were made indeterminate", restored.indeterminate_keys))),
+        ("unknown keys", Some(unknown_keys.to_owned())),
+        ("deliveries", Some(deliveries.to_owned())),
+    ])
+}

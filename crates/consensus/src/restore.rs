@@ -1,0 +1,124 @@
+//! This module reads and writes the Raft data of replicas whose groups don't run, in order to make a new cluster of old rows.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use onceward_core::{
+    cluster::{MemberId, ShardId},
+    codec,
+    machine::Machine,
+    time::ClockPair,
+};
+use onceward_storage::{Family, ShardState, Store, WriteSet, keys};
+
+use crate::{
+    applied::Applied,
+    error::ConsensusError,
+    log::value::{decode_entry, encode_committed, encode_purged, encode_vote, read_positions},
+    types::{Entry, LogId, Members, Payload, StoredMembers, Vote, log_id, member, term_and_index},
+};
+
+const PIECE_ENTRIES: usize = 256;
+const PIECE_BYTES: usize = 4 << 20;
+/// Replayed rows are flushed when they take this many bytes.
+const FLUSH_BYTES: usize = 2 << 20;
+
+/// This says how far a stopped replica has come, including the entries that it has not applied.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Reached {
+    /// These are the term and the index of its last entry. Raft elects the replica that has the greatest pair.
+    pub last: (u64, u64),
+    /// These are the voters as of that entry. There are two sets during a membership change.
+    pub voters: Vec<BTreeSet<MemberId>>,
+    /// The replica took entries until about this wall time.
+    pub wall_ms: Option<u64>,
+}
+
+/// Returns how far the replica with these rows has come, or `None` if it has nothing.
+pub fn reached(state: &ShardState) -> Result<Option<Reached>, ConsensusError> {
+    let (store, shard) = (state.rows().store(), state.shard());
+    let applied = visit_log(store, shard, applied(state)?, |_, _| Ok(()))?;
+    let pair = store.get(Family::RaftMeta, &keys::clock_pair(shard))?.map(|row| codec::decode::<ClockPair>(&row));
+    let wall_ms = pair.transpose().map_err(corrupt(shard))?.map(|pair| pair.wall_ms);
+    let sets = applied.members.membership().get_joint_config();
+    let voters = sets.iter().map(|set| set.iter().copied().map(member).collect()).collect();
+    Ok(applied.log_id.map(|last| Reached { last: term_and_index(&last), voters, wall_ms }))
+}
+
+/// Applies the rest of the log in the store `from` to a copy of its rows. That includes the entries that are not known to be committed,
+/// because a lost leader may have acknowledged them.
+pub fn replay(from: &Arc<dyn Store>, state: &mut ShardState, data_shards: u16) -> Result<(), ConsensusError> {
+    let shard = state.shard();
+    let mut machine = Machine::new(shard).among(data_shards);
+    visit_log(from, shard, applied(state)?, |entry, applied| {
+        if let Payload::Normal(batch) = &entry.payload {
+            machine.apply(state, &batch.decode().map_err(corrupt(shard))?).map_err(corrupt(shard))?;
+            // Nobody waits for these changes, and they would pile up.
+            drop((machine.take_moved(), machine.take_applied_limits()));
+        }
+        state.set_applied(applied.encode());
+        if state.rows().dirty_bytes() >= FLUSH_BYTES {
+            state.flush()?;
+        }
+        Ok(())
+    })?;
+    Ok(state.flush()?)
+}
+
+/// Makes the rows the state of a new group whose only voter is `me`. The store must have no log of the shard.
+///
+/// The terms go on, because rows name them. The log counts as purged, so every member that is added gets a snapshot.
+pub fn found_alone(state: &mut ShardState, me: MemberId) -> Result<(), ConsensusError> {
+    let (shard, id) = (state.shard(), me.to_u64());
+    let (term, index) = applied(state)?.log_id.as_ref().map_or((0, 0), term_and_index);
+    let (term, first) = (term + 1, log_id(term + 1, index + 1));
+    let members = Members::new_with_defaults(vec![BTreeSet::from([id])], []);
+    state.set_applied(Applied::new(Some(first), StoredMembers::new(Some(first), members)).encode());
+    state.flush()?;
+    let mut set = WriteSet::new();
+    set.put(Family::RaftMeta, keys::vote(shard), encode_vote(&Vote::new_committed(term, id)));
+    set.put(Family::RaftMeta, keys::committed(shard), encode_committed(&first));
+    set.put(Family::RaftMeta, keys::purged(shard), encode_purged(&first, 0));
+    Ok(state.rows().store().write(&set)?)
+}
+
+/// Visits the entries behind the `applied` position, each with the position after it, and returns the last position.
+fn visit_log(
+    store: &Arc<dyn Store>,
+    shard: ShardId,
+    mut applied: Applied,
+    mut visit: impl FnMut(&Entry, &Applied) -> Result<(), ConsensusError>,
+) -> Result<Applied, ConsensusError> {
+    // After a snapshot was installed, the rows may be beyond the end of the log.
+    let last = read_positions(store.as_ref(), shard)?.last;
+    let next = |applied: Option<LogId>| applied.map_or(0, |id| id.index + 1);
+    while applied.log_id < last {
+        let rest = keys::log_from(shard, next(applied.log_id));
+        let found = store.scan(Family::RaftLog, &rest.from, &rest.to, PIECE_ENTRIES, PIECE_BYTES)?;
+        let missing = |index| corrupt(shard)(format!("entry {index} is missing"));
+        if found.is_empty() {
+            return Err(missing(next(applied.log_id)));
+        }
+        for (key, value) in found {
+            let index = next(applied.log_id);
+            if keys::log_index(&key) != Some(index) {
+                return Err(missing(index));
+            }
+            let entry = decode_entry(value).and_then(|stored| stored.into_entry(index)).map_err(corrupt(shard))?;
+            applied.log_id = Some(entry.log_id);
+            if let Payload::Membership(members) = &entry.payload {
+                applied.set_members(entry.log_id, members.clone());
+            }
+            visit(&entry, &applied)?;
+        }
+    }
+    Ok(applied)
+}
+
+fn applied(state: &ShardState) -> Result<Applied, ConsensusError> {
+    let applied = state.applied().map(|applied| Applied::decode(&applied.to_vec().into()));
+    Ok(applied.transpose().map_err(corrupt(state.shard()))?.unwrap_or_default())
+}
+
+fn corrupt<E: ToString>(shard: ShardId) -> impl Fn(E) -> ConsensusError {
+    move |error| ConsensusError::Corrupt { what: format!("the replica of shard {shard}"), detail: error.to_string() }
+}

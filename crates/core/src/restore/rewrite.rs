@@ -1,0 +1,143 @@
+//! Makes the rows of an old cluster safe for a new one. The shards may have stopped at different moments, so the system shard
+//! is rewritten first, and the data shards then take its [`Copies`].
+
+use bytes::Bytes;
+
+use super::Restored;
+use crate::{
+    audit,
+    cluster::Manifest,
+    codec::{
+        self,
+        keys::{self, Kind},
+    },
+    faults::{self, Fault},
+    format::RaiseFormat,
+    idempotency::RecordTx,
+    layout::Layout,
+    limits::{self, LimitsState, Policy, Turn},
+    machine,
+    placement::Seat,
+    rows::{ReadRows, Rows, RowsError, Table, read},
+    system::{self, SystemCommand},
+    time::ShardTime,
+    webhooks::{self, CopyOperational, Subscribers, WebhookTx},
+};
+
+/// These kinds of rows are visited one by one.
+const VISITED: [Kind; 4] = [Kind::Record, Kind::Endpoint, Kind::PortalToken, Kind::Request];
+/// One piece reads this many rows. Endpoints and stored replies may have some kilobytes each.
+const PIECE_ROWS: usize = 1_024;
+
+/// How far the data shards have copied from the system shard.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Revisions {
+    policies: u64,
+    operational: u64,
+}
+
+impl Revisions {
+    /// Adds a data shard.
+    pub fn include(&mut self, rows: &dyn ReadRows) -> Result<(), RowsError> {
+        self.policies = self.policies.max(limits::synced_revision(rows)?);
+        self.operational = self.operational.max(webhooks::operational_revision(rows)?);
+        Ok(())
+    }
+}
+
+/// Everything that data shards copy from the system shard.
+#[derive(Debug)]
+pub struct Copies {
+    revision: u64,
+    policies: Vec<Policy>,
+    operational: CopyOperational,
+}
+
+/// Replaces what the system shard knows of the old cluster's nodes and backups. Its revisions go on above those that were `copied`.
+pub fn rewrite_system(
+    rows: &mut dyn Rows,
+    manifest: &Manifest,
+    layout: &Layout,
+    copied: Revisions,
+    restored: &Restored,
+) -> Result<Copies, RowsError> {
+    RaiseFormat { to: Restored::FORMAT }.apply(rows)?;
+    for kind in [Kind::Manifest, Kind::Node, Kind::Layout, Kind::Backups] {
+        for (key, _) in rows.scan(Table::State, &kind.prefix(), None, usize::MAX)? {
+            rows.delete(Table::State, key);
+        }
+    }
+    let now = machine::clock(rows)?;
+    SystemCommand::RecordManifest { manifest: manifest.clone() }.apply(rows, now)?;
+    SystemCommand::PutLayout(Box::new(layout.clone())).apply(rows, now)?;
+
+    restored.store(rows);
+    audit::note_restore(rows, manifest.nodes[0].id, restored)?;
+    let (revision, policies) = system::policies_beyond(rows, copied.policies)?;
+    if copied.operational > webhooks::operational_revision(rows)? {
+        rows.put(
+            Table::State,
+            keys::OPERATIONAL_REVISION.clone(),
+            codec::encode(&copied.operational.saturating_add(1)),
+        );
+    }
+    Ok(Copies { revision, policies, operational: webhooks::all_operational(rows)? })
+}
+
+/// The rewrite of one data shard. It goes piece by piece, so that the caller can flush the rows in between.
+#[derive(Debug)]
+pub struct DataRewrite {
+    seat: Seat,
+    now: ShardTime,
+    restored: Restored,
+    /// The index in [`VISITED`], and the last row of that kind that is done.
+    kind: usize,
+    after: Option<Bytes>,
+}
+
+impl DataRewrite {
+    /// Raises the shard's format and its tokens, and gives it the copies.
+    pub fn begin(
+        rows: &mut dyn Rows,
+        seat: Seat,
+        restored: &Restored,
+        copies: &Copies,
+    ) -> Result<DataRewrite, RowsError> {
+        let now = machine::clock(rows)?;
+        RaiseFormat { to: Restored::FORMAT }.apply(rows)?;
+        if !faults::active(Fault::TokensFromBackup) {
+            let newest = read::<u64>(rows, &keys::TOKENS)?.unwrap_or_default();
+            rows.put(Table::State, keys::TOKENS.clone(), codec::encode(&newest.max(restored.floor())));
+        }
+        let mut state = LimitsState::default();
+        state.seat = seat;
+        // The term 0 leaves the succession as it is. So the first leader adds a debit if the shard is open.
+        state.begin_entry(rows, 0, now)?;
+        limits::copy_anew(&mut Turn::new(rows, &mut state, now), copies.revision, &copies.policies)?;
+        let (mut touched, mut subscribers) = (Vec::new(), Subscribers::default());
+        copies.operational.apply(&mut WebhookTx::new(rows, now, seat.shard, &mut touched, &mut subscribers))?;
+        Ok(DataRewrite { seat, now, restored: Restored { indeterminate: 0, ..restored.clone() }, kind: 0, after: None })
+    }
+
+    /// Rewrites the next rows. After the last ones it stores the shard's [`Restored`] row, and returns it.
+    pub fn piece(&mut self, rows: &mut dyn Rows) -> Result<Option<Restored>, RowsError> {
+        let Some(&kind) = VISITED.get(self.kind) else {
+            self.restored.store(rows);
+            return Ok(Some(self.restored.clone()));
+        };
+        let found = rows.scan(Table::State, &kind.prefix(), self.after.as_deref(), PIECE_ROWS)?;
+        let (floor, mut moved, mut subscribers) = (self.restored.floor(), Vec::new(), Subscribers::default());
+        for (key, value) in &found {
+            if kind == Kind::Record {
+                let is_doubted = RecordTx::new(rows, self.now, &mut moved).restore(key, value, floor)?;
+                self.restored.indeterminate += u64::from(is_doubted);
+            } else {
+                WebhookTx::new(rows, self.now, self.seat.shard, &mut moved, &mut subscribers)
+                    .restore(key, value, floor)?;
+            }
+        }
+        self.after = found.last().map(|(key, _)| key.clone());
+        self.kind += usize::from(found.is_empty());
+        Ok(None)
+    }
+}

@@ -1,0 +1,273 @@
+//! The rules by which a restore rewrites rows, and what a restored shard holds back.
+
+use onceward_core::{
+    cluster::*,
+    codec::keys::{self, Kind},
+    command::{Command, Reply},
+    format::Format,
+    idempotency::{bounds::TOKEN_MAX, *},
+    layout::Layout,
+    limits::*,
+    placement::Seat,
+    query::{Answer, Query},
+    restore::*,
+    system::{NodeRecord, SystemCommand},
+    webhooks::*,
+};
+
+use crate::{
+    golden::{assert_golden, bytes_of},
+    kit::{
+        Shard,
+        ahead::{SECOND, usual},
+        idempotency::{TTL_US, key, response},
+        token_bucket,
+        webhooks::{acme, everything, message, publishing},
+    },
+};
+
+const RESTORED_MS: u64 = 1_800_000_000_000;
+const FLOOR: u64 = RESTORED_MS * 1_000;
+
+fn restored_at(restored_wall_ms: u64) -> Restored {
+    Restored {
+        source: "the backup b".to_owned(),
+        former_cluster_id: 7,
+        lost_from_wall_ms: RESTORED_MS - 60_000,
+        restored_wall_ms,
+        indeterminate: 0,
+        holds_deliveries: true,
+        doubts_keys: false,
+    }
+}
+
+fn manifest(cluster_id: u128, nodes: &[u16]) -> Manifest {
+    let entry = |id: &u16| NodeEntry {
+        id: NodeId(*id),
+        generation: Generation(0),
+        incarnation: cluster_id,
+        http_address: format!("h:{id}"),
+        peer_address: format!("p:{id}"),
+    };
+    Manifest { cluster_id, data_shards: 1, nodes: nodes.iter().map(entry).collect(), format: Format::THREE }
+}
+
+/// Rewrites both shards for a new cluster of node 2, and returns what the data shard remembers.
+fn restore_with(system: &mut Shard, data: &mut Shard, restored: &Restored) -> Restored {
+    let (manifest, mut copied) = (manifest(8, &[2]), Revisions::default());
+    copied.include(&data.rows).unwrap();
+    let layout = Layout::restored(&manifest, 3, Default::default());
+    let copies = rewrite_system(&mut system.rows, &manifest, &layout, copied, restored).unwrap();
+    let mut rewrite = DataRewrite::begin(&mut data.rows, Seat::default(), restored, &copies).unwrap();
+    let done = std::iter::repeat_with(|| rewrite.piece(&mut data.rows).unwrap()).flatten().next().unwrap();
+    (*system, *data) = (system.reopened(), data.reopened());
+    done
+}
+
+fn restore(data: &mut Shard, restored: &Restored) -> Restored {
+    restore_with(&mut Shard::system(), data, restored)
+}
+
+fn put_policy(system: &mut Shard, name: &str, spec: PolicySpec) {
+    system.apply(SystemCommand::PutPolicy { name: PolicyName::parse(name).unwrap(), spec }.into());
+}
+
+fn delete_policy(system: &mut Shard, name: &str) {
+    system.apply(SystemCommand::DeletePolicy { name: PolicyName::parse(name).unwrap() }.into());
+}
+
+/// Brings the data shard the changes that it lacks, as the leader of the system shard does.
+fn copy(system: &Shard, data: &mut Shard) {
+    let since = data.ask(Query::SyncedRevision).try_into().unwrap();
+    let changes: CopyPolicies = system.ask(Query::PolicyChanges { since, bytes_max: u32::MAX }).try_into().unwrap();
+    data.apply(changes.into());
+}
+
+/// Returns the limit of a policy on a data shard, if it has the policy.
+fn limit(data: &mut Shard, policy: &str) -> Option<u64> {
+    match data.check_as(Mode::Peek, &[(policy, "k", 0)], None) {
+        CheckReply::Decided(decision) => Some(decision.results[0].limit),
+        _ => None,
+    }
+}
+
+#[test]
+fn attempts_become_indeterminate_and_their_owners_are_fenced() {
+    let mut shard = Shard::data();
+    let named = |shard: &Shard, name: &str| BeginCommand { key: key(name), ..shard.beginning("1") };
+    shard.start(named(&shard, "expired"));
+    shard.now += 2 * TTL_US;
+    let token = shard.start(shard.beginning("1"));
+    // These take more than one piece.
+    shard.apply_all((0..2_500).map(|number| named(&shard, &number.to_string()).into()).collect());
+    let mut completed = shard.reopened();
+    completed.complete(token, response("paid"));
+
+    assert_eq!(restore(&mut shard, &restored_at(RESTORED_MS)).indeterminate, 2_501);
+    assert_eq!(shard.list("acme", Some(RecordState::Indeterminate), 250).len(), 2_501);
+    assert_eq!(shard.begin(shard.beginning("1")), BeginReply::Indeterminate);
+    assert_eq!(shard.abandon(token), AbandonReply::Fenced);
+    assert_eq!(shard.extend(token, SECOND), ExtendReply::Fenced);
+    assert_eq!(shard.complete(token, response("late")), CompleteReply::Fenced);
+    shard.now += 2 * TTL_US;
+    shard.expire();
+    assert_eq!(shard.begin(shard.beginning("2")), BeginReply::Indeterminate);
+    assert!(matches!(shard.settle_record(response("paid")), SettleRecordReply::Completed { .. }));
+
+    assert_eq!(restore(&mut completed, &restored_at(RESTORED_MS)).indeterminate, 2_500);
+    assert_eq!(completed.replay("f").unwrap().response, response("paid"));
+}
+
+#[test]
+fn two_restores_of_the_same_rows_give_no_token_twice() {
+    let mut backup = Shard::data();
+    let token = backup.start(backup.beginning("1"));
+    backup.abandon(token);
+    for (restored_ms, first) in [(RESTORED_MS, FLOOR + 1), (RESTORED_MS + 1, FLOOR + 1_001)] {
+        let mut shard = backup.reopened();
+        restore(&mut shard, &restored_at(restored_ms));
+        assert_eq!(shard.start(shard.beginning("2")), first);
+    }
+    restore(&mut backup, &restored_at(u64::MAX));
+    assert!(backup.start(backup.beginning("2")) <= TOKEN_MAX / 2);
+}
+
+#[test]
+fn unknown_keys_are_indeterminate_until_they_are_settled_or_trusted() {
+    let mut shard = Shard::data();
+    assert_eq!(shard.apply(Resume::UnknownKeys.into()), Reply::Resume(None));
+    restore(&mut shard, &Restored { doubts_keys: true, ..restored_at(RESTORED_MS) });
+    shard.apply(Resume::Deliveries.into());
+    assert_eq!(shard.begin(shard.beginning("1")), BeginReply::Indeterminate);
+    assert_eq!(shard.record(), None);
+
+    let mut trusting = shard.reopened();
+    trusting.apply(Resume::UnknownKeys.into());
+    assert_eq!(trusting.settle_record(response("paid")), SettleRecordReply::NotFound);
+    trusting.start(trusting.beginning("1"));
+
+    assert!(matches!(shard.settle_record(response("paid")), SettleRecordReply::Completed { .. }));
+    assert_eq!(shard.settle_record(response("other")), SettleRecordReply::AlreadyCompleted);
+    shard.apply(Resume::UnknownKeys.into());
+    assert_eq!(shard.begin(shard.beginning("1")), BeginReply::Completed);
+    assert_eq!(shard.replay("any fingerprint").unwrap().response, response("paid"));
+}
+
+#[test]
+fn deliveries_are_held_and_their_numbers_jump_with_a_mark() {
+    let mut shard = Shard::with_acme();
+    let endpoint = shard.endpoint(everything());
+    let numbers = |shard: &Shard, message| {
+        let pending = pending_delivery(&shard.rows, endpoint, message).unwrap().unwrap();
+        (pending.sequence.unwrap(), pending.skipped.map(|skipped| (skipped.first, skipped.last)))
+    };
+    let old = shard.publish(message("{}"));
+    restore(&mut shard, &restored_at(RESTORED_MS - 1));
+    // No message shows the first jump, so the second one must cover it.
+    restore(&mut shard, &restored_at(RESTORED_MS));
+    let new = [shard.publish(message("{}")), shard.publish(message("{}"))];
+    restore(&mut shard, &restored_at(RESTORED_MS + 1));
+    let newest = shard.publish(message("{}"));
+    assert_eq!(numbers(&shard, old), (1, None));
+    assert_eq!(new.map(|id| numbers(&shard, id)), [(FLOOR + 1, Some((2, FLOOR))), (FLOOR + 2, Some((2, FLOOR)))]);
+    assert_eq!(numbers(&shard, newest), (FLOOR + 1_001, Some((FLOOR + 3, FLOOR + 1_000))));
+
+    shard.apply(Resume::UnknownKeys.into());
+    assert_eq!(shard.target_of(endpoint), None);
+    shard.machine.take_moved();
+    shard.apply(Resume::Deliveries.into());
+    assert_eq!(shard.machine.take_moved(), std::slice::from_ref(&keys::RESTORED));
+    assert!(shard.target_of(endpoint).is_some());
+    assert_eq!(shard.due_now(endpoint).len(), 4);
+}
+
+#[test]
+fn portal_tokens_are_dropped_with_the_replies_that_name_them() {
+    let mut shard = Shard::with_acme();
+    let create = CreatePortalToken { app: acme(), hash: [1; 32], ttl_us: SECOND, feature_flags: Vec::new() };
+    shard.act_once("portal", "1", 1, Action::CreatePortalToken(create));
+    shard.act_once("publish", "1", 1, publishing(message("{}")));
+    restore(&mut shard, &restored_at(RESTORED_MS));
+    assert_eq!((shard.rows_of(Kind::PortalToken), shard.rows_of(Kind::Request)), (0, 1));
+    shard.now += 2 * SECOND;
+    shard.expire();
+}
+
+#[test]
+fn a_data_shard_gets_the_policies_and_operational_endpoints_whichever_shard_is_older() {
+    let (mut system, mut data) = (Shard::system(), Shard::data());
+    for name in ["api", "changed", "deleted"] {
+        put_policy(&mut system, name, token_bucket("1/h", 10));
+    }
+    system.endpoint_of(AppRef::Operational, None, everything());
+    copy(&system, &mut data);
+    data.check(4);
+    let (mut old_system, mut old_data) = (system.reopened(), data.reopened());
+    put_policy(&mut system, "changed", token_bucket("1/h", 20));
+    put_policy(&mut system, "created", token_bucket("1/h", 30));
+    delete_policy(&mut system, "deleted");
+    copy(&system, &mut data);
+    data.copy_operational(5, Vec::new());
+    system.apply(SystemCommand::ForgetDeletedPolicies { through: u64::MAX }.into());
+
+    restore_with(&mut system, &mut old_data, &restored_at(RESTORED_MS));
+    restore_with(&mut old_system, &mut data, &restored_at(RESTORED_MS));
+    let cases = [(system, old_data, [Some(20), Some(30), None]), (old_system, data, [Some(10), None, Some(10)])];
+    for (mut system, mut data, limits) in cases {
+        assert_eq!(["changed", "created", "deleted"].map(|name| limit(&mut data, name)), limits);
+        assert_eq!(data.tokens("k"), 6);
+        assert_eq!(data.rows_of(Kind::Endpoint), 1);
+        let revisions = [&system, &data].map(|shard| shard.look(WebhookQuery::OperationalRevision));
+        assert_eq!(revisions[0], revisions[1]);
+        put_policy(&mut system, "changed", token_bucket("1/h", 40));
+        copy(&system, &mut data);
+        assert_eq!(limit(&mut data, "changed"), Some(40));
+    }
+}
+
+#[test]
+fn the_first_leader_takes_what_the_old_one_may_have_admitted_from_memory() {
+    let (mut system, mut data) = (Shard::system(), Shard::opened(usual()));
+    put_policy(&mut system, "api", usual());
+    restore_with(&mut system, &mut data, &restored_at(RESTORED_MS));
+    data.change_leader();
+    assert_eq!(data.tokens("k"), 70);
+}
+
+#[test]
+fn the_system_shard_forgets_the_old_nodes_and_backups() {
+    let (mut system, mut data, old) = (Shard::system(), Shard::data(), manifest(7, &[1, 2, 3]));
+    system.apply(SystemCommand::RecordManifest { manifest: old.clone() }.into());
+    system.apply(SystemCommand::PutLayout(Box::new(Layout::restored(&old, 3, Default::default()))).into());
+    system.rows.state.insert(keys::BACKUPS.clone(), bytes_of(&()));
+    restore_with(&mut system, &mut data, &restored_at(RESTORED_MS));
+
+    let new = manifest(8, &[2]);
+    let (layout, nodes): (Option<Box<Layout>>, Vec<NodeRecord>) = system.ask(Query::Layout).try_into().unwrap();
+    assert_eq!(*layout.unwrap(), Layout::restored(&new, 3, Default::default()));
+    assert_eq!(nodes.into_iter().map(|node| node.entry).collect::<Vec<_>>(), new.nodes);
+    assert_eq!(system.rows.state[&keys::MANIFEST], bytes_of(&new));
+    assert_eq!(system.rows_of(Kind::Backups), 0);
+    assert_eq!([&system, &data].map(|shard| Format::of(&shard.rows).unwrap()), [Format::THREE; 2]);
+}
+
+#[test]
+fn the_bytes_of_a_restore_are_pinned() {
+    let mut shard = Shard::with_acme();
+    let endpoint = shard.endpoint(everything());
+    let restored = Box::new(restore(&mut shard, &Restored { doubts_keys: true, ..restored_at(RESTORED_MS) }));
+    shard.settle_record(response("paid"));
+    let row = |key| shard.rows.state[&key].clone();
+    let lines = [
+        ("key", keys::RESTORED.clone()),
+        ("row", row(keys::RESTORED.clone())),
+        ("endpoint_state", row(keys::endpoint_state(endpoint))),
+        ("never_begun", row(keys::record("acme", "k"))),
+        ("resume_deliveries", bytes_of(&Command::Resume(Resume::Deliveries))),
+        ("resume_unknown_keys", bytes_of(&Command::Resume(Resume::UnknownKeys))),
+        ("reply", bytes_of(&Reply::Resume(Some(restored.clone())))),
+        ("query", bytes_of(&Query::Restored)),
+        ("answer", bytes_of(&Answer::Restored(Some(restored)))),
+    ];
+    assert_golden("format-3/restore.hex", &lines.map(|(name, bytes)| (name.to_owned(), bytes)));
+}

@@ -1,0 +1,157 @@
+//! `onceward restore` and `onceward backup verify`.
+
+use std::{env, path::PathBuf, process::ExitCode};
+
+use clap::Args;
+use onceward_backup::{Backup, Place};
+use onceward_core::restore::Restored;
+use onceward_settings::Settings;
+use onceward_shard::{OsEntropy, Restoration};
+use onceward_storage::Unfinished;
+
+use super::{begin, check_secrets, claim, cluster_id, failed, finish, new_cluster, now_ms};
+use crate::{
+    cli::{SettingsArgs, load_settings, runtime},
+    process::Failure,
+};
+
+/// Run it on one node, whose data directory must be empty. It prints the id of the new cluster. If it is interrupted, repeat it.
+#[derive(Args)]
+pub struct RestoreArgs {
+    #[command(flatten)]
+    source: Source,
+    /// Makes every idempotency key without a record indeterminate, until `onceward restored trust-unknown-keys`. Without this, a key
+    /// that was begun after the backup runs again.
+    #[arg(long)]
+    doubt_unknown_keys: bool,
+    /// Does nothing, and succeeds, if the data directory is not empty.
+    #[arg(long)]
+    if_empty: bool,
+    #[command(flatten)]
+    settings: SettingsArgs,
+}
+
+/// It opens no port, sends no webhook and doesn't touch node.data_dir. The settings give it webhooks.keys and the way to S3.
+#[derive(Args)]
+pub struct VerifyArgs {
+    #[command(flatten)]
+    source: Source,
+    /// The restored copy lies in this directory for a while. Default: TMPDIR, or else /tmp.
+    #[arg(long, value_name = "DIR")]
+    temp_dir: Option<PathBuf>,
+    /// Doesn't check that webhooks.keys decrypts the secrets in the backup.
+    #[arg(long)]
+    skip_keys: bool,
+    #[command(flatten)]
+    settings: SettingsArgs,
+}
+
+#[derive(Args)]
+struct Source {
+    /// A directory, or s3://BUCKET/PREFIX.
+    #[arg(long, value_name = "PLACE")]
+    from: String,
+    /// An id from `onceward backup list`. Default: the newest backup.
+    #[arg(long, value_name = "ID")]
+    backup: Option<String>,
+    /// Refuses the backup unless it is of this cluster.
+    #[arg(long, value_name = "ID", value_parser = cluster_id)]
+    cluster_id: Option<u128>,
+}
+
+pub fn restore(args: RestoreArgs) -> Result<ExitCode, Failure> {
+    let settings = load_settings(args.settings);
+    let data_dir = &settings.node.data_dir;
+    let dir = match args.if_empty {
+        true => Unfinished::claim(data_dir).map_err(failed)?,
+        false => Some(claim(data_dir)?),
+    };
+    let Some(dir) = dir else {
+        eprintln!("onceward: the data directory {} is not empty, so nothing is restored", data_dir.display());
+        return Ok(ExitCode::SUCCESS);
+    };
+    let (restoration, restored) = runtime()?.block_on(load(&args.source, &dir, &settings, true))?;
+    finish(restoration, dir, &settings, Restored { doubts_keys: args.doubt_unknown_keys, ..restored })
+}
+
+pub fn verify(args: VerifyArgs) -> Result<ExitCode, Failure> {
+    let settings = load_settings(args.settings);
+    let parent = args.temp_dir.unwrap_or_else(env::temp_dir);
+    let temporary = tempfile::Builder::new().prefix("onceward-verify-").tempdir_in(&parent);
+    let temporary = temporary.map_err(|error| failed(format!("--temp-dir {}: {error}", parent.display())))?;
+    // It is never finished, so no node can start on the copy even if this process is killed.
+    let dir = claim(temporary.path())?;
+    let (restoration, restored) = runtime()?.block_on(load(&args.source, &dir, &settings, !args.skip_keys))?;
+    let (_, restored) = restoration.finish(&new_cluster(&settings), restored, &OsEntropy).map_err(failed)?;
+    let keys = if args.skip_keys { "Its keys were not checked." } else { "All its secrets can be read." };
+    println!("Verified {}: it can be restored, and the hashes of all shards match. {keys}", restored.source);
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Loads all shards of a backup as they are, and compares their hashes with those that the old cluster computed.
+async fn load(
+    source: &Source,
+    dir: &Unfinished,
+    settings: &Settings,
+    checks_keys: bool,
+) -> Result<(Restoration, Restored), Failure> {
+    let place = Place::open(&source.from, &crate::backup::s3(&settings.backup)).map_err(failed)?;
+    let backup = place.choose(source.backup.as_deref()).await.map_err(failed)?;
+    let manifest = &backup.manifest;
+    let former_cluster_id =
+        cluster_id(&manifest.cluster_id).map_err(|why| failed(format!("the backup is damaged: {why}")))?;
+    if let Some(expected) = source.cluster_id.filter(|expected| *expected != former_cluster_id) {
+        return Err(failed(format!(
+            "the backup {} is of another cluster: {}, not {expected:032x}",
+            manifest.id, manifest.cluster_id
+        )));
+    }
+    if checks_keys {
+        expect_keys(&backup, settings)?;
+    }
+    let restored = Restored {
+        source: format!("the backup {}", manifest.id),
+        former_cluster_id,
+        lost_from_wall_ms: manifest.began_ms,
+        restored_wall_ms: now_ms(manifest.ended_ms)?,
+        indeterminate: 0,
+        holds_deliveries: true,
+        doubts_keys: false,
+    };
+
+    let restoration = begin(dir, settings, manifest.data_shards)?;
+    for file in &manifest.shards {
+        let shard = file.shard;
+        let of_shard = |error| failed(format!("shard {shard} of the backup {}: {error}", manifest.id));
+        let (mut pieces, mut loading) =
+            (backup.pieces(shard).await.map_err(failed)?, restoration.load(shard).map_err(failed)?);
+        while let Some(piece) = pieces.next().await.map_err(failed)? {
+            loading.take(&piece).map_err(of_shard)?;
+        }
+        let hash = loading.finish().map_err(of_shard)?.to_string();
+        if hash != file.hash {
+            return Err(failed(format!(
+                "the backup is damaged: shard {shard} has the hash {hash}, and should have {}",
+                file.hash
+            )));
+        }
+        if checks_keys {
+            check_secrets(&restoration, shard, settings)?;
+        }
+        eprintln!("shard {shard} of {}: {} rows at entry {}, hash {hash}", manifest.data_shards, file.rows, file.index);
+    }
+    // The old cluster may have served while the rows were loaded.
+    Ok((restoration, Restored { restored_wall_ms: now_ms(manifest.ended_ms)?, ..restored }))
+}
+
+fn expect_keys(backup: &Backup, settings: &Settings) -> Result<(), Failure> {
+    let lacking = backup.manifest.key_ids.iter().filter(|id| settings.webhooks.keys.iter().all(|key| key.id != **id));
+    let lacking: Vec<String> = lacking.map(u32::to_string).collect();
+    if lacking.is_empty() {
+        return Ok(());
+    }
+    Err(failed(format!(
+        "the backup has secrets that were encrypted with the key {}, which webhooks.keys lacks: use the old cluster's keys",
+        lacking.join(" and the key ")
+    )))
+}

@@ -1,0 +1,148 @@
+//! `onceward recover`.
+
+use std::{collections::BTreeSet, path::PathBuf, process::ExitCode, sync::Arc};
+
+use clap::Args;
+use onceward_api::instant::Instant;
+use onceward_cli::{EXIT_NO, output::table};
+use onceward_core::{cluster::NodeId, restore::Restored};
+use onceward_settings::Settings;
+use onceward_shard::{Remains, Restoration, RestoreError, ShardRemains};
+use onceward_storage::{Store, StoreOptions, Unfinished, open_stand_in};
+
+use super::{begin, check_secrets, claim, cluster_id, failed, finish, now_ms};
+use crate::{
+    cli::{SettingsArgs, load_settings},
+    process::Failure,
+};
+
+/// Use it only if most nodes are lost for good. It fills an empty data directory, and leaves the old ones as they are. Without
+/// --confirm it only says what may be missing, and the exit status is 1.
+#[derive(Args)]
+pub struct RecoverArgs {
+    /// The data directory of a stopped node of the old cluster, or a copy of it. Repeat it for all that are left.
+    #[arg(long, value_name = "DIR", required = true)]
+    from: Vec<PathBuf>,
+    /// The id of the old cluster. It confirms that no node of that cluster will run again.
+    #[arg(long, value_name = "CLUSTER_ID", value_parser = cluster_id)]
+    confirm: Option<u128>,
+    /// Goes on although no directory has a replica of some shards. Those begin empty.
+    #[arg(long)]
+    accept_lost_shards: bool,
+    /// Makes every idempotency key without a record indeterminate, until `onceward restored trust-unknown-keys`. Without this, a key
+    /// whose record is lost runs again.
+    #[arg(long)]
+    doubt_unknown_keys: bool,
+    #[command(flatten)]
+    settings: SettingsArgs,
+}
+
+pub fn recover(args: RecoverArgs) -> Result<ExitCode, Failure> {
+    let RecoverArgs { from, confirm, accept_lost_shards, doubt_unknown_keys, settings } = args;
+    let settings = load_settings(settings);
+    if from.iter().any(|old| {
+        old.canonicalize().is_ok_and(|old| settings.node.data_dir.canonicalize().is_ok_and(|new| new == old))
+    }) {
+        return Err(failed(
+            "--from names node.data_dir, but the new cluster needs an empty one: move the old directory aside first",
+        ));
+    }
+    let dir = claim(&settings.node.data_dir)?;
+    let (mut stores, mut locks) = (Vec::new(), Vec::new());
+    for (number, old) in from.iter().enumerate() {
+        let opened = open_stand_in(old, &dir.scratch().join(number.to_string()), &StoreOptions::default());
+        let (store, lock) =
+            opened.map_err(|error| failed(format!("--from {}: {}", old.display(), RestoreError::from(error))))?;
+        stores.push((old.display().to_string(), Arc::new(store) as Arc<dyn Store>));
+        locks.push(lock);
+    }
+    let remains = Remains::read(stores).map_err(failed)?;
+    eprintln!("{}", report(&remains));
+    expect_shards(&remains, accept_lost_shards)?;
+    match confirm {
+        Some(id) if id == remains.cluster_id => {}
+        Some(id) => {
+            return Err(failed(format!(
+                "the directories are of the cluster {:032x}, not {id:032x}",
+                remains.cluster_id
+            )));
+        }
+        None => {
+            let id = remains.cluster_id;
+            eprintln!(
+                "Nothing was changed. If no node of the old cluster will run again, repeat this with --confirm {id:032x}"
+            );
+            return Ok(ExitCode::from(EXIT_NO));
+        }
+    }
+    let (restoration, restored) = load(remains, &dir, &settings)?;
+    finish(restoration, dir, &settings, Restored { doubts_keys: doubt_unknown_keys, ..restored })
+}
+
+/// Loads the best replica of each shard, and closes the old directories' stand-ins.
+fn load(remains: Remains, dir: &Unfinished, settings: &Settings) -> Result<(Restoration, Restored), Failure> {
+    let written_ms = |shard: &ShardRemains| shard.best.and_then(|best| best.wall_ms).unwrap_or(0);
+    let restored_wall_ms = now_ms(remains.shards.iter().map(written_ms).max().unwrap_or(0))?;
+    let restoration = begin(dir, settings, remains.data_shards)?;
+    for shard in restoration.shards() {
+        remains.load(shard, &restoration, &dir.scratch()).map_err(|error| failed(format!("shard {shard}: {error}")))?;
+        check_secrets(&restoration, shard, settings)?;
+        eprintln!("shard {shard} of {} is loaded", remains.data_shards);
+    }
+    let nodes: BTreeSet<NodeId> = remains.shards.iter().filter_map(|shard| Some(shard.best?.node)).collect();
+    let lossy = remains.shards.iter().filter(|shard| !shard.is_whole);
+    let restored = Restored {
+        source: format!("the replicas of the old {}", named(&nodes)),
+        former_cluster_id: remains.cluster_id,
+        lost_from_wall_ms: lossy.map(written_ms).min().unwrap_or(restored_wall_ms),
+        restored_wall_ms,
+        indeterminate: 0,
+        holds_deliveries: true,
+        doubts_keys: false,
+    };
+    Ok((restoration, restored))
+}
+
+fn expect_shards(remains: &Remains, accepts_lost: bool) -> Result<(), Failure> {
+    if remains.shards[0].best.is_none() {
+        return Err(failed("no directory has the system shard: add another with --from, or restore a backup"));
+    }
+    let lost = remains.shards.iter().filter(|shard| shard.best.is_none()).count();
+    if lost > 0 && !accepts_lost {
+        return Err(failed(format!(
+            "no directory has {lost} of the shards. Add a directory of their missing voters with --from, or restore a backup, or let \
+             those shards begin empty with --accept-lost-shards"
+        )));
+    }
+    Ok(())
+}
+
+fn report(remains: &Remains) -> String {
+    let row = |(id, shard): (usize, &ShardRemains)| {
+        let may_lack = match shard.best {
+            None => "everything".to_owned(),
+            Some(_) if shard.is_whole => "nothing".to_owned(),
+            Some(best) => {
+                let since = best.wall_ms.map(|ms| format!(", from about {} on", Instant::of_wall_ms(ms)));
+                format!("what came after entry {}{}", best.index, since.unwrap_or_default())
+            }
+        };
+        let best = shard.best.map(|best| format!("node {}, entry {} of term {}", best.node, best.index, best.term));
+        [id.to_string(), best.unwrap_or_else(|| "none".to_owned()), named(&shard.missing), may_lack]
+    };
+    let shards =
+        table(["SHARD", "BEST REPLICA", "MISSING VOTERS", "MAY LACK"], remains.shards.iter().enumerate().map(row));
+    format!(
+        "This is left of the cluster {:032x}. Shard 0 has the policies, gates and event types.\n{shards}",
+        remains.cluster_id
+    )
+}
+
+fn named(nodes: &BTreeSet<NodeId>) -> String {
+    let list = nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ");
+    match nodes.len() {
+        0 => "none".to_owned(),
+        1 => format!("node {list}"),
+        _ => format!("nodes {list}"),
+    }
+}

@@ -1,0 +1,124 @@
+//! The commands that make a new cluster while no node runs: [`restore`] from a backup, and [`recover`] from the directories that are
+//! left of an old one. [`verify`] rehearses a restore.
+
+mod from_backup;
+mod from_remains;
+
+use std::{fmt::Display, path::Path, process::ExitCode, sync::Arc};
+
+pub use from_backup::{RestoreArgs, VerifyArgs, restore, verify};
+pub use from_remains::{RecoverArgs, recover};
+use onceward_api::instant::Instant;
+use onceward_core::{
+    cluster::{NodeId, ShardId},
+    restore::Restored,
+};
+use onceward_settings::Settings;
+use onceward_shard::{NewCluster, OsEntropy, PeerConfig, Restoration};
+use onceward_storage::Unfinished;
+
+use crate::{node, process::Failure};
+
+/// This machine's clock may be this far behind the clocks of the old cluster.
+const CLOCK_BEHIND_MAX_MS: u64 = 300_000;
+
+fn failed(error: impl Display) -> Failure {
+    Failure::Start(error.to_string())
+}
+
+/// Reads a cluster's id as `init` and `status` print it.
+fn cluster_id(text: &str) -> Result<u128, String> {
+    let id = u128::from_str_radix(text, 16).ok().filter(|_| text.len() == 32);
+    id.ok_or_else(|| "a cluster's id has 32 hexadecimal digits".to_owned())
+}
+
+fn claim(dir: &Path) -> Result<Unfinished, Failure> {
+    Unfinished::claim(dir).map_err(failed)?.ok_or_else(|| {
+        failed(format!(
+            "the data directory {} is not empty, and nothing in it is overwritten: move it away, or name another with --data-dir",
+            dir.display()
+        ))
+    })
+}
+
+fn begin(dir: &Unfinished, settings: &Settings, data_shards: u16) -> Result<Restoration, Failure> {
+    if settings.node.max_format.is_some_and(|format| format < Restored::FORMAT.0) {
+        return Err(failed(format!("a restored cluster has format {}: remove node.max_format", Restored::FORMAT)));
+    }
+    let store = dir.open(&node::store_options(&settings.storage)).map_err(failed)?;
+    Restoration::begin(Arc::new(store), data_shards, settings.storage.min_free_bytes).map_err(failed)
+}
+
+/// Returns the time of the restore. Fencing tokens go on from it, so a clock that is plainly wrong is refused.
+fn now_ms(old_cluster_ms: u64) -> Result<u64, Failure> {
+    let now_ms = node::clock().wall_ms();
+    if now_ms.saturating_add(CLOCK_BEHIND_MAX_MS) < old_cluster_ms || now_ms > Restored::WALL_MS_MAX {
+        let (now, then) = (Instant::of_wall_ms(now_ms), Instant::of_wall_ms(old_cluster_ms));
+        return Err(failed(format!(
+            "this machine's clock says {now}, and the data is from {then}. Fencing tokens go on from the time of the restore, so \
+             set the clock first"
+        )));
+    }
+    Ok(now_ms)
+}
+
+/// Decrypts every confidential value of a loaded shard, which also finds a wrong secret under the right id.
+fn check_secrets(restoration: &Restoration, shard: ShardId, settings: &Settings) -> Result<(), Failure> {
+    let (vault, mut after) = (settings.webhooks.vault(), None);
+    loop {
+        let page = restoration.confidential(shard, after).map_err(failed)?;
+        for (endpoint, values) in &page.endpoints {
+            if let Some(why) = values.iter().find_map(|(of, value)| vault.open(*of, value).err()) {
+                let endpoint = endpoint.endpoint;
+                return Err(failed(format!("webhooks.keys can't decrypt a secret of the endpoint {endpoint}: {why}")));
+            }
+        }
+        let Some((last, _)) = page.endpoints.last() else { return Ok(()) };
+        after = Some(*last);
+    }
+}
+
+fn new_cluster(settings: &Settings) -> NewCluster {
+    let peers = settings
+        .nodes()
+        .into_iter()
+        .map(|node| (NodeId(node.id), PeerConfig { peer_address: node.peer_address, http_address: node.http_address }));
+    NewCluster { node: NodeId(settings.node.id), peers: peers.collect(), replicas: settings.cluster.replicas as u8 }
+}
+
+/// Makes the directory that of the new cluster's first node. It prints the cluster's id, and tells the operator what comes next.
+fn finish(
+    restoration: Restoration,
+    dir: Unfinished,
+    settings: &Settings,
+    restored: Restored,
+) -> Result<ExitCode, Failure> {
+    let cluster = new_cluster(settings);
+    let (cluster_id, restored) = restoration.finish(&cluster, restored, &OsEntropy).map_err(failed)?;
+    dir.finish().map_err(failed)?;
+    eprintln!(
+        "{} is node {} of a new cluster, made from {}.",
+        settings.node.data_dir.display(),
+        cluster.node,
+        restored.source
+    );
+    if restored.lost_from_wall_ms < restored.restored_wall_ms {
+        eprintln!(
+            "What the old cluster did from {} on may be missing.",
+            Instant::of_wall_ms(restored.lost_from_wall_ms)
+        );
+    }
+    eprintln!("Idempotency keys that had no outcome, and are indeterminate now: {}.", restored.indeterminate);
+    eprintln!(
+        "{}",
+        match restored.doubts_keys {
+            true => "Keys without a record are indeterminate, too, until `onceward restored trust-unknown-keys`.",
+            false => "A key that was begun in the lost time runs again. --doubt-unknown-keys would prevent that.",
+        }
+    );
+    eprintln!("No webhook is sent until `onceward restored release-deliveries`.");
+    let others = if cluster.peers.len() > 1 { ", and the other nodes with empty data directories" } else { "" };
+    eprintln!("Make sure that no node of the old cluster runs. Then start this node{others}.");
+    println!("{cluster_id:032x}");
+    Ok(ExitCode::SUCCESS)
+}

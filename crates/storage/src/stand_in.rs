@@ -1,0 +1,58 @@
+//! This module reads the data directory of a stopped node without changing it.
+//!
+//! The engine writes whenever it opens a directory, and a power loss may have left logs that need a repair. So it opens a stand-in,
+//! which has links to the table files and copies of the rest. The engine never changes a table file, and deletes only the link.
+
+use std::{
+    fs::{self, File},
+    io,
+    os::unix::fs::symlink,
+    path::Path,
+};
+
+use rustix::fs::{FlockOperation, fcntl_lock};
+
+use crate::{RocksStore, StorageError, StoreOptions, private, unfinished};
+
+/// While this exists, no node starts in the original directory.
+pub struct OriginalLock {
+    _file: Option<File>,
+}
+
+/// Makes a stand-in for the data directory `original` in the new directory `dir`, and opens it.
+pub fn open_stand_in(
+    original: &Path,
+    dir: &Path,
+    options: &StoreOptions,
+) -> Result<(RocksStore, OriginalLock), StorageError> {
+    let failed = |error| StorageError::io(original, "reading the data directory", &error);
+    let original = original.canonicalize().map_err(failed)?;
+    unfinished::refuse(&original)?;
+    if !original.join("CURRENT").exists() {
+        let detail = "this is no data directory of a node".to_owned();
+        return Err(StorageError::Failed { place: original.display().to_string(), detail });
+    }
+    let lock = File::open(original.join("LOCK")).ok();
+    if lock.as_ref().is_some_and(|lock| fcntl_lock(lock, FlockOperation::NonBlockingLockShared).is_err()) {
+        return Err(StorageError::Locked { dir: original });
+    }
+    private::open(dir)?;
+    fill(&original, dir)
+        .map_err(|error| StorageError::io(&original, &format!("copying to {}", dir.display()), &error))?;
+    Ok((RocksStore::open(dir, options)?, OriginalLock { _file: lock }))
+}
+
+fn fill(original: &Path, dir: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(original)? {
+        let entry = entry?;
+        let (from, to, name) = (entry.path(), dir.join(entry.file_name()), entry.file_name());
+        let name = name.to_string_lossy();
+        if name.ends_with(".sst") {
+            symlink(from, to)?;
+        } else if name.ends_with(".log") || name.starts_with("MANIFEST-") || ["CURRENT", "VERSION"].contains(&&*name) {
+            // This takes no permissions along, because the original may be read-only.
+            io::copy(&mut File::open(from)?, &mut File::create(to)?)?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,108 @@
+//! This module guards a data directory while a restore fills it. A marker file keeps nodes from opening the directory, and tells the
+//! next restore that everything in it may be deleted.
+
+use std::{
+    fs::{self, File, TryLockError},
+    io,
+    path::{Path, PathBuf},
+};
+
+use crate::{RocksStore, StorageError, StoreOptions, private};
+
+const MARKER: &str = "RESTORING";
+/// The root of a new file system has this directory.
+const LOST_AND_FOUND: &str = "lost+found";
+const SCRATCH: &str = "scratch";
+
+/// This is a data directory that no node can open yet. Dropping it deletes what it holds, so its stores must be dropped first.
+pub struct Unfinished {
+    dir: PathBuf,
+    /// This handle of the directory holds the lock against a second restore.
+    handle: File,
+    was_absent: bool,
+    is_finished: bool,
+}
+
+impl Unfinished {
+    /// Takes a directory that is absent or empty, or that an interrupted restore has left. Returns `None` if it holds anything else.
+    pub fn claim(dir: &Path) -> Result<Option<Unfinished>, StorageError> {
+        let failed = |error| StorageError::io(dir, "preparing the data directory", &error);
+        let was_absent = !dir.exists();
+        if was_absent {
+            private::open(dir)?;
+        }
+        let handle = File::open(dir).map_err(failed)?;
+        handle.try_lock().map_err(|error| match error {
+            TryLockError::WouldBlock => StorageError::Locked { dir: dir.to_owned() },
+            TryLockError::Error(error) => failed(error),
+        })?;
+        if !dir.join(MARKER).exists() {
+            if !contents(dir).map_err(failed)?.is_empty() {
+                return Ok(None);
+            }
+            private::open(dir)?;
+            File::create(dir.join(MARKER)).and_then(|_| handle.sync_all()).map_err(failed)?;
+        }
+        clear(dir).map_err(failed)?;
+        Ok(Some(Unfinished { dir: dir.to_owned(), handle, was_absent, is_finished: false }))
+    }
+
+    pub fn open(&self, options: &StoreOptions) -> Result<RocksStore, StorageError> {
+        RocksStore::open_unguarded(&self.dir, options)
+    }
+
+    /// Returns a place for temporary files, which doesn't exist yet. It is deleted in the end.
+    pub fn scratch(&self) -> PathBuf {
+        self.dir.join(SCRATCH)
+    }
+
+    /// Lets nodes open the directory. Its store must be synced.
+    pub fn finish(mut self) -> Result<(), StorageError> {
+        let scratch = self.scratch();
+        let removed = if scratch.exists() { fs::remove_dir_all(scratch) } else { Ok(()) };
+        removed
+            .and_then(|()| self.unmark())
+            .map_err(|error| StorageError::io(&self.dir, "finishing the restore", &error))?;
+        self.is_finished = true;
+        Ok(())
+    }
+
+    /// The marker must outlast every other change of the directory, even if the power fails.
+    fn unmark(&self) -> io::Result<()> {
+        self.handle.sync_all()?;
+        fs::remove_file(self.dir.join(MARKER))?;
+        self.handle.sync_all()
+    }
+}
+
+impl Drop for Unfinished {
+    fn drop(&mut self) {
+        // If this fails, the marker stays, and the next restore deletes the rest.
+        if !self.is_finished && clear(&self.dir).and_then(|()| self.unmark()).is_ok() && self.was_absent {
+            drop(fs::remove_dir(&self.dir));
+        }
+    }
+}
+
+/// Refuses a directory whose restore has not finished.
+pub(crate) fn refuse(dir: &Path) -> Result<(), StorageError> {
+    if !dir.join(MARKER).exists() {
+        return Ok(());
+    }
+    let detail = "`onceward restore` or `onceward recover` has not finished in this data directory: if it no longer runs, \
+                  repeat that command";
+    Err(StorageError::Failed { place: dir.display().to_string(), detail: detail.to_owned() })
+}
+
+fn contents(dir: &Path) -> io::Result<Vec<fs::DirEntry>> {
+    let mut entries = fs::read_dir(dir)?.collect::<io::Result<Vec<_>>>()?;
+    entries.retain(|entry| entry.file_name() != MARKER && entry.file_name() != LOST_AND_FOUND);
+    Ok(entries)
+}
+
+fn clear(dir: &Path) -> io::Result<()> {
+    contents(dir)?.iter().try_for_each(|entry| match entry.file_type()?.is_dir() {
+        true => fs::remove_dir_all(entry.path()),
+        false => fs::remove_file(entry.path()),
+    })
+}
