@@ -26,6 +26,7 @@ pub fn content(now: &Markup) -> Markup {
 /// What an operator should look at.
 fn troubles(status: &ClusterStatus, reports: &BTreeMap<NodeId, NodeReport>) -> Vec<String> {
     let mut troubles: Vec<String> = status.warnings.iter().map(|warning| format!("Settings: {warning}.")).collect();
+    troubles.extend(status.notices.iter().map(|notice| (*notice).to_owned()));
     for node in status.nodes.iter().filter(|node| !is_draining(status, node.id)) {
         if let Some(Some(why)) = &node.not_ready {
             troubles.push(format!("Node {} is not ready: {why}.", node.id));
@@ -45,13 +46,15 @@ fn troubles(status: &ClusterStatus, reports: &BTreeMap<NodeId, NodeReport>) -> V
             troubles.push(format!("Node {node} removes expired rows {} s late.", report.expiry_late_s));
         }
         for replica in &report.replicas {
-            if replica.leader.is_none() {
+            if replica.leader.is_none() && stays(status, replica.shard, *node) {
                 troubles.push(format!("Node {node} knows no leader of shard {}.", replica.shard));
             }
         }
     }
     for shard in status.shards.iter().map(|shard| shard.id.0) {
-        for (node, lag) in lags(shard, reports).into_iter().filter(|(_, lag)| *lag > LAG_MAX) {
+        for (node, lag) in
+            lags(shard, reports).into_iter().filter(|(node, lag)| *lag > LAG_MAX && stays(status, shard, *node))
+        {
             troubles.push(format!("Node {node} is {lag} entries behind in shard {shard}."));
         }
     }
@@ -64,6 +67,14 @@ fn member(status: &ClusterStatus, node: NodeId) -> Option<&LayoutNode> {
 
 fn is_draining(status: &ClusterStatus, node: NodeId) -> bool {
     member(status, node).is_some_and(|member| member.is_draining)
+}
+
+/// Returns false for a replica that joins or leaves. It may well be behind, or know no leader.
+fn stays(status: &ClusterStatus, shard: u16, node: NodeId) -> bool {
+    let Some(shard) = status.layout.as_ref().and_then(|layout| layout.shards.get(usize::from(shard))) else {
+        return true;
+    };
+    shard.on(node).is_some_and(|replica| matches!(replica.role, Role::Voter | Role::Learner))
 }
 
 /// Says which nodes join or are drained, and which replica moves.
@@ -222,11 +233,15 @@ mod tests {
             node: NodeId(1),
             format: Some(Layout::FORMAT),
             warnings: Vec::new(),
+            notices: Vec::new(),
             nodes: Vec::new(),
             shards: Vec::new(),
             layout: Some(layout.into()),
             awaited: [(NodeId(4), "it is silent".to_owned())].into(),
         };
+        let leaderless = || Replica { shard: 1, leader: None, term: None, last_log_index: 0, applied_index: 0 };
+        let report = |node| (NodeId(node), NodeReport { replicas: vec![leaderless()], ..NodeReport::default() });
+        assert_eq!(troubles(&status, &(1..=3).map(report).collect()), ["Node 1 knows no leader of shard 1."]);
         let page = now(&status, &BTreeMap::new()).into_string();
         let told = [
             "Node 4 is awaited at four:4101: it is silent.",
