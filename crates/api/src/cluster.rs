@@ -32,6 +32,8 @@ pub struct ClusterBody {
     format: Option<u16>,
     /// How the settings of this node contradict the cluster.
     warnings: Vec<String>,
+    /// What a restored cluster holds back until a person acts.
+    notices: Vec<&'static str>,
     nodes: Vec<ClusterNodeBody>,
     shards: Vec<ClusterShardBody>,
     /// Each data shard has this many replicas, if there are enough nodes. Null while this node waits to join its cluster.
@@ -152,6 +154,7 @@ fn answer_body(status: ClusterStatus) -> ClusterBody {
         version: env!("CARGO_PKG_VERSION"),
         format: status.format.map(|format| format.0),
         warnings: status.warnings,
+        notices: status.notices,
         nodes: nodes.collect(),
         shards: shards.collect(),
         replicas: layout.map(|layout| layout.replicas),

@@ -6,6 +6,7 @@ use onceward_core::{
     layout::{Layout, Order, OrderRefusal, REPLICA_COUNTS},
 };
 use onceward_http::{
+    audit,
     call::{Deadline, JsonBody, PathSegments},
     json::{Field, Validator, object, read_object, shown},
     openapi::{NotApplied, SafeToRepeat},
@@ -88,6 +89,7 @@ pub async fn join_node(
         validator.refuse("peer_address", format!("must be {ALLOWED}, not {:?}", shown(address)));
     }
     let peer_address = validator.finish(address)?;
+    audit::about("address", &peer_address);
     Ok(standing(node, &give(&app, Order::Join { node, peer_address }, deadline).await?))
 }
 
@@ -139,7 +141,9 @@ pub async fn put_replicas(
     if let (Some(asked), None) = (asked, replicas) {
         validator.refuse("replicas", format!("must be 3 or 5, not {asked}"));
     }
-    let layout = give(&app, Order::Replicas(validator.finish(replicas)?), deadline).await?;
+    let replicas = validator.finish(replicas)?;
+    audit::about("replicas", replicas);
+    let layout = give(&app, Order::Replicas(replicas), deadline).await?;
     Ok(Json(ReplicasAnswerBody { replicas: layout.replicas }))
 }
 

@@ -4,12 +4,14 @@
 //! The load generator shares the machine with the nodes that it measures, so it is one thread and does as little as
 //! possible.
 
+mod backup;
 mod comparison;
 mod connection;
 mod generator;
 mod idempotency;
 mod keys;
 mod measuring;
+mod moves;
 mod neighbours;
 mod open_loop;
 mod receiver;
@@ -46,7 +48,7 @@ pub struct Options {
     /// How many buckets `buckets` and `restart` create
     #[arg(long, default_value_t = 1_000_000)]
     buckets: u32,
-    /// How many idempotency records `records` and `restart` create
+    /// How many idempotency records `records`, `restart` and `backup` create
     #[arg(long, default_value_t = 100_000)]
     records: u32,
     /// Bytes in the bodies that `pairs`, `replays`, `hot-key` and `records` store
@@ -61,7 +63,7 @@ pub struct Options {
     /// How many idempotency keys a second expire on the shard of the job in `webhooks-replay`
     #[arg(long, default_value_t = 0)]
     expiring: u32,
-    /// How often `failover` kills a leader
+    /// How often `failover` kills a leader, and how many rounds `moves` has
     #[arg(long, default_value_t = 10)]
     rounds: u16,
     /// The attacks of `neighbours` whose names contain this
@@ -116,6 +118,10 @@ enum Scenario {
     Records,
     /// Creates --buckets buckets and --records records, then kills every node with -9: how long until each is ready again
     Restart,
+    /// Creates --records records, backs them up under load and restores them: time, memory, and what checks feel of it
+    Backup,
+    /// Creates --records records; then a node joins and is drained again and again: what steady checks feel of it
+    Moves,
     /// Messages published and delivered to a receiver here: at 40/s, at 200/s and at the sustained maximum
     Webhooks,
     /// Creates --pending deliveries to endpoints that never answer: the disk space and the memory that they take
@@ -210,6 +216,12 @@ async fn measure(scenario: Scenario, target: &mut target::Target, options: &Opti
         Scenario::HotKey => idempotency::hot_key(target, options).await,
         Scenario::Records => idempotency::records(target, options).await,
         Scenario::Restart => scenarios::restart(target, options).await,
+        Scenario::Backup => backup::backup(target, options).await,
+        Scenario::Moves => {
+            if let Err(error) = moves::moves(options).await {
+                eprintln!("moves: {error:#}");
+            }
+        }
         Scenario::Webhooks => webhooks::webhooks(target, options).await,
         Scenario::WebhooksPending => webhooks::pending(target, options).await,
         Scenario::WebhooksReplay => webhooks::replay(target, options).await,

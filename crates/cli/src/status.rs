@@ -30,6 +30,8 @@ pub struct Cluster {
     format: Option<u16>,
     #[serde(default)]
     warnings: Vec<String>,
+    #[serde(default)]
+    notices: Vec<String>,
     pub nodes: Vec<Node>,
     shards: Vec<Shard>,
     pub replicas: Option<u8>,
@@ -115,8 +117,12 @@ fn text(answer: &Answer) -> Result<(String, ExitCode), Failure> {
         .filter_map(|node| Some(format!("Node {} is not ready: {}.", node.id, node.detail.as_ref()?)));
     let troubles: Vec<String> =
         not_ready.chain(cluster.warnings.iter().map(|warning| format!("Settings: {warning}."))).collect();
-    let notes: Vec<String> =
-        format_note(&cluster).into_iter().chain(changes(&cluster)).chain(troubles.iter().cloned()).collect();
+    let notes: Vec<String> = format_note(&cluster)
+        .into_iter()
+        .chain(changes(&cluster))
+        .chain(cluster.notices.iter().cloned())
+        .chain(troubles.iter().cloned())
+        .collect();
     if !notes.is_empty() {
         text = format!("{}\n\n{}", text.trim_end(), notes.join("\n"));
     }

@@ -537,7 +537,7 @@ async fn operational_endpoints_are_on_every_shard_when_their_change_is_answered_
     };
     let all_at = |revision| {
         let expected = Answer::Webhook(WebhookAnswer::OperationalRevision(revision));
-        serving.router.local_shards().all(|shard| copied(shard) == expected)
+        serving.router.local_shards().all(|shard| copied(&shard) == expected)
     };
     assert!(all_at(0));
     cluster.nodes[&1].webhook(create_endpoint(AppRef::Operational, "https://ops.example/1"), deadline()).await.unwrap();
@@ -596,7 +596,7 @@ async fn a_dispatcher_hears_of_what_came_due_on_its_shard_and_reports_what_came_
         panic!()
     };
     assert_eq!(port.touched().await, touched);
-    assert!(port.leads() && port.leadership().borrow().am_leader && port.catch_up().await);
+    assert!(port.leads() && port.term().is_some() && port.catch_up().await);
     let now = port.now().unwrap();
     let (due, _) = port.read(|rows| webhooks::due(rows, endpoint, now, None, 9)).unwrap();
     assert_eq!(due.iter().map(|due| due.item.message).collect::<Vec<_>>(), [message.id]);

@@ -12,6 +12,7 @@ use onceward_consensus::{Group, GroupStatus};
 use onceward_core::cluster::{MemberId, NodeEntry, NodeId, ShardId};
 use onceward_core::format::Format;
 use onceward_core::layout::{Layout, Role};
+use onceward_core::restore::Restored;
 use onceward_transport::{Build, CallError, Lane, Request};
 use tokio::time::timeout;
 use tracing::warn;
@@ -39,6 +40,8 @@ pub struct ClusterStatus {
     pub format: Option<Format>,
     /// These sentences say how this node's settings contradict the cluster.
     pub warnings: Vec<String>,
+    /// These sentences say what a restored cluster holds back until a person acts.
+    pub notices: Vec<&'static str>,
     pub nodes: Vec<NodeStatus>,
     pub shards: Vec<ShardStatus>,
     /// `None` until the node is a member.
@@ -176,6 +179,7 @@ impl ClusterStatus {
             node,
             format: None,
             warnings: Vec::new(),
+            notices: Vec::new(),
             nodes: Vec::new(),
             shards: Vec::new(),
             layout: None,
@@ -200,11 +204,23 @@ pub(crate) async fn cluster(node: &Shared, router: &Arc<Router>, state_hash: boo
         node: surroundings.me.node,
         format: Some(formats::of_cluster(router)),
         warnings: node.warnings(&layout),
+        notices: notices(router),
         nodes,
         shards,
         layout: Some(layout),
         awaited: awaited.into_iter().collect(),
     }
+}
+
+fn notices(router: &Router) -> Vec<&'static str> {
+    let system = router.local(ShardId::SYSTEM);
+    let Some(Ok(Some(restored))) = system.map(|system| system.group.read(|rows| Restored::of(rows))) else {
+        return Vec::new();
+    };
+    let deliveries = "The cluster was restored, and sends no webhook until `onceward restored release-deliveries`.";
+    let keys =
+        "The cluster was restored, and refuses new idempotency keys until `onceward restored trust-unknown-keys`.";
+    restored.holds_deliveries.then_some(deliveries).into_iter().chain(restored.doubts_keys.then_some(keys)).collect()
 }
 
 async fn why_awaited(node: &Shared, id: NodeId) -> String {

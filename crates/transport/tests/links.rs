@@ -307,6 +307,8 @@ async fn a_node_of_another_cluster_is_told_why_it_is_kept_out() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_doorkeeper_may_change_its_mind_in_both_directions() {
     let pair = connected_pair().await;
+    // The listener asks its doorkeeper once more before it serves, and an answer shows that it has.
+    assert_eq!(pair.call(Lane::Data, ECHO, b"").await, Ok(Bytes::new()));
     *pair.door_two.also.lock().unwrap() = Err("replaced".to_owned());
     assert_eq!(pair.call(Lane::Data, ECHO, b"").await, Ok(Bytes::new()), "who is in stays in until dropped");
     pair.two.drop_connections_of(NodeId(1));

@@ -241,7 +241,8 @@ async fn moves_go_on_after_kills_and_a_number_joins_again_with_replicas_of_new_n
         let has_token = async || begin(&cluster.api(1), account).await.is_some_and(|begun| begun["token"] == *token);
         until(account, PATIENCE, has_token).await;
         let other = json!({ "account": account, "key": "k", "fingerprint": "other" });
-        let is_taken = async || cluster.api(1).try_json("POST", "/v1/idempotency/begin", &other).await.unwrap().status == 422;
+        let is_taken =
+            async || cluster.api(1).try_json("POST", "/v1/idempotency/begin", &other).await.unwrap().status == 422;
         until(account, PATIENCE, is_taken).await;
     }
 }

@@ -11,7 +11,8 @@ use serde_json::{Value, json};
 
 use crate::fixed;
 
-const RIGHTS: [&str; 8] = ["limits", "keys", "publish", "webhooks", "policies", "gates", "cluster", "metrics"];
+const RIGHTS: [&str; 9] =
+    ["limits", "keys", "publish", "webhooks", "policies", "gates", "cluster", "metrics", "backups"];
 
 /// What an operation requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,6 +40,13 @@ const OPERATIONS: &[(&str, &str, Asks)] = &[
     ("PUT", "/v1/cluster/replicas", Unbound("cluster")),
     ("POST", "/v1/cluster/upgrade/finish", Unbound("cluster")),
     ("POST", "/v1/cluster/reencrypt", Unbound("cluster")),
+    ("GET", "/v1/cluster/backup", Unbound("backups")),
+    ("GET", "/v1/cluster/backup/shards/{shard}", Unbound("backups")),
+    ("PUT", "/v1/cluster/backup/last", Unbound("backups")),
+    ("GET", "/v1/cluster/restored", Unbound("cluster")),
+    ("POST", "/v1/cluster/restored/release-deliveries", Unbound("cluster")),
+    ("POST", "/v1/cluster/restored/trust-unknown-keys", Unbound("cluster")),
+    ("GET", "/v1/audit", Unbound("cluster")),
     ("GET", "/v1/gates", Unbound("gates")),
     ("GET", "/v1/gates/{gate}", Unbound("gates")),
     ("PUT", "/v1/gates/{gate}", Unbound("gates")),
@@ -189,7 +197,8 @@ fn request(method: &str, path: &str, account: &str) -> (String, Vec<u8>) {
         .replace("{policy}", "api")
         .replace("{gate}", "one")
         .replace("{proxy}", "nginx")
-        // This node does not exist.
+        // This shard and this node don't exist.
+        .replace("{shard}", "9")
         .replace("{id}", "9")
         .replace("{endpoint_id}", "one")
         .replace("{consumer_id}", "one")

@@ -298,10 +298,10 @@ async fn the_cluster_is_described_with_hashes_when_asked() {
     let body = api.call("GET", "/v1/cluster", "").await.json();
     assert_eq!((&body["cluster_id"], &body["node_id"]), (&json!(format!("{:032x}", 0xabc)), &json!(1)));
     let node = json!({"id": 1, "http_address": "127.0.0.1:4001", "peer_address": "127.0.0.1:4101", "reachable": true,
-        "wall_clock_offset_ms": 0, "ready": null, "version": "0.1.0", "max_format": 2});
+        "wall_clock_offset_ms": 0, "ready": null, "version": "0.1.0", "max_format": 2, "zone": null, "draining": false});
     assert_eq!(body["nodes"], json!([node]));
-    let shard =
-        json!({"id": 0, "leader": 1, "term": 3, "last_log_index": 10, "applied_index": 9, "members": [1], "format": 2});
+    let shard = json!({"id": 0, "leader": 1, "term": 3, "last_log_index": 10, "applied_index": 9, "members": [1],
+        "format": 2, "replicas": []});
     assert_eq!(body["shards"], json!([shard]));
     let body = api.call("GET", "/v1/cluster?state_hash=true", "").await.json();
     assert_eq!(body["shards"][0]["state_hash"], json!({"applied_index": 9, "hash": "00ff"}));

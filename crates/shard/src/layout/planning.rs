@@ -30,7 +30,7 @@ const BUSY_INTERVAL: Duration = Duration::from_millis(200);
 /// Plans while this node leads the system shard, until the node stops.
 pub(crate) async fn run(node: Arc<Shared>, router: Arc<Router>) {
     let mut changes = router.surroundings.layout.subscribe();
-    let mut planner = Planner { node: &node, router: &router, stalled: BTreeMap::new() };
+    let mut planner = Planner { node: &node, router: &router, stalled: BTreeMap::new(), leaderless_since: None };
     loop {
         let layout = changes.borrow_and_update().clone();
         let leads = router.local(ShardId::SYSTEM).is_some_and(|system| system.leads().is_ok());
@@ -48,6 +48,8 @@ struct Planner<'a> {
     router: &'a Router,
     /// Since when the move of a shard has been waiting for a node that is not healthy.
     stalled: BTreeMap<ShardId, Instant>,
+    /// Since when a shard that moves has had no leader.
+    leaderless_since: Option<Instant>,
 }
 
 impl Planner<'_> {
@@ -69,7 +71,8 @@ impl Planner<'_> {
         self.take_reports(&mut next, &reports);
         let drained = next.release_drained();
         self.reverse_stalled(&mut next, &survey);
-        let begun = next.next_move(&survey).inspect(|chosen| next.begin_move(*chosen));
+        let awaits_leader = self.awaits_leader(&next, &survey);
+        let begun = next.next_move(&survey).filter(|_| !awaits_leader).inspect(|chosen| next.begin_move(*chosen));
         next.is_forming &= !next.is_settled();
         if next == *layout {
             return !layout.is_settled() || self.spread_leaders(layout, &survey).await;
@@ -122,6 +125,14 @@ impl Planner<'_> {
                 layout.reverse_move(shard);
             }
         }
+    }
+
+    /// A shard that moves has no leader while it is handed over. Other shards go first only if that lasts.
+    fn awaits_leader(&mut self, layout: &Layout, survey: &Survey) -> bool {
+        let is_leaderless = |shard| layout.shard(shard).is_moving() && !survey.leaders.contains_key(&shard);
+        let since = self.leaderless_since.unwrap_or_else(Instant::now);
+        self.leaderless_since = layout.shard_ids().any(is_leaderless).then_some(since);
+        self.leaderless_since.is_some_and(|since| since.elapsed() < PATIENCE)
     }
 
     /// Asks one leader that has too many shards to hand one over, and returns whether it did.

@@ -11,9 +11,9 @@ use onceward_core::{
     seams::Entropy,
 };
 use onceward_storage::{StorageError, Store};
-use onceward_transport::{Lane, NodeLinks, Request};
+use onceward_transport::{CallError, Lane, NodeLinks, Request};
 use tokio::time::sleep;
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 
 use crate::{
     config::NodeConfig,
@@ -146,7 +146,9 @@ pub(crate) async fn adopt_known(surroundings: &Surroundings, layout: &Layout, fo
         };
         match surroundings.links.call(expected.id, request).await {
             Ok(_) => info!(node = %expected.id, "took the node into the cluster"),
-            Err(error) => warn!(node = %expected.id, %error, "could not take the node in"),
+            Err(error @ CallError::Refused { .. }) => warn!(node = %expected.id, %error, "could not take the node in"),
+            // A node drops its connections when the first member takes it in.
+            Err(error) => debug!(node = %expected.id, %error, "the node did not answer its adoption"),
         }
         // It has to reconnect, as a member now.
         surroundings.links.drop_connections_of(expected.id);

@@ -219,7 +219,7 @@ impl Idempotency {
 
     /// The size of the response, if this node's replica has the record as completed. The replica may lag.
     fn completed_bytes_here(&self, shard: ShardId, account: &Account, key: &Key) -> Option<u32> {
-        let replica = self.router.local(shard)?;
+        let replica = self.router.settled(shard)?;
         replica.group.read(|rows| completed_bytes(rows, account, key)).unwrap_or_else(|error| {
             error!(%shard, %error, "a record cannot be read");
             None
@@ -261,8 +261,8 @@ impl Idempotency {
         }
         let Ok(_permit) = self.waiters.try_acquire() else { return Waited::InVain };
         let waiting = async {
-            match self.router.local(shard) {
-                Some(replica) => wait_here(replica, command, token, until).await,
+            match self.router.settled(shard) {
+                Some(replica) => wait_here(&replica, command, token, until).await,
                 None => self.look_there(shard, command, token, until).await,
             }
         };
@@ -371,7 +371,7 @@ impl Idempotency {
         let shard = self.shard(&account);
         // A record that isn't completed has no response.
         let bytes =
-            self.router.local(shard).map(|_| self.completed_bytes_here(shard, &account, &key).unwrap_or_default());
+            self.router.settled(shard).map(|_| self.completed_bytes_here(shard, &account, &key).unwrap_or_default());
         let query = Query::Record { account: account.clone(), key };
         self.query_response(shard, &account, query, bytes, deadline).await
     }
@@ -410,9 +410,9 @@ async fn wait_here(replica: &Shard, command: &BeginCommand, token: u64, until: I
     let mut place = replica.waiting.join(keys::record(account.as_str(), key.as_str()));
     loop {
         match replica.group.read(|rows| has_moved_on(rows, account, key, token)) {
-            Ok(false) => {}
-            // After a read error the caller asks the leader, which reports it.
-            Ok(true) | Err(_) => return true,
+            Ok(false) if replica.is_settled() => {}
+            // After a read error the caller asks the leader, which reports it. So it does if the replica leaves this node.
+            Ok(_) | Err(_) => return true,
         }
         if timeout_at(until, place.woken()).await.is_err() {
             return false;
