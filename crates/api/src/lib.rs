@@ -3,18 +3,18 @@
 //! Handlers check and translate a request, and call the [`Service`]. No decision about limits, keys or messages is made
 //! here. [`routes()`] lists all operations. The other doors call the plain functions behind the handlers.
 
-pub mod bounds;
 pub mod audit;
 mod backups;
+pub mod bounds;
 pub mod cluster;
-mod layout;
-mod restored;
 pub mod health;
 pub mod idempotency;
 pub mod instant;
+mod layout;
 pub mod limits;
 pub mod policies;
 pub mod reencrypt;
+mod restored;
 mod routes;
 pub mod webhooks;
 

@@ -279,7 +279,8 @@ impl State {
     pub(crate) fn freeze_at(&self) -> Result<(u64, u64, FrozenState<'_>), ConsensusError> {
         let frozen = self.freeze()?;
         let applied = frozen.applied().map(|applied| decode_applied(self.shard, applied)).transpose()?;
-        let (term, index) = applied.and_then(|applied| applied.log_id).map_or((0, 0), |id| (id.leader_id.term, id.index));
+        let (term, index) =
+            applied.and_then(|applied| applied.log_id).map_or((0, 0), |id| (id.leader_id.term, id.index));
         Ok((term, index, frozen))
     }
 

@@ -13,8 +13,8 @@ use onceward_dispatch::Proxy;
 use url::Url;
 
 use crate::{
-    PeerSecurity, Right, Role, Secret, Settings, TokenSettings, backup::check_backup, gates::is_link_local, schema::InvalidSetting,
-    webhooks::HEADER_PREFIXES_MAX,
+    PeerSecurity, Right, Role, Secret, Settings, TokenSettings, backup::check_backup, gates::is_link_local,
+    schema::InvalidSetting, webhooks::HEADER_PREFIXES_MAX,
 };
 
 /// A shorter token is refused. One below [`TOKEN_BYTES_ADVISED`] gets a warning.

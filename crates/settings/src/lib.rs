@@ -15,8 +15,8 @@ mod webhooks;
 use std::{collections::BTreeSet, net::SocketAddr, path::PathBuf};
 
 pub use backup::BackupSettings;
-pub use check::is_host_port;
 pub use check::SettingsError;
+pub use check::is_host_port;
 pub use gates::{GateSettings, Upstream, is_link_local, origin};
 pub use load::{Override, Sources, effective, load};
 use onceward_core::cluster::{DATA_SHARDS_DEFAULT, DATA_SHARDS_MAX, REPLICATION_FACTOR};

@@ -24,8 +24,9 @@ use onceward_core::{
 use tokio::time::Instant;
 
 use crate::{
-    BackupStatus, Export, BeginAnswer, BeginRequest, CheckAnswer, CheckError, CheckRequest, ClusterStatus, Cursor, DomainWrite, Encrypt,
-    GateWrite, Gates, NodeStats, PolicyWrite, Readiness, Reencrypted, ServiceError, ShardStatus, Upgrade, WebhookCall,
+    BackupStatus, BeginAnswer, BeginRequest, CheckAnswer, CheckError, CheckRequest, ClusterStatus, Cursor, DomainWrite,
+    Encrypt, Export, GateWrite, Gates, NodeStats, PolicyWrite, Readiness, Reencrypted, ServiceError, ShardStatus,
+    Upgrade, WebhookCall,
 };
 
 /// The result of a call that may have been refused, or whose outcome may be unknown.

@@ -16,8 +16,8 @@ use crate::{
     membership::replacing,
     routing::router::Router,
     services::{
-        export::Exports, fallback::LocalBuckets, gates::GateView, idempotency::Idempotency, limits::Limits, policies::PolicyView,
-        reconcile::reconcile, webhooks::Webhooks,
+        export::Exports, fallback::LocalBuckets, gates::GateView, idempotency::Idempotency, limits::Limits,
+        policies::PolicyView, reconcile::reconcile, webhooks::Webhooks,
     },
     surroundings::Surroundings,
 };

@@ -21,12 +21,12 @@ use onceward_core::format::Format;
 use onceward_core::{
     cluster::{Generation, NodeEntry, NodeId, ShardId},
     gates::{GateName, GateSpec, HashSecret},
-    layout::{Layout, Order, OrderRefusal},
     idempotency::{
         AbandonCommand, AbandonReply, Account, Body as StoredBody, CompleteCommand, CompleteReply, DeleteRecordCommand,
         DeleteRecordReply, ExtendCommand, ExtendReply, Key, Lease, RecordPage, RecordState, RecordView, Replay,
         Response as Stored, SettleRecordCommand, SettleRecordReply, Unsettled,
     },
+    layout::{Layout, Order, OrderRefusal},
     limits::{
         CreditCommand, Decision, ItemResult, Policy, PolicyName, PolicySpec, RefundCommand, RefundReply, ResetCommand,
         ResetReply,
@@ -417,11 +417,21 @@ impl Service for Fake {
         })
     }
 
-    fn submit(&self, _: ShardId, _: onceward_core::command::Command, _: Instant) -> Served<'_, onceward_core::command::Reply> {
+    fn submit(
+        &self,
+        _: ShardId,
+        _: onceward_core::command::Command,
+        _: Instant,
+    ) -> Served<'_, onceward_core::command::Reply> {
         Box::pin(std::future::ready(Err(ServiceError::Unknown)))
     }
 
-    fn query(&self, _: ShardId, _: onceward_core::query::Query, _: Instant) -> Served<'_, onceward_core::query::Answer> {
+    fn query(
+        &self,
+        _: ShardId,
+        _: onceward_core::query::Query,
+        _: Instant,
+    ) -> Served<'_, onceward_core::query::Answer> {
         Box::pin(std::future::ready(Err(ServiceError::Unknown)))
     }
 
