@@ -16,7 +16,7 @@ use crate::{
 };
 
 const LOOK_EVERY: Duration = Duration::from_millis(300);
-/// An order is sent this often while the cluster answers 503 or 504, as during an election.
+/// An order is sent this often while the cluster answers 503 or 504, or takes a busy node for one that is down.
 const TRIES_MAX: u32 = 10;
 /// The wait ends after this many looks in a row at which no member answers.
 const SILENT_LOOKS_MAX: u32 = 100;
@@ -109,7 +109,7 @@ pub async fn replicas(ReplicasArgs { replicas, asking }: ReplicasArgs) -> Result
 async fn order(client: &Client, question: Question) -> Result<bool, Failure> {
     let mut answer = client.ask(&question).await?;
     for _ in 1..TRIES_MAX {
-        if !matches!(answer.status, 503 | 504) {
+        if !matches!(answer.status, 503 | 504) && !answer.text.contains("are down") {
             break;
         }
         sleep(LOOK_EVERY).await;

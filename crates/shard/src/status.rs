@@ -7,7 +7,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures::future::{join, join_all, join3};
+use futures::future::{join, join_all, join4};
 use onceward_consensus::{Group, GroupStatus};
 use onceward_core::cluster::{MemberId, NodeEntry, NodeId, ShardId};
 use onceward_core::format::Format;
@@ -20,7 +20,7 @@ use tracing::warn;
 use crate::{
     actor::shard_actor::Shard,
     hashing::{Hashes, StateHashStatus},
-    membership::{formats, lifecycle::Shared},
+    membership::{formats, lifecycle::Shared, replacing},
     routing::{
         router::Router,
         wire::{self, Method, Probed},
@@ -197,8 +197,10 @@ pub(crate) async fn cluster(node: &Shared, router: &Arc<Router>, state_hash: boo
         let hash = || hash_all(router.clone());
         if state_hash { node.hashing.ask(hash).await.unwrap_or_default() } else { Arc::default() }
     };
-    let (nodes, awaited, hashes) = join3(nodes, awaited, hashes).await;
-    let shards = manifest.shards().map(|id| shard_status(router, id, hashes.get(&id).cloned())).collect();
+    let leaders = join_all(manifest.shards().map(|id| find_leader(router, &layout, id)));
+    let (nodes, awaited, hashes, leaders) = join4(nodes, awaited, hashes, leaders).await;
+    let shard = |(id, leader)| ShardStatus { leader, ..shard_status(router, id, hashes.get(&id).cloned()) };
+    let shards = manifest.shards().zip(leaders).map(shard).collect();
     ClusterStatus {
         cluster_id: Some(manifest.cluster_id),
         node: surroundings.me.node,
@@ -210,6 +212,19 @@ pub(crate) async fn cluster(node: &Shared, router: &Arc<Router>, state_hash: boo
         layout: Some(layout),
         awaited: awaited.into_iter().collect(),
     }
+}
+
+/// Without a replica that is settled, this node knows a leader only from its last request. So it asks the voters.
+async fn find_leader(router: &Router, layout: &Layout, shard: ShardId) -> Option<NodeId> {
+    let (believed, me) = (router.believed_leader(shard), router.surroundings.me.node);
+    if router.settled(shard).is_some() || believed == Some(me) {
+        return believed;
+    }
+    let leads = async |node| {
+        let members = timeout(PROBE_TIMEOUT, replacing::ask_for_members(router, shard, node)).await.ok()??;
+        members.led_here.then_some(node)
+    };
+    join_all(layout.voters(shard).into_iter().map(leads)).await.into_iter().flatten().next()
 }
 
 fn notices(router: &Router) -> Vec<&'static str> {

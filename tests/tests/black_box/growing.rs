@@ -122,6 +122,9 @@ async fn one_node_grows_to_three_and_nine_and_shrinks_to_three_others_under_load
     assert_eq!(voters[0].len(), 5);
     assert_eq!(voters[1..].concat().into_iter().collect::<BTreeSet<_>>().len(), 9, "each node has one replica");
 
+    // Node 9 has one data shard, and has not sent a request to the others.
+    until("the status knows all leaders", PATIENCE, async || command(&cluster, 9, &["status"]).0 == 0).await;
+
     let everywhere = Load::start(&cluster.apis(), "p", &keys, 2);
     drain(&cluster, 9, &["1", "2", "3", "4", "5", "6"]).await;
     assert!(run(&cluster, 9, &["drain", "6"]).contains("Drained: 6"));

@@ -191,7 +191,7 @@ async fn members(router: &Router, shard: ShardId) -> Option<Members> {
     None
 }
 
-async fn ask_for_members(router: &Router, shard: ShardId, node: NodeId) -> Option<Members> {
+pub(crate) async fn ask_for_members(router: &Router, shard: ShardId, node: NodeId) -> Option<Members> {
     let request = Request {
         lane: Lane::Control,
         method: Method::Members.code(),
