@@ -382,6 +382,10 @@ impl Service for Node {
         })
     }
 
+    fn wall_ms(&self) -> u64 {
+        self.shared.config.clock.wall_ms()
+    }
+
     fn readiness(&self) -> Readiness {
         self.shared.readiness()
     }

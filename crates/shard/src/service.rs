@@ -115,6 +115,8 @@ pub trait Service: Send + Sync + 'static {
     fn shards(&self) -> Vec<ShardStatus>;
     /// Asks all nodes, this one too, and returns the answers of those that are reached soon.
     fn ask_all(&self, question: Bytes) -> BoxFuture<'_, BTreeMap<NodeId, Bytes>>;
+    /// The wall clock of this node, in milliseconds since 1970.
+    fn wall_ms(&self) -> u64;
     fn readiness(&self) -> Readiness;
     fn stats(&self) -> NodeStats;
 }

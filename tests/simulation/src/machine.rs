@@ -284,7 +284,8 @@ impl Machine {
         let (sender, answer) = oneshot::channel();
         process.runtime.spawn(async move {
             let request = Request::builder().method(method).uri(path).header("host", "localhost");
-            let request = request.header("content-type", "application/json");
+            // The audit log stores the id, and a node would draw one at random.
+            let request = request.header("content-type", "application/json").header("x-request-id", "simulated");
             let request = request.body(Body::from(body)).expect("a request of the suite is one");
             let response = edge.answer(IpAddr::V4(Ipv4Addr::LOCALHOST), request).await;
             let status = response.status().as_u16();

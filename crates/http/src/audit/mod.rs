@@ -8,7 +8,7 @@ mod recorder;
 use std::{
     fmt::Display,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::Duration,
 };
 
 use axum::{
@@ -92,7 +92,7 @@ impl Call {
             (draft.section, draft.event.clone(), draft.started.take())
         };
         let Some(section) = section else { return };
-        event.wall_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
+        event.wall_ms = self.context.frontend.service.wall_ms();
         event.status = status.map(|status| status.as_u16());
         let storing = self.context.frontend.recorder.record(section, event, started, self.wait).await;
         self.draft().started = storing;

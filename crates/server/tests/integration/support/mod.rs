@@ -469,6 +469,10 @@ impl Service for Fake {
         Box::pin(ready(BTreeMap::new()))
     }
 
+    fn wall_ms(&self) -> u64 {
+        onceward_api::now_ms()
+    }
+
     fn readiness(&self) -> Readiness {
         let ready = self.0.lock().unwrap().ready;
         let waiting_shards = if ready { Vec::new() } else { vec![ShardId(2)] };
