@@ -66,7 +66,7 @@ section! {
         max_format: Option<u16> = None;
         /// The node takes part even if its data directory is an old copy.
         accept_old_copy: bool = false;
-        /// The replicas of a shard spread over zones.
+        /// The cluster places the replicas of a shard in different zones.
         zone: Option<String> = None;
     }
 }

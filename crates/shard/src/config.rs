@@ -93,7 +93,7 @@ pub struct Tuning {
     pub max_format: Format,
     /// The node takes part even if its directory is an old copy.
     pub accepts_old_copy: bool,
-    /// Replicas spread over zones. It is empty if the node names none.
+    /// This is `node.zone`, or empty if that is not set.
     pub zone: String,
     /// The replicas of each data shard, until the layout has a number of its own.
     pub replicas: u8,

@@ -1,4 +1,4 @@
-//! Chooses the next move. Replicas spread over zones first, then by their number and bytes, and leaders spread last.
+//! This module chooses the next move. It balances zones first, then the number and the bytes of replicas, and then leaders.
 //!
 //! A move that only balances lowers a sum of squares, so there is an end to them.
 
