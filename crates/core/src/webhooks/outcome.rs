@@ -248,18 +248,16 @@ impl RecordOutcomes {
             Some(_) => DeliveryStatus::Pending,
             None => settled.unwrap_or(outcome.verdict.status()),
         };
-        let value = match again_after_us {
-            Some(_) => tx.rows.get(Table::State, &due_row)?,
+        let payload_bytes = match again_after_us {
+            Some(_) => read::<u32>(tx.rows, &due_row)?,
             None => None,
         };
         tx.delete(due_row.clone());
         if let Some(after_us) = again_after_us {
-            let value = value.ok_or_else(|| corrupt(Table::State, &due_row, "pending, and not due"))?;
+            let payload_bytes = payload_bytes.ok_or_else(|| corrupt(Table::State, &due_row, "pending, and not due"))?;
             let next = self.retry(tx, after_us, scheduled);
             delivery.due = Some(next);
-            let item = DueItem { at: next.at, message: outcome.message };
-            tx.rows.put(Table::State, keys::delivery_due(endpoint, item), value);
-            tx.touch(endpoint);
+            tx.make_due(endpoint, outcome.message, next, payload_bytes);
         }
         Ok(())
     }
