@@ -9,7 +9,7 @@ use openraft::{
     errors::{ChangeMembershipError, ClientWriteError, RaftError},
 };
 use openraft_rt_tokio::TokioInstant;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
     error::ConsensusError,
@@ -22,6 +22,9 @@ use crate::{
 const CAUGHT_UP_ENTRIES: u64 = 64;
 /// A replacement times out if the new member makes no progress for this long. It can be retried.
 const NO_PROGRESS_MAX: Duration = Duration::from_secs(60);
+/// A move waits this long for the beginning of the log to be purged, and looks this often.
+const CUT_MAX: Duration = Duration::from_secs(2);
+const CUT_LOOK_EVERY: Duration = Duration::from_millis(10);
 /// A handover is retried after this time, with whichever follower is the best by then.
 const HANDOVER_ATTEMPT: Duration = Duration::from_millis(1000);
 /// A handover times out after this time. It takes one election, which is a few milliseconds on a quiet node.
@@ -86,7 +89,11 @@ pub(crate) async fn approach(
         }
     };
     for new in voters.iter().chain(learners) {
-        present()?;
+        let ((voting, learning, _), ..) = present()?;
+        if !voting.contains(new) && !learning.contains(new) {
+            cut_beginning(raft).await;
+            present()?;
+        }
         add_learner(raft, *new).await?;
     }
     let ((voting, _, joint), in_step, me) = present()?;
@@ -110,6 +117,24 @@ pub(crate) async fn approach(
     let metrics = metrics.borrow_watched();
     let is_committed = metrics.membership_config.log_id().as_ref() <= metrics.cluster_committed.as_ref();
     Ok(voting == *voters && !joint && is_committed)
+}
+
+/// Purges the first entries of a log that is still whole. A new replica then gets a snapshot, which is paced and is loaded aside,
+/// instead of applying all entries at full speed. If the purge takes too long, it gets the entries.
+async fn cut_beginning(raft: &Raft) {
+    let metrics = raft.metrics();
+    let cut = async {
+        while metrics.borrow_watched().purged.is_none() {
+            let has_snapshot = metrics.borrow_watched().snapshot.is_some();
+            match has_snapshot {
+                true => raft.trigger().purge_log(1).await.ok()?,
+                false => raft.trigger().snapshot().await.ok()?,
+            }
+            sleep(CUT_LOOK_EVERY).await;
+        }
+        Some(())
+    };
+    let _ = timeout(CUT_MAX, cut).await;
 }
 
 /// Returns the members that lack only a few entries and have answered since then, each after its last index and its last answer.

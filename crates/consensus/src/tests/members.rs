@@ -321,6 +321,22 @@ async fn a_learner_follows_and_does_not_vote() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replica_that_moves_gets_a_snapshot_although_the_log_is_whole() {
+    let mut cluster = Cluster::found(1, |_| {}).await;
+    for number in 0..20 {
+        assert!(write(&cluster.groups(), &format!("policy-{number}")).await);
+    }
+    let (leader, new) = (cluster.leader().await, member(2, 0));
+    let before = leader.status();
+    assert_eq!(before.purged_index, 0);
+    cluster.start(new, MemoryStore::new()).await;
+    let (voters, learners) = ([leader.me(), new].into(), [].into());
+    until("the move", || async { leader.approach(before.term, &voters, &learners).await.unwrap().then_some(()) }).await;
+    cluster.agree().await;
+    assert!(cluster.members[&2].group.status().purged_index >= before.last_log_index);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_is_meant_for_another_generation_or_speaks_for_another_member_is_refused() {
     let cluster = Cluster::found(1, |_| {}).await;
     let group = cluster.leader().await;
