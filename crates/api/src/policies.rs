@@ -11,9 +11,9 @@ use axum::{
 use onceward_core::{
     cluster::ShardId,
     limits::{
-        Algorithm, Escrow, FieldError, OnUnavailable, Override, OverrideDraft, Policy, PolicyDraft, PolicyName,
+        Algorithm, Escrow, FieldError, Meter, OnUnavailable, Override, OverrideDraft, Policy, PolicyDraft, PolicyName,
         PolicySpec,
-        bounds::{EXEMPT_MAX, OVERRIDES_MAX},
+        bounds::{EXEMPT_MAX, OVERRIDES_MAX, PLANS_MAX, THRESHOLDS_MAX},
     },
 };
 use onceward_http::{
@@ -23,29 +23,45 @@ use onceward_http::{
     openapi::{NoQuorum, NotApplied, SafeToRepeat},
     problem::{Code, Problem, policy_not_found},
 };
-use onceward_shard::PolicyWrite;
+use onceward_shard::{PolicyWrite, zones};
 use serde::{Serialize, de::MapAccess};
 use tokio::time::Instant;
 use tracing::info;
 use utoipa::ToSchema;
 
-use crate::App;
+use crate::{App, limits::expect_format_3};
 
 #[derive(ToSchema)]
 #[schema(as = PolicyRequest)]
 pub struct PolicyBody {
-    /// `token_bucket` (default) or `sliding_window`.
+    /// `token_bucket` (default), `sliding_window`, `calendar` or `concurrency`.
     #[schema(value_type = String, required = false)]
     algorithm: Field<String>,
     /// Like `2/s`, `100/min`, `1000 per day` or `5000/15min`. It is the refill rate of a token bucket, or the limit and the
-    /// window of a sliding window. Answers write it with the units ms, s, min, h and d.
-    #[schema(value_type = String)]
+    /// window of a sliding window. Answers write it with the units ms, s, min, h and d. A calendar has a quota like `100000/month`,
+    /// per day, week or month. It is required, except for concurrency and with `default`.
+    #[schema(value_type = String, required = false)]
     rate: Field<String>,
     /// The capacity of a token bucket. Default: the amount in the rate. Not allowed for a sliding window.
     #[schema(value_type = u64, minimum = 1, maximum = 1_000_000_000_000_u64, required = false)]
     burst: Field<u64>,
-    /// What decides while the shard is unavailable. `local` (default): each node admits its share of the rate. `allow`:
-    /// every request passes. `deny`: every request gets 503.
+    /// Only for concurrency: the slots that a key may have at once.
+    #[schema(value_type = u64, minimum = 1, maximum = 1_000_000_000_000_u64, required = false)]
+    limit: Field<u64>,
+    /// Only for a calendar: a name like `Europe/Berlin`. Default: `UTC`.
+    #[schema(value_type = String, required = false)]
+    time_zone: Field<String>,
+    /// Only for a calendar: operational endpoints get `limit.threshold.reached` at these percentages of a key's quota.
+    #[schema(value_type = Vec<u8>, max_items = 10, required = false)]
+    notify_at: Field<Elements<u64, THRESHOLDS_MAX>>,
+    /// Up to 64 limits for groups of keys, by name. Each is written like an override.
+    #[schema(value_type = Object, required = false)]
+    plans: Field<OverridesIn>,
+    /// `deny`, instead of `rate` or `limit`: keys without a plan are refused.
+    #[schema(value_type = String, required = false)]
+    default: Field<String>,
+    /// What decides while the shard is unavailable. `local` (default for rates; not for concurrency): each node admits its share
+    /// of the rate. `allow`: every request passes. `deny` (default for a calendar and for concurrency): every request gets 503.
     #[schema(value_type = String, required = false)]
     on_unavailable: Field<String>,
     /// How long a check waits for the shard before `on_unavailable` decides. Default: 250.
@@ -55,7 +71,7 @@ pub struct PolicyBody {
     /// precedence.
     #[schema(value_type = Vec<String>, required = false)]
     exempt: Field<ExemptIn>,
-    /// Other limits for single keys: `{"rate", "burst"}`, or `"deny"` to block the key. A `*` is part of the key.
+    /// Other limits for single keys: `{"rate", "burst"}`, `{"limit"}` for concurrency, or `"deny"` to block the key. A `*` is part of the key.
     #[schema(value_type = Object, required = false)]
     overrides: Field<OverridesIn>,
     /// `auto` (default): most checks are answered from memory, without waiting for the log. If a leader dies, a
@@ -79,6 +95,7 @@ pub struct PolicyBody {
 struct LimitBody {
     rate: Field<String>,
     burst: Field<u64>,
+    limit: Field<u64>,
 }
 
 enum OverrideBody {
@@ -102,8 +119,13 @@ object!(PolicyBody {
     revision,
     pending_shards,
     warnings,
+    limit,
+    time_zone,
+    notify_at,
+    plans,
+    default,
 });
-object!(LimitBody { rate, burst });
+object!(LimitBody { rate, burst, limit });
 
 impl<'de> FromJson<'de> for OverrideBody {
     const WHAT: &'static str = "\"deny\" or an object with rate and burst";
@@ -116,6 +138,9 @@ impl<'de> FromJson<'de> for OverrideBody {
         Ok(Object::from_object(object)?.map(OverrideBody::Limit))
     }
 }
+
+const ALGORITHMS: &str = "\"token_bucket\", \"sliding_window\", \"calendar\" or \"concurrency\"";
+const AMOUNT: &str = "a whole number from 1 to 1000000000000";
 
 /// Reads and checks the body of a write to the policy `name`.
 pub fn parse(name: &PolicyName, body: &[u8]) -> Result<PolicySpec, Problem> {
@@ -133,9 +158,9 @@ pub fn parse(name: &PolicyName, body: &[u8]) -> Result<PolicySpec, Problem> {
     validator.optional(body.pending_shards, path("pending_shards"), "a list of shards");
     validator.optional(body.warnings, path("warnings"), "a list of strings");
     let draft = PolicyDraft {
-        algorithm: validator.optional(body.algorithm, path("algorithm"), "\"token_bucket\" or \"sliding_window\""),
+        algorithm: validator.optional(body.algorithm, path("algorithm"), ALGORITHMS),
         rate: validator.optional(body.rate, path("rate"), "a string like \"2/s\" or \"5000/15min\""),
-        burst: validator.optional(body.burst, path("burst"), "a whole number from 1 to 1000000000000"),
+        burst: validator.optional(body.burst, path("burst"), AMOUNT),
         on_unavailable: validator.optional(
             body.on_unavailable,
             path("on_unavailable"),
@@ -143,8 +168,13 @@ pub fn parse(name: &PolicyName, body: &[u8]) -> Result<PolicySpec, Problem> {
         ),
         timeout_ms: validator.optional(body.timeout_ms, path("timeout_ms"), "a whole number from 10 to 2000"),
         exempt: exempt(&mut validator, body.exempt),
-        overrides: overrides(&mut validator, body.overrides),
+        overrides: limits(&mut validator, "overrides", body.overrides),
         escrow: validator.optional(body.escrow, path("escrow"), "\"auto\" or \"off\""),
+        limit: validator.optional(body.limit, path("limit"), AMOUNT),
+        time_zone: time_zone(&mut validator, body.time_zone),
+        notify_at: notify_at(&mut validator, body.notify_at),
+        plans: limits(&mut validator, "plans", body.plans),
+        default: validator.optional(body.default, path("default"), "\"deny\""),
     };
     validator.finish(Some(draft))?.check().map_err(Problem::invalid_fields)
 }
@@ -161,28 +191,58 @@ fn exempt(validator: &mut Validator, field: Field<ExemptIn>) -> Vec<String> {
         .collect()
 }
 
-fn overrides(validator: &mut Validator, field: Field<OverridesIn>) -> BTreeMap<String, OverrideDraft> {
-    let allowed = "an object of overrides by key";
-    let given = validator.optional(field, || "overrides".to_owned(), allowed).unwrap_or_default();
+fn time_zone(validator: &mut Validator, field: Field<String>) -> Option<String> {
+    const ALLOWED: &str = "the name of a time zone, like \"Europe/Berlin\" or \"UTC\"";
+    let text = validator.optional(field, || "time_zone".to_owned(), ALLOWED)?;
+    let name = zones::name(text.trim());
+    if name.is_none() {
+        validator.refuse("time_zone", format!("must be {ALLOWED}, not {:?}", shown(&text)));
+    }
+    name
+}
+
+fn notify_at(validator: &mut Validator, field: Field<Elements<u64, THRESHOLDS_MAX>>) -> Vec<u64> {
+    let list = validator.optional(field, || "notify_at".to_owned(), "a list of percentages").unwrap_or_default();
+    let Some(list) = list.all() else {
+        validator.refuse("notify_at", format!("has more than {THRESHOLDS_MAX} percentages"));
+        return Vec::new();
+    };
+    let percent =
+        |(at, it)| validator.number(it, || format!("notify_at[{at}]"), 1..=100, "a whole number from 1 to 100");
+    list.into_iter().enumerate().filter_map(percent).collect()
+}
+
+/// Reads the overrides or the plans.
+fn limits(validator: &mut Validator, name: &str, field: Field<OverridesIn>) -> BTreeMap<String, OverrideDraft> {
+    let (by, max) = if name == "plans" { ("name", PLANS_MAX) } else { ("key", OVERRIDES_MAX) };
+    let given =
+        validator.optional(field, || name.to_owned(), &format!("an object of {name} by {by}")).unwrap_or_default();
     let (count, mut drafts) = (given.count, BTreeMap::new());
     let Some(given) = given.all() else {
-        validator.refuse("overrides", format!("has {count} entries; at most {OVERRIDES_MAX} are allowed"));
+        validator.refuse(name, format!("has {count} entries; at most {max} are allowed"));
         return drafts;
     };
     for (key, value) in given {
-        let at = format!("overrides[{:?}]", shown(&key));
+        let at = format!("{name}[{:?}]", shown(&key));
         let Some(value) = validator.required(value, || at.clone(), OverrideBody::WHAT) else { continue };
         let draft = match value {
             OverrideBody::Word(word) => OverrideDraft::Word(word),
             OverrideBody::Limit(limit) => {
-                let LimitBody { rate, burst } = validator.object(limit, format_args!("{at}."));
+                let LimitBody { rate, burst, limit } = validator.object(limit, format_args!("{at}."));
                 let path = |name: &'static str| {
                     let at = &at;
                     move || format!("{at}.{name}")
                 };
-                OverrideDraft::Limit {
-                    rate: validator.optional(rate, path("rate"), "a string like \"2/s\""),
-                    burst: validator.optional(burst, path("burst"), "a whole number from 1 to 1000000000000"),
+                let rate = validator.optional(rate, path("rate"), "a string like \"2/s\"");
+                let burst = validator.optional(burst, path("burst"), AMOUNT);
+                match validator.optional(limit, path("limit"), AMOUNT) {
+                    None => OverrideDraft::Limit { rate, burst },
+                    Some(limit) => {
+                        if rate.is_some() || burst.is_some() {
+                            validator.refuse(path("limit")(), "stands instead of rate and burst, for concurrency");
+                        }
+                        OverrideDraft::Slots { limit }
+                    }
                 }
             }
         };
@@ -206,10 +266,25 @@ pub struct PolicyAnswerBody {
     name: String,
     revision: u64,
     algorithm: &'static str,
-    rate: String,
+    /// It is left out for concurrency, and with `default`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rate: Option<String>,
     /// Token bucket only.
     #[serde(skip_serializing_if = "Option::is_none")]
     burst: Option<u64>,
+    /// Concurrency only.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    limit: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    default: Option<&'static str>,
+    /// Calendar only.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    time_zone: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    notify_at: Vec<u16>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    #[schema(value_type = Object, required = false)]
+    plans: BTreeMap<String, OverrideAnswerBody>,
     on_unavailable: &'static str,
     timeout_ms: u32,
     exempt: Vec<String>,
@@ -228,11 +303,17 @@ pub struct PolicyAnswerBody {
 #[serde(untagged)]
 enum OverrideAnswerBody {
     Deny(&'static str),
-    Limit {
-        rate: String,
-        #[serde(skip_serializing_if = "Option::is_none")]
-        burst: Option<u64>,
-    },
+    Limit(LimitAnswerBody),
+}
+
+#[derive(Default, Serialize)]
+struct LimitAnswerBody {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rate: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    burst: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    limit: Option<u64>,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -249,24 +330,34 @@ pub struct DeletionAnswerBody {
     pending_shards: Vec<u16>,
 }
 
-fn answer_body(policy: Policy, pending_shards: &[ShardId]) -> PolicyAnswerBody {
+/// A policy as the API shows it.
+pub fn answer_body(policy: Policy, pending_shards: &[ShardId]) -> PolicyAnswerBody {
     let Policy { name, revision, spec, .. } = policy;
-    let burst = |burst: u64| (spec.algorithm == Algorithm::TokenBucket).then_some(burst);
-    let override_body = |value: Override| match value {
-        Override::Deny => OverrideAnswerBody::Deny("deny"),
-        Override::Limit { rate, burst: capacity } => {
-            OverrideAnswerBody::Limit { rate: rate.to_string(), burst: burst(capacity) }
-        }
+    let limit_body = |rate, amount| LimitAnswerBody {
+        rate: spec.rate_text(rate),
+        burst: (spec.more.meter == Meter::Rate && spec.algorithm == Algorithm::TokenBucket).then_some(amount),
+        limit: (spec.more.meter == Meter::Slots).then_some(amount),
     };
+    let by_name = |limits: &BTreeMap<String, Override>| {
+        let body = |value: Override| match value {
+            Override::Deny => OverrideAnswerBody::Deny("deny"),
+            Override::Limit { rate, burst } => OverrideAnswerBody::Limit(limit_body(rate, burst)),
+        };
+        limits.iter().map(|(name, value)| (name.clone(), body(*value))).collect()
+    };
+    let own = if spec.more.denies_default { LimitAnswerBody::default() } else { limit_body(spec.rate, spec.burst) };
+    let calendar = if let Meter::Quota(calendar) = &spec.more.meter { Some(calendar) } else { None };
     PolicyAnswerBody {
         name: name.to_string(),
         revision,
-        algorithm: match spec.algorithm {
-            Algorithm::TokenBucket => "token_bucket",
-            Algorithm::SlidingWindow => "sliding_window",
-        },
-        rate: spec.rate.to_string(),
-        burst: burst(spec.burst),
+        algorithm: spec.algorithm_name(),
+        rate: own.rate,
+        burst: own.burst,
+        limit: own.limit,
+        default: spec.more.denies_default.then_some("deny"),
+        time_zone: calendar.map(|calendar| calendar.time_zone.clone()),
+        notify_at: calendar.iter().flat_map(|calendar| &calendar.notify_at).map(|&percent| percent.into()).collect(),
+        plans: by_name(&spec.more.plans),
         on_unavailable: match spec.on_unavailable {
             OnUnavailable::Local => "local",
             OnUnavailable::Allow => "allow",
@@ -274,7 +365,7 @@ fn answer_body(policy: Policy, pending_shards: &[ShardId]) -> PolicyAnswerBody {
         },
         timeout_ms: spec.timeout_ms,
         exempt: spec.exempt.patterns().to_vec(),
-        overrides: spec.overrides.iter().map(|(key, value)| (key.clone(), override_body(*value))).collect(),
+        overrides: by_name(&spec.overrides),
         escrow: match spec.escrow {
             Escrow::Auto => "auto",
             Escrow::Off => "off",
@@ -353,6 +444,9 @@ pub async fn put(
     spec: PolicySpec,
     deadline: Instant,
 ) -> Result<(StatusCode, PolicyAnswerBody), Problem> {
+    if !spec.more.is_default() {
+        expect_format_3(app, "a plan, a calendar or concurrency")?;
+    }
     match app.service.put_policy(name, spec, deadline).await? {
         PolicyWrite::Stored { policy, created, pending_shards } => {
             info!(policy = %policy.name, revision = policy.revision, "policy stored");
@@ -389,10 +483,12 @@ pub async fn get_policy(
 
 /// The policy with this name, as the API shows it.
 pub async fn get(app: &App, policy: &str, deadline: Instant) -> Result<PolicyAnswerBody, Problem> {
-    match app.service.policy(name(policy)?, deadline).await? {
-        Some(policy) => Ok(answer_body(policy, &[])),
-        None => Err(policy_not_found(policy)),
-    }
+    Ok(answer_body(stored(app, policy, deadline).await?, &[]))
+}
+
+/// The policy with this name.
+pub async fn stored(app: &App, policy: &str, deadline: Instant) -> Result<Policy, Problem> {
+    app.service.policy(name(policy)?, deadline).await?.ok_or_else(|| policy_not_found(policy))
 }
 
 /// Lists all policies by name.

@@ -32,7 +32,13 @@ pub fn routes(app: &App) -> Routes {
         policies::put_policy => Unbound(Right::Policies), POLICY_BODY_BYTES_MAX;
         policies::delete_policy => Unbound(Right::Policies);
         limits::refund::refund => Right::Limits, LIMITS_BODY_BYTES_MAX;
+        limits::leases::extend_leases => Right::Limits, LIMITS_BODY_BYTES_MAX;
+        limits::leases::settle_leases => Right::Limits, LIMITS_BODY_BYTES_MAX;
         limits::reset::reset => Unbound(Right::Policies);
+        limits::usage::get_usage => Right::Limits;
+        limits::assignments::assign => Unbound(Right::Policies), LIMITS_BODY_BYTES_MAX;
+        limits::assignments::import_assignments => Unbound(Right::Policies), POLICY_BODY_BYTES_MAX;
+        limits::assignments::list_assignments => Unbound(Right::Limits);
         idempotency::begin::begin => Right::Keys, LIMITS_BODY_BYTES_MAX;
         idempotency::complete::complete => Right::Keys, COMPLETE_BODY_BYTES_MAX;
         idempotency::abandon::abandon => Right::Keys, LIMITS_BODY_BYTES_MAX;

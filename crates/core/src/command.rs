@@ -13,8 +13,9 @@ use crate::{
         SettleRecordReply,
     },
     limits::{
-        AheadCommand, CheckCommand, CheckItem, CheckReply, CopyPolicies, CreditCommand, HoldCommand, HoldReply,
-        RefundCommand, RefundReply, ResetCommand, ResetReply, SettleCommand, SettleReply, SpendCommand,
+        AheadCommand, AssignCommand, CheckCommand, CheckItem, CheckReply, CopyPolicies, CreditCommand, HoldCommand,
+        HoldReply, LeaseCommand, LeaseOutcome, NoteRefusal, RefundCommand, RefundReply, Refusal, ResetCommand,
+        ResetReply, SetDate, SettleCommand, SettleReply, SpendCommand,
     },
     operation::operations,
     restore::{Restored, Resume},
@@ -80,6 +81,10 @@ pub enum Command {
     Reencrypt(Reencrypt),
     Ahead(AheadCommand),
     Resume(Resume),
+    Lease(LeaseCommand),
+    Assign(AssignCommand),
+    SetDate(SetDate),
+    NoteRefusal(NoteRefusal),
 }
 
 /// The reply to a [`Command`]. The table below says which reply belongs to which command.
@@ -126,6 +131,10 @@ pub enum Reply {
     Ahead,
     /// `None`: the shard was never restored.
     Resume(Option<Box<Restored>>),
+    Lease(Vec<LeaseOutcome>),
+    /// `None`: the assignments are stored.
+    Assign(Option<Refusal>),
+    Noted,
 }
 
 operations! {
@@ -148,6 +157,10 @@ operations! {
     CopyOperational(CopyOperational) -> u64 { Reply::CopyOperational { revision } => revision }
     RaiseFormat(RaiseFormat) -> Format { Reply::RaiseFormat(format) => format }
     Reencrypt(Reencrypt) -> Option<u32> { Reply::Reencrypt(replaced) => replaced }
+    Lease(LeaseCommand) -> Vec<LeaseOutcome> { Reply::Lease(outcomes) => outcomes }
+    Assign(AssignCommand) -> Option<Refusal> { Reply::Assign(refusal) => refusal }
+    SetDate(SetDate) -> () { Reply::Noted => () }
+    NoteRefusal(NoteRefusal) -> () { Reply::Noted => () }
     Resume(Resume) -> Option<Restored> { Reply::Resume(restored) => restored.map(|restored| *restored) }
 }
 
@@ -232,6 +245,10 @@ impl Command {
             | Command::RecordOutcomes(_)
             | Command::CopyOperational(_)
             | Command::Spend(_)
+            | Command::Lease(_)
+            | Command::Assign(_)
+            | Command::SetDate(_)
+            | Command::NoteRefusal(_)
             | Command::Ahead(_) => !shard.is_system(),
         }
     }
@@ -241,7 +258,13 @@ impl Command {
     /// themselves.
     pub fn grows(&self) -> bool {
         match self {
-            Command::Check(_) | Command::Hold(_) | Command::Reset(_) | Command::Begin(_) | Command::Reencrypt(_) => true,
+            Command::Check(_)
+            | Command::Hold(_)
+            | Command::Reset(_)
+            | Command::Assign(_)
+            | Command::NoteRefusal(_)
+            | Command::Begin(_)
+            | Command::Reencrypt(_) => true,
             Command::System(command) => {
                 matches!(
                     command,
@@ -264,6 +287,8 @@ impl Command {
             | Command::CopyOperational(_)
             | Command::RaiseFormat(_)
             | Command::Resume(_)
+            | Command::Lease(_)
+            | Command::SetDate(_)
             // Their checks were answered: they are logged whatever the disk says.
             | Command::Spend(_)
             | Command::Ahead(_) => false,
@@ -274,6 +299,9 @@ impl Command {
         match self {
             Command::Check(check) => Caller::of_items(&check.items),
             Command::Hold(hold) => Caller::of_items(&hold.items),
+            Command::NoteRefusal(note) => Caller::of_items(&note.items),
+            Command::Lease(lease) => lease.items.first().map_or(Caller::Cluster, |item| Caller::of_bucket(&item.key)),
+            Command::Assign(assign) => assign.changes.first().map_or(Caller::Cluster, |it| Caller::of_bucket(&it.key)),
             Command::Refund(refund) => Caller::of_bucket(&refund.key),
             Command::Credit(credit) => Caller::of_bucket(&credit.key),
             Command::Reset(reset) => Caller::of_bucket(&reset.key),
@@ -300,6 +328,7 @@ impl Command {
             | Command::Reencrypt(_)
             | Command::Spend(_)
             | Command::Resume(_)
+            | Command::SetDate(_)
             | Command::Ahead(_) => Caller::Cluster,
         }
     }
@@ -335,6 +364,7 @@ impl Command {
             Command::Expire { limit, .. } => *limit as usize,
             Command::RunPieces => PIECE_WORK_MAX,
             Command::Spend(spend) => spend.items.len(),
+            Command::Assign(assign) => 2 * assign.changes.len(),
             Command::Reencrypt(reencrypt) => reencrypt.endpoints.len(),
             _ => ROWS_OF_OTHERS,
         }
@@ -343,13 +373,19 @@ impl Command {
     /// An upper bound of the encoded size in bytes. It doesn't encode the frequent commands.
     pub fn size_estimate(&self) -> usize {
         let items = |items: &[CheckItem]| {
-            items.iter().map(|item| FIXED_BYTES + item.policy.len() + item.key.len()).sum::<usize>()
+            let plan = |item: &CheckItem| item.more.plan.name().map_or(0, str::len);
+            items.iter().map(|item| FIXED_BYTES + item.policy.len() + item.key.len() + plan(item)).sum::<usize>()
         };
         let id = |request_id: &Option<String>| request_id.as_ref().map_or(0, String::len);
         FIXED_BYTES
             + match self {
                 Command::Check(check) => items(&check.items) + id(&check.request_id),
                 Command::Hold(hold) => items(&hold.items) + id(&hold.request_id),
+                Command::NoteRefusal(note) => items(&note.items),
+                Command::Lease(lease) => {
+                    let items = lease.items.iter().map(|item| FIXED_BYTES + item.policy.len() + item.key.len());
+                    items.sum::<usize>() + lease.request_id.len()
+                }
                 Command::Spend(spend) => items(&spend.items),
                 Command::Refund(refund) => refund.policy.len() + refund.key.len() + refund.request_id.len(),
                 Command::Reset(reset) => reset.policy.len() + reset.key.len(),
@@ -395,6 +431,8 @@ impl Command {
                 | Command::System(_)
                 | Command::CopyOperational(_)
                 | Command::Reencrypt(_)
+                | Command::Assign(_)
+                | Command::SetDate(_)
                 | Command::Ahead(_) => codec::encode(self).len(),
             }
     }

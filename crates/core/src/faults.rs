@@ -79,6 +79,16 @@ pub enum Fault {
     ReuseReplicaName,
     /// A restored shard goes on from the fencing token in the backup.
     TokensFromBackup,
+    /// A bucket is full after a change of its plan.
+    SwitchRefills,
+    /// A settle charges nothing beyond the estimate.
+    ForgetDebt,
+    /// The release of a lease that has expired frees the slot of another.
+    ReleaseAnySlot,
+    /// The date follows the wall clock that is furthest ahead.
+    DateByOneClock,
+    /// What comes back to a quota goes to the present period, whichever was charged.
+    RefundToNextPeriod,
 }
 
 /// Whether the log refuses the entry that is proposed now. openraft seldom does so while a leadership goes on, and then for
@@ -153,7 +163,7 @@ mod chosen {
     }
 
     impl Fault {
-        pub const ALL: [Fault; 35] = [
+        pub const ALL: [Fault; 40] = [
             Fault::SkipFsync,
             Fault::ReadWithoutReadIndex,
             Fault::AnswerBeforeApply,
@@ -189,6 +199,11 @@ mod chosen {
             Fault::LogIgnoresHolds,
             Fault::ReuseReplicaName,
             Fault::TokensFromBackup,
+            Fault::SwitchRefills,
+            Fault::ForgetDebt,
+            Fault::ReleaseAnySlot,
+            Fault::DateByOneClock,
+            Fault::RefundToNextPeriod,
         ];
 
         pub const fn name(self) -> &'static str {
@@ -228,6 +243,11 @@ mod chosen {
                 Fault::LogIgnoresHolds => "log-ignores-holds",
                 Fault::ReuseReplicaName => "reuse-replica-name",
                 Fault::TokensFromBackup => "tokens-from-backup",
+                Fault::SwitchRefills => "switch-refills",
+                Fault::ForgetDebt => "forget-debt",
+                Fault::ReleaseAnySlot => "release-any-slot",
+                Fault::DateByOneClock => "date-by-one-clock",
+                Fault::RefundToNextPeriod => "refund-to-next-period",
             }
         }
     }

@@ -11,7 +11,7 @@ use crate::{
         keys::{self, Kind},
     },
     command::{Command, EntryBatch, Reply},
-    expire::expire,
+    expire::{Verdict, expire},
     faults::{self, Fault},
     format::Format,
     idempotency::RecordTx,
@@ -84,7 +84,7 @@ impl Machine {
         if !command.belongs_on(self.shard) {
             return Ok(Reply::Misrouted);
         }
-        Ok(match command {
+        let reply = match command {
             Command::Check(command) => Reply::Check(command.apply(&mut self.turn(rows, now))?),
             Command::Hold(command) => Reply::Hold(command.apply(&mut self.turn(rows, now))?),
             Command::Settle(command) => Reply::Settle(command.apply(&mut self.turn(rows, now))?),
@@ -127,7 +127,15 @@ impl Machine {
             Command::Resume(command) => Reply::Resume(command.apply(rows, &mut self.moved)?.map(Box::new)),
             Command::RaiseFormat(command) => Reply::RaiseFormat(command.apply(rows)?),
             Command::Reencrypt(command) => Reply::Reencrypt(command.apply(&mut self.webhook_tx(rows, now))?),
-        })
+            Command::Lease(command) => Reply::Lease(command.apply(&mut self.turn(rows, now))?),
+            Command::Assign(command) => Reply::Assign(command.apply(&mut self.turn(rows, now))?),
+            Command::SetDate(command) => command.apply(&mut self.turn(rows, now)).map(|()| Reply::Noted)?,
+            Command::NoteRefusal(command) => command.apply(&mut self.turn(rows, now)).map(|()| Reply::Noted)?,
+        };
+        for reached in std::mem::take(&mut self.limits.reached) {
+            reached.publish(&mut self.webhook_tx(rows, now))?;
+        }
+        Ok(reply)
     }
 
     fn turn<'a>(&'a mut self, rows: &'a mut dyn Rows, now: ShardTime) -> Turn<'a> {
@@ -152,6 +160,7 @@ impl Machine {
                 let mut tx = WebhookTx::new(rows, now, *shard, moved, subscribers);
                 Ok((tx.look_again(row)?, tx.work()))
             }
+            Some(Kind::Assignment) => Ok((Verdict::Leave, Turn::new(rows, limits, now).clear_assignments(row)?)),
             _ => Ok((Turn::new(rows, limits, now).look_again(row)?, 0)),
         })
     }

@@ -10,7 +10,9 @@ use crate::{
     gates::GateName,
     idempotency::{self, Account, Key, RecordPage, RecordState, RecordView, Replay, Unsettled},
     layout::Layout,
-    limits::{self, CheckReply, CopyPolicies, DecodedPolicies, PeekQuery, Policy, PolicyChange},
+    limits::{
+        self, Assignment, AssignmentsQuery, CheckReply, CopyPolicies, DecodedPolicies, PeekQuery, Policy, PolicyChange,
+    },
     machine,
     operation::answers,
     restore::Restored,
@@ -92,6 +94,8 @@ pub enum Query {
     Backups,
     /// Any shard, from format 3 on.
     Restored,
+    /// Data shard, from format 3 on.
+    Assignments(AssignmentsQuery),
 }
 
 impl Query {
@@ -115,6 +119,7 @@ impl Query {
             | Query::HasMovedOn { .. }
             | Query::Records { .. }
             | Query::Unsettled { .. }
+            | Query::Assignments(_)
             | Query::Peek(_) => !shard.is_system(),
         }
     }
@@ -126,6 +131,7 @@ impl Query {
             | Query::PolicyChanges { .. }
             | Query::Confidential { .. }
             | Query::Audit(_)
+            | Query::Assignments(_)
             | Query::Records { .. }
             | Query::Gates { .. }
             | Query::Unsettled { .. } => true,
@@ -186,6 +192,7 @@ pub enum Answer {
     Audit(AuditPage),
     Backups(Box<Backups>),
     Restored(Option<Box<Restored>>),
+    Assignments(Vec<(String, Assignment)>),
 }
 
 answers! {
@@ -206,6 +213,7 @@ answers! {
     Vec<Unsettled> { Answer::Unsettled(records) => records }
     ConfidentialPage { Answer::Confidential(page) => page }
     (Option<Box<Layout>>, Vec<NodeRecord>) { Answer::Layout(layout, records) => (layout, records) }
+    Vec<(String, Assignment)> { Answer::Assignments(found) => found }
     AuditPage { Answer::Audit(page) => page }
     Backups { Answer::Backups(backups) => *backups }
     Option<Restored> { Answer::Restored(restored) => restored.map(|restored| *restored) }
@@ -230,6 +238,7 @@ pub fn answer(shard: ShardId, rows: &dyn ReadRows, query: &Query) -> Result<Answ
         }
         Query::Nodes => Answer::Nodes(system::nodes(rows)?),
         Query::Layout => Answer::Layout(system::layout(rows)?.map(Box::new), system::nodes(rows)?),
+        Query::Assignments(query) => Answer::Assignments(query.answer(rows)?),
         Query::Audit(query) => Answer::Audit(query.answer(rows)?),
         Query::Backups => Answer::Backups(Box::new(backup::backups(rows)?)),
         Query::Restored => Answer::Restored(Restored::of(rows)?.map(Box::new)),

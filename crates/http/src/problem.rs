@@ -287,6 +287,19 @@ impl From<Refusal> for Problem {
         match refusal {
             Refusal::PolicyNotFound { policy } => policy_not_found(&policy),
             Refusal::Misplaced { policy } => policy_is_replaced(&policy),
+            Refusal::PlanNotFound { policy, plan } => {
+                Problem::not_found(format!("the policy {policy:?} has no plan {plan:?}"))
+            }
+            Refusal::NeedsLease { policy } => Problem::invalid(format!(
+                "the policy {policy:?} counts slots, so a check needs request_id and lease_ms, and must reserve"
+            )),
+            Refusal::RequestIdSpent { policy, key } => Problem::new(
+                Code::Conflict,
+                format!("this request_id has had its lease on policy {policy:?} and key {key:?}: use a new request_id"),
+            ),
+            Refusal::NoDate { .. } => {
+                Problem::unavailable("not applied: a quota needs the date, and no majority of nodes has told it")
+            }
             Refusal::CostExceedsBurst { policy, key, cost, burst } => Problem::new(
                 Code::CostExceedsBurst,
                 format!(

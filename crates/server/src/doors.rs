@@ -13,9 +13,11 @@ use onceward_web::Console;
 use crate::node;
 
 /// These calls are data traffic, or change nothing. All others are audited unless they are a GET.
-const NOT_AUDITED: [&str; 11] = [
+const NOT_AUDITED: [&str; 13] = [
     "/v1/limits/check",
     "/v1/limits/refund",
+    "/v1/limits/extend",
+    "/v1/limits/settle",
     "/v1/idempotency/begin",
     "/v1/idempotency/complete",
     "/v1/idempotency/abandon",
@@ -45,6 +47,7 @@ fn audited(method: &str, path: &str) -> Option<Audited> {
         "/api/v1/auth/logout" => Section::Tenants,
         _ if below(&["/api/v1/operational-webhook/"]) => Section::Cluster,
         _ if below(&["/api/v1/", "/v1/limits/", "/v1/idempotency/"]) => Section::Services,
+        "/v1/policies/{policy}/assignments" => Section::Services,
         _ => Section::Cluster,
     };
     match method {

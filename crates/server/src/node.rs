@@ -55,6 +55,7 @@ pub async fn config(
             waiters_max: settings.http.max_in_flight.div_ceil(2) as usize,
             min_free_bytes: settings.storage.min_free_bytes,
             job_rate: settings.webhooks.job_rate,
+            retention_us: settings.webhooks.retention_us(),
             max_format: settings.node.max_format.map_or(Format::NEWEST, Format),
             accepts_old_copy: settings.node.accept_old_copy,
             zone: settings.node.zone.clone().unwrap_or_default(),

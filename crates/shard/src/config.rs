@@ -89,6 +89,8 @@ pub struct Tuning {
     pub min_free_bytes: u64,
     /// How many messages the jobs of a shard send again in a second, at most.
     pub job_rate: u32,
+    /// How long the messages about the thresholds of quotas are kept.
+    pub retention_us: u64,
     /// The node acts as a build that supports no newer format than this.
     pub max_format: Format,
     /// The node takes part even if its directory is an old copy.
@@ -109,6 +111,9 @@ const MIN_FREE_BYTES: u64 = 1 << 30;
 /// A million messages take about three minutes. Faster nodes keep the rest of their time for new messages.
 const JOB_RATE: u32 = 7_000;
 
+/// This is the default of `webhooks.retention_days`.
+const RETENTION_US: u64 = 90 * 86_400_000_000;
+
 impl Default for Tuning {
     fn default() -> Self {
         Tuning {
@@ -120,6 +125,7 @@ impl Default for Tuning {
             waiters_max: WAITERS_MAX,
             min_free_bytes: MIN_FREE_BYTES,
             job_rate: JOB_RATE,
+            retention_us: RETENTION_US,
             max_format: Format::NEWEST,
             accepts_old_copy: false,
             zone: String::new(),

@@ -32,6 +32,7 @@ mod sources;
 mod stats;
 mod status;
 mod surroundings;
+pub mod zones;
 
 #[cfg(feature = "faults")]
 pub use actor::unapplied::tell_unapplied;

@@ -16,7 +16,10 @@ use onceward_core::{
         Unsettled,
     },
     layout::{Layout, Order, OrderRefusal},
-    limits::{CreditCommand, Policy, PolicyName, PolicySpec, RefundCommand, RefundReply, ResetCommand, ResetReply},
+    limits::{
+        CreditCommand, LeaseCommand, LeaseOutcome, Policy, PolicyName, PolicySpec, RefundCommand, RefundReply,
+        ResetCommand, ResetReply,
+    },
     query::{Answer, Query},
     system::{Gate, NodeReply, SystemCommand},
     webhooks::{AppView, Page, PageIn, ValidatedTypes, WebhookAnswer, WebhookQuery, WebhookReply, validated_types},
@@ -180,6 +183,10 @@ impl Service for Node {
                 .submit(&command, (&command.policy, &command.key), ResetReply::Misplaced, deadline)
                 .await
         })
+    }
+
+    fn lease(&self, command: LeaseCommand, deadline: Instant) -> Served<'_, Vec<LeaseOutcome>> {
+        Box::pin(async move { self.serving()?.limits.lease(&command, deadline).await })
     }
 
     fn begin(&self, request: BeginRequest) -> Served<'_, BeginAnswer> {

@@ -148,7 +148,7 @@ async fn put_policy(node: &Node) {
 }
 
 async fn check(node: &Node, key: &str) -> CheckAnswer {
-    let items = vec![CheckItem { policy: "p".to_owned(), key: key.to_owned(), cost: 1 }];
+    let items = vec![CheckItem::new("p", key, 1)];
     let request = CheckRequest { mode: Mode::Enforce, items: &items, request_id: None, deadline: deadline() };
     node.check(request).await.unwrap()
 }
@@ -164,7 +164,7 @@ async fn remaining_after_check(node: &Node, key: &str) -> u64 {
 /// The key is a number, and names the hold.
 async fn hold(node: &Node, key: &str, ends: Option<bool>) {
     let serving = node.serving().unwrap();
-    let items = vec![CheckItem { policy: "p".to_owned(), key: key.to_owned(), cost: 3 }];
+    let items = vec![CheckItem::new("p", key, 3)];
     let (id, attempt) = (HoldId(key.parse().unwrap()), 1);
     let shard = Placement::Key.shard("p", key, serving.router.surroundings.manifest.data_shards);
     match ends {
@@ -197,7 +197,7 @@ async fn a_check_waits_for_the_holds_of_others_without_writing_and_is_denied_onl
             .unwrap()
     });
     let is_allowed = async |keys: &[String]| {
-        let item = |key: &String| CheckItem { policy: "p".to_owned(), key: key.clone(), cost: 1 };
+        let item = |key: &String| CheckItem::new("p", key, 1);
         let items: Vec<_> = keys.iter().map(item).collect();
         let request = CheckRequest { mode: Mode::Enforce, items: &items, request_id: None, deadline: deadline() };
         let answer = node.check(request).await.unwrap();

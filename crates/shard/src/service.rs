@@ -16,7 +16,10 @@ use onceward_core::{
         Unsettled,
     },
     layout::{Layout, Order, OrderRefusal},
-    limits::{CreditCommand, Policy, PolicyName, PolicySpec, RefundCommand, RefundReply, ResetCommand, ResetReply},
+    limits::{
+        CreditCommand, LeaseCommand, LeaseOutcome, Policy, PolicyName, PolicySpec, RefundCommand, RefundReply,
+        ResetCommand, ResetReply,
+    },
     query::{Answer, Query},
     system::{Gate, NodeReply},
     webhooks::{AppView, Page, PageIn, ValidatedTypes, WebhookAnswer, WebhookQuery, WebhookReply},
@@ -39,6 +42,8 @@ pub trait Service: Send + Sync + 'static {
     /// Gives tokens back that belong to no known check.
     fn credit(&self, command: CreditCommand, deadline: Instant) -> Served<'_, RefundReply>;
     fn reset(&self, command: ResetCommand, deadline: Instant) -> Served<'_, ResetReply>;
+    /// Extends or settles leases, and returns an outcome for each item. The caller makes sure that the cluster's format has them.
+    fn lease(&self, command: LeaseCommand, deadline: Instant) -> Served<'_, Vec<LeaseOutcome>>;
     /// Starts an attempt on a key, or returns why it can't start: another one runs, or the key is completed.
     fn begin(&self, request: BeginRequest) -> Served<'_, BeginAnswer>;
     /// Stores the outcome of a key's work.

@@ -125,7 +125,7 @@ impl Sample {
             let checks = recent.iter().map(|second| u64::from(second.checks)).sum::<u64>();
             estimate.keys += u64::from(checks > 0);
             estimate.checks += checks;
-            estimate.refused += match policy.resolve(&requests.key) {
+            estimate.refused += match policy.resolve(&requests.key, None) {
                 Allowance::Exempt => 0,
                 Allowance::Deny => checks,
                 Allowance::Limit(terms) => refused(&terms, &recent),

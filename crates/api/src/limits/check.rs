@@ -5,19 +5,22 @@ use axum::{
     http::{HeaderValue, StatusCode},
     response::Response,
 };
-use onceward_core::limits::{CheckItem, ItemResult, Mode, bounds::CHECKS_MAX};
+use onceward_core::limits::{CheckItem, ItemOptions, Mode, PlanChoice, bounds::CHECKS_MAX};
 use onceward_http::{
     auth::Caller,
     call::{Deadline, JsonBody},
     json::{Elements, Field, FromJson, Object, Validator, object, read_object, shown},
     problem::{Code, Problem, ProblemMembers, json_response},
 };
-use onceward_shard::{CheckAnswer, CheckError, CheckRequest, Degraded};
+use onceward_shard::{CheckAnswer, CheckError, CheckRequest};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::{cost, headers, key, policy_or_rate, request_id};
-use crate::{App, bounds::INTEGER_MAX};
+use super::{
+    checks, cost, expect_format_3, headers, key, lease_us, plan, policy_or_rate, request_id,
+    result::{CheckResultBody, to_ms},
+};
+use crate::App;
 
 /// The content of a valid body.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,6 +45,9 @@ pub struct CheckBody {
     /// could repeat an admitted id and pass for free.
     #[schema(value_type = String, min_length = 1, max_length = 64, required = false)]
     request_id: Field<String>,
+    /// Makes the costs reservations, and takes slots, for this long. It needs a `request_id`, under which you extend and settle them.
+    #[schema(value_type = u64, minimum = 100, maximum = 86_400_000, required = false)]
+    lease_ms: Field<u64>,
 }
 
 #[derive(ToSchema)]
@@ -60,23 +66,38 @@ pub struct CheckItemBody {
     /// Default: 1. 0 is allowed only with mode `peek`.
     #[schema(value_type = u64, maximum = 1_000_000_000_000_u64, required = false)]
     cost: Field<u64>,
+    /// Counts under this plan of the policy, instead of the assigned one. Tokens that are bound to an account can't use it.
+    #[schema(value_type = String, required = false)]
+    plan: Field<String>,
+    /// `false` in a check with `lease_ms`: this cost is final, and is not settled.
+    #[schema(value_type = bool, required = false)]
+    reserve: Field<bool>,
 }
 
 type ChecksIn = Elements<Object<CheckItemBody>, CHECKS_MAX>;
 
-object!(CheckBody { checks, mode, request_id });
-object!(CheckItemBody { policy, key, cost, rate });
+object!(CheckBody { checks, mode, request_id, lease_ms });
+object!(CheckItemBody { policy, key, cost, rate, plan, reserve });
 
 /// Reads and checks the body.
 pub fn parse(body: &[u8]) -> Result<Check, Problem> {
     let mut validator = Validator::default();
     let body: CheckBody = read_object(body, &mut validator)?;
     let mode = mode(&mut validator, body.mode);
+    let lease = match body.lease_ms {
+        Field::Absent => None,
+        // After a fault, any length lets the items be read.
+        given => lease_us(&mut validator, given).or(Some(0)),
+    };
     let request_id = match body.request_id {
+        Field::Absent if lease.is_some() => {
+            validator.refuse("request_id", "is missing; a check with lease_ms needs one, to be extended and settled");
+            None
+        }
         Field::Absent => None,
         given => request_id(&mut validator, given),
     };
-    let items = items(&mut validator, body.checks, mode);
+    let items = items(&mut validator, body.checks, mode, lease);
     validator.finish(items.map(|items| Check { mode, items, request_id }))
 }
 
@@ -93,23 +114,26 @@ fn mode(validator: &mut Validator, field: Field<String>) -> Mode {
     }
 }
 
-fn items(validator: &mut Validator, field: Field<ChecksIn>, mode: Mode) -> Option<Vec<CheckItem>> {
-    const _: () = assert!(CHECKS_MAX == 16);
-    const ALLOWED: &str = "a list of 1 to 16 checks";
-    let checks = validator.required(field, || "checks".to_owned(), ALLOWED)?;
-    let count = checks.count;
-    let Some(checks) = checks.all().filter(|checks| !checks.is_empty()) else {
-        validator.refuse("checks", format!("must be {ALLOWED}, not of {count}"));
-        return None;
-    };
-    let mut items = Vec::with_capacity(checks.len());
+fn items(validator: &mut Validator, field: Field<ChecksIn>, mode: Mode, lease: Option<u64>) -> Option<Vec<CheckItem>> {
+    let checks = checks(validator, field)?;
+    let mut items: Vec<CheckItem> = Vec::with_capacity(checks.len());
     for (at, check) in checks.into_iter().enumerate() {
-        items.extend(item(validator, at, check, mode));
+        let Some(item) = item(validator, at, check, mode, lease) else { continue };
+        if items.iter().any(|other| other.more != item.more && other.is_on_bucket_of(&item)) {
+            validator.refuse(format!("checks[{at}]"), "repeats a policy and key with another plan or reserve");
+        }
+        items.push(item);
     }
     Some(items)
 }
 
-fn item(validator: &mut Validator, at: usize, check: Field<Object<CheckItemBody>>, mode: Mode) -> Option<CheckItem> {
+fn item(
+    validator: &mut Validator,
+    at: usize,
+    check: Field<Object<CheckItemBody>>,
+    mode: Mode,
+    lease: Option<u64>,
+) -> Option<CheckItem> {
     let check = validator.required(check, || format!("checks[{at}]"), Object::<CheckItemBody>::WHAT)?;
     let check = validator.object(check, format_args!("checks[{at}]."));
     let path = |name: &'static str| move || format!("checks[{at}].{name}");
@@ -123,34 +147,22 @@ fn item(validator: &mut Validator, at: usize, check: Field<Object<CheckItemBody>
         Field::Absent => Some(1),
         given => cost(validator, given, path("cost"), cost_min, cost_allowed),
     };
-    Some(CheckItem { policy: policy?, key: key?, cost: cost? })
+    let plan = plan(validator, check.plan, path("plan")).map_or(PlanChoice::Assigned, PlanChoice::Named);
+    let reserve = validator.optional(check.reserve, path("reserve"), "true or false");
+    if reserve == Some(true) && lease.is_none() {
+        validator.refuse(path("reserve")(), "needs lease_ms");
+    }
+    let more = ItemOptions { plan, lease_us: lease.filter(|_| reserve != Some(false)) };
+    Some(CheckItem { policy: policy?, key: key?, cost: cost?, more })
 }
 
 /// The result of a check.
 #[derive(Serialize, ToSchema)]
 #[schema(as = CheckAnswer)]
 pub struct CheckAnswerBody<'a> {
-    allowed: bool,
+    pub(super) allowed: bool,
     /// One result for each check, in the same order.
-    results: Vec<CheckResultBody<'a>>,
-}
-
-#[derive(Serialize, ToSchema)]
-#[schema(as = CheckResult)]
-pub struct CheckResultBody<'a> {
-    policy: &'a str,
-    key: &'a str,
-    allowed: bool,
-    limit: u64,
-    /// Whole tokens that are left after this answer, never more than `limit`. A denied check takes none.
-    remaining: u64,
-    /// After this time the cost is admitted, if nobody else takes tokens. Null if it never is (a `deny` override).
-    retry_after_ms: Option<u64>,
-    /// After this time the bucket is full again.
-    reset_after_ms: u64,
-    /// How the request was decided although the shard was unavailable: `local`, `allowed` or `denied`. Null if the
-    /// shard decided.
-    degraded: Option<&'static str>,
+    pub(super) results: Vec<CheckResultBody<'a>>,
 }
 
 /// A refused check: a problem, and the results if there was a decision.
@@ -173,7 +185,8 @@ pub struct CheckRefusedBody<'a> {
     responses(
         (status = 200, description = "allowed; with mode shadow, any decision", body = CheckAnswerBody),
         (status = 400, description = "invalid_request, cost_exceeds_burst"),
-        (status = 404, description = "not_found: no such policy"),
+        (status = 404, description = "not_found: no such policy or plan"),
+        (status = 409, description = "conflict: the lease of this request_id has ended"),
         (status = 422, description = "fingerprint_mismatch: the request_id was admitted with another cost"),
         (
             status = 429,
@@ -197,6 +210,12 @@ pub async fn check(
 ) -> Result<Response, Problem> {
     let Check { mode, items, request_id } = parse(&body)?;
     items.iter().try_for_each(|item| caller.check_bucket(&item.policy, &item.key))?;
+    if items.iter().any(|item| !item.more.is_default()) {
+        expect_format_3(&app, "a plan or a lease")?;
+        if caller.bound_to().is_some() && items.iter().any(|item| item.more.plan != PlanChoice::Assigned) {
+            return Err(Problem::new(Code::Forbidden, "this token is bound to one account, so it can't name a plan"));
+        }
+    }
     let request = CheckRequest { mode, items: &items, request_id: request_id.as_deref(), deadline };
     let (answer, unavailable) = match app.service.check(request).await {
         Ok(answer) => (answer, false),
@@ -211,7 +230,9 @@ pub async fn check(
 fn respond(app: &App, mode: Mode, items: &[CheckItem], answer: &CheckAnswer, unavailable: bool) -> Response {
     let allowed = answer.decision.allowed;
     let results = items.iter().zip(&answer.decision.results).zip(&answer.degraded);
-    let results = results.map(|((item, result), degraded)| result_body(item, result, *degraded)).collect();
+    let results = results
+        .map(|((item, result), degraded)| CheckResultBody::new(&item.policy, &item.key, result, *degraded))
+        .collect();
     let refuses = mode != Mode::Shadow && (!allowed || unavailable);
     let mut response = if !refuses {
         json_response(
@@ -241,7 +262,13 @@ pub fn refused(answer: &CheckAnswer, unavailable: bool) -> Problem {
     let denied = answer.decision.results.iter().filter(|result| !result.allowed).count();
     let of = answer.decision.results.len();
     let retry_after_ms = longest_wait_ms(answer);
+    let mut refusals = answer.decision.results.iter().filter(|result| !result.allowed);
     let advice = match retry_after_ms {
+        Some(wait_ms)
+            if refusals.all(|result| result.usage.as_ref().is_some_and(|it| it.is_denied_by_reservations)) =>
+        {
+            format!("calls that are still running have reserved the rest, so ask again in {wait_ms} ms")
+        }
         Some(wait_ms) => format!("ask again in {wait_ms} ms"),
         None => "asking again does not help".to_owned(),
     };
@@ -252,22 +279,4 @@ pub fn refused(answer: &CheckAnswer, unavailable: bool) -> Problem {
 fn longest_wait_ms(answer: &CheckAnswer) -> Option<u64> {
     let denied = answer.decision.results.iter().filter(|result| !result.allowed);
     denied.map(|result| result.retry_after_us.map(to_ms)).try_fold(0, |longest, wait| Some(wait?.max(longest)))
-}
-
-fn result_body<'a>(item: &'a CheckItem, result: &ItemResult, degraded: Option<Degraded>) -> CheckResultBody<'a> {
-    CheckResultBody {
-        policy: &item.policy,
-        key: &item.key,
-        allowed: result.allowed,
-        limit: result.limit,
-        remaining: result.remaining,
-        retry_after_ms: result.retry_after_us.map(to_ms),
-        reset_after_ms: to_ms(result.reset_after_us),
-        degraded: degraded.map(Degraded::as_str),
-    }
-}
-
-/// Rounds up, so that a client that waits this long is admitted.
-fn to_ms(us: u64) -> u64 {
-    us.div_ceil(1_000).min(INTEGER_MAX)
 }

@@ -10,7 +10,7 @@ use std::{
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use bytes::{BufMut, BytesMut};
-use onceward_core::limits::{CheckItem, ItemResult};
+use onceward_core::limits::{CheckItem, ItemResult, Metered};
 use onceward_http::openapi::describe;
 use onceward_settings::ResetFormat;
 use utoipa::{Modify, PartialSchema, openapi::RefOr};
@@ -82,7 +82,11 @@ pub fn write(headers: &mut HeaderMap, items: &[CheckItem], results: &[ItemResult
         headers.insert(RESET, text.number("", reset(told.reset_after_us, format)).cut());
     }
     for (name, result) in &per_policy {
-        text.item(name).number(";q=", integer(result.limit)).number(";w=", integer_seconds(result.window_us));
+        text.item(name).number(";q=", integer(result.limit));
+        match result.usage.as_ref().is_some_and(|usage| usage.metered == Metered::Slots) {
+            true => text.0.put_slice(b";qu=\"concurrent-requests\""),
+            false => _ = text.number(";w=", integer_seconds(result.window_us)),
+        }
     }
     headers.insert(POLICY, text.cut());
     for (name, result) in &per_policy {

@@ -1,16 +1,63 @@
 //! Rate limits over HTTP, one file per operation. This code checks requests and rounds the numbers in answers. It makes
 //! no decisions about limits.
 
+pub mod assignments;
 pub mod check;
 pub mod headers;
+pub mod leases;
 pub mod refund;
 pub mod reset;
+pub mod result;
+pub mod usage;
 
-use onceward_core::limits::{
-    Policy, PolicyName, Rate,
-    bounds::{BURST_MAX, KEY_BYTES_MAX, REQUEST_ID_BYTES_MAX},
+use onceward_core::{
+    format::Format,
+    limits::{
+        Policy, PolicyName, Rate,
+        bounds::{BURST_MAX, CHECKS_MAX, KEY_BYTES_MAX, LEASE_MS_MAX, LEASE_MS_MIN, REQUEST_ID_BYTES_MAX},
+    },
 };
-use onceward_http::json::{Field, Validator};
+use onceward_http::{
+    json::{Elements, Field, FromJson, Validator},
+    problem::Problem,
+};
+
+use crate::{App, webhooks::call::check_format};
+
+/// Refuses plans, quotas, slots and leases while the cluster has not finished its upgrade.
+pub(crate) fn expect_format_3(app: &App, what: &str) -> Result<(), Problem> {
+    check_format(app, what, Format::THREE)
+}
+
+/// The elements of `checks`.
+fn checks<T>(validator: &mut Validator, field: Field<Elements<T, CHECKS_MAX>>) -> Option<Vec<Field<T>>>
+where
+    T: for<'de> FromJson<'de>,
+{
+    const _: () = assert!(CHECKS_MAX == 16);
+    const ALLOWED: &str = "a list of 1 to 16 checks";
+    let checks = validator.required(field, || "checks".to_owned(), ALLOWED)?;
+    let count = checks.count;
+    let checks = checks.all().filter(|checks| !checks.is_empty());
+    if checks.is_none() {
+        validator.refuse("checks", format!("must be {ALLOWED}, not of {count}"));
+    }
+    checks
+}
+
+/// Reads `lease_ms`, and returns it in microseconds.
+fn lease_us(validator: &mut Validator, field: Field<u64>) -> Option<u64> {
+    const _: () = assert!(LEASE_MS_MIN == 100 && LEASE_MS_MAX == 86_400_000);
+    let allowed = "a whole number from 100 to 86400000";
+    validator.number(field, || "lease_ms".to_owned(), LEASE_MS_MIN..=LEASE_MS_MAX, allowed).map(|ms| ms * 1_000)
+}
+
+/// The name of a plan that may exist.
+fn plan(validator: &mut Validator, field: Field<String>, path: impl Fn() -> String) -> Option<String> {
+    let name = validator.nullable(field, &path, "the name of a plan")?;
+    let parsed = PolicyName::parse(&name).map_err(|error| validator.refuse(path(), error.to_string()));
+    parsed.is_ok().then_some(name)
+}
 
 /// The name of a policy that may exist. It stays text: whether the policy exists is found out when it is looked up.
 fn policy(validator: &mut Validator, field: Field<String>, path: impl Fn() -> String) -> Option<String> {

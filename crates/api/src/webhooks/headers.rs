@@ -82,12 +82,14 @@ pub fn parse_patch(body: &[u8]) -> Result<BTreeMap<String, Option<String>>, Prob
 #[derive(Serialize, ToSchema)]
 #[schema(as = EndpointHeadersOut)]
 pub struct HeadersOut {
-    headers: BTreeMap<String, String>,
+    pub headers: BTreeMap<String, String>,
     /// The names of headers whose values are not shown, because they are credentials.
-    sensitive: Vec<String>,
+    pub sensitive: Vec<String>,
 }
 
-fn out(app: &App, headers: Headers) -> Result<HeadersOut, Problem> {
+/// Returns the headers of an endpoint, without the values of credentials.
+pub async fn read(app: &App, owner: AppRef, endpoint: EndpointRef, deadline: Instant) -> Result<HeadersOut, Problem> {
+    let headers: Headers = ask(app, WebhookQuery::Headers { app: owner, endpoint }, deadline).await?;
     let is_sensitive = |name: &str| SENSITIVE.iter().any(|sensitive| name.eq_ignore_ascii_case(sensitive));
     let (sensitive, headers): (Headers, Headers) = headers.into_iter().partition(|(name, _)| is_sensitive(name));
     let headers = headers.into_iter().map(|(name, value)| Ok((name, open_header(app, &value)?)));
@@ -95,7 +97,7 @@ fn out(app: &App, headers: Headers) -> Result<HeadersOut, Problem> {
 }
 
 /// Sets the headers that have a value, and removes the others. Without `patch`, all that aren't given are removed.
-async fn set(
+pub async fn set(
     app: &App,
     (owner, endpoint): (AppRef, EndpointRef),
     patch: bool,
@@ -130,7 +132,7 @@ pub async fn get_headers(
     At(endpoint): At<EndpointRef>,
     Deadline(deadline): Deadline,
 ) -> Result<Json<HeadersOut>, Problem> {
-    Ok(Json(out(&app, ask(&app, WebhookQuery::Headers { app: owner, endpoint }, deadline).await?)?))
+    read(&app, owner, endpoint, deadline).await.map(Json)
 }
 
 /// Replaces all headers of an endpoint.

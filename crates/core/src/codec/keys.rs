@@ -119,6 +119,18 @@ pub enum Kind {
     Backups = 54,
     /// From format 3 on: what a shard remembers of the restore that made it.
     Restored = 55,
+    /// From format 3 on, like the kinds below: the plan and the anchor of a key.
+    Assignment = 56,
+    /// A key's count under a calendar quota.
+    Quota = 57,
+    /// A key's slots under a concurrency limit.
+    Slots = 58,
+    /// The leases of a key and a request_id.
+    Leases = 59,
+    /// Data shards: the date, once a quota has needed it.
+    Date = 60,
+    /// The offsets of a time zone.
+    Zone = 61,
 }
 
 impl Kind {
@@ -131,7 +143,7 @@ impl Kind {
     /// The kind of a row by its key.
     pub fn of(key: &[u8]) -> Option<Kind> {
         /// In the order of their tags, which begin at 1.
-        static KINDS: [Kind; 55] = [
+        static KINDS: [Kind; 61] = [
             Kind::Clock,
             Kind::SyncedRevision,
             Kind::PolicyChain,
@@ -187,6 +199,12 @@ impl Kind {
             Kind::Audit,
             Kind::Backups,
             Kind::Restored,
+            Kind::Assignment,
+            Kind::Quota,
+            Kind::Slots,
+            Kind::Leases,
+            Kind::Date,
+            Kind::Zone,
         ];
         let tag = *key.first()?;
         KINDS.get(usize::from(tag).checked_sub(1)?).copied()
@@ -208,6 +226,7 @@ const _: () = assert!(REVISION_LEN == 9 && NODE_LEN == 3 && HOLD_LEN == 17 && DU
 
 /// The keys of rows that exist once in a shard.
 pub static CLOCK: Bytes = Bytes::from_static(&[Kind::Clock as u8]);
+pub static DATE: Bytes = Bytes::from_static(&[Kind::Date as u8]);
 pub static LAYOUT: Bytes = Bytes::from_static(&[Kind::Layout as u8]);
 pub static BACKUPS: Bytes = Bytes::from_static(&[Kind::Backups as u8]);
 pub static RESTORED: Bytes = Bytes::from_static(&[Kind::Restored as u8]);
@@ -246,8 +265,41 @@ pub fn write_bucket(bytes: &mut Vec<u8>, policy: &str, key: &str) {
     bytes.put_slice(key.as_bytes());
 }
 
-pub fn default_bucket(policy: &str) -> Bytes {
-    named(Kind::DefaultBucket, policy)
+pub fn default_bucket(policy: &str, plan: Option<&str>) -> Bytes {
+    match plan {
+        None => named(Kind::DefaultBucket, policy),
+        Some(plan) => named(Kind::DefaultBucket, &format!("{policy}/{plan}")),
+    }
+}
+
+pub fn quota(policy: &str, key: &str) -> Bytes {
+    of_policy(Kind::Quota, policy, &[], key)
+}
+
+pub fn slots(policy: &str, key: &str) -> Bytes {
+    of_policy(Kind::Slots, policy, &[], key)
+}
+
+/// With an empty key, this is the prefix of the policy's assignments.
+pub fn assignment(policy: &str, created_revision: u64, key: &str) -> Bytes {
+    of_policy(Kind::Assignment, policy, &created_revision.to_be_bytes(), key)
+}
+
+/// The prefix that an assignment's row has in common with the others of its policy.
+pub fn assignments_of(row: &[u8]) -> Option<&[u8]> {
+    row.get(..2 + usize::from(*row.get(1)?) + size_of::<u64>())
+}
+
+pub fn leases(key: &str, request_id: &str) -> Bytes {
+    let mut bytes = open(Kind::Leases, 4 + key.len() + request_id.len());
+    bytes.put_u32(u32::try_from(key.len()).expect("a log entry is far smaller than 4 GiB"));
+    bytes.put_slice(key.as_bytes());
+    bytes.put_slice(request_id.as_bytes());
+    bytes.freeze()
+}
+
+pub fn zone(name: &str) -> Bytes {
+    named(Kind::Zone, name)
 }
 
 pub fn admitted_id(policy: &str, key: &str, request_id: &str) -> Bytes {
@@ -520,18 +572,19 @@ pub fn due_in(prefix: &[u8], at: ShardTime, row: &[u8]) -> Bytes {
 
 /// The policy and the key of a bucket's row.
 pub fn parse_bucket(key: &[u8]) -> Option<(&str, &str)> {
-    let (&tag, rest) = key.split_first()?;
-    if tag != Kind::Bucket as u8 {
-        return None;
-    }
-    let (&len, rest) = rest.split_first()?;
+    parse_counter(key).filter(|_| Kind::of(key) == Some(Kind::Bucket))
+}
+
+/// The policy and the key of a bucket, a quota or slots.
+pub fn parse_counter(key: &[u8]) -> Option<(&str, &str)> {
+    let (&len, rest) = key.get(1..)?.split_first()?;
     let (policy, key) = rest.split_at_checked(usize::from(len))?;
     Some((str::from_utf8(policy).ok()?, str::from_utf8(key).ok()?))
 }
 
 /// The policy of a [`Kind::DefaultBucket`] row.
 pub fn parse_default_bucket(key: &[u8]) -> Option<&str> {
-    str::from_utf8(key.strip_prefix(&Kind::DefaultBucket.prefix())?).ok()
+    str::from_utf8(key.strip_prefix(&Kind::DefaultBucket.prefix())?).ok()?.split('/').next()
 }
 
 /// The revision of a [`Kind::Revision`] row.
@@ -549,6 +602,14 @@ fn open(kind: Kind, capacity: usize) -> BytesMut {
 fn named(kind: Kind, name: &str) -> Bytes {
     let mut bytes = open(kind, name.len());
     bytes.put_slice(name.as_bytes());
+    bytes.freeze()
+}
+
+fn of_policy(kind: Kind, policy: &str, between: &[u8], key: &str) -> Bytes {
+    let mut bytes = open(kind, 1 + policy.len() + between.len() + key.len());
+    put_policy(&mut bytes, policy);
+    bytes.put_slice(between);
+    bytes.put_slice(key.as_bytes());
     bytes.freeze()
 }
 

@@ -218,7 +218,7 @@ impl Chain {
     /// Returns the capacity that a key had at a revision or, if it was denied then, last before it.
     fn burst(&self, revision: u64, key: &str) -> u64 {
         let known = self.links().rev().filter(|link| link.revision <= revision);
-        let burst = known.chain(self.links()).find_map(|link| match link.spec.counted(key) {
+        let burst = known.chain(self.links()).find_map(|link| match link.spec.counted(key, None) {
             Allowance::Limit(terms) => Some(terms.burst()),
             Allowance::Deny | Allowance::Exempt => None,
         });

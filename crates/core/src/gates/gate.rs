@@ -263,7 +263,7 @@ impl Found<'_, '_> {
                     slot.filter(Cow::Borrowed(parts.client()), secret).unwrap_or_default()
                 }))
             })?;
-            checks.push(CheckItem { policy: limit.policy.as_str().to_owned(), key, cost: limit.cost });
+            checks.push(CheckItem::new(limit.policy.as_str(), key, limit.cost));
         }
         Ok(Plan { account, checks, missing })
     }

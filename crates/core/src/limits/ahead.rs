@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Allowance, Fill, turn::Turn};
+use super::{Allowance, Fill, counter::Subject, turn::Turn};
 use crate::{format::Format, rows::RowsError};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,6 +25,9 @@ pub struct LeaderFill {
     pub fill: Fill,
     /// Holds in the leader's memory have set these tokens aside, so the commands of this entry must leave them.
     pub held: u64,
+    /// The plan of a bucket that has no row yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub plan: Option<String>,
 }
 
 impl AheadCommand {
@@ -48,13 +51,15 @@ impl LeaderFill {
     fn apply(&self, turn: &mut Turn<'_>) -> Result<(), RowsError> {
         // Without its policy the bucket is gone, too.
         let Some(chain) = turn.chain(&self.policy)? else { return Ok(()) };
-        let counted @ Allowance::Limit(_) = chain.newest().counted(&self.key) else { return Ok(()) };
-        let mut bucket = turn.bucket(&chain, &self.policy, &self.key)?;
+        let plan = self.plan.as_deref();
+        let Allowance::Limit(_) = chain.newest().counted(&self.key, plan) else { return Ok(()) };
+        let of = Subject { chain: &chain, policy: &self.policy, key: &self.key };
+        let mut bucket = turn.view().bucket_under(of, plan)?;
         bucket.value.fill = self.fill.clone();
         if self.held > 0 {
             turn.state.held.insert(bucket.row.clone(), self.held);
         }
-        turn.put_bucket(bucket, &chain, counted);
+        turn.put_bucket(bucket, &chain, &self.key);
         Ok(())
     }
 }

@@ -27,6 +27,27 @@ pub const OVERRIDES_MAX: usize = 1_000;
 /// Encoded specification; with its latest changes it is still one row of a sensible size.
 pub const SPEC_BYTES_MAX: usize = 256 * 1024;
 
+/// Plans of one policy. A change of the policy may write a row for each.
+pub const PLANS_MAX: usize = 64;
+/// Thresholds of one quota.
+pub const THRESHOLDS_MAX: usize = 10;
+/// Assignments in one import or on one page.
+pub const ASSIGNMENTS_MAX: usize = 1_000;
+/// Dates and anchors end with the year 8999, so that the periods around them can be computed.
+pub const DATE_MS_MAX: u64 = 221_845_391_999_999;
+/// The row of a quota is looked at this long after its period should have ended.
+pub const QUOTA_SLACK_US: u64 = 3_600_000_000;
+
+/// The length of a lease. Longer work extends it.
+pub const LEASE_MS_MIN: u64 = 100;
+pub const LEASE_MS_MAX: u64 = 86_400_000;
+/// A lease that has expired can be settled for this long.
+pub const LATE_SETTLE_US: u64 = 3_600_000_000;
+/// A request_id that has leases under this many policies for one key gets no further ones, because they share a row.
+pub const LEASES_OF_ID_MAX: usize = 64;
+/// The wait that is told when slots or reservations are in the way. They may come back at any moment.
+pub const RETURN_RETRY_US: u64 = 1_000_000;
+
 /// How much of a wrong text an error quotes: enough to find it.
 pub const QUOTED_CHARS_MAX: usize = 64;
 

@@ -9,9 +9,11 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Allowance, Escrow, Fill, HoldId, ItemResult, Terms,
+    Allowance, Escrow, Fill, HoldId, ItemResult, Terms, Usage,
     bounds::{BURST_MAX, GRANTS_MAX},
     chain::PolicyChain,
+    counter::Subject,
+    pending::Pending,
     succession::{RowAdvance, Succession},
 };
 use crate::{
@@ -39,6 +41,8 @@ pub struct Bucket {
     grants: Vec<Grant>,
     #[serde(default)]
     pub(super) advance: Option<RowAdvance>,
+    #[serde(default, skip_serializing_if = "More::is_default")]
+    pub(super) more: More,
     /// The row's advance, if it is that of a former leader and is yet to be taken.
     #[serde(skip)]
     owed: Option<Owed>,
@@ -51,6 +55,21 @@ pub struct Bucket {
     /// What was taken for a former leader since the row was read.
     #[serde(skip)]
     pub(super) taken_for_former: u64,
+}
+
+/// What format 3 adds to a bucket.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct More {
+    /// The plan whose terms `fill` follows.
+    pub(super) plan: Option<String>,
+    /// These costs are taken like all others. They are listed so that results can tell them apart.
+    pub(super) pending: Pending,
+}
+
+impl More {
+    fn is_default(&self) -> bool {
+        self.plan.is_none() && self.pending.is_empty()
+    }
 }
 
 /// Tokens that a former leader may have admitted, or may admit yet.
@@ -87,7 +106,7 @@ impl Grant {
 }
 
 impl Bucket {
-    fn full(chain: &PolicyChain, now: ShardTime) -> Bucket {
+    fn full(chain: &PolicyChain, plan: Option<&str>, now: ShardTime) -> Bucket {
         Bucket {
             created_revision: chain.created_revision,
             revision: chain.newest().revision,
@@ -96,6 +115,7 @@ impl Bucket {
             fill: Fill::Full,
             grants: Vec::new(),
             advance: None,
+            more: More { plan: plan.map(str::to_owned), pending: Pending::default() },
             owed: None,
             coming: None,
             held: 0,
@@ -103,11 +123,12 @@ impl Bucket {
         }
     }
 
-    /// Returns the bucket of a key that has no row. Without an override, it is a copy of the policy's `default` bucket.
+    /// Returns the bucket of a key that has no row. Without an override, it is a copy of its plan's `default` bucket.
     /// Otherwise it was full at the policy's last change, and has paid the debits since.
     pub(super) fn without_row(
         chain: &PolicyChain,
         key: &str,
+        plan: Option<&str>,
         default: Option<Bucket>,
         succession: &Succession,
         now: ShardTime,
@@ -118,14 +139,14 @@ impl Bucket {
             bucket.catch_up(chain, DEFAULT_KEY, succession, now);
             return bucket;
         }
-        let counted = newest.counted(key);
+        let counted = newest.counted(key, plan);
         let full_at = match counted {
             Allowance::Limit(terms) if pays && terms.advance() > 0 => {
                 ShardTime(now.0.saturating_sub(terms.debit_lasts_us())).max(chain.changed_at()).min(now)
             }
             _ => now,
         };
-        let mut bucket = Bucket::full(chain, full_at);
+        let mut bucket = Bucket::full(chain, plan, full_at);
         bucket.go_on(counted, chain, succession, now);
         bucket
     }
@@ -143,12 +164,12 @@ impl Bucket {
             self.follow(chain, key, succession);
             self.revision = newest.revision;
         }
-        self.go_on(newest.counted(key), chain, succession, now);
+        self.go_on(newest.counted(key, self.plan()), chain, succession, now);
         lagged
     }
 
     fn follow(&mut self, chain: &PolicyChain, key: &str, succession: &Succession) {
-        let course = chain.course(key, self.revision);
+        let course = chain.course(key, self.plan(), self.revision);
         let mut before = course.first;
         for &(stamp, counted) in &course.then {
             // Where it isn't known what held, no token comes back, and a debit takes all.
@@ -196,6 +217,38 @@ impl Bucket {
             }
         }
         self.pass(allowance, until);
+        self.more.pending.lapse(until);
+    }
+
+    pub(super) fn plan(&self) -> Option<&str> {
+        self.more.plan.as_deref()
+    }
+
+    /// Goes over to the plan of `without_row`, which is the bucket that the key would have under that plan if it had no row.
+    /// What is used stays used, as a debt if need be. The holds in the leader's memory count as spent.
+    pub(super) fn switch(&mut self, of: Subject<'_>, without_row: &Bucket, succession: &Succession) {
+        let (from, to) = (of.terms(self.plan()), of.terms(without_row.plan()));
+        let counted = |plan| of.chain.newest().counted(of.key, plan);
+        let is_alike = counted(self.plan()) == counted(without_row.plan());
+        self.more.plan = without_row.more.plan.clone();
+        let held = std::mem::take(&mut self.held);
+        self.charge(&from, held);
+        if is_alike {
+            return;
+        }
+        // A former leader may have admitted the advance of either plan.
+        self.take_up_to(&from, self.coming.map_or(0, |coming| coming.tokens));
+        if faults::active(Fault::SwitchRefills) {
+            self.fill = Fill::Full;
+        }
+        self.fill.switch(&to, self.as_of, self.outstanding());
+        self.take_up_to(&to, without_row.lacks(&to));
+        self.go_on(Allowance::Limit(to), of.chain, succession, self.as_of);
+    }
+
+    /// Makes no debt. A key that switches to and fro pays a debit each time, and would otherwise be denied long after it.
+    fn take_up_to(&mut self, terms: &Terms, tokens: u64) {
+        self.charge(terms, tokens.min(self.fill.left(terms, self.as_of, self.outstanding())));
     }
 
     fn take_for_former(&mut self, terms: &Terms, tokens: u64) {
@@ -270,6 +323,11 @@ impl Bucket {
 
     /// Whether `cost` would fit if every hold were given back, in the log and in memory.
     pub(super) fn fits_without_holds(&self, terms: &Terms, cost: u64) -> bool {
+        let leased = self.more.pending.in_holds().saturating_sub(self.fill.debt(self.as_of, 0));
+        if cost > terms.burst() {
+            return false;
+        }
+        let cost = cost.saturating_sub(leased);
         if self.grants.is_empty() {
             return cost <= self.left_with_held(terms);
         }
@@ -280,6 +338,13 @@ impl Bucket {
 
     pub(super) fn take(&mut self, terms: &Terms, cost: u64) {
         self.fill.take(terms, self.as_of, cost);
+    }
+
+    /// Takes a cost, and leaves a debt if it doesn't fit.
+    pub(super) fn charge(&mut self, terms: &Terms, cost: u64) {
+        if cost > 0 {
+            self.fill.charge(terms, self.as_of, cost);
+        }
     }
 
     /// Takes `cost` for somebody to spend until the grant ends.
@@ -331,6 +396,7 @@ impl Bucket {
     /// Begins a new epoch, full but for what is outstanding: that comes back, or is spent, when its grant ends.
     pub(super) fn reset(&mut self, terms: Terms) {
         self.epoch = self.epoch.saturating_add(1);
+        self.more.pending = Pending::default();
         self.fill = Fill::brimful(&terms, self.as_of, self.outstanding());
     }
 
@@ -379,6 +445,7 @@ impl Bucket {
     pub(super) fn is_full(&self, allowance: Allowance) -> bool {
         self.grants.is_empty()
             && self.owed.is_none()
+            && self.more.pending.is_empty()
             && match allowance {
                 Allowance::Limit(terms) => self.full_after_us(&terms) == 0,
                 _ => self.fill == Fill::Full,
@@ -398,6 +465,22 @@ impl Bucket {
             reset_after_us: self.full_after_us(terms),
             window_us: terms.fill_us(),
             more_after_us: if has_more_after { self.wait_us(terms, remaining + 1) } else { None },
+            usage: if format >= Format::THREE {
+                self.usage(terms, remaining, (!allowed).then_some(cost))
+            } else {
+                None
+            },
         }
+    }
+
+    fn usage(&self, terms: &Terms, remaining: u64, denied: Option<u64>) -> Option<Box<Usage>> {
+        let (debt, reserved) = (self.fill.debt(self.as_of, self.outstanding()), self.more.pending.reserved.total());
+        if self.more.is_default() && debt == 0 {
+            return None;
+        }
+        let used = (terms.burst() - remaining).saturating_add(debt).saturating_sub(reserved);
+        let is_denied_by_reservations = denied.is_some_and(|cost| used.saturating_add(cost) <= terms.burst());
+        let plan = self.more.plan.clone();
+        Some(Box::new(Usage { plan, used, reserved, debt, is_denied_by_reservations, ..Usage::default() }))
     }
 }

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Allowance, Escrow, Policy, PolicySpec, Terms,
-    bounds::{FORMER_OVERRIDES_MAX, OVERRIDE_CHANGES_MAX, TERMS_CHANGES_MAX},
+    Allowance, Escrow, Meter, PlanChoice, Policy, PolicySpec, Terms,
+    bounds::{FORMER_OVERRIDES_MAX, OVERRIDE_CHANGES_MAX, PLANS_MAX, TERMS_CHANGES_MAX},
 };
 use crate::{placement::Placement, time::ShardTime};
 
@@ -20,7 +20,7 @@ pub struct PolicyChain {
     /// What held for keys without an override.
     terms: Changes<Terms>,
     /// For each key that has an override, or had one lately: what it said, `None` while there was none.
-    overrides: BTreeMap<String, Changes<Option<Allowance>>>,
+    overrides: Named,
     /// The latest change of an override that is no longer known.
     forgotten: Start,
     #[serde(default, skip_serializing_if = "Format3::is_default")]
@@ -33,7 +33,15 @@ struct Format3 {
     placement: Placement,
     /// `None` if the policy has not changed since its shard was first opened.
     for_debits: Option<ForDebits>,
+    /// Like `overrides`, by plan. [`NO_PLAN`] has an entry if the default is or was to deny.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    plans: Named,
 }
+
+type Named = BTreeMap<String, Changes<Option<Allowance>>>;
+
+/// No plan has this name.
+const NO_PLAN: &str = "";
 
 impl Format3 {
     fn is_default(&self) -> bool {
@@ -78,14 +86,16 @@ impl PolicyChain {
     pub(crate) fn new(policy: &Policy, stamp: ShardTime) -> PolicyChain {
         let (revision, spec) = (policy.revision, &policy.spec);
         let at = Start { revision, stamp };
-        let overrides = spec.overrides.keys().map(|key| (key.clone(), Changes(vec![(at, Some(spec.counted(key)))])));
+        let named = |given: BTreeMap<&str, Allowance>| {
+            given.into_iter().map(|(name, given)| (name.to_owned(), Changes(vec![(at, Some(given))]))).collect()
+        };
         PolicyChain {
             created_revision: policy.created_revision,
             terms: Changes(vec![(at, spec.terms())]),
-            overrides: overrides.collect(),
+            overrides: named(overrides_of(spec)),
             newest: Link { revision, spec: spec.clone() },
             forgotten: Start::default(),
-            format3: Format3 { placement: policy.placement, for_debits: None },
+            format3: Format3 { placement: policy.placement, for_debits: None, plans: named(plans_of(spec)) },
         }
     }
 
@@ -116,6 +126,16 @@ impl PolicyChain {
         last.is_some_and(|&(at, escrow)| escrow == Escrow::Off && at.stamp <= from)
     }
 
+    pub(super) fn may_have_assignments(&self) -> bool {
+        !self.format3.plans.is_empty() || matches!(self.newest.spec.more.meter, Meter::Quota(_))
+    }
+
+    /// Returns the plan that an item names, if the policy neither has it nor remembers it.
+    pub(super) fn unknown_plan<'p>(&self, choice: &'p PlanChoice) -> Option<&'p str> {
+        let PlanChoice::Named(plan) = choice else { return None };
+        (!self.format3.plans.contains_key(plan)).then_some(plan)
+    }
+
     pub(super) fn newest(&self) -> &Link {
         &self.newest
     }
@@ -125,44 +145,32 @@ impl PolicyChain {
         let (revision, spec) = (policy.revision, &policy.spec);
         let at = Start { revision, stamp };
         self.terms.push(at, spec.terms(), TERMS_CHANGES_MAX);
-        for key in spec.overrides.keys().filter(|key| !self.overrides.contains_key(*key)).cloned().collect::<Vec<_>>() {
-            self.overrides.insert(key, Changes(vec![(Start::default(), None)]));
-        }
-        for (key, changes) in &mut self.overrides {
-            let given = spec.overrides.contains_key(key).then(|| spec.counted(key));
-            changes.push(at, given, OVERRIDE_CHANGES_MAX);
-        }
-        self.forget_former_overrides();
+        let overrides =
+            push_named(&mut self.overrides, at, &overrides_of(spec), OVERRIDE_CHANGES_MAX, FORMER_OVERRIDES_MAX);
+        let plans = push_named(&mut self.format3.plans, at, &plans_of(spec), TERMS_CHANGES_MAX, PLANS_MAX);
+        self.forgotten = self.forgotten.max(overrides).max(plans);
         if let Some(known) = &mut self.format3.for_debits {
             known.escrow.push(at, spec.escrow, TERMS_CHANGES_MAX);
         }
         self.newest = Link { revision, spec: spec.clone() };
     }
 
-    /// Forgets overrides that are gone, the oldest first, when there are too many of them.
-    fn forget_former_overrides(&mut self) {
-        let mut gone: Vec<Start> = self.overrides.values().filter_map(Changes::gone_since).collect();
-        gone.sort_unstable();
-        if let Some(&last) = gone.len().checked_sub(FORMER_OVERRIDES_MAX + 1).and_then(|at| gone.get(at)) {
-            self.overrides.retain(|_, changes| changes.gone_since().is_none_or(|at| at > last));
-            self.forgotten = self.forgotten.max(last);
-        }
-    }
-
     /// What held for a key's bucket since `revision`, which its row was written under.
-    pub(super) fn course(&self, key: &str, revision: u64) -> Course {
-        let named = self.overrides.get(key);
-        let counted = |revision| match named.and_then(|changes| changes.at(revision)) {
-            Some(&Some(given)) => given,
-            _ => self.terms.at(revision).map_or_else(|| self.newest.counted(key), |&terms| Allowance::Limit(terms)),
+    pub(super) fn course(&self, key: &str, plan: Option<&str>, revision: u64) -> Course {
+        let plans = &self.format3.plans;
+        let named = [self.overrides.get(key), plan.and_then(|plan| plans.get(plan)), plans.get(NO_PLAN)];
+        let named = || named.into_iter().flatten();
+        let counted = |revision| {
+            let given = named().find_map(|changes| *changes.at(revision)?);
+            let default = || self.terms.at(revision).map(|&terms| Allowance::Limit(terms));
+            given.or_else(default).unwrap_or_else(|| self.newest.counted(key, plan))
         };
-        let named_since = named.map_or_else(Start::default, Changes::begin);
-        let known_since = self.forgotten.max(named_since).max(self.terms.begin());
+        let known_since = named().map(Changes::begin).fold(self.forgotten.max(self.terms.begin()), Start::max);
         let is_known = known_since.revision <= revision;
         let after = revision.max(known_since.revision);
         let mut then: Vec<Start> = (!is_known).then_some(known_since).into_iter().collect();
         then.extend(self.terms.after(after));
-        then.extend(named.into_iter().flat_map(|changes| changes.after(after)));
+        then.extend(named().flat_map(|changes| changes.after(after)));
         then.sort_unstable();
         then.dedup();
         Course {
@@ -174,9 +182,40 @@ impl PolicyChain {
 
 impl Link {
     /// What holds for a key's bucket.
-    pub(super) fn counted(&self, key: &str) -> Allowance {
-        self.spec.counted(key)
+    pub(super) fn counted(&self, key: &str, plan: Option<&str>) -> Allowance {
+        self.spec.counted(key, plan)
     }
+}
+
+fn overrides_of(spec: &PolicySpec) -> BTreeMap<&str, Allowance> {
+    spec.overrides.iter().map(|(key, given)| (key.as_str(), spec.allowance(*given))).collect()
+}
+
+fn plans_of(spec: &PolicySpec) -> BTreeMap<&str, Allowance> {
+    let plans = spec.more.plans.iter().map(|(plan, given)| (plan.as_str(), spec.allowance(*given)));
+    plans.chain(spec.more.denies_default.then_some((NO_PLAN, Allowance::Deny))).collect()
+}
+
+/// Notes the overrides or plans of a new revision. Beyond `former_max`, it forgets those that are gone, the oldest first, and
+/// returns the latest change that it has forgotten.
+fn push_named(
+    named: &mut Named,
+    at: Start,
+    given: &BTreeMap<&str, Allowance>,
+    changes_max: usize,
+    former_max: usize,
+) -> Start {
+    for name in given.keys() {
+        named.entry((*name).to_owned()).or_insert_with(|| Changes(vec![(Start::default(), None)]));
+    }
+    for (name, changes) in &mut *named {
+        changes.push(at, given.get(name.as_str()).copied(), changes_max);
+    }
+    let mut gone: Vec<Start> = named.values().filter_map(Changes::gone_since).collect();
+    gone.sort_unstable();
+    let Some(&last) = gone.iter().nth_back(former_max) else { return Start::default() };
+    named.retain(|_, changes| changes.gone_since().is_none_or(|at| at > last));
+    last
 }
 
 impl Changes<Option<Allowance>> {

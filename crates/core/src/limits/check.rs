@@ -1,8 +1,8 @@
 //! Check: takes the cost from every named bucket of this shard, or from none.
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer, ser::SerializeTuple};
 
-use super::turn::Turn;
+use super::{ItemOptions, Usage, decide::Draft, turn::Turn};
 use crate::{format::Format, rows::RowsError};
 
 /// 1–16 checks whose buckets all live on this shard; costs on the same bucket add up.
@@ -29,6 +29,15 @@ pub struct CheckItem {
     pub key: String,
     /// Tokens; 0 only with [`Mode::Peek`].
     pub cost: u64,
+    /// Format 3.
+    #[serde(default, skip_serializing_if = "ItemOptions::is_default")]
+    pub more: ItemOptions,
+}
+
+/// Writes what the refusal of these items changes, and takes nothing. A check over several shards is refused by a peek.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NoteRefusal {
+    pub items: Vec<CheckItem>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,7 +57,7 @@ pub struct Decision {
 }
 
 /// What one item came to. Instants are relative to the entry's stamp, in µs.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub struct ItemResult {
     pub allowed: bool,
     /// The key is exempt: always allowed, never counted.
@@ -64,8 +73,32 @@ pub struct ItemResult {
     /// Time in which an empty bucket fills (token bucket: burst/rate, rounded up), or the sliding window.
     pub window_us: u64,
     /// After this wait one more token is left. `None` if no token will come back, and before [`ItemResult::MORE_AFTER_FORMAT`].
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub more_after_us: Option<u64>,
+    #[serde(default)]
+    pub usage: Option<Box<Usage>>,
+}
+
+/// Fields are positional, so only the absent ones at the end can be left out.
+impl Serialize for ItemResult {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let length = if self.usage.is_some() { 9 } else { 7 + usize::from(self.more_after_us.is_some()) };
+        let mut fields = serializer.serialize_tuple(length)?;
+        fields.serialize_element(&self.allowed)?;
+        fields.serialize_element(&self.exempt)?;
+        fields.serialize_element(&self.limit)?;
+        fields.serialize_element(&self.remaining)?;
+        fields.serialize_element(&self.retry_after_us)?;
+        fields.serialize_element(&self.reset_after_us)?;
+        fields.serialize_element(&self.window_us)?;
+        if length > 7 {
+            fields.serialize_element(&self.more_after_us)?;
+        }
+        if length > 8 {
+            fields.serialize_element(&self.usage)?;
+        }
+        fields.end()
+    }
 }
 
 impl ItemResult {
@@ -81,7 +114,11 @@ impl ItemResult {
 }
 
 impl CheckItem {
-    pub(super) fn is_on_bucket_of(&self, other: &CheckItem) -> bool {
+    pub fn new(policy: impl Into<String>, key: impl Into<String>, cost: u64) -> CheckItem {
+        CheckItem { policy: policy.into(), key: key.into(), cost, more: ItemOptions::default() }
+    }
+
+    pub fn is_on_bucket_of(&self, other: &CheckItem) -> bool {
         self.policy == other.policy && self.key == other.key
     }
 }
@@ -109,20 +146,49 @@ pub enum Refusal {
     Misplaced {
         policy: String,
     },
+    PlanNotFound {
+        policy: String,
+        plan: String,
+    },
+    /// The policy counts slots, and the item has no lease.
+    NeedsLease {
+        policy: String,
+    },
+    /// The request_id has had a lease on this key, which has ended.
+    RequestIdSpent {
+        policy: String,
+        key: String,
+    },
+    /// The shard needs a [`super::SetDate`] with this zone first.
+    NoDate {
+        time_zone: String,
+    },
 }
 
 impl CheckCommand {
     pub(crate) fn apply(&self, turn: &mut Turn<'_>) -> Result<CheckReply, RowsError> {
-        let mut plan = match turn.decide(&self.items, self.request_id.as_deref()) {
-            Ok(plan) => plan,
+        let mut draft = match turn.decide(&self.items, self.request_id.as_deref()).and_then(Draft::expect_leases) {
+            Ok(draft) => draft,
             Err(stop) => return Ok(CheckReply::Refused(stop.refusal()?)),
         };
-        if !plan.allowed() {
-            return Ok(plan.untaken());
+        if !draft.allowed() {
+            let reply = draft.untaken();
+            draft.store_refusal(turn);
+            return Ok(reply);
         }
-        plan.for_each_counted(|bucket, terms, cost| bucket.take(terms, cost));
-        let decision = plan.decision();
-        plan.store(turn, true);
+        draft.take(None);
+        let decision = draft.decision();
+        draft.store(turn, true);
         Ok(CheckReply::Decided(decision))
+    }
+}
+
+impl NoteRefusal {
+    pub(crate) fn apply(&self, turn: &mut Turn<'_>) -> Result<(), RowsError> {
+        match turn.decide(&self.items, None) {
+            Ok(draft) => draft.store_refusal(turn),
+            Err(stop) => drop(stop.refusal()?),
+        }
+        Ok(())
     }
 }

@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Bucket, Policy,
+    Policy,
     bucket::DEFAULT_KEY,
     chain::PolicyChain,
-    turn::{Found, Turn, read_default},
+    counter::Subject,
+    turn::{Found, Turn},
 };
 use crate::{
     codec::{
@@ -46,7 +47,7 @@ impl CopyPolicies {
         }
         for change in self.changes.iter().filter(|change| change.revision > synced) {
             match &change.policy {
-                None => turn.delete_chain(&change.name),
+                None => turn.delete_chain(&change.name)?,
                 Some(policy) => put_policy(turn, policy)?,
             }
         }
@@ -61,7 +62,7 @@ pub(crate) fn copy_anew(turn: &mut Turn<'_>, revision: u64, policies: &[Policy])
     let live: BTreeSet<_> = policies.iter().map(|policy| keys::policy_chain(policy.name.as_str())).collect();
     for (row, _) in turn.rows.scan(Table::State, &Kind::PolicyChain.prefix(), None, usize::MAX)? {
         if !live.contains(&row) {
-            turn.rows.delete(Table::State, row);
+            turn.delete_chain(&String::from_utf8_lossy(&row[1..]))?;
         }
     }
     for policy in policies {
@@ -75,7 +76,10 @@ pub(crate) fn copy_anew(turn: &mut Turn<'_>, revision: u64, policies: &[Policy])
 
 fn put_policy(turn: &mut Turn<'_>, policy: &Policy) -> Result<(), RowsError> {
     let name = policy.name.as_str();
-    let earlier = turn.chain(name)?.filter(|chain| chain.created_revision == policy.created_revision);
+    let mut earlier = turn.chain(name)?;
+    if let Some(gone) = earlier.take_if(|chain| chain.created_revision != policy.created_revision) {
+        turn.begin_clearing(name, &gone)?;
+    }
     let mut chain = earlier.as_deref().cloned().unwrap_or_else(|| PolicyChain::new(policy, turn.now));
     if turn.succession.was_ever_open() {
         if let Some(earlier) = &earlier {
@@ -91,26 +95,30 @@ fn put_policy(turn: &mut Turn<'_>, policy: &Policy) -> Result<(), RowsError> {
 }
 
 /// Buckets without a row count as full at their policy's last change. So those that have not refilled a debit get a row
-/// before the change: the default bucket, and the buckets of keys that have or get an override.
+/// before the change: the default buckets of the policy and its plans, and the buckets of keys that have or get an override.
 fn keep_debits(turn: &mut Turn<'_>, chain: &PolicyChain, next: &Policy) -> Result<(), RowsError> {
     let (name, newest) = (next.name.as_str(), chain.newest());
-    let default = read_default(turn.rows, chain, name)?;
     let named: BTreeSet<&str> =
         newest.spec.overrides.keys().chain(next.spec.overrides.keys()).map(String::as_str).collect();
-    let without_row =
-        |turn: &Turn<'_>, key| Bucket::without_row(chain, key, default.clone(), &turn.succession, turn.now);
     for key in named {
-        let counted = newest.counted(key);
-        if turn.has(chain, name, key) && !without_row(turn, key).is_full(counted) {
-            let bucket = turn.bucket(chain, name, key)?;
-            turn.put_bucket(bucket, chain, counted);
+        let of = Subject { chain, policy: name, key };
+        let assigned = turn.view().assignment(of)?.plan;
+        let plan = newest.spec.more.known(assigned.as_deref());
+        if turn.has(chain, name, key) && !turn.view().bucket_without_row(of, plan)?.is_full(newest.counted(key, plan)) {
+            let bucket = turn.view().bucket(of)?;
+            turn.put_bucket(bucket, chain, key);
         }
     }
-    let (value, counted) = (without_row(turn, DEFAULT_KEY), newest.counted(DEFAULT_KEY));
-    if !value.is_full(counted) {
-        let (row, due) = (keys::default_bucket(name), turn.bucket_due(&value, counted));
-        let exists = turn.rows.get(Table::State, &row)?.is_some();
-        turn.put_expiring(Found { row, exists, value }, due);
+    // The default bucket of the policy comes last, because those of new plans begin as copies of it.
+    for plan in next.spec.more.plans.keys().map(|plan| Some(plan.as_str())).chain([None]) {
+        let (of, known) = (Subject { chain, policy: name, key: DEFAULT_KEY }, newest.spec.more.known(plan));
+        let (mut value, counted) = (turn.view().bucket_without_row(of, known)?, newest.counted(DEFAULT_KEY, known));
+        if !value.is_full(counted) {
+            value.more.plan = plan.map(str::to_owned);
+            let (row, due) = (keys::default_bucket(name, plan), turn.bucket_due(&value, counted));
+            let exists = turn.rows.get(Table::State, &row)?.is_some();
+            turn.put_expiring(Found { row, exists, value }, due);
+        }
     }
     Ok(())
 }

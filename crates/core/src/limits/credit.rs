@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Allowance, RefundReply, turn::Turn};
+use super::{Allowance, RefundReply, counter::Subject, turn::Turn};
 use crate::{rows::RowsError, time::ShardTime};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,17 +22,17 @@ impl CreditCommand {
         if !turn.has(&chain, &self.policy, &self.key) {
             return Ok(RefundReply::Misplaced);
         }
-        let counted = chain.newest().counted(&self.key);
-        let Allowance::Limit(terms) = counted else {
+        let of = Subject { chain: &chain, policy: &self.policy, key: &self.key };
+        let mut counter = turn.view().counter(of)?;
+        let Allowance::Limit(terms) = chain.newest().counted(&self.key, counter.value.plan()) else {
             return Ok(RefundReply::Refunded { credited: 0, limit: 0, remaining: 0 });
         };
-        let mut bucket = turn.bucket(&chain, &self.policy, &self.key)?;
         // Whatever still counts can be given back, the oldest first.
         let window_began = ShardTime(turn.now.0.saturating_sub(terms.window_us()));
-        let credited = bucket.value.refund(bucket.value.epoch, window_began, self.cost);
-        let remaining = bucket.value.left(&terms);
+        let credited = counter.value.give_back(counter.value.epoch(), window_began, self.cost);
+        let remaining = counter.value.left(&terms);
         if credited > 0 {
-            turn.put_bucket(bucket, &chain, counted);
+            turn.put_counter(of, counter);
         }
         Ok(RefundReply::Refunded { credited, limit: terms.burst(), remaining })
     }

@@ -3,11 +3,16 @@
 use std::sync::Arc;
 
 use super::{
-    Allowance, Bucket, CheckItem, CheckReply, Decision, ItemResult, Refusal, Terms,
+    Allowance, CheckItem, CheckReply, Decision, HoldCommand, ItemResult, Meter, PlanChoice, Refusal, Terms, Usage,
+    bounds::LEASES_OF_ID_MAX,
     chain::PolicyChain,
+    counter::{Counter, Subject},
+    hold::Tentative,
+    lease::{Lease, Leases},
+    pending::Ending,
     turn::{AdmittedId, Chains, Found, Turn, View},
 };
-use crate::{format::Format, rows::RowsError};
+use crate::{format::Format, rows::RowsError, time::ShardTime};
 
 /// Why nothing was decided.
 pub(super) enum Stop {
@@ -21,6 +26,12 @@ impl From<RowsError> for Stop {
     }
 }
 
+impl From<Refusal> for Stop {
+    fn from(refusal: Refusal) -> Stop {
+        Stop::Refused(refusal)
+    }
+}
+
 impl Stop {
     pub(super) fn refusal(self) -> Result<Refusal, RowsError> {
         match self {
@@ -31,20 +42,24 @@ impl Stop {
 }
 
 /// What all items come to. Nothing was written yet.
-pub(super) struct Plan<'a> {
-    buckets: Vec<Looked<'a>>,
-    /// For each item the place of its bucket.
-    bucket_of_item: Vec<usize>,
-    /// The shard's format decides which fields the results have.
-    format: Format,
+pub(super) struct Draft<'a> {
+    counters: Vec<Looked<'a>>,
+    /// For each item the place of its counter.
+    counter_of_item: Vec<usize>,
+    /// The leases that the request_id has, for each key that asks for one.
+    leases: Vec<(&'a str, Found<Leases>)>,
+    /// The time, and the shard's format, which decides the fields of the results.
+    at: (ShardTime, Format),
 }
 
-/// The items on one bucket, their costs added up.
+/// The items on one counter, their costs added up.
 struct Asked<'a> {
     policy: &'a str,
     key: &'a str,
     cost: u64,
     chain: Arc<PolicyChain>,
+    plan: &'a PlanChoice,
+    lease_us: Option<u64>,
 }
 
 struct Looked<'a> {
@@ -61,25 +76,29 @@ enum Standing {
 struct Counted {
     terms: Terms,
     fits: bool,
-    bucket: Found<Bucket>,
-    /// Where a request_id is remembered, if there is one.
+    counter: Found<Counter>,
+    /// The counter had another plan.
+    is_switched: bool,
+    /// Where a request_id without a lease is remembered.
     admitted_id: Option<Found<Option<AdmittedId>>>,
+    /// The index of the key's leases, and the end of the new one.
+    lease: Option<(usize, ShardTime)>,
 }
 
-/// Looks at every bucket, and refuses what can't be decided at all.
+/// Looks at every counter, and refuses what can't be decided at all.
 pub(super) fn decide<'a>(
     view: View<'_>,
     chains: &mut Chains,
     items: &'a [CheckItem],
     request_id: Option<&str>,
-) -> Result<Plan<'a>, Stop> {
-    let (asked, bucket_of_item) = group(view, chains, items)?;
-    let mut buckets = Vec::with_capacity(asked.len());
+) -> Result<Draft<'a>, Stop> {
+    let (asked, counter_of_item) = group(view, chains, items)?;
+    let (mut counters, mut leases) = (Vec::with_capacity(asked.len()), Vec::new());
     for asked in asked {
-        let standing = asked.look(view, request_id)?;
-        buckets.push(Looked { asked, standing });
+        let standing = asked.look(view, request_id, &mut leases)?;
+        counters.push(Looked { asked, standing });
     }
-    Ok(Plan { buckets, bucket_of_item, format: Format::of(view.rows)? })
+    Ok(Draft { counters, counter_of_item, leases, at: (view.now, Format::of(view.rows)?) })
 }
 
 fn group<'a>(
@@ -87,68 +106,131 @@ fn group<'a>(
     chains: &mut Chains,
     items: &'a [CheckItem],
 ) -> Result<(Vec<Asked<'a>>, Vec<usize>), Stop> {
-    let mut buckets: Vec<Asked<'a>> = Vec::with_capacity(items.len());
-    let mut bucket_of_item = Vec::with_capacity(items.len());
-    for item in items {
-        let at = match buckets.iter().position(|asked| asked.policy == item.policy && asked.key == item.key) {
+    let mut counters: Vec<Asked<'a>> = Vec::with_capacity(items.len());
+    let mut counter_of_item = Vec::with_capacity(items.len());
+    for CheckItem { policy, key, cost, more } in items {
+        let at = match counters.iter().position(|asked| asked.policy == policy && asked.key == key) {
             Some(at) => at,
             None => {
-                let Some(chain) = chains.get(view.rows, &item.policy)? else {
-                    return Err(Stop::Refused(Refusal::PolicyNotFound { policy: item.policy.clone() }));
+                let Some(chain) = chains.get(view.rows, policy)? else {
+                    return Err(Refusal::PolicyNotFound { policy: policy.clone() }.into());
                 };
-                if !view.seat.has(chain.placement(), &item.policy, &item.key) {
-                    return Err(Stop::Refused(Refusal::Misplaced { policy: item.policy.clone() }));
+                if !view.seat.has(chain.placement(), policy, key) {
+                    return Err(Refusal::Misplaced { policy: policy.clone() }.into());
                 }
-                buckets.push(Asked { policy: &item.policy, key: &item.key, cost: 0, chain });
-                buckets.len() - 1
+                if let Some(plan) = chain.unknown_plan(&more.plan) {
+                    return Err(Refusal::PlanNotFound { policy: policy.clone(), plan: plan.to_owned() }.into());
+                }
+                counters.push(Asked { policy, key, cost: 0, chain, plan: &more.plan, lease_us: None });
+                counters.len() - 1
             }
         };
-        buckets[at].cost = buckets[at].cost.saturating_add(item.cost);
-        bucket_of_item.push(at);
+        counters[at].cost = counters[at].cost.saturating_add(*cost);
+        counters[at].lease_us = counters[at].lease_us.max(more.lease_us);
+        counter_of_item.push(at);
     }
-    Ok((buckets, bucket_of_item))
+    Ok((counters, counter_of_item))
 }
 
-impl Asked<'_> {
-    fn look(&self, view: View<'_>, request_id: Option<&str>) -> Result<Standing, Stop> {
-        let spec = &self.chain.newest().spec;
-        let allowance = spec.resolve(self.key);
+impl<'a> Asked<'a> {
+    fn subject(&self) -> Subject<'_> {
+        Subject { chain: &self.chain, policy: self.policy, key: self.key }
+    }
+
+    fn look(
+        &self,
+        view: View<'_>,
+        request_id: Option<&str>,
+        leases: &mut Vec<(&'a str, Found<Leases>)>,
+    ) -> Result<Standing, Stop> {
+        let (of, spec) = (self.subject(), &self.chain.newest().spec);
+        let assignment = view.assignment(of)?;
+        let mut plan = spec.more.plan(self.plan, assignment.plan.as_deref());
+        if plan.is_none() && *self.plan == PlanChoice::LastUsed {
+            plan = spec.more.known(view.counter(of)?.value.plan());
+        }
+        let allowance = spec.resolve(self.key, plan);
         if allowance == Allowance::Exempt {
             return Ok(Standing::Settled(exempt(&spec.terms())));
         }
-        let admitted_id = request_id.map(|id| view.admitted_id(self.policy, self.key, id)).transpose()?;
-        if let Some(earlier) = admitted_id.as_ref().and_then(|found| found.value.as_ref())
-            && earlier.is_admitted(&self.chain, view.now)
-        {
-            if earlier.cost == self.cost {
-                return Ok(Standing::Settled(earlier.result.clone()));
+        let (mut admitted_id, mut lease) = (None, None);
+        let earlier = match (request_id, self.lease_us) {
+            (Some(id), Some(lease_us)) => {
+                let at = leases.iter().position(|(key, _)| *key == self.key).unwrap_or(leases.len());
+                if at == leases.len() {
+                    leases.push((self.key, view.leases(self.key, id)?));
+                }
+                lease = Some((at, Ending::end(view.now, lease_us)));
+                self.leased_earlier(view, &leases[at].1.value)?
             }
-            let (policy, key) = (self.policy.to_owned(), self.key.to_owned());
-            return Err(Stop::Refused(Refusal::RequestIdReused { policy, key, admitted_cost: earlier.cost }));
+            (Some(id), None) => {
+                let found = admitted_id.insert(view.admitted_id(self.policy, self.key, id)?);
+                let earlier = found.value.as_ref().filter(|earlier| earlier.is_admitted(&self.chain, view.now));
+                earlier.map(|earlier| (earlier.cost, earlier.result.clone()))
+            }
+            (None, _) => None,
+        };
+        let names = || (self.policy.to_owned(), self.key.to_owned());
+        if let Some((admitted_cost, result)) = earlier {
+            if admitted_cost == self.cost {
+                return Ok(Standing::Settled(result));
+            }
+            let (policy, key) = names();
+            return Err(Refusal::RequestIdReused { policy, key, admitted_cost }.into());
         }
-        let Allowance::Limit(terms) = allowance else { return Ok(Standing::Settled(denied(&spec.terms()))) };
-        if self.cost > terms.burst() {
-            let (policy, key, burst) = (self.policy.to_owned(), self.key.to_owned(), terms.burst());
-            return Err(Stop::Refused(Refusal::CostExceedsBurst { policy, key, cost: self.cost, burst }));
+        let Allowance::Limit(terms) = allowance else { return Ok(Standing::Settled(denied(&spec.terms(), plan))) };
+        // With plans, a cost that is too high for one key is a usual one for another.
+        if self.cost > terms.burst() && spec.more.plans.is_empty() {
+            let ((policy, key), burst) = (names(), terms.burst());
+            return Err(Refusal::CostExceedsBurst { policy, key, cost: self.cost, burst }.into());
         }
-        let bucket = view.bucket(&self.chain, self.policy, self.key)?;
-        let fits = self.cost <= bucket.value.left(&terms);
-        Ok(Standing::Counted(Box::new(Counted { terms, fits, bucket, admitted_id })))
+        let mut counter = view.counter_under(of, plan, &assignment)?;
+        counter.value.expect_current(of)?;
+        let is_switched = counter.value.plan() != plan;
+        if is_switched {
+            view.switch(of, &mut counter.value, plan)?;
+        }
+        let fits = self.cost <= counter.value.left(&terms);
+        Ok(Standing::Counted(Box::new(Counted { terms, fits, counter, is_switched, admitted_id, lease })))
+    }
+
+    /// Returns the cost and the result of the lease that the request_id has already.
+    fn leased_earlier(&self, view: View<'_>, leases: &Leases) -> Result<Option<(u64, ItemResult)>, Stop> {
+        let of = self.subject();
+        match leases.position(of).map(|at| &leases.0[at]) {
+            Some(lease) if lease.is_live(&view.counter(of)?.value, view.now) => {
+                Ok(Some((lease.cost, lease.result.clone())))
+            }
+            None if leases.0.len() < LEASES_OF_ID_MAX => Ok(None),
+            _ => Err(Refusal::RequestIdSpent { policy: self.policy.to_owned(), key: self.key.to_owned() }.into()),
+        }
     }
 }
 
-impl Plan<'_> {
+impl Draft<'_> {
     pub(super) fn allowed(&self) -> bool {
-        self.buckets.iter().all(|looked| match &looked.standing {
+        self.counters.iter().all(|looked| match &looked.standing {
             Standing::Settled(result) => result.allowed,
             Standing::Counted(counted) => counted.fits,
         })
     }
 
-    /// Places of the items whose bucket isn't counted here and now.
+    /// Refuses to take a slot that nothing would free. A peek needs no lease.
+    pub(super) fn expect_leases(self) -> Result<Self, Stop> {
+        let lacks_lease = |looked: &&Looked<'_>| {
+            looked.asked.chain.newest().spec.more.meter == Meter::Slots
+                && matches!(&looked.standing, Standing::Counted(counted) if counted.lease.is_none())
+        };
+        match self.counters.iter().find(lacks_lease) {
+            Some(looked) => Err(Refusal::NeedsLease { policy: looked.asked.policy.to_owned() }.into()),
+            None => Ok(self),
+        }
+    }
+
+    /// Places of the items whose counter isn't counted here and now.
     pub(super) fn uncounted_items(&self) -> Vec<u32> {
-        let is_counted = |at: &usize| matches!(self.buckets[*at].standing, Standing::Counted(_));
-        let places = (0_u32..).zip(&self.bucket_of_item);
+        let is_counted = |at: &usize| matches!(self.counters[*at].standing, Standing::Counted(_));
+        let places = (0_u32..).zip(&self.counter_of_item);
         places.filter(|(_, at)| !is_counted(at)).map(|(place, _)| place).collect()
     }
 
@@ -158,63 +240,109 @@ impl Plan<'_> {
         if self.awaits_holds() { CheckReply::AwaitsHolds(decision) } else { CheckReply::Decided(decision) }
     }
 
-    /// Whether it is denied, and would not be if everything that is held on its buckets were given back.
+    /// Whether it is denied, and would not be if everything that is held on its counters were given back.
     fn awaits_holds(&self) -> bool {
         !self.allowed()
-            && self.buckets.iter().all(|looked| match &looked.standing {
+            && self.counters.iter().all(|looked| match &looked.standing {
                 Standing::Settled(result) => result.allowed,
                 Standing::Counted(counted) => {
-                    counted.fits || counted.bucket.value.fits_without_holds(&counted.terms, looked.asked.cost)
+                    counted.fits || counted.counter.value.fits_without_holds(&counted.terms, looked.asked.cost)
                 }
             })
     }
 
-    /// Changes the buckets that are counted here and now.
-    pub(super) fn for_each_counted(&mut self, mut change: impl FnMut(&mut Bucket, &Terms, u64)) {
-        for looked in &mut self.buckets {
-            if let Standing::Counted(counted) = &mut looked.standing
-                && looked.asked.cost > 0
-            {
-                change(&mut counted.bucket.value, &counted.terms, looked.asked.cost);
+    /// Takes the costs, for good or for a hold. A bucket keeps the cost of a hold as a grant, unless it has a lease. All other
+    /// costs of a hold are taken as those of a check, and are returned so that an abort can undo them.
+    pub(super) fn take(&mut self, hold: Option<&HoldCommand>) -> Vec<Tentative> {
+        let (now, mut tentative) = (self.at.0, Vec::new());
+        for (at, Looked { asked, standing }) in self.counters.iter_mut().enumerate() {
+            let (Standing::Counted(counted), cost @ 1..) = (standing, asked.cost) else { continue };
+            let (counter, is_leased) = (&mut counted.counter.value, counted.lease.is_some());
+            if let (Some(hold), Counter::Bucket(bucket), false) = (hold, &mut *counter, is_leased) {
+                bucket.grant(&counted.terms, hold.id, hold.attempt, cost, now.plus_us(hold.lease_us));
+                continue;
+            }
+            counter.take(&counted.terms, cost);
+            if let Some((_, ends_at)) = counted.lease {
+                counter.pending().reserved.add(ends_at, cost);
+            }
+            if let Some(hold) = hold {
+                let until = Ending::end(now, hold.lease_us);
+                counter.pending().holds(is_leased).add(until, cost);
+                let place = self.counter_of_item.iter().take_while(|&&other| other != at).count() as u32;
+                tentative.push(Tentative { place, epoch: counter.epoch(), taken_at: now, until, is_leased });
             }
         }
+        tentative
     }
 
-    /// One result an item, of the buckets as they are in the plan now.
+    /// One result an item, of the counters as they are in the draft now.
     pub(super) fn decision(&self) -> Decision {
-        let results: Vec<ItemResult> = self.buckets.iter().map(|looked| looked.result(self.format)).collect();
-        let results = self.bucket_of_item.iter().map(|&at| results[at].clone()).collect();
+        let results = self.counter_of_item.iter().map(|&at| self.counters[at].result(self.at)).collect();
         Decision { allowed: self.allowed(), results }
     }
 
-    /// Writes the changed buckets, and remembers the request_id on each as admitted if `remember` says so.
-    pub(super) fn store(self, turn: &mut Turn<'_>, remember: bool) {
-        for looked in self.buckets {
-            let result = looked.result(self.format);
-            let Standing::Counted(counted) = looked.standing else { continue };
-            if let Some(found) = counted.admitted_id.filter(|_| remember) {
-                let epoch = counted.bucket.value.epoch;
-                turn.remember(found, &looked.asked.chain, epoch, looked.asked.cost, result);
+    /// Writes the changed counters and the leases. It remembers a request_id without a lease as admitted if `remember` says so.
+    pub(super) fn store(mut self, turn: &mut Turn<'_>, remember: bool) {
+        let mut is_changed = vec![false; self.leases.len()];
+        for Looked { asked, standing } in self.counters {
+            let Standing::Counted(counted) = standing else { continue };
+            let Counted { terms, counter, admitted_id, lease, is_switched, .. } = *counted;
+            let (epoch, cost) = (counter.value.epoch(), asked.cost);
+            let result = || counter.value.report(&terms, cost, true, self.at);
+            if let Some(found) = admitted_id.filter(|_| remember) {
+                turn.remember(found, &asked.chain, epoch, cost, result());
             }
-            if looked.asked.cost > 0 {
-                turn.put_bucket(counted.bucket, &looked.asked.chain, Allowance::Limit(counted.terms));
+            if let Some((at, ends_at)) = lease {
+                let (policy, created_revision) = (asked.policy.to_owned(), asked.chain.created_revision);
+                let (taken_at, result) = (turn.now, result());
+                let lease = Lease { policy, created_revision, epoch, taken_at, ends_at, cost, settled: None, result };
+                self.leases[at].1.value.0.push(lease);
+                is_changed[at] = true;
+            }
+            if is_switched {
+                turn.note_switch(&counter.row);
+            }
+            if cost > 0 || is_switched {
+                turn.put_counter(asked.subject(), counter);
+            }
+        }
+        for ((_, leases), _) in self.leases.into_iter().zip(is_changed).filter(|(_, is_changed)| *is_changed) {
+            turn.put_leases(leases);
+        }
+    }
+
+    /// Writes what a refusal changes: a bucket refills by its new plan from now on, and a quota tells that it is used up.
+    pub(super) fn store_refusal(self, turn: &mut Turn<'_>) {
+        for Looked { asked, standing } in self.counters {
+            let Standing::Counted(mut counted) = standing else { continue };
+            let (counter, limit) = (&mut counted.counter.value, counted.terms.burst());
+            let owes_notice = matches!(counter, Counter::Quota(quota) if quota.owes_notice(limit, asked.cost));
+            if owes_notice {
+                turn.tell_thresholds(asked.subject(), counter, true);
+            }
+            if counted.is_switched {
+                turn.note_switch(&counted.counter.row);
+            }
+            if owes_notice || counted.is_switched {
+                turn.put_counter(asked.subject(), counted.counter);
             }
         }
     }
 }
 
 impl Looked<'_> {
-    fn result(&self, format: Format) -> ItemResult {
+    fn result(&self, at: (ShardTime, Format)) -> ItemResult {
         match &self.standing {
             Standing::Settled(result) => result.clone(),
             Standing::Counted(counted) => {
-                counted.bucket.value.report(&counted.terms, self.asked.cost, counted.fits, format)
+                counted.counter.value.report(&counted.terms, self.asked.cost, counted.fits, at)
             }
         }
     }
 }
 
-/// The key is exempt: the bucket isn't looked at, and reads as full.
+/// The key is exempt: the counter isn't looked at, and reads as full.
 pub(super) fn exempt(terms: &Terms) -> ItemResult {
     ItemResult {
         allowed: true,
@@ -225,11 +353,12 @@ pub(super) fn exempt(terms: &Terms) -> ItemResult {
         reset_after_us: 0,
         window_us: terms.fill_us(),
         more_after_us: None,
+        usage: None,
     }
 }
 
-/// The key is denied by name; no wait will help.
-pub(super) fn denied(terms: &Terms) -> ItemResult {
+/// The key or its plan is denied; no wait will help.
+pub(super) fn denied(terms: &Terms, plan: Option<&str>) -> ItemResult {
     ItemResult {
         allowed: false,
         exempt: false,
@@ -239,5 +368,6 @@ pub(super) fn denied(terms: &Terms) -> ItemResult {
         reset_after_us: 0,
         window_us: terms.fill_us(),
         more_after_us: None,
+        usage: plan.map(|plan| Box::new(Usage { plan: Some(plan.to_owned()), ..Usage::default() })),
     }
 }

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use super::{
-    Algorithm, Escrow, Exemptions, FieldError, OnUnavailable, Override, PolicySpec, Rate,
+    Algorithm, Calendar, Escrow, Exemptions, FieldError, Meter, OnUnavailable, Override, PeriodUnit, PolicyName,
+    PolicyOptions, PolicySpec, Rate, RateUnit,
     bounds::{
-        BURST_MAX, EXEMPT_MAX, KEY_BYTES_MAX, OVERRIDES_MAX, SPEC_BYTES_MAX, TIMEOUT_MS_DEFAULT, TIMEOUT_MS_MAX,
-        TIMEOUT_MS_MIN,
+        BURST_MAX, EXEMPT_MAX, KEY_BYTES_MAX, OVERRIDES_MAX, PLANS_MAX, SPEC_BYTES_MAX, THRESHOLDS_MAX,
+        TIMEOUT_MS_DEFAULT, TIMEOUT_MS_MAX, TIMEOUT_MS_MIN,
     },
     parse_error::quoted,
 };
@@ -23,6 +24,12 @@ pub struct PolicyDraft {
     pub exempt: Vec<String>,
     pub overrides: BTreeMap<String, OverrideDraft>,
     pub escrow: Option<String>,
+    pub limit: Option<u64>,
+    /// The caller has made sure that the zone exists.
+    pub time_zone: Option<String>,
+    pub notify_at: Vec<u64>,
+    pub plans: BTreeMap<String, OverrideDraft>,
+    pub default: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,6 +40,17 @@ pub enum OverrideDraft {
         rate: Option<String>,
         burst: Option<u64>,
     },
+    Slots {
+        limit: u64,
+    },
+}
+
+/// The value of `algorithm`. A quota has the unit of the first rate that was read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Bucket(Algorithm),
+    Quota(Option<PeriodUnit>),
+    Slots,
 }
 
 /// Takes the value, or keeps the fault and a stand-in so that the other fields are looked at too.
@@ -60,6 +78,78 @@ impl Faults {
         if key.is_empty() || key.len() > KEY_BYTES_MAX {
             self.add(field, format!("{what} is 1 to {KEY_BYTES_MAX} bytes, this one has {}", key.len()));
         }
+    }
+
+    /// The limit of a policy, a plan or an override, in the fields that its kind has.
+    fn limit_of(
+        &mut self,
+        at: &str,
+        kind: &mut Kind,
+        (rate, burst, slots): (Option<&str>, Option<u64>, Option<u64>),
+    ) -> Option<(Rate, u64)> {
+        if slots.is_some() && *kind != Kind::Slots {
+            self.add(format!("{at}limit"), "is only for the algorithm concurrency: give a rate instead");
+            return None;
+        }
+        match kind {
+            Kind::Bucket(algorithm) => self.limit(at, *algorithm, rate, burst),
+            Kind::Quota(unit) => self.quota(at, unit, rate, burst),
+            Kind::Slots => {
+                for (field, _) in [("rate", rate.is_some()), ("burst", burst.is_some())].iter().filter(|it| it.1) {
+                    self.add(format!("{at}{field}"), "is not for concurrency, which has a limit: leave it out");
+                }
+                let slots = slots.filter(|slots| (1..=BURST_MAX).contains(slots));
+                if slots.is_none() {
+                    self.add(format!("{at}limit"), format!("is required for concurrency: 1 to {BURST_MAX} slots"));
+                }
+                slots.map(|amount| (Rate { amount, every: 1, unit: RateUnit::Day }, amount))
+            }
+        }
+    }
+
+    fn quota(
+        &mut self,
+        at: &str,
+        unit: &mut Option<PeriodUnit>,
+        rate: Option<&str>,
+        burst: Option<u64>,
+    ) -> Option<(Rate, u64)> {
+        if burst.is_some() {
+            self.add(
+                format!("{at}burst"),
+                "is not for a calendar, whose limit is the amount in its rate: leave it out",
+            );
+        }
+        let message = match rate.map(PeriodUnit::read) {
+            None => "is required: write it like 1000/day, 5000/week or 100000/month".to_owned(),
+            Some(Err(error)) => error.to_string(),
+            Some(Ok((rate, _))) if rate.amount > BURST_MAX => format!("a quota is at most {BURST_MAX}"),
+            Some(Ok((rate, own))) => match *unit.get_or_insert(own) {
+                unit if unit == own => return Some((rate, rate.amount)),
+                unit => format!("must be per {unit}, like the other rates of this policy"),
+            },
+        };
+        self.add(format!("{at}rate"), message);
+        None
+    }
+
+    /// An override or a plan at the path `at`.
+    fn given(&mut self, at: &str, kind: &mut Kind, draft: OverrideDraft) -> Option<Override> {
+        let (rate, burst, slots) = match draft {
+            OverrideDraft::Word(word) if word == "deny" => return Some(Override::Deny),
+            OverrideDraft::Word(word) => {
+                let word = quoted(&word);
+                self.add(
+                    at,
+                    format!("{word} is not \"deny\"; else it is an object with rate and burst, or with limit"),
+                );
+                return None;
+            }
+            OverrideDraft::Limit { rate, burst } => (rate, burst, None),
+            OverrideDraft::Slots { limit } => (None, None, Some(limit)),
+        };
+        let (rate, burst) = self.limit_of(&format!("{at}."), kind, (rate.as_deref(), burst, slots))?;
+        Some(Override::Limit { rate, burst })
     }
 
     /// A rate and the capacity that goes with it; `at` is the path of the object they stand in, empty or ending in a dot.
@@ -110,24 +200,42 @@ impl PolicyDraft {
     /// The specification, or all that is wrong with it.
     pub fn check(self) -> Result<PolicySpec, Vec<FieldError>> {
         let mut faults = Faults(Vec::new());
-        let algorithm = faults.choice(
-            "algorithm",
-            self.algorithm.as_deref(),
-            &[("token_bucket", Algorithm::TokenBucket), ("sliding_window", Algorithm::SlidingWindow)],
-        );
-        let limit = faults.limit("", algorithm, self.rate.as_deref(), self.burst);
-        let on_unavailable = faults.choice(
-            "on_unavailable",
-            self.on_unavailable.as_deref(),
-            &[("local", OnUnavailable::Local), ("allow", OnUnavailable::Allow), ("deny", OnUnavailable::Deny)],
-        );
-        let escrow = faults.choice("escrow", self.escrow.as_deref(), &[("auto", Escrow::Auto), ("off", Escrow::Off)]);
+        let kinds = [
+            ("token_bucket", Kind::Bucket(Algorithm::TokenBucket)),
+            ("sliding_window", Kind::Bucket(Algorithm::SlidingWindow)),
+            ("calendar", Kind::Quota(None)),
+            ("concurrency", Kind::Slots),
+        ];
+        let mut kind = faults.choice("algorithm", self.algorithm.as_deref(), &kinds);
+        let denies_default = self.default.is_some();
+        faults.choice("default", self.default.as_deref(), &[("deny", ())]);
+        let own = (self.rate.as_deref(), self.burst, self.limit);
+        let limit = if denies_default { None } else { faults.limit_of("", &mut kind, own) };
+        let (local, allow, deny) =
+            (("local", OnUnavailable::Local), ("allow", OnUnavailable::Allow), ("deny", OnUnavailable::Deny));
+        let (auto, off) = (("auto", Escrow::Auto), ("off", Escrow::Off));
+        let (modes, escrows): (&[_], &[_]) = match kind {
+            Kind::Bucket(_) => (&[local, allow, deny], &[auto, off]),
+            Kind::Quota(_) => (&[deny, allow, local], &[off]),
+            Kind::Slots => (&[deny, allow], &[off]),
+        };
+        let on_unavailable = faults.choice("on_unavailable", self.on_unavailable.as_deref(), modes);
+        let escrow = faults.choice("escrow", self.escrow.as_deref(), escrows);
         let timeout_ms = timeout(&mut faults, self.timeout_ms);
         let exempt = exemptions(&mut faults, self.exempt);
-        let overrides = overrides(&mut faults, algorithm, self.overrides);
+        let overrides = overrides(&mut faults, &mut kind, self.overrides);
+        let has_plan = self.plans.values().any(|plan| !matches!(plan, OverrideDraft::Word(_)));
+        if denies_default && (own != (None, None, None) || !has_plan) {
+            faults.add("default", "stands instead of rate, burst and limit, and needs a plan that is not \"deny\"");
+        }
+        let plans = plans(&mut faults, &mut kind, limit.map(|(rate, _)| rate), self.plans);
+        let meter = meter(&mut faults, kind, self.time_zone, self.notify_at);
+        let limit = limit.or_else(|| limits_of(&plans).map(|(_, limit)| limit).min_by_key(|(_, burst)| *burst));
         let Some((rate, burst)) = limit.filter(|_| faults.0.is_empty()) else { return Err(faults.0) };
 
-        let spec = PolicySpec { algorithm, rate, burst, on_unavailable, timeout_ms, exempt, overrides, escrow };
+        let algorithm = if let Kind::Bucket(algorithm) = kind { algorithm } else { Algorithm::TokenBucket };
+        let more = Box::new(PolicyOptions { meter, plans, denies_default });
+        let spec = PolicySpec { algorithm, rate, burst, on_unavailable, timeout_ms, exempt, overrides, escrow, more };
         let bytes = codec::encode(&spec).len();
         if bytes > SPEC_BYTES_MAX {
             let message = format!("exempt and overrides take {bytes} bytes together, {SPEC_BYTES_MAX} are allowed");
@@ -159,9 +267,65 @@ fn exemptions(faults: &mut Faults, patterns: Vec<String>) -> Exemptions {
     Exemptions::from(patterns)
 }
 
+fn meter(faults: &mut Faults, kind: Kind, time_zone: Option<String>, mut notify_at: Vec<u64>) -> Meter {
+    let Kind::Quota(unit) = kind else {
+        let given = [("time_zone", time_zone.is_some()), ("notify_at", !notify_at.is_empty())];
+        given.iter().filter(|it| it.1).for_each(|(field, _)| faults.add(*field, "is only for the algorithm calendar"));
+        return if kind == Kind::Slots { Meter::Slots } else { Meter::Rate };
+    };
+    notify_at.sort_unstable();
+    notify_at.dedup();
+    if notify_at.len() > THRESHOLDS_MAX || notify_at.iter().any(|percent| !(1..=100).contains(percent)) {
+        faults.add("notify_at", format!("is a list of at most {THRESHOLDS_MAX} percentages from 1 to 100"));
+    }
+    Meter::Quota(Calendar {
+        // Without a unit, a rate has a fault.
+        unit: unit.unwrap_or(PeriodUnit::Month),
+        time_zone: time_zone.unwrap_or_else(|| "UTC".to_owned()),
+        notify_at: notify_at.into_iter().map(|percent| percent as u8).collect(),
+    })
+}
+
+fn plans(
+    faults: &mut Faults,
+    kind: &mut Kind,
+    default: Option<Rate>,
+    drafts: BTreeMap<String, OverrideDraft>,
+) -> BTreeMap<String, Override> {
+    let mut checked = BTreeMap::new();
+    if drafts.len() > PLANS_MAX {
+        faults.add("plans", format!("has {} entries, {PLANS_MAX} are allowed", drafts.len()));
+        return checked;
+    }
+    for (name, draft) in drafts {
+        let at = format!("plans[{}]", quoted(&name));
+        if let Err(error) = PolicyName::parse(&name) {
+            faults.add(&at, format!("the name {error}"));
+        }
+        checked.extend(faults.given(&at, kind, draft).map(|given| (name, given)));
+    }
+    // A shorter window would forget what a key has used of a longer one.
+    let mut first = default;
+    for (name, (rate, _)) in limits_of(&checked).filter(|_| *kind == Kind::Bucket(Algorithm::SlidingWindow)) {
+        if let first = *first.get_or_insert(rate)
+            && first.window_us() != rate.window_us()
+        {
+            faults.add(format!("plans[{}].rate", quoted(name)), format!("must have the same window as {first}"));
+        }
+    }
+    checked
+}
+
+fn limits_of(plans: &BTreeMap<String, Override>) -> impl Iterator<Item = (&str, (Rate, u64))> {
+    plans.iter().filter_map(|(name, given)| match *given {
+        Override::Limit { rate, burst } => Some((name.as_str(), (rate, burst))),
+        Override::Deny => None,
+    })
+}
+
 fn overrides(
     faults: &mut Faults,
-    algorithm: Algorithm,
+    kind: &mut Kind,
     drafts: BTreeMap<String, OverrideDraft>,
 ) -> BTreeMap<String, Override> {
     if drafts.len() > OVERRIDES_MAX {
@@ -172,20 +336,7 @@ fn overrides(
     for (key, draft) in drafts {
         let at = format!("overrides[{}]", quoted(&key));
         faults.key(&at, "a key", &key);
-        match draft {
-            OverrideDraft::Word(word) if word == "deny" => {
-                checked.insert(key, Override::Deny);
-            }
-            OverrideDraft::Word(word) => {
-                let word = quoted(&word);
-                faults.add(at, format!("{word} is not \"deny\"; else an override is an object with rate and burst"));
-            }
-            OverrideDraft::Limit { rate, burst } => {
-                if let Some((rate, burst)) = faults.limit(&format!("{at}."), algorithm, rate.as_deref(), burst) {
-                    checked.insert(key, Override::Limit { rate, burst });
-                }
-            }
-        }
+        checked.extend(faults.given(&at, kind, draft).map(|given| (key, given)));
     }
     checked
 }
@@ -224,6 +375,7 @@ mod tests {
                 ("c".repeat(KEY_BYTES_MAX + 1), OverrideDraft::Word("deny".into())),
             ]),
             escrow: Some("on".into()),
+            ..PolicyDraft::default()
         });
         let long_key = format!("overrides[\"{}\"]", "c".repeat(64));
         assert_eq!(

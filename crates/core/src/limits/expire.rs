@@ -6,7 +6,9 @@ use super::{
     Bucket,
     bounds::{ADMITTED_ID_US, ROW_ADVANCE_AGE_US},
     bucket::DEFAULT_KEY,
+    counter::Subject,
     hold::HoldRow,
+    lease::Leases,
     turn::{AdmittedId, Turn},
 };
 use crate::{
@@ -26,9 +28,20 @@ impl Turn<'_> {
             Some(Kind::Bucket | Kind::DefaultBucket) => self.bucket_kept_until(row)?,
             Some(Kind::AdmittedId) => read::<AdmittedId>(self.rows, row)?.map(|admitted| admitted.due()),
             Some(Kind::Hold) => read::<HoldRow>(self.rows, row)?.map(|hold| hold.due()),
+            Some(Kind::Quota | Kind::Slots) => self.counter_kept_until(row)?,
+            Some(Kind::Leases) => read::<Leases>(self.rows, row)?.and_then(|leases| leases.kept_until(self.now)),
             _ => return Err(corrupt(Table::Expiry, row, "filed for a row that doesn't expire")),
         };
         Ok(until.filter(|&until| until > self.now).map_or(Verdict::Remove, Verdict::FileAt))
+    }
+
+    fn counter_kept_until(&mut self, row: &Bytes) -> Result<Option<ShardTime>, RowsError> {
+        let (policy, key) =
+            keys::parse_counter(row).ok_or_else(|| corrupt(Table::State, row, "not a counter's key"))?;
+        let Some(chain) = self.chain(policy)? else { return Ok(None) };
+        let found = self.view().counter(Subject { chain: &chain, policy, key })?;
+        // The policy may count something else by now.
+        Ok(found.value.kept_until(self.now).filter(|_| found.row == row))
     }
 
     fn bucket_kept_until(&mut self, row: &Bytes) -> Result<Option<ShardTime>, RowsError> {
@@ -42,13 +55,17 @@ impl Turn<'_> {
         let written_at = bucket.as_of;
         let has_old_advance = bucket.advance.is_some() && self.succession.was_ever_open();
         let lagged = bucket.catch_up(&chain, key, &self.succession, self.now);
-        let counted = chain.newest().counted(key);
+        let counted = chain.newest().counted(key, bucket.plan());
         if !bucket.is_full(counted) {
             // So the shard has to know only the changes and debits since a bucket was last looked at.
             if lagged || has_old_advance || self.succession.has_debit_within(written_at, self.now) {
                 self.prepare(&mut bucket, &chain, counted);
                 self.rows.put(Table::State, row.clone(), codec::encode(&bucket));
             }
+            return Ok(Some(self.bucket_due(&bucket, counted)));
+        }
+        // The leader has just logged the bucket, and the commands of this entry must find the plan that it has there.
+        if written_at == self.now && chain.may_have_assignments() {
             return Ok(Some(self.bucket_due(&bucket, counted)));
         }
         let in_use_until = written_at.plus_us(ROW_ADVANCE_AGE_US);

@@ -34,6 +34,13 @@ pub struct Tokens {
     window_us: u64,
     /// The capacity in tokens.
     burst: u64,
+    /// From format 3 on: what the level is below zero, in the same units. A refill pays it off first.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    debt: u128,
+}
+
+fn is_zero(units: &u128) -> bool {
+    *units == 0
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,7 +64,7 @@ fn window_us<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error
 
 impl Tokens {
     fn full(terms: &Terms, reserved: u64) -> Tokens {
-        let mut tokens = Tokens { level: 0, window_us: terms.window_us(), burst: terms.burst() };
+        let mut tokens = Tokens { level: 0, window_us: terms.window_us(), burst: terms.burst(), debt: 0 };
         tokens.level = tokens.brim(reserved);
         tokens
     }
@@ -75,11 +82,27 @@ impl Tokens {
         u64::try_from(self.level / u128::from(self.window_us)).unwrap_or(u64::MAX)
     }
 
+    /// Pays off the debt, and raises the level by the rest.
+    fn gain(&mut self, units: u128, reserved: u64) {
+        self.level = self.level.saturating_add(units.saturating_sub(self.debt)).min(self.brim(reserved));
+        self.debt = self.debt.saturating_sub(units);
+    }
+
+    fn charge(&mut self, units: u128) {
+        self.debt = self.debt.saturating_add(units.saturating_sub(self.level));
+        self.level = self.level.saturating_sub(units);
+    }
+
+    fn whole_debt(&self) -> u64 {
+        if self.debt == 0 { 0 } else { u64::try_from(self.debt.div_ceil(self.window_us.into())).unwrap_or(u64::MAX) }
+    }
+
     /// The same level in another measure, rounded down. Whole tokens and the rest apart, so that nothing overflows.
     fn rescale(&mut self, window_us: u64) {
         if window_us != self.window_us {
             let (from, to) = (u128::from(self.window_us), u128::from(window_us));
             self.level = (self.level / from).saturating_mul(to).saturating_add((self.level % from) * to / from);
+            self.debt = (self.debt / from).saturating_mul(to).saturating_add(((self.debt % from) * to).div_ceil(from));
             self.window_us = window_us;
         }
     }
@@ -172,8 +195,7 @@ impl Fill {
     /// Lets `us` pass. A sliding window needs no help for that: its counts age by their index.
     pub(super) fn refill(&mut self, terms: &Terms, us: u64, reserved: u64) {
         if let Fill::Tokens(tokens) = self {
-            let gained = u128::from(terms.amount()) * u128::from(us);
-            tokens.level = tokens.level.saturating_add(gained).min(tokens.brim(reserved));
+            tokens.gain(u128::from(terms.amount()) * u128::from(us), reserved);
         }
     }
 
@@ -191,9 +213,39 @@ impl Fill {
         self.open(terms, at);
         match self {
             Fill::Full => {}
+            Fill::Tokens(tokens) if tokens.debt > 0 => tokens.charge(tokens.units(cost)),
             Fill::Tokens(tokens) => tokens.level = tokens.level.saturating_sub(tokens.units(cost)),
             Fill::Window(window) => window.count(at, cost),
         }
+    }
+
+    /// Takes tokens. Those that are missing become a debt.
+    pub(super) fn charge(&mut self, terms: &Terms, at: ShardTime, cost: u64) {
+        self.open(terms, at);
+        match self {
+            Fill::Tokens(tokens) => tokens.charge(tokens.units(cost)),
+            _ => self.take(terms, at, cost),
+        }
+    }
+
+    /// Returns the tokens that have to come back before any is left, rounded up.
+    pub(super) fn debt(&self, at: ShardTime, reserved: u64) -> u64 {
+        match self {
+            Fill::Full => 0,
+            Fill::Tokens(tokens) => tokens.whole_debt(),
+            Fill::Window(window) => window.counted(at).saturating_add(reserved).saturating_sub(window.limit),
+        }
+    }
+
+    /// The terms of another plan come into force, and as much is missing of the new capacity as was of the old.
+    pub(super) fn switch(&mut self, to: &Terms, at: ShardTime, reserved: u64) {
+        let (Fill::Tokens(tokens), Algorithm::TokenBucket) = (&mut *self, to.algorithm()) else {
+            return self.change(to, at, reserved);
+        };
+        tokens.rescale(to.window_us());
+        let before = std::mem::replace(&mut tokens.burst, to.burst());
+        tokens.charge(tokens.units(before.saturating_sub(to.burst())));
+        tokens.gain(tokens.units(to.burst().saturating_sub(before)), reserved);
     }
 
     /// Sets tokens aside for a grant, which the caller adds to `reserved`.
@@ -214,7 +266,7 @@ impl Fill {
     /// Tokens of a grant, which `reserved` no longer has, go back unspent.
     pub(super) fn put_back(&mut self, tokens: u64, reserved: u64) {
         if let Fill::Tokens(own) = self {
-            own.level = own.level.saturating_add(own.units(tokens)).min(own.brim(reserved));
+            own.gain(own.units(tokens), reserved);
         }
     }
 
@@ -224,9 +276,10 @@ impl Fill {
         match self {
             Fill::Full => 0,
             Fill::Tokens(tokens) => {
-                let room = tokens.brim(reserved).saturating_sub(tokens.level);
+                let room = tokens.brim(reserved).saturating_sub(tokens.level).saturating_add(tokens.debt);
                 let given = tokens.units(cost).min(room);
-                tokens.level = tokens.level.saturating_add(given);
+                tokens.level = tokens.level.saturating_add(given.saturating_sub(tokens.debt));
+                tokens.debt = tokens.debt.saturating_sub(given);
                 u64::try_from(given.div_ceil(u128::from(tokens.window_us))).unwrap_or(cost)
             }
             Fill::Window(window) => window.uncount(at, taken_at, cost),
@@ -260,7 +313,8 @@ impl Fill {
                 let (left, limit) = (tokens.whole(), to.burst().saturating_sub(reserved));
                 let taken = tokens.burst.saturating_sub(reserved).saturating_sub(left);
                 // A bucket larger than the window may miss more than the window's limit. What was left in it stays.
-                *self = Fill::after(to, at, taken.min(limit.saturating_sub(left)), reserved);
+                let taken = taken.min(limit.saturating_sub(left)).saturating_add(tokens.whole_debt());
+                *self = Fill::after(to, at, taken, reserved);
             }
             (Fill::Window(window), Algorithm::SlidingWindow) if window.window_us == to.window_us() => {
                 window.limit = to.burst();
@@ -309,7 +363,8 @@ impl Tokens {
         mut reserved: u64,
         mut lapses: impl Iterator<Item = (ShardTime, u64)>,
     ) -> Option<u64> {
-        let wanted = self.units(tokens);
+        // Levels count from the bottom of the debt here.
+        let wanted = self.units(tokens).saturating_add(self.debt);
         let amount = u128::from(terms.amount());
         let (mut level, mut now) = (self.level, at);
         loop {
@@ -317,7 +372,7 @@ impl Tokens {
                 return Some(now.since_us(at));
             }
             let lapse = lapses.next();
-            let brim = self.brim(reserved);
+            let brim = self.brim(reserved).saturating_add(self.debt);
             if amount > 0 && wanted <= brim {
                 let wait_us = u64::try_from((wanted - level).div_ceil(amount)).unwrap_or(u64::MAX);
                 let reached = now.plus_us(wait_us);

@@ -6,6 +6,8 @@ use serde::{Deserialize, Serialize};
 use super::{
     CheckItem, CheckReply, Decision, Refusal,
     bounds::{ABORTED_ATTEMPTS_MAX, TOMBSTONE_US},
+    counter::Subject,
+    decide::Draft,
     turn::{Found, Turn, View},
 };
 use crate::{rows::RowsError, time::ShardTime};
@@ -74,6 +76,21 @@ pub(super) struct Held {
     /// may end that admission meanwhile, and then the hold must not renew it.
     #[serde(default)]
     pub(super) untaken: Vec<u32>,
+    /// Format 3.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) tentative: Vec<Tentative>,
+}
+
+/// What a hold has taken from a quota, or under a lease.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Tentative {
+    /// The place of the first item on the counter.
+    pub(super) place: u32,
+    pub(super) epoch: u64,
+    pub(super) taken_at: ShardTime,
+    /// The counter lists the cost as held until then.
+    pub(super) until: ShardTime,
+    pub(super) is_leased: bool,
 }
 
 impl HoldRow {
@@ -127,25 +144,26 @@ impl HoldCommand {
             }
             return Ok(HoldReply::Decided(decision));
         }
-        let mut plan = match turn.decide(&self.items, self.request_id.as_deref()) {
-            Ok(plan) => plan,
+        let mut draft = match turn.decide(&self.items, self.request_id.as_deref()).and_then(Draft::expect_leases) {
+            Ok(draft) => draft,
             Err(stop) => return Ok(HoldReply::Refused(stop.refusal()?)),
         };
-        if !plan.allowed() {
-            return Ok(plan.untaken().into());
+        if !draft.allowed() {
+            let reply = draft.untaken();
+            draft.store_refusal(turn);
+            return Ok(reply.into());
         }
-        let ends_at = turn.now.plus_us(self.lease_us);
-        plan.for_each_counted(|bucket, terms, cost| bucket.grant(terms, self.id, self.attempt, cost, ends_at));
-        let decision = plan.decision();
-        let held = self.held(decision.clone(), ends_at, plan.uncounted_items());
-        plan.store(turn, false);
+        let tentative = draft.take(Some(self));
+        let decision = draft.decision();
+        let held = self.held(decision.clone(), turn.now.plus_us(self.lease_us), draft.uncounted_items(), tentative);
+        draft.store(turn, false);
         let value = HoldRow { held: Some(held), ..row };
         let due = value.due();
         turn.put_expiring(Found { row: found.row, exists: found.exists, value }, due);
         Ok(HoldReply::Decided(decision))
     }
 
-    fn held(&self, decision: Decision, ends_at: ShardTime, untaken: Vec<u32>) -> Held {
+    fn held(&self, decision: Decision, ends_at: ShardTime, untaken: Vec<u32>, tentative: Vec<Tentative>) -> Held {
         Held {
             attempt: self.attempt,
             items: self.items.clone(),
@@ -154,6 +172,7 @@ impl HoldCommand {
             ends_at,
             earlier: Vec::new(),
             untaken,
+            tentative,
         }
     }
 
@@ -165,10 +184,10 @@ impl HoldCommand {
         held.share_with(self.attempt);
         for item in &self.items {
             let Some(chain) = turn.chain(&item.policy)? else { continue };
-            let mut bucket = turn.bucket(&chain, &item.policy, &item.key)?;
+            let mut bucket = turn.view().bucket(Subject { chain: &chain, policy: &item.policy, key: &item.key })?;
             if bucket.exists {
                 bucket.value.pass_on(self.id, self.attempt, ends_at);
-                turn.put_bucket(bucket, &chain, chain.newest().counted(&item.key));
+                turn.put_bucket(bucket, &chain, &item.key);
             }
         }
         let due = found.value.due();

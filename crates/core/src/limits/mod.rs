@@ -1,15 +1,19 @@
-//! Rate limits: policies, buckets and the commands on them, one file per command.
+//! Limits: policies, the buckets, quotas and slots of their keys, and the commands on them, one file per command.
 //!
 //! A bucket is a policy and a key. All arithmetic is exact (integers in units of 1/window token), so that the law
 //! "at most burst + rate·d in every interval d" holds to the token.
 
 mod ahead;
+mod assignment;
 pub mod bounds;
 mod bucket;
+mod calendar;
 mod chain;
 mod check;
 mod copy_policies;
+mod counter;
 mod credit;
+mod date;
 mod decide;
 mod draft;
 mod exempt;
@@ -17,32 +21,43 @@ mod expire;
 mod fill;
 mod hold;
 mod leader;
+mod lease;
 mod local;
+mod options;
 mod parse_error;
 mod peek;
+mod pending;
 mod policy;
+mod quota;
 mod rate;
 mod refund;
 mod reset;
 mod settle;
+mod slots;
 mod spend;
 mod succession;
 mod terms;
 mod turn;
+mod usage;
 
 pub use ahead::{AheadCommand, LeaderFill};
+pub use assignment::{AssignCommand, Assignment, AssignmentChange, AssignmentsQuery, Change, WhichAssignments};
 pub use bucket::{Bucket, Grant};
+pub use calendar::{Anchor, Calendar, Period, PeriodUnit, Zone};
 pub use chain::PolicyChain;
-pub use check::{CheckCommand, CheckItem, CheckReply, Decision, ItemResult, Mode, Refusal};
+pub use check::{CheckCommand, CheckItem, CheckReply, Decision, ItemResult, Mode, NoteRefusal, Refusal};
 pub use copy_policies::{CopyPolicies, PolicyChange};
 pub(crate) use copy_policies::{copy_anew, synced_revision};
 pub use credit::CreditCommand;
+pub use date::{SetDate, ShardDate};
 pub use draft::{OverrideDraft, PolicyDraft};
 pub use exempt::Exemptions;
 pub use fill::Fill;
 pub use hold::{HoldCommand, HoldId, HoldReply};
 pub use leader::{AppliedLimits, HeldAhead, LeaderBuckets, LeaderRows, Leading};
+pub use lease::{LeaseAction, LeaseCommand, LeaseItem, LeaseOutcome};
 pub use local::LocalBucket;
+pub use options::{ItemOptions, Meter, PlanChoice, PolicyOptions};
 pub use parse_error::ParseError;
 pub use peek::{DecodedPolicies, PeekQuery};
 pub use policy::{FieldError, OnUnavailable, Override, Policy, PolicyName, PolicySpec};
@@ -54,3 +69,4 @@ pub use spend::SpendCommand;
 pub use succession::{RowAdvance, Succession};
 pub use terms::{Algorithm, Allowance, Escrow, Terms};
 pub(crate) use turn::{LimitsState, Turn, read_succession};
+pub use usage::{Metered, Usage};

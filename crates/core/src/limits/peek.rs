@@ -62,7 +62,7 @@ impl PeekQuery {
             return Ok(CheckReply::Decided(held.decision.clone()));
         }
         match decide(view, &mut policies.chains, &self.items, self.request_id.as_deref()) {
-            Ok(plan) => Ok(plan.untaken()),
+            Ok(draft) => Ok(draft.untaken()),
             Err(stop) => Ok(CheckReply::Refused(stop.refusal()?)),
         }
     }

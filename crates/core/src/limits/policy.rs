@@ -5,10 +5,13 @@ use std::{collections::BTreeMap, fmt};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Algorithm, Allowance, Escrow, Exemptions, ParseError, Rate, Terms,
+    Algorithm, Allowance, Calendar, CheckItem, Escrow, Exemptions, Meter, ParseError, PeriodUnit, PolicyOptions, Rate,
+    Terms,
     bounds::{POLICY_NAME_BYTES_MAX, TIMEOUT_MS_MAX},
 };
 use crate::placement::Placement;
+
+const CALENDAR_MONTH: &str = "/calendar-month";
 
 /// A policy as stored: the specification and where it came from.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,6 +43,9 @@ pub struct PolicySpec {
     pub exempt: Exemptions,
     pub overrides: BTreeMap<String, Override>,
     pub escrow: Escrow,
+    /// Format 3.
+    #[serde(default, skip_serializing_if = "PolicyOptions::is_default")]
+    pub more: Box<PolicyOptions>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -102,6 +108,9 @@ impl Policy {
     /// stores such policies, as no [`PolicyName`] can be parsed from their names. `None` for every other name.
     pub fn of_rate(name: &str) -> Option<Policy> {
         // Only one spelling is a name. Replicas of other releases must agree on that, whatever spellings they read.
+        if let Some(amount) = Policy::rate_in_name(name)?.strip_suffix(CALENDAR_MONTH) {
+            return Policy::of_calendar_month(amount).filter(|policy| policy.name.as_str() == name);
+        }
         let rate = Policy::rate_in_name(name)?.parse().ok().filter(|rate| Policy::name_of_rate(*rate) == name)?;
         let spec = PolicySpec {
             algorithm: Algorithm::SlidingWindow,
@@ -113,9 +122,24 @@ impl Policy {
             exempt: Exemptions::default(),
             overrides: BTreeMap::new(),
             escrow: Escrow::Auto,
+            more: Box::default(),
         };
         let (name, placement) = (PolicyName(name.to_owned()), Placement::PolicyAndKey);
         Some(Policy { name, revision: 0, created_revision: 0, spec, placement })
+    }
+
+    fn of_calendar_month(amount: &str) -> Option<Policy> {
+        let Policy { spec, .. } = Policy::of_rate(&format!("={amount}/30d"))?;
+        let calendar = Calendar { unit: PeriodUnit::Month, time_zone: "UTC".to_owned(), notify_at: Vec::new() };
+        let more = Box::new(PolicyOptions { meter: Meter::Quota(calendar), ..PolicyOptions::default() });
+        let (name, placement) = (PolicyName(Policy::name_of_calendar_month(spec.burst)), Placement::PolicyAndKey);
+        let spec = PolicySpec { algorithm: Algorithm::TokenBucket, escrow: Escrow::Off, more, ..spec };
+        Some(Policy { name, revision: 0, created_revision: 0, spec, placement })
+    }
+
+    /// From format 3 on, this name stands for a quota of the months of UTC.
+    pub fn name_of_calendar_month(amount: u64) -> String {
+        format!("={amount}{CALENDAR_MONTH}")
     }
 
     /// The name for [`Policy::of_rate`].
@@ -130,20 +154,58 @@ impl Policy {
 }
 
 impl PolicySpec {
-    /// What holds for a key. A denial by name goes before an exemption, and that before any limit.
-    pub fn resolve(&self, key: &str) -> Allowance {
-        match self.counted(key) {
-            Allowance::Limit(_) if self.exempt.contains(key) => Allowance::Exempt,
-            counted => counted,
+    /// What holds for a key with this plan. An override goes before an exemption if it denies, and an exemption before the rest.
+    pub fn resolve(&self, key: &str, plan: Option<&str>) -> Allowance {
+        match self.exempt.contains(key) && self.overrides.get(key) != Some(&Override::Deny) {
+            true => Allowance::Exempt,
+            false => self.counted(key, plan),
         }
     }
 
-    /// What holds for a key's bucket. One that is exempt goes on refilling while it isn't counted.
-    pub(crate) fn counted(&self, key: &str) -> Allowance {
-        match self.overrides.get(key) {
-            Some(Override::Deny) => Allowance::Deny,
-            Some(&Override::Limit { rate, burst }) => Allowance::Limit(Terms::new(self.algorithm, rate, burst)),
+    /// What holds for a key's counter. One that is exempt goes on refilling while it isn't counted.
+    pub(crate) fn counted(&self, key: &str, plan: Option<&str>) -> Allowance {
+        match self.overrides.get(key).or_else(|| self.more.plans.get(plan?)) {
+            Some(given) => self.allowance(*given),
+            None if self.more.denies_default => Allowance::Deny,
             None => Allowance::Limit(self.terms()),
+        }
+    }
+
+    pub(super) fn allowance(&self, given: Override) -> Allowance {
+        match given {
+            Override::Deny => Allowance::Deny,
+            Override::Limit { rate, burst } => Allowance::Limit(Terms::new(self.algorithm, rate, burst)),
+        }
+    }
+
+    /// What holds for an item as far as a node can tell that doesn't know the key's assignment. If the default is to deny, that
+    /// is the smallest plan.
+    pub fn guess(&self, item: &CheckItem) -> Allowance {
+        let plan = self.more.plan(&item.more.plan, None);
+        match self.resolve(&item.key, plan) {
+            Allowance::Deny if plan.is_none() && !self.overrides.contains_key(&item.key) => {
+                Allowance::Limit(self.terms())
+            }
+            allowance => allowance,
+        }
+    }
+
+    /// Returns the algorithm as the API names it.
+    pub fn algorithm_name(&self) -> &'static str {
+        match (&self.more.meter, self.algorithm) {
+            (Meter::Rate, Algorithm::TokenBucket) => "token_bucket",
+            (Meter::Rate, Algorithm::SlidingWindow) => "sliding_window",
+            (Meter::Quota(_), _) => "calendar",
+            (Meter::Slots, _) => "concurrency",
+        }
+    }
+
+    /// Writes the rate of the policy, a plan or an override as the API does. Slots have none.
+    pub fn rate_text(&self, rate: Rate) -> Option<String> {
+        match &self.more.meter {
+            Meter::Rate => Some(rate.to_string()),
+            Meter::Quota(calendar) => Some(format!("{}/{}", rate.amount, calendar.unit)),
+            Meter::Slots => None,
         }
     }
 

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Allowance,
+    counter::Subject,
     turn::{AdmittedId, Found, Refunded, Turn},
 };
 use crate::rows::RowsError;
@@ -59,18 +60,19 @@ impl RefundCommand {
             }
             None => {}
         }
-        let mut bucket = turn.bucket(&chain, &self.policy, &self.key)?;
-        let credited = bucket.value.refund(admitted.epoch, admitted.admitted_at, self.cost);
-        let counted = chain.newest().counted(&self.key);
+        let of = Subject { chain: &chain, policy: &self.policy, key: &self.key };
+        let mut counter = turn.view().counter(of)?;
+        let credited = counter.value.give_back(admitted.epoch, admitted.admitted_at, self.cost);
+        let counted = chain.newest().counted(&self.key, counter.value.plan());
         let terms = if let Allowance::Limit(terms) = counted { Some(terms) } else { None };
         let refund = Refunded {
             cost: self.cost,
             credited,
             limit: terms.map_or(0, |terms| terms.burst()),
-            remaining: terms.map_or(0, |terms| bucket.value.left(&terms)),
+            remaining: terms.map_or(0, |terms| counter.value.left(&terms)),
         };
         if credited > 0 {
-            turn.put_bucket(bucket, &chain, counted);
+            turn.put_counter(of, counter);
         }
         let due = admitted.due();
         let value = AdmittedId { refund: Some(refund), ..admitted };

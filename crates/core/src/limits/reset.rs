@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Allowance, turn::Turn};
+use super::{counter::Subject, turn::Turn};
 use crate::rows::RowsError;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,15 +30,10 @@ impl ResetCommand {
         if !turn.has(&chain, &self.policy, &self.key) {
             return Ok(ResetReply::Misplaced);
         }
-        let newest = chain.newest();
-        let counted = newest.counted(&self.key);
-        let mut bucket = turn.bucket(&chain, &self.policy, &self.key)?;
-        bucket.value.reset(match &counted {
-            Allowance::Limit(terms) => *terms,
-            // A denied key has no capacity of its own; lifting the denial finds the policy's.
-            _ => newest.spec.terms(),
-        });
-        turn.put_bucket(bucket, &chain, counted);
+        let of = Subject { chain: &chain, policy: &self.policy, key: &self.key };
+        let mut counter = turn.view().counter(of)?;
+        counter.value.reset(of.terms(counter.value.plan()), turn.now);
+        turn.put_counter(of, counter);
         Ok(ResetReply::Done)
     }
 }

@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     HoldId,
-    hold::Held,
+    counter::{Counter, Subject},
+    hold::{Held, Tentative},
     turn::{Found, Turn},
 };
 use crate::rows::RowsError;
@@ -53,15 +54,21 @@ impl SettleCommand {
                 continue;
             }
             let Some(chain) = turn.chain(&item.policy)? else { continue };
-            let mut bucket = turn.bucket(&chain, &item.policy, &item.key)?;
-            let epoch = bucket.value.epoch;
-            // Without a row there is no grant either: it was spent, or the policy is another one by now.
-            if bucket.exists {
-                let counted = chain.newest().counted(&item.key);
-                bucket.value.settle(self.id, held.attempt, self.spent);
-                turn.put_bucket(bucket, &chain, counted);
+            let of = Subject { chain: &chain, policy: &item.policy, key: &item.key };
+            let mut counter = turn.view().counter(of)?;
+            let tentative = held.tentative.iter().find(|tentative| tentative.place as usize == at);
+            let epoch = tentative.map_or(counter.value.epoch(), |tentative| tentative.epoch);
+            if let Some(tentative) = tentative {
+                self.end(turn, of, &mut counter.value, tentative, held)?;
+            } else if let Counter::Bucket(bucket) = &mut counter.value {
+                bucket.settle(self.id, held.attempt, self.spent);
             }
-            if let Some(request_id) = held.request_id.as_deref().filter(|_| self.spent && held.took_for(at))
+            // Without a row nothing is held either: it was spent, or the policy is another one by now.
+            if counter.exists {
+                turn.put_counter(of, counter);
+            }
+            let is_admitted = self.spent && held.took_for(at) && !tentative.is_some_and(|it| it.is_leased);
+            if let Some(request_id) = held.request_id.as_deref().filter(|_| is_admitted)
                 && let Some(result) = held.decision.results.get(at)
             {
                 let found = turn.admitted_id(&item.policy, &item.key, request_id)?;
@@ -69,6 +76,30 @@ impl SettleCommand {
                     turn.remember(found, &chain, epoch, held.cost_on_bucket_of(item), result.clone());
                 }
             }
+        }
+        Ok(())
+    }
+
+    /// Makes a tentative cost final, or gives it back.
+    fn end(
+        &self,
+        turn: &mut Turn<'_>,
+        of: Subject<'_>,
+        counter: &mut Counter,
+        tentative: &Tentative,
+        held: &Held,
+    ) -> Result<(), RowsError> {
+        let cost = held.cost_on_bucket_of(&held.items[tentative.place as usize]);
+        if counter.epoch() == tentative.epoch {
+            counter.pending().holds(tentative.is_leased).remove(tentative.until, cost);
+        }
+        let comes_back = match held.request_id.as_deref().filter(|_| tentative.is_leased) {
+            _ if self.spent => false,
+            Some(request_id) => turn.cancel_lease(of, request_id, counter)?,
+            None => true,
+        };
+        if comes_back {
+            counter.give_back(tentative.epoch, tentative.taken_at, cost);
         }
         Ok(())
     }

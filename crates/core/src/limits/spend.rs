@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Allowance, CheckItem, turn::Turn};
+use super::{Allowance, CheckItem, counter::Subject, turn::Turn};
 use crate::rows::RowsError;
 
 /// One item a bucket. Stands first in its entry: whatever else is in it is decided by what is left.
@@ -16,11 +16,11 @@ impl SpendCommand {
         for item in &self.items {
             // Without its policy the bucket is gone, too.
             let Some(chain) = turn.chain(&item.policy)? else { continue };
-            let counted = chain.newest().counted(&item.key);
-            let mut bucket = turn.bucket(&chain, &item.policy, &item.key)?;
+            let counted = chain.newest().counted(&item.key, None);
+            let mut bucket = turn.view().bucket(Subject { chain: &chain, policy: &item.policy, key: &item.key })?;
             if let Allowance::Limit(terms) = counted {
                 bucket.value.take(&terms, item.cost);
-                turn.put_bucket(bucket, &chain, counted);
+                turn.put_bucket(bucket, &chain, &item.key);
             }
         }
         Ok(())

@@ -12,7 +12,8 @@ use super::{
         ADMITTED_ID_US, BUCKET_RECHECK_US, FROZEN_BUCKET_RECHECK_US, FULL_BUCKET_SLACK_US, POLICY_NAME_BYTES_MAX,
     },
     chain::PolicyChain,
-    decide::{Plan, Stop, decide},
+    counter::Subject,
+    decide::{Draft, Stop, decide},
     hold::HoldRow,
 };
 use crate::{
@@ -22,6 +23,7 @@ use crate::{
     placement::Seat,
     rows::{ReadRows, Rows, RowsError, Table, read},
     time::ShardTime,
+    webhooks::ThresholdReached,
 };
 
 /// Decoded policies by name: a copy of the [`keys::Kind::PolicyChain`] rows that were needed so far.
@@ -38,6 +40,8 @@ pub(crate) struct LimitsState {
     /// The leader's holds in memory, by the row of their bucket. They count for one entry.
     pub(super) held: BTreeMap<Bytes, u64>,
     pub(super) applied: AppliedLimits,
+    /// The thresholds that the present command has reached. The machine publishes them.
+    pub(crate) reached: Vec<ThresholdReached>,
 }
 
 /// The rows of the limits at one instant, to be read.
@@ -105,6 +109,12 @@ pub(super) struct Found<T> {
     pub(super) value: T,
 }
 
+impl<T> Found<T> {
+    pub(super) fn map<U>(self, change: impl FnOnce(T) -> U) -> Found<U> {
+        Found { row: self.row, exists: self.exists, value: change(self.value) }
+    }
+}
+
 impl Chains {
     pub(super) fn get(&mut self, rows: &dyn ReadRows, policy: &str) -> Result<Option<Arc<PolicyChain>>, RowsError> {
         if let Some(chain) = self.0.get(policy) {
@@ -130,16 +140,17 @@ pub(super) fn read_chain(rows: &dyn ReadRows, policy: &str) -> Result<Option<Arc
     Ok(chain.map(Arc::new))
 }
 
-/// Returns a policy's default bucket as it was stored, if it has one.
+/// Returns the default bucket of a policy or a plan as it was stored, if it has one.
 pub(super) fn read_default(
     rows: &dyn ReadRows,
     chain: &PolicyChain,
     policy: &str,
+    plan: Option<&str>,
 ) -> Result<Option<Bucket>, RowsError> {
     if !chain.may_have_default() {
         return Ok(None);
     }
-    let stored: Option<Bucket> = read(rows, &keys::default_bucket(policy))?;
+    let stored: Option<Bucket> = read(rows, &keys::default_bucket(policy, plan))?;
     Ok(stored.filter(|bucket| bucket.created_revision == chain.created_revision))
 }
 
@@ -172,8 +183,19 @@ pub(crate) fn read_succession(rows: &(impl ReadRows + ?Sized)) -> Result<Success
 }
 
 impl View<'_> {
-    /// The bucket as it stands now.
-    pub(super) fn bucket(&self, chain: &PolicyChain, policy: &str, key: &str) -> Result<Found<Bucket>, RowsError> {
+    /// The bucket as it stands now. Without a row it has the assigned plan.
+    pub(super) fn bucket(&self, of: Subject<'_>) -> Result<Found<Bucket>, RowsError> {
+        self.bucket_under(of, of.chain.newest().spec.more.known(self.assignment(of)?.plan.as_deref()))
+    }
+
+    pub(super) fn bucket_without_row(&self, of: Subject<'_>, plan: Option<&str>) -> Result<Bucket, RowsError> {
+        let default = read_default(self.rows, of.chain, of.policy, plan)?;
+        Ok(Bucket::without_row(of.chain, of.key, plan, default, self.succession, self.now))
+    }
+
+    /// The bucket as it stands now. Without a row it has this plan.
+    pub(super) fn bucket_under(&self, of: Subject<'_>, plan: Option<&str>) -> Result<Found<Bucket>, RowsError> {
+        let Subject { chain, policy, key } = of;
         let row = keys::bucket(policy, key);
         let stored: Option<Bucket> = match self.memory.and_then(|memory| memory.bucket(&row)) {
             None => read(self.rows, &row)?,
@@ -185,7 +207,7 @@ impl View<'_> {
                 bucket.catch_up(chain, key, self.succession, self.now);
                 bucket
             }
-            None => Bucket::without_row(chain, key, read_default(self.rows, chain, policy)?, self.succession, self.now),
+            None => self.bucket_without_row(of, plan)?,
         };
         value.held = self.held.get(&row).copied().unwrap_or(0);
         Ok(Found { row, exists, value })
@@ -222,7 +244,7 @@ impl<'a> Turn<'a> {
     }
 
     /// Finds out what every item comes to, and changes nothing.
-    pub(super) fn decide<'i>(&mut self, items: &'i [CheckItem], request_id: Option<&str>) -> Result<Plan<'i>, Stop> {
+    pub(super) fn decide<'i>(&mut self, items: &'i [CheckItem], request_id: Option<&str>) -> Result<Draft<'i>, Stop> {
         let Turn { rows, now, succession, state: LimitsState { seat, chains, held, .. } } = self;
         decide(
             View { rows: &**rows, now: *now, seat: *seat, succession, held, memory: None },
@@ -248,19 +270,25 @@ impl<'a> Turn<'a> {
         self.state.chains.0.insert(policy.to_owned(), chain);
     }
 
-    pub(super) fn delete_chain(&mut self, policy: &str) {
+    pub(super) fn delete_chain(&mut self, policy: &str) -> Result<(), RowsError> {
+        if let Some(chain) = self.chain(policy)? {
+            self.begin_clearing(policy, &chain)?;
+        }
         self.rows.delete(Table::State, keys::policy_chain(policy));
         self.state.applied.note_change(policy, None);
         self.state.chains.0.remove(policy);
+        Ok(())
     }
 
-    /// The bucket as it stands now.
-    pub(super) fn bucket(&self, chain: &PolicyChain, policy: &str, key: &str) -> Result<Found<Bucket>, RowsError> {
-        self.view().bucket(chain, policy, key)
+    /// Notes that a bucket has changed its plan, and has taken what was held of it. The leader reads it anew.
+    pub(super) fn note_switch(&mut self, row: &Bytes) {
+        self.state.held.remove(row);
+        self.state.applied.note_switch(row);
     }
 
-    /// Writes a bucket of the policy, for whose key this allowance holds.
-    pub(super) fn put_bucket(&mut self, mut found: Found<Bucket>, chain: &PolicyChain, allowance: Allowance) {
+    /// Writes the bucket of a key.
+    pub(super) fn put_bucket(&mut self, mut found: Found<Bucket>, chain: &PolicyChain, key: &str) {
+        let allowance = chain.newest().counted(key, found.value.plan());
         self.prepare(&mut found.value, chain, allowance);
         self.state.applied.note_bucket(&found.row, &found.value);
         let due = if found.exists { self.now } else { self.bucket_due(&found.value, allowance) };

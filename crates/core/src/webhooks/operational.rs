@@ -1,5 +1,5 @@
-//! Operational endpoints receive a message when an endpoint is created, changed, deleted, disabled or enabled, when attempts fail or succeed again, and when an event
-//! of a gate is refused. They are written on the system shard and copied into every data shard, so that such a message commits in the same entry as its cause.
+//! Operational endpoints receive a message when an endpoint is created, changed, deleted, disabled or enabled, when attempts fail or succeed again, when an event
+//! of a gate is refused, and when a quota reaches a threshold. They are written on the system shard and copied into every data shard, so that such a message commits in the same entry as its cause.
 
 use serde::{Deserialize, Serialize};
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
@@ -20,6 +20,7 @@ use crate::{
     codec::keys,
     format1,
     gates::GateName,
+    limits::Period,
     machine,
     rows::{ReadRows, RowsError, read},
     time::ShardTime,
@@ -124,7 +125,7 @@ pub(super) fn note_change(tx: &mut WebhookTx<'_>, app: AppId) -> Result<(), Rows
 }
 
 /// The types of all messages to operational endpoints.
-pub const OPERATIONAL_TYPES: [&str; 10] = [
+pub const OPERATIONAL_TYPES: [&str; 11] = [
     "endpoint.blocked",
     "endpoint.created",
     "endpoint.deleted",
@@ -132,6 +133,7 @@ pub const OPERATIONAL_TYPES: [&str; 10] = [
     "endpoint.enabled",
     "endpoint.updated",
     "gate.event.refused",
+    "limit.threshold.reached",
     "message.attempt.exhausted",
     "message.attempt.failing",
     "message.attempt.recovered",
@@ -178,6 +180,17 @@ pub(super) enum Notice {
     },
     #[serde(rename = "gate.event.refused", rename_all = "camelCase")]
     GateEventRefused { gate: GateName, account: String, event_type: String, reason: String },
+    #[serde(rename = "limit.threshold.reached", rename_all = "camelCase")]
+    ThresholdReached {
+        policy: String,
+        key: String,
+        plan: Option<String>,
+        threshold: u8,
+        limit: u64,
+        used: u64,
+        period_start: String,
+        period_end: String,
+    },
 }
 
 /// Who disabled an endpoint.
@@ -244,6 +257,7 @@ impl Notice {
             Notice::AttemptRecovered(_) => "message.attempt.recovered",
             Notice::QueueBlocked { .. } => "endpoint.blocked",
             Notice::GateEventRefused { .. } => "gate.event.refused",
+            Notice::ThresholdReached { .. } => "limit.threshold.reached",
         }
     }
 
@@ -268,6 +282,29 @@ impl Notice {
             ordering_key: None,
         };
         message.append(tx, AppId::OPERATIONAL, stamp, retention_us, None).map(drop)
+    }
+}
+
+/// A key has used this percentage of its quota.
+#[derive(Debug)]
+pub(crate) struct ThresholdReached {
+    pub policy: String,
+    pub key: String,
+    pub plan: Option<String>,
+    pub threshold: u8,
+    pub limit: u64,
+    pub used: u64,
+    pub period: Period,
+    pub stamp: Stamp,
+    pub retention_us: u64,
+}
+
+impl ThresholdReached {
+    pub(crate) fn publish(self, tx: &mut WebhookTx<'_>) -> Result<(), RowsError> {
+        let ThresholdReached { policy, key, plan, threshold, limit, used, period, stamp, retention_us } = self;
+        let (period_start, period_end) = (rfc3339(period.start_ms), rfc3339(period.end_ms));
+        let notice = Notice::ThresholdReached { policy, key, plan, threshold, limit, used, period_start, period_end };
+        notice.publish(tx, stamp, retention_us)
     }
 }
 

@@ -205,7 +205,7 @@ impl Limits {
     async fn count(&self, counted: &Counted, deadline: Instant) -> Result<ItemResult, Overloaded> {
         let (policy, limit, hits) = (counted.rate.policy(), counted.rate.rate().amount, counted.hits);
         let check = async |mode, cost| {
-            let items = [CheckItem { policy: policy.clone(), key: counted.key.clone(), cost }];
+            let items = [CheckItem::new(policy.clone(), counted.key.clone(), cost)];
             let request = CheckRequest { mode, items: &items, request_id: None, deadline };
             // The policy always exists, the cost fits it, and it decides locally without a quorum. Only a full queue is left.
             let mut answer = self.app.service.check(request).await.map_err(|_| Overloaded)?;

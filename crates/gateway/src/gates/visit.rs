@@ -77,7 +77,7 @@ impl<'v> Visit<'v> {
     pub fn plan_preflight(&self) -> Plan {
         let policy = Policy::name_of_rate(PREFLIGHTS_RATE.parse().expect("a rate"));
         let key = format!("preflight:{}:{}", self.gate.name, network(self.sender.client));
-        Plan { account: None, checks: vec![CheckItem { policy, key, cost: 1 }], missing: Vec::new() }
+        Plan { account: None, checks: vec![CheckItem::new(policy, key, 1)], missing: Vec::new() }
     }
 
     /// Asks the limits. Their headers go to `told`, whatever they say.

@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     fn check() -> Command {
-        let items = vec![CheckItem { policy: "p".to_owned(), key: "k".to_owned(), cost: 1 }];
+        let items = vec![CheckItem::new("p", "k", 1)];
         Command::Check(CheckCommand { items, request_id: None })
     }
 

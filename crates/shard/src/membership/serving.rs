@@ -16,8 +16,14 @@ use crate::{
     membership::replacing,
     routing::router::Router,
     services::{
-        export::Exports, fallback::LocalBuckets, gates::GateView, idempotency::Idempotency, limits::Limits,
-        policies::PolicyView, reconcile::reconcile, webhooks::Webhooks,
+        export::Exports,
+        fallback::LocalBuckets,
+        gates::GateView,
+        idempotency::Idempotency,
+        limits::{Limits, date},
+        policies::PolicyView,
+        reconcile::reconcile,
+        webhooks::Webhooks,
     },
     surroundings::Surroundings,
 };
@@ -53,6 +59,7 @@ impl Serving {
             surroundings.background.spawn(gates.clone().follow(system));
         }
         surroundings.background.spawn(reconcile(router.clone()));
+        surroundings.background.spawn(date::keep(router.clone()));
         Ok(Serving {
             limits,
             idempotency: Idempotency::new(router.clone(), surroundings.clone()),

@@ -275,7 +275,7 @@ mod tests {
     }
 
     fn check() -> CheckCommand {
-        let item = CheckItem { policy: "api".to_owned(), key: "k".to_owned(), cost: 1 };
+        let item = CheckItem::new("api", "k", 1);
         CheckCommand { items: vec![item], request_id: None }
     }
 
@@ -356,6 +356,7 @@ mod tests {
             reset_after_us: 500_000,
             window_us: 10_000_000,
             more_after_us: Some(500_000),
+            usage: None,
         };
         let held = HeldAhead::Held { taken: vec![result(18)], untaken: vec![result(19)] };
         let denied = Decision { allowed: false, results: vec![ItemResult { allowed: false, ..result(0) }] };

@@ -58,7 +58,7 @@ impl LocalBuckets {
         let mut drafts: HashMap<BucketKey, Draft> = HashMap::new();
         let mut results = Vec::with_capacity(items.len());
         for (item, policy) in items.iter().zip(policies) {
-            results.push(match (policy.spec.resolve(&item.key), policy.spec.on_unavailable) {
+            results.push(match (policy.spec.guess(item), policy.spec.on_unavailable) {
                 (Allowance::Exempt, _) => ItemResult { exempt: true, ..untouched(&policy.spec.terms(), true) },
                 (Allowance::Deny, _) => {
                     let result = untouched(&policy.spec.terms(), false);
@@ -138,6 +138,7 @@ fn untouched(terms: &Terms, allowed: bool) -> ItemResult {
         reset_after_us: if allowed { 0 } else { RETRY_AFTER_US },
         window_us: terms.fill_us(),
         more_after_us: None,
+        usage: None,
     }
 }
 
@@ -185,7 +186,7 @@ mod tests {
     }
 
     fn item(key: &str, cost: u64) -> CheckItem {
-        CheckItem { policy: "p".to_owned(), key: key.to_owned(), cost }
+        CheckItem::new("p", key, cost)
     }
 
     fn allowed(results: &[ItemResult]) -> Vec<bool> {

@@ -190,7 +190,7 @@ async fn bucket(
     key: &str,
     deadline: Instant,
 ) -> Result<pages::policy::Bucket, Problem> {
-    let items = &[CheckItem { policy: policy.to_owned(), key: key.to_owned(), cost: 1 }];
+    let items = &[CheckItem::new(policy, key, 1)];
     let request = CheckRequest { mode: Mode::Peek, items, request_id: None, deadline };
     let answer = match console.api.service.check(request).await {
         Ok(answer) | Err(CheckError::DeniedUnavailable(answer)) => answer,

@@ -11,8 +11,8 @@ use crate::{
     faults::{self, Fault},
     format::Format,
     limits::{
-        AheadCommand, Allowance, Bucket, CheckItem, CopyPolicies, HoldId, LeaderFill, PolicyChange, PolicySpec,
-        Succession, bounds::DUE_FILLS_MAX, chain::PolicyChain, hold::HoldRow,
+        AheadCommand, Allowance, Bucket, CheckItem, CopyPolicies, HoldId, LeaderFill, LeaseAction, PlanChoice,
+        PolicyChange, PolicySpec, Succession, bounds::DUE_FILLS_MAX, chain::PolicyChain, hold::HoldRow,
     },
     time::ShardTime,
 };
@@ -27,6 +27,8 @@ const IN_FLIGHT: ShardTime = ShardTime(u64::MAX);
 /// What an entry changed of the limits.
 #[derive(Debug, Default)]
 pub struct AppliedLimits {
+    /// The rows of the buckets whose plans or assignments have changed.
+    switched: Vec<Bytes>,
     /// The buckets that commands wrote, in order.
     buckets: Vec<(Bytes, Bucket)>,
     /// The policies that changed, in order. `None`: it was deleted.
@@ -40,6 +42,10 @@ pub struct AppliedLimits {
 impl AppliedLimits {
     pub(in crate::limits) fn note_bucket(&mut self, row: &Bytes, bucket: &Bucket) {
         self.buckets.push((row.clone(), bucket.clone()));
+    }
+
+    pub(in crate::limits) fn note_switch(&mut self, row: &Bytes) {
+        self.switched.push(row.clone());
     }
 
     pub(in crate::limits) fn note_change(&mut self, policy: &str, chain: Option<Arc<PolicyChain>>) {
@@ -133,10 +139,20 @@ impl LeaderBuckets {
                     if check.request_id.is_none() {
                         self.find(item, rows);
                     }
-                    self.name(&item.policy, &item.key, item.cost);
+                    self.name_item(item, item.cost);
                 }
             }
-            Command::Hold(hold) => hold.items.iter().for_each(|item| self.name(&item.policy, &item.key, item.cost)),
+            Command::Hold(hold) => hold.items.iter().for_each(|item| self.name_item(item, item.cost)),
+            Command::NoteRefusal(note) => note.items.iter().for_each(|item| self.name_item(item, 0)),
+            Command::Lease(lease) => {
+                for item in &lease.items {
+                    let cost = if let LeaseAction::Settle { cost: Some(cost) } = item.action { cost } else { 0 };
+                    self.name(&item.policy, &item.key, cost);
+                }
+            }
+            Command::Assign(assign) => {
+                assign.changes.iter().for_each(|change| self.name_row(&assign.policy, &change.key, 0, |_| true));
+            }
             Command::Settle(settle) => {
                 held_items(settle.id, rows).iter().flatten().for_each(|item| self.name(&item.policy, &item.key, 0));
             }
@@ -147,12 +163,21 @@ impl LeaderBuckets {
         }
     }
 
-    /// The entry names this bucket, and may take `cost` from it.
     fn name(&mut self, policy: &str, key: &str, cost: u64) {
+        self.name_row(policy, key, cost, |_| false);
+    }
+
+    fn name_item(&mut self, item: &CheckItem, cost: u64) {
+        self.name_row(&item.policy, &item.key, cost, |led| !led.has_plan(&item.more.plan));
+    }
+
+    /// The entry names this bucket, and may take `cost` from it. `switches` says whether it may also change its plan.
+    fn name_row(&mut self, policy: &str, key: &str, cost: u64, switches: impl FnOnce(&Led) -> bool) {
         let row = keys::bucket(policy, key);
         if let Some(led) = self.buckets.get_mut(&row) {
             led.refresh(&self.succession, self.renewed, self.now);
             led.is_named = true;
+            led.is_switching |= switches(led);
             led.undecided = led.undecided.saturating_add(cost);
             if led.bucket.held > 0 && led.undecided > led.bucket.left(&led.terms) {
                 led.pause_holds();
@@ -214,11 +239,15 @@ impl LeaderBuckets {
         }
         self.due_at = (!self.due.is_empty()).then_some(self.now);
         let fill = |row: &Bytes| {
-            let led = self.buckets.get_mut(row).filter(|led| !led.is_drained())?;
+            // Without a row, `apply` would not know the bucket's plan, and so could not notice that it changes.
+            let led = self.buckets.get_mut(row);
+            let led =
+                led.filter(|led| !led.is_drained() || led.is_switching || !led.has_plan(&PlanChoice::Assigned))?;
             let (policy, key) = keys::parse_bucket(row).expect("only rows of buckets come in");
             led.sent = led.unlogged;
             let held = if faults::active(Fault::LogIgnoresHolds) { 0 } else { led.bucket.held };
-            Some(LeaderFill { policy: policy.to_owned(), key: key.to_owned(), fill: led.bucket.fill.clone(), held })
+            let (fill, plan) = (led.bucket.fill.clone(), led.bucket.more.plan.clone());
+            Some(LeaderFill { policy: policy.to_owned(), key: key.to_owned(), fill, held, plan })
         };
         self.named.iter().filter_map(fill).collect()
     }
@@ -240,12 +269,18 @@ impl LeaderBuckets {
         for (name, chain) in applied.changes {
             self.follow_change(&name, chain);
         }
+        for row in applied.switched {
+            if self.buckets.swap_remove(&row).is_some_and(|led| led.bucket.held > 0) {
+                self.holds.values_mut().for_each(|hold| hold.forget(&row));
+            }
+        }
         for (row, mut bucket) in applied.buckets {
             let Some(led) = self.buckets.get_mut(&row) else { continue };
             let (_, key) = keys::parse_bucket(&row).expect("only rows of buckets come in");
             // The tokens are taken later than they were spent, which can only lower the level.
             bucket.catch_up(&led.chain, key, &self.succession, led.bucket.as_of);
-            bucket.take(&led.terms, led.unlogged);
+            bucket.fill.open(&led.terms, bucket.as_of);
+            bucket.charge(&led.terms, led.unlogged);
             bucket.held = led.bucket.held;
             led.bucket = bucket;
         }
@@ -257,7 +292,7 @@ impl LeaderBuckets {
         while let Some(row) = self.named.pop() {
             let Some((at, _, led)) = self.buckets.get_full_mut(&row) else { continue };
             let sent = std::mem::take(&mut led.sent);
-            (led.is_named, led.undecided) = (false, 0);
+            (led.is_named, led.is_switching, led.undecided) = (false, false, 0);
             if is_logged {
                 led.unlogged = led.unlogged.saturating_sub(sent);
             }
@@ -288,7 +323,7 @@ impl Led {
     fn has_terms(&self, created_revision: u64, spec: &PolicySpec, key: &str) -> bool {
         created_revision == self.chain.created_revision
             && spec.escrow == self.chain.newest().spec.escrow
-            && spec.counted(key) == Allowance::Limit(self.terms)
+            && spec.counted(key, self.bucket.plan()) == Allowance::Limit(self.terms)
     }
 }
 

@@ -34,6 +34,13 @@ pub enum HeldAhead {
     AskTheLog,
 }
 
+impl Hold {
+    /// The log has taken what was held of this bucket.
+    pub(super) fn forget(&mut self, row: &Bytes) {
+        self.costs.retain(|(held, _)| held != row);
+    }
+}
+
 impl LeaderBuckets {
     pub fn hold(&mut self, id: HoldId, items: &[CheckItem], leading: Leading, rows: &dyn LeaderRows) -> HeldAhead {
         match self.look(items, leading, rows) {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::{
     faults::{self, Fault},
-    limits::{Allowance, Bucket, Succession, Terms, chain::PolicyChain},
+    limits::{Allowance, Bucket, PlanChoice, Succession, Terms, chain::PolicyChain},
     time::ShardTime,
 };
 
@@ -22,6 +22,10 @@ pub(super) struct Led {
     pub(super) bucket: Bucket,
     pub(super) chain: Arc<PolicyChain>,
     pub(super) terms: Terms,
+    /// The plan in the key's assignment.
+    pub(super) assigned: Option<String>,
+    /// The entry in flight may change the bucket's plan, so nothing is answered meanwhile.
+    pub(super) is_switching: bool,
     advance: u64,
     /// The level in the rows exceeds that of `bucket` by at most this many tokens.
     pub(super) unlogged: u64,
@@ -62,11 +66,13 @@ pub(super) enum Word {
 }
 
 impl Led {
-    pub(super) fn new(bucket: Bucket, chain: Arc<PolicyChain>, terms: Terms) -> Led {
+    pub(super) fn new(bucket: Bucket, chain: Arc<PolicyChain>, terms: Terms, assigned: Option<String>) -> Led {
         Led {
             bucket,
             chain,
             terms,
+            assigned,
+            is_switching: false,
             advance: terms.advance(),
             unlogged: 0,
             sent: 0,
@@ -78,6 +84,13 @@ impl Led {
             is_leaving: false,
             was_asked: false,
         }
+    }
+
+    /// Returns whether an item with this choice is counted under the plan that the bucket has.
+    pub(super) fn has_plan(&self, choice: &PlanChoice) -> bool {
+        self.chain.unknown_plan(choice).is_none()
+            && *choice != PlanChoice::LastUsed
+            && self.chain.newest().spec.more.plan(choice, self.assigned.as_deref()) == self.bucket.plan()
     }
 
     /// Brings the bucket to `now`. Unlogged tokens that had come back when the lease was `renewed` no longer count: no row can
@@ -111,7 +124,8 @@ impl Led {
         if self.unsent() == 0 {
             self.unsent_since = now;
         }
-        self.bucket.take(&self.terms, cost);
+        // A hold may no longer fit when it is spent, because a settle has charged more than its estimate.
+        self.bucket.charge(&self.terms, cost);
         self.unlogged += cost;
         let unsent = self.unsent();
         if unsent <= (self.advance / 4).max(1) {

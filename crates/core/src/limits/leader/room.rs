@@ -1,6 +1,6 @@
 //! How buckets come into the leader's memory, and how they leave it.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 
@@ -12,7 +12,7 @@ use crate::{
     codec::{self, keys},
     faults::{self, Fault},
     limits::{
-        Allowance, Bucket, CheckItem, Escrow, ItemResult,
+        Allowance, Assignment, Bucket, CheckItem, Escrow, ItemResult, PlanChoice,
         chain::PolicyChain,
         decide::{denied, exempt},
         turn::{read_chain, read_default},
@@ -30,7 +30,8 @@ const SEARCHES_MAX: usize = 32;
 #[derive(Debug)]
 pub(super) struct LedPolicy {
     chain: Arc<PolicyChain>,
-    default: Option<Bucket>,
+    /// The default buckets by plan. That of the policy has the empty name.
+    defaults: BTreeMap<String, Bucket>,
 }
 
 impl LeaderBuckets {
@@ -43,23 +44,34 @@ impl LeaderBuckets {
         keys::write_bucket(&mut self.row, &item.policy, &item.key);
         if let Some((at, _, led)) = self.buckets.get_full_mut(self.row.as_slice()) {
             led.was_asked = true;
+            if led.is_switching || !led.has_plan(&item.more.plan) {
+                return None;
+            }
             let spec = &led.chain.newest().spec;
             return Some(if spec.exempt.contains(&item.key) { Err(exempt(&spec.terms())) } else { Ok(at) });
         }
         if !self.policies.contains_key(&item.policy) {
             self.load_policy(&item.policy, rows);
         }
-        let LedPolicy { chain, default } = self.policies.get(&item.policy)?;
-        let spec = &chain.newest().spec;
-        let terms = match spec.resolve(&item.key) {
+        let LedPolicy { chain, defaults } = self.policies.get(&item.policy)?;
+        let (spec, choice) = (&chain.newest().spec, &item.more.plan);
+        let is_elsewhere = || !self.seat.has(chain.placement(), &item.policy, &item.key);
+        if chain.unknown_plan(choice).is_some() || *choice == PlanChoice::LastUsed {
+            return None;
+        }
+        let assigned = match chain.may_have_assignments() {
+            true if spec.escrow == Escrow::Off || is_elsewhere() => return None,
+            true => rows.get_cached(&keys::assignment(&item.policy, chain.created_revision, &item.key))?,
+            false => None,
+        };
+        let assigned = assigned.map(|row| codec::decode::<Assignment>(&row)).transpose().ok()?.and_then(|it| it.plan);
+        let plan = spec.more.plan(choice, assigned.as_deref());
+        let terms = match spec.resolve(&item.key, plan) {
             Allowance::Exempt => return Some(Err(exempt(&spec.terms()))),
-            Allowance::Deny => return Some(Err(denied(&spec.terms()))),
+            Allowance::Deny => return Some(Err(denied(&spec.terms(), plan))),
             Allowance::Limit(terms) => terms,
         };
-        if spec.escrow == Escrow::Off
-            || self.named.contains(self.row.as_slice())
-            || !self.seat.has(chain.placement(), &item.policy, &item.key)
-        {
+        if spec.escrow == Escrow::Off || self.named.contains(self.row.as_slice()) || is_elsewhere() {
             return None;
         }
         // Buckets begin to leave before the memory is full, because those with unlogged tokens need an entry for that.
@@ -74,13 +86,17 @@ impl LeaderBuckets {
         let bucket = match stored.filter(|bucket| bucket.created_revision == chain.created_revision) {
             // Only a successor can have written this.
             Some(bucket) if bucket.as_of > self.now => return None,
+            Some(bucket) if bucket.plan() != plan => return None,
             Some(mut bucket) => {
                 bucket.catch_up(chain, &item.key, &self.succession, self.now);
                 bucket
             }
-            None => Bucket::without_row(chain, &item.key, default.clone(), &self.succession, self.now),
+            None => {
+                let default = defaults.get(plan.unwrap_or_default()).cloned();
+                Bucket::without_row(chain, &item.key, plan, default, &self.succession, self.now)
+            }
         };
-        let led = Led::new(bucket, Arc::clone(chain), terms);
+        let led = Led::new(bucket, Arc::clone(chain), terms, assigned);
         Some(Ok(self.buckets.insert_full(Bytes::copy_from_slice(&self.row), led).0))
     }
 
@@ -91,8 +107,12 @@ impl LeaderBuckets {
         // After an error the check goes to the log, which reports it.
         let _ = rows.read(&mut |rows| {
             if let Some(chain) = read_chain(rows, name)? {
-                let default = read_default(rows, &chain, name)?;
-                self.policies.insert(name.to_owned(), LedPolicy { chain, default });
+                let mut defaults = BTreeMap::new();
+                for plan in chain.newest().spec.more.plans.keys().map(|plan| Some(plan.as_str())).chain([None]) {
+                    let default = read_default(rows, &chain, name, plan)?;
+                    defaults.extend(default.map(|bucket| (plan.unwrap_or_default().to_owned(), bucket)));
+                }
+                self.policies.insert(name.to_owned(), LedPolicy { chain, defaults });
             }
             Ok(())
         });

@@ -15,8 +15,8 @@ use onceward_core::{
     cluster::ShardId,
     faults::{self, Fault},
     limits::{
-        Allowance, CheckItem, CheckReply, Decision, HoldCommand, HoldId, HoldReply, ItemResult, Mode, OnUnavailable,
-        PeekQuery, Refusal, SettleCommand, bounds::HOLD_LEASE_US,
+        Allowance, CheckItem, CheckReply, Decision, HoldCommand, HoldId, HoldReply, ItemResult, Meter, Mode,
+        NoteRefusal, OnUnavailable, PeekQuery, Refusal, SettleCommand, bounds::HOLD_LEASE_US,
     },
     query::Query,
     seams::Entropy,
@@ -183,8 +183,11 @@ impl Run {
             if faults::active(Fault::AbortTwice) && self.awaiting.is_none() && self.request.mode != Mode::Peek {
                 verdict = Verdict::Allowed;
             }
-            if verdict == Verdict::Allowed && self.request.mode != Mode::Peek {
-                verdict = self.take(parts).await?;
+            match verdict {
+                _ if self.request.mode == Mode::Peek => {}
+                Verdict::Allowed => verdict = self.take(parts).await?,
+                Verdict::Denied => self.note_refusal(parts).await,
+                Verdict::AwaitsHolds => {}
             }
             match verdict {
                 Verdict::Allowed => return Ok(self.answer()),
@@ -235,6 +238,15 @@ impl Run {
             verdict = verdict.max(of_part);
         }
         Ok(verdict)
+    }
+
+    /// Has the first refusal of a quota told, which a read can't do. If that fails, the next refusal tries again.
+    async fn note_refusal(&self, parts: &[Part]) {
+        let owes =
+            |&place: &usize| self.results[place].iter().flat_map(|result| &result.usage).any(|it| it.owes_notice);
+        let owing = parts.iter().filter(|part| part.places.iter().any(owes));
+        let note = |part: &Part| NoteRefusal { items: part.items.clone() };
+        join_all(owing.map(|part| self.limits.router.submit(part.shard, note(part), self.deadline()))).await;
     }
 
     /// Takes from all parts, or from none. All but the last are held first; the last one decides.
@@ -314,9 +326,13 @@ impl Run {
         let mut denied = false;
         for ((place, item), policy) in part.places.iter().zip(&part.items).zip(&known) {
             // Exempt and blocked keys are decided by the policy alone, so the shard isn't needed.
-            let Allowance::Limit(terms) = policy.spec.resolve(&item.key) else { continue };
+            let Allowance::Limit(terms) = policy.spec.guess(item) else { continue };
             let (cost, burst) = (cost_on_bucket(&part.items, item), terms.burst());
-            if cost > burst {
+            if policy.spec.more.meter == Meter::Slots && item.more.lease_us.is_none() && self.request.mode != Mode::Peek
+            {
+                return Err(CheckError::Refused(Refusal::NeedsLease { policy: item.policy.clone() }));
+            }
+            if cost > burst && policy.spec.more.plans.is_empty() {
                 let (policy, key) = (item.policy.clone(), item.key.clone());
                 return Err(CheckError::Refused(Refusal::CostExceedsBurst { policy, key, cost, burst }));
             }

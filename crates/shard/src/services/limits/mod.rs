@@ -4,7 +4,9 @@
 //! [`held`] in the memory of their leaders. What those ways don't decide is [`logged`], and if a shard doesn't answer there, the
 //! policy's `on_unavailable` decides.
 
+pub(crate) mod date;
 mod held;
+mod leases;
 mod logged;
 mod placing;
 
@@ -16,9 +18,13 @@ use std::{
     time::Duration,
 };
 
+use futures::future::join_all;
 use onceward_core::{
     cluster::ShardId,
-    limits::{AheadCommand, Allowance, CheckItem, Decision, Escrow, Mode, Policy, Refusal, bounds::TIMEOUT_MS_MAX},
+    limits::{
+        AheadCommand, Allowance, CheckItem, Decision, Escrow, Mode, Policy, Refusal,
+        bounds::{CHECKS_MAX, TIMEOUT_MS_MAX},
+    },
     operation::Operation,
 };
 use tokio::time::Instant;
@@ -42,6 +48,9 @@ use crate::{
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A check waits this long for policies that this node doesn't know yet.
 const PATIENCE_MAX: Duration = Duration::from_secs(60);
+
+/// A request tells shards the date this often at most. Each of its items may have another zone.
+const DATES_MAX: usize = CHECKS_MAX + 1;
 
 /// A validated check of 1–16 items.
 #[derive(Debug, Clone, Copy)]
@@ -101,6 +110,7 @@ impl Limits {
     pub(crate) async fn check(self: &Arc<Self>, request: CheckRequest<'_>) -> Result<CheckAnswer, CheckError> {
         let CheckRequest { mode, items, request_id, deadline } = request;
         let mut placing = Placing::new(&self.router, self.policies.load());
+        let mut dates = 0..DATES_MAX;
         loop {
             let said = match placing.only_shard(items).filter(|_| mode != Mode::Peek) {
                 Some(shard) => {
@@ -116,6 +126,13 @@ impl Limits {
             };
             match answer {
                 Err(CheckError::Refused(Refusal::Misplaced { policy })) if placing.correct(&policy) => {}
+                Err(CheckError::Refused(Refusal::NoDate { time_zone })) => {
+                    let parts = placing.parts(items);
+                    let set = parts.iter().map(|part| date::set(&self.router, part.shard, &time_zone, deadline));
+                    if dates.next().is_none() || !Box::pin(join_all(set)).await.contains(&true) {
+                        return Err(CheckError::Refused(Refusal::NoDate { time_zone }));
+                    }
+                }
                 answer => return answer,
             }
         }
@@ -172,8 +189,11 @@ impl Limits {
     /// Returns whether it is worth asking for holds in memory.
     fn may_hold_ahead(&self, request: CheckRequest<'_>, policies: &Known) -> bool {
         let has_advance = |item: &CheckItem| {
-            policies.get(&item.policy).is_none_or(|policy| match policy.spec.resolve(&item.key) {
-                Allowance::Limit(terms) => policy.spec.escrow == Escrow::Auto && item.cost <= terms.advance(),
+            policies.get(&item.policy).is_none_or(|policy| match policy.spec.guess(item) {
+                Allowance::Limit(terms) => {
+                    let may_fit = item.cost <= terms.advance() || !policy.spec.more.plans.is_empty();
+                    policy.spec.escrow == Escrow::Auto && may_fit
+                }
                 Allowance::Exempt | Allowance::Deny => true,
             })
         };

@@ -1,0 +1,333 @@
+//! Assigns plans and anchors to keys, one at a time or in batches, and lists them.
+
+use std::collections::BTreeMap;
+
+use axum::{
+    Json,
+    extract::{Query, State},
+};
+use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
+use futures::future::{join_all, try_join_all};
+use onceward_core::{
+    cluster::ShardId,
+    command::Reply,
+    limits::{
+        Anchor, AssignCommand, Assignment, AssignmentChange, AssignmentsQuery, Change, Meter, Policy, WhichAssignments,
+        bounds::ASSIGNMENTS_MAX,
+    },
+    query,
+};
+use onceward_http::{
+    call::{Deadline, JsonBody, PathSegments},
+    json::{Elements, Field, FromJson, Object, Validator, object, read_object, shown},
+    openapi::{NoQuorum, NotApplied, SafeToRepeat},
+    problem::Problem,
+};
+use onceward_shard::{ServiceError, zones};
+use serde::Serialize;
+use tokio::time::Instant;
+use utoipa::ToSchema;
+
+use super::expect_format_3;
+use crate::{App, instant, policies};
+
+const PAGE_DEFAULT: usize = 100;
+
+/// A field that is left out stays as it is, and `null` removes it.
+#[derive(ToSchema)]
+#[schema(as = AssignmentRequest)]
+pub struct AssignBody {
+    /// One of the policy's plans.
+    #[schema(value_type = Option<String>, required = false)]
+    plan: Field<String>,
+    /// Only for a calendar: the key's periods begin on this day, at this time. Like `2026-01-31T00:00:00Z`, or `2026-01-31` for
+    /// midnight in the policy's time zone.
+    #[schema(value_type = Option<String>, required = false)]
+    anchor: Field<String>,
+    /// In an import, it names the key. With a key in the path, it must be that one.
+    #[schema(value_type = String, required = false)]
+    key: Field<String>,
+}
+
+#[derive(ToSchema)]
+#[schema(as = AssignmentImport)]
+pub struct ImportBody {
+    #[schema(value_type = Vec<AssignBody>, min_items = 1, max_items = 1000)]
+    assignments: Field<Elements<Object<AssignBody>, ASSIGNMENTS_MAX>>,
+}
+
+object!(AssignBody { plan, anchor, key });
+object!(ImportBody { assignments });
+
+#[derive(Debug, Clone, Serialize, ToSchema)]
+#[schema(as = Assignment)]
+pub struct AssignmentBody {
+    pub key: String,
+    /// If the policy no longer has this plan, the default counts.
+    pub plan: Option<String>,
+    #[schema(value_type = Option<String>, format = DateTime)]
+    pub anchor: Option<instant::Instant>,
+}
+
+#[derive(Serialize, ToSchema)]
+#[schema(as = AssignmentsStored)]
+pub struct StoredBody {
+    /// The number of keys in the request.
+    assigned: usize,
+}
+
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = Assignments)]
+pub struct PageBody {
+    pub data: Vec<AssignmentBody>,
+    /// Pass it as `iterator` to get the next page. Null at the end of the list.
+    pub iterator: Option<String>,
+    pub done: bool,
+}
+
+/// Says which plans the policy has, if this is none of them.
+pub(super) fn expect_plan(policy: &Policy, plan: &str) -> Result<(), String> {
+    let plans: Vec<&str> = policy.spec.more.plans.keys().map(String::as_str).collect();
+    if plans.contains(&plan) {
+        return Ok(());
+    }
+    let has = if plans.is_empty() { "none".to_owned() } else { plans.join(", ") };
+    Err(format!("the policy {:?} has no plan {:?}; it has {has}", policy.name.as_str(), shown(plan)))
+}
+
+fn read_anchor(policy: &Policy, text: &str) -> Result<Anchor, String> {
+    let Meter::Quota(calendar) = &policy.spec.more.meter else {
+        return Err("is only for a policy with the algorithm calendar".to_owned());
+    };
+    let allowed = "an instant like \"2026-01-31T00:00:00Z\" or a date like \"2026-01-31\", from 1970 to 8999";
+    zones::anchor(text.trim(), &calendar.time_zone).ok_or_else(|| format!("must be {allowed}, not {:?}", shown(text)))
+}
+
+/// Reads one assignment. `at` is its path: empty, or ending in a dot.
+fn change(validator: &mut Validator, policy: &Policy, body: AssignBody, at: &str) -> Option<AssignmentChange> {
+    fn field<T>(
+        validator: &mut Validator,
+        given: Field<String>,
+        path: String,
+        read: impl FnOnce(String) -> Result<T, String>,
+    ) -> Change<T> {
+        let is_absent = matches!(given, Field::Absent);
+        match validator.nullable(given, || path.clone(), "a string or null").map(read) {
+            None if is_absent => return Change::Keep,
+            Some(Ok(value)) => return Change::Set(value),
+            Some(Err(why)) => validator.refuse(path, why),
+            None => {}
+        }
+        Change::Remove
+    }
+    let plan = field(validator, body.plan, format!("{at}plan"), |plan| expect_plan(policy, &plan).map(|()| plan));
+    let anchor = field(validator, body.anchor, format!("{at}anchor"), |text| read_anchor(policy, &text));
+    if plan == Change::Keep && anchor == Change::Keep {
+        validator.refuse(format!("{at}plan"), "is missing; give a plan or an anchor, or null to remove one");
+    }
+    Some(AssignmentChange { key: super::key(validator, body.key, || format!("{at}key"))?, plan, anchor })
+}
+
+/// Gives a key a plan, or an anchor for its periods.
+///
+/// Each check that begins after the answer uses them. What the key has used stays used. The assignment lasts until it is removed,
+/// or until the policy is deleted.
+#[utoipa::path(
+    put, path = "/v1/limits/{policy}/{key}", tag = "limits", request_body = AssignBody,
+    params(("policy" = String, Path), ("key" = String, Path, description = "percent-encoded")),
+    responses(
+        (status = 200, description = "stored", body = StoredBody),
+        (status = 400, description = "invalid_request"),
+        (status = 404, description = "not_found: no such policy"),
+        NotApplied,
+        SafeToRepeat,
+    )
+)]
+pub async fn assign(
+    State(app): State<App>,
+    Deadline(deadline): Deadline,
+    PathSegments((policy, key)): PathSegments<(String, String)>,
+    JsonBody(body): JsonBody,
+) -> Result<Json<StoredBody>, Problem> {
+    put(&app, &policy, key, &body, deadline).await.map(Json)
+}
+
+/// Works like [`assign`].
+pub async fn put(app: &App, policy: &str, key: String, body: &[u8], deadline: Instant) -> Result<StoredBody, Problem> {
+    let mut validator = Validator::default();
+    let mut body: AssignBody = read_object(body, &mut validator)?;
+    let named = std::mem::replace(&mut body.key, Field::Given(key.clone()));
+    if validator.optional(named, || "key".to_owned(), "a string").is_some_and(|named| named != key) {
+        validator.refuse("key", "must be the key in the path, or left out");
+    }
+    let policy = policies::stored(app, policy, deadline).await?;
+    let change = change(&mut validator, &policy, body, "");
+    store(app, &policy, vec![validator.finish(change)?], deadline).await
+}
+
+/// Assigns up to 1000 keys.
+///
+/// If one assignment is not valid, none is stored. After a 504 some may be, and the call is safe to repeat.
+#[utoipa::path(
+    post, path = "/v1/policies/{policy}/assignments", tag = "policies", request_body = ImportBody,
+    params(("policy" = String, Path)),
+    responses(
+        (status = 200, description = "stored", body = StoredBody),
+        (status = 400, description = "invalid_request"),
+        (status = 404, description = "not_found: no such policy"),
+        NotApplied,
+        SafeToRepeat,
+    )
+)]
+pub async fn import_assignments(
+    State(app): State<App>,
+    Deadline(deadline): Deadline,
+    PathSegments(policy): PathSegments<String>,
+    JsonBody(body): JsonBody,
+) -> Result<Json<StoredBody>, Problem> {
+    const _: () = assert!(ASSIGNMENTS_MAX == 1_000);
+    const ALLOWED: &str = "a list of 1 to 1000 assignments";
+    let mut validator = Validator::default();
+    let body: ImportBody = read_object(&body, &mut validator)?;
+    let policy = policies::stored(&app, &policy, deadline).await?;
+    let given = validator.required(body.assignments, || "assignments".to_owned(), ALLOWED);
+    if let Some(count) = given.as_ref().map(|given| given.count).filter(|count| !(1..=ASSIGNMENTS_MAX).contains(count))
+    {
+        validator.refuse("assignments", format!("must be {ALLOWED}, not of {count}"));
+    }
+    let mut changes = BTreeMap::new();
+    for (at, body) in given.and_then(Elements::all).into_iter().flatten().enumerate() {
+        let at = format!("assignments[{at}]");
+        let Some(body) = validator.required(body, || at.clone(), Object::<AssignBody>::WHAT) else { continue };
+        let body = validator.object(body, format_args!("{at}."));
+        let Some(change) = change(&mut validator, &policy, body, &format!("{at}.")) else { continue };
+        if changes.insert(change.key.clone(), change).is_some() {
+            validator.refuse(format!("{at}.key"), "occurs more than once");
+        }
+    }
+    let changes = validator.finish(Some(changes.into_values().collect()))?;
+    store(&app, &policy, changes, deadline).await.map(Json)
+}
+
+/// The number of data shards. A node that has told a policy serves, so it knows them.
+fn data_shards(app: &App) -> u16 {
+    (app.service.shards().len() as u16).max(2) - 1
+}
+
+async fn store(
+    app: &App,
+    policy: &Policy,
+    all: Vec<AssignmentChange>,
+    deadline: Instant,
+) -> Result<StoredBody, Problem> {
+    expect_format_3(app, "an assignment")?;
+    let (assigned, data_shards, name) = (all.len(), data_shards(app), policy.name.as_str());
+    let mut parts: BTreeMap<ShardId, Vec<AssignmentChange>> = BTreeMap::new();
+    for change in all {
+        parts.entry(policy.placement.shard(name, &change.key, data_shards)).or_default().push(change);
+    }
+    let replies = join_all(parts.into_iter().map(|(shard, changes)| {
+        let command = AssignCommand { policy: name.to_owned(), created_revision: policy.created_revision, changes };
+        app.service.submit(shard, command.into(), deadline)
+    }))
+    .await;
+    let is_stored = |reply: &Result<Reply, ServiceError>| matches!(reply, Ok(Reply::Assign(None)));
+    if replies.iter().all(is_stored) {
+        return Ok(StoredBody { assigned });
+    }
+    let has_effect = replies.iter().any(|reply| is_stored(reply) || *reply == Err(ServiceError::Unknown));
+    Err(match replies.into_iter().find_map(Result::err) {
+        _ if has_effect => ServiceError::Unknown.into(),
+        Some(error) => error.into(),
+        None => Problem::unavailable("not applied: a shard has not got the newest revision of the policy yet"),
+    })
+}
+
+async fn read(
+    app: &App,
+    shard: ShardId,
+    policy: &Policy,
+    which: WhichAssignments,
+    deadline: Instant,
+) -> Result<Vec<AssignmentBody>, Problem> {
+    let query = query::Query::Assignments(AssignmentsQuery { policy: policy.name.to_string(), which });
+    let answer = app.service.query(shard, query, deadline).await?;
+    let found: Vec<(String, Assignment)> = answer.try_into().map_err(|_| ServiceError::Unknown)?;
+    let anchor = |anchor: Anchor| instant::Instant::of_wall_ms(anchor.wall_ms);
+    Ok(found
+        .into_iter()
+        .map(|(key, it)| AssignmentBody { key, plan: it.plan, anchor: it.anchor.map(anchor) })
+        .collect())
+}
+
+pub(super) async fn of_key(
+    app: &App,
+    policy: &Policy,
+    key: &str,
+    deadline: Instant,
+) -> Result<Option<AssignmentBody>, Problem> {
+    let shard = policy.placement.shard(policy.name.as_str(), key, data_shards(app));
+    Ok(read(app, shard, policy, WhichAssignments::Key(key.to_owned()), deadline).await?.pop())
+}
+
+/// Lists the assignments of a policy, in the order of their keys' bytes.
+#[utoipa::path(
+    get, path = "/v1/policies/{policy}/assignments", tag = "policies",
+    params(
+        ("policy" = String, Path),
+        ("limit" = Option<u32>, Query, minimum = 1, maximum = 1000, description = "default: 100"),
+        ("iterator" = Option<String>, Query, description = "from the page before"),
+    ),
+    responses(
+        (status = 200, description = "a page", body = PageBody),
+        (status = 400, description = "invalid_request"),
+        (status = 404, description = "not_found: no such policy"),
+        NoQuorum,
+    )
+)]
+pub async fn list_assignments(
+    State(app): State<App>,
+    Deadline(deadline): Deadline,
+    PathSegments(policy): PathSegments<String>,
+    Query(parameters): Query<Vec<(String, String)>>,
+) -> Result<Json<PageBody>, Problem> {
+    let (mut validator, mut limit, mut after) = (Validator::default(), None, None);
+    for (name, value) in parameters {
+        let fault = match name.as_str() {
+            "limit" if limit.is_none() => {
+                limit = value.parse().ok().filter(|limit| (1..=ASSIGNMENTS_MAX).contains(limit));
+                limit.is_none().then_some("must be a whole number from 1 to 1000")
+            }
+            "iterator" if after.is_none() => {
+                after = URL_SAFE_NO_PAD.decode(value).ok().and_then(|key| String::from_utf8(key).ok());
+                after.is_none().then_some("must be the iterator of an earlier page of this list")
+            }
+            _ => Some("is unknown or repeated; expected one of: limit, iterator"),
+        };
+        if let Some(fault) = fault {
+            validator.refuse(shown(&name), fault);
+        }
+    }
+    validator.finish(Some(()))?;
+    let policy = policies::stored(&app, &policy, deadline).await?;
+    page(&app, &policy, after, limit.unwrap_or(PAGE_DEFAULT), deadline).await.map(Json)
+}
+
+/// Returns at most `limit` assignments behind the key `after`.
+pub async fn page(
+    app: &App,
+    policy: &Policy,
+    after: Option<String>,
+    limit: usize,
+    deadline: Instant,
+) -> Result<PageBody, Problem> {
+    expect_format_3(app, "an assignment")?;
+    let which = WhichAssignments::Page { after, limit: limit as u32 + 1 };
+    let shards = (1..=data_shards(app)).map(|shard| read(app, ShardId(shard), policy, which.clone(), deadline));
+    let mut data: Vec<AssignmentBody> = try_join_all(shards).await?.into_iter().flatten().collect();
+    data.sort_unstable_by(|one, other| one.key.cmp(&other.key));
+    let done = data.len() <= limit;
+    data.truncate(limit);
+    let iterator = data.last().filter(|_| !done).map(|last| URL_SAFE_NO_PAD.encode(&last.key));
+    Ok(PageBody { data, iterator, done })
+}

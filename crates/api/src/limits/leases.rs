@@ -1,0 +1,184 @@
+//! `POST /v1/limits/extend` and `POST /v1/limits/settle`: what becomes of the reservations and slots of a check with `lease_ms`.
+
+use axum::{
+    Json,
+    extract::State,
+    response::{IntoResponse, Response},
+};
+use onceward_core::limits::{LeaseAction, LeaseCommand, LeaseItem, LeaseOutcome, bounds::CHECKS_MAX};
+use onceward_http::{
+    auth::Caller,
+    call::{Deadline, JsonBody},
+    json::{Elements, Field, FromJson, Object, Validator, object, read_object},
+    openapi::{NotApplied, SafeToRepeat},
+    problem::{Code, Problem},
+};
+use onceward_shard::ServiceError;
+use tokio::time::Instant;
+use utoipa::ToSchema;
+
+use super::{
+    check::CheckAnswerBody, checks, cost, expect_format_3, key, lease_us, policy_or_rate, request_id,
+    result::CheckResultBody,
+};
+use crate::App;
+
+#[derive(ToSchema)]
+#[schema(as = LeaseExtension)]
+pub struct ExtendBody {
+    #[schema(value_type = String, min_length = 1, max_length = 64)]
+    request_id: Field<String>,
+    /// The leases last for at least this long from now.
+    #[schema(value_type = u64, minimum = 100, maximum = 86_400_000)]
+    lease_ms: Field<u64>,
+    #[schema(value_type = Vec<LeaseBody>, min_items = 1, max_items = 16)]
+    checks: Field<LeasesIn>,
+}
+
+#[derive(ToSchema)]
+#[schema(as = LeaseSettlement)]
+pub struct SettleBody {
+    #[schema(value_type = String, min_length = 1, max_length = 64)]
+    request_id: Field<String>,
+    #[schema(value_type = Vec<LeaseBody>, min_items = 1, max_items = 16)]
+    checks: Field<LeasesIn>,
+}
+
+#[derive(ToSchema)]
+#[schema(as = Lease)]
+pub struct LeaseBody {
+    /// The policy of the check. Give either this or `rate`.
+    #[schema(value_type = String, required = false)]
+    policy: Field<String>,
+    #[schema(value_type = String, required = false)]
+    rate: Field<String>,
+    #[schema(value_type = String)]
+    key: Field<String>,
+    /// Only for a settlement: what the call has really cost. Default: the estimate. A slot is freed whatever it is.
+    #[schema(value_type = u64, maximum = 1_000_000_000_000_u64, required = false)]
+    cost: Field<u64>,
+}
+
+type LeasesIn = Elements<Object<LeaseBody>, CHECKS_MAX>;
+
+object!(ExtendBody { request_id, lease_ms, checks });
+object!(SettleBody { request_id, checks });
+object!(LeaseBody { policy, rate, key, cost });
+
+/// Reads the items of a settlement, or of an `extension`.
+fn items(validator: &mut Validator, field: Field<LeasesIn>, extension: Option<LeaseAction>) -> Option<Vec<LeaseItem>> {
+    let mut items: Vec<LeaseItem> = Vec::new();
+    for (at, lease) in checks(validator, field)?.into_iter().enumerate() {
+        let path = |name: &str| format!("checks[{at}].{name}");
+        let Some(lease) = validator.required(lease, || format!("checks[{at}]"), Object::<LeaseBody>::WHAT) else {
+            continue;
+        };
+        let lease = validator.object(lease, format_args!("checks[{at}]."));
+        let policy = policy_or_rate(validator, lease.policy, lease.rate, path);
+        let key = key(validator, lease.key, || path("key"));
+        let cost = match lease.cost {
+            Field::Absent => None,
+            given => cost(validator, given, || path("cost"), 0, "a whole number from 0 to 1000000000000"),
+        };
+        if cost.is_some() && extension.is_some() {
+            validator.refuse(path("cost"), "is only for a settlement: an extension keeps the estimate");
+        }
+        let Some((policy, key)) = policy.zip(key) else { continue };
+        if items.iter().any(|other| other.policy == policy && other.key == key) {
+            validator
+                .refuse(format!("checks[{at}]"), "repeats a policy and key, which have one lease for all their costs");
+        }
+        items.push(LeaseItem { policy, key, action: extension.unwrap_or(LeaseAction::Settle { cost }) });
+    }
+    Some(items)
+}
+
+/// Renews reservations and slots.
+///
+/// Each item takes effect by itself, also if another one makes the call fail. A lease that has expired is never revived.
+#[utoipa::path(
+    post, path = "/v1/limits/extend", tag = "limits", request_body = ExtendBody,
+    responses(
+        (status = 200, description = "all leases are extended", body = CheckAnswerBody),
+        (status = 400, description = "invalid_request"),
+        (status = 404, description = "not_found: no such policy, or no lease under this request_id"),
+        (status = 409, description = "conflict: a lease has expired, or was settled"),
+        NotApplied,
+        SafeToRepeat,
+    )
+)]
+pub async fn extend_leases(
+    State(app): State<App>,
+    caller: Caller,
+    Deadline(deadline): Deadline,
+    JsonBody(body): JsonBody,
+) -> Result<Response, Problem> {
+    let mut validator = Validator::default();
+    let body: ExtendBody = read_object(&body, &mut validator)?;
+    let request_id = request_id(&mut validator, body.request_id);
+    let action = LeaseAction::Extend { lease_us: lease_us(&mut validator, body.lease_ms).unwrap_or_default() };
+    let items = items(&mut validator, body.checks, Some(action));
+    let (request_id, items) = validator.finish(request_id.zip(items))?;
+    submit(&app, &caller, LeaseCommand { request_id, items }, deadline).await
+}
+
+/// Puts the real costs in the place of their estimates, and frees slots.
+///
+/// What a call has cost beyond its estimate is taken even if it doesn't fit, and is a debt then. Each item takes effect by itself,
+/// also if another one makes the call fail. For 60 s, a repeated settlement gets the same answer. A lease that has expired can be
+/// settled for an hour.
+#[utoipa::path(
+    post, path = "/v1/limits/settle", tag = "limits", request_body = SettleBody,
+    responses(
+        (status = 200, description = "all leases are settled", body = CheckAnswerBody),
+        (status = 400, description = "invalid_request"),
+        (status = 404, description = "not_found: no such policy, or no lease under this request_id"),
+        (status = 422, description = "fingerprint_mismatch: a lease was settled at another cost"),
+        NotApplied,
+        SafeToRepeat,
+    )
+)]
+pub async fn settle_leases(
+    State(app): State<App>,
+    caller: Caller,
+    Deadline(deadline): Deadline,
+    JsonBody(body): JsonBody,
+) -> Result<Response, Problem> {
+    let mut validator = Validator::default();
+    let body: SettleBody = read_object(&body, &mut validator)?;
+    let request_id = request_id(&mut validator, body.request_id);
+    let items = items(&mut validator, body.checks, None);
+    let (request_id, items) = validator.finish(request_id.zip(items))?;
+    submit(&app, &caller, LeaseCommand { request_id, items }, deadline).await
+}
+
+async fn submit(app: &App, caller: &Caller, command: LeaseCommand, deadline: Instant) -> Result<Response, Problem> {
+    command.items.iter().try_for_each(|item| caller.check_bucket(&item.policy, &item.key))?;
+    expect_format_3(app, "a lease")?;
+    let outcomes = app.service.lease(command.clone(), deadline).await?;
+    let mut results = Vec::with_capacity(outcomes.len());
+    for (LeaseItem { policy, key, .. }, outcome) in command.items.iter().zip(&outcomes) {
+        let on = || format!("policy {policy:?} and key {key:?}");
+        results.push(match outcome {
+            LeaseOutcome::Done(result) => Ok(CheckResultBody::new(policy, key, result, None)),
+            LeaseOutcome::NoLease => Err(Problem::not_found(format!(
+                "this request_id has no lease on {}: no check with lease_ms was admitted under it, or it is forgotten",
+                on()
+            ))),
+            LeaseOutcome::Ended => Err(Problem::new(
+                Code::Conflict,
+                format!("the lease on {} has ended, and can't be extended: settle it, and make a new check", on()),
+            )),
+            LeaseOutcome::SettledAt(cost) => Err(Problem::new(
+                Code::FingerprintMismatch,
+                format!("the lease on {} was settled at a cost of {cost}, and a repetition must have that cost", on()),
+            )),
+            // Other items may have taken effect, so 503 would not be true.
+            LeaseOutcome::Refused(refusal) => Err(match Problem::from(refusal.clone()) {
+                problem if problem.code == Code::Unavailable && outcomes.len() > 1 => ServiceError::Unknown.into(),
+                problem => problem,
+            }),
+        }?);
+    }
+    Ok(Json(CheckAnswerBody { allowed: true, results }).into_response())
+}

@@ -1,0 +1,92 @@
+//! The result of one policy and key, as checks, extensions and settlements answer it.
+
+use onceward_core::limits::{ItemResult, Metered, Period};
+use onceward_shard::Degraded;
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use crate::{bounds::INTEGER_MAX, instant::Instant};
+
+/// The fields from `plan` on are left out for a rate that has no plan, no reservation and no debt.
+#[derive(Serialize, ToSchema)]
+#[schema(as = CheckResult)]
+pub struct CheckResultBody<'a> {
+    policy: &'a str,
+    key: &'a str,
+    allowed: bool,
+    limit: u64,
+    /// Whole tokens that are left after this answer, never more than `limit`. A denied check takes none.
+    remaining: u64,
+    /// After this time the cost is admitted, if nobody else takes tokens. Null if it never is (a `deny` override). If slots or the
+    /// reservations of a quota are in the way, it is at most 1000, and only a time to try again.
+    retry_after_ms: Option<u64>,
+    /// After this time the bucket is full again, or the quota is renewed.
+    reset_after_ms: u64,
+    /// How the request was decided although the shard was unavailable: `local`, `allowed` or `denied`. Null if the
+    /// shard decided.
+    degraded: Option<&'static str>,
+    /// The plan that it was counted under. It is left out for the default.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    plan: Option<&'a str>,
+    /// What is spent and still counts, or the slots in use.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    used: Option<u64>,
+    /// The estimates of calls that are not settled yet.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reserved: Option<u64>,
+    /// What has to be paid off before the next admission.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    debt: Option<u64>,
+    /// Only a quota has it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    period: Option<PeriodBody>,
+    /// Only a denied result has it: `reservations` if the cost would fit once they came back, and otherwise `usage`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    denied_by: Option<&'static str>,
+}
+
+/// The present period of a quota.
+#[derive(Debug, Clone, Copy, Serialize, ToSchema)]
+#[schema(as = Period)]
+pub struct PeriodBody {
+    #[schema(value_type = String, format = DateTime)]
+    pub start: Instant,
+    /// The next period begins then.
+    #[schema(value_type = String, format = DateTime)]
+    pub end: Instant,
+}
+
+impl PeriodBody {
+    pub(super) fn of(metered: Metered) -> Option<PeriodBody> {
+        let Metered::Quota(Period { start_ms, end_ms, .. }) = metered else { return None };
+        Some(PeriodBody { start: Instant::of_wall_ms(start_ms), end: Instant::of_wall_ms(end_ms) })
+    }
+}
+
+impl<'a> CheckResultBody<'a> {
+    pub(super) fn new(policy: &'a str, key: &'a str, result: &'a ItemResult, degraded: Option<Degraded>) -> Self {
+        let usage = result.usage.as_deref();
+        let denied = usage.filter(|_| !result.allowed && result.retry_after_us.is_some());
+        CheckResultBody {
+            policy,
+            key,
+            allowed: result.allowed,
+            limit: result.limit,
+            remaining: result.remaining,
+            retry_after_ms: result.retry_after_us.map(to_ms),
+            reset_after_ms: to_ms(result.reset_after_us),
+            degraded: degraded.map(Degraded::as_str),
+            plan: usage.and_then(|usage| usage.plan.as_deref()),
+            used: usage.map(|usage| usage.used.min(INTEGER_MAX)),
+            reserved: usage.map(|usage| usage.reserved.min(INTEGER_MAX)),
+            debt: usage.map(|usage| usage.debt.min(INTEGER_MAX)),
+            period: usage.and_then(|usage| PeriodBody::of(usage.metered)),
+            denied_by: denied.map(|usage| if usage.is_denied_by_reservations { "reservations" } else { "usage" }),
+        }
+    }
+}
+
+/// Rounds up, so that a client that waits this long is admitted.
+pub(super) fn to_ms(us: u64) -> u64 {
+    us.div_ceil(1_000).min(INTEGER_MAX)
+}

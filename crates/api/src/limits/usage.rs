@@ -1,0 +1,146 @@
+//! `GET /v1/limits/{policy}/{key}`: what a key has used of its limit.
+
+use axum::{
+    Json,
+    extract::{Query, State},
+};
+use onceward_core::limits::{CheckItem, Mode, PlanChoice, Policy, ResetCommand, Usage};
+use onceward_http::{
+    auth::Caller,
+    call::{Deadline, PathSegments},
+    json::{Field, Validator, shown},
+    openapi::NoQuorum,
+    problem::Problem,
+};
+use onceward_shard::{CheckError, CheckRequest};
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use super::{
+    assignments::{self, AssignmentBody},
+    reset,
+    result::{PeriodBody, to_ms},
+};
+use crate::{App, bounds::INTEGER_MAX, policies};
+
+/// A read is repeated this often if its shard is silent.
+const TRIES_MAX: u32 = 8;
+
+#[derive(Debug, Clone, Serialize, ToSchema)]
+#[schema(as = Usage)]
+pub struct UsageBody {
+    pub policy: String,
+    pub key: String,
+    /// `token_bucket`, `sliding_window`, `calendar` or `concurrency`.
+    pub algorithm: &'static str,
+    /// The assigned plan, or else the one that checks have named lately. Null for the default.
+    pub plan: Option<String>,
+    /// The key is never counted.
+    pub exempt: bool,
+    /// 0 if the key is denied.
+    pub limit: u64,
+    /// What is spent and still counts, or the slots in use.
+    pub used: u64,
+    pub remaining: u64,
+    /// The estimates of calls that are not settled yet.
+    pub reserved: u64,
+    /// What has to be paid off before the next admission.
+    pub debt: u64,
+    /// After this time the bucket is full again, or the quota is renewed.
+    pub reset_after_ms: u64,
+    /// Only a quota has one.
+    pub period: Option<PeriodBody>,
+    /// Null if the key has none.
+    pub assignment: Option<AssignmentBody>,
+}
+
+/// Tells what a key has used of its limit.
+///
+/// It takes nothing.
+#[utoipa::path(
+    get, path = "/v1/limits/{policy}/{key}", tag = "limits",
+    params(
+        ("policy" = String, Path),
+        ("key" = String, Path, description = "percent-encoded"),
+        ("plan" = Option<String>, Query, description = "tells the usage under this plan, as a check that names it would find it"),
+    ),
+    responses(
+        (status = 200, description = "the usage", body = UsageBody),
+        (status = 400, description = "invalid_request"),
+        (status = 404, description = "not_found: no such policy or plan"),
+        NoQuorum,
+    )
+)]
+pub async fn get_usage(
+    State(app): State<App>,
+    caller: Caller,
+    Deadline(deadline): Deadline,
+    PathSegments((policy, key)): PathSegments<(String, String)>,
+    Query(parameters): Query<Vec<(String, String)>>,
+) -> Result<Json<UsageBody>, Problem> {
+    let ResetCommand { policy, key } = reset::command(policy, key)?;
+    let (mut validator, mut plan) = (Validator::default(), None);
+    for (name, value) in parameters {
+        match name.as_str() {
+            "plan" if plan.is_none() => plan = super::plan(&mut validator, Field::Given(value), || name.clone()),
+            _ => validator.refuse(shown(&name), "is unknown or repeated; expected: plan"),
+        }
+    }
+    validator.finish(Some(()))?;
+    caller.check_bucket(&policy, &key)?;
+    let policy = match Policy::of_rate(&policy) {
+        Some(policy) => policy,
+        None => policies::stored(&app, &policy, deadline).await?,
+    };
+    usage(&app, &policy, &key, plan, deadline).await.map(Json)
+}
+
+/// Returns the usage of a valid key. It is exact, or an error.
+pub async fn usage(
+    app: &App,
+    policy: &Policy,
+    key: &str,
+    plan: Option<String>,
+    deadline: tokio::time::Instant,
+) -> Result<UsageBody, Problem> {
+    let mut item = CheckItem::new(policy.name.as_str(), key, 0);
+    let has_options = !policy.spec.more.is_default();
+    if let Some(plan) = plan {
+        assignments::expect_plan(policy, &plan).map_err(Problem::not_found)?;
+        item.more.plan = PlanChoice::Named(plan);
+    } else if has_options {
+        item.more.plan = PlanChoice::LastUsed;
+    }
+    let items = &[item];
+    // A check gives up on its shard after the policy's `timeout_ms`, and this has time for an election.
+    let mut tries = 0..TRIES_MAX;
+    let result = loop {
+        match app.service.check(CheckRequest { mode: Mode::Peek, items, request_id: None, deadline }).await {
+            Ok(mut answer) if answer.degraded == [None] => break answer.decision.results.remove(0),
+            Ok(_) | Err(CheckError::DeniedUnavailable(_)) if tries.next().is_some() => {}
+            Ok(_) | Err(CheckError::DeniedUnavailable(_)) => {
+                return Err(Problem::unavailable("the shard of this key is unavailable"));
+            }
+            Err(CheckError::Refused(refusal)) => return Err(refusal.into()),
+            Err(CheckError::Service(error)) => return Err(error.into()),
+        }
+    };
+    let assignment = if has_options { assignments::of_key(app, policy, key, deadline).await? } else { None };
+    let plain = || Usage { used: result.limit.saturating_sub(result.remaining), ..Usage::default() };
+    let usage = result.usage.as_deref().cloned().unwrap_or_else(plain);
+    Ok(UsageBody {
+        policy: policy.name.to_string(),
+        key: key.to_owned(),
+        algorithm: policy.spec.algorithm_name(),
+        plan: usage.plan,
+        exempt: result.exempt,
+        limit: result.limit,
+        used: usage.used.min(INTEGER_MAX),
+        remaining: result.remaining,
+        reserved: usage.reserved.min(INTEGER_MAX),
+        debt: usage.debt.min(INTEGER_MAX),
+        reset_after_ms: to_ms(result.reset_after_us),
+        period: PeriodBody::of(usage.metered),
+        assignment,
+    })
+}

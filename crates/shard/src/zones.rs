@@ -1,0 +1,82 @@
+//! Time zones. The program has its own copy of the IANA database, and doesn't read that of the machine.
+
+use jiff::{SignedDuration, Timestamp, civil::DateTime, tz::TimeZone};
+use onceward_core::limits::{Anchor, Zone, bounds::DATE_MS_MAX};
+
+/// A shard gets the offsets for this long before and after the date.
+const REACH: SignedDuration = SignedDuration::from_hours(400 * 24);
+
+/// Returns the name of a zone in its usual letter case, or `None` if there is no such zone.
+pub fn name(text: &str) -> Option<String> {
+    TimeZone::get(text).ok()?.iana_name().map(str::to_owned)
+}
+
+/// Reads an instant of RFC 3339, or a date with or without a time on the clocks of the zone. Fractions of a second are dropped.
+pub fn anchor(text: &str, zone: &str) -> Option<Anchor> {
+    let zone = TimeZone::get(zone).ok()?;
+    let (instant, local) = match text.parse::<Timestamp>() {
+        Ok(instant) => (instant, zone.to_datetime(instant)),
+        Err(_) => text.parse::<DateTime>().and_then(|local| Ok((zone.to_timestamp(local)?, local))).ok()?,
+    };
+    let wall_ms = u64::try_from(instant.as_second()).ok().map(|s| s * 1_000).filter(|ms| *ms <= DATE_MS_MAX)?;
+    Some(Anchor { wall_ms, local_s: TimeZone::UTC.to_timestamp(local).ok()?.as_second() })
+}
+
+/// Returns the offsets of a zone around this date.
+pub(crate) fn offsets(name: &str, wall_ms: u64) -> Option<Zone> {
+    let (zone, now) = (TimeZone::get(name).ok()?, Timestamp::from_millisecond(wall_ms.min(DATE_MS_MAX) as i64).ok()?);
+    let changes = zone.following(now - REACH).take_while(|change| change.timestamp() < now + REACH);
+    let changes = changes.map(|change| (change.timestamp().as_second(), change.offset().seconds())).collect();
+    Some(Zone { name: name.to_owned(), first_offset_s: zone.to_offset(now - REACH).seconds(), changes })
+}
+
+#[cfg(test)]
+mod tests {
+    use jiff::Span;
+    use onceward_core::limits::PeriodUnit;
+
+    use super::*;
+
+    #[test]
+    fn names_and_anchors_are_read_as_people_write_them() {
+        assert_eq!(name("europe/berlin").as_deref(), Some("Europe/Berlin"));
+        assert_eq!(name("utc").as_deref(), Some("UTC"));
+        for wrong in ["", "+01:00", "Berlin", "Etc/Unknown", "../etc/passwd"] {
+            assert_eq!(name(wrong), None, "{wrong}");
+        }
+        let midnight = anchor("2026-01-31", "Europe/Berlin");
+        assert_eq!(midnight, Some(Anchor { wall_ms: 1_769_814_000_000, local_s: 1_769_817_600 }));
+        for text in ["2026-01-30T23:00:00Z", "2026-01-31T00:00:00.250+01:00", "2026-01-31 00:00"] {
+            assert_eq!(anchor(text, "Europe/Berlin"), midnight, "{text}");
+        }
+        for wrong in ["", "31.1.2026", "2026-02-30", "1769814000", "1969-01-01", "9000-06-01"] {
+            assert_eq!(anchor(wrong, "UTC"), None, "{wrong}");
+        }
+    }
+
+    /// These zones change their clocks at midnight, by half an hour, or several times a year.
+    #[test]
+    fn the_periods_that_apply_computes_are_those_of_the_library() {
+        let zones =
+            ["UTC", "Europe/Berlin", "America/Santiago", "America/Havana", "Australia/Lord_Howe", "Africa/Casablanca"];
+        let anchors = ["2024-01-31", "2024-02-29T02:30", "2030-08-30T23:59:59"];
+        let units = [(PeriodUnit::Day, 1, 0), (PeriodUnit::Week, 7, 0), (PeriodUnit::Month, 0, 1)];
+        for (name, text, (unit, days, months)) in
+            zones.iter().flat_map(|name| anchors.iter().flat_map(move |text| units.map(|unit| (name, text, unit))))
+        {
+            let start_ms = |number: i64| {
+                let local = text.parse::<DateTime>().unwrap() + Span::new().days(days * number).months(months * number);
+                local.in_tz(name).unwrap().timestamp().as_millisecond() as u64
+            };
+            let mut now_ms = 1_767_225_600_000;
+            while now_ms < 1_840_000_000_000 {
+                let zone = offsets(name, now_ms).unwrap();
+                let period = unit.period(&zone, anchor(text, name), now_ms);
+                assert_eq!((period.start_ms, period.end_ms), (start_ms(period.number), start_ms(period.number + 1)));
+                assert!((period.start_ms..period.end_ms).contains(&now_ms), "{name} {text} {unit} {now_ms}");
+                assert_eq!(unit.period(&zone, anchor(text, name), period.end_ms - 1), period);
+                now_ms = period.end_ms;
+            }
+        }
+    }
+}
