@@ -1,5 +1,5 @@
 import type { Request, RequestHandler } from "express";
-import type { Attempt, IdempotencyOptions, LimitOptions, Onceward } from "./index.js";
+import type { Attempt, Cost, IdempotencyOptions, LimitOptions, Onceward } from "./index.js";
 
 /** Answers 429 to requests over a limit, and adds the `RateLimit` headers to all responses. */
 export function rateLimit(onceward: Onceward, limit: string | string[], options?: LimitOptions<Request>): RequestHandler;
@@ -9,3 +9,6 @@ export function idempotency(onceward: Onceward, options: IdempotencyOptions<Requ
 
 /** The attempt that holds the key of this request, if it has one. */
 export function attemptOf(request: Request): Attempt | undefined;
+
+/** The cost of a request that has passed a `rateLimit` with the option `reserve`. */
+export function costOf(request: Request): Cost;

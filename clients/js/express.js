@@ -1,6 +1,7 @@
 // Limits and idempotency keys as middleware for Express. express.d.ts describes the functions.
 
 import { Keeper } from "./src/middleware/idempotency.js";
+import { watch } from "./src/middleware/node-admission.js";
 import { begin } from "./src/middleware/node-request.js";
 import { hold, setHead } from "./src/middleware/node-response.js";
 import { Limiter } from "./src/middleware/rate-limit.js";
@@ -8,6 +9,7 @@ import { Reply } from "./src/middleware/replies.js";
 
 /** @import { Response } from "express" */
 
+export { costOf } from "./src/middleware/admission.js";
 export { attemptOf } from "./src/middleware/attempt.js";
 
 /** @type {typeof import("./express.js").rateLimit} */
@@ -16,7 +18,8 @@ export function rateLimit(onceward, limit, options) {
   return (request, response, next) => {
     const admitted = limiter.admit(request, request.ip).then((verdict) => {
       if (verdict instanceof Reply) return send(response, verdict);
-      for (const [name, value] of verdict) response.setHeader(name, value);
+      if (!watch(request, response, verdict)) return;
+      for (const [name, value] of verdict.headers) response.setHeader(name, value);
       next();
     });
     // Express 4 ignores the promise of a middleware.

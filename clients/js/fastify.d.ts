@@ -1,5 +1,5 @@
 import type { FastifyReply, FastifyRequest } from "fastify";
-import type { Attempt, IdempotencyOptions, LimitOptions, Onceward } from "./index.js";
+import type { Attempt, Cost, IdempotencyOptions, LimitOptions, Onceward } from "./index.js";
 
 export type Hook = (request: FastifyRequest, reply: FastifyReply) => Promise<void>;
 
@@ -11,3 +11,6 @@ export function idempotency(onceward: Onceward, options: IdempotencyOptions<Fast
 
 /** The attempt that holds the key of this request, if it has one. */
 export function attemptOf(request: FastifyRequest): Attempt | undefined;
+
+/** The cost of a request that has passed a `rateLimit` with the option `reserve`. */
+export function costOf(request: FastifyRequest): Cost;

@@ -1,6 +1,7 @@
 // Limits and idempotency keys as hooks for Fastify. fastify.d.ts describes the functions.
 
 import { Keeper } from "./src/middleware/idempotency.js";
+import { watch } from "./src/middleware/node-admission.js";
 import { begin } from "./src/middleware/node-request.js";
 import { hold, setHead } from "./src/middleware/node-response.js";
 import { Limiter } from "./src/middleware/rate-limit.js";
@@ -8,6 +9,7 @@ import { Reply } from "./src/middleware/replies.js";
 
 /** @import { FastifyReply } from "fastify" */
 
+export { costOf } from "./src/middleware/admission.js";
 export { attemptOf } from "./src/middleware/attempt.js";
 
 /** @type {typeof import("./fastify.js").rateLimit} */
@@ -16,7 +18,8 @@ export function rateLimit(onceward, limit, options) {
   return async (request, reply) => {
     const verdict = await limiter.admit(request, request.ip);
     if (verdict instanceof Reply) send(reply, verdict);
-    else reply.headers(Object.fromEntries(verdict));
+    else if (watch(request, reply.raw, verdict)) reply.headers(Object.fromEntries(verdict.headers));
+    else reply.hijack();
   };
 }
 

@@ -1,4 +1,4 @@
-import type { Attempt, IdempotencyOptions, LimitOptions, Onceward } from "./index.js";
+import type { Attempt, Cost, IdempotencyOptions, LimitOptions, Onceward } from "./index.js";
 
 /** Takes a handler, and returns one with the same arguments. */
 export type Wrapper = <R extends Request, A extends unknown[]>(
@@ -17,3 +17,6 @@ export function idempotency(onceward: Onceward, options: IdempotencyOptions<Requ
 
 /** The attempt that holds the key of this request, if it has one. */
 export function attemptOf(request: Request): Attempt | undefined;
+
+/** The cost of a request that has passed a `rateLimit` with the option `reserve`. */
+export function costOf(request: Request): Cost;

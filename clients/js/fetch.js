@@ -2,6 +2,7 @@
 // functions.
 
 import { concat } from "./src/bytes.js";
+import { watch } from "./src/middleware/fetch-admission.js";
 import { Keeper } from "./src/middleware/idempotency.js";
 import { Limiter } from "./src/middleware/rate-limit.js";
 import { HANDLER_FAILED, INCOMPLETE, Reply } from "./src/middleware/replies.js";
@@ -10,6 +11,7 @@ import { BODY_BYTES_MAX } from "./src/middleware/stored.js";
 /** @import { Bytes } from "./src/bytes.js" */
 /** @import { RunningAttempt } from "./src/middleware/attempt.js" */
 
+export { costOf } from "./src/middleware/admission.js";
 export { attemptOf } from "./src/middleware/attempt.js";
 
 /** @type {typeof import("./fetch.js").rateLimit} */
@@ -19,12 +21,12 @@ export function rateLimit(onceward, limit, options) {
   return (handler) => async (request, ...rest) => {
     const verdict = await limiter.admit(request);
     if (verdict instanceof Reply) return responseOf(verdict);
-    const response = await handler(request, ...rest);
+    const response = await watch(request, verdict, () => handler(request, ...rest));
     // The headers of a limit further inside count more. A switch of protocols can't be copied.
-    if (verdict.length === 0 || response.headers.has("ratelimit-limit") || response.status < 200) return response;
+    if (verdict.headers.length === 0 || response.headers.has("ratelimit-limit") || response.status < 200) return response;
     // The headers of a redirect or of a fetched response can't be changed.
     const copy = new Response(response.body, response);
-    for (const [name, value] of verdict) copy.headers.set(name, value);
+    for (const [name, value] of verdict.headers) copy.headers.set(name, value);
     return copy;
   };
 }

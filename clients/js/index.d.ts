@@ -8,6 +8,11 @@ export class Refused extends Error {
   readonly code: string | undefined;
 }
 
+/** A limit denies the reservation. Nothing was taken. */
+export class RateLimited extends Refused {
+  readonly decision: Decision;
+}
+
 /** The work is done and never runs again, but its result could not be stored. */
 export class ResultNotKept extends Refused {
   /** What the work returned. Only the call that ran it knows that. */
@@ -24,13 +29,25 @@ export interface Limit {
   /** The name of a stored policy, or a rate like `100/min`. */
   policy: string;
   key: string;
-  /** Default: 1. */
+  /** Default: 1 in a check, and the estimate in a settlement. */
   cost?: number;
+  /** The key counts under this plan of the policy, instead of the assigned one. */
+  plan?: string;
+  /** With false, the cost is final although the check has a lease. */
+  reserve?: boolean;
 }
 
 export interface CheckOptions {
   /** With the same id, a check is counted once. Such a check is never answered from memory. */
   requestId?: string;
+  /** Makes the costs reservations and slots for this long, which you extend and settle under the `requestId`. */
+  leaseMs?: number;
+}
+
+/** The present period of a quota. */
+export interface Period {
+  start: Date;
+  end: Date;
 }
 
 export interface LimitResult {
@@ -45,6 +62,18 @@ export interface LimitResult {
   resetAfterMs: number;
   /** How `on_unavailable` decided, if the shard was unavailable. */
   degraded: "local" | "allowed" | "denied" | null;
+  /** The plan that the key was counted under. It is missing for the default. */
+  plan?: string;
+  /** What is spent and still counts, or the slots in use. A plain rate tells neither this nor the next two. */
+  used?: number;
+  /** The estimates of calls that are not settled yet. */
+  reserved?: number;
+  /** What has to be paid off before the next admission. */
+  debt?: number;
+  /** Only a quota has one. */
+  period?: Period;
+  /** It is `reservations` if the cost would fit once they came back. */
+  deniedBy?: "usage" | "reservations";
 }
 
 /** Of several limits, the numbers describe the one that refuses longest, or else the one with the smallest share left. */
@@ -53,6 +82,47 @@ export interface Decision extends LimitResult {
   headers: Record<string, string>;
   /** What each limit says, in the order of the check. */
   results: LimitResult[];
+}
+
+/** What the work has really cost. Until it is set, the estimates count. */
+export interface Cost {
+  /** Sets the cost under one policy, or under all reserved ones that have none of their own. The last call counts. */
+  set(cost: number, policy?: string): void;
+}
+
+/** The slots and estimates that work holds. */
+export interface Reservation {
+  readonly decision: Decision;
+  readonly cost: Cost;
+}
+
+/** What a key has used of its limit. */
+export interface Usage {
+  algorithm: "token_bucket" | "sliding_window" | "calendar" | "concurrency";
+  /** It is `null` for the default. */
+  plan: string | null;
+  /** Whether the key is never counted. */
+  exempt: boolean;
+  limit: number;
+  /** What is spent and still counts, or the slots in use. */
+  used: number;
+  remaining: number;
+  /** The estimates of calls that are not settled yet. */
+  reserved: number;
+  /** What has to be paid off before the next admission. */
+  debt: number;
+  /** After this time the bucket is full again, or the quota is renewed. */
+  resetAfterMs: number;
+  /** Only a quota has one. */
+  period: Period | null;
+  assignment: { plan: string | null; anchor: Date | null } | null;
+}
+
+/** `null` removes a field, and what is left out stays. */
+export interface AssignmentChange {
+  plan?: string | null;
+  /** The periods of the key's quota begin on this day, at this time. */
+  anchor?: Date | string | null;
 }
 
 export interface Options {
@@ -93,9 +163,24 @@ export class Onceward {
    * Asks whether a request may pass. `policy` is the name of a stored policy, or a rate like `100/min`. Without a
    * `requestId`, a check that is retried after a lost answer may be counted twice.
    */
-  check(policy: string, key: string, cost?: number, options?: CheckOptions): Promise<Decision>;
+  check(policy: string, key: string, cost?: number, options?: CheckOptions & { plan?: string }): Promise<Decision>;
   /** Takes tokens from up to 16 limits, or from none of them. */
   checkAll(limits: Limit[], options?: CheckOptions): Promise<Decision>;
+  /**
+   * Holds slots and estimates while `work` runs, or throws `RateLimited`. Every way out of `work` settles them. They are renewed
+   * in the background, and expire `leaseMs` (default: 30000) after this process dies.
+   */
+  reserve<T>(limits: Limit[], work: (reservation: Reservation) => T | Promise<T>, options?: { leaseMs?: number }): Promise<T>;
+  /** Lets the reservations and slots of a check last for `leaseMs` from now. */
+  extendLease(limits: Limit[], requestId: string, leaseMs: number): Promise<Decision>;
+  /** Frees the slots of a check, and puts the costs of `limits` in the place of its estimates. */
+  settleLease(limits: Limit[], requestId: string): Promise<Decision>;
+  /** Tells what a key has used of its limit, and takes nothing. */
+  usage(policy: string, key: string, options?: { plan?: string }): Promise<Usage>;
+  /** Gives a key a plan, or an anchor for the periods of its quota. */
+  assign(policy: string, key: string, change: AssignmentChange): Promise<void>;
+  /** Assigns up to 1000 keys. */
+  assignAll(policy: string, assignments: (AssignmentChange & { key: string })[]): Promise<void>;
   /** Returns the result of `work`, which runs at most once for this key. All callers get it as it is read back. */
   once<T>(account: string, key: string, work: () => T | Promise<T>, options?: OnceOptions<T>): Promise<T>;
   /** Like `once`, and tells whether the result is a replay. */
@@ -103,7 +188,7 @@ export class Onceward {
   /** Sends a message to the endpoints of an application, and returns its id. The same `eventId` is sent once. */
   publish(app: string, eventType: string, payload: unknown, eventId?: string): Promise<string>;
   /** Creates or replaces a policy. */
-  putPolicy(name: string, policy: { rate: string; burst?: number; [field: string]: unknown }): Promise<void>;
+  putPolicy(name: string, policy: { rate?: string; burst?: number; [field: string]: unknown }): Promise<void>;
   /** Calls anything of the API. What changes something needs an identity in its body, because it may be repeated. */
   request(method: string, path: string, body?: unknown): Promise<Response>;
 }
@@ -130,7 +215,7 @@ export type Name = string | number | bigint | null | undefined;
 export interface LimitOptions<R> {
   /** Names the bucket of a request. Default, and if it returns nothing: the client's address. */
   key?: OfRequest<R, Name>;
-  /** The tokens that a request takes. With 0, it passes unchecked. Default: 1. */
+  /** The tokens that a request takes from the limit. With 0, the limit is not checked. Default: 1. */
   cost?: number | OfRequest<R, number>;
   /** Chooses the requests that are limited. */
   when?: OfRequest<R, unknown>;
@@ -140,6 +225,16 @@ export interface LimitOptions<R> {
   failOpen?: boolean;
   /** How long to wait for each node. Default: 1000. */
   timeoutMs?: number;
+  /** Names the plan of a request, which each stored policy here must have. Default, and for nothing: the assigned one. */
+  plan?: string | OfRequest<R, string | null | undefined>;
+  /** A request holds one slot of each of these policies until its response ends. */
+  slots?: string | string[];
+  /** A request reserves an estimate under each of these policies. Its handler sets the real cost with `costOf`. */
+  reserve?: Record<string, number | OfRequest<R, number>>;
+  /** Only responses with these statuses cost tokens. Each request takes them first, and the others give them back. */
+  counts?: number[];
+  /** How long slots and estimates stay held after this process dies. Default: 30000. */
+  leaseMs?: number;
 }
 
 /** The options of the middleware `idempotency`. */

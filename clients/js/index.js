@@ -1,11 +1,14 @@
 // The calls of Onceward's API that most services need, and one for any API that takes an `Idempotency-Key`.
 
 import { crypto } from "#crypto";
-import { checkCall, decisionOf } from "./src/limits.js";
+import { checkLength, LEASE_DEFAULT_MS, reserve } from "./src/leases.js";
+import { checkCall, decide, leaseCall } from "./src/limits.js";
+import { withDefaults } from "./src/middleware/options.js";
 import { Call, Nodes, nodesOfClients, refusal } from "./src/nodes.js";
 import { once } from "./src/once.js";
+import { assign, usage } from "./src/plans.js";
 
-export { CompletionPending, Refused, ResultNotKept, Unavailable } from "./src/errors.js";
+export { CompletionPending, RateLimited, Refused, ResultNotKept, Unavailable } from "./src/errors.js";
 export { fetchOnce } from "./src/fetch-once.js";
 
 /** How many things have a known leader. With more, it starts again. */
@@ -48,15 +51,38 @@ export class Onceward {
     nodesOfClients.set(this, this.#nodes);
   }
 
-  async check(policy, key, cost = 1, options = {}) {
-    return await this.checkAll([{ policy, key, cost }], options);
+  async check(policy, key, cost = 1, { plan, ...options } = {}) {
+    return await this.checkAll([{ policy, key, cost, plan }], options);
   }
 
-  async checkAll(limits, { requestId } = {}) {
-    const answer = await this.#nodes.ask(checkCall(limits, requestId));
-    const decision = decisionOf(answer);
-    if (decision === undefined) throw refusal(answer);
-    return decision;
+  async checkAll(limits, options) {
+    const { requestId, leaseMs } = withDefaults(options, { requestId: undefined, leaseMs: undefined });
+    return await decide(this.#nodes, checkCall(limits, requestId, leaseMs));
+  }
+
+  async reserve(limits, work, options) {
+    return await reserve(this.#nodes, limits, work, withDefaults(options, { leaseMs: LEASE_DEFAULT_MS }).leaseMs);
+  }
+
+  async extendLease(limits, requestId, leaseMs) {
+    checkLength(leaseMs);
+    return await decide(this.#nodes, leaseCall(limits, requestId, leaseMs));
+  }
+
+  async settleLease(limits, requestId) {
+    return await decide(this.#nodes, leaseCall(limits, requestId));
+  }
+
+  async usage(policy, key, options) {
+    return await usage(this.#nodes, policy, key, withDefaults(options, { plan: undefined }).plan);
+  }
+
+  async assign(policy, key, change) {
+    await this.assignAll(policy, [{ ...change, key }]);
+  }
+
+  async assignAll(policy, assignments) {
+    await assign(this.#nodes, policy, assignments);
   }
 
   async once(account, key, work, options = {}) {

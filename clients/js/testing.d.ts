@@ -1,4 +1,4 @@
-/** A cluster in memory: limits, idempotency keys and messages. Buckets don't refill, and leases don't end. */
+/** A cluster in memory: limits, idempotency keys and messages. Buckets don't refill, leases don't end, and plans change nothing. */
 export class FakeCluster {
   /** The messages that were published, by application. */
   readonly messages: Map<string, { eventType: string; payload: unknown }[]>;

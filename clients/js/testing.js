@@ -4,11 +4,13 @@ const answer = (status, body, headers) => new Response(JSON.stringify(body), { s
 const amount = (rate) => Number.parseInt(rate, 10) || 1;
 const problem = (status, code, detail) => answer(status, { status, code, detail });
 
-/** Answers limits, idempotency keys and messages. Buckets don't refill, and leases don't end. */
+/** Answers limits, idempotency keys and messages. Buckets don't refill, leases don't end, and plans change nothing. */
 export class FakeCluster {
   messages = new Map();
   #limits = new Map();
   #used = new Map();
+  #slots = new Set();
+  #leases = new Map();
   #keys = new Map();
   #events = new Map();
 
@@ -20,9 +22,12 @@ export class FakeCluster {
     const { pathname } = new URL(url);
     const asked = JSON.parse(body ?? "{}");
     const last = decodeURIComponent(pathname.split("/").at(-1));
-    if (pathname === "/v1/limits/check") return this.#check(asked.checks);
+    if (pathname === "/v1/limits/check") return this.#reserve(asked, this.#check(asked.checks));
+    if (["/v1/limits/extend", "/v1/limits/settle"].includes(pathname)) return this.#lease(last, asked);
+    if (/^\/v1\/policies\/[^/]+\/assignments$/.test(pathname)) return answer(200, { assigned: asked.assignments.length });
     if (pathname.startsWith("/v1/policies/")) {
-      this.limit(last, asked.burst ?? amount(asked.rate));
+      this.limit(last, asked.burst ?? asked.limit ?? amount(asked.rate));
+      this.#slots[asked.algorithm === "concurrency" ? "add" : "delete"](last);
       return answer(200, asked);
     }
     if (pathname.startsWith("/v1/idempotency/")) return this.#idempotency(last, asked);
@@ -37,14 +42,35 @@ export class FakeCluster {
       const bucket = JSON.stringify([policy ?? rate, key]);
       const limit = rate ? amount(rate) : (this.#limits.get(policy) ?? 1e12);
       const before = used.get(bucket) ?? this.#used.get(bucket) ?? 0;
-      const allowed = limit - before >= cost;
+      const allowed = Math.max(limit - before, 0) >= cost;
       used.set(bucket, before + (allowed ? cost : 0));
-      return { ...check, allowed, limit, remaining: limit - used.get(bucket), retry_after_ms: allowed ? 0 : 1_000, reset_after_ms: 1_000 };
+      return { ...check, allowed, limit, remaining: Math.max(limit - used.get(bucket), 0), retry_after_ms: allowed ? 0 : 1_000, reset_after_ms: 1_000 };
     });
     const { allowed, limit, remaining } = results.find((result) => !result.allowed) ?? results[0];
     if (allowed) for (const [bucket, tokens] of used) this.#used.set(bucket, tokens);
     const headers = { "ratelimit-limit": limit, "ratelimit-remaining": remaining, ...(allowed ? {} : { "retry-after": 1 }) };
     return answer(allowed ? 200 : 429, { allowed, results }, headers);
+  }
+
+  #reserve({ checks, request_id, lease_ms }, checked) {
+    if (!checked.ok || lease_ms === undefined) return checked;
+    for (const { policy, rate, key, cost = 1 } of checks.filter(({ reserve }) => reserve !== false)) {
+      const lease = JSON.stringify([request_id, policy ?? rate, key]);
+      this.#leases.set(lease, (this.#leases.get(lease) ?? 0) + cost);
+    }
+    return checked;
+  }
+
+  #lease(call, { checks, request_id }) {
+    for (const { policy, rate, key, cost } of checks) {
+      const [lease, bucket] = [JSON.stringify([request_id, policy ?? rate, key]), JSON.stringify([policy ?? rate, key])];
+      const estimate = this.#leases.get(lease);
+      if (estimate === undefined) return problem(404, "not_found", "this request_id has no lease");
+      if (call === "extend") continue;
+      this.#leases.delete(lease);
+      this.#used.set(bucket, this.#used.get(bucket) - estimate + (this.#slots.has(policy) ? 0 : (cost ?? estimate)));
+    }
+    return this.#check(checks.map((check) => ({ ...check, cost: 0 })));
   }
 
   #idempotency(call, { account, key, fingerprint, attempt_id, response, messages = [] }) {

@@ -18,7 +18,7 @@ import { sleep } from "./retries.js";
 /** @typedef {{ account: string, key: string, [term: string]: unknown }} Begin */
 
 /** How long a step is retried in the background. By then, a shard that can have a leader has one. */
-const BACKGROUND_MAX_MS = 60_000;
+export const BACKGROUND_MAX_MS = 60_000;
 /** How long one `begin` waits on its node for another attempt. */
 const WAIT_STEP_MS = 1_000;
 /** The shortest time between two of them, for a node that doesn't wait. */

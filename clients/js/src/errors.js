@@ -13,6 +13,17 @@ export class Refused extends Error {
   }
 }
 
+export class RateLimited extends Refused {
+  /**
+   * @param {Problem & { status: number }} problem
+   * @param {import("../index.js").Decision} decision
+   */
+  constructor(problem, decision) {
+    super(problem);
+    this.decision = decision;
+  }
+}
+
 export class ResultNotKept extends Refused {
   /**
    * @param {unknown} [result]

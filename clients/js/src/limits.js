@@ -1,19 +1,61 @@
-// Rate limits: one check of one or more buckets.
+// Rate limits: one check of one or more buckets, and the calls that extend and settle its lease.
 
-import { Call } from "./nodes.js";
+import { Call, refusal } from "./nodes.js";
 
-/** @import { Decision, Limit, LimitResult } from "../index.js" */
-/** @import { Answer } from "./nodes.js" */
+/** @import { Decision, Limit, LimitResult, Period } from "../index.js" */
+/** @import { Answer, Nodes } from "./nodes.js" */
+
+/** @type {(name: string) => boolean} No name of a policy has a slash or a space. */
+export const isRate = (name) => /[/\s]/.test(name);
 
 /**
  * @param {Limit[]} limits
  * @param {string} [requestId]
+ * @param {number} [leaseMs]
  * @returns {Call}
  */
-export function checkCall(limits, requestId) {
-  // No name of a policy has a slash or a space.
-  const checks = limits.map(({ policy, key, cost = 1, ...more }) => ({ [/[/\s]/.test(policy) ? "rate" : "policy"]: policy, key, cost, ...more }));
-  return new Call("POST", "/v1/limits/check", { checks, request_id: requestId }, `${limits[0]?.policy}\n${limits[0]?.key}`);
+export function checkCall(limits, requestId, leaseMs) {
+  // Without a lease, `reserve` is left out, because nodes of earlier releases don't know it.
+  const items = limits.map(({ cost = 1, reserve, ...more }) => ({ ...more, cost, reserve: reserve === false && leaseMs === undefined ? undefined : reserve }));
+  return call("check", items, requestId, leaseMs);
+}
+
+/**
+ * Extends the leases of these limits by `extensionMs`, or else settles them.
+ * @param {Limit[]} limits
+ * @param {string} requestId
+ * @param {number} [extensionMs]
+ * @returns {Call}
+ */
+export function leaseCall(limits, requestId, extensionMs) {
+  const isExtension = extensionMs !== undefined;
+  const reserved = limits.filter(({ reserve }) => reserve !== false);
+  const items = reserved.map((limit) => ({ ...limit, plan: undefined, reserve: undefined, cost: isExtension ? undefined : limit.cost }));
+  return call(isExtension ? "extend" : "settle", items, requestId, extensionMs);
+}
+
+/**
+ * @param {string} operation
+ * @param {Limit[]} items
+ * @param {string} [requestId]
+ * @param {number} [leaseMs]
+ * @returns {Call}
+ */
+function call(operation, items, requestId, leaseMs) {
+  const checks = items.map(({ policy, ...more }) => ({ [isRate(policy) ? "rate" : "policy"]: policy, ...more }));
+  return new Call("POST", `/v1/limits/${operation}`, { checks, request_id: requestId, lease_ms: leaseMs }, `${items[0]?.policy}\n${items[0]?.key}`);
+}
+
+/**
+ * @param {Nodes} nodes
+ * @param {Call} call
+ * @returns {Promise<Decision>}
+ */
+export async function decide(nodes, call) {
+  const answer = await nodes.ask(call);
+  const decision = decisionOf(answer);
+  if (decision === undefined) throw refusal(answer);
+  return decision;
 }
 
 /**
@@ -37,6 +79,11 @@ export function decisionOf({ json, headers }) {
  * @param {Record<string, any>} result
  * @returns {LimitResult}
  */
-function resultOf({ allowed, remaining, retry_after_ms: retryAfterMs, limit, reset_after_ms: resetAfterMs, degraded = null }) {
-  return { allowed, remaining, retryAfterMs, limit, resetAfterMs, degraded };
+function resultOf({ allowed, remaining, retry_after_ms: retryAfterMs, limit, reset_after_ms: resetAfterMs, degraded = null, ...more }) {
+  const { plan, used, reserved, debt, period, denied_by: deniedBy } = more;
+  const told = Object.entries({ plan, used, reserved, debt, period: period && periodOf(period), deniedBy }).filter(([, value]) => value !== undefined);
+  return { allowed, remaining, retryAfterMs, limit, resetAfterMs, degraded, ...Object.fromEntries(told) };
 }
+
+/** @type {(period: { start: string, end: string }) => Period} */
+export const periodOf = ({ start, end }) => ({ start: new Date(start), end: new Date(end) });

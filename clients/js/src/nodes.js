@@ -19,7 +19,7 @@ import { retry, within } from "./retries.js";
  */
 
 /** How long to wait for one node, which may be frozen or cut off. */
-const TRY_MAX_MS = 2_500;
+export const TRY_MAX_MS = 2_500;
 /** The longest backoff. A cluster has new leaders within seconds. */
 const BACKOFF_MAX_MS = 2_000;
 /** With these errors, no connection was made, so nothing was sent. */
@@ -31,6 +31,8 @@ export const nodesOfClients = new WeakMap();
 export class Call {
   /** It is true while a try may have taken effect without a final response. */
   unclear = false;
+  /** How often it was sent. */
+  tries = 0;
 
   /**
    * @param {string} method
@@ -50,6 +52,8 @@ export class Call {
 }
 
 export class Nodes {
+  /** How many leases that may not exist are being given back. */
+  doubts = 0;
   #token;
   #fetch;
   #leaders;
@@ -101,6 +105,7 @@ export class Nodes {
    */
   async tryNode(index, call, timeoutMs) {
     const node = index % this.urls.length;
+    call.tries++;
     try {
       const answer = await within(timeoutMs + call.waitMs, (signal) => this.#send(node, call, timeoutMs, signal));
       call.unclear = answer.status === 503 ? call.unclear : answer.status >= 500;

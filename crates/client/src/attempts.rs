@@ -15,7 +15,7 @@ use tracing::{error, warn};
 use crate::{Answer, Begin, Ended, Error, Onceward, calls::Call, keys::BEGIN};
 
 /// How long a step is retried in the background. By then, a shard that can have a leader has one.
-const BACKGROUND_MAX: Duration = Duration::from_secs(60);
+pub(crate) const BACKGROUND_MAX: Duration = Duration::from_secs(60);
 /// How long one `begin` waits on its node for another attempt.
 const WAIT_STEP: Duration = Duration::from_secs(1);
 /// The shortest time between two of them, for a node that doesn't wait.

@@ -3,7 +3,7 @@
 use std::{
     sync::{
         MutexGuard, PoisonError,
-        atomic::{AtomicBool, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
     },
     time::{Duration, Instant},
 };
@@ -14,7 +14,7 @@ use serde_json::Value;
 use crate::{Answer, Error, Onceward, leaders::Leaders};
 
 /// How long to wait for one node, which may be frozen or cut off.
-const TRY_MAX: Duration = Duration::from_millis(2_500);
+pub(crate) const TRY_MAX: Duration = Duration::from_millis(2_500);
 /// The backoff before a retry is random, up to a limit that starts here and doubles.
 const BACKOFF_FIRST: Duration = Duration::from_millis(20);
 /// The highest such limit for nodes. A cluster has new leaders within seconds.
@@ -30,15 +30,21 @@ pub(crate) struct Call<'a> {
     pub wait: Duration,
     /// It is true while a try may have taken effect without a final response.
     pub unclear: Option<&'a AtomicBool>,
+    tries: AtomicUsize,
 }
 
 impl<'a> Call<'a> {
     pub(crate) fn new(about: &'a str, method: Method, path: &'a str, body: Option<&'a Value>) -> Call<'a> {
-        Call { about, method, path, body, wait: Duration::ZERO, unclear: None }
+        Call { about, method, path, body, wait: Duration::ZERO, unclear: None, tries: AtomicUsize::new(0) }
     }
 
     pub(crate) fn post(about: &'a str, path: &'a str, body: &'a Value) -> Call<'a> {
         Call::new(about, Method::POST, path, Some(body))
+    }
+
+    /// How often it was sent.
+    pub(crate) fn tries(&self) -> usize {
+        self.tries.load(Relaxed)
     }
 
     fn set_unclear(&self, is_unclear: bool) -> bool {
@@ -89,6 +95,7 @@ impl Onceward {
         if let Some(body) = call.body {
             request = request.json(body);
         }
+        call.tries.fetch_add(1, Relaxed);
         let answer = Answer::read(request.send().await?).await?;
         if answer.status < 500 {
             self.leaders().learn(call.about, index, &answer.headers);

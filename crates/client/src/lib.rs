@@ -4,11 +4,14 @@ mod attempts;
 mod calls;
 mod keys;
 mod leaders;
+mod leases;
 mod limits;
 #[cfg(feature = "axum")]
 pub mod middleware;
 mod multipart;
 mod once;
+mod plans;
+mod reservation;
 mod send_once;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
@@ -21,13 +24,16 @@ use std::{
 use calls::Call;
 pub use keys::{Begin, Begun, Ended, OnLeaseExpiry, StoredResponse};
 use leaders::Leaders;
-pub use limits::{Decision, Limit, LimitResult};
+pub use limits::{Decision, Limit, LimitResult, Period};
 pub use once::{OnceError, OnceOptions, Outcome};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+pub use plans::{Assign, Assignment, Usage};
 use reqwest::{Method, header::HeaderMap};
+pub use reservation::{Cost, InvalidCost, Reservation, ReserveError};
 pub use send_once::send_once;
 use serde::Deserialize;
 use serde_json::{Value, json};
+use tokio::sync::Semaphore;
 
 /// What is percent-encoded in a segment of a path: all but the unreserved characters of RFC 3986.
 const SEGMENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
@@ -40,6 +46,7 @@ pub struct Onceward {
     token: Option<Arc<str>>,
     deadline: Duration,
     leaders: Arc<Mutex<Leaders>>,
+    doubts: Arc<Semaphore>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -68,7 +75,8 @@ impl Onceward {
         let nodes: Arc<[String]> = nodes.into_iter().map(|node| node.into().trim_end_matches('/').to_owned()).collect();
         assert!(!nodes.is_empty(), "a cluster has at least one node");
         let http = reqwest::Client::builder().no_proxy().build()?;
-        Ok(Onceward { http, nodes, token: None, deadline: Duration::from_secs(5), leaders: Arc::default() })
+        let doubts = Arc::new(Semaphore::new(leases::DOUBTS_MAX));
+        Ok(Onceward { http, nodes, token: None, deadline: Duration::from_secs(5), leaders: Arc::default(), doubts })
     }
 
     pub fn with_token(self, token: Option<String>) -> Onceward {

@@ -1,4 +1,4 @@
-//! Rate limits: one check of one or more buckets.
+//! Rate limits: one check of one or more buckets, and the calls that extend and settle its lease.
 
 use std::time::Duration;
 
@@ -9,13 +9,17 @@ use serde_json::{Value, json};
 use crate::{Answer, Error, Onceward, calls::Call};
 
 pub(crate) const CHECK: &str = "/v1/limits/check";
+const EXTEND: &str = "/v1/limits/extend";
+pub(crate) const SETTLE: &str = "/v1/limits/settle";
 
 /// A bucket, and the tokens to take from it.
 #[derive(Debug, Clone, Copy)]
 pub struct Limit<'a> {
-    policy: &'a str,
-    key: &'a str,
-    cost: u64,
+    pub(crate) policy: &'a str,
+    pub(crate) key: &'a str,
+    pub(crate) cost: Option<u64>,
+    plan: Option<&'a str>,
+    pub(crate) reserve: bool,
 }
 
 /// The answer to a check. Of several limits, the numbers describe the one that refuses longest, or else the one with the
@@ -49,6 +53,26 @@ pub struct LimitResult {
     pub reset_after: Duration,
     /// How `on_unavailable` decided, if the shard was unavailable: `local`, `allowed` or `denied`.
     pub degraded: Option<String>,
+    /// The plan that the key was counted under. It is `None` for the default.
+    pub plan: Option<String>,
+    /// What is spent and still counts, or the slots in use. A plain rate tells neither this nor the next two.
+    pub used: Option<u64>,
+    /// The estimates of calls that are not settled yet.
+    pub reserved: Option<u64>,
+    /// What has to be paid off before the next admission.
+    pub debt: Option<u64>,
+    /// Only a quota has one.
+    pub period: Option<Period>,
+    /// `reservations` if the cost would fit once they came back, or `usage`.
+    pub denied_by: Option<String>,
+}
+
+/// The present period of a quota, as instants of RFC 3339.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[non_exhaustive]
+pub struct Period {
+    pub start: String,
+    pub end: String,
 }
 
 #[derive(Default, Deserialize)]
@@ -60,41 +84,90 @@ struct ResultBody {
     retry_after_ms: Option<u64>,
     reset_after_ms: u64,
     degraded: Option<String>,
+    plan: Option<String>,
+    used: Option<u64>,
+    reserved: Option<u64>,
+    debt: Option<u64>,
+    period: Option<Period>,
+    denied_by: Option<String>,
 }
 
 impl From<ResultBody> for LimitResult {
     fn from(body: ResultBody) -> LimitResult {
-        let ResultBody { allowed, limit, remaining, retry_after_ms, reset_after_ms, degraded } = body;
-        let retry_after = retry_after_ms.map(Duration::from_millis);
-        let reset_after = Duration::from_millis(reset_after_ms);
-        LimitResult { allowed, limit, remaining, retry_after, reset_after, degraded }
+        LimitResult {
+            allowed: body.allowed,
+            limit: body.limit,
+            remaining: body.remaining,
+            retry_after: body.retry_after_ms.map(Duration::from_millis),
+            reset_after: Duration::from_millis(body.reset_after_ms),
+            degraded: body.degraded,
+            plan: body.plan,
+            used: body.used,
+            reserved: body.reserved,
+            debt: body.debt,
+            period: body.period,
+            denied_by: body.denied_by,
+        }
     }
 }
 
 impl<'a> Limit<'a> {
-    /// One token. `policy` is the name of a stored policy, or a rate like `100/min`.
+    /// One token, or in a settlement the estimate. `policy` is the name of a stored policy, or a rate like `100/min`.
     pub fn new(policy: &'a str, key: &'a str) -> Limit<'a> {
-        Limit { policy, key, cost: 1 }
+        Limit { policy, key, cost: None, plan: None, reserve: true }
     }
 
     pub fn cost(self, cost: u64) -> Limit<'a> {
-        Limit { cost, ..self }
+        Limit { cost: Some(cost), ..self }
+    }
+
+    /// Counts the key under this plan of the policy, instead of the assigned one.
+    pub fn plan(self, plan: impl Into<Option<&'a str>>) -> Limit<'a> {
+        Limit { plan: plan.into(), ..self }
+    }
+
+    /// With false, the cost is final although the check has a lease.
+    pub fn reserve(self, reserve: bool) -> Limit<'a> {
+        Limit { reserve, ..self }
+    }
+
+    fn bucket(&self) -> Value {
+        let field = if is_rate(self.policy) { "rate" } else { "policy" };
+        json!({ field: self.policy, "key": self.key })
     }
 }
 
+/// No name of a policy has a slash or a space.
+pub(crate) fn is_rate(name: &str) -> bool {
+    name.contains(|letter: char| letter == '/' || letter.is_whitespace())
+}
+
 /// What a check is about, and its body.
-pub(crate) fn check_body(limits: &[Limit<'_>], request_id: Option<&str>) -> (String, Value) {
-    let item = |Limit { policy, key, cost }: &Limit<'_>| {
-        // No name of a policy has a slash or a space.
-        let field =
-            if policy.contains(|letter: char| letter == '/' || letter.is_whitespace()) { "rate" } else { "policy" };
-        json!({ field: policy, "key": key, "cost": cost })
+pub(crate) fn check_body(limits: &[Limit<'_>], request_id: Option<&str>, lease: Option<Duration>) -> (String, Value) {
+    let item = |limit: &Limit<'_>| {
+        let item = with(limit.bucket(), "cost", limit.cost.or(Some(1)));
+        with(with(item, "plan", limit.plan), "reserve", (lease.is_some() && !limit.reserve).then_some(false))
     };
-    let mut body = json!({ "checks": limits.iter().map(item).collect::<Value>() });
-    if let Some(request_id) = request_id {
-        body["request_id"] = request_id.into();
-    }
+    body(limits, limits.iter().map(item).collect(), request_id, lease)
+}
+
+/// What an `extension` or else a settlement is about, and its body.
+pub(crate) fn lease_body(limits: &[Limit<'_>], request_id: &str, extension: Option<Duration>) -> (String, Value) {
+    let item = |limit: &Limit<'_>| with(limit.bucket(), "cost", limit.cost.filter(|_| extension.is_none()));
+    body(limits, limits.iter().filter(|limit| limit.reserve).map(item).collect(), Some(request_id), extension)
+}
+
+fn body(limits: &[Limit<'_>], checks: Value, request_id: Option<&str>, lease: Option<Duration>) -> (String, Value) {
+    let lease_ms = lease.map(|lease| u64::try_from(lease.as_millis()).unwrap_or(u64::MAX));
+    let body = with(with(json!({ "checks": checks }), "request_id", request_id), "lease_ms", lease_ms);
     (limits.first().map(|limit| format!("{}\n{}", limit.policy, limit.key)).unwrap_or_default(), body)
+}
+
+fn with(mut object: Value, name: &str, value: Option<impl Into<Value>>) -> Value {
+    if let Some(value) = value {
+        object[name] = value.into();
+    }
+    object
 }
 
 impl Onceward {
@@ -112,8 +185,37 @@ impl Onceward {
 
     /// Takes tokens from up to 16 limits, or from none of them.
     pub async fn check_all(&self, limits: &[Limit<'_>], request_id: Option<&str>) -> Result<Decision, Error> {
-        let (about, body) = check_body(limits, request_id);
-        let answer = self.call(&Call::post(&about, CHECK, &body)).await?;
+        self.decide(CHECK, check_body(limits, request_id, None)).await
+    }
+
+    /// Like [`Onceward::check_all`], but the costs are reservations and slots, which you extend and settle.
+    /// [`Onceward::reserve`] does all three.
+    pub async fn check_with_lease(
+        &self,
+        limits: &[Limit<'_>],
+        request_id: &str,
+        lease: Duration,
+    ) -> Result<Decision, Error> {
+        self.decide(CHECK, check_body(limits, Some(request_id), Some(lease))).await
+    }
+
+    /// Lets the reservations and slots of a check last for `lease` from now.
+    pub async fn extend_lease(
+        &self,
+        limits: &[Limit<'_>],
+        request_id: &str,
+        lease: Duration,
+    ) -> Result<Decision, Error> {
+        self.decide(EXTEND, lease_body(limits, request_id, Some(lease))).await
+    }
+
+    /// Frees the slots of a check, and puts the costs of `limits` in the place of its estimates.
+    pub async fn settle_lease(&self, limits: &[Limit<'_>], request_id: &str) -> Result<Decision, Error> {
+        self.decide(SETTLE, lease_body(limits, request_id, None)).await
+    }
+
+    async fn decide(&self, path: &str, (about, body): (String, Value)) -> Result<Decision, Error> {
+        let answer = self.call(&Call::post(&about, path, &body)).await?;
         answer.decision().ok_or_else(|| answer.refused())
     }
 }

@@ -1,7 +1,7 @@
 //! A cluster in memory, for the tests of services that use Onceward.
 
 use std::{
-    collections::HashMap,
+    collections::{HashMap, HashSet},
     net::Ipv4Addr,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
@@ -16,7 +16,8 @@ use axum::{
 use serde_json::{Value, json};
 use tokio::{net::TcpListener, task::AbortHandle};
 
-/// Answers limits, idempotency keys and messages. Buckets don't refill, and leases don't end. It stops when it is dropped.
+/// Answers limits, idempotency keys and messages. Buckets don't refill, leases don't end, and plans change nothing. It stops
+/// when it is dropped.
 pub struct FakeCluster {
     /// Pass it to [`crate::Onceward::new`].
     pub url: String,
@@ -28,6 +29,9 @@ pub struct FakeCluster {
 struct Known {
     limits: HashMap<String, u64>,
     used: HashMap<(String, String), u64>,
+    slots: HashSet<String>,
+    /// The estimates, by request id and bucket.
+    leases: HashMap<(String, (String, String)), u64>,
     keys: HashMap<(String, String), Value>,
     messages: Vec<(String, Value)>,
 }
@@ -39,6 +43,9 @@ impl FakeCluster {
         let known = Arc::<Mutex<Known>>::default();
         let routes = Router::new()
             .route("/v1/limits/check", post(check))
+            .route("/v1/limits/extend", post(|known, body| lease(known, body, false)))
+            .route("/v1/limits/settle", post(|known, body| lease(known, body, true)))
+            .route("/v1/policies/{policy}/assignments", post(async || Json(json!({}))))
             .route("/v1/policies/{policy}", put(put_policy))
             .route("/v1/idempotency/{call}", post(idempotency))
             .route("/api/v1/app/{app}/msg", post(publish))
@@ -85,11 +92,16 @@ fn amount(rate: &Value) -> Option<u64> {
     Some(number.parse().unwrap_or(0).max(1))
 }
 
+fn bucket(item: &Value) -> (String, String) {
+    name(item, if item["rate"].is_string() { "rate" } else { "policy" }, "key")
+}
+
 async fn check(State(known): State<Arc<Mutex<Known>>>, Json(body): Json<Value>) -> Response {
     let mut known = lock(&known);
     let (mut used, mut results) = (known.used.clone(), Vec::new());
-    for item in body["checks"].as_array().into_iter().flatten() {
-        let bucket = name(item, if item["rate"].is_string() { "rate" } else { "policy" }, "key");
+    let items = body["checks"].as_array().into_iter().flatten();
+    for item in items.clone() {
+        let bucket = bucket(item);
         let limit = amount(&item["rate"]).or(known.limits.get(&bucket.0).copied()).unwrap_or(u64::MAX);
         let (cost, taken) = (item["cost"].as_u64().unwrap_or(1), used.entry(bucket.clone()).or_default());
         let allowed = cost <= limit.saturating_sub(*taken);
@@ -104,12 +116,33 @@ async fn check(State(known): State<Arc<Mutex<Known>>>, Json(body): Json<Value>) 
     let told = denied.or(results.first()).cloned().unwrap_or_default();
     let headers =
         [("ratelimit-limit", told["limit"].to_string()), ("ratelimit-remaining", told["remaining"].to_string())];
-    let body = Json(json!({ "allowed": denied.is_none(), "results": results }));
+    let answer = Json(json!({ "allowed": denied.is_none(), "results": results }));
     if denied.is_some() {
-        return (StatusCode::TOO_MANY_REQUESTS, headers, [("retry-after", "1")], body).into_response();
+        return (StatusCode::TOO_MANY_REQUESTS, headers, [("retry-after", "1")], answer).into_response();
     }
     known.used = used;
-    (headers, body).into_response()
+    for item in items.filter(|item| !body["lease_ms"].is_null() && item["reserve"] != false) {
+        let lease = (body["request_id"].to_string(), bucket(item));
+        *known.leases.entry(lease).or_default() += item["cost"].as_u64().unwrap_or(1);
+    }
+    (headers, answer).into_response()
+}
+
+async fn lease(State(known): State<Arc<Mutex<Known>>>, Json(mut body): Json<Value>, settles: bool) -> Response {
+    let request_id = body["request_id"].to_string();
+    for item in body["checks"].as_array_mut().into_iter().flatten() {
+        let (mut known, lease) = (lock(&known), (request_id.clone(), bucket(item)));
+        let Some(&estimate) = known.leases.get(&lease) else {
+            return problem(StatusCode::NOT_FOUND, "not_found").into_response();
+        };
+        if settles {
+            known.leases.remove(&lease);
+            let cost = if known.slots.contains(&lease.1.0) { 0 } else { item["cost"].as_u64().unwrap_or(estimate) };
+            known.used.entry(lease.1).and_modify(|used| *used = *used - estimate + cost);
+        }
+        item["cost"] = 0.into();
+    }
+    check(State(known), Json(json!({ "checks": body["checks"] }))).await
 }
 
 async fn put_policy(
@@ -117,7 +150,14 @@ async fn put_policy(
     Path(policy): Path<String>,
     Json(body): Json<Value>,
 ) -> Answer {
-    lock(&known).limits.insert(policy, body["burst"].as_u64().or(amount(&body["rate"])).unwrap_or(u64::MAX));
+    let mut known = lock(&known);
+    let limit = body["burst"].as_u64().or(body["limit"].as_u64()).or(amount(&body["rate"]));
+    known.limits.insert(policy.clone(), limit.unwrap_or(u64::MAX));
+    if body["algorithm"] == "concurrency" {
+        known.slots.insert(policy);
+    } else {
+        known.slots.remove(&policy);
+    }
     (StatusCode::OK, Json(body))
 }
 
@@ -188,5 +228,15 @@ mod tests {
             onceward.publish("alice", "order.paid", "order-1", &json!({})).await.unwrap();
         }
         assert_eq!(cluster.messages().len(), 1);
+
+        onceward.put_policy("exports", &json!({ "algorithm": "concurrency", "limit": 1 })).await.unwrap();
+        let limits = [Limit::new("exports", "alice"), Limit::new("9/h", "alice").cost(5)];
+        for remaining in [4, 2] {
+            let reservation = onceward.reserve(&limits, std::time::Duration::from_secs(30)).await.unwrap();
+            assert_eq!(reservation.decision().results[1].remaining, remaining);
+            assert!(!onceward.check("exports", "alice").await.unwrap().allowed);
+            reservation.cost().set(2).unwrap();
+            reservation.settle().await.unwrap();
+        }
     }
 }

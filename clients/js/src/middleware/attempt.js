@@ -15,6 +15,9 @@ const NOT_STORED = problem(504, "outcome_unknown", "the request was handled, but
 /** @type {WeakMap<object, Attempt>} */
 const attempts = new WeakMap();
 
+/** @type {WeakMap<object, Promise<void>>} The requests whose key is being taken or held. Each promise ends with that. */
+export const pendingAttempts = new WeakMap();
+
 /** @type {(request: object) => Attempt | undefined} */
 export const attemptOf = (request) => attempts.get(request);
 
@@ -27,6 +30,9 @@ export class RunningAttempt {
   #messages = [];
   #isReleased = false;
   #hasEnded = false;
+  #onEnd = () => {};
+  /** @type {Promise<void>} */
+  ended = new Promise((resolve) => (this.#onEnd = resolve));
 
   /**
    * @param {object} request
@@ -86,6 +92,7 @@ export class RunningAttempt {
       return NOT_STORED;
     } finally {
       clearInterval(this.#renewal);
+      this.#onEnd();
     }
   }
 }

@@ -4,7 +4,8 @@ import { acquire, Held } from "../attempts.js";
 import { digest, fromLatin1, textOf, utf8 } from "../bytes.js";
 import { split } from "../multipart.js";
 import { refusal } from "../nodes.js";
-import { attemptOf, RunningAttempt } from "./attempt.js";
+import { waive } from "./admission.js";
+import { attemptOf, pendingAttempts, RunningAttempt } from "./attempt.js";
 import { nameOf, nodesOf, withDefaults } from "./options.js";
 import { IN_PROGRESS, invalid, problem, Reply, unavailable } from "./replies.js";
 import { replay } from "./stored.js";
@@ -69,7 +70,24 @@ export class Keeper {
    * @param {Incoming} incoming
    * @returns {Promise<RunningAttempt | Reply | undefined>}
    */
-  async begin(request, incoming) {
+  begin(request, incoming) {
+    const begun = this.#begin(request, incoming).then((outcome) => {
+      if (outcome instanceof Reply) waive(request);
+      return outcome;
+    });
+    if (incoming.header("idempotency-key") !== undefined && !pendingAttempts.has(request)) {
+      const ended = begun.then((outcome) => (outcome instanceof RunningAttempt ? outcome.ended : undefined), () => {});
+      pendingAttempts.set(request, ended.then(() => void pendingAttempts.delete(request)));
+    }
+    return begun;
+  }
+
+  /**
+   * @param {R} request
+   * @param {Incoming} incoming
+   * @returns {Promise<RunningAttempt | Reply | undefined>}
+   */
+  async #begin(request, incoming) {
     const names = await this.#names(request, incoming);
     if (names === undefined || names instanceof Reply) return names;
     const { scope, leaseMs, ttlMs, waitMs, onLeaseExpiry, maxBodyBytes } = this.#options;

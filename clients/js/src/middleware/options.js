@@ -1,4 +1,4 @@
-// What the caller passes to the middleware. A mistake in it is an error when the application starts.
+// What the caller passes to the middleware and to calls. A mistake in it is an error.
 
 import { nodesOfClients } from "../nodes.js";
 

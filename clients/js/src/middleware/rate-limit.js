@@ -1,13 +1,16 @@
 // Checks limits before a request reaches its handler. This file knows no framework.
 
 import { digest, utf8 } from "../bytes.js";
-import { checkCall, decisionOf } from "../limits.js";
+import { Lease, LEASE_DEFAULT_MS } from "../leases.js";
+import { checkCall, decisionOf, isRate } from "../limits.js";
 import { refusal } from "../nodes.js";
+import { Admission, waive } from "./admission.js";
 import { attemptOf } from "./attempt.js";
-import { nameOf, nodesOf, withDefaults } from "./options.js";
+import { limitOptions } from "./limit-options.js";
+import { nameOf, nodesOf } from "./options.js";
 import { problem, Reply, unavailable } from "./replies.js";
 
-/** @import { Decision, LimitOptions, Onceward } from "../../index.js" */
+/** @import { Decision, Limit, LimitOptions, Onceward } from "../../index.js" */
 /** @import { Answer, Call } from "../nodes.js" */
 /** @import { HeaderList } from "./replies.js" */
 
@@ -15,15 +18,12 @@ import { problem, Reply, unavailable } from "./replies.js";
 const KEY_BYTES_MAX = 512;
 /** While no node answers, one request asks again after this time, and the others don't wait for the nodes. */
 const PROBE_AFTER_MS = 1_000;
-
-/** @type {Required<LimitOptions<any>>} */
-const DEFAULTS = { key: () => undefined, cost: 1, when: () => true, scope: "", failOpen: true, timeoutMs: 1_000 };
+/** How long a lease is renewed. After that, the slot of a response that never ends is free again. */
+const RENEW_MAX_MS = 3_600_000;
 
 /** @template {object} R The framework's request. */
 export class Limiter {
   #nodes;
-  /** @type {string[]} */
-  #policies;
   #options;
   /** @type {number | undefined} */
   #probeAt;
@@ -35,38 +35,63 @@ export class Limiter {
    */
   constructor(onceward, limit, options) {
     this.#nodes = nodesOf(onceward);
-    this.#policies = [limit].flat();
-    this.#options = withDefaults(options, DEFAULTS);
-    if (this.#policies.length === 0 || this.#policies.some((policy) => typeof policy !== "string")) {
-      throw new TypeError('a limit is the name of a policy, a rate like "100/minute", or a list of them');
-    }
-    if (!(this.#options.timeoutMs > 0)) throw new RangeError("timeoutMs must be more than 0");
+    this.#options = limitOptions(limit, options);
   }
 
   /**
-   * Returns the headers for the handler's response, or the refusal. A refusal frees the request's idempotency key.
+   * An admission must be ended. A refusal frees the request's idempotency key.
    * @param {R} request
    * @param {string} [address] The client's address, as the framework reports it.
-   * @returns {Promise<HeaderList | Reply>}
+   * @returns {Promise<Admission | Reply>}
    */
   async admit(request, address) {
-    const verdict = await this.#decide(request, address);
-    if (verdict instanceof Reply) attemptOf(request)?.release();
-    return verdict;
+    const admission = new Admission(request, this.#options);
+    const verdict = await this.#decide(admission, await this.#limits(request, address));
+    if (verdict instanceof Reply) {
+      waive(request);
+      attemptOf(request)?.release();
+      return verdict;
+    }
+    admission.headers = verdict;
+    return admission;
   }
 
   /**
    * @param {R} request
    * @param {string} [address]
+   * @returns {Promise<Limit[]>}
+   */
+  async #limits(request, address) {
+    const { when, policies, slots, reserve, counts } = this.#options;
+    /** @type {(option: any) => any} */
+    const valueOf = (option) => (typeof option === "function" ? option(request) : option);
+    if (!(await when(request))) return [];
+    const cost = await valueOf(this.#options.cost);
+    /** @type {Omit<Limit, "key">[]} */
+    const limits = cost === 0 ? [] : policies.map((policy) => ({ policy, cost, reserve: counts !== undefined }));
+    limits.push(...slots.map((policy) => ({ policy, reserve: true })));
+    for (const [policy, option] of Object.entries(reserve)) {
+      const estimate = await valueOf(option);
+      if (typeof estimate !== "number") throw new TypeError(`the estimate for ${policy} must be a number, not ${estimate}`);
+      // Without a reservation, the real cost could not be settled.
+      limits.push({ policy, cost: estimate === 0 ? 1 : estimate, reserve: true });
+    }
+    if (limits.length === 0) return [];
+    const [key, plan] = [await this.#bucket(request, address), nameOf(await valueOf(this.#options.plan), "plan")];
+    return limits.map((limit) => ({ ...limit, key, plan: isRate(limit.policy) ? undefined : plan }));
+  }
+
+  /**
+   * Returns the headers for the handler's response, or the refusal.
+   * @param {Admission} admission
+   * @param {Limit[]} limits
    * @returns {Promise<HeaderList | Reply>}
    */
-  async #decide(request, address) {
-    const { when, cost: costOf, failOpen } = this.#options;
-    if (!(await when(request))) return [];
-    const cost = typeof costOf === "function" ? await costOf(request) : costOf;
-    if (cost === 0) return [];
-    const key = await this.#bucket(request, address);
-    const answer = await this.#ask(checkCall(this.#policies.map((policy) => ({ policy, key, cost }))));
+  async #decide(admission, limits) {
+    const { failOpen, leaseMs = LEASE_DEFAULT_MS } = this.#options;
+    if (limits.length === 0) return [];
+    if (limits.some(({ reserve }) => reserve)) admission.lease = new Lease(this.#nodes, limits, leaseMs);
+    const answer = await (admission.lease?.take((call) => this.#ask(call), RENEW_MAX_MS) ?? this.#ask(checkCall(limits)));
     if (answer === undefined) return failOpen ? [] : unavailable("the limit can't be checked now");
     const decision = decisionOf(answer);
     if (decision === undefined) {

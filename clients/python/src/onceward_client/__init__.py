@@ -4,15 +4,19 @@ from ._call_once import call_once, call_once_async
 from ._calls import Unavailable
 from ._client import AsyncOnceward, Onceward
 from ._errors import CompletionPending, Fenced, Indeterminate, OtherRequest, Refused, ResultNotKept
-from ._limits import Decision, Limit
+from ._leases import Cost, RateLimited, Reservation
+from ._limits import Decision, Limit, Period
 from ._middleware.idempotency import Attempt
 from ._middleware.messages import Request, hashed
 from ._once import Outcome
+from ._plans import Assignment, Usage
 
 __all__ = [
+    "Assignment",
     "AsyncOnceward",
     "Attempt",
     "CompletionPending",
+    "Cost",
     "Decision",
     "Fenced",
     "Indeterminate",
@@ -20,10 +24,14 @@ __all__ = [
     "Onceward",
     "OtherRequest",
     "Outcome",
+    "Period",
+    "RateLimited",
     "Refused",
     "Request",
+    "Reservation",
     "ResultNotKept",
     "Unavailable",
+    "Usage",
     "call_once",
     "call_once_async",
     "hashed",

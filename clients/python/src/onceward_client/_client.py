@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import uuid
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import asynccontextmanager, contextmanager
+from datetime import date
 from typing import Any
 from urllib.parse import quote
 
@@ -12,9 +14,11 @@ import httpx
 from ._calls import Steps
 from ._connections import AsyncConnections, Connections
 from ._errors import Refused
-from ._limits import Decision, Limit, Limits, check
+from ._leases import Reservation, reserve
+from ._limits import Decision, Limit, Limits, check_call, decide, lease_call
 from ._nodes import Call, Nodes
 from ._once import Errors, Outcome, once
+from ._plans import Usage, assign, usage
 from ._results import plain_json
 
 
@@ -68,17 +72,52 @@ class Onceward(_Calls):
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def check(self, policy: str, key: str, cost: int = 1, *, request_id: str | None = None) -> Decision:
+    def check(self, policy: str, key: str, cost: int = 1, *, request_id: str | None = None, plan: str | None = None) -> Decision:
         """Asks whether a request may pass. `policy` is the name of a stored policy, or a rate like `100/min`.
 
         A check that is retried after a lost answer may be counted twice. With a `request_id` it is counted once, but never
         answered from memory.
         """
-        return self.check_all([Limit(policy, key, cost)], request_id=request_id)
+        return self.check_all([Limit(policy, key, cost, plan)], request_id=request_id)
 
-    def check_all(self, limits: Limits, *, request_id: str | None = None) -> Decision:
-        """Takes tokens from up to 16 limits, or from none of them."""
-        return self._connections.run(check(self._nodes, limits, request_id))
+    def check_all(self, limits: Limits, *, request_id: str | None = None, lease: float | None = None) -> Decision:
+        """Takes tokens from up to 16 limits, or from none of them.
+
+        With a `lease` in seconds and a `request_id`, the costs are reservations and slots, which you extend and settle.
+        """
+        return self._connections.run(decide(self._nodes, check_call(limits, request_id, lease)))
+
+    @contextmanager
+    def reserve(self, limits: Limits, *, lease: float = 30.0) -> Iterator[Reservation]:
+        """Holds slots and estimates for a `with` block, or raises `RateLimited`. Every way out of the block settles them.
+
+        They are renewed in the background, and expire `lease` seconds after this process dies.
+        """
+        reservation = self._connections.run(reserve(self._nodes, limits, lease))
+        try:
+            yield reservation
+        finally:
+            self._connections.run(reservation._settle(self._nodes.deadline))
+
+    def extend_lease(self, limits: Limits, request_id: str, lease: float) -> Decision:
+        """Lets the reservations and slots of a check last for `lease` seconds from now."""
+        return self._connections.run(decide(self._nodes, lease_call(limits, request_id, lease)))
+
+    def settle_lease(self, limits: Limits, request_id: str) -> Decision:
+        """Frees the slots of a check, and puts the costs of `limits` in the place of its estimates."""
+        return self._connections.run(decide(self._nodes, lease_call(limits, request_id)))
+
+    def usage(self, policy: str, key: str, *, plan: str | None = None) -> Usage:
+        """Tells what a key has used of its limit, and takes nothing."""
+        return self._connections.run(usage(self._nodes, policy, key, plan))
+
+    def assign(self, policy: str, key: str, **changes: str | date | None) -> None:
+        """Gives a key a `plan`, or an `anchor` for the periods of its quota. `None` removes one, and what is left out stays."""
+        self.assign_all(policy, [{"key": key, **changes}])
+
+    def assign_all(self, policy: str, assignments: Iterable[Mapping[str, str | date | None]]) -> None:
+        """Assigns up to 1000 keys. Each has a `key`, and the changes that `assign` takes."""
+        self._connections.run(assign(self._nodes, policy, assignments))
 
     def once(
         self,
@@ -146,11 +185,36 @@ class AsyncOnceward(_Calls):
     async def __aexit__(self, *_: object) -> None:
         await self.close()
 
-    async def check(self, policy: str, key: str, cost: int = 1, *, request_id: str | None = None) -> Decision:
-        return await self.check_all([Limit(policy, key, cost)], request_id=request_id)
+    async def check(
+        self, policy: str, key: str, cost: int = 1, *, request_id: str | None = None, plan: str | None = None
+    ) -> Decision:
+        return await self.check_all([Limit(policy, key, cost, plan)], request_id=request_id)
 
-    async def check_all(self, limits: Limits, *, request_id: str | None = None) -> Decision:
-        return await self._connections.run(check(self._nodes, limits, request_id))
+    async def check_all(self, limits: Limits, *, request_id: str | None = None, lease: float | None = None) -> Decision:
+        return await self._connections.run(decide(self._nodes, check_call(limits, request_id, lease)))
+
+    @asynccontextmanager
+    async def reserve(self, limits: Limits, *, lease: float = 30.0) -> AsyncIterator[Reservation]:
+        reservation = await self._connections.run(reserve(self._nodes, limits, lease))
+        try:
+            yield reservation
+        finally:
+            await self._connections.run(reservation._settle(self._nodes.deadline))
+
+    async def extend_lease(self, limits: Limits, request_id: str, lease: float) -> Decision:
+        return await self._connections.run(decide(self._nodes, lease_call(limits, request_id, lease)))
+
+    async def settle_lease(self, limits: Limits, request_id: str) -> Decision:
+        return await self._connections.run(decide(self._nodes, lease_call(limits, request_id)))
+
+    async def usage(self, policy: str, key: str, *, plan: str | None = None) -> Usage:
+        return await self._connections.run(usage(self._nodes, policy, key, plan))
+
+    async def assign(self, policy: str, key: str, **changes: str | date | None) -> None:
+        await self.assign_all(policy, [{"key": key, **changes}])
+
+    async def assign_all(self, policy: str, assignments: Iterable[Mapping[str, str | date | None]]) -> None:
+        await self._connections.run(assign(self._nodes, policy, assignments))
 
     async def once(
         self,

@@ -1,11 +1,12 @@
-"""Rate limits: one check of one or more buckets."""
+"""Rate limits: one check of one or more buckets, and the calls that extend and settle its lease."""
 
 from __future__ import annotations
 
 import math
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
+from datetime import datetime
 from typing import Any, NamedTuple
 
 import httpx
@@ -21,7 +22,19 @@ class Limit(NamedTuple):
     #: The name of a stored policy, or a rate like `100/min`.
     policy: str
     key: str
-    cost: int = 1
+    #: The default is 1 in a check, and the estimate in a settlement.
+    cost: int | None = None
+    #: The key counts under this plan of the policy, instead of the assigned one.
+    plan: str | None = None
+    #: With false, the cost is final although the check has a lease.
+    reserve: bool = True
+
+
+class Period(NamedTuple):
+    """The present period of a quota."""
+
+    start: datetime
+    end: datetime
 
 
 Limits = Iterable[Limit | tuple[str, str] | tuple[str, str, int]]
@@ -49,22 +62,59 @@ class Decision:
     headers: Mapping[str, str] = field(default_factory=dict, compare=False)
     #: What each limit says, in the order of the check.
     results: tuple[Decision, ...] = field(default=(), compare=False, repr=False)
+    #: The plan that the key was counted under. It is `None` for the default.
+    plan: str | None = field(default=None, compare=False)
+    #: What is spent and still counts, or the slots in use. A plain rate tells neither this nor the next two.
+    used: int | None = field(default=None, compare=False)
+    #: The estimates of calls that are not settled yet.
+    reserved: int | None = field(default=None, compare=False)
+    #: What has to be paid off before the next admission.
+    debt: int | None = field(default=None, compare=False)
+    #: Only a quota has one.
+    period: Period | None = field(default=None, compare=False)
+    #: `reservations` if the cost would fit once they came back, or `usage`.
+    denied_by: str | None = field(default=None, compare=False)
 
 
-def check(nodes: Nodes, limits: Limits, request_id: str | None) -> Steps[Decision]:
-    answer = yield from nodes.ask(check_call(limits, request_id))
+def decide(nodes: Nodes, call: Call) -> Steps[Decision]:
+    answer = yield from nodes.ask(call)
     decision = decision_of(answer)
     if decision is None:
         raise Refused(answer)
     return decision
 
 
-def check_call(limits: Limits, request_id: str | None = None) -> Call:
-    items = [Limit(*limit) for limit in limits]
-    # No name of a policy has a slash or a space.
-    checks = [{"rate" if re.search(r"[/\s]", name) else "policy": name, "key": key, "cost": cost} for name, key, cost in items]
-    body = {"checks": checks} | ({} if request_id is None else {"request_id": request_id})
-    return Call("POST", "/v1/limits/check", body, about=items[0][:2] if items else ())
+def is_rate(name: str) -> bool:
+    """No name of a policy has a slash or a space."""
+    return re.search(r"[/\s]", name) is not None
+
+
+def check_call(limits: Limits, request_id: str | None = None, lease: float | None = None) -> Call:
+    def more(limit: Limit) -> dict[str, Any]:
+        is_final = lease is not None and not limit.reserve
+        return {"cost": 1 if limit.cost is None else limit.cost, "plan": limit.plan, "reserve": False if is_final else None}
+
+    return _call("check", [Limit(*limit) for limit in limits], more, request_id, lease)
+
+
+def lease_call(limits: Limits, request_id: str, extension: float | None = None) -> Call:
+    """Extends the leases of these limits by so many seconds, or else settles them."""
+    items = [item for item in (Limit(*limit) for limit in limits) if item.reserve]
+    if extension is None:
+        return _call("settle", items, lambda limit: {"cost": limit.cost}, request_id, None)
+    return _call("extend", items, lambda _: {}, request_id, extension)
+
+
+def _call(
+    operation: str, items: list[Limit], more: Callable[[Limit], dict[str, Any]], request_id: str | None, lease: float | None
+) -> Call:
+    checks = [{"rate" if is_rate(item.policy) else "policy": item.policy, "key": item.key} | _given(more(item)) for item in items]
+    body = {"checks": checks, "request_id": request_id, "lease_ms": None if lease is None else round(lease * 1000)}
+    return Call("POST", f"/v1/limits/{operation}", _given(body), about=items[0][:2] if items else ())
+
+
+def _given(fields: dict[str, Any]) -> dict[str, Any]:
+    return {name: value for name, value in fields.items() if value is not None}
 
 
 def decision_of(answer: httpx.Response) -> Decision | None:
@@ -89,4 +139,20 @@ def _result(body: dict[str, Any]) -> Decision:
         limit=body.get("limit", 0),
         reset_after=body.get("reset_after_ms", 0) / 1000,
         degraded=body.get("degraded"),
+        plan=body.get("plan"),
+        used=body.get("used"),
+        reserved=body.get("reserved"),
+        debt=body.get("debt"),
+        period=period_of(body),
+        denied_by=body.get("denied_by"),
     )
+
+
+def period_of(body: dict[str, Any]) -> Period | None:
+    period = body.get("period")
+    return Period(instant(period["start"]), instant(period["end"])) if period else None
+
+
+def instant(text: str) -> datetime:
+    # Python 3.10 doesn't read the Z.
+    return datetime.fromisoformat(text.replace("Z", "+00:00"))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import threading
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any
@@ -17,6 +18,8 @@ from ._leaders import Leaders
 TRY_MAX = 2.5
 # The longest backoff. A cluster has new leaders within seconds.
 BACKOFF_MAX = 2.0
+# How many leases that may not exist are given back at once. In an outage, each request has one.
+DOUBTS_MAX = 100
 
 
 @dataclass
@@ -30,6 +33,8 @@ class Call:
     wait: float = 0.0
     #: It is true while a try may have taken effect without a final response.
     unclear: bool = False
+    #: How often it was sent.
+    tries: int = 0
 
     def __post_init__(self) -> None:
         # Every try sends the same bytes, even if the caller changes its objects meanwhile.
@@ -47,6 +52,7 @@ class Nodes:
         #: Takes steps in the background.
         self.start = start
         self.leaders = Leaders(len(urls))
+        self.doubts = threading.Semaphore(DOUBTS_MAX)
 
     def ask(self, call: Call, deadline: float | None = None) -> Steps[httpx.Response]:
         first = self.leaders.first(call.about)
@@ -65,6 +71,7 @@ class Nodes:
         if call.content is not None:
             headers["content-type"] = "application/json"
         options = {"content": call.content, "headers": headers, "timeout": timeout + call.wait}
+        call.tries += 1
         was_unclear, call.unclear = call.unclear, True
         try:
             answer: httpx.Response = yield Send(call.method, self.urls[index] + call.path, options)

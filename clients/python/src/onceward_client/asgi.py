@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 from ._attempts import BODY_BYTES_MAX
 from ._client import AsyncOnceward
 from ._connections import log
+from ._middleware.admission import COST, Admission
 from ._middleware.idempotency import Attempt, Claim, IdempotencyOptions, Keeper
 from ._middleware.messages import Headers, Reply, Request
 from ._middleware.rate_limit import Limiter, LimitOptions, with_limit_headers
@@ -30,10 +31,13 @@ _BYPASSES = ("http.response.pathsend", "http.response.zerocopysend", "http.respo
 
 
 class RateLimit:
-    """Answers 429 to requests over a limit, and adds the `RateLimit` headers to all responses."""
+    """Answers 429 to requests over a limit, and adds the `RateLimit` headers to all responses.
+
+    With `reserve`, the `Cost` of a request is `request.state.onceward_cost`.
+    """
 
     def __init__(
-        self, app: App, onceward: AsyncOnceward, limit: str | Sequence[str], **options: Unpack[LimitOptions]
+        self, app: App, onceward: AsyncOnceward, limit: str | Sequence[str] = (), **options: Unpack[LimitOptions]
     ) -> None:
         self.app = app
         self._run = _checked(onceward)._connections.run
@@ -45,13 +49,34 @@ class RateLimit:
         verdict = await self._run(self._limiter.admit(_request(scope), scope.get("state", {}).get("onceward")))
         if isinstance(verdict, Reply):
             return await _send_reply(send, verdict)
+        if verdict.lease is None:
+            return await self.app(scope, receive, self._sender(scope, send, verdict))
+        try:
+            await self.app(_without_bypasses(scope), receive, self._sender(scope, send, verdict))
+        except Exception:
+            await self._run(verdict.fail())
+            raise
+        finally:
+            if (task := verdict.cost._task) is not None and not task.done():
+                task.add_done_callback(lambda _: self._limiter.nodes.start(verdict.end(is_whole=False)))
+            else:
+                await self._run(verdict.end(is_whole=False))
 
-        async def send_with_headers(message: Message) -> None:
+    def _sender(self, scope: Scope, send: Send, admission: Admission) -> Send:
+        async def send_watched(message: Message) -> None:
+            is_last = False
             if message["type"] == "http.response.start":
-                message = {**message, "headers": _raw(with_limit_headers(_text(message.get("headers", ())), verdict))}
+                headers = with_limit_headers(_text(message.get("headers", ())), admission.headers)
+                message = {**message, "headers": _raw(headers)}
+                admission.start(scope["method"], message["status"], headers)
+                is_last = admission.is_completed_by(b"")
+            elif message["type"] == "http.response.body":
+                is_last = not message.get("more_body") or admission.is_completed_by(message.get("body", b""))
+            if is_last and admission.lease is not None:
+                await self._run(admission.end(is_whole=True))
             await send(message)
 
-        await self.app(scope, receive, send_with_headers)
+        return send_watched
 
 
 class Idempotency:
@@ -89,6 +114,8 @@ class Idempotency:
             await asyncio.shield(task)
         except asyncio.CancelledError:
             task.add_done_callback(_log_failure)
+            if cost := scope["state"].get(COST):
+                cost._task = task
             raise
 
     async def _once(self, claim: Claim, body: bytes, receive: Receive, send: Send) -> None:
@@ -174,6 +201,10 @@ def _with_attempt(scope: Scope, attempt: Attempt) -> Scope:
     # A retry may come from a client that reads no compressed responses.
     others = [header for header in scope["headers"] if header[0] != b"accept-encoding"]
     scope["headers"] = [*others, (b"accept-encoding", b"identity")]
+    return _without_bypasses(scope)
+
+
+def _without_bypasses(scope: Scope) -> Scope:
     scope["extensions"] = {name: value for name, value in (scope.get("extensions") or {}).items() if name not in _BYPASSES}
     return scope
 

@@ -7,7 +7,9 @@ The settings are `ONCEWARD` (the arguments of the client), `ONCEWARD_LIMITS` (a 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
+import weakref
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
+from contextlib import suppress
 from itertools import chain
 from typing import Any
 
@@ -19,8 +21,9 @@ from django.http import HttpRequest, HttpResponse, HttpResponseBase, StreamingHt
 from ._attempts import BODY_BYTES_MAX
 from ._calls import Steps, Work
 from ._client import AsyncOnceward, Onceward
+from ._middleware.admission import Admission, WatchedBody
 from ._middleware.idempotency import Claim, Keeper
-from ._middleware.messages import Headers, Reply, Request
+from ._middleware.messages import Reply, Request
 from ._middleware.rate_limit import Limiter, with_limit_headers
 
 __all__ = ["Idempotency", "RateLimit"]
@@ -48,15 +51,22 @@ class _Middleware:
     def _adapted(self, options: dict[str, Any]) -> dict[str, Any]:
         """The caller's functions get Django's request, and may use the database as `request.user` does."""
 
-        def adapt(function: Callable[[HttpRequest], Any]) -> Callable[[Request], Any]:
-            in_mode = sync_to_async(function) if self._is_async else function
+        def adapt(option: Any) -> Any:
+            if isinstance(option, Mapping):
+                return {name: adapt(value) for name, value in option.items()}
+            if not callable(option):
+                return option
+            in_mode = sync_to_async(option) if self._is_async else option
             return lambda request: in_mode(request.raw)
 
-        return {name: adapt(value) if callable(value) else value for name, value in options.items()}
+        return {name: adapt(value) for name, value in options.items()}
 
 
 class RateLimit(_Middleware):
-    """Answers 429 to requests over a limit, and adds the `RateLimit` headers to all responses."""
+    """Answers 429 to requests over a limit, and adds the `RateLimit` headers to all responses.
+
+    With `reserve`, the `Cost` of a request is `request.onceward_cost`.
+    """
 
     def __init__(self, get_response: Callable[[HttpRequest], Any]) -> None:
         super().__init__(get_response)
@@ -66,17 +76,83 @@ class RateLimit(_Middleware):
         self._limiters = [Limiter(self._onceward._nodes, **self._adapted(limit)) for limit in limits]
 
     def _steps(self, request: HttpRequest) -> Steps[HttpResponseBase]:
-        head = _request(request)
-        headers: Headers = []
-        for limiter in self._limiters:
-            verdict = yield from limiter.admit(head, getattr(request, "onceward", None))
-            if isinstance(verdict, Reply):
-                return _response(verdict)
-            headers = verdict or headers
-        response: HttpResponseBase = yield Work(lambda: self.get_response(request))
-        for name, value in with_limit_headers(list(response.items()), headers):
-            response[name] = value
+        return self._limited(_request(request), self._limiters)
+
+    def _limited(self, head: Request, limiters: list[Limiter]) -> Steps[HttpResponseBase]:
+        """Each limit stands around those that follow it."""
+        if not limiters:
+            handled: HttpResponseBase = yield Work(lambda: self.get_response(head.raw))
+            return handled
+        verdict = yield from limiters[0].admit(head, getattr(head.raw, "onceward", None))
+        if isinstance(verdict, Reply):
+            return _response(verdict)
+        try:
+            response = yield from self._limited(head, limiters[1:])
+            for name, value in with_limit_headers(list(response.items()), verdict.headers):
+                response[name] = value
+        except GeneratorExit:
+            raise
+        except BaseException as error:
+            yield from verdict.fail() if isinstance(error, Exception) else verdict.end(is_whole=False)
+            raise
+        verdict.start(head.method, response.status_code, list(response.items()))
+        if isinstance(response, StreamingHttpResponse) and verdict.lease is not None and not verdict.is_completed_by(b""):
+            self._watch(response, verdict)
+        else:
+            yield from verdict.end(is_whole=True)
         return response
+
+    def _watch(self, response: Any, admission: Admission) -> None:
+        """Ends the admission when the stream ends, is closed, or is dropped by other middleware."""
+        run: Callable[[Steps[None]], Any] = self._onceward._connections.run
+        loop = asyncio.get_running_loop() if self._is_async else None
+
+        def abandon() -> None:
+            # Any thread may call this, and the event loop may be closed by then.
+            if admission.lease is not None:
+                start, steps = self._onceward._nodes.start, admission.end(is_whole=False)
+                with suppress(RuntimeError):
+                    _ = loop.call_soon_threadsafe(start, steps) if loop else start(steps)
+
+        chunks = response.streaming_content
+        body: WatchedBody | _WatchedAsyncBody
+        if self._is_async:
+            body = _WatchedAsyncBody(chunks if response.is_async else _in_thread(chunks), admission, run, abandon)
+        elif response.is_async:
+            body = _WatchedAsyncBody(chunks, admission, lambda steps: asyncio.to_thread(run, steps), abandon)
+        else:
+            body = WatchedBody(chunks, admission, run)
+        weakref.finalize(body, abandon)
+        response.streaming_content = body
+
+
+class _WatchedAsyncBody:
+    """`WatchedBody` for an asynchronous stream. Django calls `close` in a thread."""
+
+    def __init__(
+        self,
+        chunks: AsyncIterator[bytes],
+        admission: Admission,
+        run: Callable[[Steps[None]], Awaitable[None]],
+        close: Callable[[], None],
+    ) -> None:
+        self._chunks, self._admission, self._run = chunks, admission, run
+        self.close = close
+
+    async def __aiter__(self) -> AsyncIterator[bytes]:
+        try:
+            async for chunk in self._chunks:
+                if self._admission.is_completed_by(chunk):
+                    await self._run(self._admission.end(is_whole=True))
+                yield chunk
+            await self._run(self._admission.end(is_whole=True))
+        finally:
+            await self._run(self._admission.end(is_whole=False))
+
+
+async def _in_thread(chunks: Iterator[bytes]) -> AsyncIterator[bytes]:
+    while (chunk := await sync_to_async(lambda: next(chunks, None))()) is not None:
+        yield chunk
 
 
 class Idempotency(_Middleware):

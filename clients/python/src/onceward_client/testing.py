@@ -12,13 +12,15 @@ import httpx
 
 
 class FakeCluster(httpx.BaseTransport, httpx.AsyncBaseTransport):
-    """Answers limits, idempotency keys and messages. Buckets don't refill, and leases don't end."""
+    """Answers limits, idempotency keys and messages. Buckets don't refill, leases don't end, and plans change nothing."""
 
     def __init__(self) -> None:
         #: The messages that were published, by application: their event types and payloads.
         self.messages: dict[str, list[tuple[str, Any]]] = {}
         self._limits: dict[str, int] = {}
         self._used: dict[tuple[str, str], int] = {}
+        self._slots: set[str] = set()
+        self._leases: dict[tuple[str, str, str], int] = {}
         self._keys: dict[tuple[str, str], dict[str, Any]] = {}
         self._events: dict[tuple[str, str], str] = {}
         self._lock = threading.Lock()
@@ -32,9 +34,18 @@ class FakeCluster(httpx.BaseTransport, httpx.AsyncBaseTransport):
         body = json.loads(request.content or b"{}")
         with self._lock:
             if path == "/v1/limits/check":
-                return self._check(body["checks"])
+                answer = self._check(body["checks"])
+                if answer.status_code == 200 and "lease_ms" in body:
+                    self._reserve(body["request_id"], body["checks"])
+                return answer
+            if path in ("/v1/limits/extend", "/v1/limits/settle"):
+                return self._lease(body["request_id"], body["checks"], settles=path.endswith("settle"))
+            if path.startswith("/v1/policies/") and path.endswith("/assignments"):
+                return httpx.Response(200, json={"assigned": len(body["assignments"])})
             if path.startswith("/v1/policies/"):
-                self._limits[unquote(path.rsplit("/", 1)[1])] = int(body.get("burst") or _amount(body["rate"]))
+                policy = unquote(path.rsplit("/", 1)[1])
+                self._limits[policy] = int(body.get("burst") or body.get("limit") or _amount(body["rate"]))
+                (self._slots.add if body.get("algorithm") == "concurrency" else self._slots.discard)(policy)
                 return httpx.Response(200, json=body)
             if path.startswith("/v1/idempotency/"):
                 return self._idempotency(path.rsplit("/", 1)[1], body)
@@ -50,9 +61,9 @@ class FakeCluster(httpx.BaseTransport, httpx.AsyncBaseTransport):
         for check in checks:
             name, cost = (check.get("policy") or check["rate"], check["key"]), check.get("cost", 1)
             limit = _amount(check["rate"]) if "rate" in check else self._limits.get(check["policy"], 10**12)
-            allowed = limit - used.get(name, 0) >= cost
+            allowed = max(limit - used.get(name, 0), 0) >= cost
             used[name] = used.get(name, 0) + cost * allowed
-            numbers = {"limit": limit, "remaining": limit - used[name], "reset_after_ms": 1000}
+            numbers = {"limit": limit, "remaining": max(limit - used[name], 0), "reset_after_ms": 1000}
             results.append({**check, **numbers, "allowed": allowed, "retry_after_ms": 0 if allowed else 1000})
         told = min(results, key=lambda result: (result["allowed"], result["remaining"]))
         headers = {"ratelimit-limit": str(told["limit"]), "ratelimit-remaining": str(told["remaining"])}
@@ -60,6 +71,22 @@ class FakeCluster(httpx.BaseTransport, httpx.AsyncBaseTransport):
             return httpx.Response(429, headers=headers | {"retry-after": "1"}, json={"allowed": False, "results": results})
         self._used = used
         return httpx.Response(200, headers=headers, json={"allowed": True, "results": results})
+
+    def _reserve(self, request_id: str, checks: list[dict[str, Any]]) -> None:
+        for check in checks:
+            if check.get("reserve", True):
+                lease = (request_id, check.get("policy") or check["rate"], check["key"])
+                self._leases[lease] = self._leases.get(lease, 0) + check.get("cost", 1)
+
+    def _lease(self, request_id: str, checks: list[dict[str, Any]], settles: bool) -> httpx.Response:
+        for check in checks:
+            policy, key = check.get("policy") or check["rate"], check["key"]
+            if (request_id, policy, key) not in self._leases:
+                return _problem(404, "not_found", "this request_id has no lease")
+            if settles:
+                estimate = self._leases.pop((request_id, policy, key))
+                self._used[policy, key] += (0 if policy in self._slots else check.get("cost", estimate)) - estimate
+        return self._check([check | {"cost": 0} for check in checks])
 
     def _idempotency(self, call: str, body: dict[str, Any]) -> httpx.Response:
         name = (body["account"], body["key"])

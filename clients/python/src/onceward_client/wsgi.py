@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from ._attempts import BODY_BYTES_MAX
 from ._client import Onceward
+from ._middleware.admission import WatchedBody
 from ._middleware.idempotency import Attempt, IdempotencyOptions, Keeper
 from ._middleware.messages import Headers, Reply, Request
 from ._middleware.rate_limit import Limiter, LimitOptions, with_limit_headers
@@ -21,10 +22,13 @@ __all__ = ["Idempotency", "RateLimit"]
 
 
 class RateLimit:
-    """Answers 429 to requests over a limit, and adds the `RateLimit` headers to all responses."""
+    """Answers 429 to requests over a limit, and adds the `RateLimit` headers to all responses.
+
+    With `reserve`, the `Cost` of a request is `environ["onceward_cost"]`.
+    """
 
     def __init__(
-        self, app: WSGIApplication, onceward: Onceward, limit: str | Sequence[str], **options: Unpack[LimitOptions]
+        self, app: WSGIApplication, onceward: Onceward, limit: str | Sequence[str] = (), **options: Unpack[LimitOptions]
     ) -> None:
         self.app = app
         self._run = _checked(onceward)._connections.run
@@ -36,9 +40,23 @@ class RateLimit:
             return _send_reply(start_response, verdict)
 
         def start_with_headers(status: str, headers: Headers, exc_info: Any = None) -> Callable[[bytes], object]:
-            return start_response(status, with_limit_headers(headers, verdict), exc_info)
+            verdict.start(environ["REQUEST_METHOD"], int(status[:3]), headers)
+            write = start_response(status, with_limit_headers(headers, verdict.headers), exc_info)
 
-        return self.app(environ, start_with_headers)
+            def write_watched(chunk: bytes) -> object:
+                if verdict.is_completed_by(chunk):
+                    self._run(verdict.end(is_whole=True))
+                return write(chunk)
+
+            return write_watched
+
+        if verdict.lease is None:
+            return self.app(environ, start_with_headers)
+        try:
+            return WatchedBody(self.app(environ, start_with_headers), verdict, self._run)
+        except BaseException:
+            self._run(verdict.fail())
+            raise
 
 
 class Idempotency:

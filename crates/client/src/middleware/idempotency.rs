@@ -17,7 +17,12 @@ use http_body_util::{BodyExt, LengthLimitError, Limited};
 use serde_json::{Value, json};
 use tracing::{Instrument, error, warn};
 
-use super::{Next, OfRequest, problem::Problem, run, stored};
+use super::{
+    Next, OfRequest,
+    admission::{Admission, admissions, waive},
+    problem::Problem,
+    run, stored,
+};
 use crate::{
     Answer, Begin, Ended, Error, OnLeaseExpiry, Onceward,
     attempts::{Completed, Held, not_kept},
@@ -161,17 +166,22 @@ impl Idempotency {
 
     pub(super) async fn answer(self: Arc<Self>, request: Request, next: Next) -> Response {
         let (head, body) = request.into_parts();
+        let outer = admissions(&head.extensions);
+        let refuse = |problem: Problem| {
+            waive(&outer);
+            problem.into_response()
+        };
         let (account, key) = match self.names(&head) {
             Ok(Some(names)) => names,
             Ok(None) => return run(next, Request::from_parts(head, body)).await,
-            Err(problem) => return problem.into_response(),
+            Err(problem) => return refuse(problem),
         };
         let body = match self.read(body).await {
             Ok(body) => body,
-            Err(problem) => return problem.into_response(),
+            Err(problem) => return refuse(problem),
         };
-        // The server drops this future if the client hangs up. The task goes on.
-        let task = async move { self.run_once(&account, &key, head, body, next).await.into_response() };
+        // The server drops this future if the client hangs up. The task goes on, and keeps its slots.
+        let task = async move { self.run_once(&account, &key, head, body, next, &outer).await.into_response() };
         tokio::spawn(task.in_current_span()).await.unwrap_or_else(|_| Problem::handler_failed().into_response())
     }
 
@@ -225,11 +235,16 @@ impl Idempotency {
         mut head: Parts,
         body: Bytes,
         next: Next,
+        outer: &[Arc<Admission>],
     ) -> Result<Response, Problem> {
         let (fingerprint, attempt_id) = (&self.fingerprint(&head, &body), &new_id());
         let &Idempotency { lease, ttl, on_lease_expiry, .. } = self;
         let begin = Begin { account, key, fingerprint, attempt_id, lease, ttl, on_lease_expiry };
-        let answer = self.onceward.acquire(&begin, self.wait).await.map_err(not_begun)?;
+        let answer = self.onceward.acquire(&begin, self.wait).await;
+        if !answer.as_ref().is_ok_and(|answer| answer.status == 201) {
+            waive(outer);
+        }
+        let answer = answer.map_err(not_begun)?;
         if answer.status == 200 {
             return Ok(stored::replay(&answer.parse::<Value>().map_err(not_begun)?["response"]));
         }

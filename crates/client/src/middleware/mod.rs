@@ -1,5 +1,6 @@
 //! Limits and idempotency keys as tower layers for axum. They answer as gates do.
 
+mod admission;
 mod idempotency;
 mod problem;
 mod rate_limit;
@@ -39,6 +40,7 @@ impl<S> Layer<S> for RateLimit {
     type Service = Guarded<S>;
 
     fn layer(&self, inner: S) -> Guarded<S> {
+        self.check_setup();
         Guarded { guard: Guard::RateLimit(Arc::new(self.clone())), inner }
     }
 }

@@ -13,11 +13,17 @@ use axum::{
 };
 use tracing::{error, warn};
 
-use super::{Attempt, Next, OfRequest, problem::Problem, run};
+use super::{
+    Attempt, Next, OfRequest,
+    admission::{Admission, admissions, waive},
+    problem::Problem,
+    run,
+};
 use crate::{
-    Answer, Decision, Limit, Onceward,
+    Answer, Cost, Decision, Limit, Onceward,
     calls::Call,
-    limits::{CHECK, check_body},
+    leases::Lease,
+    limits::{CHECK, check_body, is_rate},
     multipart::digest,
 };
 
@@ -25,18 +31,30 @@ use crate::{
 const KEY_BYTES_MAX: usize = 512;
 /// While no node answers, one request asks again after this time, and the others don't wait for the nodes.
 const PROBE_AFTER: Duration = Duration::from_secs(1);
+/// How long a lease is renewed. After that, the slot of a response that never ends is free again.
+const RENEW_MAX: Duration = Duration::from_secs(3_600);
+const LEASE_DEFAULT: Duration = Duration::from_secs(30);
+const CHECKS_MAX: usize = 16;
 
 /// Answers 429 to requests over a limit, and adds the `RateLimit` headers to all responses.
+///
+/// A mistake in its options is a panic when it is put around a service.
 #[derive(Clone)]
 pub struct RateLimit {
     onceward: Onceward,
     policies: Vec<String>,
     key: OfRequest<Option<String>>,
-    cost: OfRequest<u64>,
+    cost: Option<OfRequest<u64>>,
     when: OfRequest<bool>,
     scope: Option<String>,
     fail_open: bool,
-    timeout: Duration,
+    pub(super) timeout: Duration,
+    plan: Option<OfRequest<Option<String>>>,
+    pub(super) slots: Vec<String>,
+    /// The policies whose cost is known afterwards, with their estimates.
+    pub(super) reserves: Vec<(String, OfRequest<u64>)>,
+    pub(super) counts: Option<Vec<u16>>,
+    lease: Option<Duration>,
     probe_at: Arc<Mutex<Option<Instant>>>,
 }
 
@@ -44,15 +62,25 @@ impl RateLimit {
     /// `policy` is the name of a stored policy, or a rate like `100/minute`. Each client address has its own bucket, which
     /// needs `into_make_service_with_connect_info::<SocketAddr>()`.
     pub fn new(onceward: &Onceward, policy: impl Into<String>) -> RateLimit {
+        RateLimit::empty(onceward).and(policy)
+    }
+
+    /// A layer that has only what [`RateLimit::slots`] and [`RateLimit::reserve`] add.
+    pub fn empty(onceward: &Onceward) -> RateLimit {
         RateLimit {
             onceward: onceward.clone(),
-            policies: vec![policy.into()],
+            policies: Vec::new(),
             key: Arc::new(|_| None),
-            cost: Arc::new(|_| 1),
+            cost: None,
             when: Arc::new(|_| true),
             scope: None,
             fail_open: true,
             timeout: Duration::from_secs(1),
+            plan: None,
+            slots: Vec::new(),
+            reserves: Vec::new(),
+            counts: None,
+            lease: None,
             probe_at: Arc::default(),
         }
     }
@@ -68,9 +96,9 @@ impl RateLimit {
         RateLimit { key: Arc::new(key), ..self }
     }
 
-    /// The tokens that a request takes. With 0, it passes unchecked.
+    /// The tokens that a request takes from the policies of `new` and `and`. With 0, they are not checked.
     pub fn cost(self, cost: impl Fn(&Parts) -> u64 + Send + Sync + 'static) -> RateLimit {
-        RateLimit { cost: Arc::new(cost), ..self }
+        RateLimit { cost: Some(Arc::new(cost)), ..self }
     }
 
     /// Chooses the requests that are limited.
@@ -93,9 +121,67 @@ impl RateLimit {
         RateLimit { timeout, ..self }
     }
 
-    pub(super) async fn answer(&self, request: Request, next: Next) -> Response {
-        let (head, body) = request.into_parts();
-        let (decision, problem) = match self.decide(&head).await {
+    /// Names the plan of a request, which each stored policy of this layer must have. For `None`, it is the assigned one.
+    pub fn plan(self, plan: impl Fn(&Parts) -> Option<String> + Send + Sync + 'static) -> RateLimit {
+        RateLimit { plan: Some(Arc::new(plan)), ..self }
+    }
+
+    /// A request holds one slot of this policy until its response ends.
+    pub fn slots(mut self, policy: impl Into<String>) -> RateLimit {
+        self.slots.push(policy.into());
+        self
+    }
+
+    /// A request reserves an estimate under this policy. Its handler takes `Extension<Cost>`, and sets the real cost.
+    pub fn reserve(
+        mut self,
+        policy: impl Into<String>,
+        estimate: impl Fn(&Parts) -> u64 + Send + Sync + 'static,
+    ) -> RateLimit {
+        self.reserves.push((policy.into(), Arc::new(estimate)));
+        self
+    }
+
+    /// Only responses with these statuses cost tokens. Each request takes them first, and the others give them back.
+    pub fn counts(self, statuses: impl IntoIterator<Item = u16>) -> RateLimit {
+        RateLimit { counts: Some(statuses.into_iter().collect()), ..self }
+    }
+
+    /// How long slots and estimates stay held after this process dies. Default: 30 s.
+    pub fn lease(self, lease: Duration) -> RateLimit {
+        RateLimit { lease: Some(lease), ..self }
+    }
+
+    pub(super) fn check_setup(&self) {
+        let reserved = self.reserves.iter().map(|(policy, _)| policy);
+        let names: Vec<&String> = self.policies.iter().chain(&self.slots).chain(reserved).collect();
+        let has_leases = names.len() > self.policies.len() || self.counts.is_some();
+        let repeats = has_leases && (1..names.len()).any(|at| names[..at].contains(&names[at]));
+        assert!(
+            (1..=CHECKS_MAX).contains(&names.len()) && !repeats,
+            "name 1 to {CHECKS_MAX} policies, each of them once"
+        );
+        assert!(!self.slots.iter().any(|name| is_rate(name)), "slots needs a policy with the algorithm concurrency");
+        assert!(self.plan.is_none() || !names.iter().all(|name| is_rate(name)), "plan needs a stored policy");
+        assert!(self.cost.is_none() || !self.policies.is_empty(), "cost needs a policy from `new` or `and`");
+        if let Some(statuses) = &self.counts {
+            let are_statuses = !statuses.is_empty() && statuses.iter().all(|status| (100..600).contains(status));
+            assert!(are_statuses, "counts must be a list of statuses, like [401, 403]");
+            assert!(names.len() > self.slots.len(), "counts needs more than slots, which are freed with every status");
+        }
+        if let Some(lease) = self.lease {
+            assert!((100..=86_400_000).contains(&lease.as_millis()), "lease must be 100 ms to 24 hours");
+            assert!(has_leases, "lease needs slots, reserve or counts");
+        }
+    }
+
+    pub(super) async fn answer(self: Arc<Self>, request: Request, next: Next) -> Response {
+        let (mut head, body) = request.into_parts();
+        for (policy, _) in &self.reserves {
+            head.extensions.get_or_insert_default::<Cost>().expect(policy);
+        }
+        let mut lease = None;
+        let (decision, problem) = match self.decide(&head, &mut lease).await {
             Ok(Some(decision)) if !decision.allowed => {
                 let problem = refusal(&decision);
                 (Some(decision), Some(problem))
@@ -103,9 +189,14 @@ impl RateLimit {
             Ok(decision) => (decision, None),
             Err(problem) => (None, Some(problem)),
         };
-        let mut response = match problem {
-            None => run(next, Request::from_parts(head, body)).await,
-            Some(problem) => {
+        let mut response = match (problem, lease) {
+            (None, None) => run(next, Request::from_parts(head, body)).await,
+            (None, Some(lease)) => {
+                let cost = head.extensions.get::<Cost>().cloned().unwrap_or_default();
+                Admission::new(self, lease, cost).run(next, Request::from_parts(head, body)).await
+            }
+            (Some(problem), _) => {
+                waive(&admissions(&head.extensions));
                 head.extensions.get::<Attempt>().inspect(|attempt| attempt.release());
                 problem.into_response()
             }
@@ -117,16 +208,44 @@ impl RateLimit {
         response
     }
 
-    /// `None` if the request passes without a decision.
-    async fn decide(&self, head: &Parts) -> Result<Option<Decision>, Problem> {
-        let cost = if (self.when)(head) { (self.cost)(head) } else { 0 };
-        if cost == 0 {
+    /// The policies of a request, each with its cost and whether that is reserved.
+    fn costs(&self, head: &Parts) -> Vec<(&str, u64, bool)> {
+        if !(self.when)(head) {
+            return Vec::new();
+        }
+        let cost = self.cost.as_ref().map_or(1, |cost| cost(head));
+        let policies =
+            self.policies.iter().filter(|_| cost > 0).map(|name| (name.as_str(), cost, self.counts.is_some()));
+        let slots = self.slots.iter().map(|name| (name.as_str(), 1, true));
+        // Without a reservation, the real cost could not be settled.
+        let reserves = self.reserves.iter().map(|(name, estimate)| (name.as_str(), estimate(head).max(1), true));
+        policies.chain(slots).chain(reserves).collect()
+    }
+
+    /// `None` if the request passes without a decision. An admission with something to settle sets `lease`.
+    async fn decide(&self, head: &Parts, lease: &mut Option<Lease>) -> Result<Option<Decision>, Problem> {
+        let costs = self.costs(head);
+        if costs.is_empty() {
             return Ok(None);
         }
         let key = self.key_of(head)?;
-        let limits: Vec<_> = self.policies.iter().map(|policy| Limit::new(policy, &key).cost(cost)).collect();
-        let (about, body) = check_body(&limits, None);
-        let Some(answer) = self.ask(&Call::post(&about, CHECK, &body)).await else {
+        let plan = self.plan.as_ref().and_then(|plan| plan(head)).filter(|plan| !plan.is_empty());
+        let mut limits = Vec::with_capacity(costs.len());
+        for (policy, cost, reserve) in costs {
+            let plan = plan.as_deref().filter(|_| !is_rate(policy));
+            limits.push(Limit::new(policy, &key).cost(cost).plan(plan).reserve(reserve));
+        }
+        let answer = if limits.iter().any(|limit| limit.reserve) {
+            let (asked, about, body) = Lease::new(&self.onceward, &limits, self.lease.unwrap_or(LEASE_DEFAULT));
+            let call = Call::post(&about, CHECK, &body);
+            let answer = self.ask(&call).await;
+            *lease = asked.admitted(&call, answer.as_ref(), RENEW_MAX);
+            answer
+        } else {
+            let (about, body) = check_body(&limits, None, None);
+            self.ask(&Call::post(&about, CHECK, &body)).await
+        };
+        let Some(answer) = answer else {
             return if self.fail_open { Ok(None) } else { Err(Problem::unavailable("the limit can't be checked now")) };
         };
         match answer.decision() {

@@ -1,22 +1,23 @@
 import { Readable } from "node:stream";
 import compression from "compression";
 import express from "express";
-import { attemptOf, idempotency, rateLimit } from "onceward-client/express";
-import { HEADERS, IDEMPOTENCY, LIMITS, onceward, pay } from "./shop.mjs";
+import { attemptOf, costOf, idempotency, rateLimit } from "onceward-client/express";
+import { IDEMPOTENCY, LIMITS, onceward, OUTER, pay } from "./shop.mjs";
 
 const app = express();
 // It wraps the same methods of the response as the middleware does, once outside and once inside.
 app.use(compression());
 // The body of a payment is parsed before the middleware, and that of an upload after it.
 app.use("/payments", express.json());
+app.use(rateLimit(onceward, ...OUTER));
 app.use(idempotency(onceward, IDEMPOTENCY));
 app.use("/uploads", compression(), express.raw({ type: () => true }));
 for (const limit of LIMITS) app.use(rateLimit(onceward, ...limit));
 
 app.get("/ping", (_, response) => response.end());
 app.post(["/payments", "/uploads"], async (request, response) => {
-  const { status, json, chunks } = await pay(request.query, request.body.amount ?? request.body.length, attemptOf(request));
-  response.status(status).set(HEADERS);
+  const { status, headers, json, chunks } = await pay(request.query, request.body.amount ?? request.body.length, attemptOf(request), costOf(request));
+  response.status(status).set(headers);
   if (chunks) Readable.from(chunks).pipe(response);
   else response.json(json);
 });

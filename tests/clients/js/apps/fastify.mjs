@@ -1,19 +1,20 @@
 import { Readable } from "node:stream";
 import { buffer } from "node:stream/consumers";
 import Fastify from "fastify";
-import { attemptOf, idempotency, rateLimit } from "onceward-client/fastify";
-import { HEADERS, IDEMPOTENCY, LIMITS, onceward, pay } from "./shop.mjs";
+import { attemptOf, costOf, idempotency, rateLimit } from "onceward-client/fastify";
+import { IDEMPOTENCY, LIMITS, onceward, OUTER, pay } from "./shop.mjs";
 
 const app = Fastify();
 // As with @fastify/multipart, the handler reads an upload itself.
 app.addContentTypeParser("multipart/form-data", (_request, _body, done) => done(null));
+app.addHook("onRequest", rateLimit(onceward, ...OUTER));
 app.addHook("preHandler", idempotency(onceward, IDEMPOTENCY));
 for (const limit of LIMITS) app.addHook("preHandler", rateLimit(onceward, ...limit));
 
 async function handler(request, reply) {
   const amount = request.body?.amount ?? (await buffer(request.raw)).length;
-  const { status, json, chunks } = await pay(request.query, amount, attemptOf(request));
-  reply.code(status).headers(HEADERS);
+  const { status, headers, json, chunks } = await pay(request.query, amount, attemptOf(request), costOf(request));
+  reply.code(status).headers(headers);
   return chunks ? Readable.from(chunks) : json;
 }
 

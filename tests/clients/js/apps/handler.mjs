@@ -1,16 +1,17 @@
 // The application as a `fetch` handler, for Hono and Next.js.
 
-import { attemptOf, idempotency, rateLimit } from "onceward-client/fetch";
-import { HEADERS, IDEMPOTENCY, LIMITS, onceward, pay } from "./shop.mjs";
+import { attemptOf, costOf, idempotency, rateLimit } from "onceward-client/fetch";
+import { IDEMPOTENCY, LIMITS, onceward, OUTER, pay } from "./shop.mjs";
 
 export function guarded(handler) {
   const limits = LIMITS.map(([limit, options]) => rateLimit(onceward, limit, { key: () => undefined, ...options }));
-  return idempotency(onceward, IDEMPOTENCY)(limits.reduce((inner, limit) => limit(inner), handler));
+  const layers = [...limits, idempotency(onceward, IDEMPOTENCY), rateLimit(onceward, ...OUTER)];
+  return layers.reduce((inner, layer) => layer(inner), handler);
 }
 
 export async function payment(request) {
   const { pathname, searchParams } = new URL(request.url);
   const amount = pathname === "/payments" ? (await request.json()).amount : (await request.arrayBuffer()).byteLength;
-  const { status, json, chunks } = await pay(Object.fromEntries(searchParams), amount, attemptOf(request), request.signal);
-  return chunks ? new Response(ReadableStream.from(chunks), { status, headers: HEADERS }) : Response.json(json, { status, headers: HEADERS });
+  const { status, headers, json, chunks } = await pay(Object.fromEntries(searchParams), amount, attemptOf(request), costOf(request), request.signal);
+  return chunks ? new Response(ReadableStream.from(chunks), { status, headers }) : Response.json(json, { status, headers });
 }

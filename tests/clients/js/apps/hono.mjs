@@ -3,6 +3,7 @@ import { Hono } from "hono";
 import { guarded, payment } from "./handler.mjs";
 
 const app = new Hono();
-app.get("/ping", (context) => context.text(""));
+// Without a status here, Hono on Node.js answers HEAD with 500.
+app.get("/ping", (context) => context.text("", 200));
 app.post("/:path", (context) => payment(context.req.raw));
 serve({ fetch: guarded(app.fetch), port: process.env.PORT, hostname: "127.0.0.1" });

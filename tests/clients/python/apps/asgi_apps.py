@@ -12,8 +12,9 @@ from onceward_client import AsyncOnceward, asgi
 
 async def pay(request, amount):
     number = await asyncio.to_thread(shop.charge, request.query_params)
-    status, body = shop.receipt(request.query_params, number, amount, request.state.onceward)
-    return (JSONResponse if isinstance(body, dict) else StreamingResponse)(body, status, shop.HEADERS)
+    state = request.state
+    status, body, headers = shop.receipt(request.query_params, number, amount, state.onceward, state.onceward_cost)
+    return (JSONResponse if isinstance(body, dict) else StreamingResponse)(body, status, headers)
 
 
 async def fastapi_payments(request: Request, amount: Annotated[int, Body(embed=True)]):
@@ -38,5 +39,6 @@ for app in (fastapi, starlette):
     for limit in shop.LIMITS:
         app.add_middleware(asgi.RateLimit, onceward, **limit)
     app.add_middleware(asgi.Idempotency, onceward, **shop.IDEMPOTENCY)
+    app.add_middleware(asgi.RateLimit, onceward, **shop.OUTER)
 # Most applications have one of these, and it has its own way to pass on that a client has left.
 fastapi.add_middleware(BaseHTTPMiddleware, dispatch=lambda request, call_next: call_next(request))

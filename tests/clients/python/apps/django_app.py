@@ -7,7 +7,10 @@ from django.conf import settings
 from django.core.asgi import get_asgi_application
 from django.core.wsgi import get_wsgi_application
 from django.http import HttpResponse, JsonResponse, StreamingHttpResponse
+from django.test import override_settings
 from django.urls import path
+
+from onceward_client.django import RateLimit
 
 IS_ASGI = os.environ["NAME"] == "django-asgi"
 
@@ -15,24 +18,30 @@ settings.configure(
     ALLOWED_HOSTS=["127.0.0.1"],
     ROOT_URLCONF=__name__,
     SECRET_KEY="only for tests",
-    MIDDLEWARE=["onceward_client.django.Idempotency", "onceward_client.django.RateLimit"],
+    MIDDLEWARE=["django_app.Outer", "onceward_client.django.Idempotency", "onceward_client.django.RateLimit"],
     ONCEWARD={"nodes": shop.NODES},
     ONCEWARD_LIMITS=shop.LIMITS,
     ONCEWARD_IDEMPOTENCY=shop.IDEMPOTENCY,
 )
 
 
+class Outer(RateLimit):
+    def __init__(self, get_response):
+        with override_settings(ONCEWARD_LIMITS=[shop.OUTER]):
+            super().__init__(get_response)
+
+
 async def stream(chunks):
-    for chunk in chunks:
+    while chunk := await asyncio.to_thread(next, chunks, None):
         yield chunk
 
 
 def respond(request, number):
     amount = json.load(request)["amount"] if request.path == "/payments" else len(request.body)
-    status, body = shop.receipt(request.GET, number, amount, request.onceward)
+    status, body, headers = shop.receipt(request.GET, number, amount, request.onceward, request.onceward_cost)
     if isinstance(body, dict):
-        return JsonResponse(body, status=status, headers=shop.HEADERS)
-    return StreamingHttpResponse(stream(body) if IS_ASGI else body, status=status, headers=shop.HEADERS)
+        return JsonResponse(body, status=status, headers=headers)
+    return StreamingHttpResponse(stream(body) if IS_ASGI else body, status=status, headers=headers)
 
 
 def pay(request):

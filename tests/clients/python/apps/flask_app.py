@@ -10,6 +10,7 @@ onceward.check("1000/s", "start")
 for limit in shop.LIMITS:
     app.wsgi_app = wsgi.RateLimit(app.wsgi_app, onceward, **limit)
 app.wsgi_app = wsgi.Idempotency(app.wsgi_app, onceward, **shop.IDEMPOTENCY)
+app.wsgi_app = wsgi.RateLimit(app.wsgi_app, onceward, **shop.OUTER)
 
 
 @app.get("/ping")
@@ -21,5 +22,6 @@ def ping():
 @app.post("/uploads")
 def pay():
     amount = request.json["amount"] if request.path == "/payments" else len(request.get_data())
-    status, body = shop.receipt(request.args, shop.charge(request.args), amount, request.environ["onceward"])
-    return body if isinstance(body, dict) else iter(body), status, shop.HEADERS
+    attempt, cost = request.environ["onceward"], request.environ["onceward_cost"]
+    status, body, headers = shop.receipt(request.args, shop.charge(request.args), amount, attempt, cost)
+    return body, status, headers

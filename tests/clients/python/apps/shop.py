@@ -1,6 +1,7 @@
 """What the application does in every framework. tests/clients/README.md describes it."""
 
 import os
+import time
 from urllib.request import ProxyHandler, build_opener
 
 NODES = os.environ["ONCEWARD_NODES"].split()
@@ -15,12 +16,21 @@ def limit(name, limit, **options):
     return {"limit": limit, "when": lambda request: request.headers.get("x-limit") == name, "timeout": 5} | options
 
 
+def plan(request):
+    return request.headers.get("x-plan")
+
+
+LEASED = {"key": user, "lease": 3_600, "timeout": 30}
+PAID = limit("paid", "requests", slots="slots", reserve={"tokens": lambda _: 100}, plan=plan, **LEASED)
+OUTER = PAID | {"when": lambda request: "x-outer" in request.headers}
 LIMITS = [
     limit("user", ["3 per hour", "100/day"], key=user),
     limit("address", "2/hour", scope=os.environ["NAME"]),
     limit("closed", "1000/s", fail_open=False),
     limit("strict", "strict"),
     limit("missing", "missing"),
+    limit("login", "login", counts=[401], **LEASED),
+    PAID,
 ]
 IDEMPOTENCY = {"account": user, "lease": 3, "wait": 0.2, "max_body_bytes": 10_000}
 
@@ -30,11 +40,27 @@ def charge(query):
         return int(answer.read())
 
 
-def receipt(query, number, amount, attempt):
-    """Returns the status, and the body as a dictionary or a list of chunks."""
+def streamed(rest, cost):
+    while rest == "endless":
+        yield b"more"
+        time.sleep(0.05)
+    yield b"first"
+    charge({"order": rest})
+    cost.set(40)
+    yield b"last"
+
+
+def receipt(query, number, amount, attempt, cost):
+    """Returns the status, the body as a dictionary or an iterator of chunks, and the headers."""
     body = {"charge": number, "amount": amount, "token": attempt and attempt.token}
     if "event" in query:
         attempt.publish(query["event"], body)
+    if "cost" in query:
+        cost.set(int(query["cost"]))
     if "crash" in query:
         raise RuntimeError("the handler crashes")
-    return int(query.get("status", 201)), [b"\xff" * (int(query["size"]) // 2)] * 2 if "size" in query else body
+    if "size" in query:
+        body = iter([b"\xff" * (int(query["size"]) // 2)] * 2)
+    if "rest" in query:
+        body = streamed(query["rest"], cost)
+    return int(query.get("status", 201)), body, HEADERS | ({"content-length": query["size"]} if "length" in query else {})

@@ -8,7 +8,7 @@ use std::{
 
 use futures::future::join_all;
 use onceward_tests::{client::Api, cluster::Cluster, ports::free_port};
-use reqwest::{Client, RequestBuilder, header::HeaderMap};
+use reqwest::{Client, Method, RequestBuilder, header::HeaderMap};
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::Value;
 use tokio::{net::TcpListener, process::Child};
@@ -79,13 +79,17 @@ impl App {
         app
     }
 
+    pub fn request(&self, method: Method, target: &str) -> RequestBuilder {
+        self.http.request(method, format!("http://127.0.0.1:{}{target}", self.port))
+    }
+
     /// A request under the limit that has this name.
     pub fn ping(&self, limit: &str) -> RequestBuilder {
-        self.http.get(format!("http://127.0.0.1:{}/ping", self.port)).header("x-limit", limit)
+        self.request(Method::GET, "/ping").header("x-limit", limit)
     }
 
     pub fn post(&self, target: &str) -> RequestBuilder {
-        self.http.post(format!("http://127.0.0.1:{}{target}", self.port)).header("content-type", "application/json")
+        self.request(Method::POST, target).header("content-type", "application/json")
     }
 
     /// A payment of the account that has the application's name. The order is also its key.

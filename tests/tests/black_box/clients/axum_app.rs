@@ -10,16 +10,21 @@ use axum::{
     response::{IntoResponse, Response},
     routing::{get, post},
 };
+use futures::{StreamExt, stream};
 use onceward_client::{
-    Onceward,
+    Cost, Onceward,
     middleware::{Attempt, Idempotency, RateLimit},
 };
 use onceward_tests::client::Api;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
+fn header(head: &Parts, name: &str) -> Option<String> {
+    Some(head.headers.get(name)?.to_str().ok()?.to_owned())
+}
+
 fn user(head: &Parts) -> Option<String> {
-    Some(head.headers.get("x-user")?.to_str().ok()?.to_owned())
+    header(head, "x-user")
 }
 
 pub async fn serve(listener: TcpListener, nodes: Vec<String>, bank: String) {
@@ -28,6 +33,8 @@ pub async fn serve(listener: TcpListener, nodes: Vec<String>, bank: String) {
         let is_chosen = move |head: &Parts| head.headers.get("x-limit").is_some_and(|chosen| chosen == name);
         RateLimit::new(&onceward, policy).when(is_chosen).timeout(Duration::from_secs(5))
     };
+    let leased = |limit: RateLimit| limit.key(user).lease(Duration::from_secs(3_600)).timeout(Duration::from_secs(30));
+    let paid = limit("paid", "requests").slots("slots").reserve("tokens", |_| 100).plan(|head| header(head, "x-plan"));
     let idempotency = Idempotency::new(&onceward, user).lease(Duration::from_secs(3)).wait(Duration::from_millis(200));
     let app = Router::new()
         .route("/ping", get(async || ()))
@@ -37,7 +44,10 @@ pub async fn serve(listener: TcpListener, nodes: Vec<String>, bank: String) {
         .layer(limit("closed", "1000/s").fail_open(false))
         .layer(limit("strict", "strict"))
         .layer(limit("missing", "missing"))
+        .layer(leased(limit("login", "login").counts([401])))
+        .layer(leased(paid.clone()))
         .layer(idempotency.max_body_bytes(10_000))
+        .layer(leased(paid).when(|head| head.headers.contains_key("x-outer")))
         .with_state(Api::new(bank));
     axum::serve(listener, app.into_make_service_with_connect_info::<SocketAddr>()).await.unwrap();
 }
@@ -46,6 +56,7 @@ async fn pay(
     State(bank): State<Api>,
     Query(query): Query<HashMap<String, String>>,
     attempt: Option<Extension<Attempt>>,
+    Extension(cost): Extension<Cost>,
     uri: Uri,
     body: Bytes,
 ) -> Response {
@@ -59,12 +70,34 @@ async fn pay(
     if let Some(event_type) = query.get("event") {
         attempt.unwrap().publish(event_type, &receipt).unwrap();
     }
+    if let Some(amount) = query.get("cost") {
+        cost.set(amount.parse().unwrap()).unwrap();
+    }
     if query.contains_key("crash") {
         std::panic::resume_unwind(Box::new("the handler crashes"));
     }
     let status = query.get("status").map_or(StatusCode::CREATED, |status| status.parse().unwrap());
     let head = (status, [("location", "/payments/1"), ("set-cookie", "session=1")]);
+    if let Some(rest) = query.get("rest") {
+        return (head.0, head.1, streamed(bank, rest.clone(), cost)).into_response();
+    }
     let Some(size) = query.get("size") else { return (head.0, head.1, Json(receipt)).into_response() };
     let chunk = Ok::<_, Infallible>(vec![255_u8; size.parse::<usize>().unwrap() / 2]);
-    (head.0, head.1, Body::from_stream(futures::stream::iter([chunk.clone(), chunk]))).into_response()
+    let length = query.get("length").map(|_| [("content-length", size.as_str())]);
+    (head.0, head.1, length, Body::from_stream(stream::iter([chunk.clone(), chunk]))).into_response()
+}
+
+fn streamed(bank: Api, rest: String, cost: Cost) -> Body {
+    if rest == "endless" {
+        let tick = |chunk| async move {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+            Ok::<_, Infallible>(chunk)
+        };
+        return Body::from_stream(stream::repeat("more").then(tick));
+    }
+    let last = async move {
+        bank.get(&format!("/{rest}")).await;
+        cost.set(40).map(|()| "last")
+    };
+    Body::from_stream(stream::iter([Ok("first")]).chain(stream::once(last)))
 }

@@ -41,6 +41,10 @@ impl Bank {
     pub fn release(&self, order: &str) {
         self.held.send_modify(|held| assert!(held.remove(order)));
     }
+
+    pub fn release_all(&self) {
+        self.held.send_modify(HashSet::clear);
+    }
 }
 
 /// Answers how often the order has been charged.

@@ -5,9 +5,11 @@ mod apps;
 mod axum_app;
 mod bank;
 mod cases;
+mod leases;
 mod outages;
 mod packages;
 mod rust;
+mod rust_leases;
 
 use std::{ffi::OsStr, fs, path::Path, process::Stdio, time::Duration};
 
@@ -31,9 +33,11 @@ async fn the_middleware_of_every_framework_answers_as_a_gate_does() {
     let mut cluster = Cluster::builder().start().await;
     let strict = json!({ "rate": "1000/s", "on_unavailable": "deny" });
     cluster.api(1).put_policy("strict", strict).await.expect_status(201);
+    leases::put_policies(&cluster.api(1)).await;
     let javascript = javascript_project().await;
     let apps = apps::start_all(&cluster, javascript.path()).await;
     join_all(apps.iter().map(|app| cases::run_all(app, cluster.api(1)))).await;
+    join_all(apps.iter().map(|app| leases::run_all(app, cluster.api(1)))).await;
     let dead = outages::a_node_is_killed_while_handlers_run(&mut cluster, &apps).await;
     outages::the_other_nodes_are_killed_too(&mut cluster, &apps, dead).await;
 }
@@ -41,6 +45,7 @@ async fn the_middleware_of_every_framework_answers_as_a_gate_does() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_client_for_python_keeps_its_promises() {
     let (cluster, repository) = (Cluster::builder().start().await, packages::repository().await);
+    leases::put_policies(&cluster.api(1)).await;
     let mut pytest = python(&cluster, ["pytest", "-q", "-p", "no:cacheprovider", "clients/python"]);
     pytest.env("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1").arg("--basetemp").arg(cluster.dir().join("pytest"));
     succeeds(pytest.env("REPOSITORY_URL", packages::url(&repository))).await;
@@ -49,8 +54,9 @@ async fn the_client_for_python_keeps_its_promises() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_client_for_javascript_keeps_its_promises() {
     let (cluster, repository) = (Cluster::builder().start().await, packages::repository().await);
+    leases::put_policies(&cluster.api(1)).await;
     let project = javascript_project().await;
-    let mut tests = node(&cluster, project.path(), ["--test", "calls.test.mjs", "package.test.mjs"]);
+    let mut tests = node(&cluster, project.path(), ["--test", "calls.test.mjs", "leases.test.mjs", "package.test.mjs"]);
     succeeds(tests.env("REPOSITORY_URL", packages::url(&repository))).await;
 }
 

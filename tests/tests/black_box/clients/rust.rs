@@ -24,15 +24,15 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::{net::TcpListener, sync::Notify};
 
-use super::{eventually, urls};
+use super::{eventually, rust_leases, urls};
 
 const README: &str = include_str!("../../../../crates/client/README.md");
-const DEADLINE: Duration = Duration::from_secs(30);
+pub const DEADLINE: Duration = Duration::from_secs(30);
 
 type Scripted = (u16, &'static [(&'static str, &'static str)], &'static str);
 type Requests = Arc<Mutex<Vec<(Uri, HeaderMap, Bytes)>>>;
 
-async fn serve(app: Router) -> String {
+pub async fn serve(app: Router) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     tokio::spawn(async { axum::serve(listener, app.into_make_service_with_connect_info::<SocketAddr>()).await });
@@ -40,7 +40,7 @@ async fn serve(app: Router) -> String {
 }
 
 /// A server that gives its answers in turn, repeats the last one, and records the requests.
-async fn api(answers: Vec<Scripted>) -> (String, Requests) {
+pub async fn api(answers: Vec<Scripted>) -> (String, Requests) {
     let requests = Requests::default();
     let seen = requests.clone();
     let handler = async move |uri: Uri, headers: HeaderMap, body: Bytes| {
@@ -60,12 +60,12 @@ async fn never<T>() -> Result<T, &'static str> {
     Err("the work ran again")
 }
 
-/// The blocks of Rust in the README. All their lines are in this file, except those that name the nodes or import.
+/// The blocks of Rust in the README. All their lines are in these tests, except those that name the nodes or import.
 fn readme_blocks() -> Vec<&'static str> {
     let blocks: Vec<&str> = README.split("```rust\n").skip(1).map(|rest| rest.split("```").next().unwrap()).collect();
-    let own = [include_str!("rust.rs"), include_str!("readme_of_client.rs")].concat();
+    let own = [include_str!("rust.rs"), include_str!("readme_of_client.rs"), include_str!("rust_leases.rs")].concat();
     let run: Vec<&str> = own.lines().map(str::trim).collect();
-    for line in blocks[..4].iter().flat_map(|block| block.lines()).filter(|line| !line.contains("localhost:4001")) {
+    for line in blocks[..5].iter().flat_map(|block| block.lines()).filter(|line| !line.contains("localhost:4001")) {
         assert!(run.contains(&line.trim()), "{line} does not run here");
     }
     blocks
@@ -113,7 +113,7 @@ async fn the_client_for_rust_does_what_its_readme_says() -> Result<(), Box<dyn E
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn checks_have_costs_and_messages_have_ids() {
+async fn checks_have_costs_plans_and_leases_and_messages_have_ids() {
     let cluster = Cluster::builder().start().await;
     let (busy, _) = api(vec![(503, &[("retry-after", "3600")], "")]).await;
     let onceward = Onceward::new([busy].into_iter().chain(urls(&cluster))).unwrap().with_deadline(DEADLINE);
@@ -131,6 +131,7 @@ async fn checks_have_costs_and_messages_have_ids() {
     assert!(onceward.publish("shop/msg?", "order.paid", "order-1", &json!({})).await.is_err());
     let id = onceward.publish_message("shop", "order.paid", "order-1", &json!({})).await.unwrap();
     assert_eq!(cluster.api(2).get(&format!("/api/v1/app/shop/msg/{id}")).await.json()["eventId"], "order-1");
+    rust_leases::run_all(&onceward, cluster.api(1)).await;
 }
 
 #[tokio::test]

@@ -20,6 +20,7 @@ from .._errors import Fenced, Refused
 from .._multipart import digest, split
 from .._nodes import Nodes
 from .._results import plain_json
+from .admission import waive
 from .messages import Headers, Reply, Request, invalid, name_of, problem, unavailable
 from .stored import replay, to_stored
 
@@ -125,6 +126,19 @@ class Keeper:
 
     def claim(self, request: Request) -> Steps[Claim | Reply | None]:
         """Returns `None` for a request that the middleware leaves alone."""
+        claim = yield from self._claim(request)
+        if isinstance(claim, Reply):
+            waive(request)
+        return claim
+
+    def begin(self, claim: Claim, body: bytes) -> Steps[Attempt | Reply]:
+        """`body` may be cut off once it is larger than `max_body_bytes`."""
+        attempt = yield from self._begin(claim, body)
+        if isinstance(attempt, Reply):
+            waive(claim.request)
+        return attempt
+
+    def _claim(self, request: Request) -> Steps[Claim | Reply | None]:
         key = request.headers.get("idempotency-key")
         if request.method in SAFE_METHODS or (key is None and not self.required):
             return None
@@ -147,8 +161,7 @@ class Keeper:
             return self._too_large()
         return Claim(request, account, key)
 
-    def begin(self, claim: Claim, body: bytes) -> Steps[Attempt | Reply]:
-        """`body` may be cut off once it is larger than `max_body_bytes`."""
+    def _begin(self, claim: Claim, body: bytes) -> Steps[Attempt | Reply]:
         request = claim.request
         if len(body) > self.max_body_bytes:
             return self._too_large()

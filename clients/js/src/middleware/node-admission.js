@@ -1,0 +1,82 @@
+// Ends an admission with a response of Node's HTTP server, for Express and Fastify.
+
+import { lengthOf, waive } from "./admission.js";
+import { pendingAttempts } from "./attempt.js";
+
+/** @import { ServerResponse } from "node:http" */
+/** @import { Admission } from "./admission.js" */
+
+/**
+ * Settles when the response ends or its client leaves. Returns false if the client has left already: the handler must not run
+ * then, because it would have no slot.
+ * @param {object} request The framework's request.
+ * @param {ServerResponse} response
+ * @param {Admission} admission
+ * @returns {boolean}
+ */
+export function watch(request, response, admission) {
+  if (admission.lease === undefined) return true;
+  const leave = async () => {
+    // A handler with an idempotency key goes on, and keeps its slot.
+    await pendingAttempts.get(request);
+    await admission.end(response.headersSent ? response.statusCode : undefined, false);
+  };
+  // A response of HTTP/2 has only its stream to tell.
+  const hasLeft = response.destroyed || Reflect.get(response, "stream")?.destroyed;
+  if (hasLeft && !pendingAttempts.has(request)) {
+    waive(request);
+    void leave();
+    return false;
+  }
+  if (hasLeft) void leave();
+  else response.once("close", leave);
+  delayLastBytes(response, () => admission.end(response.statusCode, true));
+  return true;
+}
+
+/**
+ * The call that completes the response, and all that follow it, wait until `settle` is done.
+ * @param {ServerResponse} response
+ * @param {() => Promise<void>} settle
+ */
+function delayLastBytes(response, settle) {
+  /** @type {Record<string, Function>} */
+  const original = { write: response.write, end: response.end };
+  /** @type {(() => void)[] | undefined} */
+  let waiting;
+  let isSettled = false;
+  let written = 0;
+
+  /** @type {(call: () => void) => void} */
+  function delay(call) {
+    if (waiting) return void waiting.push(call);
+    // From here on, the head can't change, as after a call that didn't wait.
+    if (!response.headersSent) response.writeHead(response.statusCode);
+    const calls = (waiting = [call]);
+    const release = () => {
+      isSettled = true;
+      for (const delayed of calls) delayed();
+    };
+    settle().then(release).catch((error) => response.destroy(error));
+  }
+
+  /** @type {Record<string, (...args: any[]) => unknown>} */
+  const watched = {
+    write(...args) {
+      written += Buffer.byteLength(args[0], typeof args[1] === "string" ? /** @type {BufferEncoding} */ (args[1]) : undefined);
+      const length = lengthOf(response.req?.method, response.statusCode, response.getHeader("content-length"));
+      if (!waiting && written < length) return original.write.apply(response, args);
+      delay(() => original.write.apply(response, args));
+      return true;
+    },
+    end(...args) {
+      delay(() => original.end.apply(response, args));
+      // Frameworks read this to decide whether they still have to answer.
+      Object.defineProperty(response, "writableEnded", { configurable: true, get: () => true });
+      return response;
+    },
+  };
+  for (const name of Object.keys(watched)) {
+    Reflect.set(response, name, (/** @type {unknown[]} */ ...args) => (isSettled ? original : watched)[name].apply(response, args));
+  }
+}

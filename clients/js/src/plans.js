@@ -1,0 +1,37 @@
+// The plans that keys are assigned to, and what keys have used.
+
+import { periodOf } from "./limits.js";
+import { Call, refusal } from "./nodes.js";
+
+/** @import { AssignmentChange, Usage } from "../index.js" */
+/** @import { Nodes } from "./nodes.js" */
+
+/**
+ * @param {Nodes} nodes
+ * @param {string} policy
+ * @param {string} key
+ * @param {string} [named] The plan that a check would name.
+ * @returns {Promise<Usage>}
+ */
+export async function usage(nodes, policy, key, named) {
+  const query = named === undefined ? "" : `?plan=${encodeURIComponent(named)}`;
+  const path = `/v1/limits/${encodeURIComponent(policy)}/${encodeURIComponent(key)}${query}`;
+  const answer = await nodes.ask(new Call("GET", path, undefined, `${policy}\n${key}`));
+  if (answer.status !== 200) throw refusal(answer);
+  const { algorithm, plan, exempt, limit, used, remaining, reserved, debt, reset_after_ms: resetAfterMs, period, assignment: stored } = answer.json;
+  const assignment = stored && { plan: stored.plan, anchor: stored.anchor && new Date(stored.anchor) };
+  return { algorithm, plan, exempt, limit, used, remaining, reserved, debt, resetAfterMs, period: period && periodOf(period), assignment };
+}
+
+/**
+ * @param {Nodes} nodes
+ * @param {string} policy
+ * @param {(AssignmentChange & { key: string })[]} assignments
+ * @returns {Promise<void>}
+ */
+export async function assign(nodes, policy, assignments) {
+  // JSON has null for such a date, which would remove the anchor.
+  if (assignments.some(({ anchor }) => anchor instanceof Date && Number.isNaN(anchor.getTime()))) throw new RangeError("an anchor is an invalid date");
+  const answer = await nodes.ask(new Call("POST", `/v1/policies/${encodeURIComponent(policy)}/assignments`, { assignments }));
+  if (answer.status !== 200) throw refusal(answer);
+}

@@ -1,0 +1,70 @@
+"""The plans that keys are assigned to, and what keys have used."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any
+from urllib.parse import quote, urlencode
+
+from ._calls import Steps
+from ._errors import Refused
+from ._limits import Period, instant, period_of
+from ._nodes import Call, Nodes
+from ._results import plain_json
+
+
+@dataclass(frozen=True)
+class Assignment:
+    plan: str | None
+    #: The periods of the key's quota begin on this day, at this time.
+    anchor: datetime | None
+
+
+@dataclass(frozen=True)
+class Usage:
+    """What a key has used of its limit."""
+
+    #: `token_bucket`, `sliding_window`, `calendar` or `concurrency`.
+    algorithm: str
+    #: It is `None` for the default.
+    plan: str | None
+    #: Whether the key is never counted.
+    exempt: bool
+    limit: int
+    #: What is spent and still counts, or the slots in use.
+    used: int
+    remaining: int
+    #: The estimates of calls that are not settled yet.
+    reserved: int
+    #: What has to be paid off before the next admission.
+    debt: int
+    #: Seconds until the bucket is full again, or the quota is renewed.
+    reset_after: float
+    #: Only a quota has one.
+    period: Period | None
+    assignment: Assignment | None
+
+
+def usage(nodes: Nodes, policy: str, key: str, plan: str | None) -> Steps[Usage]:
+    query = "" if plan is None else f"?{urlencode({'plan': plan})}"
+    path = f"/v1/limits/{quote(policy, safe='')}/{quote(key, safe='')}{query}"
+    answer = yield from nodes.ask(Call("GET", path, about=(policy, key)))
+    if answer.status_code != 200:
+        raise Refused(answer)
+    body = answer.json()
+    assigned = body["assignment"]
+    return Usage(
+        **{name: body[name] for name in ("algorithm", "plan", "exempt", "limit", "used", "remaining", "reserved", "debt")},
+        reset_after=body["reset_after_ms"] / 1000,
+        period=period_of(body),
+        assignment=assigned and Assignment(assigned["plan"], assigned["anchor"] and instant(assigned["anchor"])),
+    )
+
+
+def assign(nodes: Nodes, policy: str, assignments: Iterable[Mapping[str, Any]]) -> Steps[None]:
+    body = {"assignments": plain_json([dict(assignment) for assignment in assignments])}
+    answer = yield from nodes.ask(Call("POST", f"/v1/policies/{quote(policy, safe='')}/assignments", body))
+    if answer.status_code != 200:
+        raise Refused(answer)

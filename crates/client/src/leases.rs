@@ -1,0 +1,149 @@
+//! The lease of one check, from the check to its settlement, for reservations and the middleware.
+//!
+//! A slot must not stay taken for work that has ended or never began. So a settlement is a task of its own, which goes on if
+//! the caller is dropped or its deadline passes.
+
+use std::{
+    mem::take,
+    time::{Duration, Instant},
+};
+
+use serde_json::Value;
+use tokio::{runtime::Handle, task::AbortHandle, time::sleep};
+use tracing::{Instrument, error, warn};
+
+use crate::{
+    Answer, Error, Limit, Onceward,
+    attempts::BACKGROUND_MAX,
+    calls::{Call, TRY_MAX},
+    limits::{SETTLE, check_body, lease_body},
+    new_id,
+};
+
+/// How many leases that may not exist are given back at once. In an outage, each request has one.
+pub(crate) const DOUBTS_MAX: usize = 100;
+
+/// If it is dropped before it is settled, it is given back.
+pub(crate) struct Lease {
+    onceward: Onceward,
+    runtime: Handle,
+    request_id: String,
+    length: Duration,
+    held: Vec<Item>,
+    /// No shard has confirmed these, but one may have taken them and answered too late.
+    doubtful: Vec<Item>,
+    renewal: Option<AbortHandle>,
+}
+
+/// Limits on the same policy and key are one item.
+#[derive(Clone)]
+struct Item {
+    /// The place of its first limit in the check.
+    at: usize,
+    policy: String,
+    key: String,
+    cost: u64,
+}
+
+impl Lease {
+    /// Also returns what the check is about, and its body. Each try of it has the same request id.
+    pub(crate) fn new(onceward: &Onceward, limits: &[Limit<'_>], length: Duration) -> (Lease, String, Value) {
+        let mut doubtful: Vec<Item> = Vec::new();
+        for (at, limit) in limits.iter().enumerate().filter(|(_, limit)| limit.reserve) {
+            let cost = limit.cost.unwrap_or(1);
+            match doubtful.iter_mut().find(|item| item.policy == limit.policy && item.key == limit.key) {
+                Some(item) => item.cost = item.cost.saturating_add(cost),
+                None => doubtful.push(Item { at, policy: limit.policy.to_owned(), key: limit.key.to_owned(), cost }),
+            }
+        }
+        let (onceward, runtime, request_id) = (onceward.clone(), Handle::current(), new_id());
+        let (about, body) = check_body(limits, Some(&request_id), Some(length));
+        (Lease { onceward, runtime, request_id, length, held: Vec::new(), doubtful, renewal: None }, about, body)
+    }
+
+    /// Returns the lease if the check was admitted, and renews it for up to `renew_for`. Anything else is given back.
+    pub(crate) fn admitted(mut self, check: &Call<'_>, answer: Option<&Answer>, renew_for: Duration) -> Option<Lease> {
+        let results = answer.and_then(Answer::decision).map(|decision| decision.results).unwrap_or_default();
+        if answer.is_none_or(|answer| answer.status != 200) {
+            let is_clear = answer.is_some() && results.iter().all(|result| result.degraded.is_none());
+            if check.tries() == 0 || (check.tries() == 1 && is_clear) {
+                self.doubtful.clear();
+            }
+            return None;
+        }
+        let is_held = |item: &Item| results.get(item.at).is_some_and(|result| result.degraded.is_none());
+        (self.held, self.doubtful) = take(&mut self.doubtful).into_iter().partition(is_held);
+        if !self.held.is_empty() {
+            let (onceward, request_id) = (self.onceward.clone(), self.request_id.clone());
+            let renewal = renew(onceward, request_id, self.held.clone(), self.length, renew_for);
+            self.renewal = Some(self.runtime.spawn(renewal.in_current_span()).abort_handle());
+        }
+        Some(self)
+    }
+
+    /// `cost_of` gets a policy and its estimate. The settlement begins at once, and the future only waits for it, up to
+    /// `deadline`. Only the first call has an effect.
+    pub(crate) fn settle(
+        &mut self,
+        cost_of: &dyn Fn(&str, u64) -> u64,
+        deadline: Duration,
+    ) -> impl Future<Output = Result<(), Error>> + use<> {
+        if let Some(renewal) = self.renewal.take() {
+            renewal.abort();
+        }
+        let [held, doubtful] = [take(&mut self.held), take(&mut self.doubtful)].map(|items| {
+            let limits = items.iter().map(|item| item.limit().cost(cost_of(&item.policy, item.cost)));
+            (!items.is_empty()).then(|| lease_body(&limits.collect::<Vec<_>>(), &self.request_id, None))
+        });
+        let later = || self.onceward.clone().with_deadline(BACKGROUND_MAX);
+        if let Some((about, body)) = doubtful {
+            self.runtime.spawn(settle_doubtful(later(), about, body));
+        }
+        let task = held.map(|(about, body)| self.runtime.spawn(settle_held(later(), about, body).in_current_span()));
+        async move {
+            let Some(task) = task else { return Ok(()) };
+            match tokio::time::timeout(deadline, task).await {
+                Ok(Ok(settled)) => settled,
+                _ => Err(Error::Unavailable("the settlement goes on in the background".to_owned())),
+            }
+        }
+    }
+}
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        drop(self.settle(&|_, _| 0, Duration::ZERO));
+    }
+}
+
+impl Item {
+    fn limit(&self) -> Limit<'_> {
+        Limit::new(&self.policy, &self.key)
+    }
+}
+
+/// Renews the lease three times in its length. It goes on after a refusal, because each item is renewed by itself.
+async fn renew(onceward: Onceward, request_id: String, items: Vec<Item>, length: Duration, renew_for: Duration) {
+    let (started, limits) = (Instant::now(), items.iter().map(Item::limit).collect::<Vec<_>>());
+    while started.elapsed() < renew_for {
+        sleep(length / 3).await;
+        if let Err(error) = onceward.extend_lease(&limits, &request_id, length).await {
+            warn!(%error, "the lease of a limit was not renewed");
+        }
+    }
+}
+
+async fn settle_held(onceward: Onceward, about: String, body: Value) -> Result<(), Error> {
+    let answer = onceward.call(&Call::post(&about, SETTLE, &body)).await.and_then(|answer| answer.expect(&[200]));
+    answer.map(drop).inspect_err(|error| error!(%error, "the lease of a limit was not settled"))
+}
+
+async fn settle_doubtful(onceward: Onceward, about: String, body: Value) {
+    let Ok(_permit) = onceward.doubts.try_acquire() else { return };
+    let call = Call::post(&about, SETTLE, &body);
+    if onceward.call(&call).await.is_ok_and(|answer| answer.status == 404) {
+        // The check may still be on its way.
+        sleep(TRY_MAX).await;
+        let _ = onceward.call(&call).await;
+    }
+}

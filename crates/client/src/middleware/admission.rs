@@ -1,0 +1,126 @@
+//! A request that holds a lease, until its response ends.
+//!
+//! The lease is settled before the last bytes leave. A client that has the whole response may send its next request at once,
+//! and must find its slot free.
+
+use std::{
+    panic::{AssertUnwindSafe, resume_unwind},
+    sync::{
+        Arc, Mutex, OnceLock, PoisonError, Weak,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+};
+
+use axum::{
+    body::{Body, HttpBody},
+    extract::Request,
+    http::{Extensions, Method, StatusCode, header::CONTENT_LENGTH},
+    response::Response,
+};
+use futures::{FutureExt, StreamExt, stream};
+use http_body_util::{BodyExt, StreamBody};
+
+use super::{Next, RateLimit, run};
+use crate::{Cost, Error, leases::Lease};
+
+/// If it is dropped before its response has ended, the client has hung up.
+pub(super) struct Admission {
+    limit: Arc<RateLimit>,
+    lease: Mutex<Lease>,
+    cost: Cost,
+    status: OnceLock<StatusCode>,
+    /// Whether a layer further inside has answered instead of the handler.
+    is_waived: AtomicBool,
+}
+
+/// The admissions of the limits further outside, as an extension of the request.
+#[derive(Clone, Default)]
+struct Outer(Vec<Weak<Admission>>);
+
+/// Returns the admissions of a request. Their slots stay taken for as long as the caller keeps them.
+pub(super) fn admissions(extensions: &Extensions) -> Vec<Arc<Admission>> {
+    extensions.get::<Outer>().iter().flat_map(|outer| &outer.0).filter_map(Weak::upgrade).collect()
+}
+
+/// Notes that the request never reaches its handler, so that its estimates come back.
+pub(super) fn waive(admissions: &[Arc<Admission>]) {
+    admissions.iter().for_each(|admission| admission.is_waived.store(true, Relaxed));
+}
+
+impl Admission {
+    pub(super) fn new(limit: Arc<RateLimit>, lease: Lease, cost: Cost) -> Arc<Admission> {
+        let (lease, status, is_waived) = (Mutex::new(lease), OnceLock::new(), AtomicBool::new(false));
+        Arc::new(Admission { limit, lease, cost, status, is_waived })
+    }
+
+    /// Runs the handler. The body of its response keeps the admission.
+    pub(super) async fn run(self: Arc<Self>, next: Next, mut request: Request) -> Response {
+        request.extensions_mut().get_or_insert_default::<Outer>().0.push(Arc::downgrade(&self));
+        let is_head = request.method() == Method::HEAD;
+        let (mut head, body) = match AssertUnwindSafe(run(next, request)).catch_unwind().await {
+            Ok(response) => response.into_parts(),
+            Err(panic) => {
+                self.status.get_or_init(|| StatusCode::INTERNAL_SERVER_ERROR);
+                let _ = self.end(true).await;
+                resume_unwind(panic)
+            }
+        };
+        let status = self.status.get_or_init(|| head.status).as_u16();
+        let told = head.headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
+        let length = told.or(body.size_hint().exact());
+        if is_head || length == Some(0) || matches!(status, 100..200 | 204 | 304) {
+            let _ = self.end(true).await;
+            return Response::from_parts(head, body);
+        }
+        // The new body doesn't know its length.
+        head.headers.extend(length.map(|length| (CONTENT_LENGTH, length.into())));
+        Response::from_parts(head, self.watch(body, length))
+    }
+
+    fn watch(self: Arc<Self>, body: Body, length: Option<u64>) -> Body {
+        let frames = stream::unfold((self, body, length), |(admission, mut body, mut left)| async move {
+            let frame = body.frame().await;
+            let is_last = match &frame {
+                Some(Ok(frame)) => frame.data_ref().is_none_or(|data| {
+                    left = left.map(|left| left.saturating_sub(data.len() as u64));
+                    left == Some(0)
+                }),
+                Some(Err(_)) | None => true,
+            };
+            if is_last {
+                let is_whole = !matches!(frame, Some(Err(_)));
+                let _ = admission.end(is_whole).await;
+            }
+            Some((frame?, (admission, body, left)))
+        });
+        Body::new(StreamBody::new(frames.fuse()))
+    }
+
+    /// Settles the lease, and logs a failure. A response that breaks off costs at least its estimate.
+    fn end(&self, is_whole: bool) -> impl Future<Output = Result<(), Error>> + use<> {
+        let RateLimit { slots, reserves, counts, timeout, .. } = &*self.limit;
+        // Without a status, the request counts. Otherwise a client could guess for free by hanging up.
+        let is_counted =
+            counts.as_ref().zip(self.status.get()).is_none_or(|(counts, status)| counts.contains(&status.as_u16()));
+        let cost_of = |policy: &str, estimate: u64| {
+            if !is_counted || slots.iter().any(|name| name == policy) {
+                return 0;
+            }
+            if !reserves.iter().any(|(name, _)| name == policy) {
+                return estimate;
+            }
+            match self.cost.settle(policy, estimate) {
+                _ if self.is_waived.load(Relaxed) => 0,
+                cost if is_whole => cost,
+                cost => cost.max(estimate),
+            }
+        };
+        self.lease.lock().unwrap_or_else(PoisonError::into_inner).settle(&cost_of, *timeout)
+    }
+}
+
+impl Drop for Admission {
+    fn drop(&mut self) {
+        drop(self.end(false));
+    }
+}

@@ -1,0 +1,142 @@
+//! Slots and estimates that a guard holds while work runs, and the cost that the work tells afterwards.
+
+use std::{
+    collections::HashMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use tracing::warn;
+
+use crate::{Decision, Error, Limit, Onceward, calls::Call, leases::Lease, limits::CHECK};
+
+const COST_MAX: u64 = 1_000_000_000_000;
+
+/// Holds slots and estimates. It settles them in the background when it is dropped.
+#[must_use = "a reservation is settled when it is dropped"]
+pub struct Reservation {
+    lease: Lease,
+    decision: Decision,
+    cost: Cost,
+    deadline: Duration,
+}
+
+/// Why [`Onceward::reserve`] has no reservation.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ReserveError {
+    /// Nothing was taken.
+    #[error("a limit denies the reservation")]
+    RateLimited(Box<Decision>),
+    #[error("name at least one limit to reserve")]
+    NothingToReserve,
+    #[error(transparent)]
+    Onceward(#[from] Error),
+}
+
+/// What the work has really cost. Until it is set, the estimates count. Its clones share it.
+#[derive(Debug, Clone, Default)]
+pub struct Cost(Arc<Mutex<Amounts>>);
+
+#[derive(Debug, Default)]
+struct Amounts {
+    /// It has each reserved policy.
+    by_policy: HashMap<String, Option<u64>>,
+    of_others: Option<u64>,
+    is_settled: bool,
+}
+
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum InvalidCost {
+    #[error("a cost must be at most {COST_MAX}, not {0}")]
+    TooLarge(u64),
+    #[error("nothing is reserved under the policy {0:?}")]
+    NotReserved(String),
+}
+
+impl Onceward {
+    /// Takes slots and estimates from up to 16 limits, or from none of them. They are renewed in the background, and expire
+    /// after `lease` if this process dies.
+    pub async fn reserve(&self, limits: &[Limit<'_>], lease: Duration) -> Result<Reservation, ReserveError> {
+        if !limits.iter().any(|limit| limit.reserve) {
+            return Err(ReserveError::NothingToReserve);
+        }
+        let (lease, about, body) = Lease::new(self, limits, lease);
+        let call = Call::post(&about, CHECK, &body);
+        let answer = self.call(&call).await?;
+        let lease = lease.admitted(&call, Some(&answer), Duration::MAX);
+        let decision = answer.decision().ok_or_else(|| answer.refused())?;
+        let Some(lease) = lease else { return Err(ReserveError::RateLimited(Box::new(decision))) };
+        let cost = Cost::default();
+        limits.iter().filter(|limit| limit.reserve).for_each(|limit| cost.expect(limit.policy));
+        Ok(Reservation { lease, decision, cost, deadline: self.deadline })
+    }
+}
+
+impl Reservation {
+    pub fn decision(&self) -> &Decision {
+        &self.decision
+    }
+
+    pub fn cost(&self) -> &Cost {
+        &self.cost
+    }
+
+    /// Settles and waits for it, so that the next call finds the slots free. After [`Error::Unavailable`], a task keeps
+    /// trying for a minute.
+    pub async fn settle(mut self) -> Result<(), Error> {
+        self.begin_to_settle().await
+    }
+
+    fn begin_to_settle(&mut self) -> impl Future<Output = Result<(), Error>> + use<> {
+        self.lease.settle(&|policy, estimate| self.cost.settle(policy, estimate), self.deadline)
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        drop(self.begin_to_settle());
+    }
+}
+
+impl Cost {
+    /// Sets the cost under all reserved policies that have none of their own. The last call counts.
+    pub fn set(&self, cost: u64) -> Result<(), InvalidCost> {
+        self.accepting(cost)?.of_others = Some(cost);
+        Ok(())
+    }
+
+    /// Sets the cost under one policy.
+    pub fn set_for(&self, policy: &str, cost: u64) -> Result<(), InvalidCost> {
+        let mut amounts = self.accepting(cost)?;
+        *amounts.by_policy.get_mut(policy).ok_or_else(|| InvalidCost::NotReserved(policy.to_owned()))? = Some(cost);
+        Ok(())
+    }
+
+    /// Notes that something is reserved under this policy.
+    pub(crate) fn expect(&self, policy: &str) {
+        self.amounts().by_policy.entry(policy.to_owned()).or_default();
+    }
+
+    pub(crate) fn settle(&self, policy: &str, estimate: u64) -> u64 {
+        let mut amounts = self.amounts();
+        amounts.is_settled = true;
+        amounts.by_policy.get(policy).copied().flatten().or(amounts.of_others).unwrap_or(estimate)
+    }
+
+    fn accepting(&self, cost: u64) -> Result<MutexGuard<'_, Amounts>, InvalidCost> {
+        if cost > COST_MAX {
+            return Err(InvalidCost::TooLarge(cost));
+        }
+        let amounts = self.amounts();
+        if amounts.is_settled {
+            warn!(cost, "a cost comes too late: its reservation is settled");
+        }
+        Ok(amounts)
+    }
+
+    fn amounts(&self) -> MutexGuard<'_, Amounts> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
