@@ -75,7 +75,7 @@ fuzz_target!(|body: &[u8]| {
 fn check(body: &[u8]) {
     let Some(check) = accepted(check::parse(body)) else { return };
     assert!((1..=CHECKS_MAX).contains(&check.items.len()));
-    for CheckItem { policy, key, cost } in &check.items {
+    for CheckItem { policy, key, cost, .. } in &check.items {
         assert_bucket(policy, key);
         let least = if check.mode == Mode::Peek { 0 } else { 1 };
         assert!((least..=BURST_MAX).contains(cost));
@@ -106,7 +106,7 @@ fn policy(body: &[u8]) {
     assert!(spec.exempt.patterns().len() <= EXEMPT_MAX);
     for pattern in spec.exempt.patterns() {
         assert_key(pattern);
-        assert_eq!(spec.resolve(pattern), Allowance::Exempt);
+        assert_eq!(spec.resolve(pattern, None), Allowance::Exempt);
     }
     assert!(spec.overrides.len() <= OVERRIDES_MAX);
     for (key, given) in &spec.overrides {

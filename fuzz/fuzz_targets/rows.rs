@@ -73,7 +73,7 @@ fn row_keys(bytes: &[u8]) {
         assert_eq!(keys::bucket(policy, key), bytes);
     }
     if let Some(policy) = keys::parse_default_bucket(bytes) {
-        assert_eq!(keys::default_bucket(policy), bytes);
+        assert!(bytes.starts_with(&keys::default_bucket(policy, None)));
     }
     if let Some(revision) = keys::parse_revision(bytes) {
         assert_eq!(keys::revision(revision), bytes);
@@ -204,7 +204,14 @@ fn row_keys_by_number() -> Vec<Bytes> {
         keys::OPERATIONAL_REVISION.clone(),
         keys::FORMAT.clone(),
         keys::SUCCESSION.clone(),
-        keys::default_bucket("api"),
+        keys::default_bucket("api", None),
+        keys::default_bucket("api", Some("pro")),
+        keys::assignment("api", 1, "k"),
+        keys::quota("api", "k"),
+        keys::slots("api", "k"),
+        keys::leases("k", "r"),
+        keys::DATE.clone(),
+        keys::zone("UTC"),
     ]
 }
 
@@ -233,7 +240,7 @@ fn queries() -> Vec<Query> {
         Query::Replay { account: account.clone(), key: key.clone(), fingerprint: "f".to_owned() },
         Query::HasMovedOn { account, key, token: 1 },
     ];
-    let check = |key: &str| CheckItem { policy: "api".to_owned(), key: key.to_owned(), cost: 1 };
+    let check = |key: &str| CheckItem::new("api", key, 1);
     let items = vec![check("k"), check("held")];
     queries.push(Query::Peek(PeekQuery { items, request_id: Some("id".to_owned()), hold: Some(HoldId(1)) }));
     queries.extend(queries_of_webhooks().map(Query::Webhook));

@@ -328,7 +328,7 @@ async fn a_replica_that_moves_gets_a_snapshot_although_the_log_is_whole() {
     }
     let (leader, new) = (cluster.leader().await, member(2, 0));
     let before = leader.status();
-    assert_eq!(before.purged_index, 0);
+    assert_eq!(before.purged_index.unwrap_or(0), 0);
     cluster.start(new, MemoryStore::new()).await;
     let (voters, learners) = ([leader.me(), new].into(), [].into());
     until("the move", || async { leader.approach(before.term, &voters, &learners).await.unwrap().then_some(()) }).await;

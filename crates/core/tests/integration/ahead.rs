@@ -45,7 +45,13 @@ fn is_open(shard: &mut Shard) -> bool {
 /// Returns the command that leaves a bucket of the usual policy this many tokens.
 fn set_fill(policy: &str, key: &str, tokens: u64, held: u64) -> AheadCommand {
     let spelt = codec::encode(&BTreeMap::from([("t", (u128::from(tokens * SECOND), SECOND, 80))]));
-    SetFills(vec![LeaderFill { policy: policy.into(), key: key.into(), fill: codec::decode(&spelt).unwrap(), held }])
+    SetFills(vec![LeaderFill {
+        policy: policy.into(),
+        key: key.into(),
+        fill: codec::decode(&spelt).unwrap(),
+        held,
+        plan: None,
+    }])
 }
 
 /// Returns the term and the tokens of the advance in a bucket's row.
@@ -307,7 +313,7 @@ fn expiry_writes_the_default_bucket_anew_after_a_change_and_removes_it_when_it_i
     let mut shard = Shard::opened(usual());
     shard.crash_and_recover();
     shard.policy("api", token_bucket("1/h", 80));
-    let row = keys::default_bucket("api");
+    let row = keys::default_bucket("api", None);
     let written = shard.rows.state[&row].clone();
     shard.now += HOUR;
     assert_eq!(shard.expire(), 1);

@@ -14,7 +14,9 @@ use onceward_core::{
 use crate::kit::{
     Shard,
     ahead::{SECOND, usual},
-    decision, items_of, sliding_window, token_bucket,
+    decision, items_of,
+    plans::*,
+    sliding_window, token_bucket,
 };
 
 /// This leader never loses its lease, and its entries are applied at once.
@@ -68,6 +70,11 @@ impl Leader {
     /// Returns whether a check is admitted, or `None` if it has to wait for its entry.
     fn admits(&mut self, key: &str, cost: u64) -> Option<bool> {
         self.answer(key, cost).map(|reply| decision(reply).allowed)
+    }
+
+    /// Returns the result of a check of `k`, if the memory has one.
+    fn answer_under(&mut self, plan: Option<&str>, cost: u64) -> Option<ItemResult> {
+        self.memory.answer(&[item(cost, plan, None)], Mode::Enforce, self.leading(), &self.shard.rows).map(result_of)
     }
 
     fn check_in_log(&mut self, cost: u64) -> CheckReply {
@@ -192,5 +199,58 @@ fn a_check_that_waits_for_holds_pauses_new_ones_for_a_second() {
         assert!(!leader.holds(3, 1));
         leader.wait(1);
         assert!(leader.holds(3, 1));
+    }
+}
+
+#[test]
+fn a_key_with_a_plan_is_answered_from_memory_and_only_a_switch_needs_the_log() {
+    let mut leader = Leader::with(bucket("1/s:80", &[("pro", "2/s:160")]));
+    let left = |leader: &mut Leader, plan| leader.answer_under(plan, 5).map(|result| result.remaining);
+    assert_eq!([Some("pro"), Some("pro"), None].map(|plan| left(&mut leader, plan)), [Some(155), Some(150), None]);
+    assert_eq!(leader.shard.rows_of(Kind::Bucket), 0);
+    leader.check_in_log(5);
+    assert_eq!([None, Some("pro")].map(|plan| left(&mut leader, plan)), [Some(60), None]);
+    assert!(leader.holds(1, 3));
+    leader.entry(vec![assigning(Change::Set("pro".into()), Change::Keep).into()]);
+    assert_eq!([None, Some("pro")].map(|plan| left(&mut leader, plan)), [Some(132), Some(127)]);
+}
+
+#[test]
+fn quotas_slots_and_their_refusals_are_never_answered_from_memory() {
+    for spec in [quota("1000000/day", &[]), slots("1000000", &[])] {
+        let mut leader = Leader::of(Shard::dated(spec));
+        assert_eq!([1, 1_000_000].map(|cost| leader.answer_under(None, cost)), [None, None]);
+    }
+}
+
+#[test]
+fn a_switch_is_noticed_although_the_row_comes_up_for_expiry_in_the_same_entry() {
+    let mut leader = Leader::with(bucket("80/day", &[("pro", "100/s:160")]));
+    leader.entry(vec![checking(vec![item(1, Some("pro"), None)], None)]);
+    leader.wait(61 * SECOND);
+    let expire = Command::Expire { up_to: ShardTime(u64::MAX), limit: 9 };
+    leader.entry(vec![expire, checking(vec![item(1, None, None)], None)]);
+    assert_eq!(leader.answer_under(None, 80).map(|result| (result.limit, result.remaining)), Some((80, 79)));
+}
+
+#[test]
+fn a_hold_in_memory_that_is_spent_after_an_overshoot_adds_to_the_debt() {
+    let mut leader = Leader::with(usual());
+    leader.entry(vec![checking(vec![item(1, None, Some(SECOND))], Some("r"))]);
+    assert!(leader.holds(1, 10));
+    leader.entry(vec![leasing("r", LeaseAction::Settle { cost: Some(77) })]);
+    assert!(leader.memory.settle(HoldId(1), true, ShardTime(leader.shard.now)));
+    assert_eq!(leader.answer_under(None, 1).unwrap().retry_after_us, Some(8 * SECOND));
+}
+
+/// No row says under which plan the former leader has admitted its advance, so the successor keeps back that of the plan it is
+/// asked for. The key exceeds the greatest burst only if that plan's burst less its advance is within the other advance of it.
+#[test]
+fn a_crash_may_give_one_advance_to_a_key_without_a_row_that_names_another_plan() {
+    for (slow, in_all) in [("1/h:70", 80), ("1/h:80", 90)] {
+        let mut leader = Leader::with(bucket("deny", &[("fast", "1/s:80"), ("slow", slow)]));
+        assert!(leader.answer_under(Some("fast"), 10).unwrap().allowed);
+        leader.shard.change_leader();
+        assert_eq!(10 + leader.shard.check_under("slow", 0).remaining, in_all);
     }
 }

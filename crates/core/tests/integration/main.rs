@@ -17,6 +17,8 @@ mod leader;
 mod model;
 mod peer_lessons;
 mod placement;
+mod plans;
+mod plans_model;
 mod policy_changes;
 mod restore;
 mod system;

@@ -7,7 +7,7 @@ use onceward_core::{
     format::Format,
     idempotency::{bounds::TOKEN_MAX, *},
     layout::Layout,
-    limits::*,
+    limits::{self, *},
     placement::Seat,
     query::{Answer, Query},
     restore::*,
@@ -21,6 +21,7 @@ use crate::{
         Shard,
         ahead::{SECOND, usual},
         idempotency::{TTL_US, key, response},
+        plans::{self, DATE_MS, item},
         token_bucket,
         webhooks::{acme, everything, message, publishing},
     },
@@ -232,6 +233,27 @@ fn the_first_leader_takes_what_the_old_one_may_have_admitted_from_memory() {
     restore_with(&mut system, &mut data, &restored_at(RESTORED_MS));
     data.change_leader();
     assert_eq!(data.tokens("k"), 70);
+}
+
+#[test]
+fn assignments_quotas_and_leases_are_kept_and_a_quota_waits_for_the_date() {
+    let (mut system, mut data) = (Shard::system(), Shard::opened(plans::quota("10/month", &[("pro", "100/month")])));
+    put_policy(&mut system, "api", plans::quota("10/month", &[("pro", "100/month")]));
+    data.set_date(DATE_MS);
+    data.assign(Some("pro"));
+    data.check(20);
+    data.reserve("r", 30, 60 * SECOND);
+    let mut without_policy = data.reopened();
+    restore_with(&mut system, &mut data, &restored_at(RESTORED_MS));
+    data.change_leader();
+    assert!(matches!(data.peek_item(item(1, None, None)), CheckReply::Refused(limits::Refusal::NoDate { .. })));
+    data.set_date(DATE_MS + 1_000);
+    assert_eq!([data.peek(0).remaining, data.settle_at("r", 5).remaining], [50, 75]);
+
+    restore(&mut without_policy, &restored_at(RESTORED_MS));
+    without_policy.now += SECOND;
+    without_policy.expire();
+    assert_eq!(without_policy.rows_of(Kind::Assignment), 0);
 }
 
 #[test]

@@ -8,6 +8,7 @@ use onceward_core::{
 use crate::{
     log::is_admitted_elsewhere,
     plan::SECOND_US,
+    plans::LEASE_US,
     policies::{BUCKETS, bucket_of, item},
     replica::Cache,
     story::{Event, Seen, counted_costs},
@@ -77,6 +78,10 @@ impl World {
         if self.dice.one_in(self.plan.gifts) {
             self.give();
         }
+        if self.dice.one_in(self.plan.switches) {
+            self.switch_plan();
+        }
+        self.settle_leases();
         let delays = if self.plan.losses > 0 { 10 } else { 2 };
         let settled = self.log.holds.keys().filter(|_| self.dice.one_in(delays));
         let settle = |&id: &HoldId| Command::Settle(SettleCommand { id, attempt: 1, spent: is_admitted_elsewhere(id) });
@@ -116,12 +121,12 @@ impl World {
             Mood::Trickle => {
                 let terms = self.log.rules[bucket].and_then(|rule| rule.terms);
                 if terms.is_none_or(|terms| self.dice.below(terms.window_us()) < terms.amount() * self.plan.tick_us) {
-                    self.check(at, vec![item(bucket, 1)]);
+                    self.check(at, vec![self.item(at, bucket, 1)]);
                 }
             }
             Mood::Busy => {
                 for _ in 0..self.dice.below(4) {
-                    let items = self.small_items(bucket);
+                    let items = self.small_items(at, bucket);
                     self.check(at, items);
                 }
             }
@@ -138,10 +143,10 @@ impl World {
     }
 
     /// Returns an item on this bucket, and sometimes a second one on any bucket.
-    fn small_items(&mut self, bucket: usize) -> Vec<CheckItem> {
-        let first = item(bucket, self.dice.pick(&[1, 1, 1, 2, 3]));
-        let second = self.dice.one_in(6).then(|| item(self.dice.index(BUCKETS.len()), 1));
-        [first].into_iter().chain(second).collect()
+    fn small_items(&mut self, at: usize, bucket: usize) -> Vec<CheckItem> {
+        let first = (bucket, self.dice.pick(&[1, 1, 1, 2, 3]));
+        let second = self.dice.one_in(6).then(|| (self.dice.index(BUCKETS.len()), 1));
+        [first].into_iter().chain(second).map(|(bucket, cost)| self.item(at, bucket, cost)).collect()
     }
 
     fn advance(&self, bucket: usize) -> u64 {
@@ -152,7 +157,7 @@ impl World {
     pub fn use_advance(&mut self, at: usize, bucket: usize) {
         let mut cost = self.advance(bucket).max(1);
         for _ in 0..12 {
-            if self.answer(at, &[item(bucket, cost)], self.now_us) != Some(true) {
+            if self.answer(at, &[self.item(at, bucket, cost)], self.now_us) != Some(true) {
                 if cost == 1 {
                     return;
                 }
@@ -162,18 +167,21 @@ impl World {
     }
 
     fn take_all(&mut self, at: usize, bucket: usize) {
-        let (advance, leader) = (self.advance(bucket), &mut self.leaders[at]);
+        let (advance, looked, leader) = (self.advance(bucket), self.item(at, bucket, 0), &mut self.leaders[at]);
         let memory = self.dice.one_in(2).then_some(&leader.memory);
         let left =
-            leader.replica.look(bucket, memory, leader.clock.read(self.now_us)).map_or(0, |found| found.remaining);
+            leader.replica.look(looked, memory, leader.clock.read(self.now_us)).map_or(0, |found| found.remaining);
         let most = left.saturating_sub(self.dice.pick(&[0, 0, 0, 1, advance]));
         for cost in [most, 1, 1].into_iter().filter(|&cost| cost > 0) {
-            self.check(at, vec![item(bucket, cost)]);
+            self.check(at, vec![self.item(at, bucket, cost)]);
         }
     }
 
-    fn check(&mut self, at: usize, items: Vec<CheckItem>) {
-        let request_id = (items.len() == 1 && self.dice.one_in(15)).then(|| format!("r{}", self.dice.below(4)));
+    fn check(&mut self, at: usize, mut items: Vec<CheckItem>) {
+        let mut request_id = (items.len() == 1 && self.dice.one_in(15)).then(|| format!("r{}", self.dice.below(4)));
+        if items.len() == 1 && self.dice.one_in(self.plan.leases) {
+            (items[0].more.lease_us, request_id) = (Some(LEASE_US), Some(self.moment().number.to_string()));
+        }
         if request_id.is_some() || self.answer(at, &items, self.now_us).is_none() {
             self.enqueue(at, Command::Check(CheckCommand { items, request_id }));
         }
@@ -191,7 +199,7 @@ impl World {
         let leader = &mut self.leaders[at];
         let leading = leader.leading(self.now_us, self.plan.lease_us)?;
         if let Some(memory) = &mut leader.format2 {
-            let [CheckItem { policy, key, cost }] = items else { return None };
+            let [CheckItem { policy, key, cost, .. }] = items else { return None };
             let bucket = bucket_of(policy, key);
             memory.admit(bucket, *cost, leading, &mut leader.replica).then_some(())?;
             self.story.tell(bucket, moment, Event::AdmittedAhead(*cost));
@@ -217,6 +225,8 @@ impl World {
         }
         let seen = if is_former { Seen::AdmittedByFormerLeader } else { Seen::AdmittedFromMemory };
         self.story.tally.add(seen, decision.allowed.into());
+        let has_plan = decision.results[0].usage.as_ref().is_some_and(|usage| usage.plan.is_some());
+        self.story.tally.add(Seen::AdmittedFromMemoryUnderPlan, (decision.allowed && has_plan).into());
         Some(decision.allowed)
     }
 
@@ -239,7 +249,7 @@ impl World {
     fn hold(&mut self, at: usize, bucket: usize, is_admitted: bool) {
         self.callers.holds += 2;
         let id = HoldId(self.callers.holds + u128::from(!is_admitted));
-        let (items, moment) = (self.small_items(bucket), self.moment());
+        let (items, moment) = (self.small_items(at, bucket), self.moment());
         let leader = &mut self.leaders[at];
         let cache = Cache { rows: &leader.replica.rows, is_cold: self.dice.one_in(self.plan.cache_misses) };
         let leading = leader.leading(self.now_us, self.plan.lease_us);
@@ -283,15 +293,18 @@ impl World {
 
     /// Peeks at the newest leader, from its memory or else by a look.
     fn peek(&mut self, bucket: usize) {
-        let moment = self.moment();
+        let (moment, peeked) = (self.moment(), [self.item(self.leaders.len() - 1, bucket, 1)]);
         let leader = self.leaders.last_mut().unwrap();
         let cache = Cache { rows: &leader.replica.rows, is_cold: self.dice.one_in(self.plan.cache_misses) };
         let leading = leader.leading(self.now_us, self.plan.lease_us);
-        let found =
-            match leading.and_then(|leading| leader.memory.answer(&[item(bucket, 1)], Mode::Peek, leading, &cache)) {
-                Some(CheckReply::Decided(mut decision)) => decision.results.pop(),
-                _ => leader.replica.look(bucket, Some(&leader.memory), leader.clock.read(self.now_us)),
-            };
+        let found = match leading.and_then(|leading| leader.memory.answer(&peeked, Mode::Peek, leading, &cache)) {
+            Some(CheckReply::Decided(mut decision)) => decision.results.pop(),
+            _ => leader.replica.look(
+                CheckItem { cost: 0, ..peeked[0].clone() },
+                Some(&leader.memory),
+                leader.clock.read(self.now_us),
+            ),
+        };
         // The level is certain only while no hold and no command is undecided.
         let mut held =
             self.callers.settlements.iter().map(|message| &message.costs).chain(self.log.holds.values()).flatten();
@@ -304,13 +317,13 @@ impl World {
     }
 
     fn give(&mut self) {
-        let CheckItem { policy, key, cost } = item(self.dice.index(BUCKETS.len()), 1 + self.dice.below(8));
+        let CheckItem { policy, key, cost, .. } = item(self.dice.index(BUCKETS.len()), 1 + self.dice.below(8));
         let admission = self.log.admissions.iter().nth(self.dice.index(self.log.admissions.len().max(1)));
         let command = match (self.dice.below(4), admission) {
             (0, _) => Command::Reset(ResetCommand { policy, key }),
             (1, _) | (_, None) => Command::Credit(CreditCommand { policy, key, cost }),
             (_, Some(((bucket, id), admission))) => {
-                let CheckItem { policy, key, cost } = item(*bucket, admission.cost);
+                let CheckItem { policy, key, cost, .. } = item(*bucket, admission.cost);
                 Command::Refund(RefundCommand { policy, key, cost, request_id: id.clone() })
             }
         };

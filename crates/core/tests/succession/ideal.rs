@@ -22,13 +22,15 @@ pub struct Ideal {
     now_us: u64,
     /// A token bucket lacks this many parts.
     missing: i128,
+    /// After an overshoot it may lack more than its capacity.
+    may_owe: bool,
     /// A window counts these tokens, by ascending time.
     counted: Vec<(u64, u64)>,
 }
 
 impl Ideal {
     pub fn full(bound: Bound, now_us: u64) -> Ideal {
-        Ideal { bound, terms: None, is_denied: false, now_us, missing: 0, counted: Vec::new() }
+        Ideal { bound, terms: None, is_denied: false, now_us, missing: 0, may_owe: false, counted: Vec::new() }
     }
 
     pub fn pass(&mut self, now_us: u64) {
@@ -57,10 +59,16 @@ impl Ideal {
     pub fn take(&mut self, tokens: u64) {
         match self.terms {
             Some(terms) if terms.algorithm() == Algorithm::TokenBucket => {
-                self.missing = (self.missing + parts(tokens)).min(parts(terms.burst()));
+                let most = if self.may_owe { i128::MAX } else { parts(terms.burst()) };
+                self.missing = (self.missing + parts(tokens)).min(most);
             }
             _ => self.counted.push((self.now_us, tokens)),
         }
+    }
+
+    pub fn overshoot(&mut self, tokens: u64) {
+        self.may_owe = true;
+        self.take(tokens);
     }
 
     pub fn give(&mut self, mut tokens: u64, taken_at_us: u64) {

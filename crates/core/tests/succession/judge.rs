@@ -63,6 +63,10 @@ impl Judge {
             Event::Admitted(cost) | Event::AdmittedAhead(cost) => self.both(|ideal| ideal.take(cost)),
             Event::Promised(cost) => self.upper.take(cost),
             Event::Charged(cost) => self.lower.take(cost),
+            Event::Overshot(cost) => {
+                tally.add(if cost > self.upper.left() { Seen::Debt } else { Seen::Overshoot }, 1);
+                self.both(|ideal| ideal.overshoot(cost));
+            }
             Event::Exempted if is_exempt => tally.add(Seen::Exempt, 1),
             Event::Exempted => return Err("a key passed as exempt that is not"),
             Event::Returned { tokens, taken_at_us } => self.both(|ideal| ideal.give(tokens, taken_at_us)),

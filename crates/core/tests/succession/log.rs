@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 
 use onceward_core::{
-    codec,
+    codec::{self, keys},
     command::{Command, EntryBatch, Reply},
     limits::{bounds::ADMITTED_ID_US, *},
     time::ShardTime,
 };
 
 use crate::{
+    plan::Plan,
     policies::{BUCKETS, bucket_of},
     replica::{Replica, Tables},
     story::{Event, Moment, Rule, Seen, Story, counted_costs},
@@ -43,6 +44,9 @@ pub struct Log {
     pub admissions: BTreeMap<(usize, String), Admission>,
     /// These holds were granted, and no `Settle` has come for them.
     pub holds: BTreeMap<HoldId, Vec<(usize, u64)>>,
+    /// These leases are not settled yet. Each has its bucket and its estimate.
+    pub leases: BTreeMap<String, (usize, u64)>,
+    plan: Plan,
 }
 
 /// The other shards of a check are played by its hold's id: they admit the even ones.
@@ -51,7 +55,7 @@ pub fn is_admitted_elsewhere(id: HoldId) -> bool {
 }
 
 impl Log {
-    pub fn new() -> Log {
+    pub fn new(plan: Plan) -> Log {
         Log {
             replica: Replica::open(Tables::default()),
             length: 0,
@@ -62,6 +66,8 @@ impl Log {
             rules: Default::default(),
             admissions: BTreeMap::new(),
             holds: BTreeMap::new(),
+            leases: BTreeMap::new(),
+            plan,
         }
     }
 
@@ -72,7 +78,10 @@ impl Log {
         let received: EntryBatch = codec::decode(&codec::encode(&entry.batch)).unwrap();
         let (replies, _) = self.replica.apply(&received);
         for (command, reply) in received.commands.iter().zip(&replies) {
-            self.tell(command, reply, entry.made, story);
+            match (command, reply) {
+                (Command::Lease(lease), Reply::Lease(outcomes)) => self.tell_settle(lease, &outcomes[0], entry, story),
+                _ => self.tell(command, reply, entry.made, story),
+            }
         }
         self.replies = replies;
     }
@@ -108,7 +117,12 @@ impl Log {
                 let event = Event::Returned { tokens: credited, taken_at_us: made.at_us };
                 story.tell(bucket_of(&credit.policy, &credit.key), made, event);
             }
-            (Command::Reset(reset), _) => story.tell(bucket_of(&reset.policy, &reset.key), made, Event::Reset),
+            (Command::Reset(reset), _) => {
+                // The row may go now, and a later settle would then not find the plan that was named.
+                self.leases.retain(|_, (bucket, _)| *bucket != bucket_of(&reset.policy, &reset.key));
+                story.tell(bucket_of(&reset.policy, &reset.key), made, Event::Reset);
+            }
+            (_, Reply::Assign(None)) => story.count(Seen::Assignment),
             (Command::CopyPolicies(copy), _) if copy.changes.is_empty() => story.count(Seen::DeferredChange),
             (Command::CopyPolicies(copy), &Reply::CopyPolicies { synced_revision }) => {
                 let before = std::mem::replace(&mut self.synced_revision, synced_revision);
@@ -124,13 +138,15 @@ impl Log {
     /// A check with a request_id has one item.
     fn tell_check(&mut self, check: &CheckCommand, decision: &Decision, made: Moment, story: &mut Story) {
         if let Some(id) = check.request_id.clone().filter(|_| !decision.results[0].exempt) {
-            let CheckItem { policy, key, cost } = &check.items[0];
+            let CheckItem { policy, key, cost, more } = &check.items[0];
             let name = (bucket_of(policy, key), id);
             if let Some(admission) = self.admissions.get(&name).filter(|admission| !admission.is_refunded) {
                 story.require(decision.allowed && admission.cost == *cost, "a repeated request_id got another answer");
                 return story.count(Seen::RepeatedId);
             }
-            if decision.allowed {
+            if decision.allowed && more.lease_us.is_some() {
+                self.leases.insert(name.1, (name.0, *cost));
+            } else if decision.allowed {
                 let admission = Admission { cost: *cost, stamp: self.stamp, at_us: made.at_us, is_refunded: false };
                 self.admissions.insert(name, admission);
             }
@@ -139,9 +155,27 @@ impl Log {
         story.tell_decision(&check.items, decision, made, Event::Admitted);
     }
 
+    /// A debit never makes a debt. So the judge is told of an overshoot only if no debit can have to pay for what was left before
+    /// it: for the admissions of a former leader that doesn't know of it, or for holds in memory.
+    fn tell_settle(&mut self, lease: &LeaseCommand, outcome: &LeaseOutcome, entry: &Entry, story: &mut Story) {
+        let Some((bucket, estimate)) = self.leases.remove(&lease.request_id) else { return };
+        let LeaseAction::Settle { cost: Some(cost) } = lease.items[0].action else { unreachable!("callers settle") };
+        let is_held = |fill: &LeaderFill| fill.held > 0 && bucket_of(&fill.policy, &fill.key) == bucket;
+        let has_holds = entry.batch.commands.iter().any(
+            |command| matches!(command, Command::Ahead(AheadCommand::SetFills(fills)) if fills.iter().any(is_held)),
+        );
+        let former_silent_at = self.replica.fields::<Succession>(&keys::SUCCESSION)["former_silent_at"].as_u64();
+        let is_certain = self.plan.is_calm() || !has_holds && former_silent_at <= Some(self.stamp.0);
+        let is_counted = matches!(outcome, LeaseOutcome::Done(result) if !result.exempt)
+            && self.rules[bucket].is_some_and(|rule| rule.terms.is_some());
+        if is_certain && is_counted && cost > estimate {
+            story.tell(bucket, entry.made, Event::Overshot(cost - estimate));
+        }
+    }
+
     fn tell_change(&mut self, change: &PolicyChange, made: Moment, story: &mut Story) {
-        for (bucket, (_, key)) in BUCKETS.iter().enumerate().filter(|(_, (policy, _))| *policy == change.name) {
-            let rule = change.policy.as_ref().map(|policy| Rule::of(policy, key));
+        for (bucket, _) in BUCKETS.iter().enumerate().filter(|(_, (policy, _))| *policy == change.name) {
+            let rule = change.policy.as_ref().map(|policy| Rule::of(policy, bucket, self.plan.plans));
             if rule.map(|rule| rule.created_revision) != self.rules[bucket].map(|rule| rule.created_revision) {
                 self.admissions.retain(|(other, _), _| *other != bucket);
             }

@@ -13,11 +13,13 @@ mod judge;
 mod leader;
 mod log;
 mod plan;
+mod plans;
 mod policies;
 mod replica;
 mod story;
 mod world;
 
+use plans::Plans;
 use story::{Seen, Tally};
 use world::World;
 
@@ -25,7 +27,7 @@ const SCHEDULES: u64 = 1_500;
 const LONG_SCHEDULES: u64 = 25_000;
 
 /// The schedules prove nothing unless each of these happens at least so often.
-const EXERCISED: [(Seen, u64); 22] = [
+const EXERCISED: [(Seen, u64); 26] = [
     (Seen::AdmittedFromMemory, 50_000),
     (Seen::AdmittedByFormerLeader, 50_000),
     (Seen::AdmittedByFormerFormat2Leader, 200),
@@ -48,6 +50,10 @@ const EXERCISED: [(Seen, u64); 22] = [
     (Seen::ForgottenTerms, 100),
     (Seen::JudgedDenial, 30_000),
     (Seen::JudgedPeek, 10_000),
+    (Seen::AdmittedFromMemoryUnderPlan, 20_000),
+    (Seen::Assignment, 2_000),
+    (Seen::Overshoot, 2_000),
+    (Seen::Debt, 2_000),
 ];
 
 // This is one test, because a fault holds for the whole process.
@@ -56,8 +62,12 @@ fn no_succession_of_leaders_admits_too_much_and_each_rule_is_needed() {
     let is_long = std::env::var_os("ONCEWARD_LONG").is_some_and(|value| value == "1");
     let schedules = if is_long { LONG_SCHEDULES } else { SCHEDULES };
     let mut tally = Tally::default();
+    let with_plans = [Plans::Constant, Plans::Switching].map(|plans| (plans, schedules / 4));
+    let all = [(Plans::None, schedules)].into_iter().chain(with_plans);
+    let all: Vec<(u64, Plans)> = all.flat_map(|(plans, seeds)| (0..seeds).map(move |seed| (seed, plans))).collect();
     let flaws: Vec<(u64, String)> =
-        (0..schedules).filter_map(|seed| Some((seed, World::new(seed).run(&mut tally).err()?))).collect();
+        all.iter().filter_map(|&(seed, plans)| Some((seed, World::new(seed, plans).run(&mut tally).err()?))).collect();
+    let schedules = all.len();
     println!("{schedules} schedules: {tally:?}");
     flaws.iter().take(10).for_each(|(seed, flaw)| println!("seed {seed}: {flaw}\n"));
     assert!(flaws.is_empty(), "{} of {schedules} schedules have a flaw", flaws.len());
@@ -73,8 +83,11 @@ fn each_fault_admits_too_much() {
     use onceward_core::faults::{Fault, choose};
     let is_missed = |fault: &Fault| {
         choose(*fault);
-        let admits_too_much =
-            |seed: &u64| World::new(*seed).run(&mut Tally::default()).is_err_and(|flaw| flaw.starts_with(judge::G1));
+        let plans =
+            if matches!(fault, Fault::SwitchRefills | Fault::ForgetDebt) { Plans::Switching } else { Plans::None };
+        let admits_too_much = |seed: &u64| {
+            World::new(*seed, plans).run(&mut Tally::default()).is_err_and(|flaw| flaw.starts_with(judge::G1))
+        };
         let seed = (0..SCHEDULES).find(admits_too_much);
         println!("{fault:?} shows with seed {seed:?}");
         seed.is_none()
@@ -92,6 +105,8 @@ fn each_fault_admits_too_much() {
         Fault::EvictUnlogged,
         Fault::GiveBackAdds,
         Fault::LogIgnoresHolds,
+        Fault::SwitchRefills,
+        Fault::ForgetDebt,
     ];
     let missed: Vec<Fault> = faults.into_iter().filter(is_missed).collect();
     assert!(missed.is_empty(), "no schedule shows {missed:?}");

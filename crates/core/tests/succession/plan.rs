@@ -2,7 +2,7 @@
 
 use onceward_core::limits::bounds::{FORMER_LEADER_US, LEADER_LEASE_US, LED_BUCKETS_MAX};
 
-use crate::dice::Dice;
+use crate::{dice::Dice, plans::Plans};
 
 pub const SECOND_US: u64 = 1_000_000;
 
@@ -37,10 +37,14 @@ pub struct Plan {
     /// These are runs of more crashes, and of more changes, than a shard remembers.
     pub crash_storms: u64,
     pub change_storms: u64,
+    pub plans: Plans,
+    pub switches: u64,
+    /// These checks reserve their costs, which are settled later.
+    pub leases: u64,
 }
 
 impl Plan {
-    pub fn draw(dice: &mut Dice) -> Plan {
+    pub fn draw(plans: Plans, dice: &mut Dice) -> Plan {
         let (has_drift, reshapes) = (dice.one_in(4), dice.one_in(2));
         let plan = Plan {
             calm_flight_us: None,
@@ -64,8 +68,24 @@ impl Plan {
             idleness: dice.pick(&[0, 2, 3]),
             crash_storms: if dice.one_in(30) { 200 } else { 0 },
             change_storms: if !reshapes && dice.one_in(4) { 80 } else { 0 },
+            plans,
+            switches: 0,
+            leases: 0,
         };
-        if dice.one_in(5) { plan.calm(dice) } else { plan }
+        let plan = if dice.one_in(5) { plan.calm(dice) } else { plan };
+        if plans == Plans::None { plan } else { plan.with_plans(dice) }
+    }
+
+    fn with_plans(self, dice: &mut Dice) -> Plan {
+        let plan = Plan { begins_at_format2: false, leases: dice.pick(&[0, 3, 10]), ..self };
+        match self.plans {
+            Plans::Switching => {
+                Plan { calm_flight_us: None, changes: 0, change_storms: 0, switches: dice.pick(&[1, 3, 10]), ..plan }
+            }
+            // The lower bound of the judge doesn't follow a debt through changes and gifts.
+            _ if plan.is_calm() && plan.leases > 0 => Plan { changes: 0, gifts: 0, ..plan },
+            _ => plan,
+        }
     }
 
     fn calm(self, dice: &mut Dice) -> Plan {

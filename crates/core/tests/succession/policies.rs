@@ -8,14 +8,17 @@ use onceward_core::{
     placement::Placement,
 };
 
-use crate::dice::Dice;
+use crate::{
+    dice::Dice,
+    plans::{PLANS, Plans, has_room_for_advances},
+};
 
 /// These are the policies and keys that callers ask for. Elsewhere a bucket is its index in this list.
 pub const BUCKETS: [(&str, &str); 4] = [("api", "a"), ("api", "b"), ("api", "c"), ("web", "a")];
 
 pub fn item(bucket: usize, cost: u64) -> CheckItem {
     let (policy, key) = BUCKETS[bucket];
-    CheckItem { policy: policy.to_owned(), key: key.to_owned(), cost }
+    CheckItem::new(policy, key, cost)
 }
 
 pub fn bucket_of(policy: &str, key: &str) -> usize {
@@ -27,26 +30,28 @@ pub struct Policies {
     /// This has each policy's latest change, and how many it has had since it was created.
     latest: BTreeMap<&'static str, (PolicyChange, usize)>,
     reshapes: bool,
+    plans: Plans,
 }
 
 impl Policies {
-    pub fn new(reshapes: bool, dice: &mut Dice) -> Policies {
-        let mut policies = Policies { revision: 0, latest: BTreeMap::new(), reshapes };
+    pub fn new(reshapes: bool, plans: Plans, dice: &mut Dice) -> Policies {
+        let mut policies = Policies { revision: 0, latest: BTreeMap::new(), reshapes, plans };
         policies.create("api", dice);
         policies.create("web", dice);
         policies
     }
 
-    /// Returns the command for a shard that has the revisions up to `synced`, if it lacks any.
-    pub fn copy(&self, synced: u64) -> Option<Command> {
+    /// Returns the commands for a shard that has the revisions up to `synced`, if it lacks any.
+    pub fn copy(&self, synced: u64) -> Vec<Command> {
         let changes = self.latest.values().map(|(change, _)| change).filter(|change| change.revision > synced);
         let mut changes: Vec<PolicyChange> = changes.cloned().collect();
         changes.sort_by_key(|change| change.revision);
-        (!changes.is_empty()).then_some(Command::CopyPolicies(CopyPolicies {
-            from: synced,
-            to: self.revision,
-            changes,
-        }))
+        if changes.is_empty() {
+            return Vec::new();
+        }
+        let api = self.latest["api"].0.policy.as_ref();
+        let assignment = api.and_then(|policy| self.plans.first_assignment(policy.created_revision));
+        [CopyPolicies { from: synced, to: self.revision, changes }.into()].into_iter().chain(assignment).collect()
     }
 
     pub fn change_anything(&mut self, dice: &mut Dice) {
@@ -57,7 +62,13 @@ impl Policies {
             return self.put(name, None);
         }
         let (rate, burst) = self.numbers_for(&spec, dice);
+        // A key without a row pays the debits of its assigned plan when it gets or loses an override, not those of a named one.
+        let is_named = self.plans.named(bucket_of(name, key)).is_some();
         match dice.below(12) {
+            roll @ (0..=3 | 10) if is_named || self.plans != Plans::None && roll == 10 => {
+                let given = if roll == 3 { Override::Deny } else { Override::Limit { rate, burst } };
+                spec.more.plans.insert(dice.pick(&PLANS).to_owned(), given);
+            }
             0 | 1 => drop(spec.overrides.insert(key.to_owned(), Override::Limit { rate, burst })),
             2 => drop(spec.overrides.insert(key.to_owned(), Override::Limit { rate: spec.rate, burst: spec.burst })),
             3 => drop(spec.overrides.insert(key.to_owned(), Override::Deny)),
@@ -65,7 +76,7 @@ impl Policies {
             6 if spec.exempt.patterns().is_empty() => spec.exempt = vec![key.to_owned()].into(),
             7 if spec.escrow == Escrow::Auto => spec.escrow = Escrow::Off,
             6..=8 => (spec.exempt, spec.escrow) = (Exemptions::default(), Escrow::Auto),
-            9 if self.reshapes => spec = draw_spec(dice),
+            9 if self.reshapes => spec = self.draw(dice),
             _ => (spec.rate, spec.burst) = (rate, burst),
         }
         self.put(name, Some(spec));
@@ -94,7 +105,17 @@ impl Policies {
     }
 
     fn create(&mut self, name: &'static str, dice: &mut Dice) {
-        self.put(name, Some(draw_spec(dice)));
+        self.put(name, Some(self.draw(dice)));
+    }
+
+    fn draw(&self, dice: &mut Dice) -> PolicySpec {
+        let mut spec = draw_spec(dice);
+        for plan in PLANS.into_iter().filter(|_| self.plans != Plans::None) {
+            let (rate, burst) = draw_numbers(spec.algorithm, dice);
+            spec.more.plans.insert(plan.to_owned(), Override::Limit { rate, burst });
+        }
+        let spec = with_one_window(spec);
+        if self.plans == Plans::Switching && !has_room_for_advances(&spec) { self.draw(dice) } else { spec }
     }
 
     fn put(&mut self, name: &'static str, spec: Option<PolicySpec>) {
@@ -103,7 +124,7 @@ impl Policies {
         let earlier = self.latest.get(name).and_then(|(change, count)| Some((change.policy.as_ref()?, count)));
         let (created_revision, count) =
             earlier.map_or((revision, 0), |(policy, count)| (policy.created_revision, count + 1));
-        let policy = spec.map(|spec| Policy {
+        let policy = spec.map(with_one_window).map(|spec| Policy {
             name: PolicyName::parse(name).unwrap(),
             revision,
             created_revision,
@@ -112,6 +133,16 @@ impl Policies {
         });
         self.latest.insert(name, (PolicyChange { name: name.to_owned(), revision, policy }, count));
     }
+}
+
+/// The plans of a sliding window share its length.
+fn with_one_window(mut spec: PolicySpec) -> PolicySpec {
+    for given in spec.more.plans.values_mut() {
+        if let (Override::Limit { rate, .. }, Algorithm::SlidingWindow) = (given, spec.algorithm) {
+            rate.every = spec.rate.every;
+        }
+    }
+    spec
 }
 
 fn draw_spec(dice: &mut Dice) -> PolicySpec {
@@ -126,6 +157,7 @@ fn draw_spec(dice: &mut Dice) -> PolicySpec {
         exempt: Exemptions::default(),
         overrides: BTreeMap::new(),
         escrow: Escrow::Auto,
+        more: Default::default(),
     }
 }
 

@@ -15,8 +15,6 @@ use onceward_core::{
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
-use crate::policies::item;
-
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Tables([BTreeMap<Bytes, Bytes>; 2]);
 
@@ -44,8 +42,8 @@ impl Replica {
     }
 
     /// Returns what a look finds of a bucket, unless its policy is gone.
-    pub fn look(&mut self, bucket: usize, memory: Option<&LeaderBuckets>, now: ShardTime) -> Option<ItemResult> {
-        let query = PeekQuery { items: vec![item(bucket, 0)], request_id: None, hold: None };
+    pub fn look(&mut self, item: CheckItem, memory: Option<&LeaderBuckets>, now: ShardTime) -> Option<ItemResult> {
+        let query = PeekQuery { items: vec![item], request_id: None, hold: None };
         match query.answer(&self.rows, &mut self.policies, memory, now).unwrap() {
             CheckReply::Decided(mut decision) | CheckReply::AwaitsHolds(mut decision) => decision.results.pop(),
             CheckReply::Refused(_) => None,

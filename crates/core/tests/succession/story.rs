@@ -2,9 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use onceward_core::limits::{Allowance, CheckItem, Decision, Escrow, Exemptions, Policy, PolicySpec, Terms};
+use onceward_core::limits::{Allowance, CheckItem, Decision, Escrow, Policy, Terms};
 
-use crate::policies::{BUCKETS, bucket_of};
+use crate::{
+    plans::Plans,
+    policies::{BUCKETS, bucket_of},
+};
 
 /// Moments are numbered, so that those of one instant have an order. An entry's commands have the moment of its stamp.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,6 +40,8 @@ pub enum Event {
     Promised(u64),
     /// The shard learnt that such a hold is spent.
     Charged(u64),
+    /// A settle has charged this much beyond its estimate.
+    Overshot(u64),
     Exempted,
     Denied(u64),
     Peeked(u64),
@@ -71,6 +76,10 @@ pub enum Seen {
     ForgottenTerms,
     JudgedDenial,
     JudgedPeek,
+    AdmittedFromMemoryUnderPlan,
+    Assignment,
+    Overshoot,
+    Debt,
 }
 
 #[derive(Debug, Default)]
@@ -85,12 +94,11 @@ pub struct Story {
 }
 
 impl Rule {
-    pub fn of(policy: &Policy, key: &str) -> Rule {
-        let counted = PolicySpec { exempt: Exemptions::default(), ..policy.spec.clone() }.resolve(key);
+    pub fn of(policy: &Policy, bucket: usize, plans: Plans) -> Rule {
         Rule {
             created_revision: policy.created_revision,
-            terms: if let Allowance::Limit(terms) = counted { Some(terms) } else { None },
-            is_exempt: policy.spec.resolve(key) == Allowance::Exempt,
+            terms: plans.terms(&policy.spec, bucket),
+            is_exempt: policy.spec.resolve(BUCKETS[bucket].1, None) == Allowance::Exempt,
             escrow: policy.spec.escrow,
         }
     }

@@ -20,6 +20,7 @@ use crate::{
     leader::{Clock, Leader, Stage},
     log::Log,
     plan::{Plan, SECOND_US},
+    plans::Plans,
     policies::{BUCKETS, Policies, item},
     replica::Replica,
     story::{Moment, Seen, Story, Tally},
@@ -36,6 +37,8 @@ pub struct World {
     pub leaders: Vec<Leader>,
     pub callers: Callers,
     pub story: Story,
+    /// Callers name the first plan for each bucket, and named the second before.
+    pub named: [[Option<&'static str>; 2]; BUCKETS.len()],
     policies: Policies,
     moments: u64,
     stalled_until_us: u64,
@@ -44,18 +47,19 @@ pub struct World {
 }
 
 impl World {
-    pub fn new(seed: u64) -> World {
+    pub fn new(seed: u64, plans: Plans) -> World {
         let mut dice = Dice::new(seed);
-        let plan = Plan::draw(&mut dice);
-        let policies = Policies::new(plan.reshapes, &mut dice);
+        let plan = Plan::draw(plans, &mut dice);
+        let policies = Policies::new(plan.reshapes, plans, &mut dice);
         let mut world = World {
             dice,
             plan,
             now_us: SECOND_US,
-            log: Log::new(),
+            log: Log::new(plan),
             leaders: Vec::new(),
             callers: Callers::default(),
             story: Story::default(),
+            named: std::array::from_fn(|bucket| [plans.named(bucket); 2]),
             policies,
             moments: 0,
             stalled_until_us: 0,

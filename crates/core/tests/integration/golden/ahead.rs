@@ -30,6 +30,7 @@ fn format_3_adds_debits_and_the_commands_of_a_leader() {
         key: "k".into(),
         fill: codec::decode(&fill).unwrap(),
         held: 2,
+        plan: None,
     });
     let held = HeldAhead::Held { taken: vec![result()], untaken: vec![ItemResult { remaining: 20, ..result() }] };
     let denied = Decision { allowed: false, results: vec![ItemResult { allowed: false, ..result() }] };
@@ -40,8 +41,8 @@ fn format_3_adds_debits_and_the_commands_of_a_leader() {
         ("reply", bytes_of(&Reply::Ahead)),
         ("succession-row", row(keys::SUCCESSION.clone())),
         ("changed-chain-row", row(keys::policy_chain("api"))),
-        ("default-bucket-key", keys::default_bucket("api")),
-        ("default-bucket-row", row(keys::default_bucket("api"))),
+        ("default-bucket-key", keys::default_bucket("api", None)),
+        ("default-bucket-row", row(keys::default_bucket("api", None))),
         ("held", bytes_of(&held)),
         ("denied", bytes_of(&HeldAhead::Denied(denied))),
         ("ask-the-log", bytes_of(&HeldAhead::AskTheLog)),

@@ -7,7 +7,7 @@ use onceward_core::{
     command::{Command, EntryBatch, Reply},
     format::{Format, RaiseFormat},
     format1::{convert_entry, convert_piece, measure},
-    gates::{GateOptions, HostHeader, Timeouts},
+    gates::{CostSource, GateOptions, HostHeader, KeyTemplate, LimitOptions, Timeouts},
     limits::{Bucket, PolicyChain},
     query::{self, Answer, Query},
     system::SystemCommand,
@@ -210,5 +210,10 @@ fn format_3_adds_to_gates_and_routes() {
         GateOptions { further_upstreams: vec!["http://127.0.0.1:8081".into()], host_header: HostHeader::Upstream };
     spec.routes[0].timeouts = Timeouts { response_ms: Some(65_000), connect_ms: None, idle_ms: Some(100) };
     assert_eq!(spec.needs(), Some(("upstreams", Format::THREE)));
-    assert_golden("format-3/gates.hex", &[("gate-spec".to_owned(), bytes_of(&spec))]);
+    let mut limit = spec.routes[0].limits[0].clone();
+    let plan = KeyTemplate::parse("{claim.plan}").ok();
+    limit.more = LimitOptions { plan, settle: Some(CostSource::Header), counts: vec![401, 403] };
+    let added =
+        [("gate-spec", bytes_of(&spec)), ("limit", bytes_of(&limit)), ("cost-sources", bytes_of(&CostSource::ALL))];
+    assert_golden("format-3/gates.hex", &added.map(|(name, bytes)| (name.to_owned(), bytes)));
 }

@@ -5,6 +5,7 @@
 
 mod ahead;
 mod formats;
+mod plans;
 mod webhooks;
 
 use std::{fmt::Debug, fmt::Write, fs, path::Path};
@@ -86,6 +87,7 @@ fn result() -> ItemResult {
         reset_after_us: 500_000,
         window_us: 10_000_000,
         more_after_us: None,
+        usage: None,
     }
 }
 

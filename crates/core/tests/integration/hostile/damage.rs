@@ -5,9 +5,10 @@ use std::fmt::Debug;
 use bytes::Bytes;
 use onceward_core::{
     codec,
-    command::Command,
+    command::{Command, EntryBatch},
     query::{Query, answer},
     rows::{RowsError, Table},
+    time::ShardTime,
 };
 use proptest::sample::Index;
 use serde::de::IgnoredAny;
@@ -63,7 +64,11 @@ impl Damage {
 
     /// Checks one command in an entry of its own, because the first error ends an entry.
     pub(super) fn assert_command(&self, command: Command) {
-        let batch = batch_of(vec![command]);
+        self.assert_command_at(ShardTime(u64::MAX), command);
+    }
+
+    pub(super) fn assert_command_at(&self, stamp: ShardTime, command: Command) {
+        let batch = EntryBatch { stamp, ..batch_of(vec![command]) };
         self.assert_reported(|shard| shard.machine.apply(&mut shard.rows, &batch));
     }
 

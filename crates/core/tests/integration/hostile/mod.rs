@@ -1,6 +1,7 @@
 //! Whatever bytes and whatever decoded commands come: an error or a reply, never a panic or an overflow.
 
 mod damage;
+mod plans;
 mod webhooks;
 
 use std::collections::BTreeMap;
@@ -35,7 +36,7 @@ fn number() -> impl Strategy<Value = u64> {
 }
 
 fn policy_text() -> impl Strategy<Value = String> {
-    prop_oneof![8 => select(vec!["api", "b", "=3/s"]).prop_map(str::to_owned), 1 => ".{0,80}"]
+    prop_oneof![8 => select(vec!["api", "api", "b", "=3/s", "=3/calendar-month"]).prop_map(str::to_owned), 1 => ".{0,80}"]
 }
 
 fn key_text() -> impl Strategy<Value = String> {
@@ -60,10 +61,11 @@ fn spec() -> impl Strategy<Value = PolicySpec> {
     let limit = (rate(), number()).prop_map(|(rate, burst)| Override::Limit { rate, burst });
     let overrides = prop::collection::btree_map(key_text(), prop_oneof![Just(Override::Deny), limit], 0..3);
     let escrow = select(vec![Escrow::Auto, Escrow::Auto, Escrow::Off]);
-    (rate(), number(), any::<bool>(), overrides, vec(".{0,4}\\*?", 0..3), escrow).prop_map(
-        |(rate, burst, sliding, overrides, exempt, escrow)| {
+    let more = prop_oneof![2 => Just(Box::default()), 1 => plans::options()];
+    (rate(), number(), any::<bool>(), overrides, vec(".{0,4}\\*?", 0..3), escrow, more).prop_map(
+        |(rate, burst, sliding, overrides, exempt, escrow, more)| {
             let base = if sliding { sliding_window("1/s") } else { token_bucket("1/s", 1) };
-            PolicySpec { rate, burst, overrides, exempt: exempt.into(), escrow, ..base }
+            PolicySpec { rate, burst, overrides, exempt: exempt.into(), escrow, more, ..base }
         },
     )
 }
@@ -80,27 +82,30 @@ fn change() -> impl Strategy<Value = PolicyChange> {
 }
 
 fn items() -> impl Strategy<Value = Vec<CheckItem>> {
-    let item = (policy_text(), key_text(), number()).prop_map(|(policy, key, cost)| CheckItem { policy, key, cost });
+    let more = prop_oneof![Just(ItemOptions::default()), plans::item_options()];
+    let item = (policy_text(), key_text(), number(), more).prop_map(|(policy, key, cost, more)| CheckItem {
+        policy,
+        key,
+        cost,
+        more,
+    });
     vec(item, 0..5)
 }
 
 /// Also fills that fit no policy. They are spelt as in a row, because their fields are private.
 fn fill() -> impl Strategy<Value = Fill> {
     let window_us = || select(vec![1, 1_000_000, bounds::WINDOW_US_MAX]);
-    let level = prop_oneof![number().prop_map(u128::from), Just(u128::MAX)];
-    let tokens = (level, window_us(), number()).prop_map(|parts| codec::encode(&BTreeMap::from([("t", parts)])));
+    let units = || prop_oneof![number().prop_map(u128::from), Just(u128::MAX)];
+    let tokens = (units(), window_us(), number(), prop_oneof![Just(0), units()])
+        .prop_map(|parts| codec::encode(&BTreeMap::from([("t", parts)])));
     let window = (window_us(), number(), number(), vec(number(), 17))
         .prop_map(|parts| codec::encode(&BTreeMap::from([("w", parts)])));
     prop_oneof![Just(codec::encode(&Fill::Full)), tokens, window].prop_map(|bytes| codec::decode(&bytes).unwrap())
 }
 
 fn ahead_command() -> impl Strategy<Value = AheadCommand> {
-    let fill = (policy_text(), key_text(), fill(), number()).prop_map(|(policy, key, fill, held)| LeaderFill {
-        policy,
-        key,
-        fill,
-        held,
-    });
+    let fill = (policy_text(), key_text(), fill(), number(), plans::plan())
+        .prop_map(|(policy, key, fill, held, plan)| LeaderFill { policy, key, fill, held, plan });
     prop_oneof![
         3 => Just(AheadCommand::Open),
         1 => Just(AheadCommand::Close),
@@ -219,6 +224,7 @@ fn command() -> impl Strategy<Value = Command> {
             .prop_map(|(from, to, changes)| Command::CopyPolicies(CopyPolicies { from, to, changes })),
         2 => (number(), any::<u32>()).prop_map(|(up_to, limit)| Command::Expire { up_to: ShardTime(up_to), limit }),
         2 => system_command().prop_map(Command::System),
+        6 => plans::command(),
         6 => idempotency_command(),
         6 => webhooks::command(),
     ]
@@ -369,6 +375,10 @@ proptest! {
                 Query::Policy { name: name.clone() },
                 Query::Policies { after: Some(name.clone()), limit },
                 Query::PolicyChanges { since: number, bytes_max: limit },
+                Query::Assignments(AssignmentsQuery {
+                    policy: name.clone(),
+                    which: WhichAssignments::Page { after: Some(name.clone()), limit },
+                }),
                 Query::SyncedRevision,
                 Query::Nodes,
                 Query::Clock,

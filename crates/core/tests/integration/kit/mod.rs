@@ -2,6 +2,7 @@
 
 pub mod ahead;
 pub mod idempotency;
+pub mod plans;
 pub mod webhooks;
 
 use std::{collections::BTreeMap, fmt::Debug, ops::RangeInclusive};
@@ -173,8 +174,11 @@ impl Shard {
             assert!(is_noted || filed.binary_search(&row).is_ok(), "{row:?} never comes up");
         }
         filed.retain(|row| !AT_LEAST_ONCE.iter().any(|&kind| Kind::of(row) == Some(kind)));
+        // The removal of a deleted policy's assignments is filed under the place that it has reached.
+        filed.retain(|row| Kind::of(row) != Some(Kind::Assignment));
         let default_buckets = of_kinds(Kind::DefaultBucket as u8..=Kind::DefaultBucket as u8);
-        assert_eq!(filed, of_kinds(4..=6).chain(default_buckets).collect::<Vec<_>>());
+        let of_plans = of_kinds(Kind::Quota as u8..=Kind::Leases as u8);
+        assert_eq!(filed, of_kinds(4..=6).chain(default_buckets).chain(of_plans).collect::<Vec<_>>());
     }
 
     /// The items of a queue, whose first due time must be noted in the row `head`.
@@ -326,8 +330,7 @@ pub fn as_others_read_it<T: Serialize + DeserializeOwned + PartialEq + Debug>(va
 }
 
 pub fn items_of(items: &[(&str, &str, u64)]) -> Vec<CheckItem> {
-    let item = |&(policy, key, cost): &(&str, &str, u64)| CheckItem { policy: policy.into(), key: key.into(), cost };
-    items.iter().map(item).collect()
+    items.iter().map(|&(policy, key, cost)| CheckItem::new(policy, key, cost)).collect()
 }
 
 pub fn token_bucket(rate: &str, burst: u64) -> PolicySpec {

@@ -1,0 +1,116 @@
+//! The rules of reservations and slots.
+
+use onceward_core::limits::bounds::{GRANTS_MAX, LATE_SETTLE_US};
+
+use super::*;
+use crate::kit::decision;
+
+const EXTEND: LeaseAction = LeaseAction::Extend { lease_us: 32 * SECOND };
+
+#[test]
+fn a_debt_is_paid_before_the_next_admission() {
+    let mut shard = Shard::dated(bucket("1/s:10", &[]));
+    shard.reserve("r", 4, SECOND);
+    let settled = shard.settle_at("r", 15);
+    assert_eq!((settled.remaining, usage(settled.clone()).debt), (0, 5));
+    assert_eq!(shard.check(1).retry_after_us, Some(6 * SECOND));
+    shard.now += 6 * SECOND;
+    assert_eq!(shard.settle_at("r", 15), settled);
+    assert_eq!(shard.lease("r", LeaseAction::Settle { cost: Some(16) }), LeaseOutcome::SettledAt(15));
+    assert_eq!([1, 1].map(|cost| shard.check(cost).allowed), [true, false]);
+}
+
+#[test]
+fn an_expired_reservation_counts_as_spent_until_a_late_settle_corrects_it() {
+    let mut shard = Shard::dated(quota("100/day", &[]));
+    shard.reserve("a", 30, SECOND);
+    shard.reserve("b", 30, SECOND);
+    shard.now += LATE_SETTLE_US;
+    shard.expire();
+    let Usage { used, reserved, .. } = usage(shard.peek(0));
+    assert_eq!((used, reserved), (60, 0));
+    assert_eq!(shard.settle_at("a", 5).remaining, 65);
+    shard.now += 2 * SECOND;
+    for id in ["b", "never"] {
+        assert_eq!(shard.lease(id, LeaseAction::Settle { cost: Some(0) }), LeaseOutcome::NoLease);
+    }
+}
+
+#[test]
+fn what_comes_back_goes_to_the_period_or_sub_window_that_was_charged() {
+    let window = draft("sliding_window", "10/h", &[]).check().unwrap();
+    for (spec, later_us) in [(window, 2 * HOUR_US), (quota("10/day", &[]), DAY_US)] {
+        let mut shard = Shard::dated(spec);
+        shard.reserve("r", 10, DAY_US);
+        shard.now += later_us;
+        shard.check(8);
+        assert_eq!(shard.settle_at("r", 0).remaining, 2);
+    }
+}
+
+#[test]
+fn more_leases_than_a_bucket_has_grants_lose_no_refund_and_no_slot() {
+    let many = 2 * GRANTS_MAX as u64;
+    for spec in [bucket(&format!("1/day:{many}"), &[]), slots(&many.to_string(), &[])] {
+        let mut shard = Shard::dated(spec);
+        for id in 0..=many {
+            shard.now += 10_000;
+            assert_eq!(shard.reserve(&id.to_string(), 1, 60 * SECOND).allowed, id < many);
+        }
+        assert!((0..many).all(|id| shard.settle_at(&id.to_string(), 0).remaining == id + 1));
+    }
+}
+
+#[test]
+fn each_lease_expires_by_itself_and_is_never_revived() {
+    let mut shard = Shard::dated(slots("2", &[]));
+    shard.reserve("left", 1, 32 * SECOND);
+    shard.reserve("kept", 1, 32 * SECOND);
+    shard.now += 32 * SECOND - 1;
+    assert!(matches!(shard.lease("kept", EXTEND), LeaseOutcome::Done(_)));
+    assert!(!shard.reserve("next", 1, SECOND).allowed);
+    shard.now += SECOND;
+    assert_eq!(shard.lease("left", EXTEND), LeaseOutcome::Ended);
+    assert!(shard.reserve("next", 1, SECOND).allowed);
+    assert_eq!(shard.settle_at("left", 1).remaining, 0, "a late release frees nobody else's slot");
+}
+
+#[test]
+fn a_lowered_limit_evicts_nobody() {
+    let mut shard = Shard::dated(slots("2", &[]));
+    shard.reserve("a", 1, SECOND);
+    shard.reserve("b", 1, SECOND);
+    shard.policy("api", slots("1", &[]));
+    for id in ["a", "b"] {
+        assert!(!shard.reserve("c", 1, SECOND).allowed);
+        assert!(matches!(shard.lease(id, EXTEND), LeaseOutcome::Done(_)));
+        shard.settle_at(id, 1);
+    }
+    assert!(shard.reserve("c", 1, SECOND).allowed);
+}
+
+#[test]
+fn a_rate_a_quota_and_a_slot_are_taken_together_or_not_at_all_and_each_is_settled_by_itself() {
+    let mut shard = Shard::dated(slots("1", &[]));
+    shard.policy("rate", bucket("10/day", &[]));
+    shard.policy("quota", quota("10/day", &[]));
+    let on = |policy: &str, lease_us| CheckItem { policy: policy.into(), ..item(2, None, lease_us) };
+    let items = |slot_us| vec![on("rate", Some(SECOND)), on("quota", None), item(1, None, slot_us)];
+    let left = |reply| decision(reply).results.iter().map(|result| result.remaining).collect::<Vec<_>>();
+    let needs_lease = CheckReply::Refused(Refusal::NeedsLease { policy: "api".into() });
+    assert_eq!(shard.check_items(items(None), Some("a")), needs_lease);
+    assert_eq!(shard.check_items(items(Some(SECOND)), None), needs_lease);
+    for id in ["a", "a", "refused"] {
+        assert_eq!(left(shard.check_items(items(Some(SECOND)), Some(id))), [8, 8, 0]);
+    }
+
+    let settling = |policy: &str| LeaseItem {
+        policy: policy.into(),
+        key: "k".into(),
+        action: LeaseAction::Settle { cost: Some(0) },
+    };
+    let settle = LeaseCommand { request_id: "a".into(), items: ["gone", "quota", "rate", "api"].map(settling).into() };
+    let Reply::Lease(outcomes) = shard.apply(settle.into()) else { panic!("another reply") };
+    assert!(matches!(outcomes[..2], [LeaseOutcome::Refused(_), LeaseOutcome::NoLease]), "{outcomes:?}");
+    assert_eq!(left(shard.check_items(items(Some(SECOND)), Some("b"))), [8, 6, 0]);
+}

@@ -1,0 +1,67 @@
+//! The periods of a quota, found by counting days. The zone is always two hours ahead of UTC.
+
+use onceward_core::limits::PeriodUnit;
+
+pub const OFFSET_S: i64 = 7_200;
+const DAY_S: i64 = 86_400;
+
+/// This is a year, a month from 0, a day from 1 and a second of the day, on the clocks of the zone.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Local(pub i64, pub i64, pub i64, pub i64);
+
+#[derive(Debug)]
+pub struct Periods {
+    unit: PeriodUnit,
+    anchor: Local,
+    number: i64,
+}
+
+fn days_of(year: i64, month: i64) -> i64 {
+    let is_leap = year % 4 == 0 && (year % 100 != 0 || year % 400 == 0);
+    [31, 28 + i64::from(is_leap), 31, 30, 31, 30, 31, 31, 30, 31, 30, 31][month as usize]
+}
+
+impl Local {
+    pub fn seconds(self) -> i64 {
+        let Local(year, month, day, second) = self;
+        let years: i64 = (1970..year).map(|year| 337 + days_of(year, 1)).sum();
+        let months: i64 = (0..month).map(|month| days_of(year, month)).sum();
+        (years + months + day - 1) * DAY_S + second
+    }
+}
+
+impl Periods {
+    /// Without an anchor, periods begin at midnight, on Mondays, and on the first of a month.
+    pub fn new(unit: PeriodUnit, anchor: Option<Local>, date_ms: u64) -> Periods {
+        let mut periods = Periods { unit, anchor: anchor.unwrap_or(Local(2025, 11, 1, 0)), number: 0 };
+        while periods.bounds_ms().0 > date_ms {
+            periods.number -= 1;
+        }
+        while periods.move_on(date_ms) {}
+        periods
+    }
+
+    /// Begins the next period if the present one has ended, and returns whether it had.
+    pub fn move_on(&mut self, date_ms: u64) -> bool {
+        let has_ended = self.start_ms(self.number + 1) <= date_ms;
+        self.number += i64::from(has_ended);
+        has_ended
+    }
+
+    pub fn bounds_ms(&self) -> (u64, u64) {
+        (self.start_ms(self.number), self.start_ms(self.number + 1))
+    }
+
+    fn start_ms(&self, number: i64) -> u64 {
+        let Local(year, month, day, second) = self.anchor;
+        let start = match self.unit {
+            PeriodUnit::Day => Local(year, month, day + number, second),
+            PeriodUnit::Week => Local(year, month, day + 7 * number, second),
+            PeriodUnit::Month => {
+                let (year, month) = (year + (month + number).div_euclid(12), (month + number).rem_euclid(12));
+                Local(year, month, day.min(days_of(year, month)), second)
+            }
+        };
+        (start.seconds() - OFFSET_S) as u64 * 1_000
+    }
+}

@@ -1,0 +1,448 @@
+//! Plans, quotas, reservations and slots do what a simple model does, whatever happens to a key and in whatever order.
+
+mod calendar;
+mod count;
+mod model;
+mod steps;
+
+use std::collections::BTreeMap;
+
+use onceward_core::{
+    codec::keys::Kind,
+    command::{Command, Reply},
+    limits::{bounds::HOLD_LEASE_US, *},
+};
+use proptest::{prelude::*, sample::Index};
+
+use self::{
+    calendar::{Local, OFFSET_S, Periods},
+    count::{Count, Limit, Quota, WINDOW_S},
+    model::{Cost, End, Model, THRESHOLDS},
+    steps::{PLANS, Plan, Step, steps},
+};
+use crate::kit::{Shard, ahead::SECOND, plans::*, webhooks::DAY_US};
+
+const ZONE: &str = "Africa/Maputo";
+const LIMITS: [Limit; 4] = [
+    Limit { limit: 7, amount: 10, every_s: 60 },
+    Limit { limit: 20, amount: 3, every_s: 1 },
+    Limit { limit: 40, amount: 700, every_s: 3_600 },
+    Limit { limit: 3, amount: 1, every_s: 1 },
+];
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Counting {
+    Bucket,
+    Window,
+    Quota(PeriodUnit),
+    Slots,
+}
+
+/// A trial takes the same steps with a shard and with the model.
+struct Trial {
+    counting: Counting,
+    shard: Shard,
+    model: Model,
+    anchor: Option<Local>,
+    ids: u128,
+}
+
+impl Counting {
+    fn spec(self, limits: &BTreeMap<Plan, Limit>) -> PolicySpec {
+        let written = |&Limit { limit, amount, every_s }: &Limit| match self {
+            Counting::Bucket => ("token_bucket", format!("{amount}/{every_s}s:{limit}")),
+            Counting::Window => ("sliding_window", format!("{limit}/{WINDOW_S}s")),
+            Counting::Quota(unit) => ("calendar", format!("{limit}/{unit}")),
+            Counting::Slots => ("concurrency", limit.to_string()),
+        };
+        let plans: Vec<_> = limits.iter().filter_map(|(plan, limit)| Some(((*plan)?, written(limit).1))).collect();
+        let plans: Vec<_> = plans.iter().map(|(plan, text)| (*plan, text.as_str())).collect();
+        let (algorithm, default) = written(&limits[&None]);
+        let mut draft = draft(algorithm, &default, &plans);
+        if let Counting::Quota(_) = self {
+            (draft.time_zone, draft.notify_at) = (Some(ZONE.into()), THRESHOLDS.into());
+        }
+        draft.check().unwrap()
+    }
+
+    fn full(self) -> Count {
+        match self {
+            Counting::Bucket => Count::Bucket(0),
+            Counting::Window => Count::Window(Vec::new()),
+            Counting::Quota(unit) => Count::Quota(Quota {
+                periods: Periods::new(unit, None, DATE_MS),
+                taken: 0,
+                beyond: 0,
+                has_had_debt: false,
+                told: Default::default(),
+            }),
+            Counting::Slots => Count::Slots,
+        }
+    }
+
+    fn is_rate(self) -> bool {
+        matches!(self, Counting::Bucket | Counting::Window)
+    }
+}
+
+impl Trial {
+    fn run(counting: Counting, steps: &[Step]) {
+        let limits: BTreeMap<Plan, Limit> = [None].into_iter().chain(PLANS.map(Some)).zip(LIMITS).collect();
+        let shard = Shard::dated(counting.spec(&limits));
+        let model = Model {
+            now_us: shard.now,
+            wall: (DATE_MS, shard.now),
+            date_ms: DATE_MS,
+            limits,
+            assigned: None,
+            plan: None,
+            count: counting.full(),
+            era: 0,
+            costs: Vec::new(),
+            notices: Vec::new(),
+        };
+        let mut trial = Trial { counting, shard, model, anchor: None, ids: 0 };
+        trial.set_date(DATE_MS);
+        for step in steps {
+            trial.wait(10);
+            trial.step(step);
+            trial.compare();
+        }
+        trial.finish();
+    }
+
+    fn step(&mut self, step: &Step) {
+        let now_us = self.model.now_us;
+        match *step {
+            Step::Wait(us) => self.wait(us),
+            Step::WaitForEnd(which) => {
+                let live = self.pick(which, |cost| cost.is_leased(now_us));
+                self.wait(live.and_then(|at| self.model.costs[at].lease).map_or(0, |end| end.0 - 1 - now_us));
+            }
+            Step::Check { cost, plan, lease_us, is_held } => {
+                let lease_us = lease_us.or((self.counting == Counting::Slots).then_some(SECOND));
+                // The model of plain buckets has the holds that become grants.
+                self.check(cost, plan, lease_us, is_held && (lease_us.is_some() || !self.counting.is_rate()));
+            }
+            Step::Repeat(which) => self.repeat(which),
+            Step::EndHold { which, spent } => self.end_hold(which, spent),
+            Step::Extend { which, lease_us } => self.lease(which, LeaseAction::Extend { lease_us }),
+            Step::Settle { which, cost } => self.lease(which, LeaseAction::Settle { cost }),
+            Step::Refund(which) => self.refund(which),
+            Step::Reset => {
+                assert_eq!(self.shard.reset(), ResetReply::Done);
+                self.model.count.reset();
+                self.model.era += 1;
+            }
+            Step::Assign(plan) => self.assign(plan),
+            Step::Anchor(anchor) => self.set_anchor(anchor),
+            Step::Edit { plan, limit } => self.edit(plan, limit.map(|at| LIMITS[at])),
+            Step::Jump(ms) => self.set_date(self.model.wall_ms().saturating_add_signed(ms)),
+            Step::JumpToEnd { is_over } => {
+                if let Count::Quota(quota) = &self.model.count {
+                    self.set_date(quota.periods.bounds_ms().1 - u64::from(!is_over));
+                }
+            }
+            Step::Expire => _ = self.shard.expire(),
+            Step::Reopen => self.shard = self.shard.reopened(),
+            Step::HandOver => self.hand_over(),
+        }
+    }
+
+    fn wait(&mut self, us: u64) {
+        self.model.wait(us);
+        self.shard.now = self.model.now_us;
+    }
+
+    fn set_date(&mut self, wall_ms: u64) {
+        self.shard.apply(setting_date(wall_ms, zone(ZONE, OFFSET_S as i32)));
+        self.model.wall = (wall_ms, self.model.now_us);
+        self.wait(0);
+    }
+
+    /// Returns the place of one of the last four costs that are meant.
+    fn pick(&self, which: Index, is_meant: impl Fn(&Cost) -> bool) -> Option<usize> {
+        let costs = &self.model.costs;
+        let places: Vec<usize> = (0..costs.len()).rev().filter(|&at| is_meant(&costs[at])).take(4).collect();
+        (!places.is_empty()).then(|| *which.get(&places))
+    }
+
+    fn check(&mut self, tokens: u64, named: Plan, lease_us: Option<u64>, is_held: bool) {
+        self.ids += 1;
+        let (id, items, model) = (self.ids, vec![item(tokens, named, lease_us)], &mut self.model);
+        let (request_id, now_us) = (Some(id.to_string()), model.now_us);
+        let command = match is_held {
+            true => {
+                Command::Hold(HoldCommand { id: HoldId(id), attempt: 1, items, request_id, lease_us: HOLD_LEASE_US })
+            }
+            false => Command::Check(CheckCommand { items, request_id }),
+        };
+        let reply = match self.shard.apply(command) {
+            Reply::Check(reply) => reply.into(),
+            Reply::Hold(reply) => reply,
+            other => panic!("{other:?}"),
+        };
+        let (is_switched, awaits_holds) =
+            (model.plan != model.chosen(named), matches!(reply, HoldReply::AwaitsHolds(_)));
+        model.switch(model.chosen(named));
+        let (HoldReply::Decided(mut decision) | HoldReply::AwaitsHolds(mut decision)) = reply else {
+            panic!("{reply:?}")
+        };
+        let result = decision.results.remove(0);
+        if model.fits_without(tokens, 0) {
+            model.count.take(tokens, now_us, model.limit());
+            model.costs.push(Cost {
+                id,
+                tokens,
+                era: model.era,
+                taken_at_us: now_us,
+                lease: lease_us.map(|us| End::after(now_us, us)),
+                hold: is_held.then(|| End::after(now_us, HOLD_LEASE_US)),
+                settled: None,
+                answer: Some(result.clone()),
+            });
+            model.assert_result(&result, None);
+            return model.tell(false);
+        }
+        model.assert_result(&result, Some(tokens));
+        // A hold whose lease has ended may have nothing to give back, so a check need not wait for it.
+        let may_wait = model.fits_without(tokens, model.held(|_| true));
+        let must_wait = model.fits_without(tokens, model.held(|cost| cost.lease.is_none() || cost.is_leased(now_us)));
+        assert!((must_wait..=may_wait).contains(&awaits_holds));
+        if is_switched || model.is_first_refusal(tokens) {
+            model.tell(model.is_first_refusal(tokens));
+        }
+        self.assert_wait(item(tokens, named, None), &result);
+    }
+
+    /// Asserts that a denied cost fits after the wait that was told, and on a rate no earlier.
+    fn assert_wait(&mut self, item: CheckItem, denied: &ItemResult) {
+        let is_promised = match self.counting {
+            Counting::Bucket | Counting::Window => true,
+            // The date stands still while the wall clocks are behind it.
+            Counting::Quota(_) => {
+                self.model.wall_ms() == self.model.date_ms && !denied.usage.as_ref().unwrap().is_denied_by_reservations
+            }
+            Counting::Slots => false,
+        };
+        let Some(wait_us) = denied.retry_after_us.filter(|_| is_promised) else { return };
+        self.shard.now += wait_us - 1;
+        assert!(!self.counting.is_rate() || !result_of(self.shard.peek_item(item.clone())).allowed);
+        self.shard.now += 1;
+        assert!(result_of(self.shard.peek_item(item)).allowed);
+        self.shard.now = self.model.now_us;
+    }
+
+    fn repeat(&mut self, which: Index) {
+        let now_us = self.model.now_us;
+        let Some(at) = self.pick(which, |cost| cost.lease.is_some() && cost.is_remembered(now_us)) else { return };
+        let cost = &self.model.costs[at];
+        let reply = self.shard.check_items(vec![item(cost.tokens, None, Some(DAY_US))], Some(&cost.id.to_string()));
+        match self.model.is_live(cost) {
+            true => assert_eq!(Some(result_of(reply)), cost.answer),
+            false => assert!(matches!(reply, CheckReply::Refused(Refusal::RequestIdSpent { .. })), "{reply:?}"),
+        }
+    }
+
+    fn end_hold(&mut self, which: Index, spent: bool) {
+        let Some(at) = self.pick(which, |cost| cost.hold.is_some()) else { return };
+        let (cost, model) = (self.model.costs[at].clone(), &mut self.model);
+        assert_eq!(self.shard.settle(cost.id, 1, spent).settled, cost.is_held(model.now_us));
+        if !cost.is_held(model.now_us) {
+            return;
+        }
+        model.costs[at].hold = None;
+        if !spent && cost.settled.is_none() {
+            model.costs.remove(at);
+            model.give_back(&cost, cost.tokens);
+        } else if cost.lease.is_none() {
+            model.costs[at].taken_at_us = model.now_us;
+        }
+        model.tell(false);
+    }
+
+    fn lease(&mut self, which: Index, action: LeaseAction) {
+        let Some(at) = self.pick(which, |cost| cost.lease.is_some()) else { return };
+        let (cost, model) = (self.model.costs[at].clone(), &mut self.model);
+        let (outcome, now_us) = (self.shard.lease(&cost.id.to_string(), action), model.now_us);
+        match (action, cost.settled) {
+            _ if !cost.is_remembered(now_us) => return assert_eq!(outcome, LeaseOutcome::NoLease),
+            (LeaseAction::Extend { .. }, _) if !model.is_live(&cost) => {
+                return assert_eq!(outcome, LeaseOutcome::Ended);
+            }
+            (LeaseAction::Extend { lease_us }, _) => {
+                let new = End::after(now_us, lease_us);
+                model.costs[at].lease = cost.lease.map(|old| End(old.0.max(new.0), old.1.max(new.1)));
+            }
+            (LeaseAction::Settle { cost: real }, Some((settled, _))) => {
+                let is_same = real.unwrap_or(cost.tokens) == settled;
+                let same = LeaseOutcome::Done(cost.answer.unwrap());
+                return assert_eq!(outcome, if is_same { same } else { LeaseOutcome::SettledAt(settled) });
+            }
+            (LeaseAction::Settle { cost: real }, None) => {
+                let real = real.unwrap_or(cost.tokens);
+                model.give_back(&cost, cost.tokens.saturating_sub(real));
+                model.count.take(real.saturating_sub(cost.tokens), now_us, model.limit());
+                model.costs[at].settled = Some((real, now_us));
+            }
+        }
+        let LeaseOutcome::Done(result) = outcome else { panic!("{outcome:?}") };
+        model.assert_result(&result, None);
+        model.tell(false);
+        if model.costs[at].settled.is_some() {
+            model.costs[at].answer = Some(result);
+        }
+    }
+
+    fn refund(&mut self, which: Index) {
+        let Some(at) = self.pick(which, |cost| cost.lease.is_none() && cost.hold.is_none()) else { return };
+        let (cost, model) = (self.model.costs.remove(at), &mut self.model);
+        let reply = self.shard.refund(cost.tokens, &cost.id.to_string());
+        assert_eq!(reply == RefundReply::Forgotten, !cost.is_remembered(model.now_us));
+        if cost.is_remembered(model.now_us) && model.give_back(&cost, cost.tokens) {
+            model.tell(false);
+        }
+    }
+
+    fn assign(&mut self, plan: Plan) {
+        let model = &mut self.model;
+        if let Some(deleted) = plan.filter(|_| model.known(plan).is_none()) {
+            let reply = self.shard.apply(assigning(Change::Set(deleted.into()), Change::Keep).into());
+            return assert!(matches!(reply, Reply::Assign(Some(Refusal::PlanNotFound { .. }))), "{reply:?}");
+        }
+        self.shard.assign(plan);
+        if std::mem::replace(&mut model.assigned, plan) != plan {
+            model.switch(plan);
+            model.tell(false);
+        }
+    }
+
+    fn set_anchor(&mut self, anchor: Local) {
+        self.shard.set_anchor(anchor.seconds());
+        if self.anchor.replace(anchor) != Some(anchor)
+            && let (Counting::Quota(unit), Count::Quota(quota)) = (self.counting, &mut self.model.count)
+        {
+            quota.periods = Periods::new(unit, Some(anchor), self.model.date_ms);
+            self.model.tell(false);
+        }
+    }
+
+    fn edit(&mut self, plan: Plan, limit: Option<Limit>) {
+        let (before, model) = (self.model.limit(), &mut self.model);
+        // Periods in which nobody asks pay a debt off by the limit that holds when somebody asks again.
+        if matches!(&model.count, Count::Quota(quota) if quota.has_had_debt) {
+            return;
+        }
+        match limit {
+            Some(limit) => _ = model.limits.insert(plan, limit),
+            // A policy without any plan refuses a cost above its limit as malformed.
+            None if plan == Some(PLANS[0]) => _ = model.limits.remove(&plan),
+            None => {}
+        }
+        model.count.change(before, model.limit());
+        self.shard.policy("api", self.counting.spec(&model.limits));
+    }
+
+    fn hand_over(&mut self) {
+        self.shard.ahead(AheadCommand::Close);
+        self.shard.change_leader();
+        if let Counting::Quota(_) = self.counting {
+            let refusal = Refusal::NoDate { time_zone: ZONE.into() };
+            assert_eq!(self.shard.check_items(vec![item(1, None, None)], None), CheckReply::Refused(refusal));
+        }
+        self.set_date(self.model.wall_ms());
+        self.wait(2 * SECOND);
+        self.shard.ahead(AheadCommand::Open);
+    }
+
+    /// Compares a peek and the number of messages. So each message is in the entry of its cause.
+    fn compare(&mut self) {
+        let model = &mut self.model;
+        assert_eq!(self.shard.rows_of(Kind::Payload), model.notices.len());
+        if [Kind::Bucket, Kind::Quota, Kind::Slots].iter().all(|&kind| self.shard.rows_of(kind) == 0) {
+            assert_eq!((model.taken(), model.reserved()), (0, 0), "the row is gone too early");
+            model.plan = model.chosen(None);
+            // A bucket without a row no longer knows of its resets, so it is open what earlier costs give back.
+            if self.counting.is_rate() && std::mem::take(&mut model.era) > 0 {
+                model.costs.clear();
+            }
+        }
+        if model.known(model.plan) == model.plan && (model.plan.is_some() || model.chosen(None).is_none()) {
+            let result = result_of(self.shard.peek_item(item(1, model.plan, None)));
+            model.assert_result(&result, (!model.fits_without(1, 0)).then_some(1));
+        }
+    }
+
+    /// In the end only the assignment is left, and that goes with its policy.
+    fn finish(mut self) {
+        let told =
+            |notice: &serde_json::Value| ["threshold", "limit", "used"].map(|it| notice["data"][it].as_u64().unwrap());
+        assert_eq!(self.shard.notices().iter().map(told).collect::<Vec<_>>(), self.model.notices);
+        self.shard.now += 100_000 * DAY_US;
+        self.shard.expire();
+        let kinds = [Kind::Bucket, Kind::Quota, Kind::Slots, Kind::Leases, Kind::Hold, Kind::AdmittedId];
+        assert_eq!(kinds.map(|kind| self.shard.rows_of(kind)), [0; 6]);
+        let kept = self.shard.assignments(WhichAssignments::Key("k".into())).pop().unwrap_or_default().1;
+        assert_eq!(kept.plan.as_deref(), self.model.assigned);
+        assert_eq!(kept.anchor.map(|anchor| anchor.local_s), self.anchor.map(Local::seconds));
+        self.shard.copy("api", None);
+        self.shard.now += 1;
+        self.shard.expire();
+        assert_eq!(self.shard.rows_of(Kind::Assignment), 0);
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig {
+        cases: ProptestConfig::default().cases.max(1_000),
+        failure_persistence: None,
+        ..ProptestConfig::default()
+    })]
+
+    #[test]
+    fn a_token_bucket_with_plans_and_reservations_is_its_model(steps in steps()) {
+        Trial::run(Counting::Bucket, &steps);
+    }
+
+    #[test]
+    fn a_sliding_window_with_plans_and_reservations_is_its_model(steps in steps()) {
+        Trial::run(Counting::Window, &steps);
+    }
+
+    #[test]
+    fn a_calendar_quota_is_its_model(
+        unit in prop::sample::select(vec![PeriodUnit::Day, PeriodUnit::Week, PeriodUnit::Month]),
+        steps in steps(),
+    ) {
+        Trial::run(Counting::Quota(unit), &steps);
+    }
+
+    #[test]
+    fn slots_are_their_model(steps in steps()) {
+        Trial::run(Counting::Slots, &steps);
+    }
+}
+
+#[cfg(feature = "faults")]
+#[test]
+#[ignore = "a fault holds for the whole process, so this has to run alone"]
+fn each_seeded_fault_departs_from_a_model() {
+    use onceward_core::faults::{Fault, choose};
+    use proptest::{strategy::ValueTree, test_runner::TestRunner};
+    let quota = Counting::Quota(PeriodUnit::Month);
+    for (fault, counting) in [
+        (Fault::SwitchRefills, Counting::Bucket),
+        (Fault::SwitchRefills, Counting::Window),
+        (Fault::ForgetDebt, Counting::Bucket),
+        (Fault::ForgetDebt, quota),
+        (Fault::ReleaseAnySlot, Counting::Slots),
+        (Fault::RefundToNextPeriod, quota),
+    ] {
+        choose(fault);
+        let mut runner = TestRunner::deterministic();
+        let cases = (0..100).map(|_| steps().new_tree(&mut runner).unwrap().current());
+        let failed = cases.filter(|steps| std::panic::catch_unwind(|| Trial::run(counting, steps)).is_err()).count();
+        println!("{fault:?} fails {failed} of 100 cases of {counting:?}");
+        assert!(failed > 0);
+    }
+}

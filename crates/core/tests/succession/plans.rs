@@ -1,0 +1,110 @@
+//! The plans of keys, and their leases. Callers name plans, the administrator assigns them, and calls cost more than estimated.
+
+use onceward_core::{command::Command, limits::*};
+
+use crate::{
+    plan::SECOND_US,
+    policies::{BUCKETS, item},
+    world::World,
+};
+
+pub const PLANS: [&str; 2] = ["pro", "max"];
+/// A lease outlasts its schedule.
+pub const LEASE_US: u64 = 86_400 * SECOND_US;
+/// The constant plan of this bucket is assigned. Those of the others are named.
+const ASSIGNED: usize = 1;
+
+/// What the keys of a schedule have.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Plans {
+    None,
+    /// Each key keeps its plan, whose terms may change. It is judged like a key without one.
+    Constant,
+    /// Keys change their plans, and the policies stay. They are judged by the greatest burst and the greatest rate.
+    Switching,
+}
+
+impl Plans {
+    /// Returns the plan that a bucket has at first.
+    pub fn of(self, bucket: usize) -> Option<&'static str> {
+        [Some(PLANS[0]), Some(PLANS[1]), None, Some(PLANS[0])][bucket].filter(|_| self != Plans::None)
+    }
+
+    pub fn named(self, bucket: usize) -> Option<&'static str> {
+        self.of(bucket).filter(|_| bucket != ASSIGNED)
+    }
+
+    /// Returns the command that goes with each copy of policies.
+    pub fn first_assignment(self, created_revision: u64) -> Option<Command> {
+        self.of(ASSIGNED).map(|plan| assigning(ASSIGNED, Some(plan), created_revision))
+    }
+
+    /// Returns the terms that the judge holds a bucket to. `None`: it is denied.
+    pub fn terms(self, spec: &PolicySpec, bucket: usize) -> Option<Terms> {
+        if self == Plans::Switching {
+            let rate =
+                limits(spec).map(|(rate, _)| rate).max_by_key(|rate| rate.amount * 86_400 / u64::from(rate.every));
+            return Some(Terms::new(spec.algorithm, rate?, limits(spec).map(|(_, burst)| burst).max()?));
+        }
+        let counted = PolicySpec { exempt: Exemptions::default(), ..spec.clone() };
+        if let Allowance::Limit(terms) = counted.resolve(BUCKETS[bucket].1, self.of(bucket)) {
+            Some(terms)
+        } else {
+            None
+        }
+    }
+}
+
+fn limits(spec: &PolicySpec) -> impl Iterator<Item = (Rate, u64)> {
+    let plans = spec.more.plans.values().filter_map(|given| match *given {
+        Override::Limit { rate, burst } => Some((rate, burst)),
+        Override::Deny => None,
+    });
+    plans.chain([(spec.rate, spec.burst)])
+}
+
+/// Returns whether every plan, with what it keeps back after a crash, leaves room for the advance of any other.
+pub fn has_room_for_advances(spec: &PolicySpec) -> bool {
+    let all: Vec<Terms> = limits(spec).map(|(rate, burst)| Terms::new(spec.algorithm, rate, burst)).collect();
+    let greatest = |of: fn(&Terms) -> u64| all.iter().map(of).max().unwrap();
+    greatest(|terms| terms.burst() - terms.advance()) + greatest(Terms::advance) <= greatest(Terms::burst)
+}
+
+fn assigning(bucket: usize, plan: Option<&str>, created_revision: u64) -> Command {
+    let (CheckItem { policy, key, .. }, plan) =
+        (item(bucket, 0), plan.map_or(Change::Remove, |plan| Change::Set(plan.into())));
+    AssignCommand { policy, created_revision, changes: vec![AssignmentChange { key, plan, anchor: Change::Keep }] }
+        .into()
+}
+
+impl World {
+    /// Returns an item for the leader at this place. Former leaders are asked with the plan that was named before.
+    pub fn item(&self, at: usize, bucket: usize, cost: u64) -> CheckItem {
+        let named = self.named[bucket][usize::from(at + 1 < self.leaders.len())];
+        let plan = named.map_or(PlanChoice::Assigned, |plan| PlanChoice::Named(plan.into()));
+        CheckItem { more: ItemOptions { plan, lease_us: None }, ..item(bucket, cost) }
+    }
+
+    pub fn switch_plan(&mut self) {
+        let (bucket, plan) = (self.dice.index(BUCKETS.len()), self.dice.pick(&[None, Some(PLANS[0]), Some(PLANS[1])]));
+        match self.log.rules[bucket].filter(|_| self.dice.one_in(3)) {
+            Some(rule) => self.newest().queue.push(assigning(bucket, plan, rule.created_revision)),
+            None => self.named[bucket] = [plan, self.named[bucket][0]],
+        }
+    }
+
+    /// Settles some leases at their estimates or above.
+    pub fn settle_leases(&mut self) {
+        for (request_id, &(bucket, estimate)) in &self.log.leases {
+            if self.dice.one_in(3) {
+                let CheckItem { policy, key, cost, .. } = item(bucket, estimate + self.dice.pick(&[0, 1, 3, 8, 30]));
+                let items = vec![LeaseItem { policy, key, action: LeaseAction::Settle { cost: Some(cost) } }];
+                self.leaders
+                    .last_mut()
+                    .unwrap()
+                    .queue
+                    .push(LeaseCommand { request_id: request_id.clone(), items }.into());
+            }
+        }
+    }
+}
