@@ -7,12 +7,12 @@ use http_body_util::{BodyExt, Full};
 use hyper::{Method, Request, Response, Uri, body::Incoming, client::conn::http1, header};
 use hyper_util::rt::TokioIo;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use serde::de::DeserializeOwned;
+use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::TcpStream,
-    time::timeout,
+    time::{Instant, sleep, timeout},
 };
 use tokio_rustls::{
     TlsConnector,
@@ -29,6 +29,9 @@ use crate::failure::Failure;
 const CONNECT_MAX: Duration = Duration::from_secs(2);
 /// Twice the deadline that nodes keep themselves.
 const ANSWER_MAX: Duration = Duration::from_secs(4);
+/// A question that is safe to repeat is asked for this long, which is enough for several elections.
+const INSIST_MAX: Duration = Duration::from_secs(30);
+const INSIST_PAUSE: Duration = Duration::from_millis(250);
 
 pub struct Client {
     nodes: Vec<Uri>,
@@ -41,7 +44,8 @@ pub struct Question {
     method: Method,
     /// The path and the query, percent-encoded.
     target: String,
-    body: Option<Value>,
+    /// The body is JSON.
+    body: Option<Bytes>,
     /// How long the node may wait before it answers, in addition to its usual time.
     waits: Duration,
 }
@@ -70,7 +74,7 @@ impl Question {
     /// `path` has the segments of the path, not encoded.
     pub fn new(method: Method, path: &[&str], body: Option<Value>) -> Question {
         let target = path.iter().map(|segment| format!("/{}", encoded(segment))).collect();
-        Question { method, target, body, waits: Duration::ZERO }
+        Question { method, target, body: body.map(|body| body.to_string().into()), waits: Duration::ZERO }
     }
 
     pub fn get(path: &[&str]) -> Question {
@@ -83,6 +87,12 @@ impl Question {
 
     pub fn delete(path: &[&str]) -> Question {
         Question::new(Method::DELETE, path, None)
+    }
+
+    /// Gives it a body that contains JSON as somebody wrote it. A `Value` would sort the fields, and drop a repeated one.
+    pub fn with_body(self, body: &impl Serialize) -> Result<Question, Failure> {
+        let body = serde_json::to_vec(body).map_err(|error| Failure::new(error.to_string()))?;
+        Ok(Question { body: Some(body.into()), ..self })
     }
 
     pub fn query(mut self, name: &str, value: impl Display) -> Question {
@@ -173,6 +183,19 @@ impl Client {
         Err(nobody_answers(&reasons))
     }
 
+    /// Asks a question that is safe to repeat. While the cluster is unavailable, it asks one node after the other.
+    pub async fn insist(&self, question: &Question) -> Result<Answer, Failure> {
+        let (end, mut skipped) = (Instant::now() + INSIST_MAX, 0);
+        loop {
+            let answer = async { self.download(question, skipped).await?.whole().await.map_err(Failure::new) }.await;
+            if answer.as_ref().is_ok_and(|answer| answer.status < 500) || Instant::now() > end {
+                return answer;
+            }
+            skipped += 1;
+            sleep(INSIST_PAUSE).await;
+        }
+    }
+
     /// Asks a question that is safe to repeat, and whose answer may be long. The first `skipped` nodes are asked last.
     pub async fn download(&self, question: &Question, skipped: usize) -> Result<Download, Failure> {
         let mut reasons = Vec::new();
@@ -235,7 +258,7 @@ impl Client {
         let body = match &question.body {
             Some(body) => {
                 request = request.header(header::CONTENT_TYPE, "application/json");
-                Bytes::from(body.to_string())
+                body.clone()
             }
             None => Bytes::new(),
         };

@@ -308,6 +308,8 @@ fn welcome(urls: &[String], dir: &Path, temporary: bool) -> String {
     format!(
         r#"{} {nodes} ready: {}
 
+  Open the console:  {first}/console
+
 Try it in another terminal:
   onceward policy set api 10/min --burst 2
   onceward limit check api alice      # the third time, it is refused

@@ -12,3 +12,15 @@ pub fn clean(text: &str) -> String {
     }
     clean
 }
+
+/// JSON on one line without control characters, and with the same meaning. JSON itself escapes only the first 32.
+pub fn json(value: &serde_json::Value) -> String {
+    let mut json = String::new();
+    for character in value.to_string().chars() {
+        match character.is_control() {
+            true => json.push_str(&format!("\\u{:04x}", u32::from(character))),
+            false => json.push(character),
+        }
+    }
+    json
+}

@@ -59,6 +59,16 @@ impl Failure {
         if self.code.as_deref() == Some(code) { self.with_advice(advice) } else { self }
     }
 
+    /// Says first where it happened, such as in which line of a file.
+    pub fn at(self, place: impl fmt::Display) -> Failure {
+        Failure { what: format!("{place}: {}", self.what), ..self }
+    }
+
+    /// Adds a line about what was done before the failure.
+    pub fn after(self, done: impl fmt::Display) -> Failure {
+        Failure { what: format!("{}\n{done}", self.what), ..self }
+    }
+
     pub fn with_advice(self, advice: impl Into<String>) -> Failure {
         Failure { advice: Some(advice.into()), ..self }
     }

@@ -3,6 +3,7 @@
 //!
 //! - [`Command`]: the commands, each in a file of its own
 //! - [`target`], `client`: which cluster is asked, and how
+//! - `input`, `times`: the files and the times that people give
 //! - `output`, [`failure`], `escape`: what people and programs get to read
 //! - [`local`], `running`: clusters on this machine
 
@@ -11,7 +12,10 @@ pub mod client;
 mod dev;
 mod endpoint;
 mod escape;
+mod event_type;
 pub mod failure;
+mod gate;
+mod input;
 mod key;
 mod layout;
 mod limit;
@@ -19,12 +23,15 @@ pub mod local;
 mod message;
 pub mod output;
 mod policy;
+mod portal;
 mod reencrypt;
 mod replace;
+mod resend;
 mod restored;
 mod running;
 mod status;
 pub mod target;
+mod times;
 mod upgrade;
 
 use std::process::ExitCode;
@@ -42,21 +49,30 @@ pub enum Command {
     Dev(dev::DevArgs),
     /// Shows the nodes of the cluster, and whether every shard has a leader.
     Status(status::StatusArgs),
-    /// Lists, shows and changes the policies of rate limits.
+    /// Lists, shows and changes the policies of rate limits, quotas and slots, with their plans.
     #[command(subcommand)]
     Policy(policy::PolicyCommand),
-    /// Checks and resets single rate limits.
+    /// Checks the limits of single keys, shows their usage, and assigns plans to them.
     #[command(subcommand)]
     Limit(limit::LimitCommand),
+    /// Manages the gates before your APIs, and says what they would do with a request.
+    #[command(subcommand)]
+    Gate(gate::GateCommand),
     /// Works with idempotency keys.
     #[command(subcommand)]
     Key(key::KeyCommand),
-    /// Publishes webhook messages, and shows whether they arrived.
+    /// Publishes webhook messages, shows whether they arrived, and sends them again.
     #[command(subcommand)]
     Message(message::MessageCommand),
     /// Manages the endpoints that get webhook messages.
     #[command(subcommand)]
     Endpoint(endpoint::EndpointCommand),
+    /// Manages the catalogue of event types.
+    #[command(subcommand)]
+    EventType(event_type::EventTypeCommand),
+    /// Opens the portal for your customers.
+    #[command(subcommand)]
+    Portal(portal::PortalCommand),
     /// Adds a node to the cluster, and waits until it has its share of the replicas.
     Join(layout::JoinArgs),
     /// Moves all replicas off nodes, and takes those out of the cluster.
@@ -83,9 +99,12 @@ pub async fn run(command: Command) -> Result<ExitCode, Failure> {
         Command::Status(args) => status::run(args).await,
         Command::Policy(command) => policy::run(command).await,
         Command::Limit(command) => limit::run(command).await,
+        Command::Gate(command) => gate::run(command).await,
         Command::Key(command) => key::run(command).await,
         Command::Message(command) => message::run(command).await,
         Command::Endpoint(command) => endpoint::run(command).await,
+        Command::EventType(command) => event_type::run(command).await,
+        Command::Portal(command) => portal::run(command).await,
         Command::Join(args) => layout::join(args).await,
         Command::Drain(args) => layout::drain(args).await,
         Command::Replicas(args) => layout::replicas(args).await,

@@ -11,6 +11,7 @@ use crate::{
     failure::Failure,
     key::more,
     output::{Format, Reading, duration, table},
+    resend,
     target::Target,
 };
 
@@ -45,6 +46,10 @@ pub enum MessageCommand {
         #[command(flatten)]
         target: Target,
     },
+    /// Sends a message again to the endpoints that have not got it. The exit status is 1 if there are none.
+    Resend(resend::OneArgs),
+    /// Sends all messages of an account again that were given up, and waits until they are queued.
+    ResendFailed(resend::FailedArgs),
 }
 
 #[derive(Args)]
@@ -65,10 +70,10 @@ pub struct SendArgs {
 }
 
 #[derive(Deserialize)]
-struct Page<T> {
-    data: Vec<T>,
-    iterator: Option<String>,
-    done: bool,
+pub struct Page<T> {
+    pub data: Vec<T>,
+    pub iterator: Option<String>,
+    pub done: bool,
 }
 
 #[derive(Deserialize)]
@@ -105,6 +110,8 @@ pub async fn run(command: MessageCommand) -> Result<ExitCode, Failure> {
             let question = Question::get(&["api", "v1", "app", &account, "attempt", "msg", &message]);
             reading.show(&target.client()?, question, attempts).await
         }
+        MessageCommand::Resend(args) => resend::one(args).await,
+        MessageCommand::ResendFailed(args) => resend::failed(args).await,
     }
 }
 

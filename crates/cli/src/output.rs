@@ -49,11 +49,20 @@ impl Reading {
         question: Question,
         text: impl Fn(&Answer) -> Result<(String, ExitCode), Failure>,
     ) -> Result<ExitCode, Failure> {
-        let read = async || {
+        self.repeat(async |json| {
             let answer = client.ask(&question).await?;
             let (text, code) = text(&answer)?;
-            Ok((if self.format.json { answer.text } else { text }, code))
-        };
+            Ok((if json { answer.text } else { text }, code))
+        })
+        .await
+    }
+
+    /// Prints what `read` returns, once or until Ctrl-C. Its argument says whether JSON is wanted.
+    pub async fn repeat(
+        &self,
+        read: impl AsyncFn(bool) -> Result<(String, ExitCode), Failure>,
+    ) -> Result<ExitCode, Failure> {
+        let read = async || read(self.format.json).await;
         let Some(pause) = self.watch else {
             let (text, code) = read().await?;
             print(&text)?;
@@ -83,6 +92,28 @@ pub fn print(text: &str) -> Result<(), Failure> {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => exit(0),
         printed => printed.map_err(|error| Failure::new(format!("cannot print: {error}"))),
     }
+}
+
+/// Tells the person something beside the output, which a program may be reading.
+pub fn note(text: &str) {
+    // The command goes on without its standard error.
+    let _ = writeln!(io::stderr(), "{}", clean(text));
+}
+
+/// One line for each warning of a node.
+pub fn warnings(warnings: &[String]) -> String {
+    warnings.iter().map(|warning| format!("warning: {}\n", clean(warning))).collect()
+}
+
+/// The items with a separator between them, or `None` if there are none.
+pub fn joined<T: ToString>(items: impl IntoIterator<Item = T>, separator: &str) -> Option<String> {
+    let items: Vec<String> = items.into_iter().map(|item| item.to_string()).collect();
+    (!items.is_empty()).then(|| items.join(separator))
+}
+
+/// A number with its noun: `1 key`, `2 keys`.
+pub fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 /// A table with a header and aligned columns.

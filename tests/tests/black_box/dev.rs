@@ -121,6 +121,8 @@ fn the_first_minute_has_no_surprises() {
 
     let mut dev = user.dev(&[]);
     assert!(dev.welcome.starts_with("3 nodes are ready"), "{}", dev.welcome);
+    let first_node = dev.welcome.split_whitespace().find(|word| word.starts_with("http://")).unwrap();
+    assert_eq!(dev.welcome.lines().nth(2).unwrap().trim(), format!("Open the console:  {first_node}/console"));
     let (status, text) = user.says(&["status"]);
     assert!(status == 0 && text.starts_with("3 of 3 nodes are up"), "{text}");
     assert!(user.says(&["policy", "list"]).1.contains("onceward policy set"));

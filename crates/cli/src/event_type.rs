@@ -1,0 +1,209 @@
+//! `onceward event-type`: the catalogue of event types.
+
+use std::{collections::BTreeMap, path::PathBuf, process::ExitCode, time::Duration};
+
+use clap::{Args, Subcommand};
+use hyper::Method;
+use serde::{Deserialize, Serialize};
+use serde_json::{json, value::RawValue};
+
+use crate::{
+    client::{Answer, Question},
+    escape::clean,
+    failure::Failure,
+    input::{self, Lines},
+    key::more,
+    message::Page,
+    output::{Format, Reading, counted, joined, print, table, warnings},
+    target::Target,
+};
+
+/// How much of a description a table shows.
+const DESCRIPTION_CHARS_MAX: usize = 80;
+/// A node reads a large document and writes thousands of event types before it answers.
+const IMPORT_MAX: Duration = Duration::from_secs(300);
+
+#[derive(Subcommand)]
+pub enum EventTypeCommand {
+    /// Lists the event types by name.
+    List {
+        /// Also lists the archived ones.
+        #[arg(long)]
+        archived: bool,
+        /// The length of a page.
+        #[arg(long, value_name = "N", default_value_t = 250, value_parser = clap::value_parser!(u32).range(1..=250))]
+        limit: u32,
+        /// Continues the list after an earlier page.
+        #[arg(long, value_name = "ITERATOR")]
+        after: Option<String>,
+        #[command(flatten)]
+        reading: Reading,
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Creates an event type, or restores an archived one.
+    Create(CreateArgs),
+    /// Creates or updates event types from the webhooks of an OpenAPI document.
+    Import(ImportArgs),
+    /// Archives an event type, so that customers no longer see it.
+    Archive {
+        name: String,
+        #[command(flatten)]
+        target: Target,
+    },
+}
+
+#[derive(Args)]
+pub struct CreateArgs {
+    /// Such as order.paid
+    name: String,
+    /// What it means, for your customers.
+    #[arg(default_value = "", hide_default_value = true)]
+    description: String,
+    /// A file with the JSON schema of its payloads, or - for the standard input.
+    #[arg(long, value_name = "FILE")]
+    schema: Option<PathBuf>,
+    /// Refuses messages that don't match the schema.
+    #[arg(long, requires = "schema")]
+    validate: bool,
+    /// The group in which the portal shows it.
+    #[arg(long, value_name = "NAME")]
+    group: Option<String>,
+    /// Only links to the portal with this flag show it.
+    #[arg(long, value_name = "FLAG")]
+    feature_flag: Option<String>,
+    #[command(flatten)]
+    format: Format,
+    #[command(flatten)]
+    target: Target,
+}
+
+#[derive(Args)]
+pub struct ImportArgs {
+    /// The document in YAML or JSON, or - for the standard input.
+    file: PathBuf,
+    /// Archives all event types that are not in the document.
+    #[arg(long)]
+    replace_all: bool,
+    /// Says what would change, and changes nothing.
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    format: Format,
+    #[command(flatten)]
+    target: Target,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct NewEventType<'a> {
+    name: &'a str,
+    description: String,
+    /// The schema keeps the order of its properties, which customers see.
+    schemas: Option<BTreeMap<u8, Box<RawValue>>>,
+    validate_payloads: bool,
+    group_name: Option<String>,
+    feature_flag: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct EventType {
+    name: String,
+    description: String,
+    #[serde(default)]
+    archived: bool,
+    deprecated: bool,
+    group_name: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct Imported {
+    data: Changes,
+}
+
+#[derive(Deserialize)]
+struct Changes {
+    modified: Vec<String>,
+    /// Only a dry run has it.
+    to_modify: Option<Vec<EventType>>,
+    archived: Vec<String>,
+    warnings: Vec<String>,
+}
+
+pub async fn run(command: EventTypeCommand) -> Result<ExitCode, Failure> {
+    match command {
+        EventTypeCommand::List { archived, limit, after, reading, target } => {
+            let question = Question::get(&["api", "v1", "event-type"]).query("include_archived", archived);
+            let question = after.iter().fold(question, |question, after| question.query("iterator", after));
+            reading.show(&target.client()?, question.query("limit", limit), listed).await
+        }
+        EventTypeCommand::Create(args) => create(args).await,
+        EventTypeCommand::Import(args) => import(args).await,
+        EventTypeCommand::Archive { name, target } => {
+            let answer = target.client()?.ask(&Question::delete(&["api", "v1", "event-type", &name])).await?;
+            let advice = "`onceward event-type list` shows all event types.";
+            answer.succeeded().map_err(|failure| failure.advise("not_found", advice))?;
+            print(&format!("archived the event type {name}"))?;
+            Ok(ExitCode::SUCCESS)
+        }
+    }
+}
+
+async fn create(args: CreateArgs) -> Result<ExitCode, Failure> {
+    let CreateArgs { name, description, schema, validate, group, feature_flag, format, target } = args;
+    let schemas = schema.map(|file| input::json(&file)).transpose()?.map(|schema| BTreeMap::from([(1, schema)]));
+    let new = NewEventType {
+        name: &name,
+        description,
+        schemas,
+        validate_payloads: validate,
+        group_name: group,
+        feature_flag,
+    };
+    let question = Question::new(Method::POST, &["api", "v1", "event-type"], None).with_body(&new)?;
+    let answer = target.client()?.ask(&question).await?.succeeded()?;
+    format.print(&answer, &format!("created the event type {name}"))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn import(ImportArgs { file, replace_all, dry_run, format, target }: ImportArgs) -> Result<ExitCode, Failure> {
+    let body = json!({ "specRaw": Lines::open(&file)?.whole()?, "replaceAll": replace_all, "dryRun": dry_run });
+    let question = Question::post(&["api", "v1", "event-type", "import", "openapi"], body).waits(IMPORT_MAX);
+    let answer = target.client()?.ask(&question).await?.succeeded()?;
+    let Imported { data } = answer.parse()?;
+    let written = data.to_modify.map_or(data.modified, |types| types.into_iter().map(|found| found.name).collect());
+    let line = |verb: &str, names: &[String]| {
+        let list = joined(names, ", ").map(|list| format!(": {}", clean(&list))).unwrap_or_default();
+        format!("{verb} {}{list}\n", counted(names.len() as u64, "event type"))
+    };
+    let mut text = line(if dry_run { "would write" } else { "wrote" }, &written);
+    if replace_all {
+        text += &line(if dry_run { "would archive" } else { "archived" }, &data.archived);
+    }
+    format.print(&answer, &(text + &warnings(&data.warnings)))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn listed(answer: &Answer) -> Result<(String, ExitCode), Failure> {
+    if !answer.is_success() {
+        return Err(answer.failure());
+    }
+    let Page::<EventType> { data, iterator, done } = answer.parse()?;
+    if data.is_empty() && done {
+        let text = "there are no event types. Create one: onceward event-type create order.paid 'An order was paid.'";
+        return Ok((text.to_owned(), ExitCode::SUCCESS));
+    }
+    let rows = data.into_iter().map(|found| {
+        let state = match (found.archived, found.deprecated) {
+            (true, _) => "archived",
+            (false, true) => "deprecated",
+            (false, false) => "active",
+        };
+        let words: Vec<&str> = found.description.split_whitespace().collect();
+        let description = words.join(" ").chars().take(DESCRIPTION_CHARS_MAX).collect();
+        [found.name, found.group_name.unwrap_or_else(|| "–".to_owned()), state.to_owned(), description]
+    });
+    let list = table(["NAME", "GROUP", "STATE", "DESCRIPTION"], rows);
+    Ok((more(list, iterator.filter(|_| !done)), ExitCode::SUCCESS))
+}

@@ -1,0 +1,275 @@
+//! `onceward gate`: the gates before your APIs.
+
+use std::{collections::BTreeMap, path::PathBuf, process::ExitCode};
+
+use clap::{Args, Subcommand};
+use hyper::{Method, Uri};
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
+
+use crate::{
+    EXIT_NO,
+    client::{Answer, Question},
+    failure::Failure,
+    input,
+    output::{Format, Reading, joined, pairs, print, table, warnings},
+    target::Target,
+};
+
+const UNKNOWN: &str = "`onceward gate list` shows all gates.";
+const PENDING: &str = "some nodes can't be reached, and learn of it later";
+
+#[derive(Subcommand)]
+pub enum GateCommand {
+    /// Lists all gates.
+    List {
+        #[command(flatten)]
+        reading: Reading,
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Shows a gate with its routes. With --json, it prints what `put` reads.
+    #[command(alias = "show")]
+    Get {
+        name: String,
+        #[command(flatten)]
+        reading: Reading,
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Creates or replaces a gate.
+    Put {
+        name: String,
+        /// The gate as JSON, like {"upstream": "http://127.0.0.1:8080", "routes": [{"path": "/**"}]}. - is the standard
+        /// input.
+        #[arg(default_value = "-")]
+        file: PathBuf,
+        #[command(flatten)]
+        format: Format,
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Deletes a gate.
+    Delete {
+        name: String,
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Says what would happen to a request. It takes nothing and calls nobody. The exit status is 1 if the gate would
+    /// refuse the request.
+    Explain(ExplainArgs),
+}
+
+#[derive(Args)]
+pub struct ExplainArgs {
+    name: String,
+    /// The path with the query, such as /orders?page=2, or the whole URL.
+    path: Uri,
+    #[arg(long, short = 'X', default_value = "GET")]
+    method: String,
+    /// Such as 'x-api-key: ann'. Can be repeated.
+    #[arg(long = "header", short = 'H', value_name = "NAME: VALUE", value_parser = header)]
+    headers: Vec<(String, String)>,
+    /// The body, if the key of a limit has a part of it.
+    #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
+    body: String,
+    /// The address that sends the request.
+    #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1")]
+    client: String,
+    #[command(flatten)]
+    reading: Reading,
+    #[command(flatten)]
+    target: Target,
+}
+
+#[derive(Deserialize)]
+struct Gates {
+    gates: Vec<Gate>,
+}
+
+#[derive(Deserialize)]
+struct Gate {
+    name: String,
+    upstream: String,
+    /// It has all servers, if there are several.
+    #[serde(default)]
+    upstreams: Vec<String>,
+    hosts: Vec<String>,
+    account: Option<String>,
+    jwt: Option<Jwt>,
+    cors_origins: Vec<String>,
+    routes: Vec<Route>,
+    #[serde(default)]
+    pending_nodes: Vec<u16>,
+    #[serde(default)]
+    warnings: Vec<String>,
+}
+
+#[derive(Deserialize)]
+struct Jwt {
+    jwks_url: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct Route {
+    path: String,
+    methods: Vec<String>,
+    exempt: bool,
+    limits: Vec<Limit>,
+    idempotency: Option<Idempotency>,
+}
+
+#[derive(Deserialize)]
+struct Idempotency {
+    required: bool,
+}
+
+#[derive(Deserialize)]
+struct Limit {
+    policy: String,
+    key: String,
+    /// These are the cost and the options, which are shown by their names.
+    #[serde(flatten)]
+    more: Map<String, Value>,
+}
+
+#[derive(Deserialize)]
+struct Explanation {
+    route: Option<FoundRoute>,
+    account: Option<String>,
+    limits: Vec<Limit>,
+    /// The gate itself would answer with this.
+    status: Option<u16>,
+    detail: String,
+    #[serde(default)]
+    warnings: Vec<String>,
+}
+
+#[derive(Deserialize)]
+struct FoundRoute {
+    path: String,
+}
+
+fn header(text: &str) -> Result<(String, String), String> {
+    let (name, value) = text.split_once(':').ok_or("it must be like 'x-api-key: ann'")?;
+    Ok((name.trim().to_ascii_lowercase(), value.trim().to_owned()))
+}
+
+pub async fn run(command: GateCommand) -> Result<ExitCode, Failure> {
+    match command {
+        GateCommand::List { reading, target } => {
+            reading.show(&target.client()?, Question::get(&["v1", "gates"]), listed).await
+        }
+        GateCommand::Get { name, reading, target } => {
+            let text = |answer: &Answer| Ok((described(answer)?, ExitCode::SUCCESS));
+            reading.show(&target.client()?, Question::get(&["v1", "gates", &name]), text).await
+        }
+        GateCommand::Put { name, file, format, target } => {
+            let question = Question::new(Method::PUT, &["v1", "gates", &name], None).with_body(&input::json(&file)?)?;
+            let answer = target.client()?.ask(&question).await?;
+            format.print(&answer, &described(&answer)?)?;
+            Ok(ExitCode::SUCCESS)
+        }
+        GateCommand::Delete { name, target } => {
+            let answer = target.client()?.ask(&Question::delete(&["v1", "gates", &name])).await?;
+            let pending = if found(&answer)?.status == 202 { format!("; {PENDING}") } else { String::new() };
+            print(&format!("deleted the gate {name}{pending}"))?;
+            Ok(ExitCode::SUCCESS)
+        }
+        GateCommand::Explain(args) => explain(args).await,
+    }
+}
+
+fn found(answer: &Answer) -> Result<&Answer, Failure> {
+    if answer.is_success() { Ok(answer) } else { Err(answer.failure().advise("not_found", UNKNOWN)) }
+}
+
+async fn explain(args: ExplainArgs) -> Result<ExitCode, Failure> {
+    let ExplainArgs { name, path, method, headers: given, body, client, reading, target } = args;
+    let mut headers: BTreeMap<String, String> = BTreeMap::new();
+    for (name, value) in given {
+        headers.entry(name).and_modify(|earlier| earlier.push_str(&format!(", {value}"))).or_insert(value);
+    }
+    if let Some(host) = path.authority() {
+        headers.entry("host".to_owned()).or_insert_with(|| host.to_string());
+    }
+    // A word without a slash is read as a host, and the node says what is wrong with it.
+    let path = path.path_and_query().map_or_else(|| path.to_string(), ToString::to_string);
+    let request =
+        json!({ "method": method.to_uppercase(), "path": path, "headers": headers, "body": body, "client": client });
+    reading.show(&target.client()?, Question::post(&["v1", "gates", &name, "explain"], request), explained).await
+}
+
+fn explained(answer: &Answer) -> Result<(String, ExitCode), Failure> {
+    let said: Explanation = found(answer)?.parse()?;
+    let outcome = said.status.map(|status| format!("{status}: ")).unwrap_or_default() + &said.detail;
+    let text = pairs([
+        ("route", said.route.map(|route| route.path)),
+        ("account", said.account),
+        ("limits", joined(said.limits.iter().map(Limit::text), "; ")),
+        ("outcome", Some(outcome)),
+    ]);
+    let is_refused = said.status.is_some_and(|status| status >= 400);
+    Ok((text + &warnings(&said.warnings), if is_refused { ExitCode::from(EXIT_NO) } else { ExitCode::SUCCESS }))
+}
+
+fn listed(answer: &Answer) -> Result<(String, ExitCode), Failure> {
+    let Gates { gates } = found(answer)?.parse()?;
+    if gates.is_empty() {
+        return Ok((
+            "there are no gates yet. Create one: onceward gate put shop gate.json".to_owned(),
+            ExitCode::SUCCESS,
+        ));
+    }
+    let rows = gates.iter().map(|gate| {
+        [
+            gate.name.clone(),
+            gate.hosts.join(", "),
+            gate.servers(),
+            gate.routes.len().to_string(),
+            gate.warnings.len().to_string(),
+        ]
+    });
+    Ok((table(["NAME", "HOSTS", "UPSTREAM", "ROUTES", "WARNINGS"], rows), ExitCode::SUCCESS))
+}
+
+fn described(answer: &Answer) -> Result<String, Failure> {
+    let gate: Gate = found(answer)?.parse()?;
+    let servers = gate.servers();
+    let head = pairs([
+        ("gate", Some(gate.name)),
+        ("hosts", joined(gate.hosts, ", ")),
+        ("upstream", Some(servers)),
+        ("account", gate.account),
+        ("jwt keys", gate.jwt.map(|jwt| jwt.jwks_url.unwrap_or_else(|| "given in the gate".to_owned()))),
+        ("origins", joined(gate.cors_origins, ", ")),
+        ("pending", (!gate.pending_nodes.is_empty()).then(|| PENDING.to_owned())),
+    ]);
+    let routes = gate.routes.into_iter().map(|route| {
+        let methods = joined(route.methods, ", ").unwrap_or_else(|| "all".to_owned());
+        let idempotency = route.idempotency.map_or("–", |keys| if keys.required { "required" } else { "optional" });
+        let none = if route.exempt { "exempt" } else { "–" };
+        let limits = joined(route.limits.iter().map(Limit::text), "\n").unwrap_or_else(|| none.to_owned());
+        [route.path, methods, idempotency.to_owned(), limits]
+    });
+    let routes = table(["PATH", "METHODS", "IDEMPOTENCY KEY", "LIMITS"], routes);
+    Ok(format!("{head}\n{routes}\n{}", warnings(&gate.warnings)))
+}
+
+impl Gate {
+    fn servers(&self) -> String {
+        joined(&self.upstreams, ", ").unwrap_or_else(|| self.upstream.clone())
+    }
+}
+
+impl Limit {
+    /// It is like `tokens for {account}, cost 4000, settle openai`.
+    fn text(&self) -> String {
+        let more = self.more.iter().filter(|(name, value)| (name.as_str(), value.as_u64()) != ("cost", Some(1)));
+        let more = more.map(|(name, value)| match value {
+            Value::String(text) => format!(", {name} {text}"),
+            _ => format!(", {name} {value}"),
+        });
+        format!("{} for {}{}", self.policy, self.key, more.collect::<String>())
+    }
+}

@@ -1,0 +1,126 @@
+//! Text from a file or from the standard input. It may be UTF-8 or UTF-16, and have the line ends of any system.
+
+use std::{
+    fmt::Display,
+    fs::File,
+    io::{self, BufRead, BufReader, Cursor, Read},
+    path::Path,
+};
+
+use serde_json::value::RawValue;
+
+use crate::failure::Failure;
+
+/// No node takes a larger document.
+const DOCUMENT_BYTES_MAX: usize = 8 << 20;
+const CR: u16 = 13;
+const LF: u16 = 10;
+
+/// A text that is read line by line.
+pub struct Lines {
+    name: String,
+    reader: Box<dyn BufRead>,
+    /// Only UTF-16 has this, which makes a code unit of two bytes.
+    wide: Option<fn([u8; 2]) -> u16>,
+    /// The unit that followed a CR, and begins the next line.
+    ahead: Option<u16>,
+    /// The number of the last line that was read.
+    pub number: u64,
+}
+
+impl Lines {
+    /// The path `-` means the standard input.
+    pub fn open(path: &Path) -> Result<Lines, Failure> {
+        if path == Path::new("-") {
+            return Lines::new("standard input".to_owned(), io::stdin());
+        }
+        let name = path.display().to_string();
+        let file = File::open(path).map_err(|error| Failure::new(error.to_string()).at(&name))?;
+        Lines::new(name, file)
+    }
+
+    pub fn new(name: String, mut source: impl Read + 'static) -> Result<Lines, Failure> {
+        let mut start = Vec::new();
+        source.by_ref().take(2).read_to_end(&mut start).map_err(|error| Failure::new(error.to_string()).at(&name))?;
+        let wide: Option<fn([u8; 2]) -> u16> = match start[..] {
+            [0xff, 0xfe] | [1..=255, 0] => Some(u16::from_le_bytes),
+            [0xfe, 0xff] | [0, 1..=255] => Some(u16::from_be_bytes),
+            _ => None,
+        };
+        let reader = Box::new(BufReader::new(Cursor::new(start).chain(source)));
+        Ok(Lines { name, reader, wide, ahead: None, number: 0 })
+    }
+
+    /// A failure that names a line of this text.
+    pub fn failure(&self, line: u64, what: impl Display) -> Failure {
+        Failure::new(what.to_string()).at(format_args!("{}, line {line}", self.name))
+    }
+
+    /// Returns the next line with its line end, or `None` behind the last one.
+    pub fn next(&mut self, length_max: usize) -> Result<Option<String>, Failure> {
+        let units = self.units(length_max).map_err(|error| self.failure(self.number + 1, error))?;
+        if units.is_empty() {
+            return Ok(None);
+        }
+        self.number += 1;
+        let line = match self.wide {
+            Some(_) => String::from_utf16(&units).ok(),
+            None => String::from_utf8(units.into_iter().map(|unit| unit as u8).collect()).ok(),
+        };
+        let line = line.ok_or_else(|| self.failure(self.number, "this is not UTF-8; save the file as UTF-8 text"))?;
+        // Files that were joined have a byte order mark in the middle, too.
+        Ok(Some(line.strip_prefix('\u{feff}').map(str::to_owned).unwrap_or(line)))
+    }
+
+    fn units(&mut self, length_max: usize) -> io::Result<Vec<u16>> {
+        let mut units = Vec::new();
+        while let Some(unit) = self.unit()? {
+            if units.last() == Some(&CR) && unit != LF {
+                self.ahead = Some(unit);
+                break;
+            }
+            units.push(unit);
+            if unit == LF {
+                break;
+            }
+            if units.len() > length_max {
+                return Err(io::Error::other(format!("the line is longer than {length_max} bytes")));
+            }
+        }
+        Ok(units)
+    }
+
+    fn unit(&mut self) -> io::Result<Option<u16>> {
+        if let Some(unit) = self.ahead.take() {
+            return Ok(Some(unit));
+        }
+        let mut bytes = self.reader.by_ref().bytes();
+        let Some(first) = bytes.next().transpose()? else { return Ok(None) };
+        let Some(wide) = self.wide else { return Ok(Some(first.into())) };
+        let second = bytes.next().ok_or_else(|| io::Error::other("the file ends within a character of UTF-16"))??;
+        Ok(Some(wide([first, second])))
+    }
+
+    /// Returns all the text.
+    pub fn whole(&mut self) -> Result<String, Failure> {
+        let mut text = String::new();
+        while let Some(line) = self.next(DOCUMENT_BYTES_MAX)? {
+            text.push_str(&line);
+            if text.len() > DOCUMENT_BYTES_MAX {
+                return Err(Failure::new(format!("{} has more than {DOCUMENT_BYTES_MAX} bytes", self.name)));
+            }
+        }
+        if text.trim().is_empty() { Err(self.empty()) } else { Ok(text) }
+    }
+
+    /// A program that fails often leaves an empty file, so that is a failure.
+    pub fn empty(&self) -> Failure {
+        Failure::new(format!("{} is empty", self.name))
+    }
+}
+
+/// Returns the text of a file, which must be JSON.
+pub fn json(path: &Path) -> Result<Box<RawValue>, Failure> {
+    let mut lines = Lines::open(path)?;
+    serde_json::from_str(&lines.whole()?).map_err(|error| Failure::new(format!("{} is not JSON: {error}", lines.name)))
+}

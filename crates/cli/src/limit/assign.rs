@@ -1,0 +1,188 @@
+//! `onceward limit assign`, and which policies get an assignment. A plan usually stands in several policies: a rate, a
+//! quota and so on.
+
+use std::{collections::BTreeSet, process::ExitCode};
+
+use clap::{ArgGroup, Args};
+use hyper::Method;
+use jiff::{Timestamp, civil::DateTime};
+use serde_json::{Map, Value};
+
+use crate::{
+    client::{Client, Question},
+    escape::clean,
+    failure::Failure,
+    output::{joined, note, print},
+    policy::{self, Policy},
+    target::Target,
+};
+
+const KEY_BYTES_MAX: usize = 512;
+
+#[derive(Args)]
+#[command(group = ArgGroup::new("change").required(true).multiple(true))]
+pub struct AssignArgs {
+    key: String,
+    /// The name of a plan.
+    #[arg(long, value_name = "NAME", group = "change")]
+    plan: Option<String>,
+    /// Removes the key's plan, so that it gets the default.
+    #[arg(long, group = "change", conflicts_with = "plan")]
+    no_plan: bool,
+    /// For calendars: the key's periods begin on this day and at this time. 2026-01-31 means midnight in the policy's
+    /// time zone, and 2026-01-31T09:30:00Z an instant.
+    #[arg(long, value_name = "DATE", group = "change")]
+    anchor: Option<String>,
+    /// Removes the key's anchor.
+    #[arg(long, group = "change", conflicts_with = "anchor")]
+    no_anchor: bool,
+    #[command(flatten)]
+    only: Only,
+    #[command(flatten)]
+    target: Target,
+}
+
+#[derive(Args)]
+pub struct Only {
+    /// Changes only this policy. Can be repeated. Default: all policies that have the plan.
+    #[arg(long = "policy", value_name = "NAME")]
+    policies: Vec<String>,
+}
+
+/// What to change for a key.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Assignment {
+    pub key: String,
+    pub plan: Change,
+    pub anchor: Change,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub enum Change {
+    Keep,
+    Remove,
+    Set(String),
+}
+
+/// The policies that assignments may go to.
+pub struct Policies {
+    all: Vec<Policy>,
+    /// Somebody has named them, so each must have the plan.
+    are_named: bool,
+    /// The plans that were looked at for a warning, without and with an anchor.
+    seen: BTreeSet<(String, bool)>,
+}
+
+/// The fields that one policy gets of an assignment.
+pub type Fields = Map<String, Value>;
+
+pub async fn run(args: AssignArgs) -> Result<ExitCode, Failure> {
+    let AssignArgs { key, plan, no_plan, anchor, no_anchor, only, target } = args;
+    let change =
+        |given: Option<String>, remove| given.map_or(if remove { Change::Remove } else { Change::Keep }, Change::Set);
+    let assignment = Assignment { key, plan: change(plan, no_plan), anchor: change(anchor, no_anchor) };
+    let client = target.client()?;
+    let parts = Policies::read(&client, only).await?.divide(&assignment).map_err(Failure::new)?;
+    for (policy, fields) in parts {
+        let changes = fields.iter().map(|(field, value)| match value.as_str() {
+            Some(value) => format!("the {field} {value}"),
+            None => format!("no {field}"),
+        });
+        let done = format!("{policy}: {} has {}", assignment.key, joined(changes, " and ").unwrap_or_default());
+        let question = Question::new(Method::PUT, &["v1", "limits", &policy, &assignment.key], Some(fields.into()));
+        async { client.insist(&question).await?.succeeded() }.await.map_err(|failure| failure.at(&policy))?;
+        print(&clean(&done))?;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+impl Change {
+    fn value(&self) -> Option<Value> {
+        match self {
+            Change::Keep => None,
+            Change::Remove => Some(Value::Null),
+            Change::Set(text) => Some(text.as_str().into()),
+        }
+    }
+}
+
+impl Assignment {
+    /// Finds what a node would refuse, so that no policy gets an assignment that the next one refuses.
+    fn check(&self) -> Result<(), String> {
+        if !(1..=KEY_BYTES_MAX).contains(&self.key.len()) {
+            return Err(format!("a key has 1 to {KEY_BYTES_MAX} bytes, and this one has {}", self.key.len()));
+        }
+        match &self.anchor {
+            Change::Set(text) if text.parse::<Timestamp>().is_err() && text.parse::<DateTime>().is_err() => {
+                Err(format!("the anchor must be like 2026-01-31 or 2026-01-31T09:30:00Z, not {text:?}"))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Policies {
+    pub async fn read(client: &Client, Only { policies: names }: Only) -> Result<Policies, Failure> {
+        let mut all = policy::all(client).await?;
+        if let Some(name) = names.iter().find(|name| all.iter().all(|policy| policy.name != **name)) {
+            return Err(Failure::new(format!("there is no policy {name:?}")).with_advice(policy::unknown(name)));
+        }
+        all.retain(|policy| names.is_empty() || names.contains(&policy.name));
+        Ok(Policies { all, are_named: !names.is_empty(), seen: BTreeSet::new() })
+    }
+
+    /// Returns the policies that the assignment changes, each with its fields. Only calendars get the anchor.
+    pub fn divide(&mut self, assignment: &Assignment) -> Result<Vec<(String, Fields)>, String> {
+        assignment.check()?;
+        let plan = if let Change::Set(plan) = &assignment.plan { Some(plan) } else { None };
+        if let Some(plan) = plan {
+            self.expect(plan)?;
+            self.warn(plan, matches!(assignment.anchor, Change::Set(_)));
+        }
+        let chosen = self.all.iter().filter(|policy| plan.is_none_or(|plan| policy.plans.contains_key(plan)));
+        let parts = chosen.filter_map(|policy| {
+            let plan = assignment.plan.value().filter(|_| self.are_named || !policy.plans.is_empty());
+            let anchor = assignment.anchor.value().filter(|_| policy.is_calendar());
+            let given = [("plan", plan), ("anchor", anchor)].into_iter();
+            let fields: Fields = given.filter_map(|(field, value)| Some((field.to_owned(), value?))).collect();
+            (!fields.is_empty()).then(|| (policy.name.clone(), fields))
+        });
+        let parts: Vec<_> = parts.collect();
+        match assignment.plan {
+            _ if !parts.is_empty() => Ok(parts),
+            Change::Keep => Err("an anchor is only for a policy with the algorithm calendar".to_owned()),
+            _ => Err("no policy has plans".to_owned()),
+        }
+    }
+
+    fn expect(&self, plan: &str) -> Result<(), String> {
+        let has_it = |policy: &&Policy| policy.plans.contains_key(plan);
+        let list = |plans: BTreeSet<&String>| joined(plans, ", ").unwrap_or_else(|| "none".to_owned());
+        if let Some(policy) = self.all.iter().find(|policy| self.are_named && !has_it(policy)) {
+            let plans = list(policy.plans.keys().collect());
+            return Err(format!("the policy {} has no plan {plan:?}; it has {plans}", policy.name));
+        }
+        if !self.all.iter().any(|policy| has_it(&policy)) {
+            let plans = list(self.all.iter().flat_map(|policy| policy.plans.keys()).collect());
+            return Err(format!("no policy has the plan {plan:?}; they have {plans}"));
+        }
+        Ok(())
+    }
+
+    /// Says once for each plan what stays as it is. After a downgrade, a key could otherwise keep its old plan unnoticed.
+    fn warn(&mut self, plan: &str, has_anchor: bool) {
+        let is_new = !self.seen.iter().any(|(seen, _)| seen == plan);
+        if !self.seen.insert((plan.to_owned(), has_anchor)) {
+            return;
+        }
+        let (with, without): (Vec<_>, Vec<_>) = self.all.iter().partition(|policy| policy.plans.contains_key(plan));
+        let is_shared = |other: &String| with.iter().any(|policy| policy.plans.contains_key(other));
+        let related = without.iter().filter(|policy| policy.plans.keys().any(is_shared));
+        if let Some(names) = joined(related.map(|policy| &policy.name), ", ").filter(|_| is_new) {
+            note(&format!("warning: there is no plan {plan} in {names}, so keys keep the plan that they had there"));
+        }
+        if has_anchor && !with.iter().any(|policy| policy.is_calendar()) {
+            note(&format!("warning: no calendar gets the plan {plan}, so its anchors are left out"));
+        }
+    }
+}

@@ -1,0 +1,274 @@
+//! `onceward limit check` and `peek`, and `extend` and `settle` for the leases of a check.
+
+use std::process::ExitCode;
+
+use clap::Args;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::{Bucket, is_rate};
+use crate::{
+    EXIT_NO,
+    client::{Answer, Question},
+    escape::clean,
+    failure::Failure,
+    output::{Format, Reading, duration},
+    policy,
+    target::Target,
+    times::duration_ms,
+};
+
+/// The limits of one key that a call is about.
+#[derive(Args)]
+struct Limits {
+    #[command(flatten)]
+    bucket: Bucket,
+    /// Another policy for the same key, perhaps with a cost: slots, or tokens=4000. Can be repeated.
+    #[arg(long, value_name = "POLICY[=COST]", value_parser = further)]
+    and: Vec<(String, Option<u64>)>,
+}
+
+#[derive(Args)]
+pub struct CheckArgs {
+    #[command(flatten)]
+    limits: Limits,
+    /// How many tokens to take.
+    #[arg(long, value_name = "N", default_value_t = 1)]
+    cost: u64,
+    /// Counts under this plan, instead of the assigned one.
+    #[arg(long, value_name = "NAME")]
+    plan: Option<String>,
+    /// Makes the costs reservations, and takes slots, for this long: 60s, 15min, 2h.
+    #[arg(long, value_name = "DURATION", value_parser = duration_ms, requires = "request_id")]
+    lease: Option<u64>,
+    /// Your id for this check. A repetition takes nothing more, and `extend` and `settle` find the lease by it.
+    #[arg(long, value_name = "ID")]
+    request_id: Option<String>,
+    #[command(flatten)]
+    format: Format,
+    #[command(flatten)]
+    target: Target,
+}
+
+#[derive(Args)]
+pub struct PeekArgs {
+    #[command(flatten)]
+    limits: Limits,
+    /// Looks under this plan, instead of the assigned one.
+    #[arg(long, value_name = "NAME")]
+    plan: Option<String>,
+    #[command(flatten)]
+    reading: Reading,
+    #[command(flatten)]
+    target: Target,
+}
+
+#[derive(Args)]
+pub struct ExtendArgs {
+    #[command(flatten)]
+    limits: Limits,
+    /// The id of the check.
+    #[arg(long, value_name = "ID")]
+    request_id: String,
+    /// How long the lease lasts from now: 60s, 15min, 2h.
+    #[arg(long, value_name = "DURATION", value_parser = duration_ms)]
+    lease: u64,
+    #[command(flatten)]
+    format: Format,
+    #[command(flatten)]
+    target: Target,
+}
+
+#[derive(Args)]
+pub struct SettleArgs {
+    #[command(flatten)]
+    limits: Limits,
+    /// The id of the check.
+    #[arg(long, value_name = "ID")]
+    request_id: String,
+    /// What the work has really cost. Default: the estimate.
+    #[arg(long, value_name = "N")]
+    cost: Option<u64>,
+    #[command(flatten)]
+    format: Format,
+    #[command(flatten)]
+    target: Target,
+}
+
+#[derive(Deserialize)]
+struct Checked {
+    results: Vec<CheckResult>,
+}
+
+#[derive(Deserialize)]
+struct CheckResult {
+    allowed: bool,
+    limit: u64,
+    remaining: u64,
+    retry_after_ms: Option<u64>,
+    reset_after_ms: u64,
+    /// What decided instead of the limit, if the shard is unavailable.
+    degraded: Option<String>,
+    plan: Option<String>,
+    #[serde(default)]
+    reserved: u64,
+    #[serde(default)]
+    debt: u64,
+    /// Only a quota has one.
+    period: Option<Value>,
+    denied_by: Option<String>,
+}
+
+fn further(text: &str) -> Result<(String, Option<u64>), String> {
+    let Some((policy, cost)) = text.split_once('=') else { return Ok((text.to_owned(), None)) };
+    let cost = cost.parse().map_err(|_| format!("the cost {cost:?} must be a whole number"))?;
+    Ok((policy.to_owned(), Some(cost)))
+}
+
+/// The API wants a field left out, and not null.
+fn given(mut object: Value) -> Value {
+    if let Value::Object(fields) = &mut object {
+        fields.retain(|_, value| !value.is_null());
+    }
+    object
+}
+
+pub async fn check(args: CheckArgs) -> Result<ExitCode, Failure> {
+    let CheckArgs { limits, cost, plan, lease, request_id, format, target } = args;
+    let checks = limits.items(Some(cost), plan.as_deref());
+    let check = given(json!({ "checks": checks, "lease_ms": lease, "request_id": request_id }));
+    let answer = target.client()?.ask(&Question::post(&["v1", "limits", "check"], check)).await?;
+    let (text, code) = limits.checked(&answer, plan.is_some())?;
+    format.print(&answer, &text)?;
+    Ok(code)
+}
+
+pub async fn peek(PeekArgs { limits, plan, reading, target }: PeekArgs) -> Result<ExitCode, Failure> {
+    let check = json!({ "mode": "peek", "checks": limits.items(Some(1), plan.as_deref()) });
+    let question = Question::post(&["v1", "limits", "check"], check);
+    reading.show(&target.client()?, question, |answer| limits.checked(answer, plan.is_some())).await
+}
+
+pub async fn extend(ExtendArgs { limits, request_id, lease, format, target }: ExtendArgs) -> Result<ExitCode, Failure> {
+    let body = json!({ "request_id": request_id, "lease_ms": lease, "checks": limits.items(None, None) });
+    let answer = target.client()?.ask(&Question::post(&["v1", "limits", "extend"], body)).await?.succeeded()?;
+    let Checked { results } = answer.parse()?;
+    format.print(&answer, &limits.lines(&results, |result| format!("extended: {}", result.left())))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+pub async fn settle(SettleArgs { limits, request_id, cost, format, target }: SettleArgs) -> Result<ExitCode, Failure> {
+    let body = json!({ "request_id": request_id, "checks": limits.items(cost, None) });
+    let answer = target.client()?.ask(&Question::post(&["v1", "limits", "settle"], body)).await?.succeeded()?;
+    let Checked { results } = answer.parse()?;
+    format.print(&answer, &limits.lines(&results, |result| format!("settled: {}", result.left())))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+impl Limits {
+    /// Each policy with its cost. `cost` is that of the first one.
+    fn policies(&self, cost: Option<u64>) -> impl Iterator<Item = (&String, Option<u64>)> {
+        [(&self.bucket.policy, cost)].into_iter().chain(self.and.iter().map(|(policy, cost)| (policy, *cost)))
+    }
+
+    fn items(&self, cost: Option<u64>, plan: Option<&str>) -> Vec<Value> {
+        let item = |(policy, cost): (&String, Option<u64>)| {
+            let field = if is_rate(policy) { "rate" } else { "policy" };
+            given(json!({ field: policy, "key": self.bucket.key, "cost": cost, "plan": plan }))
+        };
+        self.policies(cost).map(item).collect()
+    }
+
+    /// One line for each result. If there are several, each begins with its policy.
+    fn lines(&self, results: &[CheckResult], text: impl Fn(&CheckResult) -> String) -> String {
+        let line = |((policy, _), result)| match self.and.is_empty() {
+            true => text(result),
+            false => format!("{policy}: {}", text(result)),
+        };
+        clean(&self.policies(None).zip(results).map(line).collect::<Vec<_>>().join("\n"))
+    }
+
+    fn checked(&self, answer: &Answer, has_plan: bool) -> Result<(String, ExitCode), Failure> {
+        // A refused check has a body like any other.
+        if !answer.is_success() && answer.status != 429 {
+            // Otherwise a plan or another policy may be what is missing.
+            let is_plain = self.and.is_empty() && !has_plan;
+            let failure = answer.failure();
+            return Err(if is_plain {
+                failure.advise("not_found", policy::unknown(&self.bucket.policy))
+            } else {
+                failure
+            });
+        }
+        let Checked { results } = answer.parse()?;
+        let policy = if self.and.is_empty() { format!("the policy {}", self.bucket.policy) } else { "it".to_owned() };
+        let mut text = self.lines(&results, |result| result.decision(&policy, &self.bucket.key));
+        if results.iter().all(|result| result.allowed) {
+            return Ok((text, ExitCode::SUCCESS));
+        }
+        if !self.and.is_empty() {
+            text.push_str("\nThe check is refused, and takes nothing from any of them.");
+        }
+        Ok((text, ExitCode::from(EXIT_NO)))
+    }
+}
+
+impl CheckResult {
+    fn left(&self) -> String {
+        let mut text = format!("{} of {} left", self.remaining, self.limit);
+        if let Some(plan) = &self.plan {
+            text.push_str(&format!(" on the plan {plan}"));
+        }
+        for (amount, what) in [(self.reserved, "reserved"), (self.debt, "in debt")] {
+            if amount > 0 {
+                text.push_str(&format!(", {amount} {what}"));
+            }
+        }
+        text
+    }
+
+    fn decision(&self, policy: &str, key: &str) -> String {
+        let (left, reset) = (self.left(), duration(self.reset_after_ms));
+        let mut text = match (self.allowed, self.retry_after_ms) {
+            (true, _) if self.reset_after_ms == 0 => format!("allowed: {left}"),
+            (true, _) if self.period.is_some() => format!("allowed: {left}, renewed in {reset}"),
+            (true, _) => format!("allowed: {left}, full again in {reset}"),
+            (false, Some(ms)) if self.denied_by.as_deref() == Some("reservations") => {
+                format!("refused: {left}, and leases are in the way; try again in {}", duration(ms))
+            }
+            (false, Some(ms)) => format!("refused: {left}, allowed again in {}", duration(ms)),
+            (false, None) if self.limit > 0 => format!("refused: {left}, and the cost is above the limit"),
+            (false, None) => format!("refused: {policy} blocks {key}"),
+        };
+        if let Some(how) = &self.degraded {
+            text.push_str(&format!(" (the shard is unavailable, so on_unavailable decided: {how})"));
+        }
+        text
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn shown(status: u16, result: serde_json::Value) -> (String, ExitCode) {
+        let bucket = Bucket { policy: "api".to_owned(), key: "alice".to_owned() };
+        Limits { bucket, and: Vec::new() }
+            .checked(&Answer { status, text: json!({ "results": [result] }).to_string() }, false)
+            .unwrap()
+    }
+
+    #[test]
+    fn a_refusal_says_when_to_come_back_and_is_told_by_the_exit_status() {
+        let result = json!({ "allowed": true, "limit": 2, "remaining": 1, "retry_after_ms": 0, "reset_after_ms": 6_000,
+            "degraded": null });
+        assert_eq!(shown(200, result), ("allowed: 1 of 2 left, full again in 6.0 s".to_owned(), ExitCode::SUCCESS));
+        let result = json!({ "allowed": false, "limit": 2, "remaining": 0, "retry_after_ms": 5_001,
+            "reset_after_ms": 9_000, "degraded": null });
+        let refused = ExitCode::from(EXIT_NO);
+        assert_eq!(shown(429, result), ("refused: 0 of 2 left, allowed again in 5.1 s".to_owned(), refused));
+        let result = json!({ "allowed": false, "limit": 0, "remaining": 0, "retry_after_ms": null,
+            "reset_after_ms": 0, "degraded": null });
+        assert_eq!(shown(429, result), ("refused: the policy api blocks alice".to_owned(), refused));
+    }
+}

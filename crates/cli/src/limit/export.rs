@@ -1,0 +1,81 @@
+//! `onceward limit assignments`: all assignments of a policy, in the forms that the import reads.
+
+use std::{
+    io::{self, IsTerminal},
+    process::ExitCode,
+};
+
+use clap::Args;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use crate::{client::Question, escape, failure::Failure, message::Page, output::print, policy, target::Target};
+
+const PAGE_LENGTH: u32 = 1_000;
+
+#[derive(Args)]
+pub struct ExportArgs {
+    policy: String,
+    /// Prints JSON lines instead of CSV.
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    target: Target,
+}
+
+/// What a key doesn't have is left out, because null would remove it from other policies in an import.
+#[derive(Deserialize, Serialize)]
+struct Listed {
+    key: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    plan: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    anchor: Option<String>,
+}
+
+pub async fn run(ExportArgs { policy, json, target }: ExportArgs) -> Result<ExitCode, Failure> {
+    let client = target.client()?;
+    let first = || Question::get(&["v1", "policies", &policy, "assignments"]).query("limit", PAGE_LENGTH);
+    let answer = client.ask(&first()).await?.succeeded();
+    let mut answer = answer.map_err(|failure| failure.advise("not_found", policy::unknown(&policy)))?;
+    if !json {
+        print("key,plan,anchor")?;
+    }
+    let is_terminal = io::stdout().is_terminal();
+    loop {
+        let Page::<Listed> { data, iterator, done } = answer.parse()?;
+        let line = |listed: &Listed| if json { escape::json(&json!(listed)) } else { listed.csv(is_terminal) };
+        if !data.is_empty() {
+            print(&data.iter().map(line).collect::<Vec<_>>().join("\n"))?;
+        }
+        let Some(iterator) = iterator.filter(|_| !done) else { return Ok(ExitCode::SUCCESS) };
+        let next = async { client.insist(&first().query("iterator", iterator)).await?.succeeded() };
+        answer = next.await.map_err(|failure| failure.after("The list is not complete."))?;
+    }
+}
+
+impl Listed {
+    /// CSV has no escapes, so only a terminal gets them. A file gets the exact key.
+    fn csv(&self, is_terminal: bool) -> String {
+        let is_special =
+            |letter: char| letter.is_control() || letter.is_whitespace() || ",;\"\u{feff}".contains(letter);
+        let key = match self.key.contains(is_special) {
+            true => format!("\"{}\"", self.key.replace('"', "\"\"")),
+            false => self.key.clone(),
+        };
+        let [plan, anchor] = [&self.plan, &self.anchor].map(|field| field.as_deref().unwrap_or_default());
+        let line = format!("{key},{plan},{anchor}");
+        if is_terminal { escape::clean(&line) } else { line }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_gives_no_commands_to_the_terminal() {
+        let listed = Listed { key: "\x1b[2J".to_owned(), plan: Some("pro".to_owned()), anchor: None };
+        assert_eq!([listed.csv(true), listed.csv(false)], ["\"\\u{1b}[2J\",pro,", "\"\x1b[2J\",pro,"]);
+    }
+}

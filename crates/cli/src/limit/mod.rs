@@ -1,0 +1,79 @@
+//! `onceward limit`: the limits of single keys.
+
+mod assign;
+mod check;
+mod export;
+mod import;
+mod rows;
+mod usage;
+
+use std::process::ExitCode;
+
+use clap::{Args, Subcommand};
+
+use crate::{client::Question, failure::Failure, output::print, policy, target::Target};
+
+#[derive(Subcommand)]
+pub enum LimitCommand {
+    /// Takes tokens or a slot, if there are enough. The exit status is 1 if the check is refused.
+    Check(check::CheckArgs),
+    /// Shows what is left, and takes nothing.
+    Peek(check::PeekArgs),
+    /// Renews the reservations and slots of a check with --lease.
+    Extend(check::ExtendArgs),
+    /// Ends a check with --lease: puts the real costs in the place of its estimates, and frees its slots.
+    Settle(check::SettleArgs),
+    /// Makes the bucket of a key full again.
+    Reset {
+        #[command(flatten)]
+        bucket: Bucket,
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Shows the plan of a key in each policy, and what it has used there.
+    Usage(usage::UsageArgs),
+    /// Gives a key a plan in all policies that have the plan, or an anchor for its periods.
+    Assign(assign::AssignArgs),
+    /// Assigns plans and anchors to many keys, from CSV or JSON lines. It is safe to repeat.
+    Import(import::ImportArgs),
+    /// Lists all assignments of a policy as CSV or JSON lines, which `import` reads.
+    Assignments(export::ExportArgs),
+}
+
+#[derive(Args)]
+pub struct Bucket {
+    /// The name of a policy, or a rate like 100/min.
+    policy: String,
+    /// Whose limit: a customer, a login, an address.
+    key: String,
+}
+
+/// No name of a policy has a slash or a space.
+fn is_rate(policy: &str) -> bool {
+    policy.contains(['/', ' '])
+}
+
+/// A policy or a rate, as a path names it.
+fn in_path(policy: &str) -> String {
+    if is_rate(policy) { format!("={policy}") } else { policy.to_owned() }
+}
+
+pub async fn run(command: LimitCommand) -> Result<ExitCode, Failure> {
+    match command {
+        LimitCommand::Check(args) => check::check(args).await,
+        LimitCommand::Peek(args) => check::peek(args).await,
+        LimitCommand::Extend(args) => check::extend(args).await,
+        LimitCommand::Settle(args) => check::settle(args).await,
+        LimitCommand::Reset { bucket: Bucket { policy, key }, target } => {
+            let policy = in_path(&policy);
+            let answer = target.client()?.ask(&Question::delete(&["v1", "limits", &policy, &key])).await?;
+            answer.succeeded().map_err(|failure| failure.advise("not_found", policy::unknown(&policy)))?;
+            print(&format!("the bucket of {key} is full again"))?;
+            Ok(ExitCode::SUCCESS)
+        }
+        LimitCommand::Usage(args) => usage::run(args).await,
+        LimitCommand::Assign(args) => assign::run(args).await,
+        LimitCommand::Import(args) => import::run(args).await,
+        LimitCommand::Assignments(args) => export::run(args).await,
+    }
+}

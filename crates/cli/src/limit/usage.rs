@@ -1,0 +1,98 @@
+//! `onceward limit usage`: what a key has used of its limits.
+
+use std::process::ExitCode;
+
+use clap::Args;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::in_path;
+use crate::{
+    client::{Client, Question},
+    escape,
+    failure::Failure,
+    output::{Reading, duration, table},
+    policy,
+    target::Target,
+};
+
+#[derive(Args)]
+pub struct UsageArgs {
+    key: String,
+    /// Shows only this policy. Can be repeated. Default: all policies.
+    #[arg(long = "policy", value_name = "NAME")]
+    policies: Vec<String>,
+    /// Shows the usage under this plan, instead of the assigned one.
+    #[arg(long, value_name = "NAME")]
+    plan: Option<String>,
+    #[command(flatten)]
+    reading: Reading,
+    #[command(flatten)]
+    target: Target,
+}
+
+#[derive(Deserialize)]
+struct Usage {
+    policy: String,
+    plan: Option<String>,
+    exempt: bool,
+    limit: u64,
+    used: u64,
+    remaining: u64,
+    reserved: u64,
+    debt: u64,
+    reset_after_ms: u64,
+    period: Option<Period>,
+}
+
+#[derive(Deserialize)]
+struct Period {
+    end: String,
+}
+
+pub async fn run(UsageArgs { key, policies, plan, reading, target }: UsageArgs) -> Result<ExitCode, Failure> {
+    let client = target.client()?;
+    let read = async |as_json: bool| {
+        let policies = if policies.is_empty() { with_plan(&client, plan.as_deref()).await? } else { policies.clone() };
+        let (mut answers, mut rows) = (Vec::<Value>::new(), Vec::new());
+        for policy in policies {
+            let question = Question::get(&["v1", "limits", &in_path(&policy), &key]);
+            let question = plan.iter().fold(question, |question, plan| question.query("plan", plan));
+            let answer = client.ask(&question).await?.succeeded()?;
+            answers.push(answer.parse()?);
+            rows.push(row(answer.parse()?));
+        }
+        let text = match as_json {
+            true => escape::json(&json!({ "usage": answers })),
+            false => table(["POLICY", "PLAN", "LIMIT", "USED", "RESERVED", "DEBT", "REMAINING", "RESETS"], rows),
+        };
+        Ok((text, ExitCode::SUCCESS))
+    };
+    reading.repeat(read).await
+}
+
+/// The names of all policies, or of those that have the plan.
+async fn with_plan(client: &Client, plan: Option<&str>) -> Result<Vec<String>, Failure> {
+    let mut policies = policy::all(client).await?;
+    policies.retain(|policy| plan.is_none_or(|plan| policy.plans.contains_key(plan)));
+    match plan {
+        Some(plan) if policies.is_empty() => Err(Failure::new(format!("no policy has the plan {plan:?}"))),
+        _ => Ok(policies.into_iter().map(|policy| policy.name).collect()),
+    }
+}
+
+fn row(usage: Usage) -> [String; 8] {
+    let limit = match usage.limit {
+        _ if usage.exempt => "exempt".to_owned(),
+        0 => "denied".to_owned(),
+        limit => limit.to_string(),
+    };
+    let resets = match (usage.period, usage.reset_after_ms) {
+        (Some(Period { end }), ms) => format!("in {} ({})", duration(ms), end.replace(".000Z", "Z")),
+        (None, 0) => "–".to_owned(),
+        (None, ms) => format!("in {}", duration(ms)),
+    };
+    let [used, reserved, debt, remaining] =
+        [usage.used, usage.reserved, usage.debt, usage.remaining].map(|amount| amount.to_string());
+    [usage.policy, usage.plan.unwrap_or_else(|| "–".to_owned()), limit, used, reserved, debt, remaining, resets]
+}

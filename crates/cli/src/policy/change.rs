@@ -1,0 +1,214 @@
+//! The options of `onceward policy set`, and what they change in a stored policy.
+
+use clap::{Args, ValueEnum};
+use serde_json::{Map, Value, json};
+
+use crate::times::duration_ms;
+
+/// What to change in a policy.
+#[derive(Args, Default)]
+pub struct Change {
+    /// How many per time, such as 2/s, 100/min, "1000 per day" or 5000/15min. A calendar counts per day, week or
+    /// month. A new policy needs this, --limit or --default.
+    rate: Option<String>,
+    /// How many at once, if the bucket is full. Default: the number in the rate.
+    #[arg(long, value_name = "N")]
+    burst: Option<u64>,
+    /// For concurrency: how many slots a key may have at once.
+    #[arg(long, value_name = "N", conflicts_with_all = ["rate", "burst"])]
+    limit: Option<u64>,
+    /// Refuses the keys that have no plan. A rate or --limit undoes this.
+    #[arg(long, value_parser = ["deny"], conflicts_with_all = ["rate", "burst", "limit"])]
+    default: Option<String>,
+    /// Default: token-bucket.
+    #[arg(long, value_enum)]
+    algorithm: Option<Algorithm>,
+    /// Adds or replaces a plan: pro=50/s, pro=50/s:500 with a burst, pro=5 for concurrency, or unpaid=deny. Can be
+    /// repeated.
+    #[arg(long = "plan", value_name = "NAME=LIMIT", value_parser = own_limit)]
+    plans: Vec<(String, Value)>,
+    /// Removes a plan. Its keys get the default.
+    #[arg(long, value_name = "NAME")]
+    remove_plan: Vec<String>,
+    /// For a calendar: the zone in which its days begin, such as Europe/Berlin. Default: UTC.
+    #[arg(long, value_name = "ZONE")]
+    time_zone: Option<String>,
+    /// For a calendar: sends an operational event when a key has used these percentages of its quota, such as 80,100.
+    #[arg(long, value_name = "PERCENT", value_delimiter = ',')]
+    notify_at: Vec<u8>,
+    /// Undoes --notify-at.
+    #[arg(long, conflicts_with = "notify_at")]
+    no_notify: bool,
+    /// What happens while the policy's shard is unavailable. Default: local (each node admits its share), but deny for
+    /// a calendar and for concurrency.
+    #[arg(long, value_enum)]
+    on_unavailable: Option<OnUnavailable>,
+    /// How long a check waits for the shard before --on-unavailable decides, from 10ms to 2s. Default: 250ms.
+    #[arg(long, value_name = "DURATION", value_parser = duration_ms)]
+    timeout: Option<u64>,
+    /// Always allows this key, or all keys that begin like it if it ends in *. Can be repeated.
+    #[arg(long, value_name = "KEY")]
+    exempt: Vec<String>,
+    /// Undoes --exempt for this key.
+    #[arg(long, value_name = "KEY")]
+    remove_exempt: Vec<String>,
+    /// Blocks this key. Can be repeated.
+    #[arg(long, value_name = "KEY")]
+    deny: Vec<String>,
+    /// Gives one key a limit of its own: alice=50/s, alice=50/s:500 with a burst, or alice=5 for concurrency. Can be
+    /// repeated.
+    #[arg(long = "override", value_name = "KEY=RATE[:BURST]", value_parser = own_limit)]
+    overrides: Vec<(String, Value)>,
+    /// Undoes --deny or --override for this key.
+    #[arg(long, value_name = "KEY")]
+    remove_override: Vec<String>,
+}
+
+#[derive(Clone, Copy, ValueEnum)]
+enum Algorithm {
+    TokenBucket,
+    SlidingWindow,
+    Calendar,
+    Concurrency,
+}
+
+#[derive(Clone, Copy, ValueEnum)]
+enum OnUnavailable {
+    Local,
+    Allow,
+    Deny,
+}
+
+fn own_limit(text: &str) -> Result<(String, Value), String> {
+    let (key, limit) = text.rsplit_once('=').ok_or("it must be like NAME=50/s, NAME=50/s:500, NAME=5 or NAME=deny")?;
+    let limit = match limit.split_once(':') {
+        Some((rate, burst)) => {
+            let burst: u64 = burst.parse().map_err(|_| format!("the burst {burst:?} must be a whole number"))?;
+            json!({ "rate": rate, "burst": burst })
+        }
+        None if limit == "deny" => json!("deny"),
+        None => limit.parse::<u64>().map_or_else(|_| json!({ "rate": limit }), |slots| json!({ "limit": slots })),
+    };
+    Ok((key.to_owned(), limit))
+}
+
+impl Change {
+    /// Whether it says what a key without a plan gets.
+    pub fn has_limit(&self) -> bool {
+        self.rate.is_some() || self.limit.is_some() || self.default.is_some()
+    }
+
+    pub fn apply(self, policy: &mut Map<String, Value>) {
+        let algorithm = self.algorithm.map(|algorithm| match algorithm {
+            Algorithm::TokenBucket => "token_bucket",
+            Algorithm::SlidingWindow => "sliding_window",
+            Algorithm::Calendar => "calendar",
+            Algorithm::Concurrency => "concurrency",
+        });
+        if let Some(algorithm) = algorithm {
+            prepare_for(algorithm, policy);
+        }
+        if self.has_limit() {
+            remove(policy, &["rate", "limit", "default"]);
+        }
+        if self.default.is_some() {
+            policy.remove("burst");
+        }
+        if self.no_notify {
+            policy.remove("notify_at");
+        }
+        let on_unavailable = self.on_unavailable.map(|choice| match choice {
+            OnUnavailable::Local => "local",
+            OnUnavailable::Allow => "allow",
+            OnUnavailable::Deny => "deny",
+        });
+        let given = [
+            ("rate", self.rate.map(Value::from)),
+            ("burst", self.burst.map(Value::from)),
+            ("limit", self.limit.map(Value::from)),
+            ("default", self.default.map(Value::from)),
+            ("time_zone", self.time_zone.map(Value::from)),
+            ("notify_at", (!self.notify_at.is_empty()).then(|| Value::from(self.notify_at))),
+            ("algorithm", algorithm.map(Value::from)),
+            ("on_unavailable", on_unavailable.map(Value::from)),
+            ("timeout_ms", self.timeout.map(Value::from)),
+        ];
+        policy.extend(given.into_iter().filter_map(|(field, value)| Some((field.to_owned(), value?))));
+        if let Value::Array(exempt) = policy.entry("exempt").or_insert_with(|| json!([])) {
+            exempt.retain(|key| !self.remove_exempt.iter().chain(&self.exempt).any(|named| key == named));
+            exempt.extend(self.exempt.into_iter().map(Value::from));
+        }
+        if let Value::Object(overrides) = policy.entry("overrides").or_insert_with(|| json!({})) {
+            overrides.retain(|key, _| !self.remove_override.contains(key));
+            overrides.extend(self.deny.into_iter().map(|key| (key, json!("deny"))));
+            overrides.extend(self.overrides);
+        }
+        // A node of an earlier release refuses this field, even if it is empty.
+        if !self.plans.is_empty() {
+            policy.entry("plans").or_insert_with(|| json!({}));
+        }
+        if let Some(Value::Object(plans)) = policy.get_mut("plans") {
+            plans.retain(|name, _| !self.remove_plan.contains(name));
+            plans.extend(self.plans);
+        }
+    }
+}
+
+/// Removes what the new algorithm doesn't have, and the defaults of the old one.
+fn prepare_for(algorithm: &str, policy: &mut Map<String, Value>) {
+    let is_rate = |algorithm: &str| matches!(algorithm, "token_bucket" | "sliding_window");
+    let was_rate = policy.get("algorithm").and_then(Value::as_str).is_none_or(is_rate);
+    if was_rate != is_rate(algorithm) {
+        policy.remove("escrow");
+        if policy.get("on_unavailable").is_some_and(|choice| choice == if was_rate { "local" } else { "deny" }) {
+            policy.remove("on_unavailable");
+        }
+    }
+    if algorithm != "calendar" {
+        remove(policy, &["time_zone", "notify_at"]);
+    }
+    if algorithm != "token_bucket" {
+        policy.remove("burst");
+        for field in ["plans", "overrides"] {
+            let limits = policy.get_mut(field).and_then(Value::as_object_mut).into_iter().flat_map(Map::values_mut);
+            limits.filter_map(Value::as_object_mut).for_each(|limit| remove(limit, &["burst"]));
+        }
+    }
+}
+
+fn remove(object: &mut Map<String, Value>, fields: &[&str]) {
+    object.retain(|field, _| !fields.contains(&field.as_str()));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn own_limits_have_a_key_a_rate_and_perhaps_a_burst() {
+        assert_eq!(own_limit("a=b=50/s:500"), Ok(("a=b".to_owned(), json!({ "rate": "50/s", "burst": 500 }))));
+        assert_eq!(own_limit("alice=50/s"), Ok(("alice".to_owned(), json!({ "rate": "50/s" }))));
+        assert!(own_limit("alice").is_err() && own_limit("alice=50/s:many").is_err());
+    }
+
+    #[test]
+    fn a_change_keeps_what_it_does_not_name() {
+        let policy = json!({ "algorithm": "token_bucket", "rate": "10/min", "burst": 20, "exempt": ["health", "probe"],
+            "overrides": { "bad": "deny", "big": { "rate": "50/s" } } });
+        let Value::Object(mut policy) = policy else { unreachable!() };
+        let change = Change {
+            rate: Some("5/min".to_owned()),
+            exempt: vec!["health".to_owned()],
+            remove_exempt: vec!["probe".to_owned()],
+            deny: vec!["big".to_owned()],
+            remove_override: vec!["bad".to_owned()],
+            ..Change::default()
+        };
+        change.apply(&mut policy);
+        let expected = json!({ "algorithm": "token_bucket", "rate": "5/min", "burst": 20, "exempt": ["health"],
+            "overrides": { "big": "deny" } });
+        assert_eq!(Value::Object(policy.clone()), expected);
+        Change { algorithm: Some(Algorithm::SlidingWindow), ..Change::default() }.apply(&mut policy);
+        assert_eq!((policy.get("burst"), &policy["algorithm"]), (None, &json!("sliding_window")));
+    }
+}

@@ -1,0 +1,158 @@
+//! `onceward policy`: the policies of rate limits, quotas and slots.
+
+mod change;
+mod shown;
+
+use std::{collections::BTreeMap, process::ExitCode};
+
+use clap::{Args, Subcommand};
+use hyper::Method;
+use serde::Deserialize;
+use serde_json::{Map, Value};
+
+use self::{
+    change::Change,
+    shown::{described, listed},
+};
+use crate::{
+    client::{Answer, Client, Question},
+    failure::Failure,
+    output::{Format, Reading, print},
+    target::Target,
+};
+
+#[derive(Subcommand)]
+pub enum PolicyCommand {
+    /// Lists all policies.
+    List {
+        #[command(flatten)]
+        reading: Reading,
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Shows a policy.
+    Get {
+        name: String,
+        #[command(flatten)]
+        reading: Reading,
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Creates a policy, or changes what you name and keeps the rest.
+    Set(Box<SetArgs>),
+    /// Deletes a policy.
+    Delete {
+        name: String,
+        #[command(flatten)]
+        target: Target,
+    },
+}
+
+#[derive(Args)]
+pub struct SetArgs {
+    name: String,
+    #[command(flatten)]
+    change: Change,
+    #[command(flatten)]
+    format: Format,
+    #[command(flatten)]
+    target: Target,
+}
+
+#[derive(Deserialize)]
+struct Policies {
+    policies: Vec<Policy>,
+}
+
+#[derive(Deserialize)]
+pub struct Policy {
+    pub name: String,
+    algorithm: String,
+    #[serde(flatten)]
+    own: Limit,
+    time_zone: Option<String>,
+    #[serde(default)]
+    notify_at: Vec<u8>,
+    #[serde(default)]
+    pub plans: BTreeMap<String, Value>,
+    on_unavailable: String,
+    timeout_ms: u64,
+    exempt: Vec<String>,
+    overrides: BTreeMap<String, Value>,
+    escrow: String,
+    #[serde(default)]
+    pending_shards: Vec<u16>,
+    #[serde(default)]
+    warnings: Vec<String>,
+}
+
+/// The limit of a policy, a plan or an override. One that denies has no field.
+#[derive(Default, Deserialize)]
+struct Limit {
+    rate: Option<String>,
+    burst: Option<u64>,
+    limit: Option<u64>,
+}
+
+impl Policy {
+    pub fn is_calendar(&self) -> bool {
+        self.algorithm == "calendar"
+    }
+}
+
+/// Returns all policies by name.
+pub async fn all(client: &Client) -> Result<Vec<Policy>, Failure> {
+    let question = Question::get(&["v1", "policies"]);
+    // A cluster that is there gets time for an election, but a wrong address fails at once.
+    let answer = client.ask(&question).await?;
+    let answer = if answer.status < 500 { answer } else { client.insist(&question).await? };
+    let Policies { policies } = answer.succeeded()?.parse()?;
+    Ok(policies)
+}
+
+pub async fn run(command: PolicyCommand) -> Result<ExitCode, Failure> {
+    match command {
+        PolicyCommand::List { reading, target } => {
+            reading.show(&target.client()?, Question::get(&["v1", "policies"]), listed).await
+        }
+        PolicyCommand::Get { name, reading, target } => {
+            let text = |answer: &Answer| match answer.is_success() {
+                true => Ok((described(answer)?, ExitCode::SUCCESS)),
+                false => Err(answer.failure().advise("not_found", unknown(&name))),
+            };
+            reading.show(&target.client()?, Question::get(&["v1", "policies", &name]), text).await
+        }
+        PolicyCommand::Set(args) => set(*args).await,
+        PolicyCommand::Delete { name, target } => {
+            let answer = target.client()?.ask(&Question::delete(&["v1", "policies", &name])).await?;
+            answer.succeeded().map_err(|failure| failure.advise("not_found", unknown(&name)))?;
+            print(&format!("deleted the policy {name}"))?;
+            Ok(ExitCode::SUCCESS)
+        }
+    }
+}
+
+/// What to type if there is no such policy.
+pub fn unknown(name: &str) -> String {
+    format!("`onceward policy list` shows all policies. To create this one: onceward policy set {name} 10/min")
+}
+
+async fn set(SetArgs { name, change, format, target }: SetArgs) -> Result<ExitCode, Failure> {
+    let path = ["v1", "policies", name.as_str()];
+    let client = target.client()?;
+    let mut policy = stored(&client, &path).await?;
+    if policy.is_empty() && !change.has_limit() {
+        let example = format!("onceward policy set {name} 10/min --burst 20");
+        return Err(Failure::new(format!("the policy {name} is new and needs a rate")).with_advice(example));
+    }
+    change.apply(&mut policy);
+    let answer = client.ask(&Question::new(Method::PUT, &path, Some(Value::Object(policy)))).await?.succeeded()?;
+    format.print(&answer, &described(&answer)?)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// The fields of a policy, or none if there is no such policy.
+async fn stored(client: &Client, path: &[&str]) -> Result<Map<String, Value>, Failure> {
+    let answer = client.ask(&Question::get(path)).await?;
+    if answer.status == 404 { Ok(Map::new()) } else { answer.succeeded()?.parse() }
+}

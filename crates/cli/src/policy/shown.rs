@@ -1,0 +1,76 @@
+//! Policies as people read them.
+
+use std::{collections::BTreeMap, process::ExitCode};
+
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::{Limit, Policies, Policy};
+use crate::{
+    client::Answer,
+    failure::Failure,
+    output::{duration, joined, pairs, table, warnings},
+};
+
+impl Limit {
+    /// The limit without its burst.
+    fn text(&self) -> String {
+        let slots = self.limit.map(|limit| format!("{limit} at once"));
+        self.rate.clone().or(slots).unwrap_or_else(|| "denied".to_owned())
+    }
+}
+
+pub fn listed(answer: &Answer) -> Result<(String, ExitCode), Failure> {
+    if !answer.is_success() {
+        return Err(answer.failure());
+    }
+    let Policies { policies } = answer.parse()?;
+    if policies.is_empty() {
+        let text = "there are no policies yet. Create one: onceward policy set api 10/min --burst 20";
+        return Ok((text.to_owned(), ExitCode::SUCCESS));
+    }
+    let rows = policies.into_iter().map(|policy| {
+        let burst = policy.own.burst.map_or("–".to_owned(), |burst| burst.to_string());
+        let [exempt, overrides] = [policy.exempt.len(), policy.overrides.len()].map(|count| count.to_string());
+        let plans = joined(policy.plans.into_keys(), ", ").unwrap_or_else(|| "–".to_owned());
+        [policy.name, policy.algorithm, policy.own.text(), burst, policy.on_unavailable, exempt, overrides, plans]
+    });
+    let header = ["NAME", "ALGORITHM", "RATE", "BURST", "IF UNAVAILABLE", "EXEMPT", "OVERRIDES", "PLANS"];
+    Ok((table(header, rows), ExitCode::SUCCESS))
+}
+
+pub fn described(answer: &Answer) -> Result<String, Failure> {
+    let policy: Policy = answer.parse()?;
+    let Limit { rate, burst, limit } = policy.own;
+    let default = (rate.is_none() && limit.is_none()).then(|| "keys without a plan are denied".to_owned());
+    let pending =
+        (!policy.pending_shards.is_empty()).then(|| "some shards have no quorum, and get it later".to_owned());
+    let described = pairs([
+        ("policy", Some(policy.name)),
+        ("algorithm", Some(policy.algorithm)),
+        ("rate", rate),
+        ("burst", burst.map(|burst| burst.to_string())),
+        ("limit", limit.map(|limit| format!("{limit} at once"))),
+        ("default", default),
+        ("plans", limits(&policy.plans)),
+        ("time zone", policy.time_zone),
+        ("notify at", joined(policy.notify_at.iter().map(|percent| format!("{percent} %")), ", ")),
+        ("if unavailable", Some(policy.on_unavailable)),
+        ("timeout", Some(duration(policy.timeout_ms))),
+        ("escrow", Some(policy.escrow)),
+        ("exempt", joined(policy.exempt, "; ")),
+        ("overrides", limits(&policy.overrides)),
+        ("pending", pending),
+    ]);
+    Ok(described + &warnings(&policy.warnings))
+}
+
+/// The plans or the overrides of a policy.
+fn limits(by_name: &BTreeMap<String, Value>) -> Option<String> {
+    let limits = by_name.iter().map(|(name, value)| {
+        let limit = Limit::deserialize(value).unwrap_or_default();
+        let burst = limit.burst.map(|burst| format!(", burst {burst}")).unwrap_or_default();
+        format!("{name}: {}{burst}", limit.text())
+    });
+    joined(limits, "; ")
+}

@@ -1,0 +1,54 @@
+//! `onceward portal`: the pages on which a customer manages its webhooks.
+
+use std::process::ExitCode;
+
+use clap::Subcommand;
+use serde::Deserialize;
+use serde_json::json;
+
+use crate::{client::Question, escape::clean, failure::Failure, output::Format, target::Target, times::duration_ms};
+
+#[derive(Subcommand)]
+pub enum PortalCommand {
+    /// Prints a link that opens the portal of an account. Show it to that customer, and to nobody else.
+    Link {
+        account: String,
+        /// How long the link is valid, from 1h to 7d.
+        #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = expiry_s)]
+        expiry: u64,
+        /// Also shows the event types with this flag. Can be repeated.
+        #[arg(long = "feature-flag", value_name = "FLAG")]
+        feature_flags: Vec<String>,
+        /// Creates the account's application, if it has none yet.
+        #[arg(long)]
+        create: bool,
+        #[command(flatten)]
+        format: Format,
+        #[command(flatten)]
+        target: Target,
+    },
+}
+
+#[derive(Deserialize)]
+struct Link {
+    url: String,
+}
+
+fn expiry_s(text: &str) -> Result<u64, String> {
+    let seconds = Some(duration_ms(text)? / 1_000).filter(|seconds| (3_600..=604_800).contains(seconds));
+    seconds.ok_or_else(|| "it must be from 1h to 7d".to_owned())
+}
+
+pub async fn run(command: PortalCommand) -> Result<ExitCode, Failure> {
+    let PortalCommand::Link { account, expiry, feature_flags, create, format, target } = command;
+    let mut body = json!({ "expiry": expiry, "featureFlags": feature_flags });
+    if create {
+        body["application"] = json!({ "name": account, "uid": account });
+    }
+    let question = Question::post(&["api", "v1", "auth", "app-portal-access", &account], body);
+    let answer = target.client()?.ask(&question).await?.succeeded();
+    let answer = answer.map_err(|failure| failure.advise("not_found", "For a new customer, add --create."))?;
+    let Link { url } = answer.parse()?;
+    format.print(&answer, &clean(&url))?;
+    Ok(ExitCode::SUCCESS)
+}

@@ -1,0 +1,159 @@
+//! `onceward message resend` and `resend-failed`: sends messages again.
+
+use std::{process::ExitCode, time::Duration};
+
+use clap::Args;
+use hyper::Method;
+use jiff::Timestamp;
+use serde::Deserialize;
+use serde_json::json;
+
+use crate::{
+    EXIT_NO,
+    client::{Client, Question},
+    escape::clean,
+    failure::Failure,
+    message::Page,
+    output::{counted, print},
+    target::Target,
+    times::past,
+};
+
+const JOB_PAUSE: Duration = Duration::from_millis(200);
+
+#[derive(Args)]
+pub struct OneArgs {
+    account: String,
+    /// The id or the event id of the message.
+    message: String,
+    /// Sends it to this endpoint, even if that has got it already. Can be repeated.
+    #[arg(long = "endpoint", value_name = "ID")]
+    endpoints: Vec<String>,
+    #[command(flatten)]
+    target: Target,
+}
+
+#[derive(Args)]
+pub struct FailedArgs {
+    account: String,
+    /// Only messages that were published since then, at most 14 days ago: 2h (ago), 2026-12-24 (in UTC) or
+    /// 2026-12-24T18:00:00+01:00.
+    #[arg(long, value_name = "TIME", value_parser = past)]
+    since: Timestamp,
+    /// Only messages that were published before then. Default: now.
+    #[arg(long, value_name = "TIME", value_parser = past)]
+    until: Option<Timestamp>,
+    /// Only to this endpoint. Can be repeated. Default: to all enabled endpoints.
+    #[arg(long = "endpoint", value_name = "ID")]
+    endpoints: Vec<String>,
+    #[command(flatten)]
+    target: Target,
+}
+
+/// An endpoint. In the list of a message, it has the state of that delivery.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Endpoint {
+    id: String,
+    disabled: bool,
+    status_text: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct Job {
+    id: String,
+    status: String,
+    data: Progress,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Progress {
+    messages_sent: u64,
+}
+
+pub async fn one(OneArgs { account, message, mut endpoints, target }: OneArgs) -> Result<ExitCode, Failure> {
+    let client = target.client()?;
+    if endpoints.is_empty() {
+        let mut deliveries = listed(&client, &["api", "v1", "app", &account, "msg", &message, "endpoint"]).await?;
+        deliveries.retain(|delivery| delivery.status_text.as_deref() != Some("success"));
+        // The list of a message still has endpoints that were deleted.
+        endpoints = enabled(&client, &account, |id| deliveries.iter().any(|delivery| delivery.id == id)).await?;
+    }
+    if endpoints.is_empty() {
+        print("no enabled endpoint lacks this message. To send it anyway, name one with --endpoint.")?;
+        return Ok(ExitCode::from(EXIT_NO));
+    }
+    for endpoint in endpoints {
+        let path = ["api", "v1", "app", &account, "msg", &message, "endpoint", &endpoint, "resend"];
+        let answer = client.ask(&Question::new(Method::POST, &path, None)).await?;
+        answer.succeeded().map_err(|failure| failure.at(&endpoint))?;
+        print(&clean(&format!("{endpoint}: queued {message} again")))?;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+pub async fn failed(args: FailedArgs) -> Result<ExitCode, Failure> {
+    let FailedArgs { account, since, until, mut endpoints, target } = args;
+    let client = target.client()?;
+    if endpoints.is_empty() {
+        endpoints = enabled(&client, &account, |_| true).await?;
+    }
+    if endpoints.is_empty() {
+        print("the account has no enabled endpoint")?;
+        return Ok(ExitCode::from(EXIT_NO));
+    }
+    let mut times = json!({ "since": since.to_string() });
+    if let Some(until) = until {
+        times["until"] = until.to_string().into();
+    }
+    for endpoint in endpoints {
+        let recover = Question::post(&["api", "v1", "app", &account, "endpoint", &endpoint, "recover"], times.clone());
+        let sent = finish(&client, &recover).await.map_err(|failure| failure.at(&endpoint))?;
+        print(&clean(&format!("{endpoint}: {sent}")))?;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Starts a job, waits for its end, and says what it did.
+async fn finish(client: &Client, start: &Question) -> Result<String, Failure> {
+    let mut job: Job = client.ask(start).await?.succeeded()?.parse()?;
+    while job.status == "running" {
+        tokio::time::sleep(JOB_PAUSE).await;
+        let answer = client.insist(&Question::get(&["api", "v1", "background-task", &job.id])).await?;
+        // A token that is bound to an account may start a job, but not read it.
+        if answer.status == 403 {
+            return Ok(format!("the job {} queues the failed messages again", job.id));
+        }
+        job = answer.succeeded()?.parse()?;
+    }
+    let sent = counted(job.data.messages_sent, "message");
+    match job.status.as_str() {
+        "finished" => Ok(format!("queued {sent} again")),
+        _ => Err(Failure::new(format!("the job {} was cancelled or has failed, after {sent}", job.id))),
+    }
+}
+
+/// The ids of the chosen endpoints of an account. It says which are left out because they are disabled.
+async fn enabled(client: &Client, account: &str, is_chosen: impl Fn(&str) -> bool) -> Result<Vec<String>, Failure> {
+    let mut ids = Vec::new();
+    for Endpoint { id, disabled, .. } in listed(client, &["api", "v1", "app", account, "endpoint"]).await? {
+        match (is_chosen(&id), disabled) {
+            (true, true) => print(&clean(&format!("{id}: skipped, because it is disabled")))?,
+            (true, false) => ids.push(id),
+            (false, _) => {}
+        }
+    }
+    Ok(ids)
+}
+
+/// Reads all pages of a list of endpoints.
+async fn listed(client: &Client, path: &[&str]) -> Result<Vec<Endpoint>, Failure> {
+    let (mut all, mut question) = (Vec::new(), Question::get(path));
+    loop {
+        let Page::<Endpoint> { data, iterator, done } = client.ask(&question).await?.succeeded()?.parse()?;
+        all.extend(data);
+        let Some(iterator) = iterator.filter(|_| !done) else { return Ok(all) };
+        question = Question::get(path).query("iterator", iterator);
+    }
+}
