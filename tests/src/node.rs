@@ -180,9 +180,17 @@ impl Node {
         self.signal(Signal::TERM);
     }
 
-    /// Sends SIGSTOP.
+    /// Sends SIGSTOP, and waits for its effect. On a busy machine, the other threads run on until one has taken the signal.
     pub fn pause(&self) {
         self.signal(Signal::STOP);
+        let runs = |thread: fs::DirEntry| {
+            let stat = fs::read_to_string(thread.path().join("stat")).unwrap_or_default();
+            stat.rsplit_once(") ").is_some_and(|(_, state)| state.starts_with(['R', 'S']))
+        };
+        let (threads, begun) = (format!("/proc/{}/task", self.pid()), Instant::now());
+        while fs::read_dir(&threads).is_ok_and(|threads| threads.flatten().any(runs)) && begun.elapsed() < STOP_MAX {
+            std::thread::sleep(Duration::from_millis(1));
+        }
     }
 
     /// Sends SIGCONT.
