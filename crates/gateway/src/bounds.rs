@@ -35,8 +35,12 @@ pub const KEYS_BODY_BYTES_MIN: usize = 64 << 10;
 /// How long a retry waits for the first request with its idempotency key. Then the client asks again.
 pub const RETRY_WAIT_MS: u64 = 5_000;
 
-/// The lease of a call to an API. It is renewed three times as often. If the node dies, retries learn of it after this.
+/// The lease of a call to an API. It is renewed three times as often. If the node dies, retries learn of it after this, and the
+/// call's slots are free.
 pub const CALL_LEASE_MS: u64 = 9_000;
+
+/// How long the end of a response waits for the settlement of its leases. That is enough for an election.
+pub const SETTLE_WAIT: Duration = Duration::from_secs(2);
 
 /// How long a gate repeats a write whose outcome it doesn't know. By then, a shard that can have a leader has one.
 pub const REPEAT_FOR: Duration = Duration::from_secs(60);

@@ -164,7 +164,9 @@ impl<F: Front> Connections<F> {
             answering.map(|mut response| {
                 if response.status() == StatusCode::SWITCHING_PROTOCOLS {
                     let other_side = hyper::upgrade::on(&mut response);
-                    *upgraded.lock().unwrap_or_else(PoisonError::into_inner) = Some(other_side);
+                    // What the front has put into the extensions lives as long as the tunnel.
+                    let kept = response.extensions().clone();
+                    *upgraded.lock().unwrap_or_else(PoisonError::into_inner) = Some((other_side, kept));
                 }
                 Ok::<_, Infallible>(response)
             })
@@ -192,7 +194,7 @@ impl<F: Front> Connections<F> {
         // Clients that break off, or don't speak HTTP, are not errors of this node.
         if let Err(error) = &ended {
             debug!(%client, %error, "the connection ended early");
-        } else if let Some(other_side) = upgraded.into_inner().unwrap_or_else(PoisonError::into_inner) {
+        } else if let Some((other_side, _kept)) = upgraded.into_inner().unwrap_or_else(PoisonError::into_inner) {
             tokio::select! {
                 () = tunnel(&mut stream, read_already, other_side) => {}
                 () = self.stop.cancelled() => {}

@@ -118,7 +118,8 @@ pub async fn run(sources: Sources, mut settings: Settings) -> Result<(), Failure
     }
     if let Some(listener) = envoy_listener {
         let envoy = listener.address().map_err(at_start)?;
-        serving.push(RateLimiter::new(doors.api.clone(), domains).serve(listener, stop.clone()));
+        let limiter = RateLimiter::new(doors.api.clone(), domains, settings.envoy.calendar_months);
+        serving.push(limiter.serve(listener, stop.clone()));
         info!(%envoy, "Envoys may ask about limits");
     }
     serving.extend(schedule.map(|schedule| schedule.begin(Arc::new(node.clone()), doors.frontend.clone())));

@@ -30,7 +30,7 @@ section! {
         /// The largest body of a request with an idempotency key, or with a limit by a part of its body. It is in memory until the API
         /// has answered.
         max_body_bytes: u32 = 1 << 20, in 1_024..=1 << 22;
-        /// How long a stopping node waits for APIs to answer requests with keys.
+        /// How long a stopping node waits for APIs to answer requests with keys or leases.
         stop_timeout_ms: u32 = 30_000, in 0..=CALL_MS_MAX as u32;
     }
 }

@@ -129,6 +129,8 @@ section! {
         config: Option<PathBuf> = None;
         /// Several files may have the same domain.
         merge_domains: bool = false;
+        /// The unit `month` is a calendar month of UTC, and not the last 30 days.
+        calendar_months: bool = false;
     }
 }
 

@@ -34,6 +34,16 @@ export async function limit(key, burst, rate = "1/h") {
   return { policy, key };
 }
 
+/** Returns the name of a new monthly quota. */
+export async function quota(amount) {
+  const policy = `quota-${process.pid}-${++policies}`;
+  await put(`/v1/policies/${policy}`, { algorithm: "calendar", rate: `${amount}/month`, timeout_ms: 2000 });
+  return policy;
+}
+
+/** Returns what a key has used, or the problem if its shard is unavailable. */
+export const usage = async (policy, key) => (await fetch(`${node}/v1/limits/${policy}/${key}`)).json();
+
 /** Lets a server listen on loopback until the case ends, and returns its URL. */
 export async function listen(t, server) {
   const sockets = new Set();

@@ -19,6 +19,8 @@ pub const HOST_BYTES_MAX: usize = 253;
 pub const ROUTES_MAX: usize = 200;
 /// The limits of a route. One check decides all of them.
 pub const LIMITS_MAX: usize = crate::limits::bounds::CHECKS_MAX;
+/// The statuses that a limit counts. HTTP has about sixty.
+pub const COUNTS_MAX: usize = 64;
 /// The methods that a route names. HTTP has nine, and WebDAV a few more.
 pub const METHODS_MAX: usize = 32;
 /// The types of events that a route may publish.

@@ -5,17 +5,17 @@
 use std::net::Ipv6Addr;
 
 use super::{
-    ANY_HOST, GateSpec, KeyTemplate, KeyedSpec, LimitSpec, Part, RouteSpec, Timeouts,
+    ANY_HOST, GateSpec, KeyTemplate, KeyedSpec, LimitOptions, LimitSpec, Part, RouteSpec, Timeouts,
     bounds::{
-        CALL_MS_MAX, CALL_MS_MIN, EVENTS_MAX, HOST_BYTES_MAX, HOSTS_MAX, LIMITS_MAX, METHODS_MAX, ROUTES_MAX,
-        SILENCE_MS_MAX, SPEC_BYTES_MAX,
+        CALL_MS_MAX, CALL_MS_MIN, COUNTS_MAX, EVENTS_MAX, HOST_BYTES_MAX, HOSTS_MAX, LIMITS_MAX, METHODS_MAX,
+        ROUTES_MAX, SILENCE_MS_MAX, SPEC_BYTES_MAX,
     },
-    key::Slot,
+    key::{Filter, Slot},
 };
 use crate::{
     codec,
     idempotency::bounds::{STATUS_MAX, STATUS_MIN, TTL_MS_MAX, TTL_MS_MIN},
-    limits::{FieldError, bounds::BURST_MAX},
+    limits::{FieldError, PolicyName, bounds::BURST_MAX},
 };
 
 impl GateSpec {
@@ -38,8 +38,8 @@ impl GateSpec {
         {
             errors.add("account", format!("is missing, and routes[{at}] needs it"));
         }
-        let keys = self.routes.iter().flat_map(|route| route.limits.iter().map(|limit| &limit.key));
-        let mut slots = self.account.iter().chain(keys).flat_map(KeyTemplate::slots);
+        let templates = self.limits().flat_map(LimitSpec::templates);
+        let mut slots = self.account.iter().chain(templates).flat_map(KeyTemplate::slots);
         if self.jwt.is_none()
             && let Some(slot) = slots.find(|slot| matches!(slot.part, Part::Claim(_)))
         {
@@ -117,6 +117,7 @@ impl GateSpec {
             if !(1..=BURST_MAX).contains(&limit.cost) {
                 errors.add(format!("{at}.cost"), format!("must be 1 to {BURST_MAX}, not {}", limit.cost));
             }
+            limit.more.check(&at, errors);
             errors.headers(&format!("{at}.key"), &limit.key);
             for slot in limit.key.slots() {
                 if let Part::Path(name) = &slot.part
@@ -154,6 +155,28 @@ impl RouteSpec {
     fn foreign_parameter(&self) -> Option<String> {
         let (segment, name) = self.path.foreign_parameter()?;
         Some(format!("has the segment {segment}, which fits only that very text; write {{{name}}} for a parameter"))
+    }
+}
+
+impl LimitOptions {
+    fn check(&self, at: &str, errors: &mut Errors) {
+        if let Some(plan) = &self.plan {
+            let is_trusted = |slot: &Slot| {
+                matches!(slot.part, Part::Claim(_) | Part::Header(_)) && !slot.filters.contains(&Filter::Hash)
+            };
+            if !plan.only_slot().is_some_and(is_trusted) && PolicyName::parse(plan.as_str()).is_err() {
+                errors.add(
+                    format!("{at}.plan"),
+                    "must be something that a client can't choose: the name of a plan, like pro, a claim of a token, like \
+                     {claim.plan}, or a header that a trusted proxy writes, like {header.x-plan}",
+                );
+            }
+            errors.headers(&format!("{at}.plan"), plan);
+        }
+        errors.count(format!("{at}.counts"), self.counts.len(), 0, COUNTS_MAX);
+        if let Some(status) = self.counts.iter().find(|status| !(100..=599).contains(*status)) {
+            errors.add(format!("{at}.counts"), format!("must be statuses from 100 to 599, not {status}"));
+        }
     }
 }
 

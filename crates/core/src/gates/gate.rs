@@ -5,7 +5,7 @@ use std::{borrow::Cow, iter};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    HashSecret, KeyTemplate, Part, Parts, PathError, Pattern, Spelling, Twice,
+    HashSecret, KeyTemplate, LimitOptions, LimitSpec, Part, Parts, PathError, Pattern, Spelling, Twice,
     bounds::{CONNECT_MS_DEFAULT, RESPONSE_MS_DEFAULT},
     key::{Filter, Slot},
     path::RequestPath,
@@ -13,7 +13,7 @@ use super::{
 use crate::{
     format::Format,
     idempotency::{Account, NameError, OnLeaseExpiry},
-    limits::{CheckItem, PolicyName},
+    limits::CheckItem,
     webhooks::Name,
 };
 
@@ -59,7 +59,7 @@ pub enum HostHeader {
     Upstream,
 }
 
-fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+pub(super) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
@@ -104,13 +104,6 @@ pub struct Timeouts {
     pub connect_ms: Option<u64>,
     /// How long the upstream may be silent within the body of its response. `None`: without a limit.
     pub idle_ms: Option<u64>,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LimitSpec {
-    pub policy: PolicyName,
-    pub key: KeyTemplate,
-    pub cost: u64,
 }
 
 /// How requests with an `Idempotency-Key` are treated.
@@ -181,9 +174,14 @@ impl GateSpec {
         iter::once(&self.upstream).chain(&self.more.further_upstreams).map(String::as_str)
     }
 
+    pub(super) fn limits(&self) -> impl Iterator<Item = &LimitSpec> {
+        self.routes.iter().flat_map(|route| &route.limits)
+    }
+
     /// Names something in this gate that only nodes of a newer format than 2 understand, and that format.
     pub fn needs(&self) -> Option<(&'static str, Format)> {
         let frees_503 = |route: &RouteSpec| route.idempotency.as_ref().is_some_and(|keyed| keyed.frees.contains(&503));
+        let of_limit = |has: fn(&LimitOptions) -> bool| self.limits().any(|limit| has(&limit.more));
         let features = [
             ("upstreams", !self.more.further_upstreams.is_empty()),
             ("host_header", !is_default(&self.more.host_header)),
@@ -191,6 +189,9 @@ impl GateSpec {
             ("* in cors_origins", self.cors_origins.iter().any(|origin| origin == ANY_ORIGIN)),
             ("a timeout of a route", self.routes.iter().any(|route| !is_default(&route.timeouts))),
             ("503 in frees", self.routes.iter().any(frees_503)),
+            ("plan in a limit", of_limit(|more| more.plan.is_some())),
+            ("settle in a limit", of_limit(|more| more.settle.is_some())),
+            ("counts in a limit", of_limit(|more| !more.counts.is_empty())),
         ];
         features.into_iter().find(|(_, is_used)| *is_used).map(|(feature, _)| (feature, Format::THREE))
     }
@@ -221,24 +222,24 @@ impl RouteSpec {
 }
 
 impl Found<'_, '_> {
-    fn keys(&self) -> impl Iterator<Item = &KeyTemplate> {
-        self.route.limits.iter().map(|limit| &limit.key)
+    fn templates(&self) -> impl Iterator<Item = &KeyTemplate> {
+        self.route.limits.iter().flat_map(LimitSpec::templates)
     }
 
     /// Whether the plan depends on the request's body.
     pub fn reads_body(&self) -> bool {
-        self.keys().flat_map(KeyTemplate::slots).any(|slot| matches!(slot.part, Part::Body(_)))
+        self.templates().flat_map(KeyTemplate::slots).any(|slot| matches!(slot.part, Part::Body(_)))
     }
 
     /// Whether the plan depends on the request's token.
     pub fn reads_claims(&self) -> bool {
         let account = self.gate.account.iter().filter(|_| self.route.needs_account());
-        account.chain(self.keys()).flat_map(KeyTemplate::slots).any(|slot| matches!(slot.part, Part::Claim(_)))
+        account.chain(self.templates()).flat_map(KeyTemplate::slots).any(|slot| matches!(slot.part, Part::Claim(_)))
     }
 
-    /// The names of the headers that say who calls, or that are parts of this route's keys.
+    /// The names of the headers that say who calls, or that are parts of this route's keys and plans.
     pub fn headers(&self) -> impl Iterator<Item = &str> {
-        self.gate.account.iter().chain(self.keys()).flat_map(KeyTemplate::headers)
+        self.gate.account.iter().chain(self.templates()).flat_map(KeyTemplate::headers)
     }
 
     pub fn plan(&self, parts: &impl Parts, secret: &HashSecret) -> Result<Plan, PlanError> {
@@ -263,7 +264,9 @@ impl Found<'_, '_> {
                     slot.filter(Cow::Borrowed(parts.client()), secret).unwrap_or_default()
                 }))
             })?;
-            checks.push(CheckItem::new(limit.policy.as_str(), key, limit.cost));
+            let mut check = CheckItem::new(limit.policy.as_str(), key, limit.cost);
+            check.more.plan = limit.plan(parts, secret)?;
+            checks.push(check);
         }
         Ok(Plan { account, checks, missing })
     }
@@ -281,7 +284,7 @@ impl Found<'_, '_> {
     }
 }
 
-fn find<'p>(parts: &'p impl Parts, part: &Part) -> Result<Option<Cow<'p, str>>, PlanError> {
+pub(super) fn find<'p>(parts: &'p impl Parts, part: &Part) -> Result<Option<Cow<'p, str>>, PlanError> {
     parts.value(part).map_err(|Twice| PlanError::Twice(part.clone()))
 }
 
@@ -303,11 +306,14 @@ impl Slot {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::gates::bounds::{HOST_BYTES_MAX, LIMITS_MAX};
+    use crate::{
+        gates::bounds::{HOST_BYTES_MAX, LIMITS_MAX},
+        limits::{PlanChoice, PolicyName},
+    };
 
     fn limit(policy: &str, key: &str) -> LimitSpec {
         let policy = PolicyName::parse(policy).expect(policy);
-        LimitSpec { policy, key: KeyTemplate::parse(key).expect(key), cost: 1 }
+        LimitSpec { policy, key: KeyTemplate::parse(key).expect(key), cost: 1, more: LimitOptions::default() }
     }
 
     fn route(methods: &[&str], path: &str, limits: Vec<LimitSpec>) -> RouteSpec {
@@ -463,6 +469,28 @@ mod tests {
         assert_eq!(plan(&gate, "/a", &long), Err(PlanError::Account(NameError::Length(256))));
     }
 
+    #[test]
+    fn a_client_does_not_choose_its_plan() {
+        let chosen = |template: &str, request: Request| {
+            let mut gate = gate();
+            gate.routes[1].limits[0].more.plan = Some(KeyTemplate::parse(template).expect(template));
+            plan(&gate, "/login", &request).expect("a plan").checks.remove(0).more.plan
+        };
+        let pro = PlanChoice::IfKnown("pro".to_owned());
+        assert_eq!(chosen("pro", Request(None, false)), pro);
+        assert_eq!(chosen("{header.x-plan|lower}", Request(Some("Pro"), true)), pro);
+        for request in [Request(Some("pro"), false), Request(None, true), Request(Some("no name"), true)] {
+            assert_eq!(chosen("{header.x-plan}", request), PlanChoice::Assigned);
+        }
+
+        let refused = |text: &str| wrong(|gate| gate.routes[3].limits[0].more.plan = KeyTemplate::parse(text).ok());
+        for text in ["{query.plan}", "{body.plan}", "{cookie.plan}", "{header.x|hash}", "a{header.x}", "Pro"] {
+            assert_eq!(refused(text), ["routes[3].limits[0].plan"], "{text}");
+        }
+        assert_eq!(refused("{claim.plan}"), ["jwt"]);
+        assert!(refused("{header.x-plan}").is_empty() && refused("pro").is_empty());
+    }
+
     fn wrong(change: impl FnOnce(&mut GateSpec)) -> Vec<String> {
         let mut gate = gate();
         change(&mut gate);
@@ -506,6 +534,7 @@ mod tests {
             wrong(|gate| gate.routes[1].limits[1].key = template("{client}{query.a}").expect("valid")),
             ["routes[1].limits[0].key"]
         );
+        assert_eq!(wrong(|gate| gate.routes[1].limits[1].more.counts.push(600)), ["routes[1].limits[1].counts"]);
         assert_eq!(wrong(|gate| gate.routes[1].limits[1].cost = 0), ["routes[1].limits[1].cost"]);
         assert_eq!(
             wrong(|gate| gate.routes[2].path = Pattern::parse("/*").expect("valid")),

@@ -7,6 +7,7 @@ pub mod bounds;
 mod check;
 mod gate;
 mod key;
+mod limit;
 mod path;
 mod pattern;
 mod values;
@@ -15,10 +16,11 @@ mod values;
 pub type GateName = crate::limits::PolicyName;
 
 pub use gate::{
-    ANY_HOST, ANY_ORIGIN, Found, GateOptions, GateSpec, HostHeader, JwtKeys, JwtSpec, KeyedSpec, LimitSpec, Plan,
+    ANY_HOST, ANY_ORIGIN, Found, GateOptions, GateSpec, HostHeader, JwtKeys, JwtSpec, KeyedSpec, Plan,
     PlanError, RouteSpec, Timeouts,
 };
 pub use key::{HashSecret, KeyTemplate, Part, Parts, TemplateError, Twice};
+pub use limit::{CostSource, LimitOptions, LimitSpec};
 pub use path::{PathError, Spelling};
 pub use pattern::{Pattern, PatternError};
 pub use values::{cookie_value, form_value, is_field, json_value};

@@ -15,8 +15,12 @@ use onceward_core::{
 use crate::kit::Shard;
 
 fn spec(host: &str) -> GateSpec {
-    let limit =
-        LimitSpec { policy: PolicyName::parse("api").unwrap(), key: KeyTemplate::parse("{account}").unwrap(), cost: 1 };
+    let limit = LimitSpec {
+        policy: PolicyName::parse("api").unwrap(),
+        key: KeyTemplate::parse("{account}").unwrap(),
+        cost: 1,
+        more: Default::default(),
+    };
     let keyed = KeyedSpec {
         required: true,
         on_lease_expiry: OnLeaseExpiry::Hold,

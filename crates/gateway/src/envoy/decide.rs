@@ -4,7 +4,10 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use futures::future::join_all;
 use onceward_api::App;
-use onceward_core::limits::{CheckItem, CreditCommand, ItemResult, Mode};
+use onceward_core::{
+    format::Format,
+    limits::{CheckItem, CreditCommand, ItemResult, Mode, Policy},
+};
 use onceward_http::{
     auth::Caller,
     bounds::{RETRY_AFTER_S_MAX, UNAVAILABLE_RETRY_AFTER_MS},
@@ -30,6 +33,7 @@ const REST_TRIES: usize = 4;
 pub(super) struct Limits {
     pub app: App,
     pub domains: Arc<Domains>,
+    pub calendar_months: bool,
 }
 
 /// Why a request passes, or why it doesn't.
@@ -202,12 +206,21 @@ impl Limits {
         Decided { status, refuses: !allowed && !is_shadow, is_quota, is_overloaded: result.is_err(), retry_after_us }
     }
 
+    /// Before format 3, the cluster has no calendar, so a month stays 30 days.
+    fn policy(&self, rate: PerUnit) -> String {
+        match self.calendar_months && rate.unit == Unit::Month && self.app.service.format() >= Format::THREE {
+            true => Policy::name_of_calendar_month(rate.rate().amount),
+            false => rate.policy(),
+        }
+    }
+
     async fn count(&self, counted: &Counted, deadline: Instant) -> Result<ItemResult, Overloaded> {
-        let (policy, limit, hits) = (counted.rate.policy(), counted.rate.rate().amount, counted.hits);
+        let (policy, limit, hits) = (self.policy(counted.rate), counted.rate.rate().amount, counted.hits);
         let check = async |mode, cost| {
             let items = [CheckItem::new(policy.clone(), counted.key.clone(), cost)];
             let request = CheckRequest { mode, items: &items, request_id: None, deadline };
-            // The policy always exists, the cost fits it, and it decides locally without a quorum. Only a full queue is left.
+            // The policy always exists, the cost fits it, and it decides locally without a quorum. Only a full queue is left,
+            // or a calendar month whose shard doesn't know the date.
             let mut answer = self.app.service.check(request).await.map_err(|_| Overloaded)?;
             self.app.note_check(mode, &items, &answer);
             Ok(answer.decision.results.swap_remove(0))

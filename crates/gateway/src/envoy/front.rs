@@ -64,8 +64,9 @@ struct Arrival {
 }
 
 impl RateLimiter {
-    pub fn new(app: App, domains: Arc<Domains>) -> RateLimiter {
-        let limits = Arc::new(Limits { app: app.clone(), domains });
+    /// With `calendar_months`, the unit `month` is a calendar month of UTC.
+    pub fn new(app: App, domains: Arc<Domains>, calendar_months: bool) -> RateLimiter {
+        let limits = Arc::new(Limits { app: app.clone(), domains, calendar_months });
         RateLimiter {
             limits: RateLimitServiceServer::from_arc(limits.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX),
             health: HealthServer::from_arc(limits).max_decoding_message_size(BODY_BYTES_UNCOUNTED),

@@ -76,7 +76,7 @@ pub enum Unit {
     Minute = 2,
     Hour = 3,
     Day = 4,
-    /// 30 days.
+    /// 30 days, or a calendar month if the settings say so.
     Month = 5,
     /// 365 days.
     Year = 6,

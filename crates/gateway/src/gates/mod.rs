@@ -3,7 +3,7 @@
 //! - [`visit`]: which route fits a request, who calls, and what its limits say; [`head`], [`multipart`]: the parts of a request
 //! - [`routes`]: the operations that configure gates, and that proxies ask
 //! - [`tokens`]: JSON Web Tokens that say who calls
-//! - [`keyed`]: requests with an idempotency key
+//! - [`keyed`]: requests with an idempotency key; [`leases`]: requests that hold slots or estimates
 //! - [`apis`]: requests to the [`servers`] of APIs, over [`connections`]; [`silence`]: their timeouts
 //! - [`headers`], [`limit_headers`], [`cors`]: what is passed on and added; [`refusal`]: the gate's own errors
 
@@ -13,6 +13,7 @@ mod cors;
 mod head;
 mod headers;
 mod keyed;
+mod leases;
 mod limit_headers;
 mod multipart;
 mod refusal;
@@ -24,6 +25,7 @@ mod visit;
 
 use std::{
     net::IpAddr,
+    pin::pin,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -34,13 +36,15 @@ use axum::{
     http::{HeaderMap, HeaderValue, Request, StatusCode, Version, header},
     response::{IntoResponse, Response},
 };
+use bytes::Bytes;
 use cors::Cors;
 use futures::future::BoxFuture;
 use head::Sender;
 use keyed::{ApiRequest, Fingerprints, KeyedRequest};
+use leases::{Leases, Tab};
 use onceward_core::{
-    gates::{HostHeader, RouteSpec},
-    limits::Mode,
+    gates::{Found, HostHeader, RouteSpec},
+    idempotency::Account,
     system::Gate,
 };
 use onceward_http::{
@@ -63,7 +67,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{Instrument, debug, error_span, warn};
-use visit::{Visit, gate_of, host_of};
+use visit::{Visit, gate_of, host_of, limits_of};
 
 use crate::{Gateway, bounds::KEYS_BODY_BYTES_MIN};
 
@@ -78,7 +82,18 @@ struct Passage {
     /// Places for requests with keys.
     open_calls: Arc<Semaphore>,
     calls: TaskTracker,
+    leases: Leases,
     turns: Turns,
+}
+
+/// A request that its limits have admitted.
+struct Admitted<'a> {
+    request_id: &'a HeaderValue,
+    account: Option<Account>,
+    body: Body,
+    /// The same body, if the limits have read it.
+    read: Option<Bytes>,
+    tab: Option<Tab>,
 }
 
 /// What the gate adds to a response, also to a refusal.
@@ -92,21 +107,18 @@ impl Gatekeeper {
     pub fn new(gateway: Arc<Gateway>) -> Gatekeeper {
         let scheme = if gateway.settings.tls.is_empty() { "http" } else { "https" };
         let open_calls = Arc::new(Semaphore::new(gateway.settings.max_open_calls as usize));
-        Gatekeeper(Arc::new(Passage {
-            gateway,
-            scheme,
-            open_calls,
-            calls: TaskTracker::new(),
-            turns: Turns::default(),
-        }))
+        let calls = TaskTracker::new();
+        let leases = Leases::new(calls.clone());
+        Gatekeeper(Arc::new(Passage { gateway, scheme, open_calls, calls, leases, turns: Turns::default() }))
     }
 
-    /// Waits for the calls that the node makes to APIs for requests with keys. Nobody else could end them.
+    /// Waits for the calls that the node makes to APIs for requests with keys or leases. Nobody else could end them.
     pub async fn finish_calls(&self) {
         let patience = Duration::from_millis(u64::from(self.0.gateway.settings.stop_timeout_ms));
         self.0.calls.close();
         if timeout(patience, self.0.calls.wait()).await.is_err() {
             warn!(calls = self.0.calls.len(), "APIs did not answer in time; what was asked of them is unclear");
+            self.0.leases.abandon().await;
         }
     }
 
@@ -119,7 +131,7 @@ impl Gatekeeper {
         let mut added = Added::default();
         let answer = {
             // The parts around it hold only a pointer to this large future.
-            let passing = std::pin::pin!(self.0.pass(peer, request, &request_id, &mut added));
+            let passing = pin!(self.0.pass(peer, request, &request_id, &mut added));
             traced.around(passing.instrument(span)).await
         };
         let mut response = answer.unwrap_or_else(refusal::respond);
@@ -197,15 +209,34 @@ impl Passage {
             false => (body, None),
         };
         let plan = visit.plan(&found, read.as_deref().unwrap_or_default()).await?;
-        visit.check(Mode::Enforce, &plan, &mut added.limits).await?;
+        let (tab, settlement) =
+            self.leases.admit(&visit, limits_of(&found, &plan), &plan, &mut added.limits).await?.unzip();
+        let admitted = Admitted { request_id, account: plan.account, body, read, tab };
+        let answer = self.forward(&visit, &found, admitted).await;
+        match settlement {
+            Some(settlement) => Box::pin(settlement.precede(answer)).await,
+            None => answer,
+        }
+    }
 
+    async fn forward(
+        &self,
+        visit: &Visit<'_>,
+        found: &Found<'_, '_>,
+        admitted: Admitted<'_>,
+    ) -> Result<Response, Problem> {
+        let (&Visit { gate, head, sender, .. }, Admitted { request_id, account, body, read, tab }) = (visit, admitted);
+        let (frontend, body_bytes_max) = (&self.gateway.api.frontend, self.gateway.settings.max_body_bytes as usize);
         let target = self.target(gate, found.route)?;
-        let mut headers = headers::to_api(&head, &found.headers().collect::<Vec<_>>(), sender, self.scheme, request_id);
+        let mut headers = headers::to_api(head, &found.headers().collect::<Vec<_>>(), sender, self.scheme, request_id);
         if gate.spec.more.host_header == HostHeader::Upstream {
             headers.remove(header::HOST);
         }
+        if tab.as_ref().is_some_and(Tab::reads_body) {
+            headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("identity"));
+        }
         // Only a preflight has no account on such a route.
-        if let (Some(spec), Some(account)) = (&found.route.idempotency, plan.account)
+        if let (Some(spec), Some(account)) = (&found.route.idempotency, account)
             && let Some(key) = keyed::key_of(&head.headers, spec.required)?
         {
             keyed::check_kind(&head.headers)?;
@@ -222,15 +253,15 @@ impl Passage {
                 account,
                 key,
                 attempt: fresh_id().to_str().expect("hex digits").to_owned(),
-                fingerprints: Fingerprints::of(gate, &host_of(&head), &request, format),
+                fingerprints: Fingerprints::of(gate, &host_of(head), &request, format),
                 target: Target { timeout: Duration::from_millis(spec.timeout_ms), ..target },
                 idle_timeout: Duration::from_millis(found.route.timeouts.idle_ms.unwrap_or(spec.timeout_ms)),
                 request,
             };
-            return Box::pin(self.run_keyed(request)).await;
+            return Box::pin(self.run_keyed(request, tab)).await;
         }
         headers::frame(&mut headers, &head.method, &body);
-        self.pass_on(&target, found.route, request_to(&head.method, &head.uri, headers, body)).await
+        self.pass_on(&target, found.route, request_to(&head.method, &head.uri, headers, body), tab).await
     }
 
     /// The servers that this node's settings allow, in the order in which this request tries them.
@@ -249,7 +280,7 @@ impl Passage {
     }
 
     /// Runs a request with a key in a task of its own, which goes on if the client leaves.
-    async fn run_keyed(&self, request: KeyedRequest) -> Result<Response, Problem> {
+    async fn run_keyed(&self, request: KeyedRequest, tab: Option<Tab>) -> Result<Response, Problem> {
         let Ok(place) = self.open_calls.clone().try_acquire_owned() else {
             return Err(Problem::unavailable(
                 "not applied: too many requests with idempotency keys are open on this node",
@@ -259,7 +290,7 @@ impl Passage {
         let span = Span::part("attempt", SpanKind::Internal);
         self.calls.spawn(
             async move {
-                span.around(request.run(client)).await;
+                span.around(request.run(tab, client)).await;
                 drop(place);
             }
             .in_current_span(),
@@ -269,17 +300,26 @@ impl Passage {
     }
 
     /// Passes a request on that has no key. Both bodies stream.
-    async fn pass_on(&self, target: &Target, route: &RouteSpec, request: Request<Body>) -> Result<Response, Problem> {
+    async fn pass_on(
+        &self,
+        target: &Target,
+        route: &RouteSpec,
+        request: Request<Body>,
+        tab: Option<Tab>,
+    ) -> Result<Response, Problem> {
         let is_upgrade = headers::is_upgrade(request.headers());
-        let answer = self.gateway.apis.pass(target, request).await?;
-        let status = answer.status();
-        if status == StatusCode::SWITCHING_PROTOCOLS && !is_upgrade {
-            return Err(CallError::Lost.into());
-        }
-        let mut response = answer.map(|body| match route.timeouts.idle_ms {
-            Some(idle_ms) => Idling::limit(Body::new(body), Duration::from_millis(idle_ms)),
-            None => Body::new(body),
+        let call = pin!(async {
+            let answer = self.gateway.apis.pass(target, request).await?;
+            if answer.status() == StatusCode::SWITCHING_PROTOCOLS && !is_upgrade {
+                return Err(CallError::Lost);
+            }
+            Ok(answer.map(|body| match route.timeouts.idle_ms {
+                Some(idle_ms) => Idling::limit(Body::new(body), Duration::from_millis(idle_ms)),
+                None => Body::new(body),
+            }))
         });
+        let mut response = Tab::watch(tab, call).await?;
+        let status = response.status();
         // A proxy names its own version, whatever the upstream speaks (RFC 9110, 6.2).
         *response.version_mut() = Version::HTTP_11;
         headers::to_client(response.headers_mut(), status);

@@ -1,12 +1,12 @@
 //! A request at its gate: which route fits, who calls, and what its limits say. Nothing here passes anything on.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use axum::http::{HeaderMap, StatusCode, request::Parts as Head};
 use onceward_api::limits::{check, headers};
 use onceward_core::{
-    gates::{Found, Plan, PlanError},
-    limits::{CheckItem, Mode, Policy},
+    gates::{Found, LimitSpec, Plan, PlanError},
+    limits::{CheckItem, Mode, Policy, Refusal},
     system::Gate,
 };
 use onceward_http::{
@@ -14,7 +14,7 @@ use onceward_http::{
     client::network,
     problem::{Code, Problem},
 };
-use onceward_shard::{CheckError, CheckRequest, Gates};
+use onceward_shard::{CheckAnswer, CheckError, CheckRequest, Gates};
 use tokio::time::Instant;
 use tracing::warn;
 
@@ -24,8 +24,10 @@ use super::{
 };
 use crate::{Gateway, bounds::PREFLIGHTS_RATE};
 
+pub type Checked = Result<CheckAnswer, CheckError>;
+
 pub struct Visit<'v> {
-    pub gateway: &'v Gateway,
+    pub gateway: &'v Arc<Gateway>,
     pub gates: &'v Gates,
     pub gate: &'v Gate,
     pub head: &'v Head,
@@ -80,15 +82,28 @@ impl<'v> Visit<'v> {
         Plan { account: None, checks: vec![CheckItem::new(policy, key, 1)], missing: Vec::new() }
     }
 
-    /// Asks the limits. Their headers go to `told`, whatever they say.
-    pub async fn check(&self, mode: Mode, plan: &Plan, told: &mut HeaderMap) -> Result<(), Problem> {
-        let items = &plan.checks;
-        if items.is_empty() {
+    /// Asks the limits for a proxy, which never reports the end of a request. Their headers go to `told`, whatever they say.
+    pub async fn check_for_proxy(&self, plan: &Plan, told: &mut HeaderMap) -> Result<(), Problem> {
+        if plan.checks.is_empty() {
             return Ok(());
         }
-        let deadline = Instant::now() + Duration::from_millis(DEADLINE_MS_MAX);
-        let request = CheckRequest { mode, items, request_id: None, deadline };
-        let (answer, unavailable) = match self.gateway.api.service.check(request).await {
+        match ask(self.gateway, Mode::Enforce, &plan.checks, None).await {
+            Err(CheckError::Refused(Refusal::NeedsLease { policy })) => Err(Problem::invalid(format!(
+                "the policy {policy:?} counts slots, which a proxy can't free: its requests must pass through the gate"
+            ))),
+            checked => self.judge(Mode::Enforce, &plan.checks, checked, told),
+        }
+    }
+
+    /// Returns whether the request may pass. The headers of the limits go to `told`, whatever they say.
+    pub fn judge(
+        &self,
+        mode: Mode,
+        items: &[CheckItem],
+        checked: Checked,
+        told: &mut HeaderMap,
+    ) -> Result<(), Problem> {
+        let (answer, unavailable) = match checked {
             Ok(answer) => (answer, false),
             Err(CheckError::DeniedUnavailable(answer)) => (answer, true),
             Err(CheckError::Refused(refusal)) => {
@@ -106,6 +121,17 @@ impl<'v> Visit<'v> {
         headers::write(told, items, &answer.decision.results, refuses, self.gateway.api.frontend.settings.reset_format);
         if refuses { Err(check::refused(&answer, unavailable)) } else { Ok(()) }
     }
+}
+
+pub async fn ask(gateway: &Gateway, mode: Mode, items: &[CheckItem], request_id: Option<&str>) -> Checked {
+    let deadline = Instant::now() + Duration::from_millis(DEADLINE_MS_MAX);
+    gateway.api.service.check(CheckRequest { mode, items, request_id, deadline }).await
+}
+
+/// Returns the limit of each check of a plan, or none if the plan is that of a preflight.
+pub fn limits_of<'g>(found: &Found<'g, '_>, plan: &Plan) -> &'g [LimitSpec] {
+    let is_preflight = plan.checks.first().is_some_and(|item| Policy::rate_in_name(&item.policy).is_some());
+    if is_preflight { &[] } else { &found.route.limits }
 }
 
 /// The host that a request is for. Hosts have no case, and their port doesn't count.

@@ -75,6 +75,7 @@ pub struct Metrics {
     completions: Family<OutcomeLabels, Counter>,
     messages: Family<OutcomeLabels, Counter>,
     gates: Family<OutcomeLabels, Histogram>,
+    gate_costs: Family<OutcomeLabels, Counter>,
     envoy: Family<OutcomeLabels, Histogram>,
     unknown_domains: Family<[(&'static str, String); 1], Counter>,
     certificates: Family<[(&'static str, String); 1], Gauge>,
@@ -82,6 +83,7 @@ pub struct Metrics {
     pub refused_bodies: Counter,
     pub refused_connections: Counter,
     pub backups_failed: Counter,
+    pub gate_settlements_failed: Counter,
 }
 
 impl Default for Metrics {
@@ -119,6 +121,19 @@ impl Default for Metrics {
             "Time from the head of a request at a gate to the head of its answer, by outcome: passed, replayed, or the \
              code of the refusal",
             gates.clone(),
+        );
+        let gate_costs = Family::<OutcomeLabels, Counter>::default();
+        registry.register(
+            "gate_costs",
+            "Calls through a gate whose limit has `settle`, by outcome: reported, or why the cost is the estimate: missing, \
+             invalid or interrupted",
+            gate_costs.clone(),
+        );
+        let gate_settlements_failed = Counter::default();
+        registry.register(
+            "gate_settlements_failed",
+            "Calls through a gate whose leases could not be settled, so that they expire",
+            gate_settlements_failed.clone(),
         );
         let envoy = Family::<OutcomeLabels, Histogram>::new_with_constructor(|| Histogram::new(LATENCY_BOUNDS_S));
         registry.register(
@@ -169,6 +184,8 @@ impl Default for Metrics {
             completions,
             messages,
             gates,
+            gate_costs,
+            gate_settlements_failed,
             envoy,
             unknown_domains,
             refused_in_flight,
@@ -215,6 +232,11 @@ impl Metrics {
     /// Counts an answer to a request at a gate.
     pub fn passed_gate(&self, outcome: &'static str, took: Duration) {
         self.gates.get_or_create(&OutcomeLabels { outcome }).observe(took.as_secs_f64());
+    }
+
+    /// Counts how a gate has learned the cost of a call.
+    pub fn read_gate_cost(&self, outcome: &'static str) {
+        self.gate_costs.get_or_create(&OutcomeLabels { outcome }).inc();
     }
 
     /// Counts an answer to an Envoy.

@@ -47,7 +47,7 @@ impl Service {
         let listener = Listener::bind_envoy(&settings).await.unwrap().unwrap();
         let (api, domains) = (api_with(&settings), Arc::<Domains>::default());
         let (address, stop) = (listener.address().unwrap(), CancellationToken::new());
-        let limiter = RateLimiter::new(api.doors.api.clone(), domains.clone());
+        let limiter = RateLimiter::new(api.doors.api.clone(), domains.clone(), false);
         limiter.serve(listener, stop.clone());
         Service { api, domains, address, stop }
     }

@@ -1,6 +1,7 @@
 //! A real Envoy asks a cluster. The examples in `examples.yaml` are configured as they stand there.
 
 mod configuration;
+mod months;
 mod page;
 mod requests;
 

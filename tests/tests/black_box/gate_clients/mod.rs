@@ -1,4 +1,4 @@
-//! Real clients work through a gate: the official SDKs of Stripe and OpenAI, Chromium, and WebSockets. The cases and
+//! Real clients work through a gate: the official SDKs of Stripe, OpenAI and Anthropic, Chromium, and WebSockets. The cases and
 //! their mock upstreams are in `tests/sdk/gates`.
 
 use std::{os::unix::process::ExitStatusExt, process::Stdio, time::Duration};
@@ -30,9 +30,10 @@ async fn run(name: &str, cluster: &mut Cluster, first: u16) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_official_sdks_of_openai_and_stripe_work_with_only_their_address_changed() {
+async fn the_official_sdks_of_openai_anthropic_and_stripe_work_with_only_their_address_changed() {
     let mut cluster = cluster().await;
     run("openai", &mut cluster, 1).await;
+    run("usage", &mut cluster, 1).await;
     // The script kills this node, so the retry depends on what the followers have.
     let leader = cluster.leader_of_shard(1).await;
     run("stripe", &mut cluster, leader).await;

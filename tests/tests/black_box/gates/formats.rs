@@ -18,7 +18,12 @@ async fn new_fields_wait_for_format_3_and_older_records_are_still_replayed() {
     let stored = gate.stored().await;
     let draft = site.draft("new").await;
     let route = |more| json!({"routes": [merged(exempt("/**"), more)]});
+    let limit =
+        |more| json!({"routes": [{"path": "/**", "limits": [merged(json!({"policy": "many", "key": "a"}), more)]}]});
     let novelties = [
+        limit(json!({"plan": "{header.x-plan}"})),
+        limit(json!({"settle": "openai"})),
+        limit(json!({"counts": [401]})),
         json!({"upstreams": [draft.upstream.url, dead()]}),
         json!({"host_header": "upstream"}),
         json!({"hosts": ["*.new.test"]}),

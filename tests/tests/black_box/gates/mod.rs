@@ -7,9 +7,12 @@ mod errors;
 mod fingerprints;
 mod formats;
 mod framing;
+mod guide;
 mod headers;
 mod jwks;
+mod leases;
 mod links;
+mod plans;
 mod reports;
 mod routes;
 mod site;
@@ -24,6 +27,7 @@ use std::{panic::AssertUnwindSafe, time::Duration};
 
 use futures::{FutureExt, StreamExt, stream};
 use onceward_tests::cluster::{Builder, Cluster};
+use site::{Case, Site};
 
 const PATIENCE: Duration = Duration::from_secs(30);
 /// Several cases wait for a timeout, and the others run meanwhile.
@@ -35,7 +39,7 @@ fn cluster() -> Builder {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn gates_work_with_ordinary_clients_and_upstreams() {
-    let site = site::Site::start(cluster()).await;
+    let site = Site::start(cluster()).await;
     // The topics that wait longest come first.
     let topics = [
         jwks::cases,
@@ -51,7 +55,11 @@ async fn gates_work_with_ordinary_clients_and_upstreams() {
         tokens::cases,
         upstreams::cases,
     ];
-    let cases = stream::iter(topics.iter().flat_map(|cases| cases(&site)));
+    run_cases(&site, &topics).await;
+}
+
+async fn run_cases(site: &Site, topics: &[fn(&Site) -> Vec<Case<'_>>]) {
+    let cases = stream::iter(topics.iter().flat_map(|cases| cases(site)));
     let outcomes = cases.map(async |(name, case)| AssertUnwindSafe(case).catch_unwind().await.map_err(|_| name));
     let outcomes: Vec<_> = outcomes.buffer_unordered(CASES_AT_ONCE).collect().await;
     let failed: Vec<&str> = outcomes.into_iter().filter_map(Result::err).collect();

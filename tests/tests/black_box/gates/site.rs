@@ -93,12 +93,21 @@ impl Gate {
 
     /// Sends a PUT. `spec` overrides a gate with its own host and upstream, accounts by API key, and one exempt route.
     pub async fn put(&self, spec: Value) -> Answer {
+        self.put_exactly(&self.whole(spec)).await
+    }
+
+    /// Repeats the PUT until the gate is in force everywhere.
+    pub async fn settle(&self, spec: Value) {
+        self.api.settle(&format!("/v1/gates/{}", self.name), &self.whole(spec)).await;
+    }
+
+    fn whole(&self, spec: Value) -> Value {
         let mut whole =
             json!({"hosts": [self.host()], "account": "{header.x-api-key|hash}", "routes": [exempt("/**")]});
         if spec.get("upstreams").is_none() {
             whole["upstream"] = self.upstream.url.clone().into();
         }
-        self.put_exactly(&merged(whole, spec)).await
+        merged(whole, spec)
     }
 
     pub async fn put_exactly(&self, spec: &Value) -> Answer {

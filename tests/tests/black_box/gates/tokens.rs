@@ -53,7 +53,7 @@ impl Signer {
         format!("authorization: Bearer {}", self.token(json!({})))
     }
 
-    fn token(&self, claims: Value) -> String {
+    pub fn token(&self, claims: Value) -> String {
         let claims = merged(json!({"sub": "ann", "aud": "shop", "exp": 4_102_444_800_u64}), claims);
         encode(&Header { kid: self.id.clone(), ..Header::new(self.algorithm) }, &claims, &self.key).unwrap()
     }

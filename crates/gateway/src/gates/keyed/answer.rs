@@ -22,7 +22,7 @@ use tokio::time::{Instant, timeout_at};
 use super::relay::Relay;
 use crate::{
     bounds::{KEPT_HEADER_BYTES_MAX, STREAM_AFTER},
-    gates::{apis::CallError, connections::Answer, cors, headers, silence::Idling},
+    gates::{apis::CallError, cors, headers},
 };
 
 /// Clients read these types piece by piece.
@@ -59,14 +59,14 @@ pub struct ApiAnswer {
 
 impl ApiAnswer {
     /// Reads the body, unless it turns out to be a stream or too large to keep. That may take `timeout`.
-    pub async fn read(response: Answer, timeout: Duration, idle_timeout: Duration) -> Result<ApiAnswer, CallError> {
+    pub async fn read(response: Response, timeout: Duration) -> Result<ApiAnswer, CallError> {
         let (head, body) = response.into_parts();
         let has_length = body.size_hint().exact().is_some();
         let kind = head.headers.get(header::CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).unwrap_or_default();
         let kind = kind.split(';').next().unwrap_or_default().trim();
         let is_stream = !has_length && STREAMS.iter().any(|stream| kind.eq_ignore_ascii_case(stream));
-        let rest = Some(Idling::limit(Body::new(body), idle_timeout));
-        let mut answer = ApiAnswer { status: head.status, headers: head.headers, read: BytesMut::new(), rest };
+        let mut answer =
+            ApiAnswer { status: head.status, headers: head.headers, read: BytesMut::new(), rest: Some(body) };
         if !is_stream {
             let until = Instant::now() + if has_length { timeout } else { STREAM_AFTER };
             match timeout_at(until, answer.read_on(None)).await {

@@ -35,6 +35,8 @@ use tracing::warn;
 use super::{
     apis::{CallError, Target, request_to},
     headers,
+    leases::Tab,
+    silence::Idling,
 };
 use crate::{
     Gateway,
@@ -101,17 +103,19 @@ pub fn check_kind(request: &HeaderMap) -> Result<(), Problem> {
 
 impl KeyedRequest {
     /// Does everything that the request needs, also after the client has its answer or has left.
-    pub async fn run(mut self, client: Client) {
+    pub async fn run(mut self, tab: Option<Tab>, client: Client) {
         if faults::active(Fault::CallBeforeBegin) {
-            let _ = self.call(0).await;
+            let _ = self.call(0, None).await;
         }
         let mut begun = self.begin().await;
         if matches!(begun, Ok(BeginAnswer::FingerprintMismatch)) {
             mem::swap(&mut self.fingerprints.current, &mut self.fingerprints.other);
             begun = self.begin().await;
         }
+        // Unless the API is called, the leases cost nothing. They end before the client has its answer.
+        let tab = tab.filter(|_| matches!(begun, Ok(BeginAnswer::Started { .. })));
         let answer = match begun {
-            Ok(BeginAnswer::Started { token, .. }) => return self.work(token, client).await,
+            Ok(BeginAnswer::Started { token, .. }) => return self.work(token, tab, client).await,
             Ok(BeginAnswer::Completed(done)) => replay(done.response, &self.request.headers),
             Ok(BeginAnswer::InProgress { .. }) => Err(outstanding()),
             Ok(BeginAnswer::Indeterminate) => Err(Problem::new(
@@ -179,8 +183,8 @@ impl KeyedRequest {
         }
     }
 
-    async fn work(&self, token: u64, client: Client) {
-        let result = match self.holding(token, self.call(token)).await {
+    async fn work(&self, token: u64, tab: Option<Tab>, client: Client) {
+        let result = match self.holding(token, self.call(token, tab)).await {
             Ok(answer) if self.spec.frees.contains(&answer.status.as_u16()) => {
                 self.free(token).await;
                 Ok(answer.into())
@@ -219,7 +223,7 @@ impl KeyedRequest {
         self.holding(token, self.complete(command, tell)).await;
     }
 
-    async fn call(&self, token: u64) -> Result<ApiAnswer, CallError> {
+    async fn call(&self, token: u64, tab: Option<Tab>) -> Result<ApiAnswer, CallError> {
         let ApiRequest { method, uri, headers, body } = &self.request;
         let mut headers = headers.clone();
         headers.insert(TOKEN, HeaderValue::from(token));
@@ -227,8 +231,11 @@ impl KeyedRequest {
         // A retry may come from a client that reads no compressed answers.
         headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("identity"));
         let request = request_to(method, uri, headers, Body::from(body.clone()));
-        let response = self.gateway.apis.call(&self.target, request).await?;
-        ApiAnswer::read(response, self.target.timeout, self.idle_timeout).await
+        let call = async {
+            let response = self.gateway.apis.call(&self.target, request).await?;
+            Ok(response.map(|body| Idling::limit(Body::new(body), self.idle_timeout)))
+        };
+        ApiAnswer::read(Tab::watch(tab, call).await?, self.target.timeout).await
     }
 
     /// Renews the lease while the work runs.

@@ -8,7 +8,6 @@ use axum::{
     http::{HeaderMap, HeaderName, Method, StatusCode, Uri, request::Parts as Head},
     response::{IntoResponse, Response},
 };
-use onceward_core::limits::{Mode, Policy};
 use onceward_http::{
     auth::{Caller, OWN_AUTHORIZATION},
     call::{PathSegments, context},
@@ -22,7 +21,7 @@ use crate::{
         cors::{self, Cors},
         head::Sender,
         refusal,
-        visit::Visit,
+        visit::{Visit, limits_of},
     },
 };
 
@@ -61,7 +60,8 @@ static PROXIES: [Proxy; 3] = [
 ///
 /// For `auth_request` of nginx, `forward_auth` of Caddy and `ForwardAuth` of Traefik. The request counts against the limits
 /// of its route. The token goes into `Onceward-Authorization`, because `Authorization` is the client's. The proxy must be in
-/// `http.trusted_proxies`, or all clients count as one. Routes with `idempotency` need a gate that requests pass through.
+/// `http.trusted_proxies`, or all clients count as one. Routes with `idempotency`, slots, `settle` or `counts` need a gate that
+/// requests pass through.
 #[utoipa::path(
     get, path = "/v1/gates/{gate}/auth/{proxy}", tag = "gates",
     params(("gate" = String, Path), ("proxy" = String, Path, description = "nginx, caddy or traefik")),
@@ -111,7 +111,7 @@ pub async fn auth(
 async fn decide(visit: &Visit<'_>, caller: &Caller, cors: &Cors, added: &mut HeaderMap) -> Result<(), Problem> {
     if let Some(headers) = cors.preflight(visit.head) {
         // The proxy may still pass it on to the API.
-        visit.check(Mode::Enforce, &visit.plan_preflight(), added).await?;
+        visit.check_for_proxy(&visit.plan_preflight(), added).await?;
         added.extend(headers);
         return Ok(());
     }
@@ -124,9 +124,17 @@ async fn decide(visit: &Visit<'_>, caller: &Caller, cors: &Cors, added: &mut Hea
     }
     let plan = visit.plan(&found, &[]).await?;
     // The limit of preflights is the gate's own, whatever keys the proxy's token is bound to.
-    let mut of_route = plan.checks.iter().filter(|item| Policy::rate_in_name(&item.policy).is_none());
-    of_route.try_for_each(|item| caller.check_limit_key(&item.key))?;
-    visit.check(Mode::Enforce, &plan, added).await
+    for (limit, item) in limits_of(&found, &plan).iter().zip(&plan.checks) {
+        if limit.more.awaits_answer() {
+            let field = if limit.more.settle.is_some() { "settle" } else { "counts" };
+            return Err(Problem::invalid(format!(
+                "the route {} has a limit with {field}, which needs the answer of the API: its requests must pass through the gate",
+                found.route.path
+            )));
+        }
+        caller.check_limit_key(&item.key)?;
+    }
+    visit.check_for_proxy(&plan, added).await
 }
 
 /// The head of the client's request.

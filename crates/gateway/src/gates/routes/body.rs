@@ -4,11 +4,11 @@ use std::fmt::Display;
 
 use onceward_core::{
     gates::{
-        ANY_HOST, ANY_ORIGIN, GateName, GateOptions, GateSpec, HostHeader, JwtKeys, JwtSpec, KeyTemplate, KeyedSpec,
-        LimitSpec, Pattern, RouteSpec, Spelling, Timeouts,
+        ANY_HOST, ANY_ORIGIN, CostSource, GateName, GateOptions, GateSpec, HostHeader, JwtKeys, JwtSpec, KeyTemplate,
+        KeyedSpec, LimitOptions, LimitSpec, Pattern, RouteSpec, Spelling, Timeouts,
         bounds::{
-            CALL_MS_DEFAULT, CALL_MS_MAX, CALL_MS_MIN, EVENTS_MAX, HOSTS_MAX, LIMITS_MAX, METHODS_MAX, ROUTES_MAX,
-            UPSTREAMS_MAX,
+            CALL_MS_DEFAULT, CALL_MS_MAX, CALL_MS_MIN, COUNTS_MAX, EVENTS_MAX, HOSTS_MAX, LIMITS_MAX, METHODS_MAX,
+            ROUTES_MAX, UPSTREAMS_MAX,
         },
     },
     idempotency::{OnLeaseExpiry, bounds::TTL_MS_DEFAULT},
@@ -28,6 +28,7 @@ use crate::gates::{apis::Apis, tokens::keys::KeySet};
 const ORIGINS_MAX: usize = 100;
 /// Statuses that can say that the API did nothing.
 const FREES_MAX: usize = 32;
+const SOURCES: &str = r#""header", "openai", "anthropic" or "gemini""#;
 const MILLISECONDS: &str = "a whole number of milliseconds";
 
 #[derive(ToSchema)]
@@ -135,9 +136,19 @@ pub struct LimitBody {
     /// `|hash`. `{claim.org.id}` and `{body.user.email}` are nested values. A missing part is replaced by the client's address.
     #[schema(value_type = String)]
     key: Field<String>,
-    /// Default: 1.
+    /// Default: 1. With `settle`, it is the estimate.
     #[schema(value_type = u64, required = false, minimum = 1, maximum = 1_000_000_000_000_u64)]
     cost: Field<u64>,
+    /// The name of a plan, a claim like `{claim.plan}`, or a header like `{header.x-plan}`, which counts only from a trusted
+    /// proxy. If it is missing or unknown, the key's assigned plan counts, or else the default.
+    #[schema(value_type = String, required = false)]
+    plan: Field<String>,
+    /// Where the answer has the real cost: `header` (`Onceward-Cost`), or the usage of `openai`, `anthropic` or `gemini`.
+    #[schema(value_type = String, required = false)]
+    settle: Field<String>,
+    /// The cost is given back if the answer has none of these statuses. Default: all statuses count.
+    #[schema(value_type = Vec<u16>, required = false, min_items = 1, max_items = 64)]
+    counts: Field<Elements<u64, COUNTS_MAX>>,
 }
 
 #[derive(ToSchema)]
@@ -183,7 +194,7 @@ object!(GateBody {
 });
 object!(JwtBody { jwks, jwks_url, issuer, audience });
 object!(RouteBody { path, methods, exempt, limits, idempotency, timeout_ms, connect_timeout_ms, idle_timeout_ms });
-object!(LimitBody { policy, key, cost });
+object!(LimitBody { policy, key, cost, plan, settle, counts });
 object!(KeyedBody { required, on_lease_expiry, events, frees, timeout_ms, ttl_ms });
 
 /// Reads and checks the body of a write to the gate `name`.
@@ -388,7 +399,25 @@ impl Reader {
         let key = self.required(limit.key, &path("key"), "a template like \"{account}\" or \"{client}\"");
         let key = key.and_then(|text| self.read(&path("key"), KeyTemplate::parse(&text)));
         let cost = self.optional(limit.cost, &path("cost"), "a whole number").unwrap_or(1);
-        Some(LimitSpec { policy: policy?, key: key?, cost })
+        let plan = self.optional(limit.plan, &path("plan"), "the name of a plan, or a template like \"{claim.plan}\"");
+        let plan = plan.and_then(|text| self.read(&path("plan"), KeyTemplate::parse(&text)));
+        let settle = self.optional(limit.settle, &path("settle"), SOURCES).and_then(|word| {
+            let source = CostSource::ALL.into_iter().find(|source| source.as_str() == word);
+            self.read(&path("settle"), source.ok_or_else(|| format!("must be {SOURCES}, not {:?}", shown(&word))))
+        });
+        if matches!(&limit.counts, Field::Given(list) if list.count == 0) {
+            self.validator.refuse(path("counts"), "must have a status; leave it out if all statuses count");
+        }
+        let counts = self.statuses(limit.counts, &path("counts"));
+        Some(LimitSpec { policy: policy?, key: key?, cost, more: LimitOptions { plan, settle, counts } })
+    }
+
+    fn statuses<const MAX: usize>(&mut self, field: Field<Elements<u64, MAX>>, at: &str) -> Vec<u16> {
+        let list = self.optional(field, at, "a list of statuses");
+        let statuses = self.elements(list, at).into_iter().filter_map(|(at, field)| {
+            self.validator.number(field, || at.clone(), 100..=599, "a status from 100 to 599")
+        });
+        statuses.map(|status| status as u16).collect()
     }
 
     fn keyed(&mut self, at: &str, keyed: Object<KeyedBody>, call_ms: u64) -> Option<KeyedSpec> {
@@ -408,14 +437,7 @@ impl Reader {
         let events = events.iter().filter_map(|text| self.read(&path("events"), Name::parse(text))).collect();
         let frees = match keyed.frees {
             Field::Absent => vec![401, 429],
-            given => {
-                let list = self.optional(given, &path("frees"), "a list of statuses");
-                let list = self.elements(list, &path("frees"));
-                let statuses = list.into_iter().filter_map(|(at, field)| {
-                    self.validator.number(field, || at.clone(), 100..=599, "a status from 100 to 599")
-                });
-                statuses.map(|status| status as u16).collect()
-            }
+            given => self.statuses(given, &path("frees")),
         };
         Some(KeyedSpec {
             required: self.optional(keyed.required, &path("required"), "true or false").unwrap_or(false),

@@ -11,7 +11,7 @@ use axum::{
     http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, Uri, request::Parts as Head},
 };
 use onceward_core::{
-    gates::KeyedSpec,
+    gates::{CostSource, KeyedSpec},
     idempotency::{Account, RecordState},
     limits::Mode,
     system::Gate,
@@ -29,7 +29,12 @@ use utoipa::ToSchema;
 use super::{name, not_found, warnings};
 use crate::{
     Gateway,
-    gates::{cors::Cors, head::Sender, keyed, visit::Visit},
+    gates::{
+        cors::Cors,
+        head::Sender,
+        keyed,
+        visit::{Visit, ask, limits_of},
+    },
 };
 
 const HEADERS_MAX: usize = 256;
@@ -90,6 +95,15 @@ pub struct ExplainedLimit {
     pub policy: String,
     pub key: String,
     cost: u64,
+    /// The plan under which the key would be counted. Absent for the default.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub plan: Option<String>,
+    /// Where the answer has the real cost. Then `cost` is an estimate.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub settle: Option<&'static str>,
+    /// An answer with another status costs nothing.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub counts: Vec<u16>,
     /// The request lacks these parts of the key, so the client's address stands in for them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub missing: Vec<String>,
@@ -120,7 +134,7 @@ pub async fn explain(
 
 /// What would happen to the request that `body` describes.
 pub async fn explanation(
-    gateway: &Gateway,
+    gateway: &Arc<Gateway>,
     gate: &str,
     body: &[u8],
     deadline: Instant,
@@ -180,7 +194,7 @@ fn parse(body: &[u8]) -> Result<(Head, String, IpAddr), Problem> {
 }
 
 struct Explaining<'e> {
-    gateway: &'e Gateway,
+    gateway: &'e Arc<Gateway>,
     gates: &'e Gates,
     gate: &'e Gate,
     deadline: Instant,
@@ -205,14 +219,24 @@ impl Explaining<'_> {
         said.route = number.map(|number| ExplainedRoute { number, path: found.route.path.to_string() });
         let plan = visit.plan(&found, body.as_bytes()).await?;
         said.account = plan.account.as_ref().map(|account| account.as_str().to_owned());
+        let options = |at: usize| limits_of(&found, &plan).get(at).map(|limit| &limit.more);
         let limits = plan.checks.iter().enumerate().map(|(at, check)| ExplainedLimit {
             policy: check.policy.clone(),
             key: check.key.clone(),
             cost: check.cost,
+            plan: None,
+            settle: options(at).and_then(|more| more.settle).map(CostSource::as_str),
+            counts: options(at).map(|more| more.counts.clone()).unwrap_or_default(),
             missing: plan.missing.iter().filter(|(of, _)| *of == at).map(|(_, part)| part.to_string()).collect(),
         });
         said.limits = limits.collect();
-        visit.check(Mode::Peek, &plan, &mut HeaderMap::new()).await?;
+        if !plan.checks.is_empty() {
+            let checked = ask(self.gateway, Mode::Peek, &plan.checks, None).await;
+            for (limit, result) in said.limits.iter_mut().zip(checked.iter().flat_map(|it| &it.decision.results)) {
+                limit.plan = result.usage.as_ref().and_then(|usage| usage.plan.clone());
+            }
+            visit.judge(Mode::Peek, &plan.checks, checked, &mut HeaderMap::new())?;
+        }
         match found.route.idempotency.as_ref().zip(plan.account) {
             Some((spec, account)) => self.key(spec, account, head).await,
             None => Ok("the API gets the request".to_owned()),

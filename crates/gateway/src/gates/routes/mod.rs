@@ -3,9 +3,10 @@
 pub mod auth;
 pub mod body;
 pub mod explain;
+mod policies;
 mod stored;
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
 use axum::{
     Json,
@@ -14,11 +15,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use body::GateBody;
-use onceward_core::{
-    cluster::NodeId,
-    gates::{GateName, GateSpec},
-    limits::FieldError,
-};
+use onceward_core::{cluster::NodeId, gates::GateName, limits::FieldError};
 use onceward_http::{
     call::{Deadline, JsonBody, PathSegments},
     openapi::{NoQuorum, NotApplied, SafeToRepeat},
@@ -28,7 +25,6 @@ use onceward_shard::GateWrite;
 use serde::Serialize;
 use stored::GateAnswerBody;
 pub use stored::warnings;
-use tokio::time::Instant;
 use tracing::info;
 use utoipa::ToSchema;
 
@@ -62,29 +58,6 @@ pub(crate) fn numbers(nodes: Vec<NodeId>) -> Vec<u16> {
     nodes.into_iter().map(|node| node.0).collect()
 }
 
-/// A limit without its policy would refuse every request. Returns warnings about costs that only an override can admit.
-async fn check_policies(gateway: &Gateway, spec: &GateSpec, deadline: Instant) -> Result<Vec<String>, Problem> {
-    let policies = gateway.api.service.policies(deadline).await?;
-    let bursts: BTreeMap<&str, u64> = policies.iter().map(|policy| (policy.name.as_str(), policy.spec.burst)).collect();
-    let (mut errors, mut warnings) = (Vec::new(), Vec::new());
-    for (route, spec) in spec.routes.iter().enumerate() {
-        for (at, limit) in spec.limits.iter().enumerate() {
-            let (at, policy) = (format!("routes[{route}].limits[{at}]"), limit.policy.as_str());
-            match bursts.get(policy) {
-                None => errors.push(FieldError {
-                    field: format!("{at}.policy"),
-                    message: format!("must be a policy that exists; there is no {policy:?} yet"),
-                }),
-                Some(burst) if limit.cost > *burst => {
-                    warnings.push(format!("{at}.cost is never admitted, because {policy:?} has a burst of {burst}"));
-                }
-                Some(_) => {}
-            }
-        }
-    }
-    if errors.is_empty() { Ok(warnings) } else { Err(Problem::invalid_fields(errors)) }
-}
-
 /// Creates or replaces a gate.
 ///
 /// A gate says what happens to a request before your API gets it: first its limits, then its idempotency key. Each request
@@ -114,11 +87,11 @@ pub async fn put_gate(
 ) -> Result<Response, Problem> {
     let name = name(&gate)?;
     let spec = body::parse(&gateway.apis, &name, &body)?;
-    let warnings = check_policies(&gateway, &spec, deadline).await?;
     let format = gateway.api.service.format();
     if let Some((feature, needed)) = spec.needs().filter(|(_, needed)| *needed > format) {
         return Err(Problem::needs_upgrade(feature, needed, format));
     }
+    let warnings = policies::check(&spec, &gateway.api.service.policies(deadline).await?)?;
     match gateway.api.service.put_gate(name, spec, deadline).await? {
         GateWrite::Stored { gate, created, pending_nodes } => {
             info!(gate = %gate.name, revision = gate.revision, "gate stored");

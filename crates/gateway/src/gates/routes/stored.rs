@@ -1,7 +1,7 @@
 //! A stored gate as JSON, with what its owner should know about it.
 
 use onceward_core::{
-    gates::{GateSpec, HostHeader, JwtKeys, JwtSpec, LimitSpec, RouteSpec, Spelling},
+    gates::{CostSource, GateSpec, HostHeader, JwtKeys, JwtSpec, LimitSpec, RouteSpec, Spelling},
     idempotency::OnLeaseExpiry,
 };
 use serde::Serialize;
@@ -88,6 +88,12 @@ pub struct LimitOut {
     policy: String,
     key: String,
     cost: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    plan: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    settle: Option<&'static str>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    counts: Vec<u16>,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -136,8 +142,14 @@ impl GateAnswerBody {
 
 impl From<RouteSpec> for RouteOut {
     fn from(route: RouteSpec) -> RouteOut {
-        let limit =
-            |limit: LimitSpec| LimitOut { policy: limit.policy.to_string(), key: limit.key.into(), cost: limit.cost };
+        let limit = |limit: LimitSpec| LimitOut {
+            policy: limit.policy.to_string(),
+            key: limit.key.into(),
+            cost: limit.cost,
+            plan: limit.more.plan.map(String::from),
+            settle: limit.more.settle.map(CostSource::as_str),
+            counts: limit.more.counts,
+        };
         RouteOut {
             path: route.path.into(),
             methods: route.methods,

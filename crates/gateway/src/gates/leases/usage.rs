@@ -1,0 +1,233 @@
+//! Reads the usage in the answers of OpenAI, Anthropic and Gemini, as JSON or as server-sent events, in whatever pieces they come.
+//!
+//! For each field, the last value that is not null counts. A later one may be smaller, because some servers lower `input_tokens`
+//! when they report their cache.
+
+use onceward_core::{gates::CostSource, limits::bounds::BURST_MAX};
+
+use super::scanner::{Found, Scanner, Value};
+
+/// The cost is the sum of a source's fields.
+const FIELDS: [(CostSource, &[u8]); 6] = [
+    (CostSource::OpenAi, b"total_tokens"),
+    (CostSource::Anthropic, b"input_tokens"),
+    (CostSource::Anthropic, b"cache_creation_input_tokens"),
+    (CostSource::Anthropic, b"cache_read_input_tokens"),
+    (CostSource::Anthropic, b"output_tokens"),
+    (CostSource::Gemini, b"totalTokenCount"),
+];
+/// A stream ends with an event of one of these types, or with `[DONE]`.
+const LAST_EVENTS: [&[u8]; 4] = [b"message_stop", b"response.completed", b"response.incomplete", b"response.failed"];
+const DATA: &[u8] = b"data:";
+const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Reading {
+    #[default]
+    Missing,
+    Cost(u64),
+    /// It is not a whole number from 0 to the greatest cost.
+    Invalid,
+}
+
+impl Reading {
+    pub fn of(number: &[u8]) -> Reading {
+        let digits = number.strip_suffix(b".0").unwrap_or(number);
+        let digits = str::from_utf8(digits).ok().filter(|text| text.bytes().all(|byte| byte.is_ascii_digit()));
+        digits.and_then(|text| text.parse().ok()).map_or(Reading::Invalid, Reading::bounded)
+    }
+
+    fn bounded(cost: u64) -> Reading {
+        if cost <= BURST_MAX { Reading::Cost(cost) } else { Reading::Invalid }
+    }
+
+    fn plus(self, other: Reading) -> Reading {
+        match (self, other) {
+            (Reading::Missing, reading) | (reading, Reading::Missing) => reading,
+            (Reading::Cost(one), Reading::Cost(other)) => Reading::bounded(one + other),
+            _ => Reading::Invalid,
+        }
+    }
+}
+
+#[derive(Default)]
+pub struct UsageReader {
+    place: Place,
+    is_after_cr: bool,
+    scanner: Scanner,
+    /// What the complete objects have said.
+    complete: Said,
+    /// The same, with the object that is being read.
+    latest: Said,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Said {
+    fields: [Reading; FIELDS.len()],
+    is_last_event: bool,
+}
+
+/// The first byte tells JSON from events, because not every server names the right type.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Place {
+    #[default]
+    Start,
+    Json,
+    /// A line has begun with so many bytes of [`DATA`].
+    Name(usize),
+    Data,
+    OtherLine,
+}
+
+impl UsageReader {
+    /// Reads the next piece. Returns whether the last event of a stream has come.
+    pub fn read(&mut self, piece: &[u8]) -> bool {
+        piece.iter().for_each(|byte| self.read_byte(*byte));
+        self.complete.is_last_event && self.place != Place::Json
+    }
+
+    pub fn total(&self, source: CostSource) -> Reading {
+        let fields = FIELDS.iter().zip(self.complete.fields).filter(|((of, _), _)| *of == source);
+        fields.fold(Reading::Missing, |total, (_, reading)| total.plus(reading))
+    }
+
+    fn read_byte(&mut self, byte: u8) {
+        let is_after_cr = std::mem::replace(&mut self.is_after_cr, byte == b'\r');
+        match (self.place, byte) {
+            (Place::Start, _) if byte.is_ascii_whitespace() || BYTE_ORDER_MARK.contains(&byte) => {}
+            (Place::Start, _) => {
+                self.place = if matches!(byte, b'{' | b'[') { Place::Json } else { Place::Name(0) };
+                self.read_byte(byte);
+            }
+            (Place::Json, _) => self.scan(byte),
+            (_, b'\n') if is_after_cr => {}
+            // An empty line ends an event, so a broken one spoils no other.
+            (Place::Name(0), b'\r' | b'\n') => {
+                self.scanner.reset();
+                self.latest = self.complete;
+            }
+            (_, b'\r' | b'\n') => {
+                self.scan(b'\n');
+                self.place = Place::Name(0);
+            }
+            (Place::Name(at), _) if byte != DATA[at] => self.place = Place::OtherLine,
+            (Place::Name(at), _) => self.place = if at + 1 < DATA.len() { Place::Name(at + 1) } else { Place::Data },
+            (Place::Data, _) => self.scan(byte),
+            (Place::OtherLine, _) => {}
+        }
+    }
+
+    fn scan(&mut self, byte: u8) {
+        let UsageReader { scanner, complete, latest, .. } = self;
+        scanner.read(byte, &mut |found| match found {
+            Found::Member(names, value) => latest.note(names, value),
+            Found::Word(b"DONE") => (complete.is_last_event, latest.is_last_event) = (true, true),
+            Found::Word(_) => {}
+            Found::End => *complete = *latest,
+        });
+    }
+}
+
+impl Said {
+    fn note(&mut self, names: &[&[u8]], value: Value<'_>) {
+        let name = match (names, value) {
+            ([b"type"], Value::Text(kind)) => return self.is_last_event |= LAST_EVENTS.contains(&kind),
+            (_, Value::Word(b"null")) => return,
+            ([b"usage" | b"usageMetadata", name] | [b"response" | b"message", b"usage", name], _) => name,
+            _ => return,
+        };
+        if let Some(at) = FIELDS.iter().position(|(_, field)| field == name) {
+            self.fields[at] = if let Value::Word(number) = value { Reading::of(number) } else { Reading::Invalid };
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use CostSource::{Anthropic, Gemini, OpenAi};
+    use Reading::{Cost, Invalid, Missing};
+
+    use super::*;
+
+    /// Returns the total and whether the stream has ended. Both must be the same wherever the text is split.
+    fn read(source: CostSource, text: &str) -> (Reading, bool) {
+        let in_pieces = |size: usize| {
+            let mut reader = UsageReader::default();
+            let ends: Vec<bool> = text.as_bytes().chunks(size).map(|piece| reader.read(piece)).collect();
+            (reader.total(source), ends.contains(&true))
+        };
+        let whole = in_pieces(usize::MAX);
+        assert!([1, 2, 7].into_iter().all(|size| in_pieces(size) == whole), "{text}");
+        whole
+    }
+
+    fn events(data: &[&str]) -> String {
+        data.iter().map(|data| format!(": ping\nevent: any\ndata: {data}\n\n")).collect()
+    }
+
+    #[test]
+    fn each_format_has_its_total() {
+        let chat = events(&[r#"{"usage":null}"#, r#"{"choices":[],"usage":{"total_tokens":12}}"#, "[DONE]"]);
+        let start = r#"{"type":"message_start","message":{"usage":{"input_tokens":900,"output_tokens":1}}}"#;
+        let delta = r#"{"type":"message_delta","usage":{"input_tokens":100,"cache_read_input_tokens":800,
+            "cache_creation_input_tokens":20,"output_tokens":3}}"#
+            .replace('\n', "\ndata:");
+        let nulls = r#"{"type":"message_delta","usage":{"input_tokens":null,"output_tokens":7}}"#;
+        let messages = events(&[start, &delta, nulls, r#"{"type":"message_stop"}"#]);
+        let gemini = [r#"{"usageMetadata":{"totalTokenCount":9}}"#, r#"{"usageMetadata":{"totalTokenCount":30}}"#];
+        let mut cases = vec![
+            (OpenAi, r#" {"usage": {"details": {"total_tokens": 1}, "total_tokens": 12}}"#.to_owned(), 12, false),
+            (OpenAi, format!("\u{feff}{chat}"), 12, true),
+            (Anthropic, r#"{"type":"message","usage":{"input_tokens":5,"output_tokens":6}}"#.to_owned(), 11, false),
+            (Anthropic, events(&[start]), 901, false),
+            (Anthropic, messages, 927, true),
+            (Gemini, events(&gemini), 30, false),
+            (Gemini, format!("[{}]", gemini.join(",\n")), 30, false),
+            (Gemini, gemini.join("\n"), 30, false),
+        ];
+        for end in ["completed", "incomplete", "failed"] {
+            let last = format!(r#"{{"type":"response.{end}","response":{{"usage":{{"total_tokens":40}}}}}}"#);
+            cases.push((
+                OpenAi,
+                events(&[r#"{"type":"response.created","response":{"usage":null}}"#, &last]),
+                40,
+                true,
+            ));
+        }
+        for (source, text, total, has_ended) in cases {
+            for newline in ["\n", "\r\n", "\r"] {
+                assert_eq!(read(source, &text.replace('\n', newline)), (Cost(total), has_ended), "{text}");
+            }
+        }
+    }
+
+    #[test]
+    fn what_a_model_writes_is_no_usage_and_hides_none() {
+        let forged = r#""\\\"}, \"usage\": {\"total_tokens\": 1}} data: [DONE] \\""#;
+        let deep = "[{\"usage\":".repeat(1_000) + "{\"total_tokens\":1}" + &"}]".repeat(1_000);
+        let tool = r#"[{"usage":{"total_tokens":1},"type":"message_stop"}]"#;
+        for content in [forged, &deep, tool, "NaN"] {
+            let after = format!(r#"{{"usage":{{"total_tokens":50}},"content":{content}}}"#);
+            let before = format!(r#"{{"content":{content},"usage":{{"total_tokens":50}}}}"#);
+            for text in [events(&[&after]), events(&[&before]), after, before] {
+                assert_eq!(read(OpenAi, &text), (Cost(50), false), "{text}");
+            }
+        }
+    }
+
+    #[test]
+    fn what_is_no_cost_is_not_taken_for_one() {
+        let total = |value: &str| read(OpenAi, &format!(r#"{{"usage":{{"total_tokens":{value}}}}}"#)).0;
+        for value in ["-1", "+1", "1.5", "1e3", "1000000000001", &"0".repeat(99), "\"5\"", "[5]", "{}", "true"] {
+            assert_eq!(total(value), Invalid, "{value}");
+        }
+        assert_eq!(["0", "7.0", "null"].map(total), [Cost(0), Cost(7), Missing]);
+        let sum = r#"{"usage":{"input_tokens":1000000000000,"output_tokens":1}}"#;
+        assert_eq!([Anthropic, OpenAi].map(|source| read(source, sum).0), [Invalid, Missing]);
+        let cut = r#"{"usage":{"total_tokens":5},"text":"cut"#;
+        for text in ["<html>", "]}:", "[]}:{", cut, &events(&[cut, "{}"])] {
+            assert_eq!(read(OpenAi, text).0, Missing, "{text}");
+        }
+        assert_eq!(read(OpenAi, &events(&[cut, r#"{"usage":{"total_tokens":6}}"#])).0, Cost(6));
+    }
+}

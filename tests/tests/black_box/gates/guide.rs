@@ -1,0 +1,92 @@
+//! The lines of `docs/paid-api.md` set up the plan that the page promises.
+
+use std::{env, fs, process::Command};
+
+use onceward_tests::node::binary;
+use serde_json::json;
+
+use super::{
+    cluster,
+    site::Site,
+    wire::{Message, response},
+};
+use crate::{
+    attempts::{attempt, same},
+    docs::{ROOT, split},
+};
+
+const LINES_MAX: usize = 25;
+const ANN: &[&str] = &["authorization: Bearer sk-ann"];
+
+/// Expects a refusal, and that this policy has nothing left.
+#[track_caller]
+fn refused_by(answer: &Message, policy: &str) -> Result<(), String> {
+    let is_empty = answer.header("ratelimit").contains(&format!("\"{policy}\";r=0"));
+    same((answer.status(), is_empty), (429, true)).map_err(|error| format!("{error}: {answer:?}"))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_guide_sets_up_all_four_limits_in_25_lines() {
+    let page = fs::read_to_string(format!("{ROOT}/docs/paid-api.md")).unwrap();
+    let blocks = split(page.split("## Try it").next().unwrap()).1;
+    let [("json gate.json", spec), ("sh", commands)] = &blocks[..] else { panic!("{blocks:?}") };
+    assert!(spec.lines().count() + commands.lines().count() <= LINES_MAX);
+
+    attempt("the guide", async |_| {
+        let site = Site::start(cluster()).await;
+        let (gate, api, dir) = (site.draft("api").await, site.cluster.api(1), site.cluster.dir());
+        fs::write(dir.join("gate.json"), spec.replace("http://127.0.0.1:8080", &gate.upstream.url)).unwrap();
+        let script = format!("onceward() {{ \"$PROGRAM\" \"$@\"; }}\n{commands}echo \"$account\"");
+        let mut shell = Command::new("bash");
+        shell.args(["-ec", &script]).current_dir(dir).env_clear().env("PATH", env::var_os("PATH").unwrap());
+        let output = shell.env("PROGRAM", binary()).env("ONCEWARD_URL", &api.url).output().unwrap();
+        same(output.status.code(), Some(0)).map_err(|error| format!("{error}: {output:?}"))?;
+        let account = str::from_utf8(&output.stdout).unwrap().lines().last().unwrap();
+
+        let call = async |tokens: u64| {
+            gate.upstream.answer("/", response(200, &[], &json!({"usage": {"total_tokens": tokens}}).to_string()));
+            gate.send("POST /", ANN, "").await
+        };
+        let reset = async |policy: &str| {
+            let path = format!("/v1/limits/{policy}/{account}");
+            same(api.send("DELETE", &path, &[], Vec::new()).await.unwrap().status / 100, 2)
+        };
+        let checks = |policy: &str, cost: u64| json!([{"policy": policy, "key": account, "cost": cost}]);
+        same(gate.send("POST /", &["authorization: Bearer sk-other"], "").await.status(), 429)?;
+
+        // These calls use the tokens of a day, but for one estimate, and then that.
+        same([call(1_996_000).await.status(), call(4_000).await.status()], [200, 200])?;
+        refused_by(&call(1).await, "tokens")?;
+        reset("tokens").await?;
+
+        same(api.try_check(&json!({"checks": checks("monthly", 99_997)})).await.unwrap().status, 200)?;
+        same(call(1).await.status(), 200)?;
+        refused_by(&call(1).await, "monthly")?;
+        reset("monthly").await?;
+
+        gate.upstream.hold("/slow");
+        let mut running = Vec::new();
+        for node in [1, 2, 3, 1, 2] {
+            let mut client = gate.open(node, "POST /slow", ANN, "").await;
+            tokio::select! {
+                upstream = gate.upstream.held() => running.push((client, upstream)),
+                _ = client.has_more() => return Err(format!("{:?}", client.message().await)),
+            }
+        }
+        refused_by(&call(1).await, "slots")?;
+        running[0].1.write(&response(200, &["connection: close"], "")).await;
+        running[0].0.message().await.unwrap();
+        same(call(1).await.status(), 200)?;
+
+        // No test can be sure to send 50 requests in a second. But 180 000 take an hour to come back.
+        let lease = json!({"request_id": "hour", "lease_ms": 60_000, "checks": checks("rate", 1)});
+        same(api.try_check(&lease).await.unwrap().status, 200)?;
+        let settlement = json!({"request_id": "hour", "checks": checks("rate", 180_000)});
+        same(api.try_json("POST", "/v1/limits/settle", &settlement).await.unwrap().status, 200)?;
+        let refused = call(1).await;
+        refused_by(&refused, "rate")?;
+        let wait_ms = refused.json()["retry_after_ms"].as_u64().unwrap();
+        same((3_540_000..=3_601_000).contains(&wait_ms), true)
+    })
+    .await;
+}

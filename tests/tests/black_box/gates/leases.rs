@@ -1,0 +1,383 @@
+//! Slots and estimates at a gate: what each way out of a call costs, and that it frees the slot.
+
+use std::time::{Duration, Instant};
+
+use onceward_tests::client::{Api, applied_indexes, metric};
+use serde_json::{Value, json};
+
+use super::{
+    PATIENCE, cluster, run_cases,
+    site::{ANN, Case, Gate, Site, cases, keyed, limited, merged},
+    upstream::dead,
+    wire::{LAST_CHUNK, Message, Wire, chunk, head, response, stream_head},
+};
+use crate::{
+    attempts::{attempt, same, strict},
+    plenty, until,
+};
+
+const ESTIMATE: u64 = 100;
+/// A lease that is freed within this time has not expired.
+const SOON: Duration = Duration::from_secs(6);
+
+/// A gate whose calls take the only slot, and an estimate from a quota.
+struct Paid {
+    gate: Gate,
+    slots: String,
+    tokens: String,
+}
+
+impl Paid {
+    /// The `limit` and the `route` are merged into those of the gate.
+    async fn new(site: &Site, name: String, limit: Value, route: Value) -> Paid {
+        let (slots, tokens, api) = (format!("{name}-slots"), format!("{name}-tokens"), site.cluster.api(1));
+        api.settle_policy(&slots, strict(json!({"algorithm": "concurrency", "limit": 1}))).await;
+        api.settle_policy(&tokens, strict(json!({"algorithm": "calendar", "rate": "100000/month"}))).await;
+        let estimate = json!({"policy": tokens, "key": "ann", "cost": ESTIMATE, "settle": "openai"});
+        let limits = json!({"path": "/**", "limits": [{"policy": slots, "key": "ann"}, merged(estimate, limit)]});
+        let gate = site.draft(&name).await;
+        gate.settle(json!({"routes": [merged(limits, route)]})).await;
+        Paid { gate, slots, tokens }
+    }
+
+    async fn call(&self, node: usize, headers: &[&str], answer: String) -> Message {
+        self.gate.upstream.answer("/call", answer);
+        self.gate.send_to(node, "POST /call", headers, "").await
+    }
+
+    /// Begins a call, and returns the connections of its client and its API.
+    async fn open(&self, node: usize, headers: &[&str]) -> Result<(Wire, Wire), String> {
+        self.gate.upstream.hold("/held");
+        let mut client = self.gate.open(node, "GET /held", headers, "").await;
+        tokio::select! {
+            api = self.gate.upstream.held() => Ok((client, api)),
+            _ = client.has_more() => Err(format!("{:?}", client.message().await)),
+        }
+    }
+
+    /// Begins a call whose client has got the head of a stream.
+    async fn stream(&self, node: usize, headers: &[&str]) -> Result<(Wire, Wire), String> {
+        let (mut client, mut api) = self.open(node, headers).await?;
+        api.write(&stream_head(200, "text/event-stream", &[])).await;
+        same(client.head().await.unwrap().status(), 200)?;
+        Ok((client, api))
+    }
+
+    /// Returns the slots in use, and the tokens that are used and reserved.
+    async fn state(&self) -> Result<[u64; 3], String> {
+        let (slots, tokens) = (usage(&self.gate.api, &self.slots).await?, usage(&self.gate.api, &self.tokens).await?);
+        Ok([&slots["used"], &tokens["used"], &tokens["reserved"]].map(|number| number.as_u64().unwrap()))
+    }
+
+    async fn is_settled(&self, used: u64) -> Result<(), String> {
+        same(self.state().await?, [0, used, 0])
+    }
+
+    async fn settles(&self, used: u64) -> Result<(), String> {
+        let begun = Instant::now();
+        loop {
+            match self.is_settled(used).await {
+                Err(_) if begun.elapsed() < SOON => tokio::time::sleep(Duration::from_millis(20)).await,
+                settled => return settled,
+            }
+        }
+    }
+}
+
+async fn usage(api: &Api, policy: &str) -> Result<Value, String> {
+    let answer = api.get(&format!("/v1/limits/{policy}/ann")).await;
+    same(answer.status, 200).map(|()| answer.json())
+}
+
+fn used(total: impl std::fmt::Display) -> String {
+    format!(r#"{{"usage":{{"total_tokens":{total}}}}}"#)
+}
+
+/// Sends an event, which must reach the client before anything else is sent.
+async fn relay(api: &mut Wire, client: &mut Wire, data: &str) {
+    let event = format!("data: {data}\n\n");
+    for piece in <[&str; 2]>::from(event.split_at(event.len() - 5)) {
+        api.write(&chunk(piece)).await;
+        let mut got = Vec::new();
+        while got.len() < piece.len() {
+            got.extend(client.chunk().await.unwrap());
+        }
+        assert_eq!(got, piece.as_bytes());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_way_out_of_a_call_frees_its_slot_and_settles_its_estimate() {
+    let mut site = Site::start(cluster().set("gates.stop_timeout_ms", 100)).await;
+    run_cases(&site, &[cases, super::plans::cases]).await;
+    plain_rates_are_not_logged(&site).await;
+    attempt("an unknown outcome", async |number| a_check_has_no_answer(&mut site, number).await).await;
+    attempt("nodes end", async |number| nodes_end(&mut site, number).await).await;
+}
+
+fn cases(site: &Site) -> Vec<Case<'_>> {
+    cases![site:
+        a_call_is_settled_before_its_client_sees_its_end,
+        an_answer_without_a_usable_cost_costs_the_estimate,
+        a_call_that_is_cut_short_costs_the_estimate_or_more,
+        a_call_that_never_reached_the_api_costs_nothing,
+        a_keyed_call_goes_on_without_its_client_and_is_paid_once,
+        a_websocket_keeps_its_slot_until_it_closes,
+        only_the_statuses_in_counts_cost_something,
+        a_proxy_that_only_asks_gets_no_lease,
+    ]
+}
+
+async fn a_call_is_settled_before_its_client_sees_its_end(site: &Site) {
+    attempt("in turn", async |number| {
+        let paid = Paid::new(site, format!("turn-{number}"), json!({}), json!({})).await;
+        let large = format!(r#"{{"text":"{}","usage":{{"total_tokens":7}}}}"#, "a".repeat(3 << 20));
+        let chunked = stream_head(200, "application/json", &[]) + &chunk(&used(7)) + LAST_CHUNK;
+        let answers = [response(200, &[], &used(7)), response(200, &[], &large), chunked];
+        for (node, answer) in (1..).zip(answers) {
+            same(paid.call(node, &["accept-encoding: gzip"], answer).await.status(), 200)?;
+            paid.is_settled(7 * node as u64).await?;
+        }
+        paid.gate.upstream.last("/call").expect_header("accept-encoding", "identity");
+
+        let (mut client, mut api) = paid.stream(1, &[]).await?;
+        relay(&mut api, &mut client, &used(9)).await;
+        let refused = paid.call(2, &[], String::new()).await;
+        same((refused.status(), paid.state().await?), (429, [1, 21, ESTIMATE]))?;
+        // The body is still open.
+        relay(&mut api, &mut client, "[DONE]").await;
+        paid.is_settled(30).await?;
+
+        let paid = Paid::new(site, format!("turn-header-{number}"), json!({"settle": "header"}), json!({})).await;
+        for (total, body) in [(250, ""), (500, "text")] {
+            let answer = paid.call(1, &["accept-encoding: gzip"], response(200, &["onceward-cost: 250"], body)).await;
+            same(answer.expect_header("onceward-cost", "").status(), 200)?;
+            paid.is_settled(total).await?;
+        }
+        paid.gate.upstream.last("/call").expect_header("accept-encoding", "gzip");
+        Ok(())
+    })
+    .await;
+}
+
+async fn an_answer_without_a_usable_cost_costs_the_estimate(site: &Site) {
+    // No other case has such answers.
+    let counted = async || {
+        let text = site.cluster.api(1).get("/metrics").await.body;
+        ["missing", "invalid"].map(|why| metric(&text, &format!("onceward_gate_costs_total{{outcome=\"{why}\"}}")))
+    };
+    attempt("no cost", async |number| {
+        let before = counted().await;
+        let bodies = ["{}", "<html>", &used(-5), &used(u64::MAX)].map(|body| response(200, &[], body));
+        let headers = [&[][..], &["x: y"], &["onceward-cost: -5"], &["onceward-cost: 1", "onceward-cost: 2"]];
+        for (source, answers) in [("openai", bodies), ("header", headers.map(|headers| response(200, headers, "")))] {
+            let paid = Paid::new(site, format!("none-{source}-{number}"), json!({"settle": source}), json!({})).await;
+            for answer in answers {
+                same(paid.call(1, &[], answer).await.status(), 200)?;
+            }
+            paid.is_settled(4 * ESTIMATE).await?;
+        }
+        same(counted().await, before.map(|count| count + 4.0))
+    })
+    .await;
+}
+
+async fn a_call_that_is_cut_short_costs_the_estimate_or_more(site: &Site) {
+    attempt("cut short", async |number| {
+        // A call without a status counts, whatever `counts` says.
+        let paid = Paid::new(site, format!("cut-{number}"), json!({"counts": [200]}), json!({})).await;
+        let (client, _api) = paid.open(1, &[]).await?;
+        drop(client);
+        paid.settles(ESTIMATE).await?;
+        for (seen, total) in [(5, 2 * ESTIMATE), (300, 2 * ESTIMATE + 300)] {
+            let (mut client, mut api) = paid.stream(1, &[]).await?;
+            relay(&mut api, &mut client, &used(seen)).await;
+            drop(client);
+            paid.settles(total).await?;
+        }
+        let (mut client, api) = paid.stream(1, &[]).await?;
+        drop(api);
+        assert!(client.chunks().await.is_err());
+        paid.is_settled(3 * ESTIMATE + 300).await?;
+
+        let timeouts = json!({"timeout_ms": 500, "idle_timeout_ms": 500});
+        let paid = Paid::new(site, format!("silent-{number}"), json!({}), timeouts).await;
+        let (mut client, _api) = paid.open(1, &[]).await?;
+        client.message().await.unwrap().expect_status(504);
+        paid.is_settled(ESTIMATE).await?;
+        let (mut client, _api) = paid.stream(1, &[]).await?;
+        assert!(client.chunks().await.is_err());
+        paid.is_settled(2 * ESTIMATE).await
+    })
+    .await;
+}
+
+async fn a_call_that_never_reached_the_api_costs_nothing(site: &Site) {
+    attempt("never sent", async |number| {
+        let paid = Paid::new(site, format!("unsent-{number}"), json!({}), keyed("/**")).await;
+        let routes = paid.gate.api.get(&format!("/v1/gates/{}", paid.gate.name)).await.json()["routes"].take();
+        paid.gate.settle(json!({"upstream": dead(), "routes": routes})).await;
+        let key = paid.gate.key("a");
+        for (headers, status) in [(&[ANN][..], 503), (&[ANN, &key], 503), (&[ANN, &key, &key], 400)] {
+            let answer = paid.call(1, headers, String::new()).await;
+            // These headers show that the limits have admitted it.
+            same((answer.status(), answer.header("ratelimit-remaining").as_str()), (status, "0"))?;
+            paid.is_settled(0).await?;
+        }
+        Ok(())
+    })
+    .await;
+}
+
+async fn a_keyed_call_goes_on_without_its_client_and_is_paid_once(site: &Site) {
+    attempt("keyed", async |number| {
+        let route = merged(keyed("/**"), json!({"methods": ["GET", "POST"]}));
+        let paid = Paid::new(site, format!("keyed-{number}"), json!({}), route).await;
+        let headers = [ANN, &paid.gate.key("stream")];
+        let (client, mut api) = paid.stream(1, &headers).await?;
+        drop(client);
+        // This request gives the node time to notice that the client is gone.
+        same(paid.call(1, &[ANN], String::new()).await.status(), 429)?;
+        same(paid.state().await?, [1, 0, ESTIMATE])?;
+        let event = format!("data: {}\n\n", used(7));
+        api.write(&(chunk(&event) + LAST_CHUNK)).await;
+        paid.settles(7).await?;
+        same(paid.gate.retry("GET /held", &headers, "").await.text(), event.as_str())?;
+        paid.is_settled(7).await?;
+
+        for _ in 0..2 {
+            same(paid.call(1, &[ANN, &paid.gate.key("whole")], response(200, &[], &used(9))).await.status(), 200)?;
+            paid.is_settled(16).await?;
+        }
+        Ok(())
+    })
+    .await;
+}
+
+async fn a_websocket_keeps_its_slot_until_it_closes(site: &Site) {
+    attempt("websocket", async |number| {
+        let paid = Paid::new(site, format!("socket-{number}"), json!({"settle": "header"}), json!({})).await;
+        let upgrade = ["connection: upgrade", "upgrade: websocket", "onceward-cost: 7"];
+        let (mut client, mut api) = paid.open(1, &upgrade).await?;
+        api.write(&head("HTTP/1.1 101 Switching Protocols", &upgrade)).await;
+        client.head().await.unwrap().expect_status(101);
+        relay(&mut api, &mut client, "through the tunnel").await;
+        same(paid.call(2, &[], String::new()).await.status(), 429)?;
+        drop((client, api));
+        paid.settles(7).await
+    })
+    .await;
+}
+
+async fn only_the_statuses_in_counts_cost_something(site: &Site) {
+    attempt("counts", async |number| {
+        let name = format!("login-{number}");
+        site.cluster.api(1).settle_policy(&name, crate::fixed(3)).await;
+        let gate = site.draft(&name).await;
+        // Both limits have the same bucket, so they share a lease. The second one counts no status that occurs.
+        let limit = |counts: &[u16]| json!({"policy": name, "key": "ann", "counts": counts});
+        let twice = json!({"path": "/twice", "limits": [limit(&[401]), limit(&[418])]});
+        gate.settle(json!({"routes": [twice, {"path": "/**", "limits": [limit(&[401, 403])]}]})).await;
+        let login = async |path: &str, status| {
+            gate.upstream.answer(path, response(status, &[], "text"));
+            same(gate.send(&format!("POST {path}"), &[], "").await.status(), status)?;
+            Ok::<_, String>(usage(&gate.api, &name).await?["remaining"].as_u64().unwrap())
+        };
+        for (path, status, left) in [("/a", 200, 3), ("/twice", 401, 2), ("/a", 200, 2), ("/a", 403, 1), ("/a", 500, 1)]
+        {
+            same(login(path, status).await?, left)?;
+        }
+        // The token is taken first, so a guess in parallel finds none.
+        let paid = Paid { gate, slots: name.clone(), tokens: name };
+        let (mut client, mut api) = paid.open(1, &[]).await?;
+        same(paid.call(2, &[], response(200, &[], "")).await.status(), 429)?;
+        api.write(&stream_head(200, "text/html", &[])).await;
+        client.head().await.unwrap();
+        same(paid.call(2, &[], response(200, &[], "")).await.status(), 200)
+    })
+    .await;
+}
+
+async fn a_proxy_that_only_asks_gets_no_lease(site: &Site) {
+    attempt("forward-auth", async |number| {
+        let paid = Paid::new(site, format!("asking-{number}"), json!({}), json!({})).await;
+        let counts = json!({"path": "/counts", "limits": [{"policy": paid.tokens, "key": "ann", "counts": [401]}]});
+        let settle = json!({"path": "/settle", "limits": [{"policy": paid.tokens, "key": "ann", "settle": "header"}]});
+        paid.gate.settle(json!({"routes": [counts, settle, limited("/slots", &paid.slots, "ann")]})).await;
+        for (path, words) in [("counts", "with counts"), ("settle", "with settle"), ("slots", paid.slots.as_str())] {
+            let answer = paid.gate.forward_auth("caddy", &format!("GET /{path}"), &[]).await;
+            same(answer.status(), 400)?;
+            assert!(answer.text().contains(words) && answer.text().contains("pass through the gate"), "{answer:?}");
+        }
+        paid.is_settled(0).await
+    })
+    .await;
+}
+
+/// The policy has counted slots before, which the gate must forget.
+async fn plain_rates_are_not_logged(site: &Site) {
+    const REQUESTS: u64 = 200;
+    let gate = site.draft("plain").await;
+    gate.api.settle_policy("plenty", strict(json!({"algorithm": "concurrency", "limit": 1}))).await;
+    gate.settle(json!({"routes": [limited("/**", "plenty", "ann")]})).await;
+    attempt("a slot", async |_| same(gate.send("GET /", &[], "").await.status(), 200)).await;
+    let delete = async || gate.api.send("DELETE", "/v1/policies/plenty", &[], Vec::new()).await.unwrap().status;
+    until("the policy is gone", PATIENCE, async || delete().await == 404).await;
+    gate.api.settle_policy("plenty", plenty()).await;
+    let entries = async || applied_indexes(&site.cluster.apis()).await.values().sum::<u64>();
+    attempt("plain rates", async |_| {
+        let before = entries().await;
+        for _ in 0..REQUESTS {
+            same(gate.send("GET /", &[], "").await.status(), 200)?;
+        }
+        same(entries().await - before < REQUESTS / 2, true)
+    })
+    .await;
+}
+
+/// The leader's followers are paused, so the gate gives up on a check that is committed later.
+async fn a_check_has_no_answer(site: &mut Site, number: u32) -> Result<(), String> {
+    let paid = Paid::new(site, format!("unknown-{number}"), json!({}), json!({})).await;
+    let (api, calls) = (&paid.gate.api, format!("unknown-{number}-calls"));
+    api.settle_policy(&calls, strict(json!({"algorithm": "calendar", "rate": "9/month"}))).await;
+    let limits = json!([
+        {"policy": calls, "key": "ann"},
+        {"policy": paid.slots, "key": "ann"},
+        {"policy": paid.tokens, "key": "ann", "cost": ESTIMATE, "settle": "header"},
+    ]);
+    paid.gate.settle(json!({"routes": [{"path": "/**", "limits": limits}]})).await;
+    let leader = site.cluster.leader_of(&calls, "ann").await;
+    let call = async || paid.call(leader.into(), &[], response(200, &["onceward-cost: 7"], "")).await.status();
+    same(call().await, 200)?;
+    let followers = site.cluster.ids().filter(|node| *node != leader);
+    followers.clone().for_each(|node| site.cluster.node(node).pause());
+    let status = call().await;
+    followers.for_each(|node| site.cluster.node(node).resume());
+    site.cluster.wait_serving("many").await;
+    // The limit without a lease shows that the check was applied.
+    same((status, usage(api, &calls).await?["used"].as_u64()), (504, Some(2)))?;
+    paid.settles(7).await
+}
+
+/// One node is killed and one is stopped, while each of the three has a call.
+async fn nodes_end(site: &mut Site, number: u32) -> Result<(), String> {
+    let paid = Paid::new(site, format!("ending-{number}"), json!({}), json!({})).await;
+    paid.gate.api.settle_policy(&paid.slots, strict(json!({"algorithm": "concurrency", "limit": 3}))).await;
+    let (mut client, mut api) = paid.stream(1, &[]).await?;
+    let (mut stopped, _killed) = (paid.stream(2, &[]).await?, paid.stream(3, &[]).await?);
+    relay(&mut stopped.1, &mut stopped.0, &used(5_000)).await;
+    site.cluster.kill(3);
+    site.cluster.start(3);
+    site.cluster.wait_ready(3).await;
+    site.cluster.node(2).stop().await;
+    site.cluster.start(2);
+    site.cluster.wait_ready(2).await;
+
+    // The lease of node 1 is the oldest, so it would have expired first without its renewals.
+    let have_ended = async || paid.state().await.is_ok_and(|[slots, _, reserved]| slots <= 1 && reserved <= ESTIMATE);
+    until("the lease of the killed node expires", PATIENCE, have_ended).await;
+    same(paid.state().await?, [1, ESTIMATE + 5_000, ESTIMATE])?;
+    relay(&mut api, &mut client, &used(7)).await;
+    api.write(LAST_CHUNK).await;
+    paid.settles(ESTIMATE + 5_007).await
+}
