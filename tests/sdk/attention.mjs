@@ -23,32 +23,35 @@ async function everyOverrideCanBeFoundAndSurvivesAChange() {
   const overrides = { [odd]: { rate: "50/s", burst: 75 }, "pro:*": { rate: "9/s", burst: 9 }, ...Object.fromEntries(denied.map((key) => [key, "deny"])) };
   await done("PUT", "/v1/policies/api", { rate: "5/s", overrides });
   await page.goto(`${urls[0]}/console/policies`);
-  await page.getByRole("row", { name: /^api 5\/s 1\s000/ }).waitFor();
+  await page.getByRole("row", { name: /^api Token bucket 5\/s – 1,000/ }).waitFor();
   await link("api").click();
   await shown('Warning: the override "pro:*"');
-  await shown(/1 to 50 of 1\s000/);
+  await shown("1 to 50 of 1,000");
   await page.getByRole("row", { name: `${odd} 50/s, burst 75` }).waitFor();
-  await page.getByLabel("Key", { exact: true }).fill("user-9");
-  await button("Find").click();
+  await page.getByRole("searchbox", { name: "Key", exact: true }).fill("user-9");
+  await page.keyboard.press("Enter");
   await shown("1 to 50 of 98");
-  await link("More overrides").click();
+  await link("Next").click();
   await shown("51 to 98 of 98");
   assert.deepEqual(await page.locator("#overrides td a").allTextContents(), denied.slice(950));
-  await page.getByRole("row", { name: `${denied[997]} Always refused` }).waitFor();
-  await page.getByLabel("Key", { exact: true }).fill("auth0");
-  await button("Find").click();
+  await page.getByRole("row", { name: `${denied[997]} Denied` }).waitFor();
+  await page.getByRole("searchbox", { name: "Key", exact: true }).fill("auth0");
+  await page.keyboard.press("Enter");
   await link(odd).click();
-  await shown("It has 75 of 75 tokens. Its override is 50/s, burst 75.");
-  await page.getByLabel("Rate").fill("6/s");
+  await page.locator(".meter", { hasText: "50/s, burst 75" }).getByText("0 of 75 used").waitFor();
+  await page.getByLabel("Rate", { exact: true }).fill("6/s");
   await button("Save").click();
-  await shown("The policy is changed");
+  await shown("The policy is saved");
   assert.deepEqual((await (await done("GET", "/v1/policies/api")).json()).overrides, overrides);
   return `${urls[0]}/console/policy/api?key=pro:*&q=user-99`;
 }
 
 async function aGateShowsItsUpstreamsAndWarnings() {
   const key = generateKeyPairSync("ec", { namedCurve: "P-256" }).publicKey.export({ format: "jwk" });
-  const routes = [{ path: "/orders", limits: ["{client}", "{header.x-plan}"].map((key) => ({ policy: "api", key })) }];
+  const routes = [
+    { path: "/orders", limits: ["{client}", "{header.x-plan}"].map((key) => ({ policy: "api", key })) },
+    { path: "/login", limits: [{ policy: "api", key: "{client}", counts: [401, 403] }] },
+  ];
   const upstreams = ["http://127.0.0.1:9", "http://127.0.0.1:10"];
   const gate = { upstreams, hosts: ["api.example.com"], jwt: { jwks: { keys: [key] } }, routes };
   const { warnings } = await (await done("PUT", "/v1/gates/open", gate)).json();
@@ -57,13 +60,14 @@ async function aGateShowsItsUpstreamsAndWarnings() {
   await page.goto(`${urls[0]}/console/gates`);
   const warned = (title) => page.locator("section", { has: page.getByRole("heading", { name: title }) }).locator(".warning").allTextContents();
   const expected = warnings.map((text) => `Warning: ${text}`);
+  await shown("by {client}, counts only 401, 403");
   await shown(`go to ${upstreams.join(", ")} in turn`);
-  assert.deepEqual([await warned("open"), await warned("strict"), await warned("What would happen")], [expected, [], []]);
+  assert.deepEqual([await warned("open"), await warned("strict"), await warned("Test a request")], [expected, [], []]);
   await page.getByLabel("Path").fill("/orders");
   await button("Explain").click();
   await shown("The client's address stands in for header.x-plan");
   await page.waitForLoadState();
-  assert.deepEqual(await warned("What would happen"), expected);
+  assert.deepEqual(await warned("Test a request"), expected);
   return page.url();
 }
 
@@ -72,18 +76,17 @@ async function anOpenPageLearnsThatItsEndpointFails() {
   const { id } = await (await done("POST", "/api/v1/app", { name: "<b>Ann</b>", uid: account })).json();
   const url = `http://127.0.0.1:${receiver.address().port}/webhooks`;
   await done("POST", `/api/v1/app/${id}/endpoint`, { url, retryScheduleSeconds: [3600] });
-  await page.goto(`${urls[0]}/console/webhooks`);
-  await page.getByLabel("Id or uid").fill(account);
-  await button("Open").click();
-  await shown("Webhooks of <b>Ann</b>");
+  await page.goto(`${urls[0]}/console/applications`);
+  await button("Open portal of <b>Ann</b>").click();
+  await page.getByRole("banner").getByText("<b>Ann</b>").waitFor();
   await link(url).click();
   await shown("Enabled");
   await done("POST", `/api/v1/app/${id}/msg`, { eventType: "order.paid", payload: { order: 17 } });
   await shown("Failing");
   await link("Failed").click();
-  await page.getByRole("cell", { name: "Failed, will be retried answer 500" }).waitFor();
+  await page.getByRole("row", { name: /Retrying Next attempt .* 500/ }).waitFor();
   const endpoint = page.url();
-  await link("See the message").click();
+  await link("View message").click();
   await shown('"order": 17');
   await page.goto(`${urls[0]}/console/webhooks`);
   await page.getByRole("row", { name: account }).waitFor();
@@ -94,7 +97,8 @@ try {
   const overrides = await everyOverrideCanBeFoundAndSurvivesAChange();
   const warnings = await aGateShowsItsUpstreamsAndWarnings();
   const retries = await anOpenPageLearnsThatItsEndpointFails();
-  await everybodyCanUse({ overrides, warnings, retries, failing: page.url() }, await page.context().cookies());
+  const error = [`${urls[0]}/console/policy/none`, 404];
+  await everybodyCanUse({ overrides, warnings, retries, failing: page.url(), error }, await page.context().cookies());
 } finally {
   await browser.close();
   receiver.close();

@@ -29,15 +29,14 @@ async function whatPeopleDidIsShownAsText() {
   await fetch(`${urls[0]}/console/policy/p0/fill`, { method: "POST", body: new URLSearchParams({ key }) });
   await done("POST", "/api/v1/app", { name: "Ann", uid: "ann" });
   await done("POST", "/api/v1/app/ann/endpoint", { url: `http://${address}/webhooks` });
-  await page.goto(`${urls[0]}/console/webhooks`);
-  await page.getByLabel("Id or uid").fill("ann");
-  await button("Open").click();
+  await page.goto(`${urls[0]}/console/applications`);
+  await button("Open portal of Ann").click();
   await link(`http://${address}/webhooks`).click();
   await shown("Signing secret");
 
   await logged(/Without a token 127.0.0.1 PUT \/v1\/policies\/api Refused, 400/);
   await logged(String.raw`Key <img src=x onerror=alert(1)>\u{202e}\u{1b}[2J`);
-  await logged(/POST \/console\/webhooks\/open Application ann Link \w+ Done/);
+  await logged(/POST \/console\/webhooks\/open Application app_\w+ Link \w+ Done/);
   await logged(/Customer Account ann Link \w+ 127.0.0.1 GET \/portal\/endpoint\/ep_\w+ Done/);
   assert.equal(await page.locator("main img").count(), 0);
   await link("Cluster").last().click();
@@ -47,7 +46,7 @@ async function whatPeopleDidIsShownAsText() {
   await page.getByRole("row", { name: "PUT /v1/policies/p" }).first().waitFor();
   assert.equal(await link("Older events").count(), 0);
   await link("Forbidden").click();
-  await shown("There are no events.");
+  await shown("No events");
 }
 
 async function zonesAndAwaitedNodesAreShown() {

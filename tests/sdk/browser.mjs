@@ -38,29 +38,43 @@ export function watch(page) {
 
 export const hasFocus = (element) => element.evaluate((found) => found === document.activeElement);
 
-/** Looks at pages, given by name and URL, in light and dark, wide and narrow. */
+/** Looks at pages, given by name and URL, in light and dark, wide and narrow. A URL may come with another status than 200. */
 export async function everybodyCanUse(pages, cookies = []) {
-  for (const colorScheme of ["light", "dark"]) {
-    for (const width of [1280, 390]) {
-      // The check for accessibility is a script of its own.
-      const context = await browser.newContext({ colorScheme, viewport: { width, height: 860 }, bypassCSP: true });
-      await context.addCookies(cookies);
-      const page = await context.newPage();
-      for (const [name, url] of Object.entries(pages)) {
-        const where = `${name}, ${colorScheme}, ${width} wide`;
-        assert.equal((await page.goto(url)).status(), 200, where);
-        if (pictures) await page.screenshot({ path: join(pictures, `${name}-${colorScheme}-${width}.png`) });
-        await page.evaluate(() => document.querySelectorAll("details").forEach((details) => (details.open = true)));
-        await page.evaluate(axe);
-        const { violations } = await page.evaluate(() => globalThis.axe.run());
-        const told = violations.map((found) => `${found.id}: ${found.nodes[0].html}`);
-        assert.deepEqual(told, [], where);
-        const beyond = await page.evaluate(() => document.documentElement.scrollWidth - innerWidth);
-        assert.ok(beyond <= 0, `${where}: ${beyond} pixels lie beyond the screen`);
-        await page.keyboard.press("Tab");
-        assert.equal(await page.evaluate(() => document.activeElement.textContent), "Skip to the content", where);
+  // The check for accessibility is a script of its own.
+  const context = await browser.newContext({ bypassCSP: true });
+  await context.addCookies(cookies);
+  const page = await context.newPage();
+  for (const [name, given] of Object.entries(pages)) {
+    const [url, status = 200] = [given].flat();
+    // A chart takes a moment to follow the screen, so the screen only grows.
+    await page.setViewportSize({ width: 390, height: 860 });
+    assert.equal((await page.goto(url)).status(), status, name);
+    await page.keyboard.press("Tab");
+    assert.equal(await page.evaluate(() => document.activeElement.textContent), "Skip to the content", name);
+    await page.evaluate(() => document.activeElement.blur());
+    await page.evaluate(() => document.querySelectorAll("details").forEach((details) => (details.open = true)));
+    await page.evaluate(axe);
+    for (const width of [390, 1280]) {
+      await page.setViewportSize({ width, height: 860 });
+      const beyond = await page.evaluate(() => document.documentElement.scrollWidth - innerWidth);
+      assert.ok(beyond <= 0, `${name}, ${width} wide: ${beyond} pixels lie beyond the screen`);
+      for (const colorScheme of ["light", "dark"]) {
+        await page.emulateMedia({ colorScheme });
+        if (pictures) await page.screenshot({ path: join(pictures, `${name}-${colorScheme}-${width}.png`), fullPage: true });
+        assert.deepEqual(await page.evaluate(violations, colorScheme), [], `${name}, ${colorScheme}, ${width} wide`);
       }
-      await context.close();
     }
   }
+  await context.close();
+}
+
+/** Runs axe in the page. Dark differs from light only in its colours. */
+async function violations(colorScheme) {
+  // axe skips what is hidden, so the menu and all dialogs become a part of the page.
+  const style = document.head.appendChild(document.createElement("style"));
+  style.textContent = "[popover] { display: block; position: static !important }";
+  const rules = colorScheme === "dark" ? { runOnly: ["color-contrast", "link-in-text-block"] } : {};
+  const found = await globalThis.axe.run({ resultTypes: ["violations"], ...rules });
+  style.remove();
+  return found.violations.map(({ id, nodes }) => `${id}: ${nodes[0].html}`);
 }

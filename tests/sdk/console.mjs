@@ -11,25 +11,25 @@ const check = async (policy, key) => (await call("POST", "/v1/limits/check", { c
 async function aLimitedKeyPassesAfterItsPolicyIsChanged() {
   await done("PUT", "/v1/policies/login", { rate: "1/h", burst: 2 });
   const page = watch(await browser.newPage({ viewport: { width: 1280, height: 900 } }));
-  await page.goto(`${urls[0]}/console`);
+  await page.goto(`${urls[0]}/console/limits`);
   const came = [];
   for (let n = 0; n < 5; n++) came.push(await check("login", "mallory"));
   assert.deepEqual(came, [200, 200, 429, 429, 429]);
   // The page brings it by itself.
-  const mallory = page.locator("section", { hasText: "Refused most" }).getByRole("link", { name: "mallory" });
+  const mallory = page.locator("section", { hasText: "Most denied keys" }).getByRole("link", { name: "mallory" });
   await mallory.focus({ timeout: 5_000 });
   // The second request is sent long after the answer to the first was used.
   for (let times = 0; times < 2; times++) await page.waitForResponse(/\/now/);
   assert.ok(await hasFocus(mallory), "new figures took the focus away");
   await page.keyboard.press("Enter");
-  await page.getByText("It is refused, for").waitFor();
-  await page.getByLabel("Rate").fill("100/s");
-  await page.getByLabel("Tokens of a full bucket").fill("100");
-  await page.getByRole("button", { name: "Try it" }).click();
-  await page.getByText("0.0 % of the checks would have been refused, not 60.0 %").waitFor();
+  await page.getByText("Limit reached").waitFor();
+  await page.getByLabel("Rate", { exact: true }).fill("100/s");
+  await page.getByLabel("Burst", { exact: true }).fill("100");
+  await page.getByRole("button", { name: "Preview" }).click();
+  await page.getByText("0.0% of the checks would have been denied, not 60.0%").waitFor();
   assert.equal(await check("login", "mallory"), 429);
   await page.getByRole("button", { name: "Save" }).click();
-  await page.getByText("The policy is changed").waitFor();
+  await page.getByText("The policy is saved").waitFor();
   for (let tries = 0; (await check("login", "mallory")) !== 200; tries++) {
     assert.ok(tries < 50, "the key is still refused");
     await sleep(100);
@@ -41,14 +41,13 @@ async function aKeyIsSettled() {
   const begin = { account: "shop", key: "order-17", fingerprint: "f", lease_ms: 1_000, on_lease_expiry: "hold" };
   await done("POST", "/v1/idempotency/begin", begin);
   const page = watch(await browser.newPage());
-  const section = page.locator("section", { hasText: "order-17" });
-  for (let tries = 0; tries < 100 && (await section.count()) === 0; tries++) {
-    await sleep(200);
-    await page.goto(`${urls[1]}/console/keys`);
-  }
-  await section.getByText("It was done", { exact: true }).click();
-  await section.getByLabel("Body").fill('{"paid":true}');
-  await section.getByRole("button", { name: "Complete the key" }).click();
+  await page.goto(`${urls[1]}/console`);
+  await page.getByText("1 idempotency key waits for a decision").waitFor();
+  await page.getByRole("link", { name: "Review keys" }).click();
+  const row = page.getByRole("row", { name: "order-17" });
+  await row.getByRole("button", { name: "Mark completed" }).click();
+  await row.getByLabel("Body").fill('{"paid":true}');
+  await row.getByRole("button", { name: "Complete key" }).click();
   await page.getByText("The key is completed").waitFor();
   const again = await (await done("POST", "/v1/idempotency/begin", begin)).json();
   assert.equal(again.response.body, '{"paid":true}');
@@ -72,8 +71,26 @@ async function life() {
   }
 }
 
+async function chartsHaveLinesAndLegendsWithValues() {
+  const page = watch(await browser.newPage());
+  await page.goto(`${urls[0]}/console/cluster`);
+  const chart = page.locator("section", { hasText: "Checks decided" });
+  await chart.getByText(/Node 3 [\d.]+\/s/).waitFor();
+  await page.waitForFunction(() => {
+    const { series } = JSON.parse(document.querySelector("[data-chart=decided]").dataset.points);
+    return series.some(({ counts }) => counts.some((count) => count > 0));
+  });
+  await chart.locator(".u-over").hover();
+  await chart.locator(".tip").getByText("Node 1").waitFor();
+  await page.goto(`${urls[0]}/console`);
+  await page.getByText("1 endpoint is failing").waitFor();
+  await page.getByText(/Delivery success rate 0.0%/).waitFor();
+  await page.close();
+}
+
 const PAGES = {
-  limits: "",
+  overview: "",
+  limits: "/limits",
   policies: "/policies",
   policy: "/policy/api?key=customer-0",
   keys: "/keys",
@@ -86,6 +103,7 @@ try {
   await aLimitedKeyPassesAfterItsPolicyIsChanged();
   await aKeyIsSettled();
   await life();
+  await chartsHaveLinesAndLegendsWithValues();
   await everybodyCanUse(Object.fromEntries(Object.entries(PAGES).map(([name, path]) => [name, `${urls[2]}/console${path}`])));
 } finally {
   await browser.close();

@@ -47,20 +47,22 @@ async function fromTheLinkToADeliveredExample() {
   await done("POST", "/api/v1/event-type", { name: "order.paid", description: "An order is paid", schemas });
   const { url } = await (await done("POST", "/api/v1/auth/app-portal-access/shop", {})).json();
   await page.goto(url, { waitUntil: "commit" });
-  await press(link("Add an endpoint"));
+  await press(link("Add endpoint"));
   assert.ok(!page.url().includes("appsk_"), "the token stays in the address");
-  await type(page.getByLabel("Address"), `http://127.0.0.1:${receiver.address().port}/webhooks`);
+  await type(page.getByLabel("Endpoint URL"), `http://127.0.0.1:${receiver.address().port}/webhooks`);
   await press(page.getByRole("checkbox", { name: "order.paid" }), "Space");
   await press(button("Save"));
-  await shown("Gets order.paid");
-  await type(page.getByLabel("Event type"), "order");
-  await press(button("Send an example"));
-  await shown("Delivered");
+  await shown("Subscribed to order.paid");
+  await press(button("Send example"));
+  await type(page.getByLabel("Event type", { exact: true }), "order");
+  await press(button("Send"));
+  await page.getByRole("row", { name: /msg_\w+ order.paid Delivered 200/ }).waitFor();
   assert.deepEqual(received, ['{"order":18}']);
 }
 
 async function theListOfMessagesKeepsThePlaceOfItsReader() {
-  await tabTo(link("Failed"));
+  const row = page.getByRole("link", { name: /^msg_/ }).last();
+  await tabTo(row);
   const table = await page.getByRole("table").elementHandle();
   // The second request is sent long after the answer to the first was used.
   for (let times = 0; times < 2; times++) await page.waitForResponse(/\/messages\?/);
@@ -68,36 +70,46 @@ async function theListOfMessagesKeepsThePlaceOfItsReader() {
   status = 500;
   await done("POST", "/api/v1/app/shop/msg", { eventType: "order.paid", payload: { order: 19 } });
   await page.getByRole("cell", { name: "Failed" }).waitFor();
-  assert.ok(await hasFocus(link("Failed")), "a new message took the focus away");
+  assert.ok(await hasFocus(row), "a new message took the focus away");
 }
 
 async function aFailedMessageIsSentAgain() {
-  await press(link("order.paid"));
-  await press(page.locator("summary", { hasText: "answer 500" }).first());
+  await type(page.getByRole("searchbox"), "500\n");
+  await page.waitForURL(/q=500/);
+  await press(page.getByRole("link", { name: /^msg_/ }));
+  await press(page.locator("summary", { hasText: "Failed 500" }).first());
   await shown("the database is down");
   status = 200;
   const again = once(receiver, "request");
-  await press(button("Send it again"));
+  await press(button("Resend"));
   await again;
-  await shown("The message is on its way again");
+  await shown("The message is being resent");
 }
 
 async function theSecretIsCopiedAndReplaced() {
   const copied = async () => {
-    await press(page.getByText("Show the secret"));
+    await press(page.getByText("Reveal secret"));
     await press(button("Copy"));
     await button("Copied").waitFor();
     return await page.evaluate(() => navigator.clipboard.readText());
   };
   await page.context().grantPermissions(["clipboard-read", "clipboard-write"]);
-  await press(link("Back to the endpoint"));
+  await press(link("Endpoint"));
   const first = await copied();
-  await press(button("Make a new secret"));
-  await shown("There is a new secret");
   const endpoint = new URL(page.url()).pathname.replace("/portal", "/api/v1/app/shop");
-  const { key } = await (await done("GET", `${endpoint}/secret`)).json();
-  assert.equal(await copied(), key);
-  assert.notEqual(first, key);
+  const stored = async () => (await (await done("GET", `${endpoint}/secret`)).json()).key;
+  await press(button("Rotate"));
+  await press(button("Cancel"));
+  assert.equal(await stored(), first, "the secret was rotated without a confirmation");
+  await press(button("Rotate"));
+  await press(button("Rotate secret"));
+  await shown("The secret is rotated");
+  assert.equal(await copied(), await stored());
+  assert.notEqual(first, await stored());
+  await press(button("Add header"));
+  await type(page.getByLabel("Name", { exact: true }), "X-Team");
+  await type(page.getByLabel("Value"), "billing\n");
+  await button("Remove X-Team").waitFor();
 }
 
 try {
@@ -109,6 +121,7 @@ try {
   const [endpoint, portal] = [page.url().split("?")[0], new URL("/portal", message).href];
   const pages = { endpoints: portal, new: `${portal}/new`, types: `${portal}/event-types`, endpoint, edit: `${endpoint}/edit`, message };
   await everybodyCanUse(pages, await page.context().cookies());
+  await everybodyCanUse({ "sign-in": [portal, 401] });
 } finally {
   await browser.close();
   receiver.close();

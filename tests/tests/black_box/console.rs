@@ -40,6 +40,15 @@ async fn overrides_warnings_and_failing_endpoints_can_be_read_on_any_screen() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_person_creates_policies_of_all_kinds_and_assigns_a_plan_whose_usage_the_customer_sees() {
+    let builder = Cluster::builder().nodes(1).data_shards(2);
+    let mut cluster = builder.set("webhooks.allow_private", vec!["127.0.0.0/8".to_owned()]).start().await;
+    let mut script = Command::new("node");
+    script.arg("sdk/customers.mjs").arg(installed("ONCEWARD_SDK_JAVASCRIPT"));
+    works(script, &mut cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_audit_log_and_the_nodes_that_are_awaited_can_be_read_on_any_screen() {
     let builder = Cluster::builder().nodes(1).data_shards(1).set("node.zone", "west-1");
     let mut cluster = builder.set("webhooks.allow_private", vec!["127.0.0.0/8".to_owned()]).start().await;
@@ -77,10 +86,26 @@ async fn only_tokens_with_the_right_open_the_console_and_no_other_site_can_use_i
         vec![token("nodes", &["cluster"]), token("operator", &["cluster", "limits"]), token("service", &["limits"])];
     let cluster = Cluster::builder().nodes(1).data_shards(1).set("auth.tokens", tokens).start().await;
     let api = cluster.api(1);
+    let mut script = Command::new("node");
+    script.arg("sdk/sign-in.mjs").arg(installed("ONCEWARD_SDK_JAVASCRIPT")).arg(&api.url);
+    let output = script.kill_on_drop(true).output().await.unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let own = "same-origin";
-    let pages =
-        ["", "/now", "/policies", "/policy/api", "/keys", "/gates", "/webhooks", "/cluster", "/cluster/now", "/audit"];
-    for page in pages.map(|page| format!("/console{page}")) {
+    let needs_a_right = [
+        "/limits",
+        "/now",
+        "/policies",
+        "/policies/new",
+        "/policy/api",
+        "/customers",
+        "/customer?key=ann",
+        "/keys",
+        "/gates",
+        "/applications",
+        "/webhooks",
+    ];
+    for page in ["", "/overview", "/cluster", "/cluster/now", "/audit"].iter().chain(&needs_a_right) {
+        let page = format!("/console{page}");
         let stranger = api.get(&page).await.expect_status(401);
         assert!(stranger.body.contains("Sign in") && stranger.header("content-security-policy").is_some(), "{page}");
         ask(&api, "wrong", "GET", &page, own).await.expect_status(401);
@@ -90,11 +115,19 @@ async fn only_tokens_with_the_right_open_the_console_and_no_other_site_can_use_i
         ask(&api, &format!("the-secret-of-{name}"), "GET", &format!("/console{page}"), own).await.status
     };
     assert_eq!(status("operator", "/policies").await, 200);
-    for hidden in ["/policies", "/keys", "/gates", "/webhooks", "/now"] {
+    for hidden in needs_a_right {
         assert_eq!(status("nodes", hidden).await, 403, "{hidden}");
     }
     let first = ask(&api, "the-secret-of-nodes", "GET", "/console", own).await.expect_status(200);
-    assert!(first.body.contains("<h1>Cluster</h1>"), "what the token may see");
+    assert!(first.body.contains("Nodes up"), "{first:?}");
+    assert!(["Checks", "Deliver", "Policies"].iter().all(|hidden| !first.body.contains(hidden)), "{first:?}");
+    let customer =
+        ask(&api, "the-secret-of-operator", "GET", "/console/customer?key=ann", own).await.expect_status(200);
+    let has_part = |name: &str| customer.body.contains(&format!("<h2>{name}</h2>"));
+    assert_eq!(["Usage", "Endpoints", "Idempotency keys"].map(has_part), [true, false, false]);
+    for change in ["/console/policies/new", "/console/customer/plan"] {
+        ask(&api, "the-secret-of-operator", "POST", change, own).await.expect_status(403);
+    }
     let fill = "/console/policy/api/fill";
     assert!(ask(&api, "the-secret-of-operator", "POST", fill, own).await.body.contains("policies"));
     for site in ["cross-site", "same-site"] {
@@ -114,20 +147,22 @@ async fn every_node_shows_what_all_nodes_answered_also_after_one_has_died() {
     };
     refuse(&cluster, &[1, 2, 3], "mallory").await;
     for node in 1..=3 {
-        let page = cluster.api(node).get("/console").await.expect_status(200);
+        let page = cluster.api(node).get("/console/limits").await.expect_status(200);
         assert!(page.body.contains("policy/login?key=mallory"), "{page:?}");
         let hour = cluster.api(node).get("/console/policy/login").await.expect_status(200);
-        assert!(hour.body.contains("6 checks in the last hour, 83.3 % refused"), "{hour:?}");
+        assert!(hour.body.contains("Denied <strong>5 (83.3%)"), "{hour:?}");
     }
     cluster.kill(2);
     cluster.wait_serving_through(&[1, 3], "login").await;
     refuse(&cluster, &[1, 3], "trudy").await;
     let api = cluster.api(3);
-    assert!(api.get("/console").await.expect_status(200).body.contains("policy/login?key=trudy"));
+    assert!(api.get("/console/limits").await.expect_status(200).body.contains("policy/login?key=trudy"));
     let began = Instant::now();
-    while !api.get("/console/cluster").await.expect_status(200).body.contains("Node 2 can't be reached") {
-        assert!(began.elapsed() < Duration::from_secs(20));
-        sleep(Duration::from_millis(200)).await;
+    for page in ["/console/cluster", "/console"] {
+        while !api.get(page).await.expect_status(200).body.contains("Node 2 can't be reached") {
+            assert!(began.elapsed() < Duration::from_secs(20));
+            sleep(Duration::from_millis(200)).await;
+        }
     }
 }
 
@@ -176,6 +211,13 @@ async fn an_endpoint_leaves_the_failing_ones_when_it_is_deleted_or_moved_or_answ
     api.webhooks("PATCH", &path(1), &json!({ "url": receiver.url("/new") })).await.expect_status(200);
     api.webhooks("PATCH", &path(2), &json!({ "disabled": true })).await.expect_status(200);
     until_listed(&api, &["/stays", "/disabled", "Disabled", "Operational"], &["/deleted", "/moved", "/new"]).await;
+    let backup = json!({ "id": "old", "began_ms": 1, "bytes": 1 });
+    api.try_json("PUT", "/v1/cluster/backup/last", &backup).await.unwrap().expect_status(204);
+    until("the first page names the disabled endpoint and the old backup", PATIENCE, async || {
+        let page = api.get("/console").await.body;
+        page.contains("1 endpoint is disabled after failures") && page.contains("The last good backup is")
+    })
+    .await;
     api.webhooks("DELETE", &operational, &json!({})).await.expect_status(204);
     until_listed(&api, &["/stays"], &["/operational"]).await;
 

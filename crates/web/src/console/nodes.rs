@@ -8,13 +8,13 @@ use std::{
 
 use bytes::Bytes;
 use onceward_api::now_ms;
-use onceward_core::{cluster::NodeId, codec};
+use onceward_core::{cluster::NodeId, codec, format::Format};
 use onceward_dispatch::{Dispatch, FailingEndpoint};
 use onceward_traffic::{Hour, Now, Tally};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::{sync::Mutex, time::Instant};
 
-use super::Console;
+use super::{Console, history::Activity};
 
 /// Answers are used again for this long, however many people look.
 pub const FRESH: Duration = Duration::from_secs(1);
@@ -31,6 +31,8 @@ enum Question {
     Node,
     /// → a list of [`FailingEndpoint`]
     Failing,
+    /// → a list of [`Activity`]. Format 3.
+    Activity,
 }
 
 /// How a node is.
@@ -72,6 +74,7 @@ pub fn answer(console: &Console, question: &[u8]) -> Bytes {
         Ok(Question::Policy(name)) => codec::encode(&console.api.traffic.hour(&name, now_ms())),
         Ok(Question::Node) => codec::encode(&report(console)),
         Ok(Question::Failing) => codec::encode(&failing_here(console)),
+        Ok(Question::Activity) => codec::encode(&console.history.until(now_ms())),
         Err(_) => Bytes::new(),
     }
 }
@@ -146,6 +149,17 @@ pub async fn hour(console: &Console, policy: &str) -> Hour {
 
 pub async fn reports(console: &Console) -> BTreeMap<NodeId, NodeReport> {
     ask(console, Question::Node).await
+}
+
+/// What each node did in the last minutes.
+pub type Activities = BTreeMap<NodeId, Vec<Activity>>;
+
+/// Before format 3, other nodes may not know the question, so there is only this node's answer.
+pub async fn activity(console: &Console) -> Activities {
+    if console.api.service.format() < Format::THREE {
+        return [(NodeId(console.api.frontend.node), console.history.until(now_ms()))].into();
+    }
+    ask(console, Question::Activity).await
 }
 
 /// Failing endpoints, the oldest trouble first. A former leader may still know one: what was tried last counts.

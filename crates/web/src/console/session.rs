@@ -20,17 +20,15 @@ use onceward_http::{
 };
 use onceward_settings::Right;
 
-use super::{
-    Console, pages,
-    pages::{Trouble, Viewer, page},
-};
-use crate::{page, page::Form};
+use super::{Console, pages, pages::Trouble};
+use crate::page::{self, Form, Frame, Link};
 
 const NAME: &str = "onceward-console";
 
 pub struct Session {
     caller: Caller,
-    viewer: Viewer,
+    /// False at a machine whose node has no tokens.
+    has_token: bool,
 }
 
 impl Session {
@@ -40,8 +38,24 @@ impl Session {
         Ok(self.caller.clone())
     }
 
-    pub fn page(&self, title: &str, content: Markup) -> Markup {
-        page(self.viewer, title, content)
+    pub fn may(&self, right: Right) -> bool {
+        self.caller.check_access(Access::Unbound(right)).is_ok()
+    }
+
+    /// Reads a part of a page only if the session has the right for it.
+    pub async fn with<T>(&self, right: Right, read: impl Future<Output = T>) -> Option<T> {
+        if self.may(right) { Some(read.await) } else { None }
+    }
+
+    pub fn page(&self, link: Link, content: Markup) -> Markup {
+        self.page_in(link, link.name, content)
+    }
+
+    /// A page that lies below a link of the navigation. The navigation has only the pages that the session may open.
+    pub fn page_in(&self, link: Link, title: &str, content: Markup) -> Markup {
+        let links: Vec<Link> =
+            pages::LINKS.iter().filter(|(_, right)| self.may(*right)).map(|(link, _)| *link).collect();
+        Frame { links: &links, current: link.name, signs_out: self.has_token, ..pages::frame(title) }.around(&content)
     }
 }
 
@@ -67,7 +81,7 @@ impl FromRequestParts<Arc<Console>> for Session {
             Err(problem) => Err(problem),
         };
         match caller {
-            Ok(caller) => Ok(Session { caller, viewer: if has_token { Viewer::SignedIn } else { Viewer::Local } }),
+            Ok(caller) => Ok(Session { caller, has_token }),
             Err(problem) if problem.code == Code::Unauthorized && !has_token => Err(sign_in(None)),
             Err(problem) => Err(sign_in(Some(&problem))),
         }
@@ -80,7 +94,7 @@ fn bearer(token: &str) -> Option<HeaderValue> {
 
 fn sign_in(why: Option<&Problem>) -> Response {
     let status = why.map_or(StatusCode::UNAUTHORIZED, |problem| problem.status);
-    (status, page(Viewer::Unknown, "Sign in", pages::sign_in(why))).into_response()
+    (status, pages::frame("Sign in").around(&pages::sign_in(why))).into_response()
 }
 
 /// Takes the token that somebody has entered. Whether it opens the console turns out at the next page.

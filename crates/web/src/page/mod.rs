@@ -5,7 +5,12 @@
 //! date.
 
 mod form;
+mod frame;
+pub mod icon;
 mod json;
+pub mod text;
+pub mod ui;
+pub mod usage;
 
 use axum::{
     extract::Request,
@@ -19,9 +24,9 @@ use axum::{
     response::{IntoResponse, Response},
 };
 pub use form::{Form, query};
+pub use frame::{Frame, Link};
 pub use json::json;
-use maud::{DOCTYPE, Markup, html};
-use onceward_api::{App, instant::Instant};
+use onceward_api::App;
 use onceward_http::{
     auth,
     call::PathSegments,
@@ -67,71 +72,6 @@ pub async fn asset(PathSegments(file): PathSegments<String>) -> Result<Response,
     };
     let headers = [(CONTENT_TYPE, kind), (CACHE_CONTROL, "max-age=86400"), (X_CONTENT_TYPE_OPTIONS, "nosniff")];
     Ok((headers, text).into_response())
-}
-
-/// What is around the content of a page.
-pub struct Frame<'p> {
-    /// Where the pages lie: `/portal` or `/console`.
-    pub root: &'static str,
-    /// What the pages are about.
-    pub name: &'p str,
-    pub title: &'p str,
-    /// The main pages, by address and name. Nobody is signed in if there are none.
-    pub pages: &'static [(&'static str, &'static str)],
-    pub signs_out: bool,
-    pub styles: &'static [&'static str],
-    pub scripts: &'static [&'static str],
-}
-
-impl Frame<'_> {
-    pub fn around(&self, content: &Markup) -> Markup {
-        let file = |name: &str| format!("{}/assets/{name}", self.root);
-        html! {
-            (DOCTYPE)
-            html lang="en" {
-                head {
-                    meta charset="utf-8";
-                    meta name="viewport" content="width=device-width, initial-scale=1";
-                    meta name="htmx-config" content=r#"{"includeIndicatorStyles":false,"allowEval":false}"#;
-                    title { (self.title) " – " (self.name) }
-                    @for style in [&[STYLE], self.styles].concat() { link rel="stylesheet" href=(file(style)); }
-                    @for script in [&[HTMX, LIVE], self.scripts].concat() { script src=(file(script)) defer {} }
-                }
-                body class=(self.root.trim_start_matches('/')) {
-                    a.skip href="#main" { "Skip to the content" }
-                    header {
-                        strong.url { (self.name) }
-                        @if !self.pages.is_empty() {
-                            nav aria-label="Pages" {
-                                @for (address, name) in self.pages {
-                                    a href=(address) aria-current=[(*name == self.title).then_some("page")] { (name) }
-                                }
-                            }
-                            @if self.signs_out {
-                                form method="post" action=(format!("{}/sign-out", self.root)) {
-                                    button.plain { "Sign out" }
-                                }
-                            }
-                        }
-                    }
-                    main #main { (content) }
-                }
-            }
-        }
-    }
-}
-
-/// A problem's text, as a person reads it.
-pub fn sentence(text: &str) -> String {
-    let mut chars = text.chars();
-    let first = chars.next().map(|first| first.to_uppercase().to_string()).unwrap_or_default();
-    format!("{first}{}.", chars.as_str())
-}
-
-pub fn time(wall_ms: u64) -> Markup {
-    let text = Instant::of_wall_ms(wall_ms).to_string();
-    let shown = text.split('.').next().unwrap_or_default().replace('T', " ");
-    html! { time datetime=(text) { (shown) " UTC" } }
 }
 
 /// The value of a cookie; `None` if it is missing or empty.

@@ -1,66 +1,134 @@
-//! What became of an endpoint's messages, and whether it is failing.
+//! What became of an endpoint's messages, and how the endpoint is doing.
 //!
 //! A delivery is pending both before its first attempt and between retries. Only its attempts tell the two apart.
 
 use futures::future::try_join_all;
-use onceward_api::{App, webhooks::call::ask};
+use onceward_api::{App, now_ms, webhooks::call::ask};
 use onceward_core::webhooks::{
-    AttemptFilter, AttemptStatus, AttemptView, DeliveryStatus, EndpointMessageView, EndpointRef, EndpointView, Id,
-    MessageFilter, MessageId, MessageRef, Page, PageIn, ReceiverAnswer, WebhookQuery, bounds::PAGE_MAX,
+    AppId, AppRef, AttemptFilter, AttemptStatus, AttemptView, DeliveryStatus, DeliveryView, EndpointMessageView,
+    EndpointRef, EndpointView, Id, MessageFilter, MessageRef, MessageView, Name, Page, PageIn, Tally, WebhookQuery,
+    bounds::PAGE_MAX,
 };
-use onceward_http::problem::Problem;
+use onceward_http::problem::{Code, Problem};
 use tokio::time::Instant;
-
-use super::session::Session;
 
 /// Messages on a page.
 const MESSAGES: u32 = 25;
-/// Queries that look for one page of failures, each among [`PAGE_MAX`] messages.
-const SEARCHES_MAX: usize = 4;
+/// Queries that one list or one count may take. Each reads a bounded number of rows.
+const QUERIES_MAX: usize = 4;
+/// The success rate is that of the last attempts.
+const ATTEMPTS_RATED: u32 = 100;
+const DAY_MS: u64 = 86_400_000;
 
 /// A message in an endpoint's list.
 pub struct Delivery {
     pub message: EndpointMessageView,
-    /// The answer to its last attempt, if that failed and another will follow.
-    pub retrying_after: Option<ReceiverAnswer>,
+    pub last_attempt: Option<AttemptView>,
 }
 
 impl Delivery {
-    fn has_failed(&self) -> bool {
-        self.retrying_after.is_some() || has_ended_undelivered(&self.message)
+    pub fn is_retrying(&self) -> bool {
+        self.message.status == DeliveryStatus::Pending && self.last_attempt.as_ref().is_some_and(has_failed)
     }
+
+    fn has_failed(&self) -> bool {
+        self.is_retrying() || has_ended_undelivered(&self.message)
+    }
+}
+
+pub struct Stats {
+    /// The last attempts, and how many of them succeeded.
+    pub attempts: u64,
+    pub succeeded: u64,
+    /// Only attempts that got a response count.
+    pub median_ms: Option<u32>,
+    /// The messages of the last day. With `next`, there were too many to count them all.
+    pub messages: Tally,
 }
 
 /// Reads the deliveries to one endpoint.
 #[derive(Clone, Copy)]
 pub struct Deliveries<'d> {
     pub app: &'d App,
-    pub session: &'d Session,
+    pub owner: AppId,
     pub endpoint: &'d EndpointView,
     pub deadline: Instant,
 }
 
 impl Deliveries<'_> {
-    /// The endpoint's last attempt, if it failed. An attempt at a former URL doesn't count.
-    pub async fn last_failure(self) -> Result<Option<AttemptView>, Problem> {
-        let (app, endpoint) = (self.session.owner(), EndpointRef::Id(self.endpoint.id));
-        let (filter, page) = (AttemptFilter::default(), newest(None, 1));
-        let failed = self.failed_attempt(WebhookQuery::AttemptsOfEndpoint { app, endpoint, filter, page }).await?;
-        Ok(failed.filter(|attempt| attempt.answer.url == self.endpoint.spec.url))
+    fn names(self) -> (AppRef, EndpointRef) {
+        (AppRef::Id(self.owner), EndpointRef::Id(self.endpoint.id))
     }
 
-    /// A page of all messages, newest first.
-    pub async fn all(self, before: Option<MessageId>) -> Result<Page<Delivery>, Problem> {
-        let found = self.messages(newest(before.map(|id| id.0), MESSAGES)).await?;
-        self.with_attempts(found).await
+    /// The endpoint's last attempt. An attempt at a former URL doesn't count.
+    pub async fn last_attempt(self) -> Result<Option<AttemptView>, Problem> {
+        let mut found = self.attempts(AttemptFilter::default(), newest(None, 1)).await?;
+        Ok(found.items.pop().filter(|attempt| attempt.answer.url == self.endpoint.spec.url))
     }
 
-    /// A page of the messages that are exhausted, were withheld, or wait for a retry, newest first.
-    pub async fn failed(self, before: Option<MessageId>) -> Result<Page<Delivery>, Problem> {
-        let mut found = Page { items: Vec::new(), done: false, cursor: before.map(|id| id.0) };
-        for _ in 0..SEARCHES_MAX {
-            let Page { mut items, done, cursor } = self.messages(newest(found.cursor, PAGE_MAX)).await?;
-            items.retain(|message| has_ended_undelivered(message) || self.may_be_retrying(message));
+    pub async fn stats(self) -> Result<Stats, Problem> {
+        let attempts = self.attempts(AttemptFilter::default(), newest(None, ATTEMPTS_RATED)).await?.items;
+        let answered = attempts.iter().filter(|attempt| attempt.answer.status_code != 0);
+        let mut times: Vec<u32> = answered.map(|attempt| attempt.answer.duration_ms).collect();
+        times.sort_unstable();
+        let (mut messages, since_wall_ms) = (Tally::default(), now_ms().saturating_sub(DAY_MS));
+        for _ in 0..QUERIES_MAX {
+            let ((app, endpoint), before) = (self.names(), messages.next);
+            let query = WebhookQuery::Tally { app, endpoint, since_wall_ms, until_wall_ms: u64::MAX, before };
+            let counted: Tally = ask(self.app, query, self.deadline).await?;
+            messages.succeeded += counted.succeeded;
+            messages.pending += counted.pending;
+            messages.failed += counted.failed;
+            messages.withheld += counted.withheld;
+            messages.next = counted.next;
+            if counted.next.is_none() {
+                break;
+            }
+        }
+        Ok(Stats {
+            attempts: attempts.len() as u64,
+            succeeded: attempts.iter().filter(|attempt| !has_failed(attempt)).count() as u64,
+            median_ms: times.get(times.len() / 2).copied(),
+            messages,
+        })
+    }
+
+    /// A page of messages, newest first. `search` is empty, or the id or event id of a message, a status code, or an event type.
+    /// With `only_failed`, the page has the messages that are exhausted, were withheld, or wait for a retry.
+    pub async fn list(self, search: &str, only_failed: bool, before: Option<Id>) -> Result<Page<Delivery>, Problem> {
+        let status_code = search.parse::<u16>().ok().filter(|code| (100..600).contains(code));
+        let named = match MessageRef::parse(search) {
+            Ok(message) => self.one(message).await?,
+            Err(_) => None,
+        };
+        let mut found = match (named, status_code, Name::parse(search)) {
+            (Some(delivery), ..) => Page { items: vec![delivery], done: true, cursor: None },
+            (None, Some(code), _) => self.with_status_code(code, before).await?,
+            (None, None, Err(_)) if !search.is_empty() => Page { items: Vec::new(), done: true, cursor: None },
+            (None, None, name) => {
+                let filter =
+                    MessageFilter { event_types: name.ok().map(|name| vec![name]), ..MessageFilter::default() };
+                self.matching(filter, only_failed, before).await?
+            }
+        };
+        found.items.retain(|delivery| !only_failed || delivery.has_failed());
+        Ok(found)
+    }
+
+    async fn matching(
+        self,
+        filter: MessageFilter,
+        only_failed: bool,
+        before: Option<Id>,
+    ) -> Result<Page<Delivery>, Problem> {
+        let mut found = Page { items: Vec::new(), done: false, cursor: before };
+        for _ in 0..QUERIES_MAX {
+            let ((app, endpoint), filter) = (self.names(), filter.clone());
+            let page = newest(found.cursor, if only_failed { PAGE_MAX } else { MESSAGES });
+            let query =
+                WebhookQuery::MessagesOfEndpoint { app, endpoint, filter, status: None, with_payload: false, page };
+            let Page::<EndpointMessageView> { mut items, done, cursor } = ask(self.app, query, self.deadline).await?;
+            items.retain(|message| !only_failed || has_ended_undelivered(message) || self.may_be_retrying(message));
             found.items.append(&mut items);
             (found.done, found.cursor) = (done, cursor);
             if done || found.items.len() >= MESSAGES as usize {
@@ -71,16 +139,50 @@ impl Deliveries<'_> {
             found.items.truncate(MESSAGES as usize);
             (found.done, found.cursor) = (false, found.items.last().map(|last| last.message.id.0));
         }
-        let mut found = self.with_attempts(found).await?;
-        found.items.retain(Delivery::has_failed);
-        Ok(found)
+        // The newest attempts belong to most of the newest messages, which saves a query for each.
+        let recent = match before {
+            None => self.attempts(AttemptFilter::default(), newest(None, 2 * MESSAGES)).await?.items,
+            Some(_) => Vec::new(),
+        };
+        let items = try_join_all(found.items.into_iter().map(|message| self.with_attempt(message, &recent))).await?;
+        Ok(Page { items, done: found.done, cursor: found.cursor })
     }
 
-    async fn messages(self, page: PageIn) -> Result<Page<EndpointMessageView>, Problem> {
-        let (app, endpoint) = (self.session.owner(), EndpointRef::Id(self.endpoint.id));
-        let filter = MessageFilter::default();
-        let query = WebhookQuery::MessagesOfEndpoint { app, endpoint, filter, status: None, with_payload: false, page };
-        ask(self.app, query, self.deadline).await
+    /// The messages whose last attempt got this status. The cursor is an attempt's.
+    async fn with_status_code(self, code: u16, before: Option<Id>) -> Result<Page<Delivery>, Problem> {
+        let filter = AttemptFilter { status_code_class: Some((code / 100) as u8), ..AttemptFilter::default() };
+        let Page { items: attempts, done, cursor } = self.attempts(filter, newest(before, MESSAGES)).await?;
+        let mut items = Vec::new();
+        for attempt in attempts.into_iter().filter(|attempt| attempt.answer.status_code == code) {
+            let delivery = self.one(MessageRef::Id(attempt.message)).await?;
+            items
+                .extend(delivery.filter(|found| found.last_attempt.as_ref().is_some_and(|last| last.id == attempt.id)));
+        }
+        Ok(Page { items, done, cursor })
+    }
+
+    /// `None` if there is no such message, or if it was not for this endpoint.
+    async fn one(self, message: MessageRef) -> Result<Option<Delivery>, Problem> {
+        let query = WebhookQuery::Message { app: AppRef::Id(self.owner), message, with_payload: false };
+        let message: MessageView = match ask(self.app, query, self.deadline).await {
+            Err(problem) if problem.code == Code::NotFound => return Ok(None),
+            found => found?,
+        };
+        let mut page = newest(None, PAGE_MAX);
+        loop {
+            let query =
+                WebhookQuery::Deliveries { app: AppRef::Id(self.owner), message: MessageRef::Id(message.id), page };
+            let found: Page<DeliveryView> = ask(self.app, query, self.deadline).await?;
+            if let Some(own) = found.items.iter().find(|delivery| delivery.endpoint_id == self.endpoint.id) {
+                let DeliveryView { status, next_attempt_wall_ms, blocks, .. } = *own;
+                let message = EndpointMessageView { message, status, next_attempt_wall_ms, blocks };
+                return self.with_attempt(message, &[]).await.map(Some);
+            }
+            if found.done {
+                return Ok(None);
+            }
+            page.cursor = found.cursor;
+        }
     }
 
     /// False for the usual kinds of backlog, so that it takes no query and no row of a page.
@@ -94,30 +196,47 @@ impl Deliveries<'_> {
             }
     }
 
-    async fn with_attempts(self, found: Page<EndpointMessageView>) -> Result<Page<Delivery>, Problem> {
-        let items = try_join_all(found.items.into_iter().map(|message| self.with_attempt(message))).await?;
-        Ok(Page { items, done: found.done, cursor: found.cursor })
-    }
-
-    async fn with_attempt(self, message: EndpointMessageView) -> Result<Delivery, Problem> {
-        if !self.may_be_retrying(&message) {
-            return Ok(Delivery { message, retrying_after: None });
+    /// `recent` has the endpoint's last attempts, newest first.
+    async fn with_attempt(self, message: EndpointMessageView, recent: &[AttemptView]) -> Result<Delivery, Problem> {
+        let has_ended = matches!(message.status, DeliveryStatus::Succeeded | DeliveryStatus::Failed);
+        if !has_ended && !self.may_be_retrying(&message) {
+            return Ok(Delivery { message, last_attempt: None });
         }
-        let query = WebhookQuery::AttemptsOfMessage {
-            app: self.session.owner(),
-            message: MessageRef::Id(message.message.id),
-            filter: AttemptFilter { endpoint: Some(EndpointRef::Id(self.endpoint.id)), ..AttemptFilter::default() },
-            page: newest(None, 1),
-        };
-        let retrying_after = self.failed_attempt(query).await?.map(|attempt| attempt.answer);
-        Ok(Delivery { message, retrying_after })
+        if let Some(attempt) = recent.iter().find(|attempt| attempt.message == message.message.id) {
+            return Ok(Delivery { message, last_attempt: Some(attempt.clone()) });
+        }
+        let (app, endpoint) = self.names();
+        let filter = AttemptFilter { endpoint: Some(endpoint), ..AttemptFilter::default() };
+        let (id, page) = (MessageRef::Id(message.message.id), newest(None, 1));
+        let query = WebhookQuery::AttemptsOfMessage { app, message: id, filter, page };
+        let mut found: Page<AttemptView> = ask(self.app, query, self.deadline).await?;
+        Ok(Delivery { message, last_attempt: found.items.pop() })
     }
 
-    /// The first attempt that the query finds, if it failed.
-    async fn failed_attempt(self, query: WebhookQuery) -> Result<Option<AttemptView>, Problem> {
-        let found: Page<AttemptView> = ask(self.app, query, self.deadline).await?;
-        Ok(found.items.into_iter().next().filter(|attempt| attempt.status != AttemptStatus::Succeeded))
+    async fn attempts(self, filter: AttemptFilter, page: PageIn) -> Result<Page<AttemptView>, Problem> {
+        let (app, endpoint) = self.names();
+        ask(self.app, WebhookQuery::AttemptsOfEndpoint { app, endpoint, filter, page }, self.deadline).await
     }
+}
+
+/// A page of an application's endpoints, newest first, and the last attempt of each.
+pub async fn endpoints(
+    app: &App,
+    owner: AppId,
+    before: Option<Id>,
+    deadline: Instant,
+) -> Result<(Page<EndpointView>, Vec<Option<AttemptView>>), Problem> {
+    /// Each endpoint takes a query.
+    const ENDPOINTS: u32 = 50;
+    let query = WebhookQuery::Endpoints { app: AppRef::Id(owner), page: newest(before, ENDPOINTS) };
+    let found: Page<EndpointView> = ask(app, query, deadline).await?;
+    let last = |endpoint| Deliveries { app, owner, endpoint, deadline }.last_attempt();
+    let attempts = try_join_all(found.items.iter().map(last)).await?;
+    Ok((found, attempts))
+}
+
+pub fn has_failed(attempt: &AttemptView) -> bool {
+    attempt.status != AttemptStatus::Succeeded
 }
 
 fn has_ended_undelivered(message: &EndpointMessageView) -> bool {

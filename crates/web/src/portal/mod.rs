@@ -1,12 +1,13 @@
-//! The portal: pages where a customer manages the endpoints of one application, without an account of his own.
+//! The portal: pages where a customer manages the endpoints of one application and sees their usage, without an account.
 //!
 //! A link with a token opens it. The token then lies in a cookie, and every page asks the token's shard again, so that a withdrawn
 //! token ends at once. The pages use the same functions as the API.
 
-mod deliveries;
+pub mod deliveries;
 mod form;
-mod pages;
+pub mod pages;
 mod session;
+mod usage;
 
 use axum::{
     Router,
@@ -16,13 +17,12 @@ use axum::{
     routing::{get, post},
 };
 use deliveries::Deliveries;
-use futures::future::try_join_all;
 use maud::Markup;
 use onceward_api::{
     App,
     webhooks::{
         call::{Owner, ask, change},
-        endpoint, endpoint_message, event_type, secret,
+        endpoint, endpoint_message, event_type, headers, secret,
     },
 };
 use onceward_core::webhooks::{
@@ -32,19 +32,18 @@ use onceward_core::webhooks::{
     bounds::{GRACE_SECONDS_DEFAULT, PAGE_MAX},
 };
 use onceward_http::{
+    audit,
     call::{Deadline, PathSegments},
     problem::Problem,
 };
-use pages::{Trouble, page};
+use pages::{Trouble, endpoint::EndpointPage, endpoint_form, page};
 use serde::Deserialize;
+use serde_json::json;
 use session::Session;
 pub use session::enter;
 use tokio::time::Instant;
 
 use crate::{page, page::Form};
-
-/// Endpoints on a page. Each takes a query for its last attempt.
-const ENDPOINTS: u32 = 50;
 
 pub fn router() -> Router<App> {
     Router::new()
@@ -53,8 +52,10 @@ pub fn router() -> Router<App> {
         .route("/portal/sign-out", post(session::close))
         .route("/portal/new", get(new_endpoint).post(create_endpoint))
         .route("/portal/event-types", get(event_types))
+        .route("/portal/usage", get(usage_page))
         .route("/portal/endpoint/{endpoint}", get(endpoint_page))
         .route("/portal/endpoint/{endpoint}/state", get(state_part))
+        .route("/portal/endpoint/{endpoint}/stats", get(stats_part))
         .route("/portal/endpoint/{endpoint}/messages", get(messages_part))
         .route("/portal/endpoint/{endpoint}/edit", get(edit_page).post(edit))
         .route("/portal/endpoint/{endpoint}/{action}", post(act))
@@ -71,13 +72,14 @@ async fn endpoints(
     Query(shown): Query<Shown>,
     Deadline(deadline): Deadline,
 ) -> Result<Markup, Trouble> {
-    let cursor = EndpointId::parse(&shown.before).map(|id| id.0);
-    let newest = PageIn { cursor, backwards: false, descending: true, limit: ENDPOINTS };
-    let found: Page<EndpointView> =
-        ask(&app, WebhookQuery::Endpoints { app: session.owner(), page: newest }, deadline).await?;
-    let failure = |endpoint| Deliveries { app: &app, session: &session, endpoint, deadline }.last_failure();
-    let failures = try_join_all(found.items.iter().map(failure)).await?;
-    Ok(page(Some(&session), "Endpoints", pages::endpoints(&found, &failures)))
+    let before = EndpointId::parse(&shown.before).map(|id| id.0);
+    let (found, attempts) = deliveries::endpoints(&app, session.app.id, before, deadline).await?;
+    Ok(page(Some(&session), "Endpoints", pages::endpoints::content(&found, &attempts)))
+}
+
+async fn usage_page(State(app): State<App>, session: Session, Deadline(deadline): Deadline) -> Result<Markup, Trouble> {
+    let meters = usage::meters(&app, &session.app.account(), deadline).await?;
+    Ok(page(Some(&session), "Usage", pages::usage::content(&meters)))
 }
 
 /// The event types that the customer may see, by name.
@@ -91,7 +93,7 @@ async fn event_types(
     Deadline(deadline): Deadline,
 ) -> Result<Markup, Trouble> {
     let all = catalogue(&app, &session, deadline).await?;
-    Ok(page(Some(&session), "Event types", pages::event_types(&all)))
+    Ok(page(Some(&session), "Event types", pages::event_types::content(&all)))
 }
 
 async fn new_endpoint(
@@ -100,7 +102,7 @@ async fn new_endpoint(
     Deadline(deadline): Deadline,
 ) -> Result<Markup, Trouble> {
     let types = catalogue(&app, &session, deadline).await?;
-    Ok(page(Some(&session), "Add an endpoint", pages::endpoint_form(&Form::default(), &types, None)))
+    Ok(page(Some(&session), "Add endpoint", endpoint_form::content("Add endpoint", &Form::default(), &types, None)))
 }
 
 async fn create_endpoint(
@@ -115,7 +117,7 @@ async fn create_endpoint(
     };
     match made {
         Ok((endpoint, _)) => Ok(Redirect::to(&pages::endpoint_path(endpoint.id, "?done=created")).into_response()),
-        Err(problem) => form_again(&app, &session, "Add an endpoint", &form, &problem, deadline).await,
+        Err(problem) => form_again(&app, &session, "Add endpoint", &form, &problem, deadline).await,
     }
 }
 
@@ -129,7 +131,7 @@ async fn form_again(
     deadline: Instant,
 ) -> Result<Response, Trouble> {
     let types = catalogue(app, session, deadline).await?;
-    let form = pages::endpoint_form(form, &types, Some(problem));
+    let form = endpoint_form::content(title, form, &types, Some(problem));
     Ok((problem.status, page(Some(session), title, form)).into_response())
 }
 
@@ -155,7 +157,7 @@ async fn edit_page(
 ) -> Result<Markup, Trouble> {
     let found = one_endpoint(&app, &session, &endpoint, deadline).await?;
     let types = catalogue(&app, &session, deadline).await?;
-    Ok(page(Some(&session), "Change an endpoint", pages::endpoint_form(&Form::of(&found), &types, None)))
+    Ok(page(Some(&session), "Edit endpoint", endpoint_form::content("Edit endpoint", &Form::of(&found), &types, None)))
 }
 
 async fn edit(
@@ -172,14 +174,16 @@ async fn edit(
     };
     match changed {
         Ok((endpoint, _)) => Ok(Redirect::to(&pages::endpoint_path(endpoint.id, "?done=changed")).into_response()),
-        Err(problem) => form_again(&app, &session, "Change an endpoint", &form, &problem, deadline).await,
+        Err(problem) => form_again(&app, &session, "Edit endpoint", &form, &problem, deadline).await,
     }
 }
 
 /// The query of a page.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-struct Shown {
+pub struct Shown {
+    /// What the list of messages is searched for.
+    q: String,
     /// `failed`, or everything.
     status: String,
     /// Only messages or endpoints that are older than this one.
@@ -203,17 +207,15 @@ async fn messages(
     shown: &Shown,
     deadline: Instant,
 ) -> Result<Markup, Problem> {
-    let (deliveries, before) = (Deliveries { app, session, endpoint, deadline }, MessageId::parse(&shown.before));
-    let found = match shown.only_failed() {
-        true => deliveries.failed(before).await?,
-        false => deliveries.all(before).await?,
-    };
+    let deliveries = Deliveries { app, owner: session.app.id, endpoint, deadline };
+    let before = MessageId::parse(&shown.before).map(|id| id.0);
+    let found = deliveries.list(shown.q.trim(), shown.only_failed(), before).await?;
     let job = match JobId::parse(&shown.job) {
         Some(job) => Some(ask::<JobView>(app, WebhookQuery::Job { job }, deadline).await?),
         None => None,
     };
     let job = job.filter(|job| job.app == session.app.id);
-    Ok(pages::messages(endpoint.id, &found, shown.only_failed(), job.as_ref()))
+    Ok(pages::messages::list(endpoint.id, &found, shown, job.as_ref()))
 }
 
 async fn messages_part(
@@ -234,12 +236,19 @@ async fn state_part(
     Deadline(deadline): Deadline,
 ) -> Result<Markup, Trouble> {
     let found = one_endpoint(&app, &session, &endpoint, deadline).await?;
-    Ok(state(&app, &session, &found, deadline).await?)
+    let last = Deliveries { app: &app, owner: session.app.id, endpoint: &found, deadline }.last_attempt().await?;
+    Ok(pages::endpoint::state(&found, last.as_ref()))
 }
 
-async fn state(app: &App, session: &Session, endpoint: &EndpointView, deadline: Instant) -> Result<Markup, Problem> {
-    let failure = Deliveries { app, session, endpoint, deadline }.last_failure().await?;
-    Ok(pages::state(endpoint, failure.as_ref()))
+async fn stats_part(
+    State(app): State<App>,
+    session: Session,
+    PathSegments(endpoint): PathSegments<String>,
+    Deadline(deadline): Deadline,
+) -> Result<Markup, Trouble> {
+    let found = one_endpoint(&app, &session, &endpoint, deadline).await?;
+    let stats = Deliveries { app: &app, owner: session.app.id, endpoint: &found, deadline }.stats().await?;
+    Ok(pages::endpoint::stats(&stats))
 }
 
 async fn endpoint_page(
@@ -250,16 +259,20 @@ async fn endpoint_page(
     Deadline(deadline): Deadline,
 ) -> Result<Markup, Trouble> {
     let found = one_endpoint(&app, &session, &endpoint, deadline).await?;
-    let key = secret::newest(&app, session.owner(), EndpointRef::Id(found.id), deadline).await?;
     let types = catalogue(&app, &session, deadline).await?;
     let with_example = |event_type: &EventTypeView| endpoint_message::example(event_type.clone()).is_ok();
-    let examples: Vec<&str> =
-        types.iter().filter(|found| with_example(found)).map(|found| found.name.as_str()).collect();
-    let state = state(&app, &session, &found, deadline).await?;
-    let list = messages(&app, &session, &found, &shown, deadline).await?;
-    let query = [("status", shown.status.as_str()), ("before", &shown.before), ("job", &shown.job)];
-    let content = pages::endpoint(&found, &state, &key, &examples, &shown.done, &page::query(&query), &list);
-    Ok(page(Some(&session), "Endpoint", content))
+    let deliveries = Deliveries { app: &app, owner: session.app.id, endpoint: &found, deadline };
+    let shown = EndpointPage {
+        endpoint: &found,
+        last_attempt: deliveries.last_attempt().await?,
+        stats: deliveries.stats().await?,
+        secret: secret::newest(&app, session.owner(), EndpointRef::Id(found.id), deadline).await?,
+        headers: headers::read(&app, session.owner(), EndpointRef::Id(found.id), deadline).await?,
+        messages: messages(&app, &session, &found, &shown, deadline).await?,
+        examples: types.iter().filter(|found| with_example(found)).map(|found| found.name.as_str()).collect(),
+        shown: &shown,
+    };
+    Ok(page(Some(&session), "Endpoint", shown.content()))
 }
 
 /// The buttons of an endpoint's page.
@@ -286,6 +299,13 @@ async fn act(
             let drawn = (secret::draw(), GRACE_SECONDS_DEFAULT);
             secret::rotate(&app, owner, endpoint, drawn, None, deadline).await?;
             "?done=rotated".to_owned()
+        }
+        "set-header" | "remove-header" => {
+            let (name, value) = (form.one("name").trim(), (action == "set-header").then(|| form.one("value").trim()));
+            audit::about("header", name);
+            let patch = headers::parse_patch(json!({ "headers": { name: value } }).to_string().as_bytes())?;
+            headers::set(&app, (owner, endpoint), true, patch, deadline).await?;
+            "?done=headers".to_owned()
         }
         "example" => {
             let event_type =
@@ -320,7 +340,7 @@ async fn message_page(
     let newest = PageIn { cursor: None, backwards: false, descending: true, limit: PAGE_MAX };
     let query = WebhookQuery::AttemptsOfMessage { app: session.owner(), message, filter, page: newest };
     let attempts: Page<AttemptView> = ask(&app, query, deadline).await?;
-    Ok(page(Some(&session), "Message", pages::message(&found, &told, &attempts.items, &shown.done)))
+    Ok(page(Some(&session), "Message", pages::messages::message(&found, &told, &attempts.items, &shown.done)))
 }
 
 fn one_message(text: &str) -> Result<MessageRef, Problem> {

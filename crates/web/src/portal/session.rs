@@ -17,6 +17,7 @@ use onceward_http::{
 use super::{
     pages,
     pages::{Trouble, page},
+    usage,
 };
 use crate::{page, page::Form};
 
@@ -24,6 +25,8 @@ const NAME: &str = "onceward-portal";
 
 pub struct Session {
     pub app: AppView,
+    /// The navigation has the page *Usage*.
+    pub shows_usage: bool,
     token: PortalTokenId,
     caller: Caller,
 }
@@ -51,7 +54,10 @@ impl FromRequestParts<App> for Session {
         };
         match recognised {
             Ok((token, view)) => {
-                let session = Session { app: view.app.clone(), token, caller: Caller::customer(token, view) };
+                // The parts that htmx reads have no navigation.
+                let shows_usage = !parts.headers.contains_key("hx-request") && usage::is_offered(app).await;
+                let session =
+                    Session { app: view.app.clone(), shows_usage, token, caller: Caller::customer(token, view) };
                 audit::identified(&session.caller, true).await;
                 Ok(session)
             }
@@ -64,7 +70,7 @@ impl FromRequestParts<App> for Session {
 }
 
 fn sign_in(why: Option<&str>) -> Response {
-    (StatusCode::UNAUTHORIZED, page(None, "Webhooks", pages::sign_in(why))).into_response()
+    (StatusCode::UNAUTHORIZED, page(None, "Sign in", pages::sign_in(why))).into_response()
 }
 
 /// Opens the portal with this token.

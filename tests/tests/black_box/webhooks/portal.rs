@@ -84,7 +84,7 @@ async fn a_customer_gets_from_the_link_to_a_delivered_message_and_a_node_may_die
     api.webhooks("POST", "/event-type", &paid).await.expect_status(201);
     let browser = Browser::open(&api, "shop").await;
     let page = browser.get(&api, "/portal").await.expect_status(200);
-    assert!(page.body.contains("There is none yet") && page.header("content-security-policy").is_some());
+    assert!(page.body.contains("No endpoints yet") && page.header("content-security-policy").is_some());
 
     let wrong = browser.post(&api, "/portal/new", "url=ftp%3A%2F%2Fa.example&description=").await.expect_status(400);
     assert!(wrong.body.contains("aria-invalid=\"true\"") && wrong.body.contains("ftp://a.example"), "{wrong:?}");
@@ -106,13 +106,13 @@ async fn a_customer_gets_from_the_link_to_a_delivered_message_and_a_node_may_die
     browser.post(&api, &format!("{endpoint}/example"), "eventType=svix.ping").await.expect_status(200);
     let failed = format!("{endpoint}/messages?status=failed");
     until("the message has failed", SOON, async || browser.get(&api, &failed).await.body.contains("svix.ping")).await;
-    let message = after(&browser.get(&api, &failed).await, "<td><a id=\"").to_owned();
+    let message = after(&browser.get(&api, &failed).await, "<a id=\"").to_owned();
     receiver.behave("/", Behaviour::Answer(200));
     let page = format!("{endpoint}/message/{message}");
     browser.post(&api, &format!("{page}/resend"), "").await.expect_status(200);
-    until("it has arrived", SOON, async || browser.get(&api, &page).await.body.contains("answer 200")).await;
+    until("it has arrived", SOON, async || browser.get(&api, &page).await.body.contains(">200<")).await;
     let page = browser.post(&api, &format!("{endpoint}/recover"), "which=failed&hours=1").await.expect_status(200);
-    assert!(page.body.contains("on the way again"), "{page:?}");
+    assert!(page.body.contains("Resending "), "{page:?}");
 
     let refused = browser.post_from(&api, &format!("{endpoint}/delete"), "", "cross-site").await;
     assert_eq!(refused.status, 403, "{refused:?}");
@@ -121,7 +121,7 @@ async fn a_customer_gets_from_the_link_to_a_delivered_message_and_a_node_may_die
     other.get(&api, &endpoint).await.expect_status(404);
     other.post(&api, &format!("{endpoint}/delete"), "").await.expect_status(404);
     let page = browser.post(&api, &format!("{endpoint}/delete"), "").await.expect_status(200);
-    assert!(page.body.contains("There is none yet"), "{page:?}");
+    assert!(page.body.contains("No endpoints yet"), "{page:?}");
 
     browser.post(&api, "/portal/sign-out", "").await.expect_status(401);
     browser.get(&api, "/portal").await.expect_status(401);
@@ -129,7 +129,7 @@ async fn a_customer_gets_from_the_link_to_a_delivered_message_and_a_node_may_die
 
 /// The messages in a list, in its order.
 fn listed(page: &Answer) -> Vec<&str> {
-    page.body.split("<td><a id=\"").skip(1).map(|rest| rest.split('"').next().unwrap()).collect()
+    page.body.split("<a id=\"").skip(1).map(|rest| rest.split('"').next().unwrap()).collect()
 }
 
 /// The texts of a page's `pre` elements, without white space.
@@ -154,7 +154,7 @@ async fn json_is_shown_as_it_was_sent() {
     let message = sent.expect_status(202).json()["id"].as_str().unwrap().to_owned();
 
     let browser = Browser::open(&api, "shop").await;
-    let page = browser.sees(&api, &format!("/portal/endpoint/{}/message/{message}", endpoint.id), "answer 200").await;
+    let page = browser.sees(&api, &format!("/portal/endpoint/{}/message/{message}", endpoint.id), ">200<").await;
     assert_eq!(blocks(&page), [SENT, SENT], "the payload and the answer");
     assert!(page.body.contains("{\n  &quot;z&quot;: 100000000000000000001,\n"), "{page:?}");
     let page = browser.sees(&api, "/portal/event-types", "Paid").await;
@@ -189,31 +189,44 @@ async fn a_failing_endpoint_says_so_and_lists_the_messages_that_wait_for_a_retry
     let headers = vec![("webhook-delivery".to_owned(), "abort-message".to_owned())];
     let mut failures = vec![attempted(Behaviour::AnswerWith { status: 400, headers, body: Vec::new() }).await];
     failures.push(attempted(Behaviour::Reset).await);
-    browser.sees(&api, &page, "got no answer: ").await;
-    attempted(Behaviour::Answer(200)).await;
+    browser.sees(&api, &page, "got no response: ").await;
+    let delivered = attempted(Behaviour::Answer(200)).await;
     browser.sees(&api, &page, ">Enabled<").await;
     for _ in 0..25 {
         failures.push(attempted(Behaviour::Answer(500)).await);
     }
     failures.reverse();
-    for path in ["/portal", &page, &format!("{page}/state")] {
+    for (path, answer) in
+        [("/portal", ">500<"), (&page, "got status 500"), (&format!("{page}/state"), "got status 500")]
+    {
         let shown = browser.sees(&api, path, ">Failing<").await;
-        assert!(shown.body.contains("got answer 500") && !shown.body.contains(">Enabled<"), "{shown:?}");
+        assert!(shown.body.contains(answer) && !shown.body.contains(">Enabled<"), "{shown:?}");
     }
-    browser.sees(&api, &page, "Failed, will be retried").await;
+    browser.sees(&api, &page, ">Retrying<").await;
+
+    browser.sees(&api, &format!("{page}/stats"), "<strong>3.6%</strong> <small>Last 28 attempts").await;
+    let found =
+        async |query: &str| listed(&browser.get(&api, &format!("{page}?{query}")).await.expect_status(200)).join(" ");
+    assert_eq!([found("q=200").await, found(&format!("q={delivered}")).await], [delivered.as_str(); 2]);
+    assert_eq!(found("q=400").await, failures[26]);
+    for nothing in ["q=404", "q=refunded", "q=%3Cb%3E+", &format!("q={delivered}&status=failed")] {
+        assert_eq!(found(nothing).await, "", "{nothing}");
+    }
+    let of_type = browser.sees(&api, &format!("{page}?q=paid"), "&amp;q=paid\">Older messages").await;
+    assert_eq!(listed(&of_type), failures[..25]);
 
     // A backlog whose attempts have not ended is no failure, and hides none.
     receiver.behave("/", Behaviour::Hang);
     for _ in 0..260 {
         api.publish("shop", "paid", &json!({})).await;
     }
-    let first = browser.sees(&api, &failed, "answer 500, next attempt <time").await;
+    let first = browser.sees(&api, &failed, "Next attempt <time").await;
     let older = format!("{page}?before={}", after(&first, "?before=").replace("&amp;", "&"));
-    let second = browser.sees(&api, &older, "no answer, next attempt").await;
+    let second = browser.sees(&api, &older, ">No response<").await;
     assert_eq!([listed(&first), listed(&second)].concat(), failures);
 
     api.webhooks("PATCH", &of_api, &json!({ "disabled": true })).await.expect_status(200);
-    let shown = browser.sees(&api, &older, "next attempt when the endpoint is enabled").await;
+    let shown = browser.sees(&api, &older, "Next attempt when the endpoint is enabled").await;
     assert!(shown.body.contains(">Disabled<") && listed(&shown) == failures[25..], "{shown:?}");
     receiver.behave("/new", Behaviour::Hang);
     let moved = json!({ "disabled": false, "url": receiver.url("/new") });
@@ -225,4 +238,55 @@ async fn a_failing_endpoint_says_so_and_lists_the_messages_that_wait_for_a_retry
     }
     let newest = browser.sees(&api, "/portal", "Older endpoints").await;
     browser.sees(&api, &format!("/portal?before={}", after(&newest, "?before=")), &id).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_customer_sees_no_secret_header_and_only_the_limits_that_are_sold_to_them() {
+    let cluster = cluster().nodes(1).data_shards(1).with_gates().start().await;
+    let (receiver, api) = (Receiver::start().await, cluster.api(1));
+    api.create_app("ann").await;
+    let browser = Browser::open(&api, "ann").await;
+    let id = api.create_endpoint("ann", &receiver, "/", json!({})).await.id;
+    let (set, remove) = (format!("/portal/endpoint/{id}/set-header"), format!("/portal/endpoint/{id}/remove-header"));
+    for header in
+        ["Authorization&value=s3cret", "X-Shop-Token&value=s3cret", "X-Old&value=gone", "X-Team&value=%3Cb%3E"]
+    {
+        browser.post(&api, &set, &format!("name={header}")).await.expect_status(200);
+    }
+    browser.post(&api, &set, "name=a+b&value=c").await.expect_status(400);
+    let page = browser.post(&api, &remove, "name=X-Old").await.expect_status(200).body;
+    assert!(["Authorization", "X-Shop-Token", "&lt;b&gt;"].iter().all(|shown| page.contains(shown)), "{page}");
+    assert!(["s3cret", "X-Old", "/portal/usage"].iter().all(|hidden| !page.contains(hidden)), "{page}");
+
+    let plans = json!({ "pro": { "rate": "700/d" }, "unannounced": { "rate": "900/d" } });
+    for name in ["assigned", "used", "gated", "of-others"] {
+        api.put_policy(name, json!({ "rate": "10/d", "timeout_ms": 2_000, "plans": plans })).await.expect_status(201);
+    }
+    api.put_policy("logins", json!({ "rate": "10/d", "timeout_ms": 2_000 })).await.expect_status(201);
+    api.put_policy("resets", json!({ "algorithm": "calendar", "rate": "10/month", "timeout_ms": 2_000 }))
+        .await
+        .expect_status(201);
+    let limits = ["gated", "logins", "resets"].map(|policy| json!({ "policy": policy, "key": "{account}" }));
+    let gate = json!({
+        "upstream": receiver.url(""), "hosts": ["api.example.com"], "account": "{header.x-user}",
+        "routes": [{ "path": "/a", "limits": limits }],
+    });
+    api.try_json("PUT", "/v1/gates/api", &gate).await.unwrap().expect_status(201);
+    for path in ["/v1/limits/assigned/ann", "/v1/limits/of-others/bob", "/v1/limits/of-others/ann:team"] {
+        api.try_json("PUT", path, &json!({ "plan": "pro" })).await.unwrap().expect_status(200);
+    }
+    for (policy, key) in [("used", "ann"), ("logins", "ann"), ("resets", "ann"), ("of-others", "bob")] {
+        api.check(policy, key).await;
+    }
+    let policies = |page: &str| {
+        page.split("<h3>").skip(1).map(|rest| rest.split('<').next().unwrap().to_owned()).collect::<Vec<_>>()
+    };
+    let page = browser.sees(&api, "/portal/usage?key=bob", "<strong>1</strong> of 10 used").await.body;
+    assert_eq!(policies(&page), ["assigned", "gated", "used"]);
+    assert!(page.contains("700/d") && !page.contains("unannounced") && !page.contains("900/d"), "{page}");
+
+    // The key "ann:team" belongs to the account "ann", and not to an account with that name.
+    api.create_app("ann:team").await;
+    let page = Browser::open(&api, "ann:team").await.sees(&api, "/portal/usage", "Your limits").await.body;
+    assert_eq!(policies(&page), ["gated"]);
 }

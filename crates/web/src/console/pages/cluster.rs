@@ -9,8 +9,20 @@ use onceward_core::{
 };
 use onceward_shard::ClusterStatus;
 
-use super::{live, number};
-use crate::console::nodes::{NodeReport, Replica};
+use super::{
+    chart::{Chart, Series},
+    live, pause,
+};
+use crate::{
+    console::{
+        history::{Activity, SLOT_S},
+        nodes::{Activities, NodeReport, Replica},
+    },
+    page::{
+        text::{count, number},
+        ui::{self, Tone, badge, notice},
+    },
+};
 
 /// A replica with more entries to apply than this is shown as behind.
 const LAG_MAX: u64 = 1_000;
@@ -18,13 +30,13 @@ const CLOCK_OFFSET_MAX_MS: i64 = 1_000;
 
 pub fn content(now: &Markup) -> Markup {
     html! {
-        h1 { "Cluster" }
+        (ui::heading("Cluster", "The nodes, and the shards that they replicate.", pause()))
         (live("/console/cluster/now", now))
     }
 }
 
 /// What an operator should look at.
-fn troubles(status: &ClusterStatus, reports: &BTreeMap<NodeId, NodeReport>) -> Vec<String> {
+pub fn troubles(status: &ClusterStatus, reports: &BTreeMap<NodeId, NodeReport>) -> Vec<String> {
     let mut troubles: Vec<String> = status.warnings.iter().map(|warning| format!("Settings: {warning}.")).collect();
     troubles.extend(status.notices.iter().map(|notice| (*notice).to_owned()));
     for node in status.nodes.iter().filter(|node| !is_draining(status, node.id)) {
@@ -131,75 +143,106 @@ fn bytes(value: u64) -> String {
     if gib >= 1.0 { format!("{gib:.1} GiB") } else { format!("{:.0} MiB", gib * 1_024.0) }
 }
 
-pub fn now(status: &ClusterStatus, reports: &BTreeMap<NodeId, NodeReport>) -> Markup {
+pub fn now(status: &ClusterStatus, reports: &BTreeMap<NodeId, NodeReport>, activity: &Activities) -> Markup {
     let (troubles, changes) = (troubles(status, reports), changes(status));
+    html! {
+        @if status.cluster_id.is_none() { (notice(Tone::Info, "This node waits to join its cluster.")) }
+        @else if troubles.is_empty() && changes.is_empty() { (notice(Tone::Good, "All nodes are healthy.")) }
+        @for trouble in &troubles { (notice(Tone::Bad, trouble)) }
+        @for change in &changes { (notice(Tone::Info, change)) }
+        (nodes(status, reports))
+        div.columns {
+            (by_node("decided", "Checks decided", activity, |slot| slot.checks))
+            (by_node("logged", "Commands logged", activity, |slot| slot.commands))
+        }
+        (shards(status, reports))
+    }
+}
+
+fn by_node(id: &str, title: &str, activity: &Activities, count: fn(&Activity) -> u64) -> Markup {
+    const COLOURS: [&str; 6] = ["one", "two", "three", "four", "five", "six"];
+    let series = activity.iter().zip(COLOURS.into_iter().cycle()).map(|((node, slots), colour)| Series {
+        name: format!("Node {node}"),
+        colour,
+        counts: slots.iter().map(count).collect(),
+    });
+    Chart { id, title, slot_s: SLOT_S, series: series.collect() }.card()
+}
+
+fn nodes(status: &ClusterStatus, reports: &BTreeMap<NodeId, NodeReport>) -> Markup {
     let zone = |node| member(status, node).map_or("", |member| member.zone.as_str());
     let has_zones = status.nodes.iter().any(|node| !zone(node.id).is_empty());
-    html! {
-        @if status.cluster_id.is_none() { p.notice { "This node waits to join its cluster." } }
-        @if troubles.is_empty() && changes.is_empty() { p.notice.good { "Nothing needs your attention." } }
-        @for trouble in &troubles { p.notice.bad { (trouble) } }
-        @for change in &changes { p.notice.url { (change) } }
-        section {
-            h2 { "Nodes" }
-            @if let Some(format) = status.format {
-                p.quiet {
-                    "The cluster has format " (format) "."
-                    @if status.nodes.iter().all(|node| node.build.is_some_and(|build| build.max_format > format)) {
-                        " All nodes support a newer one. To raise it, run " code { "onceward upgrade finish" } "."
-                    }
+    let format = html! {
+        @if let Some(format) = status.format {
+            span {
+                "The cluster has format " (format) "."
+                @if status.nodes.iter().all(|node| node.build.is_some_and(|build| build.max_format > format)) {
+                    " All nodes support a newer one. To raise it, run " code { "onceward upgrade finish" } "."
                 }
             }
-            table {
-                thead { tr { th { "Node" } @if has_zones { th { "Zone" } } th { "Version" } th { "Leads" } th.number { "Waiting commands" } th.number { "Deliveries" } th.number { "Data" } th.number { "Log" } th.number { "Free disk" } } }
-                tbody {
-                    @for node in &status.nodes {
-                        tr {
-                            td data-label="Node" {
-                                (node.id) " " span.quiet { (node.http_address) }
-                                @if is_draining(status, node.id) { " " span.pill { "Draining" } }
-                            }
-                            @if has_zones { td.url data-label="Zone" { (zone(node.id)) } }
-                            td data-label="Version" { @if let Some(build) = node.build { (build.name()) } }
-                            @match reports.get(&node.id) {
-                                None => td colspan="6" { span.pill.bad { "Not reachable" } },
-                                Some(report) => {
-                                    td data-label="Leads" { (number(report.replicas.iter().filter(|replica| replica.leader == Some(node.id.0)).count() as u64)) " shards" }
-                                    td.number data-label="Waiting commands" { (number(report.commands_queued)) }
-                                    td.number data-label="Deliveries" { (number(report.in_flight)) }
-                                    td.number data-label="Data" { (bytes(report.data_bytes)) }
-                                    td.number data-label="Log" { (bytes(report.log_bytes)) }
-                                    td.number data-label="Free disk" { @if let Some(free) = report.disk_free_bytes { (bytes(free)) } }
-                                }
-                            }
+        }
+    };
+    let table = html! {
+        table {
+            thead {
+                tr {
+                    th { "Node" } th { "Status" } @if has_zones { th { "Zone" } } th { "Version" }
+                    @for name in ["Leads", "Queued", "Sending", "Data", "Log", "Free disk"] { th.number { (name) } }
+                }
+            }
+            tbody {
+                @for node in &status.nodes {
+                    @let report = reports.get(&node.id);
+                    tr {
+                        td.name { "Node " (node.id) " " div.quiet { (node.http_address) } }
+                        td data-label="Status" {
+                            @if is_draining(status, node.id) { (badge(Tone::Info, "Draining")) }
+                            @else if report.is_none() { (badge(Tone::Bad, "Unreachable")) }
+                            @else if matches!(node.not_ready, Some(Some(_))) { (badge(Tone::Warning, "Not ready")) }
+                            @else { (badge(Tone::Good, "Ready")) }
+                        }
+                        @if has_zones { td data-label="Zone" { (zone(node.id)) } }
+                        td data-label="Version" { @if let Some(build) = node.build { (build.name()) } }
+                        @if let Some(report) = report {
+                            @let led = report.replicas.iter().filter(|replica| replica.leader == Some(node.id.0)).count();
+                            td.number data-label="Leads" { (count(led as u64, "shard")) }
+                            td.number data-label="Queued" { (number(report.commands_queued)) }
+                            td.number data-label="Sending" { (number(report.in_flight)) }
+                            td.number data-label="Data" { (bytes(report.data_bytes)) }
+                            td.number data-label="Log" { (bytes(report.log_bytes)) }
+                            td.number data-label="Free disk" { @if let Some(free) = report.disk_free_bytes { (bytes(free)) } }
+                        } @else {
+                            td colspan="6" {}
                         }
                     }
                 }
             }
         }
-        section {
-            h2 { "Shards" }
-            table {
-                thead { tr { th { "Shard" } th { "Leader" } th { "On nodes" } th.number { "Entries" } th { "Behind" } } }
-                tbody {
-                    @for shard in &status.shards {
-                        @let lags = lags(shard.id.0, reports);
-                        @let entries = reports.values().filter_map(|report| Some(replica(report, shard.id.0)?.last_log_index)).max();
-                        tr {
-                            td data-label="Shard" { @if shard.id.is_system() { "System" } @else { (shard.id) } }
-                            td data-label="Leader" { @match shard.leader { Some(leader) => { "Node " (leader) }, None => { span.pill.bad { "None" } } } }
-                            td data-label="On nodes" { @if let Some(layout) = &status.layout { (holders(layout.shard(shard.id))) } }
-                            td.number data-label="Entries" { (number(entries.unwrap_or(0))) }
-                            td data-label="Behind" {
-                                @let behind: Vec<String> = lags.iter().filter(|(_, lag)| **lag > 0).map(|(node, lag)| format!("node {node}: {lag}")).collect();
-                                @if behind.is_empty() { "Nobody" } @else { (behind.join(", ")) }
-                            }
-                        }
+    };
+    ui::card("Nodes", format, table)
+}
+
+fn shards(status: &ClusterStatus, reports: &BTreeMap<NodeId, NodeReport>) -> Markup {
+    let table = html! {
+        table {
+            thead { tr { th { "Shard" } th { "Leader" } th { "Replicas on nodes" } th { "Lag" } th.number { "Log entries" } } }
+            tbody {
+                @for shard in &status.shards {
+                    @let lags = lags(shard.id.0, reports);
+                    @let behind: Vec<String> = lags.iter().filter(|(_, lag)| **lag > 0).map(|(node, lag)| format!("node {node}: {lag}")).collect();
+                    @let entries = reports.values().filter_map(|report| Some(replica(report, shard.id.0)?.last_log_index)).max();
+                    tr {
+                        td.name { @if shard.id.is_system() { "System" } @else { "Shard " (shard.id) } }
+                        td data-label="Leader" { @if let Some(leader) = shard.leader { "Node " (leader) } @else { (badge(Tone::Bad, "None")) } }
+                        td data-label="Replicas on nodes" { @if let Some(layout) = &status.layout { (holders(layout.shard(shard.id))) } }
+                        td data-label="Lag" { @if behind.is_empty() { "In sync" } @else { (behind.join(", ")) } }
+                        td.number data-label="Log entries" { (number(entries.unwrap_or(0))) }
                     }
                 }
             }
         }
-    }
+    };
+    ui::card("Shards", "", table)
 }
 
 #[cfg(test)]
@@ -242,7 +285,7 @@ mod tests {
         let leaderless = || Replica { shard: 1, leader: None, term: None, last_log_index: 0, applied_index: 0 };
         let report = |node| (NodeId(node), NodeReport { replicas: vec![leaderless()], ..NodeReport::default() });
         assert_eq!(troubles(&status, &(1..=3).map(report).collect()), ["Node 1 knows no leader of shard 1."]);
-        let page = now(&status, &BTreeMap::new()).into_string();
+        let page = now(&status, &BTreeMap::new(), &BTreeMap::new()).into_string();
         let told = [
             "Node 4 is awaited at four:4101: it is silent.",
             "Node 3 is being drained.",

@@ -1,65 +1,83 @@
 //! The page *Gates*: the routes of each gate, and what would happen to a request.
 
 use maud::{Markup, html};
-use onceward_core::{gates::GateSpec, system::Gate};
+use onceward_core::{
+    gates::{GateSpec, LimitSpec},
+    system::Gate,
+};
 use onceward_gateway::gates::routes::{explain::ExplanationBody, warnings};
 
-use super::warning;
-use crate::{
-    page,
-    page::{Form, sentence},
+use super::{policy_path, warning};
+use crate::page::{
+    Form, icon,
+    text::{NONE, number, sentence},
+    ui::{self, Tone, badge},
 };
 
 pub fn content(gates: &[Gate], form: &Form, told: Option<&Markup>) -> Markup {
     html! {
-        h1 { "Gates" }
+        (ui::heading("Gates", "A gate is a proxy that adds limits and idempotency keys to an API.", ""))
         @if gates.is_empty() {
-            p.empty { "There is none yet. A gate stands before your API, and gives it limits and idempotency keys." }
+            div.card { (ui::empty(icon::GATE, "No gates yet", html! { "Create one with " code { "onceward gate put" } "." })) }
         } @else {
-            section {
-                h2 { "What would happen to a request?" }
+            (ui::card("Test a request", "Nothing is counted, and the upstream is not called.", html! {
                 @if let Some(told) = told { (told) }
-                form method="post" {
+                (test(gates, form))
+            }))
+        }
+        @for gate in gates { (ui::card(gate.name.as_str(), "", routes(&gate.spec))) }
+    }
+}
+
+fn test(gates: &[Gate], form: &Form) -> Markup {
+    html! {
+        form method="post" {
+            div.fields {
+                div.field {
                     label for="gate" { "Gate" }
                     select #gate name="gate" {
                         @for gate in gates { option selected[gate.name.as_str() == form.one("gate")] { (gate.name) } }
                     }
+                }
+                div.field {
                     label for="method" { "Method" }
                     input #method name="method" value=(or(form.one("method"), "GET")) required spellcheck="false";
+                }
+                div.field {
                     label for="path" { "Path" }
                     input #path name="path" value=(or(form.one("path"), "/")) required spellcheck="false";
-                    label for="headers" { "Headers" }
-                    textarea #headers name="headers" rows="3" spellcheck="false" aria-describedby="headers-hint" { (form.one("headers")) }
-                    p.quiet #headers-hint { "One on each line, like Idempotency-Key: 17. Nothing is taken, and your API is not called." }
-                    button { "Explain" }
                 }
             }
+            div.field {
+                label for="headers" { "Headers" }
+                textarea #headers name="headers" rows="2" spellcheck="false" aria-describedby="headers-hint" { (form.one("headers")) }
+                p.hint #headers-hint { "One on each line, like Idempotency-Key: 17." }
+            }
+            button.primary { "Explain" }
         }
-        @for gate in gates {
-            section {
-                h2 { (gate.name) }
-                p { "Requests to " code.url { (gate.spec.hosts.join(", ")) } " go to " (upstreams(&gate.spec)) "." }
-                @for text in warnings(&gate.spec) { (warning(&text)) }
-                table {
-                    thead { tr { th { "Route" } th { "Limits" } th { "Idempotency key" } } }
-                    tbody {
-                        @for route in &gate.spec.routes {
-                            tr {
-                                td { (or(&route.methods.join(", "), "All methods")) " " code.url { (route.path) } }
-                                td {
-                                    @if route.exempt { "Exempt" }
-                                    @for (at, limit) in route.limits.iter().enumerate() {
-                                        @if at > 0 { ", " }
-                                        a href=(format!("/console/policy/{}", limit.policy)) { (limit.policy) }
-                                    }
-                                }
-                                td {
-                                    @match &route.idempotency {
-                                        Some(spec) if spec.required => "Required",
-                                        Some(_) => "Taken",
-                                        None => "Passed on",
-                                    }
-                                }
+    }
+}
+
+fn routes(gate: &GateSpec) -> Markup {
+    html! {
+        p.quiet { "Requests to " code { (gate.hosts.join(", ")) } " go to " (upstreams(gate)) "." }
+        @for text in warnings(gate) { (warning(&text)) }
+        table {
+            thead { tr { th { "Route" } th { "Methods" } th { "Limits" } th { "Idempotency key" } } }
+            tbody {
+                @for route in &gate.routes {
+                    tr {
+                        td.name.mono { (route.path) }
+                        td data-label="Methods" { (or(&route.methods.join(", "), "All")) }
+                        td.lines data-label="Limits" {
+                            @if route.exempt { "Exempt" } @else if route.limits.is_empty() { (NONE) }
+                            @for limit in &route.limits { (counted(limit)) }
+                        }
+                        td data-label="Idempotency key" {
+                            @match &route.idempotency {
+                                Some(spec) if spec.required => (badge(Tone::Info, "Required")),
+                                Some(_) => (badge(Tone::Neutral, "Optional")),
+                                None => span.quiet { "Off" },
                             }
                         }
                     }
@@ -69,11 +87,27 @@ pub fn content(gates: &[Gate], form: &Form, told: Option<&Markup>) -> Markup {
     }
 }
 
+fn counted(limit: &LimitSpec) -> Markup {
+    let statuses: Vec<String> = limit.more.counts.iter().map(u16::to_string).collect();
+    html! {
+        div {
+            a href=(policy_path(limit.policy.as_str(), &[])) { (limit.policy) }
+            span.quiet {
+                " by " code { (limit.key.as_str()) }
+                @if let Some(plan) = &limit.more.plan { ", plan " code { (plan.as_str()) } }
+                @if limit.cost != 1 { ", cost " (number(limit.cost)) }
+                @if let Some(source) = limit.more.settle { ", settled by " code { (source.as_str()) } }
+                @if !statuses.is_empty() { ", counts only " (statuses.join(", ")) }
+            }
+        }
+    }
+}
+
 fn upstreams(gate: &GateSpec) -> Markup {
     html! {
         @for (at, server) in gate.servers().enumerate() {
             @if at > 0 { ", " }
-            code.url { (server) }
+            code { (server) }
         }
         @if gate.servers().count() > 1 { " in turn" }
     }
@@ -85,20 +119,19 @@ fn or<'t>(text: &'t str, other: &'t str) -> &'t str {
 
 pub fn explanation(said: &ExplanationBody) -> Markup {
     html! {
-        div.notice role="status" {
+        div.result role="status" {
             p {
-                @if let Some(status) = said.status { strong { (status) " " } }
+                @if let Some(status) = said.status { (ui::status_code(status)) " " }
                 (sentence(&said.detail))
             }
-            @if let Some(route) = &said.route { p { "Route " (route.number + 1) ": " code.url { (route.path) } } }
-            @if let Some(account) = &said.account { p { "Account: " code.url { (account) } } }
+            @if let Some(route) = &said.route { p { "Route " (route.number + 1) ": " code { (route.path) } } }
+            @if let Some(account) = &said.account { p { "Account: " code { (account) } } }
             @for limit in &said.limits {
-                @let query = page::query(&[("key", &limit.key)]);
                 p {
                     "Counts against "
-                    a.url href=(format!("/console/policy/{}?{query}", limit.policy)) { (limit.policy) " for " (limit.key) }
+                    a href=(policy_path(&limit.policy, &[("key", &limit.key)])) { (limit.policy) " for " (limit.key) }
                     @if !limit.missing.is_empty() {
-                        ". The client's address stands in for " code.url { (limit.missing.join(", ")) } ", which the request lacks."
+                        ". The client's address stands in for " code { (limit.missing.join(", ")) } ", which the request lacks."
                     }
                 }
             }

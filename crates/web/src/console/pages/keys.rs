@@ -1,43 +1,36 @@
-//! The page *Keys*: idempotency keys whose work may or may not be done.
+//! The page *Idempotency keys*: keys whose work may or may not be done.
 
 use maud::{Markup, html};
 use onceward_core::idempotency::Unsettled;
 
-use super::done;
-use crate::page::time;
+use super::{customer_path, done};
+use crate::page::{
+    icon,
+    text::time,
+    ui::{self, Dialog},
+};
 
-pub fn content(found: &[Unsettled], what: &str) -> Markup {
+pub fn content(found: &[Unsettled], what: &str, may_decide: bool) -> Markup {
+    let about = "These requests began, and their outcome is unknown. Look each up in your own system, then decide here. \
+                 Until then, their retries are rejected.";
     html! {
-        h1 { "Keys" }
-        p {
-            "The work for these idempotency keys began and nobody knows whether it was done. Find out in your own system, then "
-            "say it here. Until then, their retries are refused."
-        }
+        (ui::heading("Idempotency keys", about, ""))
         (done(what))
-        @if found.is_empty() { p.empty { "No key waits for you." } }
-        @for Unsettled { account, record } in found {
-            @let key = record.key.to_string();
-            section {
-                h2.url { (key) }
-                p { "Account " code.url { (account.as_str()) } ", since " (time(record.created_wall_ms)) }
-                div.actions {
-                    details {
-                        summary { "It was done" }
-                        form method="post" action="/console/keys/done" {
-                            (names(account.as_str(), &key))
-                            p { "What should retries get?" }
-                            label { "Status" input name="status" value="200" inputmode="numeric" required; }
-                            label { "Content type" input name="type" value="application/json" required; }
-                            label { "Body" textarea name="body" rows="3" spellcheck="false" { "{}" } }
-                            button { "Complete the key" }
-                        }
-                    }
-                    details {
-                        summary { "It was not done" }
-                        form method="post" action="/console/keys/free" {
-                            (names(account.as_str(), &key))
-                            p { "The next request with this key does the work. If it was done after all, it is done twice." }
-                            button.bad { "Free the key" }
+        div.card {
+            @if found.is_empty() {
+                (ui::empty(icon::CHECK, "No key waits for a decision", "A customer's page has the keys in other states."))
+            } @else {
+                table {
+                    thead { tr { th { "Key" } th { "Account" } th { "Started" } td {} } }
+                    tbody {
+                        @for (at, Unsettled { account, record }) in found.iter().enumerate() {
+                            @let key = record.key.to_string();
+                            tr {
+                                td.name.mono { (key) }
+                                td data-label="Account" { a href=(customer_path(account.as_str())) { (account.as_str()) } }
+                                td.quiet data-label="Started" { (time(record.created_wall_ms)) }
+                                td.end { @if may_decide { div.actions { (decisions(at, account.as_str(), &key)) } } }
+                            }
                         }
                     }
                 }
@@ -46,9 +39,35 @@ pub fn content(found: &[Unsettled], what: &str) -> Markup {
     }
 }
 
-fn names(account: &str, key: &str) -> Markup {
+fn decisions(row: usize, account: &str, key: &str) -> Markup {
+    let names = html! { (ui::hidden("account", account)) (ui::hidden("key", key)) };
+    let complete = Dialog {
+        id: &format!("complete-{row}"),
+        opener: "Mark completed",
+        title: "The request took effect",
+        action: "/console/keys/done",
+        confirm: "Complete key",
+        is_destructive: false,
+    };
+    let release = Dialog {
+        id: &format!("release-{row}"),
+        opener: "Release",
+        title: "The request had no effect",
+        action: "/console/keys/free",
+        confirm: "Release key",
+        is_destructive: true,
+    };
     html! {
-        input type="hidden" name="account" value=(account);
-        input type="hidden" name="key" value=(key);
+        (complete.around(html! {
+            (names)
+            p { "Retries with the key " code { (key) } " get this response." }
+            label.field { "Status code" input name="status" value="200" inputmode="numeric" required; }
+            label.field { "Content type" input name="type" value="application/json" required; }
+            label.field { "Body" textarea name="body" rows="3" spellcheck="false" { "{}" } }
+        }))
+        (release.around(html! {
+            (names)
+            p { "The next request with the key " code { (key) } " runs again. If the first one took effect after all, it happens twice." }
+        }))
     }
 }

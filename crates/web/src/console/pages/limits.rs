@@ -1,56 +1,49 @@
-//! The page *Limits*: the checks of the last minutes, and the busiest keys.
+//! The page *Traffic*: the checks of the last minutes, and the busiest keys.
 
 use maud::{Markup, html};
 use onceward_core::limits::Policy;
-use onceward_traffic::{KEYS_SHOWN, KeyRate, Now, Tally};
+use onceward_traffic::{KEYS_SHOWN, KeyRate, Now};
 
-use super::{chart, live, number, part};
-use crate::page;
+use super::{chart::Chart, live, pause, policy_path};
+use crate::page::{icon, text::decimal, ui};
 
 pub fn content(now: &Markup) -> Markup {
     html! {
-        h1 { "Limits" }
+        (ui::heading("Traffic", "The checks of all policies, on all nodes.", pause()))
         (live("/console/now", now))
     }
 }
 
-pub fn now(now: &Now) -> Markup {
+pub fn chart(now: &Now) -> Chart<'static> {
     // The present second has just begun.
-    let last: Vec<Tally> = now.seconds.iter().rev().skip(1).take(10).copied().collect();
-    let (sum, seconds) = (last.iter().copied().sum::<Tally>(), last.len().max(1) as u64);
-    let text =
-        format!("{} checks per second, {} refused", number(sum.total() / seconds), part(sum.refused, sum.total()));
+    Chart::of_checks("seconds", &now.seconds[..now.seconds.len().saturating_sub(1)], 1)
+}
+
+pub fn now(now: &Now) -> Markup {
     html! {
-        p.figures { (text) }
-        (chart("seconds", &now.seconds, 1, &format!("Checks in the last five minutes. Now: {text}")))
+        (chart(now).card())
         div.columns {
-            (rates("Refused most", "refused", "Nobody is refused.", &now.refused))
-            (rates("Checked most", "checked", "There are no checks.", &now.busiest))
+            (ui::card("Most denied keys", "", rates("denied", "No denied requests", &now.refused)))
+            (ui::card("Most active keys", "", rates("checked", "No checks", &now.busiest)))
         }
     }
 }
 
-fn rates(title: &str, id: &str, none: &str, rates: &[KeyRate]) -> Markup {
+fn rates(id: &str, none: &str, rates: &[KeyRate]) -> Markup {
     html! {
-        section aria-labelledby=(id) {
-            h2 id=(id) { (title) }
-            @if rates.is_empty() { p.empty { (none) } } @else {
-                table {
-                    thead { tr { th { "Key" } th { "Policy" } th.number { "per second" } } }
-                    tbody {
-                        @for rate in rates.iter().take(KEYS_SHOWN) {
-                            @let query = page::query(&[("key", &rate.key)]);
-                            tr {
+        @if rates.is_empty() { (ui::empty(icon::PULSE, none, "This list covers the last 10 to 20 seconds.")) } @else {
+            table.compact {
+                thead { tr { th { "Key" } th { "Policy" } th.number { "Per second" } } }
+                tbody {
+                    @for rate in rates.iter().take(KEYS_SHOWN) {
+                        @let path = policy_path(&rate.policy, &[("key", &rate.key)]);
+                        tr {
+                            td.name {
                                 // The id lets the focus stay on the link when the table is read again.
-                                @if is_stored(&rate.policy) {
-                                    td { a id=(format!("{id}-{}-{query}", rate.policy)) href=(format!("/console/policy/{}?{query}", rate.policy)) { (rate.key) } }
-                                    td { (rate.policy) }
-                                } @else {
-                                    td.url { (rate.key) }
-                                    td { (rate.policy.trim_start_matches('=')) }
-                                }
-                                td.number data-label="per second" { (format!("{:.1}", rate.per_s)) }
+                                @if is_stored(&rate.policy) { a id={ (id) (path) } href=(path) { (rate.key) } } @else { (rate.key) }
                             }
+                            td { (rate.policy.trim_start_matches('=')) }
+                            td.number { (decimal(rate.per_s)) }
                         }
                     }
                 }

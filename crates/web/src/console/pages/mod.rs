@@ -1,33 +1,58 @@
 //! What the console looks like, with a file for each page. Nothing here asks or changes anything.
 
+pub mod applications;
 pub mod audit;
+mod chart;
 pub mod cluster;
+pub mod customer;
+pub mod customers;
 pub mod gates;
 pub mod keys;
 pub mod limits;
+pub mod overview;
 pub mod policies;
 pub mod policy;
+pub mod policy_form;
 pub mod webhooks;
 
 use axum::response::{IntoResponse, Response};
-use maud::{Markup, html};
+use maud::{Markup, Render, html};
 use onceward_http::problem::Problem;
-use onceward_traffic::Tally;
-use serde_json::json;
+use onceward_settings::Right;
 
-use crate::{
-    page,
-    page::{Frame, sentence},
+use crate::page::{
+    self, Frame, Link,
+    icon::{self, Icon},
+    ui::{self, Dialog, Tone},
 };
 
-const PAGES: &[(&str, &str)] = &[
-    ("/console", "Limits"),
-    ("/console/policies", "Policies"),
-    ("/console/keys", "Keys"),
-    ("/console/gates", "Gates"),
-    ("/console/webhooks", "Webhooks"),
-    ("/console/cluster", "Cluster"),
-    ("/console/audit", "Audit"),
+const fn link(group: &'static str, name: &'static str, address: &'static str, icon: Icon) -> Link {
+    Link { group, address, name, icon }
+}
+
+pub const OVERVIEW: Link = link("", "Overview", "/console", icon::HOME);
+pub const TRAFFIC: Link = link("Limits", "Traffic", "/console/limits", icon::PULSE);
+pub const POLICIES: Link = link("Limits", "Policies", "/console/policies", icon::SLIDERS);
+pub const CUSTOMERS: Link = link("Limits", "Customers", "/console/customers", icon::PERSON);
+pub const GATES: Link = link("Requests", "Gates", "/console/gates", icon::GATE);
+pub const KEYS: Link = link("Requests", "Idempotency keys", "/console/keys", icon::KEY);
+pub const APPLICATIONS: Link = link("Webhooks", "Applications", "/console/applications", icon::GRID);
+pub const DELIVERIES: Link = link("Webhooks", "Deliveries", "/console/webhooks", icon::SEND);
+pub const CLUSTER: Link = link("Operations", "Cluster", "/console/cluster", icon::NODES);
+pub const AUDIT: Link = link("Operations", "Audit log", "/console/audit", icon::LIST);
+
+/// The navigation, with the right that each page needs.
+pub const LINKS: [(Link, Right); 10] = [
+    (OVERVIEW, Right::Cluster),
+    (TRAFFIC, Right::Limits),
+    (POLICIES, Right::Limits),
+    (CUSTOMERS, Right::Limits),
+    (GATES, Right::Gates),
+    (KEYS, Right::Keys),
+    (APPLICATIONS, Right::Webhooks),
+    (DELIVERIES, Right::Webhooks),
+    (CLUSTER, Right::Cluster),
+    (AUDIT, Right::Cluster),
 ];
 
 /// An error, as a page.
@@ -41,113 +66,100 @@ impl From<Problem> for Trouble {
 
 impl IntoResponse for Trouble {
     fn into_response(self) -> Response {
-        let content = html! {
-            h1 { "That did not work" }
-            (wrong(&self.0))
-            p { a href="/console" { "Back to the console" } }
-        };
-        (self.0.status, page(Viewer::Local, "Console", content)).into_response()
+        let content = ui::error_page(&self.0, "/console", "Back to the console");
+        (self.0.status, frame("Error").around(&content)).into_response()
     }
 }
 
-/// Who sees a page.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Viewer {
-    Unknown,
-    /// With a token, which can be forgotten again.
-    SignedIn,
-    /// Somebody at a machine whose node has no tokens.
-    Local,
-}
-
-pub fn page(viewer: Viewer, title: &str, content: Markup) -> Markup {
-    let frame = Frame {
+/// The frame of a page, without the navigation.
+pub fn frame(title: &str) -> Frame<'_> {
+    Frame {
         root: "/console",
         name: "Onceward",
+        logo: icon::LOGO.render(),
         title,
-        pages: if viewer == Viewer::Unknown { &[] } else { PAGES },
-        signs_out: viewer == Viewer::SignedIn,
+        links: &[],
+        current: "",
+        signs_out: false,
         styles: &[page::PLOT_STYLE],
         scripts: &[page::PLOT, page::CONSOLE],
-    };
-    frame.around(&content)
+    }
 }
 
 pub fn sign_in(why: Option<&Problem>) -> Markup {
     html! {
         h1 { "Sign in" }
-        @if let Some(problem) = why { (wrong(problem)) }
-        p { "Enter a token of this cluster with the right " code { "cluster" } ". It stays in this browser until you sign out." }
+        @if let Some(problem) = why { (ui::error(problem)) }
+        p.quiet { "Enter a token of this cluster with the right " code { "cluster" } ". It stays in this browser until you sign out." }
         form method="post" action="/console/session" {
-            label for="token" { "Token" }
-            input #token name="token" type="password" required autocomplete="current-password" spellcheck="false";
-            button { "Sign in" }
+            div.field {
+                label for="token" { "Token" }
+                input #token name="token" type="password" required autocomplete="current-password" spellcheck="false";
+            }
+            button.primary { "Sign in" }
         }
     }
 }
 
-pub fn wrong(problem: &Problem) -> Markup {
-    html! { p.notice.bad role="alert" { (sentence(&problem.detail)) } }
+pub fn policy_path(policy: &str, parameters: &[(&str, &str)]) -> String {
+    let query = page::query(parameters);
+    format!("/console/policy/{policy}{}{query}", if query.is_empty() { "" } else { "?" })
+}
+
+fn customer_path(key: &str) -> String {
+    format!("/console/customer?{}", page::query(&[("key", key)]))
 }
 
 fn warning(text: &str) -> Markup {
-    html! { p.notice.warning.url { strong { "Warning:" } " " (text) } }
+    ui::notice(Tone::Warning, html! { strong { "Warning:" } " " (text) })
 }
 
+/// Says what the form before this page has done.
 fn done(what: &str) -> Markup {
-    let text = match what {
-        "changed" => "The policy is changed. Every check from now on uses it.",
-        "filled" => "The key has all its tokens again.",
-        "settled" => "The key is completed. Its retries get the answer that you entered.",
-        "freed" => "The key is free. The next request with it does the work.",
+    ui::success(match what {
+        "created" => "The policy is created.",
+        "changed" => "The policy is saved. Every check from now on uses it.",
+        "filled" => "The usage is reset.",
+        "assigned" => "The assignment is saved. Every check from now on uses it.",
+        "settled" => "The key is completed. Its retries get the response that you entered.",
+        "freed" => "The key is released. The next request with it runs again.",
         _ => return html! {},
-    };
-    html! { p.notice role="status" { (text) } }
+    })
 }
 
 /// A part that is read again every two seconds.
 fn live(path: &str, part: &Markup) -> Markup {
+    html! { div hx-get=(path) hx-trigger="every 2s" { (part) } }
+}
+
+/// The button that stops the updates of a [`live`] part.
+fn pause() -> Markup {
+    html! { button.live type="button" data-pause { "Pause updates" } }
+}
+
+/// The button that resets a key. `back` names the page that follows.
+fn reset(policy: &str, key: &str, back: &str) -> Markup {
+    let dialog = Dialog {
+        id: &format!("reset/{policy}"),
+        opener: "Reset usage",
+        title: &format!("Reset the usage of {policy}?"),
+        action: &format!("/console/policy/{policy}/fill"),
+        confirm: "Reset",
+        is_destructive: true,
+    };
+    dialog.around(html! {
+        (ui::hidden("key", key))
+        (ui::hidden("back", back))
+        p { code { (key) } " gets its whole limit again, and keeps its plan. Its reservations and slots end, even if their calls still run." }
+    })
+}
+
+/// `id` lets the focus stay on the button when its list is read again.
+fn open_portal(id: impl Render, app: impl Render, of: &str) -> Markup {
     html! {
-        p.live { button.plain type="button" data-pause { "Pause" } span.quiet { "Updated every two seconds." } }
-        div hx-get=(path) hx-trigger="every 2s" { (part) }
-    }
-}
-
-/// Checks by time. The script draws them from the data; the text says the same in short.
-fn chart(id: &str, tallies: &[Tally], slot_s: u64, text: &str) -> Markup {
-    let list = |count: fn(&Tally) -> u64| tallies.iter().map(count).collect::<Vec<_>>();
-    let data =
-        json!({ "slot": slot_s, "allowed": list(|tally| tally.allowed), "refused": list(|tally| tally.refused) });
-    html! {
-        figure.chart id=(id) hx-preserve="true" role="img" aria-label=(text) {}
-        div hidden data-chart=(id) data-points=(data.to_string()) {}
-    }
-}
-
-fn part(of: u64, all: u64) -> String {
-    if all == 0 { "none".to_owned() } else { format!("{:.1} %", of as f64 * 100.0 / all as f64) }
-}
-
-fn number(value: u64) -> String {
-    let digits = value.to_string();
-    let mut text = String::new();
-    for (at, digit) in digits.chars().enumerate() {
-        if at > 0 && (digits.len() - at).is_multiple_of(3) {
-            // A narrow space that no line ends at.
-            text.push('\u{202f}');
+        form method="post" action="/console/webhooks/open" {
+            input type="hidden" name="app" value=(app);
+            button.small id=(id) aria-label=(format!("Open portal of {of}")) { "Open portal" }
         }
-        text.push(digit);
-    }
-    text
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn numbers_are_grouped_and_parts_are_percent() {
-        assert_eq!([7, 1_000, 12_345_678].map(number), ["7", "1\u{202f}000", "12\u{202f}345\u{202f}678"]);
-        assert_eq!([part(1, 8), part(0, 0)], ["12.5 %", "none"]);
     }
 }

@@ -6,39 +6,67 @@ use maud::{Markup, html};
 use onceward_core::limits::Policy;
 use onceward_traffic::Tally;
 
-use super::{number, part};
+use super::{POLICIES, policy_path};
+use crate::page::{
+    icon,
+    text::{NONE, number, percent},
+    ui::{self, Tone},
+    usage::{default_limit, kind, limit_text},
+};
 
 /// Policies in the list. Others are found by their name.
 const POLICIES_SHOWN: usize = 200;
+/// Plans that a row names.
+const PLANS_SHOWN: usize = 3;
 
-pub fn content(found: &[Policy], checks: &BTreeMap<String, Tally>, search: &str) -> Markup {
+pub fn content(found: &[Policy], checks: &BTreeMap<String, Tally>, search: &str, may_create: bool) -> Markup {
+    let actions = html! {
+        (ui::search(POLICIES.address, "q", "Name", search, ""))
+        @if may_create { a.button.primary href="/console/policies/new" { (icon::PLUS) "Create policy" } }
+    };
     html! {
-        h1 { "Policies" }
-        form.row method="get" action="/console/policies" role="search" {
-            label for="q" { "Name" }
-            input #q name="q" type="search" value=(search) spellcheck="false";
-            button.plain { "Find" }
-        }
-        @if found.is_empty() { p.empty { "There is none." } } @else {
-            section {
+        (ui::heading("Policies", "Rate limits, quotas and concurrency limits.", actions))
+        div.card {
+            @if !found.is_empty() {
                 table {
-                    thead { tr { th { "Policy" } th { "Rate" } th.number { "Overrides" } th.number { "Checks in the last hour" } th.number { "Refused" } } }
+                    thead {
+                        tr {
+                            th { "Policy" } th { "Default limit" } th { "Plans" }
+                            th.number { "Overrides" } th.number { "Checks, last hour" } th.number { "Denied" }
+                        }
+                    }
                     tbody {
                         @for policy in found.iter().take(POLICIES_SHOWN) {
-                            @let name = policy.name.as_str();
-                            @let tally = checks.get(name).copied().unwrap_or_default();
-                            tr {
-                                td { a href=(format!("/console/policy/{name}")) { (name) } }
-                                td { (policy.spec.rate) }
-                                td.number data-label="Overrides" { (number(policy.spec.overrides.len() as u64)) }
-                                td.number data-label="Checks in the last hour" { (number(tally.total())) }
-                                td.number data-label="Refused" { (part(tally.refused, tally.total())) }
-                            }
+                            (row(policy, checks.get(policy.name.as_str()).copied().unwrap_or_default()))
                         }
                     }
                 }
+            } @else if search.is_empty() {
+                (ui::empty(icon::SLIDERS, "No policies yet", "A policy says how much each key may use."))
+            } @else {
+                (ui::empty(icon::SEARCH, "No policies found", "Try a part of the name."))
             }
+            @if found.len() > POLICIES_SHOWN { div.pager { "There are " (found.len() - POLICIES_SHOWN) " more. Search for their names." } }
         }
-        @if found.len() > POLICIES_SHOWN { p.quiet { "There are " (found.len() - POLICIES_SHOWN) " more. Find them by their names." } }
+    }
+}
+
+fn row(Policy { name, spec, .. }: &Policy, tally: Tally) -> Markup {
+    let plans = &spec.more.plans;
+    html! {
+        tr {
+            td.name { a href=(policy_path(name.as_str(), &[])) { (name) } " " div.quiet { (kind(spec.algorithm_name())) } }
+            td data-label="Default limit" { (limit_text(spec, default_limit(spec))) }
+            td data-label="Plans" {
+                span.tags {
+                    @if plans.is_empty() { (NONE) }
+                    @for plan in plans.keys().take(PLANS_SHOWN) { (ui::badge(Tone::Info, plan)) " " }
+                    @if plans.len() > PLANS_SHOWN { span.quiet { "and " (plans.len() - PLANS_SHOWN) " more" } }
+                }
+            }
+            td.number data-label="Overrides" { (number(spec.overrides.len() as u64)) }
+            td.number data-label="Checks, last hour" { (number(tally.total())) }
+            td.number data-label="Denied" { (percent(tally.refused, tally.total())) }
+        }
     }
 }

@@ -1,61 +1,91 @@
-//! The page *Webhooks*: the endpoints that fail, and the way into an application's portal.
+//! The page *Deliveries*: the attempts of the last minutes, and the endpoints that fail.
 
 use maud::{Markup, html};
 use onceward_core::webhooks::AppId;
 
-use super::{live, number};
+use super::{
+    chart::{Chart, Series},
+    customer_path, live, open_portal, pause,
+};
 use crate::{
-    console::failing::{FailingList, FailingRow},
-    page::time,
+    console::{
+        failing::{FailingList, FailingRow},
+        history::{Activity, SLOT_S, SLOTS},
+        nodes::Activities,
+    },
+    page::{
+        icon,
+        text::{count, number, percent, time},
+        ui::{self, Tone},
+    },
 };
 
-pub fn content(failing: &Markup) -> Markup {
+pub fn content(now: &Markup) -> Markup {
     html! {
-        h1 { "Webhooks" }
-        section {
-            h2 { "An application" }
-            p { "See its endpoints, messages and attempts, and send messages again, on the page that its customer has." }
-            form.row method="post" action="/console/webhooks/open" {
-                label for="app" { "Id or uid" }
-                input #app name="app" required spellcheck="false";
-                button { "Open" }
-            }
-        }
-        h2 { "Endpoints that fail" }
-        (live("/console/webhooks/failing", failing))
+        (ui::heading("Deliveries", "The attempts to deliver webhooks, for all applications.", pause()))
+        (live("/console/webhooks/failing", now))
     }
 }
 
-pub fn failing(list: &FailingList) -> Markup {
+pub fn chart(activity: &Activities) -> Chart<'static> {
+    let series = |name: &str, colour, count: fn(&Activity) -> u64| {
+        let of_all_nodes = |slot: usize| activity.values().filter_map(|slots| slots.get(slot).map(count)).sum::<u64>();
+        Series { name: name.to_owned(), colour, counts: (0..SLOTS as usize).map(of_all_nodes).collect() }
+    };
+    let series = vec![series("Succeeded", "good", |slot| slot.delivered), series("Failed", "bad", |slot| slot.failed)];
+    Chart { id: "deliveries", title: "Delivery attempts", slot_s: SLOT_S, series }
+}
+
+/// The attempts of a [`chart`] that succeeded and that failed.
+fn totals(chart: &Chart<'_>) -> [u64; 2] {
+    [0, 1].map(|series: usize| chart.series[series].counts.iter().sum())
+}
+
+pub fn success_rate(chart: &Chart<'_>) -> Markup {
+    let [succeeded, failed] = totals(chart);
+    let all = succeeded + failed;
+    ui::stat("Delivery success rate", percent(succeeded, all), format!("{} in 10 minutes", count(all, "attempt")))
+}
+
+pub fn now(activity: &Activities, list: &FailingList) -> Markup {
+    let chart = chart(activity);
+    let [succeeded, failed] = totals(&chart);
+    let more = html! { @if list.has_more { "These are the " (list.rows.len()) " that have been failing for the longest time." } };
     html! {
-        @if list.rows.is_empty() { p.empty { "None. The last attempt to each endpoint was answered." } } @else {
-            section {
+        div.stats {
+            (success_rate(&chart))
+            (ui::stat("Succeeded", number(succeeded), "Last 10 minutes"))
+            (ui::stat("Failed", number(failed), "Last 10 minutes"))
+        }
+        (chart.card())
+        (ui::card("Failing endpoints", more, html! {
+            @if list.rows.is_empty() {
+                (ui::empty(icon::CHECK, "No failing endpoints", "The last attempt to each endpoint succeeded."))
+            } @else {
                 table {
-                    thead { tr { th { "Endpoint" } th { "Why" } th { "Since" } th.number { "Failures" } th { "Application" } } }
+                    thead {
+                        tr { th { "Endpoint" } th { "Customer" } th { "Last response" } th { "Failing since" } th.number { "Failures" } td {} }
+                    }
                     tbody { @for found in &list.rows { (row(found)) } }
                 }
-                @if list.has_more { p.quiet { "These are the " (list.rows.len()) " that have been failing for the longest time." } }
             }
-        }
+        }))
     }
 }
 
 fn row(FailingRow { reported, account, is_disabled }: &FailingRow) -> Markup {
+    let is_operational = reported.app == AppId::OPERATIONAL;
     html! {
         tr {
-            td.url { (reported.url) @if *is_disabled { " " span.pill.bad { "Disabled" } } }
-            td { @if reported.status_code == 0 { (reported.error) } @else { "It answers " (reported.status_code) } }
-            td data-label="Since" { (time(reported.since_wall_ms)) }
-            td.number data-label="Failures" { (number(reported.failures)) }
-            td {
-                @if reported.app == AppId::OPERATIONAL { "Operational endpoint" } @else {
-                    form.row method="post" action="/console/webhooks/open" {
-                        input type="hidden" name="app" value=(reported.app);
-                        button.plain id=(reported.endpoint) aria-label=(format!("Open the application of {}", reported.url)) { "Open" }
-                        @if let Some(account) = account { span.url { (account) } }
-                    }
-                }
+            td.name { (reported.url) @if *is_disabled { " " (ui::badge(Tone::Neutral, "Disabled")) } }
+            td data-label="Customer" {
+                @if is_operational { "Operational endpoint" }
+                @else if let Some(account) = account { a href=(customer_path(account)) { (account) } }
             }
+            td.lines data-label="Last response" { (ui::status_code(reported.status_code)) div.quiet { (reported.error) } }
+            td.quiet data-label="Failing since" { (time(reported.since_wall_ms)) }
+            td.number data-label="Failures" { (number(reported.failures)) }
+            td.end { @if !is_operational { (open_portal(reported.endpoint.to_string(), reported.app.to_string(), &reported.url)) } }
         }
     }
 }

@@ -1,0 +1,115 @@
+//! Finds applications, and opens their portals.
+
+use std::{sync::Arc, time::Duration};
+
+use axum::{
+    extract::{Query, State},
+    response::Response,
+};
+use maud::Markup;
+use onceward_api::{
+    App,
+    webhooks::{call::ask, portal_token},
+};
+use onceward_core::webhooks::{
+    AppId, AppRef, AppView, AttemptView, EndpointView, Page, PageIn, WebhookQuery, bounds::PAGE_MAX,
+};
+use onceward_http::{
+    audit,
+    auth::Access::Unbound,
+    call::Deadline,
+    problem::{Code, Problem},
+};
+use onceward_settings::Right;
+use tokio::time::Instant;
+
+use super::{
+    Console, Shown,
+    pages::{self, Trouble},
+    session::Session,
+};
+use crate::{page::Form, portal};
+
+/// No index has the names, so the list reads this many pages of applications and sorts them.
+const PAGES_READ: u32 = 8;
+const APPLICATIONS_SHOWN: usize = 50;
+/// How long the portal of an application stays open.
+const PORTAL_TTL: Duration = Duration::from_secs(3_600);
+
+/// One page of the applications that were found.
+pub struct Listed {
+    pub items: Vec<AppView>,
+    /// The index of the first item, and the number of all that were found.
+    pub first: usize,
+    pub found: usize,
+    /// The applications before this one were not read.
+    pub older: Option<AppId>,
+}
+
+pub async fn list(
+    State(console): State<Arc<Console>>,
+    session: Session,
+    Deadline(deadline): Deadline,
+    Query(shown): Query<Shown>,
+) -> Result<Markup, Trouble> {
+    session.check(Unbound(Right::Webhooks))?;
+    let search = shown.q.trim().to_lowercase();
+    let matches =
+        |app: &AppView| [&app.spec.name, &app.account()].iter().any(|text| text.to_lowercase().contains(&search));
+    let (mut items, mut older) = (Vec::new(), AppId::parse(&shown.before));
+    for _ in 0..PAGES_READ {
+        let page = PageIn { cursor: older.map(|id| id.0), backwards: false, descending: true, limit: PAGE_MAX };
+        let found = console.api.service.apps(page, deadline).await.map_err(Problem::from)?;
+        older = found.cursor.filter(|_| !found.done).map(AppId);
+        items.extend(found.items.into_iter().filter(matches));
+        if older.is_none() {
+            break;
+        }
+    }
+    // An id or a uid finds its application however old it is.
+    let named = find(&console.api, shown.q.trim(), deadline).await?;
+    let named = named.filter(|named| items.iter().all(|app| app.id != named.id));
+    items.extend(named);
+    items.sort_by_cached_key(|app| (app.spec.name.to_lowercase(), app.id));
+    let (found, first) = (items.len(), shown.after.parse::<usize>().unwrap_or(0).min(items.len()));
+    let items = items.into_iter().skip(first).take(APPLICATIONS_SHOWN).collect();
+    Ok(session.page(pages::APPLICATIONS, pages::applications::content(&Listed { items, first, found, older }, &shown)))
+}
+
+async fn find(app: &App, name: &str, deadline: Instant) -> Result<Option<AppView>, Problem> {
+    let Some(owner) = AppRef::parse(name).ok().filter(|owner| owner.format() <= app.service.format()) else {
+        return Ok(None);
+    };
+    match ask(app, WebhookQuery::App { app: owner }, deadline).await {
+        Err(problem) if problem.code == Code::NotFound => Ok(None),
+        found => found.map(Some),
+    }
+}
+
+/// An application with its newest endpoints, and the last attempt of each.
+pub struct Application {
+    pub view: AppView,
+    pub endpoints: Page<EndpointView>,
+    pub attempts: Vec<Option<AttemptView>>,
+}
+
+pub async fn with_endpoints(app: &App, name: &str, deadline: Instant) -> Result<Option<Application>, Problem> {
+    let Some(view) = find(app, name, deadline).await? else { return Ok(None) };
+    let (endpoints, attempts) = portal::deliveries::endpoints(app, view.id, None, deadline).await?;
+    Ok(Some(Application { view, endpoints, attempts }))
+}
+
+/// Opens the portal of an application, with its endpoints, messages and attempts.
+pub async fn open(
+    State(console): State<Arc<Console>>,
+    session: Session,
+    Deadline(deadline): Deadline,
+    form: Form,
+) -> Result<Response, Trouble> {
+    session.check(Unbound(Right::Webhooks))?;
+    let owner = AppRef::parse(form.one("app").trim()).map_err(|error| Problem::invalid(error.to_string()))?;
+    audit::about("application", form.one("app").trim());
+    let flags = Vec::new();
+    let token = portal_token::create(&console.api, owner, flags, PORTAL_TTL, deadline).await?;
+    Ok(portal::enter(&console.api, &token)?)
+}

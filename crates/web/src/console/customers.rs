@@ -1,0 +1,180 @@
+//! Customers: their plans and usage, their idempotency keys and their endpoints.
+//!
+//! Nothing stores a customer. It is a name, which is a key of limits, an account, and the uid of an application.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use axum::{
+    extract::{Query, State},
+    response::Redirect,
+};
+use futures::future::{join_all, try_join_all};
+use maud::Markup;
+use onceward_api::{
+    App,
+    limits::{assignments, reset, usage::usage},
+};
+use onceward_core::{
+    idempotency::{Account, RecordState, RecordSummary},
+    limits::{self, Policy},
+};
+use onceward_http::{audit, auth::Access::Unbound, call::Deadline, problem::Problem};
+use onceward_settings::Right;
+use serde_json::{Map, Value};
+use tokio::time::Instant;
+
+use super::{
+    Console, Shown, applications,
+    pages::{self, Trouble, customer::CustomerPage},
+    session::Session,
+};
+use crate::page::{self, Form, usage::Meter};
+
+/// Customers on a page of the list.
+const CUSTOMERS_SHOWN: usize = 50;
+/// Policies whose usage a customer's page reads. Those with plans come first.
+const POLICIES_SHOWN: usize = 100;
+/// Policies that are read at the same time.
+const AT_ONCE: usize = 8;
+const KEYS_SHOWN: u32 = 10;
+/// In the form, this stands for no plan. No plan can have this name.
+pub const NO_PLAN: &str = "-";
+
+/// For each customer, the policies in which they have each plan.
+pub type Plans = BTreeMap<String, BTreeMap<String, Vec<String>>>;
+
+pub async fn list(
+    State(console): State<Arc<Console>>,
+    session: Session,
+    Deadline(deadline): Deadline,
+    Query(shown): Query<Shown>,
+) -> Result<Markup, Trouble> {
+    session.check(Right::Limits)?;
+    let mut policies = console.api.service.policies(deadline).await.map_err(Problem::from)?;
+    policies.retain(|policy| !policy.spec.more.plans.is_empty());
+    let after = Some(shown.after).filter(|after| !after.is_empty());
+    let (mut plans, mut has_more) = (Plans::new(), false);
+    for batch in policies.chunks(AT_ONCE) {
+        let read = |policy| assignments::page(&console.api, policy, after.clone(), CUSTOMERS_SHOWN, deadline);
+        for (policy, found) in batch.iter().zip(try_join_all(batch.iter().map(read)).await?) {
+            has_more |= !found.done;
+            for assignment in found.data {
+                let of_key = plans.entry(assignment.key).or_default();
+                if let Some(plan) = policy.spec.more.known(assignment.plan.as_deref()) {
+                    of_key.entry(plan.to_owned()).or_default().push(policy.name.to_string());
+                }
+            }
+        }
+    }
+    has_more |= plans.len() > CUSTOMERS_SHOWN;
+    let plans: Plans = plans.into_iter().take(CUSTOMERS_SHOWN).collect();
+    Ok(session.page(pages::CUSTOMERS, pages::customers::content(&plans, has_more)))
+}
+
+/// Each part of the page needs its own right, and fails by itself.
+pub async fn show(
+    State(console): State<Arc<Console>>,
+    session: Session,
+    Deadline(deadline): Deadline,
+    Query(shown): Query<Shown>,
+) -> Result<Markup, Trouble> {
+    if !session.may(Right::Keys) && !session.may(Right::Webhooks) {
+        session.check(Right::Limits)?;
+    }
+    let (app, key) = (&console.api, shown.key.as_str());
+    if key.is_empty() {
+        return Err(Problem::invalid("enter the key or account of a customer").into());
+    }
+    let (usage, keys, application) = tokio::join!(
+        session.with(Right::Limits, meters(app, key, deadline)),
+        session.with(Right::Keys, records(app, key, deadline)),
+        session.with(Right::Webhooks, applications::with_endpoints(app, key, deadline)),
+    );
+    let page = CustomerPage { key, usage, keys, application, may_change: session.may(Right::Policies) };
+    Ok(session.page_in(pages::CUSTOMERS, key, page.content(&shown.done)))
+}
+
+pub async fn meter(app: &App, policy: &Policy, key: &str, deadline: Instant) -> Result<Meter, Problem> {
+    let key = reset::command(policy.name.to_string(), key.to_owned())?.key;
+    Ok(Meter::new(&policy.spec, usage(app, policy, &key, None, deadline).await?))
+}
+
+/// A customer's usage under the policies.
+pub struct Usage {
+    pub policies: Vec<(Policy, Result<Meter, Problem>)>,
+    pub left_out: usize,
+}
+
+async fn meters(app: &App, key: &str, deadline: Instant) -> Result<Usage, Problem> {
+    let mut policies = app.service.policies(deadline).await?;
+    policies.sort_by_key(|policy| (policy.spec.more.plans.is_empty(), policy.spec.more.is_default()));
+    let left_out = policies.len().saturating_sub(POLICIES_SHOWN);
+    policies.truncate(POLICIES_SHOWN);
+    let mut meters = Vec::new();
+    for batch in policies.chunks(AT_ONCE) {
+        meters.extend(join_all(batch.iter().map(|policy| meter(app, policy, key, deadline))).await);
+    }
+    Ok(Usage { policies: policies.into_iter().zip(meters).collect(), left_out })
+}
+
+/// Some idempotency keys of an account, and whether there are more. Those that wait for a decision come first.
+async fn records(app: &App, account: &str, deadline: Instant) -> Result<(Vec<RecordSummary>, bool), Problem> {
+    let Ok(account) = Account::parse(account) else { return Ok((Vec::new(), false)) };
+    let read = |state| app.service.records(account.clone(), state, None, KEYS_SHOWN, deadline);
+    let (waiting, all) = tokio::try_join!(read(Some(RecordState::Indeterminate)), read(None))?;
+    let mut records = waiting.records;
+    let others: Vec<_> =
+        all.records.into_iter().filter(|record| records.iter().all(|it| it.key != record.key)).collect();
+    records.extend(others);
+    Ok((records, all.next.is_some()))
+}
+
+/// Gives a customer a plan or an anchor, in one policy or in all that have such a thing.
+pub async fn assign(
+    State(console): State<Arc<Console>>,
+    session: Session,
+    Deadline(deadline): Deadline,
+    form: Form,
+) -> Result<Redirect, Trouble> {
+    session.check(Unbound(Right::Policies))?;
+    let [key, plan, anchor, only] = ["key", "plan", "anchor", "policy"].map(|name| form.one(name));
+    for (name, value) in [("key", key), ("plan", plan), ("anchor", anchor), ("policy", only)] {
+        if !value.is_empty() {
+            audit::about(name, value);
+        }
+    }
+    let policies = console.api.service.policies(deadline).await.map_err(Problem::from)?;
+    let chosen = policies.iter().filter(|policy| only.is_empty() || policy.name.as_str() == only);
+    let mut changes: Vec<_> = chosen.map(|policy| (policy, change(policy, plan, anchor))).collect();
+    changes.retain(|(_, change)| !change.is_empty());
+    let is_applied = |name: &str, value: &str| value.is_empty() || changes.iter().any(|(_, it)| it.contains_key(name));
+    let fault = match (is_applied("plan", plan), is_applied("anchor", anchor)) {
+        (false, _) => Some("none of the chosen policies has this plan"),
+        (_, false) => Some("only a calendar quota has a billing anchor"),
+        _ => changes.is_empty().then_some("choose a plan or a billing anchor"),
+    };
+    if let Some(fault) = fault {
+        return Err(Problem::invalid(fault).into());
+    }
+    // Anchors go first, so that nothing is stored if the anchor is not valid.
+    changes.sort_by_key(|(_, change)| !change.contains_key("anchor"));
+    for (policy, change) in changes {
+        let body = Value::from(change).to_string();
+        assignments::put(&console.api, policy.name.as_str(), key.to_owned(), body.as_bytes(), deadline).await?;
+    }
+    Ok(Redirect::to(&format!("/console/customer?{}", page::query(&[("key", key), ("done", "assigned")]))))
+}
+
+/// The part of the form that applies to a policy, as the API takes it.
+fn change(policy: &Policy, plan: &str, anchor: &str) -> Map<String, Value> {
+    let (options, mut change) = (&policy.spec.more, Map::new());
+    if plan == NO_PLAN && !options.plans.is_empty() {
+        change.insert("plan".to_owned(), Value::Null);
+    } else if options.plans.contains_key(plan) {
+        change.insert("plan".to_owned(), plan.into());
+    }
+    if !anchor.is_empty() && matches!(options.meter, limits::Meter::Quota(_)) {
+        change.insert("anchor".to_owned(), anchor.into());
+    }
+    change
+}

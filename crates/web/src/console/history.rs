@@ -1,0 +1,104 @@
+//! What a node did in the last minutes, for the charts of deliveries and nodes.
+//!
+//! The node's counters only grow. A task reads them every second, and notes by how much.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+
+use onceward_api::{App, now_ms};
+use serde::{Deserialize, Serialize};
+
+use super::Console;
+
+pub const SLOT_S: u64 = 5;
+/// Ten minutes.
+pub const SLOTS: u64 = 120;
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Activity {
+    /// Attempts to deliver a webhook.
+    pub delivered: u64,
+    pub failed: u64,
+    /// What the node decided and logged for the shards that it leads.
+    pub checks: u64,
+    pub commands: u64,
+}
+
+impl Activity {
+    /// Everything since the node started.
+    fn totals(app: &App) -> Activity {
+        let (node, sent) = (app.service.stats(), app.dispatch_stats());
+        let rejected = sent.attempts_3xx + sent.attempts_4xx + sent.attempts_5xx + sent.attempts_other;
+        Activity {
+            delivered: sent.attempts_2xx,
+            failed: rejected + sent.attempts_timed_out + sent.attempts_failed + sent.attempts_refused,
+            checks: node.checks_answered_ahead + node.checks_logged_first,
+            commands: node.commands_proposed,
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub struct History(Mutex<Noted>);
+
+#[derive(Debug, Default)]
+struct Noted {
+    totals: Activity,
+    /// By the number of the slot, counted from 1970, so that all nodes mean the same slots.
+    slots: BTreeMap<u64, Activity>,
+}
+
+impl History {
+    fn note(&self, totals: Activity, now_ms: u64) {
+        let now = now_ms / 1_000 / SLOT_S;
+        let mut noted = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let before = std::mem::replace(&mut noted.totals, totals);
+        // Slots lie in the future if the clock was set back.
+        noted.slots.retain(|number, _| *number <= now && now - number <= SLOTS);
+        let slot = noted.slots.entry(now).or_default();
+        slot.delivered += totals.delivered.saturating_sub(before.delivered);
+        slot.failed += totals.failed.saturating_sub(before.failed);
+        slot.checks += totals.checks.saturating_sub(before.checks);
+        slot.commands += totals.commands.saturating_sub(before.commands);
+    }
+
+    /// The last slots that are over, the oldest first.
+    pub fn until(&self, now_ms: u64) -> Vec<Activity> {
+        let now = now_ms / 1_000 / SLOT_S;
+        let noted = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        (now.saturating_sub(SLOTS)..now).map(|number| noted.slots.get(&number).copied().unwrap_or_default()).collect()
+    }
+}
+
+/// Starts the task. It ends with the console, and doesn't keep it.
+pub fn record(console: &Arc<Console>) {
+    let console = Arc::downgrade(console);
+    tokio::spawn(async move {
+        let mut seconds = tokio::time::interval(Duration::from_secs(1));
+        loop {
+            seconds.tick().await;
+            let Some(console) = console.upgrade() else { return };
+            console.history.note(Activity::totals(&console.api), now_ms());
+        }
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slot_has_what_the_counters_grew_by_and_old_slots_are_forgotten() {
+        let (history, at_ms) = (History::default(), 1_800_000_000_000);
+        for (after_ms, delivered) in [(0, 2), (4_000, 3), (10_000, 10)] {
+            history.note(Activity { delivered, ..Activity::default() }, at_ms + after_ms);
+        }
+        let delivered: Vec<u64> = history.until(at_ms + 15_000).iter().map(|slot| slot.delivered).collect();
+        assert_eq!(delivered[SLOTS as usize - 4..], [0, 3, 0, 7]);
+        history.note(Activity::default(), at_ms + 3_600_000);
+        assert_eq!(history.0.lock().unwrap().slots.len(), 1);
+    }
+}

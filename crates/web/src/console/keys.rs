@@ -1,0 +1,70 @@
+//! Lists the idempotency keys that wait for a decision, and takes the decision.
+
+use std::sync::Arc;
+
+use axum::{
+    extract::{Query, State},
+    response::Redirect,
+};
+use maud::Markup;
+use onceward_api::idempotency;
+use onceward_http::{
+    audit,
+    auth::Access::Unbound,
+    call::{Deadline, PathSegments},
+    problem::Problem,
+};
+use onceward_settings::Right;
+use serde_json::json;
+
+use super::{
+    Console, Shown,
+    pages::{self, Trouble},
+    session::Session,
+};
+use crate::page::Form;
+
+/// Keys of each shard that are shown at once. When they are settled, the next ones appear.
+pub const UNSETTLED_MAX: u32 = 50;
+
+pub async fn list(
+    State(console): State<Arc<Console>>,
+    session: Session,
+    Deadline(deadline): Deadline,
+    Query(shown): Query<Shown>,
+) -> Result<Markup, Trouble> {
+    session.check(Right::Keys)?;
+    let found = console.api.service.unsettled(UNSETTLED_MAX, deadline).await.map_err(Problem::from)?;
+    Ok(session.page(pages::KEYS, pages::keys::content(&found, &shown.done, session.may(Right::Policies))))
+}
+
+/// The work of a key was done, or it was not.
+pub async fn settle(
+    State(console): State<Arc<Console>>,
+    session: Session,
+    PathSegments(action): PathSegments<String>,
+    Deadline(deadline): Deadline,
+    form: Form,
+) -> Result<Redirect, Trouble> {
+    let caller = session.check(Unbound(Right::Policies))?;
+    let (account, key) = (form.one("account").to_owned(), form.one("key").to_owned());
+    audit::about("account", &account);
+    audit::about("key", &key);
+    match action.as_str() {
+        "done" => {
+            let status =
+                form.one("status").parse::<u16>().map_err(|_| Problem::invalid("the status must be a number"))?;
+            let response =
+                json!({ "status": status, "headers": { "content-type": form.one("type") }, "body": form.one("body") });
+            let body = json!({ "account": account, "key": key, "response": response }).to_string();
+            idempotency::settle::record(&console.api, idempotency::settle::parse(body.as_bytes(), &caller)?, deadline)
+                .await?;
+            Ok(Redirect::to("/console/keys?done=settled"))
+        }
+        "free" => {
+            idempotency::delete::free(&console.api, &caller, account, key, deadline).await?;
+            Ok(Redirect::to("/console/keys?done=freed"))
+        }
+        _ => Err(Problem::not_found("there is no such button").into()),
+    }
+}

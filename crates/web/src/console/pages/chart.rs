@@ -1,0 +1,75 @@
+//! Charts of rates by time. `console.js` draws the lines, and the legend says the same without a script.
+
+use maud::{Markup, html};
+use onceward_traffic::Tally;
+use serde::Serialize;
+use serde_json::json;
+
+use crate::page::{
+    text::{decimal, duration},
+    ui,
+};
+
+/// The present rate is the average over this time.
+const RECENT_S: u64 = 10;
+
+#[derive(Serialize)]
+pub struct Series {
+    pub name: String,
+    /// A class and a variable of the style.
+    pub colour: &'static str,
+    /// By slot, the oldest first.
+    pub counts: Vec<u64>,
+}
+
+pub struct Chart<'c> {
+    pub id: &'c str,
+    pub title: &'c str,
+    pub slot_s: u64,
+    pub series: Vec<Series>,
+}
+
+impl<'c> Chart<'c> {
+    pub fn of_checks(id: &'c str, tallies: &[Tally], slot_s: u64) -> Chart<'c> {
+        let series = |name: &str, colour, count: fn(&Tally) -> u64| Series {
+            name: name.to_owned(),
+            colour,
+            counts: tallies.iter().map(count).collect(),
+        };
+        let series =
+            vec![series("Allowed", "one", |tally| tally.allowed), series("Denied", "bad", |tally| tally.refused)];
+        Chart { id, title: "Checks", slot_s, series }
+    }
+
+    /// The counts of a series over the last seconds, or in the last slot if that is longer.
+    pub fn recent(&self, series: usize) -> u64 {
+        self.series[series].counts.iter().rev().take(self.recent_slots() as usize).sum()
+    }
+
+    fn recent_slots(&self) -> u64 {
+        (RECENT_S / self.slot_s).max(1)
+    }
+
+    /// Writes the rate that [`Chart::recent`] counts come to.
+    pub fn rate(&self, recent: u64) -> String {
+        format!("{}/s", decimal(recent as f64 / (self.recent_slots() * self.slot_s) as f64))
+    }
+
+    /// Shows rates per second, with the present ones in the legend.
+    pub fn card(&self) -> Markup {
+        self.card_with(self.slot_s, "/s", |series| self.rate(self.recent(series)))
+    }
+
+    /// The lines show the counts divided by `divisor`, and `value` writes the legend of a series.
+    pub fn card_with(&self, divisor: u64, unit: &str, value: impl Fn(usize) -> String) -> Markup {
+        let slots = self.series.first().map_or(0, |series| series.counts.len()) as u64;
+        let span = format!("Last {}", duration(slots * self.slot_s * 1_000));
+        let data = json!({ "slot": self.slot_s, "divisor": divisor, "unit": unit, "series": self.series });
+        let body = html! {
+            ul.legend { @for (at, series) in self.series.iter().enumerate() { (ui::legend(series.colour, &series.name, &value(at))) } }
+            div.chart id=(self.id) hx-preserve="true" role="img" aria-label=(format!("{}. {span}", self.title)) {}
+            div hidden data-chart=(self.id) data-points=(data.to_string()) {}
+        };
+        ui::card(self.title, &span, body)
+    }
+}

@@ -1,0 +1,203 @@
+//! The page of one customer: plan, usage, endpoints and idempotency keys.
+
+use std::collections::BTreeSet;
+
+use maud::{Markup, html};
+use onceward_core::{
+    idempotency::{RecordState, RecordSummary},
+    limits::{self, Policy},
+};
+use onceward_http::problem::Problem;
+
+use super::{CUSTOMERS, KEYS, done, open_portal, policy_path, reset};
+use crate::{
+    console::{
+        applications::Application,
+        customers::{NO_PLAN, Usage},
+    },
+    page::{
+        icon,
+        text::{instant, sentence, time},
+        ui::{self, Dialog, Tone, badge},
+        usage::Meter,
+    },
+    portal,
+};
+
+/// A part of the page. `None` if the session may not see it.
+type Part<T> = Option<Result<T, Problem>>;
+
+pub struct CustomerPage<'p> {
+    pub key: &'p str,
+    pub usage: Part<Usage>,
+    /// Some idempotency keys, and whether there are more.
+    pub keys: Part<(Vec<RecordSummary>, bool)>,
+    pub application: Part<Option<Application>>,
+    pub may_change: bool,
+}
+
+fn part<T>(title: &str, part: &Part<T>, show: impl Fn(&T) -> (Markup, Markup)) -> Markup {
+    match part {
+        None => html! {},
+        Some(Err(problem)) => ui::card(title, "", ui::error(problem)),
+        Some(Ok(found)) => {
+            let (aside, body) = show(found);
+            ui::card(title, aside, body)
+        }
+    }
+}
+
+impl CustomerPage<'_> {
+    pub fn content(&self, what: &str) -> Markup {
+        let policies = self.usage.iter().flatten().flat_map(|usage| &usage.policies);
+        let plans: BTreeSet<&str> =
+            policies.clone().filter_map(|(_, meter)| meter.as_ref().ok()?.usage.plan.as_deref()).collect();
+        let assignable: Vec<&Policy> =
+            policies.map(|(policy, _)| policy).filter(|policy| takes_assignments(policy)).collect();
+        let name = self
+            .application
+            .iter()
+            .flatten()
+            .flatten()
+            .map(|found| found.view.spec.name.as_str())
+            .find(|name| !name.trim().is_empty());
+        let about = html! {
+            @if name.is_some() { code { (self.key) } " " }
+            @if !plans.is_empty() { "Plan " } @else if !assignable.is_empty() { "No plan" }
+            @for plan in plans { (badge(Tone::Info, plan)) " " }
+        };
+        html! {
+            @if self.usage.is_some() { (ui::back(CUSTOMERS.address, CUSTOMERS.name)) }
+            (ui::heading(name.unwrap_or(self.key), about, html! { @if self.may_change && !assignable.is_empty() { (self.assign(&assignable)) } }))
+            (done(what))
+            (part("Usage", &self.usage, |usage| (html! {}, self.usage(usage))))
+            (part("Endpoints", &self.application, |found| endpoints(found.as_ref())))
+            (part("Idempotency keys", &self.keys, |(records, has_more)| keys(records, *has_more)))
+        }
+    }
+
+    fn usage(&self, usage: &Usage) -> Markup {
+        let concerns = |(policy, meter): &&(Policy, Result<Meter, Problem>)| {
+            let is_listed = policy.spec.overrides.contains_key(self.key) || !policy.spec.more.is_default();
+            is_listed || !meter.as_ref().is_ok_and(|meter| !meter.is_used() && !meter.usage.exempt)
+        };
+        let (shown, unused): (Vec<_>, Vec<_>) = usage.policies.iter().partition(concerns);
+        let link = |policy: &Policy| html! { a href=(policy_path(policy.name.as_str(), &[("key", self.key)])) { (policy.name) } };
+        html! {
+            @if shown.is_empty() { (ui::empty(icon::GAUGE, "No usage", "No policy counts anything for this key right now.")) }
+            div.meters {
+                @for (policy, meter) in shown {
+                    @match meter {
+                        Ok(meter) => (meter.show(link(policy), self.footer(meter))),
+                        Err(problem) => div.meter { div.name { h3 { (link(policy)) } } p.quiet { (sentence(&problem.detail)) } },
+                    }
+                }
+            }
+            @if !unused.is_empty() {
+                p.quiet.unused { "No usage under " @for (at, (policy, _)) in unused.iter().enumerate() { @if at > 0 { ", " } (link(policy)) } "." }
+            }
+            @if usage.left_out > 0 { p.quiet.unused { (usage.left_out) " more policies are not shown. Look the key up on their pages." } }
+        }
+    }
+
+    fn footer(&self, meter: &Meter) -> Markup {
+        html! {
+            @if let Some(anchor) = meter.usage.assignment.as_ref().and_then(|assignment| assignment.anchor) {
+                p.quiet { "Billing anchor " (instant(anchor)) }
+            }
+            @if self.may_change && meter.is_used() { div.foot { (reset(&meter.usage.policy, self.key, "customer")) } }
+        }
+    }
+
+    fn assign(&self, policies: &[&Policy]) -> Markup {
+        let plans: BTreeSet<&String> = policies.iter().flat_map(|policy| policy.spec.more.plans.keys()).collect();
+        let dialog = Dialog {
+            id: "assign",
+            opener: "Assign plan",
+            title: "Assign a plan",
+            action: "/console/customer/plan",
+            confirm: "Assign",
+            is_destructive: false,
+        };
+        dialog.around(html! {
+            (ui::hidden("key", self.key))
+            div.field {
+                label for="plan" { "Plan" }
+                select #plan name="plan" aria-describedby="plan-hint" {
+                    option value="" { "Keep the current plan" }
+                    @for plan in plans { option { (plan) } }
+                    option value=(NO_PLAN) { "No plan (the default limits)" }
+                }
+                p.hint #plan-hint { "It takes effect at once. What the customer has used stays used." }
+            }
+            div.field {
+                label for="policy" { "Apply to" }
+                select #policy name="policy" {
+                    option value="" { "All policies that have this plan" }
+                    @for policy in policies { option { (policy.name) } }
+                }
+            }
+            @if policies.iter().any(|policy| is_quota(policy)) {
+                div.field {
+                    label for="anchor" { "Billing anchor" }
+                    input #anchor name="anchor" type="date" aria-describedby="anchor-hint";
+                    p.hint #anchor-hint { "Optional. The periods of calendar quotas begin on this day." }
+                }
+            }
+        })
+    }
+}
+
+fn is_quota(policy: &Policy) -> bool {
+    matches!(policy.spec.more.meter, limits::Meter::Quota(_))
+}
+
+fn takes_assignments(policy: &Policy) -> bool {
+    !policy.spec.more.plans.is_empty() || is_quota(policy)
+}
+
+fn endpoints(application: Option<&Application>) -> (Markup, Markup) {
+    let Some(Application { view, endpoints, attempts }) = application else {
+        return (
+            html! {},
+            ui::empty(icon::SEND, "No application", "No application has this key as its UID, so it gets no webhooks."),
+        );
+    };
+    let body = html! {
+        @if endpoints.items.is_empty() {
+            (ui::empty(icon::SEND, "No endpoints", "The customer can add some in the portal."))
+        } @else {
+            (portal::pages::endpoints::table(&endpoints.items, attempts, false))
+        }
+        @if !endpoints.done { div.pager { "The portal has the older endpoints." } }
+    };
+    (open_portal("portal", view.id.to_string(), &view.account()), body)
+}
+
+fn keys(records: &[RecordSummary], has_more: bool) -> (Markup, Markup) {
+    let waits = records.iter().any(|record| record.state == RecordState::Indeterminate);
+    let body = html! {
+        @if records.is_empty() { (ui::empty(icon::KEY, "No idempotency keys", "Keys appear here until they expire.")) } @else {
+            table {
+                thead { tr { th { "Key" } th { "State" } th { "Created" } } }
+                tbody {
+                    @for record in records {
+                        tr {
+                            td.name.mono { (record.key.to_string()) }
+                            td data-label="State" {
+                                (match record.state {
+                                    RecordState::InProgress => badge(Tone::Info, "In progress"),
+                                    RecordState::Completed => badge(Tone::Good, "Completed"),
+                                    RecordState::Indeterminate => badge(Tone::Warning, "Needs a decision"),
+                                })
+                            }
+                            td.quiet data-label="Created" { (time(record.created_wall_ms)) }
+                        }
+                    }
+                }
+            }
+        }
+        @if has_more { div.pager { span { "There are more. " code { "GET /v1/idempotency/{account}" } " lists all." } } }
+    };
+    (html! { @if waits { a.button.small href=(KEYS.address) { "Review keys" } } }, body)
+}

@@ -1,0 +1,119 @@
+//! The form of a policy. It has the fields of all algorithms, and the style shows those of the chosen one.
+
+use maud::{Markup, html};
+use onceward_http::problem::Problem;
+
+use super::POLICIES;
+use crate::{
+    console::policy_form::plans,
+    page::{Form, ui, usage::kind},
+};
+
+const ALGORITHMS: [(&str, &str); 4] = [
+    ("token_bucket", "A steady rate that allows bursts"),
+    ("sliding_window", "At most so many in any window"),
+    ("calendar", "An amount per day, week or month"),
+    ("concurrency", "At most so many at the same time"),
+];
+
+const WHEN_UNAVAILABLE: [(&str, &str); 4] = [
+    ("", "The algorithm's default"),
+    ("local", "Each node allows its share"),
+    ("allow", "Allow all requests"),
+    ("deny", "Deny all requests"),
+];
+
+/// Empty rows for new plans.
+const NEW_PLANS: usize = 2;
+
+/// The page that creates a policy.
+pub fn new(form: &Form, problem: Option<&Problem>) -> Markup {
+    html! {
+        (ui::back(POLICIES.address, POLICIES.name))
+        (ui::heading("Create policy", "", ""))
+        @if let Some(problem) = problem { (ui::error(problem)) }
+        form.card.narrow.policy method="post" {
+            (ui::field("name", "Name", form.one("name"), "Use lower-case letters, digits, dots, hyphens and underscores."))
+            (fields(form, true))
+            div.buttons { a.button href=(POLICIES.address) { "Cancel" } button.primary { "Create policy" } }
+        }
+    }
+}
+
+/// A stored policy is only offered the algorithms that count the same thing.
+pub fn fields(form: &Form, is_new: bool) -> Markup {
+    let chosen = form.one("algorithm");
+    let is_rate = |algorithm: &str| matches!(algorithm, "token_bucket" | "sliding_window");
+    let offered =
+        ALGORITHMS.into_iter().filter(|(name, _)| is_new || *name == chosen || (is_rate(name) && is_rate(chosen)));
+    let field = |name: &str, label: &str, hint: &str| ui::field(name, label, form.one(name), hint);
+    let keys = |name: &str, label: &str, hint: &str| {
+        html! {
+            div.field {
+                label for=(name) { (label) }
+                textarea id=(name) name=(name) rows="2" spellcheck="false" aria-describedby={ (name) "-hint" } { (form.one(name)) }
+                p.hint id={ (name) "-hint" } { (hint) }
+            }
+        }
+    };
+    html! {
+        fieldset.field {
+            legend { "Algorithm" }
+            div.choices {
+                @for (name, about) in offered {
+                    label {
+                        input type="radio" name="algorithm" value=(name) checked[name == chosen];
+                        span { strong { (kind(name)) } " " span.quiet { (about) } }
+                    }
+                }
+            }
+        }
+        (select(form, "default", "Keys without a plan", &[("", "Get the default limit"), ("deny", "Are denied")]))
+        div.fields.default-limit {
+            div.not-for-slots { (field("rate", "Rate", "Like 100/s, 5000/15min or 100000/month.")) }
+            div.for-bucket { (field("burst", "Burst", "Default: the rate's amount.")) }
+            div.for-slots { (field("limit", "Concurrent requests", "The slots that each key has.")) }
+        }
+        div.fields.for-calendar {
+            (field("time_zone", "Time zone", "Like Europe/Berlin. Default: UTC."))
+            (field("notify_at", "Notify at", "Percentages for a webhook, like 80, 100."))
+        }
+        (plan_rows(form))
+        details.fold open[!is_new] {
+            summary { "Exceptions and outages" }
+            div.fields {
+                (keys("exempt", "Exempt keys", "One on each line. A * at the end matches any ending."))
+                (keys("deny", "Denied keys", "One on each line."))
+            }
+            (select(form, "on_unavailable", "While a shard is unavailable", &WHEN_UNAVAILABLE))
+        }
+    }
+}
+
+fn select(form: &Form, name: &str, label: &str, options: &[(&str, &str)]) -> Markup {
+    html! {
+        div.field {
+            label for=(name) { (label) }
+            select id=(name) name=(name) {
+                @for (value, text) in options { option value=(value) selected[form.one(name) == *value] { (text) } }
+            }
+        }
+    }
+}
+
+fn plan_rows(form: &Form) -> Markup {
+    html! {
+        fieldset.field aria-describedby="plans-hint" {
+            legend { "Plans" }
+            @for (at, [name, limit, burst]) in plans(form).chain([[""; 3]; NEW_PLANS]).enumerate() {
+                @let label = |what: &str| format!("{what} of plan {}", at + 1);
+                div.row {
+                    input name="plan_name" value=(name) placeholder="Name" aria-label=(label("Name")) spellcheck="false";
+                    input name="plan_limit" value=(limit) placeholder="Limit" aria-label=(label("Limit")) spellcheck="false";
+                    input.for-bucket name="plan_burst" value=(burst) placeholder="Burst" aria-label=(label("Burst")) inputmode="numeric";
+                }
+            }
+            p.hint #plans-hint { "Write a limit like the default one, or deny. Clear a row to remove its plan. Saving adds empty rows." }
+        }
+    }
+}

@@ -1,0 +1,190 @@
+//! Lists, shows, creates and changes policies, and resets the usage of a key.
+
+use std::sync::Arc;
+
+use axum::{
+    Extension,
+    extract::{Query, Request, State},
+    response::{IntoResponse, Redirect, Response},
+};
+use maud::Markup;
+use onceward_api::{limits, now_ms, policies};
+use onceward_core::limits::{Policy, PolicyName, PolicySpec, bounds::SPEC_BYTES_MAX};
+use onceward_http::{
+    audit,
+    auth::Access::Unbound,
+    call::{Deadline, PathSegments},
+    problem::{Code, Problem},
+};
+use onceward_settings::Right;
+use serde_json::Value;
+use tokio::time::Instant;
+
+use super::{
+    Console, Shown, customers, nodes,
+    pages::{self, Trouble, policy::PolicyPage},
+    policy_form,
+    session::Session,
+};
+use crate::page::{
+    self, Form,
+    ui::{self, Tone},
+};
+
+/// The form of a policy has all keys that are exempt or denied, and a browser may send three bytes for each of theirs.
+const FORM_BYTES_MAX: usize = 4 * SPEC_BYTES_MAX;
+/// Assignments that a policy's page shows. The page *Customers* has all.
+const ASSIGNMENTS_SHOWN: usize = 10;
+
+pub async fn list(
+    State(console): State<Arc<Console>>,
+    session: Session,
+    Deadline(deadline): Deadline,
+    Query(shown): Query<Shown>,
+) -> Result<Markup, Trouble> {
+    session.check(Right::Limits)?;
+    let mut found = console.api.service.policies(deadline).await.map_err(Problem::from)?;
+    found.retain(|policy| policy.name.as_str().contains(shown.q.trim()));
+    let (checks, may_create) = (nodes::policies(&console).await, session.may(Right::Policies));
+    Ok(session.page(pages::POLICIES, pages::policies::content(&found, &checks, &shown.q, may_create)))
+}
+
+pub async fn new(session: Session) -> Result<Markup, Trouble> {
+    session.check(Unbound(Right::Policies))?;
+    let form = Form(vec![("algorithm".to_owned(), "token_bucket".to_owned())]);
+    Ok(session.page_in(pages::POLICIES, "Create policy", pages::policy_form::new(&form, None)))
+}
+
+pub async fn create(
+    State(console): State<Arc<Console>>,
+    session: Session,
+    Deadline(deadline): Deadline,
+    request: Request,
+) -> Result<Response, Trouble> {
+    session.check(Unbound(Right::Policies))?;
+    let form = Form::read(request, FORM_BYTES_MAX).await?;
+    let name = form.one("name").trim();
+    audit::about("policy", name);
+    Ok(match store_new(&console, name, &form, deadline).await {
+        Ok(()) => Redirect::to(&pages::policy_path(name, &[("done", "created")])).into_response(),
+        Err(problem) => {
+            let content = pages::policy_form::new(&form, Some(&problem));
+            (problem.status, session.page_in(pages::POLICIES, "Create policy", content)).into_response()
+        }
+    })
+}
+
+async fn store_new(console: &Console, name: &str, form: &Form, deadline: Instant) -> Result<(), Problem> {
+    let name = PolicyName::parse(name).map_err(|error| Problem::invalid(format!("the name {error}")))?;
+    let spec = wanted(&name, &Value::Null, form)?;
+    if console.api.service.policy(name.clone(), deadline).await?.is_some() {
+        return Err(Problem::new(Code::Conflict, "a policy with this name exists already"));
+    }
+    policies::put(&console.api, name, spec, deadline).await.map(drop)
+}
+
+/// Checks a form as the API checks a body.
+fn wanted(name: &PolicyName, stored: &Value, form: &Form) -> Result<PolicySpec, Problem> {
+    policies::parse(name, policy_form::changed(stored, form)?.to_string().as_bytes())
+}
+
+fn as_json(policy: &Policy) -> Value {
+    serde_json::to_value(policies::answer_body(policy.clone(), &[])).expect("strings and numbers are JSON")
+}
+
+pub async fn show(
+    State(console): State<Arc<Console>>,
+    session: Session,
+    PathSegments(policy): PathSegments<String>,
+    Deadline(deadline): Deadline,
+    Query(shown): Query<Shown>,
+) -> Result<Markup, Trouble> {
+    session.check(Right::Limits)?;
+    let policy = policies::stored(&console.api, &policy, deadline).await?;
+    let form = policy_form::of_policy(&as_json(&policy));
+    Ok(render(&console, &session, &policy, &form, &shown, None, deadline).await)
+}
+
+/// `told`: what a changed policy would have done, or why it can't be.
+async fn render(
+    console: &Console,
+    session: &Session,
+    policy: &Policy,
+    form: &Form,
+    shown: &Shown,
+    told: Option<Markup>,
+    deadline: Instant,
+) -> Markup {
+    let meter = async {
+        if shown.key.is_empty() {
+            None
+        } else {
+            Some(customers::meter(&console.api, policy, &shown.key, deadline).await)
+        }
+    };
+    let assignments = async {
+        if policy.spec.more.plans.is_empty() || !session.may(Right::Limits) {
+            return None;
+        }
+        Some(limits::assignments::page(&console.api, policy, None, ASSIGNMENTS_SHOWN, deadline).await)
+    };
+    let (hour, meter, assignments) = tokio::join!(nodes::hour(console, policy.name.as_str()), meter, assignments);
+    let may_change = session.may(Right::Policies);
+    let page = PolicyPage { policy, minutes: &hour.minutes, meter, assignments, form, shown, told, may_change };
+    session.page_in(pages::POLICIES, policy.name.as_str(), page.content())
+}
+
+pub async fn change(
+    State(console): State<Arc<Console>>,
+    session: Session,
+    PathSegments(name): PathSegments<String>,
+    Deadline(deadline): Deadline,
+    request: Request,
+) -> Result<Response, Trouble> {
+    session.check(Unbound(Right::Policies))?;
+    let form = Form::read(request, FORM_BYTES_MAX).await?;
+    let before = policies::stored(&console.api, &name, deadline).await?;
+    let wanted = wanted(&before.name, &as_json(&before), &form);
+    // The audit log takes the outcome from this, because the form is shown again with the status 200.
+    let refused = wanted.as_ref().err().cloned().map(Extension);
+    let is_preview = form.one("try") == "true";
+    if is_preview {
+        audit::about("saved", "no");
+    }
+    let told = match wanted {
+        Err(problem) => ui::error(&problem),
+        Ok(wanted) if is_preview && before.spec.more.is_default() && wanted.more.is_default() => {
+            let (hour, now_ms) = (nodes::hour(&console, &name).await, now_ms());
+            pages::policy::estimate(hour.estimate(&before.spec, now_ms), hour.estimate(&wanted, now_ms))
+        }
+        // The sample knows neither the plans of its keys, nor what they used before the hour, nor their leases.
+        Ok(_) if is_preview => ui::notice(Tone::Info, "Only rates without plans have a preview. Nothing is saved yet."),
+        Ok(wanted) => {
+            policies::put(&console.api, before.name, wanted, deadline).await?;
+            let back = pages::policy_path(&name, &[("key", form.one("key")), ("done", "changed")]);
+            // Without a fragment, the browser would keep the form's, and scroll past the confirmation.
+            return Ok(Redirect::to(&format!("{back}#main")).into_response());
+        }
+    };
+    let key = if session.may(Right::Limits) { form.one("key") } else { "" };
+    let shown = Shown { key: key.to_owned(), ..Shown::default() };
+    Ok((refused, render(&console, &session, &before, &form, &shown, Some(told), deadline).await).into_response())
+}
+
+pub async fn reset(
+    State(console): State<Arc<Console>>,
+    session: Session,
+    PathSegments(policy): PathSegments<String>,
+    Deadline(deadline): Deadline,
+    form: Form,
+) -> Result<Redirect, Trouble> {
+    session.check(Unbound(Right::Policies))?;
+    let key = form.one("key");
+    audit::about("key", key);
+    limits::reset::fill(&console.api, policy.clone(), key.to_owned(), deadline).await?;
+    let query = [("key", key), ("done", "filled")];
+    Ok(Redirect::to(&match form.one("back") {
+        "customer" => format!("/console/customer?{}", page::query(&query)),
+        _ => pages::policy_path(&policy, &query),
+    }))
+}

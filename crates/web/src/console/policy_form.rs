@@ -1,0 +1,136 @@
+//! Turns a policy, as the API shows it, into the fields of a form and back.
+//!
+//! What the form doesn't have stays as it is stored, so that saving never drops an override or a plan.
+
+use onceward_http::problem::Problem;
+use serde_json::{Map, Value};
+
+use crate::page::Form;
+
+fn text(value: &Value) -> String {
+    match value {
+        Value::String(text) => text.clone(),
+        Value::Number(number) => number.to_string(),
+        _ => String::new(),
+    }
+}
+
+/// What is not a number stays text, so that the API's check names the field.
+fn number(text: &str) -> Value {
+    text.parse::<u64>().map_or_else(|_| text.into(), Value::from)
+}
+
+/// The fields that can be changed. Each plan has one value in `plan_name`, `plan_limit` and `plan_burst`.
+pub fn of_policy(stored: &Value) -> Form {
+    let list = |name: &str| stored[name].as_array().into_iter().flatten().map(text).collect::<Vec<_>>();
+    let denied = stored["overrides"].as_object().into_iter().flatten().filter(|(_, value)| value.is_string());
+    let denied: Vec<&str> = denied.map(|(key, _)| key.as_str()).collect();
+    let plain = ["algorithm", "rate", "burst", "limit", "default", "time_zone", "on_unavailable"];
+    let mut fields = plain.map(|name| (name, text(&stored[name]))).to_vec();
+    fields.extend([
+        ("notify_at", list("notify_at").join(", ")),
+        ("exempt", list("exempt").join("\n")),
+        ("deny", denied.join("\n")),
+    ]);
+    for (name, plan) in stored["plans"].as_object().into_iter().flatten() {
+        let limit = text(plan.get("rate").or(plan.get("limit")).unwrap_or(plan));
+        fields.extend([("plan_name", name.clone()), ("plan_limit", limit), ("plan_burst", text(&plan["burst"]))]);
+    }
+    Form(fields.into_iter().map(|(name, value)| (name.to_owned(), value)).collect())
+}
+
+/// The name, limit and burst of each plan that has a name or a limit.
+pub fn plans(form: &Form) -> impl Iterator<Item = [&str; 3]> {
+    let bursts = form.all("plan_burst").chain(std::iter::repeat(""));
+    let rows = form.all("plan_name").zip(form.all("plan_limit")).zip(bursts);
+    rows.map(|((name, limit), burst)| [name, limit, burst].map(str::trim)).filter(|row| row[..2] != ["", ""])
+}
+
+/// A limit with the members that this algorithm has.
+fn limit(algorithm: &str, rate: &str, burst: &str, slots: &str) -> Map<String, Value> {
+    let members = match algorithm {
+        "concurrency" => vec![("limit", number(slots))],
+        "token_bucket" => vec![("rate", rate.into()), ("burst", number(burst))],
+        _ => vec![("rate", rate.into())],
+    };
+    members.into_iter().filter(|(_, value)| value != "").map(|(name, value)| (name.to_owned(), value)).collect()
+}
+
+/// The policy with the fields of the form, as the API takes it.
+pub fn changed(stored: &Value, form: &Form) -> Result<Value, Problem> {
+    let mut policy = stored.as_object().cloned().unwrap_or_default();
+    let (algorithm, one) = (form.one("algorithm"), |name: &str| form.one(name).trim());
+    let lines = |name: &str| form.one(name).lines().map(str::trim).filter(|line| !line.is_empty()).collect::<Vec<_>>();
+    policy.insert("algorithm".to_owned(), algorithm.into());
+    for name in ["default", "time_zone", "on_unavailable"].into_iter().filter(|name| form.has(name)) {
+        policy.insert(name.to_owned(), one(name).into());
+    }
+    if form.has("notify_at") {
+        let percentages = one("notify_at").split([',', ' ', '%']).filter(|part| !part.is_empty());
+        policy.insert("notify_at".to_owned(), percentages.map(number).collect());
+    }
+    policy.retain(|name, value| match name.as_str() {
+        "rate" | "burst" | "limit" => false,
+        "time_zone" | "notify_at" if algorithm != "calendar" => false,
+        _ => value != "",
+    });
+    if !policy.contains_key("default") {
+        policy.extend(limit(algorithm, one("rate"), one("burst"), one("limit")));
+    }
+    if form.has("plan_name") {
+        let mut all = Map::new();
+        for [name, amount, burst] in plans(form) {
+            let plan = if amount == "deny" { amount.into() } else { limit(algorithm, amount, burst, amount).into() };
+            if all.insert(name.to_owned(), plan).is_some() {
+                return Err(Problem::invalid(format!("two plans have the name {name:?}")));
+            }
+        }
+        policy.insert("plans".to_owned(), all.into());
+    }
+    let mut overrides = stored["overrides"].as_object().cloned().unwrap_or_default();
+    overrides.retain(|_, value| value.is_object());
+    overrides.extend(lines("deny").into_iter().map(|key| (key.to_owned(), "deny".into())));
+    policy.insert("overrides".to_owned(), overrides.into());
+    policy.insert("exempt".to_owned(), lines("exempt").into());
+    Ok(policy.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn form(fields: &[(&str, &str)]) -> Form {
+        Form(fields.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect())
+    }
+
+    #[test]
+    fn a_form_changes_what_it_shows_of_a_policy_and_nothing_else() {
+        let stored = json!({
+            "name": "api", "algorithm": "token_bucket", "rate": "5/s", "burst": 9, "timeout_ms": 70, "exempt": ["a*"],
+            "overrides": { "vip": { "rate": "9/s" }, "bad": "deny" }, "plans": { "pro": { "rate": "50/s" } },
+        });
+        let shown = of_policy(&stored);
+        assert_eq!((shown.one("burst"), shown.one("exempt"), shown.one("deny")), ("9", "a*", "bad"));
+        assert_eq!(changed(&stored, &shown).unwrap(), stored);
+        let edited = form(&[
+            ("algorithm", "sliding_window"),
+            ("rate", " 7/s "),
+            ("burst", "9"),
+            ("exempt", "x\r\n\r\ny"),
+            ("deny", ""),
+        ]);
+        let expected = json!({
+            "name": "api", "algorithm": "sliding_window", "rate": "7/s", "timeout_ms": 70, "exempt": ["x", "y"],
+            "overrides": { "vip": { "rate": "9/s" } }, "plans": { "pro": { "rate": "50/s" } },
+        });
+        assert_eq!(changed(&stored, &edited).unwrap(), expected);
+    }
+
+    #[test]
+    fn two_plans_cannot_have_one_name() {
+        let plan = [("plan_name", "pro"), ("plan_limit", "5")];
+        assert!(changed(&Value::Null, &form(&[plan, plan].concat())).is_err());
+    }
+}

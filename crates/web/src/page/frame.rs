@@ -1,0 +1,82 @@
+//! What is around the content of every page: its files, the navigation, and the button to sign out.
+
+use maud::{DOCTYPE, Markup, html};
+
+use super::{
+    HTMX, LIVE, STYLE,
+    icon::{self, Icon},
+};
+
+/// An entry of the navigation.
+#[derive(Debug, Clone, Copy)]
+pub struct Link {
+    /// The heading that it stands under, or nothing.
+    pub group: &'static str,
+    pub address: &'static str,
+    pub name: &'static str,
+    pub icon: Icon,
+}
+
+pub struct Frame<'p> {
+    /// Where the pages lie: `/portal` or `/console`.
+    pub root: &'static str,
+    /// Whose pages they are.
+    pub name: &'p str,
+    pub logo: Markup,
+    pub title: &'p str,
+    /// Without links, the content is one card in the middle of the screen.
+    pub links: &'p [Link],
+    /// The name of the link that this page belongs to.
+    pub current: &'p str,
+    pub signs_out: bool,
+    pub styles: &'static [&'static str],
+    pub scripts: &'static [&'static str],
+}
+
+impl Frame<'_> {
+    pub fn around(&self, content: &Markup) -> Markup {
+        let file = |name: &str| format!("{}/assets/{name}", self.root);
+        let layout = if self.links.is_empty() { "alone" } else { self.root.trim_start_matches('/') };
+        html! {
+            (DOCTYPE)
+            html lang="en" {
+                head {
+                    meta charset="utf-8";
+                    meta name="viewport" content="width=device-width, initial-scale=1";
+                    meta name="htmx-config" content=r#"{"includeIndicatorStyles":false,"allowEval":false}"#;
+                    title { (self.title) " – " (self.name) }
+                    @for style in [self.styles, &[STYLE]].concat() { link rel="stylesheet" href=(file(style)); }
+                    @for script in [&[HTMX, LIVE], self.scripts].concat() { script src=(file(script)) defer {} }
+                }
+                body class=(layout) {
+                    a.skip href="#main" { "Skip to the content" }
+                    header.top {
+                        div.brand { span.logo aria-hidden="true" { (self.logo) } strong { (self.name) } }
+                        @if !self.links.is_empty() { (self.navigation()) }
+                    }
+                    main #main { (content) }
+                }
+            }
+        }
+    }
+
+    /// On a narrow screen the menu is a popover, which needs no script.
+    fn navigation(&self) -> Markup {
+        html! {
+            button.opens-menu type="button" popovertarget="menu" { (icon::MENU) "Menu" }
+            div #menu popover {
+                nav aria-label="Pages" {
+                    @for group in self.links.chunk_by(|one, next| one.group == next.group) {
+                        @if !group[0].group.is_empty() { span.group { (group[0].group) } }
+                        @for link in group {
+                            a href=(link.address) aria-current=[(link.name == self.current).then_some("page")] { (link.icon) (link.name) }
+                        }
+                    }
+                }
+                @if self.signs_out {
+                    form method="post" action=(format!("{}/sign-out", self.root)) { button { "Sign out" } }
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,81 @@
+//! How the pages write numbers, times and errors.
+
+use maud::{Markup, html};
+use onceward_api::instant::Instant;
+
+/// Stands where there is no value.
+pub const NONE: &str = "–";
+
+/// A problem's text, as a person reads it.
+pub fn sentence(text: &str) -> String {
+    let mut chars = text.chars();
+    let first = chars.next().map(|first| first.to_uppercase().to_string()).unwrap_or_default();
+    format!("{first}{}.", chars.as_str())
+}
+
+pub fn time(wall_ms: u64) -> Markup {
+    instant(Instant::of_wall_ms(wall_ms))
+}
+
+pub fn instant(at: Instant) -> Markup {
+    let text = at.to_string();
+    let shown = text.split('.').next().unwrap_or_default().replace('T', " ");
+    html! { time datetime=(text) { (shown) " UTC" } }
+}
+
+pub fn number(value: u64) -> String {
+    let digits = value.to_string();
+    let mut text = String::new();
+    for (at, digit) in digits.chars().enumerate() {
+        if at > 0 && (digits.len() - at).is_multiple_of(3) {
+            text.push(',');
+        }
+        text.push(digit);
+    }
+    text
+}
+
+/// Writes a number with its noun, whose plural ends in an s.
+pub fn count(value: u64, noun: &str) -> String {
+    format!("{} {noun}{}", number(value), if value == 1 { "" } else { "s" })
+}
+
+/// Writes a rate. Only a small one has a decimal.
+pub fn decimal(value: f64) -> String {
+    if value > 0.0 && value < 100.0 { format!("{value:.1}") } else { number(value.round() as u64) }
+}
+
+pub fn percent(part: u64, all: u64) -> String {
+    if all == 0 { NONE.to_owned() } else { format!("{:.1}%", part as f64 * 100.0 / all as f64) }
+}
+
+/// Writes a duration in the largest unit that fits twice.
+pub fn duration(ms: u64) -> String {
+    let units = [(86_400_000, "day"), (3_600_000, "hour"), (60_000, "minute")];
+    match units.into_iter().find(|(unit_ms, _)| ms >= 2 * unit_ms) {
+        Some((unit_ms, unit)) => count((ms + unit_ms / 2) / unit_ms, unit),
+        None => count(ms.div_ceil(1_000), "second"),
+    }
+}
+
+/// Writes a rate of the API, like `100000/month`, with its digits in groups.
+pub fn rate(text: &str) -> String {
+    let grouped =
+        text.split_once('/').and_then(|(amount, per)| Some(format!("{}/{per}", number(amount.parse().ok()?))));
+    grouped.unwrap_or_else(|| text.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn numbers_are_grouped_and_durations_have_one_unit() {
+        assert_eq!([7, 1_000, 12_345_678].map(number), ["7", "1,000", "12,345,678"]);
+        assert_eq!([percent(1, 8), percent(0, 0), rate("100000/month")], ["12.5%", NONE, "100,000/month"]);
+        assert_eq!(
+            [1, 119_000, 3_599_000, 432_000_000].map(duration),
+            ["1 second", "119 seconds", "60 minutes", "5 days"]
+        );
+    }
+}

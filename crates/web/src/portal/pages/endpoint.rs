@@ -1,0 +1,237 @@
+//! The page of an endpoint: how it is doing, its messages, its secret and its headers.
+
+use maud::{Markup, html};
+use onceward_api::webhooks::{endpoint_message, headers::HeadersOut};
+use onceward_core::webhooks::{AttemptView, EndpointView};
+
+use super::{
+    done, endpoint_path,
+    endpoints::{address, event_types, status},
+};
+use crate::{
+    page::{
+        query,
+        text::{NONE, count, number, percent, time},
+        ui::{self, Dialog, Tone},
+    },
+    portal::{
+        Shown,
+        deliveries::{Stats, has_failed},
+    },
+};
+
+/// The API hides the values of a few well-known headers. A page is seen by more people, so it also hides those whose names
+/// contain one of these words.
+const SECRET_WORDS: [&str; 8] = ["auth", "credential", "key", "pass", "secret", "session", "signature", "token"];
+
+pub struct EndpointPage<'p> {
+    pub endpoint: &'p EndpointView,
+    pub last_attempt: Option<AttemptView>,
+    pub stats: Stats,
+    pub secret: String,
+    pub headers: HeadersOut,
+    /// The event types that have an example.
+    pub examples: Vec<&'p str>,
+    pub shown: &'p Shown,
+    pub messages: Markup,
+}
+
+impl EndpointPage<'_> {
+    fn path(&self, action: &str) -> String {
+        endpoint_path(self.endpoint.id, action)
+    }
+
+    pub fn content(&self) -> Markup {
+        let Shown { status, before, job, q, .. } = self.shown;
+        let list = self
+            .path(&format!("/messages?{}", query(&[("status", status), ("before", before), ("job", job), ("q", q)])));
+        html! {
+            (ui::back("/portal", "Endpoints"))
+            (ui::heading(address(self.endpoint), &self.endpoint.spec.description, self.actions()))
+            (done(&self.shown.done))
+            div hx-get=(self.path("/state")) hx-trigger="every 2s" { (state(self.endpoint, self.last_attempt.as_ref())) }
+            div hx-get=(self.path("/stats")) hx-trigger="every 10s" { (stats(&self.stats)) }
+            div.columns.even { (self.secret()) @if !self.endpoint.spec.polled { (self.headers()) } }
+            (ui::card("Messages", html! { (self.example()) (self.recover()) }, html! {
+                div.toolbar {
+                    nav.tabs aria-label="Messages" {
+                        @for (name, value) in [("All", ""), ("Failed", "failed")] {
+                            @let is_current = self.shown.only_failed() != value.is_empty();
+                            a href=(self.path(&format!("?{}", query(&[("status", value), ("q", q)]))))
+                                aria-current=[is_current.then_some("true")] { (name) }
+                        }
+                    }
+                    (ui::search(&self.path(""), "q", "Message ID, event type or status code", q, ui::hidden("status", status)))
+                }
+                div #messages hx-get=(list) hx-trigger="every 2s" { (self.messages) }
+            }))
+        }
+    }
+
+    fn actions(&self) -> Markup {
+        let (toggle, label) = if self.endpoint.spec.disabled { ("/enable", "Enable") } else { ("/disable", "Disable") };
+        let delete = Dialog {
+            id: "delete",
+            opener: "Delete",
+            title: "Delete this endpoint?",
+            action: &self.path("/delete"),
+            confirm: "Delete endpoint",
+            is_destructive: true,
+        };
+        html! {
+            a.button href=(self.path("/edit")) { "Edit" }
+            form method="post" action=(self.path(toggle)) { button { (label) } }
+            (delete.around(html! { p { "Messages that wait for it are never sent. This can't be undone." } }))
+        }
+    }
+
+    fn example(&self) -> Markup {
+        let dialog = Dialog {
+            id: "send-example",
+            opener: "Send example",
+            title: "Send an example",
+            action: &self.path("/example"),
+            confirm: "Send",
+            is_destructive: false,
+        };
+        dialog.around(html! {
+            div.field {
+                label for="example" { "Event type" }
+                select #example name="eventType" {
+                    option value=(endpoint_message::PING) { "Test message" }
+                    @for name in &self.examples { option { (name) } }
+                }
+            }
+        })
+    }
+
+    fn recover(&self) -> Markup {
+        let dialog = Dialog {
+            id: "recover",
+            opener: "Recover",
+            title: "Recover messages",
+            action: &self.path("/recover"),
+            confirm: "Resend messages",
+            is_destructive: false,
+        };
+        dialog.around(html! {
+            div.field {
+                label for="which" { "Messages" }
+                select #which name="which" {
+                    option value="failed" { "Failed, or missed while disabled" }
+                    option value="missing" { "Never sent to this endpoint" }
+                }
+            }
+            div.field {
+                label for="hours" { "From the last" }
+                select #hours name="hours" {
+                    option value="1" { "hour" }
+                    option value="24" selected { "day" }
+                    option value="168" { "week" }
+                    option value="336" { "two weeks" }
+                }
+            }
+            p.quiet { "Messages that will be retried keep their schedule. To resend one now, open it." }
+        })
+    }
+
+    fn secret(&self) -> Markup {
+        let rotate = Dialog {
+            id: "rotate",
+            opener: "Rotate",
+            title: "Rotate the signing secret?",
+            action: &self.path("/rotate"),
+            confirm: "Rotate secret",
+            is_destructive: true,
+        };
+        let warning = html! {
+            p { "The endpoint gets a new secret. The old one works for 24 more hours, so update your server within that time." }
+        };
+        let body = html! {
+            p.quiet { "Verify each message with this secret and a library for Standard Webhooks." }
+            details.secret {
+                summary { "Reveal secret" }
+                div.row {
+                    input.mono #secret readonly value=(self.secret) aria-label="Secret";
+                    button type="button" data-copy="secret" { "Copy" }
+                }
+            }
+        };
+        ui::card("Signing secret", rotate.around(warning), body)
+    }
+
+    fn headers(&self) -> Markup {
+        let add = Dialog {
+            id: "add-header",
+            opener: "Add header",
+            title: "Add a header",
+            action: &self.path("/set-header"),
+            confirm: "Save header",
+            is_destructive: false,
+        };
+        let fields = html! {
+            (ui::field("name", "Name", "", "It replaces a header with the same name."))
+            (ui::field("value", "Value", "", "The values of credentials are not shown again."))
+        };
+        let is_secret = |name: &str| SECRET_WORDS.iter().any(|word| name.to_ascii_lowercase().contains(word));
+        let plain = self.headers.headers.iter().map(|(name, value)| (name, (!is_secret(name)).then_some(value)));
+        let all: Vec<_> = self.headers.sensitive.iter().map(|name| (name, None)).chain(plain).collect();
+        let body = html! {
+            @if all.is_empty() { p.quiet { "Custom headers are sent with every message. This endpoint has none." } }
+            ul.rows {
+                @for (name, value) in all {
+                    li {
+                        div {
+                            span.mono { (name) } " "
+                            div.quiet { @if let Some(value) = value { span.mono { (value) } } @else { "Value hidden" } }
+                        }
+                        form method="post" action=(self.path("/remove-header")) {
+                            (ui::hidden("name", name))
+                            button.small aria-label=(format!("Remove {name}")) { "Remove" }
+                        }
+                    }
+                }
+            }
+        };
+        ui::card("Custom headers", add.around(fields), body)
+    }
+}
+
+/// How an endpoint is doing.
+pub fn state(endpoint: &EndpointView, last: Option<&AttemptView>) -> Markup {
+    html! {
+        p.state { (status(endpoint, last)) span.quiet { "Subscribed to" } " " (event_types(endpoint, usize::MAX)) }
+        @if let Some(AttemptView { answer, message, .. }) = last.filter(|attempt| has_failed(attempt)) {
+            (ui::notice(Tone::Bad, html! {
+                "The last attempt, at " (time(answer.started_wall_ms)) ", got "
+                // Without an answer, the body says what went wrong.
+                @if answer.status_code == 0 { "no response: " (answer.body) } @else { "status " (answer.status_code) }
+                ". "
+                a href=(endpoint_path(endpoint.id, &format!("/message/{message}"))) { "View message" }
+            }))
+        }
+    }
+}
+
+pub fn stats(Stats { attempts, succeeded, median_ms, messages }: &Stats) -> Markup {
+    let basis =
+        if *attempts == 0 { "No attempts yet".to_owned() } else { format!("Last {}", count(*attempts, "attempt")) };
+    let parts = [
+        ("good", "Delivered", messages.succeeded),
+        ("warning", "Pending", messages.pending),
+        ("bad", "Failed", messages.failed),
+        ("neutral", "Withheld", messages.withheld),
+    ];
+    let all: u64 = parts.iter().map(|(_, _, value)| value).sum();
+    html! {
+        div.stats {
+            (ui::stat("Success rate", percent(*succeeded, *attempts), &basis))
+            (ui::stat("Response time", median_ms.map_or(NONE.to_owned(), |ms| format!("{} ms", number(ms.into()))), "Median"))
+            div.stat.wide {
+                span { @if messages.next.is_some() { "The newest messages" } @else { "Messages of the last 24 hours" } }
+                (ui::bar(&parts.map(|(class, _, value)| (class, value)), all))
+                ul.legend { @for (class, name, value) in parts { (ui::legend(class, name, &number(value))) } }
+            }
+        }
+    }
+}

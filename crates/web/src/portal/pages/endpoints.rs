@@ -1,0 +1,81 @@
+//! The page *Endpoints*. The console shows the same table on a customer's page.
+
+use maud::{Markup, html};
+use onceward_core::webhooks::{AttemptView, EndpointId, EndpointView, Page};
+
+use super::endpoint_path;
+use crate::page::{
+    icon,
+    text::{NONE, time},
+    ui::{self, Tone},
+};
+use crate::portal::deliveries::has_failed;
+
+/// Event types that a row names. The endpoint's page has all.
+const TYPES_SHOWN: usize = 3;
+
+/// `attempts` has the last attempt of each endpoint.
+pub fn content(found: &Page<EndpointView>, attempts: &[Option<AttemptView>]) -> Markup {
+    let add = html! { a.button.primary href="/portal/new" { (icon::PLUS) "Add endpoint" } };
+    html! {
+        (ui::heading("Endpoints", "The URLs that get a message when something happens.", add))
+        div.card {
+            @if found.items.is_empty() {
+                (ui::empty(icon::SEND, "No endpoints yet", "Add the URL of your server to start getting webhooks."))
+            } @else {
+                (table(&found.items, attempts, true))
+            }
+            @if let Some(last) = found.cursor.filter(|_| !found.done) {
+                div.pager { a.button href=(format!("/portal?before={}", EndpointId(last))) { "Older endpoints" } }
+            }
+        }
+    }
+}
+
+pub fn table(endpoints: &[EndpointView], attempts: &[Option<AttemptView>], has_links: bool) -> Markup {
+    html! {
+        table {
+            thead { tr { th { "URL" } th { "Status" } th { "Event types" } th { "Last attempt" } } }
+            tbody {
+                @for (endpoint, attempt) in endpoints.iter().zip(attempts) {
+                    tr {
+                        td.name {
+                            @if has_links { a href=(endpoint_path(endpoint.id, "")) { (address(endpoint)) } } @else { (address(endpoint)) }
+                            div.quiet { (endpoint.spec.description) }
+                        }
+                        td data-label="Status" { (status(endpoint, attempt.as_ref())) }
+                        td data-label="Event types" { (event_types(endpoint, TYPES_SHOWN)) }
+                        td data-label="Last attempt" {
+                            @if let Some(AttemptView { answer, .. }) = attempt {
+                                span { (ui::status_code(answer.status_code)) " " span.quiet { (time(answer.started_wall_ms)) } }
+                            } @else { (NONE) }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
+pub fn address(endpoint: &EndpointView) -> &str {
+    if endpoint.spec.polled { "Polling endpoint" } else { &endpoint.spec.url }
+}
+
+pub fn status(endpoint: &EndpointView, last: Option<&AttemptView>) -> Markup {
+    match (endpoint.spec.disabled, last.is_some_and(has_failed)) {
+        (true, _) => ui::badge(Tone::Neutral, "Disabled"),
+        (false, true) => ui::badge(Tone::Bad, "Failing"),
+        (false, false) => ui::badge(Tone::Good, "Enabled"),
+    }
+}
+
+/// Names at most `max` of the event types that an endpoint gets.
+pub fn event_types(endpoint: &EndpointView, max: usize) -> Markup {
+    let Some(types) = &endpoint.spec.event_types else { return html! { "All events" } };
+    html! {
+        span.tags {
+            @for name in types.iter().take(max) { code { (name.as_str()) } " " }
+            @if types.len() > max { span.quiet { "and " (types.len() - max) " more" } }
+        }
+    }
+}

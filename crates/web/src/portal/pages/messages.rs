@@ -1,0 +1,133 @@
+//! The list of an endpoint's messages, and the page of one message.
+
+use maud::{Markup, html};
+use onceward_core::webhooks::{
+    AttemptView, DeliveryStatus, EndpointId, EndpointView, JobState, JobView, MessageId, MessageView, Ordering, Page,
+};
+
+use super::{done, endpoint_path, endpoints::address};
+use crate::{
+    page::{
+        icon, json, query,
+        text::{NONE, count, number, time},
+        ui::{self, Tone, badge},
+    },
+    portal::{
+        Shown,
+        deliveries::{Delivery, has_failed},
+    },
+};
+
+fn status(delivery: &Delivery) -> Markup {
+    let message = &delivery.message;
+    if delivery.is_retrying() {
+        return html! {
+            (badge(Tone::Warning, "Retrying")) " "
+            div.quiet {
+                "Next attempt "
+                @if let Some(next) = message.next_attempt_wall_ms { (time(next)) } @else { "when the endpoint is enabled" }
+            }
+        };
+    }
+    match message.status {
+        DeliveryStatus::Failed if message.blocks => {
+            html! { (badge(Tone::Bad, "Failed")) " " div.quiet { "Later messages wait for it" } }
+        }
+        DeliveryStatus::Succeeded => badge(Tone::Good, "Delivered"),
+        DeliveryStatus::Failed => badge(Tone::Bad, "Failed"),
+        DeliveryStatus::Withheld => {
+            html! { (badge(Tone::Neutral, "Withheld")) " " div.quiet { "The endpoint was disabled" } }
+        }
+        DeliveryStatus::Pending if message.next_attempt_wall_ms.is_some() => badge(Tone::Info, "Sending"),
+        DeliveryStatus::Pending | DeliveryStatus::Offered => badge(Tone::Neutral, "Pending"),
+    }
+}
+
+/// The messages of an endpoint, newest first, and what a job has done.
+pub fn list(endpoint: EndpointId, found: &Page<Delivery>, shown: &Shown, job: Option<&JobView>) -> Markup {
+    html! {
+        @if let Some(job) = job {
+            (ui::success(html! {
+                "Resending " (count(job.sent, "message"))
+                @match job.state {
+                    JobState::Running => ", and more will follow.",
+                    JobState::Finished => ".",
+                    JobState::Cancelled | JobState::Failed => ". The rest was cancelled.",
+                }
+            }))
+        }
+        @if !found.items.is_empty() {
+            table {
+                thead { tr { th { "Message ID" } th { "Event type" } th { "Status" } th { "Response" } th { "Created" } } }
+                tbody { @for delivery in &found.items { (row(endpoint, delivery)) } }
+            }
+        } @else if !found.done {
+            (ui::empty(icon::SEARCH, "No messages on this page", "There may be some among the older messages."))
+        } @else if !shown.q.is_empty() {
+            (ui::empty(icon::SEARCH, "No messages found", "Enter a whole message ID, event ID, event type or status code."))
+        } @else if shown.only_failed() {
+            (ui::empty(icon::CHECK, "No failed messages", "Messages that fail or wait for a retry appear here."))
+        } @else {
+            (ui::empty(icon::SEND, "No messages yet", "Send an example to test this endpoint."))
+        }
+        @if let Some(last) = found.cursor.filter(|_| !found.done) {
+            @let older = query(&[("before", &MessageId(last).to_string()), ("status", &shown.status), ("q", &shown.q)]);
+            div.pager { a.button href=(endpoint_path(endpoint, &format!("?{older}"))) { "Older messages" } }
+        }
+    }
+}
+
+fn row(endpoint: EndpointId, delivery: &Delivery) -> Markup {
+    let message = &delivery.message.message;
+    let id = message.id.to_string();
+    html! {
+        tr {
+            td.name.mono { a id=(id) href=(endpoint_path(endpoint, &format!("/message/{id}"))) { (id) } }
+            td data-label="Event type" { (message.event_type.as_str()) }
+            td data-label="Status" { div { (status(delivery)) } }
+            td data-label="Response" {
+                @if let Some(attempt) = &delivery.last_attempt { (ui::status_code(attempt.answer.status_code)) } @else { (NONE) }
+            }
+            td.quiet data-label="Created" { (time(message.created_wall_ms)) }
+        }
+    }
+}
+
+pub fn message(endpoint: &EndpointView, message: &MessageView, attempts: &[AttemptView], what: &str) -> Markup {
+    let path = |action: &str| endpoint_path(endpoint.id, &format!("/message/{}/{action}", message.id));
+    let actions = html! {
+        @if endpoint.spec.ordering != Ordering::BestEffort {
+            form method="post" action=(path("skip")) { button { "Skip" } }
+        }
+        form method="post" action=(path("resend")) { button.primary { "Resend" } }
+    };
+    html! {
+        (ui::back(&endpoint_path(endpoint.id, ""), "Endpoint"))
+        (ui::heading(message.event_type.as_str(), "", actions))
+        (done(what))
+        dl.card.details {
+            div { dt { "Message ID" } dd.mono { (message.id) } }
+            @if let Some(id) = &message.event_id { div { dt { "Event ID" } dd.mono { (id.as_str()) } } }
+            div { dt { "Created" } dd { (time(message.created_wall_ms)) } }
+            div { dt { "Endpoint" } dd { (address(endpoint)) } }
+        }
+        (ui::card("Payload", "", match &message.payload {
+            Some(payload) => json(payload),
+            None => html! { p.quiet { "The payload is no longer kept." } },
+        }))
+        (ui::card("Attempts", "", html! {
+            @if attempts.is_empty() { (ui::empty(icon::SEND, "No attempts yet", "Each attempt appears here with its response.")) }
+            @for attempt in attempts {
+                details.fold {
+                    summary {
+                        @if has_failed(attempt) { (badge(Tone::Bad, "Failed")) } @else { (badge(Tone::Good, "Delivered")) }
+                        " " (ui::status_code(attempt.answer.status_code))
+                        " " span.quiet { (time(attempt.answer.started_wall_ms)) }
+                        " " span.quiet { (number(attempt.answer.duration_ms.into())) " ms" }
+                    }
+                    pre tabindex="0" { (attempt.answer.body) }
+                }
+            }
+        }))
+    }
+}

@@ -1,0 +1,18 @@
+//! The page *Usage*: what the customer has used of each limit.
+
+use maud::{Markup, html};
+
+use crate::page::{icon, ui, usage::Meter};
+
+pub fn content(meters: &[Meter]) -> Markup {
+    html! {
+        (ui::heading("Usage", "What you have used of your limits, and when they reset.", ""))
+        (ui::card("Your limits", "", html! {
+            @if meters.is_empty() {
+                (ui::empty(icon::GAUGE, "No usage yet", "Your limits appear here once you have a plan or make requests."))
+            } @else {
+                div.meters { @for meter in meters { (meter.show(&meter.usage.policy, "")) } }
+            }
+        }))
+    }
+}

@@ -1,0 +1,67 @@
+//! Which limits a customer may see, and under which key.
+//!
+//! Many limits are defences, such as one on failed logins, and even their names are the operator's business. So a customer sees
+//! only what is sold to them: a policy in which they have an assignment, or one with plans that counts their requests.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use futures::future::try_join_all;
+use onceward_api::{App, limits::usage::usage};
+use onceward_core::limits::{self, Policy};
+use onceward_http::problem::Problem;
+use tokio::time::Instant;
+
+use crate::page::usage::Meter;
+
+/// Policies that are read at the same time.
+const AT_ONCE: usize = 8;
+/// The pages about webhooks wait no longer than this for the policies, which they need only for the navigation.
+const POLICIES_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Only these policies can have assignments.
+fn may_be_sold(policy: &Policy) -> bool {
+    !policy.spec.more.plans.is_empty() || matches!(policy.spec.more.meter, limits::Meter::Quota(_))
+}
+
+/// False for a cluster that sells no limits, whose portal is only about webhooks.
+pub async fn is_offered(app: &App) -> bool {
+    app.service.policies(Instant::now() + POLICIES_TIMEOUT).await.is_ok_and(|all| all.iter().any(may_be_sold))
+}
+
+pub async fn meters(app: &App, account: &str, deadline: Instant) -> Result<Vec<Meter>, Problem> {
+    let (mut policies, gates) = tokio::try_join!(app.service.policies(deadline), app.service.gates(deadline))?;
+    policies.retain(may_be_sold);
+    let mut by_account = BTreeSet::new();
+    for limit in gates.iter().flat_map(|gate| &gate.spec.routes).flat_map(|route| &route.limits) {
+        if limit.key.as_str() == "{account}" {
+            by_account.insert(limit.policy.as_str());
+        }
+    }
+    let mut meters = Vec::new();
+    for batch in policies.chunks(AT_ONCE) {
+        let read =
+            batch.iter().map(|policy| meter(app, policy, account, by_account.contains(policy.name.as_str()), deadline));
+        meters.extend(try_join_all(read).await?.into_iter().flatten());
+    }
+    Ok(meters)
+}
+
+/// `None` if the policy doesn't concern the account. `is_gated`: a gate counts each account's requests under it.
+async fn meter(
+    app: &App,
+    policy: &Policy,
+    account: &str,
+    is_gated: bool,
+    deadline: Instant,
+) -> Result<Option<Meter>, Problem> {
+    // Elsewhere the key `a:b` belongs to the account `a`, as it does for bound tokens.
+    let key = if is_gated { account.to_owned() } else { account.replace('%', "%25").replace(':', "%3A") };
+    // The API's reason may name the policy.
+    let found = usage(app, policy, &key, None, deadline)
+        .await
+        .map_err(|_| Problem::unavailable("usage can't be read right now"))?;
+    let meter = Meter::new(&policy.spec, found);
+    let is_counted = meter.usage.plan.is_some() || meter.is_used() || (is_gated && !policy.spec.more.denies_default);
+    let is_shown = meter.usage.assignment.is_some() || (is_counted && !policy.spec.more.plans.is_empty());
+    Ok(is_shown.then_some(meter))
+}

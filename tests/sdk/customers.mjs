@@ -1,0 +1,144 @@
+// Sells a plan in Chromium: it creates policies of all kinds, finds a customer by name, assigns the plan, and sees the usage in the
+// console and in the portal. See browser.mjs for the arguments.
+
+import assert from "node:assert/strict";
+
+import { browser, call, done, everybodyCanUse, urls, watch } from "./browser.mjs";
+
+const page = watch(await browser.newPage());
+const link = (name) => page.getByRole("link", { name, exact: true }).first();
+const button = (name) => page.getByRole("button", { name, exact: true });
+const shown = (words) => page.getByText(words).first().waitFor();
+const meter = (policy) => page.locator(".meter", { has: page.getByRole("heading", { name: policy, exact: true }) });
+const read = async (path) => await (await done("GET", path)).json();
+const ann = "auth0|<b>ann&x=1";
+const usage = (policy) => read(`/v1/limits/${policy}/${encodeURIComponent(ann)}`);
+
+/** Fills the form of a policy. `fields` has the values by their labels. */
+async function create(name, algorithm, fields) {
+  await page.goto(`${urls[0]}/console/policies`);
+  await link("Create policy").click();
+  await page.getByRole("radio", { name: algorithm }).check();
+  for (const [label, value] of Object.entries({ Name: name, ...fields })) {
+    const field = page.getByLabel(label, { exact: true });
+    await (label === "Keys without a plan" ? field.selectOption(value) : field.fill(value));
+  }
+  await button("Create policy").click();
+}
+
+async function policiesOfAllKindsAreCreatedAndSurviveTheirForm() {
+  const pro = (limit) => ({ "Name of plan 1": "pro", "Limit of plan 1": limit });
+  const kinds = [
+    ["rate", "Token bucket", { Rate: "5/d", Burst: "7", ...pro("50/d"), "Burst of plan 1": "500" }],
+    ["login", "Sliding window", { Rate: "5/h" }],
+    ["monthly", "Calendar quota", { Rate: "100/month", "Time zone": "Europe/Berlin", "Notify at": "80, 100", ...pro("100000/month") }],
+    ["exports", "Concurrency", { "Keys without a plan": "deny", ...pro("5"), "Name of plan 2": "banned", "Limit of plan 2": "deny" }],
+  ];
+  const expected = {
+    rate: { algorithm: "token_bucket", rate: "5/d", burst: 7, plans: { pro: { rate: "50/d", burst: 500 } } },
+    login: { algorithm: "sliding_window", rate: "5/h", plans: undefined },
+    monthly: { algorithm: "calendar", rate: "100/month", time_zone: "Europe/Berlin", notify_at: [80, 100], plans: { pro: { rate: "100000/month" } } },
+    exports: { algorithm: "concurrency", default: "deny", limit: undefined, plans: { pro: { limit: 5 }, banned: "deny" } },
+  };
+  for (const [name, algorithm, fields] of kinds) {
+    await create(name, algorithm, fields);
+    await shown("The policy is created");
+    const created = await read(`/v1/policies/${name}`);
+    assert.deepEqual(created, JSON.parse(JSON.stringify({ ...created, ...expected[name] })));
+    assert.equal(await button("Preview on the last hour").count(), name === "login" ? 1 : 0);
+    // The form has no field for this, and a busy machine needs it.
+    const stored = await (await done("PUT", `/v1/policies/${name}`, { ...created, timeout_ms: 2_000 })).json();
+    await button("Save").click();
+    await shown("The policy is saved");
+    assert.deepEqual({ ...(await read(`/v1/policies/${name}`)), revision: 0 }, { ...stored, revision: 0 });
+  }
+  await create("rate", "Calendar quota", { Rate: "1/day" });
+  await shown("A policy with this name exists already");
+  await page.getByLabel("Name", { exact: true }).fill("daily");
+  await page.getByLabel("Time zone").fill("Mars/Olympus");
+  await button("Create policy").click();
+  await page.getByRole("alert").getByText("Mars/Olympus").waitFor();
+  assert.equal((await read("/v1/policies/rate")).algorithm, "token_bucket");
+  assert.equal((await call("GET", "/v1/policies/daily")).status, 404);
+}
+
+async function aCustomerIsFoundByNameAndGetsAPlan() {
+  for (const [name, uid] of [["zebra Books", "z"], ["Ann's <Books>", ann], ["Mill", "m"], ["bee Books", "b"]]) await done("POST", "/api/v1/app", { name, uid });
+  await page.goto(urls[0]);
+  await link("Applications").click();
+  await page.getByRole("searchbox").fill("books");
+  await button("Search").click();
+  await shown("1 to 3 of 3");
+  assert.deepEqual(await page.locator("td.name").allTextContents(), ["Ann's <Books>", "bee Books", "zebra Books"]);
+  await link("Ann's <Books>").click();
+  await meter("exports").getByText("No access").waitFor();
+  await button("Assign plan").click();
+  await page.getByLabel("Plan", { exact: true }).selectOption("pro");
+  await page.getByLabel("Billing anchor").fill("2026-01-15");
+  await button("Assign").click();
+  await shown("The assignment is saved");
+  assert.deepEqual(await Promise.all(["rate", "monthly", "exports"].map(async (name) => (await usage(name)).plan)), ["pro", "pro", "pro"]);
+  assert.equal((await usage("monthly")).assignment.anchor, "2026-01-14T23:00:00.000Z");
+
+  await done("POST", "/v1/limits/check", { checks: [{ policy: "monthly", key: ann, cost: 85_000 }, { policy: "login", key: ann }] });
+  const lease = { request_id: "r1", lease_ms: 600_000 };
+  await done("POST", "/v1/limits/check", { ...lease, checks: [{ policy: "monthly", key: ann, cost: 4_000 }, { policy: "exports", key: ann }] });
+  await done("POST", "/v1/idempotency/begin", { account: ann, key: "order-1", fingerprint: "f", lease_ms: 600_000 });
+  await done("POST", `/api/v1/app/${encodeURIComponent(ann)}/endpoint`, { url: "http://127.0.0.1:9/webhooks" });
+  await page.reload();
+  for (const text of ["85,000 of 100,000 used", "4,000 reserved", "11,000 remaining"]) await meter("monthly").getByText(text).waitFor();
+  await meter("exports").getByText("1 of 5 in use").waitFor();
+  await page.getByRole("row", { name: /order-1.*In progress/ }).waitFor();
+  await page.getByRole("row", { name: /127.0.0.1:9\/webhooks.*Enabled/ }).waitFor();
+  await meter("login").getByRole("button", { name: "Reset usage" }).click();
+  await button("Reset").click();
+  await shown("The usage is reset");
+  assert.deepEqual([(await usage("login")).used, (await usage("monthly")).used], [0, 85_000]);
+  const customer = page.url();
+  await link("Customers").click();
+  await page.getByRole("row", { name: `${ann} pro exports, monthly, rate` }).waitFor();
+  await link(ann).click();
+  return customer;
+}
+
+async function theCustomerSeesTheSameUsage() {
+  await button(`Open portal of ${ann}`).click();
+  await link("Usage").click();
+  await meter("monthly").getByText("85,000 of 100,000 used").waitFor();
+}
+
+async function aPlanIsRemovedFromOnePolicy(customer) {
+  await page.goto(customer);
+  await button("Assign plan").click();
+  await page.getByLabel("Plan", { exact: true }).selectOption("-");
+  await page.getByLabel("Apply to").selectOption("rate");
+  await button("Assign").click();
+  await shown("The assignment is saved");
+  assert.deepEqual([(await usage("rate")).assignment, (await usage("monthly")).assignment.plan], [null, "pro"]);
+}
+
+async function aPhoneHasAMenu() {
+  await page.setViewportSize({ width: 390, height: 800 });
+  await button("Menu").click();
+  await link("Policies").click();
+  await page.getByRole("heading", { name: "Policies" }).waitFor();
+}
+
+try {
+  await policiesOfAllKindsAreCreatedAndSurviveTheirForm();
+  const customer = await aCustomerIsFoundByNameAndGetsAPlan();
+  await theCustomerSeesTheSameUsage();
+  await aPlanIsRemovedFromOnePolicy(customer);
+  await aPhoneHasAMenu();
+  const paths = {
+    create: "/console/policies/new",
+    quota: "/console/policy/monthly",
+    customers: "/console/customers",
+    applications: "/console/applications",
+    usage: "/portal/usage",
+  };
+  const pages = Object.fromEntries(Object.entries(paths).map(([name, path]) => [name, urls[0] + path]));
+  await everybodyCanUse({ customer, ...pages }, await page.context().cookies());
+} finally {
+  await browser.close();
+}
