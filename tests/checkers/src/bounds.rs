@@ -26,6 +26,9 @@ pub(crate) const RESEND_PAUSE_US: u64 = 20_000;
 /// The number of attempts before a delivery is given up. The schedule of the runs has six pauses.
 pub(crate) const DELIVERY_ATTEMPTS: u64 = 7;
 
+/// All slots must be free this long after the final reads have begun. The leases of the runs last for at most three seconds.
+pub const SLOTS_FREE_MAX_US: u64 = 20_000_000;
+
 /// After healing, every shard must serve through every node within this time.
 pub const HEALING_MAX_US: u64 = 5_000_000;
 /// The time from the loss of a leader to the first success: the limit for each, and for the median of all.

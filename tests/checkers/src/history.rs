@@ -3,12 +3,16 @@
 //!
 //! Times are microseconds since the start of the run, on the monotonic clock of the process that records.
 
+mod meters;
+
 use std::{
     collections::BTreeMap,
     io::{self, BufRead, Write},
 };
 
 use serde::{Deserialize, Serialize};
+
+pub use self::meters::{Allowance, Charge, Count, Lease, Meter, MeterKind, Threshold, WallClock};
 
 /// An endpoint whose name begins with this gets its messages one after the other.
 pub const ORDERED: &str = "fifo";
@@ -28,6 +32,8 @@ pub enum Record {
     ApiCall(ApiCall),
     Replica(Replica),
     Restore(Restore),
+    WallClock(WallClock),
+    Threshold(Threshold),
 }
 
 /// The first record: the parameters of the run, so that it can be repeated.
@@ -144,6 +150,38 @@ pub enum Call {
     },
     DeletePolicy {
         policy: String,
+    },
+    /// Plans, quotas, reservations and slots.
+    PutMeter {
+        policy: String,
+        meter: Meter,
+    },
+    /// Creates the operational endpoint that is told of thresholds.
+    WatchThresholds,
+    /// `None` takes the plan away.
+    Assign {
+        policy: String,
+        key: String,
+        plan: Option<String>,
+    },
+    /// A check of meters. It names each policy and key once.
+    Spend {
+        items: Vec<Charge>,
+        request_id: Option<String>,
+        lease_ms: Option<u64>,
+    },
+    ExtendLeases {
+        items: Vec<Lease>,
+        request_id: String,
+        lease_ms: u64,
+    },
+    Settle {
+        items: Vec<Lease>,
+        request_id: String,
+    },
+    GetUsage {
+        policy: String,
+        key: String,
     },
     /// Idempotency keys.
     Begin {
@@ -339,7 +377,7 @@ pub enum Reply {
         allowed: bool,
         results: Vec<ItemResult>,
     },
-    /// 422 for a check or refund whose cost differs from the first one with the same id.
+    /// 422 for a check, refund or settlement whose cost differs from the first one with the same id.
     Mismatch,
     /// Something that the call is about does not exist.
     NotFound,
@@ -352,6 +390,19 @@ pub enum Reply {
         pending: bool,
     },
     Deleted,
+    /// `pending` means 202: some shard doesn't have the policy yet.
+    Stored {
+        pending: bool,
+    },
+    /// The answer to a check of meters, an extension or a settlement.
+    Counted {
+        allowed: bool,
+        results: Vec<Count>,
+    },
+    Usage {
+        algorithm: String,
+        count: Count,
+    },
     Started {
         token: u64,
     },
@@ -399,7 +450,7 @@ pub enum Reply {
         id: String,
         digest: Option<String>,
     },
-    /// 409: the event id was used with other content.
+    /// 409: the event id was used with other content, or the lease has ended.
     Conflict,
     /// The status of one message at one endpoint, in Svix's numbers: 0 success, 1 pending, 2 fail, 3 sending.
     DeliveryStatus {
@@ -552,6 +603,8 @@ pub struct History {
     pub api_calls: Vec<ApiCall>,
     pub replicas: Vec<Replica>,
     pub restores: Vec<Restore>,
+    pub wall_clocks: Vec<WallClock>,
+    pub thresholds: Vec<Threshold>,
 }
 
 impl History {
@@ -588,6 +641,8 @@ impl History {
             Record::ApiCall(call) => self.api_calls.push(call),
             Record::Replica(replica) => self.replicas.push(replica),
             Record::Restore(restore) => self.restores.push(restore),
+            Record::WallClock(clock) => self.wall_clocks.push(clock),
+            Record::Threshold(threshold) => self.thresholds.push(threshold),
         }
     }
 

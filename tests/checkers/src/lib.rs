@@ -18,6 +18,7 @@ mod exercised;
 mod limits;
 mod linear;
 mod messages;
+mod meters;
 mod neighbours;
 mod owner;
 mod reads;
@@ -32,6 +33,7 @@ mod together;
 
 pub use exercised::exercised;
 use history::History;
+pub use meters::{periods_seen, untold_thresholds};
 pub use surviving::surviving;
 use verdict::{Checker, Verdict};
 
@@ -62,5 +64,9 @@ pub fn all() -> Vec<Box<dyn Checker>> {
         Box::new(refusals::Refusals),
         Box::new(recovery::Recoveries),
         Box::new(neighbours::Neighbours),
+        Box::new(meters::Plans),
+        Box::new(meters::Quotas),
+        Box::new(meters::Reservations),
+        Box::new(meters::Slots),
     ]
 }

@@ -78,17 +78,25 @@ fn judge_isolated(history: &History, verdict: &mut Verdict) -> usize {
 fn answered_ahead(operation: &Operation) -> Option<&str> {
     match &operation.call {
         Call::PutPolicy { policy, terms } if terms.escrow => Some(policy),
+        Call::PutMeter { policy, meter } if meter.escrow => Some(policy),
         _ => None,
     }
 }
 
 fn is_check_of(policies: &BTreeSet<&str>, call: &Call) -> bool {
-    matches!(call, Call::Check { items, request_id: None, .. }
-        if items.iter().all(|item| policies.contains(item.policy.as_str())))
+    match call {
+        Call::Check { items, request_id: None, .. } => items.iter().all(|item| policies.contains(item.policy.as_str())),
+        Call::Spend { items, request_id: None, .. } => items.iter().all(|item| policies.contains(item.policy.as_str())),
+        _ => false,
+    }
 }
 
 fn is_degraded(reply: &Reply) -> bool {
-    matches!(reply, Reply::Checked { results, .. } if results.iter().all(|result| result.degraded))
+    match reply {
+        Reply::Checked { results, .. } => results.iter().all(|result| result.degraded),
+        Reply::Counted { results, .. } => results.iter().all(|result| result.degraded),
+        _ => false,
+    }
 }
 
 /// The traces that calls would leave, each by the beginning of a sentence about it.

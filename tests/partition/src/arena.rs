@@ -5,6 +5,7 @@
 
 mod backups;
 mod builds;
+mod clocks;
 mod layouts;
 mod members;
 mod observer;
@@ -119,6 +120,8 @@ type Turns = Arc<tokio::sync::Mutex<()>>;
 struct ActiveFaults {
     layers: BTreeMap<u64, BTreeMap<Flow, Condition>>,
     failpoints: BTreeMap<u16, Failpoints>,
+    /// How far the date of all nodes is ahead of the true one.
+    date_offset_ms: i64,
     /// Nodes whose process is expected to end.
     down: BTreeSet<u16>,
     paused: BTreeSet<u16>,
@@ -198,6 +201,10 @@ impl Arena {
             layout: Turns::default(),
         };
         let arena = Arena { inner: Arc::new(inner) };
+        for node in arena.nodes() {
+            // This records the wall clock.
+            arena.fail(node, |_| {}).await;
+        }
         arena.create_policies().await?;
         *arena.inner.observer.lock() = Some(observer::start(&arena));
         arena.wait_leaders().await?;
@@ -287,7 +294,7 @@ impl Arena {
             let mut faults = self.inner.faults.lock();
             faults.layers.clear();
             faults.failpoints.clear();
-            self.nodes().into_iter().for_each(|node| cluster.set_failpoints(node, &Failpoints::default()));
+            self.nodes().into_iter().for_each(|node| self.write_failpoints(&cluster, &faults, node));
         }
         for node in self.nodes() {
             self.start_node(node).await;
@@ -538,9 +545,8 @@ impl Arena {
     pub(crate) async fn fail(&self, node: u16, change: impl FnOnce(&mut Failpoints)) {
         let cluster = self.inner.cluster.lock().await;
         let mut faults = self.inner.faults.lock();
-        let failpoints = faults.failpoints.entry(node).or_default();
-        change(failpoints);
-        cluster.set_failpoints(node, failpoints);
+        change(faults.failpoints.entry(node).or_default());
+        self.write_failpoints(&cluster, &faults, node);
     }
 }
 

@@ -7,7 +7,11 @@ use std::{
     time::Duration,
 };
 
-use onceward_checkers::history::{Call, History, Message, ORDERED, Operation, Outcome, Reply};
+use onceward_checkers::{
+    bounds::SLOTS_FREE_MAX_US,
+    history::{Call, Charge, History, Message, ORDERED, Operation, Outcome, Reply},
+    untold_thresholds,
+};
 use parking_lot::Mutex;
 use tokio::{task::JoinSet, time::Instant};
 
@@ -30,8 +34,8 @@ const READERS: u32 = 16;
 const TRIES: u64 = 20;
 
 /// Waits until every delivery of an accepted message has succeeded, has failed for good or waits for a disabled
-/// endpoint. Meanwhile it resends messages that block a queue. It gives up after some time, because the checkers decide
-/// what is wrong.
+/// endpoint, and until all thresholds are told. Meanwhile it resends messages that block a queue. It gives up after some
+/// time, because the checkers decide what is wrong.
 pub async fn settle(load: &Arc<Load>) {
     let deadline = Instant::now() + SETTLE_MAX;
     let mut over = BTreeSet::new();
@@ -40,7 +44,7 @@ pub async fn settle(load: &Arc<Load>) {
     while Instant::now() < deadline {
         let mut open = load.recorder.with(undelivered);
         open.retain(|delivery| !over.contains(delivery));
-        if open.is_empty() {
+        if open.is_empty() && load.recorder.with(untold_thresholds).is_empty() {
             return;
         }
         let ordered = open.iter().filter(|(_, endpoint, _)| endpoint.starts_with(ORDERED));
@@ -90,16 +94,23 @@ pub async fn read_all(load: &Arc<Load>) -> usize {
     readers.join_all().await.into_iter().sum()
 }
 
-/// Makes a final read. If its answer has several pages, this reads all of them.
+/// Makes a final read. If its answer has several pages, this reads all of them. Slots are read until they are free, or overdue.
 async fn is_answered(client: &mut Client, mut call: Call) -> bool {
-    let mut failures = 0;
+    let (mut failures, mut overdue) = (0, None);
     while failures < TRIES {
+        let asked = Instant::now();
         match (client.last(call.clone()).await, &mut call) {
             (
                 Outcome::Answered { reply: Reply::Blocker { next: Some(next), .. } },
                 Call::GetBlocker { iterator, .. },
             ) => {
                 *iterator = Some(next);
+            }
+            (Outcome::Answered { reply: Reply::Usage { algorithm, count } }, _)
+                if algorithm == "concurrency" && count.used > 0 && overdue.is_none_or(|overdue| asked < overdue) =>
+            {
+                overdue.get_or_insert(Instant::now() + Duration::from_micros(SLOTS_FREE_MAX_US));
+                tokio::time::sleep(Duration::from_millis(250)).await;
             }
             (Outcome::Answered { .. } | Outcome::Unexpected { .. }, _) => return true,
             (Outcome::Refused | Outcome::Unknown, _) => {
@@ -111,8 +122,8 @@ async fn is_answered(client: &mut Client, mut call: Call) -> bool {
     false
 }
 
-/// One read for every record, policy, endpoint and message that a call may have written. Deliveries are read only if
-/// their receivers did not accept them. Each ordered endpoint is also asked for the message that blocks it.
+/// One read for every record, policy, usage, endpoint and message that a call may have written. Deliveries are read only
+/// if their receivers did not accept them. Each ordered endpoint is also asked for the message that blocks it.
 fn calls(history: &History) -> Vec<Call> {
     let mut calls = BTreeMap::new();
     let taken = taken(history);
@@ -121,6 +132,11 @@ fn calls(history: &History) -> Vec<Call> {
         match operation.call.clone() {
             Call::PutPolicy { policy, .. } | Call::DeletePolicy { policy } => {
                 calls.insert(format!("policy {policy}"), Call::GetPolicy { policy });
+            }
+            Call::Spend { items, .. } => {
+                for Charge { policy, key, .. } in items {
+                    calls.insert(format!("usage {policy} {key}"), Call::GetUsage { policy, key });
+                }
             }
             Call::Begin { account, key, .. } => {
                 calls.insert(format!("record {account} {key}"), Call::GetRecord { account, key });

@@ -7,6 +7,7 @@ pub mod final_reads;
 pub mod load;
 pub mod message;
 pub mod mixed;
+pub mod month_end;
 pub mod mutations;
 pub mod nemesis;
 pub mod options;

@@ -33,7 +33,7 @@ pub struct Mutation {
     pub promises: &'static [&'static str],
 }
 
-pub const MUTATIONS: [Mutation; 26] = [
+pub const MUTATIONS: [Mutation; 31] = [
     Mutation {
         fault: "skip-fsync",
         what: "a write is acknowledged before it has left the process",
@@ -319,6 +319,61 @@ pub const MUTATIONS: [Mutation; 26] = [
         rate: 60.0,
         old_format: None,
         promises: &["G8"],
+    },
+    Mutation {
+        fault: "switch-refills",
+        what: "a bucket is full after a change of its plan",
+        workload: "plans",
+        nemesis: "kill-one",
+        seed: 1,
+        seconds: 10,
+        rate: 100.0,
+        old_format: None,
+        promises: &["G12"],
+    },
+    Mutation {
+        fault: "date-by-one-clock",
+        what: "the date follows the wall clock that is furthest ahead",
+        workload: "quotas",
+        nemesis: "month-end",
+        seed: 1,
+        seconds: 10,
+        rate: 100.0,
+        old_format: None,
+        promises: &["G13"],
+    },
+    Mutation {
+        fault: "forget-debt",
+        what: "a settlement charges nothing beyond the estimate",
+        workload: "reservations",
+        nemesis: "kill-one",
+        seed: 1,
+        seconds: 10,
+        rate: 100.0,
+        old_format: None,
+        promises: &["G14"],
+    },
+    Mutation {
+        fault: "refund-to-next-period",
+        what: "what comes back to a quota goes to the present period, whichever was charged",
+        workload: "reservations",
+        nemesis: "month-end",
+        seed: 1,
+        seconds: 60,
+        rate: 100.0,
+        old_format: None,
+        promises: &["G14"],
+    },
+    Mutation {
+        fault: "release-any-slot",
+        what: "the release of a lease that has expired frees the slot of another",
+        workload: "slots",
+        nemesis: "kill-one",
+        seed: 1,
+        seconds: 15,
+        rate: 100.0,
+        old_format: None,
+        promises: &["G15"],
     },
 ];
 

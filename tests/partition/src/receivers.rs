@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     message::{digest, event_id},
     recorder::Recorder,
-    wire::Targets,
+    wire::{Targets, threshold},
 };
 
 /// There are several, so that one can be down while others work.
@@ -41,6 +41,8 @@ pub struct Receivers {
     urls: Vec<String>,
     /// The API behind the gates. It never misbehaves.
     api: Arc<Receiver>,
+    /// The receiver that is told of thresholds. It never misbehaves either.
+    operator: Arc<Receiver>,
     /// Endpoints, by application and name, whose messages are read by [`Receivers::consume`].
     polled: Arc<parking_lot::Mutex<Vec<(String, String)>>>,
 }
@@ -55,7 +57,8 @@ impl Receivers {
         let urls = receivers.iter().map(|receiver| receiver.url("")).collect();
         let api = Receiver::start_on(host).await;
         api.behave_by_default(Behaviour::Count(API_TAKES));
-        Receivers { receivers: Arc::new(Mutex::new(receivers)), urls, api: Arc::new(api), polled: Arc::default() }
+        let (api, operator) = (Arc::new(api), Arc::new(Receiver::start_on(host).await));
+        Receivers { receivers: Arc::new(Mutex::new(receivers)), urls, api, operator, polled: Arc::default() }
     }
 
     pub fn api_url(&self) -> String {
@@ -63,7 +66,7 @@ impl Receivers {
     }
 
     pub fn targets(&self) -> Targets {
-        Targets(self.urls.clone())
+        Targets { receivers: self.urls.clone(), thresholds: self.operator.url("/thresholds") }
     }
 
     /// From now on, the messages of this endpoint are read.
@@ -135,7 +138,7 @@ impl Receivers {
     /// Records deliveries until it is stopped, and then the last ones. The secrets of endpoints are read from `nodes`.
     pub async fn record(self, nodes: Vec<Api>, recorder: Recorder, stop: CancellationToken) {
         let mut seen = vec![BTreeMap::new(); RECEIVERS];
-        let mut calls = BTreeMap::new();
+        let (mut calls, mut thresholds) = (BTreeMap::new(), BTreeMap::new());
         let mut secrets = Secrets { nodes, known: BTreeMap::new() };
         loop {
             let over = stop.is_cancelled();
@@ -150,6 +153,9 @@ impl Receivers {
             for call in self.api.news(&mut calls) {
                 let key = call.path.trim_start_matches('/').to_owned();
                 recorder.record(Record::ApiCall(ApiCall { at_us: recorder.at_us(call.at), key }));
+            }
+            for told in self.operator.news(&mut thresholds) {
+                recorder.record(Record::Threshold(threshold(recorder.at_us(told.at), told.id(), &told.body)));
             }
             if over {
                 return;

@@ -12,6 +12,7 @@ use std::{
 use anyhow::{Context as _, Result};
 use onceward_checkers::{
     history::{History, Nemesis, Record, Run},
+    periods_seen,
     verdict::Verdict,
 };
 use onceward_tests::client::Api;
@@ -46,6 +47,8 @@ const DATA_SHARDS: u16 = 4;
 const RECOVERY: &str = "G10";
 /// The promise about the meaning of a refusal.
 const REFUSALS: &str = "G9";
+/// The promises whose workloads a mixed run leaves out.
+const OF_FORMAT_3: [&str; 4] = ["G12", "G13", "G14", "G15"];
 /// How long there is load before the first nemesis and after the last, so that requests are running when each of them
 /// acts.
 const CALM: Duration = Duration::from_secs(2);
@@ -141,7 +144,9 @@ async fn play_in(
         recorder.clone(),
     );
     progress.say("setting up the workloads");
-    let mut clients = workload::start(&options.workload.items, options.rate, &load, &receivers).await;
+    let mut workloads = options.workload.items.clone();
+    workloads.retain(|workload| options.old.is_none() || !workload.needs_format_3());
+    let mut clients = workload::start(&workloads, options.rate, &load, &receivers).await;
     tokio::time::sleep(CALM).await;
 
     let plan = options.planner()(&options.nemesis.items, options.order, options.time, options.seed);
@@ -181,6 +186,7 @@ fn judged(dir: &Path, history: History, wrong: Vec<String>) -> Result<Finished> 
     shortcomings.extend(never_acted(&history));
     shortcomings.extend(never_judged(&history, &verdicts));
     shortcomings.extend(nothing_lost(&history));
+    shortcomings.extend(no_period_began(&history));
     shortcomings.extend(Mixed::of(&history).iter().flat_map(Mixed::shortcomings));
     onceward_report::write(dir, &history, &verdicts, &shortcomings)?;
     Ok(Finished { history, verdicts, shortcomings })
@@ -202,7 +208,9 @@ fn never_acted(history: &History) -> Vec<String> {
 /// not every nemesis causes.
 fn never_judged(history: &History, verdicts: &[Verdict]) -> Vec<String> {
     let all_worked = history.run.as_ref().is_some_and(|run| run.workload == "all");
-    let untested = verdicts.iter().filter(|verdict| all_worked && !verdict.tested() && verdict.promise != REFUSALS);
+    let is_mixed = history.run.as_ref().is_some_and(Run::is_mixed);
+    let is_excused = |promise: &str| promise == REFUSALS || (is_mixed && OF_FORMAT_3.contains(&promise));
+    let untested = verdicts.iter().filter(|verdict| all_worked && !verdict.tested() && !is_excused(&verdict.promise));
     untested.map(|verdict| format!("{} could not be judged", verdict.promise)).collect()
 }
 
@@ -217,6 +225,12 @@ fn nothing_lost(history: &History) -> Option<String> {
         && kills.peek().is_some()
         && !kills.any(has_lost))
     .then(|| "no leader was killed that had answered checks and not applied them yet".to_owned())
+}
+
+/// The end of a month shows nothing about quotas, if all their answers are from one period.
+fn no_period_began(history: &History) -> Option<String> {
+    let has_ended = history.nemeses.iter().any(|nemesis| nemesis.name == nemesis::Kind::MonthEnd.name());
+    (has_ended && periods_seen(history) == 1).then(|| "no quota was seen to begin a new period".to_owned())
 }
 
 /// Reads the history in a run's directory, judges it again, and writes the report again.

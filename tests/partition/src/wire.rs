@@ -1,6 +1,8 @@
 //! Turns the calls of a history into HTTP, and HTTP answers into outcomes. Only the contract decides the class of an
 //! outcome. Everything that it does not allow is [`Outcome::Unexpected`], whatever it may mean.
 
+mod meters;
+
 use std::{
     sync::atomic::{AtomicU64, Ordering},
     time::Duration,
@@ -13,6 +15,7 @@ use onceward_checkers::history::{
 use onceward_tests::client::{Api, NoAnswer};
 use serde_json::{Value, json};
 
+pub use self::meters::threshold;
 use crate::{
     message::{EVENT_TYPE, digest, payload},
     workload::polling,
@@ -25,18 +28,23 @@ const PATIENCE: Duration = Duration::from_secs(3);
 const HURRY_MS: &str = "20";
 const HURRY_EVERY: u64 = 12;
 
-/// The base URLs of receivers, like `http://127.0.0.1:4000`, to which endpoints lead.
+/// Where endpoints lead.
 #[derive(Debug, Clone)]
-pub struct Targets(pub Vec<String>);
+pub struct Targets {
+    /// The base URLs of receivers, like `http://127.0.0.1:4000`.
+    pub receivers: Vec<String>,
+    /// The URL of the operational endpoint that is told of thresholds.
+    pub thresholds: String,
+}
 
 impl Targets {
     /// The receiver of an endpoint, chosen by the endpoint's name.
     pub fn receiver(&self, endpoint: &str) -> usize {
-        endpoint.bytes().map(usize::from).sum::<usize>() % self.0.len()
+        endpoint.bytes().map(usize::from).sum::<usize>() % self.receivers.len()
     }
 
     fn url(&self, app: &str, endpoint: &str) -> String {
-        format!("{}/{app}/{endpoint}", self.0[self.receiver(endpoint)])
+        format!("{}/{app}/{endpoint}", self.receivers[self.receiver(endpoint)])
     }
 }
 
@@ -73,7 +81,9 @@ impl NodeAccess for HttpAccess {
             let (method, path, body) = request(targets, call);
             let body = body.map(|body| body.to_string().into_bytes()).unwrap_or_default();
             let mut headers = vec![("content-type", "application/json")];
-            if (self.calls.fetch_add(1, Ordering::Relaxed) + 1).is_multiple_of(self.hurry_every) {
+            let is_turn = (self.calls.fetch_add(1, Ordering::Relaxed) + 1).is_multiple_of(self.hurry_every);
+            // An operational endpoint is copied to the shards until the deadline, and the answer doesn't say if all have it.
+            if is_turn && *call != Call::WatchThresholds {
                 headers.push(("onceward-timeout-ms", HURRY_MS));
             }
             let mut api = &self.api;
@@ -102,6 +112,22 @@ pub fn request(targets: &Targets, call: &Call) -> (&'static str, String, Option<
         Call::PutPolicy { policy, terms } => ("PUT", format!("/v1/policies/{policy}"), Some(policy_body(terms))),
         Call::GetPolicy { policy } => ("GET", format!("/v1/policies/{policy}"), None),
         Call::DeletePolicy { policy } => ("DELETE", format!("/v1/policies/{policy}"), None),
+        Call::PutMeter { policy, meter } => ("PUT", format!("/v1/policies/{policy}"), Some(meters::policy(meter))),
+        Call::WatchThresholds => {
+            let body = json!({ "url": targets.thresholds, "uid": "thresholds", "filterTypes": ["limit.threshold.reached"] });
+            ("PUT", "/api/v1/operational-webhook/endpoint/thresholds".to_owned(), Some(body))
+        }
+        Call::Assign { policy, key, plan } => {
+            ("PUT", format!("/v1/limits/{policy}/{key}"), Some(json!({ "plan": plan })))
+        }
+        Call::Spend { items, request_id, lease_ms } => {
+            post("/v1/limits/check", meters::check(items, request_id.as_deref(), *lease_ms))
+        }
+        Call::ExtendLeases { items, request_id, lease_ms } => {
+            post("/v1/limits/extend", meters::leases(items, request_id, Some(*lease_ms)))
+        }
+        Call::Settle { items, request_id } => post("/v1/limits/settle", meters::leases(items, request_id, None)),
+        Call::GetUsage { policy, key } => ("GET", format!("/v1/limits/{policy}/{key}"), None),
         Call::Begin { account, key, fingerprint, attempt_id, lease_ms, ttl_ms, hold } => post(
             "/v1/idempotency/begin",
             json!({
@@ -225,6 +251,13 @@ fn reply(call: &Call, status: u16, body: &Value) -> Option<Reply> {
         | Call::PutPolicy { .. }
         | Call::GetPolicy { .. }
         | Call::DeletePolicy { .. } => limits_reply(call, status, body),
+        Call::PutMeter { .. }
+        | Call::WatchThresholds
+        | Call::Assign { .. }
+        | Call::Spend { .. }
+        | Call::ExtendLeases { .. }
+        | Call::Settle { .. }
+        | Call::GetUsage { .. } => meters::reply(call, status, body),
         Call::Begin { .. }
         | Call::Complete { .. }
         | Call::Abandon { .. }
@@ -435,7 +468,7 @@ mod tests {
 
     #[test]
     fn a_message_that_is_read_has_the_digest_that_it_was_published_with() {
-        let targets = Targets(vec!["http://127.0.0.1:1".into()]);
+        let targets = Targets { receivers: vec!["http://127.0.0.1:1".into()], thresholds: String::new() };
         let (_, _, body) = request(&targets, &complete());
         let body = body.unwrap();
         let published = &body["messages"][0];

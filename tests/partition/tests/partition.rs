@@ -1,5 +1,6 @@
 //! The partition suite in short: some combined nemeses with all workloads, two of them in network namespaces, an
-//! upgrade, a restore, and a few seeded faults that must be caught. Long runs are made with `scripts/partition`.
+//! upgrade, a restore, the end of a month, and a few seeded faults that must be caught. Long runs are made with
+//! `scripts/partition`.
 
 #![allow(clippy::unwrap_used)]
 
@@ -26,6 +27,7 @@ const NEMESES: &str =
 const MIXED_WORKLOADS: &str = "ahead,publishing,registers";
 /// These have tokens and sequence numbers, and checks that are answered from memory.
 const RESTORED_WORKLOADS: &str = "ahead,publishing";
+const QUOTA_WORKLOADS: &str = "quotas,reservations";
 const NODES: u16 = 3;
 /// On a busy machine, a nemesis may come too late to have an effect. Then the run proves too little, and is repeated.
 const ATTEMPTS: usize = 2;
@@ -120,6 +122,21 @@ async fn while_nodes_leave_and_join_and_after_a_restore_every_promise_is_kept() 
         workload: Chosen::new(RESTORED_WORKLOADS, workload::parse(RESTORED_WORKLOADS).unwrap()),
         rate: 60.0,
         out: out().join("restored"),
+        ..combined()
+    };
+    kept_and_shown(&options).await;
+}
+
+/// The run is inconclusive unless the other nodes see that a clock is ahead, and quotas begin a new period.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn when_a_month_ends_while_one_clock_is_a_month_ahead_every_promise_is_kept() {
+    let options = Options {
+        nemesis: nemeses("month-end"),
+        order: Order::InTurn,
+        time: Duration::from_secs(1),
+        workload: Chosen::new(QUOTA_WORKLOADS, workload::parse(QUOTA_WORKLOADS).unwrap()),
+        rate: 60.0,
+        out: out().join("month-end"),
         ..combined()
     };
     kept_and_shown(&options).await;

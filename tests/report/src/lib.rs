@@ -50,6 +50,8 @@ fn records(history: &History) -> impl Iterator<Item = Record> {
         .chain(history.api_calls.iter().cloned().map(Record::ApiCall))
         .chain(history.replicas.iter().cloned().map(Record::Replica))
         .chain(history.restores.iter().copied().map(Record::Restore))
+        .chain(history.wall_clocks.iter().copied().map(Record::WallClock))
+        .chain(history.thresholds.iter().cloned().map(Record::Threshold))
 }
 
 /// What was done to the cluster, in order, with one line for each nemesis.

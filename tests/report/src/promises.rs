@@ -35,7 +35,7 @@ pub fn status(verdict: &Verdict) -> PromiseStatus {
     }
 }
 
-/// Whether this is one of the product's promises G1 to G11. The others are requirements on the run itself.
+/// Whether this is one of the product's promises G1 to G15. The others are requirements on the run itself.
 pub fn is_promise(name: &str) -> bool {
     name.starts_with('G')
 }
@@ -78,6 +78,22 @@ pub fn words(promise: &str) -> (&'static str, &'static str) {
         "G11" => (
             "Tenants don't affect each other",
             "Nobody is denied because others check the same bucket together with one that is used up.",
+        ),
+        "G12" => (
+            "Plans take effect, and gain nothing",
+            "A check is counted under the assigned plan, and no change of plans gives a key more than its greatest plan.",
+        ),
+        "G13" => (
+            "Quotas are exact",
+            "A key gets at most its quota in a period, which begins when a majority of clocks says so. Each threshold is told once.",
+        ),
+        "G14" => (
+            "Calls are charged what they settle",
+            "Estimates never exceed the limit, a debt is paid before the next admission, and a repeated settlement changes nothing.",
+        ),
+        "G15" => (
+            "Slots never leak",
+            "A key never has more leases than its limit, and a slot is free when its lease has ended.",
         ),
         _ => ("", ""),
     }

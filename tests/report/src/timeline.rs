@@ -56,7 +56,9 @@ pub enum Class {
 
 pub fn class(operation: &Operation) -> Class {
     match &operation.outcome {
-        Outcome::Answered { reply: Reply::Checked { allowed: false, .. } } => Class::Denied,
+        Outcome::Answered { reply: Reply::Checked { allowed: false, .. } | Reply::Counted { allowed: false, .. } } => {
+            Class::Denied
+        }
         Outcome::Answered { .. } => Class::Answered,
         Outcome::Refused => Class::Refused,
         Outcome::Unknown => Class::Unknown,

@@ -11,20 +11,23 @@ use parking_lot::Mutex;
 
 use crate::world::World;
 
-/// All wall clocks start here. Any time after 1970 would do.
-const WALL_START_MS: i64 = 1_900_000_000_000;
 /// Monotonic clocks differ by up to a day.
 const ORIGIN_US_MAX: u64 = 86_400_000_000;
 
 /// The clocks continue while the process of the machine doesn't run.
 #[derive(Default)]
 pub struct MachineClock {
+    wall_start_ms: i64,
     passed_ms: AtomicU64,
     monotonic_origin_us: AtomicU64,
     wall_offset_ms: AtomicI64,
 }
 
 impl MachineClock {
+    pub fn new(wall_start_ms: i64) -> MachineClock {
+        MachineClock { wall_start_ms, ..MachineClock::default() }
+    }
+
     pub fn advance(&self, ms: u64) {
         self.passed_ms.fetch_add(ms, Ordering::Relaxed);
     }
@@ -48,7 +51,7 @@ impl Clock for MachineClock {
 
     fn wall_ms(&self) -> u64 {
         let since_start = i64::try_from(self.passed_ms.load(Ordering::Relaxed)).unwrap_or(i64::MAX);
-        let wall = WALL_START_MS + since_start + self.wall_offset_ms.load(Ordering::Relaxed);
+        let wall = self.wall_start_ms + since_start + self.wall_offset_ms.load(Ordering::Relaxed);
         u64::try_from(wall).unwrap_or_default()
     }
 }

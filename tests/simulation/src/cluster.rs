@@ -9,14 +9,15 @@ use std::{
     time::Duration,
 };
 
-use onceward_checkers::history::{Leader, Record};
-use onceward_core::cluster::NodeId;
+use onceward_checkers::history::{Leader, Record, WallClock};
+use onceward_core::{cluster::NodeId, seams::Clock as _};
 use onceward_partition::recorder::Recorder;
 use onceward_shard::ClusterStatus;
 use parking_lot::Mutex;
 use tokio::{runtime::Builder, sync::oneshot, time::sleep};
 
 use crate::{
+    calendar::Calendar,
     machine::{Answered, Machine, Surroundings},
     net::Net,
     receivers::Receivers,
@@ -82,6 +83,11 @@ struct Leaders {
 impl Controls {
     pub fn order(&self, node: NodeId, order: Order) {
         self.orders.lock().push((node, order));
+    }
+
+    fn record_wall_clock(&self, machine: &Machine) {
+        let (at_us, wall_ms) = (self.world.now_us(), machine.clock().wall_ms());
+        self.recorder.record(Record::WallClock(WallClock { at_us, node: machine.id.0, wall_ms }));
     }
 
     /// The leader of each data shard when it was last looked up.
@@ -154,9 +160,10 @@ where
         leaders: Arc::default(),
     };
     let machines = surroundings.nodes.iter();
-    let machines = machines.map(|id| Machine::new(*id, dir.join(format!("node-{id}")), surroundings.clone()));
+    let machines = machines.map(|id| Machine::new(*id, dir.join(format!("node-{id}")), options.calendar.wall_start_ms(*id), surroundings.clone()));
     let mut cluster = Cluster { machines: machines.collect(), controls: controls.clone() };
     cluster.machines.iter_mut().for_each(Machine::start);
+    cluster.machines.iter().for_each(|machine| controls.record_wall_clock(machine));
 
     let own = Builder::new_current_thread().enable_time().start_paused(true).build();
     let own = own.expect("a runtime without threads and sockets can be made");
@@ -184,6 +191,7 @@ pub struct Options {
     pub seed: u64,
     pub nodes: u16,
     pub data_shards: u16,
+    pub calendar: Calendar,
     /// Returns the first panic in this process, even if something caught it.
     pub panics: fn() -> Option<String>,
 }
@@ -227,7 +235,10 @@ impl Cluster {
                 Order::LoseDisk => machine.lose_disk(),
                 Order::Freeze => machine.freeze(),
                 Order::Thaw => machine.thaw(),
-                Order::WallOffset { ms } => machine.set_wall_offset(ms),
+                Order::WallOffset { ms } => {
+                    machine.clock().set_wall_offset(ms);
+                    self.controls.record_wall_clock(machine);
+                }
                 Order::Drift { every } => machine.set_drift(every),
                 Order::SyncSpike { ms } => machine.set_sync_spike(ms),
                 // The sender of the order may have given up.

@@ -9,9 +9,11 @@
 //!   of random numbers
 //! - [`machine`]: a disk, clocks, and a process that can end at any moment; [`net`]: connections; [`receivers`]:
 //!   receivers of webhooks
+//! - [`calendar`]: where the wall clocks begin
 //! - [`run`]: the run of one seed; [`nemesis`]: what is done to the cluster; [`access`]: how clients reach the nodes
 
 pub mod access;
+pub mod calendar;
 pub mod clock;
 pub mod cluster;
 pub mod machine;

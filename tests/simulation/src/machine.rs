@@ -98,8 +98,8 @@ struct SyncTime {
 }
 
 impl Machine {
-    pub fn new(id: NodeId, dir: PathBuf, surroundings: Surroundings) -> Machine {
-        let (disk, clock) = (MemoryStore::new(), Arc::<MachineClock>::default());
+    pub fn new(id: NodeId, dir: PathBuf, wall_start_ms: i64, surroundings: Surroundings) -> Machine {
+        let (disk, clock) = (MemoryStore::new(), Arc::new(MachineClock::new(wall_start_ms)));
         clock.boot(&surroundings.world);
         let entropy = MachineEntropy::new(surroundings.seed, id.0);
         if id == surroundings.nodes[0] {
@@ -130,8 +130,8 @@ impl Machine {
         self.process.as_ref()?.live.get()
     }
 
-    pub fn set_wall_offset(&self, ms: i64) {
-        self.clock.set_wall_offset(ms);
+    pub fn clock(&self) -> &MachineClock {
+        &self.clock
     }
 
     pub fn set_drift(&mut self, every: i64) {

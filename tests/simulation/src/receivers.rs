@@ -15,6 +15,7 @@ use onceward_dispatch::{Answered, Exchange, Failure, Post};
 use onceward_partition::{
     message::{digest, event_id},
     recorder::Recorder,
+    wire::threshold,
     workload::webhooks::GRAVE,
 };
 use tokio::time::sleep;
@@ -23,6 +24,8 @@ use crate::world::World;
 
 /// The URL of all endpoints.
 pub const URL: &str = "http://receiver.simulation";
+/// The URL of the receiver that is told of thresholds. It never misbehaves.
+pub const THRESHOLDS_URL: &str = "http://operator.simulation/thresholds";
 
 /// This is cheap to clone. All clones are the same receivers.
 #[derive(Clone)]
@@ -45,6 +48,10 @@ impl Receivers {
     async fn receive(&self, post: &Post<'_>) -> Answered {
         let world = &self.world;
         sleep(Duration::from_millis(world.between(1, 10))).await;
+        if post.url == THRESHOLDS_URL {
+            self.recorder.record(Record::Threshold(threshold(world.now_us(), post.message_id, &post.body)));
+            return Answered { status: 200, ..Answered::default() };
+        }
         let (app, endpoint) = path(post.url);
         let trouble = if self.well.load(Ordering::Relaxed) { 100 } else { world.between(0, 99) };
         let answered = match trouble {

@@ -12,7 +12,10 @@ use onceward_partition::{
     recorder::Recorder,
     run::CLUSTER,
     wire::Targets,
-    workload::{Workload, ahead, fresh, idempotency, limits, ordered, publishing, registers, webhooks},
+    workload::{
+        Workload, ahead, fresh, idempotency, limits, ordered, plans, publishing, quotas, registers, reservations,
+        slots, webhooks,
+    },
 };
 use onceward_tests::draw::Draw;
 use parking_lot::Mutex;
@@ -23,6 +26,7 @@ use tokio::{
 
 use crate::{
     access::access,
+    calendar::Calendar,
     cluster::{self, Controls, Options},
     nemesis, receivers,
 };
@@ -32,7 +36,7 @@ const TORMENT: Duration = Duration::from_secs(12);
 /// The calls per second of all clients together.
 const RATE: f64 = 90.0;
 /// What clients do, and its part of the calls if they do everything.
-pub const WORKLOADS: [(Workload, f64); 8] = [
+pub const WORKLOADS: [(Workload, f64); 12] = [
     (Workload::Limits, 0.2),
     (Workload::Idempotency, 0.2),
     (Workload::Publishing, 0.1),
@@ -41,6 +45,10 @@ pub const WORKLOADS: [(Workload, f64); 8] = [
     (Workload::Registers, 0.1),
     (Workload::Ahead, 0.15),
     (Workload::Fresh, 0.1),
+    (Workload::Plans, 0.05),
+    (Workload::Quotas, 0.05),
+    (Workload::Reservations, 0.05),
+    (Workload::Slots, 0.05),
 ];
 /// How many things are done to the cluster at the same time.
 const HANDS: u64 = 2;
@@ -77,10 +85,15 @@ impl Finished {
 pub fn run(seed: u64, only: Option<Workload>, again: String, dir: &Path) -> Finished {
     let mut draw = Draw::new(seed, "cluster");
     let nodes = if draw.chance(20) { 5 } else { 3 };
+    // 0: everything.
+    let drawn = usize::try_from(Draw::new(seed, "workloads").below(WORKLOADS.len() as u64 + 1)).expect("few");
+    let only = only.or_else(|| Some(WORKLOADS[drawn.checked_sub(1)?].0));
+    let has_quotas = matches!(only, None | Some(Workload::Quotas | Workload::Reservations | Workload::Slots));
     let options = Options {
         seed,
         nodes,
         data_shards: u16::try_from(draw.between(1, 3)).expect("few"),
+        calendar: Calendar::new(seed, nodes, has_quotas),
         panics: crate::panics::first,
     };
     let made = Arc::new(Mutex::new(None));
@@ -93,14 +106,10 @@ pub fn run(seed: u64, only: Option<Workload>, again: String, dir: &Path) -> Fini
         }
     };
     let description = described(&options, again);
-    let ended = cluster::run(&options, dir, recorder, |controls| {
-        // 0: everything.
-        let drawn = usize::try_from(Draw::new(seed, "workloads").below(WORKLOADS.len() as u64 + 1)).expect("few");
-        let only = only.or_else(|| Some(WORKLOADS[drawn.checked_sub(1)?].0));
-        scenario(controls, seed, only, description)
-    });
+    let ended = cluster::run(&options, dir, recorder, |controls| scenario(controls, seed, only, description));
     let recorder = made.lock().take().expect("a run makes its recorder");
-    let history = recorder.finish().expect("nothing is written while it runs");
+    let mut history = recorder.finish().expect("nothing is written while it runs");
+    history.nemeses.extend(options.calendar.nemesis(&history));
     let verdicts = judge(&history, ended);
     Finished { history, verdicts }
 }
@@ -127,7 +136,9 @@ async fn scenario(
 ) -> Result<Vec<String>, String> {
     controls.recorder.record(Record::Run(description));
     all_ready(&controls).await.map_err(|node| format!("node {node} does not become ready"))?;
-    let load = Load::new(seed, access(&controls), Targets(vec![receivers::URL.to_owned()]), controls.recorder.clone());
+    let targets =
+        Targets { receivers: vec![receivers::URL.to_owned()], thresholds: receivers::THRESHOLDS_URL.to_owned() };
+    let load = Load::new(seed, access(&controls), targets, controls.recorder.clone());
     let mut clients = work(&load, only).await;
     torment(&controls, seed).await?;
     controls.receivers.get_well();
@@ -176,6 +187,10 @@ async fn work(load: &Arc<Load>, only: Option<Workload>) -> JoinSet<()> {
             Workload::Ahead => ahead::start(load, rate, &mut clients).await,
             Workload::Fresh => fresh::start(load, rate, &mut clients).await,
             Workload::Ordered => ordered::start(load, rate, &mut clients).await,
+            Workload::Plans => plans::start(load, rate, &mut clients).await,
+            Workload::Quotas => quotas::start(load, rate, &mut clients).await,
+            Workload::Reservations => reservations::start(load, rate, &mut clients).await,
+            Workload::Slots => slots::start(load, rate, &mut clients).await,
             Workload::Hostile | Workload::Gates | Workload::Replays | Workload::Polling => {
                 unreachable!("it is not simulated")
             }

@@ -8,7 +8,7 @@ use std::{
     process::{Command, Output},
 };
 
-use onceward_simulation::nemesis::Kind;
+use onceward_simulation::{calendar::MONTH_END, nemesis::Kind};
 
 /// This takes about a minute on two cores.
 const SEEDS: &str = "200";
@@ -51,7 +51,7 @@ fn seeds_are_clean_and_together_show_every_promise_and_every_nemesis() {
     let shown: BTreeSet<&str> = shown.split(' ').collect();
     // G10 is left out, because the time of a recovery is not simulated.
     let promises = onceward_checkers::all().into_iter().map(|checker| checker.promise()).filter(|name| *name != "G10");
-    for name in promises.chain(Kind::ALL.map(Kind::name)) {
+    for name in promises.chain(Kind::ALL.map(Kind::name)).chain([MONTH_END]) {
         assert!(shown.contains(name), "nothing showed {name}: {shown:?}");
     }
 }
@@ -90,10 +90,14 @@ fn every_seeded_fault_is_caught_within_four_hundred_seeds() {
     ];
     for fault in Fault::ALL.into_iter().filter(|fault| !LEFT_OUT.contains(fault)) {
         let (name, out) = (fault.name(), tempfile::tempdir().expect("a directory can be made"));
-        // Few seeds show how a leader lost what it had answered from memory, unless their clients do nothing else.
+        // Few seeds show these mistakes, unless their clients do nothing else.
         let workload: &[&str] = match fault {
             _ if FRESH.contains(&fault) => &["--workload", "fresh"],
             _ if AHEAD.contains(&fault) => &["--workload", "ahead"],
+            Fault::SwitchRefills => &["--workload", "plans"],
+            Fault::DateByOneClock => &["--workload", "quotas"],
+            Fault::ForgetDebt | Fault::RefundToNextPeriod => &["--workload", "reservations"],
+            Fault::ReleaseAnySlot => &["--workload", "slots"],
             _ => &[],
         };
         let arguments = [&["--seeds", "400", "--stop-at-failure", "--fault", name], workload].concat();

@@ -197,6 +197,13 @@ impl Reference {
             | Call::GetBlocker { .. }
             | Call::GetDelivery { .. }
             | Call::GetAttempts { .. }
+            | Call::PutMeter { .. }
+            | Call::WatchThresholds
+            | Call::Assign { .. }
+            | Call::Spend { .. }
+            | Call::ExtendLeases { .. }
+            | Call::Settle { .. }
+            | Call::GetUsage { .. }
             | Call::Pay { .. } => Reply::NotFound,
         }
     }

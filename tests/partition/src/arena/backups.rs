@@ -7,7 +7,10 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, ensure};
-use onceward_tests::config::TOKEN;
+use onceward_tests::{
+    config::TOKEN,
+    failpoints::{self, Failpoints},
+};
 use serde_json::json;
 use tokio::{
     process::Command,
@@ -55,7 +58,12 @@ impl Arena {
             self.wipe(node).await;
         }
         let settings = self.inner.cluster.lock().await.node(node).config_file.clone();
-        let restored = run(self.command("restore").arg("--from").arg(&backup.dir).arg("--config").arg(settings)).await;
+        // The command refuses to run on a clock that is behind the cluster's.
+        let (clock, wall_offset_ms) = (backup.dir.with_extension("toml"), self.inner.faults.lock().date_offset_ms);
+        Failpoints { wall_offset_ms, ..Failpoints::default() }.write(&clock);
+        let mut command = self.command("restore");
+        command.env(failpoints::VARIABLE, clock);
+        let restored = run(command.arg("--from").arg(&backup.dir).arg("--config").arg(settings)).await;
         restored.context("the restore fails")?;
         Ok(std::fs::remove_dir_all(&backup.dir)?)
     }

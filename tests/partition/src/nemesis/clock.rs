@@ -1,14 +1,18 @@
-//! Nemeses of clocks, made with failpoints: a wall clock that jumps or jumps to and fro, and monotonic clocks with
-//! different rates.
+//! Nemeses of clocks, made with failpoints: a wall clock that jumps or jumps to and fro, the end of a month, and
+//! monotonic clocks with different rates.
 
 use std::time::Duration;
 
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::turn::{Bite, Turn};
-use crate::arena::SLOW_POLICY;
+use crate::{arena::SLOW_POLICY, month_end::AHEAD_MS};
 
 const HOUR_MS: i64 = 3_600_000;
+/// The month ends this long after the clocks have jumped.
+const MONTH_LEFT: Duration = Duration::from_secs(4);
+/// A replica stores its clocks with an entry, but at most once a second.
+const CLOCK_PAIR_AFTER: Duration = Duration::from_secs(2);
 /// The assumed drift of monotonic clocks is 1 %, which is 10 000 millionths. The probe that measures it needs a part of
 /// the rest.
 const RATE_PPM: (u64, u64) = (5_000, 9_000);
@@ -26,14 +30,36 @@ pub async fn wall_clock(turn: &mut Turn) -> Bite {
     let node = turn.draw_node();
     let offset_ms = if turn.draw.below(2) == 0 { HOUR_MS } else { -HOUR_MS };
     turn.arena.fail(node, |failpoints| failpoints.wall_offset_ms = offset_ms).await;
-    let mut seen = 0;
-    while !turn.left().is_zero() {
-        turn.last_for(LOOK_EVERY).await;
+    let seen = stay_off(turn, node, offset_ms, turn.left()).await;
+    Turn::bite(format!("node {node} by {} min", offset_ms / 60_000), [("seen_by_others", seen)])
+}
+
+/// A month ends while one node's wall clock is a month ahead of the others.
+///
+/// If all replicas of a shard restart, they guess its clock from their wall clocks, and one of these must be right. So no process
+/// ends until every shard has logged an entry that relates its clock to the new date.
+pub async fn month_end(turn: &mut Turn) -> Bite {
+    let node = turn.draw_node();
+    let processes = turn.arena.take_processes().await;
+    turn.arena.end_month_in(MONTH_LEFT).await;
+    turn.arena.fail(node, |failpoints| failpoints.wall_offset_ms = AHEAD_MS).await;
+    sleep(CLOCK_PAIR_AFTER).await;
+    turn.arena.wait_healed().await;
+    drop(processes);
+    let seen = stay_off(turn, node, AHEAD_MS, turn.left().max(MONTH_LEFT)).await;
+    Turn::bite(format!("node {node} is a month ahead"), [("seen_by_others", seen)])
+}
+
+/// Sets a wall clock right after this time, and returns how often other nodes saw it off until then.
+async fn stay_off(turn: &Turn, node: u16, offset_ms: i64, lasts: Duration) -> u64 {
+    let (until, mut seen) = (Instant::now() + lasts, 0);
+    while Instant::now() < until {
+        sleep_until(until.min(Instant::now() + LOOK_EVERY)).await;
         seen += u64::from(is_seen(turn, node, offset_ms));
     }
     turn.arena.fail(node, |failpoints| failpoints.wall_offset_ms = 0).await;
     turn.undone().await;
-    Turn::bite(format!("node {node} by {} min", offset_ms / 60_000), [("seen_by_others", seen)])
+    seen
 }
 
 /// A wall clock jumps up to an hour to and fro, many times a second.

@@ -30,6 +30,7 @@ pub enum Kind {
     Drain,
     Join,
     BackupRestore,
+    MonthEnd,
     ChangeBuilds,
     FinishUpgrade,
 }
@@ -52,7 +53,7 @@ enum Group {
 
 impl Kind {
     /// The nemeses that can be chosen by name. The plan of a mixed run adds the other two.
-    pub const ALL: [Kind; 24] = [
+    pub const ALL: [Kind; 25] = [
         LeaderIsolated,
         RandomHalves,
         OneWay,
@@ -77,6 +78,7 @@ impl Kind {
         Drain,
         Join,
         BackupRestore,
+        MonthEnd,
     ];
 
     pub fn name(self) -> &'static str {
@@ -105,6 +107,7 @@ impl Kind {
             Drain => "drain",
             Join => "join",
             BackupRestore => "backup-restore",
+            MonthEnd => "month-end",
             ChangeBuilds => "change-builds",
             FinishUpgrade => "finish-upgrade",
         }
@@ -136,7 +139,7 @@ impl Kind {
             | FinishUpgrade => Group::Processes,
             ReplaceNode => Group::Membership,
             Drain | Join | BackupRestore => Group::Layout,
-            WallClock | WallClockStrobe => Group::WallClocks,
+            WallClock | WallClockStrobe | MonthEnd => Group::WallClocks,
             SlowLinks | FlakyLinks | Corrupt | ClientLinks | ClockRate | DiskFull | SlowFsync => Group::Other,
         }
     }
@@ -153,11 +156,13 @@ impl Kind {
 
     /// Whether the two may act at the same time. A node is replaced only while no other nemesis takes away nodes or
     /// links and no disk is full, because the other nodes must have all of its data and must be able to send it. A
-    /// client that is cut off during a restore might build on an answer of the old cluster.
+    /// client that is cut off during a restore might build on an answer of the old cluster, and a restore refuses a backup
+    /// from a clock that is a month ahead.
     pub fn goes_with(self, other: Kind) -> bool {
         let apart = |one: Kind, two: Kind| {
             let disturbs = two.cuts() || two.runs_processes() || two == DiskFull || two.group() == Group::Layout;
-            (one.group() == Group::Membership && disturbs) || (one, two) == (BackupRestore, ClientLinks)
+            (one.group() == Group::Membership && disturbs)
+                || (one == BackupRestore && matches!(two, ClientLinks | MonthEnd))
         };
         let same_group = self.group() == other.group() && self.group() != Group::Other;
         self != other && !same_group && !apart(self, other) && !apart(other, self)

@@ -84,6 +84,7 @@ async fn act(mut turn: Turn) {
         Kind::RollingRestart => process::rolling_restart(&mut turn).await,
         Kind::WallClock => clock::wall_clock(&mut turn).await,
         Kind::WallClockStrobe => clock::wall_clock_strobe(&mut turn).await,
+        Kind::MonthEnd => clock::month_end(&mut turn).await,
         Kind::ClockRate => clock::clock_rate(&mut turn).await,
         Kind::DiskFull => disk::disk_full(&mut turn).await,
         Kind::SlowFsync => disk::slow_fsync(&mut turn).await,

@@ -7,11 +7,16 @@ pub mod gates;
 pub mod hostile;
 pub mod idempotency;
 pub mod limits;
+mod meters;
 pub mod ordered;
+pub mod plans;
 pub mod polling;
 pub mod publishing;
+pub mod quotas;
 pub mod registers;
 pub mod replays;
+pub mod reservations;
+pub mod slots;
 pub mod webhooks;
 
 use std::{future::Future, sync::Arc};
@@ -39,10 +44,14 @@ pub enum Workload {
     Ordered,
     Replays,
     Polling,
+    Plans,
+    Quotas,
+    Reservations,
+    Slots,
 }
 
 impl Workload {
-    pub const ALL: [Workload; 12] = [
+    pub const ALL: [Workload; 16] = [
         Workload::Limits,
         Workload::Ahead,
         Workload::Fresh,
@@ -55,6 +64,10 @@ impl Workload {
         Workload::Ordered,
         Workload::Replays,
         Workload::Polling,
+        Workload::Plans,
+        Workload::Quotas,
+        Workload::Reservations,
+        Workload::Slots,
     ];
 
     pub const fn name(self) -> &'static str {
@@ -71,7 +84,16 @@ impl Workload {
             Workload::Ordered => "ordered",
             Workload::Replays => "replays",
             Workload::Polling => "polling",
+            Workload::Plans => "plans",
+            Workload::Quotas => "quotas",
+            Workload::Reservations => "reservations",
+            Workload::Slots => "slots",
         }
+    }
+
+    /// Whether a cluster refuses its calls until all nodes are upgraded.
+    pub const fn needs_format_3(self) -> bool {
+        matches!(self, Workload::Plans | Workload::Quotas | Workload::Reservations | Workload::Slots)
     }
 
     /// Its part of the rate, relative to the others.
@@ -80,6 +102,7 @@ impl Workload {
             Workload::Limits => 4.0,
             Workload::Idempotency => 3.0,
             Workload::Publishing | Workload::Webhooks | Workload::Gates | Workload::Replays => 1.0,
+            Workload::Plans | Workload::Quotas | Workload::Reservations | Workload::Slots => 1.0,
             Workload::Ordered | Workload::Polling => 0.5,
             Workload::Ahead | Workload::Fresh | Workload::Registers | Workload::Hostile => 2.0,
         }
@@ -123,6 +146,10 @@ pub async fn start(workloads: &[Workload], rate: f64, load: &Arc<Load>, receiver
             Workload::Ordered => ordered::start(load, rate, &mut clients).await,
             Workload::Replays => replays::start(load, rate, &mut clients),
             Workload::Polling => polling::start(load, rate, &mut clients, receivers).await,
+            Workload::Plans => plans::start(load, rate, &mut clients).await,
+            Workload::Quotas => quotas::start(load, rate, &mut clients).await,
+            Workload::Reservations => reservations::start(load, rate, &mut clients).await,
+            Workload::Slots => slots::start(load, rate, &mut clients).await,
         }
     }
     clients

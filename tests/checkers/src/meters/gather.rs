@@ -1,0 +1,149 @@
+//! Sorts the calls of a history by policy, key and request_id, and decides what each may have done.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+use super::{Counter, Reading, Request, STEP_US, Settlement};
+use crate::{
+    bounds::{REQUEST_ID_US, at_least_us},
+    history::{Call, Charge, Count, History, Lease, Meter, Operation, Reply},
+};
+
+struct Gathered<'a> {
+    meters: HashMap<&'a str, &'a Meter>,
+    counters: BTreeMap<(&'a str, &'a str), Counter<'a>>,
+    /// A request_id came again when it may have been forgotten, so nothing is certain about these counters.
+    uncertain: BTreeSet<(&'a str, &'a str)>,
+}
+
+/// Returns the counters that can be judged.
+pub(super) fn counters(history: &History) -> Vec<Counter<'_>> {
+    let mut operations: Vec<&Operation> = history.operations.iter().filter(|it| it.may_have_applied()).collect();
+    // A settlement without an answer may be applied after a check that began later.
+    operations.sort_by_key(|operation| (matches!(operation.call, Call::Settle { .. }), operation.invoked_us));
+    let mut all = Gathered { meters: HashMap::new(), counters: BTreeMap::new(), uncertain: BTreeSet::new() };
+    for operation in operations {
+        match &operation.call {
+            Call::PutMeter { policy, meter } => drop(all.meters.insert(policy, meter)),
+            Call::Assign { policy, key, plan } if operation.reply() != Some(&Reply::NotFound) => {
+                if let Some(counter) = all.counter(policy, key) {
+                    counter.assignments.push((operation, plan.as_deref()));
+                }
+            }
+            Call::Spend { items, request_id, lease_ms } => {
+                let spans = items.iter().any(|item| item.key != items[0].key);
+                for (place, charge) in items.iter().enumerate() {
+                    all.note_age(&charge.policy, &charge.key, request_id.as_deref(), operation);
+                    let Some(counter) = all.counter(&charge.policy, &charge.key) else { continue };
+                    counter.spend((operation, place), charge, (request_id.as_deref(), *lease_ms), spans);
+                }
+            }
+            Call::ExtendLeases { items, request_id, lease_ms } if operation.reply().is_some_and(is_accepted) => {
+                for Lease { policy, key, .. } in items {
+                    let Some(request) = all.counter(policy, key).and_then(|it| it.request(request_id)) else {
+                        continue;
+                    };
+                    request.lasts_until_us = request.lasts_until_us.max(lasts_until_us(operation, *lease_ms));
+                }
+            }
+            Call::Settle { items, request_id } => {
+                for (place, lease) in items.iter().enumerate() {
+                    all.note_age(&lease.policy, &lease.key, Some(request_id), operation);
+                    let Some(counter) = all.counter(&lease.policy, &lease.key) else { continue };
+                    counter.settle((operation, place), request_id, lease.cost, items.len() == 1);
+                }
+            }
+            Call::GetUsage { policy, key } => {
+                if let (Some(counter), Some(Reply::Usage { count, .. })) = (all.counter(policy, key), operation.reply())
+                {
+                    let from_us = operation.invoked_us;
+                    counter.readings.push(Reading { operation, from_us, count, charge: None, is_admission: false });
+                }
+            }
+            _ => {}
+        }
+    }
+    all.counters.into_iter().filter(|(name, _)| !all.uncertain.contains(name)).map(|(_, counter)| counter).collect()
+}
+
+impl<'a> Gathered<'a> {
+    /// Returns `None` if the history doesn't define the policy.
+    fn counter(&mut self, policy: &'a str, key: &'a str) -> Option<&mut Counter<'a>> {
+        let meter = *self.meters.get(policy)?;
+        let (requests, readings, assignments) = Default::default();
+        let new = Counter { policy, key, meter, requests, readings, assignments };
+        Some(self.counters.entry((policy, key)).or_insert(new))
+    }
+
+    fn note_age(&mut self, policy: &'a str, key: &'a str, id: Option<&str>, operation: &Operation) {
+        let request = id.and_then(|id| self.counter(policy, key)?.request(id));
+        if request.is_some_and(|first| operation.returned_us >= first.asked_us + at_least_us(REQUEST_ID_US)) {
+            self.uncertain.insert((policy, key));
+        }
+    }
+}
+
+impl<'a> Counter<'a> {
+    fn request(&mut self, id: &str) -> Option<&mut Request<'a>> {
+        self.requests.iter_mut().find(|request| request.id == Some(id))
+    }
+
+    /// A check that `spans` keys holds its costs first. However it ends, a hold may have lapsed, and then counts as spent.
+    fn spend(
+        &mut self,
+        (operation, place): (&'a Operation, usize),
+        charge: &'a Charge,
+        (id, lease_ms): (Option<&'a str>, Option<u64>),
+        spans: bool,
+    ) {
+        let at = self.requests.iter().position(|request| id.is_some() && request.id == id).unwrap_or_else(|| {
+            self.requests.push(Request {
+                id,
+                charge,
+                asked_us: operation.invoked_us,
+                takes_max: 0,
+                admitted: None,
+                lasts_until_us: lasts_until_us(operation, lease_ms.unwrap_or(0)),
+                settlements: Vec::new(),
+            });
+            self.requests.len() - 1
+        });
+        let request = &mut self.requests[at];
+        let is_admission = operation.reply().is_some_and(is_accepted);
+        let is_degraded = (0..).map_while(|place| count(operation, place)).any(|count| count.degraded);
+        if spans && !charge.reserve {
+            // A hold that lapses is not remembered under its request_id, so each repetition may take the cost again.
+            request.takes_max += 1;
+        } else if spans || is_admission || is_degraded || operation.reply().is_none() {
+            request.takes_max = 1;
+        }
+        let Some(count) = count(operation, place).filter(|count| !count.degraded && request.admitted.is_none()) else {
+            return;
+        };
+        let reading = Reading { operation, from_us: request.asked_us, count, charge: Some(charge), is_admission };
+        request.admitted = is_admission.then_some(reading);
+        self.readings.push(reading);
+    }
+
+    fn settle(&mut self, (operation, place): (&'a Operation, usize), id: &str, cost: Option<u64>, is_alone: bool) {
+        let Some(request) = self.request(id) else { return };
+        let (count, is_first) = (count(operation, place), request.settled().is_none());
+        let cost = cost.unwrap_or(request.charge.cost);
+        request.settlements.push(Settlement { operation, cost, count, is_alone });
+        let from_us = request.settlements[0].operation.invoked_us;
+        let reading = |count| Reading { operation, from_us, count, charge: None, is_admission: false };
+        self.readings.extend(count.filter(|_| is_first).map(reading));
+    }
+}
+
+fn is_accepted(reply: &Reply) -> bool {
+    matches!(reply, Reply::Counted { allowed: true, .. })
+}
+
+fn count(operation: &Operation, place: usize) -> Option<&Count> {
+    let Reply::Counted { results, .. } = operation.reply()? else { return None };
+    results.get(place)
+}
+
+fn lasts_until_us(operation: &Operation, lease_ms: u64) -> u64 {
+    operation.invoked_us + at_least_us(lease_ms * 1_000).saturating_sub(STEP_US)
+}

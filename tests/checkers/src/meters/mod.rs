@@ -1,0 +1,116 @@
+//! G12 to G15: plans, quotas, reservations and slots. One check may combine all of them, so the four checkers share what they
+//! gather from a history: a [`Counter`] for each policy and key, with the requests on it and the answers about it.
+
+mod counts;
+mod gather;
+mod plans;
+mod quotas;
+mod reservations;
+mod slots;
+
+pub use plans::Plans;
+pub use quotas::{Quotas, periods_seen, untold_thresholds};
+pub use reservations::Reservations;
+pub use slots::Slots;
+
+use std::{fmt, ptr};
+
+use crate::history::{Charge, Count, Meter, Operation};
+
+/// Times are compared with this much tolerance, because the clocks of a simulation move in steps.
+const STEP_US: u64 = 5_000;
+
+/// What a history says about a key under a policy.
+struct Counter<'a> {
+    policy: &'a str,
+    key: &'a str,
+    meter: &'a Meter,
+    requests: Vec<Request<'a>>,
+    readings: Vec<Reading<'a>>,
+    assignments: Vec<(&'a Operation, Option<&'a str>)>,
+}
+
+/// A check, with all later calls that have its request_id.
+struct Request<'a> {
+    id: Option<&'a str>,
+    charge: &'a Charge,
+    asked_us: u64,
+    /// How often its cost may have been taken.
+    takes_max: u64,
+    /// The first answer that admitted it.
+    admitted: Option<Reading<'a>>,
+    /// Its lease cannot have expired before this time.
+    lasts_until_us: u64,
+    /// The settlements that may have been applied.
+    settlements: Vec<Settlement<'a>>,
+}
+
+struct Settlement<'a> {
+    operation: &'a Operation,
+    cost: u64,
+    /// `None` unless it was accepted.
+    count: Option<&'a Count>,
+    /// The call had no other item, so an error is about this one.
+    is_alone: bool,
+}
+
+/// An answer that is not degraded. It was true at some time between `from_us` and its arrival.
+#[derive(Clone, Copy)]
+struct Reading<'a> {
+    operation: &'a Operation,
+    /// A repeated call may get the answer to the first one, so this is when the first one began.
+    from_us: u64,
+    count: &'a Count,
+    /// `None` unless this is the answer to a check.
+    charge: Option<&'a Charge>,
+    is_admission: bool,
+}
+
+impl fmt::Display for Counter<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.policy, self.key)
+    }
+}
+
+impl Counter<'_> {
+    fn has_leases(&self) -> bool {
+        self.requests.iter().any(|request| request.charge.reserve)
+    }
+
+    fn greatest_limit(&self) -> u64 {
+        self.meter.plans.values().map(|plan| plan.limit).fold(self.meter.default.limit, u64::max)
+    }
+
+    fn admissions(&self) -> usize {
+        self.requests.iter().filter(|request| request.admitted.is_some()).count()
+    }
+}
+
+impl<'a> Request<'a> {
+    /// Returns the first settlement that was accepted.
+    fn settled(&self) -> Option<&Settlement<'a>> {
+        self.settlements.iter().find(|settlement| settlement.count.is_some())
+    }
+
+    /// Returns what the request may count for at any time until `until_us`, if it was admitted.
+    fn costs(&self, until_us: u64) -> impl Iterator<Item = u64> {
+        let settled = self.settled().map(|settlement| settlement.cost);
+        let begun = self.settlements.iter().filter(move |settlement| settlement.operation.invoked_us <= until_us);
+        begun.map(move |settlement| settled.unwrap_or(settlement.cost)).chain([self.charge.cost])
+    }
+
+    fn least_cost(&self, until_us: u64) -> u64 {
+        self.costs(until_us).fold(u64::MAX, u64::min)
+    }
+}
+
+impl Reading<'_> {
+    fn until_us(&self) -> u64 {
+        self.operation.returned_us
+    }
+
+    /// Returns whether this reading must show the effect of an answered call.
+    fn follows(&self, operation: &Operation) -> bool {
+        operation.returned_us < self.from_us || ptr::eq(operation, self.operation)
+    }
+}

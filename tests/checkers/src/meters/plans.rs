@@ -1,0 +1,69 @@
+//! G12: a check that begins after an assignment was answered is counted under it. However the plan of a key changes, the key never
+//! gets more than the greatest burst and rate of its plans.
+
+use super::{Counter, Reading, counts, gather::counters};
+use crate::{
+    bounds::LEASE_MAX_US,
+    history::{Call, History, MeterKind},
+    time::seconds,
+    verdict::{Checker, Verdict},
+};
+
+pub struct Plans;
+
+impl Checker for Plans {
+    fn promise(&self) -> &'static str {
+        "G12"
+    }
+
+    fn check(&self, history: &History) -> Verdict {
+        let (mut verdict, mut counters) = (Verdict::new(self.promise()), counters(history));
+        let mut assigned = 0;
+        for counter in &counters {
+            assigned += counter.readings.iter().filter(|reading| reading.count.plan.is_some()).count();
+            if let Some(wrong) = counter.readings.iter().find_map(|reading| counter.wrong_plan(reading)) {
+                verdict.violated(format!("{counter}: {wrong}"));
+            }
+        }
+        verdict.judged("answers under a plan", assigned);
+        counters.retain(|it| matches!(it.meter.kind, MeterKind::Bucket | MeterKind::Window { .. }) && !it.has_leases());
+        counts::judge(&counters, &mut verdict);
+        verdict.told_briefly()
+    }
+}
+
+impl Counter<'_> {
+    /// Returns the plans that may have been assigned. A leader that is cut off answers from memory until its lease ends.
+    fn assigned(&self, reading: &Reading<'_>) -> Vec<Option<&str>> {
+        let from_us = reading.from_us.saturating_sub(if self.meter.escrow { LEASE_MAX_US } else { 0 });
+        let known = self.assignments.iter().filter(|(operation, _)| operation.effective_until_us() < from_us);
+        let newest_us = known.map(|(operation, _)| operation.invoked_us).max();
+        let possible = self.assignments.iter().filter(|(operation, _)| {
+            operation.invoked_us <= reading.until_us() && Some(operation.effective_until_us()) >= newest_us
+        });
+        possible.map(|(_, plan)| *plan).chain(newest_us.is_none().then_some(None)).collect()
+    }
+
+    fn wrong_plan(&self, reading: &Reading<'_>) -> Option<String> {
+        let (plan, at) = (reading.count.plan.as_deref(), seconds(reading.until_us()));
+        let name = |plan: Option<&str>| plan.unwrap_or("the default").to_owned();
+        let allowance = plan.map_or(Some(&self.meter.default), |plan| self.meter.plans.get(plan));
+        if allowance.is_none_or(|allowance| allowance.limit != reading.count.limit) {
+            return Some(format!("the limit {} at {at} is not that of {}", reading.count.limit, name(plan)));
+        }
+        let possible = match reading.charge.and_then(|charge| charge.plan.as_deref()) {
+            Some(named) => vec![Some(named)],
+            None => self.assigned(reading),
+        };
+        // Without an assignment, the usage tells the plan that was named last. A settlement always does.
+        let is_open = match reading.operation.call {
+            Call::Settle { .. } => true,
+            Call::GetUsage { .. } => possible.contains(&None),
+            _ => false,
+        };
+        (!is_open && !possible.contains(&plan)).then(|| {
+            let possible: Vec<String> = possible.into_iter().map(name).collect();
+            format!("counted under {} at {at}, instead of {}", name(plan), possible.join(" or "))
+        })
+    }
+}

@@ -1,0 +1,100 @@
+//! The calls about plans, quotas, reservations and slots as HTTP, and their answers.
+
+use onceward_checkers::history::{Allowance, Call, Charge, Count, Lease, Meter, MeterKind, Reply, Threshold};
+use serde_json::{Value, json};
+use time::{OffsetDateTime, format_description::well_known::Rfc3339};
+
+pub(super) fn policy(meter: &Meter) -> Value {
+    let allowance = |&Allowance { limit, per_minute }: &Allowance| match meter.kind {
+        MeterKind::Bucket => json!({ "rate": format!("{per_minute}/min"), "burst": limit }),
+        MeterKind::Window { window_us } => json!({ "rate": format!("{limit}/{}ms", window_us / 1_000) }),
+        MeterKind::Month => json!({ "rate": format!("{limit}/month") }),
+        MeterKind::Slots => json!({ "limit": limit }),
+    };
+    let mut body = allowance(&meter.default);
+    body["algorithm"] = match meter.kind {
+        MeterKind::Bucket => "token_bucket",
+        MeterKind::Window { .. } => "sliding_window",
+        MeterKind::Month => "calendar",
+        MeterKind::Slots => "concurrency",
+    }
+    .into();
+    body["on_unavailable"] = if meter.is_lenient { "allow" } else { "deny" }.into();
+    body["escrow"] = if meter.escrow { "auto" } else { "off" }.into();
+    if !meter.notify_at.is_empty() {
+        body["notify_at"] = json!(meter.notify_at);
+    }
+    for (name, plan) in &meter.plans {
+        body["plans"][name] = allowance(plan);
+    }
+    body
+}
+
+pub(super) fn check(items: &[Charge], request_id: Option<&str>, lease_ms: Option<u64>) -> Value {
+    let item = |Charge { policy, key, cost, plan, reserve }: &Charge| {
+        let reserve = lease_ms.map(|_| reserve);
+        given(json!({ "policy": policy, "key": key, "cost": cost, "plan": plan, "reserve": reserve }))
+    };
+    let checks: Vec<Value> = items.iter().map(item).collect();
+    given(json!({ "checks": checks, "request_id": request_id, "lease_ms": lease_ms }))
+}
+
+pub(super) fn leases(items: &[Lease], request_id: &str, lease_ms: Option<u64>) -> Value {
+    given(json!({ "checks": items, "request_id": request_id, "lease_ms": lease_ms }))
+}
+
+/// Leaves out the members that are null.
+fn given(mut object: Value) -> Value {
+    object.as_object_mut().expect("it is an object").retain(|_, value| !value.is_null());
+    object
+}
+
+pub(super) fn reply(call: &Call, status: u16, body: &Value) -> Option<Reply> {
+    match (call, status) {
+        (Call::PutMeter { .. }, 200..=202) => Some(Reply::Stored { pending: status == 202 }),
+        (Call::Assign { .. }, 200) | (Call::WatchThresholds, 200 | 201) => Some(Reply::Stored { pending: false }),
+        (Call::Spend { .. }, 200 | 429) | (Call::ExtendLeases { .. } | Call::Settle { .. }, 200) => {
+            let results = body["results"].as_array()?.iter().map(count).collect::<Option<_>>()?;
+            Some(Reply::Counted { allowed: body["allowed"].as_bool()?, results })
+        }
+        (Call::Spend { .. } | Call::ExtendLeases { .. }, 409) if body["code"] == "conflict" => Some(Reply::Conflict),
+        (Call::ExtendLeases { .. } | Call::Settle { .. }, 404) => Some(Reply::NotFound),
+        (Call::Settle { .. }, 422) => Some(Reply::Mismatch),
+        (Call::GetUsage { .. }, 200) => {
+            Some(Reply::Usage { algorithm: body["algorithm"].as_str()?.to_owned(), count: count(body)? })
+        }
+        _ => None,
+    }
+}
+
+fn count(result: &Value) -> Option<Count> {
+    let limit = result["limit"].as_u64()?;
+    Some(Count {
+        allowed: result["allowed"] == true,
+        degraded: !result["degraded"].is_null(),
+        plan: result["plan"].as_str().map(str::to_owned),
+        limit,
+        used: result["used"].as_u64().or(limit.checked_sub(result["remaining"].as_u64()?))?,
+        reserved: result["reserved"].as_u64().unwrap_or(0),
+        period_ms: instant_ms(&result["period"]["start"]),
+    })
+}
+
+fn instant_ms(text: &Value) -> Option<u64> {
+    let instant = OffsetDateTime::parse(text.as_str()?, &Rfc3339).ok()?;
+    u64::try_from(instant.unix_timestamp_nanos() / 1_000_000).ok()
+}
+
+/// Reads the body of a `limit.threshold.reached`. What it lacks stays empty, so the checker misses that threshold.
+pub fn threshold(at_us: u64, message_id: &str, body: &[u8]) -> Threshold {
+    let data = &serde_json::from_slice(body).unwrap_or(Value::Null)["data"];
+    let text = |name: &str| data[name].as_str().unwrap_or_default().to_owned();
+    Threshold {
+        at_us,
+        message_id: message_id.to_owned(),
+        policy: text("policy"),
+        key: text("key"),
+        period_ms: instant_ms(&data["periodStart"]).unwrap_or(0),
+        percent: data["threshold"].as_u64().unwrap_or(0),
+    }
+}

@@ -1,0 +1,133 @@
+//! The policies of the workloads `plans`, `quotas`, `reservations` and `slots`, and what their clients have in common.
+
+use std::sync::Arc;
+
+use onceward_checkers::history::{Allowance, Call, Charge, Lease, Meter, MeterKind, Reply};
+
+use super::set_up;
+use crate::load::{Client, Load, Rotation};
+
+/// The plan that every policy has besides its default.
+pub(super) const PRO: &str = "pro";
+/// How often a call is tried that takes effect only once.
+pub(super) const TRIES: u64 = 3;
+const WINDOW: MeterKind = MeterKind::Window { window_us: 600_000_000 };
+/// Some leases expire before they are settled. All end long before the final reads give up.
+const LEASES_MS: [u64; 4] = [100, 300, 1_000, 3_000];
+
+fn meter(policy: &str) -> Meter {
+    let of = |kind, default: (u64, u64), pro: (u64, u64)| {
+        let allowance = |(limit, per_minute)| Allowance { limit, per_minute };
+        let (default, plans) = (allowance(default), [(PRO.to_owned(), allowance(pro))].into());
+        Meter { kind, default, plans, escrow: false, is_lenient: false, notify_at: Vec::new() }
+    };
+    let quota = |limit| Meter { notify_at: vec![50, 100], ..of(MeterKind::Month, (limit, 0), (2 * limit, 0)) };
+    match policy {
+        "tier" => of(MeterKind::Bucket, (6, 6), (16, 30)),
+        "tier-ahead" => Meter { escrow: true, ..of(MeterKind::Bucket, (8, 60), (24, 240)) },
+        "tier-window" => Meter { escrow: true, ..of(WINDOW, (8, 0), (24, 0)) },
+        "monthly" => quota(12),
+        "monthly-lenient" => Meter { is_lenient: true, ..quota(12) },
+        "budget" => quota(50),
+        "budget-bucket" => Meter { plans: [].into(), ..of(MeterKind::Bucket, (50, 30), (0, 0)) },
+        "budget-window" => of(WINDOW, (50, 0), (100, 0)),
+        "slots" => of(MeterKind::Slots, (3, 0), (5, 0)),
+        "slots-lenient" => Meter { is_lenient: true, ..of(MeterKind::Slots, (3, 0), (5, 0)) },
+        _ => unreachable!("{policy} is no policy of these workloads"),
+    }
+}
+
+/// Writes the policies of these checks, and waits until every shard has them.
+pub(super) async fn create(load: &Arc<Load>, name: &str, checks: &[&[&str]]) {
+    let mut client = load.client(name, 10.0);
+    let mut policies = checks.concat();
+    policies.sort_unstable();
+    policies.dedup();
+    let watches = policies.iter().any(|policy| !meter(policy).notify_at.is_empty());
+    if watches {
+        set_up(&mut client, Call::WatchThresholds).await;
+    }
+    for policy in policies {
+        let call = Call::PutMeter { policy: policy.to_owned(), meter: meter(policy) };
+        while set_up(&mut client, call.clone()).await == (Reply::Stored { pending: true }) {
+            client.sleep_ms(20, 200).await;
+        }
+    }
+    // Every shard has just served, so this reaches one that had no leader the first time.
+    if watches {
+        set_up(&mut client, Call::WatchThresholds).await;
+    }
+}
+
+/// Draws the items of one of these checks. Most have one key, and so one shard. The others usually span shards.
+pub(super) fn charges(client: &mut Client, checks: &[&[&str]], keys: &Rotation) -> Vec<Charge> {
+    let draw = &mut client.draw;
+    let (policies, key, spans) = (*draw.pick(checks), keys.take(draw, 1), draw.chance(30));
+    let charge = |(place, policy): (usize, &&str)| {
+        let is_budget = policy.starts_with("budget");
+        Charge {
+            policy: (*policy).to_owned(),
+            key: if spans && place > 0 { keys.take(draw, 1) } else { key.clone() },
+            cost: draw.between(1, if is_budget { 12 } else { 2 }),
+            plan: draw.chance(5).then(|| PRO.to_owned()),
+            reserve: is_budget || policy.starts_with("slots"),
+        }
+    };
+    let mut charges: Vec<Charge> = policies.iter().enumerate().map(charge).collect();
+    charges.iter_mut().filter(|it| meter(&it.policy).plans.is_empty()).for_each(|it| it.plan = None);
+    charges
+}
+
+/// Gives the key of an item a plan, or takes it away.
+pub(super) async fn assign(client: &mut Client, Charge { policy, key, .. }: Charge) {
+    let plan = meter(&policy).plans.into_keys().next().filter(|_| client.draw.chance(60));
+    client.call(Call::Assign { policy, key, plan }).await;
+}
+
+pub(super) async fn read_usage(client: &mut Client, Charge { policy, key, .. }: Charge) {
+    client.call(Call::GetUsage { policy, key }).await;
+}
+
+/// The client of leases. It mostly makes calls under them, and sometimes changes a plan or reads a usage.
+pub(super) async fn lease(mut client: Client, checks: &[&[&str]], keys: Arc<Rotation>) {
+    while client.turn().await {
+        let mut items = charges(&mut client, checks, &keys);
+        match client.draw.below(20) {
+            0 => assign(&mut client, items.remove(0)).await,
+            1 | 2 => read_usage(&mut client, items.remove(0)).await,
+            _ => call_under_lease(&mut client, items).await,
+        }
+    }
+}
+
+/// Reserves, works for a while, and settles. A caller may extend its lease, be late, repeat itself, or die.
+async fn call_under_lease(client: &mut Client, items: Vec<Charge>) {
+    let (request_id, lease_ms) = (client.unique("r"), *client.draw.pick(&LEASES_MS));
+    let check = Call::Spend { items: items.clone(), request_id: Some(request_id.clone()), lease_ms: Some(lease_ms) };
+    if let Some(Reply::Counted { allowed: false, .. }) = client.insist(check.clone(), TRIES).await {
+        return;
+    }
+    let leased = || items.iter().filter(|item| item.reserve);
+    let lease = |item: &Charge, cost| Lease { policy: item.policy.clone(), key: item.key.clone(), cost };
+    if client.draw.chance(25) && client.sleep_ms(0, 300).await {
+        let (items, lease_ms) = (leased().map(|item| lease(item, None)).collect(), *client.draw.pick(&LEASES_MS));
+        client.call(Call::ExtendLeases { items, request_id: request_id.clone(), lease_ms }).await;
+    }
+    let work_ms_max = if client.draw.chance(25) { 2_000 } else { 400 };
+    if !client.sleep_ms(0, work_ms_max).await || client.draw.chance(10) {
+        return;
+    }
+    let settle = |client: &mut Client| {
+        let cost = |item| lease(item, Some(client.draw.between(0, 2 * item.cost)).filter(|cost| *cost != item.cost));
+        Call::Settle { items: leased().map(cost).collect(), request_id: request_id.clone() }
+    };
+    let settlement = settle(client);
+    client.insist(settlement.clone(), TRIES).await;
+    let again = match client.draw.below(20) {
+        0..3 => settlement,
+        3 => settle(client),
+        4 => check,
+        _ => return,
+    };
+    client.call(again).await;
+}

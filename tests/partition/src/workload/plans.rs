@@ -1,0 +1,29 @@
+//! Keys use up their rates while their plans change to and fro, by assignments and by checks that name a plan.
+
+use std::sync::Arc;
+
+use onceward_checkers::history::Call;
+use tokio::task::JoinSet;
+
+use super::{meters, spawn};
+use crate::load::{Client, Load, Rotation};
+
+const CLIENTS: u32 = 6;
+const CHECKS: &[&[&str]] = &[&["tier"], &["tier-ahead"], &["tier-window"], &["tier-ahead", "tier-window"]];
+
+pub async fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>) {
+    meters::create(load, "plans", CHECKS).await;
+    let keys = Arc::new(Rotation::new("customer", 2, 100));
+    spawn(load, "plans", CLIENTS, rate, clients, |client| ask(client, keys.clone()));
+}
+
+async fn ask(mut client: Client, keys: Arc<Rotation>) {
+    while client.turn().await {
+        let mut items = meters::charges(&mut client, CHECKS, &keys);
+        match client.draw.below(20) {
+            0..3 => meters::assign(&mut client, items.remove(0)).await,
+            3 => meters::read_usage(&mut client, items.remove(0)).await,
+            _ => drop(client.call(Call::Spend { items, request_id: None, lease_ms: None }).await),
+        }
+    }
+}

@@ -1,0 +1,51 @@
+//! Where the wall clocks of a run begin. A month ends while the nemeses act, and in runs with quotas one clock is a month ahead from
+//! the start. If all clocks jumped there later, a restart of all nodes would take that for time that has passed.
+
+use std::time::Duration;
+
+use onceward_checkers::{
+    history::{Effect, History, Nemesis},
+    periods_seen,
+};
+use onceward_core::cluster::NodeId;
+use onceward_partition::month_end::{AHEAD_MS, jump_ms};
+use onceward_tests::draw::Draw;
+
+/// The name under which the history has the clock that is ahead.
+pub const MONTH_END: &str = "month-end";
+/// The month of this time ends. Any time after 1970 would do.
+const SOME_TIME_MS: u64 = 1_900_000_000_000;
+/// The month ends so long after the start.
+const LEFT_MS: (u64, u64) = (5_000, 13_000);
+
+#[derive(Debug, Clone, Copy)]
+pub struct Calendar {
+    start_ms: i64,
+    ahead: Option<NodeId>,
+}
+
+impl Calendar {
+    pub fn new(seed: u64, nodes: u16, has_quotas: bool) -> Calendar {
+        let mut draw = Draw::new(seed, MONTH_END);
+        let left = Duration::from_millis(draw.between(LEFT_MS.0, LEFT_MS.1));
+        let ahead = NodeId(u16::try_from(draw.between(1, nodes.into())).expect("it is one of the nodes"));
+        let start_ms = SOME_TIME_MS.cast_signed() + jump_ms(SOME_TIME_MS, left);
+        Calendar { start_ms, ahead: has_quotas.then_some(ahead) }
+    }
+
+    pub fn wall_start_ms(self, node: NodeId) -> i64 {
+        self.start_ms + if self.ahead == Some(node) { AHEAD_MS } else { 0 }
+    }
+
+    /// Describes the clock that was ahead in a run. It had an effect if quotas have begun a new period.
+    pub fn nemesis(self, history: &History) -> Option<Nemesis> {
+        let count = periods_seen(history).saturating_sub(1) as u64;
+        Some(Nemesis {
+            from_us: 0,
+            until_us: history.operations.last()?.returned_us,
+            name: MONTH_END.to_owned(),
+            target: format!("node {} is a month ahead", self.ahead?),
+            effects: vec![Effect { name: "periods_begun".to_owned(), count }],
+        })
+    }
+}
