@@ -36,11 +36,12 @@ pub async fn wall_clock(turn: &mut Turn) -> Bite {
 
 /// A month ends while one node's wall clock is a month ahead of the others.
 ///
-/// If all replicas of a shard restart, they guess its clock from their wall clocks, and one of these must be right. So no process
-/// ends until every shard has logged an entry that relates its clock to the new date.
+/// If all replicas of a shard restart, they guess its clock from their wall clocks, and one of these must be right. So the clocks
+/// jump only when every shard serves, and no process ends until each has logged an entry that relates its clock to the new date.
 pub async fn month_end(turn: &mut Turn) -> Bite {
     let node = turn.draw_node();
     let processes = turn.arena.take_processes().await;
+    turn.arena.wait_healed().await;
     turn.arena.end_month_in(MONTH_LEFT).await;
     turn.arena.fail(node, |failpoints| failpoints.wall_offset_ms = AHEAD_MS).await;
     sleep(CLOCK_PAIR_AFTER).await;
