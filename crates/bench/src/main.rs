@@ -14,6 +14,7 @@ mod measuring;
 mod moves;
 mod neighbours;
 mod open_loop;
+mod plans;
 mod receiver;
 mod report;
 mod scenarios;
@@ -45,7 +46,7 @@ pub struct Options {
     /// Keys that `many-keys` and `multi-check` draw from
     #[arg(long, default_value_t = 100_000)]
     keys: u32,
-    /// How many buckets `buckets` and `restart` create
+    /// How many buckets `buckets` and `restart` create, and how many keys `plans` assigns
     #[arg(long, default_value_t = 1_000_000)]
     buckets: u32,
     /// How many idempotency records `records`, `restart` and `backup` create
@@ -63,7 +64,7 @@ pub struct Options {
     /// How many idempotency keys a second expire on the shard of the job in `webhooks-replay`
     #[arg(long, default_value_t = 0)]
     expiring: u32,
-    /// How often `failover` kills a leader, and how many rounds `moves` has
+    /// How often `failover` kills a leader, and how many rounds `moves` and `plans` have
     #[arg(long, default_value_t = 10)]
     rounds: u16,
     /// The attacks of `neighbours` whose names contain this
@@ -101,6 +102,8 @@ enum Scenario {
     OneKey,
     /// Checks of two buckets at 100/min on two shards
     MultiCheck,
+    /// Assigns a plan to --buckets keys; then checks with plans, quotas and slots take turns with plain ones, --rounds times
+    Plans,
     /// No requests at all: the CPU time and the memory of idle nodes
     Idle,
     /// Creates --buckets buckets: the disk space and the memory that they take
@@ -208,6 +211,11 @@ async fn measure(scenario: Scenario, target: &mut target::Target, options: &Opti
         Scenario::ManyKeys => scenarios::many_keys(target, options).await,
         Scenario::OneKey => scenarios::one_key(target, options).await,
         Scenario::MultiCheck => scenarios::multi_check(target, options).await,
+        Scenario::Plans => {
+            if let Err(error) = plans::plans(target, options).await {
+                eprintln!("plans: {error:#}");
+            }
+        }
         Scenario::Idle => scenarios::idle(target, options).await,
         Scenario::Buckets => scenarios::buckets(target, options).await,
         Scenario::Failover => scenarios::failover(target, options).await,

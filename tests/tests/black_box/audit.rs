@@ -12,9 +12,11 @@ use tokio::{io::AsyncWriteExt, net::TcpStream, time::sleep};
 use crate::{PATIENCE, command, until};
 
 /// These operations are no GET, and yet they are not audited.
-const DATA_TRAFFIC: [&str; 10] = [
+const DATA_TRAFFIC: [&str; 12] = [
     "/v1/limits/check",
     "/v1/limits/refund",
+    "/v1/limits/extend",
+    "/v1/limits/settle",
     "/v1/idempotency/begin",
     "/v1/idempotency/complete",
     "/v1/idempotency/abandon",

@@ -63,7 +63,13 @@ const OPERATIONS: &[(&str, &str, Asks)] = &[
     ("DELETE", "/v1/policies/{policy}", Unbound("policies")),
     ("POST", "/v1/limits/check", Right("limits")),
     ("POST", "/v1/limits/refund", Right("limits")),
+    ("POST", "/v1/limits/extend", Right("limits")),
+    ("POST", "/v1/limits/settle", Right("limits")),
+    ("GET", "/v1/limits/{policy}/{key}", Right("limits")),
+    ("PUT", "/v1/limits/{policy}/{key}", Unbound("policies")),
     ("DELETE", "/v1/limits/{policy}/{key}", Unbound("policies")),
+    ("GET", "/v1/policies/{policy}/assignments", Unbound("limits")),
+    ("POST", "/v1/policies/{policy}/assignments", Unbound("policies")),
     ("POST", "/v1/idempotency/begin", Right("keys")),
     ("POST", "/v1/idempotency/complete", Right("keys")),
     ("POST", "/v1/idempotency/abandon", Right("keys")),
@@ -209,6 +215,10 @@ fn request(method: &str, path: &str, account: &str) -> (String, Vec<u8>) {
     let body = match path {
         "/v1/limits/check" => json!({ "checks": [{ "policy": "api", "key": account }] }),
         "/v1/limits/refund" => json!({ "policy": "api", "key": account, "cost": 1, "request_id": "r" }),
+        "/v1/limits/extend" => {
+            json!({ "request_id": "r", "lease_ms": 1000, "checks": [{ "policy": "api", "key": account }] })
+        }
+        "/v1/limits/settle" => json!({ "request_id": "r", "checks": [{ "policy": "api", "key": account }] }),
         "/api/v1/app" => json!({ "name": account, "uid": account }),
         _ if path.starts_with("/v1/idempotency") => json!({ "account": account }),
         _ => json!({}),
@@ -385,6 +395,8 @@ async fn a_bound_token_drains_no_bucket_but_those_of_its_account() {
         expect(&check(name, &[key]).await, key, 403, "forbidden");
         expect(&post(&api, name, "/v1/limits/refund", refund(key)).await, key, 403, "forbidden");
     }
+    let chosen = json!({ "checks": [{ "policy": "api", "key": "a", "plan": "pro" }] });
+    expect(&post(&api, "a", "/v1/limits/check", chosen).await, "a plan of its choice", 403, "forbidden");
     expect(&check("a", &["a:x", "victim"]).await, "one of two", 403, "forbidden");
     for (key, left) in [("a:x", 10), ("victim", 9)] {
         let peek = json!({ "mode": "peek", "checks": [{ "policy": "api", "key": key, "cost": 0 }] });

@@ -12,10 +12,16 @@ use tokio::time::Instant;
 
 use crate::App;
 
+/// Envoy's limits for calendar months have such names.
+fn is_calendar_month(name: &str) -> bool {
+    Policy::of_rate(name).is_some_and(|policy| !policy.spec.more.is_default())
+}
+
 /// Checks the names in the path.
 pub fn command(policy: String, key: String) -> Result<ResetCommand, Problem> {
     let mut validator = Validator::default();
     let policy = match Policy::rate_in_name(&policy) {
+        Some(_) if is_calendar_month(&policy) => Some(policy),
         Some(rate) => super::rate(&mut validator, Field::Given(rate.to_owned()), || "policy".to_owned()),
         None => super::policy(&mut validator, Field::Given(policy), || "policy".to_owned()),
     };
@@ -53,6 +59,9 @@ pub async fn reset(
 
 /// Makes the bucket of a key full.
 pub async fn fill(app: &App, policy: String, key: String, deadline: Instant) -> Result<(), Problem> {
+    if is_calendar_month(&policy) {
+        super::expect_format_3(app, "a calendar month")?;
+    }
     match app.service.reset(command(policy.clone(), key)?, deadline).await? {
         ResetReply::Done => Ok(()),
         ResetReply::PolicyNotFound { policy } => Err(policy_not_found(&policy)),

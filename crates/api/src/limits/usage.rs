@@ -109,6 +109,7 @@ pub async fn usage(
         assignments::expect_plan(policy, &plan).map_err(Problem::not_found)?;
         item.more.plan = PlanChoice::Named(plan);
     } else if has_options {
+        super::expect_format_3(app, "a calendar month")?;
         item.more.plan = PlanChoice::LastUsed;
     }
     let items = &[item];

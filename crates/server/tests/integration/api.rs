@@ -41,7 +41,10 @@ async fn an_allowed_check_is_200_with_results_and_headers() {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
     let reset: u64 = answer.header("ratelimit-reset").unwrap().parse().unwrap();
     assert!((now..=now + 2).contains(&reset), "{reset} at {now}");
-    assert_eq!(api.fake.asked(), [r#"check Enforce [CheckItem { policy: "api", key: "key_123", cost: 1 }] None"#]);
+    assert_eq!(
+        api.fake.asked(),
+        [format!("check Enforce {:?} None", [onceward_core::limits::CheckItem::new("api", "key_123", 1)])]
+    );
     assert!((1_900..=2_000).contains(&api.fake.patience_ms()));
 }
 

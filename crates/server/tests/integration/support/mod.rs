@@ -171,6 +171,14 @@ impl Service for Fake {
         self.call(format!("{command:?}"), deadline, |script| script.reset.clone())
     }
 
+    fn lease(
+        &self,
+        command: onceward_core::limits::LeaseCommand,
+        deadline: Instant,
+    ) -> Served<'_, Vec<onceward_core::limits::LeaseOutcome>> {
+        self.call(format!("{command:?}"), deadline, |_| Err(ServiceError::Unknown))
+    }
+
     fn begin(&self, request: BeginRequest) -> Served<'_, BeginAnswer> {
         let (deadline, wait_ms) = (request.deadline, request.wait_ms);
         let what = format!(
@@ -511,6 +519,7 @@ pub fn allowed() -> ItemResult {
         reset_after_us: 500_000,
         window_us: 10_000_000,
         more_after_us: None,
+        usage: None,
     }
 }
 

@@ -407,7 +407,11 @@ impl Run {
 /// The error that the client gets. Unless everything was certainly returned, it must not say that nothing was counted.
 fn told(given_back: bool, error: CheckError) -> CheckError {
     match error {
-        CheckError::Service(_) | CheckError::DeniedUnavailable(_) if !given_back => {
+        CheckError::Service(_)
+        | CheckError::DeniedUnavailable(_)
+        | CheckError::Refused(Refusal::NoDate { .. } | Refusal::Misplaced { .. })
+            if !given_back =>
+        {
             CheckError::Service(ServiceError::Unknown)
         }
         error => error,
@@ -504,6 +508,8 @@ mod tests {
         let overloaded = || CheckError::Service(NotApplied::Overloaded.into());
         assert_eq!(told(true, overloaded()), overloaded());
         assert_eq!(told(false, overloaded()), CheckError::Service(ServiceError::Unknown));
+        let undated = CheckError::Refused(Refusal::NoDate { time_zone: "UTC".to_owned() });
+        assert_eq!(told(false, undated), CheckError::Service(ServiceError::Unknown));
         let refusal = || CheckError::Refused(Refusal::PolicyNotFound { policy: "p".to_owned() });
         assert_eq!(told(false, refusal()), refusal(), "it can never be decided");
     }
