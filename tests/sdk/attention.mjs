@@ -85,7 +85,7 @@ async function anOpenPageLearnsThatItsEndpointFails() {
   await shown("Failing");
   await link("Failed").click();
   await page.getByRole("row", { name: /Retrying Next attempt .* 500/ }).waitFor();
-  const endpoint = page.url();
+  const endpoint = page.url().split("#")[0];
   await link("View message").click();
   await shown('"order": 17');
   await page.goto(`${urls[0]}/console/webhooks`);

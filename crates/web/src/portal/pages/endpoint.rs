@@ -53,15 +53,15 @@ impl EndpointPage<'_> {
             div hx-get=(self.path("/stats")) hx-trigger="every 10s" { (stats(&self.stats)) }
             div.columns.even { (self.secret()) @if !self.endpoint.spec.polled { (self.headers()) } }
             (ui::card("Messages", html! { (self.example()) (self.recover()) }, html! {
-                div.toolbar {
+                div.toolbar #filter {
                     nav.tabs aria-label="Messages" {
                         @for (name, value) in [("All", ""), ("Failed", "failed")] {
                             @let is_current = self.shown.only_failed() != value.is_empty();
-                            a href=(self.path(&format!("?{}", query(&[("status", value), ("q", q)]))))
+                            a href=(self.path(&format!("?{}#filter", query(&[("status", value), ("q", q)]))))
                                 aria-current=[is_current.then_some("true")] { (name) }
                         }
                     }
-                    (ui::search(&self.path(""), "q", "Message ID, event type or status code", q, ui::hidden("status", status)))
+                    (ui::search(&self.path("#filter"), "q", "Message ID, event type or status code", q, ui::hidden("status", status)))
                 }
                 div #messages hx-get=(list) hx-trigger="every 2s" { (self.messages) }
             }))
