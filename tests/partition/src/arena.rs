@@ -110,6 +110,8 @@ struct Inner {
     processes: Turns,
     /// The nemesis that changes the members or deletes their directories holds this.
     layout: Turns,
+    /// The nemesis that moves wall clocks holds this.
+    wall_clocks: Turns,
 }
 
 /// Lets one nemesis at a time act.
@@ -199,6 +201,7 @@ impl Arena {
             links: Turns::default(),
             processes: Turns::default(),
             layout: Turns::default(),
+            wall_clocks: Turns::default(),
         };
         let arena = Arena { inner: Arc::new(inner) };
         for node in arena.nodes() {

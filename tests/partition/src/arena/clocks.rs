@@ -5,11 +5,17 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use onceward_checkers::history::{Record, WallClock};
 use onceward_tests::{cluster::Cluster, failpoints::Failpoints};
+use tokio::sync::OwnedMutexGuard;
 
 use super::{ActiveFaults, Arena};
 use crate::month_end;
 
 impl Arena {
+    /// Like [`Arena::take_links`], for wall clocks. Take this before processes.
+    pub(crate) async fn take_wall_clocks(&self) -> OwnedMutexGuard<()> {
+        self.inner.wall_clocks.clone().lock_owned().await
+    }
+
     /// Moves the clocks of all nodes forward, so that their month ends after `left`. Healing doesn't undo that.
     pub(crate) async fn end_month_in(&self, left: Duration) {
         let cluster = self.inner.cluster.lock().await;

@@ -27,6 +27,7 @@ const ROUNDED_MS: u64 = 2;
 
 /// One node's wall clock is an hour off in either direction. The node may be a leader.
 pub async fn wall_clock(turn: &mut Turn) -> Bite {
+    let _clocks = turn.arena.take_wall_clocks().await;
     let node = turn.draw_node();
     let offset_ms = if turn.draw.below(2) == 0 { HOUR_MS } else { -HOUR_MS };
     turn.arena.fail(node, |failpoints| failpoints.wall_offset_ms = offset_ms).await;
@@ -39,6 +40,7 @@ pub async fn wall_clock(turn: &mut Turn) -> Bite {
 /// If all replicas of a shard restart, they guess its clock from their wall clocks, and one of these must be right. So the clocks
 /// jump only when every shard serves, and no process ends until each has logged an entry that relates its clock to the new date.
 pub async fn month_end(turn: &mut Turn) -> Bite {
+    let _clocks = turn.arena.take_wall_clocks().await;
     let node = turn.draw_node();
     let processes = turn.arena.take_processes().await;
     turn.arena.wait_healed().await;
@@ -65,6 +67,7 @@ async fn stay_off(turn: &Turn, node: u16, offset_ms: i64, lasts: Duration) -> u6
 
 /// A wall clock jumps up to an hour to and fro, many times a second.
 pub async fn wall_clock_strobe(turn: &mut Turn) -> Bite {
+    let _clocks = turn.arena.take_wall_clocks().await;
     let node = turn.draw_node();
     let mut seen = 0;
     while !turn.left().is_zero() {

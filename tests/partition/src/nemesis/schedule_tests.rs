@@ -43,7 +43,7 @@ fn in_turn_a_short_run_shortens_what_acts_but_leaves_nothing_out() {
 fn combined_nothing_overlaps_that_must_not_and_everything_acts() {
     for seed in 0..200 {
         let mut acted = std::collections::BTreeSet::new();
-        for bout in plan(&Kind::ALL, Order::Combined, seconds(600), seed).bouts {
+        for bout in plan(&Kind::ALL, Order::Combined, seconds(900), seed).bouts {
             assert!(bout.steps.is_sorted_by_key(|step| step.after));
             for (index, one) in bout.steps.iter().enumerate() {
                 acted.insert(one.kind);
