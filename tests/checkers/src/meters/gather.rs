@@ -17,7 +17,9 @@ struct Gathered<'a> {
 
 /// Returns the counters that can be judged.
 pub(super) fn counters(history: &History) -> Vec<Counter<'_>> {
-    let mut operations: Vec<&Operation> = history.operations.iter().filter(|it| it.may_have_applied()).collect();
+    // Others see the holds of a check that is refused in the end, and a backup may keep them.
+    let may_count = |it: &&Operation| it.may_have_applied() || spans_keys(&it.call);
+    let mut operations: Vec<&Operation> = history.operations.iter().filter(may_count).collect();
     // A settlement without an answer may be applied after a check that began later.
     operations.sort_by_key(|operation| (matches!(operation.call, Call::Settle { .. }), operation.invoked_us));
     let mut all = Gathered { meters: HashMap::new(), counters: BTreeMap::new(), uncertain: BTreeSet::new() };
@@ -30,7 +32,7 @@ pub(super) fn counters(history: &History) -> Vec<Counter<'_>> {
                 }
             }
             Call::Spend { items, request_id, lease_ms } => {
-                let spans = items.iter().any(|item| item.key != items[0].key);
+                let spans = spans_keys(&operation.call);
                 for (place, charge) in items.iter().enumerate() {
                     all.note_age(&charge.policy, &charge.key, request_id.as_deref(), operation);
                     let Some(counter) = all.counter(&charge.policy, &charge.key) else { continue };
@@ -133,6 +135,10 @@ impl<'a> Counter<'a> {
         let reading = |count| Reading { operation, from_us, count, charge: None, is_admission: false };
         self.readings.extend(count.filter(|_| is_first).map(reading));
     }
+}
+
+fn spans_keys(call: &Call) -> bool {
+    matches!(call, Call::Spend { items, .. } if items.iter().any(|item| item.key != items[0].key))
 }
 
 fn is_accepted(reply: &Reply) -> bool {
