@@ -114,7 +114,8 @@ pub fn request(targets: &Targets, call: &Call) -> (&'static str, String, Option<
         Call::DeletePolicy { policy } => ("DELETE", format!("/v1/policies/{policy}"), None),
         Call::PutMeter { policy, meter } => ("PUT", format!("/v1/policies/{policy}"), Some(meters::policy(meter))),
         Call::WatchThresholds => {
-            let body = json!({ "url": targets.thresholds, "uid": "thresholds", "filterTypes": ["limit.threshold.reached"] });
+            let body =
+                json!({ "url": targets.thresholds, "uid": "thresholds", "filterTypes": ["limit.threshold.reached"] });
             ("PUT", "/api/v1/operational-webhook/endpoint/thresholds".to_owned(), Some(body))
         }
         Call::Assign { policy, key, plan } => {

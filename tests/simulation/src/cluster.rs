@@ -160,7 +160,9 @@ where
         leaders: Arc::default(),
     };
     let machines = surroundings.nodes.iter();
-    let machines = machines.map(|id| Machine::new(*id, dir.join(format!("node-{id}")), options.calendar.wall_start_ms(*id), surroundings.clone()));
+    let machines = machines.map(|id| {
+        Machine::new(*id, dir.join(format!("node-{id}")), options.calendar.wall_start_ms(*id), surroundings.clone())
+    });
     let mut cluster = Cluster { machines: machines.collect(), controls: controls.clone() };
     cluster.machines.iter_mut().for_each(Machine::start);
     cluster.machines.iter().for_each(|machine| controls.record_wall_clock(machine));

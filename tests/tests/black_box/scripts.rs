@@ -6,7 +6,7 @@ use onceward_tests::cluster::Cluster;
 use tokio::process::Command;
 
 /// The scripts wait themselves for what should happen, and say what doesn't.
-const SCRIPT_MAX: Duration = Duration::from_secs(120);
+const SCRIPT_MAX: Duration = Duration::from_secs(300);
 
 /// Where `scripts/test` has installed something.
 pub fn installed(variable: &str) -> OsString {

@@ -16,8 +16,8 @@ mod values;
 pub type GateName = crate::limits::PolicyName;
 
 pub use gate::{
-    ANY_HOST, ANY_ORIGIN, Found, GateOptions, GateSpec, HostHeader, JwtKeys, JwtSpec, KeyedSpec, Plan,
-    PlanError, RouteSpec, Timeouts,
+    ANY_HOST, ANY_ORIGIN, Found, GateOptions, GateSpec, HostHeader, JwtKeys, JwtSpec, KeyedSpec, Plan, PlanError,
+    RouteSpec, Timeouts,
 };
 pub use key::{HashSecret, KeyTemplate, Part, Parts, TemplateError, Twice};
 pub use limit::{CostSource, LimitOptions, LimitSpec};
