@@ -328,7 +328,7 @@ async fn unknown_paths_and_methods_are_told() {
         ("BREW", "/v1/limits/check", "POST"),
         ("DELETE", "/livez", "GET,HEAD"),
         ("PATCH", "/v1/policies/api", "GET,HEAD,PUT,DELETE"),
-        ("POST", "/v1/limits/api/k", "DELETE"),
+        ("POST", "/v1/limits/api/k", "DELETE,GET,HEAD,PUT"),
         ("OPTIONS", "/v1/policies", "GET,HEAD"),
     ] {
         let answer = api.call(method, target, "").await;
