@@ -39,7 +39,7 @@ pub struct PolicyBody {
     algorithm: Field<String>,
     /// Like `2/s`, `100/min`, `1000 per day` or `5000/15min`. It is the refill rate of a token bucket, or the limit and the
     /// window of a sliding window. Answers write it with the units ms, s, min, h and d. A calendar has a quota like `100000/month`,
-    /// per day, week or month. It is required, except for concurrency and with `default`.
+    /// per day, week or month. It is required, except for concurrency and with `default`, where it may be `none`.
     #[schema(value_type = String, required = false)]
     rate: Field<String>,
     /// The capacity of a token bucket. Default: the amount in the rate. Not allowed for a sliding window.
@@ -139,6 +139,8 @@ impl<'de> FromJson<'de> for OverrideBody {
     }
 }
 
+/// Programs that list policies expect a rate in each, so one that has none says this.
+pub const NO_RATE: &str = "none";
 const ALGORITHMS: &str = "\"token_bucket\", \"sliding_window\", \"calendar\" or \"concurrency\"";
 const AMOUNT: &str = "a whole number from 1 to 1000000000000";
 
@@ -159,7 +161,9 @@ pub fn parse(name: &PolicyName, body: &[u8]) -> Result<PolicySpec, Problem> {
     validator.optional(body.warnings, path("warnings"), "a list of strings");
     let draft = PolicyDraft {
         algorithm: validator.optional(body.algorithm, path("algorithm"), ALGORITHMS),
-        rate: validator.optional(body.rate, path("rate"), "a string like \"2/s\" or \"5000/15min\""),
+        rate: validator
+            .optional(body.rate, path("rate"), "a string like \"2/s\" or \"5000/15min\"")
+            .filter(|rate| rate != NO_RATE),
         burst: validator.optional(body.burst, path("burst"), AMOUNT),
         on_unavailable: validator.optional(
             body.on_unavailable,
@@ -266,9 +270,8 @@ pub struct PolicyAnswerBody {
     name: String,
     revision: u64,
     algorithm: &'static str,
-    /// It is left out for concurrency, and with `default`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    rate: Option<String>,
+    /// It is `none` for concurrency, and with `default`.
+    rate: String,
     /// Token bucket only.
     #[serde(skip_serializing_if = "Option::is_none")]
     burst: Option<u64>,
@@ -351,7 +354,7 @@ pub fn answer_body(policy: Policy, pending_shards: &[ShardId]) -> PolicyAnswerBo
         name: name.to_string(),
         revision,
         algorithm: spec.algorithm_name(),
-        rate: own.rate,
+        rate: own.rate.unwrap_or_else(|| NO_RATE.to_owned()),
         burst: own.burst,
         limit: own.limit,
         default: spec.more.denies_default.then_some("deny"),

@@ -45,7 +45,7 @@ pub struct SettleBody {
 }
 
 #[derive(ToSchema)]
-#[schema(as = Lease)]
+#[schema(as = LimitLease)]
 pub struct LeaseBody {
     /// The policy of the check. Give either this or `rate`.
     #[schema(value_type = String, required = false)]

@@ -86,7 +86,7 @@ pub struct Policy {
     warnings: Vec<String>,
 }
 
-/// The limit of a policy, a plan or an override. One that denies has no field.
+/// The limit of a policy, a plan or an override. A policy without a rate has the rate `none`.
 #[derive(Default, Deserialize)]
 struct Limit {
     rate: Option<String>,

@@ -16,7 +16,7 @@ impl Limit {
     /// The limit without its burst.
     fn text(&self) -> String {
         let slots = self.limit.map(|limit| format!("{limit} at once"));
-        self.rate.clone().or(slots).unwrap_or_else(|| "denied".to_owned())
+        self.rate.clone().filter(|rate| rate != "none").or(slots).unwrap_or_else(|| "denied".to_owned())
     }
 }
 

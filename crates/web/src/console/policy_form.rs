@@ -2,6 +2,7 @@
 //!
 //! What the form doesn't have stays as it is stored, so that saving never drops an override or a plan.
 
+use onceward_api::policies::NO_RATE;
 use onceward_http::problem::Problem;
 use serde_json::{Map, Value};
 
@@ -27,6 +28,7 @@ pub fn of_policy(stored: &Value) -> Form {
     let denied: Vec<&str> = denied.map(|(key, _)| key.as_str()).collect();
     let plain = ["algorithm", "rate", "burst", "limit", "default", "time_zone", "on_unavailable"];
     let mut fields = plain.map(|name| (name, text(&stored[name]))).to_vec();
+    fields.retain(|(name, value)| *name != "rate" || value != NO_RATE);
     fields.extend([
         ("notify_at", list("notify_at").join(", ")),
         ("exempt", list("exempt").join("\n")),

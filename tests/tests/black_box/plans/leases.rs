@@ -23,6 +23,9 @@ async fn slots_and_estimates_never_exceed_their_limits_and_never_leak() {
     let mut cluster = Cluster::builder().data_shards(2).start().await;
     let (apis, api) = (cluster.apis(), cluster.api(1));
     api.settle_policy("slots", strict(json!({ "algorithm": "concurrency", "limit": 5 }))).await;
+    let stored = call(&api, "GET", "/v1/policies/slots", Value::Null).await.json();
+    assert_eq!(stored["rate"], "none", "programs of earlier releases expect a rate");
+    assert_eq!(call(&api, "PUT", "/v1/policies/slots", stored.clone()).await.json()["revision"], stored["revision"]);
     api.settle_policy("tokens", fixed(10_000)).await;
     let state = async |key: &str| usage(&api, "tokens", key, &["used", "reserved", "debt", "remaining"]).await;
 
