@@ -13,10 +13,14 @@ use crate::{
 };
 
 impl Limit {
+    fn rate(&self) -> Option<String> {
+        self.rate.clone().filter(|rate| rate != "none")
+    }
+
     /// The limit without its burst.
     fn text(&self) -> String {
         let slots = self.limit.map(|limit| format!("{limit} at once"));
-        self.rate.clone().filter(|rate| rate != "none").or(slots).unwrap_or_else(|| "denied".to_owned())
+        self.rate().or(slots).unwrap_or_else(|| "denied".to_owned())
     }
 }
 
@@ -41,7 +45,7 @@ pub fn listed(answer: &Answer) -> Result<(String, ExitCode), Failure> {
 
 pub fn described(answer: &Answer) -> Result<String, Failure> {
     let policy: Policy = answer.parse()?;
-    let Limit { rate, burst, limit } = policy.own;
+    let (rate, Limit { burst, limit, .. }) = (policy.own.rate(), &policy.own);
     let default = (rate.is_none() && limit.is_none()).then(|| "keys without a plan are denied".to_owned());
     let pending =
         (!policy.pending_shards.is_empty()).then(|| "some shards have no quorum, and get it later".to_owned());
