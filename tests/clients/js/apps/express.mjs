@@ -2,7 +2,7 @@ import { Readable } from "node:stream";
 import compression from "compression";
 import express from "express";
 import { attemptOf, costOf, idempotency, rateLimit } from "onceward-client/express";
-import { IDEMPOTENCY, LIMITS, onceward, OUTER, pay } from "./shop.mjs";
+import { IDEMPOTENCY, LIMITS, onceward, OUTER, pay, stall } from "./shop.mjs";
 
 const app = express();
 // It wraps the same methods of the response as the middleware does, once outside and once inside.
@@ -15,6 +15,7 @@ app.use("/uploads", compression(), express.raw({ type: () => true }));
 for (const limit of LIMITS) app.use(rateLimit(onceward, ...limit));
 
 app.get("/ping", (_, response) => response.end());
+app.get("/stall", (_, response) => response.end(stall()));
 app.post(["/payments", "/uploads"], async (request, response) => {
   const { status, headers, json, chunks } = await pay(request.query, request.body.amount ?? request.body.length, attemptOf(request), costOf(request));
   response.status(status).set(headers);

@@ -2,7 +2,7 @@ import { Readable } from "node:stream";
 import { buffer } from "node:stream/consumers";
 import Fastify from "fastify";
 import { attemptOf, costOf, idempotency, rateLimit } from "onceward-client/fastify";
-import { IDEMPOTENCY, LIMITS, onceward, OUTER, pay } from "./shop.mjs";
+import { IDEMPOTENCY, LIMITS, onceward, OUTER, pay, stall } from "./shop.mjs";
 
 const app = Fastify();
 // As with @fastify/multipart, the handler reads an upload itself.
@@ -19,6 +19,7 @@ async function handler(request, reply) {
 }
 
 app.get("/ping", async () => "");
+app.get("/stall", async () => stall());
 app.post("/payments", handler);
 app.post("/uploads", handler);
 await app.listen({ port: process.env.PORT, host: "127.0.0.1" });

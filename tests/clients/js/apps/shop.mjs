@@ -16,6 +16,8 @@ export const OUTER = ["requests", { ...PAID, when: (request) => header(request, 
 export const LIMITS = [
   limit("user", ["3 per hour", "100/day"], { key: user }),
   limit("address", "2/hour", { scope: process.env.NAME }),
+  limit("hourly", "1000/hour", { key: user, timeoutMs: undefined }),
+  limit("secondly", "100/s", { key: user, timeoutMs: undefined }),
   limit("closed", "1000/s", { failOpen: false }),
   limit("strict", "strict"),
   limit("missing", "missing"),
@@ -23,6 +25,12 @@ export const LIMITS = [
   limit("paid", "requests", PAID),
 ];
 export const IDEMPOTENCY = { account: user, leaseMs: 3_000, waitMs: 200, maxBodyBytes: 10_000 };
+
+/** Blocks the event loop for two seconds. */
+export function stall() {
+  Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 2_000);
+  return "";
+}
 
 async function* streamed(rest, cost) {
   for (; rest === "endless"; await sleep(50)) yield Buffer.from("more");

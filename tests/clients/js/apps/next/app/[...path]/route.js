@@ -1,4 +1,5 @@
 import { guarded, payment } from "../../../handler.mjs";
+import { stall } from "../../../shop.mjs";
 
-export const GET = guarded(() => new Response());
+export const GET = guarded((request) => new Response(new URL(request.url).pathname === "/stall" ? stall() : null));
 export const POST = guarded(payment);
