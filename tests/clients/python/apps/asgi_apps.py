@@ -29,12 +29,17 @@ async def uploads(request):
     return await pay(request, len(await request.body()))
 
 
+async def stall(_):
+    return Response(shop.stall())
+
+
 fastapi, starlette = FastAPI(), Starlette()
 fastapi.post("/payments")(fastapi_payments)
 starlette.add_route("/payments", starlette_payments, methods=["POST"])
 onceward = AsyncOnceward(shop.NODES)
 for app in (fastapi, starlette):
     app.add_route("/ping", lambda _: Response())
+    app.add_route("/stall", stall)
     app.add_route("/uploads", uploads, methods=["POST"])
     for limit in shop.LIMITS:
         app.add_middleware(asgi.RateLimit, onceward, **limit)

@@ -52,6 +52,15 @@ async def pay_async(request):
     return respond(request, await asyncio.to_thread(shop.charge, request.GET))
 
 
+def stall(_):
+    return HttpResponse(shop.stall())
+
+
+async def stall_async(request):
+    return stall(request)
+
+
 view = pay_async if IS_ASGI else pay
 urlpatterns = [path("ping", lambda _: HttpResponse()), path("payments", view), path("uploads", view)]
+urlpatterns += [path("stall", stall_async if IS_ASGI else stall)]
 app = get_asgi_application() if IS_ASGI else get_wsgi_application()

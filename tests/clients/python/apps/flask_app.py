@@ -18,6 +18,9 @@ def ping():
     return ""
 
 
+app.get("/stall")(shop.stall)
+
+
 @app.post("/payments")
 @app.post("/uploads")
 def pay():

@@ -26,6 +26,10 @@ OUTER = PAID | {"when": lambda request: "x-outer" in request.headers}
 LIMITS = [
     limit("user", ["3 per hour", "100/day"], key=user),
     limit("address", "2/hour", scope=os.environ["NAME"]),
+    *(
+        {"limit": rate, "key": user, "when": lambda request, name=name: request.headers.get("x-limit") == name}
+        for name, rate in [("hourly", "1000/hour"), ("secondly", "100/s")]
+    ),
     limit("closed", "1000/s", fail_open=False),
     limit("strict", "strict"),
     limit("missing", "missing"),
@@ -33,6 +37,11 @@ LIMITS = [
     PAID,
 ]
 IDEMPOTENCY = {"account": user, "lease": 3, "wait": 0.2, "max_body_bytes": 10_000}
+
+
+def stall():
+    time.sleep(2)
+    return ""
 
 
 def charge(query):
