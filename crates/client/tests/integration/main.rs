@@ -1,0 +1,51 @@
+//! The client and its layers against mock nodes. The black-box tests run them against a real cluster.
+
+#![allow(clippy::unwrap_used)]
+
+mod batches;
+mod layers;
+mod mock;
+mod options;
+mod outages;
+
+use std::time::{Duration, Instant};
+
+use axum::{Router, body::Body, extract::Request, http::request::Parts, response::Response, routing::get};
+use onceward_client::{Onceward, middleware::RateLimit};
+use tower::ServiceExt;
+
+/// How long a test waits for what must happen.
+const WAIT_MAX: Duration = Duration::from_secs(100);
+
+fn client(urls: &[&str]) -> Onceward {
+    Onceward::new(urls.iter().copied()).unwrap().with_deadline(WAIT_MAX)
+}
+
+fn header(head: &Parts, name: &str) -> Option<String> {
+    Some(head.headers.get(name)?.to_str().ok()?.to_owned())
+}
+
+/// A limit with default options, whose key is the header `x-user`.
+fn limit(onceward: &Onceward) -> RateLimit {
+    RateLimit::new(onceward, "api").key(|head| header(head, "x-user"))
+}
+
+fn app(limit: RateLimit) -> Router {
+    Router::new().route("/", get(async || ())).layer(limit).with_state(())
+}
+
+async fn ping(app: &Router, user: &str) -> Response {
+    app.clone().oneshot(Request::get("/").header("x-user", user).body(Body::empty()).unwrap()).await.unwrap()
+}
+
+async fn status(app: &Router, user: &str) -> u16 {
+    ping(app, user).await.status().as_u16()
+}
+
+async fn eventually(what: &str, mut holds: impl AsyncFnMut() -> bool) {
+    let end = Instant::now() + WAIT_MAX;
+    while !holds().await {
+        assert!(Instant::now() < end, "this never happened: {what}");
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}
