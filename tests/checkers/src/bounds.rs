@@ -20,6 +20,15 @@ const ADVANCE_BURST_MIN: u64 = 5;
 /// Each crash costs a bucket its advance. After this many, a shard answers nothing ahead until they have refilled.
 const CRASHES_MAX: u64 = 4;
 
+/// A sliding window counts in this many parts, so it may remember a cost for one part longer than its length.
+pub(crate) const SUB_WINDOWS: u64 = 16;
+
+/// The longest wait that a degraded refusal may name.
+pub(crate) const DEGRADED_WAIT_MS_MAX: u64 = 1_000;
+
+/// Times are compared with this much tolerance, because the clocks of a simulation move in steps.
+pub(crate) const STEP_US: u64 = 5_000;
+
 /// The least time that a node waits before it repeats a command whose outcome it doesn't know.
 pub(crate) const RESEND_PAUSE_US: u64 = 20_000;
 
@@ -39,6 +48,11 @@ pub const LEADER_LOSS_MEDIAN_MAX_US: u64 = 1_500_000;
 /// drift.
 pub(crate) fn at_least_us(us: u64) -> u64 {
     us - us.saturating_mul(DRIFT_PERCENT).div_ceil(100 + DRIFT_PERCENT)
+}
+
+/// The least time that passes on a node's monotonic clock in `us` of real time.
+pub(crate) fn least_passed_us(us: u64) -> u64 {
+    us - us.saturating_mul(DRIFT_PERCENT).div_ceil(100)
 }
 
 /// Returns the most that a bucket can lack although nobody took it: an advance for each recent crash, and one for the holds

@@ -4,6 +4,8 @@
 //! Times are microseconds since the start of the run, on the monotonic clock of the process that records.
 
 mod meters;
+mod nodes;
+mod rates;
 
 use std::{
     collections::BTreeMap,
@@ -13,6 +15,8 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 pub use self::meters::{Allowance, Charge, Count, Lease, Meter, MeterKind, Threshold, WallClock};
+pub use self::nodes::{Members, Start};
+pub use self::rates::parse_rate;
 
 /// An endpoint whose name begins with this gets its messages one after the other.
 pub const ORDERED: &str = "fifo";
@@ -34,6 +38,8 @@ pub enum Record {
     Restore(Restore),
     WallClock(WallClock),
     Threshold(Threshold),
+    Start(Start),
+    Members(Members),
 }
 
 /// The first record: the parameters of the run, so that it can be repeated.
@@ -85,6 +91,10 @@ pub struct Operation {
     /// Whether this is a final read, made after everything has healed and while nothing else is going on.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub last: bool,
+    /// Whether this is a check of a batch. The checks of one batch have the same node and `invoked_us`, and each ends when
+    /// its line arrives.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub batched: bool,
     pub call: Call,
     pub outcome: Outcome,
 }
@@ -343,6 +353,11 @@ impl Terms {
         Terms { escrow: true, ..self }
     }
 
+    /// Returns these terms with the defaults of a policy: `escrow: "auto"` and `on_unavailable: "local"`.
+    pub fn with_defaults(self) -> Terms {
+        Terms { on_unavailable: "local".to_owned(), ..self.ahead() }
+    }
+
     /// Returns the terms that hold for a key, without any overrides. `None` stands for a key that has no override.
     pub fn of_key(&self, key: Option<&str>) -> Terms {
         let terms = Terms { overrides: BTreeMap::new(), ..self.clone() };
@@ -471,7 +486,7 @@ pub struct ItemResult {
     pub limit: u64,
     pub remaining: u64,
     pub retry_after_ms: Option<u64>,
-    /// `on_unavailable` decided. The promises about limits don't cover such answers.
+    /// `on_unavailable` decided. Such an answer is judged by the node's share, and not by the limit.
     pub degraded: bool,
 }
 
@@ -605,6 +620,8 @@ pub struct History {
     pub restores: Vec<Restore>,
     pub wall_clocks: Vec<WallClock>,
     pub thresholds: Vec<Threshold>,
+    pub starts: Vec<Start>,
+    pub members: Vec<Members>,
 }
 
 impl History {
@@ -643,6 +660,8 @@ impl History {
             Record::Restore(restore) => self.restores.push(restore),
             Record::WallClock(clock) => self.wall_clocks.push(clock),
             Record::Threshold(threshold) => self.thresholds.push(threshold),
+            Record::Start(start) => self.starts.push(start),
+            Record::Members(members) => self.members.push(members),
         }
     }
 

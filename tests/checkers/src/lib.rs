@@ -33,6 +33,7 @@ mod together;
 
 pub use exercised::exercised;
 use history::History;
+pub use limits::SHARES_USED_UP;
 pub use meters::{periods_seen, untold_thresholds};
 pub use surviving::surviving;
 use verdict::{Checker, Verdict};

@@ -85,7 +85,9 @@ fn answered_ahead(operation: &Operation) -> Option<&str> {
 
 fn is_check_of(policies: &BTreeSet<&str>, call: &Call) -> bool {
     match call {
-        Call::Check { items, request_id: None, .. } => items.iter().all(|item| policies.contains(item.policy.as_str())),
+        Call::Check { items, request_id: None, .. } => {
+            items.iter().all(|item| item.rate().is_some() || policies.contains(item.policy.as_str()))
+        }
         Call::Spend { items, request_id: None, .. } => items.iter().all(|item| policies.contains(item.policy.as_str())),
         _ => false,
     }

@@ -20,6 +20,7 @@ use std::{
 };
 
 use anyhow::{Context as _, bail};
+use onceward_checkers::history::{Record, Start};
 use onceward_tests::{
     client::Api,
     cluster::Cluster,
@@ -141,6 +142,13 @@ fn program() -> anyhow::Result<PathBuf> {
     })
 }
 
+/// Starts the process of a node, and records that.
+fn launch(cluster: &mut Cluster, node: u16, builds: Option<&Builds>, recorder: &Recorder) {
+    let is_old = builds.is_some_and(|builds| builds.runs_old_program(node));
+    recorder.record(Record::Start(Start { at_us: recorder.now_us(), node, is_old }));
+    cluster.start(node);
+}
+
 impl Arena {
     /// Founds a cluster, and waits until all of it serves.
     pub async fn start(options: ArenaOptions, recorder: Recorder) -> anyhow::Result<Arena> {
@@ -174,7 +182,7 @@ impl Arena {
             cluster.ids().for_each(|node| builds.install(cluster.node(node), Build::Old));
         }
         cluster.node(1).init();
-        cluster.start_all();
+        cluster.ids().for_each(|node| launch(&mut cluster, node, builds.as_ref(), &recorder));
         cluster.wait_all_ready().await;
         let host = match cluster.network() {
             Network::Proxies(_) => Ipv4Addr::LOCALHOST,
@@ -462,11 +470,15 @@ impl Arena {
     pub(crate) async fn start_node(&self, node: u16) {
         let mut cluster = self.inner.cluster.lock().await;
         if !cluster.node(node).is_running() {
-            cluster.start(node);
+            self.launch(&mut cluster, node);
         }
         let mut faults = self.inner.faults.lock();
         faults.down.remove(&node);
         faults.paused.remove(&node);
+    }
+
+    fn launch(&self, cluster: &mut Cluster, node: u16) {
+        launch(cluster, node, self.inner.builds.as_ref(), &self.inner.recorder);
     }
 
     /// Sends SIGTERM. Returns whether the process ended by itself in time. If not, it is killed.

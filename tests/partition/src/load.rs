@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     recorder::Recorder,
-    wire::{NodeAccess, Targets},
+    wire::{NodeAccess, Targets, batches},
 };
 
 /// If a client is further behind than this, it skips the missed calls, so that an outage is not followed by a burst.
@@ -115,6 +115,10 @@ impl Client {
         }
     }
 
+    pub fn is_stopped(&self) -> bool {
+        self.load.stop.is_cancelled()
+    }
+
     /// Sleeps, but not beyond the end of the run. Returns false if the run is over.
     pub async fn sleep(&self, pause: Duration) -> bool {
         tokio::select! {
@@ -142,6 +146,26 @@ impl Client {
     /// Makes a call through the node with this number, cyclically.
     pub async fn call_through(&mut self, at: u64, call: Call) -> Outcome {
         self.call_at(at, call, false).await
+    }
+
+    /// Sends checks as one batch through a random node. They run at the same time, so each is recorded as the call of a
+    /// process of its own.
+    pub async fn batch(&mut self, calls: Vec<Call>) {
+        let Load { recorder, targets, .. } = &*self.load;
+        let (node, access) = self.load.node(self.draw.draw() >> 1);
+        let invoked_us = recorder.now_us();
+        let received = access.send_batch(batches::body(targets, &calls), recorder).await;
+        let ended_us = recorder.now_us();
+        let may_be_old = recorder.with(|history| history.may_be_old(node, invoked_us, ended_us));
+        let outcomes = match received {
+            Ok(received) => received.outcomes(&calls, ended_us, may_be_old),
+            Err(outcome) => vec![(ended_us, outcome); calls.len()],
+        };
+        for (call, (returned_us, outcome)) in calls.into_iter().zip(outcomes) {
+            let (process, last, batched) = (self.load.new_process(), false, true);
+            let operation = Operation { process, node, invoked_us, returned_us, last, batched, call, outcome };
+            recorder.record(Record::Operation(operation));
+        }
     }
 
     /// Makes a call as a final read.
@@ -173,8 +197,9 @@ impl Client {
         let invoked_us = load.recorder.now_us();
         let outcome = access.perform(&load.targets, &call).await;
         let returned_us = load.recorder.now_us();
+        let (process, batched) = (self.process, false);
         let operation =
-            Operation { process: self.process, node, invoked_us, returned_us, last, call, outcome: outcome.clone() };
+            Operation { process, node, invoked_us, returned_us, last, batched, call, outcome: outcome.clone() };
         load.recorder.record(Record::Operation(operation));
         if outcome == Outcome::Unknown {
             self.process = load.new_process();

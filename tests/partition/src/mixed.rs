@@ -40,7 +40,7 @@ impl fmt::Display for Mixed<'_> {
         write!(
             f,
             "upgrades: {}, steps back: {} ({} of these restarts after kill -9); states compared between the builds: {}; \
-             replicas that rose to the newest format: {}",
+             replicas with the newest format in the end: {}",
             self.count(UPGRADES),
             self.count(STEPS_BACK),
             self.count(AFTER_KILL),

@@ -4,6 +4,7 @@
 use std::{
     fs,
     io::BufReader,
+    net::IpAddr,
     path::Path,
     sync::Arc,
     time::{Duration, SystemTime},
@@ -11,7 +12,8 @@ use std::{
 
 use anyhow::{Context as _, Result};
 use onceward_checkers::{
-    history::{History, Nemesis, Record, Run},
+    SHARES_USED_UP,
+    history::{Call, History, Nemesis, Record, Run},
     periods_seen,
     verdict::Verdict,
 };
@@ -47,7 +49,7 @@ const DATA_SHARDS: u16 = 4;
 const RECOVERY: &str = "G10";
 /// The promise about the meaning of a refusal.
 const REFUSALS: &str = "G9";
-/// The promises whose workloads a mixed run leaves out.
+/// The promises whose workloads are left out if a build of format 2 founds the cluster.
 const OF_FORMAT_3: [&str; 4] = ["G12", "G13", "G14", "G15"];
 /// How long there is load before the first nemesis and after the last, so that requests are running when each of them
 /// acts.
@@ -144,9 +146,8 @@ async fn play_in(
         recorder.clone(),
     );
     progress.say("setting up the workloads");
-    let mut workloads = options.workload.items.clone();
-    workloads.retain(|workload| options.old.is_none() || !workload.needs_format_3());
-    let mut clients = workload::start(&workloads, options.rate, &load, &receivers).await;
+    let format = arena.formats(1).await.context("the founder doesn't name its format")?.supported;
+    let mut clients = workload::start(&options.workload.items, options.rate, format, &load, &receivers).await;
     tokio::time::sleep(CALM).await;
 
     let plan = options.planner()(&options.nemesis.items, options.order, options.time, options.seed);
@@ -187,6 +188,8 @@ fn judged(dir: &Path, history: History, wrong: Vec<String>) -> Result<Finished> 
     shortcomings.extend(never_judged(&history, &verdicts));
     shortcomings.extend(nothing_lost(&history));
     shortcomings.extend(no_period_began(&history));
+    shortcomings.extend(no_batch_decided(&history));
+    shortcomings.extend(no_share_used_up(&history, &verdicts));
     shortcomings.extend(Mixed::of(&history).iter().flat_map(Mixed::shortcomings));
     onceward_report::write(dir, &history, &verdicts, &shortcomings)?;
     Ok(Finished { history, verdicts, shortcomings })
@@ -209,19 +212,19 @@ fn never_acted(history: &History) -> Vec<String> {
 fn never_judged(history: &History, verdicts: &[Verdict]) -> Vec<String> {
     let all_worked = history.run.as_ref().is_some_and(|run| run.workload == "all");
     let is_mixed = history.run.as_ref().is_some_and(Run::is_mixed);
-    let is_excused = |promise: &str| promise == REFUSALS || (is_mixed && OF_FORMAT_3.contains(&promise));
+    let has_meters = history.operations.iter().any(|operation| matches!(operation.call, Call::PutMeter { .. }));
+    let is_excused = |promise: &str| promise == REFUSALS || (is_mixed && !has_meters && OF_FORMAT_3.contains(&promise));
     let untested = verdicts.iter().filter(|verdict| all_worked && !verdict.tested() && !is_excused(&verdict.promise));
     untested.map(|verdict| format!("{} could not be judged", verdict.promise)).collect()
 }
 
 /// Killing leaders shows little about checks that are answered before they are applied, if there never were any.
 fn nothing_lost(history: &History) -> Option<String> {
-    let asked = history.run.as_ref().and_then(|run| workload::parse(&run.workload).ok()).unwrap_or_default();
     let mut kills =
         history.nemeses.iter().filter(|nemesis| nemesis.name == nemesis::Kind::KillLeader.name()).peekable();
     let has_lost =
         |nemesis: &Nemesis| nemesis.effects.iter().any(|effect| effect.name == nemesis::KILLED_WITH_UNAPPLIED);
-    (asked.iter().any(|workload| matches!(workload, Workload::Ahead | Workload::Fresh))
+    ((has_workload(history, Workload::Ahead) || has_workload(history, Workload::Fresh))
         && kills.peek().is_some()
         && !kills.any(has_lost))
     .then(|| "no leader was killed that had answered checks and not applied them yet".to_owned())
@@ -231,6 +234,24 @@ fn nothing_lost(history: &History) -> Option<String> {
 fn no_period_began(history: &History) -> Option<String> {
     let has_ended = history.nemeses.iter().any(|nemesis| nemesis.name == nemesis::Kind::MonthEnd.name());
     (has_ended && periods_seen(history) == 1).then(|| "no quota was seen to begin a new period".to_owned())
+}
+
+/// Batches that were only refused or lost show nothing about their lines.
+fn no_batch_decided(history: &History) -> Option<String> {
+    let is_decided = history.operations.iter().any(|operation| operation.batched && operation.reply().is_some());
+    (has_workload(history, Workload::Batches) && !is_decided).then(|| "no batch was decided".to_owned())
+}
+
+/// A node that was cut off shows little about its share, if it never came to the end of one.
+fn no_share_used_up(history: &History, verdicts: &[Verdict]) -> Option<String> {
+    let mut judged = verdicts.iter().flat_map(|verdict| &verdict.judged);
+    let is_used_up = judged.any(|(what, count)| what == SHARES_USED_UP && *count > 0);
+    (has_workload(history, Workload::Local) && !history.isolations.is_empty() && !is_used_up)
+        .then(|| "a node was cut off, but no local share was used up".to_owned())
+}
+
+fn has_workload(history: &History, workload: Workload) -> bool {
+    history.run.as_ref().and_then(|run| workload::parse(&run.workload).ok()).is_some_and(|all| all.contains(&workload))
 }
 
 /// Reads the history in a run's directory, judges it again, and writes the report again.
@@ -243,9 +264,9 @@ pub fn check(dir: &Path) -> Result<Finished> {
     judged(dir, history, wrong.lines().map(str::to_owned).collect())
 }
 
-fn access(arena: &Arena, nodes: Vec<Api>, access: fn(Api, Api) -> HttpAccess) -> Vec<Arc<dyn NodeAccess>> {
+fn access(arena: &Arena, nodes: Vec<Api>, access: fn(Api, Api, IpAddr) -> HttpAccess) -> Vec<Arc<dyn NodeAccess>> {
     let nodes = nodes.into_iter().zip(arena.gates());
-    nodes.map(|(node, gate)| Arc::new(access(node, gate)) as Arc<dyn NodeAccess>).collect()
+    nodes.map(|(node, gate)| Arc::new(access(node, gate, arena.host())) as Arc<dyn NodeAccess>).collect()
 }
 
 fn arena_options(options: &Options) -> ArenaOptions {

@@ -71,11 +71,12 @@ fn calls(history: &History) -> String {
     let count =
         |class: fn(&Outcome) -> bool| history.operations.iter().filter(|operation| class(&operation.outcome)).count();
     format!(
-        "{} calls: {} answered, {} refused, {} unknown; {} deliveries",
+        "{} calls: {} answered, {} refused, {} unknown; {} of them in batches; {} deliveries",
         history.operations.len(),
         count(|outcome| matches!(outcome, Outcome::Answered { .. })),
         count(|outcome| *outcome == Outcome::Refused),
         count(|outcome| *outcome == Outcome::Unknown),
+        history.operations.iter().filter(|operation| operation.batched).count(),
         history.deliveries.len()
     )
 }

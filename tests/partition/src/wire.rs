@@ -1,23 +1,30 @@
 //! Turns the calls of a history into HTTP, and HTTP answers into outcomes. Only the contract decides the class of an
 //! outcome. Everything that it does not allow is [`Outcome::Unexpected`], whatever it may mean.
 
+pub mod batches;
 mod meters;
 
 use std::{
+    net::IpAddr,
     sync::atomic::{AtomicU64, Ordering},
     time::Duration,
 };
 
 use futures::future::BoxFuture;
 use onceward_checkers::history::{
-    Algorithm, Call, Item, ItemResult, Message, Mode, ORDERED, Outcome, Override, Reply, Terms,
+    Algorithm, Call, Item, ItemResult, Message, Mode, ORDERED, Outcome, Override, Reply, Terms, parse_rate,
 };
-use onceward_tests::client::{Api, NoAnswer};
+use onceward_tests::{
+    client::{Api, NoAnswer},
+    config::TOKEN,
+};
 use serde_json::{Value, json};
 
+use self::batches::Received;
 pub use self::meters::threshold;
 use crate::{
     message::{EVENT_TYPE, digest, payload},
+    recorder::Recorder,
     workload::polling,
 };
 
@@ -52,6 +59,9 @@ impl Targets {
 pub trait NodeAccess: Send + Sync {
     /// Makes the call, and returns its outcome.
     fn perform<'c>(&'c self, targets: &'c Targets, call: &'c Call) -> BoxFuture<'c, Outcome>;
+
+    /// Sends the body of a batch. If no answer begins, the error is the outcome of all its checks.
+    fn send_batch<'c>(&'c self, body: String, recorder: &'c Recorder) -> BoxFuture<'c, Result<Received, Outcome>>;
 }
 
 /// Access by HTTP.
@@ -59,6 +69,9 @@ pub struct HttpAccess {
     api: Api,
     /// The API behind the node's gates.
     gate: Api,
+    batches: reqwest::Client,
+    /// The access token, if the node wants one.
+    token: Option<&'static str>,
     /// One of this many calls is hurried, so that some deadlines pass before a write is handed to the log, and some
     /// after it.
     hurry_every: u64,
@@ -66,12 +79,21 @@ pub struct HttpAccess {
 }
 
 impl HttpAccess {
-    pub fn hurried(api: Api, gate: Api) -> HttpAccess {
-        HttpAccess { api, gate, hurry_every: HURRY_EVERY, calls: AtomicU64::new(0) }
+    pub fn hurried(api: Api, gate: Api, host: IpAddr) -> HttpAccess {
+        HttpAccess { hurry_every: HURRY_EVERY, ..HttpAccess::patient(api, gate, host) }
     }
 
-    pub fn patient(api: Api, gate: Api) -> HttpAccess {
-        HttpAccess { api, gate, hurry_every: u64::MAX, calls: AtomicU64::new(0) }
+    /// Batches are sent from the address `host`.
+    pub fn patient(api: Api, gate: Api, host: IpAddr) -> HttpAccess {
+        let batches = reqwest::Client::builder().no_proxy().local_address(host).timeout(PATIENCE).build();
+        let batches = batches.expect("a client without TLS needs nothing from the system");
+        let token = (!host.is_loopback()).then_some(TOKEN);
+        HttpAccess { api, gate, batches, token, hurry_every: u64::MAX, calls: AtomicU64::new(0) }
+    }
+
+    /// Counts a call, and returns whether it is hurried.
+    fn is_turn_to_hurry(&self) -> bool {
+        (self.calls.fetch_add(1, Ordering::Relaxed) + 1).is_multiple_of(self.hurry_every)
     }
 }
 
@@ -81,9 +103,8 @@ impl NodeAccess for HttpAccess {
             let (method, path, body) = request(targets, call);
             let body = body.map(|body| body.to_string().into_bytes()).unwrap_or_default();
             let mut headers = vec![("content-type", "application/json")];
-            let is_turn = (self.calls.fetch_add(1, Ordering::Relaxed) + 1).is_multiple_of(self.hurry_every);
             // An operational endpoint is copied to the shards until the deadline, and the answer doesn't say if all have it.
-            if is_turn && *call != Call::WatchThresholds {
+            if self.is_turn_to_hurry() && *call != Call::WatchThresholds {
                 headers.push(("onceward-timeout-ms", HURRY_MS));
             }
             let mut api = &self.api;
@@ -95,6 +116,24 @@ impl NodeAccess for HttpAccess {
                 Ok(Ok(answer)) => outcome(call, answer.status, &answer.body),
                 Ok(Err(NoAnswer::NotSent(_))) => Outcome::Refused,
                 Ok(Err(NoAnswer::Lost(_))) | Err(_) => Outcome::Unknown,
+            }
+        })
+    }
+
+    fn send_batch<'c>(&'c self, body: String, recorder: &'c Recorder) -> BoxFuture<'c, Result<Received, Outcome>> {
+        Box::pin(async move {
+            let url = format!("{}{}", self.api.url, batches::PATH);
+            let mut request = self.batches.post(url).header("content-type", "application/json").body(body);
+            if let Some(token) = self.token {
+                request = request.bearer_auth(token);
+            }
+            if self.is_turn_to_hurry() {
+                request = request.header("onceward-timeout-ms", HURRY_MS);
+            }
+            match request.send().await {
+                Ok(response) => Ok(Received::read(response, recorder).await),
+                Err(error) if error.is_connect() => Err(Outcome::Refused),
+                Err(_) => Err(Outcome::Unknown),
             }
         })
     }
@@ -191,8 +230,11 @@ pub fn request(targets: &Targets, call: &Call) -> (&'static str, String, Option<
 }
 
 fn check(items: &[Item], mode: Mode, request_id: Option<&str>) -> Value {
-    let checks: Vec<Value> =
-        items.iter().map(|item| json!({ "policy": item.policy, "key": item.key, "cost": item.cost })).collect();
+    let item = |item: &Item| match item.rate() {
+        Some(rate) => json!({ "rate": rate, "key": item.key, "cost": item.cost }),
+        None => json!({ "policy": item.policy, "key": item.key, "cost": item.cost }),
+    };
+    let checks: Vec<Value> = items.iter().map(item).collect();
     let mode = match mode {
         Mode::Enforce => "enforce",
         Mode::Peek => "peek",
@@ -323,24 +365,7 @@ fn terms(body: &Value) -> Option<Terms> {
 
 /// Reads the amount and the window of a policy or an override.
 fn rate(body: &Value) -> Option<(u64, u64)> {
-    let (amount, window) = body["rate"].as_str()?.split_once('/')?;
-    Some((amount.parse().ok()?, window_us(window)?))
-}
-
-/// Reads a window like `ms` or `15min`.
-fn window_us(text: &str) -> Option<u64> {
-    let digits = text.bytes().take_while(u8::is_ascii_digit).count();
-    let (count, unit) = text.split_at(digits);
-    let unit_us = match unit {
-        "ms" => 1_000,
-        "s" => 1_000_000,
-        "min" => 60_000_000,
-        "h" => 3_600_000_000,
-        "d" => 86_400_000_000,
-        _ => return None,
-    };
-    let count = if count.is_empty() { 1 } else { count.parse::<u64>().ok()? };
-    Some(count * unit_us)
+    parse_rate(body["rate"].as_str()?)
 }
 
 fn idempotency_reply(call: &Call, status: u16, body: &Value) -> Option<Reply> {

@@ -65,6 +65,7 @@ fn events_of_calls(operations: &[Operation]) -> Vec<Event> {
                 ("node", Edn::Integer(i128::from(call.node))),
             ];
             op.extend(call.last.then_some(("final", Edn::Bool(true))));
+            op.extend(call.batched.then_some(("batched", Edn::Bool(true))));
             op
         };
         let mut done = op(kind, value);

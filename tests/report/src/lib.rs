@@ -52,6 +52,8 @@ fn records(history: &History) -> impl Iterator<Item = Record> {
         .chain(history.restores.iter().copied().map(Record::Restore))
         .chain(history.wall_clocks.iter().copied().map(Record::WallClock))
         .chain(history.thresholds.iter().cloned().map(Record::Threshold))
+        .chain(history.starts.iter().copied().map(Record::Start))
+        .chain(history.members.iter().copied().map(Record::Members))
 }
 
 /// What was done to the cluster, in order, with one line for each nemesis.

@@ -45,7 +45,7 @@ pub fn words(promise: &str) -> (&'static str, &'static str) {
     match promise {
         "G1" => (
             "Limits never over-admit",
-            "In any interval, a bucket admits at most its burst plus what was refilled meanwhile.",
+            "In any interval, a bucket admits at most its burst plus what was refilled meanwhile. Without its shard, a node admits its share.",
         ),
         "G2" => (
             "One owner",

@@ -6,10 +6,16 @@ use std::{sync::Arc, time::Duration};
 use futures::future::BoxFuture;
 use onceward_checkers::history::{Call, Outcome};
 use onceward_core::cluster::NodeId;
-use onceward_partition::wire::{self, NodeAccess, Targets};
+use onceward_partition::{
+    recorder::Recorder,
+    wire::{
+        self, NodeAccess, Targets,
+        batches::{self, Received},
+    },
+};
 use tokio::time::{sleep, timeout};
 
-use crate::cluster::Controls;
+use crate::{cluster::Controls, machine::Answered};
 
 /// How long a client waits for an answer. This is more than the product's own deadline of 2 s.
 const PATIENCE: Duration = Duration::from_secs(3);
@@ -26,14 +32,13 @@ struct SimulatedAccess {
 }
 
 impl SimulatedAccess {
-    async fn ask(&self, targets: &Targets, call: &Call) -> Outcome {
+    /// Returns the whole answer, or the outcome of a call without one.
+    async fn ask(&self, method: &'static str, path: String, body: String) -> Result<Answered, Outcome> {
         self.travel().await;
-        let (method, path, body) = wire::request(targets, call);
-        let body = body.map(|body| body.to_string()).unwrap_or_default();
-        let Some(answer) = self.controls.ask(self.node, method, path, body).await else { return Outcome::Refused };
-        let Ok(Ok((status, body))) = timeout(PATIENCE, answer).await else { return Outcome::Unknown };
+        let Some(answer) = self.controls.ask(self.node, method, path, body).await else { return Err(Outcome::Refused) };
+        let Ok(Ok(answer)) = timeout(PATIENCE, answer).await else { return Err(Outcome::Unknown) };
         self.travel().await;
-        wire::outcome(call, status, &body)
+        Ok(answer)
     }
 
     async fn travel(&self) {
@@ -43,6 +48,19 @@ impl SimulatedAccess {
 
 impl NodeAccess for SimulatedAccess {
     fn perform<'c>(&'c self, targets: &'c Targets, call: &'c Call) -> BoxFuture<'c, Outcome> {
-        Box::pin(self.ask(targets, call))
+        Box::pin(async move {
+            let (method, path, body) = wire::request(targets, call);
+            match self.ask(method, path, body.map(|body| body.to_string()).unwrap_or_default()).await {
+                Ok((status, body)) => wire::outcome(call, status, &body),
+                Err(outcome) => outcome,
+            }
+        })
+    }
+
+    fn send_batch<'c>(&'c self, body: String, recorder: &'c Recorder) -> BoxFuture<'c, Result<Received, Outcome>> {
+        Box::pin(async move {
+            let (status, body) = self.ask("POST", batches::PATH.to_owned(), body).await?;
+            Ok(Received::whole(status, body, recorder.now_us()))
+        })
     }
 }

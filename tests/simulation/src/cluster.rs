@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use onceward_checkers::history::{Leader, Record, WallClock};
+use onceward_checkers::history::{Leader, Record, Start, WallClock};
 use onceward_core::{cluster::NodeId, seams::Clock as _};
 use onceward_partition::recorder::Recorder;
 use onceward_shard::ClusterStatus;
@@ -83,6 +83,15 @@ struct Leaders {
 impl Controls {
     pub fn order(&self, node: NodeId, order: Order) {
         self.orders.lock().push((node, order));
+    }
+
+    /// Starts the process of a machine that has none, and records that.
+    fn start(&self, machine: &mut Machine) {
+        if !machine.is_up() {
+            let (at_us, node) = (self.world.now_us(), machine.id.0);
+            self.recorder.record(Record::Start(Start { at_us, node, is_old: false }));
+            machine.start();
+        }
     }
 
     fn record_wall_clock(&self, machine: &Machine) {
@@ -164,7 +173,7 @@ where
         Machine::new(*id, dir.join(format!("node-{id}")), options.calendar.wall_start_ms(*id), surroundings.clone())
     });
     let mut cluster = Cluster { machines: machines.collect(), controls: controls.clone() };
-    cluster.machines.iter_mut().for_each(Machine::start);
+    cluster.machines.iter_mut().for_each(|machine| controls.start(machine));
     cluster.machines.iter().for_each(|machine| controls.record_wall_clock(machine));
 
     let own = Builder::new_current_thread().enable_time().start_paused(true).build();
@@ -232,7 +241,7 @@ impl Cluster {
         for (node, order) in orders {
             let machine = &mut self.machines[usize::from(node.0) - 1];
             match order {
-                Order::Start => machine.start(),
+                Order::Start => self.controls.start(machine),
                 Order::Crash { power_loss } => machine.crash(power_loss),
                 Order::LoseDisk => machine.lose_disk(),
                 Order::Freeze => machine.freeze(),

@@ -13,8 +13,8 @@ use onceward_partition::{
     run::CLUSTER,
     wire::Targets,
     workload::{
-        Workload, ahead, fresh, idempotency, limits, ordered, plans, publishing, quotas, registers, reservations,
-        slots, webhooks,
+        Workload, ahead, batches, fresh, idempotency, limits, local, ordered, plans, publishing, quotas, registers,
+        reservations, slots, webhooks,
     },
 };
 use onceward_tests::draw::Draw;
@@ -36,7 +36,7 @@ const TORMENT: Duration = Duration::from_secs(12);
 /// The calls per second of all clients together.
 const RATE: f64 = 90.0;
 /// What clients do, and its part of the calls if they do everything.
-pub const WORKLOADS: [(Workload, f64); 12] = [
+pub const WORKLOADS: [(Workload, f64); 14] = [
     (Workload::Limits, 0.2),
     (Workload::Idempotency, 0.2),
     (Workload::Publishing, 0.1),
@@ -49,6 +49,8 @@ pub const WORKLOADS: [(Workload, f64); 12] = [
     (Workload::Quotas, 0.05),
     (Workload::Reservations, 0.05),
     (Workload::Slots, 0.05),
+    (Workload::Batches, 0.05),
+    (Workload::Local, 0.05),
 ];
 /// How many things are done to the cluster at the same time.
 const HANDS: u64 = 2;
@@ -88,7 +90,8 @@ pub fn run(seed: u64, only: Option<Workload>, again: String, dir: &Path) -> Fini
     // 0: everything.
     let drawn = usize::try_from(Draw::new(seed, "workloads").below(WORKLOADS.len() as u64 + 1)).expect("few");
     let only = only.or_else(|| Some(WORKLOADS[drawn.checked_sub(1)?].0));
-    let has_quotas = matches!(only, None | Some(Workload::Quotas | Workload::Reservations | Workload::Slots));
+    let has_quotas =
+        matches!(only, None | Some(Workload::Quotas | Workload::Reservations | Workload::Slots | Workload::Batches));
     let options = Options {
         seed,
         nodes,
@@ -191,6 +194,8 @@ async fn work(load: &Arc<Load>, only: Option<Workload>) -> JoinSet<()> {
             Workload::Quotas => quotas::start(load, rate, &mut clients).await,
             Workload::Reservations => reservations::start(load, rate, &mut clients).await,
             Workload::Slots => slots::start(load, rate, &mut clients).await,
+            Workload::Batches => batches::start(load, rate, &mut clients, true).await,
+            Workload::Local => local::start(load, rate, &mut clients, true).await,
             Workload::Hostile | Workload::Gates | Workload::Replays | Workload::Polling => {
                 unreachable!("it is not simulated")
             }

@@ -2,7 +2,8 @@
 //!
 //! For every bucket and every interval, the certainly admitted cost is at most what the policies that may have been in
 //! force allow, plus what refunds, resets and changes of the policy may have given back. Small buckets whose level can
-//! be known exactly must also be linearizable. Answers marked `degraded` and shadow checks are not judged.
+//! be known exactly must also be linearizable. Shadow checks are not judged, and answers marked `degraded` are judged
+//! by the share of their node.
 //!
 //! Limits must not lock anybody out either: a bucket denies nobody while less was taken from it than it always had,
 //! less what crashes may cost it.
@@ -10,6 +11,7 @@
 mod denied;
 mod identified;
 mod level;
+mod local;
 mod most;
 mod terms;
 
@@ -23,8 +25,9 @@ use crate::{
 };
 
 use identified::Identified;
+pub use local::SHARES_USED_UP;
 use most::{Admission, Gift};
-use terms::Policy;
+use terms::{Policies, Policy};
 
 pub struct Limits;
 
@@ -51,15 +54,12 @@ impl Checker for Limits {
     }
 
     fn check(&self, history: &History) -> Verdict {
-        let policies = terms::policies(&history.operations);
+        let policies = Policies::new(&history.operations);
         let mut verdict = Verdict::new(self.promise());
         let (mut admitted, mut buckets, mut levels, mut undecided, mut unknown) = (0, 0, 0, 0, 0);
         for ((policy_name, key), bucket) in gather(history) {
             let name = format!("{policy_name}/{key}");
-            let own = policies.get(&(policy_name, Some(key.to_owned())));
-            let Some(policy) =
-                own.or_else(|| policies.get(&(policy_name, None))).filter(|policy| policy.has_one_algorithm())
-            else {
+            let Some(policy) = policies.of(policy_name, key).filter(|policy| policy.has_one_algorithm()) else {
                 unknown += 1;
                 continue;
             };
@@ -87,6 +87,7 @@ impl Checker for Limits {
         verdict.judged("buckets", buckets);
         verdict.judged("admitted checks", admitted);
         verdict.judged("buckets whose level is known exactly", levels);
+        local::judge(history, &policies, &mut verdict);
         verdict.measured("buckets whose exact level was not decided", undecided.to_string());
         verdict.measured("buckets of policies that the history does not define", unknown.to_string());
         verdict.told_briefly()

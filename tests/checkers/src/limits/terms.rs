@@ -42,7 +42,34 @@ struct Piece {
 }
 
 /// By the policy's name, and by the key for each key that ever had an override.
-pub(super) fn policies(operations: &[Operation]) -> BTreeMap<(&str, Option<String>), Policy> {
+type ByName<'a> = BTreeMap<(&'a str, Option<String>), Policy>;
+
+/// All policies of a history.
+pub(super) struct Policies<'a>(ByName<'a>);
+
+impl<'a> Policies<'a> {
+    pub(super) fn new(operations: &'a [Operation]) -> Policies<'a> {
+        Policies(stored(operations).into_iter().chain(rates(operations)).collect())
+    }
+
+    pub(super) fn of(&self, policy: &'a str, key: &str) -> Option<&Policy> {
+        self.0.get(&(policy, Some(key.to_owned()))).or_else(|| self.0.get(&(policy, None)))
+    }
+}
+
+/// Returns the policies of the checks that bring their own rates.
+fn rates(operations: &[Operation]) -> ByName<'_> {
+    let mut policies = BTreeMap::new();
+    for operation in operations {
+        let Call::Check { items, .. } = &operation.call else { continue };
+        for (name, terms) in items.iter().filter_map(|item| Some((item.policy.as_str(), item.own_terms()?))) {
+            policies.entry((name, None)).or_insert_with(|| Policy::constant(terms));
+        }
+    }
+    policies
+}
+
+fn stored(operations: &[Operation]) -> ByName<'_> {
     let mut changes: BTreeMap<&str, Vec<Change>> = BTreeMap::new();
     for operation in operations.iter().filter(|operation| operation.may_have_applied()) {
         let (policy, terms) = match (&operation.call, operation.reply()) {
@@ -74,6 +101,12 @@ pub(super) fn policies(operations: &[Operation]) -> BTreeMap<(&str, Option<Strin
 }
 
 impl Policy {
+    /// Returns a policy that has always had these terms.
+    pub(super) fn constant(terms: Terms) -> Policy {
+        let (from_us, effective_us, stored_us) = (0, 0, 0);
+        Policy::new(vec![Change { terms: Some(terms), from_us, effective_us, stored_us, superseded_us: u64::MAX }])
+    }
+
     fn new(mut changes: Vec<Change>) -> Policy {
         changes.sort_by_key(|change| change.from_us);
         for at in 0..changes.len() {
@@ -175,6 +208,16 @@ impl Policy {
     pub(super) fn only_terms(&self) -> Option<&Terms> {
         let first = self.changes.first()?.terms.as_ref()?;
         self.changes.iter().all(|change| change.terms.as_ref() == Some(first)).then_some(first)
+    }
+
+    /// The least and the greatest terms of a policy that was always `local`. A node that is cut off may still have any of
+    /// them. `None` if it was changed in another way than in the limit of its window, because that may refill a bucket.
+    pub(super) fn local_terms(&self) -> Option<(&Terms, &Terms)> {
+        let least = self.terms().min_by_key(|terms| terms.burst)?;
+        let keeps_counts = |terms: &Terms| terms.algorithm == Algorithm::SlidingWindow && terms.is_alike(least);
+        let is_known = |terms: &Terms| terms.on_unavailable == "local" && (terms == least || keeps_counts(terms));
+        let are_known = self.changes.iter().all(|change| change.terms.as_ref().is_some_and(is_known));
+        are_known.then_some((least, self.terms().max_by_key(|terms| terms.burst)?))
     }
 
     fn terms(&self) -> impl Iterator<Item = &Terms> {

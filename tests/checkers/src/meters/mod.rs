@@ -15,10 +15,10 @@ pub use slots::Slots;
 
 use std::{fmt, ptr};
 
-use crate::history::{Charge, Count, Meter, Operation};
-
-/// Times are compared with this much tolerance, because the clocks of a simulation move in steps.
-const STEP_US: u64 = 5_000;
+use crate::{
+    bounds::STEP_US,
+    history::{Charge, Count, Meter, Operation},
+};
 
 /// What a history says about a key under a policy.
 struct Counter<'a> {

@@ -222,6 +222,7 @@ impl Play {
             invoked_us,
             returned_us,
             last: false,
+            batched: false,
             call,
             outcome,
         });
@@ -285,6 +286,7 @@ impl Play {
                     invoked_us: self.now_us,
                     returned_us: self.now_us + 10,
                     last: true,
+                    batched: false,
                     call: call.clone(),
                     outcome,
                 });

@@ -70,6 +70,7 @@ impl Arena {
 
     /// Starts all nodes of a restored cluster, including those that stood by before.
     pub(crate) async fn start_restored(&self) {
+        self.record_members(None);
         self.inner.members.lock().extend(self.nodes());
         self.inner.observed.lock().forget_cluster();
         self.start_answering(&mut *self.inner.cluster.lock().await, &self.nodes()).await;

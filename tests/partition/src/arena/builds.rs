@@ -94,6 +94,10 @@ impl Builds {
         if self.upgraded.lock().contains(&node) { Build::New } else { Build::Old }
     }
 
+    pub(super) fn runs_old_program(&self, node: u16) -> bool {
+        matches!(self.old, Old::Program(_)) && self.of(node) == Build::Old
+    }
+
     /// No node may have changed its build since it was asked for these hashes.
     pub(super) fn compare(&self, hashes: &[StateHash]) {
         for told in hashes {
@@ -157,6 +161,14 @@ impl Arena {
             sleep(ASK_EVERY).await;
         }
         None
+    }
+
+    /// Returns the newest format that a node supports, and the program that its process runs.
+    pub(crate) async fn build_seen(&self, node: u16) -> Option<(u64, PathBuf)> {
+        let supported = self.formats(node).await?.supported;
+        let mut cluster = self.inner.cluster.lock().await;
+        let pid = cluster.node(node).is_running().then(|| cluster.node(node).pid())?;
+        Some((supported, std::fs::read_link(format!("/proc/{pid}/exe")).ok()?))
     }
 
     /// Counts the states of a shard that were compared between the builds since the last call.

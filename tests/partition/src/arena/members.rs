@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, anyhow};
+use onceward_checkers::history::{Members, Record};
 use onceward_tests::{client::Answer, cluster::Cluster};
 use serde_json::{Value, json};
 use tokio::{
@@ -40,6 +41,7 @@ impl Arena {
 
     /// Drains these nodes at the same time, and lets each stand by as soon as the cluster has let it go.
     pub(crate) async fn drain(&self, nodes: &[u16]) -> Result<()> {
+        self.record_members(None);
         let drain = async |node: &u16| -> Result<()> {
             // A node may show an old layout, but the answer to an order comes from the newest one.
             let path = format!("/v1/cluster/nodes/{node}/drain");
@@ -56,6 +58,7 @@ impl Arena {
 
     /// Makes the nodes that stand by members. Replicas move to them afterwards.
     pub(crate) async fn admit_outsiders(&self) -> Result<()> {
+        self.record_members(None);
         let admit = async |node: u16| -> Result<()> {
             let (host, _) = self.observer_of(node).url.rsplit_once(':').expect("a node has a port");
             let port = self.inner.cluster.lock().await.node(node).peer_port;
@@ -83,7 +86,17 @@ impl Arena {
                 sleep(ASK_EVERY).await;
             }
         };
-        timeout(CHANGE_MAX, wait).await.map_err(|_| self.stuck(&format!("the nodes {members:?} don't settle")))
+        timeout(CHANGE_MAX, wait).await.map_err(|_| self.stuck(&format!("the nodes {members:?} don't settle")))?;
+        self.record_members(u16::try_from(members.len()).ok());
+        Ok(())
+    }
+
+    /// Records how many members all nodes know of from now on, if that has changed. `None` means that they may disagree.
+    pub(super) fn record_members(&self, count: Option<u16>) {
+        let recorder = &self.inner.recorder;
+        if recorder.with(|history| history.members.last().map_or(Some(self.inner.nodes), |last| last.count)) != count {
+            recorder.record(Record::Members(Members { at_us: recorder.now_us(), count }));
+        }
     }
 
     /// Repeats an order through one member after the other, until `is_done` accepts the answer. It waits for the answer of a
@@ -120,7 +133,7 @@ impl Arena {
 
     /// Starts nodes and waits until they answer. Before that, a SIGTERM of another nemesis would end them in disorder.
     pub(super) async fn start_answering(&self, cluster: &mut Cluster, nodes: &[u16]) {
-        nodes.iter().for_each(|node| cluster.start(*node));
+        nodes.iter().for_each(|node| self.launch(cluster, *node));
         let wait = async {
             for &node in nodes {
                 let ask = || timeout(ANSWER_MAX, self.observer_of(node).try_get("/readyz"));

@@ -130,7 +130,7 @@ impl Arena {
             }
             if let Some(status) = cluster.node(node).take_exit() {
                 self.note_exit(cluster.node(node), status);
-                cluster.start(node);
+                self.launch(&mut cluster, node);
             }
         }
     }

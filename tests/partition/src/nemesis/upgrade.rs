@@ -42,7 +42,7 @@ impl Changes {
             Build::Old => (Build::New, STEPS_BACK, "stepped back"),
         };
         let node = *turn.draw.pick(&turn.arena.running(other));
-        let before = turn.arena.formats(node).await;
+        let before = turn.arena.build_seen(node).await;
         let was_killed = if self.kills_next {
             turn.arena.kill(&[node]).await;
             true
@@ -53,10 +53,12 @@ impl Changes {
         turn.arena.install(node, build).await;
         turn.arena.start_node(node).await;
         turn.undone().await;
-        // The change counts only if the node itself says that it now supports a newer format, or an older one.
-        let after = turn.arena.formats(node).await;
-        if before.zip(after).is_some_and(|(before, after)| after.supported.cmp(&before.supported) == build.cmp(&other))
-        {
+        // The change counts only if the node itself says that it now supports a newer format, or an older one. If both builds
+        // have the same format, its process must run another program.
+        let after = turn.arena.build_seen(node).await;
+        if before.zip(after).is_some_and(|((format_before, program_before), (format, program))| {
+            format.cmp(&format_before) == build.cmp(&other) || (format == format_before && program != program_before)
+        }) {
             *self.effects.entry(effect).or_default() += 1;
             *self.effects.entry(AFTER_KILL).or_default() += u64::from(was_killed);
         }
@@ -99,6 +101,7 @@ pub async fn finish_upgrade(turn: &mut Turn) -> Bite {
     let mut changes = Changes::new(turn);
     while let Some(old) = turn.arena.running(Build::Old).first() {
         if let Some(upgraded) = turn.arena.running(Build::New).first()
+            && !have_same_format(turn, *old, *upgraded).await
             && finish(turn, *upgraded).await
         {
             turn.arena.note_wrong(format!("the upgrade was finished although node {old} ran the old build"));
@@ -111,6 +114,12 @@ pub async fn finish_upgrade(turn: &mut Turn) -> Bite {
     });
     changes.effects.insert(REPLICAS_RISEN, risen);
     changes.bite(turn)
+}
+
+/// If two builds have the same format, there is nothing to finish, and so nothing to refuse.
+async fn have_same_format(turn: &Turn, one: u16, other: u16) -> bool {
+    let (one, other) = (turn.arena.formats(one).await, turn.arena.formats(other).await);
+    one.zip(other).is_some_and(|(one, other)| one.supported == other.supported)
 }
 
 /// Finishes the upgrade, and waits until all replicas have the newest format. Returns their number.

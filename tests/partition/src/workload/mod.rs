@@ -2,11 +2,13 @@
 //! until the run is over. It remembers nothing: the final reads follow from the history.
 
 pub mod ahead;
+pub mod batches;
 pub mod fresh;
 pub mod gates;
 pub mod hostile;
 pub mod idempotency;
 pub mod limits;
+pub mod local;
 mod meters;
 pub mod ordered;
 pub mod plans;
@@ -48,10 +50,12 @@ pub enum Workload {
     Quotas,
     Reservations,
     Slots,
+    Batches,
+    Local,
 }
 
 impl Workload {
-    pub const ALL: [Workload; 16] = [
+    pub const ALL: [Workload; 18] = [
         Workload::Limits,
         Workload::Ahead,
         Workload::Fresh,
@@ -68,6 +72,8 @@ impl Workload {
         Workload::Quotas,
         Workload::Reservations,
         Workload::Slots,
+        Workload::Batches,
+        Workload::Local,
     ];
 
     pub const fn name(self) -> &'static str {
@@ -88,11 +94,13 @@ impl Workload {
             Workload::Quotas => "quotas",
             Workload::Reservations => "reservations",
             Workload::Slots => "slots",
+            Workload::Batches => "batches",
+            Workload::Local => "local",
         }
     }
 
-    /// Whether a cluster refuses its calls until all nodes are upgraded.
-    pub const fn needs_format_3(self) -> bool {
+    /// Whether a cluster of an older format refuses its calls.
+    const fn needs_format_3(self) -> bool {
         matches!(self, Workload::Plans | Workload::Quotas | Workload::Reservations | Workload::Slots)
     }
 
@@ -103,6 +111,7 @@ impl Workload {
             Workload::Idempotency => 3.0,
             Workload::Publishing | Workload::Webhooks | Workload::Gates | Workload::Replays => 1.0,
             Workload::Plans | Workload::Quotas | Workload::Reservations | Workload::Slots => 1.0,
+            Workload::Batches | Workload::Local => 1.0,
             Workload::Ordered | Workload::Polling => 0.5,
             Workload::Ahead | Workload::Fresh | Workload::Registers | Workload::Hostile => 2.0,
         }
@@ -123,8 +132,17 @@ fn one(name: &str) -> Result<Workload, String> {
     found.ok_or_else(|| format!("there is no workload {name:?}; the workloads are {all}, and all"))
 }
 
-/// Sets up the workloads and starts all clients, with about `rate` calls per second in all.
-pub async fn start(workloads: &[Workload], rate: f64, load: &Arc<Load>, receivers: &Receivers) -> JoinSet<()> {
+/// Sets up the workloads and starts all clients, with about `rate` calls per second in all. It leaves out what a
+/// cluster of this `format` can't do.
+pub async fn start(
+    workloads: &[Workload],
+    rate: f64,
+    format: u64,
+    load: &Arc<Load>,
+    receivers: &Receivers,
+) -> JoinSet<()> {
+    let has_format_3 = format >= 3;
+    let workloads: Vec<&Workload> = workloads.iter().filter(|it| has_format_3 || !it.needs_format_3()).collect();
     let shares: f64 = workloads.iter().map(|workload| workload.share()).sum();
     let mut clients = JoinSet::new();
     for workload in workloads {
@@ -150,6 +168,8 @@ pub async fn start(workloads: &[Workload], rate: f64, load: &Arc<Load>, receiver
             Workload::Quotas => quotas::start(load, rate, &mut clients).await,
             Workload::Reservations => reservations::start(load, rate, &mut clients).await,
             Workload::Slots => slots::start(load, rate, &mut clients).await,
+            Workload::Batches => batches::start(load, rate, &mut clients, has_format_3).await,
+            Workload::Local => local::start(load, rate, &mut clients, has_format_3).await,
         }
     }
     clients

@@ -119,7 +119,16 @@ fn bucket_of_ten(admits: u64, extra: impl IntoIterator<Item = Operation>) -> His
 
 fn answered(at: u64, call: Call, reply: Reply) -> Operation {
     let (invoked_us, outcome) = (at * 1_000, Outcome::Answered { reply });
-    Operation { process: 1, node: 1, invoked_us, returned_us: invoked_us + 500, last: false, call, outcome }
+    Operation {
+        process: 1,
+        node: 1,
+        invoked_us,
+        returned_us: invoked_us + 500,
+        last: false,
+        batched: false,
+        call,
+        outcome,
+    }
 }
 
 #[test]

@@ -71,6 +71,7 @@ fn put_policies(history: &mut History) {
             invoked_us: 1,
             returned_us: 9_000,
             last: false,
+            batched: false,
             call,
             outcome,
         });
@@ -123,7 +124,16 @@ fn call(history: &mut History, draw: &mut Draw, levels: &mut [u64; 8], i: u64, i
     };
     let outcome = failure.unwrap_or(Outcome::Answered { reply });
     let node = (i % u64::from(NODES)) as u16 + 1;
-    history.operations.push(Operation { process: i, node, invoked_us, returned_us, last: false, call, outcome });
+    history.operations.push(Operation {
+        process: i,
+        node,
+        invoked_us,
+        returned_us,
+        last: false,
+        batched: false,
+        call,
+        outcome,
+    });
 }
 
 /// Levels are in millionths of a token. The first bucket gets most of the calls.

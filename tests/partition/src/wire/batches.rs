@@ -1,0 +1,166 @@
+//! Turns checks into one call of `POST /v1/limits/batch`, and gives each of them the outcome that its line means.
+
+use onceward_checkers::history::{Call, Outcome};
+use serde_json::{Value, json};
+
+use super::{Targets, outcome, request};
+use crate::recorder::Recorder;
+
+pub const PATH: &str = "/v1/limits/batch";
+
+/// What has arrived of the answer to a batch.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Received {
+    pub status: u16,
+    /// The chunks of the body, each with the time of its arrival on the clock of the history.
+    pub chunks: Vec<(u64, Vec<u8>)>,
+    /// Whether the body has ended in order.
+    pub is_complete: bool,
+}
+
+impl Received {
+    /// Returns an answer that has arrived all at once.
+    pub fn whole(status: u16, body: String, at_us: u64) -> Received {
+        Received { status, chunks: vec![(at_us, body.into_bytes())], is_complete: true }
+    }
+
+    /// Reads a response until it ends, breaks off or times out.
+    pub(super) async fn read(mut response: reqwest::Response, recorder: &Recorder) -> Received {
+        let (status, mut chunks) = (response.status().as_u16(), Vec::new());
+        loop {
+            match response.chunk().await {
+                Ok(Some(chunk)) => chunks.push((recorder.now_us(), chunk.to_vec())),
+                end => return Received { status, chunks, is_complete: end.is_ok() },
+            }
+        }
+    }
+
+    /// Returns the outcome of each call, and when it became known. `ended_us` is when the client stopped reading, and
+    /// `may_lack_route` says whether the node may run an earlier release.
+    pub fn outcomes(&self, calls: &[Call], ended_us: u64, may_lack_route: bool) -> Vec<(u64, Outcome)> {
+        let unexpected =
+            |why: &str| Outcome::Unexpected { status: self.status, body: format!("{why}: {}", self.text()) };
+        let of_all = match self.status {
+            200 => match self.outcomes_of_lines(calls) {
+                Ok(lines) => return lines.into_iter().map(|it| it.unwrap_or((ended_us, Outcome::Unknown))).collect(),
+                Err(why) => unexpected(&why),
+            },
+            404 if may_lack_route => Outcome::Refused,
+            503 => Outcome::Refused,
+            504 => Outcome::Unknown,
+            _ => unexpected("the whole batch failed"),
+        };
+        vec![(ended_us, of_all); calls.len()]
+    }
+
+    /// A call has no outcome if the answer broke off before its line. The error says how the answer breaks the contract.
+    fn outcomes_of_lines(&self, calls: &[Call]) -> Result<Vec<Option<(u64, Outcome)>>, String> {
+        let (mut outcomes, mut rest) = (vec![None; calls.len()], Vec::new());
+        for (at_us, chunk) in &self.chunks {
+            rest.extend(chunk);
+            while let Some(end) = rest.iter().position(|byte| *byte == b'\n') {
+                let line: Vec<u8> = rest.drain(..=end).collect();
+                let (index, outcome) = read_line(calls, &line)?;
+                if outcomes[index].replace((*at_us, outcome)).is_some() {
+                    return Err(format!("the index {index} is repeated"));
+                }
+            }
+        }
+        match outcomes.iter().position(Option::is_none) {
+            Some(index) if self.is_complete => Err(format!("the index {index} is missing")),
+            None if !rest.is_empty() => Err("something follows the last line".to_owned()),
+            _ => Ok(outcomes),
+        }
+    }
+
+    fn text(&self) -> String {
+        self.chunks.iter().map(|(_, chunk)| String::from_utf8_lossy(chunk)).collect()
+    }
+}
+
+/// Returns the body of a batch of checks.
+pub fn body(targets: &Targets, calls: &[Call]) -> String {
+    let requests: Vec<Value> = calls.iter().filter_map(|call| request(targets, call).2).collect();
+    json!({ "requests": requests }).to_string()
+}
+
+/// Returns the index of a line, and what it means for that call.
+fn read_line(calls: &[Call], bytes: &[u8]) -> Result<(usize, Outcome), String> {
+    let line: Value = serde_json::from_slice(bytes).map_err(|_| "a line is no JSON")?;
+    let index = line["index"].as_u64().and_then(|index| usize::try_from(index).ok());
+    let index = index.filter(|index| *index < calls.len()).ok_or(format!("the index {} is foreign", line["index"]))?;
+    let status = line["status"].as_u64().and_then(|status| u16::try_from(status).ok()).ok_or("a line has no status")?;
+    if line["results"].as_array().is_some_and(|results| !are_about(results, &calls[index])) {
+        return Err(format!("the line with the index {index} is about other buckets"));
+    }
+    Ok((index, outcome(&calls[index], status, &String::from_utf8_lossy(bytes))))
+}
+
+fn are_about(results: &[Value], call: &Call) -> bool {
+    let asked: Vec<(&str, &str)> = match call {
+        Call::Check { items, .. } => items.iter().map(|item| (&*item.policy, &*item.key)).collect(),
+        Call::Spend { items, .. } => items.iter().map(|item| (&*item.policy, &*item.key)).collect(),
+        _ => unreachable!("a batch has only checks"),
+    };
+    let named = results.iter().map(|result| result["policy"].as_str().zip(result["key"].as_str()));
+    named.eq(asked.into_iter().map(Some))
+}
+
+#[cfg(test)]
+mod tests {
+    use onceward_checkers::history::{Item, Mode};
+
+    use super::*;
+
+    const ENDED_US: u64 = 9;
+
+    fn calls() -> [Call; 2] {
+        ["a", "b"].map(|key| {
+            let items = vec![Item { policy: "p".into(), key: key.into(), cost: 1 }];
+            Call::Check { items, mode: Mode::Enforce, request_id: None }
+        })
+    }
+
+    fn line(index: i64, key: &str) -> String {
+        let result = json!({ "policy": "p", "key": key, "allowed": true, "limit": 2, "remaining": 1 });
+        json!({ "index": index, "status": 200, "allowed": true, "results": [result] }).to_string() + "\n"
+    }
+
+    #[test]
+    fn a_check_ends_when_its_line_is_whole_and_is_unknown_if_the_answer_breaks_off_before() {
+        let admitted = outcome(&calls()[0], 200, &line(0, "a"));
+        assert!(matches!(admitted, Outcome::Answered { .. }));
+        let body = line(1, "b") + "{\"index\":0,\"status\":503}\n";
+        let (first, second) = (&body[..9], &body[9..body.len() - 1]);
+        let chunks = [(1, first), (2, second), (3, "\n")].map(|(at_us, text)| (at_us, text.as_bytes().to_vec()));
+        let mut received = Received { status: 200, chunks: chunks.to_vec(), is_complete: true };
+        assert_eq!(received.outcomes(&calls(), ENDED_US, false), [(3, Outcome::Refused), (2, admitted.clone())]);
+        received.chunks.pop();
+        received.is_complete = false;
+        assert_eq!(received.outcomes(&calls(), ENDED_US, false), [(ENDED_US, Outcome::Unknown), (2, admitted)]);
+    }
+
+    #[test]
+    fn an_answer_that_has_not_one_line_for_each_check_is_unexpected() {
+        for (lines, why) in [
+            (vec![line(0, "a")], "the index 1 is missing"),
+            (vec![line(0, "a"), line(1, "b"), line(0, "a")], "the index 0 is repeated"),
+            (vec![line(0, "a"), line(1, "b"), line(2, "b")], "the index 2 is foreign"),
+            (vec![line(-1, "a")], "the index -1 is foreign"),
+            (vec![line(1, "a"), line(0, "b")], "the line with the index 1 is about other buckets"),
+            (vec![line(0, "a"), line(1, "b"), "{".to_owned()], "something follows the last line"),
+            (vec!["\n".to_owned()], "a line is no JSON"),
+        ] {
+            let outcomes = Received::whole(200, lines.concat(), 1).outcomes(&calls(), ENDED_US, false);
+            let unexpected = Outcome::Unexpected { status: 200, body: format!("{why}: {}", lines.concat()) };
+            assert_eq!(outcomes, vec![(ENDED_US, unexpected); 2]);
+        }
+    }
+
+    #[test]
+    fn only_an_earlier_release_may_lack_the_route() {
+        let first = |is_old| Received::whole(404, String::new(), 1).outcomes(&calls(), ENDED_US, is_old).remove(0).1;
+        assert_eq!(first(true), Outcome::Refused);
+        assert!(matches!(first(false), Outcome::Unexpected { status: 404, .. }));
+    }
+}

@@ -1,0 +1,121 @@
+//! Checks in batches, and the same checks alone. A batch mixes checks that are answered from memory with those that wait
+//! for the log: policies and rates, one key and several, request ids and quotas. A request id may come again in the same
+//! batch, in a later one, or alone.
+
+use std::{collections::VecDeque, sync::Arc};
+
+use onceward_checkers::history::{Call, Item, Mode, Terms};
+use tokio::task::JoinSet;
+
+use super::{meters, set_up, spawn};
+use crate::load::{Client, Load, Rotation};
+
+const CLIENTS: u32 = 4;
+/// A turn makes about five checks, which cost the cluster less than as many calls.
+const CALLS_PER_TURN: f64 = 3.0;
+const HOUR_US: u64 = 3_600_000_000;
+/// Its checks wait for the log, and its buckets are judged exactly.
+const EXACT: &str = "batch-exact";
+/// This has the lowest rate that allows an advance, so a single token too many is noticed.
+const AHEAD: &str = "batch-ahead";
+/// These two are checked together. The second is soon empty, so the first must get back what was held.
+const HELD: &str = "batch-held";
+const DRY: &str = "batch-dry";
+const RATE: &str = "=10/min";
+const QUOTAS: &[&[&str]] = &[&["monthly"], &["monthly-lenient"], &["monthly", "tier"]];
+/// How many checks with a request id a client remembers.
+const REMEMBERED: usize = 4;
+
+/// The keys of all clients of this workload. Each is asked for more than it has.
+struct Keys {
+    exact: Rotation,
+    ahead: Rotation,
+    held: Rotation,
+    rated: Rotation,
+    quotas: Rotation,
+}
+
+/// Without `has_format_3`, no check has a quota or brings a rate, which the release of format 2 doesn't know.
+pub async fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>, has_format_3: bool) {
+    let mut first = load.client("batches", 10.0);
+    for (policy, terms) in [
+        (EXACT, Terms::bucket(1, HOUR_US, 16)),
+        (AHEAD, Terms::bucket(1, 15_000_000, 8).with_defaults()),
+        (HELD, Terms::bucket(1, HOUR_US, 12)),
+        (DRY, Terms::bucket(1, HOUR_US, 1)),
+    ] {
+        set_up(&mut first, Call::PutPolicy { policy: policy.to_owned(), terms }).await;
+    }
+    if has_format_3 {
+        meters::create(load, "quotas of batches", QUOTAS).await;
+    }
+    let keys = Arc::new(Keys {
+        exact: Rotation::new("e", 3, 24),
+        ahead: Rotation::new("a", 2, 16),
+        held: Rotation::new("m", 2, 30),
+        rated: Rotation::new("r", 2, 16),
+        quotas: Rotation::new("batched", 2, 24),
+    });
+    spawn(load, "batches", CLIENTS, rate / CALLS_PER_TURN, clients, |client| ask(client, keys.clone(), has_format_3));
+}
+
+async fn ask(mut client: Client, keys: Arc<Keys>, has_format_3: bool) {
+    let mut identified = VecDeque::new();
+    while client.turn().await {
+        let size = match client.draw.below(100) {
+            0..30 => None,
+            30..98 => Some(client.draw.between(1, 10)),
+            _ => Some(50),
+        };
+        let drawn = std::iter::repeat_with(|| draw(&mut client, &keys, &mut identified));
+        let known = drawn.filter(|call| has_format_3 || !needs_format_3(call));
+        let mut calls: Vec<Call> = known.take(size.unwrap_or(1) as usize).collect();
+        match size {
+            Some(_) => client.batch(calls).await,
+            None => drop(client.call(calls.remove(0)).await),
+        }
+    }
+}
+
+/// Draws a new check, or one of the `identified` ones again.
+fn draw(client: &mut Client, keys: &Keys, identified: &mut VecDeque<Call>) -> Call {
+    if !identified.is_empty() && client.draw.chance(12) {
+        return client.draw.pick(identified.make_contiguous()).clone();
+    }
+    let request_id = client.draw.chance(25).then(|| client.unique("r"));
+    let call = match client.draw.chance(20) {
+        true => spend(client, &keys.quotas, request_id),
+        false => check(client, keys, request_id),
+    };
+    if matches!(call, Call::Check { request_id: Some(_), .. } | Call::Spend { request_id: Some(_), .. }) {
+        identified.push_front(call.clone());
+        identified.truncate(REMEMBERED);
+    }
+    call
+}
+
+fn needs_format_3(call: &Call) -> bool {
+    !matches!(call, Call::Check { items, .. } if items.iter().all(|item| item.rate().is_none()))
+}
+
+fn spend(client: &mut Client, keys: &Rotation, request_id: Option<String>) -> Call {
+    let items = meters::charges(client, QUOTAS, keys);
+    // Without a request_id, a check on several shards could leave any number of holds.
+    let request_id = request_id.or_else(|| (items.len() > 1).then(|| client.unique("r")));
+    Call::Spend { items, request_id, lease_ms: None }
+}
+
+fn check(client: &mut Client, keys: &Keys, request_id: Option<String>) -> Call {
+    let draw = &mut client.draw;
+    let item = |policy: &str, key, cost| Item { policy: policy.to_owned(), key, cost };
+    let items = match draw.below(20) {
+        0..6 => vec![item(EXACT, keys.exact.take(draw, 1), draw.between(1, 2))],
+        6..11 => vec![item(AHEAD, keys.ahead.take(draw, 1), 1)],
+        11..14 => vec![item(RATE, keys.rated.take(draw, 1), 1)],
+        14..16 => vec![item(AHEAD, keys.ahead.take(draw, 1), 1), item(RATE, keys.rated.take(draw, 1), 1)],
+        16..18 => vec![item(HELD, keys.held.take(draw, 1), 1)],
+        _ => vec![item(HELD, keys.held.take(draw, 1), 1), item(DRY, format!("k-{}", draw.below(5)), 1)],
+    };
+    let mode = if request_id.is_none() && draw.chance(5) { Mode::Peek } else { Mode::Enforce };
+    Call::Check { items, mode, request_id }
+}

@@ -1,0 +1,73 @@
+//! Checks of rates and policies with the default settings, which each node answers by itself while a shard is unavailable.
+//! A client that gets such an answer stays with the node, and asks until the node's share is used up. Half of the keys are
+//! new. The others last for the whole run, so they show whether a later outage gives a share anew.
+
+use std::sync::Arc;
+
+use onceward_checkers::history::{Call, Item, Mode, Outcome, Reply, Terms};
+use tokio::task::JoinSet;
+
+use super::{set_up, spawn};
+use crate::load::{Client, Load};
+
+/// Many clients, because a call to a node that is cut off may take two seconds.
+const CLIENTS: u32 = 12;
+const HOUR_US: u64 = 3_600_000_000;
+const RATES: [&str; 2] = ["=1000/h", "=100/s"];
+/// A sliding window whose limit is raised and lowered all the time, which must give no share anew.
+const CHANGING: &str = "local-changing";
+const CHANGING_LIMITS: [u64; 2] = [60, 30];
+const CHANGES_PER_SECOND: f64 = 0.25;
+/// A share that is not used up after this many calls refills faster than the node answers.
+const CALLS_MAX: usize = 5;
+
+fn policies() -> [(&'static str, Terms); 4] {
+    [
+        ("local-window", Terms::window(1_000, HOUR_US)),
+        ("local-slow", Terms::bucket(1_000, HOUR_US, 1_000)),
+        ("local-fast", Terms::bucket(10, 1_000_000, 20)),
+        (CHANGING, Terms::window(CHANGING_LIMITS[1], HOUR_US)),
+    ]
+}
+
+/// Without `has_format_3`, no check brings a rate, which the release of format 2 doesn't know.
+pub async fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>, has_format_3: bool) {
+    let mut first = load.client("local", 10.0);
+    for (policy, terms) in policies() {
+        set_up(&mut first, Call::PutPolicy { policy: policy.to_owned(), terms: terms.with_defaults() }).await;
+    }
+    let rates = RATES.into_iter().filter(|_| has_format_3);
+    let names: Vec<&str> = policies().into_iter().map(|(name, _)| name).chain(rates).collect();
+    spawn(load, "local", CLIENTS, rate, clients, |client| ask(client, names.clone()));
+    clients.spawn(change(load.client("changes of a local policy", CHANGES_PER_SECOND)));
+}
+
+async fn ask(mut client: Client, policies: Vec<&str>) {
+    while client.turn().await {
+        let policy = *client.draw.pick(&policies);
+        let key = if client.draw.chance(50) { client.unique("k") } else { "lasting".to_owned() };
+        let (node, mut cost) = (client.draw.draw() >> 1, 1);
+        for _ in 0..CALLS_MAX {
+            let items = vec![Item { policy: policy.to_owned(), key: key.clone(), cost }];
+            let outcome = client.call_through(node, Call::Check { items, mode: Mode::Enforce, request_id: None }).await;
+            let Some(remaining) = left_of_share(&outcome).filter(|_| !client.is_stopped()) else { break };
+            cost = remaining.max(1);
+        }
+    }
+}
+
+/// Returns what is said to remain, if the node has admitted the check by itself.
+fn left_of_share(outcome: &Outcome) -> Option<u64> {
+    let Outcome::Answered { reply: Reply::Checked { allowed: true, results } } = outcome else { return None };
+    results.first().filter(|result| result.degraded).map(|result| result.remaining)
+}
+
+async fn change(mut client: Client) {
+    for limit in CHANGING_LIMITS.into_iter().cycle() {
+        if !client.turn().await {
+            return;
+        }
+        let terms = Terms::window(limit, HOUR_US).with_defaults();
+        client.call(Call::PutPolicy { policy: CHANGING.to_owned(), terms }).await;
+    }
+}
