@@ -19,7 +19,7 @@ export function rateLimit(onceward, limit, options) {
     const admitted = limiter.admit(request, request.ip).then((verdict) => {
       if (verdict instanceof Reply) return send(response, verdict);
       if (!watch(request, response, verdict)) return;
-      for (const [name, value] of verdict.headers) response.setHeader(name, value);
+      for (const name in verdict.headers) response.setHeader(name, verdict.headers[name]);
       next();
     });
     // Express 4 ignores the promise of a middleware.

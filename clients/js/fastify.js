@@ -18,7 +18,7 @@ export function rateLimit(onceward, limit, options) {
   return async (request, reply) => {
     const verdict = await limiter.admit(request, request.ip);
     if (verdict instanceof Reply) send(reply, verdict);
-    else if (watch(request, reply.raw, verdict)) reply.headers(Object.fromEntries(verdict.headers));
+    else if (watch(request, reply.raw, verdict)) reply.headers(verdict.headers);
     else reply.hijack();
   };
 }

@@ -129,6 +129,7 @@ export interface Options {
   token?: string;
   /** How long a call may take over all nodes. Default: 5000. */
   deadlineMs?: number;
+  /** Sends the calls. Default: `node:http` on Node.js, and the global `fetch` elsewhere. */
   fetch?: typeof fetch;
 }
 
@@ -158,6 +159,7 @@ export interface OnceOptions<T = any> {
 }
 
 export class Onceward {
+  /** A node without a scheme, like `localhost:4001`, is reached with `http://`. */
   constructor(nodes: string | string[], options?: Options);
   /**
    * Asks whether a request may pass. `policy` is the name of a stored policy, or a rate like `100/min`. Without a
@@ -208,8 +210,11 @@ export function fetchOnce(url: string | URL | Request, init?: RequestInit, optio
 /** A function of the framework's request. */
 export type OfRequest<R, T> = (request: R) => T | Promise<T>;
 
-/** The name of a bucket or an account, or nothing. */
-export type Name = string | number | bigint | null | undefined;
+/** The name of a bucket or an account: a string or an integer. `false`, `null`, `undefined` and "" mean that there is none. */
+export type Name = string | number | bigint | false | null | undefined;
+
+/** The body of a 429: a text, bytes, an object for JSON, or a Response with its headers. Nothing means the usual body. */
+export type RefusalBody = string | Uint8Array | Response | object | null | undefined;
 
 /** The options of the middleware `rateLimit`. */
 export interface LimitOptions<R> {
@@ -221,12 +226,12 @@ export interface LimitOptions<R> {
   when?: OfRequest<R, unknown>;
   /** Stands before each key. Limits with the same rate and key share a bucket unless their scopes differ. */
   scope?: string;
-  /** Whether requests pass when no node answers, which is the default. Otherwise they get 503. */
+  /** Whether requests pass when no node answers, which is the default. Otherwise they get 503, as they always do in an overload. */
   failOpen?: boolean;
-  /** How long to wait for each node. Default: 1000. */
+  /** How long to wait for each node, without the time in which the event loop is blocked. Default: 1000. */
   timeoutMs?: number;
   /** Names the plan of a request, which each stored policy here must have. Default, and for nothing: the assigned one. */
-  plan?: string | OfRequest<R, string | null | undefined>;
+  plan?: string | OfRequest<R, Name>;
   /** A request holds one slot of each of these policies until its response ends. */
   slots?: string | string[];
   /** A request reserves an estimate under each of these policies. Its handler sets the real cost with `costOf`. */
@@ -235,6 +240,8 @@ export interface LimitOptions<R> {
   counts?: number[];
   /** How long slots and estimates stay held after this process dies. Default: 30000. */
   leaseMs?: number;
+  /** Gives a 429 a body of your own. The status, `Retry-After` and the `RateLimit` headers stay. */
+  refusal?: (request: R, decision: Decision) => RefusalBody | Promise<RefusalBody>;
 }
 
 /** The options of the middleware `idempotency`. */
@@ -255,7 +262,7 @@ export interface IdempotencyOptions<R> {
   waitMs?: number;
   /** What happens to a key whose process died. Default: `hold`, so that a person decides. */
   onLeaseExpiry?: "hold" | "takeover";
-  /** The statuses with which the handler did nothing, so that the key is free again. Default: 401 and 429. */
+  /** The statuses with which the handler did nothing, so that the key is free again. Default: 401 and 429. 307 and 308 always free it. */
   frees?: number[];
   /** A request with a key and a larger body gets 413. Default: 1 MiB. */
   maxBodyBytes?: number;

@@ -26,20 +26,21 @@ class Leaders {
   first(about, nodes) {
     const leader = this.#known.get(about);
     if (leader === undefined) return this.#last;
+    if (this.#places.has(leader)) return this.#places.get(leader);
     // A leader without a place is one of the nodes that haven't answered yet.
     const places = [...this.#places.values()];
     const unknown = Array.from({ length: nodes }, (_, place) => place).find((place) => !places.includes(place));
-    return this.#places.get(leader) ?? unknown ?? this.#last;
+    return unknown ?? this.#last;
   }
 
   learn(about, place, headers) {
     this.#last = place;
-    const own = headers.get("onceward-node");
-    if (own === null) return;
+    const own = headers["onceward-node"];
+    if (own === undefined) return;
     this.#places.set(own, place);
     if (about === undefined) return;
     if (this.#known.size >= LEADERS_MAX) this.#known.clear();
-    this.#known.set(about, headers.get("onceward-leader") ?? own);
+    this.#known.set(about, headers["onceward-leader"] ?? own);
   }
 }
 
@@ -57,7 +58,7 @@ export class Onceward {
 
   async checkAll(limits, options) {
     const { requestId, leaseMs } = withDefaults(options, { requestId: undefined, leaseMs: undefined });
-    return await decide(this.#nodes, checkCall(limits, requestId, leaseMs));
+    return decide(await this.#nodes.askCheck(checkCall(limits, requestId, leaseMs)));
   }
 
   async reserve(limits, work, options) {
@@ -66,11 +67,11 @@ export class Onceward {
 
   async extendLease(limits, requestId, leaseMs) {
     checkLength(leaseMs);
-    return await decide(this.#nodes, leaseCall(limits, requestId, leaseMs));
+    return decide(await this.#nodes.ask(leaseCall(limits, requestId, leaseMs)));
   }
 
   async settleLease(limits, requestId) {
-    return await decide(this.#nodes, leaseCall(limits, requestId));
+    return decide(await this.#nodes.ask(leaseCall(limits, requestId)));
   }
 
   async usage(policy, key, options) {
@@ -102,10 +103,10 @@ export class Onceward {
 
   async putPolicy(name, policy) {
     const answer = await this.#nodes.ask(new Call("PUT", `/v1/policies/${encodeURIComponent(name)}`, policy));
-    if (!answer.response.ok) throw refusal(answer);
+    if (!answer.ok) throw refusal(answer);
   }
 
   async request(method, path, body) {
-    return (await this.#nodes.ask(new Call(method, path, body))).response;
+    return (await this.#nodes.ask(new Call(method, path, body))).toResponse(path);
   }
 }

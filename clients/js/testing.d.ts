@@ -4,6 +4,8 @@ export class FakeCluster {
   readonly messages: Map<string, { eventType: string; payload: unknown }[]>;
   /** Each key of the policy gets this many tokens. A policy without a limit admits everything. */
   limit(policy: string, tokens: number): void;
+  /** Forgets all used tokens, leases, idempotency keys and messages. The limits and policies stay. */
+  reset(): void;
   /** Pass it to `new Onceward(nodes, { fetch })`. */
   readonly fetch: typeof fetch;
 }

@@ -18,11 +18,16 @@ export class FakeCluster {
     this.#limits.set(policy, tokens);
   }
 
+  reset() {
+    for (const state of [this.messages, this.#used, this.#leases, this.#keys, this.#events]) state.clear();
+  }
+
   fetch = async (url, { body } = {}) => {
     const { pathname } = new URL(url);
     const asked = JSON.parse(body ?? "{}");
     const last = decodeURIComponent(pathname.split("/").at(-1));
     if (pathname === "/v1/limits/check") return this.#reserve(asked, this.#check(asked.checks));
+    if (pathname === "/v1/limits/batch") return await this.#batch(asked.requests);
     if (["/v1/limits/extend", "/v1/limits/settle"].includes(pathname)) return this.#lease(last, asked);
     if (/^\/v1\/policies\/[^/]+\/assignments$/.test(pathname)) return answer(200, { assigned: asked.assignments.length });
     if (pathname.startsWith("/v1/policies/")) {
@@ -34,6 +39,14 @@ export class FakeCluster {
     if (/^\/api\/v1\/app\/[^/]+\/msg$/.test(pathname)) return this.#publish(decodeURIComponent(pathname.split("/")[4]), asked);
     return problem(404, "not_found", `the fake cluster has nothing at ${pathname}`);
   };
+
+  async #batch(requests) {
+    const lines = requests.map(async (request, index) => {
+      const checked = this.#reserve(request, this.#check(request.checks));
+      return `${JSON.stringify({ index, status: checked.status, ...(await checked.json()), headers: Object.fromEntries(checked.headers) })}\n`;
+    });
+    return new Response((await Promise.all(lines)).join(""), { headers: { "content-type": "application/x-ndjson" } });
+  }
 
   #check(checks) {
     const used = new Map();

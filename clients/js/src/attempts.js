@@ -8,7 +8,8 @@ import { Unavailable } from "./errors.js";
 import { Call, refusal } from "./nodes.js";
 import { sleep } from "./retries.js";
 
-/** @import { Answer, Nodes } from "./nodes.js" */
+/** @import { Answer } from "./answer.js" */
+/** @import { Nodes } from "./nodes.js" */
 
 /**
  * A response as the cluster stores it.
@@ -164,7 +165,7 @@ export class Held {
     // This is the account's first message, so its application doesn't exist yet.
     const app = { name: this.names.account, uid: this.names.account };
     const created = await this.#nodes.ask(new Call("POST", "/api/v1/app?get_if_exists=true", app), deadlineMs);
-    return created.response.ok ? await this.#ask("complete", completion, deadlineMs) : created;
+    return created.ok ? await this.#ask("complete", completion, deadlineMs) : created;
   }
 
   /**

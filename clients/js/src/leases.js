@@ -4,6 +4,7 @@
 // passes.
 
 import { crypto } from "#crypto";
+import { Answer } from "./answer.js";
 import { BACKGROUND_MAX_MS } from "./attempts.js";
 import { RateLimited } from "./errors.js";
 import { checkCall, decisionOf, leaseCall } from "./limits.js";
@@ -11,7 +12,8 @@ import { refusal, TRY_MAX_MS } from "./nodes.js";
 import { sleep } from "./retries.js";
 
 /** @import { Cost, Limit, Reservation } from "../index.js" */
-/** @import { Answer, Call, Nodes } from "./nodes.js" */
+/** @import { Undecided } from "./checks/queue.js" */
+/** @import { Call, Nodes } from "./nodes.js" */
 
 /** @typedef {{ policy: string, key: string, cost: number }} Item Limits on the same policy and key are one item. */
 
@@ -76,7 +78,7 @@ export class Lease {
 
   /**
    * Returns what `ask` gets for the check. An admission is renewed until `settle`, and anything else is given back.
-   * @template {Answer | undefined} A
+   * @template {Answer | Undecided} A
    * @param {(call: Call) => Promise<A>} ask Each of its tries has the same request id.
    * @param {number} [renewForMs]
    * @returns {Promise<A>}
@@ -86,10 +88,11 @@ export class Lease {
     const giveBack = () => {
       if (call.tries > 0) void this.#settleDoubtful(itemsOf(this.#limits).map((item) => ({ ...item, cost: 0 })));
     };
-    const answer = await ask(call).catch((error) => {
+    const outcome = await ask(call).catch((error) => {
       giveBack();
       throw error;
     });
+    const answer = outcome instanceof Answer ? outcome : undefined;
     const degraded = ((answer && decisionOf(answer)?.results) ?? []).map((result) => result.degraded !== null);
     if (answer?.status === 200) {
       this.#held = itemsOf(this.#limits.filter((_, at) => degraded[at] === false));
@@ -98,7 +101,7 @@ export class Lease {
     } else if (answer === undefined || call.tries > 1 || degraded.includes(true)) {
       giveBack();
     }
-    return answer;
+    return outcome;
   }
 
   /**
@@ -198,7 +201,7 @@ export async function reserve(nodes, limits, work, leaseMs) {
   for (const { policy } of itemsOf(limits)) cost.policies.add(policy);
   if (cost.policies.size === 0) throw new RangeError("name at least one limit to reserve");
   const lease = new Lease(nodes, limits.map((limit) => ({ ...limit })), leaseMs);
-  const answer = await lease.take((call) => nodes.ask(call));
+  const answer = await lease.take((call) => nodes.askCheck(call));
   const decision = decisionOf(answer);
   if (decision === undefined) throw refusal(answer);
   if (!decision.allowed) throw new RateLimited({ ...answer.json, status: answer.status }, decision);

@@ -1,12 +1,10 @@
 // Rate limits: one check of one or more buckets, and the calls that extend and settle its lease.
 
 import { Call, refusal } from "./nodes.js";
+import { isRate } from "./rates.js";
 
 /** @import { Decision, Limit, LimitResult, Period } from "../index.js" */
-/** @import { Answer, Nodes } from "./nodes.js" */
-
-/** @type {(name: string) => boolean} No name of a policy has a slash or a space. */
-export const isRate = (name) => /[/\s]/.test(name);
+/** @import { Answer } from "./answer.js" */
 
 /**
  * @param {Limit[]} limits
@@ -47,12 +45,10 @@ function call(operation, items, requestId, leaseMs) {
 }
 
 /**
- * @param {Nodes} nodes
- * @param {Call} call
- * @returns {Promise<Decision>}
+ * @param {Answer} answer
+ * @returns {Decision}
  */
-export async function decide(nodes, call) {
-  const answer = await nodes.ask(call);
+export function decide(answer) {
   const decision = decisionOf(answer);
   if (decision === undefined) throw refusal(answer);
   return decision;
@@ -63,16 +59,27 @@ export async function decide(nodes, call) {
  * @param {Answer} answer
  * @returns {Decision | undefined}
  */
-export function decisionOf({ json, headers }) {
+export function decisionOf(answer) {
   /** @type {LimitResult[]} */
-  const results = (json.results ?? []).map(resultOf);
+  const results = (answer.json.results ?? []).map(resultOf);
   if (results.length === 0) return undefined;
   // The limit that refuses longest comes first, and then the one with the smallest share left.
   /** @type {(result: LimitResult) => number} */
   const rank = ({ allowed, retryAfterMs, remaining, limit }) => (allowed ? remaining / (limit || 1) : -1 - (retryAfterMs ?? Infinity));
   const told = results.reduce((best, result) => (rank(result) < rank(best) ? result : best));
-  const ofLimits = [...headers].filter(([name]) => name.startsWith("ratelimit") || name === "retry-after");
-  return { ...told, headers: Object.fromEntries(ofLimits), results };
+  return { ...told, headers: limitHeaders(answer), results };
+}
+
+/**
+ * The headers that tell a caller of its limit.
+ * @param {Answer} answer
+ * @returns {Record<string, string>}
+ */
+export function limitHeaders({ fields }) {
+  /** @type {Record<string, string>} */
+  const headers = {};
+  for (const name in fields) if (name.startsWith("ratelimit") || name === "retry-after") headers[name] = fields[name];
+  return headers;
 }
 
 /**

@@ -1,29 +1,27 @@
 // Calls to the nodes. Each is retried on one node after the other until it gets a final response.
 
+import { sharesIo } from "#runtime";
+import { Answer } from "./answer.js";
+import { CheckQueue } from "./checks/queue.js";
 import { Refused } from "./errors.js";
-import { retry, within } from "./retries.js";
+import { retry } from "./retries.js";
+import { Exchange } from "./transport/exchange.js";
+import { Node } from "./transport/node.js";
 
 /** @import { Options } from "../index.js" */
-/** @import { Problem } from "./errors.js" */
-
-/**
- * A response that has come completely. `json` is empty unless the body is a JSON object.
- * @typedef {{ url: string, status: number, headers: Headers, json: Problem, response: Response }} Answer
- */
+/** @import { Terms, Undecided } from "./checks/queue.js" */
 
 /**
  * Which node leads what. Nodes are named by their index.
  * @typedef {object} Leaders
  * @property {(about: string | undefined, nodes: number) => number} first
- * @property {(about: string | undefined, index: number, headers: Headers) => void} learn
+ * @property {(about: string | undefined, index: number, headers: Record<string, string>) => void} learn
  */
 
 /** How long to wait for one node, which may be frozen or cut off. */
 export const TRY_MAX_MS = 2_500;
 /** The longest backoff. A cluster has new leaders within seconds. */
 const BACKOFF_MAX_MS = 2_000;
-/** With these errors, no connection was made, so nothing was sent. */
-const NOT_SENT = ["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN", "EHOSTUNREACH", "ENETUNREACH"];
 
 /** @type {WeakMap<object, Nodes>} The nodes of each client, for the middleware. */
 export const nodesOfClients = new WeakMap();
@@ -54,22 +52,26 @@ export class Call {
 export class Nodes {
   /** How many leases that may not exist are being given back. */
   doubts = 0;
-  #token;
-  #fetch;
   #leaders;
+  #queue;
 
   /**
    * @param {string | string[]} urls
    * @param {Options} options
    * @param {Leaders} leaders
    */
-  constructor(urls, { token, deadlineMs = 5_000, fetch = globalThis.fetch }, leaders) {
-    this.urls = [urls].flat().map((url) => url.replace(/\/+$/, ""));
-    if (this.urls.length === 0) throw new RangeError("name at least one node");
+  constructor(urls, options, leaders) {
+    const { token, deadlineMs = 5_000, fetch, ...others } = options;
+    const [unknown] = Object.keys(others);
+    if (unknown !== undefined) throw new TypeError(`there is no option ${unknown}; the options are token, deadlineMs, fetch`);
+    if (token && !(typeof token === "string" && /^[ -~]*$/.test(token.trimEnd()))) throw new TypeError("token must be a string of printable ASCII characters");
+    if (!(typeof deadlineMs === "number" && deadlineMs >= 0)) throw new RangeError("deadlineMs must be a number of milliseconds");
+    if (fetch !== undefined && typeof fetch !== "function") throw new TypeError("fetch must be a function");
+    this.all = [urls].flat().map((url, index) => new Node(url, index, options));
+    if (this.all.length === 0) throw new RangeError("name at least one node");
     this.deadlineMs = deadlineMs;
-    this.#token = token;
-    this.#fetch = fetch;
     this.#leaders = leaders;
+    this.#queue = sharesIo ? new CheckQueue(this) : undefined;
   }
 
   /**
@@ -78,66 +80,99 @@ export class Nodes {
    * @returns {Promise<Answer>}
    */
   async ask(call, deadlineMs = this.deadlineMs) {
-    const first = this.first(call);
+    /** @type {Node[]} */
+    const tried = [];
     /** @type {(tries: number, leftMs: number) => Promise<{ answer: Answer, isFinal: boolean }>} */
-    const send = async (tries, leftMs) => {
-      const answer = await this.tryNode(first + tries, call, Math.min(Math.max(leftMs - call.waitMs, 1), TRY_MAX_MS));
+    const send = async (_, leftMs) => {
+      if (tried.length === this.all.length) tried.length = 0;
+      const node = this.choose(call.about, tried);
+      tried.push(node);
+      const answer = await this.#tryNode(node, call, Math.min(Math.max(leftMs - call.waitMs, 1), TRY_MAX_MS));
       return { answer, isFinal: answer.status < 500 };
     };
-    return await retry(send, { deadlineMs: deadlineMs + call.waitMs, backoffMaxMs: BACKOFF_MAX_MS, servers: this.urls.length });
+    return await retry(send, { deadlineMs: deadlineMs + call.waitMs, backoffMaxMs: BACKOFF_MAX_MS, servers: this.all.length });
   }
 
   /**
-   * The index of the node to ask first.
+   * Like `ask`, for a check. It travels with the other checks of this client.
    * @param {Call} call
-   * @returns {number}
-   */
-  first(call) {
-    return this.#leaders.first(call.about, this.urls.length);
-  }
-
-  /**
-   * Sends the call once. An index beyond the last node begins again at the first.
-   * @param {number} index
-   * @param {Call} call
-   * @param {number} timeoutMs
    * @returns {Promise<Answer>}
    */
-  async tryNode(index, call, timeoutMs) {
-    const node = index % this.urls.length;
-    call.tries++;
-    try {
-      const answer = await within(timeoutMs + call.waitMs, (signal) => this.#send(node, call, timeoutMs, signal));
-      call.unclear = answer.status === 503 ? call.unclear : answer.status >= 500;
-      if (answer.status < 500) this.#leaders.learn(call.about, node, answer.headers);
-      return answer;
-    } catch (error) {
-      call.unclear ||= !NOT_SENT.includes(/** @type {any} */ (error)?.cause?.code);
-      throw error;
+  async askCheck(call) {
+    /** @type {(tries: number, leftMs: number) => Promise<{ answer: Answer, isFinal: boolean }>} */
+    const send = async (_, leftMs) => {
+      // Only checks with the same timeout share a batch, so it is rounded.
+      const timeoutMs = Math.min(Math.ceil(leftMs / 100) * 100, TRY_MAX_MS);
+      const outcome = await this.check(call, { timeoutMs, queueMs: leftMs, asksAll: false });
+      if (outcome instanceof Answer) return { answer: outcome, isFinal: true };
+      if (outcome.answer === undefined) throw new Error(outcome.reason);
+      return { answer: outcome.answer, isFinal: false };
+    };
+    return await retry(send, { deadlineMs: this.deadlineMs, backoffMaxMs: BACKOFF_MAX_MS, servers: this.all.length });
+  }
+
+  /**
+   * Queues a check. It never rejects, and an answer has a status below 500.
+   * @param {Call} call
+   * @param {Terms} terms
+   * @returns {Promise<Answer | Undecided>}
+   */
+  check(call, terms) {
+    return (this.#queue ?? new CheckQueue(this)).add(call, terms);
+  }
+
+  /**
+   * Chooses among the nodes that were not tried: the leader, unless another node has a better rank.
+   * @param {string | undefined} about
+   * @param {Node[]} tried
+   * @returns {Node}
+   */
+  choose(about, tried) {
+    const first = this.#leaders.first(about, this.all.length);
+    let [best, bestRank] = [this.all[first], Infinity];
+    for (let step = 0; step < this.all.length && bestRank > 0; step++) {
+      const node = this.all[(first + step) % this.all.length];
+      const rank = tried.includes(node) ? Infinity : node.rank;
+      if (rank < bestRank) [best, bestRank] = [node, rank];
     }
+    return best;
   }
 
   /**
-   * @param {number} node
+   * @param {string | undefined} about
+   * @param {Exchange} exchange
+   */
+  learn(about, { node, headers }) {
+    this.#leaders.learn(about, node.index, headers);
+  }
+
+  /**
+   * Whether every node is taken for dead.
+   * @returns {boolean}
+   */
+  get areSilent() {
+    return this.all.every((node) => node.silence !== undefined);
+  }
+
+  /**
+   * @param {Node} node
    * @param {Call} call
    * @param {number} timeoutMs
-   * @param {AbortSignal} signal
    * @returns {Promise<Answer>}
    */
-  async #send(node, { method, path, body }, timeoutMs, signal) {
-    /** @type {Record<string, string>} */
-    const headers = {};
-    // The node should give up first, because its 503 or 504 tells more than no answer.
-    headers["onceward-timeout-ms"] = String(Math.max(Math.floor(timeoutMs * 0.8), 1));
-    if (body !== undefined) headers["content-type"] = "application/json";
-    if (this.#token) headers.authorization = `Bearer ${this.#token}`;
-    // Browsers refuse to call `fetch` as a method of another object.
-    const fetch = this.#fetch;
-    const url = this.urls[node] + path;
-    const response = await fetch(url, { method, headers, signal, body });
-    // The body is read here, so that a node that dies while it answers is followed by the next.
-    const json = objectOf(await response.clone().text());
-    return { url, status: response.status, headers: response.headers, json, response };
+  async #tryNode(node, call, timeoutMs) {
+    call.tries++;
+    /** @type {Exchange} */
+    const exchange = await new Promise((onEnd) => new Exchange(node, call, timeoutMs, { onEnd }));
+    const { failure, status } = exchange;
+    if (failure || status >= 500) node.avoid();
+    else this.learn(call.about, exchange);
+    if (failure) {
+      call.unclear ||= failure.kind !== "unreachable";
+      throw new Error(`${node.url}: ${failure.reason}`);
+    }
+    if (status !== 503) call.unclear = status >= 500;
+    return new Answer(exchange);
   }
 }
 
@@ -147,16 +182,4 @@ export class Nodes {
  */
 export function refusal({ json, status }) {
   return new Refused({ ...json, status });
-}
-
-/**
- * @param {string} text
- * @returns {Problem}
- */
-function objectOf(text) {
-  try {
-    return { ...JSON.parse(text) };
-  } catch {
-    return {};
-  }
 }

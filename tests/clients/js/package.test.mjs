@@ -41,7 +41,13 @@ const APPLICATIONS = {
     `const url = await app.post("/", async () => next()).listen({ port: 0, host: "127.0.0.1" });
      const post = (init) => fetch(url, init);`,
   ],
-  "Hono, Next.js": [
+  Hono: [
+    `import { Hono } from "hono";
+     const app = new Hono().use((context, next) => (context.set("user", { id: 7 }), next()));`,
+    `app.post("/", (context) => context.text(next()));
+     const post = (init) => app.request("/", init);`,
+  ],
+  "Next.js": [
     `const userOf = () => 7, handler = () => new Response(next());`,
     `const post = (init) => guarded(new Request("http://app", init));`,
   ],
@@ -80,7 +86,7 @@ test("the package installs from a git URL, and works with require and with TypeS
   writeFileSync(join(directory, "package.json"), "{}");
   run(directory, process.execPath, PNPM, "add", "--config.update-notifier=false", ...places, url);
   const check = `new Onceward(${JSON.stringify(nodes)}).check("9/s", "installed").then((decision) => console.log(decision.limit));`;
-  const adapters = ["express", "fastify", "fetch", "testing"].map((name) => `require("onceward-client/${name}");`).join("");
+  const adapters = ["express", "fastify", "fetch", "hono", "testing"].map((name) => `require("onceward-client/${name}");`).join("");
   assert.equal(run(directory, process.execPath, "--eval", `const { Onceward } = require("onceward-client"); ${adapters} ${check}`), "9");
 
   writeFileSync(join(directory, "main.ts"), `import { Onceward } from "onceward-client"; import "onceward-client/fetch"; ${check}`);

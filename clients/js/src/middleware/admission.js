@@ -4,10 +4,10 @@
 // and must find its slot free.
 
 import { RealCost } from "../leases.js";
+import { originOf } from "./origins.js";
 
 /** @import { Cost } from "../../index.js" */
 /** @import { Lease } from "../leases.js" */
-/** @import { HeaderList } from "./replies.js" */
 
 /**
  * What a limit does with its lease.
@@ -21,13 +21,13 @@ const waived = new WeakSet();
 
 /** @type {(request: object) => Cost} */
 export function costOf(request) {
-  const cost = costs.get(request);
+  const cost = costs.get(originOf(request));
   if (cost === undefined) throw new Error("onceward: this request has passed no rateLimit with the option reserve");
   return cost;
 }
 
 /** @type {(request: object) => void} Notes that the request never reaches its handler, so that its estimates come back. */
-export const waive = (request) => void waived.add(request);
+export const waive = (request) => void waived.add(originOf(request));
 
 /**
  * Returns the bytes after which a client has the whole response, or `Infinity` if only its end tells.
@@ -42,8 +42,8 @@ export function lengthOf(method, status, contentLength) {
 }
 
 export class Admission {
-  /** @type {HeaderList} The headers for the handler's response. */
-  headers = [];
+  /** @type {Record<string, string>} The headers for the handler's response. */
+  headers = {};
   /** @type {Lease | undefined} It is missing if there is nothing to settle. */
   lease;
   #request;
@@ -54,11 +54,11 @@ export class Admission {
    * @param {Terms} terms
    */
   constructor(request, terms) {
-    this.#request = request;
+    this.#request = originOf(request);
     this.#terms = terms;
     for (const policy of terms.reserves) {
-      const cost = costs.get(request) ?? new RealCost();
-      costs.set(request, cost);
+      const cost = costs.get(this.#request) ?? new RealCost();
+      costs.set(this.#request, cost);
       cost.policies.add(policy);
     }
   }

@@ -1,6 +1,7 @@
 // The attempt that holds the key of a request while its handler runs. This file knows no framework.
 
 import { isFenced } from "../attempts.js";
+import { originOf } from "./origins.js";
 import { IN_PROGRESS, problem } from "./replies.js";
 import { toStored } from "./stored.js";
 
@@ -9,7 +10,9 @@ import { toStored } from "./stored.js";
 /** @import { HeaderList, Reply } from "./replies.js" */
 
 /** How long a lease is renewed. After that, the key of a handler that hangs follows `onLeaseExpiry`. */
-const RENEW_MAX_MS = 600_000;
+export const RENEW_MAX_MS = 600_000;
+/** These statuses tell the client to send the same request, with the same key, to another URL. */
+const REDIRECTS = [307, 308];
 const NOT_STORED = problem(504, "outcome_unknown", "the request was handled, but its answer is not stored yet: send it again with the same Idempotency-Key");
 
 /** @type {WeakMap<object, Attempt>} */
@@ -19,7 +22,7 @@ const attempts = new WeakMap();
 export const pendingAttempts = new WeakMap();
 
 /** @type {(request: object) => Attempt | undefined} */
-export const attemptOf = (request) => attempts.get(request);
+export const attemptOf = (request) => attempts.get(originOf(request));
 
 /** @implements {Attempt} */
 export class RunningAttempt {
@@ -55,7 +58,7 @@ export class RunningAttempt {
       }
     }, leaseMs / 3);
     this.#renewal.unref?.();
-    attempts.set(request, this);
+    attempts.set(originOf(request), this);
   }
 
   /** @type {Attempt["publish"]} */
@@ -77,7 +80,7 @@ export class RunningAttempt {
    */
   async finish(status, headers, body) {
     this.#hasEnded = true;
-    const frees = this.#isReleased || this.#frees.includes(status);
+    const frees = this.#isReleased || REDIRECTS.includes(status) || this.#frees.includes(status);
     if (this.#messages.length > 0 && (frees || status >= 500)) {
       console.warn(`onceward: the events of a request that was answered with ${status} are not published`);
       this.#messages = [];

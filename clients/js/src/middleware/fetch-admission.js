@@ -1,8 +1,27 @@
 // Ends an admission with the Response of a `fetch` handler.
 
 import { lengthOf } from "./admission.js";
+import { handling } from "./origins.js";
 
 /** @import { Admission } from "./admission.js" */
+
+/**
+ * Runs the handler, and returns its response with the headers of the limit.
+ * @param {Request} request
+ * @param {Admission} admission
+ * @param {() => Response | Promise<Response>} handle
+ * @returns {Promise<Response>}
+ */
+export async function watch(request, admission, handle) {
+  const response = await (admission.lease ? settling(request, admission, handle) : handle());
+  const headers = Object.entries(admission.headers);
+  // The headers of a limit further inside count more. A switch of protocols can't be copied.
+  if (headers.length === 0 || response.headers.has("ratelimit-limit") || response.status < 200) return response;
+  // The headers of a redirect or of a fetched response can't be changed.
+  const copy = new Response(response.body, response);
+  for (const [name, value] of headers) copy.headers.set(name, value);
+  return copy;
+}
 
 /**
  * Runs the handler. Returns its response with a body that settles when it ends, breaks off or is cancelled.
@@ -11,12 +30,11 @@ import { lengthOf } from "./admission.js";
  * @param {() => Response | Promise<Response>} handle
  * @returns {Promise<Response>}
  */
-export async function watch(request, admission, handle) {
-  if (admission.lease === undefined) return await handle();
+async function settling(request, admission, handle) {
   // The idempotency middleware replaces the signal.
   const { signal } = request;
   try {
-    const response = await handle();
+    const response = await handling(request, handle);
     const length = lengthOf(request.method, response.status, response.headers.get("content-length"));
     if (response.body === null || length === 0) {
       await admission.end(response.status, true);

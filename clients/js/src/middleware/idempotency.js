@@ -6,12 +6,13 @@ import { split } from "../multipart.js";
 import { refusal } from "../nodes.js";
 import { waive } from "./admission.js";
 import { attemptOf, pendingAttempts, RunningAttempt } from "./attempt.js";
-import { nameOf, nodesOf, withDefaults } from "./options.js";
+import { rareLog } from "./log.js";
+import { checkScope, expectType, isStatusList, nameOf, nodesOf, withDefaults } from "./options.js";
 import { IN_PROGRESS, invalid, problem, Reply, unavailable } from "./replies.js";
 import { replay } from "./stored.js";
 
 /** @import { IdempotencyOptions, Onceward } from "../../index.js" */
-/** @import { Answer } from "../nodes.js" */
+/** @import { Answer } from "../answer.js" */
 
 /**
  * What an adapter tells about a request. `body` may stop reading once there are more bytes than `bytesMax`.
@@ -49,6 +50,7 @@ const REFUSALS = {
 export class Keeper {
   #nodes;
   #options;
+  #log = rareLog("error");
 
   /**
    * @param {Onceward} onceward
@@ -57,8 +59,14 @@ export class Keeper {
   constructor(onceward, options) {
     this.#nodes = nodesOf(onceward);
     this.#options = withDefaults(options, DEFAULTS);
-    const { onLeaseExpiry, leaseMs, ttlMs } = this.#options;
+    const { onLeaseExpiry, leaseMs, ttlMs, waitMs, frees, maxBodyBytes, scope } = this.#options;
     if (typeof options?.account !== "function") throw new TypeError("account must be a function that says whose request it is");
+    expectType(this.#options, "function", ["when"]);
+    expectType(this.#options, "boolean", ["required"]);
+    checkScope(scope);
+    if (!isStatusList(frees)) throw new TypeError("frees must be a list of statuses, like [401, 429]");
+    if (!(typeof waitMs === "number" && waitMs >= 0)) throw new RangeError("waitMs must be a number of at least 0");
+    if (!(typeof maxBodyBytes === "number" && maxBodyBytes >= 0)) throw new RangeError("maxBodyBytes must be a number of at least 0");
     if (!["hold", "takeover"].includes(onLeaseExpiry)) throw new RangeError('onLeaseExpiry must be "hold" or "takeover"');
     if (!(Number.isInteger(leaseMs) && leaseMs >= 100 && leaseMs <= 3_600_000)) throw new RangeError("leaseMs must be a whole number from 100 to 3600000");
     if (!(Number.isInteger(ttlMs) && ttlMs >= 1_000 && ttlMs <= 31_536_000_000)) throw new RangeError("ttlMs must be a whole number from 1000 to 31536000000");
@@ -101,10 +109,10 @@ export class Keeper {
     const fingerprint = await digest([...head, ...split(body, incoming.header("content-type") ?? "")]);
     const terms = { ...names, fingerprint, lease_ms: leaseMs, ttl_ms: ttlMs, on_lease_expiry: onLeaseExpiry };
     const { deadlineMs } = this.#nodes;
-    const answer = await acquire(this.#nodes, terms, waitMs, deadlineMs).catch(notBegun);
+    const answer = await acquire(this.#nodes, terms, waitMs, deadlineMs).catch((error) => this.#notBegun(error));
     if (answer instanceof Reply) return answer;
-    if (answer.status === 200) return replay(answer.json.response);
-    if (answer.status !== 201) return refused(answer);
+    if (answer.status === 200) return replay(answer.json.response, incoming.header("origin"));
+    if (answer.status !== 201) return refused(answer) ?? this.#notBegun(refusal(answer));
     return new RunningAttempt(request, new Held(this.#nodes, names, answer.json.token, deadlineMs), this.#options);
   }
 
@@ -124,25 +132,25 @@ export class Keeper {
     const account = nameOf(await accountOf(request), "account");
     return account === undefined ? problem(401, "unauthorized", "the request doesn't say who calls") : { account, key };
   }
+
+  /**
+   * @param {unknown} error
+   * @returns {Reply}
+   */
+  #notBegun(error) {
+    this.#log(`an idempotency key can't be checked: ${error}`);
+    return unavailable("the Idempotency-Key can't be checked now");
+  }
 }
 
 /**
- * @param {unknown} error
- * @returns {Reply}
- */
-function notBegun(error) {
-  console.error(`onceward: an idempotency key can't be checked: ${error}`);
-  return unavailable("the Idempotency-Key can't be checked now");
-}
-
-/**
- * Why a `begin` did not get the key.
+ * Why a `begin` did not get the key, if the request is the reason.
  * @param {Answer} answer
- * @returns {Reply}
+ * @returns {Reply | undefined}
  */
 function refused(answer) {
   if (answer.json.errors?.some(({ field }) => ["key", "account"].includes(field))) {
     return invalid("Idempotency-Key and account must each be 1 to 255 bytes without control characters");
   }
-  return REFUSALS[answer.json.code ?? ""] ?? notBegun(refusal(answer));
+  return REFUSALS[answer.json.code ?? ""];
 }

@@ -1,24 +1,25 @@
 // The options of `rateLimit`. A mistake in them is an error when the application starts.
 
 import { checkLength, COST_MAX } from "../leases.js";
-import { isRate } from "../limits.js";
-import { withDefaults } from "./options.js";
+import { isRate, limitsOf } from "../rates.js";
+import { checkScope, expectType, isStatusList, withDefaults } from "./options.js";
 
 /** @import { LimitOptions } from "../../index.js" */
 
 /**
- * @typedef {"plan" | "counts" | "leaseMs"} Optional
+ * @typedef {"key" | "when" | "plan" | "counts" | "leaseMs" | "refusal"} Optional
  * @typedef {Required<Omit<LimitOptions<any>, Optional>> & Pick<LimitOptions<any>, Optional>} Given
  * @typedef {Omit<Given, "slots"> & { policies: string[], slots: string[], reserves: string[] }} Checked
  */
 
 const CHECKS_MAX = 16;
+const NO_LIMIT = 'a limit is the name of a policy, a rate like "100/minute", or a list of them';
 
 /** @type {Given} */
 const DEFAULTS = {
-  key: () => undefined,
+  key: undefined,
   cost: 1,
-  when: () => true,
+  when: undefined,
   scope: "",
   failOpen: true,
   timeoutMs: 1_000,
@@ -27,6 +28,7 @@ const DEFAULTS = {
   reserve: {},
   counts: undefined,
   leaseMs: undefined,
+  refusal: undefined,
 };
 
 /**
@@ -40,24 +42,27 @@ export function limitOptions(limit, given) {
   if (!isRecord(reserve) || !Object.values(reserve).every(isEstimate)) {
     throw new TypeError("reserve must have an estimate of at least 1 or a function for each policy, like { tokens: 4000 }");
   }
-  const [policies, slots, reserves] = [[limit].flat(), [options.slots].flat(), Object.keys(reserve)];
+  expectType(options, "function", ["key", "when", "refusal"]);
+  expectType(options, "boolean", ["failOpen"]);
+  checkScope(options.scope);
+  const [policies, slots, reserves] = [namesOf(limit), namesOf(options.slots), Object.keys(reserve)];
+  if (namesOf(reserves).length > reserves.length) throw new RangeError("reserve must have one policy or rate for each estimate");
   const names = [...policies, ...slots, ...reserves];
   const hasLeases = names.length > policies.length || counts !== undefined;
-  if (names.length === 0 || names.some((name) => typeof name !== "string")) {
-    throw new TypeError('a limit is the name of a policy, a rate like "100/minute", or a list of them');
-  }
+  if (names.length === 0) throw new TypeError(NO_LIMIT);
   if (names.length > CHECKS_MAX || (hasLeases && new Set(names).size < names.length)) {
     throw new RangeError(`the limit, slots and reserve may name up to ${CHECKS_MAX} policies, and each of them once`);
   }
   if (slots.some(isRate)) throw new RangeError("slots must name policies with the algorithm concurrency, not rates");
-  if (!(timeoutMs > 0)) throw new RangeError("timeoutMs must be more than 0");
+  if (!(Number.isFinite(timeoutMs) && timeoutMs > 0)) throw new RangeError("timeoutMs must be a number of more than 0");
+  if (cost !== 0 && !isEstimate(cost)) throw new RangeError(`cost must be a whole number from 0 to ${COST_MAX}, or a function`);
   if (cost !== 1 && policies.length === 0) throw new RangeError("cost needs a limit; reserve has its own estimates, and a request takes one slot");
   if (plan !== undefined) {
     if (!["string", "function"].includes(typeof plan)) throw new TypeError("plan must be the name of a plan, or a function");
     if (names.every(isRate)) throw new RangeError("plan needs a stored policy, because a rate has no plans");
   }
   if (counts !== undefined) {
-    if (!Array.isArray(counts) || counts.length === 0 || !counts.every(isStatus)) throw new TypeError("counts must be a list of statuses, like [401, 403]");
+    if (!isStatusList(counts) || counts.length === 0) throw new TypeError("counts must be a list of statuses, like [401, 403]");
     if (names.length === slots.length) throw new RangeError("counts needs a limit or reserve, because a slot is freed with every status");
   }
   if (leaseMs !== undefined) {
@@ -67,11 +72,18 @@ export function limitOptions(limit, given) {
   return { ...options, policies, slots, reserves };
 }
 
+/**
+ * @param {unknown} given
+ * @returns {string[]}
+ */
+function namesOf(given) {
+  const texts = [given].flat();
+  if (!texts.every((text) => typeof text === "string")) throw new TypeError(NO_LIMIT);
+  return texts.flatMap(limitsOf);
+}
+
 /** @type {(value: unknown) => boolean} */
 const isRecord = (value) => typeof value === "object" && value !== null && !(Symbol.iterator in value);
 
 /** @type {(value: any) => boolean} */
 const isEstimate = (value) => typeof value === "function" || (Number.isInteger(value) && value >= 1 && value <= COST_MAX);
-
-/** @type {(value: number) => boolean} */
-const isStatus = (value) => Number.isInteger(value) && value >= 100 && value < 600;

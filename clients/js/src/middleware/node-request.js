@@ -5,6 +5,7 @@ import { boundaryOf } from "../multipart.js";
 import { writeResult } from "../results.js";
 import { RunningAttempt } from "./attempt.js";
 import { INCOMPLETE } from "./replies.js";
+import { bytesOfUpload } from "./uploads.js";
 
 /** @import { IncomingMessage } from "node:http" */
 /** @import { Keeper } from "./idempotency.js" */
@@ -24,7 +25,7 @@ export async function begin(keeper, request, raw) {
     method: raw.method ?? "",
     target: request.originalUrl,
     header: (name) => raw.headers[name]?.toString(),
-    body: async (bytesMax) => (isUnread ? await peek(raw, bytesMax) : hasBody ? parsed(request.body, raw) : new Uint8Array()),
+    body: async (bytesMax) => (isUnread ? await peek(raw, bytesMax) : hasBody ? parsed(request, raw) : new Uint8Array()),
   });
   if (!(begun instanceof RunningAttempt)) return begun;
   if (isUnread && raw.destroyed && !raw.readableEnded) {
@@ -51,14 +52,18 @@ function isParsedElsewhere({ body }, raw) {
 
 /**
  * The bytes that stand for a body which a parser has read already.
- * @param {unknown} body
+ * @param {{ body?: unknown, isMultipart?: () => boolean }} request
  * @param {IncomingMessage} raw
  * @returns {Uint8Array}
  */
-function parsed(body, raw) {
+function parsed(request, raw) {
+  const { body } = request;
   if (body instanceof Uint8Array) return body;
-  // Parsers of uploads keep the files elsewhere, so the fingerprint would not cover them.
-  if (raw.readableDidRead && (body === undefined || boundaryOf(raw.headers["content-type"] ?? "") !== undefined)) {
+  const isAttached = body && request.isMultipart?.();
+  const upload = isAttached ? bytesOfUpload(body) : undefined;
+  if (upload) return upload;
+  // Other parsers of uploads keep the files elsewhere, so the fingerprint would not cover them.
+  if (isAttached || (raw.readableDidRead && (body === undefined || boundaryOf(raw.headers["content-type"] ?? "") !== undefined))) {
     throw new Error("onceward: the body of the request is gone; put the idempotency middleware before the one that reads it");
   }
   return utf8(writeResult(body).body ?? "");

@@ -1,5 +1,8 @@
 // Holds a response of Node's HTTP server back until it is stored, for Express and Fastify.
 
+import { RENEW_MAX_MS } from "./attempt.js";
+import { hideHangUp } from "./hang-up.js";
+import { HANDLER_FAILED } from "./replies.js";
 import { BODY_BYTES_MAX } from "./stored.js";
 
 /** @import { OutgoingHttpHeaders, ServerResponse } from "node:http" */
@@ -8,8 +11,8 @@ import { BODY_BYTES_MAX } from "./stored.js";
 
 /** @typedef {Record<string, OutgoingHttpHeaders[string]>} HeaderRecord */
 
-/** A stream that is piped to a client stops when the client leaves. After this much silence, it counts as broken off. */
-const SILENCE_MAX_MS = 5_000;
+/** After its client has left, a response counts as broken off if it pauses this long. */
+const SILENCE_MAX_MS = 60_000;
 
 /**
  * Sets the status and the headers of a reply.
@@ -46,15 +49,27 @@ export function hold(response, attempt, earlier) {
   let hasEnded = false;
   /** @type {NodeJS.Timeout | undefined} */
   let silence;
+  let hasLeft = false;
+  const reveal = hideHangUp(response, {
+    onLeave() {
+      hasLeft = true;
+      watchSilence();
+    },
+    onBreak: () => finish(false),
+  });
 
   /** @type {(isWhole: boolean) => Promise<void>} */
   async function store(isWhole) {
-    if (state !== "collecting" || head === undefined) return;
+    if (state !== "collecting") return;
     state = "storing";
     clearTimeout(silence);
-    const reply = await attempt.finish(head.status, added(head.headers, earlier), isWhole ? Buffer.concat(chunks) : undefined);
+    const reply = await (head
+      ? attempt.finish(head.status, added(head.headers, earlier), isWhole ? Buffer.concat(chunks) : undefined)
+      : attempt.finish(HANDLER_FAILED.status, HANDLER_FAILED.headers, HANDLER_FAILED.body));
     state = "released";
+    reveal();
     for (const name of ["headersSent", "writableEnded"]) Reflect.deleteProperty(response, name);
+    if (head === undefined) return;
     // A second answer, such as an error handler's, changes nothing of the first.
     response.statusCode = head.status;
     for (const name of response.getHeaderNames()) if (!(name in head.headers)) response.removeHeader(name);
@@ -75,7 +90,9 @@ export function hold(response, attempt, earlier) {
 
   function watchSilence() {
     clearTimeout(silence);
-    if (state === "collecting" && head && response.destroyed) silence = setTimeout(finish, SILENCE_MAX_MS, false);
+    if (state !== "collecting" || !hasLeft) return;
+    // Nobody knows the outcome of a handler that never answers, so its key follows `onLeaseExpiry`.
+    silence = (head ? setTimeout(finish, SILENCE_MAX_MS, false) : setTimeout(reveal, RENEW_MAX_MS)).unref();
   }
 
   /** @type {(chunk: unknown, encoding: unknown) => void} */
@@ -119,7 +136,6 @@ export function hold(response, attempt, earlier) {
   // Frameworks read these to decide whether they still have to answer.
   Object.defineProperty(response, "headersSent", { configurable: true, get: () => head !== undefined });
   Object.defineProperty(response, "writableEnded", { configurable: true, get: () => hasEnded });
-  response.once("close", watchSilence);
 }
 
 /**

@@ -1,23 +1,30 @@
 // Checks limits before a request reaches its handler. This file knows no framework.
 
-import { digest, utf8 } from "../bytes.js";
+import { Answer } from "../answer.js";
+import { digest, textOf, utf8 } from "../bytes.js";
+import { Refusals } from "../checks/refusals.js";
 import { Lease, LEASE_DEFAULT_MS } from "../leases.js";
-import { checkCall, decisionOf, isRate } from "../limits.js";
+import { checkCall, decisionOf, limitHeaders } from "../limits.js";
 import { refusal } from "../nodes.js";
+import { isRate } from "../rates.js";
+import { addressKey } from "./addresses.js";
 import { Admission, waive } from "./admission.js";
 import { attemptOf } from "./attempt.js";
 import { limitOptions } from "./limit-options.js";
+import { rareLog } from "./log.js";
 import { nameOf, nodesOf } from "./options.js";
-import { problem, Reply, unavailable } from "./replies.js";
+import { tooMany, unavailable } from "./replies.js";
 
-/** @import { Decision, Limit, LimitOptions, Onceward } from "../../index.js" */
-/** @import { Answer, Call } from "../nodes.js" */
-/** @import { HeaderList } from "./replies.js" */
+/** @import { Limit, LimitOptions, Onceward } from "../../index.js" */
+/** @import { Undecided } from "../checks/queue.js" */
+/** @import { Reply } from "./replies.js" */
 
 /** The longest key of a bucket. A longer one is replaced by its hash. */
 const KEY_BYTES_MAX = 512;
-/** While no node answers, one request asks again after this time, and the others don't wait for the nodes. */
-const PROBE_AFTER_MS = 1_000;
+/** A key that needs no encoding to be sure of its length. */
+const PLAIN_KEY = new RegExp(`^[ -~]{0,${KEY_BYTES_MAX}}$`);
+/** A check waits for a connection this many times as long as for a node. Then its request gets 503. */
+const QUEUE_TIMEOUTS = 30;
 /** How long a lease is renewed. After that, the slot of a response that never ends is free again. */
 const RENEW_MAX_MS = 3_600_000;
 
@@ -25,8 +32,9 @@ const RENEW_MAX_MS = 3_600_000;
 export class Limiter {
   #nodes;
   #options;
-  /** @type {number | undefined} */
-  #probeAt;
+  #terms;
+  #refusals = new Refusals();
+  #logs = { outage: rareLog("warn"), overload: rareLog("warn"), mistake: rareLog("error") };
 
   /**
    * @param {Onceward} onceward
@@ -36,6 +44,8 @@ export class Limiter {
   constructor(onceward, limit, options) {
     this.#nodes = nodesOf(onceward);
     this.#options = limitOptions(limit, options);
+    const { timeoutMs } = this.#options;
+    this.#terms = { timeoutMs, queueMs: QUEUE_TIMEOUTS * timeoutMs, asksAll: true };
   }
 
   /**
@@ -46,14 +56,21 @@ export class Limiter {
    */
   async admit(request, address) {
     const admission = new Admission(request, this.#options);
-    const verdict = await this.#decide(admission, await this.#limits(request, address));
-    if (verdict instanceof Reply) {
-      waive(request);
-      attemptOf(request)?.release();
-      return verdict;
+    const limits = await this.#limits(request, address);
+    if (limits.length === 0) return admission;
+    if (limits.some(({ reserve }) => reserve)) admission.lease = new Lease(this.#nodes, limits, this.#options.leaseMs ?? LEASE_DEFAULT_MS);
+    const outcome = await (admission.lease?.take((call) => this.#nodes.check(call, this.#terms), RENEW_MAX_MS) ?? this.#check(limits));
+    if (outcome instanceof Answer && outcome.status === 200 && outcome.json.results?.every(isAllowed)) {
+      admission.headers = limitHeaders(outcome);
+      return admission;
     }
-    admission.headers = verdict;
-    return admission;
+    if (!(outcome instanceof Answer) && outcome.isOutage) {
+      this.#logs.outage(`no node answers, so requests ${this.#options.failOpen ? "pass their limit unchecked" : "get 503"}: ${outcome.reason}`);
+      if (this.#options.failOpen) return admission;
+    }
+    waive(request);
+    attemptOf(request)?.release();
+    return outcome instanceof Answer ? await this.#refuse(request, outcome) : this.#unavailable(outcome);
   }
 
   /**
@@ -62,115 +79,80 @@ export class Limiter {
    * @returns {Promise<Limit[]>}
    */
   async #limits(request, address) {
-    const { when, policies, slots, reserve, counts } = this.#options;
-    /** @type {(option: any) => any} */
-    const valueOf = (option) => (typeof option === "function" ? option(request) : option);
-    if (!(await when(request))) return [];
-    const cost = await valueOf(this.#options.cost);
-    /** @type {Omit<Limit, "key">[]} */
-    const limits = cost === 0 ? [] : policies.map((policy) => ({ policy, cost, reserve: counts !== undefined }));
-    limits.push(...slots.map((policy) => ({ policy, reserve: true })));
-    for (const [policy, option] of Object.entries(reserve)) {
-      const estimate = await valueOf(option);
+    const { when, cost: costOf, plan: planOf, key: keyOf, scope, policies, slots, reserve, reserves, counts } = this.#options;
+    if (when && !(await when(request))) return [];
+    const cost = typeof costOf === "function" ? await costOf(request) : costOf;
+    /** @type {Limit[]} */
+    const limits = [];
+    /** @type {(policy: string, cost: number, reserve: boolean) => void} */
+    const add = (policy, cost, reserve) => void limits.push({ policy, key: "", cost, plan: undefined, reserve });
+    if (cost !== 0) for (const policy of policies) add(policy, cost, counts !== undefined);
+    for (const policy of slots) add(policy, 1, true);
+    for (const policy of reserves) {
+      const option = reserve[policy];
+      const estimate = typeof option === "function" ? await option(request) : option;
       if (typeof estimate !== "number") throw new TypeError(`the estimate for ${policy} must be a number, not ${estimate}`);
       // Without a reservation, the real cost could not be settled.
-      limits.push({ policy, cost: estimate === 0 ? 1 : estimate, reserve: true });
+      add(policy, estimate === 0 ? 1 : estimate, true);
     }
-    if (limits.length === 0) return [];
-    const [key, plan] = [await this.#bucket(request, address), nameOf(await valueOf(this.#options.plan), "plan")];
-    return limits.map((limit) => ({ ...limit, key, plan: isRate(limit.policy) ? undefined : plan }));
+    if (limits.length === 0) return limits;
+    const own = nameOf(await keyOf?.(request), "key") ?? addressKey(address);
+    const scoped = scope ? `${scope}:${own}` : own;
+    const key = PLAIN_KEY.test(scoped) ? scoped : await bucketOf(scoped);
+    const plan = nameOf(typeof planOf === "function" ? await planOf(request) : planOf, "plan");
+    for (const limit of limits) {
+      limit.key = key;
+      if (plan !== undefined && !isRate(limit.policy)) limit.plan = plan;
+    }
+    return limits;
   }
 
   /**
-   * Returns the headers for the handler's response, or the refusal.
-   * @param {Admission} admission
    * @param {Limit[]} limits
-   * @returns {Promise<HeaderList | Reply>}
+   * @returns {Promise<Answer | Undecided>}
    */
-  async #decide(admission, limits) {
-    const { failOpen, leaseMs = LEASE_DEFAULT_MS } = this.#options;
-    if (limits.length === 0) return [];
-    if (limits.some(({ reserve }) => reserve)) admission.lease = new Lease(this.#nodes, limits, leaseMs);
-    const answer = await (admission.lease?.take((call) => this.#ask(call), RENEW_MAX_MS) ?? this.#ask(checkCall(limits)));
-    if (answer === undefined) return failOpen ? [] : unavailable("the limit can't be checked now");
-    const decision = decisionOf(answer);
-    if (decision === undefined) {
-      // A limit that can never be checked must not let everything pass.
-      console.error(`onceward: a limit can't be checked: ${refusal(answer).message}`);
-      return unavailable("this API has a limit that can't be checked; its owner finds the reason in the log");
-    }
-    if (answer.status === 503) return unavailable("a policy denies while its shard is unavailable");
-    return decision.allowed ? Object.entries(decision.headers) : tooMany(decision);
+  async #check(limits) {
+    const [call, now] = [checkCall(limits), performance.now()];
+    const known = this.#refusals.recall(call.body, now);
+    if (known) return known;
+    const outcome = await this.#nodes.check(call, this.#terms);
+    this.#refusals.note(call.body, now, outcome instanceof Answer ? outcome : undefined);
+    return outcome;
   }
 
   /**
    * @param {R} request
-   * @param {string} [address]
-   * @returns {Promise<string>}
+   * @param {Answer} answer
+   * @returns {Promise<Reply>}
    */
-  async #bucket(request, address) {
-    const { key, scope } = this.#options;
-    const own = nameOf(await key(request), "key") ?? addressKey(address);
-    const bytes = utf8(scope ? `${scope}:${own}` : own);
-    // Decoding the bytes again leaves no lone surrogate, which a node would refuse.
-    return bytes.length > KEY_BYTES_MAX ? await digest([bytes]) : new TextDecoder("utf-8", { ignoreBOM: true }).decode(bytes);
+  async #refuse(request, answer) {
+    const decision = decisionOf(answer);
+    if (decision?.allowed === false) return await tooMany(decision, await this.#options.refusal?.(request, decision));
+    // A limit that can never be checked must not let everything pass.
+    this.#logs.mistake(`a limit can't be checked: ${refusal(answer).message}`);
+    return unavailable("this API has a limit that can't be checked; its owner finds the reason in the log");
   }
 
   /**
-   * Asks each node at most once. Returns `undefined` if none of them decides.
-   * @param {Call} call
-   * @returns {Promise<Answer | undefined>}
+   * @param {Undecided} undecided
+   * @returns {Reply}
    */
-  async #ask(call) {
-    const { timeoutMs, failOpen } = this.#options;
-    const count = this.#nodes.urls.length;
-    if (this.#probeAt !== undefined) {
-      if (performance.now() < this.#probeAt) return undefined;
-      this.#probeAt = performance.now() + timeoutMs * count + PROBE_AFTER_MS;
-    }
-    const first = this.#nodes.first(call);
-    let isSilent = true;
-    let denial;
-    for (let index = first; index < first + count; index++) {
-      const answer = await this.#nodes.tryNode(index, call, timeoutMs).catch(() => undefined);
-      if (answer === undefined) continue;
-      isSilent = false;
-      this.#probeAt = undefined;
-      if (answer.status < 500) return answer;
-      // A policy that denies without a quorum. Another node may still reach one.
-      if (decisionOf(answer)) denial = answer;
-    }
-    if (isSilent) this.#probeAt = performance.now() + PROBE_AFTER_MS;
-    if (!denial) console.warn(`onceward: no node decides about a limit, so requests ${failOpen ? "pass" : "get 503"}`);
-    return denial;
+  #unavailable({ isOutage, reason, answer }) {
+    if (answer?.json.results) return unavailable("a policy denies while its shard is unavailable");
+    if (!isOutage) this.#logs.overload(`no node decides about a limit, and that is no outage, so requests get 503: ${reason}`);
+    return unavailable("the limit can't be checked now");
   }
 }
 
-/**
- * @param {Decision} decision
- * @returns {Reply}
- */
-function tooMany({ retryAfterMs, headers }) {
-  const advice = retryAfterMs === null ? "asking again does not help" : `ask again in ${retryAfterMs} ms`;
-  const reply = problem(429, "rate_limited", `too many requests; ${advice}`, retryAfterMs ?? undefined);
-  return new Reply(429, Object.entries({ ...Object.fromEntries(reply.headers), ...headers }), reply.body);
-}
+/** @type {(result: { allowed: boolean }) => boolean} */
+const isAllowed = ({ allowed }) => allowed;
 
 /**
- * One customer has all addresses of an IPv6 /64. Clients without an address share one bucket.
- * @param {string} [address]
- * @returns {string}
+ * @param {string} key
+ * @returns {Promise<string>}
  */
-function addressKey(address) {
-  /** @type {(text: string) => string} A URL has one spelling for each IPv6 address. */
-  const plain = (text) => new URL(`http://[${text}]`).hostname.slice(1, -1);
-  if (!address?.includes(":")) return address || "unknown";
-  try {
-    const [before, behind = []] = plain(address.split("%")[0]).split("::").map((half) => half.split(":").filter(Boolean));
-    const groups = [...before, ...Array(8 - before.length - behind.length).fill("0"), ...behind];
-    if (groups.slice(0, 6).join(":") !== "0:0:0:0:0:ffff") return `${plain(`${groups.slice(0, 4).join(":")}::`)}/64`;
-    return groups.slice(6).flatMap((group) => [Number.parseInt(group, 16) >> 8, Number.parseInt(group, 16) & 255]).join(".");
-  } catch {
-    return address;
-  }
+async function bucketOf(key) {
+  const bytes = utf8(key);
+  // Decoding the bytes again leaves no lone surrogate, which a node would refuse.
+  return bytes.length > KEY_BYTES_MAX ? await digest([bytes]) : (textOf(bytes) ?? key);
 }

@@ -2,6 +2,7 @@
 
 import { utf8 } from "../bytes.js";
 
+/** @import { Decision, RefusalBody } from "../../index.js" */
 /** @import { Bytes } from "../bytes.js" */
 
 /** @typedef {[name: string, value: string][]} HeaderList Names are in lower case, and values have one character for each byte. */
@@ -30,6 +31,17 @@ export class Reply {
     this.headers = headers;
     this.body = body;
   }
+
+  /**
+   * @param {Headers} [earlier] The headers that earlier middleware has set.
+   * @returns {Response}
+   */
+  toResponse(earlier) {
+    const headers = new Headers(earlier);
+    for (const [name] of this.headers) headers.delete(name);
+    for (const [name, value] of this.headers) headers.append(name, value);
+    return new Response(this.body.length > 0 ? this.body : null, { status: this.status, headers });
+  }
 }
 
 /**
@@ -45,6 +57,33 @@ export function problem(status, code, detail, retryAfterMs) {
   if (retryAfterMs !== undefined) headers.push(["retry-after", String(Math.max(Math.ceil(retryAfterMs / 1_000), 1))]);
   const body = { type: "about:blank", title: TITLES[status], status, detail, code, retry_after_ms: retryAfterMs };
   return new Reply(status, headers, utf8(JSON.stringify(body)));
+}
+
+/**
+ * @param {Decision} decision
+ * @param {RefusalBody} own What the option `refusal` has returned.
+ * @returns {Promise<Reply>}
+ */
+export async function tooMany({ retryAfterMs, headers }, own) {
+  const advice = retryAfterMs === null ? "asking again does not help" : `ask again in ${retryAfterMs} ms`;
+  const usual = problem(429, "rate_limited", `too many requests; ${advice}`, retryAfterMs ?? undefined);
+  const fixed = { ...Object.fromEntries(usual.headers.filter(([name]) => name === "retry-after")), ...headers };
+  const content = own === undefined || own === null ? usual : await contentOf(own);
+  return new Reply(429, [...content.headers.filter(([name]) => !Object.hasOwn(fixed, name)), ...Object.entries(fixed)], content.body);
+}
+
+/**
+ * @param {string | object} own
+ * @returns {Promise<{ headers: HeaderList, body: Bytes }>}
+ */
+async function contentOf(own) {
+  if (typeof own === "string") return { headers: [["content-type", "text/plain; charset=utf-8"]], body: utf8(own) };
+  if (own instanceof Uint8Array) return { headers: [["content-type", "application/octet-stream"]], body: new Uint8Array(own) };
+  if (typeof own !== "object") throw new TypeError(`refusal must return a string, bytes, an object for JSON or a Response, not a ${typeof own}`);
+  // Servers replace the global class, so `instanceof` would miss some responses. The copy lets one Response serve all refusals.
+  if (!("arrayBuffer" in own && "clone" in own)) return { headers: [["content-type", "application/json"]], body: utf8(JSON.stringify(own)) };
+  const response = /** @type {Response} */ (own).clone();
+  return { headers: [...response.headers], body: new Uint8Array(await response.arrayBuffer()) };
 }
 
 /** @type {(detail: string) => Reply} */

@@ -11,7 +11,7 @@ import { problem, Reply } from "./replies.js";
 export const BODY_BYTES_MAX = 256 << 10;
 /** These headers are for one client, one connection or one moment. */
 const UNKEPT = ["connection", "content-length", "date", "keep-alive", "set-cookie", "traceparent", "tracestate", "trailer", "transfer-encoding", "x-request-id"];
-const UNKEPT_PREFIXES = ["access-control-", "onceward-", "ratelimit"];
+const UNKEPT_PREFIXES = ["onceward-", "ratelimit"];
 
 /** @type {(name: string) => boolean} */
 const isKept = (name) => !UNKEPT.includes(name) && !UNKEPT_PREFIXES.some((prefix) => name.startsWith(prefix));
@@ -39,18 +39,20 @@ export function toStored(status, headers, body) {
 /**
  * The response that a retry gets.
  * @param {Stored} stored
+ * @param {string} [origin] What the response said to web pages of another origin is left out.
  * @returns {Reply}
  */
-export function replay({ status, headers: stored, body = "", body_encoding: encoding }) {
+export function replay({ status, headers: stored, body = "", body_encoding: encoding }, origin) {
   if (stored[NOT_KEPT]) {
     return problem(409, "answer_not_kept", "the first request with this Idempotency-Key was answered, and its answer could not be kept");
   }
   /** @type {HeaderList} */
   const headers = [["cache-control", "no-store"], ["idempotent-replayed", "true"]];
+  const isForOrigin = ["*", origin].includes(String(stored["access-control-allow-origin"]));
   for (const [spelled, values] of Object.entries(stored)) {
     // A person may have settled the key with any headers.
     const name = spelled.toLowerCase();
-    if (!isKept(name) || name === "cache-control") continue;
+    if (!isKept(name) || name === "cache-control" || (name.startsWith("access-control-") && !isForOrigin)) continue;
     for (const value of [values].flat()) headers.push([name, toLatin1(utf8(value))]);
   }
   return new Reply(status, headers, encoding === "base64" ? fromBase64(body) : utf8(body));

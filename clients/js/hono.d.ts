@@ -1,0 +1,18 @@
+import type { Context, Env, MiddlewareHandler } from "hono";
+import type { Attempt, Cost, IdempotencyOptions, LimitOptions, Onceward } from "./index.js";
+
+/** Answers 429 to requests over a limit, and adds the `RateLimit` headers. Most runtimes tell no address, so `key` is required. */
+export function rateLimit<E extends Env = any>(
+  onceward: Onceward,
+  limit: string | string[],
+  options: LimitOptions<Context<E>> & Required<Pick<LimitOptions<Context<E>>, "key">>,
+): MiddlewareHandler<E>;
+
+/** Runs the handler once for each `Idempotency-Key` of an account. Retries get the same response. */
+export function idempotency<E extends Env = any>(onceward: Onceward, options: IdempotencyOptions<Context<E>>): MiddlewareHandler<E>;
+
+/** The attempt that holds the key of this request, if it has one. */
+export function attemptOf(context: Context): Attempt | undefined;
+
+/** The cost of a request that has passed a `rateLimit` with the option `reserve`. */
+export function costOf(context: Context): Cost;

@@ -1,0 +1,101 @@
+// Limits and idempotency keys as middleware for Hono. hono.d.ts describes the functions.
+
+import { costOf as costOfOrigin } from "./src/middleware/admission.js";
+import { attemptOf as attemptOfOrigin } from "./src/middleware/attempt.js";
+import { watch } from "./src/middleware/fetch-admission.js";
+import { incomingOf, run } from "./src/middleware/fetch-attempt.js";
+import { Keeper } from "./src/middleware/idempotency.js";
+import { recognizeContext } from "./src/middleware/origins.js";
+import { Limiter } from "./src/middleware/rate-limit.js";
+import { Reply } from "./src/middleware/replies.js";
+import { withFixedBoundary } from "./src/multipart.js";
+
+/** @import { Context, Next } from "hono" */
+
+/** @type {typeof import("./hono.js").attemptOf} */
+export const attemptOf = (context) => attemptOfOrigin(recognizeContext(context));
+
+/** @type {typeof import("./hono.js").costOf} */
+export const costOf = (context) => costOfOrigin(recognizeContext(context));
+
+/** @type {typeof import("./hono.js").rateLimit} */
+export function rateLimit(onceward, limit, options) {
+  if (typeof options?.key !== "function") throw new TypeError("key must be a function, because Hono has no client address on most runtimes");
+  const limiter = new Limiter(onceward, limit, options);
+  return async (context, next) => {
+    const verdict = await limiter.admit(recognizeContext(context), addressOf(context));
+    if (verdict instanceof Reply) answer(context, verdict.toResponse(context.res.headers));
+    else answer(context, await watch(context.req.raw, verdict, () => responseAfter(context, next)));
+  };
+}
+
+/** @type {typeof import("./hono.js").idempotency} */
+export function idempotency(onceward, options) {
+  const keeper = new Keeper(onceward, options);
+  return (context, next) => {
+    const answered = once(keeper, recognizeContext(context), next);
+    try {
+      // Cloudflare Workers stop a request whose client has left, unless its context is told to wait.
+      if (context.req.header("idempotency-key") !== undefined) context.executionCtx.waitUntil(answered.catch(() => {}));
+    } catch {
+      // Other runtimes have no such context.
+    }
+    return answered;
+  };
+}
+
+/**
+ * @param {Keeper<any>} keeper
+ * @param {Context} context
+ * @param {Next} next
+ * @returns {Promise<void>}
+ */
+async function once(keeper, context, next) {
+  const incoming = incomingOf(context.req.raw);
+  const { body } = incoming;
+  incoming.body = (bytesMax) => (context.req.raw.bodyUsed ? cachedBody(context) : body(bytesMax));
+  const attempt = await keeper.begin(context, incoming);
+  if (attempt === undefined) return await next();
+  const earlier = new Headers(context.res.headers);
+  const outcome = attempt instanceof Reply ? attempt : await run(attempt, context.req.raw, () => responseAfter(context, next), earlier);
+  answer(context, outcome instanceof Reply ? outcome.toResponse(earlier) : outcome);
+}
+
+/**
+ * The body that earlier middleware has read, such as a validator.
+ * @param {Context} context
+ * @returns {Promise<Uint8Array>}
+ */
+async function cachedBody({ req: request }) {
+  const [first] = Object.keys(request.bodyCache);
+  if (first === undefined) throw new Error("onceward: the body of the request is gone; put the idempotency middleware before the one that reads it");
+  if (first !== "formData") return new Uint8Array(await request.arrayBuffer());
+  // A form gets a new boundary each time it is encoded.
+  const encoded = new Response(await request.formData());
+  return (await withFixedBoundary(new Uint8Array(await encoded.arrayBuffer()), encoded.headers.get("content-type") ?? ""))[0];
+}
+
+/**
+ * @param {Context} context
+ * @param {Next} next
+ * @returns {Promise<Response>}
+ */
+async function responseAfter(context, next) {
+  await next();
+  // Hono reports this mistake only while the response is missing.
+  if (!context.finalized) throw new Error("the handler has returned no Response");
+  return context.res;
+}
+
+/**
+ * @param {Context} context
+ * @param {Response} response
+ */
+function answer(context, response) {
+  // Otherwise Hono copies the headers of the response before.
+  context.res = undefined;
+  context.res = response;
+}
+
+/** @type {(context: Context) => string | undefined} Only Hono's server for Node.js has this binding. */
+const addressOf = (context) => context.env?.incoming?.socket?.remoteAddress;

@@ -1,0 +1,160 @@
+// Checks that travel together, from one node to the next, until each has its outcome.
+
+import { Answer, objectOf } from "../answer.js";
+import { Exchange } from "../transport/exchange.js";
+import { noteSilence } from "./outage.js";
+
+/** @import { Nodes } from "../nodes.js" */
+/** @import { Node } from "../transport/node.js" */
+/** @import { Check, CheckQueue } from "./queue.js" */
+
+/** How often a node is asked again after a connection broke. `fetch` doesn't tell whether that was a kept one. */
+const RECONNECTS_MAX = 2;
+
+export class Batch {
+  #nodes;
+  #queue;
+  /** The checks that the current node is asked about. */
+  #checks;
+  /** @type {Node[]} */
+  #tried = [];
+  /** @type {string[]} What went wrong at each of them. */
+  #reasons = [];
+  /** Whether all of them have been silent. */
+  #isUnanswered = true;
+  #reconnects = 0;
+  /** @type {TextDecoder | undefined} It exists once a response in lines has begun. */
+  #decoder;
+  #partialLine = "";
+
+  /**
+   * @param {Nodes} nodes
+   * @param {CheckQueue} queue
+   * @param {Check[]} checks They have the same terms.
+   */
+  constructor(nodes, queue, checks) {
+    this.#nodes = nodes;
+    this.#queue = queue;
+    this.#checks = checks;
+    this.#askNext();
+  }
+
+  /**
+   * Hands out the lines of a batch's response as they arrive. Returns false for any other response.
+   * @param {Uint8Array} chunk
+   * @param {Exchange} exchange
+   * @returns {boolean}
+   */
+  onData(chunk, exchange) {
+    if (this.#checks.length === 1 || !hasLines(exchange)) return false;
+    // The next batch is on its way while the application handles these requests.
+    if (this.#decoder === undefined) this.#queue.release(this);
+    this.#decoder ??= new TextDecoder();
+    const lines = (this.#partialLine + this.#decoder.decode(chunk, { stream: true })).split("\n");
+    this.#partialLine = lines.pop() ?? "";
+    for (const text of lines) {
+      const line = objectOf(text);
+      const check = this.#checks[Number(line.index)];
+      if (check !== undefined) this.#take(check, new Answer(exchange, line));
+    }
+    return true;
+  }
+
+  /** @param {Exchange} exchange */
+  onEnd(exchange) {
+    const { failure, node } = exchange;
+    const isSingle = this.#checks.length === 1;
+    if (!failure && !isSingle && this.#isRefusedAsBatch(exchange)) {
+      this.#queue.putBack(this.#checks);
+      return this.#queue.onEnd(this);
+    }
+    if (!failure && (isSingle || !hasLines(exchange))) {
+      const answer = new Answer(exchange);
+      for (const check of this.#checks) this.#take(check, answer);
+    }
+    const about = this.#about();
+    this.#checks = this.#checks.filter((check) => check.resolve !== undefined);
+    if (this.#checks.length === 0) {
+      this.#nodes.learn(about, exchange);
+      this.#queue.onEnd(this);
+    } else if (failure?.kind === "broken" && exchange.status === 0 && this.#reconnects++ < RECONNECTS_MAX) {
+      this.#ask(node);
+    } else {
+      this.#leave(exchange);
+    }
+  }
+
+  /** @returns {string | undefined} Only a lone check has a leader. */
+  #about() {
+    return this.#checks.length === 1 ? this.#checks[0].call.about : undefined;
+  }
+
+  #askNext() {
+    const node = this.#nodes.choose(this.#about(), this.#tried);
+    this.#tried.push(node);
+    this.#reconnects = 0;
+    this.#ask(node);
+  }
+
+  /** @param {Node} node */
+  #ask(node) {
+    const [{ call, terms }] = this.#checks;
+    for (const check of this.#checks) check.call.tries++;
+    this.#decoder = undefined;
+    this.#partialLine = "";
+    new Exchange(node, this.#checks.length === 1 ? call : requestOf(this.#checks), terms.timeoutMs, this);
+  }
+
+  /**
+   * @param {Check} check
+   * @param {Answer} answer
+   */
+  #take(check, answer) {
+    if (answer.status < 500) this.#queue.settle(check, answer);
+    // With results, a policy denies without a quorum. Another node may still reach one.
+    else if (check.answer?.json.results === undefined) check.answer = answer;
+  }
+
+  /**
+   * Returns whether the checks have to be sent in another way, and arranges that.
+   * @param {Exchange} exchange
+   * @returns {boolean}
+   */
+  #isRefusedAsBatch(exchange) {
+    const { status, isFromNode } = exchange;
+    if (hasLines(exchange) || status >= 500) return false;
+    if (status === 413) this.#queue.shrink(Math.floor(this.#checks.length / 2));
+    // One of the checks may be to blame, and must fail alone.
+    else if (status === 400) for (const check of this.#checks) check.isAlone = true;
+    // An older node doesn't know the route, and a proxy or a mock may not know it either.
+    else if ([200, 404, 405].includes(status) || !isFromNode) this.#queue.shrink(1);
+    else return false;
+    return true;
+  }
+
+  /**
+   * Goes on without the node that has left checks undecided.
+   * @param {Exchange} exchange
+   */
+  #leave(exchange) {
+    const { node, failure } = exchange;
+    const checks = this.#checks;
+    node.avoid();
+    const isSilent = noteSilence(exchange);
+    this.#isUnanswered &&= isSilent;
+    this.#reasons.push(`${node.url}: ${failure?.reason ?? `status ${checks[0].answer?.status ?? exchange.status}`}`);
+    const isOutage = this.#isUnanswered && this.#nodes.areSilent;
+    const hasNext = checks[0].terms.asksAll && this.#tried.length < this.#nodes.all.length;
+    if (hasNext && !isOutage) return this.#askNext();
+    // Other batches have found the remaining nodes silent, but that may be a while ago.
+    if (hasNext) this.#queue.suspend(checks);
+    else for (const check of checks) this.#queue.settle(check, { isOutage, reason: this.#reasons.join("; "), answer: check.answer });
+    this.#queue.onEnd(this);
+  }
+}
+
+/** @type {(exchange: Exchange) => boolean} */
+const hasLines = ({ status, headers }) => status === 200 && Boolean(headers["content-type"]?.startsWith("application/x-ndjson"));
+
+/** @type {(checks: Check[]) => import("../transport/exchange.js").Outgoing} */
+const requestOf = (checks) => ({ method: "POST", path: "/v1/limits/batch", body: `{"headers":true,"requests":[${checks.map(({ call }) => call.body)}]}` });

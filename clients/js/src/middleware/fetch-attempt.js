@@ -1,0 +1,84 @@
+// Runs a handler that takes a Request and returns a Response under an idempotency key, for `fetch` handlers and Hono.
+
+import { concat } from "../bytes.js";
+import { handling } from "./origins.js";
+import { HANDLER_FAILED, INCOMPLETE } from "./replies.js";
+import { BODY_BYTES_MAX } from "./stored.js";
+
+/** @import { Bytes } from "../bytes.js" */
+/** @import { RunningAttempt } from "./attempt.js" */
+/** @import { Incoming } from "./idempotency.js" */
+/** @import { Reply } from "./replies.js" */
+
+/**
+ * @param {Request} request
+ * @returns {Incoming}
+ */
+export function incomingOf(request) {
+  const { pathname, search } = new URL(request.url);
+  return {
+    method: request.method,
+    target: pathname + search,
+    header: (name) => request.headers.get(name) ?? undefined,
+    body: (bytesMax) => read(request.clone().body, bytesMax).then(({ first }) => first, () => INCOMPLETE),
+  };
+}
+
+/**
+ * Returns the handler's response once it is stored, or the reply that takes its place.
+ * @param {RunningAttempt} attempt
+ * @param {Request} request
+ * @param {() => Response | Promise<Response>} handle
+ * @param {Headers} [earlier] The headers that earlier middleware has set. It sets them for a replay, too.
+ * @returns {Promise<Response | Reply>}
+ */
+export async function run(attempt, request, handle, earlier) {
+  // A handler that passes the signal on would stop halfway when the client hangs up.
+  Object.defineProperty(request, "signal", { value: new AbortController().signal });
+  try {
+    // A retry may come from a client that reads no compressed responses.
+    request.headers.set("accept-encoding", "identity");
+  } catch {
+    // Some runtimes don't let the headers of a request change.
+  }
+  let response, body;
+  try {
+    response = await handling(request, handle);
+    body = await read(response.body, BODY_BYTES_MAX);
+  } catch (error) {
+    await attempt.finish(HANDLER_FAILED.status, HANDLER_FAILED.headers, HANDLER_FAILED.body);
+    throw error;
+  }
+  const { first, rest } = body;
+  const own = [...response.headers].filter(([name, value]) => earlier?.get(name) !== value);
+  const reply = await attempt.finish(response.status, own, rest ? undefined : first);
+  if (reply) {
+    rest?.cancel().catch(() => {});
+    return reply;
+  }
+  if (rest === undefined) return new Response(first.length > 0 ? first : null, response);
+  const whole = new ReadableStream({
+    start: (stream) => stream.enqueue(first),
+    pull: (stream) => rest.read().then(({ done, value }) => (done ? stream.close() : stream.enqueue(value))),
+    cancel: (reason) => rest.cancel(reason),
+  });
+  return new Response(whole, response);
+}
+
+/**
+ * Reads a body, or a little more of it than `bytesMax`. Then `rest` has the remainder.
+ * @param {ReadableStream<Uint8Array> | null} body
+ * @param {number} bytesMax
+ * @returns {Promise<{ first: Bytes, rest?: ReadableStreamDefaultReader<Uint8Array> }>}
+ */
+async function read(body, bytesMax) {
+  const reader = body?.getReader();
+  const chunks = [];
+  for (let length = 0; length <= bytesMax; ) {
+    const chunk = (await reader?.read())?.value;
+    if (chunk === undefined) return { first: concat(chunks) };
+    chunks.push(chunk);
+    length += chunk.length;
+  }
+  return { first: concat(chunks), rest: reader };
+}

@@ -1,0 +1,47 @@
+// Why a call got no response, and whether that is the node's doing. Only the errors that are listed here can mean an outage.
+
+import { isShortOfFiles } from "#runtime";
+
+/**
+ * - `unreachable`: no connection was made, so nothing was sent.
+ * - `broken`: the connection broke. It may have been a kept one that the node had closed.
+ * - `silent`: the node sent nothing on any connection while this process listened.
+ * - `slow`: the response didn't come in time, although the node is alive.
+ * - `own`: this process failed, for example because it has no file descriptor left.
+ * @typedef {"unreachable" | "broken" | "silent" | "slow" | "own"} FailureKind
+ */
+
+/** @typedef {{ kind: FailureKind, reason: string }} Failure */
+
+/** The last code of each list is Bun's. */
+const UNREACHABLE = ["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN", "EHOSTUNREACH", "EHOSTDOWN", "ENETUNREACH", "ENETDOWN", "ConnectionRefused"];
+const BROKEN = ["ECONNRESET", "ECONNABORTED", "EPIPE", "ETIMEDOUT", "UND_ERR_SOCKET", "UND_ERR_CONNECT_TIMEOUT", "ConnectionClosed"];
+/** The network errors of browsers, Deno and Cloudflare Workers have no code. */
+const NETWORK_MESSAGE = /fetch failed|failed to fetch|load failed|network|error sending request/i;
+
+/**
+ * @param {any} error
+ * @returns {Failure}
+ */
+export function failureOf(error) {
+  const cause = error?.cause ?? error;
+  // A name with several addresses has an error for each. A host without IPv6 can't use some of them.
+  /** @type {any[]} */
+  const all = Array.isArray(cause?.errors) ? cause.errors : [cause];
+  const usable = all.filter((each) => !(each?.address?.includes(":") && ["EADDRNOTAVAIL", "EAFNOSUPPORT"].includes(each.code)));
+  // A resolver that can't open its files says that the name doesn't exist.
+  if (cause?.syscall === "getaddrinfo" && isShortOfFiles()) return { kind: "own", reason: `${cause.message}, with too many open files` };
+  const kinds = usable.map((each) => kindOf(each?.code, `${error} ${each}`));
+  const kind = kinds.length === 0 || kinds.includes("own") ? "own" : kinds.includes("broken") ? "broken" : "unreachable";
+  return { kind, reason: all.map((each) => each?.message ?? String(each)).join(", ") };
+}
+
+/**
+ * @param {string | undefined} code
+ * @param {string} message
+ * @returns {FailureKind}
+ */
+function kindOf(code, message) {
+  if (code === undefined) return NETWORK_MESSAGE.test(message) ? "broken" : "own";
+  return UNREACHABLE.includes(code) ? "unreachable" : BROKEN.includes(code) ? "broken" : "own";
+}

@@ -1,0 +1,158 @@
+// How checks travel: in batches, over few connections, and not at all if the nodes have just refused them.
+
+import assert from "node:assert/strict";
+import { AsyncLocalStorage } from "node:async_hooks";
+import { randomUUID } from "node:crypto";
+import { createServer } from "node:http";
+import { test } from "node:test";
+import express from "express";
+import { Onceward, Refused } from "onceward-client";
+import { rateLimit } from "onceward-client/express";
+import { FakeCluster } from "onceward-client/testing";
+import { ADMITTED, BUSY, limited, listen, logged, mockNode, NEVER, nodes, PATIENT, refused, tally } from "./kit.mjs";
+
+const byParity = (key) => (key % 2 ? refused() : ADMITTED);
+const statusOf = (key) => (key % 2 ? 429 : 200);
+
+test("a lone check goes alone, and those behind it ride in batches within the node's bounds", async (t) => {
+  const mock = await mockNode(t, byParity);
+  const request = limited(new Onceward(mock.url), PATIENT);
+  assert.deepEqual(await tally(2_501, async (key) => (await request(key)) === statusOf(key)), { true: 2_501 });
+  assert.deepEqual(mock.calls.map(({ path, keys }) => `${path} ${keys.length}`).sort(), ["batch 1000", "batch 1000", "batch 500", "check 1"].map((call) => `/v1/limits/${call}`));
+
+  const wide = limited(new Onceward(mock.url), PATIENT, ["1/s", "1/min", "1/h", "1/d"]);
+  assert.deepEqual(await tally(700, () => wide("€".repeat(170))), { 200: 700 });
+  assert.ok(mock.calls.every(({ bytes }) => bytes <= 1 << 20));
+});
+
+test("each check of a real batch gets its own decision and headers, and a bad one fails alone", async () => {
+  const paths = [];
+  const noting = async (url, init) => {
+    const response = await fetch(url, init);
+    paths.push(`${new URL(url).pathname} ${response.status}`);
+    return response;
+  };
+  for (const options of [{}, { fetch: noting }]) {
+    const [onceward, key] = [new Onceward(nodes, { ...options, deadlineMs: 60_000 }), randomUUID()];
+    const good = Array.from({ length: 20 }, (_, index) => onceward.check(`${index + 1}/hour`, key, 10, { requestId: key }));
+    const bad = [["missing", key], ["1/s", ""], ["1/s", "\ud800"], ["1/s", key, 1n]].map((check) => onceward.check(...check).catch((error) => error));
+    for (const [index, { allowed, limit, headers }] of (await Promise.all(good)).entries()) {
+      assert.deepEqual([allowed, limit, headers["ratelimit-limit"]], [index >= 9, index + 1, String(index + 1)]);
+    }
+    assert.deepEqual((await Promise.all(bad)).map((error) => (error instanceof Refused ? error.status : error.name)), [404, 400, 400, "TypeError"]);
+  }
+  assert.ok(paths.includes("/v1/limits/batch 200"), String(paths));
+});
+
+test("a slow check holds up neither its batch nor later ones, and a waiting begin holds up no check", async (t) => {
+  let answer;
+  const slow = new Promise((resolve) => (answer = resolve));
+  const mock = await mockNode(t, (key) => (key === "slow" ? slow : ADMITTED), async ({ path }, response) => path.endsWith("begin") && (await slow) && response.writeHead(400).end());
+  const onceward = new Onceward(mock.url, { deadlineMs: 60_000 });
+  const request = limited(onceward, PATIENT);
+  const begins = tally(40, () => onceward.once("ann", "k", assert.fail).catch(({ status }) => status));
+  const [alone, inBatch, beside] = ["slow", "slow", "fast"].map(request);
+  assert.deepEqual([await beside, await request("later")], [200, 200]);
+  answer(refused());
+  assert.deepEqual([await alone, await inBatch, await begins], [429, 429, { 400: 40 }]);
+});
+
+test("only the undecided checks of a batch go to the next node", async (t) => {
+  const line = (index, answer) => `${JSON.stringify({ index, ...answer })}\n`;
+  const dying = await mockNode(t, () => NEVER, ({ isBatch }, response) => {
+    if (isBatch) response.setHeader("content-type", "application/x-ndjson").write(`${line(2, ADMITTED)}${line(0, BUSY)}{"index":1,`, () => response.destroy());
+    return isBatch;
+  });
+  const next = await mockNode(t, () => refused());
+  // The mock holds the first check, and the others reach it before that is overdue.
+  const request = limited(new Onceward([dying.url, next.url]), PATIENT);
+  const [first, ...others] = ["first", "busy", "cut", "decided"].map(request);
+  assert.deepEqual([await Promise.all(others), next.checks()], [[429, 429, 200], ["busy", "cut"]]);
+  dying.server.close().closeAllConnections();
+  assert.equal(await first, 429);
+});
+
+test("a frozen node doesn't cost later checks their timeout", async (t) => {
+  const [frozen, sound] = [await mockNode(t, () => NEVER), await mockNode(t, () => refused())];
+  const request = limited(new Onceward([frozen.url, sound.url]), { timeoutMs: 500, failOpen: false });
+  await tally(20, request);
+  await tally(20, () => request("later"));
+  assert.ok(!frozen.checks().includes("later") && sound.checks().includes("later"));
+});
+
+test("a node without the route gets the checks singly over few connections, and is asked again after a minute", async (t) => {
+  const mock = await mockNode(t, byParity, ({ isBatch }, response) => isBatch && response.writeHead(404).end());
+  const request = limited(new Onceward(mock.url), PATIENT);
+  const batches = () => mock.calls.filter(({ isBatch }) => isBatch).length;
+  for (let round = 0; round < 2; round++) assert.deepEqual(await tally(200, async (key) => (await request(key)) === statusOf(key)), { true: 200 });
+  assert.ok(batches() === 1 && mock.connections <= 34, `${batches()} batches, ${mock.connections} connections`);
+  const now = performance.now.bind(performance);
+  t.mock.method(performance, "now", () => now() + 61_000);
+  await tally(3, request);
+  assert.equal(batches(), 2);
+});
+
+test("batches shrink after a 413, and are taken apart after a 400", async (t) => {
+  const small = await mockNode(t, () => refused(), ({ keys }, response) => keys.length > 30 && response.writeHead(413).end());
+  assert.deepEqual(await tally(101, limited(new Onceward(small.url), PATIENT)), { 429: 101 });
+  assert.equal(small.calls.filter(({ keys }) => keys.length === 25).length, 4);
+  logged(t);
+  const strict = await mockNode(t, () => refused(), ({ keys }, response) => keys.includes("3") && response.writeHead(400).end());
+  assert.deepEqual(await tally(6, limited(new Onceward(strict.url), PATIENT)), { 429: 5, 503: 1 });
+});
+
+test("a handler behind a batch keeps the asynchronous context of its own request", async (t) => {
+  const [storage, mock] = [new AsyncLocalStorage(), await mockNode(t, () => ADMITTED)];
+  let arrived = 0;
+  let start;
+  const together = new Promise((resolve) => (start = resolve));
+  const when = () => (++arrived === 5 && start(true), together);
+  const app = express().use((request, _, next) => storage.run(request.url, next), rateLimit(new Onceward(mock.url), "api", { ...PATIENT, when }));
+  const url = await listen(t, createServer(app.use((_, response) => response.send(storage.getStore()))));
+  assert.deepEqual(await tally(5, async (index) => (await (await fetch(`${url}/${index}`)).text()) === `/${index}`), { true: 5 });
+  assert.equal(mock.calls.length, 2);
+});
+
+test("after ten refusals, the middleware refuses by itself for 100 ms or the named wait", async (t) => {
+  let now = 1e6;
+  t.mock.method(performance, "now", () => now);
+  const answers = { long: refused(), short: refused({ retry_after_ms: 30 }), degraded: refused({ degraded: "local" }) };
+  const mock = await mockNode(t, (key) => answers[key] ?? ADMITTED);
+  const request = limited(new Onceward(mock.url), PATIENT);
+  const asked = async (key, count, ask = request) => {
+    mock.calls.length = 0;
+    for (let n = 0; n < count; n++) assert.equal(await ask(key), answers[key]?.status ?? 200);
+    return mock.calls.length;
+  };
+  assert.deepEqual([await asked("long", 15), await asked("short", 15), await asked("degraded", 15), await asked("other", 15)], [10, 10, 15, 15]);
+  now += 31;
+  assert.deepEqual([await asked("long", 1), await asked("short", 1)], [0, 1]);
+  now += 70;
+  answers.long = ADMITTED;
+  assert.equal(await asked("long", 1), 1);
+  answers.long = refused();
+  assert.equal(await asked("long", 15), 10);
+  assert.equal(await asked("long", 15, limited(new Onceward(mock.url), { ...PATIENT, counts: [401] })), 15);
+});
+
+test("the fake cluster answers batches, and admits again at once after a reset", async () => {
+  const cluster = new FakeCluster();
+  cluster.limit("api", 3);
+  const onceward = new Onceward("http://fake", { fetch: cluster.fetch });
+  const request = limited(onceward, {}, "api");
+  for (const round of [1, 2]) {
+    assert.deepEqual(await tally(30, () => request("ann")), { 200: 3, 429: 27 });
+    assert.equal(await onceward.once("ann", "k", () => round), round);
+    await onceward.publish("shop", "order.paid", round, "event-1");
+    assert.deepEqual(cluster.messages.get("shop"), [{ eventType: "order.paid", payload: round }]);
+    cluster.reset();
+  }
+});
+
+test("a node may have no scheme and a path, and any path and token are sent as fetch sends them", async (t) => {
+  let authorization;
+  const mock = await mockNode(t, null, (_, response) => ((authorization = response.req.headers.authorization), response.end(Buffer.of(255))));
+  const response = await new Onceward(`${mock.url.slice("http://".length)}/behind/`, { token: "secret\n" }).request("GET", "/v1/ä b?c=d e");
+  assert.deepEqual([mock.calls[0].path, authorization], ["/behind/v1/%C3%A4%20b?c=d%20e", "Bearer secret"]);
+  assert.deepEqual([response.status, response.headers.get("onceward-node"), [...new Uint8Array(await response.arrayBuffer())]], [200, "1", [255]]);
+});
