@@ -1,7 +1,7 @@
 //! Taking a key and ending its attempt, for `once` and the middleware.
 //!
 //! A key must not stay held for work that never began, and work that is done must be recorded. So these steps go on in the
-//! background if the caller is cancelled or its deadline passes.
+//! background if the caller is cancelled, its deadline passes or its runtime ends.
 
 use std::{
     sync::atomic::AtomicBool,
@@ -9,7 +9,7 @@ use std::{
 };
 
 use serde_json::{Value, json};
-use tokio::{runtime::Handle, sync::oneshot};
+use tokio::sync::oneshot;
 use tracing::{error, warn};
 
 use crate::{Answer, Begin, Ended, Error, Onceward, calls::Call, keys::BEGIN};
@@ -54,10 +54,12 @@ struct Pending<'a> {
 
 impl Drop for Pending<'_> {
     fn drop(&mut self) {
-        let (true, Ok(runtime)) = (*self.unclear.get_mut(), Handle::try_current()) else { return };
+        if !*self.unclear.get_mut() {
+            return;
+        }
         let onceward = self.onceward.clone().with_deadline(BACKGROUND_MAX);
         let (account, key, body) = (self.begin.account.to_owned(), self.begin.key.to_owned(), self.begin.body());
-        runtime.spawn(async move {
+        self.onceward.transport.spawn(async move {
             // The same attempt id gets the same token again.
             let begun = onceward.call(&Call::post(&account, BEGIN, &body)).await;
             if let Ok(token) = begun.and_then(|answer| answer.token()) {
@@ -110,7 +112,7 @@ impl Held {
         F: Future<Output = Result<T, Error>> + Send,
     {
         let (caller, told) = oneshot::channel();
-        tokio::spawn(async move {
+        self.onceward.transport.clone().spawn(async move {
             let result = step(self.clone()).await;
             let goes_on = matches!(result, Err(Error::Unavailable(_)));
             // The caller may be gone.
@@ -120,7 +122,7 @@ impl Held {
                 error!(account = self.account, key = self.key, %error, "an idempotency key stays open");
             }
         });
-        told.await.unwrap_or_else(|_| Err(Error::Unavailable("the runtime is shutting down".to_owned())))
+        told.await.unwrap_or_else(|_| Err(Error::Unavailable("the client failed".to_owned())))
     }
 
     /// Leaves out what the node refuses, the response or the messages, so that the key is completed in any case.

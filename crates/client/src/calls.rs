@@ -11,7 +11,11 @@ use std::{
 use reqwest::{Method, header::RETRY_AFTER};
 use serde_json::Value;
 
-use crate::{Answer, Error, Onceward, leaders::Leaders};
+use crate::{
+    Answer, Error, Onceward,
+    leaders::Leaders,
+    transport::{CHECK, Check, Failure, Route, Terms},
+};
 
 /// How long to wait for one node, which may be frozen or cut off.
 pub(crate) const TRY_MAX: Duration = Duration::from_millis(2_500);
@@ -30,21 +34,28 @@ pub(crate) struct Call<'a> {
     pub wait: Duration,
     /// It is true while a try may have taken effect without a final response.
     pub unclear: Option<&'a AtomicBool>,
+    /// Whether a check fails at once at a node that has been silent for its timeout, instead of waiting for it again.
+    pub skips_silent: bool,
     tries: AtomicUsize,
 }
 
 impl<'a> Call<'a> {
     pub(crate) fn new(about: &'a str, method: Method, path: &'a str, body: Option<&'a Value>) -> Call<'a> {
-        Call { about, method, path, body, wait: Duration::ZERO, unclear: None, tries: AtomicUsize::new(0) }
+        let tries = AtomicUsize::new(0);
+        Call { about, method, path, body, wait: Duration::ZERO, unclear: None, skips_silent: false, tries }
     }
 
     pub(crate) fn post(about: &'a str, path: &'a str, body: &'a Value) -> Call<'a> {
         Call::new(about, Method::POST, path, Some(body))
     }
 
-    /// How often it was sent.
+    /// How often it may have reached a node.
     pub(crate) fn tries(&self) -> usize {
         self.tries.load(Relaxed)
+    }
+
+    fn is_check(&self) -> bool {
+        self.path == CHECK && self.method == Method::POST && self.body.is_some()
     }
 
     fn set_unclear(&self, is_unclear: bool) -> bool {
@@ -52,55 +63,81 @@ impl<'a> Call<'a> {
     }
 }
 
+/// The queue of checks is full.
+pub(crate) struct Overloaded;
+
 impl Onceward {
     pub(crate) async fn call(&self, call: &Call<'_>) -> Result<Answer, Error> {
-        let first = self.first_node(call);
-        let mut tries = Tries::new(self.deadline + call.wait, NODE_BACKOFF_MAX, self.nodes.len());
+        // A request that can't be built, for example with a line break in its token, is worth no try.
+        self.transport.request(0, call.method.clone(), call.path, &self.terms(TRY_MAX)).build()?;
+        let mut tries =
+            Tries::new(self.deadline.saturating_add(call.wait), NODE_BACKOFF_MAX, self.transport.node_count());
+        let mut last_node = None;
         loop {
             let was_unclear = call.set_unclear(true);
-            let timeout = tries.left().saturating_sub(call.wait).min(TRY_MAX);
-            let failed = match self.try_node(first + tries.number, call, timeout).await {
-                Ok(answer) if answer.status < 500 => {
+            // Only checks with the same timeout share a call, so theirs doesn't shrink towards the deadline.
+            let left = if call.is_check() { self.deadline } else { tries.left().saturating_sub(call.wait) };
+            let tried = self.try_next(&mut last_node, call, left.min(TRY_MAX));
+            let failed = match self.transport.within(tries.left(), tried).await {
+                Some(Ok(Ok(answer))) if answer.status < 500 => {
                     call.set_unclear(false);
                     return Ok(answer);
                 }
-                Ok(answer) => {
+                Some(Ok(Ok(answer))) => {
                     call.set_unclear(was_unclear || answer.status != 503);
-                    Failed::from(answer)
+                    Failed::from(&answer)
                 }
-                Err(error) => {
-                    call.set_unclear(was_unclear || !(error.is_connect() || error.is_builder()));
-                    Failed::try_from(error)?
+                Some(Ok(Err(failure))) => {
+                    call.set_unclear(was_unclear || failure.may_have_arrived);
+                    failure.failed
                 }
+                Some(Err(Overloaded)) => return Err(Error::Unavailable("too many checks are waiting".to_owned())),
+                None => return Err(Error::Unavailable("no answer before the deadline".to_owned())),
             };
             tries.back_off(failed).await?;
         }
     }
 
-    /// The index of the node to ask first.
-    pub(crate) fn first_node(&self, call: &Call<'_>) -> usize {
-        self.leaders().first(call.about, self.nodes.len())
+    /// Sends the call once: at first to the node that leads it, and then to the one after `last_node`.
+    pub(crate) async fn try_next(
+        &self,
+        last_node: &mut Option<usize>,
+        call: &Call<'_>,
+        timeout: Duration,
+    ) -> Result<Result<Answer, Failure>, Overloaded> {
+        let (nodes, terms) = (self.transport.node_count(), self.terms(timeout));
+        let route = match *last_node {
+            None => Route::Preferably(self.leaders().first(call.about, nodes)),
+            Some(last) => Route::Exactly((last + 1) % nodes),
+        };
+        call.tries.fetch_add(1, Relaxed);
+        let tried = match call.body {
+            Some(body) if call.is_check() => {
+                let check = Check { body: body.to_string(), route, terms, skips_silent: call.skips_silent };
+                self.transport.check(check).await
+            }
+            body => {
+                let node = self.transport.node_of(route);
+                let mut request = self.transport.request(node, call.method.clone(), call.path, &terms);
+                if let Some(body) = body {
+                    request = request.json(body);
+                }
+                Some((node, self.transport.call(node, request, timeout, call.wait).await))
+            }
+        };
+        if !tried.as_ref().is_some_and(|(_, outcome)| outcome.as_ref().err().is_none_or(|it| it.may_have_arrived)) {
+            call.tries.fetch_sub(1, Relaxed);
+        }
+        let (node, outcome) = tried.ok_or(Overloaded)?;
+        *last_node = Some(node);
+        if let Ok(answer @ Answer { status: ..500, .. }) = &outcome {
+            self.leaders().learn(call.about, node, &answer.headers);
+        }
+        Ok(outcome)
     }
 
-    /// Sends the call once. An index beyond the last node begins again at the first.
-    pub(crate) async fn try_node(&self, index: usize, call: &Call<'_>, timeout: Duration) -> reqwest::Result<Answer> {
-        let index = index % self.nodes.len();
-        let url = format!("{}{}", self.nodes[index], call.path);
-        let mut request = self.http.request(call.method.clone(), url).timeout(timeout + call.wait);
-        // The node should give up first, because its 503 or 504 tells more than no answer.
-        request = request.header("onceward-timeout-ms", ((timeout * 4 / 5).as_millis() as u64).max(1));
-        if let Some(token) = &self.token {
-            request = request.bearer_auth(token);
-        }
-        if let Some(body) = call.body {
-            request = request.json(body);
-        }
-        call.tries.fetch_add(1, Relaxed);
-        let answer = Answer::read(request.send().await?).await?;
-        if answer.status < 500 {
-            self.leaders().learn(call.about, index, &answer.headers);
-        }
-        Ok(answer)
+    fn terms(&self, timeout: Duration) -> Terms {
+        Terms { token: self.token.clone(), timeout }
     }
 
     fn leaders(&self) -> MutexGuard<'_, Leaders> {
@@ -109,13 +146,14 @@ impl Onceward {
 }
 
 /// A try that is worth a retry.
+#[derive(Clone)]
 pub(crate) struct Failed {
     pub retry_after: Duration,
     pub reason: String,
 }
 
-impl From<Answer> for Failed {
-    fn from(answer: Answer) -> Failed {
+impl From<&Answer> for Failed {
+    fn from(answer: &Answer) -> Failed {
         let seconds = answer.headers.get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse::<u32>().ok());
         let retry_after = Duration::from_secs(seconds.unwrap_or(0).into());
         Failed { retry_after, reason: format!("status {}", answer.status) }
@@ -136,7 +174,7 @@ impl TryFrom<reqwest::Error> for Failed {
 
 /// The tries of one request, with exponential backoff.
 pub(crate) struct Tries {
-    pub number: usize,
+    number: usize,
     end: Instant,
     backoff: Duration,
     backoff_max: Duration,

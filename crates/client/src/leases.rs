@@ -1,7 +1,7 @@
 //! The lease of one check, from the check to its settlement, for reservations and the middleware.
 //!
 //! A slot must not stay taken for work that has ended or never began. So a settlement is a task of its own, which goes on if
-//! the caller is dropped or its deadline passes.
+//! the caller is dropped, its deadline passes or its runtime ends.
 
 use std::{
     mem::take,
@@ -9,8 +9,8 @@ use std::{
 };
 
 use serde_json::Value;
-use tokio::{runtime::Handle, task::AbortHandle, time::sleep};
-use tracing::{Instrument, error, warn};
+use tokio::{task::AbortHandle, time::sleep};
+use tracing::{error, warn};
 
 use crate::{
     Answer, Error, Limit, Onceward,
@@ -26,7 +26,6 @@ pub(crate) const DOUBTS_MAX: usize = 100;
 /// If it is dropped before it is settled, it is given back.
 pub(crate) struct Lease {
     onceward: Onceward,
-    runtime: Handle,
     request_id: String,
     length: Duration,
     held: Vec<Item>,
@@ -56,9 +55,9 @@ impl Lease {
                 None => doubtful.push(Item { at, policy: limit.policy.to_owned(), key: limit.key.to_owned(), cost }),
             }
         }
-        let (onceward, runtime, request_id) = (onceward.clone(), Handle::current(), new_id());
+        let (onceward, request_id) = (onceward.clone(), new_id());
         let (about, body) = check_body(limits, Some(&request_id), Some(length));
-        (Lease { onceward, runtime, request_id, length, held: Vec::new(), doubtful, renewal: None }, about, body)
+        (Lease { onceward, request_id, length, held: Vec::new(), doubtful, renewal: None }, about, body)
     }
 
     /// Returns the lease if the check was admitted, and renews it for up to `renew_for`. Anything else is given back.
@@ -76,7 +75,7 @@ impl Lease {
         if !self.held.is_empty() {
             let (onceward, request_id) = (self.onceward.clone(), self.request_id.clone());
             let renewal = renew(onceward, request_id, self.held.clone(), self.length, renew_for);
-            self.renewal = Some(self.runtime.spawn(renewal.in_current_span()).abort_handle());
+            self.renewal = Some(self.onceward.transport.spawn(renewal).abort_handle());
         }
         Some(self)
     }
@@ -95,15 +94,16 @@ impl Lease {
             let limits = items.iter().map(|item| item.limit().cost(cost_of(&item.policy, item.cost)));
             (!items.is_empty()).then(|| lease_body(&limits.collect::<Vec<_>>(), &self.request_id, None))
         });
+        let transport = self.onceward.transport.clone();
         let later = || self.onceward.clone().with_deadline(BACKGROUND_MAX);
         if let Some((about, body)) = doubtful {
-            self.runtime.spawn(settle_doubtful(later(), about, body));
+            transport.spawn(settle_doubtful(later(), about, body));
         }
-        let task = held.map(|(about, body)| self.runtime.spawn(settle_held(later(), about, body).in_current_span()));
+        let task = held.map(|(about, body)| transport.spawn(settle_held(later(), about, body)));
         async move {
             let Some(task) = task else { return Ok(()) };
-            match tokio::time::timeout(deadline, task).await {
-                Ok(Ok(settled)) => settled,
+            match transport.within(deadline, task).await {
+                Some(Ok(settled)) => settled,
                 _ => Err(Error::Unavailable("the settlement goes on in the background".to_owned())),
             }
         }

@@ -15,6 +15,7 @@ mod reservation;
 mod send_once;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
+mod transport;
 
 use std::{
     sync::{Arc, Mutex},
@@ -34,15 +35,19 @@ pub use send_once::send_once;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
+use transport::Transport;
 
 /// What is percent-encoded in a segment of a path: all but the unreserved characters of RFC 3986.
 const SEGMENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+/// The refusals of the fake cluster have this header. The middleware doesn't repeat them by itself, because a test may reset
+/// the buckets at any time.
+#[cfg(any(test, feature = "axum", feature = "testing"))]
+const FAKE: &str = "onceward-fake";
 
-/// A cluster. Its calls can run at the same time, and its clones share their connections.
+/// A cluster. Its calls can run at the same time and in any runtime, and its clones share their connections.
 #[derive(Clone)]
 pub struct Onceward {
-    http: reqwest::Client,
-    nodes: Arc<[String]>,
+    transport: Arc<Transport>,
     token: Option<Arc<str>>,
     deadline: Duration,
     leaders: Arc<Mutex<Leaders>>,
@@ -62,7 +67,7 @@ pub enum Error {
 }
 
 /// An answer that has come completely.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Answer {
     pub status: u16,
     pub headers: HeaderMap,
@@ -70,13 +75,14 @@ pub struct Answer {
 }
 
 impl Onceward {
-    /// A cluster with at least one node, each like `http://localhost:4001`.
+    /// A cluster with at least one node, each like `http://localhost:4001`. Without a scheme, it is `http://`. Any other
+    /// bad URL is [`Error::Refused`] with the code `invalid_node`.
     pub fn new(nodes: impl IntoIterator<Item = impl Into<String>>) -> Result<Onceward, Error> {
-        let nodes: Arc<[String]> = nodes.into_iter().map(|node| node.into().trim_end_matches('/').to_owned()).collect();
+        let nodes: Vec<String> = nodes.into_iter().map(Into::into).collect();
         assert!(!nodes.is_empty(), "a cluster has at least one node");
-        let http = reqwest::Client::builder().no_proxy().build()?;
+        let transport = Transport::new(&nodes, reqwest::Client::builder().no_proxy().build()?)?;
         let doubts = Arc::new(Semaphore::new(leases::DOUBTS_MAX));
-        Ok(Onceward { http, nodes, token: None, deadline: Duration::from_secs(5), leaders: Arc::default(), doubts })
+        Ok(Onceward { transport, token: None, deadline: Duration::from_secs(5), leaders: Arc::default(), doubts })
     }
 
     pub fn with_token(self, token: Option<String>) -> Onceward {
@@ -90,7 +96,7 @@ impl Onceward {
 
     /// Calls the nodes with this client, for example to use a proxy or a private CA. By default, no proxy is used.
     pub fn with_http(self, http: reqwest::Client) -> Onceward {
-        Onceward { http, ..self }
+        Onceward { transport: self.transport.with_http(http), ..self }
     }
 
     /// Like [`Onceward::publish_message`], without the id.

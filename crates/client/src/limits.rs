@@ -6,9 +6,8 @@ use reqwest::header::HeaderMap;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::{Answer, Error, Onceward, calls::Call};
+use crate::{Answer, Error, Onceward, calls::Call, transport::CHECK};
 
-pub(crate) const CHECK: &str = "/v1/limits/check";
 const EXTEND: &str = "/v1/limits/extend";
 pub(crate) const SETTLE: &str = "/v1/limits/settle";
 

@@ -8,7 +8,7 @@ use std::{
 
 use tracing::warn;
 
-use crate::{Decision, Error, Limit, Onceward, calls::Call, leases::Lease, limits::CHECK};
+use crate::{Decision, Error, Limit, Onceward, calls::Call, leases::Lease, transport::CHECK};
 
 const COST_MAX: u64 = 1_000_000_000_000;
 

@@ -33,7 +33,7 @@ pub async fn send_once(http: &reqwest::Client, mut request: Request, deadline: D
         let exchange = async { Answer::read(http.execute(request).await?).await };
         let failed = match tokio::time::timeout(tries.left().min(timeout), exchange).await {
             Ok(Ok(answer)) if is_final(&answer) => return Ok(answer),
-            Ok(Ok(answer)) => Failed::from(answer),
+            Ok(Ok(answer)) => Failed::from(&answer),
             Ok(Err(error)) => Failed::try_from(error)?,
             Err(_) => Failed { retry_after: Duration::ZERO, reason: "no answer in time".to_owned() },
         };

@@ -2,6 +2,7 @@
 
 use std::{
     collections::{HashMap, HashSet},
+    mem::take,
     net::Ipv4Addr,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
@@ -61,6 +62,12 @@ impl FakeCluster {
         lock(&self.known).limits.insert(policy.to_owned(), tokens);
     }
 
+    /// Fills all buckets, and forgets leases, idempotency keys and messages. The limits and policies stay.
+    pub fn reset(&self) {
+        let mut known = lock(&self.known);
+        *known = Known { limits: take(&mut known.limits), slots: take(&mut known.slots), ..Known::default() };
+    }
+
     /// The messages that were published, each with its application.
     pub fn messages(&self) -> Vec<(String, Value)> {
         lock(&self.known).messages.clone()
@@ -118,7 +125,8 @@ async fn check(State(known): State<Arc<Mutex<Known>>>, Json(body): Json<Value>) 
         [("ratelimit-limit", told["limit"].to_string()), ("ratelimit-remaining", told["remaining"].to_string())];
     let answer = Json(json!({ "allowed": denied.is_none(), "results": results }));
     if denied.is_some() {
-        return (StatusCode::TOO_MANY_REQUESTS, headers, [("retry-after", "1")], answer).into_response();
+        return (StatusCode::TOO_MANY_REQUESTS, headers, [("retry-after", "1"), (crate::FAKE, "true")], answer)
+            .into_response();
     }
     known.used = used;
     for item in items.filter(|item| !body["lease_ms"].is_null() && item["reserve"] != false) {

@@ -20,6 +20,7 @@ use tracing::{Instrument, error, warn};
 use super::{
     Next, OfRequest,
     admission::{Admission, admissions, waive},
+    is_status,
     problem::Problem,
     run, stored,
 };
@@ -33,6 +34,8 @@ use crate::{
 const RENEW_MAX: Duration = Duration::from_secs(600);
 
 /// Runs the handler once for each `Idempotency-Key` of an account. Retries get the same response.
+///
+/// A mistake in its options is a panic.
 #[derive(Clone)]
 pub struct Idempotency {
     onceward: Onceward,
@@ -135,12 +138,16 @@ impl Idempotency {
     }
 
     /// How long the key stays held after this process dies. Default: 30 s.
+    #[track_caller]
     pub fn lease(self, lease: Duration) -> Idempotency {
+        assert!((100..=3_600_000).contains(&lease.as_millis()), "lease must be 100 ms to 1 hour");
         Idempotency { lease, ..self }
     }
 
     /// How long a response is kept. Default: a day.
+    #[track_caller]
     pub fn ttl(self, ttl: Duration) -> Idempotency {
+        assert!((1_000..=365 * 86_400_000).contains(&ttl.as_millis()), "ttl must be 1 s to 365 days");
         Idempotency { ttl, ..self }
     }
 
@@ -154,9 +161,13 @@ impl Idempotency {
         Idempotency { on_lease_expiry, ..self }
     }
 
-    /// The statuses with which the handler did nothing, so that the key is free again. Default: 401 and 429.
+    /// The statuses with which the handler did nothing, so that the key is free again. Default: 401 and 429. The redirects
+    /// 307 and 308 always free it.
+    #[track_caller]
     pub fn frees(self, statuses: impl IntoIterator<Item = u16>) -> Idempotency {
-        Idempotency { frees: statuses.into_iter().collect(), ..self }
+        let frees: Vec<u16> = statuses.into_iter().collect();
+        assert!(frees.iter().all(is_status), "frees must be a list of statuses, like [401, 429]");
+        Idempotency { frees, ..self }
     }
 
     /// A request with a key and a larger body gets 413. Default: 1 MiB.
@@ -246,7 +257,7 @@ impl Idempotency {
         }
         let answer = answer.map_err(not_begun)?;
         if answer.status == 200 {
-            return Ok(stored::replay(&answer.parse::<Value>().map_err(not_begun)?["response"]));
+            return Ok(stored::replay(&answer.parse::<Value>().map_err(not_begun)?["response"], &head.headers));
         }
         let held = self.onceward.held(&begin, answer.token().map_err(|_| refusal(&answer))?);
         let renewal = tokio::spawn(renew(held.clone(), lease).in_current_span());
@@ -271,7 +282,9 @@ impl Idempotency {
     async fn finish(&self, attempt: Attempt, status: StatusCode, stored: Value) -> Result<(), Problem> {
         let ended = State { has_ended: true, ..State::default() };
         let State { mut messages, is_released, .. } = std::mem::replace(&mut *attempt.state(), ended);
-        let frees = is_released || self.frees.contains(&status.as_u16());
+        // After these redirects, a client sends the same request with the same key to another target.
+        let is_redirect = matches!(status, StatusCode::TEMPORARY_REDIRECT | StatusCode::PERMANENT_REDIRECT);
+        let frees = is_released || is_redirect || self.frees.contains(&status.as_u16());
         if (frees || status.is_server_error()) && !std::mem::take(&mut messages).is_empty() {
             warn!(%status, "the events of a request that did not succeed are not published");
         }

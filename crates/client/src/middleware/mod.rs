@@ -1,9 +1,13 @@
 //! Limits and idempotency keys as tower layers for axum. They answer as gates do.
 
+mod address;
 mod admission;
+mod checker;
 mod idempotency;
+mod policies;
 mod problem;
 mod rate_limit;
+mod refusals;
 mod stored;
 
 use std::{
@@ -12,6 +16,7 @@ use std::{
     task::{Context, Poll},
 };
 
+pub use address::address_key;
 use axum::{extract::Request, http::request::Parts, response::Response};
 use futures::future::BoxFuture;
 pub use idempotency::{Attempt, AttemptEnded, Idempotency};
@@ -80,4 +85,8 @@ where
 async fn run(next: Next, request: Request) -> Response {
     let Ok(response) = next.oneshot(request).await;
     response
+}
+
+fn is_status(status: &u16) -> bool {
+    (100..600).contains(status)
 }

@@ -1,47 +1,38 @@
 //! The layer that checks limits before a request reaches its handler.
 
-use std::{
-    net::{IpAddr, Ipv6Addr, SocketAddr},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::{Duration, Instant},
-};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use axum::{
     extract::{ConnectInfo, Request},
     http::{StatusCode, request::Parts},
     response::{IntoResponse, Response},
 };
-use tracing::{error, warn};
 
 use super::{
     Attempt, Next, OfRequest,
+    address::key_of_address,
     admission::{Admission, admissions, waive},
+    checker::{Checked, Checker},
+    is_status, policies,
     problem::Problem,
     run,
 };
-use crate::{
-    Answer, Cost, Decision, Limit, Onceward,
-    calls::Call,
-    leases::Lease,
-    limits::{CHECK, check_body, is_rate},
-    multipart::digest,
-};
+use crate::{Cost, Decision, Limit, Onceward, leases::Lease, limits::is_rate, multipart::digest};
 
 /// The longest key of a bucket. A longer one is replaced by its hash.
 const KEY_BYTES_MAX: usize = 512;
-/// While no node answers, one request asks again after this time, and the others don't wait for the nodes.
-const PROBE_AFTER: Duration = Duration::from_secs(1);
-/// How long a lease is renewed. After that, the slot of a response that never ends is free again.
-const RENEW_MAX: Duration = Duration::from_secs(3_600);
 const LEASE_DEFAULT: Duration = Duration::from_secs(30);
 const CHECKS_MAX: usize = 16;
 
+/// Makes the response to a refused request.
+type Refusal = Arc<dyn Fn(&Parts, &Decision) -> Response + Send + Sync>;
+
 /// Answers 429 to requests over a limit, and adds the `RateLimit` headers to all responses.
 ///
-/// A mistake in its options is a panic when it is put around a service.
+/// A mistake in its options is a panic, at the latest when it is put around a service.
 #[derive(Clone)]
 pub struct RateLimit {
-    onceward: Onceward,
+    checker: Arc<Checker>,
     policies: Vec<String>,
     key: OfRequest<Option<String>>,
     cost: Option<OfRequest<u64>>,
@@ -55,12 +46,13 @@ pub struct RateLimit {
     pub(super) reserves: Vec<(String, OfRequest<u64>)>,
     pub(super) counts: Option<Vec<u16>>,
     lease: Option<Duration>,
-    probe_at: Arc<Mutex<Option<Instant>>>,
+    refusal: Refusal,
 }
 
 impl RateLimit {
-    /// `policy` is the name of a stored policy, or a rate like `100/minute`. Each client address has its own bucket, which
-    /// needs `into_make_service_with_connect_info::<SocketAddr>()`.
+    /// `policy` is the name of a stored policy, a rate like `100/minute`, or several rates like `200 per day; 50 per hour`.
+    /// Each client address has its own bucket, which needs `into_make_service_with_connect_info::<SocketAddr>()`.
+    #[track_caller]
     pub fn new(onceward: &Onceward, policy: impl Into<String>) -> RateLimit {
         RateLimit::empty(onceward).and(policy)
     }
@@ -68,7 +60,7 @@ impl RateLimit {
     /// A layer that has only what [`RateLimit::slots`] and [`RateLimit::reserve`] add.
     pub fn empty(onceward: &Onceward) -> RateLimit {
         RateLimit {
-            onceward: onceward.clone(),
+            checker: Arc::new(Checker::new(onceward)),
             policies: Vec::new(),
             key: Arc::new(|_| None),
             cost: None,
@@ -81,13 +73,14 @@ impl RateLimit {
             reserves: Vec::new(),
             counts: None,
             lease: None,
-            probe_at: Arc::default(),
+            refusal: Arc::new(|_, decision| too_many_requests(decision).into_response()),
         }
     }
 
     /// A further policy or rate in the same check: a request takes tokens from all or from none.
+    #[track_caller]
     pub fn and(mut self, policy: impl Into<String>) -> RateLimit {
-        self.policies.push(policy.into());
+        self.policies.extend(policies::list(&policy.into()));
         self
     }
 
@@ -117,8 +110,18 @@ impl RateLimit {
     }
 
     /// How long to wait for each node. Default: 1 s.
+    #[track_caller]
     pub fn timeout(self, timeout: Duration) -> RateLimit {
+        assert!(timeout >= Duration::from_millis(1), "timeout must be at least 1 ms");
         RateLimit { timeout, ..self }
+    }
+
+    /// Gives a 429 a body and headers of your own. The status, `Retry-After` and the `RateLimit` headers stay.
+    pub fn refusal<R: IntoResponse>(
+        self,
+        refusal: impl Fn(&Parts, &Decision) -> R + Send + Sync + 'static,
+    ) -> RateLimit {
+        RateLimit { refusal: Arc::new(move |head, decision| refusal(head, decision).into_response()), ..self }
     }
 
     /// Names the plan of a request, which each stored policy of this layer must have. For `None`, it is the assigned one.
@@ -127,18 +130,20 @@ impl RateLimit {
     }
 
     /// A request holds one slot of this policy until its response ends.
+    #[track_caller]
     pub fn slots(mut self, policy: impl Into<String>) -> RateLimit {
-        self.slots.push(policy.into());
+        self.slots.push(policies::one(policy.into()));
         self
     }
 
     /// A request reserves an estimate under this policy. Its handler takes `Extension<Cost>`, and sets the real cost.
+    #[track_caller]
     pub fn reserve(
         mut self,
         policy: impl Into<String>,
         estimate: impl Fn(&Parts) -> u64 + Send + Sync + 'static,
     ) -> RateLimit {
-        self.reserves.push((policy.into(), Arc::new(estimate)));
+        self.reserves.push((policies::one(policy.into()), Arc::new(estimate)));
         self
     }
 
@@ -165,7 +170,7 @@ impl RateLimit {
         assert!(self.plan.is_none() || !names.iter().all(|name| is_rate(name)), "plan needs a stored policy");
         assert!(self.cost.is_none() || !self.policies.is_empty(), "cost needs a policy from `new` or `and`");
         if let Some(statuses) = &self.counts {
-            let are_statuses = !statuses.is_empty() && statuses.iter().all(|status| (100..600).contains(status));
+            let are_statuses = !statuses.is_empty() && statuses.iter().all(is_status);
             assert!(are_statuses, "counts must be a list of statuses, like [401, 403]");
             assert!(names.len() > self.slots.len(), "counts needs more than slots, which are freed with every status");
         }
@@ -181,24 +186,25 @@ impl RateLimit {
             head.extensions.get_or_insert_default::<Cost>().expect(policy);
         }
         let mut lease = None;
-        let (decision, problem) = match self.decide(&head, &mut lease).await {
+        let decision = match self.decide(&head, &mut lease).await {
             Ok(Some(decision)) if !decision.allowed => {
-                let problem = refusal(&decision);
-                (Some(decision), Some(problem))
+                turn_away(&head);
+                let mut response = (self.refusal)(&head, &decision);
+                *response.status_mut() = StatusCode::TOO_MANY_REQUESTS;
+                response.headers_mut().extend(decision.headers);
+                return response;
             }
-            Ok(decision) => (decision, None),
-            Err(problem) => (None, Some(problem)),
+            Ok(decision) => decision,
+            Err(problem) => {
+                turn_away(&head);
+                return problem.into_response();
+            }
         };
-        let mut response = match (problem, lease) {
-            (None, None) => run(next, Request::from_parts(head, body)).await,
-            (None, Some(lease)) => {
+        let mut response = match lease {
+            None => run(next, Request::from_parts(head, body)).await,
+            Some(lease) => {
                 let cost = head.extensions.get::<Cost>().cloned().unwrap_or_default();
                 Admission::new(self, lease, cost).run(next, Request::from_parts(head, body)).await
-            }
-            (Some(problem), _) => {
-                waive(&admissions(&head.extensions));
-                head.extensions.get::<Attempt>().inspect(|attempt| attempt.release());
-                problem.into_response()
             }
         };
         // The headers of a limit further inside count more.
@@ -235,99 +241,45 @@ impl RateLimit {
             let plan = plan.as_deref().filter(|_| !is_rate(policy));
             limits.push(Limit::new(policy, &key).cost(cost).plan(plan).reserve(reserve));
         }
-        let answer = if limits.iter().any(|limit| limit.reserve) {
-            let (asked, about, body) = Lease::new(&self.onceward, &limits, self.lease.unwrap_or(LEASE_DEFAULT));
-            let call = Call::post(&about, CHECK, &body);
-            let answer = self.ask(&call).await;
-            *lease = asked.admitted(&call, answer.as_ref(), RENEW_MAX);
-            answer
+        let checked = if limits.iter().any(|limit| limit.reserve) {
+            self.checker.check_with_lease(&limits, self.lease.unwrap_or(LEASE_DEFAULT), self.timeout, lease).await
         } else {
-            let (about, body) = check_body(&limits, None, None);
-            self.ask(&Call::post(&about, CHECK, &body)).await
+            self.checker.check(&limits, self.timeout).await
         };
-        let Some(answer) = answer else {
-            return if self.fail_open { Ok(None) } else { Err(Problem::unavailable("the limit can't be checked now")) };
+        let answer = match checked {
+            Checked::Answered(answer) => answer,
+            Checked::Outage if self.fail_open => return Ok(None),
+            Checked::Outage | Checked::Undecided => return Err(Problem::unavailable("the limit can't be checked now")),
         };
         match answer.decision() {
             Some(_) if answer.status == 503 => {
                 Err(Problem::unavailable("a policy denies while its shard is unavailable"))
             }
             Some(decision) => Ok(Some(decision)),
-            None => Err(misconfigured(&answer.refused().to_string())),
+            None => Err(self.checker.misconfigured(&answer.refused().to_string())),
         }
     }
 
     fn key_of(&self, head: &Parts) -> Result<String, Problem> {
-        let client = || head.extensions.get::<ConnectInfo<SocketAddr>>().map(|client| address_key(client.ip()));
+        let client = || head.extensions.get::<ConnectInfo<SocketAddr>>().map(|client| key_of_address(client.ip()));
         let key = (self.key)(head).filter(|key| !key.is_empty()).or_else(client).ok_or_else(|| {
-            misconfigured("the request has no key: serve with into_make_service_with_connect_info::<SocketAddr>()")
+            self.checker
+                .misconfigured("the request has no key: serve with into_make_service_with_connect_info::<SocketAddr>()")
         })?;
         let key = self.scope.as_ref().map_or_else(|| key.clone(), |scope| format!("{scope}:{key}"));
         Ok(if key.len() > KEY_BYTES_MAX { digest(&[key.as_bytes()]) } else { key })
     }
-
-    /// Asks each node at most once. `None` if none of them decides.
-    async fn ask(&self, call: &Call<'_>) -> Option<Answer> {
-        let nodes = self.onceward.nodes.len();
-        if let Some(probe_at) = self.probe_at().as_mut() {
-            if Instant::now() < *probe_at {
-                return None;
-            }
-            *probe_at = Instant::now() + self.timeout * nodes as u32 + PROBE_AFTER;
-        }
-        let (first, mut is_silent, mut denial) = (self.onceward.first_node(call), true, None);
-        for node in first..first + nodes {
-            let Ok(answer) = self.onceward.try_node(node, call, self.timeout).await else { continue };
-            (is_silent, *self.probe_at()) = (false, None);
-            if answer.status < 500 {
-                return Some(answer);
-            }
-            // A policy that denies without a quorum. Another node may still reach one.
-            denial = Some(answer).filter(|answer| answer.decision().is_some()).or(denial);
-        }
-        if is_silent {
-            *self.probe_at() = Some(Instant::now() + PROBE_AFTER);
-        }
-        if denial.is_none() {
-            warn!(fail_open = self.fail_open, "no node of Onceward decides about a limit");
-        }
-        denial
-    }
-
-    fn probe_at(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.probe_at.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
-fn refusal(decision: &Decision) -> Problem {
+/// Tells the layers further outside that the request never reaches its handler.
+fn turn_away(head: &Parts) {
+    waive(&admissions(&head.extensions));
+    head.extensions.get::<Attempt>().inspect(|attempt| attempt.release());
+}
+
+fn too_many_requests(decision: &Decision) -> Problem {
     let retry_after_ms = decision.retry_after.map(|wait| wait.as_millis() as u64);
     let advice = retry_after_ms.map_or("asking again does not help".to_owned(), |ms| format!("ask again in {ms} ms"));
     let detail = format!("too many requests; {advice}");
     Problem { retry_after_ms, ..Problem::new(StatusCode::TOO_MANY_REQUESTS, "rate_limited", detail) }
-}
-
-/// A limit that can never be checked must not let everything pass.
-fn misconfigured(reason: &str) -> Problem {
-    error!(reason, "a limit can't be checked");
-    Problem::unavailable("this API has a limit that can't be checked; its owner finds the reason in the log")
-}
-
-/// One customer has all addresses of an IPv6 /64.
-fn address_key(address: IpAddr) -> String {
-    match address.to_canonical() {
-        IpAddr::V4(address) => address.to_string(),
-        IpAddr::V6(address) => format!("{}/64", Ipv6Addr::from_bits(address.to_bits() >> 64 << 64)),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_client_has_one_key_for_all_its_addresses() {
-        let key = |address: &str| address_key(address.parse().unwrap());
-        assert_eq!(key("2001:db8:1:2:3:4:5:6"), "2001:db8:1:2::/64");
-        assert_eq!(key("::ffff:192.0.2.7"), "192.0.2.7");
-    }
 }

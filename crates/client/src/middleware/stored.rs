@@ -27,7 +27,8 @@ const UNKEPT: [&str; 10] = [
     "transfer-encoding",
     "x-request-id",
 ];
-const UNKEPT_PREFIXES: [&str; 3] = ["access-control-", "onceward-", "ratelimit"];
+const UNKEPT_PREFIXES: [&str; 2] = ["onceward-", "ratelimit"];
+const CORS_PREFIX: &str = "access-control-";
 
 /// Reads as much of the body as is kept. Returns what to store, and the response for the client.
 pub(super) async fn capture(response: Response) -> Result<(Value, Response), axum::Error> {
@@ -60,8 +61,8 @@ fn kept_headers(headers: &HeaderMap) -> Option<Map<String, Value>> {
     kept.collect()
 }
 
-/// The response that a retry gets.
-pub(super) fn replay(stored: &Value) -> Response {
+/// The response for a retry with these headers. It has the stored CORS headers if they allow the retry's origin.
+pub(super) fn replay(stored: &Value, retry: &HeaderMap) -> Response {
     if stored["headers"].get(NOT_KEPT).is_some() {
         let detail = "the first request with this Idempotency-Key was answered, and its answer could not be kept";
         return Problem::new(StatusCode::CONFLICT, "answer_not_kept", detail).into_response();
@@ -79,6 +80,11 @@ pub(super) fn replay(stored: &Value) -> Response {
         for value in values.iter().filter_map(|value| HeaderValue::from_bytes(value.as_str()?.as_bytes()).ok()) {
             headers.append(name.clone(), value);
         }
+    }
+    let allowed = headers.get(header::ACCESS_CONTROL_ALLOW_ORIGIN);
+    if !allowed.is_some_and(|allowed| allowed == "*" || Some(allowed) == retry.get(header::ORIGIN)) {
+        let names: Vec<_> = headers.keys().filter(|name| name.as_str().starts_with(CORS_PREFIX)).cloned().collect();
+        names.iter().for_each(|name| drop(headers.remove(name)));
     }
     // A person may have settled the key with any headers.
     headers.remove(header::CONTENT_LENGTH);

@@ -1,0 +1,42 @@
+//! The key of a client's address.
+
+use std::net::{IpAddr, Ipv6Addr};
+
+/// The key that [`super::RateLimit`] gives a client by default, for an address that a proxy of yours reports. A port,
+/// brackets and a zone make no difference. `None` if the text is no address.
+pub fn address_key(text: &str) -> Option<String> {
+    let text = text.trim();
+    let without_port = match text.strip_prefix('[') {
+        Some(bracketed) => bracketed.split_once(']')?.0,
+        None => text.split_once(':').filter(|(_, port)| !port.contains(':')).map_or(text, |(host, _)| host),
+    };
+    let without_zone = without_port.split('%').next()?;
+    without_zone.parse().ok().map(key_of_address)
+}
+
+/// One customer has all addresses of an IPv6 /64.
+pub(super) fn key_of_address(address: IpAddr) -> String {
+    match address.to_canonical() {
+        IpAddr::V4(address) => address.to_string(),
+        IpAddr::V6(address) => format!("{}/64", Ipv6Addr::from_bits(address.to_bits() >> 64 << 64)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_client_has_one_key_for_all_its_addresses() {
+        for text in ["2001:db8:1:2:3:4:5:6", "[2001:db8:1:2::1]", "[2001:db8:1:2::1]:4711", "[2001:db8:1:2::1%eth0]:1"]
+        {
+            assert_eq!(address_key(text).as_deref(), Some("2001:db8:1:2::/64"), "{text}");
+        }
+        for text in ["::ffff:192.0.2.7", " 192.0.2.7", "192.0.2.7:4711", "[::ffff:192.0.2.7]:4711"] {
+            assert_eq!(address_key(text).as_deref(), Some("192.0.2.7"), "{text}");
+        }
+        for text in ["", "unknown", "example.com:80", "[2001:db8::1", "192.0.2.7, 192.0.2.8"] {
+            assert_eq!(address_key(text), None, "{text}");
+        }
+    }
+}

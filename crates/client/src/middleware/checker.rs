@@ -1,0 +1,140 @@
+//! How a limit layer asks the nodes. It tells an outage, in which requests may pass, from overload, in which they must not.
+
+use std::{
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant},
+};
+
+use tracing::{error, warn};
+
+use super::{problem::Problem, refusals::Refusals};
+use crate::{
+    Answer, Limit, Onceward,
+    calls::{Call, Overloaded},
+    leases::Lease,
+    limits::check_body,
+    transport::CHECK,
+};
+
+/// How long a lease is renewed. After that, the slot of a response that never ends is free again.
+const RENEW_MAX: Duration = Duration::from_secs(3_600);
+/// Each kind of trouble is logged at most this often.
+const LOG_EVERY: Duration = Duration::from_secs(5);
+
+pub(super) struct Checker {
+    onceward: Onceward,
+    refusals: Mutex<Refusals>,
+    outages: Throttle,
+    overloads: Throttle,
+    mistakes: Throttle,
+}
+
+pub(super) enum Checked {
+    Answered(Answer),
+    /// No node answers at all.
+    Outage,
+    /// The nodes or this process are overloaded.
+    Undecided,
+}
+
+#[derive(Default)]
+struct Throttle(Mutex<Option<Instant>>);
+
+impl Checker {
+    pub(super) fn new(onceward: &Onceward) -> Checker {
+        let (refusals, outages, overloads, mistakes) = Default::default();
+        Checker { onceward: onceward.clone(), refusals, outages, overloads, mistakes }
+    }
+
+    pub(super) async fn check(&self, limits: &[Limit<'_>], timeout: Duration) -> Checked {
+        let (about, body) = check_body(limits, None, None);
+        let (text, asked) = (body.to_string(), Instant::now());
+        if let Some(refusal) = lock(&self.refusals).repeat(&text, asked) {
+            return Checked::Answered(refusal);
+        }
+        let checked = self.ask(&mut Call::post(&about, CHECK, &body), timeout).await;
+        if let Checked::Answered(answer) = &checked {
+            lock(&self.refusals).note(text, answer, asked, Instant::now());
+        }
+        checked
+    }
+
+    /// An admission sets `lease`.
+    pub(super) async fn check_with_lease(
+        &self,
+        limits: &[Limit<'_>],
+        length: Duration,
+        timeout: Duration,
+        lease: &mut Option<Lease>,
+    ) -> Checked {
+        let (asked, about, body) = Lease::new(&self.onceward, limits, length);
+        let mut call = Call::post(&about, CHECK, &body);
+        let checked = self.ask(&mut call, timeout).await;
+        let answer = if let Checked::Answered(answer) = &checked { Some(answer) } else { None };
+        *lease = asked.admitted(&call, answer, RENEW_MAX);
+        checked
+    }
+
+    /// Asks each node once. If none answers although one of them is alive, it asks each once more.
+    async fn ask(&self, call: &mut Call<'_>, timeout: Duration) -> Checked {
+        call.skips_silent = true;
+        let (transport, mut last_node, mut reason) = (&self.onceward.transport, None, String::new());
+        for _round in 0..2 {
+            let (mut is_busy, mut denial) = (false, None);
+            for _ in 0..transport.node_count() {
+                match self.onceward.try_next(&mut last_node, call, timeout).await {
+                    Ok(Ok(answer)) if answer.status < 500 => return Checked::Answered(answer),
+                    // A policy that denies without a quorum. Another node may still reach one.
+                    Ok(Ok(answer)) if answer.decision().is_some() => denial = Some(answer),
+                    Ok(Ok(answer)) => (is_busy, reason) = (true, answer.refused().to_string()),
+                    Ok(Err(failure)) if !is_busy => reason = failure.failed.reason,
+                    Ok(Err(_)) => {}
+                    Err(Overloaded) => return self.undecided("too many checks are waiting"),
+                }
+            }
+            if let Some(denial) = denial {
+                return Checked::Answered(denial);
+            }
+            if is_busy {
+                break;
+            }
+            if let Some(nodes) = transport.outage(timeout).await {
+                if self.outages.is_due() {
+                    warn!(nodes, "no node of Onceward answers, so requests pass unchecked unless fail_open is off");
+                }
+                return Checked::Outage;
+            }
+        }
+        self.undecided(&reason)
+    }
+
+    fn undecided(&self, reason: &str) -> Checked {
+        if self.overloads.is_due() {
+            warn!(reason, "no node of Onceward decides about a limit, so requests get 503");
+        }
+        Checked::Undecided
+    }
+
+    /// A limit that can never be checked must not let everything pass.
+    pub(super) fn misconfigured(&self, reason: &str) -> Problem {
+        if self.mistakes.is_due() {
+            error!(reason, "a limit can't be checked");
+        }
+        Problem::unavailable("this API has a limit that can't be checked; its owner finds the reason in the log")
+    }
+}
+
+impl Throttle {
+    fn is_due(&self) -> bool {
+        let mut last = lock(&self.0);
+        let is_due = last.is_none_or(|last| last.elapsed() >= LOG_EVERY);
+        if is_due {
+            *last = Some(Instant::now());
+        }
+        is_due
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,98 @@
+//! Checks that the nodes refuse again and again. The middleware repeats such a refusal for a moment, so that a flood on one
+//! key costs few calls. It never admits a request that way.
+
+use std::{
+    collections::HashMap,
+    time::{Duration, Instant},
+};
+
+use crate::{Answer, FAKE};
+
+/// This many refusals in a row within [`STREAK_WITHIN`] let the middleware repeat the last one.
+const STREAK_MIN: u32 = 10;
+const STREAK_WITHIN: Duration = Duration::from_secs(1);
+/// A refusal is repeated for this long at most, and never beyond the wait that it names.
+const REPEAT_FOR: Duration = Duration::from_millis(100);
+/// With more checks than this, the memory starts again.
+const STREAKS_MAX: usize = 1_000;
+
+/// The streaks, by the body of their check.
+#[derive(Default)]
+pub(super) struct Refusals(HashMap<String, Streak>);
+
+struct Streak {
+    begun: Instant,
+    length: u32,
+    /// The refusal to repeat, and until when.
+    repeated: Option<(Answer, Instant)>,
+}
+
+impl Refusals {
+    pub(super) fn repeat(&self, check: &str, now: Instant) -> Option<Answer> {
+        let (answer, until) = self.0.get(check)?.repeated.as_ref()?;
+        (now < *until).then(|| answer.clone())
+    }
+
+    /// Notes what a node answered to a check that was sent at `asked`.
+    pub(super) fn note(&mut self, check: String, answer: &Answer, asked: Instant, now: Instant) {
+        let decision =
+            (answer.status == 429 && !answer.headers.contains_key(FAKE)).then(|| answer.decision()).flatten();
+        let Some(decision) = decision.filter(|it| it.results.iter().all(|result| result.degraded.is_none())) else {
+            self.0.remove(&check);
+            return;
+        };
+        if self.0.len() >= STREAKS_MAX && !self.0.contains_key(&check) {
+            self.0.clear();
+        }
+        let new = || Streak { begun: now, length: 0, repeated: None };
+        let streak = self.0.entry(check).or_insert_with(new);
+        if now.duration_since(streak.begun) > STREAK_WITHIN {
+            *streak = new();
+        }
+        streak.length += 1;
+        if streak.length >= STREAK_MIN {
+            let wait_end = decision.retry_after.and_then(|wait| asked.checked_add(wait));
+            let until = wait_end.map_or(now + REPEAT_FOR, |end| end.min(now + REPEAT_FOR));
+            streak.repeated = Some((answer.clone(), until));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn answer(status: u16, wait_ms: u64) -> Answer {
+        let body = format!(r#"{{"results": [{{"allowed": {}, "retry_after_ms": {wait_ms}}}]}}"#, status == 200);
+        Answer { status, headers: Default::default(), body }
+    }
+
+    #[test]
+    fn only_ten_refusals_in_a_row_within_a_second_are_repeated_and_not_beyond_their_wait() {
+        let start = Instant::now();
+        let at = |ms| start + Duration::from_millis(ms);
+        // Each case has the statuses of the answers, the time between them, their wait, and how long the last is repeated.
+        for (statuses, every_ms, wait_ms, repeated_ms) in [
+            (vec![429; 10], 1, 5_000, 100),
+            (vec![429; 10], 1, 30, 30),
+            (vec![429; 9], 1, 5_000, 0),
+            (vec![429; 10], 120, 5_000, 0),
+            ([vec![429; 10], vec![200], vec![429; 9]].concat(), 1, 5_000, 0),
+        ] {
+            let (mut refusals, mut now_ms) = (Refusals::default(), 0);
+            for status in &statuses {
+                now_ms += every_ms;
+                refusals.note("a".to_owned(), &answer(*status, wait_ms), at(now_ms), at(now_ms));
+            }
+            let repeated = (now_ms..now_ms + 200).filter(|ms| refusals.repeat("a", at(*ms)).is_some());
+            assert_eq!(repeated.count(), repeated_ms, "{statuses:?} every {every_ms} ms");
+        }
+    }
+
+    #[test]
+    fn the_memory_is_bounded() {
+        let (mut refusals, now) = (Refusals::default(), Instant::now());
+        (0..3 * STREAKS_MAX).for_each(|key| refusals.note(key.to_string(), &answer(429, 1), now, now));
+        assert!(refusals.0.len() <= STREAKS_MAX);
+    }
+}

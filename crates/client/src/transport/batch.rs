@@ -1,0 +1,97 @@
+//! One call with one or more checks. Each caller gets its answer as soon as its line has arrived.
+
+use std::{collections::HashMap, sync::Arc};
+
+use reqwest::{
+    Method, RequestBuilder,
+    header::{CONTENT_TYPE, HeaderName},
+};
+use serde::Deserialize;
+
+use super::{Cause, Failure, Transport, queue::Waiting};
+use crate::Answer;
+
+pub(crate) const CHECK: &str = "/v1/limits/check";
+const BATCH: &str = "/v1/limits/batch";
+const START: &str = r#"{"headers":true,"requests":["#;
+const END: &str = "]}";
+/// The bounds of a node for one batch.
+pub(super) const CHECKS_MAX: usize = 1_000;
+pub(super) const BODIES_BYTES_MAX: usize = (1 << 20) - START.len() - END.len();
+
+/// A batch that a node refused as a whole. It took nothing.
+pub(super) struct Refusal {
+    pub node: usize,
+    pub status: u16,
+    pub batch: Vec<Waiting>,
+}
+
+/// What a line has beside the body of a single answer.
+#[derive(Deserialize)]
+struct Line {
+    index: usize,
+    status: u16,
+    #[serde(default)]
+    headers: HashMap<String, String>,
+}
+
+/// Sends checks that have the same terms, and answers their callers unless the batch is refused.
+pub(super) async fn send(transport: Arc<Transport>, node: usize, batch: Vec<Waiting>) -> Option<Refusal> {
+    let (terms, is_single) = (batch[0].check.terms.clone(), batch.len() == 1);
+    let bodies = batch.iter().map(|waiting| waiting.check.body.as_str()).collect::<Vec<_>>().join(",");
+    let (path, body) = if is_single { (CHECK, bodies) } else { (BATCH, [START, &bodies, END].concat()) };
+    let request =
+        transport.request(node, Method::POST, path, &terms).header(CONTENT_TYPE, "application/json").body(body);
+    let mut open: Vec<_> = batch.into_iter().map(Some).collect();
+    let exchange = async {
+        if is_single {
+            transport.exchange(node, request).await
+        } else {
+            hand_out(&transport, node, request, &mut open).await
+        }
+    };
+    let outcome = transport.supervise(node, terms.timeout, exchange).await;
+    let batch = open.into_iter().flatten();
+    match outcome {
+        Ok(Answer { status: status @ ..500, .. }) if !is_single && status != 200 => {
+            return Some(Refusal { node, status, batch: batch.collect() });
+        }
+        _ => batch.for_each(|waiting| drop(waiting.caller.send((node, outcome.clone())))),
+    }
+    None
+}
+
+/// Takes each check out of `open` when its line arrives. Returns the answer for the others.
+async fn hand_out(
+    transport: &Transport,
+    node: usize,
+    request: RequestBuilder,
+    open: &mut [Option<Waiting>],
+) -> Result<Answer, Failure> {
+    let mut response = transport.send(node, request).await?;
+    if response.status() != 200 {
+        return Ok(Answer::read(response).await?);
+    }
+    let mut unread = Vec::new();
+    while let Some(chunk) = response.chunk().await? {
+        transport.health(node).note_life();
+        unread.extend_from_slice(&chunk);
+        let whole = unread.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
+        for (index, answer) in String::from_utf8_lossy(&unread[..whole]).lines().filter_map(read_line) {
+            if let Some(waiting) = open.get_mut(index).and_then(Option::take) {
+                let _ = waiting.caller.send((node, Ok(answer)));
+            }
+        }
+        unread.drain(..whole);
+    }
+    if open.iter().any(Option::is_some) {
+        return Err(Failure::new(Cause::Broken, "the answer to a batch is incomplete", true));
+    }
+    Ok(Answer { status: 200, headers: Default::default(), body: String::new() })
+}
+
+fn read_line(text: &str) -> Option<(usize, Answer)> {
+    let Line { index, status, headers } = serde_json::from_str(text).ok()?;
+    let header = |(name, value): (String, String)| Some((HeaderName::try_from(name).ok()?, value.try_into().ok()?));
+    Some((index, Answer { status, headers: headers.into_iter().filter_map(header).collect(), body: text.to_owned() }))
+}

@@ -1,0 +1,78 @@
+//! Why a try got no answer from a node, and whether the node or this process is to blame.
+
+use std::{
+    error::Error,
+    io::{self, ErrorKind},
+    iter::successors,
+    net::{Ipv4Addr, UdpSocket},
+    time::Duration,
+};
+
+use crate::{Answer, calls::Failed};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Cause {
+    /// The node refuses connections, or there is no way to it.
+    Unreachable,
+    /// A connection ended without an answer, or a proxy answered instead. Another connection may work.
+    Broken,
+    TimedOut,
+    /// This process lacks something or is set up wrongly, which says nothing about the node.
+    Own,
+}
+
+#[derive(Clone)]
+pub(crate) struct Failure {
+    pub(super) cause: Cause,
+    pub failed: Failed,
+    /// Whether the call may have taken effect.
+    pub may_have_arrived: bool,
+}
+
+impl Failure {
+    pub(super) fn new(cause: Cause, reason: impl Into<String>, may_have_arrived: bool) -> Failure {
+        Failure { cause, failed: Failed { retry_after: Duration::ZERO, reason: reason.into() }, may_have_arrived }
+    }
+
+    pub(super) fn timed_out(timeout: Duration) -> Failure {
+        Failure::new(Cause::TimedOut, format!("no answer within {timeout:?}"), true)
+    }
+
+    pub(super) fn of_proxy(answer: &Answer) -> Failure {
+        let failed = Failed { reason: format!("status {} from a proxy", answer.status), ..Failed::from(answer) };
+        Failure { cause: Cause::Broken, failed, may_have_arrived: answer.status != 503 }
+    }
+
+    pub(super) fn at(mut self, node: &str) -> Failure {
+        self.failed.reason = format!("{node}: {}", self.failed.reason);
+        self
+    }
+}
+
+impl From<reqwest::Error> for Failure {
+    fn from(error: reqwest::Error) -> Failure {
+        let first: &(dyn Error + 'static) = &error;
+        let chain = || successors(Some(first), |&error| error.source());
+        let io = chain().filter_map(|error| error.downcast_ref::<io::Error>()).last();
+        let reason = chain().last().unwrap_or(first).to_string();
+        // Only what is known to come from the other side counts against a node.
+        let cause = match io.map(io::Error::kind) {
+            // A resolver that can't open a socket may report that the name doesn't exist.
+            _ if error.is_dns() => match io.and_then(io::Error::raw_os_error) {
+                None if UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).is_ok() => Cause::Unreachable,
+                _ => Cause::Own,
+            },
+            Some(ErrorKind::ConnectionRefused | ErrorKind::HostUnreachable | ErrorKind::NetworkUnreachable) => {
+                Cause::Unreachable
+            }
+            Some(ErrorKind::ConnectionReset | ErrorKind::ConnectionAborted | ErrorKind::BrokenPipe) => Cause::Broken,
+            Some(ErrorKind::UnexpectedEof | ErrorKind::TimedOut | ErrorKind::NotConnected) => Cause::Broken,
+            Some(_) => Cause::Own,
+            // The error of a proxy that refuses a tunnel has no public type.
+            None if error.is_timeout() || reason.starts_with("tunnel error") => Cause::Broken,
+            None if error.is_connect() || error.is_builder() || error.is_redirect() => Cause::Own,
+            None => Cause::Broken,
+        };
+        Failure::new(cause, reason, !(error.is_connect() || error.is_builder()))
+    }
+}

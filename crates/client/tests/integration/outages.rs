@@ -1,0 +1,182 @@
+//! Requests pass unchecked if no node answers, and for no other reason.
+
+use std::{
+    env,
+    fs::File,
+    io::{self, Write},
+    process::Command,
+    sync::{Arc, Mutex},
+    thread,
+    time::Duration,
+};
+
+use futures::future::{join, join_all};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpListener,
+};
+
+use crate::{
+    WAIT_MAX, app, client, eventually, limit,
+    mock::{DEAD, Mode, Node},
+    ping, status,
+};
+
+/// For nodes that never answer, so that a test needn't wait long for them.
+const SHORT: Duration = Duration::from_millis(100);
+
+#[tokio::test]
+async fn an_overloaded_node_opens_no_door() {
+    let node = Node::start(Mode::Overloaded);
+    let app = app(limit(&client(&[DEAD, &node.url])).timeout(WAIT_MAX));
+    for refused in join_all((0..50).map(|_| ping(&app, "ann"))).await {
+        assert_eq!((refused.status().as_u16(), refused.headers()["retry-after"].as_bytes()), (503, &b"1"[..]));
+    }
+}
+
+#[tokio::test]
+async fn a_node_that_answers_other_calls_is_not_silent() {
+    let node = Node::start(Mode::Healthy);
+    assert_eq!(status(&app(limit(&client(&[&node.url]))), "slow").await, 503);
+}
+
+#[tokio::test]
+async fn a_stalled_runtime_opens_no_door() {
+    let node = Node::start(Mode::Healthy);
+    let app = app(limit(&client(&[&node.url])));
+    let keys: Vec<_> = (0..20).map(|n| format!("empty-{n}")).collect();
+    let stall = async { thread::sleep(Duration::from_secs(2)) };
+    let (statuses, ()) = join(join_all(keys.iter().map(|key| status(&app, key))), stall).await;
+    assert_eq!(statuses, [429; 20]);
+}
+
+/// A node that answers this many requests on each connection with a refusal, and closes it at the next one.
+async fn node_that_closes(answers: usize) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    let body = r#"{"results": [{"allowed": false}]}"#;
+    let refusal = format!("HTTP/1.1 429 Refused\r\nonceward-node: 1\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+    tokio::spawn(async move {
+        loop {
+            let ((mut stream, _), refusal) = (listener.accept().await.unwrap(), refusal.clone());
+            tokio::spawn(async move {
+                let (mut request, mut left) = (Vec::new(), answers);
+                while stream.read_buf(&mut request).await.is_ok_and(|read| read > 0) && left > 0 {
+                    if request.ends_with(b"}") || (request.starts_with(b"GET") && request.ends_with(b"\r\n\r\n")) {
+                        let _ = stream.write_all(refusal.as_bytes()).await;
+                        (request, left) = (Vec::new(), left - 1);
+                    }
+                }
+            });
+        }
+    });
+    url
+}
+
+#[tokio::test]
+async fn a_kept_connection_that_the_node_has_closed_opens_no_door() {
+    let own = reqwest::Client::builder().no_proxy().build().unwrap();
+    let url = node_that_closes(2).await;
+    for onceward in [client(&[&url]), client(&[&url]).with_http(own)] {
+        let app = app(limit(&onceward).timeout(WAIT_MAX));
+        for _ in 0..6 {
+            assert_eq!(status(&app, "ann").await, 429);
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_process_without_descriptors_opens_no_door() {
+    const NAME: &str = "outages::a_process_without_descriptors_opens_no_door";
+    if env::var_os("FEW_DESCRIPTORS").is_none() {
+        let mut alone = Command::new("sh");
+        alone.args(["-c", r#"ulimit -n 64 && exec "$0" --exact "$1""#]).arg(env::current_exe().unwrap()).arg(NAME);
+        let said = String::from_utf8(alone.env("FEW_DESCRIPTORS", "1").output().unwrap().stdout).unwrap();
+        assert!(said.contains("1 passed"), "{said}");
+        return;
+    }
+    let node = Node::start(Mode::Healthy);
+    let apps = [node.url.clone(), node.url.replace("127.0.0.1", "localhost")].map(|url| app(limit(&client(&[&url]))));
+    let files: Vec<_> = std::iter::from_fn(|| File::open("/dev/null").ok()).collect();
+    for app in &apps {
+        assert_eq!(status(app, "empty").await, 503);
+    }
+    drop(files);
+    for app in &apps {
+        assert_eq!(status(app, "empty").await, 429);
+    }
+}
+
+#[tokio::test]
+async fn requests_pass_if_every_node_is_dead_frozen_or_gone_behind_a_proxy() {
+    let (frozen, gone, broken) = (Node::start(Mode::Frozen), Node::start(Mode::Gone), node_that_closes(0).await);
+    for urls in [&[DEAD][..], &[&frozen.url], &[&gone.url], &[&broken], &[&frozen.url, DEAD, &gone.url, &broken]] {
+        let limit = limit(&client(urls)).timeout(SHORT);
+        let (open, closed) = (app(limit.clone()), app(limit.fail_open(false)));
+        assert_eq!(join_all((0..200).map(|_| status(&open, "empty"))).await, [200; 200], "{urls:?}");
+        assert_eq!(status(&closed, "ann").await, 503, "{urls:?}");
+    }
+}
+
+#[tokio::test]
+async fn the_first_request_after_an_outage_is_checked() {
+    let node = Node::start(Mode::Gone);
+    let app = app(limit(&client(&[&node.url])).timeout(WAIT_MAX));
+    assert_eq!(status(&app, "empty").await, 200);
+    node.set(Mode::Healthy);
+    assert_eq!(status(&app, "empty").await, 429);
+}
+
+#[tokio::test]
+async fn nobody_waits_for_a_frozen_node_until_it_answers_again() {
+    let node = Node::start(Mode::Frozen);
+    let onceward = client(&[&node.url]);
+    let (hasty, patient) = (app(limit(&onceward).timeout(SHORT)), app(limit(&onceward).timeout(WAIT_MAX)));
+    assert_eq!((status(&hasty, "empty-1").await, status(&hasty, "empty-2").await), (200, 200));
+    // The silence is shorter than the timeout of this limit.
+    let thaw = async {
+        eventually("the patient limit asks", async || node.checks_of("empty-3") > 0).await;
+        node.set(Mode::Healthy);
+    };
+    assert_eq!(join(status(&patient, "empty-3"), thaw).await.0, 429);
+    assert_eq!(node.checks_of("empty-2"), 0);
+    eventually("the hasty limit holds again", async || status(&hasty, "empty-4").await == 429).await;
+}
+
+#[tokio::test]
+async fn checks_avoid_a_frozen_node_that_leads_their_key() {
+    let (leader, other) = (Node::start(Mode::Healthy), Node::start(Mode::Overloaded));
+    let app = app(limit(&client(&[&leader.url, &other.url])));
+    assert_eq!(status(&app, "ann").await, 200);
+    leader.set(Mode::Frozen);
+    for _ in 0..3 {
+        assert_eq!(status(&app, "ann").await, 503);
+    }
+    assert_eq!(leader.checks_of("ann"), 2);
+}
+
+#[derive(Clone, Default)]
+struct Log(Arc<Mutex<Vec<u8>>>);
+
+impl Write for Log {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        Write::write(&mut *self.0.lock().unwrap(), bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[tokio::test]
+async fn the_log_names_the_nodes_and_the_reason_of_an_outage_but_not_each_request() {
+    const ONLY_HERE: &str = "127.0.0.1:2";
+    let log = Log::default();
+    let writer = log.clone();
+    tracing_subscriber::fmt().with_writer(move || writer.clone()).init();
+    let app = app(limit(&client(&[&format!("http://ann:secret@{ONLY_HERE}")])));
+    assert_eq!(join_all((0..100).map(|_| status(&app, "ann"))).await, [200; 100]);
+    let log = String::from_utf8(log.0.lock().unwrap().clone()).unwrap();
+    let lines: Vec<_> = log.lines().filter(|line| line.contains(&format!("{ONLY_HERE}:"))).collect();
+    assert!((1..20).contains(&lines.len()) && lines[0].contains("refused") && !log.contains("secret"), "{log}");
+}
