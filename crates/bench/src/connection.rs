@@ -2,7 +2,7 @@
 //! status and its end. It speaks HTTP/1.1 or another protocol of the same kind, so that the client costs the same for every
 //! server.
 
-use std::io;
+use std::{borrow::Cow, io};
 
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -22,10 +22,17 @@ pub struct Protocol {
     /// Requests that every connection begins with.
     pub greeting: Vec<Vec<u8>>,
     pub status_and_length: StatusAndLength,
+    /// Lists the status of each operation in an answer with this status. Only a batch has several.
+    pub statuses: fn(u16, &[u8], &mut Vec<u16>),
 }
 
 impl Protocol {
-    pub const HTTP: Protocol = Protocol { greeting: Vec::new(), status_and_length: head };
+    pub const HTTP: Protocol = Protocol::new(Vec::new(), http_answer);
+
+    /// A protocol whose answers have one operation each.
+    pub const fn new(greeting: Vec<Vec<u8>>, status_and_length: StatusAndLength) -> Protocol {
+        Protocol { greeting, status_and_length, statuses: |status, _, statuses| statuses.push(status) }
+    }
 }
 
 pub struct Connection {
@@ -83,19 +90,67 @@ impl Connection {
     }
 }
 
-/// The status and the length of the whole answer, once the head has arrived.
-fn head(bytes: &[u8]) -> io::Result<Option<(u16, usize)>> {
-    let Some(end) = bytes.windows(4).position(|window| window == b"\r\n\r\n") else { return Ok(None) };
-    let malformed = || io::Error::other("not an HTTP/1.1 answer with a length");
-    let text = std::str::from_utf8(&bytes[..end]).map_err(|_| malformed())?;
-    let mut lines = text.split("\r\n");
-    let status = lines.next().and_then(|line| line.get(9..12)?.parse().ok()).ok_or_else(malformed)?;
-    let length = lines
-        .filter_map(|line| line.split_once(':'))
-        .find(|(name, _)| name.eq_ignore_ascii_case("content-length"))
-        .and_then(|(_, value)| value.trim().parse::<usize>().ok())
-        .ok_or_else(malformed)?;
-    Ok(Some((status, end + 4 + length)))
+/// The status and the length of the whole answer, once its head or its last chunk has arrived.
+fn http_answer(bytes: &[u8]) -> io::Result<Option<(u16, usize)>> {
+    let Some(start) = body_start(bytes) else { return Ok(None) };
+    let status = bytes.get(9..12).and_then(|digits| number(digits, 10)).ok_or_else(malformed)? as u16;
+    let length = match header(bytes, "content-length") {
+        Some(digits) => Some(number(digits, 10).ok_or_else(malformed)?),
+        None if is_chunked(bytes) => read_chunks(&bytes[start..], |_| {})?,
+        None => return Err(malformed()),
+    };
+    Ok(length.map(|length| (status, start + length)))
+}
+
+/// The value of a header of an HTTP answer.
+pub fn header<'a>(answer: &'a [u8], name: &str) -> Option<&'a [u8]> {
+    let mut lines = answer.split(|byte| *byte == b'\n').take_while(|line| *line != b"\r");
+    lines.find_map(|line| {
+        let (start, rest) = line.split_at_checked(name.len())?;
+        Some(rest.strip_prefix(b":").filter(|_| start.eq_ignore_ascii_case(name.as_bytes()))?.trim_ascii())
+    })
+}
+
+/// The body of a whole HTTP answer.
+pub fn body(answer: &[u8]) -> Cow<'_, [u8]> {
+    let sent = body_start(answer).map_or(&[][..], |start| &answer[start..]);
+    if !is_chunked(answer) {
+        return sent.into();
+    }
+    let mut body = Vec::with_capacity(sent.len());
+    read_chunks(sent, |chunk| body.extend_from_slice(chunk)).expect("the answer was read in the same way");
+    body.into()
+}
+
+fn body_start(answer: &[u8]) -> Option<usize> {
+    Some(answer.windows(4).position(|window| window == b"\r\n\r\n")? + 4)
+}
+
+fn is_chunked(answer: &[u8]) -> bool {
+    header(answer, "transfer-encoding") == Some(b"chunked")
+}
+
+/// Hands out the data of each chunk. Returns the length of the encoded body, once all of it is there. It has no trailers.
+fn read_chunks(bytes: &[u8], mut take: impl FnMut(&[u8])) -> io::Result<Option<usize>> {
+    let mut rest = bytes;
+    while let Some(end) = rest.iter().position(|byte| *byte == b'\n') {
+        let size = number(rest[..end].trim_ascii(), 16).ok_or_else(malformed)?;
+        let Some((chunk, after)) = rest[end + 1..].split_at_checked(size + 2) else { break };
+        take(&chunk[..size]);
+        rest = after;
+        if size == 0 {
+            return Ok(Some(bytes.len() - rest.len()));
+        }
+    }
+    Ok(None)
+}
+
+fn number(digits: &[u8], radix: u32) -> Option<usize> {
+    usize::from_str_radix(str::from_utf8(digits).ok()?, radix).ok()
+}
+
+fn malformed() -> io::Error {
+    io::Error::other("not an HTTP/1.1 answer with a length or with chunks")
 }
 
 /// The bytes of a POST with JSON.
@@ -110,4 +165,20 @@ pub fn post(path: &str, body: &str) -> Vec<u8> {
 /// The bytes of a check request with these items.
 pub fn check_request(body: &str) -> Vec<u8> {
     post("/v1/limits/check", body)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_chunked_answer_is_known_when_its_last_byte_is_there_and_not_before() {
+        let answer =
+            b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\nb\r\nfirst\n0\r\n\r\n\r\n2\r\nb\n\r\n0\r\n\r\n";
+        for part in 0..answer.len() {
+            assert_eq!(http_answer(&answer[..part]).unwrap(), None, "{part} bytes");
+        }
+        assert_eq!(http_answer(answer).unwrap(), Some((200, answer.len())));
+        assert_eq!(*body(answer), *b"first\n0\r\n\r\nb\n");
+    }
 }

@@ -70,16 +70,14 @@ pub struct Measured {
 }
 
 impl Load {
-    /// Opens the connections, spreads them over the addresses, and starts to send requests.
-    pub fn start<R: Requests>(addresses: &[String], connections: usize, mut requests: impl FnMut(usize) -> R) -> Load {
+    /// Opens a connection for each maker of requests, spreads them over the addresses, and starts to send.
+    pub fn start(addresses: &[String], requests: impl IntoIterator<Item = impl Requests>) -> Load {
         let phase = Rc::new(Cell::new(Phase::WarmUp));
         let opened = Rc::<Cell<usize>>::default();
         let local = LocalSet::new();
         let entered = local.enter();
-        let connections = (0..connections)
-            .map(|n| {
-                spawn_local(run(addresses[n % addresses.len()].clone(), requests(n), phase.clone(), opened.clone()))
-            })
+        let connections = (addresses.iter().cycle().zip(requests))
+            .map(|(address, requests)| spawn_local(run(address.clone(), requests, phase.clone(), opened.clone())))
             .collect();
         drop(entered);
         Load { phase, opened, connections, local }
@@ -128,6 +126,7 @@ async fn run(
     let protocol = requests.protocol();
     let mut connection = None;
     let mut operation_began = None;
+    let mut statuses = Vec::new();
     while phase.get() != Phase::Stop {
         let open = match &mut connection {
             Some(open) => open,
@@ -150,7 +149,9 @@ async fn run(
                 if requests.answered(status, open.answer()) {
                     operation_began = None;
                     if measuring {
-                        measured.answered(status, began.elapsed());
+                        let took = began.elapsed();
+                        (protocol.statuses)(status, open.answer(), &mut statuses);
+                        statuses.drain(..).for_each(|status| measured.answered(status, took));
                     }
                 }
             }
@@ -194,5 +195,17 @@ impl Measured {
     /// The number of operations that got a decision.
     pub fn decided(&self) -> u64 {
         self.latency_us.len()
+    }
+
+    /// The latency at a quantile from 0 to 1.
+    pub fn ms(&self, quantile: f64) -> f64 {
+        self.latency_us.value_at_quantile(quantile) as f64 / 1_000.0
+    }
+
+    /// The number of answers with each status.
+    pub fn summary(&self) -> String {
+        let statuses = self.statuses.iter().map(|(status, count)| format!("{status}: {count}"));
+        let lost = (self.lost > 0).then(|| format!("connection lost: {}", self.lost));
+        statuses.chain(lost).collect::<Vec<_>>().join(", ")
     }
 }

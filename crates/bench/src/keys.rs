@@ -3,6 +3,8 @@
 
 /// `k` and nine digits.
 pub const KEY_BYTES: usize = 10;
+/// So many different keys have nine digits. Larger numbers wrap around.
+pub const KEYS_MAX: u32 = 1_000_000_000;
 /// Stands in a request where keys are to be written.
 pub const KEY_SLOT: &str = "k000000000";
 

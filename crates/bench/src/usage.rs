@@ -1,26 +1,37 @@
-//! What the nodes used between two readings, as they and the system report it.
+//! What a system used between two readings, as the operating system and Onceward's nodes report it.
 
 use std::time::{Duration, Instant};
 
-use onceward_tests::{client::metric, process_stats};
+use onceward_tests::{
+    client::{Api, metric},
+    process_stats::{cpu_time, resident_bytes},
+};
 
-use crate::target::Target;
+use crate::systems::{onceward::Target, process::cpu_time_with_children};
 
-pub struct Usage {
-    at: Instant,
-    /// The sum over all nodes, if they were started here.
-    cpu: Option<Duration>,
-    generator_cpu: Duration,
-    fsyncs: f64,
-    entries: f64,
-    log_bytes: f64,
+/// Says what to read.
+#[derive(Default)]
+pub struct Meter {
+    /// The system's processes, if they were started here.
+    pub pids: Vec<u32>,
+    /// The process of an app in front of the system.
+    pub app: Option<u32>,
+    /// The nodes, if the system is Onceward.
+    pub nodes: Vec<Api>,
 }
 
-/// The difference of two readings.
+pub struct Reading {
+    at: Instant,
+    so_far: Spent,
+}
+
+/// The difference of two readings. What the meter can't read is NaN.
 pub struct Spent {
     pub elapsed: Duration,
-    pub cpu: Option<Duration>,
-    pub generator_cpu: Duration,
+    /// The CPU time of all processes of the system, and of the app.
+    pub cpu_us: f64,
+    pub app_cpu_us: f64,
+    pub generator_cpu_us: f64,
     pub fsyncs: f64,
     /// Each entry is counted once, by the leader that proposed it.
     pub entries: f64,
@@ -28,34 +39,53 @@ pub struct Spent {
     pub log_bytes: f64,
 }
 
-impl Usage {
-    pub async fn look(target: &Target) -> Usage {
-        let (mut fsyncs, mut entries, mut log_bytes) = (0.0, 0.0, 0.0);
-        for api in &target.apis {
-            let text = api.get("/metrics").await.expect_status(200).body;
-            fsyncs += metric(&text, "onceward_log_fsyncs_total");
-            entries += metric(&text, "onceward_entries_proposed_total");
-            log_bytes += metric(&text, "onceward_log_bytes_total");
-        }
-        let cpu = target.pids().map(|pids| pids.into_iter().map(process_stats::cpu_time).sum());
-        let generator_cpu = process_stats::cpu_time(std::process::id());
-        Usage { at: Instant::now(), cpu, generator_cpu, fsyncs, entries, log_bytes }
+impl Meter {
+    pub fn of(pids: impl IntoIterator<Item = u32>) -> Meter {
+        Meter { pids: pids.into_iter().collect(), ..Meter::default() }
     }
 
-    pub fn until(&self, later: &Usage) -> Spent {
+    pub async fn read(&self) -> Reading {
+        let mut pages = Vec::new();
+        for api in &self.nodes {
+            pages.push(api.get("/metrics").await.expect_status(200).body);
+        }
+        let counted = |name| sum(pages.iter().map(|page| metric(page, name)));
+        let cpu_us = |pids: &[u32]| sum(pids.iter().map(|pid| cpu_time_with_children(*pid).as_secs_f64() * 1e6));
+        let app_cpu_us = cpu_us(self.app.as_slice());
+        let so_far = Spent {
+            elapsed: Duration::ZERO,
+            cpu_us: cpu_us(&self.pids) + self.app.map_or(0.0, |_| app_cpu_us),
+            app_cpu_us,
+            generator_cpu_us: cpu_time(std::process::id()).as_secs_f64() * 1e6,
+            fsyncs: counted("onceward_log_fsyncs_total"),
+            entries: counted("onceward_entries_proposed_total"),
+            log_bytes: counted("onceward_log_bytes_total"),
+        };
+        Reading { at: Instant::now(), so_far }
+    }
+}
+
+/// The sum of no values is NaN.
+fn sum(values: impl Iterator<Item = f64>) -> f64 {
+    values.reduce(|sum, value| sum + value).unwrap_or(f64::NAN)
+}
+
+impl Reading {
+    pub fn until(&self, later: &Reading) -> Spent {
+        let more = |of: fn(&Spent) -> f64| of(&later.so_far) - of(&self.so_far);
         Spent {
             elapsed: later.at - self.at,
-            cpu: later.cpu.zip(self.cpu).map(|(later, earlier)| later - earlier),
-            generator_cpu: later.generator_cpu - self.generator_cpu,
-            fsyncs: later.fsyncs - self.fsyncs,
-            entries: later.entries - self.entries,
-            log_bytes: later.log_bytes - self.log_bytes,
+            cpu_us: more(|spent| spent.cpu_us),
+            app_cpu_us: more(|spent| spent.app_cpu_us),
+            generator_cpu_us: more(|spent| spent.generator_cpu_us),
+            fsyncs: more(|spent| spent.fsyncs),
+            entries: more(|spent| spent.entries),
+            log_bytes: more(|spent| spent.log_bytes),
         }
     }
 }
 
 /// The resident memory of each node in MiB, if they were started here.
 pub fn resident_mib(target: &Target) -> Option<Vec<u64>> {
-    let mib = |pid| process_stats::resident_bytes(pid) >> 20;
-    target.pids().map(|pids| pids.into_iter().map(mib).collect())
+    target.own().map(|cluster| cluster.pids().into_iter().map(|pid| resident_bytes(pid) >> 20).collect())
 }

@@ -18,6 +18,9 @@ use crate::short_commands::Shortener;
 pub const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 /// Programs that pages of `docs/edge` run. `scripts/test` installs them.
 const PROXIES: [&str; 5] = ["nginx", "caddy", "traefik", "haproxy", "envoy"];
+/// The benchmark can't install the packages of its apps without a network, so it gets those of the tests.
+const APP_PACKAGES: [(&str, &str); 2] =
+    [("ONCEWARD_BENCH_PYTHON", "ONCEWARD_SDK_PYTHON"), ("ONCEWARD_BENCH_JAVASCRIPT", "ONCEWARD_SDK_JAVASCRIPT")];
 /// Runs what stands in the blocks.
 const RUNNER: &str = include_str!("../../commands.sh");
 
@@ -194,7 +197,13 @@ fn commands_of_the_repository() -> Vec<String> {
 
 #[test]
 fn the_benchmarks_of_the_repository_work() {
-    run_in_checkout(&["scripts/bench"], |command| command.contains("scripts/bench"));
+    let has_apps = APP_PACKAGES.iter().all(|(_, ours)| env::var_os(ours).is_some());
+    if !has_apps {
+        skip("the apps of --aims need ONCEWARD_SDK_PYTHON and ONCEWARD_SDK_JAVASCRIPT, which scripts/test sets");
+    }
+    run_in_checkout(&["scripts/bench"], |command| {
+        command.contains("scripts/bench") && (has_apps || !command.contains("--aims"))
+    });
 }
 
 #[test]
@@ -205,7 +214,7 @@ fn the_other_commands_of_the_repository_work() {
 }
 
 /// Runs the chosen commands. Each of `programs` must be among them.
-fn run_in_checkout(programs: &[&str], is_chosen: fn(&String) -> bool) {
+fn run_in_checkout(programs: &[&str], is_chosen: impl Fn(&String) -> bool) {
     let commands: Vec<String> = commands_of_the_repository().into_iter().filter(is_chosen).collect();
     println!("{}", commands.join("\n"));
     for program in programs {
@@ -216,6 +225,9 @@ fn run_in_checkout(programs: &[&str], is_chosen: fn(&String) -> bool) {
     let Some(mut shell) = isolated(dir.path()) else { return };
     for name in ["HOME", "CARGO_TARGET_DIR", "CARGO_HOME", "RUSTUP_HOME"] {
         shell.envs(env::var_os(name).map(|value| (name, value)));
+    }
+    for (name, ours) in APP_PACKAGES {
+        shell.envs(env::var_os(ours).map(|value| (name, value)));
     }
     shell.current_dir(ROOT);
     run(shell, &format!("use_checkout\n{}\n", commands.join("\n")), dir.path());

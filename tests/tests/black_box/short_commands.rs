@@ -28,8 +28,8 @@ impl Shortener {
     }
 }
 
-fn short_options(command: &str) -> &'static str {
-    match command.split_whitespace().collect::<Vec<_>>()[..] {
+fn short_options(command: &str) -> String {
+    let options = match command.split_whitespace().collect::<Vec<_>>()[..] {
         ["scripts/partition", "check", ..] => "",
         ["scripts/partition", "mutations", ..] => "--fault number-twice --out $(mktemp -d)",
         ["scripts/partition", ..] => {
@@ -37,13 +37,19 @@ fn short_options(command: &str) -> &'static str {
         }
         ["scripts/simulate", ..] => "--seeds 2 --out $(mktemp -d)",
         ["scripts/bench", "--compare", ..] => {
-            "--workloads many-keys --connections 4 --rates 200 --rounds 1 --seconds 1 --plot $(mktemp)"
+            "--workloads many-keys --rates 200 --rounds 1 --seconds 1 --plot $(mktemp)"
         }
+        // The apps run on the packages of tests/sdk, which have no libraries for Redis.
+        ["scripts/bench", "--aims", ..] => "--systems onceward --rounds 1 --seconds 1",
         ["scripts/bench", ..] => {
-            "--connections 4 --seconds 1 --rounds 1 --keys 1000 --buckets 1000 --records 1000 --pending 100 \
-             --attack sockets"
+            "--seconds 1 --rounds 1 --keys 1000 --buckets 1000 --records 1000 --pending 100 --attack sockets"
         }
         _ => "",
+    };
+    // The benchmark would measure a further number of connections in addition.
+    match command.starts_with("scripts/bench") && !command.contains("--connections") {
+        true => format!("{options} --connections 4"),
+        false => options.to_owned(),
     }
 }
 
@@ -58,10 +64,7 @@ struct Effect {
 impl Effect {
     fn of(command: &str) -> Effect {
         // These options collect all their values.
-        let lists: &[&str] = match command.starts_with("scripts/bench --compare") {
-            true => &["--systems", "--workloads", "--connections", "--rates"],
-            false => &["--set", "--url"],
-        };
+        let lists = ["--systems", "--workloads", "--connections", "--rates", "--set", "--url"];
         let mut effect = Effect::default();
         let mut words = command.split_whitespace().peekable();
         while let Some(word) = words.next() {
@@ -104,7 +107,7 @@ fn a_command_runs_unless_an_earlier_one_has_the_same_effect() {
         ("scripts/partition --net netns", true),
         ("scripts/partition mutations", true),
     ] {
-        let expected = if runs { short_options(command) } else { "--help >/dev/null" };
+        let expected = if runs { short_options(command) } else { "--help >/dev/null".to_owned() };
         assert_eq!(shortener.shorten(command), format!("{command} {expected}"));
     }
     assert_eq!(shortener.shorten("scripts/cluster kill 2"), "scripts/cluster kill 2");

@@ -1,0 +1,186 @@
+//! The command line.
+
+use std::{path::PathBuf, sync::LazyLock, time::Duration};
+
+use clap::{Parser, ValueEnum, builder::PossibleValue, builder::RangedU64ValueParser, value_parser};
+
+use crate::{
+    idempotency::BODY_BYTES, keys::KEYS_MAX, measuring::WARM_UP, plan::Rate, scenarios::Scenario, systems::System,
+    workloads::Workload,
+};
+
+/// Measures speed and memory of Onceward, alone or beside other systems.
+///
+/// A workload is measured in rounds, in which the systems take turns. The tables show medians and their ratios. A
+/// scenario, from `plans` on, does something to a cluster of Onceward and reports what follows.
+#[derive(Debug, Clone, Parser)]
+#[command(name = "scripts/bench", version, args_override_self = true)]
+pub struct Options {
+    /// Workloads and scenarios [default: many-keys one-key two-shards]
+    #[arg(value_enum, value_name = "NAME")]
+    pub names: Vec<Name>,
+    /// Further workloads, with commas between them
+    #[arg(long, value_enum, value_delimiter = ',', hide_possible_values = true)]
+    pub workloads: Vec<Workload>,
+    /// How many seconds each measurement takes. It warms up for a fifth of that, and at most for a second
+    #[arg(long, default_value_t = 5, value_parser = value_parser!(u64).range(1..))]
+    pub seconds: u64,
+    /// How often each measurement is taken [default: 3, and 10 for `failover`]
+    #[arg(long, value_parser = value_parser!(u16).range(1..))]
+    pub rounds: Option<u16>,
+    /// Open connections, each with one request at a time. Several numbers, with commas between them, are measured one
+    /// after the other [default: 256]
+    #[arg(long, value_delimiter = ',', value_parser = RangedU64ValueParser::<usize>::new().range(1..))]
+    pub connections: Vec<usize>,
+    /// Also measures the latency of `many-keys` at these checks a second, however long the answers take. `half` is half of
+    /// each system's maximum
+    #[arg(long, value_delimiter = ',')]
+    pub rates: Vec<Rate>,
+    /// How many keys are drawn from [default: as the workload says, and 100000 in scenarios]
+    #[arg(long, value_parser = value_parser!(u32).range(1..=i64::from(KEYS_MAX)))]
+    pub keys: Option<u32>,
+    /// Bytes in the bodies that idempotency keys store
+    #[arg(long, default_value_t = BODY_BYTES)]
+    pub body_bytes: usize,
+
+    /// Systems that take turns, with commas between them [default: onceward]
+    #[arg(long, value_enum, value_delimiter = ',', help_heading = "Comparing")]
+    pub systems: Vec<System>,
+    /// The program of another build, which then takes turns as `onceward-other`
+    #[arg(long, value_name = "PATH", value_parser = |path: &str| std::fs::canonicalize(path))]
+    #[arg(required_if_eq("systems", "onceward-other"), help_heading = "Comparing")]
+    pub other: Option<PathBuf>,
+    /// Changes the defaults to a full comparison: all systems that are installed, the workloads from `many-keys` to `pairs`,
+    /// 64 and 256 connections, latency at 1000/s, 5000/s and half of the maximum, a killed leader, and a plot
+    #[arg(long, help_heading = "Comparing")]
+    pub compare: bool,
+    /// Prints one table that compares Onceward with what it is meant to keep up with. Workloads, --connections and --systems
+    /// select parts of it
+    #[arg(long, conflicts_with_all = ["compare", "rates", "no_latency"], help_heading = "Comparing")]
+    pub aims: bool,
+    /// Measures no latency, neither at --rates nor at half of the maximum
+    #[arg(long, help_heading = "Comparing")]
+    pub no_latency: bool,
+    /// Kills no leader. Otherwise --compare ends each turn of Onceward with a kill under `many-keys` at half of its maximum
+    #[arg(long, help_heading = "Comparing")]
+    pub no_kill: bool,
+    /// Where to draw a plot (SVG) [default with --compare: comparison.svg]
+    #[arg(long, help_heading = "Comparing")]
+    pub plot: Option<PathBuf>,
+
+    /// A node of a running cluster. Repeat it for each node. Without it, a cluster is started and stopped again
+    #[arg(long, help_heading = "The cluster")]
+    pub url: Vec<String>,
+    /// Nodes of the cluster that is started
+    #[arg(long, default_value_t = 3, help_heading = "The cluster")]
+    pub nodes: u16,
+    /// Data shards of the cluster that is started
+    #[arg(long, default_value_t = 8, help_heading = "The cluster")]
+    pub data_shards: u16,
+    /// A setting of the nodes that are started, like `storage.block_cache_bytes=67108864`
+    #[arg(long, value_name = "NAME=VALUE", value_parser = setting, help_heading = "The cluster")]
+    pub set: Vec<(String, toml::Value)>,
+
+    /// How many buckets `buckets` and `restart` create, and how many keys `plans` assigns
+    #[arg(long, default_value_t = 1_000_000, help_heading = "Scenarios")]
+    pub buckets: u32,
+    /// How many idempotency records `records`, `restart`, `moves` and `backup` create
+    #[arg(long, default_value_t = 100_000, help_heading = "Scenarios")]
+    pub records: u32,
+    /// Endpoints of `webhooks`, each with its own application, or applications of `webhooks-pending`
+    #[arg(long, default_value_t = 16, help_heading = "Scenarios")]
+    pub endpoints: u32,
+    /// How many pending deliveries `webhooks-pending` creates, and how many messages `webhooks-replay` sends again
+    #[arg(long, default_value_t = 50_000, help_heading = "Scenarios")]
+    pub pending: u32,
+    /// How many idempotency keys a second expire on the shard of the job in `webhooks-replay`
+    #[arg(long, default_value_t = 0, help_heading = "Scenarios")]
+    pub expiring: u32,
+    /// The attacks of `neighbours` whose names contain this
+    #[arg(long, default_value = "", help_heading = "Scenarios")]
+    pub attack: String,
+
+    /// Makes this process the system `nothing`
+    #[arg(long, value_name = "PORT", hide = true)]
+    pub serve_nothing: Option<u16>,
+}
+
+impl Options {
+    /// How long a measurement takes.
+    pub fn length(&self) -> Duration {
+        Duration::from_secs(self.seconds)
+    }
+
+    /// How long the load runs before a measurement.
+    pub fn warm_up(&self) -> Duration {
+        WARM_UP.min(self.length() / 5)
+    }
+
+    pub fn rounds(&self) -> u16 {
+        self.rounds.unwrap_or(3)
+    }
+
+    /// The numbers of `--connections` without repetitions, or else `default`.
+    pub fn connections_or(&self, default: &[usize]) -> Vec<usize> {
+        distinct(if self.connections.is_empty() { default } else { &self.connections }.iter().copied())
+    }
+
+    /// How many keys the checks of a scenario are drawn from.
+    pub fn scenario_keys(&self) -> u32 {
+        self.keys.unwrap_or(100_000)
+    }
+}
+
+/// Leaves out repetitions, and keeps the order.
+pub fn distinct<T: PartialEq>(values: impl IntoIterator<Item = T>) -> Vec<T> {
+    let mut kept = Vec::new();
+    for value in values {
+        if !kept.contains(&value) {
+            kept.push(value);
+        }
+    }
+    kept
+}
+
+/// Workloads and scenarios share one list of names.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub enum Name {
+    Workload(Workload),
+    Scenario(Scenario),
+    All,
+    /// Another spelling of `--compare`.
+    Compare,
+}
+
+impl ValueEnum for Name {
+    fn value_variants<'a>() -> &'a [Name] {
+        static NAMES: LazyLock<Vec<Name>> = LazyLock::new(|| {
+            let workloads = Workload::value_variants().iter().copied().map(Name::Workload);
+            let scenarios = Scenario::value_variants().iter().copied().map(Name::Scenario);
+            workloads.chain(scenarios).chain([Name::All, Name::Compare]).collect()
+        });
+        &NAMES
+    }
+
+    fn to_possible_value(&self) -> Option<PossibleValue> {
+        match self {
+            Name::Workload(workload) => workload.to_possible_value(),
+            Name::Scenario(scenario) => scenario.to_possible_value(),
+            Name::All => Some(PossibleValue::new("all").help("Everything above")),
+            Name::Compare => Some(PossibleValue::new("compare").hide(true)),
+        }
+    }
+}
+
+/// The name of a value on the command line.
+pub fn spelling(value: &impl ValueEnum) -> String {
+    value.to_possible_value().expect("every value has a name").get_name().to_owned()
+}
+
+/// Parses `name=value`. The value is TOML, or else text.
+fn setting(text: &str) -> Result<(String, toml::Value), String> {
+    let (name, value) = text.split_once('=').ok_or("write NAME=VALUE")?;
+    let table = toml::from_str::<toml::Table>(&format!("value = {value}"));
+    let value = table.ok().and_then(|mut table| table.remove("value")).unwrap_or_else(|| value.into());
+    Ok((name.to_owned(), value))
+}

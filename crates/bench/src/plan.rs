@@ -1,0 +1,256 @@
+//! This module decides what a command line measures: which workloads, on which systems, and in which order. It starts
+//! nothing.
+
+use std::{path::PathBuf, str::FromStr};
+
+use anyhow::{bail, ensure};
+use clap::ValueEnum;
+
+use crate::{
+    aims::{AIMS, Aim},
+    options::{Name, Options, distinct, spelling},
+    scenarios::Scenario,
+    systems::System,
+    workloads::Workload,
+};
+
+/// The default of `--connections`.
+pub const CONNECTIONS: usize = 256;
+
+pub struct Plan {
+    /// Each round measures all groups, one after the other.
+    pub groups: Vec<Group>,
+    /// The rows of `--aims`, each with its connections.
+    pub aims: Vec<(&'static Aim, usize)>,
+    pub plot: Option<PathBuf>,
+    pub scenarios: Vec<Scenario>,
+}
+
+/// Systems that take turns. Each is started, runs its trials, and is stopped again.
+pub struct Group {
+    pub systems: Vec<System>,
+    pub trials: Vec<Trial>,
+    /// Whether a system runs only the workloads that are [its default](Workload::is_default_for).
+    pub only_defaults: bool,
+}
+
+/// One measurement in each round.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub enum Trial {
+    /// As many operations as these connections get done.
+    Throughput(Workload, usize),
+    /// The latency of many keys at a rate, over these connections.
+    Latency(Rate, usize),
+    /// A leader is killed under many keys at half of the maximum. This leaves the cluster without that node.
+    Kill(usize),
+}
+
+/// A rate of requests that does not depend on the answers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Rate {
+    PerSecond(u32),
+    /// Half of what the system did in the same round with the same connections.
+    HalfOfMaximum,
+}
+
+impl FromStr for Rate {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Rate, Self::Err> {
+        match text.parse() {
+            Ok(per_s @ 1..) => Ok(Rate::PerSecond(per_s)),
+            _ if text == "half" => Ok(Rate::HalfOfMaximum),
+            _ => Err("write a number of checks a second from 1 on, or `half`"),
+        }
+    }
+}
+
+impl Plan {
+    /// `is_installed` is asked once about each system that the plan would have.
+    pub fn new(options: &Options, is_installed: fn(System) -> bool) -> anyhow::Result<Plan> {
+        let compare = options.compare || options.names.contains(&Name::Compare);
+        let (workloads, scenarios) = named(options);
+        if let Some(scenario) = scenarios.first() {
+            ensure!(
+                !(compare || options.aims || options.other.is_some() || !options.systems.is_empty()),
+                "`{}` is a scenario of Onceward alone: --compare, --aims, --systems and --other take only workloads",
+                spelling(scenario)
+            );
+        }
+        let plot = options.plot.clone().or_else(|| compare.then(|| "comparison.svg".into()));
+        let mut plan = Plan { groups: Vec::new(), aims: Vec::new(), plot, scenarios };
+        if options.aims {
+            ensure!(!compare, "--aims and --compare exclude each other");
+            plan.add_aims(&workloads, options)?;
+        } else if !workloads.is_empty() || plan.scenarios.is_empty() {
+            plan.groups.push(Group::new(workloads, compare, options));
+        } else {
+            ensure!(options.rates.is_empty() && plan.plot.is_none(), "--rates and --plot need a workload");
+        }
+        let missing: Vec<System> = plan.systems().into_iter().filter(|system| !is_installed(*system)).collect();
+        plan.groups.iter_mut().for_each(|group| group.systems.retain(|system| !missing.contains(system)));
+        Ok(plan)
+    }
+
+    pub fn systems(&self) -> Vec<System> {
+        distinct(self.groups.iter().flat_map(|group| group.systems.iter().copied()))
+    }
+
+    /// Each aim is a group, so that the figures of a ratio are taken right after each other, on fresh systems.
+    fn add_aims(&mut self, workloads: &[Workload], options: &Options) -> anyhow::Result<()> {
+        if let Some(workload) = workloads.iter().find(|workload| AIMS.iter().all(|aim| aim.workload != **workload)) {
+            let known: Vec<String> = AIMS.iter().map(|aim| spelling(&aim.workload)).collect();
+            bail!("`{}` has no aim; these have one: {}", spelling(workload), known.join(", "));
+        }
+        for aim in AIMS.iter().filter(|aim| workloads.is_empty() || workloads.contains(&aim.workload)) {
+            let connections = options.connections_or(&aim.connections());
+            ensure!(
+                aim.rate.is_none() || connections.len() == 1,
+                "the aim of `{}` takes one number of --connections",
+                spelling(&aim.workload)
+            );
+            let mut systems = aim.systems();
+            systems.retain(|system| options.systems.is_empty() || options.systems.contains(system));
+            let mut trials: Vec<Trial> = connections.iter().map(|n| Trial::Throughput(aim.workload, *n)).collect();
+            trials.extend(aim.rate.map(|rate| Trial::Latency(rate, connections[0])));
+            self.groups.push(Group { systems: with_other(systems, options), trials, only_defaults: false });
+            self.aims.extend(connections.into_iter().map(|connections| (aim, connections)));
+        }
+        if let Some(system) = options.systems.iter().find(|system| !self.systems().contains(system)) {
+            bail!("none of these aims has the system `{}`; name it without --aims", spelling(system));
+        }
+        Ok(())
+    }
+}
+
+impl Group {
+    fn new(named: Vec<Workload>, compare: bool, options: &Options) -> Group {
+        let only_defaults = compare && named.is_empty();
+        let workloads = match (named.is_empty(), compare) {
+            (false, _) => named,
+            (true, false) => vec![Workload::ManyKeys, Workload::OneKey, Workload::TwoShards],
+            (true, true) => Workload::value_variants().iter().copied().filter(|it| *it <= Workload::Pairs).collect(),
+        };
+        let systems = match (options.systems.is_empty(), compare) {
+            (false, _) => options.systems.clone(),
+            (true, false) => vec![System::Onceward],
+            (true, true) => System::value_variants().to_vec(),
+        };
+        let connections = options.connections_or(if compare { &[64, CONNECTIONS] } else { &[CONNECTIONS] });
+        let most = connections.iter().copied().max().expect("there is a default");
+        let compares_many_keys = compare && workloads.contains(&Workload::ManyKeys);
+
+        let mut rates = options.rates.clone();
+        if compare && rates.is_empty() {
+            rates = vec![Rate::PerSecond(1_000), Rate::PerSecond(5_000)];
+        }
+        rates.extend(compares_many_keys.then_some(Rate::HalfOfMaximum));
+        if options.no_latency {
+            rates.clear();
+        }
+
+        let mut trials = Vec::new();
+        for workload in workloads {
+            trials.extend(connections.iter().map(|connections| Trial::Throughput(workload, *connections)));
+        }
+        trials.extend(rates.contains(&Rate::HalfOfMaximum).then_some(Trial::Throughput(Workload::ManyKeys, most)));
+        trials.extend(rates.into_iter().map(|rate| Trial::Latency(rate, most)));
+        // A cluster of fewer nodes doesn't survive the kill.
+        if compares_many_keys && !options.no_kill && options.nodes >= 3 {
+            trials.push(Trial::Kill(most));
+        }
+        Group { systems: with_other(systems, options), trials: distinct(trials), only_defaults }
+    }
+}
+
+/// The workloads and the scenarios that the command line names.
+fn named(options: &Options) -> (Vec<Workload>, Vec<Scenario>) {
+    let names = if options.names.contains(&Name::All) { Name::value_variants() } else { &options.names };
+    let (mut workloads, mut scenarios) = (Vec::new(), Vec::new());
+    for name in names {
+        match name {
+            Name::Workload(workload) => workloads.push(*workload),
+            Name::Scenario(scenario) => scenarios.push(*scenario),
+            Name::All | Name::Compare => {}
+        }
+    }
+    workloads.extend(&options.workloads);
+    (workloads, scenarios)
+}
+
+/// The other build follows Onceward, so that both meet the machine in the same state.
+fn with_other(mut systems: Vec<System>, options: &Options) -> Vec<System> {
+    systems.retain(|system| *system != System::OncewardOther);
+    if options.other.is_some() {
+        let index = systems.iter().position(|system| *system == System::Onceward).map_or(0, |index| index + 1);
+        systems.insert(index, System::OncewardOther);
+    }
+    distinct(systems)
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::{Trial::*, *};
+    use crate::{systems::System::*, workloads::Workload::*};
+
+    fn plan(arguments: &str) -> anyhow::Result<Plan> {
+        let options = Options::try_parse_from(std::iter::once("bench").chain(arguments.split_whitespace()))?;
+        Plan::new(&options, |system| system != Throttlecrab)
+    }
+
+    fn groups(arguments: &str) -> Vec<(Vec<System>, Vec<Trial>)> {
+        plan(arguments).unwrap().groups.into_iter().map(|group| (group.systems, group.trials)).collect()
+    }
+
+    #[test]
+    fn a_name_means_one_workload_with_and_without_a_comparison() {
+        let alone = groups("many-keys multi-check --connections 8");
+        assert_eq!(alone, [(vec![Onceward], vec![Throughput(ManyKeys, 8), Throughput(TwoShards, 8)])]);
+        for compare in ["--compare", "compare"] {
+            let compared = groups(&format!("{compare} --workloads many-keys,two-shards --connections 8"));
+            let (systems, trials) = &compared[0];
+            assert_eq!(
+                systems,
+                &[Onceward, OncewardLogged, Redis, RedisReplicated, Postgres, PostgresReplicated, Nothing]
+            );
+            assert_eq!(trials[..2], alone[0].1);
+            let rates = [Rate::PerSecond(1_000), Rate::PerSecond(5_000), Rate::HalfOfMaximum];
+            assert_eq!(trials[2..5], rates.map(|rate| Latency(rate, 8)));
+            assert_eq!(trials[5..], [Kill(8)]);
+        }
+    }
+
+    #[test]
+    fn half_of_the_maximum_follows_a_measurement_of_the_maximum() {
+        let trials = vec![Throughput(Pairs, 256), Throughput(ManyKeys, 256), Latency(Rate::HalfOfMaximum, 256)];
+        assert_eq!(groups("pairs --rates half --other /"), [(vec![Onceward, OncewardOther], trials)]);
+    }
+
+    #[test]
+    fn each_row_of_the_aims_can_be_measured_alone() {
+        assert_eq!(plan("--aims").unwrap().aims.len(), 9);
+        let app = (vec![Onceward, Redis, Nothing], vec![Throughput(Express, 1)]);
+        assert_eq!(groups("--aims express --connections 1"), [app]);
+        let pairs = (vec![Onceward, OncewardOther], vec![Throughput(Pairs, 64)]);
+        assert_eq!(groups("--aims pairs --systems onceward --other /"), [pairs]);
+        let trials = vec![Throughput(ManyKeys, 256), Latency(Rate::HalfOfMaximum, 256)];
+        assert_eq!(groups("--aims many-keys"), [(vec![Onceward, RedisReplicated], trials)]);
+    }
+
+    #[test]
+    fn what_would_be_ignored_is_refused() {
+        for (arguments, reason) in [
+            ("idle --other /", "is a scenario"),
+            ("idle --rates 100", "need a workload"),
+            ("--aims one-key", "these have one: fastapi"),
+            ("--aims pairs --systems redis", "none of these aims"),
+            ("--aims many-keys --connections 1,2", "one number"),
+            ("--rates 0", "or `half`"),
+        ] {
+            let error = plan(arguments).err().unwrap_or_else(|| panic!("{arguments} is accepted")).to_string();
+            assert!(error.contains(reason), "{arguments}: {error}");
+        }
+    }
+}

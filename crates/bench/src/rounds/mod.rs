@@ -1,0 +1,68 @@
+//! Workloads are measured in rounds. In each round the systems take turns, so that all of them meet the same machine.
+//! They get the same keys and connections from the same load generator.
+//!
+//! A system runs only during its turn. The tables go to standard output, and all else to standard error.
+
+mod killed_leader;
+mod plot;
+pub mod results;
+mod turn;
+
+use std::collections::BTreeSet;
+
+use anyhow::{Context, ensure};
+
+use self::{results::Results, turn::Turn};
+use crate::{aims, options::Options, plan::Plan};
+
+/// Adds each measurement to `results` at once, so that an interrupted run has something to show.
+pub async fn measure(plan: &Plan, options: &Options, results: &mut Results) -> anyhow::Result<()> {
+    for round in 0..options.rounds() {
+        for group in &plan.groups {
+            // Nobody always comes first.
+            let systems = group.systems.iter().cycle().skip(round.into()).take(group.systems.len());
+            for system in systems {
+                eprintln!("Round {} of {}: {}", round + 1, options.rounds(), system.name());
+                Turn::take(*system, group, round, options, results).await.with_context(|| system.name())?;
+            }
+        }
+    }
+    ensure!(
+        plan.groups.is_empty() || !results.is_empty(),
+        "none of these systems is installed and has these workloads"
+    );
+    Ok(())
+}
+
+/// What the figures depend on, as it is before anything runs.
+pub fn conditions(plan: &Plan, options: &Options) -> String {
+    let processors = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
+    let model = processors.lines().find_map(|line| line.strip_prefix("model name")?.split_once(':'));
+    let model = model.map_or("unknown", |(_, model)| model.trim());
+    let cores = std::thread::available_parallelism().map_or(0, usize::from);
+    let versions: BTreeSet<String> = plan.systems().iter().filter_map(|system| system.version()).collect();
+    let versions: String = versions.into_iter().map(|version| format!("; {version}")).collect();
+    let load = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
+    let load = load.split(' ').next().unwrap_or_default();
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    let (rounds, seconds) = (options.rounds(), options.seconds);
+    let nodes = if options.url.is_empty() { options.nodes.into() } else { options.url.len() };
+    format!(
+        "`scripts/bench {}`\n\nMedians; rounds: {rounds}, seconds a measurement: {seconds}, nodes of Onceward: {nodes}. {cores} cores \
+        ({model}), shared with the load generator; load average before: {load}{versions}.",
+        arguments.join(" ")
+    )
+}
+
+/// Prints the tables and draws the plot, if anything was measured.
+pub fn show(conditions: &str, results: &Results, plan: &Plan) -> anyhow::Result<()> {
+    if results.is_empty() {
+        return Ok(());
+    }
+    println!("{conditions}\n\n{}", aims::table(&plan.aims, results).unwrap_or_else(|| results.tables()));
+    if let Some(file) = &plan.plot {
+        std::fs::write(file, plot::draw(results)).with_context(|| file.display().to_string())?;
+        eprintln!("The plot is {}", file.display());
+    }
+    Ok(())
+}

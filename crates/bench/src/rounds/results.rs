@@ -1,0 +1,346 @@
+//! What was measured, its medians and ratios, and the tables of them.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
+
+use super::killed_leader::{self, Recovery};
+use crate::{generator::Measured, plan::Rate, systems::System, usage::Spent, workloads::Workload};
+
+/// The tables show the first workload of each pair over the second one, on the same system.
+const OWN_RATIOS: [(Workload, Workload); 6] = [
+    (Workload::ManyKeys, Workload::OneKey),
+    (Workload::ColdKeys, Workload::OneKey),
+    (Workload::SentToLeader, Workload::ManyKeys),
+    (Workload::TwoLimits, Workload::ManyKeys),
+    (Workload::TwoShards, Workload::ManyKeys),
+    (Workload::TenMillionKeys, Workload::ColdKeys),
+];
+
+/// One measurement of one round. What is unknown or doesn't apply is NaN.
+#[derive(Debug, Clone, Copy)]
+pub struct Sample {
+    pub per_s: f64,
+    pub p50_ms: f64,
+    pub p99_ms: f64,
+    pub p999_ms: f64,
+    pub max_ms: f64,
+    /// This and the next five are what was [`Spent`] for each operation.
+    pub cpu_us: f64,
+    pub app_cpu_us: f64,
+    pub generator_cpu_us: f64,
+    pub fsyncs: f64,
+    pub entries: f64,
+    pub log_bytes: f64,
+    /// The share of answers with 429.
+    pub denied_percent: f64,
+    /// The resident memory of Onceward's largest node afterwards.
+    pub resident_mib: f64,
+}
+
+#[derive(Default)]
+pub struct Results {
+    /// By workload and connections.
+    pub throughput: BTreeMap<(Workload, usize), BTreeMap<System, Vec<Sample>>>,
+    pub latency: BTreeMap<Rate, BTreeMap<System, Vec<Sample>>>,
+    pub kills: Vec<(System, Recovery)>,
+}
+
+impl Sample {
+    pub fn of_throughput(measured: &Measured, spent: &Spent) -> Sample {
+        let operations = measured.decided() as f64;
+        Sample {
+            cpu_us: spent.cpu_us / operations,
+            app_cpu_us: spent.app_cpu_us / operations,
+            generator_cpu_us: spent.generator_cpu_us / operations,
+            fsyncs: spent.fsyncs / operations,
+            entries: spent.entries / operations,
+            log_bytes: spent.log_bytes / operations,
+            denied_percent: measured.statuses.get(&429).map_or(0.0, |denied| *denied as f64 * 100.0 / operations),
+            ..Sample::of_latency(operations / spent.elapsed.as_secs_f64(), measured)
+        }
+    }
+
+    pub fn of_latency(per_s: f64, measured: &Measured) -> Sample {
+        let [p50_ms, p99_ms, p999_ms, max_ms] = [0.5, 0.99, 0.999, 1.0].map(|quantile| measured.ms(quantile));
+        Sample { p50_ms, p99_ms, p999_ms, max_ms, ..Sample::too_slow(per_s) }
+    }
+
+    /// The sample of a system that did not keep up with a rate: its callers wait longer and longer.
+    pub fn too_slow(per_s: f64) -> Sample {
+        let (never, unknown) = (f64::INFINITY, f64::NAN);
+        Sample {
+            per_s,
+            p50_ms: never,
+            p99_ms: never,
+            p999_ms: never,
+            max_ms: never,
+            cpu_us: unknown,
+            app_cpu_us: unknown,
+            generator_cpu_us: unknown,
+            fsyncs: unknown,
+            entries: unknown,
+            log_bytes: unknown,
+            denied_percent: unknown,
+            resident_mib: unknown,
+        }
+    }
+}
+
+pub fn median<T>(samples: &[T], of: fn(&T) -> f64) -> f64 {
+    let mut values: Vec<f64> = samples.iter().map(of).collect();
+    values.sort_by(f64::total_cmp);
+    let middle = values.len() / 2;
+    if values.len() % 2 == 1 { values[middle] } else { (values[middle - 1] + values[middle]) / 2.0 }
+}
+
+impl Results {
+    pub fn is_empty(&self) -> bool {
+        self.throughput.is_empty() && self.latency.is_empty()
+    }
+
+    /// As Markdown.
+    pub fn tables(&self) -> String {
+        let connections = self.connections().iter().map(usize::to_string).collect::<Vec<_>>().join(" / ");
+        let operations =
+            self.table(&format!("operations/s at {connections} connections"), |workload, connections, system| {
+                Some(thousands(median(self.samples(workload, connections, system)?, |sample| sample.per_s)))
+            });
+        let ratios = self.table("Onceward's operations/s over theirs", |workload, connections, system| {
+            Some(format!("{:.2}", self.ratio(workload, connections, system)?))
+        });
+        let medians = |what: &str, decimals: usize, of: fn(&Sample) -> f64| {
+            self.table(what, |workload, connections, system| {
+                let value = median(self.samples(workload, connections, system)?, of);
+                value.is_finite().then(|| format!("{value:.decimals$}"))
+            })
+        };
+        let under_load = self.table("p50, p99 and maximum in ms under this load", |workload, connections, system| {
+            let samples = self.samples(workload, connections, system)?;
+            let [p50, p99, max] =
+                [|s: &Sample| s.p50_ms, |s: &Sample| s.p99_ms, |s: &Sample| s.max_ms].map(|of| median(samples, of));
+            max.is_finite().then(|| format!("{p50:.1}, {p99:.1}, {max:.1}"))
+        });
+        let tables = [
+            operations,
+            ratios,
+            self.own_ratios_table(),
+            under_load,
+            medians("µs of CPU an operation, all processes", 1, |sample| sample.cpu_us),
+            medians("µs of CPU a request, the app", 0, |sample| sample.app_cpu_us),
+            medians("µs of CPU an operation, the load generator", 1, |sample| sample.generator_cpu_us),
+            medians("log entries an operation", 4, |sample| sample.entries),
+            medians("fsyncs an operation, all nodes", 4, |sample| sample.fsyncs),
+            medians("log bytes an operation, all nodes", 0, |sample| sample.log_bytes),
+            medians("% denied", 0, |sample| sample.denied_percent),
+            medians("resident MiB of the largest node afterwards", 0, |sample| sample.resident_mib),
+            self.latency_table(),
+            killed_leader::table(&self.kills),
+        ];
+        tables.into_iter().flatten().collect::<Vec<_>>().join("\n")
+    }
+
+    pub fn samples(&self, workload: Workload, connections: usize, system: System) -> Option<&[Sample]> {
+        Some(self.throughput.get(&(workload, connections))?.get(&system)?)
+    }
+
+    /// How many times as fast Onceward was as another one.
+    fn ratio(&self, workload: Workload, connections: usize, system: System) -> Option<f64> {
+        let per_s = |system| Some(median(self.samples(workload, connections, system)?, |sample| sample.per_s));
+        Some(per_s(System::Onceward).filter(|_| system != System::Onceward)? / per_s(system)?)
+    }
+
+    fn connections(&self) -> BTreeSet<usize> {
+        self.throughput.keys().map(|(_, connections)| *connections).collect()
+    }
+
+    pub fn systems(&self) -> BTreeSet<System> {
+        self.throughput.values().flat_map(BTreeMap::keys).copied().collect()
+    }
+
+    fn workloads(&self) -> BTreeSet<Workload> {
+        self.throughput.keys().map(|(workload, _)| *workload).collect()
+    }
+
+    /// A value for each number of connections; none if all are unknown.
+    fn cell(&self, value: impl Fn(usize) -> Option<String>) -> Option<String> {
+        let values: Vec<Option<String>> = self.connections().into_iter().map(value).collect();
+        let known = values.iter().any(Option::is_some);
+        known.then(|| values.into_iter().map(or_dash).collect::<Vec<_>>().join(" / "))
+    }
+
+    /// A row for each system, and a column for each workload.
+    fn table(&self, what: &str, value: impl Fn(Workload, usize, System) -> Option<String>) -> Option<String> {
+        let workloads = self.workloads();
+        let cell = |workload, system| self.cell(|connections| value(workload, connections, system));
+        let rows = self
+            .systems()
+            .into_iter()
+            .map(|system| (system.name(), workloads.iter().map(|workload| cell(*workload, system)).collect()));
+        markdown(what, workloads.iter().map(|workload| workload.name().to_owned()), rows)
+    }
+
+    fn own_ratios_table(&self) -> Option<String> {
+        let workloads = self.workloads();
+        let pairs: Vec<_> = OWN_RATIOS
+            .into_iter()
+            .filter(|(over, under)| workloads.contains(over) && workloads.contains(under))
+            .collect();
+        let cell = |(over, under): (Workload, Workload), system| {
+            self.cell(|connections| {
+                let per_s =
+                    |workload| Some(median(self.samples(workload, connections, system)?, |sample| sample.per_s));
+                Some(format!("{:.2}", per_s(over)? / per_s(under)?))
+            })
+        };
+        let rows = self
+            .systems()
+            .into_iter()
+            .map(|system| (system.name(), pairs.iter().map(|pair| cell(*pair, system)).collect()));
+        let columns = pairs.iter().map(|(over, under)| format!("{} over {}", over.name(), under.name()));
+        markdown("operations/s over its own", columns, rows)
+    }
+
+    fn latency_table(&self) -> Option<String> {
+        let systems: BTreeSet<System> = self.latency.values().flat_map(BTreeMap::keys).copied().collect();
+        let cell = |(rate, of): (&Rate, &BTreeMap<System, Vec<Sample>>), system| {
+            let samples = of.get(&system)?;
+            let [p50, p99, p999] =
+                [|s: &Sample| s.p50_ms, |s: &Sample| s.p99_ms, |s: &Sample| s.p999_ms].map(|of| median(samples, of));
+            let latencies = match p999.is_finite() {
+                true => format!("{p50:.1} / {p99:.1} / {p999:.1}"),
+                false => "does not keep up".to_owned(),
+            };
+            Some(match rate {
+                Rate::PerSecond(_) => latencies,
+                Rate::HalfOfMaximum => {
+                    format!("{latencies} at {}/s", thousands(median(samples, |sample| sample.per_s)))
+                }
+            })
+        };
+        let rows = systems
+            .into_iter()
+            .map(|system| (system.name(), self.latency.iter().map(|entry| cell(entry, system)).collect()));
+        markdown("p50 / p99 / p99.9 in ms", self.latency.keys().map(Rate::to_string), rows)
+    }
+}
+
+impl fmt::Display for Rate {
+    fn fmt(&self, formatter: &mut fmt::Formatter) -> fmt::Result {
+        match self {
+            Rate::PerSecond(rate) => write!(formatter, "{}/s", thousands(f64::from(*rate))),
+            Rate::HalfOfMaximum => formatter.write_str("half of its maximum"),
+        }
+    }
+}
+
+/// Rows without any value are left out; none if nothing remains.
+pub fn markdown(
+    what: &str,
+    columns: impl Iterator<Item = String>,
+    rows: impl Iterator<Item = (impl fmt::Display, Vec<Option<String>>)>,
+) -> Option<String> {
+    let columns: Vec<String> = columns.collect();
+    let rows: Vec<_> = rows.filter(|(_, cells)| cells.iter().any(Option::is_some)).collect();
+    if rows.is_empty() {
+        return None;
+    }
+    let mut text = format!("| {what} | {} |\n|---|{}\n", columns.join(" | "), "---|".repeat(columns.len()));
+    for (name, cells) in rows {
+        let cells: Vec<String> = cells.into_iter().map(or_dash).collect();
+        text.push_str(&format!("| {name} | {} |\n", cells.join(" | ")));
+    }
+    Some(text)
+}
+
+fn or_dash(value: Option<String>) -> String {
+    value.unwrap_or_else(|| "–".to_owned())
+}
+
+/// To three digits, with spaces between thousands.
+pub fn thousands(value: f64) -> String {
+    let unit = 10_f64.powi((value.max(1.0).log10().floor() as i32 - 2).max(0));
+    let digits = format!("{:.0}", (value / unit).round() * unit);
+    let groups: Vec<&str> =
+        digits.as_bytes().rchunks(3).rev().map(|group| str::from_utf8(group).unwrap_or_default()).collect();
+    groups.join(" ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn samples(per_s: &[f64]) -> Vec<Sample> {
+        let sample = |&per_s| Sample {
+            per_s,
+            p50_ms: 0.25,
+            p99_ms: 1.0,
+            p999_ms: per_s / 1_000.0,
+            cpu_us: 40.4,
+            ..Sample::too_slow(per_s)
+        };
+        per_s.iter().map(sample).collect()
+    }
+
+    #[test]
+    fn a_median_is_the_middle_or_the_mean_of_the_two_in_the_middle() {
+        assert_eq!(median(&samples(&[3.0, 100.0, 2.0]), |sample| sample.per_s), 3.0);
+        assert_eq!(median(&samples(&[4.0, 100.0, 2.0, 3.0]), |sample| sample.per_s), 3.5);
+    }
+
+    #[test]
+    fn numbers_have_three_digits() {
+        let written = [0.0, 7.4, 1_234.0, 12_345.0, 999_900.0, 1_234_567.0].map(thousands);
+        assert_eq!(written, ["0", "7", "1 230", "12 300", "1 000 000", "1 230 000"]);
+    }
+
+    #[test]
+    fn tables_show_a_workload_over_another_one_of_the_same_system() {
+        let mut results = Results::default();
+        for (workload, per_s) in [(Workload::ColdKeys, 20_000.0), (Workload::TenMillionKeys, 18_000.0)] {
+            results.throughput.entry((workload, 64)).or_default().insert(System::Onceward, samples(&[per_s]));
+        }
+        let expected = "ten million keys over cold keys |\n|---|---|\n| Onceward | 0.90 |\n";
+        assert!(results.tables().contains(expected), "{}", results.tables());
+    }
+
+    #[test]
+    fn tables_show_medians_ratios_and_what_did_not_keep_up() {
+        let mut results = Results::default();
+        for connections in [64, 256] {
+            let of = results.throughput.entry((Workload::OneKey, connections)).or_default();
+            of.insert(System::Onceward, samples(&[30_000.0, 1.0, 31_000.0]));
+            of.insert(System::Redis, samples(&[20_000.0]));
+        }
+        results.throughput.entry((Workload::Pairs, 64)).or_default().insert(System::Onceward, samples(&[5_000.0]));
+        let of = results.latency.entry(Rate::PerSecond(1_000)).or_default();
+        of.insert(System::Onceward, samples(&[2_000.0]));
+        of.insert(System::Redis, vec![Sample::too_slow(1_000.0)]);
+        let of = results.latency.entry(Rate::HalfOfMaximum).or_default();
+        of.insert(System::Onceward, samples(&[2_000.0]));
+        assert_eq!(
+            results.tables(),
+            "\
+| operations/s at 64 / 256 connections | one key | idempotency pairs |
+|---|---|---|
+| Onceward | 30 000 / 30 000 | 5 000 / – |
+| Redis, in memory | 20 000 / 20 000 | – |
+
+| Onceward's operations/s over theirs | one key | idempotency pairs |
+|---|---|---|
+| Redis, in memory | 1.50 / 1.50 | – |
+
+| µs of CPU an operation, all processes | one key | idempotency pairs |
+|---|---|---|
+| Onceward | 40.4 / 40.4 | 40.4 / – |
+| Redis, in memory | 40.4 / 40.4 | – |
+
+| p50 / p99 / p99.9 in ms | 1 000/s | half of its maximum |
+|---|---|---|
+| Onceward | 0.2 / 1.0 / 2.0 | 0.2 / 1.0 / 2.0 at 2 000/s |
+| Redis, in memory | does not keep up | – |
+"
+        );
+    }
+}

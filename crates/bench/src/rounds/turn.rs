@@ -1,0 +1,203 @@
+//! One system in one round: it is started, runs its trials, and is stopped again.
+
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+
+use super::{
+    killed_leader,
+    results::{Results, Sample, thousands},
+};
+use crate::{
+    generator::{Load, Measured, Requests},
+    idempotency::{self, Run, counter},
+    keys::KEYS_MAX,
+    measuring::{WARM_UP, measure, wait},
+    open_loop,
+    options::Options,
+    plan::{Group, Rate, Trial},
+    systems::{
+        System,
+        apps::{App, Framework},
+        running::Running,
+    },
+    usage::{Meter, resident_mib},
+    workloads::{Keys, Workload},
+};
+
+/// How often to look whether a workload is prepared.
+const PREPARING: Duration = Duration::from_millis(20);
+/// Rounds begin so many keys apart, because a cluster at `--url` remembers the keys of earlier rounds.
+const KEYS_A_ROUND: u32 = 100_000_000;
+
+pub struct Turn<'a> {
+    system: System,
+    /// The app of the last trial. It comes before `running`, so that it stops before its limiter does.
+    app: Option<App>,
+    running: Box<dyn Running>,
+    options: &'a Options,
+    /// The keys of this trial begin here. No earlier trial has used them.
+    first_key: u32,
+    is_warm: bool,
+}
+
+impl Turn<'_> {
+    pub async fn take(
+        system: System,
+        group: &Group,
+        round: u16,
+        options: &Options,
+        results: &mut Results,
+    ) -> anyhow::Result<()> {
+        let first_key = u32::from(round) % (KEYS_MAX / KEYS_A_ROUND) * KEYS_A_ROUND;
+        let running = system.start(options).await?;
+        let mut turn = Turn { system, app: None, running, options, first_key, is_warm: false };
+        for trial in &group.trials {
+            let workload = match trial {
+                Trial::Throughput(workload, _) => *workload,
+                Trial::Latency(..) | Trial::Kill(_) => Workload::ManyKeys,
+            };
+            if !group.only_defaults || workload.is_default_for(system) {
+                turn.run(*trial, results).await.with_context(|| workload.name())?;
+            }
+            turn.first_key = (turn.first_key + workload.keys(options)) % KEYS_MAX;
+        }
+        Ok(())
+    }
+
+    async fn run(&mut self, trial: Trial, results: &mut Results) -> anyhow::Result<()> {
+        let system = self.system;
+        let many_keys = |connections| results.samples(Workload::ManyKeys, connections, system)?.last().copied();
+        let half = |connections| {
+            let maximum = many_keys(connections).expect("the plan measures the maximum first");
+            ((maximum.per_s / 2.0) as u32).max(1)
+        };
+        match trial {
+            Trial::Throughput(workload, connections) => {
+                // With one address, every check is sent to its leader.
+                let is_same = workload == Workload::SentToLeader && self.running.addresses().len() == 1;
+                let sample = match (many_keys(connections), workload.framework()) {
+                    (Some(sample), _) if is_same => Some(sample),
+                    (_, Some(framework)) => self.through_app(workload, framework, connections).await?,
+                    (_, None) => self.throughput(workload, connections).await?,
+                };
+                let Some(sample) = sample else {
+                    eprintln!("  {}: this system has no such thing", workload.name());
+                    return Ok(());
+                };
+                eprintln!("  {} at {connections} connections: {}/s", workload.name(), thousands(sample.per_s));
+                results.throughput.entry((workload, connections)).or_default().entry(system).or_default().push(sample);
+            }
+            Trial::Latency(rate, connections) => {
+                let per_s = if let Rate::PerSecond(per_s) = rate { per_s } else { half(connections) };
+                let sample = self.latency(per_s, connections).await?;
+                eprintln!("  many keys at {}/s: p99 {:.1} ms", thousands(sample.per_s), sample.p99_ms);
+                results.latency.entry(rate).or_default().entry(system).or_default().push(sample);
+            }
+            Trial::Kill(connections) => {
+                let (per_s, requests) = (half(connections), self.many_keys(connections));
+                if let Some(target) =
+                    self.running.onceward().filter(|target| system.is_build() && target.own().is_some())
+                {
+                    results.kills.push((system, killed_leader::measure(target, per_s, requests).await?));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// As many operations as the connections get done; none if the system has no such thing.
+    async fn throughput(&mut self, workload: Workload, connections: usize) -> anyhow::Result<Option<Sample>> {
+        self.app = None;
+        let keys = Keys { leaders: self.leaders(workload).await?, ..self.keys(workload) };
+        let Some(requests) = workload.requests(&*self.running, &keys, connections) else { return Ok(None) };
+        let mut addresses = self.running.addresses();
+        if workload == Workload::Replays {
+            idempotency::make(&addresses, keys.run, keys.count, |_| String::new()).await;
+        }
+        if !keys.leaders.is_empty() {
+            addresses = keys.leaders.iter().map(|leader| addresses[*leader].clone()).collect();
+        }
+        let load = Load::start(&addresses, requests);
+        while !workload.is_prepared(&keys, connections) {
+            load.during(wait(PREPARING)).await;
+        }
+        let warm_up = self.warm_up();
+        let (measured, spent) = measure(load, &self.running.meter(), warm_up, wait(self.options.length())).await;
+        check_answers(workload, &measured)?;
+        if self.leaders(workload).await? != keys.leaders {
+            eprintln!("  {}: a leader changed, so some checks were forwarded", workload.name());
+        }
+        let resident = self.running.onceward().and_then(|target| resident_mib(target)?.into_iter().max());
+        let resident_mib = resident.map_or(f64::NAN, |mib| mib as f64);
+        Ok(Some(Sample { resident_mib, ..Sample::of_throughput(&measured, &spent) }))
+    }
+
+    /// As many requests as an app answers that has this system as its limiter; none if it can't be one.
+    async fn through_app(
+        &mut self,
+        workload: Workload,
+        framework: Framework,
+        connections: usize,
+    ) -> anyhow::Result<Option<Sample>> {
+        let Some(limiter) = self.running.limiter() else { return Ok(None) };
+        let (keys, mut warm_up) = (self.keys(workload), self.options.warm_up());
+        let app = match self.app.take().filter(|app| app.framework == framework) {
+            Some(app) => app,
+            None => {
+                // A new process still compiles its code and opens its connections.
+                warm_up *= 2;
+                App::start(framework, limiter, &self.running.addresses()).await?
+            }
+        };
+        let app = self.app.insert(app);
+        let load = Load::start(std::slice::from_ref(&app.address), app.requests(&keys, connections));
+        let meter = Meter { app: Some(app.pid()), ..self.running.meter() };
+        let (measured, spent) = measure(load, &meter, warm_up, wait(self.options.length())).await;
+        app.check_answers(&measured)?;
+        Ok(Some(Sample::of_throughput(&measured, &spent)))
+    }
+
+    /// Latency at a rate that does not depend on the answers.
+    async fn latency(&mut self, per_s: u32, connections: usize) -> anyhow::Result<Sample> {
+        self.app = None;
+        let (warm_up, requests) = (self.warm_up(), self.many_keys(connections));
+        let measured =
+            open_loop::measure(&self.running.addresses(), requests, per_s, warm_up, self.options.length()).await?;
+        let Some(measured) = measured else { return Ok(Sample::too_slow(per_s.into())) };
+        check_answers(Workload::ManyKeys, &measured)?;
+        Ok(Sample::of_latency(per_s.into(), &measured))
+    }
+
+    fn many_keys(&self, connections: usize) -> Vec<Box<dyn Requests>> {
+        let requests = Workload::ManyKeys.requests(&*self.running, &self.keys(Workload::ManyKeys), connections);
+        requests.expect("every system has limits")
+    }
+
+    fn keys(&self, workload: Workload) -> Keys {
+        let (count, run) = (workload.keys(self.options), Run::new(self.options));
+        Keys { first: self.first_key, count, run, numbers: counter(), leaders: Vec::new() }
+    }
+
+    /// The leader of each data shard if the workload is sent to them, and otherwise nothing.
+    async fn leaders(&mut self, workload: Workload) -> anyhow::Result<Vec<usize>> {
+        match self.running.onceward() {
+            Some(target) if workload == Workload::SentToLeader => target.leaders().await,
+            _ => Ok(Vec::new()),
+        }
+    }
+
+    /// A system that has just started gets the whole warm-up, however short the measurements are.
+    fn warm_up(&mut self) -> Duration {
+        if std::mem::replace(&mut self.is_warm, true) { self.options.warm_up() } else { WARM_UP }
+    }
+}
+
+/// Reports unexpected answers, because a system that gives them does other work than the rest.
+fn check_answers(workload: Workload, measured: &Measured) -> anyhow::Result<()> {
+    ensure!(measured.decided() > 0, "nothing was decided in time; answers by status: {}", measured.summary());
+    if measured.lost > 0 || measured.statuses.keys().any(|status| !workload.expects(*status)) {
+        eprintln!("  {}: there are unexpected answers; by status: {}", workload.name(), measured.summary());
+    }
+    Ok(())
+}

@@ -1,0 +1,159 @@
+//! The scenarios of a cluster that is idle, is filled with buckets, restarts, or loses a leader.
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+use onceward_tests::{failover as outage, process_stats::disk_bytes};
+
+use super::{records::live_bytes, report};
+use crate::{
+    connection::check_request,
+    generator::Load,
+    idempotency::{self, Run},
+    keys::key,
+    measuring::{SETTLE, WARM_UP, even_checks},
+    options::Options,
+    systems::{
+        onceward::{Target, check_body},
+        running::{ENDLESS, Running},
+    },
+    usage::resident_mib,
+};
+
+const RESTARTS: usize = 3;
+/// The default of `--rounds` for `failover`.
+const KILLS: u16 = 10;
+/// The most items of a check, so that buckets are created with few requests.
+const ITEMS_MAX: usize = 16;
+
+pub async fn idle(target: &Target, options: &Options) {
+    report::heading("idle", &format!("{} s without requests", options.seconds));
+    tokio::time::sleep(SETTLE).await;
+    let before = target.meter().read().await;
+    tokio::time::sleep(options.length()).await;
+    let spent = before.until(&target.meter().read().await);
+    if spent.cpu_us.is_finite() {
+        let percent = spent.cpu_us * 100.0 / spent.elapsed.as_micros() as f64;
+        report::line("% of a core, all nodes", format!("{percent:.1}"));
+    }
+    report::line("log entries", spent.entries);
+    report::line("fsyncs, all nodes", spent.fsyncs);
+    report::resident(resident_mib(target));
+}
+
+/// Each request creates 16 buckets of one shard, with one command.
+pub async fn buckets(target: &Target, options: &Options) {
+    report::heading("buckets", &format!("{} buckets", options.buckets));
+    let Some(cluster) = target.own() else { return report::line("left out", "needs a cluster of its own") };
+    let disk = || cluster.ids().map(|id| disk_bytes(&cluster.dir().join(id.to_string()))).collect::<Vec<u64>>();
+    let (disk_before, resident_before) = (disk(), resident_mib(target));
+    report::resident(resident_before);
+    let batches = batches(target, options.buckets);
+    let total = batches.len();
+    let began = Instant::now();
+    let failed = make_buckets(target, batches).await;
+    report::line("made in", format!("{:.1} s, {failed} of {total} requests failed", began.elapsed().as_secs_f64()));
+    report::resident(resident_mib(target));
+    // In the background, the log is cut and the rows are compacted.
+    tokio::time::sleep(SETTLE).await;
+    for (id, (before, after)) in disk_before.into_iter().zip(disk()).enumerate() {
+        let grown = after.saturating_sub(before);
+        let each = grown / u64::from(options.buckets);
+        report::line(&format!("disk of node {}", id + 1), format!("{} MiB more, {each} bytes a bucket", grown >> 20));
+    }
+    report::resident(resident_mib(target));
+}
+
+/// Groups the keys into batches for one shard each. The shards are as mixed as the keys.
+fn batches(target: &Target, count: u32) -> Vec<Vec<u32>> {
+    let mut open: BTreeMap<usize, Vec<u32>> = BTreeMap::new();
+    let mut batches = Vec::new();
+    for number in 0..count {
+        let batch = open.entry(target.shards().of(&ENDLESS, number)).or_default();
+        batch.push(number);
+        if batch.len() == ITEMS_MAX {
+            batches.push(std::mem::take(batch));
+        }
+    }
+    batches.extend(open.into_values().filter(|batch| !batch.is_empty()));
+    batches
+}
+
+/// Sends the batches over a few connections. Returns how many were not answered with 200.
+async fn make_buckets(target: &Target, batches: Vec<Vec<u32>>) -> usize {
+    const CONNECTIONS: usize = 32;
+    let shared = std::sync::Arc::new(std::sync::Mutex::new(batches));
+    let mut tasks = tokio::task::JoinSet::new();
+    for n in 0..CONNECTIONS {
+        let (shared, address) = (shared.clone(), target.addresses[n % target.addresses.len()].clone());
+        tasks.spawn(async move {
+            let mut connection = crate::connection::Connection::open(&address).await.expect("the node listens");
+            let mut failed = 0;
+            loop {
+                let Some(batch) = shared.lock().expect("nobody panics with it").pop() else { return failed };
+                let request = check_request(&check_body(batch.iter().map(|number| (&ENDLESS, key(*number)))));
+                failed += usize::from(!matches!(connection.call(&request).await, Ok(200)));
+            }
+        });
+    }
+    tasks.join_all().await.into_iter().sum()
+}
+
+pub async fn restart(target: &mut Target, options: &Options) {
+    report::heading("restart", &format!("{} buckets and {} records", options.buckets, options.records));
+    if target.own().is_none() {
+        return report::line("left out", "needs a cluster of its own");
+    }
+    let failed = make_buckets(target, batches(target, options.buckets)).await;
+    idempotency::make(&target.addresses, Run::new(options), options.records, |_| String::new()).await;
+    report::line("requests that failed", failed);
+    let bytes = live_bytes(target).await / target.apis.len() as f64;
+    report::line("disk of each node, log excluded", format!("{:.0} MB", bytes / 1e6));
+    let Some(cluster) = target.own_mut() else { return };
+    for _ in 0..RESTARTS {
+        cluster.kill_all();
+        let began = Instant::now();
+        cluster.start_all();
+        for api in cluster.apis() {
+            while !api.is_ready().await {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        }
+        report::line("every node is ready after", format!("{:.2} s", began.elapsed().as_secs_f64()));
+        tokio::time::sleep(SETTLE).await;
+    }
+    report::resident(resident_mib(target));
+}
+
+pub async fn failover(target: &mut Target, options: &Options, connections: usize) {
+    let (kills, addresses) = (options.rounds.unwrap_or(KILLS), target.addresses.clone());
+    report::heading("failover", &format!("{kills} times, {connections} connections"));
+    let Some(cluster) = target.own_mut() else { return report::line("left out", "needs a cluster of its own") };
+    let data_shards = cluster.key_on_every_shard(ENDLESS.name).len() as u16;
+    let (mut outages, mut elections, mut shards_led, mut false_elections) = (Vec::new(), 0, 0, 0);
+    for round in 0..kills {
+        let load = Load::start(&addresses, even_checks(&ENDLESS, options.scenario_keys(), connections));
+        let result = load
+            .during(async {
+                tokio::time::sleep(WARM_UP).await;
+                let victim = cluster.leader_of_shard(1 + round % data_shards).await;
+                let result = outage::measure(cluster, ENDLESS.name, victim).await;
+                cluster.node(victim).start();
+                cluster.wait_ready(victim).await;
+                result
+            })
+            .await;
+        load.stop().await;
+        report::line(&format!("round {}", round + 1), format!("{:?}, {} shards led", result.outage, result.shards_led));
+        outages.push(result.outage);
+        elections += result.elections;
+        shards_led += result.shards_led;
+        false_elections += result.false_elections;
+    }
+    let (median, max) = outage::median_and_max(outages);
+    report::line("every shard serves after, median", format!("{median:?}"));
+    report::line("every shard serves after, max", format!("{max:?}"));
+    report::line("elections", format!("{elections} for {shards_led} shards led, {false_elections} false"));
+}

@@ -1,0 +1,207 @@
+//! What a gate costs: an API by itself, behind nginx, and behind gates that do more and more. All of it runs at the same
+//! time, and each way takes its turn over several rounds.
+
+use std::{fs, path::PathBuf};
+
+use anyhow::{Context, ensure};
+use onceward_tests::{cluster::Cluster, ports::free_port};
+use rustix::process::Signal;
+use serde_json::{Value, json};
+
+use super::{
+    envoy::{self, Question},
+    report,
+};
+use crate::{
+    connection::Protocol,
+    generator::{Load, Requests},
+    keys::{KEY_SLOT, KEYS_MAX},
+    measuring::{Drawn, WARM_UP, measure, wait},
+    open_loop,
+    options::Options,
+    rounds::results::{Sample, median},
+    systems::{
+        nothing,
+        process::{Home, Process, find},
+        running::{AMPLE, Running},
+    },
+    usage::Meter,
+};
+
+const NGINX: &str = "nginx";
+
+/// A way to the API.
+struct Way {
+    name: &'static str,
+    addresses: Vec<String>,
+    /// Empty for questions to the rate limit service.
+    request: Vec<u8>,
+    rounds: Vec<Sample>,
+}
+
+pub async fn edge(options: &Options, connections: usize) -> anyhow::Result<()> {
+    let api = nothing::start().await?;
+    let url = format!("http://{}", api.addresses()[0]);
+    let asked = [free_port(), free_port(), free_port()];
+    let mut builder = Cluster::builder().with_gates();
+    for (node, port) in (1..).zip(asked) {
+        builder = builder.env(node, "ONCEWARD_ENVOY__LISTEN", &format!("127.0.0.1:{port}"));
+    }
+    let cluster = builder.start().await;
+    let gates: Vec<String> =
+        cluster.gates().into_iter().map(|gate| gate.url.trim_start_matches("http://").to_owned()).collect();
+    let warm = |nth| cluster.key_on(1, "ample", nth);
+    let limit = |key: String| json!({"policy": "ample", "key": key});
+    let keyed = json!({"on_lease_expiry": "hold"});
+    // One shard has all keys of the first three, and each key of the last one has a shard of its own.
+    for (host, route) in [
+        ("plain", json!({"path": "/**", "exempt": true})),
+        ("one", json!({"path": "/**", "limits": [limit(warm(0))]})),
+        ("three", json!({"path": "/**", "limits": [limit(warm(0)), limit(warm(1)), limit(warm(2))]})),
+        ("apart", json!({"path": "/**", "limits": [limit(warm(0)), limit(cluster.key_on(2, "ample", 0))]})),
+        ("keyed", json!({"path": "/**", "idempotency": keyed})),
+    ] {
+        put(&cluster, host, &url, route).await?;
+    }
+    let path = format!("/v1/envoy/domains/{}", envoy::DOMAIN);
+    let stored = cluster.api(1).send("PUT", &path, &[], envoy::LIMITS.into()).await;
+    ensure!(stored.as_ref().is_ok_and(|stored| stored.status == 201), "the limits could not be written: {stored:?}");
+    let nginx = Nginx::start(&api.addresses()[0]).await?;
+    let proxy =
+        envoy::Proxy::start(&api.addresses()[0], &asked, &way("", Vec::new(), "a", envoy::LIMITED).request).await?;
+
+    let mut ways = vec![way("the API itself", api.addresses(), "plain", "")];
+    match &nginx {
+        Some(nginx) => ways.push(way(NGINX, vec![nginx.address.clone()], "plain", "")),
+        None => eprintln!("nginx is left out. To compare it too: apt-get install nginx-light"),
+    }
+    let key = format!("x-api-key: a\r\nidempotency-key: {KEY_SLOT}\r\n");
+    for (name, host, headers) in [
+        ("a gate", "plain", ""),
+        ("a gate, one limit", "one", ""),
+        ("a gate, three limits on one shard", "three", ""),
+        ("a gate, two limits on two shards", "apart", ""),
+        ("a gate, idempotency keys", "keyed", key.as_str()),
+    ] {
+        ways.push(way(name, gates.clone(), host, headers));
+    }
+    match &proxy {
+        Some(proxy) => {
+            for (name, headers) in [("Envoy", ""), ("Envoy, one limit of Onceward", envoy::LIMITED)] {
+                ways.push(way(name, vec![proxy.address.clone()], "a", headers));
+            }
+        }
+        None => eprintln!("Envoy is left out: it is not installed"),
+    }
+    let nodes = asked.map(|port| format!("127.0.0.1:{port}")).to_vec();
+    ways.push(Way { name: "questions as Envoy asks them", addresses: nodes, request: Vec::new(), rounds: Vec::new() });
+    let rounds = options.rounds();
+    report::heading("edge", &format!("{connections} connections, medians of {rounds} rounds"));
+    for round in 0..rounds {
+        let first = usize::from(round) % ways.len();
+        for at in 0..ways.len() {
+            let place = (first + at) % ways.len();
+            let way = &mut ways[place];
+            way.rounds.push(way.measure(options, connections, u32::from(round)).await?);
+        }
+    }
+    show(&ways);
+    let questions = ways.last().context("there are several ways")?;
+    let half = (questions.per_s() / 2.0) as u32;
+    let addresses = &questions.addresses;
+    let requests = (0..connections).map(|_| Question::new()).collect();
+    let measured = open_loop::measure(addresses, requests, half.max(1), WARM_UP, options.length()).await?;
+    let p99 = measured.map(|measured| measured.ms(0.99));
+    let p99 = p99.map_or("more than a second".to_owned(), |ms| format!("{ms:.1} ms"));
+    println!("\nOf {half} questions/s, half as many as possible, 99 % are answered within {p99}.");
+    Ok(())
+}
+
+async fn put(cluster: &Cluster, host: &str, upstream: &str, route: Value) -> anyhow::Result<()> {
+    let policy = json!({"rate": "1000000/s", "burst": 1_000_000_000, "on_unavailable": "deny", "timeout_ms": 2000});
+    let written = cluster.api(1).put_policy("ample", policy).await;
+    ensure!(matches!(written.status, 200 | 201), "the policy could not be written: {}", written.body);
+    let gate = json!({"upstream": upstream, "hosts": [host], "account": "{header.x-api-key|hash}", "routes": [route]});
+    let stored = cluster.api(1).try_json("PUT", &format!("/v1/gates/{host}"), &gate).await;
+    let stored = stored.map_err(|error| anyhow::anyhow!("{error:?}"))?;
+    ensure!(stored.status == 201, "the gate could not be written: {}", stored.body);
+    Ok(())
+}
+
+fn way(name: &'static str, addresses: Vec<String>, host: &str, headers: &str) -> Way {
+    let body = "{}";
+    let request = format!(
+        "POST /{} HTTP/1.1\r\nhost: {host}\r\ncontent-type: application/json\r\ncontent-length: {}\r\n{headers}\r\n{body}",
+        AMPLE.name,
+        body.len()
+    );
+    Way { name, addresses, request: request.into_bytes(), rounds: Vec::new() }
+}
+
+impl Way {
+    /// Each request has a new idempotency key, if it has one.
+    async fn measure(&self, options: &Options, connections: usize, round: u32) -> anyhow::Result<Sample> {
+        let requests = (0..connections).map(|n| -> Box<dyn Requests> {
+            if self.request.is_empty() {
+                return Box::new(Question::new());
+            }
+            let mut numbers = (round * (KEYS_MAX / u32::from(options.rounds())) + n as u32..).step_by(connections);
+            let next = move |keys: &mut [u32]| keys.fill(numbers.next().expect("the numbers never end"));
+            Box::new(Drawn::new(Protocol::HTTP, self.request.clone(), next))
+        });
+        let load = Load::start(&self.addresses, requests);
+        let (measured, spent) = measure(load, &Meter::default(), options.warm_up(), wait(options.length())).await;
+        ensure!(measured.statuses.keys().eq([&200]), "{}: answers by status: {}", self.name, measured.summary());
+        Ok(Sample::of_throughput(&measured, &spent))
+    }
+
+    fn per_s(&self) -> f64 {
+        median(&self.rounds, |round| round.per_s)
+    }
+}
+
+fn show(ways: &[Way]) {
+    println!(
+        "\n| behind | requests/s | p50 / p99 in ms | requests/s over the API alone | over nginx |\n|---|---|---|---|---|"
+    );
+    let alone = ways[0].per_s();
+    let nginx = ways.iter().find(|way| way.name == NGINX).map(|way| way.per_s());
+    for way in ways {
+        let (per_s, p50, p99) = (way.per_s(), median(&way.rounds, |it| it.p50_ms), median(&way.rounds, |it| it.p99_ms));
+        let over_nginx = nginx.map_or("–".to_owned(), |nginx| format!("{:.2}", per_s / nginx));
+        println!("| {} | {per_s:.0} | {p50:.2} / {p99:.1} | {:.2} | {over_nginx} |", way.name, per_s / alone);
+    }
+}
+
+/// nginx as a plain proxy, with connections to the API that it keeps.
+struct Nginx {
+    address: String,
+    _process: Process,
+    _home: Home,
+}
+
+impl Nginx {
+    /// `None` if it is not installed.
+    async fn start(api: &str) -> anyhow::Result<Option<Nginx>> {
+        let Some(program) = find("nginx", &[PathBuf::from("/usr/sbin")]) else { return Ok(None) };
+        let home = Home::new()?;
+        let address = format!("127.0.0.1:{}", free_port());
+        let dir = home.path("");
+        let dir = dir.to_str().context("a path without letters of its own")?;
+        let text = format!(
+            "daemon off; worker_processes auto; pid {dir}pid; error_log {dir}errors;\n\
+             events {{ worker_connections 4096; }}\n\
+             http {{\n  access_log off; client_body_temp_path {dir}body; proxy_temp_path {dir}proxy;\n  \
+             fastcgi_temp_path {dir}f; uwsgi_temp_path {dir}u; scgi_temp_path {dir}s;\n  \
+             upstream api {{ server {api}; keepalive 512; }}\n  \
+             server {{ listen {address}; keepalive_requests 1000000000;\n    location / {{ proxy_pass http://api; \
+             proxy_http_version 1.1; proxy_set_header Connection \"\"; }} }}\n}}\n"
+        );
+        fs::write(home.path("nginx.conf"), text)?;
+        let mut command = home.command(&program);
+        command.arg("-e").arg(home.path("errors")).arg("-c").arg(home.path("nginx.conf"));
+        let mut process = home.start("nginx", &mut command, Signal::TERM)?;
+        process.wait_ready(&address, &Protocol::HTTP, &way("", Vec::new(), "localhost", "").request).await?;
+        Ok(Some(Nginx { address, _process: process, _home: home }))
+    }
+}

@@ -1,0 +1,139 @@
+//! Envoy before the API, and the questions that it asks the rate limit service, asked without it.
+
+use std::{fs, io};
+
+use anyhow::Context;
+use onceward_tests::{envoy, ports::free_port};
+use rustix::process::Signal;
+use serde_json::json;
+
+use crate::{
+    connection::Protocol,
+    generator::Requests,
+    systems::{
+        process::{Home, Process, find},
+        running::AMPLE,
+    },
+};
+
+/// The limit of this domain never refuses.
+pub const DOMAIN: &str = "bench";
+pub const LIMITS: &str =
+    "{domain: bench, descriptors: [{key: k, rate_limit: {unit: hour, requests_per_unit: 4000000000}}]}";
+
+/// Envoy asks only about requests with this header.
+pub const LIMITED: &str = "x-limited: x\r\n";
+
+const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+/// The kinds of frames: <https://www.rfc-editor.org/rfc/rfc9113#section-6>.
+const DATA: u8 = 0;
+const HEADERS: u8 = 1;
+const SETTINGS: u8 = 4;
+const WINDOW_UPDATE: u8 = 8;
+const END_STREAM: u8 = 1;
+const ACK: u8 = 1;
+const END_HEADERS: u8 = 4;
+const FRAME_HEAD: usize = 9;
+
+pub struct Proxy {
+    pub address: String,
+    _process: Process,
+    _home: Home,
+}
+
+impl Proxy {
+    /// Waits until Envoy passes the request on, which has [`LIMITED`]. `None` if it is not installed.
+    pub async fn start(api: &str, nodes: &[u16], request: &[u8]) -> anyhow::Result<Option<Proxy>> {
+        let Some(program) = find("envoy", &[]) else { return Ok(None) };
+        let (home, port) = (Home::new()?, free_port());
+        let api = api.rsplit(':').next().and_then(|port| port.parse().ok()).context("an address without a port")?;
+        let limit = json!({"actions": [{"request_headers": {"header_name": "x-limited", "descriptor_key": "k"}}]});
+        let routes = vec![envoy::route(&format!("/{}", AMPLE.name), DOMAIN, vec![limit])];
+        fs::write(home.path("envoy.json"), envoy::settings(port, api, nodes, routes))?;
+        let mut command = home.command(&program);
+        command.args(["--disable-hot-restart", "--log-level", "error", "-c"]).arg(home.path("envoy.json"));
+        let mut process = home.start("envoy", &mut command, Signal::TERM)?;
+        let address = format!("127.0.0.1:{port}");
+        process.wait_ready(&address, &Protocol::HTTP, request).await?;
+        Ok(Some(Proxy { address, _process: process, _home: home }))
+    }
+}
+
+/// One question after the other on an HTTP/2 connection, each on a stream of its own.
+pub struct Question {
+    request: Vec<u8>,
+    /// Where the second frame begins.
+    data_at: usize,
+    stream: u32,
+}
+
+impl Question {
+    pub fn new() -> Question {
+        let head = [
+            // `:method: POST` and `:scheme: http`, by their numbers in the static table.
+            vec![0x83, 0x86],
+            header(":path", "/envoy.service.ratelimit.v3.RateLimitService/ShouldRateLimit"),
+            header(":authority", "onceward"),
+            header("content-type", "application/grpc"),
+            header("te", "trailers"),
+        ];
+        let entry = [field(1, b"k"), field(2, b"x")].concat();
+        let message = [field(1, DOMAIN.as_bytes()), field(2, &field(1, &entry))].concat();
+        let body = [&[0], &(message.len() as u32).to_be_bytes()[..], &message].concat();
+        let mut request = frame(HEADERS, END_HEADERS, &head.concat());
+        let data_at = request.len();
+        request.extend(frame(DATA, END_STREAM, &body));
+        Question { request, data_at, stream: 1 }
+    }
+}
+
+impl Requests for Question {
+    fn protocol(&self) -> Protocol {
+        // As many bytes as may ever come.
+        let window = (i32::MAX as u32 - 65_535).to_be_bytes();
+        let greeting = [PREFACE, &frame(SETTINGS, 0, &[]), &frame(WINDOW_UPDATE, 0, &window)].concat();
+        Protocol::new(vec![greeting], answer)
+    }
+
+    fn next(&mut self) -> &[u8] {
+        for at in [0, self.data_at] {
+            self.request[at + 5..at + FRAME_HEAD].copy_from_slice(&self.stream.to_be_bytes());
+        }
+        self.stream += 2;
+        &self.request
+    }
+}
+
+/// A header that no table has.
+fn header(name: &str, value: &str) -> Vec<u8> {
+    [&[0, name.len() as u8], name.as_bytes(), &[value.len() as u8], value.as_bytes()].concat()
+}
+
+/// A field of a message: bytes, text or another message.
+fn field(number: u8, value: &[u8]) -> Vec<u8> {
+    [&[number << 3 | 2, value.len() as u8], value].concat()
+}
+
+fn frame(kind: u8, flags: u8, payload: &[u8]) -> Vec<u8> {
+    let length = (payload.len() as u32).to_be_bytes();
+    [&length[1..], &[kind, flags, 0, 0, 0, 0], payload].concat()
+}
+
+/// The answer ends with its stream. It has the status 200 if the request may pass.
+fn answer(bytes: &[u8]) -> io::Result<Option<(u16, usize)>> {
+    let (mut at, mut status) = (0, 500);
+    while let Some(head) = bytes.get(at..at + FRAME_HEAD) {
+        let end = at + FRAME_HEAD + u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize;
+        let Some(payload) = bytes.get(at + FRAME_HEAD..end) else { return Ok(None) };
+        match (head[3], head[4]) {
+            (SETTINGS, flags) if flags & ACK == 0 => return Ok(Some((200, end))),
+            // Behind the five bytes of gRPC stands the overall code: 1 is OK.
+            (DATA, _) if payload.get(5..7) == Some(&[8, 1]) => status = 200,
+            (DATA, _) => status = 429,
+            (HEADERS, flags) if flags & END_STREAM != 0 => return Ok(Some((status, end))),
+            _ => {}
+        }
+        at = end;
+    }
+    Ok(None)
+}

@@ -1,0 +1,86 @@
+//! A scenario does something to a cluster of Onceward, such as filling it or killing its nodes. It prints a line for each
+//! result.
+
+mod backup;
+mod cluster;
+mod edge;
+mod envoy;
+mod moves;
+mod neighbours;
+mod plans;
+mod receiver;
+mod records;
+mod report;
+mod webhooks;
+
+use anyhow::Context;
+use clap::ValueEnum;
+
+use crate::{
+    options::{Options, spelling},
+    plan::CONNECTIONS,
+    systems::onceward::{Target, Variant},
+};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Scenario {
+    /// Assigns a plan to --buckets keys; then checks with plans, quotas and slots take turns with plain ones
+    Plans,
+    /// No requests at all: the CPU time and the memory of idle nodes
+    Idle,
+    /// Creates --buckets buckets: the disk space and the memory that they take
+    Buckets,
+    /// Kills a leader with -9 under load, --rounds times: the time until every shard serves again
+    Failover,
+    /// Creates --records completed records: the disk space and the memory that they take. Then all expire at once,
+    /// under load
+    Records,
+    /// Creates --buckets buckets and --records records, then kills every node with -9: how long until each is ready again
+    Restart,
+    /// Creates --records records, backs them up under load and restores them: time, memory, and what checks feel of it
+    Backup,
+    /// Creates --records records; then a node joins and is drained again and again: what steady checks feel of it
+    Moves,
+    /// Messages published and delivered to a receiver here: at 40/s, at 200/s and at the sustained maximum
+    Webhooks,
+    /// Creates --pending deliveries to endpoints that never answer: the disk space and the memory that they take
+    WebhooksPending,
+    /// Sends --pending messages that came while an endpoint was disabled: how fast, and what other messages feel of it
+    WebhooksReplay,
+    /// A normal account next to a hostile one that does its worst, and next to a harmless one that calls as often
+    Neighbours,
+    /// An API by itself, behind nginx, and behind gates with and without limits and idempotency keys
+    Edge,
+}
+
+/// Runs each scenario once for each number of connections, on a cluster of its own unless there is one at `--url`.
+pub async fn run(scenarios: &[Scenario], options: &Options) -> anyhow::Result<()> {
+    for scenario in scenarios {
+        for connections in options.connections_or(&[CONNECTIONS]) {
+            scenario.run(options, connections).await.with_context(|| spelling(scenario))?;
+        }
+    }
+    Ok(())
+}
+
+impl Scenario {
+    async fn run(self, options: &Options, connections: usize) -> anyhow::Result<()> {
+        let target = async || Target::reach(options, Variant::Usual).await;
+        match self {
+            Scenario::Plans => plans::plans(&target().await?, options, connections).await?,
+            Scenario::Idle => cluster::idle(&target().await?, options).await,
+            Scenario::Buckets => cluster::buckets(&target().await?, options).await,
+            Scenario::Failover => cluster::failover(&mut target().await?, options, connections).await,
+            Scenario::Records => records::records(&target().await?, options).await,
+            Scenario::Restart => cluster::restart(&mut target().await?, options).await,
+            Scenario::Backup => backup::backup(&target().await?, options).await,
+            Scenario::Moves => moves::moves(&mut target().await?, options).await?,
+            Scenario::Webhooks => webhooks::webhooks(&target().await?, options, connections).await,
+            Scenario::WebhooksPending => webhooks::pending(&target().await?, options, connections).await,
+            Scenario::WebhooksReplay => webhooks::replay(&target().await?, options, connections).await,
+            Scenario::Neighbours => neighbours::neighbours(options).await,
+            Scenario::Edge => edge::edge(options, connections).await?,
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,75 @@
+//! The scenario of replicas that move under steady load.
+
+use std::time::{Duration, Instant};
+
+use anyhow::ensure;
+use onceward_tests::{cluster::Cluster, node::Node};
+use tokio::{task::spawn_blocking, time::sleep};
+
+use super::report;
+use crate::{
+    generator::Measured,
+    idempotency::{Run, make},
+    measuring::{SETTLE, WARM_UP, even_checks},
+    open_loop::{self, Schedule},
+    options::Options,
+    systems::{onceward::Target, running::USUAL},
+};
+
+const RATE_PER_S: u32 = 2_000;
+const CONNECTIONS: usize = 64;
+const LATE_MAX: Duration = Duration::from_secs(10);
+
+pub async fn moves(target: &mut Target, options: &Options) -> anyhow::Result<()> {
+    report::heading("moves", &format!("{RATE_PER_S} checks/s, {} records", options.records));
+    let addresses = target.addresses.clone();
+    let Some(cluster) = target.own_mut() else {
+        report::line("left out", "needs a cluster of its own");
+        return Ok(());
+    };
+    make(&addresses, Run::new(options), options.records, |_| String::new()).await;
+    sleep(SETTLE).await;
+    let (node, length) = (cluster.add_node(), options.length());
+    let (mut quiet, mut moving, mut cycles) = (Measured::new(), Measured::new(), 0);
+    for _ in 0..options.rounds() {
+        quiet.add(checks(&addresses, options).await?);
+        let until = Instant::now() + WARM_UP + length;
+        let cycling = async {
+            while Instant::now() < until {
+                join_and_drain(cluster, node).await?;
+                cycles += 1;
+            }
+            anyhow::Ok(())
+        };
+        moving.add(tokio::try_join!(checks(&addresses, options), cycling)?.0);
+    }
+    report::latency("while nothing moves", &quiet.latency_us);
+    report::latency("while replicas move", &moving.latency_us);
+    report::line("answers while replicas move", format!("{:?}", moving.statuses));
+    report::line("times that a node joined and was drained", cycles);
+    Ok(())
+}
+
+async fn checks(addresses: &[String], options: &Options) -> anyhow::Result<Measured> {
+    let connections = open_loop::connect(addresses, even_checks(&USUAL, options.scenario_keys(), CONNECTIONS)).await?;
+    let schedule = Schedule::new(Instant::now(), RATE_PER_S, WARM_UP, options.length());
+    Ok(Measured::sum(open_loop::send(connections, schedule.late_max(LATE_MAX)).await?.seconds))
+}
+
+async fn join_and_drain(cluster: &mut Cluster, node: u16) -> anyhow::Result<()> {
+    cluster.start(node);
+    let (id, address, url) =
+        (node.to_string(), format!("127.0.0.1:{}", cluster.node(node).peer_port), cluster.api(1).url);
+    // The load generator has one thread, which must not wait for a process.
+    let commands = spawn_blocking(move || {
+        for command in [&["join", &id, &address][..], &["drain", &id]] {
+            let output = Node::run(&[command, &["--url", &url]].concat());
+            ensure!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
+        }
+        Ok(())
+    });
+    commands.await??;
+    cluster.node(node).stop().await;
+    cluster.node(node).wipe();
+    Ok(())
+}

@@ -1,0 +1,90 @@
+//! How a hostile account changes the latency of a normal one, compared with a harmless account that calls as often.
+
+use std::{sync::Arc, time::Duration};
+
+use hdrhistogram::Histogram;
+use onceward_tests::neighbours::{Hostile, Normal, Worst, cluster};
+use tokio::runtime::Builder;
+
+use super::report;
+use crate::options::Options;
+
+/// Longer than it takes until everything that the hostile account began has ended.
+const REST: Duration = Duration::from_secs(6);
+
+/// Latencies of the normal account in µs, and how many of its calls were refused or answered wrong.
+struct Felt {
+    calls: Histogram<u64>,
+    arrivals: Histogram<u64>,
+    wrong: usize,
+}
+
+impl Felt {
+    fn new() -> Felt {
+        let histogram = || Histogram::new_with_bounds(1, 60_000_000, 3).expect("bounds in order");
+        Felt { calls: histogram(), arrivals: histogram(), wrong: 0 }
+    }
+
+    async fn work(&mut self, normal: &Normal, length: Duration) {
+        let orders = normal.work(length).await;
+        for call in &orders.calls {
+            self.calls.saturating_record(call.took.as_micros() as u64);
+        }
+        for arrival in normal.arrivals(&orders).await {
+            match arrival {
+                Some(took) => self.arrivals.saturating_record(took.as_micros() as u64),
+                None => self.wrong += 1,
+            }
+        }
+        self.wrong += orders.wrong().count();
+    }
+}
+
+pub async fn neighbours(options: &Options) {
+    let (turns, turn) = (options.rounds(), options.length());
+    report::heading(
+        "neighbours",
+        &format!("a normal account beside a harmless and a hostile one, {turns} turns of {turn:?} each"),
+    );
+    // This cluster has tokens and allows few connections, unlike those of the other scenarios.
+    let cluster = Arc::new(cluster().start().await);
+    let normal = Arc::new(Normal::move_in(&cluster).await);
+    // The other account has its own thread, so that its work isn't counted as work of the nodes.
+    let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a thread");
+    let moving_in = {
+        let (cluster, normal) = (cluster.clone(), normal.clone());
+        runtime.spawn(async move { Hostile::move_in(&cluster, &normal).await })
+    };
+    let hostile = moving_in.await.expect("it does not panic");
+    for worst in Worst::ALL.into_iter().filter(|worst| worst.name().contains(&options.attack)) {
+        let (mut beside_harmless, mut beside_hostile) = (Felt::new(), Felt::new());
+        // Harmless and hostile accounts take turns, so that both run under the same conditions.
+        for _ in 0..turns {
+            let other = hostile.clone();
+            let harmless = runtime.spawn(async move { other.behave(worst.rate(), turn).await });
+            beside_harmless.work(&normal, turn).await;
+            harmless.await.expect("it does not panic");
+            let other = hostile.clone();
+            let harm = runtime.spawn(async move { other.do_worst(worst, turn).await });
+            beside_hostile.work(&normal, turn).await;
+            harm.await.expect("it does not panic");
+            tokio::time::sleep(REST).await;
+        }
+        compare(worst.name(), "calls", &beside_harmless.calls, &beside_hostile.calls);
+        compare("", "deliveries", &beside_harmless.arrivals, &beside_hostile.arrivals);
+        if beside_harmless.wrong + beside_hostile.wrong > 0 {
+            report::line("  refused or wrong", format!("{}, then {}", beside_harmless.wrong, beside_hostile.wrong));
+        }
+    }
+    drop(hostile);
+    runtime.shutdown_background();
+    if let Some(mut cluster) = Arc::into_inner(cluster) {
+        cluster.stop_all().await;
+    }
+}
+
+fn compare(name: &str, what: &str, harmless: &Histogram<u64>, hostile: &Histogram<u64>) {
+    let [before, beside] = [harmless, hostile].map(|latency| latency.value_at_quantile(0.99) as f64 / 1000.0);
+    let ratio = beside / before.max(0.001);
+    report::line(name, format!("{what}: p99 {before:.1} ms, then {beside:.1} ms: {ratio:.1} times"));
+}

@@ -1,0 +1,100 @@
+//! The scenario of plans, quotas and slots. Its kinds of checks take turns, and each is compared with a plain one.
+
+use std::time::Instant;
+
+use serde_json::{Value, json};
+use tokio::time::sleep;
+
+use super::report;
+use crate::{
+    connection::{Protocol, check_request},
+    generator::Load,
+    keys::{Draw, KEY_SLOT, key},
+    measuring::{Drawn, SETTLE, measure, wait},
+    options::Options,
+    rounds::results::median,
+    systems::onceward::Target,
+    usage::{Meter, resident_mib},
+};
+
+const BATCH: u32 = 1_000;
+
+pub async fn plans(target: &Target, options: &Options, connections: usize) -> anyhow::Result<()> {
+    report::heading(
+        "plans",
+        &format!("{} assignments, {} keys, {connections} connections", options.buckets, options.scenario_keys()),
+    );
+    let policies = [
+        ("plain", json!({"rate": "50/s"})),
+        ("planned", json!({"rate": "5/s", "plans": {"pro": {"rate": "50/s"}}})),
+        ("logged", json!({"rate": "50/s", "escrow": "off"})),
+        ("monthly", json!({"algorithm": "calendar", "rate": "100000/month", "notify_at": [80, 100]})),
+        ("slots", json!({"algorithm": "concurrency", "limit": 50})),
+    ];
+    for (name, mut policy) in policies {
+        (policy["on_unavailable"], policy["timeout_ms"]) = (json!("deny"), json!(2_000));
+        target.client.put_policy(&format!("bench-{name}"), &policy).await?;
+    }
+    assign(target, options).await?;
+
+    let item = |policy: &str| json!({"policy": format!("bench-{policy}"), "key": KEY_SLOT});
+    let named = json!({"policy": "bench-planned", "key": KEY_SLOT, "plan": "pro"});
+    let ahead = [
+        ("a rate without a plan", json!({"checks": [item("plain")]})),
+        ("with an assigned plan", json!({"checks": [item("planned")]})),
+        ("with a named plan", json!({"checks": [named]})),
+    ];
+    compare(target, options, connections, &ahead).await;
+    let all = [item("plain"), item("monthly"), item("slots")];
+    let logged = [
+        ("a logged check with an id", json!({"request_id": KEY_SLOT, "checks": [item("logged")]})),
+        ("without an id", json!({"checks": [item("logged")]})),
+        ("a rate, a quota and a slot", json!({"request_id": KEY_SLOT, "lease_ms": 1_000, "checks": all})),
+    ];
+    compare(target, options, connections, &logged).await;
+    Ok(())
+}
+
+async fn assign(target: &Target, options: &Options) -> anyhow::Result<()> {
+    report::resident(resident_mib(target));
+    let began = Instant::now();
+    for first in (0..options.buckets).step_by(BATCH as usize) {
+        let batch =
+            (first..options.buckets.min(first + BATCH)).map(|number| json!({"key": key(number), "plan": "pro"}));
+        let body = json!({"assignments": batch.collect::<Vec<_>>()});
+        let answer = target.apis[0].try_json("POST", "/v1/policies/bench-planned/assignments", &body).await;
+        anyhow::ensure!(answer.as_ref().is_ok_and(|answer| answer.status == 200), "an import has failed: {answer:?}");
+    }
+    report::line("imported in", format!("{:.1} s", began.elapsed().as_secs_f64()));
+    sleep(SETTLE.min(began.elapsed())).await;
+    report::resident(resident_mib(target));
+    Ok(())
+}
+
+/// Reports the median admissions a second of each kind of check, and their ratio to the first kind's.
+async fn compare(target: &Target, options: &Options, connections: usize, kinds: &[(&str, Value)]) {
+    let (mut rounds, mut turn) = (vec![Vec::new(); kinds.len()], 0);
+    for _ in 0..options.rounds() {
+        for ((_, body), rounds) in kinds.iter().zip(&mut rounds) {
+            turn += 1;
+            let requests = (0..connections as u64).map(|n| {
+                let (mut draw, keys) = (Draw::new(turn << 32 | n), options.scenario_keys());
+                let request = check_request(&body.to_string());
+                // The id is the slot that follows its field's name.
+                let text = String::from_utf8_lossy(&request);
+                let id = text.find("request_id").map(|at| text[..at].matches(KEY_SLOT).count());
+                Drawn::new(Protocol::HTTP, request, move |slots: &mut [u32]| {
+                    slots.fill(draw.below(keys));
+                    id.into_iter().for_each(|id| slots[id] = draw.below(u32::MAX));
+                })
+            });
+            let load = Load::start(&target.addresses, requests);
+            let (measured, spent) = measure(load, &Meter::default(), options.warm_up(), wait(options.length())).await;
+            rounds.push(measured.statuses.get(&200).map_or(0.0, |count| *count as f64) / spent.elapsed.as_secs_f64());
+        }
+    }
+    let medians: Vec<f64> = rounds.iter().map(|rounds| median(rounds, |per_s| *per_s)).collect();
+    for ((what, _), per_s) in kinds.iter().zip(&medians) {
+        report::line(what, format!("{per_s:.0}/s, {:.2}", per_s / medians[0].max(1.0)));
+    }
+}

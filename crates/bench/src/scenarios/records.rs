@@ -1,0 +1,71 @@
+//! The scenario of many idempotency records that expire at once.
+
+use std::time::{Duration, Instant};
+
+use onceward_tests::client::metric;
+
+use super::report;
+use crate::{
+    generator::{Load, Measured},
+    idempotency::{Run, make},
+    measuring::{SETTLE, WARM_UP, even_checks, measure, wait},
+    options::Options,
+    systems::{
+        onceward::Target,
+        running::{ENDLESS, Running},
+    },
+    usage::{Spent, resident_mib},
+};
+
+/// The bytes of live rows over all nodes, without the log.
+pub async fn live_bytes(target: &Target) -> f64 {
+    let mut sum = 0.0;
+    for api in &target.apis {
+        let text = api.get("/metrics").await.expect_status(200).body;
+        let of = |family: &str| metric(&text, &format!("onceward_store_live_bytes{{family=\"{family}\"}}"));
+        sum += of("state") + of("expiry");
+    }
+    sum
+}
+
+pub async fn records(target: &Target, options: &Options) {
+    let count = options.records;
+    report::heading("records", &format!("{count} completed records with bodies of {} bytes", options.body_bytes));
+    let before = live_bytes(target).await;
+    report::resident(resident_mib(target));
+    let (run, began) = (Run::new(options), Instant::now());
+    // Longer than it takes to create them, so that all records exist before the first one expires.
+    let lifetime = Duration::from_secs(60) + Duration::from_micros(250) * count;
+    make(&target.addresses, run, count, move |_| {
+        format!(",\"ttl_ms\":{}", (lifetime.saturating_sub(began.elapsed())).as_millis().max(1_000))
+    })
+    .await;
+    report::line("made in", format!("{:.1} s", began.elapsed().as_secs_f64()));
+    tokio::time::sleep(SETTLE).await;
+    let bytes = (live_bytes(target).await - before) / target.apis.len() as f64;
+    report::line("disk a record and node, log excluded", format!("{:.0} bytes", bytes / f64::from(count)));
+    report::resident(resident_mib(target));
+
+    let calm = lifetime.saturating_sub(began.elapsed()).saturating_sub(Duration::from_secs(options.seconds + 4));
+    tokio::time::sleep(calm).await;
+    let (quiet, spent) = light_checks(target, options, wait(options.length())).await;
+    report::load("check", &quiet, &spent);
+    tokio::time::sleep(lifetime.saturating_sub(began.elapsed())).await;
+    let (expiring, spent) = light_checks(target, options, wait(options.length())).await;
+    report::load("check", &expiring, &spent);
+    report::line(
+        "p99 ms of checks, before / while expiring",
+        format!("{:.1} / {:.1}", quiet.ms(0.99), expiring.ms(0.99)),
+    );
+    report::resident(resident_mib(target));
+}
+
+/// Measures checks while `meanwhile` runs. They come from a few connections, far below what the cluster can do.
+pub async fn light_checks(
+    target: &Target,
+    options: &Options,
+    meanwhile: impl Future<Output = ()>,
+) -> (Measured, Spent) {
+    let load = Load::start(&target.addresses, even_checks(&ENDLESS, options.scenario_keys(), 16));
+    measure(load, &target.meter(), WARM_UP, meanwhile).await
+}

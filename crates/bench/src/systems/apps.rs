@@ -1,0 +1,193 @@
+//! The apps of `crates/bench/apps` do nothing but limit each user, so they show what a limiter costs an application.
+//!
+//! Each is one worker process. Its environment has `LIMITER` (`onceward`, `redis` or `none`), the limiter's `ADDRESSES`
+//! with commas between them, and the `RATE`.
+
+use std::{
+    cell::OnceCell,
+    path::Path,
+    process::{Command, Stdio},
+    rc::Rc,
+};
+
+use anyhow::{Context, bail, ensure};
+use onceward_tests::ports::free_port;
+use rustix::process::Signal;
+
+use super::process::{Home, Process};
+use crate::{
+    connection::{Protocol, header},
+    generator::{Measured, Requests},
+    keys::{Draw, KEY_SLOT},
+    measuring::Drawn,
+    workloads::Keys,
+};
+
+const APPS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/apps");
+const PYTHON_CLIENT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../clients/python/src");
+/// No user reaches it. The Express app takes the period to be a minute.
+const RATE: &str = "1000000/minute";
+
+#[derive(Clone, Copy, PartialEq)]
+pub enum Framework {
+    Fastapi,
+    Express,
+    Flask,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+pub enum Limiter {
+    /// The middleware of this checkout, with its default options.
+    Onceward,
+    /// The framework's [usual library](Framework::usual_library).
+    Redis,
+    None,
+}
+
+impl Framework {
+    pub fn usual_library(self) -> &'static str {
+        match self {
+            Framework::Fastapi => "slowapi on Redis",
+            Framework::Express => "express-rate-limit on Redis",
+            Framework::Flask => "Flask-Limiter on Redis",
+        }
+    }
+
+    fn server(self, home: &Home, port: &str) -> anyhow::Result<Command> {
+        let python = || {
+            let mut python = home.command(Path::new(&install("python")?));
+            python.env("PYTHONPATH", format!("{APPS}:{PYTHON_CLIENT}")).args(["-B", "-m"]);
+            anyhow::Ok(python)
+        };
+        let mut server;
+        match self {
+            Framework::Fastapi => {
+                // uvicorn takes uvloop and httptools because they are installed.
+                server = python()?;
+                server.args(["uvicorn", "fastapi_app:app", "--host", "127.0.0.1", "--port", port]);
+                server.args(["--workers", "1", "--no-access-log"]);
+            }
+            Framework::Flask => {
+                // Without threads, gunicorn would close each connection after one request.
+                server = python()?;
+                server.args(["gunicorn", "flask_app:app", "--bind", &format!("127.0.0.1:{port}")]);
+                server.args(["--workers", "1", "--threads", "8", "--no-control-socket"]);
+            }
+            Framework::Express => {
+                server = home.command(Path::new("node"));
+                server.env("NODE_ENV", "production");
+                server.args([&format!("{APPS}/express_app.mjs"), port, &install("javascript")?]);
+            }
+        }
+        Ok(server)
+    }
+}
+
+/// Installs the packages of a language unless they are there. Returns what the script prints: where they are.
+fn install(language: &str) -> anyhow::Result<String> {
+    let script = format!("{APPS}/install");
+    let output = Command::new(&script).arg(language).stderr(Stdio::inherit()).output().context(script)?;
+    ensure!(output.status.success(), "the app's packages could not be installed");
+    Ok(String::from_utf8(output.stdout)?.trim_end().to_owned())
+}
+
+/// An app that runs, until it is dropped.
+pub struct App {
+    pub framework: Framework,
+    pub address: String,
+    limiter: Limiter,
+    /// The first wrong answer, also if it came while the app warmed up.
+    wrong: Rc<OnceCell<String>>,
+    process: Process,
+    _home: Home,
+}
+
+impl App {
+    pub async fn start(framework: Framework, limiter: Limiter, addresses: &[String]) -> anyhow::Result<App> {
+        let (home, port) = (Home::new()?, free_port().to_string());
+        let name = match limiter {
+            Limiter::Onceward => "onceward",
+            Limiter::Redis => "redis",
+            Limiter::None => "none",
+        };
+        let mut server = framework.server(&home, &port)?;
+        server.env("LIMITER", name).env("ADDRESSES", addresses.join(",")).env("RATE", RATE);
+        let (address, mut process) = (format!("127.0.0.1:{port}"), home.start("app", &mut server, Signal::TERM)?);
+        process.wait_ready(&address, &Protocol::HTTP, &request()).await?;
+        Ok(App { framework, address, limiter, wrong: Rc::default(), process, _home: home })
+    }
+
+    pub fn pid(&self) -> u32 {
+        self.process.pid()
+    }
+
+    /// What each connection sends: requests of users that are drawn evenly.
+    pub fn requests(&self, keys: &Keys, connections: usize) -> Vec<Box<dyn Requests>> {
+        let (first, count) = (keys.first, keys.count);
+        let connection = |mut draw: Draw| -> Box<dyn Requests> {
+            let users = Drawn::new(Protocol::HTTP, request(), move |users| users[0] = first + draw.below(count));
+            Box::new(Judged { requests: users, limiter: self.limiter, wrong: self.wrong.clone() })
+        };
+        (1..=connections as u64).map(Draw::new).map(connection).collect()
+    }
+
+    /// Fails unless the limiter has admitted every request. Otherwise an app that fails open would look fast.
+    pub fn check_answers(&self, measured: &Measured) -> anyhow::Result<()> {
+        let problem = match self.wrong.get() {
+            Some(answer) => format!("an answer is not 200, or lacks the limit's headers:\n{answer}"),
+            None if measured.lost > 0 || measured.decided() == 0 => {
+                format!("answers are missing ({})", measured.summary())
+            }
+            None => return Ok(()),
+        };
+        bail!("{problem}\nThe app's log ends with:\n{}", self.process.end_of_log())
+    }
+}
+
+fn request() -> Vec<u8> {
+    format!("GET / HTTP/1.1\r\nhost: localhost\r\nx-user: {KEY_SLOT}\r\n\r\n").into_bytes()
+}
+
+/// Keeps the first wrong answer to these requests.
+struct Judged<R> {
+    requests: R,
+    limiter: Limiter,
+    wrong: Rc<OnceCell<String>>,
+}
+
+impl<R: Requests> Requests for Judged<R> {
+    fn next(&mut self) -> &[u8] {
+        self.requests.next()
+    }
+
+    fn answered(&mut self, status: u16, answer: &[u8]) -> bool {
+        let is_checked =
+            ["ratelimit-remaining", "x-ratelimit-remaining"].iter().any(|name| header(answer, name).is_some());
+        if status != 200 || !(is_checked || self.limiter == Limiter::None) {
+            self.wrong.get_or_init(|| String::from_utf8_lossy(answer).into_owned());
+        }
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_answer_is_wrong_unless_the_limiter_has_admitted_it() {
+        for (limiter, status, rest, is_wrong) in [
+            (Limiter::Onceward, 200, "RateLimit-Remaining: 9\r\n\r\n", false),
+            (Limiter::Redis, 200, "x-ratelimit-remaining: 9\r\n\r\n", false),
+            (Limiter::None, 200, "\r\n", false),
+            (Limiter::Onceward, 200, "\r\nratelimit-remaining: 9\r\n", true),
+            (Limiter::Redis, 429, "ratelimit-remaining: 0\r\n\r\n", true),
+            (Limiter::None, 500, "\r\n", true),
+        ] {
+            let requests = Drawn::new(Protocol::HTTP, request(), |_| {});
+            let mut judged = Judged { requests, limiter, wrong: Rc::default() };
+            judged.answered(status, format!("HTTP/1.1 {status} \r\n{rest}").as_bytes());
+            assert_eq!(judged.wrong.get().is_some(), is_wrong, "{status} {rest}");
+        }
+    }
+}

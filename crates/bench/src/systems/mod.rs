@@ -1,0 +1,107 @@
+//! This module lists the systems that are compared, and starts them.
+
+pub mod apps;
+pub mod nothing;
+pub mod onceward;
+mod postgres;
+mod postgres_protocol;
+pub mod process;
+mod redis;
+mod resp;
+pub mod running;
+mod throttlecrab;
+
+use anyhow::Context;
+use clap::ValueEnum;
+
+use self::{
+    onceward::{Target, Variant},
+    process::version,
+    running::Running,
+};
+use crate::options::Options;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+pub enum System {
+    /// This build of Onceward
+    Onceward,
+    /// Another build of Onceward, which --other names
+    OncewardOther,
+    /// Onceward with `escrow: off`: no check is answered before it is in the log
+    OncewardLogged,
+    /// Redis with a token bucket in Lua: in memory, one node
+    Redis,
+    /// Redis that syncs every write to disk, with two replicas that it does not wait for
+    RedisReplicated,
+    /// PostgreSQL, one node
+    Postgres,
+    /// PostgreSQL with two standbys: a commit waits until one of them has it on disk
+    PostgresReplicated,
+    /// throttlecrab: in memory, one node
+    Throttlecrab,
+    /// A server (axum) that answers the same without deciding anything. An app then has no limit
+    Nothing,
+}
+
+impl System {
+    pub fn name(self) -> &'static str {
+        match self {
+            System::Onceward => "Onceward",
+            System::OncewardOther => "Onceward, the other build",
+            System::OncewardLogged => "Onceward, escrow off",
+            System::Redis => "Redis, in memory",
+            System::RedisReplicated => "Redis, synced, two replicas",
+            System::Postgres => "PostgreSQL",
+            System::PostgresReplicated => "PostgreSQL, two standbys",
+            System::Throttlecrab => "throttlecrab, in memory",
+            System::Nothing => "a server that does nothing",
+        }
+    }
+
+    /// Whether it is a build of Onceward with its default settings.
+    pub fn is_build(self) -> bool {
+        matches!(self, System::Onceward | System::OncewardOther)
+    }
+
+    /// Says how to install it if it is missing.
+    pub fn is_installed(self) -> bool {
+        let missing = match self {
+            System::Onceward | System::OncewardOther | System::OncewardLogged | System::Nothing => None,
+            System::Redis | System::RedisReplicated => redis::missing(),
+            System::Postgres | System::PostgresReplicated => postgres::missing(),
+            System::Throttlecrab => throttlecrab::missing(),
+        };
+        if let Some(install) = missing {
+            eprintln!("{} is left out. To compare it too: {install}", self.name());
+        }
+        missing.is_none()
+    }
+
+    /// The name and version of what others made.
+    pub fn version(self) -> Option<String> {
+        let (name, program) = match self {
+            System::Onceward | System::OncewardOther | System::OncewardLogged | System::Nothing => return None,
+            System::Redis | System::RedisReplicated => ("Redis", redis::program()),
+            System::Postgres | System::PostgresReplicated => ("PostgreSQL", postgres::program("postgres")),
+            System::Throttlecrab => ("throttlecrab", throttlecrab::program()),
+        };
+        Some(format!("{name} {}", version(&program?)?))
+    }
+
+    pub async fn start(self, options: &Options) -> anyhow::Result<Box<dyn Running>> {
+        Ok(match self {
+            System::Onceward => Box::new(Target::reach(options, Variant::Usual).await?),
+            System::OncewardOther => {
+                let program = options.other.as_deref().context("--other is missing")?;
+                Box::new(Target::reach(options, Variant::Other(program)).await?)
+            }
+            System::OncewardLogged => Box::new(Target::reach(options, Variant::Logged).await?),
+            System::Redis => Box::new(redis::in_memory().await?),
+            System::RedisReplicated => Box::new(redis::replicated().await?),
+            System::Postgres => Box::new(postgres::alone().await?),
+            System::PostgresReplicated => Box::new(postgres::replicated().await?),
+            System::Throttlecrab => Box::new(throttlecrab::start().await?),
+            System::Nothing => Box::new(nothing::start().await?),
+        })
+    }
+}

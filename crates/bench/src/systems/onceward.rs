@@ -1,0 +1,236 @@
+//! Onceward itself: a cluster that is started here, whose processes can be examined, or one at given URLs.
+
+use std::{
+    cell::Cell,
+    path::Path,
+    rc::Rc,
+    time::{Duration, Instant},
+};
+
+use anyhow::{Context, ensure};
+use onceward_client::Onceward;
+use onceward_core::placement::Placement;
+use onceward_tests::{client::Api, cluster::Cluster};
+use serde_json::json;
+
+use super::{
+    apps::Limiter,
+    running::{AMPLE, BATCH, ENDLESS, Limit, Running, SCARCE, SECOND, Shards, USUAL},
+};
+use crate::{
+    connection::{Connection, Protocol, body, check_request, post},
+    generator::Requests,
+    idempotency::{Pattern, Run},
+    keys::KEY_SLOT,
+    options::Options,
+    usage::Meter,
+};
+
+/// So many logged checks outnumber all else that an idle shard logs meanwhile.
+const PROBES: usize = 32;
+/// An election takes far less.
+const LEADERLESS_MAX: Duration = Duration::from_secs(60);
+
+pub struct Target {
+    /// For what the measurements need. The load itself must cost less than a library.
+    pub client: Onceward,
+    /// For what is read of each node.
+    pub apis: Vec<Api>,
+    /// `host:port` of every node.
+    pub addresses: Vec<String>,
+    own: Option<Cluster>,
+    shards: Shards,
+    has_batches: bool,
+    is_logged: bool,
+}
+
+/// How a cluster differs from this build with its usual policies.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Variant<'a> {
+    Usual,
+    /// No check is answered from memory.
+    Logged,
+    /// The nodes run this program.
+    Other(&'a Path),
+}
+
+impl Target {
+    /// Starts a cluster unless there is one at `--url`, and writes the policies.
+    pub async fn reach(options: &Options, variant: Variant<'_>) -> anyhow::Result<Target> {
+        let is_other = matches!(variant, Variant::Other(_));
+        let own = if options.url.is_empty() || is_other { Some(start(options, variant).await) } else { None };
+        let apis = match &own {
+            Some(cluster) => cluster.apis(),
+            None => options.url.iter().map(|url| Api::new(url.trim_end_matches('/').to_owned())).collect(),
+        };
+        let mut addresses = Vec::new();
+        for api in &apis {
+            let address = api.url.strip_prefix("http://").context("URLs look like http://127.0.0.1:4001")?;
+            addresses.push(address.to_owned());
+            ensure!(api.is_ready().await, "{} is not ready", api.url);
+        }
+        let is_logged = variant == Variant::Logged;
+        for limit in [USUAL, SECOND, AMPLE, SCARCE, ENDLESS] {
+            // What is not decided exactly would not be comparable.
+            let policy = json!({
+                "rate": format!("{}/{}s", limit.tokens, limit.period_s), "burst": limit.burst,
+                "on_unavailable": "deny", "timeout_ms": 2000, "escrow": if is_logged { "off" } else { "auto" },
+            });
+            apis[0].settle(&format!("/v1/policies/{}", limit.name), &policy).await;
+        }
+        let count = apis[0].cluster().await.shards.len() as u16 - 1;
+        let placement = if is_other && count > 1 { observe_placement(&apis[0], count).await? } else { Placement::Key };
+        let has_batches = Connection::open(&addresses[0]).await?.call(&batch(&AMPLE)).await? != 404;
+        let client = Onceward::new(apis.iter().map(|api| api.url.clone()))?;
+        Ok(Target { client, apis, addresses, own, shards: Shards { placement, count }, has_batches, is_logged })
+    }
+
+    /// The cluster, if it was started here.
+    pub fn own(&self) -> Option<&Cluster> {
+        self.own.as_ref()
+    }
+
+    pub fn own_mut(&mut self) -> Option<&mut Cluster> {
+        self.own.as_mut()
+    }
+
+    /// Returns the leader of each data shard, as an index of [`Target::addresses`].
+    pub async fn leaders(&self) -> anyhow::Result<Vec<usize>> {
+        let deadline = Instant::now() + LEADERLESS_MAX;
+        loop {
+            let mut leaders = vec![None; self.shards.count.into()];
+            for (index, api) in self.apis.iter().enumerate() {
+                let status = api.cluster().await;
+                for shard in status.shards.iter().filter(|shard| shard.id > 0 && shard.leader == Some(status.node_id)) {
+                    leaders[usize::from(shard.id) - 1] = Some(index);
+                }
+            }
+            if let Some(leaders) = leaders.into_iter().collect() {
+                return Ok(leaders);
+            }
+            ensure!(Instant::now() < deadline, "a shard has no leader among these nodes");
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    }
+}
+
+async fn start(options: &Options, variant: Variant<'_>) -> Cluster {
+    let mut builder = Cluster::builder().nodes(options.nodes).data_shards(options.data_shards);
+    builder = match variant {
+        Variant::Other(program) => {
+            (1..=options.nodes).fold(builder, |builder, node| builder.program(node, program.into()))
+        }
+        // The receiver of the webhook scenarios is on loopback.
+        _ => builder.set("webhooks.allow_private", vec!["127.0.0.0/8"]),
+    };
+    for (name, value) in &options.set {
+        builder = builder.set(name, value.clone());
+    }
+    builder.start().await
+}
+
+/// Finds out how a build places buckets, which the API doesn't tell. It checks keys that one placement puts on shard 1
+/// and the other on shard 2, and looks which of the two logs grows.
+async fn observe_placement(api: &Api, data_shards: u16) -> anyhow::Result<Placement> {
+    let lead_of_first = async || {
+        let shards = api.cluster().await.shards;
+        let applied = |id: u16| shards.iter().find(|shard| shard.id == id).and_then(|shard| shard.applied_index);
+        let (first, second) = applied(1).zip(applied(2)).context("node 1 has no replica of a shard")?;
+        anyhow::Ok(first as i64 - second as i64)
+    };
+    let shards =
+        |key: &str| [Placement::Key, Placement::PolicyAndKey].map(|by| by.shard(SCARCE.name, key, data_shards).0);
+    let before = lead_of_first().await?;
+    let mut connection = Connection::open(api.url.trim_start_matches("http://")).await?;
+    for key in (0_u32..).map(|n| format!("probe-{n}")).filter(|key| shards(key) == [1, 2]).take(PROBES) {
+        connection.call(&check_request(&check_body([(&SCARCE, key)]))).await?;
+    }
+    let gained = lead_of_first().await? - before;
+    ensure!(gained.unsigned_abs() as usize >= PROBES / 2, "the placement of its buckets is unknown");
+    Ok(if gained > 0 { Placement::Key } else { Placement::PolicyAndKey })
+}
+
+/// The body of a check that takes a token from each of these buckets.
+pub fn check_body<'a>(buckets: impl IntoIterator<Item = (&'a Limit, impl AsRef<str>)>) -> String {
+    let items =
+        buckets.into_iter().map(|(limit, key)| format!(r#"{{"policy":"{}","key":"{}"}}"#, limit.name, key.as_ref()));
+    format!(r#"{{"checks":[{}]}}"#, items.collect::<Vec<_>>().join(","))
+}
+
+fn batch(limit: &Limit) -> Vec<u8> {
+    let requests = vec![check_body([(limit, KEY_SLOT)]); BATCH].join(",");
+    post("/v1/limits/batch", &format!(r#"{{"requests":[{requests}]}}"#))
+}
+
+/// Each line of the answer has the status of one check. A check without such a line counts as failed.
+fn batch_statuses(status: u16, answer: &[u8], statuses: &mut Vec<u16>) {
+    if status == 200 {
+        let body = body(answer);
+        let lines = str::from_utf8(&body).unwrap_or_default().lines();
+        statuses.extend(lines.filter_map(|line| line.split_once("\"status\":")?.1.get(..3)?.parse::<u16>().ok()));
+    }
+    statuses.resize(BATCH, if matches!(status, 200 | 429) { 500 } else { status });
+}
+
+impl Running for Target {
+    fn addresses(&self) -> Vec<String> {
+        self.addresses.clone()
+    }
+
+    fn meter(&self) -> Meter {
+        Meter { nodes: self.apis.clone(), ..Meter::of(self.own.iter().flat_map(Cluster::pids)) }
+    }
+
+    fn protocol(&self) -> Protocol {
+        Protocol::HTTP
+    }
+
+    fn check(&self, limit: &Limit) -> Vec<u8> {
+        check_request(&check_body([(limit, KEY_SLOT)]))
+    }
+
+    fn check_both(&self, limits: [&Limit; 2]) -> Option<Vec<u8>> {
+        Some(check_request(&check_body(limits.map(|limit| (limit, KEY_SLOT)))))
+    }
+
+    fn batch(&self, limit: &Limit) -> Option<(Protocol, Vec<u8>)> {
+        self.has_batches.then(|| (Protocol { statuses: batch_statuses, ..Protocol::HTTP }, batch(limit)))
+    }
+
+    fn shards(&self) -> Shards {
+        self.shards
+    }
+
+    fn onceward(&mut self) -> Option<&mut Target> {
+        Some(self)
+    }
+
+    fn idempotency(&self, pattern: Pattern, run: Run, numbers: Rc<Cell<u32>>) -> Option<Box<dyn Requests>> {
+        Some(pattern.requests(run, numbers))
+    }
+
+    /// The apps name a rate and no policy, so their checks can't be forced into the log.
+    fn limiter(&self) -> Option<Limiter> {
+        (!self.is_logged).then_some(Limiter::Onceward)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_checks_with_a_line_of_their_own_count_as_decided() {
+        let statuses = |status, answer: &str| {
+            let mut statuses = Vec::new();
+            batch_statuses(status, answer.as_bytes(), &mut statuses);
+            statuses
+        };
+        let chunks =
+            ["{\"index\":1,\"status\":200}\n{\"index\":0,\"sta", "tus\":429}\n{\"index\":2,\"status\":503}\n", ""];
+        let chunks = chunks.map(|chunk| format!("{:x}\r\n{chunk}\r\n", chunk.len())).concat();
+        let answer = format!("HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n{chunks}");
+        assert_eq!(statuses(200, &answer), [&[200, 429, 503][..], &[500; BATCH - 3]].concat());
+        assert_eq!(statuses(503, "HTTP/1.1 503 \r\ncontent-length: 14\r\n\r\n{\"status\":200}"), [503; BATCH]);
+    }
+}

@@ -1,0 +1,180 @@
+//! PostgreSQL as people use it for both: a row for each bucket and each idempotency key, one statement a request. Alone, or
+//! with two standbys, one of which must have a commit on its disk before it is answered: as Onceward, two of three.
+
+use std::{cell::Cell, path::PathBuf, process::Command, rc::Rc};
+
+use anyhow::{Context, ensure};
+use onceward_tests::ports::free_port;
+use rustix::process::Signal;
+
+use super::{
+    postgres_protocol::{execute, protocol, query},
+    process::{Home, Process, find},
+    running::{AMPLE, Limit, Running, SCARCE, USUAL},
+};
+use crate::{
+    connection::{Connection, Protocol},
+    generator::Requests,
+    idempotency::{Pattern, Record, Run, take},
+    keys::KEY_SLOT,
+    usage::Meter,
+};
+
+/// Room on a page lets an update leave the index as it is.
+const TABLES: &str = "
+CREATE TABLE buckets (key text PRIMARY KEY, full_at timestamptz NOT NULL) WITH (fillfactor = 50);
+CREATE TABLE records (account text, key text, fingerprint text NOT NULL, token bigint NOT NULL, lease_until timestamptz
+    NOT NULL, response text, completed_at timestamptz, PRIMARY KEY (account, key)) WITH (fillfactor = 50);";
+
+/// Returns a row if the caller has the key now.
+const BEGIN: &str = "
+INSERT INTO records AS r (account, key, fingerprint, token, lease_until) VALUES ($1, $2, $3, 1, now() + '30 s')
+ON CONFLICT (account, key) DO UPDATE SET token = r.token + 1, lease_until = excluded.lease_until
+    WHERE r.completed_at IS NULL AND r.lease_until < now() AND r.fingerprint = excluded.fingerprint
+RETURNING token";
+const COMPLETE: &str = "
+UPDATE records SET response = $4, completed_at = now()
+WHERE account = $1 AND key = $2 AND token = $3 AND completed_at IS NULL";
+
+/// Takes a token and returns a row, or returns none. A bucket is the time at which it will be full again. What is denied at
+/// the first look writes and locks nothing.
+fn token_bucket(limit: &Limit) -> String {
+    let interval = format!("interval '{} us'", limit.interval_us());
+    let enough = format!("full_at <= now() + {interval} * {}", limit.burst - 1);
+    format!(
+        "INSERT INTO buckets AS b (key, full_at)
+        SELECT $1, now() + {interval} WHERE NOT EXISTS (SELECT FROM buckets WHERE key = $1 AND NOT {enough})
+        ON CONFLICT (key) DO UPDATE SET full_at = greatest(b.full_at, now()) + {interval} WHERE b.{enough}
+        RETURNING full_at"
+    )
+}
+
+pub struct Postgres {
+    address: String,
+    processes: Vec<Process>,
+    _home: Home,
+}
+
+pub fn program(name: &str) -> Option<PathBuf> {
+    let versions = std::fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
+    let mut versions: Vec<PathBuf> = versions.map(|version| version.path()).collect();
+    versions.sort_by_key(|path| path.file_name().and_then(|name| name.to_str()?.parse::<u32>().ok()));
+    let newest_first: Vec<PathBuf> = versions.iter().rev().map(|path| path.join("bin")).collect();
+    find(name, &newest_first)
+}
+
+pub fn missing() -> Option<&'static str> {
+    let all = ["initdb", "postgres", "pg_basebackup"].into_iter().all(|name| program(name).is_some());
+    (!all).then_some("sudo apt-get install postgresql (its service is not needed)")
+}
+
+pub async fn alone() -> anyhow::Result<Postgres> {
+    start(0).await
+}
+
+pub async fn replicated() -> anyhow::Result<Postgres> {
+    start(2).await
+}
+
+async fn start(standbys: usize) -> anyhow::Result<Postgres> {
+    let find = |name| program(name).with_context(|| format!("there is no {name}"));
+    let home = Home::of_user("postgres")?;
+    let port = free_port().to_string();
+    let address = format!("127.0.0.1:{port}");
+    let mut init = home.command(&find("initdb")?);
+    home.run(init.args(["--username=postgres", "--auth=trust", "--encoding=UTF8", "--locale=C", "--pgdata=primary"]))?;
+    let mut primary = server(&home, &find("postgres")?, "primary", &port);
+    if standbys > 0 {
+        primary.args(["-c", "synchronous_standby_names=ANY 1 (*)"]);
+    }
+    let mut primary = home.start("primary", &mut primary, Signal::QUIT)?;
+    let plain = protocol(&[]);
+    primary.wait_ready(&address, &plain, &query("SELECT 1")).await?;
+    let mut processes = vec![primary];
+    for number in 1..=standbys {
+        let name = format!("standby-{number}");
+        let mut copy = home.command(&find("pg_basebackup")?);
+        copy.args(["--host=127.0.0.1", "--port", &port, "--username=postgres", "--checkpoint=fast"]);
+        home.run(copy.args(["--write-recovery-conf", "--pgdata", &name]))?;
+        let standby_port = free_port().to_string();
+        let mut standby =
+            home.start(&name, &mut server(&home, &find("postgres")?, &name, &standby_port), Signal::QUIT)?;
+        standby.wait_ready(&format!("127.0.0.1:{standby_port}"), &plain, &query("SELECT 1")).await?;
+        processes.push(standby);
+    }
+    let following = format!("SELECT FROM pg_stat_replication WHERE state = 'streaming' HAVING count(*) = {standbys}");
+    processes[0].wait_ready(&address, &plain, &query(&following)).await?;
+    let made = Connection::open_with(&address, &plain).await?.call(&query(TABLES)).await?;
+    ensure!(made == 200, "the tables could not be made");
+    Ok(Postgres { address, processes, _home: home })
+}
+
+/// Settings beyond the defaults: connections for everybody, memory for a million rows, and no checkpoint while we measure.
+fn server(home: &Home, program: &std::path::Path, data: &str, port: &str) -> Command {
+    let mut server = home.command(program);
+    server.args(["-D", data, "-p", port, "-h", "127.0.0.1", "-k", ""]);
+    for setting in ["max_connections=1000", "shared_buffers=512MB", "max_wal_size=8GB", "checkpoint_timeout=1h"] {
+        server.args(["-c", setting]);
+    }
+    server
+}
+
+impl Running for Postgres {
+    fn addresses(&self) -> Vec<String> {
+        vec![self.address.clone()]
+    }
+
+    fn meter(&self) -> Meter {
+        Meter::of(self.processes.iter().map(Process::pid))
+    }
+
+    fn protocol(&self) -> Protocol {
+        let [usual, ample, scarce] = [&USUAL, &AMPLE, &SCARCE].map(token_bucket);
+        protocol(&[(USUAL.name, &usual), (AMPLE.name, &ample), (SCARCE.name, &scarce)])
+    }
+
+    fn check(&self, limit: &Limit) -> Vec<u8> {
+        execute(limit.name, &[KEY_SLOT])
+    }
+
+    fn idempotency(&self, pattern: Pattern, run: Run, numbers: Rc<Cell<u32>>) -> Option<Box<dyn Requests>> {
+        match pattern {
+            Pattern::New => Some(Box::new(Pairs { run, numbers, number: 0, begun: false, request: Vec::new() })),
+            Pattern::Completed { .. } | Pattern::Shared => None,
+        }
+    }
+}
+
+/// Begins a key, completes it, takes the next.
+struct Pairs {
+    run: Run,
+    numbers: Rc<Cell<u32>>,
+    number: u32,
+    begun: bool,
+    request: Vec<u8>,
+}
+
+impl Requests for Pairs {
+    fn protocol(&self) -> Protocol {
+        protocol(&[("begin", BEGIN), ("complete", COMPLETE)])
+    }
+
+    fn next(&mut self) -> &[u8] {
+        if !self.begun {
+            self.number = take(&self.numbers);
+        }
+        let record = Record::new(self.run, self.number);
+        let (account, key) = (&record.account, &record.key);
+        self.request = match self.begun {
+            false => execute("begin", &[account, key, &record.fingerprint()]),
+            // The first attempt of a key has token 1.
+            true => execute("complete", &[account, key, "1", &record.response()]),
+        };
+        &self.request
+    }
+
+    fn answered(&mut self, status: u16, _answer: &[u8]) -> bool {
+        self.begun = !self.begun && status == 200;
+        !self.begun
+    }
+}

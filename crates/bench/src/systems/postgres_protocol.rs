@@ -1,0 +1,102 @@
+//! The protocol of PostgreSQL (version 3), as far as statements go that were prepared when the connection began. One
+//! request is one transaction.
+//!
+//! <https://www.postgresql.org/docs/current/protocol-message-formats.html>
+
+use std::io;
+
+use crate::connection::Protocol;
+
+/// Version 3.0.
+const VERSION: i32 = 3 << 16;
+
+/// Connects as `postgres`, who needs no password, and prepares the statements under their names.
+pub fn protocol(statements: &[(&str, &str)]) -> Protocol {
+    let parameters = b"user\0postgres\0database\0postgres\0\0";
+    // The first message has no kind.
+    let startup = message(b' ', &[&VERSION.to_be_bytes(), parameters]).split_off(1);
+    let prepare = |(name, sql): &(&str, &str)| {
+        let types = 0_i16.to_be_bytes();
+        [message(b'P', &[name.as_bytes(), b"\0", sql.as_bytes(), b"\0", &types]), sync()].concat()
+    };
+    let greeting = std::iter::once(startup).chain(statements.iter().map(prepare)).collect();
+    Protocol::new(greeting, status_and_length)
+}
+
+/// Runs statements as they are, without parameters.
+pub fn query(sql: &str) -> Vec<u8> {
+    message(b'Q', &[sql.as_bytes(), b"\0"])
+}
+
+/// Runs a prepared statement; parameters and results are text.
+pub fn execute(statement: &str, parameters: &[&str]) -> Vec<u8> {
+    let mut values = (parameters.len() as i16).to_be_bytes().to_vec();
+    for value in parameters {
+        values.extend((value.len() as i32).to_be_bytes());
+        values.extend(value.as_bytes());
+    }
+    let all_text = 0_i16.to_be_bytes();
+    let bind = message(b'B', &[b"\0", statement.as_bytes(), b"\0", &all_text, &values, &all_text]);
+    let every_row = 0_i32.to_be_bytes();
+    [bind, message(b'E', &[b"\0", &every_row]), sync()].concat()
+}
+
+fn sync() -> Vec<u8> {
+    message(b'S', &[])
+}
+
+fn message(kind: u8, parts: &[&[u8]]) -> Vec<u8> {
+    let body = parts.concat();
+    let length = (body.len() as i32 + 4).to_be_bytes();
+    [&[kind][..], &length, &body].concat()
+}
+
+/// An error is 500, a statement that found or changed no row 429, all else 200.
+fn status_and_length(bytes: &[u8]) -> io::Result<Option<(u16, usize)>> {
+    let (mut status, mut rest) = (200, bytes);
+    while let Some((&[kind, a, b, c, d], after)) = rest.split_first_chunk::<5>() {
+        let length = u32::from_be_bytes([a, b, c, d]) as usize;
+        let length = length.checked_sub(4).ok_or_else(|| io::Error::other("not an answer of PostgreSQL"))?;
+        let Some((body, after)) = after.split_at_checked(length) else { return Ok(None) };
+        rest = after;
+        match kind {
+            b'E' => status = 500,
+            b'C' if body.ends_with(b" 0\0") => status = 429,
+            b'Z' => return Ok(Some((status, bytes.len() - rest.len()))),
+            _ => {}
+        }
+    }
+    Ok(None)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_carry_their_length_without_their_kind() {
+        assert_eq!(query("SELECT 1"), b"Q\0\0\0\x0dSELECT 1\0");
+        assert_eq!(
+            execute("s", &["ab"]),
+            b"B\0\0\0\x13\0s\0\0\0\0\x01\0\0\0\x02ab\0\0E\0\0\0\x09\0\0\0\0\0S\0\0\0\x04"
+        );
+    }
+
+    #[test]
+    fn an_answer_ends_when_the_server_is_ready_for_the_next_request() {
+        let ready = message(b'Z', &[b"I"]);
+        let one_row = [message(b'2', &[]), message(b'D', &[b"Z"]), message(b'C', &[b"INSERT 0 1\0"]), ready.clone()];
+        let no_row = [message(b'C', &[b"UPDATE 0\0"]), ready.clone()];
+        let ten_rows = [message(b'C', &[b"SELECT 10\0"]), ready.clone()];
+        let error = [message(b'E', &[b"SERROR\0\0"]), ready];
+        for (status, answer) in
+            [(200, one_row.concat()), (429, no_row.concat()), (200, ten_rows.concat()), (500, error.concat())]
+        {
+            for part in 0..answer.len() {
+                assert_eq!(status_and_length(&answer[..part]).unwrap(), None, "{part} bytes of {answer:?}");
+            }
+            assert_eq!(status_and_length(&answer).unwrap(), Some((status, answer.len())));
+        }
+        assert!(status_and_length(b"*\0\0\0\0").is_err());
+    }
+}

@@ -1,0 +1,121 @@
+//! The protocol of Redis (RESP 2), as far as commands and their answers go.
+
+use std::io;
+
+use super::running::BATCH;
+use crate::connection::Protocol;
+
+pub const RESP: Protocol = Protocol::new(Vec::new(), status_and_length);
+/// Each request is [`BATCH`] commands.
+pub const PIPELINED: Protocol = Protocol {
+    greeting: Vec::new(),
+    status_and_length: |bytes| Ok(read_pipeline(bytes, |_| {})?.map(|length| (200, length))),
+    statuses: |_, answer, statuses| {
+        read_pipeline(answer, |status| statuses.push(status)).expect("the answer was read in the same way");
+    },
+};
+
+/// A command, as bytes.
+pub fn command(words: &[&str]) -> Vec<u8> {
+    let mut command = format!("*{}\r\n", words.len());
+    for word in words {
+        command.push_str(&format!("${}\r\n{word}\r\n", word.len()));
+    }
+    command.into_bytes()
+}
+
+/// An error is 500. A list that begins with the number 0 is 429, as a limiter answers that lists first whether it allows.
+/// All else is 200.
+fn status_and_length(bytes: &[u8]) -> io::Result<Option<(u16, usize)>> {
+    let Some(length) = length(bytes)? else { return Ok(None) };
+    let status = match bytes[0] {
+        b'-' => 500,
+        b'*' if line(bytes).is_some_and(|(_, rest)| rest.starts_with(b":0\r\n")) => 429,
+        _ => 200,
+    };
+    Ok(Some((status, length)))
+}
+
+/// Hands out the status of each answer of a pipeline. Returns their length, once all of them are there.
+fn read_pipeline(bytes: &[u8], mut take: impl FnMut(u16)) -> io::Result<Option<usize>> {
+    let mut read = 0;
+    for _ in 0..BATCH {
+        let Some((status, length)) = status_and_length(&bytes[read..])? else { return Ok(None) };
+        take(status);
+        read += length;
+    }
+    Ok(Some(read))
+}
+
+/// The length of the value at the beginning, once all of it is there.
+fn length(bytes: &[u8]) -> io::Result<Option<usize>> {
+    let Some((line, mut rest)) = line(bytes) else { return Ok(None) };
+    let malformed = || io::Error::other("not an answer in RESP");
+    let (kind, text) = line.split_first().ok_or_else(malformed)?;
+    let count = || std::str::from_utf8(text).ok().and_then(|text| text.parse::<i64>().ok()).ok_or_else(malformed);
+    match kind {
+        b'+' | b'-' | b':' => {}
+        b'$' => {
+            // A string of length -1 is none, and has no end of line.
+            let needed = usize::try_from(count()?).map_or(0, |count| count + 2);
+            let Some(after) = rest.get(needed..) else { return Ok(None) };
+            rest = after;
+        }
+        b'*' => {
+            for _ in 0..count()? {
+                let Some(length) = length(rest)? else { return Ok(None) };
+                rest = &rest[length..];
+            }
+        }
+        _ => return Err(malformed()),
+    }
+    Ok(Some(bytes.len() - rest.len()))
+}
+
+/// The first line, without its end, and what comes after it.
+fn line(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    let end = bytes.windows(2).position(|window| window == b"\r\n")?;
+    Some((&bytes[..end], &bytes[end + 2..]))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn commands_are_lists_of_strings_with_their_lengths() {
+        assert_eq!(command(&["GET", "key"]), b"*2\r\n$3\r\nGET\r\n$3\r\nkey\r\n");
+    }
+
+    #[test]
+    fn a_pipeline_is_answered_when_all_its_commands_are() {
+        let answer = [b"*3\r\n:1\r\n:7\r\n:0\r\n".repeat(BATCH - 1), b"*3\r\n:0\r\n:0\r\n:9\r\n".to_vec()].concat();
+        assert_eq!((PIPELINED.status_and_length)(&answer[..answer.len() - 1]).unwrap(), None);
+        assert_eq!((PIPELINED.status_and_length)(&answer).unwrap(), Some((200, answer.len())));
+        let mut statuses = Vec::new();
+        (PIPELINED.statuses)(200, &answer, &mut statuses);
+        assert_eq!(statuses, [&[200; BATCH - 1][..], &[429]].concat());
+    }
+
+    #[test]
+    fn an_answer_is_known_when_its_last_byte_is_there_and_not_before() {
+        let answers: [(u16, &[u8]); 8] = [
+            (200, b"+OK\r\n"),
+            (200, b":0\r\n"),
+            (500, b"-ERR unknown command\r\n"),
+            (200, b"$5\r\na\r\nbc\r\n"),
+            (200, b"$-1\r\n"),
+            (200, b"*3\r\n:1\r\n$2\r\nab\r\n*1\r\n:0\r\n"),
+            (429, b"*3\r\n:0\r\n:7\r\n:1\r\n"),
+            (200, b"*0\r\n"),
+        ];
+        for (status, answer) in answers {
+            for part in 0..answer.len() {
+                assert_eq!(status_and_length(&answer[..part]).unwrap(), None, "{part} bytes of {answer:?}");
+            }
+            let with_the_next = [answer, b":1\r\n"].concat();
+            assert_eq!(status_and_length(&with_the_next).unwrap(), Some((status, answer.len())), "{answer:?}");
+        }
+        assert!(status_and_length(b"HTTP/1.1 200 OK\r\n").is_err());
+    }
+}

@@ -1,0 +1,62 @@
+//! throttlecrab, a rate limiter in memory, by the protocol of Redis: the fastest of those it speaks.
+
+use std::path::PathBuf;
+
+use anyhow::Context;
+use onceward_tests::ports::free_port;
+use rustix::process::Signal;
+
+use super::{
+    process::{Home, Process, find},
+    resp::{RESP, command},
+    running::{Limit, Running},
+};
+use crate::{connection::Protocol, keys::KEY_SLOT, usage::Meter};
+
+pub struct Throttlecrab {
+    address: String,
+    process: Process,
+    _home: Home,
+}
+
+pub fn program() -> Option<PathBuf> {
+    find("throttlecrab-server", &[])
+}
+
+pub fn missing() -> Option<&'static str> {
+    program()
+        .is_none()
+        .then_some("sudo apt-get install protobuf-compiler && cargo install --locked throttlecrab-server")
+}
+
+pub async fn start() -> anyhow::Result<Throttlecrab> {
+    let program = program().context("there is no throttlecrab-server")?;
+    let home = Home::new()?;
+    let port = free_port().to_string();
+    let mut server = home.command(&program);
+    server.args(["--redis", "--redis-host", "127.0.0.1", "--redis-port", &port, "--log-level", "error"]);
+    server.args(["--store", "adaptive"]);
+    let address = format!("127.0.0.1:{port}");
+    let mut process = home.start("throttlecrab", &mut server, Signal::TERM)?;
+    process.wait_ready(&address, &RESP, &command(&["PING"])).await?;
+    Ok(Throttlecrab { address, process, _home: home })
+}
+
+impl Running for Throttlecrab {
+    fn addresses(&self) -> Vec<String> {
+        vec![self.address.clone()]
+    }
+
+    fn meter(&self) -> Meter {
+        Meter::of([self.process.pid()])
+    }
+
+    fn protocol(&self) -> Protocol {
+        RESP
+    }
+
+    fn check(&self, limit: &Limit) -> Vec<u8> {
+        let [burst, tokens, period_s] = [limit.burst, limit.tokens, limit.period_s].map(|number| number.to_string());
+        command(&["THROTTLE", KEY_SLOT, &burst, &tokens, &period_s])
+    }
+}

@@ -1,0 +1,274 @@
+//! This module is the table of workloads. Each name means the same requests and keys for every system.
+
+use std::{cell::Cell, rc::Rc};
+
+use clap::ValueEnum;
+
+use crate::{
+    generator::Requests,
+    idempotency::{Pattern, Run, take},
+    keys::{Draw, Zipf},
+    measuring::Drawn,
+    options::Options,
+    systems::{
+        System,
+        apps::Framework,
+        running::{AMPLE, Limit, Running, SCARCE, SECOND, USUAL},
+    },
+};
+
+const DENIED_KEYS: u32 = 100;
+/// Checks that use up the limits of [`DENIED_KEYS`].
+const TAKEN_UNTIL_DENIED: u32 = DENIED_KEYS * SCARCE.burst as u32;
+/// Among very few keys, there may be none on the wanted shard.
+const DRAWS_MAX: usize = 1_000;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+pub enum Workload {
+    /// Checks of a million keys at 100/min, a few of them often (Zipf)
+    ManyKeys,
+    /// Many keys, each sent to the node that leads its shard
+    SentToLeader,
+    /// Checks of a million keys at 100/min, drawn evenly: hardly one comes twice
+    ColdKeys,
+    /// Cold keys, drawn from ten million
+    TenMillionKeys,
+    /// Many keys, with two limits of the same key in each check: they are on one shard
+    TwoLimits,
+    /// Many keys, with two keys on different shards in each check; also called multi-check
+    #[value(alias = "multi-check")]
+    TwoShards,
+    /// Checks of one and the same key, which never reaches its limit
+    OneKey,
+    /// Checks of 100 keys that used up their limit
+    AllDenied,
+    /// Many keys, with 32 independent checks in each request: a batch, or a pipeline of Redis
+    Batches,
+    /// A new idempotency key begun and completed
+    Pairs,
+    /// Begins of completed idempotency keys, drawn evenly from 10 000 or from a tenth of --keys
+    Replays,
+    /// All connections begin the same idempotency key and wait for the one that got it, then the next key
+    HotKey,
+    /// Requests of 10 000 users to a FastAPI app that only limits them; with Redis, it uses slowapi
+    Fastapi,
+    /// The same with Express; with Redis, it uses express-rate-limit
+    Express,
+    /// The same with Flask; with Redis, it uses Flask-Limiter
+    Flask,
+}
+
+/// The keys of one measurement. No other measurement of the same system has them.
+pub struct Keys {
+    pub first: u32,
+    pub count: u32,
+    pub run: Run,
+    /// Counts the operations of workloads that must know their number.
+    pub numbers: Rc<Cell<u32>>,
+    /// The leader of each data shard if the checks are sent to them, and otherwise nothing. The connections go to these
+    /// nodes in turn.
+    pub leaders: Vec<usize>,
+}
+
+impl Workload {
+    pub fn name(self) -> &'static str {
+        match self {
+            Workload::ManyKeys => "many keys",
+            Workload::ColdKeys => "cold keys",
+            Workload::SentToLeader => "sent to the leader",
+            Workload::TenMillionKeys => "ten million keys",
+            Workload::TwoLimits => "two limits of one key",
+            Workload::TwoShards => "two limits on two shards",
+            Workload::OneKey => "one key",
+            Workload::AllDenied => "all denied",
+            Workload::Pairs => "idempotency pairs",
+            Workload::Batches => "checks in batches of 32",
+            Workload::Replays => "replays",
+            Workload::HotKey => "one idempotency key for all",
+            Workload::Fastapi => "FastAPI",
+            Workload::Express => "Express",
+            Workload::Flask => "Flask",
+        }
+    }
+
+    /// The app that gets the requests. Other workloads go to the system itself.
+    pub fn framework(self) -> Option<Framework> {
+        match self {
+            Workload::Fastapi => Some(Framework::Fastapi),
+            Workload::Express => Some(Framework::Express),
+            Workload::Flask => Some(Framework::Flask),
+            _ => None,
+        }
+    }
+
+    /// How many keys it may use.
+    pub fn keys(self, options: &Options) -> u32 {
+        match self {
+            Workload::TenMillionKeys => 10_000_000,
+            Workload::AllDenied => DENIED_KEYS,
+            Workload::Replays => options.keys.map_or(10_000, |keys| (keys / 10).max(1)),
+            Workload::Fastapi | Workload::Express | Workload::Flask => options.keys.unwrap_or(10_000),
+            _ => options.keys.unwrap_or(1_000_000),
+        }
+    }
+
+    /// Whether a system gets it from `--compare` if no workloads are named. A full run would take too long if all systems got all.
+    pub fn is_default_for(self, system: System) -> bool {
+        match self {
+            Workload::TenMillionKeys | Workload::TwoLimits | Workload::TwoShards | Workload::Batches => {
+                system.is_build() || matches!(system, System::Redis | System::RedisReplicated)
+            }
+            Workload::SentToLeader => system != System::OncewardLogged,
+            _ => true,
+        }
+    }
+
+    /// The status of every answer while it is measured.
+    pub fn expects(self, status: u16) -> bool {
+        match self {
+            Workload::AllDenied => status == 429,
+            Workload::OneKey | Workload::Pairs | Workload::Replays | Workload::HotKey => matches!(status, 200 | 201),
+            _ => matches!(status, 200 | 429),
+        }
+    }
+
+    /// Whether the requests so far left everything as it must be for measuring.
+    pub fn is_prepared(self, keys: &Keys, connections: usize) -> bool {
+        // The last of them may still be under way on every connection.
+        self != Workload::AllDenied || keys.numbers.get() as usize > TAKEN_UNTIL_DENIED as usize + connections
+    }
+
+    /// What each connection sends to the system; none if it has no such thing, or if the requests go to an app.
+    pub fn requests(self, system: &dyn Running, keys: &Keys, connections: usize) -> Option<Vec<Box<dyn Requests>>> {
+        let (&Keys { first, count, ref leaders, .. }, shards) = (keys, system.shards());
+        let connection = |n: usize| {
+            let seed = n as u64 + 1;
+            let (mut draw, mut zipf) = (Draw::new(seed), Zipf::new(count, Draw::new(seed)));
+            let mut many = move || first + zipf.next();
+            let both = || system.check_both([&USUAL, &SECOND]);
+            let idempotency = |pattern| system.idempotency(pattern, keys.run, keys.numbers.clone());
+            Some(match self {
+                Workload::SentToLeader if !leaders.is_empty() => {
+                    let led: Vec<bool> = leaders.iter().map(|node| *node == leaders[n % leaders.len()]).collect();
+                    checks(system, &USUAL, move || first_that(&mut many, |key| led[shards.of(&USUAL, key)]))
+                }
+                Workload::ManyKeys | Workload::SentToLeader => checks(system, &USUAL, many),
+                Workload::ColdKeys | Workload::TenMillionKeys => {
+                    checks(system, &USUAL, move || first + draw.below(count))
+                }
+                Workload::TwoLimits => drawn(system, both()?, move |keys| keys.fill(many())),
+                Workload::TwoShards => drawn(system, both()?, move |keys| {
+                    keys[0] = many();
+                    let taken = shards.of(&USUAL, keys[0]);
+                    keys[1] = first_that(&mut many, |key| shards.count == 1 || shards.of(&SECOND, key) != taken);
+                }),
+                Workload::OneKey => checks(system, &AMPLE, move || first),
+                Workload::AllDenied => {
+                    let used_up = keys.numbers.clone();
+                    checks(system, &SCARCE, move || first + denied_key(&used_up, &mut draw))
+                }
+                Workload::Batches => {
+                    let (protocol, request) = system.batch(&USUAL)?;
+                    Box::new(Drawn::new(protocol, request, move |keys| keys.fill_with(&mut many)))
+                }
+                Workload::Pairs => idempotency(Pattern::New)?,
+                Workload::Replays => idempotency(Pattern::Completed { count, seed })?,
+                Workload::HotKey => idempotency(Pattern::Shared)?,
+                Workload::Fastapi | Workload::Express | Workload::Flask => return None,
+            })
+        };
+        (0..connections).map(connection).collect()
+    }
+}
+
+fn checks(system: &dyn Running, limit: &Limit, mut key: impl FnMut() -> u32 + 'static) -> Box<dyn Requests> {
+    drawn(system, system.check(limit), move |keys| keys[0] = key())
+}
+
+fn drawn(system: &dyn Running, request: Vec<u8>, draw: impl FnMut(&mut [u32]) + 'static) -> Box<dyn Requests> {
+    Box::new(Drawn::new(system.protocol(), request, draw))
+}
+
+/// Draws keys until one fits.
+fn first_that(mut draw: impl FnMut() -> u32, fits: impl Fn(u32) -> bool) -> u32 {
+    std::iter::repeat_with(&mut draw).take(DRAWS_MAX).find(|key| fits(*key)).unwrap_or_else(draw)
+}
+
+/// Uses up every limit in turn, then draws evenly.
+fn denied_key(used_up: &Rc<Cell<u32>>, draw: &mut Draw) -> u32 {
+    match take(used_up) {
+        first if first < TAKEN_UNTIL_DENIED => first % DENIED_KEYS,
+        _ => draw.below(DENIED_KEYS),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use onceward_core::placement::Placement;
+
+    use super::*;
+    use crate::{connection::Protocol, idempotency::counter, keys::KEY_SLOT, systems::running::Shards, usage::Meter};
+
+    /// A system whose requests are nothing but their keys.
+    struct OnlyKeys(Placement);
+
+    impl Running for OnlyKeys {
+        fn addresses(&self) -> Vec<String> {
+            Vec::new()
+        }
+
+        fn meter(&self) -> Meter {
+            Meter::default()
+        }
+
+        fn protocol(&self) -> Protocol {
+            Protocol::HTTP
+        }
+
+        fn check(&self, _limit: &Limit) -> Vec<u8> {
+            KEY_SLOT.into()
+        }
+
+        fn check_both(&self, _limits: [&Limit; 2]) -> Option<Vec<u8>> {
+            Some(format!("{KEY_SLOT} {KEY_SLOT}").into())
+        }
+
+        fn shards(&self) -> Shards {
+            Shards { placement: self.0, count: 8 }
+        }
+    }
+
+    #[test]
+    fn keys_lie_on_the_shards_that_their_workload_names() {
+        let leaders = [1, 2, 3, 1, 2, 3, 1, 2];
+        for placement in [Placement::Key, Placement::PolicyAndKey] {
+            let sent = |workload: Workload| {
+                let run = Run { id: 0, body_bytes: 0 };
+                let keys =
+                    Keys { first: 1_000_000, count: 1_000_000, run, numbers: counter(), leaders: leaders.to_vec() };
+                let mut requests = workload.requests(&OnlyKeys(placement), &keys, 3).unwrap();
+                (0..100).map(|_| String::from_utf8(requests[2].next().to_vec()).unwrap()).collect::<Vec<_>>()
+            };
+            let shard = |limit: &Limit, key: &str| usize::from(placement.shard(limit.name, key, 8).0);
+            for key in sent(Workload::SentToLeader) {
+                assert_eq!(leaders[shard(&USUAL, &key) - 1], 3);
+            }
+            for keys in sent(Workload::TwoShards) {
+                let (first, second) = keys.split_once(' ').unwrap();
+                assert_ne!(shard(&USUAL, first), shard(&SECOND, second));
+            }
+            for keys in sent(Workload::TwoLimits) {
+                let (first, second) = keys.split_once(' ').unwrap();
+                assert_eq!(first, second);
+            }
+        }
+    }
+
+    #[test]
+    fn every_limit_is_used_up_before_keys_are_drawn() {
+        let (used_up, mut draw) = (counter(), Draw::new(1));
+        let mut taken = [0; DENIED_KEYS as usize];
+        (0..TAKEN_UNTIL_DENIED).for_each(|_| taken[denied_key(&used_up, &mut draw) as usize] += 1);
+        assert_eq!(taken, [SCARCE.burst; DENIED_KEYS as usize]);
+    }
+}
