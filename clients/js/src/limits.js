@@ -13,8 +13,13 @@ import { isRate } from "./rates.js";
  * @returns {Call}
  */
 export function checkCall(limits, requestId, leaseMs) {
-  // Without a lease, `reserve` is left out, because nodes of earlier releases don't know it.
-  const items = limits.map(({ cost = 1, reserve, ...more }) => ({ ...more, cost, reserve: reserve === false && leaseMs === undefined ? undefined : reserve }));
+  const items = limits.map((limit) => {
+    const item = { ...limit };
+    if (item.cost === undefined) item.cost = 1;
+    // Without a lease, `reserve` is left out, because nodes of earlier releases don't know it.
+    if (item.reserve === false && leaseMs === undefined) item.reserve = undefined;
+    return item;
+  });
   return call("check", items, requestId, leaseMs);
 }
 
@@ -34,14 +39,19 @@ export function leaseCall(limits, requestId, extensionMs) {
 
 /**
  * @param {string} operation
- * @param {Limit[]} items
+ * @param {(Partial<Limit> & { rate?: string })[]} checks They are copies, and are changed in place, because this runs for each request.
  * @param {string} [requestId]
  * @param {number} [leaseMs]
  * @returns {Call}
  */
-function call(operation, items, requestId, leaseMs) {
-  const checks = items.map(({ policy, ...more }) => ({ [isRate(policy) ? "rate" : "policy"]: policy, ...more }));
-  return new Call("POST", `/v1/limits/${operation}`, { checks, request_id: requestId, lease_ms: leaseMs }, `${items[0]?.policy}\n${items[0]?.key}`);
+function call(operation, checks, requestId, leaseMs) {
+  const about = `${checks[0]?.policy}\n${checks[0]?.key}`;
+  for (const check of checks) {
+    if (!isRate(String(check.policy))) continue;
+    check.rate = check.policy;
+    check.policy = undefined;
+  }
+  return new Call("POST", `/v1/limits/${operation}`, { checks, request_id: requestId, lease_ms: leaseMs }, about);
 }
 
 /**

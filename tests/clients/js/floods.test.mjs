@@ -113,7 +113,6 @@ async function inProcess(node, code, ...options) {
   const module = `import { Onceward } from "onceward-client"; import { limited } from "./kit.mjs";
     const request = limited(new Onceward("${node}"), { timeoutMs: 100 }); ${code}`;
   const command = ["-c", 'ulimit -n 128; exec "$@"', "sh", process.execPath, ...options, "--input-type=module", "--eval", module];
-  // The process ends by itself, although the node keeps its connections open.
   return (await promisify(execFile)("sh", command, { timeout: 60_000, env: { ...process.env, UV_THREADPOOL_SIZE: "1" } })).stdout.trim();
 }
 
@@ -125,18 +124,21 @@ test("a process without file descriptors admits nothing", async (t) => {
 });
 
 test("a name that waits for a full thread pool is no outage", async (t) => {
-  const { url, server } = await mockNode(t, () => refused());
-  server.keepAliveTimeout = 0;
+  const { url } = await mockNode(t, () => refused());
   // Opening a pipe blocks the only thread until the pipe has a writer.
   const code = `import { execFileSync } from "node:child_process"; import fs from "node:fs";
     const pipe = "pipe-${randomUUID()}";
     execFileSync("mkfifo", [pipe]);
     fs.open(pipe, () => fs.rmSync(pipe));
-    let isBlocked = true;
-    setTimeout(() => (fs.openSync(pipe, "r+"), (isBlocked = false)), 500);
-    await request();
-    console.log(isBlocked ? "answered early" : "waited");`;
-  assert.equal(await inProcess(url.replace("127.0.0.1", "localhost"), code), "waited");
+    console.log(String(await request()));
+    fs.openSync(pipe, "r+");`;
+  assert.equal(await inProcess(url.replace("127.0.0.1", "localhost"), code), "503");
+});
+
+test("a kept connection doesn't keep the process alive", async (t) => {
+  const { url, server } = await mockNode(t, () => refused());
+  server.keepAliveTimeout = 0;
+  assert.equal(await inProcess(url, `console.log(String((await new Onceward("${url}", { deadlineMs: 60000 }).check("api", "ann")).allowed));`), "false");
 });
 
 test("in Cloudflare Workers, no check waits for the call of another", async (t) => {

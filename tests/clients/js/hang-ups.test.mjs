@@ -50,19 +50,21 @@ const FRAMEWORKS = {
 };
 
 for (const [framework, [{ idempotency, rateLimit }, cases, serverOf]] of Object.entries(FRAMEWORKS)) {
-  for (const [name, [handlerOf, status, expected, body]] of Object.entries(cases)) {
-    test(`${framework} ends the attempt and frees the slot after a hang-up with ${name}`, async (t) => {
+  // In the first case, the client also leaves before it has its key.
+  const [firstCase] = Object.entries(cases);
+  for (const [name, [handlerOf, status, expected, body], isEarly] of [...Object.entries(cases), [...firstCase, true]]) {
+    test(`${framework} ends the attempt and frees the slot after ${isEarly ? "an early" : "a"} hang-up with ${name}`, async (t) => {
       const onceward = new Onceward("http://fake", { fetch: new FakeCluster().fetch });
       await onceward.putPolicy("slots", { algorithm: "concurrency", limit: 1 });
       let [first, closed, runs] = [undefined, undefined, 0];
       const left = async () => {
-        runs++;
         first.destroy();
         await closed;
         await new Promise(setImmediate);
       };
-      const layers = [rateLimit(onceward, [], { slots: "slots", key: () => "ann" }), idempotency(onceward, { account: () => "ann", waitMs: 0 })];
-      const server = await serverOf(layers, handlerOf(left));
+      const account = async () => (isEarly && (await left()), "ann");
+      const layers = [rateLimit(onceward, [], { slots: "slots", key: () => "ann" }), idempotency(onceward, { account, waitMs: 0 })];
+      const server = await serverOf(layers, handlerOf(() => (runs++, left())));
       server.once("connection", (socket) => (closed = new Promise((resolve) => socket.once("close", resolve))));
       const url = await listen(t, server);
       const headers = { "idempotency-key": "k", ...(body && { "content-type": "text/plain" }) };

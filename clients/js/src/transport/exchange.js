@@ -38,12 +38,13 @@ export class Exchange {
   headers = {};
   /** @type {Failure | undefined} It is set if the exchange has ended without a whole response. */
   failure;
-  /** The timeout doesn't run while the node's name is looked up. */
+  /** The lookup of the node's name has a timeout of its own, which says nothing about the node. */
   isResolving = false;
   isOverdue = false;
   /** @type {Uint8Array[]} */
   #chunks = [];
   #ticks = 0;
+  #lookupTicks = 0;
   #hasEnded = false;
   #abort = () => {};
   #heardBefore;
@@ -125,14 +126,21 @@ export class Exchange {
    * @param {boolean} isUrgent A request that asks the node to wait is never overdue.
    */
   #tick(timeoutMs, isUrgent) {
-    if (this.isResolving) return;
+    if (this.isResolving) {
+      if (++this.#lookupTicks === TICKS) this.#giveUp({ kind: "own", reason: `its name was not looked up in ${Math.round(timeoutMs)} ms` });
+      return;
+    }
     if (++this.#ticks === OVERDUE_TICKS && isUrgent && this.status === 0) {
       this.isOverdue = true;
       this.node.overdue++;
       this.#listener.onOverdue?.();
     }
-    if (this.#ticks < TICKS) return;
-    this.onEnd({ kind: this.isNodeAlive ? "slow" : "silent", reason: `no answer in ${Math.round(timeoutMs)} ms` });
+    if (this.#ticks === TICKS) this.#giveUp({ kind: this.isNodeAlive ? "slow" : "silent", reason: `no answer in ${Math.round(timeoutMs)} ms` });
+  }
+
+  /** @param {Failure} failure */
+  #giveUp(failure) {
+    this.onEnd(failure);
     this.#abort();
   }
 }
