@@ -13,8 +13,9 @@ use serde_json::Value;
 
 use crate::{
     Answer, Error, Onceward,
+    keys::BEGIN,
     leaders::Leaders,
-    transport::{CHECK, Check, Failure, Route, Terms},
+    transport::{CHECK, Check, Failure, Lane, Route, Terms},
 };
 
 /// How long to wait for one node, which may be frozen or cut off.
@@ -56,6 +57,14 @@ impl<'a> Call<'a> {
 
     fn is_check(&self) -> bool {
         self.path == CHECK && self.method == Method::POST && self.body.is_some()
+    }
+
+    fn lane(&self) -> Lane {
+        match self.path {
+            BEGIN if self.wait.is_zero() => Lane::Begin,
+            BEGIN => Lane::WaitingBegin,
+            _ => Lane::Other,
+        }
     }
 
     fn set_unclear(&self, is_unclear: bool) -> bool {
@@ -122,10 +131,10 @@ impl Onceward {
                 if let Some(body) = body {
                     request = request.json(body);
                 }
-                Some((node, self.transport.call(node, request, timeout, call.wait).await))
+                Some((node, self.transport.call(node, request, timeout + call.wait, call.lane()).await))
             }
         };
-        if !tried.as_ref().is_some_and(|(_, outcome)| outcome.as_ref().err().is_none_or(|it| it.may_have_arrived)) {
+        if matches!(tried, None | Some((_, Err(Failure { may_have_arrived: false, .. })))) {
             call.tries.fetch_sub(1, Relaxed);
         }
         let (node, outcome) = tried.ok_or(Overloaded)?;

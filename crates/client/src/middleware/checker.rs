@@ -13,7 +13,7 @@ use crate::{
     calls::{Call, Overloaded},
     leases::Lease,
     limits::check_body,
-    transport::CHECK,
+    transport::{CHECK, LastVerdict},
 };
 
 /// How long a lease is renewed. After that, the slot of a response that never ends is free again.
@@ -24,6 +24,7 @@ const LOG_EVERY: Duration = Duration::from_secs(5);
 pub(super) struct Checker {
     onceward: Onceward,
     refusals: Mutex<Refusals>,
+    verdict: LastVerdict,
     outages: Throttle,
     overloads: Throttle,
     mistakes: Throttle,
@@ -42,8 +43,8 @@ struct Throttle(Mutex<Option<Instant>>);
 
 impl Checker {
     pub(super) fn new(onceward: &Onceward) -> Checker {
-        let (refusals, outages, overloads, mistakes) = Default::default();
-        Checker { onceward: onceward.clone(), refusals, outages, overloads, mistakes }
+        let (refusals, verdict, outages, overloads, mistakes) = Default::default();
+        Checker { onceward: onceward.clone(), refusals, verdict, outages, overloads, mistakes }
     }
 
     pub(super) async fn check(&self, limits: &[Limit<'_>], timeout: Duration) -> Checked {
@@ -98,7 +99,7 @@ impl Checker {
             if is_busy {
                 break;
             }
-            if let Some(nodes) = transport.outage(timeout).await {
+            if let Some(nodes) = transport.outage(&self.verdict, timeout).await {
                 if self.outages.is_due() {
                     warn!(nodes, "no node of Onceward answers, so requests pass unchecked unless fail_open is off");
                 }

@@ -14,6 +14,9 @@ use crate::attempts::{NOT_KEPT, not_kept};
 
 /// The largest body that a cluster keeps.
 const BODY_BYTES_MAX: usize = 256 << 10;
+/// The most headers that a cluster keeps, and their bytes.
+const HEADERS_MAX: usize = 32;
+const HEADER_BYTES_MAX: usize = 8 << 10;
 /// These headers are for one client, one connection or one moment.
 const UNKEPT: [&str; 10] = [
     "connection",
@@ -53,7 +56,13 @@ pub(super) async fn capture(response: Response) -> Result<(Value, Response), axu
 
 /// `None` if a value is not text.
 fn kept_headers(headers: &HeaderMap) -> Option<Map<String, Value>> {
-    let is_kept = |name: &str| !UNKEPT.contains(&name) && !UNKEPT_PREFIXES.iter().any(|start| name.starts_with(start));
+    let bytes: usize = headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
+    // A replay without CORS headers is better than none.
+    let keeps_cors = headers.len() <= HEADERS_MAX && bytes <= HEADER_BYTES_MAX;
+    let is_kept = |name: &str| {
+        let is_unkept = UNKEPT.contains(&name) || UNKEPT_PREFIXES.iter().any(|start| name.starts_with(start));
+        !is_unkept && (keeps_cors || !name.starts_with(CORS_PREFIX))
+    };
     let kept = headers.keys().filter(|name| is_kept(name.as_str())).map(|name| {
         let values = headers.get_all(name).iter().map(|value| str::from_utf8(value.as_bytes()).ok());
         Some((name.as_str().to_owned(), values.collect::<Option<Value>>()?))
@@ -92,4 +101,19 @@ pub(super) fn replay(stored: &Value, retry: &HeaderMap) -> Response {
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     headers.insert("idempotent-replayed", HeaderValue::from_static("true"));
     response
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cors_headers_are_left_out_if_they_might_not_fit() {
+        for (others, length, kept) in [(31, 1, 32), (32, 1, 32), (1, HEADER_BYTES_MAX - 10, 1)] {
+            let other = |n| (format!("x-{n}").parse().unwrap(), "a".repeat(length).parse().unwrap());
+            let mut headers: HeaderMap = (0..others).map(other).collect();
+            headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("*"));
+            assert_eq!(kept_headers(&headers).unwrap().len(), kept);
+        }
+    }
 }

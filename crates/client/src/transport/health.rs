@@ -1,7 +1,6 @@
-//! Which nodes answer, and whether none of them does.
+//! Which nodes answer, so that calls can avoid the others.
 //!
-//! A check that fails proves no outage: its connection may have been stale, or its shard slow. So probes decide. A node
-//! counts as silent only while a probe is waiting for it, and the first sign of life ends that.
+//! A node counts as silent only while a probe is waiting for it, and the first sign of life ends that.
 
 use std::{
     sync::{Arc, MutexGuard, PoisonError},
@@ -11,7 +10,7 @@ use std::{
 use reqwest::Method;
 use tokio::{task::JoinSet, time::sleep};
 
-use super::{Cause, Failure, Terms, Transport};
+use super::{Failure, Terms, Transport};
 
 /// For this long after a failure, calls try the other nodes first.
 const AVOID_FOR: Duration = Duration::from_secs(1);
@@ -29,20 +28,13 @@ pub(super) struct Health {
     /// It grows whenever the node sends something.
     pub heard: u64,
     /// About how many idle connections to the node there may be.
-    kept: usize,
+    pub kept: usize,
     failed_at: Option<Instant>,
     /// For how long the node has sent nothing although it was asked.
     silence: Duration,
     is_watched: bool,
     /// For how long the node has been watched since a call last avoided it.
     idle: Duration,
-}
-
-/// What the last probes of all nodes found.
-pub(super) struct Verdict {
-    begun: Instant,
-    timeout: Duration,
-    outage: Option<String>,
 }
 
 impl Health {
@@ -111,50 +103,9 @@ impl Transport {
         }
     }
 
-    async fn probe(&self, node: usize) -> Result<(), Failure> {
+    pub(super) async fn probe(&self, node: usize) -> Result<(), Failure> {
         let request = self.request(node, Method::GET, "/livez", &Terms { token: None, timeout: PROBE_TIMEOUT });
         self.exchange(node, request).await.map(drop)
-    }
-
-    /// Returns each node with its reason if none of them answers. Callers that ask at the same time share their probes.
-    pub(crate) async fn outage(self: &Arc<Self>, timeout: Duration) -> Option<String> {
-        let (transport, asked) = (self.clone(), Instant::now());
-        self.run(async move {
-            let mut verdict = transport.verdict.lock().await;
-            if !verdict.as_ref().is_some_and(|verdict| verdict.begun > asked && verdict.timeout >= timeout) {
-                let begun = Instant::now();
-                *verdict = Some(Verdict { begun, timeout, outage: transport.examine_all(timeout).await });
-            }
-            verdict.as_ref()?.outage.clone()
-        })
-        .await
-    }
-
-    async fn examine_all(self: &Arc<Self>, timeout: Duration) -> Option<String> {
-        let heard = || (0..self.nodes.len()).map(|node| self.health(node).heard).sum::<u64>();
-        let (heard_before, mut reasons) = (heard(), Vec::new());
-        for node in 0..self.nodes.len() {
-            reasons.push(self.examine(node, timeout).await?.failed.reason);
-        }
-        (heard() == heard_before).then(|| reasons.join("; "))
-    }
-
-    /// Returns why the node is down. `None` if it answers, or if this process can't tell.
-    async fn examine(self: &Arc<Self>, node: usize, timeout: Duration) -> Option<Failure> {
-        // Each kept connection may be stale, so only the last two probes are sure to use fresh ones.
-        let mut probes_left = self.health(node).kept + 2;
-        loop {
-            let failure = match self.known_silence(node, timeout) {
-                Some(failure) => failure,
-                None => self.supervise(node, timeout, self.probe(node)).await.err()?,
-            };
-            probes_left -= 1;
-            match failure.cause {
-                Cause::Own => return None,
-                Cause::Broken if probes_left > 0 => {}
-                _ => return Some(failure),
-            }
-        }
     }
 }
 

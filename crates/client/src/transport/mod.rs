@@ -6,6 +6,8 @@
 mod batch;
 mod failure;
 mod health;
+#[cfg(feature = "axum")]
+mod outage;
 mod queue;
 
 use std::{
@@ -18,7 +20,9 @@ use std::{
 pub(crate) use batch::CHECK;
 use failure::Cause;
 pub(crate) use failure::Failure;
-use health::{Health, Verdict, listen};
+use health::{Health, listen};
+#[cfg(feature = "axum")]
+pub(crate) use outage::LastVerdict;
 pub(crate) use queue::{Check, Route};
 use reqwest::{Method, RequestBuilder, Response, Url};
 use tokio::{
@@ -30,7 +34,7 @@ use tracing::Instrument;
 
 use crate::{Answer, Error};
 
-/// How many calls other than checks are in flight at most. As many again may wait on their nodes for another attempt.
+/// How many calls of one [`Lane`] are in flight at most.
 const CALLS_MAX: usize = 128;
 /// If a call takes longer, a probe on another connection tells a slow call from a silent node.
 const PROBE_AFTER: Duration = Duration::from_millis(250);
@@ -41,9 +45,7 @@ pub(crate) struct Transport {
     http: reqwest::Client,
     nodes: Vec<Node>,
     queue: OnceLock<queue::Queue>,
-    calls: Semaphore,
-    waiting_calls: Semaphore,
-    verdict: tokio::sync::Mutex<Option<Verdict>>,
+    lanes: [Semaphore; 3],
 }
 
 struct Node {
@@ -53,7 +55,16 @@ struct Node {
     health: Mutex<Health>,
 }
 
-/// What all calls in one request to a node have in common.
+/// Calls other than checks wait only behind those of their own kind. So a flood of new work delays no completion.
+#[derive(Clone, Copy)]
+pub(crate) enum Lane {
+    Begin,
+    /// A `begin` that waits on its node for another attempt.
+    WaitingBegin,
+    Other,
+}
+
+/// What all checks in one request to a node have in common.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Terms {
     pub token: Option<Arc<str>>,
@@ -75,9 +86,8 @@ impl Transport {
     }
 
     fn of(runtime: Handle, nodes: Vec<Node>, http: reqwest::Client) -> Arc<Transport> {
-        let (calls, waiting_calls) = (Semaphore::new(CALLS_MAX), Semaphore::new(CALLS_MAX));
-        let (queue, verdict) = Default::default();
-        Arc::new(Transport { runtime, http, nodes, queue, calls, waiting_calls, verdict })
+        let lanes = std::array::from_fn(|_| Semaphore::new(CALLS_MAX));
+        Arc::new(Transport { runtime, http, nodes, queue: OnceLock::new(), lanes })
     }
 
     pub(crate) fn node_count(&self) -> usize {
@@ -96,20 +106,18 @@ impl Transport {
         }
     }
 
-    /// Sends a request that is no check, and gives it up if the future is dropped. `wait` is how long the node may hold it
-    /// back on purpose.
+    /// Sends a request that is no check, and gives it up if the future is dropped.
     pub(crate) async fn call(
         self: &Arc<Self>,
         node: usize,
         request: RequestBuilder,
         timeout: Duration,
-        wait: Duration,
+        lane: Lane,
     ) -> Result<Answer, Failure> {
         let transport = self.clone();
         self.run(async move {
-            let permits = if wait.is_zero() { &transport.calls } else { &transport.waiting_calls };
-            let _permit = permits.acquire().await;
-            transport.supervise(node, timeout + wait, transport.exchange(node, request)).await
+            let _permit = transport.lanes[lane as usize].acquire().await;
+            transport.supervise(node, timeout, transport.exchange(node, request)).await
         })
         .await
     }

@@ -162,18 +162,14 @@ async fn what_exceeds_the_queue_is_refused() {
 }
 
 #[tokio::test]
-async fn begins_that_wait_leave_connections_for_checks() {
-    let node = Node::start(Mode::Healthy);
+async fn a_flood_of_begins_holds_up_neither_checks_nor_the_end_of_an_attempt() {
+    let node = Node::start(Mode::Frozen);
     let onceward = client(&[&node.url]);
-    let waiters = join_all((0..200).map(|_| onceward.once("ann", "k", async || Ok::<_, &str>(1))));
-    let check = async {
-        eventually("the begins wait", async || node.calls().len() >= 300).await;
-        onceward.check("api", "ann").await
-    };
-    tokio::select! {
-        ended = waiters => panic!("{ended:?}"),
-        checked = check => assert!(checked.unwrap().allowed),
-    }
+    let _begins = begun((0..1_000).map(|_| onceward.once("ann", "k", async || Ok::<_, &str>(1)))).await;
+    let _others = (begun([onceward.check("api", "ann")]).await, begun([onceward.abandon("ann", "k", 1)]).await);
+    let place = |end: &str| node.calls().iter().position(|call| call.path.ends_with(end));
+    eventually("both arrive", async || place("check").and(place("abandon")).is_some()).await;
+    assert!(place("check").max(place("abandon")) < Some(500));
 }
 
 #[test]

@@ -1,6 +1,7 @@
-//! What the layers do beside other layers, and with requests that are refused again and again.
+//! What the layers do beside other layers, after a hang-up, and with requests that they refuse.
 
 use std::{
+    convert::Infallible,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering::Relaxed},
@@ -10,23 +11,27 @@ use std::{
 
 use axum::{
     Router,
-    body::Body,
+    body::{Body, to_bytes},
     extract::Request,
-    http::{HeaderValue, StatusCode, Uri},
-    response::Response,
+    http::{HeaderValue, StatusCode, Uri, request::Parts},
+    response::{IntoResponse, Response},
     routing::post,
 };
+use futures::{future::join_all, stream};
 use onceward_client::{
+    Decision,
     middleware::{Idempotency, RateLimit},
     testing::FakeCluster,
 };
+use serde_json::json;
+use tokio::sync::Barrier;
 use tower::ServiceExt;
 use tower_http::cors::CorsLayer;
 
 use crate::{
     WAIT_MAX, app, client, eventually, limit,
     mock::{Mode, Node},
-    status,
+    ping, status,
 };
 
 const SHOP: &str = "https://shop.example";
@@ -112,5 +117,63 @@ async fn admissions_degraded_refusals_leases_and_waits_that_are_over_always_go_t
             status(app, key).await;
         }
         assert_eq!(node.checks_of(key), 30, "{key}");
+    }
+}
+
+#[tokio::test]
+async fn a_refusal_of_ones_own_keeps_the_status_and_the_headers_of_the_limit() {
+    let cluster = FakeCluster::start().await.unwrap();
+    cluster.limit("api", 0);
+    let own = |head: &Parts, decision: &Decision| {
+        let headers = [("retry-after", "99"), ("ratelimit-limit", "99"), ("x-own", "yes")];
+        (StatusCode::OK, headers, format!("{} has {} left", head.uri, decision.remaining))
+    };
+    let refused = ping(&app(limit(&client(&[&cluster.url])).refusal(own)), "ann").await;
+    assert_eq!(refused.status(), 429);
+    for (name, value) in [("retry-after", "1"), ("ratelimit-limit", "0"), ("x-own", "yes")] {
+        assert_eq!(refused.headers().get_all(name).iter().collect::<Vec<_>>(), [value]);
+    }
+    assert_eq!(to_bytes(refused.into_body(), 100).await.unwrap(), "/ has 0 left");
+}
+
+#[tokio::test]
+async fn a_reset_of_the_fake_cluster_holds_at_once_and_keeps_its_limits() {
+    let cluster = FakeCluster::start().await.unwrap();
+    cluster.limit("api", 1);
+    let onceward = client(&[&cluster.url]);
+    let app = app(limit(&onceward).timeout(WAIT_MAX));
+    for round in [1, 2] {
+        assert_eq!(onceward.once("ann", "k", async || Ok::<_, &str>(round)).await.unwrap(), round);
+        onceward.publish("ann", "order.paid", &format!("order-{round}"), &Default::default()).await.unwrap();
+        assert_eq!((status(&app, "ann").await, cluster.messages().len()), (200, 1));
+        assert_eq!(join_all((0..30).map(|_| status(&app, "ann"))).await, [429; 30]);
+        cluster.reset();
+    }
+}
+
+#[tokio::test]
+async fn after_a_hang_up_an_empty_or_streamed_response_is_stored_and_its_slot_is_free() {
+    let cluster = FakeCluster::start().await.unwrap();
+    let onceward = client(&[&cluster.url]);
+    onceward.put_policy("slots", &json!({ "algorithm": "concurrency", "limit": 1 })).await.unwrap();
+    let gate = Arc::new(Barrier::new(2));
+    let inner_gate = gate.clone();
+    let handler = async move |uri: Uri| {
+        inner_gate.wait().await;
+        inner_gate.wait().await;
+        let chunks = Body::from_stream(stream::iter(["a", "b"].map(Ok::<_, Infallible>)));
+        if uri == "/empty" { StatusCode::NO_CONTENT.into_response() } else { chunks.into_response() }
+    };
+    let slots = RateLimit::empty(&onceward).slots("slots").key(|_| Some("ann".to_owned())).timeout(WAIT_MAX);
+    let app = Router::new().fallback(handler).layer(slots).layer(keys(&cluster).wait(WAIT_MAX));
+    for (path, status, body) in [("/empty", 204, ""), ("/stream", 200, "ab")] {
+        tokio::select! {
+            response = pay(&app, path, path, SHOP) => panic!("{response:?}"),
+            _ = gate.wait() => {}
+        }
+        gate.wait().await;
+        let retry = pay(&app, path, path, SHOP).await;
+        assert!(retry.status() == status && retry.headers().contains_key("idempotent-replayed"), "{retry:?}");
+        assert_eq!(to_bytes(retry.into_body(), 100).await.unwrap(), body);
     }
 }

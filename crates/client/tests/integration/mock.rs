@@ -70,7 +70,10 @@ pub struct Node {
 
 impl Node {
     pub fn start(mode: Mode) -> Node {
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        Node::on(std::net::TcpListener::bind("127.0.0.1:0").unwrap(), mode)
+    }
+
+    pub fn on(listener: std::net::TcpListener, mode: Mode) -> Node {
         listener.set_nonblocking(true).unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let shared = Shared { mode: watch::Sender::new(mode), is_released: Default::default(), calls: Arc::default() };
@@ -141,12 +144,6 @@ async fn answer(
             let line = decide(shared, mode, 0, keys[0].clone()).await;
             let limit = [("ratelimit-limit", line["headers"]["ratelimit-limit"].as_str().unwrap())];
             (status(line["status"].as_u64().unwrap() as u16), FROM_NODE, limit, line.to_string()).into_response()
-        }
-        (_, "/v1/idempotency/begin") => {
-            if body["wait_ms"] != 0 {
-                shared.is_released.subscribe().wait_for(|is_released| *is_released).await.unwrap();
-            }
-            (status(409), FROM_NODE, r#"{"code": "in_progress"}"#).into_response()
         }
         _ => FROM_NODE.into_response(),
     }

@@ -13,7 +13,7 @@ use std::{
 use futures::future::{join, join_all};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
-    net::TcpListener,
+    net::{TcpListener, TcpSocket},
 };
 
 use crate::{
@@ -120,11 +120,25 @@ async fn requests_pass_if_every_node_is_dead_frozen_or_gone_behind_a_proxy() {
 
 #[tokio::test]
 async fn the_first_request_after_an_outage_is_checked() {
-    let node = Node::start(Mode::Gone);
-    let app = app(limit(&client(&[&node.url])).timeout(WAIT_MAX));
+    // The port refuses connections until the socket listens.
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let app = app(limit(&client(&[&format!("http://{}", socket.local_addr().unwrap())])).timeout(WAIT_MAX));
     assert_eq!(status(&app, "empty").await, 200);
-    node.set(Mode::Healthy);
+    let _node = Node::on(socket.listen(128).unwrap().into_std().unwrap(), Mode::Healthy);
     assert_eq!(status(&app, "empty").await, 429);
+}
+
+#[tokio::test]
+async fn the_checks_of_a_node_that_dies_in_a_batch_go_to_the_next_one() {
+    let (first, second) = (Node::start(Mode::Frozen), Node::start(Mode::Healthy));
+    let app = app(limit(&client(&[&first.url, &second.url])).timeout(WAIT_MAX));
+    let keys: Vec<_> = (0..500).map(|n| format!("empty-{n}")).collect();
+    let kill = async {
+        eventually("a batch arrives", async || first.calls().iter().any(|call| call.keys.len() > 1)).await;
+        drop(first);
+    };
+    assert_eq!(join(join_all(keys.iter().map(|key| status(&app, key))), kill).await.0, [429; 500]);
 }
 
 #[tokio::test]

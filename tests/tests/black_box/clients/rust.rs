@@ -11,14 +11,21 @@ use std::{
 };
 
 use axum::{
-    Extension, Router,
+    Extension, Json, Router,
     body::Bytes,
-    http::{HeaderMap, StatusCode, Uri},
-    response::{AppendHeaders, IntoResponse},
-    routing::post,
+    extract::Request,
+    http::{HeaderMap, StatusCode, Uri, request::Parts},
+    middleware::{Next, from_fn},
+    response::{AppendHeaders, IntoResponse, Response},
+    routing::{get, post},
 };
+use futures::future::join_all;
 use http_body_util::Full;
-use onceward_client::{Limit, OnceError, OnceOptions, Onceward, Outcome, send_once};
+use onceward_client::{
+    Limit, OnceError, OnceOptions, Onceward, Outcome,
+    middleware::{Idempotency, RateLimit},
+    send_once,
+};
 use onceward_tests::{client::Api, cluster::Cluster};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -39,7 +46,7 @@ pub async fn serve(app: Router) -> String {
     url
 }
 
-/// A server that gives its answers in turn, repeats the last one, and records the requests.
+/// A server that gives its answers in turn, repeats the last one, and records the requests. Probes don't count.
 pub async fn api(answers: Vec<Scripted>) -> (String, Requests) {
     let requests = Requests::default();
     let seen = requests.clone();
@@ -49,7 +56,7 @@ pub async fn api(answers: Vec<Scripted>) -> (String, Requests) {
         seen.push((uri, headers, body));
         (StatusCode::from_u16(status).unwrap(), AppendHeaders(own_headers.iter().copied()), answer).into_response()
     };
-    (serve(Router::new().fallback(handler)).await, requests)
+    (serve(Router::new().route("/livez", get(async || ())).fallback(handler)).await, requests)
 }
 
 fn http() -> reqwest::Client {
@@ -60,15 +67,51 @@ async fn never<T>() -> Result<T, &'static str> {
     Err("the work ran again")
 }
 
-/// The blocks of Rust in the README. All their lines are in these tests, except those that name the nodes or import.
+/// The blocks of Rust in the README. All lines but those of the fake cluster and those that name the nodes are in these tests.
 fn readme_blocks() -> Vec<&'static str> {
     let blocks: Vec<&str> = README.split("```rust\n").skip(1).map(|rest| rest.split("```").next().unwrap()).collect();
     let own = [include_str!("rust.rs"), include_str!("readme_of_client.rs"), include_str!("rust_leases.rs")].concat();
     let run: Vec<&str> = own.lines().map(str::trim).collect();
-    for line in blocks[..5].iter().flat_map(|block| block.lines()).filter(|line| !line.contains("localhost:4001")) {
+    for line in blocks[..blocks.len() - 1]
+        .iter()
+        .flat_map(|block| block.lines())
+        .filter(|line| !line.contains("localhost:4001"))
+    {
         assert!(run.contains(&line.trim()), "{line} does not run here");
     }
     blocks
+}
+
+#[derive(Clone)]
+struct User {
+    id: String,
+}
+
+async fn one_route_has_a_limit_and_keys_for_the_authenticated_user(onceward: Onceward) {
+    async fn authenticate(mut request: Request, next: Next) -> Response {
+        let id = request.headers()["authorization"].to_str().unwrap().to_owned();
+        request.extensions_mut().insert(User { id });
+        next.run(request).await
+    }
+    let (export, report) = (async || onceward_client::new_id(), async || onceward_client::new_id());
+    let user = |head: &Parts| Some(head.extensions.get::<User>()?.id.clone());
+    let limit = RateLimit::new(&onceward, "2/hour").scope("exports").key(user);
+    let limit = limit.refusal(|_, decision| Json(json!({ "error": "slow down", "limit": decision.limit })));
+    let export = post(export).route_layer(limit).route_layer(Idempotency::new(&onceward, user));
+    let app = Router::new().route("/exports", export).route("/reports", post(report)).layer(from_fn(authenticate));
+
+    let app = Api::new(serve(app).await);
+    let send = async |path, user, key| {
+        app.send("POST", path, &[("authorization", user), ("idempotency-key", key)], Vec::new()).await.unwrap()
+    };
+    let first = send("/exports", "eve", "1").await.expect_status(200);
+    assert_eq!(send("/exports", "eve", "1").await.body, first.body);
+    send("/exports", "eve", "2").await.expect_status(200);
+    let refused = send("/exports", "eve", "3").await.expect_status(429);
+    assert!(refused.json() == json!({ "error": "slow down", "limit": 2 }) && refused.header("retry-after").is_some());
+    for (path, user) in [("/exports", "fred"), ("/reports", "eve")] {
+        assert_ne!(send(path, user, "1").await.expect_status(200).body, first.body);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -80,10 +123,6 @@ async fn the_client_for_rust_does_what_its_readme_says() -> Result<(), Box<dyn E
     let mut admitted = Vec::new();
     include!("readme_of_client.rs");
 
-    #[derive(Clone)]
-    struct User {
-        id: String,
-    }
     let app = Router::new().route("/", post(async || onceward_client::new_id()));
     let app = {
         use onceward_client::{Onceward, middleware::RateLimit};
@@ -100,6 +139,7 @@ async fn the_client_for_rust_does_what_its_readme_says() -> Result<(), Box<dyn E
     let pay = async || app.send("POST", "/", &[("idempotency-key", "k")], Vec::new()).await.unwrap().expect_status(200);
     let (first, retry) = (pay().await, pay().await);
     assert_eq!((first.header("ratelimit-limit"), &first.body), (Some("100"), &retry.body));
+    one_route_has_a_limit_and_keys_for_the_authenticated_user(Onceward::new(urls(&cluster))?).await;
 
     let (secret, body) = ("whsec_aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa", br#"{"order": 17}"#);
     let now = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
@@ -131,7 +171,27 @@ async fn checks_have_costs_plans_and_leases_and_messages_have_ids() {
     assert!(onceward.publish("shop/msg?", "order.paid", "order-1", &json!({})).await.is_err());
     let id = onceward.publish_message("shop", "order.paid", "order-1", &json!({})).await.unwrap();
     assert_eq!(cluster.api(2).get(&format!("/api/v1/app/shop/msg/{id}")).await.json()["eventId"], "order-1");
+    a_crowd_of_checks_gets_exactly_the_limit(&onceward).await;
     rust_leases::run_all(&onceward, cluster.api(1)).await;
+}
+
+/// The checks share batches, in which the bad ones fail alone. Their ids keep a retry from counting twice.
+async fn a_crowd_of_checks_gets_exactly_the_limit(onceward: &Onceward) {
+    let policy =
+        json!({ "rate": "1/day", "burst": 50, "on_unavailable": "deny", "timeout_ms": 2_000, "escrow": "off" });
+    onceward.put_policy("crowd", &policy).await.unwrap();
+    let kinds = [("crowd", "ann"), ("unknown", "ann"), ("crowd", "")];
+    let check = async |n: usize| match onceward.check_request(kinds[n % 3].0, kinds[n % 3].1, &n.to_string()).await {
+        Ok(decision) => {
+            assert_eq!(decision.headers["ratelimit-remaining"], decision.remaining.to_string());
+            if decision.allowed { 200 } else { 429 }
+        }
+        Err(onceward_client::Error::Refused { status, .. }) => status,
+        Err(error) => panic!("{error}"),
+    };
+    let statuses = join_all((0..600).map(check)).await;
+    let count = |status| statuses.iter().filter(|other| **other == status).count();
+    assert_eq!([200, 429, 404, 400].map(count), [50, 150, 200, 200]);
 }
 
 #[tokio::test]
