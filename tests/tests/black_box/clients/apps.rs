@@ -1,6 +1,7 @@
 //! The same application in every framework, each under its real server, and the requests that its clients send.
 
 use std::{
+    env,
     fs::{self, File},
     path::{Path, PathBuf},
     process::Stdio,
@@ -8,10 +9,10 @@ use std::{
 
 use futures::future::join_all;
 use onceward_tests::{client::Api, cluster::Cluster, ports::free_port};
-use reqwest::{Client, Method, RequestBuilder, header::HeaderMap};
+use reqwest::{Client, Method, RequestBuilder, header::HeaderMap, redirect::Policy};
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::Value;
-use tokio::{net::TcpListener, process::Child};
+use tokio::{process::Child, sync::oneshot};
 
 use super::{WAIT_MAX, axum_app, bank::Bank, eventually, node, python, succeeds, urls};
 
@@ -35,6 +36,8 @@ pub struct App {
     http: Client,
     /// The leader of a process group, with its log. axum runs inside the test.
     server: Option<(Child, PathBuf)>,
+    /// axum stops when this is dropped.
+    _axum: Option<oneshot::Sender<()>>,
 }
 
 #[derive(Debug)]
@@ -44,22 +47,28 @@ pub struct Reply {
     pub body: Vec<u8>,
 }
 
+/// Starts all applications, or those that `ONCEWARD_APPS` names.
 pub async fn start_all(cluster: &Cluster, javascript: &Path) -> Vec<App> {
-    let names = PYTHON.iter().map(|(name, ..)| *name).chain(OTHERS);
-    join_all(names.map(|name| App::start(name, cluster, javascript))).await
+    let mut names: Vec<_> = PYTHON.iter().map(|(name, ..)| *name).chain(OTHERS).collect();
+    if let Ok(chosen) = env::var("ONCEWARD_APPS") {
+        let known =
+            |name| *names.iter().find(|known| **known == name).unwrap_or_else(|| panic!("choose from {names:?}"));
+        names = chosen.split(' ').map(known).collect();
+    }
+    join_all(names.into_iter().map(|name| App::start(name, cluster, javascript))).await
 }
 
 impl App {
     async fn start(name: &'static str, cluster: &Cluster, javascript: &Path) -> App {
         let (bank, port) = (Bank::start().await, free_port());
         // A server may close an idle connection just when a request is sent.
-        let http = Client::builder().no_proxy().pool_max_idle_per_host(0).timeout(WAIT_MAX).build().unwrap();
-        let mut app = App { name, bank, port, http, server: None };
+        let http = Client::builder().no_proxy().pool_max_idle_per_host(0).redirect(Policy::none());
+        let http = http.timeout(WAIT_MAX).build().unwrap();
         if name == "axum" {
-            let listener = TcpListener::bind(("127.0.0.1", port)).await.unwrap();
-            tokio::spawn(axum_app::serve(listener, urls(cluster), app.bank.url.clone()));
-            return app;
+            let axum = axum_app::start(port, urls(cluster), bank.url.clone());
+            return App { name, bank, port, http, server: None, _axum: Some(axum) };
         }
+        let mut app = App { name, bank, port, http, server: None, _axum: None };
         let port = port.to_string();
         let variables = [("NAME", name), ("PORT", &port), ("BANK", &app.bank.url), ("NEXT_TELEMETRY_DISABLED", "1")];
         let mut command = match PYTHON.iter().find(|(known, ..)| *known == name) {

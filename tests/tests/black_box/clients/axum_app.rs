@@ -1,6 +1,6 @@
 //! The application of `tests/clients/README.md` in axum.
 
-use std::{collections::HashMap, convert::Infallible, net::SocketAddr, time::Duration};
+use std::{collections::HashMap, convert::Infallible, net::SocketAddr, thread, time::Duration};
 
 use axum::{
     Extension, Json, Router,
@@ -17,7 +17,11 @@ use onceward_client::{
 };
 use onceward_tests::client::Api;
 use serde_json::{Value, json};
-use tokio::net::TcpListener;
+use tokio::{
+    net::{TcpListener, TcpSocket},
+    runtime::Builder,
+    sync::oneshot,
+};
 
 fn header(head: &Parts, name: &str) -> Option<String> {
     Some(head.headers.get(name)?.to_str().ok()?.to_owned())
@@ -27,18 +31,36 @@ fn user(head: &Parts) -> Option<String> {
     header(head, "x-user")
 }
 
-pub async fn serve(listener: TcpListener, nodes: Vec<String>, bank: String) {
+/// Serves on one thread of its own, which `/stall` can block. It stops when the sender is dropped.
+pub fn start(port: u16, nodes: Vec<String>, bank: String) -> oneshot::Sender<()> {
+    let (runtime, (stop, stopped)) = (Builder::new_current_thread().enable_all().build().unwrap(), oneshot::channel());
+    {
+        let _entered = runtime.enter();
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.set_reuseaddr(true).unwrap();
+        socket.bind(([127, 0, 0, 1], port).into()).unwrap();
+        runtime.spawn(serve(socket.listen(1_024).unwrap(), nodes, bank));
+    }
+    thread::spawn(move || runtime.block_on(stopped));
+    stop
+}
+
+async fn serve(listener: TcpListener, nodes: Vec<String>, bank: String) {
     let onceward = Onceward::new(nodes).unwrap();
-    let limit = |name: &'static str, policy| {
+    let with_defaults = |name: &'static str, policy| {
         let is_chosen = move |head: &Parts| head.headers.get("x-limit").is_some_and(|chosen| chosen == name);
-        RateLimit::new(&onceward, policy).when(is_chosen).timeout(Duration::from_secs(5))
+        RateLimit::new(&onceward, policy).when(is_chosen)
     };
+    let limit = |name, policy| with_defaults(name, policy).timeout(Duration::from_secs(5));
     let leased = |limit: RateLimit| limit.key(user).lease(Duration::from_secs(3_600)).timeout(Duration::from_secs(30));
     let paid = limit("paid", "requests").slots("slots").reserve("tokens", |_| 100).plan(|head| header(head, "x-plan"));
     let idempotency = Idempotency::new(&onceward, user).lease(Duration::from_secs(3)).wait(Duration::from_millis(200));
     let app = Router::new()
         .route("/ping", get(async || ()))
+        .route("/stall", get(async || thread::sleep(Duration::from_secs(2))))
         .route("/{path}", post(pay))
+        .layer(with_defaults("hourly", "1000/hour").key(user))
+        .layer(with_defaults("secondly", "100/s").key(user))
         .layer(limit("user", "3 per hour").and("100/day").key(user))
         .layer(limit("address", "2/hour").scope("axum"))
         .layer(limit("closed", "1000/s").fail_open(false))

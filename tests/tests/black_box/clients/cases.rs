@@ -20,6 +20,7 @@ pub async fn run_all(app: &App, node: Api) {
     an_upload_that_breaks_off_takes_no_key(app).await;
     an_upload_may_have_a_new_boundary(app).await;
     failures_are_replayed_unless_nothing_was_done(app).await;
+    a_redirect_that_keeps_the_method_frees_its_key(app).await;
     streams_are_replayed_if_they_can_be_kept(app).await;
     an_event_is_published_once_with_the_completion(app, &node).await;
     bad_requests_never_reach_the_handler(app).await;
@@ -174,6 +175,16 @@ async fn failures_are_replayed_unless_nothing_was_done(app: &App) {
     // The refusal of a limit further inside is not stored, whatever its status.
     app.expect(&send(app.payment("limited", "").header("x-limit", "missing")).await, 503, "unavailable");
     app.expect(&send(app.payment("limited", "")).await, 201, "");
+}
+
+async fn a_redirect_that_keeps_the_method_frees_its_key(app: &App) {
+    for status in [307, 308] {
+        let order = format!("redirected-{status}");
+        app.expect(&app.pay(&order, &format!("&status={status}")).await, status, "");
+        // The client follows with the same key to another target, which is another fingerprint.
+        app.expect(&app.pay(&order, "").await, 201, "");
+        app.expect_charges(&order, 2);
+    }
 }
 
 async fn streams_are_replayed_if_they_can_be_kept(app: &App) {

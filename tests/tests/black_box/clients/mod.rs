@@ -5,6 +5,8 @@ mod apps;
 mod axum_app;
 mod bank;
 mod cases;
+mod floods;
+mod kills;
 mod leases;
 mod outages;
 mod packages;
@@ -35,7 +37,11 @@ async fn the_middleware_of_every_framework_answers_as_a_gate_does() {
     cluster.api(1).put_policy("strict", strict).await.expect_status(201);
     leases::put_policies(&cluster.api(1)).await;
     let javascript = javascript_project().await;
+    floods::allow_open_files();
     let apps = apps::start_all(&cluster, javascript.path()).await;
+    let mut faults = floods::no_flood_on_empty_buckets_is_admitted(&cluster, &apps).await;
+    faults.extend(kills::no_dead_node_gets_a_modest_key_refused(&mut cluster, &apps).await);
+    assert!(faults.is_empty(), "{}", faults.join("\n"));
     join_all(apps.iter().map(|app| cases::run_all(app, cluster.api(1)))).await;
     join_all(apps.iter().map(|app| leases::run_all(app, cluster.api(1)))).await;
     let dead = outages::a_node_is_killed_while_handlers_run(&mut cluster, &apps).await;
@@ -56,7 +62,9 @@ async fn the_client_for_javascript_keeps_its_promises() {
     let (cluster, repository) = (Cluster::builder().start().await, packages::repository().await);
     leases::put_policies(&cluster.api(1)).await;
     let project = javascript_project().await;
-    let mut tests = node(&cluster, project.path(), ["--test", "calls.test.mjs", "leases.test.mjs", "package.test.mjs"]);
+    let names = fs::read_dir(project.path()).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
+    let mut tests = node(&cluster, project.path(), ["--test"]);
+    tests.args(names.filter(|name| name.ends_with(".test.mjs")));
     succeeds(tests.env("REPOSITORY_URL", packages::url(&repository))).await;
 }
 

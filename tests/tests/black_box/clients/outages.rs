@@ -23,6 +23,8 @@ pub async fn a_node_is_killed_while_handlers_run(cluster: &mut Cluster, apps: &[
         apps.iter().for_each(|app| app.bank.release("killed"));
     })
     .await;
+    // While a shard has no leader, a node admits its local share, also of an empty bucket.
+    cluster.wait_serving("strict").await;
     join_all(apps.iter().zip(paid).map(async |(app, paid)| {
         app.expect(&paid, 201, "");
         assert_eq!(app.pay("killed", "").await.body, paid.body, "{}", app.name);

@@ -1,0 +1,124 @@
+//! Floods on empty buckets, against the application of one framework after the other, with default options.
+
+use std::{collections::BTreeMap, future::ready, time::Duration};
+
+use futures::{StreamExt, future::join_all, stream};
+use onceward_tests::{cluster::Cluster, prerequisites::skip};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use serde_json::json;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
+    time::{Instant, timeout},
+};
+
+use super::{
+    WAIT_MAX,
+    apps::{App, send},
+    eventually,
+};
+
+const REQUESTS: usize = 5_000;
+/// With this many keys, none is refused often enough for a client to refuse it by itself.
+const KEYS: usize = 1_000;
+/// The application stalls after this many requests, while their checks are on their way.
+const STALL_AFTER: usize = 500;
+/// axum has both ends of each connection in this process, and other tests run beside it.
+const OPEN_FILES: u64 = 3 * REQUESTS as u64;
+
+/// Raises the limit of open files. The applications inherit it, so call this before they start.
+pub fn allow_open_files() {
+    let own = getrlimit(Resource::Nofile);
+    setrlimit(Resource::Nofile, Rlimit { current: own.maximum, ..own }).unwrap();
+}
+
+/// Returns what went wrong.
+pub async fn no_flood_on_empty_buckets_is_admitted(cluster: &Cluster, apps: &[App]) -> Vec<String> {
+    if getrlimit(Resource::Nofile).current.is_some_and(|limit| limit < OPEN_FILES) {
+        skip(&format!("the floods need {OPEN_FILES} open files"));
+        return Vec::new();
+    }
+    stream::iter(0..KEYS).for_each_concurrent(50, |key| empty(cluster, key)).await;
+    let mut faults = Vec::new();
+    for app in apps {
+        for (what, keys, stalls) in [("one key", 1, false), ("many keys and a stall", KEYS, true)] {
+            let started = Instant::now();
+            let statuses = without_election(cluster, async || flood(app, keys, stalls).await).await;
+            let told = format!("{}, a flood with {what}: {statuses:?} in {:.1?}", app.name, started.elapsed());
+            println!("{told}");
+            let count = |status| statuses.get(&status).copied().unwrap_or(0);
+            let refused = count(Some(429)) + count(Some(503));
+            if refused + count(None) < REQUESTS || refused < REQUESTS * 4 / 5 || count(Some(429)) == 0 {
+                faults.push(told);
+            }
+        }
+        let bystander =
+            async || (send(app.ping("hourly").header("x-user", "bystander")).await.status == 200).then_some(());
+        eventually(&format!("{} admits another key after the floods", app.name), bystander).await;
+    }
+    faults
+}
+
+/// Takes all tokens of a key. The window gives none back for an hour.
+async fn empty(cluster: &Cluster, key: usize) {
+    let checks = json!([{ "rate": "1000/hour", "key": format!("flood-{key}"), "cost": 1_000 }]);
+    let body = json!({ "checks": checks, "request_id": "all" });
+    let take = async || {
+        let answer = cluster.api(1).try_check(&body).await.ok()?;
+        (answer.status == 200 && answer.result().degraded.is_none()).then_some(())
+    };
+    eventually("a bucket is emptied", take).await;
+}
+
+/// A shard without a leader admits local shares, as it should. So a flood is repeated if it met an election.
+async fn without_election<T>(cluster: &Cluster, flood: impl AsyncFn() -> T) -> T {
+    let terms = || join_all((1..=cluster.data_shards()).map(|shard| cluster.term(shard)));
+    for _ in 0..4 {
+        let (before, outcome) = (terms().await, flood().await);
+        if terms().await == before {
+            return outcome;
+        }
+        println!("a flood is repeated, because a shard had an election");
+    }
+    panic!("each flood met an election");
+}
+
+/// Returns how many requests got each status. `None` counts those that the server dropped.
+async fn flood(app: &App, keys: usize, stalls: bool) -> BTreeMap<Option<u16>, usize> {
+    let head = |path: &str, headers: &str| format!("GET {path} HTTP/1.1\r\nhost: 127.0.0.1\r\n{headers}\r\n");
+    let ping = |n: usize| head("/ping", &format!("x-limit: hourly\r\nx-user: flood-{}\r\n", n % keys));
+    let mut requests: Vec<_> = (0..REQUESTS).map(ping).collect();
+    if stalls {
+        requests.insert(STALL_AFTER, head("/stall", ""));
+    }
+    // The connections are opened first, so that the requests arrive at once. Those that don't fit into the backlog of a
+    // server that accepts few at a time are opened during the flood.
+    let connections = stream::iter(&requests).map(|_| timeout(Duration::from_millis(1_500), connect(app.port)));
+    let opened: Vec<_> = connections.buffered(100).scan((), |(), opened| ready(opened.ok())).collect().await;
+    let mut opened = opened.into_iter();
+    let exchanges =
+        requests.iter().map(|request| timeout(WAIT_MAX, exchange(app.port, opened.next().flatten(), request)));
+    let mut statuses: Vec<_> = join_all(exchanges).await.into_iter().map(|status| status.ok().flatten()).collect();
+    if stalls {
+        assert_eq!(statuses.remove(STALL_AFTER), Some(200), "{} stalls", app.name);
+    }
+    let mut counts = BTreeMap::new();
+    statuses.into_iter().for_each(|status| *counts.entry(status).or_default() += 1);
+    counts
+}
+
+async fn connect(port: u16) -> Option<TcpStream> {
+    TcpStream::connect(("127.0.0.1", port)).await.ok()
+}
+
+/// Sends a request, and returns the status of its response.
+async fn exchange(port: u16, opened: Option<TcpStream>, request: &str) -> Option<u16> {
+    let mut stream = match opened {
+        Some(stream) => stream,
+        None => connect(port).await?,
+    };
+    stream.write_all(request.as_bytes()).await.ok()?;
+    let mut start = [0; "HTTP/1.1 200".len()];
+    stream.read_exact(&mut start).await.ok()?;
+    str::from_utf8(&start[start.len() - 3..]).ok()?.parse().ok()
+}
