@@ -16,6 +16,8 @@ import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
+import httpx
+
 PACKAGE = Path(__file__).parents[2] / "clients/python"
 
 
@@ -75,11 +77,15 @@ async def without_threads(AsyncOnceward, urls):
 
 def goes_to_leaders(Onceward, urls):
     """Once a client knows who leads a key, no node has to ask another one."""
-    with Onceward(urls) as onceward:
+    answers = []
+
+    class Recording(httpx.HTTPTransport):
+        def handle_request(self, request):
+            answers.append(super().handle_request(request))
+            return answers[-1]
+
+    with Onceward(urls, transport=Recording()) as onceward:
         keys = [f"key-{number}" for number in range(12)]
-        answers = []
-        ask = onceward._http.request
-        onceward._http.request = lambda *a, **options: answers.append(ask(*a, **options)) or answers[-1]
         for _ in range(3):
             [onceward.check("api", key) for key in keys]
         detours = ["onceward-leader" in answer.headers for answer in answers]

@@ -1,12 +1,20 @@
+import asyncio
 import os
+import socket
 import threading
 import uuid
+from contextlib import ExitStack
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from types import SimpleNamespace
 
+import httpx
+import hypercorn.asyncio
 import pytest
+import uvicorn
+from mock_node import MockNode, Tasks, Threads
 
-from onceward_client import Onceward
+from onceward_client import AsyncOnceward, Onceward
+from onceward_client.testing import FakeCluster
 
 
 @pytest.fixture
@@ -49,3 +57,73 @@ def api():
         state.url = f"http://127.0.0.1:{server.server_port}"
         yield state
         server.shutdown()
+
+
+@pytest.fixture
+def ending():
+    with ExitStack() as stack:
+        yield stack
+
+
+@pytest.fixture
+def mock_node(ending):
+    """Starts a node whose answers the test decides."""
+
+    def start(**options):
+        node = MockNode(**options)
+        ending.callback(node.stop)
+        return node
+
+    return start
+
+
+@pytest.fixture(params=["threads", "tasks", "threads with a transport", "tasks with a transport"])
+def limited(request, ending):
+    """Starts an application behind a limit, with each kind of connection."""
+    kind, transport = (Threads, httpx.HTTPTransport) if "threads" in request.param else (Tasks, httpx.AsyncHTTPTransport)
+
+    def start(nodes, *arguments, client=None, **options):
+        own = {"transport": transport(verify=False)} if "transport" in request.param else {}
+        app = kind(nodes, *arguments, client=own | (client or {}), **options)
+        ending.callback(app.close)
+        return app
+
+    return start
+
+
+@pytest.fixture
+def cluster():
+    return FakeCluster()
+
+
+@pytest.fixture
+def fake(cluster):
+    return Onceward("http://fake", transport=cluster)
+
+
+@pytest.fixture
+def fake_async(cluster):
+    return AsyncOnceward("http://fake", transport=cluster)
+
+
+@pytest.fixture(params=["uvicorn", "hypercorn"])
+def serve(request, ending):
+    """Serves an ASGI application in a thread, and returns a client for it."""
+
+    def start(app):
+        listener, stopped = socket.create_server(("127.0.0.1", 0)), threading.Event()
+        url = f"http://127.0.0.1:{listener.getsockname()[1]}"
+        if request.param == "uvicorn":
+            server = uvicorn.Server(uvicorn.Config(app, lifespan="off", log_config=None, timeout_graceful_shutdown=1))
+            serving, stop = server.serve([listener]), lambda: setattr(server, "should_exit", True)
+        else:
+            config = hypercorn.Config.from_mapping(bind=[f"fd://{listener.detach()}"], graceful_timeout=1, errorlog=None)
+            serving = hypercorn.asyncio.serve(app, config, shutdown_trigger=lambda: asyncio.to_thread(stopped.wait))
+            stop = stopped.set
+        thread = threading.Thread(target=asyncio.run, args=(serving,))
+        thread.start()
+        ending.callback(thread.join)
+        ending.callback(stop)
+        return ending.enter_context(httpx.Client(base_url=url, timeout=100, transport=httpx.HTTPTransport()))
+
+    return start

@@ -14,12 +14,11 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
-import httpx
-
 from ._calls import Pause, Steps, Unavailable, problem_of
 from ._connections import log
 from ._errors import Fenced, Refused, refusal
 from ._nodes import Call, Nodes
+from ._transport.exchange import Answer
 
 T = TypeVar("T")
 #: A response as the cluster stores it.
@@ -53,7 +52,7 @@ def body_of(stored: Stored) -> str | bytes:
     return base64.b64decode(body) if stored.get("body_encoding") == "base64" else body
 
 
-def acquire(nodes: Nodes, begin: dict[str, Any], wait: float, deadline: float) -> Steps[httpx.Response]:
+def acquire(nodes: Nodes, begin: dict[str, Any], wait: float, deadline: float) -> Steps[Answer]:
     """Begins a key, and waits up to `wait` seconds for another attempt to end. Each call has `deadline` seconds."""
     begin = begin | {"attempt_id": uuid.uuid4().hex}
     end, step = time.monotonic() + wait, 0.0
@@ -135,15 +134,15 @@ class Held:
             else:
                 raise error
 
-    def _send_completion(self, completion: dict[str, Any], deadline: float) -> Steps[httpx.Response]:
+    def _send_completion(self, completion: dict[str, Any], deadline: float) -> Steps[Answer]:
         answer = yield from self._ask("complete", completion, deadline)
         if answer.status_code != 404 or not completion["messages"]:
             return answer
         # This is the account's first message, so its application doesn't exist yet.
         app = {"name": self.account, "uid": self.account}
         created = yield from self.nodes.ask(Call("POST", "/api/v1/app?get_if_exists=true", app), deadline)
-        return (yield from self._ask("complete", completion, deadline)) if created.is_success else created
+        return (yield from self._ask("complete", completion, deadline)) if created.status_code < 300 else created
 
-    def _ask(self, operation: str, body: dict[str, Any], deadline: float) -> Steps[httpx.Response]:
+    def _ask(self, operation: str, body: dict[str, Any], deadline: float) -> Steps[Answer]:
         names = {"account": self.account, "key": self.key, "token": self.token}
         return self.nodes.ask(Call("POST", f"/v1/idempotency/{operation}", names | body, (self.account,)), deadline)

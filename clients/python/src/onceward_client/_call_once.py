@@ -8,7 +8,7 @@ from typing import Any
 
 import httpx
 
-from ._calls import Send, Steps, Work, problem_of, repeat, take, take_async
+from ._calls import Steps, Work, problem_of, repeat, take, take_async
 from ._multipart import with_fixed_boundary
 
 # How long an API may take to answer once, unless the caller has set a timeout.
@@ -34,9 +34,9 @@ def call_once(
     `timeout` counts for each try. The body is read into memory first. Only a `client` can have a proxy.
     """
     if client is not None:
-        return take(_once(client, method, url, key, deadline, set(also_final), request), client)
+        return take(_once(client, method, url, key, deadline, set(also_final), request))
     with httpx.Client(transport=httpx.HTTPTransport()) as own:
-        return take(_once(own, method, url, key, deadline, set(also_final), request), own)
+        return take(_once(own, method, url, key, deadline, set(also_final), request))
 
 
 async def call_once_async(
@@ -51,9 +51,9 @@ async def call_once_async(
 ) -> httpx.Response:
     """`call_once` for asyncio."""
     if client is not None:
-        return await take_async(_once(client, method, url, key, deadline, set(also_final), request), client)
+        return await take_async(_once(client, method, url, key, deadline, set(also_final), request))
     async with httpx.AsyncClient(transport=httpx.AsyncHTTPTransport()) as own:
-        return await take_async(_once(own, method, url, key, deadline, set(also_final), request), own)
+        return await take_async(_once(own, method, url, key, deadline, set(also_final), request))
 
 
 def _once(
@@ -79,8 +79,8 @@ def _once(
 
     def send(_: int, left: float) -> Steps[httpx.Response]:
         bounded = {phase: left if seconds is None else min(seconds, left) for phase, seconds in phases.items()}
-        own = {"headers": headers, "content": content, "timeout": httpx.Timeout(**bounded)}
-        answer: httpx.Response = yield Send(method, url, options | own)
+        own: dict[str, Any] = {"headers": headers, "content": content, "timeout": httpx.Timeout(**bounded)}
+        answer: httpx.Response = yield Work(lambda: http.request(method, url, **options, **own))
         return answer
 
     return (yield from repeat(send, lambda answer: answer.status_code in also_final or _is_final(answer), deadline))

@@ -9,32 +9,24 @@ import asyncio
 import inspect
 import random
 import time
-from collections.abc import Callable, Generator
-from dataclasses import dataclass, field
-from functools import partial
+from collections.abc import Awaitable, Callable, Generator
+from dataclasses import dataclass
 from typing import Any, TypeVar, Union
 
 import httpx
+
+from ._transport.exchange import Answer, Exchange
 
 # The pause before the n-th repetition is random, up to FIRST * 2 ** n and never above LONGEST.
 FIRST_PAUSE = 0.1
 LONGEST_PAUSE = 30.0
 
 T = TypeVar("T")
+A = TypeVar("A", httpx.Response, Answer)
 
 
 class Unavailable(Exception):
     """There was no definite answer before the deadline. The call may have taken effect."""
-
-
-@dataclass(frozen=True)
-class Send:
-    """A request. The step returns the answer."""
-
-    method: str
-    url: str
-    #: What httpx takes besides.
-    options: dict[str, Any] = field(default_factory=dict)
 
 
 @dataclass(frozen=True)
@@ -49,61 +41,61 @@ class Work:
     run: Callable[[], Any]
 
 
-Step = Union[Send, Pause, Work]
+Step = Union[Exchange, Pause, Work]
 Steps = Generator[Step, Any, T]
 
 
-def take(steps: Steps[T], http: httpx.Client, sleep: Callable[[float], None] | None = None) -> T:
+def take(steps: Steps[T], send: Callable[[Exchange], Any] | None = None, sleep: Callable[[float], None] | None = None) -> T:
     """Takes all steps, and blocks the thread meanwhile."""
-    go: Callable[[], Step] = partial(next, steps)
+    go: Callable[[Any], Step] = steps.send
+    result: Any = None
     while True:
         try:
-            step = go()
+            step = go(result)
         except StopIteration as end:
             return end.value  # type: ignore[no-any-return]
         try:
-            result: Any = None
-            if isinstance(step, Send):
-                result = http.request(step.method, step.url, **step.options)
+            go = steps.send
+            if isinstance(step, Exchange):
+                result = send(step)
             elif isinstance(step, Pause):
-                (sleep or time.sleep)(step.seconds)
+                result = (sleep or time.sleep)(step.seconds)
             else:
                 result = step.run()
-            go = partial(steps.send, result)
         except BaseException as error:
-            go = partial(steps.throw, error)
+            go, result = steps.throw, error
 
 
-async def take_async(steps: Steps[T], http: httpx.AsyncClient) -> T:
+async def take_async(steps: Steps[T], send: Callable[[Exchange], Awaitable[Any]] | None = None) -> T:
     """Takes all steps. Others of the event loop go on meanwhile."""
-    go: Callable[[], Step] = partial(next, steps)
+    go: Callable[[Any], Step] = steps.send
+    result: Any = None
     while True:
         try:
-            step = go()
+            step = go(result)
         except StopIteration as end:
             return end.value  # type: ignore[no-any-return]
         try:
-            result: Any = None
-            if isinstance(step, Send):
-                result = await http.request(step.method, step.url, **step.options)
+            go = steps.send
+            if isinstance(step, Exchange):
+                result = await send(step)
             elif isinstance(step, Pause):
-                await asyncio.sleep(step.seconds)
+                result = await asyncio.sleep(step.seconds)
             else:
                 result = step.run()
                 if inspect.isawaitable(result):
                     result = await result
-            go = partial(steps.send, result)
         except BaseException as error:
-            go = partial(steps.throw, error)
+            go, result = steps.throw, error
 
 
 def repeat(
-    send: Callable[[int, float], Steps[httpx.Response]],
-    is_final: Callable[[httpx.Response], bool],
+    send: Callable[[int, float], Steps[A]],
+    is_final: Callable[[A], bool],
     deadline: float,
     servers: int = 1,
     longest_pause: float = LONGEST_PAUSE,
-) -> Steps[httpx.Response]:
+) -> Steps[A]:
     """Calls `send` with the number of the try and the seconds that are left, until an answer is final.
 
     Each of the `servers` is tried once before the first pause: one that fails says nothing about the next.
@@ -117,9 +109,11 @@ def repeat(
             if is_final(answer):
                 return answer
             wait = retry_after(answer)
-            told = f"{answer.request.url}: status {answer.status_code}"
+            told = f"{answer.url}: status {answer.status_code}"
         except httpx.TransportError as error:
             told = f"{error.request.url}: {error!r}"
+        except Unavailable as error:
+            told = str(error)
         pauses = tries + 1 - servers
         # Clients that were told the same time don't come back at the same moment.
         wait += random.uniform(0, max(wait, min(longest_pause, FIRST_PAUSE * 2 ** min(pauses, 32))))
@@ -131,7 +125,7 @@ def repeat(
         tries += 1
 
 
-def retry_after(answer: httpx.Response) -> float:
+def retry_after(answer: httpx.Response | Answer) -> float:
     """The seconds that an answer asks to wait. 0 if it doesn't say."""
     try:
         return min(max(0.0, float(answer.headers.get("retry-after", "0"))), 1e9)
@@ -139,7 +133,7 @@ def retry_after(answer: httpx.Response) -> float:
         return 0.0
 
 
-def problem_of(answer: httpx.Response) -> dict[str, Any]:
+def problem_of(answer: httpx.Response | Answer) -> dict[str, Any]:
     """The body of an answer if it is a JSON object, and otherwise an empty one."""
     try:
         problem = answer.json()

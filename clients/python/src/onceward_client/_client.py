@@ -39,9 +39,10 @@ class _Calls:
         if answer.status_code not in (200, 201, 202):
             raise Refused(answer)
 
-
-def _headers(token: str | None) -> dict[str, str]:
-    return {"authorization": f"Bearer {token}"} if token else {}
+    def _request(self, method: str, path: str, body: Any) -> Steps[httpx.Response]:
+        call = Call(method, path, body)
+        call.needs_httpx = True
+        return (yield from self._nodes.ask(call)).response
 
 
 class Onceward(_Calls):
@@ -56,12 +57,8 @@ class Onceward(_Calls):
         transport: httpx.BaseTransport | None = None,
         proxy: str | None = None,
     ) -> None:
-        self._connections = Connections(_headers(token), transport, proxy)
-        self._nodes = Nodes(nodes, deadline, self._connections.start)
-
-    @property
-    def _http(self) -> httpx.Client:
-        return self._connections.http
+        self._connections = Connections(token, transport, proxy)
+        self._nodes = Nodes(nodes, token, deadline, self._connections.start)
 
     def close(self) -> None:
         self._connections.close(self._nodes.deadline)
@@ -158,7 +155,7 @@ class Onceward(_Calls):
     def request(self, method: str, path: str, body: Any = None) -> httpx.Response:
         """Calls anything of the API. A call that changes something needs an identity in its body, because it may be
         repeated."""
-        return self._connections.run(self._nodes.ask(Call(method, path, body)))
+        return self._connections.run(self._request(method, path, body))
 
 
 class AsyncOnceward(_Calls):
@@ -173,8 +170,8 @@ class AsyncOnceward(_Calls):
         transport: httpx.AsyncBaseTransport | None = None,
         proxy: str | None = None,
     ) -> None:
-        self._connections = AsyncConnections(_headers(token), transport, proxy)
-        self._nodes = Nodes(nodes, deadline, self._connections.start)
+        self._connections = AsyncConnections(token, transport, proxy)
+        self._nodes = Nodes(nodes, token, deadline, self._connections.start)
 
     async def close(self) -> None:
         await self._connections.close(self._nodes.deadline)
@@ -241,4 +238,4 @@ class AsyncOnceward(_Calls):
         await self._connections.run(self._put_policy(name, policy))
 
     async def request(self, method: str, path: str, body: Any = None) -> httpx.Response:
-        return await self._connections.run(self._nodes.ask(Call(method, path, body)))
+        return await self._connections.run(self._request(method, path, body))

@@ -11,23 +11,29 @@ import logging
 import os
 import threading
 import time
-from collections.abc import Callable
-from dataclasses import dataclass, field
+from collections.abc import Awaitable, Callable, Coroutine
+from dataclasses import dataclass
 from functools import cache
 from ssl import SSLContext
-from typing import Any, TypeVar
+from typing import Any, Generic, TypeVar
 
 import httpx
 
 from ._calls import Steps, take, take_async
+from ._transport.exchange import Exchange, Outcome
+from ._transport.senders import TaskSender, ThreadSender
+from ._transport.sockets import SocketWire
+from ._transport.streams import StreamWire
+from ._transport.through_httpx import exchange_async_with, exchange_with
 
 T = TypeVar("T")
 Stop = Callable[[], object]
 
 log = logging.getLogger("onceward")
 
-# The pool has no maximum: a check that waited for a connection would time out, and a flood would pass its limit.
+# The pool has no maximum, so that calls which wait on their node leave connections for the others.
 POOL = httpx.Limits(max_connections=None, max_keepalive_connections=100)
+CLOSED = "Cannot send a request, as the client has been closed."
 
 
 class _Stopped(BaseException):
@@ -35,45 +41,83 @@ class _Stopped(BaseException):
 
 
 @dataclass
+class _Route(Generic[T]):
+    """How the caller wants to reach the nodes. `T` is the type of its transport."""
+
+    token: str | None
+    transport: T | None
+    proxy: str | None
+
+    def __post_init__(self) -> None:
+        if self.transport is not None and self.proxy is not None:
+            raise ValueError("give either a transport or a proxy; a transport takes a proxy of its own")
+        self.is_direct = self.transport is None and self.proxy is None
+        self.headers = {"authorization": f"Bearer {self.token}"} if self.token else {}
+        self.tls: Callable[[], SSLContext] = cache(httpx.create_ssl_context)
+
+
 class _Process:
-    pid: int = field(default_factory=os.getpid)
-    lock: threading.Lock = field(default_factory=threading.Lock)
-    http: httpx.Client | None = None
-    threads: set[threading.Thread] = field(default_factory=set)
+    def __init__(self, route: _Route[httpx.BaseTransport], is_child: bool) -> None:
+        self._route, self._is_child = route, is_child
+        self._lock = threading.Lock()
+        self._http: httpx.Client | None = None
+        self._wire, self._sender = SocketWire(route.tls), ThreadSender(self._carry)
+        self._is_closed = False
+        #: The threads that `close` waits for.
+        self.threads: set[threading.Thread] = set()
+
+    def send(self, exchange: Exchange) -> Outcome:
+        return self._carry(exchange) if exchange.expires_at is None else self._sender.check(exchange)
+
+    def _carry(self, exchange: Exchange) -> Outcome:
+        if self._is_closed:
+            raise RuntimeError(CLOSED)
+        if self._route.is_direct and not exchange.needs_httpx:
+            return self._wire.exchange(exchange)
+        return exchange_with(self._client(), exchange)
+
+    def _client(self) -> httpx.Client:
+        route = self._route
+        with self._lock:
+            if self._http is None:
+                if route.transport is not None and self._is_child:
+                    # This closes the child's copies of the parent's sockets. httpx's transports then open new ones.
+                    route.transport.close()
+                # With a transport, httpx ignores the proxies of the environment.
+                own = route.transport or httpx.HTTPTransport(verify=route.tls(), limits=POOL, proxy=route.proxy)
+                self._http = httpx.Client(headers=route.headers, transport=own)
+            return self._http
+
+    def close(self) -> None:
+        self._is_closed = True
+        self._wire.close()
+        if self._http is not None or self._route.transport is not None:
+            self._client().close()
 
 
 class Connections:
     """For callers that block their thread."""
 
-    def __init__(self, headers: dict[str, str], transport: httpx.BaseTransport | None, proxy: str | None) -> None:
-        _check_one_route(transport, proxy)
-        self._headers, self._transport, self._proxy = headers, transport, proxy
-        self._tls: Callable[[], SSLContext] = cache(httpx.create_ssl_context)
+    def __init__(self, token: str | None, transport: httpx.BaseTransport | None, proxy: str | None) -> None:
+        self._route = _Route(token, transport, proxy)
         self._processes: dict[int, _Process] = {}
 
     def _process(self) -> _Process:
         # The process id also shows the forks that skip Python's hooks, such as uWSGI's.
-        pid = os.getpid()
-        return self._processes.get(pid) or self._processes.setdefault(pid, _Process())
-
-    @property
-    def http(self) -> httpx.Client:
-        process = self._process()
-        with process.lock:
-            if process.http is None:
-                if self._transport is not None and len(self._processes) > 1:
-                    # This closes the child's copies of the parent's sockets. httpx's transports then open new ones.
-                    self._transport.close()
-                # With a transport, httpx ignores the proxies of the environment.
-                own = self._transport or httpx.HTTPTransport(verify=self._tls(), limits=POOL, proxy=self._proxy)
-                process.http = httpx.Client(headers=self._headers, transport=own)
-                self._processes = {process.pid: process}
-            return process.http
+        pid, processes = os.getpid(), self._processes
+        if known := processes.get(pid):
+            return known
+        process = processes.setdefault(pid, _Process(self._route, is_child=any(other != pid for other in list(processes))))
+        self._processes = {pid: process}
+        return process
 
     def run(self, steps: Steps[T]) -> T:
-        return take(steps, self.http)
+        return take(steps, self._send)
 
-    def start(self, steps: Steps[Any]) -> Stop:
+    def _send(self, exchange: Exchange) -> Outcome:
+        return self._process().send(exchange)
+
+    def start(self, steps: Steps[Any], is_probe: bool = False) -> Stop:
         """Takes the steps in a thread. The function that this returns ends them at their next pause."""
         stopped, threads = threading.Event(), self._process().threads
 
@@ -83,41 +127,69 @@ class Connections:
 
         def run() -> None:
             try:
-                take(steps, self.http, sleep)
+                take(steps, self._send, sleep)
             except _Stopped:
                 pass
             except Exception as error:
-                _log_failure(error)
+                _log_failure(error, is_probe)
             finally:
                 threads.discard(threading.current_thread())
 
         thread = threading.Thread(target=run, name="onceward", daemon=True)
-        threads.add(thread)
+        if not is_probe:
+            threads.add(thread)
         thread.start()
         return stopped.set
 
     def close(self, timeout: float) -> None:
-        """Waits up to `timeout` seconds for the steps in the background."""
+        """Waits up to `timeout` seconds for the steps in the background, except for probes."""
         end = time.monotonic() + timeout
         for thread in self._process().threads.copy():
             if thread.is_alive():
                 thread.join(max(end - time.monotonic(), 0))
-        self.http.close()
+        self._process().close()
 
 
-@dataclass
 class _Loop:
-    http: httpx.AsyncClient
-    tasks: set[asyncio.Task[Any]] = field(default_factory=set)
+    def __init__(self, route: _Route[httpx.AsyncBaseTransport], loop: asyncio.AbstractEventLoop) -> None:
+        self._route = route
+        self._http: httpx.AsyncClient | None = None
+        self._wire, self._sender = StreamWire(route.tls), TaskSender(self._carry, loop)
+        self._is_closed = False
+        #: The tasks in the background, and whether each is a probe.
+        self.tasks: dict[asyncio.Task[Any], bool] = {}
+
+    def send(self, exchange: Exchange) -> Awaitable[Outcome]:
+        return self._carry(exchange) if exchange.expires_at is None else self._sender.check(exchange)
+
+    def _carry(self, exchange: Exchange) -> Coroutine[Any, Any, Outcome]:
+        if self._is_closed:
+            raise RuntimeError(CLOSED)
+        if self._route.is_direct and not exchange.needs_httpx:
+            return self._wire.exchange(exchange)
+        return exchange_async_with(self._client(), exchange)
+
+    def _client(self) -> httpx.AsyncClient:
+        route = self._route
+        if self._http is None:
+            own = route.transport or httpx.AsyncHTTPTransport(verify=route.tls(), limits=POOL, proxy=route.proxy)
+            self._http = httpx.AsyncClient(headers=route.headers, transport=own)
+        return self._http
+
+    async def close(self) -> None:
+        self._is_closed = True
+        self._wire.close()
+        if self._http is not None or self._route.transport is not None:
+            await self._client().aclose()
+        # The loop closes the sockets in its next turn.
+        await asyncio.sleep(0)
 
 
 class AsyncConnections:
     """For asyncio."""
 
-    def __init__(self, headers: dict[str, str], transport: httpx.AsyncBaseTransport | None, proxy: str | None) -> None:
-        _check_one_route(transport, proxy)
-        self._headers, self._transport, self._proxy = headers, transport, proxy
-        self._tls: Callable[[], SSLContext] = cache(httpx.create_ssl_context)
+    def __init__(self, token: str | None, transport: httpx.AsyncBaseTransport | None, proxy: str | None) -> None:
+        self._route = _Route(token, transport, proxy)
         self._loops: dict[tuple[int, asyncio.AbstractEventLoop], _Loop] = {}
 
     def _loop(self) -> _Loop:
@@ -125,43 +197,46 @@ class AsyncConnections:
         if known := self._loops.get((pid, loop)):
             return known
         for other_pid, other_loop in self._loops.copy():
-            if other_pid != pid and isinstance(self._transport, httpx.AsyncHTTPTransport):
+            if other_pid != pid and isinstance(self._route.transport, httpx.AsyncHTTPTransport):
                 raise RuntimeError("this transport has connections of the parent process: make a client after the fork")
             # The parent's connections are kept untouched. Closing one would remove it from the parent's event loop, too.
             if other_pid == pid and other_loop.is_closed():
                 self._loops.pop((other_pid, other_loop), None)
-        own = self._transport or httpx.AsyncHTTPTransport(verify=self._tls(), limits=POOL, proxy=self._proxy)
-        return self._loops.setdefault((pid, loop), _Loop(httpx.AsyncClient(headers=self._headers, transport=own)))
+        return self._loops.setdefault((pid, loop), _Loop(self._route, loop))
 
-    async def run(self, steps: Steps[T]) -> T:
-        return await take_async(steps, self._loop().http)
+    def run(self, steps: Steps[T]) -> Coroutine[Any, Any, T]:
+        return take_async(steps, self._send)
 
-    def start(self, steps: Steps[Any]) -> Stop:
+    def _send(self, exchange: Exchange) -> Awaitable[Outcome]:
+        return self._loop().send(exchange)
+
+    def start(self, steps: Steps[Any], is_probe: bool = False) -> Stop:
         """Takes the steps in a task. The function that this returns cancels it."""
         tasks = self._loop().tasks
 
         def ended(task: asyncio.Task[Any]) -> None:
-            tasks.discard(task)
+            del tasks[task]
             if not task.cancelled() and (error := task.exception()):
-                _log_failure(error)
+                _log_failure(error, is_probe)
 
-        task = asyncio.create_task(take_async(steps, self._loop().http))
-        tasks.add(task)
+        task = asyncio.create_task(self.run(steps))
+        tasks[task] = is_probe
         task.add_done_callback(ended)
         return task.cancel
 
     async def close(self, timeout: float) -> None:
-        """Waits up to `timeout` seconds for the steps in the background."""
+        """Waits up to `timeout` seconds for the steps in the background, except for probes."""
         loop = self._loop()
+        for task, is_probe in loop.tasks.items():
+            if is_probe:
+                task.cancel()
         if loop.tasks:
-            await asyncio.wait(loop.tasks, timeout=timeout)
-        await loop.http.aclose()
+            await asyncio.wait(list(loop.tasks), timeout=timeout)
+        await loop.close()
 
 
-def _check_one_route(transport: object, proxy: str | None) -> None:
-    if transport is not None and proxy is not None:
-        raise ValueError("give either a transport or a proxy; a transport takes a proxy of its own")
-
-
-def _log_failure(error: BaseException) -> None:
-    log.error("an idempotency key may stay open: %r", error)
+def _log_failure(error: BaseException, is_probe: bool) -> None:
+    if is_probe:
+        log.debug("the probe of a silent node has ended: %r", error)
+    else:
+        log.error("an idempotency key may stay open: %r", error)

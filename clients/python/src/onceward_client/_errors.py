@@ -7,12 +7,13 @@ from typing import Any
 import httpx
 
 from ._calls import Unavailable, problem_of
+from ._transport.exchange import Answer
 
 
 class Refused(Exception):
     """Onceward refuses the call. Its text says what is allowed."""
 
-    def __init__(self, answer: httpx.Response) -> None:
+    def __init__(self, answer: httpx.Response | Answer) -> None:
         problem = problem_of(answer)
         super().__init__(f"{answer.status_code} {problem.get('code')}: {problem.get('detail')}")
         self.status: int = answer.status_code
@@ -50,7 +51,7 @@ class CompletionPending(Unavailable):
         self.result = result
 
 
-def refusal(answer: httpx.Response) -> Refused:
+def refusal(answer: Answer) -> Refused:
     kinds: dict[str, type[Refused]] = {
         "fenced": Fenced,
         "already_completed": Fenced,

@@ -12,14 +12,13 @@ import uuid
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 
-import httpx
-
 from ._attempts import BACKGROUND_MAX
 from ._calls import Pause, Steps, Unavailable
 from ._connections import Stop, log
 from ._errors import Refused
 from ._limits import Decision, Limit, Limits, check_call, decision_of, lease_call
 from ._nodes import TRY_MAX, Nodes
+from ._transport.exchange import Answer
 
 COST_MAX = 10**12
 
@@ -30,7 +29,7 @@ Amounts = dict[tuple[str, str], int]
 class RateLimited(Refused):
     """A limit denies the reservation. Nothing was taken."""
 
-    def __init__(self, answer: httpx.Response, decision: Decision) -> None:
+    def __init__(self, answer: Answer, decision: Decision) -> None:
         super().__init__(answer)
         self.decision = decision
 
@@ -59,7 +58,7 @@ class Cost:
 
 
 def check_length(lease: float) -> None:
-    if not 0.1 <= lease <= 86_400:
+    if not (isinstance(lease, int | float) and 0.1 <= lease <= 86_400):
         raise ValueError("lease must be 0.1 to 86400 seconds")
 
 
@@ -74,7 +73,7 @@ class Lease:
         self._doubtful: Amounts = {}
         self._stop_renewing: Stop = lambda: None
 
-    def take(self, ask: Steps[httpx.Response | None], renew_for: float = math.inf) -> Steps[httpx.Response | None]:
+    def take(self, ask: Steps[Answer], renew_for: float = math.inf) -> Steps[Answer]:
         """Returns what `ask` gets for `call`. An admission is renewed until `settle`, and anything else is given back."""
         try:
             answer = yield from ask
@@ -83,15 +82,15 @@ class Lease:
         except BaseException:
             self._give_back()
             raise
-        decision = None if answer is None else decision_of(answer)
+        decision = decision_of(answer)
         degraded = [result.degraded is not None for result in decision.results] if decision else []
-        if answer is not None and answer.status_code == 200 and decision is not None:
+        if answer.status_code == 200 and decision is not None:
             pairs = list(zip(self._limits, degraded, strict=True))
             self._held = _estimates(limit for limit, is_degraded in pairs if not is_degraded)
             self._doubtful = _estimates(limit for limit, is_degraded in pairs if is_degraded)
             if self._held:
                 self._stop_renewing = self._nodes.start(self._renew(list(self._held), renew_for))
-        elif answer is None or self.call.tries > 1 or any(degraded):
+        elif self.call.tries > 1 or any(degraded):
             self._give_back()
         return answer
 
@@ -133,7 +132,7 @@ class Lease:
             except (Unavailable, Refused) as error:
                 log.warning("the lease of a limit was not renewed: %s", error)
 
-    def _send(self, costs: Amounts, deadline: float) -> Steps[httpx.Response]:
+    def _send(self, costs: Amounts, deadline: float) -> Steps[Answer]:
         return self._nodes.ask(lease_call([(*bucket, cost) for bucket, cost in costs.items()], self._id), deadline)
 
     def _settle_held(self, costs: Amounts, deadline: float) -> Steps[None]:
@@ -188,7 +187,6 @@ def reserve(nodes: Nodes, limits: Limits, length: float) -> Steps[Reservation]:
         raise ValueError("name at least one limit to reserve")
     lease = Lease(nodes, items, length)
     answer = yield from lease.take(nodes.ask(lease.call))
-    assert answer is not None
     decision = decision_of(answer)
     if decision is None:
         raise Refused(answer)

@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from datetime import datetime
+from functools import lru_cache
 from typing import Any, NamedTuple
-
-import httpx
 
 from ._calls import Steps, problem_of
 from ._errors import Refused
 from ._nodes import Call, Nodes
+from ._transport.exchange import CHECK_PATH, Answer
 
 
 class Limit(NamedTuple):
@@ -84,50 +84,69 @@ def decide(nodes: Nodes, call: Call) -> Steps[Decision]:
     return decision
 
 
+@lru_cache(maxsize=1_024)
 def is_rate(name: str) -> bool:
     """No name of a policy has a slash or a space."""
     return re.search(r"[/\s]", name) is not None
 
 
 def check_call(limits: Limits, request_id: str | None = None, lease: float | None = None) -> Call:
-    def more(limit: Limit) -> dict[str, Any]:
-        is_final = lease is not None and not limit.reserve
-        return {"cost": 1 if limit.cost is None else limit.cost, "plan": limit.plan, "reserve": False if is_final else None}
-
-    return _call("check", [Limit(*limit) for limit in limits], more, request_id, lease)
+    checks = []
+    for limit in limits:
+        policy, key, cost, plan, reserve = limit if isinstance(limit, Limit) else Limit(*limit)
+        check = _bucket(policy, key)
+        check["cost"] = 1 if cost is None else cost
+        if plan is not None:
+            check["plan"] = plan
+        if lease is not None and not reserve:
+            check["reserve"] = False
+        checks.append(check)
+    return _call(CHECK_PATH, checks, request_id, lease)
 
 
 def lease_call(limits: Limits, request_id: str, extension: float | None = None) -> Call:
     """Extends the leases of these limits by so many seconds, or else settles them."""
     items = [item for item in (Limit(*limit) for limit in limits) if item.reserve]
-    if extension is None:
-        return _call("settle", items, lambda limit: {"cost": limit.cost}, request_id, None)
-    return _call("extend", items, lambda _: {}, request_id, extension)
+    if extension is not None:
+        return _call("/v1/limits/extend", [_bucket(item.policy, item.key) for item in items], request_id, extension)
+    checks = [_bucket(item.policy, item.key) | ({} if item.cost is None else {"cost": item.cost}) for item in items]
+    return _call("/v1/limits/settle", checks, request_id, None)
 
 
-def _call(
-    operation: str, items: list[Limit], more: Callable[[Limit], dict[str, Any]], request_id: str | None, lease: float | None
-) -> Call:
-    checks = [{"rate" if is_rate(item.policy) else "policy": item.policy, "key": item.key} | _given(more(item)) for item in items]
-    body = {"checks": checks, "request_id": request_id, "lease_ms": None if lease is None else round(lease * 1000)}
-    return Call("POST", f"/v1/limits/{operation}", _given(body), about=items[0][:2] if items else ())
+def _bucket(policy: str, key: str) -> dict[str, Any]:
+    return {"rate" if is_rate(policy) else "policy": policy, "key": key}
 
 
-def _given(fields: dict[str, Any]) -> dict[str, Any]:
-    return {name: value for name, value in fields.items() if value is not None}
+def _call(path: str, checks: list[dict[str, Any]], request_id: str | None, lease: float | None) -> Call:
+    body: dict[str, Any] = {"checks": checks}
+    if request_id is not None:
+        body["request_id"] = request_id
+    if lease is not None:
+        body["lease_ms"] = round(lease * 1000)
+    about = (checks[0].get("rate") or checks[0]["policy"], checks[0]["key"]) if checks else ()
+    return Call("POST", path, body, about)
 
 
-def decision_of(answer: httpx.Response) -> Decision | None:
+def results_of(answer: Answer) -> list[dict[str, Any]]:
+    """They are empty if the node has not decided."""
+    results: list[dict[str, Any]] = problem_of(answer).get("results", [])
+    return results
+
+
+def limit_headers(answer: Answer) -> list[tuple[str, str]]:
+    return [header for header in answer.headers.items() if header[0].startswith(("ratelimit", "retry-after"))]
+
+
+def decision_of(answer: Answer) -> Decision | None:
     """`None` if the node has not decided."""
-    results = tuple(_result(result) for result in problem_of(answer).get("results", ()))
+    results = tuple(_result(result) for result in results_of(answer))
     if not results:
         return None
     if denied := [result for result in results if not result.allowed]:
         told = max(denied, key=lambda result: math.inf if result.retry_after is None else result.retry_after)
     else:
         told = min(results, key=lambda result: result.remaining / max(result.limit, 1))
-    headers = {name: value for name, value in answer.headers.items() if name.startswith(("ratelimit", "retry-after"))}
-    return replace(told, headers=headers, results=results)
+    return replace(told, headers=dict(limit_headers(answer)), results=results)
 
 
 def _result(body: dict[str, Any]) -> Decision:

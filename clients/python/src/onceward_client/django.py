@@ -1,32 +1,48 @@
-"""Limits and idempotency keys as Django middleware, under WSGI and ASGI.
+"""Limits and idempotency keys for Django and Django REST framework, under WSGI and ASGI.
 
-The settings are `ONCEWARD` (the arguments of the client), `ONCEWARD_LIMITS` (a list of the options of each limit) and
-`ONCEWARD_IDEMPOTENCY`. The functions in the options get Django's request.
+The setting `ONCEWARD` has the arguments of the client. The middleware also needs `ONCEWARD_LIMITS` (a list of the options of each
+limit) or `ONCEWARD_IDEMPOTENCY`. The decorators take the same options for one view. The functions in the options get the request.
 """
 
 from __future__ import annotations
 
 import asyncio
-import weakref
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
-from contextlib import suppress
-from itertools import chain
-from typing import Any
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import lru_cache, partial, wraps
+from typing import TYPE_CHECKING, Any, TypeVar
 
-from asgiref.sync import iscoroutinefunction, markcoroutinefunction, sync_to_async
+from asgiref.sync import async_to_sync, iscoroutinefunction, markcoroutinefunction, sync_to_async
 from django.conf import settings
-from django.core.exceptions import ImproperlyConfigured
-from django.http import HttpRequest, HttpResponse, HttpResponseBase, StreamingHttpResponse
+from django.core.exceptions import BadRequest, ImproperlyConfigured, PermissionDenied, SuspiciousOperation
+from django.core.handlers.exception import response_for_exception
+from django.db import connections
+from django.http import Http404, HttpRequest, HttpResponse, HttpResponseBase, StreamingHttpResponse
+from django.utils.module_loading import import_string
 
-from ._attempts import BODY_BYTES_MAX
 from ._calls import Steps, Work
 from ._client import AsyncOnceward, Onceward
-from ._middleware.admission import Admission, WatchedBody
-from ._middleware.idempotency import Claim, Keeper
+from ._middleware.admission import ATTEMPT, state_of
+from ._middleware.cors import Layer, lowered
+from ._middleware.django_messages import body_of, capture, capture_async, request_of, response_of, watch
+from ._middleware.idempotency import Claim, IdempotencyOptions, Keeper
 from ._middleware.messages import Reply, Request
-from ._middleware.rate_limit import Limiter, with_limit_headers
+from ._middleware.options import adapted
+from ._middleware.rate_limit import Limiter, LimitOptions, with_limit_headers
 
-__all__ = ["Idempotency", "RateLimit"]
+if TYPE_CHECKING:
+    from typing_extensions import Unpack
+
+__all__ = ["Idempotency", "RateLimit", "idempotent", "limit"]
+
+T = TypeVar("T")
+Client = Onceward | AsyncOnceward
+View = Callable[..., Any]
+#: The steps that give the response of all that stands further inside.
+Inner = Callable[[], Steps[HttpResponseBase]]
+
+_CORS = "corsheaders.middleware.CorsMiddleware"
+# By mode, the client and the setting that it was made from.
+_clients: dict[bool, tuple[Any, Client]] = {}
 
 
 class _Middleware:
@@ -37,29 +53,17 @@ class _Middleware:
 
     def __init__(self, get_response: Callable[[HttpRequest], Any]) -> None:
         self.get_response = get_response
-        self._is_async = iscoroutinefunction(get_response)
-        if self._is_async:
+        is_async = iscoroutinefunction(get_response)
+        if is_async:
             markcoroutinefunction(self)
-        self._onceward = (AsyncOnceward if self._is_async else Onceward)(**_setting("ONCEWARD"))
+        self._onceward = _client(is_async)
+        self._layer = _cors_layer(f"{type(self).__module__}.{type(self).__name__}", is_async)
 
     def __call__(self, request: HttpRequest) -> HttpResponseBase | Awaitable[HttpResponseBase]:
-        return self._onceward._connections.run(self._steps(request))
+        return self._onceward._connections.run(self._steps(request_of(request), partial(_work, self.get_response, request)))
 
-    def _steps(self, request: HttpRequest) -> Steps[HttpResponseBase]:
+    def _steps(self, head: Request, inner: Inner) -> Steps[HttpResponseBase]:
         raise NotImplementedError
-
-    def _adapted(self, options: dict[str, Any]) -> dict[str, Any]:
-        """The caller's functions get Django's request, and may use the database as `request.user` does."""
-
-        def adapt(option: Any) -> Any:
-            if isinstance(option, Mapping):
-                return {name: adapt(value) for name, value in option.items()}
-            if not callable(option):
-                return option
-            in_mode = sync_to_async(option) if self._is_async else option
-            return lambda request: in_mode(request.raw)
-
-        return {name: adapt(value) for name, value in options.items()}
 
 
 class RateLimit(_Middleware):
@@ -73,86 +77,13 @@ class RateLimit(_Middleware):
         limits = _setting("ONCEWARD_LIMITS")
         if not isinstance(limits, list | tuple) or not all(isinstance(limit, dict) for limit in limits):
             raise ImproperlyConfigured('ONCEWARD_LIMITS must be a list like [{"limit": "100/minute"}]')
-        self._limiters = [Limiter(self._onceward._nodes, **self._adapted(limit)) for limit in limits]
+        self._limiters = [Limiter.of(self._onceward._nodes, _adapted(self._onceward, limit), self._layer) for limit in limits]
 
-    def _steps(self, request: HttpRequest) -> Steps[HttpResponseBase]:
-        return self._limited(_request(request), self._limiters)
-
-    def _limited(self, head: Request, limiters: list[Limiter]) -> Steps[HttpResponseBase]:
-        """Each limit stands around those that follow it."""
-        if not limiters:
-            handled: HttpResponseBase = yield Work(lambda: self.get_response(head.raw))
-            return handled
-        verdict = yield from limiters[0].admit(head, getattr(head.raw, "onceward", None))
-        if isinstance(verdict, Reply):
-            return _response(verdict)
-        try:
-            response = yield from self._limited(head, limiters[1:])
-            for name, value in with_limit_headers(list(response.items()), verdict.headers):
-                response[name] = value
-        except GeneratorExit:
-            raise
-        except BaseException as error:
-            yield from verdict.fail() if isinstance(error, Exception) else verdict.end(is_whole=False)
-            raise
-        verdict.start(head.method, response.status_code, list(response.items()))
-        if isinstance(response, StreamingHttpResponse) and verdict.lease is not None and not verdict.is_completed_by(b""):
-            self._watch(response, verdict)
-        else:
-            yield from verdict.end(is_whole=True)
-        return response
-
-    def _watch(self, response: Any, admission: Admission) -> None:
-        """Ends the admission when the stream ends, is closed, or is dropped by other middleware."""
-        run: Callable[[Steps[None]], Any] = self._onceward._connections.run
-        loop = asyncio.get_running_loop() if self._is_async else None
-
-        def abandon() -> None:
-            # Any thread may call this, and the event loop may be closed by then.
-            if admission.lease is not None:
-                start, steps = self._onceward._nodes.start, admission.end(is_whole=False)
-                with suppress(RuntimeError):
-                    _ = loop.call_soon_threadsafe(start, steps) if loop else start(steps)
-
-        chunks = response.streaming_content
-        body: WatchedBody | _WatchedAsyncBody
-        if self._is_async:
-            body = _WatchedAsyncBody(chunks if response.is_async else _in_thread(chunks), admission, run, abandon)
-        elif response.is_async:
-            body = _WatchedAsyncBody(chunks, admission, lambda steps: asyncio.to_thread(run, steps), abandon)
-        else:
-            body = WatchedBody(chunks, admission, run)
-        weakref.finalize(body, abandon)
-        response.streaming_content = body
-
-
-class _WatchedAsyncBody:
-    """`WatchedBody` for an asynchronous stream. Django calls `close` in a thread."""
-
-    def __init__(
-        self,
-        chunks: AsyncIterator[bytes],
-        admission: Admission,
-        run: Callable[[Steps[None]], Awaitable[None]],
-        close: Callable[[], None],
-    ) -> None:
-        self._chunks, self._admission, self._run = chunks, admission, run
-        self.close = close
-
-    async def __aiter__(self) -> AsyncIterator[bytes]:
-        try:
-            async for chunk in self._chunks:
-                if self._admission.is_completed_by(chunk):
-                    await self._run(self._admission.end(is_whole=True))
-                yield chunk
-            await self._run(self._admission.end(is_whole=True))
-        finally:
-            await self._run(self._admission.end(is_whole=False))
-
-
-async def _in_thread(chunks: Iterator[bytes]) -> AsyncIterator[bytes]:
-    while (chunk := await sync_to_async(lambda: next(chunks, None))()) is not None:
-        yield chunk
+    def _steps(self, head: Request, inner: Inner) -> Steps[HttpResponseBase]:
+        # Each limit stands around those that follow it.
+        for limiter in reversed(self._limiters):
+            inner = partial(_limited, self._onceward, limiter, head, inner)
+        return inner()
 
 
 class Idempotency(_Middleware):
@@ -160,39 +91,128 @@ class Idempotency(_Middleware):
 
     def __init__(self, get_response: Callable[[HttpRequest], Any]) -> None:
         super().__init__(get_response)
-        self._keeper = Keeper(self._onceward._nodes, **self._adapted(_setting("ONCEWARD_IDEMPOTENCY")))
+        options = _setting("ONCEWARD_IDEMPOTENCY")
+        if not isinstance(options, Mapping):
+            raise ImproperlyConfigured('ONCEWARD_IDEMPOTENCY must be a dict like {"account": lambda request: request.user.pk}')
+        self._keeper = Keeper.of(self._onceward._nodes, _adapted(self._onceward, options), self._layer)
 
-    def _steps(self, request: HttpRequest) -> Steps[HttpResponseBase]:
-        vars(request)["onceward"] = None
-        claim = yield from self._keeper.claim(_request(request))
-        if isinstance(claim, Reply):
-            return _response(claim)
-        response: HttpResponseBase
-        if claim is None:
-            response = yield Work(lambda: self.get_response(request))
-        elif isinstance(self._onceward, AsyncOnceward):
-            once = self._onceward._connections.run(self._once(request, claim))
-            response = yield Work(lambda: _to_its_end(asyncio.ensure_future(once)))
+    def _steps(self, head: Request, inner: Inner) -> Steps[HttpResponseBase]:
+        return _keyed(self._onceward, self._keeper, head, inner)
+
+
+def limit(limit: str | Sequence[str] = (), **options: Unpack[LimitOptions]) -> Callable[[View], View]:
+    """Limits a view, or a method of one. Its rates have buckets of their own, unless `scope` names shared ones."""
+    limiter_of = _per_client(lambda onceward: Limiter.of(onceward._nodes, _adapted(onceward, {"limit": limit, **options})))
+
+    def steps(onceward: Client, head: Request, inner: Inner, view: View) -> Steps[HttpResponseBase]:
+        route = f"{getattr(head.raw.resolver_match, 'view_name', view.__module__)}.{getattr(view, '__name__', '')}"
+        return _limited(onceward, limiter_of(onceward), head, inner, route)
+
+    return partial(_decorated, steps)
+
+
+def idempotent(*, account: Callable[[Any], Any], **options: Unpack[IdempotencyOptions]) -> Callable[[View], View]:
+    """Runs a view, or a method of one, once for each `Idempotency-Key` of an account. Its `Attempt` is `request.onceward`."""
+    keeper_of = _per_client(lambda onceward: Keeper.of(onceward._nodes, _adapted(onceward, {"account": account, **options})))
+    return partial(_decorated, lambda onceward, head, inner, _: _keyed(onceward, keeper_of(onceward), head, inner))
+
+
+def _decorated(steps: Callable[[Client, Request, Inner, View], Steps[HttpResponseBase]], view: View) -> View:
+    if isinstance(view, type):
+        raise TypeError("decorate a method of this class, or the result of its as_view()")
+    is_async = iscoroutinefunction(view)
+
+    def run(*arguments: Any, **named: Any) -> Any:
+        # A method gets its view first, and REST framework's request wraps Django's.
+        request = next(one for one in arguments if isinstance(getattr(one, "_request", one), HttpRequest))
+        onceward = _client(is_async)
+        inner = partial(_respond, onceward, request, partial(view, *arguments, **named))
+        return onceward._connections.run(steps(onceward, request_of(request), inner, view))
+
+    async def run_async(*arguments: Any, **named: Any) -> Any:
+        return await run(*arguments, **named)
+
+    return wraps(view)(run_async if is_async else run)
+
+
+def _respond(onceward: Client, request: Any, view: Callable[[], Any]) -> Steps[Any]:
+    """The response of a view as its client would get it, also if an exception stands for it."""
+    api_view = None if isinstance(request, HttpRequest) else request.parser_context.get("view")
+    try:
+        response = yield Work(view)
+    except Exception as error:
+        if api_view is not None:
+            response = api_view.handle_exception(error)
+        elif isinstance(error, Http404 | PermissionDenied | BadRequest | SuspiciousOperation):
+            response = yield Work(partial(_in_mode(onceward, _error_response), request, error))
         else:
-            response = yield from self._once(request, claim)
-        return response
+            raise
+    if api_view is not None:
+        response = api_view.finalize_response(request, response)
+    return response
 
-    def _once(self, request: HttpRequest, claim: Claim) -> Steps[HttpResponseBase]:
-        attempt = yield from self._keeper.begin(claim, request.body)
-        if isinstance(attempt, Reply):
-            return _response(attempt)
-        vars(request)["onceward"] = attempt
-        # A retry may come from a client that reads no compressed responses.
-        request.META["HTTP_ACCEPT_ENCODING"] = "identity"
-        with attempt:
-            try:
-                response: HttpResponseBase = yield Work(lambda: self.get_response(request))
-                body = yield Work(lambda: _capture_async(response) if self._is_async else _capture(response))
-            except Exception:
-                yield from self._keeper.fail(attempt)
-                raise
-            reply = yield from self._keeper.finish(attempt, response.status_code, list(response.items()), body)
-        return response if reply is None else _response(reply)
+
+def _error_response(request: HttpRequest, error: Exception) -> HttpResponseBase:
+    # With ATOMIC_REQUESTS, the exception would have rolled the view's changes back.
+    for connection in connections.all(initialized_only=True):
+        if connection.settings_dict["ATOMIC_REQUESTS"] and connection.in_atomic_block:
+            connection.set_rollback(True)
+    return response_for_exception(request, error)
+
+
+def _limited(onceward: Client, limiter: Limiter, head: Request, inner: Inner, route: str = "") -> Steps[HttpResponseBase]:
+    verdict = yield from limiter.admit(head, state_of(head).get(ATTEMPT), route)
+    if isinstance(verdict, Reply):
+        return response_of(verdict)
+    try:
+        response = yield from inner()
+        for name, value in with_limit_headers(list(response.items()), verdict.headers):
+            response[name] = value
+    except GeneratorExit:
+        raise
+    except BaseException as error:
+        yield from verdict.fail() if isinstance(error, Exception) else verdict.end(is_whole=False)
+        raise
+    verdict.start(head.method, response.status_code, list(response.items()))
+    if isinstance(response, StreamingHttpResponse) and verdict.lease is not None and not verdict.is_completed_by(b""):
+        watch(onceward, response, verdict)
+    else:
+        yield from verdict.end(is_whole=True)
+    return response
+
+
+def _keyed(onceward: Client, keeper: Keeper, head: Request, inner: Inner) -> Steps[HttpResponseBase]:
+    claim = None if state_of(head).setdefault(ATTEMPT, None) else (yield from keeper.claim(head))
+    if claim is None:
+        return (yield from inner())
+    if isinstance(claim, Reply):
+        return response_of(claim)
+    once = _once(onceward, keeper, claim, inner)
+    if isinstance(onceward, AsyncOnceward):
+        once = _work(_to_its_end, asyncio.ensure_future(onceward._connections.run(once)))
+    return (yield from once)
+
+
+def _once(onceward: Client, keeper: Keeper, claim: Claim, inner: Inner) -> Steps[HttpResponseBase]:
+    request = claim.request.raw
+    attempt = yield from keeper.begin(claim, body_of(request, keeper.max_body_bytes))
+    if isinstance(attempt, Reply):
+        return response_of(attempt)
+    state_of(claim.request)[ATTEMPT] = attempt
+    # A retry may come from a client that reads no compressed responses.
+    request.META["HTTP_ACCEPT_ENCODING"] = "identity"
+    with attempt:
+        try:
+            response: Any = yield from inner()
+            if not getattr(response, "is_rendered", True):
+                response = yield Work(_in_mode(onceward, response.render))
+            body = yield Work(partial(capture_async if isinstance(onceward, AsyncOnceward) else capture, response))
+        except Exception:
+            yield from keeper.fail(attempt)
+            raise
+        reply = yield from keeper.finish(attempt, response.status_code, list(response.items()), body)
+    sent: HttpResponseBase = response if reply is None else response_of(reply)
+    return sent
 
 
 async def _to_its_end(task: asyncio.Future[HttpResponseBase]) -> HttpResponseBase:
@@ -204,33 +224,9 @@ async def _to_its_end(task: asyncio.Future[HttpResponseBase]) -> HttpResponseBas
         raise
 
 
-def _capture(response: Any) -> bytes:
-    """Returns the body, or a little more of it than is kept. The response keeps all of it."""
-    if not isinstance(response, StreamingHttpResponse):
-        return bytes(response.content)
-    first, rest = bytearray(), iter(response)
-    while len(first) <= BODY_BYTES_MAX and (chunk := next(rest, None)) is not None:
-        first += chunk
-    response.streaming_content = chain([bytes(first)], rest)
-    return bytes(first)
-
-
-async def _capture_async(response: Any) -> bytes:
-    if not response.streaming:
-        return _capture(response)
-    if not response.is_async:
-        return await sync_to_async(_capture)(response)
-    first, rest = bytearray(), aiter(response.streaming_content)
-    while len(first) <= BODY_BYTES_MAX and (chunk := await anext(rest, None)) is not None:
-        first += chunk
-
-    async def whole() -> AsyncIterator[bytes]:
-        yield bytes(first)
-        async for chunk in rest:
-            yield chunk
-
-    response.streaming_content = whole()
-    return bytes(first)
+def _work(function: Callable[[Any], Any], argument: Any) -> Steps[HttpResponseBase]:
+    response: HttpResponseBase = yield Work(partial(function, argument))
+    return response
 
 
 def _setting(name: str) -> Any:
@@ -239,15 +235,45 @@ def _setting(name: str) -> Any:
     return getattr(settings, name)
 
 
-def _request(request: HttpRequest) -> Request:
-    headers = {name.lower(): value for name, value in request.headers.items()}
-    query, client = request.META.get("QUERY_STRING", ""), request.META.get("REMOTE_ADDR")
-    return Request(request.method or "", request.path, query, headers, client, request)
+def _client(is_async: bool) -> Client:
+    """All middleware and views of a mode share a client. A test that overrides the setting gets a new one."""
+    arguments = _setting("ONCEWARD")
+    if is_async not in _clients or _clients[is_async][0] is not arguments:
+        _clients[is_async] = arguments, (AsyncOnceward if is_async else Onceward)(**arguments)
+    return _clients[is_async][1]
 
 
-def _response(reply: Reply) -> HttpResponse:
-    response = HttpResponse(reply.body, status=reply.status)
-    del response["content-type"]
-    for name, value in reply.sized_headers():
-        response[name] = f"{response[name]}, {value}" if name in response else value
-    return response
+def _per_client(make: Callable[[Client], T]) -> Callable[[Client], T]:
+    """Calls `make` at once, so that a mistake in the options shows when the view is imported."""
+    cached = lru_cache(maxsize=2)(make)
+    cached(_client(is_async=False))
+    return cached
+
+
+def _in_mode(onceward: Client, function: Callable[..., Any]) -> Callable[..., Any]:
+    """A plain function may use the database, as `request.user` does. So it never runs on the event loop."""
+    if isinstance(onceward, AsyncOnceward):
+        return function if iscoroutinefunction(function) else sync_to_async(function)
+    return async_to_sync(function) if iscoroutinefunction(function) else function
+
+
+def _adapted(onceward: Client, options: Mapping[str, Any]) -> dict[str, Any]:
+    def adapt(function: Callable[..., Any]) -> Callable[..., Any]:
+        in_mode = _in_mode(onceward, function)
+        return lambda head, *more: in_mode(head.raw, *more)
+
+    return adapted(options, adapt)
+
+
+def _cors_layer(own_name: str, is_async: bool) -> Layer | None:
+    """The middleware of django-cors-headers, if it stands further inside."""
+    names = list(settings.MIDDLEWARE or ())
+    if own_name not in names or _CORS not in names[names.index(own_name) :]:
+        return None
+    middleware = import_string(_CORS)
+
+    def cors_of(head: Request, status: int) -> Reply:
+        response = middleware(lambda _: HttpResponse(status=status))(head.raw)
+        return Reply(response.status_code, lowered(list(response.items())), b"")
+
+    return sync_to_async(cors_of) if is_async else cors_of

@@ -25,6 +25,12 @@ class FakeCluster(httpx.BaseTransport, httpx.AsyncBaseTransport):
         self._events: dict[tuple[str, str], str] = {}
         self._lock = threading.Lock()
 
+    def reset(self) -> None:
+        """Fills all buckets, and forgets leases, idempotency keys and messages. The limits of the policies stay."""
+        with self._lock:
+            for state in (self.messages, self._used, self._leases, self._keys, self._events):
+                state.clear()
+
     def limit(self, policy: str, tokens: int) -> None:
         """Each key of the policy gets this many tokens. A policy without a limit admits everything."""
         self._limits[policy] = tokens
@@ -34,10 +40,9 @@ class FakeCluster(httpx.BaseTransport, httpx.AsyncBaseTransport):
         body = json.loads(request.content or b"{}")
         with self._lock:
             if path == "/v1/limits/check":
-                answer = self._check(body["checks"])
-                if answer.status_code == 200 and "lease_ms" in body:
-                    self._reserve(body["request_id"], body["checks"])
-                return answer
+                return self._decide(body)
+            if path == "/v1/limits/batch":
+                return self._batch(body["requests"])
             if path in ("/v1/limits/extend", "/v1/limits/settle"):
                 return self._lease(body["request_id"], body["checks"], settles=path.endswith("settle"))
             if path.startswith("/v1/policies/") and path.endswith("/assignments"):
@@ -55,6 +60,22 @@ class FakeCluster(httpx.BaseTransport, httpx.AsyncBaseTransport):
 
     async def handle_async_request(self, request: httpx.Request) -> httpx.Response:
         return self.handle_request(request)
+
+    def _decide(self, body: dict[str, Any]) -> httpx.Response:
+        before = self._used
+        answer = self._check(body["checks"])
+        if body.get("mode") == "peek":
+            self._used = before
+        elif answer.status_code == 200 and "lease_ms" in body:
+            self._reserve(body["request_id"], body["checks"])
+        return answer
+
+    def _batch(self, bodies: list[dict[str, Any]]) -> httpx.Response:
+        lines = []
+        for index, answer in enumerate(map(self._decide, bodies)):
+            headers = {name: value for name, value in answer.headers.items() if not name.startswith("content-")}
+            lines.append(json.dumps(answer.json() | {"index": index, "status": answer.status_code, "headers": headers}) + "\n")
+        return httpx.Response(200, headers={"content-type": "application/x-ndjson"}, content="".join(lines))
 
     def _check(self, checks: list[dict[str, Any]]) -> httpx.Response:
         results, used = [], dict(self._used)

@@ -4,15 +4,20 @@ from __future__ import annotations
 
 import io
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
 from http.client import responses
 from typing import TYPE_CHECKING, Any
 
 from ._attempts import BODY_BYTES_MAX
 from ._client import Onceward
-from ._middleware.admission import WatchedBody
+from ._middleware.admission import ATTEMPT, WatchedBody
+from ._middleware.cors import Layer, layers
+from ._middleware.environ import checked, expose, expose_cost, request_of
 from ._middleware.idempotency import Attempt, IdempotencyOptions, Keeper
 from ._middleware.messages import Headers, Reply, Request
+from ._middleware.options import adapted, blocking
 from ._middleware.rate_limit import Limiter, LimitOptions, with_limit_headers
+from ._multipart import read_up_to
 
 if TYPE_CHECKING:
     from _typeshed.wsgi import StartResponse, WSGIApplication, WSGIEnvironment
@@ -24,24 +29,28 @@ __all__ = ["Idempotency", "RateLimit"]
 class RateLimit:
     """Answers 429 to requests over a limit, and adds the `RateLimit` headers to all responses.
 
-    With `reserve`, the `Cost` of a request is `environ["onceward_cost"]`.
+    With `reserve`, the `Cost` of a request is `environ["onceward.cost"]`.
     """
 
     def __init__(
         self, app: WSGIApplication, onceward: Onceward, limit: str | Sequence[str] = (), **options: Unpack[LimitOptions]
     ) -> None:
         self.app = app
-        self._run = _checked(onceward)._connections.run
-        self._limiter = Limiter(onceward._nodes, limit, **options)
+        self._run = checked(onceward)._connections.run
+        self._limiter = Limiter.of(onceward._nodes, adapted({"limit": limit, **options}, blocking), _cors_layer(app))
 
     def __call__(self, environ: WSGIEnvironment, start_response: StartResponse) -> Iterable[bytes]:
-        verdict = self._run(self._limiter.admit(_request(environ), environ.get("onceward")))
+        if self._limiter.has_leases:
+            expose_cost(environ)
+        verdict = self._run(self._limiter.admit(request_of(environ), environ.get(ATTEMPT)))
         if isinstance(verdict, Reply):
             return _send_reply(start_response, verdict)
 
         def start_with_headers(status: str, headers: Headers, exc_info: Any = None) -> Callable[[bytes], object]:
-            verdict.start(environ["REQUEST_METHOD"], int(status[:3]), headers)
             write = start_response(status, with_limit_headers(headers, verdict.headers), exc_info)
+            if verdict.lease is None:
+                return write
+            verdict.start(environ["REQUEST_METHOD"], int(status[:3]), headers)
 
             def write_watched(chunk: bytes) -> object:
                 if verdict.is_completed_by(chunk):
@@ -60,7 +69,7 @@ class RateLimit:
 
 
 class Idempotency:
-    """Runs the handler once for each `Idempotency-Key` of an account. Its `Attempt` is `environ["onceward"]`."""
+    """Runs the handler once for each `Idempotency-Key` of an account. Its `Attempt` is `environ["onceward.attempt"]`."""
 
     def __init__(
         self,
@@ -71,11 +80,14 @@ class Idempotency:
         **options: Unpack[IdempotencyOptions],
     ) -> None:
         self.app = app
-        self._run = _checked(onceward)._connections.run
-        self._keeper = Keeper(onceward._nodes, account, **options)
+        self._run = checked(onceward)._connections.run
+        self._keeper = Keeper.of(onceward._nodes, adapted({"account": account, **options}, blocking), _cors_layer(app))
 
     def __call__(self, environ: WSGIEnvironment, start_response: StartResponse) -> Iterable[bytes]:
-        claim = None if environ.setdefault("onceward", None) else self._run(self._keeper.claim(_request(environ)))
+        if environ.get(ATTEMPT):
+            return self.app(environ, start_response)
+        expose(environ, ATTEMPT, None)
+        claim = self._run(self._keeper.claim(request_of(environ)))
         if claim is None:
             return self.app(environ, start_response)
         if isinstance(claim, Reply):
@@ -99,7 +111,8 @@ class Idempotency:
 
     def _handle(self, attempt: Attempt, environ: WSGIEnvironment, body: bytes, response: _Response) -> Reply | None:
         environ.pop("HTTP_TRANSFER_ENCODING", None)
-        environ.update({"wsgi.input": io.BytesIO(body), "CONTENT_LENGTH": str(len(body)), "onceward": attempt})
+        environ.update({"wsgi.input": io.BytesIO(body), "CONTENT_LENGTH": str(len(body))})
+        expose(environ, ATTEMPT, attempt)
         # A retry may come from a client that reads no compressed responses.
         environ["HTTP_ACCEPT_ENCODING"] = "identity"
         try:
@@ -147,21 +160,14 @@ class _Response:
             close()
 
 
-def _checked(onceward: Onceward) -> Onceward:
-    if not isinstance(onceward, Onceward):
-        raise TypeError("WSGI middleware needs an Onceward")
-    return onceward
+def _cors_layer(app: WSGIApplication) -> Layer | None:
+    for layer in layers(app):
+        if any(kind.__module__ == "flask.app" for kind in type(layer).__mro__):
+            # The middleware itself needs no Flask.
+            from ._middleware.flask_cors import cors_of
 
-
-def _request(environ: WSGIEnvironment) -> Request:
-    headers = {
-        name.removeprefix("HTTP_").replace("_", "-").lower(): value
-        for name, value in environ.items()
-        if name.startswith("HTTP_") or (name in ("CONTENT_TYPE", "CONTENT_LENGTH") and value)
-    }
-    path = (environ.get("SCRIPT_NAME", "") + environ.get("PATH_INFO", "")).encode("latin-1").decode(errors="replace")
-    query = environ.get("QUERY_STRING", "")
-    return Request(environ["REQUEST_METHOD"], path, query, headers, environ.get("REMOTE_ADDR"), environ)
+            return partial(cors_of, layer)
+    return None
 
 
 def _read(environ: WSGIEnvironment, bytes_max: int) -> bytes:
@@ -169,10 +175,7 @@ def _read(environ: WSGIEnvironment, bytes_max: int) -> bytes:
     length = environ.get("CONTENT_LENGTH") or ""
     # Without a length, only some servers tell where a chunked body ends.
     wanted = int(length) if length.isdecimal() else bytes_max + 1 if environ.get("wsgi.input_terminated") else 0
-    body = bytearray()
-    while len(body) < wanted and (chunk := environ["wsgi.input"].read(wanted - len(body))):
-        body += chunk
-    return bytes(body)
+    return read_up_to(environ["wsgi.input"], wanted)
 
 
 def _send_reply(start_response: StartResponse, reply: Reply) -> list[bytes]:

@@ -17,6 +17,8 @@ from .messages import Headers, Request
 
 #: Under this name, a handler finds the cost of its request.
 COST = "onceward_cost"
+#: Under this name, it finds the attempt of its idempotency key.
+ATTEMPT = "onceward"
 
 
 class RequestCost(Cost):
@@ -31,13 +33,10 @@ class RequestCost(Cost):
 
 
 def state_of(request: Request) -> MutableMapping[str, Any]:
-    """Returns where the framework keeps what middleware gives to a handler."""
+    """Returns where the middleware of a request keeps its attempt and its cost: the scope, the environ, or Django's request."""
     raw = request.raw
-    state: MutableMapping[str, Any] = raw if isinstance(raw, MutableMapping) else vars(raw)
-    if state is raw and "REQUEST_METHOD" not in raw:
-        # This is an ASGI scope.
-        state = raw.setdefault("state", {})
-    return state
+    # The request of Django REST framework wraps Django's.
+    return raw if isinstance(raw, MutableMapping) else vars(getattr(raw, "_request", raw))
 
 
 def waive(request: Request) -> None:
@@ -46,17 +45,18 @@ def waive(request: Request) -> None:
         cost._is_waived = True
 
 
-@dataclass
+@dataclass(slots=True)
 class Admission:
-    #: The headers for the handler's response.
-    headers: Headers = field(default_factory=list)
-    #: It is `None` if there is nothing to settle, or no longer.
-    lease: Lease | None = None
-    cost: RequestCost = field(default_factory=RequestCost)
+    #: Only a limit with leases has the first five.
+    cost: RequestCost | None = None
     reserves: Collection[str] = ()
     slots: Collection[str] = ()
     counts: Collection[int] | None = None
     timeout: float = 0.0
+    #: The headers for the handler's response.
+    headers: Headers = field(default_factory=list)
+    #: It is `None` if there is nothing to settle, or no longer.
+    lease: Lease | None = None
     _status: int | None = None
     _bytes_left: int | None = None
 
@@ -79,7 +79,7 @@ class Admission:
             # Without a status, the request counts. Otherwise a client could guess for free by hanging up.
             if policy in self.slots or (self.counts is not None and self._status not in (None, *self.counts)):
                 return 0
-            if policy not in self.reserves:
+            if self.cost is None or policy not in self.reserves:
                 return estimate
             cost = self.cost._settle(policy, estimate)
             return 0 if self.cost._is_waived else cost if is_whole else max(cost, estimate)

@@ -6,27 +6,30 @@ An adapter calls `claim`, reads the body, calls `begin`, runs the handler, and c
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Literal, TypedDict
-
-import httpx
 
 from .._attempts import Held, acquire
 from .._calls import Pause, Steps, Unavailable, Work, problem_of
 from .._connections import log
 from .._errors import Fenced, Refused
-from .._multipart import digest, split
+from .._multipart import Body, digest, split
 from .._nodes import Nodes
 from .._results import plain_json
+from .._transport.exchange import Answer
+from . import cors
 from .admission import waive
 from .messages import Headers, Reply, Request, invalid, name_of, problem, unavailable
+from .options import check_flag, check_function, check_names, check_statuses, is_number
 from .stored import replay, to_stored
 
 # How long a lease is renewed. After that, the key of a handler that hangs follows `on_lease_expiry`.
 RENEW_MAX = 600.0
 SAFE_METHODS = ("GET", "HEAD", "OPTIONS", "TRACE")
+# The client repeats its request at another URL, with the same key.
+REDIRECTS = (307, 308)
 
 IN_PROGRESS = problem(
     409, "in_progress", "a request is outstanding for this Idempotency-Key: send yours again to get its answer", 1000
@@ -66,12 +69,12 @@ class IdempotencyOptions(TypedDict, total=False):
 class Attempt:
     """The attempt that holds the key of a request."""
 
-    def __init__(self, held: Held, lease: float) -> None:
+    def __init__(self, held: Held, lease: float, request: Request) -> None:
         self.account = held.account
         self.key = held.key
         #: The fencing token. It is greater than those of all earlier attempts on this key.
         self.token = held.token
-        self._held = held
+        self._held, self._request = held, request
         self._messages: list[Any] = []
         self._is_released = False
         self._has_ended = False
@@ -105,6 +108,8 @@ class Claim:
 @dataclass
 class Keeper:
     nodes: Nodes
+    #: The CORS layer that the middleware's own responses would miss.
+    layer: cors.Layer | None
     account: Callable[[Any], Any]
     when: Callable[[Any], Any] | None = None
     scope: str = ""
@@ -116,27 +121,41 @@ class Keeper:
     frees: Collection[int] = (401, 429)
     max_body_bytes: int = 1 << 20
 
-    def __post_init__(self) -> None:
-        if not callable(self.account):
+    @classmethod
+    def of(cls, nodes: Nodes, options: Mapping[str, Any], layer: cors.Layer | None = None) -> Keeper:
+        check_names(options, ["account", *IdempotencyOptions.__annotations__])
+        if not callable(options.get("account")):
             raise TypeError("account must be a function that says whose request it is")
+        return cls(nodes, layer, **options)
+
+    def __post_init__(self) -> None:
+        check_function("account", self.account)
+        if self.when is not None:
+            check_function("when", self.when)
+        check_flag("required", self.required)
+        check_statuses("frees", self.frees)
+        self.scope = name_of(self.scope, "scope") or ""
         if self.on_lease_expiry not in ("hold", "takeover"):
             raise ValueError('on_lease_expiry must be "hold" or "takeover"')
-        if not (0.1 <= self.lease <= 3_600 and 1 <= self.ttl <= 365 * 86_400):
+        if not (is_number(self.lease, 0.1, 3_600) and is_number(self.ttl, 1, 365 * 86_400)):
             raise ValueError("lease must be 0.1 to 3600 seconds, and ttl 1 to 31536000 seconds")
+        if not (is_number(self.wait, 0) and is_number(self.max_body_bytes, 0)):
+            raise ValueError("wait must be 0 or more seconds, and max_body_bytes 0 or more bytes")
 
     def claim(self, request: Request) -> Steps[Claim | Reply | None]:
         """Returns `None` for a request that the middleware leaves alone."""
         claim = yield from self._claim(request)
-        if isinstance(claim, Reply):
-            waive(request)
-        return claim
+        return (yield from self._instead(request, claim)) if isinstance(claim, Reply) else claim
 
-    def begin(self, claim: Claim, body: bytes) -> Steps[Attempt | Reply]:
+    def begin(self, claim: Claim, body: Body) -> Steps[Attempt | Reply]:
         """`body` may be cut off once it is larger than `max_body_bytes`."""
         attempt = yield from self._begin(claim, body)
-        if isinstance(attempt, Reply):
-            waive(claim.request)
-        return attempt
+        return (yield from self._instead(claim.request, attempt)) if isinstance(attempt, Reply) else attempt
+
+    def _instead(self, request: Request, reply: Reply) -> Steps[Reply]:
+        """The request gets this reply, and never reaches its handler."""
+        waive(request)
+        return cors.readable(reply, request, self.layer)
 
     def _claim(self, request: Request) -> Steps[Claim | Reply | None]:
         key = request.headers.get("idempotency-key")
@@ -161,18 +180,20 @@ class Keeper:
             return self._too_large()
         return Claim(request, account, key)
 
-    def _begin(self, claim: Claim, body: bytes) -> Steps[Attempt | Reply]:
+    def _begin(self, claim: Claim, body: Body) -> Steps[Attempt | Reply]:
         request = claim.request
-        if len(body) > self.max_body_bytes:
-            return self._too_large()
-        length = request.headers.get("content-length", "")
-        if length.isdecimal() and len(body) < int(length):
-            return INCOMPLETE
+        if isinstance(body, bytes):
+            if len(body) > self.max_body_bytes:
+                return self._too_large()
+            length = request.headers.get("content-length", "")
+            if length.isdecimal() and len(body) < int(length):
+                return INCOMPLETE
+            body = split(body, request.headers.get("content-type", ""))
         head = [part.encode(errors="backslashreplace") for part in (self.scope, request.method, request.path, request.query)]
         begin = {
             "account": claim.account,
             "key": claim.key,
-            "fingerprint": digest(head + split(body, request.headers.get("content-type", ""))),
+            "fingerprint": digest(head + body),
             "lease_ms": int(self.lease * 1000),
             "ttl_ms": int(self.ttl * 1000),
             "on_lease_expiry": self.on_lease_expiry,
@@ -185,12 +206,17 @@ class Keeper:
             return replay(answer.json()["response"])
         if answer.status_code != 201:
             return _refusal(answer)
-        return Attempt(Held(self.nodes, claim.account, claim.key, answer.json()["token"], self.nodes.deadline), self.lease)
+        held = Held(self.nodes, claim.account, claim.key, answer.json()["token"], self.nodes.deadline)
+        return Attempt(held, self.lease, request)
 
     def finish(self, attempt: Attempt, status: int, headers: Headers, body: bytes) -> Steps[Reply | None]:
         """Ends the attempt. With `None`, the client gets the handler's response, and no retry can get another one."""
+        reply = yield from self._finish(attempt, status, headers, body)
+        return reply and (yield from cors.readable(reply, attempt._request, self.layer))
+
+    def _finish(self, attempt: Attempt, status: int, headers: Headers, body: bytes) -> Steps[Reply | None]:
         attempt._has_ended = True
-        frees, messages = attempt._is_released or status in self.frees, attempt._messages
+        frees, messages = attempt._is_released or status in self.frees or status in REDIRECTS, attempt._messages
         if messages and (frees or status >= 500):
             log.warning("the events of a request that was answered with %d are not published", status)
             messages = []
@@ -212,7 +238,7 @@ class Keeper:
     def fail(self, attempt: Attempt) -> Steps[None]:
         """Ends the attempt of a handler that raised an exception. Its retries get 500."""
         if not attempt._has_ended:
-            yield from self.finish(attempt, HANDLER_FAILED.status, HANDLER_FAILED.headers, HANDLER_FAILED.body)
+            yield from self._finish(attempt, HANDLER_FAILED.status, HANDLER_FAILED.headers, HANDLER_FAILED.body)
 
     def _too_large(self) -> Reply:
         return problem(413, "too_large", f"with an Idempotency-Key, the body may have {self.max_body_bytes} bytes")
@@ -235,7 +261,7 @@ def _not_begun(error: Exception) -> Reply:
     return unavailable("the Idempotency-Key can't be checked now")
 
 
-def _refusal(answer: httpx.Response) -> Reply:
+def _refusal(answer: Answer) -> Reply:
     """Why a `begin` did not get the key."""
     body = problem_of(answer)
     known = {"in_progress": IN_PROGRESS, "indeterminate": INDETERMINATE, "fingerprint_mismatch": MISMATCH}

@@ -62,9 +62,14 @@ def unavailable(why: str) -> Reply:
 
 def name_of(value: object, option: str) -> str | None:
     """What an option's function returned, as text. The text of any other object may change, or be the same for all."""
-    if value is None or isinstance(value, str | int | UUID):
-        return None if value is None else str(value) or None
-    raise TypeError(f"{option} must return a str, an int, a UUID or None, not a {type(value).__name__}")
+    if type(value) is str:
+        return value or None
+    # An expression like `user.is_authenticated and user.pk` gives false for a stranger.
+    if value is None or value is False:
+        return None
+    if isinstance(value, str | int | UUID) and value is not True:
+        return str(value) or None
+    raise TypeError(f"{option} must be a str, an int or a UUID, or else None or False for none, not a {type(value).__name__}")
 
 
 def hashed(secret: str | None) -> str | None:

@@ -2,34 +2,37 @@
 
 from __future__ import annotations
 
-import ipaddress
-import time
+import json
+import re
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from functools import partial
+from inspect import isawaitable
 from typing import Any, TypedDict
 
-import httpx
-
 from .._calls import Steps, Work
-from .._connections import log
-from .._errors import Refused
 from .._leases import COST_MAX, Lease, check_length
-from .._limits import Decision, Limit, check_call, decision_of, is_rate
+from .._limits import Decision, Limit, check_call, decision_of, is_rate, limit_headers, results_of
 from .._multipart import digest
-from .._nodes import Call, Nodes
-from .admission import COST, Admission, state_of, waive
+from .._nodes import Nodes
+from .._results import plain_json
+from . import cors
+from .addresses import address_key
+from .admission import COST, Admission, RequestCost, state_of, waive
+from .checker import Checker, Undecided
 from .idempotency import Attempt
 from .messages import Headers, Reply, Request, name_of, problem, unavailable
+from .options import LIMIT_ADVICE, check_flag, check_function, check_names, check_statuses, is_number, limits_of
 
 # The longest key of a bucket. A longer one is replaced by its hash.
 KEY_BYTES_MAX = 512
-# While no node answers, one request asks again after this time, and the others don't wait for the nodes.
-PROBE_AFTER = 1.0
 # How long a lease is renewed. After that, the slot of a response that never ends is free again.
 RENEW_MAX = 3_600.0
 LEASE_DEFAULT = 30.0
 CHECKS_MAX = 16
+
+NOT_CHECKED = unavailable("the limit can't be checked now")
+NEVER_CHECKED = unavailable("this API has a limit that can't be checked; its owner finds the reason in the log")
+DENIED_WITHOUT_SHARD = unavailable("a policy denies while its shard is unavailable")
 
 
 class LimitOptions(TypedDict, total=False):
@@ -46,16 +49,19 @@ class LimitOptions(TypedDict, total=False):
     reserve: Mapping[str, int | Callable[[Any], Any]]
     counts: Collection[int]
     lease: float
+    refusal: Callable[[Any, Decision], Any]
 
 
 @dataclass
 class Limiter:
     nodes: Nodes
+    #: The CORS layer that the middleware's own responses would miss.
+    layer: cors.Layer | None
     limit: str | Sequence[str] = ()
     key: Callable[[Any], Any] | None = None
     cost: int | Callable[[Any], Any] = 1
     when: Callable[[Any], Any] | None = None
-    scope: str = ""
+    scope: str | None = None
     fail_open: bool = True
     timeout: float = 1.0
     plan: str | Callable[[Any], Any] | None = None
@@ -63,156 +69,177 @@ class Limiter:
     reserve: Mapping[str, int | Callable[[Any], Any]] = field(default_factory=dict)
     counts: Collection[int] | None = None
     lease: float | None = None
+    refusal: Callable[[Any, Decision], Any] | None = None
+
+    @classmethod
+    def of(cls, nodes: Nodes, options: Mapping[str, Any], layer: cors.Layer | None = None) -> Limiter:
+        check_names(options, ["limit", *LimitOptions.__annotations__])
+        return cls(nodes, layer, **options)
 
     def __post_init__(self) -> None:
-        self._policies, self._slots = _listed(self.limit), _listed(self.slots)
-        self._has_leases = bool(self._slots or self.reserve or self.counts)
-        self._probe_at: float | None = None
+        self._policies, self._slots = limits_of(self.limit), limits_of(self.slots)
+        #: Whether a request gets a `Cost`.
+        self.has_leases = bool(self._slots or self.reserve or self.counts)
         self._check_policies()
+        self._check_functions()
         self._check_options()
+        self._checker = Checker(self.nodes, self.timeout, self.fail_open)
 
     def _check_policies(self) -> None:
-        if not isinstance(self.reserve, Mapping) or not all(callable(it) or _is_estimate(it) for it in self.reserve.values()):
+        if not isinstance(self.reserve, Mapping) or not all(callable(it) or _is_cost(it, 1) for it in self.reserve.values()):
             raise TypeError('reserve must have an estimate of at least 1 or a function for each policy, like {"tokens": 4000}')
+        if len(limits_of(list(self.reserve))) > len(self.reserve):
+            raise ValueError("reserve must have an estimate for each of its rates")
         names = [*self._policies, *self._slots, *self.reserve]
-        if not names or not all(isinstance(name, str) for name in names):
-            raise TypeError('a limit is the name of a policy, a rate like "100/minute", or a list of them')
-        if len(names) > CHECKS_MAX or (self._has_leases and len(set(names)) < len(names)):
+        if not names:
+            raise TypeError(LIMIT_ADVICE)
+        if len(names) > CHECKS_MAX or (self.has_leases and len(set(names)) < len(names)):
             raise ValueError(f"limit, slots and reserve may name up to {CHECKS_MAX} policies, and each of them once")
         if any(map(is_rate, self._slots)):
             raise ValueError("slots must name policies with the algorithm concurrency, not rates")
-        if self.plan is not None and all(map(is_rate, names)):
+        self._has_only_rates = all(map(is_rate, names))
+        if self.plan is not None and self._has_only_rates:
             raise ValueError("plan needs a stored policy, because a rate has no plans")
 
-    def _check_options(self) -> None:
-        if self.timeout <= 0:
-            raise ValueError("timeout must be more than 0 seconds")
+    def _check_functions(self) -> None:
         if not (self.plan is None or isinstance(self.plan, str) or callable(self.plan)):
             raise TypeError("plan must be the name of a plan, or a function")
+        if not (callable(self.cost) or _is_cost(self.cost, 0)):
+            raise TypeError(f"cost must be a whole number from 0 to {COST_MAX}, or a function")
+        for name, option in [("key", self.key), ("when", self.when)]:
+            if option is not None:
+                check_function(name, option)
+        for name, value in [("cost", self.cost), ("plan", self.plan), *(("reserve", it) for it in self.reserve.values())]:
+            if callable(value):
+                check_function(name, value)
+        if self.refusal is not None:
+            check_function("refusal", self.refusal, ("request", "decision"))
+
+    def _check_options(self) -> None:
+        check_flag("fail_open", self.fail_open)
+        name_of(self.scope, "scope")
+        if not is_number(self.timeout, 0, 86_400) or not self.timeout:
+            raise ValueError("timeout must be more than 0 seconds, and at most 86400")
         if self.cost != 1 and not self._policies:
             raise ValueError("cost needs a limit; reserve has its own estimates, and a request takes one slot")
         if self.counts is not None:
-            statuses = self.counts if isinstance(self.counts, Collection) else ()
-            if not statuses or not all(isinstance(status, int) and 100 <= status < 600 for status in statuses):
-                raise ValueError("counts must be a list of statuses, like [401, 403]")
+            check_statuses("counts", self.counts or None)
             if not (self._policies or self.reserve):
                 raise ValueError("counts needs a limit or reserve, because a slot is freed with every status")
         if self.lease is not None:
             check_length(self.lease)
-            if not self._has_leases:
+            if not self.has_leases:
                 raise ValueError("lease needs slots, reserve or counts")
 
-    def admit(self, request: Request, attempt: Attempt | None) -> Steps[Admission | Reply]:
-        """An admission must be ended. A refusal frees the key of `attempt`."""
-        admission = Admission(reserves=self.reserve, slots=self._slots, counts=self.counts, timeout=self.timeout)
-        if self._has_leases:
-            admission.cost = state_of(request).setdefault(COST, admission.cost)
-            admission.cost._policies.update(self.reserve)
-        verdict = yield from self._decide(request, admission)
-        if isinstance(verdict, Reply):
+    def admit(self, request: Request, attempt: Attempt | None, route: str = "") -> Steps[Admission | Reply]:
+        """An admission must be ended. A refusal frees the key of `attempt`. `route` is the default scope of rates."""
+        admission = Admission()
+        if self.has_leases:
+            cost = state_of(request).setdefault(COST, RequestCost())
+            cost._policies.update(self.reserve)
+            admission = Admission(cost, self.reserve, self._slots, self.counts, self.timeout)
+        if self.when is not None and not (yield from _value(self.when, request)):
+            return admission
+        if request.method == "OPTIONS" and (preflight := (yield from cors.preflight(request, self.layer))):
             waive(request)
-            if attempt is not None:
-                attempt.release()
-            return verdict
-        admission.headers = verdict
-        return admission
+            return preflight
+        limits = yield from self._limits(request, route)
+        verdict = (yield from self._decide(limits, admission)) if limits else None
+        if verdict is None:
+            return admission
+        waive(request)
+        if attempt is not None:
+            attempt.release()
+        reply = verdict if isinstance(verdict, Reply) else (yield from self._refuse(request, verdict))
+        return (yield from cors.readable(reply, request, self.layer))
 
-    def _limits(self, request: Request) -> Steps[list[Limit]]:
-        def value(option: Any) -> Steps[Any]:
-            return (yield Work(partial(option, request))) if callable(option) else option
-
-        if self.when is not None and not (yield from value(self.when)):
-            return []
-        cost = yield from value(self.cost)
-        costs = [(policy, cost, self.counts is not None) for policy in self._policies if cost != 0]
-        costs += [(policy, 1, True) for policy in self._slots]
-        for policy, option in self.reserve.items():
-            estimate = yield from value(option)
-            # Without a reservation, the real cost could not be settled.
-            costs.append((policy, 1 if estimate == 0 else estimate, True))
+    def _limits(self, request: Request, route: str) -> Steps[list[Limit]]:
+        cost = (yield from _value(self.cost, request)) if callable(self.cost) else self.cost
+        costs = [(policy, cost, self.counts is not None) for policy in self._policies] if cost != 0 else []
+        if self.has_leases:
+            costs += [(policy, 1, True) for policy in self._slots]
+            for policy, option in self.reserve.items():
+                estimate = (yield from _value(option, request)) if callable(option) else option
+                # Without a reservation, the real cost could not be settled.
+                costs.append((policy, 1 if estimate == 0 else estimate, True))
         if not costs:
             return []
-        key = self._bucket(request, (yield from value(self.key)))
-        plan = name_of((yield from value(self.plan)), "plan")
-        if any(cost is None for _, cost, _ in costs):
-            raise TypeError("the function for a cost or an estimate must return a whole number, not None")
-        return [Limit(policy, key, cost, None if is_rate(policy) else plan, reserve) for policy, cost, reserve in costs]
+        key = self._bucket(request, None if self.key is None else (yield from _value(self.key, request)), route)
+        plan = name_of((yield from _value(self.plan, request)), "plan") if callable(self.plan) else self.plan or None
+        limits = []
+        for policy, amount, reserve in costs:
+            if amount is None:
+                raise TypeError("the function for a cost or an estimate must return a whole number, not None")
+            limits.append(Limit(policy, key, amount, None if plan is None or is_rate(policy) else plan, reserve))
+        return limits
 
-    def _decide(self, request: Request, admission: Admission) -> Steps[Headers | Reply]:
-        limits = yield from self._limits(request)
-        if not limits:
-            return []
-        if any(limit.reserve for limit in limits):
-            lease = admission.lease = Lease(self.nodes, limits, self.lease or LEASE_DEFAULT)
-            answer = yield from lease.take(self._ask(lease.call), RENEW_MAX)
-        else:
-            answer = yield from self._ask(check_call(limits))
-        if answer is None:
-            return [] if self.fail_open else unavailable("the limit can't be checked now")
-        decision = decision_of(answer)
-        if decision is None:
-            # A limit that can never be checked must not let everything pass.
-            log.error("a limit can't be checked: %s", Refused(answer))
-            return unavailable("this API has a limit that can't be checked; its owner finds the reason in the log")
-        if answer.status_code == 503:
-            return unavailable("a policy denies while its shard is unavailable")
-        return list(decision.headers.items()) if decision.allowed else _refusal(decision)
-
-    def _bucket(self, request: Request, chosen: object) -> str:
-        key = name_of(chosen, "key") or _address_key(request.client)
-        encoded = (f"{self.scope}:{key}" if self.scope else key).encode(errors="backslashreplace")
+    def _bucket(self, request: Request, chosen: object, route: str) -> str:
+        key = name_of(chosen, "key") or address_key(request.client)
+        # A stored policy knows its keys, for example their plans. So they get no scope that the caller has not asked for.
+        if scope := route if self.scope is None and self._has_only_rates else self.scope:
+            key = f"{scope}:{key}"
+        encoded = key.encode(errors="backslashreplace")
         return digest([encoded]) if len(encoded) > KEY_BYTES_MAX else encoded.decode()
 
-    def _ask(self, call: Call) -> Steps[httpx.Response | None]:
-        """Asks each node at most once. Returns `None` if none of them decides."""
-        count = len(self.nodes.urls)
-        if (probe_at := self._probe_at) is not None:
-            if time.monotonic() < probe_at:
-                return None
-            self._probe_at = time.monotonic() + self.timeout * count + PROBE_AFTER
-        first, is_silent, denial = self.nodes.leaders.first(call.about), True, None
-        for index in range(first, first + count):
-            try:
-                answer = yield from self.nodes.try_node(index, call, self.timeout)
-            except httpx.TransportError:
-                continue
-            is_silent, self._probe_at = False, None
-            if answer.status_code < 500:
-                return answer
-            if decision_of(answer) is not None:
-                # A policy that denies without a quorum. Another node may still reach one.
-                denial = answer
-        if is_silent:
-            self._probe_at = time.monotonic() + PROBE_AFTER
-        if denial is None:
-            log.warning("no node decides about a limit, so requests %s", "pass" if self.fail_open else "get 503")
-        return denial
+    def _decide(self, limits: list[Limit], admission: Admission) -> Steps[Decision | Reply | None]:
+        """Returns `None` if the request may pass."""
+        try:
+            if self.has_leases and any(limit.reserve for limit in limits):
+                lease = admission.lease = Lease(self.nodes, limits, self.lease or LEASE_DEFAULT)
+                answer = yield from lease.take(self._checker.ask(lease.call, has_lease=True), RENEW_MAX)
+            else:
+                answer = yield from self._checker.ask(check_call(limits), has_lease=False)
+        except Undecided as undecided:
+            return None if undecided.is_outage and self.fail_open else NOT_CHECKED
+        if not (results := results_of(answer)):
+            return NEVER_CHECKED
+        if answer.status_code >= 500:
+            return DENIED_WITHOUT_SHARD
+        if not all([result["allowed"] for result in results]):
+            return decision_of(answer)
+        admission.headers = limit_headers(answer)
+        return None
+
+    def _refuse(self, request: Request, decision: Decision) -> Steps[Reply]:
+        wait_ms = None if decision.retry_after is None else round(decision.retry_after * 1000)
+        advice = "asking again does not help" if wait_ms is None else f"ask again in {wait_ms} ms"
+        reply = problem(429, "rate_limited", f"too many requests; {advice}", wait_ms)
+        headers = dict(reply.headers) | dict(decision.headers)
+        own = None if self.refusal is None else (yield from _value(self.refusal, request, decision))
+        if own is not None:
+            body, headers["content-type"] = _own_body(own)
+            reply = replace(reply, body=body)
+        return replace(reply, headers=list(headers.items()))
 
 
 def with_limit_headers(headers: Headers, of_limit: Headers) -> Headers:
     """The headers of a limit further inside count more."""
-    return headers if any(name.lower() == "ratelimit-limit" for name, _ in headers) else headers + of_limit
+    for name, _ in headers:
+        if name.lower() == "ratelimit-limit":
+            return headers
+    return headers + of_limit
 
 
-def _listed(names: Any) -> list[Any]:
-    return list(names) if isinstance(names, list | tuple) else [names]
+def _value(function: Callable[..., Any], *arguments: Any) -> Steps[Any]:
+    """Calls the function of an option. Only a result that has to be awaited costs a step."""
+    value = function(*arguments)
+    return value if type(value) is str or not isawaitable(value) else (yield Work(lambda: value))
 
 
-def _is_estimate(value: object) -> bool:
-    return isinstance(value, int) and not isinstance(value, bool) and 1 <= value <= COST_MAX
+def _is_cost(value: object, least: int) -> bool:
+    return isinstance(value, int) and is_number(value, least, COST_MAX)
 
 
-def _refusal(decision: Decision) -> Reply:
-    wait_ms = None if decision.retry_after is None else round(decision.retry_after * 1000)
-    advice = "asking again does not help" if wait_ms is None else f"ask again in {wait_ms} ms"
-    reply = problem(429, "rate_limited", f"too many requests; {advice}", wait_ms)
-    return replace(reply, headers=list((dict(reply.headers) | dict(decision.headers)).items()))
-
-
-def _address_key(client: str | None) -> str:
-    """One customer has all addresses of an IPv6 /64. Clients without an address share one bucket."""
-    try:
-        address = ipaddress.IPv6Address(client)
-    except ValueError:
-        return client or "unknown"
-    return str(address.ipv4_mapped or ipaddress.IPv6Network((int(address), 64), strict=False))
+def _own_body(body: object) -> tuple[bytes, str]:
+    """The bytes and the media type of what `refusal` has returned."""
+    match body:
+        case tuple((str() | bytes() | dict() | list() as content, str() as kind)) if re.fullmatch(r"[!-~][ -~]*", kind):
+            return _own_body(content)[0], kind
+        case str():
+            return body.encode(), "text/plain; charset=utf-8"
+        case bytes():
+            return body, "application/octet-stream"
+        case dict() | list():
+            return json.dumps(plain_json(body)).encode(), "application/json"
+    allowed = "a dict, a list, a str, bytes, a pair of one of them and its media type, or None"
+    raise TypeError(f"refusal must return {allowed}, not a {type(body).__name__}")

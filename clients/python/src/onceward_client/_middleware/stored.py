@@ -20,7 +20,7 @@ UNKEPT = {
     "transfer-encoding",
     "x-request-id",
 }
-UNKEPT_PREFIXES = ("access-control-", "onceward-", "ratelimit")
+UNKEPT_PREFIXES = ("onceward-", "ratelimit")
 
 
 def to_stored(status: int, headers: Headers, body: bytes) -> Stored:

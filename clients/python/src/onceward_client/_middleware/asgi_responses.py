@@ -1,0 +1,161 @@
+"""Follows the response of an ASGI application, to end its admission or its attempt at the right moment."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from contextlib import asynccontextmanager, suppress
+from typing import Any
+
+from .._attempts import BODY_BYTES_MAX
+from .._client import AsyncOnceward
+from .._connections import log
+from .admission import ATTEMPT, COST, Admission
+from .asgi_messages import Message, Receive, Scope, Send, own_state, raw, remove_bypasses, send_reply, text
+from .idempotency import Attempt, Keeper
+from .messages import Headers, Reply
+
+_HEADS = ("http.response.start", "websocket.accept", "websocket.http.response.start")
+_BODIES = ("http.response.body", "websocket.http.response.body")
+
+# An event loop keeps only weak references to its tasks.
+_tasks: set[asyncio.Task[None]] = set()
+
+
+def checked(onceward: AsyncOnceward) -> AsyncOnceward:
+    if not isinstance(onceward, AsyncOnceward):
+        raise TypeError("ASGI middleware needs an AsyncOnceward")
+    return onceward
+
+
+def with_headers(send: Send, of_limit: Headers) -> Send:
+    """Adds the headers of a limit to the response. Those of a limit further inside count more."""
+
+    def send_with_headers(message: Message) -> Awaitable[None]:
+        if message["type"] in _HEADS:
+            headers = list(message.get("headers") or ())
+            if b"ratelimit-limit" not in [name.lower() for name, _ in headers]:
+                headers += raw(of_limit)
+            message = {**message, "headers": headers}
+        return send(message)
+
+    return send_with_headers if of_limit else send
+
+
+@asynccontextmanager
+async def leased(onceward: AsyncOnceward, admission: Admission, scope: Scope, send: Send) -> AsyncIterator[Send]:
+    """Gives the application a `send` that ends the admission before the last bytes leave, or else ends it with the block."""
+    run, has_head = onceward._connections.run, False
+
+    async def send_watched(message: Message) -> None:
+        nonlocal has_head
+        kind, is_last = message["type"], False
+        if kind in _HEADS:
+            admission.start(scope.get("method", "GET"), message.get("status", 101), text(message.get("headers") or ()))
+            has_head, is_last = True, admission.is_completed_by(b"")
+        elif kind in _BODIES:
+            is_last = not message.get("more_body") or admission.is_completed_by(message.get("body", b""))
+        elif kind == "websocket.close":
+            is_last = True
+            if not has_head:
+                # The server refuses the handshake with this status.
+                admission.start("GET", 403, [])
+        if is_last and admission.lease is not None:
+            await run(admission.end(is_whole=True))
+        await send(message)
+
+    remove_bypasses(scope)
+    try:
+        yield send_watched
+    except Exception:
+        await run(admission.fail())
+        raise
+    finally:
+        if (task := admission.cost and admission.cost._task) and not task.done():
+            task.add_done_callback(lambda _: onceward._nodes.start(admission.end(is_whole=False)))
+        else:
+            await run(admission.end(is_whole=False))
+
+
+@asynccontextmanager
+async def attempted(
+    onceward: AsyncOnceward, keeper: Keeper, attempt: Attempt, scope: Scope, body: bytes | None, receive: Receive, send: Send
+) -> AsyncIterator[HeldResponse]:
+    """Gives the application a `receive` that begins with `body`, and a `send` that stores its response."""
+    run = onceward._connections.run
+    scope[ATTEMPT] = own_state(scope)[ATTEMPT] = attempt
+    # A retry may come from a client that reads no compressed responses.
+    others = [header for header in scope["headers"] if header[0] != b"accept-encoding"]
+    scope["headers"] = [*others, (b"accept-encoding", b"identity")]
+    remove_bypasses(scope)
+    with attempt:
+        try:
+            yield HeldResponse(body, receive, send, lambda *response: run(keeper.finish(attempt, *response)))
+        except Exception:
+            await run(keeper.fail(attempt))
+            raise
+        # An application that returns without a response has failed, too.
+        await run(keeper.fail(attempt))
+
+
+async def to_its_end(handling: Coroutine[Any, Any, None], scope: Scope) -> None:
+    """Some servers cancel the application when the client hangs up. The handling goes on in a task."""
+    task = asyncio.create_task(handling)
+    _tasks.add(task)
+    task.add_done_callback(_tasks.discard)
+    try:
+        await asyncio.shield(task)
+    except asyncio.CancelledError:
+        task.add_done_callback(_log_failure)
+        if cost := scope.get(COST):
+            cost._task = task
+        raise
+
+
+def _log_failure(task: asyncio.Task[None]) -> None:
+    if not task.cancelled() and (error := task.exception()):
+        log.error("a handler failed after its client had left", exc_info=error)
+
+
+class HeldResponse:
+    """Holds a response back until it is stored. Until then, the application does not learn that the client has left."""
+
+    def __init__(
+        self, body: bytes | None, receive: Receive, send: Send, finish: Callable[[int, Headers, bytes], Awaitable[Reply | None]]
+    ) -> None:
+        self._request_body = body
+        self._receive, self._send, self._finish = receive, send, finish
+        self._start: Message = {}
+        self._body = bytearray()
+        self._finished = asyncio.Event()
+        self._is_replaced = False
+
+    async def receive(self) -> Message:
+        body, self._request_body = self._request_body, None
+        if body is not None:
+            return {"type": "http.request", "body": body, "more_body": False}
+        await self._finished.wait()
+        return await self._receive()
+
+    async def send(self, message: Message) -> None:
+        if self._is_replaced:
+            return
+        if self._finished.is_set() or message["type"] not in ("http.response.start", "http.response.body"):
+            return await self._send(message)
+        if message["type"] == "http.response.start":
+            self._start = {**message, "headers": list(message.get("headers", ()))}
+            return
+        self._body += message.get("body", b"")
+        if message.get("more_body") and len(self._body) <= BODY_BYTES_MAX:
+            return
+        body = bytes(self._body)
+        reply = await self._finish(self._start["status"], text(self._start["headers"]), body)
+        self._is_replaced = reply is not None
+        # Sending to a client that has left must not stop the handler's background tasks.
+        with suppress(OSError):
+            if reply is not None:
+                await send_reply(self._send, reply)
+            else:
+                await self._send(self._start)
+                await self._send({**message, "body": body})
+        self._finished.set()

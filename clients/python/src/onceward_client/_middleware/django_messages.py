@@ -1,0 +1,142 @@
+"""Django's requests and responses: their heads, their bodies, and the end of a stream."""
+
+from __future__ import annotations
+
+import asyncio
+import io
+import json
+import weakref
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import suppress
+from itertools import chain
+from typing import Any
+
+from asgiref.sync import sync_to_async
+from django.http import HttpRequest, HttpResponse, QueryDict, RawPostDataException, StreamingHttpResponse, UnreadablePostError
+
+from .._attempts import BODY_BYTES_MAX
+from .._calls import Steps
+from .._client import AsyncOnceward, Onceward
+from .._multipart import Body, form_parts, read_up_to
+from .admission import Admission, WatchedBody
+from .messages import Reply, Request
+
+
+def request_of(request: HttpRequest) -> Request:
+    headers = {name.lower(): value for name, value in request.headers.items()}
+    query, client = request.META.get("QUERY_STRING", ""), request.META.get("REMOTE_ADDR")
+    return Request(request.method or "", request.path, query, headers, client, request)
+
+
+def response_of(reply: Reply) -> HttpResponse:
+    response = HttpResponse(reply.body, status=reply.status)
+    del response["content-type"]
+    for name, value in reply.sized_headers():
+        response[name] = f"{response[name]}, {value}" if name in response else value
+    return response
+
+
+def body_of(given: Any, bytes_max: int) -> Body:
+    """Reads the body of Django's request or REST framework's, and leaves it readable for the view.
+
+    `request.body` would refuse an upload beyond `DATA_UPLOAD_MAX_MEMORY_SIZE`, which doesn't count files without a key.
+    """
+    request = getattr(given, "_request", given)
+    if not request._read_started:
+        body = b""
+        with suppress(UnreadablePostError):
+            body = read_up_to(request, bytes_max + 1)
+        request._stream, request._read_started = io.BytesIO(body), False
+        return body
+    try:
+        return bytes(request.body)
+    except RawPostDataException:
+        # The check of the CSRF token, for example, has parsed the form.
+        if given is not request and not isinstance(given.data, QueryDict):
+            return [json.dumps(given.data, default=str).encode()]
+        fields = [(name, value) for form in (given.POST, given.FILES) for name, values in form.lists() for value in values]
+        if not fields and request.content_type != "multipart/form-data":
+            raise
+        return form_parts(fields, lambda file: (file.name, file.content_type, file))
+
+
+def capture(response: Any) -> bytes:
+    """Returns the body, or a little more of it than is kept. The response keeps all of it."""
+    if not isinstance(response, StreamingHttpResponse):
+        return bytes(response.content)
+    first, rest = bytearray(), iter(response)
+    while len(first) <= BODY_BYTES_MAX and (chunk := next(rest, None)) is not None:
+        first += chunk
+    response.streaming_content = chain([bytes(first)], rest)
+    return bytes(first)
+
+
+async def capture_async(response: Any) -> bytes:
+    if not response.streaming:
+        return capture(response)
+    if not response.is_async:
+        return await sync_to_async(capture)(response)
+    first, rest = bytearray(), aiter(response.streaming_content)
+    while len(first) <= BODY_BYTES_MAX and (chunk := await anext(rest, None)) is not None:
+        first += chunk
+
+    async def whole() -> AsyncIterator[bytes]:
+        yield bytes(first)
+        async for chunk in rest:
+            yield chunk
+
+    response.streaming_content = whole()
+    return bytes(first)
+
+
+def watch(onceward: Onceward | AsyncOnceward, response: Any, admission: Admission) -> None:
+    """Ends the admission when the stream ends, is closed, or is dropped by other middleware."""
+    run: Callable[[Steps[None]], Any] = onceward._connections.run
+    loop = asyncio.get_running_loop() if isinstance(onceward, AsyncOnceward) else None
+
+    def abandon() -> None:
+        # Any thread may call this, and the event loop may be closed by then.
+        if admission.lease is not None:
+            start, steps = onceward._nodes.start, admission.end(is_whole=False)
+            with suppress(RuntimeError):
+                _ = loop.call_soon_threadsafe(start, steps) if loop else start(steps)
+
+    chunks = response.streaming_content
+    body: WatchedBody | _WatchedAsyncBody
+    if loop is not None:
+        body = _WatchedAsyncBody(chunks if response.is_async else _in_thread(chunks), admission, run, abandon)
+    elif response.is_async:
+        body = _WatchedAsyncBody(chunks, admission, lambda steps: asyncio.to_thread(run, steps), abandon)
+    else:
+        body = WatchedBody(chunks, admission, run)
+    weakref.finalize(body, abandon)
+    response.streaming_content = body
+
+
+class _WatchedAsyncBody:
+    """`WatchedBody` for an asynchronous stream. Django calls `close` in a thread."""
+
+    def __init__(
+        self,
+        chunks: AsyncIterator[bytes],
+        admission: Admission,
+        run: Callable[[Steps[None]], Awaitable[None]],
+        close: Callable[[], None],
+    ) -> None:
+        self._chunks, self._admission, self._run = chunks, admission, run
+        self.close = close
+
+    async def __aiter__(self) -> AsyncIterator[bytes]:
+        try:
+            async for chunk in self._chunks:
+                if self._admission.is_completed_by(chunk):
+                    await self._run(self._admission.end(is_whole=True))
+                yield chunk
+            await self._run(self._admission.end(is_whole=True))
+        finally:
+            await self._run(self._admission.end(is_whole=False))
+
+
+async def _in_thread(chunks: Iterator[bytes]) -> AsyncIterator[bytes]:
+    while (chunk := await sync_to_async(lambda: next(chunks, None))()) is not None:
+        yield chunk

@@ -1,0 +1,240 @@
+"""The queue of a client's checks: when they are sent, which travel together, and who gets which line of the answer.
+
+It does no I/O and has no lock. `senders` drives it for threads and for asyncio.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+from collections import deque
+from dataclasses import dataclass, field
+from time import monotonic
+from typing import Any, Protocol
+
+from .exchange import Answer, Exchange
+from .failures import Cause, NoAnswer
+from .node import Node
+
+BATCH_PATH = "/v1/limits/batch"
+BATCH_CHECKS_MAX = 1_000
+# A node takes 1 MiB, and the envelope needs a little of it.
+BATCH_BYTES_MAX = (1 << 20) - 64
+# The checks in the queue and those in batches that are in flight count together.
+WAITING_MAX = 10_000
+# Each call in flight has a connection.
+FLIGHTS_MAX = 32
+# For each call that is in flight to a node, the next one waits this long for more checks.
+LINGER = 0.002
+# Up to this many calls that have begun to answer delay no other.
+STRAGGLERS_MAX = 4
+# After this time, a node that has refused batches, or large ones, is offered them again.
+RETRY_BATCHES_AFTER = 60.0
+
+
+class Waiter(Protocol):
+    """The part of a future that the queue needs. The result is an `Outcome`, or an exception for the caller to raise."""
+
+    def done(self) -> bool: ...
+
+    def set_result(self, result: Any, /) -> None: ...
+
+
+Entry = tuple[Exchange, Waiter]
+
+
+@dataclass
+class _Lane:
+    """The checks that can share a call: they are for the same node, and have the same timeout."""
+
+    node: Node
+    timeout: float
+    waiting: deque[Entry] = field(default_factory=deque)
+    flights: int = 0
+    unanswered: int = 0
+    sent_at: float = 0.0
+
+
+class Flight:
+    """A call in flight. Without `entries`, it is a lone check whose caller makes the call."""
+
+    def __init__(self, lane: _Lane, exchange: Exchange, entries: list[Entry]) -> None:
+        self.lane, self.exchange, self.entries = lane, exchange, entries
+        self.has_begun = self.has_landed = False
+        self._rest = b""
+
+    def hand_out(self, piece: bytes) -> None:
+        """Gives each whole line to its check. A line that can't be read leaves its check without an answer."""
+        *lines, self._rest = (self._rest + piece).split(b"\n")
+        url, is_from_node = self.lane.node.name + BATCH_PATH, "onceward-node" in self.exchange.headers
+        for line in _parse(lines):
+            try:
+                waiter = self.entries[line["index"]][1]
+                if not waiter.done():
+                    status = int(line["status"])
+                    # No proxy writes an error into a line.
+                    waiter.set_result(Answer(status, line.get("headers") or {}, line, url, is_from_node or status >= 500))
+            except (LookupError, TypeError, ValueError):
+                continue
+
+
+class Queue:
+    def __init__(self) -> None:
+        self._lanes: dict[tuple[Node, float], _Lane] = {}
+        self._flights = 0
+        self._riding = 0
+        #: How many checks wait to be sent.
+        self.waiting = 0
+        # The bytes that the checks of a batch for this node may have, and until when.
+        self._reduced: dict[Node, tuple[int, float]] = {}
+
+    def alone(self, check: Exchange) -> Flight | None:
+        """Returns a flight if the check can be sent at once."""
+        lane, now = self._lane(check), monotonic()
+        if lane.waiting or self._flights >= FLIGHTS_MAX or (lane.flights and self._due_at(lane, now) > now):
+            return None
+        return self._start(lane, check, [], now)
+
+    def add(self, check: Exchange, waiter: Waiter) -> bool:
+        """Returns whether the next call may be due sooner than before."""
+        if self.waiting + self._riding >= WAITING_MAX:
+            waiter.set_result(_queue_full(check.node))
+            return False
+        lane = self._lane(check)
+        lane.waiting.append((check, waiter))
+        self.waiting += 1
+        return len(lane.waiting) in (1, BATCH_CHECKS_MAX)
+
+    def next(self) -> Flight | float:
+        """Returns a call that is due, or else the seconds until one is. They are infinite if it takes another event."""
+        while self.waiting and self._flights < FLIGHTS_MAX:
+            now = monotonic()
+            lane = min((lane for lane in self._lanes.values() if lane.waiting), key=lambda lane: self._due_at(lane, now))
+            if (due_at := self._due_at(lane, now)) > now:
+                return due_at - now
+            if entries := self._take(lane, now):
+                flight = self._start(lane, entries[0][0] if len(entries) == 1 else _batch(lane, entries), entries, now)
+                if len(entries) > 1:
+                    flight.exchange.on_lines = flight.hand_out
+                return flight
+            self._forget_if_unused(lane)
+        return math.inf
+
+    def begun(self, flight: Flight) -> None:
+        if not flight.has_begun:
+            flight.has_begun = True
+            flight.lane.unanswered -= 1
+
+    def land(self, flight: Flight, outcome: Answer | NoAnswer | Exception | None) -> None:
+        """Ends a call, which was cancelled if it has no outcome. Each of its checks gets a result, or waits again."""
+        if flight.has_landed:
+            return
+        self.begun(flight)
+        lane, exchange, flight.has_landed = flight.lane, flight.exchange, True
+        lane.flights -= 1
+        self._flights -= 1
+        self._riding -= len(flight.entries)
+        lane.node.waiting_since = 0.0
+        # The callbacks refer to the flight, and only the garbage collector would free such a cycle.
+        exchange.on_begun = exchange.on_lines = None
+        entries = [entry for entry in flight.entries if not entry[1].done()]
+        if entries and outcome is None:
+            outcome = NoAnswer(Cause.OWN, f"{lane.node.name}: the call was cancelled", was_sent=True)
+        elif entries and len(flight.entries) > 1 and isinstance(outcome, Answer):
+            if exchange.is_in_lines:
+                outcome = exchange.failure(Cause.GARBLED)
+            elif outcome.status_code in (200, 400, 404, 405, 413):
+                self._send_smaller(lane, entries, len(exchange.content or b"") // 2 if outcome.status_code == 413 else 0)
+                entries = []
+        for _, waiter in entries:
+            waiter.set_result(outcome)
+        if isinstance(outcome, NoAnswer) and outcome.cause is Cause.SILENT:
+            # Each of the checks behind it would wait as long for the same result.
+            self._fail(lane, outcome._replace(was_sent=False))
+        self._forget_if_unused(lane)
+
+    def fail_all(self, reason: str) -> None:
+        for lane in list(self._lanes.values()):
+            self._fail(lane, NoAnswer(Cause.OWN, f"{lane.node.name}: {reason}", was_sent=False))
+            self._forget_if_unused(lane)
+
+    def _lane(self, check: Exchange) -> _Lane:
+        key = check.node, check.timeout
+        return self._lanes.get(key) or self._lanes.setdefault(key, _Lane(*key))
+
+    def _forget_if_unused(self, lane: _Lane) -> None:
+        if not (lane.flights or lane.waiting):
+            del self._lanes[lane.node, lane.timeout]
+
+    def _bytes_max(self, node: Node, now: float) -> int:
+        bytes_max, until = self._reduced.get(node, (0, 0.0))
+        return bytes_max if now < until else BATCH_BYTES_MAX
+
+    def _due_at(self, lane: _Lane, now: float) -> float:
+        is_free = not lane.unanswered and lane.flights <= STRAGGLERS_MAX
+        if is_free or len(lane.waiting) >= BATCH_CHECKS_MAX or self._bytes_max(lane.node, now) < BATCH_BYTES_MAX:
+            # Of the lanes that are due, the one that has waited longest is the first.
+            return lane.sent_at
+        return lane.sent_at + LINGER * lane.flights
+
+    def _take(self, lane: _Lane, now: float) -> list[Entry]:
+        entries: list[Entry] = []
+        bytes_left = self._bytes_max(lane.node, now)
+        while lane.waiting and len(entries) < BATCH_CHECKS_MAX:
+            check, waiter = entry = lane.waiting[0]
+            size = len(check.content or b"") + 1
+            if entries and size > bytes_left:
+                break
+            lane.waiting.popleft()
+            self.waiting -= 1
+            if waiter.done():
+                continue
+            if now > (check.expires_at or 0.0):
+                waiter.set_result(_queue_full(lane.node))
+                continue
+            entries.append(entry)
+            bytes_left -= size
+        return entries
+
+    def _start(self, lane: _Lane, exchange: Exchange, entries: list[Entry], now: float) -> Flight:
+        self._flights += 1
+        self._riding += len(entries)
+        lane.flights += 1
+        lane.unanswered += 1
+        lane.sent_at = now
+        lane.node.waiting_since = lane.node.waiting_since or now
+        return Flight(lane, exchange, entries)
+
+    def _send_smaller(self, lane: _Lane, entries: list[Entry], bytes_max: int) -> None:
+        """The node took nothing of a batch. With no bytes, each check gets a call of its own."""
+        now = monotonic()
+        self._reduced[lane.node] = min(bytes_max, self._bytes_max(lane.node, now)), now + RETRY_BATCHES_AFTER
+        lane.waiting.extendleft(reversed(entries))
+        self.waiting += len(entries)
+
+    def _fail(self, lane: _Lane, failure: NoAnswer) -> None:
+        self.waiting -= len(lane.waiting)
+        while lane.waiting:
+            waiter = lane.waiting.popleft()[1]
+            if not waiter.done():
+                waiter.set_result(failure)
+
+
+def _batch(lane: _Lane, entries: list[Entry]) -> Exchange:
+    content = b'{"headers":true,"requests":[%b]}' % b",".join([check.content or b"" for check, _ in entries])
+    batch = Exchange(lane.node, "POST", BATCH_PATH, content, lane.timeout)
+    batch.is_resent = all(check.is_resent for check, _ in entries)
+    return batch
+
+
+def _parse(lines: list[bytes]) -> list[Any]:
+    try:
+        # One call of the parser for all lines costs half as much as one for each.
+        parsed: list[Any] = json.loads((b"[%b]" % b",".join(lines)).decode())
+    except ValueError:
+        return [line for one in lines for line in _parse([one])] if len(lines) > 1 else []
+    return parsed
+
+
+def _queue_full(node: Node) -> NoAnswer:
+    return NoAnswer(Cause.QUEUE_FULL, f"{node.name}: {Cause.QUEUE_FULL.value}", was_sent=False)

@@ -1,0 +1,180 @@
+"""Sends the checks of a queue. A lone check is sent by its caller.
+
+Batches are sent by threads or tasks of their own, so a caller that is cancelled or has its answer holds up no other.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import threading
+from collections.abc import Callable, Coroutine
+from functools import partial
+from typing import Any
+
+from .batches import FLIGHTS_MAX, Flight, Queue
+from .exchange import Exchange, Outcome
+
+# A thread that has had nothing to send for this long ends.
+THREAD_IDLE_MAX = 2.0
+
+
+class _Waiter:
+    """A future for one thread, which costs far less than those of `concurrent.futures`."""
+
+    def __init__(self) -> None:
+        self._result: Outcome | Exception | None = None
+        self._is_done = False
+        self._lock = threading.Lock()
+        self._lock.acquire()
+
+    def done(self) -> bool:
+        return self._is_done
+
+    def set_result(self, result: Outcome | Exception) -> None:
+        self._result, self._is_done = result, True
+        self._lock.release()
+
+    def result(self) -> Outcome:
+        try:
+            self._lock.acquire()
+        finally:
+            self._is_done = True
+        assert self._result is not None
+        return _raised(self._result)
+
+
+class ThreadSender:
+    def __init__(self, send: Callable[[Exchange], Outcome]) -> None:
+        self._send, self._queue = send, Queue()
+        self._lock = threading.Lock()
+        self._changed = threading.Condition(self._lock)
+        self._threads = 0
+        # The threads that have no call to make. One of them watches the queue.
+        self._free = 0
+
+    def check(self, check: Exchange) -> Outcome:
+        with self._lock:
+            flight = self._queue.alone(check)
+            if flight is None:
+                waiter = _Waiter()
+                if self._queue.add(check, waiter):
+                    self._wake()
+        if flight is None:
+            return waiter.result()
+        outcome = None
+        try:
+            outcome = self._send(check)
+            return outcome
+        finally:
+            with self._lock:
+                self._queue.land(flight, outcome)
+                self._wake()
+
+    def _wake(self) -> None:
+        """Makes sure that a thread looks at the queue. The caller holds the lock."""
+        if not self._queue.waiting:
+            return
+        if self._free:
+            self._changed.notify()
+        elif self._threads < FLIGHTS_MAX:
+            self._threads, self._free = self._threads + 1, 1
+            try:
+                threading.Thread(target=self._work, name="onceward", daemon=True).start()
+            except RuntimeError as error:
+                self._threads, self._free = self._threads - 1, 0
+                if not self._threads:
+                    self._queue.fail_all(repr(error))
+
+    def _work(self) -> None:
+        while flight := self._next():
+            flight.exchange.on_begun = partial(self._begun, flight)
+            outcome: Outcome | Exception | None = None
+            try:
+                outcome = self._send(flight.exchange)
+            except Exception as error:
+                outcome = error
+            finally:
+                with self._lock:
+                    self._queue.land(flight, outcome)
+                    self._free += 1
+
+    def _next(self) -> Flight | None:
+        with self._lock:
+            while not isinstance(due := self._queue.next(), Flight):
+                if not self._changed.wait(min(due, THREAD_IDLE_MAX)) and not self._queue.waiting and due == math.inf:
+                    self._threads, self._free = self._threads - 1, self._free - 1
+                    return None
+            self._free -= 1
+            self._wake()
+            return due
+
+    def _begun(self, flight: Flight) -> None:
+        with self._lock:
+            if not flight.has_begun:
+                self._queue.begun(flight)
+                self._wake()
+
+
+class TaskSender:
+    def __init__(self, send: Callable[[Exchange], Coroutine[Any, Any, Outcome]], loop: asyncio.AbstractEventLoop) -> None:
+        self._send, self._loop, self._queue = send, loop, Queue()
+        self._timer: asyncio.TimerHandle | None = None
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    async def check(self, check: Exchange) -> Outcome:
+        flight = self._queue.alone(check)
+        if flight is None:
+            waiter: asyncio.Future[Outcome | Exception] = self._loop.create_future()
+            if self._queue.add(check, waiter):
+                self._send_due()
+            return _raised(await waiter)
+        outcome = None
+        try:
+            outcome = await self._send(check)
+            return outcome
+        finally:
+            self._land(flight, outcome)
+
+    def _send_due(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        if not self._queue.waiting or self._loop.is_closed():
+            return
+        while isinstance(due := self._queue.next(), Flight):
+            task = self._loop.create_task(self._fly(due))
+            self._tasks.add(task)
+            task.add_done_callback(partial(self._ended, due))
+        if due != math.inf and self._timer is None:
+            # The timers of uvloop count whole milliseconds.
+            self._timer = self._loop.call_later(max(due, 0.001), self._send_due)
+
+    async def _fly(self, flight: Flight) -> None:
+        flight.exchange.on_begun = partial(self._begun, flight)
+        outcome: Outcome | Exception
+        try:
+            outcome = await self._send(flight.exchange)
+        except Exception as error:
+            outcome = error
+        self._land(flight, outcome)
+
+    def _ended(self, flight: Flight, task: asyncio.Task[None]) -> None:
+        self._tasks.discard(task)
+        if not flight.has_landed:
+            self._land(flight, None)
+
+    def _begun(self, flight: Flight) -> None:
+        if not flight.has_begun:
+            self._queue.begun(flight)
+            self._send_due()
+
+    def _land(self, flight: Flight, outcome: Outcome | Exception | None) -> None:
+        self._queue.land(flight, outcome)
+        self._send_due()
+
+
+def _raised(result: Outcome | Exception) -> Outcome:
+    if isinstance(result, Exception):
+        raise result
+    return result

@@ -1,0 +1,103 @@
+"""The wires for a caller's transport or proxy, and for calls that return an `httpx.Response`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import httpx
+
+from .exchange import Answer, Exchange, Outcome
+from .failures import Cause
+from .listening import within
+
+
+class _Trace:
+    """Follows the events of httpcore, which tell a new connection from a kept one. Other transports report none."""
+
+    def __init__(self, exchange: Exchange) -> None:
+        self._exchange = exchange
+        self._is_traced = self._is_new = False
+
+    def note(self, event: str, _: object) -> None:
+        self._is_traced = True
+        self._is_new |= ".connect_" in event
+
+    def failure(self, error: httpx.TransportError | TimeoutError) -> Outcome:
+        exchange = self._exchange
+        if isinstance(error, httpx.PoolTimeout | httpx.LocalProtocolError | httpx.UnsupportedProtocol):
+            cause = Cause.OWN
+        elif isinstance(error, httpx.TimeoutException | TimeoutError):
+            cause = Cause.SILENT
+        elif isinstance(error, httpx.ConnectError | httpx.ProxyError):
+            cause = Cause.UNREACHABLE
+        else:
+            may_be_kept = not self._is_new if self._is_traced else not exchange.is_resent
+            cause = Cause.STALE if may_be_kept and not exchange.status else Cause.BROKEN
+        was_sent = not isinstance(error, httpx.ConnectError | httpx.ConnectTimeout | httpx.PoolTimeout)
+        return exchange.failure(cause, error, was_sent=was_sent)
+
+
+def exchange_with(http: httpx.Client, exchange: Exchange) -> Outcome:
+    trace = _Trace(exchange)
+    try:
+        request = _request(http, exchange, httpx.Timeout(exchange.timeout + exchange.wait), trace.note)
+        response = http.send(request, stream=True)
+        try:
+            exchange.receive_head(response.status_code, dict(response.headers))
+            for piece in response.iter_bytes() if exchange.is_in_lines else [response.read()]:
+                _receive(exchange, piece)
+        finally:
+            response.close()
+    except httpx.TransportError as error:
+        return trace.failure(error)
+    return _answer(exchange, response)
+
+
+async def exchange_async_with(http: httpx.AsyncClient, exchange: Exchange) -> Outcome:
+    trace, timeout = _Trace(exchange), exchange.timeout + exchange.wait
+
+    async def talk(progress: Callable[[], None]) -> httpx.Response:
+        async def note(event: str, details: object) -> None:
+            trace.note(event, details)
+            # The events of a cancellation are no progress.
+            if event.endswith(".complete") and "close" not in event:
+                progress()
+
+        # httpx's own timeouts would count a stalled loop. Its wait for the pool ends first, and is no silence.
+        response = await http.send(_request(http, exchange, httpx.Timeout(None, pool=timeout / 2), note), stream=True)
+        try:
+            exchange.receive_head(response.status_code, dict(response.headers))
+            if not exchange.is_in_lines:
+                _receive(exchange, await response.aread())
+                return response
+            async for piece in response.aiter_bytes():
+                progress()
+                _receive(exchange, piece)
+            return response
+        finally:
+            await response.aclose()
+
+    try:
+        return _answer(exchange, await within(timeout, talk, is_direct=False))
+    except (httpx.TransportError, TimeoutError) as error:
+        return trace.failure(error)
+
+
+def _request(http: httpx.Client | httpx.AsyncClient, exchange: Exchange, timeout: httpx.Timeout, trace: object) -> httpx.Request:
+    headers = {"onceward-timeout-ms": str(exchange.begin())}
+    if exchange.content is not None:
+        headers["content-type"] = "application/json"
+    method, url, extensions = exchange.method, exchange.node.url + exchange.path, {"trace": trace}
+    return http.build_request(method, url, content=exchange.content, headers=headers, timeout=timeout, extensions=extensions)
+
+
+def _receive(exchange: Exchange, piece: bytes) -> None:
+    exchange.receive(piece)
+    if exchange.on_begun is not None:
+        exchange.on_begun()
+
+
+def _answer(exchange: Exchange, response: httpx.Response) -> Answer:
+    answer = exchange.answer()
+    answer.response = response
+    return answer

@@ -1,0 +1,203 @@
+"""Limits and idempotency keys for one route of FastAPI, as dependencies.
+
+An option that takes a function also takes `Depends(…)`, so it can use the user whom another dependency has authenticated. A plain
+function gets FastAPI's request.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import AsyncExitStack
+from typing import Any
+
+from fastapi import FastAPI, Request, Response, params
+from starlette.middleware import Middleware
+from starlette.requests import ClientDisconnect
+
+from ._client import AsyncOnceward
+from ._middleware.admission import ATTEMPT, COST
+from ._middleware.asgi_messages import App, Message, Receive, Scope, Send, own_state, raw, read, request_of
+from ._middleware.asgi_responses import attempted, checked, leased, to_its_end, with_headers
+from ._middleware.idempotency import Attempt, Keeper
+from ._middleware.messages import Reply
+from ._middleware.options import adapted
+from ._middleware.rate_limit import Limiter
+from ._multipart import Body, form_parts
+
+__all__ = ["Routes"]
+
+# The scope has the request's `_Hooks` under this name.
+_HOOKS = "onceward.hooks"
+
+
+class Routes:
+    """Makes the dependencies. `install` prepares each application that uses them."""
+
+    def __init__(self, onceward: AsyncOnceward) -> None:
+        self._onceward = checked(onceward)
+        self._run = onceward._connections.run
+
+    def install(self, app: FastAPI) -> None:
+        """A dependency sees no response, so this adds middleware for that. It stays inside of all other middleware."""
+        if app.middleware_stack is not None:
+            raise RuntimeError("install must be called before the application starts")
+        app.user_middleware.append(Middleware(_Hooked))
+        app.add_exception_handler(_Answered, _respond)
+
+    def limit(self, limit: str | Sequence[str] = (), **options: Any) -> Callable[..., Awaitable[Any]]:
+        """A dependency with the options of `asgi.RateLimit`. Its value is the request's `Cost`, if it has leases.
+
+        Its rates have buckets of their own for each route, unless `scope` names shared ones.
+        """
+        options, dependencies = _resolved({"limit": limit, **options})
+        limiter = Limiter.of(self._onceward._nodes, options)
+
+        async def depend(hooks: _Hooks, scope: Scope) -> Any:
+            endpoint = scope["endpoint"]
+            route = f"{endpoint.__module__}.{getattr(endpoint, '__name__', '')} {getattr(scope.get('route'), 'path', '')}"
+            verdict = await self._run(limiter.admit(request_of(scope), scope.get(ATTEMPT), route))
+            if isinstance(verdict, Reply):
+                raise _Answered(verdict)
+            hooks.next_send = with_headers(hooks.next_send, verdict.headers)
+            if verdict.cost is not None:
+                hooks.expose(scope, COST, verdict.cost)
+            if verdict.lease is not None:
+                hooks.next_send = await hooks.stack.enter_async_context(leased(self._onceward, verdict, scope, hooks.next_send))
+            return verdict.cost
+
+        return _dependency(depend, dependencies)
+
+    def idempotent(self, *, account: Any, **options: Any) -> Callable[..., Awaitable[Any]]:
+        """A dependency with the options of `asgi.Idempotency`. Its value is the `Attempt`, or `None` without a key."""
+        options, dependencies = _resolved({"account": account, **options})
+        keeper = Keeper.of(self._onceward._nodes, options)
+
+        async def depend(hooks: _Hooks, scope: Scope) -> Attempt | None:
+            if isinstance(outer := scope.get(ATTEMPT), Attempt):
+                return outer
+            hooks.expose(scope, ATTEMPT, None)
+            claim = await self._run(keeper.claim(request_of(scope)))
+            if claim is None:
+                return None
+            if isinstance(claim, Reply):
+                raise _Answered(claim)
+            body, unread = await hooks.body(keeper.max_body_bytes)
+            attempt = await self._run(keeper.begin(claim, body))
+            if isinstance(attempt, Reply):
+                raise _Answered(attempt)
+            holding = attempted(self._onceward, keeper, attempt, scope, unread, hooks.next_receive, hooks.next_send)
+            held = await hooks.stack.enter_async_context(holding)
+            hooks.next_receive, hooks.next_send = held.receive, held.send
+            hooks.expose(scope, ATTEMPT, attempt)
+            return attempt
+
+        return _dependency(depend, dependencies)
+
+
+class _Hooks:
+    """The `receive` and `send` of one request. Its dependencies put their own before them."""
+
+    request: Request
+
+    def __init__(self, receive: Receive, send: Send) -> None:
+        self.next_receive, self.next_send = receive, send
+        #: It is unwound when the application has returned.
+        self.stack = AsyncExitStack()
+        #: The values of the dependencies in the options.
+        self.values: dict[str, Any] = {}
+        self._is_read = False
+
+    def receive(self) -> Awaitable[Message]:
+        self._is_read = True
+        return self.next_receive()
+
+    def send(self, message: Message) -> Awaitable[None]:
+        return self.next_send(message)
+
+    def expose(self, scope: Scope, name: str, value: object) -> None:
+        own_state(scope)[name] = value
+        # Another dependency may have bound `request.state` before.
+        setattr(self.request.state, name, value)
+
+    async def body(self, bytes_max: int) -> tuple[Body, bytes | None]:
+        """Returns the body, and once more if the route has yet to receive it."""
+        if not self._is_read:
+            if (body := await read(self.next_receive, bytes_max)) is None:
+                raise ClientDisconnect
+            return body, body
+        try:
+            return await self.request.body(), None
+        except RuntimeError:
+            # FastAPI parses a form before it calls a dependency, and keeps none of its bytes.
+            fields = (await self.request.form()).multi_items()
+            return form_parts(fields, lambda file: (file.filename, file.content_type, file.file)) or b"", None
+
+
+class _Hooked:
+    def __init__(self, app: App) -> None:
+        self.app = app
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        if scope["type"] != "http":
+            await self.app(scope, receive, send)
+        elif any(name == b"idempotency-key" for name, _ in scope["headers"]):
+            await to_its_end(self._handle(scope, receive, send), scope)
+        else:
+            await self._handle(scope, receive, send)
+
+    async def _handle(self, scope: Scope, receive: Receive, send: Send) -> None:
+        hooks = scope[_HOOKS] = _Hooks(receive, send)
+        own_state(scope)
+        async with hooks.stack:
+            await self.app(scope, hooks.receive, hooks.send)
+
+
+class _Answered(Exception):
+    """A dependency answers in the place of the route."""
+
+    def __init__(self, reply: Reply) -> None:
+        super().__init__("this application needs Routes.install(app) of its own")
+        self.reply = reply
+
+
+async def _respond(_: Request, answered: Exception) -> Response:
+    assert isinstance(answered, _Answered)
+    response = Response(answered.reply.body, answered.reply.status)
+    response.raw_headers = raw(answered.reply.sized_headers())
+    return response
+
+
+def _resolved(options: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, params.Depends]]:
+    """Returns the options as the core takes them, and their dependencies by the names of their values."""
+    dependencies: dict[str, params.Depends] = {}
+
+    def resolve(name: str, option: Any) -> Any:
+        if isinstance(option, Mapping):
+            return {policy: resolve(name, value) for policy, value in option.items()}
+        if not isinstance(option, params.Depends) or name == "refusal":
+            return option
+        value = f"onceward_{name}_{len(dependencies)}"
+        dependencies[value] = option
+        return lambda head: head.raw[_HOOKS].values[value]
+
+    plain = adapted(options, lambda function: lambda head, *more: function(head.raw[_HOOKS].request, *more))
+    return {name: resolve(name, option) for name, option in plain.items()}, dependencies
+
+
+def _dependency(
+    depend: Callable[[_Hooks, Scope], Awaitable[Any]], dependencies: dict[str, params.Depends]
+) -> Callable[..., Awaitable[Any]]:
+    async def dependency(request: Request, **values: Any) -> Any:
+        hooks = request.scope.get(_HOOKS)
+        if hooks is None:
+            raise RuntimeError("this dependency needs Routes.install(app)")
+        hooks.request, hooks.values = request, values
+        return await depend(hooks, request.scope)
+
+    # FastAPI finds the dependencies of a function in its signature.
+    keyword = inspect.Parameter.KEYWORD_ONLY
+    parameters = [inspect.Parameter(name, keyword, default=option) for name, option in dependencies.items()]
+    parameters.append(inspect.Parameter("request", keyword, annotation=Request))
+    vars(dependency)["__signature__"] = inspect.Signature(parameters)
+    return dependency

@@ -1,0 +1,162 @@
+"""Limits and idempotency keys for one view of Flask.
+
+The decorators run after the application's `before_request` functions and after the decorators above them, so the functions in
+their options see the authenticated user. These functions get Flask's request.
+"""
+
+from __future__ import annotations
+
+import io
+from collections.abc import Callable, Mapping, Sequence
+from functools import wraps
+from itertools import chain
+from typing import TYPE_CHECKING, Any
+
+from flask import Response, current_app, request
+
+from ._attempts import BODY_BYTES_MAX
+from ._client import Onceward
+from ._middleware.admission import ATTEMPT, WatchedBody
+from ._middleware.environ import checked, expose, expose_cost, request_of
+from ._middleware.idempotency import IdempotencyOptions, Keeper
+from ._middleware.messages import Reply
+from ._middleware.options import adapted
+from ._middleware.rate_limit import Limiter, LimitOptions, with_limit_headers
+from ._multipart import Body, form_parts, read_up_to
+
+if TYPE_CHECKING:
+    from typing_extensions import Unpack
+
+__all__ = ["idempotent", "limit"]
+
+View = Callable[..., Any]
+
+
+def limit(onceward: Onceward, limit: str | Sequence[str] = (), **options: Unpack[LimitOptions]) -> Callable[[View], View]:
+    """Limits a view. Its rates have buckets of their own, unless `scope` names shared ones."""
+    run = checked(onceward)._connections.run
+    limiter = Limiter.of(onceward._nodes, _adapted({"limit": limit, **options}))
+
+    def around(view: Callable[[], Response]) -> Response:
+        environ = request.environ
+        if limiter.has_leases:
+            expose_cost(environ)
+        verdict = run(limiter.admit(request_of(environ), environ.get(ATTEMPT), request.endpoint or ""))
+        if isinstance(verdict, Reply):
+            return _response(verdict)
+        try:
+            response = view()
+        except BaseException:
+            run(verdict.fail())
+            raise
+        headers = list(response.headers)
+        response.headers.extend(with_limit_headers(headers, verdict.headers)[len(headers) :])
+        verdict.start(request.method, response.status_code, headers)
+        if response.is_streamed and verdict.lease is not None and not verdict.is_completed_by(b""):
+            response.response = WatchedBody(_Encoded(response), verdict, run)
+        else:
+            run(verdict.end(is_whole=True))
+        return response
+
+    return _decorator(around)
+
+
+def idempotent(
+    onceward: Onceward, *, account: Callable[[Any], Any], **options: Unpack[IdempotencyOptions]
+) -> Callable[[View], View]:
+    """Runs a view once for each `Idempotency-Key` of an account. Its `Attempt` is `request.environ["onceward.attempt"]`."""
+    run = checked(onceward)._connections.run
+    keeper = Keeper.of(onceward._nodes, _adapted({"account": account, **options}))
+
+    def around(view: Callable[[], Response]) -> Response:
+        environ = request.environ
+        if environ.get(ATTEMPT):
+            return view()
+        expose(environ, ATTEMPT, None)
+        claim = run(keeper.claim(request_of(environ)))
+        if claim is None:
+            return view()
+        attempt = claim if isinstance(claim, Reply) else run(keeper.begin(claim, _body(keeper.max_body_bytes)))
+        if isinstance(attempt, Reply):
+            return _response(attempt)
+        expose(environ, ATTEMPT, attempt)
+        with attempt:
+            try:
+                response = view()
+                body = _capture(response)
+            except Exception:
+                run(keeper.fail(attempt))
+                raise
+            reply = run(keeper.finish(attempt, response.status_code, list(response.headers), body))
+        if reply is None:
+            return response
+        response.close()
+        return _response(reply)
+
+    return _decorator(around)
+
+
+def _decorator(around: Callable[[Callable[[], Response]], Response]) -> Callable[[View], View]:
+    def decorate(view: View) -> View:
+        @wraps(view)
+        def decorated(*arguments: Any, **named: Any) -> Response:
+            def respond() -> Response:
+                try:
+                    result = current_app.ensure_sync(view)(*arguments, **named)
+                except Exception as error:
+                    # This gives the response of `abort` or of an error handler, and raises any other error again.
+                    result = current_app.handle_user_exception(error)
+                return current_app.make_response(result)
+
+            return around(respond)
+
+        return decorated
+
+    return decorate
+
+
+def _adapted(options: Mapping[str, Any]) -> dict[str, Any]:
+    return adapted(options, lambda function: lambda _, *more: current_app.ensure_sync(function)(request, *more))
+
+
+class _Encoded:
+    """The chunks of a response as bytes. Closing it closes the response's own iterable."""
+
+    def __init__(self, response: Response) -> None:
+        self._chunks = response.iter_encoded()
+        self.close = getattr(response.response, "close", lambda: None)
+
+    def __iter__(self) -> Any:
+        return iter(self._chunks)
+
+
+def _capture(response: Response) -> bytes:
+    """Returns the body, or a little more of it than is kept. The response keeps all of it."""
+    if not response.is_streamed:
+        return response.get_data()
+    chunks = _Encoded(response)
+    first, rest = bytearray(), iter(chunks)
+    while len(first) <= BODY_BYTES_MAX and (chunk := next(rest, None)) is not None:
+        first += chunk
+    response.response, response.direct_passthrough = chain([bytes(first)], rest), False
+    response.call_on_close(chunks.close)
+    return bytes(first)
+
+
+def _body(bytes_max: int) -> Body:
+    """Reads the body, and leaves it readable for the view."""
+    if body := read_up_to(request.stream, bytes_max + 1):
+        request.stream = io.BytesIO(body)
+        return body
+    # The body is empty, or it has been read before.
+    if body := request.get_data():
+        return body
+    fields = [*request.form.items(multi=True), *request.files.items(multi=True)]
+    return form_parts(fields, lambda file: (file.filename, file.content_type, file.stream)) or b""
+
+
+def _response(reply: Reply) -> Response:
+    response = current_app.response_class(reply.body, reply.status)
+    del response.headers["content-type"]
+    response.headers.extend(reply.headers)
+    return response

@@ -1,0 +1,215 @@
+"""The ASGI middleware and FastAPI's dependencies, under real servers."""
+
+import asyncio
+import itertools
+import socket
+import threading
+from typing import Annotated
+
+import pytest
+from fastapi import Depends, FastAPI, Header, HTTPException, Request, UploadFile, WebSocket
+from fastapi.middleware.cors import CORSMiddleware
+from fastapi.middleware.gzip import GZipMiddleware
+from fastapi.responses import FileResponse, Response, StreamingResponse
+from mock_node import wait_until
+from websockets.exceptions import InvalidStatus
+from websockets.sync.client import connect
+
+from onceward_client import asgi
+
+KEYED = {"idempotency-key": "k"}
+SHOP = "https://shop.example.com"
+under_uvicorn = pytest.mark.parametrize("serve", ["uvicorn"], indirect=True)
+
+
+def ann(_):
+    return "ann"
+
+
+@pytest.fixture
+def app():
+    return FastAPI()
+
+
+@pytest.fixture
+def routes(app, fake_async):
+    from onceward_client.fastapi import Routes
+
+    routes = Routes(fake_async)
+    routes.install(app)
+    return routes
+
+
+def current_user(authorization: Annotated[str, Header()] = "ann"):
+    if authorization == "wrong":
+        raise HTTPException(401)
+    return authorization
+
+
+@under_uvicorn
+def test_a_redirect_frees_the_key(app, fake_async, serve):
+    numbers = itertools.count(1)
+    app.post("/orders/")(lambda: next(numbers))
+    app.add_middleware(asgi.Idempotency, fake_async, account=ann, frees=[])
+    http = serve(app)
+    assert http.post("/orders", headers=KEYED, follow_redirects=True).text == "1"
+    assert http.post("/orders/", headers=KEYED).text == "1"
+
+
+def test_middleware_further_outside_sees_the_state_that_the_handler_sets(app, fake_async, serve):
+    @app.post("/")
+    def pay(request: Request):
+        request.state.charged = request.state.amount
+
+    app.add_middleware(asgi.Idempotency, fake_async, account=ann)
+
+    @app.middleware("http")
+    async def audit(request, call_next):
+        request.state.amount = 42
+        response = await call_next(request)
+        response.headers["x-charged"] = str(request.state.charged)
+        return response
+
+    assert serve(app).post("/", headers=KEYED).headers.get("x-charged") == "42"
+
+
+def test_neither_cost_nor_attempt_carries_over_to_the_next_request_of_a_connection(app, fake, fake_async, serve):
+    @app.post("/")
+    def chat(request: Request, cost: int = 0):
+        if cost:
+            request.state.onceward_cost.set(cost)
+        return request.state.onceward and request.state.onceward.key
+
+    app.add_middleware(asgi.Idempotency, fake_async, account=ann)
+    app.add_middleware(asgi.RateLimit, fake_async, reserve={"1000/day": 100}, key=ann)
+    http = serve(app)
+    answers = [http.post("/?cost=7", headers=KEYED), http.post("/"), http.post("/", headers={"idempotency-key": "other"})]
+    assert [answer.json() for answer in answers] == ["k", None, "other"]
+    assert fake.check("1000/day", "ann", 0).remaining == 1000 - 7 - 100 - 100
+
+
+def test_a_websocket_handshake_is_limited_and_holds_its_slot(app, cluster, fake, fake_async, serve):
+    @app.websocket("/")
+    async def echo(websocket: WebSocket):
+        await websocket.accept()
+        async for text in websocket.iter_text():
+            await websocket.send_text(text)
+
+    cluster.limit("slots", 1)
+    app.add_middleware(asgi.RateLimit, fake_async, "2/hour", slots="slots", key=ann)
+    url = str(serve(app).base_url).replace("http", "ws")
+
+    def refusal():
+        with pytest.raises(InvalidStatus) as refused, connect(url, proxy=None, open_timeout=100):
+            pass
+        return refused.value.response.status_code, refused.value.response.headers["retry-after"]
+
+    for _ in range(2):
+        with connect(url, proxy=None, open_timeout=100) as websocket:
+            websocket.send("hello")
+            assert (websocket.recv(), websocket.response.headers.get("ratelimit-remaining")) == ("hello", "0")
+            assert refusal() == (429, "1")
+        wait_until(lambda: fake.check("slots", "ann", 0).remaining == 1)
+    assert refusal() == (429, "1")
+
+
+@under_uvicorn
+def test_a_page_reads_refusals_and_replays_beside_a_cors_middleware_further_inside(app, fake_async, serve):
+    app.post("/")(lambda: "paid")
+    app.add_middleware(CORSMiddleware, allow_origins=[SHOP], allow_methods=["POST"], allow_headers=["*"])
+    app.add_middleware(asgi.Idempotency, fake_async, account=ann)
+    app.add_middleware(asgi.RateLimit, fake_async, "2/hour")
+    http = serve(app)
+    for status in (200, 200, 429):
+        preflight = http.options("/", headers={"origin": SHOP, "access-control-request-method": "POST"})
+        answer = http.post("/", headers=KEYED | {"origin": SHOP})
+        seen = [(one.status_code, one.headers.get_list("access-control-allow-origin")) for one in (preflight, answer)]
+        assert seen == [(200, [SHOP]), (status, [SHOP])]
+    assert "Retry-After" in answer.headers["access-control-expose-headers"]
+    assert "access-control-allow-origin" not in http.post("/", headers={"origin": "https://other.example"}).headers
+
+
+@pytest.mark.parametrize("through", ["middleware", "dependencies"])
+def test_a_hang_up_loses_no_response_and_no_slot(app, cluster, fake, fake_async, serve, through, request):
+    responses = {"file": lambda: FileResponse(__file__), "empty": lambda: Response(status_code=204)}
+    responses["stream"] = lambda: StreamingResponse(iter([b"a", b"b"]))
+    began, may_answer, dependencies = [], threading.Semaphore(0), []
+    cluster.limit("slots", 1)
+    if through == "middleware":
+        app.add_middleware(asgi.Idempotency, fake_async, account=ann, wait=100)
+        app.add_middleware(asgi.RateLimit, fake_async, slots="slots", key=ann)
+    else:
+        routes = request.getfixturevalue("routes")
+        dependencies = [Depends(routes.limit(slots="slots", key=ann)), Depends(routes.idempotent(account=ann, wait=100))]
+    app.middleware("http")(lambda request, call_next: call_next(request))
+
+    @app.post("/{kind}", dependencies=dependencies)
+    async def pay(kind: str):
+        began.append(kind)
+        await asyncio.to_thread(may_answer.acquire)
+        await asyncio.sleep(0.05)
+        return responses[kind]()
+
+    http = serve(app)
+    for kind, status, start in [("file", 200, b'"""The ASGI'), ("empty", 204, b""), ("stream", 200, b"ab")]:
+        with socket.create_connection((http.base_url.host, http.base_url.port)) as client:
+            client.sendall(f"POST /{kind} HTTP/1.1\r\nhost: app\r\nidempotency-key: {kind}\r\n\r\n".encode())
+            wait_until(lambda kind=kind: kind in began)
+        may_answer.release()
+        wait_until(lambda: fake.check("slots", "ann", 0).remaining == 1)
+        retry = http.post(f"/{kind}", headers={"idempotency-key": kind})
+        assert (retry.status_code, retry.headers["idempotent-replayed"], retry.content[: len(start)]) == (status, "true", start)
+
+
+@under_uvicorn
+def test_a_dependency_limits_one_route_by_the_authenticated_user(app, routes, serve):
+    limited = Depends(routes.limit("1/hour", key=Depends(current_user), refusal=lambda request, _: {"slow": request.url.path}))
+    app.get("/a", dependencies=[limited])(lambda: Response("a"))
+    app.get("/b", dependencies=[limited])(lambda: "b")
+    app.get("/free")(lambda: "free")
+    http = serve(app)
+    asked = [("/a", "ann"), ("/a", "bob"), ("/b", "ann"), ("/a", "wrong"), ("/free", "ann"), ("/a", "ann")]
+    answers = [http.get(path, headers={"authorization": name}) for path, name in asked]
+    seen = [(answer.status_code, answer.headers.get("ratelimit-limit")) for answer in answers]
+    assert seen == [(200, "1"), (200, "1"), (200, "1"), (401, None), (200, None), (429, "1")]
+    assert answers[-1].json() == {"slow": "/a"}
+    assert [one["name"] for one in http.get("/openapi.json").json()["paths"]["/a"]["get"]["parameters"]] == ["authorization"]
+
+
+@under_uvicorn
+def test_a_dependency_runs_one_route_once_for_each_key_of_the_authenticated_user(app, routes, fake, serve):
+    numbers, once = itertools.count(1), Depends(routes.idempotent(account=Depends(current_user)))
+    tokens = Depends(routes.limit(reserve={"1000/day": 100}, key=Depends(current_user), scope=""))
+    app.add_middleware(GZipMiddleware, minimum_size=1)
+
+    @app.post("/pay", status_code=201)
+    def pay(order: dict, cost: Annotated[object, tokens], attempt: Annotated[object, once]):
+        cost.set(7)
+        number = next(numbers)
+        if order["amount"] == 0:
+            raise HTTPException(402, number)
+        return {"charge": number // order.get("parts", 1), "token": attempt and attempt.token}
+
+    @app.post("/form", dependencies=[once])
+    async def form(file: UploadFile):
+        return [next(numbers), len(await file.read())]
+
+    @app.post("/raw", dependencies=[once])
+    async def raw(request: Request):
+        return [next(numbers), len(await request.body())]
+
+    http = serve(app)
+
+    def post(path, key, name="ann", **body):
+        answer = http.post(path, headers={"idempotency-key": key, "authorization": name, "connection": "close"}, **body)
+        return answer.status_code, answer.text and answer.status_code != 500 and answer.json()
+
+    paid = [post("/pay", "k", name, json={"amount": 1}) for name in ("ann", "ann", "bob")]
+    assert paid == [(201, {"charge": charge, "token": 1}) for charge in (1, 1, 2)]
+    assert fake.check("1000/day", "ann", 0).remaining == 1000 - 7
+    assert post("/pay", "k", json={"amount": 2})[0] == 422
+    assert [post("/pay", "unpaid", json={"amount": 0}) for _ in range(2)] == [(402, {"detail": 3})] * 2
+    assert [post("/pay", "crash", json={"amount": 1, "parts": 0})[0] for _ in range(2)] == [500] * 2
+    assert [post("/form", "f", files={"file": b"abc"}) for _ in range(2)] == [(200, [5, 3])] * 2
+    assert [post("/raw", "r", content=b"abcd") for _ in range(2)] == [(200, [6, 4])] * 2
+    assert [post("/form", "f", files={"file": b"abd"})[0], post("/raw", "r", content=b"abce")[0]] == [422, 422]

@@ -1,0 +1,141 @@
+"""Checks travel together, and each of them has an outcome of its own."""
+
+import asyncio
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from mock_node import BATCH, CHECK, decision, wait_until
+
+from onceward_client import AsyncOnceward, Onceward, Refused
+
+USERS = [f"user-{number}" for number in range(300)]
+in_tasks = pytest.mark.parametrize("limited", ["tasks", "tasks with a transport"], indirect=True)
+
+
+def key_of(body):
+    return body["checks"][0]["key"]
+
+
+def test_a_lone_check_goes_alone_over_a_kept_connection(limited, mock_node):
+    node = mock_node()
+    app = limited([node.url], timeout=30)
+    assert [app.get(name) for name in USERS[:5]] == [429] * 5
+    assert ([call.path for call in node.calls], len(node.connections)) == ([CHECK] * 5, 1)
+
+
+def test_checks_share_calls_while_the_node_is_slow(limited, mock_node):
+    node = mock_node()
+    node.thawed.clear()
+    app = limited([node.url], timeout=60)
+    with ThreadPoolExecutor() as threads:
+        statuses = threads.submit(app.flood, USERS[:100])
+        wait_until(lambda: len(node.keys()) == 100 or len(node.calls) >= 32)
+        node.thawed.set()
+    assert (statuses.result(), sorted(node.keys())) == ({429: 100}, sorted(USERS[:100]))
+    assert BATCH in [call.path for call in node.calls] and len(node.connections) <= 32
+
+
+@in_tasks
+def test_a_slow_line_holds_up_neither_the_lines_before_it_nor_later_checks(limited, mock_node, ending):
+    node, decided = mock_node(), threading.Event()
+    ending.callback(decided.set)
+    node.decide = lambda body: (key_of(body) == "slow" and decided.wait(), decision(False))[1]
+    app = limited([node.url], timeout=60)
+
+    async def main():
+        *quick, slow = [asyncio.create_task(app.request(name)) for name in ("ann", "bob", "eve", "slow")]
+        assert [*await asyncio.gather(*quick), await app.request("later"), slow.done()] == [429] * 4 + [False]
+        decided.set()
+        return await slow
+
+    assert app.run(main()) == 429
+    assert [key_of(body) for call in node.calls for body in call.body.get("requests", ())] == ["bob", "eve", "slow"]
+
+
+@in_tasks
+def test_only_the_undecided_lines_go_to_the_next_node(limited, mock_node):
+    dying, other = mock_node(), mock_node()
+
+    def decide(body):
+        if key_of(body) == "fatal":
+            raise ConnectionError
+        return (504, {}) if key_of(body) == "late" else decision(True)
+
+    dying.decide = decide
+    statuses = limited([dying.url, other.url], timeout=30).flood(["ann", "bob", "late", "fatal", "eve"])
+    assert (statuses, sorted(other.keys())) == ({200: 2, 429: 3}, ["eve", "fatal", "late"])
+
+
+@pytest.mark.parametrize("status", [404, 405])
+def test_a_node_without_the_route_gets_single_checks(limited, mock_node, status):
+    node = mock_node()
+    node.instead = lambda call: (status, {}) if call.path == BATCH else None
+    app = limited([node.url], timeout=60)
+    assert app.flood(USERS[:100]) == {429: 100}
+    assert sorted(key_of(call.body) for call in node.calls if call.path == CHECK) == sorted(USERS[:100])
+
+
+@pytest.mark.parametrize("limited", ["tasks"], indirect=True)
+def test_the_route_is_tried_again_after_a_while(limited, mock_node, monkeypatch):
+    node = mock_node()
+    node.instead = lambda call: (404, {}) if call.path == BATCH else None
+    app = limited([node.url], timeout=60)
+    app.flood(USERS)
+    assert len(node.connections) <= 32
+    node.instead, node.calls = lambda _: None, []
+    app.flood(USERS[:10])
+    assert {call.path for call in node.calls} == {CHECK}
+    for module in ("_transport.batches", "_middleware.checker"):
+        monkeypatch.setattr(f"onceward_client.{module}.monotonic", lambda: time.monotonic() + 61)
+    app.flood(USERS[:10])
+    assert BATCH in {call.path for call in node.calls}
+
+
+@in_tasks
+def test_batches_become_smaller_for_a_node_that_finds_them_too_large(limited, mock_node):
+    node = mock_node()
+    node.instead = lambda call: (413, {}) if call.size > 2_000 else None
+    assert limited([node.url], timeout=60).flood(USERS) == {429: 300}
+    assert any(call.path == BATCH and call.size <= 2_000 for call in node.calls)
+
+
+def test_a_batch_has_at_most_a_mebibyte(mock_node):
+    node = mock_node()
+
+    async def main():
+        async with AsyncOnceward(node.url, deadline=60) as client:
+            await asyncio.gather(*(client.check_all([("api", name * 50)] * 16) for name in USERS))
+
+    asyncio.run(main())
+    assert 1 << 19 < max(call.size for call in node.calls) <= 1 << 20
+
+
+def test_a_bad_check_and_a_cancelled_one_fail_alone(nodes, account):
+    async def main():
+        async with AsyncOnceward(nodes, deadline=60) as client:
+            bad = [("missing", "ann"), ("9/h", "\ud800"), ("9/h", "k" * 2_000_000), ("9/h", b"ann"), ("9/h", "")]
+            checks = [("tokens", account), ("tokens", account), *bad, ("tokens", account), ("tokens", account)]
+            tasks = [asyncio.create_task(client.check(*check)) for check in checks]
+            await asyncio.sleep(0)
+            for task in tasks[:2]:
+                task.cancel()
+            return await asyncio.gather(*tasks[2:], return_exceptions=True)
+
+    *bad, first, second = asyncio.run(main())
+    assert [type(error) for error in bad] == [Refused, Refused, Refused, TypeError, Refused]
+    assert first.allowed and second.allowed and first.headers["ratelimit-limit"] == "5000"
+
+
+def test_calls_that_wait_on_their_node_leave_connections_for_checks(mock_node):
+    node, ended = mock_node(), threading.Event()
+    node.instead = lambda call: (ended.wait(), (422, {}))[1] if "begin" in call.path else None
+    with Onceward(node.url, deadline=60) as client, ThreadPoolExecutor(40) as threads:
+        try:
+            for name in USERS[:40]:
+                threads.submit(client.once, name, "k", None)
+            wait_until(lambda: len(node.calls) >= 40)
+            assert not client.check("api", "ann").allowed
+        finally:
+            ended.set()

@@ -1,0 +1,199 @@
+"""The middleware and the decorators in Django and Django REST framework, under WSGI and ASGI."""
+
+import asyncio
+import itertools
+from types import SimpleNamespace
+
+import django
+import httpx
+import pytest
+from django.conf import settings
+from django.core.handlers.asgi import ASGIHandler
+from django.core.handlers.wsgi import WSGIHandler
+from django.http import Http404, HttpResponse
+from django.template import engines
+from django.template.response import SimpleTemplateResponse
+from django.test import override_settings
+from django.urls import path
+from django.utils.decorators import method_decorator
+from django.views import View
+
+settings.configure(
+    ALLOWED_HOSTS=["*"],
+    INSTALLED_APPS=["django.contrib.auth", "django.contrib.contenttypes"],
+    REST_FRAMEWORK={"DEFAULT_AUTHENTICATION_CLASSES": [f"{__name__}.ByHeader"]},
+    SECRET_KEY="only for tests",
+    TEMPLATES=[{"BACKEND": "django.template.backends.django.DjangoTemplates"}],
+)
+django.setup()
+
+KEYS, LIMITS = "onceward_client.django.Idempotency", "onceward_client.django.RateLimit"
+KEYED = {"idempotency-key": "k"}
+SHOP = "https://shop.example.com"
+
+
+class ByHeader:
+    def authenticate(self, request):
+        name = request.headers.get("authorization")
+        return name and (SimpleNamespace(pk=name, is_authenticated=True), None)
+
+    def authenticate_header(self, request):
+        return "Name"
+
+
+def user(request):
+    return request.user.is_authenticated and request.user.pk
+
+
+def ann(_):
+    return "ann"
+
+
+def read_form(get_response):
+    return lambda request: (request.POST, get_response(request))[1]
+
+
+@pytest.fixture(params=["wsgi", "asgi"])
+def site(request, cluster, ending):
+    """Returns a function that sends requests to a site with these views and settings."""
+    ending.enter_context(override_settings(ONCEWARD={"nodes": ["http://fake"], "transport": cluster}))
+
+    def start(views, **more):
+        urls = type("Urls", (), {"urlpatterns": [path(name, view, name=name) for name, view in views.items()]})
+        ending.enter_context(override_settings(ROOT_URLCONF=urls, **more))
+        if request.param == "wsgi":
+            return httpx.Client(transport=httpx.WSGITransport(WSGIHandler()), base_url="http://app").request
+        http = httpx.AsyncClient(transport=httpx.ASGITransport(ASGIHandler()), base_url="http://app")
+        return lambda *arguments, **options: asyncio.run(http.request(*arguments, **options))
+
+    return start
+
+
+@pytest.fixture
+def decorators(site):
+    from onceward_client import django
+
+    return django
+
+
+def test_strangers_do_not_share_an_account(site):
+    middleware = [
+        "django.contrib.sessions.middleware.SessionMiddleware",
+        "django.contrib.auth.middleware.AuthenticationMiddleware",
+    ]
+    send = site({"": lambda _: HttpResponse()}, MIDDLEWARE=[*middleware, KEYS], ONCEWARD_IDEMPOTENCY={"account": user})
+    assert send("POST", "/", headers=KEYED).status_code == 401
+
+
+@pytest.mark.parametrize(
+    ("middleware", "size"), [([f"{__name__}.read_form", KEYS], 3), ([KEYS], 3_000_000)], ids=["read", "large"]
+)
+def test_an_upload_works_with_a_key_as_it_does_without(site, middleware, size):
+    numbers = itertools.count(1)
+
+    def upload(request):
+        return HttpResponse(f"{next(numbers)} {request.POST['title']} {len(request.FILES['file'].read())}")
+
+    send = site({"": upload}, MIDDLEWARE=middleware, ONCEWARD_IDEMPOTENCY={"account": ann, "max_body_bytes": 4_000_000})
+
+    def post(title="cat", byte=b"a"):
+        return send("POST", "/", headers=KEYED, data={"title": title}, files={"file": byte * size})
+
+    assert [post().text, post().text] == [f"1 cat {size}"] * 2
+    assert [post(title="dog").status_code, post(byte=b"b").status_code] == [422, 422]
+
+
+def test_a_page_reads_refusals_and_replays_beside_a_cors_middleware_further_inside(site):
+    send = site(
+        {"": lambda _: HttpResponse()},
+        MIDDLEWARE=[LIMITS, KEYS, "corsheaders.middleware.CorsMiddleware"],
+        CORS_ALLOWED_ORIGINS=[SHOP],
+        ONCEWARD_LIMITS=[{"limit": "2/hour"}],
+        ONCEWARD_IDEMPOTENCY={"account": ann},
+    )
+    for status in (200, 200, 429):
+        preflight = send("OPTIONS", "/", headers={"origin": SHOP, "access-control-request-method": "POST"})
+        answer = send("POST", "/", headers=KEYED | {"origin": SHOP})
+        seen = [(one.status_code, one.headers.get("access-control-allow-origin")) for one in (preflight, answer)]
+        assert seen == [(200, SHOP), (status, SHOP)]
+
+
+def test_a_decorator_limits_one_view(site, decorators):
+    limited = decorators.limit("1/hour", refusal=lambda request, _: f"slow down at {request.path}")
+
+    async def awaited(_):
+        return HttpResponse()
+
+    @method_decorator(limited, name="dispatch")
+    class Dispatched(View):
+        def get(self, _):
+            raise Http404
+
+    class Method(View):
+        @limited
+        def get(self, _):
+            return HttpResponse()
+
+    views = {"plain": limited(lambda _: HttpResponse()), "async": limited(awaited), "method": Method.as_view()}
+    send = site(views | {"dispatched": Dispatched.as_view()})
+    for name, status in [*((name, 200) for name in views), ("dispatched", 404)]:
+        first, second = send("GET", f"/{name}"), send("GET", f"/{name}")
+        assert (first.status_code, first.headers["ratelimit-limit"]) == (status, "1")
+        assert (second.status_code, second.text) == (429, f"slow down at /{name}")
+    with pytest.raises(ValueError, match="is no rate"):
+        decorators.limit("1/huor")
+
+
+def test_a_decorator_runs_one_view_once_for_each_key(site, decorators):
+    numbers, once = itertools.count(1), decorators.idempotent(account=ann)
+
+    @once
+    def page(request):
+        return SimpleTemplateResponse(engines["django"].from_string("{{ n }}"), {"n": f"{next(numbers)} {request.onceward.key}"})
+
+    @once
+    async def awaited(request):
+        return HttpResponse(f"{next(numbers)} {request.body.decode()}")
+
+    send = site({"page": page, "async": awaited})
+    answers = [send("POST", f"/{name}", headers={"idempotency-key": name}, content="abc") for name in ["page", "async"] * 2]
+    assert [answer.text for answer in answers] == ["1 page", "2 abc"] * 2
+
+
+@pytest.mark.parametrize("is_parsed_before", [False, True])
+def test_the_decorators_see_the_user_of_rest_framework(site, decorators, is_parsed_before):
+    from rest_framework.decorators import api_view
+    from rest_framework.exceptions import ValidationError
+    from rest_framework.response import Response
+    from rest_framework.views import APIView
+
+    numbers = itertools.count(1)
+
+    class Payments(APIView):
+        def check_permissions(self, request):
+            return is_parsed_before and request.data
+
+        @decorators.idempotent(account=user)
+        def post(self, request):
+            charge = {"charge": next(numbers), "token": request.onceward.token}
+            if not request.data["amount"]:
+                raise ValidationError(charge)
+            return Response(charge, 201)
+
+    @api_view(["GET"])
+    @decorators.limit("1/hour", key=user)
+    def report(request):
+        return Response(request.user.pk)
+
+    send = site({"pay": Payments.as_view(), "report": report})
+
+    def pay(name, key="k", amount=1):
+        answer = send(
+            "POST", "/pay", headers={"idempotency-key": key} | ({"authorization": name} if name else {}), json={"amount": amount}
+        )
+        return answer.status_code, answer.json().get("charge")
+
+    assert [pay("ann"), pay("ann"), pay("bob"), pay(None)] == [(201, 1), (201, 1), (201, 2), (401, None)]
+    assert [pay("ann", amount=2), pay("ann", "zero", 0), pay("ann", "zero", 0)] == [(422, None), (400, "3"), (400, "3")]
+    answers = [send("GET", "/report", headers={"authorization": name}) for name in ("ann", "bob", "ann")]
+    assert [(one.status_code, one.headers["ratelimit-limit"]) for one in answers] == [(200, "1"), (200, "1"), (429, "1")]

@@ -1,0 +1,151 @@
+"""The WSGI middleware and the decorators in Flask."""
+
+import io
+import itertools
+from wsgiref.util import setup_testing_defaults
+from wsgiref.validate import validator
+
+import pytest
+from flask import Flask, abort, g, request, send_file
+from flask_cors import CORS, cross_origin
+
+from onceward_client import wsgi
+
+KEYED = {"idempotency-key": "k"}
+SHOP, OTHER = "https://shop.example.com", "https://other.example"
+
+
+def ann(_):
+    return "ann"
+
+
+def current_user(_):
+    return g.user
+
+
+@pytest.fixture
+def app():
+    return Flask("app")
+
+
+@pytest.fixture
+def decorators(app):
+    from onceward_client import flask
+
+    app.before_request(lambda: setattr(g, "user", request.headers.get("authorization", "ann")))
+    return flask
+
+
+@pytest.mark.parametrize("cors", ["extension", "decorator", "after_request"])
+def test_a_page_reads_refusals_and_replays_beside_cors(app, fake, cors):
+    ran = []
+    app.before_request(lambda: ran.append(request.method))
+
+    def pay():
+        return "paid"
+
+    def allow(response):
+        if request.origin == SHOP:
+            response.headers.update({"Access-Control-Allow-Origin": SHOP, "Access-Control-Allow-Methods": "POST"})
+        return response
+
+    app.post("/")(cross_origin(origins=[SHOP])(pay) if cors == "decorator" else pay)
+    if cors == "extension":
+        CORS(app, origins=[SHOP])
+    elif cors == "after_request":
+        app.after_request(allow)
+    # This function fails for a request that has not reached the application.
+    app.after_request(lambda response: response if ran.count(request.method) else 1 / 0)
+    app.wsgi_app = wsgi.RateLimit(wsgi.Idempotency(app.wsgi_app, fake, account=ann), fake, "4/hour")
+    http = app.test_client()
+
+    def post(origin, **options):
+        answer = http.post("/", headers=KEYED | {"origin": origin}, **options)
+        return answer.status_code, answer.headers.getlist("access-control-allow-origin")
+
+    assert [post(SHOP), post(SHOP), post(OTHER), post(SHOP, data="other")] == [(200, [SHOP])] * 2 + [(200, []), (422, [SHOP])]
+    preflight = http.options("/", headers={"origin": SHOP, "access-control-request-method": "POST"})
+    assert (preflight.status_code, preflight.headers.getlist("access-control-allow-origin")) == (200, [SHOP])
+    assert [post(SHOP), post(OTHER), ran] == [(429, [SHOP]), (429, []), ["POST"]]
+    assert http.options("/", headers={"origin": OTHER, "access-control-request-method": "POST"}).status_code == 429
+    assert "Retry-After" in http.post("/", headers={"origin": SHOP}).headers["access-control-expose-headers"]
+
+
+def test_a_replay_keeps_the_cors_headers_of_any_application_for_the_same_origin(app, fake):
+    app.post("/")(lambda: ("paid", {"access-control-allow-origin": SHOP}))
+    app.wsgi_app = wsgi.Idempotency(app.wsgi_app, fake, account=ann)
+    answers = [app.test_client().post("/", headers=KEYED | {"origin": origin}) for origin in (SHOP, SHOP, OTHER)]
+    assert [answer.headers.get("access-control-allow-origin") for answer in answers] == [SHOP, SHOP, None]
+
+
+def test_a_redirect_frees_the_key(app, fake):
+    app.post("/orders/")(lambda: "paid")
+    app.wsgi_app = wsgi.Idempotency(app.wsgi_app, fake, account=ann, frees=[])
+    assert app.test_client().post("/orders", headers=KEYED, follow_redirects=True).text == "paid"
+
+
+def test_the_environ_and_the_responses_pass_the_validator_of_wsgi(app, fake):
+    @app.post("/")
+    def pay():
+        attempt = request.environ["onceward"]
+        assert (attempt, request.environ["onceward_cost"]) == (
+            request.environ["onceward.attempt"],
+            request.environ["onceward.cost"],
+        )
+        return attempt.key if attempt else "no key"
+
+    keyed = validator(wsgi.Idempotency(validator(app.wsgi_app), fake, account=ann))
+    limited, statuses = validator(wsgi.RateLimit(keyed, fake, "3/hour", slots="slots")), []
+    for more in [{"HTTP_IDEMPOTENCY_KEY": "k"}] * 2 + [{}] * 2:
+        environ = {"REQUEST_METHOD": "POST", "QUERY_STRING": ""} | more
+        setup_testing_defaults(environ)
+        body = limited(environ, lambda status, *_: statuses.append(status[:3]))
+        statuses.append(b"".join(body)[:6])
+        body.close()
+    assert statuses[:7] == ["200", b"k", "200", b"k", "200", b"no key", "429"]
+
+
+def test_a_decorator_limits_one_view_by_the_authenticated_user(app, fake, decorators):
+    limited = decorators.limit(fake, "1/hour", key=current_user, refusal=lambda request, _: {"slow": request.path})
+    app.get("/a", endpoint="a")(limited(lambda: "a"))
+    app.get("/b", endpoint="b")(limited(lambda: abort(404)))
+    app.get("/free")(lambda: "free")
+    CORS(app)
+    asked = [("/a", "ann"), ("/a", "bob"), ("/b", "ann"), ("/free", "ann"), ("/a", "ann")]
+    answers = [app.test_client().get(path, headers={"authorization": name}) for path, name in asked]
+    seen = [(answer.status_code, answer.headers.get("ratelimit-limit")) for answer in answers]
+    assert seen == [(200, "1"), (200, "1"), (404, "1"), (200, None), (429, "1")]
+    assert (answers[-1].json, answers[-1].headers["access-control-allow-origin"]) == ({"slow": "/a"}, "*")
+
+
+def test_a_decorator_holds_a_slot_until_the_stream_is_closed_or_the_view_fails(app, cluster, fake, decorators):
+    cluster.limit("slots", 1)
+    app.get("/<int:parts>")(decorators.limit(fake, slots="slots")(lambda parts: iter(["é"] * (4 // parts))))
+    http = app.test_client()
+    with http.get("/1"):
+        assert http.get("/1").status_code == 429
+    assert [http.get(path).text[:4] for path in ("/2", "/0", "/2")] == ["éé", "<!do", "éé"]
+
+
+@pytest.mark.parametrize("read_before", [None, "form", "data"])
+def test_a_decorator_runs_one_view_once_for_each_key_of_the_authenticated_user(app, fake, decorators, read_before):
+    numbers = itertools.count(1)
+    app.before_request(lambda: (read_before and (request.form if read_before == "form" else request.get_data()), None)[1])
+
+    @app.post("/<kind>")
+    @decorators.idempotent(fake, account=current_user)
+    def pay(kind):
+        text = f"{next(numbers)} {request.files['file'].read().decode()}"
+        if kind == "file":
+            return send_file(io.BytesIO(text.encode()), "text/plain")
+        return {"text": lambda: text, "unpaid": lambda: abort(403, text)}[kind]()
+
+    def post(kind, name="ann", content=b"abc"):
+        headers, data = {"idempotency-key": kind, "authorization": name}, {"file": (io.BytesIO(content), "a.txt")}
+        answer = app.test_client().post(f"/{kind}", headers=headers, data=data)
+        return answer.status_code, answer.text
+
+    assert [post("text"), post("text"), post("text", "bob")] == [(200, "1 abc"), (200, "1 abc"), (200, "2 abc")]
+    assert [post("file"), post("file"), post("text", content=b"abd")[0]] == [(200, "3 abc"), (200, "3 abc"), 422]
+    assert post("unpaid") == post("unpaid") and post("unpaid")[0] == 403
+    assert [post("crash")[0], post("crash")[0], next(numbers)] == [500, 500, 6]
