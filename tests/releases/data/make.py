@@ -1,7 +1,8 @@
 """Lets a released program write the data directories of three nodes, which later builds must open.
 
 make.py PROGRAM NAME writes NAME-stopped.tar.gz and NAME-killed.tar.gz beside this file. Each has the directories 1, 2
-and 3, and expected.json: what the same program answers when it starts on a copy of them.
+and 3, and expected.json: what the same program answers when it starts on a copy of them. A program that takes backups
+also writes NAME-backup.tar.gz, with the directory backup, and with what it answers after it has restored that.
 """
 
 import itertools
@@ -17,10 +18,12 @@ import time
 import urllib.error
 import urllib.request
 from pathlib import Path
-from shutil import copytree
+from shutil import copytree, rmtree
 
 SECRET = "whsec_cmF3LXNpZ25pbmcta2V5LTI0LWJ5dGVz"
-YEAR_MS = 365 * 86_400_000
+KEY = "the key that encrypts the secrets of endpoints"
+DAY_MS = 86_400_000
+YEAR_MS = 365 * DAY_MS
 OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
@@ -33,7 +36,8 @@ class Cluster:
     def __init__(self, program, directory):
         self.program, self.directory, self.processes = program, directory, []
         self.ports = {node: (free_port(), free_port()) for node in (1, 2, 3)}
-        self.has_gates = b"[gates]" in subprocess.check_output([program, "config", "check"])
+        settings = subprocess.check_output([program, "config", "check"])
+        self.has_gates, self.has_format_3 = b"[gates]" in settings, b"[backup]" in settings
 
     def command(self, name, node):
         http, peer = self.ports[node]
@@ -43,14 +47,18 @@ class Cluster:
             for other, ports in self.ports.items()
         )
         gates = 'gates.upstreams = ["http://127.0.0.1:9"]\n' if self.has_gates else ""
+        keys = f'webhooks.keys = [{{ id = 1, secret = "{KEY}" }}]\n' if self.has_format_3 else ""
         file = self.directory / f"{node}.toml"
         file.write_text(
             f'node = {{ id = {node}, data_dir = "{node}" }}\nhttp.listen = "127.0.0.1:{http}"\n'
             f'peers = {{ listen = "127.0.0.1:{peer}", secret = "a secret of these three nodes" }}\n'
-            'webhooks = { allow_private = ["127.0.0.0/8"], retry_schedule_ms = [3600000, 3600000] }\n'
-            f'{gates}storage.min_free_bytes = 0\nlog.level = "error"\n[cluster]\ndata_shards = 2\n{nodes}'
+            'webhooks.allow_private = ["127.0.0.0/8"]\nwebhooks.retry_schedule_ms = [3600000, 3600000]\n'
+            f'{keys}{gates}storage.min_free_bytes = 0\nlog.level = "error"\n[cluster]\ndata_shards = 2\n{nodes}'
         )
         return [self.program, name, "--config", file]
+
+    def run(self, name, *arguments):
+        subprocess.run([*self.command(name, 1), *arguments], cwd=self.directory, check=True, stdout=subprocess.DEVNULL)
 
     def start(self):
         self.processes = [subprocess.Popen(self.command("start", node), cwd=self.directory) for node in self.ports]
@@ -71,6 +79,8 @@ class Cluster:
         url = f"http://127.0.0.1:{self.ports[node][0]}{path}"
         try:
             with OPENER.open(urllib.request.Request(url, data, headers, method=method), timeout=10) as answer:
+                if answer.headers.get_content_type() == "application/x-ndjson":
+                    return answer.status, [json.loads(line) for line in answer]
                 return answer.status, json.loads(answer.read() or "null")
         except urllib.error.HTTPError as error:
             if error.code >= 500:
@@ -174,6 +184,84 @@ def gates(cluster):
     return [("GET", "/v1/gates/api"), *application(cluster, "ordered", ordering="fifo")]
 
 
+def lease(name, request_id, policy, key, cost=None, **more):
+    item = {"policy": policy, "key": key} | ({} if cost is None else {"cost": cost})
+    return "POST", f"/v1/limits/{name}", {"checks": [item], "request_id": request_id, **more}
+
+
+def plans(cluster):
+    """No answer depends on the time, as long as the month and the leases last."""
+    policies = {
+        "tiers": {"rate": "1/365d", "burst": 10, "plans": {"pro": {"rate": "1/365d", "burst": 90}, "unpaid": "deny"}},
+        "monthly": {"algorithm": "calendar", "rate": "100/month", "plans": {"pro": {"rate": "900/month"}}},
+        "budget": {"algorithm": "calendar", "rate": "50/month", "time_zone": "Europe/Berlin", "notify_at": [50, 100]},
+        "slots": {"algorithm": "concurrency", "limit": 2, "plans": {"pro": {"limit": 5}}},
+    }
+    for name, policy in policies.items():
+        cluster.do("PUT", f"/v1/policies/{name}", policy | {"timeout_ms": 2000, "on_unavailable": "deny"})
+    assignments = [{"key": "ann", "plan": "pro"}, {"key": "bob", "plan": "unpaid"}]
+    cluster.do("POST", "/v1/policies/tiers/assignments", {"assignments": assignments})
+    cluster.do("PUT", "/v1/limits/monthly/ann", {"plan": "pro", "anchor": "2026-01-15"})
+    for policy, key, cost in [("tiers", "ann", 40), ("monthly", "ann", 300), ("monthly", "bob", 7)]:
+        cluster.do(*check(policy, key, cost))
+    cluster.do("POST", "/v1/limits/check", {"checks": [{"policy": "tiers", "key": "cy", "plan": "pro", "cost": 30}]})
+    cluster.do("POST", "/v1/limits/check", {"checks": [{"rate": "20/365d", "key": "ann", "cost": 4}]})
+    for request_id, policy, key, cost, lease_ms in [
+        ("open", "budget", "ann", 10, DAY_MS),
+        ("expired", "budget", "bob", 10, 100),
+        ("in-debt", "budget", "cy", 10, DAY_MS),
+        ("in-debt", "tiers", "dee", 5, DAY_MS),
+        ("first", "slots", "ann", 1, DAY_MS),
+        ("second", "slots", "ann", 1, DAY_MS),
+    ]:
+        cluster.do(*lease("check", request_id, policy, key, cost, lease_ms=lease_ms))
+    cluster.do(*lease("settle", "in-debt", "budget", "cy", 70))
+    cluster.do(*lease("settle", "in-debt", "tiers", "dee", 25))
+    used = ["tiers/ann", "tiers/cy?plan=pro", "tiers/dee", "monthly/ann", "monthly/bob", "slots/ann"]
+    return [
+        *[("GET", f"/v1/limits/{name}") for name in [*used, "budget/ann", "budget/bob", "budget/cy"]],
+        *[("GET", f"/v1/policies/{policy}/assignments") for policy in ("tiers", "monthly")],
+        peek("tiers", "bob"),
+        ("POST", "/v1/limits/check", {"checks": [{"rate": "20/365d", "key": "ann"}]}),
+        check("monthly", "ann", 5),
+        lease("settle", "open", "budget", "ann", 4),
+        lease("settle", "expired", "budget", "bob", 12),
+        lease("extend", "first", "slots", "ann", lease_ms=DAY_MS),
+        lease("settle", "second", "slots", "ann"),
+    ]
+
+
+def format_3(cluster):
+    if not cluster.has_format_3:
+        return []
+    reads = [("GET", "/v1/audit?limit=20"), *plans(cluster)]
+    limits = [
+        {"policy": "tiers", "key": "{account}", "plan": "pro"},
+        {"policy": "budget", "key": "{account}", "cost": 10, "settle": "openai", "counts": [200]},
+    ]
+    gate = {
+        "upstreams": ["http://127.0.0.1:9"],
+        "host_header": "upstream",
+        "hosts": ["*.example.com"],
+        "cors_origins": ["*"],
+        "account": "{header.x-api-key|hash}",
+        "routes": [{"path": "/**", "limits": limits, "connect_timeout_ms": 700, "timeout_ms": 9000, "idle_timeout_ms": 800}],
+    }
+    cluster.do("PUT", "/v1/gates/paid", gate)
+    cluster.do("POST", "/api/v1/app", {"name": "Any account", "uid": "auth0|123"})
+    application(cluster, "resent")
+    message = publish(cluster, "resent", {})
+    attempts = ("GET", "/api/v1/app/resent/attempt/endpoint/main")
+    until(lambda: len(cluster.do(*attempts)["data"]) == 1)
+    cluster.do("POST", f"{message}/endpoint/main/resend")
+    until(lambda: len(cluster.do(*attempts)["data"]) == 2)
+    # Its leaders answer these checks from memory, so the directories have what they may admit ahead of the log.
+    cluster.do("PUT", "/v1/policies/ahead", {"rate": "100/min"})
+    for key in range(4):
+        cluster.do(*check("ahead", f"key-{key}", 3))
+    return [*reads, attempts, ("GET", "/v1/gates/paid"), ("GET", "/api/v1/app/auth0%7C123")]
+
+
 def under_load(cluster, reads):
     """Kills the nodes amid calls of all kinds, so that the last acknowledged ones are only in the logs."""
 
@@ -209,34 +297,46 @@ def under_load(cluster, reads):
         thread.join()
 
 
-def make(program, archive, killed, directory):
-    cluster = Cluster(program, directory)
+def pack(cluster, archive, kept, reads, **expected):
+    """Starts the cluster, and packs its answers together with the files that it has started from."""
+    expected |= {"former_secret": SECRET} | ({"key": KEY} if cluster.has_format_3 else {})
+    cluster.start()
+    expected["answers"] = [{"request": request, "answer": cluster.ask(*request)} for request in reads]
+    cluster.end(signal.SIGKILL)
+    (kept / "expected.json").write_text(json.dumps(expected, indent=1))
+    with tarfile.open(Path(__file__).parent / f"{archive}.tar.gz", "w:gz") as tar:
+        for entry in sorted(kept.iterdir()):
+            tar.add(entry, entry.name, filter=lambda info: None if Path(info.name).name.startswith("LOG") else info)
+
+
+def make(program, name, ending, directory):
+    cluster, kept, backup = Cluster(program, directory), directory / "kept", directory / "backed-up/backup"
     try:
-        subprocess.run(cluster.command("init", 1), cwd=directory, check=True, stdout=subprocess.DEVNULL)
+        cluster.run("init")
         cluster.start()
-        reads = limits(cluster) + webhooks(cluster) + gates(cluster) + payment(cluster, "order-1")
+        reads = limits(cluster) + webhooks(cluster) + gates(cluster) + format_3(cluster) + payment(cluster, "order-1")
         token = cluster.do(*begin("in-doubt", lease_ms=1000, on_lease_expiry="hold"))["token"]
         reads.append(("GET", "/v1/idempotency/shop/in-doubt"))
         time.sleep(1.5)
-        if killed:
+        if cluster.has_format_3:
+            subprocess.run([program, "backup", "--to", backup, "--url", f"http://127.0.0.1:{cluster.ports[1][0]}"], check=True)
+        if ending == "killed":
             under_load(cluster, reads)
         cluster.end(signal.SIGTERM)
         made_unix_s = int(time.time())
         for node in cluster.ports:
-            copytree(directory / str(node), directory / "kept" / str(node))
-        cluster.start()
-        answers = [{"request": request, "answer": cluster.ask(*request)} for request in reads]
+            copytree(directory / str(node), kept / str(node))
+        pack(cluster, f"{name}-{ending}", kept, reads, made_unix_s=made_unix_s, token=token)
+        if cluster.has_format_3 and ending == "stopped":
+            for node in cluster.ports:
+                rmtree(directory / str(node))
+            cluster.run("restore", "--from", backup)
+            pack(cluster, f"{name}-backup", backup.parent, reads, made_unix_s=made_unix_s, token=token)
     finally:
         cluster.end(signal.SIGKILL)
-    expected = {"made_unix_s": made_unix_s, "token": token, "former_secret": SECRET, "answers": answers}
-    (directory / "kept/expected.json").write_text(json.dumps(expected, indent=1))
-    with tarfile.open(archive, "w:gz") as tar:
-        for entry in sorted((directory / "kept").iterdir()):
-            tar.add(entry, entry.name, filter=lambda info: None if Path(info.name).name.startswith("LOG") else info)
 
 
 if __name__ == "__main__":
     for ending in ("stopped", "killed"):
         with tempfile.TemporaryDirectory() as temporary:
-            target = Path(__file__).parent / f"{sys.argv[2]}-{ending}.tar.gz"
-            make(Path(sys.argv[1]).resolve(), target, ending == "killed", Path(temporary))
+            make(Path(sys.argv[1]).resolve(), sys.argv[2], ending, Path(temporary))

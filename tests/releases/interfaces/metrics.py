@@ -78,7 +78,7 @@ def check_limits(others):
 
 
 def ask_as_envoy():
-    """Sends an empty question over gRPC, and waits for the head of the response. The frames are those of RFC 9113."""
+    """Asks over gRPC about an unknown domain, and waits for the head of the response. The frames are those of RFC 9113."""
     data, headers, own_settings, end_stream, end_headers = 0, 1, 4, 1, 4
 
     def frame(kind, flags, stream, payload):
@@ -87,6 +87,12 @@ def ask_as_envoy():
     def literal(text):
         return bytes([len(text)]) + text.encode()
 
+    def member(number, content):
+        return bytes([number << 3 | 2, len(content)]) + content
+
+    # In Protocol Buffers: the domain, and one descriptor with one entry.
+    question = member(1, b"api") + member(2, member(1, member(1, b"key") + member(2, b"value")))
+    message = len(question).to_bytes(5, "big") + question
     fields = {
         ":method": "POST",
         ":scheme": "http",
@@ -97,7 +103,7 @@ def ask_as_envoy():
     head = b"".join(b"\0" + literal(name) + literal(value) for name, value in fields.items())
     with socket.create_connection((cluster.HOST, cluster.ENVOY_PORT + 1), cluster.TIMEOUT_S) as connection:
         connection.sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + frame(own_settings, 0, 0, b""))
-        connection.sendall(frame(headers, end_headers, 1, head) + frame(data, end_stream, 1, bytes(5)))
+        connection.sendall(frame(headers, end_headers, 1, head) + frame(data, end_stream, 1, message))
         with connection.makefile("rb") as received:
             while (start := received.read(9)) and start[3] != headers:
                 received.read(int.from_bytes(start[:3], "big"))

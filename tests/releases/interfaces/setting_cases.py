@@ -64,7 +64,7 @@ def ends(program, path, wanted):
     of_type = re.search(r"from 0 to (\d+)", wanted)
     greatest = int(of_type[1]) if of_type else INTEGER_MAX
     for value in (0, greatest):
-        if own := re.match(r"must be from (\d+) to (\d+)", complaint(program, path, value)):
+        if own := re.match(r"must be (?:from )?(\d+) (?:to|or) (\d+)", complaint(program, path, value)):
             return [int(own[1]), int(own[2])]
     # An id of 0 counts as missing.
     return [1 if complaint(program, path, 0) else 0, greatest]

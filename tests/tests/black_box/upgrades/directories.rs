@@ -1,5 +1,5 @@
-//! The released programs wrote the directories in `tests/releases/data`, and then said what they contain. The wall clocks
-//! are set back to that time, so that nothing has expired.
+//! The released programs wrote the directories and the backup in `tests/releases/data`, and then said what they contain. The
+//! wall clocks are set back to that time, so that nothing has expired and no quota has begun another period.
 
 use std::{
     collections::BTreeMap,
@@ -24,6 +24,9 @@ struct Expected {
     /// The newest fencing token of the account `shop`, before the load.
     token: u64,
     former_secret: String,
+    /// The key that encrypts the secrets of endpoints, if the release had one.
+    key: Option<String>,
+    /// Some requests change something, so they are sent once and in this order.
     answers: Vec<Exchange>,
 }
 
@@ -42,18 +45,24 @@ struct Stored {
 
 impl Stored {
     fn unpack(name: &str) -> Stored {
-        let clocks = WallClocks::new();
-        let builder = clocks.builder().data_shards(2).set("webhooks.allow_private", vec!["127.0.0.0/8".to_owned()]);
-        let mut cluster = builder.prepare();
-        let unpacked = cluster.dir().join("unpacked");
-        fs::create_dir(&unpacked).unwrap();
+        let (clocks, unpacked) = (WallClocks::new(), tempfile::tempdir().unwrap());
         let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("releases/data/{name}.tar.gz"));
         let tar = Command::new("tar").args(["--no-same-owner", "-xzf"]).arg(archive).current_dir(&unpacked).status();
         assert!(tar.unwrap().success());
-        for node in 1..=3 {
-            fs::rename(unpacked.join(node.to_string()), &cluster.node(node).data_dir).unwrap();
+        let expected: Expected =
+            serde_json::from_slice(&fs::read(unpacked.path().join("expected.json")).unwrap()).unwrap();
+        let mut builder = clocks.builder().data_shards(2).set("webhooks.allow_private", vec!["127.0.0.0/8".to_owned()]);
+        if let Some(key) = &expected.key {
+            builder = builder.set("webhooks.keys", toml::Value::try_from(json!([{ "id": 1, "secret": key }])).unwrap());
         }
-        let expected = serde_json::from_slice(&fs::read(unpacked.join("expected.json")).unwrap()).unwrap();
+        let mut cluster = builder.prepare();
+        if name.ends_with("backup") {
+            fs::rename(unpacked.path().join("backup"), cluster.dir().join("backup")).unwrap();
+        } else {
+            for node in 1..=3 {
+                fs::rename(unpacked.path().join(node.to_string()), &cluster.node(node).data_dir).unwrap();
+            }
+        }
         let stored = Stored { cluster, clocks, expected };
         stored.set_clocks(60);
         stored
@@ -74,7 +83,13 @@ impl Stored {
             let answer = api.send(text(0).unwrap(), text(1).unwrap(), &headers, sent).await.unwrap();
             assert_eq!(answer.status, *status, "{request:?}: {answer:?}");
             if *status != 404 {
-                assert_contains(&answer.json(), body, &format!("{request:?}"));
+                let found = match answer.header("content-type") {
+                    Some("application/x-ndjson") => {
+                        answer.body.lines().map(|line| serde_json::from_str::<Value>(line).unwrap()).collect()
+                    }
+                    _ => answer.json(),
+                };
+                assert_contains(&found, body, &format!("{request:?}"));
             }
         }
     }
@@ -106,10 +121,14 @@ impl Stored {
             until(id, PATIENCE, async || numbers().contains_key(id)).await;
             assert_eq!(numbers()[id], number);
         }
-        let begin = json!({ "account": "shop", "key": "afterwards", "fingerprint": "f" });
-        let begun = api.try_json("POST", "/v1/idempotency/begin", &begin).await.unwrap();
-        assert!(begun.json()["token"].as_u64().unwrap() > self.expected.token, "{begun:?}");
+        self.assert_tokens_grow().await;
         self.cluster.assert_equal_state().await;
+    }
+
+    async fn assert_tokens_grow(&self) {
+        let begin = json!({ "account": "shop", "key": "afterwards", "fingerprint": "f" });
+        let begun = self.cluster.api(1).try_json("POST", "/v1/idempotency/begin", &begin).await.unwrap();
+        assert!(begun.json()["token"].as_u64().unwrap() > self.expected.token, "{begun:?}");
     }
 
     /// Restarts the cluster hours later. A shard doesn't count that time if a replica lagged at the kill, so this may take
@@ -195,6 +214,31 @@ async fn format_2_opens_after_a_clean_stop() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn format_2_opens_after_a_kill_under_load() {
     opens("format-2-killed", 2).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn format_3_opens_after_a_clean_stop() {
+    opens("format-3-stopped", 3).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn format_3_opens_after_a_kill_under_load() {
+    opens("format-3-killed", 3).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_of_format_3_is_restored() {
+    let mut stored = Stored::unpack("format-3-backup");
+    let backup = stored.cluster.dir().join("backup").display().to_string();
+    // The restore runs before the node's own command, so that it has the node's settings and its wall clock.
+    let script = r#""$1" restore --from "$0" "$3" "$4" && exec "$@""#;
+    stored.cluster.node(1).run_by(["sh", "-c", script, &backup].map(str::to_owned).to_vec());
+    stored.cluster.start_all();
+    stored.cluster.wait_all_ready().await;
+    growing::settled(&stored.cluster, &[1, 2, 3]).await;
+    stored.assert_answers(&stored.cluster.api(3)).await;
+    stored.assert_tokens_grow().await;
+    stored.cluster.assert_equal_state().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
