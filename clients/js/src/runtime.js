@@ -7,8 +7,8 @@ export const sharesIo = false;
 
 export const isShortOfFiles = () => false;
 
-// Some of these runtimes have the class all the same.
-const { AsyncLocalStorage } = globalThis.process?.getBuiltinModule?.("node:async_hooks") ?? /** @type {any} */ (globalThis);
+// The edge runtime of Next.js has this class as a global.
+const { AsyncLocalStorage } = /** @type {any} */ (globalThis);
 
 /** @type {import("node:async_hooks").AsyncLocalStorage<Request> | undefined} */
 export const currentRequest = AsyncLocalStorage && new AsyncLocalStorage();

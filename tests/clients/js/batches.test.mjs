@@ -34,10 +34,11 @@ test("each check of a real batch gets its own decision and headers, and a bad on
   };
   for (const options of [{}, { fetch: noting }]) {
     const [onceward, key] = [new Onceward(nodes, { ...options, deadlineMs: 60_000 }), randomUUID()];
-    const good = Array.from({ length: 20 }, (_, index) => onceward.check(`${index + 1}/hour`, key, 10, { requestId: key }));
+    await onceward.check("7/hour", key, 7);
+    const good = Array.from({ length: 20 }, (_, index) => onceward.check(`${index + 1}/hour`, key, 1, { requestId: key }));
     const bad = [["missing", key], ["1/s", ""], ["1/s", "\ud800"], ["1/s", key, 1n]].map((check) => onceward.check(...check).catch((error) => error));
     for (const [index, { allowed, limit, headers }] of (await Promise.all(good)).entries()) {
-      assert.deepEqual([allowed, limit, headers["ratelimit-limit"]], [index >= 9, index + 1, String(index + 1)]);
+      assert.deepEqual([allowed, limit, headers["ratelimit-limit"]], [index + 1 !== 7, index + 1, String(index + 1)]);
     }
     assert.deepEqual((await Promise.all(bad)).map((error) => (error instanceof Refused ? error.status : error.name)), [404, 400, 400, "TypeError"]);
   }
