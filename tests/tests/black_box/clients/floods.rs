@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, future::ready, time::Duration};
 
 use futures::{StreamExt, future::join_all, stream};
-use onceward_tests::{cluster::Cluster, prerequisites::skip};
+use onceward_tests::{client::ClusterStatus, cluster::Cluster, prerequisites::skip};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::json;
 use tokio::{
@@ -26,6 +26,9 @@ const STALL_AFTER: usize = 500;
 /// axum has both ends of each connection in this process, and other tests run beside it.
 const OPEN_FILES: u64 = 3 * REQUESTS as u64;
 
+/// How many requests got each status. `None` counts those that the server dropped.
+type Statuses = BTreeMap<Option<u16>, usize>;
+
 /// Raises the limit of open files. The applications inherit it, so call this before they start.
 pub fn allow_open_files() {
     let own = getrlimit(Resource::Nofile);
@@ -43,7 +46,7 @@ pub async fn no_flood_on_empty_buckets_is_admitted(cluster: &Cluster, apps: &[Ap
     for app in apps {
         for (what, keys, stalls) in [("one key", 1, false), ("many keys and a stall", KEYS, true)] {
             let started = Instant::now();
-            let statuses = without_election(cluster, async || flood(app, keys, stalls).await).await;
+            let statuses = flood_without_election(cluster, app, keys, stalls).await;
             let told = format!("{}, a flood with {what}: {statuses:?} in {:.1?}", app.name, started.elapsed());
             println!("{told}");
             let count = |status| statuses.get(&status).copied().unwrap_or(0);
@@ -70,21 +73,31 @@ async fn empty(cluster: &Cluster, key: usize) {
     eventually("a bucket is emptied", take).await;
 }
 
-/// A shard without a leader admits local shares, as it should. So a flood is repeated if it met an election.
-async fn without_election<T>(cluster: &Cluster, flood: impl AsyncFn() -> T) -> T {
-    let terms = || join_all((1..=cluster.data_shards()).map(|shard| cluster.term(shard)));
-    for _ in 0..4 {
-        let (before, outcome) = (terms().await, flood().await);
-        if terms().await == before {
-            return outcome;
+/// A shard without a leader may admit local shares. So a flood is repeated if it got admissions and met an election.
+async fn flood_without_election(cluster: &Cluster, app: &App, keys: usize, stalls: bool) -> Statuses {
+    let mut repeats_left = 2;
+    loop {
+        let (before, statuses) = (terms(cluster).await, flood(app, keys, stalls).await);
+        if !statuses.contains_key(&Some(200)) || repeats_left == 0 || terms(cluster).await == before {
+            return statuses;
         }
-        println!("a flood is repeated, because a shard had an election");
+        println!("{}: a flood with {statuses:?} is repeated, because a shard had an election", app.name);
+        repeats_left -= 1;
     }
-    panic!("each flood met an election");
 }
 
-/// Returns how many requests got each status. `None` counts those that the server dropped.
-async fn flood(app: &App, keys: usize, stalls: bool) -> BTreeMap<Option<u16>, usize> {
+/// The term of each shard on each node.
+async fn terms(cluster: &Cluster) -> Vec<Option<u64>> {
+    let mut terms = Vec::new();
+    for api in cluster.apis() {
+        let status = async || api.try_get("/v1/cluster").await.ok().filter(|answer| answer.status == 200);
+        let status: ClusterStatus = eventually("a node tells its terms", status).await.parse();
+        terms.extend(status.shards.iter().map(|shard| shard.term));
+    }
+    terms
+}
+
+async fn flood(app: &App, keys: usize, stalls: bool) -> Statuses {
     let head = |path: &str, headers: &str| format!("GET {path} HTTP/1.1\r\nhost: 127.0.0.1\r\n{headers}\r\n");
     let ping = |n: usize| head("/ping", &format!("x-limit: hourly\r\nx-user: flood-{}\r\n", n % keys));
     let mut requests: Vec<_> = (0..REQUESTS).map(ping).collect();
