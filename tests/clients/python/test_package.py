@@ -10,8 +10,10 @@ from datetime import datetime, timezone
 from pathlib import Path
 
 import pytest
+from fastapi import FastAPI
 from flask import Flask, request
 from standardwebhooks.webhooks import Webhook, WebhookVerificationError
+from starlette.testclient import TestClient
 
 from onceward_client import AsyncOnceward, Onceward, asgi, wsgi
 from onceward_client.testing import FakeCluster
@@ -82,6 +84,71 @@ def test_three_lines_of_the_readme_set_up_a_limit_or_idempotency(framework, node
         start = f"import itertools, json\nnumbers, key = itertools.count(1), {account!r}\n"
         code = start + before + re.sub(r'\["http.*?\]', repr(nodes), lines) + behind + REPORT
         assert json.loads(subprocess.check_output([sys.executable, "-c", code])) == answers
+
+
+# What stands before and behind the README's lines for one route. The user's name is in `authorization`.
+ROUTES = {
+    "A route of FastAPI": (
+        """
+        from fastapi import Depends, FastAPI, Header
+        from starlette.testclient import TestClient
+        app, onceward = FastAPI(), AsyncOnceward(**ONCEWARD)
+        def user_id(authorization: str = Header()):
+            return authorization
+        """,
+        "post = TestClient(app).post",
+    ),
+    "A view of Flask": (
+        """
+        from flask import Flask, g, request
+        app, onceward = Flask("app"), Onceward(**ONCEWARD)
+        login_required = lambda view: lambda: setattr(g, "user_id", request.headers["authorization"]) or view()
+        """,
+        "post = app.test_client().post",
+    ),
+    "A view of Django": (
+        """
+        import django, types
+        from django.conf import settings
+        class ByHeader:
+            authenticate = lambda _, request: (types.SimpleNamespace(pk=request.headers["authorization"]), None)
+        rest = {"DEFAULT_AUTHENTICATION_CLASSES": ["__main__.ByHeader"]}
+        settings.configure(ROOT_URLCONF="__main__", ALLOWED_HOSTS=["*"], ONCEWARD=ONCEWARD, REST_FRAMEWORK=rest)
+        django.setup()
+        from rest_framework.decorators import api_view
+        from rest_framework.response import Response
+        """,
+        """
+        from django.test import Client
+        from django.urls import path
+        urlpatterns, post = [path("payments", pay)], Client().post
+        """,
+    ),
+}
+
+
+@pytest.mark.parametrize("heading", ROUTES)
+def test_the_readme_gives_one_route_a_limit_and_keys(heading, nodes, account):
+    before, behind = map(textwrap.dedent, ROUTES[heading])
+    start = f"""
+        import itertools, json
+        from onceward_client import AsyncOnceward, Onceward
+        ONCEWARD, numbers = {{"nodes": {nodes!r}, "deadline": 30}}, itertools.count(1)
+        charge = lambda: [next(numbers)]
+    """
+    report = f"""
+        answers = [post("/payments", headers={{"authorization": {account!r} + name, "idempotency-key": "k"}}) for name in "aab"]
+        print(json.dumps([[json.loads(answer.text), answer.headers["ratelimit-limit"]] for answer in answers]))
+    """
+    code = "\n".join([textwrap.dedent(start), before, *blocks(heading), behind, textwrap.dedent(report)])
+    assert json.loads(subprocess.check_output([sys.executable, "-c", code])) == [[[1], "5"], [[1], "5"], [[2], "5"]]
+
+
+def test_the_readme_gives_a_429_its_own_body(fake_async):
+    app = FastAPI()
+    exec(*blocks("A 429 of your own"), {"app": app, "asgi": asgi, "onceward": fake_async})
+    with TestClient(app) as http:
+        assert [http.get("/") for _ in range(51)][-1].json() == {"wait": 1.0}
 
 
 def test_the_readme_verifies_a_webhook():

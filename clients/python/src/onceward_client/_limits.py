@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from functools import lru_cache
@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 from ._calls import Steps, problem_of
 from ._errors import Refused
-from ._nodes import Call, Nodes
+from ._nodes import Call, Nodes, to_bytes, to_json
 from ._transport.exchange import CHECK_PATH, Answer
 
 
@@ -37,6 +37,8 @@ class Period(NamedTuple):
     end: datetime
 
 
+#: The fields of a `Limit`. A plain tuple is cheaper to make.
+Fields = tuple[str, str, int | None, str | None, bool]
 Limits = Iterable[Limit | tuple[str, str] | tuple[str, str, int]]
 
 
@@ -84,47 +86,48 @@ def decide(nodes: Nodes, call: Call) -> Steps[Decision]:
     return decision
 
 
-@lru_cache(maxsize=1_024)
 def is_rate(name: str) -> bool:
     """No name of a policy has a slash or a space."""
     return re.search(r"[/\s]", name) is not None
 
 
 def check_call(limits: Limits, request_id: str | None = None, lease: float | None = None) -> Call:
+    return check_call_of([Limit(*limit) for limit in limits], request_id, lease)
+
+
+def check_call_of(limits: Sequence[Fields], request_id: str | None = None, lease: float | None = None) -> Call:
     checks = []
-    for limit in limits:
-        policy, key, cost, plan, reserve = limit if isinstance(limit, Limit) else Limit(*limit)
-        check = _bucket(policy, key)
-        check["cost"] = 1 if cost is None else cost
-        if plan is not None:
-            check["plan"] = plan
+    for policy, key, cost, plan, reserve in limits:
+        more = "" if plan is None else f',"plan":{to_json(plan)}'
         if lease is not None and not reserve:
-            check["reserve"] = False
-        checks.append(check)
-    return _call(CHECK_PATH, checks, request_id, lease)
+            more += ',"reserve":false'
+        checks.append(f'{{{_naming(policy)},"key":{to_json(key)},"cost":{1 if cost is None else to_json(cost)}{more}}}')
+    return _call(CHECK_PATH, limits, checks, request_id, lease)
 
 
 def lease_call(limits: Limits, request_id: str, extension: float | None = None) -> Call:
     """Extends the leases of these limits by so many seconds, or else settles them."""
     items = [item for item in (Limit(*limit) for limit in limits) if item.reserve]
-    if extension is not None:
-        return _call("/v1/limits/extend", [_bucket(item.policy, item.key) for item in items], request_id, extension)
-    checks = [_bucket(item.policy, item.key) | ({} if item.cost is None else {"cost": item.cost}) for item in items]
-    return _call("/v1/limits/settle", checks, request_id, None)
+    checks = []
+    for policy, key, cost, _, _ in items:
+        more = f',"cost":{to_json(cost)}' if extension is None and cost is not None else ""
+        checks.append(f'{{{_naming(policy)},"key":{to_json(key)}{more}}}')
+    return _call("/v1/limits/settle" if extension is None else "/v1/limits/extend", items, checks, request_id, extension)
 
 
-def _bucket(policy: str, key: str) -> dict[str, Any]:
-    return {"rate" if is_rate(policy) else "policy": policy, "key": key}
+@lru_cache(maxsize=1_024)
+def _naming(policy: str) -> str:
+    return f'"{"rate" if is_rate(policy) else "policy"}":{to_json(policy)}'
 
 
-def _call(path: str, checks: list[dict[str, Any]], request_id: str | None, lease: float | None) -> Call:
-    body: dict[str, Any] = {"checks": checks}
-    if request_id is not None:
-        body["request_id"] = request_id
+def _call(path: str, limits: Sequence[Fields], checks: list[str], request_id: str | None, lease: float | None) -> Call:
+    """The body is put together as text, because the encoder of `json` costs more than any other part of a check."""
+    more = "" if request_id is None else f',"request_id":{to_json(request_id)}'
     if lease is not None:
-        body["lease_ms"] = round(lease * 1000)
-    about = (checks[0].get("rate") or checks[0]["policy"], checks[0]["key"]) if checks else ()
-    return Call("POST", path, body, about)
+        more += f',"lease_ms":{round(lease * 1000)}'
+    call = Call("POST", path, None, limits[0][:2] if limits else ())
+    call.content = to_bytes(f'{{"checks":[{",".join(checks)}]{more}}}')
+    return call
 
 
 def results_of(answer: Answer) -> list[dict[str, Any]]:

@@ -7,6 +7,7 @@ import math
 import re
 import threading
 from collections.abc import Sequence
+from json.encoder import encode_basestring
 from time import monotonic
 from typing import Any, Protocol
 
@@ -48,7 +49,7 @@ class Call:
     def __init__(self, method: str, path: str, body: Any = None, about: tuple[str, ...] = (), wait: float = 0.0) -> None:
         self.method, self.path = method, path
         #: Every try sends the same bytes, even if the caller changes its objects meanwhile.
-        self.content = None if body is None else _json(body)
+        self.content = None if body is None else to_bytes(to_json(body))
         #: Calls about the same thing go to the node that leads it.
         self.about = about
         #: The seconds that the node is asked to wait for another attempt. Each try may take that much longer.
@@ -137,7 +138,7 @@ class Nodes:
             node.probed_until = now + timeout + AVOID
             # A peek takes nothing, and needs no other right than the check.
             peek = {"checks": [_bucket(check) for check in json.loads(exchange.content or b"")["checks"][:1]], "mode": "peek"}
-            self.start(self._probe(node, _json(peek), timeout, exchange.timeout), is_probe=True)
+            self.start(self._probe(node, to_bytes(to_json(peek)), timeout, exchange.timeout), is_probe=True)
 
     def _probe(self, node: Node, peek: bytes, timeout: float, silent_for: float) -> Steps[None]:
         """Keeps one call waiting at a silent node, so that no request has to, and so that its return is seen at once."""
@@ -165,6 +166,10 @@ def _bucket(check: dict[str, Any]) -> dict[str, Any]:
 _encode = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), allow_nan=False).encode
 
 
-def _json(body: Any) -> bytes:
+def to_json(value: Any) -> str:
+    return encode_basestring(value) if type(value) is str else str(value) if type(value) is int else _encode(value)
+
+
+def to_bytes(text: str) -> bytes:
     # A lone surrogate becomes an escape, which the node refuses with its reason.
-    return _encode(body).encode(errors="backslashreplace")
+    return text.encode("utf-8", "backslashreplace")

@@ -34,7 +34,10 @@ def with_headers(send: Send, of_limit: Headers) -> Send:
     def send_with_headers(message: Message) -> Awaitable[None]:
         if message["type"] in _HEADS:
             headers = list(message.get("headers") or ())
-            if b"ratelimit-limit" not in [name.lower() for name, _ in headers]:
+            for name, _ in headers:
+                if name.lower() == b"ratelimit-limit":
+                    break
+            else:
                 headers += raw(of_limit)
             message = {**message, "headers": headers}
         return send(message)

@@ -52,12 +52,11 @@ def readable(reply: Reply, request: Request, layer: Layer | None) -> Steps[Reply
 
 def layers(app: Any) -> Iterator[Any]:
     """An application and those inside it, as far as they use the usual names for the next one."""
-    for _ in range(LAYERS_MAX):
-        app = getattr(app, "__self__", app)
+    seen: set[int] = set()
+    while (app := getattr(app, "__self__", app)) is not None and id(app) not in seen and len(seen) < LAYERS_MAX:
+        seen.add(id(app))
         yield app
         app = next((inner for name in _INNER if (inner := getattr(app, name, None)) is not None), None)
-        if app is None:
-            return
 
 
 def lowered(headers: Headers) -> Headers:

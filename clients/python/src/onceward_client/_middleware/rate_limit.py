@@ -11,7 +11,7 @@ from typing import Any, TypedDict
 
 from .._calls import Steps, Work
 from .._leases import COST_MAX, Lease, check_length
-from .._limits import Decision, Limit, check_call, decision_of, is_rate, limit_headers, results_of
+from .._limits import Decision, Fields, Limit, check_call_of, decision_of, is_rate, limit_headers, results_of
 from .._multipart import digest
 from .._nodes import Nodes
 from .._results import plain_json
@@ -153,7 +153,7 @@ class Limiter:
         reply = verdict if isinstance(verdict, Reply) else (yield from self._refuse(request, verdict))
         return (yield from cors.readable(reply, request, self.layer))
 
-    def _limits(self, request: Request, route: str) -> Steps[list[Limit]]:
+    def _limits(self, request: Request, route: str) -> Steps[list[Fields]]:
         cost = (yield from _value(self.cost, request)) if callable(self.cost) else self.cost
         costs = [(policy, cost, self.counts is not None) for policy in self._policies] if cost != 0 else []
         if self.has_leases:
@@ -170,7 +170,7 @@ class Limiter:
         for policy, amount, reserve in costs:
             if amount is None:
                 raise TypeError("the function for a cost or an estimate must return a whole number, not None")
-            limits.append(Limit(policy, key, amount, None if plan is None or is_rate(policy) else plan, reserve))
+            limits.append((policy, key, amount, None if plan is None or is_rate(policy) else plan, reserve))
         return limits
 
     def _bucket(self, request: Request, chosen: object, route: str) -> str:
@@ -178,25 +178,28 @@ class Limiter:
         # A stored policy knows its keys, for example their plans. So they get no scope that the caller has not asked for.
         if scope := route if self.scope is None and self._has_only_rates else self.scope:
             key = f"{scope}:{key}"
+        if key.isascii() and len(key) <= KEY_BYTES_MAX:
+            return key
         encoded = key.encode(errors="backslashreplace")
         return digest([encoded]) if len(encoded) > KEY_BYTES_MAX else encoded.decode()
 
-    def _decide(self, limits: list[Limit], admission: Admission) -> Steps[Decision | Reply | None]:
+    def _decide(self, limits: list[Fields], admission: Admission) -> Steps[Decision | Reply | None]:
         """Returns `None` if the request may pass."""
         try:
-            if self.has_leases and any(limit.reserve for limit in limits):
-                lease = admission.lease = Lease(self.nodes, limits, self.lease or LEASE_DEFAULT)
+            if self.has_leases and any(reserve for *_, reserve in limits):
+                lease = admission.lease = Lease(self.nodes, [Limit(*limit) for limit in limits], self.lease or LEASE_DEFAULT)
                 answer = yield from lease.take(self._checker.ask(lease.call, has_lease=True), RENEW_MAX)
             else:
-                answer = yield from self._checker.ask(check_call(limits), has_lease=False)
+                answer = yield from self._checker.ask(check_call_of(limits), has_lease=False)
         except Undecided as undecided:
             return None if undecided.is_outage and self.fail_open else NOT_CHECKED
         if not (results := results_of(answer)):
             return NEVER_CHECKED
         if answer.status_code >= 500:
             return DENIED_WITHOUT_SHARD
-        if not all([result["allowed"] for result in results]):
-            return decision_of(answer)
+        for result in results:
+            if not result["allowed"]:
+                return decision_of(answer)
         admission.headers = limit_headers(answer)
         return None
 

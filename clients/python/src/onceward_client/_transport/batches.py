@@ -90,17 +90,19 @@ class Queue:
 
     def alone(self, check: Exchange) -> Flight | None:
         """Returns a flight if the check can be sent at once."""
-        lane, now = self._lane(check), monotonic()
-        if lane.waiting or self._flights >= FLIGHTS_MAX or (lane.flights and self._due_at(lane, now) > now):
+        lane = self._lane(check)
+        if lane.waiting or self._flights >= FLIGHTS_MAX:
             return None
-        return self._start(lane, check, [], now)
+        now = monotonic()
+        return None if lane.flights and self._due_at(lane, now) > now else self._start(lane, check, [], now)
 
     def add(self, check: Exchange, waiter: Waiter) -> bool:
         """Returns whether the next call may be due sooner than before."""
+        lane = self._lane(check)
         if self.waiting + self._riding >= WAITING_MAX:
             waiter.set_result(_queue_full(check.node))
+            self._forget_if_unused(lane)
             return False
-        lane = self._lane(check)
         lane.waiting.append((check, waiter))
         self.waiting += 1
         return len(lane.waiting) in (1, BATCH_CHECKS_MAX)
@@ -125,7 +127,7 @@ class Queue:
             flight.has_begun = True
             flight.lane.unanswered -= 1
 
-    def land(self, flight: Flight, outcome: Answer | NoAnswer | Exception | None) -> None:
+    def land(self, flight: Flight, outcome: Answer | NoAnswer | BaseException | None) -> None:
         """Ends a call, which was cancelled if it has no outcome. Each of its checks gets a result, or waits again."""
         if flight.has_landed:
             return

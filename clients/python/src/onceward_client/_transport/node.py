@@ -47,7 +47,7 @@ class Node:
 
     def addresses(self, flags: int = 0) -> list[tuple[socket.AddressFamily, Any]]:
         """Looks the host up, which blocks. The address that has worked comes first."""
-        found = socket.getaddrinfo(self.host, self.port, type=socket.SOCK_STREAM, flags=flags)
+        found = socket.getaddrinfo(self.host.encode(), self.port, type=socket.SOCK_STREAM, flags=flags)
         return sorted(((family, address) for family, _, _, _, address in found), key=lambda pair: pair[1] != self.address)
 
 

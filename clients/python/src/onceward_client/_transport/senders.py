@@ -23,7 +23,7 @@ class _Waiter:
     """A future for one thread, which costs far less than those of `concurrent.futures`."""
 
     def __init__(self) -> None:
-        self._result: Outcome | Exception | None = None
+        self._result: Outcome | BaseException | None = None
         self._is_done = False
         self._lock = threading.Lock()
         self._lock.acquire()
@@ -31,7 +31,7 @@ class _Waiter:
     def done(self) -> bool:
         return self._is_done
 
-    def set_result(self, result: Outcome | Exception) -> None:
+    def set_result(self, result: Outcome | BaseException) -> None:
         self._result, self._is_done = result, True
         self._lock.release()
 
@@ -89,15 +89,14 @@ class ThreadSender:
     def _work(self) -> None:
         while flight := self._next():
             flight.exchange.on_begun = partial(self._begun, flight)
-            outcome: Outcome | Exception | None = None
+            outcome: Outcome | BaseException
             try:
                 outcome = self._send(flight.exchange)
-            except Exception as error:
+            except BaseException as error:
                 outcome = error
-            finally:
-                with self._lock:
-                    self._queue.land(flight, outcome)
-                    self._free += 1
+            with self._lock:
+                self._queue.land(flight, outcome)
+                self._free += 1
 
     def _next(self) -> Flight | None:
         with self._lock:
@@ -125,7 +124,7 @@ class TaskSender:
     async def check(self, check: Exchange) -> Outcome:
         flight = self._queue.alone(check)
         if flight is None:
-            waiter: asyncio.Future[Outcome | Exception] = self._loop.create_future()
+            waiter: asyncio.Future[Outcome | BaseException] = self._loop.create_future()
             if self._queue.add(check, waiter):
                 self._send_due()
             return _raised(await waiter)
@@ -152,7 +151,7 @@ class TaskSender:
 
     async def _fly(self, flight: Flight) -> None:
         flight.exchange.on_begun = partial(self._begun, flight)
-        outcome: Outcome | Exception
+        outcome: Outcome | BaseException
         try:
             outcome = await self._send(flight.exchange)
         except Exception as error:
@@ -169,12 +168,12 @@ class TaskSender:
             self._queue.begun(flight)
             self._send_due()
 
-    def _land(self, flight: Flight, outcome: Outcome | Exception | None) -> None:
+    def _land(self, flight: Flight, outcome: Outcome | BaseException | None) -> None:
         self._queue.land(flight, outcome)
         self._send_due()
 
 
-def _raised(result: Outcome | Exception) -> Outcome:
-    if isinstance(result, Exception):
+def _raised(result: Outcome | BaseException) -> Outcome:
+    if isinstance(result, BaseException):
         raise result
     return result
