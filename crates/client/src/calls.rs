@@ -55,8 +55,9 @@ impl<'a> Call<'a> {
         self.tries.load(Relaxed)
     }
 
+    /// What a user sends with [`Onceward::request`] is about nothing, and gets the node's answer as it is.
     fn is_check(&self) -> bool {
-        self.path == CHECK && self.method == Method::POST && self.body.is_some()
+        self.path == CHECK && !self.about.is_empty()
     }
 
     fn lane(&self) -> Lane {
