@@ -65,7 +65,6 @@ test("only the undecided checks of a batch go to the next node", async (t) => {
     return isBatch;
   });
   const next = await mockNode(t, () => refused());
-  // The mock holds the first check, and the others reach it before that is overdue.
   const request = limited(new Onceward([dying.url, next.url]), PATIENT);
   const [first, ...others] = ["first", "busy", "cut", "decided"].map(request);
   assert.deepEqual([await Promise.all(others), next.checks()], [[429, 429, 200], ["busy", "cut"]]);
@@ -74,11 +73,14 @@ test("only the undecided checks of a batch go to the next node", async (t) => {
 });
 
 test("a frozen node doesn't cost later checks their timeout", async (t) => {
-  const [frozen, sound] = [await mockNode(t, () => NEVER), await mockNode(t, () => refused())];
+  // The clock stands still, so the moment for which a node is avoided doesn't end.
+  t.mock.method(performance, "now", () => 1e6);
+  let answer = ADMITTED;
+  const [frozen, sound] = [await mockNode(t, () => answer), await mockNode(t, () => refused())];
   const request = limited(new Onceward([frozen.url, sound.url]), { timeoutMs: 500, failOpen: false });
-  await tally(20, request);
-  await tally(20, () => request("later"));
-  assert.ok(!frozen.checks().includes("later") && sound.checks().includes("later"));
+  await request("later");
+  answer = NEVER;
+  assert.deepEqual([await request("first"), await request("later"), frozen.checks()], [429, 429, ["later", "first"]]);
 });
 
 test("a node without the route gets the checks singly over few connections, and is asked again after a minute", async (t) => {
@@ -155,5 +157,5 @@ test("a node may have no scheme and a path, and any path and token are sent as f
   const mock = await mockNode(t, null, (_, response) => ((authorization = response.req.headers.authorization), response.end(Buffer.of(255))));
   const response = await new Onceward(`${mock.url.slice("http://".length)}/behind/`, { token: "secret\n" }).request("GET", "/v1/ä b?c=d e");
   assert.deepEqual([mock.calls[0].path, authorization], ["/behind/v1/%C3%A4%20b?c=d%20e", "Bearer secret"]);
-  assert.deepEqual([response.status, response.headers.get("onceward-node"), [...new Uint8Array(await response.arrayBuffer())]], [200, "1", [255]]);
+  assert.deepEqual([response.status, response.headers.get("onceward-node"), [...new Uint8Array(await response.arrayBuffer())]], [200, new URL(mock.url).port, [255]]);
 });

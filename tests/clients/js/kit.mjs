@@ -42,7 +42,7 @@ export async function mockNode(t, decide, intercept = () => false) {
     const keys = (asked.requests ?? [asked]).flatMap(({ checks }) => checks?.[0].key ?? []);
     const call = { path: request.url, isBatch: "requests" in asked, keys, bytes: Buffer.byteLength(body) };
     mock.calls.push(call);
-    response.setHeader("onceward-node", "1");
+    response.setHeader("onceward-node", request.socket.localPort);
     if (await intercept(call, response)) return;
     if (!call.isBatch) {
       const answer = await decide(keys[0]);
