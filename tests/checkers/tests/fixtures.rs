@@ -41,6 +41,8 @@ const FIXTURES: &[(&str, &str)] = &[
     ("g1-local-wait", "the refusal at 2.001000 s names a wait of 1001 ms"),
     ("g1-local-old", "names a wait of 3794000 ms"),
     ("g1-local-old-share", "share of node 1 in =6/h/k: admitted 3"),
+    ("g1-local-emptied", "1 refused at 2.001000 s, although at most 0 of 2"),
+    ("g1-local-emptied-refilled", "1 refused at 2.101000 s, although at most 1 of 2"),
     ("g2-token-goes-back", "a2 got token 6"),
     ("g2-token-shared", "token 7 given to a1 and"),
     ("g2-fenced-completes", "fenced token 7 completed it"),

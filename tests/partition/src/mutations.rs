@@ -33,7 +33,7 @@ pub struct Mutation {
     pub promises: &'static [&'static str],
 }
 
-pub const MUTATIONS: [Mutation; 31] = [
+pub const MUTATIONS: [Mutation; 33] = [
     Mutation {
         fault: "skip-fsync",
         what: "a write is acknowledged before it has left the process",
@@ -374,6 +374,28 @@ pub const MUTATIONS: [Mutation; 31] = [
         rate: 100.0,
         old_format: None,
         promises: &["G15"],
+    },
+    Mutation {
+        fault: "local-share-anew",
+        what: "a local bucket is forgotten whenever its shard answers again",
+        workload: "local",
+        nemesis: "leader-isolated",
+        seed: 1,
+        seconds: 20,
+        rate: 100.0,
+        old_format: None,
+        promises: &["G1"],
+    },
+    Mutation {
+        fault: "batch-lines-swapped",
+        what: "two lines of a batch swap their indexes",
+        workload: "batches",
+        nemesis: "kill-one",
+        seed: 1,
+        seconds: 10,
+        rate: 60.0,
+        old_format: None,
+        promises: &["G9"],
     },
 ];
 

@@ -24,7 +24,7 @@ const SEED: u64 = 1;
 const NEMESES: &str =
     "one-way,corrupt,client-links,kill-all,pause-leader,wall-clock-strobe,disk-full,snapshots,replace-node";
 /// These write limits, keys, messages and policies, and take little time to set up.
-const MIXED_WORKLOADS: &str = "ahead,publishing,registers";
+const MIXED_WORKLOADS: &str = "ahead,publishing,registers,batches";
 /// These have tokens and sequence numbers, and checks that are answered from memory.
 const RESTORED_WORKLOADS: &str = "ahead,publishing";
 const QUOTA_WORKLOADS: &str = "quotas,reservations";
@@ -142,13 +142,16 @@ async fn when_a_month_ends_while_one_clock_is_a_month_ahead_every_promise_is_kep
     kept_and_shown(&options).await;
 }
 
-/// Judges a run of this command in which nothing happened. `wrong`: what was wrong with its cluster.
-fn judge_nothing(command: &str, wrong: &str) -> (Option<i32>, String) {
-    let dir = out().join(format!("nothing{command}"));
+/// Judges a run of this workload and command, in which a node was cut off and no call was made. `wrong` is what was wrong
+/// with its cluster.
+fn judge_nothing(workload: &str, command: &str, wrong: &str) -> (Option<i32>, String) {
+    let dir = out().join(format!("nothing-{workload}{command}"));
     fs::create_dir_all(&dir).unwrap();
-    let run = r#"{"record": "run", "seed": 1, "nodes": 3, "data_shards": 4, "nemesis": "kill-one", "workload": "limits",
+    let run = r#"{"record": "run", "seed": 1, "nodes": 3, "data_shards": 4, "nemesis": "kill-one", "workload": "WORKLOAD",
         "duration_ms": 1, "version": "", "started_at": "", "command": "COMMAND"}"#;
-    fs::write(dir.join("history.jsonl"), run.replace('\n', "").replace("COMMAND", command)).unwrap();
+    let run = run.replace('\n', "").replace("WORKLOAD", workload).replace("COMMAND", command);
+    let isolation = r#"{"record": "isolation", "from_us": 0, "until_us": 1, "node": 1}"#;
+    fs::write(dir.join("history.jsonl"), format!("{run}\n{isolation}\n")).unwrap();
     fs::write(dir.join("cluster.txt"), wrong).unwrap();
     let judged = Command::new(env!("CARGO_BIN_EXE_partition")).arg("check").arg(&dir).output().unwrap();
     (judged.status.code(), String::from_utf8(judged.stdout).unwrap())
@@ -156,19 +159,31 @@ fn judge_nothing(command: &str, wrong: &str) -> (Option<i32>, String) {
 
 #[test]
 fn a_run_that_breaks_no_promise_and_shows_too_little_is_inconclusive() {
-    let (status, said) = judge_nothing("", "");
+    let (status, said) = judge_nothing("slots", "", "");
     assert!(status == Some(3) && said.contains("INCONCLUSIVE") && !said.contains("FAILED"), "{status:?} {said}");
-    let (status, said) = judge_nothing("", "node 1 ended");
+    let (status, said) = judge_nothing("slots", "", "node 1 ended");
     assert!(status == Some(1) && said.contains("FAILED") && !said.contains("INCONCLUSIVE"), "{status:?} {said}");
 }
 
 #[test]
 fn only_a_mixed_run_is_inconclusive_for_lack_of_upgrades_and_steps_back() {
     for (command, is_mixed) in [(" --old-format 2", true), (" --old program", true), (" --seed 1", false)] {
-        let (_, said) = judge_nothing(command, "");
+        let (_, said) = judge_nothing("slots", command, "");
         for lack in ["no node was upgraded", "no node was stepped back", "the upgrade was not finished"] {
             assert_eq!(said.contains(lack), is_mixed, "{command}: {said}");
         }
+    }
+}
+
+#[test]
+fn a_run_is_inconclusive_if_no_batch_was_decided_or_a_node_that_was_cut_off_used_up_no_share() {
+    for (workload, lacks) in [("batches", [true, false]), ("local", [false, true]), ("limits", [false, false])] {
+        let (_, said) = judge_nothing(workload, "", "");
+        assert_eq!(
+            ["no batch was decided", "no local share was used up"].map(|lack| said.contains(lack)),
+            lacks,
+            "{said}"
+        );
     }
 }
 

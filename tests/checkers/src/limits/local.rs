@@ -1,8 +1,8 @@
 //! What a node answers by itself while a shard is unavailable (`on_unavailable: local`).
 //!
 //! Each process has one bucket for each policy and key, with the node's share of the limit. It admits no more than that
-//! share, however often the shard comes and goes. It refuses no check that fits, and a refusal names a short wait.
-//! Earlier releases promise only the first of these.
+//! share, however often the shard comes and goes. A refusal names a short wait. No check that fits is refused, but a key
+//! that its shard has found empty gets only what refills after that. Earlier releases promise only the share.
 
 use std::collections::BTreeMap;
 
@@ -31,6 +31,8 @@ struct Use<'a> {
     is_admission: bool,
     /// The cost may have been taken from the local bucket.
     may_take: bool,
+    /// The shard may have refused it with nothing left, which empties the local bucket.
+    may_empty: bool,
 }
 
 /// A time in which a node had one process, and the cluster had one number of members.
@@ -95,9 +97,11 @@ fn gather(history: &History) -> BTreeMap<(u16, BucketName<'_>), Vec<Use<'_>>> {
             let degraded = results.get(index).filter(|result| result.degraded);
             let has_passed = allowed && degraded.is_some_and(|result| result.allowed);
             let is_admission = *mode == Mode::Enforce && has_passed;
-            let may_take = *mode != Mode::Peek && (has_passed || is_unknown || spans_keys);
-            if may_take || degraded.is_some() {
-                let one = Use { operation, cost, degraded, is_admission, may_take };
+            let may_take = *mode != Mode::Peek && (has_passed || spans_keys);
+            let is_empty = |result: &ItemResult| !result.degraded && !result.allowed && result.remaining == 0;
+            let may_empty = is_unknown || results.get(index).is_some_and(is_empty);
+            if may_take || may_empty || degraded.is_some() {
+                let one = Use { operation, cost, degraded, is_admission, may_take, may_empty };
                 buckets.entry((operation.node, name)).or_default().push(one);
             }
         }
@@ -170,7 +174,7 @@ impl Use<'_> {
     /// If the cost certainly fits into the share, this returns the most that the other uses may have left missing.
     fn fits_beside(&self, uses: &[Use<'_>], share: &Terms, epoch: Epoch) -> Option<u64> {
         let mut costs_by_age_us = Vec::new();
-        for other in uses.iter().filter(|other| other.may_take && !std::ptr::eq(*other, self)) {
+        for other in uses.iter().filter(|other| (other.may_take || other.may_empty) && !std::ptr::eq(*other, self)) {
             let (from_us, until_us) = (other.operation.invoked_us, other.operation.effective_until_us());
             if from_us > self.operation.returned_us || until_us < epoch.started_us {
                 continue;
@@ -180,7 +184,7 @@ impl Use<'_> {
                 return None;
             }
             let age_us = self.operation.invoked_us.saturating_sub(until_us).saturating_sub(STEP_US);
-            costs_by_age_us.push((least_passed_us(age_us), other.cost));
+            costs_by_age_us.push((least_passed_us(age_us), if other.may_empty { share.burst } else { other.cost }));
         }
         costs_by_age_us.sort_unstable();
         Some(missing_max(share, &costs_by_age_us)).filter(|missing| missing + self.cost <= share.burst)
