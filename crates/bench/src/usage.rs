@@ -47,9 +47,10 @@ impl Meter {
     pub async fn read(&self) -> Reading {
         let mut pages = Vec::new();
         for api in &self.nodes {
-            pages.push(api.get("/metrics").await.expect_status(200).body);
+            pages.push(api.try_get("/metrics").await.ok().filter(|answer| answer.status == 200));
         }
-        let counted = |name| sum(pages.iter().map(|page| metric(page, name)));
+        let counted =
+            |name| sum(pages.iter().map(|page| page.as_ref().map_or(f64::NAN, |page| metric(&page.body, name))));
         let cpu_us = |pids: &[u32]| sum(pids.iter().map(|pid| cpu_time_with_children(*pid).as_secs_f64() * 1e6));
         let app_cpu_us = cpu_us(self.app.as_slice());
         let so_far = Spent {
