@@ -122,6 +122,14 @@ pub struct KeyedSpec {
     pub ttl_ms: u64,
 }
 
+impl KeyedSpec {
+    /// Returns whether an answer with this status frees the key. 307 and 308 ask for the same request at another URL, which
+    /// would not fit the key's fingerprint.
+    pub fn is_freed_by(&self, status: u16) -> bool {
+        matches!(status, 307 | 308) || self.frees.contains(&status)
+    }
+}
+
 /// A route that fits a request.
 #[derive(Debug)]
 pub struct Found<'g, 'r> {

@@ -78,6 +78,9 @@ async fn an_upstream_that_did_nothing_frees_the_key(site: &Site) {
         ("/usual", 429, 429, 201),
         ("/usual", 401, 401, 201),
         ("/usual", 503, 504, 409),
+        ("/usual", 307, 307, 201),
+        ("/listed", 308, 308, 201),
+        ("/usual", 303, 303, 303),
         ("/listed", 503, 503, 201),
         ("/listed", 429, 429, 429),
     ] {

@@ -185,7 +185,7 @@ impl KeyedRequest {
 
     async fn work(&self, token: u64, tab: Option<Tab>, client: Client) {
         let result = match self.holding(token, self.call(token, tab)).await {
-            Ok(answer) if self.spec.frees.contains(&answer.status.as_u16()) => {
+            Ok(answer) if self.spec.is_freed_by(answer.status.as_u16()) => {
                 self.free(token).await;
                 Ok(answer.into())
             }

@@ -165,7 +165,7 @@ pub struct KeyedBody {
     #[schema(value_type = Vec<String>, required = false)]
     events: Field<Elements<String, EVENTS_MAX>>,
     /// Statuses by which the API says that it did nothing: the key is free again. Default: 401 and 429. It may have
-    /// 503, but not 502 or 504.
+    /// 503, but not 502 or 504. 307 and 308 always free the key.
     #[schema(value_type = Vec<u16>, required = false)]
     frees: Field<Elements<u64, FREES_MAX>>,
     /// How long the API may take to begin its answer, and again for a body that isn't a stream. Default: the route's
