@@ -1,5 +1,7 @@
 //! Limits of the API's bodies and numbers, each with its reason.
 
+use std::time::Duration;
+
 use onceward_core::{
     idempotency::bounds::{BODY_BYTES_MAX, HEADER_BYTES_MAX},
     webhooks::bounds::{COMPLETION_MESSAGES_MAX, COMPLETION_PAYLOAD_BYTES_MAX, PAYLOAD_BYTES_MAX},
@@ -7,6 +9,15 @@ use onceward_core::{
 
 /// The body of a call on limits: 16 checks with keys of 512 bytes, each byte written as a six-byte escape, take 52 KiB.
 pub const LIMITS_BODY_BYTES_MAX: usize = 64 * 1024;
+
+/// The requests of one batch. Deciding them keeps a thread for a few milliseconds.
+pub const BATCH_REQUESTS_MAX: usize = 1_000;
+/// The body of a batch. Its checks fit into one message to a leader.
+pub const BATCH_BODY_BYTES_MAX: usize = 1 << 20;
+/// The requests of all batches that a node has in flight: a fraction of a second's work. One caller alone may have half of them.
+pub const BATCH_CHECKS_IN_FLIGHT_MAX: usize = 64_000;
+/// The first lines of a batch wait this long for the others, because an answer in one piece costs both sides less.
+pub const BATCH_FIRST_LINES_WITHIN: Duration = Duration::from_millis(5);
 
 /// The body of a call that writes a policy or a gate. `http.max_body_bytes` may be lower.
 pub const POLICY_BODY_BYTES_MAX: usize = 1 << 20;

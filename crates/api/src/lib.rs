@@ -24,6 +24,7 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
+use limits::batch_permits::BatchPermits;
 use onceward_core::{
     limits::{CheckItem, Mode},
     seams::Clock,
@@ -45,6 +46,7 @@ pub struct ApiState {
     pub service: Arc<dyn Service>,
     /// What checks did lately.
     pub traffic: Traffic,
+    batch_permits: BatchPermits,
     pub webhooks: WebhookSettings,
     /// The schemas that messages of some types must match.
     pub schemas: Schemas,
@@ -72,6 +74,7 @@ impl App {
             frontend,
             service,
             traffic: Traffic::default(),
+            batch_permits: BatchPermits::default(),
             webhooks: settings.webhooks.clone(),
             schemas: Schemas::default(),
             dispatch: Arc::default(),

@@ -9,7 +9,7 @@ use onceward_settings::Right;
 
 use crate::{
     App, audit, backups,
-    bounds::{COMPLETE_BODY_BYTES_MAX, LIMITS_BODY_BYTES_MAX, POLICY_BODY_BYTES_MAX},
+    bounds::{BATCH_BODY_BYTES_MAX, COMPLETE_BODY_BYTES_MAX, LIMITS_BODY_BYTES_MAX, POLICY_BODY_BYTES_MAX},
     cluster, health, idempotency, layout, limits, policies, reencrypt, restored, webhooks,
 };
 
@@ -31,6 +31,7 @@ pub fn routes(app: &App) -> Routes {
         policies::get_policy => Unbound(Right::Limits);
         policies::put_policy => Unbound(Right::Policies), POLICY_BODY_BYTES_MAX;
         policies::delete_policy => Unbound(Right::Policies);
+        limits::batch::batch => Right::Limits, BATCH_BODY_BYTES_MAX;
         limits::refund::refund => Right::Limits, LIMITS_BODY_BYTES_MAX;
         limits::leases::extend_leases => Right::Limits, LIMITS_BODY_BYTES_MAX;
         limits::leases::settle_leases => Right::Limits, LIMITS_BODY_BYTES_MAX;

@@ -89,6 +89,10 @@ pub enum Fault {
     DateByOneClock,
     /// What comes back to a quota goes to the present period, whichever was charged.
     RefundToNextPeriod,
+    /// A node forgets its local bucket whenever the bucket's shard answers again.
+    LocalShareAnew,
+    /// The first two requests of a batch get each other's answers.
+    BatchLinesSwapped,
 }
 
 /// Whether the log refuses the entry that is proposed now. openraft seldom does so while a leadership goes on, and then for
@@ -163,7 +167,7 @@ mod chosen {
     }
 
     impl Fault {
-        pub const ALL: [Fault; 40] = [
+        pub const ALL: [Fault; 42] = [
             Fault::SkipFsync,
             Fault::ReadWithoutReadIndex,
             Fault::AnswerBeforeApply,
@@ -204,6 +208,8 @@ mod chosen {
             Fault::ReleaseAnySlot,
             Fault::DateByOneClock,
             Fault::RefundToNextPeriod,
+            Fault::LocalShareAnew,
+            Fault::BatchLinesSwapped,
         ];
 
         pub const fn name(self) -> &'static str {
@@ -248,6 +254,8 @@ mod chosen {
                 Fault::ReleaseAnySlot => "release-any-slot",
                 Fault::DateByOneClock => "date-by-one-clock",
                 Fault::RefundToNextPeriod => "refund-to-next-period",
+                Fault::LocalShareAnew => "local-share-anew",
+                Fault::BatchLinesSwapped => "batch-lines-swapped",
             }
         }
     }

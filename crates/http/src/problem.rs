@@ -3,7 +3,7 @@
 
 use axum::{
     body::Body,
-    http::{HeaderValue, StatusCode, header},
+    http::{HeaderMap, HeaderValue, StatusCode, header},
     response::{IntoResponse, Response},
 };
 use onceward_core::{
@@ -184,12 +184,16 @@ impl Problem {
         }
     }
 
+    pub fn write_retry_after(&self, headers: &mut HeaderMap) {
+        if let Some(retry_after_ms) = self.retry_after_ms {
+            headers.insert(header::RETRY_AFTER, HeaderValue::from(retry_after_seconds(retry_after_ms)));
+        }
+    }
+
     /// An answer with this problem's status and headers, and with the given body.
     pub fn respond_with(&self, body: &impl Serialize) -> Response {
         let mut response = json_response(self.status, PROBLEM_JSON, body);
-        if let Some(retry_after_ms) = self.retry_after_ms {
-            response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from(retry_after_seconds(retry_after_ms)));
-        }
+        self.write_retry_after(response.headers_mut());
         if self.status == StatusCode::UNAUTHORIZED {
             response.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         }

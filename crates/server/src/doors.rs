@@ -13,8 +13,9 @@ use onceward_web::Console;
 use crate::node;
 
 /// These calls are data traffic, or change nothing. All others are audited unless they are a GET.
-const NOT_AUDITED: [&str; 13] = [
+const NOT_AUDITED: [&str; 14] = [
     "/v1/limits/check",
+    "/v1/limits/batch",
     "/v1/limits/refund",
     "/v1/limits/extend",
     "/v1/limits/settle",

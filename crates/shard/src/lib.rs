@@ -59,7 +59,7 @@ pub use services::{
     export::{BackupStatus, Export},
     gates::{DomainWrite, GateWrite, Gates},
     idempotency::{BeginAnswer, BeginRequest},
-    limits::{CheckAnswer, CheckError, CheckRequest, Degraded},
+    limits::{CheckAnswer, CheckError, CheckRequest, Checked, Degraded, OnChecked},
     policies::PolicyWrite,
     webhooks::WebhookCall,
 };

@@ -51,7 +51,7 @@ use crate::{
         gates,
         gates::{DomainWrite, GateWrite, Gates},
         idempotency::{BeginAnswer, BeginRequest},
-        limits::{CheckAnswer, CheckError, CheckRequest},
+        limits::{CheckError, CheckRequest, Checked, OnChecked},
         policies,
         policies::PolicyWrite,
         reencrypt::{self, Cursor, Encrypt, Reencrypted},
@@ -151,10 +151,21 @@ impl Node {
 }
 
 impl Service for Node {
-    fn check<'a>(&'a self, request: CheckRequest<'a>) -> BoxFuture<'a, Result<CheckAnswer, CheckError>> {
+    fn check<'a>(&'a self, request: CheckRequest<'a>) -> BoxFuture<'a, Checked> {
         Box::pin(async move {
             let serving = self.serving().map_err(CheckError::Service)?;
             serving.limits.check(request).await
+        })
+    }
+
+    fn check_batch<'a>(&'a self, requests: &'a [CheckRequest<'a>], on_checked: OnChecked<'a>) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            match self.serving() {
+                Ok(serving) => serving.limits.check_batch(requests, on_checked).await,
+                Err(error) => {
+                    (0..requests.len()).for_each(|at| on_checked(at, Err(CheckError::Service(error.clone()))))
+                }
+            }
         })
     }
 

@@ -27,8 +27,8 @@ use onceward_core::{
 use tokio::time::Instant;
 
 use crate::{
-    BackupStatus, BeginAnswer, BeginRequest, CheckAnswer, CheckError, CheckRequest, ClusterStatus, Cursor, DomainWrite,
-    Encrypt, Export, GateWrite, Gates, NodeStats, PolicyWrite, Readiness, Reencrypted, ServiceError, ShardStatus,
+    BackupStatus, BeginAnswer, BeginRequest, CheckRequest, Checked, ClusterStatus, Cursor, DomainWrite, Encrypt,
+    Export, GateWrite, Gates, NodeStats, OnChecked, PolicyWrite, Readiness, Reencrypted, ServiceError, ShardStatus,
     Upgrade, WebhookCall,
 };
 
@@ -37,7 +37,9 @@ pub type Served<'a, T> = BoxFuture<'a, Result<T, ServiceError>>;
 
 pub trait Service: Send + Sync + 'static {
     /// Decides a rate-limit check of 1–16 valid items.
-    fn check<'a>(&'a self, request: CheckRequest<'a>) -> BoxFuture<'a, Result<CheckAnswer, CheckError>>;
+    fn check<'a>(&'a self, request: CheckRequest<'a>) -> BoxFuture<'a, Checked>;
+    /// Decides independent checks, and reports each as soon as it is decided.
+    fn check_batch<'a>(&'a self, requests: &'a [CheckRequest<'a>], on_checked: OnChecked<'a>) -> BoxFuture<'a, ()>;
     fn refund(&self, command: RefundCommand, deadline: Instant) -> Served<'_, RefundReply>;
     /// Gives tokens back that belong to no known check.
     fn credit(&self, command: CreditCommand, deadline: Instant) -> Served<'_, RefundReply>;

@@ -12,8 +12,9 @@ use tokio::{io::AsyncWriteExt, net::TcpStream, time::sleep};
 use crate::{PATIENCE, command, until};
 
 /// These operations are no GET, and yet they are not audited.
-const DATA_TRAFFIC: [&str; 12] = [
+const DATA_TRAFFIC: [&str; 13] = [
     "/v1/limits/check",
+    "/v1/limits/batch",
     "/v1/limits/refund",
     "/v1/limits/extend",
     "/v1/limits/settle",

@@ -28,8 +28,7 @@ async fn without_a_majority_each_policy_fails_the_way_it_says_and_tells() {
     assert!(denied.header("retry-after").is_some(), "{denied:?}");
     assert_eq!(denied.json()["code"], "unavailable");
 
-    // Each node admits a third of the burst and of the rate, and starts with an empty bucket. In two seconds that is at
-    // most 10 + 20, with some margin.
+    // Each node admits a third of the burst and of the rate. In two seconds that is at most 10 + 20.
     let (mut admitted, began) = (0, Instant::now());
     while began.elapsed() < Duration::from_secs(2) {
         let answer = api.check("local", "k").await;

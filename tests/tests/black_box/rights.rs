@@ -62,6 +62,7 @@ const OPERATIONS: &[(&str, &str, Asks)] = &[
     ("PUT", "/v1/policies/{policy}", Unbound("policies")),
     ("DELETE", "/v1/policies/{policy}", Unbound("policies")),
     ("POST", "/v1/limits/check", Right("limits")),
+    ("POST", "/v1/limits/batch", Right("limits")),
     ("POST", "/v1/limits/refund", Right("limits")),
     ("POST", "/v1/limits/extend", Right("limits")),
     ("POST", "/v1/limits/settle", Right("limits")),

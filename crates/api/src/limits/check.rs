@@ -2,7 +2,7 @@
 
 use axum::{
     extract::State,
-    http::{HeaderValue, StatusCode},
+    http::{HeaderMap, HeaderValue, StatusCode},
     response::Response,
 };
 use onceward_core::limits::{CheckItem, ItemOptions, Mode, PlanChoice, bounds::CHECKS_MAX};
@@ -12,8 +12,10 @@ use onceward_http::{
     json::{Elements, Field, FromJson, Object, Validator, object, read_object, shown},
     problem::{Code, Problem, ProblemMembers, json_response},
 };
-use onceward_shard::{CheckAnswer, CheckError, CheckRequest};
+use onceward_settings::ResetFormat;
+use onceward_shard::{CheckAnswer, CheckError, CheckRequest, Checked};
 use serde::Serialize;
+use tokio::time::Instant;
 use utoipa::ToSchema;
 
 use super::{
@@ -82,23 +84,48 @@ object!(CheckItemBody { policy, key, cost, rate, plan, reserve });
 /// Reads and checks the body.
 pub fn parse(body: &[u8]) -> Result<Check, Problem> {
     let mut validator = Validator::default();
-    let body: CheckBody = read_object(body, &mut validator)?;
-    let mode = mode(&mut validator, body.mode);
-    let lease = match body.lease_ms {
-        Field::Absent => None,
-        // After a fault, any length lets the items be read.
-        given => lease_us(&mut validator, given).or(Some(0)),
-    };
-    let request_id = match body.request_id {
-        Field::Absent if lease.is_some() => {
-            validator.refuse("request_id", "is missing; a check with lease_ms needs one, to be extended and settled");
-            None
+    Check::read(read_object(body, &mut validator)?, validator)
+}
+
+impl Check {
+    pub(super) fn read(body: CheckBody, mut validator: Validator) -> Result<Check, Problem> {
+        let mode = mode(&mut validator, body.mode);
+        let lease = match body.lease_ms {
+            Field::Absent => None,
+            // After a fault, any length lets the items be read.
+            given => lease_us(&mut validator, given).or(Some(0)),
+        };
+        let request_id = match body.request_id {
+            Field::Absent if lease.is_some() => {
+                validator
+                    .refuse("request_id", "is missing; a check with lease_ms needs one, to be extended and settled");
+                None
+            }
+            Field::Absent => None,
+            given => request_id(&mut validator, given),
+        };
+        let items = items(&mut validator, body.checks, mode, lease);
+        validator.finish(items.map(|items| Check { mode, items, request_id }))
+    }
+
+    /// Refuses what this caller may not ask, or the cluster can't do yet.
+    pub(super) fn authorize(&self, app: &App, caller: &Caller) -> Result<(), Problem> {
+        self.items.iter().try_for_each(|item| caller.check_bucket(&item.policy, &item.key))?;
+        if self.items.iter().any(|item| !item.more.is_default()) {
+            expect_format_3(app, "a plan or a lease")?;
+            if caller.bound_to().is_some() && self.items.iter().any(|item| item.more.plan != PlanChoice::Assigned) {
+                return Err(Problem::new(
+                    Code::Forbidden,
+                    "this token is bound to one account, so it can't name a plan",
+                ));
+            }
         }
-        Field::Absent => None,
-        given => request_id(&mut validator, given),
-    };
-    let items = items(&mut validator, body.checks, mode, lease);
-    validator.finish(items.map(|items| Check { mode, items, request_id }))
+        Ok(())
+    }
+
+    pub(super) fn request(&self, deadline: Instant) -> CheckRequest<'_> {
+        CheckRequest { mode: self.mode, items: &self.items, request_id: self.request_id.as_deref(), deadline }
+    }
 }
 
 fn mode(validator: &mut Validator, field: Field<String>) -> Mode {
@@ -196,7 +223,8 @@ pub struct CheckRefusedBody<'a> {
         ),
         (
             status = 503,
-            description = "unavailable: nothing was taken, or a policy denies while its shard has no quorum",
+            description = "unavailable: the node or the shard is overloaded, or a policy denies while its shard has no \
+                quorum. Nothing was taken",
             body = CheckRefusedBody
         ),
         (status = 504, description = "outcome_unknown: the cost may or may not have been taken"),
@@ -208,50 +236,59 @@ pub async fn check(
     Deadline(deadline): Deadline,
     JsonBody(body): JsonBody,
 ) -> Result<Response, Problem> {
-    let Check { mode, items, request_id } = parse(&body)?;
-    items.iter().try_for_each(|item| caller.check_bucket(&item.policy, &item.key))?;
-    if items.iter().any(|item| !item.more.is_default()) {
-        expect_format_3(&app, "a plan or a lease")?;
-        if caller.bound_to().is_some() && items.iter().any(|item| item.more.plan != PlanChoice::Assigned) {
-            return Err(Problem::new(Code::Forbidden, "this token is bound to one account, so it can't name a plan"));
+    let check = parse(&body)?;
+    check.authorize(&app, &caller)?;
+    let verdict = Verdict::of(&app, &check, app.service.check(check.request(deadline)).await)?;
+    let (allowed, results) = (verdict.is_allowed(), verdict.results());
+    let mut response = match &verdict.refusal {
+        None => {
+            let json = HeaderValue::from_static("application/json");
+            json_response(StatusCode::OK, json, &CheckAnswerBody { allowed, results })
         }
-    }
-    let request = CheckRequest { mode, items: &items, request_id: request_id.as_deref(), deadline };
-    let (answer, unavailable) = match app.service.check(request).await {
-        Ok(answer) => (answer, false),
-        Err(CheckError::DeniedUnavailable(answer)) => (answer, true),
-        Err(CheckError::Refused(refusal)) => return Err(refusal.into()),
-        Err(CheckError::Service(error)) => return Err(error.into()),
+        Some(problem) => problem.respond_with(&CheckRefusedBody { problem: problem.members(), allowed, results }),
     };
-    app.note_check(mode, &items, &answer);
-    Ok(respond(&app, mode, &items, &answer, unavailable))
+    verdict.write_headers(response.headers_mut());
+    Ok(response)
 }
 
-fn respond(app: &App, mode: Mode, items: &[CheckItem], answer: &CheckAnswer, unavailable: bool) -> Response {
-    let allowed = answer.decision.allowed;
-    let results = items.iter().zip(&answer.decision.results).zip(&answer.degraded);
-    let results = results
-        .map(|((item, result), degraded)| CheckResultBody::new(&item.policy, &item.key, result, *degraded))
-        .collect();
-    let refuses = mode != Mode::Shadow && (!allowed || unavailable);
-    let mut response = if !refuses {
-        json_response(
-            StatusCode::OK,
-            HeaderValue::from_static("application/json"),
-            &CheckAnswerBody { allowed, results },
-        )
-    } else {
-        let problem = refused(answer, unavailable);
-        problem.respond_with(&CheckRefusedBody { problem: problem.members(), allowed, results })
-    };
-    headers::write(
-        response.headers_mut(),
-        items,
-        &answer.decision.results,
-        refuses,
-        app.frontend.settings.reset_format,
-    );
-    response
+/// A check that was decided, with the parts of its answer.
+pub(super) struct Verdict<'c> {
+    items: &'c [CheckItem],
+    answer: CheckAnswer,
+    /// `None` stands for 200.
+    pub refusal: Option<Problem>,
+    reset_format: ResetFormat,
+}
+
+impl<'c> Verdict<'c> {
+    /// Counts the decision in the statistics. Fails if there is none.
+    pub fn of(app: &App, check: &'c Check, checked: Checked) -> Result<Verdict<'c>, Problem> {
+        let (answer, unavailable) = match checked {
+            Ok(answer) => (answer, false),
+            Err(CheckError::DeniedUnavailable(answer)) => (answer, true),
+            Err(CheckError::Refused(refusal)) => return Err(refusal.into()),
+            Err(CheckError::Service(error)) => return Err(error.into()),
+        };
+        app.note_check(check.mode, &check.items, &answer);
+        let refuses = check.mode != Mode::Shadow && (!answer.decision.allowed || unavailable);
+        let refusal = refuses.then(|| refused(&answer, unavailable));
+        Ok(Verdict { items: &check.items, answer, refusal, reset_format: app.frontend.settings.reset_format })
+    }
+
+    pub fn is_allowed(&self) -> bool {
+        self.answer.decision.allowed
+    }
+
+    pub fn results(&self) -> Vec<CheckResultBody<'_>> {
+        let results = self.items.iter().zip(&self.answer.decision.results).zip(&self.answer.degraded);
+        results
+            .map(|((item, result), degraded)| CheckResultBody::new(&item.policy, &item.key, result, *degraded))
+            .collect()
+    }
+
+    pub fn write_headers(&self, headers: &mut HeaderMap) {
+        headers::write(headers, self.items, &self.answer.decision.results, self.refusal.is_some(), self.reset_format);
+    }
 }
 
 /// Why a check doesn't pass.

@@ -2,6 +2,8 @@
 //! no decisions about limits.
 
 pub mod assignments;
+pub mod batch;
+pub(crate) mod batch_permits;
 pub mod check;
 pub mod headers;
 pub mod leases;

@@ -175,13 +175,8 @@ impl Fill {
         }
     }
 
-    /// Used up at `at`.
-    pub(super) fn used_up(terms: &Terms, at: ShardTime) -> Fill {
-        Fill::after(terms, at, terms.burst(), 0)
-    }
-
     /// At capacity but for what is reserved and what was `taken` at `at`.
-    fn after(terms: &Terms, at: ShardTime, taken: u64, reserved: u64) -> Fill {
+    pub(super) fn after(terms: &Terms, at: ShardTime, taken: u64, reserved: u64) -> Fill {
         match terms.algorithm() {
             Algorithm::TokenBucket => Fill::Tokens(Tokens::full(terms, reserved.saturating_add(taken))),
             Algorithm::SlidingWindow => {

@@ -1,10 +1,9 @@
-//! LocalBucket: what a node admits on its own while a bucket's shard has no quorum (`on_unavailable: local`).
+//! A bucket that one process keeps by itself, such as a node's share of a limit while the shard has no quorum.
 
 use super::{Fill, ItemResult, Terms};
 use crate::time::ShardTime;
 
-/// A bucket in one process, outside the log. It starts empty, so that losing quorum again and again doesn't admit a
-/// burst each time: it is to be kept across flaps.
+/// A bucket in one process, outside the log. Its times are those of the process's monotonic clock.
 #[derive(Debug, Clone)]
 pub struct LocalBucket {
     share: Terms,
@@ -13,10 +12,30 @@ pub struct LocalBucket {
 }
 
 impl LocalBucket {
-    /// An empty bucket of [`Terms::share`]. `now_us` is of this process's monotonic clock.
+    /// Returns an empty bucket.
     pub fn new(share: &Terms, now_us: u64) -> LocalBucket {
-        let as_of = ShardTime(now_us);
-        LocalBucket { share: *share, fill: Fill::used_up(share, as_of), as_of }
+        LocalBucket::after(share, share.burst(), now_us)
+    }
+
+    /// Returns a bucket that was full until `taken` tokens were taken at `at_us`.
+    pub fn after(share: &Terms, taken: u64, at_us: u64) -> LocalBucket {
+        let as_of = ShardTime(at_us);
+        LocalBucket { share: *share, fill: Fill::after(share, as_of, taken, 0), as_of }
+    }
+
+    /// Reports the bucket under the terms that it has.
+    pub fn level(&mut self, now_us: u64) -> ItemResult {
+        let share = self.share;
+        self.peek(&share, 0, now_us)
+    }
+
+    /// Brings other terms into force, so that as many tokens are missing as before. Going back and forth gains nothing.
+    pub fn switch(&mut self, share: &Terms, now_us: u64) {
+        if *share != self.share {
+            self.level(now_us);
+            self.fill.switch(share, self.as_of, 0);
+            self.share = *share;
+        }
     }
 
     /// Takes `cost`, or nothing. `share` is the share now: when it changed, the tokens left are carried over as in any

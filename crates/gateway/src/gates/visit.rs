@@ -14,7 +14,7 @@ use onceward_http::{
     client::network,
     problem::{Code, Problem},
 };
-use onceward_shard::{CheckAnswer, CheckError, CheckRequest, Gates};
+use onceward_shard::{CheckError, CheckRequest, Checked, Gates};
 use tokio::time::Instant;
 use tracing::warn;
 
@@ -23,8 +23,6 @@ use super::{
     head::{RequestParts, Sender},
 };
 use crate::{Gateway, bounds::PREFLIGHTS_RATE};
-
-pub type Checked = Result<CheckAnswer, CheckError>;
 
 pub struct Visit<'v> {
     pub gateway: &'v Arc<Gateway>,

@@ -423,6 +423,7 @@ fn bodies() -> impl Strategy<Value = Vec<u8>> {
 async fn send_everywhere(api: &Api, body: &[u8], segment: &str) {
     for (method, target) in [
         ("POST", "/v1/limits/check".to_owned()),
+        ("POST", "/v1/limits/batch".to_owned()),
         ("POST", "/v1/limits/refund".to_owned()),
         ("PUT", "/v1/policies/api".to_owned()),
         ("PUT", format!("/v1/policies/{segment}")),

@@ -50,7 +50,7 @@ impl Serving {
         let limits = Arc::new(Limits {
             router: router.clone(),
             surroundings: surroundings.clone(),
-            local: LocalBuckets::new(surroundings.clock.clone()),
+            local: LocalBuckets::new(surroundings.clock.clone(), surroundings.entropy.nonce()),
             policies: policies.clone(),
             holds_ahead: AtomicBool::new(false),
         });

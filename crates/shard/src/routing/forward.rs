@@ -1,5 +1,5 @@
 //! Sends commands to the nodes that lead their shards, in bundles. Each command is answered as soon as it is done; it
-//! doesn't wait for the others in its bundle. Checks travel alone.
+//! doesn't wait for the others in its bundle. A single check travels alone, and those of a batch together.
 
 use std::{
     collections::BTreeMap,
@@ -11,10 +11,14 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures::{
+    FutureExt,
+    future::{BoxFuture, Fuse, FusedFuture},
+};
 use onceward_core::{
     cluster::{NodeId, ShardId},
     command::{Command, Reply},
-    limits::CheckItem,
+    limits::{CheckCommand, CheckItem},
 };
 use onceward_trace::{Span, SpanKind};
 use onceward_transport::{CallError, Lane, RefusalCode, Request};
@@ -154,8 +158,7 @@ impl Bundle {
         let mut bundle = Bundle { items: Vec::new(), replies: Vec::new(), last_deadline: now };
         let mut bytes = 0;
         while let Some((shard, job)) = jobs.next_if(|(_, job)| bytes == 0 || bytes + job.size <= BUNDLE_BYTES_MAX) {
-            let remaining = leaders_time(job.deadline.saturating_duration_since(now));
-            let remaining_ms = u32::try_from(remaining.as_millis()).unwrap_or(u32::MAX);
+            let remaining_ms = leaders_ms(job.deadline, now);
             if remaining_ms == 0 {
                 job.refuse(NotApplied::DeadlinePassed);
             } else if job.ticket.hand_over() {
@@ -169,11 +172,7 @@ impl Bundle {
     }
 
     async fn send(self, node: NodeId, surroundings: Arc<Surroundings>, span: Span) {
-        let body = wire::encode(&Forward { items: self.items });
-        let timeout = self.last_deadline.saturating_duration_since(Instant::now()) + ANSWER_GRACE;
-        let shard = ShardId::SYSTEM; // A bundle mixes shards: each item names its own.
-        let request = Request { lane: Lane::Data, method: Method::Forward.code(), shard, body, timeout };
-        let request = Traced::wrap(&span, request);
+        let request = Traced::wrap(&span, bundle_request(self.items, self.last_deadline));
         let callers = Arc::new(Callers::new(self.replies));
         let told = callers.clone();
         let on_part = Arc::new(move |part: Bytes| told.tell(&part));
@@ -190,6 +189,22 @@ impl Bundle {
     }
 }
 
+fn bundle_request(items: Vec<ForwardItem>, last_deadline: Instant) -> Request {
+    let timeout = last_deadline.saturating_duration_since(Instant::now()) + ANSWER_GRACE;
+    // A bundle mixes shards: each item names its own.
+    let (shard, body) = (ShardId::SYSTEM, wire::encode(&Forward { items }));
+    Request { lane: Lane::Data, method: Method::Forward.code(), shard, body, timeout }
+}
+
+/// The outcomes of some commands, by their indexes in a bundle.
+type Outcomes = Vec<(usize, Outcome<Reply>)>;
+
+fn outcomes_in(part: &[u8]) -> Outcomes {
+    let forwarded = wire::decode::<Forwarded>(part);
+    let outcomes = forwarded.inspect_err(|error| debug!(error, "a part of a bundle's answer can't be read"));
+    outcomes.into_iter().flat_map(|it| it.outcomes).map(|(place, outcome)| (place.into(), outcome.into())).collect()
+}
+
 /// The callers that wait for the commands of a bundle, in its order; `None` once a caller has its answer.
 struct Callers(Mutex<Vec<Option<oneshot::Sender<Outcome<Reply>>>>>);
 
@@ -200,14 +215,11 @@ impl Callers {
 
     /// Answers the callers whose outcomes are in this part.
     fn tell(&self, part: &[u8]) {
-        let outcomes = match wire::decode::<Forwarded>(part) {
-            Ok(forwarded) => forwarded.outcomes,
-            Err(error) => return debug!(error, "a part of a bundle's answer can't be read"),
-        };
+        let outcomes = outcomes_in(part);
         let mut callers = self.0.lock();
         for (place, outcome) in outcomes {
-            if let Some(reply) = callers.get_mut(usize::from(place)).and_then(Option::take) {
-                let _ = reply.send(outcome.into());
+            if let Some(reply) = callers.get_mut(place).and_then(Option::take) {
+                let _ = reply.send(outcome);
             }
         }
     }
@@ -225,6 +237,12 @@ impl Callers {
 pub(crate) struct Check<'c> {
     pub items: &'c [CheckItem],
     pub request_id: Option<&'c str>,
+}
+
+impl Check<'_> {
+    pub(crate) fn to_command(self) -> Command {
+        Command::Check(CheckCommand { items: self.items.to_vec(), request_id: self.request_id.map(str::to_owned) })
+    }
 }
 
 /// Sends a check to `node`. Most are answered from its memory, so a check doesn't wait for the commands of a bundle.
@@ -257,6 +275,63 @@ pub(crate) async fn forward_check(
     }
 }
 
+/// The checks of a batch that went to one node as a bundle of their own.
+pub(crate) struct ForwardedChecks {
+    count: usize,
+    parts: mpsc::UnboundedReceiver<Bytes>,
+    call: Fuse<BoxFuture<'static, Result<Bytes, CallError>>>,
+    /// How the call has ended. Its last part is returned after all others.
+    end: Option<Result<Bytes, CallError>>,
+    _span: Span,
+}
+
+impl ForwardedChecks {
+    /// Sends the checks now. Each comes with its shard and its deadline.
+    pub(crate) fn send<'c>(
+        surroundings: &Surroundings,
+        node: NodeId,
+        checks: impl Iterator<Item = (ShardId, Check<'c>, Instant)>,
+    ) -> ForwardedChecks {
+        let now = Instant::now();
+        let mut last_deadline = now;
+        let item = |(shard, check, deadline): (ShardId, Check<'_>, Instant)| {
+            last_deadline = last_deadline.max(deadline);
+            ForwardItem { shard, remaining_ms: leaders_ms(deadline, now), command: check.to_command() }
+        };
+        let items: Vec<ForwardItem> = checks.map(item).collect();
+        let (count, span) = (items.len(), span_to(node));
+        surroundings.stats.commands_forwarded.add(count as u64);
+        let (sender, parts) = mpsc::unbounded_channel();
+        let request = Traced::wrap(&span, bundle_request(items, last_deadline));
+        let on_part = Arc::new(move |part| drop(sender.send(part)));
+        let mut call = surroundings.links.call_in_parts(node, request, on_part).fuse();
+        // The first poll queues the call.
+        let end = (&mut call).now_or_never();
+        ForwardedChecks { count, parts, call, end, _span: span }
+    }
+
+    /// Waits for further outcomes. Once the call has ended, this returns one for every check, which counts only for those that
+    /// had none. Dropping the future loses nothing.
+    pub(crate) async fn next(&mut self) -> Outcomes {
+        if !self.call.is_terminated() {
+            tokio::select! {
+                biased;
+                Some(part) = self.parts.recv() => return outcomes_in(&part),
+                end = &mut self.call => self.end = Some(end),
+            }
+        }
+        if let Ok(part) = self.parts.try_recv() {
+            return outcomes_in(&part);
+        }
+        let why_not = match self.end.take() {
+            Some(Ok(last_part)) => return outcomes_in(&last_part),
+            Some(Err(error)) => not_carried_out(&error),
+            None => None,
+        };
+        (0..self.count).map(|place| (place, why_not.map_or(Outcome::Unknown, Outcome::NotApplied))).collect()
+    }
+}
+
 /// A part of the span that runs now: a call to the node that leads.
 pub(crate) fn span_to(node: NodeId) -> Span {
     let span = Span::part("forward", SpanKind::Client);
@@ -267,6 +342,10 @@ pub(crate) fn span_to(node: NodeId) -> Span {
 /// The leader's share of the time that is left.
 pub(crate) fn leaders_time(left: Duration) -> Duration {
     left - ANSWER_MARGIN.min(left / 4)
+}
+
+fn leaders_ms(deadline: Instant, now: Instant) -> u32 {
+    u32::try_from(leaders_time(deadline.saturating_duration_since(now)).as_millis()).unwrap_or(u32::MAX)
 }
 
 /// Why the commands of a failed call were not applied; `None` if they may have been.

@@ -32,7 +32,9 @@ use crate::{
         router,
         router::Router,
         wire,
-        wire::{Adopt, Forward, Forwarded, METHODS_FROM, Method, Queried, QueryRequest, Traced, WireOutcome},
+        wire::{
+            Adopt, Forward, ForwardItem, Forwarded, METHODS_FROM, Method, Queried, QueryRequest, Traced, WireOutcome,
+        },
     },
     services::export,
 };
@@ -152,20 +154,18 @@ impl Handler for PeerPort {
         let method = Method::from_code(method)?;
         let node = self.node.upgrade()?;
         let serving = node.serving.load();
-        let shard = serving.as_ref()?.router.local(shard)?;
+        let router = &serving.as_ref()?.router;
         match method {
-            Method::Check if !faults::active(Fault::ApplyForwardedTwice) => {
-                let CheckCommand { items, request_id: None } = wire::decode(body).ok()? else { return None };
-                let reply = shard.answer_ahead(&items, Mode::Enforce)?;
-                Some(wire::encode(&WireOutcome::Applied(Reply::Check(reply))))
+            Method::Check => {
+                Some(wire::encode(&answer_ahead(router, shard, &Command::Check(wire::decode(body).ok()?))?))
             }
             Method::HoldAhead => {
                 let (id, items): (HoldId, Vec<CheckItem>) = wire::decode(body).ok()?;
-                Some(wire::encode(&shard.hold_ahead(id, &items)))
+                Some(wire::encode(&router.local(shard)?.hold_ahead(id, &items)))
             }
             Method::SettleAhead => {
                 let (id, spent) = wire::decode(body).ok()?;
-                Some(wire::encode(&shard.settle_ahead(id, spent)))
+                Some(wire::encode(&router.local(shard)?.settle_ahead(id, spent)))
             }
             _ => None,
         }
@@ -317,28 +317,39 @@ async fn handle(serving: &Serving, request: Inbound, method: Option<Method>) -> 
     }
 }
 
-/// Executes the commands that another node forwarded. Nothing is forwarded a second time. Commands that finish together
-/// are answered in one part.
+/// Executes the commands that another node forwarded. Nothing is forwarded a second time. The first part has the checks that are
+/// answered from memory. Commands that finish together are answered in one part.
 pub(crate) async fn execute(router: &Router, request: Inbound) -> Result<Bytes, String> {
     let Forward { items } = wire::decode(&request.body)?;
     let now = Instant::now();
-    let mut left = items.len();
-    let commands = (0..).zip(items).map(|(place, item)| async move {
-        let deadline = now + Duration::from_millis(item.remaining_ms.into());
-        (place, execute_here(router, item.shard, item.command, deadline).await.into())
-    });
-    let mut done = commands.collect::<FuturesUnordered<_>>().ready_chunks(left.max(1));
+    let (mut outcomes, commands) = (Vec::with_capacity(items.len()), FuturesUnordered::new());
+    for (place, ForwardItem { shard, remaining_ms, command }) in (0..=u16::MAX).zip(items) {
+        match answer_ahead(router, shard, &command) {
+            Some(outcome) => outcomes.push((place, outcome)),
+            None => commands.push(async move {
+                let deadline = now + Duration::from_millis(remaining_ms.into());
+                (place, execute_here(router, shard, command, deadline).await.into())
+            }),
+        }
+    }
+    let mut left = commands.len();
+    let mut done = commands.ready_chunks(left.max(1));
     // The commands wait in the queues of their shards now, and those have their own limits.
     request.caller.free_place();
-    while let Some(outcomes) = done.next().await {
-        left -= outcomes.len();
-        let part = wire::encode(&Forwarded { outcomes });
-        if left == 0 {
-            return Ok(part);
+    while left > 0 {
+        if !outcomes.is_empty() {
+            request.caller.send_part(wire::encode(&Forwarded { outcomes }));
         }
-        request.caller.send_part(part);
+        outcomes = done.next().await.expect("a command is left");
+        left -= outcomes.len();
     }
-    Ok(wire::encode(&Forwarded { outcomes: Vec::new() }))
+    Ok(wire::encode(&Forwarded { outcomes }))
+}
+
+fn answer_ahead(router: &Router, shard: ShardId, command: &Command) -> Option<WireOutcome> {
+    let Command::Check(CheckCommand { items, request_id: None }) = command else { return None };
+    let shard = router.local(shard).filter(|_| !faults::active(Fault::ApplyForwardedTwice))?;
+    Some(WireOutcome::Applied(Reply::Check(shard.answer_ahead(items, Mode::Enforce)?)))
 }
 
 async fn execute_here(router: &Router, shard: ShardId, command: Command, deadline: Instant) -> Outcome<Reply> {

@@ -34,6 +34,7 @@ use crate::{
         forward,
         forward::{Check, Forwarder, not_carried_out},
         leaders,
+        liveness::{Asked, Pulse},
         outcome::{NotApplied, Outcome},
         wire,
         wire::{Method, Queried, QueryRequest, Traced},
@@ -69,6 +70,7 @@ struct RemoteView {
     leaderless: Mutex<Option<Leaderless>>,
     /// The voter to ask first while the leader isn't known.
     turn: AtomicUsize,
+    pulse: Pulse,
 }
 
 /// A shard without a known leader.
@@ -93,9 +95,7 @@ impl Sent<'_> {
     fn to_command(self) -> Command {
         match self {
             Sent::Command(command) => command.clone(),
-            Sent::Check(Check { items, request_id }) => {
-                Command::Check(CheckCommand { items: items.to_vec(), request_id: request_id.map(str::to_owned) })
-            }
+            Sent::Check(check) => check.to_command(),
         }
     }
 }
@@ -334,8 +334,22 @@ impl Router {
         }
     }
 
+    pub(super) fn pulse(&self, shard: ShardId) -> Option<&Pulse> {
+        self.remote.get(&shard).map(|view| &view.pulse)
+    }
+
+    /// Learns from the outcome of a command that was sent to a leader without [`Router::submit`].
+    pub(crate) fn note_outcome<R>(&self, asked: Asked, outcome: &Outcome<R>) {
+        match (outcome, asked.leader) {
+            (Outcome::Applied(_), _) => self.note_served(asked.shard),
+            (Outcome::Unknown, Some(node)) => self.doubt(asked.shard, node),
+            _ => {}
+        }
+    }
+
     fn note_served(&self, shard: ShardId) {
         if let Some(view) = self.remote.get(&shard) {
+            view.pulse.note_answer();
             let mut leaderless = view.leaderless.lock();
             if leaderless.is_some() {
                 *leaderless = None;

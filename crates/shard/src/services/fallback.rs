@@ -1,28 +1,50 @@
 //! Local buckets that answer checks while a shard is unavailable.
 //!
-//! A local bucket starts empty and is kept when the shard comes back, so a shard that comes and goes never grants a
-//! fresh burst.
+//! A local bucket starts full, so that an election refuses no ordinary caller. It is kept when the shard comes back, so a
+//! shard that comes and goes grants no further burst. A key that its shard has found [`Exhausted`] starts empty.
 
 use std::{
     collections::{HashMap, VecDeque},
+    hash::{DefaultHasher, Hash, Hasher},
     sync::Arc,
 };
 
 use onceward_core::{
+    faults::{self, Fault},
     limits::{Allowance, CheckItem, ItemResult, LocalBucket, OnUnavailable, Policy, Terms},
     seams::Clock,
 };
 use parking_lot::Mutex;
 
-/// Buckets kept on a node. Beyond that the oldest is dropped; its key starts again from an empty bucket, so nothing
-/// extra is admitted.
+use super::exhausted::Exhausted;
+
+/// A node keeps this many buckets. Beyond that, the oldest one leaves only a [`Trace`].
 const LOCAL_BUCKETS_MAX: usize = 100_000;
+const TRACES: u64 = 1 << 16;
+/// A trace counts in these parts of a bucket's capacity.
+const PARTS: u128 = 1 << 40;
+/// No answer without a shard names a longer wait, because the shard is usually back by then.
+const RETRY_AFTER_US: u64 = 1_000_000;
 
 type BucketKey = (String, String);
 
 pub(crate) struct LocalBuckets {
     clock: Arc<dyn Clock>,
     buckets: Mutex<Buckets>,
+    exhausted: Exhausted,
+    seed: Seed,
+}
+
+/// Keys come from callers. With this secret, none of them can choose a key that has the hash of another.
+#[derive(Clone, Copy, Default)]
+struct Seed(u128);
+
+impl Seed {
+    fn hash(self, policy: &str, key: &str) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        (self.0, policy, key).hash(&mut hasher);
+        hasher.finish()
+    }
 }
 
 /// A bucket of the check, and the total cost of its items.
@@ -36,11 +58,40 @@ struct Draft {
 struct Buckets {
     by_key: HashMap<BucketKey, LocalBucket>,
     by_age: VecDeque<BucketKey>,
+    /// The keys are hashes of buckets' keys, below [`TRACES`].
+    traces: HashMap<u64, Trace>,
+    seed: Seed,
+}
+
+/// What was missing in buckets that were dropped, so that their keys gain no tokens by that. Buckets with the same hash
+/// share a trace, and it has the greatest of their values.
+#[derive(Clone, Copy, Default)]
+struct Trace {
+    missing_parts: u128,
+    at_us: u64,
+    /// All of these buckets would be full by then.
+    ends_us: u64,
 }
 
 impl LocalBuckets {
-    pub(crate) fn new(clock: Arc<dyn Clock>) -> LocalBuckets {
-        LocalBuckets { clock, buckets: Mutex::default() }
+    /// `seed` is drawn once for each process.
+    pub(crate) fn new(clock: Arc<dyn Clock>, seed: u128) -> LocalBuckets {
+        let seed = Seed(seed);
+        let buckets = Mutex::new(Buckets { seed, ..Buckets::default() });
+        LocalBuckets { clock, buckets, exhausted: Exhausted::default(), seed }
+    }
+
+    /// Notes what the shard of an item has answered.
+    pub(crate) fn note(&self, item: &CheckItem, result: &ItemResult) {
+        let hash = self.seed.hash(&item.policy, &item.key);
+        if result.remaining > 0 {
+            self.exhausted.take(hash);
+        } else if !result.allowed {
+            self.exhausted.note(hash, self.clock.monotonic_us());
+        }
+        if faults::active(Fault::LocalShareAnew) {
+            self.buckets.lock().by_key.remove(&bucket_key(item));
+        }
     }
 
     /// Decides `items`, all or nothing, each by its policy's `on_unavailable`. Takes from the buckets only if all items
@@ -69,20 +120,19 @@ impl LocalBuckets {
                 (Allowance::Limit(terms), OnUnavailable::Local) => {
                     let draft = drafts.entry(bucket_key(item)).or_insert_with_key(|key| {
                         let share = terms.share(nodes);
-                        let bucket = buckets.find_or_make(key, || LocalBucket::new(&share, now_us));
-                        Draft { bucket, share, cost: cost_on_bucket(items, item) }
+                        if let Some(at_us) = self.exhausted.take(self.seed.hash(&item.policy, &item.key)) {
+                            buckets.keep(key, LocalBucket::new(&share, at_us), now_us);
+                        }
+                        Draft { bucket: buckets.find(key, &share, now_us), share, cost: cost_on_bucket(items, item) }
                     });
-                    let mut result = draft.bucket.peek(&draft.share, draft.cost, now_us);
-                    // A cost above this node's share is never admitted here, but the shard may admit it.
-                    result.retry_after_us.get_or_insert(RETRY_AFTER_US);
-                    result
+                    with_short_waits(draft.bucket.peek(&draft.share, draft.cost, now_us))
                 }
             });
         }
         if take && results.iter().all(|result| result.allowed) {
             let take = |(key, Draft { mut bucket, share, cost }): (BucketKey, Draft)| {
-                let result = bucket.take(&share, cost, now_us);
-                buckets.by_key.entry(key.clone()).and_modify(|kept| *kept = bucket);
+                let result = with_short_waits(bucket.take(&share, cost, now_us));
+                buckets.keep(&key, bucket, now_us);
                 (key, result)
             };
             let taken: HashMap<BucketKey, ItemResult> = drafts.into_iter().map(take).collect();
@@ -93,6 +143,17 @@ impl LocalBuckets {
             }
         }
         results
+    }
+}
+
+/// The times of a local bucket say nothing about the shard's bucket, which may also admit a cost above this node's share.
+fn with_short_waits(result: ItemResult) -> ItemResult {
+    let short = |us: u64| us.min(RETRY_AFTER_US);
+    ItemResult {
+        retry_after_us: Some(result.retry_after_us.map_or(RETRY_AFTER_US, short)),
+        reset_after_us: short(result.reset_after_us),
+        more_after_us: result.more_after_us.map(short),
+        ..result
     }
 }
 
@@ -107,25 +168,49 @@ fn bucket_key(item: &CheckItem) -> BucketKey {
 }
 
 impl Buckets {
-    /// A copy of the bucket. A new bucket is stored even if it then denies the check, so that it fills from now on.
-    fn find_or_make(&mut self, key: &BucketKey, make: impl FnOnce() -> LocalBucket) -> LocalBucket {
-        if let Some(bucket) = self.by_key.get(key) {
-            return bucket.clone();
+    /// Returns a copy of the bucket.
+    fn find(&self, key: &BucketKey, share: &Terms, now_us: u64) -> LocalBucket {
+        if let Some(mut bucket) = self.by_key.get(key).cloned() {
+            bucket.switch(share, now_us);
+            return bucket;
         }
-        if self.by_age.len() >= LOCAL_BUCKETS_MAX
-            && let Some(oldest) = self.by_age.pop_front()
-        {
-            self.by_key.remove(&oldest);
+        let Some(trace) = self.traces.get(&self.slot(key)).filter(|trace| trace.ends_us > now_us) else {
+            return LocalBucket::after(share, 0, now_us);
+        };
+        let missing = (trace.missing_parts * u128::from(share.burst())).div_ceil(PARTS);
+        LocalBucket::after(share, missing as u64, trace.at_us)
+    }
+
+    fn keep(&mut self, key: &BucketKey, bucket: LocalBucket, now_us: u64) {
+        if self.by_key.insert(key.clone(), bucket).is_some() {
+            return;
         }
-        let bucket = make();
         self.by_age.push_back(key.clone());
-        self.by_key.insert(key.clone(), bucket.clone());
-        bucket
+        if self.by_age.len() > LOCAL_BUCKETS_MAX
+            && let Some((oldest, mut bucket)) = self.by_age.pop_front().and_then(|key| self.by_key.remove_entry(&key))
+        {
+            self.leave_trace(&oldest, &bucket.level(now_us), now_us);
+        }
+    }
+
+    fn leave_trace(&mut self, key: &BucketKey, level: &ItemResult, now_us: u64) {
+        if level.remaining == level.limit {
+            return;
+        }
+        let missing_parts = u128::from(level.limit - level.remaining) * PARTS / u128::from(level.limit);
+        let trace = self.traces.entry(self.slot(key)).or_default();
+        let earlier = Some(*trace).filter(|trace| trace.ends_us > now_us).unwrap_or_default();
+        *trace = Trace {
+            missing_parts: missing_parts.max(earlier.missing_parts),
+            at_us: now_us,
+            ends_us: now_us.saturating_add(level.reset_after_us).max(earlier.ends_us),
+        };
+    }
+
+    fn slot(&self, key: &BucketKey) -> u64 {
+        self.seed.hash(&key.0, &key.1) % TRACES
     }
 }
-
-/// When a client should retry on a shard that is unavailable.
-const RETRY_AFTER_US: u64 = 1_000_000;
 
 /// The result for an item that is decided without a bucket.
 fn untouched(terms: &Terms, allowed: bool) -> ItemResult {
@@ -193,39 +278,76 @@ mod tests {
         results.iter().map(|result| result.allowed).collect()
     }
 
-    #[test]
-    fn a_local_bucket_starts_empty_and_fills_to_the_nodes_share() {
-        let clock = Arc::new(SetClock::default());
-        let (local, policy) = (LocalBuckets::new(clock.clone()), policy());
-        assert_eq!(allowed(&local.decide(&[item("k", 1)], std::slice::from_ref(&policy), 3, true)), [false]);
-        clock.0.store(1_000_000, Ordering::Relaxed);
-        let result = &local.decide(&[item("k", 1)], std::slice::from_ref(&policy), 3, true)[0];
-        assert_eq!((result.allowed, result.limit, result.remaining), (true, 3, 0));
-        clock.0.store(3_600_000_000, Ordering::Relaxed);
-        assert_eq!(local.decide(&[item("k", 1)], std::slice::from_ref(&policy), 3, true)[0].remaining, 2);
+    fn hourly() -> Arc<Policy> {
+        Arc::new(Policy::of_rate("=1000/h").unwrap())
     }
 
-    /// Keys that were forgotten for newer ones, and began anew from full.
+    fn take(local: &LocalBuckets, policy: &Arc<Policy>, item: CheckItem) -> ItemResult {
+        local.decide(&[item], std::slice::from_ref(policy), 3, true).remove(0)
+    }
+
     #[test]
-    fn a_key_that_is_forgotten_for_newer_ones_starts_from_empty() {
-        let clock = Arc::new(SetClock::default());
-        let (local, policy) = (LocalBuckets::new(clock.clone()), policy());
-        let is_allowed = |key: &str| local.decide(&[item(key, 1)], std::slice::from_ref(&policy), 3, true)[0].allowed;
-        for n in 0..LOCAL_BUCKETS_MAX {
-            assert!(!is_allowed(&n.to_string()));
+    fn a_local_bucket_admits_the_nodes_share_from_the_first_request_on() {
+        for (policy, share) in [(policy(), 3), (hourly(), 333)] {
+            let local = LocalBuckets::new(Arc::new(SetClock::default()), 7);
+            let admitted = (0..400).take_while(|_| take(&local, &policy, item("k", 1)).allowed).count();
+            assert_eq!(admitted, share);
         }
-        clock.0.store(3_600_000_000, Ordering::Relaxed);
-        assert!(is_allowed("0"));
-        assert!(!is_allowed("new"), "it takes the place of the oldest");
-        assert!(!is_allowed("0"));
-        assert!(is_allowed("2"));
+    }
+
+    #[test]
+    fn a_refusal_names_a_short_wait_but_the_share_comes_back_only_at_its_rate() {
+        let clock = Arc::new(SetClock::default());
+        let (local, policy) = (LocalBuckets::new(clock.clone(), 7), hourly());
+        assert!(take(&local, &policy, item("k", 333)).allowed);
+        clock.0.store(3_599_000_000, Ordering::Relaxed);
+        let refused = take(&local, &policy, item("k", 1));
+        assert!(!refused.allowed);
+        assert_eq!([refused.retry_after_us, Some(refused.reset_after_us), refused.more_after_us], [Some(1_000_000); 3]);
+    }
+
+    #[test]
+    fn a_flood_of_other_keys_gives_a_key_no_second_share_and_takes_little_from_new_ones() {
+        let clock = Arc::new(SetClock::default());
+        let (local, policy) = (LocalBuckets::new(clock.clone(), 7), hourly());
+        assert!(take(&local, &policy, item("spent", 333)).allowed);
+        let flood = (0..2 * LOCAL_BUCKETS_MAX).filter(|n| take(&local, &policy, item(&n.to_string(), 1)).allowed);
+        assert!(flood.count() > 2 * LOCAL_BUCKETS_MAX - 50, "only keys with the hash of the spent one are refused");
         assert_eq!(local.buckets.lock().by_key.len(), LOCAL_BUCKETS_MAX);
+        assert!(!take(&local, &policy, item("spent", 1)).allowed);
+        clock.0.store(2 * 3_600_000_000, Ordering::Relaxed);
+        assert!(take(&local, &policy, item("spent", 333)).allowed);
+    }
+
+    #[test]
+    fn a_key_that_its_shard_has_refused_gets_no_share_unless_the_shard_had_tokens_again() {
+        let (local, policy) = (LocalBuckets::new(Arc::new(SetClock::default()), 7), hourly());
+        let terms = policy.spec.terms();
+        for key in ["over", "reset"] {
+            local.note(&item(key, 1), &untouched(&terms, false));
+        }
+        local.note(&item("reset", 1), &untouched(&terms, true));
+        let allowed = ["over", "over", "reset", "other"].map(|key| take(&local, &policy, item(key, 1)).allowed);
+        assert_eq!(allowed, [false, false, true, true]);
+    }
+
+    #[test]
+    fn editing_a_policy_back_and_forth_gives_no_further_burst() {
+        let clock = Arc::new(SetClock::default());
+        let (local, small) = (LocalBuckets::new(clock.clone(), 7), policy());
+        let large = checked(PolicyDraft { burst: Some(300), ..draft() });
+        assert!(take(&local, &large, item("k", 100)).allowed);
+        for second in 1..=10 {
+            clock.0.store(second * 1_000_000, Ordering::Relaxed);
+            take(&local, &small, item("k", 3));
+        }
+        assert!(!take(&local, &large, item("k", 11)).allowed, "ten tokens have come back");
     }
 
     /// With the shard, 9 at once are admitted.
     #[test]
     fn a_cost_above_the_nodes_share_may_be_asked_for_again() {
-        let (local, policy) = (LocalBuckets::new(Arc::new(SetClock::default())), policy());
+        let (local, policy) = (LocalBuckets::new(Arc::new(SetClock::default()), 7), policy());
         let result = &local.decide(&[item("k", 9)], std::slice::from_ref(&policy), 3, true)[0];
         assert_eq!((result.allowed, result.limit, result.retry_after_us), (false, 3, Some(RETRY_AFTER_US)));
     }
@@ -238,7 +360,7 @@ mod tests {
             overrides: BTreeMap::from([("big".to_owned(), more)]),
             ..draft()
         });
-        let local = LocalBuckets::new(Arc::new(SetClock::default()));
+        let local = LocalBuckets::new(Arc::new(SetClock::default()), 7);
         let results = local.decide(&[item("big", 20), item("k", 1)], &[policy.clone(), policy.clone()], 3, true);
         assert_eq!(
             results.iter().map(|result| (result.allowed, result.limit)).collect::<Vec<_>>(),
@@ -249,15 +371,13 @@ mod tests {
     #[test]
     fn a_denied_group_takes_nothing_and_says_what_is_left() {
         let clock = Arc::new(SetClock::default());
-        let (local, policy) = (LocalBuckets::new(clock.clone()), policy());
-        local.decide(&[item("full", 1), item("empty", 1)], &[policy.clone(), policy.clone()], 3, true);
-        clock.0.store(2_000_000, Ordering::Relaxed);
-        assert_eq!(allowed(&local.decide(&[item("empty", 2)], std::slice::from_ref(&policy), 3, true)), [true]);
+        let (local, policy) = (LocalBuckets::new(clock.clone(), 7), policy());
+        assert_eq!(allowed(&local.decide(&[item("empty", 3)], std::slice::from_ref(&policy), 3, true)), [true]);
         for _ in 0..2 {
             let results =
                 local.decide(&[item("full", 1), item("empty", 1)], &[policy.clone(), policy.clone()], 3, true);
             assert_eq!(allowed(&results), [true, false]);
-            assert_eq!(results[0].remaining, 2, "nothing was taken");
+            assert_eq!(results[0].remaining, 3, "nothing was taken");
         }
     }
 }

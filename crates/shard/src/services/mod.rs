@@ -1,11 +1,12 @@
 //! The calls of the API that take more than one command or query.
 //!
-//! [`limits`] decides checks over several shards, with [`fallback`] for those that don't answer. [`idempotency`] and
-//! [`webhooks`] know which calls are safe to retry, and [`places`] bounds their large answers. [`policies`], [`operational`]
-//! and [`gates`] write to the system shard; [`copies`] and [`reconcile`] bring that to every data shard. [`export`] reads
-//! whole shards for backups.
+//! [`limits`] decides checks over several shards, with [`fallback`] and [`exhausted`] for those that are down.
+//! [`idempotency`] and [`webhooks`] know which calls are safe to retry, and [`places`] bounds their large answers.
+//! [`policies`], [`operational`] and [`gates`] write to the system shard; [`copies`] and [`reconcile`] bring that to every
+//! data shard. [`export`] reads whole shards for backups.
 
 pub(crate) mod copies;
+mod exhausted;
 pub(crate) mod export;
 pub(crate) mod fallback;
 pub(crate) mod gates;

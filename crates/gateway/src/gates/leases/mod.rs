@@ -22,7 +22,7 @@ use onceward_core::{
     limits::{CheckItem, ItemResult, Metered, Mode, Refusal},
 };
 use onceward_http::problem::Problem;
-use onceward_shard::{CheckAnswer, CheckError, ServiceError};
+use onceward_shard::{CheckAnswer, CheckError, Checked, ServiceError};
 use onceward_trace::{Span, SpanKind};
 use report::Report;
 pub use tab::{Settlement, Tab};
@@ -31,7 +31,7 @@ use tokio::{sync::oneshot, time::timeout};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::Instrument;
 
-use super::visit::{Checked, Visit, ask};
+use super::visit::{Visit, ask};
 use crate::bounds::{CALL_LEASE_MS, SETTLE_WAIT};
 
 pub struct Leases {

@@ -7,7 +7,7 @@ use onceward_core::{
     limits::{CheckItem, LeaseAction, LeaseCommand, LeaseItem, LeaseOutcome, Mode, Refusal},
 };
 use onceward_http::{bounds::DEADLINE_MS_MAX, fresh_id};
-use onceward_shard::{CheckError, ServiceError};
+use onceward_shard::{CheckError, Checked, ServiceError};
 use tokio::{
     sync::oneshot,
     time::{Instant, sleep},
@@ -19,7 +19,7 @@ use super::report::Report;
 use crate::{
     Gateway,
     bounds::{CALL_LEASE_MS, REPEAT_FOR},
-    gates::visit::{Checked, Visit, ask},
+    gates::visit::{Visit, ask},
 };
 
 const DEADLINE: Duration = Duration::from_millis(DEADLINE_MS_MAX);

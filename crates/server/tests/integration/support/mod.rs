@@ -158,6 +158,18 @@ impl Service for Fake {
         self.call(what, request.deadline, |script| script.check.clone())
     }
 
+    fn check_batch<'a>(
+        &'a self,
+        requests: &'a [CheckRequest<'a>],
+        on_checked: onceward_shard::OnChecked<'a>,
+    ) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            for (index, request) in requests.iter().enumerate() {
+                on_checked(index, self.check(*request).await);
+            }
+        })
+    }
+
     fn refund(&self, command: RefundCommand, deadline: Instant) -> Served<'_, RefundReply> {
         self.call(format!("{command:?}"), deadline, |script| script.refund.clone())
     }

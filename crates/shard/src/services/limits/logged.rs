@@ -1,4 +1,4 @@
-//! Decides a check in steps through the log. If a shard doesn't answer, the policy's `on_unavailable` decides.
+//! Decides a check in steps through the log. If a shard is down, the policy's `on_unavailable` decides.
 //!
 //! A check on several shards first reads all of them, without taking anything: if one denies, that is the answer. Otherwise all
 //! shards but the last hold the cost, the last one decides, and the holds are committed after the answer. A hold that is neither
@@ -15,8 +15,8 @@ use onceward_core::{
     cluster::ShardId,
     faults::{self, Fault},
     limits::{
-        Allowance, CheckItem, CheckReply, Decision, HoldCommand, HoldId, HoldReply, ItemResult, Meter, Mode,
-        NoteRefusal, OnUnavailable, PeekQuery, Refusal, SettleCommand, bounds::HOLD_LEASE_US,
+        Allowance, CheckItem, CheckReply, Decision, HoldCommand, HoldId, ItemResult, Meter, Mode, NoteRefusal,
+        OnUnavailable, PeekQuery, Refusal, SettleCommand, bounds::HOLD_LEASE_US,
     },
     query::Query,
     seams::Entropy,
@@ -25,11 +25,15 @@ use sha2::{Digest, Sha256};
 use tokio::time::{Instant, sleep, timeout_at};
 use tracing::{Instrument, error};
 
-use super::{CheckAnswer, CheckError, CheckRequest, Degraded, Limits, SETTLE_TIMEOUT, held::Undecided, placing::Part};
+use super::{
+    CheckAnswer, CheckError, CheckRequest, Degraded, Limits, SETTLE_TIMEOUT, asking::Said, held::Undecided,
+    placing::Part,
+};
 use crate::{
     routing::{
         forward::Check,
-        outcome::{NotApplied, Outcome, ServiceError},
+        liveness::Wait,
+        outcome::{NotApplied, ServiceError},
     },
     services::fallback::cost_on_bucket,
 };
@@ -46,18 +50,6 @@ struct Request {
     deadline: Instant,
 }
 
-/// The answer of one shard.
-pub(super) enum Said {
-    Decided(Decision),
-    AwaitsHolds(Decision),
-    Refused(Refusal),
-    /// `may_have_counted`: the command was handed over.
-    Silent {
-        may_have_counted: bool,
-    },
-    Overloaded,
-}
-
 /// The result of reading all parts, or of taking from them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Verdict {
@@ -68,21 +60,16 @@ enum Verdict {
 }
 
 impl Limits {
-    async fn hold(&self, shard: ShardId, hold: HoldCommand, deadline: Instant) -> Said {
-        if self.router.quorum_is_lost(shard) {
-            return Said::Silent { may_have_counted: false };
-        }
-        self.router.submit(shard, hold, deadline).await.into()
+    async fn hold(&self, shard: ShardId, hold: HoldCommand, wait: Wait) -> Said {
+        self.ask(shard, wait, || self.router.submit(shard, hold, wait.answer_by)).await
     }
 
-    async fn peek(&self, shard: ShardId, peek: PeekQuery, deadline: Instant) -> Said {
-        if self.router.quorum_is_lost(shard) {
-            return Said::Silent { may_have_counted: false };
-        }
-        match self.router.query::<CheckReply>(shard, Query::Peek(peek), deadline).await {
-            Outcome::Applied(reply) => reply.into(),
-            Outcome::NotApplied(why) => why.into(),
-            Outcome::Unknown => Said::Silent { may_have_counted: false },
+    async fn peek(&self, shard: ShardId, peek: PeekQuery, wait: Wait) -> Said {
+        let query = || self.router.query::<CheckReply>(shard, Query::Peek(peek), wait.answer_by);
+        match self.ask(shard, wait, query).await {
+            Said::Silent { .. } => Said::Silent { may_have_counted: false },
+            Said::Overloaded { .. } => Said::Overloaded { may_have_counted: false },
+            said => said,
         }
     }
 
@@ -150,9 +137,9 @@ impl Run {
         }
     }
 
-    /// The deadline for a shard that is asked now.
-    fn deadline(&self) -> Instant {
-        self.request.deadline.min(Instant::now() + self.patience)
+    /// The wait for a shard that is asked now.
+    fn wait(&self) -> Wait {
+        Wait::new(self.patience, self.request.deadline)
     }
 
     pub(super) async fn finish(self, parts: Vec<Part>) -> Result<CheckAnswer, CheckError> {
@@ -171,7 +158,7 @@ impl Run {
 
     async fn decide(mut self, parts: &[Part]) -> Result<CheckAnswer, CheckError> {
         let entropy = self.limits.surroundings.entropy.clone();
-        let mut pauses = Pauses::new(self.deadline());
+        let mut pauses = Pauses::new(self.wait().answer_by);
         // A check on a single shard skips the read, so the usual check costs only one entry.
         let mut looks_first = parts.len() > 1 || self.request.mode == Mode::Peek;
         loop {
@@ -212,14 +199,14 @@ impl Run {
 
     /// Reads all parts at once, without taking anything.
     async fn look(&mut self, parts: &[Part]) -> Result<Verdict, CheckError> {
-        let deadline = self.deadline();
+        let wait = if self.request.mode == Mode::Peek { self.wait() } else { self.wait().for_first_step() };
         let said = join_all(parts.iter().map(|part| async {
             if self.silent.contains(&part.shard) {
                 return Said::Silent { may_have_counted: false };
             }
             let request_id = self.request.request_id.clone();
             let hold = request_id.is_some().then_some(self.hold);
-            self.limits.peek(part.shard, PeekQuery { items: part.items.clone(), request_id, hold }, deadline).await
+            self.limits.peek(part.shard, PeekQuery { items: part.items.clone(), request_id, hold }, wait).await
         }))
         .await;
         let mut verdict = Verdict::Allowed;
@@ -228,8 +215,10 @@ impl Run {
                 Said::Decided(decision) => self.note(part, decision, Verdict::Denied),
                 Said::AwaitsHolds(decision) => self.note(part, decision, Verdict::AwaitsHolds),
                 Said::Refused(refusal) => return Err(CheckError::Refused(refusal)),
-                Said::Overloaded => return Err(CheckError::Service(NotApplied::Overloaded.into())),
-                Said::Silent { .. } if self.awaiting.is_some() => return Ok(self.await_no_longer()),
+                Said::Silent { .. } | Said::Overloaded { .. } if self.awaiting.is_some() => {
+                    return Ok(self.await_no_longer());
+                }
+                Said::Overloaded { .. } => return Err(overloaded(false)),
                 Said::Silent { .. } => {
                     self.silent.push(part.shard);
                     self.degrade(part, false, NotApplied::NoQuorum.into())?
@@ -246,12 +235,11 @@ impl Run {
             |&place: &usize| self.results[place].iter().flat_map(|result| &result.usage).any(|it| it.owes_notice);
         let owing = parts.iter().filter(|part| part.places.iter().any(owes));
         let note = |part: &Part| NoteRefusal { items: part.items.clone() };
-        join_all(owing.map(|part| self.limits.router.submit(part.shard, note(part), self.deadline()))).await;
+        join_all(owing.map(|part| self.limits.router.submit(part.shard, note(part), self.wait().answer_by))).await;
     }
 
     /// Takes from all parts, or from none. All but the last are held first; the last one decides.
     async fn take(&mut self, parts: &[Part]) -> Result<Verdict, CheckError> {
-        let deadline = self.deadline();
         let mut taken = Vec::with_capacity(parts.len());
         for (number, part) in parts.iter().enumerate() {
             let is_last = number + 1 == parts.len();
@@ -260,9 +248,12 @@ impl Run {
                 true => Said::Silent { may_have_counted: false },
                 false => match self.said.take() {
                     Some(said) => said,
-                    None => self.ask(part, is_last, deadline).await,
+                    None => self.ask(part, is_last).await,
                 },
             };
+            if said.may_have_counted() && !is_last {
+                self.unsure.push(part.clone());
+            }
             let verdict = match said {
                 Said::Decided(decision) if decision.allowed => {
                     if !is_last {
@@ -275,14 +266,13 @@ impl Run {
                 Said::Decided(decision) => Ok(self.note(part, decision, Verdict::Denied)),
                 Said::AwaitsHolds(decision) => Ok(self.note(part, decision, Verdict::AwaitsHolds)),
                 Said::Refused(refusal) => Err(CheckError::Refused(refusal)),
-                Said::Overloaded => Err(CheckError::Service(NotApplied::Overloaded.into())),
-                Said::Silent { may_have_counted: false } if self.awaiting.is_some() => Ok(self.await_no_longer()),
-                Said::Silent { may_have_counted } => {
-                    if may_have_counted && !is_last {
-                        self.unsure.push(part.clone());
-                    }
-                    self.take_without(part, may_have_counted)
+                Said::Silent { may_have_counted: false } | Said::Overloaded { may_have_counted: false }
+                    if self.awaiting.is_some() =>
+                {
+                    Ok(self.await_no_longer())
                 }
+                Said::Overloaded { may_have_counted } => Err(overloaded(may_have_counted)),
+                Said::Silent { may_have_counted } => self.take_without(part, may_have_counted),
             };
             if verdict != Ok(Verdict::Allowed) {
                 self.abort().await;
@@ -292,18 +282,18 @@ impl Run {
         for (part, decision) in taken {
             self.note(part, decision, Verdict::Allowed);
         }
-        self.commit(deadline).await;
+        self.commit().await;
         Ok(Verdict::Allowed)
     }
 
-    async fn ask(&self, part: &Part, is_last: bool, deadline: Instant) -> Said {
+    async fn ask(&self, part: &Part, is_last: bool) -> Said {
         if is_last {
             let check = Check { items: &part.items, request_id: self.request.request_id.as_deref() };
-            return self.limits.ask_to_check(part.shard, check, || deadline).await;
+            return self.limits.ask_to_check(part.shard, check, || self.wait()).await;
         }
         let (items, request_id) = (part.items.clone(), self.request.request_id.clone());
         let hold = HoldCommand { id: self.hold, attempt: self.attempt, items, request_id, lease_us: HOLD_LEASE_US };
-        self.limits.hold(part.shard, hold, deadline).await
+        self.limits.hold(part.shard, hold, self.wait()).await
     }
 
     /// Decides a part whose shard didn't answer, or returns the error that ends the check.
@@ -377,7 +367,7 @@ impl Run {
 
     /// Commits the holds in the background: if that fails, they expire, which counts the same. With a request_id the
     /// check waits for the commits, so that a refund finds what was admitted.
-    async fn commit(&mut self, deadline: Instant) {
+    async fn commit(&mut self) {
         let (held, unsure) = (std::mem::take(&mut self.held), std::mem::take(&mut self.unsure));
         let commits = join_all(held.into_iter().chain(unsure).map(|part| {
             let (limits, hold, attempt) = (self.limits.clone(), self.hold, self.attempt);
@@ -385,7 +375,7 @@ impl Run {
         }));
         if self.request.request_id.is_some() {
             // A commit that takes longer continues in its own task.
-            drop(timeout_at(deadline, commits).await);
+            drop(timeout_at(self.wait().answer_by, commits).await);
         }
     }
 
@@ -402,6 +392,11 @@ impl Run {
         let allowed = results.iter().all(|result| result.allowed);
         CheckAnswer { decision: Decision { allowed, results }, degraded: self.degraded }
     }
+}
+
+/// The error of a check whose shard is too busy.
+pub(super) fn overloaded(may_have_counted: bool) -> CheckError {
+    CheckError::Service(if may_have_counted { ServiceError::Unknown } else { NotApplied::Overloaded.into() })
 }
 
 /// The error that the client gets. Unless everything was certainly returned, it must not say that nothing was counted.
@@ -435,46 +430,6 @@ fn hold_id(request: &Request, attempt: u128) -> HoldId {
     }
     let digest: [u8; 32] = hash.finalize().into();
     HoldId(u128::from_le_bytes(digest[..16].try_into().expect("a digest has 32 bytes")))
-}
-
-impl From<CheckReply> for Said {
-    fn from(reply: CheckReply) -> Said {
-        match reply {
-            CheckReply::Decided(decision) => Said::Decided(decision),
-            CheckReply::AwaitsHolds(decision) => Said::AwaitsHolds(decision),
-            CheckReply::Refused(refusal) => Said::Refused(refusal),
-        }
-    }
-}
-
-impl From<HoldReply> for Said {
-    fn from(reply: HoldReply) -> Said {
-        match reply {
-            HoldReply::Decided(decision) => Said::Decided(decision),
-            HoldReply::AwaitsHolds(decision) => Said::AwaitsHolds(decision),
-            HoldReply::Refused(refusal) => Said::Refused(refusal),
-            HoldReply::Aborted => Said::Silent { may_have_counted: false },
-        }
-    }
-}
-
-impl<R: Into<Said>> From<Outcome<R>> for Said {
-    fn from(outcome: Outcome<R>) -> Said {
-        match outcome {
-            Outcome::Applied(reply) => reply.into(),
-            Outcome::NotApplied(why) => why.into(),
-            Outcome::Unknown => Said::Silent { may_have_counted: true },
-        }
-    }
-}
-
-impl From<NotApplied> for Said {
-    fn from(why: NotApplied) -> Said {
-        match why {
-            NotApplied::Overloaded => Said::Overloaded,
-            _ => Said::Silent { may_have_counted: false },
-        }
-    }
 }
 
 /// The pauses of a check that waits for the holds of other checks.

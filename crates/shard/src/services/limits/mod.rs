@@ -1,9 +1,11 @@
 //! Rate-limit checks over any number of shards, all or nothing, and the commands that give tokens back.
 //!
 //! The leader of a shard answers a check on that shard alone, from memory or after one log entry. A check on several shards is
-//! [`held`] in the memory of their leaders. What those ways don't decide is [`logged`], and if a shard doesn't answer there, the
-//! policy's `on_unavailable` decides.
+//! [`held`] in the memory of their leaders. What those ways don't decide is [`logged`]. If [`asking`] finds that a shard is down,
+//! the policy's `on_unavailable` decides. The checks of a [`batch`] share their first step.
 
+mod asking;
+mod batch;
 pub(crate) mod date;
 mod held;
 mod leases;
@@ -20,7 +22,6 @@ use std::{
 
 use futures::future::join_all;
 use onceward_core::{
-    cluster::ShardId,
     limits::{
         AheadCommand, Allowance, CheckItem, Decision, Escrow, Mode, Policy, Refusal,
         bounds::{CHECKS_MAX, TIMEOUT_MS_MAX},
@@ -30,13 +31,14 @@ use onceward_core::{
 use tokio::time::Instant;
 
 use self::{
+    asking::Said,
     held::Undecided,
-    logged::{Run, Said},
+    logged::{Run, overloaded},
     placing::Placing,
 };
 use crate::{
     membership::formats,
-    routing::{forward::Check, outcome::ServiceError, router::Router},
+    routing::{forward::Check, liveness::Wait, outcome::ServiceError, router::Router},
     services::{
         fallback::LocalBuckets,
         policies::{Known, PolicyView},
@@ -96,6 +98,12 @@ pub enum CheckError {
     Service(ServiceError),
 }
 
+/// The outcome of a check.
+pub type Checked = Result<CheckAnswer, CheckError>;
+
+/// It is called once for each check of a batch, with its index and its outcome.
+pub type OnChecked<'a> = &'a (dyn Fn(usize, Checked) + Sync);
+
 /// Decides checks.
 pub(crate) struct Limits {
     pub router: Arc<Router>,
@@ -107,20 +115,28 @@ pub(crate) struct Limits {
 }
 
 impl Limits {
-    pub(crate) async fn check(self: &Arc<Self>, request: CheckRequest<'_>) -> Result<CheckAnswer, CheckError> {
+    pub(crate) async fn check(self: &Arc<Self>, request: CheckRequest<'_>) -> Checked {
+        self.check_after(request, None).await
+    }
+
+    /// `first` is what the only shard of the check has already said.
+    async fn check_after(self: &Arc<Self>, request: CheckRequest<'_>, mut first: Option<Said>) -> Checked {
         let CheckRequest { mode, items, request_id, deadline } = request;
         let mut placing = Placing::new(&self.router, self.policies.load());
         let mut dates = 0..DATES_MAX;
         loop {
-            let said = match placing.only_shard(items).filter(|_| mode != Mode::Peek) {
-                Some(shard) => {
-                    let deadline = || deadline.min(Instant::now() + patience(&placing.policies, items));
-                    Some(self.ask_to_check(shard, Check { items, request_id }, deadline).await)
+            let said = match (first.take(), placing.only_shard(items).filter(|_| mode != Mode::Peek)) {
+                (Some(said), Some(_)) => Some(said),
+                // A policy was created again meanwhile, so the buckets are no longer those that were asked for.
+                (Some(said), None) if said.may_have_counted() => return Err(overloaded(true)),
+                (None, Some(shard)) => {
+                    let wait = || Wait::new(patience(&placing.policies, items), deadline);
+                    Some(self.ask_to_check(shard, Check { items, request_id }, wait).await)
                 }
-                None => None,
+                (_, None) => None,
             };
             let answer = match said {
-                Some(Said::Decided(decision)) => return Ok(decision.into()),
+                Some(Said::Decided(decision)) => return Ok(self.answered(items, decision.into())),
                 // Boxed, because the usual check needs none of it.
                 said => Box::pin(self.decide_in_steps(request, &mut placing, said)).await,
             };
@@ -133,9 +149,21 @@ impl Limits {
                         return Err(CheckError::Refused(Refusal::NoDate { time_zone }));
                     }
                 }
-                answer => return answer,
+                answer => return answer.map(|answer| self.answered(items, answer)),
             }
         }
+    }
+
+    /// Tells the local buckets what the shards have said, and returns the answer.
+    fn answered(&self, items: &[CheckItem], answer: CheckAnswer) -> CheckAnswer {
+        let results = items.iter().zip(&answer.decision.results).zip(&answer.degraded);
+        // The policy alone decides about exempt and blocked keys.
+        for ((item, result), _) in
+            results.filter(|((_, it), degraded)| degraded.is_none() && !it.exempt && it.limit > 0)
+        {
+            self.local.note(item, result);
+        }
+        answer
     }
 
     /// Sends a command to the shard of its bucket. `misplaced` is the reply of any other shard.
@@ -156,31 +184,25 @@ impl Limits {
         }
     }
 
-    /// Asks a shard to decide. The `deadline` is only needed if this node's memory has no answer.
-    async fn ask_to_check(&self, shard: ShardId, check: Check<'_>, deadline: impl FnOnce() -> Instant) -> Said {
-        let local = self.router.local(shard).filter(|_| check.request_id.is_none());
-        if let Some(reply) = local.and_then(|local| local.answer_ahead(check.items, Mode::Enforce)) {
-            return reply.into();
-        }
-        if self.router.quorum_is_lost(shard) {
-            return Said::Silent { may_have_counted: false };
-        }
-        self.router.submit_check(shard, check, deadline()).await.into()
-    }
-
     /// `said` is what the only shard of the check has already said.
     async fn decide_in_steps(
         self: &Arc<Self>,
         request: CheckRequest<'_>,
         placing: &mut Placing<'_>,
         said: Option<Said>,
-    ) -> Result<CheckAnswer, CheckError> {
+    ) -> Checked {
         let (parts, patience) = (placing.parts(request.items), patience(&placing.policies, request.items));
         let mut undecided = Undecided::default();
         if parts.len() > 1 && self.may_hold_ahead(request, &placing.policies) {
-            match held::decide(&self.router, &parts, request.deadline.min(Instant::now() + patience)).await {
+            let wait = Wait::new(patience, request.deadline).for_first_step();
+            let asked: Vec<_> = parts.iter().map(|part| self.router.asking(part.shard, wait)).collect();
+            match held::decide(&self.router, &parts, wait.answer_by).await {
                 Ok(decision) => return Ok(decision.into()),
                 Err(known) => undecided = known,
+            }
+            let silent = asked.into_iter().filter(|asked| undecided.silent.contains(&asked.shard));
+            if join_all(silent.map(|asked| self.router.is_busy(asked))).await.contains(&true) {
+                return Err(overloaded(undecided.may_have_counted));
             }
         }
         Box::pin(Run::new(self.clone(), request, patience, said, undecided).finish(parts)).await

@@ -1,0 +1,259 @@
+//! `POST /v1/limits/batch`: many independent checks in one call. Each gets a line of JSON as soon as it is decided.
+
+use std::{convert::Infallible, sync::Arc};
+
+use axum::{
+    Extension,
+    body::Body,
+    extract::State,
+    http::{HeaderMap, HeaderValue, StatusCode, header},
+    response::Response,
+};
+use futures::stream;
+use onceward_core::faults::{self, Fault};
+use onceward_http::{
+    auth::Caller,
+    call::{Context, CountedBody, Deadline},
+    json::{Elements, Field, FromJson, Object, Validator, object, read_object},
+    problem::{Problem, ProblemMembers},
+};
+use onceward_shard::Checked;
+use parking_lot::Mutex;
+use serde::{Serialize, Serializer};
+use tokio::{
+    sync::{Notify, OwnedSemaphorePermit},
+    time::{Instant, timeout},
+};
+use tracing::Instrument;
+use utoipa::ToSchema;
+
+use super::{
+    batch_permits::Permit,
+    check::{Check, CheckBody, Verdict},
+    result::CheckResultBody,
+};
+use crate::{
+    App,
+    bounds::{BATCH_FIRST_LINES_WITHIN, BATCH_REQUESTS_MAX},
+};
+
+const NDJSON: HeaderValue = HeaderValue::from_static("application/x-ndjson");
+/// The line of a usual check has about this many bytes, and twice as many with its headers.
+const LINE_BYTES: usize = 224;
+
+#[derive(ToSchema)]
+#[schema(as = BatchRequest)]
+pub struct BatchBody {
+    /// Each is a body of `POST /v1/limits/check`. They are decided independently, and in any order.
+    #[schema(value_type = Vec<CheckBody>, min_items = 1, max_items = 1000)]
+    requests: Field<Elements<Object<CheckBody>, BATCH_REQUESTS_MAX>>,
+    /// Whether each line has the rate-limit headers of its request. Default: false.
+    #[schema(value_type = bool, required = false)]
+    headers: Field<bool>,
+}
+
+object!(BatchBody { requests, headers });
+
+/// The answer to one request of a batch. It also has the other members of a problem, unless its status is 200.
+#[derive(Serialize, ToSchema)]
+#[schema(as = BatchLine)]
+pub struct LineBody<'a> {
+    /// The place of the request in `requests`, from 0.
+    index: usize,
+    /// The status that `POST /v1/limits/check` would have answered.
+    #[schema(value_type = u16, required = true)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    status: Option<u16>,
+    #[schema(ignore)]
+    #[serde(flatten)]
+    problem: Option<ProblemMembers<'a>>,
+    /// It is left out if there was no decision.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    allowed: Option<bool>,
+    /// One result for each check of the request, in the same order.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    results: Option<Vec<CheckResultBody<'a>>>,
+    /// The `RateLimit` headers and `Retry-After`, with names in lower case.
+    #[schema(value_type = Option<std::collections::BTreeMap<String, String>>)]
+    #[serde(skip_serializing_if = "Option::is_none", serialize_with = "by_name")]
+    headers: Option<&'a HeaderMap>,
+}
+
+fn by_name<S: Serializer>(headers: &Option<&HeaderMap>, serializer: S) -> Result<S::Ok, S::Error> {
+    let headers = headers.iter().copied().flatten();
+    serializer.collect_map(headers.map(|(name, value)| (name.as_str(), value.to_str().unwrap_or_default())))
+}
+
+/// The content of a valid body. A request that is wrong fails alone.
+pub struct Batch {
+    pub requests: Vec<Result<Check, Problem>>,
+    pub with_headers: bool,
+}
+
+/// Reads and checks the body.
+pub fn parse(body: &[u8]) -> Result<Batch, Problem> {
+    const _: () = assert!(BATCH_REQUESTS_MAX == 1_000);
+    const ALLOWED: &str = "a list of 1 to 1000 bodies of checks";
+    let mut validator = Validator::default();
+    let body: BatchBody = read_object(body, &mut validator)?;
+    let with_headers = validator.optional(body.headers, || "headers".to_owned(), "true or false").unwrap_or(false);
+    let requests = validator.required(body.requests, || "requests".to_owned(), ALLOWED).and_then(|requests| {
+        let count = requests.count;
+        let requests = requests.all().filter(|requests| !requests.is_empty());
+        if requests.is_none() {
+            validator.refuse("requests", format!("must be {ALLOWED}, not of {count}"));
+        }
+        requests
+    });
+    let read = |(at, request)| {
+        let mut validator = Validator::default();
+        let request = validator.required(request, || format!("requests[{at}]"), Object::<CheckBody>::WHAT);
+        let Some(request) = request else { return validator.finish(None) };
+        Check::read(validator.object(request, ""), validator)
+    };
+    let requests = validator.finish(requests)?.into_iter().enumerate().map(read).collect();
+    Ok(Batch { requests, with_headers })
+}
+
+/// Checks up to 1000 independent requests.
+///
+/// The answer has a line of JSON for each request, in the order in which they are decided. No line waits longer than 5 ms for
+/// the others, so read the lines as they arrive. If the answer breaks off, the outcome of the missing ones is unknown.
+#[utoipa::path(
+    post, path = "/v1/limits/batch", tag = "limits", request_body = BatchBody,
+    responses(
+        (
+            status = 200,
+            description = "one line for each request, with its own status",
+            body = LineBody,
+            content_type = "application/x-ndjson"
+        ),
+        (status = 400, description = "invalid_request: the list itself is wrong"),
+        (status = 503, description = "unavailable: the node is overloaded, and nothing was taken"),
+    )
+)]
+pub async fn batch(
+    State(app): State<App>,
+    caller: Caller,
+    Extension(context): Extension<Arc<Context>>,
+    Deadline(deadline): Deadline,
+    CountedBody { bytes, room }: CountedBody,
+) -> Result<Response, Problem> {
+    let Batch { requests, with_headers } = parse(&bytes)?;
+    let Some(permit) = app.batch_permits.take(&caller, context.client, requests.len()) else {
+        app.frontend.metrics.refused_in_flight.inc();
+        return Err(Problem::unavailable("not applied: too many checks of batches are in flight on this node"));
+    };
+    let lines = Arc::new(Lines::new(requests.len(), with_headers, (permit, room)));
+    let mut deciding = Box::pin(decide(app, caller, requests, deadline, Writer(lines.clone())));
+    let body = match timeout(BATCH_FIRST_LINES_WITHIN, &mut deciding).await {
+        Ok(()) => Body::from(std::mem::take(&mut lines.written.lock().bytes)),
+        Err(_) => {
+            // In a task of its own, so that a client that reads slowly delays no decision.
+            tokio::spawn(deciding.in_current_span());
+            Body::from_stream(stream::unfold(lines, async |lines| {
+                Some((Ok::<_, Infallible>(lines.next().await?), lines))
+            }))
+        }
+    };
+    let mut response = Response::new(body);
+    response.headers_mut().insert(header::CONTENT_TYPE, NDJSON);
+    // Without this, nginx would hold the first lines back until the last one.
+    response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
+    Ok(response)
+}
+
+async fn decide(app: App, caller: Caller, requests: Vec<Result<Check, Problem>>, deadline: Instant, writer: Writer) {
+    let mut valid = Vec::with_capacity(requests.len());
+    let swapped = usize::from(faults::active(Fault::BatchLinesSwapped) && requests.len() > 1);
+    for (index, request) in requests.into_iter().enumerate() {
+        let index = if index < 2 { index ^ swapped } else { index };
+        match request.and_then(|check| check.authorize(&app, &caller).map(|()| check)) {
+            Ok(check) => valid.push((index, check)),
+            Err(problem) => writer.write(index, Err(&problem)),
+        }
+    }
+    let requests: Vec<_> = valid.iter().map(|(_, check)| check.request(deadline)).collect();
+    let on_checked = |at: usize, checked: Checked| {
+        let (index, check) = &valid[at];
+        writer.write(*index, Verdict::of(&app, check, checked).as_ref());
+    };
+    app.service.check_batch(&requests, &on_checked).await;
+}
+
+/// The lines that are decided and not sent yet.
+struct Lines {
+    written: Mutex<Written>,
+    changed: Notify,
+    with_headers: bool,
+    /// The batch counts against the node's bounds until it is decided and its client has taken the last line.
+    _counted: (Permit, Option<OwnedSemaphorePermit>),
+}
+
+#[derive(Default)]
+struct Written {
+    bytes: Vec<u8>,
+    is_over: bool,
+    /// It is kept so that a line needs no memory of its own for its headers.
+    headers: HeaderMap,
+}
+
+impl Lines {
+    fn new(count: usize, with_headers: bool, counted: (Permit, Option<OwnedSemaphorePermit>)) -> Lines {
+        let bytes = Vec::with_capacity(count * LINE_BYTES * (1 + usize::from(with_headers)));
+        let written = Mutex::new(Written { bytes, ..Written::default() });
+        Lines { written, changed: Notify::new(), with_headers, _counted: counted }
+    }
+
+    /// Waits for further lines. Returns `None` after the last one.
+    async fn next(&self) -> Option<Vec<u8>> {
+        loop {
+            match &mut *self.written.lock() {
+                Written { bytes, .. } if !bytes.is_empty() => return Some(std::mem::take(bytes)),
+                Written { is_over: true, .. } => return None,
+                _ => {}
+            }
+            self.changed.notified().await;
+        }
+    }
+}
+
+/// The answer ends when this is dropped.
+struct Writer(Arc<Lines>);
+
+impl Writer {
+    fn write(&self, index: usize, outcome: Result<&Verdict<'_>, &Problem>) {
+        let (verdict, problem) = match outcome {
+            Ok(verdict) => (Some(verdict), verdict.refusal.as_ref()),
+            Err(problem) => (None, Some(problem)),
+        };
+        let mut written = self.0.written.lock();
+        let Written { bytes, headers, .. } = &mut *written;
+        let is_first = bytes.is_empty();
+        if self.0.with_headers {
+            headers.clear();
+            verdict.inspect(|verdict| verdict.write_headers(headers));
+            problem.inspect(|problem| problem.write_retry_after(headers));
+        }
+        let line = LineBody {
+            index,
+            status: problem.is_none().then_some(StatusCode::OK.as_u16()),
+            problem: problem.map(Problem::members),
+            allowed: verdict.map(Verdict::is_allowed),
+            results: verdict.map(Verdict::results),
+            headers: self.0.with_headers.then_some(headers),
+        };
+        serde_json::to_writer(&mut *bytes, &line).expect("strings and numbers are JSON");
+        bytes.push(b'\n');
+        if is_first {
+            self.0.changed.notify_one();
+        }
+    }
+}
+
+impl Drop for Writer {
+    fn drop(&mut self) {
+        self.0.written.lock().is_over = true;
+        self.0.changed.notify_one();
+    }
+}

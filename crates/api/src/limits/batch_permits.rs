@@ -1,0 +1,70 @@
+//! Bounds the checks that batches have in flight on a node. `http.max_in_flight` counts a whole batch as one request.
+//!
+//! Callers share the permits fairly, so one caller's flood leaves some for the others.
+
+use std::{
+    hash::{BuildHasher, RandomState},
+    net::IpAddr,
+    sync::Arc,
+};
+
+use onceward_core::fair::Shares;
+use onceward_http::{auth::Caller, client::network};
+use parking_lot::Mutex;
+
+use crate::bounds::BATCH_CHECKS_IN_FLIGHT_MAX;
+
+pub(crate) struct BatchPermits {
+    shares: Arc<Mutex<Shares<u64>>>,
+    hasher: RandomState,
+}
+
+/// The permits of one batch. They are given back when this is dropped.
+pub(super) struct Permit {
+    shares: Arc<Mutex<Shares<u64>>>,
+    caller: u64,
+    count: usize,
+}
+
+impl Default for BatchPermits {
+    fn default() -> BatchPermits {
+        BatchPermits {
+            shares: Arc::new(Mutex::new(Shares::new(BATCH_CHECKS_IN_FLIGHT_MAX))),
+            hasher: RandomState::new(),
+        }
+    }
+}
+
+impl BatchPermits {
+    /// A caller is the account that its token is bound to, or else its address.
+    pub(super) fn take(&self, caller: &Caller, client: IpAddr, count: usize) -> Option<Permit> {
+        let caller = self.hasher.hash_one(caller.bound_to().map(|account| account.as_str()).ok_or(network(client)));
+        let mut shares = self.shares.lock();
+        (shares.has_room(count) && shares.may_take(caller, count)).then(|| {
+            shares.take(caller, count);
+            Permit { shares: self.shares.clone(), caller, count }
+        })
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        self.shares.lock().give_back(self.caller, self.count);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_caller_gets_half_of_the_permits_and_another_one_still_gets_some() {
+        let permits = BatchPermits::default();
+        let take = |client: &str| permits.take(&Caller::default(), client.parse().unwrap(), 1_000);
+        let flood: Vec<Permit> = (0..1_000).map_while(|_| take("192.0.2.1")).collect();
+        assert_eq!(flood.len(), BATCH_CHECKS_IN_FLIGHT_MAX / 2_000);
+        assert!(take("192.0.2.2").is_some());
+        drop(flood);
+        assert!(take("192.0.2.1").is_some());
+    }
+}

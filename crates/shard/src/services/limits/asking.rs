@@ -1,0 +1,100 @@
+//! Asks one shard about a check, and says what its answer or its silence means.
+
+use onceward_core::{
+    cluster::ShardId,
+    limits::{CheckReply, Decision, HoldReply, Mode, Refusal},
+};
+
+use super::Limits;
+use crate::routing::{
+    forward::Check,
+    liveness::{Asked, Wait},
+    outcome::{NotApplied, Outcome},
+};
+
+/// The answer of one shard. `may_have_counted` says that the command was handed over.
+pub(super) enum Said {
+    Decided(Decision),
+    AwaitsHolds(Decision),
+    Refused(Refusal),
+    /// The shard is down, so `on_unavailable` decides.
+    Silent {
+        may_have_counted: bool,
+    },
+    /// The shard is alive and too busy, so the check fails.
+    Overloaded {
+        may_have_counted: bool,
+    },
+}
+
+impl Said {
+    pub(super) fn may_have_counted(&self) -> bool {
+        matches!(self, Said::Silent { may_have_counted: true } | Said::Overloaded { may_have_counted: true })
+    }
+}
+
+impl Limits {
+    /// Asks a shard to decide. The `wait` is only needed if this node's memory has no answer.
+    pub(super) async fn ask_to_check(&self, shard: ShardId, check: Check<'_>, wait: impl FnOnce() -> Wait) -> Said {
+        if let Some(reply) = self.answer_here(shard, check) {
+            return reply.into();
+        }
+        let wait = wait();
+        self.ask(shard, wait, || self.router.submit_check(shard, check, wait.answer_by)).await
+    }
+
+    /// Answers a check from the memory of this node, if that is possible.
+    pub(super) fn answer_here(&self, shard: ShardId, check: Check<'_>) -> Option<CheckReply> {
+        self.router.local(shard).filter(|_| check.request_id.is_none())?.answer_ahead(check.items, Mode::Enforce)
+    }
+
+    pub(super) async fn ask<R: Into<Said>, F: Future<Output = Outcome<R>>>(
+        &self,
+        shard: ShardId,
+        wait: Wait,
+        send: impl FnOnce() -> F,
+    ) -> Said {
+        if self.router.quorum_is_lost(shard) {
+            return Said::Silent { may_have_counted: false };
+        }
+        let asked = self.router.asking(shard, wait);
+        let outcome = send().await;
+        self.interpret(asked, outcome).await
+    }
+
+    pub(super) async fn interpret<R: Into<Said>>(&self, asked: Asked, outcome: Outcome<R>) -> Said {
+        let may_have_counted = match outcome {
+            Outcome::Applied(reply) => return reply.into(),
+            Outcome::NotApplied(NotApplied::Overloaded) => return Said::Overloaded { may_have_counted: false },
+            Outcome::NotApplied(NotApplied::DiskLow) => return Said::Silent { may_have_counted: false },
+            Outcome::NotApplied(_) => false,
+            Outcome::Unknown => true,
+        };
+        // Boxed, because the usual check needs none of it.
+        match Box::pin(self.router.is_busy(asked)).await {
+            true => Said::Overloaded { may_have_counted },
+            false => Said::Silent { may_have_counted },
+        }
+    }
+}
+
+impl From<CheckReply> for Said {
+    fn from(reply: CheckReply) -> Said {
+        match reply {
+            CheckReply::Decided(decision) => Said::Decided(decision),
+            CheckReply::AwaitsHolds(decision) => Said::AwaitsHolds(decision),
+            CheckReply::Refused(refusal) => Said::Refused(refusal),
+        }
+    }
+}
+
+impl From<HoldReply> for Said {
+    fn from(reply: HoldReply) -> Said {
+        match reply {
+            HoldReply::Decided(decision) => Said::Decided(decision),
+            HoldReply::AwaitsHolds(decision) => Said::AwaitsHolds(decision),
+            HoldReply::Refused(refusal) => Said::Refused(refusal),
+            HoldReply::Aborted => Said::Silent { may_have_counted: false },
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! Decides many independent checks. Those that this node's memory can answer come first, and each other leader gets one message
+//! with its checks. A check that is not decided by that goes on as a single one does, beside the others.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use onceward_core::{
+    cluster::{NodeId, ShardId},
+    limits::{CheckCommand, CheckReply, Decision, Mode},
+};
+use tokio::time::timeout_at;
+
+use super::{CheckRequest, Limits, OnChecked, patience, placing::Placing};
+use crate::routing::{
+    forward::{Check, ForwardedChecks},
+    liveness::{Asked, Wait},
+    outcome::{NotApplied, Outcome},
+};
+
+/// The checks of a batch, and where their outcomes go.
+#[derive(Clone, Copy)]
+struct Batch<'b> {
+    limits: &'b Arc<Limits>,
+    requests: &'b [CheckRequest<'b>],
+    on_checked: OnChecked<'b>,
+}
+
+/// A check in a message to its leader, by its index in the batch.
+type Sent = (usize, Asked);
+
+impl Limits {
+    pub(crate) async fn check_batch(self: &Arc<Self>, requests: &[CheckRequest<'_>], on_checked: OnChecked<'_>) {
+        let batch = Batch { limits: self, requests, on_checked };
+        let mut placing = Placing::new(&self.router, self.policies.load());
+        let mut leaders: BTreeMap<ShardId, Option<NodeId>> = BTreeMap::new();
+        let (mut here, mut elsewhere) = (Vec::new(), BTreeMap::<NodeId, Vec<Sent>>::new());
+        let mut rest = FuturesUnordered::new();
+        for (index, request) in requests.iter().enumerate() {
+            let shard = placing.only_shard(request.items).filter(|_| request.mode != Mode::Peek);
+            let leader_of = |shard| self.router.first_to_try(shard).filter(|_| !self.router.quorum_is_lost(shard));
+            let leader = shard.and_then(|shard| *leaders.entry(shard).or_insert_with(|| leader_of(shard)));
+            match shard.zip(leader) {
+                Some((shard, node)) if node == self.surroundings.me.node => here.push((index, shard)),
+                Some((shard, node)) => {
+                    let wait = Wait::new(patience(&placing.policies, request.items), request.deadline);
+                    elsewhere.entry(node).or_default().push((index, Asked { shard, leader, wait }));
+                }
+                None => rest.push(batch.alone(index)),
+            }
+        }
+        for (node, sent) in elsewhere {
+            let checks = sent.iter().map(|(index, asked)| (asked.shard, batch.check(*index), asked.wait.answer_by));
+            let forwarded = ForwardedChecks::send(&self.surroundings, node, checks);
+            rest.push(batch.receive(sent, forwarded).boxed());
+        }
+        for (index, shard) in here {
+            match self.answer_here(shard, batch.check(index)) {
+                Some(CheckReply::Decided(decision)) => batch.report(index, decision),
+                // Neither of these has taken anything.
+                Some(CheckReply::AwaitsHolds(_) | CheckReply::Refused(_)) | None => rest.push(batch.alone(index)),
+            }
+        }
+        while rest.next().await.is_some() {}
+    }
+}
+
+impl<'b> Batch<'b> {
+    fn check(self, index: usize) -> Check<'b> {
+        let CheckRequest { items, request_id, .. } = self.requests[index];
+        Check { items, request_id }
+    }
+
+    fn report(self, index: usize, decision: Decision) {
+        (self.on_checked)(index, Ok(self.limits.answered(self.requests[index].items, decision.into())));
+    }
+
+    fn alone(self, index: usize) -> BoxFuture<'b, ()> {
+        Box::pin(async move { (self.on_checked)(index, self.limits.check(self.requests[index]).await) })
+    }
+
+    /// Hands out the answers of one leader as they arrive. Each check waits only as long as its own policies say.
+    async fn receive(self, sent: Vec<Sent>, mut forwarded: ForwardedChecks) {
+        let mut open: Vec<Option<Sent>> = sent.into_iter().map(Some).collect();
+        let mut rest = FuturesUnordered::new();
+        while let Some(due) = open.iter().flatten().map(|(_, asked)| asked.wait.answer_by).min() {
+            let outcomes = tokio::select! {
+                biased;
+                outcomes = timeout_at(due, forwarded.next()) => outcomes,
+                Some(()) = rest.next() => continue,
+            };
+            let outcomes = outcomes.unwrap_or_else(|_| {
+                let now = tokio::time::Instant::now();
+                let is_due = |place: &usize| open[*place].is_some_and(|(_, asked)| asked.wait.answer_by <= now);
+                (0..open.len()).filter(is_due).map(|place| (place, Outcome::Unknown)).collect()
+            });
+            for (place, outcome) in outcomes {
+                let Some(sent) = open.get_mut(place).and_then(Option::take) else { continue };
+                rest.extend(self.go_on(sent, outcome.reply_to::<CheckCommand>()));
+            }
+        }
+        while rest.next().await.is_some() {}
+    }
+
+    /// Reports a check that its leader has decided. For any other, this returns the remaining work.
+    fn go_on(self, (index, asked): Sent, outcome: Outcome<CheckReply>) -> Option<BoxFuture<'b, ()>> {
+        self.limits.router.note_outcome(asked, &outcome);
+        match outcome {
+            Outcome::Applied(CheckReply::Decided(decision)) => {
+                self.report(index, decision);
+                None
+            }
+            Outcome::NotApplied(NotApplied::NotLeader { .. } | NotApplied::NoQuorum) => Some(self.alone(index)),
+            outcome => Some(Box::pin(async move {
+                let said = self.limits.interpret(asked, outcome).await;
+                (self.on_checked)(index, self.limits.check_after(self.requests[index], Some(said)).await);
+            })),
+        }
+    }
+}
