@@ -1,9 +1,11 @@
-//! The settings of `docs/edge/envoy.md` keep their limit against forged headers, odd paths, and nodes that die or freeze.
+//! The settings of `docs/edge/envoy.md` keep their limit against forged headers, odd paths, a flood, and nodes that die or freeze.
 
-use std::net::Ipv4Addr;
+use std::{net::Ipv4Addr, time::Duration};
 
 use futures::future::join_all;
 use onceward_tests::{client::Api, cluster::Cluster, ports::free_port, receiver::Receiver};
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::time::sleep;
 
 use super::{Envoy, has_envoy, listening, port_of, put_domain};
 use crate::{PATIENCE, until};
@@ -57,6 +59,16 @@ async fn the_settings_of_the_page_let_nobody_pass_the_limit() {
         assert_eq!(send(path, "").await, status, "{path}");
     }
 
+    // Envoy finds all of these requests at once, which is more than its circuit breakers allow by default.
+    let signal = |signal| kill_process(Pid::from_child(&envoy.process), signal).unwrap();
+    signal(Signal::STOP);
+    let (statuses, ()) = tokio::join!(join_all((0..3_000).map(|_| send("/login", ""))), async {
+        sleep(Duration::from_secs(1)).await;
+        signal(Signal::CONT);
+    });
+    assert_eq!(statuses.iter().filter(|status| !matches!(status, 429 | 503)).count(), 0);
+    assert!(statuses.contains(&429));
+
     // Envoy takes the nodes in turn, so some of these requests meet the one that is gone.
     let stays_limited = async || assert_eq!(join_all((0..9).map(|_| send("/login", ""))).await, [429; 9]);
     let mut client = 1;
@@ -78,4 +90,8 @@ async fn the_settings_of_the_page_let_nobody_pass_the_limit() {
     cluster.kill(leader % 3 + 1);
     stays_limited().await;
     others_pass().await;
+
+    // Envoy can't tell dead nodes from its own overload, so it refuses.
+    cluster.ids().filter(|id| *id != leader % 3 + 1).for_each(|id| cluster.kill(id));
+    assert_eq!(send("/login", "").await, 503);
 }

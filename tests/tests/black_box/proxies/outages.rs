@@ -140,8 +140,7 @@ pub async fn all_nodes_die(site: &Site, cluster: &mut Cluster) {
     cluster.kill_all();
     site.for_all("no node", async |proxy: &Proxy| {
         let status = proxy.ask("POST /files/a", &[]).await?.status();
-        let passes = proxy.program == "nginx" && proxy.mode == Mode::ForwardAuth;
-        ensure!(if passes { status == 200 } else { matches!(status, 502..=504) }, "the status is {status}");
+        ensure!(matches!(status, 502..=504), "the status is {status}");
         Ok(())
     })
     .await;
