@@ -102,8 +102,9 @@ def test_an_answer_may_arrive_byte_by_byte(limited, answer, status):
                 pass
 
     with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor() as threads:
+        listener.settimeout(30)
         threads.submit(serve)
-        assert limited([f"127.0.0.1:{listener.getsockname()[1]}"], timeout=30).get() == status
+        assert limited([f"http://127.0.0.1:{listener.getsockname()[1]}"], timeout=30).get() == status
 
 
 def test_one_client_serves_the_loops_of_several_threads(mock_node):

@@ -1,5 +1,6 @@
 """The WSGI middleware and the decorators in Flask."""
 
+import gc
 import io
 import itertools
 from wsgiref.util import setup_testing_defaults
@@ -8,6 +9,7 @@ from wsgiref.validate import validator
 import pytest
 from flask import Flask, abort, g, request, send_file
 from flask_cors import CORS, cross_origin
+from mock_node import wait_until
 
 from onceward_client import wsgi
 
@@ -125,6 +127,10 @@ def test_a_decorator_holds_a_slot_until_the_stream_is_closed_or_the_view_fails(a
     with http.get("/1"):
         assert http.get("/1").status_code == 429
     assert [http.get(path).text[:4] for path in ("/2", "/0", "/2")] == ["éé", "<!do", "éé"]
+    app.after_request_funcs[None] = [lambda _: app.response_class("replaced")]
+    assert http.get("/1").text == "replaced"
+    gc.collect()
+    wait_until(lambda: fake.check("slots", "127.0.0.1", 0).remaining == 1)
 
 
 @pytest.mark.parametrize("read_before", [None, "form", "data"])

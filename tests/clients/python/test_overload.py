@@ -131,7 +131,7 @@ def test_a_node_that_answers_others_meanwhile_is_not_silent(limited, mock_node, 
 def test_a_frozen_node_does_not_cost_every_check_its_timeout(limited, mock_node):
     frozen, alive = mock_node(), mock_node()
     frozen.thawed.clear()
-    app = limited([frozen.url, alive.url], timeout=3_600)
+    app = limited([frozen.url, alive.url], timeout=60)
     with ThreadPoolExecutor(1) as threads:
         threads.submit(app.get, "first")
         wait_until(frozen.keys)

@@ -7,6 +7,7 @@ their options see the authenticated user. These functions get Flask's request.
 from __future__ import annotations
 
 import io
+import weakref
 from collections.abc import Callable, Mapping, Sequence
 from functools import wraps
 from itertools import chain
@@ -54,6 +55,8 @@ def limit(onceward: Onceward, limit: str | Sequence[str] = (), **options: Unpack
         verdict.start(request.method, response.status_code, headers)
         if response.is_streamed and verdict.lease is not None and not verdict.is_completed_by(b""):
             response.response = WatchedBody(_Encoded(response), verdict, run)
+            # Nobody closes a response that an `after_request` function drops.
+            weakref.finalize(response.response, lambda: verdict.lease and onceward._nodes.start(verdict.end(is_whole=False)))
         else:
             run(verdict.end(is_whole=True))
         return response
