@@ -69,7 +69,9 @@ export class CheckQueue {
     return new Promise((resolve) => {
       if (this.#open >= OPEN_MAX) return resolve({ isOutage: false, reason: `${OPEN_MAX} checks are waiting already` });
       this.#open++;
-      this.#laneOf(terms).push({ call, terms, expiresAt: performance.now() + terms.queueMs, isAlone: false, answer: undefined, resolve });
+      // JSON escapes a lone surrogate, for which a parser may refuse the whole batch.
+      const isAlone = call.body.includes("\\ud");
+      this.#laneOf(terms).push({ call, terms, expiresAt: performance.now() + terms.queueMs, isAlone, answer: undefined, resolve });
       if (this.#holding === undefined) this.#flush();
       else this.#holdTimer ??= setTimeout(() => this.release(this.#holding), HOLD_MS * this.#inFlight);
     });
