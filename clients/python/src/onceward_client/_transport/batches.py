@@ -88,10 +88,10 @@ class Queue:
         # The bytes that the checks of a batch for this node may have, and until when.
         self._reduced: dict[Node, tuple[int, float]] = {}
 
-    def alone(self, check: Exchange) -> Flight | None:
-        """Returns a flight if the check can be sent at once."""
+    def alone(self, check: Exchange, may_overtake: bool) -> Flight | None:
+        """Returns a flight if the check can be sent at once. With `may_overtake`, it doesn't wait for a call that is late."""
         lane = self._lane(check)
-        if lane.waiting or self._flights >= FLIGHTS_MAX:
+        if lane.waiting or self._flights >= FLIGHTS_MAX or (lane.unanswered and not may_overtake):
             return None
         now = monotonic()
         return None if lane.flights and self._due_at(lane, now) > now else self._start(lane, check, [], now)

@@ -30,7 +30,14 @@ class NoAnswer(NamedTuple):
     was_sent: bool
 
 
-_SHORTAGES = {errno.EMFILE, errno.ENFILE, errno.EADDRNOTAVAIL, errno.EADDRINUSE, errno.ENOBUFS, errno.ENOMEM, errno.ENOSPC}
+# These errors come from the network or its filters. Any other may be a shortage in disguise: a lookup without a free file
+# descriptor can fail with EBUSY.
+_OF_NETWORK = {
+    *(errno.ECONNREFUSED, errno.ECONNRESET, errno.ECONNABORTED, errno.EPIPE, errno.ENOTCONN, errno.ETIMEDOUT),
+    *(errno.EHOSTUNREACH, errno.EHOSTDOWN, errno.ENETUNREACH, errno.ENETDOWN, errno.ENETRESET),
+    *(errno.EACCES, errno.EPERM, errno.EAFNOSUPPORT),
+}
+_WITH_OWN_NUMBERS = (socket.gaierror, ssl.SSLError)
 _CLOSED_TLS = (ssl.SSLEOFError, ssl.SSLZeroReturnError, ssl.SSLSyscallError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
 
 
@@ -58,14 +65,14 @@ def is_own_failure(error: BaseException) -> bool:
     errors = _behind(error, {})
     if any(isinstance(one, ssl.SSLError) and not isinstance(one, _CLOSED_TLS) for one in errors):
         return True
-    # A lookup without a free file descriptor claims that the name doesn't exist.
+    # A lookup without a free file descriptor may also claim that the name doesn't exist.
     if any(isinstance(one, socket.gaierror) for one in errors) and not _can_bind(socket.AF_INET, "127.0.0.1"):
         return True
-    numbers = {one.errno for one in errors if isinstance(one, OSError) and not isinstance(one, socket.gaierror)} - {None}
+    numbers = {one.errno for one in errors if isinstance(one, OSError) and not isinstance(one, _WITH_OWN_NUMBERS)} - {None}
     # On a machine without IPv6, one of the addresses of a name always fails in this way.
     if errno.EADDRNOTAVAIL in numbers and len(numbers) > 1 and not _can_bind(socket.AF_INET6, "::1"):
         numbers.remove(errno.EADDRNOTAVAIL)
-    return not numbers.isdisjoint(_SHORTAGES)
+    return not numbers <= _OF_NETWORK
 
 
 def _behind(error: object, found: dict[int, BaseException]) -> list[BaseException]:

@@ -55,7 +55,7 @@ class ThreadSender:
 
     def check(self, check: Exchange) -> Outcome:
         with self._lock:
-            flight = self._queue.alone(check)
+            flight = self._queue.alone(check, may_overtake=True)
             if flight is None:
                 waiter = _Waiter()
                 if self._queue.add(check, waiter):
@@ -122,11 +122,12 @@ class TaskSender:
         self._tasks: set[asyncio.Task[None]] = set()
 
     async def check(self, check: Exchange) -> Outcome:
-        flight = self._queue.alone(check)
+        # In a long turn of the loop, a call only seems late. The checks of that turn share the next one.
+        flight = self._queue.alone(check, may_overtake=False)
         if flight is None:
             waiter: asyncio.Future[Outcome | BaseException] = self._loop.create_future()
             if self._queue.add(check, waiter):
-                self._send_due()
+                self._loop.call_soon(self._send_due)
             return _raised(await waiter)
         outcome = None
         try:
