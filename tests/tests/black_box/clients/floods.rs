@@ -1,4 +1,6 @@
-//! Floods on empty buckets, against the application of one framework after the other, with default options.
+//! A flood on empty buckets, against the application of one framework after the other, with default options.
+//!
+//! The application stalls early in the flood, and meets the rest of it without a stall. So one flood shows both cases.
 
 use std::{collections::BTreeMap, future::ready, time::Duration};
 
@@ -19,8 +21,9 @@ use super::{
 };
 
 const REQUESTS: usize = 5_000;
-/// With this many keys, none is refused often enough for a client to refuse it by itself.
-const KEYS: usize = 1_000;
+/// Half of the requests have the same key. The others are spread over this many keys, so that none of those is refused often
+/// enough for a client to refuse it by itself.
+const KEYS: usize = 500;
 /// The application stalls after this many requests, while their checks are on their way.
 const STALL_AFTER: usize = 500;
 /// axum has both ends of each connection in this process, and other tests run beside it.
@@ -41,23 +44,21 @@ pub async fn no_flood_on_empty_buckets_is_admitted(cluster: &Cluster, apps: &[Ap
         skip(&format!("the floods need {OPEN_FILES} open files"));
         return Vec::new();
     }
-    stream::iter(0..KEYS).for_each_concurrent(50, |key| empty(cluster, key)).await;
+    stream::iter(0..=KEYS).for_each_concurrent(50, |key| empty(cluster, key)).await;
     let mut faults = Vec::new();
     for app in apps {
-        for (what, keys, stalls) in [("one key", 1, false), ("many keys and a stall", KEYS, true)] {
-            let started = Instant::now();
-            let statuses = flood_without_election(cluster, app, keys, stalls).await;
-            let told = format!("{}, a flood with {what}: {statuses:?} in {:.1?}", app.name, started.elapsed());
-            println!("{told}");
-            let count = |status| statuses.get(&status).copied().unwrap_or(0);
-            let refused = count(Some(429)) + count(Some(503));
-            if refused + count(None) < REQUESTS || refused < REQUESTS * 4 / 5 || count(Some(429)) == 0 {
-                faults.push(told);
-            }
+        let started = Instant::now();
+        let statuses = flood_without_election(cluster, app).await;
+        let told = format!("{}: a flood got {statuses:?} in {:.1?}", app.name, started.elapsed());
+        println!("{told}");
+        let count = |status| statuses.get(&status).copied().unwrap_or(0);
+        let refused = count(Some(429)) + count(Some(503));
+        if refused + count(None) < REQUESTS || refused < REQUESTS * 4 / 5 || count(Some(429)) == 0 {
+            faults.push(told);
         }
         let bystander =
             async || (send(app.ping("hourly").header("x-user", "bystander")).await.status == 200).then_some(());
-        eventually(&format!("{} admits another key after the floods", app.name), bystander).await;
+        eventually(&format!("{} admits another key after the flood", app.name), bystander).await;
     }
     faults
 }
@@ -74,10 +75,10 @@ async fn empty(cluster: &Cluster, key: usize) {
 }
 
 /// A shard without a leader may admit local shares. So a flood is repeated if it got admissions and met an election.
-async fn flood_without_election(cluster: &Cluster, app: &App, keys: usize, stalls: bool) -> Statuses {
+async fn flood_without_election(cluster: &Cluster, app: &App) -> Statuses {
     let mut repeats_left = 2;
     loop {
-        let (before, statuses) = (terms(cluster).await, flood(app, keys, stalls).await);
+        let (before, statuses) = (terms(cluster).await, flood(app).await);
         if !statuses.contains_key(&Some(200)) || repeats_left == 0 || terms(cluster).await == before {
             return statuses;
         }
@@ -97,13 +98,12 @@ async fn terms(cluster: &Cluster) -> Vec<Option<u64>> {
     terms
 }
 
-async fn flood(app: &App, keys: usize, stalls: bool) -> Statuses {
+async fn flood(app: &App) -> Statuses {
     let head = |path: &str, headers: &str| format!("GET {path} HTTP/1.1\r\nhost: 127.0.0.1\r\n{headers}\r\n");
-    let ping = |n: usize| head("/ping", &format!("x-limit: hourly\r\nx-user: flood-{}\r\n", n % keys));
+    let key = |n: usize| if n.is_multiple_of(2) { KEYS } else { n / 2 % KEYS };
+    let ping = |n| head("/ping", &format!("x-limit: hourly\r\nx-user: flood-{}\r\n", key(n)));
     let mut requests: Vec<_> = (0..REQUESTS).map(ping).collect();
-    if stalls {
-        requests.insert(STALL_AFTER, head("/stall", ""));
-    }
+    requests.insert(STALL_AFTER, head("/stall", ""));
     // The connections are opened first, so that the requests arrive at once. Those that don't fit into the backlog of a
     // server that accepts few at a time are opened during the flood.
     let connections = stream::iter(&requests).map(|_| timeout(Duration::from_millis(1_500), connect(app.port)));
@@ -112,9 +112,7 @@ async fn flood(app: &App, keys: usize, stalls: bool) -> Statuses {
     let exchanges =
         requests.iter().map(|request| timeout(WAIT_MAX, exchange(app.port, opened.next().flatten(), request)));
     let mut statuses: Vec<_> = join_all(exchanges).await.into_iter().map(|status| status.ok().flatten()).collect();
-    if stalls {
-        assert_eq!(statuses.remove(STALL_AFTER), Some(200), "{} stalls", app.name);
-    }
+    assert_eq!(statuses.remove(STALL_AFTER), Some(200), "{} stalls", app.name);
     let mut counts = BTreeMap::new();
     statuses.into_iter().for_each(|status| *counts.entry(status).or_default() += 1);
     counts
