@@ -98,6 +98,8 @@ fn every_seeded_fault_is_caught_within_four_hundred_seeds() {
             Fault::DateByOneClock => &["--workload", "quotas"],
             Fault::ForgetDebt | Fault::RefundToNextPeriod => &["--workload", "reservations"],
             Fault::ReleaseAnySlot => &["--workload", "slots"],
+            Fault::LocalShareAnew => &["--workload", "local"],
+            Fault::BatchLinesSwapped => &["--workload", "batches"],
             _ => &[],
         };
         let arguments = [&["--seeds", "400", "--stop-at-failure", "--fault", name], workload].concat();
