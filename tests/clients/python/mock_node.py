@@ -89,6 +89,7 @@ class MockNode(ThreadingHTTPServer):
         threading.Thread(target=self.serve_forever, args=(0.01,)).start()
 
     def server_bind(self):
+        self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         self.socket.bind(self.server_address)
         self.server_port = self.socket.getsockname()[1]
 
@@ -96,6 +97,14 @@ class MockNode(ThreadingHTTPServer):
         """The key of each check that has arrived, except for probes."""
         bodies = [body for call in self.calls for body in call.body.get("requests", [call.body])]
         return [body["checks"][0]["key"] for body in bodies if "checks" in body and "mode" not in body]
+
+    def die(self):
+        """The port refuses connections, and stays taken, so that no other program gets the test's calls."""
+        self.stop()
+        self.socket = socket.socket()
+        self.server_address = ("127.0.0.1", self.server_port)
+        self.server_bind()
+        self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 0)
 
     def stop(self):
         self.shutdown()

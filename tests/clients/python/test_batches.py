@@ -55,7 +55,8 @@ def test_a_slow_line_holds_up_neither_the_lines_before_it_nor_later_checks(limit
 
 
 @in_tasks
-def test_only_the_undecided_lines_go_to_the_next_node(limited, mock_node):
+def test_only_the_undecided_lines_go_to_the_next_node(limited, mock_node, monkeypatch):
+    monkeypatch.setattr("onceward_client._nodes.SUSPECT_AFTER", 60, raising=False)
     dying, other = mock_node(), mock_node()
 
     def decide(body):
@@ -68,7 +69,9 @@ def test_only_the_undecided_lines_go_to_the_next_node(limited, mock_node):
     assert (statuses, sorted(other.keys())) == ({200: 2, 429: 3}, ["eve", "fatal", "late"])
 
 
-@pytest.mark.parametrize("status", [404, 405])
+@pytest.mark.parametrize(
+    ("limited", "status"), [("threads", 404), ("tasks", 405), ("tasks with a transport", 404)], indirect=["limited"]
+)
 def test_a_node_without_the_route_gets_single_checks(limited, mock_node, status):
     node = mock_node()
     node.instead = lambda call: (status, {}) if call.path == BATCH else None

@@ -69,7 +69,7 @@ def test_a_certificate_must_be_trusted_and_a_wrong_one_is_no_outage(limited, moc
     assert (limited([numbered], timeout=30).get(), node.calls) == (503, [])
     app = limited([named], timeout=30)
     assert app.flood(["ann", "bob"] * 5) == {429: 10}
-    node.stop()
+    node.die()
     assert app.get("eve") == 200
 
 

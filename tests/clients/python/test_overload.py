@@ -71,14 +71,14 @@ def test_a_flood_takes_exactly_the_tokens_of_each_tenant(limited, mock_node):
 @pytest.mark.parametrize("whole", [True, False], ids=["call", "line"])
 def test_a_node_that_is_too_busy_is_no_outage(limited, mock_node, whole):
     busy, dead = mock_node(), mock_node()
-    dead.stop()
+    dead.die()
     setattr(busy, "instead" if whole else "decide", lambda _: (503, {"code": "overloaded"}))
     assert limited([dead.url, busy.url], timeout=30).flood(users(100)) == {503: 100}
 
 
 def test_dead_nodes_and_errors_of_a_proxy_are_an_outage_that_is_logged_once(limited, mock_node, caplog):
     proxy, dead = mock_node(), mock_node()
-    dead.stop()
+    dead.die()
     proxy.instead, proxy.own_headers = lambda _: (502, {}), {}
     app = limited([dead.url.replace("//", "//ann:secret@"), proxy.url], timeout=30)
     assert app.flood(users(100)) == {200: 100}

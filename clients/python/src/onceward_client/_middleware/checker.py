@@ -18,7 +18,7 @@ from .._nodes import Call, Nodes
 from .._transport.exchange import Answer
 from .._transport.failures import OUTAGES, NoAnswer
 
-# A check that has waited this long in the queue is not sent any more.
+# A check that is this much older than the timeouts of all nodes is not sent any more.
 QUEUED_MAX = 10.0
 # The same complaint is logged once in this time.
 LOG_EVERY = 10.0
@@ -66,7 +66,8 @@ class Checker:
                 reasons.append(f"{node.name}: no answer for {node.silent_for:.0f} s")
                 continue
             try:
-                outcome = yield from nodes.try_node(index, call, self._timeout, now + self._timeout * len(reasons) + QUEUED_MAX)
+                expires_at = now + self._timeout * len(nodes.all) + QUEUED_MAX
+                outcome = yield from nodes.try_node(index, call, self._timeout, expires_at)
             except Exception as error:
                 reasons.append(f"{node.name}: {error!r}")
                 is_outage = False
