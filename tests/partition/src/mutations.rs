@@ -381,7 +381,8 @@ pub const MUTATIONS: [Mutation; 33] = [
         workload: "local",
         nemesis: "leader-isolated",
         seed: 1,
-        seconds: 20,
+        // A node must lose a shard twice.
+        seconds: 40,
         rate: 100.0,
         old_format: None,
         promises: &["G1"],

@@ -45,7 +45,7 @@ pub async fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>, has_f
 async fn ask(mut client: Client, policies: Vec<&str>) {
     while client.turn().await {
         let policy = *client.draw.pick(&policies);
-        let key = if client.draw.chance(50) { client.unique("k") } else { "lasting".to_owned() };
+        let key = if client.draw.chance(50) { client.unique("k") } else { format!("lasting-{}", client.draw.below(3)) };
         let (node, mut cost) = (client.draw.draw() >> 1, 1);
         for _ in 0..CALLS_MAX {
             let items = vec![Item { policy: policy.to_owned(), key: key.clone(), cost }];
