@@ -25,6 +25,7 @@ use tempfile::TempDir;
 use tokio::{sync::mpsc, time::sleep};
 
 use super::*;
+use crate::CheckAnswer;
 use crate::{
     actor::{
         shard_actor::{Message, RESUMED, Shard},
