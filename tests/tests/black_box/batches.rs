@@ -93,6 +93,9 @@ async fn a_line_of_a_batch_is_what_its_request_gets_alone() {
     assert_eq!(statuses(&lines), [400, 200, 400]);
     assert_eq!(lines[0]["detail"], "requests[0] must be an object, not 7");
     assert!(lines[1].get("headers").is_none(), "{lines:?}");
+    let body = json!({ "requests": [one("many", "HALF"), one("many", "k")] }).to_string().replace("HALF", r"\ud800");
+    let answer = api.send("POST", PATH, &[("content-type", "application/json")], body.into()).await.unwrap();
+    assert_eq!(statuses(&in_order(answer, 2)), [400, 200]);
     for (body, says) in [
         (json!({}), "requests is missing"),
         (json!({ "requests": [] }), "a list of 1 to 1000 bodies of checks, not of 0"),

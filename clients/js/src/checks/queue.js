@@ -69,9 +69,7 @@ export class CheckQueue {
     return new Promise((resolve) => {
       if (this.#open >= OPEN_MAX) return resolve({ isOutage: false, reason: `${OPEN_MAX} checks are waiting already` });
       this.#open++;
-      // JSON escapes a lone surrogate, for which a parser may refuse the whole batch.
-      const isAlone = call.body.includes("\\ud");
-      this.#laneOf(terms).push({ call, terms, expiresAt: performance.now() + terms.queueMs, isAlone, answer: undefined, resolve });
+      this.#laneOf(terms).push({ call, terms, expiresAt: performance.now() + terms.queueMs, isAlone: false, answer: undefined, resolve });
       if (this.#holding === undefined) this.#flush();
       else this.#holdTimer ??= setTimeout(() => this.release(this.#holding), HOLD_MS * this.#inFlight);
     });

@@ -14,7 +14,7 @@ use onceward_core::faults::{self, Fault};
 use onceward_http::{
     auth::Caller,
     call::{Context, CountedBody, Deadline},
-    json::{Elements, Field, FromJson, Object, Validator, object, read_object},
+    json::{Elements, Field, FromJson, Object, RawObject, Validator, object, read_object},
     problem::{Problem, ProblemMembers},
 };
 use onceward_shard::Checked;
@@ -29,7 +29,7 @@ use utoipa::ToSchema;
 
 use super::{
     batch_permits::Permit,
-    check::{Check, CheckBody, Verdict},
+    check::{self, Check, CheckBody, Verdict},
     result::CheckResultBody,
 };
 use crate::{
@@ -52,7 +52,14 @@ pub struct BatchBody {
     headers: Field<bool>,
 }
 
+/// The same body with its requests unread.
+struct RawBatchBody {
+    requests: Field<Elements<RawObject, BATCH_REQUESTS_MAX>>,
+    headers: Field<bool>,
+}
+
 object!(BatchBody { requests, headers });
+object!(RawBatchBody { requests, headers });
 
 /// The answer to one request of a batch. It also has the other members of a problem, unless its status is 200.
 #[derive(Serialize, ToSchema)]
@@ -92,12 +99,26 @@ pub struct Batch {
 
 /// Reads and checks the body.
 pub fn parse(body: &[u8]) -> Result<Batch, Problem> {
+    let mut validator = Validator::default();
+    if let Ok(BatchBody { requests, headers }) = read_object(body, &mut validator) {
+        let read = |request, mut validator: Validator| Check::read(validator.object(request, ""), validator);
+        return read_requests(validator, requests, headers, read);
+    }
+    // A key with half a surrogate pair ends the parsing of the whole body, and must fail alone.
+    let RawBatchBody { requests, headers } = read_object(body, &mut validator)?;
+    read_requests(validator, requests, headers, |request, _| check::parse(request.text().as_bytes()))
+}
+
+fn read_requests<T: for<'de> FromJson<'de>>(
+    mut validator: Validator,
+    requests: Field<Elements<T, BATCH_REQUESTS_MAX>>,
+    headers: Field<bool>,
+    read: impl Fn(T, Validator) -> Result<Check, Problem>,
+) -> Result<Batch, Problem> {
     const _: () = assert!(BATCH_REQUESTS_MAX == 1_000);
     const ALLOWED: &str = "a list of 1 to 1000 bodies of checks";
-    let mut validator = Validator::default();
-    let body: BatchBody = read_object(body, &mut validator)?;
-    let with_headers = validator.optional(body.headers, || "headers".to_owned(), "true or false").unwrap_or(false);
-    let requests = validator.required(body.requests, || "requests".to_owned(), ALLOWED).and_then(|requests| {
+    let with_headers = validator.optional(headers, || "headers".to_owned(), "true or false").unwrap_or(false);
+    let requests = validator.required(requests, || "requests".to_owned(), ALLOWED).and_then(|requests| {
         let count = requests.count;
         let requests = requests.all().filter(|requests| !requests.is_empty());
         if requests.is_none() {
@@ -107,9 +128,10 @@ pub fn parse(body: &[u8]) -> Result<Batch, Problem> {
     });
     let read = |(at, request)| {
         let mut validator = Validator::default();
-        let request = validator.required(request, || format!("requests[{at}]"), Object::<CheckBody>::WHAT);
-        let Some(request) = request else { return validator.finish(None) };
-        Check::read(validator.object(request, ""), validator)
+        match validator.required(request, || format!("requests[{at}]"), T::WHAT) {
+            Some(request) => read(request, validator),
+            None => validator.finish(None),
+        }
     };
     let requests = validator.finish(requests)?.into_iter().enumerate().map(read).collect();
     Ok(Batch { requests, with_headers })
