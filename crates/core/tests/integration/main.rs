@@ -6,6 +6,8 @@ mod ahead;
 mod audit;
 mod backups;
 mod commands;
+#[path = "../succession/dice.rs"]
+mod dice;
 mod gates;
 mod golden;
 mod hostile;

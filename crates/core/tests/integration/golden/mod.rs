@@ -5,6 +5,7 @@
 
 mod ahead;
 mod formats;
+mod histories;
 mod plans;
 mod webhooks;
 

@@ -1,0 +1,170 @@
+//! Random histories of limits leave the rows and get the replies that they did in the release of their format. Otherwise
+//! replicas of two builds would differ, and so would a log that is replayed after an upgrade.
+
+use bytes::Bytes;
+use onceward_core::{
+    codec,
+    command::Command,
+    format::{Format, RaiseFormat},
+    limits::*,
+    time::ShardTime,
+};
+use xxhash_rust::xxh3::Xxh3;
+
+use super::assert_golden;
+use crate::{
+    dice::Dice,
+    kit::{
+        Shard,
+        ahead::SECOND,
+        plans::{DATE_MS, HOUR_US, draft, item, setting_date, zone},
+        webhooks::{DAY_US, operational, operational_ids},
+    },
+};
+
+const POLICIES: [&str; 2] = ["api", "other"];
+const ZONES: [(&str, i32); 3] = [("UTC", 0), ("Asia/Tokyo", 32_400), ("Pacific/Honolulu", -36_000)];
+
+struct History {
+    dice: Dice,
+    shard: Shard,
+    has_plans: bool,
+    algorithms: Vec<&'static str>,
+    wall_ms: u64,
+    hash: Xxh3,
+}
+
+impl History {
+    fn hash_of(format: Format, seed: u64) -> Bytes {
+        let (mut dice, has_plans) = (Dice::new(seed), format >= Format::THREE);
+        let all = ["token_bucket", "sliding_window", "calendar", "concurrency"];
+        let algorithms = (0..2).map(|_| dice.pick(&all[..if has_plans { 4 } else { 2 }])).collect();
+        let shard = Shard { term: 1, now: 600 * SECOND, ..Shard::data() };
+        let mut history = History { dice, shard, has_plans, algorithms, wall_ms: DATE_MS, hash: Xxh3::new() };
+        history.shard.apply(RaiseFormat { to: format }.into());
+        history.shard.copy_operational(1, operational_ids(1).into_iter().map(operational).collect());
+        POLICIES.into_iter().for_each(|name| history.edit(name));
+        (0..250).for_each(|_| history.step());
+        Bytes::copy_from_slice(&history.hash.digest().to_be_bytes())
+    }
+
+    fn step(&mut self) {
+        let waits_us = [SECOND / 100, SECOND / 4, SECOND / 4, SECOND, 5 * SECOND, 90 * SECOND];
+        let most_us = if self.dice.one_in(40) { 2 * DAY_US } else { self.dice.pick(&waits_us) };
+        self.shard.now += self.dice.below(most_us);
+        self.shard.term += u64::from(self.dice.one_in(50));
+        if self.dice.one_in(20) {
+            let name = self.dice.pick(&POLICIES);
+            self.edit(name);
+        }
+        let commands = (0..=self.dice.below(2)).map(|_| self.command()).collect();
+        self.hash.update(&codec::encode(&self.shard.apply_all(commands)));
+        let peek = PeekQuery { items: self.items(), request_id: self.id(), hold: Some(HoldId(1)) };
+        let reply = peek.answer(&self.shard.rows, &mut self.shard.policies, None, ShardTime(self.shard.now + 1));
+        self.hash.update(&codec::encode(&reply.unwrap()));
+        for (key, value) in self.shard.rows.state.iter().chain(&self.shard.rows.expiry) {
+            self.hash.update(key);
+            self.hash.update(value);
+        }
+    }
+
+    fn edit(&mut self, name: &str) {
+        let (algorithm, unit) = (self.dice.pick(&self.algorithms), self.dice.pick(&["day", "day", "week", "month"]));
+        let window = self.dice.pick(&["s", "16s", "min"]);
+        let [default, pro, max, own] = [(); 4].map(|()| match (self.dice.pick(&[4, 10, 20, 48]), algorithm) {
+            (limit, "token_bucket") => format!("{}:{limit}", self.dice.pick(&["1/s", "7/min", "20/s", "50/day"])),
+            (limit, "sliding_window") => format!("{limit}/{window}"),
+            (limit, "calendar") => format!("{limit}/{unit}"),
+            (limit, _) => limit.to_string(),
+        });
+        let plans = [("pro", pro.as_str()), ("max", if self.dice.one_in(4) { "deny" } else { max.as_str() })];
+        let plans = &plans[..if self.has_plans { self.dice.pick(&[0, 1, 2, 2]) } else { 0 }];
+        let mut policy =
+            draft(algorithm, if !plans.is_empty() && self.dice.one_in(8) { "deny" } else { &default }, plans);
+        if self.dice.one_in(4) {
+            policy.overrides =
+                draft(algorithm, &default, &[("k", if self.dice.one_in(3) { "deny" } else { &own })]).plans;
+        }
+        policy.exempt.extend(self.dice.one_in(10).then(|| "k".to_owned()));
+        if algorithm == "calendar" {
+            (policy.time_zone, policy.notify_at) = (Some(self.dice.pick(&ZONES).0.into()), vec![50, 100]);
+        }
+        let (from, to) = (self.shard.revision, self.shard.revision + 1);
+        let policy = Some(self.shard.next_policy(name, policy.check().unwrap()));
+        let changes = vec![PolicyChange { name: name.into(), revision: to, policy }];
+        let reply = self.shard.apply(CopyPolicies { from, to, changes }.into());
+        self.shard.revision += u64::from(reply == onceward_core::command::Reply::CopyPolicies { synced_revision: to });
+    }
+
+    fn names(&mut self) -> (String, String) {
+        (self.dice.pick(&["api", "api", "other"]).into(), self.dice.pick(&["k", "k", "k", "j"]).into())
+    }
+
+    /// Ids come again within minutes, and then give way to others.
+    fn request_id(&mut self) -> String {
+        (self.shard.now / HOUR_US * 10 + self.dice.below(8)).to_string()
+    }
+
+    fn id(&mut self) -> Option<String> {
+        Some(self.request_id()).filter(|_| !self.dice.one_in(4))
+    }
+
+    fn items(&mut self) -> Vec<CheckItem> {
+        let one = |this: &mut History| {
+            let plan = this.dice.pick(&[None, None, None, Some("pro"), Some("max")]).filter(|_| this.has_plans);
+            let lease_us = this.dice.pick(&[None, Some(SECOND), Some(60 * SECOND), Some(DAY_US)]);
+            let ((policy, key), cost) = (this.names(), this.dice.pick(&[1, 1, 3, 3, 9, 30]));
+            CheckItem { policy, key, ..item(cost, plan, lease_us.filter(|_| this.has_plans)) }
+        };
+        (0..self.dice.pick(&[1, 1, 1, 2])).map(|_| one(self)).collect()
+    }
+
+    fn command(&mut self) -> Command {
+        let ((policy, key), cost) = (self.names(), self.dice.pick(&[0, 1, 3, 9, 70]));
+        let (id, attempt) =
+            (HoldId(self.dice.below(3).into()), u128::from(self.shard.now / (20 * SECOND) + self.dice.below(2)));
+        match self.dice.below(if self.has_plans { 40 } else { 24 }) {
+            0..8 => CheckCommand { items: self.items(), request_id: self.id() }.into(),
+            8..13 => {
+                HoldCommand { id, attempt, items: self.items(), request_id: self.id(), lease_us: 5 * SECOND }.into()
+            }
+            13..18 => SettleCommand { id, attempt, spent: self.dice.one_in(2) }.into(),
+            18..20 => RefundCommand { policy, key, cost, request_id: self.request_id() }.into(),
+            20 => CreditCommand { policy, key, cost }.into(),
+            21 if self.dice.one_in(3) => ResetCommand { policy, key }.into(),
+            21 => Command::Spend(SpendCommand { items: vec![CheckItem::new(policy, key, cost)] }),
+            22..24 => Command::Expire { up_to: ShardTime(u64::MAX), limit: 100 },
+            24..32 => {
+                let settle = LeaseAction::Settle { cost: Some(cost).filter(|_| !self.dice.one_in(5)) };
+                let action = self.dice.pick(&[settle, settle, LeaseAction::Extend { lease_us: 60 * SECOND }]);
+                LeaseCommand { request_id: self.request_id(), items: vec![LeaseItem { policy, key, action }] }.into()
+            }
+            32..34 => {
+                let plan = [Change::Keep, Change::Remove, Change::Set("pro".into()), Change::Set("max".into())];
+                let anchor = Anchor { wall_ms: 0, local_s: (DATE_MS / 1_000 + self.dice.below(3_000_000)) as i64 };
+                let anchor = if self.dice.one_in(3) { Change::Set(anchor) } else { Change::Keep };
+                let changes = vec![AssignmentChange { key, plan: plan[self.dice.index(4)].clone(), anchor }];
+                AssignCommand { policy, created_revision: 1, changes }.into()
+            }
+            34..38 => {
+                self.wall_ms += self.dice.pick(&[0, 0, 0, 0, 0, 0, 50_000_000, 900_000_000]);
+                let (name, offset_s) = self.dice.pick(&ZONES);
+                setting_date(self.wall_ms + self.shard.now / 1_000, zone(name, offset_s))
+            }
+            38 => NoteRefusal { items: self.items() }.into(),
+            _ => {
+                let fills = vec![LeaderFill { policy, key, fill: Fill::Full, held: cost.min(3), plan: None }];
+                let commands =
+                    [AheadCommand::Open, AheadCommand::Open, AheadCommand::Close, AheadCommand::SetFills(fills)];
+                Command::Ahead(commands[self.dice.index(4)].clone())
+            }
+        }
+    }
+}
+
+#[test]
+fn histories_of_limits_end_as_they_did_in_the_release_of_their_format() {
+    let line = |(format, seed)| (format!("format {format}, seed {seed}"), History::hash_of(format, seed));
+    let runs = (0..40).map(|seed| (Format::TWO, seed)).chain((0..200).map(|seed| (Format::THREE, seed)));
+    assert_golden("format-3/histories.hex", &runs.map(line).collect::<Vec<_>>());
+}
