@@ -10,6 +10,7 @@ use axum::{
 use onceward_core::{
     audit::{self, AuditPage, AuditQuery, Cursor, Entry, PAGE_MAX, Section},
     cluster::ShardId,
+    format::Capability,
     query,
 };
 use onceward_http::{
@@ -144,7 +145,7 @@ async fn export_audit_log(
 }
 
 pub async fn page(app: &App, query: AuditQuery, deadline: tokio::time::Instant) -> Result<Vec<Entry>, Problem> {
-    check_format(app, "the audit log", audit::FORMAT)?;
+    check_format(app, "the audit log", Capability::AuditLog.format())?;
     let answer = app.service.query(ShardId::SYSTEM, query::Query::Audit(query), deadline).await?;
     Ok(AuditPage::try_from(answer)?.0)
 }

@@ -14,6 +14,7 @@ use onceward_core::{
     backup::{self, BackupCommand, GoodBackup},
     cluster::ShardId,
     command::Command,
+    format::Capability,
     system::SystemCommand,
 };
 use onceward_http::{
@@ -70,10 +71,10 @@ pub struct BackupBody {
 
 fn expect_format(app: &App) -> Result<(), Problem> {
     match app.service.format() {
-        format if format >= backup::FORMAT => Ok(()),
+        format if format.has(Capability::Backups) => Ok(()),
         // A node that waits to join doesn't know the format.
         _ if app.service.shards().is_empty() => Err(Problem::unavailable("this node is not a member of a cluster yet")),
-        format => Err(Problem::needs_upgrade("a backup", backup::FORMAT, format)),
+        format => Err(Problem::needs_upgrade("a backup", Capability::Backups.format(), format)),
     }
 }
 

@@ -29,7 +29,7 @@ use tokio::time::Instant;
 use tracing::info;
 use utoipa::ToSchema;
 
-use crate::{App, limits::expect_format_3};
+use crate::{App, limits::expect_plans};
 
 #[derive(ToSchema)]
 #[schema(as = PolicyRequest)]
@@ -338,8 +338,8 @@ pub fn answer_body(policy: Policy, pending_shards: &[ShardId]) -> PolicyAnswerBo
     let Policy { name, revision, spec, .. } = policy;
     let limit_body = |rate, amount| LimitAnswerBody {
         rate: spec.rate_text(rate),
-        burst: (spec.more.meter == Meter::Rate && spec.algorithm == Algorithm::TokenBucket).then_some(amount),
-        limit: (spec.more.meter == Meter::Slots).then_some(amount),
+        burst: (spec.options.meter == Meter::Rate && spec.algorithm == Algorithm::TokenBucket).then_some(amount),
+        limit: (spec.options.meter == Meter::Slots).then_some(amount),
     };
     let by_name = |limits: &BTreeMap<String, Override>| {
         let body = |value: Override| match value {
@@ -348,8 +348,8 @@ pub fn answer_body(policy: Policy, pending_shards: &[ShardId]) -> PolicyAnswerBo
         };
         limits.iter().map(|(name, value)| (name.clone(), body(*value))).collect()
     };
-    let own = if spec.more.denies_default { LimitAnswerBody::default() } else { limit_body(spec.rate, spec.burst) };
-    let calendar = if let Meter::Quota(calendar) = &spec.more.meter { Some(calendar) } else { None };
+    let own = if spec.options.denies_default { LimitAnswerBody::default() } else { limit_body(spec.rate, spec.burst) };
+    let calendar = if let Meter::Quota(calendar) = &spec.options.meter { Some(calendar) } else { None };
     PolicyAnswerBody {
         name: name.to_string(),
         revision,
@@ -357,10 +357,10 @@ pub fn answer_body(policy: Policy, pending_shards: &[ShardId]) -> PolicyAnswerBo
         rate: own.rate.unwrap_or_else(|| NO_RATE.to_owned()),
         burst: own.burst,
         limit: own.limit,
-        default: spec.more.denies_default.then_some("deny"),
+        default: spec.options.denies_default.then_some("deny"),
         time_zone: calendar.map(|calendar| calendar.time_zone.clone()),
         notify_at: calendar.iter().flat_map(|calendar| &calendar.notify_at).map(|&percent| percent.into()).collect(),
-        plans: by_name(&spec.more.plans),
+        plans: by_name(&spec.options.plans),
         on_unavailable: match spec.on_unavailable {
             OnUnavailable::Local => "local",
             OnUnavailable::Allow => "allow",
@@ -447,8 +447,8 @@ pub async fn put(
     spec: PolicySpec,
     deadline: Instant,
 ) -> Result<(StatusCode, PolicyAnswerBody), Problem> {
-    if !spec.more.is_default() {
-        expect_format_3(app, "a plan, a calendar or concurrency")?;
+    if !spec.options.is_default() {
+        expect_plans(app, "a plan, a calendar or concurrency")?;
     }
     match app.service.put_policy(name, spec, deadline).await? {
         PolicyWrite::Stored { policy, created, pending_shards } => {

@@ -8,6 +8,7 @@ use axum::{
 };
 use onceward_core::{
     cluster::ShardId,
+    format::Capability,
     webhooks::{AppId, EndpointId, EndpointKey, Reencrypt, Sealed, Use},
 };
 use onceward_http::{
@@ -78,7 +79,9 @@ pub async fn reencrypt(
             let unreadable = unreadable.load(Ordering::Relaxed);
             Ok(Json(ReencryptedBody { key, encrypted: replaced, unreadable, next: next.map(text) }))
         }
-        Reencrypted::NeedsUpgrade(format) => Err(Problem::needs_upgrade("this", Reencrypt::FORMAT, format)),
+        Reencrypted::NeedsUpgrade(format) => {
+            Err(Problem::needs_upgrade("this", Capability::Reencryption.format(), format))
+        }
     }
 }
 

@@ -4,6 +4,7 @@ use axum::{Json, extract::State};
 use futures::future::try_join_all;
 use onceward_core::{
     cluster::ShardId,
+    format::Capability,
     operation::Operation,
     query::Query,
     restore::{Restored, Resume},
@@ -116,7 +117,7 @@ pub async fn trust_unknown_keys(
 }
 
 async fn read(app: &App, deadline: tokio::time::Instant) -> Result<Option<Restored>, ServiceError> {
-    if app.service.format() < Restored::FORMAT {
+    if !app.service.format().has(Capability::Backups) {
         // A node that doesn't serve yet knows no format. It must answer 503, as it does to this query.
         return app.service.query(ShardId::SYSTEM, Query::Clock, deadline).await.map(|_| None);
     }

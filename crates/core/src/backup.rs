@@ -7,14 +7,10 @@ use serde::{Deserialize, Serialize};
 use crate::{
     cluster::NodeId,
     codec::{self, keys},
-    format::Format,
     rows::{ReadRows, Rows, RowsError, Table, read},
     time::ShardTime,
     webhooks::{Sealed, sealed_values},
 };
-
-/// Clusters of this format or a later one can be backed up.
-pub const FORMAT: Format = Format::THREE;
 
 const US_PER_S: u64 = 1_000_000;
 

@@ -13,9 +13,9 @@ use crate::{
         SettleRecordReply,
     },
     limits::{
-        AheadCommand, AssignCommand, CheckCommand, CheckItem, CheckReply, CopyPolicies, CreditCommand, HoldCommand,
-        HoldReply, LeaseCommand, LeaseOutcome, NoteRefusal, RefundCommand, RefundReply, Refusal, ResetCommand,
-        ResetReply, SetDate, SettleCommand, SettleReply, SpendCommand,
+        AheadCommand, AssignCommand, CheckCommand, CheckItem, CheckReply, CopyPolicies, CreditCommand, EndHold,
+        EndHoldReply, HoldCommand, HoldReply, LeaseCommand, LeaseOutcome, NoteRefusal, RefundCommand, RefundReply,
+        Refusal, ResetCommand, ResetReply, SetDate, SpendCommand,
     },
     operation::operations,
     restore::{Restored, Resume},
@@ -54,7 +54,8 @@ pub struct EntryBatch {
 pub enum Command {
     Check(CheckCommand),
     Hold(HoldCommand),
-    Settle(SettleCommand),
+    #[serde(rename = "Settle")]
+    EndHold(EndHold),
     Refund(RefundCommand),
     Reset(ResetCommand),
     CopyPolicies(CopyPolicies),
@@ -92,7 +93,8 @@ pub enum Command {
 pub enum Reply {
     Check(CheckReply),
     Hold(HoldReply),
-    Settle(SettleReply),
+    #[serde(rename = "Settle")]
+    EndHold(EndHoldReply),
     Refund(RefundReply),
     Reset(ResetReply),
     /// This shard now has every policy up to this revision of the system shard.
@@ -140,7 +142,7 @@ pub enum Reply {
 operations! {
     Check(CheckCommand) -> CheckReply { Reply::Check(reply) => reply }
     Hold(HoldCommand) -> HoldReply { Reply::Hold(reply) => reply }
-    Settle(SettleCommand) -> SettleReply { Reply::Settle(reply) => reply }
+    EndHold(EndHold) -> EndHoldReply { Reply::EndHold(reply) => reply }
     Refund(RefundCommand) -> RefundReply { Reply::Refund(reply) => reply }
     Credit(CreditCommand) -> RefundReply { Reply::Refund(reply) => reply }
     Reset(ResetCommand) -> ResetReply { Reply::Reset(reply) => reply }
@@ -231,7 +233,7 @@ impl Command {
             Command::Webhook(command) => command.action.is_of_system() == shard.is_system(),
             Command::Check(_)
             | Command::Hold(_)
-            | Command::Settle(_)
+            | Command::EndHold(_)
             | Command::Refund(_)
             | Command::Credit(_)
             | Command::Reset(_)
@@ -272,7 +274,7 @@ impl Command {
                 )
             }
             Command::Webhook(command) => !command.action.is_removal(),
-            Command::Settle(_)
+            Command::EndHold(_)
             | Command::Refund(_)
             | Command::Credit(_)
             | Command::Complete(_)
@@ -317,7 +319,7 @@ impl Command {
                 }
                 other => other.app().map_or(Caller::Cluster, Caller::of_app),
             },
-            Command::Settle(_)
+            Command::EndHold(_)
             | Command::CopyPolicies(_)
             | Command::Expire { .. }
             | Command::RunPieces
@@ -373,7 +375,7 @@ impl Command {
     /// An upper bound of the encoded size in bytes. It doesn't encode the frequent commands.
     pub fn size_estimate(&self) -> usize {
         let items = |items: &[CheckItem]| {
-            let plan = |item: &CheckItem| item.more.plan.name().map_or(0, str::len);
+            let plan = |item: &CheckItem| item.options.plan.name().map_or(0, str::len);
             items.iter().map(|item| FIXED_BYTES + item.policy.len() + item.key.len() + plan(item)).sum::<usize>()
         };
         let id = |request_id: &Option<String>| request_id.as_ref().map_or(0, String::len);
@@ -390,7 +392,7 @@ impl Command {
                 Command::Refund(refund) => refund.policy.len() + refund.key.len() + refund.request_id.len(),
                 Command::Reset(reset) => reset.policy.len() + reset.key.len(),
                 Command::Credit(credit) => credit.policy.len() + credit.key.len(),
-                Command::Settle(_)
+                Command::EndHold(_)
                 | Command::Expire { .. }
                 | Command::RunPieces
                 | Command::RaiseFormat(_)

@@ -16,6 +16,59 @@ use crate::{
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Format(pub u16);
 
+/// Something that a cluster or a shard does only from a certain format on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Capability {
+    /// A leader admits checks from memory while its shard is open.
+    AnsweringAhead,
+    /// The buckets of one key are on one shard.
+    PlacementByKey,
+    /// Policies have plans, quotas and slots, checks have leases, and results have their usage.
+    Plans,
+    /// Nodes join and leave, and replicas move.
+    MovingReplicas,
+    AuditLog,
+    /// A cluster can be backed up, and a restored one has this format at least.
+    Backups,
+    Reencryption,
+    /// The uid of an application may be any account.
+    AccountsAsUids,
+    /// A job chooses messages by their attempts.
+    ChosenMessages,
+    /// A resend leaves the schedule of a delivery's retries alone.
+    SeparateResends,
+    /// An endpoint can't have credentials both in its URL and in a header.
+    OneCredential,
+    /// Gates have the fields that `GateSpec::needs` names, and are part of fingerprints.
+    GateOptions,
+    /// The texts of Envoy's domains may use all of YAML.
+    DomainYaml,
+    /// Nodes tell the console of their recent activity.
+    NodeActivity,
+}
+
+impl Capability {
+    /// Returns the first format that has it.
+    pub const fn format(self) -> Format {
+        match self {
+            Capability::AnsweringAhead
+            | Capability::PlacementByKey
+            | Capability::Plans
+            | Capability::MovingReplicas
+            | Capability::AuditLog
+            | Capability::Backups
+            | Capability::Reencryption
+            | Capability::AccountsAsUids
+            | Capability::ChosenMessages
+            | Capability::SeparateResends
+            | Capability::OneCredential
+            | Capability::GateOptions
+            | Capability::DomainYaml
+            | Capability::NodeActivity => Format::THREE,
+        }
+    }
+}
+
 impl Format {
     /// A shard has this format from its [conversion](crate::format1) until its replicas are equal.
     pub const ONE: Format = Format(1);
@@ -28,6 +81,10 @@ impl Format {
     /// Returns the format of a shard.
     pub fn of(rows: &(impl ReadRows + ?Sized)) -> Result<Format, RowsError> {
         Ok(read(rows, &keys::FORMAT)?.unwrap_or_default())
+    }
+
+    pub fn has(self, capability: Capability) -> bool {
+        self >= capability.format()
     }
 
     pub(crate) fn is_default(&self) -> bool {

@@ -15,7 +15,7 @@ use crate::{
     faults::{self, Fault},
     format::Format,
     idempotency::RecordTx,
-    limits::{AppliedLimits, LimitsState, Turn},
+    limits::{AppliedLimits, LimitsState, LimitsTx},
     placement::Seat,
     rows::{ReadRows, Rows, RowsError, Table, read},
     time::ShardTime,
@@ -85,22 +85,22 @@ impl Machine {
             return Ok(Reply::Misrouted);
         }
         let reply = match command {
-            Command::Check(command) => Reply::Check(command.apply(&mut self.turn(rows, now))?),
-            Command::Hold(command) => Reply::Hold(command.apply(&mut self.turn(rows, now))?),
-            Command::Settle(command) => Reply::Settle(command.apply(&mut self.turn(rows, now))?),
-            Command::Refund(command) => Reply::Refund(command.apply(&mut self.turn(rows, now))?),
-            Command::Credit(command) => Reply::Refund(command.apply(&mut self.turn(rows, now))?),
-            Command::Reset(command) => Reply::Reset(command.apply(&mut self.turn(rows, now))?),
+            Command::Check(command) => Reply::Check(command.apply(&mut self.limits_tx(rows, now))?),
+            Command::Hold(command) => Reply::Hold(command.apply(&mut self.limits_tx(rows, now))?),
+            Command::EndHold(command) => Reply::EndHold(command.apply(&mut self.limits_tx(rows, now))?),
+            Command::Refund(command) => Reply::Refund(command.apply(&mut self.limits_tx(rows, now))?),
+            Command::Credit(command) => Reply::Refund(command.apply(&mut self.limits_tx(rows, now))?),
+            Command::Reset(command) => Reply::Reset(command.apply(&mut self.limits_tx(rows, now))?),
             Command::Spend(command) => {
-                command.apply(&mut self.turn(rows, now))?;
+                command.apply(&mut self.limits_tx(rows, now))?;
                 Reply::Spend
             }
             Command::Ahead(command) => {
-                command.apply(&mut self.turn(rows, now))?;
+                command.apply(&mut self.limits_tx(rows, now))?;
                 Reply::Ahead
             }
             Command::CopyPolicies(command) => {
-                Reply::CopyPolicies { synced_revision: command.apply(&mut self.turn(rows, now))? }
+                Reply::CopyPolicies { synced_revision: command.apply(&mut self.limits_tx(rows, now))? }
             }
             Command::Expire { up_to, limit } => Reply::Expire { removed: self.expire(rows, now, *up_to, *limit)? },
             Command::RunPieces => {
@@ -127,10 +127,10 @@ impl Machine {
             Command::Resume(command) => Reply::Resume(command.apply(rows, &mut self.moved)?.map(Box::new)),
             Command::RaiseFormat(command) => Reply::RaiseFormat(command.apply(rows)?),
             Command::Reencrypt(command) => Reply::Reencrypt(command.apply(&mut self.webhook_tx(rows, now))?),
-            Command::Lease(command) => Reply::Lease(command.apply(&mut self.turn(rows, now))?),
-            Command::Assign(command) => Reply::Assign(command.apply(&mut self.turn(rows, now))?),
-            Command::SetDate(command) => command.apply(&mut self.turn(rows, now)).map(|()| Reply::Noted)?,
-            Command::NoteRefusal(command) => command.apply(&mut self.turn(rows, now)).map(|()| Reply::Noted)?,
+            Command::Lease(command) => Reply::Lease(command.apply(&mut self.limits_tx(rows, now))?),
+            Command::Assign(command) => Reply::Assign(command.apply(&mut self.limits_tx(rows, now))?),
+            Command::SetDate(command) => command.apply(&mut self.limits_tx(rows, now)).map(|()| Reply::Noted)?,
+            Command::NoteRefusal(command) => command.apply(&mut self.limits_tx(rows, now)).map(|()| Reply::Noted)?,
         };
         for reached in std::mem::take(&mut self.limits.reached) {
             reached.publish(&mut self.webhook_tx(rows, now))?;
@@ -138,8 +138,8 @@ impl Machine {
         Ok(reply)
     }
 
-    fn turn<'a>(&'a mut self, rows: &'a mut dyn Rows, now: ShardTime) -> Turn<'a> {
-        Turn::new(rows, &mut self.limits, now)
+    fn limits_tx<'a>(&'a mut self, rows: &'a mut dyn Rows, now: ShardTime) -> LimitsTx<'a> {
+        LimitsTx::new(rows, &mut self.limits, now)
     }
 
     fn record_tx<'a>(&'a mut self, rows: &'a mut dyn Rows, now: ShardTime) -> RecordTx<'a> {
@@ -160,8 +160,8 @@ impl Machine {
                 let mut tx = WebhookTx::new(rows, now, *shard, moved, subscribers);
                 Ok((tx.look_again(row)?, tx.work()))
             }
-            Some(Kind::Assignment) => Ok((Verdict::Leave, Turn::new(rows, limits, now).clear_assignments(row)?)),
-            _ => Ok((Turn::new(rows, limits, now).look_again(row)?, 0)),
+            Some(Kind::Assignment) => Ok((Verdict::Leave, LimitsTx::new(rows, limits, now).clear_assignments(row)?)),
+            _ => Ok((LimitsTx::new(rows, limits, now).look_again(row)?, 0)),
         })
     }
 

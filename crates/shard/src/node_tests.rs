@@ -9,7 +9,7 @@ use bytes::Bytes;
 use onceward_core::{
     command::Command,
     gates::{Pattern, RouteSpec, Spelling},
-    limits::{CheckItem, HoldCommand, HoldId, HoldReply, Mode, PolicyDraft, SettleCommand},
+    limits::{CheckItem, EndHold, HoldCommand, HoldId, HoldReply, Mode, PolicyDraft},
     placement::Placement,
     query::{self, Answer, Query},
     system::ReplaceState,
@@ -175,7 +175,7 @@ async fn hold(node: &Node, key: &str, ends: Option<bool>) {
             assert!(matches!(reply, HoldReply::Decided(decision) if decision.allowed));
         }
         Some(spent) => {
-            let settle = SettleCommand { id, attempt, spent };
+            let settle = EndHold { id, attempt, spent };
             let reply = serving.router.submit(shard, settle, deadline()).await.into_result().unwrap();
             assert!(reply.settled);
         }
@@ -334,7 +334,7 @@ async fn put_gate(node: &Node, host: &str) -> GateWrite {
         paths: Spelling::Any,
         cors_origins: Vec::new(),
         routes: vec![route],
-        more: Default::default(),
+        options: Default::default(),
     };
     node.put_gate(GateName::parse("g").unwrap(), spec, Instant::now() + Duration::from_secs(2)).await.unwrap()
 }

@@ -28,7 +28,7 @@ use serde::Serialize;
 use tokio::time::Instant;
 use utoipa::ToSchema;
 
-use super::expect_format_3;
+use super::expect_plans;
 use crate::{App, instant, policies};
 
 const PAGE_DEFAULT: usize = 100;
@@ -87,7 +87,7 @@ pub struct PageBody {
 
 /// Says which plans the policy has, if this is none of them.
 pub(super) fn expect_plan(policy: &Policy, plan: &str) -> Result<(), String> {
-    let plans: Vec<&str> = policy.spec.more.plans.keys().map(String::as_str).collect();
+    let plans: Vec<&str> = policy.spec.options.plans.keys().map(String::as_str).collect();
     if plans.contains(&plan) {
         return Ok(());
     }
@@ -96,7 +96,7 @@ pub(super) fn expect_plan(policy: &Policy, plan: &str) -> Result<(), String> {
 }
 
 fn read_anchor(policy: &Policy, text: &str) -> Result<Anchor, String> {
-    let Meter::Quota(calendar) = &policy.spec.more.meter else {
+    let Meter::Quota(calendar) = &policy.spec.options.meter else {
         return Err("is only for a policy with the algorithm calendar".to_owned());
     };
     let allowed = "an instant like \"2026-01-31T00:00:00Z\" or a date like \"2026-01-31\", from 1970 to 8999";
@@ -220,7 +220,7 @@ async fn store(
     all: Vec<AssignmentChange>,
     deadline: Instant,
 ) -> Result<StoredBody, Problem> {
-    expect_format_3(app, "an assignment")?;
+    expect_plans(app, "an assignment")?;
     let (assigned, data_shards, name) = (all.len(), data_shards(app), policy.name.as_str());
     let mut parts: BTreeMap<ShardId, Vec<AssignmentChange>> = BTreeMap::new();
     for change in all {
@@ -321,7 +321,7 @@ pub async fn page(
     limit: usize,
     deadline: Instant,
 ) -> Result<PageBody, Problem> {
-    expect_format_3(app, "an assignment")?;
+    expect_plans(app, "an assignment")?;
     let which = WhichAssignments::Page { after, limit: limit as u32 + 1 };
     let shards = (1..=data_shards(app)).map(|shard| read(app, ShardId(shard), policy, which.clone(), deadline));
     let mut data: Vec<AssignmentBody> = try_join_all(shards).await?.into_iter().flatten().collect();

@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use utoipa::ToSchema;
 
 use super::{
-    checks, cost, expect_format_3, headers, key, lease_us, plan, policy_or_rate, request_id,
+    checks, cost, expect_plans, headers, key, lease_us, plan, policy_or_rate, request_id,
     result::{CheckResultBody, to_ms},
 };
 use crate::App;
@@ -111,9 +111,9 @@ impl Check {
     /// Refuses what this caller may not ask, or the cluster can't do yet.
     pub(super) fn authorize(&self, app: &App, caller: &Caller) -> Result<(), Problem> {
         self.items.iter().try_for_each(|item| caller.check_bucket(&item.policy, &item.key))?;
-        if self.items.iter().any(|item| !item.more.is_default()) {
-            expect_format_3(app, "a plan or a lease")?;
-            if caller.bound_to().is_some() && self.items.iter().any(|item| item.more.plan != PlanChoice::Assigned) {
+        if self.items.iter().any(|item| !item.options.is_default()) {
+            expect_plans(app, "a plan or a lease")?;
+            if caller.bound_to().is_some() && self.items.iter().any(|item| item.options.plan != PlanChoice::Assigned) {
                 return Err(Problem::new(
                     Code::Forbidden,
                     "this token is bound to one account, so it can't name a plan",
@@ -146,7 +146,7 @@ fn items(validator: &mut Validator, field: Field<ChecksIn>, mode: Mode, lease: O
     let mut items: Vec<CheckItem> = Vec::with_capacity(checks.len());
     for (at, check) in checks.into_iter().enumerate() {
         let Some(item) = item(validator, at, check, mode, lease) else { continue };
-        if items.iter().any(|other| other.more != item.more && other.is_on_bucket_of(&item)) {
+        if items.iter().any(|other| other.options != item.options && other.is_on_bucket_of(&item)) {
             validator.refuse(format!("checks[{at}]"), "repeats a policy and key with another plan or reserve");
         }
         items.push(item);
@@ -179,8 +179,8 @@ fn item(
     if reserve == Some(true) && lease.is_none() {
         validator.refuse(path("reserve")(), "needs lease_ms");
     }
-    let more = ItemOptions { plan, lease_us: lease.filter(|_| reserve != Some(false)) };
-    Some(CheckItem { policy: policy?, key: key?, cost: cost?, more })
+    let options = ItemOptions { plan, lease_us: lease.filter(|_| reserve != Some(false)) };
+    Some(CheckItem { policy: policy?, key: key?, cost: cost?, options })
 }
 
 /// The result of a check.

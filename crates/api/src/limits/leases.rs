@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use utoipa::ToSchema;
 
 use super::{
-    check::CheckAnswerBody, checks, cost, expect_format_3, key, lease_us, policy_or_rate, request_id,
+    check::CheckAnswerBody, checks, cost, expect_plans, key, lease_us, policy_or_rate, request_id,
     result::CheckResultBody,
 };
 use crate::App;
@@ -154,7 +154,7 @@ pub async fn settle_leases(
 
 async fn submit(app: &App, caller: &Caller, command: LeaseCommand, deadline: Instant) -> Result<Response, Problem> {
     command.items.iter().try_for_each(|item| caller.check_bucket(&item.policy, &item.key))?;
-    expect_format_3(app, "a lease")?;
+    expect_plans(app, "a lease")?;
     let outcomes = app.service.lease(command.clone(), deadline).await?;
     let mut results = Vec::with_capacity(outcomes.len());
     for (LeaseItem { policy, key, .. }, outcome) in command.items.iter().zip(&outcomes) {

@@ -13,7 +13,7 @@ pub mod result;
 pub mod usage;
 
 use onceward_core::{
-    format::Format,
+    format::Capability,
     limits::{
         Policy, PolicyName, Rate,
         bounds::{BURST_MAX, CHECKS_MAX, KEY_BYTES_MAX, LEASE_MS_MAX, LEASE_MS_MIN, REQUEST_ID_BYTES_MAX},
@@ -27,8 +27,8 @@ use onceward_http::{
 use crate::{App, webhooks::call::check_format};
 
 /// Refuses plans, quotas, slots and leases while the cluster has not finished its upgrade.
-pub(crate) fn expect_format_3(app: &App, what: &str) -> Result<(), Problem> {
-    check_format(app, what, Format::THREE)
+pub(crate) fn expect_plans(app: &App, what: &str) -> Result<(), Problem> {
+    check_format(app, what, Capability::Plans.format())
 }
 
 /// The elements of `checks`.

@@ -14,7 +14,7 @@ use crate::App;
 
 /// Envoy's limits for calendar months have such names.
 fn is_calendar_month(name: &str) -> bool {
-    Policy::of_rate(name).is_some_and(|policy| !policy.spec.more.is_default())
+    Policy::of_rate(name).is_some_and(|policy| !policy.spec.options.is_default())
 }
 
 /// Checks the names in the path.
@@ -60,7 +60,7 @@ pub async fn reset(
 /// Makes the bucket of a key full.
 pub async fn fill(app: &App, policy: String, key: String, deadline: Instant) -> Result<(), Problem> {
     if is_calendar_month(&policy) {
-        super::expect_format_3(app, "a calendar month")?;
+        super::expect_plans(app, "a calendar month")?;
     }
     match app.service.reset(command(policy.clone(), key)?, deadline).await? {
         ResetReply::Done => Ok(()),

@@ -104,13 +104,13 @@ pub async fn usage(
     deadline: tokio::time::Instant,
 ) -> Result<UsageBody, Problem> {
     let mut item = CheckItem::new(policy.name.as_str(), key, 0);
-    let has_options = !policy.spec.more.is_default();
+    let has_options = !policy.spec.options.is_default();
     if let Some(plan) = plan {
         assignments::expect_plan(policy, &plan).map_err(Problem::not_found)?;
-        item.more.plan = PlanChoice::Named(plan);
+        item.options.plan = PlanChoice::Named(plan);
     } else if has_options {
-        super::expect_format_3(app, "a calendar month")?;
-        item.more.plan = PlanChoice::LastUsed;
+        super::expect_plans(app, "a calendar month")?;
+        item.options.plan = PlanChoice::LastUsed;
     }
     let items = &[item];
     // A check gives up on its shard after the policy's `timeout_ms`, and this has time for an election.

@@ -2,7 +2,7 @@
 
 use axum::{Json, extract::State, http::StatusCode};
 use onceward_core::{
-    format::Format,
+    format::{Capability, Format},
     webhooks::{
         Action, ChangeJob, EndpointRef, JobId, JobState, JobView, MessageFilter, Missing, Page, StartJob, WebhookQuery,
         Which, bounds::FILTER_MAX, check_channel, check_tag,
@@ -137,7 +137,7 @@ pub fn parse_bulk(body: &[u8], format: Format) -> Result<(Which, MessageFilter),
         (None, None) => Which::Sent,
         (Some(true), None) => Which::Succeeded,
         // It sends the same messages, but is shown as `endpoint.recover`.
-        (Some(false), None) if format < Format::THREE => Which::Failed,
+        (Some(false), None) if !format.has(Capability::ChosenMessages) => Which::Failed,
         _ => Which::Chosen { succeeded, status_code_class },
     };
     let event_types = event_types.map(|types| types.into_iter().collect());

@@ -352,7 +352,7 @@ pub(crate) fn put_policy(name: &str, burst: u64) -> Command {
         exempt: Vec::new().into(),
         overrides: BTreeMap::new(),
         escrow: Escrow::Off,
-        more: Default::default(),
+        options: Default::default(),
     };
     Command::System(SystemCommand::PutPolicy { name: PolicyName::parse(name).unwrap(), spec })
 }

@@ -11,13 +11,11 @@ use serde::{Deserialize, Serialize};
 use crate::{
     cluster::NodeId,
     codec::{self, keys},
-    format::Format,
+    format::{Capability, Format},
     restore::Restored,
     rows::{ReadRows, Row, Rows, RowsError, Table, corrupt, decode, read},
 };
 
-/// The audit log is stored from this format on.
-pub const FORMAT: Format = Format::THREE;
 /// A section keeps at most this many events.
 pub const SECTION_EVENTS_MAX: u64 = 25_000;
 /// A section keeps at most this many bytes, because every node has a copy. A usual event has 200.
@@ -108,7 +106,7 @@ pub struct AuditReply(pub Option<u64>);
 
 impl AuditCommand {
     pub(crate) fn apply(&self, rows: &mut dyn Rows) -> Result<AuditReply, RowsError> {
-        if Format::of(rows)? < FORMAT {
+        if !Format::of(rows)?.has(Capability::AuditLog) {
             return Ok(AuditReply(None));
         }
         let (section, value) = (self.section, codec::encode(&self.event));

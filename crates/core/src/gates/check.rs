@@ -117,7 +117,7 @@ impl GateSpec {
             if !(1..=BURST_MAX).contains(&limit.cost) {
                 errors.add(format!("{at}.cost"), format!("must be 1 to {BURST_MAX}, not {}", limit.cost));
             }
-            limit.more.check(&at, errors);
+            limit.options.check(&at, errors);
             errors.headers(&format!("{at}.key"), &limit.key);
             for slot in limit.key.slots() {
                 if let Part::Path(name) = &slot.part

@@ -11,7 +11,7 @@ use super::{
     path::RequestPath,
 };
 use crate::{
-    format::Format,
+    format::{Capability, Format},
     idempotency::{Account, NameError, OnLeaseExpiry},
     limits::CheckItem,
     webhooks::Name,
@@ -40,7 +40,7 @@ pub struct GateSpec {
     pub routes: Vec<RouteSpec>,
     /// Format 3.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub more: GateOptions,
+    pub options: GateOptions,
 }
 
 /// How a gate calls its upstream.
@@ -179,7 +179,7 @@ impl GateSpec {
 
     /// The URLs of the upstream's servers.
     pub fn servers(&self) -> impl Iterator<Item = &str> {
-        iter::once(&self.upstream).chain(&self.more.further_upstreams).map(String::as_str)
+        iter::once(&self.upstream).chain(&self.options.further_upstreams).map(String::as_str)
     }
 
     pub(super) fn limits(&self) -> impl Iterator<Item = &LimitSpec> {
@@ -189,19 +189,22 @@ impl GateSpec {
     /// Names something in this gate that only nodes of a newer format than 2 understand, and that format.
     pub fn needs(&self) -> Option<(&'static str, Format)> {
         let frees_503 = |route: &RouteSpec| route.idempotency.as_ref().is_some_and(|keyed| keyed.frees.contains(&503));
-        let of_limit = |has: fn(&LimitOptions) -> bool| self.limits().any(|limit| has(&limit.more));
+        let of_limit = |has: fn(&LimitOptions) -> bool| self.limits().any(|limit| has(&limit.options));
         let features = [
-            ("upstreams", !self.more.further_upstreams.is_empty()),
-            ("host_header", !is_default(&self.more.host_header)),
+            ("upstreams", !self.options.further_upstreams.is_empty()),
+            ("host_header", !is_default(&self.options.host_header)),
             ("a host with *.", self.hosts.iter().any(|host| host.starts_with("*."))),
             ("* in cors_origins", self.cors_origins.iter().any(|origin| origin == ANY_ORIGIN)),
             ("a timeout of a route", self.routes.iter().any(|route| !is_default(&route.timeouts))),
             ("503 in frees", self.routes.iter().any(frees_503)),
-            ("plan in a limit", of_limit(|more| more.plan.is_some())),
-            ("settle in a limit", of_limit(|more| more.settle.is_some())),
-            ("counts in a limit", of_limit(|more| !more.counts.is_empty())),
+            ("plan in a limit", of_limit(|options| options.plan.is_some())),
+            ("settle in a limit", of_limit(|options| options.settle.is_some())),
+            ("counts in a limit", of_limit(|options| !options.counts.is_empty())),
         ];
-        features.into_iter().find(|(_, is_used)| *is_used).map(|(feature, _)| (feature, Format::THREE))
+        features
+            .into_iter()
+            .find(|(_, is_used)| *is_used)
+            .map(|(feature, _)| (feature, Capability::GateOptions.format()))
     }
 }
 
@@ -273,7 +276,7 @@ impl Found<'_, '_> {
                 }))
             })?;
             let mut check = CheckItem::new(limit.policy.as_str(), key, limit.cost);
-            check.more.plan = limit.plan(parts, secret)?;
+            check.options.plan = limit.plan(parts, secret)?;
             checks.push(check);
         }
         Ok(Plan { account, checks, missing })
@@ -321,7 +324,7 @@ mod tests {
 
     fn limit(policy: &str, key: &str) -> LimitSpec {
         let policy = PolicyName::parse(policy).expect(policy);
-        LimitSpec { policy, key: KeyTemplate::parse(key).expect(key), cost: 1, more: LimitOptions::default() }
+        LimitSpec { policy, key: KeyTemplate::parse(key).expect(key), cost: 1, options: LimitOptions::default() }
     }
 
     fn route(methods: &[&str], path: &str, limits: Vec<LimitSpec>) -> RouteSpec {
@@ -359,7 +362,7 @@ mod tests {
                 RouteSpec { idempotency: Some(keyed), ..payments },
                 route(&[], "/**", vec![limit("api", "{account}")]),
             ],
-            more: GateOptions::default(),
+            options: GateOptions::default(),
         }
     }
 
@@ -481,8 +484,8 @@ mod tests {
     fn a_client_does_not_choose_its_plan() {
         let chosen = |template: &str, request: Request| {
             let mut gate = gate();
-            gate.routes[1].limits[0].more.plan = Some(KeyTemplate::parse(template).expect(template));
-            plan(&gate, "/login", &request).expect("a plan").checks.remove(0).more.plan
+            gate.routes[1].limits[0].options.plan = Some(KeyTemplate::parse(template).expect(template));
+            plan(&gate, "/login", &request).expect("a plan").checks.remove(0).options.plan
         };
         let pro = PlanChoice::IfKnown("pro".to_owned());
         assert_eq!(chosen("pro", Request(None, false)), pro);
@@ -491,7 +494,7 @@ mod tests {
             assert_eq!(chosen("{header.x-plan}", request), PlanChoice::Assigned);
         }
 
-        let refused = |text: &str| wrong(|gate| gate.routes[3].limits[0].more.plan = KeyTemplate::parse(text).ok());
+        let refused = |text: &str| wrong(|gate| gate.routes[3].limits[0].options.plan = KeyTemplate::parse(text).ok());
         for text in ["{query.plan}", "{body.plan}", "{cookie.plan}", "{header.x|hash}", "a{header.x}", "Pro"] {
             assert_eq!(refused(text), ["routes[3].limits[0].plan"], "{text}");
         }
@@ -542,7 +545,7 @@ mod tests {
             wrong(|gate| gate.routes[1].limits[1].key = template("{client}{query.a}").expect("valid")),
             ["routes[1].limits[0].key"]
         );
-        assert_eq!(wrong(|gate| gate.routes[1].limits[1].more.counts.push(600)), ["routes[1].limits[1].counts"]);
+        assert_eq!(wrong(|gate| gate.routes[1].limits[1].options.counts.push(600)), ["routes[1].limits[1].counts"]);
         assert_eq!(wrong(|gate| gate.routes[1].limits[1].cost = 0), ["routes[1].limits[1].cost"]);
         assert_eq!(
             wrong(|gate| gate.routes[2].path = Pattern::parse("/*").expect("valid")),

@@ -16,7 +16,7 @@ pub struct LimitSpec {
     pub cost: u64,
     /// Format 3.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub more: LimitOptions,
+    pub options: LimitOptions,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,12 +65,12 @@ impl LimitOptions {
 
 impl LimitSpec {
     pub(super) fn templates(&self) -> impl Iterator<Item = &KeyTemplate> {
-        [&self.key].into_iter().chain(&self.more.plan)
+        [&self.key].into_iter().chain(&self.options.plan)
     }
 
     /// Returns the plan that a request names. A client can't choose its own.
     pub(super) fn plan(&self, parts: &impl Parts, secret: &HashSecret) -> Result<PlanChoice, PlanError> {
-        let Some(template) = &self.more.plan else { return Ok(PlanChoice::Assigned) };
+        let Some(template) = &self.options.plan else { return Ok(PlanChoice::Assigned) };
         let name = match template.only_slot() {
             None => Some(template.as_str().into()),
             Some(slot) if matches!(slot.part, Part::Claim(_)) || parts.is_from_trusted_proxy() => {

@@ -15,7 +15,6 @@ use serde::{Deserialize, Serialize};
 use crate::{
     cluster::{Manifest, MemberId, NodeEntry, NodeId, REPLICATION_FACTOR, ShardId},
     faults::{self, Fault},
-    format::Format,
     system::NodeRecord,
 };
 
@@ -119,9 +118,6 @@ impl ShardLayout {
 }
 
 impl Layout {
-    /// The layout can change from this format on.
-    pub const FORMAT: Format = Format::THREE;
-
     /// Returns the layout with which the cluster was founded.
     pub fn founded(manifest: &Manifest) -> Layout {
         let shard = |id| {

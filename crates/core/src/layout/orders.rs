@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{Layout, NODES_MAX};
-use crate::cluster::NodeId;
+use crate::{cluster::NodeId, format::Capability};
 
 /// Repeating an order changes nothing.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -18,7 +18,7 @@ pub enum Order {
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum OrderRefusal {
-    #[error("the nodes and replicas can change from format {} on: `onceward upgrade finish` raises it", Layout::FORMAT)]
+    #[error("the nodes and replicas can change from format {} on: `onceward upgrade finish` raises it", Capability::MovingReplicas.format())]
     NotRisen,
     #[error("there is no node {0}")]
     NoSuchNode(NodeId),

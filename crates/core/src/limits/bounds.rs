@@ -101,10 +101,10 @@ pub const ROW_ADVANCE_PAUSE_US: u64 = 30_000_000;
 pub const ROW_ADVANCE_AGE_US: u64 = 30_000_000;
 
 /// Buckets that a leader has in memory, for each shard. A bucket takes about 450 bytes with a key of usual length.
-pub const LED_BUCKETS_MAX: usize = 32_768;
+pub const CACHED_BUCKETS_MAX: usize = 32_768;
 /// Fills in one entry, besides those of the buckets that its commands name.
 pub const DUE_FILLS_MAX: usize = 1_024;
 /// A hold that nobody settles counts as spent after this time. It is longer than the deadline of any request.
 pub const HOLD_LEASE_US: u64 = 5_000_000;
 /// Holds that a leader has in memory, for each shard. Further checks over several shards go through the log.
-pub const LED_HOLDS_MAX: usize = 8_192;
+pub const CACHED_HOLDS_MAX: usize = 8_192;

@@ -1,72 +1,54 @@
-//! Limits: policies, the buckets, quotas and slots of their keys, and the commands on them, one file per command.
+//! Limits: policies, the buckets, quotas and slots of their keys, and the commands on them.
 //!
-//! A bucket is a policy and a key. All arithmetic is exact (integers in units of 1/window token), so that the law
-//! "at most burst + rate·d in every interval d" holds to the token.
+//! Each part uses only those before it: `policy`, `items` and `results`, `counter`, `tx`, `commands`, `leader`.
+//!
+//! All arithmetic is exact (integers in units of 1/window token), so that the law "at most burst + rate·d in every
+//! interval d" holds to the token.
 
-mod ahead;
-mod assignment;
 pub mod bounds;
-mod bucket;
-mod calendar;
-mod chain;
-mod check;
-mod copy_policies;
+mod commands;
 mod counter;
-mod credit;
-mod date;
-mod decide;
-mod draft;
-mod exempt;
-mod expire;
-mod fill;
-mod hold;
+mod items;
 mod leader;
-mod lease;
-mod local;
-mod options;
-mod parse_error;
-mod peek;
-mod pending;
 mod policy;
-mod quota;
-mod rate;
-mod refund;
-mod reset;
-mod settle;
-mod slots;
-mod spend;
-mod succession;
-mod terms;
-mod turn;
-mod usage;
+mod results;
+mod tx;
 
-pub use ahead::{AheadCommand, LeaderFill};
-pub use assignment::{AssignCommand, Assignment, AssignmentChange, AssignmentsQuery, Change, WhichAssignments};
-pub use bucket::{Bucket, Grant};
-pub use calendar::{Anchor, Calendar, Period, PeriodUnit, Zone};
-pub use chain::PolicyChain;
-pub use check::{CheckCommand, CheckItem, CheckReply, Decision, ItemResult, Mode, NoteRefusal, Refusal};
-pub use copy_policies::{CopyPolicies, PolicyChange};
-pub(crate) use copy_policies::{copy_anew, synced_revision};
-pub use credit::CreditCommand;
-pub use date::{SetDate, ShardDate};
-pub use draft::{OverrideDraft, PolicyDraft};
-pub use exempt::Exemptions;
-pub use fill::Fill;
-pub use hold::{HoldCommand, HoldId, HoldReply};
-pub use leader::{AppliedLimits, HeldAhead, LeaderBuckets, LeaderRows, Leading};
-pub use lease::{LeaseAction, LeaseCommand, LeaseItem, LeaseOutcome};
-pub use local::LocalBucket;
-pub use options::{ItemOptions, Meter, PlanChoice, PolicyOptions};
-pub use parse_error::ParseError;
-pub use peek::{DecodedPolicies, PeekQuery};
-pub use policy::{FieldError, OnUnavailable, Override, Policy, PolicyName, PolicySpec};
-pub use rate::{Rate, RateUnit};
-pub use refund::{RefundCommand, RefundReply};
-pub use reset::{ResetCommand, ResetReply};
-pub use settle::{SettleCommand, SettleReply};
-pub use spend::SpendCommand;
-pub use succession::{RowAdvance, Succession};
-pub use terms::{Algorithm, Allowance, Escrow, Terms};
-pub(crate) use turn::{LimitsState, Turn, read_succession};
-pub use usage::{Metered, Usage};
+pub(crate) use commands::copy_policies::copy_anew;
+pub use commands::{
+    ahead::{AheadCommand, LeaderFill},
+    assign::Change,
+    assign::{AssignCommand, AssignmentChange},
+    check::{CheckCommand, NoteRefusal},
+    copy_policies::{CopyPolicies, PolicyChange},
+    credit::CreditCommand,
+    end_hold::{EndHold, EndHoldReply},
+    format2::SpendCommand,
+    hold::{HoldCommand, HoldReply},
+    lease::{LeaseAction, LeaseCommand, LeaseItem, LeaseOutcome},
+    peek::{DecodedPolicies, PeekQuery},
+    refund::{RefundCommand, RefundReply},
+    reset::{ResetCommand, ResetReply},
+    set_date::SetDate,
+};
+pub use counter::{bucket::Bucket, date::ShardDate, fill::Fill, local::LocalBucket, succession::Succession};
+pub use items::{CheckItem, HoldId, ItemOptions, Mode};
+pub use leader::{LeaderBuckets, LeaderRows, Leading, holds::HeldAhead};
+pub use policy::{
+    Policy, PolicyName,
+    calendar::{Anchor, Calendar, Period, PeriodUnit, Zone},
+    chain::PolicyChain,
+    draft::{FieldError, OverrideDraft, PolicyDraft},
+    exempt::Exemptions,
+    parse_error::ParseError,
+    rate::{Rate, RateUnit},
+    spec::{Meter, OnUnavailable, Override, PlanChoice, PolicyOptions, PolicySpec},
+    terms::{Algorithm, Allowance, Escrow, Terms},
+};
+pub use results::{CheckReply, Decision, ItemResult, Metered, Refusal, Usage};
+pub(crate) use tx::{LimitsState, LimitsTx, policies::synced_revision, read_succession};
+pub use tx::{
+    Memory,
+    applied::AppliedLimits,
+    assignments::{Assignment, AssignmentsQuery, WhichAssignments},
+};

@@ -10,7 +10,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     codec::{self, keys},
-    format::Format,
     idempotency::bounds::TOKEN_MAX,
     rows::{ReadRows, Rows, RowsError, Table, read},
 };
@@ -33,8 +32,6 @@ pub struct Restored {
 }
 
 impl Restored {
-    /// A restored cluster has at least this format.
-    pub const FORMAT: Format = Format::THREE;
     /// A later restore would leave too few tokens. This is in the year 2112.
     pub const WALL_MS_MAX: u64 = TOKEN_MAX / 2 / 1_000;
 

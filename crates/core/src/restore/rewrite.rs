@@ -12,10 +12,11 @@ use crate::{
         keys::{self, Kind},
     },
     faults::{self, Fault},
+    format::Capability,
     format::RaiseFormat,
     idempotency::RecordTx,
     layout::Layout,
-    limits::{self, LimitsState, Policy, Turn},
+    limits::{self, LimitsState, LimitsTx, Policy},
     machine,
     placement::Seat,
     rows::{ReadRows, Rows, RowsError, Table, read},
@@ -61,7 +62,7 @@ pub fn rewrite_system(
     copied: Revisions,
     restored: &Restored,
 ) -> Result<Copies, RowsError> {
-    RaiseFormat { to: Restored::FORMAT }.apply(rows)?;
+    RaiseFormat { to: Capability::Backups.format() }.apply(rows)?;
     for kind in [Kind::Manifest, Kind::Node, Kind::Layout, Kind::Backups] {
         for (key, _) in rows.scan(Table::State, &kind.prefix(), None, usize::MAX)? {
             rows.delete(Table::State, key);
@@ -104,7 +105,7 @@ impl DataRewrite {
         copies: &Copies,
     ) -> Result<DataRewrite, RowsError> {
         let now = machine::clock(rows)?;
-        RaiseFormat { to: Restored::FORMAT }.apply(rows)?;
+        RaiseFormat { to: Capability::Backups.format() }.apply(rows)?;
         if !faults::active(Fault::TokensFromBackup) {
             let newest = read::<u64>(rows, &keys::TOKENS)?.unwrap_or_default();
             rows.put(Table::State, keys::TOKENS.clone(), codec::encode(&newest.max(restored.floor())));
@@ -113,7 +114,7 @@ impl DataRewrite {
         state.seat = seat;
         // The term 0 leaves the succession as it is. So the first leader adds a debit if the shard is open.
         state.begin_entry(rows, 0, now)?;
-        limits::copy_anew(&mut Turn::new(rows, &mut state, now), copies.revision, &copies.policies)?;
+        limits::copy_anew(&mut LimitsTx::new(rows, &mut state, now), copies.revision, &copies.policies)?;
         let (mut touched, mut subscribers) = (Vec::new(), Subscribers::default());
         copies.operational.apply(&mut WebhookTx::new(rows, now, seat.shard, &mut touched, &mut subscribers))?;
         Ok(DataRewrite { seat, now, restored: Restored { indeterminate: 0, ..restored.clone() }, kind: 0, after: None })

@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{
     codec::keys,
-    format::Format,
+    format::{Capability, Format},
     idempotency::Key,
     operation::answers,
     rows::{RowsError, read},
@@ -269,7 +269,9 @@ impl Action {
     /// The format that the cluster must have before the action is sent.
     pub fn format(&self) -> Format {
         let uid = match self {
-            Action::StartJob(StartJob { which: Which::Chosen { .. }, .. }) => return Format::THREE,
+            Action::StartJob(StartJob { which: Which::Chosen { .. }, .. }) => {
+                return Capability::ChosenMessages.format();
+            }
             Action::PutApp(PutApp { app: AppRef::Uid(uid), uid: None, .. }) => Some(uid),
             Action::CreateApp(CreateApp { uid, .. }) | Action::PutApp(PutApp { uid, .. }) => uid.as_ref(),
             Action::PatchApp(PatchApp { patch, .. }) => patch.uid.as_ref().and_then(Option::as_ref),

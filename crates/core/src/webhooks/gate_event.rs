@@ -13,7 +13,7 @@ use super::{
     operational::Notice,
     transaction::WebhookTx,
 };
-use crate::{format::Format, gates::GateName, rows::RowsError, stop::Stop};
+use crate::{format::Capability, gates::GateName, rows::RowsError, stop::Stop};
 
 /// An event that is published in the entry that completes a key. If it can't be published, operational endpoints are
 /// told, and the key is completed all the same.
@@ -75,7 +75,7 @@ impl GateEvent {
 /// Creates the application of an account that has none.
 fn create_app(tx: &mut WebhookTx<'_>, account: &str, stamp: Stamp) -> Result<AppId, Stop<String>> {
     let refused = |why: String| Stop::Refused(format!("the account can't have an application: its name {why}"));
-    let uid = match tx.format()? >= Format::THREE {
+    let uid = match tx.format()?.has(Capability::AccountsAsUids) {
         true => Name::parse_app_uid(account).map_err(|error| refused(error.to_string()))?,
         false => Name::parse_uid(account).map_err(|error| refused(error.to_string()))?,
     };

@@ -7,7 +7,7 @@ use super::{
     id::{AppId, EndpointId, MessageId, is_id},
 };
 use crate::{
-    format::Format,
+    format::{Capability, Format},
     idempotency::{self, Account},
 };
 
@@ -41,12 +41,12 @@ impl Name {
 
     /// The format from which an application can have this uid.
     pub fn format_as_app_uid(&self) -> Format {
-        if is_id(&self.0) { Format::THREE } else { self.format() }
+        if is_id(&self.0) { Capability::AccountsAsUids.format() } else { self.format() }
     }
 
     /// The format from which nodes can decode this name.
     fn format(&self) -> Format {
-        if has_svix_charset(&self.0) { Format::TWO } else { Format::THREE }
+        if has_svix_charset(&self.0) { Format::TWO } else { Capability::AccountsAsUids.format() }
     }
 
     /// The uid of an endpoint. Before format 3, the uids of applications follow the same rules.

@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     codec::keys,
-    format::Format,
+    format::Capability,
     format1,
     rows::{RowsError, Table, corrupt, read},
 };
@@ -209,7 +209,7 @@ impl RecordOutcomes {
     ) -> Result<(), RowsError> {
         let scheduled = delivery.resends.scheduled.take();
         match verdict {
-            Verdict::Retry { after_us } if settled.is_none() && tx.format()? >= Format::THREE => {
+            Verdict::Retry { after_us } if settled.is_none() && tx.format()?.has(Capability::SeparateResends) => {
                 delivery.resends.scheduled = Some(self.retry(tx, after_us, scheduled));
             }
             Verdict::Retry { .. } => {}

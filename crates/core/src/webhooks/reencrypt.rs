@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::{AppId, EndpointId, EndpointKey, Sealed, Use, operational, rows::EndpointRow, transaction::WebhookTx};
 use crate::{
     codec::keys::{self, Kind},
-    format::Format,
+    format::{Capability, Format},
     rows::{ReadRows, RowsError, Table, corrupt, decode, read},
 };
 
@@ -36,10 +36,8 @@ pub struct Replacement {
 }
 
 impl Reencrypt {
-    pub const FORMAT: Format = Format::THREE;
-
     pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>) -> Result<Option<u32>, RowsError> {
-        if Format::of(tx.rows)? < Reencrypt::FORMAT {
+        if !Format::of(tx.rows)?.has(Capability::Reencryption) {
             return Ok(None);
         }
         let mut replaced = 0;

@@ -15,7 +15,7 @@ use super::{
     rows::{DeliveryRow, Due, EndpointState, MessageRow},
     transaction::{WebhookTx, find_message},
 };
-use crate::{codec::keys, format::Format, rows::RowsError};
+use crate::{codec::keys, format::Capability, rows::RowsError};
 
 /// The endpoint gets the message even if it did not match it before.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -71,7 +71,7 @@ impl WebhookTx<'_> {
             place => {
                 if let Some(due) = known.due {
                     self.delete(keys::delivery_due(endpoint, DueItem { at: due.at, message }));
-                    if known.asked_from.is_none() && self.format()? >= Format::THREE {
+                    if known.asked_from.is_none() && self.format()?.has(Capability::SeparateResends) {
                         known.resends.scheduled = Some(due);
                     }
                 }

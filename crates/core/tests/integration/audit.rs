@@ -5,6 +5,7 @@ use onceward_core::{
     cluster::NodeId,
     codec::{self, keys},
     command::{Command, Reply},
+    format::Capability,
     format::RaiseFormat,
     query::{Answer, Query, answer},
     restore::Restored,
@@ -18,7 +19,7 @@ use crate::{
 
 fn risen() -> Shard {
     let mut shard = Shard::system();
-    shard.apply(RaiseFormat { to: FORMAT }.into());
+    shard.apply(RaiseFormat { to: Capability::AuditLog.format() }.into());
     shard
 }
 

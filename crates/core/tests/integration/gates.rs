@@ -19,7 +19,7 @@ fn spec(host: &str) -> GateSpec {
         policy: PolicyName::parse("api").unwrap(),
         key: KeyTemplate::parse("{account}").unwrap(),
         cost: 1,
-        more: Default::default(),
+        options: Default::default(),
     };
     let keyed = KeyedSpec {
         required: true,
@@ -45,7 +45,7 @@ fn spec(host: &str) -> GateSpec {
         paths: Spelling::Any,
         cors_origins: vec!["https://example.com".into()],
         routes: vec![route],
-        more: Default::default(),
+        options: Default::default(),
     }
 }
 

@@ -4,7 +4,7 @@ use onceward_core::{
     codec::keys::Kind,
     command::{Command, EntryBatch, Reply},
     limits::{
-        bounds::{DUE_FILLS_MAX, HOLD_LEASE_US, LED_BUCKETS_MAX},
+        bounds::{CACHED_BUCKETS_MAX, DUE_FILLS_MAX, HOLD_LEASE_US},
         *,
     },
     placement::Seat,
@@ -94,7 +94,7 @@ impl Leader {
     fn admit_new_keys(&mut self, keys: usize, pause_us: u64) {
         for key in 0..keys {
             assert_eq!(self.admits(&key.to_string(), 1), Some(true), "key {key}");
-            assert!(self.memory.size() <= LED_BUCKETS_MAX);
+            assert!(self.memory.size() <= CACHED_BUCKETS_MAX);
             self.wait(pause_us);
         }
     }
@@ -133,7 +133,7 @@ fn a_million_cold_keys_are_answered_from_bounded_memory_and_none_is_logged() {
 
 #[test]
 fn windows_beyond_the_room_are_logged_and_leave_the_memory() {
-    let (mut leader, keys) = (Leader::with(sliding_window("100/min")), 2 * LED_BUCKETS_MAX);
+    let (mut leader, keys) = (Leader::with(sliding_window("100/min")), 2 * CACHED_BUCKETS_MAX);
     leader.admit_new_keys(keys, 250);
     assert_eq!(leader.shard.rows_of(Kind::Bucket) + leader.memory.size(), keys);
     for key in (0..keys).step_by(100) {

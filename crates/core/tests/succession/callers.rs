@@ -84,7 +84,7 @@ impl World {
         self.settle_leases();
         let delays = if self.plan.losses > 0 { 10 } else { 2 };
         let settled = self.log.holds.keys().filter(|_| self.dice.one_in(delays));
-        let settle = |&id: &HoldId| Command::Settle(SettleCommand { id, attempt: 1, spent: is_admitted_elsewhere(id) });
+        let settle = |&id: &HoldId| Command::EndHold(EndHold { id, attempt: 1, spent: is_admitted_elsewhere(id) });
         self.leaders.last_mut().unwrap().queue.extend(settled.map(settle));
     }
 
@@ -180,7 +180,7 @@ impl World {
     fn check(&mut self, at: usize, mut items: Vec<CheckItem>) {
         let mut request_id = (items.len() == 1 && self.dice.one_in(15)).then(|| format!("r{}", self.dice.below(4)));
         if items.len() == 1 && self.dice.one_in(self.plan.leases) {
-            (items[0].more.lease_us, request_id) = (Some(LEASE_US), Some(self.moment().number.to_string()));
+            (items[0].options.lease_us, request_id) = (Some(LEASE_US), Some(self.moment().number.to_string()));
         }
         if request_id.is_some() || self.answer(at, &items, self.now_us).is_none() {
             self.enqueue(at, Command::Check(CheckCommand { items, request_id }));

@@ -100,7 +100,7 @@ impl Log {
                     self.holds.insert(hold.id, counted_costs(&hold.items, decision));
                 }
             }
-            (Command::Settle(settle), _) => {
+            (Command::EndHold(settle), _) => {
                 let costs = self.holds.remove(&settle.id).filter(|_| settle.spent).unwrap_or_default();
                 costs.into_iter().for_each(|(bucket, cost)| story.tell(bucket, made, Event::Charged(cost)));
             }
@@ -138,13 +138,13 @@ impl Log {
     /// A check with a request_id has one item.
     fn tell_check(&mut self, check: &CheckCommand, decision: &Decision, made: Moment, story: &mut Story) {
         if let Some(id) = check.request_id.clone().filter(|_| !decision.results[0].exempt) {
-            let CheckItem { policy, key, cost, more } = &check.items[0];
+            let CheckItem { policy, key, cost, options } = &check.items[0];
             let name = (bucket_of(policy, key), id);
             if let Some(admission) = self.admissions.get(&name).filter(|admission| !admission.is_refunded) {
                 story.require(decision.allowed && admission.cost == *cost, "a repeated request_id got another answer");
                 return story.count(Seen::RepeatedId);
             }
-            if decision.allowed && more.lease_us.is_some() {
+            if decision.allowed && options.lease_us.is_some() {
                 self.leases.insert(name.1, (name.0, *cost));
             } else if decision.allowed {
                 let admission = Admission { cost: *cost, stamp: self.stamp, at_us: made.at_us, is_refunded: false };

@@ -1,6 +1,6 @@
 //! A plan says how often each thing happens in one schedule. Most plans leave several things out, so that the others go deep.
 
-use onceward_core::limits::bounds::{FORMER_LEADER_US, LEADER_LEASE_US, LED_BUCKETS_MAX};
+use onceward_core::limits::bounds::{CACHED_BUCKETS_MAX, FORMER_LEADER_US, LEADER_LEASE_US};
 
 use crate::{dice::Dice, plans::Plans};
 
@@ -56,7 +56,7 @@ impl Plan {
             is_sneaky: dice.one_in(4),
             reshapes,
             holds_in_log: dice.one_in(3),
-            room: dice.pick(&[1, 2, 3, LED_BUCKETS_MAX, LED_BUCKETS_MAX, LED_BUCKETS_MAX]),
+            room: dice.pick(&[1, 2, 3, CACHED_BUCKETS_MAX, CACHED_BUCKETS_MAX, CACHED_BUCKETS_MAX]),
             crashes: dice.pick(&[8, 20, 40, 100]),
             stalls: dice.pick(&[0, 15, 60]),
             losses: dice.pick(&[0, 4, 20]),

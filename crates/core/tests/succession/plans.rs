@@ -56,7 +56,7 @@ impl Plans {
 }
 
 fn limits(spec: &PolicySpec) -> impl Iterator<Item = (Rate, u64)> {
-    let plans = spec.more.plans.values().filter_map(|given| match *given {
+    let plans = spec.options.plans.values().filter_map(|given| match *given {
         Override::Limit { rate, burst } => Some((rate, burst)),
         Override::Deny => None,
     });
@@ -82,7 +82,7 @@ impl World {
     pub fn item(&self, at: usize, bucket: usize, cost: u64) -> CheckItem {
         let named = self.named[bucket][usize::from(at + 1 < self.leaders.len())];
         let plan = named.map_or(PlanChoice::Assigned, |plan| PlanChoice::Named(plan.into()));
-        CheckItem { more: ItemOptions { plan, lease_us: None }, ..item(bucket, cost) }
+        CheckItem { options: ItemOptions { plan, lease_us: None }, ..item(bucket, cost) }
     }
 
     pub fn switch_plan(&mut self) {

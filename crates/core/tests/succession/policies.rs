@@ -67,7 +67,7 @@ impl Policies {
         match dice.below(12) {
             roll @ (0..=3 | 10) if is_named || self.plans != Plans::None && roll == 10 => {
                 let given = if roll == 3 { Override::Deny } else { Override::Limit { rate, burst } };
-                spec.more.plans.insert(dice.pick(&PLANS).to_owned(), given);
+                spec.options.plans.insert(dice.pick(&PLANS).to_owned(), given);
             }
             0 | 1 => drop(spec.overrides.insert(key.to_owned(), Override::Limit { rate, burst })),
             2 => drop(spec.overrides.insert(key.to_owned(), Override::Limit { rate: spec.rate, burst: spec.burst })),
@@ -112,7 +112,7 @@ impl Policies {
         let mut spec = draw_spec(dice);
         for plan in PLANS.into_iter().filter(|_| self.plans != Plans::None) {
             let (rate, burst) = draw_numbers(spec.algorithm, dice);
-            spec.more.plans.insert(plan.to_owned(), Override::Limit { rate, burst });
+            spec.options.plans.insert(plan.to_owned(), Override::Limit { rate, burst });
         }
         let spec = with_one_window(spec);
         if self.plans == Plans::Switching && !has_room_for_advances(&spec) { self.draw(dice) } else { spec }
@@ -137,7 +137,7 @@ impl Policies {
 
 /// The plans of a sliding window share its length.
 fn with_one_window(mut spec: PolicySpec) -> PolicySpec {
-    for given in spec.more.plans.values_mut() {
+    for given in spec.options.plans.values_mut() {
         if let (Override::Limit { rate, .. }, Algorithm::SlidingWindow) = (given, spec.algorithm) {
             rate.every = spec.rate.every;
         }
@@ -157,7 +157,7 @@ fn draw_spec(dice: &mut Dice) -> PolicySpec {
         exempt: Exemptions::default(),
         overrides: BTreeMap::new(),
         escrow: Escrow::Auto,
-        more: Default::default(),
+        options: Default::default(),
     }
 }
 

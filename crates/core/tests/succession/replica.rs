@@ -44,7 +44,7 @@ impl Replica {
     /// Returns what a look finds of a bucket, unless its policy is gone.
     pub fn look(&mut self, item: CheckItem, memory: Option<&LeaderBuckets>, now: ShardTime) -> Option<ItemResult> {
         let query = PeekQuery { items: vec![item], request_id: None, hold: None };
-        match query.answer(&self.rows, &mut self.policies, memory, now).unwrap() {
+        match query.answer(&self.rows, &mut self.policies, memory.map(|it| it as _), now).unwrap() {
             CheckReply::Decided(mut decision) | CheckReply::AwaitsHolds(mut decision) => decision.results.pop(),
             CheckReply::Refused(_) => None,
         }

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use futures::future::join_all;
 use onceward_api::App;
 use onceward_core::{
-    format::Format,
+    format::Capability,
     limits::{CheckItem, CreditCommand, ItemResult, Mode, Policy},
 };
 use onceward_http::{
@@ -208,7 +208,7 @@ impl Limits {
 
     /// Before format 3, the cluster has no calendar, so a month stays 30 days.
     fn policy(&self, rate: PerUnit) -> String {
-        match self.calendar_months && rate.unit == Unit::Month && self.app.service.format() >= Format::THREE {
+        match self.calendar_months && rate.unit == Unit::Month && self.app.service.format().has(Capability::Plans) {
             true => Policy::name_of_calendar_month(rate.rate().amount),
             false => rate.policy(),
         }

@@ -9,7 +9,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use onceward_api::App;
-use onceward_core::{format::Format, gates::bounds::SPEC_BYTES_MAX};
+use onceward_core::{format::Capability, gates::bounds::SPEC_BYTES_MAX};
 use onceward_http::{
     call::{Deadline, PathSegments, TextBody},
     openapi::NotApplied,
@@ -83,10 +83,10 @@ pub async fn put_domain(
         return Err(Problem::invalid(format!("the domain in the body must be that of the path, {domain:?}")));
     }
     let format = app.service.format();
-    if format < Format::THREE
+    if !format.has(Capability::DomainYaml)
         && let Err(error) = format2::check(&text)
     {
-        return Err(Problem::needs_upgrade(&format!("this text ({error})"), Format::THREE, format));
+        return Err(Problem::needs_upgrade(&format!("this text ({error})"), Capability::DomainYaml.format(), format));
     }
     match app.service.put_domain(domain.clone(), text, deadline).await? {
         DomainWrite::Stored { created, pending_nodes } => {

@@ -229,7 +229,7 @@ impl Passage {
         let (frontend, body_bytes_max) = (&self.gateway.api.frontend, self.gateway.settings.max_body_bytes as usize);
         let target = self.target(gate, found.route)?;
         let mut headers = headers::to_api(head, &found.headers().collect::<Vec<_>>(), sender, self.scheme, request_id);
-        if gate.spec.more.host_header == HostHeader::Upstream {
+        if gate.spec.options.host_header == HostHeader::Upstream {
             headers.remove(header::HOST);
         }
         if tab.as_ref().is_some_and(Tab::reads_body) {

@@ -13,6 +13,7 @@ use onceward_core::{
     audit::{self, AuditCommand, AuditReply, Event, Section},
     cluster::ShardId,
     command::Reply,
+    format::Capability,
     system::{SystemCommand, SystemReply},
 };
 use onceward_shard::{Service, ServiceError};
@@ -59,7 +60,7 @@ impl Recorder {
         started: Option<Storing>,
         wait: Duration,
     ) -> Option<Storing> {
-        if self.service.format() < audit::FORMAT {
+        if !self.service.format().has(Capability::AuditLog) {
             log(section, &event, "not replicated: this node is no member of a cluster with format 3");
             return None;
         }

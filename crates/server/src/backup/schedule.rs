@@ -9,6 +9,7 @@ use onceward_core::{
     backup::{self, BackupCommand, BackupReply, GoodBackup},
     cluster::{NodeId, ShardId},
     command::{Command, Reply},
+    format::Capability,
     system::{SystemCommand, SystemReply},
 };
 use onceward_http::Frontend;
@@ -84,7 +85,7 @@ impl Running {
     async fn wait_for_turn(&self) {
         let mut has_warned = false;
         loop {
-            let is_supported = self.service.format() >= backup::FORMAT;
+            let is_supported = self.service.format().has(Capability::Backups);
             if !is_supported && !has_warned && !self.service.shards().is_empty() {
                 has_warned = true;
                 warn!("scheduled backups begin after `onceward upgrade finish`");

@@ -11,6 +11,7 @@ pub use from_remains::{RecoverArgs, recover};
 use onceward_api::instant::Instant;
 use onceward_core::{
     cluster::{NodeId, ShardId},
+    format::Capability,
     restore::Restored,
 };
 use onceward_settings::Settings;
@@ -42,8 +43,11 @@ fn claim(dir: &Path) -> Result<Unfinished, Failure> {
 }
 
 fn begin(dir: &Unfinished, settings: &Settings, data_shards: u16) -> Result<Restoration, Failure> {
-    if settings.node.max_format.is_some_and(|format| format < Restored::FORMAT.0) {
-        return Err(failed(format!("a restored cluster has format {}: remove node.max_format", Restored::FORMAT)));
+    if settings.node.max_format.is_some_and(|format| format < Capability::Backups.format().0) {
+        return Err(failed(format!(
+            "a restored cluster has format {}: remove node.max_format",
+            Capability::Backups.format()
+        )));
     }
     let store = dir.open(&node::store_options(&settings.storage)).map_err(failed)?;
     Restoration::begin(Arc::new(store), data_shards, settings.storage.min_free_bytes).map_err(failed)

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use onceward_core::{
     cluster::ShardId,
+    format::Capability,
     layout::Layout,
     query::Query,
     system::{NodeRecord, SystemCommand},
@@ -41,7 +42,7 @@ async fn read(router: &Router, deadline: Instant) -> Result<Layout, ServiceError
 async fn put(router: &Router, mut changed: Layout, deadline: Instant) -> Result<bool, ServiceError> {
     if !changed.is_stored() {
         // From here on no node founds a shard, so all must exist.
-        formats::raise_data_shards(router, Layout::FORMAT, deadline).await?;
+        formats::raise_data_shards(router, Capability::MovingReplicas.format(), deadline).await?;
     }
     changed.revision += 1;
     router.submit(ShardId::SYSTEM, SystemCommand::PutLayout(Box::new(changed)), deadline).await.answer().into_result()

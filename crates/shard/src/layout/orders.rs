@@ -1,6 +1,9 @@
 //! Carries out what people order: a node joins, a node is drained, or the shards get another number of replicas.
 
-use onceward_core::layout::{Layout, Order, OrderRefusal};
+use onceward_core::{
+    format::Capability,
+    layout::{Layout, Order, OrderRefusal},
+};
 use tokio::time::Instant;
 
 use crate::{
@@ -16,7 +19,7 @@ pub(crate) async fn give(
     order: &Order,
     deadline: Instant,
 ) -> Result<Result<Layout, OrderRefusal>, ServiceError> {
-    if formats::of_cluster(router) < Layout::FORMAT {
+    if !formats::of_cluster(router).has(Capability::MovingReplicas) {
         return Ok(Err(OrderRefusal::NotRisen));
     }
     let layout = read(router, deadline).await?;

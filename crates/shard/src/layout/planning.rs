@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
 use onceward_core::{
     cluster::{Generation, NodeId, REPLICATION_FACTOR, ShardId},
+    format::Capability,
     layout::{Layout, Role, Survey},
 };
 use onceward_transport::{Lane, Request};
@@ -57,7 +58,7 @@ impl Planner<'_> {
     fn is_needed(&self, layout: &Layout) -> bool {
         let tuning = &self.node.config.tuning;
         let is_asked_for = !tuning.zone.is_empty() || usize::from(tuning.replicas) != REPLICATION_FACTOR;
-        layout.is_stored() || (is_asked_for && formats::of_cluster(self.router) >= Layout::FORMAT)
+        layout.is_stored() || (is_asked_for && formats::of_cluster(self.router).has(Capability::MovingReplicas))
     }
 
     /// Makes one change, and returns whether more may follow soon.

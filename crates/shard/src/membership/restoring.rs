@@ -9,7 +9,7 @@ use bytes::Bytes;
 use onceward_consensus::{ConsensusError, restore::found_alone};
 use onceward_core::{
     cluster::{Generation, Manifest, MemberId, NodeEntry, NodeId, ShardId},
-    format::Format,
+    format::{Capability, Format},
     layout::Layout,
     placement::Seat,
     restore::{DataRewrite, Restored, Revisions, rewrite_system},
@@ -90,7 +90,7 @@ impl Loading {
 
 impl Restoration {
     pub fn begin(store: Arc<dyn Store>, data_shards: u16, min_free_bytes: u64) -> Result<Restoration, RestoreError> {
-        store.raise_format(Restored::FORMAT)?;
+        store.raise_format(Capability::Backups.format())?;
         Ok(Restoration { room: Room::new(store.clone(), min_free_bytes), store, data_shards })
     }
 

@@ -463,7 +463,7 @@ async fn read_here(shard: &Shard, query: &Query) -> Outcome<Answer> {
         let mut policies = shard.policies.lock();
         // Locked before the rows are looked at: so no entry is applied there that isn't known here.
         let buckets = shard.buckets.lock();
-        shard.group.read(|rows| peek.answer(rows, &mut policies, Some(&buckets), now)).map(Answer::Peek)
+        shard.group.read(|rows| peek.answer(rows, &mut policies, Some(&*buckets), now)).map(Answer::Peek)
     } else if query.is_list() {
         let turn = shard.surroundings.list_readers.clone().acquire_owned().await.expect("nobody closes it");
         let (id, group, query) = (shard.id, shard.group.clone(), query.clone());

@@ -109,7 +109,7 @@ impl LocalBuckets {
         let mut drafts: HashMap<BucketKey, Draft> = HashMap::new();
         let mut results = Vec::with_capacity(items.len());
         for (item, policy) in items.iter().zip(policies) {
-            results.push(match (policy.spec.guess(item), policy.spec.on_unavailable) {
+            results.push(match (policy.spec.guess(&item.key, &item.options.plan), policy.spec.on_unavailable) {
                 (Allowance::Exempt, _) => ItemResult { exempt: true, ..untouched(&policy.spec.terms(), true) },
                 (Allowance::Deny, _) => {
                     let result = untouched(&policy.spec.terms(), false);

@@ -3,7 +3,7 @@
 
 use onceward_core::{
     cluster::ShardId,
-    format::Format,
+    format::{Capability, Format},
     query::Query,
     webhooks::{ConfidentialPage, EndpointKey, Reencrypt, Replacement, Sealed, Use},
 };
@@ -42,7 +42,7 @@ pub(crate) async fn page(
     deadline: Instant,
 ) -> Result<Reencrypted, ServiceError> {
     let format = formats::of_cluster(router);
-    if format < Reencrypt::FORMAT {
+    if !format.has(Capability::Reencryption) {
         return Ok(Reencrypted::NeedsUpgrade(format));
     }
     if shard.0 > router.surroundings.manifest.data_shards {
@@ -62,7 +62,7 @@ pub(crate) async fn page(
         return Ok(Reencrypted::Page { replaced: 0, next: Some(next) });
     }
     let replaced = router.submit_until_known(shard, Reencrypt { endpoints }, deadline).await.0.into_result()?;
-    let reason = format!("shard {shard} has not risen to format {} yet", Reencrypt::FORMAT);
+    let reason = format!("shard {shard} has not risen to format {} yet", Capability::Reencryption.format());
     let replaced = replaced.ok_or(ServiceError::Unavailable { reason, retry_after_ms: 1_000 })?;
     Ok(Reencrypted::Page { replaced, next: Some(next) })
 }

@@ -8,7 +8,7 @@ use std::{
 
 use bytes::Bytes;
 use onceward_api::now_ms;
-use onceward_core::{cluster::NodeId, codec, format::Format};
+use onceward_core::{cluster::NodeId, codec, format::Capability};
 use onceward_dispatch::{Dispatch, FailingEndpoint};
 use onceward_traffic::{Hour, Now, Tally};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -156,7 +156,7 @@ pub type Activities = BTreeMap<NodeId, Vec<Activity>>;
 
 /// Before format 3, other nodes may not know the question, so there is only this node's answer.
 pub async fn activity(console: &Console) -> Activities {
-    if console.api.service.format() < Format::THREE {
+    if !console.api.service.format().has(Capability::NodeActivity) {
         return [(NodeId(console.api.frontend.node), console.history.until(now_ms()))].into();
     }
     ask(console, Question::Activity).await

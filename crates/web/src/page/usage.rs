@@ -34,7 +34,7 @@ pub fn limit_text(spec: &PolicySpec, given: Override) -> String {
 
 /// The limit of keys that have no plan.
 pub fn default_limit(spec: &PolicySpec) -> Override {
-    if spec.more.denies_default { Override::Deny } else { Override::Limit { rate: spec.rate, burst: spec.burst } }
+    if spec.options.denies_default { Override::Deny } else { Override::Limit { rate: spec.rate, burst: spec.burst } }
 }
 
 /// A key's usage, and its limit in words.
@@ -45,7 +45,7 @@ pub struct Meter {
 
 impl Meter {
     pub fn new(spec: &PolicySpec, usage: UsageBody) -> Meter {
-        let own = spec.overrides.get(&usage.key).or_else(|| spec.more.plans.get(usage.plan.as_deref()?));
+        let own = spec.overrides.get(&usage.key).or_else(|| spec.options.plans.get(usage.plan.as_deref()?));
         Meter { limit: limit_text(spec, own.copied().unwrap_or_else(|| default_limit(spec))), usage }
     }
 

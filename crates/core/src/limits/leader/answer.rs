@@ -2,20 +2,23 @@
 
 use super::{
     LeaderBuckets, LeaderRows, Leading,
-    led::{Log, Word},
+    cached::{Log, Verdict},
 };
-use crate::limits::{CheckItem, CheckReply, Decision, ItemResult, Mode};
+use crate::limits::{
+    items::{CheckItem, Mode},
+    results::{CheckReply, Decision, ItemResult},
+};
 
 /// What an item comes to, by the policy alone or by a bucket.
 #[derive(Debug)]
-pub(super) enum Look {
-    Settled(ItemResult),
+pub(super) enum AssessedItem {
+    Decided(ItemResult),
     /// The bucket has this index. `cost` is that of all items on it, and the first of them takes it.
     Counted {
         at: usize,
         cost: u64,
         is_first: bool,
-        word: Word,
+        verdict: Verdict,
     },
 }
 
@@ -28,20 +31,24 @@ impl LeaderBuckets {
         leading: Leading,
         rows: &dyn LeaderRows,
     ) -> Option<CheckReply> {
-        let word = self.look(items, leading, rows)?;
+        let verdict = self.assess(items, leading, rows)?;
         if mode != Mode::Peek {
-            match word {
-                Word::Admitted => self.for_each_counted(|memory, at, cost| memory.take(at, cost)),
-                Word::AskTheLog => return None,
-                Word::AwaitsHolds | Word::Denied => {}
+            match verdict {
+                Verdict::Admitted => self.for_each_counted(|memory, at, cost| memory.take(at, cost)),
+                Verdict::AskTheLog => return None,
+                Verdict::AwaitsHolds | Verdict::Denied => {}
             }
         }
         let decision = self.decision();
-        Some(if word == Word::AwaitsHolds { CheckReply::AwaitsHolds(decision) } else { CheckReply::Decided(decision) })
+        Some(if verdict == Verdict::AwaitsHolds {
+            CheckReply::AwaitsHolds(decision)
+        } else {
+            CheckReply::Decided(decision)
+        })
     }
 
-    /// Fills `looks`, takes nothing, and returns the word on the whole check.
-    pub(super) fn look(&mut self, items: &[CheckItem], leading: Leading, rows: &dyn LeaderRows) -> Option<Word> {
+    /// Fills `assessed`, takes nothing, and returns the verdict on the whole check.
+    pub(super) fn assess(&mut self, items: &[CheckItem], leading: Leading, rows: &dyn LeaderRows) -> Option<Verdict> {
         if leading.term != self.term || !self.has_begun() || self.is_closing {
             return None;
         }
@@ -49,47 +56,47 @@ impl LeaderBuckets {
         self.pass(leading.now);
         // This changes the indexes of buckets, so it comes first.
         self.make_room();
-        self.looks.clear();
+        self.assessed.clear();
         for (place, item) in items.iter().enumerate() {
-            let look = match self.find(item, rows)? {
-                Err(result) => Look::Settled(result),
+            let assessed = match self.find(item, rows)? {
+                Err(result) => AssessedItem::Decided(result),
                 Ok(at) => {
                     let same = items.iter().filter(|other| other.is_on_bucket_of(item));
                     let cost = same.fold(0, |sum: u64, other| sum.saturating_add(other.cost));
                     let is_first = !items[..place].iter().any(|other| other.is_on_bucket_of(item));
-                    Look::Counted { at, cost, is_first, word: self.word(at, cost)? }
+                    AssessedItem::Counted { at, cost, is_first, verdict: self.verdict(at, cost)? }
                 }
             };
-            self.looks.push(look);
+            self.assessed.push(assessed);
         }
-        let word = self.looks.iter().map(Look::word).max()?;
-        if word == Word::AwaitsHolds {
-            for look in &self.looks {
-                if let Look::Counted { at, word: Word::AwaitsHolds, .. } = look {
+        let verdict = self.assessed.iter().map(AssessedItem::verdict).max()?;
+        if verdict == Verdict::AwaitsHolds {
+            for assessed in &self.assessed {
+                if let AssessedItem::Counted { at, verdict: Verdict::AwaitsHolds, .. } = assessed {
                     self.buckets[*at].pause_holds();
                 }
             }
         }
-        Some(word)
+        Some(verdict)
     }
 
     /// `None`: the cost exceeds the capacity, and the log words the refusal.
-    fn word(&mut self, at: usize, cost: u64) -> Option<Word> {
-        let led = &mut self.buckets[at];
-        led.is_leaving = false;
-        led.refresh(&self.succession, self.renewed, self.now);
+    fn verdict(&mut self, at: usize, cost: u64) -> Option<Verdict> {
+        let cached = &mut self.buckets[at];
+        cached.is_leaving = false;
+        cached.refresh(&self.succession, self.renewed, self.now);
         let least = if self.succession.is_open() && self.will_be_open != Some(false) {
-            Word::Admitted
+            Verdict::Admitted
         } else {
-            Word::AskTheLog
+            Verdict::AskTheLog
         };
-        (cost <= led.terms.burst()).then(|| led.word(cost).max(least))
+        (cost <= cached.terms.burst()).then(|| cached.verdict(cost).max(least))
     }
 
-    /// Calls `change` once for each bucket of the last look, with its index and its cost.
+    /// Calls `change` once for each bucket of the last assessment, with its index and its cost.
     pub(super) fn for_each_counted(&mut self, mut change: impl FnMut(&mut LeaderBuckets, usize, u64)) {
-        for place in 0..self.looks.len() {
-            if let Look::Counted { at, cost, is_first: true, .. } = self.looks[place] {
+        for place in 0..self.assessed.len() {
+            if let AssessedItem::Counted { at, cost, is_first: true, .. } = self.assessed[place] {
                 change(self, at, cost);
             }
         }
@@ -103,26 +110,26 @@ impl LeaderBuckets {
         }
     }
 
-    /// Returns the results of the last look, by the buckets as they are now.
+    /// Returns the results of the last assessment, by the buckets as they are now.
     pub(super) fn decision(&self) -> Decision {
-        let result = |look: &Look| match *look {
-            Look::Settled(ref result) => result.clone(),
-            Look::Counted { at, cost, word, .. } => {
-                let led = &self.buckets[at];
-                led.bucket.report(&led.terms, cost, word <= Word::AskTheLog, self.format)
+        let result = |assessed: &AssessedItem| match *assessed {
+            AssessedItem::Decided(ref result) => result.clone(),
+            AssessedItem::Counted { at, cost, verdict, .. } => {
+                let cached = &self.buckets[at];
+                cached.bucket.report(&cached.terms, cost, verdict <= Verdict::AskTheLog, self.format)
             }
         };
-        let results: Vec<ItemResult> = self.looks.iter().map(result).collect();
+        let results: Vec<ItemResult> = self.assessed.iter().map(result).collect();
         Decision { allowed: results.iter().all(|result| result.allowed), results }
     }
 }
 
-impl Look {
-    fn word(&self) -> Word {
+impl AssessedItem {
+    fn verdict(&self) -> Verdict {
         match self {
-            Look::Settled(result) if result.allowed => Word::Admitted,
-            Look::Settled(_) => Word::Denied,
-            Look::Counted { word, .. } => *word,
+            AssessedItem::Decided(result) if result.allowed => Verdict::Admitted,
+            AssessedItem::Decided(_) => Verdict::Denied,
+            AssessedItem::Counted { verdict, .. } => *verdict,
         }
     }
 }

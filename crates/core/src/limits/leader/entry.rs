@@ -4,15 +4,26 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{LeaderBuckets, LeaderRows, led::Led};
+use super::{LeaderBuckets, LeaderRows, cached::CachedBucket};
 use crate::{
     codec::{self, keys},
     command::Command,
     faults::{self, Fault},
-    format::Format,
+    format::Capability,
     limits::{
-        AheadCommand, Allowance, Bucket, CheckItem, CopyPolicies, HoldId, LeaderFill, LeaseAction, PlanChoice,
-        PolicyChange, PolicySpec, Succession, bounds::DUE_FILLS_MAX, chain::PolicyChain, hold::HoldRow,
+        bounds::DUE_FILLS_MAX,
+        commands::{
+            ahead::{AheadCommand, LeaderFill},
+            copy_policies::{CopyPolicies, PolicyChange},
+            lease::LeaseAction,
+        },
+        items::{CheckItem, HoldId},
+        policy::{
+            chain::PolicyChain,
+            spec::{PlanChoice, PolicySpec},
+            terms::Allowance,
+        },
+        tx::{applied::AppliedLimits, holds::HoldRow},
     },
     time::ShardTime,
 };
@@ -24,39 +35,6 @@ const REST_US: u64 = 20_000;
 /// A policy whose change is in flight is changing until then.
 const IN_FLIGHT: ShardTime = ShardTime(u64::MAX);
 
-/// What an entry changed of the limits.
-#[derive(Debug, Default)]
-pub struct AppliedLimits {
-    /// The rows of the buckets whose plans or assignments have changed.
-    switched: Vec<Bytes>,
-    /// The buckets that commands wrote, in order.
-    buckets: Vec<(Bytes, Bucket)>,
-    /// The policies that changed, in order. `None`: it was deleted.
-    changes: Vec<(String, Option<Arc<PolicyChain>>)>,
-    /// The shard after the entry. `None` on the system shard.
-    shard: Option<(Arc<Succession>, ShardTime, Format)>,
-    /// Tokens that were taken from rows for what a former leader may have admitted.
-    pub taken_for_former: u64,
-}
-
-impl AppliedLimits {
-    pub(in crate::limits) fn note_bucket(&mut self, row: &Bytes, bucket: &Bucket) {
-        self.buckets.push((row.clone(), bucket.clone()));
-    }
-
-    pub(in crate::limits) fn note_switch(&mut self, row: &Bytes) {
-        self.switched.push(row.clone());
-    }
-
-    pub(in crate::limits) fn note_change(&mut self, policy: &str, chain: Option<Arc<PolicyChain>>) {
-        self.changes.push((policy.to_owned(), chain));
-    }
-
-    pub(in crate::limits) fn note_shard(&mut self, succession: Arc<Succession>, now: ShardTime, format: Format) {
-        self.shard = Some((succession, now, format));
-    }
-}
-
 impl LeaderBuckets {
     /// Returns when the leader should make an entry even if it has no commands.
     pub fn entry_due(&self) -> Option<ShardTime> {
@@ -67,14 +45,14 @@ impl LeaderBuckets {
 
     /// Returns from when on the leader sends `Open`, if it wants to.
     fn opens_at(&self) -> Option<ShardTime> {
-        let wants = !self.is_closing && !self.succession.is_open() && self.format >= AheadCommand::FORMAT;
+        let wants = !self.is_closing && !self.succession.is_open() && self.format.has(Capability::AnsweringAhead);
         wants.then(|| self.succession.opens_at())
     }
 
     /// Has the fill of a bucket logged by the next entry.
     pub(super) fn log_with_others(&mut self, at: usize) {
-        let (row, led) = self.buckets.get_index_mut(at).expect("the caller has found it");
-        if !std::mem::replace(&mut led.is_due, true) {
+        let (row, cached) = self.buckets.get_index_mut(at).expect("the caller has found it");
+        if !std::mem::replace(&mut cached.is_due, true) {
             self.due.push(row.clone());
         }
         if self.due.len() >= DUE_FILLS_MAX {
@@ -153,7 +131,7 @@ impl LeaderBuckets {
             Command::Assign(assign) => {
                 assign.changes.iter().for_each(|change| self.name_row(&assign.policy, &change.key, 0, |_| true));
             }
-            Command::Settle(settle) => {
+            Command::EndHold(settle) => {
                 held_items(settle.id, rows).iter().flatten().for_each(|item| self.name(&item.policy, &item.key, 0));
             }
             Command::Refund(refund) => self.name(&refund.policy, &refund.key, 0),
@@ -168,19 +146,19 @@ impl LeaderBuckets {
     }
 
     fn name_item(&mut self, item: &CheckItem, cost: u64) {
-        self.name_row(&item.policy, &item.key, cost, |led| !led.has_plan(&item.more.plan));
+        self.name_row(&item.policy, &item.key, cost, |cached| !cached.has_plan(&item.options.plan));
     }
 
     /// The entry names this bucket, and may take `cost` from it. `switches` says whether it may also change its plan.
-    fn name_row(&mut self, policy: &str, key: &str, cost: u64, switches: impl FnOnce(&Led) -> bool) {
+    fn name_row(&mut self, policy: &str, key: &str, cost: u64, switches: impl FnOnce(&CachedBucket) -> bool) {
         let row = keys::bucket(policy, key);
-        if let Some(led) = self.buckets.get_mut(&row) {
-            led.refresh(&self.succession, self.renewed, self.now);
-            led.is_named = true;
-            led.is_switching |= switches(led);
-            led.undecided = led.undecided.saturating_add(cost);
-            if led.bucket.held > 0 && led.undecided > led.bucket.left(&led.terms) {
-                led.pause_holds();
+        if let Some(cached) = self.buckets.get_mut(&row) {
+            cached.refresh(&self.succession, self.renewed, self.now);
+            cached.is_named = true;
+            cached.is_switching |= switches(cached);
+            cached.undecided = cached.undecided.saturating_add(cost);
+            if cached.bucket.held > 0 && cached.undecided > cached.bucket.left(&cached.terms) {
+                cached.pause_holds();
             }
         }
         self.named.insert(row);
@@ -195,7 +173,7 @@ impl LeaderBuckets {
             .cloned()
             .collect();
         if !changes.is_empty() && !faults::active(Fault::ChangeUndrained) {
-            self.drain(|row, led| changes_terms(&changes, row, led));
+            self.drain(|row, cached| changes_terms(&changes, row, cached));
         }
         changes
     }
@@ -206,8 +184,9 @@ impl LeaderBuckets {
         if changes.is_empty() {
             return;
         }
-        let is_in_the_way =
-            |(row, led): (&Bytes, &Led)| (led.unsent() > 0 || led.bucket.held > 0) && changes_terms(changes, row, led);
+        let is_in_the_way = |(row, cached): (&Bytes, &CachedBucket)| {
+            (cached.unsent() > 0 || cached.bucket.held > 0) && changes_terms(changes, row, cached)
+        };
         let waits = self.buckets.iter().any(is_in_the_way) && !faults::active(Fault::ChangeUndrained);
         let until = if waits { self.now.plus_us(DRAIN_US) } else { IN_FLIGHT };
         self.changing.extend(changes.iter().map(|change| (change.name.clone(), until)));
@@ -216,12 +195,12 @@ impl LeaderBuckets {
         }
     }
 
-    fn drain(&mut self, is_meant: impl Fn(&[u8], &Led) -> bool) {
+    fn drain(&mut self, is_meant: impl Fn(&[u8], &CachedBucket) -> bool) {
         for at in 0..self.buckets.len() {
-            let (row, led) = self.buckets.get_index_mut(at).expect("the index is below the length");
-            if led.unlogged > 0 && is_meant(row, led) {
-                led.refresh(&self.succession, self.renewed, self.now);
-                if led.unlogged > 0 {
+            let (row, cached) = self.buckets.get_index_mut(at).expect("the index is below the length");
+            if cached.unlogged > 0 && is_meant(row, cached) {
+                cached.refresh(&self.succession, self.renewed, self.now);
+                if cached.unlogged > 0 {
                     self.log_by(at, self.now);
                 }
             }
@@ -231,22 +210,23 @@ impl LeaderBuckets {
     /// Returns the fills of the buckets that the entry names, and of the first ones that are due.
     fn fills(&mut self) -> Vec<LeaderFill> {
         for row in self.due.drain(..self.due.len().min(DUE_FILLS_MAX)) {
-            if let Some(led) = self.buckets.get_mut(&row) {
-                led.refresh(&self.succession, self.renewed, self.now);
-                (led.is_due, led.is_named) = (false, true);
+            if let Some(cached) = self.buckets.get_mut(&row) {
+                cached.refresh(&self.succession, self.renewed, self.now);
+                (cached.is_due, cached.is_named) = (false, true);
                 self.named.insert(row);
             }
         }
         self.due_at = (!self.due.is_empty()).then_some(self.now);
         let fill = |row: &Bytes| {
             // Without a row, `apply` would not know the bucket's plan, and so could not notice that it changes.
-            let led = self.buckets.get_mut(row);
-            let led =
-                led.filter(|led| !led.is_drained() || led.is_switching || !led.has_plan(&PlanChoice::Assigned))?;
+            let cached = self.buckets.get_mut(row);
+            let cached = cached.filter(|cached| {
+                !cached.is_drained() || cached.is_switching || !cached.has_plan(&PlanChoice::Assigned)
+            })?;
             let (policy, key) = keys::parse_bucket(row).expect("only rows of buckets come in");
-            led.sent = led.unlogged;
-            let held = if faults::active(Fault::LogIgnoresHolds) { 0 } else { led.bucket.held };
-            let (fill, plan) = (led.bucket.fill.clone(), led.bucket.more.plan.clone());
+            cached.sent = cached.unlogged;
+            let held = if faults::active(Fault::LogIgnoresHolds) { 0 } else { cached.bucket.held };
+            let (fill, plan) = (cached.bucket.fill.clone(), cached.bucket.books.plan.clone());
             Some(LeaderFill { policy: policy.to_owned(), key: key.to_owned(), fill, held, plan })
         };
         self.named.iter().filter_map(fill).collect()
@@ -270,19 +250,19 @@ impl LeaderBuckets {
             self.follow_change(&name, chain);
         }
         for row in applied.switched {
-            if self.buckets.swap_remove(&row).is_some_and(|led| led.bucket.held > 0) {
+            if self.buckets.swap_remove(&row).is_some_and(|cached| cached.bucket.held > 0) {
                 self.holds.values_mut().for_each(|hold| hold.forget(&row));
             }
         }
         for (row, mut bucket) in applied.buckets {
-            let Some(led) = self.buckets.get_mut(&row) else { continue };
+            let Some(cached) = self.buckets.get_mut(&row) else { continue };
             let (_, key) = keys::parse_bucket(&row).expect("only rows of buckets come in");
             // The tokens are taken later than they were spent, which can only lower the level.
-            bucket.catch_up(&led.chain, key, &self.succession, led.bucket.as_of);
-            bucket.fill.open(&led.terms, bucket.as_of);
-            bucket.charge(&led.terms, led.unlogged);
-            bucket.held = led.bucket.held;
-            led.bucket = bucket;
+            bucket.catch_up(&cached.chain, key, &self.succession, cached.bucket.as_of);
+            bucket.fill.open(&cached.terms, bucket.as_of);
+            bucket.charge(&cached.terms, cached.unlogged);
+            bucket.held = cached.bucket.held;
+            cached.bucket = bucket;
         }
     }
 
@@ -290,13 +270,13 @@ impl LeaderBuckets {
         self.will_be_open = None;
         self.changing.retain(|_, until| *until != IN_FLIGHT);
         while let Some(row) = self.named.pop() {
-            let Some((at, _, led)) = self.buckets.get_full_mut(&row) else { continue };
-            let sent = std::mem::take(&mut led.sent);
-            (led.is_named, led.is_switching, led.undecided) = (false, false, 0);
+            let Some((at, _, cached)) = self.buckets.get_full_mut(&row) else { continue };
+            let sent = std::mem::take(&mut cached.sent);
+            (cached.is_named, cached.is_switching, cached.undecided) = (false, false, 0);
             if is_logged {
-                led.unlogged = led.unlogged.saturating_sub(sent);
+                cached.unlogged = cached.unlogged.saturating_sub(sent);
             }
-            if led.is_leaving && led.is_drained() {
+            if cached.is_leaving && cached.is_drained() {
                 self.buckets.swap_remove_index(at);
             } else if sent > 0 && !is_logged {
                 self.log_by(at, self.now);
@@ -307,18 +287,18 @@ impl LeaderBuckets {
     /// Drops the buckets of a policy that has changed. Those with unlogged tokens or holds stay, as their terms are the same.
     fn follow_change(&mut self, name: &str, chain: Option<Arc<PolicyChain>>) {
         self.policies.remove(name);
-        self.buckets.retain(|row, led| {
+        self.buckets.retain(|row, cached| {
             let Some((_, key)) = keys::parse_bucket(row).filter(|(policy, _)| *policy == name) else { return true };
-            let keeps = |chain: &&Arc<PolicyChain>| led.has_terms(chain.created_revision, &chain.newest().spec, key);
-            let Some(chain) = chain.as_ref().filter(keeps).filter(|_| !led.is_drained()) else { return false };
-            led.chain = Arc::clone(chain);
-            led.bucket.catch_up(chain, key, &self.succession, led.bucket.as_of);
+            let keeps = |chain: &&Arc<PolicyChain>| cached.has_terms(chain.created_revision, &chain.newest().spec, key);
+            let Some(chain) = chain.as_ref().filter(keeps).filter(|_| !cached.is_drained()) else { return false };
+            cached.chain = Arc::clone(chain);
+            cached.bucket.catch_up(chain, key, &self.succession, cached.bucket.as_of);
             true
         });
     }
 }
 
-impl Led {
+impl CachedBucket {
     /// Returns whether this policy counts the bucket of `key` as the leader does now.
     fn has_terms(&self, created_revision: u64, spec: &PolicySpec, key: &str) -> bool {
         created_revision == self.chain.created_revision
@@ -327,10 +307,10 @@ impl Led {
     }
 }
 
-fn changes_terms(changes: &[PolicyChange], row: &[u8], led: &Led) -> bool {
+fn changes_terms(changes: &[PolicyChange], row: &[u8], cached: &CachedBucket) -> bool {
     let (name, key) = keys::parse_bucket(row).expect("only rows of buckets come in");
     let mut policies = changes.iter().filter(|change| change.name == name).map(|change| change.policy.as_ref());
-    policies.any(|policy| !policy.is_some_and(|policy| led.has_terms(policy.created_revision, &policy.spec, key)))
+    policies.any(|policy| !policy.is_some_and(|policy| cached.has_terms(policy.created_revision, &policy.spec, key)))
 }
 
 /// Returns the items of a hold in the log, if its row is cached. Settling a hold takes nothing, so a bucket that goes unnamed

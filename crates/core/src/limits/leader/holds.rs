@@ -4,12 +4,13 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{LeaderBuckets, LeaderRows, Leading, led::Word};
+use super::{LeaderBuckets, LeaderRows, Leading, cached::Verdict};
 use crate::{
     faults::{self, Fault},
     limits::{
-        CheckItem, Decision, HoldId, ItemResult,
-        bounds::{HOLD_LEASE_US, LED_HOLDS_MAX},
+        bounds::{CACHED_HOLDS_MAX, HOLD_LEASE_US},
+        items::{CheckItem, HoldId},
+        results::{Decision, ItemResult},
     },
     time::ShardTime,
 };
@@ -43,20 +44,20 @@ impl Hold {
 
 impl LeaderBuckets {
     pub fn hold(&mut self, id: HoldId, items: &[CheckItem], leading: Leading, rows: &dyn LeaderRows) -> HeldAhead {
-        match self.look(items, leading, rows) {
-            Some(Word::Admitted) => {}
-            Some(Word::Denied) => return HeldAhead::Denied(self.decision()),
-            Some(Word::AskTheLog | Word::AwaitsHolds) | None => return HeldAhead::AskTheLog,
+        match self.assess(items, leading, rows) {
+            Some(Verdict::Admitted) => {}
+            Some(Verdict::Denied) => return HeldAhead::Denied(self.decision()),
+            Some(Verdict::AskTheLog | Verdict::AwaitsHolds) | None => return HeldAhead::AskTheLog,
         }
-        let mut may_hold = self.holds.len() < LED_HOLDS_MAX && !self.holds.contains_key(&id);
+        let mut may_hold = self.holds.len() < CACHED_HOLDS_MAX && !self.holds.contains_key(&id);
         self.for_each_counted(|memory, at, _| may_hold &= memory.buckets[at].takes_holds());
         if !may_hold {
             return HeldAhead::AskTheLog;
         }
         let (untaken, mut costs) = (self.decision().results, Vec::with_capacity(items.len()));
         self.for_each_counted(|memory, at, cost| {
-            let (row, led) = memory.buckets.get_index_mut(at).expect("the look has found it");
-            led.bucket.held += cost;
+            let (row, cached) = memory.buckets.get_index_mut(at).expect("the assessment has found it");
+            cached.bucket.held += cost;
             costs.push((row.clone(), cost));
         });
         self.holds.insert(id, Hold { costs, lapses_at: self.now.plus_us(HOLD_LEASE_US) });
@@ -81,13 +82,13 @@ impl LeaderBuckets {
 
     fn end_hold(&mut self, hold: Hold, spent: bool) {
         for (row, cost) in hold.costs {
-            let Some((at, _, led)) = self.buckets.get_full_mut(&row) else { continue };
-            led.bucket.held = led.bucket.held.saturating_sub(cost);
+            let Some((at, _, cached)) = self.buckets.get_full_mut(&row) else { continue };
+            cached.bucket.held = cached.bucket.held.saturating_sub(cost);
             if spent {
-                led.refresh(&self.succession, self.renewed, self.now);
+                cached.refresh(&self.succession, self.renewed, self.now);
                 self.take(at, cost);
             } else if faults::active(Fault::GiveBackAdds) {
-                led.bucket.refund(led.bucket.epoch, self.now, cost);
+                cached.bucket.refund(cached.bucket.epoch, self.now, cost);
             }
         }
     }

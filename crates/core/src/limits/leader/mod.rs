@@ -10,9 +10,9 @@
 //! to itself, and passes the time in.
 
 mod answer;
+mod cached;
 mod entry;
-mod holds;
-mod led;
+pub(super) mod holds;
 mod room;
 
 use std::{
@@ -24,9 +24,13 @@ use std::{
 use bytes::Bytes;
 use indexmap::{IndexMap, IndexSet};
 
-use self::{answer::Look, holds::Hold, led::Led, room::LedPolicy};
-pub use self::{entry::AppliedLimits, holds::HeldAhead};
-use super::{Bucket, HoldId, Succession, bounds::LED_BUCKETS_MAX};
+use self::{answer::AssessedItem, cached::CachedBucket, holds::Hold, room::CachedPolicy};
+use super::{
+    bounds::CACHED_BUCKETS_MAX,
+    counter::{bucket::Bucket, succession::Succession},
+    items::HoldId,
+    tx::Memory,
+};
 use crate::{
     format::Format,
     placement::Seat,
@@ -66,11 +70,11 @@ pub struct LeaderBuckets {
     /// The latest time that was seen. No bucket is younger.
     now: ShardTime,
     renewed: ShardTime,
-    policies: BTreeMap<String, LedPolicy>,
+    policies: BTreeMap<String, CachedPolicy>,
     /// Nothing is answered for these policies until the time given, because they are about to change.
     changing: BTreeMap<String, ShardTime>,
     /// By their rows' keys.
-    buckets: IndexMap<Bytes, Led, Seed>,
+    buckets: IndexMap<Bytes, CachedBucket, Seed>,
     /// Where the search for a bucket that can go continues, and how many such searches are to be made.
     hand: usize,
     searches: usize,
@@ -88,7 +92,7 @@ pub struct LeaderBuckets {
     will_be_open: Option<bool>,
     /// These two are kept so that a check needs no memory of its own for them.
     row: Vec<u8>,
-    looks: Vec<Look>,
+    assessed: Vec<AssessedItem>,
 }
 
 /// Keys come from callers. With a secret first, none of them can choose keys that meet in one place.
@@ -108,7 +112,7 @@ impl BuildHasher for Seed {
 impl LeaderBuckets {
     /// `seed` is drawn once for each process, and secret.
     pub fn new(seed: u128, seat: Seat) -> LeaderBuckets {
-        LeaderBuckets::with_room(seed, seat, LED_BUCKETS_MAX)
+        LeaderBuckets::with_room(seed, seat, CACHED_BUCKETS_MAX)
     }
 
     /// Returns a memory for at most this many buckets.
@@ -136,7 +140,7 @@ impl LeaderBuckets {
             named: IndexSet::with_hasher(seed),
             will_be_open: None,
             row: Vec::new(),
-            looks: Vec::new(),
+            assessed: Vec::new(),
         }
     }
 
@@ -165,20 +169,7 @@ impl LeaderBuckets {
 
     /// Returns whether anything was admitted that no applied entry has.
     pub fn has_unlogged(&self) -> bool {
-        self.buckets.values().any(|led| led.unlogged > 0)
-    }
-
-    pub(super) fn seat(&self) -> Seat {
-        self.seat
-    }
-
-    pub(super) fn term(&self) -> u64 {
-        self.term
-    }
-
-    /// The bucket with all that was admitted, logged or not. `None`: the rows say all that there is.
-    pub(super) fn bucket(&self, row: &Bytes) -> Option<Bucket> {
-        self.buckets.get(row).map(|led| led.bucket.clone())
+        self.buckets.values().any(|cached| cached.unlogged > 0)
     }
 
     /// Returns whether an entry of the own term was applied. Only then are the rows and `succession` up to date.
@@ -193,5 +184,19 @@ impl LeaderBuckets {
         if !self.changing.is_empty() {
             self.changing.retain(|_, until| *until > self.now);
         }
+    }
+}
+
+impl Memory for LeaderBuckets {
+    fn seat(&self) -> Seat {
+        self.seat
+    }
+
+    fn term(&self) -> u64 {
+        self.term
+    }
+
+    fn bucket(&self, row: &Bytes) -> Option<Bucket> {
+        self.buckets.get(row).map(|cached| cached.bucket.clone())
     }
 }

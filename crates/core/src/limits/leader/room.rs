@@ -6,29 +6,34 @@ use bytes::Bytes;
 
 use super::{
     LeaderBuckets, LeaderRows,
-    led::{LOG_AFTER_US_MAX, Led},
+    cached::{CachedBucket, LOG_AFTER_US_MAX},
 };
 use crate::{
     codec::{self, keys},
     faults::{self, Fault},
     limits::{
-        Allowance, Assignment, Bucket, CheckItem, Escrow, ItemResult, PlanChoice,
-        chain::PolicyChain,
-        decide::{denied, exempt},
-        turn::{read_chain, read_default},
+        counter::bucket::Bucket,
+        items::CheckItem,
+        policy::{
+            chain::PolicyChain,
+            spec::PlanChoice,
+            terms::{Allowance, Escrow},
+        },
+        results::ItemResult,
+        tx::{assignments::Assignment, buckets::read_default, policies::read_chain},
     },
     system::POLICIES_MAX,
 };
 
 /// Callers choose the names of rates, so the policies in memory need a bound of their own.
-const LED_POLICIES_MAX: usize = 2 * POLICIES_MAX as usize;
+const CACHED_POLICIES_MAX: usize = 2 * POLICIES_MAX as usize;
 /// One search for a bucket that can go looks at this many.
 const SEARCH_STEPS: usize = 8;
 /// One check makes at most this many searches.
 const SEARCHES_MAX: usize = 32;
 
 #[derive(Debug)]
-pub(super) struct LedPolicy {
+pub(super) struct CachedPolicy {
     chain: Arc<PolicyChain>,
     /// The default buckets by plan. That of the policy has the empty name.
     defaults: BTreeMap<String, Bucket>,
@@ -42,19 +47,19 @@ impl LeaderBuckets {
         }
         self.row.clear();
         keys::write_bucket(&mut self.row, &item.policy, &item.key);
-        if let Some((at, _, led)) = self.buckets.get_full_mut(self.row.as_slice()) {
-            led.was_asked = true;
-            if led.is_switching || !led.has_plan(&item.more.plan) {
+        if let Some((at, _, cached)) = self.buckets.get_full_mut(self.row.as_slice()) {
+            cached.was_asked = true;
+            if cached.is_switching || !cached.has_plan(&item.options.plan) {
                 return None;
             }
-            let spec = &led.chain.newest().spec;
-            return Some(if spec.exempt.contains(&item.key) { Err(exempt(&spec.terms())) } else { Ok(at) });
+            let spec = &cached.chain.newest().spec;
+            return Some(if spec.exempt.contains(&item.key) { Err(ItemResult::exempt(&spec.terms())) } else { Ok(at) });
         }
         if !self.policies.contains_key(&item.policy) {
             self.load_policy(&item.policy, rows);
         }
-        let LedPolicy { chain, defaults } = self.policies.get(&item.policy)?;
-        let (spec, choice) = (&chain.newest().spec, &item.more.plan);
+        let CachedPolicy { chain, defaults } = self.policies.get(&item.policy)?;
+        let (spec, choice) = (&chain.newest().spec, &item.options.plan);
         let is_elsewhere = || !self.seat.has(chain.placement(), &item.policy, &item.key);
         if chain.unknown_plan(choice).is_some() || *choice == PlanChoice::LastUsed {
             return None;
@@ -65,10 +70,10 @@ impl LeaderBuckets {
             false => None,
         };
         let assigned = assigned.map(|row| codec::decode::<Assignment>(&row)).transpose().ok()?.and_then(|it| it.plan);
-        let plan = spec.more.plan(choice, assigned.as_deref());
+        let plan = spec.options.plan(choice, assigned.as_deref());
         let terms = match spec.resolve(&item.key, plan) {
-            Allowance::Exempt => return Some(Err(exempt(&spec.terms()))),
-            Allowance::Deny => return Some(Err(denied(&spec.terms(), plan))),
+            Allowance::Exempt => return Some(Err(ItemResult::exempt(&spec.terms()))),
+            Allowance::Deny => return Some(Err(ItemResult::denied(&spec.terms(), plan))),
             Allowance::Limit(terms) => terms,
         };
         if spec.escrow == Escrow::Off || self.named.contains(self.row.as_slice()) || is_elsewhere() {
@@ -96,23 +101,23 @@ impl LeaderBuckets {
                 Bucket::without_row(chain, &item.key, plan, default, &self.succession, self.now)
             }
         };
-        let led = Led::new(bucket, Arc::clone(chain), terms, assigned);
-        Some(Ok(self.buckets.insert_full(Bytes::copy_from_slice(&self.row), led).0))
+        let cached = CachedBucket::new(bucket, Arc::clone(chain), terms, assigned);
+        Some(Ok(self.buckets.insert_full(Bytes::copy_from_slice(&self.row), cached).0))
     }
 
     fn load_policy(&mut self, name: &str, rows: &dyn LeaderRows) {
-        if self.policies.len() >= LED_POLICIES_MAX {
+        if self.policies.len() >= CACHED_POLICIES_MAX {
             self.policies.clear();
         }
         // After an error the check goes to the log, which reports it.
         let _ = rows.read(&mut |rows| {
             if let Some(chain) = read_chain(rows, name)? {
                 let mut defaults = BTreeMap::new();
-                for plan in chain.newest().spec.more.plans.keys().map(|plan| Some(plan.as_str())).chain([None]) {
+                for plan in chain.newest().spec.options.plans.keys().map(|plan| Some(plan.as_str())).chain([None]) {
                     let default = read_default(rows, &chain, name, plan)?;
                     defaults.extend(default.map(|bucket| (plan.unwrap_or_default().to_owned(), bucket)));
                 }
-                self.policies.insert(name.to_owned(), LedPolicy { chain, defaults });
+                self.policies.insert(name.to_owned(), CachedPolicy { chain, defaults });
             }
             Ok(())
         });
@@ -128,18 +133,18 @@ impl LeaderBuckets {
     fn let_one_go(&mut self) {
         for _ in 0..SEARCH_STEPS.min(self.buckets.len()) {
             self.hand = (self.hand + 1) % self.buckets.len();
-            let led = &mut self.buckets[self.hand];
-            if std::mem::take(&mut led.was_asked) || led.is_leaving || led.is_named || led.bucket.held > 0 {
+            let cached = &mut self.buckets[self.hand];
+            if std::mem::take(&mut cached.was_asked) || cached.is_leaving || cached.is_named || cached.bucket.held > 0 {
                 continue;
             }
-            led.refresh(&self.succession, self.renewed, self.now);
-            if !led.takes_holds() {
+            cached.refresh(&self.succession, self.renewed, self.now);
+            if !cached.takes_holds() {
                 continue;
             }
-            if led.unlogged == 0 || faults::active(Fault::EvictUnlogged) {
+            if cached.unlogged == 0 || faults::active(Fault::EvictUnlogged) {
                 self.buckets.swap_remove_index(self.hand);
             } else {
-                led.is_leaving = true;
+                cached.is_leaving = true;
                 self.log_by(self.hand, self.now.plus_us(LOG_AFTER_US_MAX));
             }
             return;

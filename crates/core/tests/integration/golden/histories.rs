@@ -128,7 +128,7 @@ impl History {
             8..13 => {
                 HoldCommand { id, attempt, items: self.items(), request_id: self.id(), lease_us: 5 * SECOND }.into()
             }
-            13..18 => SettleCommand { id, attempt, spent: self.dice.one_in(2) }.into(),
+            13..18 => EndHold { id, attempt, spent: self.dice.one_in(2) }.into(),
             18..20 => RefundCommand { policy, key, cost, request_id: self.request_id() }.into(),
             20 => CreditCommand { policy, key, cost }.into(),
             21 if self.dice.one_in(3) => ResetCommand { policy, key }.into(),

@@ -114,7 +114,7 @@ fn commands() -> Vec<Command> {
     let mut commands = vec![check(request_id.clone()), check(None)];
     commands.extend([
         Command::Hold(HoldCommand { id: HoldId(5), attempt: 1 << 100, items, request_id, lease_us: 2_000_000 }),
-        Command::Settle(SettleCommand { id: HoldId(5), attempt: 1 << 100, spent: true }),
+        Command::EndHold(EndHold { id: HoldId(5), attempt: 1 << 100, spent: true }),
         Command::Refund(RefundCommand { policy: "api".into(), key: "k".into(), cost: 1, request_id: "r".into() }),
         Command::Reset(ResetCommand { policy: "api".into(), key: "k".into() }),
         Command::CopyPolicies(CopyPolicies { from: 5, to: 7, changes }),
@@ -157,7 +157,7 @@ fn replies() -> Vec<Reply> {
         Reply::Hold(HoldReply::Decided(decision.clone())),
         Reply::Hold(HoldReply::Refused(refusals[0].clone())),
         Reply::Hold(HoldReply::Aborted),
-        Reply::Settle(SettleReply { settled: true }),
+        Reply::EndHold(EndHoldReply { settled: true }),
         Reply::Refund(RefundReply::Refunded { credited: 1, limit: 20, remaining: 20 }),
         Reply::Refund(RefundReply::PolicyNotFound { policy: policy_name.clone() }),
         Reply::Refund(RefundReply::Forgotten),

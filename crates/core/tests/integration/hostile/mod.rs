@@ -61,11 +61,11 @@ fn spec() -> impl Strategy<Value = PolicySpec> {
     let limit = (rate(), number()).prop_map(|(rate, burst)| Override::Limit { rate, burst });
     let overrides = prop::collection::btree_map(key_text(), prop_oneof![Just(Override::Deny), limit], 0..3);
     let escrow = select(vec![Escrow::Auto, Escrow::Auto, Escrow::Off]);
-    let more = prop_oneof![2 => Just(Box::default()), 1 => plans::options()];
-    (rate(), number(), any::<bool>(), overrides, vec(".{0,4}\\*?", 0..3), escrow, more).prop_map(
-        |(rate, burst, sliding, overrides, exempt, escrow, more)| {
+    let options = prop_oneof![2 => Just(Box::default()), 1 => plans::options()];
+    (rate(), number(), any::<bool>(), overrides, vec(".{0,4}\\*?", 0..3), escrow, options).prop_map(
+        |(rate, burst, sliding, overrides, exempt, escrow, options)| {
             let base = if sliding { sliding_window("1/s") } else { token_bucket("1/s", 1) };
-            PolicySpec { rate, burst, overrides, exempt: exempt.into(), escrow, more, ..base }
+            PolicySpec { rate, burst, overrides, exempt: exempt.into(), escrow, options, ..base }
         },
     )
 }
@@ -82,12 +82,12 @@ fn change() -> impl Strategy<Value = PolicyChange> {
 }
 
 fn items() -> impl Strategy<Value = Vec<CheckItem>> {
-    let more = prop_oneof![Just(ItemOptions::default()), plans::item_options()];
-    let item = (policy_text(), key_text(), number(), more).prop_map(|(policy, key, cost, more)| CheckItem {
+    let options = prop_oneof![Just(ItemOptions::default()), plans::item_options()];
+    let item = (policy_text(), key_text(), number(), options).prop_map(|(policy, key, cost, options)| CheckItem {
         policy,
         key,
         cost,
-        more,
+        options,
     });
     vec(item, 0..5)
 }
@@ -208,7 +208,7 @@ fn command() -> impl Strategy<Value = Command> {
             Command::Hold(HoldCommand { id: HoldId(id), attempt, items, request_id, lease_us })
         }),
         2 => (0_u128..3, 0_u128..3, any::<bool>())
-            .prop_map(|(id, attempt, spent)| Command::Settle(SettleCommand { id: HoldId(id), attempt, spent })),
+            .prop_map(|(id, attempt, spent)| Command::EndHold(EndHold { id: HoldId(id), attempt, spent })),
         2 => refund.prop_map(|(policy, key, cost, id)| {
             Command::Refund(RefundCommand { policy, key, cost, request_id: id.into() })
         }),
@@ -329,7 +329,7 @@ proptest! {
         let damage = Damage::new(shard, row, byte, flip);
         let commands = vec![
             Command::Check(CheckCommand { items: items_of(&[("api", "k", cost)]), request_id: Some("1".into()) }),
-            Command::Settle(SettleCommand { id: HoldId(1), attempt: 1, spent: false }),
+            Command::EndHold(EndHold { id: HoldId(1), attempt: 1, spent: false }),
             Command::Refund(RefundCommand { policy: "api".into(), key: "k".into(), cost, request_id: "1".into() }),
             Command::Credit(CreditCommand { policy: "api".into(), key: "k".into(), cost }),
             Command::Begin(done),

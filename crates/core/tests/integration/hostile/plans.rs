@@ -76,8 +76,8 @@ fn command_on(names: BoxedStrategy<(String, String)>) -> impl Strategy<Value = C
             AssignCommand { policy, created_revision: 1, changes: vec![AssignmentChange { key, plan, anchor }] }.into()
         }),
         1 => set_date(),
-        1 => (names, number(), item_options()).prop_map(|((policy, key), cost, more)| {
-            NoteRefusal { items: vec![CheckItem { policy, key, cost, more }] }.into()
+        1 => (names, number(), item_options()).prop_map(|((policy, key), cost, options)| {
+            NoteRefusal { items: vec![CheckItem { policy, key, cost, options }] }.into()
         }),
     ]
 }
@@ -90,7 +90,7 @@ pub fn command() -> impl Strategy<Value = Command> {
 fn command_on_one_key() -> impl Strategy<Value = Command> {
     let asked = || {
         let item = (prop_oneof![1_u64..4, number()], item_options())
-            .prop_map(|(cost, more)| CheckItem { more, ..CheckItem::new("api", "k", cost) });
+            .prop_map(|(cost, options)| CheckItem { options, ..CheckItem::new("api", "k", cost) });
         (vec(item, 1..3), select(vec!["1", "2"]).prop_map(|id| Some(id.to_owned())))
     };
     let (policy, key) = (|| "api".to_owned(), || "k".to_owned());
@@ -100,7 +100,7 @@ fn command_on_one_key() -> impl Strategy<Value = Command> {
         2 => (asked(), number()).prop_map(|((items, request_id), lease_us)| {
             HoldCommand { id: HoldId(1), attempt: 1, items, request_id, lease_us }.into()
         }),
-        2 => any::<bool>().prop_map(|spent| SettleCommand { id: HoldId(1), attempt: 1, spent }.into()),
+        2 => any::<bool>().prop_map(|spent| EndHold { id: HoldId(1), attempt: 1, spent }.into()),
         1 => number().prop_map(move |cost| RefundCommand { policy: policy(), key: key(), cost, request_id: "1".into() }.into()),
         1 => number().prop_map(move |cost| CreditCommand { policy: policy(), key: key(), cost }.into()),
         1 => Just(ResetCommand { policy: policy(), key: key() }.into()),
@@ -121,8 +121,8 @@ proptest! {
         rounds in vec((spec(), options(), number(), vec(command_on_one_key(), 1..16)), 1..4),
     ) {
         let mut shard = Shard::dated(slots("1", &[]));
-        for (spec, more, wait_us, commands) in rounds {
-            shard.policy("api", PolicySpec { more, ..spec });
+        for (spec, options, wait_us, commands) in rounds {
+            shard.policy("api", PolicySpec { options, ..spec });
             shard.now = shard.now.saturating_add(wait_us);
             for command in commands {
                 let mut other = shard.reopened();
@@ -155,7 +155,7 @@ proptest! {
             checking(vec![item(cost, None, Some(cost))], Some("4")),
             leasing("1", LeaseAction::Extend { lease_us: cost }),
             leasing("1", LeaseAction::Settle { cost: Some(cost) }),
-            SettleCommand { id: HoldId(1), attempt: 1, spent: false }.into(),
+            EndHold { id: HoldId(1), attempt: 1, spent: false }.into(),
             assigning(Change::Remove, Change::Remove).into(),
             setting_date(cost, zone("UTC", 0)),
             Command::Expire { up_to: ShardTime(u64::MAX), limit: 100 },

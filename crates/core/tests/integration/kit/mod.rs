@@ -292,9 +292,9 @@ impl Shard {
         }
     }
 
-    pub fn settle(&mut self, id: u128, attempt: u128, spent: bool) -> SettleReply {
-        match self.apply(Command::Settle(SettleCommand { id: HoldId(id), attempt, spent })) {
-            Reply::Settle(reply) => reply,
+    pub fn settle(&mut self, id: u128, attempt: u128, spent: bool) -> EndHoldReply {
+        match self.apply(Command::EndHold(EndHold { id: HoldId(id), attempt, spent })) {
+            Reply::EndHold(reply) => reply,
             other => panic!("{other:?}"),
         }
     }

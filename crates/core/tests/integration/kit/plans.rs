@@ -58,7 +58,7 @@ pub fn setting_date(wall_ms: u64, zone: Zone) -> Command {
 
 pub fn item(cost: u64, plan: Option<&str>, lease_us: Option<u64>) -> CheckItem {
     let plan = plan.map_or(PlanChoice::Assigned, |plan| PlanChoice::Named(plan.into()));
-    CheckItem { more: ItemOptions { plan, lease_us }, ..CheckItem::new("api", "k", cost) }
+    CheckItem { options: ItemOptions { plan, lease_us }, ..CheckItem::new("api", "k", cost) }
 }
 
 pub fn checking(items: Vec<CheckItem>, request_id: Option<&str>) -> Command {

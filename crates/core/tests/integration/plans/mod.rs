@@ -70,8 +70,8 @@ fn a_named_plan_must_exist_unless_the_caller_says_otherwise() {
     let refusal = Refusal::PlanNotFound { policy: "api".into(), plan: "gold".into() };
     assert_eq!(shard.check_items(vec![item(1, Some("gold"), None)], None), CheckReply::Refused(refusal));
     let limit_under = |shard: &mut Shard, plan| {
-        let more = ItemOptions { plan, lease_us: None };
-        result_of(shard.peek_item(CheckItem { more, ..item(1, None, None) })).limit
+        let options = ItemOptions { plan, lease_us: None };
+        result_of(shard.peek_item(CheckItem { options, ..item(1, None, None) })).limit
     };
     shard.check_under("max", 1);
     assert_eq!([PlanChoice::Assigned, PlanChoice::LastUsed].map(|plan| limit_under(&mut shard, plan)), [10, 500]);

@@ -1,6 +1,9 @@
 //! What makes a retry the same request as the first one with its key.
 
-use onceward_core::{format::Format, system::Gate};
+use onceward_core::{
+    format::{Capability, Format},
+    system::Gate,
+};
 use sha2::{Digest, Sha256};
 
 use super::{ApiRequest, hex};
@@ -28,7 +31,7 @@ impl Fingerprints {
             Some(parts) => hash(head.chain(parts)),
             None => hash(head.chain([body.as_ref()])),
         };
-        match format >= Format::THREE {
+        match format.has(Capability::GateOptions) {
             true => Fingerprints { current: with_gate, other: of_format_2 },
             false => Fingerprints { current: of_format_2, other: with_gate },
         }

@@ -80,7 +80,7 @@ impl Leases {
     }
 
     fn is_leased(&self, limit: &LimitSpec) -> bool {
-        limit.more.awaits_answer() || self.slots.load().contains(limit.policy.as_str())
+        limit.options.awaits_answer() || self.slots.load().contains(limit.policy.as_str())
     }
 
     fn learn(&self, policy: &str, has_slots: bool) {
@@ -100,7 +100,7 @@ impl Leases {
     ) -> (Checked, Option<(Tab, Settlement)>) {
         let mut items = checks.to_vec();
         for (item, limit) in items.iter_mut().zip(limits) {
-            item.more.lease_us = self.is_leased(limit).then_some(CALL_LEASE_MS * 1_000);
+            item.options.lease_us = self.is_leased(limit).then_some(CALL_LEASE_MS * 1_000);
         }
         let report = Arc::new(Report::new(&items, limits));
         let ended = self.stopping.child_token();

@@ -32,11 +32,12 @@ pub struct Seen {
 
 impl Report {
     pub fn new(items: &[CheckItem], limits: &[LimitSpec]) -> Report {
-        let is_leased =
-            |item: &CheckItem| items.iter().any(|other| other.more.lease_us.is_some() && other.is_on_bucket_of(item));
+        let is_leased = |item: &CheckItem| {
+            items.iter().any(|other| other.options.lease_us.is_some() && other.is_on_bucket_of(item))
+        };
         let lines = items.iter().zip(limits).filter(|(item, _)| is_leased(item));
         Report {
-            lines: lines.map(|(item, limit)| (item.clone(), limit.more.clone())).collect(),
+            lines: lines.map(|(item, limit)| (item.clone(), limit.options.clone())).collect(),
             seen: Mutex::default(),
         }
     }

@@ -125,8 +125,8 @@ async fn decide(visit: &Visit<'_>, caller: &Caller, cors: &Cors, added: &mut Hea
     let plan = visit.plan(&found, &[]).await?;
     // The limit of preflights is the gate's own, whatever keys the proxy's token is bound to.
     for (limit, item) in limits_of(&found, &plan).iter().zip(&plan.checks) {
-        if limit.more.awaits_answer() {
-            let field = if limit.more.settle.is_some() { "settle" } else { "counts" };
+        if limit.options.awaits_answer() {
+            let field = if limit.options.settle.is_some() { "settle" } else { "counts" };
             return Err(Problem::invalid(format!(
                 "the route {} has a limit with {field}, which needs the answer of the API: its requests must pass through the gate",
                 found.route.path

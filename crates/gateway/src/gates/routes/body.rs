@@ -231,8 +231,9 @@ pub fn parse(apis: &Apis, name: &GateName, body: &[u8]) -> Result<GateSpec, Prob
     let routes = reader.objects(routes, "routes").into_iter().filter_map(|(at, route)| reader.route(&at, route));
     let routes = routes.collect();
     let upstream = servers.next();
-    let more = GateOptions { further_upstreams: servers.collect(), host_header };
-    let spec = upstream.map(|upstream| GateSpec { upstream, hosts, account, jwt, paths, cors_origins, routes, more });
+    let options = GateOptions { further_upstreams: servers.collect(), host_header };
+    let spec =
+        upstream.map(|upstream| GateSpec { upstream, hosts, account, jwt, paths, cors_origins, routes, options });
     let spec = reader.validator.finish(spec)?;
     match spec.check() {
         errors if errors.is_empty() => Ok(spec),
@@ -409,7 +410,7 @@ impl Reader {
             self.validator.refuse(path("counts"), "must have a status; leave it out if all statuses count");
         }
         let counts = self.statuses(limit.counts, &path("counts"));
-        Some(LimitSpec { policy: policy?, key: key?, cost, more: LimitOptions { plan, settle, counts } })
+        Some(LimitSpec { policy: policy?, key: key?, cost, options: LimitOptions { plan, settle, counts } })
     }
 
     fn statuses<const MAX: usize>(&mut self, field: Field<Elements<u64, MAX>>, at: &str) -> Vec<u16> {

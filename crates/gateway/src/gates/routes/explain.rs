@@ -219,7 +219,7 @@ impl Explaining<'_> {
         said.route = number.map(|number| ExplainedRoute { number, path: found.route.path.to_string() });
         let plan = visit.plan(&found, body.as_bytes()).await?;
         said.account = plan.account.as_ref().map(|account| account.as_str().to_owned());
-        let options = |at: usize| limits_of(&found, &plan).get(at).map(|limit| &limit.more);
+        let options = |at: usize| limits_of(&found, &plan).get(at).map(|limit| &limit.options);
         let limits = plan.checks.iter().enumerate().map(|(at, check)| ExplainedLimit {
             policy: check.policy.clone(),
             key: check.key.clone(),

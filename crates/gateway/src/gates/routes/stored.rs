@@ -114,12 +114,12 @@ impl GateAnswerBody {
             name: gate.name.to_string(),
             revision: gate.revision,
             warnings: warnings(&spec),
-            upstreams: match spec.more.further_upstreams.is_empty() {
+            upstreams: match spec.options.further_upstreams.is_empty() {
                 true => Vec::new(),
                 false => spec.servers().map(str::to_owned).collect(),
             },
             upstream: spec.upstream,
-            host_header: (spec.more.host_header == HostHeader::Upstream).then_some("upstream"),
+            host_header: (spec.options.host_header == HostHeader::Upstream).then_some("upstream"),
             hosts: spec.hosts,
             account: spec.account.map(String::from),
             jwt: spec.jwt.map(|jwt| {
@@ -146,9 +146,9 @@ impl From<RouteSpec> for RouteOut {
             policy: limit.policy.to_string(),
             key: limit.key.into(),
             cost: limit.cost,
-            plan: limit.more.plan.map(String::from),
-            settle: limit.more.settle.map(CostSource::as_str),
-            counts: limit.more.counts,
+            plan: limit.options.plan.map(String::from),
+            settle: limit.options.settle.map(CostSource::as_str),
+            counts: limit.options.counts,
         };
         RouteOut {
             path: route.path.into(),

@@ -13,7 +13,7 @@ use crate::routing::{
 };
 
 /// The answer of one shard. `may_have_counted` says that the command was handed over.
-pub(super) enum Said {
+pub(super) enum ShardReply {
     Decided(Decision),
     AwaitsHolds(Decision),
     Refused(Refusal),
@@ -27,15 +27,23 @@ pub(super) enum Said {
     },
 }
 
-impl Said {
+impl ShardReply {
     pub(super) fn may_have_counted(&self) -> bool {
-        matches!(self, Said::Silent { may_have_counted: true } | Said::Overloaded { may_have_counted: true })
+        matches!(
+            self,
+            ShardReply::Silent { may_have_counted: true } | ShardReply::Overloaded { may_have_counted: true }
+        )
     }
 }
 
 impl Limits {
     /// Asks a shard to decide. The `wait` is only needed if this node's memory has no answer.
-    pub(super) async fn ask_to_check(&self, shard: ShardId, check: Check<'_>, wait: impl FnOnce() -> Wait) -> Said {
+    pub(super) async fn ask_to_check(
+        &self,
+        shard: ShardId,
+        check: Check<'_>,
+        wait: impl FnOnce() -> Wait,
+    ) -> ShardReply {
         if let Some(reply) = self.answer_here(shard, check) {
             return reply.into();
         }
@@ -48,53 +56,53 @@ impl Limits {
         self.router.local(shard).filter(|_| check.request_id.is_none())?.answer_ahead(check.items, Mode::Enforce)
     }
 
-    pub(super) async fn ask<R: Into<Said>, F: Future<Output = Outcome<R>>>(
+    pub(super) async fn ask<R: Into<ShardReply>, F: Future<Output = Outcome<R>>>(
         &self,
         shard: ShardId,
         wait: Wait,
         send: impl FnOnce() -> F,
-    ) -> Said {
+    ) -> ShardReply {
         if self.router.quorum_is_lost(shard) {
-            return Said::Silent { may_have_counted: false };
+            return ShardReply::Silent { may_have_counted: false };
         }
         let asked = self.router.asking(shard, wait);
         let outcome = send().await;
         self.interpret(asked, outcome).await
     }
 
-    pub(super) async fn interpret<R: Into<Said>>(&self, asked: Asked, outcome: Outcome<R>) -> Said {
+    pub(super) async fn interpret<R: Into<ShardReply>>(&self, asked: Asked, outcome: Outcome<R>) -> ShardReply {
         let may_have_counted = match outcome {
             Outcome::Applied(reply) => return reply.into(),
-            Outcome::NotApplied(NotApplied::Overloaded) => return Said::Overloaded { may_have_counted: false },
-            Outcome::NotApplied(NotApplied::DiskLow) => return Said::Silent { may_have_counted: false },
+            Outcome::NotApplied(NotApplied::Overloaded) => return ShardReply::Overloaded { may_have_counted: false },
+            Outcome::NotApplied(NotApplied::DiskLow) => return ShardReply::Silent { may_have_counted: false },
             Outcome::NotApplied(_) => false,
             Outcome::Unknown => true,
         };
         // Boxed, because the usual check needs none of it.
         match Box::pin(self.router.is_busy(asked)).await {
-            true => Said::Overloaded { may_have_counted },
-            false => Said::Silent { may_have_counted },
+            true => ShardReply::Overloaded { may_have_counted },
+            false => ShardReply::Silent { may_have_counted },
         }
     }
 }
 
-impl From<CheckReply> for Said {
-    fn from(reply: CheckReply) -> Said {
+impl From<CheckReply> for ShardReply {
+    fn from(reply: CheckReply) -> ShardReply {
         match reply {
-            CheckReply::Decided(decision) => Said::Decided(decision),
-            CheckReply::AwaitsHolds(decision) => Said::AwaitsHolds(decision),
-            CheckReply::Refused(refusal) => Said::Refused(refusal),
+            CheckReply::Decided(decision) => ShardReply::Decided(decision),
+            CheckReply::AwaitsHolds(decision) => ShardReply::AwaitsHolds(decision),
+            CheckReply::Refused(refusal) => ShardReply::Refused(refusal),
         }
     }
 }
 
-impl From<HoldReply> for Said {
-    fn from(reply: HoldReply) -> Said {
+impl From<HoldReply> for ShardReply {
+    fn from(reply: HoldReply) -> ShardReply {
         match reply {
-            HoldReply::Decided(decision) => Said::Decided(decision),
-            HoldReply::AwaitsHolds(decision) => Said::AwaitsHolds(decision),
-            HoldReply::Refused(refusal) => Said::Refused(refusal),
-            HoldReply::Aborted => Said::Silent { may_have_counted: false },
+            HoldReply::Decided(decision) => ShardReply::Decided(decision),
+            HoldReply::AwaitsHolds(decision) => ShardReply::AwaitsHolds(decision),
+            HoldReply::Refused(refusal) => ShardReply::Refused(refusal),
+            HoldReply::Aborted => ShardReply::Silent { may_have_counted: false },
         }
     }
 }

@@ -111,8 +111,8 @@ impl<'b> Batch<'b> {
             }
             Outcome::NotApplied(NotApplied::NotLeader { .. } | NotApplied::NoQuorum) => Some(self.alone(index)),
             outcome => Some(Box::pin(async move {
-                let said = self.limits.interpret(asked, outcome).await;
-                (self.on_checked)(index, self.limits.check_after(self.requests[index], Some(said)).await);
+                let reply = self.limits.interpret(asked, outcome).await;
+                (self.on_checked)(index, self.limits.check_after(self.requests[index], Some(reply)).await);
             })),
         }
     }

@@ -27,7 +27,7 @@ impl Limits {
             for at in open.drain(..) {
                 parts.entry(placing.shard(&asked.items[at].policy, &asked.items[at].key)).or_default().push(at);
             }
-            let said = join_all(parts.iter().map(|(&shard, places)| {
+            let reply = join_all(parts.iter().map(|(&shard, places)| {
                 let items = places.iter().map(|&at| asked.items[at].clone()).collect();
                 self.router.submit_until_known(
                     shard,
@@ -37,9 +37,9 @@ impl Limits {
             }))
             .await;
             let mut may_go_on = BTreeMap::new();
-            for ((shard, places), (said, _)) in parts.into_iter().zip(said) {
-                let said = said.into_result().map_err(|why| error = Some(why)).unwrap_or_default();
-                for (at, outcome) in places.into_iter().zip(said) {
+            for ((shard, places), (reply, _)) in parts.into_iter().zip(reply) {
+                let reply = reply.into_result().map_err(|why| error = Some(why)).unwrap_or_default();
+                for (at, outcome) in places.into_iter().zip(reply) {
                     let is_open = match &outcome {
                         LeaseOutcome::Refused(Refusal::Misplaced { policy }) => {
                             *may_go_on.entry(policy.clone()).or_insert_with(|| placing.correct(policy))

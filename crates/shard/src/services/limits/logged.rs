@@ -15,8 +15,8 @@ use onceward_core::{
     cluster::ShardId,
     faults::{self, Fault},
     limits::{
-        Allowance, CheckItem, CheckReply, Decision, HoldCommand, HoldId, ItemResult, Meter, Mode, NoteRefusal,
-        OnUnavailable, PeekQuery, Refusal, SettleCommand, bounds::HOLD_LEASE_US,
+        Allowance, CheckItem, CheckReply, Decision, EndHold, HoldCommand, HoldId, ItemResult, Meter, Mode, NoteRefusal,
+        OnUnavailable, PeekQuery, Refusal, bounds::HOLD_LEASE_US,
     },
     query::Query,
     seams::Entropy,
@@ -26,7 +26,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tracing::{Instrument, error};
 
 use super::{
-    CheckAnswer, CheckError, CheckRequest, Degraded, Limits, SETTLE_TIMEOUT, asking::Said, held::Undecided,
+    CheckAnswer, CheckError, CheckRequest, Degraded, Limits, SETTLE_TIMEOUT, asking::ShardReply, held::Undecided,
     placing::Part,
 };
 use crate::{
@@ -60,22 +60,22 @@ enum Verdict {
 }
 
 impl Limits {
-    async fn hold(&self, shard: ShardId, hold: HoldCommand, wait: Wait) -> Said {
+    async fn hold(&self, shard: ShardId, hold: HoldCommand, wait: Wait) -> ShardReply {
         self.ask(shard, wait, || self.router.submit(shard, hold, wait.answer_by)).await
     }
 
-    async fn peek(&self, shard: ShardId, peek: PeekQuery, wait: Wait) -> Said {
+    async fn peek(&self, shard: ShardId, peek: PeekQuery, wait: Wait) -> ShardReply {
         let query = || self.router.query::<CheckReply>(shard, Query::Peek(peek), wait.answer_by);
         match self.ask(shard, wait, query).await {
-            Said::Silent { .. } => Said::Silent { may_have_counted: false },
-            Said::Overloaded { .. } => Said::Overloaded { may_have_counted: false },
-            said => said,
+            ShardReply::Silent { .. } => ShardReply::Silent { may_have_counted: false },
+            ShardReply::Overloaded { .. } => ShardReply::Overloaded { may_have_counted: false },
+            reply => reply,
         }
     }
 
     /// Whether this ended the hold; `None` if that is unknown.
     async fn settle(&self, shard: ShardId, id: HoldId, attempt: u128, spent: bool) -> Option<bool> {
-        let command = SettleCommand { id, attempt, spent };
+        let command = EndHold { id, attempt, spent };
         let reply = self.router.submit(shard, command, Instant::now() + SETTLE_TIMEOUT).await.applied()?;
         Some(reply.settled)
     }
@@ -90,7 +90,7 @@ pub(super) struct Run {
     hold: HoldId,
     attempt: u128,
     /// What the only shard of the check has said before this run began.
-    said: Option<Said>,
+    reply: Option<ShardReply>,
     held: Vec<Part>,
     /// Parts for which it is unknown whether the hold was taken.
     unsure: Vec<Part>,
@@ -112,7 +112,7 @@ impl Run {
         limits: Arc<Limits>,
         request: CheckRequest<'_>,
         patience: Duration,
-        said: Option<Said>,
+        reply: Option<ShardReply>,
         undecided: Undecided,
     ) -> Run {
         let CheckRequest { mode, items, request_id, deadline } = request;
@@ -126,7 +126,7 @@ impl Run {
             patience,
             hold,
             attempt,
-            said,
+            reply,
             held: Vec::new(),
             unsure: Vec::new(),
             given_back: !undecided.may_have_counted,
@@ -200,9 +200,9 @@ impl Run {
     /// Reads all parts at once, without taking anything.
     async fn look(&mut self, parts: &[Part]) -> Result<Verdict, CheckError> {
         let wait = if self.request.mode == Mode::Peek { self.wait() } else { self.wait().for_first_step() };
-        let said = join_all(parts.iter().map(|part| async {
+        let reply = join_all(parts.iter().map(|part| async {
             if self.silent.contains(&part.shard) {
-                return Said::Silent { may_have_counted: false };
+                return ShardReply::Silent { may_have_counted: false };
             }
             let request_id = self.request.request_id.clone();
             let hold = request_id.is_some().then_some(self.hold);
@@ -210,16 +210,16 @@ impl Run {
         }))
         .await;
         let mut verdict = Verdict::Allowed;
-        for (part, said) in parts.iter().zip(said) {
-            let of_part = match said {
-                Said::Decided(decision) => self.note(part, decision, Verdict::Denied),
-                Said::AwaitsHolds(decision) => self.note(part, decision, Verdict::AwaitsHolds),
-                Said::Refused(refusal) => return Err(CheckError::Refused(refusal)),
-                Said::Silent { .. } | Said::Overloaded { .. } if self.awaiting.is_some() => {
+        for (part, reply) in parts.iter().zip(reply) {
+            let of_part = match reply {
+                ShardReply::Decided(decision) => self.note(part, decision, Verdict::Denied),
+                ShardReply::AwaitsHolds(decision) => self.note(part, decision, Verdict::AwaitsHolds),
+                ShardReply::Refused(refusal) => return Err(CheckError::Refused(refusal)),
+                ShardReply::Silent { .. } | ShardReply::Overloaded { .. } if self.awaiting.is_some() => {
                     return Ok(self.await_no_longer());
                 }
-                Said::Overloaded { .. } => return Err(overloaded(false)),
-                Said::Silent { .. } => {
+                ShardReply::Overloaded { .. } => return Err(overloaded(false)),
+                ShardReply::Silent { .. } => {
                     self.silent.push(part.shard);
                     self.degrade(part, false, NotApplied::NoQuorum.into())?
                 }
@@ -243,19 +243,19 @@ impl Run {
         let mut taken = Vec::with_capacity(parts.len());
         for (number, part) in parts.iter().enumerate() {
             let is_last = number + 1 == parts.len();
-            let said = match self.silent.contains(&part.shard) {
+            let reply = match self.silent.contains(&part.shard) {
                 // It didn't answer a moment ago, so don't wait for it again.
-                true => Said::Silent { may_have_counted: false },
-                false => match self.said.take() {
-                    Some(said) => said,
+                true => ShardReply::Silent { may_have_counted: false },
+                false => match self.reply.take() {
+                    Some(reply) => reply,
                     None => self.ask(part, is_last).await,
                 },
             };
-            if said.may_have_counted() && !is_last {
+            if reply.may_have_counted() && !is_last {
                 self.unsure.push(part.clone());
             }
-            let verdict = match said {
-                Said::Decided(decision) if decision.allowed => {
+            let verdict = match reply {
+                ShardReply::Decided(decision) if decision.allowed => {
                     if !is_last {
                         self.held.push(part.clone());
                     }
@@ -263,16 +263,16 @@ impl Run {
                     taken.push((part, decision));
                     continue;
                 }
-                Said::Decided(decision) => Ok(self.note(part, decision, Verdict::Denied)),
-                Said::AwaitsHolds(decision) => Ok(self.note(part, decision, Verdict::AwaitsHolds)),
-                Said::Refused(refusal) => Err(CheckError::Refused(refusal)),
-                Said::Silent { may_have_counted: false } | Said::Overloaded { may_have_counted: false }
+                ShardReply::Decided(decision) => Ok(self.note(part, decision, Verdict::Denied)),
+                ShardReply::AwaitsHolds(decision) => Ok(self.note(part, decision, Verdict::AwaitsHolds)),
+                ShardReply::Refused(refusal) => Err(CheckError::Refused(refusal)),
+                ShardReply::Silent { may_have_counted: false } | ShardReply::Overloaded { may_have_counted: false }
                     if self.awaiting.is_some() =>
                 {
                     Ok(self.await_no_longer())
                 }
-                Said::Overloaded { may_have_counted } => Err(overloaded(may_have_counted)),
-                Said::Silent { may_have_counted } => self.take_without(part, may_have_counted),
+                ShardReply::Overloaded { may_have_counted } => Err(overloaded(may_have_counted)),
+                ShardReply::Silent { may_have_counted } => self.take_without(part, may_have_counted),
             };
             if verdict != Ok(Verdict::Allowed) {
                 self.abort().await;
@@ -286,7 +286,7 @@ impl Run {
         Ok(Verdict::Allowed)
     }
 
-    async fn ask(&self, part: &Part, is_last: bool) -> Said {
+    async fn ask(&self, part: &Part, is_last: bool) -> ShardReply {
         if is_last {
             let check = Check { items: &part.items, request_id: self.request.request_id.as_deref() };
             return self.limits.ask_to_check(part.shard, check, || self.wait()).await;
@@ -316,13 +316,15 @@ impl Run {
         let mut denied = false;
         for ((place, item), policy) in part.places.iter().zip(&part.items).zip(&known) {
             // Exempt and blocked keys are decided by the policy alone, so the shard isn't needed.
-            let Allowance::Limit(terms) = policy.spec.guess(item) else { continue };
+            let Allowance::Limit(terms) = policy.spec.guess(&item.key, &item.options.plan) else { continue };
             let (cost, burst) = (cost_on_bucket(&part.items, item), terms.burst());
-            if policy.spec.more.meter == Meter::Slots && item.more.lease_us.is_none() && self.request.mode != Mode::Peek
+            if policy.spec.options.meter == Meter::Slots
+                && item.options.lease_us.is_none()
+                && self.request.mode != Mode::Peek
             {
                 return Err(CheckError::Refused(Refusal::NeedsLease { policy: item.policy.clone() }));
             }
-            if cost > burst && policy.spec.more.plans.is_empty() {
+            if cost > burst && policy.spec.options.plans.is_empty() {
                 let (policy, key) = (item.policy.clone(), item.key.clone());
                 return Err(CheckError::Refused(Refusal::CostExceedsBurst { policy, key, cost, burst }));
             }

@@ -22,6 +22,7 @@ use std::{
 
 use futures::future::join_all;
 use onceward_core::{
+    format::Capability,
     limits::{
         AheadCommand, Allowance, CheckItem, Decision, Escrow, Mode, Policy, Refusal,
         bounds::{CHECKS_MAX, TIMEOUT_MS_MAX},
@@ -31,7 +32,7 @@ use onceward_core::{
 use tokio::time::Instant;
 
 use self::{
-    asking::Said,
+    asking::ShardReply,
     held::Undecided,
     logged::{Run, overloaded},
     placing::Placing,
@@ -120,25 +121,25 @@ impl Limits {
     }
 
     /// `first` is what the only shard of the check has already said.
-    async fn check_after(self: &Arc<Self>, request: CheckRequest<'_>, mut first: Option<Said>) -> Checked {
+    async fn check_after(self: &Arc<Self>, request: CheckRequest<'_>, mut first: Option<ShardReply>) -> Checked {
         let CheckRequest { mode, items, request_id, deadline } = request;
         let mut placing = Placing::new(&self.router, self.policies.load());
         let mut dates = 0..DATES_MAX;
         loop {
-            let said = match (first.take(), placing.only_shard(items).filter(|_| mode != Mode::Peek)) {
-                (Some(said), Some(_)) => Some(said),
+            let reply = match (first.take(), placing.only_shard(items).filter(|_| mode != Mode::Peek)) {
+                (Some(reply), Some(_)) => Some(reply),
                 // A policy was created again meanwhile, so the buckets are no longer those that were asked for.
-                (Some(said), None) if said.may_have_counted() => return Err(overloaded(true)),
+                (Some(reply), None) if reply.may_have_counted() => return Err(overloaded(true)),
                 (None, Some(shard)) => {
                     let wait = || Wait::new(patience(&placing.policies, items), deadline);
                     Some(self.ask_to_check(shard, Check { items, request_id }, wait).await)
                 }
                 (_, None) => None,
             };
-            let answer = match said {
-                Some(Said::Decided(decision)) => return Ok(self.answered(items, decision.into())),
+            let answer = match reply {
+                Some(ShardReply::Decided(decision)) => return Ok(self.answered(items, decision.into())),
                 // Boxed, because the usual check needs none of it.
-                said => Box::pin(self.decide_in_steps(request, &mut placing, said)).await,
+                reply => Box::pin(self.decide_in_steps(request, &mut placing, reply)).await,
             };
             match answer {
                 Err(CheckError::Refused(Refusal::Misplaced { policy })) if placing.correct(&policy) => {}
@@ -184,12 +185,12 @@ impl Limits {
         }
     }
 
-    /// `said` is what the only shard of the check has already said.
+    /// `reply` is what the only shard of the check has already said.
     async fn decide_in_steps(
         self: &Arc<Self>,
         request: CheckRequest<'_>,
         placing: &mut Placing<'_>,
-        said: Option<Said>,
+        reply: Option<ShardReply>,
     ) -> Checked {
         let (parts, patience) = (placing.parts(request.items), patience(&placing.policies, request.items));
         let mut undecided = Undecided::default();
@@ -205,22 +206,23 @@ impl Limits {
                 return Err(overloaded(undecided.may_have_counted));
             }
         }
-        Box::pin(Run::new(self.clone(), request, patience, said, undecided).finish(parts)).await
+        Box::pin(Run::new(self.clone(), request, patience, reply, undecided).finish(parts)).await
     }
 
     /// Returns whether it is worth asking for holds in memory.
     fn may_hold_ahead(&self, request: CheckRequest<'_>, policies: &Known) -> bool {
         let has_advance = |item: &CheckItem| {
-            policies.get(&item.policy).is_none_or(|policy| match policy.spec.guess(item) {
+            policies.get(&item.policy).is_none_or(|policy| match policy.spec.guess(&item.key, &item.options.plan) {
                 Allowance::Limit(terms) => {
-                    let may_fit = item.cost <= terms.advance() || !policy.spec.more.plans.is_empty();
+                    let may_fit = item.cost <= terms.advance() || !policy.spec.options.plans.is_empty();
                     policy.spec.escrow == Escrow::Auto && may_fit
                 }
                 Allowance::Exempt | Allowance::Deny => true,
             })
         };
         if !self.holds_ahead.load(Ordering::Relaxed) {
-            self.holds_ahead.store(formats::of_cluster(&self.router) >= AheadCommand::FORMAT, Ordering::Relaxed);
+            self.holds_ahead
+                .store(formats::of_cluster(&self.router).has(Capability::AnsweringAhead), Ordering::Relaxed);
         }
         request.mode != Mode::Peek
             && request.request_id.is_none()

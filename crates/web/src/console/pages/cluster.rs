@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use maud::{Markup, html};
 use onceward_core::{
     cluster::NodeId,
+    format::Capability,
     layout::{LayoutNode, Role, ShardLayout},
 };
 use onceward_shard::ClusterStatus;
@@ -264,7 +265,12 @@ mod tests {
             peer_address: String::new(),
         };
         let nodes = (1..=3).map(entry).collect();
-        let mut layout = Layout::founded(&Manifest { cluster_id: 1, data_shards: 1, nodes, format: Layout::FORMAT });
+        let mut layout = Layout::founded(&Manifest {
+            cluster_id: 1,
+            data_shards: 1,
+            nodes,
+            format: Capability::MovingReplicas.format(),
+        });
         layout.awaited.insert(NodeId(4), "four:4101".to_owned());
         layout.nodes.get_mut(&NodeId(3)).unwrap().is_draining = true;
         let replicas = &mut layout.shards[1].replicas;
@@ -274,7 +280,7 @@ mod tests {
         let status = ClusterStatus {
             cluster_id: Some(1),
             node: NodeId(1),
-            format: Some(Layout::FORMAT),
+            format: Some(Capability::MovingReplicas.format()),
             warnings: Vec::new(),
             notices: Vec::new(),
             nodes: Vec::new(),

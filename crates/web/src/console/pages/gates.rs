@@ -88,15 +88,15 @@ fn routes(gate: &GateSpec) -> Markup {
 }
 
 fn counted(limit: &LimitSpec) -> Markup {
-    let statuses: Vec<String> = limit.more.counts.iter().map(u16::to_string).collect();
+    let statuses: Vec<String> = limit.options.counts.iter().map(u16::to_string).collect();
     html! {
         div {
             a href=(policy_path(limit.policy.as_str(), &[])) { (limit.policy) }
             span.quiet {
                 " by " code { (limit.key.as_str()) }
-                @if let Some(plan) = &limit.more.plan { ", plan " code { (plan.as_str()) } }
+                @if let Some(plan) = &limit.options.plan { ", plan " code { (plan.as_str()) } }
                 @if limit.cost != 1 { ", cost " (number(limit.cost)) }
-                @if let Some(source) = limit.more.settle { ", settled by " code { (source.as_str()) } }
+                @if let Some(source) = limit.options.settle { ", settled by " code { (source.as_str()) } }
                 @if !statuses.is_empty() { ", counts only " (statuses.join(", ")) }
             }
         }

@@ -52,7 +52,7 @@ pub fn content(found: &[Policy], checks: &BTreeMap<String, Tally>, search: &str,
 }
 
 fn row(Policy { name, spec, .. }: &Policy, tally: Tally) -> Markup {
-    let plans = &spec.more.plans;
+    let plans = &spec.options.plans;
     html! {
         tr {
             td.name { a href=(policy_path(name.as_str(), &[])) { (name) } " " div.quiet { (kind(spec.algorithm_name())) } }

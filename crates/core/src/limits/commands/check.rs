@@ -1,0 +1,52 @@
+//! Check: takes the cost from every named bucket of this shard, or from none.
+
+use serde::{Deserialize, Serialize};
+
+use super::assess::Assessment;
+use crate::{
+    limits::{items::CheckItem, results::CheckReply, tx::LimitsTx},
+    rows::RowsError,
+};
+
+/// 1–16 checks whose buckets all live on this shard; costs on the same bucket add up.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CheckCommand {
+    pub items: Vec<CheckItem>,
+    /// An admitted id is remembered per bucket for 60 s and answered alike.
+    pub request_id: Option<String>,
+}
+
+/// Writes what the refusal of these items changes, and takes nothing. A check over several shards is refused by a peek.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NoteRefusal {
+    pub items: Vec<CheckItem>,
+}
+
+impl CheckCommand {
+    pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<CheckReply, RowsError> {
+        let mut assessment =
+            match tx.assess(&self.items, self.request_id.as_deref()).and_then(Assessment::expect_leases) {
+                Ok(assessment) => assessment,
+                Err(stop) => return Ok(CheckReply::Refused(stop.refusal()?)),
+            };
+        if !assessment.allowed() {
+            let reply = assessment.untaken();
+            assessment.store_refusal(tx);
+            return Ok(reply);
+        }
+        assessment.take(None);
+        let decision = assessment.decision();
+        assessment.store(tx, true);
+        Ok(CheckReply::Decided(decision))
+    }
+}
+
+impl NoteRefusal {
+    pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<(), RowsError> {
+        match tx.assess(&self.items, None) {
+            Ok(assessment) => assessment.store_refusal(tx),
+            Err(stop) => drop(stop.refusal()?),
+        }
+        Ok(())
+    }
+}

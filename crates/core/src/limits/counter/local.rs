@@ -1,0 +1,125 @@
+//! A bucket that one process keeps by itself, such as a node's share of a limit while the shard has no quorum.
+
+use super::fill::Fill;
+use crate::{
+    limits::{policy::terms::Terms, results::ItemResult},
+    time::ShardTime,
+};
+
+/// A bucket in one process, outside the log. Its times are those of the process's monotonic clock.
+#[derive(Debug, Clone)]
+pub struct LocalBucket {
+    share: Terms,
+    fill: Fill,
+    as_of: ShardTime,
+}
+
+impl LocalBucket {
+    /// Returns an empty bucket.
+    pub fn new(share: &Terms, now_us: u64) -> LocalBucket {
+        LocalBucket::after(share, share.burst(), now_us)
+    }
+
+    /// Returns a bucket that was full until `taken` tokens were taken at `at_us`.
+    pub fn after(share: &Terms, taken: u64, at_us: u64) -> LocalBucket {
+        let as_of = ShardTime(at_us);
+        LocalBucket { share: *share, fill: Fill::after(share, as_of, taken, 0), as_of }
+    }
+
+    /// Reports the bucket under the terms that it has.
+    pub fn level(&mut self, now_us: u64) -> ItemResult {
+        let share = self.share;
+        self.peek(&share, 0, now_us)
+    }
+
+    /// Brings other terms into force, so that as many tokens are missing as before. Going back and forth gains nothing.
+    pub fn switch(&mut self, share: &Terms, now_us: u64) {
+        if *share != self.share {
+            self.level(now_us);
+            self.fill.switch(share, self.as_of, 0);
+            self.share = *share;
+        }
+    }
+
+    /// Takes `cost`, or nothing. `share` is the share now: when it changed, the tokens left are carried over as in any
+    /// bucket. A cost above its burst is denied for good (`retry_after_us` is `None`).
+    pub fn take(&mut self, share: &Terms, cost: u64, now_us: u64) -> ItemResult {
+        let allowed = self.peek(share, cost, now_us).allowed;
+        if allowed {
+            self.fill.take(share, self.as_of, cost);
+        }
+        self.report(cost, allowed)
+    }
+
+    /// Whether `cost` would be taken, and what is there now.
+    pub fn peek(&mut self, share: &Terms, cost: u64, now_us: u64) -> ItemResult {
+        let now = self.as_of.max(ShardTime(now_us));
+        self.fill.refill(&self.share, now.since_us(self.as_of), 0);
+        self.as_of = now;
+        if *share != self.share {
+            self.fill.note_if_full(now);
+            self.fill.change(share, now, 0);
+            self.share = *share;
+        }
+        self.report(cost, cost <= self.fill.left(share, now, 0))
+    }
+
+    fn report(&self, cost: u64, allowed: bool) -> ItemResult {
+        let (share, now) = (&self.share, self.as_of);
+        let wait_us = |tokens| self.fill.wait_us(share, now, tokens, 0, std::iter::empty());
+        let remaining = self.fill.left(share, now, 0).min(share.burst());
+        ItemResult {
+            allowed,
+            exempt: false,
+            limit: share.burst(),
+            remaining,
+            retry_after_us: if allowed { Some(0) } else { wait_us(cost) },
+            reset_after_us: wait_us(share.burst()).unwrap_or(u64::MAX),
+            window_us: share.fill_us(),
+            more_after_us: wait_us(remaining + 1),
+            usage: None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::limits::{Algorithm, Rate};
+
+    fn share(algorithm: Algorithm, rate: &str, burst: u64) -> Terms {
+        Terms::new(algorithm, rate.parse::<Rate>().expect("a rate"), burst).share(3)
+    }
+
+    #[test]
+    fn a_share_is_a_part_of_the_rate_and_at_least_one_token() {
+        let share_of_seven = share(Algorithm::TokenBucket, "3/s", 7);
+        assert_eq!((share_of_seven.burst(), share_of_seven.amount(), share_of_seven.window_us()), (2, 3, 3_000_000));
+        assert_eq!(share(Algorithm::TokenBucket, "1/365d", 1).burst(), 1);
+        assert_eq!(share(Algorithm::SlidingWindow, "2/s", 2).burst(), 1);
+    }
+
+    #[test]
+    fn it_starts_empty_and_fills_at_its_share() {
+        let share = share(Algorithm::TokenBucket, "3/s", 6);
+        let mut bucket = LocalBucket::new(&share, 5);
+        let denied = bucket.take(&share, 1, 5);
+        assert_eq!((denied.allowed, denied.remaining, denied.retry_after_us), (false, 0, Some(1_000_000)));
+        assert_eq!((denied.until_more_us(), denied.reset_after_us), (1_000_000, 2_000_000));
+        assert!(!bucket.take(&share, 1, 1_000_004).allowed);
+        assert!(bucket.take(&share, 1, 1_000_005).allowed);
+        assert_eq!(bucket.take(&share, 3, 1_000_005).retry_after_us, None);
+        // A monotonic clock that steps back gives nothing.
+        assert!(!bucket.take(&share, 1, 0).allowed);
+    }
+
+    #[test]
+    fn a_sliding_share_starts_used_up_for_a_whole_window() {
+        let share = share(Algorithm::SlidingWindow, "6/s", 6);
+        let mut bucket = LocalBucket::new(&share, 0);
+        assert_eq!(bucket.take(&share, 2, 0).retry_after_us, Some(1_062_500));
+        assert!(!bucket.take(&share, 1, 1_062_499).allowed);
+        assert!(bucket.take(&share, 2, 1_062_500).allowed);
+        assert!(!bucket.take(&share, 1, 1_062_500).allowed);
+    }
+}

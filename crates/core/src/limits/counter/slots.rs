@@ -1,0 +1,59 @@
+//! A key's slots under a concurrency limit. The slots in use are the costs of the leases that have not ended.
+
+use serde::{Deserialize, Serialize};
+
+use super::ledger::Ledger;
+use crate::{
+    limits::{
+        bounds::RETURN_RETRY_US,
+        results::{ItemResult, Metered, Usage},
+    },
+    time::ShardTime,
+};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Slots {
+    pub(crate) created_revision: u64,
+    /// A reset and a new row begin another one. A lease of an earlier epoch has no slot.
+    pub(crate) epoch: u64,
+    pub(crate) plan: Option<String>,
+    pub(crate) ledger: Ledger,
+}
+
+impl Slots {
+    pub(crate) fn new(created_revision: u64, plan: Option<&str>, now: ShardTime) -> Slots {
+        Slots { created_revision, epoch: now.0, plan: plan.map(str::to_owned), ledger: Ledger::default() }
+    }
+
+    pub(crate) fn reset(&mut self, now: ShardTime) {
+        (self.epoch, self.ledger) = (now.0.max(self.epoch.saturating_add(1)), Ledger::default());
+    }
+
+    pub(crate) fn left(&self, limit: u64) -> u64 {
+        limit.saturating_sub(self.ledger.reserved.total())
+    }
+
+    /// Returns whether `cost` would fit if so many slots were freed.
+    pub(crate) fn fits_without(&self, limit: u64, cost: u64, freed: u64) -> bool {
+        self.ledger.reserved.total().saturating_sub(freed).saturating_add(cost) <= limit
+    }
+
+    /// Most slots are freed long before their leases end, so no wait is longer than [`RETURN_RETRY_US`].
+    pub(crate) fn report(&self, limit: u64, cost: u64, allowed: bool, now: ShardTime) -> ItemResult {
+        let leases = &self.ledger.reserved;
+        let next_free_us = leases.first_end().map(|end| end.since_us(now).min(RETURN_RETRY_US));
+        let usage =
+            Usage { metered: Metered::Slots, plan: self.plan.clone(), used: leases.total(), ..Usage::default() };
+        ItemResult {
+            allowed,
+            exempt: false,
+            limit,
+            remaining: self.left(limit),
+            retry_after_us: if allowed { Some(0) } else { next_free_us.filter(|_| cost <= limit) },
+            reset_after_us: leases.last_end().map_or(0, |end| end.since_us(now)),
+            window_us: 0,
+            more_after_us: next_free_us,
+            usage: Some(Box::new(usage)),
+        }
+    }
+}

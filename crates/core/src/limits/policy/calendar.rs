@@ -1,0 +1,147 @@
+//! The periods of calendar quotas. `apply` has no data on time zones of its own, because builds may differ in them. It gets a
+//! zone's offsets from an entry, and the rest is arithmetic.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+use time::{Date, Month, OffsetDateTime};
+
+use super::{
+    parse_error::{ParseError, quoted},
+    rate::{Rate, RateUnit},
+};
+use crate::limits::bounds::DATE_MS_MAX;
+
+const DAY_S: i64 = 86_400;
+/// Periods without an anchor count from Monday, 1 January 2001, at midnight.
+const DEFAULT_ANCHOR_S: i64 = 978_307_200;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Calendar {
+    pub unit: PeriodUnit,
+    /// A name of the IANA database.
+    pub time_zone: String,
+    /// Percentages from 1 to 100, in ascending order.
+    pub notify_at: Vec<u8>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PeriodUnit {
+    Day,
+    Week,
+    Month,
+}
+
+/// The instant from which a key's periods count.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Anchor {
+    pub wall_ms: u64,
+    /// The same instant on the clocks of the policy's zone, in seconds since 1970. Periods begin at this date and time of day.
+    pub local_s: i64,
+}
+
+/// A zone's offsets from UTC in seconds, for about a year around the date.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Zone {
+    pub name: String,
+    pub first_offset_s: i32,
+    /// Each change is a Unix time in seconds, and the offset from then on.
+    pub changes: Vec<(i64, i32)>,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Period {
+    /// The period that begins at the anchor has the number 0.
+    pub number: i64,
+    pub start_ms: u64,
+    pub end_ms: u64,
+}
+
+impl PeriodUnit {
+    /// Reads a quota like `100000/month`. The rate has the unit's usual length, which is 30 days for a month.
+    pub fn read(text: &str) -> Result<(Rate, PeriodUnit), ParseError> {
+        let rate: Rate = text.parse()?;
+        match (rate.every, rate.unit) {
+            (1, RateUnit::Day) => Ok((rate, PeriodUnit::Day)),
+            (7, RateUnit::Day) => Ok((rate, PeriodUnit::Week)),
+            (30, RateUnit::Day) if text.to_ascii_lowercase().contains("month") => Ok((rate, PeriodUnit::Month)),
+            _ => Err(ParseError(format!(
+                "{} is no calendar quota: write it like 1000/day, 5000/week or 100000/month",
+                quoted(text)
+            ))),
+        }
+    }
+
+    /// No period is longer, also when clocks change in it.
+    pub(crate) fn longest_ms(self) -> u64 {
+        let days = match self {
+            PeriodUnit::Day => 1,
+            PeriodUnit::Week => 7,
+            PeriodUnit::Month => 31,
+        };
+        (days * 24 + 2) * 3_600_000
+    }
+
+    /// Returns the period that has this instant.
+    pub fn period(self, zone: &Zone, anchor: Option<Anchor>, wall_ms: u64) -> Period {
+        let anchor_s = anchor.map_or(DEFAULT_ANCHOR_S, |it| it.local_s.clamp(-DAY_S, DATE_MS_MAX as i64 / 1_000));
+        let now_s = (wall_ms.min(DATE_MS_MAX) / 1_000) as i64;
+        let start_s = |number| zone.instant_s(self.local_start_s(anchor_s, number));
+        let average_s = match self {
+            PeriodUnit::Day => DAY_S,
+            PeriodUnit::Week => 7 * DAY_S,
+            PeriodUnit::Month => 2_629_746,
+        };
+        let mut number = (now_s - anchor_s).div_euclid(average_s);
+        while start_s(number) > now_s {
+            number -= 1;
+        }
+        while start_s(number + 1) <= now_s {
+            number += 1;
+        }
+        let ms = |number| start_s(number).max(0) as u64 * 1_000;
+        Period { number, start_ms: ms(number), end_ms: ms(number + 1) }
+    }
+
+    /// Every start is computed from the anchor, so the 31st comes back after a shorter month.
+    fn local_start_s(self, anchor_s: i64, number: i64) -> i64 {
+        const IN_RANGE: &str = "dates and anchors are far from the year 9999";
+        match self {
+            PeriodUnit::Day => anchor_s + number * DAY_S,
+            PeriodUnit::Week => anchor_s + number * 7 * DAY_S,
+            PeriodUnit::Month => {
+                let anchor = OffsetDateTime::from_unix_timestamp(anchor_s).expect(IN_RANGE);
+                let months = i64::from(anchor.year()) * 12 + i64::from(u8::from(anchor.month())) - 1 + number;
+                let (year, month) =
+                    (months.div_euclid(12) as i32, Month::January.nth_next(months.rem_euclid(12) as u8));
+                let date = Date::from_calendar_date(year, month, anchor.day().min(month.length(year))).expect(IN_RANGE);
+                anchor.replace_date(date).unix_timestamp()
+            }
+        }
+    }
+}
+
+impl fmt::Display for PeriodUnit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            PeriodUnit::Day => "day",
+            PeriodUnit::Week => "week",
+            PeriodUnit::Month => "month",
+        })
+    }
+}
+
+impl Zone {
+    /// Returns the Unix time of a local time. One that occurs twice means the first, and one that is skipped moves on by the gap.
+    fn instant_s(&self, local_s: i64) -> i64 {
+        let bounded = |offset_s: i32| i64::from(offset_s).clamp(-DAY_S, DAY_S);
+        let mut offset_s = bounded(self.first_offset_s);
+        for &(at_s, next_s) in &self.changes {
+            if local_s < at_s.saturating_add(offset_s.max(bounded(next_s))) {
+                break;
+            }
+            offset_s = bounded(next_s);
+        }
+        local_s - offset_s
+    }
+}

@@ -1,0 +1,155 @@
+//! Policies say what a limit allows. A specification is parsed and checked once, when it comes in.
+
+pub(super) mod calendar;
+pub(super) mod chain;
+pub(super) mod draft;
+pub(super) mod exempt;
+pub(super) mod parse_error;
+pub(super) mod rate;
+pub(super) mod spec;
+pub(super) mod terms;
+
+use std::{collections::BTreeMap, fmt};
+
+use serde::{Deserialize, Serialize};
+
+use self::{
+    calendar::{Calendar, PeriodUnit},
+    exempt::Exemptions,
+    parse_error::ParseError,
+    rate::Rate,
+    spec::{Meter, OnUnavailable, PolicyOptions, PolicySpec},
+    terms::{Algorithm, Escrow},
+};
+use super::bounds::{POLICY_NAME_BYTES_MAX, TIMEOUT_MS_MAX};
+use crate::placement::Placement;
+
+const CALENDAR_MONTH: &str = "/calendar-month";
+
+/// A policy as stored: the specification and where it came from.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Policy {
+    pub name: PolicyName,
+    /// The revision on the system shard. It increases over all policies.
+    pub revision: u64,
+    /// The revision that created it; a policy deleted and made again starts with full buckets.
+    pub created_revision: u64,
+    pub spec: PolicySpec,
+    #[serde(default, skip_serializing_if = "Placement::is_default")]
+    pub placement: Placement,
+}
+
+/// `[a-z0-9][a-z0-9_.-]{0,62}`
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(try_from = "String")]
+pub struct PolicyName(String);
+
+impl PolicyName {
+    pub fn parse(text: &str) -> Result<PolicyName, ParseError> {
+        let body = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_' | b'.' | b'-');
+        let head = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9');
+        match text.as_bytes() {
+            [first, rest @ ..]
+                if head(*first) && rest.len() < POLICY_NAME_BYTES_MAX && rest.iter().copied().all(body) =>
+            {
+                Ok(PolicyName(text.to_owned()))
+            }
+            _ => Err(ParseError(format!(
+                "must be 1 to {POLICY_NAME_BYTES_MAX} characters a-z, 0-9, '_', '.', '-', the first a letter or digit"
+            ))),
+        }
+    }
+
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+impl TryFrom<String> for PolicyName {
+    type Error = ParseError;
+
+    fn try_from(text: String) -> Result<PolicyName, ParseError> {
+        PolicyName::parse(&text)
+    }
+}
+
+impl fmt::Display for PolicyName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl Policy {
+    /// The policy that a name like `=100/min` stands for: a sliding window with this rate, and defaults for all else. Nobody
+    /// stores such policies, as no [`PolicyName`] can be parsed from their names. `None` for every other name.
+    pub fn of_rate(name: &str) -> Option<Policy> {
+        // Only one spelling is a name. Replicas of other releases must agree on that, whatever spellings they read.
+        if let Some(amount) = Policy::rate_in_name(name)?.strip_suffix(CALENDAR_MONTH) {
+            return Policy::of_calendar_month(amount).filter(|policy| policy.name.as_str() == name);
+        }
+        let rate = Policy::rate_in_name(name)?.parse().ok().filter(|rate| Policy::name_of_rate(*rate) == name)?;
+        let spec = PolicySpec {
+            algorithm: Algorithm::SlidingWindow,
+            rate,
+            burst: rate.amount,
+            on_unavailable: OnUnavailable::Local,
+            // Every question has a deadline of its own.
+            timeout_ms: TIMEOUT_MS_MAX,
+            exempt: Exemptions::default(),
+            overrides: BTreeMap::new(),
+            escrow: Escrow::Auto,
+            options: Box::default(),
+        };
+        let (name, placement) = (PolicyName(name.to_owned()), Placement::PolicyAndKey);
+        Some(Policy { name, revision: 0, created_revision: 0, spec, placement })
+    }
+
+    fn of_calendar_month(amount: &str) -> Option<Policy> {
+        let Policy { spec, .. } = Policy::of_rate(&format!("={amount}/30d"))?;
+        let calendar = Calendar { unit: PeriodUnit::Month, time_zone: "UTC".to_owned(), notify_at: Vec::new() };
+        let options = Box::new(PolicyOptions { meter: Meter::Quota(calendar), ..PolicyOptions::default() });
+        let (name, placement) = (PolicyName(Policy::name_of_calendar_month(spec.burst)), Placement::PolicyAndKey);
+        let spec = PolicySpec { algorithm: Algorithm::TokenBucket, escrow: Escrow::Off, options, ..spec };
+        Some(Policy { name, revision: 0, created_revision: 0, spec, placement })
+    }
+
+    /// From format 3 on, this name stands for a quota of the months of UTC.
+    pub fn name_of_calendar_month(amount: u64) -> String {
+        format!("={amount}{CALENDAR_MONTH}")
+    }
+
+    /// The name for [`Policy::of_rate`].
+    pub fn name_of_rate(rate: Rate) -> String {
+        format!("={rate}")
+    }
+
+    /// The rate in a name that [`Policy::name_of_rate`] made. `None` for the name of a stored policy.
+    pub fn rate_in_name(name: &str) -> Option<&str> {
+        name.strip_prefix('=')
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn policy_names_are_what_the_contract_says() {
+        let long = "a".repeat(POLICY_NAME_BYTES_MAX);
+        for name in ["a", "0", "api", "a_b.c-d", long.as_str()] {
+            assert_eq!(PolicyName::parse(name).expect(name).as_str(), name);
+        }
+        for name in ["", "_a", ".a", "-a", "A", "a b", "a/b", "ä", "a\0", "aaa\n", &format!("{long}a")] {
+            assert!(PolicyName::parse(name).is_err(), "{name:?}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn any_text_is_a_name_or_an_error(text in "\\PC*") {
+            prop_assert!(PolicyName::parse(&text).ok().is_none_or(|name| name.as_str() == text));
+        }
+    }
+}

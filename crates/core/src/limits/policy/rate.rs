@@ -1,0 +1,252 @@
+//! Rates: how many tokens in what time. They are read as people write them, and always written in one spelling.
+
+use std::{fmt, str::FromStr};
+
+use serde::{Deserialize, Serialize};
+
+use super::parse_error::{ParseError, quoted};
+use crate::limits::bounds::{TOKENS_PER_US_MAX, WINDOW_US_MAX};
+
+/// `amount` per `every` units: `5000/15min`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rate {
+    pub amount: u64,
+    pub every: u32,
+    pub unit: RateUnit,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RateUnit {
+    Millisecond,
+    Second,
+    Minute,
+    Hour,
+    Day,
+}
+
+/// The words for a length of time, with the number of units in it. A month and a year are as long as in Envoy's limits.
+const PERIODS: [(&[&str], u32, RateUnit); 8] = [
+    (&["ms", "msec", "msecs", "millisecond", "milliseconds"], 1, RateUnit::Millisecond),
+    (&["s", "sec", "secs", "second", "seconds"], 1, RateUnit::Second),
+    (&["m", "min", "mins", "minute", "minutes"], 1, RateUnit::Minute),
+    (&["h", "hr", "hrs", "hour", "hours"], 1, RateUnit::Hour),
+    (&["d", "day", "days"], 1, RateUnit::Day),
+    (&["week", "weeks"], 7, RateUnit::Day),
+    (&["month", "months"], 30, RateUnit::Day),
+    (&["year", "years"], 365, RateUnit::Day),
+];
+/// The words that may follow the amount: nginx writes `10r/s`.
+const REQUESTS: [&str; 5] = ["", "r", "req", "request", "requests"];
+
+impl RateUnit {
+    const fn us(self) -> u64 {
+        match self {
+            RateUnit::Millisecond => 1_000,
+            RateUnit::Second => 1_000_000,
+            RateUnit::Minute => 60_000_000,
+            RateUnit::Hour => 3_600_000_000,
+            RateUnit::Day => 86_400_000_000,
+        }
+    }
+
+    const fn symbol(self) -> &'static str {
+        match self {
+            RateUnit::Millisecond => "ms",
+            RateUnit::Second => "s",
+            RateUnit::Minute => "min",
+            RateUnit::Hour => "h",
+            RateUnit::Day => "d",
+        }
+    }
+}
+
+impl Rate {
+    /// The window in µs.
+    pub const fn window_us(self) -> u64 {
+        (self.every as u64).saturating_mul(self.unit.us())
+    }
+}
+
+/// Why a text is no rate.
+enum Mistake {
+    Malformed,
+    OutOfBounds,
+    /// `100/M` may be meant per minute or per month.
+    MinuteOrMonth,
+    /// `1.000/h` may be meant as one or as a thousand.
+    PointOrThousands,
+    /// Flask-Limiter writes `100/day;10/hour`.
+    Several,
+}
+
+impl FromStr for Rate {
+    type Err = ParseError;
+
+    /// Reads the spellings of nginx (`10r/s`), Celery (`0.5/s`, `100/m`), Flask-Limiter (`2 per 3 hours`) and Django REST
+    /// framework (`1000/day`), in any letter case.
+    fn from_str(text: &str) -> Result<Rate, ParseError> {
+        read(text.trim()).map_err(|mistake| {
+            let why = match mistake {
+                Mistake::Malformed => "is not a rate: write it like 2/s, 100/min, 1000 per day or 5000/15min",
+                Mistake::OutOfBounds => {
+                    "is out of bounds: a rate is 1/365d to 1000000000/s, its window at most 365d, counted in at most \
+                     4294967295 units"
+                }
+                Mistake::MinuteOrMonth => "has the unit M, which can mean two things: write min or month",
+                Mistake::PointOrThousands => {
+                    "has a point before three digits, which can mean two things: write 1500/h or 1.5/h, not 1.500/h"
+                }
+                Mistake::Several => "has several rates: give each its own policy, or its own item in one check",
+            };
+            ParseError(format!("{} {why}", quoted(text)))
+        })
+    }
+}
+
+fn read(text: &str) -> Result<Rate, Mistake> {
+    let lower = text.to_ascii_lowercase();
+    let (amount, window) = lower.split_once('/').or_else(|| lower.split_once("per")).ok_or(Mistake::Malformed)?;
+    if window.contains([';', ',', '|']) {
+        return Err(Mistake::Several);
+    }
+    let (amount, noun) = split_number(amount);
+    let (every, word) = split_number(window);
+    let period = PERIODS.iter().find(|(words, ..)| words.contains(&word));
+    let &(_, units, unit) = period.filter(|_| REQUESTS.contains(&noun)).ok_or(Mistake::Malformed)?;
+    if word == "m" && text.ends_with('M') {
+        return Err(Mistake::MinuteOrMonth);
+    }
+    let (amount, windows) = fraction(amount)?;
+    let every = if every.is_empty() { 1 } else { whole(every)? };
+    let every = every.checked_mul(windows).and_then(|every| every.checked_mul(units.into()));
+    let every = every.and_then(|every| u32::try_from(every).ok()).ok_or(Mistake::OutOfBounds)?;
+    let rate = Rate { amount, every, unit };
+    // One token in the longest window is the slowest rate there is.
+    let window_us = rate.window_us();
+    let in_bounds =
+        amount > 0 && window_us > 0 && window_us <= WINDOW_US_MAX && amount <= TOKENS_PER_US_MAX * window_us;
+    if in_bounds { Ok(rate) } else { Err(Mistake::OutOfBounds) }
+}
+
+/// The digits and points at the start, and the word behind them.
+fn split_number(text: &str) -> (&str, &str) {
+    let text = text.trim();
+    let (number, word) = text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len()));
+    (number, word.trim_start())
+}
+
+fn whole(digits: &str) -> Result<u64, Mistake> {
+    if digits.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
+        return Err(Mistake::Malformed);
+    }
+    digits.parse().map_err(|_| Mistake::OutOfBounds)
+}
+
+/// A decimal number as a fraction in lowest terms: `1.5` is 3 tokens in 2 windows.
+fn fraction(number: &str) -> Result<(u64, u64), Mistake> {
+    let Some((before, decimals)) = number.split_once('.') else { return Ok((whole(number)?, 1)) };
+    let mut numerator = whole(&format!("{before}{decimals}"))?;
+    if decimals.len() == 3 && (1..=3).contains(&before.len()) && !before.starts_with('0') {
+        return Err(Mistake::PointOrThousands);
+    }
+    let places = u32::try_from(decimals.len()).ok();
+    let mut denominator = places.and_then(|places| 10_u64.checked_pow(places)).ok_or(Mistake::OutOfBounds)?;
+    for factor in [2, 5] {
+        while numerator % factor == 0 && denominator % factor == 0 {
+            numerator /= factor;
+            denominator /= factor;
+        }
+    }
+    Ok((numerator, denominator))
+}
+
+impl fmt::Display for Rate {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.every {
+            1 => write!(f, "{}/{}", self.amount, self.unit.symbol()),
+            every => write!(f, "{}/{}{}", self.amount, every, self.unit.symbol()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn each_unit_has_its_fixed_length() {
+        let us = |text: &str| text.parse::<Rate>().expect(text).window_us();
+        assert_eq!(us("1/ms"), 1_000);
+        assert_eq!(us("1/s"), 1_000_000);
+        assert_eq!(us("1/min"), 60_000_000);
+        assert_eq!(us("1/h"), 3_600_000_000);
+        assert_eq!(us("1/d"), 86_400_000_000);
+        assert_eq!(us("5000/15min"), 900_000_000);
+        assert_eq!(us("1/365d"), 31_536_000_000_000);
+    }
+
+    #[test]
+    fn rates_are_read_as_people_write_them_and_written_in_one_spelling() {
+        let spellings: &[(&str, &[&str])] = &[
+            ("100/min", &["100/minute", "100 per minute", "100/MIN", "100/m", "100r/m", "100 PER Minute", "100/1min"]),
+            ("100/min", &[" 100 / min\r\n", "100\u{a0}per\u{a0}minute", "100 requests per minute", "100.0/m"]),
+            ("10/s", &["10r/s", "10/sec", "10/second", "10/S", "10 req/s", "010/s", "10persecond"]),
+            ("2/3h", &["2 per 3 hours", "2/3hr", "2/3 hour"]),
+            ("1000/d", &["1000/day", "1000 per day"]),
+            ("500/7d", &["500/7days", "500/week"]),
+            ("100/30d", &["100/month"]),
+            ("2000/365d", &["2000 per year"]),
+            ("1/2s", &["0.5/s", ".5/s", "0.500/s"]),
+            ("3/2min", &["1.5/m"]),
+            ("5/100ms", &["5 per 100 milliseconds"]),
+        ];
+        for (written, texts) in spellings {
+            for text in *texts {
+                assert_eq!(text.parse::<Rate>().expect(text).to_string(), *written, "{text}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_refusal_says_what_to_write_instead() {
+        for text in ["1000000000/s", "1000000/ms", "31536000000000000/365d", "1/365d"] {
+            assert!(text.parse::<Rate>().is_ok(), "{text}");
+        }
+        let mistakes: &[(&str, &[&str])] = &[
+            ("like 2/s, 100/min", &["", "/", "1", "1/", "/s", "-1/s", "+1/s", "1/1", "1//s", "١/s", "1/fortnight"]),
+            ("like 2/s, 100/min", &["1,000/h", "1 000/h", "10k/h", "./s", "1.2.3/s", "1/1.5s", "1e3/s", "per day"]),
+            ("out of bounds", &["0/s", "0.0/s", "1/0s", "1000000001/s", "1000001/ms", "1/366d", "1/8761h"]),
+            ("out of bounds", &["99999999999999999999/s", "1/99999999999s", "1/4294967295d", "1/2 years", "0.5/year"]),
+            ("out of bounds", &["0.00000000000000000001/s", "0.1/9999999999999999999s"]),
+            ("min or month", &["100/M", "100 per 5M"]),
+            ("1500/h or 1.5/h", &["1.000/h", "100.000/day"]),
+            ("several rates", &["100/day;10/hour", "100/day, 500/7days", "1 per second|5 per minute"]),
+        ];
+        for (advice, texts) in mistakes {
+            for text in *texts {
+                let error = text.parse::<Rate>().expect_err(text).to_string();
+                assert!(error.contains(advice), "{error}");
+            }
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn a_rate_reads_as_it_is_written(amount in 1_u64..=1_000_000, every in 1_u32..=365, unit in 0_usize..5) {
+            let rate = Rate { amount, every, unit: PERIODS[unit].2 };
+            prop_assume!(amount <= TOKENS_PER_US_MAX * rate.window_us());
+            prop_assert_eq!(rate.to_string().parse::<Rate>(), Ok(rate));
+        }
+
+        #[test]
+        fn any_text_is_an_error_or_a_rate_that_reads_as_it_is_written(
+            text in "\\PC*|[0-9.]{0,22} ?r? ?(/|per) ?[0-9.]{0,12} ?(ms|s|m|M|hour|week|year)"
+        ) {
+            if let Ok(rate) = text.parse::<Rate>() {
+                prop_assert_eq!(rate.to_string().parse::<Rate>(), Ok(rate));
+            }
+        }
+    }
+}

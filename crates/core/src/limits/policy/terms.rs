@@ -1,0 +1,150 @@
+//! Terms: what a policy comes to for one key, in numbers that the arithmetic can rely on.
+
+use serde::{Deserialize, Serialize};
+
+use super::rate::Rate;
+use crate::limits::bounds::{
+    ADVANCE_REFILL_US, ADVANCE_WINDOW_US_MAX, BURST_MAX, RECENT_DEBITS_US, TOKENS_PER_US_MAX, WINDOW_US_MAX,
+};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Algorithm {
+    TokenBucket,
+    SlidingWindow,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Escrow {
+    Auto,
+    Off,
+}
+
+/// What a policy says of a key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Allowance {
+    /// Always allowed, never counted.
+    Exempt,
+    /// Never allowed. The bucket stays as it is, and doesn't refill.
+    Deny,
+    Limit(Terms),
+}
+
+/// `amount` tokens per `window_us`, at most `burst` at once.
+///
+/// Always within bounds, so that nothing computed from them overflows: 1 ≤ `burst` ≤ 10^12, 1 ≤ `window_us` ≤ 365 d,
+/// `amount` ≤ 1000 · `window_us`. An `amount` of 0 is a bucket that doesn't refill.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "Parts")]
+pub struct Terms {
+    algorithm: Algorithm,
+    amount: u64,
+    window_us: u64,
+    burst: u64,
+}
+
+/// [`Terms`] as they are read, not yet held to their bounds.
+#[derive(Deserialize)]
+struct Parts {
+    algorithm: Algorithm,
+    amount: u64,
+    window_us: u64,
+    burst: u64,
+}
+
+impl From<Parts> for Terms {
+    fn from(parts: Parts) -> Terms {
+        Terms::within_bounds(parts.algorithm, parts.amount, parts.window_us, parts.burst)
+    }
+}
+
+impl Terms {
+    /// A checked specification passes through unchanged.
+    pub fn new(algorithm: Algorithm, rate: Rate, burst: u64) -> Terms {
+        Terms::within_bounds(algorithm, rate.amount, rate.window_us(), burst)
+    }
+
+    fn within_bounds(algorithm: Algorithm, amount: u64, window_us: u64, burst: u64) -> Terms {
+        let window_us = window_us.clamp(1, WINDOW_US_MAX);
+        Terms {
+            algorithm,
+            amount: amount.min(TOKENS_PER_US_MAX * window_us),
+            window_us,
+            burst: burst.clamp(1, BURST_MAX),
+        }
+    }
+
+    pub fn algorithm(&self) -> Algorithm {
+        self.algorithm
+    }
+
+    /// Tokens that come back per window.
+    pub fn amount(&self) -> u64 {
+        self.amount
+    }
+
+    pub fn window_us(&self) -> u64 {
+        self.window_us
+    }
+
+    /// The capacity, or a sliding window's limit, in tokens.
+    pub fn burst(&self) -> u64 {
+        self.burst
+    }
+
+    /// What one of `nodes` nodes may admit on its own: 1/nodes of the rate, max(1, 1/nodes) of the burst. A sliding
+    /// window keeps its length and has the limit max(1, limit/nodes).
+    pub fn share(&self, nodes: u16) -> Terms {
+        let nodes = u64::from(nodes.max(1));
+        let burst = (self.burst / nodes).max(1);
+        match self.algorithm {
+            // The longest window times 2^16 still leaves a level 27 bits of room.
+            Algorithm::TokenBucket => Terms { window_us: self.window_us * nodes, burst, ..*self },
+            Algorithm::SlidingWindow => Terms { amount: burst, burst, ..*self },
+        }
+    }
+
+    /// Returns how many tokens a leader may admit from memory before they are in the log, unless `escrow` is off. This is
+    /// what a crash costs a key, so it is a small part of the capacity, and it soon comes back.
+    pub fn advance(&self) -> u64 {
+        let share = match self.algorithm {
+            Algorithm::TokenBucket => (self.burst / 8).max((self.burst >= 5).into()),
+            Algorithm::SlidingWindow if self.window_us > ADVANCE_WINDOW_US_MAX => 0,
+            Algorithm::SlidingWindow => self.burst / 16,
+        };
+        share.min(self.refilled_in(ADVANCE_REFILL_US))
+    }
+
+    /// Returns a time after which a debit no longer shows in a bucket that nobody takes from.
+    pub(crate) fn debit_lasts_us(&self) -> u64 {
+        match self.algorithm {
+            Algorithm::TokenBucket => RECENT_DEBITS_US,
+            Algorithm::SlidingWindow => 2 * self.window_us,
+        }
+    }
+
+    /// Returns the advance that format 2 writes into a row.
+    pub(crate) fn row_advance(&self, escrow: Escrow) -> u64 {
+        let share = match (escrow, self.algorithm) {
+            (Escrow::Off, _) => return 0,
+            (Escrow::Auto, Algorithm::TokenBucket) => self.burst / 8,
+            (Escrow::Auto, Algorithm::SlidingWindow) => self.burst / 16,
+        };
+        share.min(self.refilled_in(1_000_000).max(1))
+    }
+
+    fn refilled_in(&self, us: u64) -> u64 {
+        u64::try_from(u128::from(self.amount) * u128::from(us) / u128::from(self.window_us)).unwrap_or(u64::MAX)
+    }
+
+    /// Time in which an empty bucket fills, rounded up; for a sliding window the window.
+    pub fn fill_us(&self) -> u64 {
+        match self.algorithm {
+            Algorithm::TokenBucket if self.amount == 0 => u64::MAX,
+            Algorithm::TokenBucket => {
+                let capacity = u128::from(self.burst) * u128::from(self.window_us);
+                u64::try_from(capacity.div_ceil(u128::from(self.amount))).unwrap_or(u64::MAX)
+            }
+            Algorithm::SlidingWindow => self.window_us,
+        }
+    }
+}

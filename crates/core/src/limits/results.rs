@@ -1,0 +1,173 @@
+//! The results of checks, and the refusals of commands.
+
+use serde::{Deserialize, Serialize, Serializer, ser::SerializeTuple};
+
+use super::policy::{calendar::Period, terms::Terms};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CheckReply {
+    Decided(Decision),
+    Refused(Refusal),
+    /// Denied for now, and nothing was taken: other checks hold what is missing, and may give it back. Ask again when
+    /// they are settled.
+    AwaitsHolds(Decision),
+}
+
+/// `allowed` is the conjunction over the results, which stand in the order of the items.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Decision {
+    pub allowed: bool,
+    pub results: Vec<ItemResult>,
+}
+
+/// What one item came to. Instants are relative to the entry's stamp, in µs.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+pub struct ItemResult {
+    pub allowed: bool,
+    /// The key is exempt: always allowed, never counted.
+    pub exempt: bool,
+    /// The capacity in whole tokens; 0 for a `deny` override.
+    pub limit: u64,
+    /// Whole tokens left after this decision, never above `limit`.
+    pub remaining: u64,
+    /// After this wait the item's cost is admitted if nobody else asks; 0 when allowed, `None` when never.
+    pub retry_after_us: Option<u64>,
+    /// After this wait the bucket is full again; 0 when it is.
+    pub reset_after_us: u64,
+    /// Time in which an empty bucket fills (token bucket: burst/rate, rounded up), or the sliding window.
+    pub window_us: u64,
+    /// After this wait one more token is left. `None` if no token will come back, and on a shard that can't store it.
+    #[serde(default)]
+    pub more_after_us: Option<u64>,
+    #[serde(default)]
+    pub usage: Option<Box<Usage>>,
+}
+
+/// Fields are positional, so only the absent ones at the end can be left out.
+impl Serialize for ItemResult {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let length = if self.usage.is_some() { 9 } else { 7 + usize::from(self.more_after_us.is_some()) };
+        let mut fields = serializer.serialize_tuple(length)?;
+        fields.serialize_element(&self.allowed)?;
+        fields.serialize_element(&self.exempt)?;
+        fields.serialize_element(&self.limit)?;
+        fields.serialize_element(&self.remaining)?;
+        fields.serialize_element(&self.retry_after_us)?;
+        fields.serialize_element(&self.reset_after_us)?;
+        fields.serialize_element(&self.window_us)?;
+        if length > 7 {
+            fields.serialize_element(&self.more_after_us)?;
+        }
+        if length > 8 {
+            fields.serialize_element(&self.usage)?;
+        }
+        fields.end()
+    }
+}
+
+impl ItemResult {
+    /// The key is exempt: the counter isn't looked at, and reads as full.
+    pub(crate) fn exempt(terms: &Terms) -> ItemResult {
+        ItemResult {
+            allowed: true,
+            exempt: true,
+            limit: terms.burst(),
+            remaining: terms.burst(),
+            retry_after_us: Some(0),
+            reset_after_us: 0,
+            window_us: terms.fill_us(),
+            more_after_us: None,
+            usage: None,
+        }
+    }
+
+    /// The key or its plan is denied; no wait will help.
+    pub(crate) fn denied(terms: &Terms, plan: Option<&str>) -> ItemResult {
+        ItemResult {
+            allowed: false,
+            exempt: false,
+            limit: 0,
+            remaining: 0,
+            retry_after_us: None,
+            reset_after_us: 0,
+            window_us: terms.fill_us(),
+            more_after_us: None,
+            usage: plan.map(|plan| Box::new(Usage { plan: Some(plan.to_owned()), ..Usage::default() })),
+        }
+    }
+
+    /// Returns the wait until more tokens are left, or 0 if the bucket is full. Without `more_after_us` it may be too long,
+    /// but it is never too short.
+    pub fn until_more_us(&self) -> u64 {
+        let refused_us = self.retry_after_us.filter(|_| !self.allowed);
+        [self.more_after_us, refused_us].into_iter().flatten().fold(self.reset_after_us, u64::min)
+    }
+}
+
+/// Why a command on limits was not even decided; nothing was changed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Refusal {
+    PolicyNotFound {
+        policy: String,
+    },
+    /// `cost` (added up over the items on this bucket) can never be admitted: the capacity is `burst`.
+    CostExceedsBurst {
+        policy: String,
+        key: String,
+        cost: u64,
+        burst: u64,
+    },
+    /// The request_id was admitted on this bucket with another cost.
+    RequestIdReused {
+        policy: String,
+        key: String,
+        admitted_cost: u64,
+    },
+    /// The policy has the other placement, which puts the bucket on another shard.
+    Misplaced {
+        policy: String,
+    },
+    PlanNotFound {
+        policy: String,
+        plan: String,
+    },
+    /// The policy counts slots, and the item has no lease.
+    NeedsLease {
+        policy: String,
+    },
+    /// The request_id has had a lease on this key, which has ended.
+    RequestIdSpent {
+        policy: String,
+        key: String,
+    },
+    /// The shard needs a [`super::SetDate`] with this zone first.
+    NoDate {
+        time_zone: String,
+    },
+}
+
+/// A rate without a plan, a reservation or a debt has none.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Usage {
+    pub metered: Metered,
+    /// `None` stands for the default.
+    pub plan: Option<String>,
+    /// What is spent and still counts, including the debt. For slots, it is the number in use.
+    pub used: u64,
+    /// The estimates of leases that are neither settled nor expired.
+    pub reserved: u64,
+    /// What has to be paid off before the next admission.
+    pub debt: u64,
+    /// The cost is denied, and would fit if the reservations came back.
+    pub is_denied_by_reservations: bool,
+    /// This is the first refusal of a period, and the shard has to be told of it by a [`super::NoteRefusal`] if it has only been peeked at.
+    pub owes_notice: bool,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Metered {
+    #[default]
+    Rate,
+    Quota(Period),
+    Slots,
+}

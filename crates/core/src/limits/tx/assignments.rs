@@ -1,0 +1,87 @@
+//! An assignment gives a key its plan and the anchor of its periods. It is a row beside the key's counter, and never expires. It
+//! goes with its policy.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::{LimitsTx, View, policies::read_chain};
+use crate::{
+    codec::keys,
+    limits::{
+        bounds::ASSIGNMENTS_MAX,
+        counter::Subject,
+        policy::{calendar::Anchor, chain::PolicyChain},
+    },
+    rows::{ReadRows, RowsError, Table, corrupt, decode, read},
+};
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Assignment {
+    pub plan: Option<String>,
+    pub anchor: Option<Anchor>,
+}
+
+/// Reads the assignments of a policy on one shard.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AssignmentsQuery {
+    pub policy: String,
+    pub which: WhichAssignments,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum WhichAssignments {
+    Key(String),
+    /// In the order of their keys.
+    Page {
+        after: Option<String>,
+        limit: u32,
+    },
+}
+
+impl View<'_> {
+    pub(crate) fn assignment(&self, of: Subject<'_>) -> Result<Assignment, RowsError> {
+        if !of.chain.may_have_assignments() {
+            return Ok(Assignment::default());
+        }
+        Ok(read(self.rows, &keys::assignment(of.policy, of.chain.created_revision, of.key))?.unwrap_or_default())
+    }
+}
+
+impl AssignmentsQuery {
+    pub(crate) fn answer(&self, rows: &dyn ReadRows) -> Result<Vec<(String, Assignment)>, RowsError> {
+        let Some(chain) = read_chain(rows, &self.policy)? else { return Ok(Vec::new()) };
+        let row = |key: &str| keys::assignment(&self.policy, chain.created_revision, key);
+        match &self.which {
+            WhichAssignments::Key(key) => Ok(read(rows, &row(key))?.map(|it| (key.clone(), it)).into_iter().collect()),
+            WhichAssignments::Page { after, limit } => {
+                let (prefix, limit) = (row(""), (*limit as usize).min(ASSIGNMENTS_MAX + 1));
+                let found = rows.scan(Table::State, &prefix, after.as_deref().map(row).as_deref(), limit)?;
+                let key = |row: &Bytes| String::from_utf8_lossy(&row[prefix.len()..]).into_owned();
+                found.iter().map(|(row, value)| Ok((key(row), decode(row, value)?))).collect()
+            }
+        }
+    }
+}
+
+impl LimitsTx<'_> {
+    /// Has the assignments of a policy that is gone removed, piece by piece.
+    pub(crate) fn begin_clearing(&mut self, policy: &str, chain: &PolicyChain) -> Result<(), RowsError> {
+        let prefix = keys::assignment(policy, chain.created_revision, "");
+        if !self.rows.scan(Table::State, &prefix, None, 1)?.is_empty() {
+            self.rows.put(Table::Expiry, keys::due(self.now.plus_us(1), &prefix), Bytes::new());
+        }
+        Ok(())
+    }
+
+    /// Removes the assignments behind the row `after`, and files the last of them so that the next piece goes on there. Returns
+    /// how many it removed.
+    pub(crate) fn clear_assignments(&mut self, after: &Bytes) -> Result<usize, RowsError> {
+        let prefix = keys::assignments_of(after).ok_or_else(|| corrupt(Table::Expiry, after, "no assignment's key"))?;
+        let found = self.rows.scan(Table::State, prefix, Some(after), ASSIGNMENTS_MAX)?;
+        if let Some((last, _)) = found.last() {
+            self.rows.put(Table::Expiry, keys::due(self.now.plus_us(1), last), Bytes::new());
+        }
+        found.iter().for_each(|(row, _)| self.rows.delete(Table::State, row.clone()));
+        Ok(found.len())
+    }
+}

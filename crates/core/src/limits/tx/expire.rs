@@ -1,0 +1,77 @@
+//! What the expiry table is told of the rows of the limits: until when each is needed.
+
+use bytes::Bytes;
+
+use super::{LimitsTx, admitted::AdmittedId, holds::HoldRow, leases::Leases};
+use crate::{
+    codec::{
+        self,
+        keys::{self, Kind},
+    },
+    expire::Verdict,
+    limits::{
+        bounds::{ADMITTED_ID_US, ROW_ADVANCE_AGE_US},
+        counter::{
+            Subject,
+            bucket::{Bucket, DEFAULT_KEY},
+        },
+    },
+    rows::{RowsError, Table, corrupt, read},
+    time::ShardTime,
+};
+
+impl LimitsTx<'_> {
+    /// A row comes up in the expiry table.
+    pub(crate) fn look_again(&mut self, row: &Bytes) -> Result<Verdict, RowsError> {
+        let until = match Kind::of(row) {
+            Some(Kind::Bucket | Kind::DefaultBucket) => self.bucket_kept_until(row)?,
+            Some(Kind::AdmittedId) => read::<AdmittedId>(self.rows, row)?.map(|admitted| admitted.due()),
+            Some(Kind::Hold) => read::<HoldRow>(self.rows, row)?.map(|hold| hold.due()),
+            Some(Kind::Quota | Kind::Slots) => self.counter_kept_until(row)?,
+            Some(Kind::Leases) => read::<Leases>(self.rows, row)?.and_then(|leases| leases.kept_until(self.now)),
+            _ => return Err(corrupt(Table::Expiry, row, "filed for a row that doesn't expire")),
+        };
+        Ok(until.filter(|&until| until > self.now).map_or(Verdict::Remove, Verdict::FileAt))
+    }
+
+    fn counter_kept_until(&mut self, row: &Bytes) -> Result<Option<ShardTime>, RowsError> {
+        let (policy, key) =
+            keys::parse_counter(row).ok_or_else(|| corrupt(Table::State, row, "not a counter's key"))?;
+        let Some(chain) = self.chain(policy)? else { return Ok(None) };
+        let found = self.view().counter(Subject { chain: &chain, policy, key })?;
+        // The policy may count something else by now.
+        Ok(found.value.kept_until(self.now).filter(|_| found.row == row))
+    }
+
+    fn bucket_kept_until(&mut self, row: &Bytes) -> Result<Option<ShardTime>, RowsError> {
+        let named = keys::parse_bucket(row).or_else(|| Some((keys::parse_default_bucket(row)?, DEFAULT_KEY)));
+        let (policy, key) = named.ok_or_else(|| corrupt(Table::State, row, "not a bucket's key"))?;
+        let Some(chain) = self.chain(policy)? else { return Ok(None) };
+        let stored: Option<Bucket> = read(self.rows, row)?;
+        let Some(mut bucket) = stored.filter(|bucket| bucket.created_revision == chain.created_revision) else {
+            return Ok(None);
+        };
+        let written_at = bucket.as_of;
+        let has_old_advance = bucket.advance.is_some() && self.succession.was_ever_open();
+        let lagged = bucket.catch_up(&chain, key, &self.succession, self.now);
+        let counted = chain.newest().counted(key, bucket.plan());
+        if !bucket.is_full(counted) {
+            // So the shard has to know only the changes and debits since a bucket was last looked at.
+            if lagged || has_old_advance || self.succession.has_debit_within(written_at, self.now) {
+                self.prepare(&mut bucket, &chain, counted);
+                self.rows.put(Table::State, row.clone(), codec::encode(&bucket));
+            }
+            return Ok(Some(self.bucket_due(&bucket, counted)));
+        }
+        // The leader has just logged the bucket, and the commands of this entry must find the plan that it has there.
+        if written_at == self.now && chain.may_have_assignments() {
+            return Ok(Some(self.bucket_due(&bucket, counted)));
+        }
+        let in_use_until = written_at.plus_us(ROW_ADVANCE_AGE_US);
+        if bucket.advance.is_some() && in_use_until > self.now {
+            return Ok(Some(in_use_until));
+        }
+        // A request_id admitted before a reset must find the epoch changed for as long as it is remembered.
+        Ok((bucket.epoch > 0).then(|| written_at.plus_us(ADMITTED_ID_US)))
+    }
+}
