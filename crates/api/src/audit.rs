@@ -8,7 +8,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use onceward_core::{
-    audit::{self, AuditPage, AuditQuery, Cursor, Entry, PAGE_MAX, Section},
+    audit::{AuditPage, AuditQuery, Cursor, Entry, PAGE_MAX, Section},
     cluster::ShardId,
     format::Capability,
     query,

@@ -11,7 +11,7 @@ use axum::{
 };
 use futures::StreamExt;
 use onceward_core::{
-    backup::{self, BackupCommand, GoodBackup},
+    backup::{BackupCommand, GoodBackup},
     cluster::ShardId,
     command::Command,
     format::Capability,

@@ -9,7 +9,7 @@ use axum::{
 use onceward_core::{
     cluster::ShardId,
     format::Capability,
-    webhooks::{AppId, EndpointId, EndpointKey, Reencrypt, Sealed, Use},
+    webhooks::{AppId, EndpointId, EndpointKey, Sealed, Use},
 };
 use onceward_http::{
     call::Deadline,

@@ -13,9 +13,10 @@ use crate::{
         SettleRecordReply,
     },
     limits::{
-        AheadCommand, AssignCommand, CheckCommand, CheckItem, CheckReply, CopyPolicies, CreditCommand, EndHold,
-        EndHoldReply, HoldCommand, HoldReply, LeaseCommand, LeaseOutcome, NoteRefusal, RefundCommand, RefundReply,
-        Refusal, ResetCommand, ResetReply, SetDate, SpendCommand,
+        AheadCommand, AssignCommand, CheckCommand, CheckItem, CheckReply, CopyPolicies, CreditCommand, DecideCommand,
+        EndHold, EndLapsingHold, EndLapsingHoldReply, FenceCommand, ForgetOutcome, HoldCommand, HoldReply, LapsingHold,
+        LeaseCommand, LeaseOutcome, NoteRefusal, RefundCommand, RefundReply, Refusal, ResetCommand, ResetReply,
+        SetDate, SpendCommand,
     },
     operation::operations,
     restore::{Restored, Resume},
@@ -53,9 +54,10 @@ pub struct EntryBatch {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
     Check(CheckCommand),
-    Hold(HoldCommand),
+    #[serde(rename = "Hold")]
+    LapsingHold(LapsingHold),
     #[serde(rename = "Settle")]
-    EndHold(EndHold),
+    EndLapsingHold(EndLapsingHold),
     Refund(RefundCommand),
     Reset(ResetCommand),
     CopyPolicies(CopyPolicies),
@@ -86,6 +88,12 @@ pub enum Command {
     Assign(AssignCommand),
     SetDate(SetDate),
     NoteRefusal(NoteRefusal),
+    #[serde(rename = "HoldUntilDecided")]
+    Hold(HoldCommand),
+    Decide(DecideCommand),
+    EndHold(EndHold),
+    Fence(FenceCommand),
+    ForgetOutcome(ForgetOutcome),
 }
 
 /// The reply to a [`Command`]. The table below says which reply belongs to which command.
@@ -94,7 +102,7 @@ pub enum Reply {
     Check(CheckReply),
     Hold(HoldReply),
     #[serde(rename = "Settle")]
-    EndHold(EndHoldReply),
+    EndLapsingHold(EndLapsingHoldReply),
     Refund(RefundReply),
     Reset(ResetReply),
     /// This shard now has every policy up to this revision of the system shard.
@@ -137,12 +145,21 @@ pub enum Reply {
     /// `None`: the assignments are stored.
     Assign(Option<Refusal>),
     Noted,
+    /// Whether the hold had that attempt.
+    EndHold(bool),
+    /// Whether the attempt was admitted.
+    Fence(bool),
 }
 
 operations! {
     Check(CheckCommand) -> CheckReply { Reply::Check(reply) => reply }
     Hold(HoldCommand) -> HoldReply { Reply::Hold(reply) => reply }
-    EndHold(EndHold) -> EndHoldReply { Reply::EndHold(reply) => reply }
+    Decide(DecideCommand) -> HoldReply { Reply::Hold(reply) => reply }
+    EndHold(EndHold) -> bool { Reply::EndHold(had_attempt) => had_attempt }
+    Fence(FenceCommand) -> bool { Reply::Fence(is_admitted) => is_admitted }
+    ForgetOutcome(ForgetOutcome) -> () { Reply::Noted => () }
+    LapsingHold(LapsingHold) -> HoldReply { Reply::Hold(reply) => reply }
+    EndLapsingHold(EndLapsingHold) -> EndLapsingHoldReply { Reply::EndLapsingHold(reply) => reply }
     Refund(RefundCommand) -> RefundReply { Reply::Refund(reply) => reply }
     Credit(CreditCommand) -> RefundReply { Reply::Refund(reply) => reply }
     Reset(ResetCommand) -> ResetReply { Reply::Reset(reply) => reply }
@@ -232,8 +249,8 @@ impl Command {
             Command::System(_) => shard.is_system(),
             Command::Webhook(command) => command.action.is_of_system() == shard.is_system(),
             Command::Check(_)
-            | Command::Hold(_)
-            | Command::EndHold(_)
+            | Command::LapsingHold(_)
+            | Command::EndLapsingHold(_)
             | Command::Refund(_)
             | Command::Credit(_)
             | Command::Reset(_)
@@ -251,6 +268,11 @@ impl Command {
             | Command::Assign(_)
             | Command::SetDate(_)
             | Command::NoteRefusal(_)
+            | Command::Hold(_)
+            | Command::Decide(_)
+            | Command::EndHold(_)
+            | Command::Fence(_)
+            | Command::ForgetOutcome(_)
             | Command::Ahead(_) => !shard.is_system(),
         }
     }
@@ -261,12 +283,12 @@ impl Command {
     pub fn grows(&self) -> bool {
         match self {
             Command::Check(_)
-            | Command::Hold(_)
+            | Command::LapsingHold(_)
             | Command::Reset(_)
             | Command::Assign(_)
             | Command::NoteRefusal(_)
             | Command::Begin(_)
-            | Command::Reencrypt(_) => true,
+            | Command::Hold(_) | Command::Decide(_) | Command::Reencrypt(_) => true,
             Command::System(command) => {
                 matches!(
                     command,
@@ -274,7 +296,7 @@ impl Command {
                 )
             }
             Command::Webhook(command) => !command.action.is_removal(),
-            Command::EndHold(_)
+            Command::EndLapsingHold(_)
             | Command::Refund(_)
             | Command::Credit(_)
             | Command::Complete(_)
@@ -291,6 +313,9 @@ impl Command {
             | Command::Resume(_)
             | Command::Lease(_)
             | Command::SetDate(_)
+            | Command::EndHold(_)
+            | Command::Fence(_)
+            | Command::ForgetOutcome(_)
             // Their checks were answered: they are logged whatever the disk says.
             | Command::Spend(_)
             | Command::Ahead(_) => false,
@@ -300,7 +325,9 @@ impl Command {
     pub fn caller(&self) -> Caller<'_> {
         match self {
             Command::Check(check) => Caller::of_items(&check.items),
+            Command::LapsingHold(hold) => Caller::of_items(&hold.items),
             Command::Hold(hold) => Caller::of_items(&hold.items),
+            Command::Decide(decide) => Caller::of_items(&decide.check.items),
             Command::NoteRefusal(note) => Caller::of_items(&note.items),
             Command::Lease(lease) => lease.items.first().map_or(Caller::Cluster, |item| Caller::of_bucket(&item.key)),
             Command::Assign(assign) => assign.changes.first().map_or(Caller::Cluster, |it| Caller::of_bucket(&it.key)),
@@ -319,7 +346,7 @@ impl Command {
                 }
                 other => other.app().map_or(Caller::Cluster, Caller::of_app),
             },
-            Command::EndHold(_)
+            Command::EndLapsingHold(_)
             | Command::CopyPolicies(_)
             | Command::Expire { .. }
             | Command::RunPieces
@@ -331,6 +358,9 @@ impl Command {
             | Command::Spend(_)
             | Command::Resume(_)
             | Command::SetDate(_)
+            | Command::EndHold(_)
+            | Command::Fence(_)
+            | Command::ForgetOutcome(_)
             | Command::Ahead(_) => Caller::Cluster,
         }
     }
@@ -382,7 +412,11 @@ impl Command {
         FIXED_BYTES
             + match self {
                 Command::Check(check) => items(&check.items) + id(&check.request_id),
+                Command::LapsingHold(hold) => items(&hold.items) + id(&hold.request_id),
                 Command::Hold(hold) => items(&hold.items) + id(&hold.request_id),
+                Command::Decide(DecideCommand { check, holders, .. }) => {
+                    items(&check.items) + id(&check.request_id) + 3 * holders.len()
+                }
                 Command::NoteRefusal(note) => items(&note.items),
                 Command::Lease(lease) => {
                     let items = lease.items.iter().map(|item| FIXED_BYTES + item.policy.len() + item.key.len());
@@ -392,10 +426,13 @@ impl Command {
                 Command::Refund(refund) => refund.policy.len() + refund.key.len() + refund.request_id.len(),
                 Command::Reset(reset) => reset.policy.len() + reset.key.len(),
                 Command::Credit(credit) => credit.policy.len() + credit.key.len(),
-                Command::EndHold(_)
+                Command::EndLapsingHold(_)
                 | Command::Expire { .. }
                 | Command::RunPieces
                 | Command::RaiseFormat(_)
+                | Command::EndHold(_)
+                | Command::Fence(_)
+                | Command::ForgetOutcome(_)
                 | Command::Resume(_) => 0,
                 Command::Begin(begin) => {
                     let id = match &begin.attempt {

@@ -45,6 +45,14 @@ pub enum Capability {
     DomainYaml,
     /// Nodes tell the console of their recent activity.
     NodeActivity,
+    /// A bucket keeps what is reserved apart from what is spent, and a window carries a debt.
+    Ledger,
+    /// A hold in the log ends as its check did.
+    DecidedHolds,
+    /// A quota follows each edit from the time of that edit, and what comes back to a period lowers the debt that it left.
+    DatedQuotas,
+    /// A bucket pays a crash under the right plan and only once, and no debt arises before it has paid.
+    ExactDebits,
 }
 
 impl Capability {
@@ -65,6 +73,9 @@ impl Capability {
             | Capability::GateOptions
             | Capability::DomainYaml
             | Capability::NodeActivity => Format::THREE,
+            Capability::Ledger | Capability::DecidedHolds | Capability::DatedQuotas | Capability::ExactDebits => {
+                Format::FOUR
+            }
         }
     }
 }
@@ -75,8 +86,9 @@ impl Format {
     /// This format doesn't name itself anywhere, so it is the default wherever a format is missing.
     pub const TWO: Format = Format(2);
     pub const THREE: Format = Format(3);
+    pub const FOUR: Format = Format(4);
     /// This build supports all formats up to this one.
-    pub const NEWEST: Format = Format::THREE;
+    pub const NEWEST: Format = Format::FOUR;
 
     /// Returns the format of a shard.
     pub fn of(rows: &(impl ReadRows + ?Sized)) -> Result<Format, RowsError> {

@@ -86,8 +86,13 @@ impl Machine {
         }
         let reply = match command {
             Command::Check(command) => Reply::Check(command.apply(&mut self.limits_tx(rows, now))?),
+            Command::LapsingHold(command) => Reply::Hold(command.apply(&mut self.limits_tx(rows, now))?),
+            Command::EndLapsingHold(command) => Reply::EndLapsingHold(command.apply(&mut self.limits_tx(rows, now))?),
             Command::Hold(command) => Reply::Hold(command.apply(&mut self.limits_tx(rows, now))?),
+            Command::Decide(command) => Reply::Hold(command.apply(&mut self.limits_tx(rows, now))?),
             Command::EndHold(command) => Reply::EndHold(command.apply(&mut self.limits_tx(rows, now))?),
+            Command::Fence(command) => Reply::Fence(command.apply(&mut self.limits_tx(rows, now))?),
+            Command::ForgetOutcome(command) => command.apply(&mut self.limits_tx(rows, now)).map(|()| Reply::Noted)?,
             Command::Refund(command) => Reply::Refund(command.apply(&mut self.limits_tx(rows, now))?),
             Command::Credit(command) => Reply::Refund(command.apply(&mut self.limits_tx(rows, now))?),
             Command::Reset(command) => Reply::Reset(command.apply(&mut self.limits_tx(rows, now))?),

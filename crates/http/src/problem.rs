@@ -301,6 +301,9 @@ impl From<Refusal> for Problem {
                 Code::Conflict,
                 format!("this request_id has had its lease on policy {policy:?} and key {key:?}: use a new request_id"),
             ),
+            Refusal::DebtWaits => {
+                Problem::unavailable("not applied: the shard has a new leader, and makes no debt for two seconds")
+            }
             Refusal::NoDate { .. } => {
                 Problem::unavailable("not applied: a quota needs the date, and no majority of nodes has told it")
             }

@@ -17,8 +17,8 @@ use onceward_core::{
     },
     layout::{Layout, Order, OrderRefusal},
     limits::{
-        CreditCommand, LeaseCommand, LeaseOutcome, Policy, PolicyName, PolicySpec, RefundCommand, RefundReply,
-        ResetCommand, ResetReply,
+        AssignCommand, CreditCommand, LeaseCommand, LeaseOutcome, Policy, PolicyName, PolicySpec, RefundCommand,
+        RefundReply, Refusal, ResetCommand, ResetReply,
     },
     query::{Answer, Query},
     system::{Gate, NodeReply, SystemCommand},
@@ -170,12 +170,7 @@ impl Service for Node {
     }
 
     fn refund(&self, command: RefundCommand, deadline: Instant) -> Served<'_, RefundReply> {
-        Box::pin(async move {
-            self.serving()?
-                .limits
-                .submit(&command, (&command.policy, &command.key), RefundReply::Misplaced, deadline)
-                .await
-        })
+        Box::pin(async move { self.serving()?.limits.refund(&command, deadline).await })
     }
 
     fn credit(&self, command: CreditCommand, deadline: Instant) -> Served<'_, RefundReply> {
@@ -198,6 +193,10 @@ impl Service for Node {
 
     fn lease(&self, command: LeaseCommand, deadline: Instant) -> Served<'_, Vec<LeaseOutcome>> {
         Box::pin(async move { self.serving()?.limits.lease(&command, deadline).await })
+    }
+
+    fn assign(&self, shard: ShardId, command: AssignCommand, deadline: Instant) -> Served<'_, Option<Refusal>> {
+        Box::pin(async move { self.serving()?.limits.assign(shard, &command, deadline).await })
     }
 
     fn begin(&self, request: BeginRequest) -> Served<'_, BeginAnswer> {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use onceward_core::{
     command::Command,
     gates::{Pattern, RouteSpec, Spelling},
-    limits::{CheckItem, EndHold, HoldCommand, HoldId, HoldReply, Mode, PolicyDraft},
+    limits::{CheckItem, EndLapsingHold, HoldId, HoldReply, LapsingHold, Mode, PolicyDraft},
     placement::Placement,
     query::{self, Answer, Query},
     system::ReplaceState,
@@ -170,12 +170,12 @@ async fn hold(node: &Node, key: &str, ends: Option<bool>) {
     let shard = Placement::Key.shard("p", key, serving.router.surroundings.manifest.data_shards);
     match ends {
         None => {
-            let hold = HoldCommand { id, attempt, items, request_id: None, lease_us: 60_000_000 };
+            let hold = LapsingHold { id, attempt, items, request_id: None, lease_us: 60_000_000 };
             let reply = serving.router.submit(shard, hold, deadline()).await.into_result().unwrap();
             assert!(matches!(reply, HoldReply::Decided(decision) if decision.allowed));
         }
         Some(spent) => {
-            let settle = EndHold { id, attempt, spent };
+            let settle = EndLapsingHold { id, attempt, spent };
             let reply = serving.router.submit(shard, settle, deadline()).await.into_result().unwrap();
             assert!(reply.settled);
         }

@@ -17,8 +17,8 @@ use onceward_core::{
     },
     layout::{Layout, Order, OrderRefusal},
     limits::{
-        CreditCommand, LeaseCommand, LeaseOutcome, Policy, PolicyName, PolicySpec, RefundCommand, RefundReply,
-        ResetCommand, ResetReply,
+        AssignCommand, CreditCommand, LeaseCommand, LeaseOutcome, Policy, PolicyName, PolicySpec, RefundCommand,
+        RefundReply, Refusal, ResetCommand, ResetReply,
     },
     query::{Answer, Query},
     system::{Gate, NodeReply},
@@ -46,6 +46,8 @@ pub trait Service: Send + Sync + 'static {
     fn reset(&self, command: ResetCommand, deadline: Instant) -> Served<'_, ResetReply>;
     /// Extends or settles leases, and returns an outcome for each item. The caller makes sure that the cluster's format has them.
     fn lease(&self, command: LeaseCommand, deadline: Instant) -> Served<'_, Vec<LeaseOutcome>>;
+    /// Changes assignments on one shard, and returns why nothing was changed. The caller makes sure that the cluster's format has them.
+    fn assign(&self, shard: ShardId, command: AssignCommand, deadline: Instant) -> Served<'_, Option<Refusal>>;
     /// Starts an attempt on a key, or returns why it can't start: another one runs, or the key is completed.
     fn begin(&self, request: BeginRequest) -> Served<'_, BeginAnswer>;
     /// Stores the outcome of a key's work.
@@ -109,7 +111,7 @@ pub trait Service: Send + Sync + 'static {
     fn query(&self, shard: ShardId, query: Query, deadline: Instant) -> Served<'_, Answer>;
     /// The format of the cluster, as far as this node knows. A feature of a newer format must not be used yet.
     fn format(&self) -> Format;
-    /// Raises the cluster to this build's newest format. After that, no node can go back to an older build.
+    /// Raises the cluster to the newest format that all its nodes support. After that, no node can go back to an older build.
     fn finish_upgrade(&self, deadline: Instant) -> Served<'_, Upgrade>;
     /// Replaces the confidential values of the next endpoints by what `encrypt` makes of them.
     fn reencrypt<'a>(&'a self, from: Cursor, encrypt: Encrypt<'a>, deadline: Instant) -> Served<'a, Reencrypted>;

@@ -10,10 +10,9 @@ use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use futures::future::{join_all, try_join_all};
 use onceward_core::{
     cluster::ShardId,
-    command::Reply,
     limits::{
-        Anchor, AssignCommand, Assignment, AssignmentChange, AssignmentsQuery, Change, Meter, Policy, WhichAssignments,
-        bounds::ASSIGNMENTS_MAX,
+        Anchor, AssignCommand, Assignment, AssignmentChange, AssignmentsQuery, Change, Meter, Policy, Refusal,
+        WhichAssignments, bounds::ASSIGNMENTS_MAX,
     },
     query,
 };
@@ -228,18 +227,19 @@ async fn store(
     }
     let replies = join_all(parts.into_iter().map(|(shard, changes)| {
         let command = AssignCommand { policy: name.to_owned(), created_revision: policy.created_revision, changes };
-        app.service.submit(shard, command.into(), deadline)
+        app.service.assign(shard, command, deadline)
     }))
     .await;
-    let is_stored = |reply: &Result<Reply, ServiceError>| matches!(reply, Ok(Reply::Assign(None)));
+    let is_stored = |reply: &Result<Option<Refusal>, ServiceError>| *reply == Ok(None);
     if replies.iter().all(is_stored) {
         return Ok(StoredBody { assigned });
     }
     let has_effect = replies.iter().any(|reply| is_stored(reply) || *reply == Err(ServiceError::Unknown));
-    Err(match replies.into_iter().find_map(Result::err) {
+    Err(match replies.into_iter().find(|reply| !is_stored(reply)) {
         _ if has_effect => ServiceError::Unknown.into(),
-        Some(error) => error.into(),
-        None => Problem::unavailable("not applied: a shard has not got the newest revision of the policy yet"),
+        Some(Err(error)) => error.into(),
+        Some(Ok(Some(refusal @ Refusal::NoDate { .. }))) => refusal.into(),
+        _ => Problem::unavailable("not applied: a shard has not got the newest revision of the policy yet"),
     })
 }
 

@@ -94,6 +94,9 @@ pub async fn refund(
         }
         RefundReply::PolicyNotFound { .. } => Err(policy_not_found(&policy)),
         RefundReply::Misplaced => Err(policy_is_replaced(&policy)),
+        RefundReply::AwaitsHold => {
+            Err(Problem::unavailable("not applied: this key's shard has yet to learn how the check has ended"))
+        }
         RefundReply::Forgotten => Err(Problem::not_found(format!(
             "nothing is remembered for request_id {request_id:?} on this policy and key: \
              it was not admitted there in the last 60 s"

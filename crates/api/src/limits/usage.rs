@@ -4,7 +4,7 @@ use axum::{
     Json,
     extract::{Query, State},
 };
-use onceward_core::limits::{CheckItem, Mode, PlanChoice, Policy, ResetCommand, Usage};
+use onceward_core::limits::{CheckItem, Mode, PlanChoice, Policy, ResetCommand};
 use onceward_http::{
     auth::Caller,
     call::{Deadline, PathSegments},
@@ -127,8 +127,7 @@ pub async fn usage(
         }
     };
     let assignment = if has_options { assignments::of_key(app, policy, key, deadline).await? } else { None };
-    let plain = || Usage { used: result.limit.saturating_sub(result.remaining), ..Usage::default() };
-    let usage = result.usage.as_deref().cloned().unwrap_or_else(plain);
+    let usage = result.usage_or_plain();
     Ok(UsageBody {
         policy: policy.name.to_string(),
         key: key.to_owned(),

@@ -25,7 +25,8 @@ pub enum Kind {
     Bucket = 4,
     /// A request_id admitted on a bucket.
     AdmittedId = 5,
-    Hold = 6,
+    /// A hold of format 2 or 3.
+    LapsingHold = 6,
     /// System shard: counts and the newest revision.
     PolicyTotals = 7,
     /// System shard: a policy by name, or its tombstone.
@@ -131,6 +132,14 @@ pub enum Kind {
     Date = 60,
     /// The offsets of a time zone.
     Zone = 61,
+    /// From format 4 on, like the kinds below: this shard's part of a check over several shards.
+    Hold = 62,
+    /// A request_id that a hold has on a counter.
+    HeldId = 63,
+    /// How an attempt of such a check has ended, on the shard that decides it.
+    Outcome = 64,
+    /// A hold or an outcome that its node has not finished: its row's key, behind this tag.
+    Overdue = 65,
 }
 
 impl Kind {
@@ -143,13 +152,13 @@ impl Kind {
     /// The kind of a row by its key.
     pub fn of(key: &[u8]) -> Option<Kind> {
         /// In the order of their tags, which begin at 1.
-        static KINDS: [Kind; 61] = [
+        static KINDS: [Kind; 65] = [
             Kind::Clock,
             Kind::SyncedRevision,
             Kind::PolicyChain,
             Kind::Bucket,
             Kind::AdmittedId,
-            Kind::Hold,
+            Kind::LapsingHold,
             Kind::PolicyTotals,
             Kind::Policy,
             Kind::Revision,
@@ -205,6 +214,10 @@ impl Kind {
             Kind::Leases,
             Kind::Date,
             Kind::Zone,
+            Kind::Hold,
+            Kind::HeldId,
+            Kind::Outcome,
+            Kind::Overdue,
         ];
         let tag = *key.first()?;
         KINDS.get(usize::from(tag).checked_sub(1)?).copied()
@@ -303,7 +316,15 @@ pub fn zone(name: &str) -> Bytes {
 }
 
 pub fn admitted_id(policy: &str, key: &str, request_id: &str) -> Bytes {
-    let mut bytes = open(Kind::AdmittedId, 5 + policy.len() + key.len() + request_id.len());
+    id_on_counter(Kind::AdmittedId, policy, key, request_id)
+}
+
+pub fn held_id(policy: &str, key: &str, request_id: &str) -> Bytes {
+    id_on_counter(Kind::HeldId, policy, key, request_id)
+}
+
+fn id_on_counter(kind: Kind, policy: &str, key: &str, request_id: &str) -> Bytes {
+    let mut bytes = open(kind, 5 + policy.len() + key.len() + request_id.len());
     put_policy(&mut bytes, policy);
     bytes.put_u32(u32::try_from(key.len()).expect("a log entry is far smaller than 4 GiB"));
     bytes.put_slice(key.as_bytes());
@@ -311,11 +332,31 @@ pub fn admitted_id(policy: &str, key: &str, request_id: &str) -> Bytes {
     bytes.freeze()
 }
 
+pub fn lapsing_hold(id: HoldId) -> Bytes {
+    with_number(Kind::LapsingHold, id.0)
+}
+
 pub fn hold(id: HoldId) -> Bytes {
-    let mut bytes = open(Kind::Hold, HOLD_LEN - 1);
-    bytes.put_u128(id.0);
-    debug_assert_eq!(bytes.len(), HOLD_LEN);
+    with_number(Kind::Hold, id.0)
+}
+
+pub fn outcome(attempt: u128) -> Bytes {
+    with_number(Kind::Outcome, attempt)
+}
+
+pub fn overdue(row: &[u8]) -> Bytes {
+    [&Kind::Overdue.prefix(), row].concat().into()
+}
+
+fn with_number(kind: Kind, number: u128) -> Bytes {
+    let mut bytes = open(kind, HOLD_LEN - 1);
+    bytes.put_u128(number);
     bytes.freeze()
+}
+
+/// Returns the id of a [`hold`], or the attempt of an [`outcome`].
+pub fn parse_number(row: &[u8]) -> Option<u128> {
+    Some(u128::from_be_bytes(row.get(1..)?.try_into().ok()?))
 }
 
 pub fn revision(revision: u64) -> Bytes {

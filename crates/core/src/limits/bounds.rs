@@ -54,6 +54,10 @@ pub const QUOTED_CHARS_MAX: usize = 64;
 /// Changes of a policy's rate, burst or algorithm that a data shard remembers. A bucket that nobody asks for is brought up
 /// to date once in [`BUCKET_RECHECK_US`], so these are about the changes of a day.
 pub const TERMS_CHANGES_MAX: usize = 32;
+/// Edits of a quota whose dates a data shard remembers. A key's row is brought up to date as often as a bucket.
+pub const QUOTA_EDITS_MAX: usize = 256;
+/// Past periods whose unsettled estimates can still lower a quota's debt.
+pub const CARRIED_DEBTS_MAX: usize = 32;
 /// Changes of one key's override that a data shard remembers.
 pub const OVERRIDE_CHANGES_MAX: usize = 8;
 /// Keys that no longer have an override, of which a data shard remembers what it was: as many as may have one.
@@ -68,6 +72,14 @@ pub const ADMITTED_ID_US: u64 = 60_000_000;
 pub const TOMBSTONE_US: u64 = 60_000_000;
 /// Aborted attempts that a hold remembers; each is a request that ran into its deadline within [`TOMBSTONE_US`].
 pub const ABORTED_ATTEMPTS_MAX: usize = 8;
+/// A hold or an admission that its node has not finished in this time is finished by the leader of its shard.
+pub const OVERDUE_US: u64 = 1_000_000;
+/// How long an attempt stays fenced. That is far longer than a command is on its way, even from a node that was frozen.
+pub const FENCE_US: u64 = 86_400_000_000;
+/// While its decider can't be reached, a hold keeps a bucket from refilling for this long. It can still be given back afterwards.
+pub const HOLD_CLAIM_US: u64 = 86_400_000_000;
+/// Attempts that share a hold at one time. Further ones have to wait.
+pub const HOLD_ATTEMPTS_MAX: usize = 64;
 /// How long a full bucket's row stays: a bucket in use isn't made and removed at every turn.
 pub const FULL_BUCKET_SLACK_US: u64 = 60_000_000;
 /// How often a bucket is looked at that takes longer to fill: its policy may be gone by then, or fill it faster. A slow
@@ -100,11 +112,11 @@ pub const ROW_ADVANCE_PAUSE_US: u64 = 30_000_000;
 /// A leader of format 2 uses the advance in a row for this long after the row was written, so the row stays for as long.
 pub const ROW_ADVANCE_AGE_US: u64 = 30_000_000;
 
-/// Buckets that a leader has in memory, for each shard. A bucket takes about 450 bytes with a key of usual length.
+/// Buckets that a leader has in memory, for each shard. A bucket takes about 550 bytes with a key of usual length.
 pub const CACHED_BUCKETS_MAX: usize = 32_768;
 /// Fills in one entry, besides those of the buckets that its commands name.
 pub const DUE_FILLS_MAX: usize = 1_024;
-/// A hold that nobody settles counts as spent after this time. It is longer than the deadline of any request.
+/// A hold in memory or of format 3 that nobody ends counts as spent after this time. It is longer than the deadline of any request.
 pub const HOLD_LEASE_US: u64 = 5_000_000;
 /// Holds that a leader has in memory, for each shard. Further checks over several shards go through the log.
 pub const CACHED_HOLDS_MAX: usize = 8_192;

@@ -22,9 +22,10 @@ pub use commands::{
     check::{CheckCommand, NoteRefusal},
     copy_policies::{CopyPolicies, PolicyChange},
     credit::CreditCommand,
-    end_hold::{EndHold, EndHoldReply},
+    decide::{DecideCommand, FenceCommand, ForgetOutcome},
     format2::SpendCommand,
-    hold::{HoldCommand, HoldReply},
+    format3::{EndLapsingHold, EndLapsingHoldReply, LapsingHold},
+    hold::{EndHold, HoldCommand},
     lease::{LeaseAction, LeaseCommand, LeaseItem, LeaseOutcome},
     peek::{DecodedPolicies, PeekQuery},
     refund::{RefundCommand, RefundReply},
@@ -45,10 +46,11 @@ pub use policy::{
     spec::{Meter, OnUnavailable, Override, PlanChoice, PolicyOptions, PolicySpec},
     terms::{Algorithm, Allowance, Escrow, Terms},
 };
-pub use results::{CheckReply, Decision, ItemResult, Metered, Refusal, Usage};
+pub use results::{CheckReply, Decision, HoldReply, ItemResult, Metered, Refusal, Usage};
 pub(crate) use tx::{LimitsState, LimitsTx, policies::synced_revision, read_succession};
 pub use tx::{
     Memory,
     applied::AppliedLimits,
     assignments::{Assignment, AssignmentsQuery, WhichAssignments},
+    holds::Overdue,
 };

@@ -96,6 +96,12 @@ impl ItemResult {
         }
     }
 
+    /// Returns the usage. That of a plain rate follows from what remains.
+    pub fn usage_or_plain(&self) -> Usage {
+        let plain = || Usage { used: self.limit.saturating_sub(self.remaining), ..Usage::default() };
+        self.usage.as_deref().cloned().unwrap_or_else(plain)
+    }
+
     /// Returns the wait until more tokens are left, or 0 if the bucket is full. Without `more_after_us` it may be too long,
     /// but it is never too short.
     pub fn until_more_us(&self) -> u64 {
@@ -144,6 +150,8 @@ pub enum Refusal {
     NoDate {
         time_zone: String,
     },
+    /// The settlement would make a debt while checks may still be admitted that this shard has not logged. That ends within seconds.
+    DebtWaits,
 }
 
 /// A rate without a plan, a reservation or a debt has none.
@@ -170,4 +178,28 @@ pub enum Metered {
     Rate,
     Quota(Period),
     Slots,
+}
+
+/// The reply to a hold, or to the decision of a check over several shards.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum HoldReply {
+    /// If it is allowed, the costs are taken. Otherwise nothing was taken.
+    Decided(Decision),
+    Refused(Refusal),
+    /// This attempt was aborted before its command arrived. Nothing was taken.
+    Aborted,
+    /// As [`CheckReply::AwaitsHolds`].
+    AwaitsHolds(Decision),
+    /// The hold of an earlier attempt can't be shared, and has to end first. Nothing was taken.
+    Busy,
+}
+
+impl From<CheckReply> for HoldReply {
+    fn from(reply: CheckReply) -> HoldReply {
+        match reply {
+            CheckReply::Decided(decision) => HoldReply::Decided(decision),
+            CheckReply::Refused(refusal) => HoldReply::Refused(refusal),
+            CheckReply::AwaitsHolds(decision) => HoldReply::AwaitsHolds(decision),
+        }
+    }
 }

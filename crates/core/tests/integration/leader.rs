@@ -234,23 +234,30 @@ fn a_switch_is_noticed_although_the_row_comes_up_for_expiry_in_the_same_entry() 
 }
 
 #[test]
-fn a_hold_in_memory_that_is_spent_after_an_overshoot_adds_to_the_debt() {
+fn a_debt_waits_for_the_holds_in_memory() {
     let mut leader = Leader::with(usual());
     leader.entry(vec![checking(vec![item(1, None, Some(SECOND))], Some("r"))]);
     assert!(leader.holds(1, 10));
-    leader.entry(vec![leasing("r", LeaseAction::Settle { cost: Some(77) })]);
+    let settling = || vec![leasing("r", LeaseAction::Settle { cost: Some(77) })];
+    assert_eq!(leader.entry(settling()), Some(Reply::Lease(vec![LeaseOutcome::Refused(Refusal::DebtWaits)])));
     assert!(leader.memory.settle(HoldId(1), true, ShardTime(leader.shard.now)));
+    leader.entry(settling());
     assert_eq!(leader.answer_under(None, 1).unwrap().retry_after_us, Some(8 * SECOND));
 }
 
-/// No row says under which plan the former leader has admitted its advance, so the successor keeps back that of the plan it is
-/// asked for. The key exceeds the greatest burst only if that plan's burst less its advance is within the other advance of it.
 #[test]
-fn a_crash_may_give_one_advance_to_a_key_without_a_row_that_names_another_plan() {
-    for (slow, in_all) in [("1/h:70", 80), ("1/h:80", 90)] {
+fn a_crash_gives_nothing_to_a_key_without_a_row_that_names_another_plan() {
+    for (slow, from_memory) in [("1/h:70", 10), ("1/h:76", 4), ("1/h:80", 0)] {
         let mut leader = Leader::with(bucket("deny", &[("fast", "1/s:80"), ("slow", slow)]));
-        assert!(leader.answer_under(Some("fast"), 10).unwrap().allowed);
+        let admitted = (0..20).filter(|_| leader.answer_under(Some("fast"), 1).is_some()).count() as u64;
         leader.shard.change_leader();
-        assert_eq!(10 + leader.shard.check_under("slow", 0).remaining, in_all);
+        assert_eq!((admitted, admitted + leader.shard.check_under("slow", 0).remaining), (from_memory, 80));
     }
+}
+
+#[test]
+fn a_peek_under_a_plan_leaves_the_key_without_it() {
+    let mut leader = Leader::with(bucket("1/s:80", &[("pro", "100/s:160")]));
+    leader.memory.answer(&[item(0, Some("pro"), None)], Mode::Peek, leader.leading(), &leader.shard.rows);
+    assert_eq!(leader.answer_under(None, 1).map(|result| result.limit), Some(80));
 }

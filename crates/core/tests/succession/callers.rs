@@ -1,7 +1,9 @@
 //! Callers ask every leader that is up, former ones too. Each bucket is asked in a mood that changes now and then.
 
 use onceward_core::{
+    cluster::ShardId,
     command::Command,
+    format::{Capability, Format},
     limits::{bounds::HOLD_LEASE_US, *},
 };
 
@@ -83,9 +85,13 @@ impl World {
         }
         self.settle_leases();
         let delays = if self.plan.losses > 0 { 10 } else { 2 };
-        let settled = self.log.holds.keys().filter(|_| self.dice.one_in(delays));
-        let settle = |&id: &HoldId| Command::EndHold(EndHold { id, attempt: 1, spent: is_admitted_elsewhere(id) });
-        self.leaders.last_mut().unwrap().queue.extend(settled.map(settle));
+        let ended = self.log.holds.keys().filter(|_| self.dice.one_in(delays));
+        let end = |&id: &HoldId| {
+            let (attempt, spent) = (1, is_admitted_elsewhere(id));
+            // The hold may be one of a format before.
+            [EndLapsingHold { id, attempt, spent }.into(), EndHold { id, attempt, is_admitted: spent }.into()]
+        };
+        self.leaders.last_mut().unwrap().queue.extend(ended.flat_map::<[Command; 2], _>(end));
     }
 
     fn change_mood(&mut self, bucket: usize) {
@@ -268,10 +274,14 @@ impl World {
                 self.story.tell_decision(&items, &decision, moment, Event::Promised);
             }
             HeldAhead::AskTheLog if self.plan.holds_in_log => {
-                // No hold lapses without a fault.
-                let lease_us =
-                    if self.plan.is_calm() { 86_400 * SECOND_US } else { self.dice.pick(&[SECOND_US, HOLD_LEASE_US]) };
-                self.enqueue(at, Command::Hold(HoldCommand { id, attempt: 1, items, request_id: None, lease_us }));
+                let (attempt, request_id) = (1, None);
+                let hold = if Format::of(&self.log.replica.rows).unwrap().has(Capability::DecidedHolds) {
+                    HoldCommand { id, attempt, decider: ShardId(2), items, request_id }.into()
+                } else {
+                    let lease_us = self.dice.pick(&[SECOND_US, HOLD_LEASE_US]);
+                    LapsingHold { id, attempt, items, request_id, lease_us }.into()
+                };
+                self.enqueue(at, hold);
             }
             _ => {}
         }

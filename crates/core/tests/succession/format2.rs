@@ -4,7 +4,7 @@
 use onceward_core::{
     codec::keys,
     command::{Command, EntryBatch},
-    limits::{Bucket, CheckCommand, HoldCommand, Leading, SpendCommand, bounds::ROW_ADVANCE_AGE_US},
+    limits::{Bucket, CheckCommand, LapsingHold, Leading, SpendCommand, bounds::ROW_ADVANCE_AGE_US},
     time::ShardTime,
 };
 
@@ -61,7 +61,9 @@ impl Format2Memory {
     pub fn begin_entry(&mut self, commands: &mut Vec<Command>) {
         for command in &*commands {
             self.changes_policies |= matches!(command, Command::CopyPolicies(_));
-            if let Command::Check(CheckCommand { items, .. }) | Command::Hold(HoldCommand { items, .. }) = command {
+            if let Command::Check(CheckCommand { items, .. }) | Command::LapsingHold(LapsingHold { items, .. }) =
+                command
+            {
                 items.iter().for_each(|item| self.buckets[bucket_of(&item.policy, &item.key)].undecided += item.cost);
             }
         }

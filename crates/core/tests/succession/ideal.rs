@@ -26,15 +26,18 @@ pub struct Ideal {
     may_owe: bool,
     /// A window counts these tokens, by ascending time.
     counted: Vec<(u64, u64)>,
+    /// A window counts these tokens as soon as it has room.
+    debt: u64,
 }
 
 impl Ideal {
     pub fn full(bound: Bound, now_us: u64) -> Ideal {
-        Ideal { bound, terms: None, is_denied: false, now_us, missing: 0, may_owe: false, counted: Vec::new() }
+        Ideal { bound, terms: None, is_denied: false, now_us, missing: 0, may_owe: false, counted: Vec::new(), debt: 0 }
     }
 
-    pub fn pass(&mut self, now_us: u64) {
-        let passed_us = now_us - std::mem::replace(&mut self.now_us, now_us);
+    pub fn pass(&mut self, now_us: u64, reserved: u64) {
+        let mut at_us = std::mem::replace(&mut self.now_us, now_us);
+        let passed_us = now_us - at_us;
         let Some(terms) = self.terms else { return };
         if !self.is_denied {
             self.missing = (self.missing - refill(terms, passed_us)).max(0);
@@ -43,7 +46,16 @@ impl Ideal {
             Bound::Upper => terms.window_us(),
             Bound::Lower { flight_us } => terms.window_us() * 17 / 16 + flight_us,
         };
-        self.counted.retain(|(at_us, _)| now_us - at_us < counts_us);
+        // A shard pays a debt when its next sub-window begins.
+        let late_us = if self.bound == Bound::Upper { 0 } else { terms.window_us() / 16 };
+        while self.debt > 0 && at_us <= now_us {
+            self.counted.retain(|(own_us, _)| at_us < own_us + counts_us);
+            let paid = terms.burst().saturating_sub(self.count() + reserved).min(self.debt);
+            self.counted.extend((paid > 0).then_some((at_us + late_us, paid)));
+            self.debt -= paid;
+            at_us = self.counted.iter().map(|(own_us, _)| own_us + counts_us).min().unwrap_or(u64::MAX);
+        }
+        self.counted.retain(|(own_us, _)| now_us < own_us + counts_us);
     }
 
     /// Returns the whole tokens that can be taken.
@@ -53,7 +65,7 @@ impl Ideal {
             (Bound::Lower { flight_us }, Algorithm::TokenBucket) => refill(terms, flight_us),
             _ => 0,
         };
-        whole(parts(terms.burst()) - self.missing - late).saturating_sub(self.count())
+        whole(parts(terms.burst()) - self.missing - late).saturating_sub(self.count() + self.debt)
     }
 
     pub fn take(&mut self, tokens: u64) {
@@ -68,7 +80,10 @@ impl Ideal {
 
     pub fn overshoot(&mut self, tokens: u64) {
         self.may_owe = true;
-        self.take(tokens);
+        match self.terms.map(|terms| terms.algorithm()) {
+            Some(Algorithm::SlidingWindow) => self.debt += tokens,
+            _ => self.take(tokens),
+        }
     }
 
     pub fn give(&mut self, mut tokens: u64, taken_at_us: u64) {
@@ -87,12 +102,12 @@ impl Ideal {
     }
 
     pub fn reset(&mut self) {
-        self.missing = 0;
+        (self.missing, self.debt) = (0, 0);
         self.counted.clear();
     }
 
     /// Other terms come into force. `None` denies the key.
-    pub fn change(&mut self, to: Option<Terms>, held: u64) {
+    pub fn change(&mut self, to: Option<Terms>) {
         self.is_denied = to.is_none();
         let Some(to) = to else { return };
         let Some(from) = self.terms.replace(to) else { return };
@@ -109,12 +124,15 @@ impl Ideal {
                 from.burst().min(to.burst()).saturating_sub(whole(level))
             }
             (Algorithm::SlidingWindow, Algorithm::SlidingWindow) if from.window_us() == to.window_us() => return,
-            // The window had room for what is held, so that comes back even to a bucket that the change empties.
-            (Algorithm::SlidingWindow, Algorithm::TokenBucket) => self.count().min(to.burst().saturating_sub(held)),
+            (Algorithm::SlidingWindow, Algorithm::TokenBucket) => self.count().min(to.burst()),
             (Algorithm::SlidingWindow, Algorithm::SlidingWindow) => self.count(),
         };
+        let debt = self.debt + whole(-level);
         self.reset();
         self.take(taken);
+        if debt > 0 {
+            self.overshoot(debt);
+        }
     }
 
     fn count(&self) -> u64 {

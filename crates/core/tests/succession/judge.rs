@@ -19,6 +19,10 @@ struct Judge {
     rule: Option<Rule>,
     upper: Ideal,
     lower: Ideal,
+    /// The lower bucket lacks the estimates of leases until they are settled, and pays them then.
+    reserved: u64,
+    /// A window has no room for its debt where these tokens are held.
+    held: u64,
     calm_flight_us: Option<u64>,
 }
 
@@ -29,7 +33,7 @@ pub fn judge(events: &mut [(Moment, Event)], calm_flight_us: Option<u64>, tally:
         judge.hear(moment.at_us, event, tally).map_err(|flaw| {
             let quoted = events[place.saturating_sub(QUOTED)..=place].iter();
             let quoted: Vec<String> = quoted.map(|(moment, event)| format!("{} {event:?}", moment.at_us)).collect();
-            let (least, most) = (judge.lower.left(), judge.upper.left());
+            let (least, most) = (judge.least(), judge.upper.left());
             format!("{flaw}: {least} to {most} are left under {:?} after {}", judge.rule, quoted.join(", "))
         })?;
     }
@@ -39,30 +43,47 @@ pub fn judge(events: &mut [(Moment, Event)], calm_flight_us: Option<u64>, tally:
 impl Judge {
     fn new(calm_flight_us: Option<u64>, now_us: u64) -> Judge {
         let lower = Ideal::full(Bound::Lower { flight_us: calm_flight_us.unwrap_or(0) }, now_us);
-        Judge { rule: None, upper: Ideal::full(Bound::Upper, now_us), lower, calm_flight_us }
+        Judge { rule: None, upper: Ideal::full(Bound::Upper, now_us), lower, reserved: 0, held: 0, calm_flight_us }
     }
 
     fn hear(&mut self, now_us: u64, event: Event, tally: &mut Tally) -> Result<(), &'static str> {
-        self.both(|ideal| ideal.pass(now_us));
+        self.upper.pass(now_us, 0);
+        self.lower.pass(now_us, self.reserved + self.held);
         let is_exempt = self.rule.is_some_and(|rule| rule.is_exempt);
         match event {
-            Event::Ruled { rule, held } => {
+            Event::Ruled(rule) => {
                 if rule.map(|rule| rule.created_revision) != self.rule.map(|rule| rule.created_revision) {
                     *self = Judge::new(self.calm_flight_us, now_us);
                 }
                 self.rule = rule;
-                self.both(|ideal| ideal.change(rule.and_then(|rule| rule.terms), held));
+                self.both(|ideal| ideal.change(rule.and_then(|rule| rule.terms)));
             }
             Event::AdmittedAhead(_) if self.rule.is_some_and(|rule| rule.escrow == Escrow::Off) => {
                 return Err("a check was admitted from memory although escrow is off");
             }
-            Event::Admitted(cost) | Event::AdmittedAhead(cost) | Event::Promised(cost) if cost > self.upper.left() => {
+            Event::Admitted(cost) | Event::AdmittedAhead(cost) | Event::Promised(cost) | Event::Reserved(cost)
+                if cost > self.upper.left() =>
+            {
                 return Err(G1);
             }
             Event::Admitted(_) | Event::AdmittedAhead(_) if is_exempt => return Err("an exempt key was counted"),
             Event::Admitted(cost) | Event::AdmittedAhead(cost) => self.both(|ideal| ideal.take(cost)),
-            Event::Promised(cost) => self.upper.take(cost),
-            Event::Charged(cost) => self.lower.take(cost),
+            Event::Promised(cost) => {
+                self.upper.take(cost);
+                self.held += cost;
+            }
+            Event::Reserved(cost) => {
+                self.upper.take(cost);
+                self.reserved += cost;
+            }
+            Event::Released(cost) => {
+                self.lower.overshoot(cost);
+                self.reserved = self.reserved.saturating_sub(cost);
+            }
+            Event::Charged(cost) => {
+                self.lower.take(cost);
+                self.held = self.held.saturating_sub(cost);
+            }
             Event::Overshot(cost) => {
                 tally.add(if cost > self.upper.left() { Seen::Debt } else { Seen::Overshoot }, 1);
                 self.both(|ideal| ideal.overshoot(cost));
@@ -72,14 +93,16 @@ impl Judge {
             Event::Returned { tokens, taken_at_us } => self.both(|ideal| ideal.give(tokens, taken_at_us)),
             Event::Reset => self.both(Ideal::reset),
             Event::Denied(_) | Event::Peeked(_) if self.calm_flight_us.is_none() => {}
-            Event::Denied(cost) if is_exempt || cost <= self.lower.left() => return Err("a denial has no reason"),
+            Event::Denied(cost) if is_exempt || cost <= self.least() => return Err("a denial has no reason"),
             Event::Denied(_) => tally.add(Seen::JudgedDenial, 1),
-            Event::Peeked(left) if (self.lower.left()..=self.upper.left()).contains(&left) => {
-                tally.add(Seen::JudgedPeek, 1)
-            }
+            Event::Peeked(left) if (self.least()..=self.upper.left()).contains(&left) => tally.add(Seen::JudgedPeek, 1),
             Event::Peeked(_) => return Err("a peek is wrong"),
         }
         Ok(())
+    }
+
+    fn least(&self) -> u64 {
+        self.lower.left().saturating_sub(self.reserved)
     }
 
     fn both(&mut self, act: impl Fn(&mut Ideal)) {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use onceward_core::{
-    codec::{self, keys},
+    codec,
     command::{Command, EntryBatch, Reply},
     limits::{bounds::ADMITTED_ID_US, *},
     time::ShardTime,
@@ -42,7 +42,7 @@ pub struct Log {
     pub synced_revision: u64,
     pub rules: [Option<Rule>; BUCKETS.len()],
     pub admissions: BTreeMap<(usize, String), Admission>,
-    /// These holds were granted, and no `Settle` has come for them.
+    /// These holds were granted, and have not ended.
     pub holds: BTreeMap<HoldId, Vec<(usize, u64)>>,
     /// These leases are not settled yet. Each has its bucket and its estimate.
     pub leases: BTreeMap<String, (usize, u64)>,
@@ -79,7 +79,9 @@ impl Log {
         let (replies, _) = self.replica.apply(&received);
         for (command, reply) in received.commands.iter().zip(&replies) {
             match (command, reply) {
-                (Command::Lease(lease), Reply::Lease(outcomes)) => self.tell_settle(lease, &outcomes[0], entry, story),
+                (Command::Lease(lease), Reply::Lease(outcomes)) => {
+                    self.tell_settle(lease, &outcomes[0], entry.made, story)
+                }
                 _ => self.tell(command, reply, entry.made, story),
             }
         }
@@ -91,17 +93,20 @@ impl Log {
             (Command::Check(check), Reply::Check(CheckReply::Decided(decision))) => {
                 self.tell_check(check, decision, made, story)
             }
-            (Command::Hold(hold), Reply::Hold(HoldReply::Decided(decision))) => {
-                if !decision.allowed || is_admitted_elsewhere(hold.id) {
-                    story.tell_decision(&hold.items, decision, made, Event::Promised);
+            (
+                Command::LapsingHold(LapsingHold { id, items, .. }) | Command::Hold(HoldCommand { id, items, .. }),
+                Reply::Hold(HoldReply::Decided(decision)),
+            ) => {
+                if !decision.allowed || is_admitted_elsewhere(*id) {
+                    story.tell_decision(items, decision, made, Event::Promised);
                 }
                 if decision.allowed {
                     story.count(Seen::HoldInLog);
-                    self.holds.insert(hold.id, counted_costs(&hold.items, decision));
+                    self.holds.insert(*id, counted_costs(items, decision));
                 }
             }
-            (Command::EndHold(settle), _) => {
-                let costs = self.holds.remove(&settle.id).filter(|_| settle.spent).unwrap_or_default();
+            (Command::EndHold(end), _) => {
+                let costs = self.holds.remove(&end.id).filter(|_| end.is_admitted).unwrap_or_default();
                 costs.into_iter().for_each(|(bucket, cost)| story.tell(bucket, made, Event::Charged(cost)));
             }
             (Command::Refund(refund), &Reply::Refund(RefundReply::Refunded { credited, .. })) => {
@@ -118,7 +123,7 @@ impl Log {
                 story.tell(bucket_of(&credit.policy, &credit.key), made, event);
             }
             (Command::Reset(reset), _) => {
-                // The row may go now, and a later settle would then not find the plan that was named.
+                // The leases lose their estimates. The row may go now, and a later settle would not find the plan that was named.
                 self.leases.retain(|_, (bucket, _)| *bucket != bucket_of(&reset.policy, &reset.key));
                 story.tell(bucket_of(&reset.policy, &reset.key), made, Event::Reset);
             }
@@ -146,6 +151,7 @@ impl Log {
             }
             if decision.allowed && options.lease_us.is_some() {
                 self.leases.insert(name.1, (name.0, *cost));
+                return story.tell_decision(&check.items, decision, made, Event::Reserved);
             } else if decision.allowed {
                 let admission = Admission { cost: *cost, stamp: self.stamp, at_us: made.at_us, is_refunded: false };
                 self.admissions.insert(name, admission);
@@ -155,21 +161,17 @@ impl Log {
         story.tell_decision(&check.items, decision, made, Event::Admitted);
     }
 
-    /// A debit never makes a debt. So the judge is told of an overshoot only if no debit can have to pay for what was left before
-    /// it: for the admissions of a former leader that doesn't know of it, or for holds in memory.
-    fn tell_settle(&mut self, lease: &LeaseCommand, outcome: &LeaseOutcome, entry: &Entry, story: &mut Story) {
+    fn tell_settle(&mut self, lease: &LeaseCommand, outcome: &LeaseOutcome, made: Moment, story: &mut Story) {
+        if *outcome == LeaseOutcome::Refused(Refusal::DebtWaits) {
+            return story.count(Seen::WaitingDebt);
+        }
         let Some((bucket, estimate)) = self.leases.remove(&lease.request_id) else { return };
         let LeaseAction::Settle { cost: Some(cost) } = lease.items[0].action else { unreachable!("callers settle") };
-        let is_held = |fill: &LeaderFill| fill.held > 0 && bucket_of(&fill.policy, &fill.key) == bucket;
-        let has_holds = entry.batch.commands.iter().any(
-            |command| matches!(command, Command::Ahead(AheadCommand::SetFills(fills)) if fills.iter().any(is_held)),
-        );
-        let former_silent_at = self.replica.fields::<Succession>(&keys::SUCCESSION)["former_silent_at"].as_u64();
-        let is_certain = self.plan.is_calm() || !has_holds && former_silent_at <= Some(self.stamp.0);
+        story.tell(bucket, made, Event::Released(estimate));
         let is_counted = matches!(outcome, LeaseOutcome::Done(result) if !result.exempt)
             && self.rules[bucket].is_some_and(|rule| rule.terms.is_some());
-        if is_certain && is_counted && cost > estimate {
-            story.tell(bucket, entry.made, Event::Overshot(cost - estimate));
+        if is_counted && cost > estimate {
+            story.tell(bucket, made, Event::Overshot(cost - estimate));
         }
     }
 
@@ -180,9 +182,7 @@ impl Log {
                 self.admissions.retain(|(other, _), _| *other != bucket);
             }
             self.rules[bucket] = rule;
-            let costs = self.holds.iter().filter(|(id, _)| !is_admitted_elsewhere(**id)).flat_map(|(_, costs)| costs);
-            let held = costs.filter(|(other, _)| *other == bucket).map(|(_, cost)| cost).sum();
-            story.tell(bucket, made, Event::Ruled { rule, held });
+            story.tell(bucket, made, Event::Ruled(rule));
         }
     }
 }

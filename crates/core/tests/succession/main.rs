@@ -27,7 +27,7 @@ const SCHEDULES: u64 = 1_500;
 const LONG_SCHEDULES: u64 = 25_000;
 
 /// The schedules prove nothing unless each of these happens at least so often.
-const EXERCISED: [(Seen, u64); 26] = [
+const EXERCISED: [(Seen, u64); 27] = [
     (Seen::AdmittedFromMemory, 50_000),
     (Seen::AdmittedByFormerLeader, 50_000),
     (Seen::AdmittedByFormerFormat2Leader, 200),
@@ -54,6 +54,7 @@ const EXERCISED: [(Seen, u64); 26] = [
     (Seen::Assignment, 2_000),
     (Seen::Overshoot, 2_000),
     (Seen::Debt, 2_000),
+    (Seen::WaitingDebt, 100),
 ];
 
 // This is one test, because a fault holds for the whole process.

@@ -63,13 +63,6 @@ fn limits(spec: &PolicySpec) -> impl Iterator<Item = (Rate, u64)> {
     plans.chain([(spec.rate, spec.burst)])
 }
 
-/// Returns whether every plan, with what it keeps back after a crash, leaves room for the advance of any other.
-pub fn has_room_for_advances(spec: &PolicySpec) -> bool {
-    let all: Vec<Terms> = limits(spec).map(|(rate, burst)| Terms::new(spec.algorithm, rate, burst)).collect();
-    let greatest = |of: fn(&Terms) -> u64| all.iter().map(of).max().unwrap();
-    greatest(|terms| terms.burst() - terms.advance()) + greatest(Terms::advance) <= greatest(Terms::burst)
-}
-
 fn assigning(bucket: usize, plan: Option<&str>, created_revision: u64) -> Command {
     let (CheckItem { policy, key, .. }, plan) =
         (item(bucket, 0), plan.map_or(Change::Remove, |plan| Change::Set(plan.into())));

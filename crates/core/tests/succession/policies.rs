@@ -10,7 +10,7 @@ use onceward_core::{
 
 use crate::{
     dice::Dice,
-    plans::{PLANS, Plans, has_room_for_advances},
+    plans::{PLANS, Plans},
 };
 
 /// These are the policies and keys that callers ask for. Elsewhere a bucket is its index in this list.
@@ -62,11 +62,9 @@ impl Policies {
             return self.put(name, None);
         }
         let (rate, burst) = self.numbers_for(&spec, dice);
-        // A key without a row pays the debits of its assigned plan when it gets or loses an override, not those of a named one.
-        let is_named = self.plans.named(bucket_of(name, key)).is_some();
-        match dice.below(12) {
-            roll @ (0..=3 | 10) if is_named || self.plans != Plans::None && roll == 10 => {
-                let given = if roll == 3 { Override::Deny } else { Override::Limit { rate, burst } };
+        match dice.below(13) {
+            roll @ (10 | 11) if self.plans != Plans::None => {
+                let given = if roll == 11 && dice.one_in(4) { Override::Deny } else { Override::Limit { rate, burst } };
                 spec.options.plans.insert(dice.pick(&PLANS).to_owned(), given);
             }
             0 | 1 => drop(spec.overrides.insert(key.to_owned(), Override::Limit { rate, burst })),
@@ -114,8 +112,7 @@ impl Policies {
             let (rate, burst) = draw_numbers(spec.algorithm, dice);
             spec.options.plans.insert(plan.to_owned(), Override::Limit { rate, burst });
         }
-        let spec = with_one_window(spec);
-        if self.plans == Plans::Switching && !has_room_for_advances(&spec) { self.draw(dice) } else { spec }
+        with_one_window(spec)
     }
 
     fn put(&mut self, name: &'static str, spec: Option<PolicySpec>) {

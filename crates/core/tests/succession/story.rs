@@ -29,17 +29,18 @@ pub struct Rule {
 
 #[derive(Debug, Clone, Copy)]
 pub enum Event {
-    /// There is no `rule` if the policy was deleted. Holds in the log may give `held` tokens back afterwards.
-    Ruled {
-        rule: Option<Rule>,
-        held: u64,
-    },
+    /// There is no rule if the policy was deleted.
+    Ruled(Option<Rule>),
     Admitted(u64),
     AdmittedAhead(u64),
     /// A hold began whose check is admitted.
     Promised(u64),
     /// The shard learnt that such a hold is spent.
     Charged(u64),
+    /// A check was admitted with a lease.
+    Reserved(u64),
+    /// Such a lease was settled, at its estimate or above.
+    Released(u64),
     /// A settle has charged this much beyond its estimate.
     Overshot(u64),
     Exempted,
@@ -80,6 +81,7 @@ pub enum Seen {
     Assignment,
     Overshoot,
     Debt,
+    WaitingDebt,
 }
 
 #[derive(Debug, Default)]

@@ -84,9 +84,9 @@ impl World {
             self.move_entries();
         }
         self.close();
-        let ledger = &self.log.replica.fields::<Succession>(&keys::SUCCESSION)["ledger"];
-        tally.add(Seen::Debit, ledger["debits"].as_array().map_or(0, Vec::len) as u64);
-        tally.add(Seen::ForgottenDebit, (ledger["forgotten"].as_u64() > Some(0)).into());
+        let debits = &self.log.replica.fields::<Succession>(&keys::SUCCESSION)["debits"];
+        tally.add(Seen::Debit, debits["due"].as_array().map_or(0, Vec::len) as u64);
+        tally.add(Seen::ForgottenDebit, (debits["forgotten"].as_u64() > Some(0)).into());
         tally.add_all(&self.story.tally);
         let mut stories = self.story.events.iter_mut();
         let verdict = stories.try_for_each(|events| judge(events, self.plan.calm_flight_us, tally));
@@ -201,8 +201,8 @@ impl World {
 
     /// Queues what nodes send until it has arrived: the rise of the format, and the policies.
     fn send_upkeep(&mut self) {
-        let rises = !self.has_old_nodes && Format::of(&self.log.replica.rows).unwrap() < Format::THREE;
-        let rise = rises.then_some(Command::RaiseFormat(RaiseFormat { to: Format::THREE }));
+        let rises = !self.has_old_nodes && Format::of(&self.log.replica.rows).unwrap() < Format::NEWEST;
+        let rise = rises.then_some(Command::RaiseFormat(RaiseFormat { to: Format::NEWEST }));
         let copy = self.policies.copy(self.log.synced_revision);
         self.newest().queue.extend(rise.into_iter().chain(copy));
     }

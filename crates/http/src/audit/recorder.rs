@@ -10,7 +10,7 @@ use std::{
 };
 
 use onceward_core::{
-    audit::{self, AuditCommand, AuditReply, Event, Section},
+    audit::{AuditCommand, AuditReply, Event, Section},
     cluster::ShardId,
     command::Reply,
     format::Capability,

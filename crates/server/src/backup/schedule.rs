@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 use onceward_api::now_ms;
 use onceward_backup::{Cluster, Error, Manifest, Place, Plan, Progress, ShardStream, Source, take};
 use onceward_core::{
-    backup::{self, BackupCommand, BackupReply, GoodBackup},
+    backup::{BackupCommand, BackupReply, GoodBackup},
     cluster::{NodeId, ShardId},
     command::{Command, Reply},
     format::Capability,

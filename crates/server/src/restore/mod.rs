@@ -11,7 +11,7 @@ pub use from_remains::{RecoverArgs, recover};
 use onceward_api::instant::Instant;
 use onceward_core::{
     cluster::{NodeId, ShardId},
-    format::Capability,
+    format::{Capability, Format},
     restore::Restored,
 };
 use onceward_settings::Settings;
@@ -87,7 +87,12 @@ fn new_cluster(settings: &Settings) -> NewCluster {
         .nodes()
         .into_iter()
         .map(|node| (NodeId(node.id), PeerConfig { peer_address: node.peer_address, http_address: node.http_address }));
-    NewCluster { node: NodeId(settings.node.id), peers: peers.collect(), replicas: settings.cluster.replicas as u8 }
+    NewCluster {
+        node: NodeId(settings.node.id),
+        peers: peers.collect(),
+        replicas: settings.cluster.replicas as u8,
+        format: settings.node.max_format.map_or(Format::NEWEST, Format),
+    }
 }
 
 /// Makes the directory that of the new cluster's first node. It prints the cluster's id, and tells the operator what comes next.

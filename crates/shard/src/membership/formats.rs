@@ -61,10 +61,11 @@ pub(crate) fn build_of(surroundings: &Surroundings, node: NodeId) -> Option<Buil
     surroundings.links.peer_hello(node).map(|hello| hello.build())
 }
 
-/// Raises the shards that this node leads to the cluster's format, until all replicas here have this build's newest one.
+/// Raises the shards that this node leads to the cluster's format, until all replicas here have this node's newest one.
 pub(crate) async fn follow(router: Arc<Router>, store: Arc<dyn Store>) {
     let lags = |shard: &Shard, target| shard.group.format().is_ok_and(|format| format < target);
-    while router.local_shards().any(|shard| lags(&shard, Format::NEWEST)) {
+    let newest = router.surroundings.tuning.max_format;
+    while router.local_shards().any(|shard| lags(&shard, newest)) {
         let target = of_cluster(&router);
         let led: Vec<_> = router.local_shards().filter(|shard| shard.leads().is_ok() && lags(shard, target)).collect();
         // One shard after the other, because each snapshot takes room on both disks.
@@ -80,7 +81,7 @@ pub(crate) async fn follow(router: Arc<Router>, store: Arc<dyn Store>) {
         sleep(if is_rising { RISING_INTERVAL } else { IDLE_INTERVAL }).await;
     }
     // A node that joined while the cluster rose was not asked to mark its directory.
-    if let Err(error) = blocking(move || store.raise_format(Format::NEWEST)).await {
+    if let Err(error) = blocking(move || store.raise_format(newest)).await {
         (router.surroundings.on_fatal)(error.to_string());
     }
 }
@@ -89,10 +90,10 @@ async fn raise(router: &Router, shard: ShardId, to: Format, deadline: Instant) -
     router.submit_until_known(shard, RaiseFormat { to }, deadline).await.0
 }
 
-/// Raises the cluster to this build's newest format, if all members are up and support it.
+/// Raises the cluster to the newest format that all members support, if they are all up.
 pub(crate) async fn finish(node: &Shared, router: &Router, deadline: Instant) -> Result<Upgrade, ServiceError> {
-    let (from, to) = (of_cluster(router), Format::NEWEST);
-    if from >= to {
+    let from = of_cluster(router);
+    if from >= Format::NEWEST {
         return Ok(Upgrade::Finished { from, to: from });
     }
     let surroundings = router.surroundings.as_ref();
@@ -104,6 +105,8 @@ pub(crate) async fn finish(node: &Shared, router: &Router, deadline: Instant) ->
         (member, build_of(surroundings, member).filter(|_| is_up))
     }));
     let mut blocking = builds.await;
+    let common = blocking.iter().filter_map(|(_, build)| Some(build.as_ref()?.max_format)).min();
+    let to = common.filter(|common| *common > from).unwrap_or(Format::NEWEST);
     blocking.retain(|(_, build)| build.is_none_or(|build| build.max_format < to));
     if blocking.is_empty() {
         let marked =

@@ -61,6 +61,8 @@ pub struct NewCluster {
     /// All nodes, that one included.
     pub peers: BTreeMap<NodeId, PeerConfig>,
     pub replicas: u8,
+    /// The shards rise to this format once they run.
+    pub format: Format,
 }
 
 /// A new store that is being filled with the shards of an old cluster.
@@ -157,7 +159,7 @@ impl NewCluster {
     fn plan(&self, incarnation: u128, data_shards: u16, cluster_id: u128) -> (Manifest, Layout) {
         let PeerConfig { peer_address, http_address } = self.peers[&self.node].clone();
         let own = NodeEntry { id: self.node, generation: Generation(0), incarnation, http_address, peer_address };
-        let manifest = Manifest { cluster_id, data_shards, nodes: vec![own], format: Format::NEWEST };
+        let manifest = Manifest { cluster_id, data_shards, nodes: vec![own], format: self.format };
         let others = self.peers.iter().filter(|(id, _)| **id != self.node);
         let others = others.map(|(id, peer)| (*id, peer.peer_address.clone())).collect();
         let layout = Layout::restored(&manifest, self.replicas, others);

@@ -20,7 +20,7 @@ use crate::{
         fallback::LocalBuckets,
         gates::GateView,
         idempotency::Idempotency,
-        limits::{Limits, date},
+        limits::{Limits, date, overdue},
         policies::PolicyView,
         reconcile::reconcile,
         webhooks::Webhooks,
@@ -60,6 +60,7 @@ impl Serving {
         }
         surroundings.background.spawn(reconcile(router.clone()));
         surroundings.background.spawn(date::keep(router.clone()));
+        surroundings.background.spawn(overdue::finish(router.clone()));
         Ok(Serving {
             limits,
             idempotency: Idempotency::new(router.clone(), surroundings.clone()),

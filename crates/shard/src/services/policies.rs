@@ -19,6 +19,7 @@ use crate::{
         router::Router,
     },
     services::copies::{Copied, copy_to_all},
+    services::limits::date,
 };
 
 /// Bytes of policies in one copy command, so that it fits into an entry.
@@ -110,6 +111,9 @@ impl Copied for Policies {
             let Outcome::Applied(copy) = router.query::<CopyPolicies>(ShardId::SYSTEM, query, deadline).await else {
                 return Some(reached);
             };
+            if !date::set_for_edits(router, shard, &copy, deadline).await {
+                return Some(reached);
+            }
             match router.submit(shard, copy, deadline).await {
                 // Refused: a former leader of the shard may still answer by the policies that it knows.
                 Outcome::Applied(synced_revision) if synced_revision <= reached => {

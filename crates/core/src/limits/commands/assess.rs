@@ -2,24 +2,25 @@
 
 use std::sync::Arc;
 
-use super::hold::HoldCommand;
 use crate::{
-    format::Format,
+    format::{Capability, Format},
     limits::{
         bounds::LEASES_OF_ID_MAX,
-        counter::{Counter, Subject, ledger::Ending},
+        counter::{
+            Counter, Subject,
+            ledger::{Claim, Ending, Purpose},
+        },
         items::CheckItem,
         policy::{
             chain::PolicyChain,
             spec::{Meter, PlanChoice},
             terms::{Allowance, Terms},
         },
-        results::{CheckReply, Decision, ItemResult, Refusal},
+        results::{CheckReply, Decision, ItemResult, Refusal, Usage},
         tx::{
             Found, LimitsState, LimitsTx, View,
             admitted::AdmittedId,
-            holds::Tentative,
-            leases::{Lease, Leases},
+            leases::{Lease, LeaseKind, Leases},
             policies::Chains,
         },
     },
@@ -98,7 +99,43 @@ struct Counted {
     lease: Option<(usize, ShardTime)>,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum TakenBy {
+    Check,
+    Hold,
+    LapsingHold,
+}
+
+/// A cost that is about to be taken from a counter.
+pub(crate) struct Taking<'a> {
+    pub(crate) counter: &'a mut Counter,
+    pub(crate) terms: &'a Terms,
+    pub(crate) cost: u64,
+    pub(crate) created_revision: u64,
+    /// A lease has set the cost aside already.
+    pub(crate) is_leased: bool,
+    /// The shard follows the rules of format 3 for that.
+    pub(crate) is_listed: bool,
+}
+
 impl LimitsTx<'_> {
+    /// Assesses the items of a check or a hold. If they are not admitted, it stores what that changes, and returns the reply.
+    pub(crate) fn admit<'i>(
+        &mut self,
+        items: &'i [CheckItem],
+        request_id: Option<&str>,
+    ) -> Result<Result<Assessment<'i>, CheckReply>, RowsError> {
+        Ok(match self.assess(items, request_id).and_then(Assessment::expect_leases) {
+            Err(stop) => Err(CheckReply::Refused(stop.refusal()?)),
+            Ok(assessment) if assessment.allowed() => Ok(assessment),
+            Ok(assessment) => {
+                let reply = assessment.untaken();
+                assessment.store_refusal(self);
+                Err(reply)
+            }
+        })
+    }
+
     /// Finds out what every item comes to, and changes nothing.
     pub(crate) fn assess<'i>(
         &mut self,
@@ -106,12 +143,8 @@ impl LimitsTx<'_> {
         request_id: Option<&str>,
     ) -> Result<Assessment<'i>, Stop> {
         let LimitsTx { rows, now, succession, state: LimitsState { seat, chains, held, .. } } = self;
-        assess(
-            View { rows: &**rows, now: *now, seat: *seat, succession, held, memory: None },
-            chains,
-            items,
-            request_id,
-        )
+        let view = View { rows: &**rows, now: *now, seat: *seat, succession, held, memory: None };
+        assess(view, chains, items, request_id)
     }
 }
 
@@ -122,9 +155,9 @@ pub(crate) fn assess<'a>(
     items: &'a [CheckItem],
     request_id: Option<&str>,
 ) -> Result<Assessment<'a>, Stop> {
-    let (demand, counter_of_item) = group(view, chains, items)?;
-    let (mut counters, mut leases) = (Vec::with_capacity(demand.len()), Vec::new());
-    for demand in demand {
+    let (demands, counter_of_item) = group(view, chains, items)?;
+    let (mut counters, mut leases) = (Vec::with_capacity(demands.len()), Vec::new());
+    for demand in demands {
         let standing = demand.assess(view, request_id, &mut leases)?;
         counters.push(Assessed { demand, standing });
     }
@@ -177,7 +210,8 @@ impl<'a> Demand<'a> {
         let assignment = view.assignment(of)?;
         let mut plan = spec.options.plan(self.plan, assignment.plan.as_deref());
         if plan.is_none() && *self.plan == PlanChoice::LastUsed {
-            plan = spec.options.known(view.counter(of)?.value.plan());
+            let counter = view.counter(of)?.value;
+            plan = spec.options.known(counter.plan()).filter(|_| !counter.has_lost_plan());
         }
         let allowance = spec.resolve(self.key, plan);
         if allowance == Allowance::Exempt {
@@ -209,7 +243,11 @@ impl<'a> Demand<'a> {
             return Err(Refusal::RequestIdReused { policy, key, admitted_cost }.into());
         }
         let Allowance::Limit(terms) = allowance else {
-            return Ok(Standing::Decided(ItemResult::denied(&spec.terms(), plan)));
+            let mut result = ItemResult::denied(&spec.terms(), plan);
+            if self.cost == 0 {
+                result.usage = Some(self.usage_while_denied(view, plan)?);
+            }
+            return Ok(Standing::Decided(result));
         };
         // With plans, a cost that is too high for one key is a usual one for another.
         if self.cost > terms.burst() && spec.options.plans.is_empty() {
@@ -218,12 +256,21 @@ impl<'a> Demand<'a> {
         }
         let mut counter = view.counter_under(of, plan, &assignment)?;
         counter.value.expect_current(of)?;
-        let is_switched = counter.value.plan() != plan;
+        let is_switched = counter.value.plan() != plan || counter.value.has_lost_plan();
         if is_switched {
             view.switch(of, &mut counter.value, plan)?;
         }
         let fits = self.cost <= counter.value.left(&terms);
         Ok(Standing::Counted(Box::new(Counted { terms, fits, counter, is_switched, admitted_id, lease })))
+    }
+
+    /// A peek without a cost reads the usage, which a key keeps when it is denied.
+    fn usage_while_denied(&self, view: View<'_>, plan: Option<&str>) -> Result<Box<Usage>, Stop> {
+        let (of, at) = (self.subject(), (view.now, Format::of(view.rows)?));
+        let counter = view.counter(of)?.value;
+        counter.expect_current(of)?;
+        let usage = counter.report(&of.terms(counter.plan()), 0, true, at).usage_or_plain();
+        Ok(Box::new(Usage { plan: plan.map(str::to_owned), ..usage }))
     }
 
     /// Returns the cost and the result of the lease that the request_id has already.
@@ -248,7 +295,7 @@ impl Assessment<'_> {
     }
 
     /// Refuses to take a slot that nothing would free. A peek needs no lease.
-    pub(crate) fn expect_leases(self) -> Result<Self, Stop> {
+    fn expect_leases(self) -> Result<Self, Stop> {
         let lacks_lease = |assessed: &&Assessed<'_>| {
             assessed.demand.chain.newest().spec.options.meter == Meter::Slots
                 && matches!(&assessed.standing, Standing::Counted(counted) if counted.lease.is_none())
@@ -283,29 +330,34 @@ impl Assessment<'_> {
             })
     }
 
-    /// Takes the costs, for good or for a hold. A bucket keeps the cost of a hold as a grant, unless it has a lease. All other
-    /// costs of a hold are taken as those of a check, and are returned so that an abort can undo them.
-    pub(crate) fn take(&mut self, hold: Option<&HoldCommand>) -> Vec<Tentative> {
-        let (now, mut tentative) = (self.at.0, Vec::new());
+    /// Takes the costs. Those with a lease are set aside, and `take` has to take the others. It is called for each counter,
+    /// with the place of the first item on it.
+    pub(crate) fn take_with(&mut self, mut take: impl FnMut(usize, Taking<'_>)) {
+        let (now, is_listed) = (self.at.0, !self.at.1.has(Capability::Ledger));
         for (at, Assessed { demand, standing }) in self.counters.iter_mut().enumerate() {
             let (Standing::Counted(counted), cost @ 1..) = (standing, demand.cost) else { continue };
-            let (counter, is_leased) = (&mut counted.counter.value, counted.lease.is_some());
-            if let (Some(hold), Counter::Bucket(bucket), false) = (hold, &mut *counter, is_leased) {
-                bucket.grant(&counted.terms, hold.id, hold.attempt, cost, now.plus_us(hold.lease_us));
-                continue;
-            }
-            counter.take(&counted.terms, cost);
-            if let Some((_, ends_at)) = counted.lease {
-                counter.ledger().reserved.add(ends_at, cost);
-            }
-            if let Some(hold) = hold {
-                let until = Ending::end(now, hold.lease_us);
-                counter.ledger().holds(is_leased).add(until, cost);
-                let place = self.counter_of_item.iter().take_while(|&&other| other != at).count() as u32;
-                tentative.push(Tentative { place, epoch: counter.epoch(), taken_at: now, until, is_leased });
-            }
+            let (counter, terms) = (&mut counted.counter.value, &counted.terms);
+            let lease = counted.lease.map(|(_, ends_at)| Claim {
+                purpose: Purpose::Lease,
+                epoch: counter.epoch(),
+                taken_at: now,
+                ends_at,
+                cost,
+            });
+            lease.iter().for_each(|lease| counter.set_aside(terms, lease, is_listed));
+            let place = self.counter_of_item.iter().take_while(|&&other| other != at).count();
+            let created_revision = demand.chain.created_revision;
+            take(place, Taking { counter, terms, cost, created_revision, is_leased: lease.is_some(), is_listed });
         }
-        tentative
+    }
+
+    /// Takes the costs of an admitted check.
+    pub(crate) fn take(&mut self) {
+        self.take_with(|_, taking| {
+            if !taking.is_leased {
+                taking.counter.take(taking.terms, taking.cost);
+            }
+        });
     }
 
     /// One result an item, of the counters as they are now.
@@ -314,21 +366,27 @@ impl Assessment<'_> {
         Decision { allowed: self.allowed(), results }
     }
 
-    /// Writes the changed counters and the leases. It remembers a request_id without a lease as admitted if `remember` says so.
-    pub(crate) fn store(mut self, tx: &mut LimitsTx<'_>, remember: bool) {
+    /// Writes the changed counters and the leases. After a check, it remembers a request_id without a lease as admitted.
+    pub(crate) fn store(mut self, tx: &mut LimitsTx<'_>, taken_by: TakenBy) {
         let mut is_changed = vec![false; self.leases.len()];
         for Assessed { demand, standing } in self.counters {
             let Standing::Counted(counted) = standing else { continue };
             let Counted { terms, counter, admitted_id, lease, is_switched, .. } = *counted;
             let (epoch, cost) = (counter.value.epoch(), demand.cost);
             let result = || counter.value.report(&terms, cost, true, self.at);
-            if let Some(found) = admitted_id.filter(|_| remember) {
+            if let Some(found) = admitted_id.filter(|_| taken_by == TakenBy::Check) {
                 tx.remember(found, &demand.chain, epoch, cost, result());
             }
             if let Some((at, ends_at)) = lease {
                 let (policy, created_revision) = (demand.policy.to_owned(), demand.chain.created_revision);
                 let (taken_at, result) = (tx.now, result());
-                let lease = Lease { policy, created_revision, epoch, taken_at, ends_at, cost, settled: None, result };
+                let kind = match taken_by {
+                    _ if !self.at.1.has(Capability::Ledger) => LeaseKind::Listed,
+                    TakenBy::Hold => LeaseKind::Held,
+                    TakenBy::Check | TakenBy::LapsingHold => LeaseKind::SetAside,
+                };
+                let lease =
+                    Lease { policy, created_revision, epoch, taken_at, ends_at, cost, settled: None, result, kind };
                 self.leases[at].1.value.0.push(lease);
                 is_changed[at] = true;
             }

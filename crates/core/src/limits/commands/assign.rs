@@ -4,8 +4,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     codec::{self, keys},
+    format::{Capability, Format},
     limits::{
-        counter::{Counter, Subject},
+        counter::{Counter, Subject, bucket::PlanState},
         policy::{calendar::Anchor, spec::Meter, terms::Allowance},
         results::Refusal,
         tx::{LimitsTx, assignments::Assignment},
@@ -63,6 +64,15 @@ impl AssignCommand {
                 return Ok(Some(Refusal::PlanNotFound { policy: policy(), plan: plan.clone() }));
             }
         }
+        // The count of a quota goes over to the new plan and anchor at the present date.
+        if Format::of(tx.rows)?.has(Capability::DatedQuotas)
+            && let Some(first) = self.changes.first()
+        {
+            let of = Subject { chain: &chain, policy: &self.policy, key: &first.key };
+            if let Err(refusal) = tx.view().counter(of)?.value.expect_current(of) {
+                return Ok(Some(refusal));
+            }
+        }
         for change in &self.changes {
             change.apply(tx, Subject { chain: &chain, policy: &self.policy, key: &change.key })?;
         }
@@ -91,13 +101,14 @@ impl AssignmentChange {
         let is_denied = newest.counted(of.key, plan) == Allowance::Deny && matches!(found.value, Counter::Bucket(_));
         let plan = if is_denied || after.plan == before.plan { found.value.plan() } else { plan }.map(str::to_owned);
         tx.view().switch(of, &mut found.value, plan.as_deref())?;
+        if let Counter::Bucket(bucket) = &mut found.value
+            && is_denied
+            && Format::of(tx.rows)?.has(Capability::ExactDebits)
+        {
+            bucket.books.plan_state = PlanState::Withdrawn;
+        }
         if let (Counter::Quota(quota), Meter::Quota(calendar)) = (&mut found.value, &newest.spec.options.meter) {
-            quota.catch_up(
-                (tx.rows, tx.now, tx.succession.term),
-                calendar,
-                after.anchor,
-                of.terms(plan.as_deref()).burst(),
-            )?;
+            quota.move_anchor(tx.view().schedule(of, calendar, after.anchor))?;
         }
         let terms = of.terms(plan.as_deref());
         tx.note_switch(&found.row);

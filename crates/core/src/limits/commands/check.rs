@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::assess::Assessment;
+use super::assess::TakenBy;
 use crate::{
     limits::{items::CheckItem, results::CheckReply, tx::LimitsTx},
     rows::RowsError,
@@ -24,19 +24,13 @@ pub struct NoteRefusal {
 
 impl CheckCommand {
     pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<CheckReply, RowsError> {
-        let mut assessment =
-            match tx.assess(&self.items, self.request_id.as_deref()).and_then(Assessment::expect_leases) {
-                Ok(assessment) => assessment,
-                Err(stop) => return Ok(CheckReply::Refused(stop.refusal()?)),
-            };
-        if !assessment.allowed() {
-            let reply = assessment.untaken();
-            assessment.store_refusal(tx);
-            return Ok(reply);
-        }
-        assessment.take(None);
+        let mut assessment = match tx.admit(&self.items, self.request_id.as_deref())? {
+            Ok(assessment) => assessment,
+            Err(reply) => return Ok(reply),
+        };
+        assessment.take();
         let decision = assessment.decision();
-        assessment.store(tx, true);
+        assessment.store(tx, TakenBy::Check);
         Ok(CheckReply::Decided(decision))
     }
 }

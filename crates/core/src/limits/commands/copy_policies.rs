@@ -9,12 +9,23 @@ use crate::{
         self,
         keys::{self, Kind},
     },
+    format::{Capability, Format},
     limits::{
-        counter::{Subject, bucket::DEFAULT_KEY},
-        policy::{Policy, chain::PolicyChain},
+        counter::{
+            Subject,
+            bucket::{Bucket, DEFAULT_KEY, PlanState},
+            date::ShardDate,
+        },
+        policy::{
+            Policy,
+            calendar::Zone,
+            chain::PolicyChain,
+            spec::{Meter, PolicySpec},
+            terms::Allowance,
+        },
         tx::{Found, LimitsTx, policies::synced_revision},
     },
-    rows::{RowsError, Table},
+    rows::{RowsError, Table, read},
 };
 
 /// Every change of revision in (`from`, `to`]. Applied only when the shard stands at `from` or later and before `to`:
@@ -86,6 +97,9 @@ fn put_policy(tx: &mut LimitsTx<'_>, policy: &Policy) -> Result<(), RowsError> {
         chain.note_for_debits(tx.now);
     }
     if earlier.is_some() {
+        if Format::of(tx.rows)?.has(Capability::DatedQuotas) {
+            chain.note_edit(policy.revision, local_time_s(tx, [&chain.newest().spec, &policy.spec])?);
+        }
         chain.push(policy, tx.now);
     }
     tx.put_chain(name, chain);
@@ -100,11 +114,8 @@ fn keep_debits(tx: &mut LimitsTx<'_>, chain: &PolicyChain, next: &Policy) -> Res
         newest.spec.overrides.keys().chain(next.spec.overrides.keys()).map(String::as_str).collect();
     for key in named {
         let of = Subject { chain, policy: name, key };
-        let assigned = tx.view().assignment(of)?.plan;
-        let plan = newest.spec.options.known(assigned.as_deref());
-        if tx.has(chain, name, key) && !tx.view().bucket_without_row(of, plan)?.is_full(newest.counted(key, plan)) {
-            let bucket = tx.view().bucket(of)?;
-            tx.put_bucket(bucket, chain, key);
+        if tx.has(chain, name, key) {
+            keep_debit_of_key(tx, of, &next.spec)?;
         }
     }
     // The default bucket of the policy comes last, because those of new plans begin as copies of it.
@@ -119,4 +130,46 @@ fn keep_debits(tx: &mut LimitsTx<'_>, chain: &PolicyChain, next: &Policy) -> Res
         }
     }
     Ok(())
+}
+
+/// The checks of a key without a row may have named any plan, so it gets the bucket that leaves it the fewest tokens.
+fn keep_debit_of_key(tx: &mut LimitsTx<'_>, of: Subject<'_>, next: &PolicySpec) -> Result<(), RowsError> {
+    let (view, newest) = (tx.view(), of.chain.newest());
+    let (options, assigned) = (&newest.spec.options, view.assignment(of)?.plan);
+    let mut plans = vec![options.known(assigned.as_deref())];
+    if Format::of(view.rows)?.has(Capability::ExactDebits) && options.meter == Meter::Rate {
+        plans.extend(options.plans.keys().map(|plan| Some(plan.as_str())));
+    }
+    let mut owing = Vec::new();
+    for &plan in &plans {
+        let bucket = view.bucket_without_row(of, plan)?;
+        if !bucket.is_full(newest.counted(of.key, plan)) {
+            let terms = if let Allowance::Limit(terms) = next.counted(of.key, plan) { terms } else { next.terms() };
+            owing.push((bucket.left_under(&terms), u64::MAX - bucket.lacks(&of.terms(plan)), plan));
+        }
+    }
+    let Some((_, _, plan)) = owing.into_iter().min() else { return Ok(()) };
+    let stored: Option<Bucket> = read(view.rows, &keys::bucket(of.policy, of.key))?;
+    let is_used = |bucket: Bucket| {
+        bucket.created_revision == of.chain.created_revision && bucket.books.plan_state != PlanState::Unknown
+    };
+    let mut found = view.bucket_under(of, plan)?;
+    if plans.len() > 1 && !stored.is_some_and(is_used) {
+        found.value.books.plan_state = PlanState::Unknown;
+    }
+    tx.put_bucket(found, of.chain, of.key);
+    Ok(())
+}
+
+/// Returns the time in the first zone of these quotas that the shard knows. The sender of an edit has set the date before.
+fn local_time_s(tx: &LimitsTx<'_>, specs: [&PolicySpec; 2]) -> Result<Option<i64>, RowsError> {
+    let Some(date) = ShardDate::of(tx.rows)? else { return Ok(None) };
+    for spec in specs {
+        if let Meter::Quota(calendar) = &spec.options.meter
+            && let Some(zone) = read::<Zone>(tx.rows, &keys::zone(&calendar.time_zone))?
+        {
+            return Ok(Some(zone.reached_local_s(date.now_ms(tx.now))));
+        }
+    }
+    Ok(None)
 }

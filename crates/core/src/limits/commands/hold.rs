@@ -1,124 +1,160 @@
-//! Hold: the first half of a check over several shards. Debits every named bucket of this shard and keeps the debit
-//! as a grant until it is settled; a hold that lapses counts as spent.
+//! A shard holds its part of a check over several shards until it learns how the deciding shard has decided.
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::assess::Assessment;
+use super::assess::{TakenBy, Taking};
 use crate::{
+    cluster::ShardId,
+    codec::{self, keys},
     limits::{
-        counter::Subject,
+        bounds::{HOLD_ATTEMPTS_MAX, HOLD_CLAIM_US, OVERDUE_US},
+        counter::{
+            Subject,
+            ledger::{Claim, Ending, Purpose},
+        },
         items::{CheckItem, HoldId},
-        results::{CheckReply, Decision, Refusal},
+        results::HoldReply,
         tx::{
-            Found, LimitsTx,
-            holds::{Held, HoldRow, Tentative},
+            Found, LimitsTx, View,
+            holds::{HeldClaim, Hold},
         },
     },
-    rows::RowsError,
-    time::ShardTime,
+    rows::{RowsError, Table},
 };
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HoldCommand {
     pub id: HoldId,
-    /// The coordinator's attempt. Several on one id share the hold: the first that commits it spends it for all, and it
-    /// goes back only when every one of them has aborted.
+    /// All attempts with one id share the hold. It is spent if one of them is admitted, and comes back when all are aborted.
     pub attempt: u128,
+    pub decider: ShardId,
     pub items: Vec<CheckItem>,
     pub request_id: Option<String>,
-    /// The grant lapses this long after the entry's stamp.
-    pub lease_us: u64,
 }
 
+/// Tells a hold how one of its attempts has ended. The reply says whether the hold had that attempt.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum HoldReply {
-    /// `allowed`: held. Otherwise nothing was taken.
-    Decided(Decision),
-    Refused(Refusal),
-    /// This attempt was aborted before its hold arrived; nothing was taken.
-    Aborted,
-    /// As [`CheckReply::AwaitsHolds`].
-    AwaitsHolds(Decision),
-}
-
-impl From<CheckReply> for HoldReply {
-    fn from(reply: CheckReply) -> HoldReply {
-        match reply {
-            CheckReply::Decided(decision) => HoldReply::Decided(decision),
-            CheckReply::Refused(refusal) => HoldReply::Refused(refusal),
-            CheckReply::AwaitsHolds(decision) => HoldReply::AwaitsHolds(decision),
-        }
-    }
+pub struct EndHold {
+    pub id: HoldId,
+    pub attempt: u128,
+    pub is_admitted: bool,
 }
 
 impl HoldCommand {
     pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<HoldReply, RowsError> {
-        let found = tx.view().hold(self.id)?;
-        let row = found.value.unwrap_or_default();
-        if row.aborted.contains(&self.attempt) {
-            return Ok(HoldReply::Aborted);
-        }
-        if let Some(held) = row.live(tx.now)
-            && !held.repeats_refunded(tx.view())?
-        {
-            if !held.is_of(&self.items, self.request_id.as_deref()) {
-                return Ok(HoldReply::Refused(held.other_items()));
+        let Found { row, exists, value } = tx.view().hold(self.id)?;
+        let hold = match value {
+            Some(hold) => self.share(tx, hold)?,
+            None => self.take(tx)?,
+        };
+        Ok(hold.map_or_else(
+            |reply| reply,
+            |value| {
+                let reply = HoldReply::Decided(value.decision.clone());
+                tx.put_expiring(Found { row, exists, value }, tx.now.plus_us(OVERDUE_US));
+                reply
+            },
+        ))
+    }
+
+    fn take(&self, tx: &mut LimitsTx<'_>) -> Result<Result<Hold, HoldReply>, RowsError> {
+        let mut assessment = match tx.admit(&self.items, self.request_id.as_deref())? {
+            Ok(assessment) => assessment,
+            Err(reply) => return Ok(Err(reply.into())),
+        };
+        let (mut claims, ends_at) = (Vec::new(), Ending::end(tx.now, HOLD_CLAIM_US));
+        assessment.take_with(|place, Taking { counter, terms, cost, created_revision, is_leased, is_listed }| {
+            let purpose = if is_leased { Purpose::HeldLease } else { Purpose::Hold };
+            let claim = Claim { purpose, epoch: counter.epoch(), taken_at: tx.now, ends_at, cost };
+            match is_leased {
+                true => counter.ledger(is_listed).add(&claim),
+                false => counter.set_aside(terms, &claim, false),
             }
-            let decision = held.decision.clone();
-            if !held.is_held_by(self.attempt) {
-                self.join(tx, Found { row: found.row, exists: found.exists, value: row })?;
-            }
-            return Ok(HoldReply::Decided(decision));
-        }
-        let mut assessment =
-            match tx.assess(&self.items, self.request_id.as_deref()).and_then(Assessment::expect_leases) {
-                Ok(assessment) => assessment,
-                Err(stop) => return Ok(HoldReply::Refused(stop.refusal()?)),
-            };
-        if !assessment.allowed() {
-            let reply = assessment.untaken();
-            assessment.store_refusal(tx);
-            return Ok(reply.into());
-        }
-        let tentative = assessment.take(Some(self));
+            claims.push(HeldClaim { place, created_revision, claim, is_listed: is_leased && is_listed });
+        });
+        let HoldCommand { attempt, decider, items, request_id, .. } = self.clone();
         let decision = assessment.decision();
-        let held = self.held(decision.clone(), tx.now.plus_us(self.lease_us), assessment.uncounted_items(), tentative);
-        assessment.store(tx, false);
-        let value = HoldRow { held: Some(held), ..row };
-        let due = value.due();
-        tx.put_expiring(Found { row: found.row, exists: found.exists, value }, due);
-        Ok(HoldReply::Decided(decision))
+        assessment.store(tx, TakenBy::Hold);
+        let hold = Hold { attempts: vec![(attempt, tx.now)], decider, items, request_id, decision, claims };
+        held_ids(&hold).for_each(|row| tx.rows.put(Table::State, row, Bytes::new()));
+        Ok(Ok(hold))
     }
 
-    fn held(&self, decision: Decision, ends_at: ShardTime, untaken: Vec<u32>, tentative: Vec<Tentative>) -> Held {
-        Held {
-            attempt: self.attempt,
-            items: self.items.clone(),
-            request_id: self.request_id.clone(),
-            decision,
-            ends_at,
-            earlier: Vec::new(),
-            untaken,
-            tentative,
+    fn share(&self, tx: &LimitsTx<'_>, mut hold: Hold) -> Result<Result<Hold, HoldReply>, RowsError> {
+        let is_same = hold.is_of(&self.items, self.request_id.as_deref()) && hold.decider == self.decider;
+        if !is_same || hold.attempts.len() >= HOLD_ATTEMPTS_MAX || repeats_refunded(&hold, tx.view())? {
+            return Ok(Err(HoldReply::Busy));
+        }
+        hold.attempts.retain(|(attempt, _)| *attempt != self.attempt);
+        hold.attempts.push((self.attempt, tx.now));
+        Ok(Ok(hold))
+    }
+}
+
+/// Returns whether the hold took nothing for an admission that was refunded since. Whoever asks now has to be charged anew.
+fn repeats_refunded(hold: &Hold, view: View<'_>) -> Result<bool, RowsError> {
+    let Some(request_id) = &hold.request_id else { return Ok(false) };
+    for item in &hold.items {
+        let has_claim = hold.claims.iter().any(|held| hold.items[held.place].is_on_bucket_of(item));
+        if !has_claim
+            && view.admitted_id(&item.policy, &item.key, request_id)?.value.is_some_and(|it| it.refund.is_some())
+        {
+            return Ok(true);
         }
     }
+    Ok(false)
+}
 
-    /// This attempt holds it, too, from now on. The hold lasts as long as the longest of their leases.
-    fn join(&self, tx: &mut LimitsTx<'_>, mut found: Found<HoldRow>) -> Result<(), RowsError> {
-        let Some(held) = &mut found.value.held else { return Ok(()) };
-        let ends_at = held.ends_at.max(tx.now.plus_us(self.lease_us));
-        held.ends_at = ends_at;
-        held.share_with(self.attempt);
-        for item in &self.items {
-            let Some(chain) = tx.chain(&item.policy)? else { continue };
-            let mut bucket = tx.view().bucket(Subject { chain: &chain, policy: &item.policy, key: &item.key })?;
-            if bucket.exists {
-                bucket.value.pass_on(self.id, self.attempt, ends_at);
-                tx.put_bucket(bucket, &chain, &item.key);
+/// Returns the rows that make a refund wait for the end of the hold.
+fn held_ids(hold: &Hold) -> impl Iterator<Item = Bytes> {
+    hold.claims.iter().filter(|held| held.claim.purpose == Purpose::Hold).filter_map(|held| {
+        let item = &hold.items[held.place];
+        Some(keys::held_id(&item.policy, &item.key, hold.request_id.as_deref()?))
+    })
+}
+
+impl EndHold {
+    pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<bool, RowsError> {
+        let Found { row, value: Some(mut hold), .. } = tx.view().hold(self.id)? else { return Ok(false) };
+        let Some(at) = hold.attempts.iter().position(|(attempt, _)| *attempt == self.attempt) else { return Ok(false) };
+        hold.attempts.remove(at);
+        if !self.is_admitted && !hold.attempts.is_empty() {
+            tx.rows.put(Table::State, row, codec::encode(&hold));
+            return Ok(true);
+        }
+        tx.finish(row)?;
+        held_ids(&hold).for_each(|row| tx.rows.delete(Table::State, row));
+        hold.claims.iter().try_for_each(|held| self.close(tx, &hold, held))?;
+        Ok(true)
+    }
+
+    fn close(&self, tx: &mut LimitsTx<'_>, hold: &Hold, held: &HeldClaim) -> Result<(), RowsError> {
+        let (item @ CheckItem { policy, key, .. }, claim) = (&hold.items[held.place], &held.claim);
+        let (is_leased, request_id) = (claim.purpose == Purpose::HeldLease, hold.request_id.as_deref());
+        let cancelled = match request_id.filter(|_| is_leased) {
+            Some(request_id) => tx.end_held_lease((item, held.created_revision), request_id, self.is_admitted)?,
+            None => None,
+        };
+        // The counter is gone with its policy.
+        let chain = tx.chain(policy)?.filter(|chain| chain.created_revision == held.created_revision);
+        let Some(chain) = chain else { return Ok(()) };
+        let of = Subject { chain: &chain, policy, key };
+        let mut found = tx.view().counter(of)?;
+        let (terms, counter) = (of.terms(found.value.plan()), &mut found.value);
+        if is_leased {
+            counter.unlist(claim, held.is_listed);
+            cancelled.iter().for_each(|lease| counter.close(&terms, &lease.claim(), 0, held.is_listed));
+        } else {
+            counter.close(&terms, claim, if self.is_admitted { claim.cost } else { 0 }, false);
+            if let Some(request_id) = request_id.filter(|_| self.is_admitted) {
+                let earlier = tx.view().admitted_id(policy, key, request_id)?;
+                tx.remember(earlier, &chain, claim.epoch, claim.cost, hold.decision.results[held.place].clone());
             }
         }
-        let due = found.value.due();
-        tx.put_expiring(found, due);
+        if found.exists {
+            tx.put_counter(of, found);
+        }
         Ok(())
     }
 }

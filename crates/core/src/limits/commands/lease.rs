@@ -4,10 +4,9 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    faults::{self, Fault},
     format::Format,
     limits::{
-        counter::{Subject, ledger::Ending},
+        counter::{Counter, Subject, ledger::Ending},
         results::{ItemResult, Refusal},
         tx::LimitsTx,
     },
@@ -92,20 +91,20 @@ impl LeaseItem {
         match self.action {
             LeaseAction::Extend { .. } if !lease.is_live(counter, now) => return Ok(LeaseOutcome::Ended),
             LeaseAction::Extend { lease_us } => {
-                lease.release(counter);
+                counter.unlist(&lease.claim(), lease.kind.is_listed());
                 lease.ends_at = lease.ends_at.max(Ending::end(now, lease_us));
-                if counter.epoch() == lease.epoch {
-                    counter.ledger().reserved.add(lease.ends_at, lease.cost);
+                if counter.has_issued(&lease.claim(), lease.kind.is_listed()) {
+                    counter.ledger(lease.kind.is_listed()).add(&lease.claim());
                 }
             }
             LeaseAction::Settle { cost } => {
                 let cost = cost.unwrap_or(lease.cost);
-                lease.release(counter);
-                if cost < lease.cost {
-                    counter.give_back(lease.epoch, lease.taken_at, lease.cost - cost);
-                } else if cost > lease.cost && !faults::active(Fault::ForgetDebt) {
-                    counter.charge(&terms, cost - lease.cost);
+                if let (Counter::Bucket(bucket), true) = (&*counter, !lease.kind.is_listed() && cost > lease.cost)
+                    && bucket.delays_charge(&terms, cost - lease.cost)
+                {
+                    return Ok(LeaseOutcome::Refused(Refusal::DebtWaits));
                 }
+                counter.close(&terms, &lease.claim(), cost, lease.kind.is_listed());
                 (lease.settled, lease.ends_at) = (Some(cost), now);
             }
         }

@@ -58,12 +58,12 @@ impl PeekQuery {
         let seat = memory.map_or_else(Seat::default, Memory::seat);
         let memory = memory.filter(|memory| memory.term() == succession.term);
         let view = View { rows, now, seat, succession: &succession, held: &BTreeMap::new(), memory };
-        if let Some(id) = self.hold
-            && let Some(row) = view.hold(id)?.value
-            && let Some(held) = row.live(view.now).filter(|held| held.is_of(&self.items, self.request_id.as_deref()))
-            && !held.repeats_refunded(view)?
-        {
-            return Ok(CheckReply::Decided(held.decision.clone()));
+        if let Some(id) = self.hold {
+            let (items, request_id) = (&self.items, self.request_id.as_deref());
+            let held = view.hold(id)?.value.filter(|hold| hold.is_of(items, request_id)).map(|hold| hold.decision);
+            if let Some(decision) = held.or(view.lapsing_hold_of(id, items, request_id)?) {
+                return Ok(CheckReply::Decided(decision));
+            }
         }
         match assess(view, &mut policies.chains, &self.items, self.request_id.as_deref()) {
             Ok(assessment) => Ok(assessment.untaken()),

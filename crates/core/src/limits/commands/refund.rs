@@ -4,6 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    codec::keys,
     limits::{
         counter::Subject,
         policy::terms::Allowance,
@@ -12,7 +13,7 @@ use crate::{
             admitted::{AdmittedId, Refunded},
         },
     },
-    rows::RowsError,
+    rows::{RowsError, Table},
 };
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,6 +44,8 @@ pub enum RefundReply {
     },
     /// As [`super::Refusal::Misplaced`].
     Misplaced,
+    /// The check is held here, and this shard has yet to learn how it has ended. Nothing was changed.
+    AwaitsHold,
 }
 
 impl RefundCommand {
@@ -52,6 +55,9 @@ impl RefundCommand {
         };
         if !tx.has(&chain, &self.policy, &self.key) {
             return Ok(RefundReply::Misplaced);
+        }
+        if tx.rows.get(Table::State, &keys::held_id(&self.policy, &self.key, &self.request_id))?.is_some() {
+            return Ok(RefundReply::AwaitsHold);
         }
         let found = tx.view().admitted_id(&self.policy, &self.key, &self.request_id)?;
         let Some(admitted) = found.value.filter(|admitted| admitted.is_remembered(&chain, tx.now)) else {

@@ -1,8 +1,15 @@
-//! The parts of a count that may still come back. Each ends by itself, so nothing has to run for a slot to become free.
+//! The ledger of a counter lists the tokens that leases and holds have set aside. One rule holds for all of them:
+//!
+//! - They lack from the moment they are set aside, and they don't refill.
+//! - A claim is closed at its real cost. The rest comes back, and a cost beyond it is charged.
+//! - A claim that lapses counts as spent. So nothing has to run for a slot to become free.
 
 use serde::{Deserialize, Serialize};
 
-use crate::time::ShardTime;
+use crate::{
+    faults::{self, Fault},
+    time::ShardTime,
+};
 
 /// A lease ends up to this fraction of its length late.
 const END_FRACTION: u64 = 32;
@@ -12,16 +19,60 @@ pub(crate) struct Ledger {
     /// The costs of leases.
     pub(crate) reserved: Ending,
     /// The costs of holds that have no lease.
-    pub(crate) held: Ending,
-    /// The part of `reserved` whose holds are not settled yet.
-    pub(crate) held_reserved: Ending,
+    held: Ending,
+    /// The part of `reserved` whose holds have not ended.
+    held_reserved: Ending,
 }
 
 /// Amounts by ascending end. Ends are rounded, so the list stays short however many leases there are.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Ending(Vec<(ShardTime, u64)>);
 
+/// What the owner of tokens that are set aside has to show.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Claim {
+    pub(crate) purpose: Purpose,
+    /// The epoch of the counter when the cost was set aside.
+    pub(crate) epoch: u64,
+    pub(crate) taken_at: ShardTime,
+    pub(crate) ends_at: ShardTime,
+    pub(crate) cost: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Purpose {
+    Lease,
+    Hold,
+    /// It marks the part of the leases whose checks are not decided yet, and has no tokens of its own.
+    HeldLease,
+}
+
 impl Ledger {
+    pub(crate) fn add(&mut self, claim: &Claim) {
+        self.list(claim.purpose).add(claim.ends_at, claim.cost);
+    }
+
+    /// Removes a claim, unless it has lapsed.
+    pub(crate) fn remove(&mut self, claim: &Claim) {
+        let list = self.list(claim.purpose);
+        let first =
+            list.first_end().filter(|_| claim.purpose == Purpose::Lease && faults::active(Fault::ReleaseAnySlot));
+        list.remove(first.map_or(claim.ends_at, |first| first.max(claim.ends_at)), claim.cost);
+    }
+
+    fn list(&mut self, purpose: Purpose) -> &mut Ending {
+        match purpose {
+            Purpose::Lease => &mut self.reserved,
+            Purpose::Hold => &mut self.held,
+            Purpose::HeldLease => &mut self.held_reserved,
+        }
+    }
+
+    /// Returns when the next tokens lapse.
+    pub(crate) fn first_end(&self) -> Option<ShardTime> {
+        self.reserved.first_end().into_iter().chain(self.held.first_end()).min()
+    }
+
     pub(crate) fn lapse(&mut self, now: ShardTime) {
         for ending in [&mut self.reserved, &mut self.held, &mut self.held_reserved] {
             ending.0.retain(|&(end, _)| end > now);
@@ -30,11 +81,6 @@ impl Ledger {
 
     pub(crate) fn is_empty(&self) -> bool {
         self.reserved.0.is_empty() && self.held.0.is_empty() && self.held_reserved.0.is_empty()
-    }
-
-    /// Returns the list for a hold with or without a lease.
-    pub(crate) fn holds(&mut self, is_leased: bool) -> &mut Ending {
-        if is_leased { &mut self.held_reserved } else { &mut self.held }
     }
 
     /// Returns what comes back if all holds are aborted.
@@ -55,7 +101,7 @@ impl Ending {
         ShardTime(now.plus_us(length_us).0.div_ceil(step).saturating_mul(step))
     }
 
-    pub(crate) fn add(&mut self, end: ShardTime, amount: u64) {
+    fn add(&mut self, end: ShardTime, amount: u64) {
         match self.0.binary_search_by_key(&end, |&(end, _)| end) {
             Ok(at) => self.0[at].1 = self.0[at].1.saturating_add(amount),
             Err(at) => self.0.insert(at, (end, amount)),
@@ -63,7 +109,7 @@ impl Ending {
     }
 
     /// Removes an amount, unless it has ended.
-    pub(crate) fn remove(&mut self, end: ShardTime, amount: u64) {
+    fn remove(&mut self, end: ShardTime, amount: u64) {
         let Ok(at) = self.0.binary_search_by_key(&end, |&(end, _)| end) else { return };
         self.0[at].1 = self.0[at].1.saturating_sub(amount);
         if self.0[at].1 == 0 {

@@ -54,7 +54,7 @@ impl LocalBucket {
     /// Whether `cost` would be taken, and what is there now.
     pub fn peek(&mut self, share: &Terms, cost: u64, now_us: u64) -> ItemResult {
         let now = self.as_of.max(ShardTime(now_us));
-        self.fill.refill(&self.share, now.since_us(self.as_of), 0);
+        self.fill.refill(&self.share, (self.as_of, now), 0);
         self.as_of = now;
         if *share != self.share {
             self.fill.note_if_full(now);
@@ -66,7 +66,7 @@ impl LocalBucket {
 
     fn report(&self, cost: u64, allowed: bool) -> ItemResult {
         let (share, now) = (&self.share, self.as_of);
-        let wait_us = |tokens| self.fill.wait_us(share, now, tokens, 0, std::iter::empty());
+        let wait_us = |tokens| self.fill.wait_us(share, now, tokens, 0);
         let remaining = self.fill.left(share, now, 0).min(share.burst());
         ItemResult {
             allowed,

@@ -9,7 +9,12 @@ pub(super) mod quota;
 pub(super) mod slots;
 pub(super) mod succession;
 
-use self::{bucket::Bucket, ledger::Ledger, quota::Quota, slots::Slots};
+use self::{
+    bucket::{Bucket, PlanState},
+    ledger::{Claim, Ledger},
+    quota::Quota,
+    slots::Slots,
+};
 use super::{
     bounds::{FULL_BUCKET_SLACK_US, QUOTA_SLACK_US},
     policy::{
@@ -19,7 +24,11 @@ use super::{
     },
     results::{ItemResult, Refusal},
 };
-use crate::{format::Format, time::ShardTime};
+use crate::{
+    faults::{self, Fault},
+    format::Format,
+    time::ShardTime,
+};
 
 /// A key under a policy.
 #[derive(Clone, Copy)]
@@ -30,6 +39,7 @@ pub(crate) struct Subject<'a> {
 }
 
 #[derive(Debug)]
+#[allow(clippy::large_enum_variant, reason = "it lives for one command, and most are buckets")]
 pub(crate) enum Counter {
     Bucket(Bucket),
     Quota(Quota),
@@ -54,6 +64,10 @@ impl Counter {
         }
     }
 
+    pub(crate) fn has_lost_plan(&self) -> bool {
+        matches!(self, Counter::Bucket(bucket) if bucket.books.plan_state == PlanState::Withdrawn)
+    }
+
     pub(crate) fn epoch(&self) -> u64 {
         match self {
             Counter::Bucket(Bucket { epoch, .. })
@@ -62,10 +76,46 @@ impl Counter {
         }
     }
 
-    pub(crate) fn ledger(&mut self) -> &mut Ledger {
+    /// Returns the ledger. `is_listed` says that a claim follows the rules of format 3.
+    pub(crate) fn ledger(&mut self, is_listed: bool) -> &mut Ledger {
         match self {
-            Counter::Bucket(bucket) => &mut bucket.books.ledger,
+            Counter::Bucket(bucket) => bucket.ledger(is_listed),
             Counter::Quota(Quota { ledger, .. }) | Counter::Slots(Slots { ledger, .. }) => ledger,
+        }
+    }
+
+    /// Sets the cost of a claim aside, which must fit.
+    pub(crate) fn set_aside(&mut self, terms: &Terms, claim: &Claim, is_listed: bool) {
+        match self {
+            Counter::Bucket(bucket) if !is_listed => bucket.set_aside(terms, claim.cost),
+            _ => self.take(terms, claim.cost),
+        }
+        self.ledger(is_listed).add(claim);
+    }
+
+    /// Returns whether a claim is one of this epoch.
+    pub(crate) fn has_issued(&self, claim: &Claim, is_listed: bool) -> bool {
+        match self {
+            Counter::Bucket(bucket) if !is_listed => bucket.has_issued(claim),
+            _ => claim.epoch == self.epoch(),
+        }
+    }
+
+    pub(crate) fn unlist(&mut self, claim: &Claim, is_listed: bool) {
+        if self.has_issued(claim, is_listed) {
+            self.ledger(is_listed).remove(claim);
+        }
+    }
+
+    /// Puts the real cost in the place of a claim.
+    pub(crate) fn close(&mut self, terms: &Terms, claim: &Claim, cost: u64, is_listed: bool) {
+        let cost = if faults::active(Fault::ForgetDebt) { cost.min(claim.cost) } else { cost };
+        self.unlist(claim, is_listed);
+        match self {
+            Counter::Bucket(bucket) if !is_listed => bucket.close(terms, claim, cost),
+            _ if cost < claim.cost => _ = self.give_back(claim.epoch, claim.taken_at, claim.cost - cost),
+            _ if cost > claim.cost => self.charge(terms, cost - claim.cost),
+            _ => {}
         }
     }
 
@@ -106,7 +156,7 @@ impl Counter {
     }
 
     /// Takes a cost, and leaves a debt if it doesn't fit.
-    pub(crate) fn charge(&mut self, terms: &Terms, cost: u64) {
+    fn charge(&mut self, terms: &Terms, cost: u64) {
         match self {
             Counter::Bucket(bucket) => bucket.charge(terms, cost),
             Counter::Quota(quota) => quota.charge(terms.burst(), cost),

@@ -11,13 +11,6 @@ use crate::{
     time::ShardTime,
 };
 
-/// What a leader of format 2 may admit on a bucket from memory. Rows get one until their shard is first opened.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RowAdvance {
-    pub(crate) term: u64,
-    pub(crate) tokens: u64,
-}
-
 /// The leader whose entries are applied, and what those before it have left.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Succession {
@@ -32,7 +25,7 @@ pub struct Succession {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Debits {
-    /// The leaders from this term on use no [`RowAdvance`].
+    /// The leaders from this term on use no advances in rows.
     first_term: u64,
     is_open: bool,
     /// When the latest debits are due, in ascending order.
@@ -113,9 +106,9 @@ impl Succession {
         now < self.former_silent_at()
     }
 
-    /// Returns whether a former leader may have used this advance of a row.
-    pub(crate) fn owes(&self, advance: RowAdvance) -> bool {
-        advance.term < self.debits.as_ref().map_or(self.term, |debits| debits.first_term)
+    /// Returns whether a former leader may have used an advance that a row got in this term.
+    pub(crate) fn owes_row_advance(&self, term: u64) -> bool {
+        term < self.debits.as_ref().map_or(self.term, |debits| debits.first_term)
     }
 
     /// Returns whether rows that are written now get an advance.

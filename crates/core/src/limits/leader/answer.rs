@@ -31,7 +31,7 @@ impl LeaderBuckets {
         leading: Leading,
         rows: &dyn LeaderRows,
     ) -> Option<CheckReply> {
-        let verdict = self.assess(items, leading, rows)?;
+        let verdict = self.assess(items, mode, leading, rows)?;
         if mode != Mode::Peek {
             match verdict {
                 Verdict::Admitted => self.for_each_counted(|memory, at, cost| memory.take(at, cost)),
@@ -48,7 +48,13 @@ impl LeaderBuckets {
     }
 
     /// Fills `assessed`, takes nothing, and returns the verdict on the whole check.
-    pub(super) fn assess(&mut self, items: &[CheckItem], leading: Leading, rows: &dyn LeaderRows) -> Option<Verdict> {
+    pub(super) fn assess(
+        &mut self,
+        items: &[CheckItem],
+        mode: Mode,
+        leading: Leading,
+        rows: &dyn LeaderRows,
+    ) -> Option<Verdict> {
         if leading.term != self.term || !self.has_begun() || self.is_closing {
             return None;
         }
@@ -58,7 +64,7 @@ impl LeaderBuckets {
         self.make_room();
         self.assessed.clear();
         for (place, item) in items.iter().enumerate() {
-            let assessed = match self.find(item, rows)? {
+            let assessed = match self.find(item, mode, rows)? {
                 Err(result) => AssessedItem::Decided(result),
                 Ok(at) => {
                     let same = items.iter().filter(|other| other.is_on_bucket_of(item));

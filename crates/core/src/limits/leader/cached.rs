@@ -73,14 +73,23 @@ pub(super) enum Verdict {
 }
 
 impl CachedBucket {
-    pub(super) fn new(bucket: Bucket, chain: Arc<PolicyChain>, terms: Terms, assigned: Option<String>) -> CachedBucket {
+    pub(super) fn new(
+        bucket: Bucket,
+        chain: Arc<PolicyChain>,
+        terms: Terms,
+        assigned: Option<String>,
+        has_override: bool,
+    ) -> CachedBucket {
+        let spec = &chain.newest().spec;
+        // An override is the same under every plan.
+        let advance = terms.advance().min(if has_override { u64::MAX } else { spec.advance_max() });
         CachedBucket {
+            advance,
             bucket,
             chain,
             terms,
             assigned,
             is_switching: false,
-            advance: terms.advance(),
             unlogged: 0,
             sent: 0,
             unsent_since: ShardTime::ZERO,

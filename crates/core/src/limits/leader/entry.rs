@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use serde::de::DeserializeOwned;
 
 use super::{LeaderBuckets, LeaderRows, cached::CachedBucket};
 use crate::{
@@ -14,16 +15,19 @@ use crate::{
         bounds::DUE_FILLS_MAX,
         commands::{
             ahead::{AheadCommand, LeaderFill},
+            check::CheckCommand,
             copy_policies::{CopyPolicies, PolicyChange},
+            decide::DecideCommand,
+            hold::HoldCommand,
             lease::LeaseAction,
         },
-        items::{CheckItem, HoldId},
+        items::{CheckItem, Mode},
         policy::{
             chain::PolicyChain,
             spec::{PlanChoice, PolicySpec},
             terms::Allowance,
         },
-        tx::{applied::AppliedLimits, holds::HoldRow},
+        tx::{applied::AppliedLimits, format3::LapsingHoldRow, holds::Hold},
     },
     time::ShardTime,
 };
@@ -115,12 +119,20 @@ impl LeaderBuckets {
                 for item in &check.items {
                     // A bucket can't be read while an entry names it. If every entry does, it has to be read now.
                     if check.request_id.is_none() {
-                        self.find(item, rows);
+                        self.find(item, Mode::Enforce, rows);
                     }
                     self.name_item(item, item.cost);
                 }
             }
-            Command::Hold(hold) => hold.items.iter().for_each(|item| self.name_item(item, item.cost)),
+            Command::LapsingHold(hold) => hold.items.iter().for_each(|item| self.name_item(item, item.cost)),
+            Command::Hold(HoldCommand { items, .. })
+            | Command::Decide(DecideCommand { check: CheckCommand { items, .. }, .. }) => {
+                items.iter().for_each(|item| self.name_item(item, item.cost));
+            }
+            Command::EndHold(end) => {
+                let hold = cached_row::<Hold>(&keys::hold(end.id), rows);
+                hold.iter().flat_map(|hold| &hold.items).for_each(|item| self.name(&item.policy, &item.key, 0));
+            }
             Command::NoteRefusal(note) => note.items.iter().for_each(|item| self.name_item(item, 0)),
             Command::Lease(lease) => {
                 for item in &lease.items {
@@ -131,8 +143,9 @@ impl LeaderBuckets {
             Command::Assign(assign) => {
                 assign.changes.iter().for_each(|change| self.name_row(&assign.policy, &change.key, 0, |_| true));
             }
-            Command::EndHold(settle) => {
-                held_items(settle.id, rows).iter().flatten().for_each(|item| self.name(&item.policy, &item.key, 0));
+            Command::EndLapsingHold(settle) => {
+                let held = cached_row::<LapsingHoldRow>(&keys::lapsing_hold(settle.id), rows).and_then(|row| row.held);
+                held.iter().flat_map(|held| &held.items).for_each(|item| self.name(&item.policy, &item.key, 0));
             }
             Command::Refund(refund) => self.name(&refund.policy, &refund.key, 0),
             Command::Credit(credit) => self.name(&credit.policy, &credit.key, 0),
@@ -313,9 +326,8 @@ fn changes_terms(changes: &[PolicyChange], row: &[u8], cached: &CachedBucket) ->
     policies.any(|policy| !policy.is_some_and(|policy| cached.has_terms(policy.created_revision, &policy.spec, key)))
 }
 
-/// Returns the items of a hold in the log, if its row is cached. Settling a hold takes nothing, so a bucket that goes unnamed
-/// only counts its unlogged tokens as taken later.
-fn held_items(id: HoldId, rows: &dyn LeaderRows) -> Option<Vec<CheckItem>> {
-    let row: HoldRow = codec::decode(&rows.get_cached(&keys::hold(id))??).ok()?;
-    Some(row.held?.items)
+/// Returns the row of a hold, if it is cached. Ending a hold takes nothing, so a bucket that goes unnamed only counts its unlogged
+/// tokens as taken later.
+fn cached_row<T: DeserializeOwned>(row: &[u8], rows: &dyn LeaderRows) -> Option<T> {
+    codec::decode(&rows.get_cached(row)??).ok()
 }

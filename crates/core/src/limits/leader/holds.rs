@@ -9,14 +9,14 @@ use crate::{
     faults::{self, Fault},
     limits::{
         bounds::{CACHED_HOLDS_MAX, HOLD_LEASE_US},
-        items::{CheckItem, HoldId},
+        items::{CheckItem, HoldId, Mode},
         results::{Decision, ItemResult},
     },
     time::ShardTime,
 };
 
 #[derive(Debug)]
-pub(super) struct Hold {
+pub(super) struct MemoryHold {
     /// Each bucket's row, and what is held of it.
     costs: Vec<(Bytes, u64)>,
     lapses_at: ShardTime,
@@ -35,7 +35,7 @@ pub enum HeldAhead {
     AskTheLog,
 }
 
-impl Hold {
+impl MemoryHold {
     /// The log has taken what was held of this bucket.
     pub(super) fn forget(&mut self, row: &Bytes) {
         self.costs.retain(|(held, _)| held != row);
@@ -44,7 +44,7 @@ impl Hold {
 
 impl LeaderBuckets {
     pub fn hold(&mut self, id: HoldId, items: &[CheckItem], leading: Leading, rows: &dyn LeaderRows) -> HeldAhead {
-        match self.assess(items, leading, rows) {
+        match self.assess(items, Mode::Enforce, leading, rows) {
             Some(Verdict::Admitted) => {}
             Some(Verdict::Denied) => return HeldAhead::Denied(self.decision()),
             Some(Verdict::AskTheLog | Verdict::AwaitsHolds) | None => return HeldAhead::AskTheLog,
@@ -60,7 +60,7 @@ impl LeaderBuckets {
             cached.bucket.held += cost;
             costs.push((row.clone(), cost));
         });
-        self.holds.insert(id, Hold { costs, lapses_at: self.now.plus_us(HOLD_LEASE_US) });
+        self.holds.insert(id, MemoryHold { costs, lapses_at: self.now.plus_us(HOLD_LEASE_US) });
         HeldAhead::Held { taken: self.decision().results, untaken }
     }
 
@@ -80,7 +80,7 @@ impl LeaderBuckets {
         self.next_lapse = next.unwrap_or(self.now.plus_us(HOLD_LEASE_US));
     }
 
-    fn end_hold(&mut self, hold: Hold, spent: bool) {
+    fn end_hold(&mut self, hold: MemoryHold, spent: bool) {
         for (row, cost) in hold.costs {
             let Some((at, _, cached)) = self.buckets.get_full_mut(&row) else { continue };
             cached.bucket.held = cached.bucket.held.saturating_sub(cost);

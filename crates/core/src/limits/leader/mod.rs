@@ -24,7 +24,7 @@ use std::{
 use bytes::Bytes;
 use indexmap::{IndexMap, IndexSet};
 
-use self::{answer::AssessedItem, cached::CachedBucket, holds::Hold, room::CachedPolicy};
+use self::{answer::AssessedItem, cached::CachedBucket, holds::MemoryHold, room::CachedPolicy};
 use super::{
     bounds::CACHED_BUCKETS_MAX,
     counter::{bucket::Bucket, succession::Succession},
@@ -78,7 +78,7 @@ pub struct LeaderBuckets {
     /// Where the search for a bucket that can go continues, and how many such searches are to be made.
     hand: usize,
     searches: usize,
-    holds: IndexMap<HoldId, Hold, Seed>,
+    holds: IndexMap<HoldId, MemoryHold, Seed>,
     /// No hold lapses earlier.
     next_lapse: ShardTime,
     /// The buckets whose fills are to be logged, and by when.

@@ -12,8 +12,8 @@ use crate::{
     codec::{self, keys},
     faults::{self, Fault},
     limits::{
-        counter::bucket::Bucket,
-        items::CheckItem,
+        counter::bucket::{Bucket, PlanState},
+        items::{CheckItem, Mode},
         policy::{
             chain::PolicyChain,
             spec::PlanChoice,
@@ -41,7 +41,12 @@ pub(super) struct CachedPolicy {
 
 impl LeaderBuckets {
     /// Returns the index of an item's bucket, or its result if the policy alone decides. `None`: only the log can tell.
-    pub(super) fn find(&mut self, item: &CheckItem, rows: &dyn LeaderRows) -> Option<Result<usize, ItemResult>> {
+    pub(super) fn find(
+        &mut self,
+        item: &CheckItem,
+        mode: Mode,
+        rows: &dyn LeaderRows,
+    ) -> Option<Result<usize, ItemResult>> {
         if self.changing.contains_key(&item.policy) {
             return None;
         }
@@ -71,6 +76,11 @@ impl LeaderBuckets {
         };
         let assigned = assigned.map(|row| codec::decode::<Assignment>(&row)).transpose().ok()?.and_then(|it| it.plan);
         let plan = spec.options.plan(choice, assigned.as_deref());
+        // A peek must not leave the key under another plan. The usage of a denied key is in the rows.
+        let is_usage_of_denied = || item.cost == 0 && spec.resolve(&item.key, plan) == Allowance::Deny;
+        if mode == Mode::Peek && (plan != spec.options.known(assigned.as_deref()) || is_usage_of_denied()) {
+            return None;
+        }
         let terms = match spec.resolve(&item.key, plan) {
             Allowance::Exempt => return Some(Err(ItemResult::exempt(&spec.terms()))),
             Allowance::Deny => return Some(Err(ItemResult::denied(&spec.terms(), plan))),
@@ -91,7 +101,7 @@ impl LeaderBuckets {
         let bucket = match stored.filter(|bucket| bucket.created_revision == chain.created_revision) {
             // Only a successor can have written this.
             Some(bucket) if bucket.as_of > self.now => return None,
-            Some(bucket) if bucket.plan() != plan => return None,
+            Some(bucket) if bucket.plan() != plan || bucket.books.plan_state != PlanState::InUse => return None,
             Some(mut bucket) => {
                 bucket.catch_up(chain, &item.key, &self.succession, self.now);
                 bucket
@@ -101,7 +111,8 @@ impl LeaderBuckets {
                 Bucket::without_row(chain, &item.key, plan, default, &self.succession, self.now)
             }
         };
-        let cached = CachedBucket::new(bucket, Arc::clone(chain), terms, assigned);
+        let cached =
+            CachedBucket::new(bucket, Arc::clone(chain), terms, assigned, spec.overrides.contains_key(&item.key));
         Some(Ok(self.buckets.insert_full(Bytes::copy_from_slice(&self.row), cached).0))
     }
 

@@ -84,27 +84,41 @@ impl PeriodUnit {
 
     /// Returns the period that has this instant.
     pub fn period(self, zone: &Zone, anchor: Option<Anchor>, wall_ms: u64) -> Period {
-        let anchor_s = anchor.map_or(DEFAULT_ANCHOR_S, |it| it.local_s.clamp(-DAY_S, DATE_MS_MAX as i64 / 1_000));
         let now_s = (wall_ms.min(DATE_MS_MAX) / 1_000) as i64;
-        let start_s = |number| zone.instant_s(self.local_start_s(anchor_s, number));
+        self.numbered(zone, anchor, self.search(anchor, now_s, |local_s| zone.instant_s(local_s)))
+    }
+
+    pub(crate) fn numbered(self, zone: &Zone, anchor: Option<Anchor>, number: i64) -> Period {
+        let ms = |number| zone.instant_s(self.local_start_s(anchor, number)).max(0) as u64 * 1_000;
+        Period { number, start_ms: ms(number), end_ms: ms(number + 1) }
+    }
+
+    /// Returns the number of the period that has this local time.
+    pub(crate) fn number_at(self, anchor: Option<Anchor>, local_s: i64) -> i64 {
+        self.search(anchor, local_s.clamp(-DAY_S, DATE_MS_MAX as i64 / 1_000 + DAY_S), |local_s| local_s)
+    }
+
+    /// Returns the number of the last period whose start, after `convert`, is not later than `now_s`.
+    fn search(self, anchor: Option<Anchor>, now_s: i64, convert: impl Fn(i64) -> i64) -> i64 {
+        let start_s = |number| convert(self.local_start_s(anchor, number));
         let average_s = match self {
             PeriodUnit::Day => DAY_S,
             PeriodUnit::Week => 7 * DAY_S,
             PeriodUnit::Month => 2_629_746,
         };
-        let mut number = (now_s - anchor_s).div_euclid(average_s);
+        let mut number = (now_s - self.local_start_s(anchor, 0)).div_euclid(average_s);
         while start_s(number) > now_s {
             number -= 1;
         }
         while start_s(number + 1) <= now_s {
             number += 1;
         }
-        let ms = |number| start_s(number).max(0) as u64 * 1_000;
-        Period { number, start_ms: ms(number), end_ms: ms(number + 1) }
+        number
     }
 
     /// Every start is computed from the anchor, so the 31st comes back after a shorter month.
-    fn local_start_s(self, anchor_s: i64, number: i64) -> i64 {
+    fn local_start_s(self, anchor: Option<Anchor>, number: i64) -> i64 {
+        let anchor_s = anchor.map_or(DEFAULT_ANCHOR_S, |it| it.local_s.clamp(-DAY_S, DATE_MS_MAX as i64 / 1_000));
         const IN_RANGE: &str = "dates and anchors are far from the year 9999";
         match self {
             PeriodUnit::Day => anchor_s + number * DAY_S,
@@ -131,10 +145,24 @@ impl fmt::Display for PeriodUnit {
     }
 }
 
+fn bounded(offset_s: i32) -> i64 {
+    i64::from(offset_s).clamp(-DAY_S, DAY_S)
+}
+
 impl Zone {
+    /// Returns the latest time that the zone's clocks have shown until this instant.
+    pub(crate) fn reached_local_s(&self, wall_ms: u64) -> i64 {
+        let now_s = (wall_ms.min(DATE_MS_MAX) / 1_000) as i64;
+        let (mut offset_s, mut reached_s) = (bounded(self.first_offset_s), i64::MIN);
+        for &(at_s, next_s) in self.changes.iter().take_while(|(at_s, _)| *at_s <= now_s) {
+            reached_s = reached_s.max(at_s.saturating_add(offset_s - 1));
+            offset_s = bounded(next_s);
+        }
+        reached_s.max(now_s + offset_s)
+    }
+
     /// Returns the Unix time of a local time. One that occurs twice means the first, and one that is skipped moves on by the gap.
     fn instant_s(&self, local_s: i64) -> i64 {
-        let bounded = |offset_s: i32| i64::from(offset_s).clamp(-DAY_S, DAY_S);
         let mut offset_s = bounded(self.first_offset_s);
         for &(at_s, next_s) in &self.changes {
             if local_s < at_s.saturating_add(offset_s.max(bounded(next_s))) {

@@ -5,15 +5,16 @@
 
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
 use super::{
     Policy,
+    calendar::PeriodUnit,
     spec::{Meter, PlanChoice, PolicySpec},
     terms::{Allowance, Escrow, Terms},
 };
 use crate::{
-    limits::bounds::{FORMER_OVERRIDES_MAX, OVERRIDE_CHANGES_MAX, PLANS_MAX, TERMS_CHANGES_MAX},
+    limits::bounds::{FORMER_OVERRIDES_MAX, OVERRIDE_CHANGES_MAX, PLANS_MAX, QUOTA_EDITS_MAX, TERMS_CHANGES_MAX},
     placement::Placement,
     time::ShardTime,
 };
@@ -33,14 +34,38 @@ pub struct PolicyChain {
 }
 
 /// What decides a key's bucket besides its terms and its override.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 struct BucketRules {
     placement: Placement,
     /// `None` if the policy has not changed since its shard was first opened.
     for_debits: Option<ForDebits>,
     /// Like `overrides`, by plan. [`NO_PLAN`] has an entry if the default is or was to deny.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(default)]
     plans: Named,
+    /// `None` if the policy has not changed since its shard rose to format 4.
+    #[serde(default)]
+    quota_edits: Option<Vec<QuotaEdit>>,
+}
+
+/// Fields are positional, so only the absent ones at the end can be left out.
+impl Serialize for BucketRules {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let BucketRules { placement, for_debits, plans, quota_edits } = self;
+        match quota_edits {
+            None if plans.is_empty() => (placement, for_debits).serialize(serializer),
+            None => (placement, for_debits, plans).serialize(serializer),
+            Some(_) => (placement, for_debits, plans, quota_edits).serialize(serializer),
+        }
+    }
+}
+
+/// A revision that has replaced one of a quota.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct QuotaEdit {
+    pub(crate) revision: u64,
+    /// The policy's calendar had reached this local time by then.
+    pub(crate) local_s: i64,
+    pub(crate) former_unit: PeriodUnit,
 }
 
 type Named = BTreeMap<String, Changes<Option<Allowance>>>;
@@ -100,7 +125,12 @@ impl PolicyChain {
             overrides: named(overrides_of(spec)),
             newest: Link { revision, spec: spec.clone() },
             forgotten: Start::default(),
-            bucket_rules: BucketRules { placement: policy.placement, for_debits: None, plans: named(plans_of(spec)) },
+            bucket_rules: BucketRules {
+                placement: policy.placement,
+                for_debits: None,
+                plans: named(plans_of(spec)),
+                quota_edits: None,
+            },
         }
     }
 
@@ -112,6 +142,35 @@ impl PolicyChain {
     pub(crate) fn note_for_debits(&mut self, stamp: ShardTime) {
         let escrow = Changes(vec![(Start::default(), self.newest.spec.escrow)]);
         self.bucket_rules.for_debits.get_or_insert(ForDebits { changed_at: stamp, escrow }).changed_at = stamp;
+    }
+
+    /// Notes that `revision` is about to replace the newest one at format 4. `local_s` is the time in the zone of a quota.
+    pub(crate) fn note_edit(&mut self, revision: u64, local_s: Option<i64>) {
+        let edits = self.bucket_rules.quota_edits.get_or_insert_default();
+        if let (Meter::Quota(calendar), Some(local_s)) = (&self.newest.spec.options.meter, local_s) {
+            let local_s = edits.last().map_or(local_s, |last| last.local_s.max(local_s));
+            edits.push(QuotaEdit { revision, local_s, former_unit: calendar.unit });
+            edits.drain(..edits.len().saturating_sub(QUOTA_EDITS_MAX));
+        }
+    }
+
+    /// Returns the remembered edits of a quota, the latest last.
+    pub(crate) fn quota_edits(&self) -> &[QuotaEdit] {
+        self.bucket_rules.quota_edits.as_deref().unwrap_or_default()
+    }
+
+    /// Returns whether a bucket keeps its debt when its algorithm or its window changes.
+    pub(crate) fn carries_debts(&self) -> bool {
+        self.bucket_rules.quota_edits.is_some()
+    }
+
+    /// Returns the limit that a key had under a revision. A key that was denied has the policy's.
+    pub(crate) fn limit_under(&self, key: &str, plan: Option<&str>, revision: u64) -> u64 {
+        let course = self.course(key, plan, revision);
+        match course.first.or(course.then.first().map(|(_, oldest)| *oldest)) {
+            Some(Allowance::Limit(terms)) => terms.burst(),
+            _ => self.terms.at(revision).copied().unwrap_or_else(|| self.newest.spec.terms()).burst(),
+        }
     }
 
     /// Returns a time at which every bucket without a row was full, unless it follows the default bucket.

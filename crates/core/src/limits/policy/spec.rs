@@ -107,6 +107,21 @@ impl PolicySpec {
         }
     }
 
+    /// Returns the most that a leader may admit from memory under any plan. Its successor may count the key under another plan and
+    /// keep back only that plan's advance, and both together must stay within the greatest burst.
+    pub(crate) fn advance_max(&self) -> u64 {
+        if self.options.plans.is_empty() {
+            return u64::MAX;
+        }
+        let limits = self.options.plans.values().map(|given| self.allowance(*given));
+        let all = limits
+            .filter_map(|it| if let Allowance::Limit(terms) = it { Some(terms) } else { None })
+            .chain([self.terms()]);
+        let (burst, left) =
+            all.fold((0, 0), |(burst, left), it| (it.burst().max(burst), (it.burst() - it.advance()).max(left)));
+        burst - left
+    }
+
     /// Returns the algorithm as the API names it.
     pub fn algorithm_name(&self) -> &'static str {
         match (&self.options.meter, self.algorithm) {

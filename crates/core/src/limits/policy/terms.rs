@@ -1,6 +1,6 @@
 //! Terms: what a policy comes to for one key, in numbers that the arithmetic can rely on.
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, de::Error};
 
 use super::rate::Rate;
 use crate::limits::bounds::{
@@ -132,7 +132,7 @@ impl Terms {
         share.min(self.refilled_in(1_000_000).max(1))
     }
 
-    fn refilled_in(&self, us: u64) -> u64 {
+    pub(crate) fn refilled_in(&self, us: u64) -> u64 {
         u64::try_from(u128::from(self.amount) * u128::from(us) / u128::from(self.window_us)).unwrap_or(u64::MAX)
     }
 
@@ -145,6 +145,14 @@ impl Terms {
                 u64::try_from(capacity.div_ceil(u128::from(self.amount))).unwrap_or(u64::MAX)
             }
             Algorithm::SlidingWindow => self.window_us,
+        }
+    }
+
+    /// Reads the window of a fill within the same bounds. A level, and the index of a sub-window, are multiplied by it.
+    pub(crate) fn deserialize_window_us<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
+        match u64::deserialize(deserializer)? {
+            window_us @ 1..=WINDOW_US_MAX => Ok(window_us),
+            window_us => Err(D::Error::custom(format_args!("a window of {window_us} µs"))),
         }
     }
 }

@@ -7,7 +7,10 @@ use crate::{
     codec::keys,
     limits::{
         bounds::{BUCKET_RECHECK_US, FROZEN_BUCKET_RECHECK_US, FULL_BUCKET_SLACK_US},
-        counter::{Subject, bucket::Bucket},
+        counter::{
+            Subject,
+            bucket::{Bucket, PlanState},
+        },
         policy::{chain::PolicyChain, terms::Allowance},
     },
     rows::{ReadRows, RowsError, read},
@@ -50,6 +53,9 @@ impl View<'_> {
         let exists = stored.is_some();
         let mut value = match stored.filter(|bucket| bucket.created_revision == chain.created_revision) {
             Some(mut bucket) => {
+                if bucket.books.plan_state == PlanState::Unknown {
+                    (bucket.books.plan, bucket.books.plan_state) = (plan.map(str::to_owned), PlanState::InUse);
+                }
                 bucket.catch_up(chain, key, self.succession, self.now);
                 bucket
             }

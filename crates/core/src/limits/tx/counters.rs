@@ -6,10 +6,19 @@ use serde::de::DeserializeOwned;
 use super::{Found, LimitsTx, View, assignments::Assignment};
 use crate::{
     codec::keys,
+    format::Format,
     limits::{
         bounds::FULL_BUCKET_SLACK_US,
-        counter::{Counter, Subject, quota::Quota, slots::Slots},
-        policy::{spec::Meter, terms::Allowance},
+        counter::{
+            Counter, Subject,
+            quota::{Quota, periods::Schedule},
+            slots::Slots,
+        },
+        policy::{
+            calendar::{Anchor, Calendar},
+            spec::Meter,
+            terms::Allowance,
+        },
     },
     rows::{RowsError, read},
 };
@@ -34,13 +43,7 @@ impl View<'_> {
             Meter::Quota(calendar) => {
                 let is_own = |quota: &Quota| quota.created_revision == created;
                 let mut found = self.own_or(keys::quota(of.policy, of.key), is_own, || Quota::new(created, plan))?;
-                let limit = of.terms(found.value.plan.as_deref()).burst();
-                found.value.catch_up(
-                    (self.rows, self.now, self.succession.term),
-                    calendar,
-                    assignment.anchor,
-                    limit,
-                )?;
+                found.value.catch_up(self.schedule(of, calendar, assignment.anchor))?;
                 Ok(found.map(Counter::Quota))
             }
             Meter::Slots => {
@@ -51,6 +54,15 @@ impl View<'_> {
                 Ok(found.map(Counter::Slots))
             }
         }
+    }
+
+    pub(crate) fn schedule<'s>(
+        &'s self,
+        of: Subject<'s>,
+        calendar: &'s Calendar,
+        anchor: Option<Anchor>,
+    ) -> Schedule<'s> {
+        Schedule { of, calendar, anchor, rows: self.rows, now: self.now, term: self.succession.term }
     }
 
     /// A row of a policy that was deleted and created again counts as absent.
@@ -67,7 +79,9 @@ impl View<'_> {
     /// Counts under another plan from now on. What was used stays used.
     pub(crate) fn switch(&self, of: Subject<'_>, counter: &mut Counter, plan: Option<&str>) -> Result<(), RowsError> {
         match counter {
-            Counter::Bucket(bucket) => bucket.switch(of, &self.bucket_without_row(of, plan)?, self.succession),
+            Counter::Bucket(bucket) => {
+                bucket.switch(of, &self.bucket_without_row(of, plan)?, self.succession, Format::of(self.rows)?)
+            }
             Counter::Quota(Quota { plan: own, .. }) | Counter::Slots(Slots { plan: own, .. }) => {
                 *own = plan.map(str::to_owned);
             }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{LimitsTx, admitted::AdmittedId, holds::HoldRow, leases::Leases};
+use super::{LimitsTx, admitted::AdmittedId, format3::LapsingHoldRow, leases::Leases};
 use crate::{
     codec::{
         self,
@@ -10,10 +10,10 @@ use crate::{
     },
     expire::Verdict,
     limits::{
-        bounds::{ADMITTED_ID_US, ROW_ADVANCE_AGE_US},
+        bounds::{ADMITTED_ID_US, BUCKET_RECHECK_US, ROW_ADVANCE_AGE_US},
         counter::{
-            Subject,
-            bucket::{Bucket, DEFAULT_KEY},
+            Counter, Subject,
+            bucket::{Bucket, DEFAULT_KEY, PlanState},
         },
     },
     rows::{RowsError, Table, corrupt, read},
@@ -26,7 +26,8 @@ impl LimitsTx<'_> {
         let until = match Kind::of(row) {
             Some(Kind::Bucket | Kind::DefaultBucket) => self.bucket_kept_until(row)?,
             Some(Kind::AdmittedId) => read::<AdmittedId>(self.rows, row)?.map(|admitted| admitted.due()),
-            Some(Kind::Hold) => read::<HoldRow>(self.rows, row)?.map(|hold| hold.due()),
+            Some(Kind::LapsingHold) => read::<LapsingHoldRow>(self.rows, row)?.map(|hold| hold.due()),
+            Some(Kind::Hold | Kind::Outcome) => return self.look_at_unfinished(row),
             Some(Kind::Quota | Kind::Slots) => self.counter_kept_until(row)?,
             Some(Kind::Leases) => read::<Leases>(self.rows, row)?.and_then(|leases| leases.kept_until(self.now)),
             _ => return Err(corrupt(Table::Expiry, row, "filed for a row that doesn't expire")),
@@ -39,6 +40,12 @@ impl LimitsTx<'_> {
             keys::parse_counter(row).ok_or_else(|| corrupt(Table::State, row, "not a counter's key"))?;
         let Some(chain) = self.chain(policy)? else { return Ok(None) };
         let found = self.view().counter(Subject { chain: &chain, policy, key })?;
+        if let Counter::Quota(quota) = &found.value
+            && quota.has_lagged()
+            && found.row == row
+        {
+            self.rows.put(Table::State, row.clone(), codec::encode(quota));
+        }
         // The policy may count something else by now.
         Ok(found.value.kept_until(self.now).filter(|_| found.row == row))
     }
@@ -51,6 +58,10 @@ impl LimitsTx<'_> {
         let Some(mut bucket) = stored.filter(|bucket| bucket.created_revision == chain.created_revision) else {
             return Ok(None);
         };
+        // Under another plan than its own, the bucket may not be full yet.
+        if bucket.books.plan_state == PlanState::Unknown && bucket.as_of.plus_us(BUCKET_RECHECK_US) > self.now {
+            return Ok(Some(bucket.as_of.plus_us(BUCKET_RECHECK_US)));
+        }
         let written_at = bucket.as_of;
         let has_old_advance = bucket.advance.is_some() && self.succession.was_ever_open();
         let lagged = bucket.catch_up(&chain, key, &self.succession, self.now);

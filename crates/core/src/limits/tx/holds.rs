@@ -1,148 +1,138 @@
-//! The rows of holds.
+//! The rows of checks over several shards: a hold on each shard but the last, and the outcome on the last one, which decides.
+//!
+//! A hold or an admission that is still there after [`OVERDUE_US`] is listed as overdue, and its shard's leader finishes it.
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Found, View};
+use super::{Found, LimitsTx, View};
 use crate::{
-    codec::keys,
+    cluster::ShardId,
+    codec::keys::{self, Kind},
+    expire::Verdict,
     limits::{
-        bounds::{ABORTED_ATTEMPTS_MAX, TOMBSTONE_US},
+        bounds::{FENCE_US, OVERDUE_US},
+        counter::ledger::Claim,
         items::{CheckItem, HoldId},
-        results::{Decision, Refusal},
+        results::Decision,
     },
-    rows::RowsError,
+    rows::{ReadRows, RowsError, Table, corrupt, read},
     time::ShardTime,
 };
 
-/// What is known of a hold's id.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct HoldRow {
-    pub(crate) held: Option<Held>,
-    /// Attempts that were aborted, the latest last; their hold may still be on its way.
-    pub(crate) aborted: Vec<u128>,
-    /// How long `aborted` is kept.
-    pub(crate) remembered_until: ShardTime,
-}
-
-/// A hold that nobody settled yet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Held {
-    /// The newest attempt that holds it.
-    pub(crate) attempt: u128,
+pub(crate) struct Hold {
+    /// The attempts that share the hold and are not known to be aborted, each with the time at which it came.
+    pub(crate) attempts: Vec<(u128, ShardTime)>,
+    pub(crate) decider: ShardId,
     pub(crate) items: Vec<CheckItem>,
     pub(crate) request_id: Option<String>,
     pub(crate) decision: Decision,
-    pub(crate) ends_at: ShardTime,
-    /// The other attempts that hold it: each may have been admitted by it, or be yet. [`ABORTED_ATTEMPTS_MAX`] at most:
-    /// with the newest these are more than can be known to have aborted, so that the hold never goes back.
-    #[serde(default)]
-    pub(crate) earlier: Vec<u128>,
-    /// Places of items for which nothing was taken: their key is exempt, or had the request_id admitted before. A refund
-    /// may end that admission meanwhile, and then the hold must not renew it.
-    #[serde(default)]
-    pub(crate) untaken: Vec<u32>,
-    /// Format 3.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) tentative: Vec<Tentative>,
+    /// A counter has none if its key is exempt, or had the request_id admitted before.
+    pub(crate) claims: Vec<HeldClaim>,
 }
 
-/// What a hold has taken from a quota, or under a lease.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Tentative {
+pub(crate) struct HeldClaim {
     /// The place of the first item on the counter.
-    pub(crate) place: u32,
-    pub(crate) epoch: u64,
-    pub(crate) taken_at: ShardTime,
-    /// The counter lists the cost as held until then.
-    pub(crate) until: ShardTime,
-    pub(crate) is_leased: bool,
+    pub(crate) place: usize,
+    pub(crate) created_revision: u64,
+    pub(crate) claim: Claim,
+    /// The cost is that of a lease which follows the rules of format 3.
+    pub(crate) is_listed: bool,
 }
 
-impl HoldRow {
-    pub(crate) fn due(&self) -> ShardTime {
-        self.held.as_ref().map_or(self.remembered_until, |held| held.ends_at.max(self.remembered_until))
-    }
-
-    /// The hold, if it hasn't lapsed.
-    pub(crate) fn live(&self, now: ShardTime) -> Option<&Held> {
-        self.held.as_ref().filter(|held| held.ends_at > now)
-    }
-
-    /// Takes out the hold if this attempt's commit ends it.
-    pub(crate) fn take_spent(&mut self, attempt: u128, now: ShardTime) -> Option<Held> {
-        self.held.take_if(|held| held.ends_at > now && held.is_held_by(attempt))
-    }
-
-    /// Takes out the hold if nobody can have been admitted by it.
-    pub(crate) fn take_aborted(&mut self, now: ShardTime) -> Option<Held> {
-        let aborted = &self.aborted;
-        self.held.take_if(|held| held.ends_at > now && held.holders().all(|attempt| aborted.contains(&attempt)))
-    }
-
-    pub(crate) fn note_aborted(&mut self, attempt: u128, now: ShardTime) {
-        if !self.aborted.contains(&attempt) {
-            if self.aborted.len() >= ABORTED_ATTEMPTS_MAX {
-                self.aborted.remove(0);
-            }
-            self.aborted.push(attempt);
-        }
-        self.remembered_until = now.plus_us(TOMBSTONE_US);
-    }
+/// What the deciding shard knows of an attempt. An attempt without a row is not admitted.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Outcome {
+    /// This is kept until every holder has it.
+    Admitted { id: HoldId, holders: Vec<ShardId>, at: ShardTime },
+    /// A holder has asked before the attempt was decided, so it never will be.
+    Fenced { at: ShardTime },
 }
 
-impl Held {
+/// Something that the node of a check has left unfinished.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Overdue {
+    /// The decider knows how these attempts have ended, or can fence them.
+    Hold { id: HoldId, attempts: Vec<u128>, decider: ShardId },
+    /// The holders have to be told, and then the outcome can be forgotten.
+    Admission { id: HoldId, attempt: u128, holders: Vec<ShardId> },
+}
+
+impl Hold {
     pub(crate) fn is_of(&self, items: &[CheckItem], request_id: Option<&str>) -> bool {
         self.items == items && self.request_id.as_deref() == request_id
     }
+}
 
-    fn holders(&self) -> impl Iterator<Item = u128> {
-        self.earlier.iter().copied().chain([self.attempt])
-    }
-
-    pub(crate) fn is_held_by(&self, attempt: u128) -> bool {
-        self.holders().any(|holder| holder == attempt)
-    }
-
-    pub(crate) fn share_with(&mut self, attempt: u128) {
-        let earlier = std::mem::replace(&mut self.attempt, attempt);
-        if self.earlier.len() < ABORTED_ATTEMPTS_MAX {
-            self.earlier.push(earlier);
+impl Overdue {
+    /// Returns at most `limit` of them after the row `after`, each with its row.
+    pub fn page(
+        rows: &dyn ReadRows,
+        after: Option<&[u8]>,
+        limit: usize,
+        now: ShardTime,
+    ) -> Result<Vec<(Bytes, Overdue)>, RowsError> {
+        let mut page = Vec::new();
+        for (listed, _) in rows.scan(Table::State, &Kind::Overdue.prefix(), after, limit)? {
+            let row = listed.slice(1..);
+            let gone = || corrupt(Table::State, &listed, "lists no hold and no admission");
+            let number = keys::parse_number(&row).ok_or_else(gone)?;
+            let overdue = if Kind::of(&row) == Some(Kind::Hold) {
+                let Hold { attempts, decider, .. } = read(rows, &row)?.ok_or_else(gone)?;
+                // A later attempt is left to its own node for as long as the first one was.
+                let old = attempts.into_iter().filter(|(_, at)| now.since_us(*at) >= OVERDUE_US);
+                Overdue::Hold { id: HoldId(number), attempts: old.map(|(attempt, _)| attempt).collect(), decider }
+            } else {
+                let Some(Outcome::Admitted { id, holders, .. }) = read(rows, &row)? else { return Err(gone()) };
+                Overdue::Admission { id, attempt: number, holders }
+            };
+            page.push((listed, overdue));
         }
-    }
-
-    /// Whether an admission that it repeated was refunded since: then whoever asks now is charged anew.
-    pub(crate) fn repeats_refunded(&self, view: View<'_>) -> Result<bool, RowsError> {
-        let Some(request_id) = &self.request_id else { return Ok(false) };
-        for item in self.untaken.iter().filter_map(|&place| self.items.get(place as usize)) {
-            let earlier = view.admitted_id(&item.policy, &item.key, request_id)?.value;
-            if earlier.is_some_and(|earlier| earlier.refund.is_some()) {
-                return Ok(true);
-            }
-        }
-        Ok(false)
-    }
-
-    /// Whether it took anything for the item at this place.
-    pub(crate) fn took_for(&self, place: usize) -> bool {
-        !self.untaken.iter().any(|&untaken| untaken as usize == place)
-    }
-
-    /// What the items on this item's bucket cost together.
-    pub(crate) fn cost_on_bucket_of(&self, item: &CheckItem) -> u64 {
-        let same = self.items.iter().filter(|other| other.is_on_bucket_of(item));
-        same.fold(0, |sum, other| sum.saturating_add(other.cost))
-    }
-
-    /// The answer to a hold of the same id that names other items: its request_id is taken.
-    pub(crate) fn other_items(&self) -> Refusal {
-        let (policy, key, admitted_cost) =
-            self.items.first().map_or_else(Default::default, |item| (item.policy.clone(), item.key.clone(), item.cost));
-        Refusal::RequestIdReused { policy, key, admitted_cost }
+        Ok(page)
     }
 }
 
 impl View<'_> {
-    pub(crate) fn hold(&self, id: HoldId) -> Result<Found<Option<HoldRow>>, RowsError> {
+    pub(crate) fn hold(&self, id: HoldId) -> Result<Found<Option<Hold>>, RowsError> {
         self.found(keys::hold(id))
+    }
+
+    pub(crate) fn outcome(&self, attempt: u128) -> Result<Found<Option<Outcome>>, RowsError> {
+        self.found(keys::outcome(attempt))
+    }
+}
+
+impl LimitsTx<'_> {
+    /// Removes a hold or an outcome.
+    pub(crate) fn finish(&mut self, row: Bytes) -> Result<(), RowsError> {
+        let listed = keys::overdue(&row);
+        if self.rows.get(Table::State, &listed)?.is_some() {
+            self.rows.delete(Table::State, listed);
+        }
+        self.rows.delete(Table::State, row);
+        Ok(())
+    }
+
+    /// A hold or an outcome comes up in the expiry table.
+    pub(super) fn look_at_unfinished(&mut self, row: &Bytes) -> Result<Verdict, RowsError> {
+        let since = match Kind::of(row) {
+            Some(Kind::Hold) => read::<Hold>(self.rows, row)?.and_then(|hold| Some(hold.attempts.first()?.1)),
+            _ => match read(self.rows, row)? {
+                Some(Outcome::Fenced { at }) if at.plus_us(FENCE_US) > self.now => {
+                    return Ok(Verdict::FileAt(at.plus_us(FENCE_US)));
+                }
+                Some(Outcome::Fenced { .. }) => return Ok(Verdict::Remove),
+                Some(Outcome::Admitted { at, .. }) => Some(at),
+                None => None,
+            },
+        };
+        match since.map(|since| since.plus_us(OVERDUE_US)) {
+            Some(due) if due > self.now => return Ok(Verdict::FileAt(due)),
+            Some(_) => self.rows.put(Table::State, keys::overdue(row), Bytes::new()),
+            None => {}
+        }
+        Ok(Verdict::Leave)
     }
 }

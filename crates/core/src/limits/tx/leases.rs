@@ -5,10 +5,13 @@ use serde::{Deserialize, Serialize};
 use super::{Found, LimitsTx, View};
 use crate::{
     codec::keys,
-    faults::{self, Fault},
     limits::{
         bounds::{ADMITTED_ID_US, LATE_SETTLE_US},
-        counter::{Counter, Subject},
+        counter::{
+            Counter, Subject,
+            ledger::{Claim, Purpose},
+        },
+        items::CheckItem,
         results::ItemResult,
     },
     rows::{RowsError, read},
@@ -31,10 +34,31 @@ pub(crate) struct Lease {
     pub(crate) settled: Option<u64>,
     /// This is the answer to the check, and later that to the settle.
     pub(crate) result: ItemResult,
+    #[serde(default, skip_serializing_if = "LeaseKind::is_listed")]
+    pub(crate) kind: LeaseKind,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum LeaseKind {
+    /// It follows the rules of format 3.
+    #[default]
+    Listed,
+    SetAside,
+    /// It is set aside for a check that may still be aborted, so it is not forgotten.
+    Held,
+}
+
+impl LeaseKind {
+    pub(crate) fn is_listed(&self) -> bool {
+        *self == LeaseKind::Listed
+    }
 }
 
 impl Lease {
     fn forgotten_at(&self) -> ShardTime {
+        if self.kind == LeaseKind::Held {
+            return ShardTime(u64::MAX);
+        }
         self.ends_at.plus_us(if self.settled.is_some() { ADMITTED_ID_US } else { LATE_SETTLE_US })
     }
 
@@ -44,13 +68,9 @@ impl Lease {
         self.settled.is_none() && self.ends_at > now && has_slot
     }
 
-    /// Takes the cost off the counter's reservations.
-    pub(crate) fn release(&self, counter: &mut Counter) {
-        if counter.epoch() == self.epoch {
-            let reserved = &mut counter.ledger().reserved;
-            let first = reserved.first_end().filter(|_| faults::active(Fault::ReleaseAnySlot));
-            reserved.remove(first.map_or(self.ends_at, |first| first.max(self.ends_at)), self.cost);
-        }
+    pub(crate) fn claim(&self) -> Claim {
+        let Lease { epoch, taken_at, ends_at, cost, .. } = *self;
+        Claim { purpose: Purpose::Lease, epoch, taken_at, ends_at, cost }
     }
 }
 
@@ -84,13 +104,26 @@ impl LimitsTx<'_> {
         self.put_expiring(found, due);
     }
 
-    /// Removes the lease of a hold that is aborted. Returns false if it has been settled meanwhile.
-    pub(crate) fn cancel_lease(&mut self, of: Subject<'_>, id: &str, counter: &mut Counter) -> Result<bool, RowsError> {
-        let mut leases = self.view().leases(of.key, id)?;
-        let open = leases.value.position(of).filter(|&at| leases.value.0[at].settled.is_none());
-        let Some(at) = open else { return Ok(false) };
-        leases.value.0.remove(at).release(counter);
+    /// The hold of a lease has ended. An abort removes the lease and returns it, unless it has been settled meanwhile.
+    pub(crate) fn end_held_lease(
+        &mut self,
+        (item, created_revision): (&CheckItem, u64),
+        request_id: &str,
+        is_admitted: bool,
+    ) -> Result<Option<Lease>, RowsError> {
+        let mut leases = self.view().leases(&item.key, request_id)?;
+        let is_meant = |lease: &Lease| lease.policy == item.policy && lease.created_revision == created_revision;
+        let Some(at) = leases.value.0.iter().position(is_meant) else { return Ok(None) };
+        let lease = &mut leases.value.0[at];
+        let cancelled = match lease.kind {
+            _ if !is_admitted && lease.settled.is_none() => Some(leases.value.0.remove(at)),
+            LeaseKind::Held => {
+                lease.kind = LeaseKind::SetAside;
+                None
+            }
+            LeaseKind::Listed | LeaseKind::SetAside => return Ok(None),
+        };
         self.put_leases(leases);
-        Ok(true)
+        Ok(cancelled)
     }
 }

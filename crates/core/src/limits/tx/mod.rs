@@ -6,6 +6,7 @@ pub(super) mod assignments;
 pub(super) mod buckets;
 mod counters;
 mod expire;
+pub(super) mod format3;
 pub(super) mod holds;
 pub(super) mod leases;
 pub(super) mod policies;

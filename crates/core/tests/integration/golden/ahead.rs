@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use onceward_core::{
     codec::{self, keys},
     command::{Command, Reply},
+    format::Format,
     limits::*,
     placement::Placement,
 };
@@ -14,7 +15,7 @@ use crate::kit::{Shard, ahead::usual, token_bucket};
 
 #[test]
 fn format_3_adds_debits_and_the_commands_of_a_leader() {
-    let mut shard = Shard::opened(usual());
+    let mut shard = Shard::opened_at(Format::THREE, usual());
     shard.crash_and_recover();
     shard.crash_and_recover();
     shard.policy("api", PolicySpec { escrow: Escrow::Off, ..token_bucket("1/h", 80) });

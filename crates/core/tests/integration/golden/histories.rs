@@ -126,9 +126,9 @@ impl History {
         match self.dice.below(if self.has_plans { 40 } else { 24 }) {
             0..8 => CheckCommand { items: self.items(), request_id: self.id() }.into(),
             8..13 => {
-                HoldCommand { id, attempt, items: self.items(), request_id: self.id(), lease_us: 5 * SECOND }.into()
+                LapsingHold { id, attempt, items: self.items(), request_id: self.id(), lease_us: 5 * SECOND }.into()
             }
-            13..18 => EndHold { id, attempt, spent: self.dice.one_in(2) }.into(),
+            13..18 => EndLapsingHold { id, attempt, spent: self.dice.one_in(2) }.into(),
             18..20 => RefundCommand { policy, key, cost, request_id: self.request_id() }.into(),
             20 => CreditCommand { policy, key, cost }.into(),
             21 if self.dice.one_in(3) => ResetCommand { policy, key }.into(),

@@ -6,6 +6,7 @@
 mod ahead;
 mod formats;
 mod histories;
+mod ledger;
 mod plans;
 mod webhooks;
 
@@ -113,8 +114,8 @@ fn commands() -> Vec<Command> {
     ];
     let mut commands = vec![check(request_id.clone()), check(None)];
     commands.extend([
-        Command::Hold(HoldCommand { id: HoldId(5), attempt: 1 << 100, items, request_id, lease_us: 2_000_000 }),
-        Command::EndHold(EndHold { id: HoldId(5), attempt: 1 << 100, spent: true }),
+        Command::LapsingHold(LapsingHold { id: HoldId(5), attempt: 1 << 100, items, request_id, lease_us: 2_000_000 }),
+        Command::EndLapsingHold(EndLapsingHold { id: HoldId(5), attempt: 1 << 100, spent: true }),
         Command::Refund(RefundCommand { policy: "api".into(), key: "k".into(), cost: 1, request_id: "r".into() }),
         Command::Reset(ResetCommand { policy: "api".into(), key: "k".into() }),
         Command::CopyPolicies(CopyPolicies { from: 5, to: 7, changes }),
@@ -157,7 +158,7 @@ fn replies() -> Vec<Reply> {
         Reply::Hold(HoldReply::Decided(decision.clone())),
         Reply::Hold(HoldReply::Refused(refusals[0].clone())),
         Reply::Hold(HoldReply::Aborted),
-        Reply::EndHold(EndHoldReply { settled: true }),
+        Reply::EndLapsingHold(EndLapsingHoldReply { settled: true }),
         Reply::Refund(RefundReply::Refunded { credited: 1, limit: 20, remaining: 20 }),
         Reply::Refund(RefundReply::PolicyNotFound { policy: policy_name.clone() }),
         Reply::Refund(RefundReply::Forgotten),
@@ -381,13 +382,13 @@ fn keys_of_all_tables() {
         ("policy_chain", keys::policy_chain("api")),
         ("bucket", keys::bucket("api", "key_123")),
         ("admitted_id", keys::admitted_id("api", "key_123", "req-1")),
-        ("hold", keys::hold(HoldId(5))),
+        ("hold", keys::lapsing_hold(HoldId(5))),
         ("policy_totals", keys::POLICY_TOTALS.clone()),
         ("policy", keys::policy("api")),
         ("revision", keys::revision(7)),
         ("manifest", keys::MANIFEST.clone()),
         ("node", keys::node(NodeId(2))),
-        ("due", keys::due(ShardTime(1 << 40), &keys::hold(HoldId(5)))),
+        ("due", keys::due(ShardTime(1 << 40), &keys::lapsing_hold(HoldId(5)))),
         ("record", keys::record("acme", "8e03978e-40d5")),
         ("records_of", keys::records_of("acme")),
         ("tokens", keys::TOKENS.clone()),

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use onceward_core::{
     codec::keys::Kind,
     command::{Command, Reply},
+    format::Format,
     limits::*,
     query::Query,
 };
@@ -13,7 +14,7 @@ use crate::kit::{Shard, ahead::SECOND, plans::*};
 
 #[test]
 fn format_3_adds_plans_quotas_leases_and_slots() {
-    let mut shard = Shard::dated(bucket("1/s:80", &[("pro", "2/s:160")]));
+    let mut shard = Shard::dated_at(Format::THREE, bucket("1/s:80", &[("pro", "2/s:160")]));
     shard.crash_and_recover();
     shard.policy("api", bucket("deny", &[("pro", "3/s:160"), ("closed", "deny")]));
     shard.policy("quota", quota("10/month", &[("pro", "100/month")]));
@@ -35,7 +36,7 @@ fn format_3_adds_plans_quotas_leases_and_slots() {
         LeaseCommand { request_id: request_id.into(), items: vec![item("api"), item("quota")] }.into()
     };
     let holding =
-        |items| HoldCommand { id: HoldId(5), attempt: 1, items, request_id: Some("h".into()), lease_us: SECOND };
+        |items| LapsingHold { id: HoldId(5), attempt: 1, items, request_id: Some("h".into()), lease_us: SECOND };
     let anchor = Anchor { wall_ms: DATE_MS, local_s: 1_769_302_800 };
     let fill =
         LeaderFill { policy: "api".into(), key: "x".into(), fill: Fill::Full, held: 0, plan: Some("pro".into()) };
@@ -79,7 +80,7 @@ fn format_3_adds_plans_quotas_leases_and_slots() {
     }
     lines.push(("units".to_owned(), bytes_of(&[PeriodUnit::Day, PeriodUnit::Week, PeriodUnit::Month])));
     let new = [Kind::Assignment, Kind::Quota, Kind::Slots, Kind::Leases, Kind::Date, Kind::Zone];
-    for kind in [Kind::PolicyChain, Kind::Bucket, Kind::DefaultBucket, Kind::Hold].into_iter().chain(new) {
+    for kind in [Kind::PolicyChain, Kind::Bucket, Kind::DefaultBucket, Kind::LapsingHold].into_iter().chain(new) {
         assert!(shard.rows_of(kind) > 0, "{kind:?}");
         let rows = shard.rows.state.iter().filter(|(key, _)| Kind::of(key) == Some(kind));
         lines.extend(rows.map(|(key, value)| (format!("state {}", hex(key)), value.clone())));

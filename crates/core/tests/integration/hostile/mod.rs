@@ -205,10 +205,10 @@ fn command() -> impl Strategy<Value = Command> {
     prop_oneof![
         6 => (items(), request_id()).prop_map(|(items, request_id)| Command::Check(CheckCommand { items, request_id })),
         3 => hold.prop_map(|(id, attempt, items, request_id, lease_us)| {
-            Command::Hold(HoldCommand { id: HoldId(id), attempt, items, request_id, lease_us })
+            Command::LapsingHold(LapsingHold { id: HoldId(id), attempt, items, request_id, lease_us })
         }),
         2 => (0_u128..3, 0_u128..3, any::<bool>())
-            .prop_map(|(id, attempt, spent)| Command::EndHold(EndHold { id: HoldId(id), attempt, spent })),
+            .prop_map(|(id, attempt, spent)| Command::EndLapsingHold(EndLapsingHold { id: HoldId(id), attempt, spent })),
         2 => refund.prop_map(|(policy, key, cost, id)| {
             Command::Refund(RefundCommand { policy, key, cost, request_id: id.into() })
         }),
@@ -246,7 +246,6 @@ fn batch_of(commands: Vec<Command>) -> EntryBatch {
 proptest! {
     #![proptest_config(ProptestConfig {
         cases: ProptestConfig::default().cases.max(1_000),
-        failure_persistence: None,
         ..ProptestConfig::default()
     })]
 
@@ -329,7 +328,7 @@ proptest! {
         let damage = Damage::new(shard, row, byte, flip);
         let commands = vec![
             Command::Check(CheckCommand { items: items_of(&[("api", "k", cost)]), request_id: Some("1".into()) }),
-            Command::EndHold(EndHold { id: HoldId(1), attempt: 1, spent: false }),
+            Command::EndLapsingHold(EndLapsingHold { id: HoldId(1), attempt: 1, spent: false }),
             Command::Refund(RefundCommand { policy: "api".into(), key: "k".into(), cost, request_id: "1".into() }),
             Command::Credit(CreditCommand { policy: "api".into(), key: "k".into(), cost }),
             Command::Begin(done),

@@ -1,6 +1,6 @@
 //! Any numbers, dates and zones for plans, quotas, leases and slots, and damage to their rows.
 
-use onceward_core::{command::*, limits::*, query::Query, time::ShardTime};
+use onceward_core::{cluster::ShardId, command::*, limits::*, query::Query, time::ShardTime};
 use proptest::{
     collection::{btree_map, vec},
     option,
@@ -98,9 +98,17 @@ fn command_on_one_key() -> impl Strategy<Value = Command> {
         8 => command_on(Just((policy(), key())).boxed()),
         6 => asked().prop_map(|(items, request_id)| Command::Check(CheckCommand { items, request_id })),
         2 => (asked(), number()).prop_map(|((items, request_id), lease_us)| {
-            HoldCommand { id: HoldId(1), attempt: 1, items, request_id, lease_us }.into()
+            LapsingHold { id: HoldId(1), attempt: 1, items, request_id, lease_us }.into()
         }),
-        2 => any::<bool>().prop_map(|spent| EndHold { id: HoldId(1), attempt: 1, spent }.into()),
+        2 => any::<bool>().prop_map(|spent| EndLapsingHold { id: HoldId(1), attempt: 1, spent }.into()),
+        3 => (asked(), 0_u128..3).prop_map(|((items, request_id), attempt)| {
+            HoldCommand { id: HoldId(attempt / 2), attempt, decider: ShardId(2), items, request_id }.into()
+        }),
+        3 => (0_u128..3, any::<bool>()).prop_map(|(attempt, is_admitted)| EndHold { id: HoldId(attempt / 2), attempt, is_admitted }.into()),
+        1 => (asked(), 0_u128..3).prop_map(|((items, request_id), attempt)| {
+            DecideCommand { id: HoldId(1), attempt, holders: vec![ShardId(2)], check: CheckCommand { items, request_id } }.into()
+        }),
+        1 => (0_u128..3).prop_flat_map(|attempt| select(vec![FenceCommand { attempt }.into(), ForgetOutcome { attempt }.into()])),
         1 => number().prop_map(move |cost| RefundCommand { policy: policy(), key: key(), cost, request_id: "1".into() }.into()),
         1 => number().prop_map(move |cost| CreditCommand { policy: policy(), key: key(), cost }.into()),
         1 => Just(ResetCommand { policy: policy(), key: key() }.into()),
@@ -112,7 +120,6 @@ fn command_on_one_key() -> impl Strategy<Value = Command> {
 proptest! {
     #![proptest_config(ProptestConfig {
         cases: ProptestConfig::default().cases.max(1_000),
-        failure_persistence: None,
         ..ProptestConfig::default()
     })]
 
@@ -148,14 +155,14 @@ proptest! {
         shard.reserve("1", 2, u64::MAX);
         shard.reserve("2", 2, SECOND);
         let items = vec![item(2, None, Some(SECOND))];
-        shard.apply(HoldCommand { id: HoldId(1), attempt: 1, items, request_id: Some("3".into()), lease_us: u64::MAX }.into());
+        shard.apply(LapsingHold { id: HoldId(1), attempt: 1, items, request_id: Some("3".into()), lease_us: u64::MAX }.into());
         shard.settle_at("2", 120);
         let damage = Damage::new(shard, row, byte, flip);
         for command in [
             checking(vec![item(cost, None, Some(cost))], Some("4")),
             leasing("1", LeaseAction::Extend { lease_us: cost }),
             leasing("1", LeaseAction::Settle { cost: Some(cost) }),
-            EndHold { id: HoldId(1), attempt: 1, spent: false }.into(),
+            EndLapsingHold { id: HoldId(1), attempt: 1, spent: false }.into(),
             assigning(Change::Remove, Change::Remove).into(),
             setting_date(cost, zone("UTC", 0)),
             Command::Expire { up_to: ShardTime(u64::MAX), limit: 100 },

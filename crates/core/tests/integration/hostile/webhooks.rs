@@ -343,7 +343,6 @@ fn dispatch(shard: &Shard) -> Result<Vec<String>, RowsError> {
 proptest! {
     #![proptest_config(ProptestConfig {
         cases: ProptestConfig::default().cases.max(1_000),
-        failure_persistence: None,
         ..ProptestConfig::default()
     })]
 

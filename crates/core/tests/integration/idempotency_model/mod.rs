@@ -480,7 +480,6 @@ impl Trial {
 proptest! {
     #![proptest_config(ProptestConfig {
         cases: ProptestConfig::default().cases.max(4_000),
-        failure_persistence: None,
         ..ProptestConfig::default()
     })]
 

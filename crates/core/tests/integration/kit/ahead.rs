@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use onceward_core::{
     command::{Command, Reply},
+    format::{Format, RaiseFormat},
     limits::{AheadCommand, LeaderRows, Mode, PolicySpec},
     rows::{ReadRows, RowsError},
 };
@@ -24,10 +25,14 @@ impl Shard {
         shard
     }
 
-    /// Returns such a shard after it has risen to format 3 and was opened.
+    /// Returns such a shard after it has risen to the newest format and was opened.
     pub fn opened(spec: PolicySpec) -> Shard {
+        Shard::opened_at(Format::NEWEST, spec)
+    }
+
+    pub fn opened_at(format: Format, spec: PolicySpec) -> Shard {
         let mut shard = Shard::led(spec);
-        shard.rise();
+        shard.apply(RaiseFormat { to: format }.into());
         shard.ahead(AheadCommand::Open);
         shard
     }

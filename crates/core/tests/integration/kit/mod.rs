@@ -176,6 +176,13 @@ impl Shard {
         filed.retain(|row| !AT_LEAST_ONCE.iter().any(|&kind| Kind::of(row) == Some(kind)));
         // The removal of a deleted policy's assignments is filed under the place that it has reached.
         filed.retain(|row| Kind::of(row) != Some(Kind::Assignment));
+        for row in [Kind::Hold, Kind::Outcome].into_iter().flat_map(|kind| of_kinds(kind as u8..=kind as u8)) {
+            assert!(
+                self.rows.state.contains_key(&keys::overdue(row)) || filed.contains(&row),
+                "{row:?} is never finished"
+            );
+        }
+        filed.retain(|row| !matches!(Kind::of(row), Some(Kind::Hold | Kind::Outcome)));
         let default_buckets = of_kinds(Kind::DefaultBucket as u8..=Kind::DefaultBucket as u8);
         let of_plans = of_kinds(Kind::Quota as u8..=Kind::Leases as u8);
         assert_eq!(filed, of_kinds(4..=6).chain(default_buckets).chain(of_plans).collect::<Vec<_>>());
@@ -285,16 +292,16 @@ impl Shard {
         request_id: Option<&str>,
     ) -> HoldReply {
         let request_id = request_id.map(str::to_owned);
-        let command = HoldCommand { id: HoldId(id), attempt, items: items_of(items), request_id, lease_us };
-        match self.apply(Command::Hold(command)) {
+        let command = LapsingHold { id: HoldId(id), attempt, items: items_of(items), request_id, lease_us };
+        match self.apply(Command::LapsingHold(command)) {
             Reply::Hold(reply) => reply,
             other => panic!("{other:?}"),
         }
     }
 
-    pub fn settle(&mut self, id: u128, attempt: u128, spent: bool) -> EndHoldReply {
-        match self.apply(Command::EndHold(EndHold { id: HoldId(id), attempt, spent })) {
-            Reply::EndHold(reply) => reply,
+    pub fn settle(&mut self, id: u128, attempt: u128, spent: bool) -> EndLapsingHoldReply {
+        match self.apply(Command::EndLapsingHold(EndLapsingHold { id: HoldId(id), attempt, spent })) {
+            Reply::EndLapsingHold(reply) => reply,
             other => panic!("{other:?}"),
         }
     }

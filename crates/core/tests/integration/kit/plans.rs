@@ -1,7 +1,9 @@
 //! Short words for plans, quotas, slots and leases. They are about the key `k` of the policy `api`.
 
 use onceward_core::{
+    cluster::ShardId,
     command::{Command, Reply},
+    format::Format,
     limits::*,
     query::Query,
     time::ShardTime,
@@ -65,6 +67,12 @@ pub fn checking(items: Vec<CheckItem>, request_id: Option<&str>) -> Command {
     Command::Check(CheckCommand { items, request_id: request_id.map(str::to_owned) })
 }
 
+/// The hold of a request has its number as its id and as its request_id.
+pub fn holding(number: u128, attempt: u128, item: CheckItem) -> Command {
+    let request_id = Some(number.to_string());
+    HoldCommand { id: HoldId(number), attempt, decider: ShardId(2), items: vec![item], request_id }.into()
+}
+
 pub fn leasing(request_id: &str, action: LeaseAction) -> Command {
     let items = vec![LeaseItem { policy: "api".into(), key: "k".into(), action }];
     LeaseCommand { request_id: request_id.into(), items }.into()
@@ -82,7 +90,11 @@ pub fn result_of(reply: CheckReply) -> ItemResult {
 impl Shard {
     /// Returns an open shard with the policy `api`, the date [`DATE_MS`] and an operational endpoint.
     pub fn dated(spec: PolicySpec) -> Shard {
-        let mut shard = Shard::opened(spec);
+        Shard::dated_at(Format::NEWEST, spec)
+    }
+
+    pub fn dated_at(format: Format, spec: PolicySpec) -> Shard {
+        let mut shard = Shard::opened_at(format, spec);
         shard.copy_operational(1, operational_ids(1).into_iter().map(operational).collect());
         shard.set_date(DATE_MS);
         shard
@@ -97,6 +109,11 @@ impl Shard {
             Reply::Check(reply) => reply,
             other => panic!("{other:?}"),
         }
+    }
+
+    /// Returns whether the hold had that attempt.
+    pub fn end_hold(&mut self, number: u128, attempt: u128, is_admitted: bool) -> bool {
+        self.apply(EndHold { id: HoldId(number), attempt, is_admitted }.into()) == Reply::EndHold(true)
     }
 
     pub fn peek_item(&mut self, item: CheckItem) -> CheckReply {

@@ -377,7 +377,6 @@ proptest! {
     // Milliseconds for each thousand; `PROPTEST_CASES` asks for more.
     #![proptest_config(ProptestConfig {
         cases: ProptestConfig::default().cases.max(4_000),
-        failure_persistence: None,
         ..ProptestConfig::default()
     })]
 

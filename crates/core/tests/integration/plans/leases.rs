@@ -36,15 +36,104 @@ fn an_expired_reservation_counts_as_spent_until_a_late_settle_corrects_it() {
     }
 }
 
+fn window(rate: &str) -> PolicySpec {
+    draft("sliding_window", rate, &[]).check().unwrap()
+}
+
 #[test]
 fn what_comes_back_goes_to_the_period_or_sub_window_that_was_charged() {
-    let window = draft("sliding_window", "10/h", &[]).check().unwrap();
-    for (spec, later_us) in [(window, 2 * HOUR_US), (quota("10/day", &[]), DAY_US)] {
+    for (spec, lease_us, later_us) in [(window("10/min"), SECOND, 120 * SECOND), (quota("10/day", &[]), DAY_US, DAY_US)]
+    {
         let mut shard = Shard::dated(spec);
-        shard.reserve("r", 10, DAY_US);
+        shard.reserve("r", 10, lease_us);
         shard.now += later_us;
         shard.check(8);
         assert_eq!(shard.settle_at("r", 0).remaining, 2);
+    }
+}
+
+#[test]
+fn a_window_pays_a_debt_at_its_rate() {
+    let mut shard = Shard::dated(window("100/s"));
+    shard.reserve("r", 1, SECOND);
+    shard.settle_at("r", 100_000);
+    shard.now += 3 * SECOND / 2;
+    let wait_us = shard.check(1).retry_after_us.unwrap();
+    assert!((998 * SECOND..1_063 * SECOND).contains(&wait_us), "{wait_us}");
+    shard.now += wait_us - 1;
+    shard.expire();
+    assert!(!shard.check(1).allowed);
+    shard.now += 1;
+    assert!(shard.check(1).allowed);
+}
+
+#[test]
+fn a_debt_outlasts_a_change_of_the_algorithm_or_the_window() {
+    let specs = [window("100/s"), window("200/2s"), bucket("100/s", &[])];
+    for (from, to) in [(0, 1), (0, 2), (2, 0)] {
+        let mut shard = Shard::dated(specs[from].clone());
+        shard.reserve("r", 1, SECOND);
+        shard.settle_at("r", 10_000);
+        shard.policy("api", specs[to].clone());
+        shard.now += 90 * SECOND;
+        assert!(!shard.check(1).allowed, "from {from} to {to}");
+        shard.now += 20 * SECOND;
+        assert!(shard.check(1).allowed, "from {from} to {to}");
+    }
+}
+
+#[test]
+fn reservations_save_up_no_tokens() {
+    for spec in [bucket("100/s", &[]), window("100/s")] {
+        for lease_us in [60 * SECOND, SECOND / 10] {
+            let mut shard = Shard::dated(spec.clone());
+            for id in 0..8 {
+                shard.reserve(&id.to_string(), 100, lease_us);
+                shard.now += 12 * SECOND / 10;
+            }
+            let mut admitted = 0;
+            for id in 0..=8 {
+                admitted += 100 * u64::from(shard.check(100).allowed);
+                shard.lease(&id.to_string(), LeaseAction::Settle { cost: Some(0) });
+            }
+            assert_eq!(admitted, 100);
+        }
+    }
+}
+
+#[test]
+fn a_window_that_becomes_a_smaller_bucket_gains_nothing_by_what_comes_back() {
+    let mut shard = Shard::dated(window("100/h"));
+    shard.reserve("r", 40, DAY_US);
+    shard.check(60);
+    shard.policy("api", bucket("1/day:70", &[]));
+    assert_eq!(shard.settle_at("r", 0).remaining, 10);
+}
+
+#[test]
+fn an_estimate_that_is_settled_in_the_next_period_lowers_the_debt_that_it_has_caused() {
+    let mut shard = Shard::dated(quota("100/day", &[]));
+    shard.now += DAY_US / 2;
+    shard.reserve("a", 50, DAY_US);
+    shard.reserve("b", 50, DAY_US);
+    let settled = shard.settle_at("a", 80);
+    assert_eq!((settled.reset_after_us, usage(settled).debt), (DAY_US / 2, 30));
+    shard.now += DAY_US / 2;
+    assert_eq!(shard.check(5).remaining, 65);
+    assert_eq!(shard.settle_at("b", 0).remaining, 95);
+}
+
+#[test]
+fn a_lease_of_format_3_is_charged_once_after_the_rise() {
+    use onceward_core::format::{Format, RaiseFormat};
+    for spec in [window("100/h"), bucket("1/day:100", &[]), quota("100/day", &[])] {
+        let mut shard = Shard::dated_at(Format::THREE, spec);
+        shard.reserve("old", 40, 60 * SECOND);
+        shard.apply(RaiseFormat { to: Format::NEWEST }.into());
+        shard.reserve("new", 10, 60 * SECOND);
+        shard.lease("old", EXTEND);
+        assert_eq!((usage(shard.peek(0)).reserved, shard.peek(0).remaining), (50, 50));
+        assert_eq!([shard.settle_at("old", 30).remaining, shard.settle_at("new", 5).remaining], [60, 65]);
     }
 }
 

@@ -1,5 +1,7 @@
 //! The rules of plans and assignments, each with an example.
 
+mod edits;
+mod holds;
 mod leases;
 mod quotas;
 
@@ -147,4 +149,37 @@ fn assignments_are_imported_all_or_none_and_listed_and_go_with_their_policy() {
         assert_eq!(shard.rows_of(Kind::Assignment), left);
     }
     assert_eq!(keys_of(shard.assignments(page(None))), ["0007"]);
+}
+
+#[test]
+fn a_plan_that_was_taken_away_no_longer_shows() {
+    let mut shard = Shard::dated(bucket("deny", &[("pro", "1/h:10")]));
+    let shown = |shard: &mut Shard| {
+        let options = ItemOptions { plan: PlanChoice::LastUsed, lease_us: None };
+        usage(result_of(shard.peek_item(CheckItem { options, ..item(0, None, None) }))).plan
+    };
+    shard.assign(Some("pro"));
+    shard.check(4);
+    shard.assign(None);
+    assert_eq!(shown(&mut shard), None);
+    assert_eq!(shard.check_under("pro", 1).remaining, 5);
+    assert_eq!(shown(&mut shard).as_deref(), Some("pro"));
+}
+
+#[test]
+fn a_key_that_alternates_between_plans_pays_a_crash_once() {
+    let mut shard = Shard::dated(bucket("1000/min", &[("a", "1000/min"), ("b", "1600/min")]));
+    shard.crash_and_recover();
+    shard.now += 3 * SECOND;
+    assert!((0..100).all(|turn| shard.check_under(["a", "b"][turn % 2], 1).allowed));
+}
+
+#[test]
+fn a_debt_waits_until_a_former_leader_is_silent() {
+    let mut shard = Shard::dated(bucket("1/s:80", &[]));
+    shard.reserve("r", 1, 60 * SECOND);
+    shard.change_leader();
+    assert_eq!(shard.lease("r", LeaseAction::Settle { cost: Some(80) }), LeaseOutcome::Refused(Refusal::DebtWaits));
+    shard.now += 2 * SECOND;
+    assert_eq!(usage(shard.settle_at("r", 80)).debt, 10);
 }

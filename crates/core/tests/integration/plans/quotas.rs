@@ -165,3 +165,20 @@ fn a_name_stands_for_a_quota_of_calendar_months() {
     assert!(shard.checks(&[(&name, "k", 5)]).allowed);
     assert_eq!(shard.checks(&[(&name, "k", 1)]).results[0].retry_after_us, Some(7 * DAY_US));
 }
+
+#[test]
+fn a_cost_that_can_never_fit_tells_no_threshold() {
+    let mut shard = Shard::dated(quota("100/day", &[("pro", "1000/day")]));
+    assert!(!shard.check(101).allowed && shard.notices().is_empty());
+    shard.check(100);
+    assert_eq!(shard.thresholds(), [80, 100]);
+}
+
+#[test]
+fn a_key_that_is_denied_still_shows_what_it_has_used() {
+    let mut shard = Shard::dated(quota("100/day", &[("unpaid", "deny")]));
+    shard.check(42);
+    shard.assign(Some("unpaid"));
+    let Usage { plan, used, metered, .. } = usage(shard.peek(0));
+    assert!(matches!((plan.as_deref(), used, metered), (Some("unpaid"), 42, Metered::Quota(_))));
+}

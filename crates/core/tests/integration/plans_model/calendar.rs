@@ -1,8 +1,7 @@
-//! The periods of a quota, found by counting days. The zone is always two hours ahead of UTC.
+//! The periods of a quota in local time, found by counting days.
 
 use onceward_core::limits::PeriodUnit;
 
-pub const OFFSET_S: i64 = 7_200;
 const DAY_S: i64 = 86_400;
 
 /// This is a year, a month from 0, a day from 1 and a second of the day, on the clocks of the zone.
@@ -32,27 +31,28 @@ impl Local {
 
 impl Periods {
     /// Without an anchor, periods begin at midnight, on Mondays, and on the first of a month.
-    pub fn new(unit: PeriodUnit, anchor: Option<Local>, date_ms: u64) -> Periods {
+    pub fn new(unit: PeriodUnit, anchor: Option<Local>, local_s: i64) -> Periods {
         let mut periods = Periods { unit, anchor: anchor.unwrap_or(Local(2025, 11, 1, 0)), number: 0 };
-        while periods.bounds_ms().0 > date_ms {
+        while periods.start_s(periods.number) > local_s {
             periods.number -= 1;
         }
-        while periods.move_on(date_ms) {}
+        while periods.move_on(local_s) {}
         periods
     }
 
     /// Begins the next period if the present one has ended, and returns whether it had.
-    pub fn move_on(&mut self, date_ms: u64) -> bool {
-        let has_ended = self.start_ms(self.number + 1) <= date_ms;
+    pub fn move_on(&mut self, local_s: i64) -> bool {
+        let has_ended = self.start_s(self.number + 1) <= local_s;
         self.number += i64::from(has_ended);
         has_ended
     }
 
-    pub fn bounds_ms(&self) -> (u64, u64) {
-        (self.start_ms(self.number), self.start_ms(self.number + 1))
+    pub fn bounds_ms(&self, offset_s: i64) -> (u64, u64) {
+        let ms = |number| (self.start_s(number) - offset_s) as u64 * 1_000;
+        (ms(self.number), ms(self.number + 1))
     }
 
-    fn start_ms(&self, number: i64) -> u64 {
+    fn start_s(&self, number: i64) -> i64 {
         let Local(year, month, day, second) = self.anchor;
         let start = match self.unit {
             PeriodUnit::Day => Local(year, month, day + number, second),
@@ -62,6 +62,6 @@ impl Periods {
                 Local(year, month, day.min(days_of(year, month)), second)
             }
         };
-        (start.seconds() - OFFSET_S) as u64 * 1_000
+        start.seconds()
     }
 }

@@ -19,10 +19,10 @@ pub struct Limit {
 
 #[derive(Debug)]
 pub enum Count {
-    /// This many parts are used.
+    /// This many parts are used or reserved.
     Bucket(i128),
-    /// These tokens were taken in these seconds.
-    Window(Vec<(u64, i64)>),
+    /// These tokens were spent in these seconds, and so many are owed. What is reserved comes on top.
+    Window(Vec<(u64, i64)>, u64),
     Quota(Quota),
     /// The live leases are the count.
     Slots,
@@ -34,7 +34,8 @@ pub struct Quota {
     pub taken: u64,
     /// Settles went this far beyond the limit.
     pub beyond: u64,
-    pub has_had_debt: bool,
+    /// Each past era since the last reset has left this debt to the next one.
+    pub left_over: Vec<(u64, u64)>,
     pub told: BTreeSet<u64>,
 }
 
@@ -54,25 +55,58 @@ impl Quota {
         self.beyond.min(self.taken.saturating_sub(limit.limit))
     }
 
-    /// Returns whether another period has begun.
-    pub fn move_on(&mut self, date_ms: u64, limit: Limit) -> bool {
-        let mut is_new = false;
-        while self.periods.move_on(date_ms) {
+    /// Begins the periods that the local time has reached, each as another era.
+    pub fn move_on(&mut self, local_s: i64, limit: Limit, era: &mut u64) {
+        while self.periods.move_on(local_s) {
             self.taken = self.debt(limit);
             self.beyond = self.taken.saturating_sub(limit.limit);
             self.told.clear();
-            is_new = true;
+            self.left_over.push((*era, self.taken));
+            *era += 1;
         }
-        is_new
+    }
+
+    /// An earlier era has used less, so it has left less debt. Returns how much less has reached the present one.
+    pub fn correct(&mut self, era: u64, mut tokens: u64) -> u64 {
+        let Some(at) = self.left_over.iter().position(|(own, _)| *own == era) else { return 0 };
+        for (_, debt) in &mut self.left_over[at..] {
+            tokens = tokens.min(*debt);
+            *debt -= tokens;
+        }
+        tokens
     }
 }
 
+fn sum(spent: &[(u64, i64)]) -> u64 {
+    spent.iter().map(|(_, tokens)| tokens).sum::<i64>() as u64
+}
+
 impl Count {
-    pub fn pass(&mut self, passed_us: u64, now_us: u64, limit: Limit) {
+    /// Time passes while these tokens are reserved.
+    pub fn pass(&mut self, (from_us, until_us): (u64, u64), limit: Limit, reserved: u64) {
         match self {
-            Count::Bucket(used) => *used = (*used - limit.grain() * i128::from(limit.amount * passed_us)).max(0),
-            Count::Window(taken) => taken.retain(|(second, _)| now_us / 1_000_000 - second <= WINDOW_S),
+            Count::Bucket(used) => *used -= limit.grain() * i128::from(limit.amount * (until_us - from_us)),
+            Count::Window(spent, debt) => {
+                for second in from_us / 1_000_000 + 1..=until_us / 1_000_000 {
+                    if *debt == 0 || reserved >= limit.limit {
+                        break;
+                    }
+                    spent.retain(|(own, _)| second - own <= WINDOW_S);
+                    let paid = limit.limit.saturating_sub(reserved + sum(spent)).min(*debt);
+                    spent.push((second, paid as i64));
+                    *debt -= paid;
+                }
+                spent.retain(|(second, _)| until_us / 1_000_000 - second <= WINDOW_S);
+            }
             Count::Quota(_) | Count::Slots => {}
+        }
+        self.keep_reserved(limit, reserved);
+    }
+
+    /// A bucket never has the tokens that are reserved.
+    pub fn keep_reserved(&mut self, limit: Limit, reserved: u64) {
+        if let Count::Bucket(used) = self {
+            *used = (*used).max(PARTS * i128::from(reserved.min(limit.limit)));
         }
     }
 
@@ -80,33 +114,48 @@ impl Count {
     pub fn taken(&self, reserved: u64) -> u64 {
         match self {
             Count::Bucket(used) => ((used + PARTS - 1) / PARTS) as u64,
-            Count::Window(taken) => taken.iter().map(|(_, tokens)| tokens).sum::<i64>() as u64,
+            Count::Window(spent, debt) => sum(spent) + debt + reserved,
             Count::Quota(quota) => quota.taken,
             Count::Slots => reserved,
         }
     }
 
-    /// Takes tokens, whether they fit or not.
-    pub fn take(&mut self, tokens: u64, now_us: u64, limit: Limit) {
+    /// Takes tokens for good, whether they fit or not.
+    pub fn take(&mut self, tokens: u64, now_us: u64, limit: Limit, reserved: u64) {
+        let fitting = tokens.min(limit.limit.saturating_sub(self.taken(reserved)));
         match self {
             Count::Bucket(used) => *used += PARTS * i128::from(tokens),
-            Count::Window(taken) => taken.push((now_us / 1_000_000, tokens as i64)),
+            Count::Window(spent, debt) => {
+                spent.push((now_us / 1_000_000, fitting as i64));
+                *debt += tokens - fitting;
+            }
             Count::Quota(quota) => {
-                let beyond = tokens.saturating_sub(limit.limit.saturating_sub(quota.taken));
-                quota.beyond = if beyond > 0 { quota.debt(limit) + beyond } else { quota.beyond };
-                quota.has_had_debt |= beyond > 0;
+                quota.beyond = if fitting < tokens { quota.debt(limit) + tokens - fitting } else { quota.beyond };
                 quota.taken += tokens;
             }
             Count::Slots => {}
         }
     }
 
+    /// Reserved tokens are spent as of this time. Only a window has not counted them yet.
+    pub fn spend(&mut self, tokens: u64, taken_at_us: u64, now_us: u64) {
+        if let Count::Window(spent, _) = self
+            && now_us / 1_000_000 - taken_at_us / 1_000_000 <= WINDOW_S
+        {
+            spent.push((taken_at_us / 1_000_000, tokens as i64));
+        }
+    }
+
     pub fn give_back(&mut self, tokens: u64, taken_at_us: u64) {
         match self {
-            Count::Bucket(used) => *used = (*used - PARTS * i128::from(tokens)).max(0),
-            Count::Window(taken) => {
-                let charged = taken.iter_mut().find(|(second, _)| *second == taken_at_us / 1_000_000);
-                charged.into_iter().for_each(|(_, count)| *count -= tokens as i64);
+            Count::Bucket(used) => *used -= PARTS * i128::from(tokens),
+            Count::Window(spent, _) => {
+                let mut left = tokens as i64;
+                spent.sort_unstable();
+                for (_, count) in spent.iter_mut().filter(|(second, _)| *second >= taken_at_us / 1_000_000) {
+                    let back = left.min(*count);
+                    (*count, left) = (*count - back, left - back);
+                }
             }
             Count::Quota(quota) => {
                 (quota.taken, quota.beyond) = (quota.taken - tokens, quota.beyond.saturating_sub(tokens))
@@ -118,8 +167,8 @@ impl Count {
     pub fn reset(&mut self) {
         match self {
             Count::Bucket(used) => *used = 0,
-            Count::Window(taken) => taken.clear(),
-            Count::Quota(quota) => (quota.taken, quota.beyond) = (0, 0),
+            Count::Window(..) => *self = Count::Window(Vec::new(), 0),
+            Count::Quota(quota) => (quota.taken, quota.beyond, quota.left_over) = (0, 0, Vec::new()),
             Count::Slots => {}
         }
     }

@@ -9,20 +9,24 @@ use std::collections::BTreeMap;
 
 use onceward_core::{
     codec::keys::Kind,
-    command::{Command, Reply},
-    limits::{bounds::HOLD_LEASE_US, *},
+    command::Reply,
+    limits::{bounds::HOLD_CLAIM_US, *},
 };
 use proptest::{prelude::*, sample::Index};
 
 use self::{
-    calendar::{Local, OFFSET_S, Periods},
+    calendar::{Local, Periods},
     count::{Count, Limit, Quota, WINDOW_S},
-    model::{Cost, End, Model, THRESHOLDS},
-    steps::{PLANS, Plan, Step, steps},
+    model::{Cost, Model, THRESHOLDS, end_after},
+    steps::{PLANS, Plan, Step, UNITS, steps},
 };
 use crate::kit::{Shard, ahead::SECOND, plans::*, webhooks::DAY_US};
 
-const ZONE: &str = "Africa/Maputo";
+const ZONES: [(&str, i64); 3] =
+    [("Africa/Maputo", 7_200), ("Pacific/Kiritimati", 50_400), ("Pacific/Honolulu", -36_000)];
+const LOCAL_S: i64 = (DATE_MS / 1_000) as i64 + ZONES[0].1;
+/// The era of a reservation whose row is gone.
+const GONE: u64 = u64::MAX;
 const LIMITS: [Limit; 4] = [
     Limit { limit: 7, amount: 10, every_s: 60 },
     Limit { limit: 20, amount: 3, every_s: 1 },
@@ -44,11 +48,12 @@ struct Trial {
     shard: Shard,
     model: Model,
     anchor: Option<Local>,
+    zone: &'static str,
     ids: u128,
 }
 
 impl Counting {
-    fn spec(self, limits: &BTreeMap<Plan, Limit>) -> PolicySpec {
+    fn spec(self, limits: &BTreeMap<Plan, Limit>, zone: &str) -> PolicySpec {
         let written = |&Limit { limit, amount, every_s }: &Limit| match self {
             Counting::Bucket => ("token_bucket", format!("{amount}/{every_s}s:{limit}")),
             Counting::Window => ("sliding_window", format!("{limit}/{WINDOW_S}s")),
@@ -60,7 +65,7 @@ impl Counting {
         let (algorithm, default) = written(&limits[&None]);
         let mut draft = draft(algorithm, &default, &plans);
         if let Counting::Quota(_) = self {
-            (draft.time_zone, draft.notify_at) = (Some(ZONE.into()), THRESHOLDS.into());
+            (draft.time_zone, draft.notify_at) = (Some(zone.into()), THRESHOLDS.into());
         }
         draft.check().unwrap()
     }
@@ -68,12 +73,12 @@ impl Counting {
     fn full(self) -> Count {
         match self {
             Counting::Bucket => Count::Bucket(0),
-            Counting::Window => Count::Window(Vec::new()),
+            Counting::Window => Count::Window(Vec::new(), 0),
             Counting::Quota(unit) => Count::Quota(Quota {
-                periods: Periods::new(unit, None, DATE_MS),
+                periods: Periods::new(unit, None, LOCAL_S),
                 taken: 0,
                 beyond: 0,
-                has_had_debt: false,
+                left_over: Vec::new(),
                 told: Default::default(),
             }),
             Counting::Slots => Count::Slots,
@@ -88,11 +93,13 @@ impl Counting {
 impl Trial {
     fn run(counting: Counting, steps: &[Step]) {
         let limits: BTreeMap<Plan, Limit> = [None].into_iter().chain(PLANS.map(Some)).zip(LIMITS).collect();
-        let shard = Shard::dated(counting.spec(&limits));
+        let shard = Shard::dated(counting.spec(&limits, ZONES[0].0));
         let model = Model {
             now_us: shard.now,
             wall: (DATE_MS, shard.now),
             date_ms: DATE_MS,
+            offset_s: ZONES[0].1,
+            local_s: LOCAL_S,
             limits,
             assigned: None,
             plan: None,
@@ -101,7 +108,7 @@ impl Trial {
             costs: Vec::new(),
             notices: Vec::new(),
         };
-        let mut trial = Trial { counting, shard, model, anchor: None, ids: 0 };
+        let mut trial = Trial { counting, shard, model, anchor: None, zone: ZONES[0].0, ids: 0 };
         trial.set_date(DATE_MS);
         for step in steps {
             trial.wait(10);
@@ -117,12 +124,11 @@ impl Trial {
             Step::Wait(us) => self.wait(us),
             Step::WaitForEnd(which) => {
                 let live = self.pick(which, |cost| cost.is_leased(now_us));
-                self.wait(live.and_then(|at| self.model.costs[at].lease).map_or(0, |end| end.0 - 1 - now_us));
+                self.wait(live.and_then(|at| self.model.costs[at].lease).map_or(0, |end| end - 1 - now_us));
             }
             Step::Check { cost, plan, lease_us, is_held } => {
                 let lease_us = lease_us.or((self.counting == Counting::Slots).then_some(SECOND));
-                // The model of plain buckets has the holds that become grants.
-                self.check(cost, plan, lease_us, is_held && (lease_us.is_some() || !self.counting.is_rate()));
+                self.check(cost, plan, lease_us, is_held);
             }
             Step::Repeat(which) => self.repeat(which),
             Step::EndHold { which, spent } => self.end_hold(which, spent),
@@ -137,10 +143,11 @@ impl Trial {
             Step::Assign(plan) => self.assign(plan),
             Step::Anchor(anchor) => self.set_anchor(anchor),
             Step::Edit { plan, limit } => self.edit(plan, limit.map(|at| LIMITS[at])),
+            Step::Reschedule(unit, zone) => self.reschedule(unit, zone),
             Step::Jump(ms) => self.set_date(self.model.wall_ms().saturating_add_signed(ms)),
             Step::JumpToEnd { is_over } => {
                 if let Count::Quota(quota) = &self.model.count {
-                    self.set_date(quota.periods.bounds_ms().1 - u64::from(!is_over));
+                    self.set_date(quota.periods.bounds_ms(self.model.offset_s).1 - u64::from(!is_over));
                 }
             }
             Step::Expire => _ = self.shard.expire(),
@@ -155,7 +162,7 @@ impl Trial {
     }
 
     fn set_date(&mut self, wall_ms: u64) {
-        self.shard.apply(setting_date(wall_ms, zone(ZONE, OFFSET_S as i32)));
+        self.shard.apply(setting_date(wall_ms, zone(self.zone, self.model.offset_s as i32)));
         self.model.wall = (wall_ms, self.model.now_us);
         self.wait(0);
     }
@@ -169,14 +176,9 @@ impl Trial {
 
     fn check(&mut self, tokens: u64, named: Plan, lease_us: Option<u64>, is_held: bool) {
         self.ids += 1;
-        let (id, items, model) = (self.ids, vec![item(tokens, named, lease_us)], &mut self.model);
-        let (request_id, now_us) = (Some(id.to_string()), model.now_us);
-        let command = match is_held {
-            true => {
-                Command::Hold(HoldCommand { id: HoldId(id), attempt: 1, items, request_id, lease_us: HOLD_LEASE_US })
-            }
-            false => Command::Check(CheckCommand { items, request_id }),
-        };
+        let (id, asked, model) = (self.ids, item(tokens, named, lease_us), &mut self.model);
+        let command = if is_held { holding(id, 1, asked) } else { checking(vec![asked], Some(&id.to_string())) };
+        let now_us = model.now_us;
         let reply = match self.shard.apply(command) {
             Reply::Check(reply) => reply.into(),
             Reply::Hold(reply) => reply,
@@ -190,14 +192,16 @@ impl Trial {
         };
         let result = decision.results.remove(0);
         if model.fits_without(tokens, 0) {
-            model.count.take(tokens, now_us, model.limit());
+            if !(matches!(model.count, Count::Window(..)) && (is_held || lease_us.is_some())) {
+                model.count.take(tokens, now_us, model.limit(), model.reserved());
+            }
             model.costs.push(Cost {
                 id,
                 tokens,
                 era: model.era,
                 taken_at_us: now_us,
-                lease: lease_us.map(|us| End::after(now_us, us)),
-                hold: is_held.then(|| End::after(now_us, HOLD_LEASE_US)),
+                lease: lease_us.map(|us| end_after(now_us, us)),
+                hold: is_held.then(|| end_after(now_us, HOLD_CLAIM_US)),
                 settled: None,
                 answer: Some(result.clone()),
             });
@@ -207,7 +211,9 @@ impl Trial {
         model.assert_result(&result, Some(tokens));
         // A hold whose lease has ended may have nothing to give back, so a check need not wait for it.
         let may_wait = model.fits_without(tokens, model.held(|_| true));
-        let must_wait = model.fits_without(tokens, model.held(|cost| cost.lease.is_none() || cost.is_leased(now_us)));
+        let held = model.held(|cost| cost.lease.is_none() || cost.is_leased(now_us));
+        let must_wait =
+            model.fits_without(tokens, held) && model.reserved().saturating_sub(held) + tokens <= model.limit().limit;
         assert!((must_wait..=may_wait).contains(&awaits_holds));
         if is_switched || model.is_first_refusal(tokens) {
             model.tell(model.is_first_refusal(tokens));
@@ -217,8 +223,12 @@ impl Trial {
 
     /// Asserts that a denied cost fits after the wait that was told, and on a rate no earlier.
     fn assert_wait(&mut self, item: CheckItem, denied: &ItemResult) {
+        let reserved = self.model.reserved();
         let is_promised = match self.counting {
-            Counting::Bucket | Counting::Window => true,
+            // Nobody knows when a reservation will end.
+            Counting::Bucket | Counting::Window => {
+                reserved == 0 || self.model.held(|_| true) == 0 && item.cost + reserved <= self.model.limit().limit
+            }
             // The date stands still while the wall clocks are behind it.
             Counting::Quota(_) => {
                 self.model.wall_ms() == self.model.date_ms && !denied.usage.as_ref().unwrap().is_denied_by_reservations
@@ -227,7 +237,9 @@ impl Trial {
         };
         let Some(wait_us) = denied.retry_after_us.filter(|_| is_promised) else { return };
         self.shard.now += wait_us - 1;
-        assert!(!self.counting.is_rate() || !result_of(self.shard.peek_item(item.clone())).allowed);
+        // A window pays its debt sooner if a lease lapses meanwhile.
+        let is_exact = self.counting == Counting::Bucket || self.counting == Counting::Window && reserved == 0;
+        assert!(!is_exact || !result_of(self.shard.peek_item(item.clone())).allowed);
         self.shard.now += 1;
         assert!(result_of(self.shard.peek_item(item)).allowed);
         self.shard.now = self.model.now_us;
@@ -247,16 +259,15 @@ impl Trial {
     fn end_hold(&mut self, which: Index, spent: bool) {
         let Some(at) = self.pick(which, |cost| cost.hold.is_some()) else { return };
         let (cost, model) = (self.model.costs[at].clone(), &mut self.model);
-        assert_eq!(self.shard.settle(cost.id, 1, spent).settled, cost.is_held(model.now_us));
-        if !cost.is_held(model.now_us) {
-            return;
-        }
+        assert!(self.shard.end_hold(cost.id, 1, spent));
         model.costs[at].hold = None;
         if !spent && cost.settled.is_none() {
             model.costs.remove(at);
-            model.give_back(&cost, cost.tokens);
+            model.close(&cost, 0);
         } else if cost.lease.is_none() {
             model.costs[at].taken_at_us = model.now_us;
+            model.close(&cost, cost.tokens);
+            model.costs.retain(|other| other.id != cost.id || cost.era != GONE);
         }
         model.tell(false);
     }
@@ -271,8 +282,7 @@ impl Trial {
                 return assert_eq!(outcome, LeaseOutcome::Ended);
             }
             (LeaseAction::Extend { lease_us }, _) => {
-                let new = End::after(now_us, lease_us);
-                model.costs[at].lease = cost.lease.map(|old| End(old.0.max(new.0), old.1.max(new.1)));
+                model.costs[at].lease = cost.lease.max(Some(end_after(now_us, lease_us)));
             }
             (LeaseAction::Settle { cost: real }, Some((settled, _))) => {
                 let is_same = real.unwrap_or(cost.tokens) == settled;
@@ -281,9 +291,8 @@ impl Trial {
             }
             (LeaseAction::Settle { cost: real }, None) => {
                 let real = real.unwrap_or(cost.tokens);
-                model.give_back(&cost, cost.tokens.saturating_sub(real));
-                model.count.take(real.saturating_sub(cost.tokens), now_us, model.limit());
                 model.costs[at].settled = Some((real, now_us));
+                model.close(&cost, real);
             }
         }
         let LeaseOutcome::Done(result) = outcome else { panic!("{outcome:?}") };
@@ -299,7 +308,7 @@ impl Trial {
         let (cost, model) = (self.model.costs.remove(at), &mut self.model);
         let reply = self.shard.refund(cost.tokens, &cost.id.to_string());
         assert_eq!(reply == RefundReply::Forgotten, !cost.is_remembered(model.now_us));
-        if cost.is_remembered(model.now_us) && model.give_back(&cost, cost.tokens) {
+        if cost.is_remembered(model.now_us) && model.give_back(&cost, cost.tokens, cost.taken_at_us) {
             model.tell(false);
         }
     }
@@ -322,17 +331,13 @@ impl Trial {
         if self.anchor.replace(anchor) != Some(anchor)
             && let (Counting::Quota(unit), Count::Quota(quota)) = (self.counting, &mut self.model.count)
         {
-            quota.periods = Periods::new(unit, Some(anchor), self.model.date_ms);
+            quota.periods = Periods::new(unit, Some(anchor), self.model.local_s);
             self.model.tell(false);
         }
     }
 
     fn edit(&mut self, plan: Plan, limit: Option<Limit>) {
         let (before, model) = (self.model.limit(), &mut self.model);
-        // Periods in which nobody asks pay a debt off by the limit that holds when somebody asks again.
-        if matches!(&model.count, Count::Quota(quota) if quota.has_had_debt) {
-            return;
-        }
         match limit {
             Some(limit) => _ = model.limits.insert(plan, limit),
             // A policy without any plan refuses a cost above its limit as malformed.
@@ -340,14 +345,28 @@ impl Trial {
             None => {}
         }
         model.count.change(before, model.limit());
-        self.shard.policy("api", self.counting.spec(&model.limits));
+        model.count.keep_reserved(model.limit(), model.reserved());
+        self.shard.policy("api", self.counting.spec(&model.limits, self.zone));
+    }
+
+    fn reschedule(&mut self, unit: Option<PeriodUnit>, place: Option<usize>) {
+        let (Counting::Quota(before), Count::Quota(quota)) = (self.counting, &mut self.model.count) else { return };
+        let unit = unit.unwrap_or(before);
+        (self.counting, quota.periods) = (Counting::Quota(unit), Periods::new(unit, self.anchor, self.model.local_s));
+        if let Some(at) = place {
+            (self.zone, self.model.offset_s) = ZONES[at];
+        }
+        self.shard.apply(setting_date(self.model.wall_ms(), zone(self.zone, self.model.offset_s as i32)));
+        self.model.wall = (self.model.wall_ms(), self.model.now_us);
+        self.shard.policy("api", self.counting.spec(&self.model.limits, self.zone));
+        self.wait(0);
     }
 
     fn hand_over(&mut self) {
         self.shard.ahead(AheadCommand::Close);
         self.shard.change_leader();
         if let Counting::Quota(_) = self.counting {
-            let refusal = Refusal::NoDate { time_zone: ZONE.into() };
+            let refusal = Refusal::NoDate { time_zone: self.zone.into() };
             assert_eq!(self.shard.check_items(vec![item(1, None, None)], None), CheckReply::Refused(refusal));
         }
         self.set_date(self.model.wall_ms());
@@ -362,9 +381,11 @@ impl Trial {
         if [Kind::Bucket, Kind::Quota, Kind::Slots].iter().all(|&kind| self.shard.rows_of(kind) == 0) {
             assert_eq!((model.taken(), model.reserved()), (0, 0), "the row is gone too early");
             model.plan = model.chosen(None);
-            // A bucket without a row no longer knows of its resets, so it is open what earlier costs give back.
-            if self.counting.is_rate() && std::mem::take(&mut model.era) > 0 {
-                model.costs.clear();
+            // The key has had back all that was reserved before. A refund is a gift, which only a reset keeps from arriving.
+            if self.counting.is_rate() {
+                let was_reset = std::mem::take(&mut model.era) > 0;
+                model.costs.retain(|cost| !was_reset || cost.lease.is_some() || cost.hold.is_some());
+                model.costs.iter_mut().filter(|cost| cost.lapses_at().is_some()).for_each(|cost| cost.era = GONE);
             }
         }
         if model.known(model.plan) == model.plan && (model.plan.is_some() || model.chosen(None).is_none()) {
@@ -378,10 +399,22 @@ impl Trial {
         let told =
             |notice: &serde_json::Value| ["threshold", "limit", "used"].map(|it| notice["data"][it].as_u64().unwrap());
         assert_eq!(self.shard.notices().iter().map(told).collect::<Vec<_>>(), self.model.notices);
+        for cost in self.model.costs.iter().filter(|cost| cost.hold.is_some()) {
+            assert!(self.shard.end_hold(cost.id, 1, true));
+        }
         self.shard.now += 100_000 * DAY_US;
         self.shard.expire();
-        let kinds = [Kind::Bucket, Kind::Quota, Kind::Slots, Kind::Leases, Kind::Hold, Kind::AdmittedId];
-        assert_eq!(kinds.map(|kind| self.shard.rows_of(kind)), [0; 6]);
+        let kinds = [
+            Kind::Bucket,
+            Kind::Quota,
+            Kind::Slots,
+            Kind::Leases,
+            Kind::Hold,
+            Kind::HeldId,
+            Kind::Overdue,
+            Kind::AdmittedId,
+        ];
+        assert_eq!(kinds.map(|kind| self.shard.rows_of(kind)), [0; 8]);
         let kept = self.shard.assignments(WhichAssignments::Key("k".into())).pop().unwrap_or_default().1;
         assert_eq!(kept.plan.as_deref(), self.model.assigned);
         assert_eq!(kept.anchor.map(|anchor| anchor.local_s), self.anchor.map(Local::seconds));
@@ -395,7 +428,6 @@ impl Trial {
 proptest! {
     #![proptest_config(ProptestConfig {
         cases: ProptestConfig::default().cases.max(1_000),
-        failure_persistence: None,
         ..ProptestConfig::default()
     })]
 
@@ -411,7 +443,7 @@ proptest! {
 
     #[test]
     fn a_calendar_quota_is_its_model(
-        unit in prop::sample::select(vec![PeriodUnit::Day, PeriodUnit::Week, PeriodUnit::Month]),
+        unit in prop::sample::select(&UNITS[..]),
         steps in steps(),
     ) {
         Trial::run(Counting::Quota(unit), &steps);

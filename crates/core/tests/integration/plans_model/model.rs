@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use onceward_core::limits::{ItemResult, Metered};
 
 use super::{
-    count::{Count, Limit},
+    count::{Count, Limit, WINDOW_S},
     steps::Plan,
 };
 use crate::kit::{ahead::SECOND, plans::HOUR_US};
@@ -17,6 +17,9 @@ pub struct Model {
     /// The wall clocks said so many ms at this time.
     pub wall: (u64, u64),
     pub date_ms: u64,
+    pub offset_s: i64,
+    /// The latest time that the zones of the policy have shown while it had them.
+    pub local_s: i64,
     pub limits: BTreeMap<Plan, Limit>,
     pub assigned: Plan,
     /// The key was last counted under this plan.
@@ -29,44 +32,46 @@ pub struct Model {
     pub notices: Vec<[u64; 3]>,
 }
 
-/// Something ends at the first time or later, and has ended at the second.
-#[derive(Debug, Clone, Copy)]
-pub struct End(pub u64, pub u64);
-
 #[derive(Debug, Clone)]
 pub struct Cost {
     pub id: u128,
     pub tokens: u64,
     pub era: u64,
     pub taken_at_us: u64,
-    pub lease: Option<End>,
-    /// `None` once the hold is committed.
-    pub hold: Option<End>,
+    /// When the lease ends.
+    pub lease: Option<u64>,
+    /// When the hold lets the tokens refill. `None` once it is committed.
+    pub hold: Option<u64>,
     /// It has this real cost since this time.
     pub settled: Option<(u64, u64)>,
     /// The check got this answer, or else the settle.
     pub answer: Option<ItemResult>,
 }
 
-impl End {
-    pub fn after(now_us: u64, length_us: u64) -> End {
-        End(now_us + length_us, now_us + length_us + length_us / 32)
-    }
+/// Returns an end that is at most 1/32 late, and a multiple of a power of two.
+pub fn end_after(now_us: u64, length_us: u64) -> u64 {
+    (now_us + length_us).next_multiple_of((length_us / 32 + 1).next_power_of_two() / 2)
 }
 
 impl Cost {
     pub fn is_leased(&self, now_us: u64) -> bool {
-        self.settled.is_none() && self.lease.is_some_and(|end| now_us < end.0)
+        self.settled.is_none() && self.lease.is_some_and(|end| now_us < end)
     }
 
     pub fn is_held(&self, now_us: u64) -> bool {
-        self.hold.is_some_and(|end| now_us < end.0)
+        self.hold.is_some_and(|end| now_us < end)
+    }
+
+    /// Returns when its tokens count as spent, unless they do already because of a settlement or a commit.
+    pub fn lapses_at(&self) -> Option<u64> {
+        self.lease.or(self.hold).filter(|_| self.settled.is_none())
     }
 
     pub fn is_remembered(&self, now_us: u64) -> bool {
         match (self.settled, self.lease) {
+            _ if self.hold.is_some() => true,
             (Some((_, at_us)), _) => now_us < at_us + 60 * SECOND,
-            (None, Some(end)) => now_us < end.0 + HOUR_US,
+            (None, Some(end)) => now_us < end + HOUR_US,
             (None, None) => now_us < self.taken_at_us + 60 * SECOND,
         }
     }
@@ -89,22 +94,22 @@ impl Model {
     pub fn switch(&mut self, plan: Plan) {
         self.plan = plan;
         self.count.switch(self.limit());
+        self.count.keep_reserved(self.limit(), self.reserved());
     }
 
-    /// Lets at least this time pass, and goes on until it is certain of every lease and hold whether it has ended.
     pub fn wait(&mut self, us: u64) {
-        let ends = self.costs.iter().flat_map(|cost| [cost.lease, cost.hold]).flatten();
-        let ends: Vec<End> = ends.flat_map(|end| [end, End(end.0 + HOUR_US, end.1 + HOUR_US)]).collect();
-        let mut then_us = self.now_us + us;
-        while let Some(end) = ends.iter().find(|end| (end.0..end.1).contains(&then_us)) {
-            then_us = end.1;
+        let (until_us, limit) = (self.now_us + us, self.limit());
+        while self.now_us < until_us {
+            let ends = self.costs.iter().filter_map(Cost::lapses_at).filter(|&end| end > self.now_us);
+            let (next_us, reserved) = (ends.fold(until_us, u64::min), self.reserved());
+            self.count.pass((self.now_us, next_us), limit, reserved);
+            self.now_us = next_us;
+            self.count.spend(reserved - self.reserved(), next_us, next_us);
         }
-        let limit = self.limit();
-        self.count.pass(then_us - self.now_us, then_us, limit);
-        self.now_us = then_us;
         self.date_ms = self.date_ms.max(self.wall_ms());
+        self.local_s = self.local_s.max((self.date_ms / 1_000) as i64 + self.offset_s);
         if let Count::Quota(quota) = &mut self.count {
-            self.era += u64::from(quota.move_on(self.date_ms, limit));
+            quota.move_on(self.local_s, limit, &mut self.era);
         }
     }
 
@@ -139,17 +144,41 @@ impl Model {
         cost.is_leased(self.now_us) && (cost.era == self.era || !matches!(self.count, Count::Slots))
     }
 
-    /// Returns whether the tokens have arrived.
-    pub fn give_back(&mut self, cost: &Cost, tokens: u64) -> bool {
-        if cost.era == self.era {
-            self.count.give_back(tokens, cost.taken_at_us);
+    /// Gives back tokens that count as spent since this time, and returns whether any have arrived.
+    pub fn give_back(&mut self, cost: &Cost, tokens: u64, spent_at_us: u64) -> bool {
+        let tokens = match &mut self.count {
+            Count::Window(..) if self.now_us / SECOND - spent_at_us / SECOND > WINDOW_S => 0,
+            _ if cost.era == self.era => tokens,
+            Count::Quota(quota) => quota.correct(cost.era, tokens),
+            _ => 0,
+        };
+        self.count.give_back(tokens, spent_at_us);
+        self.count.keep_reserved(self.limit(), self.reserved());
+        tokens > 0
+    }
+
+    /// Puts the real cost in the place of a lease or a hold. `costs` must no longer have it as one that is reserved.
+    pub fn close(&mut self, cost: &Cost, real: u64) {
+        let (end, unused, limit) = (cost.lapses_at().unwrap(), cost.tokens.saturating_sub(real), self.limit());
+        match &self.count {
+            Count::Window(..) if end > self.now_us && cost.era == self.era => {
+                let admitted_at_us = if cost.lease.is_some() { cost.taken_at_us } else { self.now_us };
+                self.count.spend(cost.tokens - unused, admitted_at_us, self.now_us);
+            }
+            Count::Window(..) if end > self.now_us => {}
+            Count::Bucket(_) => {
+                let refilled = self.now_us.saturating_sub(end) * limit.amount / (limit.every_s * SECOND);
+                self.give_back(cost, unused.saturating_sub(refilled), end);
+            }
+            _ => _ = self.give_back(cost, unused, end),
         }
-        cost.era == self.era
+        self.count.take(real.saturating_sub(cost.tokens), self.now_us, limit, self.reserved());
     }
 
     /// Returns whether a refusal of this cost is the first of its period that real use causes.
     pub fn is_first_refusal(&self, cost: u64) -> bool {
         matches!(&self.count, Count::Quota(quota) if !quota.told.contains(&100))
+            && cost <= self.limit().limit
             && !self.fits_without(cost, self.reserved())
     }
 
@@ -172,16 +201,19 @@ impl Model {
             (denied.is_none(), limit, limit.saturating_sub(taken))
         );
         assert_eq!(result.retry_after_us.is_none(), denied.is_some_and(|cost| cost > limit));
+        // A rate shows what is held as used.
+        let is_rate = matches!(self.count, Count::Bucket(_) | Count::Window(..));
+        let reserved = if is_rate { self.sum(|cost| cost.is_leased(self.now_us)) } else { reserved };
         let (used, over) = (taken.saturating_sub(reserved), taken.saturating_sub(limit));
         let Some(usage) = &result.usage else {
-            assert!(matches!(self.count, Count::Bucket(_) | Count::Window(_)));
+            assert!(is_rate);
             return assert_eq!((self.plan, reserved, over), (None, 0, 0));
         };
         let is_denied_by_reservations = denied.is_some_and(|cost| self.fits_without(cost, reserved));
         let expected = match (&self.count, usage.metered) {
-            (Count::Bucket(_) | Count::Window(_), Metered::Rate) => (used, reserved, over, is_denied_by_reservations),
+            (Count::Bucket(_) | Count::Window(..), Metered::Rate) => (used, reserved, over, is_denied_by_reservations),
             (Count::Quota(quota), Metered::Quota(period)) => {
-                assert_eq!((period.start_ms, period.end_ms), quota.periods.bounds_ms());
+                assert_eq!((period.start_ms, period.end_ms), quota.periods.bounds_ms(self.offset_s));
                 (used, reserved, quota.debt(self.limit()), is_denied_by_reservations)
             }
             (Count::Slots, Metered::Slots) => (taken, 0, 0, false),

@@ -1,5 +1,6 @@
 //! What can happen to a key. A step that names a cost by its `Index` picks one of those admitted so far.
 
+use onceward_core::limits::PeriodUnit;
 use proptest::{
     option::weighted,
     prelude::*,
@@ -11,6 +12,7 @@ use crate::kit::{ahead::SECOND, plans::HOUR_US, webhooks::DAY_US};
 
 pub type Plan = Option<&'static str>;
 
+pub const UNITS: [PeriodUnit; 3] = [PeriodUnit::Day, PeriodUnit::Week, PeriodUnit::Month];
 pub const PLANS: [&str; 2] = ["pro", "max"];
 
 #[derive(Debug, Clone)]
@@ -47,6 +49,8 @@ pub enum Step {
         plan: Plan,
         limit: Option<usize>,
     },
+    /// A quota gets another unit, and one of the zones.
+    Reschedule(Option<PeriodUnit>, Option<usize>),
     /// The wall clocks jump by so many ms.
     Jump(i64),
     /// The wall clocks jump to the last ms of the period, or to the first of the next.
@@ -80,6 +84,7 @@ pub fn steps() -> impl Strategy<Value = Vec<Step>> {
         3 => plan(0.7).prop_map(Step::Assign),
         1 => select(anchors).prop_map(Step::Anchor),
         2 => (plan(0.8), weighted(0.6, 0_usize..4)).prop_map(|(plan, limit)| Step::Edit { plan, limit }),
+        2 => (weighted(0.6, select(&UNITS[..])), weighted(0.6, 0_usize..3)).prop_map(|(unit, zone)| Step::Reschedule(unit, zone)),
         1 => (-86_400_000_i64..70 * 86_400_000).prop_map(Step::Jump),
         1 => (-86_400_000_i64..0).prop_map(Step::Jump),
         2 => any::<bool>().prop_map(|is_over| Step::JumpToEnd { is_over }),

@@ -511,7 +511,6 @@ impl Trial {
 proptest! {
     #![proptest_config(ProptestConfig {
         cases: ProptestConfig::default().cases.max(2_000),
-        failure_persistence: None,
         ..ProptestConfig::default()
     })]
 

@@ -191,6 +191,15 @@ impl Service for Fake {
         self.call(format!("{command:?}"), deadline, |_| Err(ServiceError::Unknown))
     }
 
+    fn assign(
+        &self,
+        _: onceward_core::cluster::ShardId,
+        command: onceward_core::limits::AssignCommand,
+        deadline: Instant,
+    ) -> Served<'_, Option<onceward_core::limits::Refusal>> {
+        self.call(format!("{command:?}"), deadline, |_| Err(ServiceError::Unknown))
+    }
+
     fn begin(&self, request: BeginRequest) -> Served<'_, BeginAnswer> {
         let (deadline, wait_ms) = (request.deadline, request.wait_ms);
         let what = format!(

@@ -21,6 +21,8 @@ pub(super) enum ShardReply {
     Silent {
         may_have_counted: bool,
     },
+    /// This attempt was given up or has to wait for an earlier one. Nothing was taken, and a new attempt may succeed.
+    Again,
     /// The shard is alive and too busy, so the check fails.
     Overloaded {
         may_have_counted: bool,
@@ -102,7 +104,7 @@ impl From<HoldReply> for ShardReply {
             HoldReply::Decided(decision) => ShardReply::Decided(decision),
             HoldReply::AwaitsHolds(decision) => ShardReply::AwaitsHolds(decision),
             HoldReply::Refused(refusal) => ShardReply::Refused(refusal),
-            HoldReply::Aborted => ShardReply::Silent { may_have_counted: false },
+            HoldReply::Aborted | HoldReply::Busy => ShardReply::Again,
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Tells shards the date, by the wall clocks of a majority of their voters. The first check of a quota in a term does that, and
+//! Tells shards the date, by the wall clocks of a majority of their voters. A change of a quota or its first check in a term does that, and
 //! the leader keeps it up from then on.
 
 use std::{
@@ -11,12 +11,14 @@ use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
 use onceward_core::{
     cluster::{NodeId, ShardId},
     faults::{self, Fault},
-    limits::{SetDate, ShardDate},
+    format::Capability,
+    limits::{CopyPolicies, Meter, PolicyChange, SetDate, ShardDate},
 };
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::{
     actor::shard_actor::Shard,
+    membership::formats,
     routing::{router::Router, wire},
     surroundings::{Surroundings, draw_nonce},
     zones,
@@ -66,10 +68,26 @@ impl Clocks {
 
 /// Gives a shard the date and a zone, and returns whether that has worked.
 pub(super) async fn set(router: &Router, shard: ShardId, zone: &str, deadline: Instant) -> bool {
+    set_with_zones(router, shard, &[zone.to_owned()], deadline).await
+}
+
+/// A shard notes the date at which it gets an edit of a quota. This sets it before, and returns whether the copy may follow.
+pub(crate) async fn set_for_edits(router: &Router, shard: ShardId, copy: &CopyPolicies, deadline: Instant) -> bool {
+    let zone = |change: &PolicyChange| match &change.policy.as_ref()?.spec.options.meter {
+        Meter::Quota(calendar) => Some(calendar.time_zone.clone()),
+        Meter::Rate | Meter::Slots => None,
+    };
+    let zones = Vec::from_iter(copy.changes.iter().filter_map(zone).collect::<BTreeSet<_>>());
+    zones.is_empty()
+        || !formats::of_cluster(router).has(Capability::DatedQuotas)
+        || set_with_zones(router, shard, &zones, deadline).await
+}
+
+async fn set_with_zones(router: &Router, shard: ShardId, zones: &[String], deadline: Instant) -> bool {
     let voters = router.surroundings.layout().voters(shard);
     let clocks = Clocks::read(&router.surroundings, voters.iter().copied().collect(), deadline).await;
     let Some(wall_ms) = clocks.of_majority(&voters) else { return false };
-    submit(router, shard, wall_ms, &[zone.to_owned()], deadline).await
+    submit(router, shard, wall_ms, zones, deadline).await
 }
 
 async fn submit(router: &Router, shard: ShardId, wall_ms: u64, zones: &[String], deadline: Instant) -> bool {

@@ -9,7 +9,7 @@ use onceward_core::{
 };
 use tokio::time::Instant;
 
-use super::{DATES_MAX, Limits, date, placing::Placing};
+use super::{DATES_MAX, Limits, date, pause_before, placing::Placing};
 use crate::routing::outcome::ServiceError;
 
 impl Limits {
@@ -22,7 +22,8 @@ impl Limits {
         let mut placing = Placing::new(&self.router, self.policies.load());
         let (mut outcomes, mut open) = (BTreeMap::new(), (0..asked.items.len()).collect::<Vec<_>>());
         let mut error = None;
-        for round in 0..=DATES_MAX {
+        let mut dates = 0..DATES_MAX;
+        while !open.is_empty() {
             let mut parts: BTreeMap<ShardId, Vec<usize>> = BTreeMap::new();
             for at in open.drain(..) {
                 parts.entry(placing.shard(&asked.items[at].policy, &asked.items[at].key)).or_default().push(at);
@@ -36,7 +37,8 @@ impl Limits {
                 )
             }))
             .await;
-            let mut may_go_on = BTreeMap::new();
+            let (mut may_go_on, may_set_date) = (BTreeMap::new(), !dates.is_empty());
+            let mut has_paused = None;
             for ((shard, places), (reply, _)) in parts.into_iter().zip(reply) {
                 let reply = reply.into_result().map_err(|why| error = Some(why)).unwrap_or_default();
                 for (at, outcome) in places.into_iter().zip(reply) {
@@ -44,17 +46,19 @@ impl Limits {
                         LeaseOutcome::Refused(Refusal::Misplaced { policy }) => {
                             *may_go_on.entry(policy.clone()).or_insert_with(|| placing.correct(policy))
                         }
-                        LeaseOutcome::Refused(Refusal::NoDate { time_zone }) if round < DATES_MAX => {
+                        LeaseOutcome::Refused(Refusal::NoDate { time_zone }) if may_set_date => {
+                            dates.next();
                             date::set(&self.router, shard, time_zone, deadline).await
                         }
+                        LeaseOutcome::Refused(Refusal::DebtWaits) => match has_paused {
+                            Some(has_time) => has_time,
+                            None => *has_paused.insert(pause_before(deadline).await),
+                        },
                         _ => false,
                     };
                     open.extend(is_open.then_some(at));
                     outcomes.insert(at, outcome);
                 }
-            }
-            if open.is_empty() {
-                break;
             }
         }
         match error {

@@ -1,8 +1,8 @@
 //! Decides a check in steps through the log. If a shard is down, the policy's `on_unavailable` decides.
 //!
 //! A check on several shards first reads all of them, without taking anything: if one denies, that is the answer. Otherwise all
-//! shards but the last hold the cost, the last one decides, and the holds are committed after the answer. A hold that is neither
-//! committed nor aborted expires and counts as spent, so a coordinator that dies can only make the limit stricter.
+//! shards but the last hold the cost, the last one decides, and the holds are committed after the answer. If this node dies or
+//! doesn't learn the decision, the leaders of the shards [end the holds](super::overdue) as the last shard has decided.
 //!
 //! If only the holds of other checks are in the way, the check releases its own holds and reads again after a pause,
 //! until the others are settled. Then it starts over. So a check that is denied in the end never makes another one
@@ -15,18 +15,17 @@ use onceward_core::{
     cluster::ShardId,
     faults::{self, Fault},
     limits::{
-        Allowance, CheckItem, CheckReply, Decision, EndHold, HoldCommand, HoldId, ItemResult, Meter, Mode, NoteRefusal,
-        OnUnavailable, PeekQuery, Refusal, bounds::HOLD_LEASE_US,
+        Allowance, CheckItem, CheckReply, Decision, ItemResult, Meter, Mode, NoteRefusal, OnUnavailable, PeekQuery,
+        Refusal,
     },
     query::Query,
     seams::Entropy,
 };
-use sha2::{Digest, Sha256};
 use tokio::time::{Instant, sleep, timeout_at};
 use tracing::{Instrument, error};
 
 use super::{
-    CheckAnswer, CheckError, CheckRequest, Degraded, Limits, SETTLE_TIMEOUT, asking::ShardReply, held::Undecided,
+    CheckAnswer, CheckError, CheckRequest, Degraded, Limits, asking::ShardReply, attempt::Attempt, held::Undecided,
     placing::Part,
 };
 use crate::{
@@ -50,20 +49,24 @@ struct Request {
     deadline: Instant,
 }
 
+impl Request {
+    fn check<'a>(&'a self, items: &'a [CheckItem]) -> Check<'a> {
+        Check { items, request_id: self.request_id.as_deref() }
+    }
+}
+
 /// The result of reading all parts, or of taking from them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Verdict {
     Allowed,
     /// Only the holds of other checks are in the way.
     AwaitsHolds,
+    /// Only a new attempt can be decided.
+    Again,
     Denied,
 }
 
 impl Limits {
-    async fn hold(&self, shard: ShardId, hold: HoldCommand, wait: Wait) -> ShardReply {
-        self.ask(shard, wait, || self.router.submit(shard, hold, wait.answer_by)).await
-    }
-
     async fn peek(&self, shard: ShardId, peek: PeekQuery, wait: Wait) -> ShardReply {
         let query = || self.router.query::<CheckReply>(shard, Query::Peek(peek), wait.answer_by);
         match self.ask(shard, wait, query).await {
@@ -71,13 +74,6 @@ impl Limits {
             ShardReply::Overloaded { .. } => ShardReply::Overloaded { may_have_counted: false },
             reply => reply,
         }
-    }
-
-    /// Whether this ended the hold; `None` if that is unknown.
-    async fn settle(&self, shard: ShardId, id: HoldId, attempt: u128, spent: bool) -> Option<bool> {
-        let command = EndHold { id, attempt, spent };
-        let reply = self.router.submit(shard, command, Instant::now() + SETTLE_TIMEOUT).await.applied()?;
-        Some(reply.settled)
     }
 }
 
@@ -87,15 +83,13 @@ pub(super) struct Run {
     request: Request,
     /// How long a shard may take to answer.
     patience: Duration,
-    hold: HoldId,
-    attempt: u128,
+    attempt: Attempt,
     /// What the only shard of the check has said before this run began.
     reply: Option<ShardReply>,
-    held: Vec<Part>,
-    /// Parts for which it is unknown whether the hold was taken.
-    unsure: Vec<Part>,
-    /// Whether everything that was held but not spent was certainly returned. A hold that expires instead counts as
-    /// spent.
+    held: Vec<ShardId>,
+    /// It is unknown whether these shards have taken the hold.
+    unsure: Vec<ShardId>,
+    /// Whether everything that was held and not spent has come back, or is certain to.
     given_back: bool,
     /// The latest result of each item.
     results: Vec<Option<ItemResult>>,
@@ -118,13 +112,11 @@ impl Run {
         let CheckRequest { mode, items, request_id, deadline } = request;
         let request = Request { mode, items: items.to_vec(), request_id: request_id.map(str::to_owned), deadline };
         let count = request.items.len();
-        let attempt = limits.surroundings.entropy.nonce();
-        let hold = hold_id(&request, attempt);
+        let attempt = Attempt::new(&limits.router, request.check(&request.items));
         Run {
             limits,
             request,
             patience,
-            hold,
             attempt,
             reply,
             held: Vec::new(),
@@ -142,7 +134,15 @@ impl Run {
         Wait::new(self.patience, self.request.deadline)
     }
 
-    pub(super) async fn finish(self, parts: Vec<Part>) -> Result<CheckAnswer, CheckError> {
+    pub(super) async fn finish(self, mut parts: Vec<Part>) -> Result<CheckAnswer, CheckError> {
+        if !self.attempt.lapses {
+            // If possible, a shard decides that the check can't be admitted without. So every admission is recorded.
+            let policies = self.limits.policies.load();
+            let denies = |item: &CheckItem| {
+                policies.stored(&item.policy).is_some_and(|it| it.spec.on_unavailable == OnUnavailable::Deny)
+            };
+            parts.sort_by_key(|part| part.items.iter().any(denies));
+        }
         if parts.len() == 1 || self.request.mode == Mode::Peek {
             return self.decide(&parts).await;
         }
@@ -174,14 +174,21 @@ impl Run {
                 _ if self.request.mode == Mode::Peek => {}
                 Verdict::Allowed => verdict = self.take(parts).await?,
                 Verdict::Denied => self.note_refusal(parts).await,
-                Verdict::AwaitsHolds => {}
+                Verdict::AwaitsHolds | Verdict::Again => {}
             }
             match verdict {
                 Verdict::Allowed => return Ok(self.answer()),
                 Verdict::Denied => return self.denied(),
-                Verdict::AwaitsHolds => {}
+                Verdict::AwaitsHolds => self.awaiting = Some(self.results.clone()),
+                Verdict::Again => {}
             }
-            let Some(pause) = pauses.next(Instant::now(), entropy.as_ref()) else { return self.denied() };
+            let Some(pause) = pauses.next(Instant::now(), entropy.as_ref()) else {
+                return if verdict == Verdict::Again {
+                    Err(told(self.given_back, overloaded(false)))
+                } else {
+                    self.denied()
+                };
+            };
             sleep(pause).await;
             looks_first = true;
             self.begin_anew();
@@ -190,11 +197,9 @@ impl Run {
 
     /// Starts over with a new attempt id, so that late commands of the old attempt are recognised as aborted.
     fn begin_anew(&mut self) {
-        self.awaiting = Some(self.results.clone());
         self.degraded.fill(None);
         self.silent.clear();
-        self.attempt = self.limits.surroundings.entropy.nonce();
-        self.hold = hold_id(&self.request, self.attempt);
+        self.attempt = Attempt::new(&self.limits.router, self.request.check(&self.request.items));
     }
 
     /// Reads all parts at once, without taking anything.
@@ -205,7 +210,7 @@ impl Run {
                 return ShardReply::Silent { may_have_counted: false };
             }
             let request_id = self.request.request_id.clone();
-            let hold = request_id.is_some().then_some(self.hold);
+            let hold = request_id.is_some().then_some(self.attempt.hold);
             self.limits.peek(part.shard, PeekQuery { items: part.items.clone(), request_id, hold }, wait).await
         }))
         .await;
@@ -218,7 +223,7 @@ impl Run {
                 ShardReply::Silent { .. } | ShardReply::Overloaded { .. } if self.awaiting.is_some() => {
                     return Ok(self.await_no_longer());
                 }
-                ShardReply::Overloaded { .. } => return Err(overloaded(false)),
+                ShardReply::Overloaded { .. } | ShardReply::Again => return Err(overloaded(false)),
                 ShardReply::Silent { .. } => {
                     self.silent.push(part.shard);
                     self.degrade(part, false, NotApplied::NoQuorum.into())?
@@ -240,7 +245,8 @@ impl Run {
 
     /// Takes from all parts, or from none. All but the last are held first; the last one decides.
     async fn take(&mut self, parts: &[Part]) -> Result<Verdict, CheckError> {
-        let mut taken = Vec::with_capacity(parts.len());
+        let (mut taken, mut decided_by) = (Vec::with_capacity(parts.len()), None);
+        let decider = parts[parts.len() - 1].shard;
         for (number, part) in parts.iter().enumerate() {
             let is_last = number + 1 == parts.len();
             let reply = match self.silent.contains(&part.shard) {
@@ -248,16 +254,18 @@ impl Run {
                 true => ShardReply::Silent { may_have_counted: false },
                 false => match self.reply.take() {
                     Some(reply) => reply,
-                    None => self.ask(part, is_last).await,
+                    None => self.ask(part, decider).await,
                 },
             };
+            let is_in_doubt = reply.may_have_counted() && is_last && !self.attempt.lapses && !self.holders().is_empty();
             if reply.may_have_counted() && !is_last {
-                self.unsure.push(part.clone());
+                self.unsure.push(part.shard);
             }
             let verdict = match reply {
                 ShardReply::Decided(decision) if decision.allowed => {
-                    if !is_last {
-                        self.held.push(part.clone());
+                    match is_last {
+                        true => decided_by = Some(part.shard),
+                        false => self.held.push(part.shard),
                     }
                     // Reported only if all parts allow.
                     taken.push((part, decision));
@@ -266,6 +274,7 @@ impl Run {
                 ShardReply::Decided(decision) => Ok(self.note(part, decision, Verdict::Denied)),
                 ShardReply::AwaitsHolds(decision) => Ok(self.note(part, decision, Verdict::AwaitsHolds)),
                 ShardReply::Refused(refusal) => Err(CheckError::Refused(refusal)),
+                ShardReply::Again => Ok(Verdict::Again),
                 ShardReply::Silent { may_have_counted: false } | ShardReply::Overloaded { may_have_counted: false }
                     if self.awaiting.is_some() =>
                 {
@@ -275,6 +284,10 @@ impl Run {
                 ShardReply::Silent { may_have_counted } => self.take_without(part, may_have_counted),
             };
             if verdict != Ok(Verdict::Allowed) {
+                // The last shard may have admitted the check, so the holds stay until their shards have asked there.
+                if is_in_doubt {
+                    return if self.request.mode == Mode::Shadow { verdict } else { Err(overloaded(true)) };
+                }
                 self.abort().await;
                 return verdict.map_err(|error| told(self.given_back, error));
             }
@@ -282,18 +295,23 @@ impl Run {
         for (part, decision) in taken {
             self.note(part, decision, Verdict::Allowed);
         }
-        self.commit().await;
+        self.commit(decided_by).await;
         Ok(Verdict::Allowed)
     }
 
-    async fn ask(&self, part: &Part, is_last: bool) -> ShardReply {
-        if is_last {
-            let check = Check { items: &part.items, request_id: self.request.request_id.as_deref() };
-            return self.limits.ask_to_check(part.shard, check, || self.wait()).await;
+    fn holders(&self) -> Vec<ShardId> {
+        [&self.held[..], &self.unsure].concat()
+    }
+
+    async fn ask(&self, part: &Part, decider: ShardId) -> ShardReply {
+        let (check, holders) = (self.request.check(&part.items), self.holders());
+        if part.shard != decider {
+            self.attempt.hold(&self.limits, part.shard, check, decider, self.wait()).await
+        } else if holders.is_empty() || self.attempt.lapses {
+            self.limits.ask_to_check(decider, check, || self.wait()).await
+        } else {
+            self.attempt.decide(&self.limits, decider, check, holders, self.wait()).await
         }
-        let (items, request_id) = (part.items.clone(), self.request.request_id.clone());
-        let hold = HoldCommand { id: self.hold, attempt: self.attempt, items, request_id, lease_us: HOLD_LEASE_US };
-        self.limits.hold(part.shard, hold, self.wait()).await
     }
 
     /// Decides a part whose shard didn't answer, or returns the error that ends the check.
@@ -358,26 +376,28 @@ impl Run {
         Verdict::Denied
     }
 
-    /// Releases the holds. A hold command that arrives later is recognised as aborted.
+    /// Gives the holds back. One that this doesn't reach comes back when its shard has asked the last one, unless it lapses.
     async fn abort(&mut self) {
         let (held, unsure) = (std::mem::take(&mut self.held), std::mem::take(&mut self.unsure));
-        let abort = |part: &Part| self.limits.settle(part.shard, self.hold, self.attempt, false);
-        let settled = join_all(held.iter().chain(&unsure).map(abort)).await;
-        let (held, unsure) = settled.split_at(held.len());
-        self.given_back &= held.iter().all(|settled| *settled == Some(true)) && unsure.iter().all(Option::is_some);
+        let abort = |&shard: &ShardId| self.attempt.end_hold(&self.limits.router, shard, false);
+        let ended = join_all(held.iter().chain(&unsure).map(abort)).await;
+        let (held, unsure) = ended.split_at(held.len());
+        let is_back = held.iter().all(|ended| *ended == Some(true)) && unsure.iter().all(Option::is_some);
+        self.given_back &= is_back || !self.attempt.lapses;
     }
 
-    /// Commits the holds in the background: if that fails, they expire, which counts the same. With a request_id the
-    /// check waits for the commits, so that a refund finds what was admitted.
-    async fn commit(&mut self) {
-        let (held, unsure) = (std::mem::take(&mut self.held), std::mem::take(&mut self.unsure));
-        let commits = join_all(held.into_iter().chain(unsure).map(|part| {
-            let (limits, hold, attempt) = (self.limits.clone(), self.hold, self.attempt);
-            tokio::spawn(async move { limits.settle(part.shard, hold, attempt, true).await })
-        }));
-        if self.request.request_id.is_some() {
-            // A commit that takes longer continues in its own task.
-            drop(timeout_at(self.wait().answer_by, commits).await);
+    /// Commits the holds in the background. The check waits for that if no shard has recorded its admission, unless its holds would
+    /// lapse as spent anyway and no refund can ask for them.
+    async fn commit(&mut self, decided_by: Option<ShardId>) {
+        let (holders, lapses) = (self.holders(), self.attempt.lapses);
+        if holders.is_empty() {
+            return;
+        }
+        let commit =
+            tokio::spawn(self.attempt.commit(self.limits.router.clone(), holders, decided_by.filter(|_| !lapses)));
+        let waits = if lapses { self.request.request_id.is_some() } else { decided_by.is_none() };
+        if waits {
+            drop(timeout_at(self.wait().answer_by, commit).await);
         }
     }
 
@@ -413,25 +433,6 @@ fn told(given_back: bool, error: CheckError) -> CheckError {
         }
         error => error,
     }
-}
-
-/// The id of the hold. With a request_id it is the same for every retry of the request; otherwise it belongs to this
-/// attempt.
-fn hold_id(request: &Request, attempt: u128) -> HoldId {
-    let Some(request_id) = &request.request_id else { return HoldId(attempt) };
-    let mut hash = Sha256::new();
-    let mut part = |bytes: &[u8]| {
-        hash.update((bytes.len() as u64).to_le_bytes());
-        hash.update(bytes);
-    };
-    part(request_id.as_bytes());
-    for item in &request.items {
-        part(item.policy.as_bytes());
-        part(item.key.as_bytes());
-        part(&item.cost.to_le_bytes());
-    }
-    let digest: [u8; 32] = hash.finalize().into();
-    HoldId(u128::from_le_bytes(digest[..16].try_into().expect("a digest has 32 bytes")))
 }
 
 /// The pauses of a check that waits for the holds of other checks.

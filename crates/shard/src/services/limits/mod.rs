@@ -5,11 +5,13 @@
 //! the policy's `on_unavailable` decides. The checks of a [`batch`] share their first step.
 
 mod asking;
+mod attempt;
 mod batch;
 pub(crate) mod date;
 mod held;
 mod leases;
 mod logged;
+pub(crate) mod overdue;
 mod placing;
 
 use std::{
@@ -22,14 +24,15 @@ use std::{
 
 use futures::future::join_all;
 use onceward_core::{
+    cluster::ShardId,
     format::Capability,
     limits::{
-        AheadCommand, Allowance, CheckItem, Decision, Escrow, Mode, Policy, Refusal,
+        Allowance, AssignCommand, CheckItem, Decision, Escrow, Mode, Policy, RefundCommand, RefundReply, Refusal,
         bounds::{CHECKS_MAX, TIMEOUT_MS_MAX},
     },
     operation::Operation,
 };
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use self::{
     asking::ShardReply,
@@ -47,7 +50,9 @@ use crate::{
     surroundings::Surroundings,
 };
 
-/// How long a commit or a give-back is tried. After that the hold lapses, which is safe but stricter.
+/// The pause of a refund or a settlement that its shard can't take yet.
+const AGAIN_PAUSE: Duration = Duration::from_millis(20);
+/// How long a node tries to end a hold.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A check waits this long for policies that this node doesn't know yet.
 const PATIENCE_MAX: Duration = Duration::from_secs(60);
@@ -185,6 +190,31 @@ impl Limits {
         }
     }
 
+    /// A check over several shards is answered before its holds are committed, so its refund may have to wait for that.
+    pub(crate) async fn refund(&self, command: &RefundCommand, deadline: Instant) -> Result<RefundReply, ServiceError> {
+        loop {
+            let reply = self.submit(command, (&command.policy, &command.key), RefundReply::Misplaced, deadline).await?;
+            if reply != RefundReply::AwaitsHold || !pause_before(deadline).await {
+                return Ok(reply);
+            }
+        }
+    }
+
+    pub(crate) async fn assign(
+        &self,
+        shard: ShardId,
+        command: &AssignCommand,
+        deadline: Instant,
+    ) -> Result<Option<Refusal>, ServiceError> {
+        let submit = || async { self.router.submit(shard, command.clone(), deadline).await.into_result() };
+        match submit().await? {
+            Some(Refusal::NoDate { time_zone }) if date::set(&self.router, shard, &time_zone, deadline).await => {
+                submit().await
+            }
+            refusal => Ok(refusal),
+        }
+    }
+
     /// `reply` is what the only shard of the check has already said.
     async fn decide_in_steps(
         self: &Arc<Self>,
@@ -229,6 +259,15 @@ impl Limits {
             && self.holds_ahead.load(Ordering::Relaxed)
             && request.items.iter().all(has_advance)
     }
+}
+
+/// Pauses and returns true if there is time for another try.
+async fn pause_before(deadline: Instant) -> bool {
+    let has_time = Instant::now() + 5 * AGAIN_PAUSE < deadline;
+    if has_time {
+        sleep(AGAIN_PAUSE).await;
+    }
+    has_time
 }
 
 /// Returns how long a check waits for a shard: the smallest timeout of its policies.

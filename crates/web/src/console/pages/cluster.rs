@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use maud::{Markup, html};
 use onceward_core::{
     cluster::NodeId,
-    format::Capability,
     layout::{LayoutNode, Role, ShardLayout},
 };
 use onceward_shard::ClusterStatus;
@@ -248,6 +247,7 @@ fn shards(status: &ClusterStatus, reports: &BTreeMap<NodeId, NodeReport>) -> Mar
 
 #[cfg(test)]
 mod tests {
+    use onceward_core::format::Capability;
     use onceward_core::{
         cluster::{Generation, Manifest, NodeEntry},
         layout::Layout,

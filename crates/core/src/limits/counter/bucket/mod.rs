@@ -1,30 +1,27 @@
-//! A bucket's row: its fill, and the grants outstanding on it.
-//!
-//! A grant is an amount already debited for somebody to spend. While it is outstanding the bucket refills only to
-//! capacity − outstanding, and one that ends unsettled counts as spent: whoever it was given to, and whatever became
-//! of them, the bucket never admits more than it may.
-//!
-//! A bucket catches up over the shard's debits as it does over the changes of its policy, see [`super::succession`].
+//! A bucket's row has its fill and its ledger. It catches up over the shard's debits as it does over the changes of its policy.
 
-use serde::{Deserialize, Serialize};
+pub(super) mod format2;
+mod format3;
+mod report;
 
+use serde::{Deserialize, Serialize, Serializer};
+
+use self::{format2::RowAdvance, format3::Grant};
 use super::{
     Subject,
     fill::Fill,
-    ledger::Ledger,
-    succession::{RowAdvance, Succession},
+    ledger::{Claim, Ledger, Purpose},
+    succession::Succession,
 };
 use crate::{
     faults::{self, Fault},
     format::{Capability, Format},
     limits::{
-        bounds::{BURST_MAX, GRANTS_MAX},
-        items::HoldId,
+        bounds::BURST_MAX,
         policy::{
             chain::PolicyChain,
-            terms::{Allowance, Escrow, Terms},
+            terms::{Algorithm, Allowance, Terms},
         },
-        results::{ItemResult, Usage},
     },
     time::ShardTime,
 };
@@ -44,11 +41,11 @@ pub struct Bucket {
     /// When the row was brought up to date.
     pub(crate) as_of: ShardTime,
     pub(crate) fill: Fill,
-    /// By ascending end.
+    /// The holds of formats 2 and 3, by ascending end.
     grants: Vec<Grant>,
     #[serde(default)]
     pub(crate) advance: Option<RowAdvance>,
-    #[serde(default, skip_serializing_if = "Books::is_default")]
+    #[serde(default, skip_serializing_if = "Books::is_blank")]
     pub(crate) books: Books,
     /// The row's advance, if it is that of a former leader and is yet to be taken.
     #[serde(skip)]
@@ -65,23 +62,67 @@ pub struct Bucket {
 }
 
 /// The plan that a bucket is counted under, and what is set aside of it.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 pub(crate) struct Books {
     /// The plan whose terms `fill` follows.
     pub(crate) plan: Option<String>,
-    /// These costs are taken like all others. They are listed so that results can tell them apart.
-    pub(crate) ledger: Ledger,
+    /// The leases of format 3, which count as spent already.
+    listed: Ledger,
+    #[serde(default)]
+    ledger: Ledger,
+    #[serde(default)]
+    pub(crate) plan_state: PlanState,
+    /// The switches of plans have taken this many tokens for the debits up to this time.
+    #[serde(default)]
+    paid_at_switches: Option<(ShardTime, u64)>,
+    /// When the first claim of this epoch was made. An earlier one belongs to a row that is gone, whose epoch may have been the same.
+    #[serde(default)]
+    claims_since: Option<ShardTime>,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum PlanState {
+    #[default]
+    InUse,
+    /// A change of the policy has written the row. The next command says which plan the key has had all along.
+    Unknown,
+    /// The key has lost this plan and is denied. The bucket goes on refilling under it.
+    Withdrawn,
+}
+
+/// Format 3 has only the first two fields.
+impl Serialize for Books {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Books { plan, listed, ledger, plan_state, paid_at_switches, claims_since } = self;
+        match (ledger.is_empty(), plan_state, paid_at_switches, claims_since) {
+            (true, PlanState::InUse, None, None) => (plan, listed).serialize(serializer),
+            _ => (plan, listed, ledger, plan_state, paid_at_switches, claims_since).serialize(serializer),
+        }
+    }
 }
 
 impl Books {
-    fn is_default(&self) -> bool {
-        self.plan.is_none() && self.ledger.is_empty()
+    fn is_blank(&self) -> bool {
+        *self == Books::default()
+    }
+
+    /// Returns whether a result has nothing to say of them.
+    fn is_plain(&self) -> bool {
+        self.plan.is_none() && self.is_empty()
+    }
+
+    fn is_empty(&self) -> bool {
+        self.listed.is_empty() && self.ledger.is_empty()
+    }
+
+    fn leased(&self) -> u64 {
+        self.listed.reserved.total().saturating_add(self.ledger.reserved.total())
     }
 }
 
 /// Tokens that a former leader may have admitted, or may admit yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Owed {
+pub(super) struct Owed {
     tokens: u64,
     /// Until then they are kept back, then they are taken.
     taken_at: ShardTime,
@@ -95,23 +136,6 @@ impl Owed {
     }
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Grant {
-    pub(crate) id: HoldId,
-    /// The newest attempt that holds it.
-    pub(crate) holder: u128,
-    pub(crate) granted: u64,
-    /// How much of it is known to be spent.
-    pub(crate) spent_total: u64,
-    pub(crate) ends_at: ShardTime,
-}
-
-impl Grant {
-    fn outstanding(&self) -> u64 {
-        self.granted.saturating_sub(self.spent_total)
-    }
-}
-
 impl Bucket {
     fn full(chain: &PolicyChain, plan: Option<&str>, now: ShardTime) -> Bucket {
         Bucket {
@@ -122,7 +146,7 @@ impl Bucket {
             fill: Fill::Full,
             grants: Vec::new(),
             advance: None,
-            books: Books { plan: plan.map(str::to_owned), ledger: Ledger::default() },
+            books: Books { plan: plan.map(str::to_owned), ..Books::default() },
             owed: None,
             coming: None,
             held: 0,
@@ -163,7 +187,7 @@ impl Bucket {
     pub(crate) fn catch_up(&mut self, chain: &PolicyChain, key: &str, succession: &Succession, now: ShardTime) -> bool {
         self.owed = self
             .advance
-            .filter(|&advance| succession.owes(advance))
+            .filter(|advance| succession.owes_row_advance(advance.term))
             .map(|advance| Owed { tokens: advance.tokens, taken_at: succession.former_silent_at() });
         let newest = chain.newest();
         let lagged = self.revision != newest.revision;
@@ -186,10 +210,14 @@ impl Bucket {
                 self.take(&chain.newest().spec.terms(), BURST_MAX);
             }
             // Full under every policy is only what nobody can have taken from.
-            if matches!(before, Some(Allowance::Limit(_))) && self.grants.is_empty() && self.owed.is_none() {
+            if matches!(before, Some(Allowance::Limit(_))) && self.is_settled() {
                 self.fill.note_if_full(self.as_of);
             }
-            self.change(counted);
+            if let Allowance::Limit(terms) = counted {
+                let change = if chain.carries_debts() { Fill::change_with_debt } else { Fill::change };
+                let reserved = self.outstanding();
+                change(&mut self.fill, &terms, self.as_of, reserved);
+            }
             before = Some(counted);
         }
     }
@@ -224,7 +252,7 @@ impl Bucket {
             }
         }
         self.pass(allowance, until);
-        self.books.ledger.lapse(until);
+        self.books.listed.lapse(until);
     }
 
     pub(crate) fn plan(&self) -> Option<&str> {
@@ -233,29 +261,50 @@ impl Bucket {
 
     /// Goes over to the plan of `without_row`, which is the bucket that the key would have under that plan if it had no row.
     /// What is used stays used, as a debt if need be. The holds in the leader's memory count as spent.
-    pub(crate) fn switch(&mut self, of: Subject<'_>, without_row: &Bucket, succession: &Succession) {
+    pub(crate) fn switch(&mut self, of: Subject<'_>, without_row: &Bucket, succession: &Succession, format: Format) {
         let (from, to) = (of.terms(self.plan()), of.terms(without_row.plan()));
         let counted = |plan| of.chain.newest().counted(of.key, plan);
         let is_alike = counted(self.plan()) == counted(without_row.plan());
-        self.books.plan = without_row.books.plan.clone();
+        (self.books.plan, self.books.plan_state) = (without_row.books.plan.clone(), PlanState::InUse);
         let held = std::mem::take(&mut self.held);
         self.charge(&from, held);
         if is_alike {
             return;
         }
-        // A former leader may have admitted the advance of either plan.
-        self.take_up_to(&from, self.coming.map_or(0, |coming| coming.tokens));
+        // A former leader may have admitted the advance of either plan. A key that switches to and fro pays that only once.
+        let debit =
+            succession.debits_after(ShardTime::ZERO).last().copied().filter(|_| format.has(Capability::ExactDebits));
+        let before = self.books.paid_at_switches.filter(|(due, _)| Some(*due) == debit).map_or(0, |(_, tokens)| tokens);
+        let coming = self.coming.map_or(0, |coming| coming.tokens);
+        let mut paid = self.take_up_to(&from, coming.saturating_sub(before));
         if faults::active(Fault::SwitchRefills) {
             self.fill = Fill::Full;
         }
         self.fill.switch(&to, self.as_of, self.outstanding());
-        self.take_up_to(&to, without_row.lacks(&to));
+        paid += self.take_up_to(&to, without_row.lacks(&to).saturating_sub(before));
+        self.books.paid_at_switches =
+            debit.map(|due| (due, before.saturating_add(paid))).filter(|(_, tokens)| *tokens > 0);
         self.go_on(Allowance::Limit(to), of.chain, succession, self.as_of);
     }
 
-    /// Makes no debt. A key that switches to and fro pays a debit each time, and would otherwise be denied long after it.
-    fn take_up_to(&mut self, terms: &Terms, tokens: u64) {
-        self.charge(terms, tokens.min(self.fill.left(terms, self.as_of, self.outstanding())));
+    /// Returns the tokens that would be left if these terms came into force now.
+    pub(crate) fn left_under(&self, terms: &Terms) -> u64 {
+        let mut fill = self.fill.clone();
+        fill.change_with_debt(terms, self.as_of, self.outstanding());
+        fill.left(terms, self.as_of, self.outstanding())
+    }
+
+    /// Makes no debt, and returns how many tokens it has taken.
+    fn take_up_to(&mut self, terms: &Terms, tokens: u64) -> u64 {
+        let tokens = tokens.min(self.fill.left(terms, self.as_of, self.outstanding()));
+        self.charge(terms, tokens);
+        tokens
+    }
+
+    /// Returns whether a cost that was not reserved has to wait. A debit makes no debt, so the cost must not take the tokens that a
+    /// former leader may admit, nor those that are held in memory.
+    pub(crate) fn delays_charge(&self, terms: &Terms, cost: u64) -> bool {
+        (self.coming.is_some() || self.held > 0) && cost > self.left(terms)
     }
 
     fn take_for_former(&mut self, terms: &Terms, tokens: u64) {
@@ -271,24 +320,27 @@ impl Bucket {
         if let Allowance::Limit(terms) = allowance
             && let Some(owed) = self.owed.take_if(|owed| owed.taken_at <= until)
         {
-            self.pass_grants(allowance, owed.taken_at);
+            self.refill(allowance, owed.taken_at);
             self.take_for_former(&terms, owed.tokens);
             self.advance = None;
         }
-        self.pass_grants(allowance, until);
+        self.refill(allowance, until);
     }
 
-    /// Time passes, piecewise over the grants that end meanwhile.
-    fn pass_grants(&mut self, allowance: Allowance, until: ShardTime) {
+    /// Time passes, piecewise over the ends of what is set aside.
+    fn refill(&mut self, allowance: Allowance, until: ShardTime) {
         loop {
-            let next = self.grants.first().map_or(until, |grant| grant.ends_at.min(until)).max(self.as_of);
+            let ends = [self.first_grant_end(), self.books.ledger.first_end()];
+            let next = ends.into_iter().flatten().fold(until, ShardTime::min).max(self.as_of);
             if let Allowance::Limit(terms) = allowance {
-                self.fill.refill(&terms, next.since_us(self.as_of), self.outstanding());
+                self.fill.refill(&terms, (self.as_of, next), self.outstanding());
             }
             self.as_of = next;
-            let ended = self.grants.iter().take_while(|grant| grant.ends_at <= next).count();
-            for grant in self.grants.drain(..ended) {
-                self.fill.spend_aside(next, grant.outstanding());
+            self.lapse_grants();
+            if !self.books.ledger.is_empty() {
+                let before = self.books.ledger.total();
+                self.books.ledger.lapse(next);
+                self.fill.spend_aside(next, next, before - self.books.ledger.total());
             }
             if next >= until {
                 return;
@@ -296,15 +348,14 @@ impl Bucket {
         }
     }
 
-    fn change(&mut self, to: Allowance) {
-        if let Allowance::Limit(terms) = to {
-            let reserved = self.outstanding();
-            self.fill.change(&terms, self.as_of, reserved);
-        }
+    /// Returns the tokens that are set aside.
+    fn outstanding(&self) -> u64 {
+        self.granted().saturating_add(self.books.ledger.total())
     }
 
-    fn outstanding(&self) -> u64 {
-        self.grants.iter().fold(0, |sum, grant| sum.saturating_add(grant.outstanding()))
+    /// Returns whether nothing is set aside or owed.
+    fn is_settled(&self) -> bool {
+        self.grants.is_empty() && self.books.ledger.total() == 0 && self.owed.is_none()
     }
 
     /// Tokens that are kept back for what a former leader may still admit.
@@ -330,17 +381,55 @@ impl Bucket {
 
     /// Whether `cost` would fit if every hold were given back, in the log and in memory.
     pub(crate) fn fits_without_holds(&self, terms: &Terms, cost: u64) -> bool {
-        let leased = self.books.ledger.in_holds().saturating_sub(self.fill.debt(self.as_of, 0));
         if cost > terms.burst() {
             return false;
         }
-        let cost = cost.saturating_sub(leased);
-        if self.grants.is_empty() {
+        let cost = cost.saturating_sub(self.books.listed.in_holds().saturating_sub(self.fill.debt(self.as_of, 0)));
+        let held = self.granted().saturating_add(self.books.ledger.in_holds()).min(self.outstanding());
+        if self.grants.is_empty() && held == 0 {
             return cost <= self.left_with_held(terms);
         }
-        let mut fill = self.fill.clone();
-        fill.put_back(self.outstanding(), 0);
-        cost <= fill.left(terms, self.as_of, 0).saturating_sub(self.kept_back())
+        let (mut fill, reserved) = (self.fill.clone(), self.outstanding() - held);
+        fill.put_back(held, reserved);
+        cost <= fill.left(terms, self.as_of, reserved).saturating_sub(self.kept_back())
+    }
+
+    /// Returns the ledger, or with `is_listed` the list of format 3.
+    pub(crate) fn ledger(&mut self, is_listed: bool) -> &mut Ledger {
+        if is_listed { &mut self.books.listed } else { &mut self.books.ledger }
+    }
+
+    /// Debits a cost that fits, and that the caller adds to the ledger.
+    pub(crate) fn set_aside(&mut self, terms: &Terms, cost: u64) {
+        self.books.claims_since.get_or_insert(self.as_of);
+        self.fill.set_aside(terms, self.as_of, cost);
+    }
+
+    /// Returns whether a claim was made on this row, since its last reset.
+    pub(crate) fn has_issued(&self, claim: &Claim) -> bool {
+        claim.epoch == self.epoch && self.books.claims_since.is_some_and(|since| since <= claim.taken_at)
+    }
+
+    /// Puts the real cost in the place of a claim that the ledger no longer has.
+    pub(crate) fn close(&mut self, terms: &Terms, claim: &Claim, cost: u64) {
+        let (unused, reserved) = (claim.cost.saturating_sub(cost), self.outstanding());
+        let is_own = self.has_issued(claim);
+        if is_own && claim.ends_at > self.as_of {
+            // A hold is admitted when it is committed.
+            let taken_at = if claim.purpose == Purpose::Hold { self.as_of } else { claim.taken_at };
+            self.fill.spend_aside(self.as_of, taken_at, claim.cost - unused);
+            self.fill.put_back(if faults::active(Fault::AbortTwice) { 2 * unused } else { unused }, reserved);
+        } else if is_own {
+            // It has counted as spent since it lapsed, so the key has back what has refilled since.
+            let refilled = match terms.algorithm() {
+                Algorithm::TokenBucket => terms.refilled_in(self.as_of.since_us(claim.ends_at)),
+                Algorithm::SlidingWindow => 0,
+            };
+            self.refund(claim.epoch, claim.ends_at, unused.saturating_sub(refilled));
+        }
+        if cost > claim.cost {
+            self.fill.owe(terms, self.as_of, cost - claim.cost, reserved);
+        }
     }
 
     pub(crate) fn take(&mut self, terms: &Terms, cost: u64) {
@@ -354,43 +443,6 @@ impl Bucket {
         }
     }
 
-    /// Takes `cost` for somebody to spend until the grant ends.
-    pub(crate) fn grant(&mut self, terms: &Terms, id: HoldId, holder: u128, cost: u64, ends_at: ShardTime) {
-        self.fill.set_aside(terms, self.as_of, cost);
-        if self.grants.len() >= GRANTS_MAX {
-            let soonest = self.grants.remove(0);
-            self.fill.spend_aside(self.as_of, soonest.outstanding());
-        }
-        self.insert(Grant { id, holder, granted: cost, spent_total: 0, ends_at });
-    }
-
-    /// Another attempt holds the same, too.
-    pub(crate) fn pass_on(&mut self, id: HoldId, holder: u128, ends_at: ShardTime) {
-        if let Some(at) = self.grants.iter().position(|grant| grant.id == id) {
-            let grant = self.grants.remove(at);
-            self.insert(Grant { holder, ends_at, ..grant });
-        }
-    }
-
-    fn insert(&mut self, grant: Grant) {
-        let at = self.grants.partition_point(|other| other.ends_at <= grant.ends_at);
-        self.grants.insert(at, grant);
-    }
-
-    /// Ends a grant: spent, or given back. A grant that isn't there was spent. A reset in between changes nothing, because
-    /// it kept back what was outstanding.
-    pub(crate) fn settle(&mut self, id: HoldId, holder: u128, spent: bool) {
-        let Some(at) = self.grants.iter().position(|grant| grant.id == id && grant.holder == holder) else { return };
-        let grant = self.grants.remove(at);
-        if spent {
-            self.fill.spend_aside(self.as_of, grant.outstanding());
-        } else {
-            let reserved = self.outstanding();
-            let times = if faults::active(Fault::AbortTwice) { 2 } else { 1 };
-            self.fill.put_back(grant.outstanding() * times, reserved);
-        }
-    }
-
     /// Gives back what was taken at `taken_at` in `epoch`, and returns how much of it arrived.
     pub(crate) fn refund(&mut self, epoch: u64, taken_at: ShardTime, cost: u64) -> u64 {
         if epoch != self.epoch {
@@ -400,94 +452,20 @@ impl Bucket {
         self.fill.refund(self.as_of, taken_at, cost, reserved)
     }
 
-    /// Begins a new epoch, full but for what is outstanding: that comes back, or is spent, when its grant ends.
+    /// Begins a new epoch, in which only grants still lack.
     pub(crate) fn reset(&mut self, terms: Terms) {
         self.epoch = self.epoch.saturating_add(1);
-        self.books.ledger = Ledger::default();
+        self.books = Books { plan: self.books.plan.take(), plan_state: self.books.plan_state, ..Books::default() };
         self.fill = Fill::brimful(&terms, self.as_of, self.outstanding());
-    }
-
-    /// µs until `tokens` can be taken if nobody else asks; `None` when never. Holds count as spent now: most are settled
-    /// within milliseconds, and only those of a coordinator that died last until they lapse.
-    pub(crate) fn wait_us(&self, terms: &Terms, tokens: u64) -> Option<u64> {
-        if self.held > 0 {
-            let mut spent = Bucket { held: 0, ..self.clone() };
-            spent.take(terms, self.held);
-            return spent.wait_us(terms, tokens);
-        }
-        let Some(owed) = Owed::sum(self.owed, self.coming) else { return self.wait_without_owed_us(terms, tokens) };
-        let before = self.wait_without_owed_us(terms, tokens.saturating_add(owed.tokens));
-        before.filter(|&wait_us| self.as_of.plus_us(wait_us) < owed.taken_at).or_else(|| {
-            let mut later = Bucket { owed: Some(owed), ..self.clone() };
-            later.pass(Allowance::Limit(*terms), owed.taken_at);
-            Some(later.as_of.since_us(self.as_of).saturating_add(later.wait_without_owed_us(terms, tokens)?))
-        })
-    }
-
-    fn wait_without_owed_us(&self, terms: &Terms, tokens: u64) -> Option<u64> {
-        let lapses = self.grants.iter().map(|grant| (self.as_of, grant.outstanding()));
-        self.fill.wait_us(terms, self.as_of, tokens, self.outstanding(), lapses)
-    }
-
-    /// The bucket is about to be written. Until its shard is first opened, it gets the advance that a leader of format 2 needs.
-    pub(crate) fn set_row_advance(&mut self, terms: &Terms, escrow: Escrow, succession: &Succession) {
-        if succession.gives_row_advance(self.as_of) {
-            let tokens = terms.row_advance(escrow);
-            self.advance = (tokens > 0).then_some(RowAdvance { term: succession.term, tokens });
-        } else if succession.was_ever_open() && self.owed.is_none() {
-            self.advance = None;
-        }
-        if self.advance.is_some() {
-            // What a successor takes off a full bucket is missing under any later policy, too.
-            self.fill.open(terms, self.as_of);
-        }
-    }
-
-    /// µs until the bucket is at capacity again; `u64::MAX` when it doesn't refill.
-    pub(crate) fn full_after_us(&self, terms: &Terms) -> u64 {
-        self.wait_us(terms, terms.burst()).unwrap_or(u64::MAX)
     }
 
     /// Full under every policy, with nothing to come: the row says no more than an absent one.
     pub(crate) fn is_full(&self, allowance: Allowance) -> bool {
-        self.grants.is_empty()
-            && self.owed.is_none()
-            && self.books.ledger.is_empty()
+        self.is_settled()
+            && self.books.is_empty()
             && match allowance {
                 Allowance::Limit(terms) => self.full_after_us(&terms) == 0,
                 _ => self.fill == Fill::Full,
             }
-    }
-
-    /// What is told about the bucket as it stands; `cost` is what was asked for and, if not `allowed`, not taken.
-    pub(crate) fn report(&self, terms: &Terms, cost: u64, allowed: bool, format: Format) -> ItemResult {
-        let remaining = self.left(terms);
-        let has_more_after = format.has(Capability::Plans);
-        ItemResult {
-            allowed,
-            exempt: false,
-            limit: terms.burst(),
-            remaining,
-            retry_after_us: if allowed { Some(0) } else { self.wait_us(terms, cost) },
-            reset_after_us: self.full_after_us(terms),
-            window_us: terms.fill_us(),
-            more_after_us: if has_more_after { self.wait_us(terms, remaining + 1) } else { None },
-            usage: if format.has(Capability::Plans) {
-                self.usage(terms, remaining, (!allowed).then_some(cost))
-            } else {
-                None
-            },
-        }
-    }
-
-    fn usage(&self, terms: &Terms, remaining: u64, denied: Option<u64>) -> Option<Box<Usage>> {
-        let (debt, reserved) = (self.fill.debt(self.as_of, self.outstanding()), self.books.ledger.reserved.total());
-        if self.books.is_default() && debt == 0 {
-            return None;
-        }
-        let used = (terms.burst() - remaining).saturating_add(debt).saturating_sub(reserved);
-        let is_denied_by_reservations = denied.is_some_and(|cost| used.saturating_add(cost) <= terms.burst());
-        let plan = self.books.plan.clone();
-        Some(Box::new(Usage { plan, used, reserved, debt, is_denied_by_reservations, ..Usage::default() }))
     }
 }

@@ -1,18 +1,18 @@
-//! A key's count under a calendar quota. No job resets it: a row whose period has ended is renewed when it is next read.
+//! A key's count under a calendar quota. No job resets it: a row catches up with the date and the edits when it is next read.
+
+mod format3;
+pub(crate) mod periods;
 
 use serde::{Deserialize, Serialize};
-use xxhash_rust::xxh3::xxh3_64;
 
 use super::{date::ShardDate, ledger::Ledger};
 use crate::{
-    codec::{self, keys},
     faults::{self, Fault},
     limits::{
-        bounds::RETURN_RETRY_US,
-        policy::calendar::{Anchor, Calendar, Period, Zone},
+        bounds::{BUCKET_RECHECK_US, RETURN_RETRY_US},
+        policy::calendar::Period,
         results::{ItemResult, Metered, Usage},
     },
-    rows::{ReadRows, RowsError, read},
     time::ShardTime,
     webhooks::{Stamp, ThresholdReached},
 };
@@ -20,10 +20,10 @@ use crate::{
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Quota {
     pub(crate) created_revision: u64,
-    /// It changes with each period and each reset. Nothing comes back to another epoch than the one that was charged.
+    /// It changes with each period and each reset. What comes back goes to the epoch that was charged.
     pub(crate) epoch: u64,
     pub(crate) plan: Option<String>,
-    /// A hash of the unit, the zone and the anchor that `period` was computed from.
+    /// Format 3 has a hash of the unit, the zone and the anchor here.
     schedule: u64,
     period: Period,
     /// All that counts in this period, including what is pending.
@@ -33,13 +33,24 @@ pub(crate) struct Quota {
     /// Bit n says that the threshold of n % was told in this period.
     told: u128,
     pub(crate) ledger: Ledger,
+    /// `None` at format 3.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    history: Option<History>,
     #[serde(skip)]
     read: Reading,
 }
 
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct History {
+    /// The row has followed the policy up to this revision.
+    revision: u64,
+    /// The epochs of past periods, each with how much of the present count is a debt that came from there or passed through.
+    carried: Vec<(u64, u64)>,
+}
+
 /// What was known when the row was read.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-struct Reading {
+pub(super) struct Reading {
     date: Option<ShardDate>,
     date_ms: u64,
     /// The shard has a date of this term, and the zone.
@@ -47,47 +58,13 @@ struct Reading {
     /// The policy's thresholds, as in `told`.
     thresholds: u128,
     longest_period_ms: u64,
+    /// The row had yet to follow some edits.
+    has_lagged: bool,
 }
 
 impl Quota {
     pub(crate) fn new(created_revision: u64, plan: Option<&str>) -> Quota {
         Quota { created_revision, plan: plan.map(str::to_owned), ..Quota::default() }
-    }
-
-    /// Brings the quota to the shard's date, as far as that is known. A debt is paid off by `limit` in each period.
-    pub(crate) fn catch_up(
-        &mut self,
-        (rows, now, term): (&dyn ReadRows, ShardTime, u64),
-        calendar: &Calendar,
-        anchor: Option<Anchor>,
-        limit: u64,
-    ) -> Result<(), RowsError> {
-        self.ledger.lapse(now);
-        let Some(date) = ShardDate::of(rows)? else { return Ok(()) };
-        let date_ms = date.now_ms(now);
-        self.read = Reading { date_ms, ..Reading::default() };
-        let anchor_s = anchor.map(|anchor| anchor.local_s);
-        let schedule = xxh3_64(&codec::encode(&(calendar.unit, &calendar.time_zone, anchor_s)));
-        if schedule != self.schedule || date_ms >= self.period.end_ms {
-            let Some(zone) = read::<Zone>(rows, &keys::zone(&calendar.time_zone))? else { return Ok(()) };
-            let period = calendar.unit.period(&zone, anchor, date_ms);
-            // Newer data on the zone may move the end of a period, which renews nothing.
-            let passed = if schedule == self.schedule { period.number.saturating_sub(self.period.number) } else { 1 };
-            if date_ms >= self.period.end_ms && passed > 0 {
-                let carried = self.debt(limit).saturating_sub(limit.saturating_mul(passed as u64 - 1));
-                self.reset(now);
-                (self.taken, self.debt, self.told) = (carried, carried.saturating_sub(limit), 0);
-            }
-            (self.schedule, self.period) = (schedule, period);
-        }
-        self.read = Reading {
-            is_current: date.term == term,
-            date: Some(date),
-            date_ms,
-            thresholds: calendar.notify_at.iter().fold(0, |bits, &percent| bits | 1 << percent.min(100)),
-            longest_period_ms: calendar.unit.longest_ms(),
-        };
-        Ok(())
     }
 
     /// Returns whether the period is certain to be the present one.
@@ -99,6 +76,7 @@ impl Quota {
     pub(crate) fn reset(&mut self, now: ShardTime) {
         self.epoch = now.0.max(self.epoch.saturating_add(1));
         (self.taken, self.debt, self.ledger) = (0, 0, Ledger::default());
+        self.history.iter_mut().for_each(|history| history.carried.clear());
     }
 
     pub(crate) fn left(&self, limit: u64) -> u64 {
@@ -129,18 +107,35 @@ impl Quota {
     /// Returns how much has come back.
     pub(crate) fn give_back(&mut self, epoch: u64, cost: u64) -> u64 {
         let is_charged = epoch == self.epoch || faults::active(Fault::RefundToNextPeriod);
-        let given = if is_charged { cost.min(self.taken) } else { 0 };
+        let given = if is_charged { cost } else { self.lower_carried(epoch, cost) }.min(self.taken);
         (self.taken, self.debt) = (self.taken - given, self.debt.saturating_sub(given));
         given
+    }
+
+    /// A past period gets tokens back. Returns how much less debt it has left to the present one.
+    fn lower_carried(&mut self, epoch: u64, cost: u64) -> u64 {
+        let Some(History { carried, .. }) = &mut self.history else { return 0 };
+        let Some(at) = carried.iter().position(|(own, _)| *own == epoch) else { return 0 };
+        let given = cost.min(carried[at].1);
+        carried[at..].iter_mut().for_each(|(_, debt)| *debt = debt.saturating_sub(given));
+        let passing = carried[at].1;
+        carried[..at].iter_mut().for_each(|(_, debt)| *debt = passing.min(*debt));
+        given
+    }
+
+    /// Returns whether the row should be written anew, so that the shard needs to remember fewer edits.
+    pub(crate) fn has_lagged(&self) -> bool {
+        self.read.has_lagged
     }
 
     fn used(&self) -> u64 {
         self.taken.saturating_sub(self.ledger.total())
     }
 
-    /// Returns the time until the period ends, or `None` if the row says no more than an absent one.
+    /// Returns the time until the row is to be looked at, or `None` if the row says no more than an absent one.
     pub(crate) fn needed_for_us(&self) -> Option<u64> {
-        (self.taken > 0 || self.told != 0).then(|| self.until_end_us())
+        let most_us = if self.history.is_some() { BUCKET_RECHECK_US } else { u64::MAX };
+        (self.taken > 0 || self.told != 0).then(|| self.until_end_us().min(most_us))
     }
 
     fn until_end_us(&self) -> u64 {
@@ -155,7 +150,11 @@ impl Quota {
 
     /// Returns whether a refusal of `cost` has to be told as the threshold of 100 %.
     pub(crate) fn owes_notice(&self, limit: u64, cost: u64) -> bool {
-        self.read.thresholds & !self.told & 1 << 100 != 0 && !self.fits_without(limit, cost, self.ledger.total())
+        // A cost that can never fit says nothing of what is used.
+        let can_fit = cost <= limit || self.history.is_none();
+        can_fit
+            && self.read.thresholds & !self.told & 1 << 100 != 0
+            && !self.fits_without(limit, cost, self.ledger.total())
     }
 
     /// Returns the thresholds that are reached and were not told, and counts them as told.
@@ -204,7 +203,7 @@ impl Quota {
             limit,
             remaining: self.left(limit),
             retry_after_us,
-            reset_after_us: self.until_renewed_us(limit, limit),
+            reset_after_us: self.until_renewed_us(limit, if self.history.is_some() { 1 } else { limit }),
             window_us: self.period.end_ms.saturating_sub(self.period.start_ms).saturating_mul(1_000),
             more_after_us: Some(self.until_renewed_us(limit, 1)),
             usage: Some(Box::new(usage)),

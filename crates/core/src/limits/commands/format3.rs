@@ -1,0 +1,218 @@
+//! The holds of formats 2 and 3, which count as spent when they lapse.
+//!
+//! A commit by any attempt that has the hold is final. An abort gives nothing back while another attempt may have been admitted by
+//! the same hold, and leaves a tombstone, so that a hold that arrives after its abort takes nothing.
+
+use serde::{Deserialize, Serialize};
+
+use super::assess::{TakenBy, Taking};
+use crate::{
+    limits::{
+        counter::{Counter, Subject, ledger::Ending},
+        items::{CheckItem, HoldId},
+        results::{Decision, HoldReply},
+        tx::{
+            Found, LimitsTx,
+            format3::{Held, LapsingHoldRow, Tentative},
+        },
+    },
+    rows::RowsError,
+    time::ShardTime,
+};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LapsingHold {
+    pub id: HoldId,
+    /// The coordinator's attempt. Several on one id share the hold: the first that commits it spends it for all, and it
+    /// goes back only when every one of them has aborted.
+    pub attempt: u128,
+    pub items: Vec<CheckItem>,
+    pub request_id: Option<String>,
+    /// The grant lapses this long after the entry's stamp.
+    pub lease_us: u64,
+}
+
+impl LapsingHold {
+    pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<HoldReply, RowsError> {
+        let found = tx.view().lapsing_hold(self.id)?;
+        let row = found.value.unwrap_or_default();
+        if row.aborted.contains(&self.attempt) {
+            return Ok(HoldReply::Aborted);
+        }
+        if let Some(held) = row.live(tx.now)
+            && !held.repeats_refunded(tx.view())?
+        {
+            if !held.is_of(&self.items, self.request_id.as_deref()) {
+                return Ok(HoldReply::Refused(held.other_items()));
+            }
+            let decision = held.decision.clone();
+            if !held.is_held_by(self.attempt) {
+                self.join(tx, Found { row: found.row, exists: found.exists, value: row })?;
+            }
+            return Ok(HoldReply::Decided(decision));
+        }
+        let mut assessment = match tx.admit(&self.items, self.request_id.as_deref())? {
+            Ok(assessment) => assessment,
+            Err(reply) => return Ok(reply.into()),
+        };
+        let mut tentative = Vec::new();
+        assessment.take_with(|place, taking| tentative.extend(self.take(place, taking, tx.now)));
+        let decision = assessment.decision();
+        let held = self.held(decision.clone(), tx.now.plus_us(self.lease_us), assessment.uncounted_items(), tentative);
+        assessment.store(tx, TakenBy::LapsingHold);
+        let value = LapsingHoldRow { held: Some(held), ..row };
+        let due = value.due();
+        tx.put_expiring(Found { row: found.row, exists: found.exists, value }, due);
+        Ok(HoldReply::Decided(decision))
+    }
+
+    /// A bucket keeps a cost without a lease as a grant. All other costs are taken as those of a check, and an abort undoes that.
+    fn take(&self, place: usize, taking: Taking<'_>, now: ShardTime) -> Option<Tentative> {
+        let Taking { counter, terms, cost, is_leased, .. } = taking;
+        match counter {
+            _ if is_leased => {}
+            Counter::Bucket(bucket) => {
+                bucket.grant(terms, self.id, self.attempt, cost, now.plus_us(self.lease_us));
+                return None;
+            }
+            _ => counter.take(terms, cost),
+        }
+        let until = Ending::end(now, self.lease_us);
+        let tentative = Tentative { place: place as u32, epoch: counter.epoch(), taken_at: now, until, is_leased };
+        counter.ledger(true).add(&tentative.claim(cost));
+        Some(tentative)
+    }
+
+    fn held(&self, decision: Decision, ends_at: ShardTime, untaken: Vec<u32>, tentative: Vec<Tentative>) -> Held {
+        Held {
+            attempt: self.attempt,
+            items: self.items.clone(),
+            request_id: self.request_id.clone(),
+            decision,
+            ends_at,
+            earlier: Vec::new(),
+            untaken,
+            tentative,
+        }
+    }
+
+    /// This attempt holds it, too, from now on. The hold lasts as long as the longest of their leases.
+    fn join(&self, tx: &mut LimitsTx<'_>, mut found: Found<LapsingHoldRow>) -> Result<(), RowsError> {
+        let Some(held) = &mut found.value.held else { return Ok(()) };
+        let ends_at = held.ends_at.max(tx.now.plus_us(self.lease_us));
+        held.ends_at = ends_at;
+        held.share_with(self.attempt);
+        for item in &self.items {
+            let Some(chain) = tx.chain(&item.policy)? else { continue };
+            let mut bucket = tx.view().bucket(Subject { chain: &chain, policy: &item.policy, key: &item.key })?;
+            if bucket.exists {
+                bucket.value.pass_on(self.id, self.attempt, ends_at);
+                tx.put_bucket(bucket, &chain, &item.key);
+            }
+        }
+        let due = found.value.due();
+        tx.put_expiring(found, due);
+        Ok(())
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EndLapsingHold {
+    pub id: HoldId,
+    pub attempt: u128,
+    /// true: the held cost was spent (and a request_id is remembered as admitted); false: it goes back.
+    pub spent: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EndLapsingHoldReply {
+    /// Whether this command ended the hold; false when it was unknown, lapsed or settled before, and for an abort also
+    /// when another attempt holds it still.
+    pub settled: bool,
+}
+
+impl EndLapsingHold {
+    pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<EndLapsingHoldReply, RowsError> {
+        let found = tx.view().lapsing_hold(self.id)?;
+        let mut row = found.value.unwrap_or_default();
+        let held = if self.spent {
+            row.take_spent(self.attempt, tx.now)
+        } else {
+            row.note_aborted(self.attempt, tx.now);
+            row.take_aborted(tx.now)
+        };
+        if held.is_none() && self.spent {
+            return Ok(EndLapsingHoldReply { settled: false });
+        }
+        let due = row.due();
+        tx.put_expiring(Found { row: found.row, exists: found.exists, value: row }, due);
+        if let Some(held) = &held {
+            self.settle(tx, held)?;
+        }
+        Ok(EndLapsingHoldReply { settled: held.is_some() })
+    }
+
+    fn settle(&self, tx: &mut LimitsTx<'_>, held: &Held) -> Result<(), RowsError> {
+        for (at, item) in held.items.iter().enumerate() {
+            if held.items[..at].iter().any(|other| other.is_on_bucket_of(item)) {
+                continue;
+            }
+            let Some(chain) = tx.chain(&item.policy)? else { continue };
+            let of = Subject { chain: &chain, policy: &item.policy, key: &item.key };
+            let mut counter = tx.view().counter(of)?;
+            let tentative = held.tentative.iter().find(|tentative| tentative.place as usize == at);
+            let epoch = tentative.map_or(counter.value.epoch(), |tentative| tentative.epoch);
+            if let Some(tentative) = tentative {
+                self.end(tx, of, &mut counter.value, tentative, held)?;
+            } else if let Counter::Bucket(bucket) = &mut counter.value {
+                bucket.end_grant(self.id, held.attempt, self.spent);
+            }
+            // Without a row nothing is held either: it was spent, or the policy is another one by now.
+            if counter.exists {
+                tx.put_counter(of, counter);
+            }
+            let is_admitted = self.spent && held.took_for(at) && !tentative.is_some_and(|it| it.is_leased);
+            if let Some(request_id) = held.request_id.as_deref().filter(|_| is_admitted)
+                && let Some(result) = held.decision.results.get(at)
+            {
+                let found = tx.view().admitted_id(&item.policy, &item.key, request_id)?;
+                if !found.value.as_ref().is_some_and(|earlier| earlier.is_admitted(&chain, tx.now)) {
+                    tx.remember(found, &chain, epoch, held.cost_on_bucket_of(item), result.clone());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes a tentative cost final, or gives it back.
+    fn end(
+        &self,
+        tx: &mut LimitsTx<'_>,
+        of: Subject<'_>,
+        counter: &mut Counter,
+        tentative: &Tentative,
+        held: &Held,
+    ) -> Result<(), RowsError> {
+        let cost = held.cost_on_bucket_of(&held.items[tentative.place as usize]);
+        counter.unlist(&tentative.claim(cost), true);
+        match held.request_id.as_deref().filter(|_| tentative.is_leased) {
+            _ if self.spent => {}
+            Some(request_id) => match tx.end_held_lease(
+                (&held.items[tentative.place as usize], of.chain.created_revision),
+                request_id,
+                false,
+            )? {
+                Some(lease) if !lease.kind.is_listed() => {
+                    counter.close(&of.terms(counter.plan()), &lease.claim(), 0, false)
+                }
+                Some(lease) => {
+                    counter.unlist(&lease.claim(), true);
+                    counter.give_back(tentative.epoch, tentative.taken_at, cost);
+                }
+                None => {}
+            },
+            None => _ = counter.give_back(tentative.epoch, tentative.taken_at, cost),
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,83 @@
+//! What a result says of a bucket.
+
+use super::{Bucket, Owed};
+use crate::{
+    format::{Capability, Format},
+    limits::{
+        bounds::RETURN_RETRY_US,
+        policy::terms::{Allowance, Terms},
+        results::{ItemResult, Usage},
+    },
+};
+
+impl Bucket {
+    /// µs until `tokens` can be taken if nobody else asks; `None` when never. Holds count as spent now: most are settled
+    /// within milliseconds, and only those of a coordinator that died last until they lapse.
+    pub(crate) fn wait_us(&self, terms: &Terms, tokens: u64) -> Option<u64> {
+        if self.held > 0 {
+            let mut spent = Bucket { held: 0, ..self.clone() };
+            spent.take(terms, self.held);
+            return spent.wait_us(terms, tokens);
+        }
+        let Some(owed) = Owed::sum(self.owed, self.coming) else { return self.wait_without_owed_us(terms, tokens) };
+        let before = self.wait_without_owed_us(terms, tokens.saturating_add(owed.tokens));
+        before.filter(|&wait_us| self.as_of.plus_us(wait_us) < owed.taken_at).or_else(|| {
+            let mut later = Bucket { owed: Some(owed), ..self.clone() };
+            later.pass(Allowance::Limit(*terms), owed.taken_at);
+            Some(later.as_of.since_us(self.as_of).saturating_add(later.wait_without_owed_us(terms, tokens)?))
+        })
+    }
+
+    fn wait_without_owed_us(&self, terms: &Terms, tokens: u64) -> Option<u64> {
+        let reserved = self.outstanding();
+        let leased = self.books.ledger.reserved.total();
+        // Most leases run for a while. Everything else is taken to be spent now, and so are leases that are in the way.
+        if leased > 0 && tokens.saturating_add(reserved) <= terms.burst() {
+            return self.fill.wait_us(terms, self.as_of, tokens, reserved);
+        }
+        let mut spent = self.fill.clone();
+        if reserved > 0 {
+            spent.spend_aside(self.as_of, self.as_of, reserved);
+        }
+        spent.wait_us(terms, self.as_of, tokens, 0)
+    }
+
+    /// Returns the wait that a refusal names. Nobody knows when the leases will be settled that are in the way.
+    fn retry_after_us(&self, terms: &Terms, cost: u64) -> Option<u64> {
+        let needs_settlement = cost.saturating_add(self.books.ledger.reserved.total()) > terms.burst();
+        self.wait_us(terms, cost).map(|us| if needs_settlement { us.max(RETURN_RETRY_US) } else { us })
+    }
+
+    /// µs until the bucket is at capacity again; `u64::MAX` when it doesn't refill.
+    pub(crate) fn full_after_us(&self, terms: &Terms) -> u64 {
+        self.wait_us(terms, terms.burst()).unwrap_or(u64::MAX)
+    }
+
+    /// What is told about the bucket as it stands; `cost` is what was asked for and, if not `allowed`, not taken.
+    pub(crate) fn report(&self, terms: &Terms, cost: u64, allowed: bool, format: Format) -> ItemResult {
+        let remaining = self.left(terms);
+        let has_usage = format.has(Capability::Plans);
+        ItemResult {
+            allowed,
+            exempt: false,
+            limit: terms.burst(),
+            remaining,
+            retry_after_us: if allowed { Some(0) } else { self.retry_after_us(terms, cost) },
+            reset_after_us: self.full_after_us(terms),
+            window_us: terms.fill_us(),
+            more_after_us: if has_usage { self.wait_us(terms, remaining + 1) } else { None },
+            usage: if has_usage { self.usage(terms, remaining, (!allowed).then_some(cost)) } else { None },
+        }
+    }
+
+    fn usage(&self, terms: &Terms, remaining: u64, denied: Option<u64>) -> Option<Box<Usage>> {
+        let (debt, reserved) = (self.fill.debt(self.as_of, self.outstanding()), self.books.leased());
+        if self.books.is_plain() && debt == 0 {
+            return None;
+        }
+        let used = (terms.burst() - remaining).saturating_add(debt).saturating_sub(reserved);
+        let is_denied_by_reservations = denied.is_some_and(|cost| used.saturating_add(cost) <= terms.burst());
+        let plan = self.books.plan.clone();
+        Some(Box::new(Usage { plan, used, reserved, debt, is_denied_by_reservations, ..Usage::default() }))
+    }
+}

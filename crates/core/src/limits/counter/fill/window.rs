@@ -1,0 +1,163 @@
+//! The counts of a sliding window, in sixteenths of its length.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{limits::policy::terms::Terms, time::ShardTime};
+
+/// Parts of a sliding window. At worst 1/16 of a window stricter than counting each token's own time.
+const SUB_WINDOWS: u64 = 16;
+/// Sub-windows that touch the last window: the one that is running, and those 16 before it.
+const COUNTERS: usize = SUB_WINDOWS as usize + 1;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Window {
+    #[serde(deserialize_with = "Terms::deserialize_window_us")]
+    pub(super) window_us: u64,
+    pub(super) limit: u64,
+    /// Index, since the clock's zero, of the sub-window that `counts` begins with.
+    newest: u64,
+    /// What was taken in sub-windows `newest`, `newest` − 1, …
+    counts: [u64; COUNTERS],
+    /// What was charged and didn't fit. It is counted as soon as a sub-window begins with room for it.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(super) debt: u64,
+}
+
+fn is_zero(tokens: &u64) -> bool {
+    *tokens == 0
+}
+
+impl Window {
+    pub(super) fn empty(terms: &Terms, at: ShardTime) -> Window {
+        let newest = Window::index(terms.window_us(), at);
+        Window { window_us: terms.window_us(), limit: terms.burst(), newest, counts: [0; COUNTERS], debt: 0 }
+    }
+
+    fn index(window_us: u64, at: ShardTime) -> u64 {
+        u64::try_from(u128::from(at.0) * u128::from(SUB_WINDOWS) / u128::from(window_us)).unwrap_or(u64::MAX)
+    }
+
+    /// The first instant at which what was taken in sub-window `index` doesn't count any more.
+    fn released_at(&self, index: u64) -> ShardTime {
+        self.begins_at(index.saturating_add(COUNTERS as u64))
+    }
+
+    fn begins_at(&self, index: u64) -> ShardTime {
+        let at = (u128::from(index) * u128::from(self.window_us)).div_ceil(u128::from(SUB_WINDOWS));
+        ShardTime(u64::try_from(at).unwrap_or(u64::MAX))
+    }
+
+    /// Moves on to the sub-window that runs at `at`; what has left the window is dropped.
+    fn turn_to(&mut self, at: ShardTime) {
+        let index = Window::index(self.window_us, at);
+        let steps = usize::try_from(index.saturating_sub(self.newest)).unwrap_or(COUNTERS).min(COUNTERS);
+        self.counts.copy_within(..COUNTERS - steps, steps);
+        self.counts[..steps].fill(0);
+        self.newest = self.newest.max(index);
+    }
+
+    pub(super) fn counted(&self, at: ShardTime) -> u64 {
+        let index = Window::index(self.window_us, at);
+        let steps = usize::try_from(index.saturating_sub(self.newest)).unwrap_or(COUNTERS).min(COUNTERS);
+        self.counts[..COUNTERS - steps].iter().fold(0, |sum, &count| sum.saturating_add(count))
+    }
+
+    /// Returns what the limit leaves beside the counts and the reserved tokens.
+    fn room(&self, at: ShardTime, reserved: u64) -> u64 {
+        self.limit.saturating_sub(self.counted(at)).saturating_sub(reserved)
+    }
+
+    pub(super) fn left(&self, at: ShardTime, reserved: u64) -> u64 {
+        self.room(at, reserved).saturating_sub(self.debt)
+    }
+
+    /// Counts as many tokens as fit, and owes the rest.
+    pub(super) fn charge(&mut self, at: ShardTime, tokens: u64, reserved: u64) {
+        let fitting = tokens.min(self.left(at, reserved));
+        self.count(at, fitting);
+        self.debt = self.debt.saturating_add(tokens - fitting);
+    }
+
+    /// Pays the debt in each sub-window that begins until `until`. Returns when it was paid off, or else `until`.
+    pub(super) fn pay_debt(&mut self, until: ShardTime, reserved: u64) -> ShardTime {
+        let (last, each_cycle) = (Window::index(self.window_us, until), self.limit.saturating_sub(reserved));
+        while self.debt > 0 && self.newest < last && each_cycle > 0 {
+            let at = self.begins_at(self.newest + 1);
+            self.turn_to(at);
+            let paid = self.debt.min(self.room(at, reserved));
+            self.count(at, paid);
+            self.debt -= paid;
+            if self.debt == 0 {
+                return at;
+            }
+            // From here on each count is replaced by an equal one when it leaves, so whole cycles change only the debt.
+            if self.counted(at) == each_cycle {
+                let cycles = (last.saturating_sub(self.newest) / COUNTERS as u64).min((self.debt - 1) / each_cycle);
+                self.newest += cycles * COUNTERS as u64;
+                self.debt -= cycles * each_cycle;
+            }
+        }
+        if self.debt > 0 {
+            self.turn_to(until);
+        }
+        until
+    }
+
+    /// Counts tokens in the sub-window of `taken_at`, unless that has left the window.
+    pub(super) fn count_since(&mut self, at: ShardTime, taken_at: ShardTime, tokens: u64) {
+        self.turn_to(at);
+        if let Some(age) = self.age_of(taken_at) {
+            self.counts[age] = self.counts[age].saturating_add(tokens);
+        }
+    }
+
+    fn age_of(&self, taken_at: ShardTime) -> Option<usize> {
+        let age = self.newest.saturating_sub(Window::index(self.window_us, taken_at));
+        usize::try_from(age).ok().filter(|&age| age < COUNTERS)
+    }
+
+    pub(super) fn count(&mut self, at: ShardTime, tokens: u64) {
+        self.turn_to(at);
+        self.counts[0] = self.counts[0].saturating_add(tokens);
+    }
+
+    /// Takes back up to `tokens` of what was counted at `taken_at` or later (a policy change may have moved it), the
+    /// oldest first; what has left the window came back by itself.
+    pub(super) fn uncount(&mut self, at: ShardTime, taken_at: ShardTime, tokens: u64) -> u64 {
+        self.turn_to(at);
+        let Some(oldest) = self.age_of(taken_at) else { return 0 };
+        let mut left = tokens;
+        for count in self.counts[..=oldest].iter_mut().rev() {
+            let back = left.min(*count);
+            *count -= back;
+            left -= back;
+        }
+        tokens - left
+    }
+
+    pub(super) fn wait_us(&self, at: ShardTime, tokens: u64, reserved: u64) -> Option<u64> {
+        if self.debt > 0 && self.left(at, reserved) < tokens {
+            let mut paid = self.clone();
+            let paid_at = paid.pay_debt(ShardTime(u64::MAX), reserved).max(at);
+            let rest_us = if paid.debt == 0 { paid.wait_us(paid_at, tokens, reserved)? } else { u64::MAX };
+            return Some(paid_at.since_us(at).saturating_add(rest_us));
+        }
+        let used = self.counted(at).saturating_add(reserved);
+        let mut excess = used.saturating_add(tokens).saturating_sub(self.limit);
+        if excess == 0 {
+            return Some(0);
+        }
+        let counted = (0..COUNTERS).rev().filter_map(|age| {
+            let index = self.newest.checked_sub(age as u64)?;
+            let released_at = self.released_at(index);
+            (released_at > at).then_some((released_at, self.counts[age]))
+        });
+        for (released_at, tokens) in counted {
+            excess = excess.saturating_sub(tokens);
+            if excess == 0 {
+                return Some(released_at.since_us(at));
+            }
+        }
+        None
+    }
+}

@@ -1,0 +1,51 @@
+//! At format 3, a quota knows nothing of the times of edits. It follows them when it is next read.
+
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::{History, Quota, periods::Schedule};
+use crate::{
+    codec,
+    limits::policy::calendar::{Period, Zone},
+    rows::RowsError,
+};
+
+/// The bounds of a period differ by less than this between any two zones.
+const ZONES_APART_MS: u64 = 15 * 3_600_000;
+
+impl Quota {
+    /// Returns false if that needs the offsets of a zone that the shard lacks.
+    pub(super) fn renew_undated(
+        &mut self,
+        Schedule { of, calendar, anchor, now, .. }: Schedule<'_>,
+        date_ms: u64,
+        zone: impl FnOnce() -> Result<Option<Zone>, RowsError>,
+    ) -> Result<bool, RowsError> {
+        let schedule = xxh3_64(&codec::encode(&(calendar.unit, &calendar.time_zone, anchor.map(|it| it.local_s))));
+        if schedule != self.schedule || date_ms >= self.period.end_ms {
+            let Some(zone) = zone()? else { return Ok(false) };
+            let period = calendar.unit.period(&zone, anchor, date_ms);
+            if schedule != self.schedule {
+                self.period.number = period.number - 1;
+            }
+            // Newer data on the zone may move the end of a period, which renews nothing.
+            if date_ms >= self.period.end_ms {
+                self.begin_period(period.number, of.terms(self.plan.as_deref()).burst(), now);
+            }
+            (self.schedule, self.period) = (schedule, period);
+        }
+        Ok(true)
+    }
+
+    /// Gives a row of format 3 a history, if its period is one of the unit that the policy had when its shard rose.
+    pub(super) fn adopt(&mut self, Schedule { of, calendar, anchor, .. }: Schedule<'_>) -> bool {
+        let unit = of.chain.quota_edits().first().map_or(calendar.unit, |edit| edit.former_unit);
+        let (own, utc) = (self.period, Zone { name: String::new(), first_offset_s: 0, changes: Vec::new() });
+        let is_near = |other: Period| {
+            own.start_ms.abs_diff(other.start_ms).max(own.end_ms.abs_diff(other.end_ms)) < ZONES_APART_MS
+        };
+        let near = unit.period(&utc, anchor, own.start_ms).number;
+        let fits = own.number.abs_diff(near) <= 1 && is_near(unit.numbered(&utc, anchor, own.number));
+        self.history = fits.then(History::default);
+        fits
+    }
+}

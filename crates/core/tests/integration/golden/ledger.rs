@@ -1,0 +1,50 @@
+//! The bytes of what format 4 adds to limits.
+
+use onceward_core::{
+    cluster::ShardId,
+    codec::keys::Kind,
+    command::{Command, Reply},
+    limits::*,
+};
+
+use super::{assert_golden, bytes_of, hex};
+use crate::kit::{Shard, ahead::SECOND, plans::*, webhooks::DAY_US};
+
+#[test]
+fn format_4_adds_the_ledger_decided_holds_and_dated_quotas() {
+    let check = CheckCommand { items: vec![item(1, None, None)], request_id: None };
+    let commands: [Command; 7] = [
+        holding(1, 7, item(2, None, None)),
+        holding(2, 8, item(2, None, Some(DAY_US))),
+        DecideCommand { id: HoldId(3), attempt: 9, holders: vec![ShardId(2)], check }.into(),
+        FenceCommand { attempt: 10 }.into(),
+        EndHold { id: HoldId(4), attempt: 11, is_admitted: true }.into(),
+        ForgetOutcome { attempt: 12 }.into(),
+        checking(vec![item(1, None, Some(DAY_US))], Some("r")),
+    ];
+    let mut lines: Vec<_> = commands.iter().map(|command| ("Command".to_owned(), bytes_of(command))).collect();
+    let replies = [
+        Reply::EndHold(true),
+        Reply::Fence(false),
+        Reply::Hold(HoldReply::Busy),
+        Reply::Refund(RefundReply::AwaitsHold),
+        Reply::Lease(vec![LeaseOutcome::Refused(Refusal::DebtWaits)]),
+    ];
+    lines.extend(replies.iter().map(|reply| ("Reply".to_owned(), bytes_of(reply))));
+    for (algorithm, before, after) in [("sliding_window", "10/h", "20/h"), ("calendar", "10/day", "20/day")] {
+        let mut shard = Shard::dated(draft(algorithm, before, &[]).check().unwrap());
+        shard.apply_all(commands.to_vec());
+        shard.settle_at("r", 5_000);
+        shard.policy("api", draft(algorithm, after, &[]).check().unwrap());
+        shard.now += DAY_US - SECOND + u64::from(algorithm == "calendar") * 2 * SECOND;
+        shard.expire();
+        let kinds = [Kind::PolicyChain, Kind::Bucket, Kind::Quota, Kind::Leases];
+        let rows = shard
+            .rows
+            .state
+            .into_iter()
+            .filter(|(key, _)| key[0] >= Kind::Hold as u8 || kinds.map(|it| it as u8).contains(&key[0]));
+        lines.extend(rows.map(|(key, value)| (format!("state {}", hex(&key)), value)));
+    }
+    assert_golden("format-4/limits.hex", &lines);
+}

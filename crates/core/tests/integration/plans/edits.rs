@@ -1,0 +1,116 @@
+//! An edit of a quota keeps the count, and its result doesn't depend on whether anybody has asked.
+
+use onceward_core::format::{Format, RaiseFormat};
+
+use super::*;
+
+/// The date is 25 January at midnight in UTC, so February begins after this time.
+const UNTIL_FEBRUARY_US: u64 = 7 * DAY_US;
+
+/// Returns two shards with the same history. Only on the second one is the row written after each step.
+fn with_and_without_asking(first: PolicySpec, steps: &[&dyn Fn(&mut Shard)]) -> [Shard; 2] {
+    [false, true].map(|is_asked| {
+        let mut shard = Shard::dated(first.clone());
+        for (number, step) in steps.iter().enumerate() {
+            step(&mut shard);
+            if is_asked {
+                // A lease that is settled at no cost writes the row and changes no count.
+                let id = format!("asked-{number}");
+                shard.reserve(&id, 0, SECOND);
+                shard.lease(&id, LeaseAction::Settle { cost: Some(0) });
+            }
+        }
+        shard
+    })
+}
+
+fn move_to(shard: &mut Shard, name: &str, offset_h: i32) {
+    shard.apply(setting_date(DATE_MS + (shard.now - 600 * SECOND) / 1_000, zone(name, offset_h * 3_600)));
+    let draft =
+        PolicyDraft { time_zone: Some(name.into()), notify_at: vec![80, 100], ..draft("calendar", "100/month", &[]) };
+    shard.policy("api", draft.check().unwrap());
+}
+
+fn use_up(shard: &mut Shard) {
+    let limit = shard.peek(0).limit;
+    assert!(shard.check(limit).allowed);
+}
+
+#[test]
+fn a_longer_unit_keeps_the_count_until_its_own_period_ends() {
+    let edit = |shard: &mut Shard| shard.policy("api", quota("100/month", &[]));
+    for mut shard in with_and_without_asking(quota("100/day", &[]), &[&use_up, &edit, &|it| it.now += 2 * DAY_US]) {
+        shard.expire();
+        assert_eq!(shard.check(1).retry_after_us, Some(UNTIL_FEBRUARY_US - 2 * DAY_US));
+        assert_eq!(shard.thresholds(), [80, 100]);
+    }
+}
+
+#[test]
+fn a_shorter_unit_keeps_the_count_only_until_its_own_period_ends() {
+    let edit = |shard: &mut Shard| shard.policy("api", quota("10/day", &[]));
+    for mut shard in with_and_without_asking(quota("300/month", &[]), &[&use_up, &edit]) {
+        assert_eq!(shard.check(1).retry_after_us, Some(DAY_US));
+        shard.now += DAY_US;
+        assert_eq!(shard.peek(0).remaining, 10);
+    }
+}
+
+#[test]
+fn a_move_to_the_west_brings_no_month_back() {
+    let february = |shard: &mut Shard| shard.now += UNTIL_FEBRUARY_US + HOUR_US;
+    let west = |shard: &mut Shard| move_to(shard, "Pacific/Honolulu", -10);
+    for mut shard in
+        with_and_without_asking(quota("100/month", &[]), &[&february, &use_up, &west, &west, &|it| it.now += DAY_US])
+    {
+        assert!(!shard.check(1).allowed);
+        assert_eq!(shard.thresholds(), [80, 100]);
+    }
+}
+
+#[test]
+fn a_move_to_the_east_bills_no_month_again() {
+    let last_hour = |shard: &mut Shard| shard.now += UNTIL_FEBRUARY_US - HOUR_US;
+    let east = |shard: &mut Shard| move_to(shard, "Asia/Tokyo", 9);
+    for mut shard in with_and_without_asking(quota("100/month", &[]), &[&use_up, &last_hour, &east]) {
+        use_up(&mut shard);
+        move_to(&mut shard, "UTC", 0);
+        shard.now += DAY_US;
+        assert!(!shard.check(1).allowed, "going there and back gains nothing");
+    }
+}
+
+#[test]
+fn a_raised_limit_erases_no_debt_that_was_carried_before() {
+    let overshoot = |shard: &mut Shard| {
+        shard.reserve("r", 1, SECOND);
+        shard.settle_at("r", 350);
+    };
+    let raise = |shard: &mut Shard| shard.policy("api", quota("1000/day", &[]));
+    for mut shard in with_and_without_asking(quota("100/day", &[]), &[&overshoot, &|it| it.now += 2 * DAY_US, &raise]) {
+        assert_eq!(usage(shard.peek(0)).used, 150);
+    }
+}
+
+#[test]
+fn a_row_of_format_3_follows_an_edit_that_comes_before_it_is_read_again() {
+    let mut shard = Shard::dated_at(Format::THREE, quota("100/day", &[]));
+    use_up(&mut shard);
+    shard.apply(RaiseFormat { to: Format::NEWEST }.into());
+    shard.policy("api", quota("100/month", &[]));
+    shard.now += 2 * DAY_US;
+    assert_eq!(usage(shard.peek(0)).used, 100);
+}
+
+#[test]
+fn a_row_follows_more_edits_than_its_shard_remembers() {
+    let mut shard = Shard::dated(quota("100/month", &[]));
+    use_up(&mut shard);
+    for edit in 0..2 * bounds::QUOTA_EDITS_MAX {
+        // The unit is a day only for moments in which no day ends.
+        shard.policy("api", quota(if edit % 2 == 0 { "100/day" } else { "100/month" }, &[]));
+        shard.now += if edit % 2 == 0 { 1 } else { HOUR_US / 2 - 1 };
+        shard.expire();
+    }
+    assert_eq!(usage(shard.peek(0)).used, 100);
+}

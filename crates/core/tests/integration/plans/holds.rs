@@ -1,0 +1,75 @@
+//! A hold in the log ends as its check did, whoever ends it and however late.
+
+use onceward_core::{cluster::ShardId, command::Command, time::ShardTime};
+
+use super::*;
+
+fn deciding(attempt: u128) -> Command {
+    let check = CheckCommand { items: vec![item(3, None, None)], request_id: Some("1".into()) };
+    DecideCommand { id: HoldId(1), attempt, holders: vec![ShardId(2)], check }.into()
+}
+
+fn overdue(shard: &mut Shard) -> Vec<Overdue> {
+    shard.expire();
+    Overdue::page(&shard.rows, None, 10, ShardTime(shard.now)).unwrap().into_iter().map(|(_, it)| it).collect()
+}
+
+fn is_allowed(reply: Reply) -> bool {
+    matches!(reply, Reply::Hold(HoldReply::Decided(Decision { allowed: true, .. })))
+}
+
+#[test]
+fn a_hold_waits_for_its_outcome_and_a_retry_shares_it() {
+    for (spec, lease_us) in
+        [(quota("10/month", &[]), None), (bucket("1/365d:10", &[]), None), (quota("10/month", &[]), Some(SECOND))]
+    {
+        for is_admitted in [false, true] {
+            let mut shard = Shard::dated(spec.clone());
+            assert!(is_allowed(shard.apply(holding(1, 7, item(3, None, lease_us)))));
+            assert_eq!(overdue(&mut shard), []);
+            shard.now += 3 * DAY_US;
+            assert!(is_allowed(shard.apply(holding(1, 8, item(3, None, lease_us)))));
+            assert_eq!(overdue(&mut shard), [Overdue::Hold { id: HoldId(1), attempts: vec![7], decider: ShardId(2) }]);
+            assert!(shard.end_hold(1, 7, false) && !shard.end_hold(1, 7, true));
+            assert_eq!(shard.peek(0).remaining, 7, "the retry may still be admitted");
+            assert!(shard.end_hold(1, 8, is_admitted));
+            assert_eq!((shard.peek(0).remaining, overdue(&mut shard)), (if is_admitted { 7 } else { 10 }, vec![]));
+        }
+    }
+}
+
+#[test]
+fn an_admission_is_known_until_it_is_forgotten_and_a_question_fences_an_attempt() {
+    let mut shard = Shard::dated(quota("10/month", &[]));
+    assert_eq!(shard.apply(FenceCommand { attempt: 7 }.into()), Reply::Fence(false));
+    shard.apply(ForgetOutcome { attempt: 7 }.into());
+    shard.now += HOUR_US;
+    assert_eq!(overdue(&mut shard), []);
+    assert_eq!((shard.apply(deciding(7)), shard.peek(0).remaining), (Reply::Hold(HoldReply::Aborted), 10));
+
+    assert!(is_allowed(shard.apply(deciding(8))));
+    shard.now += 3 * DAY_US;
+    assert_eq!(overdue(&mut shard), [Overdue::Admission { id: HoldId(1), attempt: 8, holders: vec![ShardId(2)] }]);
+    assert_eq!(shard.apply(FenceCommand { attempt: 8 }.into()), Reply::Fence(true));
+    shard.apply(ForgetOutcome { attempt: 8 }.into());
+    assert_eq!((overdue(&mut shard), shard.rows_of(Kind::Outcome)), (vec![], 0));
+}
+
+#[test]
+fn a_refund_waits_for_the_commit_of_its_check() {
+    let mut shard = Shard::dated(quota("10/month", &[]));
+    shard.apply(holding(1, 7, item(3, None, None)));
+    assert_eq!(shard.refund(3, "1"), RefundReply::AwaitsHold);
+    shard.end_hold(1, 7, true);
+    // This repetition takes nothing, so nobody can be admitted by its hold after the refund.
+    assert!(is_allowed(shard.apply(holding(1, 8, item(3, None, None)))));
+    assert_eq!(shard.refund(3, "1"), RefundReply::Refunded { credited: 3, limit: 10, remaining: 10 });
+    assert_eq!(shard.apply(holding(1, 9, item(3, None, None))), Reply::Hold(HoldReply::Busy));
+}
+
+#[test]
+fn a_hold_has_a_bounded_number_of_attempts() {
+    let mut shard = Shard::dated(quota("10/month", &[]));
+    let held = (0..100).filter(|&attempt| is_allowed(shard.apply(holding(1, attempt, item(3, None, None)))));
+    assert_eq!((held.count(), shard.peek(0).remaining), (bounds::HOLD_ATTEMPTS_MAX, 7));
+}

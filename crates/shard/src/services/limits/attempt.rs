@@ -1,0 +1,105 @@
+//! The commands of one attempt of a check over several shards: its holds, its decision, and the ends of the holds.
+
+use std::sync::Arc;
+
+use futures::future::join_all;
+use onceward_core::{
+    cluster::ShardId,
+    format::Capability,
+    limits::{
+        CheckCommand, CheckItem, DecideCommand, EndHold, EndLapsingHold, ForgetOutcome, HoldCommand, HoldId,
+        LapsingHold, bounds::HOLD_LEASE_US,
+    },
+};
+use sha2::{Digest, Sha256};
+use tokio::time::Instant;
+
+use super::{Limits, SETTLE_TIMEOUT, asking::ShardReply};
+use crate::{
+    membership::formats,
+    routing::{forward::Check, liveness::Wait, router::Router},
+};
+
+#[derive(Clone, Copy)]
+pub(super) struct Attempt {
+    /// With a request_id, every retry of the request has the same one.
+    pub hold: HoldId,
+    pub nonce: u128,
+    /// The cluster's format has only holds that count as spent when nobody ends them.
+    pub lapses: bool,
+}
+
+impl Attempt {
+    pub(super) fn new(router: &Router, Check { items, request_id }: Check<'_>) -> Attempt {
+        let nonce = router.surroundings.entropy.nonce();
+        let lapses = !formats::of_cluster(router).has(Capability::DecidedHolds);
+        Attempt { hold: request_id.map_or(HoldId(nonce), |id| hold_id(id, items)), nonce, lapses }
+    }
+
+    pub(super) async fn hold(
+        self,
+        limits: &Limits,
+        shard: ShardId,
+        check: Check<'_>,
+        decider: ShardId,
+        wait: Wait,
+    ) -> ShardReply {
+        let (id, attempt, CheckCommand { items, request_id }) = (self.hold, self.nonce, owned(check));
+        if self.lapses {
+            let hold = LapsingHold { id, attempt, items, request_id, lease_us: HOLD_LEASE_US };
+            return limits.ask(shard, wait, || limits.router.submit(shard, hold, wait.answer_by)).await;
+        }
+        let hold = HoldCommand { id, attempt, decider, items, request_id };
+        limits.ask(shard, wait, || limits.router.submit(shard, hold, wait.answer_by)).await
+    }
+
+    pub(super) async fn decide(
+        self,
+        limits: &Limits,
+        shard: ShardId,
+        check: Check<'_>,
+        holders: Vec<ShardId>,
+        wait: Wait,
+    ) -> ShardReply {
+        let decide = DecideCommand { id: self.hold, attempt: self.nonce, holders, check: owned(check) };
+        limits.ask(shard, wait, || limits.router.submit(shard, decide, wait.answer_by)).await
+    }
+
+    /// Returns whether the shard had the hold, or `None` if that is unknown.
+    pub(super) async fn end_hold(self, router: &Router, shard: ShardId, is_admitted: bool) -> Option<bool> {
+        let (id, attempt, deadline) = (self.hold, self.nonce, Instant::now() + SETTLE_TIMEOUT);
+        if self.lapses {
+            let reply = router.submit(shard, EndLapsingHold { id, attempt, spent: is_admitted }, deadline).await;
+            return Some(reply.applied()?.settled);
+        }
+        router.submit(shard, EndHold { id, attempt, is_admitted }, deadline).await.applied()
+    }
+
+    /// Tells the holders that the attempt is admitted. If all know it then, the shard that has decided may forget it.
+    pub(super) async fn commit(self, router: Arc<Router>, holders: Vec<ShardId>, decider: Option<ShardId>) {
+        let ended = join_all(holders.into_iter().map(|shard| self.end_hold(&router, shard, true))).await;
+        if let Some(decider) = decider.filter(|_| ended.iter().all(Option::is_some)) {
+            router.submit(decider, ForgetOutcome { attempt: self.nonce }, Instant::now() + SETTLE_TIMEOUT).await;
+        }
+    }
+}
+
+fn owned(Check { items, request_id }: Check<'_>) -> CheckCommand {
+    CheckCommand { items: items.to_vec(), request_id: request_id.map(str::to_owned) }
+}
+
+fn hold_id(request_id: &str, items: &[CheckItem]) -> HoldId {
+    let mut hash = Sha256::new();
+    let mut part = |bytes: &[u8]| {
+        hash.update((bytes.len() as u64).to_le_bytes());
+        hash.update(bytes);
+    };
+    part(request_id.as_bytes());
+    for item in items {
+        part(item.policy.as_bytes());
+        part(item.key.as_bytes());
+        part(&item.cost.to_le_bytes());
+    }
+    let digest: [u8; 32] = hash.finalize().into();
+    HoldId(u128::from_le_bytes(digest[..16].try_into().expect("a digest has 32 bytes")))
+}

@@ -1,0 +1,54 @@
+//! Finishes the checks over several shards that their nodes have left unfinished. Each leader looks after its own shard.
+
+use std::{sync::Arc, time::Duration};
+
+use futures::future::join_all;
+use onceward_core::{
+    cluster::ShardId,
+    limits::{FenceCommand, Overdue},
+};
+use tokio::time::{Instant, sleep};
+
+use super::{SETTLE_TIMEOUT, attempt::Attempt};
+use crate::{actor::shard_actor::Shard, routing::router::Router};
+
+const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// A leader works on this many at a time.
+const PAGE: usize = 256;
+
+pub(crate) async fn finish(router: Arc<Router>) {
+    loop {
+        sleep(LOOK_EVERY).await;
+        let led = router.local_shards().filter(|shard| !shard.id.is_system() && shard.leads().is_ok());
+        join_all(led.map(|shard| finish_all(&router, shard))).await;
+    }
+}
+
+/// What fails stays listed, and is tried again the next time.
+async fn finish_all(router: &Arc<Router>, shard: Arc<Shard>) -> Option<()> {
+    let mut after = None;
+    loop {
+        let now = shard.clock_now()?;
+        let page = shard.group.read(|rows| Overdue::page(rows, after.as_deref(), PAGE, now)).ok()?;
+        after = Some(page.last()?.0.clone());
+        join_all(page.into_iter().map(|(_, overdue)| finish_one(router, shard.id, overdue))).await;
+    }
+}
+
+async fn finish_one(router: &Arc<Router>, shard: ShardId, overdue: Overdue) -> Option<()> {
+    let is_up = |shard: &ShardId| !router.quorum_is_lost(*shard);
+    match overdue {
+        Overdue::Hold { id, attempts, decider } if is_up(&decider) => {
+            for nonce in attempts {
+                let (fence, deadline) = (FenceCommand { attempt: nonce }, Instant::now() + SETTLE_TIMEOUT);
+                let is_admitted = router.submit(decider, fence, deadline).await.applied()?;
+                Attempt { hold: id, nonce, lapses: false }.end_hold(router, shard, is_admitted).await?;
+            }
+        }
+        Overdue::Admission { id, attempt, holders } if holders.iter().all(is_up) => {
+            Attempt { hold: id, nonce: attempt, lapses: false }.commit(router.clone(), holders, Some(shard)).await;
+        }
+        Overdue::Hold { .. } | Overdue::Admission { .. } => {}
+    }
+    Some(())
+}
