@@ -167,6 +167,8 @@ const FIXTURES: &[(&str, &str)] = &[
     ("g13-refused", "counts 3, although at most 0 were taken"),
     ("g13-all-or-nothing", "counts 3, although at most 0 were taken"),
     ("g13-refused-hold", "counts 3, although at most 0 were taken"),
+    ("g13-charged-twice", "counts 6, although at most 3 were taken"),
+    ("g13-lapsed-hold", "has 3 as used, although checks of at most 0 were admitted"),
     ("g13-denied", "4 denied at 2.001000 s, although at most 6 of 10 were taken"),
     ("g13-restored", "counts 0, although at least 3 were taken"),
     ("g13-one-clock", "before a majority of clocks says so"),

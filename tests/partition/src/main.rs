@@ -123,7 +123,8 @@ fn program(text: &str) -> Result<PathBuf, String> {
 fn old_format(text: &str) -> Result<u16, String> {
     match text {
         "2" => Ok(2),
-        _ => Err("the only older format that this build can act as is 2".to_owned()),
+        "3" => Ok(3),
+        _ => Err("the older formats that this build can act as are 2 and 3".to_owned()),
     }
 }
 

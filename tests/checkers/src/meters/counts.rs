@@ -77,6 +77,12 @@ impl Counter<'_> {
         let least = self.requests.iter().map(|request| request.least(reading)).sum::<u64>();
         let least = self.refill(self.first_us(), reading.until_us()).map_or(0, |refill| least.saturating_sub(refill));
         let most: u64 = self.requests.iter().map(|request| request.most(reading)).sum();
+        // A quota shows holds as reserved, until a lease that is held has lapsed.
+        let lasting = self
+            .requests
+            .iter()
+            .filter(|it| it.takes_max > 0 || it.charge.reserve || self.meter.kind != MeterKind::Month);
+        let used_max = lasting.map(|request| request.most(reading)).sum::<u64>();
         // A bucket that changes its rate rounds its level down.
         let most = most + u64::from(self.meter.kind == MeterKind::Bucket && !self.meter.plans.is_empty());
         let denied = reading.charge.filter(|charge| !count.allowed && most + charge.cost <= limit);
@@ -86,6 +92,11 @@ impl Counter<'_> {
             Some(format!("the answer at {at} counts {shown}, although at least {least} were taken"))
         } else if shown > most {
             Some(format!("the answer at {at} counts {shown}, although at most {most} were taken"))
+        } else if self.meter.kind == MeterKind::Month && count.used > used_max {
+            Some(format!(
+                "the answer at {at} has {} as used, although checks of at most {used_max} were admitted",
+                count.used
+            ))
         } else {
             denied
                 .map(|charge| format!("{} denied at {at}, although at most {most} of {limit} were taken", charge.cost))
@@ -107,7 +118,7 @@ impl Request<'_> {
 
     /// Returns the most that it adds. From another period, only the cost beyond the estimate may come along as a debt.
     fn most(&self, reading: &Reading<'_>) -> u64 {
-        if self.takes_max == 0 || self.asked_us > reading.until_us() {
+        if self.takes_max == 0 && !self.may_be_held || self.asked_us > reading.until_us() {
             return 0;
         }
         let cost = match self.settled().filter(|settlement| reading.follows(settlement.operation)) {
@@ -116,6 +127,6 @@ impl Request<'_> {
         };
         let is_of_other_period = self.admitted.is_some_and(|it| it.count.period_ms != reading.count.period_ms);
         let own = if is_of_other_period { cost.saturating_sub(self.charge.cost) } else { cost };
-        own + (self.takes_max - 1) * self.charge.cost
+        own + self.takes_max.saturating_sub(1) * self.charge.cost
     }
 }

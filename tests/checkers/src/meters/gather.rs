@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use super::{Counter, Reading, Request, STEP_US, Settlement};
 use crate::{
     bounds::{REQUEST_ID_US, at_least_us},
-    history::{Call, Charge, Count, History, Lease, Meter, Operation, Reply},
+    history::{Call, Charge, Count, History, Lease, Meter, Operation, Reply, Run},
 };
 
 struct Gathered<'a> {
@@ -15,6 +15,13 @@ struct Gathered<'a> {
     uncertain: BTreeSet<(&'a str, &'a str)>,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Holds {
+    EndAsDecided,
+    /// The run begins at an older format. There a hold may lapse, which counts as spent and is not remembered under its request_id.
+    MayLapse,
+}
+
 /// Returns the counters that can be judged.
 pub(super) fn counters(history: &History) -> Vec<Counter<'_>> {
     // Others see the holds of a check that is refused in the end, and a backup may keep them.
@@ -22,6 +29,7 @@ pub(super) fn counters(history: &History) -> Vec<Counter<'_>> {
     let mut operations: Vec<&Operation> = history.operations.iter().filter(may_count).collect();
     // A settlement without an answer may be applied after a check that began later.
     operations.sort_by_key(|operation| (matches!(operation.call, Call::Settle { .. }), operation.invoked_us));
+    let holds = if history.run.as_ref().is_some_and(Run::is_mixed) { Holds::MayLapse } else { Holds::EndAsDecided };
     let mut all = Gathered { meters: HashMap::new(), counters: BTreeMap::new(), uncertain: BTreeSet::new() };
     for operation in operations {
         match &operation.call {
@@ -32,7 +40,7 @@ pub(super) fn counters(history: &History) -> Vec<Counter<'_>> {
                 }
             }
             Call::Spend { items, request_id, lease_ms } => {
-                let spans = spans_keys(&operation.call);
+                let spans = spans_keys(&operation.call).then_some(holds);
                 for (place, charge) in items.iter().enumerate() {
                     all.note_age(&charge.policy, &charge.key, request_id.as_deref(), operation);
                     let Some(counter) = all.counter(&charge.policy, &charge.key) else { continue };
@@ -89,13 +97,13 @@ impl<'a> Counter<'a> {
         self.requests.iter_mut().find(|request| request.id == Some(id))
     }
 
-    /// A check that `spans` keys holds its costs first. However it ends, a hold may have lapsed, and then counts as spent.
+    /// A check that `spans` keys holds its costs first.
     fn spend(
         &mut self,
         (operation, place): (&'a Operation, usize),
         charge: &'a Charge,
         (id, lease_ms): (Option<&'a str>, Option<u64>),
-        spans: bool,
+        spans: Option<Holds>,
     ) {
         let at = self.requests.iter().position(|request| id.is_some() && request.id == id).unwrap_or_else(|| {
             self.requests.push(Request {
@@ -103,6 +111,7 @@ impl<'a> Counter<'a> {
                 charge,
                 asked_us: operation.invoked_us,
                 takes_max: 0,
+                may_be_held: spans.is_some(),
                 admitted: None,
                 lasts_until_us: lasts_until_us(operation, lease_ms.unwrap_or(0)),
                 settlements: Vec::new(),
@@ -112,10 +121,11 @@ impl<'a> Counter<'a> {
         let request = &mut self.requests[at];
         let is_admission = operation.reply().is_some_and(is_accepted);
         let is_degraded = (0..).map_while(|place| count(operation, place)).any(|count| count.degraded);
-        if spans && !charge.reserve {
-            // A hold that lapses is not remembered under its request_id, so each repetition may take the cost again.
+        let (may_lapse, is_unknown) =
+            (spans == Some(Holds::MayLapse), operation.reply().is_none() && operation.may_have_applied());
+        if may_lapse && !charge.reserve {
             request.takes_max += 1;
-        } else if spans || is_admission || is_degraded || operation.reply().is_none() {
+        } else if may_lapse || is_admission || is_degraded || is_unknown {
             request.takes_max = 1;
         }
         let Some(count) = count(operation, place).filter(|count| !count.degraded && request.admitted.is_none()) else {

@@ -37,6 +37,8 @@ struct Request<'a> {
     asked_us: u64,
     /// How often its cost may have been taken.
     takes_max: u64,
+    /// It spans shards, so others may see its hold even if it takes nothing in the end.
+    may_be_held: bool,
     /// The first answer that admitted it.
     admitted: Option<Reading<'a>>,
     /// Its lease cannot have expired before this time.

@@ -297,7 +297,7 @@ impl Play {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 150, max_shrink_time: 20_000, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 150, max_shrink_time: 20_000, ..ProptestConfig::default() })]
 
     #[test]
     fn a_correct_history_is_never_rejected(steps in vec(step(), 1..250), clock_per_mille in 800..=1_010_u64) {

@@ -1,6 +1,8 @@
 //! Plans, calendar quotas, reservations and slots through the HTTP API of real nodes.
 
 mod bad_input;
+mod crashes;
+mod edits;
 mod leases;
 mod quotas;
 

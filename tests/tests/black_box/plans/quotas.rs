@@ -16,11 +16,11 @@ const JANUARY_20_S: i64 = 1_958_169_600;
 const DAY_S: i64 = 86_400;
 
 /// Returns the offset that puts a clock this many days after 20 January.
-fn offset_s(days: i64) -> i64 {
+pub(super) fn offset_s(days: i64) -> i64 {
     JANUARY_20_S + days * DAY_S - SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs() as i64
 }
 
-fn period(start: &str, end: &str) -> Value {
+pub(super) fn period(start: &str, end: &str) -> Value {
     json!({ "start": format!("{start}:00:00.000Z"), "end": format!("{end}:00:00.000Z") })
 }
 
@@ -44,7 +44,7 @@ fn told(receiver: &Receiver) -> Vec<String> {
     lines
 }
 
-async fn await_period(api: &Api, key: &str, expected: Value) {
+pub(super) async fn await_period(api: &Api, key: &str, expected: Value) {
     until("the next period", PATIENCE, async || usage(api, "monthly", key, &["period"]).await[0] == expected).await;
 }
 

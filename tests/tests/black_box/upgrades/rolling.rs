@@ -40,13 +40,13 @@ async fn nodes_are_upgraded_and_step_back_under_load_until_a_person_finishes() {
     let keys = cluster.key_on_every_shard("api");
     let load = Load::start(&cluster.apis(), "api", &keys, 3);
 
-    restart(&mut cluster, 1, 3).await;
-    restart(&mut cluster, 2, 3).await;
+    restart(&mut cluster, 1, 4).await;
+    restart(&mut cluster, 2, 4).await;
     restart(&mut cluster, 2, 2).await;
-    restart(&mut cluster, 3, 3).await;
+    restart(&mut cluster, 3, 4).await;
     let refused = follow_page(&cluster, "finish").unwrap_err();
     assert!(refused.contains("node 2 (version") && refused.contains("formats up to 2"), "{refused}");
-    assert!(restart(&mut cluster, 2, 3).await.contains("`onceward upgrade finish` raises it"));
+    assert!(restart(&mut cluster, 2, 4).await.contains("`onceward upgrade finish` raises it"));
     assert!(command(&cluster, 1, &["reencrypt"]).1.contains("run `onceward upgrade finish`"));
     assert_eq!(cluster.api(2).metric("onceward_cluster_format").await, 2.0);
 
@@ -55,8 +55,8 @@ async fn nodes_are_upgraded_and_step_back_under_load_until_a_person_finishes() {
     assert_eq!(fs::read_to_string(cluster.node(1).data_dir.join("VERSION")).unwrap(), "0.1.0\n");
     cluster.start(3);
     follow_page(&cluster, "until").unwrap();
-    assert!(follow_page(&cluster, "finish").unwrap().contains("from format 2 to format 3"));
-    assert!(follow_page(&cluster, "finish").unwrap().contains("format 3 already"));
+    assert!(follow_page(&cluster, "finish").unwrap().contains("from format 2 to format 4"));
+    assert!(follow_page(&cluster, "finish").unwrap().contains("format 4 already"));
     assert_eq!(command(&cluster, 1, &["reencrypt"]).0, 0);
 
     let tally = load.stop().await;
@@ -65,23 +65,23 @@ async fn nodes_are_upgraded_and_step_back_under_load_until_a_person_finishes() {
     cluster.set(3, "node.max_format", 2);
     cluster.start_all();
     assert_eq!(cluster.node(3).wait_exit(PATIENCE).await.code(), Some(3));
-    assert!(cluster.node(3).log().contains("the data directory has format 3"));
+    assert!(cluster.node(3).log().contains("the data directory has format 4"));
     cluster.wait_serving_through(&[1, 2], "api").await;
     let mut taken = 0;
     for key in &keys {
         taken += BURST - cluster.api(2).remaining("api", key).await;
     }
     assert!(tally.count(&Outcome::Done) > 0 && taken >= tally.count(&Outcome::Done), "{taken}");
-    assert_eq!(cluster.api(2).metric("onceward_cluster_format").await, 3.0);
+    assert_eq!(cluster.api(2).metric("onceward_cluster_format").await, 4.0);
     let console = cluster.api(1).get("/console/cluster").await.body;
-    assert!(console.contains("The cluster has format 3.") && console.contains(env!("CARGO_PKG_VERSION")));
+    assert!(console.contains("The cluster has format 4.") && console.contains(env!("CARGO_PKG_VERSION")));
 
     // An older build can't come in as a replacement either.
     cluster.api(1).try_json("POST", "/v1/cluster/nodes/3/replace", &json!({})).await.unwrap().expect_status(200);
     cluster.node(3).wipe();
     cluster.start(3);
     cluster.node(3).wait_log(0, "supports formats up to 2: upgrade it", PATIENCE).await;
-    restart(&mut cluster, 3, 3).await;
-    assert!(fs::read_to_string(cluster.node(3).data_dir.join("VERSION")).unwrap().contains("format 3"));
+    restart(&mut cluster, 3, 4).await;
+    assert!(fs::read_to_string(cluster.node(3).data_dir.join("VERSION")).unwrap().contains("format 4"));
     cluster.assert_equal_state().await;
 }
