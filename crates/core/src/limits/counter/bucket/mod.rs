@@ -106,9 +106,9 @@ impl Books {
         *self == Books::default()
     }
 
-    /// Returns whether a result has nothing to say of them.
+    /// Returns whether a result has nothing to say of them. A hold lasts too short a time to change its fields.
     fn is_plain(&self) -> bool {
-        self.plan.is_none() && self.is_empty()
+        self.plan.is_none() && self.listed.is_empty() && self.ledger.reserved.total() == 0
     }
 
     fn is_empty(&self) -> bool {
