@@ -1,6 +1,6 @@
 //! The numbers by which promises are judged.
 
-use crate::history::{Algorithm, History, Run, Terms};
+use crate::history::{Algorithm, History, Meter, MeterKind, Run, Terms};
 
 /// ρ: how much faster or slower than real time a node's monotonic clock may run, in percent.
 pub const DRIFT_PERCENT: u64 = 1;
@@ -65,7 +65,21 @@ pub(crate) fn may_lack(terms: &Terms, history: &History) -> Option<u64> {
     if terms.algorithm == Algorithm::SlidingWindow || history.run.as_ref().is_some_and(Run::is_mixed) {
         return None;
     }
-    let part = (terms.burst / ADVANCE_PART).max((terms.burst >= ADVANCE_BURST_MIN).into());
-    let advance = part.min(terms.amount.saturating_mul(ADVANCE_REFILL_US) / terms.window_us.max(1));
-    Some((CRASHES_MAX + 1) * advance)
+    Some((CRASHES_MAX + 1) * advance(terms.burst, terms.amount, terms.window_us))
+}
+
+/// Works like [`may_lack`]. A key whose plan changes may pay the advance of each of its plans.
+pub(crate) fn crashes_cost(meter: &Meter) -> u64 {
+    let advances = meter.plans.values().chain([&meter.default]).map(|plan| match meter.kind {
+        _ if !meter.escrow => 0,
+        MeterKind::Bucket => advance(plan.limit, plan.per_minute, 60_000_000),
+        MeterKind::Window { window_us } => advance(plan.limit, plan.limit, window_us).min(plan.limit / SUB_WINDOWS),
+        MeterKind::Month | MeterKind::Slots => 0,
+    });
+    (CRASHES_MAX + 1) * advances.sum::<u64>()
+}
+
+fn advance(burst: u64, amount: u64, window_us: u64) -> u64 {
+    let part = (burst / ADVANCE_PART).max((burst >= ADVANCE_BURST_MIN).into());
+    part.min(amount.saturating_mul(ADVANCE_REFILL_US) / window_us.max(1))
 }

@@ -625,6 +625,12 @@ pub struct History {
 }
 
 impl History {
+    /// Returns whether a call began before the cluster had finished its upgrade. Its holds may then lapse, and count as spent.
+    pub(crate) fn is_of_older_format(&self, operation: &Operation) -> bool {
+        let has_risen = |it: &Nemesis| it.name == "finish-upgrade" && it.until_us < operation.invoked_us;
+        self.run.as_ref().is_some_and(Run::is_mixed) && !self.nemeses.iter().any(has_risen)
+    }
+
     /// Reads `history.jsonl`. If the last line is incomplete, the recorder died while it wrote it, and the line is
     /// ignored.
     pub fn read(mut lines: impl BufRead) -> io::Result<History> {

@@ -1,11 +1,13 @@
 //! G11: tenants are isolated. If a client checks only one bucket, it is denied only because of what was taken from that
-//! bucket. Checks that combine this bucket with a used-up one of another client must not matter.
+//! bucket. Checks that combine this bucket with a used-up one of another client must not matter. A check of several quotas
+//! takes all or nothing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     bounds::{HEALING_MAX_US, may_lack},
     history::{Algorithm, Call, History, Item, Mode, Operation, Outcome, Reply, Terms},
+    meters,
     time::seconds,
     verdict::{Checker, Verdict},
 };
@@ -58,6 +60,7 @@ impl Checker for Neighbours {
             }
         }
         verdict.judged("checks beside denied ones of others", judged);
+        meters::judge_wholeness(history, &mut verdict);
         let causeless =
             history.operations.iter().filter(|call| call.outcome == Outcome::Refused && is_calm(call, history));
         verdict.measured("calls refused while nothing was done to the cluster", causeless.count().to_string());
@@ -83,6 +86,11 @@ fn capacities(history: &History) -> BTreeMap<&str, u64> {
 
 fn buckets(history: &History) -> BTreeMap<(&str, &str), Bucket<'_>> {
     let mut buckets: BTreeMap<(&str, &str), Bucket<'_>> = BTreeMap::new();
+    let from_memory = history.operations.iter().filter_map(|operation| match &operation.call {
+        Call::PutPolicy { policy, terms } if terms.escrow => Some(policy.as_str()),
+        _ => None,
+    });
+    let from_memory: BTreeSet<&str> = from_memory.collect();
     for operation in &history.operations {
         let Call::Check { items, mode, .. } = &operation.call else { continue };
         for item in items {
@@ -90,8 +98,9 @@ fn buckets(history: &History) -> BTreeMap<(&str, &str), Bucket<'_>> {
             if takes(operation) {
                 bucket.taken.push((operation.invoked_us, item.cost));
             }
-            // If a check met a fault, a hold may never be given back. It lapses and counts as spent, whatever the answer was.
-            if items.len() > 1 && *mode != Mode::Peek && !is_calm(operation, history) {
+            // A fault may cost a rate what was held of it in memory, and at an older format any hold.
+            let may_lapse = from_memory.contains(item.policy.as_str()) || history.is_of_older_format(operation);
+            if items.len() > 1 && *mode != Mode::Peek && may_lapse && !is_calm(operation, history) {
                 bucket.taken.push((operation.invoked_us, item.cost));
             }
             if items.len() == 1 {

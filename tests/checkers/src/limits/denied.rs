@@ -12,12 +12,11 @@ use crate::{
 
 /// The first check that was denied although it must have fitted.
 pub(super) fn without_cause(policy: &Policy, bucket: &Bucket<'_>, history: &History) -> Option<String> {
-    // A check of several buckets holds tokens of each for a moment, whether it succeeds or not.
-    if bucket.in_company {
-        return None;
-    }
     let lacking = policy.may_lack(history)?;
-    let mut taken: Vec<(u64, u64)> = bucket.operations.iter().filter_map(|operation| may_take(operation)).collect();
+    // A check of several buckets may hold tokens of each for a while, whatever its answer. G11 judges that they come back.
+    let alone = bucket.operations.iter().filter(|operation| !is_of_several(operation));
+    let mut taken: Vec<(u64, u64)> =
+        alone.filter_map(|operation| may_take(operation)).chain(bucket.in_company.clone()).collect();
     taken.sort_unstable();
     let mut sum = 0;
     for (_, cost) in &mut taken {
@@ -25,7 +24,7 @@ pub(super) fn without_cause(policy: &Policy, bucket: &Bucket<'_>, history: &Hist
         *cost = sum;
     }
     bucket.operations.iter().find_map(|operation| {
-        let cost = denied(operation)?;
+        let cost = denied(operation).filter(|_| !is_of_several(operation))?;
         let before = taken.partition_point(|(invoked_us, _)| *invoked_us <= operation.returned_us);
         let taken = before.checked_sub(1).map_or(0, |last| taken[last].1);
         let capacity = policy.capacity_min(operation.returned_us).saturating_sub(lacking);
@@ -34,6 +33,10 @@ pub(super) fn without_cause(policy: &Policy, bucket: &Bucket<'_>, history: &Hist
             format!("{cost} denied at {at}, although at most {taken} of at least {capacity} were taken until then")
         })
     })
+}
+
+fn is_of_several(operation: &Operation) -> bool {
+    matches!(&operation.call, Call::Check { items, .. } if items.len() > 1)
 }
 
 /// For a check that may have taken something: when it was made, and how much it may have taken.

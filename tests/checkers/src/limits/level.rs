@@ -24,7 +24,7 @@ pub(super) fn judge<'a>(policy: &Policy, bucket: &Bucket<'a>) -> Option<(Judgeme
     let exists = !bucket.operations.iter().any(|operation| {
         matches!((&operation.call, operation.reply()), (Call::Check { .. } | Call::Reset { .. }, Some(Reply::NotFound)))
     });
-    if bucket.in_company || !stands_still || !remembers || !exists {
+    if !bucket.in_company.is_empty() || !stands_still || !remembers || !exists {
         return None;
     }
     let spans: Vec<Span<&Operation>> = bucket.operations.iter().map(|operation| span(operation)).collect();

@@ -43,9 +43,8 @@ struct Bucket<'a> {
     identified: HashMap<&'a str, Identified>,
     /// All calls on the bucket.
     operations: Vec<&'a Operation>,
-    /// Whether it took part in a check of several buckets. Such a check holds tokens, which may deny others, and gives
-    /// them back if it is refused in the end.
-    in_company: bool,
+    /// The checks of several buckets that it took part in: when each began, and its cost here.
+    in_company: Vec<(u64, u64)>,
 }
 
 impl Checker for Limits {
@@ -136,7 +135,7 @@ fn gather(history: &History) -> BTreeMap<BucketName<'_>, Bucket<'_>> {
         let Call::Check { items, .. } = &operation.call else { continue };
         for item in items.iter().filter(|_| items.len() > 1) {
             if let Some(bucket) = buckets.get_mut(&(item.policy.as_str(), item.key.as_str())) {
-                bucket.in_company = true;
+                bucket.in_company.push((operation.invoked_us, item.cost));
             }
         }
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use super::{Counter, Reading, Request, STEP_US};
 use crate::{
-    bounds::{DRIFT_PERCENT, at_least_us},
+    bounds::{DRIFT_PERCENT, LEASE_MAX_US, at_least_us},
     history::MeterKind,
     time::seconds,
     verdict::Verdict,
@@ -68,13 +68,15 @@ impl Counter<'_> {
     }
 
     fn contradiction(&self, reading: &Reading<'_>) -> Option<String> {
-        // A leader and its successor may both answer from memory, and neither knows the count of the other.
-        if self.meter.escrow {
-            return None;
-        }
         let (count, at) = (reading.count, seconds(reading.until_us()));
         let (shown, limit) = (count.used + count.reserved, count.limit);
-        let least = self.requests.iter().map(|request| request.least(reading)).sum::<u64>();
+        // A leader that is cut off answers from memory until its lease ends, and knows nothing of what its successor does.
+        let known = Reading {
+            from_us: reading.from_us.saturating_sub(if self.meter.escrow { LEASE_MAX_US } else { 0 }),
+            ..*reading
+        };
+        let least =
+            self.requests.iter().map(|request| request.least(&known)).sum::<u64>().saturating_sub(self.crashes_cost);
         let least = self.refill(self.first_us(), reading.until_us()).map_or(0, |refill| least.saturating_sub(refill));
         let most: u64 = self.requests.iter().map(|request| request.most(reading)).sum();
         // A quota shows holds as reserved, until a lease that is held has lapsed.
@@ -84,7 +86,8 @@ impl Counter<'_> {
             .filter(|it| it.takes_max > 0 || it.charge.reserve || self.meter.kind != MeterKind::Month);
         let used_max = lasting.map(|request| request.most(reading)).sum::<u64>();
         // A bucket that changes its rate rounds its level down.
-        let most = most + u64::from(self.meter.kind == MeterKind::Bucket && !self.meter.plans.is_empty());
+        let most =
+            most + u64::from(self.meter.kind == MeterKind::Bucket && !self.meter.plans.is_empty()) + self.crashes_cost;
         let denied = reading.charge.filter(|charge| !count.allowed && most + charge.cost <= limit);
         if reading.is_admission && least > limit {
             Some(format!("the admission at {at} makes at least {least} of {limit}"))

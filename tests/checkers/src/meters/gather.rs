@@ -1,36 +1,32 @@
 //! Sorts the calls of a history by policy, key and request_id, and decides what each may have done.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 
 use super::{Counter, Reading, Request, STEP_US, Settlement};
 use crate::{
-    bounds::{REQUEST_ID_US, at_least_us},
-    history::{Call, Charge, Count, History, Lease, Meter, Operation, Reply, Run},
+    bounds::{REQUEST_ID_US, at_least_us, crashes_cost},
+    history::{Call, Charge, Count, History, Lease, Meter, Operation, Reply},
 };
 
 struct Gathered<'a> {
     meters: HashMap<&'a str, &'a Meter>,
     counters: BTreeMap<(&'a str, &'a str), Counter<'a>>,
-    /// A request_id came again when it may have been forgotten, so nothing is certain about these counters.
-    uncertain: BTreeSet<(&'a str, &'a str)>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Holds {
     EndAsDecided,
-    /// The run begins at an older format. There a hold may lapse, which counts as spent and is not remembered under its request_id.
+    /// The cluster has an older format. There a hold may lapse, which counts as spent and is not remembered under its request_id.
     MayLapse,
 }
 
-/// Returns the counters that can be judged.
 pub(super) fn counters(history: &History) -> Vec<Counter<'_>> {
     // Others see the holds of a check that is refused in the end, and a backup may keep them.
     let may_count = |it: &&Operation| it.may_have_applied() || spans_keys(&it.call);
     let mut operations: Vec<&Operation> = history.operations.iter().filter(may_count).collect();
     // A settlement without an answer may be applied after a check that began later.
     operations.sort_by_key(|operation| (matches!(operation.call, Call::Settle { .. }), operation.invoked_us));
-    let holds = if history.run.as_ref().is_some_and(Run::is_mixed) { Holds::MayLapse } else { Holds::EndAsDecided };
-    let mut all = Gathered { meters: HashMap::new(), counters: BTreeMap::new(), uncertain: BTreeSet::new() };
+    let mut all = Gathered { meters: HashMap::new(), counters: BTreeMap::new() };
     for operation in operations {
         match &operation.call {
             Call::PutMeter { policy, meter } => drop(all.meters.insert(policy, meter)),
@@ -40,9 +36,9 @@ pub(super) fn counters(history: &History) -> Vec<Counter<'_>> {
                 }
             }
             Call::Spend { items, request_id, lease_ms } => {
+                let holds = if history.is_of_older_format(operation) { Holds::MayLapse } else { Holds::EndAsDecided };
                 let spans = spans_keys(&operation.call).then_some(holds);
                 for (place, charge) in items.iter().enumerate() {
-                    all.note_age(&charge.policy, &charge.key, request_id.as_deref(), operation);
                     let Some(counter) = all.counter(&charge.policy, &charge.key) else { continue };
                     counter.spend((operation, place), charge, (request_id.as_deref(), *lease_ms), spans);
                 }
@@ -57,7 +53,6 @@ pub(super) fn counters(history: &History) -> Vec<Counter<'_>> {
             }
             Call::Settle { items, request_id } => {
                 for (place, lease) in items.iter().enumerate() {
-                    all.note_age(&lease.policy, &lease.key, Some(request_id), operation);
                     let Some(counter) = all.counter(&lease.policy, &lease.key) else { continue };
                     counter.settle((operation, place), request_id, lease.cost, items.len() == 1);
                 }
@@ -72,7 +67,7 @@ pub(super) fn counters(history: &History) -> Vec<Counter<'_>> {
             _ => {}
         }
     }
-    all.counters.into_iter().filter(|(name, _)| !all.uncertain.contains(name)).map(|(_, counter)| counter).collect()
+    all.counters.into_values().collect()
 }
 
 impl<'a> Gathered<'a> {
@@ -80,15 +75,8 @@ impl<'a> Gathered<'a> {
     fn counter(&mut self, policy: &'a str, key: &'a str) -> Option<&mut Counter<'a>> {
         let meter = *self.meters.get(policy)?;
         let (requests, readings, assignments) = Default::default();
-        let new = Counter { policy, key, meter, requests, readings, assignments };
+        let new = Counter { policy, key, meter, requests, readings, crashes_cost: crashes_cost(meter), assignments };
         Some(self.counters.entry((policy, key)).or_insert(new))
-    }
-
-    fn note_age(&mut self, policy: &'a str, key: &'a str, id: Option<&str>, operation: &Operation) {
-        let request = id.and_then(|id| self.counter(policy, key)?.request(id));
-        if request.is_some_and(|first| operation.returned_us >= first.asked_us + at_least_us(REQUEST_ID_US)) {
-            self.uncertain.insert((policy, key));
-        }
     }
 }
 
@@ -105,12 +93,17 @@ impl<'a> Counter<'a> {
         (id, lease_ms): (Option<&'a str>, Option<u64>),
         spans: Option<Holds>,
     ) {
-        let at = self.requests.iter().position(|request| id.is_some() && request.id == id).unwrap_or_else(|| {
+        let earlier = self.requests.iter().position(|request| id.is_some() && request.id == id);
+        // A request_id that may be forgotten may take its cost again, and its answer may be the first one or a new one.
+        let is_late = earlier.is_some_and(|at| is_a_minute_later(self.requests[at].first, operation));
+        let at = earlier.filter(|_| !is_late).unwrap_or_else(|| {
             self.requests.push(Request {
                 id,
+                first: operation,
                 charge,
                 asked_us: operation.invoked_us,
                 takes_max: 0,
+                may_have_lapsed: false,
                 may_be_held: spans.is_some(),
                 admitted: None,
                 lasts_until_us: lasts_until_us(operation, lease_ms.unwrap_or(0)),
@@ -123,12 +116,14 @@ impl<'a> Counter<'a> {
         let is_degraded = (0..).map_while(|place| count(operation, place)).any(|count| count.degraded);
         let (may_lapse, is_unknown) =
             (spans == Some(Holds::MayLapse), operation.reply().is_none() && operation.may_have_applied());
-        if may_lapse && !charge.reserve {
-            request.takes_max += 1;
+        if (may_lapse || request.takes_max > 0 && request.may_have_lapsed) && !charge.reserve {
+            (request.takes_max, request.may_have_lapsed) = (request.takes_max + 1, true);
         } else if may_lapse || is_admission || is_degraded || is_unknown {
             request.takes_max = 1;
         }
-        let Some(count) = count(operation, place).filter(|count| !count.degraded && request.admitted.is_none()) else {
+        let Some(count) =
+            count(operation, place).filter(|count| !count.degraded && !is_late && request.admitted.is_none())
+        else {
             return;
         };
         let reading = Reading { operation, from_us: request.asked_us, count, charge: Some(charge), is_admission };
@@ -137,7 +132,21 @@ impl<'a> Counter<'a> {
     }
 
     fn settle(&mut self, (operation, place): (&'a Operation, usize), id: &str, cost: Option<u64>, is_alone: bool) {
+        for again in self.requests.iter_mut().filter(|request| request.id == Some(id)).skip(1) {
+            again.settlements.push(Settlement {
+                operation,
+                cost: cost.unwrap_or(again.charge.cost),
+                count: None,
+                is_alone: false,
+            });
+        }
         let Some(request) = self.request(id) else { return };
+        // A settlement is remembered for as long as a request_id.
+        if request.settled().is_some_and(|first| is_a_minute_later(first.operation, operation)) {
+            return;
+        }
+        let is_alone =
+            is_alone && !request.settlements.first().is_some_and(|it| is_a_minute_later(it.operation, operation));
         let (count, is_first) = (count(operation, place), request.settled().is_none());
         let cost = cost.unwrap_or(request.charge.cost);
         request.settlements.push(Settlement { operation, cost, count, is_alone });
@@ -145,6 +154,10 @@ impl<'a> Counter<'a> {
         let reading = |count| Reading { operation, from_us, count, charge: None, is_admission: false };
         self.readings.extend(count.filter(|_| is_first).map(reading));
     }
+}
+
+fn is_a_minute_later(first: &Operation, later: &Operation) -> bool {
+    later.returned_us >= first.invoked_us + at_least_us(REQUEST_ID_US)
 }
 
 fn spans_keys(call: &Call) -> bool {

@@ -7,11 +7,13 @@ mod plans;
 mod quotas;
 mod reservations;
 mod slots;
+mod whole;
 
 pub use plans::Plans;
 pub use quotas::{Quotas, periods_seen, untold_thresholds};
 pub use reservations::Reservations;
 pub use slots::Slots;
+pub(crate) use whole::judge_wholeness;
 
 use std::{fmt, ptr};
 
@@ -27,16 +29,21 @@ struct Counter<'a> {
     meter: &'a Meter,
     requests: Vec<Request<'a>>,
     readings: Vec<Reading<'a>>,
+    /// A rate that is answered from memory may be off by this much after crashes.
+    crashes_cost: u64,
     assignments: Vec<(&'a Operation, Option<&'a str>)>,
 }
 
 /// A check, with all later calls that have its request_id.
 struct Request<'a> {
     id: Option<&'a str>,
+    first: &'a Operation,
     charge: &'a Charge,
     asked_us: u64,
     /// How often its cost may have been taken.
     takes_max: u64,
+    /// It began at an older format, where a hold may count without being remembered.
+    may_have_lapsed: bool,
     /// It spans shards, so others may see its hold even if it takes nothing in the end.
     may_be_held: bool,
     /// The first answer that admitted it.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use onceward_checkers::history::Call;
+use onceward_checkers::history::{Call, Charge};
 use tokio::task::JoinSet;
 
 use super::{meters, spawn};
@@ -23,8 +23,9 @@ async fn ask(mut client: Client, keys: Arc<Rotation>) {
         match client.draw.below(20) {
             0 => meters::assign(&mut client, items.remove(0)).await,
             1 => meters::read_usage(&mut client, items.remove(0)).await,
-            // Without a request_id, a check on several shards could leave any number of holds.
-            2..11 if items.len() == 1 => {
+            2..6 => check_new_keys(&mut client).await,
+            // At an older format, a check on several shards without a request_id could leave any number of holds.
+            6..13 if items.len() == 1 => {
                 client.call(Call::Spend { items, request_id: None, lease_ms: None }).await;
             }
             _ => {
@@ -32,5 +33,20 @@ async fn ask(mut client: Client, keys: Arc<Rotation>) {
                 client.insist(Call::Spend { items, request_id, lease_ms: None }, meters::TRIES).await;
             }
         }
+    }
+}
+
+/// Checks three keys that nobody else uses, with or without a request_id and a retry. Their usage shows whether it took all or nothing.
+async fn check_new_keys(client: &mut Client) {
+    let new = |key| Charge { policy: "monthly".to_owned(), key, cost: 1, plan: None, reserve: false };
+    let items: Vec<Charge> = (0..3).map(|_| new(client.unique("visitor"))).collect();
+    for item in &items {
+        meters::read_usage(client, item.clone()).await;
+    }
+    let request_id = Some(client.unique("r")).filter(|_| client.draw.chance(50));
+    let tries = if request_id.is_some() { client.draw.between(1, meters::TRIES) } else { 1 };
+    client.insist(Call::Spend { items: items.clone(), request_id, lease_ms: None }, tries).await;
+    for item in items {
+        meters::read_usage(client, item).await;
     }
 }
