@@ -90,6 +90,13 @@ require_component() {
   case $1 in fmt) rustup component add rustfmt ;; *) rustup component add "$1" ;; esac
 }
 
+# require_cargo_tool NAME VERSION: a subcommand of cargo from crates.io, in the target directory.
+require_cargo_tool() {
+  local root="$CARGO_TARGET_DIR/cargo-$1"
+  PATH="$root/bin:$PATH"
+  have "cargo-$1" || cargo install --locked --debug --root "$root" --target-dir "$root/build" "cargo-$1@$2"
+}
+
 # require_sdk: the Python packages of tests/sdk/requirements.txt. They are installed in a virtual environment in the
 # target directory. Sets ONCEWARD_SDK_PYTHON to its interpreter.
 require_sdk() {
@@ -171,6 +178,19 @@ TESTED=(--profile tested --locked --workspace --features "onceward-server/faults
 # the features that tests need, so that nothing is compiled again after `cargo test`.
 build_suites() {
   build tested/onceward-faults "${TESTED[@]}" --bin onceward-faults --bin partition --bin simulate --test partition
+}
+
+# built_rocksdb LOCKFILE: prints the directory of a RocksDB that is already built in the version that the lock file names.
+built_rocksdb() {
+  local version library
+  version=$(awk -F '"' '$2 == "librocksdb-sys" && /^name/ { getline; print $2 }' "$1")
+  for library in "$CARGO_TARGET_DIR"/{tested,release}/build/librocksdb-sys-*/out/librocksdb.a; do
+    # Cargo writes the file `output` when the build script has succeeded.
+    if grep -qsF "librocksdb-sys-$version" "${library%/out/*}/output"; then
+      dirname "$library"
+      return
+    fi
+  done
 }
 
 # build PROGRAM OPTION…: runs `cargo build`. If the program does not exist yet, that takes long, because RocksDB is compiled

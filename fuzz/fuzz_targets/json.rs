@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, fmt::Debug};
 use libfuzzer_sys::fuzz_target;
 use onceward_api::{
     idempotency::{abandon, begin, complete, extend, settle},
-    limits::{check, refund, reset},
+    limits::{batch, check, refund, reset},
     policies,
     webhooks::{app, endpoint, event_type, headers, message, portal_access, secret},
 };
@@ -52,6 +52,7 @@ const FIELD_ERROR_BYTES_MAX: usize = 2_048;
 fuzz_target!(|body: &[u8]| {
     assert_bounded(memory_bytes_max(body), || {
         check(body);
+        accepted(batch::parse(body));
         refund(body);
         policy(body);
         begin(body);
@@ -102,7 +103,7 @@ fn reset(path: &str) {
 fn policy(body: &[u8]) {
     let Some(spec) = accepted(policies::parse(&PolicyName::parse("api").expect("a name"), body)) else { return };
     assert!((TIMEOUT_MS_MIN..=TIMEOUT_MS_MAX).contains(&spec.timeout_ms));
-    assert_limit(spec.algorithm, spec.rate, spec.burst);
+    assert_limit(spec.kind.algorithm(), spec.rate, spec.burst);
     assert!(spec.exempt.patterns().len() <= EXEMPT_MAX);
     for pattern in spec.exempt.patterns() {
         assert_key(pattern);
@@ -112,7 +113,7 @@ fn policy(body: &[u8]) {
     for (key, given) in &spec.overrides {
         assert_key(key);
         if let Override::Limit { rate, burst } = *given {
-            assert_limit(spec.algorithm, rate, burst);
+            assert_limit(spec.kind.algorithm(), rate, burst);
         }
     }
     let encoded = codec::encode(&spec);
