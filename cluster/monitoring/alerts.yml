@@ -79,6 +79,13 @@ groups:
         annotations:
           summary: "Scheduled backups fail on {{ $labels.instance }}. Its log names the cause."
 
+      - alert: OncewardDateWrong
+        expr: onceward_quota_date_wrong > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The date of quotas differs from the wall clocks. `onceward status` on {{ $labels.instance }} shows both."
+
       - alert: OncewardLeadersChange
         expr: sum(increase(onceward_raft_terms_total[15m])) > 100
         labels: { severity: warning }

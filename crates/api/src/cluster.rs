@@ -32,8 +32,8 @@ pub struct ClusterBody {
     format: Option<u16>,
     /// How the settings of this node contradict the cluster.
     warnings: Vec<String>,
-    /// What a restored cluster holds back until a person acts.
-    notices: Vec<&'static str>,
+    /// What waits for a person: what a restored cluster holds back, or a wrong date of quotas.
+    notices: Vec<String>,
     nodes: Vec<ClusterNodeBody>,
     shards: Vec<ClusterShardBody>,
     /// Each data shard has this many replicas, if there are enough nodes. Null while this node waits to join its cluster.

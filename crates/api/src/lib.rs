@@ -7,6 +7,7 @@ pub mod audit;
 mod backups;
 pub mod bounds;
 pub mod cluster;
+mod date;
 pub mod health;
 pub mod idempotency;
 pub mod instant;

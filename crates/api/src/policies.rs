@@ -11,7 +11,7 @@ use axum::{
 use onceward_core::{
     cluster::ShardId,
     limits::{
-        Algorithm, Escrow, FieldError, Meter, OnUnavailable, Override, OverrideDraft, Policy, PolicyDraft, PolicyName,
+        Escrow, FieldError, OnUnavailable, Override, OverrideDraft, Policy, PolicyDraft, PolicyKind, PolicyName,
         PolicySpec,
         bounds::{EXEMPT_MAX, OVERRIDES_MAX, PLANS_MAX, THRESHOLDS_MAX},
     },
@@ -230,7 +230,7 @@ fn limits(validator: &mut Validator, name: &str, field: Field<OverridesIn>) -> B
         let at = format!("{name}[{:?}]", shown(&key));
         let Some(value) = validator.required(value, || at.clone(), OverrideBody::WHAT) else { continue };
         let draft = match value {
-            OverrideBody::Word(word) => OverrideDraft::Word(word),
+            OverrideBody::Word(word) => OverrideDraft::Text(word),
             OverrideBody::Limit(limit) => {
                 let LimitBody { rate, burst, limit } = validator.object(limit, format_args!("{at}."));
                 let path = |name: &'static str| {
@@ -337,9 +337,9 @@ pub struct DeletionAnswerBody {
 pub fn answer_body(policy: Policy, pending_shards: &[ShardId]) -> PolicyAnswerBody {
     let Policy { name, revision, spec, .. } = policy;
     let limit_body = |rate, amount| LimitAnswerBody {
-        rate: spec.rate_text(rate),
-        burst: (spec.options.meter == Meter::Rate && spec.algorithm == Algorithm::TokenBucket).then_some(amount),
-        limit: (spec.options.meter == Meter::Slots).then_some(amount),
+        rate: spec.kind.rate_text(rate),
+        burst: (spec.kind == PolicyKind::TokenBucket).then_some(amount),
+        limit: (spec.kind == PolicyKind::Slots).then_some(amount),
     };
     let by_name = |limits: &BTreeMap<String, Override>| {
         let body = |value: Override| match value {
@@ -348,19 +348,19 @@ pub fn answer_body(policy: Policy, pending_shards: &[ShardId]) -> PolicyAnswerBo
         };
         limits.iter().map(|(name, value)| (name.clone(), body(*value))).collect()
     };
-    let own = if spec.options.denies_default { LimitAnswerBody::default() } else { limit_body(spec.rate, spec.burst) };
-    let calendar = if let Meter::Quota(calendar) = &spec.options.meter { Some(calendar) } else { None };
+    let own = if spec.denies_default { LimitAnswerBody::default() } else { limit_body(spec.rate, spec.burst) };
+    let calendar = spec.kind.calendar();
     PolicyAnswerBody {
         name: name.to_string(),
         revision,
-        algorithm: spec.algorithm_name(),
+        algorithm: spec.kind.name(),
         rate: own.rate.unwrap_or_else(|| NO_RATE.to_owned()),
         burst: own.burst,
         limit: own.limit,
-        default: spec.options.denies_default.then_some("deny"),
+        default: spec.denies_default.then_some("deny"),
         time_zone: calendar.map(|calendar| calendar.time_zone.clone()),
         notify_at: calendar.iter().flat_map(|calendar| &calendar.notify_at).map(|&percent| percent.into()).collect(),
-        plans: by_name(&spec.options.plans),
+        plans: by_name(&spec.plans),
         on_unavailable: match spec.on_unavailable {
             OnUnavailable::Local => "local",
             OnUnavailable::Allow => "allow",
@@ -447,7 +447,7 @@ pub async fn put(
     spec: PolicySpec,
     deadline: Instant,
 ) -> Result<(StatusCode, PolicyAnswerBody), Problem> {
-    if !spec.options.is_default() {
+    if !spec.is_plain_rate() {
         expect_plans(app, "a plan, a calendar or concurrency")?;
     }
     match app.service.put_policy(name, spec, deadline).await? {

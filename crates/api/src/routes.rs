@@ -10,7 +10,7 @@ use onceward_settings::Right;
 use crate::{
     App, audit, backups,
     bounds::{BATCH_BODY_BYTES_MAX, COMPLETE_BODY_BYTES_MAX, LIMITS_BODY_BYTES_MAX, POLICY_BODY_BYTES_MAX},
-    cluster, health, idempotency, layout, limits, policies, reencrypt, restored, webhooks,
+    cluster, date, health, idempotency, layout, limits, policies, reencrypt, restored, webhooks,
 };
 
 pub fn routes(app: &App) -> Routes {
@@ -23,6 +23,7 @@ pub fn routes(app: &App) -> Routes {
         cluster::cluster => Unbound(Right::Cluster);
         cluster::replace_node => Unbound(Right::Cluster);
         cluster::finish_upgrade => Unbound(Right::Cluster);
+        date::set_date => Unbound(Right::Cluster);
         layout::join_node => Unbound(Right::Cluster), LIMITS_BODY_BYTES_MAX;
         layout::drain_node => Unbound(Right::Cluster);
         layout::put_replicas => Unbound(Right::Cluster), LIMITS_BODY_BYTES_MAX;

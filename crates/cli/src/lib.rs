@@ -29,6 +29,7 @@ mod replace;
 mod resend;
 mod restored;
 mod running;
+mod set_date;
 mod status;
 pub mod target;
 mod times;
@@ -83,6 +84,8 @@ pub enum Command {
     Audit(audit::AuditArgs),
     /// Shows and ends what a restored cluster holds back.
     Restored(restored::RestoredArgs),
+    /// Sets the date of quotas by the clocks of the nodes, after these were wrong or the cluster was down for half a year.
+    SetDate(set_date::SetDateArgs),
     /// Lets a node that lost its disk come back with an empty data directory.
     Replace(replace::ReplaceArgs),
     /// Finishes an upgrade, after all nodes run the new version.
@@ -110,6 +113,7 @@ pub async fn run(command: Command) -> Result<ExitCode, Failure> {
         Command::Replicas(args) => layout::replicas(args).await,
         Command::Audit(args) => audit::run(args).await,
         Command::Restored(args) => restored::run(args).await,
+        Command::SetDate(args) => set_date::run(args).await,
         Command::Replace(args) => replace::run(args).await,
         Command::Upgrade(command) => upgrade::run(command).await,
         Command::Reencrypt(args) => reencrypt::run(args).await,

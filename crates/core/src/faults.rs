@@ -93,6 +93,8 @@ pub enum Fault {
     LocalShareAnew,
     /// The first two requests of a batch get each other's answers.
     BatchLinesSwapped,
+    /// A hold that its node has left counts as spent, whatever the deciding shard knows.
+    CommitUnasked,
 }
 
 /// Whether the log refuses the entry that is proposed now. openraft seldom does so while a leadership goes on, and then for
@@ -167,7 +169,7 @@ mod chosen {
     }
 
     impl Fault {
-        pub const ALL: [Fault; 42] = [
+        pub const ALL: [Fault; 43] = [
             Fault::SkipFsync,
             Fault::ReadWithoutReadIndex,
             Fault::AnswerBeforeApply,
@@ -210,6 +212,7 @@ mod chosen {
             Fault::RefundToNextPeriod,
             Fault::LocalShareAnew,
             Fault::BatchLinesSwapped,
+            Fault::CommitUnasked,
         ];
 
         pub const fn name(self) -> &'static str {
@@ -256,6 +259,7 @@ mod chosen {
                 Fault::RefundToNextPeriod => "refund-to-next-period",
                 Fault::LocalShareAnew => "local-share-anew",
                 Fault::BatchLinesSwapped => "batch-lines-swapped",
+                Fault::CommitUnasked => "commit-unasked",
             }
         }
     }

@@ -53,6 +53,8 @@ pub enum Capability {
     DatedQuotas,
     /// A bucket pays a crash under the right plan and only once, and no debt arises before it has paid.
     ExactDebits,
+    /// The date of quotas leaps or goes back only at an operator's order.
+    GuardedDate,
 }
 
 impl Capability {
@@ -73,9 +75,11 @@ impl Capability {
             | Capability::GateOptions
             | Capability::DomainYaml
             | Capability::NodeActivity => Format::THREE,
-            Capability::Ledger | Capability::DecidedHolds | Capability::DatedQuotas | Capability::ExactDebits => {
-                Format::FOUR
-            }
+            Capability::Ledger
+            | Capability::DecidedHolds
+            | Capability::DatedQuotas
+            | Capability::ExactDebits
+            | Capability::GuardedDate => Format::FOUR,
         }
     }
 }

@@ -364,6 +364,10 @@ impl Service for Node {
         Box::pin(async move { formats::finish(&self.shared, &self.serving()?.router, deadline).await })
     }
 
+    fn set_date(&self, said_ms: u64, deadline: Instant) -> Served<'_, Result<u64, u64>> {
+        Box::pin(async move { crate::services::limits::date::order(&self.serving()?.router, said_ms, deadline).await })
+    }
+
     fn reencrypt<'a>(&'a self, from: Cursor, encrypt: Encrypt<'a>, deadline: Instant) -> Served<'a, Reencrypted> {
         Box::pin(async move { reencrypt::page(&self.serving()?.router, from, encrypt, deadline).await })
     }

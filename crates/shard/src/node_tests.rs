@@ -625,3 +625,22 @@ async fn a_dispatcher_hears_of_what_came_due_on_its_shard_and_reports_what_came_
     assert_eq!(port.record(report, deadline()).await, Recorded::Applied { changed: 0 }, "repeated");
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_export_begins_after_the_holds_that_it_finds_have_ended() {
+    use onceward_core::limits::{HoldCommand, holding_attempts};
+    let cluster = Cluster::start(1).await;
+    let node = &cluster.nodes[&1];
+    put_policy(node).await;
+    let shard = Placement::Key.shard("p", "k", 3);
+    let (items, decider) = (vec![CheckItem::new("p", "k", 1)], ShardId(shard.0 % 3 + 1));
+    let hold = HoldCommand { id: HoldId(1), attempt: 1, decider, items, request_id: None };
+    let router = node.serving().unwrap().router.clone();
+    let reply = router.submit(shard, hold, deadline()).await.into_result().unwrap();
+    assert!(matches!(reply, HoldReply::Decided(decision) if decision.allowed));
+    let export = node.export(shard, u64::MAX, deadline()).await.unwrap().unwrap();
+    let group = router.local(shard).unwrap().group.clone();
+    assert_eq!(group.read(holding_attempts).unwrap(), BTreeSet::new());
+    drop((export, group, router));
+    cluster.stop().await;
+}

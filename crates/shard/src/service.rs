@@ -113,6 +113,9 @@ pub trait Service: Send + Sync + 'static {
     fn format(&self) -> Format;
     /// Raises the cluster to the newest format that all its nodes support. After that, no node can go back to an older build.
     fn finish_upgrade(&self, deadline: Instant) -> Served<'_, Upgrade>;
+    /// Sets the date of quotas by the wall clocks, if they are on the day whose noon is `said_ms`. Both results have what they say.
+    /// The caller makes sure that the cluster's format has it.
+    fn set_date(&self, said_ms: u64, deadline: Instant) -> Served<'_, Result<u64, u64>>;
     /// Replaces the confidential values of the next endpoints by what `encrypt` makes of them.
     fn reencrypt<'a>(&'a self, from: Cursor, encrypt: Encrypt<'a>, deadline: Instant) -> Served<'a, Reencrypted>;
     /// What a backup consists of, and the last good one. The caller makes sure that the cluster's format has backups.

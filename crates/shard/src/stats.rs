@@ -6,6 +6,9 @@ use std::{
 };
 
 use onceward_storage::{StoreStats, WriterStats};
+use parking_lot::Mutex;
+
+use crate::services::limits::date::WrongDate;
 
 /// A number that only grows.
 #[derive(Debug, Default)]
@@ -39,6 +42,7 @@ pub(crate) struct Stats {
     pub checks_logged_first: Counter,
     /// Tokens that this node took off buckets as a new leader, for what the former one may have admitted.
     pub tokens_taken_for_former: Counter,
+    pub wrong_date: Mutex<Option<WrongDate>>,
 }
 
 /// A reading of all counters.
@@ -80,6 +84,8 @@ pub struct NodeStats {
     pub disk_is_low: bool,
     /// The wall time at which the last good backup began, as far as this node knows.
     pub last_backup_ms: Option<u64>,
+    /// A shard here has a date that only an operator can set right.
+    pub is_date_wrong: bool,
 }
 
 impl Stats {
@@ -95,6 +101,7 @@ impl Stats {
             checks_answered_ahead: self.checks_answered_ahead.get(),
             checks_logged_first: self.checks_logged_first.get(),
             tokens_taken_for_former: self.tokens_taken_for_former.get(),
+            is_date_wrong: self.wrong_date.lock().is_some(),
             ..NodeStats::default()
         }
     }

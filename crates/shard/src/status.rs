@@ -40,8 +40,8 @@ pub struct ClusterStatus {
     pub format: Option<Format>,
     /// These sentences say how this node's settings contradict the cluster.
     pub warnings: Vec<String>,
-    /// These sentences say what a restored cluster holds back until a person acts.
-    pub notices: Vec<&'static str>,
+    /// These sentences say what waits for a person: what a restored cluster holds back, or a wrong date.
+    pub notices: Vec<String>,
     pub nodes: Vec<NodeStatus>,
     pub shards: Vec<ShardStatus>,
     /// `None` until the node is a member.
@@ -227,7 +227,12 @@ async fn find_leader(router: &Router, layout: &Layout, shard: ShardId) -> Option
     join_all(layout.voters(shard).into_iter().map(leads)).await.into_iter().flatten().next()
 }
 
-fn notices(router: &Router) -> Vec<&'static str> {
+fn notices(router: &Router) -> Vec<String> {
+    let wrong_date = router.surroundings.stats.wrong_date.lock().map(|wrong| wrong.to_string());
+    held_back(router).into_iter().map(str::to_owned).chain(wrong_date).collect()
+}
+
+fn held_back(router: &Router) -> Vec<&'static str> {
     let system = router.local(ShardId::SYSTEM);
     let Some(Ok(Some(restored))) = system.map(|system| system.group.read(|rows| Restored::of(rows))) else {
         return Vec::new();

@@ -95,7 +95,7 @@ fn every_seeded_fault_is_caught_within_four_hundred_seeds() {
             _ if FRESH.contains(&fault) => &["--workload", "fresh"],
             _ if AHEAD.contains(&fault) => &["--workload", "ahead"],
             Fault::SwitchRefills => &["--workload", "plans"],
-            Fault::DateByOneClock => &["--workload", "quotas"],
+            Fault::DateByOneClock | Fault::CommitUnasked => &["--workload", "quotas"],
             Fault::ForgetDebt | Fault::RefundToNextPeriod => &["--workload", "reservations"],
             Fault::ReleaseAnySlot => &["--workload", "slots"],
             Fault::LocalShareAnew => &["--workload", "local"],

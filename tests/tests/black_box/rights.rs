@@ -39,6 +39,7 @@ const OPERATIONS: &[(&str, &str, Asks)] = &[
     ("POST", "/v1/cluster/nodes/{id}/drain", Unbound("cluster")),
     ("PUT", "/v1/cluster/replicas", Unbound("cluster")),
     ("POST", "/v1/cluster/upgrade/finish", Unbound("cluster")),
+    ("POST", "/v1/cluster/date", Unbound("cluster")),
     ("POST", "/v1/cluster/reencrypt", Unbound("cluster")),
     ("GET", "/v1/cluster/backup", Unbound("backups")),
     ("GET", "/v1/cluster/backup/shards/{shard}", Unbound("backups")),

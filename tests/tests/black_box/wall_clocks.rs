@@ -38,9 +38,13 @@ impl WallClocks {
     }
 
     pub fn builder(&self) -> Builder {
+        self.builder_of(3)
+    }
+
+    pub fn builder_of(&self, nodes: u16) -> Builder {
         let library = library();
-        let mut builder = Cluster::builder();
-        for node in 1..=3 {
+        let mut builder = Cluster::builder().nodes(nodes);
+        for node in 1..=nodes {
             builder = builder
                 .env(node, "LD_PRELOAD", library.to_str().unwrap())
                 .env(node, "FAKETIME_TIMESTAMP_FILE", self.file(node).to_str().unwrap())

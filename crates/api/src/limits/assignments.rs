@@ -11,7 +11,7 @@ use futures::future::{join_all, try_join_all};
 use onceward_core::{
     cluster::ShardId,
     limits::{
-        Anchor, AssignCommand, Assignment, AssignmentChange, AssignmentsQuery, Change, Meter, Policy, Refusal,
+        Anchor, AssignCommand, Assignment, AssignmentChange, AssignmentsQuery, Change, Policy, Refusal,
         WhichAssignments, bounds::ASSIGNMENTS_MAX,
     },
     query,
@@ -86,7 +86,7 @@ pub struct PageBody {
 
 /// Says which plans the policy has, if this is none of them.
 pub(super) fn expect_plan(policy: &Policy, plan: &str) -> Result<(), String> {
-    let plans: Vec<&str> = policy.spec.options.plans.keys().map(String::as_str).collect();
+    let plans: Vec<&str> = policy.spec.plans.keys().map(String::as_str).collect();
     if plans.contains(&plan) {
         return Ok(());
     }
@@ -95,7 +95,7 @@ pub(super) fn expect_plan(policy: &Policy, plan: &str) -> Result<(), String> {
 }
 
 fn read_anchor(policy: &Policy, text: &str) -> Result<Anchor, String> {
-    let Meter::Quota(calendar) = &policy.spec.options.meter else {
+    let Some(calendar) = policy.spec.kind.calendar() else {
         return Err("is only for a policy with the algorithm calendar".to_owned());
     };
     let allowed = "an instant like \"2026-01-31T00:00:00Z\" or a date like \"2026-01-31\", from 1970 to 8999";

@@ -146,7 +146,7 @@ fn items(validator: &mut Validator, field: Field<ChecksIn>, mode: Mode, lease: O
     let mut items: Vec<CheckItem> = Vec::with_capacity(checks.len());
     for (at, check) in checks.into_iter().enumerate() {
         let Some(item) = item(validator, at, check, mode, lease) else { continue };
-        if items.iter().any(|other| other.options != item.options && other.is_on_bucket_of(&item)) {
+        if items.iter().any(|other| other.options != item.options && other.is_on_counter_of(&item)) {
             validator.refuse(format!("checks[{at}]"), "repeats a policy and key with another plan or reserve");
         }
         items.push(item);

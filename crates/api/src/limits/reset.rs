@@ -14,7 +14,7 @@ use crate::App;
 
 /// Envoy's limits for calendar months have such names.
 fn is_calendar_month(name: &str) -> bool {
-    Policy::of_rate(name).is_some_and(|policy| !policy.spec.options.is_default())
+    Policy::of_rate(name).is_some_and(|policy| !policy.spec.is_plain_rate())
 }
 
 /// Checks the names in the path.

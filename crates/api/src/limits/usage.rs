@@ -104,7 +104,7 @@ pub async fn usage(
     deadline: tokio::time::Instant,
 ) -> Result<UsageBody, Problem> {
     let mut item = CheckItem::new(policy.name.as_str(), key, 0);
-    let has_options = !policy.spec.options.is_default();
+    let has_options = !policy.spec.is_plain_rate();
     if let Some(plan) = plan {
         assignments::expect_plan(policy, &plan).map_err(Problem::not_found)?;
         item.options.plan = PlanChoice::Named(plan);
@@ -131,7 +131,7 @@ pub async fn usage(
     Ok(UsageBody {
         policy: policy.name.to_string(),
         key: key.to_owned(),
-        algorithm: policy.spec.algorithm_name(),
+        algorithm: policy.spec.kind.name(),
         plan: usage.plan,
         exempt: result.exempt,
         limit: result.limit,

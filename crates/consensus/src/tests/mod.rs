@@ -21,7 +21,7 @@ use futures::future::BoxFuture;
 use onceward_core::{
     cluster::{Generation, MemberId, NodeId, REPLICATION_FACTOR, ShardId},
     command::{Command, Reply},
-    limits::{Algorithm, Escrow, OnUnavailable, Policy, PolicyName, PolicySpec, Rate, RateUnit},
+    limits::{Escrow, OnUnavailable, Policy, PolicyKind, PolicyName, PolicySpec, Rate, RateUnit},
     query::{Answer, Query, answer},
     seams::Clock,
     system::{PolicyReply, SystemCommand, SystemReply},
@@ -344,7 +344,7 @@ async fn leader_of(groups: &[Group]) -> Group {
 pub(crate) fn put_policy(name: &str, burst: u64) -> Command {
     let rate = Rate { amount: 100, every: 1, unit: RateUnit::Minute };
     let spec = PolicySpec {
-        algorithm: Algorithm::TokenBucket,
+        kind: PolicyKind::TokenBucket,
         rate,
         burst,
         on_unavailable: OnUnavailable::Deny,
@@ -352,7 +352,8 @@ pub(crate) fn put_policy(name: &str, burst: u64) -> Command {
         exempt: Vec::new().into(),
         overrides: BTreeMap::new(),
         escrow: Escrow::Off,
-        options: Default::default(),
+        plans: BTreeMap::new(),
+        denies_default: false,
     };
     Command::System(SystemCommand::PutPolicy { name: PolicyName::parse(name).unwrap(), spec })
 }

@@ -35,6 +35,10 @@ pub const THRESHOLDS_MAX: usize = 10;
 pub const ASSIGNMENTS_MAX: usize = 1_000;
 /// Dates and anchors end with the year 8999, so that the periods around them can be computed.
 pub const DATE_MS_MAX: u64 = 221_845_391_999_999;
+/// The date of quotas follows the wall clocks over at most this leap, unless an operator orders it.
+pub const DATE_LEAP_MS_MAX: u64 = 180 * 86_400_000;
+/// A date that is further ahead of the wall clocks than this is wrong.
+pub const DATE_AHEAD_MS_MAX: u64 = 60_000;
 /// The row of a quota is looked at this long after its period should have ended.
 pub const QUOTA_SLACK_US: u64 = 3_600_000_000;
 
@@ -62,16 +66,9 @@ pub const CARRIED_DEBTS_MAX: usize = 32;
 pub const OVERRIDE_CHANGES_MAX: usize = 8;
 /// Keys that no longer have an override, of which a data shard remembers what it was: as many as may have one.
 pub const FORMER_OVERRIDES_MAX: usize = OVERRIDES_MAX;
-/// Grants of one bucket that are outstanding at once: checks over several shards that are under way on it. At the bound
-/// the one that ends first is closed as spent, which costs admits; each takes some 50 bytes of the bucket's row.
-pub const GRANTS_MAX: usize = 256;
 
 /// How long an admitted request_id is answered alike and may be refunded.
 pub const ADMITTED_ID_US: u64 = 60_000_000;
-/// How long an ended hold, or an abort that came before its hold, is remembered: far longer than a command is on its way.
-pub const TOMBSTONE_US: u64 = 60_000_000;
-/// Aborted attempts that a hold remembers; each is a request that ran into its deadline within [`TOMBSTONE_US`].
-pub const ABORTED_ATTEMPTS_MAX: usize = 8;
 /// A hold or an admission that its node has not finished in this time is finished by the leader of its shard.
 pub const OVERDUE_US: u64 = 1_000_000;
 /// How long an attempt stays fenced. That is far longer than a command is on its way, even from a node that was frozen.
@@ -106,11 +103,6 @@ pub const RECENT_DEBITS_US: u64 = 120_000_000;
 pub const DEBITS_MAX: usize = 256;
 const _: () = assert!(2 * RECENT_DEBITS_MAX as u64 * ADVANCE_REFILL_US <= RECENT_DEBITS_US);
 const _: () = assert!((DEBITS_MAX / RECENT_DEBITS_MAX - 2) as u64 * RECENT_DEBITS_US > 2 * ADVANCE_WINDOW_US_MAX);
-
-/// Format 2 gives rows no advance for this long after a former leader is silent.
-pub const ROW_ADVANCE_PAUSE_US: u64 = 30_000_000;
-/// A leader of format 2 uses the advance in a row for this long after the row was written, so the row stays for as long.
-pub const ROW_ADVANCE_AGE_US: u64 = 30_000_000;
 
 /// Buckets that a leader has in memory, for each shard. A bucket takes about 550 bytes with a key of usual length.
 pub const CACHED_BUCKETS_MAX: usize = 32_768;

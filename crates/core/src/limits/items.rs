@@ -2,7 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::policy::spec::PlanChoice;
+use crate::codec;
+use crate::limits::policy::PlanChoice;
 
 /// What a check is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -20,7 +21,7 @@ pub struct CheckItem {
     pub key: String,
     /// Tokens; 0 only with [`Mode::Peek`].
     pub cost: u64,
-    #[serde(default, skip_serializing_if = "ItemOptions::is_default")]
+    #[serde(default, skip_serializing_if = "codec::is_default")]
     pub options: ItemOptions,
 }
 
@@ -46,7 +47,17 @@ impl CheckItem {
         CheckItem { policy: policy.into(), key: key.into(), cost, options: ItemOptions::default() }
     }
 
-    pub fn is_on_bucket_of(&self, other: &CheckItem) -> bool {
+    pub fn is_on_counter_of(&self, other: &CheckItem) -> bool {
         self.policy == other.policy && self.key == other.key
     }
+
+    /// Returns what these items cost together on the counter of this one.
+    pub fn cost_among(&self, items: &[CheckItem]) -> u64 {
+        items.iter().filter(|other| other.is_on_counter_of(self)).fold(0, |sum, other| sum.saturating_add(other.cost))
+    }
+}
+
+/// Returns the first item on each counter, with its place.
+pub(crate) fn first_items(items: &[CheckItem]) -> impl Iterator<Item = (usize, &CheckItem)> {
+    items.iter().enumerate().filter(|(place, item)| !items[..*place].iter().any(|other| other.is_on_counter_of(item)))
 }

@@ -283,7 +283,7 @@ fn what_two_attempts_hold_goes_back_only_when_both_have_aborted() {
 
 #[test]
 fn a_hold_of_more_attempts_than_are_remembered_never_goes_back() {
-    for (attempts, remaining) in [(bounds::ABORTED_ATTEMPTS_MAX, 5), (bounds::ABORTED_ATTEMPTS_MAX + 1, 2)] {
+    for (attempts, remaining) in [(ABORTED_ATTEMPTS_MAX, 5), (ABORTED_ATTEMPTS_MAX + 1, 2)] {
         let mut shard = Shard::with("1/h", 5);
         let attempts = 0..attempts as u128;
         attempts.clone().for_each(|attempt| drop(shard.hold(1, attempt, &[("api", "k", 3)], SECOND_US)));
@@ -379,7 +379,7 @@ fn a_reset_bucket_is_full_once_the_holds_of_that_moment_have_aborted() {
 
 #[test]
 fn beyond_the_bound_the_grant_soonest_to_end_is_spent() {
-    let (burst, held) = (1000, bounds::GRANTS_MAX as u64 + 1);
+    let (burst, held) = (1000, GRANTS_MAX as u64 + 1);
     let mut shard = Shard::with("1/365d", burst);
     for id in 0..u128::from(held) {
         assert!(matches!(shard.hold(id, 1, &[("api", "k", 1)], SECOND_US + id as u64), HoldReply::Decided(_)));

@@ -4,7 +4,7 @@
 use onceward_core::{
     codec::keys,
     command::{Command, EntryBatch},
-    limits::{Bucket, CheckCommand, LapsingHold, Leading, SpendCommand, bounds::ROW_ADVANCE_AGE_US},
+    limits::{Bucket, CheckCommand, LapsingHold, Leading, ROW_ADVANCE_AGE_US, SpendCommand},
     time::ShardTime,
 };
 

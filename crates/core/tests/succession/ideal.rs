@@ -135,6 +135,26 @@ impl Ideal {
         }
     }
 
+    /// The plans of a key change from these terms to those, and `greatest` stands for them from now on. A token bucket keeps what it has
+    /// left, so it lacks less if the burst of its plan falls. What a denial or another shape leaves depends on the plan that the key
+    /// had, so the bucket counts as full then.
+    pub fn change_plans(
+        &mut self,
+        plans: impl Iterator<Item = (Option<Terms>, Option<Terms>)>,
+        greatest: Option<Terms>,
+    ) {
+        let fall = |(from, to): (Option<Terms>, Option<Terms>)| match (from?.algorithm(), to?.algorithm()) {
+            (Algorithm::TokenBucket, Algorithm::TokenBucket) => Some(from?.burst().saturating_sub(to?.burst())),
+            (Algorithm::SlidingWindow, Algorithm::SlidingWindow) => (from?.window_us() == to?.window_us()).then_some(0),
+            _ => None,
+        };
+        match plans.map(fall).try_fold(0, |most, fall| Some(fall?.max(most))) {
+            Some(fall) => self.missing = (self.missing - parts(fall)).max(0),
+            None => self.reset(),
+        }
+        (self.is_denied, self.terms) = (greatest.is_none(), greatest.or(self.terms));
+    }
+
     fn count(&self) -> u64 {
         self.counted.iter().map(|(_, count)| count).sum()
     }

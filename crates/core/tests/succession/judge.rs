@@ -55,8 +55,11 @@ impl Judge {
                 if rule.map(|rule| rule.created_revision) != self.rule.map(|rule| rule.created_revision) {
                     *self = Judge::new(self.calm_flight_us, now_us);
                 }
-                self.rule = rule;
-                self.both(|ideal| ideal.change(rule.and_then(|rule| rule.terms)));
+                let (before, terms) = (std::mem::replace(&mut self.rule, rule), rule.and_then(|rule| rule.terms));
+                match before.and_then(|rule| rule.by_plan).zip(rule.and_then(|rule| rule.by_plan)) {
+                    Some((from, to)) => self.upper.change_plans(from.into_iter().zip(to), terms),
+                    None => self.both(|ideal| ideal.change(terms)),
+                }
             }
             Event::AdmittedAhead(_) if self.rule.is_some_and(|rule| rule.escrow == Escrow::Off) => {
                 return Err("a check was admitted from memory although escrow is off");

@@ -79,9 +79,7 @@ impl Plan {
     fn with_plans(self, dice: &mut Dice) -> Plan {
         let plan = Plan { begins_at_format2: false, leases: dice.pick(&[0, 3, 10]), ..self };
         match self.plans {
-            Plans::Switching => {
-                Plan { calm_flight_us: None, changes: 0, change_storms: 0, switches: dice.pick(&[1, 3, 10]), ..plan }
-            }
+            Plans::Switching => Plan { calm_flight_us: None, switches: dice.pick(&[1, 3, 10]), ..plan },
             // The lower bound of the judge doesn't follow a debt through changes and gifts.
             _ if plan.is_calm() && plan.leases > 0 => Plan { changes: 0, gifts: 0, ..plan },
             _ => plan,

@@ -20,7 +20,7 @@ pub enum Plans {
     None,
     /// Each key keeps its plan, whose terms may change. It is judged like a key without one.
     Constant,
-    /// Keys change their plans, and the policies stay. They are judged by the greatest burst and the greatest rate.
+    /// Keys change their plans. They are judged by the greatest burst and the greatest rate.
     Switching,
 }
 
@@ -41,26 +41,25 @@ impl Plans {
 
     /// Returns the terms that the judge holds a bucket to. `None`: it is denied.
     pub fn terms(self, spec: &PolicySpec, bucket: usize) -> Option<Terms> {
-        if self == Plans::Switching {
-            let rate =
-                limits(spec).map(|(rate, _)| rate).max_by_key(|rate| rate.amount * 86_400 / u64::from(rate.every));
-            return Some(Terms::new(spec.algorithm, rate?, limits(spec).map(|(_, burst)| burst).max()?));
+        if self != Plans::Switching {
+            return terms_under(spec, bucket, self.of(bucket));
         }
-        let counted = PolicySpec { exempt: Exemptions::default(), ..spec.clone() };
-        if let Allowance::Limit(terms) = counted.resolve(BUCKETS[bucket].1, self.of(bucket)) {
-            Some(terms)
-        } else {
-            None
-        }
+        let all = || terms_by_plan(spec, bucket).into_iter().flatten();
+        let fastest = all().max_by_key(|terms| terms.amount() * (86_400 * SECOND_US / terms.window_us()))?;
+        let rate =
+            Rate { amount: fastest.amount(), every: (fastest.window_us() / SECOND_US) as u32, unit: RateUnit::Second };
+        Some(Terms::new(fastest.algorithm(), rate, all().map(|terms| terms.burst()).max()?))
     }
 }
 
-fn limits(spec: &PolicySpec) -> impl Iterator<Item = (Rate, u64)> {
-    let plans = spec.options.plans.values().filter_map(|given| match *given {
-        Override::Limit { rate, burst } => Some((rate, burst)),
-        Override::Deny => None,
-    });
-    plans.chain([(spec.rate, spec.burst)])
+/// Returns the terms of a bucket under the default and under each plan. `None`: it is denied.
+pub fn terms_by_plan(spec: &PolicySpec, bucket: usize) -> [Option<Terms>; 3] {
+    [None, Some(PLANS[0]), Some(PLANS[1])].map(|plan| terms_under(spec, bucket, plan))
+}
+
+fn terms_under(spec: &PolicySpec, bucket: usize, plan: Option<&str>) -> Option<Terms> {
+    let counted = PolicySpec { exempt: Exemptions::default(), ..spec.clone() };
+    if let Allowance::Limit(terms) = counted.resolve(BUCKETS[bucket].1, plan) { Some(terms) } else { None }
 }
 
 fn assigning(bucket: usize, plan: Option<&str>, created_revision: u64) -> Command {

@@ -65,7 +65,7 @@ impl Policies {
         match dice.below(13) {
             roll @ (10 | 11) if self.plans != Plans::None => {
                 let given = if roll == 11 && dice.one_in(4) { Override::Deny } else { Override::Limit { rate, burst } };
-                spec.options.plans.insert(dice.pick(&PLANS).to_owned(), given);
+                spec.plans.insert(dice.pick(&PLANS).to_owned(), given);
             }
             0 | 1 => drop(spec.overrides.insert(key.to_owned(), Override::Limit { rate, burst })),
             2 => drop(spec.overrides.insert(key.to_owned(), Override::Limit { rate: spec.rate, burst: spec.burst })),
@@ -91,8 +91,8 @@ impl Policies {
     }
 
     fn numbers_for(&self, spec: &PolicySpec, dice: &mut Dice) -> (Rate, u64) {
-        let (mut rate, burst) = draw_numbers(spec.algorithm, dice);
-        if spec.algorithm == Algorithm::SlidingWindow && (!self.reshapes || dice.one_in(2)) {
+        let (mut rate, burst) = draw_numbers(spec.kind.algorithm(), dice);
+        if spec.kind.algorithm() == Algorithm::SlidingWindow && (!self.reshapes || dice.one_in(2)) {
             rate.every = spec.rate.every;
         }
         (rate, burst)
@@ -109,8 +109,8 @@ impl Policies {
     fn draw(&self, dice: &mut Dice) -> PolicySpec {
         let mut spec = draw_spec(dice);
         for plan in PLANS.into_iter().filter(|_| self.plans != Plans::None) {
-            let (rate, burst) = draw_numbers(spec.algorithm, dice);
-            spec.options.plans.insert(plan.to_owned(), Override::Limit { rate, burst });
+            let (rate, burst) = draw_numbers(spec.kind.algorithm(), dice);
+            spec.plans.insert(plan.to_owned(), Override::Limit { rate, burst });
         }
         with_one_window(spec)
     }
@@ -134,8 +134,9 @@ impl Policies {
 
 /// The plans of a sliding window share its length.
 fn with_one_window(mut spec: PolicySpec) -> PolicySpec {
-    for given in spec.options.plans.values_mut() {
-        if let (Override::Limit { rate, .. }, Algorithm::SlidingWindow) = (given, spec.algorithm) {
+    let algorithm = spec.kind.algorithm();
+    for given in spec.plans.values_mut() {
+        if let (Override::Limit { rate, .. }, Algorithm::SlidingWindow) = (given, algorithm) {
             rate.every = spec.rate.every;
         }
     }
@@ -146,7 +147,7 @@ fn draw_spec(dice: &mut Dice) -> PolicySpec {
     let algorithm = if dice.one_in(3) { Algorithm::SlidingWindow } else { Algorithm::TokenBucket };
     let (rate, burst) = draw_numbers(algorithm, dice);
     PolicySpec {
-        algorithm,
+        kind: if algorithm == Algorithm::TokenBucket { PolicyKind::TokenBucket } else { PolicyKind::SlidingWindow },
         rate,
         burst,
         on_unavailable: OnUnavailable::Deny,
@@ -154,7 +155,8 @@ fn draw_spec(dice: &mut Dice) -> PolicySpec {
         exempt: Exemptions::default(),
         overrides: BTreeMap::new(),
         escrow: Escrow::Auto,
-        options: Default::default(),
+        plans: BTreeMap::new(),
+        denies_default: false,
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use onceward_core::limits::{Allowance, CheckItem, Decision, Escrow, Policy, Terms};
 
 use crate::{
-    plans::Plans,
+    plans::{Plans, terms_by_plan},
     policies::{BUCKETS, bucket_of},
 };
 
@@ -23,6 +23,8 @@ pub struct Rule {
     pub created_revision: u64,
     /// `None`: the key is denied.
     pub terms: Option<Terms>,
+    /// A key that switches its plans may have any of these.
+    pub by_plan: Option<[Option<Terms>; 3]>,
     pub is_exempt: bool,
     pub escrow: Escrow,
 }
@@ -100,6 +102,7 @@ impl Rule {
         Rule {
             created_revision: policy.created_revision,
             terms: plans.terms(&policy.spec, bucket),
+            by_plan: (plans == Plans::Switching).then(|| terms_by_plan(&policy.spec, bucket)),
             is_exempt: policy.spec.resolve(BUCKETS[bucket].1, None) == Allowance::Exempt,
             escrow: policy.spec.escrow,
         }

@@ -77,6 +77,11 @@ pub fn registry(stats: &NodeStats) -> Registry {
     ];
     let gauges = [
         ("commands_queued", "Commands that are waiting for a log entry now", stats.commands_queued),
+        (
+            "quota_date_wrong",
+            "1 while the date of quotas is ahead of the wall clocks, or refuses to follow their leap",
+            u64::from(stats.is_date_wrong),
+        ),
         ("log_kept_bytes", "Bytes of the logs of this node's replicas", stats.log_kept_bytes),
         ("shards_led", "Shards that this node leads now", stats.shards_led),
         ("store_memtable_bytes", "Memory for rows not yet in table files", store.memtable_bytes),

@@ -106,6 +106,7 @@ async fn load(
             manifest.id, manifest.cluster_id
         )));
     }
+    new_cluster(settings).expect_support(manifest.format).map_err(failed)?;
     if checks_keys {
         expect_keys(&backup, settings)?;
     }

@@ -43,12 +43,7 @@ fn claim(dir: &Path) -> Result<Unfinished, Failure> {
 }
 
 fn begin(dir: &Unfinished, settings: &Settings, data_shards: u16) -> Result<Restoration, Failure> {
-    if settings.node.max_format.is_some_and(|format| format < Capability::Backups.format().0) {
-        return Err(failed(format!(
-            "a restored cluster has format {}: remove node.max_format",
-            Capability::Backups.format()
-        )));
-    }
+    new_cluster(settings).expect_support(Capability::Backups.format()).map_err(failed)?;
     let store = dir.open(&node::store_options(&settings.storage)).map_err(failed)?;
     Restoration::begin(Arc::new(store), data_shards, settings.storage.min_free_bytes).map_err(failed)
 }

@@ -118,6 +118,11 @@ impl Restoration {
         mut restored: Restored,
         entropy: &dyn Entropy,
     ) -> Result<(u128, Restored), RestoreError> {
+        for shard in self.shards() {
+            let format = Format::of(&self.open(shard)?)?;
+            cluster.expect_support(format)?;
+            self.store.raise_format(format)?;
+        }
         let mut system = self.open(ShardId::SYSTEM)?;
         follow_earlier(&mut restored, Restored::of(&system)?)?;
         let mut identity = Identity::new(cluster.node, Membership::Empty, entropy);
@@ -156,6 +161,16 @@ impl Restoration {
 }
 
 impl NewCluster {
+    /// Refuses data of a format that the cluster would not have.
+    pub fn expect_support(&self, format: Format) -> Result<(), RestoreError> {
+        let format = format.max(Capability::Backups.format());
+        if format <= self.format {
+            return Ok(());
+        }
+        let advice = if format > Format::NEWEST { "use a newer version" } else { "remove node.max_format" };
+        Err(RestoreError::Refused(format!("a restored cluster has format {format}: {advice}")))
+    }
+
     fn plan(&self, incarnation: u128, data_shards: u16, cluster_id: u128) -> (Manifest, Layout) {
         let PeerConfig { peer_address, http_address } = self.peers[&self.node].clone();
         let own = NodeEntry { id: self.node, generation: Generation(0), incarnation, http_address, peer_address };

@@ -131,6 +131,7 @@ pub(crate) struct Forwarded {
 
 /// [`Outcome`] between nodes.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(clippy::large_enum_variant, reason = "it lives for one message")]
 pub(crate) enum WireOutcome {
     Applied(Reply),
     NotLeader { hint: Option<NodeId> },

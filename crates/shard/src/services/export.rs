@@ -16,13 +16,18 @@ use onceward_consensus::Group;
 use onceward_core::{
     backup::{Backups, GoodBackup},
     cluster::{NodeId, ShardId},
+    limits::holding_attempts,
     query::Query,
 };
 use onceward_storage::StorageError;
 use onceward_transport::{Lane, Request};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tokio::{runtime::Handle, sync::oneshot, time::Instant};
+use tokio::{
+    runtime::Handle,
+    sync::oneshot,
+    time::{Instant, sleep},
+};
 use tracing::debug;
 
 use crate::{
@@ -41,6 +46,9 @@ const EXPORTS_MAX: usize = 4;
 const IDLE_MAX: Duration = Duration::from_secs(60);
 /// The largest piece takes five seconds at the lowest pace.
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
+/// A hold ends within two seconds, unless its decider is unavailable.
+const HOLDS_WAIT_MAX: Duration = Duration::from_secs(4);
+const HOLDS_LOOK_EVERY: Duration = Duration::from_millis(20);
 /// With this nice value, requests get the processor before an export does.
 const NICE: i32 = 10;
 
@@ -159,6 +167,7 @@ pub(crate) async fn answer(serving: &Serving, shard: ShardId, call: ExportCall) 
         ExportCall::Begin { id, bytes_per_s } => {
             let local = serving.router.local(shard).ok_or(MOVED)?;
             local.group.read_index().await.map_err(|error| error.to_string())?;
+            outlast_holds(&local.group).await?;
             exports.start(id, local.group.clone(), bytes_per_s)?;
             id
         }
@@ -172,6 +181,20 @@ pub(crate) async fn answer(serving: &Serving, shard: ShardId, call: ExportCall) 
     // If the export is gone, the demand is dropped.
     let _ = exports.0.lock().get(&id).map(move |demands| demands.send(demand));
     answer.await.map_err(|_| "the export has ended".to_owned())?
+}
+
+/// A check over several shards is answered before its holds end. Its decider may have forgotten it by the time that it is exported,
+/// and a restored hold would then be given back. So an export waits for the holds that it finds.
+async fn outlast_holds(group: &Group) -> Result<(), String> {
+    let holding = || group.read(holding_attempts).map_err(|error| error.to_string());
+    let (found, until) = (holding()?, Instant::now() + HOLDS_WAIT_MAX);
+    while !found.is_disjoint(&holding()?) {
+        if Instant::now() >= until {
+            return Err("checks over several shards wait for a shard that is unavailable".to_owned());
+        }
+        sleep(HOLDS_LOOK_EVERY).await;
+    }
+    Ok(())
 }
 
 impl Exports {

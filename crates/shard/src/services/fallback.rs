@@ -123,7 +123,7 @@ impl LocalBuckets {
                         if let Some(at_us) = self.exhausted.take(self.seed.hash(&item.policy, &item.key)) {
                             buckets.keep(key, LocalBucket::new(&share, at_us), now_us);
                         }
-                        Draft { bucket: buckets.find(key, &share, now_us), share, cost: cost_on_bucket(items, item) }
+                        Draft { bucket: buckets.find(key, &share, now_us), share, cost: item.cost_among(items) }
                     });
                     with_short_waits(draft.bucket.peek(&draft.share, draft.cost, now_us))
                 }
@@ -155,12 +155,6 @@ fn with_short_waits(result: ItemResult) -> ItemResult {
         more_after_us: result.more_after_us.map(short),
         ..result
     }
-}
-
-/// The total cost of the items that are on the same bucket as `one`.
-pub(crate) fn cost_on_bucket(items: &[CheckItem], one: &CheckItem) -> u64 {
-    let same = items.iter().filter(|item| item.policy == one.policy && item.key == one.key);
-    same.fold(0, |sum: u64, item| sum.saturating_add(item.cost))
 }
 
 fn bucket_key(item: &CheckItem) -> BucketKey {

@@ -16,7 +16,7 @@ use onceward_api::{
 };
 use onceward_core::{
     idempotency::{Account, RecordState, RecordSummary},
-    limits::{self, Policy},
+    limits::Policy,
 };
 use onceward_http::{audit, auth::Access::Unbound, call::Deadline, problem::Problem};
 use onceward_settings::Right;
@@ -51,7 +51,7 @@ pub async fn list(
 ) -> Result<Markup, Trouble> {
     session.check(Right::Limits)?;
     let mut policies = console.api.service.policies(deadline).await.map_err(Problem::from)?;
-    policies.retain(|policy| !policy.spec.options.plans.is_empty());
+    policies.retain(|policy| !policy.spec.plans.is_empty());
     let after = Some(shown.after).filter(|after| !after.is_empty());
     let (mut plans, mut has_more) = (Plans::new(), false);
     for batch in policies.chunks(AT_ONCE) {
@@ -60,7 +60,7 @@ pub async fn list(
             has_more |= !found.done;
             for assignment in found.data {
                 let of_key = plans.entry(assignment.key).or_default();
-                if let Some(plan) = policy.spec.options.known(assignment.plan.as_deref()) {
+                if let Some(plan) = policy.spec.known_plan(assignment.plan.as_deref()) {
                     of_key.entry(plan.to_owned()).or_default().push(policy.name.to_string());
                 }
             }
@@ -107,7 +107,7 @@ pub struct Usage {
 
 async fn meters(app: &App, key: &str, deadline: Instant) -> Result<Usage, Problem> {
     let mut policies = app.service.policies(deadline).await?;
-    policies.sort_by_key(|policy| (policy.spec.options.plans.is_empty(), policy.spec.options.is_default()));
+    policies.sort_by_key(|policy| (policy.spec.plans.is_empty(), policy.spec.is_plain_rate()));
     let left_out = policies.len().saturating_sub(POLICIES_SHOWN);
     policies.truncate(POLICIES_SHOWN);
     let mut meters = Vec::new();
@@ -167,13 +167,13 @@ pub async fn assign(
 
 /// The part of the form that applies to a policy, as the API takes it.
 fn change(policy: &Policy, plan: &str, anchor: &str) -> Map<String, Value> {
-    let (options, mut change) = (&policy.spec.options, Map::new());
-    if plan == NO_PLAN && !options.plans.is_empty() {
+    let (spec, mut change) = (&policy.spec, Map::new());
+    if plan == NO_PLAN && !spec.plans.is_empty() {
         change.insert("plan".to_owned(), Value::Null);
-    } else if options.plans.contains_key(plan) {
+    } else if spec.plans.contains_key(plan) {
         change.insert("plan".to_owned(), plan.into());
     }
-    if !anchor.is_empty() && matches!(options.meter, limits::Meter::Quota(_)) {
+    if !anchor.is_empty() && spec.kind.calendar().is_some() {
         change.insert("anchor".to_owned(), anchor.into());
     }
     change

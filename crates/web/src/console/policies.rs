@@ -123,7 +123,7 @@ async fn render(
         }
     };
     let assignments = async {
-        if policy.spec.options.plans.is_empty() || !session.may(Right::Limits) {
+        if policy.spec.plans.is_empty() || !session.may(Right::Limits) {
             return None;
         }
         Some(limits::assignments::page(&console.api, policy, None, ASSIGNMENTS_SHOWN, deadline).await)
@@ -153,7 +153,7 @@ pub async fn change(
     }
     let told = match wanted {
         Err(problem) => ui::error(&problem),
-        Ok(wanted) if is_preview && before.spec.options.is_default() && wanted.options.is_default() => {
+        Ok(wanted) if is_preview && before.spec.is_plain_rate() && wanted.is_plain_rate() => {
             let (hour, now_ms) = (nodes::hour(&console, &name).await, now_ms());
             pages::policy::estimate(hour.estimate(&before.spec, now_ms), hour.estimate(&wanted, now_ms))
         }

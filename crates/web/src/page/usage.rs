@@ -25,7 +25,7 @@ pub fn kind(algorithm: &str) -> &'static str {
 /// Writes the limit of a plan or an override.
 pub fn limit_text(spec: &PolicySpec, given: Override) -> String {
     let Override::Limit { rate, burst } = given else { return "Denied".to_owned() };
-    match spec.rate_text(rate).as_deref().map(text::rate) {
+    match spec.kind.rate_text(rate).as_deref().map(text::rate) {
         None => format!("{} at once", number(burst)),
         Some(text) if burst == rate.amount => text,
         Some(text) => format!("{text}, burst {}", number(burst)),
@@ -34,7 +34,7 @@ pub fn limit_text(spec: &PolicySpec, given: Override) -> String {
 
 /// The limit of keys that have no plan.
 pub fn default_limit(spec: &PolicySpec) -> Override {
-    if spec.options.denies_default { Override::Deny } else { Override::Limit { rate: spec.rate, burst: spec.burst } }
+    if spec.denies_default { Override::Deny } else { Override::Limit { rate: spec.rate, burst: spec.burst } }
 }
 
 /// A key's usage, and its limit in words.
@@ -45,7 +45,7 @@ pub struct Meter {
 
 impl Meter {
     pub fn new(spec: &PolicySpec, usage: UsageBody) -> Meter {
-        let own = spec.overrides.get(&usage.key).or_else(|| spec.options.plans.get(usage.plan.as_deref()?));
+        let own = spec.overrides.get(&usage.key).or_else(|| spec.plans.get(usage.plan.as_deref()?));
         Meter { limit: limit_text(spec, own.copied().unwrap_or_else(|| default_limit(spec))), usage }
     }
 

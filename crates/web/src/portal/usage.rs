@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use futures::future::try_join_all;
 use onceward_api::{App, limits::usage::usage};
-use onceward_core::limits::{self, Policy};
+use onceward_core::limits::Policy;
 use onceward_http::problem::Problem;
 use tokio::time::Instant;
 
@@ -20,7 +20,7 @@ const POLICIES_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Only these policies can have assignments.
 fn may_be_sold(policy: &Policy) -> bool {
-    !policy.spec.options.plans.is_empty() || matches!(policy.spec.options.meter, limits::Meter::Quota(_))
+    !policy.spec.plans.is_empty() || policy.spec.kind.calendar().is_some()
 }
 
 /// False for a cluster that sells no limits, whose portal is only about webhooks.
@@ -61,7 +61,7 @@ async fn meter(
         .await
         .map_err(|_| Problem::unavailable("usage can't be read right now"))?;
     let meter = Meter::new(&policy.spec, found);
-    let is_counted = meter.usage.plan.is_some() || meter.is_used() || (is_gated && !policy.spec.options.denies_default);
-    let is_shown = meter.usage.assignment.is_some() || (is_counted && !policy.spec.options.plans.is_empty());
+    let is_counted = meter.usage.plan.is_some() || meter.is_used() || (is_gated && !policy.spec.denies_default);
+    let is_shown = meter.usage.assignment.is_some() || (is_counted && !policy.spec.plans.is_empty());
     Ok(is_shown.then_some(meter))
 }

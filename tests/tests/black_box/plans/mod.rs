@@ -2,6 +2,7 @@
 
 mod bad_input;
 mod crashes;
+mod dates;
 mod edits;
 mod leases;
 mod quotas;

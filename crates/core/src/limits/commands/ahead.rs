@@ -3,15 +3,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    format::{Capability, Format},
-    limits::{
-        counter::{Subject, fill::Fill},
-        policy::terms::Allowance,
-        tx::LimitsTx,
-    },
-    rows::RowsError,
-};
+use crate::limits::counter::Fill;
+use crate::limits::policy::Allowance;
+use crate::limits::tx::LimitsTx;
+use crate::{format::Capability, rows::RowsError};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AheadCommand {
@@ -39,7 +34,7 @@ pub struct LeaderFill {
 
 impl AheadCommand {
     pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<(), RowsError> {
-        if !Format::of(&*tx.rows)?.has(Capability::AnsweringAhead) {
+        if !tx.view().format()?.has(Capability::AnsweringAhead) {
             return Ok(());
         }
         let now = tx.now;
@@ -55,16 +50,14 @@ impl AheadCommand {
 impl LeaderFill {
     fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<(), RowsError> {
         // Without its policy the bucket is gone, too.
-        let Some(chain) = tx.chain(&self.policy)? else { return Ok(()) };
-        let plan = self.plan.as_deref();
-        let Allowance::Limit(_) = chain.newest().counted(&self.key, plan) else { return Ok(()) };
-        let of = Subject { chain: &chain, policy: &self.policy, key: &self.key };
+        let (of, plan) = (tx.subject(&self.policy, &self.key)?, self.plan.as_deref());
+        let Some(of) = &of.filter(|of| of.counted(plan) != Allowance::Deny) else { return Ok(()) };
         let mut bucket = tx.view().bucket_under(of, plan)?;
         bucket.value.fill = self.fill.clone();
         if self.held > 0 {
             tx.state.held.insert(bucket.row.clone(), self.held);
         }
-        tx.put_bucket(bucket, &chain, &self.key);
+        tx.put_bucket(of, bucket);
         Ok(())
     }
 }

@@ -2,17 +2,12 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    codec::{self, keys},
-    format::{Capability, Format},
-    limits::{
-        counter::{Counter, Subject, bucket::PlanState},
-        policy::{calendar::Anchor, spec::Meter, terms::Allowance},
-        results::Refusal,
-        tx::{LimitsTx, assignments::Assignment},
-    },
-    rows::{RowsError, Table, read},
-};
+use crate::limits::counter::{Counter, PlanState, Subject};
+use crate::limits::policy::{Allowance, Anchor};
+use crate::limits::results::Refusal;
+use crate::limits::tx::{Assignment, LimitsTx, Stop};
+use crate::rows::{RowsError, Table, read};
+use crate::{codec::keys, format::Capability};
 
 /// Changes the assignments of keys on this shard, all or none.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,38 +45,33 @@ impl<T: Clone> Change<T> {
 impl AssignCommand {
     /// Returns why nothing was changed.
     pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<Option<Refusal>, RowsError> {
-        let policy = || self.policy.clone();
-        let Some(chain) = tx.chain(&self.policy)? else {
-            return Ok(Some(Refusal::PolicyNotFound { policy: policy() }));
-        };
+        self.assign(tx).err().map(Stop::refusal).transpose()
+    }
+
+    fn assign(&self, tx: &mut LimitsTx<'_>) -> Result<(), Stop> {
+        let (policy, mut subjects) = (|| self.policy.clone(), Vec::new());
+        tx.chain(&self.policy)?.ok_or_else(|| Refusal::PolicyNotFound { policy: policy() })?;
         for change in &self.changes {
-            if chain.created_revision != self.created_revision || !tx.has(&chain, &self.policy, &change.key) {
-                return Ok(Some(Refusal::Misplaced { policy: policy() }));
-            }
-            if let Change::Set(plan) = &change.plan
-                && !chain.newest().spec.options.plans.contains_key(plan)
-            {
-                return Ok(Some(Refusal::PlanNotFound { policy: policy(), plan: plan.clone() }));
-            }
+            let of = tx.own_subject(&self.policy, &change.key)?;
+            match &change.plan {
+                _ if of.chain.created_revision != self.created_revision => Err(Refusal::Misplaced { policy: policy() }),
+                Change::Set(plan) if !of.spec().plans.contains_key(plan) => {
+                    Err(Refusal::PlanNotFound { policy: policy(), plan: plan.clone() })
+                }
+                _ => Ok(()),
+            }?;
+            subjects.push(of);
         }
         // The count of a quota goes over to the new plan and anchor at the present date.
-        if Format::of(tx.rows)?.has(Capability::DatedQuotas)
-            && let Some(first) = self.changes.first()
-        {
-            let of = Subject { chain: &chain, policy: &self.policy, key: &first.key };
-            if let Err(refusal) = tx.view().counter(of)?.value.expect_current(of) {
-                return Ok(Some(refusal));
-            }
+        if let (Some(of), true) = (subjects.first(), tx.view().format()?.has(Capability::DatedQuotas)) {
+            tx.view().counter(of)?.value.expect_current(of)?;
         }
-        for change in &self.changes {
-            change.apply(tx, Subject { chain: &chain, policy: &self.policy, key: &change.key })?;
-        }
-        Ok(None)
+        Ok(self.changes.iter().zip(&subjects).try_for_each(|(change, of)| change.apply(tx, of))?)
     }
 }
 
 impl AssignmentChange {
-    fn apply(&self, tx: &mut LimitsTx<'_>, of: Subject<'_>) -> Result<(), RowsError> {
+    fn apply(&self, tx: &mut LimitsTx<'_>, of: &Subject<'_>) -> Result<(), RowsError> {
         let row = keys::assignment(of.policy, of.chain.created_revision, of.key);
         let before: Assignment = read(tx.rows, &row)?.unwrap_or_default();
         let mut after = before.clone();
@@ -90,25 +80,22 @@ impl AssignmentChange {
         if after == before {
             return Ok(());
         }
-        let newest = of.chain.newest();
-        let mut found = tx.view().counter_under(of, newest.spec.options.known(before.plan.as_deref()), &before)?;
+        let mut found = tx.view().counter_under(of, of.spec().known_plan(before.plan.as_deref()), before.anchor)?;
         match after == Assignment::default() {
             true => tx.rows.delete(Table::State, row),
-            false => tx.rows.put(Table::State, row, codec::encode(&after)),
+            false => tx.put(row, &after),
         }
-        let plan = newest.spec.options.known(after.plan.as_deref());
+        let plan = of.spec().known_plan(after.plan.as_deref());
         // A bucket whose key is denied now goes on refilling under the plan that it had. A new anchor changes no plan either.
-        let is_denied = newest.counted(of.key, plan) == Allowance::Deny && matches!(found.value, Counter::Bucket(_));
+        let is_denied = of.counted(plan) == Allowance::Deny && matches!(found.value, Counter::Bucket(_));
         let plan = if is_denied || after.plan == before.plan { found.value.plan() } else { plan }.map(str::to_owned);
         tx.view().switch(of, &mut found.value, plan.as_deref())?;
-        if let Counter::Bucket(bucket) = &mut found.value
-            && is_denied
-            && Format::of(tx.rows)?.has(Capability::ExactDebits)
-        {
-            bucket.books.plan_state = PlanState::Withdrawn;
-        }
-        if let (Counter::Quota(quota), Meter::Quota(calendar)) = (&mut found.value, &newest.spec.options.meter) {
-            quota.move_anchor(tx.view().schedule(of, calendar, after.anchor))?;
+        match &mut found.value {
+            Counter::Bucket(bucket) if is_denied && tx.view().format()?.has(Capability::ExactDebits) => {
+                bucket.books.plan_state = PlanState::Withdrawn;
+            }
+            Counter::Quota(quota) => tx.view().date(of, quota, after.anchor, true)?,
+            Counter::Bucket(_) | Counter::Slots(_) => {}
         }
         let terms = of.terms(plan.as_deref());
         tx.note_switch(&found.row);

@@ -2,11 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::assess::TakenBy;
-use crate::{
-    limits::{items::CheckItem, results::CheckReply, tx::LimitsTx},
-    rows::RowsError,
-};
+use super::assess::{TakenBy, Taking};
+use crate::limits::items::CheckItem;
+use crate::limits::results::CheckReply;
+use crate::limits::tx::LimitsTx;
+use crate::rows::RowsError;
 
 /// 1–16 checks whose buckets all live on this shard; costs on the same bucket add up.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,14 +24,15 @@ pub struct NoteRefusal {
 
 impl CheckCommand {
     pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<CheckReply, RowsError> {
-        let mut assessment = match tx.admit(&self.items, self.request_id.as_deref())? {
-            Ok(assessment) => assessment,
-            Err(reply) => return Ok(reply),
+        let take = |Taking { counter, terms, cost, lease, .. }: Taking<'_>| {
+            if lease.is_none() {
+                counter.take(terms, cost);
+            }
         };
-        assessment.take();
-        let decision = assessment.decision();
-        assessment.store(tx, TakenBy::Check);
-        Ok(CheckReply::Decided(decision))
+        Ok(match tx.admit(&self.items, self.request_id.as_deref())? {
+            Ok(assessment) => CheckReply::Decided(assessment.take(tx, TakenBy::Check, take)),
+            Err(reply) => reply,
+        })
     }
 }
 

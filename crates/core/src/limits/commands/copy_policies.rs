@@ -1,32 +1,15 @@
 //! CopyPolicies: brings this data shard the policies that changed on the system shard.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    codec::{
-        self,
-        keys::{self, Kind},
-    },
-    format::{Capability, Format},
-    limits::{
-        counter::{
-            Subject,
-            bucket::{Bucket, DEFAULT_KEY, PlanState},
-            date::ShardDate,
-        },
-        policy::{
-            Policy,
-            calendar::Zone,
-            chain::PolicyChain,
-            spec::{Meter, PolicySpec},
-            terms::Allowance,
-        },
-        tx::{Found, LimitsTx, policies::synced_revision},
-    },
-    rows::{RowsError, Table, read},
-};
+use crate::codec::keys::{self, Kind};
+use crate::format::Capability;
+use crate::limits::counter::{Bucket, DEFAULT_KEY, PlanState, ShardDate, Subject};
+use crate::limits::policy::{Policy, PolicyChain, PolicySpec, Zone};
+use crate::limits::tx::{Found, LimitsTx, synced_revision};
+use crate::rows::{RowsError, Table, read};
 
 /// Every change of revision in (`from`, `to`]. Applied only when the shard stands at `from` or later and before `to`:
 /// a stale sender changes nothing, a gap is never skipped.
@@ -60,7 +43,7 @@ impl CopyPolicies {
                 Some(policy) => put_policy(tx, policy)?,
             }
         }
-        tx.rows.put(Table::State, keys::SYNCED_REVISION.clone(), codec::encode(&self.to));
+        tx.put(keys::SYNCED_REVISION.clone(), &self.to);
         Ok(self.to)
     }
 }
@@ -75,11 +58,11 @@ pub(crate) fn copy_anew(tx: &mut LimitsTx<'_>, revision: u64, policies: &[Policy
         }
     }
     for policy in policies {
-        if tx.chain(policy.name.as_str())?.is_none_or(|chain| chain.newest().revision != policy.revision) {
+        if tx.chain(policy.name.as_str())?.is_none_or(|chain| chain.revision() != policy.revision) {
             put_policy(tx, policy)?;
         }
     }
-    tx.rows.put(Table::State, keys::SYNCED_REVISION.clone(), codec::encode(&revision));
+    tx.put(keys::SYNCED_REVISION.clone(), &revision);
     Ok(())
 }
 
@@ -97,8 +80,8 @@ fn put_policy(tx: &mut LimitsTx<'_>, policy: &Policy) -> Result<(), RowsError> {
         chain.note_for_debits(tx.now);
     }
     if earlier.is_some() {
-        if Format::of(tx.rows)?.has(Capability::DatedQuotas) {
-            chain.note_edit(policy.revision, local_time_s(tx, [&chain.newest().spec, &policy.spec])?);
+        if tx.view().format()?.has(Capability::DatedQuotas) {
+            chain.note_edit(policy.revision, local_times_s(tx, [chain.spec(), &policy.spec])?);
         }
         chain.push(policy, tx.now);
     }
@@ -108,43 +91,39 @@ fn put_policy(tx: &mut LimitsTx<'_>, policy: &Policy) -> Result<(), RowsError> {
 
 /// Buckets without a row count as full at their policy's last change. So those that have not refilled a debit get a row
 /// before the change: the default buckets of the policy and its plans, and the buckets of keys that have or get an override.
-fn keep_debits(tx: &mut LimitsTx<'_>, chain: &PolicyChain, next: &Policy) -> Result<(), RowsError> {
-    let (name, newest) = (next.name.as_str(), chain.newest());
-    let named: BTreeSet<&str> =
-        newest.spec.overrides.keys().chain(next.spec.overrides.keys()).map(String::as_str).collect();
-    for key in named {
-        let of = Subject { chain, policy: name, key };
-        if tx.has(chain, name, key) {
-            keep_debit_of_key(tx, of, &next.spec)?;
+fn keep_debits(tx: &mut LimitsTx<'_>, chain: &Arc<PolicyChain>, next: &Policy) -> Result<(), RowsError> {
+    let (policy, spec) = (next.name.as_str(), chain.spec());
+    let subject = |key| Subject { chain: Arc::clone(chain), policy, key };
+    for key in spec.overrides.keys().chain(next.spec.overrides.keys()).collect::<BTreeSet<_>>() {
+        if tx.state.seat.has(chain.placement(), policy, key) {
+            keep_debit_of_key(tx, &subject(key.as_str()), &next.spec)?;
         }
     }
     // The default bucket of the policy comes last, because those of new plans begin as copies of it.
-    for plan in next.spec.options.plans.keys().map(|plan| Some(plan.as_str())).chain([None]) {
-        let (of, known) = (Subject { chain, policy: name, key: DEFAULT_KEY }, newest.spec.options.known(plan));
-        let (mut value, counted) = (tx.view().bucket_without_row(of, known)?, newest.counted(DEFAULT_KEY, known));
+    for plan in next.spec.plans_and_default() {
+        let (of, known) = (subject(DEFAULT_KEY), spec.known_plan(plan));
+        let (mut value, counted) = (tx.view().bucket_without_row(&of, known)?, of.counted(known));
         if !value.is_full(counted) {
             value.books.plan = plan.map(str::to_owned);
-            let (row, due) = (keys::default_bucket(name, plan), tx.bucket_due(&value, counted));
-            let exists = tx.rows.get(Table::State, &row)?.is_some();
-            tx.put_expiring(Found { row, exists, value }, due);
+            let (row, due) = (keys::default_bucket(policy, plan), tx.bucket_due(&value, counted));
+            tx.put_expiring(Found { exists: tx.has_row(&row)?, row, value }, due);
         }
     }
     Ok(())
 }
 
 /// The checks of a key without a row may have named any plan, so it gets the bucket that leaves it the fewest tokens.
-fn keep_debit_of_key(tx: &mut LimitsTx<'_>, of: Subject<'_>, next: &PolicySpec) -> Result<(), RowsError> {
-    let (view, newest) = (tx.view(), of.chain.newest());
-    let (options, assigned) = (&newest.spec.options, view.assignment(of)?.plan);
-    let mut plans = vec![options.known(assigned.as_deref())];
-    if Format::of(view.rows)?.has(Capability::ExactDebits) && options.meter == Meter::Rate {
-        plans.extend(options.plans.keys().map(|plan| Some(plan.as_str())));
+fn keep_debit_of_key(tx: &mut LimitsTx<'_>, of: &Subject<'_>, next: &PolicySpec) -> Result<(), RowsError> {
+    let (view, spec) = (tx.view(), of.spec());
+    let mut plans = vec![spec.known_plan(view.assignment(of)?.plan.as_deref())];
+    if view.format()?.has(Capability::ExactDebits) && spec.kind.is_rate() {
+        plans.extend(spec.plans.keys().map(|plan| Some(plan.as_str())));
     }
     let mut owing = Vec::new();
     for &plan in &plans {
         let bucket = view.bucket_without_row(of, plan)?;
-        if !bucket.is_full(newest.counted(of.key, plan)) {
-            let terms = if let Allowance::Limit(terms) = next.counted(of.key, plan) { terms } else { next.terms() };
+        if !bucket.is_full(of.counted(plan)) {
+            let terms = next.counted(of.key, plan).terms().unwrap_or(next.terms());
             owing.push((bucket.left_under(&terms), u64::MAX - bucket.lacks(&of.terms(plan)), plan));
         }
     }
@@ -157,18 +136,18 @@ fn keep_debit_of_key(tx: &mut LimitsTx<'_>, of: Subject<'_>, next: &PolicySpec) 
     if plans.len() > 1 && !stored.is_some_and(is_used) {
         found.value.books.plan_state = PlanState::Unknown;
     }
-    tx.put_bucket(found, of.chain, of.key);
+    tx.put_bucket(of, found);
     Ok(())
 }
 
-/// Returns the time in the first zone of these quotas that the shard knows. The sender of an edit has set the date before.
-fn local_time_s(tx: &LimitsTx<'_>, specs: [&PolicySpec; 2]) -> Result<Option<i64>, RowsError> {
+/// Returns the date and its last set-back in the first zone of these quotas that the shard knows. The sender of an edit has set the date before.
+fn local_times_s(tx: &LimitsTx<'_>, specs: [&PolicySpec; 2]) -> Result<Option<[i64; 2]>, RowsError> {
     let Some(date) = ShardDate::of(tx.rows)? else { return Ok(None) };
-    for spec in specs {
-        if let Meter::Quota(calendar) = &spec.options.meter
-            && let Some(zone) = read::<Zone>(tx.rows, &keys::zone(&calendar.time_zone))?
-        {
-            return Ok(Some(zone.reached_local_s(date.now_ms(tx.now))));
+    for calendar in specs.into_iter().filter_map(|spec| spec.kind.calendar()) {
+        if let Some(zone) = read::<Zone>(tx.rows, &keys::zone(&calendar.time_zone))? {
+            return Ok(Some(
+                [date.now_ms(tx.now), date.set_back.unwrap_or_default().to_ms].map(|ms| zone.reached_local_s(ms)),
+            ));
         }
     }
     Ok(None)

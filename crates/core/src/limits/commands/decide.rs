@@ -2,17 +2,12 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::check::CheckCommand;
-use crate::{
-    cluster::ShardId,
-    limits::{
-        bounds::{FENCE_US, OVERDUE_US},
-        items::HoldId,
-        results::{CheckReply, HoldReply},
-        tx::{Found, LimitsTx, holds::Outcome},
-    },
-    rows::RowsError,
-};
+use super::CheckCommand;
+use crate::limits::bounds::{FENCE_US, OVERDUE_US};
+use crate::limits::items::HoldId;
+use crate::limits::results::{CheckReply, HoldReply};
+use crate::limits::tx::{Found, LimitsTx, Outcome};
+use crate::{cluster::ShardId, rows::RowsError};
 
 /// A check whose other parts the `holders` have.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -2,10 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    limits::{counter::Subject, items::CheckItem, policy::terms::Allowance, tx::LimitsTx},
-    rows::RowsError,
-};
+use crate::limits::items::CheckItem;
+use crate::limits::policy::Allowance;
+use crate::limits::tx::LimitsTx;
+use crate::rows::RowsError;
 
 /// One item a bucket. Stands first in its entry: whatever else is in it is decided by what is left.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -17,12 +17,11 @@ impl SpendCommand {
     pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<(), RowsError> {
         for item in &self.items {
             // Without its policy the bucket is gone, too.
-            let Some(chain) = tx.chain(&item.policy)? else { continue };
-            let counted = chain.newest().counted(&item.key, None);
-            let mut bucket = tx.view().bucket(Subject { chain: &chain, policy: &item.policy, key: &item.key })?;
-            if let Allowance::Limit(terms) = counted {
+            let Some(of) = &tx.subject(&item.policy, &item.key)? else { continue };
+            let mut bucket = tx.view().bucket(of)?;
+            if let Allowance::Limit(terms) = of.counted(None) {
                 bucket.value.take(&terms, item.cost);
-                tx.put_bucket(bucket, &chain, &item.key);
+                tx.put_bucket(of, bucket);
             }
         }
         Ok(())

@@ -6,19 +6,11 @@
 use serde::{Deserialize, Serialize};
 
 use super::assess::{TakenBy, Taking};
-use crate::{
-    limits::{
-        counter::{Counter, Subject, ledger::Ending},
-        items::{CheckItem, HoldId},
-        results::{Decision, HoldReply},
-        tx::{
-            Found, LimitsTx,
-            format3::{Held, LapsingHoldRow, Tentative},
-        },
-    },
-    rows::RowsError,
-    time::ShardTime,
-};
+use crate::limits::counter::{Counter, Ending, Subject};
+use crate::limits::items::{CheckItem, HoldId, first_items};
+use crate::limits::results::{Decision, HoldReply};
+use crate::limits::tx::{Found, Held, LapsingHoldRow, LeaseKind, LimitsTx, Tentative};
+use crate::{rows::RowsError, time::ShardTime};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LapsingHold {
@@ -51,15 +43,14 @@ impl LapsingHold {
             }
             return Ok(HoldReply::Decided(decision));
         }
-        let mut assessment = match tx.admit(&self.items, self.request_id.as_deref())? {
+        let assessment = match tx.admit(&self.items, self.request_id.as_deref())? {
             Ok(assessment) => assessment,
             Err(reply) => return Ok(reply.into()),
         };
-        let mut tentative = Vec::new();
-        assessment.take_with(|place, taking| tentative.extend(self.take(place, taking, tx.now)));
-        let decision = assessment.decision();
-        let held = self.held(decision.clone(), tx.now.plus_us(self.lease_us), assessment.uncounted_items(), tentative);
-        assessment.store(tx, TakenBy::LapsingHold);
+        let untaken = (0..).zip(assessment.are_counted()).filter(|(_, is_counted)| !is_counted);
+        let (untaken, mut tentative, now) = (untaken.map(|(place, _)| place).collect(), Vec::new(), tx.now);
+        let decision = assessment.take(tx, TakenBy::LapsingHold, |taking| tentative.extend(self.take(taking, now)));
+        let held = self.held(decision.clone(), now.plus_us(self.lease_us), untaken, tentative);
         let value = LapsingHoldRow { held: Some(held), ..row };
         let due = value.due();
         tx.put_expiring(Found { row: found.row, exists: found.exists, value }, due);
@@ -67,8 +58,9 @@ impl LapsingHold {
     }
 
     /// A bucket keeps a cost without a lease as a grant. All other costs are taken as those of a check, and an abort undoes that.
-    fn take(&self, place: usize, taking: Taking<'_>, now: ShardTime) -> Option<Tentative> {
-        let Taking { counter, terms, cost, is_leased, .. } = taking;
+    fn take(&self, taking: Taking<'_>, now: ShardTime) -> Option<Tentative> {
+        let Taking { place, counter, terms, cost, lease, .. } = taking;
+        let is_leased = lease.is_some();
         match counter {
             _ if is_leased => {}
             Counter::Bucket(bucket) => {
@@ -79,7 +71,8 @@ impl LapsingHold {
         }
         let until = Ending::end(now, self.lease_us);
         let tentative = Tentative { place: place as u32, epoch: counter.epoch(), taken_at: now, until, is_leased };
-        counter.ledger(true).add(&tentative.claim(cost));
+        let claim = tentative.claim(cost);
+        counter.ledger_of(&claim)?.add(&claim);
         Some(tentative)
     }
 
@@ -103,11 +96,11 @@ impl LapsingHold {
         held.ends_at = ends_at;
         held.share_with(self.attempt);
         for item in &self.items {
-            let Some(chain) = tx.chain(&item.policy)? else { continue };
-            let mut bucket = tx.view().bucket(Subject { chain: &chain, policy: &item.policy, key: &item.key })?;
+            let Some(of) = &tx.subject(&item.policy, &item.key)? else { continue };
+            let mut bucket = tx.view().bucket(of)?;
             if bucket.exists {
                 bucket.value.pass_on(self.id, self.attempt, ends_at);
-                tx.put_bucket(bucket, &chain, &item.key);
+                tx.put_bucket(of, bucket);
             }
         }
         let due = found.value.due();
@@ -153,12 +146,8 @@ impl EndLapsingHold {
     }
 
     fn settle(&self, tx: &mut LimitsTx<'_>, held: &Held) -> Result<(), RowsError> {
-        for (at, item) in held.items.iter().enumerate() {
-            if held.items[..at].iter().any(|other| other.is_on_bucket_of(item)) {
-                continue;
-            }
-            let Some(chain) = tx.chain(&item.policy)? else { continue };
-            let of = Subject { chain: &chain, policy: &item.policy, key: &item.key };
+        for (at, item) in first_items(&held.items) {
+            let Some(of) = &tx.subject(&item.policy, &item.key)? else { continue };
             let mut counter = tx.view().counter(of)?;
             let tentative = held.tentative.iter().find(|tentative| tentative.place as usize == at);
             let epoch = tentative.map_or(counter.value.epoch(), |tentative| tentative.epoch);
@@ -175,9 +164,9 @@ impl EndLapsingHold {
             if let Some(request_id) = held.request_id.as_deref().filter(|_| is_admitted)
                 && let Some(result) = held.decision.results.get(at)
             {
-                let found = tx.view().admitted_id(&item.policy, &item.key, request_id)?;
-                if !found.value.as_ref().is_some_and(|earlier| earlier.is_admitted(&chain, tx.now)) {
-                    tx.remember(found, &chain, epoch, held.cost_on_bucket_of(item), result.clone());
+                let found = tx.view().admitted_id(item, request_id)?;
+                if !found.value.as_ref().is_some_and(|earlier| earlier.is_admitted(&of.chain, tx.now)) {
+                    tx.remember(found, of, (epoch, item.cost_among(&held.items)), result.clone());
                 }
             }
         }
@@ -188,27 +177,22 @@ impl EndLapsingHold {
     fn end(
         &self,
         tx: &mut LimitsTx<'_>,
-        of: Subject<'_>,
+        of: &Subject<'_>,
         counter: &mut Counter,
         tentative: &Tentative,
         held: &Held,
     ) -> Result<(), RowsError> {
-        let cost = held.cost_on_bucket_of(&held.items[tentative.place as usize]);
-        counter.unlist(&tentative.claim(cost), true);
+        let item = &held.items[tentative.place as usize];
+        let cost = item.cost_among(&held.items);
+        counter.unlist(&tentative.claim(cost));
         match held.request_id.as_deref().filter(|_| tentative.is_leased) {
             _ if self.spent => {}
-            Some(request_id) => match tx.end_held_lease(
-                (&held.items[tentative.place as usize], of.chain.created_revision),
-                request_id,
-                false,
-            )? {
-                Some(lease) if !lease.kind.is_listed() => {
-                    counter.close(&of.terms(counter.plan()), &lease.claim(), 0, false)
-                }
-                Some(lease) => {
-                    counter.unlist(&lease.claim(), true);
+            Some(request_id) => match tx.end_held_lease((item, of.chain.created_revision), request_id, false)? {
+                Some(lease) if lease.kind == LeaseKind::Listed => {
+                    counter.unlist(&lease.claim());
                     counter.give_back(tentative.epoch, tentative.taken_at, cost);
                 }
+                Some(lease) => counter.close(&of.terms(counter.plan()), &lease.claim(), 0),
                 None => {}
             },
             None => _ = counter.give_back(tentative.epoch, tentative.taken_at, cost),

@@ -3,25 +3,14 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::assess::{TakenBy, Taking};
-use crate::{
-    cluster::ShardId,
-    codec::{self, keys},
-    limits::{
-        bounds::{HOLD_ATTEMPTS_MAX, HOLD_CLAIM_US, OVERDUE_US},
-        counter::{
-            Subject,
-            ledger::{Claim, Ending, Purpose},
-        },
-        items::{CheckItem, HoldId},
-        results::HoldReply,
-        tx::{
-            Found, LimitsTx, View,
-            holds::{HeldClaim, Hold},
-        },
-    },
-    rows::{RowsError, Table},
-};
+use super::assess::{Assessment, TakenBy, Taking};
+use crate::limits::bounds::{HOLD_ATTEMPTS_MAX, HOLD_CLAIM_US, OVERDUE_US};
+use crate::limits::counter::{Claim, Ending, Purpose};
+use crate::limits::items::{CheckItem, HoldId, first_items};
+use crate::limits::results::HoldReply;
+use crate::limits::tx::{Found, HeldClaim, Hold, LimitsTx, View};
+use crate::rows::{RowsError, Table};
+use crate::{cluster::ShardId, codec::keys};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HoldCommand {
@@ -43,67 +32,51 @@ pub struct EndHold {
 
 impl HoldCommand {
     pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<HoldReply, RowsError> {
-        let Found { row, exists, value } = tx.view().hold(self.id)?;
-        let hold = match value {
-            Some(hold) => self.share(tx, hold)?,
-            None => self.take(tx)?,
-        };
-        Ok(hold.map_or_else(
-            |reply| reply,
-            |value| {
-                let reply = HoldReply::Decided(value.decision.clone());
-                tx.put_expiring(Found { row, exists, value }, tx.now.plus_us(OVERDUE_US));
-                reply
+        let mut found = tx.view().hold(self.id)?;
+        let mut hold = match found.value.take() {
+            Some(hold) if self.may_share(&hold, tx.view())? => hold,
+            Some(_) => return Ok(HoldReply::Busy),
+            None => match tx.admit(&self.items, self.request_id.as_deref())? {
+                Ok(assessment) => self.take(tx, assessment),
+                Err(reply) => return Ok(reply.into()),
             },
-        ))
-    }
-
-    fn take(&self, tx: &mut LimitsTx<'_>) -> Result<Result<Hold, HoldReply>, RowsError> {
-        let mut assessment = match tx.admit(&self.items, self.request_id.as_deref())? {
-            Ok(assessment) => assessment,
-            Err(reply) => return Ok(Err(reply.into())),
         };
-        let (mut claims, ends_at) = (Vec::new(), Ending::end(tx.now, HOLD_CLAIM_US));
-        assessment.take_with(|place, Taking { counter, terms, cost, created_revision, is_leased, is_listed }| {
-            let purpose = if is_leased { Purpose::HeldLease } else { Purpose::Hold };
-            let claim = Claim { purpose, epoch: counter.epoch(), taken_at: tx.now, ends_at, cost };
-            match is_leased {
-                true => counter.ledger(is_listed).add(&claim),
-                false => counter.set_aside(terms, &claim, false),
-            }
-            claims.push(HeldClaim { place, created_revision, claim, is_listed: is_leased && is_listed });
-        });
-        let HoldCommand { attempt, decider, items, request_id, .. } = self.clone();
-        let decision = assessment.decision();
-        assessment.store(tx, TakenBy::Hold);
-        let hold = Hold { attempts: vec![(attempt, tx.now)], decider, items, request_id, decision, claims };
-        held_ids(&hold).for_each(|row| tx.rows.put(Table::State, row, Bytes::new()));
-        Ok(Ok(hold))
-    }
-
-    fn share(&self, tx: &LimitsTx<'_>, mut hold: Hold) -> Result<Result<Hold, HoldReply>, RowsError> {
-        let is_same = hold.is_of(&self.items, self.request_id.as_deref()) && hold.decider == self.decider;
-        if !is_same || hold.attempts.len() >= HOLD_ATTEMPTS_MAX || repeats_refunded(&hold, tx.view())? {
-            return Ok(Err(HoldReply::Busy));
-        }
         hold.attempts.retain(|(attempt, _)| *attempt != self.attempt);
         hold.attempts.push((self.attempt, tx.now));
-        Ok(Ok(hold))
+        let reply = HoldReply::Decided(hold.decision.clone());
+        tx.put_expiring(found.map(|_| hold), tx.now.plus_us(OVERDUE_US));
+        Ok(reply)
     }
-}
 
-/// Returns whether the hold took nothing for an admission that was refunded since. Whoever asks now has to be charged anew.
-fn repeats_refunded(hold: &Hold, view: View<'_>) -> Result<bool, RowsError> {
-    let Some(request_id) = &hold.request_id else { return Ok(false) };
-    for item in &hold.items {
-        let has_claim = hold.claims.iter().any(|held| hold.items[held.place].is_on_bucket_of(item));
-        if !has_claim
-            && view.admitted_id(&item.policy, &item.key, request_id)?.value.is_some_and(|it| it.refund.is_some())
-        {
-            return Ok(true);
-        }
+    fn take(&self, tx: &mut LimitsTx<'_>, assessment: Assessment<'_>) -> Hold {
+        let (mut claims, taken_at, ends_at) = (Vec::new(), tx.now, Ending::end(tx.now, HOLD_CLAIM_US));
+        let decision =
+            assessment.take(tx, TakenBy::Hold, |Taking { place, counter, terms, cost, created_revision, lease }| {
+                let (purpose, is_listed) =
+                    lease.map_or((Purpose::Hold, false), |it| (Purpose::HeldLease, it.is_listed));
+                let claim = Claim { purpose, epoch: counter.epoch(), taken_at, ends_at, cost, is_listed };
+                counter.set_aside(terms, &claim);
+                claims.push(HeldClaim { place, created_revision, claim });
+            });
+        let HoldCommand { decider, items, request_id, .. } = self.clone();
+        let hold = Hold { attempts: Vec::new(), decider, items, request_id, decision, claims };
+        held_ids(&hold).for_each(|row| tx.rows.put(Table::State, row, Bytes::new()));
+        hold
     }
-    Ok(false)
+
+    fn may_share(&self, hold: &Hold, view: View<'_>) -> Result<bool, RowsError> {
+        // If the hold took nothing for an admission that was refunded since, whoever asks now has to be charged anew.
+        for (place, item) in first_items(&hold.items) {
+            if let Some(request_id) = &hold.request_id
+                && hold.claims.iter().all(|held| held.place != place)
+                && view.admitted_id(item, request_id)?.value.is_some_and(|it| it.refund.is_some())
+            {
+                return Ok(false);
+            }
+        }
+        let is_same = hold.is_of(&self.items, self.request_id.as_deref()) && hold.decider == self.decider;
+        Ok(is_same && hold.attempts.len() < HOLD_ATTEMPTS_MAX)
+    }
 }
 
 /// Returns the rows that make a refund wait for the end of the hold.
@@ -120,7 +93,7 @@ impl EndHold {
         let Some(at) = hold.attempts.iter().position(|(attempt, _)| *attempt == self.attempt) else { return Ok(false) };
         hold.attempts.remove(at);
         if !self.is_admitted && !hold.attempts.is_empty() {
-            tx.rows.put(Table::State, row, codec::encode(&hold));
+            tx.put(row, &hold);
             return Ok(true);
         }
         tx.finish(row)?;
@@ -137,19 +110,18 @@ impl EndHold {
             None => None,
         };
         // The counter is gone with its policy.
-        let chain = tx.chain(policy)?.filter(|chain| chain.created_revision == held.created_revision);
-        let Some(chain) = chain else { return Ok(()) };
-        let of = Subject { chain: &chain, policy, key };
+        let of = tx.subject(policy, key)?.filter(|of| of.chain.created_revision == held.created_revision);
+        let Some(of) = &of else { return Ok(()) };
         let mut found = tx.view().counter(of)?;
         let (terms, counter) = (of.terms(found.value.plan()), &mut found.value);
         if is_leased {
-            counter.unlist(claim, held.is_listed);
-            cancelled.iter().for_each(|lease| counter.close(&terms, &lease.claim(), 0, held.is_listed));
+            counter.unlist(claim);
+            cancelled.iter().for_each(|lease| counter.close(&terms, &lease.claim(), 0));
         } else {
-            counter.close(&terms, claim, if self.is_admitted { claim.cost } else { 0 }, false);
+            counter.close(&terms, claim, if self.is_admitted { claim.cost } else { 0 });
             if let Some(request_id) = request_id.filter(|_| self.is_admitted) {
-                let earlier = tx.view().admitted_id(policy, key, request_id)?;
-                tx.remember(earlier, &chain, claim.epoch, claim.cost, hold.decision.results[held.place].clone());
+                let earlier = tx.view().admitted_id(item, request_id)?;
+                tx.remember(earlier, of, (claim.epoch, claim.cost), hold.decision.results[held.place].clone());
             }
         }
         if found.exists {

@@ -3,15 +3,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    format::Format,
-    limits::{
-        counter::{Counter, Subject, ledger::Ending},
-        results::{ItemResult, Refusal},
-        tx::LimitsTx,
-    },
-    rows::RowsError,
-};
+use crate::limits::counter::{Counter, Ending};
+use crate::limits::results::{ItemResult, Refusal};
+use crate::limits::tx::{LimitsTx, Stop};
+use crate::rows::RowsError;
 
 /// Extends or settles leases on this shard. Each item takes effect by itself, so that a wrong one keeps no slot of another taken.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,63 +47,43 @@ pub enum LeaseOutcome {
 impl LeaseCommand {
     /// Returns an outcome for each item.
     pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<Vec<LeaseOutcome>, RowsError> {
-        self.items.iter().map(|item| item.apply(tx, &self.request_id)).collect()
+        let refused = |stop: Stop| stop.refusal().map(LeaseOutcome::Refused);
+        self.items.iter().map(|item| item.apply(tx, &self.request_id).or_else(refused)).collect()
     }
 }
 
 impl LeaseItem {
-    fn apply(&self, tx: &mut LimitsTx<'_>, request_id: &str) -> Result<LeaseOutcome, RowsError> {
-        let Some(chain) = tx.chain(&self.policy)? else {
-            return Ok(LeaseOutcome::Refused(Refusal::PolicyNotFound { policy: self.policy.clone() }));
-        };
-        if !tx.has(&chain, &self.policy, &self.key) {
-            return Ok(LeaseOutcome::Refused(Refusal::Misplaced { policy: self.policy.clone() }));
-        }
-        let (of, spec) = (Subject { chain: &chain, policy: &self.policy, key: &self.key }, &chain.newest().spec);
+    fn apply(&self, tx: &mut LimitsTx<'_>, request_id: &str) -> Result<LeaseOutcome, Stop> {
+        let of = &tx.own_subject(&self.policy, &self.key)?;
         let mut leases = tx.view().leases(&self.key, request_id)?;
         let Some(lease) = leases.value.position(of).map(|at| &mut leases.value.0[at]) else {
-            let is_exempt = spec.exempt.contains(&self.key);
-            return Ok(if is_exempt {
-                LeaseOutcome::Done(ItemResult::exempt(&spec.terms()))
-            } else {
-                LeaseOutcome::NoLease
-            });
+            let exempt = of.spec().exempt.contains(of.key).then(|| ItemResult::exempt(&of.spec().terms()));
+            return Ok(exempt.map_or(LeaseOutcome::NoLease, LeaseOutcome::Done));
         };
         if let (LeaseAction::Settle { cost }, Some(settled)) = (self.action, lease.settled) {
-            let is_same = cost.unwrap_or(lease.cost) == settled;
-            return Ok(if is_same {
-                LeaseOutcome::Done(lease.result.clone())
-            } else {
-                LeaseOutcome::SettledAt(settled)
-            });
+            let same = (cost.unwrap_or(lease.cost) == settled).then(|| lease.result.clone());
+            return Ok(same.map_or(LeaseOutcome::SettledAt(settled), LeaseOutcome::Done));
         }
         let mut found = tx.view().counter(of)?;
-        let (counter, now) = (&mut found.value, tx.now);
-        if let Err(refusal) = counter.expect_current(of) {
-            return Ok(LeaseOutcome::Refused(refusal));
-        }
-        let terms = of.terms(counter.plan());
+        let (terms, counter, claim, now) = (of.terms(found.value.plan()), &mut found.value, lease.claim(), tx.now);
+        counter.expect_current(of)?;
         match self.action {
             LeaseAction::Extend { .. } if !lease.is_live(counter, now) => return Ok(LeaseOutcome::Ended),
             LeaseAction::Extend { lease_us } => {
-                counter.unlist(&lease.claim(), lease.kind.is_listed());
                 lease.ends_at = lease.ends_at.max(Ending::end(now, lease_us));
-                if counter.has_issued(&lease.claim(), lease.kind.is_listed()) {
-                    counter.ledger(lease.kind.is_listed()).add(&lease.claim());
-                }
+                counter.unlist(&claim);
+                counter.ledger_of(&claim).into_iter().for_each(|ledger| ledger.add(&lease.claim()));
             }
             LeaseAction::Settle { cost } => {
                 let cost = cost.unwrap_or(lease.cost);
-                if let (Counter::Bucket(bucket), true) = (&*counter, !lease.kind.is_listed() && cost > lease.cost)
-                    && bucket.delays_charge(&terms, cost - lease.cost)
-                {
-                    return Ok(LeaseOutcome::Refused(Refusal::DebtWaits));
+                if matches!(counter, Counter::Bucket(bucket) if bucket.delays_close(&terms, &claim, cost)) {
+                    return Err(Refusal::DebtWaits.into());
                 }
-                counter.close(&terms, &lease.claim(), cost, lease.kind.is_listed());
+                counter.close(&terms, &claim, cost);
                 (lease.settled, lease.ends_at) = (Some(cost), now);
             }
         }
-        let result = counter.report(&terms, 0, true, (now, Format::of(tx.rows)?));
+        let result = counter.report(&terms, 0, true, (now, tx.view().format()?));
         if lease.settled.is_some() {
             lease.result = result.clone();
         }

@@ -5,21 +5,11 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::assess::assess;
-use crate::{
-    limits::{
-        items::{CheckItem, HoldId},
-        results::CheckReply,
-        tx::{
-            Memory, View,
-            policies::{Chains, synced_revision},
-            read_succession,
-        },
-    },
-    machine,
-    placement::Seat,
-    rows::{ReadRows, RowsError},
-    time::ShardTime,
-};
+use crate::limits::items::{CheckItem, HoldId};
+use crate::limits::results::CheckReply;
+use crate::limits::tx::{Chains, Memory, View, read_succession, synced_revision};
+use crate::rows::{ReadRows, RowsError};
+use crate::{machine, placement::Seat, time::ShardTime};
 
 /// 1–16 checks whose buckets all live on this shard.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,20 +1,14 @@
 //! Refund: gives back, at most once and never above the capacity, what was admitted under a request_id. The id is no longer
-//! admitted then, so the next check with it is charged anew and may be refunded in turn.
+//! admitted then, so the next check with it is charged anew and may be refunded in turn. A credit belongs to no check, so whoever
+//! repeats it gives twice.
 
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    codec::keys,
-    limits::{
-        counter::Subject,
-        policy::terms::Allowance,
-        tx::{
-            Found, LimitsTx,
-            admitted::{AdmittedId, Refunded},
-        },
-    },
-    rows::{RowsError, Table},
-};
+use crate::limits::counter::{Counter, Subject};
+use crate::limits::policy::Allowance;
+use crate::limits::results::Refusal;
+use crate::limits::tx::{AdmittedId, Found, LimitsTx, Refunded, Stop};
+use crate::{codec::keys, rows::RowsError, time::ShardTime};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RefundCommand {
@@ -22,6 +16,13 @@ pub struct RefundCommand {
     pub key: String,
     pub cost: u64,
     pub request_id: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CreditCommand {
+    pub policy: String,
+    pub key: String,
+    pub cost: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,7 +39,7 @@ pub enum RefundReply {
     },
     /// Nothing is remembered under this request_id on this bucket (never admitted, or more than 60 s ago).
     Forgotten,
-    /// Books than was admitted, or another amount than in an earlier refund of this request_id.
+    /// More than was admitted, or another amount than in an earlier refund of this request_id.
     CostMismatch {
         admitted_cost: u64,
     },
@@ -50,46 +51,64 @@ pub enum RefundReply {
 
 impl RefundCommand {
     pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<RefundReply, RowsError> {
-        let Some(chain) = tx.chain(&self.policy)? else {
-            return Ok(RefundReply::PolicyNotFound { policy: self.policy.clone() });
-        };
-        if !tx.has(&chain, &self.policy, &self.key) {
-            return Ok(RefundReply::Misplaced);
-        }
-        if tx.rows.get(Table::State, &keys::held_id(&self.policy, &self.key, &self.request_id))?.is_some() {
+        tx.own_subject(&self.policy, &self.key).map_or_else(refused, |of| self.refund(tx, &of))
+    }
+
+    fn refund(&self, tx: &mut LimitsTx<'_>, of: &Subject<'_>) -> Result<RefundReply, RowsError> {
+        if tx.has_row(&keys::held_id(of.policy, of.key, &self.request_id))? {
             return Ok(RefundReply::AwaitsHold);
         }
-        let found = tx.view().admitted_id(&self.policy, &self.key, &self.request_id)?;
-        let Some(admitted) = found.value.filter(|admitted| admitted.is_remembered(&chain, tx.now)) else {
+        let found = tx.view().found::<AdmittedId>(keys::admitted_id(of.policy, of.key, &self.request_id))?;
+        let Some(admitted) = found.value.filter(|admitted| admitted.is_remembered(&of.chain, tx.now)) else {
             return Ok(RefundReply::Forgotten);
         };
         match admitted.refund {
             Some(refund) if refund.cost == self.cost => return Ok(refund.reply()),
-            Some(_) => return Ok(RefundReply::CostMismatch { admitted_cost: admitted.cost }),
-            None if self.cost > admitted.cost => {
-                return Ok(RefundReply::CostMismatch { admitted_cost: admitted.cost });
-            }
-            None => {}
+            None if self.cost <= admitted.cost => {}
+            _ => return Ok(RefundReply::CostMismatch { admitted_cost: admitted.cost }),
         }
-        let of = Subject { chain: &chain, policy: &self.policy, key: &self.key };
-        let mut counter = tx.view().counter(of)?;
-        let credited = counter.value.give_back(admitted.epoch, admitted.admitted_at, self.cost);
-        let counted = chain.newest().counted(&self.key, counter.value.plan());
-        let terms = if let Allowance::Limit(terms) = counted { Some(terms) } else { None };
-        let refund = Refunded {
-            cost: self.cost,
-            credited,
-            limit: terms.map_or(0, |terms| terms.burst()),
-            remaining: terms.map_or(0, |terms| counter.value.left(&terms)),
-        };
-        if credited > 0 {
-            tx.put_counter(of, counter);
-        }
-        let due = admitted.due();
-        let value = AdmittedId { refund: Some(refund), ..admitted };
-        tx.put_expiring(Found { row: found.row, exists: found.exists, value }, due);
+        let refund = give_back(tx, of, tx.view().counter(of)?, (admitted.epoch, admitted.admitted_at), self.cost);
+        tx.put(found.row, &AdmittedId { refund: Some(refund), ..admitted });
         Ok(refund.reply())
     }
+}
+
+impl CreditCommand {
+    pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<RefundReply, RowsError> {
+        tx.own_subject(&self.policy, &self.key).map_or_else(refused, |of| {
+            let counter = tx.view().counter(&of)?;
+            let Allowance::Limit(terms) = of.counted(counter.value.plan()) else {
+                return Ok(RefundReply::Refunded { credited: 0, limit: 0, remaining: 0 });
+            };
+            // Whatever still counts can be given back, the oldest first.
+            let taken = (counter.value.epoch(), ShardTime(tx.now.0.saturating_sub(terms.window_us())));
+            Ok(give_back(tx, &of, counter, taken, self.cost).reply())
+        })
+    }
+}
+
+fn refused(stop: Stop) -> Result<RefundReply, RowsError> {
+    Ok(match stop.refusal()? {
+        Refusal::PolicyNotFound { policy } => RefundReply::PolicyNotFound { policy },
+        _ => RefundReply::Misplaced,
+    })
+}
+
+/// Gives back a cost that was `taken` in an epoch and at a time.
+fn give_back(
+    tx: &mut LimitsTx<'_>,
+    of: &Subject<'_>,
+    mut counter: Found<Counter>,
+    taken: (u64, ShardTime),
+    cost: u64,
+) -> Refunded {
+    let credited = counter.value.give_back(taken.0, taken.1, cost);
+    let terms = of.counted(counter.value.plan()).terms();
+    let (limit, remaining) = terms.map_or((0, 0), |terms| (terms.burst(), counter.value.left(&terms)));
+    if credited > 0 {
+        tx.put_counter(of, counter);
+    }
+    Refunded { cost, credited, limit, remaining }
 }
 
 impl Refunded {

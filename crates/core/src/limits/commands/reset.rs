@@ -1,12 +1,10 @@
-//! Reset: one bucket begins a new epoch, full but for what outstanding grants may still spend. What they give back instead
-//! comes on top, so that the bucket is full once they have ended unspent.
+//! Reset: a counter begins a new epoch, in which nothing is used.
 
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    limits::{counter::Subject, tx::LimitsTx},
-    rows::RowsError,
-};
+use crate::limits::results::Refusal;
+use crate::limits::tx::{LimitsTx, Stop};
+use crate::rows::RowsError;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResetCommand {
@@ -26,13 +24,11 @@ pub enum ResetReply {
 
 impl ResetCommand {
     pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<ResetReply, RowsError> {
-        let Some(chain) = tx.chain(&self.policy)? else {
-            return Ok(ResetReply::PolicyNotFound { policy: self.policy.clone() });
+        let of = &match tx.own_subject(&self.policy, &self.key).map_err(Stop::refusal) {
+            Ok(of) => of,
+            Err(Ok(Refusal::PolicyNotFound { policy })) => return Ok(ResetReply::PolicyNotFound { policy }),
+            Err(other) => return other.map(|_| ResetReply::Misplaced),
         };
-        if !tx.has(&chain, &self.policy, &self.key) {
-            return Ok(ResetReply::Misplaced);
-        }
-        let of = Subject { chain: &chain, policy: &self.policy, key: &self.key };
         let mut counter = tx.view().counter(of)?;
         counter.value.reset(of.terms(counter.value.plan()), tx.now);
         tx.put_counter(of, counter);

@@ -2,12 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    codec::{self, keys},
-    limits::{counter::date::ShardDate, policy::calendar::Zone, tx::LimitsTx},
-    rows::{RowsError, Table},
-    webhooks::Nonce,
-};
+use crate::codec::{self, keys};
+use crate::limits::counter::{SetBack, ShardDate};
+use crate::limits::policy::Zone;
+use crate::limits::tx::{LimitsTx, synced_revision};
+use crate::{format::Capability, rows::RowsError, webhooks::Nonce};
 
 /// Tells a shard the date, and the offsets of some zones.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -17,21 +16,34 @@ pub struct SetDate {
     /// The messages about thresholds get these two.
     pub nonce: Nonce,
     pub retention_us: u64,
+    /// An operator vouches for the wall clocks, so the date may leap or go back.
+    #[serde(default, skip_serializing_if = "codec::is_default")]
+    pub is_ordered: bool,
 }
 
 impl SetDate {
     pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<(), RowsError> {
-        let date = ShardDate {
-            term: tx.succession.term,
-            set_at: tx.now,
-            wall_ms: self.wall_ms,
-            reached_ms: ShardDate::of(tx.rows)?.map_or(0, |before| before.now_ms(tx.now)),
-            nonce: self.nonce,
-            retention_us: self.retention_us,
-        };
-        tx.rows.put(Table::State, keys::DATE.clone(), codec::encode(&date));
+        let (before, now) = (ShardDate::of(tx.rows)?, tx.now);
+        let is_guarded = tx.view().format()?.has(Capability::GuardedDate);
+        let SetDate { wall_ms, nonce, retention_us, is_ordered, .. } = *self;
+        let (term, set_back) = (tx.succession.term, is_guarded.then(SetBack::default));
+        let mut date = ShardDate { term, set_at: now, wall_ms, reached_ms: 0, nonce, retention_us, set_back };
+        if let Some(mut before) = before {
+            before.set_back = before.set_back.or(set_back);
+            (date.reached_ms, date.set_back) = (before.now_ms(now), before.set_back);
+            if !is_ordered && before.refuses(wall_ms, now) {
+                date.wall_ms = date.reached_ms;
+            } else if let Some(last) = before.set_back.filter(|_| is_ordered && before.is_ahead_of(wall_ms, now)) {
+                let (count, revision) = (last.count.wrapping_add(1), synced_revision(tx.rows)?);
+                (date.reached_ms, date.set_back) = (0, Some(SetBack { count, to_ms: wall_ms, revision }));
+            }
+        }
+        tx.put(keys::DATE.clone(), &date);
         for zone in &self.zones {
-            tx.rows.put(Table::State, keys::zone(&zone.name), codec::encode(zone));
+            // The offsets around a date that was refused are better only than none.
+            if date.wall_ms == wall_ms || !tx.has_row(&keys::zone(&zone.name))? {
+                tx.put(keys::zone(&zone.name), zone);
+            }
         }
         Ok(())
     }

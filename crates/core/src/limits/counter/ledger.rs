@@ -3,13 +3,13 @@
 //! - They lack from the moment they are set aside, and they don't refill.
 //! - A claim is closed at its real cost. The rest comes back, and a cost beyond it is charged.
 //! - A claim that lapses counts as spent. So nothing has to run for a slot to become free.
+//!
+//! A hold in the leader's memory follows the same rule. No row may depend on it, so its bucket has it beside the ledger.
 
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    faults::{self, Fault},
-    time::ShardTime,
-};
+use crate::faults::{self, Fault};
+use crate::time::ShardTime;
 
 /// A lease ends up to this fraction of its length late.
 const END_FRACTION: u64 = 32;
@@ -37,6 +37,8 @@ pub(crate) struct Claim {
     pub(crate) taken_at: ShardTime,
     pub(crate) ends_at: ShardTime,
     pub(crate) cost: u64,
+    /// It was made at format 3, where a bucket takes the cost as spent and only lists it.
+    pub(crate) is_listed: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,6 +47,13 @@ pub(crate) enum Purpose {
     Hold,
     /// It marks the part of the leases whose checks are not decided yet, and has no tokens of its own.
     HeldLease,
+}
+
+impl Claim {
+    /// Returns what it takes from its counter.
+    pub(super) fn tokens(&self) -> u64 {
+        if self.purpose == Purpose::HeldLease { 0 } else { self.cost }
+    }
 }
 
 impl Ledger {

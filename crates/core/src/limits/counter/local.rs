@@ -1,10 +1,9 @@
 //! A bucket that one process keeps by itself, such as a node's share of a limit while the shard has no quorum.
 
-use super::fill::Fill;
-use crate::{
-    limits::{policy::terms::Terms, results::ItemResult},
-    time::ShardTime,
-};
+use super::Fill;
+use crate::limits::policy::Terms;
+use crate::limits::results::ItemResult;
+use crate::time::ShardTime;
 
 /// A bucket in one process, outside the log. Its times are those of the process's monotonic clock.
 #[derive(Debug, Clone)]

@@ -1,39 +1,27 @@
 //! A counter is what a policy has for one key: a bucket, a quota or slots. Commands treat them alike.
 
-pub(super) mod bucket;
-pub(super) mod date;
-pub(super) mod fill;
-pub(super) mod ledger;
-pub(super) mod local;
-pub(super) mod quota;
-pub(super) mod slots;
-pub(super) mod succession;
+mod bucket;
+mod date;
+mod fill;
+mod ledger;
+mod local;
+mod quota;
+mod slots;
+mod succession;
 
-use self::{
-    bucket::{Bucket, PlanState},
-    ledger::{Claim, Ledger},
-    quota::Quota,
-    slots::Slots,
-};
-use super::{
-    bounds::{FULL_BUCKET_SLACK_US, QUOTA_SLACK_US},
-    policy::{
-        chain::PolicyChain,
-        spec::Meter,
-        terms::{Allowance, Terms},
-    },
-    results::{ItemResult, Refusal},
-};
-use crate::{
-    faults::{self, Fault},
-    format::Format,
-    time::ShardTime,
-};
+use std::sync::Arc;
+
+pub use self::{bucket::format2::*, bucket::format3::*, bucket::*, date::*, fill::*, local::*, succession::*};
+pub(crate) use self::{ledger::*, quota::periods::*, quota::*, slots::*};
+use crate::faults::{self, Fault};
+use crate::limits::bounds::{FULL_BUCKET_SLACK_US, QUOTA_SLACK_US};
+use crate::limits::policy::{Allowance, PolicyChain, PolicySpec, Terms};
+use crate::limits::results::{ItemResult, Refusal, Verdict};
+use crate::{format::Format, time::ShardTime};
 
 /// A key under a policy.
-#[derive(Clone, Copy)]
 pub(crate) struct Subject<'a> {
-    pub(crate) chain: &'a PolicyChain,
+    pub(crate) chain: Arc<PolicyChain>,
     pub(crate) policy: &'a str,
     pub(crate) key: &'a str,
 }
@@ -47,12 +35,17 @@ pub(crate) enum Counter {
 }
 
 impl Subject<'_> {
+    pub(crate) fn spec(&self) -> &PolicySpec {
+        self.chain.spec()
+    }
+
+    pub(crate) fn counted(&self, plan: Option<&str>) -> Allowance {
+        self.spec().counted(self.key, plan)
+    }
+
     /// Returns the terms of a key with this plan. A denied key has none of its own, so it gets the policy's.
     pub(crate) fn terms(&self, plan: Option<&str>) -> Terms {
-        match self.chain.newest().counted(self.key, plan) {
-            Allowance::Limit(terms) => terms,
-            _ => self.chain.newest().spec.terms(),
-        }
+        self.counted(plan).terms().unwrap_or_else(|| self.spec().terms())
     }
 }
 
@@ -76,53 +69,45 @@ impl Counter {
         }
     }
 
-    /// Returns the ledger. `is_listed` says that a claim follows the rules of format 3.
-    pub(crate) fn ledger(&mut self, is_listed: bool) -> &mut Ledger {
+    /// Returns the ledger that has a claim, unless the claim is one of an earlier epoch.
+    pub(crate) fn ledger_of(&mut self, claim: &Claim) -> Option<&mut Ledger> {
         match self {
-            Counter::Bucket(bucket) => bucket.ledger(is_listed),
-            Counter::Quota(Quota { ledger, .. }) | Counter::Slots(Slots { ledger, .. }) => ledger,
+            Counter::Bucket(bucket) => bucket.ledger_of(claim),
+            Counter::Quota(Quota { ledger, epoch, .. }) | Counter::Slots(Slots { ledger, epoch, .. }) => {
+                (*epoch == claim.epoch).then_some(ledger)
+            }
         }
     }
 
-    /// Sets the cost of a claim aside, which must fit.
-    pub(crate) fn set_aside(&mut self, terms: &Terms, claim: &Claim, is_listed: bool) {
+    /// Sets the cost of a new claim aside, which must fit.
+    pub(crate) fn set_aside(&mut self, terms: &Terms, claim: &Claim) {
         match self {
-            Counter::Bucket(bucket) if !is_listed => bucket.set_aside(terms, claim.cost),
-            _ => self.take(terms, claim.cost),
+            Counter::Bucket(bucket) => bucket.set_aside(terms, claim),
+            _ => self.take(terms, claim.tokens()),
         }
-        self.ledger(is_listed).add(claim);
+        self.ledger_of(claim).into_iter().for_each(|ledger| ledger.add(claim));
     }
 
-    /// Returns whether a claim is one of this epoch.
-    pub(crate) fn has_issued(&self, claim: &Claim, is_listed: bool) -> bool {
-        match self {
-            Counter::Bucket(bucket) if !is_listed => bucket.has_issued(claim),
-            _ => claim.epoch == self.epoch(),
-        }
-    }
-
-    pub(crate) fn unlist(&mut self, claim: &Claim, is_listed: bool) {
-        if self.has_issued(claim, is_listed) {
-            self.ledger(is_listed).remove(claim);
-        }
+    pub(crate) fn unlist(&mut self, claim: &Claim) {
+        self.ledger_of(claim).into_iter().for_each(|ledger| ledger.remove(claim));
     }
 
     /// Puts the real cost in the place of a claim.
-    pub(crate) fn close(&mut self, terms: &Terms, claim: &Claim, cost: u64, is_listed: bool) {
+    pub(crate) fn close(&mut self, terms: &Terms, claim: &Claim, cost: u64) {
         let cost = if faults::active(Fault::ForgetDebt) { cost.min(claim.cost) } else { cost };
-        self.unlist(claim, is_listed);
+        self.unlist(claim);
         match self {
-            Counter::Bucket(bucket) if !is_listed => bucket.close(terms, claim, cost),
-            _ if cost < claim.cost => _ = self.give_back(claim.epoch, claim.taken_at, claim.cost - cost),
-            _ if cost > claim.cost => self.charge(terms, cost - claim.cost),
-            _ => {}
+            Counter::Bucket(bucket) => bucket.close(terms, claim, cost),
+            Counter::Quota(quota) if cost < claim.cost => _ = quota.give_back(claim.epoch, claim.cost - cost),
+            Counter::Quota(quota) => quota.charge(terms.burst(), cost - claim.cost),
+            Counter::Slots(_) => {}
         }
     }
 
     /// Refuses a quota whose present period is not known.
-    pub(crate) fn expect_current(&self, of: Subject<'_>) -> Result<(), Refusal> {
-        match (self, &of.chain.newest().spec.options.meter) {
-            (Counter::Quota(quota), Meter::Quota(calendar)) if !quota.is_current() => {
+    pub(crate) fn expect_current(&self, of: &Subject<'_>) -> Result<(), Refusal> {
+        match (self, of.spec().kind.calendar()) {
+            (Counter::Quota(quota), Some(calendar)) if !quota.is_current() => {
                 Err(Refusal::NoDate { time_zone: calendar.time_zone.clone() })
             }
             _ => Ok(()),
@@ -137,13 +122,15 @@ impl Counter {
         }
     }
 
-    /// Returns whether `cost` would fit if every hold were given back.
-    pub(crate) fn fits_without_holds(&self, terms: &Terms, cost: u64) -> bool {
-        match self {
-            Counter::Bucket(bucket) => bucket.fits_without_holds(terms, cost),
-            Counter::Quota(quota) => quota.fits_without(terms.burst(), cost, quota.ledger.in_holds()),
-            Counter::Slots(slots) => slots.fits_without(terms.burst(), cost, slots.ledger.in_holds()),
-        }
+    pub(crate) fn verdict(&self, terms: &Terms, cost: u64) -> Verdict {
+        let (taken, ledger) = match self {
+            Counter::Bucket(bucket) => return bucket.verdict(terms, cost),
+            _ if cost <= self.left(terms) => return Verdict::Fits,
+            Counter::Quota(Quota { taken, ledger, .. }) => (*taken, ledger),
+            Counter::Slots(Slots { ledger, .. }) => (ledger.reserved.total(), ledger),
+        };
+        let fits_without_holds = taken.saturating_sub(ledger.in_holds()).saturating_add(cost) <= terms.burst();
+        if fits_without_holds { Verdict::AwaitsHolds } else { Verdict::Denied }
     }
 
     /// Takes a cost that fits. Slots are taken by their leases alone.
@@ -151,15 +138,6 @@ impl Counter {
         match self {
             Counter::Bucket(bucket) => bucket.take(terms, cost),
             Counter::Quota(quota) => quota.take(cost),
-            Counter::Slots(_) => {}
-        }
-    }
-
-    /// Takes a cost, and leaves a debt if it doesn't fit.
-    fn charge(&mut self, terms: &Terms, cost: u64) {
-        match self {
-            Counter::Bucket(bucket) => bucket.charge(terms, cost),
-            Counter::Quota(quota) => quota.charge(terms.burst(), cost),
             Counter::Slots(_) => {}
         }
     }

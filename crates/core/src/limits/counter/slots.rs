@@ -3,13 +3,9 @@
 use serde::{Deserialize, Serialize};
 
 use super::ledger::Ledger;
-use crate::{
-    limits::{
-        bounds::RETURN_RETRY_US,
-        results::{ItemResult, Metered, Usage},
-    },
-    time::ShardTime,
-};
+use crate::limits::bounds::RETURN_RETRY_US;
+use crate::limits::results::{ItemResult, Metered, Usage};
+use crate::time::ShardTime;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Slots {
@@ -33,11 +29,6 @@ impl Slots {
         limit.saturating_sub(self.ledger.reserved.total())
     }
 
-    /// Returns whether `cost` would fit if so many slots were freed.
-    pub(crate) fn fits_without(&self, limit: u64, cost: u64, freed: u64) -> bool {
-        self.ledger.reserved.total().saturating_sub(freed).saturating_add(cost) <= limit
-    }
-
     /// Most slots are freed long before their leases end, so no wait is longer than [`RETURN_RETRY_US`].
     pub(crate) fn report(&self, limit: u64, cost: u64, allowed: bool, now: ShardTime) -> ItemResult {
         let leases = &self.ledger.reserved;
@@ -46,14 +37,13 @@ impl Slots {
             Usage { metered: Metered::Slots, plan: self.plan.clone(), used: leases.total(), ..Usage::default() };
         ItemResult {
             allowed,
-            exempt: false,
             limit,
             remaining: self.left(limit),
             retry_after_us: if allowed { Some(0) } else { next_free_us.filter(|_| cost <= limit) },
             reset_after_us: leases.last_end().map_or(0, |end| end.since_us(now)),
-            window_us: 0,
             more_after_us: next_free_us,
             usage: Some(Box::new(usage)),
+            ..ItemResult::default()
         }
     }
 }

@@ -6,10 +6,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    limits::bounds::{DEBITS_MAX, FORMER_LEADER_US, RECENT_DEBITS_MAX, RECENT_DEBITS_US, ROW_ADVANCE_PAUSE_US},
-    time::ShardTime,
-};
+use crate::limits::bounds::{DEBITS_MAX, FORMER_LEADER_US, RECENT_DEBITS_MAX, RECENT_DEBITS_US};
+use crate::time::ShardTime;
 
 /// The leader whose entries are applied, and what those before it have left.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -17,7 +15,7 @@ pub struct Succession {
     /// 0: there was no leader yet.
     pub(crate) term: u64,
     /// From then on the former leader answers nothing more from memory. `None`: there was none.
-    former_silent_at: Option<ShardTime>,
+    pub(super) former_silent_at: Option<ShardTime>,
     /// `None` until the shard is first opened.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     debits: Option<Debits>,
@@ -106,14 +104,8 @@ impl Succession {
         now < self.former_silent_at()
     }
 
-    /// Returns whether a former leader may have used an advance that a row got in this term.
-    pub(crate) fn owes_row_advance(&self, term: u64) -> bool {
-        term < self.debits.as_ref().map_or(self.term, |debits| debits.first_term)
-    }
-
-    /// Returns whether rows that are written now get an advance.
-    pub(crate) fn gives_row_advance(&self, now: ShardTime) -> bool {
-        let has_paused = self.former_silent_at.is_none_or(|at| now >= at.plus_us(ROW_ADVANCE_PAUSE_US));
-        self.term > 0 && has_paused && !self.was_ever_open()
+    /// Returns the term of the leader that first opened the shard, or else the present one.
+    pub(crate) fn first_open_term(&self) -> u64 {
+        self.debits.as_ref().map_or(self.term, |debits| debits.first_term)
     }
 }

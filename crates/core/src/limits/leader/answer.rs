@@ -1,25 +1,18 @@
 //! The checks and peeks that a leader answers from memory.
 
-use super::{
-    LeaderBuckets, LeaderRows, Leading,
-    cached::{Log, Verdict},
-};
-use crate::limits::{
-    items::{CheckItem, Mode},
-    results::{CheckReply, Decision, ItemResult},
-};
+use super::cached::{CachedBucket, Log};
+use super::{LeaderBuckets, LeaderRows, Leading};
+use crate::limits::items::{CheckItem, Mode, first_items};
+use crate::limits::results::{CheckReply, ItemResult, Verdict};
 
-/// What an item comes to, by the policy alone or by a bucket.
-#[derive(Debug)]
-pub(super) enum AssessedItem {
-    Decided(ItemResult),
-    /// The bucket has this index. `cost` is that of all items on it, and the first of them takes it.
-    Counted {
-        at: usize,
-        cost: u64,
-        is_first: bool,
-        verdict: Verdict,
-    },
+/// A bucket in memory, and what the items on it cost together.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Asked {
+    pub(super) at: usize,
+    pub(super) cost: u64,
+    verdict: Verdict,
+    /// The first of the items takes the cost.
+    is_first: bool,
 }
 
 impl LeaderBuckets {
@@ -32,22 +25,13 @@ impl LeaderBuckets {
         rows: &dyn LeaderRows,
     ) -> Option<CheckReply> {
         let verdict = self.assess(items, mode, leading, rows)?;
-        if mode != Mode::Peek {
-            match verdict {
-                Verdict::Admitted => self.for_each_counted(|memory, at, cost| memory.take(at, cost)),
-                Verdict::AskTheLog => return None,
-                Verdict::AwaitsHolds | Verdict::Denied => {}
-            }
+        if mode != Mode::Peek && verdict == Verdict::Fits {
+            self.for_each_asked(|memory, Asked { at, cost, .. }| memory.take(at, cost));
         }
-        let decision = self.decision();
-        Some(if verdict == Verdict::AwaitsHolds {
-            CheckReply::AwaitsHolds(decision)
-        } else {
-            CheckReply::Decided(decision)
-        })
+        Some(verdict.reply(self.results()))
     }
 
-    /// Fills `assessed`, takes nothing, and returns the verdict on the whole check.
+    /// Fills `assessed`, and takes nothing. `None`: only the log can tell, or the cost fits and may not be admitted before it is logged.
     pub(super) fn assess(
         &mut self,
         items: &[CheckItem],
@@ -63,47 +47,38 @@ impl LeaderBuckets {
         // This changes the indexes of buckets, so it comes first.
         self.make_room();
         self.assessed.clear();
+        let mut may_admit = true;
         for (place, item) in items.iter().enumerate() {
             let assessed = match self.find(item, mode, rows)? {
-                Err(result) => AssessedItem::Decided(result),
+                Err(result) => Err(result),
                 Ok(at) => {
-                    let same = items.iter().filter(|other| other.is_on_bucket_of(item));
-                    let cost = same.fold(0, |sum: u64, other| sum.saturating_add(other.cost));
-                    let is_first = !items[..place].iter().any(|other| other.is_on_bucket_of(item));
-                    AssessedItem::Counted { at, cost, is_first, verdict: self.verdict(at, cost)? }
+                    let (cached, cost) = (&mut self.buckets[at], item.cost_among(items));
+                    cached.is_leaving = false;
+                    cached.refresh(&self.succession, self.renewed, self.now);
+                    // The log words the refusal of a cost that exceeds the capacity.
+                    let verdict = (cost <= cached.terms.burst()).then(|| cached.bucket.verdict(&cached.terms, cost))?;
+                    may_admit &=
+                        self.succession.is_open() && self.will_be_open != Some(false) && cached.may_admit(cost);
+                    Ok(Asked { at, cost, verdict, is_first: first_items(items).any(|(first, _)| first == place) })
                 }
             };
             self.assessed.push(assessed);
         }
-        let verdict = self.assessed.iter().map(AssessedItem::verdict).max()?;
-        if verdict == Verdict::AwaitsHolds {
-            for assessed in &self.assessed {
-                if let AssessedItem::Counted { at, verdict: Verdict::AwaitsHolds, .. } = assessed {
-                    self.buckets[*at].pause_holds();
-                }
-            }
+        let verdict =
+            self.assessed.iter().map(|it| it.as_ref().map_or_else(ItemResult::verdict, |it| it.verdict)).max()?;
+        for asked in
+            self.assessed.iter().flatten().filter(|it| verdict == Verdict::AwaitsHolds && it.verdict == verdict)
+        {
+            self.buckets[asked.at].pause_holds();
         }
-        Some(verdict)
+        (may_admit || verdict != Verdict::Fits || mode == Mode::Peek).then_some(verdict)
     }
 
-    /// `None`: the cost exceeds the capacity, and the log words the refusal.
-    fn verdict(&mut self, at: usize, cost: u64) -> Option<Verdict> {
-        let cached = &mut self.buckets[at];
-        cached.is_leaving = false;
-        cached.refresh(&self.succession, self.renewed, self.now);
-        let least = if self.succession.is_open() && self.will_be_open != Some(false) {
-            Verdict::Admitted
-        } else {
-            Verdict::AskTheLog
-        };
-        (cost <= cached.terms.burst()).then(|| cached.verdict(cost).max(least))
-    }
-
-    /// Calls `change` once for each bucket of the last assessment, with its index and its cost.
-    pub(super) fn for_each_counted(&mut self, mut change: impl FnMut(&mut LeaderBuckets, usize, u64)) {
+    /// Calls `change` once for each bucket of the last assessment.
+    pub(super) fn for_each_asked(&mut self, mut change: impl FnMut(&mut LeaderBuckets, Asked)) {
         for place in 0..self.assessed.len() {
-            if let AssessedItem::Counted { at, cost, is_first: true, .. } = self.assessed[place] {
-                change(self, at, cost);
+            if let Ok(asked @ Asked { is_first: true, .. }) = self.assessed[place] {
+                change(self, asked);
             }
         }
     }
@@ -117,25 +92,11 @@ impl LeaderBuckets {
     }
 
     /// Returns the results of the last assessment, by the buckets as they are now.
-    pub(super) fn decision(&self) -> Decision {
-        let result = |assessed: &AssessedItem| match *assessed {
-            AssessedItem::Decided(ref result) => result.clone(),
-            AssessedItem::Counted { at, cost, verdict, .. } => {
-                let cached = &self.buckets[at];
-                cached.bucket.report(&cached.terms, cost, verdict <= Verdict::AskTheLog, self.format)
-            }
+    pub(super) fn results(&self) -> Vec<ItemResult> {
+        let result = |Asked { at, cost, verdict, .. }| {
+            let CachedBucket { bucket, terms, .. } = &self.buckets[at];
+            bucket.report(terms, cost, verdict == Verdict::Fits, self.format)
         };
-        let results: Vec<ItemResult> = self.assessed.iter().map(result).collect();
-        Decision { allowed: results.iter().all(|result| result.allowed), results }
-    }
-}
-
-impl AssessedItem {
-    fn verdict(&self) -> Verdict {
-        match self {
-            AssessedItem::Decided(result) if result.allowed => Verdict::Admitted,
-            AssessedItem::Decided(_) => Verdict::Denied,
-            AssessedItem::Counted { verdict, .. } => *verdict,
-        }
+        self.assessed.iter().map(|it| it.as_ref().map_or_else(Clone::clone, |asked| result(*asked))).collect()
     }
 }

@@ -2,18 +2,10 @@
 
 use std::sync::Arc;
 
-use crate::{
-    faults::{self, Fault},
-    limits::{
-        counter::{bucket::Bucket, succession::Succession},
-        policy::{
-            chain::PolicyChain,
-            spec::PlanChoice,
-            terms::{Allowance, Terms},
-        },
-    },
-    time::ShardTime,
-};
+use crate::faults::{self, Fault};
+use crate::limits::counter::{Bucket, Subject, Succession};
+use crate::limits::policy::{Allowance, PlanChoice, PolicyChain, Terms};
+use crate::time::ShardTime;
 
 /// After a check has waited for the holds on a bucket, the bucket takes no new hold in memory for this long.
 const HOLDS_PAUSE_US: u64 = 1_000_000;
@@ -61,32 +53,15 @@ pub(super) enum Log {
     By(ShardTime),
 }
 
-/// What can be said of a cost from memory. The greatest verdict on any of its buckets decides a check.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Verdict {
-    Admitted,
-    /// There is enough, but the leader may not say so before it is logged.
-    AskTheLog,
-    /// Only holds are in the way, and they may be given back.
-    AwaitsHolds,
-    Denied,
-}
-
 impl CachedBucket {
-    pub(super) fn new(
-        bucket: Bucket,
-        chain: Arc<PolicyChain>,
-        terms: Terms,
-        assigned: Option<String>,
-        has_override: bool,
-    ) -> CachedBucket {
-        let spec = &chain.newest().spec;
+    pub(super) fn new(bucket: Bucket, of: Subject<'_>, terms: Terms, assigned: Option<String>) -> CachedBucket {
         // An override is the same under every plan.
-        let advance = terms.advance().min(if has_override { u64::MAX } else { spec.advance_max() });
+        let has_override = of.spec().overrides.contains_key(of.key);
+        let advance = terms.advance().min(if has_override { u64::MAX } else { of.spec().advance_max() });
         CachedBucket {
             advance,
             bucket,
-            chain,
+            chain: of.chain,
             terms,
             assigned,
             is_switching: false,
@@ -106,7 +81,7 @@ impl CachedBucket {
     pub(super) fn has_plan(&self, choice: &PlanChoice) -> bool {
         self.chain.unknown_plan(choice).is_none()
             && *choice != PlanChoice::LastUsed
-            && self.chain.newest().spec.options.plan(choice, self.assigned.as_deref()) == self.bucket.plan()
+            && self.chain.spec().plan(choice, self.assigned.as_deref()) == self.bucket.plan()
     }
 
     /// Brings the bucket to `now`. Unlogged tokens that had come back when the lease was `renewed` no longer count: no row can
@@ -121,20 +96,11 @@ impl CachedBucket {
         self.bucket.go_on(limit, &self.chain, succession, now);
     }
 
-    pub(super) fn verdict(&self, cost: u64) -> Verdict {
-        let left = self.bucket.left(&self.terms);
-        if cost > left {
-            return if self.bucket.fits_without_holds(&self.terms, cost) {
-                Verdict::AwaitsHolds
-            } else {
-                Verdict::Denied
-            };
-        }
+    /// Returns whether a cost may be admitted before it is logged.
+    pub(super) fn may_admit(&self, cost: u64) -> bool {
         let at_risk = if faults::active(Fault::CountUntilSent) { self.unsent() } else { self.unlogged };
-        match at_risk + self.bucket.held + cost <= self.advance && self.undecided <= left - cost {
-            true => Verdict::Admitted,
-            false => Verdict::AskTheLog,
-        }
+        at_risk + self.bucket.held + cost <= self.advance
+            && (self.undecided == 0 || self.undecided.saturating_add(cost) <= self.bucket.left(&self.terms))
     }
 
     /// Takes tokens, and returns how soon the fill should be logged. An entry costs as much as fifty fills, so one is asked for

@@ -6,31 +6,16 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 
 use super::{LeaderBuckets, LeaderRows, cached::CachedBucket};
-use crate::{
-    codec::{self, keys},
-    command::Command,
-    faults::{self, Fault},
-    format::Capability,
-    limits::{
-        bounds::DUE_FILLS_MAX,
-        commands::{
-            ahead::{AheadCommand, LeaderFill},
-            check::CheckCommand,
-            copy_policies::{CopyPolicies, PolicyChange},
-            decide::DecideCommand,
-            hold::HoldCommand,
-            lease::LeaseAction,
-        },
-        items::{CheckItem, Mode},
-        policy::{
-            chain::PolicyChain,
-            spec::{PlanChoice, PolicySpec},
-            terms::Allowance,
-        },
-        tx::{applied::AppliedLimits, format3::LapsingHoldRow, holds::Hold},
-    },
-    time::ShardTime,
+use crate::codec::{self, keys};
+use crate::faults::{self, Fault};
+use crate::limits::bounds::DUE_FILLS_MAX;
+use crate::limits::commands::{
+    AheadCommand, CheckCommand, CopyPolicies, DecideCommand, HoldCommand, LeaderFill, LeaseAction, PolicyChange,
 };
+use crate::limits::items::{CheckItem, Mode};
+use crate::limits::policy::{Allowance, PlanChoice, PolicyChain, PolicySpec};
+use crate::limits::tx::{AppliedLimits, Hold};
+use crate::{command::Command, format::Capability, time::ShardTime};
 
 /// If a change of policies has to wait for a drain, its sender must come back within this time.
 const DRAIN_US: u64 = 2_000_000;
@@ -124,7 +109,6 @@ impl LeaderBuckets {
                     self.name_item(item, item.cost);
                 }
             }
-            Command::LapsingHold(hold) => hold.items.iter().for_each(|item| self.name_item(item, item.cost)),
             Command::Hold(HoldCommand { items, .. })
             | Command::Decide(DecideCommand { check: CheckCommand { items, .. }, .. }) => {
                 items.iter().for_each(|item| self.name_item(item, item.cost));
@@ -143,22 +127,18 @@ impl LeaderBuckets {
             Command::Assign(assign) => {
                 assign.changes.iter().for_each(|change| self.name_row(&assign.policy, &change.key, 0, |_| true));
             }
-            Command::EndLapsingHold(settle) => {
-                let held = cached_row::<LapsingHoldRow>(&keys::lapsing_hold(settle.id), rows).and_then(|row| row.held);
-                held.iter().flat_map(|held| &held.items).for_each(|item| self.name(&item.policy, &item.key, 0));
-            }
             Command::Refund(refund) => self.name(&refund.policy, &refund.key, 0),
             Command::Credit(credit) => self.name(&credit.policy, &credit.key, 0),
             Command::Reset(reset) => self.name(&reset.policy, &reset.key, 0),
-            _ => {}
+            other => self.name_for_lapsing_hold(other, rows),
         }
     }
 
-    fn name(&mut self, policy: &str, key: &str, cost: u64) {
+    pub(super) fn name(&mut self, policy: &str, key: &str, cost: u64) {
         self.name_row(policy, key, cost, |_| false);
     }
 
-    fn name_item(&mut self, item: &CheckItem, cost: u64) {
+    pub(super) fn name_item(&mut self, item: &CheckItem, cost: u64) {
         self.name_row(&item.policy, &item.key, cost, |cached| !cached.has_plan(&item.options.plan));
     }
 
@@ -264,7 +244,8 @@ impl LeaderBuckets {
         }
         for row in applied.switched {
             if self.buckets.swap_remove(&row).is_some_and(|cached| cached.bucket.held > 0) {
-                self.holds.values_mut().for_each(|hold| hold.forget(&row));
+                // The log has taken what was held.
+                self.holds.values_mut().for_each(|hold| hold.costs.retain(|(held, _)| *held != row));
             }
         }
         for (row, mut bucket) in applied.buckets {
@@ -302,7 +283,7 @@ impl LeaderBuckets {
         self.policies.remove(name);
         self.buckets.retain(|row, cached| {
             let Some((_, key)) = keys::parse_bucket(row).filter(|(policy, _)| *policy == name) else { return true };
-            let keeps = |chain: &&Arc<PolicyChain>| cached.has_terms(chain.created_revision, &chain.newest().spec, key);
+            let keeps = |chain: &&Arc<PolicyChain>| cached.has_terms(chain.created_revision, chain.spec(), key);
             let Some(chain) = chain.as_ref().filter(keeps).filter(|_| !cached.is_drained()) else { return false };
             cached.chain = Arc::clone(chain);
             cached.bucket.catch_up(chain, key, &self.succession, cached.bucket.as_of);
@@ -315,7 +296,7 @@ impl CachedBucket {
     /// Returns whether this policy counts the bucket of `key` as the leader does now.
     fn has_terms(&self, created_revision: u64, spec: &PolicySpec, key: &str) -> bool {
         created_revision == self.chain.created_revision
-            && spec.escrow == self.chain.newest().spec.escrow
+            && spec.escrow == self.chain.spec().escrow
             && spec.counted(key, self.bucket.plan()) == Allowance::Limit(self.terms)
     }
 }
@@ -328,6 +309,6 @@ fn changes_terms(changes: &[PolicyChange], row: &[u8], cached: &CachedBucket) ->
 
 /// Returns the row of a hold, if it is cached. Ending a hold takes nothing, so a bucket that goes unnamed only counts its unlogged
 /// tokens as taken later.
-fn cached_row<T: DeserializeOwned>(row: &[u8], rows: &dyn LeaderRows) -> Option<T> {
+pub(super) fn cached_row<T: DeserializeOwned>(row: &[u8], rows: &dyn LeaderRows) -> Option<T> {
     codec::decode(&rows.get_cached(row)??).ok()
 }

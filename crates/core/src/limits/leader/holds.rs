@@ -4,21 +4,17 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{LeaderBuckets, LeaderRows, Leading, cached::Verdict};
-use crate::{
-    faults::{self, Fault},
-    limits::{
-        bounds::{CACHED_HOLDS_MAX, HOLD_LEASE_US},
-        items::{CheckItem, HoldId, Mode},
-        results::{Decision, ItemResult},
-    },
-    time::ShardTime,
-};
+use super::{LeaderBuckets, LeaderRows, Leading, answer::Asked};
+use crate::faults::{self, Fault};
+use crate::limits::bounds::{CACHED_HOLDS_MAX, HOLD_LEASE_US};
+use crate::limits::items::{CheckItem, HoldId, Mode};
+use crate::limits::results::{Decision, ItemResult, Verdict};
+use crate::time::ShardTime;
 
 #[derive(Debug)]
 pub(super) struct MemoryHold {
     /// Each bucket's row, and what is held of it.
-    costs: Vec<(Bytes, u64)>,
+    pub(super) costs: Vec<(Bytes, u64)>,
     lapses_at: ShardTime,
 }
 
@@ -35,33 +31,25 @@ pub enum HeldAhead {
     AskTheLog,
 }
 
-impl MemoryHold {
-    /// The log has taken what was held of this bucket.
-    pub(super) fn forget(&mut self, row: &Bytes) {
-        self.costs.retain(|(held, _)| held != row);
-    }
-}
-
 impl LeaderBuckets {
     pub fn hold(&mut self, id: HoldId, items: &[CheckItem], leading: Leading, rows: &dyn LeaderRows) -> HeldAhead {
         match self.assess(items, Mode::Enforce, leading, rows) {
-            Some(Verdict::Admitted) => {}
-            Some(Verdict::Denied) => return HeldAhead::Denied(self.decision()),
-            Some(Verdict::AskTheLog | Verdict::AwaitsHolds) | None => return HeldAhead::AskTheLog,
+            Some(Verdict::Fits) => {}
+            Some(Verdict::Denied) => return HeldAhead::Denied(Decision { allowed: false, results: self.results() }),
+            Some(Verdict::AwaitsHolds) | None => return HeldAhead::AskTheLog,
         }
-        let mut may_hold = self.holds.len() < CACHED_HOLDS_MAX && !self.holds.contains_key(&id);
-        self.for_each_counted(|memory, at, _| may_hold &= memory.buckets[at].takes_holds());
-        if !may_hold {
+        let is_paused = self.assessed.iter().flatten().any(|asked| !self.buckets[asked.at].takes_holds());
+        if is_paused || self.holds.len() >= CACHED_HOLDS_MAX || self.holds.contains_key(&id) {
             return HeldAhead::AskTheLog;
         }
-        let (untaken, mut costs) = (self.decision().results, Vec::with_capacity(items.len()));
-        self.for_each_counted(|memory, at, cost| {
+        let (untaken, mut costs) = (self.results(), Vec::with_capacity(items.len()));
+        self.for_each_asked(|memory, Asked { at, cost, .. }| {
             let (row, cached) = memory.buckets.get_index_mut(at).expect("the assessment has found it");
             cached.bucket.held += cost;
             costs.push((row.clone(), cost));
         });
         self.holds.insert(id, MemoryHold { costs, lapses_at: self.now.plus_us(HOLD_LEASE_US) });
-        HeldAhead::Held { taken: self.decision().results, untaken }
+        HeldAhead::Held { taken: self.results(), untaken }
     }
 
     /// Commits a hold, or gives it back. Returns whether there was one. This needs no lease.

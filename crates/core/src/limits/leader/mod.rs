@@ -12,31 +12,25 @@
 mod answer;
 mod cached;
 mod entry;
-pub(super) mod holds;
+mod format3;
+mod holds;
 mod room;
 
-use std::{
-    collections::BTreeMap,
-    hash::{BuildHasher, DefaultHasher, Hasher},
-    sync::Arc,
-};
+use std::hash::{BuildHasher, DefaultHasher, Hasher};
+use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use indexmap::{IndexMap, IndexSet};
 
-use self::{answer::AssessedItem, cached::CachedBucket, holds::MemoryHold, room::CachedPolicy};
-use super::{
-    bounds::CACHED_BUCKETS_MAX,
-    counter::{bucket::Bucket, succession::Succession},
-    items::HoldId,
-    tx::Memory,
-};
-use crate::{
-    format::Format,
-    placement::Seat,
-    rows::{ReadRows, RowsError},
-    time::ShardTime,
-};
+pub use self::holds::*;
+use self::{answer::Asked, cached::CachedBucket, room::CachedPolicy};
+use crate::limits::bounds::CACHED_BUCKETS_MAX;
+use crate::limits::counter::{Bucket, Succession};
+use crate::limits::items::HoldId;
+use crate::limits::results::ItemResult;
+use crate::limits::tx::Memory;
+use crate::rows::{ReadRows, RowsError};
+use crate::{format::Format, placement::Seat, time::ShardTime};
 
 /// An instant at which a member was certain to be the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,7 +51,7 @@ pub trait LeaderRows {
 }
 
 /// Everything in it but `is_closing` belongs to one term, and ends with it.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct LeaderBuckets {
     seat: Seat,
     buckets_max: usize,
@@ -92,11 +86,11 @@ pub struct LeaderBuckets {
     will_be_open: Option<bool>,
     /// These two are kept so that a check needs no memory of its own for them.
     row: Vec<u8>,
-    assessed: Vec<AssessedItem>,
+    assessed: Vec<Result<Asked, ItemResult>>,
 }
 
 /// Keys come from callers. With a secret first, none of them can choose keys that meet in one place.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 struct Seed(u128);
 
 impl BuildHasher for Seed {
@@ -118,30 +112,8 @@ impl LeaderBuckets {
     /// Returns a memory for at most this many buckets.
     pub fn with_room(seed: u128, seat: Seat, buckets_max: usize) -> LeaderBuckets {
         let seed = Seed(seed);
-        LeaderBuckets {
-            seat,
-            buckets_max,
-            is_closing: false,
-            term: 0,
-            succession: Arc::default(),
-            format: Format::default(),
-            now: ShardTime::ZERO,
-            renewed: ShardTime::ZERO,
-            policies: BTreeMap::new(),
-            changing: BTreeMap::new(),
-            buckets: IndexMap::with_hasher(seed),
-            hand: 0,
-            searches: 0,
-            holds: IndexMap::with_hasher(seed),
-            next_lapse: ShardTime::ZERO,
-            due: Vec::new(),
-            due_at: None,
-            rests_until: ShardTime::ZERO,
-            named: IndexSet::with_hasher(seed),
-            will_be_open: None,
-            row: Vec::new(),
-            assessed: Vec::new(),
-        }
+        let (buckets, holds) = (IndexMap::with_hasher(seed), IndexMap::with_hasher(seed));
+        LeaderBuckets { seat, buckets_max, buckets, holds, named: IndexSet::with_hasher(seed), ..Default::default() }
     }
 
     /// Memory and term begin together: what an earlier term left says nothing of this one, and takes no room.

@@ -4,26 +4,16 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 
-use super::{
-    LeaderBuckets, LeaderRows,
-    cached::{CachedBucket, LOG_AFTER_US_MAX},
-};
-use crate::{
-    codec::{self, keys},
-    faults::{self, Fault},
-    limits::{
-        counter::bucket::{Bucket, PlanState},
-        items::{CheckItem, Mode},
-        policy::{
-            chain::PolicyChain,
-            spec::PlanChoice,
-            terms::{Allowance, Escrow},
-        },
-        results::ItemResult,
-        tx::{assignments::Assignment, buckets::read_default, policies::read_chain},
-    },
-    system::POLICIES_MAX,
-};
+use super::cached::{CachedBucket, LOG_AFTER_US_MAX};
+use super::{LeaderBuckets, LeaderRows};
+use crate::codec::{self, keys};
+use crate::faults::{self, Fault};
+use crate::limits::counter::{Bucket, DEFAULT_KEY, PlanState, Subject};
+use crate::limits::items::{CheckItem, Mode};
+use crate::limits::policy::{Allowance, Escrow, PlanChoice, PolicyChain};
+use crate::limits::results::ItemResult;
+use crate::limits::tx::{Assignment, read_chain, read_default};
+use crate::system::POLICIES_MAX;
 
 /// Callers choose the names of rates, so the policies in memory need a bound of their own.
 const CACHED_POLICIES_MAX: usize = 2 * POLICIES_MAX as usize;
@@ -57,14 +47,15 @@ impl LeaderBuckets {
             if cached.is_switching || !cached.has_plan(&item.options.plan) {
                 return None;
             }
-            let spec = &cached.chain.newest().spec;
+            let spec = cached.chain.spec();
             return Some(if spec.exempt.contains(&item.key) { Err(ItemResult::exempt(&spec.terms())) } else { Ok(at) });
         }
         if !self.policies.contains_key(&item.policy) {
             self.load_policy(&item.policy, rows);
         }
         let CachedPolicy { chain, defaults } = self.policies.get(&item.policy)?;
-        let (spec, choice) = (&chain.newest().spec, &item.options.plan);
+        let of = Subject { chain: Arc::clone(chain), policy: &item.policy, key: &item.key };
+        let (spec, choice) = (chain.spec(), &item.options.plan);
         let is_elsewhere = || !self.seat.has(chain.placement(), &item.policy, &item.key);
         if chain.unknown_plan(choice).is_some() || *choice == PlanChoice::LastUsed {
             return None;
@@ -75,16 +66,15 @@ impl LeaderBuckets {
             false => None,
         };
         let assigned = assigned.map(|row| codec::decode::<Assignment>(&row)).transpose().ok()?.and_then(|it| it.plan);
-        let plan = spec.options.plan(choice, assigned.as_deref());
+        let plan = spec.plan(choice, assigned.as_deref());
         // A peek must not leave the key under another plan. The usage of a denied key is in the rows.
         let is_usage_of_denied = || item.cost == 0 && spec.resolve(&item.key, plan) == Allowance::Deny;
-        if mode == Mode::Peek && (plan != spec.options.known(assigned.as_deref()) || is_usage_of_denied()) {
+        if mode == Mode::Peek && (plan != spec.known_plan(assigned.as_deref()) || is_usage_of_denied()) {
             return None;
         }
-        let terms = match spec.resolve(&item.key, plan) {
-            Allowance::Exempt => return Some(Err(ItemResult::exempt(&spec.terms()))),
-            Allowance::Deny => return Some(Err(ItemResult::denied(&spec.terms(), plan))),
-            Allowance::Limit(terms) => terms,
+        let terms = match ItemResult::unless_counted(spec, &item.key, plan) {
+            Ok(terms) => terms,
+            Err(result) => return Some(Err(result)),
         };
         if spec.escrow == Escrow::Off || self.named.contains(self.row.as_slice()) || is_elsewhere() {
             return None;
@@ -108,11 +98,10 @@ impl LeaderBuckets {
             }
             None => {
                 let default = defaults.get(plan.unwrap_or_default()).cloned();
-                Bucket::without_row(chain, &item.key, plan, default, &self.succession, self.now)
+                Bucket::without_row(&of, plan, default, &self.succession, self.now)
             }
         };
-        let cached =
-            CachedBucket::new(bucket, Arc::clone(chain), terms, assigned, spec.overrides.contains_key(&item.key));
+        let cached = CachedBucket::new(bucket, of, terms, assigned);
         Some(Ok(self.buckets.insert_full(Bytes::copy_from_slice(&self.row), cached).0))
     }
 
@@ -123,9 +112,10 @@ impl LeaderBuckets {
         // After an error the check goes to the log, which reports it.
         let _ = rows.read(&mut |rows| {
             if let Some(chain) = read_chain(rows, name)? {
+                let of = Subject { chain: Arc::clone(&chain), policy: name, key: DEFAULT_KEY };
                 let mut defaults = BTreeMap::new();
-                for plan in chain.newest().spec.options.plans.keys().map(|plan| Some(plan.as_str())).chain([None]) {
-                    let default = read_default(rows, &chain, name, plan)?;
+                for plan in chain.spec().plans_and_default() {
+                    let default = read_default(rows, &of, plan)?;
                     defaults.extend(default.map(|bucket| (plan.unwrap_or_default().to_owned(), bucket)));
                 }
                 self.policies.insert(name.to_owned(), CachedPolicy { chain, defaults });

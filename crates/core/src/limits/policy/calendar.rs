@@ -6,10 +6,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use time::{Date, Month, OffsetDateTime};
 
-use super::{
-    parse_error::{ParseError, quoted},
-    rate::{Rate, RateUnit},
-};
+use super::{ParseError, Rate, RateUnit, parse_error::quoted};
 use crate::limits::bounds::DATE_MS_MAX;
 
 const DAY_S: i64 = 86_400;

@@ -5,66 +5,50 @@
 
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 
-use super::{
-    Policy,
-    calendar::PeriodUnit,
-    spec::{Meter, PlanChoice, PolicySpec},
-    terms::{Allowance, Escrow, Terms},
+use super::{Allowance, Escrow, PeriodUnit, PlanChoice, Policy, PolicySpec, Terms};
+use crate::limits::bounds::{
+    FORMER_OVERRIDES_MAX, OVERRIDE_CHANGES_MAX, PLANS_MAX, QUOTA_EDITS_MAX, TERMS_CHANGES_MAX,
 };
-use crate::{
-    limits::bounds::{FORMER_OVERRIDES_MAX, OVERRIDE_CHANGES_MAX, PLANS_MAX, QUOTA_EDITS_MAX, TERMS_CHANGES_MAX},
-    placement::Placement,
-    time::ShardTime,
-};
+use crate::{codec, placement::Placement, time::ShardTime};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PolicyChain {
     pub(crate) created_revision: u64,
-    newest: Link,
+    newest: Revision,
     /// What held for keys without an override.
     terms: Changes<Terms>,
     /// For each key that has an override, or had one lately: what it said, `None` while there was none.
     overrides: Named,
     /// The latest change of an override that is no longer known.
     forgotten: Start,
-    #[serde(default, skip_serializing_if = "BucketRules::is_default")]
+    #[serde(default, skip_serializing_if = "codec::is_default")]
     bucket_rules: BucketRules,
 }
 
 /// What decides a key's bucket besides its terms and its override.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
-struct BucketRules {
-    placement: Placement,
+pub(super) struct BucketRules {
+    pub(super) placement: Placement,
     /// `None` if the policy has not changed since its shard was first opened.
-    for_debits: Option<ForDebits>,
+    pub(super) for_debits: Option<ForDebits>,
     /// Like `overrides`, by plan. [`NO_PLAN`] has an entry if the default is or was to deny.
     #[serde(default)]
-    plans: Named,
+    pub(super) plans: Named,
     /// `None` if the policy has not changed since its shard rose to format 4.
     #[serde(default)]
-    quota_edits: Option<Vec<QuotaEdit>>,
-}
-
-/// Fields are positional, so only the absent ones at the end can be left out.
-impl Serialize for BucketRules {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let BucketRules { placement, for_debits, plans, quota_edits } = self;
-        match quota_edits {
-            None if plans.is_empty() => (placement, for_debits).serialize(serializer),
-            None => (placement, for_debits, plans).serialize(serializer),
-            Some(_) => (placement, for_debits, plans, quota_edits).serialize(serializer),
-        }
-    }
+    pub(super) quota_edits: Option<Vec<QuotaEdit>>,
 }
 
 /// A revision that has replaced one of a quota.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct QuotaEdit {
     pub(crate) revision: u64,
-    /// The policy's calendar had reached this local time by then.
+    /// The clocks of the former zone had reached this time by then.
     pub(crate) local_s: i64,
+    /// They had this time when the date was last set back.
+    pub(crate) set_back_s: i64,
     pub(crate) former_unit: PeriodUnit,
 }
 
@@ -73,24 +57,18 @@ type Named = BTreeMap<String, Changes<Option<Allowance>>>;
 /// No plan has this name.
 const NO_PLAN: &str = "";
 
-impl BucketRules {
-    fn is_default(&self) -> bool {
-        *self == BucketRules::default()
-    }
-}
-
 /// What a bucket needs besides its terms to find out what the debits cost it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct ForDebits {
+pub(super) struct ForDebits {
     changed_at: ShardTime,
     escrow: Changes<Escrow>,
 }
 
 /// The revision in force.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Link {
-    pub(crate) revision: u64,
-    pub(crate) spec: PolicySpec,
+struct Revision {
+    revision: u64,
+    spec: PolicySpec,
 }
 
 /// A revision, and when it came into force on this shard.
@@ -102,7 +80,7 @@ struct Start {
 
 /// Values by ascending revision, each from its start to the next one's.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Changes<T>(Vec<(Start, T)>);
+pub(super) struct Changes<T>(Vec<(Start, T)>);
 
 /// What held for a key's bucket since its row was written.
 pub(crate) struct Course {
@@ -123,7 +101,7 @@ impl PolicyChain {
             created_revision: policy.created_revision,
             terms: Changes(vec![(at, spec.terms())]),
             overrides: named(overrides_of(spec)),
-            newest: Link { revision, spec: spec.clone() },
+            newest: Revision { revision, spec: spec.clone() },
             forgotten: Start::default(),
             bucket_rules: BucketRules {
                 placement: policy.placement,
@@ -144,12 +122,11 @@ impl PolicyChain {
         self.bucket_rules.for_debits.get_or_insert(ForDebits { changed_at: stamp, escrow }).changed_at = stamp;
     }
 
-    /// Notes that `revision` is about to replace the newest one at format 4. `local_s` is the time in the zone of a quota.
-    pub(crate) fn note_edit(&mut self, revision: u64, local_s: Option<i64>) {
+    /// Notes that `revision` is about to replace the newest one at format 4. A quota has the two local times of its edit.
+    pub(crate) fn note_edit(&mut self, revision: u64, times_s: Option<[i64; 2]>) {
         let edits = self.bucket_rules.quota_edits.get_or_insert_default();
-        if let (Meter::Quota(calendar), Some(local_s)) = (&self.newest.spec.options.meter, local_s) {
-            let local_s = edits.last().map_or(local_s, |last| last.local_s.max(local_s));
-            edits.push(QuotaEdit { revision, local_s, former_unit: calendar.unit });
+        if let (Some(calendar), Some([local_s, set_back_s])) = (self.newest.spec.kind.calendar(), times_s) {
+            edits.push(QuotaEdit { revision, local_s, set_back_s, former_unit: calendar.unit });
             edits.drain(..edits.len().saturating_sub(QUOTA_EDITS_MAX));
         }
     }
@@ -191,7 +168,7 @@ impl PolicyChain {
     }
 
     pub(crate) fn may_have_assignments(&self) -> bool {
-        !self.bucket_rules.plans.is_empty() || matches!(self.newest.spec.options.meter, Meter::Quota(_))
+        !self.bucket_rules.plans.is_empty() || self.spec().kind.calendar().is_some()
     }
 
     /// Returns the plan that an item names, if the policy neither has it nor remembers it.
@@ -200,8 +177,12 @@ impl PolicyChain {
         (!self.bucket_rules.plans.contains_key(plan)).then_some(plan)
     }
 
-    pub(crate) fn newest(&self) -> &Link {
-        &self.newest
+    pub(crate) fn revision(&self) -> u64 {
+        self.newest.revision
+    }
+
+    pub(crate) fn spec(&self) -> &PolicySpec {
+        &self.newest.spec
     }
 
     /// Puts a later revision into force at `stamp`.
@@ -216,7 +197,7 @@ impl PolicyChain {
         if let Some(known) = &mut self.bucket_rules.for_debits {
             known.escrow.push(at, spec.escrow, TERMS_CHANGES_MAX);
         }
-        self.newest = Link { revision, spec: spec.clone() };
+        self.newest = Revision { revision, spec: spec.clone() };
     }
 
     /// What held for a key's bucket since `revision`, which its row was written under.
@@ -227,7 +208,7 @@ impl PolicyChain {
         let counted = |revision| {
             let given = named().find_map(|changes| *changes.at(revision)?);
             let default = || self.terms.at(revision).map(|&terms| Allowance::Limit(terms));
-            given.or_else(default).unwrap_or_else(|| self.newest.counted(key, plan))
+            given.or_else(default).unwrap_or_else(|| self.spec().counted(key, plan))
         };
         let known_since = named().map(Changes::begin).fold(self.forgotten.max(self.terms.begin()), Start::max);
         let is_known = known_since.revision <= revision;
@@ -244,20 +225,13 @@ impl PolicyChain {
     }
 }
 
-impl Link {
-    /// What holds for a key's bucket.
-    pub(crate) fn counted(&self, key: &str, plan: Option<&str>) -> Allowance {
-        self.spec.counted(key, plan)
-    }
-}
-
 fn overrides_of(spec: &PolicySpec) -> BTreeMap<&str, Allowance> {
     spec.overrides.iter().map(|(key, given)| (key.as_str(), spec.allowance(*given))).collect()
 }
 
 fn plans_of(spec: &PolicySpec) -> BTreeMap<&str, Allowance> {
-    let plans = spec.options.plans.iter().map(|(plan, given)| (plan.as_str(), spec.allowance(*given)));
-    plans.chain(spec.options.denies_default.then_some((NO_PLAN, Allowance::Deny))).collect()
+    let plans = spec.plans.iter().map(|(plan, given)| (plan.as_str(), spec.allowance(*given)));
+    plans.chain(spec.denies_default.then_some((NO_PLAN, Allowance::Deny))).collect()
 }
 
 /// Notes the overrides or plans of a new revision. Beyond `former_max`, it forgets those that are gone, the oldest first, and

@@ -2,21 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use super::parse_error::quoted;
 use super::{
-    PolicyName,
-    calendar::{Calendar, PeriodUnit},
-    exempt::Exemptions,
-    parse_error::quoted,
-    rate::{Rate, RateUnit},
-    spec::{Meter, OnUnavailable, Override, PolicyOptions, PolicySpec},
-    terms::{Algorithm, Escrow},
+    Algorithm, Calendar, Escrow, Exemptions, OnUnavailable, Override, PeriodUnit, PolicyKind, PolicyName, PolicySpec,
+    Rate, RateUnit,
 };
-use crate::{
-    codec,
-    limits::bounds::{
-        BURST_MAX, EXEMPT_MAX, KEY_BYTES_MAX, OVERRIDES_MAX, PLANS_MAX, SPEC_BYTES_MAX, THRESHOLDS_MAX,
-        TIMEOUT_MS_DEFAULT, TIMEOUT_MS_MAX, TIMEOUT_MS_MIN,
-    },
+use crate::codec;
+use crate::limits::bounds::{
+    BURST_MAX, EXEMPT_MAX, KEY_BYTES_MAX, OVERRIDES_MAX, PLANS_MAX, SPEC_BYTES_MAX, THRESHOLDS_MAX, TIMEOUT_MS_DEFAULT,
+    TIMEOUT_MS_MAX, TIMEOUT_MS_MIN,
 };
 
 /// The fields of `PUT /v1/policies/{policy}` as they come; `None` where one is missing.
@@ -41,7 +35,7 @@ pub struct PolicyDraft {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum OverrideDraft {
     /// A text: only `deny` is one.
-    Word(String),
+    Text(String),
     Limit {
         rate: Option<String>,
         burst: Option<u64>,
@@ -128,10 +122,8 @@ impl Faults {
         burst: Option<u64>,
     ) -> Option<(Rate, u64)> {
         if burst.is_some() {
-            self.add(
-                format!("{at}burst"),
-                "is not for a calendar, whose limit is the amount in its rate: leave it out",
-            );
+            let message = "is not for a calendar, whose limit is the amount in its rate: leave it out";
+            self.add(format!("{at}burst"), message);
         }
         let message = match rate.map(PeriodUnit::read) {
             None => "is required: write it like 1000/day, 5000/week or 100000/month".to_owned(),
@@ -149,13 +141,10 @@ impl Faults {
     /// An override or a plan at the path `at`.
     fn given(&mut self, at: &str, kind: &mut Counting, draft: OverrideDraft) -> Option<Override> {
         let (rate, burst, slots) = match draft {
-            OverrideDraft::Word(word) if word == "deny" => return Some(Override::Deny),
-            OverrideDraft::Word(word) => {
-                let word = quoted(&word);
-                self.add(
-                    at,
-                    format!("{word} is not \"deny\"; else it is an object with rate and burst, or with limit"),
-                );
+            OverrideDraft::Text(word) if word == "deny" => return Some(Override::Deny),
+            OverrideDraft::Text(word) => {
+                let allowed = "else it is an object with rate and burst, or with limit";
+                self.add(at, format!("{} is not \"deny\"; {allowed}", quoted(&word)));
                 return None;
             }
             OverrideDraft::Limit { rate, burst } => (rate, burst, None),
@@ -167,43 +156,25 @@ impl Faults {
 
     /// A rate and the capacity that goes with it; `at` is the path of the object they stand in, empty or ending in a dot.
     fn limit(&mut self, at: &str, algorithm: Algorithm, rate: Option<&str>, burst: Option<u64>) -> Option<(Rate, u64)> {
-        let rate = match rate.map(str::parse::<Rate>) {
-            Some(Ok(rate)) => Some(rate),
-            Some(Err(error)) => {
-                self.add(format!("{at}rate"), error.to_string());
-                None
-            }
-            None => {
-                self.add(format!("{at}rate"), "is required: write it like 2/s, 100/min, 1000 per day or 5000/15min");
-                None
-            }
-        };
+        let rate = rate.ok_or_else(|| "is required: write it like 2/s, 100/min, 1000 per day or 5000/15min".to_owned());
+        let rate = rate.and_then(|text| text.parse::<Rate>().map_err(|error| error.to_string()));
+        let rate = rate.map_err(|message| self.add(format!("{at}rate"), message)).ok();
+        let mut fault = |field, message| self.add(format!("{at}{field}"), message);
         match (algorithm, burst) {
-            (Algorithm::SlidingWindow, Some(_)) => {
-                self.add(
-                    format!("{at}burst"),
-                    "is not for a sliding_window, whose limit is the amount in its rate: leave it out",
-                );
+            (Algorithm::SlidingWindow, Some(_)) => fault(
+                "burst",
+                "is not for a sliding_window, whose limit is the amount in its rate: leave it out".into(),
+            ),
+            (_, Some(0)) => {
+                fault("burst", format!("is 1 to {BURST_MAX}; to block a key, give it the override \"deny\""))
             }
-            (Algorithm::TokenBucket, Some(0)) => {
-                self.add(
-                    format!("{at}burst"),
-                    format!("is 1 to {BURST_MAX}; to block a key, give it the override \"deny\""),
-                );
-            }
-            (Algorithm::TokenBucket, Some(burst)) if burst > BURST_MAX => {
-                self.add(format!("{at}burst"), format!("is 1 to {BURST_MAX}, not {burst}"));
-            }
-            (Algorithm::TokenBucket, None) if rate.is_some_and(|rate| rate.amount > BURST_MAX) => {
-                self.add(
-                    format!("{at}burst"),
-                    format!("is required where the amount in the rate is above {BURST_MAX}: 1 to {BURST_MAX}"),
-                );
-            }
-            (Algorithm::SlidingWindow, None) if rate.is_some_and(|rate| rate.amount > BURST_MAX) => {
-                self.add(format!("{at}rate"), format!("a sliding_window's limit is at most {BURST_MAX}"));
-            }
-            _ => {}
+            (_, Some(burst)) if burst > BURST_MAX => fault("burst", format!("is 1 to {BURST_MAX}, not {burst}")),
+            _ if burst.is_some() || rate.is_none_or(|rate| rate.amount <= BURST_MAX) => {}
+            (Algorithm::TokenBucket, _) => fault(
+                "burst",
+                format!("is required where the amount in the rate is above {BURST_MAX}: 1 to {BURST_MAX}"),
+            ),
+            (Algorithm::SlidingWindow, _) => fault("rate", format!("a sliding_window's limit is at most {BURST_MAX}")),
         }
         rate.map(|rate| (rate, burst.unwrap_or(rate.amount)))
     }
@@ -237,19 +208,27 @@ impl PolicyDraft {
         let timeout_ms = timeout(&mut faults, self.timeout_ms);
         let exempt = exemptions(&mut faults, self.exempt);
         let overrides = overrides(&mut faults, &mut kind, self.overrides);
-        let has_plan = self.plans.values().any(|plan| !matches!(plan, OverrideDraft::Word(_)));
+        let has_plan = self.plans.values().any(|plan| !matches!(plan, OverrideDraft::Text(_)));
         if denies_default && (own != (None, None, None) || !has_plan) {
             faults.add("default", "stands instead of rate, burst and limit, and needs a plan that is not \"deny\"");
         }
         let plans = plans(&mut faults, &mut kind, limit.map(|(rate, _)| rate), self.plans);
-        let meter = meter(&mut faults, kind, self.time_zone, self.notify_at);
+        let kind = policy_kind(&mut faults, kind, self.time_zone, self.notify_at);
         let limit = limit.or_else(|| limits_of(&plans).map(|(_, limit)| limit).min_by_key(|(_, burst)| *burst));
         let Some((rate, burst)) = limit.filter(|_| faults.0.is_empty()) else { return Err(faults.0) };
 
-        let algorithm = if let Counting::Bucket(algorithm) = kind { algorithm } else { Algorithm::TokenBucket };
-        let options = Box::new(PolicyOptions { meter, plans, denies_default });
-        let spec =
-            PolicySpec { algorithm, rate, burst, on_unavailable, timeout_ms, exempt, overrides, escrow, options };
+        let spec = PolicySpec {
+            kind,
+            rate,
+            burst,
+            plans,
+            denies_default,
+            on_unavailable,
+            timeout_ms,
+            exempt,
+            overrides,
+            escrow,
+        };
         let bytes = codec::encode(&spec).len();
         if bytes > SPEC_BYTES_MAX {
             let message = format!("exempt and overrides take {bytes} bytes together, {SPEC_BYTES_MAX} are allowed");
@@ -260,14 +239,11 @@ impl PolicyDraft {
 }
 
 fn timeout(faults: &mut Faults, given: Option<u64>) -> u32 {
-    let Some(given) = given else { return TIMEOUT_MS_DEFAULT };
-    match u32::try_from(given) {
-        Ok(ms) if (TIMEOUT_MS_MIN..=TIMEOUT_MS_MAX).contains(&ms) => ms,
-        _ => {
-            faults.add("timeout_ms", format!("is {TIMEOUT_MS_MIN} to {TIMEOUT_MS_MAX}, not {given}"));
-            TIMEOUT_MS_DEFAULT
-        }
+    let ms = given.unwrap_or(TIMEOUT_MS_DEFAULT.into());
+    if !(TIMEOUT_MS_MIN.into()..=TIMEOUT_MS_MAX.into()).contains(&ms) {
+        faults.add("timeout_ms", format!("is {TIMEOUT_MS_MIN} to {TIMEOUT_MS_MAX}, not {ms}"));
     }
+    ms as u32
 }
 
 fn exemptions(faults: &mut Faults, patterns: Vec<String>) -> Exemptions {
@@ -281,23 +257,27 @@ fn exemptions(faults: &mut Faults, patterns: Vec<String>) -> Exemptions {
     Exemptions::from(patterns)
 }
 
-fn meter(faults: &mut Faults, kind: Counting, time_zone: Option<String>, mut notify_at: Vec<u64>) -> Meter {
+fn policy_kind(faults: &mut Faults, kind: Counting, time_zone: Option<String>, mut notify_at: Vec<u64>) -> PolicyKind {
     let Counting::Quota(unit) = kind else {
         let given = [("time_zone", time_zone.is_some()), ("notify_at", !notify_at.is_empty())];
         given.iter().filter(|it| it.1).for_each(|(field, _)| faults.add(*field, "is only for the algorithm calendar"));
-        return if kind == Counting::Slots { Meter::Slots } else { Meter::Rate };
+        return match kind {
+            Counting::Bucket(Algorithm::TokenBucket) => PolicyKind::TokenBucket,
+            Counting::Bucket(Algorithm::SlidingWindow) => PolicyKind::SlidingWindow,
+            _ => PolicyKind::Slots,
+        };
     };
     notify_at.sort_unstable();
     notify_at.dedup();
     if notify_at.len() > THRESHOLDS_MAX || notify_at.iter().any(|percent| !(1..=100).contains(percent)) {
         faults.add("notify_at", format!("is a list of at most {THRESHOLDS_MAX} percentages from 1 to 100"));
     }
-    Meter::Quota(Calendar {
+    PolicyKind::Quota(Box::new(Calendar {
         // Without a unit, a rate has a fault.
         unit: unit.unwrap_or(PeriodUnit::Month),
         time_zone: time_zone.unwrap_or_else(|| "UTC".to_owned()),
         notify_at: notify_at.into_iter().map(|percent| percent as u8).collect(),
-    })
+    }))
 }
 
 fn plans(
@@ -370,7 +350,7 @@ mod tests {
     #[test]
     fn defaults_are_those_of_the_contract() {
         let spec = draft("100/min").check().expect("valid");
-        assert_eq!((spec.algorithm, spec.burst, spec.timeout_ms), (Algorithm::TokenBucket, 100, 250));
+        assert_eq!((&spec.kind, spec.burst, spec.timeout_ms), (&PolicyKind::TokenBucket, 100, 250));
         assert_eq!((spec.on_unavailable, spec.escrow), (OnUnavailable::Local, Escrow::Auto));
     }
 
@@ -384,9 +364,9 @@ mod tests {
             timeout_ms: Some(9),
             exempt: vec!["ok".into(), String::new()],
             overrides: BTreeMap::from([
-                ("a".into(), OverrideDraft::Word("allow".into())),
+                ("a".into(), OverrideDraft::Text("allow".into())),
                 ("b".into(), OverrideDraft::Limit { rate: None, burst: Some(BURST_MAX + 1) }),
-                ("c".repeat(KEY_BYTES_MAX + 1), OverrideDraft::Word("deny".into())),
+                ("c".repeat(KEY_BYTES_MAX + 1), OverrideDraft::Text("deny".into())),
             ]),
             escrow: Some("on".into()),
             ..PolicyDraft::default()
@@ -434,9 +414,9 @@ mod tests {
         assert_eq!(faulty_fields(draft("2000000000000/h")), ["burst"]);
         assert_eq!(faulty_fields(PolicyDraft::default()), ["rate"]);
         assert_eq!(faulty_fields(PolicyDraft { exempt: vec!["a".into(); EXEMPT_MAX + 1], ..draft("1/s") }), ["exempt"]);
-        let many = (0..=OVERRIDES_MAX).map(|n| (n.to_string(), OverrideDraft::Word("deny".into()))).collect();
+        let many = (0..=OVERRIDES_MAX).map(|n| (n.to_string(), OverrideDraft::Text("deny".into()))).collect();
         assert_eq!(faulty_fields(PolicyDraft { overrides: many, ..draft("1/s") }), ["overrides"]);
-        let long = (0..600).map(|n| (format!("{n:0>512}"), OverrideDraft::Word("deny".into()))).collect();
+        let long = (0..600).map(|n| (format!("{n:0>512}"), OverrideDraft::Text("deny".into()))).collect();
         assert_eq!(faulty_fields(PolicyDraft { overrides: long, ..draft("1/s") }), ["overrides"]);
     }
 }

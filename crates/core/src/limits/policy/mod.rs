@@ -1,27 +1,21 @@
 //! Policies say what a limit allows. A specification is parsed and checked once, when it comes in.
 
-pub(super) mod calendar;
-pub(super) mod chain;
-pub(super) mod draft;
-pub(super) mod exempt;
-pub(super) mod parse_error;
-pub(super) mod rate;
-pub(super) mod spec;
-pub(super) mod terms;
+mod calendar;
+mod chain;
+mod draft;
+mod exempt;
+mod format3;
+mod parse_error;
+mod rate;
+mod spec;
+mod terms;
 
 use std::{collections::BTreeMap, fmt};
 
 use serde::{Deserialize, Serialize};
 
-use self::{
-    calendar::{Calendar, PeriodUnit},
-    exempt::Exemptions,
-    parse_error::ParseError,
-    rate::Rate,
-    spec::{Meter, OnUnavailable, PolicyOptions, PolicySpec},
-    terms::{Algorithm, Escrow},
-};
-use super::bounds::{POLICY_NAME_BYTES_MAX, TIMEOUT_MS_MAX};
+pub use self::{calendar::*, chain::*, draft::*, exempt::*, parse_error::*, rate::*, spec::*, terms::*};
+use crate::limits::bounds::{POLICY_NAME_BYTES_MAX, TIMEOUT_MS_MAX};
 use crate::placement::Placement;
 
 const CALENDAR_MONTH: &str = "/calendar-month";
@@ -83,34 +77,32 @@ impl Policy {
     /// The policy that a name like `=100/min` stands for: a sliding window with this rate, and defaults for all else. Nobody
     /// stores such policies, as no [`PolicyName`] can be parsed from their names. `None` for every other name.
     pub fn of_rate(name: &str) -> Option<Policy> {
+        let text = Policy::rate_in_name(name)?;
+        let (rate, kind, escrow) = match text.strip_suffix(CALENDAR_MONTH) {
+            None => (text.parse::<Rate>().ok()?, PolicyKind::SlidingWindow, Escrow::Auto),
+            Some(amount) => {
+                let calendar = Calendar { unit: PeriodUnit::Month, time_zone: "UTC".to_owned(), notify_at: Vec::new() };
+                (Policy::of_rate(&format!("={amount}/30d"))?.spec.rate, PolicyKind::Quota(calendar.into()), Escrow::Off)
+            }
+        };
         // Only one spelling is a name. Replicas of other releases must agree on that, whatever spellings they read.
-        if let Some(amount) = Policy::rate_in_name(name)?.strip_suffix(CALENDAR_MONTH) {
-            return Policy::of_calendar_month(amount).filter(|policy| policy.name.as_str() == name);
-        }
-        let rate = Policy::rate_in_name(name)?.parse().ok().filter(|rate| Policy::name_of_rate(*rate) == name)?;
+        let spelling =
+            if kind.is_rate() { Policy::name_of_rate(rate) } else { Policy::name_of_calendar_month(rate.amount) };
         let spec = PolicySpec {
-            algorithm: Algorithm::SlidingWindow,
+            kind,
             rate,
             burst: rate.amount,
+            plans: BTreeMap::new(),
+            denies_default: false,
             on_unavailable: OnUnavailable::Local,
             // Every question has a deadline of its own.
             timeout_ms: TIMEOUT_MS_MAX,
             exempt: Exemptions::default(),
             overrides: BTreeMap::new(),
-            escrow: Escrow::Auto,
-            options: Box::default(),
+            escrow,
         };
-        let (name, placement) = (PolicyName(name.to_owned()), Placement::PolicyAndKey);
-        Some(Policy { name, revision: 0, created_revision: 0, spec, placement })
-    }
-
-    fn of_calendar_month(amount: &str) -> Option<Policy> {
-        let Policy { spec, .. } = Policy::of_rate(&format!("={amount}/30d"))?;
-        let calendar = Calendar { unit: PeriodUnit::Month, time_zone: "UTC".to_owned(), notify_at: Vec::new() };
-        let options = Box::new(PolicyOptions { meter: Meter::Quota(calendar), ..PolicyOptions::default() });
-        let (name, placement) = (PolicyName(Policy::name_of_calendar_month(spec.burst)), Placement::PolicyAndKey);
-        let spec = PolicySpec { algorithm: Algorithm::TokenBucket, escrow: Escrow::Off, options, ..spec };
-        Some(Policy { name, revision: 0, created_revision: 0, spec, placement })
+        let name = (spelling == name).then_some(PolicyName(spelling))?;
+        Some(Policy { name, revision: 0, created_revision: 0, spec, placement: Placement::PolicyAndKey })
     }
 
     /// From format 3 on, this name stands for a quota of the months of UTC.

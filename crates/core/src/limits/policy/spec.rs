@@ -4,27 +4,36 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{
-    calendar::Calendar,
-    exempt::Exemptions,
-    rate::Rate,
-    terms::{Algorithm, Allowance, Escrow, Terms},
-};
+use super::{Algorithm, Allowance, Calendar, Escrow, Exemptions, Rate, Terms, format3::StoredSpec};
 
 /// A checked specification: see [`super::PolicyDraft::check`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "StoredSpec", into = "StoredSpec")]
 pub struct PolicySpec {
-    pub algorithm: Algorithm,
+    pub kind: PolicyKind,
+    /// Slots don't use it.
     pub rate: Rate,
-    /// Capacity in tokens; for a sliding window equal to the rate's amount.
+    /// The capacity of a token bucket, or the limit of any other kind.
     pub burst: u64,
+    /// The limits of groups of keys, by the name of the plan.
+    pub plans: BTreeMap<String, Override>,
+    /// Keys without a plan are denied. The policy's own rate is then that of its smallest plan.
+    pub denies_default: bool,
     pub on_unavailable: OnUnavailable,
     pub timeout_ms: u32,
     pub exempt: Exemptions,
     pub overrides: BTreeMap<String, Override>,
+    /// It is off for quotas and slots.
     pub escrow: Escrow,
-    #[serde(default, skip_serializing_if = "PolicyOptions::is_default")]
-    pub options: Box<PolicyOptions>,
+}
+
+/// What a policy counts.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum PolicyKind {
+    TokenBucket,
+    SlidingWindow,
+    Quota(Box<Calendar>),
+    Slots,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,25 +47,6 @@ pub enum OnUnavailable {
 pub enum Override {
     Deny,
     Limit { rate: Rate, burst: u64 },
-}
-
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PolicyOptions {
-    pub meter: Meter,
-    /// The limits of groups of keys, by the name of the plan.
-    pub plans: BTreeMap<String, Override>,
-    /// Keys without a plan are denied. The policy's own rate is then that of its smallest plan.
-    pub denies_default: bool,
-}
-
-/// What a policy counts. Quotas and slots have their limit as the `burst` of a token bucket, and no escrow.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Meter {
-    /// A token bucket or a sliding window.
-    #[default]
-    Rate,
-    Quota(Calendar),
-    Slots,
 }
 
 /// Which plan an item is counted under. A plan that was deleted counts as not named.
@@ -83,9 +73,9 @@ impl PolicySpec {
 
     /// What holds for a key's counter. One that is exempt goes on refilling while it isn't counted.
     pub(crate) fn counted(&self, key: &str, plan: Option<&str>) -> Allowance {
-        match self.overrides.get(key).or_else(|| self.options.plans.get(plan?)) {
+        match self.overrides.get(key).or_else(|| self.plans.get(plan?)) {
             Some(given) => self.allowance(*given),
-            None if self.options.denies_default => Allowance::Deny,
+            None if self.denies_default => Allowance::Deny,
             None => Allowance::Limit(self.terms()),
         }
     }
@@ -93,14 +83,14 @@ impl PolicySpec {
     pub(crate) fn allowance(&self, given: Override) -> Allowance {
         match given {
             Override::Deny => Allowance::Deny,
-            Override::Limit { rate, burst } => Allowance::Limit(Terms::new(self.algorithm, rate, burst)),
+            Override::Limit { rate, burst } => Allowance::Limit(Terms::new(self.kind.algorithm(), rate, burst)),
         }
     }
 
     /// What holds for an item as far as a node can tell that doesn't know the key's assignment. If the default is to deny, that
     /// is the smallest plan.
     pub fn guess(&self, key: &str, choice: &PlanChoice) -> Allowance {
-        let plan = self.options.plan(choice, None);
+        let plan = self.plan(choice, None);
         match self.resolve(key, plan) {
             Allowance::Deny if plan.is_none() && !self.overrides.contains_key(key) => Allowance::Limit(self.terms()),
             allowance => allowance,
@@ -110,40 +100,35 @@ impl PolicySpec {
     /// Returns the most that a leader may admit from memory under any plan. Its successor may count the key under another plan and
     /// keep back only that plan's advance, and both together must stay within the greatest burst.
     pub(crate) fn advance_max(&self) -> u64 {
-        if self.options.plans.is_empty() {
-            return u64::MAX;
-        }
-        let limits = self.options.plans.values().map(|given| self.allowance(*given));
-        let all = limits
-            .filter_map(|it| if let Allowance::Limit(terms) = it { Some(terms) } else { None })
-            .chain([self.terms()]);
+        let all = self.plans.values().filter_map(|given| self.allowance(*given).terms()).chain([self.terms()]);
         let (burst, left) =
             all.fold((0, 0), |(burst, left), it| (it.burst().max(burst), (it.burst() - it.advance()).max(left)));
         burst - left
     }
 
-    /// Returns the algorithm as the API names it.
-    pub fn algorithm_name(&self) -> &'static str {
-        match (&self.options.meter, self.algorithm) {
-            (Meter::Rate, Algorithm::TokenBucket) => "token_bucket",
-            (Meter::Rate, Algorithm::SlidingWindow) => "sliding_window",
-            (Meter::Quota(_), _) => "calendar",
-            (Meter::Slots, _) => "concurrency",
-        }
+    /// Returns whether it is a token bucket or a sliding window without plans.
+    pub fn is_plain_rate(&self) -> bool {
+        self.kind.is_rate() && self.plans.is_empty() && !self.denies_default
     }
 
-    /// Writes the rate of the policy, a plan or an override as the API does. Slots have none.
-    pub fn rate_text(&self, rate: Rate) -> Option<String> {
-        match &self.options.meter {
-            Meter::Rate => Some(rate.to_string()),
-            Meter::Quota(calendar) => Some(format!("{}/{}", rate.amount, calendar.unit)),
-            Meter::Slots => None,
-        }
+    /// Returns the plan if the policy has it.
+    pub fn known_plan(&self, plan: Option<&str>) -> Option<&str> {
+        Some(self.plans.get_key_value(plan?)?.0)
+    }
+
+    /// Returns the plan that counts for a key with this assigned plan.
+    pub(crate) fn plan(&self, choice: &PlanChoice, assigned: Option<&str>) -> Option<&str> {
+        self.known_plan(choice.name()).or_else(|| self.known_plan(assigned))
+    }
+
+    /// Returns the plans, and last `None` for the default.
+    pub(crate) fn plans_and_default(&self) -> impl Iterator<Item = Option<&str>> {
+        self.plans.keys().map(|plan| Some(plan.as_str())).chain([None])
     }
 
     /// What holds for a key that no list names.
     pub fn terms(&self) -> Terms {
-        Terms::new(self.algorithm, self.rate, self.burst)
+        Terms::new(self.kind.algorithm(), self.rate, self.burst)
     }
 }
 
@@ -156,18 +141,36 @@ impl PlanChoice {
     }
 }
 
-impl PolicyOptions {
-    pub fn is_default(&self) -> bool {
-        self.meter == Meter::Rate && self.plans.is_empty() && !self.denies_default
+impl PolicyKind {
+    pub fn is_rate(&self) -> bool {
+        matches!(self, PolicyKind::TokenBucket | PolicyKind::SlidingWindow)
     }
 
-    /// Returns the plan if the policy has it.
-    pub fn known(&self, plan: Option<&str>) -> Option<&str> {
-        Some(self.plans.get_key_value(plan?)?.0)
+    pub fn calendar(&self) -> Option<&Calendar> {
+        if let PolicyKind::Quota(calendar) = self { Some(calendar) } else { None }
     }
 
-    /// Returns the plan that counts for a key with this assigned plan.
-    pub fn plan(&self, choice: &PlanChoice, assigned: Option<&str>) -> Option<&str> {
-        self.known(choice.name()).or_else(|| self.known(assigned))
+    /// Returns how a node counts its own share of the limit.
+    pub fn algorithm(&self) -> Algorithm {
+        if *self == PolicyKind::SlidingWindow { Algorithm::SlidingWindow } else { Algorithm::TokenBucket }
+    }
+
+    /// Returns the value of `algorithm` in the API.
+    pub fn name(&self) -> &'static str {
+        match self {
+            PolicyKind::TokenBucket => "token_bucket",
+            PolicyKind::SlidingWindow => "sliding_window",
+            PolicyKind::Quota(_) => "calendar",
+            PolicyKind::Slots => "concurrency",
+        }
+    }
+
+    /// Writes the rate of a policy, a plan or an override as the API does. Slots have none.
+    pub fn rate_text(&self, rate: Rate) -> Option<String> {
+        match self {
+            PolicyKind::TokenBucket | PolicyKind::SlidingWindow => Some(rate.to_string()),
+            PolicyKind::Quota(calendar) => Some(format!("{}/{}", rate.amount, calendar.unit)),
+            PolicyKind::Slots => None,
+        }
     }
 }

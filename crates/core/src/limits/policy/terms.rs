@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Deserializer, Serialize, de::Error};
 
-use super::rate::Rate;
+use super::Rate;
 use crate::limits::bounds::{
     ADVANCE_REFILL_US, ADVANCE_WINDOW_US_MAX, BURST_MAX, RECENT_DEBITS_US, TOKENS_PER_US_MAX, WINDOW_US_MAX,
 };
@@ -27,6 +27,12 @@ pub enum Allowance {
     /// Never allowed. The bucket stays as it is, and doesn't refill.
     Deny,
     Limit(Terms),
+}
+
+impl Allowance {
+    pub(crate) fn terms(self) -> Option<Terms> {
+        if let Allowance::Limit(terms) = self { Some(terms) } else { None }
+    }
 }
 
 /// `amount` tokens per `window_us`, at most `burst` at once.
@@ -120,16 +126,6 @@ impl Terms {
             Algorithm::TokenBucket => RECENT_DEBITS_US,
             Algorithm::SlidingWindow => 2 * self.window_us,
         }
-    }
-
-    /// Returns the advance that format 2 writes into a row.
-    pub(crate) fn row_advance(&self, escrow: Escrow) -> u64 {
-        let share = match (escrow, self.algorithm) {
-            (Escrow::Off, _) => return 0,
-            (Escrow::Auto, Algorithm::TokenBucket) => self.burst / 8,
-            (Escrow::Auto, Algorithm::SlidingWindow) => self.burst / 16,
-        };
-        share.min(self.refilled_in(1_000_000).max(1))
     }
 
     pub(crate) fn refilled_in(&self, us: u64) -> u64 {

@@ -3,13 +3,13 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Found, LimitsTx, View};
-use crate::{
-    codec::keys,
-    faults::{self, Fault},
-    limits::{bounds::ADMITTED_ID_US, policy::chain::PolicyChain, results::ItemResult},
-    rows::RowsError,
-    time::ShardTime,
-};
+use crate::faults::{self, Fault};
+use crate::limits::bounds::ADMITTED_ID_US;
+use crate::limits::counter::Subject;
+use crate::limits::items::CheckItem;
+use crate::limits::policy::PolicyChain;
+use crate::limits::results::ItemResult;
+use crate::{codec::keys, rows::RowsError, time::ShardTime};
 
 /// A request_id admitted on a bucket.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,35 +50,22 @@ impl AdmittedId {
 }
 
 impl View<'_> {
-    pub(crate) fn admitted_id(
-        &self,
-        policy: &str,
-        key: &str,
-        id: &str,
-    ) -> Result<Found<Option<AdmittedId>>, RowsError> {
-        self.found(keys::admitted_id(policy, key, id))
+    pub(crate) fn admitted_id(&self, item: &CheckItem, id: &str) -> Result<Found<Option<AdmittedId>>, RowsError> {
+        self.found(keys::admitted_id(&item.policy, &item.key, id))
     }
 }
 
 impl LimitsTx<'_> {
-    /// Remembers a request_id as admitted now.
+    /// Remembers a request_id as admitted now, with this epoch and this cost.
     pub(crate) fn remember(
         &mut self,
         found: Found<Option<AdmittedId>>,
-        chain: &PolicyChain,
-        epoch: u64,
-        cost: u64,
+        of: &Subject<'_>,
+        (epoch, cost): (u64, u64),
         result: ItemResult,
     ) {
-        let value = AdmittedId {
-            created_revision: chain.created_revision,
-            epoch,
-            admitted_at: self.now,
-            cost,
-            result,
-            refund: None,
-        };
-        let due = value.due();
-        self.put_expiring(Found { row: found.row, exists: found.exists, value }, due);
+        let (created_revision, admitted_at) = (of.chain.created_revision, self.now);
+        let admitted = AdmittedId { created_revision, epoch, admitted_at, cost, result, refund: None };
+        self.put_expiring(found.map(|_| admitted), admitted_at.plus_us(ADMITTED_ID_US));
     }
 }

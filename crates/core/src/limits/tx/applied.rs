@@ -4,14 +4,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::{
-    format::Format,
-    limits::{
-        counter::{bucket::Bucket, succession::Succession},
-        policy::chain::PolicyChain,
-    },
-    time::ShardTime,
-};
+use crate::limits::counter::{Bucket, Succession};
+use crate::limits::policy::PolicyChain;
+use crate::{format::Format, time::ShardTime};
 
 /// What an entry changed of the limits.
 #[derive(Debug, Default)]
@@ -26,22 +21,4 @@ pub struct AppliedLimits {
     pub(crate) shard: Option<(Arc<Succession>, ShardTime, Format)>,
     /// Tokens that were taken from rows for what a former leader may have admitted.
     pub taken_for_former: u64,
-}
-
-impl AppliedLimits {
-    pub(crate) fn note_bucket(&mut self, row: &Bytes, bucket: &Bucket) {
-        self.buckets.push((row.clone(), bucket.clone()));
-    }
-
-    pub(crate) fn note_switch(&mut self, row: &Bytes) {
-        self.switched.push(row.clone());
-    }
-
-    pub(crate) fn note_change(&mut self, policy: &str, chain: Option<Arc<PolicyChain>>) {
-        self.changes.push((policy.to_owned(), chain));
-    }
-
-    pub(crate) fn note_shard(&mut self, succession: Arc<Succession>, now: ShardTime, format: Format) {
-        self.shard = Some((succession, now, format));
-    }
 }

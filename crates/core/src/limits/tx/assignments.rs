@@ -4,16 +4,12 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{LimitsTx, View, policies::read_chain};
-use crate::{
-    codec::keys,
-    limits::{
-        bounds::ASSIGNMENTS_MAX,
-        counter::Subject,
-        policy::{calendar::Anchor, chain::PolicyChain},
-    },
-    rows::{ReadRows, RowsError, Table, corrupt, decode, read},
-};
+use super::{LimitsTx, View, read_chain};
+use crate::codec::keys;
+use crate::limits::bounds::ASSIGNMENTS_MAX;
+use crate::limits::counter::Subject;
+use crate::limits::policy::{Anchor, PolicyChain};
+use crate::rows::{ReadRows, RowsError, Table, corrupt, decode, read};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Assignment {
@@ -39,7 +35,7 @@ pub enum WhichAssignments {
 }
 
 impl View<'_> {
-    pub(crate) fn assignment(&self, of: Subject<'_>) -> Result<Assignment, RowsError> {
+    pub(crate) fn assignment(&self, of: &Subject<'_>) -> Result<Assignment, RowsError> {
         if !of.chain.may_have_assignments() {
             return Ok(Assignment::default());
         }

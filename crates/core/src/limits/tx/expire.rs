@@ -2,23 +2,12 @@
 
 use bytes::Bytes;
 
-use super::{LimitsTx, admitted::AdmittedId, format3::LapsingHoldRow, leases::Leases};
-use crate::{
-    codec::{
-        self,
-        keys::{self, Kind},
-    },
-    expire::Verdict,
-    limits::{
-        bounds::{ADMITTED_ID_US, BUCKET_RECHECK_US, ROW_ADVANCE_AGE_US},
-        counter::{
-            Counter, Subject,
-            bucket::{Bucket, DEFAULT_KEY, PlanState},
-        },
-    },
-    rows::{RowsError, Table, corrupt, read},
-    time::ShardTime,
-};
+use super::{AdmittedId, LapsingHoldRow, Leases, LimitsTx};
+use crate::codec::keys::{self, Kind};
+use crate::limits::bounds::{ADMITTED_ID_US, BUCKET_RECHECK_US};
+use crate::limits::counter::{Bucket, Counter, DEFAULT_KEY, PlanState};
+use crate::rows::{RowsError, Table, corrupt, read};
+use crate::{expire::Verdict, time::ShardTime};
 
 impl LimitsTx<'_> {
     /// A row comes up in the expiry table.
@@ -38,13 +27,13 @@ impl LimitsTx<'_> {
     fn counter_kept_until(&mut self, row: &Bytes) -> Result<Option<ShardTime>, RowsError> {
         let (policy, key) =
             keys::parse_counter(row).ok_or_else(|| corrupt(Table::State, row, "not a counter's key"))?;
-        let Some(chain) = self.chain(policy)? else { return Ok(None) };
-        let found = self.view().counter(Subject { chain: &chain, policy, key })?;
+        let Some(of) = self.subject(policy, key)? else { return Ok(None) };
+        let found = self.view().counter(&of)?;
         if let Counter::Quota(quota) = &found.value
             && quota.has_lagged()
             && found.row == row
         {
-            self.rows.put(Table::State, row.clone(), codec::encode(quota));
+            self.put(row.clone(), quota);
         }
         // The policy may count something else by now.
         Ok(found.value.kept_until(self.now).filter(|_| found.row == row))
@@ -65,12 +54,12 @@ impl LimitsTx<'_> {
         let written_at = bucket.as_of;
         let has_old_advance = bucket.advance.is_some() && self.succession.was_ever_open();
         let lagged = bucket.catch_up(&chain, key, &self.succession, self.now);
-        let counted = chain.newest().counted(key, bucket.plan());
+        let counted = chain.spec().counted(key, bucket.plan());
         if !bucket.is_full(counted) {
             // So the shard has to know only the changes and debits since a bucket was last looked at.
             if lagged || has_old_advance || self.succession.has_debit_within(written_at, self.now) {
                 self.prepare(&mut bucket, &chain, counted);
-                self.rows.put(Table::State, row.clone(), codec::encode(&bucket));
+                self.put(row.clone(), &bucket);
             }
             return Ok(Some(self.bucket_due(&bucket, counted)));
         }
@@ -78,9 +67,8 @@ impl LimitsTx<'_> {
         if written_at == self.now && chain.may_have_assignments() {
             return Ok(Some(self.bucket_due(&bucket, counted)));
         }
-        let in_use_until = written_at.plus_us(ROW_ADVANCE_AGE_US);
-        if bucket.advance.is_some() && in_use_until > self.now {
-            return Ok(Some(in_use_until));
+        if let Some(until) = bucket.advance_used_until(written_at).filter(|until| *until > self.now) {
+            return Ok(Some(until));
         }
         // A request_id admitted before a reset must find the epoch changed for as long as it is remembered.
         Ok((bucket.epoch > 0).then(|| written_at.plus_us(ADMITTED_ID_US)))

@@ -3,17 +3,15 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Found, View};
-use crate::{
-    codec::keys,
-    limits::{
-        bounds::{ABORTED_ATTEMPTS_MAX, TOMBSTONE_US},
-        counter::ledger::{Claim, Purpose},
-        items::{CheckItem, HoldId},
-        results::{Decision, Refusal},
-    },
-    rows::RowsError,
-    time::ShardTime,
-};
+use crate::limits::counter::{Bucket, Claim, Purpose, Subject};
+use crate::limits::items::{CheckItem, HoldId};
+use crate::limits::results::{Decision, Refusal};
+use crate::{codec::keys, rows::RowsError, time::ShardTime};
+
+/// How long an ended hold, or an abort that came before its hold, is remembered: far longer than a command is on its way.
+const TOMBSTONE_US: u64 = 60_000_000;
+/// Aborted attempts that a hold remembers; each is a request that ran into its deadline within [`TOMBSTONE_US`].
+pub const ABORTED_ATTEMPTS_MAX: usize = 8;
 
 /// What is known of a hold's id.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,7 +59,7 @@ pub(crate) struct Tentative {
 impl Tentative {
     pub(crate) fn claim(&self, cost: u64) -> Claim {
         let purpose = if self.is_leased { Purpose::HeldLease } else { Purpose::Hold };
-        Claim { purpose, epoch: self.epoch, taken_at: self.taken_at, ends_at: self.until, cost }
+        Claim { purpose, epoch: self.epoch, taken_at: self.taken_at, ends_at: self.until, cost, is_listed: true }
     }
 }
 
@@ -121,7 +119,7 @@ impl Held {
     pub(crate) fn repeats_refunded(&self, view: View<'_>) -> Result<bool, RowsError> {
         let Some(request_id) = &self.request_id else { return Ok(false) };
         for item in self.untaken.iter().filter_map(|&place| self.items.get(place as usize)) {
-            let earlier = view.admitted_id(&item.policy, &item.key, request_id)?.value;
+            let earlier = view.admitted_id(item, request_id)?.value;
             if earlier.is_some_and(|earlier| earlier.refund.is_some()) {
                 return Ok(true);
             }
@@ -134,12 +132,6 @@ impl Held {
         !self.untaken.iter().any(|&untaken| untaken as usize == place)
     }
 
-    /// What the items on this item's bucket cost together.
-    pub(crate) fn cost_on_bucket_of(&self, item: &CheckItem) -> u64 {
-        let same = self.items.iter().filter(|other| other.is_on_bucket_of(item));
-        same.fold(0, |sum, other| sum.saturating_add(other.cost))
-    }
-
     /// The answer to a hold of the same id that names other items: its request_id is taken.
     pub(crate) fn other_items(&self) -> Refusal {
         let (policy, key, admitted_cost) =
@@ -149,6 +141,11 @@ impl Held {
 }
 
 impl View<'_> {
+    /// The bucket as it stands now. Without a row it has the assigned plan.
+    pub(crate) fn bucket(&self, of: &Subject<'_>) -> Result<Found<Bucket>, RowsError> {
+        self.bucket_under(of, of.spec().known_plan(self.assignment(of)?.plan.as_deref()))
+    }
+
     /// Returns the decision of a hold that an earlier attempt of the same check has left.
     pub(crate) fn lapsing_hold_of(
         &self,

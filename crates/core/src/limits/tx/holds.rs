@@ -2,23 +2,19 @@
 //!
 //! A hold or an admission that is still there after [`OVERDUE_US`] is listed as overdue, and its shard's leader finishes it.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{Found, LimitsTx, View};
-use crate::{
-    cluster::ShardId,
-    codec::keys::{self, Kind},
-    expire::Verdict,
-    limits::{
-        bounds::{FENCE_US, OVERDUE_US},
-        counter::ledger::Claim,
-        items::{CheckItem, HoldId},
-        results::Decision,
-    },
-    rows::{ReadRows, RowsError, Table, corrupt, read},
-    time::ShardTime,
-};
+use crate::codec::keys::{self, Kind};
+use crate::limits::bounds::{FENCE_US, OVERDUE_US};
+use crate::limits::counter::Claim;
+use crate::limits::items::{CheckItem, HoldId};
+use crate::limits::results::Decision;
+use crate::rows::{ReadRows, RowsError, Table, corrupt, decode, read};
+use crate::{cluster::ShardId, expire::Verdict, time::ShardTime};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Hold {
@@ -38,8 +34,6 @@ pub(crate) struct HeldClaim {
     pub(crate) place: usize,
     pub(crate) created_revision: u64,
     pub(crate) claim: Claim,
-    /// The cost is that of a lease which follows the rules of format 3.
-    pub(crate) is_listed: bool,
 }
 
 /// What the deciding shard knows of an attempt. An attempt without a row is not admitted.
@@ -94,6 +88,15 @@ impl Overdue {
     }
 }
 
+/// Returns the attempts that have a hold on this shard.
+pub fn holding_attempts(rows: &dyn ReadRows) -> Result<BTreeSet<u128>, RowsError> {
+    let mut attempts = BTreeSet::new();
+    for (row, value) in rows.scan(Table::State, &Kind::Hold.prefix(), None, usize::MAX)? {
+        attempts.extend(decode::<Hold>(&row, &value)?.attempts.iter().map(|(attempt, _)| attempt));
+    }
+    Ok(attempts)
+}
+
 impl View<'_> {
     pub(crate) fn hold(&self, id: HoldId) -> Result<Found<Option<Hold>>, RowsError> {
         self.found(keys::hold(id))
@@ -107,9 +110,8 @@ impl View<'_> {
 impl LimitsTx<'_> {
     /// Removes a hold or an outcome.
     pub(crate) fn finish(&mut self, row: Bytes) -> Result<(), RowsError> {
-        let listed = keys::overdue(&row);
-        if self.rows.get(Table::State, &listed)?.is_some() {
-            self.rows.delete(Table::State, listed);
+        if self.has_row(&keys::overdue(&row))? {
+            self.rows.delete(Table::State, keys::overdue(&row));
         }
         self.rows.delete(Table::State, row);
         Ok(())

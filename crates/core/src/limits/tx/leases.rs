@@ -3,20 +3,13 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Found, LimitsTx, View};
-use crate::{
-    codec::keys,
-    limits::{
-        bounds::{ADMITTED_ID_US, LATE_SETTLE_US},
-        counter::{
-            Counter, Subject,
-            ledger::{Claim, Purpose},
-        },
-        items::CheckItem,
-        results::ItemResult,
-    },
-    rows::{RowsError, read},
-    time::ShardTime,
-};
+use crate::codec::{self, keys};
+use crate::limits::bounds::{ADMITTED_ID_US, LATE_SETTLE_US};
+use crate::limits::counter::{Claim, Counter, Purpose, Subject};
+use crate::limits::items::CheckItem;
+use crate::limits::results::ItemResult;
+use crate::rows::{RowsError, read};
+use crate::time::ShardTime;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Leases(pub(crate) Vec<Lease>);
@@ -34,7 +27,7 @@ pub(crate) struct Lease {
     pub(crate) settled: Option<u64>,
     /// This is the answer to the check, and later that to the settle.
     pub(crate) result: ItemResult,
-    #[serde(default, skip_serializing_if = "LeaseKind::is_listed")]
+    #[serde(default, skip_serializing_if = "codec::is_default")]
     pub(crate) kind: LeaseKind,
 }
 
@@ -46,12 +39,6 @@ pub(crate) enum LeaseKind {
     SetAside,
     /// It is set aside for a check that may still be aborted, so it is not forgotten.
     Held,
-}
-
-impl LeaseKind {
-    pub(crate) fn is_listed(&self) -> bool {
-        *self == LeaseKind::Listed
-    }
 }
 
 impl Lease {
@@ -70,12 +57,12 @@ impl Lease {
 
     pub(crate) fn claim(&self) -> Claim {
         let Lease { epoch, taken_at, ends_at, cost, .. } = *self;
-        Claim { purpose: Purpose::Lease, epoch, taken_at, ends_at, cost }
+        Claim { purpose: Purpose::Lease, epoch, taken_at, ends_at, cost, is_listed: self.kind == LeaseKind::Listed }
     }
 }
 
 impl Leases {
-    pub(crate) fn position(&self, of: Subject<'_>) -> Option<usize> {
+    pub(crate) fn position(&self, of: &Subject<'_>) -> Option<usize> {
         self.0.iter().position(|it| it.policy == of.policy && it.created_revision == of.chain.created_revision)
     }
 

@@ -1,31 +1,28 @@
 //! A command's access to the rows of the limits, at the time of its entry. A row that expires is filed once in the expiry table.
 
-pub(super) mod admitted;
-pub(super) mod applied;
-pub(super) mod assignments;
-pub(super) mod buckets;
+mod admitted;
+mod applied;
+mod assignments;
+mod buckets;
 mod counters;
 mod expire;
-pub(super) mod format3;
-pub(super) mod holds;
-pub(super) mod leases;
-pub(super) mod policies;
+mod format3;
+mod holds;
+mod leases;
+mod policies;
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
-use self::{applied::AppliedLimits, policies::Chains};
-use super::counter::{bucket::Bucket, succession::Succession};
-use crate::{
-    codec::{self, keys},
-    format::Format,
-    placement::Seat,
-    rows::{ReadRows, Rows, RowsError, Table, read},
-    time::ShardTime,
-    webhooks::ThresholdReached,
-};
+pub(crate) use self::{admitted::*, buckets::*, leases::*, policies::*};
+pub use self::{applied::*, assignments::*, format3::*, holds::*};
+use crate::codec::{self, keys};
+use crate::limits::counter::{Bucket, Succession};
+use crate::limits::results::Refusal;
+use crate::rows::{ReadRows, Rows, RowsError, Table, read};
+use crate::{format::Format, placement::Seat, time::ShardTime, webhooks::ThresholdReached};
 
 /// What a shard's machine keeps of the limits. All of it comes from the rows, or from the entry that is being applied.
 #[derive(Debug, Default)]
@@ -78,6 +75,33 @@ pub(crate) struct Found<T> {
     pub(crate) value: T,
 }
 
+/// Why nothing was decided.
+pub(crate) enum Stop {
+    Refused(Refusal),
+    Rows(RowsError),
+}
+
+impl From<RowsError> for Stop {
+    fn from(error: RowsError) -> Stop {
+        Stop::Rows(error)
+    }
+}
+
+impl From<Refusal> for Stop {
+    fn from(refusal: Refusal) -> Stop {
+        Stop::Refused(refusal)
+    }
+}
+
+impl Stop {
+    pub(crate) fn refusal(self) -> Result<Refusal, RowsError> {
+        match self {
+            Stop::Refused(refusal) => Ok(refusal),
+            Stop::Rows(error) => Err(error),
+        }
+    }
+}
+
 impl<T> Found<T> {
     pub(crate) fn map<U>(self, change: impl FnOnce(T) -> U) -> Found<U> {
         Found { row: self.row, exists: self.exists, value: change(self.value) }
@@ -100,7 +124,7 @@ impl LimitsState {
 
     /// The entry was applied.
     pub(crate) fn end_entry(&mut self, now: ShardTime, format: Format) {
-        self.applied.note_shard(self.succession.clone().unwrap_or_default(), now, format);
+        self.applied.shard = Some((self.succession.clone().unwrap_or_default(), now, format));
     }
 
     pub(crate) fn take_applied(&mut self) -> AppliedLimits {
@@ -113,7 +137,11 @@ pub(crate) fn read_succession(rows: &(impl ReadRows + ?Sized)) -> Result<Success
 }
 
 impl View<'_> {
-    fn found<T: DeserializeOwned>(&self, row: Bytes) -> Result<Found<Option<T>>, RowsError> {
+    pub(crate) fn format(&self) -> Result<Format, RowsError> {
+        Format::of(self.rows)
+    }
+
+    pub(crate) fn found<T: DeserializeOwned>(&self, row: Bytes) -> Result<Found<Option<T>>, RowsError> {
         let value: Option<T> = read(self.rows, &row)?;
         Ok(Found { row, exists: value.is_some(), value })
     }
@@ -126,7 +154,7 @@ impl<'a> LimitsTx<'a> {
 
     pub(crate) fn change_succession(&mut self, change: impl FnOnce(&mut Succession)) {
         change(Arc::make_mut(&mut self.succession));
-        self.rows.put(Table::State, keys::SUCCESSION.clone(), codec::encode(&*self.succession));
+        self.put(keys::SUCCESSION.clone(), &*Arc::clone(&self.succession));
         self.state.succession = Some(Arc::clone(&self.succession));
     }
 
@@ -135,12 +163,20 @@ impl<'a> LimitsTx<'a> {
         View { rows: &*self.rows, now: self.now, seat: *seat, succession: &self.succession, held, memory: None }
     }
 
+    pub(crate) fn has_row(&self, row: &[u8]) -> Result<bool, RowsError> {
+        Ok(self.rows.get(Table::State, row)?.is_some())
+    }
+
+    pub(crate) fn put(&mut self, row: Bytes, value: &impl Serialize) {
+        self.rows.put(Table::State, row, codec::encode(value));
+    }
+
     /// Writes a row; one that is new is filed as due at `due`. A row written again stays filed where it is: when that
     /// comes up, `Expire` looks at the row and files it anew.
     pub(crate) fn put_expiring<T: Serialize>(&mut self, found: Found<T>, due: ShardTime) {
         if !found.exists {
             self.rows.put(Table::Expiry, keys::due(due, &found.row), Bytes::new());
         }
-        self.rows.put(Table::State, found.row, codec::encode(&found.value));
+        self.put(found.row, &found.value);
     }
 }

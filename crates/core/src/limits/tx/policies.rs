@@ -2,16 +2,13 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use super::LimitsTx;
-use crate::{
-    codec::{self, keys},
-    limits::{
-        bounds::POLICY_NAME_BYTES_MAX,
-        policy::{Policy, chain::PolicyChain},
-    },
-    rows::{ReadRows, RowsError, Table, read},
-    time::ShardTime,
-};
+use super::{LimitsTx, Stop};
+use crate::limits::bounds::POLICY_NAME_BYTES_MAX;
+use crate::limits::counter::Subject;
+use crate::limits::policy::{Policy, PolicyChain};
+use crate::limits::results::Refusal;
+use crate::rows::{ReadRows, RowsError, Table, read};
+use crate::{codec::keys, placement::Seat, time::ShardTime};
 
 /// Decoded policies by name: a copy of the [`keys::Kind::PolicyChain`] rows that were needed so far.
 #[derive(Debug, Default)]
@@ -28,6 +25,20 @@ impl Chains {
             self.0.insert(policy.to_owned(), Arc::clone(chain));
         }
         Ok(chain)
+    }
+
+    pub(crate) fn own_subject<'s>(
+        &mut self,
+        rows: &dyn ReadRows,
+        seat: Seat,
+        policy: &'s str,
+        key: &'s str,
+    ) -> Result<Subject<'s>, Stop> {
+        match self.get(rows, policy)? {
+            Some(chain) if seat.has(chain.placement(), policy, key) => Ok(Subject { chain, policy, key }),
+            Some(_) => Err(Refusal::Misplaced { policy: policy.to_owned() }.into()),
+            None => Err(Refusal::PolicyNotFound { policy: policy.to_owned() }.into()),
+        }
     }
 }
 
@@ -47,15 +58,20 @@ impl LimitsTx<'_> {
         self.state.chains.get(&*self.rows, policy)
     }
 
-    /// Returns whether the bucket belongs on this shard.
-    pub(crate) fn has(&self, chain: &PolicyChain, policy: &str, key: &str) -> bool {
-        self.state.seat.has(chain.placement(), policy, key)
+    /// Returns `None` if the policy is gone.
+    pub(crate) fn subject<'s>(&mut self, policy: &'s str, key: &'s str) -> Result<Option<Subject<'s>>, RowsError> {
+        Ok(self.chain(policy)?.map(|chain| Subject { chain, policy, key }))
+    }
+
+    /// Returns the subject that a caller names, if its counter belongs on this shard.
+    pub(crate) fn own_subject<'s>(&mut self, policy: &'s str, key: &'s str) -> Result<Subject<'s>, Stop> {
+        self.state.chains.own_subject(&*self.rows, self.state.seat, policy, key)
     }
 
     pub(crate) fn put_chain(&mut self, policy: &str, chain: PolicyChain) {
-        self.rows.put(Table::State, keys::policy_chain(policy), codec::encode(&chain));
+        self.put(keys::policy_chain(policy), &chain);
         let chain = Arc::new(chain);
-        self.state.applied.note_change(policy, Some(Arc::clone(&chain)));
+        self.state.applied.changes.push((policy.to_owned(), Some(Arc::clone(&chain))));
         self.state.chains.0.insert(policy.to_owned(), chain);
     }
 
@@ -64,7 +80,7 @@ impl LimitsTx<'_> {
             self.begin_clearing(policy, &chain)?;
         }
         self.rows.delete(Table::State, keys::policy_chain(policy));
-        self.state.applied.note_change(policy, None);
+        self.state.applied.changes.push((policy.to_owned(), None));
         self.state.chains.0.remove(policy);
         Ok(())
     }

@@ -13,7 +13,7 @@ use crate::kit::{Shard, ahead::SECOND, plans::*, webhooks::DAY_US};
 #[test]
 fn format_4_adds_the_ledger_decided_holds_and_dated_quotas() {
     let check = CheckCommand { items: vec![item(1, None, None)], request_id: None };
-    let commands: [Command; 7] = [
+    let commands: [Command; 8] = [
         holding(1, 7, item(2, None, None)),
         holding(2, 8, item(2, None, Some(DAY_US))),
         DecideCommand { id: HoldId(3), attempt: 9, holders: vec![ShardId(2)], check }.into(),
@@ -21,6 +21,7 @@ fn format_4_adds_the_ledger_decided_holds_and_dated_quotas() {
         EndHold { id: HoldId(4), attempt: 11, is_admitted: true }.into(),
         ForgetOutcome { attempt: 12 }.into(),
         checking(vec![item(1, None, Some(DAY_US))], Some("r")),
+        ordering_date(DATE_MS - 100_000, zone("UTC", 0)),
     ];
     let mut lines: Vec<_> = commands.iter().map(|command| ("Command".to_owned(), bytes_of(command))).collect();
     let replies = [
@@ -38,7 +39,7 @@ fn format_4_adds_the_ledger_decided_holds_and_dated_quotas() {
         shard.policy("api", draft(algorithm, after, &[]).check().unwrap());
         shard.now += DAY_US - SECOND + u64::from(algorithm == "calendar") * 2 * SECOND;
         shard.expire();
-        let kinds = [Kind::PolicyChain, Kind::Bucket, Kind::Quota, Kind::Leases];
+        let kinds = [Kind::PolicyChain, Kind::Bucket, Kind::Quota, Kind::Leases, Kind::Date];
         let rows = shard
             .rows
             .state

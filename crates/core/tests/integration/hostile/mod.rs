@@ -61,11 +61,12 @@ fn spec() -> impl Strategy<Value = PolicySpec> {
     let limit = (rate(), number()).prop_map(|(rate, burst)| Override::Limit { rate, burst });
     let overrides = prop::collection::btree_map(key_text(), prop_oneof![Just(Override::Deny), limit], 0..3);
     let escrow = select(vec![Escrow::Auto, Escrow::Auto, Escrow::Off]);
-    let options = prop_oneof![2 => Just(Box::default()), 1 => plans::options()];
+    let options = prop::option::weighted(0.33, plans::options());
     (rate(), number(), any::<bool>(), overrides, vec(".{0,4}\\*?", 0..3), escrow, options).prop_map(
         |(rate, burst, sliding, overrides, exempt, escrow, options)| {
             let base = if sliding { sliding_window("1/s") } else { token_bucket("1/s", 1) };
-            PolicySpec { rate, burst, overrides, exempt: exempt.into(), escrow, options, ..base }
+            let (kind, plans, denies_default) = options.unwrap_or((base.kind.clone(), Default::default(), false));
+            PolicySpec { kind, rate, burst, plans, denies_default, overrides, exempt: exempt.into(), escrow, ..base }
         },
     )
 }

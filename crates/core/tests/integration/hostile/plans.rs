@@ -1,5 +1,7 @@
 //! Any numbers, dates and zones for plans, quotas, leases and slots, and damage to their rows.
 
+use std::collections::BTreeMap;
+
 use onceward_core::{cluster::ShardId, command::*, limits::*, query::Query, time::ShardTime};
 use proptest::{
     collection::{btree_map, vec},
@@ -23,15 +25,17 @@ fn signed() -> impl Strategy<Value = i64> {
     prop_oneof![number().prop_map(|number| number as i64), Just(i64::MAX), 1_700_000_000_i64..1_800_000_000]
 }
 
-pub fn options() -> impl Strategy<Value = Box<PolicyOptions>> {
+/// A kind, plans, and whether the default is to deny.
+pub fn options() -> impl Strategy<Value = (PolicyKind, BTreeMap<String, Override>, bool)> {
     let unit = select(vec![PeriodUnit::Day, PeriodUnit::Week, PeriodUnit::Month]);
-    let calendar = (unit, select(vec!["UTC", "UTC", ""]), vec(any::<u8>(), 0..4))
-        .prop_map(|(unit, zone, notify_at)| Meter::Quota(Calendar { unit, time_zone: zone.into(), notify_at }));
-    let meter = prop_oneof![Just(Meter::Rate), calendar, Just(Meter::Slots)];
+    let calendar =
+        (unit, select(vec!["UTC", "UTC", ""]), vec(any::<u8>(), 0..4)).prop_map(|(unit, zone, notify_at)| {
+            PolicyKind::Quota(Calendar { unit, time_zone: zone.into(), notify_at }.into())
+        });
+    let kind = prop_oneof![1 => select(vec![PolicyKind::TokenBucket, PolicyKind::SlidingWindow]), 1 => calendar, 1 => Just(PolicyKind::Slots)];
     let limit = (rate(), number()).prop_map(|(rate, burst)| Override::Limit { rate, burst });
     let plans = btree_map(plan_text(), prop_oneof![1 => Just(Override::Deny), 4 => limit], 0..4);
-    (meter, plans, prop::bool::weighted(0.2))
-        .prop_map(|(meter, plans, denies_default)| Box::new(PolicyOptions { meter, plans, denies_default }))
+    (kind, plans, prop::bool::weighted(0.2))
 }
 
 pub fn item_options() -> impl Strategy<Value = ItemOptions> {
@@ -56,7 +60,14 @@ fn set_date() -> impl Strategy<Value = Command> {
     let offset = || prop_oneof![any::<i32>(), -90_000..90_000];
     (number(), offset(), vec((signed(), offset()), 0..4), number()).prop_map(
         |(wall_ms, first, changes, retention_us)| {
-            SetDate { wall_ms, zones: vec![Zone { changes, ..zone("UTC", first) }], nonce: [0; 6], retention_us }.into()
+            SetDate {
+                wall_ms,
+                zones: vec![Zone { changes, ..zone("UTC", first) }],
+                nonce: [0; 6],
+                retention_us,
+                is_ordered: retention_us % 2 == 1,
+            }
+            .into()
         },
     )
 }
@@ -129,7 +140,8 @@ proptest! {
     ) {
         let mut shard = Shard::dated(slots("1", &[]));
         for (spec, options, wait_us, commands) in rounds {
-            shard.policy("api", PolicySpec { options, ..spec });
+            let (kind, plans, denies_default) = options;
+            shard.policy("api", PolicySpec { kind, plans, denies_default, ..spec });
             shard.now = shard.now.saturating_add(wait_us);
             for command in commands {
                 let mut other = shard.reopened();

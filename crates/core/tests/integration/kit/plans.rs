@@ -23,7 +23,7 @@ const RETENTION_US: u64 = 400_000 * DAY_US;
 /// Returns a policy of this algorithm. Each limit is `deny`, a number of slots, a rate, or a rate and a burst like `1/s:80`.
 pub fn draft(algorithm: &str, default: &str, plans: &[(&str, &str)]) -> PolicyDraft {
     let given = |text: &str| match (text.parse(), text.split_once(':')) {
-        _ if text == "deny" => OverrideDraft::Word(text.into()),
+        _ if text == "deny" => OverrideDraft::Text(text.into()),
         (Ok(limit), _) => OverrideDraft::Slots { limit },
         (_, Some((rate, burst))) => OverrideDraft::Limit { rate: Some(rate.into()), burst: burst.parse().ok() },
         _ => OverrideDraft::Limit { rate: Some(text.into()), burst: None },
@@ -31,7 +31,7 @@ pub fn draft(algorithm: &str, default: &str, plans: &[(&str, &str)]) -> PolicyDr
     let plans = plans.iter().map(|&(name, text)| (name.to_owned(), given(text))).collect();
     let draft = PolicyDraft { algorithm: Some(algorithm.into()), plans, ..PolicyDraft::default() };
     match given(default) {
-        OverrideDraft::Word(word) => PolicyDraft { default: Some(word), ..draft },
+        OverrideDraft::Text(word) => PolicyDraft { default: Some(word), ..draft },
         OverrideDraft::Limit { rate, burst } => PolicyDraft { rate, burst, ..draft },
         OverrideDraft::Slots { limit } => PolicyDraft { limit: Some(limit), ..draft },
     }
@@ -55,7 +55,12 @@ pub fn zone(name: &str, offset_s: i32) -> Zone {
 }
 
 pub fn setting_date(wall_ms: u64, zone: Zone) -> Command {
-    SetDate { wall_ms, zones: vec![zone], nonce: NONCE, retention_us: RETENTION_US }.into()
+    SetDate { wall_ms, zones: vec![zone], nonce: NONCE, retention_us: RETENTION_US, is_ordered: false }.into()
+}
+
+/// An operator vouches for this date.
+pub fn ordering_date(wall_ms: u64, zone: Zone) -> Command {
+    SetDate { wall_ms, zones: vec![zone], nonce: NONCE, retention_us: RETENTION_US, is_ordered: true }.into()
 }
 
 pub fn item(cost: u64, plan: Option<&str>, lease_us: Option<u64>) -> CheckItem {
@@ -102,6 +107,10 @@ impl Shard {
 
     pub fn set_date(&mut self, wall_ms: u64) {
         assert_eq!(self.apply(setting_date(wall_ms, zone("UTC", 0))), Reply::Noted);
+    }
+
+    pub fn order_date(&mut self, wall_ms: u64) {
+        assert_eq!(self.apply(ordering_date(wall_ms, zone("UTC", 0))), Reply::Noted);
     }
 
     pub fn check_items(&mut self, items: Vec<CheckItem>, request_id: Option<&str>) -> CheckReply {

@@ -49,7 +49,7 @@ fn base_of(policy: usize) -> Limit {
     match policies()[policy] {
         (_, Some(limit)) => limit,
         (ref spec, None) => Limit {
-            sliding: spec.algorithm == Algorithm::SlidingWindow,
+            sliding: spec.kind.algorithm() == Algorithm::SlidingWindow,
             amount: spec.rate.amount,
             window: spec.rate.window_us(),
             burst: spec.burst,
@@ -137,9 +137,9 @@ struct Trial {
 }
 
 impl Trial {
-    fn new(policy: usize) -> Trial {
+    fn new(policy: usize, format: Format) -> Trial {
         let mut shard = Shard::data();
-        shard.apply(RaiseFormat { to: Format::THREE }.into());
+        shard.apply(RaiseFormat { to: format }.into());
         shard.policy("api", policies()[policy].0.clone());
         let mut model = Model::new(base_of(policy), shard.now);
         model.denied = policies()[policy].1.is_none();
@@ -282,7 +282,7 @@ impl Trial {
     /// Another attempt on the hold of a slot.
     fn share(&mut self, slot: usize, cost: u64, lease: u64) {
         let attempt = self.attempts_of_slot[slot];
-        if attempt >= bounds::ABORTED_ATTEMPTS_MAX {
+        if attempt >= ABORTED_ATTEMPTS_MAX {
             return;
         }
         self.attempts_of_slot[slot] += 1;
@@ -382,11 +382,13 @@ proptest! {
 
     #[test]
     fn the_limiter_is_its_exact_model(policy in 0..policies().len(), steps in steps()) {
-        let mut trial = Trial::new(policy);
-        for step in &steps {
-            trial.step(step);
+        for format in [Format::THREE, Format::NEWEST] {
+            let mut trial = Trial::new(policy, format);
+            // These holds lapse, and the newest format has none of them. `plans_model` has its holds.
+            let is_drawn = |step: &&Step| format == Format::THREE || !matches!(step, Step::Hold { .. });
+            steps.iter().filter(is_drawn).for_each(|step| trial.step(step));
+            trial.close_ledgers();
         }
-        trial.close_ledgers();
     }
 
     /// More changes than are remembered, none of which the bucket's row saw.

@@ -1,6 +1,6 @@
 //! The rules of reservations and slots.
 
-use onceward_core::limits::bounds::{GRANTS_MAX, LATE_SETTLE_US};
+use onceward_core::limits::bounds::LATE_SETTLE_US;
 
 use super::*;
 use crate::kit::decision;

@@ -42,7 +42,7 @@ fn a_day_has_23_or_25_hours_by_the_offsets_in_the_entry() {
     let no_date = CheckReply::Refused(Refusal::NoDate { time_zone: berlin.name.clone() });
     assert_eq!(shard.peek_item(item(1, None, None)), no_date);
     for (change_ms, (since, hours)) in changes_ms.into_iter().zip([(2, 23), (3, 25)]) {
-        shard.apply(setting_date(change_ms, berlin.clone()));
+        shard.apply(ordering_date(change_ms, berlin.clone()));
         let Period { start_ms, end_ms, .. } = period(&mut shard);
         assert_eq!((change_ms - start_ms, end_ms - start_ms), (since * HOUR_MS, hours * HOUR_MS));
     }

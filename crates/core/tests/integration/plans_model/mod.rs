@@ -20,7 +20,7 @@ use self::{
     model::{Cost, Model, THRESHOLDS, end_after},
     steps::{PLANS, Plan, Step, UNITS, steps},
 };
-use crate::kit::{Shard, ahead::SECOND, plans::*, webhooks::DAY_US};
+use crate::kit::{Shard, ahead::SECOND, denying, plans::*, webhooks::DAY_US};
 
 const ZONES: [(&str, i64); 3] =
     [("Africa/Maputo", 7_200), ("Pacific/Kiritimati", 50_400), ("Pacific/Honolulu", -36_000)];
@@ -53,7 +53,7 @@ struct Trial {
 }
 
 impl Counting {
-    fn spec(self, limits: &BTreeMap<Plan, Limit>, zone: &str) -> PolicySpec {
+    fn spec(self, limits: &BTreeMap<Plan, Limit>, overridden: Option<Limit>, zone: &str) -> PolicySpec {
         let written = |&Limit { limit, amount, every_s }: &Limit| match self {
             Counting::Bucket => ("token_bucket", format!("{amount}/{every_s}s:{limit}")),
             Counting::Window => ("sliding_window", format!("{limit}/{WINDOW_S}s")),
@@ -63,7 +63,8 @@ impl Counting {
         let plans: Vec<_> = limits.iter().filter_map(|(plan, limit)| Some(((*plan)?, written(limit).1))).collect();
         let plans: Vec<_> = plans.iter().map(|(plan, text)| (*plan, text.as_str())).collect();
         let (algorithm, default) = written(&limits[&None]);
-        let mut draft = draft(algorithm, &default, &plans);
+        let overrides = overridden.map(|limit| draft(algorithm, &default, &[("k", &written(&limit).1)]).plans);
+        let mut draft = PolicyDraft { overrides: overrides.unwrap_or_default(), ..draft(algorithm, &default, &plans) };
         if let Counting::Quota(_) = self {
             (draft.time_zone, draft.notify_at) = (Some(zone.into()), THRESHOLDS.into());
         }
@@ -93,7 +94,7 @@ impl Counting {
 impl Trial {
     fn run(counting: Counting, steps: &[Step]) {
         let limits: BTreeMap<Plan, Limit> = [None].into_iter().chain(PLANS.map(Some)).zip(LIMITS).collect();
-        let shard = Shard::dated(counting.spec(&limits, ZONES[0].0));
+        let shard = Shard::dated(counting.spec(&limits, None, ZONES[0].0));
         let model = Model {
             now_us: shard.now,
             wall: (DATE_MS, shard.now),
@@ -101,6 +102,7 @@ impl Trial {
             offset_s: ZONES[0].1,
             local_s: LOCAL_S,
             limits,
+            overridden: None,
             assigned: None,
             plan: None,
             count: counting.full(),
@@ -149,6 +151,18 @@ impl Trial {
                 if let Count::Quota(quota) = &self.model.count {
                     self.set_date(quota.periods.bounds_ms(self.model.offset_s).1 - u64::from(!is_over));
                 }
+            }
+            Step::Leap { is_ahead } => {
+                let wrong_ms = if is_ahead { 2 * DATE_MS } else { 0 };
+                self.shard.apply(setting_date(wrong_ms, zone(self.zone, 0)));
+                self.set_date(self.model.wall_ms());
+            }
+            Step::OrderDate => self.order_date(),
+            Step::Interlude { is_exempt } => self.interlude(is_exempt),
+            Step::Override(limit) => {
+                let before = self.model.limit();
+                self.model.overridden = limit.map(|at| LIMITS[at]);
+                self.put_policy(before);
             }
             Step::Expire => _ = self.shard.expire(),
             Step::Reopen => self.shard = self.shard.reopened(),
@@ -236,6 +250,14 @@ impl Trial {
             Counting::Slots => false,
         };
         let Some(wait_us) = denied.retry_after_us.filter(|_| is_promised) else { return };
+        if let Counting::Quota(_) = self.counting {
+            // The wait may be longer than a date lasts that its leader doesn't keep up.
+            let mut later = self.shard.reopened();
+            later.now += wait_us;
+            let wall_ms = self.model.wall.0 + (later.now - self.model.wall.1) / 1_000;
+            later.apply(ordering_date(wall_ms, zone(self.zone, self.model.offset_s as i32)));
+            return assert!(result_of(later.peek_item(item)).allowed);
+        }
         self.shard.now += wait_us - 1;
         // A window pays its debt sooner if a lease lapses meanwhile.
         let is_exact = self.counting == Counting::Bucket || self.counting == Counting::Window && reserved == 0;
@@ -344,9 +366,48 @@ impl Trial {
             None if plan == Some(PLANS[0]) => _ = model.limits.remove(&plan),
             None => {}
         }
+        self.put_policy(before);
+    }
+
+    fn spec(&self) -> PolicySpec {
+        self.counting.spec(&self.model.limits, self.model.overridden, self.zone)
+    }
+
+    /// The key had this limit before.
+    fn put_policy(&mut self, before: Limit) {
+        let model = &mut self.model;
         model.count.change(before, model.limit());
         model.count.keep_reserved(model.limit(), model.reserved());
-        self.shard.policy("api", self.counting.spec(&model.limits, self.zone));
+        self.shard.policy("api", self.spec());
+    }
+
+    fn interlude(&mut self, is_exempt: bool) {
+        let exempt = PolicySpec { exempt: vec!["k".to_owned()].into(), ..self.spec() };
+        self.shard.policy("api", if is_exempt { exempt } else { denying(self.spec(), "k") });
+        let result = self.shard.check(1);
+        assert_eq!((result.allowed, result.exempt), (is_exempt, is_exempt));
+        self.shard.policy("api", self.spec());
+        self.shard.now = self.model.now_us;
+    }
+
+    fn order_date(&mut self) {
+        if let Counting::Quota(_) = self.counting {
+            // The key is used under the wrong date. One that is not gets its former count back, which `plans::dates` shows.
+            self.ids += 1;
+            self.shard.reserve(&self.ids.to_string(), 0, SECOND);
+            self.shard.settle_at(&self.ids.to_string(), 0);
+            self.model.switch(self.model.chosen(None));
+            self.model.tell(false);
+        }
+        let (wall_ms, model) = (self.model.wall_ms(), &mut self.model);
+        self.shard.apply(ordering_date(wall_ms, zone(self.zone, model.offset_s as i32)));
+        model.wall = (wall_ms, model.now_us);
+        if model.date_ms > wall_ms + 60_000 {
+            (model.date_ms, model.local_s) = (wall_ms, (wall_ms / 1_000) as i64 + model.offset_s);
+            if let (Counting::Quota(unit), Count::Quota(quota)) = (self.counting, &mut model.count) {
+                quota.periods = Periods::new(unit, self.anchor, model.local_s);
+            }
+        }
     }
 
     fn reschedule(&mut self, unit: Option<PeriodUnit>, place: Option<usize>) {
@@ -358,7 +419,7 @@ impl Trial {
         }
         self.shard.apply(setting_date(self.model.wall_ms(), zone(self.zone, self.model.offset_s as i32)));
         self.model.wall = (self.model.wall_ms(), self.model.now_us);
-        self.shard.policy("api", self.counting.spec(&self.model.limits, self.zone));
+        self.shard.policy("api", self.spec());
         self.wait(0);
     }
 
@@ -403,6 +464,7 @@ impl Trial {
             assert!(self.shard.end_hold(cost.id, 1, true));
         }
         self.shard.now += 100_000 * DAY_US;
+        self.shard.order_date(DATE_MS + 100_000 * DAY_US / 1_000);
         self.shard.expire();
         let kinds = [
             Kind::Bucket,

@@ -21,6 +21,7 @@ pub struct Model {
     /// The latest time that the zones of the policy have shown while it had them.
     pub local_s: i64,
     pub limits: BTreeMap<Plan, Limit>,
+    pub overridden: Option<Limit>,
     pub assigned: Plan,
     /// The key was last counted under this plan.
     pub plan: Plan,
@@ -88,7 +89,7 @@ impl Model {
     }
 
     pub fn limit(&self) -> Limit {
-        self.limits[&self.known(self.plan)]
+        self.overridden.unwrap_or(self.limits[&self.known(self.plan)])
     }
 
     pub fn switch(&mut self, plan: Plan) {

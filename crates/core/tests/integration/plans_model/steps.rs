@@ -53,6 +53,18 @@ pub enum Step {
     Reschedule(Option<PeriodUnit>, Option<usize>),
     /// The wall clocks jump by so many ms.
     Jump(i64),
+    /// The wall clocks are years ahead or behind for a moment.
+    Leap {
+        is_ahead: bool,
+    },
+    /// An operator sets the date by the wall clocks.
+    OrderDate,
+    /// The key is exempt, or denied by an override, while it is asked for once.
+    Interlude {
+        is_exempt: bool,
+    },
+    /// The key gets an override with one of the limits, or loses it.
+    Override(Option<usize>),
     /// The wall clocks jump to the last ms of the period, or to the first of the next.
     JumpToEnd {
         is_over: bool,
@@ -88,6 +100,10 @@ pub fn steps() -> impl Strategy<Value = Vec<Step>> {
         1 => (-86_400_000_i64..70 * 86_400_000).prop_map(Step::Jump),
         1 => (-86_400_000_i64..0).prop_map(Step::Jump),
         2 => any::<bool>().prop_map(|is_over| Step::JumpToEnd { is_over }),
+        1 => any::<bool>().prop_map(|is_ahead| Step::Leap { is_ahead }),
+        1 => Just(Step::OrderDate),
+        1 => any::<bool>().prop_map(|is_exempt| Step::Interlude { is_exempt }),
+        1 => weighted(0.4, 0_usize..4).prop_map(Step::Override),
         4 => Just(Step::Expire),
         1 => Just(Step::Reopen),
         1 => Just(Step::HandOver),

@@ -33,7 +33,7 @@ pub struct Seen {
 impl Report {
     pub fn new(items: &[CheckItem], limits: &[LimitSpec]) -> Report {
         let is_leased = |item: &CheckItem| {
-            items.iter().any(|other| other.options.lease_us.is_some() && other.is_on_bucket_of(item))
+            items.iter().any(|other| other.options.lease_us.is_some() && other.is_on_counter_of(item))
         };
         let lines = items.iter().zip(limits).filter(|(item, _)| is_leased(item));
         Report {
@@ -52,7 +52,7 @@ impl Report {
 
     /// Returns each lease once, with this action.
     pub fn leases(&self, action: LeaseAction) -> Vec<LeaseItem> {
-        let is_first = |at: usize, item| !self.lines[..at].iter().any(|(other, _)| other.is_on_bucket_of(item));
+        let is_first = |at: usize, item| !self.lines[..at].iter().any(|(other, _)| other.is_on_counter_of(item));
         let firsts = self.lines.iter().enumerate().filter(|(at, (item, _))| is_first(*at, item));
         firsts.map(|(_, (item, _))| LeaseItem { policy: item.policy.clone(), key: item.key.clone(), action }).collect()
     }

@@ -2,7 +2,7 @@
 
 use onceward_core::{
     gates::{GateSpec, LimitSpec},
-    limits::{FieldError, Meter, Override, Policy, PolicySpec},
+    limits::{FieldError, Override, Policy, PolicyKind, PolicySpec},
 };
 use onceward_http::problem::Problem;
 
@@ -17,10 +17,10 @@ pub fn check(spec: &GateSpec, policies: &[Policy]) -> Result<Vec<String>, Proble
                 refuse("policy", format!("must be a policy that exists; there is no {name:?} yet"));
                 continue;
             };
-            if let Some(plan) = limit.options.fixed_plan().filter(|plan| !policy.options.plans.contains_key(*plan)) {
+            if let Some(plan) = limit.options.fixed_plan().filter(|plan| !policy.plans.contains_key(*plan)) {
                 refuse("plan", format!("must be a plan that exists; {name:?} has no plan {plan:?}"));
             }
-            if policy.options.meter == Meter::Slots && limit.options.awaits_answer() {
+            if policy.kind == PolicyKind::Slots && limit.options.awaits_answer() {
                 let field = if limit.options.settle.is_some() { "settle" } else { "counts" };
                 refuse(field, format!("is not for {name:?}, whose slots are freed whatever the answer is"));
             }
@@ -32,10 +32,10 @@ pub fn check(spec: &GateSpec, policies: &[Policy]) -> Result<Vec<String>, Proble
 
 /// Completes "the cost …" for the default and for each plan that is too small for it.
 fn never_admitted(limit: &LimitSpec, policy: &PolicySpec) -> Vec<String> {
-    let (name, plans) = (limit.policy.as_str(), &policy.options.plans);
+    let (name, plans) = (limit.policy.as_str(), &policy.plans);
     let fixed = limit.options.fixed_plan();
     let mut bursts = Vec::new();
-    if fixed.is_none() && !policy.options.denies_default {
+    if fixed.is_none() && !policy.denies_default {
         bursts.push((if plans.is_empty() { "" } else { " without a plan" }.to_owned(), policy.burst));
     }
     for (plan, given) in plans.iter().filter(|(plan, _)| fixed.is_none_or(|fixed| fixed == *plan)) {
@@ -43,7 +43,7 @@ fn never_admitted(limit: &LimitSpec, policy: &PolicySpec) -> Vec<String> {
             bursts.push((format!(" under the plan {plan:?}"), *burst));
         }
     }
-    let word = if policy.options.meter == Meter::Rate { "burst" } else { "limit" };
+    let word = if policy.kind.is_rate() { "burst" } else { "limit" };
     let small = bursts.into_iter().filter(|(_, burst)| limit.cost > *burst);
     small.map(|(under, burst)| format!("is never admitted{under}, because {name:?} has a {word} of {burst}")).collect()
 }

@@ -432,6 +432,13 @@ impl Service for Fake {
         })
     }
 
+    fn set_date(&self, said_ms: u64, deadline: Instant) -> Served<'_, Result<u64, u64>> {
+        self.call(format!("set date {said_ms}"), deadline, move |script| {
+            script.policies.clone()?;
+            Ok(Ok(said_ms))
+        })
+    }
+
     fn reencrypt<'a>(&'a self, from: Cursor, _: Encrypt<'a>, deadline: Instant) -> Served<'a, Reencrypted> {
         self.call(format!("reencrypt {from:?}"), deadline, |script| {
             script.policies.clone()?;

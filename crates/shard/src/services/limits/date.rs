@@ -1,8 +1,9 @@
 //! Tells shards the date, by the wall clocks of a majority of their voters. A change of a quota or its first check in a term does that, and
-//! the leader keeps it up from then on.
+//! the leader keeps it up from then on. A date that the clocks have leapt away from, or that is ahead of them, needs an operator.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    fmt,
     sync::Arc,
     time::Duration,
 };
@@ -12,14 +13,20 @@ use onceward_core::{
     cluster::{NodeId, ShardId},
     faults::{self, Fault},
     format::Capability,
-    limits::{CopyPolicies, Meter, PolicyChange, SetDate, ShardDate},
+    limits::{CopyPolicies, PolicyChange, SetDate, ShardDate, bounds::DATE_MS_MAX},
 };
 use tokio::time::{Instant, sleep, timeout_at};
+use tracing::{info, warn};
 
 use crate::{
     actor::shard_actor::Shard,
     membership::formats,
-    routing::{router::Router, wire},
+    routing::{
+        outcome::{NotApplied, ServiceError},
+        router::Router,
+        wire,
+    },
+    services::policies,
     surroundings::{Surroundings, draw_nonce},
     zones,
 };
@@ -29,6 +36,8 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 const OFF_MS_MAX: u64 = 100;
 /// It is also set this often, which renews the offsets of the zones.
 const AGE_US_MAX: u64 = 3_600_000_000;
+/// An operator names the day in any zone, so its noon in UTC is at most this far from the clocks.
+const SAID_OFF_MS_MAX: u64 = 26 * 3_600_000;
 /// Once a majority has answered, the others have this long. Without them, a clock that is behind would decide.
 const GRACE: Duration = Duration::from_millis(100);
 
@@ -73,10 +82,7 @@ pub(super) async fn set(router: &Router, shard: ShardId, zone: &str, deadline: I
 
 /// A shard notes the date at which it gets an edit of a quota. This sets it before, and returns whether the copy may follow.
 pub(crate) async fn set_for_edits(router: &Router, shard: ShardId, copy: &CopyPolicies, deadline: Instant) -> bool {
-    let zone = |change: &PolicyChange| match &change.policy.as_ref()?.spec.options.meter {
-        Meter::Quota(calendar) => Some(calendar.time_zone.clone()),
-        Meter::Rate | Meter::Slots => None,
-    };
+    let zone = |change: &PolicyChange| Some(change.policy.as_ref()?.spec.kind.calendar()?.time_zone.clone());
     let zones = Vec::from_iter(copy.changes.iter().filter_map(zone).collect::<BTreeSet<_>>());
     zones.is_empty()
         || !formats::of_cluster(router).has(Capability::DatedQuotas)
@@ -87,40 +93,103 @@ async fn set_with_zones(router: &Router, shard: ShardId, zones: &[String], deadl
     let voters = router.surroundings.layout().voters(shard);
     let clocks = Clocks::read(&router.surroundings, voters.iter().copied().collect(), deadline).await;
     let Some(wall_ms) = clocks.of_majority(&voters) else { return false };
-    submit(router, shard, wall_ms, zones, deadline).await
+    submit(router, shard, setting(router, wall_ms, zones), deadline).await
 }
 
-async fn submit(router: &Router, shard: ShardId, wall_ms: u64, zones: &[String], deadline: Instant) -> bool {
+fn setting(router: &Router, wall_ms: u64, zones: &[String]) -> SetDate {
     let zones = zones.iter().filter_map(|name| zones::offsets(name, wall_ms)).collect();
     let (nonce, retention_us) = (draw_nonce(&router.surroundings), router.surroundings.tuning.retention_us);
-    router.submit(shard, SetDate { wall_ms, zones, nonce, retention_us }, deadline).await.applied().is_some()
+    SetDate { wall_ms, zones, nonce, retention_us, is_ordered: false }
 }
 
-/// Keeps the dates of the shards that this node leads. It sends nothing while none of them has a date.
+async fn submit(router: &Router, shard: ShardId, setting: SetDate, deadline: Instant) -> bool {
+    router.submit(shard, setting, deadline).await.applied().is_some()
+}
+
+/// Sets the date of all data shards by the clocks, however far that is. Returns what the clocks say. If they don't agree with the
+/// operator, that is an error and nothing is changed.
+pub(crate) async fn order(router: &Router, said_ms: u64, deadline: Instant) -> Result<Result<u64, u64>, ServiceError> {
+    let (surroundings, layout) = (&router.surroundings, router.surroundings.layout());
+    let policies = policies::list(router, deadline).await?;
+    let zones = policies.iter().filter_map(|policy| Some(policy.spec.kind.calendar()?.time_zone.clone()));
+    let zones = Vec::from_iter(zones.collect::<BTreeSet<_>>());
+    let clocks = Clocks::read(surroundings, layout.nodes.keys().copied().collect(), deadline).await;
+    let shards = surroundings.manifest.shards().filter(|shard| !shard.is_system());
+    let dates: Option<Vec<_>> = shards.map(|shard| Some((shard, clocks.of_majority(&layout.voters(shard))?))).collect();
+    let dates = dates.ok_or(NotApplied::NoQuorum)?;
+    let furthest_ms = dates.iter().map(|(_, wall_ms)| *wall_ms).max_by_key(|wall_ms| wall_ms.abs_diff(said_ms));
+    let furthest_ms = furthest_ms.expect("a cluster has data shards");
+    if furthest_ms.abs_diff(said_ms) > SAID_OFF_MS_MAX {
+        return Ok(Err(furthest_ms));
+    }
+    let ordered = |wall_ms| SetDate { is_ordered: true, ..setting(router, wall_ms, &zones) };
+    let done = join_all(dates.into_iter().map(|(shard, wall_ms)| submit(router, shard, ordered(wall_ms), deadline)));
+    if done.await.contains(&false) { Err(ServiceError::Unknown) } else { Ok(Ok(furthest_ms)) }
+}
+
+/// Keeps the dates of the shards that this node leads, and watches those of all its replicas. It sends nothing while none of them
+/// has a date.
 pub(crate) async fn keep(router: Arc<Router>) {
     loop {
         sleep(LOOK_EVERY).await;
         let layout = router.surroundings.layout();
-        let dated: Vec<_> = router.local_shards().filter(|shard| date_if_led(shard).is_some()).collect();
+        let dated: Vec<_> = router.local_shards().filter(|shard| date_of(shard).is_some()).collect();
         let voters = dated.iter().flat_map(|shard| layout.voters(shard.id)).collect();
         let clocks = Clocks::read(&router.surroundings, voters, Instant::now() + LOOK_EVERY).await;
-        join_all(dated.iter().map(|shard| correct(&router, shard, clocks.of_majority(&layout.voters(shard.id))))).await;
+        let wall_ms = |shard: &Shard| clocks.of_majority(&layout.voters(shard.id));
+        let wrong = dated.iter().find_map(|shard| WrongDate::of(shard, wall_ms(shard)?));
+        match (std::mem::replace(&mut *router.surroundings.stats.wrong_date.lock(), wrong), wrong) {
+            (None, Some(wrong)) => warn!("{wrong}"),
+            (Some(_), None) => info!("the date of quotas is no longer known to be wrong"),
+            _ => {}
+        }
+        join_all(dated.iter().map(|shard| correct(&router, shard, wall_ms(shard)))).await;
     }
 }
 
-fn date_if_led(shard: &Shard) -> Option<ShardDate> {
-    shard.leads().ok()?;
+fn date_of(shard: &Shard) -> Option<ShardDate> {
     shard.group.read(|rows| ShardDate::of(rows)).ok()?
 }
 
 async fn correct(router: &Router, shard: &Shard, wall_ms: Option<u64>) -> Option<bool> {
-    let (wall_ms, date, now) = (wall_ms?, date_if_led(shard)?, shard.clock_now()?);
+    shard.leads().ok()?;
+    let (wall_ms, date, now) = (wall_ms?, date_of(shard)?, shard.clock_now()?);
+    let wall_ms = if date.refuses(wall_ms, now) { date.now_ms(now) } else { wall_ms };
     let is_right = date.expected_ms(now).abs_diff(wall_ms) <= OFF_MS_MAX && now.since_us(date.set_at) < AGE_US_MAX;
     if is_right && date.term == shard.group.leadership().borrow().term {
         return None;
     }
     let zones: Vec<String> = shard.group.read(ShardDate::zones).ok()?.into_iter().map(|zone| zone.name).collect();
-    Some(submit(router, shard.id, wall_ms, &zones, Instant::now() + LOOK_EVERY).await)
+    Some(submit(router, shard.id, setting(router, wall_ms, &zones), Instant::now() + LOOK_EVERY).await)
+}
+
+/// The date of a shard differs from the wall clocks, and doesn't follow them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct WrongDate {
+    date_ms: u64,
+    wall_ms: u64,
+}
+
+impl WrongDate {
+    fn of(shard: &Shard, wall_ms: u64) -> Option<WrongDate> {
+        let (date, now) = (date_of(shard)?, shard.clock_now()?);
+        let is_wrong = date.refuses(wall_ms, now) || date.is_ahead_of(wall_ms, now);
+        is_wrong.then(|| WrongDate { date_ms: date.now_ms(now), wall_ms })
+    }
+}
+
+impl fmt::Display for WrongDate {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [date, clocks] = [self.date_ms, self.wall_ms].map(|ms| {
+            let at = jiff::Timestamp::from_millisecond(ms.min(DATE_MS_MAX) as i64).expect("it is before the year 9000");
+            at.strftime("%Y-%m-%d %H:%M UTC")
+        });
+        write!(
+            f,
+            "Quotas have the date {date}, and most clocks say {clocks}. Set the clocks right, or if they are, run `onceward set-date` \
+             with today's date."
+        )
+    }
 }
 
 #[cfg(test)]

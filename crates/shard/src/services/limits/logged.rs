@@ -15,8 +15,8 @@ use onceward_core::{
     cluster::ShardId,
     faults::{self, Fault},
     limits::{
-        Allowance, CheckItem, CheckReply, Decision, ItemResult, Meter, Mode, NoteRefusal, OnUnavailable, PeekQuery,
-        Refusal,
+        Allowance, CheckItem, CheckReply, Decision, ItemResult, Mode, NoteRefusal, OnUnavailable, PeekQuery,
+        PolicyKind, Refusal,
     },
     query::Query,
     seams::Entropy,
@@ -28,13 +28,10 @@ use super::{
     CheckAnswer, CheckError, CheckRequest, Degraded, Limits, asking::ShardReply, attempt::Attempt, held::Undecided,
     placing::Part,
 };
-use crate::{
-    routing::{
-        forward::Check,
-        liveness::Wait,
-        outcome::{NotApplied, ServiceError},
-    },
-    services::fallback::cost_on_bucket,
+use crate::routing::{
+    forward::Check,
+    liveness::Wait,
+    outcome::{NotApplied, ServiceError},
 };
 
 /// The first pause while other checks hold the missing tokens: about as long as most checks take. Each pause is twice
@@ -335,14 +332,14 @@ impl Run {
         for ((place, item), policy) in part.places.iter().zip(&part.items).zip(&known) {
             // Exempt and blocked keys are decided by the policy alone, so the shard isn't needed.
             let Allowance::Limit(terms) = policy.spec.guess(&item.key, &item.options.plan) else { continue };
-            let (cost, burst) = (cost_on_bucket(&part.items, item), terms.burst());
-            if policy.spec.options.meter == Meter::Slots
+            let (cost, burst) = (item.cost_among(&part.items), terms.burst());
+            if policy.spec.kind == PolicyKind::Slots
                 && item.options.lease_us.is_none()
                 && self.request.mode != Mode::Peek
             {
                 return Err(CheckError::Refused(Refusal::NeedsLease { policy: item.policy.clone() }));
             }
-            if cost > burst && policy.spec.options.plans.is_empty() {
+            if cost > burst && policy.spec.plans.is_empty() {
                 let (policy, key) = (item.policy.clone(), item.key.clone());
                 return Err(CheckError::Refused(Refusal::CostExceedsBurst { policy, key, cost, burst }));
             }

@@ -244,7 +244,7 @@ impl Limits {
         let has_advance = |item: &CheckItem| {
             policies.get(&item.policy).is_none_or(|policy| match policy.spec.guess(&item.key, &item.options.plan) {
                 Allowance::Limit(terms) => {
-                    let may_fit = item.cost <= terms.advance() || !policy.spec.options.plans.is_empty();
+                    let may_fit = item.cost <= terms.advance() || !policy.spec.plans.is_empty();
                     policy.spec.escrow == Escrow::Auto && may_fit
                 }
                 Allowance::Exempt | Allowance::Deny => true,

@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 use futures::future::join_all;
 use onceward_core::{
     cluster::ShardId,
+    faults::{self, Fault},
     limits::{FenceCommand, Overdue},
 };
 use tokio::time::{Instant, sleep};
@@ -42,6 +43,7 @@ async fn finish_one(router: &Arc<Router>, shard: ShardId, overdue: Overdue) -> O
             for nonce in attempts {
                 let (fence, deadline) = (FenceCommand { attempt: nonce }, Instant::now() + SETTLE_TIMEOUT);
                 let is_admitted = router.submit(decider, fence, deadline).await.applied()?;
+                let is_admitted = is_admitted || faults::active(Fault::CommitUnasked);
                 Attempt { hold: id, nonce, lapses: false }.end_hold(router, shard, is_admitted).await?;
             }
         }

@@ -38,7 +38,7 @@ pub fn content(now: &Markup) -> Markup {
 /// What an operator should look at.
 pub fn troubles(status: &ClusterStatus, reports: &BTreeMap<NodeId, NodeReport>) -> Vec<String> {
     let mut troubles: Vec<String> = status.warnings.iter().map(|warning| format!("Settings: {warning}.")).collect();
-    troubles.extend(status.notices.iter().map(|notice| (*notice).to_owned()));
+    troubles.extend(status.notices.iter().cloned());
     for node in status.nodes.iter().filter(|node| !is_draining(status, node.id)) {
         if let Some(Some(why)) = &node.not_ready {
             troubles.push(format!("Node {} is not ready: {why}.", node.id));

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use maud::{Markup, html};
 use onceward_core::{
     idempotency::{RecordState, RecordSummary},
-    limits::{self, Policy},
+    limits::Policy,
 };
 use onceward_http::problem::Problem;
 
@@ -78,7 +78,7 @@ impl CustomerPage<'_> {
 
     fn usage(&self, usage: &Usage) -> Markup {
         let concerns = |(policy, meter): &&(Policy, Result<Meter, Problem>)| {
-            let is_listed = policy.spec.overrides.contains_key(self.key) || !policy.spec.options.is_default();
+            let is_listed = policy.spec.overrides.contains_key(self.key) || !policy.spec.is_plain_rate();
             is_listed || !meter.as_ref().is_ok_and(|meter| !meter.is_used() && !meter.usage.exempt)
         };
         let (shown, unused): (Vec<_>, Vec<_>) = usage.policies.iter().partition(concerns);
@@ -110,7 +110,7 @@ impl CustomerPage<'_> {
     }
 
     fn assign(&self, policies: &[&Policy]) -> Markup {
-        let plans: BTreeSet<&String> = policies.iter().flat_map(|policy| policy.spec.options.plans.keys()).collect();
+        let plans: BTreeSet<&String> = policies.iter().flat_map(|policy| policy.spec.plans.keys()).collect();
         let dialog = Dialog {
             id: "assign",
             opener: "Assign plan",
@@ -149,11 +149,11 @@ impl CustomerPage<'_> {
 }
 
 fn is_quota(policy: &Policy) -> bool {
-    matches!(policy.spec.options.meter, limits::Meter::Quota(_))
+    policy.spec.kind.calendar().is_some()
 }
 
 fn takes_assignments(policy: &Policy) -> bool {
-    !policy.spec.options.plans.is_empty() || is_quota(policy)
+    !policy.spec.plans.is_empty() || is_quota(policy)
 }
 
 fn endpoints(application: Option<&Application>) -> (Markup, Markup) {

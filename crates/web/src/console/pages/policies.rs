@@ -52,10 +52,10 @@ pub fn content(found: &[Policy], checks: &BTreeMap<String, Tally>, search: &str,
 }
 
 fn row(Policy { name, spec, .. }: &Policy, tally: Tally) -> Markup {
-    let plans = &spec.options.plans;
+    let plans = &spec.plans;
     html! {
         tr {
-            td.name { a href=(policy_path(name.as_str(), &[])) { (name) } " " div.quiet { (kind(spec.algorithm_name())) } }
+            td.name { a href=(policy_path(name.as_str(), &[])) { (name) } " " div.quiet { (kind(spec.kind.name())) } }
             td data-label="Default limit" { (limit_text(spec, default_limit(spec))) }
             td data-label="Plans" {
                 span.tags {

@@ -2,7 +2,7 @@
 
 use maud::{Markup, html};
 use onceward_api::{limits::assignments::PageBody, policies::warnings};
-use onceward_core::limits::{self, Policy};
+use onceward_core::limits::Policy;
 use onceward_http::problem::Problem;
 use onceward_traffic::{Estimate, Tally};
 
@@ -39,8 +39,8 @@ impl PolicyPage<'_> {
     pub fn content(&self) -> Markup {
         let (name, spec) = (self.policy.name.as_str(), &self.policy.spec);
         let about = html! {
-            (kind(spec.algorithm_name()))
-            @if let limits::Meter::Quota(calendar) = &spec.options.meter { ", time zone " (calendar.time_zone) }
+            (kind(spec.kind.name()))
+            @if let Some(calendar) = spec.kind.calendar() { ", time zone " (calendar.time_zone) }
         };
         html! {
             (ui::back(POLICIES.address, POLICIES.name))
@@ -86,7 +86,7 @@ impl PolicyPage<'_> {
                 thead { tr { th { "Plan" } th { "Limit" } } }
                 tbody {
                     tr { td { "Default" } td { (limit_text(spec, default_limit(spec))) } }
-                    @for (plan, limit) in &spec.options.plans {
+                    @for (plan, limit) in &spec.plans {
                         tr { td { (ui::badge(Tone::Info, plan)) } td { (limit_text(spec, *limit)) } }
                     }
                 }
@@ -110,7 +110,7 @@ impl PolicyPage<'_> {
                             tr {
                                 td.name { a href=(customer_path(&assignment.key)) { (assignment.key) } }
                                 td {
-                                    @if let Some(plan) = self.policy.spec.options.known(assignment.plan.as_deref()) {
+                                    @if let Some(plan) = self.policy.spec.known_plan(assignment.plan.as_deref()) {
                                         (ui::badge(Tone::Info, plan))
                                     } @else { "Default" }
                                 }
@@ -135,7 +135,7 @@ impl PolicyPage<'_> {
                 (ui::hidden("key", &self.shown.key))
                 (policy_form::fields(self.form, false))
                 div.buttons {
-                    @if self.policy.spec.options.is_default() { button name="try" value="true" { "Preview on the last hour" } }
+                    @if self.policy.spec.is_plain_rate() { button name="try" value="true" { "Preview on the last hour" } }
                     button.primary { "Save" }
                 }
             }

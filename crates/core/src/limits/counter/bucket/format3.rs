@@ -1,14 +1,18 @@
 //! Formats 2 and 3 keep the cost of a hold as a grant, which is set aside like a claim of the ledger. Format 3 takes the cost of a
 //! lease as spent, and only lists it.
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
-use super::Bucket;
-use crate::{
-    faults::{self, Fault},
-    limits::{bounds::GRANTS_MAX, items::HoldId, policy::terms::Terms},
-    time::ShardTime,
-};
+use super::Books;
+use crate::faults::{self, Fault};
+use crate::limits::counter::{Bucket, Claim, PlanState};
+use crate::limits::items::HoldId;
+use crate::limits::policy::Terms;
+use crate::time::ShardTime;
+
+/// Grants of one bucket that are outstanding at once: checks over several shards that are under way on it. At the bound
+/// the one that ends first is closed as spent, which costs admits; each takes some 50 bytes of the bucket's row.
+pub const GRANTS_MAX: usize = 256;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Grant {
@@ -28,6 +32,20 @@ impl Grant {
 }
 
 impl Bucket {
+    /// Puts the real cost in the place of a lease that counts as spent already.
+    pub(super) fn close_listed(&mut self, terms: &Terms, claim: &Claim, cost: u64) {
+        if cost < claim.cost {
+            self.refund(claim.epoch, claim.taken_at, claim.cost - cost);
+        } else {
+            self.charge(terms, cost - claim.cost);
+        }
+    }
+
+    /// Returns what comes back if the holds of all listed leases are aborted.
+    pub(super) fn listed_in_holds(&self) -> u64 {
+        self.books.listed.in_holds().saturating_sub(self.fill.debt(self.as_of, 0))
+    }
+
     pub(super) fn granted(&self) -> u64 {
         self.grants.iter().fold(0, |sum, grant| sum.saturating_add(grant.outstanding()))
     }
@@ -77,6 +95,17 @@ impl Bucket {
             let reserved = self.outstanding();
             let times = if faults::active(Fault::AbortTwice) { 2 } else { 1 };
             self.fill.put_back(grant.outstanding() * times, reserved);
+        }
+    }
+}
+
+/// Format 3 has only the first two fields.
+impl Serialize for Books {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Books { plan, listed, ledger, plan_state, paid_at_switches, claims_since } = self;
+        match (ledger.is_empty(), plan_state, paid_at_switches, claims_since) {
+            (true, PlanState::InUse, None, None) => (plan, listed).serialize(serializer),
+            _ => (plan, listed, ledger, plan_state, paid_at_switches, claims_since).serialize(serializer),
         }
     }
 }

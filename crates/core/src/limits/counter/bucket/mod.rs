@@ -1,36 +1,25 @@
 //! A bucket's row has its fill and its ledger. It catches up over the shard's debits as it does over the changes of its policy.
 
 pub(super) mod format2;
-mod format3;
+pub(super) mod format3;
 mod report;
 
-use serde::{Deserialize, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 
 use self::{format2::RowAdvance, format3::Grant};
-use super::{
-    Subject,
-    fill::Fill,
-    ledger::{Claim, Ledger, Purpose},
-    succession::Succession,
-};
-use crate::{
-    faults::{self, Fault},
-    format::{Capability, Format},
-    limits::{
-        bounds::BURST_MAX,
-        policy::{
-            chain::PolicyChain,
-            terms::{Algorithm, Allowance, Terms},
-        },
-    },
-    time::ShardTime,
-};
+use super::{Claim, Fill, Purpose, Subject, Succession, ledger::Ledger};
+use crate::faults::{self, Fault};
+use crate::format::{Capability, Format};
+use crate::limits::bounds::BURST_MAX;
+use crate::limits::policy::{Algorithm, Allowance, PolicyChain, Terms};
+use crate::limits::results::Verdict;
+use crate::{codec, time::ShardTime};
 
 /// The default bucket catches up as the bucket of this key, which can have no override.
 pub(crate) const DEFAULT_KEY: &str = "";
 
 /// See [`Bucket::without_row`] for a bucket that has no row.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bucket {
     /// The revision that created the policy. If the policy was deleted and created again, the row counts as absent.
     pub(crate) created_revision: u64,
@@ -45,7 +34,7 @@ pub struct Bucket {
     grants: Vec<Grant>,
     #[serde(default)]
     pub(crate) advance: Option<RowAdvance>,
-    #[serde(default, skip_serializing_if = "Books::is_blank")]
+    #[serde(default, skip_serializing_if = "codec::is_default")]
     pub(crate) books: Books,
     /// The row's advance, if it is that of a former leader and is yet to be taken.
     #[serde(skip)]
@@ -90,29 +79,10 @@ pub(crate) enum PlanState {
     Withdrawn,
 }
 
-/// Format 3 has only the first two fields.
-impl Serialize for Books {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Books { plan, listed, ledger, plan_state, paid_at_switches, claims_since } = self;
-        match (ledger.is_empty(), plan_state, paid_at_switches, claims_since) {
-            (true, PlanState::InUse, None, None) => (plan, listed).serialize(serializer),
-            _ => (plan, listed, ledger, plan_state, paid_at_switches, claims_since).serialize(serializer),
-        }
-    }
-}
-
 impl Books {
-    fn is_blank(&self) -> bool {
-        *self == Books::default()
-    }
-
     /// Returns whether a result has nothing to say of them. A hold lasts too short a time to change its fields.
     fn is_plain(&self) -> bool {
         self.plan.is_none() && self.listed.is_empty() && self.ledger.reserved.total() == 0
-    }
-
-    fn is_empty(&self) -> bool {
-        self.listed.is_empty() && self.ledger.is_empty()
     }
 
     fn leased(&self) -> u64 {
@@ -137,65 +107,43 @@ impl Owed {
 }
 
 impl Bucket {
-    fn full(chain: &PolicyChain, plan: Option<&str>, now: ShardTime) -> Bucket {
-        Bucket {
-            created_revision: chain.created_revision,
-            revision: chain.newest().revision,
-            epoch: 0,
-            as_of: now,
-            fill: Fill::Full,
-            grants: Vec::new(),
-            advance: None,
-            books: Books { plan: plan.map(str::to_owned), ..Books::default() },
-            owed: None,
-            coming: None,
-            held: 0,
-            taken_for_former: 0,
-        }
-    }
-
     /// Returns the bucket of a key that has no row. Without an override, it is a copy of its plan's `default` bucket.
     /// Otherwise it was full at the policy's last change, and has paid the debits since.
     pub(crate) fn without_row(
-        chain: &PolicyChain,
-        key: &str,
+        of: &Subject<'_>,
         plan: Option<&str>,
         default: Option<Bucket>,
         succession: &Succession,
         now: ShardTime,
     ) -> Bucket {
-        let newest = chain.newest();
-        let pays = !faults::active(Fault::DebitOnlyRows);
-        if let Some(mut bucket) = default.filter(|_| pays && !newest.spec.overrides.contains_key(key)) {
+        let (chain, counted, pays) = (&*of.chain, of.counted(plan), !faults::active(Fault::DebitOnlyRows));
+        if let Some(mut bucket) = default.filter(|_| pays && !of.spec().overrides.contains_key(of.key)) {
             bucket.catch_up(chain, DEFAULT_KEY, succession, now);
             return bucket;
         }
-        let counted = newest.counted(key, plan);
-        let full_at = match counted {
-            Allowance::Limit(terms) if pays && terms.advance() > 0 => {
-                ShardTime(now.0.saturating_sub(terms.debit_lasts_us())).max(chain.changed_at()).min(now)
-            }
-            _ => now,
+        let paying = counted.terms().filter(|terms| pays && terms.advance() > 0);
+        let since = |terms: Terms| ShardTime(now.0.saturating_sub(terms.debit_lasts_us())).max(chain.changed_at());
+        let mut bucket = Bucket {
+            created_revision: chain.created_revision,
+            revision: chain.revision(),
+            as_of: paying.map_or(now, since).min(now),
+            books: Books { plan: plan.map(str::to_owned), ..Books::default() },
+            ..Bucket::default()
         };
-        let mut bucket = Bucket::full(chain, plan, full_at);
         bucket.go_on(counted, chain, succession, now);
         bucket
     }
 
-    /// Brings the bucket to `now` and to the newest revision, piece by piece over the changes, debits and grants' ends
+    /// Brings the bucket to `now` and to the newest revision, piece by piece over the changes, debits and ends of claims
     /// between. Returns whether the revision is another one.
     pub(crate) fn catch_up(&mut self, chain: &PolicyChain, key: &str, succession: &Succession, now: ShardTime) -> bool {
-        self.owed = self
-            .advance
-            .filter(|advance| succession.owes_row_advance(advance.term))
-            .map(|advance| Owed { tokens: advance.tokens, taken_at: succession.former_silent_at() });
-        let newest = chain.newest();
-        let lagged = self.revision != newest.revision;
+        self.owe_row_advance(succession);
+        let lagged = self.revision != chain.revision();
         if lagged {
             self.follow(chain, key, succession);
-            self.revision = newest.revision;
+            self.revision = chain.revision();
         }
-        self.go_on(newest.counted(key, self.plan()), chain, succession, now);
+        self.go_on(chain.spec().counted(key, self.plan()), chain, succession, now);
         lagged
     }
 
@@ -207,7 +155,7 @@ impl Bucket {
             let loses_all = before.is_none() && succession.has_debit_within(self.as_of, stamp);
             self.go_on(before.unwrap_or(Allowance::Deny), chain, succession, stamp);
             if loses_all {
-                self.take(&chain.newest().spec.terms(), BURST_MAX);
+                self.take(&chain.spec().terms(), BURST_MAX);
             }
             // Full under every policy is only what nobody can have taken from.
             if matches!(before, Some(Allowance::Limit(_))) && self.is_settled() {
@@ -243,11 +191,12 @@ impl Bucket {
                 self.take(&terms, terms.burst());
             }
             for &due in debits.iter().filter(|&&due| !chain.had_escrow_off(ShardTime(due.0.saturating_sub(1)), due)) {
+                let debit = Owed { tokens: advance, taken_at: due };
                 if due > until {
-                    self.coming = Owed::sum(self.coming, Some(Owed { tokens: advance, taken_at: due }));
+                    self.coming = Owed::sum(self.coming, Some(debit));
                 } else {
-                    self.pass(allowance, due);
-                    self.take_for_former(&terms, advance);
+                    self.pay_row_advance(allowance, due);
+                    self.pay(&terms, debit);
                 }
             }
         }
@@ -261,10 +210,9 @@ impl Bucket {
 
     /// Goes over to the plan of `without_row`, which is the bucket that the key would have under that plan if it had no row.
     /// What is used stays used, as a debt if need be. The holds in the leader's memory count as spent.
-    pub(crate) fn switch(&mut self, of: Subject<'_>, without_row: &Bucket, succession: &Succession, format: Format) {
+    pub(crate) fn switch(&mut self, of: &Subject<'_>, without_row: &Bucket, succession: &Succession, format: Format) {
         let (from, to) = (of.terms(self.plan()), of.terms(without_row.plan()));
-        let counted = |plan| of.chain.newest().counted(of.key, plan);
-        let is_alike = counted(self.plan()) == counted(without_row.plan());
+        let is_alike = of.counted(self.plan()) == of.counted(without_row.plan());
         (self.books.plan, self.books.plan_state) = (without_row.books.plan.clone(), PlanState::InUse);
         let held = std::mem::take(&mut self.held);
         self.charge(&from, held);
@@ -284,7 +232,7 @@ impl Bucket {
         paid += self.take_up_to(&to, without_row.lacks(&to).saturating_sub(before));
         self.books.paid_at_switches =
             debit.map(|due| (due, before.saturating_add(paid))).filter(|(_, tokens)| *tokens > 0);
-        self.go_on(Allowance::Limit(to), of.chain, succession, self.as_of);
+        self.go_on(Allowance::Limit(to), &of.chain, succession, self.as_of);
     }
 
     /// Returns the tokens that would be left if these terms came into force now.
@@ -303,27 +251,24 @@ impl Bucket {
 
     /// Returns whether a cost that was not reserved has to wait. A debit makes no debt, so the cost must not take the tokens that a
     /// former leader may admit, nor those that are held in memory.
-    pub(crate) fn delays_charge(&self, terms: &Terms, cost: u64) -> bool {
-        (self.coming.is_some() || self.held > 0) && cost > self.left(terms)
+    pub(crate) fn delays_close(&self, terms: &Terms, claim: &Claim, cost: u64) -> bool {
+        !claim.is_listed
+            && (self.coming.is_some() || self.held > 0)
+            && cost.saturating_sub(claim.cost) > self.left(terms)
     }
 
-    fn take_for_former(&mut self, terms: &Terms, tokens: u64) {
+    /// Time passes until a debit is due, and the bucket pays it.
+    fn pay(&mut self, terms: &Terms, debit: Owed) {
+        self.refill(Allowance::Limit(*terms), debit.taken_at);
         if !faults::active(Fault::ForgetAdvance) {
-            self.take(terms, tokens);
-            self.taken_for_former = self.taken_for_former.saturating_add(tokens);
+            self.take(terms, debit.tokens);
+            self.taken_for_former = self.taken_for_former.saturating_add(debit.tokens);
         }
     }
 
-    /// Time passes between two debits. What is owed is taken when it is due, but not while the key is denied: then nothing
-    /// refills, and nothing is admitted.
+    /// Time passes between two debits.
     fn pass(&mut self, allowance: Allowance, until: ShardTime) {
-        if let Allowance::Limit(terms) = allowance
-            && let Some(owed) = self.owed.take_if(|owed| owed.taken_at <= until)
-        {
-            self.refill(allowance, owed.taken_at);
-            self.take_for_former(&terms, owed.tokens);
-            self.advance = None;
-        }
+        self.pay_row_advance(allowance, until);
         self.refill(allowance, until);
     }
 
@@ -379,12 +324,17 @@ impl Bucket {
         terms.burst().saturating_sub(self.fill.left(terms, self.as_of, self.outstanding()))
     }
 
-    /// Whether `cost` would fit if every hold were given back, in the log and in memory.
-    pub(crate) fn fits_without_holds(&self, terms: &Terms, cost: u64) -> bool {
-        if cost > terms.burst() {
-            return false;
+    pub(crate) fn verdict(&self, terms: &Terms, cost: u64) -> Verdict {
+        match cost {
+            _ if cost <= self.left(terms) => Verdict::Fits,
+            _ if cost <= terms.burst() && self.fits_without_holds(terms, cost) => Verdict::AwaitsHolds,
+            _ => Verdict::Denied,
         }
-        let cost = cost.saturating_sub(self.books.listed.in_holds().saturating_sub(self.fill.debt(self.as_of, 0)));
+    }
+
+    /// Whether `cost` would fit if every hold were given back, in the log and in memory.
+    fn fits_without_holds(&self, terms: &Terms, cost: u64) -> bool {
+        let cost = cost.saturating_sub(self.listed_in_holds());
         let held = self.granted().saturating_add(self.books.ledger.in_holds()).min(self.outstanding());
         if self.grants.is_empty() && held == 0 {
             return cost <= self.left_with_held(terms);
@@ -394,26 +344,29 @@ impl Bucket {
         cost <= fill.left(terms, self.as_of, reserved).saturating_sub(self.kept_back())
     }
 
-    /// Returns the ledger, or with `is_listed` the list of format 3.
-    pub(crate) fn ledger(&mut self, is_listed: bool) -> &mut Ledger {
-        if is_listed { &mut self.books.listed } else { &mut self.books.ledger }
+    /// Returns the ledger that has a claim, if that was made on this row since its last reset.
+    pub(super) fn ledger_of(&mut self, claim: &Claim) -> Option<&mut Ledger> {
+        let Books { listed, ledger, claims_since, .. } = &mut self.books;
+        let is_of_row = claim.is_listed || claims_since.is_some_and(|since| since <= claim.taken_at);
+        (claim.epoch == self.epoch && is_of_row).then_some(if claim.is_listed { listed } else { ledger })
     }
 
-    /// Debits a cost that fits, and that the caller adds to the ledger.
-    pub(crate) fn set_aside(&mut self, terms: &Terms, cost: u64) {
+    /// Debits the cost of a claim, which the caller adds to the ledger.
+    pub(super) fn set_aside(&mut self, terms: &Terms, claim: &Claim) {
+        if claim.is_listed {
+            return self.take(terms, claim.tokens());
+        }
         self.books.claims_since.get_or_insert(self.as_of);
-        self.fill.set_aside(terms, self.as_of, cost);
-    }
-
-    /// Returns whether a claim was made on this row, since its last reset.
-    pub(crate) fn has_issued(&self, claim: &Claim) -> bool {
-        claim.epoch == self.epoch && self.books.claims_since.is_some_and(|since| since <= claim.taken_at)
+        self.fill.set_aside(terms, self.as_of, claim.tokens());
     }
 
     /// Puts the real cost in the place of a claim that the ledger no longer has.
-    pub(crate) fn close(&mut self, terms: &Terms, claim: &Claim, cost: u64) {
+    pub(super) fn close(&mut self, terms: &Terms, claim: &Claim, cost: u64) {
+        if claim.is_listed {
+            return self.close_listed(terms, claim, cost);
+        }
         let (unused, reserved) = (claim.cost.saturating_sub(cost), self.outstanding());
-        let is_own = self.has_issued(claim);
+        let is_own = self.ledger_of(claim).is_some();
         if is_own && claim.ends_at > self.as_of {
             // A hold is admitted when it is committed.
             let taken_at = if claim.purpose == Purpose::Hold { self.as_of } else { claim.taken_at };
@@ -461,11 +414,7 @@ impl Bucket {
 
     /// Full under every policy, with nothing to come: the row says no more than an absent one.
     pub(crate) fn is_full(&self, allowance: Allowance) -> bool {
-        self.is_settled()
-            && self.books.is_empty()
-            && match allowance {
-                Allowance::Limit(terms) => self.full_after_us(&terms) == 0,
-                _ => self.fill == Fill::Full,
-            }
+        let is_at_capacity = || allowance.terms().map_or(self.fill == Fill::Full, |it| self.full_after_us(&it) == 0);
+        self.is_settled() && self.books.listed.is_empty() && self.books.ledger.is_empty() && is_at_capacity()
     }
 }

@@ -1,14 +1,11 @@
 //! What a result says of a bucket.
 
-use super::{Bucket, Owed};
-use crate::{
-    format::{Capability, Format},
-    limits::{
-        bounds::RETURN_RETRY_US,
-        policy::terms::{Allowance, Terms},
-        results::{ItemResult, Usage},
-    },
-};
+use super::Owed;
+use crate::format::{Capability, Format};
+use crate::limits::bounds::RETURN_RETRY_US;
+use crate::limits::counter::Bucket;
+use crate::limits::policy::{Allowance, Terms};
+use crate::limits::results::{ItemResult, Usage};
 
 impl Bucket {
     /// µs until `tokens` can be taken if nobody else asks; `None` when never. Holds count as spent now: most are settled

@@ -9,15 +9,14 @@ mod window;
 use serde::{Deserialize, Serialize};
 
 use self::{tokens::Tokens, window::Window};
-use crate::{
-    limits::policy::terms::{Algorithm, Terms},
-    time::ShardTime,
-};
+use crate::limits::policy::{Algorithm, Terms};
+use crate::time::ShardTime;
 
 /// It says itself in what measure it counts, so that it can be carried over to other terms whatever it came from.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Fill {
     /// At capacity, whatever that is: a full bucket is full under any policy.
+    #[default]
     #[serde(rename = "f")]
     Full,
     #[serde(rename = "t")]
@@ -29,11 +28,7 @@ pub enum Fill {
 impl Fill {
     /// At capacity but for what is reserved.
     pub(crate) fn brimful(terms: &Terms, at: ShardTime, reserved: u64) -> Fill {
-        match terms.algorithm() {
-            _ if reserved == 0 => Fill::Full,
-            Algorithm::TokenBucket => Fill::Tokens(Tokens::full(terms, reserved)),
-            Algorithm::SlidingWindow => Fill::Window(Window::empty(terms, at)),
-        }
+        if reserved == 0 { Fill::Full } else { Fill::after(terms, at, 0, reserved) }
     }
 
     /// At capacity but for what is reserved and what was `taken` at `at`.
@@ -230,10 +225,7 @@ impl Fill {
     /// Counts from now on in the measure of these terms, also where it is full.
     pub(crate) fn open(&mut self, terms: &Terms, at: ShardTime) {
         if *self == Fill::Full {
-            *self = match terms.algorithm() {
-                Algorithm::TokenBucket => Fill::Tokens(Tokens::full(terms, 0)),
-                Algorithm::SlidingWindow => Fill::Window(Window::empty(terms, at)),
-            };
+            *self = Fill::after(terms, at, 0, 0);
         }
     }
 }

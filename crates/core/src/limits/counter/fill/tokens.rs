@@ -2,7 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::limits::policy::terms::Terms;
+use crate::codec;
+use crate::limits::policy::Terms;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tokens {
@@ -13,12 +14,8 @@ pub struct Tokens {
     /// The capacity in tokens.
     pub(super) burst: u64,
     /// What the level is below zero, in the same units. A refill pays it off first.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(default, skip_serializing_if = "codec::is_default")]
     pub(super) debt: u128,
-}
-
-fn is_zero(units: &u128) -> bool {
-    *units == 0
 }
 
 impl Tokens {

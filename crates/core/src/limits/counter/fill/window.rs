@@ -2,7 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{limits::policy::terms::Terms, time::ShardTime};
+use crate::limits::policy::Terms;
+use crate::{codec, time::ShardTime};
 
 /// Parts of a sliding window. At worst 1/16 of a window stricter than counting each token's own time.
 const SUB_WINDOWS: u64 = 16;
@@ -19,12 +20,8 @@ pub struct Window {
     /// What was taken in sub-windows `newest`, `newest` − 1, …
     counts: [u64; COUNTERS],
     /// What was charged and didn't fit. It is counted as soon as a sub-window begins with room for it.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(default, skip_serializing_if = "codec::is_default")]
     pub(super) debt: u64,
-}
-
-fn is_zero(tokens: &u64) -> bool {
-    *tokens == 0
 }
 
 impl Window {

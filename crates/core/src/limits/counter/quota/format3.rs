@@ -2,19 +2,43 @@
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{History, Quota, periods::Schedule};
-use crate::{
-    codec,
-    limits::policy::calendar::{Period, Zone},
-    rows::RowsError,
-};
+use super::History;
+use crate::format::{Capability, Format};
+use crate::limits::counter::{Quota, Schedule, SetBack};
+use crate::limits::policy::{Period, Zone};
+use crate::{codec, rows::RowsError};
 
 /// The bounds of a period differ by less than this between any two zones.
 const ZONES_APART_MS: u64 = 15 * 3_600_000;
 
 impl Quota {
-    /// Returns false if that needs the offsets of a zone that the shard lacks.
-    pub(super) fn renew_undated(
+    /// Catches up by the rules of format 3, or gives the row a history if its shard has risen. Returns false if that needs the offsets
+    /// of a zone that the shard lacks.
+    pub(super) fn begin_history(
+        &mut self,
+        schedule: Schedule<'_>,
+        date_ms: u64,
+        set_back: SetBack,
+        zone: impl Fn() -> Result<Option<Zone>, RowsError>,
+    ) -> Result<bool, RowsError> {
+        let has_risen = Format::of(schedule.rows)?.has(Capability::DatedQuotas);
+        if has_risen && self.adopt(schedule) {
+            return Ok(true);
+        }
+        if !self.renew_undated(schedule, date_ms, &zone)? {
+            return Ok(false);
+        }
+        if has_risen {
+            let Some(zone) = zone()? else { return Ok(false) };
+            let revision = schedule.of.chain.revision();
+            self.history = Some(History { revision, carried: Vec::new(), set_backs: set_back.count });
+            let reached_s = self.follow_edits(schedule, set_back, &zone);
+            self.move_to_date(schedule, &zone, reached_s, true);
+        }
+        Ok(true)
+    }
+
+    fn renew_undated(
         &mut self,
         Schedule { of, calendar, anchor, now, .. }: Schedule<'_>,
         date_ms: u64,
@@ -37,7 +61,7 @@ impl Quota {
     }
 
     /// Gives a row of format 3 a history, if its period is one of the unit that the policy had when its shard rose.
-    pub(super) fn adopt(&mut self, Schedule { of, calendar, anchor, .. }: Schedule<'_>) -> bool {
+    fn adopt(&mut self, Schedule { of, calendar, anchor, .. }: Schedule<'_>) -> bool {
         let unit = of.chain.quota_edits().first().map_or(calendar.unit, |edit| edit.former_unit);
         let (own, utc) = (self.period, Zone { name: String::new(), first_offset_s: 0, changes: Vec::new() });
         let is_near = |other: Period| {

@@ -1,21 +1,17 @@
 //! A key's count under a calendar quota. No job resets it: a row catches up with the date and the edits when it is next read.
 
 mod format3;
-pub(crate) mod periods;
+pub(super) mod periods;
 
 use serde::{Deserialize, Serialize};
 
-use super::{date::ShardDate, ledger::Ledger};
-use crate::{
-    faults::{self, Fault},
-    limits::{
-        bounds::{BUCKET_RECHECK_US, RETURN_RETRY_US},
-        policy::calendar::Period,
-        results::{ItemResult, Metered, Usage},
-    },
-    time::ShardTime,
-    webhooks::{Stamp, ThresholdReached},
-};
+use super::{ShardDate, Subject, ledger::Ledger};
+use crate::faults::{self, Fault};
+use crate::limits::bounds::{BUCKET_RECHECK_US, RETURN_RETRY_US};
+use crate::limits::policy::Period;
+use crate::limits::results::{ItemResult, Metered, Usage};
+use crate::time::ShardTime;
+use crate::webhooks::{Stamp, ThresholdReached};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Quota {
@@ -27,7 +23,7 @@ pub(crate) struct Quota {
     schedule: u64,
     period: Period,
     /// All that counts in this period, including what is pending.
-    taken: u64,
+    pub(super) taken: u64,
     /// What calls cost beyond their estimates and beyond the limit. Only this goes on into the next period.
     debt: u64,
     /// Bit n says that the threshold of n % was told in this period.
@@ -46,6 +42,8 @@ pub(super) struct History {
     revision: u64,
     /// The epochs of past periods, each with how much of the present count is a debt that came from there or passed through.
     carried: Vec<(u64, u64)>,
+    /// The date had been set back this often when the row was last brought to it.
+    set_backs: u32,
 }
 
 /// What was known when the row was read.
@@ -58,7 +56,7 @@ pub(super) struct Reading {
     /// The policy's thresholds, as in `told`.
     thresholds: u128,
     longest_period_ms: u64,
-    /// The row had yet to follow some edits.
+    /// The row had yet to follow some edits, or a date that was set back.
     has_lagged: bool,
 }
 
@@ -83,9 +81,9 @@ impl Quota {
         limit.saturating_sub(self.taken)
     }
 
-    /// Returns whether `cost` would fit if so much came back.
-    pub(crate) fn fits_without(&self, limit: u64, cost: u64, coming_back: u64) -> bool {
-        self.taken.saturating_sub(coming_back).saturating_add(cost) <= limit
+    /// Returns whether `cost` would fit if all that is set aside came back.
+    fn fits_beside_used(&self, limit: u64, cost: u64) -> bool {
+        self.used().saturating_add(cost) <= limit
     }
 
     fn debt(&self, limit: u64) -> u64 {
@@ -152,13 +150,11 @@ impl Quota {
     pub(crate) fn owes_notice(&self, limit: u64, cost: u64) -> bool {
         // A cost that can never fit says nothing of what is used.
         let can_fit = cost <= limit || self.history.is_none();
-        can_fit
-            && self.read.thresholds & !self.told & 1 << 100 != 0
-            && !self.fits_without(limit, cost, self.ledger.total())
+        can_fit && self.read.thresholds & !self.told & 1 << 100 != 0 && !self.fits_beside_used(limit, cost)
     }
 
     /// Returns the thresholds that are reached and were not told, and counts them as told.
-    pub(crate) fn take_reached(&mut self, names: (&str, &str), limit: u64, is_refused: bool) -> Vec<ThresholdReached> {
+    pub(crate) fn take_reached(&mut self, of: &Subject<'_>, limit: u64, is_refused: bool) -> Vec<ThresholdReached> {
         let (untold, used) = (self.read.thresholds & !self.told, self.used());
         let Some(date) = self.read.date.as_ref().filter(|_| untold != 0) else { return Vec::new() };
         let used_percent = (u128::from(used) * 100 / u128::from(limit)).min(100) as u32;
@@ -168,8 +164,8 @@ impl Quota {
         }
         self.told |= reached;
         let notice = |threshold| ThresholdReached {
-            policy: names.0.to_owned(),
-            key: names.1.to_owned(),
+            policy: of.policy.to_owned(),
+            key: of.key.to_owned(),
             plan: self.plan.clone(),
             threshold,
             limit,
@@ -182,7 +178,7 @@ impl Quota {
     }
 
     pub(crate) fn report(&self, limit: u64, cost: u64, allowed: bool) -> ItemResult {
-        let is_denied_by_reservations = !allowed && self.fits_without(limit, cost, self.ledger.total());
+        let is_denied_by_reservations = !allowed && self.fits_beside_used(limit, cost);
         let retry_after_us = match allowed {
             true => Some(0),
             false if is_denied_by_reservations => Some(RETURN_RETRY_US.min(self.until_renewed_us(limit, cost))),

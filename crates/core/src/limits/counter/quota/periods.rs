@@ -4,23 +4,17 @@
 //! by the unit and the anchor in force. So the calendar stands still after a move to the west, and skips ahead after one to the
 //! east. A period pays a debt by the limit that is in force when it ends.
 
-use super::{History, Quota, Reading};
-use crate::{
-    codec::keys,
-    format::{Capability, Format},
-    limits::{
-        bounds::CARRIED_DEBTS_MAX,
-        counter::{Subject, date::ShardDate},
-        policy::calendar::{Anchor, Calendar, Zone},
-    },
-    rows::{ReadRows, RowsError, read},
-    time::ShardTime,
-};
+use super::Reading;
+use crate::limits::bounds::CARRIED_DEBTS_MAX;
+use crate::limits::counter::{Quota, SetBack, ShardDate, Subject};
+use crate::limits::policy::{Anchor, Calendar, Zone};
+use crate::rows::{ReadRows, RowsError, read};
+use crate::{codec::keys, time::ShardTime};
 
 /// What a quota's periods depend on, besides its own row.
 #[derive(Clone, Copy)]
 pub(crate) struct Schedule<'a> {
-    pub(crate) of: Subject<'a>,
+    pub(crate) of: &'a Subject<'a>,
     pub(crate) calendar: &'a Calendar,
     pub(crate) anchor: Option<Anchor>,
     pub(crate) rows: &'a dyn ReadRows,
@@ -29,40 +23,24 @@ pub(crate) struct Schedule<'a> {
 }
 
 impl Quota {
-    /// Brings the quota to the shard's date, as far as that is known.
-    pub(crate) fn catch_up(&mut self, schedule: Schedule<'_>) -> Result<(), RowsError> {
-        self.go_on(schedule, false)
-    }
-
-    /// Goes over to another anchor. The quota must have caught up under the former one.
-    pub(crate) fn move_anchor(&mut self, schedule: Schedule<'_>) -> Result<(), RowsError> {
-        self.go_on(schedule, true)
-    }
-
-    fn go_on(&mut self, schedule: Schedule<'_>, has_new_anchor: bool) -> Result<(), RowsError> {
+    /// Brings the quota to the shard's date, as far as that is known. If it `has_new_anchor`, it must have caught up under the former one.
+    pub(crate) fn catch_up(&mut self, schedule: Schedule<'_>, has_new_anchor: bool) -> Result<(), RowsError> {
         let Schedule { calendar, rows, now, .. } = schedule;
         self.ledger.lapse(now);
         let Some(date) = ShardDate::of(rows)? else { return Ok(()) };
         let date_ms = date.now_ms(now);
         self.read = Reading { date_ms, ..Reading::default() };
         let zone = || read::<Zone>(rows, &keys::zone(&calendar.time_zone));
-        if self.history.is_none() {
-            let has_history = Format::of(rows)?.has(Capability::DatedQuotas);
-            let is_adopted = has_history && self.adopt(schedule);
-            if !is_adopted && !self.renew_undated(schedule, date_ms, zone)? {
-                return Ok(());
-            }
-            if has_history && self.history.is_none() {
-                // The next step computes the period once more, as one that follows the edits.
-                self.history = Some(History { revision: schedule.of.chain.newest().revision, carried: Vec::new() });
-                return self.go_on(schedule, true);
-            }
+        let set_back = date.set_back.unwrap_or_default();
+        if self.history.is_none() && !self.begin_history(schedule, date_ms, set_back, zone)? {
+            return Ok(());
         }
-        let has_lagged = self.history.as_ref().is_some_and(|it| it.revision != schedule.of.chain.newest().revision);
+        let newest = (schedule.of.chain.revision(), set_back.count);
+        let has_lagged = self.history.as_ref().is_some_and(|it| (it.revision, it.set_backs) != newest);
         if self.history.is_some() && (has_lagged || has_new_anchor || date_ms >= self.period.end_ms) {
             let Some(zone) = zone()? else { return Ok(()) };
-            self.follow_edits(schedule);
-            self.move_to_date(schedule, &zone, date_ms, has_new_anchor);
+            let reached_s = self.follow_edits(schedule, set_back, &zone);
+            self.move_to_date(schedule, &zone, reached_s, has_new_anchor);
         }
         self.read = Reading {
             is_current: date.term == schedule.term,
@@ -75,25 +53,44 @@ impl Quota {
         Ok(())
     }
 
-    fn follow_edits(&mut self, Schedule { of, calendar, anchor, now, .. }: Schedule<'_>) {
-        let Some(history) = &mut self.history else { return };
-        let followed = std::mem::replace(&mut history.revision, of.chain.newest().revision);
+    /// Returns the local time that the edits had reached. After the date was set back, neither they nor the row are later than that.
+    pub(super) fn follow_edits(&mut self, schedule: Schedule<'_>, set_back: SetBack, zone: &Zone) -> Option<i64> {
+        let (Schedule { of, calendar, anchor, now, .. }, history) = (schedule, self.history.as_mut()?);
+        let followed = std::mem::replace(&mut history.revision, of.chain.revision());
         let edits = of.chain.quota_edits();
-        for (at, edit) in edits.iter().enumerate().filter(|(_, edit)| edit.revision > followed) {
-            let limit = of.chain.limit_under(of.key, self.plan.as_deref(), edit.revision - 1);
-            self.begin_period(edit.former_unit.number_at(anchor, edit.local_s), limit, now);
-            let unit = edits.get(at + 1).map_or(calendar.unit, |next| next.former_unit);
-            if unit != edit.former_unit {
-                self.period.number = unit.number_at(anchor, edit.local_s);
+        let next_edit = edits.iter().find(|edit| edit.revision > set_back.revision);
+        let back_to_s = next_edit.map_or_else(|| zone.reached_local_s(set_back.to_ms), |edit| edit.set_back_s);
+        let unit_at = |at: usize| edits.get(at).map_or(calendar.unit, |edit| edit.former_unit);
+        if std::mem::replace(&mut history.set_backs, set_back.count) != set_back.count {
+            let unit = unit_at(edits.partition_point(|edit| edit.revision <= followed));
+            self.period.number = self.period.number.min(unit.number_at(anchor, back_to_s));
+        }
+        let mut reached_s = None;
+        for (at, edit) in edits.iter().enumerate() {
+            let local_s = if edit.revision <= set_back.revision { edit.local_s.min(back_to_s) } else { edit.local_s };
+            let local_s = *reached_s.insert(reached_s.map_or(local_s, |before: i64| before.max(local_s)));
+            if edit.revision > followed {
+                let limit = of.chain.limit_under(of.key, self.plan.as_deref(), edit.revision - 1);
+                self.begin_period(edit.former_unit.number_at(anchor, local_s), limit, now);
+                if unit_at(at + 1) != edit.former_unit {
+                    self.period.number = unit_at(at + 1).number_at(anchor, local_s);
+                }
             }
         }
+        reached_s
     }
 
     /// With `keeps_count`, the period gets its number anew, and nothing is renewed.
-    fn move_to_date(&mut self, schedule: Schedule<'_>, zone: &Zone, date_ms: u64, keeps_count: bool) {
+    pub(super) fn move_to_date(
+        &mut self,
+        schedule: Schedule<'_>,
+        zone: &Zone,
+        reached_s: Option<i64>,
+        keeps_count: bool,
+    ) {
         let Schedule { of, calendar: &Calendar { unit, .. }, anchor, now, .. } = schedule;
-        let reached = of.chain.quota_edits().last().map(|edit| unit.number_at(anchor, edit.local_s));
-        let number = unit.period(zone, anchor, date_ms).number.max(reached.unwrap_or(i64::MIN));
+        let reached = reached_s.map_or(i64::MIN, |local_s| unit.number_at(anchor, local_s));
+        let number = unit.period(zone, anchor, self.read.date_ms).number.max(reached);
         if keeps_count {
             self.period.number = number;
         }

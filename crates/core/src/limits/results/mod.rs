@@ -1,8 +1,10 @@
 //! The results of checks, and the refusals of commands.
 
-use serde::{Deserialize, Serialize, Serializer, ser::SerializeTuple};
+mod format3;
 
-use super::policy::{calendar::Period, terms::Terms};
+use serde::{Deserialize, Serialize};
+
+use crate::limits::policy::{Allowance, Period, PolicySpec, Terms};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CheckReply {
@@ -13,6 +15,22 @@ pub enum CheckReply {
     AwaitsHolds(Decision),
 }
 
+/// What a counter says of a cost. The greatest verdict on any of its counters decides a check, in the log and in memory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Verdict {
+    Fits,
+    /// Only holds are in the way, and they may be given back.
+    AwaitsHolds,
+    Denied,
+}
+
+impl Verdict {
+    pub(crate) fn reply(self, results: Vec<ItemResult>) -> CheckReply {
+        let decision = Decision { allowed: self == Verdict::Fits, results };
+        if self == Verdict::AwaitsHolds { CheckReply::AwaitsHolds(decision) } else { CheckReply::Decided(decision) }
+    }
+}
+
 /// `allowed` is the conjunction over the results, which stand in the order of the items.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Decision {
@@ -21,7 +39,7 @@ pub struct Decision {
 }
 
 /// What one item came to. Instants are relative to the entry's stamp, in µs.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 pub struct ItemResult {
     pub allowed: bool,
     /// The key is exempt: always allowed, never counted.
@@ -43,57 +61,35 @@ pub struct ItemResult {
     pub usage: Option<Box<Usage>>,
 }
 
-/// Fields are positional, so only the absent ones at the end can be left out.
-impl Serialize for ItemResult {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let length = if self.usage.is_some() { 9 } else { 7 + usize::from(self.more_after_us.is_some()) };
-        let mut fields = serializer.serialize_tuple(length)?;
-        fields.serialize_element(&self.allowed)?;
-        fields.serialize_element(&self.exempt)?;
-        fields.serialize_element(&self.limit)?;
-        fields.serialize_element(&self.remaining)?;
-        fields.serialize_element(&self.retry_after_us)?;
-        fields.serialize_element(&self.reset_after_us)?;
-        fields.serialize_element(&self.window_us)?;
-        if length > 7 {
-            fields.serialize_element(&self.more_after_us)?;
-        }
-        if length > 8 {
-            fields.serialize_element(&self.usage)?;
-        }
-        fields.end()
-    }
-}
-
 impl ItemResult {
-    /// The key is exempt: the counter isn't looked at, and reads as full.
+    /// Returns the terms of a key that is counted. The policy alone decides about the others, so they get their result.
+    pub(crate) fn unless_counted(spec: &PolicySpec, key: &str, plan: Option<&str>) -> Result<Terms, ItemResult> {
+        match spec.resolve(key, plan) {
+            Allowance::Limit(terms) => Ok(terms),
+            Allowance::Exempt => Err(ItemResult::exempt(&spec.terms())),
+            Allowance::Deny => {
+                let usage = plan.map(|plan| Box::new(Usage { plan: Some(plan.to_owned()), ..Usage::default() }));
+                Err(ItemResult { window_us: spec.terms().fill_us(), usage, ..ItemResult::default() })
+            }
+        }
+    }
+
+    /// The counter of an exempt key isn't looked at, and reads as full.
     pub(crate) fn exempt(terms: &Terms) -> ItemResult {
+        let (limit, window_us, retry_after_us) = (terms.burst(), terms.fill_us(), Some(0));
         ItemResult {
             allowed: true,
             exempt: true,
-            limit: terms.burst(),
-            remaining: terms.burst(),
-            retry_after_us: Some(0),
-            reset_after_us: 0,
-            window_us: terms.fill_us(),
-            more_after_us: None,
-            usage: None,
+            limit,
+            remaining: limit,
+            retry_after_us,
+            window_us,
+            ..Default::default()
         }
     }
 
-    /// The key or its plan is denied; no wait will help.
-    pub(crate) fn denied(terms: &Terms, plan: Option<&str>) -> ItemResult {
-        ItemResult {
-            allowed: false,
-            exempt: false,
-            limit: 0,
-            remaining: 0,
-            retry_after_us: None,
-            reset_after_us: 0,
-            window_us: terms.fill_us(),
-            more_after_us: None,
-            usage: plan.map(|plan| Box::new(Usage { plan: Some(plan.to_owned()), ..Usage::default() })),
-        }
+    pub(crate) fn verdict(&self) -> Verdict {
+        if self.allowed { Verdict::Fits } else { Verdict::Denied }
     }
 
     /// Returns the usage. That of a plain rate follows from what remains.

@@ -1,0 +1,70 @@
+//! `/v1/cluster/date`: an operator sets the date of quotas right.
+
+use axum::{Json, extract::State};
+use onceward_core::format::Capability;
+use onceward_http::{
+    call::{Deadline, JsonBody},
+    json::{Field, Validator, object, read_object, shown},
+    openapi::{NotApplied, SafeToRepeat},
+    problem::{Code, Problem},
+};
+use onceward_shard::zones;
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use crate::{App, instant::Instant, webhooks::call::check_format};
+
+#[derive(ToSchema)]
+#[schema(as = DateRequest)]
+pub struct DateBody {
+    /// Today's date in any time zone, like `2026-01-31`. The clocks of the nodes must agree with it.
+    #[schema(value_type = String, format = "date")]
+    today: Field<String>,
+}
+
+object!(DateBody { today });
+
+#[derive(Serialize, ToSchema)]
+#[schema(as = Date)]
+pub struct DateAnswerBody {
+    /// The date that quotas have now.
+    #[schema(value_type = String, format = "date-time")]
+    date: Instant,
+}
+
+/// Sets the date of quotas by the wall clocks of the nodes, also if it has to leap or go back.
+///
+/// What a key has used in a period that now lies in the future counts in the present one.
+#[utoipa::path(
+    post, path = "/v1/cluster/date", tag = "cluster", request_body = DateBody,
+    responses(
+        (status = 200, description = "all shards have the date", body = DateAnswerBody),
+        (status = 400, description = "invalid_request"),
+        (status = 409, description = "conflict: the clocks show another day, or the upgrade is not finished"),
+        NotApplied,
+        SafeToRepeat,
+    )
+)]
+pub async fn set_date(
+    State(app): State<App>,
+    Deadline(deadline): Deadline,
+    JsonBody(body): JsonBody,
+) -> Result<Json<DateAnswerBody>, Problem> {
+    const ALLOWED: &str = "a date like \"2026-01-31\"";
+    let mut validator = Validator::default();
+    let body: DateBody = read_object(&body, &mut validator)?;
+    let today = validator.required(body.today, || "today".to_owned(), ALLOWED);
+    let noon = today.as_deref().and_then(|today| zones::anchor(&format!("{}T12:00", today.trim()), "UTC"));
+    if let (Some(today), None) = (&today, noon) {
+        validator.refuse("today", format!("must be {ALLOWED}, not {:?}", shown(today)));
+    }
+    let said_ms = validator.finish(noon)?.wall_ms;
+    check_format(&app, "setting the date", Capability::GuardedDate.format())?;
+    match app.service.set_date(said_ms, deadline).await? {
+        Ok(wall_ms) => Ok(Json(DateAnswerBody { date: Instant::of_wall_ms(wall_ms) })),
+        Err(wall_ms) => {
+            let clocks = Instant::of_wall_ms(wall_ms);
+            Err(Problem::new(Code::Conflict, format!("most clocks of the nodes say {clocks}: set them right first")))
+        }
+    }
+}

@@ -1,0 +1,18 @@
+//! The buckets that the holds of formats 2 and 3 name.
+
+use super::{LeaderBuckets, LeaderRows, entry::cached_row};
+use crate::limits::tx::LapsingHoldRow;
+use crate::{codec::keys, command::Command};
+
+impl LeaderBuckets {
+    pub(super) fn name_for_lapsing_hold(&mut self, command: &Command, rows: &dyn LeaderRows) {
+        match command {
+            Command::LapsingHold(hold) => hold.items.iter().for_each(|item| self.name_item(item, item.cost)),
+            Command::EndLapsingHold(end) => {
+                let held = cached_row::<LapsingHoldRow>(&keys::lapsing_hold(end.id), rows).and_then(|row| row.held);
+                held.iter().flat_map(|held| &held.items).for_each(|item| self.name(&item.policy, &item.key, 0));
+            }
+            _ => {}
+        }
+    }
+}

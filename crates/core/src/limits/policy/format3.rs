@@ -1,0 +1,90 @@
+//! A specification is stored as formats 2 and 3 have laid it out: as a rate, behind which a quota or slots are options.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize, Serializer};
+
+use super::chain::BucketRules;
+use super::{Algorithm, Calendar, Escrow, Exemptions, OnUnavailable, Override, PolicyKind, PolicySpec, Rate};
+use crate::codec;
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct StoredSpec {
+    algorithm: Algorithm,
+    rate: Rate,
+    burst: u64,
+    on_unavailable: OnUnavailable,
+    timeout_ms: u32,
+    exempt: Exemptions,
+    overrides: BTreeMap<String, Override>,
+    escrow: Escrow,
+    #[serde(default, skip_serializing_if = "codec::is_default")]
+    options: Options,
+}
+
+#[derive(Default, PartialEq, Serialize, Deserialize)]
+struct Options {
+    meter: Meter,
+    plans: BTreeMap<String, Override>,
+    denies_default: bool,
+}
+
+#[derive(Default, PartialEq, Serialize, Deserialize)]
+enum Meter {
+    #[default]
+    Rate,
+    Quota(Box<Calendar>),
+    Slots,
+}
+
+impl From<StoredSpec> for PolicySpec {
+    fn from(stored: StoredSpec) -> PolicySpec {
+        let StoredSpec { algorithm, rate, burst, on_unavailable, timeout_ms, exempt, overrides, escrow, options } =
+            stored;
+        let Options { meter, plans, denies_default } = options;
+        let kind = match (meter, algorithm) {
+            (Meter::Rate, Algorithm::TokenBucket) => PolicyKind::TokenBucket,
+            (Meter::Rate, Algorithm::SlidingWindow) => PolicyKind::SlidingWindow,
+            (Meter::Quota(calendar), _) => PolicyKind::Quota(calendar),
+            (Meter::Slots, _) => PolicyKind::Slots,
+        };
+        PolicySpec { kind, rate, burst, plans, denies_default, on_unavailable, timeout_ms, exempt, overrides, escrow }
+    }
+}
+
+impl From<PolicySpec> for StoredSpec {
+    fn from(spec: PolicySpec) -> StoredSpec {
+        let PolicySpec {
+            kind,
+            rate,
+            burst,
+            plans,
+            denies_default,
+            on_unavailable,
+            timeout_ms,
+            exempt,
+            overrides,
+            escrow,
+        } = spec;
+        let algorithm = kind.algorithm();
+        let meter = match kind {
+            PolicyKind::TokenBucket | PolicyKind::SlidingWindow => Meter::Rate,
+            PolicyKind::Quota(calendar) => Meter::Quota(calendar),
+            PolicyKind::Slots => Meter::Slots,
+        };
+        let options = Options { meter, plans, denies_default };
+        StoredSpec { algorithm, rate, burst, on_unavailable, timeout_ms, exempt, overrides, escrow, options }
+    }
+}
+
+/// Older formats lack the last fields.
+impl Serialize for BucketRules {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let BucketRules { placement, for_debits, plans, quota_edits } = self;
+        match quota_edits {
+            None if plans.is_empty() => (placement, for_debits).serialize(serializer),
+            None => (placement, for_debits, plans).serialize(serializer),
+            Some(_) => (placement, for_debits, plans, quota_edits).serialize(serializer),
+        }
+    }
+}

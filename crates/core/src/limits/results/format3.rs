@@ -1,0 +1,26 @@
+//! A result is written without the absent fields at its end, which older formats lack.
+
+use serde::{Serialize, Serializer, ser::SerializeTuple};
+
+use super::ItemResult;
+
+impl Serialize for ItemResult {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let length = if self.usage.is_some() { 9 } else { 7 + usize::from(self.more_after_us.is_some()) };
+        let mut fields = serializer.serialize_tuple(length)?;
+        fields.serialize_element(&self.allowed)?;
+        fields.serialize_element(&self.exempt)?;
+        fields.serialize_element(&self.limit)?;
+        fields.serialize_element(&self.remaining)?;
+        fields.serialize_element(&self.retry_after_us)?;
+        fields.serialize_element(&self.reset_after_us)?;
+        fields.serialize_element(&self.window_us)?;
+        if length > 7 {
+            fields.serialize_element(&self.more_after_us)?;
+        }
+        if length > 8 {
+            fields.serialize_element(&self.usage)?;
+        }
+        fields.end()
+    }
+}
