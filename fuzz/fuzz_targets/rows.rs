@@ -3,7 +3,7 @@
 
 #![no_main]
 
-use std::{fs, sync::Arc};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use libfuzzer_sys::fuzz_target;
@@ -28,7 +28,9 @@ use onceward_core::{
     },
 };
 use onceward_fuzz::{assert_bounded, assert_survives, dispatch, memory_bytes_max};
-use onceward_storage::{Family, MemoryStore, ShardState, SnapshotDir, StateHash, Store, WriteSet, keys as disk_keys};
+use onceward_storage::{
+    Family, Install, MemoryStore, Room, ShardState, SnapshotReader, StateHash, Store, WriteSet, keys as disk_keys,
+};
 use xxhash_rust::xxh3::xxh3_128;
 
 const READERS: &[fn(&[u8])] = &[
@@ -284,7 +286,7 @@ fn dispatch_from(state: &ShardState) {
     for (endpoint, _) in pending_endpoints(state, None, 9).unwrap_or_default() {
         drop(target(state, endpoint, until));
         let (items, _) = due(state, endpoint, until, None, 9).unwrap_or_default();
-        items.iter().for_each(|item| drop(pending_delivery(state, endpoint, item.message)));
+        items.iter().for_each(|item| drop(pending_delivery(state, endpoint, item.item.message)));
     }
 }
 
@@ -296,22 +298,30 @@ fn hash(state: &mut ShardState) -> StateHash {
     state.flush().and_then(|()| state.rows().freeze()?.hash()).expect("memory takes and gives back every row")
 }
 
-/// Reads a snapshot file. If it is valid, its pieces must give the same file again, and after installing it the state
-/// must have the hash that the file contains.
+/// Reads a snapshot. If it is valid, its pieces must give the same bytes again, and after installing them the state
+/// must have the hash that the snapshot contains.
 fn snapshot(bytes: &[u8]) {
     const SHARD: ShardId = ShardId(1);
-    let dir = tempfile::tempdir().expect("a directory for temporary files");
-    fs::write(dir.path().join("shard-00001-00000000000000000001.snapshot"), bytes).expect("a writable directory");
-    let Ok((_, file)) = SnapshotDir::open(dir.path(), SHARD) else { return };
-    let file = file.expect("the file that was put there");
-    let pieces: Vec<Bytes> = file.pieces().collect::<Result<_, _>>().expect("the file was verified");
-    assert_eq!(pieces.concat(), bytes);
+    let (mut reader, mut pieces) = (SnapshotReader::new(SHARD), Vec::new());
+    reader.push(bytes);
+    let expected = loop {
+        let Ok(Some(piece)) = reader.next_piece(|_, _, _| Ok(())) else { return };
+        pieces.push(piece);
+        if let Some((_, hash)) = reader.whole() {
+            break hash;
+        }
+    };
+    assert!(bytes.starts_with(&pieces.concat()));
 
     let mut state = empty_state(SHARD);
-    let loaded = state.begin_install().load(&file).expect("the file was verified");
-    state.flip(loaded).expect("memory takes every write");
-    assert_eq!(hash(&mut state), file.hash());
-    assert_eq!(state.applied(), file.applied().map(|applied| &**applied));
+    let mut install = begin_install(&mut state);
+    pieces.iter().for_each(|piece| install.take(piece).expect("the piece was verified"));
+    state.flip(install.finish().expect("the snapshot was verified")).expect("memory takes every write");
+    assert_eq!(hash(&mut state), expected);
+}
+
+fn begin_install(state: &mut ShardState) -> Install {
+    state.begin_install(Room::new(Arc::clone(state.rows().store()), 0))
 }
 
 /// A snapshot file with valid checksums and a valid footer, made from the pieces of an input. The first piece is the
@@ -386,7 +396,7 @@ fn state_head(row: &[u8]) {
     let mut reopened = ShardState::open(Arc::clone(state.rows().store()), SHARD).expect("what was just written");
     assert_eq!(reopened.applied(), state.applied());
     assert_eq!(hash(&mut reopened), before);
-    drop(reopened.begin_install());
+    drop(begin_install(&mut reopened));
 }
 
 fn store_of(set: &WriteSet) -> Arc<dyn Store> {

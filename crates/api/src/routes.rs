@@ -23,7 +23,7 @@ pub fn routes(app: &App) -> Routes {
         cluster::cluster => Unbound(Right::Cluster);
         cluster::replace_node => Unbound(Right::Cluster);
         cluster::finish_upgrade => Unbound(Right::Cluster);
-        date::set_date => Unbound(Right::Cluster);
+        date::set_date => Unbound(Right::Cluster), LIMITS_BODY_BYTES_MAX;
         layout::join_node => Unbound(Right::Cluster), LIMITS_BODY_BYTES_MAX;
         layout::drain_node => Unbound(Right::Cluster);
         layout::put_replicas => Unbound(Right::Cluster), LIMITS_BODY_BYTES_MAX;
