@@ -2,7 +2,7 @@
 
 use super::cached::{CachedBucket, Log};
 use super::{LeaderBuckets, LeaderRows, Leading};
-use crate::limits::items::{CheckItem, Mode, first_items};
+use crate::limits::items::{CheckItem, Mode};
 use crate::limits::results::{CheckReply, ItemResult, Verdict};
 
 /// A bucket in memory, and what the items on it cost together.
@@ -59,7 +59,8 @@ impl LeaderBuckets {
                     let verdict = (cost <= cached.terms.burst()).then(|| cached.bucket.verdict(&cached.terms, cost))?;
                     may_admit &=
                         self.succession.is_open() && self.will_be_open != Some(false) && cached.may_admit(cost);
-                    Ok(Asked { at, cost, verdict, is_first: first_items(items).any(|(first, _)| first == place) })
+                    let is_first = !items[..place].iter().any(|other| other.is_on_counter_of(item));
+                    Ok(Asked { at, cost, verdict, is_first })
                 }
             };
             self.assessed.push(assessed);
