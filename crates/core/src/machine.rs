@@ -178,7 +178,7 @@ impl Machine {
 
     /// What the entries applied since this was asked last changed of the limits, for the leader's memory.
     pub fn take_applied_limits(&mut self) -> AppliedLimits {
-        self.limits.take_applied()
+        std::mem::take(&mut self.limits.applied)
     }
 
     /// The stamp that the state has reached.

@@ -111,7 +111,7 @@ impl Check {
     /// Refuses what this caller may not ask, or the cluster can't do yet.
     pub(super) fn authorize(&self, app: &App, caller: &Caller) -> Result<(), Problem> {
         self.items.iter().try_for_each(|item| caller.check_bucket(&item.policy, &item.key))?;
-        if self.items.iter().any(|item| !item.options.is_default()) {
+        if self.items.iter().any(|item| item.options != ItemOptions::default()) {
             expect_plans(app, "a plan or a lease")?;
             if caller.bound_to().is_some() && self.items.iter().any(|item| item.options.plan != PlanChoice::Assigned) {
                 return Err(Problem::new(

@@ -32,12 +32,6 @@ pub struct ItemOptions {
     pub lease_us: Option<u64>,
 }
 
-impl ItemOptions {
-    pub fn is_default(&self) -> bool {
-        *self == ItemOptions::default()
-    }
-}
-
 /// Names a hold across its retries: the request_id's hash where there is one, else the coordinator's nonce.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct HoldId(pub u128);

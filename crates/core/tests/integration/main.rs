@@ -21,6 +21,7 @@ mod peer_lessons;
 mod placement;
 mod plans;
 mod plans_model;
+mod policies;
 mod policy_changes;
 mod restore;
 mod system;

@@ -143,11 +143,10 @@ fn keep_debit_of_key(tx: &mut LimitsTx<'_>, of: &Subject<'_>, next: &PolicySpec)
 /// Returns the date and its last set-back in the first zone of these quotas that the shard knows. The sender of an edit has set the date before.
 fn local_times_s(tx: &LimitsTx<'_>, specs: [&PolicySpec; 2]) -> Result<Option<[i64; 2]>, RowsError> {
     let Some(date) = ShardDate::of(tx.rows)? else { return Ok(None) };
+    let dates_ms = [date.now_ms(tx.now), date.set_back.unwrap_or_default().to_ms];
     for calendar in specs.into_iter().filter_map(|spec| spec.kind.calendar()) {
         if let Some(zone) = read::<Zone>(tx.rows, &keys::zone(&calendar.time_zone))? {
-            return Ok(Some(
-                [date.now_ms(tx.now), date.set_back.unwrap_or_default().to_ms].map(|ms| zone.reached_local_s(ms)),
-            ));
+            return Ok(Some(dates_ms.map(|ms| zone.reached_local_s(ms))));
         }
     }
     Ok(None)

@@ -50,14 +50,13 @@ impl HoldCommand {
 
     fn take(&self, tx: &mut LimitsTx<'_>, assessment: Assessment<'_>) -> Hold {
         let (mut claims, taken_at, ends_at) = (Vec::new(), tx.now, Ending::end(tx.now, HOLD_CLAIM_US));
-        let decision =
-            assessment.take(tx, TakenBy::Hold, |Taking { place, counter, terms, cost, created_revision, lease }| {
-                let (purpose, is_listed) =
-                    lease.map_or((Purpose::Hold, false), |it| (Purpose::HeldLease, it.is_listed));
-                let claim = Claim { purpose, epoch: counter.epoch(), taken_at, ends_at, cost, is_listed };
-                counter.set_aside(terms, &claim);
-                claims.push(HeldClaim { place, created_revision, claim });
-            });
+        let set_aside = |Taking { place, counter, terms, cost, created_revision, lease }: Taking<'_>| {
+            let (purpose, is_listed) = lease.map_or((Purpose::Hold, false), |it| (Purpose::HeldLease, it.is_listed));
+            let claim = Claim { purpose, epoch: counter.epoch(), taken_at, ends_at, cost, is_listed };
+            counter.set_aside(terms, &claim);
+            claims.push(HeldClaim { place, created_revision, claim });
+        };
+        let decision = assessment.take(tx, TakenBy::Hold, set_aside);
         let HoldCommand { decider, items, request_id, .. } = self.clone();
         let hold = Hold { attempts: Vec::new(), decider, items, request_id, decision, claims };
         held_ids(&hold).for_each(|row| tx.rows.put(Table::State, row, Bytes::new()));

@@ -22,7 +22,7 @@ impl LocalBucket {
     /// Returns a bucket that was full until `taken` tokens were taken at `at_us`.
     pub fn after(share: &Terms, taken: u64, at_us: u64) -> LocalBucket {
         let as_of = ShardTime(at_us);
-        LocalBucket { share: *share, fill: Fill::after(share, as_of, taken, 0), as_of }
+        LocalBucket { share: *share, fill: Fill::after(share, as_of, taken), as_of }
     }
 
     /// Reports the bucket under the terms that it has.
@@ -78,47 +78,5 @@ impl LocalBucket {
             more_after_us: wait_us(remaining + 1),
             usage: None,
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::limits::{Algorithm, Rate};
-
-    fn share(algorithm: Algorithm, rate: &str, burst: u64) -> Terms {
-        Terms::new(algorithm, rate.parse::<Rate>().expect("a rate"), burst).share(3)
-    }
-
-    #[test]
-    fn a_share_is_a_part_of_the_rate_and_at_least_one_token() {
-        let share_of_seven = share(Algorithm::TokenBucket, "3/s", 7);
-        assert_eq!((share_of_seven.burst(), share_of_seven.amount(), share_of_seven.window_us()), (2, 3, 3_000_000));
-        assert_eq!(share(Algorithm::TokenBucket, "1/365d", 1).burst(), 1);
-        assert_eq!(share(Algorithm::SlidingWindow, "2/s", 2).burst(), 1);
-    }
-
-    #[test]
-    fn it_starts_empty_and_fills_at_its_share() {
-        let share = share(Algorithm::TokenBucket, "3/s", 6);
-        let mut bucket = LocalBucket::new(&share, 5);
-        let denied = bucket.take(&share, 1, 5);
-        assert_eq!((denied.allowed, denied.remaining, denied.retry_after_us), (false, 0, Some(1_000_000)));
-        assert_eq!((denied.until_more_us(), denied.reset_after_us), (1_000_000, 2_000_000));
-        assert!(!bucket.take(&share, 1, 1_000_004).allowed);
-        assert!(bucket.take(&share, 1, 1_000_005).allowed);
-        assert_eq!(bucket.take(&share, 3, 1_000_005).retry_after_us, None);
-        // A monotonic clock that steps back gives nothing.
-        assert!(!bucket.take(&share, 1, 0).allowed);
-    }
-
-    #[test]
-    fn a_sliding_share_starts_used_up_for_a_whole_window() {
-        let share = share(Algorithm::SlidingWindow, "6/s", 6);
-        let mut bucket = LocalBucket::new(&share, 0);
-        assert_eq!(bucket.take(&share, 2, 0).retry_after_us, Some(1_062_500));
-        assert!(!bucket.take(&share, 1, 1_062_499).allowed);
-        assert!(bucket.take(&share, 2, 1_062_500).allowed);
-        assert!(!bucket.take(&share, 1, 1_062_500).allowed);
     }
 }

@@ -13,6 +13,8 @@ use crate::limits::bounds::{
     TIMEOUT_MS_MAX, TIMEOUT_MS_MIN,
 };
 
+const HAS_NO_BURST: &str = "whose limit is the amount in its rate: leave it out";
+
 /// The fields of `PUT /v1/policies/{policy}` as they come; `None` where one is missing.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PolicyDraft {
@@ -71,14 +73,12 @@ impl Faults {
     /// One of a few words, the first of which is the default.
     fn choice<T: Copy>(&mut self, field: &str, given: Option<&str>, choices: &[(&str, T)]) -> T {
         let Some(given) = given else { return choices[0].1 };
-        match choices.iter().find(|(word, _)| *word == given) {
-            Some(&(_, value)) => value,
-            None => {
-                let words: Vec<_> = choices.iter().map(|(word, _)| *word).collect();
-                self.add(field, format!("{} is not one of {}", quoted(given), words.join(", ")));
-                choices[0].1
-            }
+        let words: Vec<_> = choices.iter().map(|(word, _)| *word).collect();
+        let at = words.iter().position(|word| *word == given);
+        if at.is_none() {
+            self.add(field, format!("{} is not one of {}", quoted(given), words.join(", ")));
         }
+        choices[at.unwrap_or(0)].1
     }
 
     fn key(&mut self, field: &str, what: &str, key: &str) {
@@ -122,8 +122,7 @@ impl Faults {
         burst: Option<u64>,
     ) -> Option<(Rate, u64)> {
         if burst.is_some() {
-            let message = "is not for a calendar, whose limit is the amount in its rate: leave it out";
-            self.add(format!("{at}burst"), message);
+            self.add(format!("{at}burst"), format!("is not for a calendar, {HAS_NO_BURST}"));
         }
         let message = match rate.map(PeriodUnit::read) {
             None => "is required: write it like 1000/day, 5000/week or 100000/month".to_owned(),
@@ -159,22 +158,18 @@ impl Faults {
         let rate = rate.ok_or_else(|| "is required: write it like 2/s, 100/min, 1000 per day or 5000/15min".to_owned());
         let rate = rate.and_then(|text| text.parse::<Rate>().map_err(|error| error.to_string()));
         let rate = rate.map_err(|message| self.add(format!("{at}rate"), message)).ok();
+        let is_window = algorithm == Algorithm::SlidingWindow;
         let mut fault = |field, message| self.add(format!("{at}{field}"), message);
-        match (algorithm, burst) {
-            (Algorithm::SlidingWindow, Some(_)) => fault(
-                "burst",
-                "is not for a sliding_window, whose limit is the amount in its rate: leave it out".into(),
-            ),
-            (_, Some(0)) => {
-                fault("burst", format!("is 1 to {BURST_MAX}; to block a key, give it the override \"deny\""))
-            }
-            (_, Some(burst)) if burst > BURST_MAX => fault("burst", format!("is 1 to {BURST_MAX}, not {burst}")),
+        match burst {
+            Some(_) if is_window => fault("burst", format!("is not for a sliding_window, {HAS_NO_BURST}")),
+            Some(0) => fault("burst", format!("is 1 to {BURST_MAX}; to block a key, give it the override \"deny\"")),
+            Some(burst) if burst > BURST_MAX => fault("burst", format!("is 1 to {BURST_MAX}, not {burst}")),
             _ if burst.is_some() || rate.is_none_or(|rate| rate.amount <= BURST_MAX) => {}
-            (Algorithm::TokenBucket, _) => fault(
+            _ if is_window => fault("rate", format!("a sliding_window's limit is at most {BURST_MAX}")),
+            _ => fault(
                 "burst",
                 format!("is required where the amount in the rate is above {BURST_MAX}: 1 to {BURST_MAX}"),
             ),
-            (Algorithm::SlidingWindow, _) => fault("rate", format!("a sliding_window's limit is at most {BURST_MAX}")),
         }
         rate.map(|rate| (rate, burst.unwrap_or(rate.amount)))
     }
@@ -333,90 +328,4 @@ fn overrides(
         checked.extend(faults.given(&at, kind, draft).map(|given| (key, given)));
     }
     checked
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn draft(rate: &str) -> PolicyDraft {
-        PolicyDraft { rate: Some(rate.into()), ..PolicyDraft::default() }
-    }
-
-    fn faulty_fields(draft: PolicyDraft) -> Vec<String> {
-        draft.check().expect_err("faults").into_iter().map(|error| error.field).collect()
-    }
-
-    #[test]
-    fn defaults_are_those_of_the_contract() {
-        let spec = draft("100/min").check().expect("valid");
-        assert_eq!((&spec.kind, spec.burst, spec.timeout_ms), (&PolicyKind::TokenBucket, 100, 250));
-        assert_eq!((spec.on_unavailable, spec.escrow), (OnUnavailable::Local, Escrow::Auto));
-    }
-
-    #[test]
-    fn all_faults_are_told_at_once() {
-        let fields = faulty_fields(PolicyDraft {
-            algorithm: Some("leaky".into()),
-            rate: Some("1/fortnight".into()),
-            burst: Some(0),
-            on_unavailable: Some("panic".into()),
-            timeout_ms: Some(9),
-            exempt: vec!["ok".into(), String::new()],
-            overrides: BTreeMap::from([
-                ("a".into(), OverrideDraft::Text("allow".into())),
-                ("b".into(), OverrideDraft::Limit { rate: None, burst: Some(BURST_MAX + 1) }),
-                ("c".repeat(KEY_BYTES_MAX + 1), OverrideDraft::Text("deny".into())),
-            ]),
-            escrow: Some("on".into()),
-            ..PolicyDraft::default()
-        });
-        let long_key = format!("overrides[\"{}\"]", "c".repeat(64));
-        assert_eq!(
-            fields,
-            [
-                "algorithm",
-                "rate",
-                "burst",
-                "on_unavailable",
-                "escrow",
-                "timeout_ms",
-                "exempt[1]",
-                "overrides[\"a\"]",
-                "overrides[\"b\"].rate",
-                "overrides[\"b\"].burst",
-                long_key.as_str()
-            ]
-        );
-    }
-
-    #[test]
-    fn an_error_quotes_only_the_beginning_of_a_wrong_text() {
-        let long = || Some("x".repeat(100_000));
-        let draft = PolicyDraft { rate: long(), algorithm: long(), on_unavailable: long(), ..PolicyDraft::default() };
-        let faults = draft.check().expect_err("faults");
-        assert_eq!(faults.len(), 3);
-        assert!(faults.iter().all(|fault| fault.message.len() < 300), "{faults:?}");
-    }
-
-    #[test]
-    fn a_sliding_window_has_no_burst() {
-        let sliding =
-            |rate: &str, burst| PolicyDraft { algorithm: Some("sliding_window".into()), burst, ..draft(rate) };
-        assert_eq!(sliding("7/s", None).check().expect("valid").burst, 7);
-        assert_eq!(faulty_fields(sliding("7/s", Some(7))), ["burst"]);
-        assert_eq!(faulty_fields(sliding("1000000000001/h", None)), ["rate"]);
-    }
-
-    #[test]
-    fn bounds_of_capacity_and_lists_hold() {
-        assert!(PolicyDraft { burst: Some(BURST_MAX), ..draft("1/365d") }.check().is_ok());
-        assert_eq!(faulty_fields(draft("2000000000000/h")), ["burst"]);
-        assert_eq!(faulty_fields(PolicyDraft::default()), ["rate"]);
-        assert_eq!(faulty_fields(PolicyDraft { exempt: vec!["a".into(); EXEMPT_MAX + 1], ..draft("1/s") }), ["exempt"]);
-        let many = (0..=OVERRIDES_MAX).map(|n| (n.to_string(), OverrideDraft::Text("deny".into()))).collect();
-        assert_eq!(faulty_fields(PolicyDraft { overrides: many, ..draft("1/s") }), ["overrides"]);
-        let long = (0..600).map(|n| (format!("{n:0>512}"), OverrideDraft::Text("deny".into()))).collect();
-        assert_eq!(faulty_fields(PolicyDraft { overrides: long, ..draft("1/s") }), ["overrides"]);
-    }
 }

@@ -50,24 +50,3 @@ impl From<Exemptions> for Vec<String> {
         exemptions.patterns
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use proptest::prelude::*;
-
-    use super::*;
-
-    proptest! {
-        #[test]
-        fn the_fast_lookup_agrees_with_reading_the_list(
-            patterns in prop::collection::vec("[ab]{0,3}\\*?", 0..8),
-            key in "[ab*]{0,5}",
-        ) {
-            let expected = patterns.iter().any(|pattern| match pattern.strip_suffix('*') {
-                Some(prefix) => key.starts_with(prefix),
-                None => *pattern == key,
-            });
-            prop_assert_eq!(Exemptions::from(patterns).contains(&key), expected);
-        }
-    }
-}

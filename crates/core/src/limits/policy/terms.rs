@@ -40,7 +40,7 @@ impl Allowance {
 /// Always within bounds, so that nothing computed from them overflows: 1 ≤ `burst` ≤ 10^12, 1 ≤ `window_us` ≤ 365 d,
 /// `amount` ≤ 1000 · `window_us`. An `amount` of 0 is a bucket that doesn't refill.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "Parts")]
+#[serde(from = "(Algorithm, u64, u64, u64)")]
 pub struct Terms {
     algorithm: Algorithm,
     amount: u64,
@@ -48,35 +48,18 @@ pub struct Terms {
     burst: u64,
 }
 
-/// [`Terms`] as they are read, not yet held to their bounds.
-#[derive(Deserialize)]
-struct Parts {
-    algorithm: Algorithm,
-    amount: u64,
-    window_us: u64,
-    burst: u64,
-}
-
-impl From<Parts> for Terms {
-    fn from(parts: Parts) -> Terms {
-        Terms::within_bounds(parts.algorithm, parts.amount, parts.window_us, parts.burst)
+impl From<(Algorithm, u64, u64, u64)> for Terms {
+    /// Holds the fields, in their order, to their bounds.
+    fn from((algorithm, amount, window_us, burst): (Algorithm, u64, u64, u64)) -> Terms {
+        let (window_us, burst) = (window_us.clamp(1, WINDOW_US_MAX), burst.clamp(1, BURST_MAX));
+        Terms { algorithm, amount: amount.min(TOKENS_PER_US_MAX * window_us), window_us, burst }
     }
 }
 
 impl Terms {
     /// A checked specification passes through unchanged.
     pub fn new(algorithm: Algorithm, rate: Rate, burst: u64) -> Terms {
-        Terms::within_bounds(algorithm, rate.amount, rate.window_us(), burst)
-    }
-
-    fn within_bounds(algorithm: Algorithm, amount: u64, window_us: u64, burst: u64) -> Terms {
-        let window_us = window_us.clamp(1, WINDOW_US_MAX);
-        Terms {
-            algorithm,
-            amount: amount.min(TOKENS_PER_US_MAX * window_us),
-            window_us,
-            burst: burst.clamp(1, BURST_MAX),
-        }
+        Terms::from((algorithm, rate.amount, rate.window_us(), burst))
     }
 
     pub fn algorithm(&self) -> Algorithm {

@@ -76,16 +76,8 @@ impl ItemResult {
 
     /// The counter of an exempt key isn't looked at, and reads as full.
     pub(crate) fn exempt(terms: &Terms) -> ItemResult {
-        let (limit, window_us, retry_after_us) = (terms.burst(), terms.fill_us(), Some(0));
-        ItemResult {
-            allowed: true,
-            exempt: true,
-            limit,
-            remaining: limit,
-            retry_after_us,
-            window_us,
-            ..Default::default()
-        }
+        let allowed = ItemResult { allowed: true, exempt: true, retry_after_us: Some(0), ..ItemResult::default() };
+        ItemResult { limit: terms.burst(), remaining: terms.burst(), window_us: terms.fill_us(), ..allowed }
     }
 
     pub(crate) fn verdict(&self) -> Verdict {

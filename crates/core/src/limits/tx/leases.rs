@@ -8,8 +8,7 @@ use crate::limits::bounds::{ADMITTED_ID_US, LATE_SETTLE_US};
 use crate::limits::counter::{Claim, Counter, Purpose, Subject};
 use crate::limits::items::CheckItem;
 use crate::limits::results::ItemResult;
-use crate::rows::{RowsError, read};
-use crate::time::ShardTime;
+use crate::{rows::RowsError, time::ShardTime};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Leases(pub(crate) Vec<Lease>);
@@ -77,11 +76,9 @@ impl Leases {
 impl View<'_> {
     /// Returns the leases that are not forgotten.
     pub(crate) fn leases(&self, key: &str, request_id: &str) -> Result<Found<Leases>, RowsError> {
-        let row = keys::leases(key, request_id);
-        let stored: Option<Leases> = read(self.rows, &row)?;
-        let (exists, mut value) = (stored.is_some(), stored.unwrap_or_default());
-        value.0.retain(|lease| lease.forgotten_at() > self.now);
-        Ok(Found { row, exists, value })
+        let mut found = self.found::<Leases>(keys::leases(key, request_id))?.map(Option::unwrap_or_default);
+        found.value.0.retain(|lease| lease.forgotten_at() > self.now);
+        Ok(found)
     }
 }
 

@@ -1,7 +1,6 @@
 //! A command's access to the rows of the limits, at the time of its entry. A row that expires is filed once in the expiry table.
 
 mod admitted;
-mod applied;
 mod assignments;
 mod buckets;
 mod counters;
@@ -17,10 +16,10 @@ use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
 pub(crate) use self::{admitted::*, buckets::*, leases::*, policies::*};
-pub use self::{applied::*, assignments::*, format3::*, holds::*};
+pub use self::{assignments::*, format3::*, holds::*};
 use crate::codec::{self, keys};
 use crate::limits::counter::{Bucket, Succession};
-use crate::limits::results::Refusal;
+use crate::limits::{policy::PolicyChain, results::Refusal};
 use crate::rows::{ReadRows, Rows, RowsError, Table, read};
 use crate::{format::Format, placement::Seat, time::ShardTime, webhooks::ThresholdReached};
 
@@ -36,6 +35,21 @@ pub(crate) struct LimitsState {
     pub(crate) applied: AppliedLimits,
     /// The thresholds that the present command has reached. The machine publishes them.
     pub(crate) reached: Vec<ThresholdReached>,
+}
+
+/// What an entry has changed of the limits. The leader's memory follows it.
+#[derive(Debug, Default)]
+pub struct AppliedLimits {
+    /// The rows of the buckets whose plans or assignments have changed.
+    pub(crate) switched: Vec<Bytes>,
+    /// The buckets that commands wrote, in order.
+    pub(crate) buckets: Vec<(Bytes, Bucket)>,
+    /// The policies that changed, in order. `None`: it was deleted.
+    pub(crate) changes: Vec<(String, Option<Arc<PolicyChain>>)>,
+    /// The shard after the entry. `None` on the system shard.
+    pub(crate) shard: Option<(Arc<Succession>, ShardTime, Format)>,
+    /// Tokens that were taken from rows for what a former leader may have admitted.
+    pub taken_for_former: u64,
 }
 
 /// The rows of the limits at one instant, to be read.
@@ -125,10 +139,6 @@ impl LimitsState {
     /// The entry was applied.
     pub(crate) fn end_entry(&mut self, now: ShardTime, format: Format) {
         self.applied.shard = Some((self.succession.clone().unwrap_or_default(), now, format));
-    }
-
-    pub(crate) fn take_applied(&mut self) -> AppliedLimits {
-        std::mem::take(&mut self.applied)
     }
 }
 

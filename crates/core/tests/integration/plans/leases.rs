@@ -83,6 +83,20 @@ fn a_debt_outlasts_a_change_of_the_algorithm_or_the_window() {
 }
 
 #[test]
+fn a_debt_outlasts_a_change_of_the_algorithm_while_its_plan_is_denied() {
+    for [from, to] in [["sliding_window", "token_bucket"], ["token_bucket", "sliding_window"]] {
+        let mut shard = Shard::dated(draft(from, "100/s", &[("old", "100/s")]).check().unwrap());
+        shard.assign(Some("old"));
+        shard.reserve("r", 1, SECOND);
+        shard.settle_at("r", 10_000);
+        shard.policy("api", draft(to, "100/s", &[("old", "deny")]).check().unwrap());
+        shard.assign(None);
+        shard.now += 90 * SECOND;
+        assert!(!shard.check(1).allowed, "from {from} to {to}");
+    }
+}
+
+#[test]
 fn reservations_save_up_no_tokens() {
     for spec in [bucket("100/s", &[]), window("100/s")] {
         for lease_us in [60 * SECOND, SECOND / 10] {

@@ -5,9 +5,9 @@ use serde::{Deserialize, Serialize, Serializer};
 
 use super::Books;
 use crate::faults::{self, Fault};
-use crate::limits::counter::{Bucket, Claim, PlanState};
+use crate::limits::counter::{Bucket, Claim, Fill, PlanState};
 use crate::limits::items::HoldId;
-use crate::limits::policy::Terms;
+use crate::limits::policy::{PolicyChain, Terms};
 use crate::time::ShardTime;
 
 /// Grants of one bucket that are outstanding at once: checks over several shards that are under way on it. At the bound
@@ -38,6 +38,21 @@ impl Bucket {
             self.refund(claim.epoch, claim.taken_at, claim.cost - cost);
         } else {
             self.charge(terms, cost - claim.cost);
+        }
+    }
+
+    /// Other terms are about to come into force, under a policy that may have been changed last at an older format.
+    pub(super) fn convert_by_old_rules(&mut self, chain: &PolicyChain, to: &Terms) {
+        if !chain.carries_debts() {
+            self.fill.convert_without_debt(to, self.as_of, self.outstanding());
+        }
+    }
+
+    /// Fills the bucket. Grants outlast a reset, so they still lack.
+    pub(super) fn refill_but_for_grants(&mut self, terms: &Terms) {
+        self.fill = Fill::Full;
+        if let granted @ 1.. = self.granted() {
+            self.fill.set_aside(terms, self.as_of, granted);
         }
     }
 

@@ -162,9 +162,8 @@ impl Bucket {
                 self.fill.note_if_full(self.as_of);
             }
             if let Allowance::Limit(terms) = counted {
-                let change = if chain.carries_debts() { Fill::change_with_debt } else { Fill::change };
-                let reserved = self.outstanding();
-                change(&mut self.fill, &terms, self.as_of, reserved);
+                self.convert_by_old_rules(chain, &terms);
+                self.fill.change(&terms, self.as_of, self.outstanding());
             }
             before = Some(counted);
         }
@@ -228,6 +227,7 @@ impl Bucket {
         if faults::active(Fault::SwitchRefills) {
             self.fill = Fill::Full;
         }
+        self.convert_by_old_rules(&of.chain, &to);
         self.fill.switch(&to, self.as_of, self.outstanding());
         paid += self.take_up_to(&to, without_row.lacks(&to).saturating_sub(before));
         self.books.paid_at_switches =
@@ -238,7 +238,7 @@ impl Bucket {
     /// Returns the tokens that would be left if these terms came into force now.
     pub(crate) fn left_under(&self, terms: &Terms) -> u64 {
         let mut fill = self.fill.clone();
-        fill.change_with_debt(terms, self.as_of, self.outstanding());
+        fill.change(terms, self.as_of, self.outstanding());
         fill.left(terms, self.as_of, self.outstanding())
     }
 
@@ -401,15 +401,14 @@ impl Bucket {
         if epoch != self.epoch {
             return 0;
         }
-        let reserved = self.outstanding();
-        self.fill.refund(self.as_of, taken_at, cost, reserved)
+        self.fill.refund(self.as_of, taken_at, cost, self.outstanding())
     }
 
     /// Begins a new epoch, in which only grants still lack.
     pub(crate) fn reset(&mut self, terms: Terms) {
         self.epoch = self.epoch.saturating_add(1);
         self.books = Books { plan: self.books.plan.take(), plan_state: self.books.plan_state, ..Books::default() };
-        self.fill = Fill::brimful(&terms, self.as_of, self.outstanding());
+        self.refill_but_for_grants(&terms);
     }
 
     /// Full under every policy, with nothing to come: the row says no more than an absent one.

@@ -3,6 +3,7 @@
 //! `reserved` are the tokens that are set aside, which the caller keeps: a token bucket was debited for them already, and a
 //! sliding window counts them on top.
 
+mod format3;
 mod tokens;
 mod window;
 
@@ -26,15 +27,10 @@ pub enum Fill {
 }
 
 impl Fill {
-    /// At capacity but for what is reserved.
-    pub(crate) fn brimful(terms: &Terms, at: ShardTime, reserved: u64) -> Fill {
-        if reserved == 0 { Fill::Full } else { Fill::after(terms, at, 0, reserved) }
-    }
-
-    /// At capacity but for what is reserved and what was `taken` at `at`.
-    pub(crate) fn after(terms: &Terms, at: ShardTime, taken: u64, reserved: u64) -> Fill {
+    /// At capacity but for what was `taken` at `at`.
+    pub(crate) fn after(terms: &Terms, at: ShardTime, taken: u64) -> Fill {
         match terms.algorithm() {
-            Algorithm::TokenBucket => Fill::Tokens(Tokens::full(terms, reserved.saturating_add(taken))),
+            Algorithm::TokenBucket => Fill::Tokens(Tokens::full(terms, taken)),
             Algorithm::SlidingWindow => {
                 let mut window = Window::empty(terms, at);
                 window.count(at, taken);
@@ -165,51 +161,32 @@ impl Fill {
 
     /// Other terms come into force. Between token buckets what is left stays, cut to the new capacity and never topped
     /// up. A sliding window keeps its counts while its length stays. Otherwise what was taken and has not come back counts
-    /// as taken now.
+    /// as taken now. A debt stays a debt, and what is reserved lacks in full, so giving that back gains nothing.
     pub(crate) fn change(&mut self, to: &Terms, at: ShardTime, reserved: u64) {
-        match (&mut *self, to.algorithm()) {
-            (Fill::Full, _) => {}
+        let (taken, debt) = match (&mut *self, to.algorithm()) {
+            (Fill::Full, _) => return,
             (Fill::Tokens(tokens), Algorithm::TokenBucket) => {
                 tokens.rescale(to.window_us());
                 tokens.burst = to.burst();
                 tokens.level = tokens.level.min(tokens.brim(reserved));
+                return;
             }
             (Fill::Tokens(tokens), Algorithm::SlidingWindow) => {
-                let (left, limit) = (tokens.whole(), to.burst().saturating_sub(reserved));
-                let taken = tokens.burst.saturating_sub(reserved).saturating_sub(left);
                 // A bucket larger than the window may miss more than the window's limit. What was left in it stays.
-                let taken = taken.min(limit.saturating_sub(left)).saturating_add(tokens.whole_debt());
-                *self = Fill::after(to, at, taken, reserved);
+                let room = tokens.burst.min(to.burst()).saturating_sub(reserved);
+                (room.saturating_sub(tokens.whole()), tokens.whole_debt())
             }
             (Fill::Window(window), Algorithm::SlidingWindow) if window.window_us == to.window_us() => {
                 window.limit = to.burst();
+                return;
             }
-            (Fill::Window(window), _) => *self = Fill::after(to, at, window.counted(at), reserved),
-        }
-    }
-
-    /// Works like [`Fill::change`], but a debt stays a debt, and what is reserved lacks in full. So giving that back gains nothing.
-    pub(crate) fn change_with_debt(&mut self, to: &Terms, at: ShardTime, reserved: u64) {
-        let (debt, counted) = match (&mut *self, to.algorithm()) {
-            (Fill::Tokens(tokens), Algorithm::SlidingWindow) => {
-                let debt = tokens.whole_debt();
-                tokens.debt = 0;
-                (debt, None)
+            (Fill::Window(window), Algorithm::SlidingWindow) => (window.counted(at), window.debt),
+            (Fill::Window(window), Algorithm::TokenBucket) => {
+                (window.counted(at), window.debt.saturating_add(reserved))
             }
-            (Fill::Window(window), Algorithm::TokenBucket) => (window.debt, Some(window.counted(at))),
-            (Fill::Window(window), _) if window.window_us != to.window_us() => (window.debt, None),
-            _ => (0, None),
         };
-        match counted {
-            Some(counted) => {
-                *self = Fill::after(to, at, counted, 0);
-                self.charge(to, at, reserved);
-            }
-            None => self.change(to, at, reserved),
-        }
-        if debt > 0 {
-            self.owe(to, at, debt, reserved);
-        }
+        *self = Fill::after(to, at, taken);
+        self.owe(to, at, debt, reserved);
     }
 
     /// Returns the µs from `at` until `tokens` can be taken if nobody else takes any, or `None` if that never comes.
@@ -225,7 +202,7 @@ impl Fill {
     /// Counts from now on in the measure of these terms, also where it is full.
     pub(crate) fn open(&mut self, terms: &Terms, at: ShardTime) {
         if *self == Fill::Full {
-            *self = Fill::after(terms, at, 0, 0);
+            *self = Fill::after(terms, at, 0);
         }
     }
 }

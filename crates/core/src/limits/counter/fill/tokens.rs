@@ -19,10 +19,9 @@ pub struct Tokens {
 }
 
 impl Tokens {
-    pub(super) fn full(terms: &Terms, reserved: u64) -> Tokens {
-        let mut tokens = Tokens { level: 0, window_us: terms.window_us(), burst: terms.burst(), debt: 0 };
-        tokens.level = tokens.brim(reserved);
-        tokens
+    pub(super) fn full(terms: &Terms, taken: u64) -> Tokens {
+        let empty = Tokens { level: 0, window_us: terms.window_us(), burst: terms.burst(), debt: 0 };
+        Tokens { level: empty.brim(taken), ..empty }
     }
 
     /// The level at capacity, less what is reserved.

@@ -34,11 +34,6 @@ impl Window {
         u64::try_from(u128::from(at.0) * u128::from(SUB_WINDOWS) / u128::from(window_us)).unwrap_or(u64::MAX)
     }
 
-    /// The first instant at which what was taken in sub-window `index` doesn't count any more.
-    fn released_at(&self, index: u64) -> ShardTime {
-        self.begins_at(index.saturating_add(COUNTERS as u64))
-    }
-
     fn begins_at(&self, index: u64) -> ShardTime {
         let at = (u128::from(index) * u128::from(self.window_us)).div_ceil(u128::from(SUB_WINDOWS));
         ShardTime(u64::try_from(at).unwrap_or(u64::MAX))
@@ -144,17 +139,11 @@ impl Window {
         if excess == 0 {
             return Some(0);
         }
-        let counted = (0..COUNTERS).rev().filter_map(|age| {
-            let index = self.newest.checked_sub(age as u64)?;
-            let released_at = self.released_at(index);
-            (released_at > at).then_some((released_at, self.counts[age]))
-        });
-        for (released_at, tokens) in counted {
-            excess = excess.saturating_sub(tokens);
-            if excess == 0 {
-                return Some(released_at.since_us(at));
-            }
-        }
-        None
+        (0..COUNTERS).rev().find_map(|age| {
+            // What was taken in a sub-window counts until the 17th after it begins.
+            let released_at = self.begins_at(self.newest.checked_sub(age as u64)?.saturating_add(COUNTERS as u64));
+            excess = excess.saturating_sub(if released_at > at { self.counts[age] } else { 0 });
+            (excess == 0).then(|| released_at.since_us(at))
+        })
     }
 }

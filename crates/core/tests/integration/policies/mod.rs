@@ -1,0 +1,7 @@
+//! How a policy is read and checked, and what it comes to without a shard.
+
+mod drafts;
+mod exemptions;
+mod names;
+mod rates;
+mod shares;

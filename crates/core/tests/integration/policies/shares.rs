@@ -1,0 +1,39 @@
+//! The share of a limit that a node keeps by itself.
+
+use onceward_core::limits::*;
+
+fn share(algorithm: Algorithm, rate: &str, burst: u64) -> Terms {
+    Terms::new(algorithm, rate.parse::<Rate>().expect("a rate"), burst).share(3)
+}
+
+#[test]
+fn a_share_is_a_part_of_the_rate_and_at_least_one_token() {
+    let share_of_seven = share(Algorithm::TokenBucket, "3/s", 7);
+    assert_eq!((share_of_seven.burst(), share_of_seven.amount(), share_of_seven.window_us()), (2, 3, 3_000_000));
+    assert_eq!(share(Algorithm::TokenBucket, "1/365d", 1).burst(), 1);
+    assert_eq!(share(Algorithm::SlidingWindow, "2/s", 2).burst(), 1);
+}
+
+#[test]
+fn it_starts_empty_and_fills_at_its_share() {
+    let share = share(Algorithm::TokenBucket, "3/s", 6);
+    let mut bucket = LocalBucket::new(&share, 5);
+    let denied = bucket.take(&share, 1, 5);
+    assert_eq!((denied.allowed, denied.remaining, denied.retry_after_us), (false, 0, Some(1_000_000)));
+    assert_eq!((denied.until_more_us(), denied.reset_after_us), (1_000_000, 2_000_000));
+    assert!(!bucket.take(&share, 1, 1_000_004).allowed);
+    assert!(bucket.take(&share, 1, 1_000_005).allowed);
+    assert_eq!(bucket.take(&share, 3, 1_000_005).retry_after_us, None);
+    // A monotonic clock that steps back gives nothing.
+    assert!(!bucket.take(&share, 1, 0).allowed);
+}
+
+#[test]
+fn a_sliding_share_starts_used_up_for_a_whole_window() {
+    let share = share(Algorithm::SlidingWindow, "6/s", 6);
+    let mut bucket = LocalBucket::new(&share, 0);
+    assert_eq!(bucket.take(&share, 2, 0).retry_after_us, Some(1_062_500));
+    assert!(!bucket.take(&share, 1, 1_062_499).allowed);
+    assert!(bucket.take(&share, 2, 1_062_500).allowed);
+    assert!(!bucket.take(&share, 1, 1_062_500).allowed);
+}
