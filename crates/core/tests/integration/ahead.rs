@@ -406,3 +406,19 @@ fn the_advance_in_a_row_is_paid_once_and_none_is_given_after_the_shard_was_opene
     assert_eq!(["idle", "new"].map(|key| row_advance(&shard, key)), [None, None]);
     assert_eq!(shard.tokens("idle"), 75);
 }
+
+#[test]
+fn a_change_that_comes_again_with_the_next_one_is_not_made_twice() {
+    let [once, twice] = [1, 0].map(|from| {
+        let mut shard = Shard::opened(usual());
+        shard.now += HOUR;
+        let change = |name: &str, revision| {
+            let policy = Some(Policy { revision, ..shard.next_policy(name, usual()) });
+            PolicyChange { name: name.into(), revision, policy }
+        };
+        let changes = [change("api", 1), change("other", 2)][from..].to_vec();
+        shard.apply(Command::CopyPolicies(CopyPolicies { from: from as u64, to: 2, changes }));
+        shard.rows
+    });
+    assert_eq!(once, twice);
+}

@@ -261,3 +261,23 @@ fn a_peek_under_a_plan_leaves_the_key_without_it() {
     leader.memory.answer(&[item(0, Some("pro"), None)], Mode::Peek, leader.leading(), &leader.shard.rows);
     assert_eq!(leader.answer_under(None, 1).map(|result| result.limit), Some(80));
 }
+
+#[test]
+fn a_peek_in_the_rows_sees_the_memory_of_their_term_alone() {
+    let mut leader = Leader::with(usual());
+    leader.admits("k", 4);
+    let peek = |Leader { shard, memory, .. }: &mut Leader| {
+        let query = PeekQuery { items: vec![item(0, None, None)], request_id: None, hold: None };
+        result_of(query.answer(&shard.rows, &mut shard.policies, Some(memory), ShardTime(shard.now)).unwrap()).remaining
+    };
+    assert_eq!(peek(&mut leader), 76);
+    leader.shard.change_leader();
+    assert_eq!(peek(&mut leader), 70);
+}
+
+#[test]
+fn a_memory_answers_only_in_its_own_term() {
+    let mut leader = Leader::with(usual());
+    leader.shard.term += 1;
+    assert_eq!(leader.admits("k", 1), None);
+}

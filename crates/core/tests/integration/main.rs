@@ -1,29 +1,47 @@
 //! The tests of this crate from outside, in one program: several would each compile its generic code once more.
+//!
+//! `scripts/mutants` compiles it for each mutant, so its first round has only the examples of the limits.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod ahead;
+#[cfg(not(mutants))]
 mod audit;
+#[cfg(not(mutants))]
 mod backups;
 mod commands;
+#[cfg(not(mutants))]
 #[path = "../succession/dice.rs"]
 mod dice;
+#[cfg(not(mutants))]
 mod gates;
+#[cfg(not(mutants))]
 mod golden;
+#[cfg(not(mutants))]
 mod hostile;
+#[cfg(not(mutants))]
 mod idempotency;
+#[cfg(not(mutants))]
 mod idempotency_model;
 mod kit;
+#[cfg(not(mutants))]
 mod layout;
 mod leader;
+#[cfg(not(mutants))]
 mod model;
+#[cfg(not(mutants))]
 mod peer_lessons;
 mod placement;
 mod plans;
+#[cfg(not(mutants))]
 mod plans_model;
 mod policies;
 mod policy_changes;
+#[cfg(not(mutants))]
 mod restore;
+#[cfg(not(mutants))]
 mod system;
+#[cfg(not(mutants))]
 mod webhooks;
+#[cfg(not(mutants))]
 mod webhooks_model;

@@ -157,3 +157,12 @@ fn more_changes_than_are_remembered_take_nothing_away_and_give_nothing_for_the_t
     }
     assert_eq!(shard.peek(0).remaining, 100 + 3 * bounds::TERMS_CHANGES_MAX as u64 / 10);
 }
+
+#[test]
+fn a_bucket_that_is_full_again_is_full_under_a_greater_burst() {
+    let mut shard = Shard::with("1/s", 10);
+    shard.check(1);
+    shard.now += 1_000_000;
+    shard.policy("api", token_bucket("1/s", 50));
+    assert_eq!(shard.peek(0).remaining, 50);
+}

@@ -1,6 +1,6 @@
 //! CopyPolicies: brings this data shard the policies that changed on the system shard.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{cmp::Reverse, collections::BTreeSet, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
@@ -124,7 +124,7 @@ fn keep_debit_of_key(tx: &mut LimitsTx<'_>, of: &Subject<'_>, next: &PolicySpec)
         let bucket = view.bucket_without_row(of, plan)?;
         if !bucket.is_full(of.counted(plan)) {
             let terms = next.counted(of.key, plan).terms().unwrap_or(next.terms());
-            owing.push((bucket.left_under(&terms), u64::MAX - bucket.lacks(&of.terms(plan)), plan));
+            owing.push((bucket.left_under(&terms), Reverse(bucket.lacks(&of.terms(plan))), plan));
         }
     }
     let Some((_, _, plan)) = owing.into_iter().min() else { return Ok(()) };

@@ -114,3 +114,27 @@ fn a_row_follows_more_edits_than_its_shard_remembers() {
     }
     assert_eq!(usage(shard.peek(0)).used, 100);
 }
+
+#[test]
+fn a_row_keeps_an_edit_that_its_shard_forgets() {
+    let mut shard = Shard::dated(quota("100/day", &[]));
+    use_up(&mut shard);
+    for edit in 0..=bounds::QUOTA_EDITS_MAX {
+        shard.policy("api", quota(if edit % 2 == 0 { "100/month" } else { "101/month" }, &[]));
+        shard.now += HOUR_US / 2;
+        shard.expire();
+    }
+    shard.now += 2 * DAY_US;
+    assert_eq!(usage(shard.peek(0)).used, 0, "February has begun");
+}
+
+#[test]
+fn the_periods_before_an_edit_pay_a_debt_by_the_limit_of_the_plan() {
+    let mut shard = Shard::dated(quota("10/day", &[("pro", "100/day")]));
+    shard.assign(Some("pro"));
+    shard.reserve("r", 1, SECOND);
+    shard.settle_at("r", 350);
+    shard.now += 2 * DAY_US;
+    shard.policy("api", quota("10/day", &[("pro", "1000/day")]));
+    assert_eq!(usage(shard.peek(0)).used, 150);
+}

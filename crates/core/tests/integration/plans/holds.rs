@@ -30,6 +30,7 @@ fn a_hold_waits_for_its_outcome_and_a_retry_shares_it() {
             shard.now += 3 * DAY_US;
             assert!(is_allowed(shard.apply(holding(1, 8, item(3, None, lease_us)))));
             assert_eq!(overdue(&mut shard), [Overdue::Hold { id: HoldId(1), attempts: vec![7], decider: ShardId(2) }]);
+            assert_eq!(holding_attempts(&shard.rows).unwrap(), [7, 8].into());
             assert!(shard.end_hold(1, 7, false) && !shard.end_hold(1, 7, true));
             assert_eq!(shard.peek(0).remaining, 7, "the retry may still be admitted");
             assert!(shard.end_hold(1, 8, is_admitted));
@@ -72,4 +73,34 @@ fn a_hold_has_a_bounded_number_of_attempts() {
     let mut shard = Shard::dated(quota("10/month", &[]));
     let held = (0..100).filter(|&attempt| is_allowed(shard.apply(holding(1, attempt, item(3, None, None)))));
     assert_eq!((held.count(), shard.peek(0).remaining), (bounds::HOLD_ATTEMPTS_MAX, 7));
+}
+
+#[test]
+fn a_check_waits_for_a_hold_only_if_nothing_else_is_in_its_way() {
+    let rates = [bucket("10/day", &[]), window("10/day"), quota("10/day", &[])];
+    let with_leases =
+        rates.iter().chain([&slots("10", &[])]).map(|spec| (spec.clone(), Some(SECOND))).collect::<Vec<_>>();
+    for (spec, lease_us) in rates.map(|spec| (spec, None)).into_iter().chain(with_leases) {
+        let mut shard = Shard::dated(spec);
+        shard.reserve("r", 3, SECOND);
+        shard.apply(holding(1, 7, item(5, None, lease_us)));
+        let waits = |cost| matches!(shard.peek_item(item(cost, None, None)), CheckReply::AwaitsHolds(_));
+        assert_eq!([2, 3, 7, 8].map(waits), [false, true, true, false]);
+    }
+}
+
+#[test]
+fn only_the_same_check_shares_a_hold() {
+    let mut shard = Shard::dated(quota("10/month", &[]));
+    let items = vec![item(3, None, None), CheckItem::new("api", "other", 1)];
+    let hold = HoldCommand { id: HoldId(1), attempt: 7, decider: ShardId(2), items, request_id: Some("1".into()) };
+    let again = |hold: &HoldCommand| Command::from(HoldCommand { attempt: 8, ..hold.clone() });
+    let busy = Reply::Hold(HoldReply::Busy);
+    shard.check_with_id(3, "1");
+    assert!(is_allowed(shard.apply(hold.clone().into())));
+    assert_eq!(shard.apply(again(&HoldCommand { decider: ShardId(3), ..hold.clone() })), busy);
+    assert_eq!(shard.apply(holding(1, 8, item(3, None, None))), busy);
+    assert_eq!(shard.refund(4, "1"), RefundReply::CostMismatch { admitted_cost: 3 });
+    shard.refund(3, "1");
+    assert_eq!(shard.apply(again(&hold)), busy, "one of its keys has to be charged anew");
 }

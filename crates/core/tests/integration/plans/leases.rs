@@ -1,6 +1,6 @@
 //! The rules of reservations and slots.
 
-use onceward_core::limits::bounds::LATE_SETTLE_US;
+use onceward_core::limits::bounds::{LATE_SETTLE_US, LEASES_OF_ID_MAX};
 
 use super::*;
 use crate::kit::decision;
@@ -34,10 +34,6 @@ fn an_expired_reservation_counts_as_spent_until_a_late_settle_corrects_it() {
     for id in ["b", "never"] {
         assert_eq!(shard.lease(id, LeaseAction::Settle { cost: Some(0) }), LeaseOutcome::NoLease);
     }
-}
-
-fn window(rate: &str) -> PolicySpec {
-    draft("sliding_window", rate, &[]).check().unwrap()
 }
 
 #[test]
@@ -216,4 +212,57 @@ fn a_rate_a_quota_and_a_slot_are_taken_together_or_not_at_all_and_each_is_settle
     let Reply::Lease(outcomes) = shard.apply(settle.into()) else { panic!("another reply") };
     assert!(matches!(outcomes[..2], [LeaseOutcome::Refused(_), LeaseOutcome::NoLease]), "{outcomes:?}");
     assert_eq!(left(shard.check_items(items(Some(SECOND)), Some("b"))), [8, 6, 0]);
+}
+
+#[test]
+fn a_request_id_has_one_lease_under_each_policy_and_not_under_any_number_of_them() {
+    let mut shard = Shard::dated(bucket("1/day:10", &[]));
+    let spent = |policy: &str| CheckReply::Refused(Refusal::RequestIdSpent { policy: policy.into(), key: "k".into() });
+    let reserve = |shard: &mut Shard, policy: &str| {
+        shard.check_items(vec![CheckItem { policy: policy.into(), ..item(1, None, Some(SECOND)) }], Some("r"))
+    };
+    let first = reserve(&mut shard, "api");
+    assert_eq!((reserve(&mut shard, "api"), shard.peek(0).remaining), (first, 9));
+    shard.settle_at("r", 1);
+    assert_eq!(reserve(&mut shard, "api"), spent("api"));
+    assert!((1..LEASES_OF_ID_MAX).all(|amount| result_of(reserve(&mut shard, &format!("={amount}/s"))).allowed));
+    assert_eq!(reserve(&mut shard, "=1/h"), spent("=1/h"));
+}
+
+#[test]
+fn a_lease_from_before_a_reset_gives_nothing_back() {
+    for mut shard in each_kind() {
+        shard.reserve("old", 4, SECOND);
+        shard.reset();
+        shard.reserve("new", 4, SECOND);
+        shard.check(6);
+        let settled = shard.settle_at("old", 0);
+        assert_eq!((settled.remaining, usage(settled).reserved), (0, 4));
+    }
+}
+
+#[test]
+fn a_window_counts_a_lease_once_from_when_it_was_taken_or_has_lapsed() {
+    // This lease ends at a power of two, so its end is not rounded.
+    let (start_us, lease_us) = (1 << 30, 1 << 23);
+    for (settled_after_us, remaining) in [(lease_us - 1, [6, 10]), (lease_us, [6, 6])] {
+        let mut shard = Shard { now: start_us, ..Shard::dated(window("10/16s")) };
+        shard.reserve("r", 4, lease_us);
+        shard.now += settled_after_us;
+        let settled = shard.settle_at("r", 4);
+        shard.now = start_us + 17 * SECOND;
+        assert_eq!([settled.remaining, shard.peek(0).remaining], remaining);
+    }
+}
+
+#[test]
+fn an_edit_keeps_the_lease_and_the_ages_in_a_window() {
+    let mut shard = Shard::dated(window("10/16s"));
+    shard.reserve("r", 10, 60 * SECOND);
+    shard.policy("api", window("20/16s"));
+    assert_eq!(shard.settle_at("r", 10).remaining, 10);
+    shard.now += 8 * SECOND;
+    shard.policy("api", window("30/16s"));
+    shard.now += 9 * SECOND;
+    assert_eq!(shard.peek(0).remaining, 30);
 }

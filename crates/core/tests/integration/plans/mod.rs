@@ -1,10 +1,13 @@
 //! The rules of plans and assignments, each with an example.
 
+mod crashes;
 mod dates;
 mod edits;
 mod holds;
 mod leases;
 mod quotas;
+mod results;
+mod rows;
 
 use onceward_core::{
     codec::keys::Kind,
@@ -19,6 +22,22 @@ fn each_kind() -> [Shard; 3] {
     let plans = [("pro", "100/day"), ("free", "10/day")];
     let window = draft("sliding_window", "10/day", &plans).check().unwrap();
     [bucket("10/day", &plans), window, quota("10/day", &plans)].map(Shard::dated)
+}
+
+fn window(rate: &str) -> PolicySpec {
+    draft("sliding_window", rate, &[]).check().unwrap()
+}
+
+/// Returns what a read of the key's usage shows.
+fn last_used(shard: &mut Shard) -> ItemResult {
+    let options = ItemOptions { plan: PlanChoice::LastUsed, lease_us: None };
+    result_of(shard.peek_item(CheckItem { options, ..item(0, None, None) }))
+}
+
+fn rows_after(shard: &mut Shard, us: u64, kind: Kind) -> usize {
+    shard.now += us;
+    shard.expire();
+    shard.rows_of(kind)
 }
 
 fn usage(result: ItemResult) -> Usage {
@@ -108,17 +127,6 @@ fn a_bucket_that_leaves_a_denied_plan_refills_at_the_rate_of_its_new_one() {
 }
 
 #[test]
-fn a_key_that_switches_to_and_fro_after_a_crash_runs_up_no_debt_for_that() {
-    let mut shard = Shard::dated(bucket("1/s:40", &[("free", "1/s:40"), ("pro", "1/s:80")]));
-    shard.change_leader();
-    for plan in ["free", "pro"].into_iter().cycle().take(200) {
-        shard.check_under(plan, 1);
-    }
-    shard.now += 82 * SECOND;
-    assert!(shard.check_under("pro", 80).allowed);
-}
-
-#[test]
 fn assignments_are_imported_all_or_none_and_listed_and_go_with_their_policy() {
     let spec = || bucket("10/s", &[("pro", "100/s")]);
     let mut shard = Shard::dated(spec());
@@ -137,6 +145,8 @@ fn assignments_are_imported_all_or_none_and_listed_and_go_with_their_policy() {
     assert_eq!((shard.rows_of(Kind::Assignment), shard.rows_of(Kind::Bucket), shard.rows.expiry.len()), (keys, 0, 0));
     let page = |after: Option<&str>| WhichAssignments::Page { after: after.map(str::to_owned), limit: 2 };
     assert_eq!(keys_of(shard.assignments(page(None))), ["0000", "0001"]);
+    let longest = shard.assignments(WhichAssignments::Page { after: None, limit: u32::MAX });
+    assert_eq!(longest.len(), ASSIGNMENTS_MAX + 1, "one more tells whether a further page exists");
     assert_eq!(keys_of(shard.assignments(page(Some("0001")))), ["0002", "0003"]);
 
     // The shard has missed the deletion, and only sees that the policy was created again.
@@ -155,32 +165,17 @@ fn assignments_are_imported_all_or_none_and_listed_and_go_with_their_policy() {
 #[test]
 fn a_plan_that_was_taken_away_no_longer_shows() {
     let mut shard = Shard::dated(bucket("deny", &[("pro", "1/h:10")]));
-    let shown = |shard: &mut Shard| {
-        let options = ItemOptions { plan: PlanChoice::LastUsed, lease_us: None };
-        usage(result_of(shard.peek_item(CheckItem { options, ..item(0, None, None) }))).plan
-    };
+    let shown = |shard: &mut Shard| usage(last_used(shard)).plan;
     shard.assign(Some("pro"));
     shard.check(4);
     shard.assign(None);
     assert_eq!(shown(&mut shard), None);
     assert_eq!(shard.check_under("pro", 1).remaining, 5);
     assert_eq!(shown(&mut shard).as_deref(), Some("pro"));
-}
-
-#[test]
-fn a_key_that_alternates_between_plans_pays_a_crash_once() {
-    let mut shard = Shard::dated(bucket("1000/min", &[("a", "1000/min"), ("b", "1600/min")]));
-    shard.crash_and_recover();
-    shard.now += 3 * SECOND;
-    assert!((0..100).all(|turn| shard.check_under(["a", "b"][turn % 2], 1).allowed));
-}
-
-#[test]
-fn a_debt_waits_until_a_former_leader_is_silent() {
-    let mut shard = Shard::dated(bucket("1/s:80", &[]));
-    shard.reserve("r", 1, 60 * SECOND);
-    shard.change_leader();
-    assert_eq!(shard.lease("r", LeaseAction::Settle { cost: Some(80) }), LeaseOutcome::Refused(Refusal::DebtWaits));
-    shard.now += 2 * SECOND;
-    assert_eq!(usage(shard.settle_at("r", 80)).debt, 10);
+    shard.reset();
+    assert_eq!(shown(&mut shard).as_deref(), Some("pro"), "a reset keeps the plan");
+    shard.assign(Some("pro"));
+    shard.assign(None);
+    shard.reset();
+    assert_eq!(shown(&mut shard), None, "and it brings none back");
 }

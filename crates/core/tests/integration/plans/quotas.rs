@@ -110,7 +110,8 @@ fn one_cost_may_cross_two_thresholds_and_nothing_arms_them_again_in_that_period(
 fn estimates_fire_no_threshold_and_the_first_refusal_for_real_use_fires_100() {
     let mut shard = Shard::dated(quota("10/day", &[]));
     shard.reserve("r", 10, SECOND);
-    assert!(usage(shard.check(4)).is_denied_by_reservations);
+    let refused = shard.check(4);
+    assert_eq!((refused.retry_after_us, usage(refused).is_denied_by_reservations), (Some(SECOND), true));
     shard.settle_at("r", 7);
     assert!(shard.notices().is_empty());
     // A check over several shards is refused by a peek, which says that the shard has to be told.
@@ -181,4 +182,23 @@ fn a_key_that_is_denied_still_shows_what_it_has_used() {
     shard.assign(Some("unpaid"));
     let Usage { plan, used, metered, .. } = usage(shard.peek(0));
     assert!(matches!((plan.as_deref(), used, metered), (Some("unpaid"), 42, Metered::Quota(_))));
+}
+
+#[test]
+fn an_anchor_moves_the_period_of_a_key_that_has_nothing_used() {
+    let mut shard = Shard::dated(quota("10/month", &[]));
+    shard.check(10);
+    shard.reset();
+    shard.set_anchor((DATE_MS / 1_000) as i64);
+    assert_eq!(period(&mut shard).start_ms, DATE_MS);
+    assert_eq!(ShardDate::zones(&shard.rows).unwrap(), [zone("UTC", 0)]);
+}
+
+#[test]
+fn the_first_refusal_under_a_lowered_limit_tells_every_threshold() {
+    let mut shard = Shard::dated(quota("10/day", &[]));
+    shard.check(7);
+    shard.policy("api", quota("5/day", &[]));
+    shard.apply(NoteRefusal { items: vec![item(1, None, None)] }.into());
+    assert_eq!((shard.thresholds(), usage(shard.peek(1)).owes_notice), (vec![80, 100], false));
 }

@@ -2,6 +2,7 @@
 
 mod drafts;
 mod exemptions;
+mod kinds;
 mod names;
 mod rates;
 mod shares;

@@ -37,3 +37,14 @@ fn a_sliding_share_starts_used_up_for_a_whole_window() {
     assert!(bucket.take(&share, 2, 1_062_500).allowed);
     assert!(!bucket.take(&share, 1, 1_062_500).allowed);
 }
+
+#[test]
+fn another_share_keeps_what_is_left_and_another_plan_what_is_missing() {
+    let [small, large] = [12, 30].map(|burst| share(Algorithm::TokenBucket, "3/s", burst));
+    let mut bucket = LocalBucket::after(&large, 3, 0);
+    let mut switched = bucket.clone();
+    switched.switch(&small, 0);
+    assert_eq!([bucket.peek(&small, 0, 0).remaining, switched.level(0).remaining], [4, 1]);
+    bucket.take(&small, 1, 0);
+    assert_eq!(bucket.peek(&large, 0, 0).remaining, 3);
+}

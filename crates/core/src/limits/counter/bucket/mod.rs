@@ -380,8 +380,8 @@ impl Bucket {
             };
             self.refund(claim.epoch, claim.ends_at, unused.saturating_sub(refilled));
         }
-        if cost > claim.cost {
-            self.fill.owe(terms, self.as_of, cost - claim.cost, reserved);
+        if let beyond @ 1.. = cost.saturating_sub(claim.cost) {
+            self.fill.owe(terms, self.as_of, beyond, reserved);
         }
     }
 

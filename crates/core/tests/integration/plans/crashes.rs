@@ -1,0 +1,121 @@
+//! What a crash costs a key whose plan, override or debt changes around it.
+
+use super::*;
+
+/// The advance is 1 by default, and 10 under the plan.
+fn with_override(rate: Option<(&str, u64)>) -> PolicySpec {
+    let mut spec = bucket("1/s:8", &[("pro", "1/s:80")]);
+    spec.overrides
+        .extend(rate.map(|(rate, burst)| ("k".into(), Override::Limit { rate: rate.parse().unwrap(), burst })));
+    spec
+}
+
+#[test]
+fn a_key_that_switches_to_and_fro_after_a_crash_runs_up_no_debt_for_that() {
+    let mut shard = Shard::dated(bucket("1/s:40", &[("free", "1/s:40"), ("pro", "1/s:80")]));
+    shard.change_leader();
+    for plan in ["free", "pro"].into_iter().cycle().take(200) {
+        shard.check_under(plan, 1);
+    }
+    shard.now += 82 * SECOND;
+    assert!(shard.check_under("pro", 80).allowed);
+}
+
+#[test]
+fn a_key_that_alternates_between_plans_pays_a_crash_once() {
+    let mut shard = Shard::dated(bucket("1000/min", &[("a", "1000/min"), ("b", "1600/min")]));
+    shard.crash_and_recover();
+    shard.now += 3 * SECOND;
+    assert!((0..100).all(|turn| shard.check_under(["a", "b"][turn % 2], 1).allowed));
+}
+
+#[test]
+fn a_debt_waits_until_a_former_leader_is_silent() {
+    let mut shard = Shard::dated(bucket("1/s:80", &[]));
+    shard.reserve("r", 1, 60 * SECOND);
+    shard.change_leader();
+    assert_eq!(shard.lease("r", LeaseAction::Settle { cost: Some(80) }), LeaseOutcome::Refused(Refusal::DebtWaits));
+    shard.now += 2 * SECOND;
+    assert_eq!(usage(shard.settle_at("r", 80)).debt, 10);
+}
+
+#[test]
+fn a_settlement_that_fits_beside_a_debit_does_not_wait_and_a_debit_adds_to_a_debt() {
+    let mut shard = Shard::dated(bucket("1/s:80", &[]));
+    shard.reserve("fits", 1, 60 * SECOND);
+    shard.reserve("owes", 1, 60 * SECOND);
+    shard.change_leader();
+    assert_eq!(shard.settle_at("fits", 69).remaining, 0);
+    shard.now += 2 * SECOND;
+    shard.ahead(AheadCommand::Open);
+    assert_eq!(usage(shard.settle_at("owes", 8)).debt, 5);
+    shard.crash_and_recover();
+    assert_eq!(usage(shard.peek(0)).debt, 5 - 2 + 10);
+}
+
+#[test]
+fn a_switch_pays_the_advance_of_the_new_plan_once() {
+    let mut shard = Shard::dated(bucket("1/s:40", &[("free", "1/s:40"), ("pro", "1/s:80")]));
+    shard.crash_and_recover();
+    assert_eq!(["free", "pro", "free", "pro"].map(|plan| shard.check_under(plan, 1).remaining), [34, 63, 22, 61]);
+}
+
+#[test]
+fn a_key_without_a_row_takes_its_debit_into_an_assigned_plan() {
+    let mut shard = Shard::dated(bucket("1/s:80", &[("small", "1/s:16")]));
+    shard.crash_and_recover();
+    shard.assign(Some("small"));
+    assert_eq!(shard.peek(0).remaining, 16 - 10 - 2);
+}
+
+#[test]
+fn a_key_without_a_row_takes_the_least_of_any_plan_into_an_override() {
+    let mut shard = Shard::dated(with_override(None));
+    shard.crash_and_recover();
+    shard.policy("api", with_override(Some(("1/s", 100))));
+    assert_eq!(shard.check_under("pro", 0).remaining, 7);
+}
+
+#[test]
+fn a_key_without_a_row_leaves_an_override_under_the_plan_that_it_names_next() {
+    for (crashes, remaining) in [(1, 35), (2, 32)] {
+        let mut shard = Shard::dated(with_override(Some(("1/s", 40))));
+        for left in (0..crashes).rev() {
+            shard.crash_and_recover();
+            shard.policy("api", with_override((left > 0).then_some(("1/s", 40))));
+        }
+        assert_eq!(shard.check_under("pro", 0).remaining, remaining);
+    }
+}
+
+#[test]
+fn a_key_with_a_row_leaves_an_override_under_the_plan_that_it_had() {
+    let mut shard = Shard::dated(with_override(Some(("1/s", 40))));
+    shard.check_under("pro", 30);
+    shard.crash_and_recover();
+    shard.policy("api", with_override(None));
+    assert_eq!(usage(shard.check(1)).used, 80 - 7);
+}
+
+#[test]
+fn an_edit_keeps_the_debit_of_each_plan_and_adds_none() {
+    for (before, remaining) in [("1/s:80", 70), ("1/s:4", 80)] {
+        let mut shard = Shard::dated(bucket("1/s:4", &[("pro", before)]));
+        shard.crash_and_recover();
+        shard.policy("api", bucket("1/s:4", &[("pro", "2/s:80")]));
+        assert_eq!(shard.check_under("pro", 0).remaining, remaining);
+    }
+}
+
+#[test]
+fn a_row_whose_plan_is_not_known_stays_for_a_day() {
+    for (plans, rows) in [(&[("pro", "1/s:80")][..], [1, 0]), (&[], [0, 0])] {
+        let mut shard = Shard::dated(PolicySpec {
+            overrides: with_override(Some(("1/s", 40))).overrides,
+            ..bucket("1/s:8", plans)
+        });
+        shard.crash_and_recover();
+        shard.policy("api", bucket("1/s:8", plans));
+        assert_eq!([HOUR_US, 23 * HOUR_US].map(|us| rows_after(&mut shard, us, Kind::Bucket)), rows);
+    }
+}

@@ -1,0 +1,79 @@
+//! Rows are written only if they say something, stay small, and go when they say no more than an absent one.
+
+use onceward_core::{codec::keys, command::Command};
+
+use super::*;
+use crate::kit::denying;
+
+#[test]
+fn a_check_without_a_cost_and_a_credit_to_a_full_bucket_write_no_row() {
+    let mut shard = Shard::dated(bucket("1/s:10", &[]));
+    shard.check(0);
+    shard.apply(Command::Credit(CreditCommand { policy: "api".into(), key: "k".into(), cost: 1 }));
+    assert_eq!(shard.rows_of(Kind::Bucket), 0);
+}
+
+#[test]
+fn the_row_of_a_denied_key_goes_only_if_it_was_full_when_the_denial_began() {
+    for spec in [bucket("10/s", &[]), window("10/s")] {
+        for (pause_us, rows) in [(0, 1), (2 * SECOND, 0)] {
+            let mut shard = Shard::dated(spec.clone());
+            shard.check(1);
+            shard.now += pause_us;
+            shard.policy("api", denying(spec.clone(), "k"));
+            assert_eq!(rows_after(&mut shard, 120 * SECOND, Kind::Bucket), rows);
+        }
+    }
+}
+
+#[test]
+fn the_row_of_slots_is_small_and_stays_as_long_as_a_lease() {
+    let mut shard = Shard::dated(slots("100", &[]));
+    for id in 0..100 {
+        shard.now += 10_000;
+        shard.reserve(&id.to_string(), 1, 640 * SECOND);
+    }
+    assert!(shard.rows.state[&keys::slots("api", "k")].len() < 64);
+    assert_eq!([600, 300].map(|s| rows_after(&mut shard, s * SECOND, Kind::Slots)), [1, 0]);
+}
+
+#[test]
+fn a_denied_row_is_looked_at_rarely_unless_it_is_full() {
+    let mut shard = Shard::dated(bucket("10/s", &[]));
+    shard.check(1);
+    shard.policy("api", denying(bucket("10/s", &[]), "k"));
+    let due = [(); 2].map(|()| (rows_after(&mut shard, 120 * SECOND, Kind::Bucket), shard.rows.expiry.clone()));
+    assert_eq!(due[0], due[1]);
+
+    let mut shard = Shard::dated(denying(bucket("10/s", &[]), "k"));
+    shard.reset();
+    assert_eq!([0, 60 * SECOND].map(|us| rows_after(&mut shard, us, Kind::Bucket)), [1, 0]);
+}
+
+#[test]
+fn a_full_row_stays_for_a_minute_after_a_reset_and_while_a_leader_may_use_its_advance() {
+    let spec = || bucket("10/s:80", &[]);
+    for (mut shard, resets, rows) in [
+        (Shard::dated(spec()), false, [0, 0, 0]),
+        (Shard::dated(spec()), true, [1, 1, 0]),
+        (Shard::led(spec()), false, [1, 0, 0]),
+    ] {
+        shard.check(1);
+        shard.now += 50 * SECOND;
+        shard.check(1);
+        if resets {
+            shard.reset();
+        }
+        assert_eq!([11, 19, 30].map(|s| rows_after(&mut shard, s * SECOND, Kind::Bucket)), rows);
+    }
+}
+
+#[test]
+fn a_shard_forgets_the_oldest_of_too_many_former_overrides() {
+    let spec = |keys: &[String]| keys.iter().fold(bucket("10/s", &[]), |spec, key| denying(spec, key));
+    let mut shard = Shard::dated(spec(&["oldest".into()]));
+    shard.policy("api", spec(&(0..bounds::FORMER_OVERRIDES_MAX).map(|n| format!("later-{n}")).collect::<Vec<_>>()));
+    shard.policy("api", spec(&[]));
+    let row = String::from_utf8_lossy(&shard.rows.state[&keys::policy_chain("api")]);
+    assert_eq!((row.contains("oldest"), row.matches("later-").count()), (false, bounds::FORMER_OVERRIDES_MAX));
+}
