@@ -185,6 +185,13 @@ fn a_shard_stays_open_until_its_holds_have_ended_and_a_lapsed_hold_is_spent() {
 }
 
 #[test]
+fn a_wait_counts_the_holds_in_memory_as_spent() {
+    let mut leader = Leader::with(usual());
+    assert!(leader.holds(1, 4));
+    assert_eq!(leader.answer_under(None, 1).unwrap().reset_after_us, 5 * SECOND);
+}
+
+#[test]
 fn a_check_that_waits_for_holds_pauses_new_ones_for_a_second() {
     for is_in_log in [false, true] {
         let mut leader = Leader::with(usual());

@@ -104,3 +104,46 @@ fn only_the_same_check_shares_a_hold() {
     shard.refund(3, "1");
     assert_eq!(shard.apply(again(&hold)), busy, "one of its keys has to be charged anew");
 }
+
+#[test]
+fn a_hold_is_overdue_a_second_after_its_oldest_attempt() {
+    let mut shard = Shard::dated(quota("10/month", &[]));
+    shard.apply(holding(1, 7, item(3, None, None)));
+    shard.now += SECOND / 2;
+    shard.apply(holding(1, 8, item(3, None, None)));
+    shard.end_hold(1, 7, false);
+    shard.now += bounds::OVERDUE_US - 1;
+    assert_eq!(overdue(&mut shard), []);
+    shard.now += 1;
+    assert_eq!(overdue(&mut shard), [Overdue::Hold { id: HoldId(1), attempts: vec![8], decider: ShardId(2) }]);
+}
+
+#[test]
+fn a_fence_stands_for_a_day_although_its_attempt_was_admitted_and_forgotten() {
+    let mut shard = Shard::dated(quota("10/month", &[]));
+    shard.apply(deciding(7));
+    shard.apply(ForgetOutcome { attempt: 7 }.into());
+    shard.apply(FenceCommand { attempt: 7 }.into());
+    let rows = [2 * SECOND, bounds::FENCE_US - 2 * SECOND - 1, 1].map(|us| rows_after(&mut shard, us, Kind::Outcome));
+    assert_eq!(rows, [1, 1, 0]);
+}
+
+#[test]
+fn an_abort_cancels_no_lease_but_its_own() {
+    let mut shard = Shard::dated(slots("1", &[]));
+    shard.policy("other", slots("1", &[]));
+    let slot = || item(1, None, Some(60 * SECOND));
+    let of_other = |shard: &mut Shard| {
+        result_of(shard.check_items(vec![CheckItem { policy: "other".into(), ..slot() }], Some("1"))).allowed
+    };
+    assert!(of_other(&mut shard));
+    shard.apply(holding(1, 7, slot()));
+    shard.end_hold(1, 7, false);
+    assert!(shard.peek(0).remaining == 1 && of_other(&mut shard));
+
+    shard.apply(holding(1, 8, slot()));
+    shard.policy_of_creation("api", slots("1", &[]), 2);
+    shard.reserve("1", 1, 60 * SECOND);
+    shard.end_hold(1, 8, false);
+    assert_eq!((shard.peek(0).remaining, shard.settle_at("1", 1).remaining), (0, 1));
+}

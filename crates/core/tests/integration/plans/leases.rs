@@ -266,3 +266,24 @@ fn an_edit_keeps_the_lease_and_the_ages_in_a_window() {
     shard.now += 9 * SECOND;
     assert_eq!(shard.peek(0).remaining, 30);
 }
+
+#[test]
+fn a_reset_ends_the_leases_of_slots_alone() {
+    for (spec, is_ended) in [(slots("1", &[]), true), (bucket("1/s", &[]), false), (quota("1/day", &[]), false)] {
+        let mut shard = Shard::dated(spec);
+        shard.reserve("r", 1, SECOND);
+        shard.reset();
+        assert_eq!(shard.lease("r", EXTEND) == LeaseOutcome::Ended, is_ended);
+    }
+}
+
+#[test]
+fn a_lease_ends_and_is_forgotten_at_the_very_time() {
+    // This lease ends at a power of two, so its end is not rounded.
+    let (mut shard, lease_us) = (Shard { now: 1 << 30, ..Shard::dated(slots("1", &[])) }, 1 << 23);
+    shard.reserve("r", 1, lease_us);
+    shard.now += lease_us;
+    assert_eq!(shard.lease("r", EXTEND), LeaseOutcome::Ended);
+    shard.now += LATE_SETTLE_US;
+    assert_eq!(shard.lease("r", EXTEND), LeaseOutcome::NoLease);
+}

@@ -8,6 +8,7 @@ mod leases;
 mod quotas;
 mod results;
 mod rows;
+mod waits;
 
 use onceward_core::{
     codec::keys::Kind,

@@ -77,3 +77,11 @@ fn a_shard_forgets_the_oldest_of_too_many_former_overrides() {
     let row = String::from_utf8_lossy(&shard.rows.state[&keys::policy_chain("api")]);
     assert_eq!((row.contains("oldest"), row.matches("later-").count()), (false, bounds::FORMER_OVERRIDES_MAX));
 }
+
+#[test]
+fn the_row_of_a_long_lease_is_looked_at_first_after_two_minutes() {
+    let mut shard = Shard::dated(slots("1", &[]));
+    shard.reserve("r", 1, HOUR_US);
+    shard.settle_at("r", 1);
+    assert_eq!([119, 1].map(|s| rows_after(&mut shard, s * SECOND, Kind::Leases)), [1, 0]);
+}

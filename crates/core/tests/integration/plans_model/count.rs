@@ -180,6 +180,16 @@ impl Count {
         }
     }
 
+    /// Returns the count of a rate under the other algorithm. What was spent counts as spent now, up to the limit.
+    pub fn converted(&self, limit: Limit, reserved: u64, now_us: u64) -> Count {
+        if let Count::Window(spent, debt) = self {
+            return Count::Bucket(PARTS * i128::from(sum(spent).min(limit.limit) + debt + reserved));
+        }
+        let taken = self.taken(reserved);
+        let spent = taken.min(limit.limit).saturating_sub(reserved);
+        Count::Window(vec![(now_us / 1_000_000, spent as i64)], taken.saturating_sub(limit.limit))
+    }
+
     /// The key's plan is changed or deleted. As after any change of a policy, a bucket that isn't full keeps what it has left.
     pub fn change(&mut self, from: Limit, to: Limit) {
         if let Count::Bucket(used @ 1..) = self {

@@ -146,6 +146,7 @@ impl Trial {
             Step::Anchor(anchor) => self.set_anchor(anchor),
             Step::Edit { plan, limit } => self.edit(plan, limit.map(|at| LIMITS[at])),
             Step::Reschedule(unit, zone) => self.reschedule(unit, zone),
+            Step::ChangeAlgorithm => self.change_algorithm(),
             Step::Jump(ms) => self.set_date(self.model.wall_ms().saturating_add_signed(ms)),
             Step::JumpToEnd { is_over } => {
                 if let Count::Quota(quota) = &self.model.count {
@@ -378,6 +379,17 @@ impl Trial {
         let model = &mut self.model;
         model.count.change(before, model.limit());
         model.count.keep_reserved(model.limit(), model.reserved());
+        self.shard.policy("api", self.spec());
+    }
+
+    fn change_algorithm(&mut self) {
+        self.counting = match self.counting {
+            Counting::Bucket => Counting::Window,
+            Counting::Window => Counting::Bucket,
+            Counting::Quota(_) | Counting::Slots => return,
+        };
+        let model = &mut self.model;
+        model.count = model.count.converted(model.limit(), model.reserved(), model.now_us);
         self.shard.policy("api", self.spec());
     }
 

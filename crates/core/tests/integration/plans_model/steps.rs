@@ -51,6 +51,8 @@ pub enum Step {
     },
     /// A quota gets another unit, and one of the zones.
     Reschedule(Option<PeriodUnit>, Option<usize>),
+    /// A token bucket becomes a sliding window, or the other way round.
+    ChangeAlgorithm,
     /// The wall clocks jump by so many ms.
     Jump(i64),
     /// The wall clocks are years ahead or behind for a moment.
@@ -102,6 +104,7 @@ pub fn steps() -> impl Strategy<Value = Vec<Step>> {
         2 => any::<bool>().prop_map(|is_over| Step::JumpToEnd { is_over }),
         1 => any::<bool>().prop_map(|is_ahead| Step::Leap { is_ahead }),
         1 => Just(Step::OrderDate),
+        1 => Just(Step::ChangeAlgorithm),
         1 => any::<bool>().prop_map(|is_exempt| Step::Interlude { is_exempt }),
         1 => weighted(0.4, 0_usize..4).prop_map(Step::Override),
         4 => Just(Step::Expire),

@@ -3,6 +3,8 @@
 use onceward_core::limits::{bounds::POLICY_NAME_BYTES_MAX, *};
 use proptest::prelude::*;
 
+use crate::kit::{Shard, token_bucket};
+
 #[test]
 fn policy_names_are_what_the_contract_says() {
     let long = "a".repeat(POLICY_NAME_BYTES_MAX);
@@ -12,6 +14,13 @@ fn policy_names_are_what_the_contract_says() {
     for name in ["", "_a", ".a", "-a", "A", "a b", "a/b", "ä", "a\0", "aaa\n", &format!("{long}a")] {
         assert!(PolicyName::parse(name).is_err(), "{name:?}");
     }
+}
+
+#[test]
+fn a_shard_counts_under_the_longest_name() {
+    let (mut shard, name) = (Shard::data(), "a".repeat(POLICY_NAME_BYTES_MAX));
+    shard.policy(&name, token_bucket("1/s", 5));
+    assert_eq!(shard.reopened().checks(&[(&name, "k", 1)]).results[0].remaining, 4);
 }
 
 proptest! {

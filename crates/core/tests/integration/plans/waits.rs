@@ -1,0 +1,89 @@
+//! The waits that a rate tells, beside leases, debits and debts.
+
+use super::*;
+
+fn retry_after_us(shard: &mut Shard, cost: u64) -> Option<u64> {
+    shard.peek(cost).retry_after_us
+}
+
+#[test]
+fn a_wait_ends_before_a_debit_or_includes_it() {
+    let mut shard = Shard::dated(bucket("1/s:80", &[]));
+    shard.check(69);
+    shard.change_leader();
+    assert_eq!([2, 5, 80].map(|cost| retry_after_us(&mut shard, cost)), [1, 4, 79].map(|s| Some(s * SECOND)));
+
+    // What a debit can't take is not owed.
+    let mut shard = Shard::dated(bucket("1/s:80", &[]));
+    shard.check(80);
+    shard.change_leader();
+    assert_eq!(retry_after_us(&mut shard, 1), Some(3 * SECOND));
+}
+
+#[test]
+fn only_a_cost_that_needs_a_settlement_waits_a_second_for_it() {
+    let mut shard = Shard::dated(bucket("100/s", &[]));
+    shard.check(10);
+    let reserved = shard.reserve("r", 60, 60 * SECOND);
+    assert_eq!((reserved.reset_after_us, reserved.more_after_us), (700_000, Some(10_000)));
+    assert_eq!([40, 41].map(|cost| retry_after_us(&mut shard, cost)), [Some(100_000), Some(SECOND)]);
+    let by_reservations = |cost| usage(shard.peek(cost)).is_denied_by_reservations;
+    assert_eq!([30, 31, 90, 91].map(by_reservations), [false, true, true, false]);
+}
+
+#[test]
+fn a_window_pays_its_debt_with_what_its_leases_leave() {
+    let indebted = |set_aside: fn(&mut Shard)| {
+        let mut shard = Shard::dated(window("10/16s"));
+        set_aside(&mut shard);
+        shard.reserve("r", 1, SECOND);
+        shard.settle_at("r", 22);
+        [3, 4].map(|cost| retry_after_us(&mut shard, cost).unwrap() / SECOND)
+    };
+    assert_eq!(indebted(|shard| _ = shard.reserve("long", 5, HOUR_US)), [68, 85]);
+    assert_eq!(indebted(|shard| _ = shard.apply(holding(1, 7, item(5, None, None)))), [34, 51], "a hold soon ends");
+}
+
+#[test]
+fn a_window_pays_a_debt_alike_whether_or_not_anybody_asks() {
+    for (real_cost, pause_s) in [(20, 17), (30, 34), (35, 50), (35, 51), (95, 100), (95, 170)] {
+        let [mut asked, mut unasked] = [(); 2].map(|()| {
+            let mut shard = Shard::dated(window("10/16s"));
+            shard.check(4);
+            shard.now += 5 * SECOND;
+            shard.reserve("r", 1, SECOND);
+            assert_eq!(usage(shard.settle_at("r", real_cost)).debt, real_cost - 6);
+            shard.reserve("looks", 0, HOUR_US);
+            shard
+        });
+        for _ in 0..pause_s {
+            asked.now += SECOND;
+            asked.lease("looks", LeaseAction::Extend { lease_us: HOUR_US });
+        }
+        unasked.now = asked.now;
+        assert_eq!(unasked.peek(10), asked.peek(10), "{real_cost} after {pause_s} s");
+    }
+}
+
+#[test]
+fn a_window_tells_the_end_of_a_huge_debt_at_once() {
+    let mut shard = Shard::dated(window("10/16s"));
+    shard.reserve("r", 1, SECOND);
+    shard.settle_at("r", 100_000_000_005);
+    assert_eq!(
+        [5, 6].map(|cost| retry_after_us(&mut shard, cost)),
+        [0, 1].map(|n| Some((10_000_000_000 + n) * 17 * SECOND))
+    );
+}
+
+#[test]
+fn an_edit_of_the_rate_keeps_parts_of_tokens_and_of_debts() {
+    for (real_cost, cost, wait_s) in [(10, 4, 90), (15, 1, 210)] {
+        let mut shard = Shard::dated(bucket("1/s:10", &[]));
+        shard.reserve("r", 1, SECOND);
+        shard.settle_at("r", real_cost);
+        shard.now += 5 * SECOND / 2;
+        shard.policy("api", bucket("1/min:10", &[]));
+        assert_eq!(retry_after_us(&mut shard, cost), Some(wait_s * SECOND));
+    }
+}
