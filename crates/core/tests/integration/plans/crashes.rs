@@ -1,5 +1,7 @@
 //! What a crash costs a key whose plan, override or debt changes around it.
 
+use onceward_core::format::Format;
+
 use super::*;
 
 /// The advance is 1 by default, and 10 under the plan.
@@ -77,6 +79,18 @@ fn a_key_without_a_row_takes_the_least_of_any_plan_into_an_override() {
 }
 
 #[test]
+fn format_3_knows_only_the_assigned_plan_of_a_key_that_gets_an_override() {
+    for (format, remaining) in [(Format::THREE, 100), (Format::NEWEST, 70)] {
+        let mut spec = bucket("1/s:4", &[("pro", "1/s:80")]);
+        let mut shard = Shard::dated_at(format, spec.clone());
+        shard.crash_and_recover();
+        spec.overrides.insert("k".into(), Override::Limit { rate: "1/s".parse().unwrap(), burst: 100 });
+        shard.policy("api", spec);
+        assert_eq!(shard.check_under("pro", 0).remaining, remaining);
+    }
+}
+
+#[test]
 fn a_key_without_a_row_leaves_an_override_under_the_plan_that_it_names_next() {
     for (crashes, remaining) in [(1, 35), (2, 32)] {
         let mut shard = Shard::dated(with_override(Some(("1/s", 40))));
@@ -118,4 +132,12 @@ fn a_row_whose_plan_is_not_known_stays_for_a_day() {
         shard.policy("api", bucket("1/s:8", plans));
         assert_eq!([HOUR_US, 23 * HOUR_US].map(|us| rows_after(&mut shard, us, Kind::Bucket)), rows);
     }
+}
+
+#[test]
+fn a_row_whose_plan_is_not_known_stays_beyond_a_day_until_it_is_full() {
+    let mut shard = Shard::dated(with_override(None));
+    shard.crash_and_recover();
+    shard.policy("api", with_override(Some(("1/30d", 100))));
+    assert_eq!(rows_after(&mut shard, DAY_US, Kind::Bucket), 1);
 }

@@ -113,3 +113,15 @@ fn a_date_that_has_leapt_at_format_3_is_set_right_after_the_rise() {
     shard.order_date(DATE_MS);
     assert_eq!(state(&mut shard), (70, 0));
 }
+
+#[test]
+fn a_count_outlasts_several_edits_under_a_wrong_date() {
+    for (rates, begins_on) in [(["200/day", "300/day"], 0), (["200/month", "300/month"], -24)] {
+        let mut shard = Shard::dated(quota("100/day", &[]));
+        shard.set_date(DATE_MS + 100 * DAY_MS);
+        shard.check(90);
+        rates.into_iter().for_each(|rate| shard.policy("api", quota(rate, &[])));
+        shard.order_date(DATE_MS);
+        assert_eq!(state(&mut shard), (90, begins_on));
+    }
+}

@@ -138,3 +138,27 @@ fn the_periods_before_an_edit_pay_a_debt_by_the_limit_of_the_plan() {
     shard.policy("api", quota("10/day", &[("pro", "1000/day")]));
     assert_eq!(usage(shard.peek(0)).used, 150);
 }
+
+#[test]
+fn newer_offsets_of_a_zone_renew_no_count_twice() {
+    let mut shard = Shard::dated(quota("100/day", &[]));
+    shard.check(70);
+    shard.apply(setting_date(DATE_MS, zone("UTC", -3_600)));
+    assert_eq!(shard.peek(0).reset_after_us, DAY_US, "the period keeps the end that was told");
+    shard.policy("api", quota("200/day", &[]));
+    shard.check(1);
+    shard.now += 2 * HOUR_US;
+    assert_eq!(usage(shard.peek(0)).used, 71);
+}
+
+#[test]
+fn a_change_of_the_algorithm_forgives_a_debt_only_at_format_3() {
+    for (format, remaining) in [(Format::THREE, 10), (Format::NEWEST, 0)] {
+        let mut shard = Shard::dated_at(format, bucket("10/s", &[]));
+        shard.reserve("r", 1, SECOND);
+        shard.settle_at("r", 30);
+        shard.policy("api", window("10/s"));
+        shard.now += 3 * SECOND / 2;
+        assert_eq!(shard.peek(0).remaining, remaining);
+    }
+}

@@ -57,6 +57,7 @@ fn a_full_row_stays_for_a_minute_after_a_reset_and_while_a_leader_may_use_its_ad
         (Shard::dated(spec()), false, [0, 0, 0]),
         (Shard::dated(spec()), true, [1, 1, 0]),
         (Shard::led(spec()), false, [1, 0, 0]),
+        (Shard::led(spec()), true, [1, 1, 0]),
     ] {
         shard.check(1);
         shard.now += 50 * SECOND;
@@ -84,4 +85,27 @@ fn the_row_of_a_long_lease_is_looked_at_first_after_two_minutes() {
     shard.reserve("r", 1, HOUR_US);
     shard.settle_at("r", 1);
     assert_eq!([119, 1].map(|s| rows_after(&mut shard, s * SECOND, Kind::Leases)), [1, 0]);
+}
+
+#[test]
+fn a_full_row_outlasts_the_moment_of_its_writing_only_if_it_may_have_a_plan() {
+    for (plans, rows) in [(&[("pro", "20/s")][..], 1), (&[], 0)] {
+        let mut shard = Shard::dated(bucket("10/s", plans));
+        shard.check(1);
+        shard.now += 120 * SECOND;
+        shard.check_with_id(1, "r");
+        shard.refund(1, "r");
+        assert_eq!(rows_after(&mut shard, 0, Kind::Bucket), rows);
+    }
+}
+
+#[test]
+fn the_row_of_a_quota_does_not_grow_with_periods_that_leave_no_debt() {
+    let mut shard = Shard::dated(quota("10/day", &[]));
+    let sizes = [(); 4].map(|()| {
+        shard.now += DAY_US;
+        shard.check(1);
+        shard.rows.state[&keys::quota("api", "k")].len()
+    });
+    assert_eq!(sizes, [sizes[0]; 4]);
 }

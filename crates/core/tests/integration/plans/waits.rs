@@ -1,5 +1,7 @@
 //! The waits that a rate tells, beside leases, debits and debts.
 
+use onceward_core::format::{Format, RaiseFormat};
+
 use super::*;
 
 fn retry_after_us(shard: &mut Shard, cost: u64) -> Option<u64> {
@@ -86,4 +88,49 @@ fn an_edit_of_the_rate_keeps_parts_of_tokens_and_of_debts() {
         shard.policy("api", bucket("1/min:10", &[]));
         assert_eq!(retry_after_us(&mut shard, cost), Some(wait_s * SECOND));
     }
+}
+
+#[test]
+fn a_wait_counts_no_sub_window_that_has_just_left() {
+    let mut shard = Shard::dated(window("10/16s"));
+    shard.check(4);
+    shard.now += 5 * SECOND;
+    shard.check(6);
+    shard.now += 12 * SECOND;
+    assert_eq!(retry_after_us(&mut shard, 5), Some(5 * SECOND));
+}
+
+#[test]
+fn a_window_pays_no_debt_before_it_has_room() {
+    let mut shard = Shard::dated(window("10/16s"));
+    shard.reserve("r", 1, SECOND);
+    shard.settle_at("r", 15);
+    shard.now += 17 * SECOND - 1;
+    assert_eq!(shard.peek(0).remaining, 0);
+    shard.now += 1;
+    assert_eq!(shard.peek(0).remaining, 5);
+}
+
+#[test]
+fn a_window_pays_no_debt_for_the_time_in_which_a_lease_had_all_of_it() {
+    let mut shard = Shard::dated(window("10/16s"));
+    shard.reserve("r", 0, SECOND);
+    shard.reserve("long", 10, HOUR_US);
+    shard.settle_at("r", 25);
+    shard.now += 100 * SECOND;
+    shard.policy("api", window("20/16s"));
+    assert_eq!(usage(shard.peek(0)).debt, 15);
+    assert_eq!(retry_after_us(&mut shard, 5), Some(35 * SECOND));
+}
+
+#[test]
+fn a_window_pays_no_debt_for_the_time_in_which_a_hold_of_format_3_had_all_of_it() {
+    let mut shard = Shard::dated_at(Format::THREE, window("10/s"));
+    shard.hold(1, 7, &[("api", "k", 10)], 4 * SECOND);
+    shard.apply(RaiseFormat { to: Format::NEWEST }.into());
+    shard.reserve("r", 0, SECOND);
+    shard.settle_at("r", 25);
+    shard.now += 3 * SECOND;
+    shard.settle(1, 7, false);
+    assert_eq!(usage(shard.peek(0)).debt, 15);
 }

@@ -48,3 +48,10 @@ fn another_share_keeps_what_is_left_and_another_plan_what_is_missing() {
     bucket.take(&small, 1, 0);
     assert_eq!(bucket.peek(&large, 0, 0).remaining, 3);
 }
+
+#[test]
+fn terms_without_a_refill_promise_only_what_is_there() {
+    let terms = Terms::from((Algorithm::TokenBucket, 0, 1_000_000, 5));
+    let resets = [0, 1].map(|taken| LocalBucket::after(&terms, taken, 0).level(0).reset_after_us);
+    assert_eq!(resets, [0, u64::MAX]);
+}
