@@ -1,5 +1,9 @@
 //! Wall clocks that leap by years, and the command that sets the date of quotas right.
 
+use std::{sync::atomic::AtomicBool, time::Duration};
+
+use futures::future::join_all;
+
 use super::{
     quotas::{await_period, offset_s, period},
     *,
@@ -70,4 +74,57 @@ async fn quotas_follow_a_leap_of_all_clocks_only_at_an_order_and_keep_their_coun
         assert_eq!(state("bob").await[0], 0);
         cluster.assert_equal_data().await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_order_whose_node_is_killed_is_repeated_and_changes_no_count() {
+    let clocks = WallClocks::new();
+    let set_day = |days| (1..=3).for_each(|node| clocks.set(node, offset_s(days) + 3_600));
+    set_day(0);
+    let mut cluster = clocks.builder().data_shards(4).start().await;
+    let (doomed, api) = (cluster.api(1), cluster.api(2));
+    let monthly = |limit: u64| strict(json!({ "algorithm": "calendar", "rate": format!("{limit}/month") }));
+    api.settle_policy("monthly", monthly(1_000_000)).await;
+    let keys = cluster.key_on_every_shard("monthly");
+
+    for (round, kill_after_ms) in [1, 5, 25].into_iter().enumerate() {
+        set_day(15);
+        for key in &keys {
+            await_period(&api, key, period("2032-02-01T00", "2032-03-01T00")).await;
+        }
+        set_day(0);
+        await_alarm(&cluster, true).await;
+        // Each check is over two shards, so each key is in two of the loops.
+        let is_over = AtomicBool::new(false);
+        let checking = async |at: usize| {
+            let (checks, mut count) = ([at, (at + 1) % 4].map(|at| item("monthly", &keys[at], 1)), 0);
+            while count == 0 || !is_over.load(Ordering::Relaxed) {
+                check(&api, json!(checks)).await.expect_status(200);
+                count += 1;
+            }
+            count
+        };
+        let ordering = async {
+            api.settle_policy("monthly", monthly(2_000_000 + round as u64)).await;
+            let today = json!({ "today": "2032-01-20" });
+            let kill = async {
+                tokio::time::sleep(Duration::from_millis(kill_after_ms)).await;
+                cluster.kill(1);
+            };
+            let _ = tokio::join!(doomed.try_json("POST", "/v1/cluster/date", &today), kill);
+            call(&api, "POST", "/v1/cluster/date", today).await.expect_status(200);
+            is_over.store(true, Ordering::Relaxed);
+        };
+        let (counts, ()) = tokio::join!(join_all((0..4).map(checking)), ordering);
+        cluster.start(1);
+        cluster.wait_all_ready().await;
+        await_alarm(&cluster, false).await;
+        for (at, key) in keys.iter().enumerate() {
+            let expected = json!([counts[at] + counts[(at + 3) % 4], period("2032-01-01T00", "2032-02-01T00")]);
+            let is_counted = async || usage(&doomed, "monthly", key, &["reserved"]).await[0] == 0;
+            until("every hold has ended", PATIENCE, is_counted).await;
+            assert_eq!(usage(&doomed, "monthly", key, &["used", "period"]).await, expected);
+        }
+    }
+    cluster.assert_equal_data().await;
 }
