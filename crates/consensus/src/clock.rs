@@ -9,10 +9,15 @@
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use onceward_core::{
+    cluster::ShardId,
+    codec,
     faults::{self, Fault},
     seams::Clock,
-    time::{ClockPair, ShardClock, ShardTime},
+    time::{ClockPair, ShardClock, ShardTime, Uptime},
 };
+use onceward_storage::{Family, Store, WriteSet, keys};
+
+use crate::error::ConsensusError;
 
 /// A clock pair is refreshed at most once in this interval, which bounds the error of the guess after a restart.
 const PAIR_EVERY_US: u64 = 1_000_000;
@@ -24,6 +29,47 @@ const PAIR_SLACK_MS: u64 = 10;
 /// milliseconds less than [`PAIR_SLACK_MS`], to allow for the resolution of wall clocks.
 const PAIR_AHEAD_MAX_US: u64 = 8_000;
 
+/// A clock pair, and the machine's uptime at the same instant.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct StoredPair {
+    pub(crate) pair: ClockPair,
+    uptime: Option<Uptime>,
+}
+
+impl StoredPair {
+    pub(crate) fn read(store: &dyn Store, shard: ShardId) -> Result<Option<StoredPair>, ConsensusError> {
+        let corrupt = |error: codec::DecodeError| ConsensusError::Corrupt {
+            what: format!("the clock pair of shard {shard}"),
+            detail: error.to_string(),
+        };
+        let Some(row) = store.get(Family::RaftMeta, &keys::clock_pair(shard))? else { return Ok(None) };
+        let pair = codec::decode(&row).map_err(corrupt)?;
+        let row = store.get(Family::RaftMeta, &keys::uptime(shard))?;
+        let row: Option<(ClockPair, Uptime)> = row.map(|row| codec::decode(&row)).transpose().map_err(corrupt)?;
+        Ok(Some(StoredPair { pair, uptime: row.filter(|(of, _)| *of == pair).map(|(_, uptime)| uptime) }))
+    }
+
+    /// The uptime has a row of its own, which older releases never read. They replace only the pair, so that row repeats it.
+    pub(crate) fn put(self, shard: ShardId, set: &mut WriteSet) {
+        set.put(Family::RaftMeta, keys::clock_pair(shard), codec::encode(&self.pair));
+        if let Some(uptime) = self.uptime {
+            set.put(Family::RaftMeta, keys::uptime(shard), codec::encode(&(self.pair, uptime)));
+        }
+    }
+
+    pub(crate) fn delete(shard: ShardId, set: &mut WriteSet) {
+        set.delete(Family::RaftMeta, keys::clock_pair(shard));
+        set.delete(Family::RaftMeta, keys::uptime(shard));
+    }
+
+    /// Estimates the shard clock. Within one boot, a wall clock that is ahead adds no more time than has passed.
+    fn guess(self, wall_ms: u64, uptime: Option<Uptime>, last_stamp: ShardTime) -> ShardTime {
+        let passed_us = uptime.zip(self.uptime).and_then(|(now, then)| now.since_us(then));
+        let latest_ms = passed_us.map_or(u64::MAX, |us| self.pair.wall_ms.saturating_add(us / 1_000));
+        self.pair.guess(wall_ms.min(latest_ms).saturating_sub(PAIR_SLACK_MS), last_stamp)
+    }
+}
+
 pub(crate) struct GroupClock {
     clock: Arc<dyn Clock>,
     state: Mutex<State>,
@@ -33,14 +79,14 @@ pub(crate) struct GroupClock {
 struct State {
     living: ShardClock,
     /// This is the last pair that this process or the previous one stored.
-    pair: Option<ClockPair>,
+    pair: Option<StoredPair>,
     pair_taken_us: Option<u64>,
     /// This is the greatest stamp that is known to be in the log or in the state.
     last_stamp: ShardTime,
 }
 
 impl GroupClock {
-    pub(crate) fn new(clock: Arc<dyn Clock>, pair: Option<ClockPair>) -> GroupClock {
+    pub(crate) fn new(clock: Arc<dyn Clock>, pair: Option<StoredPair>) -> GroupClock {
         GroupClock { clock, state: Mutex::new(State { pair, ..State::default() }) }
     }
 
@@ -50,7 +96,7 @@ impl GroupClock {
         let now_us = self.monotonic_us();
         let mut state = self.lock();
         let state = &mut *state;
-        if let (Some(pair), Some(taken_us)) = (state.pair, state.pair_taken_us) {
+        if let (Some(StoredPair { pair, .. }), Some(taken_us)) = (state.pair, state.pair_taken_us) {
             let says = pair.stamp.plus_us(now_us.saturating_sub(taken_us));
             // If the stored pair is ahead of the log, a restarted process would guess too late a time. So a new pair is
             // due at once.
@@ -88,17 +134,17 @@ impl GroupClock {
 
     /// Returns the shard time if the clock is running. Otherwise it estimates the time from the stored pair.
     pub(crate) fn guess(&self) -> ShardTime {
-        let (now_us, wall_ms) = (self.monotonic_us(), self.clock.wall_ms());
+        let (now_us, wall_ms, uptime) = (self.monotonic_us(), self.clock.wall_ms(), self.clock.uptime());
         let state = self.lock();
         match (state.living.now(now_us), state.pair) {
             (Some(now), _) => now.max(state.last_stamp),
-            (None, Some(pair)) => pair.guess(wall_ms.saturating_sub(PAIR_SLACK_MS), state.last_stamp),
+            (None, Some(pair)) => pair.guess(wall_ms, uptime, state.last_stamp),
             (None, None) => state.last_stamp,
         }
     }
 
     /// Returns a new pair to store, unless the last one is still fresh.
-    pub(crate) fn due_pair(&self) -> Option<ClockPair> {
+    pub(crate) fn due_pair(&self) -> Option<StoredPair> {
         let now_us = self.monotonic_us();
         let fresh = |taken_us: u64| now_us.saturating_sub(taken_us) < PAIR_EVERY_US;
         if self.lock().pair_taken_us.is_some_and(fresh) { None } else { self.take_pair() }
@@ -111,10 +157,10 @@ impl GroupClock {
     }
 
     /// Returns a new pair to store now, or `None` if the clock is not running.
-    pub(crate) fn take_pair(&self) -> Option<ClockPair> {
-        let (now_us, wall_ms) = (self.monotonic_us(), self.clock.wall_ms());
+    pub(crate) fn take_pair(&self) -> Option<StoredPair> {
+        let (now_us, wall_ms, uptime) = (self.monotonic_us(), self.clock.wall_ms(), self.clock.uptime());
         let mut state = self.lock();
-        let pair = ClockPair { stamp: state.living.now(now_us)?, wall_ms };
+        let pair = StoredPair { pair: ClockPair { stamp: state.living.now(now_us)?, wall_ms }, uptime };
         state.pair = Some(pair);
         state.pair_taken_us = Some(now_us);
         Some(pair)
@@ -172,12 +218,38 @@ mod tests {
         let hands = Arc::new(Hands::default());
         hands.wall_ms.store(10_000, Ordering::Relaxed);
         let pair = ClockPair { stamp: ShardTime(1_000_000), wall_ms: 9_000 };
-        let clock = GroupClock::new(hands.clone(), Some(pair));
+        let clock = GroupClock::new(hands.clone(), Some(StoredPair { pair, uptime: None }));
         assert_eq!(clock.now(), None);
         assert_eq!(clock.guess(), ShardTime(2_000_000 - PAIR_SLACK_MS * 1_000));
         hands.wall_ms.store(0, Ordering::Relaxed);
         clock.seen(ShardTime(1_500_000));
         assert_eq!(clock.guess(), ShardTime(1_500_000), "a wall clock set back adds nothing");
+    }
+
+    #[test]
+    fn a_guess_is_bounded_by_the_uptime_of_the_same_boot_alone() {
+        let pair = ClockPair { stamp: ShardTime(1_000_000), wall_ms: 9_000 };
+        let stored = StoredPair { pair, uptime: Some(Uptime { boot: 1, us: 5_000_000 }) };
+        let passed_ms = |wall_ms, boot, us| {
+            stored.guess(wall_ms, Some(Uptime { boot, us }), ShardTime::ZERO).since_us(pair.stamp) / 1_000
+                + PAIR_SLACK_MS
+        };
+        assert_eq!(passed_ms(69_000, 1, 7_000_000), 2_000);
+        assert_eq!(passed_ms(10_000, 1, 7_000_000), 1_000, "the smaller one counts");
+        assert_eq!(passed_ms(69_000, 2, 7_000_000), 60_000, "the machine has booted");
+        assert_eq!(passed_ms(69_000, 1, 4_000_000), 60_000, "this is another clock");
+    }
+
+    #[test]
+    fn an_uptime_counts_only_with_the_pair_that_it_was_stored_with() {
+        let (store, shard) = (onceward_storage::MemoryStore::new(), ShardId(1));
+        let stored = |wall_ms, uptime| StoredPair { pair: ClockPair { stamp: ShardTime(5), wall_ms }, uptime };
+        for pair in [stored(1, Some(Uptime { boot: 1, us: 2 })), stored(2, None)] {
+            let mut set = WriteSet::new();
+            pair.put(shard, &mut set);
+            store.write(&set).unwrap();
+            assert_eq!(StoredPair::read(&store, shard).unwrap(), Some(pair));
+        }
     }
 
     #[test]
@@ -190,7 +262,10 @@ mod tests {
         hands.monotonic_us.store(PAIR_EVERY_US - 1, Ordering::Relaxed);
         assert_eq!(clock.due_pair(), None);
         hands.monotonic_us.store(PAIR_EVERY_US, Ordering::Relaxed);
-        assert_eq!(clock.due_pair(), Some(ClockPair { stamp: ShardTime(7 + PAIR_EVERY_US), wall_ms: 0 }));
+        assert_eq!(
+            clock.due_pair().map(|it| it.pair),
+            Some(ClockPair { stamp: ShardTime(7 + PAIR_EVERY_US), wall_ms: 0 })
+        );
     }
 
     #[test]
@@ -202,7 +277,7 @@ mod tests {
         clock.received(ShardTime(3_600_000_000 - PAIR_AHEAD_MAX_US));
         assert_eq!(clock.due_pair(), None, "delays vary");
         clock.received(ShardTime(5));
-        assert_eq!(clock.due_pair(), Some(ClockPair { stamp: ShardTime(5), wall_ms: 0 }));
+        assert_eq!(clock.due_pair().map(|it| it.pair), Some(ClockPair { stamp: ShardTime(5), wall_ms: 0 }));
     }
 
     #[test]

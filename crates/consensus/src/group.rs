@@ -13,7 +13,6 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use onceward_core::{
     cluster::{MemberId, NodeId, ShardId},
-    codec,
     command::{EntryBatch, Reply},
     faults::{self, Fault},
     format::Format,
@@ -22,7 +21,7 @@ use onceward_core::{
     seams::Clock,
     time::ShardTime,
 };
-use onceward_storage::{Family, FrozenState, LogWriter, Store, keys};
+use onceward_storage::{FrozenState, LogWriter, Store};
 use onceward_transport::Links;
 use openraft::{
     EmptyNode, Instant as _, ReadPolicy, ServerState,
@@ -37,7 +36,7 @@ use tokio::{
 
 use crate::{
     aside::aside,
-    clock::GroupClock,
+    clock::{GroupClock, StoredPair},
     config::GroupConfig,
     error::{ConsensusError, ProposeError, ReadError},
     format1::Equalizer,
@@ -159,12 +158,7 @@ impl Group {
     ) -> Operation<'static, Result<Group, ConsensusError>> {
         Box::pin(async move {
             let (shard, me) = (config.shard, config.me);
-            let corrupt_pair = |error: codec::DecodeError| ConsensusError::Corrupt {
-                what: format!("the clock pair of shard {shard}"),
-                detail: error.to_string(),
-            };
-            let pair = store.get(Family::RaftMeta, &keys::clock_pair(shard))?;
-            let pair = pair.map(|pair| codec::decode(&pair)).transpose().map_err(corrupt_pair)?;
+            let pair = StoredPair::read(store.as_ref(), shard)?;
             let lease = Arc::new(Lease::new(Arc::clone(&clock)));
             let clock = Arc::new(GroupClock::new(clock, pair));
             let log = Log::open(shard, me, Arc::clone(&store), writer, Arc::clone(&clock))?;

@@ -4,14 +4,13 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use onceward_core::{
     cluster::{MemberId, ShardId},
-    codec,
     machine::Machine,
-    time::ClockPair,
 };
 use onceward_storage::{Family, ShardState, Store, WriteSet, keys};
 
 use crate::{
     applied::Applied,
+    clock::StoredPair,
     error::ConsensusError,
     log::value::{decode_entry, encode_committed, encode_purged, encode_vote, read_positions},
     types::{Entry, LogId, Members, Payload, StoredMembers, Vote, log_id, member, term_and_index},
@@ -37,8 +36,7 @@ pub struct Reached {
 pub fn reached(state: &ShardState) -> Result<Option<Reached>, ConsensusError> {
     let (store, shard) = (state.rows().store(), state.shard());
     let applied = visit_log(store, shard, applied(state)?, |_, _| Ok(()))?;
-    let pair = store.get(Family::RaftMeta, &keys::clock_pair(shard))?.map(|row| codec::decode::<ClockPair>(&row));
-    let wall_ms = pair.transpose().map_err(corrupt(shard))?.map(|pair| pair.wall_ms);
+    let wall_ms = StoredPair::read(store.as_ref(), shard)?.map(|stored| stored.pair.wall_ms);
     let sets = applied.members.membership().get_joint_config();
     let voters = sets.iter().map(|set| set.iter().copied().map(member).collect()).collect();
     Ok(applied.log_id.map(|last| Reached { last: term_and_index(&last), voters, wall_ms }))

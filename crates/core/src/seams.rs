@@ -1,12 +1,18 @@
 //! Traits for time and randomness, so that shard, consensus and dispatch can also run in a simulation. The real
 //! implementations are in `shard`.
 
+use crate::time::Uptime;
+
 /// Readings of this machine's clocks.
 pub trait Clock: Send + Sync + 'static {
     /// Microseconds of a clock that never goes back and counts time in suspend (Linux: `CLOCK_BOOTTIME`).
     fn monotonic_us(&self) -> u64;
     /// Milliseconds since the Unix epoch. It may jump; use it only for display times and [`crate::time::ClockPair`].
     fn wall_ms(&self) -> u64;
+    /// Returns how long the machine has been running, or `None` if it can't tell one boot from another.
+    fn uptime(&self) -> Option<Uptime> {
+        None
+    }
 }
 
 /// Unpredictable numbers for ids and nonces.

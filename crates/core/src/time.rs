@@ -67,3 +67,17 @@ impl ClockPair {
         self.stamp.plus_us(passed_us).max(last_stamp)
     }
 }
+
+/// A reading of a clock that all processes of one boot of a machine share.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Uptime {
+    pub boot: u128,
+    pub us: u64,
+}
+
+impl Uptime {
+    /// Returns the time since an earlier reading, or `None` if that is of another boot.
+    pub fn since_us(self, earlier: Uptime) -> Option<u64> {
+        self.us.checked_sub(earlier.us).filter(|_| self.boot == earlier.boot)
+    }
+}

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
-use onceward_core::seams::Clock;
+use onceward_core::{seams::Clock, time::Uptime};
 use parking_lot::Mutex;
 
 use crate::sources::SystemClock;
@@ -70,6 +70,11 @@ impl<C: Clock> Clock for FaultyClock<C> {
 
     fn wall_ms(&self) -> u64 {
         self.true_clock.wall_ms().saturating_add_signed(self.wall_offset_ms.load(Ordering::Relaxed))
+    }
+
+    /// A wrong rate ends with the process, so it must not show in a reading that the next process compares.
+    fn uptime(&self) -> Option<Uptime> {
+        self.true_clock.uptime()
     }
 }
 

@@ -2,11 +2,22 @@
 
 use std::{
     cell::RefCell,
+    fs,
+    sync::LazyLock,
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use onceward_core::seams::{Clock, Entropy};
+use onceward_core::{
+    seams::{Clock, Entropy},
+    time::Uptime,
+};
 use rustix::time::{ClockId, clock_gettime};
+
+/// The kernel draws this UUID at each boot. Containers see that of their host.
+static BOOT: LazyLock<Option<u128>> = LazyLock::new(|| {
+    let id = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+    u128::from_str_radix(&id.trim().replace('-', ""), 16).ok()
+});
 
 /// The machine's clocks.
 #[derive(Debug, Clone, Copy, Default)]
@@ -22,6 +33,10 @@ impl Clock for SystemClock {
     fn wall_ms(&self) -> u64 {
         // A wall clock before 1970 counts as 1970. An earlier time is safe, because it only makes estimates smaller.
         SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
+    }
+
+    fn uptime(&self) -> Option<Uptime> {
+        BOOT.map(|boot| Uptime { boot, us: self.monotonic_us() })
     }
 }
 

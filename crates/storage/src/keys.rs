@@ -36,6 +36,7 @@ enum Kind {
     ClockPair = 4,
     StateHead = 5,
     Replica = 6,
+    Uptime = 7,
     Identity = 16,
     Manifest = 17,
     Starts = 18,
@@ -93,6 +94,11 @@ pub const fn purged(shard: ShardId) -> MetaKey {
 /// Returns the key of the clock pair, a periodic record of the shard time and this node's wall time at one instant.
 pub const fn clock_pair(shard: ShardId) -> MetaKey {
     meta(shard, Kind::ClockPair)
+}
+
+/// Returns the key of the machine's uptime at the instant of a clock pair.
+pub const fn uptime(shard: ShardId) -> MetaKey {
+    meta(shard, Kind::Uptime)
 }
 
 /// Returns the key of the row that names the shard's current generation of rows and its applied position. See
@@ -190,6 +196,7 @@ mod tests {
         assert_eq!(clock_pair(shard), [1, 2, 4]);
         assert_eq!(state_head(shard), [1, 2, 5]);
         assert_eq!(replica(shard), [1, 2, 6]);
+        assert_eq!(uptime(shard), [1, 2, 7]);
         assert_eq!(layout(), [255, 255, 19]);
         assert_eq!(identity(), [255, 255, 16]);
         assert_eq!(manifest(), [255, 255, 17]);

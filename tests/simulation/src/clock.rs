@@ -5,7 +5,10 @@ use std::sync::{
     atomic::{AtomicI64, AtomicU64, Ordering},
 };
 
-use onceward_core::seams::{Clock, Entropy};
+use onceward_core::{
+    seams::{Clock, Entropy},
+    time::Uptime,
+};
 use onceward_tests::draw::Draw;
 use parking_lot::Mutex;
 
@@ -53,6 +56,11 @@ impl Clock for MachineClock {
         let since_start = i64::try_from(self.passed_ms.load(Ordering::Relaxed)).unwrap_or(i64::MAX);
         let wall = self.wall_start_ms + since_start + self.wall_offset_ms.load(Ordering::Relaxed);
         u64::try_from(wall).unwrap_or_default()
+    }
+
+    /// Each boot draws an origin, so that names it.
+    fn uptime(&self) -> Option<Uptime> {
+        Some(Uptime { boot: self.monotonic_origin_us.load(Ordering::Relaxed).into(), us: self.monotonic_us() })
     }
 }
 

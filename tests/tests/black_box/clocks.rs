@@ -57,7 +57,7 @@ async fn a_wall_clock_moved_by_an_hour_either_way_changes_no_level_and_no_expiry
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restart_with_one_wall_clock_an_hour_ahead_refills_nothing() {
+async fn a_reboot_with_one_wall_clock_an_hour_ahead_refills_nothing() {
     let clocks = WallClocks::new();
     let mut cluster = clocks.start_cluster().await;
     let policy = json!({ "rate": "60/h", "burst": 60, "on_unavailable": "deny", "timeout_ms": 2000 });
@@ -69,7 +69,9 @@ async fn a_restart_with_one_wall_clock_an_hour_ahead_refills_nothing() {
     let began = std::time::Instant::now();
     for node in cluster.ids() {
         for offset_s in [HOUR_S, -HOUR_S] {
-            cluster.kill_all();
+            if !clocks.power_off(&mut cluster) {
+                return;
+            }
             clocks.set(node, offset_s);
             cluster.start_all();
             cluster.wait_all_ready().await;
@@ -81,6 +83,37 @@ async fn a_restart_with_one_wall_clock_an_hour_ahead_refills_nothing() {
                 assert!(left <= refilled, "{left} left of {key}, node {node} {offset_s:+} s");
             }
             clocks.set(node, 0);
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_a_reboot_lets_the_wall_clocks_say_how_long_all_nodes_were_down() {
+    for nodes in [1, 3] {
+        let clocks = WallClocks::new();
+        let mut cluster = clocks.builder_of(nodes).data_shards(2).start().await;
+        let policy = json!({ "rate": "60/h", "burst": 60, "on_unavailable": "deny", "timeout_ms": 2000 });
+        cluster.api(1).put_policy("hourly", policy).await.expect_status(201);
+        cluster.api(1).check_items(&[item("hourly", "k", 60)], "enforce").await.expect_status(200);
+        let began = std::time::Instant::now();
+        let left_after = async |cluster: &mut Cluster, hours: i64| {
+            (1..=nodes).for_each(|node| clocks.set(node, hours * HOUR_S));
+            cluster.start_all();
+            cluster.wait_all_ready().await;
+            cluster.wait_serving("hourly").await;
+            let left = cluster.api(1).remaining("hourly", "k").await;
+            cluster.assert_equal_state().await;
+            left
+        };
+
+        cluster.assert_equal_state().await;
+        cluster.kill_all();
+        let left = left_after(&mut cluster, 1).await;
+        assert!(left <= began.elapsed().as_secs() / 60 + 1, "{left} left on {nodes} nodes");
+
+        // Three nodes count no time if a replica lagged at the kill.
+        if nodes == 1 && clocks.power_off(&mut cluster) {
+            assert_eq!(left_after(&mut cluster, 3).await, 60);
         }
     }
 }

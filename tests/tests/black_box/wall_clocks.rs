@@ -3,10 +3,14 @@
 use std::{
     fs,
     path::{Path, PathBuf},
+    process::Command,
     time::Duration,
 };
 
-use onceward_tests::cluster::{Builder, Cluster};
+use onceward_tests::{
+    cluster::{Builder, Cluster},
+    prerequisites::skip,
+};
 
 /// The offsets of the nodes' wall clocks, in one file each.
 pub struct WallClocks {
@@ -52,6 +56,26 @@ impl WallClocks {
                 .env(node, "FAKETIME_DONT_FAKE_MONOTONIC", "1");
         }
         builder
+    }
+
+    /// Kills all nodes, and lets each see a new boot of its machine from its next start on. So only the wall clock tells it how
+    /// long it was down. Returns false if this machine can't show that.
+    pub fn power_off(&self, cluster: &mut Cluster) -> bool {
+        cluster.kill_all();
+        let boot = self.dir.path().join("boot_id");
+        fs::write(&boot, fs::read("/proc/sys/kernel/random/uuid").unwrap()).unwrap();
+        let script = r#"mount --bind "$0" /proc/sys/kernel/random/boot_id && exec "$@""#;
+        // Root needs no user namespace, and some machines allow none.
+        let user = if rustix::process::geteuid().is_root() { &[][..] } else { &["--map-root-user"] };
+        let prefix = [&["unshare"], user, &["--mount", "sh", "-c", script, boot.to_str().unwrap()]].concat();
+        if !Command::new(prefix[0]).args(&prefix[1..]).arg("true").status().is_ok_and(|status| status.success()) {
+            skip("a new boot needs root or user namespaces, and the programs unshare and mount");
+            return false;
+        }
+        for node in cluster.ids() {
+            cluster.node(node).run_by(prefix.iter().map(|word| (*word).to_owned()).collect());
+        }
+        true
     }
 
     /// Moves a node's clock, and waits until another node has noticed that.

@@ -32,7 +32,7 @@ use self::{
     value::{Positions, encode_committed, encode_entry, encode_purged, encode_vote},
 };
 use crate::{
-    clock::GroupClock,
+    clock::{GroupClock, StoredPair},
     error::ConsensusError,
     types::{Entry, LogId, Payload, Types, Vote},
 };
@@ -185,7 +185,7 @@ impl Log {
     pub(crate) async fn forget_pair(&self) -> Result<(), StorageError> {
         self.shared.clock.forget_pair();
         let mut set = WriteSet::new();
-        set.delete(Family::RaftMeta, keys::clock_pair(self.shared.shard));
+        StoredPair::delete(self.shared.shard, &mut set);
         self.shared.write(set, false).await
     }
 
@@ -240,7 +240,7 @@ impl Shared {
     fn put_pair(&self, set: &mut WriteSet, now: bool) {
         let pair = if now { self.clock.take_pair() } else { self.clock.due_pair() };
         if let Some(pair) = pair {
-            set.put(Family::RaftMeta, keys::clock_pair(self.shard), onceward_core::codec::encode(&pair));
+            pair.put(self.shard, set);
         }
     }
 

@@ -14,7 +14,7 @@ pub fn erase_shard(store: &dyn Store, shard: ShardId, set: &mut WriteSet) -> Res
         store.get(Family::RaftMeta, &keys::state_head(shard))?.map(|row| Head::decode(shard, row)).transpose()?;
     let generation = head.unwrap_or_default().generation + GENERATIONS_SKIPPED;
     set.put(Family::RaftMeta, keys::state_head(shard), Head { generation, applied: None }.encode());
-    for key in [keys::vote, keys::committed, keys::purged, keys::clock_pair] {
+    for key in [keys::vote, keys::committed, keys::purged, keys::clock_pair, keys::uptime] {
         set.delete(Family::RaftMeta, key(shard));
     }
     let (log, rows) = (keys::log(shard), keys::state_before(shard, generation));

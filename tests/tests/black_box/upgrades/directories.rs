@@ -104,7 +104,10 @@ impl Stored {
         let paths = self.expected.answers.iter().filter_map(|exchange| exchange.request[1].as_str());
         let busy: Vec<String> =
             paths.filter_map(|path| path.strip_prefix("/api/v1/app/busy/msg/")).map(str::to_owned).collect();
-        self.pass_hours_until(|| receiver.distinct("/shop") == 3 && receiver.distinct("/busy") >= busy.len()).await;
+        if !self.pass_hours_until(|| receiver.distinct("/shop") == 3 && receiver.distinct("/busy") >= busy.len()).await
+        {
+            return;
+        }
         api.publish("shop", "order.paid", &json!({ "n": 4 })).await;
         until("all messages arrive", PATIENCE, async || receiver.distinct("/shop") == 4).await;
         let secret = api.secret("shop", "main").await;
@@ -131,22 +134,25 @@ impl Stored {
         assert!(begun.json()["token"].as_u64().unwrap() > self.expected.token, "{begun:?}");
     }
 
-    /// Restarts the cluster hours later. A shard doesn't count that time if a replica lagged at the kill, so this may take
-    /// several rounds. They stay within the day for which a former secret signs.
-    async fn pass_hours_until(&mut self, is_done: impl Fn() -> bool) {
+    /// Reboots the cluster hours later. A shard doesn't count that time if a replica lagged at the kill, so this may take
+    /// several rounds. They stay within the day for which a former secret signs. Returns false if there is no way to reboot.
+    async fn pass_hours_until(&mut self, is_done: impl Fn() -> bool) -> bool {
         for hours in (3..24).step_by(3) {
             self.cluster.assert_equal_state().await;
-            self.cluster.kill_all();
+            if !self.clocks.power_off(&mut self.cluster) {
+                return false;
+            }
             self.set_clocks(hours * 3_600);
             self.cluster.start_all();
             self.cluster.wait_all_ready().await;
             for _ in 0..100 {
                 if is_done() {
-                    return;
+                    return true;
                 }
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
         }
+        true
     }
 
     async fn wait_format(&self, format: u64) {
