@@ -86,8 +86,11 @@ impl Leader {
     }
 
     fn holds(&mut self, id: u128, cost: u64) -> bool {
-        let held = self.memory.hold(HoldId(id), &items_of(&[("api", "k", cost)]), self.leading(), &self.shard.rows);
-        matches!(held, HeldAhead::Held { .. })
+        matches!(self.hold(id, cost, Others::Unknown), HeldAhead::Held { .. })
+    }
+
+    fn hold(&mut self, id: u128, cost: u64, others: Others) -> HeldAhead {
+        self.memory.hold(HoldId(id), &items_of(&[("api", "k", cost)]), others, self.leading(), &self.shard.rows)
     }
 
     /// Admits one check on each of this many new keys, and waits `pause_us` after each.
@@ -207,6 +210,18 @@ fn a_check_that_waits_for_holds_pauses_new_ones_for_a_second() {
         leader.wait(1);
         assert!(leader.holds(3, 1));
     }
+}
+
+#[test]
+fn a_check_that_has_looked_is_held_in_a_pause_and_told_of_holds_in_its_way() {
+    let mut leader = Leader::with(usual());
+    leader.check_in_log(75);
+    assert!(leader.holds(1, 2));
+    assert_eq!(leader.hold(2, 4, Others::Unknown), HeldAhead::AskTheLog);
+    assert!(matches!(leader.hold(2, 4, Others::HadRoom), HeldAhead::AwaitsHolds(decision) if !decision.allowed));
+    assert!(matches!(leader.hold(2, 6, Others::HadRoom), HeldAhead::Denied(_)));
+    assert!(!leader.holds(2, 1));
+    assert!(matches!(leader.hold(2, 1, Others::HadRoom), HeldAhead::Held { .. }));
 }
 
 #[test]

@@ -68,7 +68,7 @@ fn a_shard_refuses_a_bucket_that_only_the_other_placement_puts_on_it() {
         assert_eq!(peeked, CheckReply::Refused(misplaced()));
         let leading = Leading { term: shard.term, now, renewed: now };
         assert_eq!(memory.answer(&peek.items, Mode::Enforce, leading, &shard.rows), None);
-        assert_eq!(memory.hold(HoldId(2), &peek.items, leading, &shard.rows), HeldAhead::AskTheLog);
+        assert_eq!(memory.hold(HoldId(2), &peek.items, Others::Unknown, leading, &shard.rows), HeldAhead::AskTheLog);
 
         assert!(memory.answer(&peek.items[..1], Mode::Enforce, leading, &shard.rows).is_some());
         assert!(shard.checks(&items[..1]).allowed);

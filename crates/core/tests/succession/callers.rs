@@ -259,7 +259,9 @@ impl World {
         let leader = &mut self.leaders[at];
         let cache = Cache { rows: &leader.replica.rows, is_cold: self.dice.one_in(self.plan.cache_misses) };
         let leading = leader.leading(self.now_us, self.plan.lease_us);
-        match leading.map_or(HeldAhead::AskTheLog, |leading| leader.memory.hold(id, &items, leading, &cache)) {
+        // A flooding caller is denied elsewhere, so it never finds room there.
+        let others = if is_admitted && self.callers.holds.is_multiple_of(4) { Others::HadRoom } else { Others::Unknown };
+        match leading.map_or(HeldAhead::AskTheLog, |leading| leader.memory.hold(id, &items, others, leading, &cache)) {
             HeldAhead::Held { taken, .. } => {
                 let decision = Decision { allowed: true, results: taken };
                 if is_admitted {

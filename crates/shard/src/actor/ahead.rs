@@ -7,7 +7,7 @@ use std::{sync::atomic::Ordering, time::Duration};
 use bytes::Bytes;
 use onceward_core::{
     command::{Command, EntryBatch},
-    limits::{CheckItem, CheckReply, HeldAhead, HoldId, LeaderBuckets, LeaderRows, Leading, Mode},
+    limits::{CheckItem, CheckReply, HeldAhead, HoldId, LeaderBuckets, LeaderRows, Leading, Mode, Others},
     rows::{ReadRows, RowsError},
 };
 use tokio::time::timeout;
@@ -37,8 +37,8 @@ impl Shard {
     }
 
     /// Holds this shard's part of a check in memory.
-    pub(crate) fn hold_ahead(&self, id: HoldId, items: &[CheckItem]) -> HeldAhead {
-        let held = self.while_leading(|memory, leading| memory.hold(id, items, leading, self));
+    pub(crate) fn hold_ahead(&self, id: HoldId, items: &[CheckItem], others: Others) -> HeldAhead {
+        let held = self.while_leading(|memory, leading| memory.hold(id, items, others, leading, self));
         let held = held.unwrap_or(HeldAhead::AskTheLog);
         self.surroundings.stats.checks_answered_ahead.add((held != HeldAhead::AskTheLog).into());
         held

@@ -12,7 +12,7 @@ use onceward_core::{
     cluster::{DATA_SHARDS_MAX, Generation, Manifest, MemberId, NodeId, ShardId},
     command::{Command, Reply},
     faults::{self, Fault},
-    limits::{CheckCommand, CheckItem, HoldId, Mode},
+    limits::{CheckCommand, CheckItem, HoldId, Mode, Others},
     system::ReplaceState,
 };
 use onceward_trace::{Span, SpanKind};
@@ -159,9 +159,10 @@ impl Handler for PeerPort {
             Method::Check => {
                 Some(wire::encode(&answer_ahead(router, shard, &Command::Check(wire::decode(body).ok()?))?))
             }
-            Method::HoldAhead => {
+            Method::HoldAhead | Method::HoldAfterLook => {
+                let others = if method == Method::HoldAhead { Others::Unknown } else { Others::HadRoom };
                 let (id, items): (HoldId, Vec<CheckItem>) = wire::decode(body).ok()?;
-                Some(wire::encode(&router.local(shard)?.hold_ahead(id, &items)))
+                Some(wire::encode(&router.local(shard)?.hold_ahead(id, &items, others)))
             }
             Method::SettleAhead => {
                 let (id, spent) = wire::decode(body).ok()?;

@@ -61,6 +61,8 @@ pub(crate) enum Method {
     HandOver,
     /// From format 3 on, a step of reading a shard for a backup: `ExportCall` → `Exported`.
     Export,
+    /// From format 4 on, the same as `HoldAhead` for a check that has found room on all its shards.
+    HoldAfterLook,
 }
 
 impl Method {
@@ -69,7 +71,7 @@ impl Method {
     }
 
     pub(crate) fn from_code(code: u8) -> Option<Method> {
-        const ALL: [Method; 17] = [
+        const ALL: [Method; 18] = [
             Method::Forward,
             Method::Query,
             Method::Clock,
@@ -87,6 +89,7 @@ impl Method {
             Method::Report,
             Method::HandOver,
             Method::Export,
+            Method::HoldAfterLook,
         ];
         ALL.into_iter().find(|method| method.code() == code)
     }
@@ -389,6 +392,14 @@ mod tests {
     }
 
     #[test]
+    fn format_4_adds_holds_after_a_look() {
+        let awaits = HeldAhead::AwaitsHolds(Decision { allowed: false, results: Vec::new() });
+        let bodies = [("request", encode(&(HoldId(5), check().items))), ("awaits holds", encode(&awaits))];
+        let named = bodies.map(|(what, body)| (format!("{} {what}", Method::HoldAfterLook.code()), body));
+        assert_golden("golden/format-4/wire.txt", named.into());
+    }
+
+    #[test]
     fn a_borrowed_check_is_encoded_as_its_command() {
         for request_id in [None, Some("req-1")] {
             let command = CheckCommand { request_id: request_id.map(str::to_owned), ..check() };
@@ -398,9 +409,9 @@ mod tests {
 
     #[test]
     fn every_method_is_found_by_its_code() {
-        for code in METHODS_FROM..METHODS_FROM + 17 {
+        for code in METHODS_FROM..METHODS_FROM + 18 {
             assert_eq!(Method::from_code(code).map(Method::code), Some(code));
         }
-        assert_eq!(Method::from_code(METHODS_FROM + 17), None);
+        assert_eq!(Method::from_code(METHODS_FROM + 18), None);
     }
 }

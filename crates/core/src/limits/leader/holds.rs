@@ -29,17 +29,40 @@ pub enum HeldAhead {
     Denied(Decision),
     /// Nothing is held, and the check has to go through the log.
     AskTheLog,
+    /// Only other holds are in the way. Only a check that has looked is told so.
+    AwaitsHolds(Decision),
+}
+
+/// What a check knows of its other shards when it asks for a hold.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Others {
+    Unknown,
+    /// It has looked, and all had room. Such a hold is rarely given back, so it need not stand behind a check that waits.
+    HadRoom,
 }
 
 impl LeaderBuckets {
-    pub fn hold(&mut self, id: HoldId, items: &[CheckItem], leading: Leading, rows: &dyn LeaderRows) -> HeldAhead {
+    pub fn hold(
+        &mut self,
+        id: HoldId,
+        items: &[CheckItem],
+        others: Others,
+        leading: Leading,
+        rows: &dyn LeaderRows,
+    ) -> HeldAhead {
         match self.assess(items, Mode::Enforce, leading, rows) {
             Some(Verdict::Fits) => {}
             Some(Verdict::Denied) => return HeldAhead::Denied(Decision { allowed: false, results: self.results() }),
+            Some(Verdict::AwaitsHolds) if others == Others::HadRoom => {
+                return HeldAhead::AwaitsHolds(Decision { allowed: false, results: self.results() });
+            }
             Some(Verdict::AwaitsHolds) | None => return HeldAhead::AskTheLog,
         }
         let is_paused = self.assessed.iter().flatten().any(|asked| !self.buckets[asked.at].takes_holds());
-        if is_paused || self.holds.len() >= CACHED_HOLDS_MAX || self.holds.contains_key(&id) {
+        if (is_paused && others == Others::Unknown)
+            || self.holds.len() >= CACHED_HOLDS_MAX
+            || self.holds.contains_key(&id)
+        {
             return HeldAhead::AskTheLog;
         }
         let (untaken, mut costs) = (self.results(), Vec::with_capacity(items.len()));

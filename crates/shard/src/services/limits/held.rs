@@ -6,14 +6,15 @@ use std::sync::Arc;
 use futures::future::join_all;
 use onceward_core::{
     cluster::{NodeId, ShardId},
-    limits::{Decision, HeldAhead, HoldId},
+    limits::{Decision, HeldAhead, HoldId, Others},
 };
 use onceward_transport::{CallError, Lane, Request};
 use tokio::time::Instant;
 
-use super::{SETTLE_TIMEOUT, placing::Part};
+use super::{CheckError, SETTLE_TIMEOUT, logged::overloaded, placing::Part};
 use crate::routing::{
     forward,
+    liveness::Wait,
     router::Router,
     wire::{self, Method, Traced},
 };
@@ -35,26 +36,58 @@ struct Holds<'r> {
     spent: bool,
 }
 
-pub(super) async fn decide(router: &Arc<Router>, parts: &[Part], deadline: Instant) -> Result<Decision, Undecided> {
+/// What the memory of the leaders says of a check.
+pub(super) enum InMemory {
+    Decided(Decision),
+    AwaitsHolds(Decision),
+    Undecided(Undecided),
+}
+
+/// Fails if a shard is alive and too busy to answer.
+pub(super) async fn decide(
+    router: &Arc<Router>,
+    parts: &[Part],
+    others: Others,
+    wait: Wait,
+) -> Result<InMemory, CheckError> {
+    let asked: Vec<_> = parts.iter().map(|part| router.asking(part.shard, wait)).collect();
+    let answer = hold_all(router, parts, others, wait.answer_by).await;
+    if let InMemory::Undecided(undecided) = &answer {
+        let silent = asked.into_iter().filter(|asked| undecided.silent.contains(&asked.shard));
+        if join_all(silent.map(|asked| router.is_busy(asked))).await.contains(&true) {
+            return Err(overloaded(undecided.may_have_counted));
+        }
+    }
+    Ok(answer)
+}
+
+async fn hold_all(router: &Arc<Router>, parts: &[Part], others: Others, deadline: Instant) -> InMemory {
     let at: Option<Vec<_>> = parts.iter().map(|part| Some((router.first_to_try(part.shard)?, part.shard))).collect();
-    let at = at.ok_or_else(Undecided::default)?;
+    let Some(at) = at else { return InMemory::Undecided(Undecided::default()) };
     let mut holds = Holds { router, id: HoldId(router.surroundings.entropy.nonce()), at, spent: false };
-    let asked = parts.iter().zip(&holds.at).map(|(part, &(node, _))| hold(router, node, holds.id, part, deadline));
+    let asked =
+        parts.iter().zip(&holds.at).map(|(part, &(node, _))| hold(router, node, holds.id, part, others, deadline));
     let answers = join_all(asked).await;
     holds.spent = answers.iter().all(|answer| matches!(answer, Ok(HeldAhead::Held { .. })));
     let undecided = if holds.spent { Undecided::default() } else { holds.give_back(&answers).await };
+    let is_final = holds.spent || answers.iter().any(|answer| matches!(answer, Ok(HeldAhead::Denied(_))));
     let mut placed = Vec::with_capacity(parts.len());
     for (part, answer) in parts.iter().zip(answers) {
         let results = match answer {
             Ok(HeldAhead::Held { taken, .. }) if holds.spent => taken,
             Ok(HeldAhead::Held { untaken, .. }) => untaken,
-            Ok(HeldAhead::Denied(decision)) => decision.results,
-            Ok(HeldAhead::AskTheLog) | Err(_) => return Err(undecided),
+            Ok(HeldAhead::Denied(decision) | HeldAhead::AwaitsHolds(decision)) => decision.results,
+            Ok(HeldAhead::AskTheLog) | Err(_) => return InMemory::Undecided(undecided),
         };
         placed.extend(part.places.iter().zip(results));
     }
     placed.sort_unstable_by_key(|(place, _)| **place);
-    Ok(Decision { allowed: holds.spent, results: placed.into_iter().map(|(_, result)| result).collect() })
+    let decision = Decision { allowed: holds.spent, results: placed.into_iter().map(|(_, result)| result).collect() };
+    match is_final {
+        true => InMemory::Decided(decision),
+        false if undecided.may_have_counted => InMemory::Undecided(undecided),
+        false => InMemory::AwaitsHolds(decision),
+    }
 }
 
 /// An error means that it is unknown whether the part is held.
@@ -63,15 +96,19 @@ async fn hold(
     node: NodeId,
     id: HoldId,
     part: &Part,
+    others: Others,
     deadline: Instant,
 ) -> Result<HeldAhead, CallError> {
     let surroundings = &router.surroundings;
     if node == surroundings.me.node {
-        return Ok(router.local(part.shard).map_or(HeldAhead::AskTheLog, |shard| shard.hold_ahead(id, &part.items)));
+        return Ok(router
+            .local(part.shard)
+            .map_or(HeldAhead::AskTheLog, |shard| shard.hold_ahead(id, &part.items, others)));
     }
     surroundings.stats.commands_forwarded.add(1);
     let (body, timeout) = (wire::encode(&(id, &part.items)), deadline.saturating_duration_since(Instant::now()));
-    let request = Request { lane: Lane::Data, method: Method::HoldAhead.code(), shard: part.shard, body, timeout };
+    let method = if others == Others::Unknown { Method::HoldAhead } else { Method::HoldAfterLook };
+    let request = Request { lane: Lane::Data, method: method.code(), shard: part.shard, body, timeout };
     let span = forward::span_to(node);
     match surroundings.links.call(node, Traced::wrap(&span, request)).await {
         Ok(body) => wire::decode(&body).map_err(CallError::Lost),

@@ -1,7 +1,7 @@
 //! Decides a check in steps through the log. If a shard is down, the policy's `on_unavailable` decides.
 //!
-//! A check on several shards first reads all of them, without taking anything: if one denies, that is the answer. Otherwise all
-//! shards but the last hold the cost, the last one decides, and the holds are committed after the answer. If this node dies or
+//! A check on several shards first reads all of them, without taking anything: if one denies, that is the answer. Otherwise it
+//! may be [`held`] in memory after all. If not, all shards but the last hold the cost, the last one decides, and the holds are committed after the answer. If this node dies or
 //! doesn't learn the decision, the leaders of the shards [end the holds](super::overdue) as the last shard has decided.
 //!
 //! If only the holds of other checks are in the way, the check releases its own holds and reads again after a pause,
@@ -15,7 +15,7 @@ use onceward_core::{
     cluster::ShardId,
     faults::{self, Fault},
     limits::{
-        Allowance, CheckItem, CheckReply, Decision, ItemResult, Mode, NoteRefusal, OnUnavailable, PeekQuery,
+        Allowance, CheckItem, CheckReply, Decision, ItemResult, Mode, NoteRefusal, OnUnavailable, Others, PeekQuery,
         PolicyKind, Refusal,
     },
     query::Query,
@@ -25,7 +25,10 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tracing::{Instrument, error};
 
 use super::{
-    CheckAnswer, CheckError, CheckRequest, Degraded, Limits, asking::ShardReply, attempt::Attempt, held::Undecided,
+    CheckAnswer, CheckError, CheckRequest, Degraded, Limits,
+    asking::ShardReply,
+    attempt::Attempt,
+    held::{self, InMemory, Undecided},
     placing::Part,
 };
 use crate::routing::{
@@ -81,6 +84,8 @@ pub(super) struct Run {
     /// How long a shard may take to answer.
     patience: Duration,
     attempt: Attempt,
+    /// The check has asked for holds in memory, and may do so again.
+    may_hold_ahead: bool,
     /// What the only shard of the check has said before this run began.
     reply: Option<ShardReply>,
     held: Vec<ShardId>,
@@ -99,22 +104,25 @@ pub(super) struct Run {
 }
 
 impl Run {
+    /// `undecided` is what the check has learnt if it has asked for holds in memory.
     pub(super) fn new(
         limits: Arc<Limits>,
         request: CheckRequest<'_>,
         patience: Duration,
         reply: Option<ShardReply>,
-        undecided: Undecided,
+        undecided: Option<Undecided>,
     ) -> Run {
         let CheckRequest { mode, items, request_id, deadline } = request;
         let request = Request { mode, items: items.to_vec(), request_id: request_id.map(str::to_owned), deadline };
         let count = request.items.len();
         let attempt = Attempt::new(&limits.router, request.check(&request.items));
+        let (may_hold_ahead, undecided) = (undecided.is_some() && !attempt.lapses, undecided.unwrap_or_default());
         Run {
             limits,
             request,
             patience,
             attempt,
+            may_hold_ahead,
             reply,
             held: Vec::new(),
             unsure: Vec::new(),
@@ -169,7 +177,12 @@ impl Run {
             }
             match verdict {
                 _ if self.request.mode == Mode::Peek => {}
-                Verdict::Allowed => verdict = self.take(parts).await?,
+                Verdict::Allowed => {
+                    verdict = match self.take_in_memory(parts).await? {
+                        Some(verdict) => verdict,
+                        None => self.take(parts).await?,
+                    }
+                }
                 Verdict::Denied => self.note_refusal(parts).await,
                 Verdict::AwaitsHolds | Verdict::Again => {}
             }
@@ -238,6 +251,24 @@ impl Run {
         let owing = parts.iter().filter(|part| part.places.iter().any(owes));
         let note = |part: &Part| NoteRefusal { items: part.items.clone() };
         join_all(owing.map(|part| self.limits.router.submit(part.shard, note(part), self.wait().answer_by))).await;
+    }
+
+    /// Saves the entries of a check whose holds were refused only because it had not looked. `None`: it needs the log.
+    async fn take_in_memory(&mut self, parts: &[Part]) -> Result<Option<Verdict>, CheckError> {
+        if !self.may_hold_ahead || !self.silent.is_empty() {
+            return Ok(None);
+        }
+        let answer = held::decide(&self.limits.router, parts, Others::HadRoom, self.wait().for_first_step()).await;
+        let (decision, otherwise) = match answer.map_err(|error| told(self.given_back, error))? {
+            InMemory::Decided(decision) => (decision, Verdict::Denied),
+            InMemory::AwaitsHolds(decision) => (decision, Verdict::AwaitsHolds),
+            InMemory::Undecided(Undecided { silent, may_have_counted }) => {
+                (self.silent, self.given_back) = (silent, self.given_back && !may_have_counted);
+                return Ok(None);
+            }
+        };
+        self.results = decision.results.into_iter().map(Some).collect();
+        Ok(Some(if decision.allowed { Verdict::Allowed } else { otherwise }))
     }
 
     /// Takes from all parts, or from none. All but the last are held first; the last one decides.

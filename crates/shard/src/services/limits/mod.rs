@@ -27,7 +27,8 @@ use onceward_core::{
     cluster::ShardId,
     format::Capability,
     limits::{
-        Allowance, AssignCommand, CheckItem, Decision, Escrow, Mode, Policy, RefundCommand, RefundReply, Refusal,
+        Allowance, AssignCommand, CheckItem, Decision, Escrow, Mode, Others, Policy, RefundCommand, RefundReply,
+        Refusal,
         bounds::{CHECKS_MAX, TIMEOUT_MS_MAX},
     },
     operation::Operation,
@@ -36,7 +37,7 @@ use tokio::time::{Instant, sleep};
 
 use self::{
     asking::ShardReply,
-    held::Undecided,
+    held::{InMemory, Undecided},
     logged::{Run, overloaded},
     placing::Placing,
 };
@@ -223,18 +224,14 @@ impl Limits {
         reply: Option<ShardReply>,
     ) -> Checked {
         let (parts, patience) = (placing.parts(request.items), patience(&placing.policies, request.items));
-        let mut undecided = Undecided::default();
+        let mut undecided = None;
         if parts.len() > 1 && self.may_hold_ahead(request, &placing.policies) {
             let wait = Wait::new(patience, request.deadline).for_first_step();
-            let asked: Vec<_> = parts.iter().map(|part| self.router.asking(part.shard, wait)).collect();
-            match held::decide(&self.router, &parts, wait.answer_by).await {
-                Ok(decision) => return Ok(decision.into()),
-                Err(known) => undecided = known,
-            }
-            let silent = asked.into_iter().filter(|asked| undecided.silent.contains(&asked.shard));
-            if join_all(silent.map(|asked| self.router.is_busy(asked))).await.contains(&true) {
-                return Err(overloaded(undecided.may_have_counted));
-            }
+            undecided = Some(match held::decide(&self.router, &parts, Others::Unknown, wait).await? {
+                InMemory::Decided(decision) => return Ok(decision.into()),
+                InMemory::AwaitsHolds(_) => Undecided::default(),
+                InMemory::Undecided(undecided) => undecided,
+            });
         }
         Box::pin(Run::new(self.clone(), request, patience, reply, undecided).finish(parts)).await
     }
