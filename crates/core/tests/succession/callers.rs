@@ -259,8 +259,9 @@ impl World {
         let leader = &mut self.leaders[at];
         let cache = Cache { rows: &leader.replica.rows, is_cold: self.dice.one_in(self.plan.cache_misses) };
         let leading = leader.leading(self.now_us, self.plan.lease_us);
-        // A flooding caller is denied elsewhere, so it never finds room there.
-        let others = if is_admitted && self.callers.holds.is_multiple_of(4) { Others::HadRoom } else { Others::Unknown };
+        // Only a caller that goes on to the log looks first. A flooding one is denied elsewhere, so it never finds room there.
+        let has_looked = self.plan.holds_in_log && is_admitted && self.callers.holds.is_multiple_of(4);
+        let others = if has_looked { Others::HadRoom } else { Others::Unknown };
         match leading.map_or(HeldAhead::AskTheLog, |leading| leader.memory.hold(id, &items, others, leading, &cache)) {
             HeldAhead::Held { taken, .. } => {
                 let decision = Decision { allowed: true, results: taken };
@@ -336,7 +337,7 @@ impl World {
             (1, _) | (_, None) => Command::Credit(CreditCommand { policy, key, cost }),
             (_, Some(((bucket, id), admission))) => {
                 let CheckItem { policy, key, cost, .. } = item(*bucket, admission.cost);
-                Command::Refund(RefundCommand { policy, key, cost, request_id: id.clone() })
+                Command::Refund(RefundCommand { policy, key, cost, request_id: id.clone(), by_tenant: false })
             }
         };
         self.newest().queue.push(command);
