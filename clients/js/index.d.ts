@@ -74,6 +74,8 @@ export interface LimitResult {
   period?: Period;
   /** It is `reservations` if the cost would fit once they came back. */
   deniedBy?: "usage" | "reservations";
+  /** What has run out, if the check is denied. */
+  reason?: "rate" | "quota" | "slots" | "no_plan";
 }
 
 /** Of several limits, the numbers describe the one that refuses longest, or else the one with the smallest share left. */

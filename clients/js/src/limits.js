@@ -97,8 +97,8 @@ export function limitHeaders({ fields }) {
  * @returns {LimitResult}
  */
 function resultOf({ allowed, remaining, retry_after_ms: retryAfterMs, limit, reset_after_ms: resetAfterMs, degraded = null, ...more }) {
-  const { plan, used, reserved, debt, period, denied_by: deniedBy } = more;
-  const told = Object.entries({ plan, used, reserved, debt, period: period && periodOf(period), deniedBy }).filter(([, value]) => value !== undefined);
+  const { plan, used, reserved, debt, period, denied_by: deniedBy, reason } = more;
+  const told = Object.entries({ plan, used, reserved, debt, period: period && periodOf(period), deniedBy, reason }).filter(([, value]) => value !== undefined);
   return { allowed, remaining, retryAfterMs, limit, resetAfterMs, degraded, ...Object.fromEntries(told) };
 }
 

@@ -64,6 +64,8 @@ pub struct LimitResult {
     pub period: Option<Period>,
     /// `reservations` if the cost would fit once they came back, or `usage`.
     pub denied_by: Option<String>,
+    /// What has run out, if the limit denies: `rate`, `quota`, `slots` or `no_plan`.
+    pub reason: Option<String>,
 }
 
 /// The present period of a quota, as instants of RFC 3339.
@@ -89,6 +91,7 @@ struct ResultBody {
     debt: Option<u64>,
     period: Option<Period>,
     denied_by: Option<String>,
+    reason: Option<String>,
 }
 
 impl From<ResultBody> for LimitResult {
@@ -106,6 +109,7 @@ impl From<ResultBody> for LimitResult {
             debt: body.debt,
             period: body.period,
             denied_by: body.denied_by,
+            reason: body.reason,
         }
     }
 }

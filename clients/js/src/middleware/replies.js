@@ -49,13 +49,14 @@ export class Reply {
  * @param {string} code
  * @param {string} detail
  * @param {number} [retryAfterMs]
+ * @param {string} [reason]
  * @returns {Reply}
  */
-export function problem(status, code, detail, retryAfterMs) {
+export function problem(status, code, detail, retryAfterMs, reason) {
   /** @type {HeaderList} */
   const headers = [["content-type", "application/problem+json"]];
   if (retryAfterMs !== undefined) headers.push(["retry-after", String(Math.max(Math.ceil(retryAfterMs / 1_000), 1))]);
-  const body = { type: "about:blank", title: TITLES[status], status, detail, code, retry_after_ms: retryAfterMs };
+  const body = { type: "about:blank", title: TITLES[status], status, detail, code, retry_after_ms: retryAfterMs, reason };
   return new Reply(status, headers, utf8(JSON.stringify(body)));
 }
 
@@ -64,12 +65,26 @@ export function problem(status, code, detail, retryAfterMs) {
  * @param {RefusalBody} own What the option `refusal` has returned.
  * @returns {Promise<Reply>}
  */
-export async function tooMany({ retryAfterMs, headers }, own) {
-  const advice = retryAfterMs === null ? "asking again does not help" : `ask again in ${retryAfterMs} ms`;
-  const usual = problem(429, "rate_limited", `too many requests; ${advice}`, retryAfterMs ?? undefined);
+export async function tooMany({ retryAfterMs, headers, reason, limit }, own) {
+  const causes = {
+    rate: `the rate limit of ${limit} is used up`,
+    quota: `the quota of ${limit} is used up`,
+    slots: `all ${limit} slots are in use`,
+    no_plan: "the key has no plan, or is blocked",
+  };
+  const detail = `${(reason && causes[reason]) ?? "too many requests"}; ${advice(retryAfterMs)}`;
+  const usual = problem(429, "rate_limited", detail, retryAfterMs ?? undefined, reason);
   const fixed = { ...Object.fromEntries(usual.headers.filter(([name]) => name === "retry-after")), ...headers };
   const content = own === undefined || own === null ? usual : await contentOf(own);
   return new Reply(429, [...content.headers.filter(([name]) => !Object.hasOwn(fixed, name)), ...Object.entries(fixed)], content.body);
+}
+
+/** @param {number | null} waitMs */
+function advice(waitMs) {
+  if (waitMs === null) return "asking again does not help";
+  const units = Object.entries({ days: 86_400_000, hours: 3_600_000, minutes: 60_000, seconds: 1_000 });
+  const unit = units.find(([, unitMs]) => waitMs >= 2 * unitMs);
+  return unit ? `ask again in about ${Math.round(waitMs / unit[1])} ${unit[0]}` : `ask again in ${waitMs} ms`;
 }
 
 /**

@@ -76,6 +76,8 @@ class Decision:
     period: Period | None = field(default=None, compare=False)
     #: `reservations` if the cost would fit once they came back, or `usage`.
     denied_by: str | None = field(default=None, compare=False)
+    #: What has run out, if the check is denied: `rate`, `quota`, `slots` or `no_plan`.
+    reason: str | None = field(default=None, compare=False)
 
 
 def decide(nodes: Nodes, call: Call) -> Steps[Decision]:
@@ -167,6 +169,7 @@ def _result(body: dict[str, Any]) -> Decision:
         debt=body.get("debt"),
         period=period_of(body),
         denied_by=body.get("denied_by"),
+        reason=body.get("reason"),
     )
 
 

@@ -73,7 +73,7 @@ impl RateLimit {
             reserves: Vec::new(),
             counts: None,
             lease: None,
-            refusal: Arc::new(|_, decision| too_many_requests(decision).into_response()),
+            refusal: Arc::new(|_, decision| Problem::too_many_requests(decision).into_response()),
         }
     }
 
@@ -275,11 +275,4 @@ impl RateLimit {
 fn turn_away(head: &Parts) {
     waive(&admissions(&head.extensions));
     head.extensions.get::<Attempt>().inspect(|attempt| attempt.release());
-}
-
-fn too_many_requests(decision: &Decision) -> Problem {
-    let retry_after_ms = decision.retry_after.map(|wait| wait.as_millis() as u64);
-    let advice = retry_after_ms.map_or("asking again does not help".to_owned(), |ms| format!("ask again in {ms} ms"));
-    let detail = format!("too many requests; {advice}");
-    Problem { retry_after_ms, ..Problem::new(StatusCode::TOO_MANY_REQUESTS, "rate_limited", detail) }
 }

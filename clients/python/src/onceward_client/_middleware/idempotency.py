@@ -69,7 +69,7 @@ class IdempotencyOptions(TypedDict, total=False):
 class Attempt:
     """The attempt that holds the key of a request."""
 
-    def __init__(self, held: Held, lease: float, request: Request) -> None:
+    def __init__(self, held: Held, lease: float, request: Request | None = None) -> None:
         self.account = held.account
         self.key = held.key
         #: The fencing token. It is greater than those of all earlier attempts on this key.
@@ -212,7 +212,7 @@ class Keeper:
     def finish(self, attempt: Attempt, status: int, headers: Headers, body: bytes) -> Steps[Reply | None]:
         """Ends the attempt. With `None`, the client gets the handler's response, and no retry can get another one."""
         reply = yield from self._finish(attempt, status, headers, body)
-        return reply and (yield from cors.readable(reply, attempt._request, self.layer))
+        return (yield from cors.readable(reply, attempt._request, self.layer)) if reply and attempt._request else reply
 
     def _finish(self, attempt: Attempt, status: int, headers: Headers, body: bytes) -> Steps[Reply | None]:
         attempt._has_ended = True

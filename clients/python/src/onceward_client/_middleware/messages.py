@@ -43,13 +43,34 @@ class Reply:
         return [*self.headers, ("content-length", str(len(self.body)))]
 
 
-def problem(status: int, code: str, detail: str, retry_after_ms: int | None = None) -> Reply:
+def problem(status: int, code: str, detail: str, retry_after_ms: int | None = None, reason: str | None = None) -> Reply:
     body = {"type": "about:blank", "title": HTTPStatus(status).phrase, "status": status, "detail": detail, "code": code}
     headers = [("content-type", "application/problem+json")]
+    if reason is not None:
+        body["reason"] = reason
     if retry_after_ms is not None:
         body["retry_after_ms"] = retry_after_ms
         headers.append(("retry-after", str(max(-(-retry_after_ms // 1000), 1))))
     return Reply(status, headers, json.dumps(body).encode())
+
+
+def too_many(reason: str | None, limit: int, wait_ms: int | None) -> Reply:
+    causes = {
+        "rate": f"the rate limit of {limit} is used up",
+        "quota": f"the quota of {limit} is used up",
+        "slots": f"all {limit} slots are in use",
+        "no_plan": "the key has no plan, or is blocked",
+    }
+    return problem(429, "rate_limited", f"{causes.get(reason or '', 'too many requests')}; {_advice(wait_ms)}", wait_ms, reason)
+
+
+def _advice(wait_ms: int | None) -> str:
+    if wait_ms is None:
+        return "asking again does not help"
+    for unit_ms, unit in [(86_400_000, "days"), (3_600_000, "hours"), (60_000, "minutes"), (1_000, "seconds")]:
+        if wait_ms >= 2 * unit_ms:
+            return f"ask again in about {round(wait_ms / unit_ms)} {unit}"
+    return f"ask again in {wait_ms} ms"
 
 
 def invalid(detail: str) -> Reply:

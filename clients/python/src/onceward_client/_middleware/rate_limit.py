@@ -20,7 +20,7 @@ from .addresses import address_key
 from .admission import COST, Admission, RequestCost, state_of, waive
 from .checker import Checker, Undecided
 from .idempotency import Attempt
-from .messages import Headers, Reply, Request, name_of, problem, unavailable
+from .messages import Headers, Reply, Request, name_of, too_many, unavailable
 from .options import LIMIT_ADVICE, check_flag, check_function, check_names, check_statuses, is_number, limits_of
 
 # The longest key of a bucket. A longer one is replaced by its hash.
@@ -205,8 +205,7 @@ class Limiter:
 
     def _refuse(self, request: Request, decision: Decision) -> Steps[Reply]:
         wait_ms = None if decision.retry_after is None else round(decision.retry_after * 1000)
-        advice = "asking again does not help" if wait_ms is None else f"ask again in {wait_ms} ms"
-        reply = problem(429, "rate_limited", f"too many requests; {advice}", wait_ms)
+        reply = too_many(decision.reason, decision.limit, wait_ms)
         headers = dict(reply.headers) | dict(decision.headers)
         own = None if self.refusal is None else (yield from _value(self.refusal, request, decision))
         if own is not None:
