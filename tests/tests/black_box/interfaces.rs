@@ -29,6 +29,12 @@ fn the_metrics_of_every_release_keep_their_names_types_and_labels() {
 }
 
 #[test]
+fn the_clients_for_python_and_javascript_export_all_that_a_release_did() {
+    let printed = succeeds(python().args(["clients.py", "compare", "../../../clients"]));
+    assert!(printed.contains("2f53880, 956aa47"), "{printed}");
+}
+
+#[test]
 fn the_comparisons_name_each_kind_of_break() {
     let printed = succeeds(python().args(["-m", "unittest", "test_comparisons"]).env("ONCEWARD_BIN", program()));
     assert!(!printed.contains("Ran 0 tests"), "{printed}");
