@@ -86,6 +86,27 @@ groups:
         annotations:
           summary: "The date of quotas differs from the wall clocks. `onceward status` on {{ $labels.instance }} shows both."
 
+      - alert: OncewardMoveStalled
+        expr: onceward_moves_stalled > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Replicas don't reach a node. `onceward status` says why."
+
+      - alert: OncewardDeliveriesHeld
+        expr: max(onceward_restored_deliveries_held) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "The restored cluster sends no webhook until `onceward restored release-deliveries`."
+
+      - alert: OncewardKeysDoubted
+        expr: max(onceward_restored_keys_doubted) > 0
+        for: 15m
+        labels: { severity: critical }
+        annotations:
+          summary: "The restored cluster refuses new idempotency keys until `onceward restored trust-unknown-keys`."
+
       - alert: OncewardLeadersChange
         expr: sum(increase(onceward_raft_terms_total[15m])) > 100
         labels: { severity: warning }

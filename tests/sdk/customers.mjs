@@ -88,6 +88,7 @@ async function aCustomerIsFoundByNameAndGetsAPlan() {
   await page.reload();
   for (const text of ["85,000 of 100,000 used", "4,000 reserved", "11,000 remaining"]) await meter("monthly").getByText(text).waitFor();
   await meter("exports").getByText("1 of 5 in use").waitFor();
+  await meter("monthly").getByText("Billing anchor 2026-01-15 00:00:00 Europe/Berlin").waitFor();
   await page.getByRole("row", { name: /order-1.*In progress/ }).waitFor();
   await page.getByRole("row", { name: /127.0.0.1:9\/webhooks.*Enabled/ }).waitFor();
   await meter("login").getByRole("button", { name: "Reset usage" }).click();
@@ -96,7 +97,17 @@ async function aCustomerIsFoundByNameAndGetsAPlan() {
   assert.deepEqual([(await usage("login")).used, (await usage("monthly")).used], [0, 85_000]);
   const customer = page.url();
   await link("Customers").click();
-  await page.getByRole("row", { name: `${ann} pro exports, monthly, rate` }).waitFor();
+  await page.getByRole("row", { name: `${ann} Ann's <Books> pro exports, monthly, rate 85,000 of 100,000 monthly` }).waitFor();
+  for (const [text, plan, keys] of [["BOOKS", "", [ann, "b", "z"]], ["", "banned", []], ["AUTH0", "pro", [ann]]]) {
+    await page.getByRole("searchbox").fill(text);
+    await page.getByLabel("Plan", { exact: true }).selectOption(plan);
+    await button("Search").click();
+    await page.waitForURL(new RegExp(`q=${text}&plan=${plan}$`));
+    assert.deepEqual(await page.locator("td.name a").allTextContents(), keys);
+  }
+  await link("Open the key “AUTH0” as it is written").click();
+  await shown("Nothing is known of this key");
+  await link("Search for similar customers").click();
   await link(ann).click();
   return customer;
 }
@@ -117,6 +128,32 @@ async function aPlanIsRemovedFromOnePolicy(customer) {
   assert.deepEqual([(await usage("rate")).assignment, (await usage("monthly")).assignment.plan], [null, "pro"]);
 }
 
+async function renamingAPlanAsksFirst() {
+  await page.goto(`${urls[0]}/console/policy/exports`);
+  await page.getByLabel("Name of plan 2").fill("premium");
+  await button("Save").click();
+  await shown("This removes or renames pro");
+  assert.equal((await usage("exports")).plan, "pro");
+  await button("Save anyway").click();
+  await shown("The policy is saved");
+  assert.deepEqual(Object.keys((await read("/v1/policies/exports")).plans), ["banned", "premium"]);
+}
+
+async function oddKeysSurviveTheForms() {
+  const [spaced, broken] = ["eve ", "mallory\nann"];
+  const policy = { rate: "5/d", timeout_ms: 2_000, exempt: [` ${broken}`], overrides: { [spaced]: "deny" } };
+  const stored = await (await done("PUT", "/v1/policies/odd", policy)).json();
+  await done("POST", "/v1/limits/check", { checks: [{ policy: "odd", key: broken }] });
+  await page.goto(`${urls[0]}/console/policy/odd?key=${encodeURIComponent(broken)}`);
+  await button("Save").click();
+  await shown("The policy is saved");
+  assert.deepEqual({ ...(await read("/v1/policies/odd")), revision: 0 }, { ...stored, revision: 0 });
+  await button("Reset usage").click();
+  await button("Reset").click();
+  await page.waitForURL(/done=filled/);
+  assert.equal((await read(`/v1/limits/odd/${encodeURIComponent(broken)}`)).used, 0);
+}
+
 async function aPhoneHasAMenu() {
   await page.setViewportSize({ width: 390, height: 800 });
   await button("Menu").click();
@@ -129,6 +166,8 @@ try {
   const customer = await aCustomerIsFoundByNameAndGetsAPlan();
   await theCustomerSeesTheSameUsage();
   await aPlanIsRemovedFromOnePolicy(customer);
+  await renamingAPlanAsksFirst();
+  await oddKeysSurviveTheForms();
   await aPhoneHasAMenu();
   const paths = {
     create: "/console/policies/new",

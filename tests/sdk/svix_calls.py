@@ -388,11 +388,11 @@ def portal():
     call, application = "authentication.app_portal_access", {"name": "P", "uid": "p", "throttle_rate": 9, "metadata": {"a": "b"}}
     svix("event_type.create", name="beta", description="", feature_flags=["beta"])
     plain = svix(call, "p", application=application, read_only=False, expiry=3600, idempotency_key="link").token
-    flagged = svix(call, "p", feature_flags=["beta"]).token
+    flagged = svix(call, "p", feature_flags=["beta"], session_id="s").token
     shows(svix("application.get", "p", token=plain), application)
     seen = [{found.name for found in svix("event_type.list", token=token).data} for token in [plain, flagged]]
     assert seen[1] - seen[0] == {"beta"}, seen
-    for name, value in [("read_only", True), ("capabilities", ["ViewBase"]), ("session_id", "s"), ("expiry", 60)]:
+    for name, value in [("read_only", True), ("capabilities", ["ViewBase"]), ("expiry", 60)]:
         svix.refuses(call, name, "p", **{name: value})
     svix("authentication.logout", token=plain, idempotency_key="out")
     assert error_of(lambda: svix("application.get", "p", token=plain)).status_code == 401

@@ -15,6 +15,7 @@ use onceward_core::{
 };
 use onceward_http::{
     Routes,
+    audit::Audited::Unaudited,
     auth::Access::Unbound,
     call::Deadline,
     json::{DUPLICATE, Validator, shown},
@@ -29,7 +30,7 @@ use utoipa::ToSchema;
 use crate::{App, instant::Instant, webhooks::call::check_format};
 
 pub(crate) fn routes(app: &App) -> Routes {
-    routes! { app; export_audit_log => Unbound(Right::Cluster); }
+    routes! { app; export_audit_log => Unbound(Right::Cluster), Unaudited; }
 }
 
 /// One line of the audit log.

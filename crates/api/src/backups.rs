@@ -19,6 +19,10 @@ use onceward_core::{
 };
 use onceward_http::{
     Routes,
+    audit::{
+        Audited::{Change, Secret, Unaudited},
+        Section,
+    },
     auth::Access::Unbound,
     call::{Deadline, JsonBody, PathSegments},
     openapi::{NotApplied, SafeToRepeat},
@@ -37,9 +41,9 @@ const ID_BYTES_MAX: usize = 64;
 
 pub(crate) fn routes(app: &App) -> Routes {
     routes! { app;
-        backup_status => Unbound(Right::Backups);
-        export_shard => Unbound(Right::Backups);
-        note_backup => Unbound(Right::Backups), LIMITS_BODY_BYTES_MAX;
+        backup_status => Unbound(Right::Backups), Unaudited;
+        export_shard => Unbound(Right::Backups), Secret(Section::Cluster);
+        note_backup => Unbound(Right::Backups), Change(Section::Cluster), LIMITS_BODY_BYTES_MAX;
     }
 }
 

@@ -1,14 +1,16 @@
 //! `/v1/cluster`: nodes that join, nodes that are drained, and the number of replicas.
 
+use std::collections::BTreeSet;
+
 use axum::{Json, extract::State};
 use onceward_core::{
     cluster::NodeId,
-    layout::{Layout, Order, OrderRefusal, REPLICA_COUNTS},
+    layout::{Layout, NODES_MAX, Order, OrderRefusal, REPLICA_COUNTS},
 };
 use onceward_http::{
     audit,
     call::{Deadline, JsonBody, PathSegments},
-    json::{Field, Validator, object, read_object, shown},
+    json::{Elements, Field, Validator, object, read_object, shown},
     openapi::{NotApplied, SafeToRepeat},
     problem::{Code, Problem},
 };
@@ -38,6 +40,15 @@ pub struct ReplicasBody {
     replicas: Field<u64>,
 }
 
+#[derive(ToSchema)]
+#[schema(as = DrainRequest)]
+pub struct DrainBody {
+    /// The numbers of 1 to 32 nodes.
+    #[schema(value_type = Vec<u16>)]
+    nodes: Field<Elements<u64, NODES_MAX>>,
+}
+
+object!(DrainBody { nodes });
 object!(JoinBody { peer_address });
 object!(ReplicasBody { replicas });
 
@@ -90,7 +101,7 @@ pub async fn join_node(
     }
     let peer_address = validator.finish(address)?;
     audit::about("address", &peer_address);
-    Ok(standing(node, &give(&app, Order::Join { node, peer_address }, deadline).await?))
+    Ok(Json(standing(node, &give(&app, Order::Join { node, peer_address }, deadline).await?)))
 }
 
 /// Moves all replicas off a node, and then takes it out of the cluster.
@@ -113,7 +124,49 @@ pub async fn drain_node(
     PathSegments(id): PathSegments<String>,
 ) -> Result<Json<StandingBody>, Problem> {
     let node = node_id(&id)?;
-    Ok(standing(node, &give(&app, Order::Drain { node }, deadline).await?))
+    Ok(Json(standing(node, &give(&app, Order::Drain { nodes: vec![node] }, deadline).await?)))
+}
+
+/// Drains several nodes, or none of them.
+///
+/// A node that is drained already counts as `gone`.
+#[utoipa::path(
+    post, path = "/v1/cluster/drain", tag = "cluster", request_body = DrainBody,
+    responses(
+        (status = 200, description = "the nodes are being drained", body = Vec<StandingBody>),
+        (status = 400, description = "invalid_request"),
+        (status = 404, description = "not_found: the cluster has never had one of the nodes"),
+        (status = 409, description = "conflict: too few healthy nodes would stay, or the upgrade is not finished"),
+        NotApplied,
+        SafeToRepeat,
+    )
+)]
+pub async fn drain_nodes(
+    State(app): State<App>,
+    Deadline(deadline): Deadline,
+    JsonBody(body): JsonBody,
+) -> Result<Json<Vec<StandingBody>>, Problem> {
+    const ALLOWED: &str = "a list of 1 to 32 numbers of nodes";
+    let mut validator = Validator::default();
+    let body: DrainBody = read_object(&body, &mut validator)?;
+    let listed =
+        validator.required(body.nodes, || "nodes".to_owned(), ALLOWED).map(|nodes| nodes.all().unwrap_or_default());
+    if listed.as_ref().is_some_and(Vec::is_empty) {
+        validator.refuse("nodes", format!("must be {ALLOWED}"));
+    }
+    let read = |(at, id)| validator.number(id, || format!("nodes[{at}]"), 1..=65_535, "a whole number from 1 to 65535");
+    let named: BTreeSet<_> =
+        listed.into_iter().flatten().enumerate().filter_map(read).map(|id| NodeId(id as u16)).collect();
+    let named = validator.finish(Some(named))?;
+    audit::about("nodes", named.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", "));
+    let mut members = named.clone();
+    loop {
+        match app.service.order(Order::Drain { nodes: members.iter().copied().collect() }, deadline).await? {
+            Ok(layout) => return Ok(Json(named.into_iter().map(|id| standing(id, &layout)).collect())),
+            Err(OrderRefusal::WasDrained(id)) if members.remove(&id) => {}
+            Err(refusal) => return Err(refused(&refusal)),
+        }
+    }
 }
 
 /// Sets how many replicas each data shard has.
@@ -148,18 +201,22 @@ pub async fn put_replicas(
 }
 
 async fn give(app: &App, order: Order, deadline: Instant) -> Result<Layout, Problem> {
-    app.service.order(order, deadline).await?.map_err(|refusal| match refusal {
-        OrderRefusal::NoSuchNode(_) => Problem::not_found(refusal.to_string()),
-        _ => Problem::new(Code::Conflict, refusal.to_string()),
-    })
+    app.service.order(order, deadline).await?.map_err(|refusal| refused(&refusal))
 }
 
-fn standing(id: NodeId, layout: &Layout) -> Json<StandingBody> {
+fn refused(refusal: &OrderRefusal) -> Problem {
+    match refusal {
+        OrderRefusal::NoSuchNode(_) | OrderRefusal::WasDrained(_) => Problem::not_found(refusal.to_string()),
+        _ => Problem::new(Code::Conflict, refusal.to_string()),
+    }
+}
+
+fn standing(id: NodeId, layout: &Layout) -> StandingBody {
     let state = match layout.nodes.get(&id) {
         Some(node) if node.is_draining => "draining",
         Some(_) => "member",
         None if layout.awaited.contains_key(&id) => "awaited",
         None => "gone",
     };
-    Json(StandingBody { id: id.0, state })
+    StandingBody { id: id.0, state }
 }

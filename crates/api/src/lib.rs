@@ -18,6 +18,7 @@ pub mod reencrypt;
 mod restored;
 mod routes;
 pub mod webhooks;
+pub mod yaml_aliases;
 
 use std::{
     ops::Deref,
@@ -92,10 +93,7 @@ impl App {
         if mode == Mode::Peek {
             return;
         }
-        let now_ms = now_ms();
-        for (item, result) in items.iter().zip(&answer.decision.results) {
-            self.traffic.note(&item.policy, &item.key, item.cost, result.allowed, now_ms);
-        }
+        self.traffic.note(items.iter().zip(answer.decision.results.iter().map(|result| result.reason())), now_ms());
     }
 
     /// All numbers are zero before the deliveries begin.

@@ -11,6 +11,10 @@ use onceward_core::{
 };
 use onceward_http::{
     Routes,
+    audit::{
+        Audited::{Change, Unaudited},
+        Section,
+    },
     auth::Access::Unbound,
     call::Deadline,
     openapi::{NotApplied, SafeToRepeat},
@@ -26,9 +30,9 @@ use crate::{App, instant::Instant};
 
 pub(crate) fn routes(app: &App) -> Routes {
     routes! { app;
-        get_restored => Unbound(Right::Cluster);
-        release_deliveries => Unbound(Right::Cluster);
-        trust_unknown_keys => Unbound(Right::Cluster);
+        get_restored => Unbound(Right::Cluster), Unaudited;
+        release_deliveries => Unbound(Right::Cluster), Change(Section::Cluster);
+        trust_unknown_keys => Unbound(Right::Cluster), Change(Section::Cluster);
     }
 }
 

@@ -1,7 +1,11 @@
-//! The operations of this door, and what each requires of its caller.
+//! The operations of this door, what each requires of its caller, and how it is audited.
 
 use onceward_http::{
     Routes,
+    audit::{
+        Audited::{Change, Unaudited},
+        Section,
+    },
     auth::Access::{Open, Unbound},
     routes,
 };
@@ -15,40 +19,43 @@ use crate::{
 
 pub fn routes(app: &App) -> Routes {
     // A check comes before every request of a caller's API, and the router would take a sixth of its time.
-    let check = routes! { app; limits::check::check => Right::Limits, LIMITS_BODY_BYTES_MAX; }.with_shortcut();
+    let check =
+        routes! { app; limits::check::check => Right::Limits, Unaudited, LIMITS_BODY_BYTES_MAX; }.with_shortcut();
     let others = routes! { app;
-        health::livez => Open;
-        health::readyz => Open;
-        health::metrics => Right::Metrics;
-        cluster::cluster => Unbound(Right::Cluster);
-        cluster::replace_node => Unbound(Right::Cluster);
-        cluster::finish_upgrade => Unbound(Right::Cluster);
-        date::set_date => Unbound(Right::Cluster), LIMITS_BODY_BYTES_MAX;
-        layout::join_node => Unbound(Right::Cluster), LIMITS_BODY_BYTES_MAX;
-        layout::drain_node => Unbound(Right::Cluster);
-        layout::put_replicas => Unbound(Right::Cluster), LIMITS_BODY_BYTES_MAX;
-        reencrypt::reencrypt => Unbound(Right::Cluster);
-        policies::list_policies => Unbound(Right::Limits);
-        policies::get_policy => Unbound(Right::Limits);
-        policies::put_policy => Unbound(Right::Policies), POLICY_BODY_BYTES_MAX;
-        policies::delete_policy => Unbound(Right::Policies);
-        limits::batch::batch => Right::Limits, BATCH_BODY_BYTES_MAX;
-        limits::refund::refund => Right::Limits, LIMITS_BODY_BYTES_MAX;
-        limits::leases::extend_leases => Right::Limits, LIMITS_BODY_BYTES_MAX;
-        limits::leases::settle_leases => Right::Limits, LIMITS_BODY_BYTES_MAX;
-        limits::reset::reset => Unbound(Right::Policies);
-        limits::usage::get_usage => Right::Limits;
-        limits::assignments::assign => Unbound(Right::Policies), LIMITS_BODY_BYTES_MAX;
-        limits::assignments::import_assignments => Unbound(Right::Policies), POLICY_BODY_BYTES_MAX;
-        limits::assignments::list_assignments => Unbound(Right::Limits);
-        idempotency::begin::begin => Right::Keys, LIMITS_BODY_BYTES_MAX;
-        idempotency::complete::complete => Right::Keys, COMPLETE_BODY_BYTES_MAX;
-        idempotency::abandon::abandon => Right::Keys, LIMITS_BODY_BYTES_MAX;
-        idempotency::extend::extend => Right::Keys, LIMITS_BODY_BYTES_MAX;
-        idempotency::settle::settle => Unbound(Right::Policies), COMPLETE_BODY_BYTES_MAX;
-        idempotency::list::list_keys => Right::Keys;
-        idempotency::read::read_key => Right::Keys;
-        idempotency::delete::delete_key => Unbound(Right::Policies);
+        health::livez => Open, Unaudited;
+        health::readyz => Open, Unaudited;
+        health::metrics => Right::Metrics, Unaudited;
+        cluster::cluster => Unbound(Right::Cluster), Unaudited;
+        cluster::replace_node => Unbound(Right::Cluster), Change(Section::Cluster);
+        cluster::finish_upgrade => Unbound(Right::Cluster), Change(Section::Cluster);
+        date::set_date => Unbound(Right::Cluster), Change(Section::Cluster), LIMITS_BODY_BYTES_MAX;
+        layout::join_node => Unbound(Right::Cluster), Change(Section::Cluster), LIMITS_BODY_BYTES_MAX;
+        layout::drain_node => Unbound(Right::Cluster), Change(Section::Cluster);
+        layout::drain_nodes => Unbound(Right::Cluster), Change(Section::Cluster), LIMITS_BODY_BYTES_MAX;
+        layout::put_replicas => Unbound(Right::Cluster), Change(Section::Cluster), LIMITS_BODY_BYTES_MAX;
+        reencrypt::reencrypt => Unbound(Right::Cluster), Change(Section::Cluster);
+        policies::list_policies => Unbound(Right::Limits), Unaudited;
+        policies::get_policy => Unbound(Right::Limits), Unaudited;
+        policies::put_policy => Unbound(Right::Policies), Change(Section::Cluster), POLICY_BODY_BYTES_MAX;
+        policies::delete_policy => Unbound(Right::Policies), Change(Section::Cluster);
+        limits::batch::batch => Right::Limits, Unaudited, BATCH_BODY_BYTES_MAX;
+        limits::refund::refund => Right::Limits, Unaudited, LIMITS_BODY_BYTES_MAX;
+        limits::leases::extend_leases => Right::Limits, Unaudited, LIMITS_BODY_BYTES_MAX;
+        limits::leases::settle_leases => Right::Limits, Unaudited, LIMITS_BODY_BYTES_MAX;
+        limits::reset::reset => Unbound(Right::Policies), Change(Section::Services);
+        limits::usage::get_usage => Right::Limits, Unaudited;
+        limits::assignments::assign => Unbound(Right::Policies), Change(Section::Services), LIMITS_BODY_BYTES_MAX;
+        limits::assignments::import_assignments => Unbound(Right::Policies), Change(Section::Services), POLICY_BODY_BYTES_MAX;
+        limits::assignments::list_assignments => Unbound(Right::Limits), Unaudited;
+        idempotency::begin::begin => Right::Keys, Unaudited, LIMITS_BODY_BYTES_MAX;
+        idempotency::complete::complete => Right::Keys, Unaudited, COMPLETE_BODY_BYTES_MAX;
+        idempotency::abandon::abandon => Right::Keys, Unaudited, LIMITS_BODY_BYTES_MAX;
+        idempotency::extend::extend => Right::Keys, Unaudited, LIMITS_BODY_BYTES_MAX;
+        idempotency::settle::settle => Unbound(Right::Policies), Change(Section::Services), COMPLETE_BODY_BYTES_MAX;
+        idempotency::list::list_indeterminate_keys => Unbound(Right::Keys), Unaudited;
+        idempotency::list::list_keys => Right::Keys, Unaudited;
+        idempotency::read::read_key => Right::Keys, Unaudited;
+        idempotency::delete::delete_key => Unbound(Right::Policies), Change(Section::Services);
     };
     let operations = audit::routes(app).merge(backups::routes(app)).merge(restored::routes(app));
     check.modified(&limits::headers::Described).merge(others).merge(operations).merge(webhooks::routes(app))

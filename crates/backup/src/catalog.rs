@@ -1,6 +1,6 @@
 //! Finds the backups in a place.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use futures::{StreamExt, TryStreamExt, stream};
 
@@ -10,7 +10,7 @@ use crate::{Backup, Error, Manifest, Place, name};
 const MANIFEST_BYTES_MAX: usize = 1 << 20;
 const MANIFESTS_AT_ONCE: usize = 8;
 
-/// A backup in a place. Only its manifest was read.
+/// A backup in a place. Only its manifest was read, and an error of that concerns no other backup.
 pub struct Listed {
     /// The name of its folder, which is empty if the place is the backup's own folder.
     pub folder: String,
@@ -20,6 +20,14 @@ pub struct Listed {
 impl Listed {
     pub fn id(&self) -> &str {
         self.manifest.as_ref().map_or(&self.folder, |manifest| &manifest.id)
+    }
+
+    /// Without a manifest, only the start of the cluster's id is known.
+    pub(crate) fn is_of(&self, cluster_id: &str) -> bool {
+        match &self.manifest {
+            Ok(manifest) => manifest.cluster_id == cluster_id,
+            Err(_) => name::parts(&self.folder).is_none_or(|(_, start)| cluster_id.starts_with(start)),
+        }
     }
 
     /// A backup that is still being written looks the same.
@@ -37,7 +45,7 @@ impl Place {
             folders.push(String::new());
         }
         let reading: Vec<_> = folders.into_iter().map(|folder| self.listed(folder)).collect();
-        let mut listed: Vec<Listed> = stream::iter(reading).buffered(MANIFESTS_AT_ONCE).try_collect().await?;
+        let mut listed: Vec<Listed> = stream::iter(reading).buffered(MANIFESTS_AT_ONCE).collect().await;
         // An id has only whole seconds.
         listed.sort_by_cached_key(|it| {
             let time = name::parts(it.id()).map(|(time, _)| time.to_owned());
@@ -46,16 +54,28 @@ impl Place {
         Ok(listed)
     }
 
-    /// Returns the backup with this id, or else the newest that is not cut off. It never takes an older backup in the
+    /// Returns the backup with this id, or else the newest of this cluster that is not cut off. It never takes an older backup in the
     /// place of a damaged one, and it doesn't choose between clusters.
-    pub async fn choose(&self, id: Option<&str>) -> Result<Backup, Error> {
+    pub async fn choose(&self, id: Option<&str>, cluster_id: Option<&str>) -> Result<Backup, Error> {
         let mut listed = self.list().await?;
         listed.retain(|it| id.is_none_or(|id| it.id() == id));
-        let clusters: BTreeSet<&str> = listed.iter().filter_map(|it| Some(name::parts(it.id())?.1)).collect();
-        if clusters.len() > 1 {
+        // Whole ids come last, so that they are shown if any manifest has them.
+        let starts = listed.iter().filter_map(|it| name::parts(it.id())).map(|(_, start)| (start, start));
+        let manifests = listed.iter().filter_map(|it| it.manifest.as_ref().ok());
+        let wholes = manifests.filter_map(|it| Some((name::parts(&it.id)?.1, it.cluster_id.as_str())));
+        let clusters: BTreeMap<&str, &str> = starts.chain(wholes).collect();
+        let (count, shown) = (clusters.len(), clusters.into_values().collect::<Vec<_>>().join(", "));
+        if let Some(cluster_id) = cluster_id {
+            listed.retain(|it| it.is_of(cluster_id));
+            if listed.is_empty() && count > 0 {
+                return Err(Error::Refused(format!(
+                    "{self} has only backups of another cluster: {shown}, not {cluster_id}"
+                )));
+            }
+        } else if count > 1 {
             return Err(Error::Refused(format!(
-                "{self} has backups of {} clusters: name one by its id, which `onceward backup list` shows",
-                clusters.len()
+                "{self} has backups of {count} clusters ({shown}): choose with --cluster-id, or with --backup and an id from \
+                 `onceward backup list`"
             )));
         }
         match listed.into_iter().max_by_key(|it| !it.is_cut_off()) {
@@ -67,11 +87,28 @@ impl Place {
         }
     }
 
-    async fn listed(&self, folder: String) -> Result<Listed, Error> {
-        let backup = self.show(&folder);
-        let Some(mut parts) = self.files.read(&folder, name::MANIFEST).await? else {
+    /// Fails unless the backup has all files of its manifest, each with its size.
+    pub async fn expect_files(&self, folder: &str, manifest: &Manifest) -> Result<(), Error> {
+        let sizes = self.files.list(folder).await?.files;
+        let mut files = manifest.shards.iter().map(|file| (name::shard_file(file.shard), file.bytes));
+        match files.find(|(name, bytes)| sizes.get(name) != Some(bytes)) {
+            None => Ok(()),
+            Some((name, bytes)) => Err(Error::Damaged {
+                backup: self.show(folder),
+                detail: format!("{name} is missing, or hasn't {bytes} bytes"),
+            }),
+        }
+    }
+
+    async fn listed(&self, folder: String) -> Listed {
+        Listed { manifest: self.manifest(&folder).await, folder }
+    }
+
+    async fn manifest(&self, folder: &str) -> Result<Manifest, Error> {
+        let backup = self.show(folder);
+        let Some(mut parts) = self.files.read(folder, name::MANIFEST).await? else {
             let detail = format!("it has no {}, so it was interrupted or is still being written", name::MANIFEST);
-            return Ok(Listed { folder, manifest: Err(Error::CutOff { backup, detail }) });
+            return Err(Error::CutOff { backup, detail });
         };
         let mut bytes = Vec::new();
         while bytes.len() <= MANIFEST_BYTES_MAX
@@ -79,6 +116,6 @@ impl Place {
         {
             bytes.extend_from_slice(&part);
         }
-        Ok(Listed { manifest: Manifest::decode(&bytes, &backup), folder })
+        Manifest::decode(&bytes, &backup)
     }
 }

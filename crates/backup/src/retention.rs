@@ -1,5 +1,7 @@
 //! Deletes old backups. It never touches those of another cluster, nor files that a backup doesn't write.
 
+use tracing::warn;
+
 use crate::{Error, Manifest, Place, name};
 
 /// A backup without a manifest may still be running for this long.
@@ -7,19 +9,18 @@ const RUNNING_MS_MAX: u64 = 24 * 3_600_000;
 
 impl Place {
     /// Keeps `newest`, which was just taken, and as many scheduled backups of its cluster as make `keep` with it. Returns
-    /// the ids of those that it deleted. A backup with a missing or shortened file doesn't count, and stays.
+    /// the ids of those that it deleted. A backup that is damaged or can't be read doesn't count, and stays.
     pub async fn prune(&self, newest: &Manifest, keep: u32) -> Result<Vec<String>, Error> {
         let (mut kept, mut deleted) = (1, Vec::new());
         for listed in self.list().await?.into_iter().rev() {
             let Ok(manifest) = listed.manifest else { continue };
             let is_candidate =
                 manifest.scheduled && manifest.cluster_id == newest.cluster_id && manifest.id != newest.id;
-            if !is_candidate || !self.has_files(&listed.folder, &manifest).await? {
+            if !is_candidate || self.expect_files(&listed.folder, &manifest).await.is_err() {
                 continue;
             }
             kept += 1;
-            if kept > keep {
-                self.delete(&listed.folder).await?;
+            if kept > keep && self.try_delete(&listed.folder).await {
                 deleted.push(manifest.id);
             }
         }
@@ -30,18 +31,17 @@ impl Place {
     pub(crate) async fn sweep(&self, cluster_id: &str, now_ms: u64) -> Result<(), Error> {
         let before = name::compact_time(now_ms.saturating_sub(RUNNING_MS_MAX));
         for listed in self.list().await? {
-            let is_old = |(time, cluster): (&str, &str)| time < before.as_str() && cluster_id.starts_with(cluster);
-            if listed.is_cut_off() && name::parts(&listed.folder).is_some_and(is_old) {
-                self.delete(&listed.folder).await?;
+            let is_old = name::parts(&listed.folder).is_some_and(|(time, _)| time < before.as_str());
+            if listed.is_cut_off() && listed.is_of(cluster_id) && is_old {
+                self.try_delete(&listed.folder).await;
             }
         }
         Ok(())
     }
 
-    /// Whether the folder has all files of the manifest, each with its size.
-    pub(crate) async fn has_files(&self, folder: &str, manifest: &Manifest) -> Result<bool, Error> {
-        let sizes = self.files.list(folder).await?.files;
-        Ok(manifest.shards.iter().all(|file| sizes.get(&name::shard_file(file.shard)) == Some(&file.bytes)))
+    /// Returns whether the backup is gone. One that is locked must not keep the others.
+    async fn try_delete(&self, folder: &str) -> bool {
+        self.delete(folder).await.inspect_err(|error| warn!(%error, "an old backup was not deleted")).is_ok()
     }
 
     /// The manifest goes first, so that what is left after an interruption is not taken for a backup.

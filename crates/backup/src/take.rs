@@ -145,9 +145,9 @@ impl Plan<'_> {
             clear_secrets: secrets.clear,
             shards,
         };
-        if !self.place.has_files(id, &manifest).await? {
+        if let Err(error) = self.place.expect_files(id, &manifest).await {
             let detail = "files of the backup were removed or changed while it was taken".to_owned();
-            return Err(Error::Store { place: self.place.show(id), detail });
+            return Err(if error.is_damage() { Error::Store { place: self.place.show(id), detail } } else { error });
         }
         let mut file = self.place.files.create(id, name::MANIFEST).await?;
         file.write(manifest.encode().into()).await?;

@@ -49,13 +49,7 @@ fn pieces(shard: ShardId) -> Vec<Vec<u8>> {
     state.put(Table::State, Bytes::from_static(b"\xfekey"), format!("a row of shard {shard}").into());
     state.set_applied(Bytes::from_static(b"position"));
     state.flush().unwrap();
-    let mut pieces = Vec::new();
-    let collect = |piece, _| {
-        pieces.push(piece);
-        Ok(())
-    };
-    state.rows().freeze().unwrap().pieces(collect).unwrap();
-    pieces
+    state.rows().freeze().unwrap().pieces().map(|piece| piece.unwrap().0).collect()
 }
 
 #[async_trait]
@@ -120,7 +114,7 @@ impl Store {
     }
 
     async fn verify(&self, id: Option<&str>) -> Result<Manifest, Error> {
-        let backup = self.place.choose(id).await?;
+        let backup = self.place.choose(id, None).await?;
         backup.verify().await.map(|()| backup.manifest)
     }
 
@@ -142,7 +136,7 @@ async fn a_shard_that_arrives_broken_is_read_again_and_the_system_shard_comes_la
     assert_eq!(source.calls.lock().unwrap().join(" "), "1 2 2 2 2 0 note");
 
     // The backup's own folder is a place, too.
-    let backup = open(&store.dir.join(&manifest.id)).choose(None).await.unwrap();
+    let backup = open(&store.dir.join(&manifest.id)).choose(None, None).await.unwrap();
     assert_eq!(backup.manifest, manifest);
     for shard in (0..=2).map(ShardId) {
         let mut read = backup.pieces(shard).await.unwrap();
@@ -225,7 +219,11 @@ async fn the_newest_backup_is_chosen_unless_that_would_be_a_guess() {
 
     fs::write(store.file(&newer, "manifest.json"), "{}").unwrap();
     assert!(store.refusal(None).await.contains("is damaged"));
-    store.take(2, 4).await;
+    let (other, newest) = (store.take(2, 4).await, store.take(1, 5).await);
+    for of in [&other, &newest] {
+        assert_eq!(&store.place.choose(None, Some(&of.cluster_id)).await.unwrap().manifest, of);
+        assert!(store.refusal(None).await.contains(&of.cluster_id));
+    }
     assert!(store.refusal(None).await.contains("backups of 2 clusters"));
     assert_eq!(store.verify(Some(&older.id)).await, Ok(older));
 }
@@ -256,4 +254,19 @@ async fn retention_counts_only_whole_scheduled_backups_of_its_own_cluster() {
     assert_eq!(store.place.prune(&last, 1).await, Ok(vec![newest.id.clone(), older.id]));
     assert_eq!(store.verify(Some(&last.id)).await, Ok(last));
     assert!(store.file(&newest, "notes.txt").exists());
+}
+
+#[tokio::test]
+async fn a_backup_that_cannot_be_read_is_in_the_way_of_no_other() {
+    let store = Store::new();
+    let (oldest, unreadable) = (store.take(1, 1).await, store.take(1, 3).await);
+    // Rights don't hold root back, but nobody can read a directory as a file.
+    fs::remove_file(store.file(&unreadable, "manifest.json")).unwrap();
+    fs::create_dir(store.file(&unreadable, "manifest.json")).unwrap();
+    assert!(store.refusal(None).await.contains(&unreadable.id), "no older one is taken unasked");
+    assert_eq!(store.verify(Some(&oldest.id)).await, Ok(oldest.clone()));
+
+    let newest = store.take(1, 4).await;
+    assert_eq!(store.verify(None).await, Ok(newest.clone()));
+    assert_eq!(store.place.prune(&newest, 1).await, Ok(vec![oldest.id]));
 }

@@ -50,7 +50,7 @@ pub async fn run(AuditArgs { mut after, section, follow, target }: AuditArgs) ->
         match page.lines().last() {
             Some(last) => {
                 after = Answer { status: 200, text: clean(last) }.parse::<Event>()?.number;
-                print(&clean(&page))?;
+                print(&page)?;
             }
             None if follow => tokio::time::sleep(FOLLOW_PAUSE).await,
             None => return Ok(ExitCode::SUCCESS),

@@ -2,12 +2,14 @@
 
 use std::process::ExitCode;
 
-use clap::Subcommand;
+use clap::{Args, Subcommand};
+use hyper::Method;
 use serde::Deserialize;
 use serde_json::json;
 
 use crate::{
     client::{Answer, Question},
+    escape::argument,
     failure::Failure,
     message::no_account,
     output::{Reading, pairs, print, table},
@@ -34,14 +36,21 @@ pub enum EndpointCommand {
         #[command(flatten)]
         target: Target,
     },
+    /// Lets a disabled endpoint get messages again.
+    Enable(OneEndpoint),
+    /// Stops the deliveries to an endpoint.
+    Disable(OneEndpoint),
     /// Deletes an endpoint. What was not delivered yet is not sent any more.
-    Delete {
-        account: String,
-        /// The id of the endpoint.
-        endpoint: String,
-        #[command(flatten)]
-        target: Target,
-    },
+    Delete(OneEndpoint),
+}
+
+#[derive(Args)]
+pub struct OneEndpoint {
+    account: String,
+    /// The id of the endpoint.
+    endpoint: String,
+    #[command(flatten)]
+    target: Target,
 }
 
 #[derive(Deserialize)]
@@ -70,13 +79,34 @@ pub async fn run(command: EndpointCommand) -> Result<ExitCode, Failure> {
             let question = Question::get(&["api", "v1", "app", &account, "endpoint"]).query("limit", 250);
             reading.show(&target.client()?, question, |answer| listed(answer, &account)).await
         }
-        EndpointCommand::Delete { account, endpoint, target } => {
+        EndpointCommand::Enable(one) => {
+            let OneEndpoint { account, endpoint, .. } = &one;
+            let resend = format!(
+                "onceward message resend-failed {} --since 1d --endpoint {}",
+                argument(account),
+                argument(endpoint)
+            );
+            let done = format!("enabled the endpoint {endpoint}\nTo send what it has missed: {resend}");
+            set_disabled(one, false, &done).await
+        }
+        EndpointCommand::Disable(one) => {
+            let done = format!("disabled the endpoint {}", one.endpoint);
+            set_disabled(one, true, &done).await
+        }
+        EndpointCommand::Delete(OneEndpoint { account, endpoint, target }) => {
             let question = Question::delete(&["api", "v1", "app", &account, "endpoint", &endpoint]);
             target.client()?.ask(&question).await?.succeeded()?;
             print(&format!("deleted the endpoint {endpoint}"))?;
             Ok(ExitCode::SUCCESS)
         }
     }
+}
+
+async fn set_disabled(one: OneEndpoint, disabled: bool, done: &str) -> Result<ExitCode, Failure> {
+    let path = ["api", "v1", "app", &one.account, "endpoint", &one.endpoint];
+    let question = Question::new(Method::PATCH, &path, Some(json!({ "disabled": disabled })));
+    one.target.client()?.ask(&question).await?.succeeded()?;
+    print(done).map(|()| ExitCode::SUCCESS)
 }
 
 async fn add(account: &str, url: &str, types: Vec<String>, target: Target) -> Result<ExitCode, Failure> {

@@ -9,7 +9,7 @@ use serde_json::{json, value::RawValue};
 
 use crate::{
     client::{Answer, Question},
-    escape::clean,
+    escape,
     failure::Failure,
     input::{self, Lines},
     key::more,
@@ -174,7 +174,7 @@ async fn import(ImportArgs { file, replace_all, dry_run, format, target }: Impor
     let Imported { data } = answer.parse()?;
     let written = data.to_modify.map_or(data.modified, |types| types.into_iter().map(|found| found.name).collect());
     let line = |verb: &str, names: &[String]| {
-        let list = joined(names, ", ").map(|list| format!(": {}", clean(&list))).unwrap_or_default();
+        let list = joined(names, ", ").map(|list| format!(": {}", escape::line(&list))).unwrap_or_default();
         format!("{verb} {}{list}\n", counted(names.len() as u64, "event type"))
     };
     let mut text = line(if dry_run { "would write" } else { "wrote" }, &written);

@@ -4,6 +4,8 @@ use std::fmt;
 
 use serde::Deserialize;
 
+use crate::escape::clean;
+
 /// A sentence for the person who typed the command, and perhaps a command that helps.
 #[derive(Debug)]
 pub struct Failure {
@@ -76,9 +78,9 @@ impl Failure {
 
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&crate::escape::clean(&self.what))?;
+        f.write_str(&clean(&self.what))?;
         match &self.advice {
-            Some(advice) => write!(f, "\n{advice}"),
+            Some(advice) => write!(f, "\n{}", clean(advice)),
             None => Ok(()),
         }
     }

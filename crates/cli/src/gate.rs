@@ -245,12 +245,13 @@ fn described(answer: &Answer) -> Result<String, Failure> {
         ("origins", joined(gate.cors_origins, ", ")),
         ("pending", (!gate.pending_nodes.is_empty()).then(|| PENDING.to_owned())),
     ]);
-    let routes = gate.routes.into_iter().map(|route| {
+    let routes = gate.routes.into_iter().flat_map(|route| {
         let methods = joined(route.methods, ", ").unwrap_or_else(|| "all".to_owned());
         let idempotency = route.idempotency.map_or("–", |keys| if keys.required { "required" } else { "optional" });
         let none = if route.exempt { "exempt" } else { "–" };
-        let limits = joined(route.limits.iter().map(Limit::text), "\n").unwrap_or_else(|| none.to_owned());
-        [route.path, methods, idempotency.to_owned(), limits]
+        let mut limits = route.limits.into_iter().map(|limit| limit.text());
+        let first = [route.path, methods, idempotency.to_owned(), limits.next().unwrap_or_else(|| none.to_owned())];
+        [first].into_iter().chain(limits.map(|limit| [String::new(), String::new(), String::new(), limit]))
     });
     let routes = table(["PATH", "METHODS", "IDEMPOTENCY KEY", "LIMITS"], routes);
     Ok(format!("{head}\n{routes}\n{}", warnings(&gate.warnings)))

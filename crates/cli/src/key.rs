@@ -10,9 +10,12 @@ use serde_json::{Value, json};
 use crate::{
     EXIT_NO,
     client::{Answer, Question},
+    escape::argument,
     failure::Failure,
+    message::Page,
     output::{Format, Reading, pairs, print, table},
     target::Target,
+    times::duration_within,
 };
 
 #[derive(Subcommand)]
@@ -50,7 +53,7 @@ pub enum KeyCommand {
         #[command(flatten)]
         target: Target,
     },
-    /// Lists the keys of an account.
+    /// Lists the keys of an account, or the indeterminate keys of all accounts.
     List(ListArgs),
     /// Stores the outcome of an indeterminate key whose work was done.
     Settle {
@@ -94,11 +97,11 @@ pub struct BeginArgs {
     /// A hash of the request. The same key with another one is refused.
     #[arg(long, value_name = "HASH", default_value = "-", allow_hyphen_values = true)]
     fingerprint: String,
-    /// How long the attempt owns the key, unless it extends this.
-    #[arg(long, value_name = "SECONDS", default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..=3_600))]
+    /// How long the attempt owns the key, unless it extends this: from 1s to 1h.
+    #[arg(long, value_name = "DURATION", default_value = "30", value_parser = duration_within("1s", "1h"))]
     lease: u64,
-    /// How long to wait for the outcome of another attempt.
-    #[arg(long, value_name = "SECONDS", default_value_t = 0, value_parser = clap::value_parser!(u64).range(..=30))]
+    /// How long to wait for the outcome of another attempt: up to 30s.
+    #[arg(long, value_name = "DURATION", default_value = "0", value_parser = duration_within("0s", "30s"))]
     wait: u64,
     #[command(flatten)]
     format: Format,
@@ -108,15 +111,16 @@ pub struct BeginArgs {
 
 #[derive(Args)]
 pub struct ListArgs {
-    account: String,
+    /// Without one, the indeterminate keys of all accounts are listed.
+    account: Option<String>,
     /// Only keys in this state.
     #[arg(long, value_enum)]
     state: Option<State>,
     /// The length of a page.
-    #[arg(long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=250))]
+    #[arg(long, value_name = "N", requires = "account", default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=250))]
     limit: u32,
     /// Continues the list after an earlier page.
-    #[arg(long, value_name = "ITERATOR")]
+    #[arg(long, value_name = "ITERATOR", requires = "account")]
     after: Option<String>,
     #[command(flatten)]
     reading: Reading,
@@ -126,6 +130,7 @@ pub struct ListArgs {
 
 #[derive(Clone, Copy, ValueEnum)]
 enum State {
+    #[value(alias = "in_progress", alias = "in progress")]
     InProgress,
     Completed,
     /// An attempt died without an outcome, and a person must check what happened.
@@ -161,6 +166,15 @@ struct Record {
 struct Records {
     data: Vec<Record>,
     iterator: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct Indeterminate {
+    account: String,
+    key: String,
+    created_at: String,
+    #[serde(default)]
+    request: String,
 }
 
 impl Response {
@@ -201,16 +215,21 @@ pub async fn run(command: KeyCommand) -> Result<ExitCode, Failure> {
 
 async fn begin(args: BeginArgs) -> Result<ExitCode, Failure> {
     let BeginArgs { key: Key { account, key }, fingerprint, lease, wait, format, target } = args;
-    let body = json!({ "account": account, "key": key, "fingerprint": fingerprint, "lease_ms": lease * 1_000,
-        "wait_ms": wait * 1_000 });
-    let question = Question::post(&["v1", "idempotency", "begin"], body).waits(Duration::from_secs(wait));
+    let body =
+        json!({ "account": account, "key": key, "fingerprint": fingerprint, "lease_ms": lease, "wait_ms": wait });
+    let question = Question::post(&["v1", "idempotency", "begin"], body).waits(Duration::from_millis(wait));
     let answer = target.client()?.ask(&question).await?;
     let (text, code) = match answer.status {
         200 | 201 => match answer.parse()? {
-            Begun::Started { token } => (
-                format!("started: do the work. Then: onceward key complete {account} {key} --fencing-token {token}"),
-                0,
-            ),
+            Begun::Started { token } => {
+                let (account, key) = (argument(&account), argument(&key));
+                (
+                    format!(
+                        "started: do the work. Then: onceward key complete {account} {key} --fencing-token {token}"
+                    ),
+                    0,
+                )
+            }
             Begun::Completed { response } => {
                 (format!("done already, with status {}\n{}", response.status, response.body), EXIT_NO)
             }
@@ -218,12 +237,18 @@ async fn begin(args: BeginArgs) -> Result<ExitCode, Failure> {
         409 => (answer.failure().to_string(), EXIT_NO),
         _ => return Err(answer.failure()),
     };
-    format.print(&answer, &crate::escape::clean(&text))?;
+    format.print(&answer, &text)?;
     Ok(ExitCode::from(code))
 }
 
 async fn list(args: ListArgs) -> Result<ExitCode, Failure> {
-    let mut question = Question::get(&["v1", "idempotency", &args.account]).query("limit", args.limit);
+    let Some(account) = args.account else {
+        if !matches!(args.state, None | Some(State::Indeterminate)) {
+            return Err(Failure::new("only indeterminate keys can be listed without an account"));
+        }
+        return args.reading.show(&args.target.client()?, Question::get(&["v1", "idempotency"]), of_all_accounts).await;
+    };
+    let mut question = Question::get(&["v1", "idempotency", &account]).query("limit", args.limit);
     if let Some(state) = args.state {
         let state = match state {
             State::InProgress => "in_progress",
@@ -248,6 +273,19 @@ fn listed(answer: &Answer) -> Result<(String, ExitCode), Failure> {
         [record.key, record.state.replace('_', " "), record.created_at, until]
     });
     Ok((more(table(["KEY", "STATE", "BEGUN", "UNTIL"], rows), iterator), ExitCode::SUCCESS))
+}
+
+fn of_all_accounts(answer: &Answer) -> Result<(String, ExitCode), Failure> {
+    if !answer.is_success() {
+        return Err(answer.failure());
+    }
+    let Page::<Indeterminate> { data, done, .. } = answer.parse()?;
+    if data.is_empty() && done {
+        return Ok(("no key is indeterminate".to_owned(), ExitCode::SUCCESS));
+    }
+    let rows = data.into_iter().map(|found| [found.account, found.key, found.created_at, found.request]);
+    let more = if done { "" } else { "\n\nThere may be more. They appear when these are settled or freed." };
+    Ok((table(["ACCOUNT", "KEY", "BEGUN", "REQUEST"], rows) + more, ExitCode::SUCCESS))
 }
 
 /// Adds to a page of a list how to get the next one.

@@ -1,6 +1,6 @@
 //! `onceward join`, `drain` and `replicas`: they change what the cluster should look like, and wait until it does.
 
-use std::{process::ExitCode, time::Duration};
+use std::{cell::Cell, process::ExitCode, time::Duration};
 
 use clap::Args;
 use hyper::Method;
@@ -20,6 +20,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(300);
 const TRIES_MAX: u32 = 10;
 /// The wait ends after this many looks in a row at which no member answers.
 const SILENT_LOOKS_MAX: u32 = 100;
+/// A join doesn't wait for a member that is unreachable at this many looks in a row.
+const DOWN_LOOKS: u32 = 20;
 
 /// Start the node with an empty data directory, before or after this. The token needs the right `cluster`.
 #[derive(Args)]
@@ -37,7 +39,7 @@ pub struct JoinArgs {
 /// The nodes may be down. The token needs the right `cluster`.
 #[derive(Args)]
 pub struct DrainArgs {
-    /// With several, no replica moves to one of the others.
+    /// Several are drained together or not at all, and no replica moves to one of them.
     #[arg(value_name = "NODE_ID", required = true, value_parser = clap::value_parser!(u16).range(1..))]
     nodes: Vec<u16>,
     #[command(flatten)]
@@ -67,9 +69,21 @@ pub async fn join(JoinArgs { node, peer_address, asking }: JoinArgs) -> Result<E
     let (client, waits) = (asking.target.client()?, !asking.no_wait);
     let body = json!({ "peer_address": peer_address });
     order(&client, Question::post(&["v1", "cluster", "nodes", &node.to_string(), "join"], body)).await?;
-    let is_done = |cluster: &Cluster| cluster.settled && cluster.nodes.iter().any(|it| it.id == node && !it.draining);
-    wait(waits.then_some(&client), is_done, &format!("Node {node} is a member, and has its share of the replicas."))
-        .await
+    let looks_down = Cell::new(0);
+    let outcome = |cluster: &Cluster| {
+        cluster.nodes.iter().find(|it| it.id == node && !it.draining && it.reachable)?;
+        if cluster.settled {
+            return Some(format!("Node {node} is a member, and has its share of the replicas."));
+        }
+        // A busy node may miss one question.
+        let down = cluster.nodes.iter().find(|it| !it.reachable && !it.draining).map(|it| it.id);
+        looks_down.set(if down.is_some() { looks_down.get() + 1 } else { 0 });
+        let down = down.filter(|_| looks_down.get() >= DOWN_LOOKS)?;
+        Some(format!(
+            "Node {node} is a member. It gets its share of the replicas when node {down} is back, or is drained."
+        ))
+    };
+    wait(waits.then_some(&client), outcome).await
 }
 
 pub async fn drain(DrainArgs { nodes, asking }: DrainArgs) -> Result<ExitCode, Failure> {
@@ -80,33 +94,36 @@ pub async fn drain(DrainArgs { nodes, asking }: DrainArgs) -> Result<ExitCode, F
             format!("node {} can't tell how its own draining ends: ask a node that stays, with --url", cluster.node_id);
         return Err(Failure::new(why));
     }
-    for node in &nodes {
-        let question = Question::new(Method::POST, &["v1", "cluster", "nodes", &node.to_string(), "drain"], None);
-        if !order(&client, question).await? {
-            print(&format!("The cluster has no node {node}."))?;
+    // Nodes of 0.2.0 have only the call for one node.
+    let has_call_for_all = cluster.nodes.iter().any(|it| it.id == cluster.node_id && it.max_format > Some(3));
+    if has_call_for_all && nodes.len() > 1 {
+        order(&client, Question::post(&["v1", "cluster", "drain"], json!({ "nodes": nodes }))).await?;
+    } else {
+        for node in &nodes {
+            order(&client, Question::new(Method::POST, &["v1", "cluster", "nodes", &node.to_string(), "drain"], None))
+                .await?;
         }
     }
-    let is_done = |cluster: &Cluster| cluster.nodes.iter().all(|it| !nodes.contains(&it.id));
-    let list = nodes.iter().map(u16::to_string).collect::<Vec<_>>().join(", ");
-    wait(waits.then_some(&client), is_done, &format!("Drained: {list}. Stop them, and delete their data directories."))
-        .await
+    let (awaited, members): (Vec<u16>, Vec<u16>) =
+        nodes.iter().partition(|id| cluster.awaited.iter().any(|it| it.id == **id));
+    awaited.iter().try_for_each(|node| print(&format!("Node {node} is no longer awaited.")))?;
+    if members.is_empty() {
+        return Ok(ExitCode::SUCCESS);
+    }
+    let list = members.iter().map(u16::to_string).collect::<Vec<_>>().join(", ");
+    let done = || format!("Drained: {list}. Stop them, and delete their data directories.");
+    wait(waits.then_some(&client), |cluster| cluster.nodes.iter().all(|it| !nodes.contains(&it.id)).then(done)).await
 }
 
 pub async fn replicas(ReplicasArgs { replicas, asking }: ReplicasArgs) -> Result<ExitCode, Failure> {
     let (client, waits) = (asking.target.client()?, !asking.no_wait);
     order(&client, Question::new(Method::PUT, &["v1", "cluster", "replicas"], Some(json!({ "replicas": replicas }))))
         .await?;
-    let is_done = |cluster: &Cluster| cluster.settled && cluster.replicas == Some(replicas);
-    wait(
-        waits.then_some(&client),
-        is_done,
-        &format!("Each data shard has {replicas} replicas, if there are that many nodes."),
-    )
-    .await
+    let done = || format!("Each data shard has {replicas} replicas, if there are that many nodes.");
+    wait(waits.then_some(&client), |cluster| (cluster.settled && cluster.replicas == Some(replicas)).then(done)).await
 }
 
-/// Returns false if the order names a node that the cluster doesn't have.
-async fn order(client: &Client, question: Question) -> Result<bool, Failure> {
+async fn order(client: &Client, question: Question) -> Result<(), Failure> {
     let mut answer = client.ask(&question).await?;
     for _ in 1..TRIES_MAX {
         if !matches!(answer.status, 503 | 504) && !answer.text.contains("are down") {
@@ -116,16 +133,17 @@ async fn order(client: &Client, question: Question) -> Result<bool, Failure> {
         answer = client.ask(&question).await?;
     }
     match answer.status {
-        404 if answer.text.contains("there is no node") => Ok(false),
-        200 => Ok(true),
+        200 => Ok(()),
+        404 if answer.text.contains("it was drained") => Ok(()),
+        404 if answer.text.contains("there is no node") => Err(answer.failure()),
         _ => {
             Err(answer.failure().advise("not_found", "The node that was asked has an older version. Upgrade it first."))
         }
     }
 }
 
-/// Prints each change as it begins, until `is_done` holds. Without a client it returns at once.
-async fn wait(client: Option<&Client>, is_done: impl Fn(&Cluster) -> bool, done: &str) -> Result<ExitCode, Failure> {
+/// Prints each change as it begins, until there is an `outcome`. Without a client it returns at once.
+async fn wait(client: Option<&Client>, outcome: impl Fn(&Cluster) -> Option<String>) -> Result<ExitCode, Failure> {
     let Some(client) = client else {
         print("The cluster has the order. `onceward status` shows how it goes on.")?;
         return Ok(ExitCode::SUCCESS);
@@ -134,8 +152,10 @@ async fn wait(client: Option<&Client>, is_done: impl Fn(&Cluster) -> bool, done:
     loop {
         let answer = client.ask(&Question::get(&["v1", "cluster"])).await;
         match answer.and_then(|answer| answer.succeeded()?.parse::<Cluster>()) {
-            Ok(cluster) if is_done(&cluster) => return print(done).map(|()| ExitCode::SUCCESS),
             Ok(cluster) => {
+                if let Some(outcome) = outcome(&cluster) {
+                    return print(&outcome).map(|()| ExitCode::SUCCESS);
+                }
                 let now = changes(&cluster);
                 now.iter().filter(|change| !told.contains(*change)).try_for_each(|change| print(change))?;
                 (told, silent) = (now, 0);

@@ -7,6 +7,7 @@
 //! - `output`, [`failure`], `escape`: what people and programs get to read
 //! - [`local`], `running`: clusters on this machine
 
+mod application;
 mod audit;
 pub mod client;
 mod dev;
@@ -22,6 +23,7 @@ mod limit;
 pub mod local;
 mod message;
 pub mod output;
+mod paging;
 mod policy;
 mod portal;
 mod reencrypt;
@@ -65,6 +67,9 @@ pub enum Command {
     /// Publishes webhook messages, shows whether they arrived, and sends them again.
     #[command(subcommand)]
     Message(message::MessageCommand),
+    /// Lists the applications, which are the accounts that can get webhook messages.
+    #[command(subcommand)]
+    Application(application::ApplicationCommand),
     /// Manages the endpoints that get webhook messages.
     #[command(subcommand)]
     Endpoint(endpoint::EndpointCommand),
@@ -105,6 +110,7 @@ pub async fn run(command: Command) -> Result<ExitCode, Failure> {
         Command::Gate(command) => gate::run(command).await,
         Command::Key(command) => key::run(command).await,
         Command::Message(command) => message::run(command).await,
+        Command::Application(command) => application::run(command).await,
         Command::Endpoint(command) => endpoint::run(command).await,
         Command::EventType(command) => event_type::run(command).await,
         Command::Portal(command) => portal::run(command).await,

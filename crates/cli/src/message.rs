@@ -1,16 +1,20 @@
 //! `onceward message`: webhook messages and what became of them.
 
-use std::{io::read_to_string, process::ExitCode};
+use std::{path::Path, process::ExitCode};
 
 use clap::{Args, Subcommand};
-use serde::Deserialize;
-use serde_json::{Value, json};
+use hyper::Method;
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
 
 use crate::{
     client::{Answer, Question},
+    escape::argument,
     failure::Failure,
+    input::Lines,
     key::more,
     output::{Format, Reading, duration, table},
+    paging::Paging,
     resend,
     target::Target,
 };
@@ -25,12 +29,8 @@ pub enum MessageCommand {
     /// Lists the messages of an account, with the newest first.
     List {
         account: String,
-        /// The length of a page.
-        #[arg(long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=250))]
-        limit: u32,
-        /// Continues the list after an earlier page.
-        #[arg(long, value_name = "ITERATOR")]
-        after: Option<String>,
+        #[command(flatten)]
+        paging: Paging,
         #[command(flatten)]
         reading: Reading,
         #[command(flatten)]
@@ -69,6 +69,16 @@ pub struct SendArgs {
     target: Target,
 }
 
+/// The payload stays as it is written, with the digits of its numbers and the order of its fields.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct NewMessage {
+    event_type: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    event_id: Option<String>,
+    payload: Box<RawValue>,
+}
+
 #[derive(Deserialize)]
 pub struct Page<T> {
     pub data: Vec<T>,
@@ -99,11 +109,8 @@ struct Attempt {
 pub async fn run(command: MessageCommand) -> Result<ExitCode, Failure> {
     match command {
         MessageCommand::Send(args) => send(args).await,
-        MessageCommand::List { account, limit, after, reading, target } => {
-            let mut question = Question::get(&["api", "v1", "app", &account, "msg"]).query("limit", limit);
-            if let Some(after) = after {
-                question = question.query("iterator", after);
-            }
+        MessageCommand::List { account, paging, reading, target } => {
+            let question = paging.of(Question::get(&["api", "v1", "app", &account, "msg"]));
             reading.show(&target.client()?, question, |answer| messages(answer, &account)).await
         }
         MessageCommand::Attempts { account, message, reading, target } => {
@@ -117,6 +124,7 @@ pub async fn run(command: MessageCommand) -> Result<ExitCode, Failure> {
 
 /// What to type if an account has no application yet.
 pub fn no_account(account: &str) -> String {
+    let account = argument(account);
     format!(
         "An account gets messages once it has an endpoint: onceward endpoint add {account} https://example.com/hook"
     )
@@ -125,20 +133,18 @@ pub fn no_account(account: &str) -> String {
 async fn send(args: SendArgs) -> Result<ExitCode, Failure> {
     let SendArgs { account, event_type, payload, event_id, format, target } = args;
     let payload = match payload.as_str() {
-        "-" => read_to_string(std::io::stdin()).map_err(|error| Failure::new(format!("standard input: {error}")))?,
+        "-" => Lines::open(Path::new("-"))?.whole()?,
         _ => payload,
     };
-    let payload: Value = serde_json::from_str(&payload).map_err(|error| {
+    let payload = serde_json::from_str(&payload).map_err(|error| {
         Failure::new(format!("the payload is not JSON: {error}")).with_advice("It must be like '{\"order\": 17}'.")
     })?;
-    let mut body = json!({ "eventType": event_type, "payload": payload });
-    if let Some(event_id) = event_id {
-        body["eventId"] = event_id.into();
-    }
-    let answer = target.client()?.ask(&Question::post(&["api", "v1", "app", &account, "msg"], body)).await?;
+    let question = Question::new(Method::POST, &["api", "v1", "app", &account, "msg"], None);
+    let answer = target.client()?.ask(&question.with_body(&NewMessage { event_type, event_id, payload })?).await?;
     let answer = answer.succeeded().map_err(|failure| failure.advise("not_found", no_account(&account)))?;
     let Message { id, .. } = answer.parse()?;
-    let text = format!("accepted: {id}\nTo see whether it arrived: onceward message attempts {account} {id}");
+    let text =
+        format!("accepted: {id}\nTo see whether it arrived: onceward message attempts {} {id}", argument(&account));
     format.print(&answer, &text)?;
     Ok(ExitCode::SUCCESS)
 }

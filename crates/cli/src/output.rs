@@ -11,8 +11,9 @@ use comfy_table::{Table, presets::NOTHING};
 
 use crate::{
     client::{Answer, Client, Question},
-    escape::clean,
+    escape::{self, clean, line},
     failure::Failure,
+    times::duration_within,
 };
 
 #[derive(Args)]
@@ -27,8 +28,8 @@ pub struct Format {
 pub struct Reading {
     #[command(flatten)]
     format: Format,
-    /// Prints it again every SECONDS until Ctrl-C. Default: 2.
-    #[arg(long, value_name = "SECONDS", num_args = 0..=1, require_equals = true, default_missing_value = "2")]
+    /// Prints it again after each DURATION, until Ctrl-C. Default: 2s.
+    #[arg(long, value_name = "DURATION", num_args = 0..=1, require_equals = true, default_missing_value = "2")]
     #[arg(value_parser = pause)]
     watch: Option<Duration>,
 }
@@ -37,8 +38,7 @@ pub struct Reading {
 const CLEAR: &str = "\x1b[H\x1b[2J";
 
 fn pause(text: &str) -> Result<Duration, String> {
-    let seconds = text.parse::<f64>().ok().filter(|seconds| (0.1..=3_600.0).contains(seconds));
-    seconds.map(Duration::from_secs_f64).ok_or_else(|| "it must be a number of seconds from 0.1 to 3600".to_owned())
+    duration_within("100ms", "1h")(text).map(Duration::from_millis)
 }
 
 impl Reading {
@@ -62,17 +62,18 @@ impl Reading {
         &self,
         read: impl AsyncFn(bool) -> Result<(String, ExitCode), Failure>,
     ) -> Result<ExitCode, Failure> {
-        let read = async || read(self.format.json).await;
+        let escape = if self.format.json { escape::json } else { clean };
+        let read = async || read(self.format.json).await.map(|(text, code)| (escape(&text), code));
         let Some(pause) = self.watch else {
             let (text, code) = read().await?;
-            print(&text)?;
+            print_exactly(&text)?;
             return Ok(code);
         };
         let clear = if io::stdout().is_terminal() && !self.format.json { CLEAR } else { "" };
         loop {
             // The next answer may be better.
             let text = read().await.map_or_else(|failure: Failure| failure.to_string(), |(text, _)| text);
-            print(&format!("{clear}{text}"))?;
+            print_exactly(&format!("{clear}{text}"))?;
             tokio::time::sleep(pause).await;
         }
     }
@@ -81,12 +82,17 @@ impl Reading {
 impl Format {
     /// Prints the answer as JSON, or else the text. An answer without a body has only a text.
     pub fn print(&self, answer: &Answer, text: &str) -> Result<(), Failure> {
-        print(if self.json && !answer.text.is_empty() { &answer.text } else { text })
+        if self.json && !answer.text.is_empty() { print_exactly(&escape::json(&answer.text)) } else { print(text) }
     }
 }
 
-/// Prints a text and ends the line. If nobody reads any more (`onceward … | head`), the process ends.
+/// Prints a text for people, and ends the line.
 pub fn print(text: &str) -> Result<(), Failure> {
+    print_exactly(&clean(text))
+}
+
+/// Prints a text that the caller has escaped. If nobody reads any more (`onceward … | head`), the process ends.
+pub fn print_exactly(text: &str) -> Result<(), Failure> {
     let mut stdout = io::stdout().lock();
     match writeln!(stdout, "{}", text.trim_end()).and_then(|()| stdout.flush()) {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => exit(0),
@@ -102,7 +108,7 @@ pub fn note(text: &str) {
 
 /// One line for each warning of a node.
 pub fn warnings(warnings: &[String]) -> String {
-    warnings.iter().map(|warning| format!("warning: {}\n", clean(warning))).collect()
+    warnings.iter().map(|warning| format!("warning: {}\n", line(warning))).collect()
 }
 
 /// The items with a separator between them, or `None` if there are none.
@@ -120,7 +126,7 @@ pub fn counted(count: u64, noun: &str) -> String {
 pub fn table<const N: usize>(header: [&str; N], rows: impl IntoIterator<Item = [String; N]>) -> String {
     let mut table = Table::new();
     table.load_style(NOTHING).set_header(header);
-    table.add_rows(rows.into_iter().map(|row| row.map(|cell| clean(&cell))));
+    table.add_rows(rows.into_iter().map(|row| row.map(|cell| line(&cell))));
     table.column_iter_mut().for_each(|column| {
         column.set_padding((0, 3));
     });
@@ -130,7 +136,7 @@ pub fn table<const N: usize>(header: [&str; N], rows: impl IntoIterator<Item = [
 /// Names and their values, one pair on a line. Pairs without a value are left out.
 pub fn pairs<const N: usize>(pairs: [(&str, Option<String>); N]) -> String {
     let width = pairs.iter().map(|(name, _)| name.len()).max().unwrap_or_default();
-    let lines = pairs.iter().filter_map(|(name, value)| Some(format!("{name:width$}   {}\n", clean(value.as_ref()?))));
+    let lines = pairs.iter().filter_map(|(name, value)| Some(format!("{name:width$}   {}\n", line(value.as_ref()?))));
     lines.collect()
 }
 

@@ -6,7 +6,7 @@ use clap::Subcommand;
 use serde::Deserialize;
 use serde_json::json;
 
-use crate::{client::Question, escape::clean, failure::Failure, output::Format, target::Target, times::duration_ms};
+use crate::{client::Question, failure::Failure, output::Format, target::Target, times::duration_within};
 
 #[derive(Subcommand)]
 pub enum PortalCommand {
@@ -35,8 +35,7 @@ struct Link {
 }
 
 fn expiry_s(text: &str) -> Result<u64, String> {
-    let seconds = Some(duration_ms(text)? / 1_000).filter(|seconds| (3_600..=604_800).contains(seconds));
-    seconds.ok_or_else(|| "it must be from 1h to 7d".to_owned())
+    Ok(duration_within("1h", "7d")(text)? / 1_000)
 }
 
 pub async fn run(command: PortalCommand) -> Result<ExitCode, Failure> {
@@ -49,6 +48,6 @@ pub async fn run(command: PortalCommand) -> Result<ExitCode, Failure> {
     let answer = target.client()?.ask(&question).await?.succeeded();
     let answer = answer.map_err(|failure| failure.advise("not_found", "For a new customer, add --create."))?;
     let Link { url } = answer.parse()?;
-    format.print(&answer, &clean(&url))?;
+    format.print(&answer, &url)?;
     Ok(ExitCode::SUCCESS)
 }

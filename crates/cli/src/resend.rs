@@ -11,7 +11,7 @@ use serde_json::json;
 use crate::{
     EXIT_NO,
     client::{Client, Question},
-    escape::clean,
+    escape,
     failure::Failure,
     message::Page,
     output::{counted, print},
@@ -88,7 +88,7 @@ pub async fn one(OneArgs { account, message, mut endpoints, target }: OneArgs) -
         let path = ["api", "v1", "app", &account, "msg", &message, "endpoint", &endpoint, "resend"];
         let answer = client.ask(&Question::new(Method::POST, &path, None)).await?;
         answer.succeeded().map_err(|failure| failure.at(&endpoint))?;
-        print(&clean(&format!("{endpoint}: queued {message} again")))?;
+        print(&escape::line(&format!("{endpoint}: queued {message} again")))?;
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -110,7 +110,7 @@ pub async fn failed(args: FailedArgs) -> Result<ExitCode, Failure> {
     for endpoint in endpoints {
         let recover = Question::post(&["api", "v1", "app", &account, "endpoint", &endpoint, "recover"], times.clone());
         let sent = finish(&client, &recover).await.map_err(|failure| failure.at(&endpoint))?;
-        print(&clean(&format!("{endpoint}: {sent}")))?;
+        print(&escape::line(&format!("{endpoint}: {sent}")))?;
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -139,7 +139,7 @@ async fn enabled(client: &Client, account: &str, is_chosen: impl Fn(&str) -> boo
     let mut ids = Vec::new();
     for Endpoint { id, disabled, .. } in listed(client, &["api", "v1", "app", account, "endpoint"]).await? {
         match (is_chosen(&id), disabled) {
-            (true, true) => print(&clean(&format!("{id}: skipped, because it is disabled")))?,
+            (true, true) => print(&escape::line(&format!("{id}: skipped, because it is disabled")))?,
             (true, false) => ids.push(id),
             (false, _) => {}
         }

@@ -38,12 +38,12 @@ pub struct Cluster {
     #[serde(default)]
     pub settled: bool,
     #[serde(default)]
-    awaited: Vec<Awaited>,
+    pub awaited: Vec<Awaited>,
 }
 
 #[derive(Deserialize)]
-struct Awaited {
-    id: u16,
+pub struct Awaited {
+    pub id: u16,
     peer_address: String,
     detail: String,
 }
@@ -58,11 +58,11 @@ struct Replica {
 pub struct Node {
     pub id: u16,
     http_address: String,
-    reachable: bool,
+    pub reachable: bool,
     /// Why it is not ready.
     detail: Option<String>,
     version: Option<String>,
-    max_format: Option<u16>,
+    pub max_format: Option<u16>,
     wall_clock_offset_ms: Option<i64>,
     zone: Option<String>,
     #[serde(default)]
@@ -117,12 +117,8 @@ fn text(answer: &Answer) -> Result<(String, ExitCode), Failure> {
         .filter_map(|node| Some(format!("Node {} is not ready: {}.", node.id, node.detail.as_ref()?)));
     let troubles: Vec<String> =
         not_ready.chain(cluster.warnings.iter().map(|warning| format!("Settings: {warning}."))).collect();
-    let notes: Vec<String> = format_note(&cluster)
-        .into_iter()
-        .chain(changes(&cluster))
-        .chain(cluster.notices.iter().cloned())
-        .chain(troubles.iter().cloned())
-        .collect();
+    let notes: Vec<String> =
+        format_note(&cluster).into_iter().chain(changes(&cluster)).chain(troubles.iter().cloned()).collect();
     if !notes.is_empty() {
         text = format!("{}\n\n{}", text.trim_end(), notes.join("\n"));
     }
@@ -130,7 +126,7 @@ fn text(answer: &Answer) -> Result<(String, ExitCode), Failure> {
     Ok((text, if healthy { ExitCode::SUCCESS } else { ExitCode::from(EXIT_NO) }))
 }
 
-/// Says which nodes join or are drained, and which replica moves.
+/// Says which nodes join or are drained, which replica moves, and what waits for a person.
 pub fn changes(cluster: &Cluster) -> Vec<String> {
     let awaited =
         cluster.awaited.iter().map(|it| format!("Node {} is awaited at {}: {}.", it.id, it.peer_address, it.detail));
@@ -148,7 +144,7 @@ pub fn changes(cluster: &Cluster) -> Vec<String> {
     let is_waiting = cluster.replicas.is_some() && !cluster.settled;
     let down = cluster.nodes.iter().filter(|node| is_waiting && !node.reachable && !node.draining);
     let down = down.map(|node| format!("Moves may wait for node {}, which is unreachable.", node.id));
-    awaited.chain(draining).chain(moves).chain(down).collect()
+    awaited.chain(draining).chain(moves).chain(down).chain(cluster.notices.iter().cloned()).collect()
 }
 
 fn replicas_on(node: u16, cluster: &Cluster) -> usize {

@@ -2,26 +2,38 @@
 
 use jiff::{SignedDuration, Timestamp, civil::Date, tz::TimeZone};
 
-/// Reads a duration like `90s` or `2h` as milliseconds. A number alone means seconds, as in the other commands.
-pub fn duration_ms(text: &str) -> Result<u64, String> {
-    let (number, unit) = text.split_at(text.find(|letter: char| !letter.is_ascii_digit()).unwrap_or(text.len()));
-    let unit_ms = match unit.trim() {
-        "ms" => Some(1),
-        "" | "s" => Some(1_000),
-        "m" | "min" => Some(60_000),
-        "h" => Some(3_600_000),
-        "d" => Some(86_400_000),
-        _ => None,
+/// Reads a duration like `90s`, `1.5 h` or `3 days` as milliseconds. A number alone means seconds.
+fn duration_ms(text: &str) -> Option<u64> {
+    let (number, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
+    let unit_ms = match unit {
+        "ms" => 1,
+        "" | "s" => 1_000,
+        "m" | "min" => 60_000,
+        "h" => 3_600_000,
+        "d" | "day" | "days" => 86_400_000,
+        _ => return None,
     };
-    let ms = unit_ms.and_then(|unit_ms| number.parse::<u64>().ok()?.checked_mul(unit_ms));
-    ms.ok_or_else(|| "it must be a whole number with a unit, like 500ms, 60s, 15min, 2h or 7d".to_owned())
+    let ms = (number.trim().parse::<f64>().ok()? * f64::from(unit_ms)).round();
+    (0.0..1e15).contains(&ms).then_some(ms as u64)
+}
+
+/// Returns the parser of an option that takes a duration from `least` to `most`, as milliseconds.
+pub fn duration_within(least: &'static str, most: &'static str) -> impl Fn(&str) -> Result<u64, String> + Clone {
+    move |text| {
+        let ms = duration_ms(text).ok_or("it must be a number with a unit, like 500ms, 60s, 15min, 2h or 7d")?;
+        if (duration_ms(least)..=duration_ms(most)).contains(&Some(ms)) {
+            return Ok(ms);
+        }
+        let hint = if text.contains(char::is_alphabetic) { "" } else { ", and a number without a unit means seconds" };
+        Err(format!("it must be from {least} to {most}{hint}"))
+    }
 }
 
 /// Reads an instant of RFC 3339, a date in UTC, or how long ago it was.
 pub fn past(text: &str) -> Result<Timestamp, String> {
     // A number alone may be a year or a Unix time, and a time of day without an offset may be in any zone.
     let ago = || {
-        let ms = duration_ms(text).ok().filter(|_| text.parse::<u64>().is_err())?;
+        let ms = duration_ms(text).filter(|_| text.contains(char::is_alphabetic))?;
         Timestamp::now().checked_sub(SignedDuration::from_millis(ms.try_into().ok()?)).ok()
     };
     let midnight = || {
@@ -37,11 +49,18 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_duration_is_read_as_it_is_printed() {
+        for ms in [850, 5_200, 11_000, 720_000, 10_800_000, 259_200_000] {
+            assert_eq!(duration_ms(&crate::output::duration(ms)), Some(ms));
+        }
+    }
+
+    #[test]
     fn a_time_that_could_mean_two_things_is_refused() {
         let read = ["500ms", "60", "60s", "15 min", "2h", "7d"].map(|text| duration_ms(text).unwrap());
         assert_eq!(read, [500, 60_000, 60_000, 900_000, 7_200_000, 604_800_000]);
-        for wrong in ["", "h", "-1s", "1.5h", "1month", "99999999999999999d"] {
-            assert!(duration_ms(wrong).is_err(), "{wrong}");
+        for wrong in ["", "h", "-1s", "1,5h", "1month", "99999999999999999d"] {
+            assert_eq!(duration_ms(wrong), None, "{wrong}");
         }
         for text in ["2026-12-24", "2026-12-24T01:00:00+01:00"] {
             assert_eq!(past(text).unwrap().to_string(), "2026-12-24T00:00:00Z");

@@ -2,7 +2,7 @@
 
 use tokio::{
     runtime::{Handle, RuntimeFlavor},
-    task::{JoinError, spawn_blocking},
+    task::{JoinError, block_in_place, spawn_blocking},
 };
 
 /// Runs `work` on Tokio's blocking pool, so that it delays no other task. A single-threaded runtime belongs to a
@@ -11,5 +11,13 @@ pub async fn aside<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static)
     match Handle::current().runtime_flavor() {
         RuntimeFlavor::CurrentThread => Ok(work()),
         _ => spawn_blocking(work).await,
+    }
+}
+
+/// The same for work that borrows. The calling task waits, and the others of its thread move on to another one.
+pub(crate) fn in_place<T>(work: impl FnOnce() -> T) -> T {
+    match Handle::current().runtime_flavor() {
+        RuntimeFlavor::CurrentThread => work(),
+        _ => block_in_place(work),
     }
 }

@@ -1,7 +1,7 @@
 //! This module holds a group's configuration (identity, directories, timeouts and limits) and derives openraft's from
 //! it.
 
-use std::{ops::Range, path::PathBuf, sync::Arc, time::Duration};
+use std::{ops::Range, sync::Arc, time::Duration};
 
 use onceward_core::cluster::{MemberId, REPLICATION_FACTOR, ShardId};
 use onceward_storage::limits::{ROUND_LOOK_EVERY, ROUND_LOOKS_MAX};
@@ -109,8 +109,6 @@ pub struct GroupConfig {
     pub me: MemberId,
     /// This is the member's index among the group's voters, from 0. The voter with the lowest index campaigns first.
     pub place: usize,
-    /// This directory holds the outgoing snapshots of all the node's groups. Each file's name includes its shard.
-    pub snapshot_dir: PathBuf,
     pub timing: Timing,
     /// The log is purged after this many new entries.
     pub snapshot_every_entries: u64,
@@ -120,8 +118,8 @@ pub struct GroupConfig {
     pub keep_entries: u64,
     /// A purge keeps this many bytes of the log. Of this limit and `keep_entries`, the one that keeps less wins.
     pub keep_bytes: u64,
-    /// With less than this free on the disk, the node refuses requests that make its data grow. Snapshots, and the log
-    /// that is kept for lagging members, must leave twice as much free.
+    /// With less than this free on the disk, the node refuses requests that make its data grow. A snapshot that arrives must
+    /// leave twice as much free.
     pub min_free_bytes: u64,
     /// These three limits say when the overlay of applied but unwritten rows is flushed.
     pub flush_rows: usize,
@@ -131,13 +129,12 @@ pub struct GroupConfig {
 
 impl GroupConfig {
     /// Returns the default configuration, which suits production.
-    pub fn new(shard: ShardId, me: MemberId, snapshot_dir: PathBuf) -> GroupConfig {
+    pub fn new(shard: ShardId, me: MemberId) -> GroupConfig {
         GroupConfig {
             shard,
             data_shards: 1,
             me,
             place: 0,
-            snapshot_dir,
             timing: Timing::default(),
             snapshot_every_entries: SNAPSHOT_EVERY_ENTRIES,
             snapshot_every_bytes: SNAPSHOT_EVERY_BYTES,

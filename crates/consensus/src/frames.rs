@@ -57,7 +57,7 @@ pub(crate) struct Transfer {
     pub(crate) vote: Vote,
     /// The sender chooses a new number for each attempt.
     pub(crate) number: u64,
-    /// This is the total length of the snapshot's chunks.
+    /// The rows take about this many bytes on disk.
     pub(crate) bytes: u64,
 }
 

@@ -689,6 +689,11 @@ impl Group {
         self.inner.lagging.left_behind()
     }
 
+    /// Returns the members that this one could not send a snapshot in the last seconds, each with the reason.
+    pub fn postponed(&self) -> Vec<(MemberId, String)> {
+        self.inner.lagging.postponed()
+    }
+
     /// Asks for the log to be purged now. If the disk is nearly full, very little of the log is kept.
     pub fn cut_log(&self) {
         self.inner.cut_log.notify_one();

@@ -14,6 +14,7 @@ use std::{
 };
 
 use onceward_core::cluster::MemberId;
+use tokio::time::Instant;
 
 #[derive(Debug, Default)]
 pub(crate) struct Lagging {
@@ -24,6 +25,8 @@ pub(crate) struct Lagging {
     sent: Mutex<BTreeMap<MemberId, u64>>,
     /// This counts the purges that removed entries which a member still needed.
     left_behind: AtomicU64,
+    /// This says why members wait for their snapshots, and until when that counts.
+    postponed: Mutex<BTreeMap<MemberId, (String, Instant)>>,
 }
 
 impl Lagging {
@@ -35,6 +38,16 @@ impl Lagging {
     /// Notes that `member` is being sent a snapshot that ends at `index`.
     pub(crate) fn sent(&self, member: MemberId, index: u64) {
         self.lock().insert(member, index);
+    }
+
+    pub(crate) fn postpone(&self, member: MemberId, why: String, until: Instant) {
+        self.postponed.lock().expect("no code panics while it holds the reasons").insert(member, (why, until));
+    }
+
+    pub(crate) fn postponed(&self) -> Vec<(MemberId, String)> {
+        let mut postponed = self.postponed.lock().expect("no code panics while it holds the reasons");
+        postponed.retain(|_, (_, until)| *until > Instant::now());
+        postponed.iter().map(|(member, (why, _))| (*member, why.clone())).collect()
     }
 
     pub(crate) fn left_behind(&self) -> u64 {

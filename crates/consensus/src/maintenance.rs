@@ -119,7 +119,7 @@ fn purge_through(
         // as much new log may also arrive while a snapshot is being sent.
         let state_bytes = Some(state.bytes_on_disk()).filter(|bytes| *bytes > SMALL_STATE_BYTES).unwrap_or_default();
         let bound = config.keep_bytes.saturating_mul(HELD_BACK_MAX).max(state_bytes);
-        Ok::<_, io::Error>(held_back <= bound && room.expect(0).is_ok())
+        Ok::<_, io::Error>(held_back <= bound && !room.is_short())
     })?;
     Ok(Some(through))
 }
@@ -133,7 +133,7 @@ mod tests {
     #[test]
     fn the_log_is_cut_after_so_many_bytes_or_entries() {
         let member = MemberId::new(NodeId(1), Generation(0));
-        let mut config = GroupConfig::new(ShardId(1), member, std::path::PathBuf::new());
+        let mut config = GroupConfig::new(ShardId(1), member);
         (config.snapshot_every_bytes, config.snapshot_every_entries) = (1_000, 10);
         let enough = |bytes, index| is_enough(Extent { bytes: 500, index: 5 }, Extent { bytes, index }, &config);
         assert!(!enough(1_499, 14));

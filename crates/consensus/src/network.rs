@@ -12,7 +12,6 @@ use std::{
 use bytes::Bytes;
 use futures::{FutureExt, Stream, future::BoxFuture, stream::BoxStream};
 use onceward_core::cluster::{MemberId, ShardId};
-use onceward_storage::{SnapshotFile, StorageError};
 use onceward_transport::{CallError, Lane, Links, RefusalCode, Request};
 use openraft::{
     OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2,
@@ -23,7 +22,7 @@ use openraft::{
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    aside::aside,
+    aside::in_place,
     commits,
     config::Timing,
     encoding::Malformed,
@@ -47,7 +46,7 @@ const BACKOFF_MAX: Duration = Duration::from_millis(400);
 /// A transfer fails if the retries of one request get no response for this long. The member is then sent a new
 /// snapshot.
 const SNAPSHOT_STALLED: Duration = Duration::from_secs(60);
-/// The leader waits this long before it retries a snapshot for which one of the two disks had no space.
+/// The leader waits this long before it retries a snapshot for which the member had no space.
 const ROOM_AGAIN: Duration = Duration::from_secs(5);
 
 /// This counter gives each attempt to send a snapshot its own number.
@@ -150,8 +149,8 @@ impl Member {
         frames::read_vote_response(answer).map_err(unreadable)
     }
 
-    /// Sends the current rows of `state` as a snapshot. The snapshot's file is written only after the member has
-    /// confirmed that it has space for the rows.
+    /// Sends the current rows of `state` as a snapshot. They are read only after the member has confirmed that it has
+    /// space for them.
     async fn send_snapshot(
         &self,
         vote: Vote,
@@ -160,25 +159,21 @@ impl Member {
     ) -> Result<SnapshotResponse<Types>, RPCError<Types>> {
         let timeout = self.network.timing.snapshot_piece;
         let failed = |error| self.failed(RPCTypes::InstallSnapshot, timeout, error);
-        let offer = frames::snapshot_offer(self.target, &state.bytes_on_disk());
+        let transfer =
+            Transfer { vote, number: TRANSFERS.fetch_add(1, Ordering::Relaxed), bytes: state.bytes_on_disk() };
+        let offer = frames::snapshot_offer(self.target, &transfer.bytes);
         let refusal = self.call(Lane::Snapshot, Method::SnapshotOffer, offer, timeout).await.map_err(failed)?;
         if !refusal.is_empty() {
             return Err(self.postponed(&String::from_utf8_lossy(&refusal)).await);
         }
-        let mut file = match aside(move || state.write_snapshot()).await {
-            Ok(Ok(file)) => file,
-            Ok(Err(error)) => return Err(self.postponed(&error).await),
+        let mut pieces = match in_place(|| state.pieces()) {
+            Ok(pieces) => pieces,
             Err(error) => return Err(self.postponed(&error).await),
         };
-        let transfer = Transfer { vote, number: TRANSFERS.fetch_add(1, Ordering::Relaxed), bytes: file.bytes() };
         let (mut offset, began) = (0, Instant::now());
-        loop {
-            let bytes = match next_piece(file).await {
-                Ok((rest, Some(bytes))) => {
-                    file = rest;
-                    bytes
-                }
-                Ok((_, None)) => break,
+        while let Some(piece) = in_place(|| pieces.next()) {
+            let bytes = match piece {
+                Ok((bytes, _)) => Bytes::from(bytes),
                 Err(error) => return Err(self.postponed(&error).await),
             };
             let length = bytes.len() as u64;
@@ -190,6 +185,7 @@ impl Member {
                 sleep(due.saturating_sub(began.elapsed())).await;
             }
         }
+        drop(pieces);
         let body = frames::snapshot_install(self.target, &transfer);
         let answer = self.insist(Method::SnapshotInstall, body).await.map_err(failed)?;
         Ok(SnapshotResponse::new(frames::read_snapshot_response(answer).map_err(unreadable)?))
@@ -213,9 +209,10 @@ impl Member {
         }
     }
 
-    /// Logs why a snapshot can't be written here or stored on the member, and backs off, because only waiting can help.
+    /// Tells why a snapshot can't be read here or stored on the member, and backs off, because only waiting can help.
     async fn postponed(&self, why: &impl std::fmt::Display) -> RPCError<Types> {
         tracing::warn!(shard = %self.network.shard, member = %self.target, %why, "a replica has to wait for a snapshot");
+        self.network.lagging.postpone(self.target, why.to_string(), Instant::now() + 2 * ROOM_AGAIN);
         sleep(ROOM_AGAIN).await;
         RPCError::Unreachable(Unreachable::from_string(why.to_string()))
     }
@@ -224,15 +221,6 @@ impl Member {
 /// Reports a malformed response as `Unreachable`, so that openraft backs off instead of retrying at once.
 fn unreadable(error: Malformed) -> RPCError<Types> {
     RPCError::Unreachable(Unreachable::new(&error))
-}
-
-/// Reads the next chunk on the blocking pool, because it comes from disk.
-async fn next_piece(mut file: SnapshotFile) -> Result<(SnapshotFile, Option<Bytes>), String> {
-    let read = aside(move || {
-        let piece = file.next_piece()?;
-        Ok::<_, StorageError>((file, piece))
-    });
-    read.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
 }
 
 /// This stream yields a member's responses in the order of the appends.

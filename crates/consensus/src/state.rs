@@ -30,9 +30,7 @@ use onceward_core::{
     command::EntryBatch,
     faults::{self, Fault},
 };
-use onceward_storage::{
-    FrozenState, Install, LoadedState, Room, ShardRows, ShardState, SnapshotDir, SnapshotFile, StorageError, Store,
-};
+use onceward_storage::{FrozenState, Install, LoadedState, Pieces, Room, ShardRows, ShardState, StorageError, Store};
 use openraft::{
     OptionalSend, RaftSnapshotBuilder,
     storage::{EntryResponder, RaftStateMachine, Snapshot},
@@ -75,7 +73,6 @@ pub(crate) struct State {
     /// This is true while the rows have [`Format::ONE`].
     is_converted: AtomicBool,
     work: Work,
-    snapshots: SnapshotDir,
     /// This limits how much disk space snapshots may take.
     room: Room,
     flush_rows: usize,
@@ -141,7 +138,6 @@ impl State {
         Ok(State {
             shard,
             data_shards: config.data_shards,
-            snapshots: SnapshotDir::open(&config.snapshot_dir, shard)?,
             room,
             // All replicas apply the same rows. With the same limit they would all flush at once, and no majority would
             // respond quickly. So each voter gets a different limit.
@@ -375,9 +371,9 @@ impl State {
         self.applied().snapshot_meta()
     }
 
-    /// Writes the current rows to a snapshot file. It blocks while it reads all rows.
-    pub(crate) fn write_snapshot(&self) -> Result<SnapshotFile, StorageError> {
-        self.snapshots.write(&self.freeze()?, &self.room)
+    /// Returns a snapshot of the current rows. It blocks while it flushes them.
+    pub(crate) fn pieces(&self) -> Result<Pieces<'_>, StorageError> {
+        Ok(self.freeze()?.pieces())
     }
 
     /// Begins to load a snapshot beside the state.
@@ -420,10 +416,10 @@ impl State {
     }
 
     /// Loads the rows of another state in the same process, without using the network.
-    fn load(&self, from: &State) -> Result<LoadedState, StorageError> {
-        let (mut file, mut install) = (from.write_snapshot()?, self.begin_install());
-        while let Some(piece) = file.next_piece()? {
-            install.take(&piece)?;
+    pub(crate) fn load(&self, from: &State) -> Result<LoadedState, StorageError> {
+        let mut install = self.begin_install();
+        for piece in from.pieces()? {
+            install.take(&piece?.0.into())?;
         }
         install.finish()
     }

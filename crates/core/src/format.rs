@@ -55,6 +55,12 @@ pub enum Capability {
     ExactDebits,
     /// The date of quotas leaps or goes back only at an operator's order.
     GuardedDate,
+    /// A node tells others which keys it has for secrets.
+    ComparedKeys,
+    /// A bound token can't settle, extend or refund what others have taken from its keys.
+    GuardedCosts,
+    /// The record of a gate's key names its request, and the console's traffic the reasons of refusals.
+    Explanations,
 }
 
 impl Capability {
@@ -79,7 +85,10 @@ impl Capability {
             | Capability::DecidedHolds
             | Capability::DatedQuotas
             | Capability::ExactDebits
-            | Capability::GuardedDate => Format::FOUR,
+            | Capability::GuardedDate
+            | Capability::ComparedKeys
+            | Capability::GuardedCosts
+            | Capability::Explanations => Format::FOUR,
         }
     }
 }

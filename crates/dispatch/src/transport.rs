@@ -1,6 +1,6 @@
 //! How receivers are reached: which certificates count, and through which proxy.
 
-use std::{fmt, sync::Arc};
+use std::{error::Error, fmt, sync::Arc};
 
 use hyper::{Uri, header::HeaderValue};
 use hyper_util::{
@@ -66,12 +66,17 @@ impl Proxy {
 
     /// `receiver`: host and port.
     pub(crate) async fn connect(&self, receiver: &str) -> Result<TcpStream, Failure> {
+        let to: Uri = format!("https://{receiver}").parse().map_err(|_| Failure::Url)?;
+        self.tunnel(to).await.map_err(|_| Failure::Proxy)
+    }
+
+    /// Returns a connection that leads to the host and port of `to`.
+    pub async fn tunnel(&self, to: Uri) -> Result<TcpStream, Box<dyn Error + Send + Sync>> {
         let Proxy(url) = self;
         let is_socks = url.scheme() == "socks5";
         let port = url.port().unwrap_or(if is_socks { 1_080 } else { 80 });
         let address = format!("{}:{port}", url.host_str().unwrap_or_default());
-        let at: Uri = format!("http://{address}").parse().map_err(|_| Failure::Proxy)?;
-        let to: Uri = format!("https://{receiver}").parse().map_err(|_| Failure::Url)?;
+        let at: Uri = format!("http://{address}").parse()?;
         let dial = service_fn(move |_: Uri| {
             let address = address.clone();
             async move { TcpStream::connect(address).await.map(TokioIo::new) }
@@ -82,13 +87,13 @@ impl Proxy {
                 let plain = |text: &str| percent_encoding::percent_decode_str(text).decode_utf8_lossy().into_owned();
                 socks = socks.with_auth(plain(url.username()), plain(password));
             }
-            socks.call(to).await.map_err(|_| Failure::Proxy)?
+            socks.call(to).await?
         } else {
             let mut tunnel = Tunnel::new(at, dial);
             if let Some(credentials) = credentials(url).and_then(|text| HeaderValue::try_from(text).ok()) {
                 tunnel = tunnel.with_auth(credentials);
             }
-            tunnel.call(to).await.map_err(|_| Failure::Proxy)?
+            tunnel.call(to).await?
         };
         Ok(stream.into_inner())
     }

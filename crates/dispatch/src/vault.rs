@@ -116,6 +116,15 @@ impl Vault {
         self.keys.first().map(|key| key.id)
     }
 
+    /// Returns the id of each key, and a number by which nodes can compare its secret.
+    pub fn fingerprints(&self) -> Vec<(u32, u64)> {
+        let fingerprint = |key: &Key| {
+            let [a, b, c, d, e, f, g, h, ..] = mac(&key.for_digests, &[b"fingerprint"]);
+            (key.id, u64::from_be_bytes([a, b, c, d, e, f, g, h]))
+        };
+        self.keys.iter().map(fingerprint).collect()
+    }
+
     /// A digest of something that may contain a confidential value. Without the key, nobody can find the value by trying. The key
     /// with the lowest id makes it, so that it stays the same when keys are added.
     pub fn digest(&self, hash: [u8; 32]) -> [u8; 32] {

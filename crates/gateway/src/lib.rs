@@ -11,6 +11,10 @@ use gates::{apis::Apis, tokens::Tokens};
 use onceward_api::{App, bounds::POLICY_BODY_BYTES_MAX};
 use onceward_http::{
     Routes,
+    audit::{
+        Audited::{Change, Unaudited},
+        Section,
+    },
     auth::Access::{Proxy, Unbound},
     routes,
 };
@@ -37,17 +41,17 @@ impl Gateway {
 
 pub fn routes(gateway: &Arc<Gateway>) -> Routes {
     let gates = routes! { gateway;
-        gates::routes::list_gates => Unbound(Right::Gates);
-        gates::routes::get_gate => Unbound(Right::Gates);
-        gates::routes::put_gate => Unbound(Right::Gates), POLICY_BODY_BYTES_MAX;
-        gates::routes::delete_gate => Unbound(Right::Gates);
-        gates::routes::explain::explain => Unbound(Right::Gates), bounds::EXPLAIN_BODY_BYTES_MAX;
-        gates::routes::auth::auth => Proxy(Right::Limits);
+        gates::routes::list_gates => Unbound(Right::Gates), Unaudited;
+        gates::routes::get_gate => Unbound(Right::Gates), Unaudited;
+        gates::routes::put_gate => Unbound(Right::Gates), Change(Section::Cluster), POLICY_BODY_BYTES_MAX;
+        gates::routes::delete_gate => Unbound(Right::Gates), Change(Section::Cluster);
+        gates::routes::explain::explain => Unbound(Right::Gates), Unaudited, bounds::EXPLAIN_BODY_BYTES_MAX;
+        gates::routes::auth::auth => Proxy(Right::Limits), Unaudited;
     };
     gates.merge(routes! { gateway.api;
-        envoy::routes::list_domains => Unbound(Right::Limits);
-        envoy::routes::get_domain => Unbound(Right::Limits);
-        envoy::routes::put_domain => Unbound(Right::Policies), envoy::routes::DOMAIN_BODY_BYTES_MAX;
-        envoy::routes::delete_domain => Unbound(Right::Policies);
+        envoy::routes::list_domains => Unbound(Right::Limits), Unaudited;
+        envoy::routes::get_domain => Unbound(Right::Limits), Unaudited;
+        envoy::routes::put_domain => Unbound(Right::Policies), Change(Section::Cluster), envoy::routes::DOMAIN_BODY_BYTES_MAX;
+        envoy::routes::delete_domain => Unbound(Right::Policies), Change(Section::Cluster);
     })
 }

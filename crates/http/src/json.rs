@@ -409,6 +409,17 @@ pub fn read_tolerantly<T: for<'de> Members<'de>>(body: &[u8], validator: &mut Va
     Ok(validator.tolerant_object(object, ""))
 }
 
+/// Works like [`read_tolerantly`], but refuses the unknown members whose names are `refused`.
+pub fn read_refusing<T: for<'de> Members<'de>>(
+    body: &[u8],
+    validator: &mut Validator,
+    refused: fn(&str) -> bool,
+) -> Result<T, Problem> {
+    let mut object = parse(body)?;
+    object.extra.retain(|member| member.is_twice() || refused(&member.name));
+    Ok(validator.object(object, ""))
+}
+
 fn parse<T: for<'de> Members<'de>>(body: &[u8]) -> Result<Object<T>, Problem> {
     let invalid = |detail| Problem::invalid(detail).in_place(Place::Body);
     let read = || Ok(serde_json::from_str(text(body)?));

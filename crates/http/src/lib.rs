@@ -3,7 +3,7 @@
 //! This crate knows no operation. A door states its own with [`routes!`], and the [`Edge`] serves them.
 //!
 //! - [`Listener`], [`Front`], [`tls`]: connections within limits, and a stop that answers the requests in flight
-//! - [`Edge`], [`Routes`], [`call`]: the way of a request to its handler, and what the handler reads of it
+//! - [`Edge`], [`Routes`], [`Pages`], [`call`]: the way of a request to its handler, and what the handler reads of it
 //! - [`Frontend`]: the state that all listeners have in common
 //! - [`auth`], [`client`]: who calls, and from where
 //! - [`audit`]: the record of calls that change the configuration or read a secret
@@ -25,6 +25,7 @@ mod large;
 pub mod listener;
 pub mod metrics;
 pub mod openapi;
+mod pages;
 pub mod problem;
 mod request_id;
 mod routes;
@@ -37,5 +38,6 @@ pub use connection::{Front, RequestBody};
 pub use edge::{Edge, REPLAYED, check_host, take_host};
 pub use frontend::Frontend;
 pub use listener::{Listener, ServeError};
-pub use request_id::{REQUEST_ID, TRACEPARENT, fresh as fresh_id, of_request as request_id_of};
+pub use pages::Pages;
+pub use request_id::{REQUEST_ID, TRACEPARENT, of_request as request_id_of};
 pub use routes::{Operation, Routes};

@@ -24,6 +24,7 @@ use utoipa::{
 
 use crate::{
     Routes,
+    audit::Audited,
     auth::Access,
     problem::ProblemMembers,
     routes,
@@ -60,7 +61,7 @@ type Served = Arc<OnceLock<LazyLock<Bytes, Box<dyn FnOnce() -> Bytes + Send>>>>;
 /// Adds `/openapi.json`, which describes the routes and itself.
 pub(crate) fn with_document(routes: Routes) -> Routes {
     let served = Served::default();
-    let routes = routes.merge(routes! { served; openapi => Access::AnyToken; });
+    let routes = routes.merge(routes! { served; openapi => Access::AnyToken, Audited::Unaudited; });
     let descriptions: Vec<_> = routes.routes.iter().map(|route| route.description).collect();
     let (operations, modifiers): (Vec<_>, _) = (routes.operations().collect(), routes.modifiers.clone());
     let make = move || {

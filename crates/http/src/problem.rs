@@ -118,12 +118,22 @@ pub struct Problem {
     /// The part of the request that is wrong, if it is the request's fault.
     pub place: Option<Place>,
     pub retry_after_ms: Option<u64>,
+    /// What has run out, if a limit refuses.
+    pub reason: Option<&'static str>,
 }
 
 impl Problem {
     pub fn new(code: Code, detail: impl Into<String>) -> Problem {
         let detail = detail.into();
-        Problem { status: code.status(), code, detail, errors: Vec::new(), place: None, retry_after_ms: None }
+        Problem {
+            status: code.status(),
+            code,
+            detail,
+            errors: Vec::new(),
+            place: None,
+            retry_after_ms: None,
+            reason: None,
+        }
     }
 
     pub fn invalid(detail: impl Into<String>) -> Problem {
@@ -181,6 +191,7 @@ impl Problem {
                 .map(|error| InvalidField { field: &error.field, message: &error.message })
                 .collect(),
             retry_after_ms: self.retry_after_ms,
+            reason: self.reason,
         }
     }
 
@@ -240,6 +251,9 @@ pub struct ProblemMembers<'a> {
     /// How long to wait before you try again. Absent if waiting doesn't help.
     #[serde(skip_serializing_if = "Option::is_none")]
     retry_after_ms: Option<u64>,
+    /// What has run out, if a limit refuses: `rate`, `quota`, `slots`, or `no_plan` for a key that has no plan or is blocked.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reason: Option<&'static str>,
 }
 
 #[derive(Debug, Serialize, ToSchema)]

@@ -34,16 +34,13 @@ pub(crate) fn with_serial(headers: &HeaderMap, serial: u64) -> HeaderValue {
     }
 }
 
-/// A random number of this process, followed by a counter. That is unique and needs no randomness for each request.
-pub fn fresh() -> HeaderValue {
-    of_serial(next_serial())
-}
-
 pub(crate) fn next_serial() -> u64 {
     static NEXT: AtomicU64 = AtomicU64::new(0);
     NEXT.fetch_add(1, Ordering::Relaxed)
 }
 
+/// Returns a random number of this process, followed by a counter. That is unique and needs no randomness for each request.
+/// Anybody can guess it, so it must not prove who holds something.
 fn of_serial(serial: u64) -> HeaderValue {
     static PROCESS: LazyLock<u64> = LazyLock::new(|| RandomState::new().hash_one("request ids"));
     const DIGITS: &[u8; 16] = b"0123456789abcdef";
@@ -105,7 +102,7 @@ mod tests {
 
     #[test]
     fn fresh_ids_differ() {
-        assert_ne!(fresh(), fresh());
+        assert_ne!(of_request(&HeaderMap::new()), of_request(&HeaderMap::new()));
     }
 
     #[test]

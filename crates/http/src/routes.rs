@@ -1,7 +1,7 @@
 //! The routes that a door exports, and the way of a request to its handler.
 //!
 //! An operation is stated once: its handler's `#[utoipa::path]` has the method and the path, and [`routes!`](crate::routes!)
-//! adds what the caller needs for it. The router, the metrics and the OpenAPI document all come from there.
+//! adds what the caller needs for it, and how it is audited. The router, the metrics and the OpenAPI document all come from there.
 
 use std::sync::Arc;
 
@@ -10,7 +10,6 @@ use axum::{
     extract::Request,
     handler::Handler,
     http::{Method, Uri},
-    middleware::from_fn_with_state,
     response::{IntoResponse, Response},
     routing::{MethodFilter, on},
 };
@@ -18,18 +17,18 @@ use futures::future::BoxFuture;
 use utoipa::{Modify, openapi::OpenApi};
 
 use crate::{
-    audit::{self, Audited, Rules},
+    audit::{self, Audited},
     auth::{self, Access, Caller},
     call::{Context, Deadline, context},
     problem::{Code, Problem},
     svix,
 };
 
-/// Makes the [`Routes`] of handlers that share a state. Each line has a handler, what its caller needs, and the size of the
-/// largest body if it takes one: `policies::put_policy => Unbound(Right::Policies), POLICY_BODY_BYTES_MAX;`
+/// Makes the [`Routes`] of handlers that share a state. Each line has a handler, what its caller needs, how it is audited, and
+/// the size of the largest body if it takes one: `refund => Right::Limits, Unaudited, LIMITS_BODY_BYTES_MAX;`
 #[macro_export]
 macro_rules! routes {
-    ($state:expr; $($handler:path => $access:expr $(, $body_bytes_max:expr)?;)*) => {{
+    ($state:expr; $($handler:path => $access:expr, $audited:expr $(, $body_bytes_max:expr)?;)*) => {{
         let mut routes = $crate::Routes::default();
         $({
             #[derive(utoipa::OpenApi)]
@@ -37,7 +36,7 @@ macro_rules! routes {
             struct Description;
             static DESCRIPTION: std::sync::LazyLock<utoipa::openapi::OpenApi> =
                 std::sync::LazyLock::new(<Description as utoipa::OpenApi>::openapi);
-            routes.add(&DESCRIPTION, $access.into(), 0 $(+ $body_bytes_max)?, $handler, $state.clone());
+            routes.add(&DESCRIPTION, $access.into(), $audited, 0 $(+ $body_bytes_max)?, $handler, $state.clone());
         })*
         routes
     }};
@@ -49,6 +48,7 @@ pub struct Operation {
     pub method: &'static str,
     pub path: &'static str,
     pub access: Access,
+    pub audited: Audited,
     /// A larger body is refused, and `http.max_body_bytes` may be lower. With 0, any body is ignored.
     pub body_bytes_max: usize,
 }
@@ -58,7 +58,6 @@ pub struct Operation {
 pub(crate) struct Route {
     pub operation: Operation,
     pub description: &'static OpenApi,
-    audited: Option<Audited>,
     handler: Arc<dyn Fn(Request) -> BoxFuture<'static, Response> + Send + Sync>,
 }
 
@@ -77,6 +76,7 @@ impl Routes {
         &mut self,
         description: &'static OpenApi,
         access: Access,
+        audited: Audited,
         body_bytes_max: usize,
         handler: H,
         state: S,
@@ -86,12 +86,11 @@ impl Routes {
     {
         let (method, path) = method_and_path(description);
         let handler = Arc::new(move |request| handler.clone().call(request, state.clone()));
-        let operation = Operation { method, path, access, body_bytes_max };
-        self.routes.push(Route { operation, description, audited: None, handler });
+        let operation = Operation { method, path, access, audited, body_bytes_max };
+        self.routes.push(Route { operation, description, handler });
     }
 
-    /// Pages for people. They authenticate by themselves, and are not in the OpenAPI document.
-    pub fn pages(pages: Router) -> Routes {
+    pub(crate) fn pages(pages: Router) -> Routes {
         Routes { pages, ..Routes::default() }
     }
 
@@ -113,15 +112,11 @@ impl Routes {
         self
     }
 
-    /// Requests for the first operation skip the router. Its path must have no parameters.
+    /// Requests for the first operation skip the router. Its path must have no parameters, and it must not be audited.
     pub fn with_shortcut(self) -> Routes {
-        Routes { shortcut: self.routes.first().cloned(), ..self }
-    }
-
-    /// Records calls of these operations and pages in the audit log. The shortcut is never audited.
-    pub fn audited(mut self, rules: Rules) -> Routes {
-        self.routes.iter_mut().for_each(|route| route.audited = rules(route.operation.method, route.operation.path));
-        Routes { pages: self.pages.layer(from_fn_with_state(rules, audit::page)), ..self }
+        let shortcut = self.routes.first().cloned();
+        assert!(shortcut.iter().all(|route| route.operation.audited == Audited::Unaudited), "the router audits");
+        Routes { shortcut, ..self }
     }
 
     pub fn operations(&self) -> impl Iterator<Item = Operation> {
@@ -135,9 +130,9 @@ impl Routes {
             let filter: MethodFilter = filter.expect("operations have methods that the router knows");
             let path = route.operation.path;
             // These are no layers, because each layer costs every request several allocations.
-            let answer = match route.audited {
-                None => on(filter, async move |request: Request| route.answer(request).await),
-                Some(audited) => on(filter, async move |request: Request| {
+            let answer = match route.operation.audited {
+                Audited::Unaudited => on(filter, async move |request: Request| route.answer(request).await),
+                audited => on(filter, async move |request: Request| {
                     audit::around(audited, request, |request| route.answer(request)).await
                 }),
             };
@@ -182,7 +177,7 @@ impl Route {
             None if may_be_customer => context.frontend.authenticator.identify(request.headers(), context.client),
             None => context.frontend.authenticator.identify(&auth::of_proxy(request.headers()), context.client),
         };
-        if self.audited.is_some()
+        if self.operation.audited != Audited::Unaudited
             && let Ok(caller) = &caller
         {
             Box::pin(audit::identified(caller, caller.check_access(access).is_ok())).await;

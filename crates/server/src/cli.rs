@@ -190,6 +190,10 @@ pub(crate) fn load_settings(args: SettingsArgs) -> Settings {
     load(&args.sources())
 }
 
+pub(crate) fn load_file(config: PathBuf) -> Settings {
+    load(&Sources::of_process(Some(config), Vec::new()))
+}
+
 /// Ends the process if the settings are wrong.
 fn load(sources: &Sources) -> Settings {
     settings::load(sources).unwrap_or_else(|error| {

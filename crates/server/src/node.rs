@@ -9,7 +9,7 @@ use onceward_core::{
     seams::{Clock, Entropy},
 };
 use onceward_settings::{PeerSecurity, PeerSettings, RaftSettings, Settings, StorageSettings};
-use onceward_shard::{NodeConfig, OsEntropy, PeerConfig, SystemClock, Tuning};
+use onceward_shard::{Keyring, NodeConfig, OsEntropy, PeerConfig, SystemClock, Tuning};
 use onceward_storage::{LogWriter, RocksStore, Store, StoreOptions};
 use onceward_transport::{Security, TcpConfig, Tls};
 use tokio::task::spawn_blocking;
@@ -44,9 +44,10 @@ pub async fn config(
         spawn_blocking(move || RocksStore::open(&dir, &options)).await.map_err(|error| error.to_string())?
     };
     let store = on_its_disk(Arc::new(opened.map_err(|error| error.to_string())?));
+    // Releases up to format 3 write snapshots there while they send them, and leave them behind at a crash.
+    drop(std::fs::remove_dir_all(settings.node.data_dir.join("snapshots")));
     Ok(NodeConfig {
         node: NodeId(settings.node.id),
-        data_dir: settings.node.data_dir.clone(),
         peers,
         log_writer: log_writer(store.clone(), on_fatal.clone()),
         store,
@@ -60,6 +61,7 @@ pub async fn config(
             accepts_old_copy: settings.node.accept_old_copy,
             zone: settings.node.zone.clone().unwrap_or_default(),
             replicas: settings.cluster.replicas as u8,
+            keys: Keyring(settings.webhooks.vault().fingerprints()),
             ..tuning(&settings.raft, settings.cluster.move_bytes_per_s)
         },
         clock: clock(),

@@ -2,11 +2,12 @@
 
 use std::path::{Path, PathBuf, absolute};
 
+use onceward_dispatch::Proxy;
 use url::Url;
 
 use crate::{
     Settings,
-    schema::{InvalidSetting, section},
+    schema::{InvalidSetting, Secret, section},
 };
 
 section! {
@@ -24,6 +25,10 @@ section! {
         s3_ca: Option<PathBuf> = None;
         /// Without keys in the environment, the node may ask for the credentials of its machine's or pod's role.
         s3_role: bool = false;
+        /// Requests to the store go through this proxy. Its URL may have a password.
+        s3_proxy: Option<Secret> = None;
+        /// The bucket's name is in the host instead of the path.
+        s3_virtual_hosted: bool = false;
     }
 }
 
@@ -44,5 +49,8 @@ pub(crate) fn check_backup(settings: &Settings, errors: &mut Vec<InvalidSetting>
     let is_url = |text: &str| Url::parse(text).is_ok_and(|url| matches!(url.scheme(), "http" | "https"));
     if settings.backup.s3_endpoint.as_deref().is_some_and(|endpoint| !is_url(endpoint)) {
         refuse("backup.s3_endpoint must be a URL like \"https://s3.example.com:9000\"");
+    }
+    if settings.backup.s3_proxy.as_ref().is_some_and(|proxy| Proxy::parse(proxy.reveal()).is_none()) {
+        refuse("backup.s3_proxy must be like http://proxy.example:3128 or socks5://user:password@proxy.example:1080");
     }
 }

@@ -1,6 +1,6 @@
 //! The rules between settings, beyond each one's own range. A node starts only if they hold.
 
-use std::{collections::BTreeSet, fmt, fs, path::PathBuf};
+use std::{collections::BTreeSet, fmt, fs, io, path::PathBuf};
 
 use onceward_core::format::Format;
 use onceward_core::{
@@ -50,6 +50,8 @@ impl fmt::Display for SettingsError {
         }
     }
 }
+
+const SAVE_AS_UTF_8: &str = "save the file as UTF-8 without a byte order mark";
 
 /// Checks the settings against each other and replaces every `secret_file` by the secret in it.
 pub(super) fn check(settings: &mut Settings, errors: &mut Vec<InvalidSetting>) {
@@ -245,7 +247,9 @@ fn check_token(path: &str, token: &mut TokenSettings, errors: &mut Vec<InvalidSe
     if token.secret.is_none() && errors.len() == known_errors {
         errors.push(InvalidSetting(format!("{path} has no secret: set one of secret, secret_file and secret_sha256")));
     }
-    if token.secret.as_ref().is_some_and(|secret| !secret.reveal().bytes().all(|byte| byte.is_ascii_graphic())) {
+    if token.secret.as_ref().is_some_and(|secret| secret.reveal().starts_with('\u{feff}')) {
+        errors.push(InvalidSetting(format!("{path}.secret begins with a byte order mark: {SAVE_AS_UTF_8}")));
+    } else if token.secret.as_ref().is_some_and(|secret| !secret.reveal().bytes().all(|byte| byte.is_ascii_graphic())) {
         errors.push(InvalidSetting(format!(
             "{path}.secret must be visible ASCII without spaces, because it is sent in a header"
         )));
@@ -300,6 +304,10 @@ fn take_secret(
         }
         match fs::read_to_string(&file) {
             Ok(text) => *secret = Some(Secret::new(text.trim_end_matches(['\r', '\n']))),
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                let file = file.display();
+                errors.push(InvalidSetting(format!("{name}_file: {file} is UTF-16 or no text: {SAVE_AS_UTF_8}")));
+            }
             Err(error) => errors.push(InvalidSetting(format!("{name}_file: {}: {error}", file.display()))),
         }
     }

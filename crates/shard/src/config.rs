@@ -1,6 +1,6 @@
 //! The configuration that a node starts with, and the errors that keep it from starting.
 
-use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc};
 
 use onceward_consensus::{
     ConsensusError, KEEP_BYTES, KEEP_ENTRIES, SNAPSHOT_EVERY_BYTES, SNAPSHOT_EVERY_ENTRIES, Timing,
@@ -57,8 +57,6 @@ pub struct PeerConfig {
 #[derive(Clone)]
 pub struct NodeConfig {
     pub node: NodeId,
-    /// Holds the files that aren't in the store.
-    pub data_dir: PathBuf,
     /// The nodes in the settings, this one included. The layout has the others.
     pub peers: BTreeMap<NodeId, PeerConfig>,
     pub store: Arc<dyn Store>,
@@ -99,6 +97,7 @@ pub struct Tuning {
     pub zone: String,
     /// The replicas of each data shard, until the layout has a number of its own.
     pub replicas: u8,
+    pub keys: crate::Keyring,
 }
 
 /// Half of the requests that the HTTP port handles at once by default.
@@ -130,6 +129,7 @@ impl Default for Tuning {
             accepts_old_copy: false,
             zone: String::new(),
             replicas: REPLICATION_FACTOR as u8,
+            keys: crate::Keyring::default(),
         }
     }
 }

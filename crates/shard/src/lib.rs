@@ -45,6 +45,7 @@ pub use config::{NodeConfig, PeerConfig, StartError, Tuning};
 pub use faulty_clock::{ClockFaults, FaultyClock};
 pub use hashing::StateHashStatus;
 pub use membership::founding::{FoundError, found};
+pub use membership::keyring::Keyring;
 pub use membership::{formats::Upgrade, founding::Founded};
 pub use membership::{
     remains::{BestReplica, Remains, ShardRemains},

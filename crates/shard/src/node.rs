@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
 use onceward_core::{
     backup::backups,
-    cluster::{Generation, NodeId, ShardId},
+    cluster::{NodeId, ShardId},
     command::{Command, Reply},
     format::Format,
     gates::{GateName, GateSpec},
@@ -33,7 +33,7 @@ use crate::{
     background::blocking,
     config::{NodeConfig, StartError},
     disk::watermark,
-    layout::orders,
+    layout::{orders, stalls},
     membership::{
         format1,
         formats::{self, Upgrade},
@@ -420,6 +420,10 @@ impl Service for Node {
         stats.disk_is_low = self.shared.disk.is_low();
         if let Some(serving) = self.shared.serving.load().as_ref() {
             stats.format = Some(formats::of_cluster(&serving.router));
+            stats.stalls = stalls::here(&serving.router).len() as u64;
+            if let Some(restored) = status::restored(&serving.router) {
+                (stats.holds_deliveries, stats.doubts_keys) = (restored.holds_deliveries, restored.doubts_keys);
+            }
             let system = serving.router.local(ShardId::SYSTEM);
             let last_backup = system.and_then(|system| system.group.read(|rows| backups(rows)).ok()?.last);
             stats.last_backup_ms = last_backup.map(|backup| backup.began_ms);
@@ -448,10 +452,7 @@ fn watch_disk(shared: &Arc<Shared>) {
 
 /// Founds the cluster once every other node answers, and enters it.
 async fn found_cluster(shared: Arc<Shared>, cluster_id: u128, data_shards: u16) {
-    let own = shared.probed().entry(shared.config.node, Generation(0));
-    let others: Vec<NodeId> = shared.config.peers.keys().copied().filter(|node| *node != own.id).collect();
-    let max_format = shared.config.tuning.max_format;
-    let manifest = founding::gather(shared.links().as_ref(), own, max_format, &others, cluster_id, data_shards).await;
+    let manifest = founding::gather(&shared, cluster_id, data_shards).await;
     let entered = match manifest {
         Some(manifest) => {
             info!(cluster_id = format!("{cluster_id:032x}"), "the cluster is founded");

@@ -85,7 +85,6 @@ impl Cluster {
         };
         let node = Node::start(NodeConfig {
             node: NodeId(id),
-            data_dir,
             peers: self.peers.clone(),
             log_writer: LogWriter::start(store.clone(), Arc::new(|error| panic!("fatal: {error}"))),
             store,
@@ -395,7 +394,9 @@ async fn five_nodes_serve_everything_and_one_that_only_follows_the_system_shard_
         cluster.nodes.values().all(|node| {
             let records = replacing::registry(&node.serving().unwrap().router);
             let record = records.iter().find(|record| record.entry.id == NodeId(4));
-            record.is_some_and(|record| (record.replace, record.entry.generation) == (ReplaceState::No, Generation(1)))
+            record.is_some_and(|record| {
+                (record.replace, record.entry.generation) == (ReplaceState::No, onceward_core::cluster::Generation(1))
+            })
         })
     };
     until(finished).await.expect("the replacement is finished, and every node knows it");

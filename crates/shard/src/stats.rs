@@ -8,7 +8,7 @@ use std::{
 use onceward_storage::{StoreStats, WriterStats};
 use parking_lot::Mutex;
 
-use crate::services::limits::date::WrongDate;
+use crate::{layout::stalls::Stalls, services::limits::date::WrongDate};
 
 /// A number that only grows.
 #[derive(Debug, Default)]
@@ -43,6 +43,7 @@ pub(crate) struct Stats {
     /// Tokens that this node took off buckets as a new leader, for what the former one may have admitted.
     pub tokens_taken_for_former: Counter,
     pub wrong_date: Mutex<Option<WrongDate>>,
+    pub stalls: Stalls,
 }
 
 /// A reading of all counters.
@@ -86,6 +87,11 @@ pub struct NodeStats {
     pub last_backup_ms: Option<u64>,
     /// A shard here has a date that only an operator can set right.
     pub is_date_wrong: bool,
+    /// How many reasons this node knows for which replicas don't reach a node.
+    pub stalls: u64,
+    /// What a restored cluster holds back.
+    pub holds_deliveries: bool,
+    pub doubts_keys: bool,
 }
 
 impl Stats {

@@ -7,20 +7,22 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures::future::{join, join_all, join4};
+use futures::future::{join, join_all, join5};
 use onceward_consensus::{Group, GroupStatus};
 use onceward_core::cluster::{MemberId, NodeEntry, NodeId, ShardId};
 use onceward_core::format::Format;
 use onceward_core::layout::{Layout, Role};
 use onceward_core::restore::Restored;
 use onceward_transport::{Build, CallError, Lane, Request};
+use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 use tracing::warn;
 
 use crate::{
     actor::shard_actor::Shard,
     hashing::{Hashes, StateHashStatus},
-    membership::{formats, lifecycle::Shared, replacing},
+    layout::stalls,
+    membership::{formats, keyring::Keyring, lifecycle::Shared, replacing},
     routing::{
         router::Router,
         wire::{self, Method, Probed},
@@ -40,7 +42,8 @@ pub struct ClusterStatus {
     pub format: Option<Format>,
     /// These sentences say how this node's settings contradict the cluster.
     pub warnings: Vec<String>,
-    /// These sentences say what waits for a person: what a restored cluster holds back, or a wrong date.
+    /// These sentences say what waits for a person: what a restored cluster holds back, a wrong date, a stalled move, or a zone that a
+    /// shard depends on.
     pub notices: Vec<String>,
     pub nodes: Vec<NodeStatus>,
     pub shards: Vec<ShardStatus>,
@@ -138,7 +141,14 @@ pub(crate) fn readiness(router: &Router) -> Readiness {
     } else if layout.nodes.get(&surroundings.me.node).is_none_or(|node| node.is_draining) {
         Readiness::not_ready("the node is being drained")
     } else if layout.is_forming {
-        Readiness::not_ready("the restored shards have yet to reach the other nodes")
+        let awaited = layout
+            .awaited
+            .keys()
+            .map(|id| format!(". Node {id} is awaited: start it, or end the wait with `onceward drain {id}`"));
+        Readiness::not_ready(format!(
+            "the restored shards have yet to reach the other nodes{}",
+            awaited.collect::<String>()
+        ))
     } else {
         Readiness { ready: true, detail: "serving".to_owned(), waiting_shards }
     }
@@ -198,15 +208,16 @@ pub(crate) async fn cluster(node: &Shared, router: &Arc<Router>, state_hash: boo
         if state_hash { node.hashing.ask(hash).await.unwrap_or_default() } else { Arc::default() }
     };
     let leaders = join_all(manifest.shards().map(|id| find_leader(router, &layout, id)));
-    let (nodes, awaited, hashes, leaders) = join4(nodes, awaited, hashes, leaders).await;
+    let told = join(stalls_of_all(router, &layout), lacking_keys(surroundings, &layout));
+    let (nodes, awaited, hashes, leaders, (stalls, lacking_keys)) = join5(nodes, awaited, hashes, leaders, told).await;
     let shard = |(id, leader)| ShardStatus { leader, ..shard_status(router, id, hashes.get(&id).cloned()) };
     let shards = manifest.shards().zip(leaders).map(shard).collect();
     ClusterStatus {
         cluster_id: Some(manifest.cluster_id),
         node: surroundings.me.node,
         format: Some(formats::of_cluster(router)),
-        warnings: node.warnings(&layout),
-        notices: notices(router),
+        warnings: [node.warnings(&layout), lacking_keys].concat(),
+        notices: [notices(router), stalls, vital_zones(&layout)].concat(),
         nodes,
         shards,
         layout: Some(layout),
@@ -232,11 +243,45 @@ fn notices(router: &Router) -> Vec<String> {
     held_back(router).into_iter().map(str::to_owned).chain(wrong_date).collect()
 }
 
-fn held_back(router: &Router) -> Vec<&'static str> {
-    let system = router.local(ShardId::SYSTEM);
-    let Some(Ok(Some(restored))) = system.map(|system| system.group.read(|rows| Restored::of(rows))) else {
-        return Vec::new();
+/// Returns the answers of the other members that give one in time.
+async fn ask_others<T: DeserializeOwned>(
+    surroundings: &Surroundings,
+    layout: &Layout,
+    method: Method,
+) -> Vec<(NodeId, T)> {
+    let ask =
+        async |id| Some((id, timeout(PROBE_TIMEOUT, wire::ask(surroundings.links.as_ref(), id, method)).await.ok()??));
+    let others = layout.nodes.keys().copied().filter(|id| *id != surroundings.me.node);
+    join_all(others.map(ask)).await.into_iter().flatten().collect()
+}
+
+async fn stalls_of_all(router: &Router, layout: &Layout) -> Vec<String> {
+    let others = ask_others::<Vec<String>>(&router.surroundings, layout, Method::Stalls).await;
+    stalls::here(router).into_iter().chain(others.into_iter().flat_map(|(_, stalls)| stalls)).collect()
+}
+
+async fn lacking_keys(surroundings: &Surroundings, layout: &Layout) -> Vec<String> {
+    let mut all: Vec<(NodeId, Keyring)> = ask_others(surroundings, layout, Method::Keyring).await;
+    all.push((surroundings.me.node, surroundings.tuning.keys.clone()));
+    let lacking =
+        |(id, own): &(NodeId, Keyring)| all.iter().find_map(|(other, theirs)| own.cannot_read(*id, (*other, theirs)));
+    all.iter().filter_map(lacking).map(|why| format!("{why}, so it can't deliver to all endpoints")).collect()
+}
+
+fn vital_zones(layout: &Layout) -> Vec<String> {
+    let tell = |(zone, shards): (&str, Vec<ShardId>)| {
+        let shards = shards.iter().map(ShardId::to_string).collect::<Vec<_>>().join(", ");
+        format!("The loss of the zone {zone:?} would stop these shards: {shards}.")
     };
+    layout.vital_zones().into_iter().filter(|(zone, _)| !zone.is_empty() && layout.is_settled()).map(tell).collect()
+}
+
+pub(crate) fn restored(router: &Router) -> Option<Restored> {
+    router.local(ShardId::SYSTEM)?.group.read(|rows| Restored::of(rows)).ok()?
+}
+
+fn held_back(router: &Router) -> Vec<&'static str> {
+    let Some(restored) = restored(router) else { return Vec::new() };
     let deliveries = "The cluster was restored, and sends no webhook until `onceward restored release-deliveries`.";
     let keys =
         "The cluster was restored, and refuses new idempotency keys until `onceward restored trust-unknown-keys`.";
@@ -247,7 +292,9 @@ async fn why_awaited(node: &Shared, id: NodeId) -> String {
     let (method, body) = (Method::Probe.code(), Bytes::new());
     let request = Request { lane: Lane::Control, method, shard: ShardId::SYSTEM, body, timeout: PROBE_TIMEOUT };
     let why = match node.links().call(id, request).await.map(|body| wire::decode::<Probed>(&body)) {
-        Ok(Ok(Probed { cluster_id: None, .. })) => "it answers, and is about to be admitted".to_owned(),
+        Ok(Ok(Probed { cluster_id: None, .. })) => {
+            node.expect_keys_of(id).await.err().unwrap_or_else(|| "it answers, and is about to be admitted".to_owned())
+        }
         Ok(_) => "its data directory is not empty".to_owned(),
         Err(CallError::NotSent(why)) => why,
         Err(error) => error.to_string(),

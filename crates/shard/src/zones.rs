@@ -22,6 +22,11 @@ pub fn anchor(text: &str, zone: &str) -> Option<Anchor> {
     Some(Anchor { wall_ms, local_s: TimeZone::UTC.to_timestamp(local).ok()?.as_second() })
 }
 
+/// Writes an instant of RFC 3339 as the clocks of the zone show it.
+pub fn local(instant: &str, zone: &str) -> Option<String> {
+    Some(TimeZone::get(zone).ok()?.to_datetime(instant.parse().ok()?).strftime("%F %T").to_string())
+}
+
 /// Returns the offsets of a zone around this date.
 pub(crate) fn offsets(name: &str, wall_ms: u64) -> Option<Zone> {
     let (zone, now) = (TimeZone::get(name).ok()?, Timestamp::from_millisecond(wall_ms.min(DATE_MS_MAX) as i64).ok()?);

@@ -31,7 +31,7 @@ pub use failing::{DiskFaults, FailingStore};
 pub use memory::MemoryStore;
 pub use rocks::{RocksStore, StoreOptions};
 pub use room::Room;
-pub use snapshot::{SnapshotDir, SnapshotFile, SnapshotReader, StateHash};
+pub use snapshot::{Pieces, SnapshotReader, StateHash};
 pub use stand_in::{OriginalLock, open_stand_in};
 pub use state::{Flush, FrozenState, Install, LoadedState, RowsView, ShardRows, ShardState, erase_shard};
 pub use store::{Family, FamilyStats, Store, StoreStats, StoreView, Visitor};

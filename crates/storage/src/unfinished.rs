@@ -47,6 +47,15 @@ impl Unfinished {
         Ok(Some(Unfinished { dir: dir.to_owned(), handle, was_absent, is_finished: false }))
     }
 
+    /// Removes a directory if an interrupted restore has left it.
+    pub fn remove_left(dir: &Path) {
+        if dir.join(MARKER).exists()
+            && let Ok(Some(mut left)) = Unfinished::claim(dir)
+        {
+            left.was_absent = true;
+        }
+    }
+
     pub fn open(&self, options: &StoreOptions) -> Result<RocksStore, StorageError> {
         RocksStore::open_unguarded(&self.dir, options)
     }

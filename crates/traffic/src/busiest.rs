@@ -8,6 +8,7 @@ use std::{
 };
 
 use heavykeeper::CuckooTopK;
+use onceward_core::limits::Reason;
 use serde::{Deserialize, Serialize};
 
 /// How many keys are shown.
@@ -21,6 +22,7 @@ const WINDOW_MS: u64 = 10_000;
 const BUCKETS: usize = 1_024;
 const PLACES: usize = 4;
 const DECAY: f64 = 0.9;
+const REASONS: [Reason; 4] = [Reason::Rate, Reason::Quota, Reason::Slots, Reason::NoPlan];
 
 /// A key and how often it was checked, or refused.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -28,13 +30,17 @@ pub struct KeyRate {
     pub policy: String,
     pub key: String,
     pub per_s: f64,
+    /// Only refusals have one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<Reason>,
 }
 
 #[derive(Default)]
 pub(crate) struct Busiest {
     /// The newest at the end, and at most two.
     windows: Vec<Window>,
-    /// The policy and the key, with a line break between them. No policy's name has one.
+    /// The policy and the key, with a line break between them. No policy's name has one. That of a refusal begins with the digit of
+    /// its reason.
     name: String,
 }
 
@@ -60,7 +66,7 @@ impl Window {
 }
 
 impl Busiest {
-    pub(crate) fn note(&mut self, policy: &str, key: &str, allowed: bool, now_ms: u64) {
+    pub(crate) fn note(&mut self, policy: &str, key: &str, denied: Option<Reason>, now_ms: u64) {
         // Checks may be noted in another order than that of their times.
         let is_over = |window: &Window| now_ms.abs_diff(window.began_ms) >= WINDOW_MS;
         if self.windows.last().is_none_or(is_over) {
@@ -75,7 +81,8 @@ impl Busiest {
         name.clear();
         name.extend([policy, "\n", key]);
         window.checked.add(name.as_str(), 1);
-        if !allowed {
+        if let Some(at) = REASONS.iter().position(|reason| Some(*reason) == denied) {
+            name.insert(0, char::from(b'0' + at as u8));
             window.refused.add(name.as_str(), 1);
         }
     }
@@ -86,21 +93,22 @@ impl Busiest {
         let recent: Vec<&Window> = recent.collect();
         // A burst that has just begun isn't shown as a high rate.
         let span_ms = recent.first().map_or(0, |first| now_ms.saturating_sub(first.began_ms)).max(WINDOW_MS / 2);
-        let rates = |sketch: fn(&Window) -> &CuckooTopK<String>| {
+        let rates = |sketch: fn(&Window) -> &CuckooTopK<String>, digits: usize| {
             let mut counts: HashMap<String, u64> = HashMap::new();
             for found in recent.iter().flat_map(|window| sketch(window).list()) {
                 *counts.entry(found.item).or_default() += found.count;
             }
             let rate = |(name, count): (String, u64)| {
-                let (policy, key) = name.split_once('\n')?;
+                let (digit, name) = name.split_at(digits);
+                let ((policy, key), reason) = (name.split_once('\n')?, digit.parse().ok().map(|at: usize| REASONS[at]));
                 let per_s = count as f64 * 1_000.0 / span_ms as f64;
-                Some(KeyRate { policy: policy.to_owned(), key: key.to_owned(), per_s })
+                Some(KeyRate { policy: policy.to_owned(), key: key.to_owned(), per_s, reason })
             };
             let mut rates = counts.into_iter().filter_map(rate).collect();
             keep_most(&mut rates, KEYS_REPORTED);
             rates
         };
-        (rates(|window| &window.checked), rates(|window| &window.refused))
+        (rates(|window| &window.checked, 0), rates(|window| &window.refused, 1))
     }
 }
 
@@ -112,10 +120,11 @@ fn keep_most(rates: &mut Vec<KeyRate>, count: usize) {
 
 /// Adds up the rates of the same keys on two nodes.
 pub(crate) fn add(sum: &mut Vec<KeyRate>, other: Vec<KeyRate>) {
-    let places = sum.iter().enumerate().map(|(place, rate)| ((rate.policy.clone(), rate.key.clone()), place));
-    let places: HashMap<(String, String), usize> = places.collect();
+    let places =
+        sum.iter().enumerate().map(|(place, rate)| ((rate.policy.clone(), rate.key.clone(), rate.reason), place));
+    let places: HashMap<_, usize> = places.collect();
     for rate in other {
-        match places.get(&(rate.policy.clone(), rate.key.clone())) {
+        match places.get(&(rate.policy.clone(), rate.key.clone(), rate.reason)) {
             Some(place) => sum[*place].per_s += rate.per_s,
             None => sum.push(rate),
         }
@@ -137,9 +146,9 @@ mod tests {
     fn frequent_keys_are_found_among_a_million() {
         let mut busiest = Busiest::default();
         for n in 0..1_000_000_u64 {
-            busiest.note("api", &format!("rare-{n}"), true, AT);
+            busiest.note("api", &format!("rare-{n}"), None, AT);
             if n % 100 == 0 {
-                busiest.note("api", &format!("frequent-{}", n / 100 % 10), n % 200 == 0, AT);
+                busiest.note("api", &format!("frequent-{}", n / 100 % 10), (n % 200 != 0).then_some(Reason::Rate), AT);
             }
         }
         let (checked, refused) = busiest.rates(AT + 5_000);
@@ -153,10 +162,10 @@ mod tests {
     #[test]
     fn a_key_appears_at_once_and_is_gone_twenty_seconds_after_its_last_check() {
         let mut busiest = Busiest::default();
-        busiest.note("api", "early", false, AT);
+        busiest.note("api", "early", Some(Reason::Rate), AT);
         assert_eq!(names(&busiest.rates(AT).1), ["early"]);
         for later in [1, 11_000, 21_500] {
-            busiest.note("api", "steady", true, AT + later);
+            busiest.note("api", "steady", None, AT + later);
         }
         assert_eq!(names(&busiest.rates(AT + 21_500).0), ["steady"]);
         assert_eq!(names(&busiest.rates(AT + 60_000).0), [""; 0]);
@@ -166,15 +175,15 @@ mod tests {
     #[test]
     fn a_check_that_is_noted_late_ends_no_window() {
         let mut busiest = Busiest::default();
-        busiest.note("api", "first", true, AT);
-        busiest.note("api", "next", true, AT + WINDOW_MS);
-        busiest.note("api", "late", true, AT + WINDOW_MS - 1);
+        busiest.note("api", "first", None, AT);
+        busiest.note("api", "next", None, AT + WINDOW_MS);
+        busiest.note("api", "late", None, AT + WINDOW_MS - 1);
         assert_eq!(names(&busiest.rates(AT + WINDOW_MS).0), ["first", "late", "next"]);
     }
 
     #[test]
     fn the_rates_of_several_nodes_add_up() {
-        let rate = |key: &str, per_s| KeyRate { policy: "api".to_owned(), key: key.to_owned(), per_s };
+        let rate = |key: &str, per_s| KeyRate { policy: "api".to_owned(), key: key.to_owned(), per_s, reason: None };
         let mut sum = vec![rate("a", 5.0), rate("b", 3.0)];
         add(&mut sum, vec![rate("b", 4.0), rate("c", 1.0)]);
         assert_eq!(sum, [rate("b", 7.0), rate("a", 5.0), rate("c", 1.0)]);

@@ -12,7 +12,7 @@ mod sample;
 
 use std::collections::{BTreeMap, HashMap};
 
-use onceward_core::limits::PolicySpec;
+use onceward_core::limits::{CheckItem, PolicySpec, Reason};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -50,7 +50,7 @@ struct OfPolicy {
 /// The last minutes and seconds.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Now {
-    /// The last five minutes by second, the oldest first.
+    /// The requests of the last five minutes by second, the oldest first.
     pub seconds: Vec<Tally>,
     /// The most frequent first.
     pub busiest: Vec<KeyRate>,
@@ -74,18 +74,21 @@ impl Default for Traffic {
 }
 
 impl Traffic {
-    /// Notes the answer to a check of one bucket.
-    pub fn note(&self, policy: &str, key: &str, cost: u64, allowed: bool, now_ms: u64) {
-        let mut known = self.0.lock();
-        known.busiest.note(policy, key, allowed, now_ms);
-        known.seconds.note(allowed, now_ms);
-        let of_policy = match known.policies.get_mut(policy) {
-            Some(of_policy) => of_policy,
-            None => known.begin(policy),
-        };
-        of_policy.checked_at_ms = now_ms;
-        of_policy.minutes.note(allowed, now_ms);
-        of_policy.sample.note(key, cost, now_ms);
+    /// Notes the answer to a request: each of its items, and why that was denied. The request is denied if any item is.
+    pub fn note<'i>(&self, items: impl IntoIterator<Item = (&'i CheckItem, Option<Reason>)>, now_ms: u64) {
+        let (mut known, mut is_allowed) = (self.0.lock(), true);
+        for (CheckItem { policy, key, cost, .. }, denied) in items {
+            is_allowed &= denied.is_none();
+            known.busiest.note(policy, key, denied, now_ms);
+            let of_policy = match known.policies.get_mut(policy) {
+                Some(of_policy) => of_policy,
+                None => known.begin(policy),
+            };
+            of_policy.checked_at_ms = now_ms;
+            of_policy.minutes.note(denied.is_none(), now_ms);
+            of_policy.sample.note(key, *cost, now_ms);
+        }
+        known.seconds.note(is_allowed, now_ms);
     }
 
     pub fn now(&self, now_ms: u64) -> Now {
@@ -156,10 +159,10 @@ mod tests {
     fn a_check_is_counted_for_its_key_its_second_and_its_policy() {
         let (one, other) = (Traffic::default(), Traffic::default());
         let at = 1_800_000_000_000;
-        one.note("api", "a/b", 1, true, at);
-        one.note("api", "a/b", 1, false, at + 1);
-        other.note("api", "a/b", 1, false, at + 500);
-        other.note("login", "x", 1, true, at + 1_000);
+        one.note([(&CheckItem::new("api", "a/b", 1), None)], at);
+        one.note([(&CheckItem::new("api", "a/b", 1), Some(Reason::Quota))], at + 1);
+        other.note([(&CheckItem::new("api", "a/b", 1), Some(Reason::Quota))], at + 500);
+        other.note([(&CheckItem::new("login", "x", 1), None)], at + 1_000);
         let mut now = one.now(at + 1_000);
         now.add(other.now(at + 1_000));
         let refused: Vec<_> = now.refused.iter().map(|rate| (rate.policy.as_str(), rate.key.as_str())).collect();
@@ -174,9 +177,21 @@ mod tests {
     }
 
     #[test]
+    fn a_request_counts_once_and_is_denied_by_any_of_its_limits() {
+        let (traffic, items) = (Traffic::default(), ["a", "b", "c", "d"].map(|policy| CheckItem::new(policy, "k", 1)));
+        traffic.note(items.iter().zip([None, Some(Reason::Slots), None, None]), 1_000_000);
+        let now = traffic.now(1_000_000);
+        assert_eq!(now.seconds.into_iter().sum::<Tally>(), Tally { allowed: 0, refused: 1 });
+        assert_eq!(
+            now.refused.iter().map(|it| (&*it.policy, it.reason)).collect::<Vec<_>>(),
+            [("b", Some(Reason::Slots))]
+        );
+    }
+
+    #[test]
     fn the_policies_that_were_checked_last_are_known() {
         let traffic = Traffic::default();
-        (0..=POLICIES_MAX as u64).for_each(|n| traffic.note(&n.to_string(), "k", 1, true, n));
+        (0..=POLICIES_MAX as u64).for_each(|n| traffic.note([(&CheckItem::new(n.to_string(), "k", 1), None)], n));
         let known = traffic.policies(300);
         assert_eq!((known.len(), known.contains_key("0"), known.contains_key("1")), (POLICIES_MAX, false, true));
     }

@@ -12,5 +12,5 @@ pub use console::Console;
 use onceward_http::Routes;
 
 pub fn routes(console: &Arc<Console>) -> Routes {
-    Routes::pages(console::router().with_state(console.clone()).merge(portal::router().with_state(console.api.clone())))
+    console::pages().with_state(console.clone()).merge(portal::pages().with_state(console.api.clone()))
 }

@@ -4,7 +4,6 @@
 
 use std::{
     collections::BTreeMap,
-    path::Path,
     sync::{Arc, atomic::AtomicBool},
     time::Duration,
 };
@@ -130,11 +129,10 @@ impl Controls {
     }
 }
 
-/// Runs a scenario on a cluster of new machines that keep their files in `dir`. An error describes something that must
+/// Runs a scenario on a cluster of new machines. An error describes something that must
 /// never happen and did, which also ended the scenario.
 pub fn run<F, T>(
     options: &Options,
-    dir: &Path,
     recorder: impl FnOnce(Arc<World>) -> Recorder,
     scenario: impl FnOnce(Controls) -> F,
 ) -> Result<T, String>
@@ -169,9 +167,7 @@ where
         leaders: Arc::default(),
     };
     let machines = surroundings.nodes.iter();
-    let machines = machines.map(|id| {
-        Machine::new(*id, dir.join(format!("node-{id}")), options.calendar.wall_start_ms(*id), surroundings.clone())
-    });
+    let machines = machines.map(|id| Machine::new(*id, options.calendar.wall_start_ms(*id), surroundings.clone()));
     let mut cluster = Cluster { machines: machines.collect(), controls: controls.clone() };
     cluster.machines.iter_mut().for_each(|machine| controls.start(machine));
     cluster.machines.iter().for_each(|machine| controls.record_wall_clock(machine));

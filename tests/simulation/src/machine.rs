@@ -5,7 +5,6 @@
 
 use std::{
     net::{IpAddr, Ipv4Addr},
-    path::PathBuf,
     sync::{
         Arc, OnceLock,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -64,7 +63,6 @@ pub struct Surroundings {
 pub struct Machine {
     pub id: NodeId,
     surroundings: Surroundings,
-    dir: PathBuf,
     disk: MemoryStore,
     sync: Arc<SyncTime>,
     clock: Arc<MachineClock>,
@@ -98,7 +96,7 @@ struct SyncTime {
 }
 
 impl Machine {
-    pub fn new(id: NodeId, dir: PathBuf, wall_start_ms: i64, surroundings: Surroundings) -> Machine {
+    pub fn new(id: NodeId, wall_start_ms: i64, surroundings: Surroundings) -> Machine {
         let (disk, clock) = (MemoryStore::new(), Arc::new(MachineClock::new(wall_start_ms)));
         clock.boot(&surroundings.world);
         let entropy = MachineEntropy::new(surroundings.seed, id.0);
@@ -109,7 +107,6 @@ impl Machine {
         Machine {
             id,
             surroundings,
-            dir,
             disk,
             sync: Arc::default(),
             clock,
@@ -199,8 +196,6 @@ impl Machine {
     pub fn lose_disk(&mut self) {
         self.crash(false);
         self.disk = MemoryStore::new();
-        // Without a process, nobody uses its files. There may be none.
-        drop(std::fs::remove_dir_all(&self.dir));
     }
 
     /// Starts a process.
@@ -251,7 +246,6 @@ impl Machine {
         };
         NodeConfig {
             node: self.id,
-            data_dir: self.dir.clone(),
             peers: nodes.iter().map(peer).collect(),
             store,
             log_writer,

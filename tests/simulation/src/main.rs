@@ -25,7 +25,6 @@ use onceward_simulation::{
     randomness::seeded,
     run::{self, Finished},
 };
-use tempfile::TempDir;
 use tokio::{
     process::Command,
     signal::unix::{SignalKind, signal},
@@ -68,9 +67,9 @@ struct Options {
     /// Keep the histories of all seeds.
     #[arg(long)]
     keep: bool,
-    /// Run the first seed in this process, with the files of its machines in DIR.
-    #[arg(long, value_name = "DIR", hide = true)]
-    alone: Option<PathBuf>,
+    /// Run the first seed in this process.
+    #[arg(long, hide = true)]
+    alone: bool,
 }
 
 impl Options {
@@ -97,10 +96,7 @@ fn workload(name: &str) -> Result<Workload, String> {
 
 fn main() -> ExitCode {
     let options = Options::parse();
-    let clean = match &options.alone {
-        Some(files) => alone(&options, files),
-        None => many(&options),
-    };
+    let clean = if options.alone { alone(&options) } else { many(&options) };
     match clean {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
@@ -112,16 +108,15 @@ fn main() -> ExitCode {
 }
 
 /// Runs one seed in this process. Returns whether it kept all promises.
-fn alone(options: &Options, files: &Path) -> Result<bool> {
+fn alone(options: &Options) -> Result<bool> {
     choose_fault(options.fault.as_deref())?;
     if env::var_os("RUST_LOG").is_some() {
         let filter = tracing_subscriber::EnvFilter::from_default_env();
         tracing_subscriber::fmt().with_env_filter(filter).without_time().with_writer(io::stderr).init();
     }
     panics::watch();
-    let files = tempfile::tempdir_in(files).context("no directory for temporary files")?;
     let (seed, again) = (options.first, options.again(options.first));
-    let finished = seeded(seed, || run::run(seed, options.workload, again, files.path()))
+    let finished = seeded(seed, || run::run(seed, options.workload, again))
         .map_err(|_| anyhow!("the simulation itself failed"))?;
     println!("{SHOWN}{}", finished.shown().collect::<Vec<_>>().join(" "));
     println!("{} operations, {} deliveries", finished.history.operations.len(), finished.history.deliveries.len());
@@ -167,19 +162,12 @@ fn choose_fault(name: Option<&str>) -> Result<()> {
 #[tokio::main(flavor = "current_thread")]
 async fn many(options: &Options) -> Result<bool> {
     choose_fault(options.fault.as_deref())?;
-    let files = files().context("no directory for temporary files")?;
-    // When this returns, everything unfinished is dropped, and with it all processes that were started and all files.
+    // When this returns, everything unfinished is dropped, and with it all processes that were started.
     tokio::select! {
         biased;
         () = interrupted() => bail!("interrupted"),
-        clean = all(options, files.path()) => clean,
+        clean = all(options) => clean,
     }
-}
-
-/// A directory in memory, if there is one, because only the simulated disks should be slow.
-fn files() -> io::Result<TempDir> {
-    let dir = tempfile::Builder::new().prefix("onceward-simulation-").tempdir_in("/dev/shm");
-    dir.or_else(|_| tempfile::tempdir())
 }
 
 /// Waits for Ctrl-C or SIGTERM.
@@ -191,11 +179,11 @@ async fn interrupted() {
     }
 }
 
-async fn all(options: &Options, files: &Path) -> Result<bool> {
+async fn all(options: &Options) -> Result<bool> {
     let (began, failed) = (Instant::now(), Cell::new(0));
     let seeds = stream::iter((options.first..=u64::MAX).take(usize::try_from(options.seeds)?));
     let wanted = seeds.take_while(|_| ready(failed.get() == 0 || !options.stop_at_failure));
-    let mut ended = pin!(wanted.map(|seed| one(options, seed, files)).buffer_unordered(options.jobs.max(1)));
+    let mut ended = pin!(wanted.map(|seed| one(options, seed)).buffer_unordered(options.jobs.max(1)));
     let (mut done, mut shown) = (0, BTreeSet::new());
     while let Some(seed) = ended.try_next().await? {
         done += 1;
@@ -219,9 +207,9 @@ struct Seed {
 }
 
 /// Runs a seed in a process of its own.
-async fn one(options: &Options, seed: u64, files: &Path) -> Result<Seed> {
+async fn one(options: &Options, seed: u64) -> Result<Seed> {
     let mut command = Command::new(env::current_exe().context("the file of this program no longer exists")?);
-    command.arg("--alone").arg(files).args(["--first", &seed.to_string()]).arg("--out").arg(&options.out);
+    command.arg("--alone").args(["--first", &seed.to_string()]).arg("--out").arg(&options.out);
     command.args(options.keep.then_some("--keep"));
     command.args(options.chosen());
     let logs = if env::var_os("RUST_LOG").is_some() { Stdio::inherit() } else { Stdio::piped() };

@@ -1,6 +1,6 @@
 //! Runs one seed: founds a cluster, calls it, disturbs it, heals it, reads everything, and judges the history.
 
-use std::{collections::BTreeMap, io, path::Path, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
 use onceward_checkers::{
     history::{Call, History, Nemesis, Outcome, Record, Reply, Run, StateHash, Terms},
@@ -81,10 +81,10 @@ impl Finished {
     }
 }
 
-/// Runs a seed. With `only`, the clients do nothing else; without it, the seed decides. The machines keep their files in
-/// `dir`, and `again` is the command that repeats the run. A process must run only one seed, inside
+/// Runs a seed. With `only`, the clients do nothing else; without it, the seed decides.
+/// `again` is the command that repeats the run. A process must run only one seed, inside
 /// [`seeded`](crate::randomness::seeded).
-pub fn run(seed: u64, only: Option<Workload>, again: String, dir: &Path) -> Finished {
+pub fn run(seed: u64, only: Option<Workload>, again: String) -> Finished {
     let mut draw = Draw::new(seed, "cluster");
     let nodes = if draw.chance(20) { 5 } else { 3 };
     // 0: everything.
@@ -109,7 +109,7 @@ pub fn run(seed: u64, only: Option<Workload>, again: String, dir: &Path) -> Fini
         }
     };
     let description = described(&options, again);
-    let ended = cluster::run(&options, dir, recorder, |controls| scenario(controls, seed, only, description));
+    let ended = cluster::run(&options, recorder, |controls| scenario(controls, seed, only, description));
     let recorder = made.lock().take().expect("a run makes its recorder");
     let mut history = recorder.finish().expect("nothing is written while it runs");
     history.nemeses.extend(options.calendar.nemesis(&history));

@@ -230,6 +230,95 @@ async fn an_import_says_what_it_stored_and_reads_what_the_list_prints() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_import_reads_what_spreadsheets_write_and_an_export_gives_them_no_formula() {
+    let cluster = Cluster::builder().nodes(1).data_shards(1).start().await;
+    let shell = Shell::of(&cluster);
+    for name in ["daily", "copy"] {
+        shell.expect(&format!("policy set {name} 1/day --algorithm calendar --plan pro=9/day"), 0, &[]);
+    }
+    let import = "limit import - --policy daily";
+    shell.fed(
+        "Customer,Tier,Anchor\na,pro,2026/03/15\nb,pro,2026-3-15\nc,pro,2026.3.5 9:30\n",
+        import,
+        0,
+        &["stored 3"],
+    );
+    let anchors = ["a,pro,2026-03-15T00:00", "b,pro,2026-03-15T00:00", "c,pro,2026-03-05T09:30"];
+    shell.expect("limit assignments daily", 0, &anchors);
+    shell.fed("Kunde,Tarif\nd,pro\n", import, 3, &["line 1: ", "If this line is a header"]);
+    shell.fed("1.23457E+11,pro\n", import, 3, &["line 1: a spreadsheet has rounded"]);
+    let parts = ["line 2: for daily, the anchor must be", "Nothing was stored"];
+    shell.fed("d,pro\ne,pro,1969-01-01\n", &format!("{import} --dry-run"), 3, &parts);
+
+    let keys = ["=1+1", "'=1+1", "+4930123", "-1", "@SUM(A1)", "\t=1", "'quoted", "1.5E+11"];
+    shell.fed(&keys.map(|key| json!({ "key": key, "plan": "pro" }).to_string()).join("\n"), import, 0, &[]);
+    let list = shell.expect("limit assignments daily", 0, &["\n'=1+1,pro", "\n'quoted,pro"]);
+    let is_formula = |line: &str| line.trim_start_matches(['"', '\t']).starts_with(['=', '+', '-', '@']);
+    assert!(!list.lines().any(is_formula), "{list}");
+    shell.fed(&list, "limit import - --policy copy", 0, &["stored 11"]);
+    let [original, copy] =
+        ["daily", "copy"].map(|name| shell.expect(&format!("limit assignments {name} --json"), 0, &[]));
+    assert_eq!(copy, original);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn text_stays_text_and_numbers_keep_their_digits() {
+    let cluster = Cluster::builder().nodes(1).data_shards(1).set("webhooks.allow_private", vec!["127.0.0.0/8"]);
+    let cluster = cluster.start().await;
+    let (shell, api, receiver) = (Shell::of(&cluster), cluster.api(1), Receiver::start().await);
+    let key = "a\u{9b}2J\nescrow\tforged\u{202e}";
+    for line in [format!("policy set api 1/s --exempt {key}"), "policy get api".to_owned()] {
+        let (text, json) = (shell.expect(&line, 0, &[]), shell.expect(&format!("{line} --json"), 0, &[]));
+        assert!(!(text.clone() + &json).contains(['\u{9b}', '\u{202e}']), "{text:?} {json:?}");
+        assert_eq!(text.lines().filter(|line| line.starts_with("escrow")).count(), 1, "{text}");
+        assert_eq!(serde_json::from_str::<Value>(&json).unwrap()["exempt"], json!([key]));
+    }
+    shell.expect("key begin jobs $(date)'s", 0, &[r"key complete jobs '$(date)'\''s' --fencing-token"]);
+
+    api.create_app("shop").await;
+    api.create_endpoint("shop", &receiver, "/", json!({})).await;
+    let payload = r#"{"z":123456789012345678901,"amount":10.10}"#;
+    shell.expect(&format!("message send shop paid {payload}"), 0, &[]);
+    shell.fed(&format!("\u{feff}{payload}\r\n"), "message send shop paid -", 0, &[]);
+    assert!(receiver.wait("/", 2, PATIENCE).await.iter().all(|delivery| delivery.text() == payload));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn options_take_what_is_printed_and_operators_find_what_waits_for_them() {
+    let cluster = Cluster::builder().nodes(1).data_shards(3).set("webhooks.allow_private", vec!["127.0.0.0/8"]);
+    let cluster = cluster.start().await;
+    let (shell, api) = (Shell::of(&cluster), cluster.api(1));
+    shell.expect("policy set api 9/s --algorithm sliding_window --timeout 1.5s", 0, &["sliding_window", "1.5 s"]);
+    shell.expect("policy set api --timeout 2000", 2, &["from 10ms to 2s, and a number without a unit means seconds"]);
+    shell.expect("policy set daily 9/day --algorithm calendar --notify-at 80%", 0, &["notify at 80 %"]);
+    shell.expect("key begin jobs running --lease 60s --wait 500ms", 0, &["started"]);
+    shell.expect("key list jobs --state in_progress", 0, &["running in progress"]);
+
+    shell.expect("key list", 0, &["no key is indeterminate"]);
+    for account in ["ann", "bob", "cy"] {
+        let begin =
+            json!({ "account": account, "key": "k", "fingerprint": "f", "lease_ms": 1_000, "on_lease_expiry": "hold" });
+        api.try_json("POST", "/v1/idempotency/begin", &begin).await.unwrap().expect_status(201);
+    }
+    until("all three are listed", PATIENCE, async || shell.json("key list")["data"].as_array().unwrap().len() == 3)
+        .await;
+    shell.expect("key list --state indeterminate", 0, &["\nann k ", "\nbob k ", "\ncy k "]);
+    shell.expect("key list --state completed", 3, &["without an account"]);
+
+    shell.expect("endpoint add ann http://127.0.0.1:9/", 0, &[]);
+    api.create_app("bob").await;
+    let first = shell.expect("application list --limit 1", 0, &["--after"]);
+    let second =
+        shell.expect(&format!("application list --after {}", first.trim().rsplit(' ').next().unwrap()), 0, &[]);
+    assert!(["\nann ", "\nbob "].iter().all(|account| first.contains(account) != second.contains(account)));
+    let id = shell.json("endpoint list ann")["data"][0]["id"].as_str().unwrap().to_owned();
+    for command in ["disable", "enable"] {
+        shell.expect(&format!("endpoint {command} ann {id}"), 0, &[]);
+        shell.expect("endpoint list ann", 0, &[&format!(" {command}d ")]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_import_stores_while_it_reads_and_outlasts_a_node() {
     let mut cluster = Cluster::builder().data_shards(3).start().await;
     let shell = Shell::of(&cluster);

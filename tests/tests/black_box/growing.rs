@@ -168,6 +168,7 @@ async fn five_replicas_serve_every_account_with_two_nodes_dead_and_three_spread_
     let all = [1, 2, 3, 4, 5];
     assert!(settled(&cluster, &all).await.iter().all(|voters| voters.len() == 5));
 
+    assert!(command(&cluster, 4, &["status"]).1.contains("The loss of the zone \"a\" would stop these shards: 0, 1,"));
     cluster.kill_together(&[1, 2]);
     for account in accounts(&cluster) {
         until(&account, PATIENCE, async || begin(&cluster.api(4), &account).await.is_some()).await;
@@ -178,7 +179,7 @@ async fn five_replicas_serve_every_account_with_two_nodes_dead_and_three_spread_
     cluster.start(2);
 
     run(&cluster, 4, &["replicas", "3"]);
-    for voters in &settled(&cluster, &all).await[1..] {
+    for voters in &settled(&cluster, &all).await {
         assert_eq!(
             voters.iter().map(|node| zones[usize::from(*node) - 1]).collect::<BTreeSet<_>>().len(),
             3,
@@ -186,9 +187,117 @@ async fn five_replicas_serve_every_account_with_two_nodes_dead_and_three_spread_
         );
         assert_eq!(voters.len(), 3);
     }
-    cluster.kill_together(&[1, 2]);
+    cluster.kill_together(&[1, 2, 3]);
+    let put = async || cluster.api(4).put_policy("p", fixed(10)).await.status < 300;
+    until("the system shard serves without the zone", PATIENCE, put).await;
     let (_, shown) = command(&cluster, 4, &["drain", "5"]);
     assert!(shown.contains("node 1, node 2") || shown.contains("not applied"), "{shown}");
+}
+
+async fn until_status_says(cluster: &Cluster, asked: u16, words: &str) {
+    until(words, PATIENCE, async || command(cluster, asked, &["status"]).1.contains(words)).await;
+}
+
+pub fn restart_with(cluster: &mut Cluster, node: u16, name: &str, value: impl Into<toml::Value>) {
+    cluster.kill(node);
+    cluster.set(node, name, value);
+    cluster.start(node);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn full_nodes_give_their_replicas_away_and_a_move_without_room_says_so() {
+    let mut cluster = Cluster::builder().data_shards(2).start().await;
+    let (accounts, mut tokens) = (accounts(&cluster), Vec::new());
+    for account in &accounts {
+        tokens.push(begin(&cluster.api(1), account).await.unwrap()["token"].clone());
+    }
+    (1..=3).for_each(|node| restart_with(&mut cluster, node, "storage.min_free_bytes", 1_i64 << 44));
+    until_status_says(&cluster, 1, "all 3 shards have a leader").await;
+
+    // This node is above its watermark, and below twice that.
+    let disk = rustix::fs::statvfs(cluster.dir()).unwrap();
+    let tight = cluster.add_node();
+    cluster.set(tight, "storage.min_free_bytes", (disk.f_bavail * disk.f_frsize / 3 * 2) as i64);
+    cluster.start(tight);
+    let address = peer_address(&mut cluster, tight);
+    run(&cluster, 1, &["join", "4", &address, "--no-wait"]);
+    for asked in 1..=3 {
+        until_status_says(&cluster, asked, "can't be sent to node 4: ").await;
+    }
+    until("a metric shows it", PATIENCE, async || {
+        let mut stalled = 0.0;
+        for node in 1..=3 {
+            stalled += cluster.api(node).metric("onceward_moves_stalled").await;
+        }
+        stalled > 0.0
+    })
+    .await;
+
+    restart_with(&mut cluster, tight, "storage.min_free_bytes", 0);
+    for _ in 5..=6 {
+        let node = add(&mut cluster, 1);
+        cluster.wait_ready(node).await;
+    }
+    drain(&cluster, 5, &["1", "2", "3"]).await;
+    cluster.kill(2);
+    cluster.start(2);
+    settled(&cluster, &[4, 5, 6]).await;
+    for (account, token) in accounts.iter().zip(&tokens) {
+        let has_token = async || begin(&cluster.api(4), account).await.is_some_and(|begun| begun["token"] == *token);
+        until(account, PATIENCE, has_token).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_without_the_keys_of_the_cluster_is_not_let_in() {
+    let keys = |secret: &str| toml::Value::try_from(json!([{ "id": 7, "secret": secret.repeat(32) }])).unwrap();
+    let mut cluster = Cluster::builder().data_shards(1).set("webhooks.keys", keys("a")).prepare();
+    cluster.set(3, "webhooks.keys", keys("b"));
+    cluster.node(1).init();
+    cluster.start_all();
+    let differs = "webhooks.keys of node 3 has another secret for the key 7";
+    until(differs, PATIENCE, async || {
+        cluster.api(1).try_get("/readyz").await.is_ok_and(|it| it.body.contains(differs))
+    })
+    .await;
+    restart_with(&mut cluster, 3, "webhooks.keys", keys("a"));
+    cluster.wait_all_ready().await;
+
+    let new = add(&mut cluster, 1);
+    until_status_says(&cluster, 2, "webhooks.keys of node 4 lacks the key 7").await;
+    cluster.kill(3);
+    cluster.node(3).wipe();
+    cluster.set(3, "webhooks.keys", keys("b"));
+    cluster.start(3);
+    until("node 3 may come back", PATIENCE, async || command(&cluster, 2, &["replace", "3"]).0 == 0).await;
+    until_status_says(&cluster, 1, &format!("Node 3 is not let in: {differs}")).await;
+    assert_eq!(ids(&status(&cluster.api(1)).await["awaited"], "id"), [new]);
+    [3, new].into_iter().for_each(|node| restart_with(&mut cluster, node, "webhooks.keys", keys("a")));
+    settled(&cluster, &[1, 2, 3, 4]).await;
+
+    restart_with(&mut cluster, new, "webhooks.keys", Vec::<toml::Value>::new());
+    until_status_says(&cluster, 1, "Settings: webhooks.keys of node 4 lacks the key 7").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_dead_node_is_exchanged_as_the_runbook_says_and_a_refused_drain_changes_nothing() {
+    let mut cluster = Cluster::builder().data_shards(2).start().await;
+    cluster.kill(3);
+    let new = cluster.add_node();
+    cluster.start(new);
+    let address = peer_address(&mut cluster, new);
+    assert!(run(&cluster, 1, &["join", "4", &address]).contains("when node 3 is back, or is drained"));
+    for (nodes, refusal) in
+        [(&["3", "4"][..], "2 would stay"), (&["3", "7"], "there is no node 7"), (&["7"], "there is no node 7")]
+    {
+        let (code, shown) = command(&cluster, 1, &[&["drain"], nodes].concat());
+        assert!(code != 0 && shown.contains(refusal) && !shown.contains("Drained"), "{shown}");
+        let seen = status(&cluster.api(1)).await;
+        assert!(ids(&seen["nodes"], "id") == [1, 2, 3, 4] && !seen.to_string().contains("\"draining\":true"), "{seen}");
+    }
+    drain(&cluster, 1, &["3"]).await;
+    settled(&cluster, &[1, 2, 4]).await;
+    assert!(run(&cluster, 1, &["drain", "3"]).contains("Drained: 3"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -16,6 +16,7 @@ use onceward_tests::{
     node::{Node, binary},
     receiver::{Behaviour, Delivery, Receiver},
 };
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
 use crate::{PATIENCE, command, fixed, item, until};
@@ -153,7 +154,11 @@ async fn a_restored_cluster_of_another_size_gives_no_token_or_number_twice_and_h
     let mut new = builder(3).prepare();
     let restore = ["restore", "--from", text(&place), "--cluster-id", &old_id, "--doubt-unknown-keys"];
     assert_says(offline(new.node(2), &restore), 0, "may be missing");
-    new.start_all();
+    new.start(1);
+    new.start(2);
+    let hints = async || new.api(1).try_get("/readyz").await.is_ok_and(|it| it.body.contains("`onceward drain 3`"));
+    until("a node says whom it waits for", PATIENCE, hints).await;
+    new.start(3);
     new.wait_all_ready().await;
     let api = new.api(3);
     let status = api.cluster().await;
@@ -253,6 +258,22 @@ async fn a_backup_that_cannot_be_restored_is_refused_and_leaves_nothing() {
         fs::write(&path, damaged).unwrap();
         refused(&[], "backup");
     }
+    fs::remove_file(&path).unwrap();
+    assert_says(offline(node, &["backup", "list", "--from", text(&place)]), 0, "damaged");
+
+    // A pipe in the place of the file keeps the command waiting in its middle.
+    assert!(Command::new("mkfifo").arg(&path).status().unwrap().success());
+    for signal in [Signal::KILL, Signal::INT] {
+        let mut running = Command::new(binary()).args(verify).arg("--config").arg(&node.config_file).spawn().unwrap();
+        let pipe = fs::File::options().write(true).open(&path).unwrap();
+        kill_process(Pid::from_child(&running), signal).unwrap();
+        if signal == Signal::INT {
+            until("the copies go", PATIENCE, async || fs::read_dir(&temporary).unwrap().next().is_none()).await;
+        }
+        drop(pipe);
+        assert!(!running.wait().unwrap().success());
+    }
+    fs::remove_file(&path).unwrap();
     fs::write(&path, whole).unwrap();
     assert_says(offline(node, &restore), 0, "new cluster");
 }

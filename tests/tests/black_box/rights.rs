@@ -9,7 +9,7 @@ use onceward_tests::{
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::fixed;
+use crate::{PATIENCE, fixed, until};
 
 const RIGHTS: [&str; 9] =
     ["limits", "keys", "publish", "webhooks", "policies", "gates", "cluster", "metrics", "backups"];
@@ -37,6 +37,7 @@ const OPERATIONS: &[(&str, &str, Asks)] = &[
     ("POST", "/v1/cluster/nodes/{id}/replace", Unbound("cluster")),
     ("POST", "/v1/cluster/nodes/{id}/join", Unbound("cluster")),
     ("POST", "/v1/cluster/nodes/{id}/drain", Unbound("cluster")),
+    ("POST", "/v1/cluster/drain", Unbound("cluster")),
     ("PUT", "/v1/cluster/replicas", Unbound("cluster")),
     ("POST", "/v1/cluster/upgrade/finish", Unbound("cluster")),
     ("POST", "/v1/cluster/date", Unbound("cluster")),
@@ -77,6 +78,7 @@ const OPERATIONS: &[(&str, &str, Asks)] = &[
     ("POST", "/v1/idempotency/abandon", Right("keys")),
     ("POST", "/v1/idempotency/extend", Right("keys")),
     ("POST", "/v1/idempotency/settle", Unbound("policies")),
+    ("GET", "/v1/idempotency", Unbound("keys")),
     ("GET", "/v1/idempotency/{account}", Right("keys")),
     ("GET", "/v1/idempotency/{account}/{key}", Right("keys")),
     ("DELETE", "/v1/idempotency/{account}/{key}", Unbound("policies")),
@@ -404,6 +406,68 @@ async fn a_bound_token_drains_no_bucket_but_those_of_its_account() {
         let peek = json!({ "mode": "peek", "checks": [{ "policy": "api", "key": key, "cost": 0 }] });
         assert_eq!(post(&api, "admin", "/v1/limits/check", peek).await.result().remaining, left, "{key}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_bound_token_settles_extends_and_refunds_only_what_it_took_itself() {
+    let tokens =
+        vec![token("admin", json!({ "role": "admin" })), token("a", json!({ "role": "service", "account": "a" }))];
+    let mut cluster = Cluster::builder().data_shards(2).set("auth.tokens", tokens).start().await;
+    let api = cluster.api(1);
+    let answered = async |name, operation: &str, body: Value| {
+        let mut status = 0;
+        let target = format!("/v1/limits/{operation}");
+        until(operation, PATIENCE, async || {
+            status = post(&api, name, &target, body.clone()).await.status;
+            status < 500
+        })
+        .await;
+        status
+    };
+    let policy = json!({ "rate": "1000/d", "timeout_ms": 2_000, "on_unavailable": "deny" });
+    call(&api, "admin", "PUT", "/v1/policies/api", policy.to_string().into_bytes()).await.expect_status(201);
+    // So many keys are on both shards.
+    let checks: Vec<Value> = (0..16).map(|n| json!({ "policy": "api", "key": format!("a:{n}") })).collect();
+    for name in ["admin", "a"] {
+        assert_eq!(
+            answered(name, "check", json!({ "checks": checks, "request_id": name, "lease_ms": 600_000 })).await,
+            200
+        );
+    }
+    cluster.kill_all();
+    cluster.start_all();
+    cluster.wait_all_ready().await;
+    for (holder, caller, status) in [("admin", "a", 404), ("a", "a", 200), ("a", "admin", 200), ("admin", "admin", 200)]
+    {
+        let id = format!("{holder} {caller}");
+        assert_eq!(answered(holder, "check", json!({ "checks": checks, "request_id": id })).await, 200);
+        for check in &checks {
+            let refund = json!({ "policy": "api", "key": check["key"], "cost": 1, "request_id": id });
+            assert_eq!(answered(caller, "refund", refund).await, status, "{id}");
+            let extension = json!({ "checks": [check], "request_id": holder, "lease_ms": 1_000 });
+            assert_eq!(answered(caller, "extend", extension).await, status, "{id}");
+        }
+    }
+    let free = json!({ "checks": [{ "policy": "api", "key": "a:0", "cost": 0 }], "request_id": "admin" });
+    assert_eq!([answered("a", "settle", free.clone()).await, answered("admin", "settle", free).await], [404, 200]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_bound_token_learns_of_no_plan_but_its_own() {
+    let tokens =
+        vec![token("admin", json!({ "role": "admin" })), token("a", json!({ "role": "service", "account": "a" }))];
+    let cluster = Cluster::builder().nodes(1).data_shards(1).set("auth.tokens", tokens).start().await;
+    let api = cluster.api(1);
+    let plans = json!({ "pro": { "rate": "700/d" }, "unannounced": { "rate": "900/d" } });
+    let policy = json!({ "rate": "10/d", "timeout_ms": 2_000, "plans": plans });
+    call(&api, "admin", "PUT", "/v1/policies/api", policy.to_string().into_bytes()).await.expect_status(201);
+    call(&api, "admin", "PUT", "/v1/limits/api/a", br#"{"plan":"pro"}"#.to_vec()).await.expect_status(200);
+    let under = async |name, plan| call(&api, name, "GET", &format!("/v1/limits/api/a?plan={plan}"), Vec::new()).await;
+    assert_eq!(under("admin", "unannounced").await.expect_status(200).json()["limit"], 900);
+    assert_eq!(under("a", "pro").await.expect_status(200).json()["limit"], 700);
+    let (existing, missing) = (under("a", "unannounced").await, under("a", "x").await);
+    expect(&existing, "a plan of others", 403, "forbidden");
+    assert_eq!((missing.status, &missing.json()["detail"]), (403, &existing.json()["detail"]));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

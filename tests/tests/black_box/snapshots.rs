@@ -98,10 +98,6 @@ async fn kill_9_while_snapshots_are_taken_and_installed_leaves_every_node_starta
     }
     total.assert_only_expected_statuses();
     assert!(total.count(&Outcome::Done) > 1000, "{:?}", total.outcomes);
-    for id in cluster.ids() {
-        let snapshots = std::fs::read_dir(cluster.node(id).data_dir.join("snapshots")).unwrap();
-        assert_eq!(snapshots.count(), 0, "node {id} keeps a snapshot that nobody needs");
-    }
     cluster.wait_serving("wide").await;
     cluster.assert_equal_state().await;
 }

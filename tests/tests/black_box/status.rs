@@ -59,3 +59,15 @@ async fn init_founds_a_cluster_after_a_first_start_and_changes_nothing_when_repe
     cluster.wait_all_ready().await;
     assert_eq!(cluster.api(2).cluster().await.cluster_id, id);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nodes_that_all_ran_init_say_so() {
+    let mut cluster = Cluster::builder().data_shards(1).prepare();
+    (1..=3).for_each(|node| cluster.node(node).init());
+    cluster.start_all();
+    for api in cluster.apis() {
+        let says_so =
+            async || api.try_get("/readyz").await.is_ok_and(|it| it.body.contains("must run on one node only"));
+        until("the node names the cause", PATIENCE, says_so).await;
+    }
+}

@@ -103,6 +103,7 @@ pub fn parse(body: &[u8], caller: &Caller, deadline: Until) -> Result<BeginReque
             attempt_id,
             wait_ms: wait_ms?,
             deadline,
+            request: None,
         })
     };
     validator.finish(request())

@@ -1,12 +1,13 @@
-//! `GET /v1/idempotency/{account}`: lists an account's keys page by page, in the order of their bytes.
+//! `GET /v1/idempotency/{account}`: lists an account's keys page by page, in the order of their bytes. `GET /v1/idempotency`
+//! lists the indeterminate keys of all accounts.
 
 use axum::{
     Json,
-    extract::{Query, State},
+    extract::{Query, RawQuery, State},
 };
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use onceward_core::idempotency::{
-    Key, RecordState, RecordSummary,
+    Key, RecordState, RecordSummary, Unsettled,
     bounds::{PAGE_DEFAULT, PAGE_MAX},
 };
 use onceward_http::{
@@ -128,6 +129,9 @@ pub struct RecordSummaryBody {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>, format = "date-time")]
     expires_at: Option<Instant>,
+    /// The method and path of the request, if a gate has begun the key and it is not completed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    request: Option<String>,
 }
 
 fn summary(record: RecordSummary) -> RecordSummaryBody {
@@ -138,6 +142,7 @@ fn summary(record: RecordSummary) -> RecordSummaryBody {
         lease_expires_at: record.lease_expires_wall_ms.map(Instant::of_wall_ms),
         completed_at: record.completed_wall_ms.map(Instant::of_wall_ms),
         expires_at: record.expires_wall_ms.map(Instant::of_wall_ms),
+        request: record.request,
     }
 }
 
@@ -181,4 +186,56 @@ pub async fn list_keys(
         done: records.next.is_none(),
         data: records.records.into_iter().map(summary).collect(),
     }))
+}
+
+#[derive(Serialize, ToSchema)]
+#[schema(as = IndeterminateKeys)]
+pub struct IndeterminateBody {
+    data: Vec<IndeterminateKeyBody>,
+    /// False if there may be more.
+    done: bool,
+}
+
+#[derive(Serialize, ToSchema)]
+#[schema(as = IndeterminateKey)]
+pub struct IndeterminateKeyBody {
+    account: String,
+    /// Written so that it names the key in other calls.
+    key: String,
+    #[schema(value_type = String, format = "date-time")]
+    created_at: Instant,
+    /// The method and path of the request, if a gate has begun the key.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    request: Option<String>,
+}
+
+/// Lists the indeterminate keys of all accounts.
+///
+/// It has at most 250 keys of each shard. The next ones appear when these are settled or freed.
+#[utoipa::path(
+    get, path = "/v1/idempotency", tag = "idempotency",
+    responses(
+        (status = 200, description = "the keys, by account", body = IndeterminateBody),
+        (status = 400, description = "invalid_request"),
+        NoQuorum,
+    )
+)]
+pub async fn list_indeterminate_keys(
+    State(app): State<App>,
+    Deadline(deadline): Deadline,
+    RawQuery(query): RawQuery,
+) -> Result<Json<IndeterminateBody>, Problem> {
+    if query.is_some_and(|query| !query.is_empty()) {
+        return Err(Problem::invalid("this list has no parameters; /v1/idempotency/{account} has them"));
+    }
+    let found = app.service.unsettled(PAGE_MAX, deadline).await?;
+    let body = |Unsettled { account, record }| IndeterminateKeyBody {
+        account: account.as_str().to_owned(),
+        key: record.key.to_string(),
+        created_at: Instant::of_wall_ms(record.created_wall_ms),
+        request: record.request,
+    };
+    let mut data: Vec<_> = found.into_iter().map(body).collect();
+    data.sort_by(|one, other| one.account.cmp(&other.account));
+    Ok(Json(IndeterminateBody { done: data.len() < PAGE_MAX as usize, data }))
 }

@@ -53,10 +53,13 @@ pub struct AssignBody {
 pub struct ImportBody {
     #[schema(value_type = Vec<AssignBody>, min_items = 1, max_items = 1000)]
     assignments: Field<Elements<Object<AssignBody>, ASSIGNMENTS_MAX>>,
+    /// `true` checks the assignments, and stores none.
+    #[schema(value_type = bool, required = false)]
+    dry_run: Field<bool>,
 }
 
 object!(AssignBody { plan, anchor, key });
-object!(ImportBody { assignments });
+object!(ImportBody { assignments, dry_run });
 
 #[derive(Debug, Clone, Serialize, ToSchema)]
 #[schema(as = Assignment)]
@@ -204,7 +207,11 @@ pub async fn import_assignments(
             validator.refuse(format!("{at}.key"), "occurs more than once");
         }
     }
-    let changes = validator.finish(Some(changes.into_values().collect()))?;
+    let dry_run = validator.optional(body.dry_run, || "dry_run".to_owned(), "true or false");
+    let changes: Vec<_> = validator.finish(Some(changes.into_values().collect()))?;
+    if dry_run == Some(true) {
+        return expect_plans(&app, "an assignment").map(|()| Json(StoredBody { assigned: changes.len() }));
+    }
     store(&app, &policy, changes, deadline).await.map(Json)
 }
 

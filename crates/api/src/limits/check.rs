@@ -19,8 +19,8 @@ use tokio::time::Instant;
 use utoipa::ToSchema;
 
 use super::{
-    checks, cost, expect_plans, headers, key, lease_us, plan, policy_or_rate, request_id,
-    result::{CheckResultBody, to_ms},
+    checks, cost, expect_plans, headers, is_tenant, key, lease_us, plan, policy_or_rate, refusal::refused, request_id,
+    result::CheckResultBody,
 };
 use crate::App;
 
@@ -108,8 +108,8 @@ impl Check {
         validator.finish(items.map(|items| Check { mode, items, request_id }))
     }
 
-    /// Refuses what this caller may not ask, or the cluster can't do yet.
-    pub(super) fn authorize(&self, app: &App, caller: &Caller) -> Result<(), Problem> {
+    /// Refuses what this caller may not ask, or the cluster can't do yet. What a service takes is guarded from its tenants.
+    pub(super) fn authorize(mut self, app: &App, caller: &Caller) -> Result<Check, Problem> {
         self.items.iter().try_for_each(|item| caller.check_bucket(&item.policy, &item.key))?;
         if self.items.iter().any(|item| item.options != ItemOptions::default()) {
             expect_plans(app, "a plan or a lease")?;
@@ -120,7 +120,10 @@ impl Check {
                 ));
             }
         }
-        Ok(())
+        if self.request_id.is_some() && is_tenant(app, caller) == Some(false) {
+            self.items.iter_mut().for_each(|item| item.options.is_guarded = true);
+        }
+        Ok(self)
     }
 
     pub(super) fn request(&self, deadline: Instant) -> CheckRequest<'_> {
@@ -179,7 +182,7 @@ fn item(
     if reserve == Some(true) && lease.is_none() {
         validator.refuse(path("reserve")(), "needs lease_ms");
     }
-    let options = ItemOptions { plan, lease_us: lease.filter(|_| reserve != Some(false)) };
+    let options = ItemOptions { plan, lease_us: lease.filter(|_| reserve != Some(false)), is_guarded: false };
     Some(CheckItem { policy: policy?, key: key?, cost: cost?, options })
 }
 
@@ -236,8 +239,7 @@ pub async fn check(
     Deadline(deadline): Deadline,
     JsonBody(body): JsonBody,
 ) -> Result<Response, Problem> {
-    let check = parse(&body)?;
-    check.authorize(&app, &caller)?;
+    let check = parse(&body)?.authorize(&app, &caller)?;
     let verdict = Verdict::of(&app, &check, app.service.check(check.request(deadline)).await)?;
     let (allowed, results) = (verdict.is_allowed(), verdict.results());
     let mut response = match &verdict.refusal {
@@ -271,7 +273,7 @@ impl<'c> Verdict<'c> {
         };
         app.note_check(check.mode, &check.items, &answer);
         let refuses = check.mode != Mode::Shadow && (!answer.decision.allowed || unavailable);
-        let refusal = refuses.then(|| refused(&answer, unavailable));
+        let refusal = refuses.then(|| refused(&check.items, &answer, unavailable));
         Ok(Verdict { items: &check.items, answer, refusal, reset_format: app.frontend.settings.reset_format })
     }
 
@@ -289,31 +291,4 @@ impl<'c> Verdict<'c> {
     pub fn write_headers(&self, headers: &mut HeaderMap) {
         headers::write(headers, self.items, &self.answer.decision.results, self.refusal.is_some(), self.reset_format);
     }
-}
-
-/// Why a check doesn't pass.
-pub fn refused(answer: &CheckAnswer, unavailable: bool) -> Problem {
-    if unavailable {
-        return Problem::unavailable("not applied: a policy denies while its shard is unavailable");
-    }
-    let denied = answer.decision.results.iter().filter(|result| !result.allowed).count();
-    let of = answer.decision.results.len();
-    let retry_after_ms = longest_wait_ms(answer);
-    let mut refusals = answer.decision.results.iter().filter(|result| !result.allowed);
-    let advice = match retry_after_ms {
-        Some(wait_ms)
-            if refusals.all(|result| result.usage.as_ref().is_some_and(|it| it.is_denied_by_reservations)) =>
-        {
-            format!("calls that are still running have reserved the rest, so ask again in {wait_ms} ms")
-        }
-        Some(wait_ms) => format!("ask again in {wait_ms} ms"),
-        None => "asking again does not help".to_owned(),
-    };
-    Problem { retry_after_ms, ..Problem::new(Code::RateLimited, format!("{denied} of {of} checks denied; {advice}")) }
-}
-
-/// The wait after which every denied check would be admitted. `None` if one of them never is.
-fn longest_wait_ms(answer: &CheckAnswer) -> Option<u64> {
-    let denied = answer.decision.results.iter().filter(|result| !result.allowed);
-    denied.map(|result| result.retry_after_us.map(to_ms)).try_fold(0, |longest, wait| Some(wait?.max(longest)))
 }

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use utoipa::ToSchema;
 
 use super::{
-    check::CheckAnswerBody, checks, cost, expect_plans, key, lease_us, policy_or_rate, request_id,
+    check::CheckAnswerBody, checks, cost, expect_plans, is_tenant, key, lease_us, policy_or_rate, request_id,
     result::CheckResultBody,
 };
 use crate::App;
@@ -119,7 +119,7 @@ pub async fn extend_leases(
     let action = LeaseAction::Extend { lease_us: lease_us(&mut validator, body.lease_ms).unwrap_or_default() };
     let items = items(&mut validator, body.checks, Some(action));
     let (request_id, items) = validator.finish(request_id.zip(items))?;
-    submit(&app, &caller, LeaseCommand { request_id, items }, deadline).await
+    submit(&app, &caller, LeaseCommand { request_id, items, by_tenant: false }, deadline).await
 }
 
 /// Puts the real costs in the place of their estimates, and frees slots.
@@ -149,12 +149,13 @@ pub async fn settle_leases(
     let request_id = request_id(&mut validator, body.request_id);
     let items = items(&mut validator, body.checks, None);
     let (request_id, items) = validator.finish(request_id.zip(items))?;
-    submit(&app, &caller, LeaseCommand { request_id, items }, deadline).await
+    submit(&app, &caller, LeaseCommand { request_id, items, by_tenant: false }, deadline).await
 }
 
 async fn submit(app: &App, caller: &Caller, command: LeaseCommand, deadline: Instant) -> Result<Response, Problem> {
     command.items.iter().try_for_each(|item| caller.check_bucket(&item.policy, &item.key))?;
     expect_plans(app, "a lease")?;
+    let command = LeaseCommand { by_tenant: is_tenant(app, caller) == Some(true), ..command };
     let outcomes = app.service.lease(command.clone(), deadline).await?;
     let mut results = Vec::with_capacity(outcomes.len());
     for (LeaseItem { policy, key, .. }, outcome) in command.items.iter().zip(&outcomes) {

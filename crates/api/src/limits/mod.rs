@@ -8,6 +8,7 @@ pub mod check;
 pub mod headers;
 pub mod leases;
 pub mod refund;
+pub mod refusal;
 pub mod reset;
 pub mod result;
 pub mod usage;
@@ -20,6 +21,7 @@ use onceward_core::{
     },
 };
 use onceward_http::{
+    auth::Caller,
     json::{Elements, Field, FromJson, Validator},
     problem::Problem,
 };
@@ -29,6 +31,11 @@ use crate::{App, webhooks::call::check_format};
 /// Refuses plans, quotas, slots and leases while the cluster has not finished its upgrade.
 pub(crate) fn expect_plans(app: &App, what: &str) -> Result<(), Problem> {
     check_format(app, what, Capability::Plans.format())
+}
+
+/// Says whether a caller is the tenant of its keys, or `None` while the cluster can't keep that apart.
+fn is_tenant(app: &App, caller: &Caller) -> Option<bool> {
+    app.service.format().has(Capability::GuardedCosts).then(|| caller.bound_to().is_some())
 }
 
 /// The elements of `checks`.

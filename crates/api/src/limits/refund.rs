@@ -16,7 +16,7 @@ use onceward_http::{
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::{cost, key, policy_or_rate, request_id};
+use super::{cost, is_tenant, key, policy_or_rate, request_id};
 use crate::App;
 
 #[derive(ToSchema)]
@@ -48,7 +48,13 @@ pub fn parse(body: &[u8]) -> Result<RefundCommand, Problem> {
     let cost = cost(&mut validator, body.cost, || "cost".to_owned(), 1, "a whole number from 1 to 1000000000000");
     let request_id = request_id(&mut validator, body.request_id);
     let command = policy.zip(key).zip(cost.zip(request_id));
-    validator.finish(command.map(|((policy, key), (cost, request_id))| RefundCommand { policy, key, cost, request_id }))
+    validator.finish(command.map(|((policy, key), (cost, request_id))| RefundCommand {
+        policy,
+        key,
+        cost,
+        request_id,
+        by_tenant: false,
+    }))
 }
 
 #[derive(Serialize, ToSchema)]
@@ -85,7 +91,7 @@ pub async fn refund(
     Deadline(deadline): Deadline,
     JsonBody(body): JsonBody,
 ) -> Result<Response, Problem> {
-    let command = parse(&body)?;
+    let command = RefundCommand { by_tenant: is_tenant(&app, &caller) == Some(true), ..parse(&body)? };
     caller.check_bucket(&command.policy, &command.key)?;
     let (policy, request_id) = (command.policy.clone(), command.request_id.clone());
     match app.service.refund(command, deadline).await? {

@@ -1,13 +1,13 @@
 //! The result of one policy and key, as checks, extensions and settlements answer it.
 
-use onceward_core::limits::{ItemResult, Metered, Period};
+use onceward_core::limits::{ItemResult, Metered, Period, Reason};
 use onceward_shard::Degraded;
 use serde::Serialize;
 use utoipa::ToSchema;
 
 use crate::{bounds::INTEGER_MAX, instant::Instant};
 
-/// The fields from `plan` on are left out for a rate that has no plan, no reservation and no debt.
+/// The fields from `plan` to `denied_by` are left out for a rate that has no plan, no reservation and no debt.
 #[derive(Serialize, ToSchema)]
 #[schema(as = CheckResult)]
 pub struct CheckResultBody<'a> {
@@ -43,6 +43,9 @@ pub struct CheckResultBody<'a> {
     /// Only a denied result has it: `reservations` if the cost would fit once they came back, and otherwise `usage`.
     #[serde(skip_serializing_if = "Option::is_none")]
     denied_by: Option<&'static str>,
+    /// What has run out, if a limit denies: `rate`, `quota`, `slots` or `no_plan`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reason: Option<&'static str>,
 }
 
 /// The present period of a quota.
@@ -82,6 +85,7 @@ impl<'a> CheckResultBody<'a> {
             debt: usage.map(|usage| usage.debt.min(INTEGER_MAX)),
             period: usage.and_then(|usage| PeriodBody::of(usage.metered)),
             denied_by: denied.map(|usage| if usage.is_denied_by_reservations { "reservations" } else { "usage" }),
+            reason: result.reason().filter(|_| degraded != Some(Degraded::Denied)).map(Reason::as_str),
         }
     }
 }

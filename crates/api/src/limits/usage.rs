@@ -10,7 +10,7 @@ use onceward_http::{
     call::{Deadline, PathSegments},
     json::{Field, Validator, shown},
     openapi::NoQuorum,
-    problem::Problem,
+    problem::{Code, Problem},
 };
 use onceward_shard::{CheckError, CheckRequest};
 use serde::Serialize;
@@ -62,7 +62,8 @@ pub struct UsageBody {
     params(
         ("policy" = String, Path),
         ("key" = String, Path, description = "percent-encoded"),
-        ("plan" = Option<String>, Query, description = "tells the usage under this plan, as a check that names it would find it"),
+        ("plan" = Option<String>, Query, description = "tells the usage under this plan, as a check that names it would find it; \
+            a token that is bound to an account may name only the plan that the key has"),
     ),
     responses(
         (status = 200, description = "the usage", body = UsageBody),
@@ -92,6 +93,10 @@ pub async fn get_usage(
         Some(policy) => policy,
         None => policies::stored(&app, &policy, deadline).await?,
     };
+    if caller.bound_to().is_some() && plan.is_some() && usage(&app, &policy, &key, None, deadline).await?.plan != plan {
+        let detail = "this token is bound to one account, so it can name only the plan that the key has";
+        return Err(Problem::new(Code::Forbidden, detail));
+    }
     usage(&app, &policy, &key, plan, deadline).await.map(Json)
 }
 

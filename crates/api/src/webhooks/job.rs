@@ -10,7 +10,7 @@ use onceward_core::{
 };
 use onceward_http::{
     call::Deadline,
-    json::{Field, Validator, object, read_object},
+    json::{Field, Validator, object, read_refusing},
     openapi::{NoQuorum, NotApplied, SafeToRepeat},
     problem::Problem,
 };
@@ -25,6 +25,7 @@ use super::{
     },
     fields,
     fields::{Describes, STATUS_CODE_CLASS_ALLOWED, SetIn},
+    filter_names::is_meant_as_filter,
     missing,
     page::{ListBody, Parameters, days_ago_ms},
 };
@@ -99,7 +100,7 @@ object!(BulkBody {
 /// Reads and checks the body of `recover` and `replay-missing`.
 pub fn parse(body: &[u8]) -> Result<MessageFilter, Problem> {
     let mut validator = Validator::default();
-    let body: SinceBody = read_object(body, &mut validator)?;
+    let body: SinceBody = read_refusing(body, &mut validator, is_meant_as_filter)?;
     let filter = times(&mut validator, body.since, body.until);
     if filter.after_wall_ms.is_some_and(|since| since < days_ago_ms(DAYS_MAX)) {
         validator.refuse("since", "must be at most 14 days ago; bulk-replay reaches back to the oldest message");
@@ -110,7 +111,7 @@ pub fn parse(body: &[u8]) -> Result<MessageFilter, Problem> {
 /// Reads and checks the body of `bulk-replay`, for a cluster of this format.
 pub fn parse_bulk(body: &[u8], format: Format) -> Result<(Which, MessageFilter), Problem> {
     let mut validator = Validator::default();
-    let body: BulkBody = read_object(body, &mut validator)?;
+    let body: BulkBody = read_refusing(body, &mut validator, is_meant_as_filter)?;
     let times = times(&mut validator, body.since, body.until);
     let whole = Describes::Whole;
     let event_types = whole.kept(body.event_types, |field| fields::names(&mut validator, field, "eventTypes"));

@@ -18,6 +18,7 @@ pub mod endpoint_message;
 pub mod event_type;
 pub mod event_type_import;
 mod fields;
+mod filter_names;
 pub mod headers;
 pub mod health;
 pub mod job;

@@ -25,6 +25,7 @@ use onceward_http::{
 use serde::Serialize;
 use utoipa::ToSchema;
 
+use super::filter_names::is_meant_as_filter;
 use crate::App;
 
 /// The parameters of a query.
@@ -177,16 +178,18 @@ impl Parameters {
         })
     }
 
-    /// Returns `read` if all parameters are valid. An unknown one is refused, because it may be meant as a filter.
+    /// Returns `read` if all parameters are valid. An unknown one is refused if it is meant as a filter.
     pub fn finish<T>(mut self, read: T) -> Result<T, Problem> {
         let unknown = self.single.iter().filter(|(_, value)| !value.is_empty()).map(|(name, _)| name.as_str());
-        for name in unknown.chain(self.event_types.first().map(|_| "event_types")) {
+        for name in
+            unknown.filter(|name| is_meant_as_filter(name)).chain(self.event_types.first().map(|_| "event_types"))
+        {
             self.validator.refuse(shown(name), format!("is unknown; expected one of: {}", self.known.join(", ")));
         }
         self.finish_tolerantly(read)
     }
 
-    /// Like [`Parameters::finish`], but ignores unknown parameters. It is for operations on a single object.
+    /// Like [`Parameters::finish`], but ignores all unknown parameters. It is for operations on a single object.
     pub fn finish_tolerantly<T>(self, read: T) -> Result<T, Problem> {
         self.validator.finish(Some(read))
     }

@@ -49,7 +49,7 @@ pub struct PortalAccessBody {
     /// Not supported: true is refused, for the same reason.
     #[schema(value_type = bool, required = false, rename = "readOnly")]
     read_only: Field<bool>,
-    /// Not supported: it is refused, because links can't be withdrawn by their session.
+    /// It has no effect: a link ends with its expiry or with `logout`, and not with a session.
     #[schema(value_type = String, required = false, rename = "sessionId")]
     session_id: Field<String>,
 }
@@ -83,9 +83,7 @@ pub fn parse(body: &[u8]) -> Result<PortalAccess, Problem> {
             validator.refuse(name, "is not supported: a link always allows everything that the portal can do");
         }
     }
-    if !matches!(body.session_id, Field::Absent | Field::Null) {
-        validator.refuse("sessionId", "is not supported: a link ends with its expiry, or with logout");
-    }
+    validator.nullable(body.session_id, || "sessionId".to_owned(), "a string");
     let application = app::to_create(&mut validator, body.application);
     let flags = match body.feature_flags {
         // As Svix's SDKs send it.

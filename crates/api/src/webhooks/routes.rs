@@ -1,7 +1,11 @@
-//! The operations of Svix's API, and what each requires of its caller.
+//! The operations of Svix's API, what each requires of its caller, and how it is audited.
 
 use onceward_http::{
     Routes,
+    audit::{
+        Audited::{Change, Secret, Unaudited},
+        Section,
+    },
     auth::Access::{self, AnyToken, Customer, Open, Unbound},
     routes,
 };
@@ -34,73 +38,75 @@ const OPERATIONAL_ENDPOINTS: [&str; 5] = [
 
 pub(crate) fn routes(state: &App) -> Routes {
     let others = routes! { state;
-        health::health => Open;
-        health::ping => Open;
+        health::health => Open, Unaudited;
+        health::ping => Open, Unaudited;
 
-        app::list_apps => Unbound(Webhooks);
-        app::create_app => Webhooks, BODY;
-        app::get_app => Customer(Webhooks);
-        app::put_app => Webhooks, BODY;
-        app::patch_app => Webhooks, BODY;
-        app::delete_app => Webhooks;
-        portal_access::app_portal_access => Webhooks, BODY;
-        portal_access::dashboard_access => Webhooks, BODY;
-        portal_access::logout => AnyToken;
+        app::list_apps => Unbound(Webhooks), Unaudited;
+        app::create_app => Webhooks, Change(Section::Services), BODY;
+        app::get_app => Customer(Webhooks), Unaudited;
+        app::put_app => Webhooks, Change(Section::Services), BODY;
+        app::patch_app => Webhooks, Change(Section::Services), BODY;
+        app::delete_app => Webhooks, Change(Section::Services);
+        portal_access::app_portal_access => Webhooks, Change(Section::Services), BODY;
+        portal_access::dashboard_access => Webhooks, Change(Section::Services), BODY;
+        portal_access::logout => AnyToken, Change(Section::Tenants);
 
-        message::list_messages => Customer(Publish);
-        message::create_message => Publish, MESSAGE_BODY_BYTES_MAX;
-        message::get_message => Customer(Publish);
-        message::expunge_message => Webhooks;
-        delivery::list_deliveries => Customer(Publish);
-        attempt::get_attempt => Customer(Publish);
-        attempt::list_attempts_of_message => Customer(Publish);
-        attempt::list_attempts_of_endpoint => Customer(Publish);
-        attempt::expunge_attempt => Webhooks;
-        attempt::resend => Customer(Webhooks);
-        attempt::skip => Customer(Webhooks);
-        endpoint_message::list_endpoint_messages => Customer(Publish);
-        endpoint_message::get_stats => Customer(Publish);
-        endpoint_message::send_example => Webhooks, MESSAGE_BODY_BYTES_MAX;
+        message::list_messages => Customer(Publish), Unaudited;
+        message::create_message => Publish, Unaudited, MESSAGE_BODY_BYTES_MAX;
+        message::get_message => Customer(Publish), Unaudited;
+        message::expunge_message => Webhooks, Change(Section::Services);
+        delivery::list_deliveries => Customer(Publish), Unaudited;
+        attempt::get_attempt => Customer(Publish), Unaudited;
+        attempt::list_attempts_of_message => Customer(Publish), Unaudited;
+        attempt::list_attempts_of_endpoint => Customer(Publish), Unaudited;
+        attempt::expunge_attempt => Webhooks, Change(Section::Services);
+        attempt::resend => Customer(Webhooks), Change(Section::Services);
+        attempt::skip => Customer(Webhooks), Change(Section::Services);
+        endpoint_message::list_endpoint_messages => Customer(Publish), Unaudited;
+        endpoint_message::get_stats => Customer(Publish), Unaudited;
+        endpoint_message::send_example => Webhooks, Unaudited, MESSAGE_BODY_BYTES_MAX;
 
-        job::recover => Customer(Webhooks), BODY;
-        job::replay_missing => Customer(Webhooks), BODY;
-        job::bulk_replay => Customer(Webhooks), BODY;
-        job::list_jobs => Unbound(Webhooks);
-        job::get_job => Unbound(Webhooks);
-        job::cancel_job => Unbound(Webhooks);
-        job::resume_job => Unbound(Webhooks);
+        job::recover => Customer(Webhooks), Change(Section::Services), BODY;
+        job::replay_missing => Customer(Webhooks), Change(Section::Services), BODY;
+        job::bulk_replay => Customer(Webhooks), Change(Section::Services), BODY;
+        job::list_jobs => Unbound(Webhooks), Unaudited;
+        job::get_job => Unbound(Webhooks), Unaudited;
+        job::cancel_job => Unbound(Webhooks), Change(Section::Services);
+        job::resume_job => Unbound(Webhooks), Change(Section::Services);
 
-        poller::poll => Customer(Publish);
-        poller::poll_as_consumer => Customer(Publish);
-        poller::commit => Customer(Publish), BODY;
-        poller::seek => Customer(Publish), BODY;
+        poller::poll => Customer(Publish), Unaudited;
+        poller::poll_as_consumer => Customer(Publish), Unaudited;
+        poller::commit => Customer(Publish), Unaudited, BODY;
+        poller::seek => Customer(Publish), Change(Section::Services), BODY;
 
-        event_type::list_event_types => Customer(Webhooks);
-        event_type::create_event_type => Unbound(Webhooks), BODY;
-        event_type::get_event_type => Customer(Webhooks);
-        event_type::put_event_type => Unbound(Webhooks), BODY;
-        event_type::patch_event_type => Unbound(Webhooks), BODY;
-        event_type::delete_event_type => Unbound(Webhooks);
-        event_type_import::import_openapi => Unbound(Webhooks), event_type_import::IMPORT_BODY_BYTES_MAX;
+        event_type::list_event_types => Customer(Webhooks), Unaudited;
+        event_type::create_event_type => Unbound(Webhooks), Change(Section::Services), BODY;
+        event_type::get_event_type => Customer(Webhooks), Unaudited;
+        event_type::put_event_type => Unbound(Webhooks), Change(Section::Services), BODY;
+        event_type::patch_event_type => Unbound(Webhooks), Change(Section::Services), BODY;
+        event_type::delete_event_type => Unbound(Webhooks), Change(Section::Services);
+        event_type_import::import_openapi => Unbound(Webhooks), Change(Section::Services), event_type_import::IMPORT_BODY_BYTES_MAX;
     };
-    let of_cluster = endpoints(state, Unbound(Cluster)).moved(|path| operational(path).expect("all paths are listed"));
-    others.merge(endpoints(state, Customer(Webhooks))).merge(of_cluster.modified(&OperationalEndpoints))
+    let of_apps = endpoints(state, Customer(Webhooks), Section::Services);
+    let of_cluster = endpoints(state, Unbound(Cluster), Section::Cluster)
+        .moved(|path| operational(path).expect("all paths are listed"));
+    others.merge(of_apps).merge(of_cluster.modified(&OperationalEndpoints))
 }
 
 /// The operations on endpoints. An application has them, and so does the cluster.
-fn endpoints(state: &App, access: Access) -> Routes {
+fn endpoints(state: &App, access: Access, section: Section) -> Routes {
     routes! { state;
-        endpoint::list_endpoints => access;
-        endpoint::create_endpoint => access, BODY;
-        endpoint::get_endpoint => access;
-        endpoint::put_endpoint => access, BODY;
-        endpoint::patch_endpoint => access, BODY;
-        endpoint::delete_endpoint => access;
-        secret::get_secret => access;
-        secret::rotate_secret => access, BODY;
-        headers::get_headers => access;
-        headers::put_headers => access, BODY;
-        headers::patch_headers => access, BODY;
+        endpoint::list_endpoints => access, Unaudited;
+        endpoint::create_endpoint => access, Change(section), BODY;
+        endpoint::get_endpoint => access, Unaudited;
+        endpoint::put_endpoint => access, Change(section), BODY;
+        endpoint::patch_endpoint => access, Change(section), BODY;
+        endpoint::delete_endpoint => access, Change(section);
+        secret::get_secret => access, Secret(section);
+        secret::rotate_secret => access, Change(section), BODY;
+        headers::get_headers => access, Secret(section);
+        headers::put_headers => access, Change(section), BODY;
+        headers::patch_headers => access, Change(section), BODY;
     }
 }
 

@@ -1,15 +1,24 @@
 //! Backups in an S3 bucket.
 
-use std::{env, mem, path::PathBuf, time::Duration};
+use std::{
+    env, mem,
+    path::PathBuf,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures::{StreamExt, TryStreamExt};
+use futures::{StreamExt, TryStreamExt, stream};
 use object_store::{
-    MultipartUpload, ObjectStore, ObjectStoreExt, PutPayload, RetryConfig,
-    aws::{AmazonS3, AmazonS3Builder},
+    GetOptions, GetRange, MultipartUpload, ObjectStore, ObjectStoreExt, PutPayload, RetryConfig,
+    aws::{AmazonS3, AmazonS3Builder, Checksum},
     path::Path,
 };
+use onceward_dispatch::Proxy;
 use tokio::runtime::Handle;
 use url::Url;
 
@@ -34,6 +43,10 @@ pub struct S3 {
     pub session_token: Option<String>,
     /// Without keys, the role of the pod, container or machine is used. Nothing else leads to a metadata service.
     pub role: bool,
+    /// The URL of an HTTP or SOCKS5 proxy.
+    pub proxy: Option<String>,
+    /// The bucket's name is in the host instead of the path.
+    pub virtual_hosted: bool,
 }
 
 impl S3 {
@@ -50,11 +63,13 @@ impl S3 {
             secret_access_key: first(&["AWS_SECRET_ACCESS_KEY"]),
             session_token: first(&["AWS_SESSION_TOKEN"]),
             role: first(&["ONCEWARD_BACKUP__S3_ROLE"]).is_some_and(|value| value == "true"),
+            proxy: first(&["ONCEWARD_BACKUP__S3_PROXY"]),
+            virtual_hosted: first(&["ONCEWARD_BACKUP__S3_VIRTUAL_HOSTED"]).is_some_and(|value| value == "true"),
         }
     }
 
     /// The library panics on values that don't fit into a URL or a header, so they are checked here.
-    fn builder(&self) -> Result<AmazonS3Builder, &'static str> {
+    fn builder(&self, bucket: &str) -> Result<AmazonS3Builder, &'static str> {
         let is_printable = |text: &String| text.bytes().all(|byte| byte.is_ascii_graphic());
         if !self.access_key_id.iter().chain(&self.session_token).all(is_printable) {
             return Err("AWS_ACCESS_KEY_ID or AWS_SESSION_TOKEN has a space or a character that is not ASCII");
@@ -77,9 +92,16 @@ impl S3 {
         if let Some(endpoint) = &self.endpoint {
             let url = Url::parse(endpoint).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
             let url = url.filter(|url| url.as_str().parse::<hyper::Uri>().is_ok());
-            builder = builder.with_endpoint(url.ok_or("the endpoint must be a URL like https://s3.example.com:9000")?);
+            let mut url = url.ok_or("the endpoint must be a URL like https://s3.example.com:9000")?;
+            if self.virtual_hosted {
+                let host =
+                    url.domain().ok_or("a virtual-hosted bucket needs an endpoint with a name, not an address")?;
+                let host = format!("{bucket}.{}", host.strip_prefix(&format!("{bucket}.")).unwrap_or(host));
+                url.set_host(Some(&host)).map_err(|_| "the name of the bucket doesn't fit into that of a host")?;
+            }
+            builder = builder.with_endpoint(url.as_str().trim_end_matches('/'));
         }
-        Ok(builder)
+        Ok(builder.with_bucket_name(bucket).with_virtual_hosted_style_request(self.virtual_hosted))
     }
 }
 
@@ -90,6 +112,9 @@ fn is_name(text: &str) -> bool {
 #[derive(Clone)]
 pub(super) struct Bucket {
     store: AmazonS3,
+    /// It sends a checksum with each upload, which a bucket with Object Lock demands.
+    summing: AmazonS3,
+    refuses_checksums: Arc<AtomicBool>,
     name: String,
     prefix: Path,
 }
@@ -103,12 +128,48 @@ impl Bucket {
             return Err(refused(&"it must be like s3://bucket/prefix"));
         }
         let prefix = Path::parse(prefix).map_err(|error| refused(&error))?;
-        let builder = s3.builder().map_err(|why| refused(&why))?.with_bucket_name(name);
-        let connector = Connector::new(s3.ca.as_deref()).map_err(|why| refused(&why))?;
+        let builder = s3.builder(name).map_err(|why| refused(&why))?;
+        let no_proxy = || refused(&"the proxy must be like http://proxy.example:3128 or socks5://proxy.example:1080");
+        let proxy = s3.proxy.as_deref().map(|url| Proxy::parse(url).ok_or_else(no_proxy)).transpose()?;
+        let connector = Connector::new(s3.ca.as_deref(), proxy).map_err(|why| refused(&why))?;
         let retry = RetryConfig { max_retries: 1_000, retry_timeout: RETRY_TIMEOUT, ..RetryConfig::default() };
         // Not every store has the call that deletes several objects.
         let builder = builder.with_http_connector(connector).with_retry(retry).with_disable_bulk_delete(true);
-        Ok(Bucket { store: builder.build().map_err(|error| refused(&error))?, name: name.to_owned(), prefix })
+        let summing =
+            builder.clone().with_checksum_algorithm(Checksum::SHA256).build().map_err(|error| refused(&error))?;
+        let store = builder.build().map_err(|error| refused(&error))?;
+        Ok(Bucket { store, summing, refuses_checksums: Arc::default(), name: name.to_owned(), prefix })
+    }
+
+    /// Sends the first part of a file, with a checksum unless the store has refused those.
+    async fn begin_upload<T, F: Future<Output = object_store::Result<T>>>(
+        &self,
+        send: impl Fn(AmazonS3) -> F,
+    ) -> object_store::Result<T> {
+        if self.refuses_checksums.load(Ordering::Relaxed) {
+            return send(self.store.clone()).await;
+        }
+        let is_about_checksums =
+            |text: String| text.to_lowercase().contains("checksum") || text.contains("NotImplemented");
+        match send(self.summing.clone()).await {
+            Err(error) if is_about_checksums(error.to_string()) => {
+                let sent = send(self.store.clone()).await.map_err(|_| error)?;
+                self.refuses_checksums.store(true, Ordering::Relaxed);
+                Ok(sent)
+            }
+            sent => sent,
+        }
+    }
+
+    /// Returns the parts of a file from an offset on, or `None` if there is no such file.
+    async fn download(&self, path: &Path, from: u64) -> Result<Option<Parts>, Error> {
+        let options = GetOptions { range: (from > 0).then_some(GetRange::Offset(from)), ..GetOptions::default() };
+        let (bucket, path) = (self.clone(), path.clone());
+        match self.store.get_opts(&path, options).await {
+            Ok(object) => Ok(Some(object.into_stream().map_err(move |error| bucket.failed(&path, error)).boxed())),
+            Err(object_store::Error::NotFound { .. }) => Ok(None),
+            Err(error) => Err(self.failed(&path, error)),
+        }
     }
 
     fn path(&self, parts: &[&str]) -> Path {
@@ -133,17 +194,21 @@ impl Files for Bucket {
     }
 
     async fn read(&self, folder: &str, name: &str) -> Result<Option<Parts>, Error> {
-        let (path, bucket) = (self.path(&[folder, name]), self.clone());
-        match self.store.get(&path).await {
-            Ok(object) => Ok(Some(object.into_stream().map_err(move |error| bucket.failed(&path, error)).boxed())),
-            Err(object_store::Error::NotFound { .. }) => Ok(None),
-            Err(error) => Err(self.failed(&path, error)),
-        }
+        let path = self.path(&[folder, name]);
+        let Some(parts) = self.download(&path, 0).await? else { return Ok(None) };
+        let download = Download { bucket: self.clone(), path, parts, offset: 0, breaks: 0 };
+        Ok(Some(stream::try_unfold(download, Download::next).boxed()))
     }
 
     async fn create(&self, folder: &str, name: &str) -> Result<Box<dyn NewFile>, Error> {
         let path = self.path(&[folder, name]);
-        Ok(Box::new(Upload { bucket: self.clone(), path, unsent: Vec::new(), unsent_bytes: 0, multipart: None }))
+        Ok(Box::new(Upload {
+            bucket: self.clone(),
+            path,
+            unsent: Vec::new(),
+            unsent_bytes: 0,
+            multipart: Multipart(None),
+        }))
     }
 
     async fn remove(&self, folder: &str, name: &str) -> Result<(), Error> {
@@ -155,14 +220,48 @@ impl Files for Bucket {
     }
 }
 
+/// The library resumes a download only within [`RETRY_TIMEOUT`] of its start. This does so at any time.
+struct Download {
+    bucket: Bucket,
+    path: Path,
+    parts: Parts,
+    offset: u64,
+    /// How often the connection has broken since the last byte.
+    breaks: u8,
+}
+
+impl Download {
+    const BREAKS_MAX: u8 = 3;
+
+    async fn next(mut self) -> Result<Option<(Bytes, Download)>, Error> {
+        loop {
+            match self.parts.try_next().await {
+                Ok(None) => return Ok(None),
+                Ok(Some(part)) => {
+                    (self.offset, self.breaks) = (self.offset + part.len() as u64, 0);
+                    return Ok(Some((part, self)));
+                }
+                Err(error) if self.breaks == Download::BREAKS_MAX => return Err(error),
+                Err(error) => {
+                    self.breaks += 1;
+                    self.parts = self.bucket.download(&self.path, self.offset).await?.ok_or(error)?;
+                }
+            }
+        }
+    }
+}
+
 struct Upload {
     bucket: Bucket,
     path: Path,
     unsent: Vec<Bytes>,
     unsent_bytes: usize,
     /// A file that is smaller than a part needs none.
-    multipart: Option<Box<dyn MultipartUpload>>,
+    multipart: Multipart,
 }
+
+/// An upload in parts, while it is open.
+struct Multipart(Option<Box<dyn MultipartUpload>>);
 
 impl Upload {
     fn take_unsent(&mut self) -> PutPayload {
@@ -172,23 +271,33 @@ impl Upload {
 
     async fn send_part(&mut self) -> object_store::Result<()> {
         let part = self.take_unsent();
-        let multipart = match &mut self.multipart {
-            Some(multipart) => multipart,
-            none => none.insert(self.bucket.store.put_multipart(&self.path).await?),
+        if let Some(upload) = &mut self.multipart.0 {
+            return upload.put_part(part).await;
+        }
+        let (path, part) = (&self.path, &part);
+        let begin = |store: AmazonS3| async move {
+            let mut multipart = Multipart(None);
+            multipart.0.insert(store.put_multipart(path).await?).put_part(part.clone()).await?;
+            Ok(multipart)
         };
-        multipart.put_part(part).await
+        self.multipart = self.bucket.begin_upload(begin).await?;
+        Ok(())
     }
 
     async fn send_rest(&mut self) -> object_store::Result<()> {
         let (is_empty, rest) = (self.unsent_bytes == 0, self.take_unsent());
-        let Some(multipart) = &mut self.multipart else {
-            return self.bucket.store.put(&self.path, rest).await.map(drop);
+        let Some(upload) = &mut self.multipart.0 else {
+            let (path, rest) = (&self.path, &rest);
+            return self
+                .bucket
+                .begin_upload(|store| async move { store.put(path, rest.clone()).await.map(drop) })
+                .await;
         };
         if !is_empty {
-            multipart.put_part(rest).await?;
+            upload.put_part(rest).await?;
         }
-        multipart.complete().await?;
-        self.multipart = None;
+        upload.complete().await?;
+        self.multipart.0 = None;
         Ok(())
     }
 }
@@ -213,10 +322,10 @@ impl NewFile for Upload {
     }
 }
 
-impl Drop for Upload {
+impl Drop for Multipart {
     /// A store keeps the parts of an upload until it is completed or aborted.
     fn drop(&mut self) {
-        if let (Some(mut multipart), Ok(runtime)) = (self.multipart.take(), Handle::try_current()) {
+        if let (Some(mut multipart), Ok(runtime)) = (self.0.take(), Handle::try_current()) {
             runtime.spawn(async move { multipart.abort().await });
         }
     }
@@ -239,6 +348,8 @@ mod tests {
             ("bucket", S3 { region: text("a b"), ..good.clone() }, "region"),
             ("bucket", S3 { endpoint: text("127.0.0.1:9000"), ..good.clone() }, "endpoint"),
             ("bucket", S3 { ca: Some("no-such-file".into()), ..good.clone() }, "no-such-file"),
+            ("bucket", S3 { proxy: text("proxy.example:3128"), ..good.clone() }, "the proxy must be"),
+            ("bucket", S3 { endpoint: text("http://127.0.0.1"), virtual_hosted: true, ..good.clone() }, "with a name"),
             ("/prefix", good.clone(), "s3://bucket/prefix"),
             ("bucket/../other", good.clone(), "illegal"),
         ] {

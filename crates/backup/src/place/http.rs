@@ -1,15 +1,24 @@
 //! The HTTP client through which the S3 library sends its requests.
 
-use std::{error::Error, io, iter::successors, path::Path, sync::Arc, time::Duration};
+use std::{
+    error::Error,
+    io,
+    iter::successors,
+    net::IpAddr,
+    path::Path,
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
+};
 
 use async_trait::async_trait;
-use futures::stream;
+use futures::{future::BoxFuture, stream};
 use http_body_util::{BodyExt, StreamBody};
-use hyper::body::Incoming;
+use hyper::{Uri, body::Incoming};
 use hyper_rustls::HttpsConnector;
 use hyper_util::{
     client::legacy::{Client, connect},
-    rt::TokioExecutor,
+    rt::{TokioExecutor, TokioIo},
 };
 use object_store::{
     ClientOptions,
@@ -18,23 +27,25 @@ use object_store::{
         HttpResponseBody, HttpService,
     },
 };
-use tokio::time::timeout;
+use onceward_dispatch::Proxy;
+use tokio::{net::TcpStream, time::timeout};
 use tokio_rustls::rustls::{
     ClientConfig, RootCertStore,
     crypto::ring,
     pki_types::{CertificateDer, pem::PemObject},
 };
+use tower::Service;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// A store has this long to take a request and begin its answer, and again for each further part of the answer.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone)]
-pub(super) struct Connector(Client<HttpsConnector<connect::HttpConnector>, HttpRequestBody>);
+pub(super) struct Connector(Client<HttpsConnector<Dialer>, HttpRequestBody>);
 
 impl Connector {
     /// The client trusts the public CAs, and those in the file `ca`.
-    pub(super) fn new(ca: Option<&Path>) -> Result<Connector, String> {
+    pub(super) fn new(ca: Option<&Path>, proxy: Option<Proxy>) -> Result<Connector, String> {
         let mut roots = RootCertStore { roots: webpki_roots::TLS_SERVER_ROOTS.to_vec() };
         if let Some(ca) = ca {
             let failed = |error: &dyn Error| format!("{}: {error}", ca.display());
@@ -51,7 +62,43 @@ impl Connector {
         tcp.enforce_http(false);
         tcp.set_nodelay(true);
         tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
-        Ok(Connector(Client::builder(TokioExecutor::new()).build(HttpsConnector::from((tcp, tls)))))
+        Ok(Connector(Client::builder(TokioExecutor::new()).build(HttpsConnector::from((Dialer { tcp, proxy }, tls)))))
+    }
+}
+
+#[derive(Debug, Clone)]
+struct Dialer {
+    tcp: connect::HttpConnector,
+    proxy: Option<Proxy>,
+}
+
+impl Service<Uri> for Dialer {
+    type Response = TokioIo<TcpStream>;
+    type Error = Box<dyn Error + Send + Sync>;
+    type Future = BoxFuture<'static, Result<Self::Response, Self::Error>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, to: Uri) -> Self::Future {
+        let (Dialer { mut tcp, proxy }, host) = (self.clone(), to.host().unwrap_or_default().to_owned());
+        Box::pin(async move {
+            let Some(proxy) = proxy.filter(|_| !is_of_this_machine(&host)) else { return Ok(tcp.call(to).await?) };
+            // A tunnel without a port leads to 443.
+            let port = to.port_u16().unwrap_or(if to.scheme_str() == Some("http") { 80 } else { 443 });
+            let tunnel = timeout(CONNECT_TIMEOUT, proxy.tunnel(format!("https://{host}:{port}").parse()?)).await?;
+            Ok(TokioIo::new(tunnel.map_err(|error| format!("the proxy {proxy:?}: {error}"))?))
+        })
+    }
+}
+
+/// The services that know a machine's role have such addresses. A proxy would get its own role from them.
+fn is_of_this_machine(host: &str) -> bool {
+    match host.trim_matches(['[', ']']).parse() {
+        Ok(IpAddr::V4(address)) => address.is_link_local(),
+        Ok(IpAddr::V6(address)) => address.segments().starts_with(&[0xfd00, 0xec2]),
+        Err(_) => false,
     }
 }
 
@@ -87,4 +134,10 @@ fn timed(body: Incoming) -> HttpResponseBody {
 fn failure(kind: HttpErrorKind, error: &(dyn Error + 'static)) -> HttpError {
     let causes: Vec<String> = successors(Some(error), |&error| error.source()).map(ToString::to_string).collect();
     HttpError::new(kind, io::Error::other(causes.join(": ")))
+}
+
+#[test]
+fn only_the_addresses_of_a_role_pass_by_the_proxy() {
+    let hosts = ["169.254.170.2", "[fd00:ec2::23]", "10.0.0.1", "[fd00::1]", "s3.example.com"];
+    assert_eq!(hosts.map(is_of_this_machine), [true, true, false, false, false]);
 }

@@ -8,9 +8,10 @@ use hyper::Method;
 use jiff::{Timestamp, civil::DateTime};
 use serde_json::{Map, Value};
 
+use super::spreadsheet;
 use crate::{
     client::{Client, Question},
-    escape::clean,
+    escape,
     failure::Failure,
     output::{joined, note, print},
     policy::{self, Policy},
@@ -80,9 +81,9 @@ pub async fn run(args: AssignArgs) -> Result<ExitCode, Failure> {
     let AssignArgs { key, plan, no_plan, anchor, no_anchor, only, target } = args;
     let change =
         |given: Option<String>, remove| given.map_or(if remove { Change::Remove } else { Change::Keep }, Change::Set);
-    let assignment = Assignment { key, plan: change(plan, no_plan), anchor: change(anchor, no_anchor) };
+    let mut assignment = Assignment { key, plan: change(plan, no_plan), anchor: change(anchor, no_anchor) };
     let client = target.client()?;
-    let parts = Policies::read(&client, only).await?.divide(&assignment).map_err(Failure::new)?;
+    let parts = Policies::read(&client, only).await?.divide(&mut assignment).map_err(Failure::new)?;
     for (policy, fields) in parts {
         let changes = fields.iter().map(|(field, value)| match value.as_str() {
             Some(value) => format!("the {field} {value}"),
@@ -91,7 +92,7 @@ pub async fn run(args: AssignArgs) -> Result<ExitCode, Failure> {
         let done = format!("{policy}: {} has {}", assignment.key, joined(changes, " and ").unwrap_or_default());
         let question = Question::new(Method::PUT, &["v1", "limits", &policy, &assignment.key], Some(fields.into()));
         async { client.insist(&question).await?.succeeded() }.await.map_err(|failure| failure.at(&policy))?;
-        print(&clean(&done))?;
+        print(&escape::line(&done))?;
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -132,7 +133,10 @@ impl Policies {
     }
 
     /// Returns the policies that the assignment changes, each with its fields. Only calendars get the anchor.
-    pub fn divide(&mut self, assignment: &Assignment) -> Result<Vec<(String, Fields)>, String> {
+    pub fn divide(&mut self, assignment: &mut Assignment) -> Result<Vec<(String, Fields)>, String> {
+        if let Change::Set(anchor) = &mut assignment.anchor {
+            *anchor = spreadsheet::iso_date(anchor);
+        }
         assignment.check()?;
         let plan = if let Change::Set(plan) = &assignment.plan { Some(plan) } else { None };
         if let Some(plan) = plan {

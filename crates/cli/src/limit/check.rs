@@ -10,12 +10,12 @@ use super::{Bucket, is_rate};
 use crate::{
     EXIT_NO,
     client::{Answer, Question},
-    escape::clean,
+    escape,
     failure::Failure,
     output::{Format, Reading, duration},
     policy,
     target::Target,
-    times::duration_ms,
+    times::duration_within,
 };
 
 /// The limits of one key that a call is about.
@@ -39,7 +39,7 @@ pub struct CheckArgs {
     #[arg(long, value_name = "NAME")]
     plan: Option<String>,
     /// Makes the costs reservations, and takes slots, for this long: 60s, 15min, 2h.
-    #[arg(long, value_name = "DURATION", value_parser = duration_ms, requires = "request_id")]
+    #[arg(long, value_name = "DURATION", value_parser = duration_within("100ms", "24h"), requires = "request_id")]
     lease: Option<u64>,
     /// Your id for this check. A repetition takes nothing more, and `extend` and `settle` find the lease by it.
     #[arg(long, value_name = "ID")]
@@ -71,7 +71,7 @@ pub struct ExtendArgs {
     #[arg(long, value_name = "ID")]
     request_id: String,
     /// How long the lease lasts from now: 60s, 15min, 2h.
-    #[arg(long, value_name = "DURATION", value_parser = duration_ms)]
+    #[arg(long, value_name = "DURATION", value_parser = duration_within("100ms", "24h"))]
     lease: u64,
     #[command(flatten)]
     format: Format,
@@ -185,7 +185,7 @@ impl Limits {
             true => text(result),
             false => format!("{policy}: {}", text(result)),
         };
-        clean(&self.policies(None).zip(results).map(line).collect::<Vec<_>>().join("\n"))
+        self.policies(None).zip(results).map(line).map(|line| escape::line(&line)).collect::<Vec<_>>().join("\n")
     }
 
     fn checked(&self, answer: &Answer, has_plan: bool) -> Result<(String, ExitCode), Failure> {

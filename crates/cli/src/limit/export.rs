@@ -9,7 +9,16 @@ use clap::Args;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use crate::{client::Question, escape, failure::Failure, message::Page, output::print, policy, target::Target};
+use super::spreadsheet;
+use crate::{
+    client::Question,
+    escape,
+    failure::Failure,
+    message::Page,
+    output::{print, print_exactly},
+    policy,
+    target::Target,
+};
 
 const PAGE_LENGTH: u32 = 1_000;
 
@@ -44,9 +53,10 @@ pub async fn run(ExportArgs { policy, json, target }: ExportArgs) -> Result<Exit
     let is_terminal = io::stdout().is_terminal();
     loop {
         let Page::<Listed> { data, iterator, done } = answer.parse()?;
-        let line = |listed: &Listed| if json { escape::json(&json!(listed)) } else { listed.csv(is_terminal) };
+        let line =
+            |listed: &Listed| if json { escape::json(&json!(listed).to_string()) } else { listed.csv(is_terminal) };
         if !data.is_empty() {
-            print(&data.iter().map(line).collect::<Vec<_>>().join("\n"))?;
+            print_exactly(&data.iter().map(line).collect::<Vec<_>>().join("\n"))?;
         }
         let Some(iterator) = iterator.filter(|_| !done) else { return Ok(ExitCode::SUCCESS) };
         let next = async { client.insist(&first().query("iterator", iterator)).await?.succeeded() };
@@ -59,13 +69,11 @@ impl Listed {
     fn csv(&self, is_terminal: bool) -> String {
         let is_special =
             |letter: char| letter.is_control() || letter.is_whitespace() || ",;\"\u{feff}".contains(letter);
-        let key = match self.key.contains(is_special) {
-            true => format!("\"{}\"", self.key.replace('"', "\"\"")),
-            false => self.key.clone(),
-        };
+        let cell = spreadsheet::cell_of(&self.key);
+        let key = if cell.contains(is_special) { format!("\"{}\"", cell.replace('"', "\"\"")) } else { cell };
         let [plan, anchor] = [&self.plan, &self.anchor].map(|field| field.as_deref().unwrap_or_default());
         let line = format!("{key},{plan},{anchor}");
-        if is_terminal { escape::clean(&line) } else { line }
+        if is_terminal { escape::line(&line) } else { line }
     }
 }
 

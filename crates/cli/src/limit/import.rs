@@ -103,6 +103,9 @@ impl Import {
             let has_more = self.fill(&mut batch);
             // The rows before a wrong one are stored too, so that its line is the exact border.
             if let Err(failure) = self.store(&batch).await {
+                if self.dry_run {
+                    return Err(failure.after("Nothing was stored."));
+                }
                 let Batch { first_line, last_line, .. } = batch;
                 let stored = counted(self.stored, "assignment");
                 let done = format!(
@@ -127,8 +130,8 @@ impl Import {
     /// Reads rows until the batch is full, and returns whether more may follow.
     fn fill(&mut self, batch: &mut Batch) -> Result<bool, Failure> {
         while batch.rows < BATCH_ROWS_MAX && batch.key_bytes < BATCH_KEY_BYTES_MAX {
-            let Some((line, assignment)) = self.rows.next()? else { return Ok(false) };
-            let parts = self.policies.divide(&assignment).map_err(|why| self.rows.lines.failure(line, why))?;
+            let Some((line, mut assignment)) = self.rows.next()? else { return Ok(false) };
+            let parts = self.policies.divide(&mut assignment).map_err(|why| self.rows.failure(line, why))?;
             for (policy, fields) in parts {
                 *self.by_policy.entry(policy.clone()).or_default() += 1;
                 let (last_line, all) =
@@ -147,11 +150,14 @@ impl Import {
     }
 
     async fn store(&self, batch: &Batch) -> Result<(), Failure> {
-        for (policy, changes) in batch.parts.iter().filter(|_| !self.dry_run) {
+        for (policy, changes) in &batch.parts {
             let with_key = |(key, (_, fields)): (&String, &(u64, Fields))| {
                 fields.clone().into_iter().chain([("key".to_owned(), key.as_str().into())]).collect::<Fields>()
             };
-            let body = json!({ "assignments": changes.iter().map(with_key).collect::<Vec<_>>() });
+            let mut body = json!({ "assignments": changes.iter().map(with_key).collect::<Vec<_>>() });
+            if self.dry_run {
+                body["dry_run"] = true.into();
+            }
             let answer = self.client.insist(&Question::post(&["v1", "policies", policy, "assignments"], body)).await?;
             if answer.is_success() {
                 continue;

@@ -1,17 +1,19 @@
 //! `onceward limit`: the limits of single keys.
 
 mod assign;
+mod cells;
 mod check;
 mod export;
 mod import;
 mod rows;
+mod spreadsheet;
 mod usage;
 
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 
-use crate::{client::Question, failure::Failure, output::print, policy, target::Target};
+use crate::{client::Question, escape, failure::Failure, output::print, policy, target::Target};
 
 #[derive(Subcommand)]
 pub enum LimitCommand {
@@ -68,7 +70,7 @@ pub async fn run(command: LimitCommand) -> Result<ExitCode, Failure> {
             let policy = in_path(&policy);
             let answer = target.client()?.ask(&Question::delete(&["v1", "limits", &policy, &key])).await?;
             answer.succeeded().map_err(|failure| failure.advise("not_found", policy::unknown(&policy)))?;
-            print(&format!("the bucket of {key} is full again"))?;
+            print(&format!("the bucket of {} is full again", escape::line(&key)))?;
             Ok(ExitCode::SUCCESS)
         }
         LimitCommand::Usage(args) => usage::run(args).await,

@@ -5,13 +5,17 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::assign::{Assignment, Change};
+use super::{
+    assign::{Assignment, Change},
+    cells::{self, ROW_BYTES_MAX},
+    spreadsheet,
+};
 use crate::{failure::Failure, input::Lines, output::note};
 
-/// A row may have columns that nobody reads. The bound ends a row whose quote is never closed.
-const ROW_BYTES_MAX: usize = 1 << 20;
 /// A file without a header has its columns in this order.
 const COLUMNS: [&str; 3] = ["key", "plan", "anchor"];
+/// A header may call the keys like this instead, also with `id` behind it.
+const KEY_NAMES: [&str; 5] = ["customer", "account", "tenant", "user", ""];
 /// The unknown columns that get a warning.
 const WARNINGS_MAX: usize = 10;
 
@@ -20,6 +24,8 @@ pub struct Rows {
     is_json: Option<bool>,
     separator: Option<char>,
     columns: Option<Columns>,
+    /// The line of the first row, if the file is CSV without a header.
+    first_row: Option<u64>,
     /// The unknown columns or fields that got a warning.
     ignored: BTreeSet<String>,
 }
@@ -32,7 +38,7 @@ struct Columns {
 
 impl Rows {
     pub fn new(lines: Lines) -> Rows {
-        Rows { lines, is_json: None, separator: None, columns: None, ignored: BTreeSet::new() }
+        Rows { lines, is_json: None, separator: None, columns: None, first_row: None, ignored: BTreeSet::new() }
     }
 
     /// Returns the next assignment, with the number of the line in which it begins.
@@ -59,6 +65,15 @@ impl Rows {
             }
         }
         if self.is_json.is_none() { Err(self.lines.empty()) } else { Ok(None) }
+    }
+
+    /// Says what is wrong with an assignment. The first row of a file without a known header may be an unknown one.
+    pub fn failure(&self, line: u64, why: String) -> Failure {
+        let failure = self.lines.failure(line, why);
+        match self.first_row == Some(line) {
+            true => failure.with_advice("If this line is a header, name its columns key, plan and anchor."),
+            false => failure,
+        }
     }
 
     fn ignore(&mut self, name: &str) {
@@ -97,19 +112,9 @@ impl Rows {
             self.separator = named.chars().next();
             return Ok(Vec::new());
         }
-        let mut row = Row::new(*self.separator.get_or_insert_with(|| separator(&line)));
-        let (number, mut line, mut length) = (self.lines.number, line, 0);
-        loop {
-            length += line.len();
-            line.chars()
-                .try_for_each(|character| row.push(character))
-                .map_err(|why| self.lines.failure(number, why))?;
-            if row.state != State::Quoted {
-                return Ok(row.finish());
-            }
-            let next = self.lines.next(ROW_BYTES_MAX)?.filter(|_| length <= ROW_BYTES_MAX);
-            line = next.ok_or_else(|| self.lines.failure(number, "a quote is not closed"))?;
-        }
+        let separator = *self.separator.get_or_insert_with(|| cells::separator(&line));
+        let (number, lines) = (self.lines.number, &mut self.lines);
+        cells::split(line, separator, || lines.next(ROW_BYTES_MAX))?.map_err(|why| self.lines.failure(number, why))
     }
 
     /// Returns `None` for the header, and for a row without content.
@@ -120,6 +125,9 @@ impl Rows {
         }
         if self.columns.is_none() && last == 0 {
             return Err("the file must begin with a header or a row like ann,pro, not with a title or a comment".into());
+        }
+        if self.columns.is_none() {
+            self.first_row = Some(self.lines.number);
         }
         let columns = self.columns.get_or_insert(Columns { places: [Some(0), Some(1), Some(2)], count: COLUMNS.len() });
         if last >= columns.count {
@@ -133,13 +141,29 @@ impl Rows {
             "-" => Change::Remove,
             text => Change::Set(text.to_owned()),
         };
+        if spreadsheet::is_rounded(&key) {
+            return Err(format!(
+                "a spreadsheet has rounded the key {key}, so it may stand for several customers; load the keys into a \
+                 column of text, and save the file again. If this is the exact key, write '{key}"
+            ));
+        }
+        let key = spreadsheet::key_of(&key).to_owned();
         Ok(Some(Assignment { key, plan: change(plan), anchor: change(anchor) }))
     }
 
     /// Takes the columns from the first row, if that is a header.
     fn read_header(&mut self, cells: &[String]) -> Result<bool, String> {
         let names: Vec<String> = cells.iter().map(|cell| cell.trim().to_lowercase()).collect();
-        let places = COLUMNS.map(|column| names.iter().position(|name| name == column));
+        let mut places = COLUMNS.map(|column| names.iter().position(|name| name == column));
+        let mut keys = (0..names.len()).filter(|&at| is_name_of_keys(&names[at]));
+        // With two such columns, only the author knows which one has the keys.
+        if let (None, Some(at), None) = (places[0], keys.next(), keys.next()) {
+            places[0] = Some(at);
+        }
+        // Without a column of keys, this may be a row with a plan of that name.
+        if places[0].is_some() && places[1].is_none() {
+            places[1] = names.iter().position(|name| name == "tier");
+        }
         match places {
             [_, None, None] => return Ok(false),
             [None, ..] => return Err("the header has no column key; give the column of the keys this name".to_owned()),
@@ -157,63 +181,8 @@ impl Rows {
     }
 }
 
-/// Finds the separator of the first row. A file with tabs or semicolons may have commas in its fields without quotes.
-fn separator(line: &str) -> char {
-    let is_outside_quotes = |separator: &char| line.trim().split('"').step_by(2).any(|part| part.contains(*separator));
-    ['\t', ';'].into_iter().find(is_outside_quotes).unwrap_or(',')
-}
-
-/// A row of CSV while it is read. Spaces around a field are dropped, and those within quotes are kept.
-struct Row {
-    separator: char,
-    cells: Vec<String>,
-    cell: String,
-    state: State,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum State {
-    Plain,
-    Quoted,
-    /// The last character was a quote. It closes the field, unless another one follows.
-    Quote,
-    Closed,
-}
-
-impl Row {
-    fn new(separator: char) -> Row {
-        Row { separator, cells: Vec::new(), cell: String::new(), state: State::Plain }
-    }
-
-    fn push(&mut self, character: char) -> Result<(), String> {
-        match (self.state, character) {
-            (State::Quoted, '"') => self.state = State::Quote,
-            (State::Quoted, _) | (State::Quote, '"') => {
-                self.cell.push(character);
-                self.state = State::Quoted;
-            }
-            _ if character == self.separator => self.end_cell(),
-            (State::Plain, '"') if self.cell.is_empty() => self.state = State::Quoted,
-            (State::Plain, _) if self.cell.is_empty() && character.is_whitespace() => {}
-            (State::Plain, _) => self.cell.push(character),
-            _ if character.is_whitespace() => self.state = State::Closed,
-            _ => return Err("text follows a closing quote; within quotes, write a quote twice".to_owned()),
-        }
-        Ok(())
-    }
-
-    fn end_cell(&mut self) {
-        if self.state == State::Plain {
-            self.cell.truncate(self.cell.trim_end().len());
-        }
-        self.cells.push(std::mem::take(&mut self.cell));
-        self.state = State::Plain;
-    }
-
-    fn finish(mut self) -> Vec<String> {
-        self.end_cell();
-        self.cells
-    }
+fn is_name_of_keys(name: &str) -> bool {
+    !name.is_empty() && KEY_NAMES.contains(&name.strip_suffix("id").unwrap_or(name).trim_end_matches([' ', '_', '-']))
 }
 
 #[cfg(test)]
@@ -238,6 +207,7 @@ mod tests {
         let files = [
             "key,plan,anchor\n007,pro,2026-01-31\n\"Müller, \"\"Bo\"\"\",-,\n",
             "\u{feff}\"Key\";\"Plan\";\"Anchor\";\r\n007;pro;2026-01-31;\r\nMüller, \"Bo\";-;;\r\n;;;\r\n",
+            "Customer ID,Tier,Anchor\n007,pro,2026-01-31\n\"Müller, \"\"Bo\"\"\",-,\n",
             "\n007\tpro\t2026-01-31\r  \rMüller, \"Bo\"\t-",
             " 007 , pro , 2026-01-31\n \"Müller, \"\"Bo\"\"\" , -\n\n",
             "sep=|\nanchor|note|plan|key\n2026-01-31|\"two\r\nlines\"|pro|007\n||-|Müller, \"Bo\"\n",
@@ -255,10 +225,13 @@ mod tests {
     #[test]
     fn an_error_names_its_line_and_its_cause() {
         let endless = format!("ann,pro\n\"bob,pro\n{}", "cy,pro\n".repeat(ROW_BYTES_MAX / 6));
-        let cases: [(&[u8], &str); 14] = [
+        let cases: [(&[u8], &str); 17] = [
             (b" \n", "file is empty"),
             (b"Customers,\n\nkey,plan", "line 1: the file must begin with a header"),
-            (b"customer,plan\nann,pro", "line 1: the header has no column key"),
+            (b"name,plan\nann,pro", "line 1: the header has no column key"),
+            (b"id,customer,plan\n1,ann,pro", "line 1: the header has no column key"),
+            (b"ann,pro\n1.23457E+11,pro", "line 2: a spreadsheet has rounded the key 1.23457E+11"),
+            (b"1,2E+15;pro", "line 1: a spreadsheet has rounded"),
             (b"key,plan,Plan\n", "line 1: the header has the column plan twice"),
             (b"key,plan\r\n\"a\r\nb\",pro\r\nbob,\r\n", "line 4: \"bob\" has neither a plan nor an anchor"),
             (b"key,plan\nDoe, Jo,pro", "line 2: it has 3 fields instead of 2"),

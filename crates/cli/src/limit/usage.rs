@@ -9,7 +9,6 @@ use serde_json::{Value, json};
 use super::in_path;
 use crate::{
     client::{Client, Question},
-    escape,
     failure::Failure,
     output::{Reading, duration, table},
     policy,
@@ -63,7 +62,7 @@ pub async fn run(UsageArgs { key, policies, plan, reading, target }: UsageArgs) 
             rows.push(row(answer.parse()?));
         }
         let text = match as_json {
-            true => escape::json(&json!({ "usage": answers })),
+            true => json!({ "usage": answers }).to_string(),
             false => table(["POLICY", "PLAN", "LIMIT", "USED", "RESERVED", "DEBT", "REMAINING", "RESETS"], rows),
         };
         Ok((text, ExitCode::SUCCESS))

@@ -3,7 +3,7 @@
 use clap::{Args, ValueEnum};
 use serde_json::{Map, Value, json};
 
-use crate::times::duration_ms;
+use crate::times::duration_within;
 
 /// What to change in a policy.
 #[derive(Args, Default)]
@@ -34,7 +34,7 @@ pub struct Change {
     #[arg(long, value_name = "ZONE")]
     time_zone: Option<String>,
     /// For a calendar: sends an operational event when a key has used these percentages of its quota, such as 80,100.
-    #[arg(long, value_name = "PERCENT", value_delimiter = ',')]
+    #[arg(long, value_name = "PERCENT", value_delimiter = ',', value_parser = percent)]
     notify_at: Vec<u8>,
     /// Undoes --notify-at.
     #[arg(long, conflicts_with = "notify_at")]
@@ -44,7 +44,7 @@ pub struct Change {
     #[arg(long, value_enum)]
     on_unavailable: Option<OnUnavailable>,
     /// How long a check waits for the shard before --on-unavailable decides, from 10ms to 2s. Default: 250ms.
-    #[arg(long, value_name = "DURATION", value_parser = duration_ms)]
+    #[arg(long, value_name = "DURATION", value_parser = duration_within("10ms", "2s"))]
     timeout: Option<u64>,
     /// Always allows this key, or all keys that begin like it if it ends in *. Can be repeated.
     #[arg(long, value_name = "KEY")]
@@ -66,7 +66,9 @@ pub struct Change {
 
 #[derive(Clone, Copy, ValueEnum)]
 enum Algorithm {
+    #[value(alias = "token_bucket")]
     TokenBucket,
+    #[value(alias = "sliding_window")]
     SlidingWindow,
     Calendar,
     Concurrency,
@@ -77,6 +79,10 @@ enum OnUnavailable {
     Local,
     Allow,
     Deny,
+}
+
+fn percent(text: &str) -> Result<u8, &'static str> {
+    text.trim_matches([' ', '%']).parse().map_err(|_| "it must be a whole number from 1 to 100")
 }
 
 fn own_limit(text: &str) -> Result<(String, Value), String> {
@@ -107,6 +113,11 @@ impl Change {
         });
         if let Some(algorithm) = algorithm {
             prepare_for(algorithm, policy);
+        }
+        // A burst that is the default follows its rate.
+        let amount = policy.get("rate").and_then(|rate| rate.as_str()?.split('/').next()?.parse::<u64>().ok());
+        if self.rate.is_some() && policy.get("burst").and_then(Value::as_u64) == amount {
+            policy.remove("burst");
         }
         if self.has_limit() {
             remove(policy, &["rate", "limit", "default"]);
@@ -189,6 +200,13 @@ mod tests {
         assert_eq!(own_limit("a=b=50/s:500"), Ok(("a=b".to_owned(), json!({ "rate": "50/s", "burst": 500 }))));
         assert_eq!(own_limit("alice=50/s"), Ok(("alice".to_owned(), json!({ "rate": "50/s" }))));
         assert!(own_limit("alice").is_err() && own_limit("alice=50/s:many").is_err());
+    }
+
+    #[test]
+    fn a_default_burst_follows_its_rate() {
+        let Value::Object(mut policy) = json!({ "rate": "2/s", "burst": 2 }) else { unreachable!() };
+        Change { rate: Some("200/s".to_owned()), ..Change::default() }.apply(&mut policy);
+        assert_eq!(policy.get("burst"), None);
     }
 
     #[test]

@@ -16,6 +16,7 @@ use self::{
 };
 use crate::{
     client::{Answer, Client, Question},
+    escape::argument,
     failure::Failure,
     output::{Format, Reading, print},
     target::Target,
@@ -134,7 +135,10 @@ pub async fn run(command: PolicyCommand) -> Result<ExitCode, Failure> {
 
 /// What to type if there is no such policy.
 pub fn unknown(name: &str) -> String {
-    format!("`onceward policy list` shows all policies. To create this one: onceward policy set {name} 10/min")
+    format!(
+        "`onceward policy list` shows all policies. To create this one: onceward policy set {} 10/min",
+        argument(name)
+    )
 }
 
 async fn set(SetArgs { name, change, format, target }: SetArgs) -> Result<ExitCode, Failure> {
@@ -142,7 +146,7 @@ async fn set(SetArgs { name, change, format, target }: SetArgs) -> Result<ExitCo
     let client = target.client()?;
     let mut policy = stored(&client, &path).await?;
     if policy.is_empty() && !change.has_limit() {
-        let example = format!("onceward policy set {name} 10/min --burst 20");
+        let example = format!("onceward policy set {} 10/min --burst 20", argument(&name));
         return Err(Failure::new(format!("the policy {name} is new and needs a rate")).with_advice(example));
     }
     change.apply(&mut policy);

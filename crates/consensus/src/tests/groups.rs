@@ -197,7 +197,7 @@ async fn a_failing_disk_is_told_and_acknowledges_nothing() {
 /// This test runs on a paused clock that jumps to the next timer, and its log writer writes only when the test says so.
 #[tokio::test(start_paused = true)]
 async fn a_member_whose_disk_hung_for_minutes_goes_on() {
-    let (me, dir) = (member(1, 0), tempfile::tempdir().unwrap());
+    let me = member(1, 0);
     let store: Arc<dyn Store> = Arc::new(MemoryStore::new());
     let queued = Arc::new(Notify::new());
     let told = Arc::clone(&queued);
@@ -206,7 +206,7 @@ async fn a_member_whose_disk_hung_for_minutes_goes_on() {
     let links = Arc::new(Wire { me, wires: Arc::default() });
     let clock = Arc::new(RealClock(Instant::now()));
     let on_fatal = Arc::new(|what| panic!("{what}"));
-    let group = Group::open(config(me, &dir), store, writer, links, clock, on_fatal).await.unwrap();
+    let group = Group::open(config(me), store, writer, links, clock, on_fatal).await.unwrap();
     group.run();
     let founded = group.clone();
     let founding = tokio::spawn(async move { founded.initialize([me].into()).await });

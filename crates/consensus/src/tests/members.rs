@@ -10,7 +10,6 @@ use bytes::Bytes;
 use futures::future::join_all;
 use onceward_core::time::ShardTime;
 use onceward_storage::{LogWriter, MemoryStore, Store};
-use tempfile::TempDir;
 use tokio::time::{Instant, timeout};
 
 use super::{Cluster, RealClock, SlowDisk, Wire, config, has_policy, member, until, write};
@@ -90,7 +89,6 @@ fn blank(index: u64) -> Entry {
 struct Follower {
     group: Group,
     fatal: Arc<Mutex<Vec<String>>>,
-    _dir: TempDir,
 }
 
 const FIRST_LEADER: u16 = 1;
@@ -98,16 +96,16 @@ const SECOND_LEADER: u16 = 2;
 
 impl Follower {
     async fn start(disk: SlowDisk) -> Follower {
-        let (me, dir) = (member(3, 0), tempfile::tempdir().unwrap());
+        let me = member(3, 0);
         let store: Arc<dyn Store> = Arc::new(disk);
         let writer = LogWriter::start(Arc::clone(&store), Arc::new(|error| panic!("{error}")));
         let (links, clock) = (Arc::new(Wire { me, wires: Arc::default() }), Arc::new(RealClock(Instant::now())));
         let fatal: Arc<Mutex<Vec<String>>> = Arc::default();
         let told = Arc::clone(&fatal);
         let on_fatal = Arc::new(move |what: String| told.lock().unwrap().push(what));
-        let group = Group::open(config(me, &dir), store, writer, links, clock, on_fatal).await.unwrap();
+        let group = Group::open(config(me), store, writer, links, clock, on_fatal).await.unwrap();
         group.run();
-        let follower = Follower { group, fatal, _dir: dir };
+        let follower = Follower { group, fatal };
         follower.append(FIRST_LEADER, None, 0..20).await.unwrap();
         follower.until_applied(2).await;
         follower
@@ -150,14 +148,14 @@ impl Follower {
 
 /// Returns the transfer and the chunks that `leader` would send for a state with `entries` applied entries.
 fn snapshot(leader: u16, entries: u64) -> (Transfer, Vec<SnapshotPiece>) {
-    let (me, dir) = (member(leader, 0), tempfile::tempdir().unwrap());
-    let state = State::open(&config(me, &dir), Arc::new(MemoryStore::new())).unwrap();
+    let me = member(leader, 0);
+    let state = State::open(&config(me), Arc::new(MemoryStore::new())).unwrap();
     (0..entries).for_each(|index| drop(state.apply(blank(index)).unwrap()));
-    let mut file = state.write_snapshot().unwrap();
     let vote = Vote::new_committed(leader.into(), me.to_u64());
-    let transfer = Transfer { vote, number: 1, bytes: file.bytes() };
+    let transfer = Transfer { vote, number: 1, bytes: 0 };
     let mut offset = 0;
-    let pieces = std::iter::from_fn(|| file.next_piece().unwrap()).map(|bytes| {
+    let pieces = state.pieces().unwrap().map(|piece| {
+        let bytes = piece.unwrap().0.into();
         let piece = SnapshotPiece { transfer, offset, bytes };
         offset += piece.bytes.len() as u64;
         piece

@@ -28,7 +28,6 @@ use onceward_core::{
 };
 use onceward_storage::{Family, LogWriter, MemoryStore, Op, StorageError, Store, StoreStats, StoreView, WriteSet};
 use onceward_transport::{CallError, Lane, Links, RefusalCode, Request};
-use tempfile::TempDir;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{Group, GroupConfig, ProposeError, StateHash, Timing};
@@ -218,8 +217,8 @@ fn sync_time(me: MemberId) -> Duration {
     Duration::from_millis(if me.node.0.is_multiple_of(3) { 20 } else { 2 })
 }
 
-pub(crate) fn config(me: MemberId, dir: &TempDir) -> GroupConfig {
-    let mut config = GroupConfig::new(ShardId::SYSTEM, me, dir.path().to_owned());
+pub(crate) fn config(me: MemberId) -> GroupConfig {
+    let mut config = GroupConfig::new(ShardId::SYSTEM, me);
     config.place = usize::from(me.node.0.saturating_sub(1)) % REPLICATION_FACTOR;
     config.timing = Timing {
         heartbeat: Duration::from_millis(60),
@@ -238,7 +237,6 @@ pub(crate) struct Member {
     pub(crate) disk: MemoryStore,
     pub(crate) config: GroupConfig,
     pub(crate) fatal: Arc<Mutex<Vec<String>>>,
-    pub(crate) dir: TempDir,
 }
 
 /// A cluster consists of the members of the system shard's group.
@@ -268,14 +266,13 @@ impl Cluster {
 
     /// Starts a member on `disk`. It gets a new snapshot directory at every start, so earlier snapshot files are lost.
     pub(crate) async fn start(&mut self, me: MemberId, disk: MemoryStore) {
-        let dir = tempfile::tempdir().unwrap();
-        let mut config = config(me, &dir);
+        let mut config = config(me);
         (self.tune)(&mut config);
         let fatal: Arc<Mutex<Vec<String>>> = Arc::default();
         let group = self.open(me, &disk, &config, &fatal).await;
         group.run();
         self.wires.nodes.lock().unwrap().insert(me.node, group.clone());
-        self.members.insert(me.node.0, Member { me, group, disk, config, fatal, dir });
+        self.members.insert(me.node.0, Member { me, group, disk, config, fatal });
     }
 
     /// Opens a group on `disk` without running it.
@@ -305,7 +302,6 @@ impl Cluster {
         self.wires.nodes.lock().unwrap().remove(&NodeId(node));
         assert_eq!(*member.fatal.lock().unwrap(), [""; 0], "of member {}", member.me);
         member.group.stop().await;
-        drop(member.dir);
         (member.me, disk)
     }
 

@@ -38,22 +38,22 @@ const SHARD: ShardId = ShardId(1);
 impl<S: Fn(&TempDir) -> Arc<dyn Store> + Send + Sync> StoreBuilder<Types, Log, StateMachine, TempDir> for Builder<S> {
     async fn build(&self) -> Result<(TempDir, Log, StateMachine), StorageError<Types>> {
         let dir = tempfile::tempdir().unwrap();
-        let (log, machine) = open((self.0)(&dir), &dir);
+        let (log, machine) = open((self.0)(&dir));
         Ok((dir, log, machine))
     }
 }
 
-fn open(store: Arc<dyn Store>, dir: &TempDir) -> (Log, StateMachine) {
-    let (log, state) = open_state(store, dir);
+fn open(store: Arc<dyn Store>) -> (Log, StateMachine) {
+    let (log, state) = open_state(store);
     let machine = StateMachine::new(state, log.clone(), Arc::new(|what| panic!("{what}")));
     (log, machine)
 }
 
-fn open_state(store: Arc<dyn Store>, dir: &TempDir) -> (Log, Arc<State>) {
+fn open_state(store: Arc<dyn Store>) -> (Log, Arc<State>) {
     let writer = LogWriter::start(Arc::clone(&store), Arc::new(|error| panic!("{error}")));
     let clock = Arc::new(GroupClock::new(Arc::new(RealClock(Instant::now())), None));
     // The suite calls its own node 0.
-    let mut config = config(member(0, 0), dir);
+    let mut config = config(member(0, 0));
     config.shard = SHARD;
     let log = Log::open(SHARD, config.me, Arc::clone(&store), writer, clock).unwrap();
     (log, Arc::new(State::open(&config, store).unwrap()))
@@ -89,9 +89,8 @@ async fn the_storage_does_on_the_simulated_disk_what_openraft_asks_of_one() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_entry_is_applied_only_when_it_is_on_disk_here() {
     let disk = MemoryStore::new();
-    let dir = tempfile::tempdir().unwrap();
     // The sync takes longer than anything else in this test.
-    let (mut log, mut machine) = open(Arc::new(SlowDisk::new(disk.clone(), Duration::from_millis(200))), &dir);
+    let (mut log, mut machine) = open(Arc::new(SlowDisk::new(disk.clone(), Duration::from_millis(200))));
     let entry = blank(1, 0);
     log.append([entry.clone()], IOFlushed::noop()).await.unwrap();
     machine.apply(futures::stream::iter([Ok((entry, None))])).await.unwrap();
@@ -106,8 +105,7 @@ fn stamped(index: u64, commands: Vec<Command>) -> Entry {
 
 #[test]
 fn a_read_that_takes_its_time_holds_up_no_entry_and_sees_nothing_of_it() {
-    let dir = tempfile::tempdir().unwrap();
-    let state = State::open(&config(member(1, 0), &dir), Arc::new(MemoryStore::new())).unwrap();
+    let state = State::open(&config(member(1, 0)), Arc::new(MemoryStore::new())).unwrap();
     state.apply(stamped(1, Vec::new())).unwrap();
     // If the read held a lock that applying or flushing needs, this would deadlock.
     state.read(|rows| {
@@ -120,10 +118,9 @@ fn a_read_that_takes_its_time_holds_up_no_entry_and_sees_nothing_of_it() {
 
 #[test]
 fn rows_are_read_and_written_behind_while_an_entry_waits_for_the_disk() {
-    let dir = tempfile::tempdir().unwrap();
     let disk = SlowDisk::new(MemoryStore::new(), Duration::ZERO);
     let (reads, begun) = (Arc::clone(&disk.reads), Arc::clone(&disk.reads_begun));
-    let state = State::open(&config(member(1, 0), &dir), Arc::new(disk)).unwrap();
+    let state = State::open(&config(member(1, 0)), Arc::new(disk)).unwrap();
     let state = &state;
     state.apply(stamped(1, Vec::new())).unwrap();
     std::thread::scope(|scope| {
@@ -146,10 +143,9 @@ fn rows_are_read_and_written_behind_while_an_entry_waits_for_the_disk() {
 
 #[test]
 fn rows_are_applied_and_read_while_the_engine_stalls_a_write_of_rows() {
-    let dir = tempfile::tempdir().unwrap();
     let disk = SlowDisk::new(MemoryStore::new(), Duration::ZERO);
     let stall = Arc::clone(&disk.rows);
-    let state = State::open(&config(member(1, 0), &dir), Arc::new(disk)).unwrap();
+    let state = State::open(&config(member(1, 0)), Arc::new(disk)).unwrap();
     let state = &state;
     state.apply(stamped(1, Vec::new())).unwrap();
     std::thread::scope(|scope| {
@@ -171,16 +167,11 @@ fn rows_are_applied_and_read_while_the_engine_stalls_a_write_of_rows() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_is_written_behind_a_snapshot_that_may_not_have_reached_the_disk() {
-    let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
     let disk = MemoryStore::new();
-    let (log, state) = open_state(Arc::new(disk.clone()), &dirs[0]);
-    let (_, elsewhere) = open_state(Arc::new(MemoryStore::new()), &dirs[1]);
+    let (log, state) = open_state(Arc::new(disk.clone()));
+    let (_, elsewhere) = open_state(Arc::new(MemoryStore::new()));
     elsewhere.apply(stamped(1, Vec::new())).unwrap();
-    let (mut file, mut install) = (elsewhere.write_snapshot().unwrap(), state.begin_install());
-    while let Some(piece) = file.next_piece().unwrap() {
-        install.take(&piece).unwrap();
-    }
-    let snapshot = state.loaded(install.finish().unwrap()).unwrap();
+    let snapshot = state.loaded(state.load(&elsewhere).unwrap()).unwrap();
     let mut machine = StateMachine::new(Arc::clone(&state), log, Arc::new(|what| panic!("{what}")));
     disk.fail_next_sync();
     machine.install_snapshot(&snapshot.meta, snapshot.snapshot).await.unwrap_err();
@@ -190,8 +181,7 @@ async fn nothing_is_written_behind_a_snapshot_that_may_not_have_reached_the_disk
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_vote_is_on_disk_when_it_is_given_and_the_committed_position_with_the_next_append() {
     let disk = MemoryStore::new();
-    let dir = tempfile::tempdir().unwrap();
-    let (mut log, _machine) = open(Arc::new(disk.clone()), &dir);
+    let (mut log, _machine) = open(Arc::new(disk.clone()));
     let vote = Vote::new_committed(7, 3);
     log.save_vote(&vote).await.unwrap();
     assert_eq!(positions_on_disk(&disk.crash(), SHARD).unwrap().vote, Some(vote));
@@ -206,8 +196,7 @@ async fn a_vote_is_on_disk_when_it_is_given_and_the_committed_position_with_the_
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_log_is_cut_and_purged_in_the_order_in_which_it_was_asked_for() {
     let disk = MemoryStore::new();
-    let dir = tempfile::tempdir().unwrap();
-    let (mut log, _machine) = open(Arc::new(disk.clone()), &dir);
+    let (mut log, _machine) = open(Arc::new(disk.clone()));
     append(&mut log, (0..10).map(|index| blank(1, index)).collect()).await;
     let all = log.bytes();
     log.truncate_after(Some(log_id(1, 5))).await.unwrap();
@@ -235,8 +224,7 @@ async fn a_log_is_cut_and_purged_in_the_order_in_which_it_was_asked_for() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_log_with_a_hole_or_garbage_is_refused() {
     let disk = MemoryStore::new();
-    let dir = tempfile::tempdir().unwrap();
-    let (mut log, _machine) = open(Arc::new(disk.clone()), &dir);
+    let (mut log, _machine) = open(Arc::new(disk.clone()));
     append(&mut log, (0..3).map(|index| blank(1, index)).collect()).await;
     for (key, value) in [(keys::log_entry(SHARD, 0), None), (keys::log_entry(SHARD, 2), Some(b"\x07garbage"))] {
         let damaged = disk.crash();

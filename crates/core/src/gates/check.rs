@@ -59,6 +59,14 @@ impl GateSpec {
     /// Says what is allowed, but probably not meant. Each warning is a sentence.
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
+        if let Some(Slot { part, .. }) =
+            self.account.iter().filter_map(KeyTemplate::only_slot).find(|it| it.is_told_by_proxy())
+        {
+            warnings.push(format!(
+                "account counts only from the proxies in http.trusted_proxies, and all other requests get 401; if it is the client's \
+                 API key, write {{{part}|hash}}"
+            ));
+        }
         if self.jwt.as_ref().is_some_and(|jwt| jwt.audience.is_none()) {
             warnings.push(
                 "jwt has no audience, so this gate also accepts tokens that were made for other services".to_owned(),

@@ -300,7 +300,7 @@ pub(super) fn find<'p>(parts: &'p impl Parts, part: &Part) -> Result<Option<Cow<
 }
 
 impl Slot {
-    fn is_told_by_proxy(&self) -> bool {
+    pub(super) fn is_told_by_proxy(&self) -> bool {
         matches!(self.part, Part::Header(_)) && !self.filters.contains(&Filter::Hash)
     }
 
@@ -473,6 +473,7 @@ mod tests {
         assert_eq!(plan(&gate, "/a", &Request(Some("twice"), true)), Err(PlanError::Twice(header)));
 
         gate.account = Some(KeyTemplate::parse("{header.x-user}").expect("valid"));
+        assert!(gate.warnings()[0].ends_with("write {header.x-user|hash}"));
         assert_eq!(plan(&gate, "/a", &Request(Some("ann"), false)), Err(PlanError::NoAccount), "anybody can write it");
         let account = plan(&gate, "/a", &Request(Some("ann"), true)).expect("a plan").account;
         assert_eq!(account, Some(Account::parse("ann").expect("valid")));

@@ -21,6 +21,9 @@ pub struct BeginCommand {
     pub attempt: AttemptId,
     /// Display time of the node that received the call.
     pub wall_ms: u64,
+    /// The method and path of a gate's request, for the person who may have to settle the key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub request: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -77,6 +80,7 @@ impl BeginCommand {
             on_lease_expiry: self.on_lease_expiry,
             lease_ends_at: tx.now.plus_us(self.lease_us),
             lease_ends_wall_ms: self.wall_ms.saturating_add(self.lease_us / 1_000),
+            request: self.request.clone(),
         };
         let (token, lease) = (tx.next_token()?, attempt.lease(tx.now));
         let record = Record {

@@ -26,6 +26,9 @@ pub struct RecordSummary {
     /// Only for a completed record, like the next one.
     pub completed_wall_ms: Option<u64>,
     pub expires_wall_ms: Option<u64>,
+    /// The method and path of a gate's request, until the record is completed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub request: Option<String>,
 }
 
 /// A page of records. It may be short or even empty without being the last one.
@@ -73,6 +76,7 @@ fn summary(key: Key, record: &Record, now: ShardTime) -> Option<RecordSummary> {
         lease_expires_wall_ms: record.attempt().map(|attempt| attempt.lease_ends_wall_ms),
         completed_wall_ms: completion.map(|completion| completion.completed_wall_ms),
         expires_wall_ms: completion.map(|completion| record.expires_wall_ms(completion)),
+        request: record.attempt().and_then(|attempt| attempt.request.clone()),
     })
 }
 

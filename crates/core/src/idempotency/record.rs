@@ -56,6 +56,8 @@ pub(super) struct Attempt {
     pub(super) lease_ends_at: ShardTime,
     /// Display time.
     pub(super) lease_ends_wall_ms: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) request: Option<String>,
 }
 
 /// A message that was published by a completion, or before with the same content.

@@ -10,8 +10,8 @@ use crate::{cluster::NodeId, format::Capability};
 pub enum Order {
     /// For a member, this changes its address and ends its draining.
     Join { node: NodeId, peer_address: String },
-    /// For an awaited node, this ends the wait.
-    Drain { node: NodeId },
+    /// It drains all of them or none. For an awaited node, this ends the wait.
+    Drain { nodes: Vec<NodeId> },
     /// The number is one of [`REPLICA_COUNTS`](super::REPLICA_COUNTS).
     Replicas(u8),
 }
@@ -22,6 +22,8 @@ pub enum OrderRefusal {
     NotRisen,
     #[error("there is no node {0}")]
     NoSuchNode(NodeId),
+    #[error("there is no node {0} any more: it was drained")]
+    WasDrained(NodeId),
     #[error("a cluster has at most {NODES_MAX} nodes")]
     TooManyNodes,
     #[error("node {0} has this peer address")]
@@ -45,7 +47,12 @@ impl Layout {
     pub fn obey(&mut self, order: &Order, healthy: &BTreeSet<NodeId>) -> Result<(), OrderRefusal> {
         match *order {
             Order::Join { node, ref peer_address } => self.join(node, peer_address, healthy),
-            Order::Drain { node } => self.drain(node, healthy),
+            Order::Drain { ref nodes } => {
+                let mut drained = self.clone();
+                nodes.iter().try_for_each(|node| drained.drain(*node, healthy))?;
+                *self = drained;
+                Ok(())
+            }
             Order::Replicas(replicas) => {
                 let nodes = self.staying().count();
                 if replicas > self.replicas && usize::from(replicas) > nodes {

@@ -12,8 +12,16 @@ use crate::cluster::{NodeId, ShardId};
 pub struct Survey {
     /// These nodes answer and have room.
     pub healthy: BTreeSet<NodeId>,
+    /// These nodes answer and vote, but take no replica.
+    pub full: BTreeSet<NodeId>,
     pub leaders: BTreeMap<ShardId, NodeId>,
     pub bytes: BTreeMap<ShardId, u64>,
+}
+
+impl Survey {
+    pub fn is_up(&self, node: NodeId) -> bool {
+        self.healthy.contains(&node) || self.full.contains(&node)
+    }
 }
 
 /// A shard gains a voter, loses one, or both.
@@ -29,6 +37,7 @@ pub struct Move {
 struct Rank {
     only_balances: bool,
     gives_up_staying: bool,
+    gives_up_live: bool,
     gives_up_healthy: bool,
     /// These two are what the move adds to the sums of squares: of the shard's voters in each zone, and of the replicas on each node.
     zones: i64,
@@ -44,7 +53,7 @@ impl Layout {
         if led().any(|shard| self.shard(shard).is_moving()) {
             return None;
         }
-        let may_balance = self.nodes.keys().all(|node| survey.healthy.contains(node));
+        let may_balance = self.nodes.keys().all(|node| survey.is_up(*node));
         let ranked = led().flat_map(|shard| self.possible_moves(shard, survey)).map(|it| (self.rank(it, survey), it));
         let useful =
             ranked.filter(|(rank, _)| !rank.only_balances || (may_balance && (rank.zones, rank.load) < (0, 0)));
@@ -69,7 +78,7 @@ impl Layout {
         let all_well = Survey {
             healthy: self.nodes.keys().copied().collect(),
             leaders: self.shard_ids().map(|shard| (shard, NodeId(0))).collect(),
-            bytes: BTreeMap::new(),
+            ..Survey::default()
         };
         !self.is_stored()
             || (self.awaited.is_empty()
@@ -78,14 +87,36 @@ impl Layout {
                 && self.next_move(&all_well).is_none())
     }
 
-    /// Returns how many voters a shard should have. Four would survive no more failures than three.
-    fn voters_wanted(&self, shard: ShardId) -> usize {
-        let nodes = self.staying().count();
-        let most = if shard.is_system() && nodes >= VOTERS_MAX { VOTERS_MAX } else { usize::from(self.replicas) };
-        nodes.min(most)
+    /// Returns the zones without which a shard would have no majority, each with those shards.
+    pub fn vital_zones(&self) -> BTreeMap<&str, Vec<ShardId>> {
+        let mut vital = BTreeMap::<_, Vec<_>>::new();
+        for shard in self.shard_ids() {
+            let zones: Vec<&str> = self.voters(shard).iter().map(|node| self.nodes[node].zone.as_str()).collect();
+            let is_vital = |zone: &&str| 2 * zones.iter().filter(|other| *other == zone).count() >= zones.len();
+            for zone in zones.iter().copied().filter(is_vital).collect::<BTreeSet<_>>() {
+                vital.entry(zone).or_default().push(shard);
+            }
+        }
+        vital
     }
 
-    /// Returns the moves that bring a shard nearer to its number of voters or keep that, and leave it a healthy majority.
+    /// Returns how many voters a shard should have. Four would survive no more failures than three. The system shard has five,
+    /// unless only the number of the other shards would survive the loss of any zone.
+    fn voters_wanted(&self, shard: ShardId) -> usize {
+        let (nodes, replicas) = (self.staying().count(), usize::from(self.replicas));
+        let has_five =
+            shard.is_system() && nodes >= VOTERS_MAX && (self.can_spread(VOTERS_MAX) || !self.can_spread(replicas));
+        nodes.min(if has_five { VOTERS_MAX } else { replicas })
+    }
+
+    /// Returns whether this odd number of voters can be placed so that each zone has a minority.
+    fn can_spread(&self, voters: usize) -> bool {
+        let mut sizes = BTreeMap::<&str, usize>::new();
+        self.staying().for_each(|node| *sizes.entry(&self.nodes[&node].zone).or_default() += 1);
+        sizes.values().map(|size| *size.min(&(voters / 2))).sum::<usize>() >= voters
+    }
+
+    /// Returns the moves that bring a shard nearer to its number of voters or keep that, and leave it a majority that is up.
     fn possible_moves(&self, id: ShardId, survey: &Survey) -> Vec<Move> {
         let shard = self.shard(id);
         let voters: Vec<NodeId> = shard.with_role(Role::Voter).collect();
@@ -97,7 +128,7 @@ impl Layout {
         let moves = froms.iter().flat_map(|&from| tos.iter().map(move |&to| Move { shard: id, from, to }));
         let keeps_majority = |Move { from, to, .. }: &Move| {
             let after = || voters.iter().filter(|node| Some(**node) != *from).chain(to);
-            after().filter(|node| survey.healthy.contains(node)).count() > after().count() / 2
+            after().filter(|node| survey.is_up(**node)).count() > after().count() / 2
         };
         moves.filter(keeps_majority).collect()
     }
@@ -118,6 +149,7 @@ impl Layout {
         Rank {
             only_balances: gives_up_staying && to.is_some(),
             gives_up_staying,
+            gives_up_live: from.is_some_and(|node| survey.is_up(node)),
             gives_up_healthy: from.is_some_and(|node| survey.healthy.contains(&node)),
             zones: to.map_or(0, in_zone) - from.map_or(0, in_zone),
             load: to.map_or(0, load) - from.map_or(0, load),

@@ -30,6 +30,9 @@ pub struct ItemOptions {
     pub plan: PlanChoice,
     /// The cost is reserved for this long, under the request_id of the check. Without an id, only a peek can have it.
     pub lease_us: Option<u64>,
+    /// The key's own tenant may not settle, extend or refund what this takes.
+    #[serde(default, skip_serializing_if = "codec::is_default")]
+    pub is_guarded: bool,
 }
 
 /// Names a hold across its retries: the request_id's hash where there is one, else the coordinator's nonce.

@@ -691,6 +691,7 @@ fn the_size_of_a_command_is_never_underestimated_and_the_largest_fits_an_entry()
                 on_lease_expiry: OnLeaseExpiry::Takeover,
                 attempt,
                 wall_ms: u64::MAX,
+                request: None,
             }));
         }
         let token = u64::MAX;

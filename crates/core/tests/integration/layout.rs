@@ -1,6 +1,6 @@
 //! Layouts: whatever is ordered, the moves come to an end, keep majorities, spread the replicas, and use no name twice.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use onceward_core::{
     cluster::{Generation, Manifest, NodeEntry, NodeId, ShardId},
@@ -19,7 +19,7 @@ fn join(id: u16) -> Order {
 }
 
 fn drain(id: u16) -> Order {
-    Order::Drain { node: NodeId(id) }
+    Order::Drain { nodes: vec![NodeId(id)] }
 }
 
 /// Does what the planner and the leaders of the shards do.
@@ -48,7 +48,7 @@ impl Model {
             let (up, down): (Vec<_>, Vec<_>) = self.voters(shard).into_iter().partition(|id| healthy.contains(id));
             (up.len() > down.len()).then(|| (shard, up[0]))
         };
-        Survey { leaders: self.layout.shard_ids().filter_map(leader).collect(), healthy, bytes: BTreeMap::new() }
+        Survey { leaders: self.layout.shard_ids().filter_map(leader).collect(), healthy, ..Survey::default() }
     }
 
     fn voters(&self, shard: ShardId) -> Vec<NodeId> {
@@ -139,12 +139,16 @@ proptest! {
         let zones = zones_of(&layout.nodes.keys().copied().collect::<Vec<_>>());
         for shard in layout.shard_ids() {
             let voters = model.voters(shard);
-            prop_assert_eq!(voters.len(), if shard.is_system() && nodes >= 5 { 5 } else { nodes.min(replicas) });
+            let may_have_five = shard.is_system() && nodes >= 5;
+            let has_its_number = if voters.len() == 5 { may_have_five || replicas == 5 } else { voters.len() == nodes.min(replicas) };
+prop_assert!(has_its_number);
+            prop_assert!(!may_have_five || zones > 2 || voters.len() == 5);
             prop_assert_eq!(zones_of(&voters), zones.min(voters.len()));
             let places: BTreeSet<u8> = layout.shard(shard).replicas.iter().map(|replica| replica.place).collect();
             prop_assert_eq!(places.len(), layout.shard(shard).replicas.len());
         }
         prop_assert_eq!(layout.shard(ShardId::SYSTEM).replicas.len(), nodes);
+        prop_assert!(zones < 3 || replicas == 5 || layout.vital_zones().is_empty(), "{:?}", layout.vital_zones());
         let loads = model.loads();
         prop_assert!(zones > 1 || loads.iter().max().unwrap() - loads.iter().min().unwrap() <= 1, "{:?}", loads);
     }
@@ -165,6 +169,38 @@ fn nine_nodes_get_their_shares_with_the_fewest_moves_and_lead_in_turn() {
     assert!((1..100).contains(&handovers.count()));
     let leads = |node| survey.leaders.iter().filter(|(shard, leader)| !shard.is_system() && leader.0 == node).count();
     assert!((1..=9).all(|node| leads(node) <= 2), "{survey:?}");
+}
+
+#[test]
+fn the_system_shard_has_five_voters_unless_that_lets_a_zone_stop_it() {
+    for (zones, voters, vital) in [("aaabc", 3, ""), ("aabbc", 5, ""), ("aaabb", 5, "ab")] {
+        let mut model = Model::new(5, 6, 1);
+        model.layout.nodes.values_mut().zip(zones.chars()).for_each(|(node, zone)| node.zone = zone.into());
+        model.settle();
+        assert_eq!(model.voters(ShardId::SYSTEM).len(), voters, "{zones}");
+        assert_eq!(model.layout.vital_zones().into_keys().collect::<String>(), vital, "{zones}");
+    }
+}
+
+#[test]
+fn full_nodes_give_replicas_away_and_get_none() {
+    let mut model = Model::new(3, 4, 1);
+    (4..=6).for_each(|id| model.order(&join(id)).unwrap());
+    let (full, healthy) = ([1, 2, 3].map(NodeId).into(), [4, 5, 6].map(NodeId).into());
+    let survey = Survey { full, healthy, ..model.survey() };
+    let settle = |layout: &mut Layout| {
+        while let Some(chosen) = layout.next_move(&survey) {
+            assert!(chosen.to.is_none_or(|to| survey.healthy.contains(&to)));
+            layout.begin_move(chosen);
+            layout.finish_move(chosen.shard);
+        }
+        layout.release_drained();
+    };
+    settle(&mut model.layout);
+    assert_eq!(model.loads(), [2; 6]);
+    model.layout.obey(&Order::Drain { nodes: survey.full.iter().copied().collect() }, &survey.healthy).unwrap();
+    settle(&mut model.layout);
+    assert_eq!(model.loads(), [4; 3]);
 }
 
 #[test]
@@ -193,6 +229,8 @@ fn orders_that_would_cost_replicas_or_a_majority_are_refused_and_change_nothing(
     assert_eq!(refused(&mut model, at(4, "n1:4101")), OrderRefusal::AddressTaken(NodeId(1)));
     assert!(matches!(refused(&mut model, at(1, "other:1")), OrderRefusal::IsMember { .. }));
     model.order(&join(4)).unwrap();
+    let both = Order::Drain { nodes: vec![NodeId(3), NodeId(4)] };
+    assert_eq!(refused(&mut model, both), OrderRefusal::TooFewLeft { needed: 3, left: 2 });
     model.down.insert(NodeId(2));
     assert_eq!(refused(&mut model, drain(3)), OrderRefusal::TooFewHealthy { needed: 3, down: vec![NodeId(2)] });
     model.order(&drain(2)).unwrap();

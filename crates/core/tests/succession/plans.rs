@@ -74,7 +74,7 @@ impl World {
     pub fn item(&self, at: usize, bucket: usize, cost: u64) -> CheckItem {
         let named = self.named[bucket][usize::from(at + 1 < self.leaders.len())];
         let plan = named.map_or(PlanChoice::Assigned, |plan| PlanChoice::Named(plan.into()));
-        CheckItem { options: ItemOptions { plan, lease_us: None }, ..item(bucket, cost) }
+        CheckItem { options: ItemOptions { plan, lease_us: None, is_guarded: false }, ..item(bucket, cost) }
     }
 
     pub fn switch_plan(&mut self) {
@@ -95,7 +95,7 @@ impl World {
                     .last_mut()
                     .unwrap()
                     .queue
-                    .push(LeaseCommand { request_id: request_id.clone(), items }.into());
+                    .push(LeaseCommand { request_id: request_id.clone(), items, by_tenant: false }.into());
             }
         }
     }

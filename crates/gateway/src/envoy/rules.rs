@@ -315,6 +315,21 @@ mod tests {
     }
 
     #[test]
+    fn aliases_that_multiply_are_refused_before_they_are_expanded() {
+        let text = |levels| {
+            let level = |at: usize| {
+                let below = (0..12).map(|key| format!("{{key: k{key}, descriptors: *l{at}}}")).collect::<Vec<_>>();
+                format!("- {{key: a{at}, descriptors: &l{} [{}]}}\n", at + 1, below.join(", "))
+            };
+            let levels: String = (0..levels).map(level).collect();
+            format!("domain: d\ndescriptors:\n- {{key: a, descriptors: &l0 [{{key: k}}]}}\n{levels}")
+        };
+        assert!(Domain::parse(&text(3)).is_ok());
+        let Err(ConfigError(refusal)) = Domain::parse(&text(20)) else { panic!("it was accepted") };
+        assert!(refusal.starts_with("with its aliases written out") && refusal.ends_with("at line 8"), "{refusal}");
+    }
+
+    #[test]
     fn the_most_specific_rule_of_the_same_depth_holds() {
         let domain = domain(
             "- {key: ip, limit: any;}\n- {key: ip, value: 10.*, limit: pattern;}\n- {key: ip, value: 10.0.0.5, limit: exact;}\n\

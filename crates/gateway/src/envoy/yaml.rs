@@ -5,6 +5,7 @@
 
 use std::fmt::Display;
 
+use onceward_api::yaml_aliases;
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::Value;
 use serde_saphyr::{Budget, DuplicateKeyPolicy, Error, NonFiniteFloatPolicy, Options, Spanned};
@@ -120,6 +121,7 @@ const FIELDS: [&str; 16] = [
 pub(super) fn read(text: &str, warnings: &mut Warnings) -> Result<DomainIn, ConfigError> {
     // Some editors begin a text with this mark.
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+    yaml_aliases::check(text, &budget(text)).map_err(ConfigError)?;
     let strict = match serde_saphyr::from_str_with_options(text, options(text, DuplicateKeyPolicy::Error)) {
         Ok(read) => return Ok(read),
         Err(error) => error,
@@ -138,20 +140,23 @@ pub(super) fn read(text: &str, warnings: &mut Warnings) -> Result<DomainIn, Conf
     Ok(first)
 }
 
+/// The budget bounds what aliases expand to. What is written out in the text doesn't count.
+fn budget(text: &str) -> Budget {
+    let mut budget = Budget::default();
+    budget.max_depth = DEPTH_MAX;
+    budget.max_nodes += text.len() / 2;
+    budget.max_events += text.len();
+    budget.enforce_alias_anchor_ratio = false;
+    budget
+}
+
 fn options(text: &str, duplicate_keys: DuplicateKeyPolicy) -> Options {
-    // The budget bounds what aliases expand to. What is written out in the text doesn't count.
-    let usual = Budget::default();
     serde_saphyr::options! {
         with_snippet: false,
         duplicate_keys: duplicate_keys,
         legacy_octal_numbers: true,
         non_finite_float_policy: NonFiniteFloatPolicy::AsString,
-        budget: serde_saphyr::budget! {
-            max_depth: DEPTH_MAX,
-            max_nodes: usual.max_nodes + text.len() / 2,
-            max_events: usual.max_events + text.len(),
-            enforce_alias_anchor_ratio: false,
-        },
+        budget: Some(budget(text)),
     }
 }
 

@@ -45,16 +45,18 @@ use leases::{Leases, Tab};
 use onceward_core::{
     gates::{Found, HostHeader, RouteSpec},
     idempotency::Account,
+    seams::Entropy,
     system::Gate,
 };
 use onceward_http::{
     Front, Listener, REPLAYED, REQUEST_ID, RequestBody,
     call::{read_whole, require_plain},
-    check_host, fresh_id,
+    check_host,
     metrics::Metrics,
     problem::Problem,
     request_id_of, take_host,
 };
+use onceward_shard::OsEntropy;
 use onceward_trace::{Span, SpanKind};
 use servers::Turns;
 pub use servers::causes;
@@ -252,7 +254,7 @@ impl Passage {
                 spec: spec.clone(),
                 account,
                 key,
-                attempt: fresh_id().to_str().expect("hex digits").to_owned(),
+                attempt: secret_id(),
                 fingerprints: Fingerprints::of(gate, &host_of(head), &request, format),
                 target: Target { timeout: Duration::from_millis(spec.timeout_ms), ..target },
                 idle_timeout: Duration::from_millis(found.route.timeouts.idle_ms.unwrap_or(spec.timeout_ms)),
@@ -325,4 +327,9 @@ impl Passage {
         headers::to_client(response.headers_mut(), status);
         Ok(response)
     }
+}
+
+/// Returns an id for a lease or an attempt. Whoever knows it can end them, so it must be impossible to guess.
+fn secret_id() -> String {
+    format!("{:032x}", OsEntropy.nonce())
 }

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use axum::http::{HeaderMap, StatusCode, request::Parts as Head};
-use onceward_api::limits::{check, headers};
+use onceward_api::limits::{headers, refusal::refused};
 use onceward_core::{
     gates::{Found, LimitSpec, Plan, PlanError},
     limits::{CheckItem, Mode, Policy, Refusal},
@@ -117,7 +117,7 @@ impl<'v> Visit<'v> {
         told.reserve(5);
         let refuses = !answer.decision.allowed || unavailable;
         headers::write(told, items, &answer.decision.results, refuses, self.gateway.api.frontend.settings.reset_format);
-        if refuses { Err(check::refused(&answer, unavailable)) } else { Ok(()) }
+        if refuses { Err(refused(items, &answer, unavailable)) } else { Ok(()) }
     }
 }
 

@@ -1,7 +1,7 @@
 //! Records who changes the configuration or reads a secret, in the API and on the pages alike.
 //!
-//! The [`Rules`] say which operations are audited, and no other one passes through here. A change is recorded before its handler
-//! acts and again with its outcome, so that it leaves a trace if the node is killed. A secret is recorded before it is sent.
+//! Each operation and page says how it is [`Audited`]. A change is recorded before its handler acts and again with its outcome,
+//! so that it leaves a trace if the node is killed. A secret is recorded before it is sent.
 
 mod recorder;
 
@@ -12,13 +12,14 @@ use std::{
 };
 
 use axum::{
-    extract::{MatchedPath, Request, State},
+    extract::{Request, State},
     http::StatusCode,
     middleware::Next,
     response::Response,
 };
+pub use onceward_core::audit::Section;
 use onceward_core::{
-    audit::{Actor, Event, Section},
+    audit::{Actor, Event},
     cluster::NodeId,
 };
 pub(crate) use recorder::Recorder;
@@ -32,12 +33,11 @@ use crate::{
     request_id, svix,
 };
 
-/// Says how an operation or a page is audited, by its method and the pattern of its path.
-pub type Rules = fn(&str, &str) -> Option<Audited>;
-
-/// The section is that of a caller who has the right, and is bound to no account.
+/// Says how an operation or a page is audited. The section is that of a caller who has the right, and is bound to no account.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Audited {
+    /// The call is data traffic, or it changes nothing and shows no secret.
+    Unaudited,
     Change(Section),
     Secret(Section),
 }
@@ -117,20 +117,16 @@ where
     response
 }
 
-/// The layer around all pages.
-pub(crate) async fn page(State(rules): State<Rules>, request: Request, next: Next) -> Response {
-    let path = request.extensions().get::<MatchedPath>();
-    match path.and_then(|path| rules(request.method().as_str(), path.as_str())) {
-        Some(audited) => around(audited, request, |request| next.run(request)).await,
-        None => next.run(request).await,
-    }
+/// The layer around an audited page.
+pub(crate) async fn page(State(audited): State<Audited>, request: Request, next: Next) -> Response {
+    around(audited, request, |request| next.run(request)).await
 }
 
 /// Says who makes the call, and whether it has the right. Await this before anything is changed. It does nothing if the call is
 /// not audited.
 pub async fn identified(caller: &Caller, has_right: bool) {
     let Ok(call) = CALL.try_with(Arc::clone) else { return };
-    let (Audited::Change(usual) | Audited::Secret(usual)) = call.audited;
+    let (Audited::Change(usual) | Audited::Secret(usual)) = call.audited else { return };
     let section = match caller.bound_to() {
         Some(_) => Section::Tenants,
         None if has_right => usual,

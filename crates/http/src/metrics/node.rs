@@ -82,6 +82,21 @@ pub fn registry(stats: &NodeStats) -> Registry {
             "1 while the date of quotas is ahead of the wall clocks, or refuses to follow their leap",
             u64::from(stats.is_date_wrong),
         ),
+        (
+            "moves_stalled",
+            "Moves and replacements that this node can't get on with, for example for lack of space",
+            stats.stalls,
+        ),
+        (
+            "restored_deliveries_held",
+            "1 while the cluster sends no webhook, because it was restored",
+            u64::from(stats.holds_deliveries),
+        ),
+        (
+            "restored_keys_doubted",
+            "1 while the cluster refuses idempotency keys without a record, because it was restored",
+            u64::from(stats.doubts_keys),
+        ),
         ("log_kept_bytes", "Bytes of the logs of this node's replicas", stats.log_kept_bytes),
         ("shards_led", "Shards that this node leads now", stats.shards_led),
         ("store_memtable_bytes", "Memory for rows not yet in table files", store.memtable_bytes),

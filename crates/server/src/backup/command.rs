@@ -2,6 +2,7 @@
 
 use std::{
     io::{self, Write},
+    path::PathBuf,
     process::ExitCode,
     sync::Mutex,
     time::{Duration, Instant},
@@ -17,7 +18,7 @@ use serde_json::{Value, json};
 
 use super::{PATIENCE, clear_text_warning, remote::Remote};
 use crate::{
-    cli::runtime,
+    cli::{load_file, runtime},
     process::{Failure, StopSignals},
     restore,
 };
@@ -38,12 +39,27 @@ pub(crate) struct BackupArgs {
     #[arg(long)]
     json: bool,
     #[command(flatten)]
+    store: StoreArgs,
+    #[command(flatten)]
     target: Target,
+}
+
+#[derive(Args)]
+struct StoreArgs {
+    /// The settings of a node, whose section `backup` names the way to S3.
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+}
+
+impl StoreArgs {
+    fn open(self, place: &str) -> Result<Place, Error> {
+        Place::open(place, &self.config.map_or_else(S3::from_env, |file| super::s3(&load_file(file).backup)))
+    }
 }
 
 #[derive(Subcommand)]
 enum BackupCommand {
-    /// Lists the backups in a place, the oldest first. It reads only their manifests.
+    /// Lists the backups in a place, the oldest first. It reads their manifests and the sizes of their files.
     List {
         /// A directory, or s3://BUCKET/PREFIX.
         #[arg(long, value_name = "PLACE")]
@@ -51,6 +67,8 @@ enum BackupCommand {
         /// Prints the manifests as JSON.
         #[arg(long)]
         json: bool,
+        #[command(flatten)]
+        store: StoreArgs,
     },
     /// Restores a backup beside the cluster and compares its hashes. It delivers nothing.
     Verify(Box<restore::VerifyArgs>),
@@ -60,11 +78,13 @@ fn failed(error: impl ToString) -> Failure {
     Failure::Start(error.to_string())
 }
 
-pub(crate) fn run(BackupArgs { command, to, json, target }: BackupArgs) -> Result<ExitCode, Failure> {
+pub(crate) fn run(BackupArgs { command, to, json, store, target }: BackupArgs) -> Result<ExitCode, Failure> {
     let text = match command {
         Some(BackupCommand::Verify(args)) => return restore::verify(*args),
-        Some(BackupCommand::List { from, json }) => runtime()?.block_on(list(&from, json)).map_err(failed)?,
-        None => runtime()?.block_on(back_up(&to.unwrap_or_default(), json, target))?,
+        Some(BackupCommand::List { from, json, store }) => {
+            runtime()?.block_on(list(store, &from, json)).map_err(failed)?
+        }
+        None => runtime()?.block_on(back_up(store, &to.unwrap_or_default(), json, target))?,
     };
     print(&text).map(|()| ExitCode::SUCCESS).map_err(failed)
 }
@@ -74,8 +94,8 @@ fn tell(line: &str) {
     let _ = writeln!(io::stderr(), "{line}");
 }
 
-async fn back_up(to: &str, json: bool, target: Target) -> Result<String, Failure> {
-    let place = Place::open(to, &S3::from_env()).map_err(failed)?;
+async fn back_up(store: StoreArgs, to: &str, json: bool, target: Target) -> Result<String, Failure> {
+    let place = store.open(to).map_err(failed)?;
     let source = Remote::new(target.client().map_err(failed)?);
     let told_at = Mutex::new(Instant::now());
     let progress = |progress: Progress<'_>| {
@@ -105,24 +125,36 @@ async fn back_up(to: &str, json: bool, target: Target) -> Result<String, Failure
     Ok(if json { json!(manifest).to_string() } else { manifest.id })
 }
 
-async fn list(from: &str, json: bool) -> Result<String, Error> {
-    let listed = Place::open(from, &S3::from_env())?.list().await?;
-    let state = |listed: &Listed| match &listed.manifest {
-        Ok(_) => "complete",
-        Err(Error::CutOff { .. }) => "incomplete",
-        Err(Error::Damaged { .. }) => "damaged",
-        Err(_) => "too_new",
-    };
+async fn list(store: StoreArgs, from: &str, json: bool) -> Result<String, Error> {
+    let (place, mut listed) = (store.open(from)?, Vec::new());
+    for backup in place.list().await? {
+        let soundness = match &backup.manifest {
+            Ok(manifest) => place.expect_files(&backup.folder, manifest).await,
+            Err(error) => Err(error.clone()),
+        };
+        let state = match &soundness {
+            Ok(()) => "complete",
+            Err(Error::CutOff { .. }) => "incomplete",
+            Err(Error::Damaged { .. }) => "damaged",
+            Err(Error::Refused(_)) => "too_new",
+            Err(Error::Store { .. } | Error::Unavailable(_)) => "unreadable",
+        };
+        if let Some(error) = soundness.err().filter(|_| !backup.is_cut_off()) {
+            tell(&format!("onceward: warning: {error}"));
+        }
+        listed.push((backup, state));
+    }
     if json {
-        let entry = |it: &Listed| json!({ "id": it.id(), "state": state(it), "manifest": it.manifest.as_ref().ok() });
+        let entry =
+            |(it, state): &(Listed, _)| json!({ "id": it.id(), "state": state, "manifest": it.manifest.as_ref().ok() });
         return Ok(listed.iter().map(entry).collect::<Value>().to_string());
     }
-    let rows = listed.iter().map(|it| {
+    let rows = listed.iter().map(|(it, state)| {
         let [began, size, taken] = it.manifest.as_ref().map_or_else(
             |_| Default::default(),
             |it| [it.began(), size(it.bytes()), if it.scheduled { "schedule" } else { "command" }.to_owned()],
         );
-        [it.id().to_owned(), state(it).to_owned(), began, size, taken]
+        [it.id().to_owned(), (*state).to_owned(), began, size, taken]
     });
     Ok(table(["ID", "STATE", "BEGAN", "SIZE", "TAKEN BY"], rows))
 }

@@ -20,6 +20,8 @@ pub(crate) fn s3(settings: &BackupSettings) -> S3 {
         region: settings.s3_region.clone().or(environment.region),
         ca: settings.s3_ca.clone().or(environment.ca),
         role: settings.s3_role,
+        proxy: settings.s3_proxy.as_ref().map(|proxy| proxy.reveal().to_owned()),
+        virtual_hosted: settings.s3_virtual_hosted,
         ..environment
     }
 }

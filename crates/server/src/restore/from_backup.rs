@@ -1,6 +1,11 @@
 //! `onceward restore` and `onceward backup verify`.
 
-use std::{env, path::PathBuf, process::ExitCode};
+use std::{
+    env, fs,
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+    process::ExitCode,
+};
 
 use clap::Args;
 use onceward_backup::{Backup, Place};
@@ -12,8 +17,10 @@ use onceward_storage::Unfinished;
 use super::{begin, check_secrets, claim, cluster_id, failed, finish, new_cluster, now_ms};
 use crate::{
     cli::{SettingsArgs, load_settings, runtime},
-    process::Failure,
+    process::{Failure, StopSignals},
 };
+
+const COPY_PREFIX: &str = "onceward-verify-";
 
 /// Run it on one node, whose data directory must be empty. It prints the id of the new cluster. If it is interrupted, repeat it.
 #[derive(Args)]
@@ -54,7 +61,7 @@ struct Source {
     /// An id from `onceward backup list`. Default: the newest backup.
     #[arg(long, value_name = "ID")]
     backup: Option<String>,
-    /// Refuses the backup unless it is of this cluster.
+    /// Takes only a backup of this cluster.
     #[arg(long, value_name = "ID", value_parser = cluster_id)]
     cluster_id: Option<u128>,
 }
@@ -70,22 +77,48 @@ pub fn restore(args: RestoreArgs) -> Result<ExitCode, Failure> {
         eprintln!("onceward: the data directory {} is not empty, so nothing is restored", data_dir.display());
         return Ok(ExitCode::SUCCESS);
     };
-    let (restoration, restored) = runtime()?.block_on(load(&args.source, &dir, &settings, true))?;
+    let (restoration, restored) = until_stopped(load(&args.source, &dir, &settings, true))?;
     finish(restoration, dir, &settings, Restored { doubts_keys: args.doubt_unknown_keys, ..restored })
 }
 
 pub fn verify(args: VerifyArgs) -> Result<ExitCode, Failure> {
     let settings = load_settings(args.settings);
     let parent = args.temp_dir.unwrap_or_else(env::temp_dir);
-    let temporary = tempfile::Builder::new().prefix("onceward-verify-").tempdir_in(&parent);
+    remove_left_copies(&parent);
+    let temporary = tempfile::Builder::new().prefix(COPY_PREFIX).tempdir_in(&parent);
     let temporary = temporary.map_err(|error| failed(format!("--temp-dir {}: {error}", parent.display())))?;
     // It is never finished, so no node can start on the copy even if this process is killed.
     let dir = claim(temporary.path())?;
-    let (restoration, restored) = runtime()?.block_on(load(&args.source, &dir, &settings, !args.skip_keys))?;
+    let (restoration, restored) = until_stopped(load(&args.source, &dir, &settings, !args.skip_keys))?;
     let (_, restored) = restoration.finish(&new_cluster(&settings), restored, &OsEntropy).map_err(failed)?;
     let keys = if args.skip_keys { "Its keys were not checked." } else { "All its secrets can be read." };
     println!("Verified {}: it can be restored, and the hashes of all shards match. {keys}", restored.source);
     Ok(ExitCode::SUCCESS)
+}
+
+/// Removes the copies that killed commands of this user have left. One that still runs holds the lock of its directory.
+fn remove_left_copies(parent: &Path) {
+    for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
+        let is_own = |it: fs::Metadata| it.is_dir() && it.uid() == rustix::process::geteuid().as_raw();
+        if entry.file_name().to_string_lossy().starts_with(COPY_PREFIX) && entry.metadata().is_ok_and(is_own) {
+            Unfinished::remove_left(&entry.path());
+        }
+    }
+}
+
+/// A signal ends the work with an error, so that its files are removed.
+fn until_stopped<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+    let runtime = runtime()?;
+    let done = runtime.block_on(async {
+        let mut signals = StopSignals::new().map_err(failed)?;
+        tokio::select! {
+            done = work => done,
+            () = signals.next() => Err(failed("the command was stopped")),
+        }
+    });
+    // A read may hang for good.
+    runtime.shutdown_background();
+    done
 }
 
 /// Loads all shards of a backup as they are, and compares their hashes with those that the old cluster computed.
@@ -96,16 +129,11 @@ async fn load(
     checks_keys: bool,
 ) -> Result<(Restoration, Restored), Failure> {
     let place = Place::open(&source.from, &crate::backup::s3(&settings.backup)).map_err(failed)?;
-    let backup = place.choose(source.backup.as_deref()).await.map_err(failed)?;
+    let of_cluster = source.cluster_id.map(|id| format!("{id:032x}"));
+    let backup = place.choose(source.backup.as_deref(), of_cluster.as_deref()).await.map_err(failed)?;
     let manifest = &backup.manifest;
     let former_cluster_id =
         cluster_id(&manifest.cluster_id).map_err(|why| failed(format!("the backup is damaged: {why}")))?;
-    if let Some(expected) = source.cluster_id.filter(|expected| *expected != former_cluster_id) {
-        return Err(failed(format!(
-            "the backup {} is of another cluster: {}, not {expected:032x}",
-            manifest.id, manifest.cluster_id
-        )));
-    }
     new_cluster(settings).expect_support(manifest.format).map_err(failed)?;
     if checks_keys {
         expect_keys(&backup, settings)?;

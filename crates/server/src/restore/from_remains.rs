@@ -85,7 +85,7 @@ fn load(remains: Remains, dir: &Unfinished, settings: &Settings) -> Result<(Rest
     let restored_wall_ms = now_ms(remains.shards.iter().map(written_ms).max().unwrap_or(0))?;
     let restoration = begin(dir, settings, remains.data_shards)?;
     for shard in restoration.shards() {
-        remains.load(shard, &restoration, &dir.scratch()).map_err(|error| failed(format!("shard {shard}: {error}")))?;
+        remains.load(shard, &restoration).map_err(|error| failed(format!("shard {shard}: {error}")))?;
         check_secrets(&restoration, shard, settings)?;
         eprintln!("shard {shard} of {} is loaded", remains.data_shards);
     }

@@ -10,7 +10,7 @@ use onceward_core::{
     cluster::ShardId,
     limits::{ItemResult, RefundReply, Refusal, ResetReply},
 };
-use onceward_http::{Operation, auth::Access};
+use onceward_http::{Operation, audit::Audited, auth::Access};
 use onceward_settings::{ResetFormat, Settings};
 use onceward_shard::{CheckError, Degraded, ServiceError};
 use serde_json::{Value, json};
@@ -463,7 +463,8 @@ async fn openapi_describes_every_operation_and_no_other() {
     let served = api.call("GET", "/openapi.json", "").await;
     let document = served.json();
     assert!(document["openapi"].as_str().unwrap().starts_with("3.1"));
-    let itself = Operation { method: "GET", path: "/openapi.json", access: Access::AnyToken, body_bytes_max: 0 };
+    let (access, audited) = (Access::AnyToken, Audited::Unaudited);
+    let itself = Operation { method: "GET", path: "/openapi.json", access, audited, body_bytes_max: 0 };
     let operations: Vec<_> = api.doors.routes().operations().chain([itself]).collect();
     for operation in &operations {
         let what = format!("{} {}", operation.method, operation.path);

@@ -275,7 +275,15 @@ async fn a_key_is_deleted_once() {
 fn summary(key: &str, state: RecordState) -> RecordSummary {
     let RecordView { created_wall_ms, lease_expires_wall_ms, completed_wall_ms, expires_wall_ms, .. } = view(state);
     let key = Key::parse(key).unwrap();
-    RecordSummary { key, state, created_wall_ms, lease_expires_wall_ms, completed_wall_ms, expires_wall_ms }
+    RecordSummary {
+        key,
+        state,
+        created_wall_ms,
+        lease_expires_wall_ms,
+        completed_wall_ms,
+        expires_wall_ms,
+        request: None,
+    }
 }
 
 #[tokio::test]
@@ -581,7 +589,6 @@ async fn every_wrong_body_is_refused_in_words_that_help_and_reaches_nobody() {
         api.send(late.body(ABANDON).unwrap()).await.assert_problem(400, "invalid_request");
     }
     for (target, status) in [
-        ("/v1/idempotency", 404),
         ("/v1/idempotency/", 404),
         ("/v1/idempotency/a/b/c", 404),
         ("/v1/idempotency/%ff", 400),

@@ -329,3 +329,16 @@ fn secrets_are_read_from_files_and_never_shown() {
         assert!(!error.contains("12345678901234567"), "{error}");
     }
 }
+
+#[test]
+fn a_secret_from_an_editor_of_windows_is_refused_with_its_cause() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let text = "\u{feff}0123456789abcdef\r\n";
+    let wide: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for (bytes, cause) in [(text.as_bytes(), "begins with a byte order mark"), (&wide, "is UTF-16")] {
+        fs::write(&file, bytes).unwrap();
+        let token = format!("{{name = 'a', role = 'admin', secret_file = {:?}}}", file.path());
+        let faults = from_file(&format!("auth.tokens = [{token}]")).expect_err(cause);
+        assert!(faults.contains(cause), "{faults}");
+    }
+}

@@ -9,6 +9,7 @@ pub(crate) mod orders;
 pub(crate) mod planning;
 pub(crate) mod replicas;
 pub(crate) mod reshaping;
+pub(crate) mod stalls;
 pub(crate) mod survey;
 
 use std::time::Duration;

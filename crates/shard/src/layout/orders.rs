@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use crate::{
     layout::{put, read, survey},
-    membership::{formats, lifecycle::Shared},
+    membership::{formats, lifecycle::Shared, replacing},
     routing::{outcome::ServiceError, router::Router},
 };
 
@@ -30,8 +30,12 @@ pub(crate) async fn give(
         if !layout.is_stored() {
             layout.replicas = node.config.tuning.replicas;
         }
-        if let Err(refusal) = layout.obey(order, &healthy) {
-            return Ok(Err(refusal));
+        match layout.obey(order, &healthy) {
+            Err(OrderRefusal::NoSuchNode(id)) if replacing::registry(router).iter().any(|it| it.entry.id == id) => {
+                return Ok(Err(OrderRefusal::WasDrained(id)));
+            }
+            Err(refusal) => return Ok(Err(refusal)),
+            Ok(()) => {}
         }
         if layout == before || put(router, layout.clone(), deadline).await? {
             return Ok(Ok(layout));

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 use onceward_core::{
     cluster::{Generation, NodeId, REPLICATION_FACTOR, ShardId},
     format::Capability,
-    layout::{Layout, Role, Survey},
+    layout::{Layout, Move, Role, Survey},
 };
 use onceward_transport::{Lane, Request};
 use tokio::time::{Instant, timeout};
@@ -63,7 +63,12 @@ impl Planner<'_> {
 
     /// Makes one change, and returns whether more may follow soon.
     async fn round(&mut self, layout: &Layout) -> bool {
-        let reports = survey::ask(self.node, layout.nodes.keys().chain(layout.awaited.keys()).copied()).await;
+        let mut reports = survey::ask(self.node, layout.nodes.keys().chain(layout.awaited.keys()).copied()).await;
+        for id in layout.awaited.keys() {
+            if reports.contains_key(id) && self.node.expect_keys_of(*id).await.is_err() {
+                reports.remove(id);
+            }
+        }
         let survey = survey::of(layout, &reports);
         let mut next = layout.clone();
         if !layout.is_stored() {
@@ -76,6 +81,7 @@ impl Planner<'_> {
         let begun = next.next_move(&survey).filter(|_| !awaits_leader).inspect(|chosen| next.begin_move(*chosen));
         next.is_forming &= !next.is_settled();
         if next == *layout {
+            self.note_lack_of_room(layout, &survey);
             return !layout.is_settled() || self.spread_leaders(layout, &survey).await;
         }
         match put(self.router, next, Instant::now() + STEP_TIMEOUT).await {
@@ -113,6 +119,16 @@ impl Planner<'_> {
                     node.entry.peer_address.clone_from(&probed.peer_address);
                 }
             }
+        }
+    }
+
+    /// Says so if a move could begin, were it not for full disks.
+    fn note_lack_of_room(&self, layout: &Layout, survey: &Survey) {
+        let with_room = Survey { healthy: &survey.healthy | &survey.full, ..survey.clone() };
+        if let Some(Move { shard, to: Some(to), .. }) = layout.next_move(&with_room).filter(|_| !survey.full.is_empty())
+        {
+            let why = format!("Shard {shard} can't move to node {to}, whose disk is nearly full.");
+            self.node.stats.stalls.note(to, why);
         }
     }
 

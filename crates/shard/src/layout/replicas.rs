@@ -122,8 +122,7 @@ impl Replicas {
     async fn open_group(&self, id: ShardId, replica: Replica) -> Result<Group, ConsensusError> {
         let Replicas { config, surroundings, .. } = self;
         let tuning = &surroundings.tuning;
-        let mut group =
-            GroupConfig::new(id, surroundings.me.with_serial(replica.serial), config.data_dir.join("snapshots"));
+        let mut group = GroupConfig::new(id, surroundings.me.with_serial(replica.serial));
         group.place = usize::from(replica.place) % VOTERS_MAX;
         group.data_shards = surroundings.manifest.data_shards;
         group.timing = tuning.timing.clone();

@@ -54,8 +54,8 @@ pub(super) async fn ask(node: &Shared, nodes: impl Iterator<Item = NodeId>) -> B
 pub(super) fn of(layout: &Layout, reports: &BTreeMap<NodeId, Report>) -> Survey {
     let mut survey = Survey::default();
     for (id, report) in reports.iter().filter(|(id, report)| is_of_member(layout, **id, report)) {
-        if report.serves && !report.probed.disk_is_low {
-            survey.healthy.insert(*id);
+        if report.serves {
+            if report.probed.disk_is_low { &mut survey.full } else { &mut survey.healthy }.insert(*id);
         }
         for (shard, bytes) in report.leads.iter().filter(|(shard, _)| usize::from(shard.0) < layout.shards.len()) {
             survey.leaders.insert(*shard, *id);

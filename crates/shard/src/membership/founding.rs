@@ -5,19 +5,22 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use onceward_core::{
-    cluster::{CLUSTER_SIZES, DATA_SHARDS_MAX, Generation, Manifest, NodeEntry, NodeId, ShardId},
+    cluster::{CLUSTER_SIZES, DATA_SHARDS_MAX, Generation, Manifest, NodeId, ShardId},
     format::Format,
     layout::Layout,
     seams::Entropy,
 };
 use onceward_storage::{StorageError, Store};
-use onceward_transport::{CallError, Lane, NodeLinks, Request};
+use onceward_transport::{CallError, Lane, Request};
 use tokio::time::sleep;
 use tracing::{debug, info, warn};
 
 use crate::{
     config::NodeConfig,
-    membership::identity::{Identity, IdentityError, Membership},
+    membership::{
+        identity::{Identity, IdentityError, Membership},
+        lifecycle::Shared,
+    },
     routing::{
         wire,
         wire::{Adopt, Method},
@@ -85,14 +88,9 @@ pub(crate) fn check_nodes(config: &NodeConfig) -> Result<(), String> {
 /// Asks every other node who it is, until all have answered, and returns the manifest with the newest format that
 /// all support. The other nodes are adopted by any member that meets them, see [`adopt_known`]. `None`: a member of a cluster
 /// that exists already has let this node in.
-pub(crate) async fn gather(
-    links: &dyn NodeLinks,
-    own: NodeEntry,
-    max_format: Format,
-    others: &[NodeId],
-    cluster_id: u128,
-    data_shards: u16,
-) -> Option<Manifest> {
+pub(crate) async fn gather(node: &Shared, cluster_id: u128, data_shards: u16) -> Option<Manifest> {
+    let (links, own) = (node.links().as_ref(), node.probed().entry(node.config.node, Generation(0)));
+    let others: Vec<NodeId> = node.config.peers.keys().copied().filter(|id| *id != own.id).collect();
     loop {
         if others.iter().any(|node| links.peer_hello(*node).is_some_and(|hello| hello.cluster_id.is_some())) {
             return None;
@@ -103,23 +101,30 @@ pub(crate) async fn gather(
             asked.iter().filter(|(_, came)| came.is_none()).map(|(node, _)| node.to_string()).collect();
         if !missing.is_empty() {
             info!(waiting_for = missing.join(", "), "founding the cluster once every node answers");
+            *node.founding_waits.lock() =
+                Some(format!("waiting for the other nodes of the cluster: {}", missing.join(", ")));
             sleep(ASK_PAUSE).await;
             continue;
         }
         let mut nodes = vec![own.clone()];
-        let (mut foreign, mut format) = (Vec::new(), max_format);
-        for (node, (probed, build)) in asked.into_iter().filter_map(|(node, probed)| Some((node, probed?))) {
-            if probed.cluster_id.is_some() {
-                foreign.push(node.to_string());
-            }
+        let (mut obstacle, mut format) = (None, node.config.tuning.max_format);
+        for (id, (probed, build)) in asked.into_iter().filter_map(|(id, probed)| Some((id, probed?))) {
+            obstacle = obstacle.or(match probed.cluster_id {
+                Some(_) => Some(format!(
+                    "`onceward init` has run on node {id}, too, and must run on one node only. Stop all nodes but one, delete their \
+                     data directories, and start them without it"
+                )),
+                None => node.expect_keys_of(id).await.err(),
+            });
             format = format.min(build.max_format);
-            nodes.push(probed.entry(node, Generation(0)));
+            nodes.push(probed.entry(id, Generation(0)));
         }
-        if foreign.is_empty() {
+        node.founding_waits.lock().clone_from(&obstacle);
+        let Some(why) = obstacle else {
             nodes.sort_by_key(|entry| entry.id);
             return Some(Manifest { cluster_id, data_shards, nodes, format });
-        }
-        warn!(nodes = foreign.join(", "), "already belong to a cluster; this one is not founded with them");
+        };
+        warn!(why, "the cluster is not founded");
         sleep(ASK_PAUSE * 4).await;
     }
 }

@@ -11,7 +11,7 @@ use std::{
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use onceward_core::{
-    cluster::{Manifest, MemberId},
+    cluster::{Manifest, MemberId, NodeId},
     layout::Layout,
 };
 use onceward_transport::NodeLinks;
@@ -55,6 +55,8 @@ pub(crate) struct Shared {
     entering: tokio::sync::Mutex<()>,
     pub hashing: Hashing,
     pub background: Arc<Background>,
+    /// What keeps this node from founding its cluster.
+    pub founding_waits: Mutex<Option<String>>,
     /// How the server answers the servers on other nodes.
     pub answer: OnceLock<Box<Answer>>,
 }
@@ -82,6 +84,7 @@ impl Shared {
             entering: tokio::sync::Mutex::default(),
             hashing: Hashing::default(),
             background: Arc::default(),
+            founding_waits: Mutex::default(),
             answer: OnceLock::new(),
             config,
         }
@@ -107,6 +110,10 @@ impl Shared {
             peer_address: own.peer_address.clone(),
             disk_is_low: self.disk.is_low(),
         }
+    }
+
+    pub(crate) async fn expect_keys_of(&self, new: NodeId) -> Result<(), String> {
+        self.config.tuning.keys.expect_of(self.config.node, self.links().as_ref(), new).await
     }
 
     pub(crate) fn is_stopping(&self) -> bool {
@@ -152,7 +159,10 @@ impl Shared {
             (None, Membership::Empty) => {
                 "standing by with an empty data directory until a founder takes this node in, or `onceward join` names it".to_owned()
             }
-            (None, _) => "not yet a serving member: waiting for the other nodes of the cluster".to_owned(),
+            (None, _) => {
+                let why = self.founding_waits.lock().clone();
+                format!("not yet a serving member: {}", why.as_deref().unwrap_or("waiting for the other nodes of the cluster"))
+            }
         }
     }
 

@@ -9,6 +9,7 @@ pub(crate) mod format1;
 pub(crate) mod formats;
 pub(crate) mod founding;
 pub(crate) mod identity;
+pub(crate) mod keyring;
 pub(crate) mod lifecycle;
 pub(crate) mod remains;
 pub(crate) mod replacing;

@@ -1,6 +1,6 @@
 //! Reads the data directories that are left of a cluster, and finds the most advanced replica of each shard.
 
-use std::{collections::BTreeSet, path::Path, sync::Arc};
+use std::{collections::BTreeSet, sync::Arc};
 
 use onceward_consensus::restore::{self, Reached};
 use onceward_core::{
@@ -9,7 +9,7 @@ use onceward_core::{
     format::Format,
     layout::Layout,
 };
-use onceward_storage::{Family, ShardState, SnapshotDir, Store, keys};
+use onceward_storage::{Family, ShardState, Store, keys};
 
 use crate::{
     layout::following,
@@ -72,16 +72,15 @@ impl Remains {
         Ok(Remains { cluster_id: manifest.cluster_id, data_shards: manifest.data_shards, shards, directories })
     }
 
-    /// Loads the best replica of a shard with all entries of its log. The rows pass through a file in `scratch`.
-    pub fn load(&self, shard: ShardId, into: &Restoration, scratch: &Path) -> Result<(), RestoreError> {
+    /// Loads the best replica of a shard with all entries of its log.
+    pub fn load(&self, shard: ShardId, into: &Restoration) -> Result<(), RestoreError> {
         let Some(best) = self.shards[usize::from(shard.0)].best else { return Ok(()) };
         let from = self.directories.iter().find(|directory| directory.member.node == best.node);
         let from = &from.expect("the best replica was found in a directory").store;
         let old = ShardState::open(from.clone(), shard)?;
-        let mut file = SnapshotDir::open(scratch, shard)?.write(&old.rows().freeze()?, &into.room)?;
         let mut loading = into.load(shard)?;
-        while let Some(piece) = file.next_piece()? {
-            loading.take(&piece)?;
+        for piece in old.rows().freeze()?.pieces() {
+            loading.take(&piece?.0.into())?;
         }
         loading.finish()?;
         Ok(restore::replay(from, &mut into.open(shard)?, into.data_shards)?)

@@ -126,6 +126,10 @@ async fn admit(router: &Router, record: &NodeRecord) {
     if probed.cluster_id.is_some() {
         return;
     }
+    let Surroundings { tuning, me, links, stats, .. } = router.surroundings.as_ref();
+    if let Err(why) = tuning.keys.expect_of(me.node, links.as_ref(), node).await {
+        return stats.stalls.note(node, format!("Node {node} is not let in: {why}."));
+    }
     // The registry assigns the next generation and ignores this one.
     let entry = probed.entry(node, record.entry.generation);
     let admitted = submit(router, SystemCommand::AdmitReplacement { entry }).await.answer();

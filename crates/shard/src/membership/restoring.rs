@@ -68,7 +68,7 @@ pub struct NewCluster {
 /// A new store that is being filled with the shards of an old cluster.
 pub struct Restoration {
     store: Arc<dyn Store>,
-    pub(super) room: Room,
+    room: Room,
     pub(super) data_shards: u16,
 }
 

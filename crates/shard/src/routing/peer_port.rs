@@ -24,7 +24,7 @@ use tokio::time::Instant;
 use crate::{
     actor::clock,
     background::blocking,
-    layout::{following, survey},
+    layout::{following, stalls, survey},
     membership::{formats, identity::Identity, lifecycle::Shared, replacing, serving::Serving},
     routing::{
         forward,
@@ -183,6 +183,7 @@ impl Handler for PeerPort {
                 Some(Method::Probe) => Ok(wire::encode(&node.probed())),
                 Some(Method::Report) => Ok(wire::encode(&survey::report(&node))),
                 Some(Method::Readiness) => Ok(wire::encode(&node.readiness().why_not())),
+                Some(Method::Keyring) => Ok(wire::encode(&node.config.tuning.keys)),
                 Some(Method::Mark) => {
                     let invalid = |why| Refusal::new(RefusalCode::Invalid, why);
                     formats::mark(&node, wire::decode(&request.body).map_err(invalid)?).await.map_err(invalid)?;
@@ -307,6 +308,7 @@ async fn handle(serving: &Serving, request: Inbound, method: Option<Method>) -> 
             request.caller.free_place();
             Ok(wire::encode(&serving.gates.reach(revision, request.deadline).await))
         }
+        Some(Method::Stalls) => Ok(wire::encode(&stalls::here(router))),
         Some(Method::Clock) => Ok(wire::encode(&clock::reading(&shard.group))),
         Some(Method::Members) => Ok(wire::encode(&replacing::members_here(&shard))),
         Some(Method::HandOver) => {

@@ -63,6 +63,10 @@ pub(crate) enum Method {
     Export,
     /// From format 4 on, the same as `HoldAhead` for a check that has found room on all its shards.
     HoldAfterLook,
+    /// The receiver's keys: nothing → `Keyring`. Releases up to format 3 refuse this and the next one.
+    Keyring,
+    /// Why the receiver can't get replicas to other nodes: nothing → `Vec<String>`.
+    Stalls,
 }
 
 impl Method {
@@ -71,7 +75,7 @@ impl Method {
     }
 
     pub(crate) fn from_code(code: u8) -> Option<Method> {
-        const ALL: [Method; 18] = [
+        const ALL: [Method; 20] = [
             Method::Forward,
             Method::Query,
             Method::Clock,
@@ -90,6 +94,8 @@ impl Method {
             Method::HandOver,
             Method::Export,
             Method::HoldAfterLook,
+            Method::Keyring,
+            Method::Stalls,
         ];
         ALL.into_iter().find(|method| method.code() == code)
     }
@@ -409,9 +415,9 @@ mod tests {
 
     #[test]
     fn every_method_is_found_by_its_code() {
-        for code in METHODS_FROM..METHODS_FROM + 18 {
+        for code in METHODS_FROM..METHODS_FROM + 20 {
             assert_eq!(Method::from_code(code).map(Method::code), Some(code));
         }
-        assert_eq!(Method::from_code(METHODS_FROM + 18), None);
+        assert_eq!(Method::from_code(METHODS_FROM + 20), None);
     }
 }

@@ -229,7 +229,8 @@ fn export(group: &Group, bytes_per_s: u64, demands: &mpsc::Receiver<Demand>) -> 
     let _ = rustix::process::setpriority_process(None, NICE);
     give(demands, Ok(Exported::Begun { term, index })).map_err(|error| error.to_string())?;
     let mut begun = Instant::now();
-    let paced = frozen.pieces(|piece, row_bytes| {
+    let paced = frozen.pieces().try_for_each(|piece| {
+        let (piece, row_bytes) = piece?;
         let takes = Duration::from_secs_f64(row_bytes as f64 / bytes_per_s.max(1) as f64);
         thread::sleep(takes.min(CALL_TIMEOUT).saturating_sub(begun.elapsed()));
         begun = Instant::now();

@@ -9,6 +9,7 @@ use futures::future::try_join_all;
 use onceward_core::{
     cluster::ShardId,
     codec::keys,
+    format::Capability,
     idempotency::{
         AbandonCommand, AbandonReply, Account, AttemptId, BeginCommand, BeginReply, CompleteCommand, CompleteReply,
         DeleteRecordCommand, DeleteRecordReply, ExtendCommand, ExtendReply, Key, Lease, OnLeaseExpiry, RecordPage,
@@ -26,6 +27,7 @@ use tracing::error;
 
 use crate::{
     actor::shard_actor::Shard,
+    membership::formats,
     routing::{
         outcome::{NotApplied, Outcome, ServiceError},
         router::{Resent, Router},
@@ -56,6 +58,8 @@ pub struct BeginRequest {
     pub account: Account,
     pub key: Key,
     pub fingerprint: String,
+    /// The method and path of a gate's request.
+    pub request: Option<String>,
     pub ttl_ms: u64,
     pub lease_ms: u64,
     pub on_lease_expiry: OnLeaseExpiry,
@@ -141,6 +145,7 @@ impl Idempotency {
                 None => AttemptId::Drawn(self.surroundings.entropy.nonce()),
             },
             wall_ms: 0,
+            request: request.request.filter(|_| formats::of_cluster(&self.router).has(Capability::Explanations)),
         };
         let mut resent = Resent(false);
         match self.begin_or_wait(shard, &mut command, patience, wait_until, &mut resent).await {

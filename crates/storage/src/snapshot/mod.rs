@@ -1,8 +1,8 @@
 //! A snapshot carries one shard's rows and applied position from one node to another. It is a sequence of pieces: a
 //! header, chunks of rows and a footer.
 //!
-//! The engine already stores the state, so a node writes no snapshot files for its own use. A leader writes the rows to
-//! a file only for a member that its log can't bring up to date, and deletes the file after sending it. The receiver
+//! The engine already stores the state, so a node writes no snapshot files. A leader reads the pieces as it sends them, and
+//! needs no free space for that. The receiver
 //! loads each piece as it arrives: see [`Install`](crate::Install). A backup keeps the same pieces, so every later release
 //! must read this layout.
 //!
@@ -19,15 +19,12 @@
 //! footer's hash is the [`StateHash`], so the receiver can also check that it got exactly the rows that were frozen. An
 //! applied length of 0 means that no entry has been applied.
 
-mod dir;
-mod file;
 pub(crate) mod format;
 mod hash;
 mod pieces;
 mod reader;
 
-pub use self::dir::SnapshotDir;
-pub use self::file::SnapshotFile;
 pub(crate) use self::hash::RowHasher;
 pub use self::hash::StateHash;
+pub use self::pieces::Pieces;
 pub use self::reader::SnapshotReader;

@@ -1,27 +1,56 @@
 //! This module turns a frozen state into the pieces of a snapshot.
 
 use super::{RowHasher, format};
-use crate::{FrozenState, StorageError};
+use crate::{FrozenState, StorageError, state::RowPosition};
 
-impl FrozenState<'_> {
-    /// Gives each piece to `take`, together with the bytes of the rows that are packed in it. It blocks while it reads
-    /// all rows, and stops at the first error.
-    pub fn pieces(&self, mut take: impl FnMut(Vec<u8>, usize) -> Result<(), StorageError>) -> Result<(), StorageError> {
-        take(format::header(self.shard(), self.applied()), 0)?;
-        let mut hasher = RowHasher::new();
-        let mut chunk = format::ChunkBuilder::new();
-        let mut close = |chunk: &mut format::ChunkBuilder| {
-            let row_bytes = chunk.row_bytes();
-            take(chunk.finish(), row_bytes)
-        };
-        self.visit(|table, key, value| {
-            hasher.row(table, key, value);
-            chunk.push(table, key, value);
-            if chunk.is_full() { close(&mut chunk) } else { Ok(()) }
-        })?;
-        if chunk.row_bytes() > 0 {
-            close(&mut chunk)?;
+/// The pieces of a snapshot, each with the bytes of the rows that are packed in it. Asking for one blocks while its rows are read.
+pub struct Pieces<'s> {
+    frozen: FrozenState<'s>,
+    hasher: RowHasher,
+    next: Next,
+}
+
+enum Next {
+    Header,
+    Chunk(RowPosition),
+    Footer,
+    Nothing,
+}
+
+impl<'s> FrozenState<'s> {
+    pub fn pieces(self) -> Pieces<'s> {
+        Pieces { frozen: self, hasher: RowHasher::new(), next: Next::Header }
+    }
+}
+
+impl Iterator for Pieces<'_> {
+    type Item = Result<(Vec<u8>, usize), StorageError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        match std::mem::replace(&mut self.next, Next::Nothing) {
+            Next::Header => {
+                self.next = Next::Chunk(RowPosition::default());
+                Some(Ok((format::header(self.frozen.shard(), self.frozen.applied()), 0)))
+            }
+            Next::Chunk(from) => {
+                let mut chunk = format::ChunkBuilder::new();
+                let rest = self.frozen.visit_from(from, |table, key, value| {
+                    self.hasher.row(table, key, value);
+                    chunk.push(table, key, value);
+                    !chunk.is_full()
+                });
+                match rest {
+                    Ok(rest) => self.next = rest.map_or(Next::Footer, Next::Chunk),
+                    Err(error) => return Some(Err(error)),
+                }
+                let row_bytes = chunk.row_bytes();
+                if row_bytes == 0 { self.next() } else { Some(Ok((chunk.finish(), row_bytes))) }
+            }
+            Next::Footer => {
+                let hasher = std::mem::replace(&mut self.hasher, RowHasher::new());
+                Some(Ok((format::footer(hasher.rows(), hasher.finish()), 0)))
+            }
+            Next::Nothing => None,
         }
-        take(format::footer(hasher.rows(), hasher.finish()), 0)
     }
 }

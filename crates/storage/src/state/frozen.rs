@@ -46,24 +46,42 @@ impl FrozenState<'_> {
     /// rows.
     pub fn hash(&self) -> Result<StateHash, StorageError> {
         let mut hasher = RowHasher::new();
-        self.visit(|table, key, value| {
+        self.visit_from(RowPosition::default(), |table, key, value| {
             hasher.row(table, key, value);
-            Ok(())
+            true
         })?;
         Ok(hasher.finish())
     }
 
-    /// Visits all rows, the State table first, each in key order.
-    pub(crate) fn visit(
+    /// Visits the rows, the State table first, each in key order. If `goes_on` returns false, this returns where to continue.
+    pub(crate) fn visit_from(
         &self,
-        mut visit: impl FnMut(Table, &[u8], &[u8]) -> Result<(), StorageError>,
-    ) -> Result<(), StorageError> {
+        RowPosition { table: first, mut key }: RowPosition,
+        mut goes_on: impl FnMut(Table, &[u8], &[u8]) -> bool,
+    ) -> Result<Option<RowPosition>, StorageError> {
         let range = keys::state_generation(self.shard, self.head.generation);
-        for table in TABLES {
-            self.view.visit(Family::of(table), &range.from, &range.to, &mut |key, value| {
-                visit(table, &key[size_of::<StatePrefix>()..], value)
-            })?;
+        for (at, table) in TABLES.into_iter().enumerate().skip(first) {
+            let (from, mut rest) = (key.take().unwrap_or_else(|| range.from.to_vec()), None);
+            let visited = self.view.visit(Family::of(table), &from, &range.to, &mut |key, value| {
+                if goes_on(table, &key[size_of::<StatePrefix>()..], value) {
+                    return Ok(());
+                }
+                rest = Some(RowPosition { table: at, key: Some([key, &[0]].concat()) });
+                // Only an error ends a visit.
+                Err(StorageError::Snapshot { detail: String::new() })
+            });
+            if rest.is_some() {
+                return Ok(rest);
+            }
+            visited?;
         }
-        Ok(())
+        Ok(None)
     }
+}
+
+/// A place among the rows of a frozen state. The default is before the first one.
+#[derive(Default)]
+pub(crate) struct RowPosition {
+    table: usize,
+    key: Option<Vec<u8>>,
 }

@@ -33,6 +33,7 @@ use self::arena::Arena;
 pub use self::erase::erase_shard;
 pub use self::flush::Flush;
 pub use self::frozen::FrozenState;
+pub(crate) use self::frozen::RowPosition;
 use self::head::Head;
 pub use self::install::{Install, LoadedState};
 use self::layers::Layers;

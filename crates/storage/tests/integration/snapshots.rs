@@ -1,16 +1,11 @@
 //! These tests cover snapshots: round trips, damage, full disks, and crashes during an install.
 
-use std::fs;
-use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use onceward_core::cluster::ShardId;
 use onceward_core::rows::{ReadRows, Rows, Table};
-use onceward_storage::{
-    Family, MemoryStore, Room, ShardState, SnapshotDir, SnapshotFile, StateHash, StorageError, Store, keys,
-};
-use tempfile::tempdir;
+use onceward_storage::{Family, MemoryStore, Room, ShardState, StateHash, StorageError, Store, keys};
 
 use crate::disks;
 
@@ -32,16 +27,10 @@ fn room(state: &ShardState) -> Room {
     Room::new(Arc::clone(state.rows().store()), 0)
 }
 
-fn snapshot(dir: &SnapshotDir, state: &mut ShardState) -> SnapshotFile {
-    state.flush().unwrap();
-    dir.write(&state.rows().freeze().unwrap(), &room(state)).unwrap()
-}
-
 /// Returns all pieces of a snapshot of `state`.
 fn pieces(state: &mut ShardState) -> Vec<Bytes> {
-    let dir = tempdir().unwrap();
-    let mut file = snapshot(&SnapshotDir::open(dir.path(), state.shard()).unwrap(), state);
-    std::iter::from_fn(|| file.next_piece().unwrap()).collect()
+    state.flush().unwrap();
+    state.rows().freeze().unwrap().pieces().map(|piece| piece.unwrap().0.into()).collect()
 }
 
 fn small(shard: ShardId) -> Vec<Bytes> {
@@ -58,13 +47,6 @@ fn install(state: &mut ShardState, pieces: &[Bytes]) -> Result<(), StorageError>
     pieces.iter().try_for_each(|piece| install.take(piece))?;
     state.flip(install.finish()?)?;
     state.rows().store().sync()
-}
-
-fn names(dir: &Path) -> Vec<String> {
-    let mut names: Vec<_> =
-        fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
-    names.sort();
-    names
 }
 
 fn hash(state: &mut ShardState) -> StateHash {
@@ -190,37 +172,15 @@ fn every_damaged_byte_and_every_missing_one_is_noticed() {
 }
 
 #[test]
-fn a_disk_without_room_refuses_a_snapshot_and_has_nothing_of_it_left() {
-    let dir = tempdir().unwrap();
+fn a_disk_without_room_refuses_a_snapshot() {
     let mut state = filled(&(Arc::new(MemoryStore::new()) as Arc<dyn Store>), 3000, b"applied");
     let pieces = pieces(&mut state);
     let [_, disk] = disks::each();
     let full = Room::new(Arc::clone(&disk.store), u64::MAX / 2);
     assert!(disk.store.free_bytes().unwrap() < u64::MAX / 2, "a real disk");
-    let snapshots = SnapshotDir::open(dir.path(), SHARD).unwrap();
-    let refused = snapshots.write(&state.rows().freeze().unwrap(), &full).err().unwrap();
-    assert!(matches!(refused, StorageError::NoRoom { .. }), "{refused}");
-    assert!(names(dir.path()).is_empty());
     let mut install = state.begin_install(full);
     install.take(&pieces[0]).unwrap();
     assert!(matches!(install.take(&pieces[1]), Err(StorageError::NoRoom { .. })));
-}
-
-#[test]
-fn a_snapshot_file_is_gone_once_it_was_sent_or_the_node_starts_again() {
-    let dir = tempdir().unwrap();
-    let snapshots = SnapshotDir::open(dir.path(), SHARD).unwrap();
-    let file = snapshot(&snapshots, &mut filled(&(Arc::new(MemoryStore::new()) as Arc<dyn Store>), 5, b"first"));
-    assert_eq!(names(dir.path()).len(), 1);
-    drop(file);
-    assert!(names(dir.path()).is_empty());
-    for left in ["shard-00003-00000000000000000009.snapshot", "shard-00003-00000000000000000010.partial"] {
-        fs::write(dir.path().join(left), b"torn").unwrap();
-    }
-    let neighbour = "shard-00004-00000000000000000001.snapshot";
-    fs::write(dir.path().join(neighbour), b"another shard's").unwrap();
-    SnapshotDir::open(dir.path(), SHARD).unwrap();
-    assert_eq!(names(dir.path()), [neighbour]);
 }
 
 /// This pins a snapshot's bytes on disk and between nodes. If they change, the format has changed and needs a new

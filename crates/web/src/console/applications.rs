@@ -53,19 +53,7 @@ pub async fn list(
     Query(shown): Query<Shown>,
 ) -> Result<Markup, Trouble> {
     session.check(Unbound(Right::Webhooks))?;
-    let search = shown.q.trim().to_lowercase();
-    let matches =
-        |app: &AppView| [&app.spec.name, &app.account()].iter().any(|text| text.to_lowercase().contains(&search));
-    let (mut items, mut older) = (Vec::new(), AppId::parse(&shown.before));
-    for _ in 0..PAGES_READ {
-        let page = PageIn { cursor: older.map(|id| id.0), backwards: false, descending: true, limit: PAGE_MAX };
-        let found = console.api.service.apps(page, deadline).await.map_err(Problem::from)?;
-        older = found.cursor.filter(|_| !found.done).map(AppId);
-        items.extend(found.items.into_iter().filter(matches));
-        if older.is_none() {
-            break;
-        }
-    }
+    let (mut items, older) = search(&console.api, &shown.q, AppId::parse(&shown.before), deadline).await?;
     // An id or a uid finds its application however old it is.
     let named = find(&console.api, shown.q.trim(), deadline).await?;
     let named = named.filter(|named| items.iter().all(|app| app.id != named.id));
@@ -76,7 +64,28 @@ pub async fn list(
     Ok(session.page(pages::APPLICATIONS, pages::applications::content(&Listed { items, first, found, older }, &shown)))
 }
 
-async fn find(app: &App, name: &str, deadline: Instant) -> Result<Option<AppView>, Problem> {
+/// Returns the applications before `older` whose name or account contains the text, and where the reading has stopped.
+pub async fn search(
+    app: &App,
+    text: &str,
+    mut older: Option<AppId>,
+    deadline: Instant,
+) -> Result<(Vec<AppView>, Option<AppId>), Problem> {
+    let (text, mut items) = (text.trim().to_lowercase(), Vec::new());
+    let matches = |app: &AppView| [&app.spec.name, &app.account()].iter().any(|own| own.to_lowercase().contains(&text));
+    for _ in 0..PAGES_READ {
+        let page = PageIn { cursor: older.map(|id| id.0), backwards: false, descending: true, limit: PAGE_MAX };
+        let found = app.service.apps(page, deadline).await?;
+        older = found.cursor.filter(|_| !found.done).map(AppId);
+        items.extend(found.items.into_iter().filter(matches));
+        if older.is_none() {
+            break;
+        }
+    }
+    Ok((items, older))
+}
+
+pub async fn find(app: &App, name: &str, deadline: Instant) -> Result<Option<AppView>, Problem> {
     let Some(owner) = AppRef::parse(name).ok().filter(|owner| owner.format() <= app.service.format()) else {
         return Ok(None);
     };

@@ -2,13 +2,13 @@
 //!
 //! Nothing stores a customer. It is a name, which is a key of limits, an account, and the uid of an application.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
 use axum::{
     extract::{Query, State},
     response::Redirect,
 };
-use futures::future::{join_all, try_join_all};
+use futures::future::join_all;
 use maud::Markup;
 use onceward_api::{
     App,
@@ -30,46 +30,13 @@ use super::{
 };
 use crate::page::{self, Form, usage::Meter};
 
-/// Customers on a page of the list.
-const CUSTOMERS_SHOWN: usize = 50;
 /// Policies whose usage a customer's page reads. Those with plans come first.
 const POLICIES_SHOWN: usize = 100;
 /// Policies that are read at the same time.
-const AT_ONCE: usize = 8;
+pub const AT_ONCE: usize = 8;
 const KEYS_SHOWN: u32 = 10;
 /// In the form, this stands for no plan. No plan can have this name.
 pub const NO_PLAN: &str = "-";
-
-/// For each customer, the policies in which they have each plan.
-pub type Plans = BTreeMap<String, BTreeMap<String, Vec<String>>>;
-
-pub async fn list(
-    State(console): State<Arc<Console>>,
-    session: Session,
-    Deadline(deadline): Deadline,
-    Query(shown): Query<Shown>,
-) -> Result<Markup, Trouble> {
-    session.check(Right::Limits)?;
-    let mut policies = console.api.service.policies(deadline).await.map_err(Problem::from)?;
-    policies.retain(|policy| !policy.spec.plans.is_empty());
-    let after = Some(shown.after).filter(|after| !after.is_empty());
-    let (mut plans, mut has_more) = (Plans::new(), false);
-    for batch in policies.chunks(AT_ONCE) {
-        let read = |policy| assignments::page(&console.api, policy, after.clone(), CUSTOMERS_SHOWN, deadline);
-        for (policy, found) in batch.iter().zip(try_join_all(batch.iter().map(read)).await?) {
-            has_more |= !found.done;
-            for assignment in found.data {
-                let of_key = plans.entry(assignment.key).or_default();
-                if let Some(plan) = policy.spec.known_plan(assignment.plan.as_deref()) {
-                    of_key.entry(plan.to_owned()).or_default().push(policy.name.to_string());
-                }
-            }
-        }
-    }
-    has_more |= plans.len() > CUSTOMERS_SHOWN;
-    let plans: Plans = plans.into_iter().take(CUSTOMERS_SHOWN).collect();
-    Ok(session.page(pages::CUSTOMERS, pages::customers::content(&plans, has_more)))
-}
 
 /// Each part of the page needs its own right, and fails by itself.
 pub async fn show(

@@ -4,6 +4,7 @@
 
 mod applications;
 mod attention;
+mod customer_list;
 mod customers;
 mod failing;
 mod history;
@@ -17,10 +18,8 @@ mod session;
 use std::sync::Arc;
 
 use axum::{
-    Router,
     extract::{Query, State},
     http::{HeaderMap, header::ACCEPT},
-    middleware::from_fn,
     response::Redirect,
     routing::{get, post},
 };
@@ -29,7 +28,13 @@ use maud::Markup;
 use onceward_api::App;
 use onceward_core::audit::{AuditQuery, Cursor, Section};
 use onceward_gateway::{Gateway, gates::routes::explain};
-use onceward_http::{auth::Access::Unbound, call::Deadline, problem::Problem};
+use onceward_http::{
+    Pages,
+    audit::Audited::{Change, Unaudited},
+    auth::Access::Unbound,
+    call::Deadline,
+    problem::Problem,
+};
 use onceward_settings::Right;
 use pages::Trouble;
 use serde::Deserialize;
@@ -66,34 +71,37 @@ impl Console {
     }
 }
 
-pub fn router() -> Router<Arc<Console>> {
-    Router::new()
-        .route("/console", get(overview_page))
-        .route("/console/overview", get(overview_part))
-        .route("/console/limits", get(limits_page))
-        .route("/console/now", get(limits_part))
-        .route("/console/policies", get(policies::list))
-        .route("/console/policies/new", get(policies::new).post(policies::create))
-        .route("/console/policy/{policy}", get(policies::show).post(policies::change))
-        .route("/console/policy/{policy}/fill", post(policies::reset))
-        .route("/console/customers", get(customers::list))
-        .route("/console/customer", get(customers::show))
-        .route("/console/customer/plan", post(customers::assign))
-        .route("/console/keys", get(keys::list))
-        .route("/console/keys/{action}", post(keys::settle))
-        .route("/console/applications", get(applications::list))
-        .route("/console/gates", get(gates_page).post(explain_request))
-        .route("/console/webhooks", get(webhooks_page))
-        .route("/console/webhooks/failing", get(webhooks_part))
-        .route("/console/webhooks/open", post(applications::open))
-        .route("/console/cluster", get(cluster_page))
-        .route("/console/cluster/now", get(cluster_part))
-        .route("/console/audit", get(audit_page))
-        .route("/console/session", post(session::open))
-        .route("/console/sign-out", post(session::close))
-        .route_layer(from_fn(page::protect))
-        .route("/console/assets/{file}", get(page::asset))
-        .route("/", get(root))
+pub fn pages() -> Pages<Arc<Console>> {
+    Pages::default()
+        .route("/console", get(overview_page), Unaudited)
+        .route("/console/overview", get(overview_part), Unaudited)
+        .route("/console/limits", get(limits_page), Unaudited)
+        .route("/console/now", get(limits_part), Unaudited)
+        .route("/console/policies", get(policies::list), Unaudited)
+        .route("/console/policies/new", get(policies::new), Unaudited)
+        .route("/console/policies/new", post(policies::create), Change(Section::Cluster))
+        .route("/console/policy/{policy}", get(policies::show), Unaudited)
+        .route("/console/policy/{policy}", post(policies::change), Change(Section::Cluster))
+        .route("/console/policy/{policy}/fill", post(policies::reset), Change(Section::Cluster))
+        .route("/console/customers", get(customer_list::list), Unaudited)
+        .route("/console/customer", get(customers::show), Unaudited)
+        .route("/console/customer/plan", post(customers::assign), Change(Section::Cluster))
+        .route("/console/keys", get(keys::list), Unaudited)
+        .route("/console/keys/{action}", post(keys::settle), Change(Section::Cluster))
+        .route("/console/applications", get(applications::list), Unaudited)
+        .route("/console/gates", get(gates_page), Unaudited)
+        .route("/console/gates", post(explain_request), Unaudited)
+        .route("/console/webhooks", get(webhooks_page), Unaudited)
+        .route("/console/webhooks/failing", get(webhooks_part), Unaudited)
+        .route("/console/webhooks/open", post(applications::open), Change(Section::Cluster))
+        .route("/console/cluster", get(cluster_page), Unaudited)
+        .route("/console/cluster/now", get(cluster_part), Unaudited)
+        .route("/console/audit", get(audit_page), Unaudited)
+        .route("/console/session", post(session::open), Change(Section::Cluster))
+        .route("/console/sign-out", post(session::close), Change(Section::Cluster))
+        .guarded_by(page::protect)
+        .route("/console/assets/{file}", get(page::asset), Unaudited)
+        .route("/", get(root), Unaudited)
 }
 
 /// Leads a browser to the console. Programs find nothing here.
@@ -114,6 +122,8 @@ pub struct Shown {
     key: String,
     /// What a list is searched for.
     q: String,
+    /// Only customers with this plan are listed.
+    plan: String,
     /// A list goes on after this row.
     after: String,
     /// Only what is older than this is listed.

@@ -69,7 +69,13 @@ pub struct Asked(Mutex<HashMap<Bytes, (Instant, Answers)>>);
 /// How this node answers another one. Empty if it doesn't know the question.
 pub fn answer(console: &Console, question: &[u8]) -> Bytes {
     match codec::decode(question) {
-        Ok(Question::Now) => codec::encode(&console.api.traffic.now(now_ms())),
+        Ok(Question::Now) => {
+            let mut now = console.api.traffic.now(now_ms());
+            if !console.api.service.format().has(Capability::Explanations) {
+                now.refused.iter_mut().for_each(|rate| rate.reason = None);
+            }
+            codec::encode(&now)
+        }
         Ok(Question::Policies) => codec::encode(&console.api.traffic.policies(now_ms())),
         Ok(Question::Policy(name)) => codec::encode(&console.api.traffic.hour(&name, now_ms())),
         Ok(Question::Node) => codec::encode(&report(console)),

@@ -21,7 +21,9 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use super::{
-    Console, Shown, customers, nodes,
+    Console, Shown,
+    customer_list::ASSIGNMENTS_READ,
+    customers, nodes,
     pages::{self, Trouble, policy::PolicyPage},
     policy_form,
     session::Session,
@@ -159,16 +161,38 @@ pub async fn change(
         }
         // The sample knows neither the plans of its keys, nor what they used before the hour, nor their leases.
         Ok(_) if is_preview => ui::notice(Tone::Info, "Only rates without plans have a preview. Nothing is saved yet."),
-        Ok(wanted) => {
-            policies::put(&console.api, before.name, wanted, deadline).await?;
-            let back = pages::policy_path(&name, &[("key", form.one("key")), ("done", "changed")]);
-            // Without a fragment, the browser would keep the form's, and scroll past the confirmation.
-            return Ok(Redirect::to(&format!("{back}#main")).into_response());
-        }
+        Ok(wanted) => match dropped_plans(&console, &before, &wanted, deadline).await? {
+            Some(dropped) if dropped != form.one("drops") => {
+                audit::about("saved", "no");
+                pages::policy::drop_warning(&dropped)
+            }
+            _ => {
+                policies::put(&console.api, before.name, wanted, deadline).await?;
+                let back = pages::policy_path(&name, &[("key", form.one("key")), ("done", "changed")]);
+                // Without a fragment, the browser would keep the form's, and scroll past the confirmation.
+                return Ok(Redirect::to(&format!("{back}#main")).into_response());
+            }
+        },
     };
     let key = if session.may(Right::Limits) { form.one("key") } else { "" };
     let shown = Shown { key: key.to_owned(), ..Shown::default() };
     Ok((refused, render(&console, &session, &before, &form, &shown, Some(told), deadline).await).into_response())
+}
+
+/// Names the plans that an edit removes, if customers have them or may have them.
+async fn dropped_plans(
+    console: &Console,
+    before: &Policy,
+    wanted: &PolicySpec,
+    deadline: Instant,
+) -> Result<Option<String>, Problem> {
+    let mut removed: Vec<&str> =
+        before.spec.plans.keys().filter(|plan| !wanted.plans.contains_key(*plan)).map(String::as_str).collect();
+    if !removed.is_empty() {
+        let found = limits::assignments::page(&console.api, before, None, ASSIGNMENTS_READ, deadline).await?;
+        removed.retain(|plan| !found.done || found.data.iter().any(|it| it.plan.as_deref() == Some(plan)));
+    }
+    Ok((!removed.is_empty()).then(|| removed.join(", ")))
 }
 
 pub async fn reset(

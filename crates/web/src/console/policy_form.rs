@@ -3,6 +3,7 @@
 //! What the form doesn't have stays as it is stored, so that saving never drops an override or a plan.
 
 use onceward_api::policies::NO_RATE;
+use onceward_core::limits::Rate;
 use onceward_http::problem::Problem;
 use serde_json::{Map, Value};
 
@@ -21,22 +22,40 @@ fn number(text: &str) -> Value {
     text.parse::<u64>().map_or_else(|_| text.into(), Value::from)
 }
 
+/// A burst that is the default stays empty, so that it follows an edit of the rate.
+fn burst(limit: &Value) -> String {
+    let amount = limit["rate"].as_str().and_then(|rate| rate.parse::<Rate>().ok()).map(|rate| rate.amount);
+    if limit["burst"].as_u64() == amount { String::new() } else { text(&limit["burst"]) }
+}
+
+/// Writes one key on each line. A key that a line would change is written as a string of JSON.
+fn key_lines<'k>(keys: impl Iterator<Item = &'k str>) -> String {
+    let is_plain = |key: &str| key.trim() == key && !key.starts_with('"') && !key.contains(char::is_control);
+    let line = |key: &str| if is_plain(key) { key.to_owned() } else { Value::from(key).to_string() };
+    keys.map(line).collect::<Vec<_>>().join("\n")
+}
+
+fn keys(lines: &str) -> Vec<String> {
+    let lines = lines.lines().map(str::trim).filter(|line| !line.is_empty());
+    lines.map(|line| serde_json::from_str(line).unwrap_or_else(|_| line.to_owned())).collect()
+}
+
 /// The fields that can be changed. Each plan has one value in `plan_name`, `plan_limit` and `plan_burst`.
 pub fn of_policy(stored: &Value) -> Form {
     let list = |name: &str| stored[name].as_array().into_iter().flatten().map(text).collect::<Vec<_>>();
     let denied = stored["overrides"].as_object().into_iter().flatten().filter(|(_, value)| value.is_string());
-    let denied: Vec<&str> = denied.map(|(key, _)| key.as_str()).collect();
-    let plain = ["algorithm", "rate", "burst", "limit", "default", "time_zone", "on_unavailable"];
+    let plain = ["algorithm", "rate", "limit", "default", "time_zone", "on_unavailable"];
     let mut fields = plain.map(|name| (name, text(&stored[name]))).to_vec();
     fields.retain(|(name, value)| *name != "rate" || value != NO_RATE);
     fields.extend([
+        ("burst", burst(stored)),
         ("notify_at", list("notify_at").join(", ")),
-        ("exempt", list("exempt").join("\n")),
-        ("deny", denied.join("\n")),
+        ("exempt", key_lines(list("exempt").iter().map(String::as_str))),
+        ("deny", key_lines(denied.map(|(key, _)| key.as_str()))),
     ]);
     for (name, plan) in stored["plans"].as_object().into_iter().flatten() {
         let limit = text(plan.get("rate").or(plan.get("limit")).unwrap_or(plan));
-        fields.extend([("plan_name", name.clone()), ("plan_limit", limit), ("plan_burst", text(&plan["burst"]))]);
+        fields.extend([("plan_name", name.clone()), ("plan_limit", limit), ("plan_burst", burst(plan))]);
     }
     Form(fields.into_iter().map(|(name, value)| (name.to_owned(), value)).collect())
 }
@@ -62,7 +81,6 @@ fn limit(algorithm: &str, rate: &str, burst: &str, slots: &str) -> Map<String, V
 pub fn changed(stored: &Value, form: &Form) -> Result<Value, Problem> {
     let mut policy = stored.as_object().cloned().unwrap_or_default();
     let (algorithm, one) = (form.one("algorithm"), |name: &str| form.one(name).trim());
-    let lines = |name: &str| form.one(name).lines().map(str::trim).filter(|line| !line.is_empty()).collect::<Vec<_>>();
     policy.insert("algorithm".to_owned(), algorithm.into());
     for name in ["default", "time_zone", "on_unavailable"].into_iter().filter(|name| form.has(name)) {
         policy.insert(name.to_owned(), one(name).into());
@@ -91,9 +109,9 @@ pub fn changed(stored: &Value, form: &Form) -> Result<Value, Problem> {
     }
     let mut overrides = stored["overrides"].as_object().cloned().unwrap_or_default();
     overrides.retain(|_, value| value.is_object());
-    overrides.extend(lines("deny").into_iter().map(|key| (key.to_owned(), "deny".into())));
+    overrides.extend(keys(form.one("deny")).into_iter().map(|key| (key, "deny".into())));
     policy.insert("overrides".to_owned(), overrides.into());
-    policy.insert("exempt".to_owned(), lines("exempt").into());
+    policy.insert("exempt".to_owned(), keys(form.one("exempt")).into());
     Ok(policy.into())
 }
 
@@ -128,6 +146,25 @@ mod tests {
             "overrides": { "vip": { "rate": "9/s" } }, "plans": { "pro": { "rate": "50/s" } },
         });
         assert_eq!(changed(&stored, &edited).unwrap(), expected);
+    }
+
+    #[test]
+    fn a_default_burst_follows_its_rate() {
+        let limit = json!({ "rate": "2/s", "burst": 2 });
+        let shown =
+            of_policy(&json!({ "algorithm": "token_bucket", "rate": "2/s", "burst": 2, "plans": { "pro": limit } }));
+        assert_eq!([shown.one("burst"), shown.one("plan_burst")], ["", ""]);
+    }
+
+    #[test]
+    fn saving_changes_no_key() {
+        let keys = ["eve ", "mallory\nann", "\"quoted\"", "a\rb", "\u{a0}", "17"];
+        let denied: Map<_, _> = keys.iter().map(|key| ((*key).to_owned(), "deny".into())).collect();
+        let stored = json!({ "algorithm": "token_bucket", "rate": "5/s", "exempt": keys, "overrides": denied });
+        let mut sent = of_policy(&stored);
+        // Browsers send every line end like this.
+        sent.0.iter_mut().for_each(|(_, value)| *value = value.replace('\r', "\n").replace('\n', "\r\n"));
+        assert_eq!(changed(&stored, &sent).unwrap(), stored);
     }
 
     #[test]

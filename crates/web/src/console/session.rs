@@ -55,7 +55,8 @@ impl Session {
     pub fn page_in(&self, link: Link, title: &str, content: Markup) -> Markup {
         let links: Vec<Link> =
             pages::LINKS.iter().filter(|(_, right)| self.may(*right)).map(|(link, _)| *link).collect();
-        Frame { links: &links, current: link.name, signs_out: self.has_token, ..pages::frame(title) }.around(&content)
+        let sign_out = self.has_token.then(|| "/console/sign-out".to_owned());
+        Frame { links: &links, current: link.name, sign_out, ..pages::frame(title) }.around(&content)
     }
 }
 

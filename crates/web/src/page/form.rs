@@ -10,6 +10,9 @@ use url::form_urlencoded;
 /// Enough for a hundred event types with the longest names.
 const FORM_BYTES_MAX: usize = 64 << 10;
 
+/// The value of this field is another field with its value, written as a query.
+pub(super) const ENCODED: &str = "encoded";
+
 /// The fields of a form. A field may have several values.
 #[derive(Debug, Default)]
 pub struct Form(pub Vec<(String, String)>);
@@ -26,7 +29,12 @@ impl Form {
     pub async fn read(request: Request, bytes_max: usize) -> Result<Form, Problem> {
         let context = context(request.extensions());
         let body = read_whole(request.into_body(), bytes_max, &context.frontend).await?;
-        Ok(Form(form_urlencoded::parse(&body).into_owned().collect()))
+        let fields = |text: &[u8]| form_urlencoded::parse(text).into_owned().collect::<Vec<_>>();
+        let decoded = |(name, value): (String, String)| match name == ENCODED {
+            true => fields(value.as_bytes()),
+            false => vec![(name, value)],
+        };
+        Ok(Form(fields(&body).into_iter().flat_map(decoded).collect()))
     }
 
     pub fn all<'f>(&'f self, name: &str) -> impl Iterator<Item = &'f str> {

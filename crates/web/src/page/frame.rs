@@ -28,7 +28,8 @@ pub struct Frame<'p> {
     pub links: &'p [Link],
     /// The name of the link that this page belongs to.
     pub current: &'p str,
-    pub signs_out: bool,
+    /// The address of the button to sign out, if there is one.
+    pub sign_out: Option<String>,
     pub styles: &'static [&'static str],
     pub scripts: &'static [&'static str],
 }
@@ -73,8 +74,8 @@ impl Frame<'_> {
                         }
                     }
                 }
-                @if self.signs_out {
-                    form method="post" action=(format!("{}/sign-out", self.root)) { button { "Sign out" } }
+                @if let Some(address) = &self.sign_out {
+                    form method="post" action=(address) { button { "Sign out" } }
                 }
             }
         }

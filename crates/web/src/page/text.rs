@@ -18,9 +18,13 @@ pub fn time(wall_ms: u64) -> Markup {
 }
 
 pub fn instant(at: Instant) -> Markup {
+    instant_in(at, "UTC")
+}
+
+pub fn instant_in(at: Instant, zone: &str) -> Markup {
     let text = at.to_string();
-    let shown = text.split('.').next().unwrap_or_default().replace('T', " ");
-    html! { time datetime=(text) { (shown) " UTC" } }
+    let shown = onceward_shard::zones::local(&text, zone).map(|local| format!("{local} {zone}"));
+    html! { time datetime=(text) { (shown.as_ref().unwrap_or(&text)) } }
 }
 
 pub fn number(value: u64) -> String {

@@ -4,6 +4,7 @@ use maud::{Markup, Render, html};
 use onceward_http::problem::Problem;
 
 use super::{
+    form::{ENCODED, query},
     icon::{self, Icon},
     text::sentence,
 };
@@ -110,9 +111,9 @@ pub fn field(name: &str, label: &str, value: &str, hint: &str) -> Markup {
 pub fn search(action: &str, name: &str, label: &str, value: &str, more: impl Render) -> Markup {
     html! {
         form.search method="get" action=(action) role="search" aria-label=(label) {
-            (more)
             (icon::SEARCH)
             input name=(name) type="search" value=(value) placeholder=(label) aria-label=(label) spellcheck="false";
+            (more)
             button { "Search" }
         }
     }
@@ -120,6 +121,14 @@ pub fn search(action: &str, name: &str, label: &str, value: &str, more: impl Ren
 
 pub fn hidden(name: &str, value: &str) -> Markup {
     html! { input type="hidden" name=(name) value=(value); }
+}
+
+/// Works like [`hidden`] for a POST. Browsers change line ends and NUL in fields, so a value with control characters is encoded.
+pub fn hidden_exactly(name: &str, value: &str) -> Markup {
+    match value.contains(char::is_control) {
+        true => hidden(ENCODED, &query(&[(name, value)])),
+        false => hidden(name, value),
+    }
 }
 
 /// A button that opens a form above the page. It is a popover, which needs no script.

@@ -5,7 +5,7 @@ use onceward_api::limits::usage::UsageBody;
 use onceward_core::limits::{Override, PolicySpec};
 
 use super::{
-    text::{self, duration, instant, number},
+    text::{self, duration, instant_in, number},
     ui::{Tone, badge, bar},
 };
 
@@ -41,12 +41,15 @@ pub fn default_limit(spec: &PolicySpec) -> Override {
 pub struct Meter {
     pub usage: UsageBody,
     limit: String,
+    /// The periods of a quota begin by its clocks.
+    pub zone: String,
 }
 
 impl Meter {
     pub fn new(spec: &PolicySpec, usage: UsageBody) -> Meter {
         let own = spec.overrides.get(&usage.key).or_else(|| spec.plans.get(usage.plan.as_deref()?));
-        Meter { limit: limit_text(spec, own.copied().unwrap_or_else(|| default_limit(spec))), usage }
+        let zone = spec.kind.calendar().map_or("UTC", |calendar| &calendar.time_zone).to_owned();
+        Meter { limit: limit_text(spec, own.copied().unwrap_or_else(|| default_limit(spec))), zone, usage }
     }
 
     pub fn is_used(&self) -> bool {
@@ -99,7 +102,7 @@ impl Meter {
                 @if reserved > 0 { li { (number(reserved)) " reserved" } }
                 @if debt > 0 { li { (number(debt)) " over the limit" } }
                 @if let Some(period) = period {
-                    li.period { "Resets in " (duration(reset_after_ms)) ", " (instant(period.end)) }
+                    li.period { "Resets in " (duration(reset_after_ms)) ", " (instant_in(period.end, &self.zone)) }
                 } @else if !is_slots && reset_after_ms > 0 {
                     li { "Resets in " (duration(reset_after_ms)) }
                 }

@@ -10,9 +10,8 @@ mod session;
 mod usage;
 
 use axum::{
-    Router,
     extract::{Query, State},
-    middleware::from_fn,
+    http::{StatusCode, Uri},
     response::{IntoResponse, Redirect, Response},
     routing::{get, post},
 };
@@ -32,7 +31,12 @@ use onceward_core::webhooks::{
     bounds::{GRACE_SECONDS_DEFAULT, PAGE_MAX},
 };
 use onceward_http::{
-    audit,
+    Pages,
+    audit::{
+        self,
+        Audited::{Change, Secret, Unaudited},
+        Section,
+    },
     call::{Deadline, PathSegments},
     problem::Problem,
 };
@@ -45,25 +49,27 @@ use tokio::time::Instant;
 
 use crate::{page, page::Form};
 
-pub fn router() -> Router<App> {
-    Router::new()
-        .route("/portal", get(endpoints))
-        .route("/portal/session", post(session::open))
-        .route("/portal/sign-out", post(session::close))
-        .route("/portal/new", get(new_endpoint).post(create_endpoint))
-        .route("/portal/event-types", get(event_types))
-        .route("/portal/usage", get(usage_page))
-        .route("/portal/endpoint/{endpoint}", get(endpoint_page))
-        .route("/portal/endpoint/{endpoint}/state", get(state_part))
-        .route("/portal/endpoint/{endpoint}/stats", get(stats_part))
-        .route("/portal/endpoint/{endpoint}/messages", get(messages_part))
-        .route("/portal/endpoint/{endpoint}/edit", get(edit_page).post(edit))
-        .route("/portal/endpoint/{endpoint}/{action}", post(act))
-        .route("/portal/endpoint/{endpoint}/message/{message}", get(message_page))
-        .route("/portal/endpoint/{endpoint}/message/{message}/resend", post(resend))
-        .route("/portal/endpoint/{endpoint}/message/{message}/skip", post(skip))
-        .route_layer(from_fn(page::protect))
-        .route("/portal/assets/{file}", get(page::asset))
+pub fn pages() -> Pages<App> {
+    Pages::default()
+        .route("/portal", get(endpoints), Unaudited)
+        .route("/portal/session", post(session::open), Change(Section::Cluster))
+        .route("/portal/sign-out", post(session::close), Change(Section::Cluster))
+        .route("/portal/new", get(new_endpoint), Unaudited)
+        .route("/portal/new", post(create_endpoint), Change(Section::Cluster))
+        .route("/portal/event-types", get(event_types), Unaudited)
+        .route("/portal/usage", get(usage_page), Unaudited)
+        .route("/portal/endpoint/{endpoint}", get(endpoint_page), Secret(Section::Cluster))
+        .route("/portal/endpoint/{endpoint}/state", get(state_part), Unaudited)
+        .route("/portal/endpoint/{endpoint}/stats", get(stats_part), Unaudited)
+        .route("/portal/endpoint/{endpoint}/messages", get(messages_part), Unaudited)
+        .route("/portal/endpoint/{endpoint}/edit", get(edit_page), Unaudited)
+        .route("/portal/endpoint/{endpoint}/edit", post(edit), Change(Section::Cluster))
+        .route("/portal/endpoint/{endpoint}/{action}", post(act), Change(Section::Cluster))
+        .route("/portal/endpoint/{endpoint}/message/{message}", get(message_page), Unaudited)
+        .route("/portal/endpoint/{endpoint}/message/{message}/resend", post(resend), Change(Section::Cluster))
+        .route("/portal/endpoint/{endpoint}/message/{message}/skip", post(skip), Change(Section::Cluster))
+        .guarded_by(page::protect)
+        .route("/portal/assets/{file}", get(page::asset), Unaudited)
 }
 
 async fn endpoints(
@@ -74,7 +80,7 @@ async fn endpoints(
 ) -> Result<Markup, Trouble> {
     let before = EndpointId::parse(&shown.before).map(|id| id.0);
     let (found, attempts) = deliveries::endpoints(&app, session.app.id, before, deadline).await?;
-    Ok(page(Some(&session), "Endpoints", pages::endpoints::content(&found, &attempts)))
+    Ok(page(Some(&session), "Endpoints", pages::endpoints::content(&found, &attempts, &session.own("/portal/new"))))
 }
 
 async fn usage_page(State(app): State<App>, session: Session, Deadline(deadline): Deadline) -> Result<Markup, Trouble> {
@@ -99,15 +105,16 @@ async fn event_types(
 async fn new_endpoint(
     State(app): State<App>,
     session: Session,
+    uri: Uri,
     Deadline(deadline): Deadline,
-) -> Result<Markup, Trouble> {
-    let types = catalogue(&app, &session, deadline).await?;
-    Ok(page(Some(&session), "Add endpoint", endpoint_form::content("Add endpoint", &Form::default(), &types, None)))
+) -> Result<Response, Trouble> {
+    form_page(&app, &session, "Add endpoint", &uri, &Form::default(), None, deadline).await
 }
 
 async fn create_endpoint(
     State(app): State<App>,
     session: Session,
+    uri: Uri,
     Deadline(deadline): Deadline,
     form: Form,
 ) -> Result<Response, Trouble> {
@@ -117,22 +124,23 @@ async fn create_endpoint(
     };
     match made {
         Ok((endpoint, _)) => Ok(Redirect::to(&pages::endpoint_path(endpoint.id, "?done=created")).into_response()),
-        Err(problem) => form_again(&app, &session, "Add endpoint", &form, &problem, deadline).await,
+        Err(problem) => form_page(&app, &session, "Add endpoint", &uri, &form, Some(&problem), deadline).await,
     }
 }
 
-/// Shows the form of an endpoint again, with what is wrong.
-async fn form_again(
+/// Shows the form of an endpoint, with what is wrong with it. It is sent to the path that it came from.
+async fn form_page(
     app: &App,
     session: &Session,
     title: &str,
+    uri: &Uri,
     form: &Form,
-    problem: &Problem,
+    problem: Option<&Problem>,
     deadline: Instant,
 ) -> Result<Response, Trouble> {
     let types = catalogue(app, session, deadline).await?;
-    let form = endpoint_form::content(title, form, &types, Some(problem));
-    Ok((problem.status, page(Some(session), title, form)).into_response())
+    let form = endpoint_form::content(title, &session.own(uri.path()), form, &types, problem);
+    Ok((problem.map_or(StatusCode::OK, |problem| problem.status), page(Some(session), title, form)).into_response())
 }
 
 /// The endpoint in a path.
@@ -152,17 +160,18 @@ async fn one_endpoint(
 async fn edit_page(
     State(app): State<App>,
     session: Session,
+    uri: Uri,
     PathSegments(endpoint): PathSegments<String>,
     Deadline(deadline): Deadline,
-) -> Result<Markup, Trouble> {
+) -> Result<Response, Trouble> {
     let found = one_endpoint(&app, &session, &endpoint, deadline).await?;
-    let types = catalogue(&app, &session, deadline).await?;
-    Ok(page(Some(&session), "Edit endpoint", endpoint_form::content("Edit endpoint", &Form::of(&found), &types, None)))
+    form_page(&app, &session, "Edit endpoint", &uri, &Form::of(&found), None, deadline).await
 }
 
 async fn edit(
     State(app): State<App>,
     session: Session,
+    uri: Uri,
     PathSegments(endpoint): PathSegments<String>,
     Deadline(deadline): Deadline,
     form: Form,
@@ -174,7 +183,7 @@ async fn edit(
     };
     match changed {
         Ok((endpoint, _)) => Ok(Redirect::to(&pages::endpoint_path(endpoint.id, "?done=changed")).into_response()),
-        Err(problem) => form_again(&app, &session, "Edit endpoint", &form, &problem, deadline).await,
+        Err(problem) => form_page(&app, &session, "Edit endpoint", &uri, &form, Some(&problem), deadline).await,
     }
 }
 

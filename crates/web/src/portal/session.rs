@@ -1,8 +1,11 @@
 //! Who looks at the portal: the token in the browser's cookie, and the application that it opens.
+//!
+//! All tabs of a browser share the cookie, so another link may have replaced it since a page was shown. Therefore an address
+//! that changes something names its application, unless it has the id of an endpoint.
 
 use axum::{
     extract::{FromRequestParts, State},
-    http::{StatusCode, header::SET_COOKIE, request::Parts},
+    http::{StatusCode, Uri, header::SET_COOKIE, request::Parts},
     response::{IntoResponse, Redirect, Response},
 };
 use onceward_api::{App, webhooks::call::change};
@@ -13,6 +16,7 @@ use onceward_http::{
     call::{Deadline, context},
     problem::{Code, Problem},
 };
+use url::form_urlencoded;
 
 use super::{
     pages,
@@ -34,6 +38,22 @@ pub struct Session {
 impl Session {
     pub fn owner(&self) -> AppRef {
         AppRef::Id(self.app.id)
+    }
+
+    /// Returns an address for this path that works only for the signed-in application.
+    pub fn own(&self, path: &str) -> String {
+        format!("{path}?app={}", self.app.id)
+    }
+
+    /// Refuses an address that was made for another application.
+    fn check_address(&self, uri: &Uri) -> Result<(), Problem> {
+        let mut parameters = form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes());
+        if parameters.any(|(name, app)| name == "app" && app != self.app.id.to_string()) {
+            let detail = "nothing was changed: this page belongs to one account, and the browser has opened the portal of \
+                another one since. Open the link of the first account again, and then reload this page";
+            return Err(Problem::new(Code::Conflict, detail));
+        }
+        Ok(())
     }
 
     pub fn sees(&self, event_type: &EventTypeSpec) -> bool {
@@ -59,6 +79,7 @@ impl FromRequestParts<App> for Session {
                 let session =
                     Session { app: view.app.clone(), shows_usage, token, caller: Caller::customer(token, view) };
                 audit::identified(&session.caller, true).await;
+                session.check_address(&parts.uri).map_err(|problem| Trouble(problem).into_response())?;
                 Ok(session)
             }
             Err(problem) if problem.code == Code::Unauthorized => {

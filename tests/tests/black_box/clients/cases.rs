@@ -34,6 +34,9 @@ async fn a_burst_meets_429_with_retry_after(app: &App) {
     }
     let refused = send(app.ping("user").header("x-user", app.name)).await;
     app.expect(&refused, 429, "rate_limited");
+    assert_eq!(refused.json()["reason"], "rate", "{}", app.name);
+    let detail = refused.json()["detail"].as_str().unwrap().to_owned();
+    assert!(detail.starts_with("the rate limit of 3 is used up; ask again in "), "{}: {detail}", app.name);
     let wait_s = refused.json()["retry_after_ms"].as_u64().unwrap().div_ceil(1_000).to_string();
     let expected = [
         ("content-type", "application/problem+json"),

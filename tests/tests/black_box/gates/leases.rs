@@ -125,7 +125,26 @@ fn cases(site: &Site) -> Vec<Case<'_>> {
         a_websocket_keeps_its_slot_until_it_closes,
         only_the_statuses_in_counts_cost_something,
         a_proxy_that_only_asks_gets_no_lease,
+        a_client_cannot_guess_the_id_of_its_lease,
     ]
+}
+
+async fn a_client_cannot_guess_the_id_of_its_lease(site: &Site) {
+    attempt("guesses", async |number| {
+        let paid = Paid::new(site, format!("guess-{number}"), json!({}), json!({})).await;
+        let api = site.cluster.api(3);
+        let next_id =
+            async || u128::from_str_radix(api.get("/livez").await.header("x-request-id").unwrap(), 16).unwrap();
+        let before = next_id().await;
+        let _call = paid.stream(3, &[]).await?;
+        for guess in before..=next_id().await {
+            let checks = json!([{"policy": paid.tokens, "key": "ann", "cost": 0}]);
+            let free = json!({"request_id": format!("{guess:032x}"), "checks": checks});
+            same(api.try_json("POST", "/v1/limits/settle", &free).await.unwrap().status, 404)?;
+        }
+        same(paid.state().await?, [1, 0, ESTIMATE])
+    })
+    .await;
 }
 
 async fn a_call_is_settled_before_its_client_sees_its_end(site: &Site) {

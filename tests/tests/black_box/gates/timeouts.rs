@@ -96,6 +96,8 @@ async fn an_upstream_without_an_answer_gets_504(site: &Site) {
     keyed.expect_problem(504, "outcome_unknown");
     plain.expect_problem(504, "outcome_unknown");
     retry(&gate, "keyed").await.expect_problem(409, "indeterminate");
+    let stuck = site.cluster.api(2).get("/v1/idempotency").await;
+    assert!(stuck.body.contains(r#""request":"POST /keyed""#), "{stuck:?}");
 }
 
 async fn an_upstream_that_does_not_connect_was_not_called(site: &Site) {

@@ -6,6 +6,7 @@ mod dates;
 mod edits;
 mod leases;
 mod quotas;
+mod refusals;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

@@ -28,7 +28,7 @@ async fn contents(svix: &Svix) {
     assert_eq!(svix.get(&format!("{app}/msg/{}/", id(&first))).await, first);
     assert_eq!(svix.get(&format!("{app}/msg/{}/?with_content=false", id(&second))).await, second);
     assert_eq!(svix.list(&format!("{app}/msg/")).await.len(), 3);
-    assert_eq!(svix.list(&format!("{app}/msg/?channel=news")).await, [third]);
+    assert_eq!(svix.list(&format!("{app}/msg/?channel=news&_=1&utm_source=mail")).await, [third]);
     assert!(svix.list(&format!("{app}/msg/?with_content=false")).await.iter().all(|sent| sent["payload"] == json!({})));
     svix.call("DELETE", &format!("{app}/msg/{}/content/", id(&first)), Value::Null, 204).await;
     assert_eq!(svix.get(&format!("{app}/msg/{}/", id(&first))).await["payload"], json!({ "expired": true }));

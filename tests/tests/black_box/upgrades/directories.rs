@@ -43,6 +43,12 @@ struct Stored {
     expected: Expected,
 }
 
+impl Expected {
+    fn keys(&self) -> toml::Value {
+        toml::Value::try_from(self.key.iter().map(|key| json!({ "id": 1, "secret": key })).collect::<Vec<_>>()).unwrap()
+    }
+}
+
 impl Stored {
     fn unpack(name: &str) -> Stored {
         let (clocks, unpacked) = (WallClocks::new(), tempfile::tempdir().unwrap());
@@ -51,11 +57,8 @@ impl Stored {
         assert!(tar.unwrap().success());
         let expected: Expected =
             serde_json::from_slice(&fs::read(unpacked.path().join("expected.json")).unwrap()).unwrap();
-        let mut builder = clocks.builder().data_shards(2).set("webhooks.allow_private", vec!["127.0.0.0/8".to_owned()]);
-        if let Some(key) = &expected.key {
-            builder = builder.set("webhooks.keys", toml::Value::try_from(json!([{ "id": 1, "secret": key }])).unwrap());
-        }
-        let mut cluster = builder.prepare();
+        let builder = clocks.builder().data_shards(2).set("webhooks.allow_private", vec!["127.0.0.0/8".to_owned()]);
+        let mut cluster = builder.set("webhooks.keys", expected.keys()).prepare();
         if name.ends_with("backup") {
             fs::rename(unpacked.path().join("backup"), cluster.dir().join("backup")).unwrap();
         } else {
@@ -170,7 +173,11 @@ impl Stored {
 fn assert_contains(found: &Value, expected: &Value, place: &str) {
     match (found, expected) {
         (_, Value::Object(fields)) => {
-            for (name, value) in fields.iter().filter(|(name, _)| !COUNTDOWNS.contains(&name.as_str())) {
+            // The words of a refusal are for people.
+            let is_prose = |name: &str| name == "detail" && expected["code"] == "rate_limited";
+            for (name, value) in
+                fields.iter().filter(|(name, _)| !COUNTDOWNS.contains(&name.as_str()) && !is_prose(name))
+            {
                 assert_contains(&found[name], value, &format!("{place}.{name}"));
             }
         }
@@ -195,6 +202,7 @@ async fn opens(name: &str, format: u64) {
     if name.ends_with("stopped") {
         let cluster = &mut stored.cluster;
         let new = growing::add(cluster, 2);
+        growing::restart_with(cluster, new, "webhooks.keys", stored.expected.keys());
         cluster.wait_ready(new).await;
         growing::drain(cluster, 2, &["1"]).await;
         growing::settled(cluster, &[2, 3, new]).await;

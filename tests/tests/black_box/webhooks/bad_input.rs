@@ -263,7 +263,7 @@ fn queries() -> Vec<Wrong> {
             rows.push(wrong("GET", &format!("{list}?{query}"), "", 422, "limit"));
         }
         rows.push(wrong("GET", &format!("{list}?iterator=%00"), "", 422, "iterator"));
-        rows.push(wrong("GET", &format!("{list}?colour=red"), "", 422, "colour"));
+        rows.push(wrong("GET", &format!("{list}?sincee=1"), "", 422, "sincee"));
     }
     // These filters exist, but not for these calls.
     for (path, filter) in [

@@ -127,6 +127,14 @@ async fn a_customer_gets_from_the_link_to_a_delivered_message_and_a_node_may_die
     browser.get(&api, "/portal").await.expect_status(401);
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_tab_of_one_customer_never_changes_another() {
+    let mut cluster = cluster().nodes(1).data_shards(2).start().await;
+    let mut script = Command::new("node");
+    script.arg("sdk/portal_tabs.mjs").arg(installed("ONCEWARD_SDK_JAVASCRIPT"));
+    works(script, &mut cluster).await;
+}
+
 /// The messages in a list, in its order.
 fn listed(page: &Answer) -> Vec<&str> {
     page.body.split("<a id=\"").skip(1).map(|rest| rest.split('"').next().unwrap()).collect()

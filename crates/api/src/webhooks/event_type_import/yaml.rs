@@ -9,6 +9,7 @@ use serde::{
 use serde_saphyr::options::NonFiniteFloatPolicy;
 
 use super::IMPORT_BODY_BYTES_MAX;
+use crate::yaml_aliases;
 
 /// Quotes and escapes make JSON longer than YAML, and aliases can multiply it.
 const JSON_BYTES_MAX: usize = 2 * IMPORT_BODY_BYTES_MAX;
@@ -30,6 +31,7 @@ pub fn to_json(yaml: &str) -> Result<String, String> {
             enforce_alias_anchor_ratio: false,
         },
     };
+    options.budget.iter().try_for_each(|budget| yaml_aliases::check(yaml, budget))?;
     let Json(json) = serde_saphyr::from_str_with_options(yaml, options).map_err(|error| error.to_string())?;
     Ok(String::from_utf8(json).expect("JSON is written in UTF-8"))
 }

@@ -246,18 +246,28 @@ impl Assessment<'_> {
             take(Taking { place: *place, counter, terms, cost, created_revision: of.chain.created_revision, lease });
         }
         let (results, mut changed) = (self.results(), Vec::new());
-        for Assessed { demand: Demand { of, place, cost, .. }, standing } in self.counters {
+        for Assessed { demand: Demand { of, item, place, cost, .. }, standing } in self.counters {
             let Ok(Counted { counter, admitted_id, lease, is_switched, .. }) = standing.map(|it| *it) else { continue };
             let epoch = counter.value.epoch();
             if let Some(found) = admitted_id.filter(|_| by == TakenBy::Check) {
-                tx.remember(found, &of, (epoch, cost), results[place].clone());
+                tx.remember(found, (&of, item), (epoch, cost), results[place].clone());
             }
             if let Some((at, ends_at)) = lease {
                 let (policy, created_revision) = (of.policy.to_owned(), of.chain.created_revision);
                 let kind = if by == TakenBy::Hold { LeaseKind::Held } else { LeaseKind::SetAside };
                 let (kind, result) = (if is_listed { LeaseKind::Listed } else { kind }, results[place].clone());
-                let new =
-                    Lease { policy, created_revision, epoch, taken_at, ends_at, cost, settled: None, result, kind };
+                let new = Lease {
+                    policy,
+                    created_revision,
+                    epoch,
+                    taken_at,
+                    ends_at,
+                    cost,
+                    settled: None,
+                    result,
+                    kind,
+                    is_guarded: item.options.is_guarded && !is_listed,
+                };
                 self.leases[at].1.value.0.push(new);
                 changed.push(of.key);
             }

@@ -166,7 +166,7 @@ impl EndLapsingHold {
             {
                 let found = tx.view().admitted_id(item, request_id)?;
                 if !found.value.as_ref().is_some_and(|earlier| earlier.is_admitted(&of.chain, tx.now)) {
-                    tx.remember(found, of, (epoch, item.cost_among(&held.items)), result.clone());
+                    tx.remember(found, (of, item), (epoch, item.cost_among(&held.items)), result.clone());
                 }
             }
         }

@@ -120,7 +120,7 @@ impl EndHold {
             counter.close(&terms, claim, if self.is_admitted { claim.cost } else { 0 });
             if let Some(request_id) = request_id.filter(|_| self.is_admitted) {
                 let earlier = tx.view().admitted_id(item, request_id)?;
-                tx.remember(earlier, of, (claim.epoch, claim.cost), hold.decision.results[held.place].clone());
+                tx.remember(earlier, (of, item), (claim.epoch, claim.cost), hold.decision.results[held.place].clone());
             }
         }
         if found.exists {

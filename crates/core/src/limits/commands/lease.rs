@@ -14,6 +14,9 @@ pub struct LeaseCommand {
     pub request_id: String,
     /// Each policy and key occurs once.
     pub items: Vec<LeaseItem>,
+    /// It comes from the tenant of the keys, who doesn't see what is guarded.
+    #[serde(default, skip_serializing_if = "crate::codec::is_default")]
+    pub by_tenant: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,15 +51,16 @@ impl LeaseCommand {
     /// Returns an outcome for each item.
     pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<Vec<LeaseOutcome>, RowsError> {
         let refused = |stop: Stop| stop.refusal().map(LeaseOutcome::Refused);
-        self.items.iter().map(|item| item.apply(tx, &self.request_id).or_else(refused)).collect()
+        self.items.iter().map(|item| item.apply(tx, self).or_else(refused)).collect()
     }
 }
 
 impl LeaseItem {
-    fn apply(&self, tx: &mut LimitsTx<'_>, request_id: &str) -> Result<LeaseOutcome, Stop> {
+    fn apply(&self, tx: &mut LimitsTx<'_>, command: &LeaseCommand) -> Result<LeaseOutcome, Stop> {
         let of = &tx.own_subject(&self.policy, &self.key)?;
-        let mut leases = tx.view().leases(&self.key, request_id)?;
-        let Some(lease) = leases.value.position(of).map(|at| &mut leases.value.0[at]) else {
+        let mut leases = tx.view().leases(&self.key, &command.request_id)?;
+        let lease = leases.value.position(of).map(|at| &mut leases.value.0[at]);
+        let Some(lease) = lease.filter(|lease| !(lease.is_guarded && command.by_tenant)) else {
             let exempt = of.spec().exempt.contains(of.key).then(|| ItemResult::exempt(&of.spec().terms()));
             return Ok(exempt.map_or(LeaseOutcome::NoLease, LeaseOutcome::Done));
         };

@@ -16,6 +16,9 @@ pub struct RefundCommand {
     pub key: String,
     pub cost: u64,
     pub request_id: String,
+    /// It comes from the tenant of the keys, who doesn't see what is guarded.
+    #[serde(default, skip_serializing_if = "crate::codec::is_default")]
+    pub by_tenant: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,7 +62,8 @@ impl RefundCommand {
             return Ok(RefundReply::AwaitsHold);
         }
         let found = tx.view().found::<AdmittedId>(keys::admitted_id(of.policy, of.key, &self.request_id))?;
-        let Some(admitted) = found.value.filter(|admitted| admitted.is_remembered(&of.chain, tx.now)) else {
+        let seen = found.value.filter(|admitted| !(admitted.is_guarded && self.by_tenant));
+        let Some(admitted) = seen.filter(|admitted| admitted.is_remembered(&of.chain, tx.now)) else {
             return Ok(RefundReply::Forgotten);
         };
         match admitted.refund {

@@ -84,6 +84,16 @@ impl ItemResult {
         if self.allowed { Verdict::Fits } else { Verdict::Denied }
     }
 
+    /// Returns what has run out, if the item is denied.
+    pub fn reason(&self) -> Option<Reason> {
+        (!self.allowed).then_some(match self.usage.as_ref().map(|usage| usage.metered) {
+            _ if self.limit == 0 => Reason::NoPlan,
+            None | Some(Metered::Rate) => Reason::Rate,
+            Some(Metered::Quota(_)) => Reason::Quota,
+            Some(Metered::Slots) => Reason::Slots,
+        })
+    }
+
     /// Returns the usage. That of a plain rate follows from what remains.
     pub fn usage_or_plain(&self) -> Usage {
         let plain = || Usage { used: self.limit.saturating_sub(self.remaining), ..Usage::default() };
@@ -95,6 +105,28 @@ impl ItemResult {
     pub fn until_more_us(&self) -> u64 {
         let refused_us = self.retry_after_us.filter(|_| !self.allowed);
         [self.more_after_us, refused_us].into_iter().flatten().fold(self.reset_after_us, u64::min)
+    }
+}
+
+/// Why an item is denied.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum Reason {
+    Rate,
+    Quota,
+    Slots,
+    /// The policy gives the key nothing, by its default, a plan or an override.
+    NoPlan,
+}
+
+impl Reason {
+    /// The name in answers.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Reason::Rate => "rate",
+            Reason::Quota => "quota",
+            Reason::Slots => "slots",
+            Reason::NoPlan => "no_plan",
+        }
     }
 }
 

@@ -9,7 +9,11 @@ use crate::limits::counter::Subject;
 use crate::limits::items::CheckItem;
 use crate::limits::policy::PolicyChain;
 use crate::limits::results::ItemResult;
-use crate::{codec::keys, rows::RowsError, time::ShardTime};
+use crate::{
+    codec::{self, keys},
+    rows::RowsError,
+    time::ShardTime,
+};
 
 /// A request_id admitted on a bucket.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,6 +24,8 @@ pub(crate) struct AdmittedId {
     pub(crate) cost: u64,
     pub(crate) result: ItemResult,
     pub(crate) refund: Option<Refunded>,
+    #[serde(default, skip_serializing_if = "codec::is_default")]
+    pub(crate) is_guarded: bool,
 }
 
 /// What a refund answered, so that it is answered alike when repeated.
@@ -60,12 +66,20 @@ impl LimitsTx<'_> {
     pub(crate) fn remember(
         &mut self,
         found: Found<Option<AdmittedId>>,
-        of: &Subject<'_>,
+        (of, item): (&Subject<'_>, &CheckItem),
         (epoch, cost): (u64, u64),
         result: ItemResult,
     ) {
         let (created_revision, admitted_at) = (of.chain.created_revision, self.now);
-        let admitted = AdmittedId { created_revision, epoch, admitted_at, cost, result, refund: None };
+        let admitted = AdmittedId {
+            created_revision,
+            epoch,
+            admitted_at,
+            cost,
+            result,
+            refund: None,
+            is_guarded: item.options.is_guarded,
+        };
         self.put_expiring(found.map(|_| admitted), admitted_at.plus_us(ADMITTED_ID_US));
     }
 }

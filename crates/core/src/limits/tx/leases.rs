@@ -28,6 +28,9 @@ pub(crate) struct Lease {
     pub(crate) result: ItemResult,
     #[serde(default, skip_serializing_if = "codec::is_default")]
     pub(crate) kind: LeaseKind,
+    /// A listed lease is never guarded, so the field before this one is there.
+    #[serde(default, skip_serializing_if = "codec::is_default")]
+    pub(crate) is_guarded: bool,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -129,7 +129,7 @@ impl History {
                 LapsingHold { id, attempt, items: self.items(), request_id: self.id(), lease_us: 5 * SECOND }.into()
             }
             13..18 => EndLapsingHold { id, attempt, spent: self.dice.one_in(2) }.into(),
-            18..20 => RefundCommand { policy, key, cost, request_id: self.request_id() }.into(),
+            18..20 => RefundCommand { policy, key, cost, request_id: self.request_id(), by_tenant: false }.into(),
             20 => CreditCommand { policy, key, cost }.into(),
             21 if self.dice.one_in(3) => ResetCommand { policy, key }.into(),
             21 => Command::Spend(SpendCommand { items: vec![CheckItem::new(policy, key, cost)] }),
@@ -137,7 +137,12 @@ impl History {
             24..32 => {
                 let settle = LeaseAction::Settle { cost: Some(cost).filter(|_| !self.dice.one_in(5)) };
                 let action = self.dice.pick(&[settle, settle, LeaseAction::Extend { lease_us: 60 * SECOND }]);
-                LeaseCommand { request_id: self.request_id(), items: vec![LeaseItem { policy, key, action }] }.into()
+                LeaseCommand {
+                    request_id: self.request_id(),
+                    items: vec![LeaseItem { policy, key, action }],
+                    by_tenant: false,
+                }
+                .into()
             }
             32..34 => {
                 let plan = [Change::Keep, Change::Remove, Change::Set("pro".into()), Change::Set("max".into())];

@@ -4,6 +4,7 @@ use onceward_core::{
     cluster::ShardId,
     codec::keys::Kind,
     command::{Command, Reply},
+    idempotency::BeginCommand,
     limits::*,
 };
 
@@ -48,4 +49,30 @@ fn format_4_adds_the_ledger_decided_holds_and_dated_quotas() {
         lines.extend(rows.map(|(key, value)| (format!("state {}", hex(&key)), value)));
     }
     assert_golden("format-4/limits.hex", &lines);
+}
+
+#[test]
+fn format_4_adds_guarded_costs_and_the_request_of_a_key() {
+    let mut shard = Shard::dated(draft("token_bucket", "10/h", &[]).check().unwrap());
+    let guarded = |lease_us| {
+        let mut item = item(1, None, lease_us);
+        item.options.is_guarded = true;
+        checking(vec![item], Some("r"))
+    };
+    let (policy, key, request_id) = (|| "api".to_owned(), || "k".to_owned(), || "r".to_owned());
+    let free = LeaseItem { policy: policy(), key: key(), action: LeaseAction::Settle { cost: Some(0) } };
+    let commands = vec![
+        guarded(None),
+        guarded(Some(DAY_US)),
+        Command::Begin(BeginCommand { request: Some("POST /pay".to_owned()), ..shard.beginning("1") }),
+        LeaseCommand { request_id: request_id(), items: vec![free], by_tenant: true }.into(),
+        RefundCommand { policy: policy(), key: key(), cost: 1, request_id: request_id(), by_tenant: true }.into(),
+    ];
+    let mut lines: Vec<_> = commands.iter().map(|command| ("Command".to_owned(), bytes_of(command))).collect();
+    let replies = shard.apply_all(commands);
+    assert_eq!(replies[3..], [Reply::Lease(vec![LeaseOutcome::NoLease]), Reply::Refund(RefundReply::Forgotten)]);
+    let kinds = [Kind::AdmittedId, Kind::Leases, Kind::Record].map(|kind| kind as u8);
+    let rows = shard.rows.state.into_iter().filter(|(key, _)| kinds.contains(&key[0]));
+    lines.extend(rows.map(|(key, value)| (format!("state {}", hex(&key)), value)));
+    assert_golden("format-4/guards.hex", &lines);
 }

@@ -116,7 +116,13 @@ fn commands() -> Vec<Command> {
     commands.extend([
         Command::LapsingHold(LapsingHold { id: HoldId(5), attempt: 1 << 100, items, request_id, lease_us: 2_000_000 }),
         Command::EndLapsingHold(EndLapsingHold { id: HoldId(5), attempt: 1 << 100, spent: true }),
-        Command::Refund(RefundCommand { policy: "api".into(), key: "k".into(), cost: 1, request_id: "r".into() }),
+        Command::Refund(RefundCommand {
+            policy: "api".into(),
+            key: "k".into(),
+            cost: 1,
+            request_id: "r".into(),
+            by_tenant: false,
+        }),
         Command::Reset(ResetCommand { policy: "api".into(), key: "k".into() }),
         Command::CopyPolicies(CopyPolicies { from: 5, to: 7, changes }),
         Command::Expire { up_to: ShardTime(u64::MAX), limit: 1_000 },
@@ -208,6 +214,7 @@ fn idempotency_commands() -> Vec<Command> {
         on_lease_expiry: OnLeaseExpiry::Takeover,
         attempt: given("attempt-1"),
         wall_ms: 1_700_000_000_000,
+        request: None,
     };
     let (on_lease_expiry, attempt) = (OnLeaseExpiry::Hold, AttemptId::Drawn(1 << 100));
     let held = BeginCommand { on_lease_expiry, attempt, ..begin.clone() };
@@ -337,6 +344,7 @@ fn queries_and_their_answers() {
         lease_expires_wall_ms: at.is_none().then_some(1_700_000_030_000),
         completed_wall_ms: at,
         expires_wall_ms: at.map(|at| at + 86_400_000),
+        request: None,
     };
     let view = |state, response: Option<Response>| {
         let RecordSummary { created_wall_ms, lease_expires_wall_ms, completed_wall_ms, expires_wall_ms, .. } =

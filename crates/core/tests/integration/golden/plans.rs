@@ -20,7 +20,7 @@ fn format_3_adds_plans_quotas_leases_and_slots() {
     shard.policy("quota", quota("10/month", &[("pro", "100/month")]));
     shard.policy("slots", slots("1", &[("pro", "5")]));
     let on = |policy: &str, plan, lease_us| CheckItem {
-        options: ItemOptions { plan, lease_us },
+        options: ItemOptions { plan, lease_us, is_guarded: false },
         ..CheckItem::new(policy, "k", 1)
     };
     let items = |quota_us| {
@@ -33,7 +33,7 @@ fn format_3_adds_plans_quotas_leases_and_slots() {
     let settling = |request_id: &str, cost| {
         let item =
             |policy: &str| LeaseItem { policy: policy.into(), key: "k".into(), action: LeaseAction::Settle { cost } };
-        LeaseCommand { request_id: request_id.into(), items: vec![item("api"), item("quota")] }.into()
+        LeaseCommand { request_id: request_id.into(), items: vec![item("api"), item("quota")], by_tenant: false }.into()
     };
     let holding =
         |items| LapsingHold { id: HoldId(5), attempt: 1, items, request_id: Some("h".into()), lease_us: SECOND };
@@ -62,6 +62,7 @@ fn format_3_adds_plans_quotas_leases_and_slots() {
             LeaseCommand {
                 request_id: "r".into(),
                 items: vec![LeaseItem { policy: "gone".into(), key: "k".into(), action: extend }],
+                by_tenant: false,
             }
             .into(),
         ),

@@ -180,8 +180,7 @@ fn idempotency_command() -> impl Strategy<Value = Command> {
             let on_lease_expiry = if hold { OnLeaseExpiry::Hold } else { OnLeaseExpiry::Takeover };
             let fingerprint = fingerprint.to_owned();
             Command::Begin(BeginCommand {
-                account, key, fingerprint, ttl_us, lease_us, on_lease_expiry, attempt, wall_ms,
-            })
+                account, key, fingerprint, ttl_us, lease_us, on_lease_expiry, attempt, wall_ms, request: None })
         }),
         2 => (owner(), token(), any_response(), number(), webhooks::any_publishing()).prop_map(
             |((account, key), token, response, wall_ms, publishing)| {
@@ -211,7 +210,7 @@ fn command() -> impl Strategy<Value = Command> {
         2 => (0_u128..3, 0_u128..3, any::<bool>())
             .prop_map(|(id, attempt, spent)| Command::EndLapsingHold(EndLapsingHold { id: HoldId(id), attempt, spent })),
         2 => refund.prop_map(|(policy, key, cost, id)| {
-            Command::Refund(RefundCommand { policy, key, cost, request_id: id.into() })
+            Command::Refund(RefundCommand { policy, key, cost, request_id: id.into(), by_tenant: false })
         }),
         1 => (policy_text(), key_text()).prop_map(|(policy, key)| Command::Reset(ResetCommand { policy, key })),
         1 => (policy_text(), key_text(), number())
@@ -330,7 +329,7 @@ proptest! {
         let commands = vec![
             Command::Check(CheckCommand { items: items_of(&[("api", "k", cost)]), request_id: Some("1".into()) }),
             Command::EndLapsingHold(EndLapsingHold { id: HoldId(1), attempt: 1, spent: false }),
-            Command::Refund(RefundCommand { policy: "api".into(), key: "k".into(), cost, request_id: "1".into() }),
+            Command::Refund(RefundCommand { policy: "api".into(), key: "k".into(), cost, request_id: "1".into(), by_tenant: false }),
             Command::Credit(CreditCommand { policy: "api".into(), key: "k".into(), cost }),
             Command::Begin(done),
             Command::Complete(complete),

@@ -45,7 +45,7 @@ pub fn item_options() -> impl Strategy<Value = ItemOptions> {
         2 => plan_text().prop_map(PlanChoice::IfKnown),
         1 => Just(PlanChoice::LastUsed),
     ];
-    (plan, option::of(number())).prop_map(|(plan, lease_us)| ItemOptions { plan, lease_us })
+    (plan, option::of(number())).prop_map(|(plan, lease_us)| ItemOptions { plan, lease_us, is_guarded: false })
 }
 
 fn change<T: Clone + std::fmt::Debug>(value: impl Strategy<Value = T>) -> impl Strategy<Value = Change<T>> {
@@ -82,7 +82,7 @@ fn command_on(names: BoxedStrategy<(String, String)>) -> impl Strategy<Value = C
     let anchor = (number(), signed()).prop_map(|(wall_ms, local_s)| Anchor { wall_ms, local_s });
     prop_oneof![
         4 => (select(vec!["1", "2"]), vec(leased, 0..3))
-            .prop_map(|(id, items)| LeaseCommand { request_id: id.into(), items }.into()),
+            .prop_map(|(id, items)| LeaseCommand { request_id: id.into(), items, by_tenant: false }.into()),
         2 => (names.clone(), change(plan_text()), change(anchor)).prop_map(|((policy, key), plan, anchor)| {
             AssignCommand { policy, created_revision: 1, changes: vec![AssignmentChange { key, plan, anchor }] }.into()
         }),
@@ -120,7 +120,7 @@ fn command_on_one_key() -> impl Strategy<Value = Command> {
             DecideCommand { id: HoldId(1), attempt, holders: vec![ShardId(2)], check: CheckCommand { items, request_id } }.into()
         }),
         1 => (0_u128..3).prop_flat_map(|attempt| select(vec![FenceCommand { attempt }.into(), ForgetOutcome { attempt }.into()])),
-        1 => number().prop_map(move |cost| RefundCommand { policy: policy(), key: key(), cost, request_id: "1".into() }.into()),
+        1 => number().prop_map(move |cost| RefundCommand { policy: policy(), key: key(), cost, request_id: "1".into(), by_tenant: false }.into()),
         1 => number().prop_map(move |cost| CreditCommand { policy: policy(), key: key(), cost }.into()),
         1 => Just(ResetCommand { policy: policy(), key: key() }.into()),
         1 => Just(Command::Expire { up_to: ShardTime(u64::MAX), limit: 100 }),

@@ -232,6 +232,7 @@ impl Trial {
                     on_lease_expiry: if hold { OnLeaseExpiry::Hold } else { OnLeaseExpiry::Takeover },
                     attempt: attempt.clone(),
                     wall_ms,
+                    request: None,
                 })
             }
             Call::Complete { slot, ref token, content } => {
@@ -427,6 +428,7 @@ impl Trial {
                         lease_expires_wall_ms: view.lease_expires_wall_ms,
                         completed_wall_ms: view.completed_wall_ms,
                         expires_wall_ms: view.expires_wall_ms,
+                        request: None,
                     };
                     assert_eq!(*summary, expected);
                 }

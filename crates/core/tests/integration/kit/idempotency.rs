@@ -53,6 +53,7 @@ impl Shard {
             on_lease_expiry: OnLeaseExpiry::Takeover,
             attempt: given(attempt),
             wall_ms: self.wall_ms(),
+            request: None,
         }
     }
 

@@ -265,7 +265,8 @@ impl Shard {
     }
 
     pub fn refund(&mut self, cost: u64, id: &str) -> RefundReply {
-        let command = RefundCommand { policy: "api".into(), key: "k".into(), cost, request_id: id.into() };
+        let command =
+            RefundCommand { policy: "api".into(), key: "k".into(), cost, request_id: id.into(), by_tenant: false };
         match self.apply(Command::Refund(command)) {
             Reply::Refund(reply) => reply,
             other => panic!("{other:?}"),

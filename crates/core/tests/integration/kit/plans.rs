@@ -65,7 +65,7 @@ pub fn ordering_date(wall_ms: u64, zone: Zone) -> Command {
 
 pub fn item(cost: u64, plan: Option<&str>, lease_us: Option<u64>) -> CheckItem {
     let plan = plan.map_or(PlanChoice::Assigned, |plan| PlanChoice::Named(plan.into()));
-    CheckItem { options: ItemOptions { plan, lease_us }, ..CheckItem::new("api", "k", cost) }
+    CheckItem { options: ItemOptions { plan, lease_us, is_guarded: false }, ..CheckItem::new("api", "k", cost) }
 }
 
 pub fn checking(items: Vec<CheckItem>, request_id: Option<&str>) -> Command {
@@ -80,7 +80,7 @@ pub fn holding(number: u128, attempt: u128, item: CheckItem) -> Command {
 
 pub fn leasing(request_id: &str, action: LeaseAction) -> Command {
     let items = vec![LeaseItem { policy: "api".into(), key: "k".into(), action }];
-    LeaseCommand { request_id: request_id.into(), items }.into()
+    LeaseCommand { request_id: request_id.into(), items, by_tenant: false }.into()
 }
 
 pub fn assigning(plan: Change<String>, anchor: Change<Anchor>) -> AssignCommand {

@@ -208,7 +208,11 @@ fn a_rate_a_quota_and_a_slot_are_taken_together_or_not_at_all_and_each_is_settle
         key: "k".into(),
         action: LeaseAction::Settle { cost: Some(0) },
     };
-    let settle = LeaseCommand { request_id: "a".into(), items: ["gone", "quota", "rate", "api"].map(settling).into() };
+    let settle = LeaseCommand {
+        request_id: "a".into(),
+        items: ["gone", "quota", "rate", "api"].map(settling).into(),
+        by_tenant: false,
+    };
     let Reply::Lease(outcomes) = shard.apply(settle.into()) else { panic!("another reply") };
     assert!(matches!(outcomes[..2], [LeaseOutcome::Refused(_), LeaseOutcome::NoLease]), "{outcomes:?}");
     assert_eq!(left(shard.check_items(items(Some(SECOND)), Some("b"))), [8, 6, 0]);

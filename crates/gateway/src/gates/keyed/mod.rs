@@ -48,6 +48,8 @@ pub const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key
 const TOKEN: HeaderName = HeaderName::from_static("onceward-token");
 
 const DEADLINE: Duration = Duration::from_millis(DEADLINE_MS_MAX);
+/// A record has this much of its path. It never has the query, which may hold secrets.
+const PATH_CHARS_KEPT: usize = 200;
 const REPEAT_PAUSE: Duration = Duration::from_millis(100);
 
 /// A request to the API.
@@ -168,6 +170,7 @@ impl KeyedRequest {
             attempt_id: Some(self.attempt.clone()),
             wait_ms,
             deadline: Instant::now() + DEADLINE,
+            request: Some(format!("{} {:.PATH_CHARS_KEPT$}", self.request.method, self.request.uri.path())),
         }
     }
 

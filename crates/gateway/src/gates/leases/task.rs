@@ -6,7 +6,7 @@ use onceward_core::{
     gates::GateName,
     limits::{CheckItem, LeaseAction, LeaseCommand, LeaseItem, LeaseOutcome, Mode, Refusal},
 };
-use onceward_http::{bounds::DEADLINE_MS_MAX, fresh_id};
+use onceward_http::bounds::DEADLINE_MS_MAX;
 use onceward_shard::{CheckError, Checked, ServiceError};
 use tokio::{
     sync::oneshot,
@@ -19,7 +19,10 @@ use super::report::Report;
 use crate::{
     Gateway,
     bounds::{CALL_LEASE_MS, REPEAT_FOR},
-    gates::visit::{Visit, ask},
+    gates::{
+        secret_id,
+        visit::{Visit, ask},
+    },
 };
 
 const DEADLINE: Duration = Duration::from_millis(DEADLINE_MS_MAX);
@@ -38,7 +41,7 @@ pub struct Task {
 
 impl Task {
     pub fn new(visit: &Visit<'_>, report: Arc<Report>, ended: CancellationToken) -> Task {
-        let request_id = fresh_id().to_str().expect("hex digits").to_owned();
+        let request_id = secret_id();
         Task { gateway: visit.gateway.clone(), gate: visit.gate.name.clone(), request_id, report, ended }
     }
 
@@ -94,7 +97,7 @@ impl Task {
 
     /// Returns false if it is worth repeating.
     async fn submit(&self, items: &[LeaseItem]) -> bool {
-        let command = LeaseCommand { request_id: self.request_id.clone(), items: items.to_vec() };
+        let command = LeaseCommand { request_id: self.request_id.clone(), items: items.to_vec(), by_tenant: false };
         let is_open = |outcome: &LeaseOutcome| {
             matches!(outcome, LeaseOutcome::Refused(Refusal::NoDate { .. } | Refusal::Misplaced { .. }))
         };

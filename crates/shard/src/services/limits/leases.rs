@@ -32,7 +32,7 @@ impl Limits {
                 let items = places.iter().map(|&at| asked.items[at].clone()).collect();
                 self.router.submit_until_known(
                     shard,
-                    LeaseCommand { request_id: asked.request_id.clone(), items },
+                    LeaseCommand { request_id: asked.request_id.clone(), items, by_tenant: asked.by_tenant },
                     deadline,
                 )
             }))

@@ -9,15 +9,15 @@ use onceward_core::{
 };
 use onceward_http::problem::Problem;
 
-use super::{CUSTOMERS, KEYS, done, open_portal, policy_path, reset};
+use super::{CUSTOMERS, KEYS, done, keys::key_of, open_portal, policy_path, reset};
 use crate::{
     console::{
         applications::Application,
         customers::{NO_PLAN, Usage},
     },
     page::{
-        icon,
-        text::{instant, sentence, time},
+        icon, query,
+        text::{instant_in, sentence, time},
         ui::{self, Dialog, Tone, badge},
         usage::Meter,
     },
@@ -70,10 +70,27 @@ impl CustomerPage<'_> {
             @if self.usage.is_some() { (ui::back(CUSTOMERS.address, CUSTOMERS.name)) }
             (ui::heading(name.unwrap_or(self.key), about, html! { @if self.may_change && !assignable.is_empty() { (self.assign(&assignable)) } }))
             (done(what))
+            @if self.is_blank() {
+                (ui::notice(Tone::Info, html! {
+                    "Nothing is known of this key. Keys are case-sensitive. "
+                    a href={ (CUSTOMERS.address) "?" (query(&[("q", self.key)])) } { "Search for similar customers" }
+                }))
+            }
             (part("Usage", &self.usage, |usage| (html! {}, self.usage(usage))))
             (part("Endpoints", &self.application, |found| endpoints(found.as_ref())))
             (part("Idempotency keys", &self.keys, |(records, has_more)| keys(records, *has_more)))
         }
+    }
+
+    /// Whether no part that the session may see has anything of this key.
+    pub fn is_blank(&self) -> bool {
+        let is_unused = |(policy, meter): &(Policy, Result<Meter, Problem>)| {
+            let is_fresh = |meter: &Meter| !meter.is_used() && meter.usage.assignment.is_none() && !meter.usage.exempt;
+            !policy.spec.overrides.contains_key(self.key) && meter.as_ref().is_ok_and(is_fresh)
+        };
+        matches!(&self.usage, Some(Ok(usage)) if usage.policies.iter().all(is_unused))
+            && self.keys.iter().all(|keys| keys.as_ref().is_ok_and(|(records, _)| records.is_empty()))
+            && self.application.iter().all(|found| matches!(found, Ok(None)))
     }
 
     fn usage(&self, usage: &Usage) -> Markup {
@@ -103,7 +120,7 @@ impl CustomerPage<'_> {
     fn footer(&self, meter: &Meter) -> Markup {
         html! {
             @if let Some(anchor) = meter.usage.assignment.as_ref().and_then(|assignment| assignment.anchor) {
-                p.quiet { "Billing anchor " (instant(anchor)) }
+                p.quiet { "Billing anchor " (instant_in(anchor, &meter.zone)) }
             }
             @if self.may_change && meter.is_used() { div.foot { (reset(&meter.usage.policy, self.key, "customer")) } }
         }
@@ -120,7 +137,7 @@ impl CustomerPage<'_> {
             is_destructive: false,
         };
         dialog.around(html! {
-            (ui::hidden("key", self.key))
+            (ui::hidden_exactly("key", self.key))
             div.field {
                 label for="plan" { "Plan" }
                 select #plan name="plan" aria-describedby="plan-hint" {
@@ -183,7 +200,7 @@ fn keys(records: &[RecordSummary], has_more: bool) -> (Markup, Markup) {
                 tbody {
                     @for record in records {
                         tr {
-                            td.name.mono { (record.key.to_string()) }
+                            td.name.mono { (key_of(record)) }
                             td data-label="State" {
                                 (match record.state {
                                     RecordState::InProgress => badge(Tone::Info, "In progress"),

@@ -1,43 +1,79 @@
 //! The page *Customers*: those who have a plan, and the way to any other.
 
-use maud::{Markup, html};
+use std::collections::BTreeSet;
 
-use super::customer_path;
+use maud::{Markup, html};
+use onceward_api::limits::usage::UsageBody;
+use onceward_core::limits::Policy;
+
+use super::{CUSTOMERS, customer_path};
 use crate::{
-    console::customers::Plans,
+    console::{
+        Shown,
+        customer_list::{Customer, Customers},
+    },
     page::{
         icon, query,
+        text::number,
         ui::{self, Tone},
     },
 };
 
-pub fn content(plans: &Plans, has_more: bool) -> Markup {
-    let search = ui::search("/console/customer", "key", "Customer's key or account", "", "");
+pub fn content(customers: &Customers<'_>, policies: &[Policy], shown: &Shown) -> Markup {
+    let (text, plans) = (shown.q.trim(), policies.iter().flat_map(|it| it.spec.plans.keys()).collect::<BTreeSet<_>>());
+    let filter = html! {
+        @if !plans.is_empty() {
+            select name="plan" aria-label="Plan" {
+                option value="" { "All plans" }
+                @for plan in plans { option selected[*plan == shown.plan] { (plan) } }
+            }
+        }
+    };
+    let search = ui::search(CUSTOMERS.address, "q", "Customer's key or name", text, filter);
+    let may_open = !text.is_empty() && !customers.by_key.contains_key(text);
     html! {
-        (ui::heading("Customers", "Customers with an assigned plan. To open any other, search for its key.", search))
+        (ui::heading("Customers", "Customers with an assigned plan. A search also finds any other.", search))
         div.card {
-            @if plans.is_empty() {
-                (ui::empty(icon::PERSON, "No plans assigned", "Add plans to a policy, then open a customer to assign one."))
-            } @else {
+            @if !customers.by_key.is_empty() {
                 table {
-                    thead { tr { th { "Customer" } th { "Plan and policies" } } }
-                    tbody {
-                        @for (key, of_key) in plans {
-                            tr {
-                                td.name { a href=(customer_path(key)) { (key) } }
-                                td {
-                                    @if of_key.is_empty() { span.quiet { "Default" } }
-                                    @for (plan, policies) in of_key {
-                                        div { (ui::badge(Tone::Info, plan)) " " span.quiet { (policies.join(", ")) } }
-                                    }
-                                }
-                            }
-                        }
+                    thead { tr { th { "Customer" } th { "Plan and policies" } th { "Usage" } } }
+                    tbody { @for (key, customer) in &customers.by_key { (row(key, customer)) } }
+                }
+            } @else if text.is_empty() && shown.plan.is_empty() {
+                (ui::empty(icon::PERSON, "No plans assigned", "Add plans to a policy, then search for a customer to assign one."))
+            } @else {
+                (ui::empty(icon::SEARCH, "No customer found", if customers.more_after.is_some() { "The next page may have some." } else { "" }))
+            }
+            @if may_open || customers.more_after.is_some() {
+                div.pager {
+                    @if may_open { a href=(customer_path(text)) { "Open the key “" (text) "” as it is written" } }
+                    @if let Some(last) = &customers.more_after {
+                        a.button href={ "?" (query(&[("q", text), ("plan", &shown.plan), ("after", last)])) } { "Next" }
                     }
                 }
             }
-            @if let Some((last, _)) = plans.last_key_value().filter(|_| has_more) {
-                div.pager { a.button href={ "?" (query(&[("after", last)])) } { "Next" } }
+        }
+    }
+}
+
+fn row(key: &str, Customer { name, plans, meter }: &Customer<'_>) -> Markup {
+    html! {
+        tr {
+            td.name {
+                a href=(customer_path(key)) { (key) }
+                @if let Some(name) = name.as_deref().filter(|name| *name != key) { div.quiet { (name) } }
+            }
+            td data-label="Plan" {
+                @if plans.is_empty() { span.quiet { "Default" } }
+                @for (plan, policies) in plans {
+                    @let names: Vec<&str> = policies.iter().map(|policy| policy.name.as_str()).collect();
+                    div { (ui::badge(Tone::Info, plan)) " " span.quiet { (names.join(", ")) } }
+                }
+            }
+            td data-label="Usage" {
+                @if let Some(UsageBody { used, limit, policy, .. }) = meter.as_ref().map(|meter| &meter.usage) {
+                    (number(*used)) " of " (number(*limit)) " " span.quiet { (policy) }
+                }
             }
         }
     }

@@ -1,7 +1,7 @@
 //! The page *Idempotency keys*: keys whose work may or may not be done.
 
 use maud::{Markup, html};
-use onceward_core::idempotency::Unsettled;
+use onceward_core::idempotency::{RecordSummary, Unsettled};
 
 use super::{customer_path, done};
 use crate::page::{
@@ -26,7 +26,7 @@ pub fn content(found: &[Unsettled], what: &str, may_decide: bool) -> Markup {
                         @for (at, Unsettled { account, record }) in found.iter().enumerate() {
                             @let key = record.key.to_string();
                             tr {
-                                td.name.mono { (key) }
+                                td.name.mono { (key_of(record)) }
                                 td data-label="Account" { a href=(customer_path(account.as_str())) { (account.as_str()) } }
                                 td.quiet data-label="Started" { (time(record.created_wall_ms)) }
                                 td.end { @if may_decide { div.actions { (decisions(at, account.as_str(), &key)) } } }
@@ -39,8 +39,12 @@ pub fn content(found: &[Unsettled], what: &str, may_decide: bool) -> Markup {
     }
 }
 
+pub(super) fn key_of(record: &RecordSummary) -> Markup {
+    html! { (record.key.to_string()) @if let Some(request) = &record.request { div.quiet { (request) } } }
+}
+
 fn decisions(row: usize, account: &str, key: &str) -> Markup {
-    let names = html! { (ui::hidden("account", account)) (ui::hidden("key", key)) };
+    let names = html! { (ui::hidden("account", account)) (ui::hidden_exactly("key", key)) };
     let complete = Dialog {
         id: &format!("complete-{row}"),
         opener: "Mark completed",

@@ -1,11 +1,15 @@
 //! The page *Traffic*: the checks of the last minutes, and the busiest keys.
 
 use maud::{Markup, html};
-use onceward_core::limits::Policy;
+use onceward_core::limits::{Policy, Reason};
 use onceward_traffic::{KEYS_SHOWN, KeyRate, Now};
 
 use super::{chart::Chart, live, pause, policy_path};
-use crate::page::{icon, text::decimal, ui};
+use crate::page::{
+    icon,
+    text::decimal,
+    ui::{self, Tone},
+};
 
 pub fn content(now: &Markup) -> Markup {
     html! {
@@ -40,15 +44,24 @@ fn rates(id: &str, none: &str, rates: &[KeyRate]) -> Markup {
                         tr {
                             td.name {
                                 // The id lets the focus stay on the link when the table is read again.
-                                @if is_stored(&rate.policy) { a id={ (id) (path) } href=(path) { (rate.key) } } @else { (rate.key) }
+                                @if is_stored(&rate.policy) { a id={ (id) (rate.reason.map_or("", Reason::as_str)) (path) } href=(path) { (rate.key) } } @else { (rate.key) }
                             }
-                            td { (rate.policy.trim_start_matches('=')) }
+                            td { (rate.policy.trim_start_matches('=')) @if let Some(reason) = rate.reason { " " (ui::badge(Tone::Warning, told(reason))) } }
                             td.number { (decimal(rate.per_s)) }
                         }
                     }
                 }
             }
         }
+    }
+}
+
+fn told(reason: Reason) -> &'static str {
+    match reason {
+        Reason::Rate => "Rate exceeded",
+        Reason::Quota => "Quota used up",
+        Reason::Slots => "No free slot",
+        Reason::NoPlan => "No plan",
     }
 }
 

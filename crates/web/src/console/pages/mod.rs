@@ -80,7 +80,7 @@ pub fn frame(title: &str) -> Frame<'_> {
         title,
         links: &[],
         current: "",
-        signs_out: false,
+        sign_out: None,
         styles: &[page::PLOT_STYLE],
         scripts: &[page::PLOT, page::CONSOLE],
     }
@@ -148,7 +148,7 @@ fn reset(policy: &str, key: &str, back: &str) -> Markup {
         is_destructive: true,
     };
     dialog.around(html! {
-        (ui::hidden("key", key))
+        (ui::hidden_exactly("key", key))
         (ui::hidden("back", back))
         p { code { (key) } " gets its whole limit again, and keeps its plan. Its reservations and slots end, even if their calls still run." }
     })

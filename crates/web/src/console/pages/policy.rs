@@ -131,8 +131,8 @@ impl PolicyPage<'_> {
         let name = self.policy.name.as_str();
         let body = html! {
             @if let Some(told) = &self.told { (told) }
-            form.policy method="post" action={ (policy_path(name, &[])) "#settings" } {
-                (ui::hidden("key", &self.shown.key))
+            form.policy #policy-form method="post" action={ (policy_path(name, &[])) "#settings" } {
+                (ui::hidden_exactly("key", &self.shown.key))
                 (policy_form::fields(self.form, false))
                 div.buttons {
                     @if self.policy.spec.is_plain_rate() { button name="try" value="true" { "Preview on the last hour" } }
@@ -196,4 +196,16 @@ pub fn estimate(present: Estimate, wanted: Estimate) -> Markup {
             }
         }
     }
+}
+
+/// Asks before plans are removed that customers have.
+pub fn drop_warning(plans: &str) -> Markup {
+    ui::notice(
+        ui::Tone::Warning,
+        html! {
+            "Nothing is saved yet. This removes or renames " strong { (plans) } ", and its customers would get the default limit. "
+            "To keep them, add the new plan, assign it, and remove the old one afterwards. "
+            button.small form="policy-form" name="drops" value=(plans) { "Save anyway" }
+        },
+    )
 }

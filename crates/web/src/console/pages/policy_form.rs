@@ -83,7 +83,7 @@ pub fn fields(form: &Form, is_new: bool) -> Markup {
             summary { "Exceptions and outages" }
             div.fields {
                 (keys("exempt", "Exempt keys", "One on each line. A * at the end matches any ending."))
-                (keys("deny", "Denied keys", "One on each line."))
+                (keys("deny", "Denied keys", "One on each line. In double quotes, a key is read as JSON, and keeps its spaces."))
             }
             (select(form, "on_unavailable", "While a shard is unavailable", &WHEN_UNAVAILABLE))
         }

@@ -14,7 +14,7 @@ const ORDERINGS: [(&str, &str); 3] = [
 ];
 
 /// `problem` says why the form was not accepted.
-pub fn content(title: &str, form: &Form, types: &[EventTypeView], problem: Option<&Problem>) -> Markup {
+pub fn content(title: &str, action: &str, form: &Form, types: &[EventTypeView], problem: Option<&Problem>) -> Markup {
     let wrong = |field: &str| {
         let errors = problem.into_iter().flat_map(|problem| &problem.errors);
         let of_field: Vec<&str> =
@@ -26,7 +26,7 @@ pub fn content(title: &str, form: &Form, types: &[EventTypeView], problem: Optio
         (ui::back("/portal", "Endpoints"))
         (ui::heading(title, "", ""))
         @if let Some(problem) = problem.filter(|_| !in_fields) { (ui::error(problem)) }
-        form.card.narrow method="post" {
+        form.card.narrow method="post" action=(action) {
             @if form.polls() {
                 (ui::hidden("polling", "true"))
             } @else {

@@ -15,8 +15,8 @@ use crate::portal::deliveries::has_failed;
 const TYPES_SHOWN: usize = 3;
 
 /// `attempts` has the last attempt of each endpoint.
-pub fn content(found: &Page<EndpointView>, attempts: &[Option<AttemptView>]) -> Markup {
-    let add = html! { a.button.primary href="/portal/new" { (icon::PLUS) "Add endpoint" } };
+pub fn content(found: &Page<EndpointView>, attempts: &[Option<AttemptView>], add_address: &str) -> Markup {
+    let add = html! { a.button.primary href=(add_address) { (icon::PLUS) "Add endpoint" } };
     html! {
         (ui::heading("Endpoints", "The URLs that get a message when something happens.", add))
         div.card {

@@ -56,7 +56,7 @@ pub fn page(session: Option<&Session>, title: &str, content: Markup) -> Markup {
         title,
         links,
         current: if links.iter().any(|link| link.name == title) { title } else { ENDPOINTS.name },
-        signs_out: session.is_some(),
+        sign_out: session.map(|session| session.own("/portal/sign-out")),
         styles: &[],
         scripts: &[page::PORTAL],
     };

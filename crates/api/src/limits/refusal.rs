@@ -1,0 +1,61 @@
+//! Says why a check doesn't pass. A gate's clients read this too, so it names no key.
+
+use onceward_core::limits::{CheckItem, ItemResult, Reason};
+use onceward_http::problem::{Code, Problem};
+use onceward_shard::CheckAnswer;
+
+use super::result::{PeriodBody, to_ms};
+
+/// The limit that refuses longest gives the reason.
+pub fn refused(items: &[CheckItem], answer: &CheckAnswer, unavailable: bool) -> Problem {
+    let denied = items.iter().zip(&answer.decision.results).filter_map(|(item, it)| Some((item, it, it.reason()?)));
+    let longest = denied.rev().max_by_key(|(_, result, _)| result.retry_after_us.unwrap_or(u64::MAX));
+    let Some((item, result, reason)) = longest.filter(|_| !unavailable) else {
+        return Problem::unavailable("not applied: a policy denies while its shard is unavailable");
+    };
+    let retry_after_ms = result.retry_after_us.map(to_ms);
+    let advice =
+        retry_after_ms.map_or("asking again does not help".to_owned(), |ms| format!("ask again in {}", span(ms)));
+    let detail = format!("{}; {advice}", cause(item, result, reason));
+    Problem { retry_after_ms, reason: Some(reason.as_str()), ..Problem::new(Code::RateLimited, detail) }
+}
+
+fn cause(CheckItem { policy, cost, .. }: &CheckItem, result: &ItemResult, reason: Reason) -> String {
+    let (limit, usage, name) = (result.limit, result.usage.as_deref(), policy.trim_start_matches('='));
+    let what = match reason {
+        Reason::NoPlan => return format!("the key has no plan under the policy {name:?}, or is blocked"),
+        Reason::Slots if result.remaining == 0 => {
+            return format!("all {limit} slots of the policy {name:?} are in use");
+        }
+        Reason::Slots => format!("the limit {name:?} of {limit} slots"),
+        Reason::Quota => format!("the quota {name:?} of {limit}"),
+        Reason::Rate => format!("the rate limit {name:?} of {limit} in {}", span(to_ms(result.window_us))),
+    };
+    let until = usage.and_then(|usage| PeriodBody::of(usage.metered)).map(|period| format!(" until {}", period.end));
+    match (result.retry_after_us, result.remaining) {
+        (None, _) => format!("a cost of {cost} never fits into {what}"),
+        _ if usage.is_some_and(|usage| usage.is_denied_by_reservations) => {
+            format!("calls that are still running have reserved the rest of {what}")
+        }
+        (_, 0) => format!("{what} is used up{}", until.unwrap_or_default()),
+        (_, left) => format!("{what} has only {left} left{}", until.unwrap_or_default()),
+    }
+}
+
+/// Writes a time in the largest unit that fits twice.
+fn span(ms: u64) -> String {
+    let units = [(86_400_000, "days"), (3_600_000, "hours"), (60_000, "minutes")];
+    match units.into_iter().find(|(unit_ms, _)| ms >= 2 * unit_ms) {
+        Some((unit_ms, unit)) if ms.is_multiple_of(unit_ms) => format!("{} {unit}", ms / unit_ms),
+        Some((unit_ms, unit)) => format!("about {} {unit}", (ms + unit_ms / 2) / unit_ms),
+        None if ms < 1_000 => format!("{ms} ms"),
+        None if ms == 1_000 => "1 second".to_owned(),
+        None => format!("{} seconds", ms.div_ceil(1_000)),
+    }
+}
+
+#[test]
+fn times_are_written_as_people_say_them() {
+    let times = [250, 1_000, 1_001, 60_000, 3_600_000, 441_529_463].map(span);
+    assert_eq!(times, ["250 ms", "1 second", "2 seconds", "60 seconds", "60 minutes", "about 5 days"]);
+}

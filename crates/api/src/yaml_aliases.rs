@@ -1,0 +1,57 @@
+//! Aliases can multiply a short text of YAML. The reader has a budget for that, but it takes over 100 MiB to reach it. So the size is
+//! added up first, without expanding anything.
+
+use std::collections::HashMap;
+
+use serde_saphyr::{
+    Budget,
+    granit_parser::{Event, Parser},
+};
+
+#[derive(Debug, Clone, Copy, Default)]
+struct Size {
+    nodes: usize,
+    bytes: usize,
+}
+
+/// Refuses a document that is beyond the budget once its aliases are expanded. Other mistakes are left to the reader.
+pub fn check(text: &str, budget: &Budget) -> Result<(), String> {
+    let (mut total, mut anchors) = (Size::default(), HashMap::new());
+    // Each list and mapping that is open has its anchor, and the total before it.
+    let mut open = Vec::new();
+    for (event, span) in Parser::new_from_str(text).map_while(Result::ok) {
+        let added = match event {
+            Event::Alias { anchor_id, .. } => anchors.get(&anchor_id).copied().unwrap_or_default(),
+            Event::Scalar { value, anchor_id, .. } => {
+                let size = Size { nodes: 1, bytes: value.len() };
+                anchors.insert(anchor_id, size);
+                size
+            }
+            Event::SequenceStart { anchor_id, .. } | Event::MappingStart { anchor_id, .. } => {
+                open.push((anchor_id, total));
+                Size { nodes: 1, bytes: 0 }
+            }
+            Event::SequenceEnd { .. } | Event::MappingEnd { .. } => {
+                let (anchor_id, before) = open.pop().unwrap_or_default();
+                anchors
+                    .insert(anchor_id, Size { nodes: total.nodes - before.nodes, bytes: total.bytes - before.bytes });
+                continue;
+            }
+            Event::DocumentStart { .. } => {
+                total = Size::default();
+                continue;
+            }
+            _ => continue,
+        };
+        total = Size { nodes: total.nodes + added.nodes, bytes: total.bytes + added.bytes };
+        let (nodes_max, bytes_max) = (budget.max_nodes, budget.max_total_scalar_bytes);
+        if total.nodes > nodes_max || total.bytes > bytes_max {
+            return Err(format!(
+                "with its aliases written out, the document has more than {nodes_max} keys and values or {bytes_max} bytes, \
+                 at line {}",
+                span.start.line()
+            ));
+        }
+    }
+    Ok(())
+}

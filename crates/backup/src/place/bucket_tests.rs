@@ -1,0 +1,88 @@
+//! A bucket on a made-up store, which is its own proxy.
+
+use std::sync::{Arc, Mutex};
+
+use futures::TryStreamExt;
+use tokio::{
+    io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
+    net::TcpListener,
+};
+
+use crate::{Place, S3};
+
+/// Answers each request by its head in lower case, and closes the connection. Returns the place, and the heads so far.
+async fn store(answer: fn(&str) -> String) -> (Place, Arc<Mutex<Vec<String>>>) {
+    let (listener, heads) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), Arc::new(Mutex::new(Vec::new())));
+    let s3 = S3 {
+        endpoint: Some("http://s3.invalid".to_owned()),
+        access_key_id: Some("id".to_owned()),
+        secret_access_key: Some("secret".to_owned()),
+        proxy: Some(format!("http://{}", listener.local_addr().unwrap())),
+        virtual_hosted: true,
+        ..S3::default()
+    };
+    let seen = heads.clone();
+    tokio::spawn(async move {
+        loop {
+            let mut stream = BufReader::new(listener.accept().await.unwrap().0);
+            for is_tunnel in [true, false] {
+                let mut head = String::new();
+                while stream.read_line(&mut head).await.unwrap() > 2 {}
+                let head = head.to_lowercase();
+                let length = head.lines().find_map(|line| line.strip_prefix("content-length: "));
+                stream.read_exact(&mut vec![0; length.map_or(0, |it| it.parse().unwrap())]).await.unwrap();
+                let answer = if is_tunnel { "200 OK\r\n\r\n".to_owned() } else { answer(&head) };
+                seen.lock().unwrap().push(head);
+                stream.write_all(format!("HTTP/1.1 {answer}").as_bytes()).await.unwrap();
+            }
+        }
+    });
+    (Place::open("s3://backups/prefix", &s3).unwrap(), heads)
+}
+
+fn whole(status: &str, body: &str) -> String {
+    format!("{status}\r\nconnection: close\r\netag: \"1\"\r\ncontent-length: {}\r\n\r\n{body}", body.len())
+}
+
+async fn write(place: &Place) {
+    let mut file = place.files.create("folder", "file").await.unwrap();
+    file.write("rows".into()).await.unwrap();
+    file.finish().await.unwrap();
+}
+
+#[tokio::test]
+async fn an_upload_goes_through_the_proxy_to_the_host_of_its_bucket_and_has_a_checksum() {
+    let (place, heads) = store(|_| whole("200 OK", "")).await;
+    write(&place).await;
+    let heads = heads.lock().unwrap();
+    assert!(heads[0].starts_with("connect backups.s3.invalid:80 "), "{heads:?}");
+    assert!(heads[1].starts_with("put /prefix/folder/file "), "{heads:?}");
+    assert!(heads[1].contains("\r\nx-amz-checksum-sha256: "), "{heads:?}");
+}
+
+#[tokio::test]
+async fn a_store_that_refuses_checksums_is_asked_once() {
+    let (place, heads) = store(|head| match head.contains("x-amz-checksum") {
+        true => whole("400 Bad Request", "Unsupported header 'x-amz-checksum-sha256'"),
+        false => whole("200 OK", ""),
+    })
+    .await;
+    write(&place).await;
+    write(&place).await;
+    assert_eq!(heads.lock().unwrap().iter().filter(|head| head.starts_with("put ")).count(), 3);
+}
+
+/// Without an ETag the library resumes nothing, just as when its time is over.
+#[tokio::test]
+async fn a_download_goes_on_after_each_break_while_bytes_arrive() {
+    fn two_bytes(head: &str, until: usize) -> String {
+        let range = head.lines().find_map(|line| line.strip_prefix("range: bytes=")?.strip_suffix('-'));
+        let from: usize = range.map_or(0, |from| from.parse().unwrap());
+        let status = if from == 0 { "200 OK" } else { "206 Partial Content" };
+        let (length, body) = (12 - from, &"0123456789ab"[from..until.min(from + 2)]);
+        format!("{status}\r\ncontent-range: bytes {from}-11/12\r\ncontent-length: {length}\r\n\r\n{body}")
+    }
+    let read = async |place: Place| place.files.read("", "file").await?.unwrap().try_collect::<Vec<_>>().await;
+    assert_eq!(read(store(|head| two_bytes(head, 12)).await.0).await.unwrap().concat(), b"0123456789ab");
+    assert!(read(store(|head| two_bytes(head, 4)).await.0).await.is_err());
+}

@@ -1,0 +1,53 @@
+//! `onceward application`: the accounts that can get webhook messages.
+
+use std::process::ExitCode;
+
+use clap::Subcommand;
+use serde::Deserialize;
+
+use crate::{
+    client::{Answer, Question},
+    failure::Failure,
+    key::more,
+    message::Page,
+    output::{Reading, table},
+    paging::Paging,
+    target::Target,
+};
+
+#[derive(Subcommand)]
+pub enum ApplicationCommand {
+    /// Lists the applications with their accounts.
+    List {
+        #[command(flatten)]
+        paging: Paging,
+        #[command(flatten)]
+        reading: Reading,
+        #[command(flatten)]
+        target: Target,
+    },
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Application {
+    id: String,
+    uid: Option<String>,
+    name: String,
+    created_at: String,
+}
+
+pub async fn run(command: ApplicationCommand) -> Result<ExitCode, Failure> {
+    let ApplicationCommand::List { paging, reading, target } = command;
+    reading.show(&target.client()?, paging.of(Question::get(&["api", "v1", "app"])), listed).await
+}
+
+fn listed(answer: &Answer) -> Result<(String, ExitCode), Failure> {
+    if !answer.is_success() {
+        return Err(answer.failure());
+    }
+    let Page::<Application> { data, iterator, done } = answer.parse()?;
+    let rows =
+        data.into_iter().map(|app| [app.uid.unwrap_or_else(|| app.id.clone()), app.name, app.id, app.created_at]);
+    Ok((more(table(["ACCOUNT", "NAME", "ID", "CREATED"], rows), iterator.filter(|_| !done)), ExitCode::SUCCESS))
+}

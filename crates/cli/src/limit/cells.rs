@@ -1,0 +1,71 @@
+//! Splits a row of CSV into its cells. Spaces around a cell are dropped, and those within quotes are kept.
+//!
+//! The reader of the crate `csv` can't tell these spaces apart, and takes a quote that is never closed. So this asks its parser for one
+//! cell at a time.
+
+use csv_core::{ReadFieldResult, ReaderBuilder};
+
+use crate::failure::Failure;
+
+/// A row may have columns that nobody reads. The bound ends a row whose quote is never closed.
+pub const ROW_BYTES_MAX: usize = 1 << 20;
+/// The parser separates by one byte. So this one and the file's separator change places while it reads.
+const UNIT: char = '\u{1f}';
+
+/// Finds the separator of the first row. A file with tabs or semicolons may have commas in its fields without quotes.
+pub fn separator(line: &str) -> char {
+    let is_outside_quotes = |separator: &char| line.trim().split('"').step_by(2).any(|part| part.contains(*separator));
+    ['\t', ';'].into_iter().find(is_outside_quotes).unwrap_or(',')
+}
+
+/// Splits the row that begins with this line, and takes more lines while a quote is open. The inner error says what is wrong with it.
+pub fn split(
+    line: String,
+    separator: char,
+    mut next_line: impl FnMut() -> Result<Option<String>, Failure>,
+) -> Result<Result<Vec<String>, &'static str>, Failure> {
+    let swapped = |text: &str| -> String {
+        text.chars()
+            .map(|it| {
+                if it == separator {
+                    UNIT
+                } else if it == UNIT {
+                    separator
+                } else {
+                    it
+                }
+            })
+            .collect()
+    };
+    let ended = |line: String| swapped(&line) + if line.ends_with(['\r', '\n']) { "" } else { "\n" };
+    let mut parser = ReaderBuilder::new().delimiter(UNIT as u8).build();
+    let (mut row, mut at, mut cells) = (ended(line), 0, Vec::new());
+    loop {
+        at =
+            row.len() - row[at..].trim_start_matches(|it: char| it.is_whitespace() && !matches!(it, '\r' | '\n')).len();
+        let (start, mut cell, mut part) = (at, Vec::new(), [0; 256]);
+        let is_last = loop {
+            if at == row.len() {
+                let Some(line) = next_line()?.filter(|_| row.len() <= ROW_BYTES_MAX) else {
+                    return Ok(Err("a quote is not closed"));
+                };
+                row += &ended(line);
+            }
+            let (result, read, written) = parser.read_field(&row.as_bytes()[at..], &mut part);
+            at += read;
+            cell.extend(&part[..written]);
+            if let ReadFieldResult::Field { record_end } = result {
+                break record_end;
+            }
+        };
+        let (written, cell) = (&row[start..at - 1], String::from_utf8_lossy(&cell));
+        let cell = cell.strip_suffix(&written[written.trim_end().len()..]).unwrap_or(&cell);
+        if written.starts_with('"') && written.trim_end() != format!("\"{}\"", cell.replace('"', "\"\"")) {
+            return Ok(Err("text follows a closing quote; within quotes, write a quote twice"));
+        }
+        cells.push(swapped(cell));
+        if is_last {
+            return Ok(Ok(cells));
+        }
+    }
+}

@@ -1,0 +1,43 @@
+//! The pages for people that a door exports. They authenticate by themselves, and are not in the OpenAPI document.
+
+use axum::{
+    Router,
+    extract::Request,
+    middleware::{Next, from_fn, from_fn_with_state},
+    response::Response,
+    routing::MethodRouter,
+};
+
+use crate::{
+    Routes,
+    audit::{self, Audited},
+};
+
+/// Pages whose handlers share a state. None can be added without saying how it is audited.
+pub struct Pages<S>(Router<S>);
+
+impl<S: Clone + Send + Sync + 'static> Default for Pages<S> {
+    fn default() -> Pages<S> {
+        Pages(Router::new())
+    }
+}
+
+impl<S: Clone + Send + Sync + 'static> Pages<S> {
+    /// A path may be added once for each method.
+    pub fn route(self, path: &str, handler: MethodRouter<S>, audited: Audited) -> Pages<S> {
+        let handler = match audited {
+            Audited::Unaudited => handler,
+            _ => handler.route_layer(from_fn_with_state(audited, audit::page)),
+        };
+        Pages(self.0.route(path, handler))
+    }
+
+    /// Requests for the pages that were added so far pass through `guard`.
+    pub fn guarded_by<F: Future<Output = Response> + Send + 'static>(self, guard: fn(Request, Next) -> F) -> Pages<S> {
+        Pages(self.0.route_layer(from_fn(guard)))
+    }
+
+    pub fn with_state(self, state: S) -> Routes {
+        Routes::pages(self.0.with_state(state))
+    }
+}

@@ -1,0 +1,109 @@
+//! Lists and searches customers: the keys that have an assignment, and in a search also the accounts of applications.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use axum::extract::{Query, State};
+use futures::future::{join_all, try_join_all};
+use maud::Markup;
+use onceward_api::{App, limits::assignments};
+use onceward_core::limits::Policy;
+use onceward_http::{call::Deadline, problem::Problem};
+use onceward_settings::Right;
+use tokio::time::Instant;
+
+use super::{
+    Console, Shown, applications,
+    customers::{AT_ONCE, meter},
+    pages::{self, Trouble},
+    session::Session,
+};
+use crate::page::usage::Meter;
+
+const CUSTOMERS_SHOWN: usize = 50;
+/// No index has the plans or the parts of keys, so a search reads this many assignments of each policy for one page.
+pub const ASSIGNMENTS_READ: usize = 1_000;
+
+#[derive(Default)]
+pub struct Customer<'p> {
+    /// The name of its application.
+    pub name: Option<String>,
+    /// The policies in which it has each plan.
+    pub plans: BTreeMap<&'p str, Vec<&'p Policy>>,
+    /// Its usage under one of them: a quota, if it has one.
+    pub meter: Option<Meter>,
+}
+
+pub struct Customers<'p> {
+    pub by_key: BTreeMap<String, Customer<'p>>,
+    /// The next page begins after this key.
+    pub more_after: Option<String>,
+}
+
+pub async fn list(
+    State(console): State<Arc<Console>>,
+    session: Session,
+    Deadline(deadline): Deadline,
+    Query(shown): Query<Shown>,
+) -> Result<Markup, Trouble> {
+    session.check(Right::Limits)?;
+    let (app, text, sees_names) = (&console.api, shown.q.trim().to_lowercase(), session.may(Right::Webhooks));
+    let mut policies = app.service.policies(deadline).await.map_err(Problem::from)?;
+    policies.retain(|policy| !policy.spec.plans.is_empty());
+    let count = if text.is_empty() && shown.plan.is_empty() { CUSTOMERS_SHOWN } else { ASSIGNMENTS_READ };
+    let Customers { mut by_key, mut more_after } = assigned(app, &policies, &shown.after, count, deadline).await?;
+    if sees_names && !text.is_empty() {
+        for found in applications::search(app, &text, None, deadline).await?.0 {
+            by_key.entry(found.account()).or_default().name = Some(found.spec.name.clone());
+        }
+    }
+    by_key.retain(|key, customer| {
+        (*key > shown.after && more_after.as_ref().is_none_or(|last| key <= last))
+            && (customer.name.is_some() || key.to_lowercase().contains(&text))
+            && (shown.plan.is_empty() || customer.plans.contains_key(shown.plan.as_str()))
+    });
+    if let Some(first_hidden) = by_key.keys().nth(CUSTOMERS_SHOWN).cloned() {
+        by_key.split_off(&first_hidden);
+        more_after = by_key.keys().next_back().cloned();
+    }
+    join_all(by_key.iter_mut().map(|(key, customer)| customer.complete(app, key, sees_names, deadline))).await;
+    Ok(session.page(pages::CUSTOMERS, pages::customers::content(&Customers { by_key, more_after }, &policies, &shown)))
+}
+
+/// Reads `count` assignments of each policy. Keys behind `more_after` may lack some of their plans.
+async fn assigned<'p>(
+    app: &App,
+    policies: &'p [Policy],
+    after: &str,
+    count: usize,
+    deadline: Instant,
+) -> Result<Customers<'p>, Problem> {
+    let mut all = Customers { by_key: BTreeMap::new(), more_after: None };
+    let after = Some(after.to_owned()).filter(|after| !after.is_empty());
+    for batch in policies.chunks(AT_ONCE) {
+        let read = |policy| assignments::page(app, policy, after.clone(), count, deadline);
+        for (policy, found) in batch.iter().zip(try_join_all(batch.iter().map(read)).await?) {
+            let last = found.data.last().filter(|_| !found.done).map(|last| last.key.clone());
+            all.more_after = all.more_after.into_iter().chain(last).min();
+            for assignment in found.data {
+                let customer = all.by_key.entry(assignment.key).or_default();
+                if let Some((plan, _)) = assignment.plan.and_then(|plan| policy.spec.plans.get_key_value(&plan)) {
+                    customer.plans.entry(plan).or_default().push(policy);
+                }
+            }
+        }
+    }
+    Ok(all)
+}
+
+impl Customer<'_> {
+    /// Adds the name and the usage. What can't be read stays empty.
+    async fn complete(&mut self, app: &App, key: &str, sees_names: bool, deadline: Instant) {
+        if sees_names && self.name.is_none() {
+            self.name = applications::find(app, key, deadline).await.ok().flatten().map(|found| found.spec.name);
+        }
+        let metered = self.plans.values().flatten().copied().min_by_key(|policy| policy.spec.kind.calendar().is_none());
+        if let Some(policy) = metered {
+            self.meter = meter(app, policy, key, deadline).await.ok();
+        }
+    }
+}

@@ -1,0 +1,43 @@
+//! A refusal says what ran out.
+
+use onceward_tests::cluster::Cluster;
+use serde_json::json;
+
+use super::{check, item, reserve};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_refusal_names_the_limit_that_refuses_longest() {
+    let cluster = Cluster::builder().data_shards(2).start().await;
+    let api = cluster.api(1);
+    for (name, mut policy) in [
+        ("ample", json!({ "rate": "1000/s" })),
+        ("hourly", json!({ "rate": "1/h" })),
+        ("monthly", json!({ "algorithm": "calendar", "rate": "1/month" })),
+        ("exports", json!({ "algorithm": "concurrency", "limit": 1 })),
+        ("paid", json!({ "default": "deny", "plans": { "pro": { "rate": "5/s" } } })),
+    ] {
+        (policy["timeout_ms"], policy["on_unavailable"]) = (json!(2_000), json!("deny"));
+        api.settle_policy(name, policy).await;
+    }
+    let ask = async |policies: &[&str], id: &str| {
+        let checks: Vec<_> = policies.iter().map(|policy| item(policy, "k", 1)).collect();
+        reserve(&api, id, 600_000, checks.into()).await
+    };
+    ask(&["exports"], "first").await.expect_status(200);
+    check(&api, json!([item("hourly", "k", 1), item("monthly", "k", 1)])).await.expect_status(200);
+    for (policies, reason, words) in [
+        (&["ample", "hourly"][..], "rate", "the rate limit \"hourly\" of 1 in 60 minutes is used up; ask again in "),
+        (&["ample", "monthly"], "quota", "the quota \"monthly\" of 1 is used up until 2"),
+        (&["exports"], "slots", "all 1 slots of the policy \"exports\" are in use"),
+        (
+            &["hourly", "paid", "monthly"],
+            "no_plan",
+            "the key has no plan under the policy \"paid\", or is blocked; asking again",
+        ),
+    ] {
+        let body = ask(policies, "second").await.expect_status(429).json();
+        assert_eq!([&body["code"], &body["reason"]], ["rate_limited", reason]);
+        assert!(body["detail"].as_str().unwrap().starts_with(words), "{body}");
+        assert!(body["results"].as_array().unwrap().iter().any(|result| result["reason"] == reason), "{body}");
+    }
+}
