@@ -9,6 +9,10 @@ image:
   # Like [{ name: my-registry }].
   pullSecrets: []
 
+# The name of the StatefulSet, its Service and the others, instead of that of the release. Set it if this is a subchart. A later change
+# makes a new cluster.
+fullnameOverride: ""
+
 # The number of nodes (3 to 32). New nodes join by themselves, and an upgrade drains those that it removes.
 replicas: 3
 # The number of data shards (1 to 64). It can't be changed after the installation.
@@ -47,6 +51,8 @@ restore:
   from: ""
   # The id of the backup. The default is the newest.
   backup: ""
+  # The id of the cluster, in quotes, if the place has backups of several.
+  clusterId: ""
   # Idempotency keys that the backup doesn't know are indeterminate, until you end that.
   doubtUnknownKeys: false
 
@@ -71,6 +77,14 @@ spread:
 drainMs: 5000
 # The domain of the names of Services.
 clusterDomain: cluster.local
+# The families of the Services, like [IPv6] or [IPv4, IPv6]. With IPv6 among them, the nodes listen on both.
+ipFamilies: []
+
+# The job that drains nodes before their pods are removed. A sidecar would keep it from ending.
+drainJob:
+  annotations: {}
+  # Like { sidecar.istio.io/inject: "false" }.
+  podAnnotations: {}
 
 # The rest goes into the pods as it is.
 resources:

@@ -1,9 +1,10 @@
 {{/* The name of the StatefulSet, and the beginning of all other names. */}}
 {{- define "onceward.name" -}}
-{{- if not (regexMatch "^[a-z][-a-z0-9]{0,51}$" .Release.Name) -}}
-{{- fail "the name of the release becomes a host name: it must begin with a letter, and have at most 52 letters, digits and hyphens" -}}
+{{- $name := .Values.fullnameOverride | default .Release.Name -}}
+{{- if not (regexMatch "^[a-z][-a-z0-9]{0,51}$" $name) -}}
+{{- fail "the name of the release, or fullnameOverride, becomes a host name: it must begin with a letter, and have at most 52 letters, digits and hyphens" -}}
 {{- end -}}
-{{- .Release.Name -}}
+{{- $name -}}
 {{- end }}
 
 {{- define "onceward.secret" -}}
@@ -13,12 +14,19 @@
 {{/* These labels are also selectors, which Kubernetes doesn't let an upgrade change. So they name no version. */}}
 {{- define "onceward.labels" -}}
 app.kubernetes.io/name: onceward
-app.kubernetes.io/instance: {{ .Release.Name | quote }}
+app.kubernetes.io/instance: {{ include "onceward.name" . | quote }}
 {{- end }}
 
 {{- define "onceward.nodeLabels" -}}
 {{ include "onceward.labels" . }}
 app.kubernetes.io/component: node
+{{- end }}
+
+{{- define "onceward.ipFamilies" -}}
+{{- with .Values.ipFamilies }}
+ipFamilies: {{ toJson . }}
+ipFamilyPolicy: {{ if eq (len .) 1 }}SingleStack{{ else }}PreferDualStack{{ end }}
+{{- end }}
 {{- end }}
 
 {{/* What the pods of the nodes and of the drain job have in common. */}}
@@ -53,6 +61,6 @@ env:
   - name: NODE_HOST
     value: "{{ include "onceward.name" . }}-{id}.{{ include "onceward.name" . }}-peers.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}"
   - name: ONCEWARD_TOKEN
-    valueFrom: { secretKeyRef: { name: {{ include "onceward.secret" . | quote }}, key: admin.token } }
+    valueFrom: { secretKeyRef: { name: {{ include "onceward.secret" . | quote }}, key: admin.token{{ if eq $script "drain.sh" }}, optional: true{{ end }} } }
 {{- end }}
 {{- end }}

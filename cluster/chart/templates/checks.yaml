@@ -1,4 +1,7 @@
 {{- /* These are the rules between values, which the schema can't explain. */ -}}
+{{- if and .Chart.IsRoot (eq (toString .Values.enabled) "false") }}
+{{- fail "enabled is only for the condition of a parent chart, and switches nothing off here" }}
+{{- end }}
 {{- if lt (int .Values.replicas) (int .Values.shardReplicas) }}
 {{- fail (printf "shardReplicas is %d, so replicas must be at least that, not %d" (int .Values.shardReplicas) (int .Values.replicas)) }}
 {{- end }}

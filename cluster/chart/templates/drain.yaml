@@ -4,6 +4,7 @@ rendered long before, so it always runs the job. The second run drains a pod tha
 */ -}}
 {{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "onceward.name" .) }}
 {{- $mayShrink := or (not $live) (gt (int $live.spec.replicas) (int .Values.replicas)) }}
+{{- $job := .Values.drainJob | default dict }}
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -12,11 +13,15 @@ metadata:
   annotations:
     helm.sh/hook: pre-rollback,post-rollback{{ if $mayShrink }},pre-upgrade,post-upgrade{{ end }}
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    {{- with $job.annotations }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
 spec:
   backoffLimit: 2
   template:
     metadata:
       labels: {{- include "onceward.labels" . | nindent 8 }}
+      annotations: {{ $job.podAnnotations | default dict | toJson }}
     spec:
       {{- include "onceward.pod" . | nindent 6 }}
       restartPolicy: Never
@@ -24,5 +29,7 @@ spec:
         - name: drain
           {{- include "onceward.container" (list . "drain.sh") | nindent 10 }}
             - { name: REPLICAS, value: "{{ int .Values.replicas }}" }
+            - name: INSTALLED_SETTINGS
+              valueFrom: { configMapKeyRef: { name: {{ include "onceward.name" . }}, key: onceward.toml, optional: true } }
           resources:
             requests: { cpu: 10m, memory: 64Mi }

@@ -4,6 +4,7 @@ metadata:
   name: {{ include "onceward.name" . }}
   labels: {{- include "onceward.labels" . | nindent 4 }}
 spec:
+  {{- include "onceward.ipFamilies" . | nindent 2 }}
   selector: {{- include "onceward.nodeLabels" . | nindent 4 }}
   ports:
     - { name: http, port: 4001 }
@@ -20,6 +21,7 @@ metadata:
   name: {{ include "onceward.name" . }}-peers
   labels: {{- include "onceward.nodeLabels" . | nindent 4 }}
 spec:
+  {{- include "onceward.ipFamilies" . | nindent 2 }}
   clusterIP: None
   # A node becomes ready only after it has reached the others.
   publishNotReadyAddresses: true

@@ -1,3 +1,4 @@
+{{- $any := ternary "[::]" "0.0.0.0" (has "IPv6" (.Values.ipFamilies | default list)) }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -46,17 +47,17 @@ spec:
             - { name: ONCEWARD_URL, value: "http://{{ include "onceward.name" . }}.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}:4001" }
             # The node must own its directory, and root owns the top of a volume.
             - { name: ONCEWARD_NODE__DATA_DIR, value: /var/lib/onceward/data }
-            - { name: ONCEWARD_HTTP__LISTEN, value: "0.0.0.0:4001" }
+            - { name: ONCEWARD_HTTP__LISTEN, value: "{{ $any }}:4001" }
             - { name: ONCEWARD_HTTP__DRAIN_MS, value: "{{ int .Values.drainMs }}" }
-            - { name: ONCEWARD_PEERS__LISTEN, value: "0.0.0.0:4101" }
+            - { name: ONCEWARD_PEERS__LISTEN, value: "{{ $any }}:4101" }
             - { name: ONCEWARD_PEERS__SECRET_FILE, value: /etc/onceward/secrets/peers.secret }
             - { name: ONCEWARD_CLUSTER__DATA_SHARDS, value: "{{ int .Values.dataShards }}" }
             - { name: ONCEWARD_CLUSTER__REPLICAS, value: "{{ int .Values.shardReplicas }}" }
             {{- if .Values.gates.enabled }}
-            - { name: ONCEWARD_GATES__LISTEN, value: "0.0.0.0:8000" }
+            - { name: ONCEWARD_GATES__LISTEN, value: "{{ $any }}:8000" }
             {{- end }}
             {{- if .Values.envoy.enabled }}
-            - { name: ONCEWARD_ENVOY__LISTEN, value: "0.0.0.0:8081" }
+            - { name: ONCEWARD_ENVOY__LISTEN, value: "{{ $any }}:8081" }
             {{- end }}
             {{- if .Values.backup.to }}
             - { name: ONCEWARD_BACKUP__TO, value: {{ quote .Values.backup.to }} }
@@ -71,6 +72,9 @@ spec:
             - {{ printf "--from=%s" .from | quote }}
             {{- if .backup }}
             - {{ printf "--backup=%s" .backup | quote }}
+            {{- end }}
+            {{- if .clusterId }}
+            - {{ printf "--cluster-id=%s" .clusterId | quote }}
             {{- end }}
             {{- if .doubtUnknownKeys }}
             - --doubt-unknown-keys

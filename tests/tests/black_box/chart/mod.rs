@@ -13,7 +13,7 @@ use crate::{
     docs::{ROOT, is_installed},
     until,
 };
-use release::{Release, of_kind, render};
+use release::{Release, of_kind, render, render_chart};
 
 const SETTINGS: &str = "[storage]\nmin_free_bytes = 0\n";
 
@@ -197,6 +197,9 @@ async fn a_scheduled_backup_is_restored_into_a_new_release() {
     exec_as_documented(&release, 1, "onceward restored").await;
     let restored: Value = serde_json::from_str(&exec(&release, 1, "onceward restored --json").await).unwrap();
     assert_eq!(restored["unknown_keys_doubted"], true);
+    for held in ["onceward_restored_deliveries_held", "onceward_restored_keys_doubted"] {
+        assert_eq!(release.api(1, "metrics.token").metric(held).await, 1.0);
+    }
 
     // The backup doesn't come back on a new volume, although the values still name it.
     lose_volume(&mut release, 1).await;
@@ -236,4 +239,28 @@ fn bad_values_are_refused_by_name_and_good_ones_fit_together() {
     assert_eq!(peers["spec"]["publishNotReadyAddresses"], true);
     let version = String::from_utf8(Node::run(&["--version"]).stdout).unwrap();
     assert_eq!(set["template"]["spec"]["containers"][0]["image"], version.trim().replace(' ', ":"), "see Chart.yaml");
+}
+
+#[test]
+fn the_chart_is_a_subchart_with_a_condition_names_of_its_own_and_ipv6() {
+    if lacks_helm() {
+        return;
+    }
+    let parent = tempfile::tempdir().unwrap();
+    let chart = "{ apiVersion: v2, name: shop, version: 1.0.0, dependencies: [{ name: onceward, version: '*', condition: onceward.enabled }] }";
+    fs::write(parent.path().join("Chart.yaml"), chart).unwrap();
+    fs::create_dir(parent.path().join("charts")).unwrap();
+    std::os::unix::fs::symlink(format!("{ROOT}/cluster/chart"), parent.path().join("charts/onceward")).unwrap();
+    let job = json!({ "annotations": { "a": "1" }, "podAnnotations": { "b": "2" } });
+    let own = values(json!({ "enabled": true, "fullnameOverride": "limits", "ipFamilies": ["IPv6"], "drainJob": job }));
+    let objects = render_chart(parent.path().to_str().unwrap(), &json!({ "onceward": own })).unwrap();
+    assert!(objects.iter().all(|object| object["metadata"]["name"].as_str().unwrap().starts_with("limits")));
+    assert_eq!(of_kind(&objects, "Service").unwrap()["spec"]["ipFamilies"], json!(["IPv6"]));
+    let set = of_kind(&objects, "StatefulSet").unwrap().to_string();
+    assert!(set.contains("[::]:4101") && !set.contains("0.0.0.0"));
+    let job = of_kind(&objects, "Job").unwrap();
+    assert_eq!(
+        [&job["metadata"]["annotations"]["a"], &job["spec"]["template"]["metadata"]["annotations"]["b"]],
+        ["1", "2"]
+    );
 }

@@ -21,10 +21,14 @@ use crate::{PATIENCE, docs::ROOT, until};
 
 /// Returns the objects of the release `onceward` in the namespace `shop`, or why Helm refuses the values.
 pub fn render(values: &Value) -> Result<Vec<Value>, String> {
+    render_chart(&format!("{ROOT}/cluster/chart"), values)
+}
+
+pub fn render_chart(chart: &str, values: &Value) -> Result<Vec<Value>, String> {
     let mut file = tempfile::NamedTempFile::new().unwrap();
     write!(file, "{values}").unwrap();
     let mut helm = Command::new("helm");
-    helm.args(["template", "onceward", &format!("{ROOT}/cluster/chart"), "--namespace", "shop", "--values"]);
+    helm.args(["template", "onceward", chart, "--namespace", "shop", "--values"]);
     helm.arg(file.path());
     Ok(serde_saphyr::from_multiple(&run(helm)?).unwrap())
 }
@@ -74,6 +78,8 @@ impl Release {
         let objects = render(&values).unwrap();
         let secret = secret.unwrap_or_else(|| of_kind(&objects, "Secret").unwrap()["stringData"].clone());
         let mut release = Release { values, objects, secret, pods: BTreeMap::new(), dir: tempfile::tempdir().unwrap() };
+        // Argo CD does this.
+        release.run_job(&release.objects, "pre-upgrade").unwrap();
         release.scale();
         release
     }
@@ -242,6 +248,11 @@ impl Release {
                 (Some("metadata.labels['topology.kubernetes.io/zone']"), _) if id > 3 => format!("zone-{id}"),
                 (Some("metadata.labels['topology.kubernetes.io/zone']"), _) => String::new(),
                 (_, Some(key)) => text(&self.secret[key]).to_owned(),
+                _ if source["configMapKeyRef"].is_object() && self.pods.is_empty() => continue,
+                _ if source["configMapKeyRef"].is_object() => {
+                    text(&of_kind(&self.objects, "ConfigMap").unwrap()["data"][text(&source["configMapKeyRef"]["key"])])
+                        .to_owned()
+                }
                 _ => local(&variable["value"]),
             };
             command.env(text(&variable["name"]), value);
