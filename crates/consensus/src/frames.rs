@@ -29,7 +29,7 @@ pub(crate) enum Method {
     SnapshotPiece = 5,
     /// All chunks have been sent, and the receiver is asked to install the snapshot.
     SnapshotInstall = 6,
-    /// The leader asks whether the receiver has disk space for a snapshot, before it writes the snapshot's file.
+    /// The leader asks whether the receiver has disk space for a snapshot, before it sends the first piece.
     SnapshotOffer = 7,
 }
 

@@ -264,7 +264,7 @@ impl Cluster {
         cluster
     }
 
-    /// Starts a member on `disk`. It gets a new snapshot directory at every start, so earlier snapshot files are lost.
+    /// Starts a member on `disk`.
     pub(crate) async fn start(&mut self, me: MemberId, disk: MemoryStore) {
         let mut config = config(me);
         (self.tune)(&mut config);
