@@ -10,6 +10,7 @@ use onceward_core::{
     placement::Seat,
     time::ShardTime,
 };
+use proptest::{collection::vec, prelude::*};
 
 use crate::kit::{
     Shard,
@@ -192,6 +193,33 @@ fn a_wait_counts_the_holds_in_memory_as_spent() {
     let mut leader = Leader::with(usual());
     assert!(leader.holds(1, 4));
     assert_eq!(leader.answer_under(None, 1).unwrap().reset_after_us, 5 * SECOND);
+}
+
+proptest! {
+    /// Each step lets time pass, and then begins one of three holds, or commits it or gives it back.
+    #[test]
+    fn a_hold_in_memory_leaves_as_many_tokens_as_one_in_the_ledger(
+        is_window: bool,
+        steps in vec((0..HOLD_LEASE_US / 12, 0..3_usize, 1..=3_u64, any::<bool>()), 1..12),
+    ) {
+        let spec = || if is_window { sliding_window("160/3s") } else { usual() };
+        let (mut leader, mut log, mut held) = (Leader::with(spec()), Shard::opened(spec()), [None; 3]);
+        for (number, (wait_us, at, cost, is_spent)) in (0..).zip(steps) {
+            (leader.shard.now, log.now) = (log.now + wait_us, log.now + wait_us);
+            if let Some(number) = held[at].take() {
+                prop_assert!(leader.memory.settle(HoldId(number), is_spent, ShardTime(log.now)));
+                prop_assert!(log.end_hold(number, 1, is_spent));
+                // The entry frees the advance for the next holds.
+                leader.entry(vec![NoteRefusal { items: vec![item(0, None, None)] }.into()]);
+            } else {
+                prop_assert!(leader.holds(number, cost));
+                log.apply(holding(number, 1, item(cost, None, None)));
+                held[at] = Some(number);
+            }
+            let peeked = leader.memory.answer(&[item(0, None, None)], Mode::Peek, leader.leading(), &leader.shard.rows);
+            prop_assert_eq!(result_of(peeked.unwrap()).remaining, log.tokens("k"));
+        }
+    }
 }
 
 #[test]
