@@ -6,7 +6,7 @@ use crate::limits::counter::{Claim, Counter, Ending, Purpose, Subject};
 use crate::limits::items::{CheckItem, first_items};
 use crate::limits::policy::{PlanChoice, PolicyKind, Terms};
 use crate::limits::results::{CheckReply, Decision, ItemResult, Refusal, Usage, Verdict};
-use crate::limits::tx::{AdmittedId, Chains, Found, Lease, LeaseKind, Leases, LimitsState, LimitsTx, Stop, View};
+use crate::limits::tx::{AdmittedId, Chains, Found, Lease, Leases, LimitsState, LimitsTx, Stop, View};
 use crate::{rows::RowsError, time::ShardTime};
 
 /// What all items come to. Nothing was written yet.
@@ -35,7 +35,7 @@ struct Assessed<'a> {
     standing: Result<Box<Counted>, ItemResult>,
 }
 
-struct Counted {
+pub(super) struct Counted {
     terms: Terms,
     verdict: Verdict,
     counter: Found<Counter>,
@@ -211,22 +211,17 @@ impl Assessment<'_> {
         }
     }
 
-    fn of_items(&self) -> impl Iterator<Item = &Assessed<'_>> {
-        self.items.iter().flat_map(|item| self.counters.iter().find(|it| it.demand.item.is_on_counter_of(item)))
-    }
-
-    /// Says of each item whether its counter is counted here and now.
-    pub(crate) fn are_counted(&self) -> impl Iterator<Item = bool> {
-        self.of_items().map(|assessed| assessed.standing.is_ok())
+    /// Returns the standing and the cost of each item's counter.
+    pub(super) fn of_items(&self) -> impl Iterator<Item = (&Result<Box<Counted>, ItemResult>, u64)> {
+        let of_item = |item| self.counters.iter().find(|it| it.demand.item.is_on_counter_of(item));
+        self.items.iter().flat_map(of_item).map(|it| (&it.standing, it.demand.cost))
     }
 
     /// Returns a result for each item, of the counters as they are now.
-    pub(crate) fn results(&self) -> Vec<ItemResult> {
-        let result = |Assessed { demand, standing }: &Assessed<'_>| match standing {
-            Ok(it) => it.counter.value.report(&it.terms, demand.cost, it.verdict == Verdict::Fits, self.at),
-            Err(result) => result.clone(),
-        };
-        self.of_items().map(result).collect()
+    fn results(&self) -> Vec<ItemResult> {
+        let report =
+            |it: &Counted, cost| it.counter.value.report(&it.terms, cost, it.verdict == Verdict::Fits, self.at);
+        self.of_items().map(|(it, cost)| it.as_ref().map_or_else(Clone::clone, |it| report(it, cost))).collect()
     }
 
     /// What is told as long as nothing is taken.
@@ -253,22 +248,8 @@ impl Assessment<'_> {
                 tx.remember(found, (&of, item), (epoch, cost), results[place].clone());
             }
             if let Some((at, ends_at)) = lease {
-                let (policy, created_revision) = (of.policy.to_owned(), of.chain.created_revision);
-                let kind = if by == TakenBy::Hold { LeaseKind::Held } else { LeaseKind::SetAside };
-                let (kind, result) = (if is_listed { LeaseKind::Listed } else { kind }, results[place].clone());
-                let new = Lease {
-                    policy,
-                    created_revision,
-                    epoch,
-                    taken_at,
-                    ends_at,
-                    cost,
-                    settled: None,
-                    result,
-                    kind,
-                    is_guarded: item.options.is_guarded && !is_listed,
-                };
-                self.leases[at].1.value.0.push(new);
+                let claim = Claim { purpose: Purpose::Lease, epoch, taken_at, ends_at, cost, is_listed };
+                self.leases[at].1.value.0.push(Lease::new((&of, item), claim, by == TakenBy::Hold, &results[place]));
                 changed.push(of.key);
             }
             if is_switched {

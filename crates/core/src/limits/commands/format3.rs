@@ -47,7 +47,7 @@ impl LapsingHold {
             Ok(assessment) => assessment,
             Err(reply) => return Ok(reply.into()),
         };
-        let untaken = (0..).zip(assessment.are_counted()).filter(|(_, is_counted)| !is_counted);
+        let untaken = (0..).zip(assessment.of_items()).filter(|(_, (standing, _))| standing.is_err());
         let (untaken, mut tentative, now) = (untaken.map(|(place, _)| place).collect(), Vec::new(), tx.now);
         let decision = assessment.take(tx, TakenBy::LapsingHold, |taking| tentative.extend(self.take(taking, now)));
         let held = self.held(decision.clone(), now.plus_us(self.lease_us), untaken, tentative);

@@ -18,13 +18,13 @@ pub struct Succession {
     pub(super) former_silent_at: Option<ShardTime>,
     /// `None` until the shard is first opened.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    debits: Option<Debits>,
+    pub(super) debits: Option<Debits>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Debits {
+pub(super) struct Debits {
     /// The leaders from this term on use no advances in rows.
-    first_term: u64,
+    pub(super) first_term: u64,
     is_open: bool,
     /// When the latest debits are due, in ascending order.
     due: Vec<ShardTime>,
@@ -95,17 +95,8 @@ impl Succession {
         self.forgotten_after(from).is_some() || self.debits_after(from).first().is_some_and(|&due| due <= until)
     }
 
-    pub(crate) fn former_silent_at(&self) -> ShardTime {
-        self.former_silent_at.unwrap_or_default()
-    }
-
     /// Whether the former leader may still answer by the policies that it knows.
     pub(crate) fn is_under_way(&self, now: ShardTime) -> bool {
-        now < self.former_silent_at()
-    }
-
-    /// Returns the term of the leader that first opened the shard, or else the present one.
-    pub(crate) fn first_open_term(&self) -> u64 {
-        self.debits.as_ref().map_or(self.term, |debits| debits.first_term)
+        self.former_silent_at.is_some_and(|silent_at| now < silent_at)
     }
 }

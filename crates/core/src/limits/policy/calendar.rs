@@ -22,6 +22,12 @@ pub struct Calendar {
     pub notify_at: Vec<u8>,
 }
 
+impl Calendar {
+    pub(super) fn months_of_utc() -> Calendar {
+        Calendar { unit: PeriodUnit::Month, time_zone: "UTC".to_owned(), notify_at: Vec::new() }
+    }
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PeriodUnit {
     Day,
@@ -69,14 +75,17 @@ impl PeriodUnit {
         }
     }
 
-    /// No period is longer, also when clocks change in it.
-    pub(crate) fn longest_ms(self) -> u64 {
-        let days = match self {
+    fn most_days(self) -> i64 {
+        match self {
             PeriodUnit::Day => 1,
             PeriodUnit::Week => 7,
             PeriodUnit::Month => 31,
-        };
-        (days * 24 + 2) * 3_600_000
+        }
+    }
+
+    /// No period is longer, also when clocks change in it.
+    pub(crate) fn longest_ms(self) -> u64 {
+        (self.most_days() as u64 * 24 + 2) * 3_600_000
     }
 
     /// Returns the period that has this instant.
@@ -98,11 +107,7 @@ impl PeriodUnit {
     /// Returns the number of the last period whose start, after `convert`, is not later than `now_s`.
     fn search(self, anchor: Option<Anchor>, now_s: i64, convert: impl Fn(i64) -> i64) -> i64 {
         let start_s = |number| convert(self.local_start_s(anchor, number));
-        let average_s = match self {
-            PeriodUnit::Day => DAY_S,
-            PeriodUnit::Week => 7 * DAY_S,
-            PeriodUnit::Month => 2_629_746,
-        };
+        let average_s = if self == PeriodUnit::Month { 2_629_746 } else { self.most_days() * DAY_S };
         let mut number = (now_s - self.local_start_s(anchor, 0)).div_euclid(average_s);
         while start_s(number) > now_s {
             number -= 1;
@@ -117,18 +122,14 @@ impl PeriodUnit {
     fn local_start_s(self, anchor: Option<Anchor>, number: i64) -> i64 {
         let anchor_s = anchor.map_or(DEFAULT_ANCHOR_S, |it| it.local_s.clamp(-DAY_S, DATE_MS_MAX as i64 / 1_000));
         const IN_RANGE: &str = "dates and anchors are far from the year 9999";
-        match self {
-            PeriodUnit::Day => anchor_s + number * DAY_S,
-            PeriodUnit::Week => anchor_s + number * 7 * DAY_S,
-            PeriodUnit::Month => {
-                let anchor = OffsetDateTime::from_unix_timestamp(anchor_s).expect(IN_RANGE);
-                let months = i64::from(anchor.year()) * 12 + i64::from(u8::from(anchor.month())) - 1 + number;
-                let (year, month) =
-                    (months.div_euclid(12) as i32, Month::January.nth_next(months.rem_euclid(12) as u8));
-                let date = Date::from_calendar_date(year, month, anchor.day().min(month.length(year))).expect(IN_RANGE);
-                anchor.replace_date(date).unix_timestamp()
-            }
+        if self != PeriodUnit::Month {
+            return anchor_s + number * self.most_days() * DAY_S;
         }
+        let anchor = OffsetDateTime::from_unix_timestamp(anchor_s).expect(IN_RANGE);
+        let months = i64::from(anchor.year()) * 12 + i64::from(u8::from(anchor.month())) - 1 + number;
+        let (year, month) = (months.div_euclid(12) as i32, Month::January.nth_next(months.rem_euclid(12) as u8));
+        let date = Date::from_calendar_date(year, month, anchor.day().min(month.length(year))).expect(IN_RANGE);
+        anchor.replace_date(date).unix_timestamp()
     }
 }
 

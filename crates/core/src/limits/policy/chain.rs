@@ -24,7 +24,7 @@ pub struct PolicyChain {
     /// The latest change of an override that is no longer known.
     forgotten: Start,
     #[serde(default, skip_serializing_if = "codec::is_default")]
-    bucket_rules: BucketRules,
+    pub(super) bucket_rules: BucketRules,
 }
 
 /// What decides a key's bucket besides its terms and its override.
@@ -97,18 +97,14 @@ impl PolicyChain {
         let named = |given: BTreeMap<&str, Allowance>| {
             given.into_iter().map(|(name, given)| (name.to_owned(), Changes(vec![(at, Some(given))]))).collect()
         };
+        let (placement, plans) = (policy.placement, named(plans_of(spec)));
         PolicyChain {
             created_revision: policy.created_revision,
             terms: Changes(vec![(at, spec.terms())]),
             overrides: named(overrides_of(spec)),
             newest: Revision { revision, spec: spec.clone() },
             forgotten: Start::default(),
-            bucket_rules: BucketRules {
-                placement: policy.placement,
-                for_debits: None,
-                plans: named(plans_of(spec)),
-                quota_edits: None,
-            },
+            bucket_rules: BucketRules { placement, for_debits: None, plans, quota_edits: None },
         }
     }
 
@@ -134,11 +130,6 @@ impl PolicyChain {
     /// Returns the remembered edits of a quota, the latest last.
     pub(crate) fn quota_edits(&self) -> &[QuotaEdit] {
         self.bucket_rules.quota_edits.as_deref().unwrap_or_default()
-    }
-
-    /// Returns whether a bucket keeps its debt when its algorithm or its window changes.
-    pub(crate) fn carries_debts(&self) -> bool {
-        self.bucket_rules.quota_edits.is_some()
     }
 
     /// Returns the limit that a key had under a revision. A key that was denied has the policy's.
@@ -274,9 +265,7 @@ impl<T: PartialEq> Changes<T> {
             self.0.remove(0);
         }
     }
-}
 
-impl<T> Changes<T> {
     /// Since when they are known.
     fn begin(&self) -> Start {
         self.0.first().map_or_else(Start::default, |&(at, _)| at)

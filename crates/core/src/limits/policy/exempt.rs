@@ -33,14 +33,9 @@ impl From<Vec<String>> for Exemptions {
     fn from(mut patterns: Vec<String>) -> Exemptions {
         patterns.sort_unstable();
         patterns.dedup();
-        let mut all: Vec<&str> = patterns.iter().filter_map(|pattern| pattern.strip_suffix('*')).collect();
-        all.sort_unstable();
-        let mut prefixes: Vec<String> = Vec::new();
-        for prefix in all {
-            if !prefixes.last().is_some_and(|shorter| prefix.starts_with(shorter.as_str())) {
-                prefixes.push(prefix.to_owned());
-            }
-        }
+        let mut prefixes: Vec<String> = patterns.iter().filter_map(|it| it.strip_suffix('*')).map(Into::into).collect();
+        prefixes.sort_unstable();
+        prefixes.dedup_by(|longer, shorter| longer.starts_with(shorter.as_str()));
         Exemptions { patterns, prefixes }
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize, Serializer};
 
-use super::chain::BucketRules;
+use super::chain::{BucketRules, PolicyChain};
 use super::{Algorithm, Calendar, Escrow, Exemptions, OnUnavailable, Override, PolicyKind, PolicySpec, Rate};
 use crate::codec;
 
@@ -74,6 +74,13 @@ impl From<PolicySpec> for StoredSpec {
         };
         let options = Options { meter, plans, denies_default };
         StoredSpec { algorithm, rate, burst, on_unavailable, timeout_ms, exempt, overrides, escrow, options }
+    }
+}
+
+impl PolicyChain {
+    /// Returns whether a bucket keeps its debt when its algorithm or its window changes. Before format 4, it doesn't.
+    pub(crate) fn carries_debts(&self) -> bool {
+        self.bucket_rules.quota_edits.is_some()
     }
 }
 

@@ -40,18 +40,12 @@ pub struct PolicyName(String);
 
 impl PolicyName {
     pub fn parse(text: &str) -> Result<PolicyName, ParseError> {
-        let body = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_' | b'.' | b'-');
-        let head = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9');
-        match text.as_bytes() {
-            [first, rest @ ..]
-                if head(*first) && rest.len() < POLICY_NAME_BYTES_MAX && rest.iter().copied().all(body) =>
-            {
-                Ok(PolicyName(text.to_owned()))
-            }
-            _ => Err(ParseError(format!(
-                "must be 1 to {POLICY_NAME_BYTES_MAX} characters a-z, 0-9, '_', '.', '-', the first a letter or digit"
-            ))),
+        let is_allowed = |(at, byte)| matches!((at, byte), (_, b'a'..=b'z' | b'0'..=b'9') | (1.., b'_' | b'.' | b'-'));
+        if (1..=POLICY_NAME_BYTES_MAX).contains(&text.len()) && text.bytes().enumerate().all(is_allowed) {
+            return Ok(PolicyName(text.to_owned()));
         }
+        let allowed = "characters a-z, 0-9, '_', '.', '-', the first a letter or digit";
+        Err(ParseError(format!("must be 1 to {POLICY_NAME_BYTES_MAX} {allowed}")))
     }
 
     pub fn as_str(&self) -> &str {
@@ -81,8 +75,8 @@ impl Policy {
         let (rate, kind, escrow) = match text.strip_suffix(CALENDAR_MONTH) {
             None => (text.parse::<Rate>().ok()?, PolicyKind::SlidingWindow, Escrow::Auto),
             Some(amount) => {
-                let calendar = Calendar { unit: PeriodUnit::Month, time_zone: "UTC".to_owned(), notify_at: Vec::new() };
-                (Policy::of_rate(&format!("={amount}/30d"))?.spec.rate, PolicyKind::Quota(calendar.into()), Escrow::Off)
+                let quota = PolicyKind::Quota(Calendar::months_of_utc().into());
+                (Policy::of_rate(&format!("={amount}/30d"))?.spec.rate, quota, Escrow::Off)
             }
         };
         // Only one spelling is a name. Replicas of other releases must agree on that, whatever spellings they read.

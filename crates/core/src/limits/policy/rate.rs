@@ -39,23 +39,13 @@ const PERIODS: [(&[&str], u32, RateUnit); 8] = [
 const REQUESTS: [&str; 5] = ["", "r", "req", "request", "requests"];
 
 impl RateUnit {
-    const fn us(self) -> u64 {
+    const fn symbol_and_us(self) -> (&'static str, u64) {
         match self {
-            RateUnit::Millisecond => 1_000,
-            RateUnit::Second => 1_000_000,
-            RateUnit::Minute => 60_000_000,
-            RateUnit::Hour => 3_600_000_000,
-            RateUnit::Day => 86_400_000_000,
-        }
-    }
-
-    const fn symbol(self) -> &'static str {
-        match self {
-            RateUnit::Millisecond => "ms",
-            RateUnit::Second => "s",
-            RateUnit::Minute => "min",
-            RateUnit::Hour => "h",
-            RateUnit::Day => "d",
+            RateUnit::Millisecond => ("ms", 1_000),
+            RateUnit::Second => ("s", 1_000_000),
+            RateUnit::Minute => ("min", 60_000_000),
+            RateUnit::Hour => ("h", 3_600_000_000),
+            RateUnit::Day => ("d", 86_400_000_000),
         }
     }
 }
@@ -63,21 +53,15 @@ impl RateUnit {
 impl Rate {
     /// The window in µs.
     pub const fn window_us(self) -> u64 {
-        (self.every as u64).saturating_mul(self.unit.us())
+        (self.every as u64).saturating_mul(self.unit.symbol_and_us().1)
     }
 }
 
-/// Why a text is no rate.
-enum Mistake {
-    Malformed,
-    OutOfBounds,
-    /// `100/M` may be meant per minute or per month.
-    MinuteOrMonth,
-    /// `1.000/h` may be meant as one or as a thousand.
-    PointOrThousands,
-    /// Flask-Limiter writes `100/day;10/hour`.
-    Several,
-}
+/// Why a text is no rate. The sentence begins with that text.
+type Mistake = &'static str;
+const MALFORMED: Mistake = "is not a rate: write it like 2/s, 100/min, 1000 per day or 5000/15min";
+const OUT_OF_BOUNDS: Mistake =
+    "is out of bounds: a rate is 1/365d to 1000000000/s, its window at most 365d, counted in at most 4294967295 units";
 
 impl FromStr for Rate {
     type Err = ParseError;
@@ -85,47 +69,34 @@ impl FromStr for Rate {
     /// Reads the spellings of nginx (`10r/s`), Celery (`0.5/s`, `100/m`), Flask-Limiter (`2 per 3 hours`) and Django REST
     /// framework (`1000/day`), in any letter case.
     fn from_str(text: &str) -> Result<Rate, ParseError> {
-        read(text.trim()).map_err(|mistake| {
-            let why = match mistake {
-                Mistake::Malformed => "is not a rate: write it like 2/s, 100/min, 1000 per day or 5000/15min",
-                Mistake::OutOfBounds => {
-                    "is out of bounds: a rate is 1/365d to 1000000000/s, its window at most 365d, counted in at most \
-                     4294967295 units"
-                }
-                Mistake::MinuteOrMonth => "has the unit M, which can mean two things: write min or month",
-                Mistake::PointOrThousands => {
-                    "has a point before three digits, which can mean two things: write 1500/h or 1.5/h, not 1.500/h"
-                }
-                Mistake::Several => "has several rates: give each its own policy, or its own item in one check",
-            };
-            ParseError(format!("{} {why}", quoted(text)))
-        })
+        read(text.trim()).map_err(|mistake| ParseError(format!("{} {mistake}", quoted(text))))
     }
 }
 
 fn read(text: &str) -> Result<Rate, Mistake> {
     let lower = text.to_ascii_lowercase();
-    let (amount, window) = lower.split_once('/').or_else(|| lower.split_once("per")).ok_or(Mistake::Malformed)?;
+    let (amount, window) = lower.split_once('/').or_else(|| lower.split_once("per")).ok_or(MALFORMED)?;
     if window.contains([';', ',', '|']) {
-        return Err(Mistake::Several);
+        // Flask-Limiter writes `100/day;10/hour`.
+        return Err("has several rates: give each its own policy, or its own item in one check");
     }
     let (amount, noun) = split_number(amount);
     let (every, word) = split_number(window);
     let period = PERIODS.iter().find(|(words, ..)| words.contains(&word));
-    let &(_, units, unit) = period.filter(|_| REQUESTS.contains(&noun)).ok_or(Mistake::Malformed)?;
+    let &(_, units, unit) = period.filter(|_| REQUESTS.contains(&noun)).ok_or(MALFORMED)?;
     if word == "m" && text.ends_with('M') {
-        return Err(Mistake::MinuteOrMonth);
+        return Err("has the unit M, which can mean two things: write min or month");
     }
     let (amount, windows) = fraction(amount)?;
     let every = if every.is_empty() { 1 } else { whole(every)? };
     let every = every.checked_mul(windows).and_then(|every| every.checked_mul(units.into()));
-    let every = every.and_then(|every| u32::try_from(every).ok()).ok_or(Mistake::OutOfBounds)?;
+    let every = every.and_then(|every| u32::try_from(every).ok()).ok_or(OUT_OF_BOUNDS)?;
     let rate = Rate { amount, every, unit };
     // One token in the longest window is the slowest rate there is.
     let window_us = rate.window_us();
     let in_bounds =
         amount > 0 && window_us > 0 && window_us <= WINDOW_US_MAX && amount <= TOKENS_PER_US_MAX * window_us;
-    if in_bounds { Ok(rate) } else { Err(Mistake::OutOfBounds) }
+    if in_bounds { Ok(rate) } else { Err(OUT_OF_BOUNDS) }
 }
 
 /// The digits and points at the start, and the word behind them.
@@ -137,9 +108,9 @@ fn split_number(text: &str) -> (&str, &str) {
 
 fn whole(digits: &str) -> Result<u64, Mistake> {
     if digits.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
-        return Err(Mistake::Malformed);
+        return Err(MALFORMED);
     }
-    digits.parse().map_err(|_| Mistake::OutOfBounds)
+    digits.parse().map_err(|_| OUT_OF_BOUNDS)
 }
 
 /// A decimal number as a fraction in lowest terms: `1.5` is 3 tokens in 2 windows.
@@ -147,10 +118,10 @@ fn fraction(number: &str) -> Result<(u64, u64), Mistake> {
     let Some((before, decimals)) = number.split_once('.') else { return Ok((whole(number)?, 1)) };
     let mut numerator = whole(&format!("{before}{decimals}"))?;
     if decimals.len() == 3 && (1..=3).contains(&before.len()) && !before.starts_with('0') {
-        return Err(Mistake::PointOrThousands);
+        return Err("has a point before three digits, which can mean two things: write 1500/h or 1.5/h, not 1.500/h");
     }
     let places = u32::try_from(decimals.len()).ok();
-    let mut denominator = places.and_then(|places| 10_u64.checked_pow(places)).ok_or(Mistake::OutOfBounds)?;
+    let mut denominator = places.and_then(|places| 10_u64.checked_pow(places)).ok_or(OUT_OF_BOUNDS)?;
     for factor in [2, 5] {
         while numerator % factor == 0 && denominator % factor == 0 {
             numerator /= factor;
@@ -162,9 +133,9 @@ fn fraction(number: &str) -> Result<(u64, u64), Mistake> {
 
 impl fmt::Display for Rate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.every {
-            1 => write!(f, "{}/{}", self.amount, self.unit.symbol()),
-            every => write!(f, "{}/{}{}", self.amount, every, self.unit.symbol()),
+        match (self.every, self.unit.symbol_and_us().0) {
+            (1, unit) => write!(f, "{}/{unit}", self.amount),
+            (every, unit) => write!(f, "{}/{every}{unit}", self.amount),
         }
     }
 }

@@ -3,17 +3,14 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Found, LimitsTx, View};
+use crate::codec::{self, keys};
 use crate::faults::{self, Fault};
 use crate::limits::bounds::ADMITTED_ID_US;
 use crate::limits::counter::Subject;
 use crate::limits::items::CheckItem;
 use crate::limits::policy::PolicyChain;
 use crate::limits::results::ItemResult;
-use crate::{
-    codec::{self, keys},
-    rows::RowsError,
-    time::ShardTime,
-};
+use crate::{rows::RowsError, time::ShardTime};
 
 /// A request_id admitted on a bucket.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,16 +67,9 @@ impl LimitsTx<'_> {
         (epoch, cost): (u64, u64),
         result: ItemResult,
     ) {
-        let (created_revision, admitted_at) = (of.chain.created_revision, self.now);
-        let admitted = AdmittedId {
-            created_revision,
-            epoch,
-            admitted_at,
-            cost,
-            result,
-            refund: None,
-            is_guarded: item.options.is_guarded,
-        };
-        self.put_expiring(found.map(|_| admitted), admitted_at.plus_us(ADMITTED_ID_US));
+        let (created_revision, is_guarded) = (of.chain.created_revision, item.options.is_guarded);
+        let new = AdmittedId { created_revision, epoch, admitted_at: self.now, cost, result, refund: None, is_guarded };
+        let due = new.due();
+        self.put_expiring(found.map(|_| new), due);
     }
 }

@@ -44,6 +44,14 @@ pub(crate) enum LeaseKind {
 }
 
 impl Lease {
+    pub(crate) fn new((of, item): (&Subject<'_>, &CheckItem), claim: Claim, is_held: bool, told: &ItemResult) -> Lease {
+        let Claim { epoch, taken_at, ends_at, cost, is_listed, .. } = claim;
+        let (policy, created_revision, result) = (of.policy.to_owned(), of.chain.created_revision, told.clone());
+        let kind = if is_held { LeaseKind::Held } else { LeaseKind::SetAside };
+        let (kind, is_guarded) = if is_listed { (LeaseKind::Listed, false) } else { (kind, item.options.is_guarded) };
+        Lease { policy, created_revision, epoch, taken_at, ends_at, cost, settled: None, result, kind, is_guarded }
+    }
+
     fn forgotten_at(&self) -> ShardTime {
         if self.kind == LeaseKind::Held {
             return ShardTime(u64::MAX);

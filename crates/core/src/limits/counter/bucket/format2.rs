@@ -36,8 +36,15 @@ impl Bucket {
 
     /// Notes that the row's advance has to be taken, if a former leader may have used it.
     pub(super) fn owe_row_advance(&mut self, succession: &Succession) {
-        let used = self.advance.filter(|advance| advance.term < succession.first_open_term());
-        self.owed = used.map(|advance| Owed { tokens: advance.tokens, taken_at: succession.former_silent_at() });
+        let first_open_term = succession.debits.as_ref().map_or(succession.term, |debits| debits.first_term);
+        let (used, silent_at) = (self.advance.filter(|it| it.term < first_open_term), succession.former_silent_at);
+        self.owed = used.map(|advance| Owed { tokens: advance.tokens, taken_at: silent_at.unwrap_or_default() });
+    }
+
+    /// Time passes between two debits.
+    pub(super) fn pass(&mut self, allowance: Allowance, until: ShardTime) {
+        self.pay_row_advance(allowance, until);
+        self.refill(allowance, until);
     }
 
     /// The advance is taken when it is due, but not while the key is denied: then nothing refills, and nothing is admitted.

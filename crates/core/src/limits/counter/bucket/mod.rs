@@ -266,12 +266,6 @@ impl Bucket {
         }
     }
 
-    /// Time passes between two debits.
-    fn pass(&mut self, allowance: Allowance, until: ShardTime) {
-        self.pay_row_advance(allowance, until);
-        self.refill(allowance, until);
-    }
-
     /// Time passes, piecewise over the ends of what is set aside.
     fn refill(&mut self, allowance: Allowance, until: ShardTime) {
         loop {
