@@ -21,6 +21,7 @@ use onceward_storage::{MemoryStore, ShardState};
 use tempfile::TempDir;
 use tokio::sync::Notify;
 
+use crate::place::{Contents, Files, NewFile, Parts};
 use crate::{Cluster, Error, Manifest, Place, Plan, S3, ShardStream, Source, take};
 
 const HOUR_MS: u64 = 3_600_000;
@@ -254,6 +255,41 @@ async fn retention_counts_only_whole_scheduled_backups_of_its_own_cluster() {
     assert_eq!(store.place.prune(&last, 1).await, Ok(vec![newest.id.clone(), older.id]));
     assert_eq!(store.verify(Some(&last.id)).await, Ok(last));
     assert!(store.file(&newest, "notes.txt").exists());
+}
+
+/// Nothing in one folder can be deleted, as under Object Lock.
+struct Locked(Arc<dyn Files>, String);
+
+#[async_trait]
+impl Files for Locked {
+    async fn list(&self, folder: &str) -> Result<Contents, Error> {
+        self.0.list(folder).await
+    }
+
+    async fn read(&self, folder: &str, name: &str) -> Result<Option<Parts>, Error> {
+        self.0.read(folder, name).await
+    }
+
+    async fn create(&self, folder: &str, name: &str) -> Result<Box<dyn NewFile>, Error> {
+        self.0.create(folder, name).await
+    }
+
+    async fn remove(&self, folder: &str, name: &str) -> Result<(), Error> {
+        if folder == self.1 {
+            Err(Error::Refused("it is locked".to_owned()))
+        } else {
+            self.0.remove(folder, name).await
+        }
+    }
+}
+
+#[tokio::test]
+async fn retention_goes_on_past_a_backup_that_cannot_be_deleted() {
+    let mut store = Store::new();
+    let (oldest, locked, newest) = (store.take(1, 1).await, store.take(1, 2).await, store.take(1, 3).await);
+    store.place.files = Arc::new(Locked(store.place.files.clone(), locked.id.clone()));
+    assert_eq!(store.place.prune(&newest, 1).await, Ok(vec![oldest.id]));
+    assert_eq!(store.verify(Some(&locked.id)).await, Ok(locked));
 }
 
 #[tokio::test]
