@@ -35,7 +35,7 @@ use onceward_dispatch::{Dispatch, DispatchStats, Vault};
 use onceward_http::Frontend;
 use onceward_settings::{Settings, WebhookSettings};
 use onceward_shard::{CheckAnswer, Service};
-use onceward_traffic::Traffic;
+use onceward_traffic::{Answer, Traffic};
 pub use routes::routes;
 use webhooks::{UrlGuard, schemas::Schemas};
 
@@ -93,7 +93,12 @@ impl App {
         if mode == Mode::Peek {
             return;
         }
-        self.traffic.note(items.iter().zip(answer.decision.results.iter().map(|result| result.reason())), now_ms());
+        let answers =
+            answer.decision.results.iter().zip(&answer.degraded).map(|(result, degraded)| match result.allowed {
+                true => Answer::Allowed,
+                false => Answer::Denied(limits::result::reason(result, *degraded)),
+            });
+        self.traffic.note(items.iter().zip(answers), now_ms());
     }
 
     /// All numbers are zero before the deliveries begin.

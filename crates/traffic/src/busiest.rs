@@ -11,6 +11,8 @@ use heavykeeper::CuckooTopK;
 use onceward_core::limits::Reason;
 use serde::{Deserialize, Serialize};
 
+use crate::Answer;
+
 /// How many keys are shown.
 pub const KEYS_SHOWN: usize = 100;
 /// How many keys a node reports. It is more, because a key may be frequent on all nodes together and not on each.
@@ -22,7 +24,8 @@ const WINDOW_MS: u64 = 10_000;
 const BUCKETS: usize = 1_024;
 const PLACES: usize = 4;
 const DECAY: f64 = 0.9;
-const REASONS: [Reason; 4] = [Reason::Rate, Reason::Quota, Reason::Slots, Reason::NoPlan];
+const REASONS: [Option<Reason>; 5] =
+    [Some(Reason::Rate), Some(Reason::Quota), Some(Reason::Slots), Some(Reason::NoPlan), None];
 
 /// A key and how often it was checked, or refused.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -66,7 +69,7 @@ impl Window {
 }
 
 impl Busiest {
-    pub(crate) fn note(&mut self, policy: &str, key: &str, denied: Option<Reason>, now_ms: u64) {
+    pub(crate) fn note(&mut self, policy: &str, key: &str, answer: Answer, now_ms: u64) {
         // Checks may be noted in another order than that of their times.
         let is_over = |window: &Window| now_ms.abs_diff(window.began_ms) >= WINDOW_MS;
         if self.windows.last().is_none_or(is_over) {
@@ -81,7 +84,7 @@ impl Busiest {
         name.clear();
         name.extend([policy, "\n", key]);
         window.checked.add(name.as_str(), 1);
-        if let Some(at) = REASONS.iter().position(|reason| Some(*reason) == denied) {
+        if let Some(at) = REASONS.iter().position(|reason| Answer::Denied(*reason) == answer) {
             name.insert(0, char::from(b'0' + at as u8));
             window.refused.add(name.as_str(), 1);
         }
@@ -100,7 +103,8 @@ impl Busiest {
             }
             let rate = |(name, count): (String, u64)| {
                 let (digit, name) = name.split_at(digits);
-                let ((policy, key), reason) = (name.split_once('\n')?, digit.parse().ok().map(|at: usize| REASONS[at]));
+                let ((policy, key), reason) =
+                    (name.split_once('\n')?, digit.parse().ok().and_then(|at: usize| REASONS[at]));
                 let per_s = count as f64 * 1_000.0 / span_ms as f64;
                 Some(KeyRate { policy: policy.to_owned(), key: key.to_owned(), per_s, reason })
             };
@@ -136,6 +140,7 @@ pub(crate) fn add(sum: &mut Vec<KeyRate>, other: Vec<KeyRate>) {
 mod tests {
     use super::*;
 
+    const DENIED: Answer = Answer::Denied(Some(Reason::Rate));
     const AT: u64 = 1_800_000_000_000;
 
     fn names(rates: &[KeyRate]) -> Vec<&str> {
@@ -146,9 +151,14 @@ mod tests {
     fn frequent_keys_are_found_among_a_million() {
         let mut busiest = Busiest::default();
         for n in 0..1_000_000_u64 {
-            busiest.note("api", &format!("rare-{n}"), None, AT);
+            busiest.note("api", &format!("rare-{n}"), Answer::Allowed, AT);
             if n % 100 == 0 {
-                busiest.note("api", &format!("frequent-{}", n / 100 % 10), (n % 200 != 0).then_some(Reason::Rate), AT);
+                busiest.note(
+                    "api",
+                    &format!("frequent-{}", n / 100 % 10),
+                    if n % 200 == 0 { Answer::Allowed } else { DENIED },
+                    AT,
+                );
             }
         }
         let (checked, refused) = busiest.rates(AT + 5_000);
@@ -162,10 +172,10 @@ mod tests {
     #[test]
     fn a_key_appears_at_once_and_is_gone_twenty_seconds_after_its_last_check() {
         let mut busiest = Busiest::default();
-        busiest.note("api", "early", Some(Reason::Rate), AT);
+        busiest.note("api", "early", DENIED, AT);
         assert_eq!(names(&busiest.rates(AT).1), ["early"]);
         for later in [1, 11_000, 21_500] {
-            busiest.note("api", "steady", None, AT + later);
+            busiest.note("api", "steady", Answer::Allowed, AT + later);
         }
         assert_eq!(names(&busiest.rates(AT + 21_500).0), ["steady"]);
         assert_eq!(names(&busiest.rates(AT + 60_000).0), [""; 0]);
@@ -175,9 +185,9 @@ mod tests {
     #[test]
     fn a_check_that_is_noted_late_ends_no_window() {
         let mut busiest = Busiest::default();
-        busiest.note("api", "first", None, AT);
-        busiest.note("api", "next", None, AT + WINDOW_MS);
-        busiest.note("api", "late", None, AT + WINDOW_MS - 1);
+        busiest.note("api", "first", Answer::Allowed, AT);
+        busiest.note("api", "next", Answer::Allowed, AT + WINDOW_MS);
+        busiest.note("api", "late", Answer::Allowed, AT + WINDOW_MS - 1);
         assert_eq!(names(&busiest.rates(AT + WINDOW_MS).0), ["first", "late", "next"]);
     }
 

@@ -57,6 +57,13 @@ pub struct Now {
     pub refused: Vec<KeyRate>,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Answer {
+    Allowed,
+    /// There is no reason if a policy denies while its shard is unavailable.
+    Denied(Option<Reason>),
+}
+
 /// The last hour of one policy.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Hour {
@@ -74,18 +81,18 @@ impl Default for Traffic {
 }
 
 impl Traffic {
-    /// Notes the answer to a request: each of its items, and why that was denied. The request is denied if any item is.
-    pub fn note<'i>(&self, items: impl IntoIterator<Item = (&'i CheckItem, Option<Reason>)>, now_ms: u64) {
+    /// Notes the answer to each item of a request. The request is denied if any item is.
+    pub fn note<'i>(&self, items: impl IntoIterator<Item = (&'i CheckItem, Answer)>, now_ms: u64) {
         let (mut known, mut is_allowed) = (self.0.lock(), true);
-        for (CheckItem { policy, key, cost, .. }, denied) in items {
-            is_allowed &= denied.is_none();
-            known.busiest.note(policy, key, denied, now_ms);
+        for (CheckItem { policy, key, cost, .. }, answer) in items {
+            is_allowed &= answer == Answer::Allowed;
+            known.busiest.note(policy, key, answer, now_ms);
             let of_policy = match known.policies.get_mut(policy) {
                 Some(of_policy) => of_policy,
                 None => known.begin(policy),
             };
             of_policy.checked_at_ms = now_ms;
-            of_policy.minutes.note(denied.is_none(), now_ms);
+            of_policy.minutes.note(answer == Answer::Allowed, now_ms);
             of_policy.sample.note(key, *cost, now_ms);
         }
         known.seconds.note(is_allowed, now_ms);
@@ -159,10 +166,10 @@ mod tests {
     fn a_check_is_counted_for_its_key_its_second_and_its_policy() {
         let (one, other) = (Traffic::default(), Traffic::default());
         let at = 1_800_000_000_000;
-        one.note([(&CheckItem::new("api", "a/b", 1), None)], at);
-        one.note([(&CheckItem::new("api", "a/b", 1), Some(Reason::Quota))], at + 1);
-        other.note([(&CheckItem::new("api", "a/b", 1), Some(Reason::Quota))], at + 500);
-        other.note([(&CheckItem::new("login", "x", 1), None)], at + 1_000);
+        one.note([(&CheckItem::new("api", "a/b", 1), Answer::Allowed)], at);
+        one.note([(&CheckItem::new("api", "a/b", 1), Answer::Denied(Some(Reason::Quota)))], at + 1);
+        other.note([(&CheckItem::new("api", "a/b", 1), Answer::Denied(Some(Reason::Quota)))], at + 500);
+        other.note([(&CheckItem::new("login", "x", 1), Answer::Allowed)], at + 1_000);
         let mut now = one.now(at + 1_000);
         now.add(other.now(at + 1_000));
         let refused: Vec<_> = now.refused.iter().map(|rate| (rate.policy.as_str(), rate.key.as_str())).collect();
@@ -179,19 +186,21 @@ mod tests {
     #[test]
     fn a_request_counts_once_and_is_denied_by_any_of_its_limits() {
         let (traffic, items) = (Traffic::default(), ["a", "b", "c", "d"].map(|policy| CheckItem::new(policy, "k", 1)));
-        traffic.note(items.iter().zip([None, Some(Reason::Slots), None, None]), 1_000_000);
+        let answers = [Answer::Allowed, Answer::Denied(Some(Reason::Slots)), Answer::Denied(None), Answer::Allowed];
+        traffic.note(items.iter().zip(answers), 1_000_000);
         let now = traffic.now(1_000_000);
         assert_eq!(now.seconds.into_iter().sum::<Tally>(), Tally { allowed: 0, refused: 1 });
         assert_eq!(
             now.refused.iter().map(|it| (&*it.policy, it.reason)).collect::<Vec<_>>(),
-            [("b", Some(Reason::Slots))]
+            [("b", Some(Reason::Slots)), ("c", None)]
         );
     }
 
     #[test]
     fn the_policies_that_were_checked_last_are_known() {
         let traffic = Traffic::default();
-        (0..=POLICIES_MAX as u64).for_each(|n| traffic.note([(&CheckItem::new(n.to_string(), "k", 1), None)], n));
+        (0..=POLICIES_MAX as u64)
+            .for_each(|n| traffic.note([(&CheckItem::new(n.to_string(), "k", 1), Answer::Allowed)], n));
         let known = traffic.policies(300);
         assert_eq!((known.len(), known.contains_key("0"), known.contains_key("1")), (POLICIES_MAX, false, true));
     }

@@ -190,7 +190,7 @@ async fn decide(app: App, caller: Caller, requests: Vec<Result<Check, Problem>>,
     let swapped = usize::from(faults::active(Fault::BatchLinesSwapped) && requests.len() > 1);
     for (index, request) in requests.into_iter().enumerate() {
         let index = if index < 2 { index ^ swapped } else { index };
-        match request.and_then(|check| check.authorize(&app, &caller)) {
+        match request.and_then(|check| check.for_caller(&app, &caller)) {
             Ok(check) => valid.push((index, check)),
             Err(problem) => writer.write(index, Err(&problem)),
         }

@@ -109,7 +109,7 @@ impl Check {
     }
 
     /// Refuses what this caller may not ask, or the cluster can't do yet. What a service takes is guarded from its tenants.
-    pub(super) fn authorize(mut self, app: &App, caller: &Caller) -> Result<Check, Problem> {
+    pub(super) fn for_caller(mut self, app: &App, caller: &Caller) -> Result<Check, Problem> {
         self.items.iter().try_for_each(|item| caller.check_bucket(&item.policy, &item.key))?;
         if self.items.iter().any(|item| item.options != ItemOptions::default()) {
             expect_plans(app, "a plan or a lease")?;
@@ -239,7 +239,7 @@ pub async fn check(
     Deadline(deadline): Deadline,
     JsonBody(body): JsonBody,
 ) -> Result<Response, Problem> {
-    let check = parse(&body)?.authorize(&app, &caller)?;
+    let check = parse(&body)?.for_caller(&app, &caller)?;
     let verdict = Verdict::of(&app, &check, app.service.check(check.request(deadline)).await)?;
     let (allowed, results) = (verdict.is_allowed(), verdict.results());
     let mut response = match &verdict.refusal {

@@ -16,11 +16,11 @@ pub fn refused(items: &[CheckItem], answer: &CheckAnswer, unavailable: bool) -> 
     let retry_after_ms = result.retry_after_us.map(to_ms);
     let advice =
         retry_after_ms.map_or("asking again does not help".to_owned(), |ms| format!("ask again in {}", span(ms)));
-    let detail = format!("{}; {advice}", cause(item, result, reason));
+    let detail = format!("{}; {advice}", cause(&item.policy, item.cost_among(items), result, reason));
     Problem { retry_after_ms, reason: Some(reason.as_str()), ..Problem::new(Code::RateLimited, detail) }
 }
 
-fn cause(CheckItem { policy, cost, .. }: &CheckItem, result: &ItemResult, reason: Reason) -> String {
+fn cause(policy: &str, cost: u64, result: &ItemResult, reason: Reason) -> String {
     let (limit, usage, name) = (result.limit, result.usage.as_deref(), policy.trim_start_matches('='));
     let what = match reason {
         Reason::NoPlan => return format!("the key has no plan under the policy {name:?}, or is blocked"),

@@ -85,9 +85,14 @@ impl<'a> CheckResultBody<'a> {
             debt: usage.map(|usage| usage.debt.min(INTEGER_MAX)),
             period: usage.and_then(|usage| PeriodBody::of(usage.metered)),
             denied_by: denied.map(|usage| if usage.is_denied_by_reservations { "reservations" } else { "usage" }),
-            reason: result.reason().filter(|_| degraded != Some(Degraded::Denied)).map(Reason::as_str),
+            reason: reason(result, degraded).map(Reason::as_str),
         }
     }
+}
+
+/// Returns what has run out. Nothing has if a policy denies while its shard is unavailable.
+pub(crate) fn reason(result: &ItemResult, degraded: Option<Degraded>) -> Option<Reason> {
+    result.reason().filter(|_| degraded != Some(Degraded::Denied))
 }
 
 /// Rounds up, so that a client that waits this long is admitted.

@@ -40,4 +40,7 @@ async fn a_refusal_names_the_limit_that_refuses_longest() {
         assert!(body["detail"].as_str().unwrap().starts_with(words), "{body}");
         assert!(body["results"].as_array().unwrap().iter().any(|result| result["reason"] == reason), "{body}");
     }
+    let three = json!({ "policy": "paid", "key": "k", "cost": 3, "plan": "pro" });
+    let body = check(&api, json!([three, three])).await.expect_status(429).json();
+    assert!(body["detail"].as_str().unwrap().starts_with("a cost of 6 never fits"), "{body}");
 }
