@@ -1,6 +1,7 @@
 //! Makes a node from the settings. Nothing else knows both.
 
-use std::{collections::BTreeMap, fs, path::Path, sync::Arc, time::Duration};
+use std::collections::{BTreeMap, BTreeSet};
+use std::{fs, path::Path, sync::Arc, time::Duration};
 
 use onceward_consensus::Timing;
 use onceward_core::format::Format;
@@ -9,7 +10,7 @@ use onceward_core::{
     seams::{Clock, Entropy},
 };
 use onceward_settings::{PeerSecurity, PeerSettings, RaftSettings, Settings, StorageSettings};
-use onceward_shard::{Keyring, NodeConfig, OsEntropy, PeerConfig, SystemClock, Tuning};
+use onceward_shard::{CommonSettings, NodeConfig, OsEntropy, PeerConfig, SystemClock, Tuning};
 use onceward_storage::{LogWriter, RocksStore, Store, StoreOptions};
 use onceward_transport::{Security, TcpConfig, Tls};
 use tokio::task::spawn_blocking;
@@ -61,13 +62,31 @@ pub async fn config(
             accepts_old_copy: settings.node.accept_old_copy,
             zone: settings.node.zone.clone().unwrap_or_default(),
             replicas: settings.cluster.replicas as u8,
-            keys: Keyring(settings.webhooks.vault().fingerprints()),
+            common: common_settings(settings),
             ..tuning(&settings.raft, settings.cluster.move_bytes_per_s)
         },
         clock: clock(),
         entropy: Arc::new(OsEntropy),
         on_fatal,
     })
+}
+
+/// Any node may deliver to any endpoint, and answer any Envoy.
+fn common_settings(settings: &Settings) -> CommonSettings {
+    fn in_any_order<T: ToString>(list: &[T]) -> String {
+        format!("{:?}", Vec::from_iter(list.iter().map(T::to_string).collect::<BTreeSet<_>>()))
+    }
+    let (webhooks, envoy) = (&settings.webhooks, &settings.envoy);
+    let values = [
+        ("webhooks.allow_private", in_any_order(&webhooks.allow_private.0)),
+        ("webhooks.disable_after_ms", webhooks.disable_after_ms.to_string()),
+        ("webhooks.header_prefixes", in_any_order(&webhooks.header_prefixes.0)),
+        ("webhooks.https_only", webhooks.https_only.to_string()),
+        ("webhooks.retention_days", webhooks.retention_days.to_string()),
+    ];
+    let months = envoy.listen.map(|_| ("envoy.calendar_months", envoy.calendar_months.to_string()));
+    let values = values.into_iter().chain(months).map(|(name, value)| (name.to_owned(), value)).collect();
+    CommonSettings { keys: webhooks.vault().fingerprints(), values }
 }
 
 /// The clock that everything in this process uses.

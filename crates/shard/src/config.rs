@@ -97,7 +97,7 @@ pub struct Tuning {
     pub zone: String,
     /// The replicas of each data shard, until the layout has a number of its own.
     pub replicas: u8,
-    pub keys: crate::Keyring,
+    pub common: crate::CommonSettings,
 }
 
 /// Half of the requests that the HTTP port handles at once by default.
@@ -129,7 +129,7 @@ impl Default for Tuning {
             accepts_old_copy: false,
             zone: String::new(),
             replicas: REPLICATION_FACTOR as u8,
-            keys: crate::Keyring::default(),
+            common: crate::CommonSettings::default(),
         }
     }
 }

@@ -44,8 +44,8 @@ pub use config::{NodeConfig, PeerConfig, StartError, Tuning};
 #[cfg(feature = "faults")]
 pub use faulty_clock::{ClockFaults, FaultyClock};
 pub use hashing::StateHashStatus;
+pub use membership::common_settings::CommonSettings;
 pub use membership::founding::{FoundError, found};
-pub use membership::keyring::Keyring;
 pub use membership::{formats::Upgrade, founding::Founded};
 pub use membership::{
     remains::{BestReplica, Remains, ShardRemains},

@@ -22,7 +22,12 @@ use crate::{
     actor::shard_actor::Shard,
     hashing::{Hashes, StateHashStatus},
     layout::stalls,
-    membership::{formats, keyring::Keyring, lifecycle::Shared, replacing},
+    membership::{
+        common_settings::{CommonSettings, differences, lacking_keys},
+        formats,
+        lifecycle::Shared,
+        replacing,
+    },
     routing::{
         router::Router,
         wire::{self, Method, Probed},
@@ -42,8 +47,8 @@ pub struct ClusterStatus {
     pub format: Option<Format>,
     /// These sentences say how this node's settings contradict the cluster.
     pub warnings: Vec<String>,
-    /// These sentences say what waits for a person: what a restored cluster holds back, a wrong date, a stalled move, or a zone that a
-    /// shard depends on.
+    /// These sentences say what waits for a person: what a restored cluster holds back, a wrong date, a stalled move, a zone that a
+    /// shard depends on, or a setting that differs between nodes.
     pub notices: Vec<String>,
     pub nodes: Vec<NodeStatus>,
     pub shards: Vec<ShardStatus>,
@@ -208,16 +213,16 @@ pub(crate) async fn cluster(node: &Shared, router: &Arc<Router>, state_hash: boo
         if state_hash { node.hashing.ask(hash).await.unwrap_or_default() } else { Arc::default() }
     };
     let leaders = join_all(manifest.shards().map(|id| find_leader(router, &layout, id)));
-    let told = join(stalls_of_all(router, &layout), lacking_keys(surroundings, &layout));
-    let (nodes, awaited, hashes, leaders, (stalls, lacking_keys)) = join5(nodes, awaited, hashes, leaders, told).await;
+    let told = join(stalls_of_all(router, &layout), settings_of_all(surroundings, &layout));
+    let (nodes, awaited, hashes, leaders, (stalls, settings)) = join5(nodes, awaited, hashes, leaders, told).await;
     let shard = |(id, leader)| ShardStatus { leader, ..shard_status(router, id, hashes.get(&id).cloned()) };
     let shards = manifest.shards().zip(leaders).map(shard).collect();
     ClusterStatus {
         cluster_id: Some(manifest.cluster_id),
         node: surroundings.me.node,
         format: Some(formats::of_cluster(router)),
-        warnings: [node.warnings(&layout), lacking_keys].concat(),
-        notices: [notices(router), stalls, vital_zones(&layout)].concat(),
+        warnings: [node.warnings(&layout), lacking_keys(&settings)].concat(),
+        notices: [notices(router), stalls, vital_zones(&layout), differences(&settings)].concat(),
         nodes,
         shards,
         layout: Some(layout),
@@ -260,12 +265,9 @@ async fn stalls_of_all(router: &Router, layout: &Layout) -> Vec<String> {
     stalls::here(router).into_iter().chain(others.into_iter().flat_map(|(_, stalls)| stalls)).collect()
 }
 
-async fn lacking_keys(surroundings: &Surroundings, layout: &Layout) -> Vec<String> {
-    let mut all: Vec<(NodeId, Keyring)> = ask_others(surroundings, layout, Method::Keyring).await;
-    all.push((surroundings.me.node, surroundings.tuning.keys.clone()));
-    let lacking =
-        |(id, own): &(NodeId, Keyring)| all.iter().find_map(|(other, theirs)| own.cannot_read(*id, (*other, theirs)));
-    all.iter().filter_map(lacking).map(|why| format!("{why}, so it can't deliver to all endpoints")).collect()
+async fn settings_of_all(surroundings: &Surroundings, layout: &Layout) -> BTreeMap<NodeId, CommonSettings> {
+    let others = ask_others(surroundings, layout, Method::CommonSettings).await;
+    others.into_iter().chain([(surroundings.me.node, surroundings.tuning.common.clone())]).collect()
 }
 
 fn vital_zones(layout: &Layout) -> Vec<String> {

@@ -280,6 +280,28 @@ async fn a_node_without_the_keys_of_the_cluster_is_not_let_in() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_is_held_at_an_older_format_needs_the_keys_too() {
+    let keys = toml::Value::try_from(json!([{ "id": 7, "secret": "a".repeat(32) }])).unwrap();
+    let mut cluster = Cluster::builder().data_shards(1).set("node.max_format", 3).set("webhooks.keys", keys).prepare();
+    cluster.set(3, "webhooks.keys", Vec::<toml::Value>::new());
+    cluster.node(1).init();
+    cluster.start_all();
+    let lacks = "webhooks.keys of node 3 lacks the key 7";
+    until(lacks, PATIENCE, async || cluster.api(1).try_get("/readyz").await.is_ok_and(|it| it.body.contains(lacks)))
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_status_names_settings_that_differ_between_nodes() {
+    let mut cluster = Cluster::builder().data_shards(1).start().await;
+    restart_with(&mut cluster, 2, "webhooks.header_prefixes", vec!["svix", "webhook"]);
+    restart_with(&mut cluster, 3, "webhooks.retention_days", 7);
+    let differs = "webhooks.retention_days must be the same on all nodes: node 1 has 90, node 2 has 90, node 3 has 7.";
+    until(differs, PATIENCE, async || status(&cluster.api(1)).await["notices"] == json!([differs])).await;
+    until_status_says(&cluster, 2, differs).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_dead_node_is_exchanged_as_the_runbook_says_and_a_refused_drain_changes_nothing() {
     let mut cluster = Cluster::builder().data_shards(2).start().await;
     cluster.kill(3);

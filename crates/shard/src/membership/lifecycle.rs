@@ -113,7 +113,7 @@ impl Shared {
     }
 
     pub(crate) async fn expect_keys_of(&self, new: NodeId) -> Result<(), String> {
-        self.config.tuning.keys.expect_of(self.config.node, self.links().as_ref(), new).await
+        self.config.tuning.common.expect_of(self.config.node, self.links().as_ref(), new).await
     }
 
     pub(crate) fn is_stopping(&self) -> bool {

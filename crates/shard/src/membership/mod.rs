@@ -5,11 +5,11 @@
 //! [`formats`] raises the format of the cluster, and [`format1`] converts a directory of the first release.
 //! [`restoring`] makes a new cluster from a backup, or from the [`remains`] of an old one.
 
+pub(crate) mod common_settings;
 pub(crate) mod format1;
 pub(crate) mod formats;
 pub(crate) mod founding;
 pub(crate) mod identity;
-pub(crate) mod keyring;
 pub(crate) mod lifecycle;
 pub(crate) mod remains;
 pub(crate) mod replacing;

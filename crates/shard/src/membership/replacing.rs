@@ -127,7 +127,7 @@ async fn admit(router: &Router, record: &NodeRecord) {
         return;
     }
     let Surroundings { tuning, me, links, stats, .. } = router.surroundings.as_ref();
-    if let Err(why) = tuning.keys.expect_of(me.node, links.as_ref(), node).await {
+    if let Err(why) = tuning.common.expect_of(me.node, links.as_ref(), node).await {
         return stats.stalls.note(node, format!("Node {node} is not let in: {why}."));
     }
     // The registry assigns the next generation and ignores this one.

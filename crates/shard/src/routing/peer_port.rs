@@ -183,7 +183,7 @@ impl Handler for PeerPort {
                 Some(Method::Probe) => Ok(wire::encode(&node.probed())),
                 Some(Method::Report) => Ok(wire::encode(&survey::report(&node))),
                 Some(Method::Readiness) => Ok(wire::encode(&node.readiness().why_not())),
-                Some(Method::Keyring) => Ok(wire::encode(&node.config.tuning.keys)),
+                Some(Method::CommonSettings) => Ok(wire::encode(&node.config.tuning.common)),
                 Some(Method::Mark) => {
                     let invalid = |why| Refusal::new(RefusalCode::Invalid, why);
                     formats::mark(&node, wire::decode(&request.body).map_err(invalid)?).await.map_err(invalid)?;

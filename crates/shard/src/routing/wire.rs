@@ -13,7 +13,7 @@ use onceward_core::{
     trace::TraceContext,
 };
 use onceward_trace::Span;
-use onceward_transport::{Lane, Links, Request};
+use onceward_transport::{CallError, Lane, Links, Request};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::routing::outcome::{NotApplied, Outcome};
@@ -63,8 +63,8 @@ pub(crate) enum Method {
     Export,
     /// From format 4 on, the same as `HoldAhead` for a check that has found room on all its shards.
     HoldAfterLook,
-    /// The receiver's keys: nothing → `Keyring`. Releases up to format 3 refuse this and the next one.
-    Keyring,
+    /// Nothing → the receiver's `CommonSettings`. Releases up to format 3 refuse this and the next one.
+    CommonSettings,
     /// Why the receiver can't get replicas to other nodes: nothing → `Vec<String>`.
     Stalls,
 }
@@ -94,7 +94,7 @@ impl Method {
             Method::HandOver,
             Method::Export,
             Method::HoldAfterLook,
-            Method::Keyring,
+            Method::CommonSettings,
             Method::Stalls,
         ];
         ALL.into_iter().find(|method| method.code() == code)
@@ -259,9 +259,13 @@ pub(crate) async fn probe(links: &dyn Links, node: NodeId) -> Option<Probed> {
 
 /// Makes a call that has no body; `None` if the node doesn't answer it.
 pub(crate) async fn ask<T: DeserializeOwned>(links: &dyn Links, node: NodeId, method: Method) -> Option<T> {
+    decode(&call(links, node, method).await.ok()?).ok()
+}
+
+pub(crate) async fn call(links: &dyn Links, node: NodeId, method: Method) -> Result<bytes::Bytes, CallError> {
     let (method, body) = (method.code(), bytes::Bytes::new());
     let request = Request { lane: Lane::Control, method, shard: ShardId::SYSTEM, body, timeout: PROBE_TIMEOUT };
-    decode(&links.call(node, request).await.ok()?).ok()
+    links.call(node, request).await
 }
 
 #[cfg(test)]

@@ -1,0 +1,64 @@
+//! Nodes compare the settings that must be the same on all. Each must be able to decrypt what the others encrypt, so a new node
+//! without the keys is refused. Other differences are only told, because they also exist while a change goes from node to node.
+
+use std::collections::BTreeMap;
+
+use itertools::Itertools;
+use onceward_core::{cluster::NodeId, format::Capability};
+use onceward_transport::{CallError, NodeLinks};
+use serde::{Deserialize, Serialize};
+
+use crate::routing::wire::{self, Method};
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CommonSettings {
+    /// The id and a fingerprint of each of `webhooks.keys`. The first one encrypts.
+    pub keys: Vec<(u32, u64)>,
+    /// The others by their names, as people write them.
+    pub values: BTreeMap<String, String>,
+}
+
+impl CommonSettings {
+    /// Says so if the node `of` lacks one of the keys that the node `owner` has.
+    fn lack<'k>(&self, of: NodeId, owner: NodeId, wanted: impl IntoIterator<Item = &'k (u32, u64)>) -> Option<String> {
+        let (id, _) = wanted.into_iter().find(|key| !self.keys.contains(key))?;
+        let what = if self.keys.iter().any(|(own, _)| own == id) { "has another secret for" } else { "lacks" };
+        Some(format!("webhooks.keys of node {of} {what} the key {id} of node {owner}"))
+    }
+
+    /// Says so if the node `of` can't decrypt what the other one encrypts. A change of keys by the manual never leads to that.
+    fn cannot_read(&self, of: NodeId, (other, theirs): (NodeId, &CommonSettings)) -> Option<String> {
+        self.lack(of, other, theirs.keys.first())
+    }
+
+    /// Fails unless a new node has all keys of this one, and encrypts with one of them. An older release refuses the question.
+    pub(crate) async fn expect_of(&self, me: NodeId, links: &dyn NodeLinks, new: NodeId) -> Result<(), String> {
+        let may_be_older =
+            || links.peer_hello(new).is_some_and(|it| !it.build().max_format.has(Capability::ComparedKeys));
+        let theirs: CommonSettings = match wire::call(links, new, Method::CommonSettings).await {
+            Ok(body) => wire::decode(&body)?,
+            Err(CallError::Refused { .. }) if may_be_older() => return Ok(()),
+            Err(_) => return Err(format!("node {new} doesn't answer")),
+        };
+        theirs.lack(new, me, &self.keys).or_else(|| self.cannot_read(me, (new, &theirs))).map_or(Ok(()), Err)
+    }
+}
+
+/// Returns a sentence for each node that can't decrypt what another one encrypts.
+pub(crate) fn lacking_keys(all: &BTreeMap<NodeId, CommonSettings>) -> Vec<String> {
+    let lacking = |(id, own): (&NodeId, &CommonSettings)| {
+        all.iter().find_map(|(other, theirs)| own.cannot_read(*id, (*other, theirs)))
+    };
+    all.iter().filter_map(lacking).map(|why| format!("{why}, so it can't deliver to all endpoints")).collect()
+}
+
+/// Returns a sentence for each setting that is not the same on all nodes.
+pub(crate) fn differences(all: &BTreeMap<NodeId, CommonSettings>) -> Vec<String> {
+    let tell = |name: &String| {
+        let values = || all.iter().filter_map(|(id, own)| Some((id, own.values.get(name)?)));
+        let each = || values().map(|(id, value)| format!("node {id} has {value}")).join(", ");
+        (!values().map(|(_, value)| value).all_equal())
+            .then(|| format!("{name} must be the same on all nodes: {}.", each()))
+    };
+    all.values().flat_map(|own| own.values.keys()).unique().filter_map(tell).collect()
+}
