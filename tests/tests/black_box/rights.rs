@@ -434,9 +434,23 @@ async fn a_bound_token_settles_extends_and_refunds_only_what_it_took_itself() {
             200
         );
     }
+    // The tenant has guessed the ids that the service is about to use.
+    for name in ["a", "admin"] {
+        let leased = json!({ "checks": checks, "request_id": "guessed", "lease_ms": 600_000 });
+        assert_eq!(answered(name, "check", leased).await, 200);
+        assert_eq!(answered(name, "check", json!({ "checks": checks, "request_id": "plain" })).await, 200);
+    }
+    for check in &checks {
+        let refund = json!({ "policy": "api", "key": check["key"], "cost": 1, "request_id": "plain" });
+        assert_eq!(answered("a", "refund", refund).await, 404);
+    }
     cluster.kill_all();
     cluster.start_all();
     cluster.wait_all_ready().await;
+    for check in &checks {
+        let free = json!({ "checks": [{ "policy": "api", "key": check["key"], "cost": 0 }], "request_id": "guessed" });
+        assert_eq!([answered("a", "settle", free.clone()).await, answered("admin", "settle", free).await], [404, 200]);
+    }
     for (holder, caller, status) in [("admin", "a", 404), ("a", "a", 200), ("a", "admin", 200), ("admin", "admin", 200)]
     {
         let id = format!("{holder} {caller}");

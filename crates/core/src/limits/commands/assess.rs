@@ -75,7 +75,11 @@ impl LimitsTx<'_> {
     ) -> Result<Result<Assessment<'i>, CheckReply>, RowsError> {
         Ok(match self.assess(items, id).and_then(Assessment::expect_leases) {
             Err(stop) => Err(CheckReply::Refused(stop.refusal()?)),
-            Ok(assessment) if assessment.verdict() == Verdict::Fits => Ok(assessment),
+            Ok(assessment) if assessment.verdict() == Verdict::Fits => match id {
+                // The assessment has the leases as they were.
+                Some(id) if assessment.guard_repeats(self, id)? => return self.admit(items, Some(id)),
+                _ => Ok(assessment),
+            },
             Ok(assessment) => {
                 let reply = assessment.untaken();
                 assessment.store_refusal(self);
@@ -198,6 +202,20 @@ impl Assessment<'_> {
     fn verdict(&self) -> Verdict {
         let verdict = |it: &Assessed<'_>| it.standing.as_ref().map_or_else(ItemResult::verdict, |it| it.verdict);
         self.counters.iter().map(verdict).fold(Verdict::Fits, Verdict::max)
+    }
+
+    /// A tenant may have used the id before a service did. What it took then pays for the service's call, so it is guarded
+    /// from now on. Returns whether a lease has changed.
+    fn guard_repeats(&self, tx: &mut LimitsTx<'_>, id: &str) -> Result<bool, RowsError> {
+        let mut has_changed = false;
+        let repeats = self.counters.iter().filter(|it| it.standing.is_err() && it.demand.item.options.is_guarded);
+        for Assessed { demand, .. } in repeats {
+            match demand.lease_us {
+                Some(_) => has_changed |= tx.guard_lease(&demand.of, id)?,
+                None => tx.guard_admitted_id(demand.item, id)?,
+            }
+        }
+        Ok(has_changed)
     }
 
     /// Refuses to take a slot that nothing would free. A peek needs no lease.

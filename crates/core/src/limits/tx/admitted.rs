@@ -59,6 +59,14 @@ impl View<'_> {
 }
 
 impl LimitsTx<'_> {
+    pub(crate) fn guard_admitted_id(&mut self, item: &CheckItem, id: &str) -> Result<(), RowsError> {
+        let found = self.view().admitted_id(item, id)?;
+        if let Some(admitted) = found.value.filter(|admitted| !admitted.is_guarded) {
+            self.put(found.row, &AdmittedId { is_guarded: true, ..admitted });
+        }
+        Ok(())
+    }
+
     /// Remembers a request_id as admitted now, with this epoch and this cost.
     pub(crate) fn remember(
         &mut self,

@@ -99,6 +99,16 @@ impl LimitsTx<'_> {
         self.put_expiring(found, due);
     }
 
+    /// Returns whether there was a lease to guard.
+    pub(crate) fn guard_lease(&mut self, of: &Subject<'_>, request_id: &str) -> Result<bool, RowsError> {
+        let mut leases = self.view().leases(of.key, request_id)?;
+        let lease = leases.value.position(of).map(|at| &mut leases.value.0[at]);
+        let Some(lease) = lease.filter(|it| !it.is_guarded && it.kind != LeaseKind::Listed) else { return Ok(false) };
+        lease.is_guarded = true;
+        self.put_leases(leases);
+        Ok(true)
+    }
+
     /// The hold of a lease has ended. An abort removes the lease and returns it, unless it has been settled meanwhile.
     pub(crate) fn end_held_lease(
         &mut self,

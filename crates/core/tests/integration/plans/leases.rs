@@ -291,3 +291,24 @@ fn a_lease_ends_and_is_forgotten_at_the_very_time() {
     shard.now += LATE_SETTLE_US;
     assert_eq!(shard.lease("r", EXTEND), LeaseOutcome::NoLease);
 }
+
+#[test]
+fn a_tenant_gets_nothing_back_once_a_service_has_repeated_its_request_id() {
+    for (lease_us, is_hold) in [(None, false), (None, true), (Some(SECOND), false), (Some(SECOND), true)] {
+        let (mut shard, mut asked) = (Shard::dated(bucket("1/h:10", &[])), item(4, None, lease_us));
+        shard.apply(checking(vec![asked.clone()], Some("1")));
+        asked.options.is_guarded = true;
+        shard.apply(if is_hold { crate::kit::plans::holding(1, 1, asked) } else { checking(vec![asked], Some("1")) });
+        shard.end_hold(1, 1, true);
+        for (by_tenant, left) in [(true, 6), (false, 10)] {
+            let (policy, key, request_id) = ("api".to_owned(), "k".to_owned(), "1".to_owned());
+            shard.apply(if lease_us.is_some() {
+                let items = vec![LeaseItem { policy, key, action: LeaseAction::Settle { cost: Some(0) } }];
+                LeaseCommand { request_id, items, by_tenant }.into()
+            } else {
+                RefundCommand { policy, key, cost: 4, request_id, by_tenant }.into()
+            });
+            assert_eq!(shard.tokens("k"), left, "{lease_us:?} {is_hold} {by_tenant}");
+        }
+    }
+}
