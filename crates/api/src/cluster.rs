@@ -32,8 +32,8 @@ pub struct ClusterBody {
     format: Option<u16>,
     /// How the settings of this node contradict the cluster.
     warnings: Vec<String>,
-    /// What waits for a person: what a restored cluster holds back, a wrong date of quotas, a stalled move, or a zone that a shard
-    /// depends on.
+    /// What waits for a person: what a restored cluster holds back, a wrong date of quotas, a stalled move, a zone that a shard
+    /// depends on, or a setting that differs between nodes.
     notices: Vec<String>,
     nodes: Vec<ClusterNodeBody>,
     shards: Vec<ClusterShardBody>,

@@ -104,7 +104,7 @@ async fn a_backup_has_the_rows_of_the_cluster_and_outlasts_kills() {
         until("every node knows the backup", PATIENCE, async || api.metric(LAST_GOOD).await == began_s).await;
     }
 
-    // Of three commands at once, one is killed. The others lose the node that sends the shard.
+    // The test starts three backups and kills the first. Then it kills the node that sends a shard to the other two.
     let leader = cluster.leader_of_shard(1).await;
     drop(Running::begin(&cluster, &place).await);
     let running = [Running::begin(&cluster, &place).await, Running::begin(&cluster, &place).await];
