@@ -2,7 +2,7 @@
 
 use std::{io, sync::Arc, time::Duration};
 
-use futures::future::join_all;
+use futures::{FutureExt, future::join_all};
 use onceward_dispatch::{Sender, SystemResolver};
 use onceward_gateway::{
     envoy::{RateLimiter, domains::Domains},
@@ -125,9 +125,11 @@ pub async fn run(sources: Sources, mut settings: Settings) -> Result<(), Failure
     serving.extend(schedule.map(|schedule| schedule.begin(Arc::new(node.clone()), doors.frontend.clone())));
     info!(node = settings.node.id, http = %address, peers = %settings.peers.listen, version = env!("CARGO_PKG_VERSION"), "the node has started");
 
+    let mut keys = Box::pin(node.expect_keys().fuse());
     loop {
         tokio::select! {
             Some(what) = died.recv() => return Err(Failure::Fatal(what)),
+            compared = &mut keys => compared.map_err(Failure::Start)?,
             () = stop_signals.next() => break,
             _ = hangup.recv() => {
                 hung_up.notify_one();
@@ -135,6 +137,7 @@ pub async fn run(sources: Sources, mut settings: Settings) -> Result<(), Failure
             }
         }
     }
+    drop(keys);
     let ending = async {
         end(&doors.frontend, &node, &deliveries, &gatekeeper, stop, serving).await;
         traces.stop().await;

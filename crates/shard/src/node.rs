@@ -131,6 +131,13 @@ impl Node {
         slots.map(|(id, slot)| ShardPort::new(ShardId(id), slot.clone())).collect()
     }
 
+    /// Waits until the node serves. Fails if most members encrypt with a key that it lacks.
+    pub async fn expect_keys(&self) -> Result<(), String> {
+        self.shared.entered.wait().await;
+        let Some(serving) = self.shared.serving.load_full() else { return Ok(()) };
+        status::expect_keys_of_most(&serving.router).await
+    }
+
     /// Sets how this node answers [`Service::ask_all`]. Only the first call counts.
     pub fn answer_with(&self, answer: impl Fn(&[u8]) -> Bytes + Send + Sync + 'static) {
         let _ = self.shared.answer.set(Box::new(answer));

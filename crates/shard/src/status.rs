@@ -15,7 +15,7 @@ use onceward_core::layout::{Layout, Role};
 use onceward_core::restore::Restored;
 use onceward_transport::{Build, CallError, Lane, Request};
 use serde::de::DeserializeOwned;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tracing::warn;
 
 use crate::{
@@ -268,6 +268,20 @@ async fn stalls_of_all(router: &Router, layout: &Layout) -> Vec<String> {
 async fn settings_of_all(surroundings: &Surroundings, layout: &Layout) -> BTreeMap<NodeId, CommonSettings> {
     let others = ask_others(surroundings, layout, Method::CommonSettings).await;
     others.into_iter().chain([(surroundings.me.node, surroundings.tuning.common.clone())]).collect()
+}
+
+/// Fails if most members encrypt with a key that this node lacks. It asks them until the node is ready.
+pub(crate) async fn expect_keys_of_most(router: &Router) -> Result<(), String> {
+    let surroundings = &router.surroundings;
+    loop {
+        let (was_ready, layout) = (readiness(router).ready, surroundings.layout());
+        let (own, all) = (&surroundings.tuning.common, settings_of_all(surroundings, &layout).await);
+        match own.lacks_key_of_most(surroundings.me.node, &all, layout.nodes.len()) {
+            Some(why) => return Err(format!("{why}, with which most nodes encrypt: start it with their keys")),
+            None if was_ready || all.len() == layout.nodes.len() => return Ok(()),
+            None => sleep(PROBE_TIMEOUT).await,
+        }
+    }
 }
 
 fn vital_zones(layout: &Layout) -> Vec<String> {

@@ -274,9 +274,38 @@ async fn a_node_without_the_keys_of_the_cluster_is_not_let_in() {
     assert_eq!(ids(&status(&cluster.api(1)).await["awaited"], "id"), [new]);
     [3, new].into_iter().for_each(|node| restart_with(&mut cluster, node, "webhooks.keys", keys("a")));
     settled(&cluster, &[1, 2, 3, 4]).await;
+}
 
-    restart_with(&mut cluster, new, "webhooks.keys", Vec::<toml::Value>::new());
-    until_status_says(&cluster, 1, "Settings: webhooks.keys of node 4 lacks the key 7").await;
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn keys_change_node_by_node_and_a_member_that_starts_without_them_ends() {
+    let keys = |ids: &[u8]| {
+        let keys = ids.iter().map(|id| json!({ "id": id, "secret": id.to_string().repeat(32) }));
+        toml::Value::try_from(keys.collect::<Value>()).unwrap()
+    };
+    let mut cluster = Cluster::builder().data_shards(1).start().await;
+    restart_with(&mut cluster, 1, "webhooks.keys", keys(&[1]));
+    // This node dies before it is its turn.
+    restart_with(&mut cluster, 2, "webhooks.keys", keys(&[]));
+    cluster.wait_all_ready().await;
+    until_status_says(&cluster, 2, "Settings: webhooks.keys of node 2 lacks the key 1").await;
+    for ids in [&[1][..], &[1, 2], &[2, 1], &[2]] {
+        for node in 1..=3 {
+            restart_with(&mut cluster, node, "webhooks.keys", keys(ids));
+            cluster.wait_all_ready().await;
+        }
+    }
+    for ids in [&[][..], &[1]] {
+        cluster.kill(3);
+        cluster.set(3, "webhooks.keys", keys(ids));
+        let (node, words) = (cluster.node(3), "webhooks.keys of node 3 lacks the key 2");
+        let logged = node.log().len();
+        node.start();
+        assert_eq!(node.wait_exit(PATIENCE).await.code(), Some(3));
+        assert!(node.log()[logged..].contains(words), "{}", node.log());
+        cluster.set(3, "webhooks.keys", keys(&[2]));
+        cluster.start(3);
+        cluster.wait_all_ready().await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

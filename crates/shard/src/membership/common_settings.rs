@@ -1,5 +1,6 @@
 //! Nodes compare the settings that must be the same on all. Each must be able to decrypt what the others encrypt, so a new node
-//! without the keys is refused. Other differences are only told, because they also exist while a change goes from node to node.
+//! without the keys is refused, and a member that starts without them ends. Other differences are only told, because they also
+//! exist while a change goes from node to node.
 
 use std::collections::BTreeMap;
 
@@ -29,6 +30,16 @@ impl CommonSettings {
     /// Says so if the node `of` can't decrypt what the other one encrypts. A change of keys by the manual never leads to that.
     fn cannot_read(&self, of: NodeId, (other, theirs): (NodeId, &CommonSettings)) -> Option<String> {
         self.lack(of, other, theirs.keys.first())
+    }
+
+    /// Says so if this node can't decrypt what most members encrypt. Fewer members may be the first to have got a key.
+    pub(crate) fn lacks_key_of_most(
+        &self,
+        me: NodeId,
+        all: &BTreeMap<NodeId, CommonSettings>,
+        members: usize,
+    ) -> Option<String> {
+        all.iter().filter_map(|(other, theirs)| self.cannot_read(me, (*other, theirs))).nth(members / 2)
     }
 
     /// Fails unless a new node has all keys of this one, and encrypts with one of them. An older release refuses the question.
