@@ -1,7 +1,8 @@
 //! Tokens: what each right allows, what a token bound to an account may access, and how tokens come and go.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{cell::Cell, collections::BTreeSet, time::Duration};
 
+use futures::future::join_all;
 use onceward_tests::{
     client::{Answer, Api},
     cluster::Cluster,
@@ -464,6 +465,80 @@ async fn a_bound_token_settles_extends_and_refunds_only_what_it_took_itself() {
     }
     let free = json!({ "checks": [{ "policy": "api", "key": "a:0", "cost": 0 }], "request_id": "admin" });
     assert_eq!([answered("a", "settle", free.clone()).await, answered("admin", "settle", free).await], [404, 200]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_tenant_that_floods_with_the_ids_of_a_service_gets_no_call_free() {
+    let tokens =
+        vec![token("admin", json!({ "role": "admin" })), token("a", json!({ "role": "service", "account": "a" }))];
+    let mut cluster = Cluster::builder().data_shards(2).set("auth.tokens", tokens).start().await;
+    let api = cluster.api(1);
+    let answered = async |name, method, target: &str, body: Value| {
+        let mut answer = None;
+        until(target, PATIENCE, async || {
+            let body = if body.is_null() { Vec::new() } else { body.to_string().into_bytes() };
+            answer.insert(call(&api, name, method, target, body).await).status < 500
+        })
+        .await;
+        answer.unwrap()
+    };
+    let set_limit = async |limit: u64| {
+        let policy = json!({ "algorithm": "calendar", "rate": format!("{limit}/month"), "on_unavailable": "deny" });
+        assert!(answered("admin", "PUT", "/v1/policies/api", policy).await.status < 300);
+    };
+    set_limit(1_000_000).await;
+    let keys =
+        [1, 2].map(|shard| (0..).map(|n| format!("a:{n}")).find(|key| cluster.shard_of("api", key) == shard).unwrap());
+    let items = |cost: u64| keys.each_ref().map(|key| json!({ "policy": "api", "key": key, "cost": cost }));
+    // The calls with an odd number have a lease.
+    let check = async |name, number: u64| {
+        let mut body = json!({ "checks": items(1), "request_id": number.to_string() });
+        if number % 2 == 1 {
+            body["lease_ms"] = 600_000.into();
+        }
+        answered(name, "POST", "/v1/limits/check", body).await.status == 200
+    };
+    let settle = async |name, number: u64, checks: &[Value]| {
+        answered(name, "POST", "/v1/limits/settle", json!({ "checks": checks, "request_id": number.to_string() })).await
+    };
+    let (running, paid) = (Cell::new(Some(0)), Cell::new(0));
+    let tenant = async |_| {
+        while let Some(number) = running.get() {
+            check("a", number).await;
+            for item in items(0) {
+                let refund =
+                    json!({ "policy": "api", "key": item["key"], "cost": 1, "request_id": number.to_string() });
+                match number % 2 {
+                    0 => answered("a", "POST", "/v1/limits/refund", refund).await,
+                    _ => settle("a", number, &[item]).await,
+                };
+            }
+        }
+    };
+    let service = async {
+        for number in 0..200 {
+            running.set(Some(number));
+            match number {
+                60 => cluster.kill(2),
+                100 => set_limit(2_000_000).await,
+                140 => cluster.start(2),
+                _ => tokio::time::sleep(Duration::from_millis(number % 15)).await,
+            }
+            let is_admitted = check("admin", number).await;
+            if number % 2 == 1 {
+                let settled = settle("admin", number, &items(is_admitted.into())).await;
+                assert!(!is_admitted || settled.status == 200, "{number}: {settled:?}");
+            }
+            paid.set(paid.get() + u64::from(is_admitted));
+        }
+        running.set(None);
+    };
+    tokio::join!(join_all((0..32).map(tenant)), service);
+    assert!(paid.get() >= 100, "a check without a lease was refused");
+    for key in &keys {
+        let usage = answered("admin", "GET", &format!("/v1/limits/api/{key}"), Value::Null).await.json();
+        assert!(usage["used"].as_u64().unwrap() >= paid.get(), "{paid:?} calls were admitted: {usage}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

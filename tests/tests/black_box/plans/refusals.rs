@@ -1,9 +1,10 @@
 //! A refusal says what ran out.
 
+use futures::future::join_all;
 use onceward_tests::cluster::Cluster;
 use serde_json::json;
 
-use super::{check, item, reserve};
+use super::{check, item, reserve, strict};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_refusal_names_the_limit_that_refuses_longest() {
@@ -43,4 +44,29 @@ async fn a_refusal_names_the_limit_that_refuses_longest() {
     let three = json!({ "policy": "paid", "key": "k", "cost": 3, "plan": "pro" });
     let body = check(&api, json!([three, three])).await.expect_status(429).json();
     assert!(body["detail"].as_str().unwrap().starts_with("a cost of 6 never fits"), "{body}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_refusal_of_a_flood_names_the_quota_through_a_kill_and_an_edit() {
+    let mut cluster = Cluster::builder().data_shards(2).start().await;
+    let api = cluster.api(1);
+    let quota = |limit: u64| strict(json!({ "algorithm": "calendar", "rate": format!("{limit}/month") }));
+    api.settle_policy("ample", strict(json!({ "rate": "1000000/s" }))).await;
+    let asked = |key| json!([item("ample", "all", 1), item("paid", key, 1)]);
+    for limit in [50, 100] {
+        api.settle_policy("paid", quota(limit)).await;
+        let flood = join_all((0..600).map(|_| check(&api, asked("ann"))));
+        let beside = async {
+            check(&api, asked("bob")).await.expect_status(200);
+            cluster.kill(2);
+            cluster.start(2);
+        };
+        let (answers, ()) = tokio::join!(flood, beside);
+        let (admitted, refused): (Vec<_>, Vec<_>) = answers.into_iter().partition(|answer| answer.status == 200);
+        assert_eq!(admitted.len(), 50);
+        for body in refused.into_iter().map(|answer| answer.expect_status(429).json()) {
+            let words = format!("the quota \"paid\" of {limit} is used up until ");
+            assert!(body["reason"] == "quota" && body["detail"].as_str().unwrap().starts_with(&words), "{body}");
+        }
+    }
 }

@@ -129,6 +129,10 @@ pub async fn run(site: &Site, proxy: &Proxy) {
         site.note(proxy, &name, check(site, proxy, *case).await);
     }
     site.note(proxy, "another client", another_client_has_its_own_limit(site, proxy).await);
+    // With `auth_request`, nginx writes the body of a refusal itself.
+    if (proxy.program, proxy.mode) != ("nginx", Mode::ForwardAuth) {
+        site.note(proxy, "the reason", a_refusal_says_what_ran_out(proxy).await);
+    }
     if proxy.mode == Mode::Gate {
         site.note(proxy, "an idempotency key", a_retry_is_replayed(site, proxy).await);
     }
@@ -192,6 +196,13 @@ async fn another_client_has_its_own_limit(site: &Site, proxy: &Proxy) -> Result<
     let status = call.response().await?.status();
     ensure!(status == 200 && site.upstream.received(&call.id).is_some(), "the status is {status}");
     Ok(())
+}
+
+async fn a_refusal_says_what_ran_out(proxy: &Proxy) -> Result<(), String> {
+    let mut call = proxy.send("POST /login", &[]).await?;
+    call.response().await?;
+    call.receive(r#"the rate limit \"once\" of "#).await?;
+    call.receive(r#""reason":"rate""#).await
 }
 
 /// Another gate has this host, so the proxy must pass `Host` on.
