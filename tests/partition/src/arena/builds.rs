@@ -142,6 +142,12 @@ impl Arena {
         self.inner.builds.is_some() && !self.running(Build::Old).is_empty() && !self.running(Build::New).is_empty()
     }
 
+    /// Whether a node runs the program of an earlier release.
+    pub(crate) fn has_old_program(&self) -> bool {
+        let builds = self.inner.builds.as_ref();
+        builds.is_some_and(|builds| self.nodes().into_iter().any(|node| builds.runs_old_program(node)))
+    }
+
     /// Gives another build to a node that is down. Its data directory stays as it is.
     pub(crate) async fn install(&self, node: u16, build: Build) {
         self.builds().install(self.inner.cluster.lock().await.node(node), build);

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::turn::{Bite, Turn};
 use crate::{arena::SLOW_POLICY, month_end::AHEAD_MS};
@@ -11,6 +11,8 @@ use crate::{arena::SLOW_POLICY, month_end::AHEAD_MS};
 const HOUR_MS: i64 = 3_600_000;
 /// The month ends this long after the clocks have jumped.
 const MONTH_LEFT: Duration = Duration::from_secs(4);
+/// A replica stores its clocks with an entry, but at most once a second.
+const CLOCK_PAIR_AFTER: Duration = Duration::from_secs(2);
 /// The assumed drift of monotonic clocks is 1 %, which is 10 000 millionths. The probe that measures it needs a part of
 /// the rest.
 const RATE_PPM: (u64, u64) = (5_000, 9_000);
@@ -34,11 +36,23 @@ pub async fn wall_clock(turn: &mut Turn) -> Bite {
 }
 
 /// A month ends while one node's wall clock is a month ahead of the others.
+///
+/// If all replicas of a shard restart, an earlier release guesses its clock from wall clocks alone, and one of these must be right.
+/// While such a program runs, no process ends until each shard has logged an entry that relates its clock to the new date.
 pub async fn month_end(turn: &mut Turn) -> Bite {
     let _clocks = turn.arena.take_wall_clocks().await;
     let node = turn.draw_node();
+    let mut processes = None;
+    if turn.arena.has_old_program() {
+        processes = Some(turn.arena.take_processes().await);
+        turn.arena.wait_healed().await;
+    }
     turn.arena.end_month_in(MONTH_LEFT).await;
     turn.arena.fail(node, |failpoints| failpoints.wall_offset_ms = AHEAD_MS).await;
+    if let Some(_processes) = processes {
+        sleep(CLOCK_PAIR_AFTER).await;
+        turn.arena.wait_healed().await;
+    }
     let seen = stay_off(turn, node, AHEAD_MS, turn.left().max(MONTH_LEFT)).await;
     Turn::bite(format!("node {node} is a month ahead"), [("seen_by_others", seen)])
 }
