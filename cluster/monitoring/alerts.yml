@@ -79,6 +79,12 @@ groups:
         annotations:
           summary: "Scheduled backups fail on {{ $labels.instance }}. Its log names the cause."
 
+      - alert: OncewardEventTooLarge
+        expr: increase(onceward_received_too_large_total[1h]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "A gate on {{ $labels.instance }} has refused a webhook of more than 3 MiB, whose event may be lost. The console names the inbox."
+
       - alert: OncewardDateWrong
         expr: onceward_quota_date_wrong > 0
         for: 1m

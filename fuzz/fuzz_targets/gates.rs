@@ -18,10 +18,18 @@ use onceward_core::{
     gates::{GateName, GateSpec, HashSecret, Part, Parts, Pattern, PlanError, Spelling, Twice, form_value, json_value},
     limits::{Policy, bounds::KEY_BYTES_MAX},
 };
+use onceward_dispatch::Vault;
 use onceward_fuzz::{assert_bounded, memory_bytes_max};
 use onceward_gateway::{
     envoy::rules::Domain,
-    gates::{apis::Apis, routes::body},
+    gates::{
+        apis::Apis,
+        receiving::fuzzing::receive,
+        routes::{
+            body,
+            receive::{Masks, Secrets},
+        },
+    },
 };
 use onceward_settings::{Override, Sources, load};
 
@@ -74,7 +82,8 @@ fuzz_target!(|input: &[u8]| {
     LazyLock::force(&APIS);
     assert_bounded(memory_bytes_max(input.as_bytes()), || {
         let request = Request::read(request);
-        if let Ok(gate) = body::parse(&APIS, &GateName::parse("shop").expect("a name"), written.as_bytes()) {
+        let secrets = Secrets { vault: &Vault::default(), stored: None, masks: Masks(None) };
+        if let Ok(gate) = body::parse(&APIS, secrets, &GateName::parse("shop").expect("a name"), written.as_bytes()) {
             assert!(gate.check().is_empty());
             assert_eq!(codec::decode::<GateSpec>(&codec::encode(&gate)).as_ref(), Ok(&gate));
             for route in &gate.routes {
@@ -93,6 +102,12 @@ fuzz_target!(|input: &[u8]| {
 /// A request at its gate: its keys are as long as allowed, and another spelling of its path meets the same limits.
 fn pass(gate: &GateSpec, request: &Request<'_>) {
     let Ok(Some(found)) = gate.find(request.method, request.path) else { return };
+    if let Some(spec) = &found.route.receive {
+        let headers = request.parts.iter().filter_map(|(name, values)| Some((name.strip_prefix("header.")?, values)));
+        let headers: Vec<_> = headers.flat_map(|(name, values)| values.iter().map(move |it| (name, *it))).collect();
+        let body = request.parts.get("body").map_or("", |values| values[0]);
+        receive(&spec.signed_by, request.path, &headers, body.as_bytes());
+    }
     match found.plan(request, &HashSecret::new([7; 32])) {
         Ok(plan) => {
             assert_eq!(plan.checks.len(), found.route.limits.len());

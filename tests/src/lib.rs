@@ -22,5 +22,6 @@ pub mod ports;
 pub mod prerequisites;
 pub mod process_stats;
 
+pub mod providers;
 pub mod receiver;
 pub mod webhooks;

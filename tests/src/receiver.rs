@@ -27,8 +27,8 @@ use crate::ports::free_port;
 
 /// The pause between two bytes of a dripping answer.
 const DRIP_PAUSE: Duration = Duration::from_millis(50);
-/// More than the product sends, which is a payload of 1 MiB and its head.
-const REQUEST_BYTES_MAX: usize = 2 << 20;
+/// More than the product sends, which is a received event of 3 MiB and its head.
+const REQUEST_BYTES_MAX: usize = 4 << 20;
 
 /// What a path does with a delivery.
 #[derive(Debug, Clone)]

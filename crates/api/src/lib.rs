@@ -54,14 +54,14 @@ pub struct ApiState {
     pub schemas: Schemas,
     /// The deliveries of this node. It is set once they have begun.
     pub dispatch: Arc<OnceLock<Dispatch>>,
-    /// Encrypts and decrypts the confidential parts of endpoints.
-    vault: Vault,
+    /// Encrypts and decrypts the confidential parts of endpoints, and the secrets of gates.
+    pub vault: Vault,
     /// The pace of backups through this node.
     backup_bytes_per_s: u64,
     /// Decides which URLs endpoints may have.
     url_guard: Arc<dyn UrlGuard>,
-    /// The time in the signatures of polled messages.
-    clock: Arc<dyn Clock>,
+    /// The time in the signatures of polled messages and of received ones.
+    pub clock: Arc<dyn Clock>,
 }
 
 impl App {

@@ -117,6 +117,12 @@ struct Route {
     exempt: bool,
     limits: Vec<Limit>,
     idempotency: Option<Idempotency>,
+    receive: Option<Receive>,
+}
+
+#[derive(Deserialize)]
+struct Receive {
+    inbox: String,
 }
 
 #[derive(Deserialize)]
@@ -248,9 +254,12 @@ fn described(answer: &Answer) -> Result<String, Failure> {
     let routes = gate.routes.into_iter().flat_map(|route| {
         let methods = joined(route.methods, ", ").unwrap_or_else(|| "all".to_owned());
         let idempotency = route.idempotency.map_or("–", |keys| if keys.required { "required" } else { "optional" });
-        let none = if route.exempt { "exempt" } else { "–" };
+        let none = match route.receive {
+            Some(Receive { inbox }) => format!("receives into the inbox {inbox}"),
+            None => if route.exempt { "exempt" } else { "–" }.to_owned(),
+        };
         let mut limits = route.limits.into_iter().map(|limit| limit.text());
-        let first = [route.path, methods, idempotency.to_owned(), limits.next().unwrap_or_else(|| none.to_owned())];
+        let first = [route.path, methods, idempotency.to_owned(), limits.next().unwrap_or(none)];
         [first].into_iter().chain(limits.map(|limit| [String::new(), String::new(), String::new(), limit]))
     });
     let routes = table(["PATH", "METHODS", "IDEMPOTENCY KEY", "LIMITS"], routes);

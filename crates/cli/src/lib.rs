@@ -16,6 +16,7 @@ mod escape;
 mod event_type;
 pub mod failure;
 mod gate;
+mod inbox;
 mod input;
 mod key;
 mod layout;
@@ -61,6 +62,9 @@ pub enum Command {
     /// Manages the gates before your APIs, and says what they would do with a request.
     #[command(subcommand)]
     Gate(gate::GateCommand),
+    /// Shows and resends the webhooks that gates have received.
+    #[command(subcommand)]
+    Inbox(inbox::InboxCommand),
     /// Works with idempotency keys.
     #[command(subcommand)]
     Key(key::KeyCommand),
@@ -108,6 +112,7 @@ pub async fn run(command: Command) -> Result<ExitCode, Failure> {
         Command::Policy(command) => policy::run(command).await,
         Command::Limit(command) => limit::run(command).await,
         Command::Gate(command) => gate::run(command).await,
+        Command::Inbox(command) => inbox::run(command).await,
         Command::Key(command) => key::run(command).await,
         Command::Message(command) => message::run(command).await,
         Command::Application(command) => application::run(command).await,

@@ -85,12 +85,16 @@ pub async fn one(OneArgs { account, message, mut endpoints, target }: OneArgs) -
         return Ok(ExitCode::from(EXIT_NO));
     }
     for endpoint in endpoints {
-        let path = ["api", "v1", "app", &account, "msg", &message, "endpoint", &endpoint, "resend"];
-        let answer = client.ask(&Question::new(Method::POST, &path, None)).await?;
-        answer.succeeded().map_err(|failure| failure.at(&endpoint))?;
-        print(&escape::line(&format!("{endpoint}: queued {message} again")))?;
+        to(&client, &account, &message, &endpoint).await?;
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Sends a message to one endpoint again.
+pub async fn to(client: &Client, account: &str, message: &str, endpoint: &str) -> Result<(), Failure> {
+    let path = ["api", "v1", "app", account, "msg", message, "endpoint", endpoint, "resend"];
+    client.ask(&Question::new(Method::POST, &path, None)).await?.succeeded().map_err(|failure| failure.at(endpoint))?;
+    print(&escape::line(&format!("{endpoint}: queued {message} again")))
 }
 
 pub async fn failed(args: FailedArgs) -> Result<ExitCode, Failure> {

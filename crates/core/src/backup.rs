@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     cluster::NodeId,
     codec::{self, keys},
-    rows::{ReadRows, Rows, RowsError, Table, read},
+    rows::{ReadRows, Rows, RowsError, Table, decode, read},
+    system::Gate,
     time::ShardTime,
     webhooks::{Sealed, sealed_values},
 };
@@ -87,7 +88,7 @@ pub fn backups(rows: &(impl ReadRows + ?Sized)) -> Result<Backups, RowsError> {
     Ok(read(rows, &keys::BACKUPS)?.unwrap_or_default())
 }
 
-/// How the secrets, headers and passwords of endpoints are protected in a set of rows.
+/// How the secrets of gates, and the secrets, headers and passwords of endpoints, are protected in a set of rows.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Secrets {
     /// The ids of the keys that are needed to read them.
@@ -99,10 +100,12 @@ pub struct Secrets {
 impl Secrets {
     /// Takes note of a row of any kind.
     pub fn note(&mut self, table: Table, key: &[u8], value: &[u8]) -> Result<(), RowsError> {
-        if table != Table::State || key.first() != Some(&(keys::Kind::Endpoint as u8)) {
-            return Ok(());
-        }
-        for value in sealed_values(key, value)? {
+        let values = match keys::Kind::of(key).filter(|_| table == Table::State) {
+            Some(keys::Kind::Endpoint) => sealed_values(key, value)?,
+            Some(keys::Kind::Gate) => decode::<Gate>(key, value)?.spec.secrets().cloned().collect(),
+            _ => return Ok(()),
+        };
+        for value in values {
             match value {
                 Sealed::Clear(_) => self.clear += 1,
                 Sealed::Encrypted { key, .. } => _ = self.key_ids.insert(key),

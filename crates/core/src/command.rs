@@ -32,8 +32,8 @@ use crate::{
 pub const BATCH_COMMANDS_MAX: usize = 512;
 /// The most encoded bytes in a log entry of several commands. A larger command gets an entry of its own.
 pub const BATCH_BYTES_MAX: usize = 1 << 20;
-/// No command is larger. The largest is a completion with its response and its messages.
-pub const COMMAND_BYTES_MAX: usize = 2 << 20;
+/// No command is larger. The largest is a received event with its headers.
+pub const COMMAND_BYTES_MAX: usize = 7 << 19;
 
 /// The most rows that the commands of one entry may write, by their estimates, so that an entry is applied within a few
 /// milliseconds. A single command may exceed it.
@@ -344,6 +344,7 @@ impl Command {
                 Action::CreateApp(create) => {
                     create.uid.as_ref().map_or(Caller::Cluster, |uid| Caller::Account(uid.as_str()))
                 }
+                Action::Receive(receive) => Caller::Account(receive.inbox.as_str()),
                 other => other.app().map_or(Caller::Cluster, Caller::of_app),
             },
             Command::EndLapsingHold(_)
@@ -385,6 +386,9 @@ impl Command {
         let fan_out = |messages: usize| messages * (ROWS_PER_MESSAGE + ROWS_PER_DELIVERY * endpoints);
         match self {
             Command::Webhook(command) if matches!(command.action, Action::Publish(_)) => fan_out(1),
+            Command::Webhook(command) if matches!(command.action, Action::Receive(_)) => {
+                ROWS_PER_MESSAGE + ROWS_PER_DELIVERY
+            }
             Command::Complete(complete) => ROWS_OF_OTHERS + fan_out(complete.publishing.all().count()),
             Command::RecordOutcomes(record) => record.outcomes.iter().map(DeliveryOutcome::rows_estimate).sum(),
             // They may tell operational endpoints.
@@ -454,13 +458,13 @@ impl Command {
                 Command::Abandon(abandon) => abandon.account.as_str().len() + abandon.key.as_str().len(),
                 Command::Extend(extend) => extend.account.as_str().len() + extend.key.as_str().len(),
                 Command::DeleteRecord(delete) => delete.account.as_str().len() + delete.key.as_str().len(),
-                Command::Webhook(command) => match &command.action {
-                    Action::Publish(publish) => {
+                Command::Webhook(command) => match command.action.message() {
+                    Some(message) => {
                         let request = command.request.as_ref();
                         let request = request.map_or(0, |request| request.scope.len() + request.key.as_str().len());
-                        PUBLISH_BYTES + size_of_message(&publish.message) + request
+                        PUBLISH_BYTES + size_of_message(message) + request
                     }
-                    _ => codec::encode(self).len(),
+                    None => codec::encode(self).len(),
                 },
                 Command::RecordOutcomes(record) => {
                     record.outcomes.iter().map(|outcome| OUTCOME_BYTES + outcome.bytes()).sum()

@@ -95,6 +95,10 @@ pub enum Fault {
     BatchLinesSwapped,
     /// A hold that its node has left counts as spent, whatever the deciding shard knows.
     CommitUnasked,
+    /// Now and then an inbox takes an event that it has for a new one.
+    StoreDuplicate,
+    /// A gate answers 200 to an event that its shard has not taken in time.
+    AnswerUnstored,
 }
 
 /// Whether the log refuses the entry that is proposed now. openraft seldom does so while a leadership goes on, and then for
@@ -169,7 +173,7 @@ mod chosen {
     }
 
     impl Fault {
-        pub const ALL: [Fault; 43] = [
+        pub const ALL: [Fault; 45] = [
             Fault::SkipFsync,
             Fault::ReadWithoutReadIndex,
             Fault::AnswerBeforeApply,
@@ -213,6 +217,8 @@ mod chosen {
             Fault::LocalShareAnew,
             Fault::BatchLinesSwapped,
             Fault::CommitUnasked,
+            Fault::StoreDuplicate,
+            Fault::AnswerUnstored,
         ];
 
         pub const fn name(self) -> &'static str {
@@ -260,6 +266,8 @@ mod chosen {
                 Fault::LocalShareAnew => "local-share-anew",
                 Fault::BatchLinesSwapped => "batch-lines-swapped",
                 Fault::CommitUnasked => "commit-unasked",
+                Fault::StoreDuplicate => "store-duplicate",
+                Fault::AnswerUnstored => "answer-unstored",
             }
         }
     }

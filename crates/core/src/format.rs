@@ -61,6 +61,8 @@ pub enum Capability {
     GuardedCosts,
     /// The record of a gate's key names its request, and the console's traffic the reasons of refusals.
     Explanations,
+    /// The routes of gates receive webhooks.
+    Inboxes,
 }
 
 impl Capability {
@@ -88,7 +90,8 @@ impl Capability {
             | Capability::GuardedDate
             | Capability::ComparedKeys
             | Capability::GuardedCosts
-            | Capability::Explanations => Format::FOUR,
+            | Capability::Explanations
+            | Capability::Inboxes => Format::FOUR,
         }
     }
 }

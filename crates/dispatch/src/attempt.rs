@@ -4,11 +4,13 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use onceward_core::{
+    codec,
     rows::RowsError,
     seams::{Clock, Entropy},
     time::ShardTime,
     webhooks::{
-        self, DeliveryOutcome, DueItem, EndpointKey, PendingDelivery, ReceiverAnswer, Sealed, Secret, Target, Verdict,
+        self, DeliveryOutcome, DueItem, EndpointKey, Inbox, MessageId, PendingDelivery, ReceivedRequest,
+        ReceiverAnswer, Sealed, Secret, Target, Verdict,
     },
 };
 use onceward_trace::{Span, SpanKind};
@@ -18,14 +20,16 @@ use tracing::{debug, error, info};
 use crate::{
     config::DispatchConfig,
     failing::Failing,
+    failure::Failure,
     feed::{Feed, read},
     permits::{EndpointHealth, Permits},
-    sender::{Answered, Exchange, Post},
+    sender::{Answered, Exchange, Post, retry_after, text_of},
     signature::{SigningKey, sign},
     stats::Stats,
     unrecorded::Urgency,
+    upstreams::{self, InboxEvent},
     vault::{Use, Vault, VaultError},
-    verdict::verdict,
+    verdict::{verdict, verdict_in_inbox},
 };
 
 /// What all shards of a node share.
@@ -90,13 +94,16 @@ impl Revealed {
     }
 }
 
-/// A delivery that is signed and only has to be sent.
+/// A delivery that only has to be sent.
 struct Ready {
     found: Found,
-    revealed: Revealed,
-    message_id: String,
-    signature: String,
+    outgoing: Outgoing,
     started_wall_ms: u64,
+}
+
+enum Outgoing {
+    ToEndpoint { revealed: Revealed, message_id: String, signature: String },
+    ToUpstream(Inbox, ReceivedRequest),
 }
 
 impl Node {
@@ -127,47 +134,86 @@ impl Node {
         if !feed.leads() {
             return Err(Ended::NotLeading);
         }
-        let revealed = Revealed::of(&found.target, &self.config.vault).map_err(|why| {
-            let endpoint_id = delivery.endpoint.endpoint;
-            error!(%endpoint_id, %why, "a delivery waits, because a secret of its endpoint can't be decrypted");
+        let started_wall_ms = self.clock.wall_ms();
+        let outgoing = self.outgoing(delivery.item.message, &found, started_wall_ms).map_err(|why| {
+            error!(endpoint_id = %delivery.endpoint.endpoint, why, "a delivery waits");
             Ended::Crashed
         })?;
-        let started_wall_ms = self.clock.wall_ms();
-        let message_id = delivery.item.message.to_string();
-        let signature = sign(&revealed.keys, &message_id, started_wall_ms / 1_000, &found.delivery.payload);
-        Ok(Ready { found, revealed, message_id, signature, started_wall_ms })
+        Ok(Ready { found, outgoing, started_wall_ms })
+    }
+
+    fn outgoing(&self, message: MessageId, found: &Found, wall_ms: u64) -> Result<Outgoing, String> {
+        let Found { target, delivery: PendingDelivery { payload, .. } } = found;
+        if let Some(inbox) = Inbox::of_url(&target.url) {
+            let request = codec::decode(payload).map_err(|why| format!("its request can't be read: {why}"))?;
+            return Ok(Outgoing::ToUpstream(inbox, request));
+        }
+        let revealed = Revealed::of(target, &self.config.vault)
+            .map_err(|why| format!("a secret of its endpoint can't be decrypted: {why}"))?;
+        let message_id = message.to_string();
+        let signature = sign(&revealed.keys, &message_id, wall_ms / 1_000, payload);
+        Ok(Outgoing::ToEndpoint { revealed, message_id, signature })
+    }
+
+    async fn hand_on(&self, inbox: &Inbox, event: InboxEvent) -> Answered {
+        let began = Instant::now();
+        let response = match &self.config.upstreams {
+            Some(upstreams) => upstreams.hand_on(inbox, event).await,
+            None => Err("this node has no gates".to_owned()),
+        };
+        let timed = Answered { took: began.elapsed(), ..Answered::default() };
+        match response {
+            Ok(response) => {
+                let (body, truncated) = text_of(response.body());
+                let retry_after = retry_after(response.headers(), self.clock.as_ref());
+                Answered { status: response.status().as_u16(), body, truncated, retry_after, ..timed }
+            }
+            Err(why) => Answered { failure: Some(Failure::Upstream(why)), ..timed },
+        }
     }
 
     async fn send(
         &self,
         Delivery { endpoint, item, .. }: Delivery,
-        Ready { found: Found { target, delivery }, revealed, message_id, signature, started_wall_ms }: Ready,
+        Ready { found: Found { target, delivery }, outgoing, started_wall_ms }: Ready,
     ) -> DeliveryOutcome {
         let span = delivery.trace.map(|trace| Span::part_of(trace, "deliver", SpanKind::Client)).unwrap_or_default();
-        let post = Post {
-            app: endpoint.app,
-            url: &revealed.url,
-            message_id: &message_id,
-            timestamp_s: started_wall_ms / 1_000,
-            signature: &signature,
-            sequence: delivery.sequence,
-            skipped: delivery.skipped,
-            trace: span.context(),
-            headers: revealed.headers.iter().map(|(name, value)| (name.as_str(), &value[..])).collect(),
-            body: delivery.payload,
+        let (timestamp_s, is_of_inbox) = (started_wall_ms / 1_000, matches!(outgoing, Outgoing::ToUpstream(..)));
+        let answered = match outgoing {
+            Outgoing::ToEndpoint { revealed, message_id, signature } => {
+                let post = Post {
+                    app: endpoint.app,
+                    url: &revealed.url,
+                    message_id: &message_id,
+                    timestamp_s,
+                    signature: &signature,
+                    sequence: delivery.sequence,
+                    skipped: delivery.skipped,
+                    trace: span.context(),
+                    headers: revealed.headers.iter().map(|(name, value)| (name.as_str(), &value[..])).collect(),
+                    body: delivery.payload,
+                };
+                self.sender.post(&post).await
+            }
+            Outgoing::ToUpstream(inbox, request) => {
+                drop(delivery.payload);
+                let event = InboxEvent { message: item.message, tries: delivery.tries, request, timestamp_s };
+                span.around(self.hand_on(&inbox, event)).await
+            }
         };
-        let answered = self.sender.post(&post).await;
         self.stats.note_attempt(&answered);
         let own = target.retry_schedule_s.iter().flatten().map(|pause_s| Duration::from_secs((*pause_s).into()));
         let (tries, schedule): (u16, &[Duration]) = match (delivery.scheduled_tries, &target.retry_schedule_s) {
             // The next retry has its time already. Only `Retry-After` can postpone it.
             (None, _) => (0, &[Duration::ZERO]),
             (Some(tries), Some(_)) => (tries, &own.collect::<Vec<_>>()),
+            (Some(tries), None) if is_of_inbox => (tries, &upstreams::schedule()),
             (Some(tries), None) => (tries, &self.config.schedule),
         };
         let nonce = self.entropy.nonce().to_le_bytes();
         let (for_jitter, for_ids) = nonce.split_at(8);
         let jitter = u64::from_le_bytes(for_jitter.try_into().expect("eight bytes"));
+        let verdict = if is_of_inbox { verdict_in_inbox } else { verdict };
         let outcome = DeliveryOutcome {
             app: endpoint.app,
             endpoint: endpoint.endpoint,

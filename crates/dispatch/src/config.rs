@@ -1,8 +1,8 @@
 //! The configuration of the dispatchers.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
-use crate::{guard::Guard, transport::Transport, vault::Vault};
+use crate::{guard::Guard, transport::Transport, upstreams::Upstreams, vault::Vault};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 const DAY: Duration = Duration::from_secs(86_400);
@@ -26,6 +26,8 @@ pub struct DispatchConfig {
     pub transport: Transport,
     /// Decrypts the confidential parts of endpoints.
     pub vault: Vault,
+    /// Without them, every attempt for an event of an inbox fails.
+    pub upstreams: Option<Arc<dyn Upstreams>>,
 }
 
 impl Default for DispatchConfig {
@@ -51,6 +53,7 @@ impl Default for DispatchConfig {
             header_prefixes: ["webhook", "svix"].map(str::to_owned).into(),
             transport: Transport::default(),
             vault: Vault::default(),
+            upstreams: None,
         }
     }
 }

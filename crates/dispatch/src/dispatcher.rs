@@ -13,7 +13,7 @@ use onceward_core::{
     machine::Machine,
     rows::RowsError,
     time::ShardTime,
-    webhooks::{self, AppId, DeliveryOutcome, EndpointKey, Target, Verdict},
+    webhooks::{self, AppId, DeliveryOutcome, EndpointKey, Inbox, Target, Verdict},
 };
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 use tokio::{
@@ -341,6 +341,7 @@ impl Dispatcher {
     /// The delivery that the endpoint may start now, if any.
     fn take_turn(&mut self, endpoint: EndpointKey) -> Result<Option<Delivery>, RowsError> {
         self.refresh(endpoint)?;
+        self.follow_route(endpoint);
         let now = Instant::now();
         if !self.lanes.get(endpoint).is_some_and(|lane| lane.may_start() && lane.next().is_some()) {
             return Ok(None);
@@ -355,6 +356,15 @@ impl Dispatcher {
             return Ok(None);
         }
         Ok(self.lanes.start(endpoint, now))
+    }
+
+    /// An edit of a gate changes no row of this shard, so the limits of an inbox are looked up at each turn.
+    fn follow_route(&mut self, endpoint: EndpointKey) {
+        if let (Some(lane), Some(upstreams)) = (self.lanes.get(endpoint), &self.node.config.upstreams)
+            && let Some(limits) = lane.inbox.as_ref().and_then(|inbox| upstreams.limits(inbox))
+        {
+            (lane.rates.endpoint, lane.concurrency) = (limits.rate, limits.concurrency as usize);
+        }
     }
 
     /// Reads the endpoint if it may have changed, and its due deliveries if none are left in memory.
@@ -376,11 +386,11 @@ impl Dispatcher {
             let due = |(after, limit)| webhooks::due(rows, endpoint, now, after, limit).map(|due| (due, limit, clock));
             Ok((target, webhooks::has_jobs(rows, endpoint)?, wanted.map(due).transpose()?))
         })?;
-        let Some(Target { rate_limit, app_rate_limit, .. }) = target.filter(|target| !target.disabled) else {
+        let Some(Target { url, rate_limit, app_rate_limit, .. }) = target.filter(|target| !target.disabled) else {
             lane.close();
             return Ok(());
         };
-        (lane.changed, lane.has_jobs) = (false, has_jobs);
+        (lane.changed, lane.has_jobs, lane.inbox) = (false, has_jobs, Inbox::of_url(&url));
         lane.rates = Rates { endpoint: rate_limit, app: app_rate_limit };
         if let Some(((mut due, next), limit, clock)) = found {
             if faults::active(Fault::DropDueOnLeaderChange) {

@@ -36,6 +36,9 @@ pub enum Failure {
     /// URLs are checked when an endpoint gets them, but this one still cannot be requested.
     #[error("the URL cannot be requested")]
     Url,
+    /// The upstream of an inbox has not answered. Only operators read this.
+    #[error("{0}")]
+    Upstream(String),
 }
 
 impl Failure {

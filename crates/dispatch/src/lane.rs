@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use onceward_core::{
     time::ShardTime,
-    webhooks::{AHEAD_MAX, DueDelivery, DueItem},
+    webhooks::{AHEAD_MAX, DueDelivery, DueItem, Inbox},
 };
 use tokio::time::Instant;
 
@@ -55,6 +55,9 @@ pub(crate) struct Lane {
     /// last cleaned up.
     floor: Option<DueItem>,
     pub rates: Rates,
+    /// The endpoint is that of an inbox, whose route sets its rate and its concurrency.
+    pub inbox: Option<Inbox>,
+    pub concurrency: usize,
     pub throttle: Option<Throttle>,
     used: Instant,
     /// The endpoint waits for its turn.
@@ -83,6 +86,8 @@ impl Lane {
             has_jobs: false,
             floor: None,
             rates: Rates::default(),
+            inbox: None,
+            concurrency: LANE_HEALTHY_MAX,
             throttle: None,
             used: now,
             queued: false,
@@ -131,7 +136,7 @@ impl Lane {
     pub(crate) fn may_start(&self) -> bool {
         let has_some = self.unread || !self.ahead.is_empty();
         let window = if self.has_jobs { self.window.min(self.pacing.window()) } else { self.window };
-        let has_room = self.running.attempts < window && self.marks.len() < LANE_UNRECORDED_MAX;
+        let has_room = self.running.attempts < window.min(self.concurrency) && self.marks.len() < LANE_UNRECORDED_MAX;
         has_some && has_room && !self.closed && !self.held_back && self.not_before.is_none()
     }
 

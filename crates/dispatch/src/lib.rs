@@ -12,6 +12,7 @@
 //! - [`sender`]: the POST, over [`connection`]s that are kept in a pool, to addresses that the [`guard`] allows; [`transport`], how
 //!   these are reached; [`spelling`], headers with capitals
 //! - [`signature`]: Standard Webhooks, with keys from the [`vault`]
+//! - [`upstreams`]: the events of inboxes, which gates sign and send
 
 mod ahead;
 mod attempt;
@@ -38,6 +39,7 @@ mod stats;
 mod throttle;
 mod transport;
 mod unrecorded;
+mod upstreams;
 mod vault;
 mod verdict;
 
@@ -52,4 +54,5 @@ pub use sender::{Answered, Exchange, Post, Sender, Wish};
 pub use signature::{SigningKey, is_ed25519_pair, sign};
 pub use stats::{DispatchStats, LAG_BOUNDS_MS};
 pub use transport::{Proxy, Transport};
+pub use upstreams::{InboxEvent, InboxLimits, Upstreams};
 pub use vault::{Use, Vault, VaultError};

@@ -290,7 +290,7 @@ impl Sender {
     ) -> Result<(), Failure> {
         let (head, body) = response.into_parts();
         answered.status = head.status.as_u16();
-        answered.retry_after = head.headers.get(RETRY_AFTER).and_then(|value| self.retry_after(value));
+        answered.retry_after = retry_after(&head.headers, self.clock.as_ref());
         answered.wish = head.headers.get(WISH).and_then(Wish::of);
         let mut bytes = BytesMut::new();
         let read = connection.read_body(body, &mut bytes).await;
@@ -311,18 +311,18 @@ impl Sender {
         }
         Ok(())
     }
+}
 
-    /// The value is a number of seconds, perhaps with a fraction, or a date, which is compared with this node's wall clock.
-    fn retry_after(&self, value: &HeaderValue) -> Option<Duration> {
-        let text = value.to_str().ok()?.trim();
-        if text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.')
-            && let Ok(seconds) = text.parse()
-        {
-            return Duration::try_from_secs_f64(seconds).ok();
-        }
-        let now = SystemTime::UNIX_EPOCH + Duration::from_millis(self.clock.wall_ms());
-        Some(httpdate::parse_http_date(text).ok()?.duration_since(now).unwrap_or_default())
+/// Reads `Retry-After`. It is a number of seconds, perhaps with a fraction, or a date, which is compared with the wall clock.
+pub(crate) fn retry_after(headers: &HeaderMap, clock: &dyn Clock) -> Option<Duration> {
+    let text = headers.get(RETRY_AFTER)?.to_str().ok()?.trim();
+    if text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.')
+        && let Ok(seconds) = text.parse()
+    {
+        return Duration::try_from_secs_f64(seconds).ok();
     }
+    let now = SystemTime::UNIX_EPOCH + Duration::from_millis(clock.wall_ms());
+    Some(httpdate::parse_http_date(text).ok()?.duration_since(now).unwrap_or_default())
 }
 
 fn server_name(url: &Url) -> Result<ServerName<'static>, Failure> {
@@ -399,7 +399,7 @@ fn headers(url: &Url, post: &Post<'_>, names: &[SignedNames]) -> Result<HeaderMa
 }
 
 /// The beginning of a body as text, cut between characters, and whether there is more.
-fn text_of(bytes: &[u8]) -> (String, bool) {
+pub(crate) fn text_of(bytes: &[u8]) -> (String, bool) {
     let kept = &bytes[..bytes.len().min(ANSWER_BYTES_MAX)];
     let cut = kept.len() < bytes.len();
     let kept = match str::from_utf8(kept) {

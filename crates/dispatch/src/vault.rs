@@ -21,6 +21,7 @@ fn name(of: Use) -> &'static [u8] {
         Use::Signing => b"signing",
         Use::Header => b"header",
         Use::Password => b"password",
+        Use::Receiving => b"receiving",
     }
 }
 

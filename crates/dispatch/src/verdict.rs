@@ -19,13 +19,24 @@ pub(crate) fn verdict(answered: &Answered, tries: u16, schedule: &[Duration], no
         200..300 if complete => Verdict::Succeeded,
         GONE if complete => Verdict::Gone,
         _ if complete && answered.wish == Some(Wish::Abort) => Verdict::Refused,
-        _ => {
-            let Some(pause) = schedule.get(usize::from(tries)) else { return Verdict::Exhausted };
-            let asked = answered.retry_after.unwrap_or_default().min(RETRY_AFTER_MAX);
-            let pause = jittered(*pause, nonce).max(asked);
-            Verdict::Retry { after_us: u64::try_from(pause.as_micros()).unwrap_or(u64::MAX) }
-        }
+        _ => after_failure(answered, tries, schedule, nonce),
     }
+}
+
+/// The same for an event of an inbox. Its upstream was written for the provider, so it can't ask to stop.
+pub(crate) fn verdict_in_inbox(answered: &Answered, tries: u16, schedule: &[Duration], nonce: u64) -> Verdict {
+    if (200..300).contains(&answered.status) {
+        Verdict::Succeeded
+    } else {
+        after_failure(answered, tries, schedule, nonce)
+    }
+}
+
+fn after_failure(answered: &Answered, tries: u16, schedule: &[Duration], nonce: u64) -> Verdict {
+    let Some(pause) = schedule.get(usize::from(tries)) else { return Verdict::Exhausted };
+    let asked = answered.retry_after.unwrap_or_default().min(RETRY_AFTER_MAX);
+    let pause = jittered(*pause, nonce).max(asked);
+    Verdict::Retry { after_us: u64::try_from(pause.as_micros()).unwrap_or(u64::MAX) }
 }
 
 /// Makes a pause longer or shorter by up to [`JITTER_PERCENT`].

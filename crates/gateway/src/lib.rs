@@ -7,7 +7,7 @@ pub mod gates;
 
 use std::sync::Arc;
 
-use gates::{apis::Apis, tokens::Tokens};
+use gates::{Turns, apis::Apis, receiving::inboxes::LocalInboxes, tokens::Tokens};
 use onceward_api::{App, bounds::POLICY_BODY_BYTES_MAX};
 use onceward_http::{
     Routes,
@@ -29,13 +29,17 @@ pub struct Gateway {
     apis: Arc<Apis>,
     /// The key sets for tokens that say who calls these APIs.
     tokens: Tokens,
+    turns: Turns,
+    pub inboxes: LocalInboxes,
 }
 
 impl Gateway {
     /// The error names a setting whose file can't be read.
     pub fn new(settings: &Settings, api: App) -> Result<Arc<Gateway>, String> {
         let apis = Arc::new(Apis::new(settings)?);
-        Ok(Arc::new(Gateway { api, settings: settings.gates.clone(), tokens: Tokens::new(apis.clone()), apis }))
+        let (tokens, inboxes) =
+            (Tokens::new(apis.clone()), LocalInboxes::new(settings.http.max_buffered_bytes as usize));
+        Ok(Arc::new(Gateway { api, settings: settings.gates.clone(), apis, tokens, turns: Turns::default(), inboxes }))
     }
 }
 
@@ -46,6 +50,7 @@ pub fn routes(gateway: &Arc<Gateway>) -> Routes {
         gates::routes::put_gate => Unbound(Right::Gates), Change(Section::Cluster), POLICY_BODY_BYTES_MAX;
         gates::routes::delete_gate => Unbound(Right::Gates), Change(Section::Cluster);
         gates::routes::explain::explain => Unbound(Right::Gates), Unaudited, bounds::EXPLAIN_BODY_BYTES_MAX;
+        gates::routes::inboxes::list_inboxes => Unbound(Right::Gates), Unaudited;
         gates::routes::auth::auth => Proxy(Right::Limits), Unaudited;
     };
     gates.merge(routes! { gateway.api;

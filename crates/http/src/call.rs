@@ -220,9 +220,34 @@ pub async fn read_whole(body: Body, max: usize, frontend: &Frontend) -> Result<B
     Ok(read(body, max, frontend).await?.into_bytes())
 }
 
+/// Works like [`read_whole`], and also counts a large body in `share`, so that its sender can't use up the node's whole budget.
+pub async fn read_within(
+    body: Body,
+    max: usize,
+    frontend: &Frontend,
+    share: &Arc<Semaphore>,
+) -> Result<Bytes, Problem> {
+    let mut room = None;
+    let bytes = read_counting(body, max, frontend, |bytes| count(share, &mut room, bytes)).await?.into_bytes();
+    Ok(match room {
+        Some(room) => counted(bytes, room),
+        None => bytes,
+    })
+}
+
 /// Reads a body of at most `max` bytes.
 async fn read(body: Body, max: usize, frontend: &Frontend) -> Result<CountedBody, Problem> {
-    let mut reading = pin!(read_untimed(body, max, frontend));
+    read_counting(body, max, frontend, |_| true).await
+}
+
+/// `fits` is told each size that the body grows to.
+async fn read_counting(
+    body: Body,
+    max: usize,
+    frontend: &Frontend,
+    fits: impl FnMut(usize) -> bool,
+) -> Result<CountedBody, Problem> {
+    let mut reading = pin!(read_untimed(body, max, frontend, fits));
     // A small body arrives together with its head, so it needs no timer.
     if let Some(read) = reading.as_mut().now_or_never() {
         return read;
@@ -233,7 +258,12 @@ async fn read(body: Body, max: usize, frontend: &Frontend) -> Result<CountedBody
     })
 }
 
-async fn read_untimed(mut body: Body, max: usize, frontend: &Frontend) -> Result<CountedBody, Problem> {
+async fn read_untimed(
+    mut body: Body,
+    max: usize,
+    frontend: &Frontend,
+    mut fits: impl FnMut(usize) -> bool,
+) -> Result<CountedBody, Problem> {
     let mut first = Bytes::new();
     let mut rest = BytesMut::new();
     let mut room = None;
@@ -249,7 +279,7 @@ async fn read_untimed(mut body: Body, max: usize, frontend: &Frontend) -> Result
         if bytes > max {
             return Err(too_large(max));
         }
-        if !count(&frontend.buffered, &mut room, bytes) {
+        if !fits(bytes) || !count(&frontend.buffered, &mut room, bytes) {
             frontend.metrics.refused_bodies.inc();
             return Err(Problem::unavailable("not applied: too many large bodies are in flight on this node"));
         }

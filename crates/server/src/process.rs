@@ -6,7 +6,7 @@ use futures::{FutureExt, future::join_all};
 use onceward_dispatch::{Sender, SystemResolver};
 use onceward_gateway::{
     envoy::{RateLimiter, domains::Domains},
-    gates::Gatekeeper,
+    gates::{Gatekeeper, receiving::hand_on::GateUpstreams},
 };
 use onceward_http::tls::KeyPair;
 use onceward_http::{Frontend, Listener};
@@ -98,11 +98,12 @@ pub async fn run(sources: Sources, mut settings: Settings) -> Result<(), Failure
     };
 
     let traces = Traces::start(&settings).map_err(Failure::Start)?;
-    let deliveries = settings.webhooks.dispatch(transport);
+    let mut deliveries = settings.webhooks.dispatch(transport);
     let resolver = Box::new(SystemResolver);
     let (guard, timeout) = (deliveries.guard.clone(), deliveries.timeout);
     let sender = Sender::new(guard, timeout, &deliveries.transport, resolver, node::clock());
     let doors = Doors::new(&settings, Arc::new(node.clone()), Arc::new(sender.map_err(at_start)?)).map_err(at_start)?;
+    deliveries.upstreams = Some(Arc::new(GateUpstreams::new(&doors.gateway)));
     let deliveries = Deliveries::begin(node.clone(), deliveries, doors.api.dispatch.clone(), on_fatal);
     node.answer_with(doors.console.answer());
     let hung_up = Arc::new(Notify::new());

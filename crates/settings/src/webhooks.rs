@@ -95,6 +95,7 @@ impl WebhookSettings {
             header_prefixes: self.header_prefixes.0.clone(),
             transport,
             vault: self.vault(),
+            upstreams: None,
         }
     }
 }

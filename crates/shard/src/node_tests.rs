@@ -324,6 +324,7 @@ async fn put_gate(node: &Node, host: &str) -> GateWrite {
         limits: Vec::new(),
         idempotency: None,
         timeouts: Default::default(),
+        receive: None,
     };
     let spec = GateSpec {
         upstream: "http://127.0.0.1:1".to_owned(),

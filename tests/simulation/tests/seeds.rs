@@ -71,7 +71,7 @@ fn every_seeded_fault_is_caught_within_four_hundred_seeds() {
         Fault::ChangeUndrained,
         Fault::GiveBackAdds,
     ];
-    const LEFT_OUT: [Fault; 11] = [
+    const LEFT_OUT: [Fault; 13] = [
         // Few seeds have an isolation that is long enough. `scripts/partition mutations` has such isolations.
         Fault::IgnoreLease,
         // These need a rare order of events, or a full memory. The test `succession` of onceward-core catches them.
@@ -81,6 +81,8 @@ fn every_seeded_fault_is_caught_within_four_hundred_seeds() {
         Fault::EvictUnlogged,
         // Gates, replays and polling are not simulated, and the simulation has no mixed builds.
         Fault::CallBeforeBegin,
+        Fault::StoreDuplicate,
+        Fault::AnswerUnstored,
         Fault::SkipInJob,
         Fault::CommitOnRead,
         Fault::RowBeforeRise,

@@ -31,6 +31,15 @@ async fn a_person_finds_a_limited_key_changes_its_policy_and_can_use_every_page_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_person_sees_what_an_inbox_has_got_and_refused_and_resends_an_event() {
+    let mut cluster = Cluster::builder().data_shards(1).with_gates().start().await;
+    let mut script = Command::new("node");
+    script.arg("sdk/inbox.mjs").arg(installed("ONCEWARD_SDK_JAVASCRIPT"));
+    script.env("GATES", cluster.gates().into_iter().map(|gate| gate.url).collect::<Vec<_>>().join(" "));
+    works(script, &mut cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn overrides_warnings_and_failing_endpoints_can_be_read_on_any_screen() {
     let builder = Cluster::builder().nodes(1).data_shards(1).with_gates();
     let mut cluster = builder.set("webhooks.allow_private", vec!["127.0.0.0/8".to_owned()]).start().await;

@@ -44,6 +44,7 @@ mod plans;
 mod policies;
 mod proxies;
 mod rates;
+mod receiving;
 mod released;
 mod restores;
 mod rights;

@@ -224,6 +224,9 @@ pub struct MessageOut {
     ordering_key: Option<String>,
     #[schema(value_type = String, format = "date-time")]
     timestamp: Instant,
+    /// Only for an event in the inbox of a gate: how often its provider has sent it again.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    duplicates: Option<u32>,
 }
 
 impl MessageOut {
@@ -249,6 +252,7 @@ pub(super) fn out(message: MessageView, with_content: bool) -> MessageOut {
         tags: given(message.tags),
         ordering_key: message.ordering_key,
         timestamp: Instant::of_wall_ms(message.created_wall_ms),
+        duplicates: message.arrivals.map(|arrivals| arrivals.duplicates),
     }
 }
 

@@ -89,6 +89,10 @@ fn refused(refusal: Refusal) -> Problem {
             Problem::new(Code::Conflict, "this eventId was published with other content, which stays as it is")
         }
         Refusal::TwoCredentials => credentials::refused("url"),
+        Refusal::OfInbox => Problem::new(
+            Code::Forbidden,
+            "this application is the inbox of a gate: its events come only from their provider, and go only to the gate's upstream",
+        ),
         Refusal::NotRisen => Problem::unavailable("not applied: the upgrade has not reached this shard yet"),
         Refusal::RequestMismatch => {
             let message = "was used for another request; repeat that one, or choose a new key";

@@ -140,6 +140,8 @@ pub enum Kind {
     Outcome = 64,
     /// A hold or an outcome that its node has not finished: its row's key, behind this tag.
     Overdue = 65,
+    /// The application and the endpoint of an inbox, by its name.
+    Inbox = 66,
 }
 
 impl Kind {
@@ -152,7 +154,7 @@ impl Kind {
     /// The kind of a row by its key.
     pub fn of(key: &[u8]) -> Option<Kind> {
         /// In the order of their tags, which begin at 1.
-        static KINDS: [Kind; 65] = [
+        static KINDS: [Kind; 66] = [
             Kind::Clock,
             Kind::SyncedRevision,
             Kind::PolicyChain,
@@ -218,6 +220,7 @@ impl Kind {
             Kind::HeldId,
             Kind::Outcome,
             Kind::Overdue,
+            Kind::Inbox,
         ];
         let tag = *key.first()?;
         KINDS.get(usize::from(tag).checked_sub(1)?).copied()
@@ -412,6 +415,15 @@ pub fn app(app: AppId) -> Bytes {
 
 pub fn app_uid(uid: &str) -> Bytes {
     named(Kind::AppUid, uid)
+}
+
+pub fn inbox(name: &str) -> Bytes {
+    named(Kind::Inbox, name)
+}
+
+/// The name in a key that has nothing else behind its tag.
+pub fn name_in(key: &[u8]) -> &[u8] {
+    key.get(1..).unwrap_or_default()
 }
 
 /// The prefix of an application's rows of this kind.

@@ -25,6 +25,12 @@ pub const COUNTS_MAX: usize = 64;
 pub const METHODS_MAX: usize = 32;
 /// The types of events that a route may publish.
 pub const EVENTS_MAX: usize = 100;
+/// The routes of a gate that receive webhooks.
+pub const INBOXES_MAX: usize = 50;
+/// The secrets of such a route. Two are valid during a rotation.
+pub const SECRETS_MAX: usize = 2;
+/// The events of such a route that the upstream gets at once. A dispatcher gives no endpoint more.
+pub const CONCURRENCY_MAX: u32 = 32;
 /// The text of a pattern. Longer paths don't occur.
 pub const PATTERN_BYTES_MAX: usize = 1_024;
 /// The text of a key template.

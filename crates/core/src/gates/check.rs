@@ -5,10 +5,10 @@
 use std::net::Ipv6Addr;
 
 use super::{
-    ANY_HOST, GateSpec, KeyTemplate, KeyedSpec, LimitOptions, LimitSpec, Part, RouteSpec, Timeouts,
+    ANY_HOST, GateSpec, KeyTemplate, KeyedSpec, LimitOptions, LimitSpec, Part, ReceiveSpec, RouteSpec, Timeouts,
     bounds::{
-        CALL_MS_MAX, CALL_MS_MIN, COUNTS_MAX, EVENTS_MAX, HOST_BYTES_MAX, HOSTS_MAX, LIMITS_MAX, METHODS_MAX,
-        ROUTES_MAX, SILENCE_MS_MAX, SPEC_BYTES_MAX,
+        CALL_MS_MAX, CALL_MS_MIN, COUNTS_MAX, EVENTS_MAX, HOST_BYTES_MAX, HOSTS_MAX, INBOXES_MAX, LIMITS_MAX,
+        METHODS_MAX, ROUTES_MAX, SECRETS_MAX, SILENCE_MS_MAX, SPEC_BYTES_MAX,
     },
     key::{Filter, Slot},
 };
@@ -48,6 +48,9 @@ impl GateSpec {
         errors.count("routes", self.routes.len(), 1, ROUTES_MAX);
         for (at, route) in self.routes.iter().enumerate().take(ROUTES_MAX) {
             self.check_route(&format!("routes[{at}]"), route, &mut errors);
+        }
+        if self.receiving().count() > INBOXES_MAX {
+            errors.add("routes", format!("may have at most {INBOXES_MAX} entries with receive"));
         }
         let bytes = codec::encode(self).len();
         if bytes > SPEC_BYTES_MAX {
@@ -114,11 +117,22 @@ impl GateSpec {
         route.timeouts.check(at, errors);
         errors.count(format!("{at}.methods"), route.methods.len(), 0, METHODS_MAX);
         errors.count(format!("{at}.limits"), route.limits.len(), 0, LIMITS_MAX);
-        if route.exempt != (route.limits.is_empty() && route.idempotency.is_none()) {
+        let is_plain = route.limits.is_empty() && route.idempotency.is_none();
+        if route.exempt != (is_plain && route.receive.is_none()) {
             errors.add(
                 format!("{at}.exempt"),
-                "must be true for a route without limits and idempotency, and is not allowed for any other",
+                "must be true for a route without limits, idempotency and receive, and is not allowed for any other",
             );
+        }
+        if let Some(receive) = &route.receive {
+            let at = format!("{at}.receive");
+            if !is_plain {
+                errors.add(&at, "can't be on a route with limits or idempotency; its rate_limit paces the upstream");
+            }
+            if self.route_of_inbox(receive.inbox.as_str()).is_some_and(|(first, _)| !std::ptr::eq(first, route)) {
+                errors.add(format!("{at}.inbox"), format!("must not be {}, which an earlier route has", receive.inbox));
+            }
+            receive.check(&at, errors);
         }
         for (number, limit) in route.limits.iter().enumerate().take(LIMITS_MAX) {
             let at = format!("{at}.limits[{number}]");
@@ -184,6 +198,19 @@ impl LimitOptions {
         errors.count(format!("{at}.counts"), self.counts.len(), 0, COUNTS_MAX);
         if let Some(status) = self.counts.iter().find(|status| !(100..=599).contains(*status)) {
             errors.add(format!("{at}.counts"), format!("must be statuses from 100 to 599, not {status}"));
+        }
+    }
+}
+
+impl ReceiveSpec {
+    fn check(&self, at: &str, errors: &mut Errors) {
+        errors.count(format!("{at}.secrets"), self.secrets.len(), 1, SECRETS_MAX);
+        if let Some(key) = &self.ordering_key {
+            let at = format!("{at}.ordering_key");
+            if key.slots().next().is_some() && !key.is_of_event() {
+                errors.add(&at, "may only have parts of the body, the headers and the query, like {body.customer}");
+            }
+            errors.headers(&at, key);
         }
     }
 }

@@ -2,10 +2,10 @@
 
 use std::{borrow::Cow, iter};
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
 use super::{
-    HashSecret, KeyTemplate, LimitOptions, LimitSpec, Part, Parts, PathError, Pattern, Spelling, Twice,
+    HashSecret, KeyTemplate, LimitOptions, LimitSpec, Part, Parts, PathError, Pattern, ReceiveSpec, Spelling, Twice,
     bounds::{CONNECT_MS_DEFAULT, RESPONSE_MS_DEFAULT},
     key::{Filter, Slot},
     path::RequestPath,
@@ -81,7 +81,7 @@ pub enum JwtKeys {
 }
 
 /// What happens to the requests that fit a method and a pattern.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub struct RouteSpec {
     pub path: Pattern,
     /// In capitals. Empty: all.
@@ -91,8 +91,25 @@ pub struct RouteSpec {
     pub limits: Vec<LimitSpec>,
     pub idempotency: Option<KeyedSpec>,
     /// Format 3.
-    #[serde(default, skip_serializing_if = "is_default")]
+    #[serde(default)]
     pub timeouts: Timeouts,
+    /// Format 4.
+    #[serde(default)]
+    pub receive: Option<Box<ReceiveSpec>>,
+}
+
+/// Leaves out the last fields while they have their defaults. A derived implementation would skip `timeouts` before `receive`.
+impl Serialize for RouteSpec {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let RouteSpec { path, methods, exempt, limits, idempotency, timeouts, receive } = self;
+        if receive.is_some() {
+            (path, methods, exempt, limits, idempotency, timeouts, receive).serialize(serializer)
+        } else if !is_default(timeouts) {
+            (path, methods, exempt, limits, idempotency, timeouts).serialize(serializer)
+        } else {
+            (path, methods, exempt, limits, idempotency).serialize(serializer)
+        }
+    }
 }
 
 /// The timeouts that a route sets.
@@ -188,6 +205,9 @@ impl GateSpec {
 
     /// Names something in this gate that only nodes of a newer format than 2 understand, and that format.
     pub fn needs(&self) -> Option<(&'static str, Format)> {
+        if self.receiving().next().is_some() {
+            return Some(("receive", Capability::Inboxes.format()));
+        }
         let frees_503 = |route: &RouteSpec| route.idempotency.as_ref().is_some_and(|keyed| keyed.frees.contains(&503));
         let of_limit = |has: fn(&LimitOptions) -> bool| self.limits().any(|limit| has(&limit.options));
         let features = [
@@ -260,14 +280,7 @@ impl Found<'_, '_> {
             let key = limit.key.fill(secret, |slot| {
                 let value = match &slot.part {
                     Part::Account => account.as_ref().map(|account| Cow::Borrowed(account.as_str())),
-                    Part::Client => Some(Cow::Borrowed(parts.client())),
-                    Part::Route => Some(Cow::Borrowed(self.route.path.as_str())),
-                    Part::Path(name) => {
-                        let position = self.route.path.position(name);
-                        let segment = position.and_then(|position| self.path.segments.get(position));
-                        segment.map(|segment| Cow::Borrowed(segment.as_ref()))
-                    }
-                    part => find(parts, part)?,
+                    part => self.value(part, parts)?,
                 };
                 // A client that leaves a part out, or blank, gets a bucket of its own.
                 Ok(value.and_then(|value| slot.filter(value, secret)).unwrap_or_else(|| {
@@ -280,6 +293,24 @@ impl Found<'_, '_> {
             checks.push(check);
         }
         Ok(Plan { account, checks, missing })
+    }
+
+    /// Fills a template. Returns `None` if the request lacks one of its parts, or has it twice.
+    pub fn fill(&self, template: &KeyTemplate, parts: &impl Parts, secret: &HashSecret) -> Option<String> {
+        let value = |slot: &Slot| slot.filter(self.value(&slot.part, parts).ok()??, secret);
+        template.fill(secret, |slot| value(slot).ok_or(())).ok()
+    }
+
+    fn value<'v>(&'v self, part: &Part, parts: &'v impl Parts) -> Result<Option<Cow<'v, str>>, PlanError> {
+        Ok(match part {
+            Part::Client => Some(Cow::Borrowed(parts.client())),
+            Part::Route => Some(Cow::Borrowed(self.route.path.as_str())),
+            Part::Path(name) => {
+                let segment = self.route.path.position(name).and_then(|position| self.path.segments.get(position));
+                segment.map(|segment| Cow::Borrowed(segment.as_ref()))
+            }
+            part => find(parts, part)?,
+        })
     }
 
     fn account(&self, parts: &impl Parts, secret: &HashSecret) -> Result<Account, PlanError> {
@@ -330,7 +361,15 @@ mod tests {
     fn route(methods: &[&str], path: &str, limits: Vec<LimitSpec>) -> RouteSpec {
         let methods = methods.iter().map(|method| (*method).to_owned()).collect();
         let path = Pattern::parse(path).expect(path);
-        RouteSpec { path, methods, exempt: limits.is_empty(), limits, idempotency: None, timeouts: Timeouts::default() }
+        RouteSpec {
+            path,
+            methods,
+            exempt: limits.is_empty(),
+            limits,
+            idempotency: None,
+            timeouts: Timeouts::default(),
+            receive: None,
+        }
     }
 
     /// A login route, payments with keys, and everything else.

@@ -100,9 +100,9 @@ impl HashSecret {
     }
 
     /// 32 hexadecimal digits.
-    fn hash(&self, text: &str) -> String {
+    pub fn hash(&self, text: impl AsRef<[u8]>) -> String {
         let mut mac = Hmac::<Sha256>::new_from_slice(self.0.as_ref()).expect("HMAC takes keys of any length");
-        mac.update(text.as_bytes());
+        mac.update(text.as_ref());
         mac.finalize().into_bytes()[..16].iter().map(|byte| format!("{byte:02x}")).collect()
     }
 }
@@ -145,6 +145,12 @@ impl KeyTemplate {
             Piece::Text(_) => None,
             Piece::Slot(slot) => Some(slot),
         })
+    }
+
+    /// Returns whether it has a part, and only such that a provider's request can have on any route.
+    pub fn is_of_event(&self) -> bool {
+        let is_of_event = |slot: &Slot| matches!(slot.part, Part::Body(_) | Part::Header(_) | Part::Query(_));
+        self.slots().next().is_some() && self.slots().all(is_of_event)
     }
 
     pub(super) fn has(&self, part: &Part) -> bool {
@@ -218,7 +224,7 @@ impl Slot {
             value = match filter {
                 // The hash of nothing would look like a value.
                 Filter::Hash if value.is_empty() => return None,
-                Filter::Hash => Cow::Owned(secret.hash(&value)),
+                Filter::Hash => Cow::Owned(secret.hash(value.as_bytes())),
                 Filter::Lower => Cow::Owned(value.to_lowercase()),
                 Filter::Trim => Cow::Owned(value.trim().to_owned()),
             };

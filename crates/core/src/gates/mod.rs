@@ -1,7 +1,8 @@
 //! Gates: what happens to a request before it reaches the API behind a node.
 //!
 //! A gate has an ordered list of routes. The first one that fits a request says against which limits the request counts,
-//! and whether it has an idempotency key. Nothing here knows HTTP: the server passes the parts of a request as text.
+//! whether it has an idempotency key, or whether it is a webhook to be stored. Nothing here knows HTTP: the server passes
+//! the parts of a request as text.
 
 pub mod bounds;
 mod check;
@@ -10,6 +11,7 @@ mod key;
 mod limit;
 mod path;
 mod pattern;
+mod receive;
 mod values;
 
 /// A gate's name. The same names are allowed as for policies.
@@ -23,4 +25,5 @@ pub use key::{HashSecret, KeyTemplate, Part, Parts, TemplateError, Twice};
 pub use limit::{CostSource, LimitOptions, LimitSpec};
 pub use path::{PathError, Spelling};
 pub use pattern::{Pattern, PatternError};
+pub use receive::{ReceiveSpec, SignedBy};
 pub use values::{cookie_value, form_value, is_field, json_value};

@@ -9,6 +9,7 @@ use crate::{
     },
     gates::{GateName, GateSpec, HashSecret, bounds::GATES_MAX},
     rows::{ReadRows, Rows, RowsError, Table, decode, read},
+    webhooks::{Replacement, Use},
 };
 
 /// The size of one page of the list, so that an answer fits into a frame between nodes.
@@ -99,6 +100,26 @@ pub(super) fn delete(rows: &mut dyn Rows, name: &GateName) -> Result<GateReply, 
     let (Some(_), Some(head)) = (rows.get(Table::State, &key)?, head(rows)?) else { return Ok(GateReply::NotFound) };
     rows.delete(Table::State, key);
     Ok(GateReply::Deleted { revision: next_revision(rows, &head.secret)? })
+}
+
+/// Replaces secrets of a gate by the same ones under another key, and returns how many.
+pub(crate) fn replace_secrets(
+    rows: &mut dyn Rows,
+    name: &GateName,
+    replacements: &[Replacement],
+) -> Result<u32, RowsError> {
+    let key = keys::gate(name.as_str());
+    let (Some(mut gate), Some(head)) = (read::<Gate>(rows, &key)?, head(rows)?) else { return Ok(0) };
+    let mut replaced = 0;
+    for secret in gate.spec.secrets_mut() {
+        if let Some(replacement) = replacements.iter().find(|it| it.fits(Use::Receiving, secret)) {
+            *secret = replacement.new.clone();
+            replaced += 1;
+        }
+    }
+    gate.revision = next_revision(rows, &head.secret)?;
+    rows.put(Table::State, key, codec::encode(&gate));
+    Ok(replaced)
 }
 
 pub(super) fn next_revision(rows: &mut dyn Rows, secret: &HashSecret) -> Result<u64, RowsError> {

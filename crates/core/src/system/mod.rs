@@ -9,6 +9,7 @@ mod policies;
 
 pub use domains::Domain;
 pub use gate_set::{GateSet, gates_newer};
+pub(crate) use gates::replace_secrets as replace_gate_secrets;
 pub use gates::{Gate, GatePage, GateReply, GatesHead};
 pub(crate) use gates::{gates, head as gates_head};
 pub(crate) use layout::layout;

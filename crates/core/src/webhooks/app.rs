@@ -138,6 +138,9 @@ pub(super) fn delete(tx: &mut WebhookTx<'_>, app: &AppRef) -> Changed {
     if let Some(uid) = &found.row.uid {
         tx.delete(keys::app_uid(uid.as_str()));
     }
+    if let Some(inbox) = &found.row.inbox {
+        tx.delete(keys::inbox(inbox.as_str()));
+    }
     tx.delete(keys::app(found.id));
     for subscriber in tx.subscribers.of(tx.rows, found.id)?.iter() {
         let endpoint = EndpointKey { app: found.id, endpoint: subscriber.id };
@@ -160,7 +163,8 @@ pub(super) fn create(
     if let Some(uid) = &uid {
         tx.put(keys::app_uid(uid.as_str()), &id);
     }
-    let row = AppRow { uid, spec, created_wall_ms: stamp.wall_ms, updated_wall_ms: stamp.wall_ms, endpoints: 0 };
+    let (created_wall_ms, updated_wall_ms) = (stamp.wall_ms, stamp.wall_ms);
+    let row = AppRow { uid, spec, created_wall_ms, updated_wall_ms, endpoints: 0, inbox: None };
     tx.put(keys::app(id), &row);
     Ok(StoredApp { id, row })
 }

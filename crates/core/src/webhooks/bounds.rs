@@ -43,6 +43,14 @@ pub const COMPLETION_PAYLOAD_BYTES_MAX: usize = PAYLOAD_BYTES_MAX;
 /// Deliveries of these messages, because one entry has all of them.
 pub const COMPLETION_DELIVERIES_MAX: usize = 4_000;
 
+/// The body of a received event. Meta sends up to 3 MB, and an entry of the log may have 4 MiB.
+pub const RECEIVED_BYTES_MAX: usize = 3 << 20;
+/// The ids of received events are kept at least this long, because people can make Stripe resend an event for 30 days.
+pub const RECEIVED_RETENTION_US_MIN: u64 = 30 * 86_400_000_000;
+/// The inboxes of a gate that one shard lists, and the due events that it counts in each.
+pub const INBOXES_LISTED_MAX: usize = 250;
+pub const WAITING_COUNTED_MAX: usize = 1_000;
+
 /// The size of a secret before base64. Standard Webhooks asks for 24 to 64 bytes; Svix accepts up to 75.
 pub const SECRET_BYTES_MIN: usize = 24;
 pub const SECRET_BYTES_MAX: usize = 75;

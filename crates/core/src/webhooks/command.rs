@@ -11,8 +11,9 @@ use super::{
     endpoint::{CreateEndpoint, DeleteEndpoint, EndpointView, PatchEndpoint, PutEndpoint, RotateSecret, SetHeaders},
     event_type::{EventTypeChange, EventTypeView},
     id::{Nonce, PortalTokenId},
+    inbox::{self, Receive},
     job::{ChangeJob, JobView, StartJob, Which},
-    message::{ExpungeAttempt, ExpungeMessage, MessageView, Publish},
+    message::{ExpungeAttempt, ExpungeMessage, MessageView, NewMessage, Publish},
     names::{AppRef, Name},
     ordering::Skip,
     polling::MoveConsumer,
@@ -84,6 +85,7 @@ pub enum Action {
     },
     /// On the system shard.
     EventType(EventTypeChange),
+    Receive(Receive),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -168,6 +170,8 @@ pub enum Refusal {
     TwoCredentials,
     /// The call needs a format to which the shard has not risen yet.
     NotRisen,
+    /// The application is that of an inbox, which only its gate configures.
+    OfInbox,
 }
 
 impl WebhookCommand {
@@ -212,7 +216,7 @@ impl WebhookCommand {
 
     fn act(&self, tx: &mut WebhookTx<'_>) -> Result<WebhookReply, RowsError> {
         let stamp = Stamp { nonce: self.nonce, wall_ms: self.wall_ms, trace: self.trace };
-        let done = match &self.action {
+        let done = inbox::expect_allowed(tx, &self.action).and_then(|()| match &self.action {
             Action::CreateApp(create) => create.apply(tx, stamp),
             Action::PutApp(put) => put.apply(tx, stamp),
             Action::PatchApp(patch) => patch.apply(tx, stamp),
@@ -234,16 +238,21 @@ impl WebhookCommand {
             Action::CreatePortalToken(create) => create.apply(tx, stamp),
             Action::DeletePortalToken { token } => portal::delete(tx, *token),
             Action::EventType(change) => change.apply(tx, stamp),
-        };
+            Action::Receive(receive) => receive.apply(tx, stamp),
+        });
         done.or_else(|stop| Ok(WebhookReply::Refused(stop.refusal()?)))
     }
 }
 
 impl Action {
-    /// The application that it names; `None` for event types, jobs, tokens that are withdrawn, and a new application.
+    /// The application that it names; `None` for event types, jobs, inboxes, tokens that are withdrawn, and a new application.
     pub fn app(&self) -> Option<&AppRef> {
         Some(match self {
-            Action::CreateApp(_) | Action::EventType(_) | Action::ChangeJob(_) | Action::DeletePortalToken { .. } => {
+            Action::CreateApp(_)
+            | Action::Receive(_)
+            | Action::EventType(_)
+            | Action::ChangeJob(_)
+            | Action::DeletePortalToken { .. } => {
                 return None;
             }
             Action::PutApp(PutApp { app, .. })
@@ -272,12 +281,21 @@ impl Action {
             Action::StartJob(StartJob { which: Which::Chosen { .. }, .. }) => {
                 return Capability::ChosenMessages.format();
             }
+            Action::Receive(_) => return Capability::Inboxes.format(),
             Action::PutApp(PutApp { app: AppRef::Uid(uid), uid: None, .. }) => Some(uid),
             Action::CreateApp(CreateApp { uid, .. }) | Action::PutApp(PutApp { uid, .. }) => uid.as_ref(),
             Action::PatchApp(PatchApp { patch, .. }) => patch.uid.as_ref().and_then(Option::as_ref),
             _ => None,
         };
         uid.map(Name::format_as_app_uid).max(self.app().map(AppRef::format)).unwrap_or_default()
+    }
+
+    /// The message that it stores.
+    pub fn message(&self) -> Option<&NewMessage> {
+        match self {
+            Action::Publish(Publish { message, .. }) | Action::Receive(Receive { message, .. }) => Some(message),
+            _ => None,
+        }
     }
 
     /// Whether it removes data.

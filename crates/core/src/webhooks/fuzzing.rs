@@ -27,6 +27,7 @@ pub fn row(kind: Kind, row: &[u8]) -> bool {
         Kind::Ids => survives::<LastId>(row).is_some(),
         Kind::App => survives::<AppRow>(row).is_some(),
         Kind::AppUid => survives::<AppId>(row).is_some(),
+        Kind::Inbox => survives::<super::EndpointKey>(row).is_some(),
         Kind::Endpoint => survives::<EndpointRow>(row).is_some(),
         Kind::EndpointUid | Kind::AttemptOfEndpoint | Kind::Numbered => survives::<MessageId>(row).is_some(),
         Kind::EndpointState => survives::<EndpointState>(row).is_some(),

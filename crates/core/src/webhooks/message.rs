@@ -8,6 +8,7 @@ use super::{
     command::{Changed, Refusal, Stamp, WebhookReply},
     dispatch::EndpointKey,
     id::{AppId, DeliveryAttemptId, EndpointId, MessageId},
+    inbox::Arrivals,
     names::{AppRef, EndpointRef, MessageRef, Name},
     outcome::DeliveryStatus,
     rows::{AttemptRow, DeliveryRow, Digest, EventIdRow, MessageRow},
@@ -103,6 +104,9 @@ pub struct MessageView {
     /// `None` if it was not requested, or is removed already.
     pub payload: Option<Bytes>,
     pub ordering_key: Option<String>,
+    /// From format 4 on: it is an event in an inbox.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub arrivals: Option<Arrivals>,
 }
 
 impl Publish {
@@ -159,6 +163,19 @@ impl NewMessage {
         retention_us: u64,
         only: Option<EndpointId>,
     ) -> Result<MessageView, RowsError> {
+        self.store(tx, app, stamp, retention_us, only, None)
+    }
+
+    /// Does the same, also for an event in an inbox, which has `arrivals`.
+    pub(super) fn store(
+        &self,
+        tx: &mut WebhookTx<'_>,
+        app: AppId,
+        stamp: Stamp,
+        retention_us: u64,
+        only: Option<EndpointId>,
+        arrivals: Option<Arrivals>,
+    ) -> Result<MessageView, RowsError> {
         let id = MessageId(tx.next_id(stamp.nonce)?);
         let expires_at = tx.now.plus_us(retention_us);
         let payload_bytes = u32::try_from(self.payload.len()).unwrap_or(u32::MAX);
@@ -172,9 +189,12 @@ impl NewMessage {
             payload_expires_at: self.payload_retention_us.map(|us| tx.now.plus_us(us)).filter(|at| *at < expires_at),
             ordering_key: self.ordering_key.clone(),
             payload_bytes: Some(payload_bytes),
+            arrivals,
         };
         if let Some(event_id) = &self.event_id {
-            let known = EventIdRow { message: id, digest: self.digest() };
+            // An inbox never compares contents.
+            let digest = if arrivals.is_some() { Digest::default() } else { self.digest() };
+            let known = EventIdRow { message: id, digest };
             tx.put(keys::event_id(app, event_id.as_str()), &known);
         }
         tx.rows.put(Table::State, keys::payload(app, id), self.payload.clone());
@@ -282,6 +302,7 @@ impl MessageRow {
             created_wall_ms: self.created_wall_ms,
             payload: None,
             ordering_key: self.ordering_key.clone(),
+            arrivals: self.arrivals,
         }
     }
 

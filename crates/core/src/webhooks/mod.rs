@@ -16,6 +16,7 @@ mod expire;
 pub mod fuzzing;
 mod gate_event;
 mod id;
+mod inbox;
 mod job;
 mod last_answer;
 mod message;
@@ -28,6 +29,7 @@ mod polling;
 mod portal;
 mod query;
 mod read;
+mod received_request;
 mod reencrypt;
 mod removable;
 mod resend;
@@ -53,6 +55,7 @@ pub use endpoint::{
 pub use event_type::{EventTypeChange, EventTypePatch, EventTypeSpec, EventTypeView, ValidatedTypes, validated_types};
 pub use gate_event::GateEvent;
 pub use id::{AppId, DeliveryAttemptId, EndpointId, Id, JobId, MessageId, Nonce, PortalTokenId};
+pub use inbox::{Arrivals, Inbox, InboxName, InboxView, Receive};
 pub use job::{AHEAD_MAX, ChangeJob, JobState, JobView, PIECE_SENT_MAX, StartJob, Which};
 pub(crate) use message::Earlier;
 pub use message::{ExpungeAttempt, ExpungeMessage, MessageView, NewMessage, Publish, endpoints_of};
@@ -72,6 +75,7 @@ pub use query::{
     WebhookQuery,
 };
 pub(crate) use read::answer;
+pub use received_request::ReceivedRequest;
 pub(crate) use reencrypt::sealed_values;
 pub use reencrypt::{ConfidentialPage, Reencrypt, Replacement, confidential};
 pub use resend::Resend;

@@ -338,11 +338,13 @@ impl RecordOutcomes {
     ) -> Result<(), RowsError> {
         let stamp = self.stamp(outcome);
         let endpoint = EndpointKey { app: outcome.app, endpoint: outcome.endpoint };
-        if let Some(notice) = outcome.notice() {
+        let is_of_inbox = subscriber.row.spec.is_of_inbox();
+        if let Some(notice) = outcome.notice(if is_of_inbox { INBOX_FAILING_AFTER } else { FAILING_AFTER }) {
             let about = AboutEndpoint::read(tx.rows, endpoint, subscriber.row.uid.as_ref())?;
             notice(about_attempt(tx, about, outcome, attempt)?).publish(tx, stamp, self.retention_us)?;
         }
-        let Some(failing) = failing.filter(|_| !subscriber.row.spec.disabled) else { return Ok(()) };
+        // An inbox is never disabled, because its events would be withheld.
+        let Some(failing) = failing.filter(|_| !subscriber.row.spec.disabled && !is_of_inbox) else { return Ok(()) };
         let for_too_long = tx.now.since_us(failing.since) >= self.disable_after_us;
         if verdict == Verdict::Gone || (verdict == Verdict::Exhausted && for_too_long) {
             let mut row = subscriber.row.clone();
@@ -380,6 +382,8 @@ fn about_attempt(
 
 /// After this many failures, the owner of the cluster is told that a delivery fails.
 const FAILING_AFTER: u16 = 4;
+/// An inbox retries sooner. So many failures take four minutes, which is longer than a restart of its upstream.
+const INBOX_FAILING_AFTER: u16 = 10;
 
 /// The rows that an outcome changes, also in a queue, and the rows of a notice to the largest number of operational endpoints.
 const ROWS: usize = 10;
@@ -388,17 +392,18 @@ pub(crate) const NOTICE_ROWS: usize = 6 + 3 * OPERATIONAL_ENDPOINTS_MAX as usize
 impl DeliveryOutcome {
     /// About how many rows it changes at most.
     pub fn rows_estimate(&self) -> usize {
-        let is_told = self.notice().is_some() || self.verdict == Verdict::Gone;
+        let is_told =
+            self.notice(FAILING_AFTER).or(self.notice(INBOX_FAILING_AFTER)).is_some() || self.verdict == Verdict::Gone;
         if is_told { ROWS + NOTICE_ROWS } else { ROWS }
     }
 
     /// What operational endpoints are told about the attempt.
-    fn notice(&self) -> Option<fn(AboutAttempt) -> Notice> {
+    fn notice(&self, failing_after: u16) -> Option<fn(AboutAttempt) -> Notice> {
         match self.verdict {
-            Verdict::Retry { .. } if self.tries_before.saturating_add(1) == FAILING_AFTER => {
+            Verdict::Retry { .. } if self.tries_before.saturating_add(1) == failing_after => {
                 Some(Notice::AttemptFailing)
             }
-            Verdict::Succeeded if self.tries_before >= FAILING_AFTER => Some(Notice::AttemptRecovered),
+            Verdict::Succeeded if self.tries_before >= failing_after => Some(Notice::AttemptRecovered),
             Verdict::Exhausted | Verdict::Refused => Some(Notice::AttemptExhausted),
             Verdict::Succeeded | Verdict::Retry { .. } | Verdict::Gone => None,
         }

@@ -7,6 +7,7 @@ use super::{
     endpoint::{EndpointView, Headers},
     event_type::EventTypeView,
     id::{DeliveryAttemptId, EndpointId, Id, JobId, MessageId, PortalTokenId},
+    inbox::InboxView,
     job::JobView,
     message::MessageView,
     names::{AppRef, EndpointRef, MessageRef, Name},
@@ -16,7 +17,7 @@ use super::{
     portal::PortalTokenView,
     secret::Secret,
 };
-use crate::operation::answers;
+use crate::{gates::GateName, operation::answers};
 
 /// The position, direction and size of a page of a list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -173,6 +174,10 @@ pub enum WebhookQuery {
     Operational,
     /// Any shard: the revision of its operational endpoints.
     OperationalRevision,
+    /// The inboxes of a gate that are on this shard.
+    Inboxes {
+        gate: GateName,
+    },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -200,6 +205,7 @@ pub enum WebhookAnswer {
     Operational(CopyOperational),
     OperationalRevision(u64),
     NotFound(Missing),
+    Inboxes(Vec<InboxView>),
 }
 
 answers! {
@@ -225,6 +231,7 @@ answers! {
     Page<EventTypeView, Name> { WebhookAnswer::EventTypes(page) => page }
     Vec<Name> { WebhookAnswer::UnknownEventTypes(names) => names }
     CopyOperational { WebhookAnswer::Operational(copy) => copy }
+    Vec<InboxView> { WebhookAnswer::Inboxes(inboxes) => inboxes }
     u64 { WebhookAnswer::OperationalRevision(revision) => revision }
 }
 

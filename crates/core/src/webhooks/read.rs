@@ -9,6 +9,7 @@ use super::{
     dispatch::EndpointKey,
     event_type,
     id::{AppId, DeliveryAttemptId, EndpointId, Id, JobId, MessageId},
+    inbox,
     job::JobRow,
     message::MessageView,
     names::{AppRef, EndpointRef, MessageRef},
@@ -20,6 +21,7 @@ use super::{
         AttemptFilter, DeliveryView, EndpointMessageView, MessageFilter, Missing, Page, PageIn, Tally, WebhookAnswer,
         WebhookQuery,
     },
+    received_request::ReceivedRequest,
     rows::{AttemptRow, DeliveryRow, EndpointRow, MessageRow},
     transaction::{self, StoredApp, StoredEndpoint, find_endpoint, find_owner},
 };
@@ -63,6 +65,7 @@ impl WebhookQuery {
             | WebhookQuery::Tally { app, .. }
             | WebhookQuery::Poll { app, .. } => app,
             WebhookQuery::Apps { .. }
+            | WebhookQuery::Inboxes { .. }
             | WebhookQuery::Job { .. }
             | WebhookQuery::Jobs { .. }
             | WebhookQuery::PortalToken { .. }
@@ -78,6 +81,7 @@ impl WebhookQuery {
     pub fn is_list(&self) -> bool {
         match self {
             WebhookQuery::Apps { .. }
+            | WebhookQuery::Inboxes { .. }
             | WebhookQuery::Endpoints { .. }
             | WebhookQuery::Messages { .. }
             | WebhookQuery::AttemptsOfMessage { .. }
@@ -112,6 +116,7 @@ impl WebhookQuery {
             | WebhookQuery::UnknownEventTypes { .. }
             | WebhookQuery::Operational => shard.is_system(),
             WebhookQuery::Apps { .. }
+            | WebhookQuery::Inboxes { .. }
             | WebhookQuery::Job { .. }
             | WebhookQuery::Jobs { .. }
             | WebhookQuery::PortalToken { .. } => !shard.is_system(),
@@ -209,6 +214,7 @@ fn find(rows: &CountedRows<'_>, query: &WebhookQuery) -> ReadResult<WebhookAnswe
         WebhookQuery::UnknownEventTypes { names } => {
             WebhookAnswer::UnknownEventTypes(event_type::unknown(rows, names)?)
         }
+        WebhookQuery::Inboxes { gate } => WebhookAnswer::Inboxes(inbox::of_gate(rows, gate)?),
         WebhookQuery::Operational => WebhookAnswer::Operational(operational::all(rows)?),
         WebhookQuery::OperationalRevision => WebhookAnswer::OperationalRevision(operational::revision(rows)?),
     })
@@ -256,7 +262,8 @@ fn page<T>(
 
 fn apps(rows: &CountedRows<'_>, wanted: &PageIn) -> Result<Page<super::AppView>, RowsError> {
     page(rows, &Kind::App.prefix(), wanted, |id, key, value| {
-        Ok(Some((StoredApp { id: AppId(id), row: decode(key, value)? }.view(), 0)))
+        let app = StoredApp { id: AppId(id), row: decode(key, value)? };
+        Ok(app.row.inbox.is_none().then(|| (app.view(), 0)))
     })
 }
 
@@ -270,13 +277,18 @@ fn find_message(rows: &dyn ReadRows, app: AppId, message: &MessageRef) -> ReadRe
     Ok(transaction::find_message(rows, app, message)?.ok_or(Missing::Message)?)
 }
 
-fn payload(rows: &dyn ReadRows, app: AppId, id: MessageId) -> Result<Option<Bytes>, RowsError> {
-    rows.get(Table::State, &keys::payload(app, id))
+/// Returns the payload as JSON.
+fn payload(rows: &dyn ReadRows, app: AppId, id: MessageId, message: &MessageRow) -> Result<Option<Bytes>, RowsError> {
+    let row = keys::payload(app, id);
+    match message.arrivals {
+        Some(_) => Ok(read::<ReceivedRequest>(rows, &row)?.map(|request| request.to_json())),
+        None => rows.get(Table::State, &row),
+    }
 }
 
 fn message_view(rows: &dyn ReadRows, app: AppId, message: &MessageRef, with_payload: bool) -> ReadResult<MessageView> {
     let (id, row) = find_message(rows, app, message)?;
-    let payload = if with_payload { payload(rows, app, id)? } else { None };
+    let payload = if with_payload { payload(rows, app, id, &row)? } else { None };
     Ok(MessageView { payload, ..row.view(id) })
 }
 
@@ -293,7 +305,7 @@ fn messages(
             return Ok(None);
         }
         let id = MessageId(id);
-        let payload = if with_payload { payload(rows, app, id)? } else { None };
+        let payload = if with_payload { payload(rows, app, id, &row)? } else { None };
         let bytes = payload.as_ref().map_or(0, Bytes::len);
         Ok(Some((MessageView { payload, ..row.view(id) }, bytes)))
     })
@@ -323,7 +335,7 @@ fn messages_of_endpoint(
         if !is_wanted {
             return Ok(None);
         }
-        let payload = if with_payload { payload(rows, app, id)? } else { None };
+        let payload = if with_payload { payload(rows, app, id, &row)? } else { None };
         let bytes = payload.as_ref().map_or(0, Bytes::len);
         let message = MessageView { payload, ..row.view(id) };
         let next_attempt_wall_ms = delivery.due.filter(|_| !endpoint.row.spec.disabled).map(|due| due.wall_ms);

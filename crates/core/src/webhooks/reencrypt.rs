@@ -1,4 +1,4 @@
-//! Replaces the confidential values of endpoints by the same values under another key.
+//! Replaces the confidential values of endpoints and gates by the same values under another key.
 //!
 //! `apply` has no keys. So a node reads the values, encrypts them anew, and sends each with the one that it replaces. A
 //! value that somebody has changed in between stays as it is.
@@ -10,7 +10,9 @@ use super::{AppId, EndpointId, EndpointKey, Sealed, Use, operational, rows::Endp
 use crate::{
     codec::keys::{self, Kind},
     format::{Capability, Format},
+    gates::GateName,
     rows::{ReadRows, RowsError, Table, corrupt, decode, read},
+    system,
 };
 
 const PAGE_ROWS: usize = 256;
@@ -26,6 +28,9 @@ pub struct ConfidentialPage {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reencrypt {
     pub endpoints: Vec<(EndpointKey, Vec<Replacement>)>,
+    /// From format 4 on, and only on the system shard.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gate: Option<(GateName, Vec<Replacement>)>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,7 +45,10 @@ impl Reencrypt {
         if !Format::of(tx.rows)?.has(Capability::Reencryption) {
             return Ok(None);
         }
-        let mut replaced = 0;
+        let mut replaced = match &self.gate {
+            Some((gate, replacements)) => system::replace_gate_secrets(tx.rows, gate, replacements)?,
+            None => 0,
+        };
         for (endpoint, replacements) in &self.endpoints {
             let Some(mut row) = read::<EndpointRow>(tx.rows, &keys::endpoint(*endpoint))? else { continue };
             for (of, value) in values(&mut row) {
@@ -60,13 +68,14 @@ impl Reencrypt {
 }
 
 impl Replacement {
-    fn fits(&self, of: Use, value: &Sealed) -> bool {
+    pub(crate) fn fits(&self, of: Use, value: &Sealed) -> bool {
         self.of == of && self.old == *value && self.new.value_len() == value.value_len()
     }
 }
 
 fn values(row: &mut EndpointRow) -> impl Iterator<Item = (Use, &mut Sealed)> {
-    let secrets = row.former.iter_mut().map(|former| &mut former.secret).chain([&mut row.secret]);
+    let used = (!row.spec.is_of_inbox()).then_some(&mut row.secret);
+    let secrets = row.former.iter_mut().map(|former| &mut former.secret).chain(used);
     let headers = row.headers.values_mut().map(|value| (Use::Header, value));
     let password = row.spec.password.iter_mut().map(|value| (Use::Password, value));
     secrets.map(|secret| (Use::Signing, secret.key_mut())).chain(headers).chain(password)

@@ -9,6 +9,7 @@ use super::{
     endpoint::{EndpointSpec, Headers},
     event_type::EventTypeSpec,
     id::{EndpointId, JobId, MessageId},
+    inbox::{Arrivals, Inbox},
     names::Name,
     ordering::QueueId,
     outcome::{AttemptStatus, DeliveryStatus, ReceiverAnswer},
@@ -34,6 +35,9 @@ pub(super) struct AppRow {
     pub created_wall_ms: u64,
     pub updated_wall_ms: u64,
     pub endpoints: u32,
+    /// From format 4 on: it belongs to no account, and keeps the events of this inbox.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub inbox: Option<Inbox>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -92,6 +96,9 @@ pub(super) struct MessageRow {
     /// The size of its payload. `None` once that is removed.
     #[serde(default)]
     pub payload_bytes: Option<u32>,
+    /// From format 4 on: it is an event in an inbox.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub arrivals: Option<Arrivals>,
 }
 
 /// The message of an event id.

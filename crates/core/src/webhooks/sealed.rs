@@ -33,6 +33,8 @@ pub enum Use {
     Signing,
     Header,
     Password,
+    /// A secret that a gate shares with a provider of webhooks. Format 4.
+    Receiving,
 }
 
 impl Sealed {

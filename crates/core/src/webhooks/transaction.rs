@@ -47,7 +47,10 @@ pub(super) struct StoredEndpoint {
 impl StoredApp {
     /// Whether it is the application of this account.
     pub(super) fn is_of(&self, account: &str) -> bool {
-        self.row.uid.as_ref().map_or_else(|| AppId::parse(account) == Some(self.id), |uid| uid.as_str() == account)
+        match &self.row.uid {
+            Some(uid) => uid.as_str() == account,
+            None => self.row.inbox.is_none() && AppId::parse(account) == Some(self.id),
+        }
     }
 
     pub(super) fn view(&self) -> AppView {
@@ -196,7 +199,7 @@ pub(super) fn find_app_id(rows: &(impl ReadRows + ?Sized), app: &AppRef) -> Resu
 /// The owner of operational endpoints. Its row only counts them.
 fn cluster_itself() -> AppRow {
     let spec = AppSpec { name: String::new(), rate_limit: None, metadata: Default::default() };
-    AppRow { uid: None, spec, created_wall_ms: 0, updated_wall_ms: 0, endpoints: 0 }
+    AppRow { uid: None, spec, created_wall_ms: 0, updated_wall_ms: 0, endpoints: 0, inbox: None }
 }
 
 /// The application of an account: the one with this uid, or the one with this id if it has no uid.

@@ -36,6 +36,7 @@ fn spec(host: &str) -> GateSpec {
         limits: vec![limit],
         idempotency: Some(keyed),
         timeouts: Default::default(),
+        receive: None,
     };
     GateSpec {
         upstream: "http://127.0.0.1:8080".into(),

@@ -4,6 +4,7 @@
 //! - [`routes`]: the operations that configure gates, and that proxies ask
 //! - [`tokens`]: JSON Web Tokens that say who calls
 //! - [`keyed`]: requests with an idempotency key; [`leases`]: requests that hold slots or estimates
+//! - [`receiving`]: webhooks, which are stored and handed on later
 //! - [`apis`]: requests to the [`servers`] of APIs, over [`connections`]; [`silence`]: their timeouts
 //! - [`headers`], [`limit_headers`], [`cors`]: what is passed on and added; [`refusal`]: the gate's own errors
 
@@ -16,6 +17,7 @@ mod keyed;
 mod leases;
 mod limit_headers;
 mod multipart;
+pub mod receiving;
 mod refusal;
 pub mod routes;
 mod servers;
@@ -58,7 +60,8 @@ use onceward_http::{
 };
 use onceward_shard::OsEntropy;
 use onceward_trace::{Span, SpanKind};
-use servers::Turns;
+use receiving::Reception;
+pub(crate) use servers::Turns;
 pub use servers::causes;
 use silence::Idling;
 use tokio::{
@@ -85,7 +88,6 @@ struct Passage {
     open_calls: Arc<Semaphore>,
     calls: TaskTracker,
     leases: Leases,
-    turns: Turns,
 }
 
 /// A request that its limits have admitted.
@@ -111,7 +113,7 @@ impl Gatekeeper {
         let open_calls = Arc::new(Semaphore::new(gateway.settings.max_open_calls as usize));
         let calls = TaskTracker::new();
         let leases = Leases::new(calls.clone());
-        Gatekeeper(Arc::new(Passage { gateway, scheme, open_calls, calls, leases, turns: Turns::default() }))
+        Gatekeeper(Arc::new(Passage { gateway, scheme, open_calls, calls, leases }))
     }
 
     /// Waits for the calls that the node makes to APIs for requests with keys or leases. Nobody else could end them.
@@ -140,6 +142,7 @@ impl Gatekeeper {
         let outcome = match response.extensions().get::<Problem>() {
             Some(problem) => problem.code.as_str(),
             None if response.headers().contains_key(REPLAYED) => "replayed",
+            None if response.headers().contains_key(receiving::MESSAGE_ID) => "received",
             None => "passed",
         };
         traced.rename("gate");
@@ -172,6 +175,23 @@ impl Front for Gatekeeper {
     }
 }
 
+impl Gateway {
+    /// The servers that this node's settings allow, in the order in which this request tries them.
+    fn target(&self, gate: &Gate, route: &RouteSpec) -> Result<Target, Problem> {
+        let allowed = gate.spec.servers().filter_map(|upstream| {
+            self.apis.server(upstream).map_err(|why| warn!(upstream, "a gate's upstream must be {why}")).ok()
+        });
+        let mut servers: Vec<_> = allowed.collect();
+        if servers.is_empty() {
+            let detail = "not applied: this node may not call the API behind this gate; its log says why";
+            return Err(Problem::unavailable(detail));
+        }
+        self.turns.take(&gate.name, &mut servers);
+        let [connect_timeout, timeout] = [route.connect_ms(), route.response_ms()].map(Duration::from_millis);
+        Ok(Target { servers, connect_timeout, timeout })
+    }
+}
+
 impl Passage {
     async fn pass(
         &self,
@@ -201,6 +221,10 @@ impl Passage {
         let sender = Sender::new(&frontend.settings, peer, &head);
         let visit = Visit { gateway: &self.gateway, gates: &gates, gate, head: &head, sender };
         let found = visit.find()?;
+        if let Some(spec) = &found.route.receive {
+            let headers = headers::to_api(&head, &[], sender, self.scheme, request_id);
+            return Box::pin(Reception { visit: &visit, found: &found, spec }.answer(headers, body)).await;
+        }
         let (body, read) = match found.reads_body() {
             true => {
                 // Its parts can't be read, so it would get around their limits.
@@ -229,7 +253,7 @@ impl Passage {
     ) -> Result<Response, Problem> {
         let (&Visit { gate, head, sender, .. }, Admitted { request_id, account, body, read, tab }) = (visit, admitted);
         let (frontend, body_bytes_max) = (&self.gateway.api.frontend, self.gateway.settings.max_body_bytes as usize);
-        let target = self.target(gate, found.route)?;
+        let target = self.gateway.target(gate, found.route)?;
         let mut headers = headers::to_api(head, &found.headers().collect::<Vec<_>>(), sender, self.scheme, request_id);
         if gate.spec.options.host_header == HostHeader::Upstream {
             headers.remove(header::HOST);
@@ -264,21 +288,6 @@ impl Passage {
         }
         headers::frame(&mut headers, &head.method, &body);
         self.pass_on(&target, found.route, request_to(&head.method, &head.uri, headers, body), tab).await
-    }
-
-    /// The servers that this node's settings allow, in the order in which this request tries them.
-    fn target(&self, gate: &Gate, route: &RouteSpec) -> Result<Target, Problem> {
-        let allowed = gate.spec.servers().filter_map(|upstream| {
-            self.gateway.apis.server(upstream).map_err(|why| warn!(upstream, "a gate's upstream must be {why}")).ok()
-        });
-        let mut servers: Vec<_> = allowed.collect();
-        if servers.is_empty() {
-            let detail = "not applied: this node may not call the API behind this gate; its log says why";
-            return Err(Problem::unavailable(detail));
-        }
-        self.turns.take(&gate.name, &mut servers);
-        let [connect_timeout, timeout] = [route.connect_ms(), route.response_ms()].map(Duration::from_millis);
-        Ok(Target { servers, connect_timeout, timeout })
     }
 
     /// Runs a request with a key in a task of its own, which goes on if the client leaves.

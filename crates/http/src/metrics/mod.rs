@@ -64,6 +64,12 @@ struct DegradedLabels {
     degraded: &'static str,
 }
 
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct InboxLabels {
+    inbox: String,
+    outcome: &'static str,
+}
+
 /// What the API counts.
 pub struct Metrics {
     registry: Registry,
@@ -76,6 +82,7 @@ pub struct Metrics {
     messages: Family<OutcomeLabels, Counter>,
     gates: Family<OutcomeLabels, Histogram>,
     gate_costs: Family<OutcomeLabels, Counter>,
+    received: Family<InboxLabels, Counter>,
     envoy: Family<OutcomeLabels, Histogram>,
     unknown_domains: Family<[(&'static str, String); 1], Counter>,
     certificates: Family<[(&'static str, String); 1], Gauge>,
@@ -84,6 +91,8 @@ pub struct Metrics {
     pub refused_connections: Counter,
     pub backups_failed: Counter,
     pub gate_settlements_failed: Counter,
+    /// It has no labels, so that it exists before its first increase, and an alert sees that one.
+    pub received_too_large: Counter,
 }
 
 impl Default for Metrics {
@@ -118,7 +127,7 @@ impl Default for Metrics {
         let gates = Family::<OutcomeLabels, Histogram>::new_with_constructor(|| Histogram::new(LATENCY_BOUNDS_S));
         registry.register(
             "gate_request_duration_seconds",
-            "Time from the head of a request at a gate to the head of its answer, by outcome: passed, replayed, or the \
+            "Time from the head of a request at a gate to the head of its answer, by outcome: passed, replayed, received, or the \
              code of the refusal",
             gates.clone(),
         );
@@ -134,6 +143,19 @@ impl Default for Metrics {
             "gate_settlements_failed",
             "Calls through a gate whose leases could not be settled, so that they expire",
             gate_settlements_failed.clone(),
+        );
+        let received = Family::<InboxLabels, Counter>::default();
+        registry.register(
+            "received_requests",
+            "Requests to the routes that receive webhooks, by inbox and outcome: stored, duplicate, handshake, wrong_header, \
+             wrong_secret, wrong_time, too_large or failed",
+            received.clone(),
+        );
+        let received_too_large = Counter::default();
+        registry.register(
+            "received_too_large",
+            "Webhooks that a gate has refused because their bodies are over 3 MiB, so that their events may be lost",
+            received_too_large.clone(),
         );
         let envoy = Family::<OutcomeLabels, Histogram>::new_with_constructor(|| Histogram::new(LATENCY_BOUNDS_S));
         registry.register(
@@ -186,6 +208,8 @@ impl Default for Metrics {
             gates,
             gate_costs,
             gate_settlements_failed,
+            received,
+            received_too_large,
             envoy,
             unknown_domains,
             refused_in_flight,
@@ -237,6 +261,11 @@ impl Metrics {
     /// Counts how a gate has learned the cost of a call.
     pub fn read_gate_cost(&self, outcome: &'static str) {
         self.gate_costs.get_or_create(&OutcomeLabels { outcome }).inc();
+    }
+
+    /// Counts a request to a route that receives webhooks.
+    pub fn received(&self, inbox: &str, outcome: &'static str) {
+        self.received.get_or_create(&InboxLabels { inbox: inbox.to_owned(), outcome }).inc();
     }
 
     /// Counts an answer to an Envoy.

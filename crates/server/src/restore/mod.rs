@@ -14,6 +14,7 @@ use onceward_core::{
     format::{Capability, Format},
     restore::Restored,
 };
+use onceward_dispatch::Use;
 use onceward_settings::Settings;
 use onceward_shard::{NewCluster, OsEntropy, PeerConfig, Restoration};
 use onceward_storage::Unfinished;
@@ -64,6 +65,11 @@ fn now_ms(old_cluster_ms: u64) -> Result<u64, Failure> {
 /// Decrypts every confidential value of a loaded shard, which also finds a wrong secret under the right id.
 fn check_secrets(restoration: &Restoration, shard: ShardId, settings: &Settings) -> Result<(), Failure> {
     let (vault, mut after) = (settings.webhooks.vault(), None);
+    for gate in if shard.is_system() { restoration.gates().map_err(failed)? } else { Vec::new() } {
+        if let Some(why) = gate.spec.secrets().find_map(|secret| vault.open(Use::Receiving, secret).err()) {
+            return Err(failed(format!("webhooks.keys can't decrypt a secret of the gate {}: {why}", gate.name)));
+        }
+    }
     loop {
         let page = restoration.confidential(shard, after).map_err(failed)?;
         for (endpoint, values) in &page.endpoints {

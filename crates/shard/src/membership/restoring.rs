@@ -15,6 +15,7 @@ use onceward_core::{
     restore::{DataRewrite, Restored, Revisions, rewrite_system},
     rows::RowsError,
     seams::Entropy,
+    system::{Gate, gates_newer},
     webhooks::{ConfidentialPage, EndpointKey, confidential},
 };
 use onceward_storage::{Install, Room, ShardState, StateHash, StorageError, Store};
@@ -108,6 +109,11 @@ impl Restoration {
     /// Returns the confidential values of a loaded shard's next endpoints.
     pub fn confidential(&self, shard: ShardId, after: Option<EndpointKey>) -> Result<ConfidentialPage, RestoreError> {
         Ok(confidential(&self.open(shard)?, after)?)
+    }
+
+    /// Returns the gates of the loaded system shard.
+    pub fn gates(&self) -> Result<Vec<Gate>, RestoreError> {
+        Ok(gates_newer(&self.open(ShardId::SYSTEM)?, 0)?.map(|set| set.gates).unwrap_or_default())
     }
 
     /// Rewrites the rows, and makes the store that of a member. A shard that was not loaded begins empty. Returns the id of the new

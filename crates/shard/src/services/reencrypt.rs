@@ -1,4 +1,4 @@
-//! Encrypts the confidential values of all endpoints anew, page by page. The system shard comes first, because data shards
+//! Encrypts the confidential values of all gates and endpoints anew, page by page. The system shard comes first, because data shards
 //! copy their operational endpoints from it.
 
 use onceward_core::{
@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use crate::{
     membership::formats,
     routing::{outcome::ServiceError, router::Router},
+    services::gates,
 };
 
 /// Returns what replaces a value, or `None` if the value stays.
@@ -56,13 +57,21 @@ pub(crate) async fn page(
     let replacement = |(of, old)| Some(Replacement { of, new: encrypt(of, &old)?, old });
     let endpoints =
         page.endpoints.into_iter().map(|(key, values)| (key, values.into_iter().filter_map(replacement).collect()));
-    let endpoints: Vec<(EndpointKey, Vec<Replacement>)> =
-        endpoints.filter(|(_, values): &(_, Vec<_>)| !values.is_empty()).collect();
-    if endpoints.is_empty() {
-        return Ok(Reencrypted::Page { replaced: 0, next: Some(next) });
+    let endpoints = endpoints.filter(|(_, values): &(_, Vec<_>)| !values.is_empty()).collect();
+    let mut commands = vec![Reencrypt { endpoints, gate: None }];
+    if shard.is_system() && after.is_none() {
+        for gate in gates::list(router, deadline).await? {
+            let values: Vec<_> =
+                gate.spec.secrets().filter_map(|it| replacement((Use::Receiving, it.clone()))).collect();
+            commands
+                .push(Reencrypt { endpoints: Vec::new(), gate: (!values.is_empty()).then_some((gate.name, values)) });
+        }
     }
-    let replaced = router.submit_until_known(shard, Reencrypt { endpoints }, deadline).await.0.into_result()?;
-    let reason = format!("shard {shard} has not risen to format {} yet", Capability::Reencryption.format());
-    let replaced = replaced.ok_or(ServiceError::Unavailable { reason, retry_after_ms: 1_000 })?;
+    let mut replaced = 0;
+    for command in commands.into_iter().filter(|it| !it.endpoints.is_empty() || it.gate.is_some()) {
+        let count = router.submit_until_known(shard, command, deadline).await.0.into_result()?;
+        let reason = format!("shard {shard} has not risen to format {} yet", Capability::Reencryption.format());
+        replaced += count.ok_or(ServiceError::Unavailable { reason, retry_after_ms: 1_000 })?;
+    }
     Ok(Reencrypted::Page { replaced, next: Some(next) })
 }

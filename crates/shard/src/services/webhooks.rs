@@ -16,8 +16,8 @@ use onceward_core::{
     idempotency::Key,
     query::Query,
     webhooks::{
-        Action, AppRef, AppView, EndpointKey, Id, JobView, Missing, Page, PageIn, Refusal, RequestKey, WebhookAnswer,
-        WebhookCommand, WebhookQuery, WebhookReply,
+        Action, AppRef, AppView, EndpointKey, Id, InboxView, JobView, Missing, Page, PageIn, Refusal, RequestKey,
+        WebhookAnswer, WebhookCommand, WebhookQuery, WebhookReply,
     },
 };
 use tokio::{
@@ -157,7 +157,7 @@ impl Webhooks {
         let WebhookCall { action, request } = call;
         let request = request.or_else(|| self.draw_request(&action));
         let shard = self.shard_of(&action, request.as_ref())?;
-        let by_event_id = matches!(&action, Action::Publish(publish) if publish.message.event_id.is_some());
+        let by_event_id = action.message().is_some_and(|message| message.event_id.is_some());
         let lands_once = request.is_some() || by_event_id;
         let wall_ms = self.surroundings.clock.wall_ms();
         let command = WebhookCommand {
@@ -174,7 +174,7 @@ impl Webhooks {
     /// could delete what was created in between, and a second copy of an update could undo another one. Messages get no
     /// key, because each key costs a row.
     fn draw_request(&self, action: &Action) -> Option<RequestKey> {
-        if matches!(action, Action::Publish(_)) {
+        if action.message().is_some() {
             return None;
         }
         let drawn = format!("{:032x}", self.surroundings.entropy.nonce());
@@ -190,6 +190,7 @@ impl Webhooks {
                 // So that a repeated call goes to the same shard.
                 None => manifest.unnamed_app_shard(request?.key.as_str().as_bytes()),
             }),
+            Action::Receive(receive) => Some(manifest.account_shard(receive.inbox.as_str())),
             Action::EventType(_) => Some(ShardId::SYSTEM),
             Action::ChangeJob(change) => manifest.id_shard(&change.job.0),
             Action::DeletePortalToken { token } => manifest.id_shard(&token.0),
@@ -215,6 +216,11 @@ impl Webhooks {
                 return Ok(WebhookAnswer::Jobs(
                     self.of_all_shards(query, *page, |job: &JobView| job.id.0, deadline).await?,
                 ));
+            }
+            WebhookQuery::Inboxes { .. } => {
+                let shards = manifest.shards().filter(|shard| !shard.is_system());
+                let lists = shards.map(|shard| self.ask::<Vec<InboxView>>(shard, query.clone(), deadline));
+                return Ok(WebhookAnswer::Inboxes(try_join_all(lists).await?.concat()));
             }
             WebhookQuery::Job { job } => (manifest.id_shard(&job.0), Missing::Job),
             WebhookQuery::PortalToken { token } => (manifest.id_shard(&token.0), Missing::PortalToken),

@@ -8,6 +8,7 @@ mod customer_list;
 mod customers;
 mod failing;
 mod history;
+mod inbox;
 mod keys;
 mod nodes;
 mod pages;
@@ -91,6 +92,9 @@ pub fn pages() -> Pages<Arc<Console>> {
         .route("/console/applications", get(applications::list), Unaudited)
         .route("/console/gates", get(gates_page), Unaudited)
         .route("/console/gates", post(explain_request), Unaudited)
+        .route("/console/inbox/{gate}/{inbox}", get(inbox::show), Unaudited)
+        .route("/console/inbox/{gate}/{inbox}/{event}", get(inbox::show_event), Unaudited)
+        .route("/console/inbox/{gate}/{inbox}/{event}", post(inbox::act), Change(Section::Cluster))
         .route("/console/webhooks", get(webhooks_page), Unaudited)
         .route("/console/webhooks/failing", get(webhooks_part), Unaudited)
         .route("/console/webhooks/open", post(applications::open), Change(Section::Cluster))
@@ -124,6 +128,8 @@ pub struct Shown {
     q: String,
     /// Only customers with this plan are listed.
     plan: String,
+    /// With `failed`, only such events are listed.
+    status: String,
     /// A list goes on after this row.
     after: String,
     /// Only what is older than this is listed.

@@ -8,8 +8,9 @@ use std::{
 
 use bytes::Bytes;
 use onceward_api::now_ms;
-use onceward_core::{cluster::NodeId, codec, format::Capability};
+use onceward_core::{cluster::NodeId, codec, format::Capability, webhooks::Inbox};
 use onceward_dispatch::{Dispatch, FailingEndpoint};
+use onceward_gateway::gates::receiving::inboxes::Refusals;
 use onceward_traffic::{Hour, Now, Tally};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::{sync::Mutex, time::Instant};
@@ -33,6 +34,8 @@ enum Question {
     Failing,
     /// → a list of [`Activity`]. Format 3.
     Activity,
+    /// → [`Refusals`]. Format 4.
+    Refusals(Inbox),
 }
 
 /// How a node is.
@@ -81,6 +84,7 @@ pub fn answer(console: &Console, question: &[u8]) -> Bytes {
         Ok(Question::Node) => codec::encode(&report(console)),
         Ok(Question::Failing) => codec::encode(&failing_here(console)),
         Ok(Question::Activity) => codec::encode(&console.history.until(now_ms())),
+        Ok(Question::Refusals(inbox)) => codec::encode(&console.gateway.inboxes.refusals(&inbox)),
         Err(_) => Bytes::new(),
     }
 }
@@ -166,6 +170,23 @@ pub async fn activity(console: &Console) -> Activities {
         return [(NodeId(console.api.frontend.node), console.history.until(now_ms()))].into();
     }
     ask(console, Question::Activity).await
+}
+
+/// The requests that all nodes have refused for an inbox.
+pub async fn refusals(console: &Console, inbox: &Inbox) -> Refusals {
+    let mut sum = Refusals::new();
+    for (cause, mut refused) in
+        ask::<Refusals>(console, Question::Refusals(inbox.clone())).await.into_values().flatten()
+    {
+        let known = sum.entry(cause).or_default();
+        refused.count += known.count;
+        if refused.last_wall_ms >= known.last_wall_ms {
+            *known = refused;
+        } else {
+            known.count = refused.count;
+        }
+    }
+    sum
 }
 
 /// Failing endpoints, the oldest trouble first. A former leader may still know one: what was tried last counts.

@@ -1,9 +1,9 @@
-//! Real clients work through a gate: the official SDKs of Stripe, OpenAI and Anthropic, Chromium, and WebSockets. The cases and
+//! Real clients work through a gate: the official SDKs of Stripe, OpenAI and Anthropic, those of providers of webhooks, Chromium, and WebSockets. The cases and
 //! their mock upstreams are in `tests/sdk/gates`.
 
 use std::{os::unix::process::ExitStatusExt, process::Stdio, time::Duration};
 
-use onceward_tests::cluster::Cluster;
+use onceward_tests::{cluster::Cluster, node::binary};
 use tokio::{process::Command, time::timeout};
 
 use crate::{PATIENCE, scripts::installed};
@@ -23,7 +23,7 @@ async fn run(name: &str, cluster: &mut Cluster, first: u16) {
     let mut script = Command::new("node");
     script.arg(format!("sdk/gates/{name}.mjs")).arg(installed("ONCEWARD_SDK_JAVASCRIPT")).arg(cluster.api(first).url);
     script.env("GATES", gates.join(" ")).env("FIRST_NODE_PID", cluster.node(first).pid().to_string());
-    script.stdin(Stdio::null()).kill_on_drop(true);
+    script.env("PROGRAM", binary()).stdin(Stdio::null()).kill_on_drop(true);
     let output = timeout(SCRIPT_MAX, script.output()).await.expect("the script ends").unwrap();
     let printed = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{name}: {}\n{printed}", output.status);
@@ -38,6 +38,13 @@ async fn the_official_sdks_of_openai_anthropic_and_stripe_work_with_only_their_a
     let leader = cluster.leader_of_shard(1).await;
     run("stripe", &mut cluster, leader).await;
     assert_eq!(cluster.node(leader).wait_exit(PATIENCE).await.signal(), Some(9));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_official_sdks_of_providers_sign_what_gates_receive_and_verify_what_they_hand_on() {
+    let mut cluster = cluster().await;
+    run("providers", &mut cluster, 1).await;
+    run("stripe_guide", &mut cluster, 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

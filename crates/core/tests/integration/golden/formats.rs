@@ -121,7 +121,7 @@ fn values_are_reencrypted_only_at_format_3_and_only_if_they_are_unchanged() {
     let old = shard.secrets_of(endpoint)[0].key().clone();
     let new = Sealed::Encrypted { key: 2, nonce: [3; 24], text: vec![4; old.value_len() + 16].into() };
     let replacement = Replacement { of: Use::Signing, old, new: new.clone() };
-    let reencrypt = Command::from(Reencrypt { endpoints: vec![(endpoint, vec![replacement])] });
+    let reencrypt = Command::from(Reencrypt { endpoints: vec![(endpoint, vec![replacement])], gate: None });
     let raise = |to| Command::from(RaiseFormat { to });
 
     assert_eq!(shard.apply(reencrypt.clone()), Reply::Reencrypt(None));

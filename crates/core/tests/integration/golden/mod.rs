@@ -6,6 +6,7 @@
 mod ahead;
 mod formats;
 mod histories;
+mod inboxes;
 mod ledger;
 mod plans;
 mod webhooks;

@@ -310,7 +310,8 @@ fn event_type_view() -> EventTypeView {
 fn message_view(payload: Option<Bytes>) -> MessageView {
     let NewMessage { event_type, event_id, channels, tags, ordering_key, .. } = new_message();
     let created_wall_ms = WALL_MS;
-    MessageView { id: message_id(), event_id, event_type, channels, tags, created_wall_ms, payload, ordering_key }
+    let (id, arrivals) = (message_id(), None);
+    MessageView { id, event_id, event_type, channels, tags, created_wall_ms, payload, ordering_key, arrivals }
 }
 
 pub fn replies() -> Vec<Reply> {

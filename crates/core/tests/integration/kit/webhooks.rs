@@ -520,3 +520,12 @@ pub fn operational_ids(number: usize) -> Vec<EndpointId> {
 pub fn operational_key(endpoint: EndpointId) -> EndpointKey {
     EndpointKey { app: AppId::OPERATIONAL, endpoint }
 }
+
+/// An event for the inbox `api/stripe`, which is kept for [`RETENTION_US`].
+pub fn receiving(event_id: &str, body: &str) -> Action {
+    let headers = vec![("content-type".to_owned(), Bytes::from_static(b"text/plain"))];
+    let request = ReceivedRequest { target: "/hooks?a".to_owned(), headers, body: body.to_owned().into() };
+    let message = NewMessage { payload: onceward_core::codec::encode(&request), ..message_with_id(event_id, "") };
+    let [gate, name] = ["api", "stripe"].map(|name| InboxName::parse(name).unwrap());
+    Action::Receive(Receive { inbox: Inbox::new(&gate, &name), message, retention_us: RETENTION_US })
+}

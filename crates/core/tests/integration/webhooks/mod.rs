@@ -3,6 +3,7 @@
 mod apps;
 mod endpoints;
 mod gate_events;
+mod inboxes;
 mod lists;
 mod messages;
 mod ordering;

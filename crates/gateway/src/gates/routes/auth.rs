@@ -60,7 +60,7 @@ static PROXIES: [Proxy; 3] = [
 ///
 /// For `auth_request` of nginx, `forward_auth` of Caddy and `ForwardAuth` of Traefik. The request counts against the limits
 /// of its route. The token goes into `Onceward-Authorization`, because `Authorization` is the client's. The proxy must be in
-/// `http.trusted_proxies`, or all clients count as one. Routes with `idempotency`, slots, `settle` or `counts` need a gate that
+/// `http.trusted_proxies`, or all clients count as one. Routes with `idempotency`, `receive`, slots, `settle` or `counts` need a gate that
 /// requests pass through.
 #[utoipa::path(
     get, path = "/v1/gates/{gate}/auth/{proxy}", tag = "gates",
@@ -116,6 +116,12 @@ async fn decide(visit: &Visit<'_>, caller: &Caller, cors: &Cors, added: &mut Hea
         return Ok(());
     }
     let found = visit.find()?;
+    if found.route.receive.is_some() {
+        let path = &found.route.path;
+        return Err(Problem::invalid(format!(
+            "the route {path} receives webhooks: its requests must pass through the gate"
+        )));
+    }
     if (found.route.idempotency.is_some() || found.reads_body()) && cors::asked_method(visit.head).is_none() {
         return Err(Problem::invalid(format!(
             "the route {} has idempotency, or a limit by a part of the body: its requests must pass through the gate",

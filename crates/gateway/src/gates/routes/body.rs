@@ -1,6 +1,6 @@
 //! Reads a gate from the JSON that its owner wrote.
 
-use std::fmt::Display;
+use std::{collections::BTreeSet, fmt::Display};
 
 use onceward_core::{
     gates::{
@@ -22,6 +22,7 @@ use onceward_http::{
 use onceward_settings::origin;
 use utoipa::ToSchema;
 
+use super::receive::{ReceiveBody, Secrets};
 use crate::gates::{apis::Apis, tokens::keys::KeySet};
 
 /// Web pages of more origins are rather a case for the API itself.
@@ -104,10 +105,10 @@ pub struct RouteBody {
     /// `/users/{id}/orders`. `*` is any segment, and `/**` at the end all that is below.
     #[schema(value_type = String)]
     path: Field<String>,
-    /// Default: all; with `idempotency`, POST and PATCH. GET includes HEAD.
+    /// Default: all; with `idempotency`, POST and PATCH; with `receive`, what the provider sends. GET includes HEAD.
     #[schema(value_type = Vec<String>, required = false)]
     methods: Field<Elements<String, METHODS_MAX>>,
-    /// Must be true if the route has neither limits nor idempotency.
+    /// Must be true if the route has neither limits, idempotency nor receive.
     #[schema(value_type = bool, required = false)]
     exempt: Field<bool>,
     /// All of them must allow the request.
@@ -115,6 +116,9 @@ pub struct RouteBody {
     limits: Field<Elements<Object<LimitBody>, LIMITS_MAX>>,
     #[schema(value_type = KeyedBody, required = false)]
     idempotency: Field<Object<KeyedBody>>,
+    /// The route receives webhooks: it verifies them, stores each once, and hands them to your API until it has them.
+    #[schema(value_type = ReceiveBody, required = false)]
+    receive: Field<Object<ReceiveBody>>,
     /// How long the API may be silent before it begins to answer. Default: 60000, or `idempotency.timeout_ms` if that is more.
     #[schema(value_type = u64, required = false, minimum = 100, maximum = 3_600_000)]
     timeout_ms: Field<u64>,
@@ -193,13 +197,23 @@ object!(GateBody {
     warnings
 });
 object!(JwtBody { jwks, jwks_url, issuer, audience });
-object!(RouteBody { path, methods, exempt, limits, idempotency, timeout_ms, connect_timeout_ms, idle_timeout_ms });
+object!(RouteBody {
+    path,
+    methods,
+    exempt,
+    limits,
+    idempotency,
+    receive,
+    timeout_ms,
+    connect_timeout_ms,
+    idle_timeout_ms
+});
 object!(LimitBody { policy, key, cost, plan, settle, counts });
 object!(KeyedBody { required, on_lease_expiry, events, frees, timeout_ms, ttl_ms });
 
 /// Reads and checks the body of a write to the gate `name`.
-pub fn parse(apis: &Apis, name: &GateName, body: &[u8]) -> Result<GateSpec, Problem> {
-    let mut reader = Reader { validator: Validator::default() };
+pub fn parse(apis: &Apis, secrets: Secrets<'_>, name: &GateName, body: &[u8]) -> Result<GateSpec, Problem> {
+    let mut reader = Reader { validator: Validator::default(), secrets };
     let body: GateBody = read_object(body, &mut reader.validator)?;
     if let Some(other) = reader.optional(body.name, "name", "a string").filter(|other| other != name.as_str()) {
         let message = format!("must be {:?} as in the path, or left out, not {:?}", name.as_str(), shown(&other));
@@ -241,21 +255,22 @@ pub fn parse(apis: &Apis, name: &GateName, body: &[u8]) -> Result<GateSpec, Prob
     }
 }
 
-struct Reader {
-    validator: Validator,
+pub(super) struct Reader<'r> {
+    pub validator: Validator,
+    pub secrets: Secrets<'r>,
 }
 
-impl Reader {
-    fn required<'de, T: FromJson<'de>>(&mut self, field: Field<T>, at: &str, allowed: &str) -> Option<T> {
+impl Reader<'_> {
+    pub(super) fn required<'de, T: FromJson<'de>>(&mut self, field: Field<T>, at: &str, allowed: &str) -> Option<T> {
         self.validator.required(field, || at.to_owned(), allowed)
     }
 
-    fn optional<'de, T: FromJson<'de>>(&mut self, field: Field<T>, at: &str, allowed: &str) -> Option<T> {
+    pub(super) fn optional<'de, T: FromJson<'de>>(&mut self, field: Field<T>, at: &str, allowed: &str) -> Option<T> {
         self.validator.optional(field, || at.to_owned(), allowed)
     }
 
     /// The result of parsing a field.
-    fn read<T, E: Display>(&mut self, at: &str, parsed: Result<T, E>) -> Option<T> {
+    pub(super) fn read<T, E: Display>(&mut self, at: &str, parsed: Result<T, E>) -> Option<T> {
         parsed.map_err(|error| self.validator.refuse(at, error.to_string())).ok()
     }
 
@@ -269,7 +284,12 @@ impl Reader {
         all.into_iter().enumerate().map(|(number, field)| (format!("{at}[{number}]"), field)).collect()
     }
 
-    fn texts<const MAX: usize>(&mut self, field: Field<Elements<String, MAX>>, at: &str, allowed: &str) -> Vec<String> {
+    pub(super) fn texts<const MAX: usize>(
+        &mut self,
+        field: Field<Elements<String, MAX>>,
+        at: &str,
+        allowed: &str,
+    ) -> Vec<String> {
         let list = self.optional(field, at, allowed);
         let list = self.elements(list, at);
         list.into_iter().filter_map(|(at, text)| self.required(text, &at, "a string")).collect()
@@ -379,7 +399,15 @@ impl Reader {
         let keyed = self.optional(route.idempotency, &path("idempotency"), "an object");
         let is_keyed = keyed.is_some();
         let idempotency = keyed.and_then(|keyed| self.keyed(&path("idempotency"), keyed, call_ms));
+        let receive = self.optional(route.receive, &path("receive"), "an object");
+        let receive =
+            receive.and_then(|receive| self.receive(&path("receive"), receive, pattern.as_ref())).map(Box::new);
+        let of_provider =
+            receive.as_ref().map(|it| if it.verify_token.is_some() { &["GET", "POST"][..] } else { &["POST"] });
         let methods = match route.methods {
+            Field::Absent if of_provider.is_some() => {
+                of_provider.into_iter().flatten().map(|it| (*it).to_owned()).collect()
+            }
             Field::Absent if is_keyed => vec!["POST".to_owned(), "PATCH".to_owned()],
             given => self.texts(given, &path("methods"), "a list like [\"POST\"]"),
         };
@@ -390,7 +418,10 @@ impl Reader {
                 self.validator.refuse(format!("{at}.methods[{number}]"), "must be a method in capitals, like POST");
             }
         }
-        Some(RouteSpec { path: pattern?, methods, exempt, limits, idempotency, timeouts })
+        if let Some(sent) = of_provider.filter(|sent| !sent.iter().eq(BTreeSet::from_iter(&methods))) {
+            self.validator.refuse(path("methods"), format!("must be {sent:?} for this provider, or be left out"));
+        }
+        Some(RouteSpec { path: pattern?, methods, exempt, limits, idempotency, timeouts, receive })
     }
 
     fn limit(&mut self, at: &str, limit: LimitBody) -> Option<LimitSpec> {

@@ -217,6 +217,12 @@ impl Explaining<'_> {
         let found = visit.find()?;
         let number = self.gate.spec.routes.iter().position(|route| std::ptr::eq(route, found.route));
         said.route = number.map(|number| ExplainedRoute { number, path: found.route.path.to_string() });
+        if let Some(receive) = &found.route.receive {
+            let inbox = &receive.inbox;
+            return Ok(format!(
+                "if its signature is right, the gate stores it in the inbox {inbox}, and hands it to the API later"
+            ));
+        }
         let plan = visit.plan(&found, body.as_bytes()).await?;
         said.account = plan.account.as_ref().map(|account| account.as_str().to_owned());
         let options = |at: usize| limits_of(&found, &plan).get(at).map(|limit| &limit.options);

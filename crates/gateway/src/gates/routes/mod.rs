@@ -3,7 +3,9 @@
 pub mod auth;
 pub mod body;
 pub mod explain;
+pub mod inboxes;
 mod policies;
+pub mod receive;
 mod stored;
 
 use std::sync::Arc;
@@ -21,7 +23,8 @@ use onceward_http::{
     openapi::{NoQuorum, NotApplied, SafeToRepeat},
     problem::{Code, Problem},
 };
-use onceward_shard::GateWrite;
+use onceward_shard::{GateWrite, Gates};
+use receive::{Masks, Secrets};
 use serde::Serialize;
 use stored::GateAnswerBody;
 pub use stored::warnings;
@@ -52,6 +55,10 @@ fn name(text: &str) -> Result<GateName, Problem> {
 
 fn not_found(name: &str) -> Problem {
     Problem::not_found(format!("there is no gate {name:?}"))
+}
+
+fn masks(gates: Option<&Gates>) -> Masks<'_> {
+    Masks(gates.and_then(|gates| Some(&gates.head.as_ref()?.secret)))
 }
 
 pub(crate) fn numbers(nodes: Vec<NodeId>) -> Vec<u16> {
@@ -86,12 +93,16 @@ pub async fn put_gate(
     JsonBody(body): JsonBody,
 ) -> Result<Response, Problem> {
     let name = name(&gate)?;
-    let spec = body::parse(&gateway.apis, &name, &body)?;
+    let here = gateway.api.service.gates_here();
+    let before = here.as_ref().and_then(|gates| Some(&gates.named(&gate)?.spec));
+    let secrets = Secrets { vault: &gateway.api.vault, stored: before, masks: masks(here.as_deref()) };
+    let spec = body::parse(&gateway.apis, secrets, &name, &body)?;
     let format = gateway.api.service.format();
     if let Some((feature, needed)) = spec.needs().filter(|(_, needed)| *needed > format) {
         return Err(Problem::needs_upgrade(feature, needed, format));
     }
-    let warnings = policies::check(&spec, &gateway.api.service.policies(deadline).await?)?;
+    let mut warnings = policies::check(&spec, &gateway.api.service.policies(deadline).await?)?;
+    warnings.extend(before.into_iter().flat_map(|before| receive::left_inboxes(before, &spec)));
     match gateway.api.service.put_gate(name, spec, deadline).await? {
         GateWrite::Stored { gate, created, pending_nodes } => {
             info!(gate = %gate.name, revision = gate.revision, "gate stored");
@@ -100,7 +111,8 @@ pub async fn put_gate(
                 (true, true) => StatusCode::CREATED,
                 (true, false) => StatusCode::OK,
             };
-            let mut stored = GateAnswerBody::new(&gate, numbers(pending_nodes));
+            let here = gateway.api.service.gates_here();
+            let mut stored = GateAnswerBody::new(&gate, masks(here.as_deref()), numbers(pending_nodes));
             stored.warnings.extend(warnings);
             Ok((status, Json(stored)).into_response())
         }
@@ -131,7 +143,7 @@ pub async fn get_gate(
     let name = name(&gate)?;
     let gates = gateway.api.service.gates(deadline).await?;
     let found = gates.iter().find(|gate| gate.name == name).ok_or_else(|| not_found(&gate))?;
-    Ok(Json(GateAnswerBody::new(found, Vec::new())))
+    Ok(Json(GateAnswerBody::new(found, masks(gateway.api.service.gates_here().as_deref()), Vec::new())))
 }
 
 /// Lists all gates by name.
@@ -147,7 +159,10 @@ pub async fn list_gates(
     Deadline(deadline): Deadline,
 ) -> Result<Json<GatesAnswerBody>, Problem> {
     let gates = gateway.api.service.gates(deadline).await?;
-    Ok(Json(GatesAnswerBody { gates: gates.iter().map(|gate| GateAnswerBody::new(gate, Vec::new())).collect() }))
+    let here = gateway.api.service.gates_here();
+    Ok(Json(GatesAnswerBody {
+        gates: gates.iter().map(|gate| GateAnswerBody::new(gate, masks(here.as_deref()), Vec::new())).collect(),
+    }))
 }
 
 /// Deletes a gate. Its hosts are unknown from then on.

@@ -7,6 +7,7 @@ use onceward_core::{
 use serde::Serialize;
 use utoipa::ToSchema;
 
+use super::receive::{Masks, ReceiveOut};
 use crate::gates::tokens::keys::KeySet;
 
 /// Says what a gate does that is probably not meant. Each warning is a sentence.
@@ -75,6 +76,8 @@ pub struct RouteOut {
     #[serde(skip_serializing_if = "Option::is_none")]
     idempotency: Option<KeyedOut>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    receive: Option<ReceiveOut>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     timeout_ms: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     connect_timeout_ms: Option<u64>,
@@ -108,7 +111,7 @@ pub struct KeyedOut {
 }
 
 impl GateAnswerBody {
-    pub fn new(gate: &onceward_core::system::Gate, pending_nodes: Vec<u16>) -> GateAnswerBody {
+    pub fn new(gate: &onceward_core::system::Gate, masks: Masks<'_>, pending_nodes: Vec<u16>) -> GateAnswerBody {
         let spec = gate.spec.clone();
         GateAnswerBody {
             name: gate.name.to_string(),
@@ -134,14 +137,14 @@ impl GateAnswerBody {
                 Spelling::Exact => "exact",
             },
             cors_origins: spec.cors_origins,
-            routes: spec.routes.into_iter().map(RouteOut::from).collect(),
+            routes: spec.routes.into_iter().map(|route| RouteOut::new(route, masks)).collect(),
             pending_nodes,
         }
     }
 }
 
-impl From<RouteSpec> for RouteOut {
-    fn from(route: RouteSpec) -> RouteOut {
+impl RouteOut {
+    fn new(route: RouteSpec, masks: Masks<'_>) -> RouteOut {
         let limit = |limit: LimitSpec| LimitOut {
             policy: limit.policy.to_string(),
             key: limit.key.into(),
@@ -166,6 +169,7 @@ impl From<RouteSpec> for RouteOut {
                 timeout_ms: keyed.timeout_ms,
                 ttl_ms: keyed.ttl_ms,
             }),
+            receive: route.receive.map(|spec| ReceiveOut::new(*spec, masks)),
             timeout_ms: route.timeouts.response_ms,
             connect_timeout_ms: route.timeouts.connect_ms,
             idle_timeout_ms: route.timeouts.idle_ms,

@@ -4,10 +4,11 @@ use maud::{Markup, html};
 use onceward_core::{
     gates::{GateSpec, LimitSpec},
     system::Gate,
+    webhooks::Inbox,
 };
 use onceward_gateway::gates::routes::{explain::ExplanationBody, warnings};
 
-use super::{policy_path, warning};
+use super::{inbox, policy_path, warning};
 use crate::page::{
     Form, icon,
     text::{NONE, number, sentence},
@@ -16,7 +17,7 @@ use crate::page::{
 
 pub fn content(gates: &[Gate], form: &Form, told: Option<&Markup>) -> Markup {
     html! {
-        (ui::heading("Gates", "A gate is a proxy that adds limits and idempotency keys to an API.", ""))
+        (ui::heading("Gates", "A gate is a proxy that adds limits and idempotency keys to an API, and receives its webhooks.", ""))
         @if gates.is_empty() {
             div.card { (ui::empty(icon::GATE, "No gates yet", html! { "Create one with " code { "onceward gate put" } "." })) }
         } @else {
@@ -25,7 +26,7 @@ pub fn content(gates: &[Gate], form: &Form, told: Option<&Markup>) -> Markup {
                 (test(gates, form))
             }))
         }
-        @for gate in gates { (ui::card(gate.name.as_str(), "", routes(&gate.spec))) }
+        @for gate in gates { (ui::card(gate.name.as_str(), "", routes(gate))) }
     }
 }
 
@@ -58,7 +59,7 @@ fn test(gates: &[Gate], form: &Form) -> Markup {
     }
 }
 
-fn routes(gate: &GateSpec) -> Markup {
+fn routes(Gate { name, spec: gate, .. }: &Gate) -> Markup {
     html! {
         p.quiet { "Requests to " code { (gate.hosts.join(", ")) } " go to " (upstreams(gate)) "." }
         @for text in warnings(gate) { (warning(&text)) }
@@ -70,7 +71,12 @@ fn routes(gate: &GateSpec) -> Markup {
                         td.name.mono { (route.path) }
                         td data-label="Methods" { (or(&route.methods.join(", "), "All")) }
                         td.lines data-label="Limits" {
-                            @if route.exempt { "Exempt" } @else if route.limits.is_empty() { (NONE) }
+                            @if let Some(spec) = &route.receive {
+                                div {
+                                    "Receives from " (inbox::provider(spec)) " into "
+                                    a href=(inbox::path(&Inbox::new(name, &spec.inbox))) { (spec.inbox) }
+                                }
+                            } @else if route.exempt { "Exempt" } @else if route.limits.is_empty() { (NONE) }
                             @for limit in &route.limits { (counted(limit)) }
                         }
                         td data-label="Idempotency key" {

@@ -7,6 +7,7 @@ pub mod cluster;
 pub mod customer;
 pub mod customers;
 pub mod gates;
+pub mod inbox;
 pub mod keys;
 pub mod limits;
 pub mod overview;

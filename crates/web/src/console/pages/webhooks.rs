@@ -1,11 +1,11 @@
 //! The page *Deliveries*: the attempts of the last minutes, and the endpoints that fail.
 
 use maud::{Markup, html};
-use onceward_core::webhooks::AppId;
+use onceward_core::webhooks::{AppId, Inbox};
 
 use super::{
     chart::{Chart, Series},
-    customer_path, live, open_portal, pause,
+    customer_path, inbox, live, open_portal, pause,
 };
 use crate::{
     console::{
@@ -74,18 +74,19 @@ pub fn now(activity: &Activities, list: &FailingList) -> Markup {
 }
 
 fn row(FailingRow { reported, account, is_disabled }: &FailingRow) -> Markup {
-    let is_operational = reported.app == AppId::OPERATIONAL;
+    let (is_operational, inbox) = (reported.app == AppId::OPERATIONAL, Inbox::of_url(&reported.url));
     html! {
         tr {
             td.name { (reported.url) @if *is_disabled { " " (ui::badge(Tone::Neutral, "Disabled")) } }
             td data-label="Customer" {
                 @if is_operational { "Operational endpoint" }
+                @else if let Some(inbox) = &inbox { a href=(inbox::path(inbox)) { "Inbox of a gate" } }
                 @else if let Some(account) = account { a href=(customer_path(account)) { (account) } }
             }
             td.lines data-label="Last response" { (ui::status_code(reported.status_code)) div.quiet { (reported.error) } }
             td.quiet data-label="Failing since" { (time(reported.since_wall_ms)) }
             td.number data-label="Failures" { (number(reported.failures)) }
-            td.end { @if !is_operational { (open_portal(reported.endpoint.to_string(), reported.app.to_string(), &reported.url)) } }
+            td.end { @if !is_operational && inbox.is_none() { (open_portal(reported.endpoint.to_string(), reported.app.to_string(), &reported.url)) } }
         }
     }
 }

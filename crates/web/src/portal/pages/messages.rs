@@ -18,7 +18,7 @@ use crate::{
     },
 };
 
-fn status(delivery: &Delivery) -> Markup {
+pub fn status(delivery: &Delivery) -> Markup {
     let message = &delivery.message;
     if delivery.is_retrying() {
         return html! {
@@ -111,6 +111,12 @@ pub fn message(endpoint: &EndpointView, message: &MessageView, attempts: &[Attem
             div { dt { "Created" } dd { (time(message.created_wall_ms)) } }
             div { dt { "Endpoint" } dd { (address(endpoint)) } }
         }
+        (payload_and_attempts(message, attempts))
+    }
+}
+
+pub fn payload_and_attempts(message: &MessageView, attempts: &[AttemptView]) -> Markup {
+    html! {
         (ui::card("Payload", "", match &message.payload {
             Some(payload) => json(payload),
             None => html! { p.quiet { "The payload is no longer kept." } },

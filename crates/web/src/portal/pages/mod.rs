@@ -79,7 +79,7 @@ pub fn sign_in(why: Option<&str>) -> Markup {
 }
 
 /// Says what the form before this page has done.
-fn done(what: &str) -> Markup {
+pub fn done(what: &str) -> Markup {
     ui::success(match what {
         "created" => "The endpoint is ready. Send an example to test it.",
         "changed" => "The changes are saved.",

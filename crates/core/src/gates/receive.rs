@@ -1,0 +1,58 @@
+//! A route that receives webhooks: whose signature it expects, and how its events are handed to the upstream.
+
+use serde::{Deserialize, Serialize};
+
+use super::{GateSpec, KeyTemplate, RouteSpec};
+use crate::webhooks::{InboxName, Sealed};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReceiveSpec {
+    pub inbox: InboxName,
+    pub signed_by: SignedBy,
+    /// There is one, or there are two during a rotation.
+    pub secrets: Vec<Sealed>,
+    /// The token in Meta's handshake.
+    pub verify_token: Option<Sealed>,
+    /// What stands before a request's path in the URL that the provider signs.
+    pub public_url: Option<String>,
+    /// The upstream gets at most this many events a second.
+    pub rate_limit: Option<u32>,
+    /// The upstream gets at most this many events at once.
+    pub concurrency: u32,
+    /// Events with the same key are handed on one after the other.
+    pub ordering_key: Option<KeyTemplate>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SignedBy {
+    /// The name of a preset.
+    Provider(String),
+    /// A scheme as JSON.
+    Scheme(String),
+}
+
+impl ReceiveSpec {
+    pub fn all_secrets(&self) -> impl Iterator<Item = &Sealed> {
+        self.secrets.iter().chain(&self.verify_token)
+    }
+}
+
+impl GateSpec {
+    /// Returns the routes that receive.
+    pub fn receiving(&self) -> impl Iterator<Item = (&RouteSpec, &ReceiveSpec)> {
+        self.routes.iter().filter_map(|route| Some((route, route.receive.as_deref()?)))
+    }
+
+    pub fn route_of_inbox(&self, name: &str) -> Option<(&RouteSpec, &ReceiveSpec)> {
+        self.receiving().find(|(_, receive)| receive.inbox.as_str() == name)
+    }
+
+    pub fn secrets(&self) -> impl Iterator<Item = &Sealed> {
+        self.receiving().flat_map(|(_, receive)| receive.all_secrets())
+    }
+
+    pub(crate) fn secrets_mut(&mut self) -> impl Iterator<Item = &mut Sealed> {
+        let receiving = self.routes.iter_mut().filter_map(|route| route.receive.as_deref_mut());
+        receiving.flat_map(|receive| receive.secrets.iter_mut().chain(&mut receive.verify_token))
+    }
+}

@@ -1,0 +1,53 @@
+//! The bytes of what format 4 adds for receiving webhooks.
+
+use onceward_core::{
+    command::Command,
+    format::{Format, RaiseFormat},
+    gates::*,
+    webhooks::*,
+};
+
+use super::{assert_golden, bytes_of, hex};
+use crate::kit::{Shard, webhooks::*};
+
+#[test]
+fn format_4_adds_inboxes_and_routes_that_receive() {
+    let (mut shard, gate) = (Shard::data(), GateName::parse("api").unwrap());
+    shard.apply(RaiseFormat { to: Format::FOUR }.into());
+    let receive = Command::from(shard.webhook(receiving("evt", "body")));
+    let query = WebhookQuery::Inboxes { gate: gate.clone() };
+    let replacement = Replacement { of: Use::Receiving, old: sealed("a"), new: sealed("b") };
+    let reencrypt = Reencrypt { endpoints: Vec::new(), gate: Some((gate.clone(), vec![replacement])) };
+    let mut lines = vec![
+        ("Command".to_owned(), bytes_of(&receive)),
+        ("Reply".to_owned(), bytes_of(&shard.apply(receive))),
+        ("WebhookQuery".to_owned(), bytes_of(&query)),
+        ("WebhookAnswer".to_owned(), bytes_of(&shard.look(query))),
+        ("Refusal".to_owned(), bytes_of(&Refusal::OfInbox)),
+        ("Reencrypt".to_owned(), bytes_of(&reencrypt)),
+    ];
+    for signed_by in [SignedBy::Provider("meta".to_owned()), SignedBy::Scheme("{}".to_owned())] {
+        let receive = ReceiveSpec {
+            inbox: gate.clone(),
+            signed_by,
+            secrets: vec![sealed("secret")],
+            verify_token: Some(sealed("token")),
+            public_url: Some("https://a.example".to_owned()),
+            rate_limit: Some(5),
+            concurrency: 2,
+            ordering_key: KeyTemplate::parse("{body.id}").ok(),
+        };
+        let route = RouteSpec {
+            path: Pattern::parse("/hooks").unwrap(),
+            methods: vec!["POST".to_owned()],
+            exempt: false,
+            limits: Vec::new(),
+            idempotency: None,
+            timeouts: Timeouts::default(),
+            receive: Some(Box::new(receive)),
+        };
+        lines.push(("RouteSpec".to_owned(), bytes_of(&route)));
+    }
+    lines.extend(shard.rows.state.into_iter().map(|(key, value)| (format!("state {}", hex(&key)), value)));
+    assert_golden("format-4/inboxes.hex", &lines);
+}

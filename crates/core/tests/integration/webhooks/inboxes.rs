@@ -1,0 +1,124 @@
+//! Inboxes store each event once, and belong to no customer.
+
+use onceward_core::{
+    codec::keys::Kind,
+    command::Reply,
+    format::{Format, RaiseFormat},
+    gates::GateName,
+    webhooks::*,
+};
+
+use super::{RETRY, expire_all};
+use crate::kit::{Shard, webhooks::*};
+
+fn risen() -> Shard {
+    let mut shard = Shard::with_acme();
+    shard.apply(RaiseFormat { to: Format::FOUR }.into());
+    shard
+}
+
+/// Returns the event's message, and whether the reply calls it a duplicate. A command that is sent again has the same nonce.
+fn receive(shard: &mut Shard, event_id: &str, body: &str, nonce: u8) -> (MessageView, bool) {
+    let command = WebhookCommand { nonce: [nonce; 6], ..shard.webhook(receiving(event_id, body)) };
+    let Reply::Webhook(reply) = shard.apply(command.into()) else { panic!("it is a command of webhooks") };
+    (*reply).try_into().unwrap()
+}
+
+fn inboxes(shard: &Shard, gate: &str) -> Vec<InboxView> {
+    shard.look(WebhookQuery::Inboxes { gate: GateName::parse(gate).unwrap() }).try_into().unwrap()
+}
+
+#[test]
+fn the_same_id_with_other_bytes_is_a_duplicate_and_a_command_that_is_sent_again_is_none() {
+    let mut shard = risen();
+    let (first, _) = receive(&mut shard, "evt", "first", 1);
+    for (body, nonce, duplicates) in [("first", 1, 0), ("other", 2, 1), ("other", 2, 1), ("first", 3, 2)] {
+        let (again, is_duplicate) = receive(&mut shard, "evt", body, nonce);
+        assert_eq!(
+            (again.id, is_duplicate, again.arrivals.unwrap().duplicates),
+            (first.id, duplicates > 0, duplicates)
+        );
+    }
+    let [InboxView { endpoint, stored: 1, waiting: 1, .. }] = inboxes(&shard, "api")[..] else {
+        panic!("one event waits")
+    };
+    assert_eq!((shard.due_now(endpoint), inboxes(&shard, "ap")), (vec![first.id], Vec::new()));
+    let query =
+        WebhookQuery::Message { app: AppRef::Id(endpoint.app), message: MessageRef::Id(first.id), with_payload: true };
+    let shown = MessageView::try_from(shard.look(query)).unwrap().payload.unwrap();
+    assert_eq!(shown, r#"{"path":"/hooks?a","headers":{"content-type":"text/plain"},"text":"first"}"#);
+
+    shard.report_one(endpoint, first.id, 0, Verdict::Succeeded);
+    for (wait_us, is_known) in [(RETENTION_US - DAY_US, true), (DAY_US, false)] {
+        shard.now += wait_us;
+        expire_all(&mut shard);
+        assert_eq!(receive(&mut shard, "evt", "late", 4).1, is_known);
+    }
+}
+
+#[test]
+fn an_id_is_kept_for_30_days_however_short_the_retention_is() {
+    let mut shard = risen();
+    let Action::Receive(event) = receiving("evt", "") else { panic!("it receives") };
+    shard.act(Action::Receive(Receive { retention_us: DAY_US, ..event }));
+    let endpoint = inboxes(&shard, "api")[0].endpoint;
+    shard.report_one(endpoint, shard.due_now(endpoint)[0], 0, Verdict::Succeeded);
+    shard.now += 30 * DAY_US - 1;
+    expire_all(&mut shard);
+    assert!(receive(&mut shard, "evt", "", 9).1);
+}
+
+#[test]
+fn an_older_format_has_no_inboxes() {
+    let mut shard = Shard::data();
+    shard.rise();
+    assert_eq!(shard.refused(receiving("evt", "")), Refusal::NotRisen);
+}
+
+#[test]
+fn nobody_publishes_to_an_inbox_redirects_it_or_opens_its_portal() {
+    let mut shard = risen();
+    receive(&mut shard, "evt", "", 1);
+    let key = inboxes(&shard, "api")[0].endpoint;
+    let (app, endpoint) = (AppRef::Id(key.app), EndpointRef::Id(key.endpoint));
+    let patch = EndpointPatch { url: Some("https://other.example".to_owned()), ..EndpointPatch::default() };
+    for action in [
+        creating(app.clone(), None, everything()),
+        Action::PatchEndpoint(PatchEndpoint { app: app.clone(), endpoint, patch, retention_us: RETENTION_US }),
+        Action::Publish(Publish { app: app.clone(), message: message("{}"), retention_us: RETENTION_US, only: None }),
+        Action::CreatePortalToken(CreatePortalToken {
+            app: app.clone(),
+            hash: [3; 32],
+            ttl_us: DAY_US,
+            feature_flags: Vec::new(),
+        }),
+    ] {
+        assert_eq!(shard.refused(action), Refusal::OfInbox);
+    }
+    let listed: Page<AppView> = shard.look(WebhookQuery::Apps { page: all_of_it() }).try_into().unwrap();
+    assert_eq!(listed.items.iter().map(AppView::account).collect::<Vec<_>>(), ["acme"]);
+    assert_eq!(confidential(&shard.rows, None).unwrap().endpoints, [(key, Vec::new())]);
+
+    assert_eq!(shard.act(Action::DeleteApp { app }), WebhookReply::Done);
+    expire_all(&mut shard);
+    assert_eq!([Kind::Inbox, Kind::Message, Kind::Payload, Kind::EventId].map(|kind| shard.rows_of(kind)), [0; 4]);
+    assert!(!receive(&mut shard, "evt", "", 2).1);
+}
+
+#[test]
+fn a_restart_of_the_upstream_is_not_told_and_no_failure_disables_an_inbox() {
+    let mut shard = risen();
+    shard.copy_operational(1, operational_ids(1).into_iter().map(operational).collect());
+    let [first, second] = ["1", "2"].map(|id| receive(&mut shard, id, "", 1).0.id);
+    let endpoint = inboxes(&shard, "api")[0].endpoint;
+    for tries in 0..10 {
+        assert_eq!(shard.notices().len(), 0);
+        shard.report_one(endpoint, first, tries, RETRY);
+    }
+    shard.report_one(endpoint, first, 10, Verdict::Exhausted);
+    shard.now += DISABLE_AFTER_US + 1;
+    shard.report_one(endpoint, second, 0, Verdict::Exhausted);
+    let told: Vec<_> = shard.notices().iter().map(|notice| notice["type"].clone()).collect();
+    assert_eq!(told, ["message.attempt.failing", "message.attempt.exhausted", "message.attempt.exhausted"]);
+    assert!(!shard.target_of(endpoint).unwrap().disabled);
+}

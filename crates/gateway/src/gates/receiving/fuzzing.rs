@@ -1,0 +1,25 @@
+//! What the fuzzer asks of a scheme and a request.
+
+use axum::http::{HeaderMap, HeaderName, HeaderValue};
+use onceward_core::gates::SignedBy;
+
+use super::{handshake, scheme::Scheme, signature::Content};
+
+const NOW_S: u64 = 1_800_000_000;
+
+/// Reads a request as a route does, and signs it again. The scheme must verify its own signature. Returns whether it could sign.
+pub fn receive(signed_by: &SignedBy, target: &str, headers: &[(&str, &str)], body: &[u8]) -> bool {
+    let scheme = Scheme::of(signed_by).expect("a gate that was accepted has a scheme");
+    // This secret is text, base64 and hexadecimal.
+    let keys = [scheme.key(b"abcd0123").expect("every scheme takes it")];
+    let header =
+        |(name, value): &(&str, &str)| HeaderName::try_from(*name).ok().zip(HeaderValue::try_from(*value).ok());
+    let mut headers: HeaderMap = headers.iter().filter_map(header).collect();
+    let content = Content { public_url: "https://example.com", target, body };
+    let verify = |headers: &HeaderMap| scheme.verify(&scheme.claimed(headers)?, content, &keys, NOW_S);
+    let _ = (verify(&headers), handshake::of_slack(body), handshake::of_meta(target, b"token"));
+    scheme.unsign(&mut headers);
+    let is_signed = scheme.sign(&mut headers, content, &keys, NOW_S).is_ok();
+    assert!(!is_signed || verify(&headers).is_ok(), "{headers:?}");
+    is_signed
+}

@@ -1,0 +1,27 @@
+//! Before they send events to a URL, Slack and Meta ask it to repeat a challenge. The gate does that, and stores nothing.
+
+use onceward_core::gates::{form_value, json_value};
+use subtle::ConstantTimeEq;
+
+use super::signature::Wrong;
+
+/// Returns the challenge, if this verified body has one.
+pub(super) fn of_slack(body: &[u8]) -> Option<String> {
+    let member = |name| json_value(body, name).ok().flatten();
+    member("type").filter(|it| it == "url_verification").and_then(|_| member("challenge"))
+}
+
+/// Returns the challenge in the query of a GET, which must have this token.
+pub(super) fn of_meta(query: &str, token: &[u8]) -> Result<String, Wrong> {
+    let [mode, given, challenge] =
+        ["hub.mode", "hub.verify_token", "hub.challenge"].map(|name| form_value(query, name).ok().flatten());
+    match (mode.as_deref(), given, challenge) {
+        (Some("subscribe"), Some(given), Some(challenge)) if given.as_bytes().ct_eq(token).into() => {
+            Ok(challenge.into_owned())
+        }
+        (Some("subscribe"), Some(_), Some(_)) => {
+            Err(Wrong::Secret("hub.verify_token is not the route's verify_token".to_owned()))
+        }
+        _ => Err(Wrong::Header("a GET must have hub.mode=subscribe, hub.verify_token and hub.challenge".to_owned())),
+    }
+}

@@ -1,0 +1,321 @@
+//! A scheme says how a provider signs with HMAC, and where its events have their ids. Presets and the schemes of users are the same
+//! JSON.
+
+use std::{
+    borrow::Cow,
+    collections::{BTreeMap, HashSet},
+    sync::LazyLock,
+};
+
+use axum::http::HeaderName;
+use base64::{
+    Engine as _, alphabet,
+    engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig},
+};
+use onceward_core::gates::{KeyTemplate, SignedBy};
+use ring::hmac;
+use serde::{Deserialize, Deserializer, de::Error as _};
+
+use crate::bounds::{SCHEME_BYTES_MAX, TOLERANCE_S_DEFAULT, TOLERANCE_S_MAX};
+
+static PRESETS: LazyLock<BTreeMap<String, Scheme>> =
+    LazyLock::new(|| serde_json::from_str(include_str!("presets.json")).expect("a test reads the presets"));
+/// These providers sign as another one does.
+const ALIASES: [(&str, &str); 4] = [
+    ("gitlab", "standard-webhooks"),
+    ("onceward", "standard-webhooks"),
+    ("svix", "standard-webhooks"),
+    ("whatsapp", "meta"),
+];
+const BASE64: GeneralPurpose = GeneralPurpose::new(
+    &alphabet::STANDARD,
+    GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
+);
+
+/// A header may have several names. The first one that a request has counts.
+#[derive(Debug, Clone, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Scheme {
+    #[serde(deserialize_with = "names")]
+    pub signature_header: Vec<HeaderName>,
+    /// It stands between the entries of the signature's header, if that is a list.
+    pub separator: Option<char>,
+    #[serde(default)]
+    pub signature_prefix: String,
+    /// The entry of that list with this prefix is the timestamp.
+    pub timestamp_prefix: Option<String>,
+    #[serde(default, deserialize_with = "names")]
+    pub timestamp_header: Vec<HeaderName>,
+    tolerance_s: Option<u64>,
+    /// It has the event's id, which is signed.
+    #[serde(default, deserialize_with = "names")]
+    pub id_header: Vec<HeaderName>,
+    #[serde(default = "only_body", deserialize_with = "signed")]
+    pub signed: Vec<Signed>,
+    #[serde(default)]
+    hash: Hash,
+    #[serde(default)]
+    pub encoding: Encoding,
+    #[serde(default)]
+    key: KeyForm,
+    /// The first template counts whose parts the request has.
+    #[serde(default, deserialize_with = "templates")]
+    pub event_id: Vec<KeyTemplate>,
+    #[serde(default, deserialize_with = "templates")]
+    pub event_type: Vec<KeyTemplate>,
+    pub handshake: Option<Handshake>,
+}
+
+/// A part of the text that is signed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Signed {
+    Text(String),
+    Body,
+    Timestamp,
+    Id,
+    /// The public URL with its query.
+    Url,
+    /// The fields of a form, as Twilio writes them.
+    Form,
+}
+
+#[derive(Debug, Clone, Copy, Default, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Hash {
+    Sha1,
+    #[default]
+    Sha256,
+    Sha512,
+}
+
+#[derive(Debug, Clone, Copy, Default, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Encoding {
+    #[default]
+    Hex,
+    Base64,
+}
+
+/// How the key is written in the secret.
+#[derive(Debug, Clone, Copy, Default, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum KeyForm {
+    #[default]
+    Text,
+    Base64,
+    Hex,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Handshake {
+    /// A signed POST of the type `url_verification` is answered with its `challenge`.
+    Slack,
+    /// A GET with the right `hub.verify_token` is answered with its `hub.challenge`.
+    Meta,
+}
+
+impl Scheme {
+    /// The error completes "the provider …" or "the scheme …".
+    pub fn of(signed_by: &SignedBy) -> Result<Cow<'static, Scheme>, String> {
+        match signed_by {
+            SignedBy::Provider(name) => {
+                let name = ALIASES.iter().find(|(alias, _)| alias == name).map_or(name.as_str(), |(_, preset)| preset);
+                PRESETS.get(name).map(Cow::Borrowed).ok_or_else(|| {
+                    let names = PRESETS.keys().map(String::as_str).chain(ALIASES.map(|(alias, _)| alias));
+                    format!("must be one of {}; describe any other as a scheme", names.collect::<Vec<_>>().join(", "))
+                })
+            }
+            SignedBy::Scheme(json) if json.len() > SCHEME_BYTES_MAX => {
+                Err(format!("must have at most {SCHEME_BYTES_MAX} bytes"))
+            }
+            SignedBy::Scheme(json) => {
+                let scheme: Scheme = serde_json::from_str(json).map_err(|why| format!("can't be read: {why}"))?;
+                scheme.check()?;
+                Ok(Cow::Owned(scheme))
+            }
+        }
+    }
+
+    /// Refuses a scheme under which something would count that is not signed, or nothing could be verified.
+    fn check(&self) -> Result<(), String> {
+        let (has_entry, has_header) = (self.timestamp_prefix.is_some(), !self.timestamp_header.is_empty());
+        let is_visible = |text: &str| text.bytes().all(|byte| byte.is_ascii_graphic());
+        let prefixes = || self.timestamp_prefix.iter().chain([&self.signature_prefix]);
+        let headers = [&self.signature_header[..], &self.timestamp_header, &self.id_header].concat();
+        let rules = [
+            (!self.signature_header.is_empty(), "must have a signature_header".to_owned()),
+            (self.signs(&Signed::Body) || self.signs(&Signed::Form), "must have {body} or {form} in signed".to_owned()),
+            (self.signs(&Signed::Url) || !self.signs(&Signed::Form), "must sign {url} if it signs {form}".to_owned()),
+            (
+                usize::from(has_entry) + usize::from(has_header) == usize::from(self.signs(&Signed::Timestamp)),
+                "must have either timestamp_header or timestamp_prefix if it signs {timestamp}, and otherwise neither"
+                    .to_owned(),
+            ),
+            (!has_entry || self.separator.is_some(), "must have a separator if it has a timestamp_prefix".to_owned()),
+            (
+                self.signs(&Signed::Id) != self.id_header.is_empty(),
+                "must have an id_header if it signs {id}, and otherwise none".to_owned(),
+            ),
+            (
+                self.id_header.is_empty() || self.event_id.is_empty(),
+                "can't have both id_header and event_id".to_owned(),
+            ),
+            (
+                self.tolerance_s.is_none_or(|it| (has_entry || has_header) && (1..=TOLERANCE_S_MAX).contains(&it)),
+                format!("may have a tolerance_s only if it signs {{timestamp}}, and it must be 1 to {TOLERANCE_S_MAX}"),
+            ),
+            (
+                prefixes().all(|it| is_visible(it)) && self.separator.is_none_or(|it| matches!(it, ' ' | ',' | ';')),
+                "must have prefixes of visible ASCII characters, and a space, a comma or a semicolon as its separator"
+                    .to_owned(),
+            ),
+            (
+                self.separator.is_none_or(|separator| prefixes().all(|it| !it.contains(separator))),
+                "can't have its separator in a prefix".to_owned(),
+            ),
+            (
+                headers.iter().collect::<HashSet<_>>().len() == headers.len(),
+                "must name different headers for the signature, the timestamp and the id".to_owned(),
+            ),
+        ];
+        rules.into_iter().find(|(holds, _)| !holds).map_or(Ok(()), |(_, rule)| Err(rule))
+    }
+
+    pub fn signs(&self, part: &Signed) -> bool {
+        self.signed.contains(part)
+    }
+
+    /// How far a signed timestamp may be from this node's clock.
+    pub fn tolerance_s(&self) -> u64 {
+        self.tolerance_s.unwrap_or(TOLERANCE_S_DEFAULT)
+    }
+
+    /// Returns the key in a secret. The error completes "the secret …".
+    pub fn key(&self, secret: &[u8]) -> Result<hmac::Key, &'static str> {
+        let key = match self.key {
+            KeyForm::Text => secret.to_vec(),
+            KeyForm::Base64 if secret.starts_with(b"whpk_") => {
+                return Err(
+                    "is a public key, with which the gate could not sign again; use a secret that begins with whsec_",
+                );
+            }
+            KeyForm::Base64 => {
+                let key = BASE64.decode(secret.strip_prefix(b"whsec_").unwrap_or(secret)).ok();
+                key.filter(|key| !key.is_empty()).ok_or("must be base64, with or without whsec_ before it")?
+            }
+            KeyForm::Hex => hex::decode(secret).map_err(|_| "must be hexadecimal")?,
+        };
+        let algorithm = match self.hash {
+            Hash::Sha1 => hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY,
+            Hash::Sha256 => hmac::HMAC_SHA256,
+            Hash::Sha512 => hmac::HMAC_SHA512,
+        };
+        Ok(hmac::Key::new(algorithm, &key))
+    }
+}
+
+impl Encoding {
+    pub fn encode(self, bytes: &[u8]) -> String {
+        match self {
+            Encoding::Hex => hex::encode(bytes),
+            Encoding::Base64 => BASE64.encode(bytes),
+        }
+    }
+
+    pub fn decode(self, text: &str) -> Option<Vec<u8>> {
+        match self {
+            Encoding::Hex => hex::decode(text).ok(),
+            Encoding::Base64 => BASE64.decode(text).ok(),
+        }
+    }
+}
+
+fn one_or_more<'de, D: Deserializer<'de>, T>(
+    deserializer: D,
+    read: impl Fn(&str) -> Result<T, String>,
+) -> Result<Vec<T>, D::Error> {
+    #[derive(Deserialize)]
+    #[serde(untagged, expecting = "expected a string or a list of strings")]
+    enum Texts {
+        One(String),
+        More(Vec<String>),
+    }
+    let texts = match Texts::deserialize(deserializer)? {
+        Texts::One(text) => vec![text],
+        Texts::More(texts) => texts,
+    };
+    texts.iter().map(|text| read(text).map_err(D::Error::custom)).collect()
+}
+
+fn names<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<HeaderName>, D::Error> {
+    one_or_more(deserializer, |name| name.parse().map_err(|_| format!("no header can have the name {name:?}")))
+}
+
+fn templates<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<KeyTemplate>, D::Error> {
+    one_or_more(deserializer, |text| {
+        let template = KeyTemplate::parse(text).ok().filter(KeyTemplate::is_of_event);
+        template.ok_or_else(|| format!("{text:?} must be a template like {{body.id}}, {{header.x-id}} or {{query.id}}"))
+    })
+}
+
+fn only_body() -> Vec<Signed> {
+    vec![Signed::Body]
+}
+
+fn signed<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Signed>, D::Error> {
+    let text = String::deserialize(deserializer)?;
+    let (mut parts, mut rest) = (Vec::new(), text.as_str());
+    while let Some((before, from_brace)) = rest.split_once('{') {
+        let (name, behind) = from_brace.split_once('}').unwrap_or_default();
+        let part = match name {
+            "body" => Signed::Body,
+            "timestamp" => Signed::Timestamp,
+            "id" => Signed::Id,
+            "url" => Signed::Url,
+            "form" => Signed::Form,
+            _ => return Err(D::Error::custom("signed may have {body}, {timestamp}, {id}, {url} and {form}")),
+        };
+        if parts.contains(&part) {
+            return Err(D::Error::custom(format!("signed has {{{name}}} twice")));
+        }
+        parts.extend([Signed::Text(before.to_owned()), part]);
+        rest = behind;
+    }
+    parts.push(Signed::Text(rest.to_owned()));
+    Ok(parts)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_presets_keep_the_rules_of_all_schemes() {
+        assert!(PRESETS.values().all(|scheme| scheme.check().is_ok()));
+        assert!(ALIASES.iter().all(|(alias, _)| Scheme::of(&SignedBy::Provider((*alias).to_owned())).is_ok()));
+    }
+
+    #[test]
+    fn a_scheme_that_would_trust_something_unsigned_is_refused() {
+        for (mut scheme, words) in [
+            (json!({ "signed": "v0:" }), "{body} or {form}"),
+            (json!({ "signed": "{form}" }), "must sign {url}"),
+            (json!({ "signed": "{body" }), "signed may have"),
+            (json!({ "timestamp_header": "x-time" }), "otherwise neither"),
+            (json!({ "signed": "{timestamp}{body}" }), "either timestamp_header"),
+            (json!({ "id_header": "x-id" }), "otherwise none"),
+            (json!({ "tolerance_s": 5 }), "only if it signs"),
+            (json!({ "event_id": "id" }), "like {body.id}"),
+            (json!({ "signature_prefix": "a\n" }), "visible ASCII"),
+            (json!({ "hash": "md5" }), "`sha512`"),
+            (json!({ "colour": "red" }), "`signature_header`"),
+        ] {
+            scheme["signature_header"] = "X-Signature".into();
+            let refusal = Scheme::of(&SignedBy::Scheme(scheme.to_string())).unwrap_err();
+            assert!(refusal.contains(words), "{scheme}: {refusal}");
+        }
+    }
+}

@@ -1,0 +1,196 @@
+//! Verifies the signature of a provider's request, and signs the request again for its upstream.
+
+use std::{borrow::Cow, collections::BTreeSet};
+
+use axum::http::{HeaderMap, HeaderName, HeaderValue};
+use ring::{digest, hmac};
+use subtle::ConstantTimeEq;
+use url::{Position, Url, form_urlencoded};
+
+use super::scheme::{Scheme, Signed};
+use crate::bounds::FORM_FIELDS_MAX;
+
+/// What is wrong with a request. Each text is a sentence for the owner of the gate.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Wrong {
+    Header(String),
+    Secret(String),
+    Time(String),
+}
+
+/// What the headers of a request say.
+#[derive(Debug)]
+pub struct Claimed<'h> {
+    signatures: Vec<Vec<u8>>,
+    timestamp: Option<(&'h str, u64)>,
+    pub id: Option<&'h str>,
+}
+
+/// What a signature covers besides headers.
+#[derive(Clone, Copy)]
+pub struct Content<'c> {
+    /// It is empty if the scheme signs no URL.
+    pub public_url: &'c str,
+    /// The path with its query.
+    pub target: &'c str,
+    pub body: &'c [u8],
+}
+
+impl Scheme {
+    /// Reads the headers, which needs neither the body nor a secret.
+    pub fn claimed<'h>(&self, headers: &'h HeaderMap) -> Result<Claimed<'h>, Wrong> {
+        let (name, value) = first(headers, &self.signature_header)?;
+        let entries = || value.split(|it| Some(it) == self.separator).map(str::trim);
+        let signatures =
+            entries().filter_map(|entry| self.encoding.decode(entry.strip_prefix(&self.signature_prefix)?));
+        let signatures: Vec<_> = signatures.collect();
+        if signatures.is_empty() {
+            return Err(Wrong::Header(format!("the header {name} has no signature in the provider's form")));
+        }
+        let timestamp = match &self.timestamp_prefix {
+            Some(prefix) => Some(entries().find_map(|entry| entry.strip_prefix(prefix)).unwrap_or_default()),
+            None => agreed(headers, &self.timestamp_header)?,
+        };
+        let no_number = || Wrong::Header("the timestamp is missing, or is no whole number of seconds".to_owned());
+        let timestamp = timestamp.map(|text| Ok((text, text.parse().map_err(|_| no_number())?))).transpose()?;
+        Ok(Claimed { signatures, timestamp, id: agreed(headers, &self.id_header)? })
+    }
+
+    /// The time is judged last, so a wrong time says that the secret is right.
+    pub fn verify(
+        &self,
+        claimed: &Claimed<'_>,
+        content: Content<'_>,
+        keys: &[hmac::Key],
+        now_s: u64,
+    ) -> Result<(), Wrong> {
+        let form = self.form(content)?;
+        let (timestamp, id) = (claimed.timestamp.unwrap_or_default().0, claimed.id.unwrap_or_default());
+        let other_url = with_other_port(content.public_url);
+        let mut urls = [content.public_url].into_iter().chain(other_url.as_deref());
+        let fits = |key: &hmac::Key, public_url| {
+            let expected = self.tag(key, Content { public_url, ..content }, (timestamp, id, &form));
+            claimed.signatures.iter().any(|signature| signature.ct_eq(expected.as_ref()).into())
+        };
+        if !urls.any(|url| keys.iter().any(|key| fits(key, url))) {
+            let other_cause =
+                if self.signs(&Signed::Url) { "public_url is wrong" } else { "a proxy has changed the body" };
+            return Err(Wrong::Secret(format!("the signature fits none of the route's secrets, or {other_cause}")));
+        }
+        match claimed.timestamp {
+            Some((_, at_s)) if at_s.abs_diff(now_s) > self.tolerance_s() => Err(Wrong::Time(format!(
+                "the signature is right, but its time is {} s {} this node's clock; {} s are allowed",
+                at_s.abs_diff(now_s),
+                if at_s < now_s { "behind" } else { "ahead of" },
+                self.tolerance_s()
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    /// Empties the headers that [`Self::sign`] fills, so that no signature is stored.
+    pub fn unsign(&self, headers: &mut HeaderMap) {
+        for name in self.signature_header.iter().chain(&self.timestamp_header) {
+            if headers.contains_key(name) {
+                headers.insert(name, HeaderValue::from_static(""));
+            }
+        }
+    }
+
+    /// Signs under each name that the provider has used. A list gets a signature for each key, and any other header one for the
+    /// first key.
+    pub fn sign(
+        &self,
+        headers: &mut HeaderMap,
+        content: Content<'_>,
+        keys: &[hmac::Key],
+        now_s: u64,
+    ) -> Result<(), Wrong> {
+        let (timestamp, form) = (now_s.to_string(), self.form(content)?);
+        let id = agreed(headers, &self.id_header)?.unwrap_or_default();
+        let signatures = keys.iter().take(if self.separator.is_some() { keys.len() } else { 1 }).map(|key| {
+            let signature = self.encoding.encode(self.tag(key, content, (&timestamp, id, &form)).as_ref());
+            format!("{}{signature}", self.signature_prefix)
+        });
+        let entries = self.timestamp_prefix.iter().map(|prefix| format!("{prefix}{timestamp}")).chain(signatures);
+        let entries = entries.collect::<Vec<_>>().join(&String::from_iter(self.separator));
+        for (names, text) in [(&self.signature_header, entries), (&self.timestamp_header, timestamp)] {
+            let value = HeaderValue::try_from(text).expect("a scheme has only visible characters");
+            let used: Vec<_> = names.iter().filter(|name| headers.contains_key(*name)).collect();
+            // The route may have had another scheme when the event came.
+            for name in if used.is_empty() { Vec::from_iter(names.first()) } else { used } {
+                headers.insert(name, value.clone());
+            }
+        }
+        Ok(())
+    }
+
+    fn tag(&self, key: &hmac::Key, content: Content<'_>, (timestamp, id, form): (&str, &str, &str)) -> hmac::Tag {
+        let mut context = hmac::Context::with_key(key);
+        for part in &self.signed {
+            match part {
+                Signed::Text(text) => context.update(text.as_bytes()),
+                Signed::Body => context.update(content.body),
+                Signed::Timestamp => context.update(timestamp.as_bytes()),
+                Signed::Id => context.update(id.as_bytes()),
+                Signed::Url => context.update([content.public_url, content.target].concat().as_bytes()),
+                Signed::Form => context.update(form.as_bytes()),
+            }
+        }
+        context.sign()
+    }
+
+    /// Returns the names and values of a form's fields, sorted and joined. Any other body has its hash in the signed URL instead.
+    fn form(&self, Content { target, body, .. }: Content<'_>) -> Result<String, Wrong> {
+        if !self.signs(&Signed::Form) {
+            return Ok(String::new());
+        }
+        let query = target.split_once('?').unwrap_or_default().1;
+        if let Some((_, hash)) = form_urlencoded::parse(query.as_bytes()).find(|(name, _)| name == "bodySHA256") {
+            return match hash == hex::encode(digest::digest(&digest::SHA256, body)) {
+                true => Ok(String::new()),
+                false => Err(Wrong::Secret("the body doesn't have the hash in bodySHA256".to_owned())),
+            };
+        }
+        if form_urlencoded::parse(body).nth(FORM_FIELDS_MAX).is_some() {
+            return Err(Wrong::Secret(format!("a signed form may have at most {FORM_FIELDS_MAX} fields")));
+        }
+        let fields: BTreeSet<(Cow<'_, str>, Cow<'_, str>)> = form_urlencoded::parse(body).collect();
+        Ok(fields.into_iter().flat_map(|(name, value)| [name, value]).collect())
+    }
+}
+
+/// Twilio signs a URL sometimes with its port, and sometimes without.
+fn with_other_port(public_url: &str) -> Option<String> {
+    let url = Url::parse(public_url).ok()?;
+    let (before, path) = (&url[..Position::AfterHost], url.path().trim_end_matches('/'));
+    let with_port = format!("{before}:{}{path}", url.port_or_known_default()?);
+    Some(if with_port == public_url { format!("{before}{path}") } else { with_port })
+}
+
+/// Returns the first of these headers that the request has.
+fn first<'n, 'h>(headers: &'h HeaderMap, names: &'n [HeaderName]) -> Result<(&'n HeaderName, &'h str), Wrong> {
+    let Some((name, value)) = names.iter().find_map(|name| Some((name, headers.get(name)?))) else {
+        let names: Vec<&str> = names.iter().map(HeaderName::as_str).collect();
+        return Err(Wrong::Header(format!("the header {} is missing", names.join(" or "))));
+    };
+    let text = value.to_str().ok().filter(|text| !text.is_empty());
+    Ok((name, text.ok_or_else(|| Wrong::Header(format!("the header {name} is empty, or is not ASCII")))?))
+}
+
+/// Returns the one value of these headers, or `None` if there are no names. The upstream may read any of them, so they must agree.
+fn agreed<'h>(headers: &'h HeaderMap, names: &[HeaderName]) -> Result<Option<&'h str>, Wrong> {
+    if names.is_empty() {
+        return Ok(None);
+    }
+    let (name, value) = first(headers, names)?;
+    match names.iter().flat_map(|name| headers.get_all(name)).all(|other| other == value) {
+        true => Ok(Some(value)),
+        false => {
+            Err(Wrong::Header(format!("the header {name} comes twice, or under two names, with different values")))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

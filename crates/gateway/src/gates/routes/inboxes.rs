@@ -1,0 +1,85 @@
+//! `GET /v1/gates/{gate}/inboxes`: where the events of a gate are kept.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use axum::{Json, extract::State};
+use onceward_api::{App, webhooks::call::ask};
+use onceward_core::{
+    format::Capability,
+    gates::GateName,
+    webhooks::{InboxView, WebhookQuery},
+};
+use onceward_http::{
+    call::{Deadline, PathSegments},
+    openapi::NoQuorum,
+    problem::Problem,
+};
+use serde::Serialize;
+use tokio::time::Instant;
+use utoipa::ToSchema;
+
+use super::{name, not_found};
+use crate::Gateway;
+
+#[derive(Serialize, ToSchema)]
+#[schema(as = Inboxes)]
+pub struct InboxesBody {
+    inboxes: Vec<InboxOut>,
+}
+
+#[derive(Default, Serialize, ToSchema)]
+#[schema(as = Inbox)]
+pub struct InboxOut {
+    name: String,
+    /// The path of its route. Null if no route has this inbox any more.
+    path: Option<String>,
+    /// Its events are the messages of this application in the webhook API. Null before the first event.
+    app_id: Option<String>,
+    /// This endpoint of the application stands for the gate's upstream.
+    endpoint_id: Option<String>,
+    /// All events that it has ever stored.
+    stored: u64,
+    /// The events that wait for an attempt. From 1000 on, there may be more.
+    waiting: u64,
+}
+
+/// Returns the inboxes of a gate that have stored an event.
+pub async fn stored(api: &App, gate: GateName, deadline: Instant) -> Result<Vec<InboxView>, Problem> {
+    if !api.service.format().has(Capability::Inboxes) {
+        return Ok(Vec::new());
+    }
+    ask(api, WebhookQuery::Inboxes { gate }, deadline).await
+}
+
+/// Lists the inboxes of a gate by name.
+///
+/// An inbox stays when its route or its gate is deleted. Deleting its application removes its events and their ids.
+#[utoipa::path(
+    get, path = "/v1/gates/{gate}/inboxes", tag = "gates", params(("gate" = String, Path)),
+    responses(
+        (status = 200, description = "the inboxes", body = InboxesBody),
+        (status = 404, description = "not_found: no such gate, and no inbox of one"),
+        NoQuorum,
+    )
+)]
+pub async fn list_inboxes(
+    State(gateway): State<Arc<Gateway>>,
+    Deadline(deadline): Deadline,
+    PathSegments(gate): PathSegments<String>,
+) -> Result<Json<InboxesBody>, Problem> {
+    let name = name(&gate)?;
+    let found = gateway.api.service.gates(deadline).await?.into_iter().find(|gate| gate.name == name);
+    let mut all = BTreeMap::<String, InboxOut>::new();
+    for (route, spec) in found.iter().flat_map(|gate| gate.spec.receiving()) {
+        all.entry(spec.inbox.to_string()).or_default().path = Some(route.path.to_string());
+    }
+    for InboxView { inbox, endpoint, stored, waiting } in stored(&gateway.api, name, deadline).await? {
+        let out = all.entry(inbox.names().1.to_owned()).or_default();
+        (out.app_id, out.endpoint_id) = (Some(endpoint.app.to_string()), Some(endpoint.endpoint.to_string()));
+        (out.stored, out.waiting) = (stored, waiting);
+    }
+    if found.is_none() && all.is_empty() {
+        return Err(not_found(&gate));
+    }
+    Ok(Json(InboxesBody { inboxes: all.into_iter().map(|(name, out)| InboxOut { name, ..out }).collect() }))
+}

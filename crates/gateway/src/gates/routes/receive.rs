@@ -1,0 +1,248 @@
+//! The member `receive` of a route, as its owner writes and reads it.
+//!
+//! An answer has a mask instead of each secret. A write with such a mask keeps the secret that it stands for.
+
+use onceward_core::{
+    gates::{
+        GateSpec, HashSecret, KeyTemplate, Pattern, ReceiveSpec, SignedBy,
+        bounds::{CONCURRENCY_MAX, SECRETS_MAX},
+    },
+    limits::bounds::POLICY_NAME_BYTES_MAX,
+    webhooks::{InboxName, Sealed, Use},
+};
+use onceward_dispatch::Vault;
+use onceward_http::json::{Elements, Field, Object, RawObject, object};
+use ring::digest;
+use serde::Serialize;
+use url::Url;
+use utoipa::ToSchema;
+
+use super::body::Reader;
+use crate::{
+    bounds::SECRET_BYTES_MAX,
+    gates::receiving::{
+        reveal,
+        scheme::{Handshake, Scheme, Signed},
+    },
+};
+
+const MASK: &str = "****";
+const RATE_MAX: u64 = 1_000_000;
+
+#[derive(ToSchema)]
+#[schema(as = GateReceive)]
+pub struct ReceiveBody {
+    /// `stripe`, `github`, `shopify`, `slack`, `paddle`, `twilio`, `meta`, `whatsapp`, `standard-webhooks`, `svix`, `gitlab` or
+    /// `onceward`. Required, unless there is `scheme`.
+    #[schema(value_type = String, required = false)]
+    provider: Field<String>,
+    /// How any other provider signs with HMAC.
+    #[schema(value_type = Object, required = false)]
+    scheme: Field<RawObject>,
+    /// The secret that the provider signs with, or two during a rotation. A mask from a `GET` keeps its secret.
+    #[schema(value_type = Vec<String>, min_items = 1, max_items = 2)]
+    secrets: Field<Elements<String, SECRETS_MAX>>,
+    /// The name of the inbox that keeps the events and their ids. Default: `hooks-stripe` for the path `/hooks/stripe`.
+    #[schema(value_type = String, required = false)]
+    inbox: Field<String>,
+    /// Required for Meta: the token that you give Meta for its handshake.
+    #[schema(value_type = String, required = false)]
+    verify_token: Field<String>,
+    /// Required for Twilio: what stands before the route's path in the URL that Twilio calls, like `https://api.example.com`.
+    #[schema(value_type = String, required = false)]
+    public_url: Field<String>,
+    /// The most events a second that your API gets. Default: no limit.
+    #[schema(value_type = u32, required = false, minimum = 1, maximum = 1_000_000)]
+    rate_limit: Field<u64>,
+    /// The most events that your API gets at once. Default: 32.
+    #[schema(value_type = u32, required = false, minimum = 1, maximum = 32)]
+    concurrency: Field<u64>,
+    /// Events with the same key are handed on one after the other. It is a template like `{body.data.object.customer}`. An event
+    /// that lacks a part of it waits for no other.
+    #[schema(value_type = String, required = false)]
+    ordering_key: Field<String>,
+}
+
+object!(ReceiveBody {
+    provider,
+    scheme,
+    secrets,
+    inbox,
+    verify_token,
+    public_url,
+    rate_limit,
+    concurrency,
+    ordering_key
+});
+
+#[derive(Serialize, ToSchema)]
+#[schema(as = GateReceiveOut)]
+pub struct ReceiveOut {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    provider: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Object, required = false)]
+    scheme: Option<serde_json::Value>,
+    /// A mask for each secret, like `****3fa9c2d1`. It has nothing of the secret.
+    secrets: Vec<String>,
+    inbox: String,
+    /// A mask.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    verify_token: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    public_url: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rate_limit: Option<u32>,
+    concurrency: u32,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ordering_key: Option<String>,
+}
+
+/// What a write needs in order to store secrets.
+#[derive(Clone, Copy)]
+pub struct Secrets<'s> {
+    pub vault: &'s Vault,
+    /// The write may name the secrets of this gate by their masks.
+    pub stored: Option<&'s GateSpec>,
+    pub masks: Masks<'s>,
+}
+
+/// Makes the masks of secrets. Only the gates' own secret keeps people from guessing a weak secret by its mask.
+#[derive(Clone, Copy)]
+pub struct Masks<'m>(pub Option<&'m HashSecret>);
+
+impl Masks<'_> {
+    fn of(self, secret: &Sealed) -> String {
+        let (Sealed::Clear(bytes) | Sealed::Encrypted { text: bytes, .. }) = secret;
+        let hash = self.0.map(|key| key.hash(digest::digest(&digest::SHA256, bytes))).unwrap_or_default();
+        format!("{MASK}{hash:.8}")
+    }
+}
+
+impl ReceiveOut {
+    pub fn new(spec: ReceiveSpec, masks: Masks<'_>) -> ReceiveOut {
+        let (provider, scheme) = match spec.signed_by {
+            SignedBy::Provider(name) => (Some(name), None),
+            SignedBy::Scheme(json) => (None, serde_json::from_str(&json).ok()),
+        };
+        ReceiveOut {
+            provider,
+            scheme,
+            secrets: spec.secrets.iter().map(|secret| masks.of(secret)).collect(),
+            inbox: spec.inbox.to_string(),
+            verify_token: spec.verify_token.map(|token| masks.of(&token)),
+            public_url: spec.public_url,
+            rate_limit: spec.rate_limit,
+            concurrency: spec.concurrency,
+            ordering_key: spec.ordering_key.map(String::from),
+        }
+    }
+}
+
+/// Says which inboxes a write has left without a route.
+pub fn left_inboxes(before: &GateSpec, after: &GateSpec) -> Vec<String> {
+    let left =
+        before.receiving().map(|(_, spec)| &spec.inbox).filter(|name| after.route_of_inbox(name.as_str()).is_none());
+    let tell = |name| {
+        format!("no route has the inbox {name} any more, so its waiting events fail; receive.inbox gives it to a route")
+    };
+    left.map(tell).collect()
+}
+
+impl Reader<'_> {
+    pub(super) fn receive(
+        &mut self,
+        at: &str,
+        body: Object<ReceiveBody>,
+        pattern: Option<&Pattern>,
+    ) -> Option<ReceiveSpec> {
+        let body = self.validator.object(body, format_args!("{at}."));
+        let path = |name: &str| format!("{at}.{name}");
+        let provider = self.optional(body.provider, &path("provider"), "a name like \"stripe\"");
+        let (field, signed_by) = match (provider, self.optional(body.scheme, &path("scheme"), "an object")) {
+            (Some(name), None) => ("provider", SignedBy::Provider(name.trim().to_lowercase().replace([' ', '_'], "-"))),
+            // The answer of a GET has the members in this order, and sending it back must change nothing.
+            (None, Some(json)) => {
+                let json = self.read(&path("scheme"), serde_json::from_str::<serde_json::Value>(json.text()))?;
+                ("scheme", SignedBy::Scheme(json.to_string()))
+            }
+            _ => {
+                self.validator.refuse(at, "must have provider or scheme, and not both");
+                return None;
+            }
+        };
+        let scheme = self.read(&path(field), Scheme::of(&signed_by))?;
+        let secrets = self.texts(body.secrets, &path("secrets"), "a list of one or two secrets");
+        let secrets = secrets.iter().enumerate();
+        let secrets =
+            secrets.filter_map(|(number, text)| self.secret(&format!("{at}.secrets[{number}]"), text, Some(&scheme)));
+        let secrets = secrets.collect();
+        let is_of_meta = scheme.handshake == Some(Handshake::Meta);
+        let verify_token =
+            self.only_if(is_of_meta, body.verify_token, &path("verify_token"), "the token for Meta's handshake");
+        let verify_token = verify_token.and_then(|text| self.secret(&path("verify_token"), &text, None));
+        let what = "the start of the URL that the provider signs, like \"https://api.example.com\"";
+        let public_url = self.only_if(scheme.signs(&Signed::Url), body.public_url, &path("public_url"), what);
+        let public_url = public_url.and_then(|text| self.read(&path("public_url"), url_before(&text, pattern)));
+        let mut number = |field: Field<u64>, name: &str, max: u64| match field {
+            Field::Absent => None,
+            given => self.validator.number(given, || path(name), 1..=max, &format!("a whole number from 1 to {max}")),
+        };
+        let rate_limit = number(body.rate_limit, "rate_limit", RATE_MAX).map(|rate| rate as u32);
+        let concurrency =
+            number(body.concurrency, "concurrency", CONCURRENCY_MAX.into()).map_or(CONCURRENCY_MAX, |it| it as u32);
+        let ordering_key =
+            self.optional(body.ordering_key, &path("ordering_key"), "a template like \"{body.customer}\"");
+        let ordering_key = ordering_key.and_then(|text| self.read(&path("ordering_key"), KeyTemplate::parse(&text)));
+        let inbox =
+            self.optional(body.inbox, &path("inbox"), "a name like \"stripe\"").or_else(|| pattern.map(inbox_of))?;
+        let inbox = self.read(&path("inbox"), InboxName::parse(&inbox))?;
+        Some(ReceiveSpec { inbox, signed_by, secrets, verify_token, public_url, rate_limit, concurrency, ordering_key })
+    }
+
+    /// Reads a field that some providers need, and that the others can't have.
+    fn only_if(&mut self, is_needed: bool, field: Field<String>, at: &str, what: &str) -> Option<String> {
+        if is_needed {
+            return self.required(field, at, what);
+        }
+        if self.optional(field, at, what).is_some() {
+            self.validator.refuse(at, format!("is {what}, which this provider doesn't need; leave it out"));
+        }
+        None
+    }
+
+    /// Encrypts a secret, or finds the one behind a mask. No error repeats the text.
+    fn secret(&mut self, at: &str, text: &str, key_of: Option<&Scheme>) -> Option<Sealed> {
+        // A secret that was read from a file may have a byte order mark and a line end.
+        let text = text.trim_start_matches('\u{feff}').trim();
+        let Secrets { vault, stored, masks } = self.secrets;
+        let secret = if text.starts_with(MASK) {
+            let stored = stored.into_iter().flat_map(GateSpec::secrets).find(|secret| masks.of(secret) == text);
+            stored.cloned().ok_or("is the mask of no secret that this gate has; write the secret itself".to_owned())
+        } else if text.is_empty() || text.len() > SECRET_BYTES_MAX || text.contains(char::is_control) {
+            Err(format!("must be 1 to {SECRET_BYTES_MAX} bytes long, without control characters"))
+        } else {
+            Ok(vault.seal(Use::Receiving, text.as_bytes()))
+        };
+        let secret = self.read(at, secret)?;
+        let clear = self.read(at, reveal(vault, &secret).map_err(|why| format!("can't be kept, because {why}")))?;
+        self.read(at, key_of.map(|scheme| scheme.key(&clear)).transpose()).map(|_| secret)
+    }
+}
+
+/// Returns the text that stands before a request's path. It stays as it is written, because the provider signs it so.
+fn url_before(text: &str, pattern: Option<&Pattern>) -> Result<String, &'static str> {
+    let text = text.trim().trim_end_matches('/');
+    let is_allowed = |url: Url| matches!(url.scheme(), "http" | "https") && url.password().is_none();
+    if !Url::parse(text).is_ok_and(is_allowed) || text.contains(['?', '#']) {
+        return Err("must be a URL like https://api.example.com, without a password or a query");
+    }
+    // People paste the whole URL that they have given the provider.
+    Ok(pattern.and_then(|path| text.strip_suffix(path.as_str())).unwrap_or(text).to_owned())
+}
+
+fn inbox_of(path: &Pattern) -> String {
+    let words = path.as_str().split(|it: char| !it.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
+    let name = words.collect::<Vec<_>>().join("-").to_ascii_lowercase();
+    if name.is_empty() { "events".to_owned() } else { format!("{name:.POLICY_NAME_BYTES_MAX$}") }
+}

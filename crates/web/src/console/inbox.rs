@@ -1,0 +1,130 @@
+//! Shows the events of an inbox, and resends them.
+
+use std::sync::Arc;
+
+use axum::{
+    extract::{Query, State},
+    response::Redirect,
+};
+use maud::Markup;
+use onceward_api::webhooks::call::{ask, change};
+use onceward_core::{
+    gates::GateName,
+    webhooks::{
+        Action, AppRef, AttemptFilter, AttemptView, EndpointKey, EndpointRef, EndpointView, Id, Inbox, InboxName,
+        InboxView, MessageId, MessageRef, MessageView, Page, PageIn, Resend, Skip, WebhookQuery, bounds::PAGE_DEFAULT,
+    },
+};
+use onceward_gateway::gates::routes::inboxes;
+use onceward_http::{
+    audit,
+    auth::Access::Unbound,
+    call::{Deadline, PathSegments},
+    problem::Problem,
+};
+use onceward_settings::Right;
+use tokio::time::Instant;
+
+use super::{
+    Console, Shown, nodes,
+    pages::{self, Trouble},
+    session::Session,
+};
+use crate::{page::Form, portal::deliveries::Deliveries};
+
+/// Returns the inbox with these names, and what is stored of it after its first event.
+async fn find(
+    console: &Console,
+    gate: &str,
+    name: &str,
+    deadline: Instant,
+) -> Result<(Inbox, Option<InboxView>), Problem> {
+    let names = GateName::parse(gate).ok().zip(InboxName::parse(name).ok());
+    let (gate, name) = names.ok_or_else(no_inbox)?;
+    let inbox = Inbox::new(&gate, &name);
+    let stored = inboxes::stored(&console.api, gate, deadline).await?.into_iter().find(|view| view.inbox == inbox);
+    Ok((inbox, stored))
+}
+
+fn no_inbox() -> Problem {
+    Problem::not_found("there is no such inbox")
+}
+
+/// Returns the inbox of an event, the endpoint that stands for its upstream, and the event's id.
+async fn find_event(
+    console: &Console,
+    (gate, name, event): &(String, String, String),
+    deadline: Instant,
+) -> Result<(Inbox, EndpointKey, MessageId), Problem> {
+    let (inbox, stored) = find(console, gate, name, deadline).await?;
+    let event = MessageId::parse(event).ok_or_else(|| Problem::not_found("there is no such event"))?;
+    Ok((inbox, stored.ok_or_else(no_inbox)?.endpoint, event))
+}
+
+pub async fn show(
+    State(console): State<Arc<Console>>,
+    session: Session,
+    PathSegments((gate, name)): PathSegments<(String, String)>,
+    Deadline(deadline): Deadline,
+    Query(shown): Query<Shown>,
+) -> Result<Markup, Trouble> {
+    session.check(Unbound(Right::Webhooks))?;
+    let ((inbox, stored), api) = (find(&console, &gate, &name, deadline).await?, &console.api);
+    let gates = api.service.gates_here().unwrap_or_default();
+    let route = gates.named(&gate).and_then(|gate| gate.spec.route_of_inbox(&name));
+    let events = match &stored {
+        Some(InboxView { endpoint: EndpointKey { app, endpoint }, .. }) => {
+            let query = WebhookQuery::Endpoint { app: AppRef::Id(*app), endpoint: EndpointRef::Id(*endpoint) };
+            let endpoint: EndpointView = ask(api, query, deadline).await?;
+            let before: Option<Id> = MessageId::parse(&shown.before).map(|id| id.0);
+            let deliveries = Deliveries { app: api, owner: *app, endpoint: &endpoint, deadline };
+            deliveries.list(shown.q.trim(), shown.status == "failed", before).await?
+        }
+        None if route.is_some() => Page { items: Vec::new(), done: true, cursor: None },
+        None => return Err(no_inbox().into()),
+    };
+    let refusals = nodes::refusals(&console, &inbox).await;
+    let page =
+        pages::inbox::InboxPage { inbox: &inbox, route, stored: stored.as_ref(), refusals: &refusals, events: &events };
+    Ok(session.page_in(pages::GATES, inbox.as_str(), page.content(&shown)))
+}
+
+pub async fn show_event(
+    State(console): State<Arc<Console>>,
+    session: Session,
+    PathSegments(names): PathSegments<(String, String, String)>,
+    Deadline(deadline): Deadline,
+    Query(shown): Query<Shown>,
+) -> Result<Markup, Trouble> {
+    session.check(Unbound(Right::Webhooks))?;
+    let (inbox, endpoint, event) = find_event(&console, &names, deadline).await?;
+    let (app, message) = (AppRef::Id(endpoint.app), MessageRef::Id(event));
+    let query = WebhookQuery::Message { app: app.clone(), message: message.clone(), with_payload: true };
+    let event: MessageView = ask(&console.api, query, deadline).await?;
+    let page = PageIn { cursor: None, backwards: false, descending: true, limit: PAGE_DEFAULT };
+    let query = WebhookQuery::AttemptsOfMessage { app, message, filter: AttemptFilter::default(), page };
+    let attempts: Page<AttemptView> = ask(&console.api, query, deadline).await?;
+    let content = pages::inbox::event(&inbox, &event, &attempts.items, &shown.done);
+    Ok(session.page_in(pages::GATES, event.event_type.as_str(), content))
+}
+
+/// Resends an event, or skips it.
+pub async fn act(
+    State(console): State<Arc<Console>>,
+    session: Session,
+    PathSegments(names): PathSegments<(String, String, String)>,
+    Deadline(deadline): Deadline,
+    form: Form,
+) -> Result<Redirect, Trouble> {
+    session.check(Unbound(Right::Webhooks))?;
+    let (inbox, EndpointKey { app, endpoint }, event) = find_event(&console, &names, deadline).await?;
+    let (app, message, endpoint) = (AppRef::Id(app), MessageRef::Id(event), EndpointRef::Id(endpoint));
+    let (action, done) = match form.one("action") {
+        "resend" => (Action::Resend(Resend { app, message, endpoint }), "resent"),
+        "skip" => (Action::Skip(Skip { app, message, endpoint }), "skipped"),
+        _ => return Err(Problem::invalid("the action must be resend or skip").into()),
+    };
+    audit::about("action", form.one("action"));
+    change::<()>(&console.api, action, None, deadline).await?;
+    Ok(Redirect::to(&format!("{}/{event}?done={done}", pages::inbox::path(&inbox))))
+}

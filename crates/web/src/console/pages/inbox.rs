@@ -1,0 +1,151 @@
+//! The pages of an inbox: its events with the requests that it has refused, and one event.
+
+use maud::{Markup, html};
+use onceward_core::{
+    gates::{ReceiveSpec, RouteSpec, SignedBy},
+    webhooks::{AttemptView, Inbox, InboxView, MessageId, MessageView, Page, bounds::WAITING_COUNTED_MAX},
+};
+use onceward_gateway::gates::receiving::inboxes::{Cause, Refusals};
+
+use super::{GATES, warning};
+use crate::{
+    console::Shown,
+    page::{
+        icon, query,
+        text::{NONE, number, sentence, time},
+        ui::{self, Tone, badge},
+    },
+    portal::{
+        deliveries::Delivery,
+        pages::{done, messages},
+    },
+};
+
+pub fn path(inbox: &Inbox) -> String {
+    format!("/console/inbox/{inbox}")
+}
+
+pub fn provider(spec: &ReceiveSpec) -> &str {
+    match &spec.signed_by {
+        SignedBy::Provider(name) => name,
+        SignedBy::Scheme(_) => "a custom provider",
+    }
+}
+
+pub struct InboxPage<'p> {
+    pub inbox: &'p Inbox,
+    pub route: Option<(&'p RouteSpec, &'p ReceiveSpec)>,
+    pub stored: Option<&'p InboxView>,
+    pub refusals: &'p Refusals,
+    pub events: &'p Page<Delivery>,
+}
+
+impl InboxPage<'_> {
+    pub fn content(&self, shown: &Shown) -> Markup {
+        let (stored, waiting) = self.stored.map_or((0, 0), |view| (view.stored, view.waiting));
+        let more = if waiting >= WAITING_COUNTED_MAX as u64 { " or more" } else { "" };
+        let about = html! {
+            @if let Some((route, spec)) = self.route { code { (route.path) } " receives webhooks from " (provider(spec)) "." }
+        };
+        let search =
+            ui::search(&path(self.inbox), "q", "ID, type or status", &shown.q, ui::hidden("status", &shown.status));
+        let (filter, other) = if shown.status == "failed" { ("Show all", "") } else { ("Show only failed", "failed") };
+        let filter = html! { a href=(format!("?{}", query(&[("q", &shown.q), ("status", other)]))) { (filter) } };
+        html! {
+            (ui::back(GATES.address, GATES.name))
+            (ui::heading(self.inbox.as_str(), about, search))
+            @if self.route.is_none() { (warning("no route has this inbox any more, so its waiting events fail")) }
+            div.stats {
+                (ui::stat("Stored", number(stored), "Each event counts once."))
+                (ui::stat("Waiting", format!("{}{more}", number(waiting)), "They wait for an attempt."))
+                (ui::stat("Refused", number(self.refusals.values().map(|it| it.count).sum()), "Counted since the nodes started."))
+            }
+            @if !self.refusals.is_empty() { (ui::card("Refused requests", "They are not stored.", self.refused())) }
+            (ui::card("Events", filter, self.events(shown)))
+        }
+    }
+
+    fn refused(&self) -> Markup {
+        let name = |cause| match cause {
+            Cause::Header => "Wrong header",
+            Cause::Secret => "Wrong secret",
+            Cause::Time => "Wrong time",
+            Cause::TooLarge => "Too large",
+            Cause::Failed => "Not stored",
+        };
+        html! {
+            table {
+                thead { tr { th { "Cause" } th { "The last one" } th { "At" } th.number { "Requests" } } }
+                tbody {
+                    @for (cause, refused) in self.refusals {
+                        tr {
+                            td.name { (badge(Tone::Bad, name(*cause))) }
+                            td.lines data-label="The last one" { (sentence(&refused.last_detail)) }
+                            td.quiet data-label="At" { (time(refused.last_wall_ms)) }
+                            td.number data-label="Requests" { (number(refused.count)) }
+                        }
+                    }
+                }
+            }
+        }
+    }
+
+    fn events(&self, shown: &Shown) -> Markup {
+        html! {
+            @if self.events.items.is_empty() {
+                (ui::empty(icon::SEARCH, "No events found", "Each event appears here once its signature is verified."))
+            } @else {
+                table {
+                    thead { tr { th { "Event ID" } th { "Type" } th { "Status" } th { "Response" } th { "Received" } th.number { "Duplicates" } } }
+                    tbody { @for delivery in &self.events.items { (self.row(delivery)) } }
+                }
+            }
+            @if let Some(last) = self.events.cursor.filter(|_| !self.events.done) {
+                @let older = query(&[("before", &MessageId(last).to_string()), ("status", &shown.status), ("q", &shown.q)]);
+                div.pager { a.button href=(format!("?{older}")) { "Older events" } }
+            }
+        }
+    }
+
+    fn row(&self, delivery: &Delivery) -> Markup {
+        let event = &delivery.message.message;
+        html! {
+            tr {
+                td.name.mono { a href=(format!("{}/{}", path(self.inbox), event.id)) { (event_id(event)) } }
+                td data-label="Type" { (event.event_type.as_str()) }
+                td data-label="Status" { div { (messages::status(delivery)) } }
+                td data-label="Response" {
+                    @if let Some(attempt) = &delivery.last_attempt { (ui::status_code(attempt.answer.status_code)) } @else { (NONE) }
+                }
+                td.quiet data-label="Received" { (time(event.created_wall_ms)) }
+                td.number data-label="Duplicates" { (number(event.arrivals.map_or(0, |it| it.duplicates.into()))) }
+            }
+        }
+    }
+}
+
+fn event_id(event: &MessageView) -> &str {
+    event.event_id.as_ref().map_or(NONE, |id| id.as_str())
+}
+
+pub fn event(inbox: &Inbox, event: &MessageView, attempts: &[AttemptView], what: &str) -> Markup {
+    let actions = html! {
+        form method="post" { button name="action" value="skip" { "Skip" } }
+        form method="post" { button.primary name="action" value="resend" { "Resend" } }
+    };
+    html! {
+        (ui::back(&path(inbox), inbox.as_str()))
+        (ui::heading(event.event_type.as_str(), "", actions))
+        (done(what))
+        dl.card.details {
+            div { dt { "Event ID" } dd.mono { (event_id(event)) } }
+            div { dt { "Message ID" } dd.mono { (event.id) } }
+            div { dt { "Received" } dd { (time(event.created_wall_ms)) } }
+            @if let Some(arrivals) = event.arrivals.filter(|it| it.duplicates > 0) {
+                div { dt { "Duplicates" } dd { (number(arrivals.duplicates.into())) ", the last at " (time(arrivals.last_wall_ms)) } }
+            }
+            @if let Some(key) = &event.ordering_key { div { dt { "Ordering key" } dd.mono { (key) } } }
+        }
+        (messages::payload_and_attempts(event, attempts))
+    }
+}

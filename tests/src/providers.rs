@@ -1,0 +1,23 @@
+//! The signatures of providers whose webhooks gates receive, made without the product's code.
+
+use hmac::{Hmac, KeyInit, Mac};
+use sha2::Sha256;
+
+pub const GITHUB_SIGNATURE: &str = "x-hub-signature-256";
+pub const GITHUB_ID: &str = "x-github-delivery";
+
+fn hex_hmac(secret: &str, parts: &[&[u8]]) -> String {
+    let mut mac = Hmac::<Sha256>::new_from_slice(secret.as_bytes()).expect("HMAC takes keys of any length");
+    parts.iter().for_each(|part| mac.update(part));
+    hex::encode(mac.finalize().into_bytes())
+}
+
+/// Returns the value of [`GITHUB_SIGNATURE`].
+pub fn github(secret: &str, body: &[u8]) -> String {
+    format!("sha256={}", hex_hmac(secret, &[body]))
+}
+
+/// Returns the value of `Stripe-Signature`.
+pub fn stripe(secret: &str, at_s: u64, body: &[u8]) -> String {
+    format!("t={at_s},v1={}", hex_hmac(secret, &[format!("{at_s}.").as_bytes(), body]))
+}

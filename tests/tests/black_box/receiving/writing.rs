@@ -1,0 +1,53 @@
+//! A route that would not receive as it says is refused, with the reason.
+
+use super::*;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_wrong_route_is_refused_with_what_is_allowed() {
+    let (cluster, app) = (builder().nodes(1).start().await, Receiver::start().await);
+    let with = |name: &str, value: Value| {
+        let mut route = route("/hooks", json!({}));
+        route[name] = value;
+        json!([route])
+    };
+    let receive = |more: Value| json!([route("/hooks", more)]);
+    for (routes, field, words) in [
+        (receive(json!({ "provider": "strip" })), "receive.provider", "must be one of github, meta"),
+        (receive(json!({ "scheme": {} })), "receive", "provider or scheme, and not both"),
+        (receive(json!({ "secrets": [] })), "receive.secrets", "1 to 2 entries"),
+        (receive(json!({ "secrets": ["a", "b", "c"] })), "receive.secrets", "at most 2"),
+        (receive(json!({ "secrets": [" "] })), "receive.secrets[0]", "1 to 512 bytes"),
+        (receive(json!({ "secret": SECRET })), "receive.secret", "secrets"),
+        (receive(json!({ "provider": "svix" })), "receive.secrets[0]", "must be base64"),
+        (receive(json!({ "provider": "svix", "secrets": ["whpk_YQ=="] })), "receive.secrets[0]", "is a public key"),
+        (receive(json!({ "provider": "Twilio" })), "receive.public_url", "the URL that the provider signs"),
+        (receive(json!({ "provider": "twilio", "public_url": "example.com" })), "receive.public_url", "https://api"),
+        (receive(json!({ "provider": "meta" })), "receive.verify_token", "Meta's handshake"),
+        (receive(json!({ "verify_token": "a" })), "receive.verify_token", "leave it out"),
+        (receive(json!({ "concurrency": 33 })), "receive.concurrency", "1 to 32"),
+        (receive(json!({ "rate_limit": 0 })), "receive.rate_limit", "1 to 1000000"),
+        (receive(json!({ "ordering_key": "{account}" })), "receive.ordering_key", "like {body.customer}"),
+        (receive(json!({ "inbox": "a/b" })), "receive.inbox", ""),
+        (with("methods", json!(["PUT"])), "methods", "POST"),
+        (with("exempt", json!(true)), "exempt", "not allowed for any other"),
+        (with("limits", json!([{ "policy": "p", "key": "{client}" }])), "receive", "its rate_limit"),
+        (json!([route("/a/b", json!({})), route("/a-b", json!({}))]), "receive.inbox", "an earlier route"),
+    ] {
+        let refused = put_routes(&cluster, &app, routes).await.expect_status(400);
+        let is_said = |error: &Value| {
+            error["field"].as_str().unwrap().ends_with(field) && error["message"].as_str().unwrap().contains(words)
+        };
+        assert!(refused.json()["errors"].as_array().unwrap().iter().any(is_said), "{field}: {}", refused.body);
+        assert!(!refused.body.contains(SECRET), "{}", refused.body);
+    }
+    cluster.api(1).get("/v1/gates/api/inboxes").await.expect_status(404);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_route_receives_only_after_the_upgrade() {
+    let (cluster, app) = (builder().nodes(1).set("node.max_format", 3).start().await, Receiver::start().await);
+    let refused = put_routes(&cluster, &app, json!([route("/hooks", json!({}))])).await.expect_status(409);
+    assert!(refused.body.contains("onceward upgrade finish"), "{refused:?}");
+    put_routes(&cluster, &app, json!([{ "path": "/**", "exempt": true }])).await.expect_status(201);
+    assert_eq!(read(&cluster.api(1), "/v1/gates/api/inboxes").await, json!({ "inboxes": [] }));
+}
