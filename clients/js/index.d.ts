@@ -160,6 +160,23 @@ export interface OnceOptions<T = any> {
   deadlineMs?: number;
 }
 
+/** A request from a sender of Standard Webhooks. */
+export interface Webhook {
+  /** There are several during a rotation. */
+  secret: string | string[];
+  /** They are the `Headers` of `fetch`, or an object as Node.js has it. */
+  headers: { forEach(each: (value: string, name: string) => void): void } | Record<string, string | string[] | undefined>;
+  /** The raw bytes, as they came. */
+  body: string | Uint8Array | ArrayBuffer;
+  /** The handler must end within this time. Default: 30000. */
+  leaseMs?: number;
+}
+
+/** The request is not signed with the secret, or is too old. Answer 401. */
+export class Unverified extends Error {
+  status: number;
+}
+
 export class Onceward {
   /** A node without a scheme, like `localhost:4001`, is reached with `http://`. */
   constructor(nodes: string | string[], options?: Options);
@@ -189,6 +206,11 @@ export class Onceward {
   once<T>(account: string, key: string, work: () => T | Promise<T>, options?: OnceOptions<T>): Promise<T>;
   /** Like `once`, and tells whether the result is a replay. */
   onceOutcome<T>(account: string, key: string, work: () => T | Promise<T>, options?: OnceOptions<T>): Promise<Outcome<T>>;
+  /**
+   * Verifies a Standard Webhook, and calls `handler` with its JSON unless that has succeeded for its id. Returns whether it ran.
+   * `sender` keeps the ids of several senders apart. If the handler throws, the sender's retry runs it again.
+   */
+  handleWebhook(sender: string, webhook: Webhook, handler: (event: any) => unknown): Promise<boolean>;
   /** Sends a message to the endpoints of an application, and returns its id. The same `eventId` is sent once. */
   publish(app: string, eventType: string, payload: unknown, eventId?: string): Promise<string>;
   /** Creates or replaces a policy. */

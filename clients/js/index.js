@@ -7,9 +7,11 @@ import { withDefaults } from "./src/middleware/options.js";
 import { Call, Nodes, nodesOfClients, refusal } from "./src/nodes.js";
 import { once } from "./src/once.js";
 import { assign, usage } from "./src/plans.js";
+import { handleWebhook } from "./src/webhooks.js";
 
 export { CompletionPending, RateLimited, Refused, ResultNotKept, Unavailable } from "./src/errors.js";
 export { fetchOnce } from "./src/fetch-once.js";
+export { Unverified } from "./src/webhooks.js";
 
 /** How many things have a known leader. With more, it starts again. */
 const LEADERS_MAX = 10_000;
@@ -92,6 +94,10 @@ export class Onceward {
 
   async onceOutcome(account, key, work, options = {}) {
     return await once(this.#nodes, { account, key }, work, options);
+  }
+
+  async handleWebhook(sender, webhook, handler) {
+    return await handleWebhook(this.#nodes, sender, webhook, handler);
   }
 
   async publish(app, eventType, payload, eventId = crypto.randomUUID()) {

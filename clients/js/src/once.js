@@ -14,14 +14,15 @@ import { readResult, writeResult } from "./results.js";
  * @param {{ account: string, key: string }} names
  * @param {() => T | Promise<T>} work
  * @param {OnceOptions<T>} options
+ * @param {object} [otherTerms] They replace the usual terms of the key.
  * @returns {Promise<Outcome<T>>}
  */
-export async function once(nodes, names, work, options) {
+export async function once(nodes, names, work, options, otherTerms) {
   const { fingerprint = "-", leaseMs = 30_000, notDone = () => false, serializer, deadlineMs = nodes.deadlineMs } = options;
   if (serializer && !(typeof serializer.stringify === "function" && typeof serializer.parse === "function")) {
     throw new TypeError("a serializer has the functions stringify and parse");
   }
-  const terms = { ...names, fingerprint, lease_ms: leaseMs, on_lease_expiry: "hold" };
+  const terms = { ...names, fingerprint, lease_ms: leaseMs, on_lease_expiry: "hold", ...otherTerms };
   const answer = await acquire(nodes, terms, deadlineMs + leaseMs, deadlineMs);
   if (answer.status === 200) {
     if (answer.json.response.headers?.[NOT_KEPT]) throw new ResultNotKept();

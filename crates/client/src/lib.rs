@@ -16,6 +16,7 @@ mod send_once;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 mod transport;
+mod webhooks;
 
 use std::{
     sync::{Arc, Mutex},
@@ -36,6 +37,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 use transport::Transport;
+pub use webhooks::{Webhook, WebhookError};
 
 /// What is percent-encoded in a segment of a path: all but the unreserved characters of RFC 3986.
 const SEGMENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');

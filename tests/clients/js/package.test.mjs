@@ -15,7 +15,6 @@ import * as forExpress from "onceward-client/express";
 import * as forFastify from "onceward-client/fastify";
 import * as forFetch from "onceward-client/fetch";
 import { FakeCluster } from "onceward-client/testing";
-import { Webhook } from "standardwebhooks";
 
 const nodes = process.env.ONCEWARD_NODES.split(" ");
 const README = readFileSync("node_modules/onceward-client/README.md", "utf8");
@@ -70,13 +69,6 @@ for (const [framework, [before, behind]] of Object.entries(APPLICATIONS)) {
     assert.deepEqual(answers, ["1 100\n2 100", "1 null\n1 null"]);
   });
 }
-
-test("the README verifies a webhook", () => {
-  const [secret, now, body] = [`whsec_${"a".repeat(32)}`, new Date(), '{"order": 17}'];
-  const headers = { "webhook-id": "msg_1", "webhook-timestamp": String(Math.floor(now / 1_000)), "webhook-signature": new Webhook(secret).sign("msg_1", now, body) };
-  const names = `const { secret, body, headers } = ${JSON.stringify({ secret, body, headers })};`;
-  assert.equal(evaluate(`${names}\n${blocks("Verify a webhook")[0]}\nconsole.log(event.order);`), "17");
-});
 
 test("the package installs from a git URL, and works with require and with TypeScript's defaults", (t) => {
   const directory = mkdtempSync(join(tmpdir(), "onceward-client-"));

@@ -6,13 +6,11 @@ import re
 import subprocess
 import sys
 import textwrap
-from datetime import datetime, timezone
 from pathlib import Path
 
 import pytest
 from fastapi import FastAPI
 from flask import Flask, request
-from standardwebhooks.webhooks import Webhook, WebhookVerificationError
 from starlette.testclient import TestClient
 
 from onceward_client import AsyncOnceward, Onceward, asgi, wsgi
@@ -149,18 +147,6 @@ def test_the_readme_gives_a_429_its_own_body(fake_async):
     exec(*blocks("A 429 of your own"), {"app": app, "asgi": asgi, "onceward": fake_async})
     with TestClient(app) as http:
         assert [http.get("/") for _ in range(51)][-1].json() == {"wait": 1.0}
-
-
-def test_the_readme_verifies_a_webhook():
-    (code,) = blocks("Verify a webhook")
-    secret, now = "whsec_" + "a" * 32, datetime.now(timezone.utc)
-    signature = Webhook(secret).sign("msg_1", now, '{"order": 17}')
-    headers = {"webhook-id": "msg_1", "webhook-timestamp": str(int(now.timestamp())), "webhook-signature": signature}
-    names = {"secret": secret, "headers": headers, "body": b'{"order": 17}'}
-    exec(code, names)
-    assert names["event"] == {"order": 17}
-    with pytest.raises(WebhookVerificationError):
-        exec(code, names | {"body": b'{"order": 18}'})
 
 
 def test_the_package_installs_from_a_git_url_and_needs_no_framework(tmp_path, nodes):

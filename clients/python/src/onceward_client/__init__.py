@@ -10,6 +10,7 @@ from ._middleware.idempotency import Attempt
 from ._middleware.messages import Request, hashed
 from ._once import Outcome
 from ._plans import Assignment, Usage
+from ._webhooks import Unverified
 
 __all__ = [
     "Assignment",
@@ -31,6 +32,7 @@ __all__ = [
     "Reservation",
     "ResultNotKept",
     "Unavailable",
+    "Unverified",
     "Usage",
     "call_once",
     "call_once_async",

@@ -20,6 +20,7 @@ from ._nodes import Call, Nodes
 from ._once import Errors, Outcome, once
 from ._plans import Usage, assign, usage
 from ._results import plain_json
+from ._webhooks import Headers, handle_webhook
 
 
 class _Calls:
@@ -144,6 +145,16 @@ class Onceward(_Calls):
         """Takes the arguments of `once`, and also tells whether the result is a replay."""
         return self._connections.run(once(self._nodes, account, key, work, **options))
 
+    def handle_webhook(
+        self, sender: str, secret: str | Sequence[str], headers: Headers, body: bytes | str, handler: Callable[[Any], Any], *, lease: float = 30.0
+    ) -> bool:
+        """Verifies a Standard Webhook, and calls `handler` with its JSON unless that has succeeded for its id. Returns whether it ran.
+
+        `sender` keeps the ids of several senders apart. If the handler raises, or takes longer than `lease` seconds, the sender's
+        retry runs it again. Raises `Unverified` for a wrong or old signature.
+        """
+        return self._connections.run(handle_webhook(self._nodes, sender, secret, headers, body, handler, lease))
+
     def publish(self, app: str, event_type: str, payload: Any, *, event_id: str | None = None) -> str:
         """Sends a message to the endpoints of an application, and returns its id. The same `event_id` is sent once."""
         return self._connections.run(self._publish(app, event_type, payload, event_id))
@@ -230,6 +241,11 @@ class AsyncOnceward(_Calls):
 
     async def once_outcome(self, account: str, key: str, work: Callable[[], Any], **options: Any) -> Outcome:
         return await self._connections.run(once(self._nodes, account, key, work, **options))
+
+    async def handle_webhook(
+        self, sender: str, secret: str | Sequence[str], headers: Headers, body: bytes | str, handler: Callable[[Any], Any], *, lease: float = 30.0
+    ) -> bool:
+        return await self._connections.run(handle_webhook(self._nodes, sender, secret, headers, body, handler, lease))
 
     async def publish(self, app: str, event_type: str, payload: Any, *, event_id: str | None = None) -> str:
         return await self._connections.run(self._publish(app, event_type, payload, event_id))

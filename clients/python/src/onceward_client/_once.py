@@ -34,9 +34,10 @@ def once(
     not_done: Errors = (),
     serializer: Any = None,
     deadline: float | None = None,
+    _terms: dict[str, Any] | None = None,
 ) -> Steps[Outcome]:
     codec, deadline = Codec(serializer), nodes.deadline if deadline is None else deadline
-    terms = {"fingerprint": fingerprint, "lease_ms": int(lease * 1000), "on_lease_expiry": "hold"}
+    terms = {"fingerprint": fingerprint, "lease_ms": int(lease * 1000), "on_lease_expiry": "hold"} | (_terms or {})
     answer = yield from acquire(nodes, {"account": account, "key": key} | terms, deadline + lease, deadline)
     if answer.status_code == 200:
         stored = answer.json()["response"]

@@ -22,7 +22,7 @@ use axum::{
 use futures::future::join_all;
 use http_body_util::Full;
 use onceward_client::{
-    Limit, OnceError, OnceOptions, Onceward, Outcome,
+    Limit, OnceError, OnceOptions, Onceward, Outcome, Webhook, WebhookError,
     middleware::{Idempotency, RateLimit},
     send_once,
 };
@@ -141,14 +141,38 @@ async fn the_client_for_rust_does_what_its_readme_says() -> Result<(), Box<dyn E
     assert_eq!((first.header("ratelimit-limit"), &first.body), (Some("100"), &retry.body));
     one_route_has_a_limit_and_keys_for_the_authenticated_user(Onceward::new(urls(&cluster))?).await;
 
-    let (secret, body) = ("whsec_aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa", br#"{"order": 17}"#);
-    let now = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
-    let signature = standardwebhooks::Webhook::new(secret)?.sign("msg_1", now.try_into()?, body)?;
-    let headers = &mut HeaderMap::new();
-    headers.insert("webhook-id", "msg_1".parse()?);
-    headers.insert("webhook-timestamp", now.into());
-    headers.insert("webhook-signature", signature.parse()?);
-    standardwebhooks::Webhook::new(secret)?.verify(body, headers)?;
+    a_webhook_is_verified_and_handled_once(Onceward::new(urls(&cluster))?).await
+}
+
+async fn a_webhook_is_verified_and_handled_once(onceward: Onceward) -> Result<(), Box<dyn Error>> {
+    let (secret, body, events) =
+        ("whsec_aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa", br#"{"order": 17}"#.to_vec(), Mutex::new(Vec::new()));
+    let signed = |secret: &str, age_s: u64| {
+        let at_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs() - age_s;
+        let signature = standardwebhooks::Webhook::new(secret).unwrap().sign("msg_1", at_s as i64, &body).unwrap();
+        let values = [("id", "msg_1".to_owned()), ("timestamp", at_s.to_string()), ("signature", signature)];
+        HeaderMap::from_iter(
+            values.map(|(name, value)| (format!("webhook-{name}").parse().unwrap(), value.parse().unwrap())),
+        )
+    };
+    let fail = async |_: Value| Err("it ran");
+    for headers in [signed("whsec_bbbb", 0), signed(secret, 400), HeaderMap::new()] {
+        let refused = onceward.handle_webhook("billing", Webhook::new(&[secret], &headers, &body), fail).await;
+        assert!(matches!(refused, Err(WebhookError::Unverified(_))), "{refused:?}");
+    }
+    let headers = signed(secret, 0);
+    let failed = onceward.handle_webhook("billing", Webhook::new(&["whsec_bbbb", secret], &headers, &body), fail).await;
+    assert!(matches!(failed, Err(WebhookError::Handler("it ran"))), "{failed:?}");
+    let fulfil = async |event: Value| {
+        events.lock().unwrap().push(event);
+        Ok::<_, Infallible>(())
+    };
+    let copies = (0..8).map(async |_| {
+        let is_new = onceward.handle_webhook("billing", Webhook::new(&[secret], &headers, &body), fulfil).await?;
+        Ok::<_, WebhookError<_>>(u8::from(is_new))
+    });
+    assert_eq!(join_all(copies).await.into_iter().sum::<Result<u8, _>>()?, 1);
+    assert_eq!(*events.lock().unwrap(), [json!({ "order": 17 })]);
     Ok(())
 }
 
