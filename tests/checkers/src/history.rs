@@ -40,6 +40,7 @@ pub enum Record {
     Threshold(Threshold),
     Start(Start),
     Members(Members),
+    HandOver(HandOver),
 }
 
 /// The first record: the parameters of the run, so that it can be repeated.
@@ -234,6 +235,13 @@ pub enum Call {
     /// A request with an idempotency key, through a gate.
     Pay {
         key: String,
+    },
+    /// A provider sends a webhook to a gate. The copies of an event have different bytes.
+    Receive {
+        event_id: String,
+        copy: u64,
+        /// It is signed with a wrong secret.
+        forged: bool,
     },
     /// Webhooks. Applications, endpoints and messages are named by the names that the client gave them.
     CreateApp {
@@ -478,6 +486,11 @@ pub enum Reply {
     Paid {
         calls: u64,
     },
+    Received {
+        message_id: String,
+        duplicate: bool,
+    },
+    Unverified,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -513,6 +526,19 @@ pub struct Delivery {
 pub struct ApiCall {
     pub at_us: u64,
     pub key: String,
+}
+
+/// A received event that the upstream of its gate got.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HandOver {
+    pub at_us: u64,
+    pub event_id: String,
+    pub message_id: String,
+    /// The copy whose bytes it has. `None` if they are those of no copy.
+    pub copy: Option<u64>,
+    pub signed: bool,
+    /// The upstream has answered with 2xx.
+    pub accepted: bool,
 }
 
 /// The state of a replica at an index, as reported by `GET /v1/cluster?state_hash=true`.
@@ -622,6 +648,7 @@ pub struct History {
     pub thresholds: Vec<Threshold>,
     pub starts: Vec<Start>,
     pub members: Vec<Members>,
+    pub hand_overs: Vec<HandOver>,
 }
 
 impl History {
@@ -668,6 +695,7 @@ impl History {
             Record::Threshold(threshold) => self.thresholds.push(threshold),
             Record::Start(start) => self.starts.push(start),
             Record::Members(members) => self.members.push(members),
+            Record::HandOver(hand_over) => self.hand_overs.push(hand_over),
         }
     }
 

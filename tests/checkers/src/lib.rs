@@ -22,6 +22,7 @@ mod meters;
 mod neighbours;
 mod owner;
 mod reads;
+mod received;
 mod record;
 mod recovery;
 mod refusals;
@@ -35,6 +36,7 @@ pub use exercised::exercised;
 use history::History;
 pub use limits::SHARES_USED_UP;
 pub use meters::{periods_seen, untold_thresholds};
+pub use received::not_handed_over;
 pub use surviving::surviving;
 use verdict::{Checker, Verdict};
 
@@ -69,5 +71,6 @@ pub fn all() -> Vec<Box<dyn Checker>> {
         Box::new(meters::Quotas),
         Box::new(meters::Reservations),
         Box::new(meters::Slots),
+        Box::new(received::Received),
     ]
 }

@@ -3,7 +3,10 @@
 
 use std::{borrow::Cow, collections::HashSet};
 
-use crate::history::{Call, History, Operation, Outcome, Reply, Restore};
+use crate::{
+    history::{Call, History, Operation, Outcome, Reply, Restore},
+    received,
+};
 
 /// Returns the history as the last cluster may have had it. A call that was answered before a backup began stays as it is.
 /// One that ran during the backup has an unknown outcome, and one that came between the backup and its restore is left out.
@@ -31,6 +34,9 @@ pub fn surviving(history: &History) -> Cow<'_, History> {
     // The final reads find every message that the backup had.
     let found: HashSet<(&str, &str)> = left.operations.iter().filter_map(found_message).collect();
     left.deliveries.retain(|it| !may_be_lost(it.at_us) || found.contains(&(&it.event_id, &it.message_id)));
+    // An event that the backup lacks is stored anew when it comes again.
+    let known: HashSet<&String> = left.operations.iter().filter_map(|it| Some(received::answer(it)?.0)).collect();
+    left.hand_overs.retain(|it| !may_be_lost(it.at_us) || known.contains(&it.message_id));
 
     let meets = |restore: &Restore, from_us, until_us| from_us <= restore.formed_us && restore.at_us <= until_us;
     left.isolations.retain(|alone| !restores.iter().any(|restore| meets(restore, alone.from_us, alone.until_us)));

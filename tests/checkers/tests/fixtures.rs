@@ -200,6 +200,15 @@ const FIXTURES: &[(&str, &str)] = &[
     ("g15-kept", "counts 1 slots, although at most 0 were held"),
     ("g15-denied", "a slot is denied at 2.001000 s, although at most 0 of 1 were held"),
     ("g15-leak", "1 slots are in use at 30.001000 s, long after the last lease"),
+    ("g16-lost", "answered with 200 at 1.001000 s, but the upstream never accepted it"),
+    ("g16-twice", "stored more than once"),
+    ("g16-overwritten", "stored more than once"),
+    ("g16-called-new", "called new at 2.001000 s"),
+    ("g16-forged", "a forged copy was answered with 200"),
+    ("g16-unverified", "a signed copy was answered with 401"),
+    ("g16-refused", "that no gate had taken"),
+    ("g16-signature", "a wrong signature at 1.002000 s"),
+    ("g16-restored", "stored more than once"),
 ];
 
 fn text(name: &str, twin: &str) -> String {

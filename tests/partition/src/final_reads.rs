@@ -10,7 +10,7 @@ use std::{
 use onceward_checkers::{
     bounds::SLOTS_FREE_MAX_US,
     history::{Call, Charge, History, Message, ORDERED, Operation, Outcome, Reply},
-    untold_thresholds,
+    not_handed_over, untold_thresholds,
 };
 use parking_lot::Mutex;
 use tokio::{task::JoinSet, time::Instant};
@@ -34,7 +34,7 @@ const READERS: u32 = 16;
 const TRIES: u64 = 20;
 
 /// Waits until every delivery of an accepted message has succeeded, has failed for good or waits for a disabled
-/// endpoint, and until all thresholds are told. Meanwhile it resends messages that block a queue. It gives up after some
+/// endpoint, and until all thresholds are told and all received events are handed over. Meanwhile it resends messages that block a queue. It gives up after some
 /// time, because the checkers decide what is wrong.
 pub async fn settle(load: &Arc<Load>) {
     let deadline = Instant::now() + SETTLE_MAX;
@@ -44,7 +44,10 @@ pub async fn settle(load: &Arc<Load>) {
     while Instant::now() < deadline {
         let mut open = load.recorder.with(undelivered);
         open.retain(|delivery| !over.contains(delivery));
-        if open.is_empty() && load.recorder.with(untold_thresholds).is_empty() {
+        if open.is_empty()
+            && load.recorder.with(untold_thresholds).is_empty()
+            && load.recorder.with(not_handed_over) == 0
+        {
             return;
         }
         let ordered = open.iter().filter(|(_, endpoint, _)| endpoint.starts_with(ORDERED));

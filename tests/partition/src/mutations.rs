@@ -33,7 +33,7 @@ pub struct Mutation {
     pub promises: &'static [&'static str],
 }
 
-pub const MUTATIONS: [Mutation; 33] = [
+pub const MUTATIONS: [Mutation; 35] = [
     Mutation {
         fault: "skip-fsync",
         what: "a write is acknowledged before it has left the process",
@@ -242,6 +242,28 @@ pub const MUTATIONS: [Mutation; 33] = [
         rate: 150.0,
         old_format: None,
         promises: &["G1"],
+    },
+    Mutation {
+        fault: "store-duplicate",
+        what: "an inbox takes an event that it has for a new one",
+        workload: "receiving",
+        nemesis: "kill-one",
+        seed: 1,
+        seconds: 10,
+        rate: 40.0,
+        old_format: None,
+        promises: &["G16"],
+    },
+    Mutation {
+        fault: "answer-unstored",
+        what: "a gate answers 200 to an event that its shard has not taken",
+        workload: "receiving",
+        nemesis: "kill-all",
+        seed: 1,
+        seconds: 10,
+        rate: 40.0,
+        old_format: None,
+        promises: &["G16"],
     },
     Mutation {
         fault: "call-before-begin",

@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     message::{digest, event_id},
     recorder::Recorder,
-    wire::{Targets, threshold},
+    wire::{Targets, events, threshold},
 };
 
 /// There are several, so that one can be down while others work.
@@ -41,6 +41,8 @@ pub struct Receivers {
     urls: Vec<String>,
     /// The API behind the gates. It never misbehaves.
     api: Arc<Receiver>,
+    /// The upstream of the gate that receives webhooks.
+    app: Arc<Receiver>,
     /// The receiver that is told of thresholds. It never misbehaves either.
     operator: Arc<Receiver>,
     /// Endpoints, by application and name, whose messages are read by [`Receivers::consume`].
@@ -58,11 +60,21 @@ impl Receivers {
         let api = Receiver::start_on(host).await;
         api.behave_by_default(Behaviour::Count(API_TAKES));
         let (api, operator) = (Arc::new(api), Arc::new(Receiver::start_on(host).await));
-        Receivers { receivers: Arc::new(Mutex::new(receivers)), urls, api, operator, polled: Arc::default() }
+        let app = Arc::new(Receiver::start_on(host).await);
+        Receivers { receivers: Arc::new(Mutex::new(receivers)), urls, api, app, operator, polled: Arc::default() }
     }
 
     pub fn api_url(&self) -> String {
         self.api.url("")
+    }
+
+    pub fn app_url(&self) -> String {
+        self.app.url("")
+    }
+
+    /// The next attempt to hand this event over fails.
+    pub fn refuse_event_once(&self, event_id: &str) {
+        self.app.script(&events::path(event_id), [Behaviour::Answer(500), Behaviour::Answer(200)]);
     }
 
     pub fn targets(&self) -> Targets {
@@ -138,7 +150,7 @@ impl Receivers {
     /// Records deliveries until it is stopped, and then the last ones. The secrets of endpoints are read from `nodes`.
     pub async fn record(self, nodes: Vec<Api>, recorder: Recorder, stop: CancellationToken) {
         let mut seen = vec![BTreeMap::new(); RECEIVERS];
-        let (mut calls, mut thresholds) = (BTreeMap::new(), BTreeMap::new());
+        let (mut calls, mut thresholds, mut handed) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         let mut secrets = Secrets { nodes, known: BTreeMap::new() };
         loop {
             let over = stop.is_cancelled();
@@ -153,6 +165,9 @@ impl Receivers {
             for call in self.api.news(&mut calls) {
                 let key = call.path.trim_start_matches('/').to_owned();
                 recorder.record(Record::ApiCall(ApiCall { at_us: recorder.at_us(call.at), key }));
+            }
+            for got in self.app.news(&mut handed) {
+                recorder.record(Record::HandOver(events::hand_over(recorder.at_us(got.at), &got)));
             }
             for told in self.operator.news(&mut thresholds) {
                 recorder.record(Record::Threshold(threshold(recorder.at_us(told.at), told.id(), &told.body)));

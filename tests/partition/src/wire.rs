@@ -2,6 +2,7 @@
 //! outcome. Everything that it does not allow is [`Outcome::Unexpected`], whatever it may mean.
 
 pub mod batches;
+pub mod events;
 mod meters;
 
 use std::{
@@ -15,7 +16,7 @@ use onceward_checkers::history::{
     Algorithm, Call, Item, ItemResult, Message, Mode, ORDERED, Outcome, Override, Reply, Terms, parse_rate,
 };
 use onceward_tests::{
-    client::{Api, NoAnswer},
+    client::{Answer, Api, NoAnswer},
     config::TOKEN,
 };
 use serde_json::{Value, json};
@@ -91,6 +92,25 @@ impl HttpAccess {
         HttpAccess { api, gate, batches, token, hurry_every: u64::MAX, calls: AtomicU64::new(0) }
     }
 
+    async fn send(&self, targets: &Targets, call: &Call) -> Result<Answer, NoAnswer> {
+        if let Call::Receive { event_id, copy, forged } = call {
+            return events::send(&self.gate, event_id, *copy, *forged).await;
+        }
+        let (method, path, body) = request(targets, call);
+        let body = body.map(|body| body.to_string().into_bytes()).unwrap_or_default();
+        let mut headers = vec![("content-type", "application/json")];
+        // An operational endpoint is copied to the shards until the deadline, and the answer doesn't say if all have it.
+        if self.is_turn_to_hurry() && *call != Call::WatchThresholds {
+            headers.push(("onceward-timeout-ms", HURRY_MS));
+        }
+        let mut api = &self.api;
+        if let Call::Pay { key } = call {
+            api = &self.gate;
+            headers.extend([("x-api-key", "a customer"), ("idempotency-key", key.as_str())]);
+        }
+        api.send(method, &path, &headers, body).await
+    }
+
     /// Counts a call, and returns whether it is hurried.
     fn is_turn_to_hurry(&self) -> bool {
         (self.calls.fetch_add(1, Ordering::Relaxed) + 1).is_multiple_of(self.hurry_every)
@@ -100,20 +120,11 @@ impl HttpAccess {
 impl NodeAccess for HttpAccess {
     fn perform<'c>(&'c self, targets: &'c Targets, call: &'c Call) -> BoxFuture<'c, Outcome> {
         Box::pin(async move {
-            let (method, path, body) = request(targets, call);
-            let body = body.map(|body| body.to_string().into_bytes()).unwrap_or_default();
-            let mut headers = vec![("content-type", "application/json")];
-            // An operational endpoint is copied to the shards until the deadline, and the answer doesn't say if all have it.
-            if self.is_turn_to_hurry() && *call != Call::WatchThresholds {
-                headers.push(("onceward-timeout-ms", HURRY_MS));
-            }
-            let mut api = &self.api;
-            if let Call::Pay { key } = call {
-                api = &self.gate;
-                headers.extend([("x-api-key", "a customer"), ("idempotency-key", key.as_str())]);
-            }
-            match tokio::time::timeout(PATIENCE, api.send(method, &path, &headers, body)).await {
-                Ok(Ok(answer)) => outcome(call, answer.status, &answer.body),
+            match tokio::time::timeout(PATIENCE, self.send(targets, call)).await {
+                Ok(Ok(answer)) => {
+                    let decided = matches!(call, Call::Receive { .. }).then(|| events::decided(&answer)).flatten();
+                    decided.unwrap_or_else(|| outcome(call, answer.status, &answer.body))
+                }
                 Ok(Err(NoAnswer::NotSent(_))) => Outcome::Refused,
                 Ok(Err(NoAnswer::Lost(_))) | Err(_) => Outcome::Unknown,
             }
@@ -193,6 +204,7 @@ pub fn request(targets: &Targets, call: &Call) -> (&'static str, String, Option<
         Call::DeleteRecord { account, key } => ("DELETE", format!("/v1/idempotency/{account}/{key}"), None),
         Call::GetRecord { account, key } => ("GET", format!("/v1/idempotency/{account}/{key}"), None),
         Call::Pay { key } => post(&format!("/{key}"), json!({})),
+        Call::Receive { .. } => unreachable!("an event is no call of the API"),
         Call::CreateApp { app } => post("/api/v1/app?get_if_exists=true", json!({ "name": app, "uid": app })),
         Call::PutEndpoint { app, endpoint, description, disabled } => {
             let url = targets.url(app, endpoint);

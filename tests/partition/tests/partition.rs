@@ -25,14 +25,14 @@ const NEMESES: &str =
     "one-way,corrupt,client-links,kill-all,pause-leader,wall-clock-strobe,disk-full,snapshots,replace-node";
 /// These write limits, keys, messages and policies, and take little time to set up.
 const MIXED_WORKLOADS: &str = "ahead,publishing,registers,batches";
-/// These have tokens and sequence numbers, and checks that are answered from memory.
-const RESTORED_WORKLOADS: &str = "ahead,publishing";
+/// These have tokens, sequence numbers, the ids of received events, and checks that are answered from memory.
+const RESTORED_WORKLOADS: &str = "ahead,publishing,receiving";
 const QUOTA_WORKLOADS: &str = "quotas,reservations";
 const NODES: u16 = 3;
 /// On a busy machine, a nemesis may come too late to have an effect. Then the run proves too little, and is repeated.
 const ATTEMPTS: usize = 2;
 /// These are caught within seconds.
-const FAULTS: [&str; 4] = ["forget-token", "abort-twice", "call-before-begin", "row-before-rise"];
+const FAULTS: [&str; 5] = ["forget-token", "abort-twice", "call-before-begin", "store-duplicate", "row-before-rise"];
 
 fn out() -> &'static Path {
     Path::new(env!("CARGO_TARGET_TMPDIR"))

@@ -48,6 +48,7 @@ fn records(history: &History) -> impl Iterator<Item = Record> {
         .chain(history.isolations.iter().cloned().map(Record::Isolation))
         .chain(history.recoveries.iter().cloned().map(Record::Recovery))
         .chain(history.api_calls.iter().cloned().map(Record::ApiCall))
+        .chain(history.hand_overs.iter().cloned().map(Record::HandOver))
         .chain(history.replicas.iter().cloned().map(Record::Replica))
         .chain(history.restores.iter().copied().map(Record::Restore))
         .chain(history.wall_clocks.iter().copied().map(Record::WallClock))

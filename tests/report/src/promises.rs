@@ -35,7 +35,7 @@ pub fn status(verdict: &Verdict) -> PromiseStatus {
     }
 }
 
-/// Whether this is one of the product's promises G1 to G15. The others are requirements on the run itself.
+/// Whether this is one of the product's promises G1 to G16. The others are requirements on the run itself.
 pub fn is_promise(name: &str) -> bool {
     name.starts_with('G')
 }
@@ -94,6 +94,10 @@ pub fn words(promise: &str) -> (&'static str, &'static str) {
         "G15" => (
             "Slots never leak",
             "A key never has more leases than its limit, and a slot is free when its lease has ended.",
+        ),
+        "G16" => (
+            "Received events are stored once",
+            "An event that a gate has answered with 200 reaches the upstream, and is stored once however often it came.",
         ),
         _ => ("", ""),
     }

@@ -196,7 +196,7 @@ async fn work(load: &Arc<Load>, only: Option<Workload>) -> JoinSet<()> {
             Workload::Slots => slots::start(load, rate, &mut clients).await,
             Workload::Batches => batches::start(load, rate, &mut clients, true).await,
             Workload::Local => local::start(load, rate, &mut clients, true).await,
-            Workload::Hostile | Workload::Gates | Workload::Replays | Workload::Polling => {
+            Workload::Hostile | Workload::Gates | Workload::Receiving | Workload::Replays | Workload::Polling => {
                 unreachable!("it is not simulated")
             }
         }

@@ -204,6 +204,7 @@ impl Reference {
             | Call::ExtendLeases { .. }
             | Call::Settle { .. }
             | Call::GetUsage { .. }
+            | Call::Receive { .. }
             | Call::Pay { .. } => Reply::NotFound,
         }
     }

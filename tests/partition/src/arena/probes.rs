@@ -87,6 +87,11 @@ impl Arena {
         self.put("/v1/gates/payments", &gate).await
     }
 
+    /// Creates the gate that receives webhooks for `upstream`.
+    pub async fn create_receiving_gate(&self, upstream: &str) -> anyhow::Result<()> {
+        self.put("/v1/gates/hooks", &crate::wire::events::gate(upstream)).await
+    }
+
     async fn put(&self, path: &str, body: &serde_json::Value) -> anyhow::Result<()> {
         let deadline = Instant::now() + READY_MAX;
         loop {

@@ -15,6 +15,7 @@ pub mod plans;
 pub mod polling;
 pub mod publishing;
 pub mod quotas;
+pub mod receiving;
 pub mod registers;
 pub mod replays;
 pub mod reservations;
@@ -52,10 +53,11 @@ pub enum Workload {
     Slots,
     Batches,
     Local,
+    Receiving,
 }
 
 impl Workload {
-    pub const ALL: [Workload; 18] = [
+    pub const ALL: [Workload; 19] = [
         Workload::Limits,
         Workload::Ahead,
         Workload::Fresh,
@@ -74,6 +76,7 @@ impl Workload {
         Workload::Slots,
         Workload::Batches,
         Workload::Local,
+        Workload::Receiving,
     ];
 
     pub const fn name(self) -> &'static str {
@@ -96,12 +99,17 @@ impl Workload {
             Workload::Slots => "slots",
             Workload::Batches => "batches",
             Workload::Local => "local",
+            Workload::Receiving => "receiving",
         }
     }
 
-    /// Whether a cluster of an older format refuses its calls.
-    const fn needs_format_3(self) -> bool {
-        matches!(self, Workload::Plans | Workload::Quotas | Workload::Reservations | Workload::Slots)
+    /// Whether a cluster of this format takes its calls.
+    pub const fn runs_at(self, format: u64) -> bool {
+        match self {
+            Workload::Receiving => format >= 4,
+            Workload::Plans | Workload::Quotas | Workload::Reservations | Workload::Slots => format >= 3,
+            _ => true,
+        }
     }
 
     /// Its part of the rate, relative to the others.
@@ -111,7 +119,7 @@ impl Workload {
             Workload::Idempotency => 3.0,
             Workload::Publishing | Workload::Webhooks | Workload::Gates | Workload::Replays => 1.0,
             Workload::Plans | Workload::Quotas | Workload::Reservations | Workload::Slots => 1.0,
-            Workload::Batches | Workload::Local => 1.0,
+            Workload::Batches | Workload::Local | Workload::Receiving => 1.0,
             Workload::Ordered | Workload::Polling => 0.5,
             Workload::Ahead | Workload::Fresh | Workload::Registers | Workload::Hostile => 2.0,
         }
@@ -142,7 +150,7 @@ pub async fn start(
     receivers: &Receivers,
 ) -> JoinSet<()> {
     let has_format_3 = format >= 3;
-    let workloads: Vec<&Workload> = workloads.iter().filter(|it| has_format_3 || !it.needs_format_3()).collect();
+    let workloads: Vec<&Workload> = workloads.iter().filter(|it| it.runs_at(format)).collect();
     let shares: f64 = workloads.iter().map(|workload| workload.share()).sum();
     let mut clients = JoinSet::new();
     for workload in workloads {
@@ -161,6 +169,7 @@ pub async fn start(
             Workload::Registers => registers::start(load, rate, &mut clients).await,
             Workload::Hostile => hostile::start(load, rate, &mut clients).await,
             Workload::Gates => gates::start(load, rate, &mut clients),
+            Workload::Receiving => receiving::start(load, rate, &mut clients, receivers),
             Workload::Ordered => ordered::start(load, rate, &mut clients).await,
             Workload::Replays => replays::start(load, rate, &mut clients),
             Workload::Polling => polling::start(load, rate, &mut clients, receivers).await,

@@ -1,0 +1,118 @@
+//! G16: an event that a gate has answered with 200 reaches the upstream, and is stored once however often it came.
+//!
+//! Retries go on for days, so no event is exhausted within a run, and each one must arrive.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::{
+    history::{Call, HandOver, History, Operation, Reply},
+    surviving,
+    time::seconds,
+    verdict::{Checker, Verdict},
+};
+
+pub(crate) struct Received;
+
+/// All that was seen of one event.
+#[derive(Default)]
+struct Event<'h> {
+    /// Each with the number of its copy, and whether that was forged.
+    sent: Vec<(&'h Operation, u64, bool)>,
+    hand_overs: Vec<&'h HandOver>,
+}
+
+/// Returns the id of the message in an answer of 200, and whether the answer calls it a duplicate.
+pub(crate) fn answer(operation: &Operation) -> Option<(&String, bool)> {
+    match operation.reply()? {
+        Reply::Received { message_id, duplicate } => Some((message_id, *duplicate)),
+        _ => None,
+    }
+}
+
+fn events(history: &History) -> BTreeMap<&str, Event<'_>> {
+    let mut events = BTreeMap::<&str, Event<'_>>::new();
+    for operation in &history.operations {
+        if let Call::Receive { event_id, copy, forged } = &operation.call {
+            events.entry(event_id).or_default().sent.push((operation, *copy, *forged));
+        }
+    }
+    for hand_over in &history.hand_overs {
+        events.entry(&hand_over.event_id).or_default().hand_overs.push(hand_over);
+    }
+    events
+}
+
+/// Returns how many events were answered with 200, and have not reached the upstream yet.
+pub fn not_handed_over(history: &History) -> usize {
+    events(&surviving(history)).values().filter(|event| event.is_owed()).count()
+}
+
+impl Event<'_> {
+    fn answers(&self) -> impl Iterator<Item = (&Operation, &String, bool)> {
+        self.sent.iter().filter_map(|(sent, ..)| answer(sent).map(|(id, is_duplicate)| (*sent, id, is_duplicate)))
+    }
+
+    fn acknowledged_us(&self) -> Option<u64> {
+        self.answers().map(|(sent, ..)| sent.returned_us).min()
+    }
+
+    fn is_owed(&self) -> bool {
+        self.acknowledged_us().is_some() && !self.hand_overs.iter().any(|it| it.accepted)
+    }
+
+    fn violations(&self) -> Vec<String> {
+        let mut wrong = Vec::new();
+        for (sent, _, forged) in &self.sent {
+            match sent.reply() {
+                Some(Reply::Received { .. }) if *forged => wrong.push("a forged copy was answered with 200".to_owned()),
+                Some(Reply::Unverified) if !forged => wrong.push("a signed copy was answered with 401".to_owned()),
+                _ => {}
+            }
+        }
+        let ids = self.answers().map(|(_, id, _)| id).chain(self.hand_overs.iter().map(|it| &it.message_id));
+        let (ids, copies): (BTreeSet<_>, BTreeSet<_>) =
+            (ids.collect(), self.hand_overs.iter().map(|it| it.copy).collect());
+        if ids.len() > 1 || copies.len() > 1 {
+            wrong.push(format!("stored more than once, as {ids:?} with the copies {copies:?}"));
+        }
+        let acknowledged_us = self.acknowledged_us().unwrap_or(u64::MAX);
+        let mut new = self.answers().filter(|(.., is_duplicate)| !is_duplicate).enumerate();
+        if let Some((_, (sent, ..))) = new.find(|(nth, (sent, ..))| *nth > 0 || sent.invoked_us > acknowledged_us) {
+            wrong.push(format!("called new at {}, although another copy was stored", seconds(sent.returned_us)));
+        }
+        for HandOver { at_us, copy, signed, .. } in &self.hand_overs {
+            let has_sent = |(sent, number, forged): &(&Operation, u64, bool)| {
+                Some(*number) == *copy && !forged && sent.may_have_applied()
+            };
+            if !self.sent.iter().any(has_sent) {
+                wrong.push(format!("the upstream got bytes at {} that no gate had taken", seconds(*at_us)));
+            }
+            if !signed {
+                wrong.push(format!("the upstream got a wrong signature at {}", seconds(*at_us)));
+            }
+        }
+        if self.is_owed() {
+            wrong
+                .push(format!("answered with 200 at {}, but the upstream never accepted it", seconds(acknowledged_us)));
+        }
+        wrong
+    }
+}
+
+impl Checker for Received {
+    fn promise(&self) -> &'static str {
+        "G16"
+    }
+
+    fn check(&self, history: &History) -> Verdict {
+        let (mut verdict, events) = (Verdict::new(self.promise()), events(history));
+        for (id, event) in &events {
+            event.violations().into_iter().for_each(|what| verdict.violated(format!("event {id}: {what}")));
+        }
+        let answers = || events.values().flat_map(Event::answers);
+        verdict.judged("events", events.values().filter(|event| event.acknowledged_us().is_some()).count());
+        verdict.judged("duplicates", answers().filter(|(.., is_duplicate)| *is_duplicate).count());
+        verdict.judged("hand-overs", history.hand_overs.len());
+        verdict.told_briefly()
+    }
+}
