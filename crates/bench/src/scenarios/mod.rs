@@ -47,6 +47,8 @@ pub enum Scenario {
     WebhooksPending,
     /// Sends --pending messages that came while an endpoint was disabled: how fast, and what other messages feel of it
     WebhooksReplay,
+    /// Events that gates receive and hand on take turns with messages that are published and delivered
+    WebhooksReceived,
     /// A normal account next to a hostile one that does its worst, and next to a harmless one that calls as often
     Neighbours,
     /// An API by itself, behind nginx, and behind gates with and without limits and idempotency keys
@@ -78,6 +80,9 @@ impl Scenario {
             Scenario::Webhooks => webhooks::webhooks(&target().await?, options, connections).await,
             Scenario::WebhooksPending => webhooks::pending(&target().await?, options, connections).await,
             Scenario::WebhooksReplay => webhooks::replay(&target().await?, options, connections).await,
+            Scenario::WebhooksReceived => {
+                webhooks::received(&Target::reach(options, Variant::WithGates).await?, options, connections).await?;
+            }
             Scenario::Neighbours => neighbours::neighbours(options).await,
             Scenario::Edge => edge::edge(options, connections).await?,
         }

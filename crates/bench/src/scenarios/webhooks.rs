@@ -6,8 +6,9 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
+use anyhow::Context;
 use hdrhistogram::Histogram;
-use onceward_tests::process_stats::disk_bytes;
+use onceward_tests::{process_stats::disk_bytes, providers::stripe};
 use reqwest::Method;
 use serde_json::{Value, json};
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
@@ -25,6 +26,7 @@ use crate::{
     idempotency::{noise, run_id},
     measuring::{SETTLE, WARM_UP, wait},
     options::Options,
+    rounds::results::median,
     systems::{onceward::Target, running::Running},
     usage::resident_mib,
 };
@@ -41,6 +43,7 @@ const IDLE_MAX: Duration = Duration::from_secs(20);
 const DAY: Duration = Duration::from_secs(86_400);
 /// How many endpoints a message goes to if it goes to several.
 const COPIES: u32 = 10;
+const SECRET: &str = "whsec_bench";
 
 /// Which node a message is sent to.
 #[derive(Clone, Copy, PartialEq)]
@@ -49,6 +52,8 @@ enum Through {
     Leader,
     /// Each node in turn, as a load balancer does.
     AnyNode,
+    /// The gates of each node in turn. The message comes as a webhook from Stripe.
+    AnyGate,
 }
 
 /// The applications that get messages in turn.
@@ -89,8 +94,16 @@ impl Apps {
         apps
     }
 
-    fn message(&self, number: usize) -> Vec<u8> {
+    fn message(&self, number: usize, through: Through) -> Vec<u8> {
         let payload = format!("{NUMBER_MARK}{number:09}\",\"text\":\"{}\"}}", self.payload);
+        if through == Through::AnyGate {
+            let event = format!("{{\"id\":\"evt_{number}\",\"type\":\"bench\",\"data\":{payload}}}");
+            let now_s = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+            let (host, signature) = (self.path(number), stripe(SECRET, now_s, event.as_bytes()));
+            let headers = format!("host: {host}\r\nstripe-signature: {signature}\r\ncontent-type: application/json");
+            return format!("POST /0 HTTP/1.1\r\n{headers}\r\ncontent-length: {}\r\n\r\n{event}", event.len())
+                .into_bytes();
+        }
         let path = format!("/api/v1/app/{}/msg", self.path(number));
         post(&path, &format!("{{\"eventType\":\"bench\",\"payload\":{payload}}}"))
     }
@@ -113,11 +126,17 @@ async fn connect(address: &str) -> (Connection, Instant) {
 
 impl Publisher {
     async fn open(target: &Target, through: Through) -> Publisher {
+        let addresses = match (through, target.own()) {
+            (Through::AnyGate, Some(cluster)) => {
+                cluster.gates().iter().map(|gate| gate.url.trim_start_matches("http://").to_owned()).collect()
+            }
+            _ => target.addresses.clone(),
+        };
         let mut connections = Vec::new();
-        for address in &target.addresses {
+        for address in &addresses {
             connections.push(connect(address).await);
         }
-        Publisher { connections, addresses: target.addresses.clone(), through }
+        Publisher { connections, addresses, through }
     }
 
     /// Returns whether the message was accepted.
@@ -125,14 +144,14 @@ impl Publisher {
         let number = board.publish();
         let place = match self.through {
             Through::Leader => apps.leaders[number % apps.leaders.len()],
-            Through::AnyNode => number % self.connections.len(),
+            Through::AnyNode | Through::AnyGate => number % self.connections.len(),
         };
         if self.connections[place].1.elapsed() > IDLE_MAX {
             self.connections[place] = connect(&self.addresses[place]).await;
         }
         let (connection, used) = &mut self.connections[place];
         *used = Instant::now();
-        let accepted = matches!(connection.call(&apps.message(number)).await, Ok(202));
+        let accepted = matches!(connection.call(&apps.message(number, self.through)).await, Ok(200 | 202));
         if !accepted {
             board.withdraw(number);
         }
@@ -159,15 +178,44 @@ pub async fn webhooks(target: &Target, options: &Options, connections: usize) {
                 let detour = if through == Through::AnyNode { ", any node" } else { "" };
                 report::latency(&format!("at {rate}/s{detour}: p50 / p99 / max ms"), &latency_us);
             }
-            sustained(target, options, connections, &apps, &board).await;
+            sustained(target, options, connections, &apps, &board, Through::Leader).await;
 
             report::line("each message to", format!("{COPIES} endpoints"));
             let board = Rc::new(Board::new(COPIES));
             let url = receiver::listen(board.clone()).await.expect("a port on loopback");
             let apps = Rc::new(Apps::make(target, options.endpoints, COPIES, &url).await);
-            sustained(target, options, connections, &apps, &board).await;
+            sustained(target, options, connections, &apps, &board, Through::Leader).await;
         })
         .await;
+}
+
+/// Both kinds go to each node in turn, because a provider doesn't know the leaders.
+pub async fn received(target: &Target, options: &Options, connections: usize) -> anyhow::Result<()> {
+    target.own().context("it needs a cluster of its own, without --url")?;
+    report::heading("webhooks-received", &format!("{} endpoints and as many inboxes", options.endpoints));
+    let measuring = async {
+        let board = Rc::new(Board::new(1));
+        let url = receiver::listen(board.clone()).await?;
+        let apps = Rc::new(Apps::make(target, options.endpoints, 1, &url).await);
+        for name in (0..apps.count as usize).map(|turn| apps.path(turn)) {
+            let route = json!({ "path": "/0", "receive": { "provider": "stripe", "secrets": [SECRET] } });
+            let gate = json!({ "upstream": url, "hosts": [name], "routes": [route] });
+            target.client.request(Method::PUT, &format!("/v1/gates/{name}"), Some(&gate)).await?.expect(&[201])?;
+        }
+        let mut ways = [("published", Through::AnyNode, Vec::new()), ("received", Through::AnyGate, Vec::new())];
+        for round in 0..usize::from(options.rounds()) {
+            for turn in [round, round + 1] {
+                let (name, through, rates) = &mut ways[turn % 2];
+                report::line(&format!("round {}", round + 1), &name);
+                rates.push(sustained(target, options, connections, &apps, &board, *through).await);
+            }
+        }
+        let [published, received] = ways.map(|(.., rates)| median(&rates, |per_s| *per_s));
+        report::line("medians: published/s, received/s", format!("{published:.0}, {received:.0}"));
+        report::line("received over published", format!("{:.2}", received / published.max(1.0)));
+        Ok(())
+    };
+    LocalSet::new().run_until(measuring).await
 }
 
 /// Publishes messages at a steady rate, however long the answers take. After warming up, it measures them while `meanwhile` runs.
@@ -213,13 +261,20 @@ async fn at_rate(
     board.take_latency_us()
 }
 
-/// Publishes as many messages as are delivered, and no more.
-async fn sustained(target: &Target, options: &Options, connections: usize, apps: &Rc<Apps>, board: &Rc<Board>) {
+/// Publishes as many messages as are delivered, and no more. Returns how many that are in a second.
+async fn sustained(
+    target: &Target,
+    options: &Options,
+    connections: usize,
+    apps: &Rc<Apps>,
+    board: &Rc<Board>,
+    through: Through,
+) -> f64 {
     let (stop, refused) = (Rc::<Cell<bool>>::default(), Rc::<Cell<u64>>::default());
     let mut publishers = JoinSet::new();
     for _ in 0..connections {
         let (apps, board, stop, refused) = (apps.clone(), board.clone(), stop.clone(), refused.clone());
-        let mut publisher = Publisher::open(target, Through::Leader).await;
+        let mut publisher = Publisher::open(target, through).await;
         publishers.spawn_local(async move {
             while !stop.get() {
                 if board.outstanding() >= OUTSTANDING_MAX {
@@ -241,14 +296,13 @@ async fn sustained(target: &Target, options: &Options, connections: usize, apps:
     board.wake_all();
     publishers.join_all().await;
     drain(board).await;
-    report::line(
-        "sustained: published and delivered/s",
-        format!("{:.0}", delivered as f64 / spent.elapsed.as_secs_f64()),
-    );
+    let per_s = delivered as f64 / spent.elapsed.as_secs_f64();
+    report::line("sustained: published and delivered/s", format!("{per_s:.0}"));
     report::latency(&format!("with {OUTSTANDING_MAX} outstanding: p50 / p99 / max ms"), &latency_us);
     report::spent("delivery", delivered, &spent);
     report::line("refused, delivered twice", format!("{}, {}", refused.get(), board.repeated()));
     report::resident(resident_mib(target));
+    per_s
 }
 
 /// Waits until nothing is outstanding, or until it gets no less. New messages may come and go meanwhile.

@@ -50,6 +50,8 @@ pub enum Variant<'a> {
     Usual,
     /// No check is answered from memory.
     Logged,
+    /// The nodes also listen for requests to gates.
+    WithGates,
     /// The nodes run this program.
     Other(&'a Path),
 }
@@ -116,6 +118,9 @@ impl Target {
 
 async fn start(options: &Options, variant: Variant<'_>) -> Cluster {
     let mut builder = Cluster::builder().nodes(options.nodes).data_shards(options.data_shards);
+    if variant == Variant::WithGates {
+        builder = builder.with_gates();
+    }
     builder = match variant {
         Variant::Other(program) => {
             (1..=options.nodes).fold(builder, |builder, node| builder.program(node, program.into()))
