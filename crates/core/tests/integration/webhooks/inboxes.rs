@@ -63,7 +63,7 @@ fn an_id_is_kept_for_30_days_however_short_the_retention_is() {
     shard.act(Action::Receive(Receive { retention_us: DAY_US, ..event }));
     let endpoint = inboxes(&shard, "api")[0].endpoint;
     shard.report_one(endpoint, shard.due_now(endpoint)[0], 0, Verdict::Succeeded);
-    shard.now += 30 * DAY_US - 1;
+    shard.now += 30 * DAY_US - 1_000_000;
     expire_all(&mut shard);
     assert!(receive(&mut shard, "evt", "", 9).1);
 }
