@@ -49,8 +49,9 @@ fn seeds_are_clean_and_together_show_every_promise_and_every_nemesis() {
     assert!(output.status.success(), "{text}");
     let shown = text.lines().find_map(|line| line.strip_prefix("shown: ")).expect("it says what it showed");
     let shown: BTreeSet<&str> = shown.split(' ').collect();
-    // G10 is left out, because the time of a recovery is not simulated.
-    let promises = onceward_checkers::all().into_iter().map(|checker| checker.promise()).filter(|name| *name != "G10");
+    // The time of a recovery is not simulated, and neither are gates. The partition suite shows these two promises.
+    let promises = onceward_checkers::all().into_iter().map(|checker| checker.promise());
+    let promises = promises.filter(|name| !["G10", "G16"].contains(name));
     for name in promises.chain(Kind::ALL.map(Kind::name)).chain([MONTH_END]) {
         assert!(shown.contains(name), "nothing showed {name}: {shown:?}");
     }
