@@ -69,6 +69,19 @@ fn an_id_is_kept_for_30_days_however_short_the_retention_is() {
 }
 
 #[test]
+fn a_job_resends_the_failed_events_of_an_inbox() {
+    let mut shard = risen();
+    let [failed, delivered] = ["1", "2"].map(|id| receive(&mut shard, id, "", 1).0.id);
+    let endpoint = inboxes(&shard, "api")[0].endpoint;
+    shard.report_one(endpoint, failed, 0, Verdict::Exhausted);
+    shard.report_one(endpoint, delivered, 0, Verdict::Succeeded);
+    assert_eq!(shard.due_now(endpoint), []);
+    shard.job(endpoint, Which::Failed);
+    expire_all(&mut shard);
+    assert_eq!(shard.due_now(endpoint), [failed]);
+}
+
+#[test]
 fn an_older_format_has_no_inboxes() {
     let mut shard = Shard::data();
     shard.rise();
