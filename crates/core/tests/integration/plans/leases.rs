@@ -312,3 +312,19 @@ fn a_tenant_gets_nothing_back_once_a_service_has_repeated_its_request_id() {
         }
     }
 }
+
+#[test]
+fn a_repeat_guards_only_what_a_service_repeats_and_keeps_that_beside_a_new_lease() {
+    for is_guarded in [false, true] {
+        let (mut shard, mut asked) = (Shard::dated(bucket("1/h:10", &[])), item(4, None, Some(SECOND)));
+        shard.policy("other", bucket("1/h:10", &[]));
+        shard.apply(checking(vec![asked.clone()], Some("1")));
+        asked.options.is_guarded = is_guarded;
+        // Both leases share a row.
+        shard.apply(checking(vec![asked.clone(), CheckItem { policy: "other".into(), ..asked }], Some("1")));
+        let items =
+            vec![LeaseItem { policy: "api".into(), key: "k".into(), action: LeaseAction::Settle { cost: Some(0) } }];
+        shard.apply(LeaseCommand { request_id: "1".into(), items, by_tenant: true }.into());
+        assert_eq!(shard.tokens("k"), if is_guarded { 6 } else { 10 });
+    }
+}

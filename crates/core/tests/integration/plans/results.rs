@@ -59,3 +59,20 @@ fn the_wait_after_a_debt_of_several_periods_is_long_enough() {
     let wait_us = shard.check(1).retry_after_us.unwrap();
     assert!((3 * DAY_US..4 * DAY_US).contains(&wait_us), "{wait_us}");
 }
+
+#[test]
+fn a_refusal_says_what_has_run_out() {
+    let reasons = [
+        bucket("1/day", &[]),
+        quota("1/day", &[]),
+        slots("1", &[]),
+        bucket("deny", &[("pro", "1/s")]),
+        quota("0/day", &[]),
+    ];
+    let reasons = reasons.map(Shard::dated).map(|mut shard| {
+        let first = shard.reserve("1", 1, SECOND);
+        assert_eq!(first.reason().is_none(), first.allowed);
+        shard.reserve("2", 1, SECOND).reason().unwrap().as_str()
+    });
+    assert_eq!(reasons, ["rate", "quota", "slots", "no_plan", "quota"]);
+}
