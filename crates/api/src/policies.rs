@@ -10,10 +10,11 @@ use axum::{
 };
 use onceward_core::{
     cluster::ShardId,
+    format::Capability,
     limits::{
         Escrow, FieldError, OnUnavailable, Override, OverrideDraft, Policy, PolicyDraft, PolicyKind, PolicyName,
-        PolicySpec,
-        bounds::{EXEMPT_MAX, OVERRIDES_MAX, PLANS_MAX, THRESHOLDS_MAX},
+        PolicySpec, UNLIMITED,
+        bounds::{BURST_MAX, EXEMPT_MAX, OVERRIDES_MAX, PLANS_MAX, THRESHOLDS_MAX},
     },
 };
 use onceward_http::{
@@ -24,12 +25,12 @@ use onceward_http::{
     problem::{Code, Problem, policy_not_found},
 };
 use onceward_shard::{PolicyWrite, zones};
-use serde::{Serialize, de::MapAccess};
+use serde::{Serialize, Serializer, de::MapAccess};
 use tokio::time::Instant;
 use tracing::info;
 use utoipa::ToSchema;
 
-use crate::{App, limits::expect_plans};
+use crate::{App, limits::expect_plans, webhooks::call::check_format};
 
 #[derive(ToSchema)]
 #[schema(as = PolicyRequest)]
@@ -39,7 +40,7 @@ pub struct PolicyBody {
     algorithm: Field<String>,
     /// Like `2/s`, `100/min`, `1000 per day` or `5000/15min`. It is the refill rate of a token bucket, or the limit and the
     /// window of a sliding window. Answers write it with the units ms, s, min, h and d. A calendar has a quota like `100000/month`,
-    /// per day, week or month. It is required, except for concurrency and with `default`, where it may be `none`.
+    /// per day, week or month, and with `0/month` only credits pay. It is required, except for concurrency and with `default`, where it may be `none`.
     #[schema(value_type = String, required = false)]
     rate: Field<String>,
     /// The capacity of a token bucket. Default: the amount in the rate. Not allowed for a sliding window.
@@ -54,6 +55,13 @@ pub struct PolicyBody {
     /// Only for a calendar: operational endpoints get `limit.threshold.reached` at these percentages of a key's quota.
     #[schema(value_type = Vec<u8>, max_items = 10, required = false)]
     notify_at: Field<Elements<u64, THRESHOLDS_MAX>>,
+    /// Only for a calendar: each key's count is kept for so many periods after its own has ended. Default: 0.
+    #[schema(value_type = u64, minimum = 0, maximum = 1000, required = false)]
+    keep_periods: Field<u64>,
+    /// Only for a calendar: the units that a key without a plan may use beyond its quota in each period, or `"unlimited"`. Plans and
+    /// overrides have this field too. Default: 0.
+    #[schema(value_type = Value, required = false)]
+    overage: Field<Overage>,
     /// Up to 64 limits for groups of keys, by name. Each is written like an override.
     #[schema(value_type = Object, required = false)]
     plans: Field<OverridesIn>,
@@ -96,7 +104,12 @@ struct LimitBody {
     rate: Field<String>,
     burst: Field<u64>,
     limit: Field<u64>,
+    overage: Field<Overage>,
 }
+
+/// A number of units, or [`UNLIMITED`].
+#[derive(Clone, Copy)]
+struct Overage(u64);
 
 enum OverrideBody {
     Word(String),
@@ -124,8 +137,28 @@ object!(PolicyBody {
     notify_at,
     plans,
     default,
+    keep_periods,
+    overage,
 });
-object!(LimitBody { rate, burst, limit });
+object!(LimitBody { rate, burst, limit, overage });
+
+impl FromJson<'_> for Overage {
+    const WHAT: &'static str = "a whole number from 0 to 1000000000000, or \"unlimited\"";
+
+    fn from_text(text: &str) -> Option<Self> {
+        (text == "unlimited").then_some(Overage(UNLIMITED))
+    }
+
+    fn from_integer(units: u64) -> Option<Self> {
+        (units <= BURST_MAX).then_some(Overage(units))
+    }
+}
+
+impl Serialize for Overage {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        if self.0 == UNLIMITED { serializer.serialize_str("unlimited") } else { serializer.serialize_u64(self.0) }
+    }
+}
 
 impl<'de> FromJson<'de> for OverrideBody {
     const WHAT: &'static str = "\"deny\" or an object with rate and burst";
@@ -179,6 +212,8 @@ pub fn parse(name: &PolicyName, body: &[u8]) -> Result<PolicySpec, Problem> {
         notify_at: notify_at(&mut validator, body.notify_at),
         plans: limits(&mut validator, "plans", body.plans),
         default: validator.optional(body.default, path("default"), "\"deny\""),
+        keep_periods: validator.optional(body.keep_periods, path("keep_periods"), "a whole number from 0 to 1000"),
+        overage: validator.optional(body.overage, path("overage"), Overage::WHAT).map(|it| it.0),
     };
     validator.finish(Some(draft))?.check().map_err(Problem::invalid_fields)
 }
@@ -232,18 +267,22 @@ fn limits(validator: &mut Validator, name: &str, field: Field<OverridesIn>) -> B
         let draft = match value {
             OverrideBody::Word(word) => OverrideDraft::Text(word),
             OverrideBody::Limit(limit) => {
-                let LimitBody { rate, burst, limit } = validator.object(limit, format_args!("{at}."));
+                let LimitBody { rate, burst, limit, overage } = validator.object(limit, format_args!("{at}."));
                 let path = |name: &'static str| {
                     let at = &at;
                     move || format!("{at}.{name}")
                 };
                 let rate = validator.optional(rate, path("rate"), "a string like \"2/s\"");
                 let burst = validator.optional(burst, path("burst"), AMOUNT);
+                let overage = validator.optional(overage, path("overage"), Overage::WHAT).map(|it| it.0);
                 match validator.optional(limit, path("limit"), AMOUNT) {
-                    None => OverrideDraft::Limit { rate, burst },
+                    None => OverrideDraft::Limit { rate, burst, overage },
                     Some(limit) => {
                         if rate.is_some() || burst.is_some() {
                             validator.refuse(path("limit")(), "stands instead of rate and burst, for concurrency");
+                        }
+                        if overage.is_some() {
+                            validator.refuse(path("overage")(), "is only for the algorithm calendar");
                         }
                         OverrideDraft::Slots { limit }
                     }
@@ -285,6 +324,11 @@ pub struct PolicyAnswerBody {
     time_zone: Option<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     notify_at: Vec<u16>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    keep_periods: Option<u16>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Value, required = false)]
+    overage: Option<Overage>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     #[schema(value_type = Object, required = false)]
     plans: BTreeMap<String, OverrideAnswerBody>,
@@ -317,6 +361,8 @@ struct LimitAnswerBody {
     burst: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     limit: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    overage: Option<Overage>,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -336,19 +382,27 @@ pub struct DeletionAnswerBody {
 /// A policy as the API shows it.
 pub fn answer_body(policy: Policy, pending_shards: &[ShardId]) -> PolicyAnswerBody {
     let Policy { name, revision, spec, .. } = policy;
-    let limit_body = |rate, amount| LimitAnswerBody {
+    let billing = spec.billing().cloned().unwrap_or_default();
+    let limit_body = |rate, amount, overage: u64| LimitAnswerBody {
         rate: spec.kind.rate_text(rate),
         burst: (spec.kind == PolicyKind::TokenBucket).then_some(amount),
         limit: (spec.kind == PolicyKind::Slots).then_some(amount),
+        overage: (overage > 0).then_some(Overage(overage)),
     };
-    let by_name = |limits: &BTreeMap<String, Override>| {
-        let body = |value: Override| match value {
+    let by_name = |limits: &BTreeMap<String, Override>, overages: &BTreeMap<String, u64>| {
+        let body = |name: &String, value: Override| match value {
             Override::Deny => OverrideAnswerBody::Deny("deny"),
-            Override::Limit { rate, burst } => OverrideAnswerBody::Limit(limit_body(rate, burst)),
+            Override::Limit { rate, burst } => {
+                OverrideAnswerBody::Limit(limit_body(rate, burst, overages.get(name).copied().unwrap_or(0)))
+            }
         };
-        limits.iter().map(|(name, value)| (name.clone(), body(*value))).collect()
+        limits.iter().map(|(name, value)| (name.clone(), body(name, *value))).collect()
     };
-    let own = if spec.denies_default { LimitAnswerBody::default() } else { limit_body(spec.rate, spec.burst) };
+    let own = if spec.denies_default {
+        LimitAnswerBody::default()
+    } else {
+        limit_body(spec.rate, spec.burst, billing.overage)
+    };
     let calendar = spec.kind.calendar();
     PolicyAnswerBody {
         name: name.to_string(),
@@ -360,7 +414,9 @@ pub fn answer_body(policy: Policy, pending_shards: &[ShardId]) -> PolicyAnswerBo
         default: spec.denies_default.then_some("deny"),
         time_zone: calendar.map(|calendar| calendar.time_zone.clone()),
         notify_at: calendar.iter().flat_map(|calendar| &calendar.notify_at).map(|&percent| percent.into()).collect(),
-        plans: by_name(&spec.plans),
+        keep_periods: Some(billing.keep_periods).filter(|periods| *periods > 0),
+        overage: own.overage,
+        plans: by_name(&spec.plans, &billing.overage_of_plans),
         on_unavailable: match spec.on_unavailable {
             OnUnavailable::Local => "local",
             OnUnavailable::Allow => "allow",
@@ -368,7 +424,7 @@ pub fn answer_body(policy: Policy, pending_shards: &[ShardId]) -> PolicyAnswerBo
         },
         timeout_ms: spec.timeout_ms,
         exempt: spec.exempt.patterns().to_vec(),
-        overrides: by_name(&spec.overrides),
+        overrides: by_name(&spec.overrides, &billing.overage_of_keys),
         escrow: match spec.escrow {
             Escrow::Auto => "auto",
             Escrow::Off => "off",
@@ -378,7 +434,7 @@ pub fn answer_body(policy: Policy, pending_shards: &[ShardId]) -> PolicyAnswerBo
     }
 }
 
-/// Names the keys that look like patterns, but stand only for themselves.
+/// Names the keys that look like patterns but stand only for themselves, and an overage that nobody could bill.
 pub fn warnings(spec: &PolicySpec) -> Vec<String> {
     let is_range = |key: &str| {
         key.split_once('/')
@@ -394,7 +450,9 @@ pub fn warnings(spec: &PolicySpec) -> Vec<String> {
     let exempt = exempt.filter(|key| key.strip_suffix('*').unwrap_or(key).contains('*') || is_range(key));
     let exempt =
         exempt.map(|key| format!("exempt takes {:?} literally: its only pattern is one * at the end", shown(key)));
-    overrides.chain(exempt).take(FIELD_ERRORS_MAX).collect()
+    let is_lost = spec.billing().is_some_and(|billing| billing.has_overage() && billing.keep_periods == 0);
+    let overage = is_lost.then(|| "the overage of a period is forgotten when it ends: set keep_periods".to_owned());
+    overage.into_iter().chain(overrides).chain(exempt).take(FIELD_ERRORS_MAX).collect()
 }
 
 fn numbers(shards: &[ShardId]) -> Vec<u16> {
@@ -420,6 +478,7 @@ fn numbers(shards: &[ShardId]) -> Vec<u16> {
             body = PolicyAnswerBody
         ),
         (status = 400, description = "invalid_request"),
+        (status = 409, description = "conflict: a calendar that keeps periods can't get another algorithm"),
         (
             status = 413,
             description = "too_large: the policy or the body is too large, or there are too many policies"
@@ -450,6 +509,9 @@ pub async fn put(
     if !spec.is_plain_rate() {
         expect_plans(app, "a plan, a calendar or concurrency")?;
     }
+    if spec.uses_billing() {
+        check_format(app, "keep_periods, an overage or a quota of 0", Capability::Billing.format())?;
+    }
     match app.service.put_policy(name, spec, deadline).await? {
         PolicyWrite::Stored { policy, created, pending_shards } => {
             info!(policy = %policy.name, revision = policy.revision, "policy stored");
@@ -458,12 +520,22 @@ pub async fn put(
                 (true, true) => StatusCode::CREATED,
                 (true, false) => StatusCode::OK,
             };
-            let warnings = warnings(&policy.spec);
+            let (mut warnings, gates) = (warnings(&policy.spec), app.service.gates_here());
+            for gate in gates.iter().flat_map(|gates| gates.all()) {
+                warnings.extend(
+                    gate.spec.never_admitted(&policy).map(|why| format!("in the gate {:?}, {why}", gate.name.as_str())),
+                );
+            }
+            warnings.truncate(FIELD_ERRORS_MAX);
             Ok((status, PolicyAnswerBody { warnings, ..answer_body(policy, &pending_shards) }))
         }
         PolicyWrite::LimitReached { what, max } => {
             Err(Problem::new(Code::TooLarge, format!("a cluster holds at most {max} {what}; nothing was stored")))
         }
+        PolicyWrite::KeepsPeriods => Err(Problem::new(
+            Code::Conflict,
+            "this policy keeps periods, which only a calendar has: create another policy, or first set keep_periods to 0",
+        )),
     }
 }
 

@@ -44,6 +44,9 @@ pub fn routes(app: &App) -> Routes {
         limits::leases::settle_leases => Right::Limits, Unaudited, LIMITS_BODY_BYTES_MAX;
         limits::reset::reset => Unbound(Right::Policies), Change(Section::Services);
         limits::usage::get_usage => Right::Limits, Unaudited;
+        limits::periods::list_periods_of_key => Right::Limits, Unaudited;
+        limits::periods::list_periods => Unbound(Right::Limits), Unaudited;
+        limits::credits::add_credits => Unbound(Right::Policies), Change(Section::Services), LIMITS_BODY_BYTES_MAX;
         limits::assignments::assign => Unbound(Right::Policies), Change(Section::Services), LIMITS_BODY_BYTES_MAX;
         limits::assignments::import_assignments => Unbound(Right::Policies), Change(Section::Services), POLICY_BODY_BYTES_MAX;
         limits::assignments::list_assignments => Unbound(Right::Limits), Unaudited;

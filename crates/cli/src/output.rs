@@ -106,6 +106,38 @@ pub fn note(text: &str) {
     let _ = writeln!(io::stderr(), "{}", clean(text));
 }
 
+/// Tells how far a long command has come. A terminal shows each step, and a log every ten thousand.
+pub struct Progress {
+    noun: &'static str,
+    pub count: u64,
+}
+
+impl Progress {
+    pub fn new(noun: &'static str) -> Progress {
+        Progress { noun, count: 0 }
+    }
+
+    pub fn add(&mut self, count: u64) {
+        let is_round = (self.count + count) / 10_000 > self.count / 10_000;
+        self.count += count;
+        let progress = format!("{} so far", counted(self.count, self.noun));
+        if io::stderr().is_terminal() {
+            // The next line overwrites it.
+            let _ = write!(io::stderr(), "{progress}\r");
+        } else if is_round {
+            note(&progress);
+        }
+    }
+
+    /// Erases the progress, and returns the count.
+    pub fn end(&self) -> u64 {
+        if io::stderr().is_terminal() {
+            let _ = write!(io::stderr(), "\x1b[K");
+        }
+        self.count
+    }
+}
+
 /// One line for each warning of a node.
 pub fn warnings(warnings: &[String]) -> String {
     warnings.iter().map(|warning| format!("warning: {}\n", line(warning))).collect()

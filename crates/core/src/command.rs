@@ -13,10 +13,10 @@ use crate::{
         SettleRecordReply,
     },
     limits::{
-        AheadCommand, AssignCommand, CheckCommand, CheckItem, CheckReply, CopyPolicies, CreditCommand, DecideCommand,
-        EndHold, EndLapsingHold, EndLapsingHoldReply, FenceCommand, ForgetOutcome, HoldCommand, HoldReply, LapsingHold,
-        LeaseCommand, LeaseOutcome, NoteRefusal, RefundCommand, RefundReply, Refusal, ResetCommand, ResetReply,
-        SetDate, SpendCommand,
+        AddCredits, AheadCommand, AssignCommand, CheckCommand, CheckItem, CheckReply, CopyPolicies, CreditsReply,
+        DecideCommand, EndHold, EndLapsingHold, EndLapsingHoldReply, FenceCommand, ForgetOutcome, GiveBackCommand,
+        HoldCommand, HoldReply, LapsingHold, LeaseCommand, LeaseOutcome, NoteRefusal, RefundCommand, RefundReply,
+        Refusal, ResetCommand, ResetReply, SetDate, SpendCommand,
     },
     operation::operations,
     restore::{Restored, Resume},
@@ -77,7 +77,8 @@ pub enum Command {
     CopyOperational(CopyOperational),
     SettleRecord(SettleRecordCommand),
     Spend(SpendCommand),
-    Credit(CreditCommand),
+    #[serde(rename = "Credit")]
+    GiveBack(GiveBackCommand),
     /// Lets the job or removal go on whose turn it is.
     RunPieces,
     RaiseFormat(RaiseFormat),
@@ -94,6 +95,7 @@ pub enum Command {
     EndHold(EndHold),
     Fence(FenceCommand),
     ForgetOutcome(ForgetOutcome),
+    AddCredits(AddCredits),
 }
 
 /// The reply to a [`Command`]. The table below says which reply belongs to which command.
@@ -149,6 +151,7 @@ pub enum Reply {
     EndHold(bool),
     /// Whether the attempt was admitted.
     Fence(bool),
+    AddCredits(CreditsReply),
 }
 
 operations! {
@@ -161,7 +164,7 @@ operations! {
     LapsingHold(LapsingHold) -> HoldReply { Reply::Hold(reply) => reply }
     EndLapsingHold(EndLapsingHold) -> EndLapsingHoldReply { Reply::EndLapsingHold(reply) => reply }
     Refund(RefundCommand) -> RefundReply { Reply::Refund(reply) => reply }
-    Credit(CreditCommand) -> RefundReply { Reply::Refund(reply) => reply }
+    GiveBack(GiveBackCommand) -> RefundReply { Reply::Refund(reply) => reply }
     Reset(ResetCommand) -> ResetReply { Reply::Reset(reply) => reply }
     CopyPolicies(CopyPolicies) -> u64 { Reply::CopyPolicies { synced_revision } => synced_revision }
     System(SystemCommand) -> SystemReply { Reply::System(reply) => reply }
@@ -178,6 +181,7 @@ operations! {
     Reencrypt(Reencrypt) -> Option<u32> { Reply::Reencrypt(replaced) => replaced }
     Lease(LeaseCommand) -> Vec<LeaseOutcome> { Reply::Lease(outcomes) => outcomes }
     Assign(AssignCommand) -> Option<Refusal> { Reply::Assign(refusal) => refusal }
+    AddCredits(AddCredits) -> CreditsReply { Reply::AddCredits(reply) => reply }
     SetDate(SetDate) -> () { Reply::Noted => () }
     NoteRefusal(NoteRefusal) -> () { Reply::Noted => () }
     Resume(Resume) -> Option<Restored> { Reply::Resume(restored) => restored.map(|restored| *restored) }
@@ -252,7 +256,7 @@ impl Command {
             | Command::LapsingHold(_)
             | Command::EndLapsingHold(_)
             | Command::Refund(_)
-            | Command::Credit(_)
+            | Command::GiveBack(_)
             | Command::Reset(_)
             | Command::CopyPolicies(_)
             | Command::Begin(_)
@@ -266,6 +270,7 @@ impl Command {
             | Command::Spend(_)
             | Command::Lease(_)
             | Command::Assign(_)
+            | Command::AddCredits(_)
             | Command::SetDate(_)
             | Command::NoteRefusal(_)
             | Command::Hold(_)
@@ -286,6 +291,7 @@ impl Command {
             | Command::LapsingHold(_)
             | Command::Reset(_)
             | Command::Assign(_)
+            | Command::AddCredits(_)
             | Command::NoteRefusal(_)
             | Command::Begin(_)
             | Command::Hold(_) | Command::Decide(_) | Command::Reencrypt(_) => true,
@@ -298,7 +304,7 @@ impl Command {
             Command::Webhook(command) => !command.action.is_removal(),
             Command::EndLapsingHold(_)
             | Command::Refund(_)
-            | Command::Credit(_)
+            | Command::GiveBack(_)
             | Command::Complete(_)
             | Command::Abandon(_)
             | Command::Extend(_)
@@ -332,7 +338,8 @@ impl Command {
             Command::Lease(lease) => lease.items.first().map_or(Caller::Cluster, |item| Caller::of_bucket(&item.key)),
             Command::Assign(assign) => assign.changes.first().map_or(Caller::Cluster, |it| Caller::of_bucket(&it.key)),
             Command::Refund(refund) => Caller::of_bucket(&refund.key),
-            Command::Credit(credit) => Caller::of_bucket(&credit.key),
+            Command::GiveBack(gift) => Caller::of_bucket(&gift.key),
+            Command::AddCredits(add) => Caller::of_bucket(&add.key),
             Command::Reset(reset) => Caller::of_bucket(&reset.key),
             Command::Begin(begin) => Caller::Account(begin.account.as_str()),
             Command::Complete(complete) => Caller::Account(complete.account.as_str()),
@@ -429,7 +436,7 @@ impl Command {
                 Command::Spend(spend) => items(&spend.items),
                 Command::Refund(refund) => refund.policy.len() + refund.key.len() + refund.request_id.len(),
                 Command::Reset(reset) => reset.policy.len() + reset.key.len(),
-                Command::Credit(credit) => credit.policy.len() + credit.key.len(),
+                Command::GiveBack(gift) => gift.policy.len() + gift.key.len(),
                 Command::EndLapsingHold(_)
                 | Command::Expire { .. }
                 | Command::RunPieces
@@ -475,6 +482,7 @@ impl Command {
                 | Command::CopyOperational(_)
                 | Command::Reencrypt(_)
                 | Command::Assign(_)
+                | Command::AddCredits(_)
                 | Command::SetDate(_)
                 | Command::Ahead(_) => codec::encode(self).len(),
             }

@@ -99,6 +99,10 @@ pub enum Fault {
     StoreDuplicate,
     /// A gate answers 200 to an event that its shard has not taken in time.
     AnswerUnstored,
+    /// A period is final as soon as it has ended, although its reservations are still open.
+    CloseEarly,
+    /// A call that adds credits takes effect each time that it is repeated.
+    AddCreditsTwice,
 }
 
 /// Whether the log refuses the entry that is proposed now. openraft seldom does so while a leadership goes on, and then for
@@ -173,7 +177,7 @@ mod chosen {
     }
 
     impl Fault {
-        pub const ALL: [Fault; 45] = [
+        pub const ALL: [Fault; 47] = [
             Fault::SkipFsync,
             Fault::ReadWithoutReadIndex,
             Fault::AnswerBeforeApply,
@@ -219,6 +223,8 @@ mod chosen {
             Fault::CommitUnasked,
             Fault::StoreDuplicate,
             Fault::AnswerUnstored,
+            Fault::CloseEarly,
+            Fault::AddCreditsTwice,
         ];
 
         pub const fn name(self) -> &'static str {
@@ -268,6 +274,8 @@ mod chosen {
                 Fault::CommitUnasked => "commit-unasked",
                 Fault::StoreDuplicate => "store-duplicate",
                 Fault::AnswerUnstored => "answer-unstored",
+                Fault::CloseEarly => "close-early",
+                Fault::AddCreditsTwice => "add-credits-twice",
             }
         }
     }

@@ -63,6 +63,10 @@ pub enum Capability {
     Explanations,
     /// The routes of gates receive webhooks.
     Inboxes,
+    /// Quotas keep closed periods, and have overage and credits.
+    Billing,
+    /// Gates ask an API who calls, and have the other fields that `GateSpec::needs` names for paid APIs.
+    PaidGates,
 }
 
 impl Capability {
@@ -91,7 +95,9 @@ impl Capability {
             | Capability::ComparedKeys
             | Capability::GuardedCosts
             | Capability::Explanations
-            | Capability::Inboxes => Format::FOUR,
+            | Capability::Inboxes
+            | Capability::Billing
+            | Capability::PaidGates => Format::FOUR,
         }
     }
 }

@@ -94,7 +94,7 @@ impl Machine {
             Command::Fence(command) => Reply::Fence(command.apply(&mut self.limits_tx(rows, now))?),
             Command::ForgetOutcome(command) => command.apply(&mut self.limits_tx(rows, now)).map(|()| Reply::Noted)?,
             Command::Refund(command) => Reply::Refund(command.apply(&mut self.limits_tx(rows, now))?),
-            Command::Credit(command) => Reply::Refund(command.apply(&mut self.limits_tx(rows, now))?),
+            Command::GiveBack(command) => Reply::Refund(command.apply(&mut self.limits_tx(rows, now))?),
             Command::Reset(command) => Reply::Reset(command.apply(&mut self.limits_tx(rows, now))?),
             Command::Spend(command) => {
                 command.apply(&mut self.limits_tx(rows, now))?;
@@ -134,11 +134,12 @@ impl Machine {
             Command::Reencrypt(command) => Reply::Reencrypt(command.apply(&mut self.webhook_tx(rows, now))?),
             Command::Lease(command) => Reply::Lease(command.apply(&mut self.limits_tx(rows, now))?),
             Command::Assign(command) => Reply::Assign(command.apply(&mut self.limits_tx(rows, now))?),
+            Command::AddCredits(command) => Reply::AddCredits(command.apply(&mut self.limits_tx(rows, now))?),
             Command::SetDate(command) => command.apply(&mut self.limits_tx(rows, now)).map(|()| Reply::Noted)?,
             Command::NoteRefusal(command) => command.apply(&mut self.limits_tx(rows, now)).map(|()| Reply::Noted)?,
         };
-        for reached in std::mem::take(&mut self.limits.reached) {
-            reached.publish(&mut self.webhook_tx(rows, now))?;
+        for notice in std::mem::take(&mut self.limits.notices) {
+            notice.publish(&mut self.webhook_tx(rows, now))?;
         }
         Ok(reply)
     }
@@ -165,7 +166,9 @@ impl Machine {
                 let mut tx = WebhookTx::new(rows, now, *shard, moved, subscribers);
                 Ok((tx.look_again(row)?, tx.work()))
             }
-            Some(Kind::Assignment) => Ok((Verdict::Leave, LimitsTx::new(rows, limits, now).clear_assignments(row)?)),
+            Some(kind) if Kind::GO_WITH_POLICY.contains(&kind) => {
+                Ok((Verdict::Leave, LimitsTx::new(rows, limits, now).clear_piece(row)?))
+            }
             _ => Ok((LimitsTx::new(rows, limits, now).look_again(row)?, 0)),
         })
     }

@@ -11,7 +11,8 @@ use crate::{
     idempotency::{self, Account, Key, RecordPage, RecordState, RecordView, Replay, Unsettled},
     layout::Layout,
     limits::{
-        self, Assignment, AssignmentsQuery, CheckReply, CopyPolicies, DecodedPolicies, PeekQuery, Policy, PolicyChange,
+        self, Assignment, AssignmentsQuery, CheckReply, CopyPolicies, DecodedPolicies, PeekQuery, PeriodsPage,
+        PeriodsQuery, Policy, PolicyChange,
     },
     machine,
     operation::answers,
@@ -96,6 +97,8 @@ pub enum Query {
     Restored,
     /// Data shard, from format 3 on.
     Assignments(AssignmentsQuery),
+    /// Data shard, from format 4 on.
+    Periods(PeriodsQuery),
 }
 
 impl Query {
@@ -120,6 +123,7 @@ impl Query {
             | Query::Records { .. }
             | Query::Unsettled { .. }
             | Query::Assignments(_)
+            | Query::Periods(_)
             | Query::Peek(_) => !shard.is_system(),
         }
     }
@@ -132,6 +136,7 @@ impl Query {
             | Query::Confidential { .. }
             | Query::Audit(_)
             | Query::Assignments(_)
+            | Query::Periods(_)
             | Query::Records { .. }
             | Query::Gates { .. }
             | Query::Unsettled { .. } => true,
@@ -193,6 +198,8 @@ pub enum Answer {
     Backups(Box<Backups>),
     Restored(Option<Box<Restored>>),
     Assignments(Vec<(String, Assignment)>),
+    /// `None`: the shard does not have that revision of the policy.
+    Periods(Option<PeriodsPage>),
 }
 
 answers! {
@@ -214,6 +221,7 @@ answers! {
     ConfidentialPage { Answer::Confidential(page) => page }
     (Option<Box<Layout>>, Vec<NodeRecord>) { Answer::Layout(layout, records) => (layout, records) }
     Vec<(String, Assignment)> { Answer::Assignments(found) => found }
+    Option<PeriodsPage> { Answer::Periods(page) => page }
     AuditPage { Answer::Audit(page) => page }
     Backups { Answer::Backups(backups) => *backups }
     Option<Restored> { Answer::Restored(restored) => restored.map(|restored| *restored) }
@@ -255,9 +263,10 @@ pub fn answer(shard: ShardId, rows: &dyn ReadRows, query: &Query) -> Result<Answ
             Answer::Records(idempotency::list(rows, account, *state, after.as_ref(), *limit)?)
         }
         Query::Unsettled { limit } => Answer::Unsettled(idempotency::unsettled(rows, *limit)?),
-        // This uses the clock in the rows. A leader knows the present time of its shard, and calls `PeekQuery::answer`
-        // directly.
+        // These use the clock in the rows. A leader knows the present time of its shard, and calls `answer` of these
+        // two directly.
         Query::Peek(peek) => Answer::Peek(peek.answer(rows, &mut DecodedPolicies::default(), None, ShardTime::ZERO)?),
+        Query::Periods(periods) => Answer::Periods(periods.answer(rows, ShardTime::ZERO)?),
         Query::Confidential { after } => Answer::Confidential(webhooks::confidential(rows, *after)?),
         Query::Webhook(query) => Answer::Webhook(webhooks::answer(rows, query)?),
     })

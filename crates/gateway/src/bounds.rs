@@ -64,3 +64,23 @@ pub const FORM_FIELDS_MAX: usize = 1_000;
 
 /// How long a gate repeats a write whose outcome it doesn't know. By then, a shard that can have a leader has one.
 pub const REPEAT_FOR: Duration = Duration::from_secs(60);
+
+/// How long `identify` may take. A request waits for it.
+pub const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(3);
+/// A credential that was refused, or whose call has failed, is asked about again after this time. A key that was just issued
+/// may reach the API's database a moment late.
+pub const IDENTIFY_AGAIN_AFTER: Duration = Duration::from_secs(5);
+/// The calls that a node has open to one gate's `identify`. Further ones wait.
+pub const IDENTIFY_CALLS_MAX: usize = 64;
+/// The credentials of one gate that a node remembers. A known one takes about 200 bytes.
+pub const IDENTITIES_MAX: usize = 100_000;
+pub const UNKNOWN_CREDENTIALS_MAX: usize = 10_000;
+/// A longer credential counts as unknown. Tokens with many claims have a few kB.
+pub const CREDENTIAL_BYTES_MAX: usize = 8 << 10;
+/// The answer of `identify`. It may be the customer's whole record.
+pub const IDENTITY_BYTES_MAX: usize = 64 << 10;
+
+/// A gate reads at most this much of an answer whose client has left. The longest completions have some MB of events.
+pub const READ_ON_BYTES_MAX: usize = 64 << 20;
+/// The `stream_options` of a request, and an event that may be the usage of a stream.
+pub const USAGE_TEXT_BYTES_MAX: usize = 8 << 10;

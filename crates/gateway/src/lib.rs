@@ -7,7 +7,7 @@ pub mod gates;
 
 use std::sync::Arc;
 
-use gates::{Turns, apis::Apis, receiving::inboxes::LocalInboxes, tokens::Tokens};
+use gates::{Turns, apis::Apis, identify::Identities, receiving::inboxes::LocalInboxes, tokens::Tokens};
 use onceward_api::{App, bounds::POLICY_BODY_BYTES_MAX};
 use onceward_http::{
     Routes,
@@ -29,6 +29,7 @@ pub struct Gateway {
     apis: Arc<Apis>,
     /// The key sets for tokens that say who calls these APIs.
     tokens: Tokens,
+    identities: Identities,
     turns: Turns,
     pub inboxes: LocalInboxes,
 }
@@ -39,7 +40,8 @@ impl Gateway {
         let apis = Arc::new(Apis::new(settings)?);
         let (tokens, inboxes) =
             (Tokens::new(apis.clone()), LocalInboxes::new(settings.http.max_buffered_bytes as usize));
-        Ok(Arc::new(Gateway { api, settings: settings.gates.clone(), apis, tokens, turns: Turns::default(), inboxes }))
+        let (identities, turns) = (Identities::default(), Turns::default());
+        Ok(Arc::new(Gateway { api, settings: settings.gates.clone(), apis, tokens, identities, turns, inboxes }))
     }
 }
 

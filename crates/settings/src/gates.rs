@@ -25,7 +25,8 @@ section! {
         ca: Option<PathBuf> = None;
         /// The certificates. The name that a client asks for decides which one it gets.
         tls: Vec<TlsSettings> = Vec::new();
-        /// How many requests with an idempotency key are worked on at once. A further one gets 503.
+        /// How many requests with an idempotency key are worked on at once. A further one gets 503. As many calls with slots or
+        /// estimates go on after their clients have left, and a further one is cut off.
         max_open_calls: u32 = 1_024, in 1..=65_536;
         /// The largest body of a request with an idempotency key, or with a limit by a part of its body. It is in memory until the API
         /// has answered.

@@ -17,8 +17,8 @@ use onceward_core::{
     },
     layout::{Layout, Order, OrderRefusal},
     limits::{
-        AssignCommand, CreditCommand, LeaseCommand, LeaseOutcome, Policy, PolicyName, PolicySpec, RefundCommand,
-        RefundReply, Refusal, ResetCommand, ResetReply,
+        AddCredits, AssignCommand, CreditsReply, GiveBackCommand, LeaseCommand, LeaseOutcome, Policy, PolicyName,
+        PolicySpec, RefundCommand, RefundReply, Refusal, ResetCommand, ResetReply,
     },
     query::{Answer, Query},
     system::{Gate, NodeReply, SystemCommand},
@@ -180,7 +180,7 @@ impl Service for Node {
         Box::pin(async move { self.serving()?.limits.refund(&command, deadline).await })
     }
 
-    fn credit(&self, command: CreditCommand, deadline: Instant) -> Served<'_, RefundReply> {
+    fn give_back(&self, command: GiveBackCommand, deadline: Instant) -> Served<'_, RefundReply> {
         Box::pin(async move {
             self.serving()?
                 .limits
@@ -203,7 +203,15 @@ impl Service for Node {
     }
 
     fn assign(&self, shard: ShardId, command: AssignCommand, deadline: Instant) -> Served<'_, Option<Refusal>> {
-        Box::pin(async move { self.serving()?.limits.assign(shard, &command, deadline).await })
+        Box::pin(
+            async move { self.serving()?.limits.submit_with_date(shard, &command, Option::as_ref, deadline).await },
+        )
+    }
+
+    fn add_credits(&self, shard: ShardId, command: AddCredits, deadline: Instant) -> Served<'_, CreditsReply> {
+        Box::pin(async move {
+            self.serving()?.limits.submit_with_date(shard, &command, CreditsReply::refusal, deadline).await
+        })
     }
 
     fn begin(&self, request: BeginRequest) -> Served<'_, BeginAnswer> {

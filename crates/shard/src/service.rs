@@ -17,8 +17,8 @@ use onceward_core::{
     },
     layout::{Layout, Order, OrderRefusal},
     limits::{
-        AssignCommand, CreditCommand, LeaseCommand, LeaseOutcome, Policy, PolicyName, PolicySpec, RefundCommand,
-        RefundReply, Refusal, ResetCommand, ResetReply,
+        AddCredits, AssignCommand, CreditsReply, GiveBackCommand, LeaseCommand, LeaseOutcome, Policy, PolicyName,
+        PolicySpec, RefundCommand, RefundReply, Refusal, ResetCommand, ResetReply,
     },
     query::{Answer, Query},
     system::{Gate, NodeReply},
@@ -42,12 +42,14 @@ pub trait Service: Send + Sync + 'static {
     fn check_batch<'a>(&'a self, requests: &'a [CheckRequest<'a>], on_checked: OnChecked<'a>) -> BoxFuture<'a, ()>;
     fn refund(&self, command: RefundCommand, deadline: Instant) -> Served<'_, RefundReply>;
     /// Gives tokens back that belong to no known check.
-    fn credit(&self, command: CreditCommand, deadline: Instant) -> Served<'_, RefundReply>;
+    fn give_back(&self, command: GiveBackCommand, deadline: Instant) -> Served<'_, RefundReply>;
     fn reset(&self, command: ResetCommand, deadline: Instant) -> Served<'_, ResetReply>;
     /// Extends or settles leases, and returns an outcome for each item. The caller makes sure that the cluster's format has them.
     fn lease(&self, command: LeaseCommand, deadline: Instant) -> Served<'_, Vec<LeaseOutcome>>;
     /// Changes assignments on one shard, and returns why nothing was changed. The caller makes sure that the cluster's format has them.
     fn assign(&self, shard: ShardId, command: AssignCommand, deadline: Instant) -> Served<'_, Option<Refusal>>;
+    /// Adds prepaid units to a key on this shard. The caller makes sure that the cluster's format has them.
+    fn add_credits(&self, shard: ShardId, command: AddCredits, deadline: Instant) -> Served<'_, CreditsReply>;
     /// Starts an attempt on a key, or returns why it can't start: another one runs, or the key is completed.
     fn begin(&self, request: BeginRequest) -> Served<'_, BeginAnswer>;
     /// Stores the outcome of a key's work.

@@ -27,10 +27,8 @@ use serde::Serialize;
 use tokio::time::Instant;
 use utoipa::ToSchema;
 
-use super::expect_plans;
+use super::{data_shards, expect_plans, paging::Paging, shard_of};
 use crate::{App, instant, policies};
-
-const PAGE_DEFAULT: usize = 100;
 
 /// A field that is left out stays as it is, and `null` removes it.
 #[derive(ToSchema)]
@@ -215,11 +213,6 @@ pub async fn import_assignments(
     store(&app, &policy, changes, deadline).await.map(Json)
 }
 
-/// The number of data shards. A node that has told a policy serves, so it knows them.
-fn data_shards(app: &App) -> u16 {
-    (app.service.shards().len() as u16).max(2) - 1
-}
-
 async fn store(
     app: &App,
     policy: &Policy,
@@ -273,8 +266,7 @@ pub(super) async fn of_key(
     key: &str,
     deadline: Instant,
 ) -> Result<Option<AssignmentBody>, Problem> {
-    let shard = policy.placement.shard(policy.name.as_str(), key, data_shards(app));
-    Ok(read(app, shard, policy, WhichAssignments::Key(key.to_owned()), deadline).await?.pop())
+    Ok(read(app, shard_of(app, policy, key), policy, WhichAssignments::Key(key.to_owned()), deadline).await?.pop())
 }
 
 /// Lists the assignments of a policy, in the order of their keys' bytes.
@@ -298,26 +290,11 @@ pub async fn list_assignments(
     PathSegments(policy): PathSegments<String>,
     Query(parameters): Query<Vec<(String, String)>>,
 ) -> Result<Json<PageBody>, Problem> {
-    let (mut validator, mut limit, mut after) = (Validator::default(), None, None);
-    for (name, value) in parameters {
-        let fault = match name.as_str() {
-            "limit" if limit.is_none() => {
-                limit = value.parse().ok().filter(|limit| (1..=ASSIGNMENTS_MAX).contains(limit));
-                limit.is_none().then_some("must be a whole number from 1 to 1000")
-            }
-            "iterator" if after.is_none() => {
-                after = URL_SAFE_NO_PAD.decode(value).ok().and_then(|key| String::from_utf8(key).ok());
-                after.is_none().then_some("must be the iterator of an earlier page of this list")
-            }
-            _ => Some("is unknown or repeated; expected one of: limit, iterator"),
-        };
-        if let Some(fault) = fault {
-            validator.refuse(shown(&name), fault);
-        }
-    }
+    let mut validator = Validator::default();
+    let Paging { limit, after } = Paging::read(&mut validator, parameters, |bytes| String::from_utf8(bytes).ok(), None);
     validator.finish(Some(()))?;
     let policy = policies::stored(&app, &policy, deadline).await?;
-    page(&app, &policy, after, limit.unwrap_or(PAGE_DEFAULT), deadline).await.map(Json)
+    page(&app, &policy, after, limit, deadline).await.map(Json)
 }
 
 /// Returns at most `limit` assignments behind the key `after`.

@@ -5,8 +5,11 @@ pub mod assignments;
 pub mod batch;
 pub(crate) mod batch_permits;
 pub mod check;
+pub mod credits;
 pub mod headers;
 pub mod leases;
+mod paging;
+pub mod periods;
 pub mod refund;
 pub mod refusal;
 pub mod reset;
@@ -14,6 +17,7 @@ pub mod result;
 pub mod usage;
 
 use onceward_core::{
+    cluster::ShardId,
     format::Capability,
     limits::{
         Policy, PolicyName, Rate,
@@ -31,6 +35,15 @@ use crate::{App, webhooks::call::check_format};
 /// Refuses plans, quotas, slots and leases while the cluster has not finished its upgrade.
 pub(crate) fn expect_plans(app: &App, what: &str) -> Result<(), Problem> {
     check_format(app, what, Capability::Plans.format())
+}
+
+/// The number of data shards. A node that has told a policy serves, so it knows them.
+fn data_shards(app: &App) -> u16 {
+    (app.service.shards().len() as u16).max(2) - 1
+}
+
+fn shard_of(app: &App, policy: &Policy, key: &str) -> ShardId {
+    policy.placement.shard(policy.name.as_str(), key, data_shards(app))
 }
 
 /// Says whether a caller is the tenant of its keys, or `None` while the cluster can't keep that apart.

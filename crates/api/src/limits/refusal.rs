@@ -22,12 +22,19 @@ pub fn refused(items: &[CheckItem], answer: &CheckAnswer, unavailable: bool) -> 
 
 fn cause(policy: &str, cost: u64, result: &ItemResult, reason: Reason) -> String {
     let (limit, usage, name) = (result.limit, result.usage.as_deref(), policy.trim_start_matches('='));
+    let is_prepaid = usage.and_then(|it| it.beyond).is_some_and(|it| it.allowance == Some(0) && it.overage_cap == 0);
     let what = match reason {
         Reason::NoPlan => return format!("the key has no plan under the policy {name:?}, or is blocked"),
         Reason::Slots if result.remaining == 0 => {
             return format!("all {limit} slots of the policy {name:?} are in use");
         }
         Reason::Slots => format!("the limit {name:?} of {limit} slots"),
+        Reason::Quota if is_prepaid && !usage.is_some_and(|usage| usage.is_denied_by_reservations) => {
+            return format!(
+                "the key has {} credits left under the policy {name:?}, and the cost is {cost}",
+                result.remaining
+            );
+        }
         Reason::Quota => format!("the quota {name:?} of {limit}"),
         Reason::Rate => format!("the rate limit {name:?} of {limit} in {}", span(to_ms(result.window_us))),
     };

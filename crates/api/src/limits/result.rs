@@ -1,6 +1,6 @@
 //! The result of one policy and key, as checks, extensions and settlements answer it.
 
-use onceward_core::limits::{ItemResult, Metered, Period, Reason};
+use onceward_core::limits::{Beyond, ItemResult, Metered, Period, Reason};
 use onceward_shard::Degraded;
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -14,6 +14,7 @@ pub struct CheckResultBody<'a> {
     policy: &'a str,
     key: &'a str,
     allowed: bool,
+    /// For a quota, it includes the credits and the overage, and is 1000000000000 if the overage is unlimited.
     limit: u64,
     /// Whole tokens that are left after this answer, never more than `limit`. A denied check takes none.
     remaining: u64,
@@ -40,6 +41,8 @@ pub struct CheckResultBody<'a> {
     /// Only a quota has it.
     #[serde(skip_serializing_if = "Option::is_none")]
     period: Option<PeriodBody>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    billing: Option<BillingBody>,
     /// Only a denied result has it: `reservations` if the cost would fit once they came back, and otherwise `usage`.
     #[serde(skip_serializing_if = "Option::is_none")]
     denied_by: Option<&'static str>,
@@ -57,6 +60,27 @@ pub struct PeriodBody {
     /// The next period begins then.
     #[schema(value_type = String, format = DateTime)]
     pub end: Instant,
+}
+
+/// The parts of a quota that has credits, an overage or no allowance. Until calls are settled, their estimates count as spent.
+#[derive(Debug, Clone, Copy, Serialize, ToSchema)]
+#[schema(as = Billing)]
+pub struct BillingBody {
+    /// What the plan includes in each period. Null if the key is denied.
+    pub allowance: Option<u64>,
+    /// The prepaid units that are left.
+    pub credits: u64,
+    /// The prepaid units that were spent in this period.
+    pub prepaid: u64,
+    /// The units that were admitted as overage in this period.
+    pub overage: u64,
+}
+
+impl From<Beyond> for BillingBody {
+    fn from(Beyond { allowance, credits, prepaid, overage, .. }: Beyond) -> BillingBody {
+        let [credits, prepaid, overage] = [credits, prepaid, overage].map(|units| units.min(INTEGER_MAX));
+        BillingBody { allowance, credits, prepaid, overage }
+    }
 }
 
 impl PeriodBody {
@@ -84,6 +108,7 @@ impl<'a> CheckResultBody<'a> {
             reserved: usage.map(|usage| usage.reserved.min(INTEGER_MAX)),
             debt: usage.map(|usage| usage.debt.min(INTEGER_MAX)),
             period: usage.and_then(|usage| PeriodBody::of(usage.metered)),
+            billing: usage.and_then(|usage| usage.beyond).map(BillingBody::from),
             denied_by: denied.map(|usage| if usage.is_denied_by_reservations { "reservations" } else { "usage" }),
             reason: reason(result, degraded).map(Reason::as_str),
         }

@@ -19,7 +19,7 @@ use utoipa::ToSchema;
 use super::{
     assignments::{self, AssignmentBody},
     reset,
-    result::{PeriodBody, to_ms},
+    result::{BillingBody, PeriodBody, to_ms},
 };
 use crate::{App, bounds::INTEGER_MAX, policies};
 
@@ -37,7 +37,7 @@ pub struct UsageBody {
     pub plan: Option<String>,
     /// The key is never counted.
     pub exempt: bool,
-    /// 0 if the key is denied.
+    /// 0 if the key is denied. For a quota, it includes the credits and the overage, and is 1000000000000 if the overage is unlimited.
     pub limit: u64,
     /// What is spent and still counts, or the slots in use.
     pub used: u64,
@@ -50,6 +50,8 @@ pub struct UsageBody {
     pub reset_after_ms: u64,
     /// Only a quota has one.
     pub period: Option<PeriodBody>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub billing: Option<BillingBody>,
     /// Null if the key has none.
     pub assignment: Option<AssignmentBody>,
 }
@@ -146,6 +148,7 @@ pub async fn usage(
         debt: usage.debt.min(INTEGER_MAX),
         reset_after_ms: to_ms(result.reset_after_us),
         period: PeriodBody::of(usage.metered),
+        billing: usage.beyond.map(BillingBody::from),
         assignment,
     })
 }

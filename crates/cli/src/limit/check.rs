@@ -110,6 +110,7 @@ struct CheckResult {
     /// What decided instead of the limit, if the shard is unavailable.
     degraded: Option<String>,
     plan: Option<String>,
+    billing: Option<serde::de::IgnoredAny>,
     #[serde(default)]
     reserved: u64,
     #[serde(default)]
@@ -237,6 +238,7 @@ impl CheckResult {
                 format!("refused: {left}, and leases are in the way; try again in {}", duration(ms))
             }
             (false, Some(ms)) => format!("refused: {left}, allowed again in {}", duration(ms)),
+            (false, None) if self.billing.is_some() => format!("refused: {left}, and the cost needs more credits"),
             (false, None) if self.limit > 0 => format!("refused: {left}, and the cost is above the limit"),
             (false, None) => format!("refused: {policy} blocks {key}"),
         };

@@ -1,11 +1,6 @@
 //! `onceward limit import`: stores the assignments of a file in batches, while it reads the file.
 
-use std::{
-    collections::BTreeMap,
-    io::{self, IsTerminal, Write},
-    path::PathBuf,
-    process::ExitCode,
-};
+use std::{collections::BTreeMap, path::PathBuf, process::ExitCode};
 
 use clap::Args;
 use serde::Deserialize;
@@ -19,7 +14,7 @@ use crate::{
     client::{Client, Question},
     failure::Failure,
     input::Lines,
-    output::{counted, joined, note, print},
+    output::{Progress, counted, joined, print},
     target::Target,
 };
 
@@ -27,8 +22,6 @@ use crate::{
 const BATCH_ROWS_MAX: u64 = 1_000;
 /// A node takes a body of 1 MiB, and a byte of a key may need six bytes in JSON.
 const BATCH_KEY_BYTES_MAX: usize = 128 << 10;
-/// A log gets a line of progress after this many assignments. A terminal shows each batch.
-const PROGRESS_ROWS: u64 = 10_000;
 
 #[derive(Args)]
 pub struct ImportArgs {
@@ -50,7 +43,7 @@ struct Import {
     policies: Policies,
     rows: Rows,
     dry_run: bool,
-    stored: u64,
+    stored: Progress,
     /// How many of them each policy got.
     by_policy: BTreeMap<String, u64>,
 }
@@ -81,17 +74,15 @@ pub async fn run(ImportArgs { file, only, dry_run, target }: ImportArgs) -> Resu
     let client = target.client()?;
     let policies = Policies::read(&client, only).await?;
     let rows = Rows::new(Lines::open(&file)?);
-    let mut import = Import { client, policies, rows, dry_run, stored: 0, by_policy: BTreeMap::new() };
+    let mut import =
+        Import { client, policies, rows, dry_run, stored: Progress::new("assignment"), by_policy: BTreeMap::new() };
     let outcome = import.all().await;
-    if io::stderr().is_terminal() {
-        // This erases the progress.
-        let _ = write!(io::stderr(), "\x1b[K");
-    }
+    let stored = import.stored.end();
     outcome?;
     let counts = joined(import.by_policy.iter().map(|(policy, count)| format!("{count} in {policy}")), ", ");
     let counts = counts.map(|counts| format!(": {counts}")).unwrap_or_default();
     let verb = if dry_run { "would store" } else { "stored" };
-    print(&format!("{verb} {}{counts}", counted(import.stored, "assignment")))?;
+    print(&format!("{verb} {}{counts}", counted(stored, "assignment")))?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -107,20 +98,22 @@ impl Import {
                     return Err(failure.after("Nothing was stored."));
                 }
                 let Batch { first_line, last_line, .. } = batch;
-                let stored = counted(self.stored, "assignment");
+                let stored = counted(self.stored.count, "assignment");
                 let done = format!(
                     "Stored: {stored}, all before line {first_line}. Lines {first_line} to {last_line} may be stored in \
                      part, and later ones are not. {REPEAT}"
                 );
                 return Err(failure.after(done));
             }
-            self.count(&batch);
+            self.stored.add(batch.rows);
             match has_more {
                 Ok(true) => {}
                 Ok(false) => return Ok(()),
-                Err(failure) if self.dry_run || self.stored == 0 => return Err(failure.after("Nothing was stored.")),
+                Err(failure) if self.dry_run || self.stored.count == 0 => {
+                    return Err(failure.after("Nothing was stored."));
+                }
                 Err(failure) => {
-                    let stored = counted(self.stored, "assignment");
+                    let stored = counted(self.stored.count, "assignment");
                     return Err(failure.after(format!("Stored: {stored}, all before this line. {REPEAT}")));
                 }
             }
@@ -173,17 +166,5 @@ impl Import {
                 .map_or_else(|| answer.failure(), |(line, why)| self.rows.lines.failure(line, why)));
         }
         Ok(())
-    }
-
-    fn count(&mut self, batch: &Batch) {
-        let is_round = (self.stored + batch.rows) / PROGRESS_ROWS > self.stored / PROGRESS_ROWS;
-        self.stored += batch.rows;
-        let progress = format!("{} so far", counted(self.stored, "assignment"));
-        if io::stderr().is_terminal() {
-            // The next line overwrites it.
-            let _ = write!(io::stderr(), "{progress}\r");
-        } else if is_round {
-            note(&progress);
-        }
     }
 }

@@ -1,10 +1,12 @@
 //! `onceward limit`: the limits of single keys.
 
 mod assign;
+mod assignments;
 mod cells;
 mod check;
-mod export;
+mod credit;
 mod import;
+mod periods;
 mod rows;
 mod spreadsheet;
 mod usage;
@@ -39,7 +41,13 @@ pub enum LimitCommand {
     /// Assigns plans and anchors to many keys, from CSV or JSON lines. It is safe to repeat.
     Import(import::ImportArgs),
     /// Lists all assignments of a policy as CSV or JSON lines, which `import` reads.
-    Assignments(export::ExportArgs),
+    Assignments(assignments::AssignmentsArgs),
+    /// Adds prepaid units to a key of a quota, once for each --id.
+    Credit(credit::CreditArgs),
+    /// Shows what a key was charged in each period that its quota keeps.
+    History(periods::HistoryArgs),
+    /// Lists what all keys of a quota were charged in a month or on a day, as CSV or JSON lines.
+    Export(periods::ExportArgs),
 }
 
 #[derive(Args)]
@@ -76,6 +84,9 @@ pub async fn run(command: LimitCommand) -> Result<ExitCode, Failure> {
         LimitCommand::Usage(args) => usage::run(args).await,
         LimitCommand::Assign(args) => assign::run(args).await,
         LimitCommand::Import(args) => import::run(args).await,
-        LimitCommand::Assignments(args) => export::run(args).await,
+        LimitCommand::Assignments(args) => assignments::run(args).await,
+        LimitCommand::Credit(args) => credit::run(args).await,
+        LimitCommand::History(args) => periods::history(args).await,
+        LimitCommand::Export(args) => periods::export(args).await,
     }
 }

@@ -1,5 +1,7 @@
 //! What a spreadsheet makes of a cell. An apostrophe before a key keeps it text: the export writes it, and the import drops it.
 
+use crate::escape;
+
 /// Returns whether this is how a spreadsheet writes a long number, like `1.23457E+11`. The other digits are lost.
 pub fn is_rounded(cell: &str) -> bool {
     let is_number = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
@@ -14,7 +16,16 @@ fn needs_apostrophe(key: &str) -> bool {
     key.trim_start().starts_with(['=', '+', '-', '@', '＝', '＋', '－', '＠']) || is_rounded(key)
 }
 
-pub fn cell_of(key: &str) -> String {
+/// Writes a line of CSV that begins with a key. CSV has no escapes, so only a terminal gets them. A file gets the exact key.
+pub fn line(key: &str, other_cells: &str, is_terminal: bool) -> String {
+    let is_special = |letter: char| letter.is_control() || letter.is_whitespace() || ",;\"\u{feff}".contains(letter);
+    let cell = cell_of(key);
+    let key = if cell.contains(is_special) { format!("\"{}\"", cell.replace('"', "\"\"")) } else { cell };
+    let line = format!("{key},{other_cells}");
+    if is_terminal { escape::line(&line) } else { line }
+}
+
+fn cell_of(key: &str) -> String {
     if needs_apostrophe(key) { format!("'{key}") } else { key.to_owned() }
 }
 

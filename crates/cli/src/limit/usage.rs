@@ -15,6 +15,9 @@ use crate::{
     target::Target,
 };
 
+/// So much remains of a quota whose overage has no cap.
+const UNLIMITED: u64 = 1_000_000_000_000;
+
 #[derive(Args)]
 pub struct UsageArgs {
     key: String,
@@ -42,6 +45,15 @@ struct Usage {
     debt: u64,
     reset_after_ms: u64,
     period: Option<Period>,
+    billing: Option<Billing>,
+}
+
+#[derive(Deserialize)]
+struct Billing {
+    allowance: Option<u64>,
+    credits: u64,
+    prepaid: u64,
+    overage: u64,
 }
 
 #[derive(Deserialize)]
@@ -53,17 +65,24 @@ pub async fn run(UsageArgs { key, policies, plan, reading, target }: UsageArgs) 
     let client = target.client()?;
     let read = async |as_json: bool| {
         let policies = if policies.is_empty() { with_plan(&client, plan.as_deref()).await? } else { policies.clone() };
-        let (mut answers, mut rows) = (Vec::<Value>::new(), Vec::new());
+        let (mut answers, mut rows, mut parts) = (Vec::<Value>::new(), Vec::new(), String::new());
         for policy in policies {
             let question = Question::get(&["v1", "limits", &in_path(&policy), &key]);
             let question = plan.iter().fold(question, |question, plan| question.query("plan", plan));
             let answer = client.ask(&question).await?.succeeded()?;
             answers.push(answer.parse()?);
-            rows.push(row(answer.parse()?));
+            let usage: Usage = answer.parse()?;
+            if let Some(Billing { credits, prepaid, overage, .. }) = usage.billing {
+                parts +=
+                    &format!("\n{policy}: {credits} credits left, {prepaid} spent in this period, {overage} overage");
+            }
+            rows.push(row(usage));
         }
         let text = match as_json {
             true => json!({ "usage": answers }).to_string(),
-            false => table(["POLICY", "PLAN", "LIMIT", "USED", "RESERVED", "DEBT", "REMAINING", "RESETS"], rows),
+            false => {
+                table(["POLICY", "PLAN", "LIMIT", "USED", "RESERVED", "DEBT", "REMAINING", "RESETS"], rows) + &parts
+            }
         };
         Ok((text, ExitCode::SUCCESS))
     };
@@ -81,10 +100,11 @@ async fn with_plan(client: &Client, plan: Option<&str>) -> Result<Vec<String>, F
 }
 
 fn row(usage: Usage) -> [String; 8] {
-    let limit = match usage.limit {
+    let has_billing = usage.billing.is_some();
+    let limit = match (usage.billing.and_then(|billing| billing.allowance), usage.limit) {
         _ if usage.exempt => "exempt".to_owned(),
-        0 => "denied".to_owned(),
-        limit => limit.to_string(),
+        (None, 0) => "denied".to_owned(),
+        (Some(limit), _) | (None, limit) => limit.to_string(),
     };
     let resets = match (usage.period, usage.reset_after_ms) {
         (Some(Period { end }), ms) => format!("in {} ({})", duration(ms), end.replace(".000Z", "Z")),
@@ -93,5 +113,6 @@ fn row(usage: Usage) -> [String; 8] {
     };
     let [used, reserved, debt, remaining] =
         [usage.used, usage.reserved, usage.debt, usage.remaining].map(|amount| amount.to_string());
+    let remaining = if has_billing && usage.remaining >= UNLIMITED { "unlimited".to_owned() } else { remaining };
     [usage.policy, usage.plan.unwrap_or_else(|| "–".to_owned()), limit, used, reserved, debt, remaining, resets]
 }

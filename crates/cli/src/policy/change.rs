@@ -23,8 +23,8 @@ pub struct Change {
     /// Default: token-bucket.
     #[arg(long, value_enum)]
     algorithm: Option<Algorithm>,
-    /// Adds or replaces a plan: pro=50/s, pro=50/s:500 with a burst, pro=5 for concurrency, or unpaid=deny. Can be
-    /// repeated.
+    /// Adds or replaces a plan: pro=50/s, pro=50/s:500 with a burst, pro=5 for concurrency, or unpaid=deny. For a
+    /// calendar, pro=1000/month+500 or pro=1000/month+unlimited has an overage, and prepaid=0/month only credits. Can be repeated.
     #[arg(long = "plan", value_name = "NAME=LIMIT", value_parser = own_limit)]
     plans: Vec<(String, Value)>,
     /// Removes a plan. Its keys get the default.
@@ -39,6 +39,12 @@ pub struct Change {
     /// Undoes --notify-at.
     #[arg(long, conflicts_with = "notify_at")]
     no_notify: bool,
+    /// For a calendar: keeps what each key was charged for so many periods, and sends an operational event when one is final.
+    #[arg(long, value_name = "N")]
+    keep_periods: Option<u64>,
+    /// For a calendar: what a key without a plan may use beyond its quota in each period. A number, or unlimited.
+    #[arg(long, value_name = "UNITS", value_parser = overage, conflicts_with = "default")]
+    overage: Option<Value>,
     /// What happens while the policy's shard is unavailable. Default: local (each node admits its share), but deny for
     /// a calendar and for concurrency.
     #[arg(long, value_enum)]
@@ -85,8 +91,16 @@ fn percent(text: &str) -> Result<u8, &'static str> {
     text.trim_matches([' ', '%']).parse().map_err(|_| "it must be a whole number from 1 to 100")
 }
 
+fn overage(text: &str) -> Result<Value, String> {
+    let units = text.parse::<u64>().map(Value::from).ok().or((text == "unlimited").then(|| text.into()));
+    units.ok_or_else(|| format!("the overage {text:?} must be a whole number, or unlimited"))
+}
+
 fn own_limit(text: &str) -> Result<(String, Value), String> {
     let (key, limit) = text.rsplit_once('=').ok_or("it must be like NAME=50/s, NAME=50/s:500, NAME=5 or NAME=deny")?;
+    if let Some((rate, units)) = limit.split_once('+').filter(|_| !limit.contains(':') && !limit.starts_with('+')) {
+        return Ok((key.to_owned(), json!({ "rate": rate.trim(), "overage": overage(units.trim())? })));
+    }
     let limit = match limit.split_once(':') {
         Some((rate, burst)) => {
             let burst: u64 = burst.parse().map_err(|_| format!("the burst {burst:?} must be a whole number"))?;
@@ -123,7 +137,7 @@ impl Change {
             remove(policy, &["rate", "limit", "default"]);
         }
         if self.default.is_some() {
-            policy.remove("burst");
+            remove(policy, &["burst", "overage"]);
         }
         if self.no_notify {
             policy.remove("notify_at");
@@ -140,6 +154,8 @@ impl Change {
             ("default", self.default.map(Value::from)),
             ("time_zone", self.time_zone.map(Value::from)),
             ("notify_at", (!self.notify_at.is_empty()).then(|| Value::from(self.notify_at))),
+            ("keep_periods", self.keep_periods.map(Value::from)),
+            ("overage", self.overage),
             ("algorithm", algorithm.map(Value::from)),
             ("on_unavailable", on_unavailable.map(Value::from)),
             ("timeout_ms", self.timeout.map(Value::from)),
@@ -176,14 +192,20 @@ fn prepare_for(algorithm: &str, policy: &mut Map<String, Value>) {
         }
     }
     if algorithm != "calendar" {
-        remove(policy, &["time_zone", "notify_at"]);
+        remove(policy, &["time_zone", "notify_at", "keep_periods"]);
+        remove_from_limits(policy, "overage");
     }
     if algorithm != "token_bucket" {
-        policy.remove("burst");
-        for field in ["plans", "overrides"] {
-            let limits = policy.get_mut(field).and_then(Value::as_object_mut).into_iter().flat_map(Map::values_mut);
-            limits.filter_map(Value::as_object_mut).for_each(|limit| remove(limit, &["burst"]));
-        }
+        remove_from_limits(policy, "burst");
+    }
+}
+
+/// Removes a field from the policy, its plans and its overrides.
+fn remove_from_limits(policy: &mut Map<String, Value>, field: &str) {
+    policy.remove(field);
+    for list in ["plans", "overrides"] {
+        let limits = policy.get_mut(list).and_then(Value::as_object_mut).into_iter().flat_map(Map::values_mut);
+        limits.filter_map(Value::as_object_mut).for_each(|limit| remove(limit, &[field]));
     }
 }
 

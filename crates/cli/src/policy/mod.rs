@@ -74,6 +74,7 @@ pub struct Policy {
     time_zone: Option<String>,
     #[serde(default)]
     notify_at: Vec<u8>,
+    keep_periods: Option<u64>,
     #[serde(default)]
     pub plans: BTreeMap<String, Value>,
     on_unavailable: String,
@@ -93,6 +94,7 @@ struct Limit {
     rate: Option<String>,
     burst: Option<u64>,
     limit: Option<u64>,
+    overage: Option<Value>,
 }
 
 impl Policy {

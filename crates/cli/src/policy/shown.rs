@@ -9,12 +9,16 @@ use super::{Limit, Policies, Policy};
 use crate::{
     client::Answer,
     failure::Failure,
-    output::{duration, joined, pairs, table, warnings},
+    output::{counted, duration, joined, pairs, table, warnings},
 };
 
 impl Limit {
     fn rate(&self) -> Option<String> {
         self.rate.clone().filter(|rate| rate != "none")
+    }
+
+    fn overage(&self) -> Option<String> {
+        self.overage.as_ref().map(|units| units.as_str().map_or_else(|| units.to_string(), str::to_owned))
     }
 
     /// The limit without its burst.
@@ -55,10 +59,12 @@ pub fn described(answer: &Answer) -> Result<String, Failure> {
         ("rate", rate),
         ("burst", burst.map(|burst| burst.to_string())),
         ("limit", limit.map(|limit| format!("{limit} at once"))),
+        ("overage", policy.own.overage()),
         ("default", default),
         ("plans", limits(&policy.plans)),
         ("time zone", policy.time_zone),
         ("notify at", joined(policy.notify_at.iter().map(|percent| format!("{percent} %")), ", ")),
+        ("keeps", policy.keep_periods.map(|periods| counted(periods, "period"))),
         ("if unavailable", Some(policy.on_unavailable)),
         ("timeout", Some(duration(policy.timeout_ms))),
         ("escrow", Some(policy.escrow)),
@@ -74,7 +80,8 @@ fn limits(by_name: &BTreeMap<String, Value>) -> Option<String> {
     let limits = by_name.iter().map(|(name, value)| {
         let limit = Limit::deserialize(value).unwrap_or_default();
         let burst = limit.burst.map(|burst| format!(", burst {burst}")).unwrap_or_default();
-        format!("{name}: {}{burst}", limit.text())
+        let overage = limit.overage().map(|units| format!(", overage {units}")).unwrap_or_default();
+        format!("{name}: {}{burst}{overage}", limit.text())
     });
     joined(limits, "; ")
 }

@@ -7,7 +7,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::{
     cluster::NodeId,
-    limits::HoldId,
+    limits::{Day, HoldId},
     time::ShardTime,
     webhooks::{AppId, DeliveryAttemptId, DueItem, EndpointId, EndpointKey, Id, JobId, MessageId, PortalTokenId},
 };
@@ -142,9 +142,24 @@ pub enum Kind {
     Overdue = 65,
     /// The application and the endpoint of an inbox, by its name.
     Inbox = 66,
+    /// A period of a key under a quota, by its last day.
+    Period = 67,
+    /// The last day of a final period, by its key.
+    PeriodOfKey = 68,
+    /// A period, by the date at which it is closed or removed.
+    DuePeriod = 69,
+    /// When the next periods are due.
+    Closer = 70,
+    /// How far the rows of a quota have been looked at since its last edit.
+    Review = 71,
+    /// The credits that an id has added to a key.
+    CreditsId = 72,
 }
 
 impl Kind {
+    /// Rows of these kinds are not in the expiry table, and are removed with their policy.
+    pub const GO_WITH_POLICY: [Kind; 4] = [Kind::Assignment, Kind::Period, Kind::PeriodOfKey, Kind::CreditsId];
+
     /// Whether a row is likely to be read again soon after it was written to the disk. Most deliveries have ended by then.
     pub fn is_read_again(row: &[u8]) -> bool {
         use Kind::{Attempt, AttemptOfEndpoint, Delivery, Due, Message, Payload};
@@ -154,7 +169,7 @@ impl Kind {
     /// The kind of a row by its key.
     pub fn of(key: &[u8]) -> Option<Kind> {
         /// In the order of their tags, which begin at 1.
-        static KINDS: [Kind; 66] = [
+        static KINDS: [Kind; 72] = [
             Kind::Clock,
             Kind::SyncedRevision,
             Kind::PolicyChain,
@@ -221,6 +236,12 @@ impl Kind {
             Kind::Outcome,
             Kind::Overdue,
             Kind::Inbox,
+            Kind::Period,
+            Kind::PeriodOfKey,
+            Kind::DuePeriod,
+            Kind::Closer,
+            Kind::Review,
+            Kind::CreditsId,
         ];
         let tag = *key.first()?;
         KINDS.get(usize::from(tag).checked_sub(1)?).copied()
@@ -235,6 +256,7 @@ impl Kind {
 const REVISION_LEN: usize = 1 + size_of::<u64>();
 const NODE_LEN: usize = 1 + size_of::<u16>();
 const HOLD_LEN: usize = 1 + size_of::<u128>();
+const DAY_LEN: usize = 4;
 const DUE_LEN: usize = size_of::<u64>();
 const DELIVERY_DUE_LEN: usize = 1 + 3 * Id::LEN + size_of::<u64>();
 
@@ -243,6 +265,7 @@ const _: () = assert!(REVISION_LEN == 9 && NODE_LEN == 3 && HOLD_LEN == 17 && DU
 /// The keys of rows that exist once in a shard.
 pub static CLOCK: Bytes = Bytes::from_static(&[Kind::Clock as u8]);
 pub static DATE: Bytes = Bytes::from_static(&[Kind::Date as u8]);
+pub static CLOSER: Bytes = Bytes::from_static(&[Kind::Closer as u8]);
 pub static LAYOUT: Bytes = Bytes::from_static(&[Kind::Layout as u8]);
 pub static BACKUPS: Bytes = Bytes::from_static(&[Kind::Backups as u8]);
 pub static RESTORED: Bytes = Bytes::from_static(&[Kind::Restored as u8]);
@@ -289,21 +312,94 @@ pub fn default_bucket(policy: &str, plan: Option<&str>) -> Bytes {
 }
 
 pub fn quota(policy: &str, key: &str) -> Bytes {
-    of_policy(Kind::Quota, policy, &[], key)
+    of_policy(Kind::Quota, policy, key)
 }
 
 pub fn slots(policy: &str, key: &str) -> Bytes {
-    of_policy(Kind::Slots, policy, &[], key)
+    of_policy(Kind::Slots, policy, key)
 }
 
 /// With an empty key, this is the prefix of the policy's assignments.
 pub fn assignment(policy: &str, created_revision: u64, key: &str) -> Bytes {
-    of_policy(Kind::Assignment, policy, &created_revision.to_be_bytes(), key)
+    of_creation(Kind::Assignment, policy, created_revision, &[key.as_bytes()])
 }
 
-/// The prefix that an assignment's row has in common with the others of its policy.
-pub fn assignments_of(row: &[u8]) -> Option<&[u8]> {
+/// A row that belongs to a policy as this revision has created it.
+pub fn of_creation(kind: Kind, policy: &str, created_revision: u64, parts: &[&[u8]]) -> Bytes {
+    let mut bytes = open(kind, 9 + policy.len() + parts.iter().map(|part| part.len()).sum::<usize>());
+    put_policy(&mut bytes, policy);
+    bytes.put_u64(created_revision);
+    parts.iter().for_each(|part| bytes.put_slice(part));
+    bytes.freeze()
+}
+
+/// The prefix that such a row has in common with the others of its kind and its policy.
+pub fn creation_of(row: &[u8]) -> Option<&[u8]> {
     row.get(..2 + usize::from(*row.get(1)?) + size_of::<u64>())
+}
+
+pub fn period(policy: &str, created_revision: u64, last_day: Day, key: &str, epoch: u64) -> Bytes {
+    let Day { year, month, day } = last_day;
+    let parts: [&[u8]; 4] = [&year.to_be_bytes(), &[month, day], key.as_bytes(), &epoch.to_be_bytes()];
+    of_creation(Kind::Period, policy, created_revision, &parts)
+}
+
+/// The prefix of the periods that end in a month, or on one of its days.
+pub fn periods_in(policy: &str, created_revision: u64, year: u16, month: u8, day: Option<u8>) -> Bytes {
+    of_creation(Kind::Period, policy, created_revision, &[&year.to_be_bytes(), &[month], day.as_slice()])
+}
+
+/// The parts of a [`period`], without its day.
+pub struct PeriodKey<'a> {
+    pub policy: &'a str,
+    pub created_revision: u64,
+    pub key: &'a str,
+    pub epoch: u64,
+}
+
+pub fn parse_period(row: &[u8]) -> Option<PeriodKey<'_>> {
+    let (&len, rest) = row.strip_prefix(&Kind::Period.prefix())?.split_first()?;
+    let (policy, rest) = rest.split_at_checked(usize::from(len))?;
+    let (created_revision, rest) = rest.split_first_chunk()?;
+    let (key, epoch) = rest.get(DAY_LEN..)?.split_last_chunk()?;
+    let (created_revision, epoch) = (u64::from_be_bytes(*created_revision), u64::from_be_bytes(*epoch));
+    Some(PeriodKey { policy: str::from_utf8(policy).ok()?, created_revision, key: str::from_utf8(key).ok()?, epoch })
+}
+
+pub fn period_of_key(policy: &str, created_revision: u64, key: &str, epoch: u64) -> Bytes {
+    on_key(Kind::PeriodOfKey, (policy, created_revision), key, &epoch.to_be_bytes())
+}
+
+/// Returns the epoch at the end of a [`period_of_key`].
+pub fn parse_epoch(row: &[u8]) -> Option<u64> {
+    row.last_chunk().copied().map(u64::from_be_bytes)
+}
+
+/// The prefix of each [`period_of_key`] of this key.
+pub fn periods_of_key(policy: &str, created_revision: u64, key: &str) -> Bytes {
+    on_key(Kind::PeriodOfKey, (policy, created_revision), key, &[])
+}
+
+pub fn credits_id(policy: &str, created_revision: u64, key: &str, id: &str) -> Bytes {
+    on_key(Kind::CreditsId, (policy, created_revision), key, id.as_bytes())
+}
+
+fn on_key(kind: Kind, (policy, created_revision): (&str, u64), key: &str, rest: &[u8]) -> Bytes {
+    let len = u32::try_from(key.len()).expect("a log entry is far smaller than 4 GiB");
+    of_creation(kind, policy, created_revision, &[&len.to_be_bytes(), key.as_bytes(), rest])
+}
+
+pub fn due_period(date_ms: u64, row: &[u8]) -> Bytes {
+    [&Kind::DuePeriod.prefix()[..], &date_ms.to_be_bytes(), row].concat().into()
+}
+
+pub fn parse_due_period(filed: &Bytes) -> Option<(u64, Bytes)> {
+    let date_ms = u64::from_be_bytes(filed.get(1..1 + DUE_LEN)?.try_into().ok()?);
+    Some((date_ms, filed.slice(1 + DUE_LEN..)))
+}
+
+pub fn review(policy: &str) -> Bytes {
+    named(Kind::Review, policy)
 }
 
 pub fn leases(key: &str, request_id: &str) -> Bytes {
@@ -658,10 +754,9 @@ fn named(kind: Kind, name: &str) -> Bytes {
     bytes.freeze()
 }
 
-fn of_policy(kind: Kind, policy: &str, between: &[u8], key: &str) -> Bytes {
-    let mut bytes = open(kind, 1 + policy.len() + between.len() + key.len());
+fn of_policy(kind: Kind, policy: &str, key: &str) -> Bytes {
+    let mut bytes = open(kind, 1 + policy.len() + key.len());
     put_policy(&mut bytes, policy);
-    bytes.put_slice(between);
     bytes.put_slice(key.as_bytes());
     bytes.freeze()
 }

@@ -47,3 +47,13 @@ pub const SILENCE_MS_MAX: u64 = 3_600_000;
 pub const RESPONSE_MS_DEFAULT: u64 = 60_000;
 /// How long connecting to an upstream may take. It is on the same network.
 pub const CONNECT_MS_DEFAULT: u64 = 5_000;
+
+/// How long the answer of `identify` counts. A revoked key works for that long.
+pub const IDENTITY_MS_MIN: u64 = 100;
+pub const IDENTITY_MS_MAX: u64 = 3_600_000;
+pub const IDENTITY_MS_DEFAULT: u64 = 60_000;
+/// How much longer it counts while `identify` is down.
+pub const OUTAGE_MS_MAX: u64 = 86_400_000;
+pub const OUTAGE_MS_DEFAULT: u64 = 3_600_000;
+/// The parts of a request that an estimate reads. Each reads the body anew.
+pub const ESTIMATE_PARTS_MAX: usize = 4;

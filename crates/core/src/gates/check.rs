@@ -5,10 +5,12 @@
 use std::net::Ipv6Addr;
 
 use super::{
-    ANY_HOST, GateSpec, KeyTemplate, KeyedSpec, LimitOptions, LimitSpec, Part, ReceiveSpec, RouteSpec, Timeouts,
+    ANY_HOST, CostSource, Estimate, GateSpec, IdentifySpec, KeyTemplate, KeyedSpec, LimitOptions, LimitSpec, Part,
+    ReceiveSpec, RouteSpec, Timeouts,
     bounds::{
-        CALL_MS_MAX, CALL_MS_MIN, COUNTS_MAX, EVENTS_MAX, HOST_BYTES_MAX, HOSTS_MAX, INBOXES_MAX, LIMITS_MAX,
-        METHODS_MAX, ROUTES_MAX, SECRETS_MAX, SILENCE_MS_MAX, SPEC_BYTES_MAX,
+        CALL_MS_MAX, CALL_MS_MIN, COUNTS_MAX, ESTIMATE_PARTS_MAX, EVENTS_MAX, HOST_BYTES_MAX, HOSTS_MAX,
+        IDENTITY_MS_MAX, IDENTITY_MS_MIN, INBOXES_MAX, LIMITS_MAX, METHODS_MAX, OUTAGE_MS_MAX, ROUTES_MAX, SECRETS_MAX,
+        SILENCE_MS_MAX, SPEC_BYTES_MAX,
     },
     key::{Filter, Slot},
 };
@@ -33,13 +35,20 @@ impl GateSpec {
             );
         }
         self.account.iter().for_each(|account| errors.headers("account", account));
-        if self.account.is_none()
+        if let Some(identify) = &self.options.identify {
+            identify.check(&mut errors);
+            if self.account.is_some() {
+                errors.add("account", "must be left out, because identify tells the account");
+            } else if !self.routes.iter().any(RouteSpec::needs_account) {
+                errors
+                    .add("identify", "is never asked: a route needs idempotency, or a limit with {account} in its key");
+            }
+        } else if self.account.is_none()
             && let Some(at) = self.routes.iter().position(RouteSpec::needs_account)
         {
             errors.add("account", format!("is missing, and routes[{at}] needs it"));
         }
-        let templates = self.limits().flat_map(LimitSpec::templates);
-        let mut slots = self.account.iter().chain(templates).flat_map(KeyTemplate::slots);
+        let mut slots = self.templates().flat_map(KeyTemplate::slots);
         if self.jwt.is_none()
             && let Some(slot) = slots.find(|slot| matches!(slot.part, Part::Claim(_)))
         {
@@ -69,6 +78,14 @@ impl GateSpec {
                 "account counts only from the proxies in http.trusted_proxies, and all other requests get 401; if it is the client's \
                  API key, write {{{part}|hash}}"
             ));
+        }
+        let has_scheme = |slot: &Slot| slot.is_authorization() && slot.filters == [Filter::Hash];
+        if self.account.iter().flat_map(KeyTemplate::slots).any(has_scheme) {
+            warnings.push(
+                "account differs for \"Bearer KEY\" and \"bearer KEY\"; write {header.authorization|credential|hash}, which keeps the \
+                 accounts of the first spelling"
+                    .to_owned(),
+            );
         }
         if self.jwt.as_ref().is_some_and(|jwt| jwt.audience.is_none()) {
             warnings.push(
@@ -195,9 +212,60 @@ impl LimitOptions {
             }
             errors.headers(&format!("{at}.plan"), plan);
         }
+        if let Some(estimate) = &self.tokens.estimate {
+            estimate.check(&format!("{at}.estimate"), errors);
+            if self.settle.is_none() {
+                errors.add(format!("{at}.estimate"), "needs settle, or a client could choose what it pays");
+            }
+        }
+        if self.tokens.include_usage.is_some() && self.settle != Some(CostSource::OpenAi) {
+            errors.add(format!("{at}.include_usage"), "is only for a limit whose settle is \"openai\"");
+        }
         errors.count(format!("{at}.counts"), self.counts.len(), 0, COUNTS_MAX);
         if let Some(status) = self.counts.iter().find(|status| !(100..=599).contains(*status)) {
             errors.add(format!("{at}.counts"), format!("must be statuses from 100 to 599, not {status}"));
+        }
+    }
+}
+
+impl Estimate {
+    fn check(&self, at: &str, errors: &mut Errors) {
+        errors.count(format!("{at}.from"), self.from.len(), 1, ESTIMATE_PARTS_MAX);
+        let is_number = |slot: &Slot| {
+            matches!(slot.part, Part::Body(_) | Part::Header(_) | Part::Query(_)) && slot.filters.is_empty()
+        };
+        for (number, template) in self.from.iter().enumerate() {
+            let at = format!("{at}.from[{number}]");
+            if !template.only_slot().is_some_and(is_number) {
+                errors.add(
+                    &at,
+                    "must be one part of the body, the headers or the query without a filter, like {body.max_tokens}",
+                );
+            }
+            errors.headers(&at, template);
+        }
+        errors.range(format!("{at}.min"), self.min, 1, BURST_MAX);
+        errors.range(format!("{at}.max"), self.max, self.min.clamp(1, BURST_MAX), BURST_MAX);
+    }
+}
+
+impl IdentifySpec {
+    fn check(&self, errors: &mut Errors) {
+        let is_key = |slot: &Slot| {
+            matches!(slot.part, Part::Header(_) | Part::Query(_) | Part::Cookie(_))
+                && !slot.filters.contains(&Filter::Hash)
+        };
+        if !self.credential.only_slot().is_some_and(is_key) {
+            errors.add(
+                "identify.credential",
+                "must be one header, parameter or cookie without hash, like {header.x-api-key}",
+            );
+        }
+        errors.headers("identify.credential", &self.credential);
+        errors.range("identify.cache_ms", self.cache_ms, IDENTITY_MS_MIN, IDENTITY_MS_MAX);
+        errors.range("identify.outage_ms", self.outage_ms, 0, OUTAGE_MS_MAX);
+        if self.unknown_rate.amount > BURST_MAX {
+            errors.add("identify.unknown_rate", format!("must allow at most {BURST_MAX} in its window"));
         }
     }
 }
@@ -226,6 +294,7 @@ impl Timeouts {
                 errors.range(format!("{at}.{name}"), value, CALL_MS_MIN, SILENCE_MS_MAX);
             }
         }
+        errors.range(format!("{at}.read_on_ms"), self.read_on_ms.unwrap_or(0), 0, SILENCE_MS_MAX);
     }
 }
 

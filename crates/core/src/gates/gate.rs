@@ -5,7 +5,8 @@ use std::{borrow::Cow, iter};
 use serde::{Deserialize, Serialize, Serializer};
 
 use super::{
-    HashSecret, KeyTemplate, LimitOptions, LimitSpec, Part, Parts, PathError, Pattern, ReceiveSpec, Spelling, Twice,
+    CostSource, HashSecret, IdentifySpec, KeyTemplate, LimitOptions, LimitSpec, Part, Parts, PathError, Pattern,
+    ReceiveSpec, Spelling, Twice,
     bounds::{CONNECT_MS_DEFAULT, RESPONSE_MS_DEFAULT},
     key::{Filter, Slot},
     path::RequestPath,
@@ -13,7 +14,7 @@ use super::{
 use crate::{
     format::{Capability, Format},
     idempotency::{Account, NameError, OnLeaseExpiry},
-    limits::CheckItem,
+    limits::{CheckItem, Policy},
     webhooks::Name,
 };
 
@@ -49,6 +50,9 @@ pub struct GateOptions {
     /// These servers take turns with [`GateSpec::upstream`].
     pub further_upstreams: Vec<String>,
     pub host_header: HostHeader,
+    /// Format 4. It stands instead of [`GateSpec::account`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub identify: Option<IdentifySpec>,
 }
 
 /// Whose name the upstream gets as `Host`.
@@ -121,6 +125,9 @@ pub struct Timeouts {
     pub connect_ms: Option<u64>,
     /// How long the upstream may be silent within the body of its response. `None`: without a limit.
     pub idle_ms: Option<u64>,
+    /// Format 4: how long a call with leases goes on after its client has left.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub read_on_ms: Option<u64>,
 }
 
 /// How requests with an `Idempotency-Key` are treated.
@@ -203,10 +210,41 @@ impl GateSpec {
         self.routes.iter().flat_map(|route| &route.limits)
     }
 
+    pub(super) fn templates(&self) -> impl Iterator<Item = &KeyTemplate> {
+        self.account.iter().chain(self.limits().flat_map(LimitSpec::templates))
+    }
+
+    /// Says which costs a policy never admits. Each warning begins with the path of its field.
+    pub fn never_admitted<'a>(&'a self, policy: &'a Policy) -> impl Iterator<Item = String> {
+        self.routes.iter().enumerate().flat_map(move |(route, spec)| {
+            let limits = spec.limits.iter().enumerate().filter(|(_, limit)| limit.policy == policy.name);
+            limits.flat_map(move |(at, limit)| {
+                let reasons = limit.never_admitted(&policy.spec).into_iter();
+                reasons.map(move |why| format!("routes[{route}].limits[{at}].cost {why}"))
+            })
+        })
+    }
+
     /// Names something in this gate that only nodes of a newer format than 2 understand, and that format.
     pub fn needs(&self) -> Option<(&'static str, Format)> {
-        if self.receiving().next().is_some() {
-            return Some(("receive", Capability::Inboxes.format()));
+        let has_credential = |slot: &Slot| slot.filters.contains(&Filter::Credential);
+        let newest = [
+            ("receive", self.receiving().next().is_some(), Capability::Inboxes),
+            ("identify", self.options.identify.is_some(), Capability::PaidGates),
+            (
+                "the filter credential",
+                self.templates().flat_map(KeyTemplate::slots).any(has_credential),
+                Capability::PaidGates,
+            ),
+            (
+                "estimate or include_usage in a limit",
+                self.limits().any(|it| !is_default(&it.options.tokens)),
+                Capability::PaidGates,
+            ),
+            ("read_on_ms", self.routes.iter().any(|route| route.timeouts.read_on_ms.is_some()), Capability::PaidGates),
+        ];
+        if let Some((feature, _, capability)) = newest.into_iter().find(|(_, is_used, _)| *is_used) {
+            return Some((feature, capability.format()));
         }
         let frees_503 = |route: &RouteSpec| route.idempotency.as_ref().is_some_and(|keyed| keyed.frees.contains(&503));
         let of_limit = |has: fn(&LimitOptions) -> bool| self.limits().any(|limit| has(&limit.options));
@@ -247,6 +285,10 @@ impl RouteSpec {
         self.timeouts.response_ms.unwrap_or(RESPONSE_MS_DEFAULT.max(with_key))
     }
 
+    pub fn read_on_ms(&self) -> u64 {
+        self.timeouts.read_on_ms.unwrap_or_else(|| self.response_ms())
+    }
+
     pub fn connect_ms(&self) -> u64 {
         self.timeouts.connect_ms.unwrap_or(CONNECT_MS_DEFAULT)
     }
@@ -270,7 +312,35 @@ impl Found<'_, '_> {
 
     /// The names of the headers that say who calls, or that are parts of this route's keys and plans.
     pub fn headers(&self) -> impl Iterator<Item = &str> {
-        self.gate.account.iter().chain(self.templates()).flat_map(KeyTemplate::headers)
+        let credential = self.gate.options.identify.iter().map(|identify| &identify.credential);
+        self.gate.account.iter().chain(credential).chain(self.templates()).flat_map(KeyTemplate::headers)
+    }
+
+    /// Returns whom to ask who calls, and the request's credential. `None` if the gate asks nobody, or has nothing to ask about.
+    pub fn credential(
+        &self,
+        parts: &impl Parts,
+        secret: &HashSecret,
+    ) -> Result<Option<(&IdentifySpec, String)>, PlanError> {
+        let identify = self.gate.options.identify.as_ref().filter(|_| self.route.needs_account());
+        let Some((identify, slot)) = identify.and_then(|it| Some((it, it.credential.only_slot()?))) else {
+            return Ok(None);
+        };
+        let credential = find(parts, &slot.part)?.and_then(|value| slot.filter(value, secret));
+        Ok(credential.map(|credential| (identify, credential.into_owned())))
+    }
+
+    /// Returns whether the gate asks for the usage of a stream. OpenAI's other streams always have it, and refuse the option.
+    pub fn asks_for_usage(&self) -> bool {
+        let is_completion = || {
+            self.path
+                .segments
+                .iter()
+                .rfind(|it| !it.is_empty())
+                .is_some_and(|it| it.eq_ignore_ascii_case("completions"))
+        };
+        let mut limits = self.route.limits.iter().filter(|limit| limit.options.settle == Some(CostSource::OpenAi));
+        limits.any(|limit| limit.options.tokens.include_usage.unwrap_or_else(is_completion))
     }
 
     pub fn plan(&self, parts: &impl Parts, secret: &HashSecret) -> Result<Plan, PlanError> {
@@ -288,7 +358,7 @@ impl Found<'_, '_> {
                     slot.filter(Cow::Borrowed(parts.client()), secret).unwrap_or_default()
                 }))
             })?;
-            let mut check = CheckItem::new(limit.policy.as_str(), key, limit.cost);
+            let mut check = CheckItem::new(limit.policy.as_str(), key, limit.cost(parts)?);
             check.options.plan = limit.plan(parts, secret)?;
             checks.push(check);
         }
@@ -314,6 +384,9 @@ impl Found<'_, '_> {
     }
 
     fn account(&self, parts: &impl Parts, secret: &HashSecret) -> Result<Account, PlanError> {
+        if let Some(identity) = parts.identity() {
+            return Ok(identity.account.clone());
+        }
         let slot = self.gate.account.as_ref().and_then(KeyTemplate::only_slot).ok_or(PlanError::NoAccount)?;
         // A header that isn't secret is only true if the proxy has written it.
         if slot.is_told_by_proxy() && !parts.is_from_trusted_proxy() {

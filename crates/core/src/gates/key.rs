@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::ByteArray;
 use sha2::Sha256;
 
-use super::bounds::TEMPLATE_BYTES_MAX;
+use super::{Identity, bounds::TEMPLATE_BYTES_MAX};
 use crate::limits::bounds::KEY_BYTES_MAX;
 
 /// A template of keys.
@@ -56,6 +56,8 @@ pub enum Part {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Filter {
+    /// Takes `sk-1` out of `Bearer sk-1`, however the scheme and the blanks are written.
+    Credential,
     Hash,
     Lower,
     Trim,
@@ -73,8 +75,10 @@ pub enum TemplateError {
          name, like header.x-api-key"
     )]
     Part(String),
-    #[error("has the filter {0:?}; it must be hash, lower or trim, and each at most once")]
+    #[error("has the filter {0:?}; it must be credential, hash, lower or trim, and each at most once")]
     Filter(String),
+    #[error("must have credential as the first filter of its part, like {{header.authorization|credential|hash}}")]
+    CredentialNotFirst,
 }
 
 /// The request has the part more than once, so the API may use another value than the gate.
@@ -88,6 +92,10 @@ pub trait Parts {
     fn client(&self) -> &str;
     /// Whether a trusted proxy sent the request.
     fn is_from_trusted_proxy(&self) -> bool;
+    /// Who calls, if the gate has asked the API.
+    fn identity(&self) -> Option<&Identity> {
+        None
+    }
 }
 
 /// The secret for `|hash`. Without it, nobody can find out a value by trying.
@@ -215,7 +223,18 @@ impl Slot {
                 None => return Err(TemplateError::Filter(word.to_owned())),
             }
         }
+        if filters.iter().skip(1).any(|filter| *filter == Filter::Credential) {
+            return Err(TemplateError::CredentialNotFirst);
+        }
         Ok(Slot { part, filters })
+    }
+
+    fn is_bearer(&self) -> bool {
+        self.is_authorization() && self.filters.contains(&Filter::Credential)
+    }
+
+    pub(super) fn is_authorization(&self) -> bool {
+        matches!(&self.part, Part::Header(name) if name == "authorization")
     }
 
     /// `None` if nothing is left of the value.
@@ -224,6 +243,9 @@ impl Slot {
             value = match filter {
                 // The hash of nothing would look like a value.
                 Filter::Hash if value.is_empty() => return None,
+                // The usual spelling keeps the hash that it has without the filter.
+                Filter::Hash if self.is_bearer() => Cow::Owned(secret.hash(format!("Bearer {value}"))),
+                Filter::Credential => Cow::Owned(value.split_whitespace().take(2).last()?.to_owned()),
                 Filter::Hash => Cow::Owned(secret.hash(value.as_bytes())),
                 Filter::Lower => Cow::Owned(value.to_lowercase()),
                 Filter::Trim => Cow::Owned(value.trim().to_owned()),
@@ -236,6 +258,7 @@ impl Slot {
 impl Filter {
     fn parse(word: &str) -> Option<Filter> {
         match word {
+            "credential" => Some(Filter::Credential),
             "hash" => Some(Filter::Hash),
             "lower" => Some(Filter::Lower),
             "trim" => Some(Filter::Trim),
@@ -346,6 +369,18 @@ mod tests {
         let long = "a".repeat(KEY_BYTES_MAX);
         assert_eq!(fill("{header.x}", &long), long);
         assert_eq!(fill("{header.x}", &format!("{long}a")).len(), 32);
+    }
+
+    #[test]
+    fn a_credential_is_the_same_in_any_spelling_and_keeps_its_hash() {
+        let before = fill("{header.authorization|hash}", "Bearer sk-ann");
+        for value in ["Bearer sk-ann", "bearer sk-ann", " Bearer \t sk-ann ", "Token sk-ann x", "sk-ann"] {
+            assert_eq!(fill("{header.authorization|credential}", value), "sk-ann");
+            assert_eq!(fill("{header.authorization|credential|hash}", value), before, "{value}");
+        }
+        assert_ne!(fill("{header.authorization|credential|hash}", "Bearer sk-Ann"), before);
+        assert_eq!(fill("{header.x-key|credential|hash}", "Key sk-ann"), fill("{header.x-key|hash}", "sk-ann"));
+        assert!(KeyTemplate::parse("{header.authorization|hash|credential}").is_err());
     }
 
     #[test]

@@ -6,7 +6,7 @@ use super::{
     HashSecret, KeyTemplate, Part, Parts, PlanError,
     gate::{find, is_default},
 };
-use crate::limits::{PlanChoice, PolicyName};
+use crate::limits::{Override, PlanChoice, PolicyName, PolicySpec};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LimitSpec {
@@ -26,6 +26,33 @@ pub struct LimitOptions {
     pub settle: Option<CostSource>,
     /// An answer with another status costs nothing. Empty: all statuses count.
     pub counts: Vec<u16>,
+    /// Format 4.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub tokens: TokenOptions,
+}
+
+/// What a limit with [`LimitOptions::settle`] does with a request.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TokenOptions {
+    pub estimate: Option<Estimate>,
+    /// Whether the gate asks for the usage of a stream. `None`: it does on the paths of completions.
+    pub include_usage: Option<bool>,
+}
+
+/// The estimate is the greatest number in these parts of a request, within the bounds.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Estimate {
+    pub from: Vec<KeyTemplate>,
+    pub min: u64,
+    pub max: u64,
+}
+
+impl Estimate {
+    /// Servers read 0, -1 and what they don't understand as no limit, so those get the maximum.
+    fn of(&self, text: &str) -> u64 {
+        let number = text.trim().parse::<f64>().ok().filter(|number| *number > 0.0);
+        number.map_or(self.max, |number| (number.ceil() as u64).min(self.max).max(self.min))
+    }
 }
 
 /// Where the answer of an API says what the call has cost.
@@ -57,6 +84,16 @@ impl LimitOptions {
         self.settle.is_some() || !self.counts.is_empty()
     }
 
+    /// Returns whether the cost is in the body of the answer.
+    pub fn reads_usage(&self) -> bool {
+        self.settle.is_some_and(|source| source != CostSource::Header)
+    }
+
+    /// Returns whether a WebSocket would get past the cost that the answer should report.
+    pub fn lets_upgrades_go_free(&self) -> bool {
+        self.reads_usage() || (self.settle.is_some() && !self.counts.is_empty() && !self.counts.contains(&101))
+    }
+
     /// Returns the plan if it is the same for all requests.
     pub fn fixed_plan(&self) -> Option<&str> {
         self.plan.as_ref().filter(|plan| plan.slots().next().is_none()).map(KeyTemplate::as_str)
@@ -65,12 +102,47 @@ impl LimitOptions {
 
 impl LimitSpec {
     pub(super) fn templates(&self) -> impl Iterator<Item = &KeyTemplate> {
-        [&self.key].into_iter().chain(&self.options.plan)
+        [&self.key]
+            .into_iter()
+            .chain(&self.options.plan)
+            .chain(self.options.tokens.estimate.iter().flat_map(|it| &it.from))
+    }
+
+    /// Returns what a request costs, or its estimate.
+    pub(super) fn cost(&self, parts: &impl Parts) -> Result<u64, PlanError> {
+        let Some(estimate) = &self.options.tokens.estimate else { return Ok(self.cost) };
+        let mut greatest = None;
+        for slot in estimate.from.iter().flat_map(KeyTemplate::slots) {
+            greatest = greatest.max(find(parts, &slot.part)?.map(|text| estimate.of(&text)));
+        }
+        Ok(greatest.unwrap_or(self.cost))
+    }
+
+    /// Completes "the cost …" for the default and for each plan that is too small for it. Credits may pay for any cost.
+    pub fn never_admitted(&self, policy: &PolicySpec) -> Vec<String> {
+        let (name, fixed) = (self.policy.as_str(), self.options.fixed_plan());
+        let word = if policy.kind.is_rate() { "burst" } else { "limit" };
+        let default = Override::Limit { rate: policy.rate, burst: policy.burst };
+        let default = (fixed.is_none() && !policy.denies_default).then_some((None, &default));
+        let plans = policy.plans.iter().filter(|(plan, _)| fixed.is_none_or(|fixed| fixed == *plan));
+        let why = |(plan, given): (Option<&str>, &Override)| {
+            let Override::Limit { burst: burst @ 1.., .. } = *given else { return None };
+            let under = match plan {
+                Some(plan) => format!(" under the plan {plan:?}"),
+                None => if policy.plans.is_empty() { "" } else { " without a plan" }.to_owned(),
+            };
+            let is_small = self.cost > burst.saturating_add(policy.overage("", plan));
+            is_small.then(|| format!("is never admitted{under}, because {name:?} has a {word} of {burst}"))
+        };
+        default.into_iter().chain(plans.map(|(plan, given)| (Some(plan.as_str()), given))).filter_map(why).collect()
     }
 
     /// Returns the plan that a request names. A client can't choose its own.
     pub(super) fn plan(&self, parts: &impl Parts, secret: &HashSecret) -> Result<PlanChoice, PlanError> {
-        let Some(template) = &self.options.plan else { return Ok(PlanChoice::Assigned) };
+        let Some(template) = &self.options.plan else {
+            let told = parts.identity().filter(|_| self.key.has(&Part::Account)).and_then(|it| it.plan.as_ref());
+            return Ok(told.map_or(PlanChoice::Assigned, |plan| PlanChoice::IfKnown(plan.to_string())));
+        };
         let name = match template.only_slot() {
             None => Some(template.as_str().into()),
             Some(slot) if matches!(slot.part, Part::Claim(_)) || parts.is_from_trusted_proxy() => {

@@ -7,6 +7,7 @@
 pub mod bounds;
 mod check;
 mod gate;
+mod identify;
 mod key;
 mod limit;
 mod path;
@@ -21,8 +22,9 @@ pub use gate::{
     ANY_HOST, ANY_ORIGIN, Found, GateOptions, GateSpec, HostHeader, JwtKeys, JwtSpec, KeyedSpec, Plan, PlanError,
     RouteSpec, Timeouts,
 };
+pub use identify::{IdentifySpec, Identity};
 pub use key::{HashSecret, KeyTemplate, Part, Parts, TemplateError, Twice};
-pub use limit::{CostSource, LimitOptions, LimitSpec};
+pub use limit::{CostSource, Estimate, LimitOptions, LimitSpec, TokenOptions};
 pub use path::{PathError, Spelling};
 pub use pattern::{Pattern, PatternError};
 pub use receive::{ReceiveSpec, SignedBy};

@@ -42,6 +42,15 @@ pub const DATE_AHEAD_MS_MAX: u64 = 60_000;
 /// The row of a quota is looked at this long after its period should have ended.
 pub const QUOTA_SLACK_US: u64 = 3_600_000_000;
 
+/// The closed periods that a quota keeps for each key, and the periods on one page.
+pub const PERIODS_MAX: usize = 1_000;
+/// Periods that are closed or removed in one entry. Checks wait behind that entry.
+pub const CLOSING_PIECE: usize = 24;
+/// The different times at which the credits of one key expire.
+pub const CREDIT_EXPIRIES_MAX: usize = 100;
+/// How often a period remembers that its units went on with another source. Beyond that, the oldest ones lose their order.
+pub const SOURCES_MAX: usize = 16;
+
 /// The length of a lease. Longer work extends it.
 pub const LEASE_MS_MIN: u64 = 100;
 pub const LEASE_MS_MAX: u64 = 86_400_000;

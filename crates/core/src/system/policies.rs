@@ -36,6 +36,8 @@ pub enum PolicyReply {
         what: String,
         max: u64,
     },
+    /// A quota that keeps periods would lose them under another algorithm. Nothing was stored.
+    KeepsPeriods,
 }
 
 /// A policy by name.
@@ -110,6 +112,9 @@ pub(super) fn put(rows: &mut dyn Rows, name: &PolicyName, spec: &PolicySpec) -> 
     let (created_revision, placement) = match &before {
         Some(PolicyRow::Live(policy)) if policy.spec == *spec => {
             return Ok(PolicyReply::Stored { policy: policy.clone(), created: false });
+        }
+        Some(PolicyRow::Live(policy)) if policy.spec.keep_periods() > 0 && spec.kind.calendar().is_none() => {
+            return Ok(PolicyReply::KeepsPeriods);
         }
         Some(PolicyRow::Live(policy)) => (policy.created_revision, policy.placement),
         _ => (revision, Placement::at(Format::of(rows)?)),

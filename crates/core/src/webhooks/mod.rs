@@ -61,7 +61,7 @@ pub(crate) use message::Earlier;
 pub use message::{ExpungeAttempt, ExpungeMessage, MessageView, NewMessage, Publish, endpoints_of};
 pub use names::{AppRef, EndpointRef, LabelError, MessageRef, Name, NameError, check_channel, check_tag};
 pub use operational::{CopyOperational, OPERATIONAL_TYPES, OperationalEndpoint};
-pub(crate) use operational::{ThresholdReached, all as all_operational, revision as operational_revision};
+pub(crate) use operational::{LimitEvent, LimitNotice, all as all_operational, revision as operational_revision};
 pub use ordering::{Ordering, Skip};
 pub(crate) use outcome::NOTICE_ROWS;
 pub use outcome::{

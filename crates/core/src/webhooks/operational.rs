@@ -1,5 +1,5 @@
 //! Operational endpoints receive a message when an endpoint is created, changed, deleted, disabled or enabled, when attempts fail or succeed again, when an event
-//! of a gate is refused, and when a quota reaches a threshold. They are written on the system shard and copied into every data shard, so that such a message commits in the same entry as its cause.
+//! of a gate is refused, and when a quota reaches a threshold or closes a period. They are written on the system shard and copied into every data shard, so that such a message commits in the same entry as its cause.
 
 use serde::{Deserialize, Serialize};
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
@@ -20,7 +20,7 @@ use crate::{
     codec::keys,
     format1,
     gates::GateName,
-    limits::Period,
+    limits::{Period, PeriodCount},
     machine,
     rows::{ReadRows, RowsError, read},
     time::ShardTime,
@@ -125,7 +125,7 @@ pub(super) fn note_change(tx: &mut WebhookTx<'_>, app: AppId) -> Result<(), Rows
 }
 
 /// The types of all messages to operational endpoints.
-pub const OPERATIONAL_TYPES: [&str; 11] = [
+pub const OPERATIONAL_TYPES: [&str; 12] = [
     "endpoint.blocked",
     "endpoint.created",
     "endpoint.deleted",
@@ -133,6 +133,7 @@ pub const OPERATIONAL_TYPES: [&str; 11] = [
     "endpoint.enabled",
     "endpoint.updated",
     "gate.event.refused",
+    "limit.period.closed",
     "limit.threshold.reached",
     "message.attempt.exhausted",
     "message.attempt.failing",
@@ -188,6 +189,18 @@ pub(super) enum Notice {
         threshold: u8,
         limit: u64,
         used: u64,
+        period_start: String,
+        period_end: String,
+    },
+    #[serde(rename = "limit.period.closed", rename_all = "camelCase")]
+    PeriodClosed {
+        policy: String,
+        key: String,
+        plan: Option<String>,
+        limit: u64,
+        charged: u64,
+        prepaid: u64,
+        overage: u64,
         period_start: String,
         period_end: String,
     },
@@ -258,6 +271,7 @@ impl Notice {
             Notice::QueueBlocked { .. } => "endpoint.blocked",
             Notice::GateEventRefused { .. } => "gate.event.refused",
             Notice::ThresholdReached { .. } => "limit.threshold.reached",
+            Notice::PeriodClosed { .. } => "limit.period.closed",
         }
     }
 
@@ -285,25 +299,44 @@ impl Notice {
     }
 }
 
-/// A key has used this percentage of its quota.
+/// What a quota tells of one of its keys.
 #[derive(Debug)]
-pub(crate) struct ThresholdReached {
+pub(crate) struct LimitNotice {
     pub policy: String,
     pub key: String,
-    pub plan: Option<String>,
-    pub threshold: u8,
-    pub limit: u64,
-    pub used: u64,
-    pub period: Period,
+    pub event: LimitEvent,
     pub stamp: Stamp,
     pub retention_us: u64,
 }
 
-impl ThresholdReached {
+#[derive(Debug)]
+pub(crate) enum LimitEvent {
+    /// The key has used this percentage of its allowance.
+    ThresholdReached {
+        plan: Option<String>,
+        threshold: u8,
+        limit: u64,
+        used: u64,
+        period: Period,
+    },
+    PeriodClosed(PeriodCount),
+}
+
+impl LimitNotice {
     pub(crate) fn publish(self, tx: &mut WebhookTx<'_>) -> Result<(), RowsError> {
-        let ThresholdReached { policy, key, plan, threshold, limit, used, period, stamp, retention_us } = self;
-        let (period_start, period_end) = (rfc3339(period.start_ms), rfc3339(period.end_ms));
-        let notice = Notice::ThresholdReached { policy, key, plan, threshold, limit, used, period_start, period_end };
+        let LimitNotice { policy, key, event, stamp, retention_us } = self;
+        let notice = match event {
+            LimitEvent::ThresholdReached { plan, threshold, limit, used, period } => {
+                let (period_start, period_end) = (rfc3339(period.start_ms), rfc3339(period.end_ms));
+                Notice::ThresholdReached { policy, key, plan, threshold, limit, used, period_start, period_end }
+            }
+            LimitEvent::PeriodClosed(PeriodCount {
+                start_ms, end_ms, plan, limit, charged, prepaid, overage, ..
+            }) => {
+                let (period_start, period_end) = (rfc3339(start_ms), rfc3339(end_ms));
+                Notice::PeriodClosed { policy, key, plan, limit, charged, prepaid, overage, period_start, period_end }
+            }
+        };
         notice.publish(tx, stamp, retention_us)
     }
 }

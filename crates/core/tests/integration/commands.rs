@@ -517,8 +517,8 @@ fn a_name_that_says_its_rate_is_a_policy_that_nobody_stores() {
 fn a_credit_gives_back_what_still_counts_and_never_more() {
     let mut shard = Shard::with("1/h", 5);
     let credit = |shard: &mut Shard, policy: &str, cost| {
-        let command = CreditCommand { policy: policy.into(), key: "k".into(), cost };
-        match shard.apply(Command::Credit(command)) {
+        let command = GiveBackCommand { policy: policy.into(), key: "k".into(), cost };
+        match shard.apply(Command::GiveBack(command)) {
             Reply::Refund(RefundReply::Refunded { credited, remaining, .. }) => Some((credited, remaining)),
             _ => None,
         }

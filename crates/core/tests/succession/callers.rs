@@ -334,7 +334,7 @@ impl World {
         let admission = self.log.admissions.iter().nth(self.dice.index(self.log.admissions.len().max(1)));
         let command = match (self.dice.below(4), admission) {
             (0, _) => Command::Reset(ResetCommand { policy, key }),
-            (1, _) | (_, None) => Command::Credit(CreditCommand { policy, key, cost }),
+            (1, _) | (_, None) => Command::GiveBack(GiveBackCommand { policy, key, cost }),
             (_, Some(((bucket, id), admission))) => {
                 let CheckItem { policy, key, cost, .. } = item(*bucket, admission.cost);
                 Command::Refund(RefundCommand { policy, key, cost, request_id: id.clone(), by_tenant: false })
@@ -345,5 +345,5 @@ impl World {
 }
 
 fn gives_back(command: &Command) -> bool {
-    matches!(command, Command::Reset(_) | Command::Refund(_) | Command::Credit(_))
+    matches!(command, Command::Reset(_) | Command::Refund(_) | Command::GiveBack(_))
 }

@@ -118,7 +118,7 @@ impl Log {
                     story.tell(bucket, made, Event::Returned { tokens: credited, taken_at_us: admission.at_us });
                 }
             }
-            (Command::Credit(credit), &Reply::Refund(RefundReply::Refunded { credited, .. })) => {
+            (Command::GiveBack(credit), &Reply::Refund(RefundReply::Refunded { credited, .. })) => {
                 let event = Event::Returned { tokens: credited, taken_at_us: made.at_us };
                 story.tell(bucket_of(&credit.policy, &credit.key), made, event);
             }

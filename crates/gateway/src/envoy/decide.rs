@@ -6,7 +6,7 @@ use futures::future::join_all;
 use onceward_api::App;
 use onceward_core::{
     format::Capability,
-    limits::{CheckItem, CreditCommand, ItemResult, Mode, Policy},
+    limits::{CheckItem, GiveBackCommand, ItemResult, Mode, Policy},
 };
 use onceward_http::{
     auth::Caller,
@@ -226,8 +226,8 @@ impl Limits {
             Ok(answer.decision.results.swap_remove(0))
         };
         if counted.gives_back && hits > 0 {
-            let credit = CreditCommand { policy: policy.clone(), key: counted.key.clone(), cost: hits };
-            self.app.service.credit(credit, deadline).await.map_err(|_| Overloaded)?;
+            let command = GiveBackCommand { policy: policy.clone(), key: counted.key.clone(), cost: hits };
+            self.app.service.give_back(command, deadline).await.map_err(|_| Overloaded)?;
         }
         if counted.gives_back || hits == 0 {
             // Somebody who counts afterwards asks first whether anything is left.

@@ -14,7 +14,7 @@ use std::{
 
 use axum::{
     body::{Body, HttpBody},
-    http::{HeaderMap, HeaderValue, Method, Request, Uri, header::HOST},
+    http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri, header::HOST},
 };
 use futures::future::BoxFuture;
 use hyper_rustls::HttpsConnector;
@@ -53,6 +53,7 @@ pub struct Apis {
 }
 
 /// Where a request goes, and how long that may take.
+#[derive(Clone)]
 pub(super) struct Target {
     /// They are tried in this order.
     pub servers: Vec<Arc<KnownServer>>,
@@ -71,6 +72,8 @@ pub enum CallError {
     Lost,
     /// The client's body broke off or was malformed, while it was passed on.
     BrokenRequest,
+    /// The API has begun a stream, and the gate could not ask for its usage.
+    Unmetered,
 }
 
 impl From<CallError> for Problem {
@@ -79,6 +82,10 @@ impl From<CallError> for Problem {
             CallError::NotSent => Problem::unavailable("not applied: the API behind this gate can't be reached"),
             CallError::BrokenRequest => {
                 Problem::invalid("the body is malformed, or the connection broke before its end")
+            }
+            CallError::Unmetered => {
+                Problem::invalid("the request for a stream must be JSON in UTF-8, without compression")
+                    .with_status(StatusCode::UNSUPPORTED_MEDIA_TYPE)
             }
             CallError::Lost => Problem::new(
                 Code::OutcomeUnknown,

@@ -3,7 +3,7 @@
 use std::{borrow::Cow, net::IpAddr};
 
 use axum::http::{HeaderName, header, request::Parts as Head};
-use onceward_core::gates::{Part, Parts, Twice, cookie_value, form_value, json_value};
+use onceward_core::gates::{Identity, Part, Parts, Twice, cookie_value, form_value, json_value};
 use onceward_http::client::{is_trusted, network, of_request};
 use onceward_settings::HttpSettings;
 use serde_json::Value;
@@ -38,6 +38,7 @@ pub struct RequestParts<'r> {
     claims: Option<&'r Value>,
     client: String,
     is_from_trusted_proxy: bool,
+    pub identity: Option<Identity>,
 }
 
 impl<'r> RequestParts<'r> {
@@ -49,6 +50,7 @@ impl<'r> RequestParts<'r> {
             claims,
             client: network(sender.client).to_string(),
             is_from_trusted_proxy: sender.is_trusted_proxy,
+            identity: None,
         }
     }
 
@@ -106,6 +108,10 @@ fn nested<'v>(value: &'v Value, name: &str) -> Option<&'v Value> {
 }
 
 impl Parts for RequestParts<'_> {
+    fn identity(&self) -> Option<&Identity> {
+        self.identity.as_ref()
+    }
+
     fn value(&self, part: &Part) -> Result<Option<Cow<'_, str>>, Twice> {
         let value = match part {
             Part::Method => Some(Cow::Borrowed(self.head.method.as_str())),

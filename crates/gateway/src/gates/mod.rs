@@ -2,8 +2,8 @@
 //!
 //! - [`visit`]: which route fits a request, who calls, and what its limits say; [`head`], [`multipart`]: the parts of a request
 //! - [`routes`]: the operations that configure gates, and that proxies ask
-//! - [`tokens`]: JSON Web Tokens that say who calls
-//! - [`keyed`]: requests with an idempotency key; [`leases`]: requests that hold slots or estimates
+//! - [`tokens`]: JSON Web Tokens that say who calls; [`identify`]: APIs that say it
+//! - [`keyed`]: requests with an idempotency key; [`leases`]: requests that hold slots or estimates; [`stream_usage`]: those for streams
 //! - [`receiving`]: webhooks, which are stored and handed on later
 //! - [`apis`]: requests to the [`servers`] of APIs, over [`connections`]; [`silence`]: their timeouts
 //! - [`headers`], [`limit_headers`], [`cors`]: what is passed on and added; [`refusal`]: the gate's own errors
@@ -13,6 +13,7 @@ mod connections;
 mod cors;
 mod head;
 mod headers;
+pub(crate) mod identify;
 mod keyed;
 mod leases;
 mod limit_headers;
@@ -22,6 +23,7 @@ mod refusal;
 pub mod routes;
 mod servers;
 mod silence;
+mod stream_usage;
 pub(crate) mod tokens;
 mod visit;
 
@@ -32,10 +34,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use apis::{CallError, Target, request_to};
+use apis::{Apis, CallError, Target, request_to};
 use axum::{
-    body::Body,
-    http::{HeaderMap, HeaderValue, Request, StatusCode, Version, header},
+    body::{Body, HttpBody},
+    http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode, Version, header},
     response::{IntoResponse, Response},
 };
 use bytes::Bytes;
@@ -43,7 +45,7 @@ use cors::Cors;
 use futures::future::BoxFuture;
 use head::Sender;
 use keyed::{ApiRequest, Fingerprints, KeyedRequest};
-use leases::{Leases, Tab};
+use leases::{Leases, Tab, Taken};
 use onceward_core::{
     gates::{Found, HostHeader, RouteSpec},
     idempotency::Account,
@@ -55,7 +57,7 @@ use onceward_http::{
     call::{read_whole, require_plain},
     check_host,
     metrics::Metrics,
-    problem::Problem,
+    problem::{Code, Problem},
     request_id_of, take_host,
 };
 use onceward_shard::OsEntropy;
@@ -64,6 +66,7 @@ use receiving::Reception;
 pub(crate) use servers::Turns;
 pub use servers::causes;
 use silence::Idling;
+use stream_usage::UsageAsked;
 use tokio::{
     sync::{Semaphore, oneshot},
     task::JoinHandle,
@@ -72,9 +75,12 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{Instrument, debug, error_span, warn};
-use visit::{Visit, gate_of, host_of, limits_of};
+use visit::{Visit, gate_of, host_of};
 
 use crate::{Gateway, bounds::KEYS_BODY_BYTES_MIN};
+
+/// Tells the API what `identify` has said.
+const ACCOUNT: HeaderName = HeaderName::from_static("onceward-account");
 
 /// Answers requests to APIs.
 #[derive(Clone)]
@@ -112,7 +118,7 @@ impl Gatekeeper {
         let scheme = if gateway.settings.tls.is_empty() { "http" } else { "https" };
         let open_calls = Arc::new(Semaphore::new(gateway.settings.max_open_calls as usize));
         let calls = TaskTracker::new();
-        let leases = Leases::new(calls.clone());
+        let leases = Leases::new(calls.clone(), gateway.settings.max_open_calls as usize);
         Gatekeeper(Arc::new(Passage { gateway, scheme, open_calls, calls, leases }))
     }
 
@@ -225,6 +231,13 @@ impl Passage {
             let headers = headers::to_api(&head, &[], sender, self.scheme, request_id);
             return Box::pin(Reception { visit: &visit, found: &found, spec }.answer(headers, body)).await;
         }
+        if headers::is_upgrade(&head.headers)
+            && found.route.limits.iter().any(|limit| limit.options.lets_upgrades_go_free())
+        {
+            return Err(Problem::invalid(
+                "this route is charged by the usage in its answers, so it takes no WebSockets",
+            ));
+        }
         let (body, read) = match found.reads_body() {
             true => {
                 // Its parts can't be read, so it would get around their limits.
@@ -235,10 +248,13 @@ impl Passage {
             false => (body, None),
         };
         let plan = visit.plan(&found, read.as_deref().unwrap_or_default()).await?;
-        let (tab, settlement) =
-            self.leases.admit(&visit, limits_of(&found, &plan), &plan, &mut added.limits).await?.unzip();
+        let Taken { leased, quotas } = self.leases.admit(&visit, &found, &plan, &mut added.limits).await?;
+        let (tab, settlement) = leased.unzip();
         let admitted = Admitted { request_id, account: plan.account, body, read, tab };
         let answer = self.forward(&visit, &found, admitted).await;
+        if answer.as_ref().is_err_and(|problem| problem.code == Code::Unavailable) {
+            Box::pin(self.leases.give_back(&self.gateway, quotas)).await;
+        }
         match settlement {
             Some(settlement) => Box::pin(settlement.precede(answer)).await,
             None => answer,
@@ -251,7 +267,8 @@ impl Passage {
         found: &Found<'_, '_>,
         admitted: Admitted<'_>,
     ) -> Result<Response, Problem> {
-        let (&Visit { gate, head, sender, .. }, Admitted { request_id, account, body, read, tab }) = (visit, admitted);
+        let (&Visit { gate, head, sender, .. }, Admitted { request_id, account, mut body, read, mut tab }) =
+            (visit, admitted);
         let (frontend, body_bytes_max) = (&self.gateway.api.frontend, self.gateway.settings.max_body_bytes as usize);
         let target = self.gateway.target(gate, found.route)?;
         let mut headers = headers::to_api(head, &found.headers().collect::<Vec<_>>(), sender, self.scheme, request_id);
@@ -260,6 +277,11 @@ impl Passage {
         }
         if tab.as_ref().is_some_and(Tab::reads_body) {
             headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("identity"));
+        }
+        let identified = account.as_ref().filter(|_| gate.spec.options.identify.is_some());
+        headers.extend(identified.and_then(|it| HeaderValue::from_str(it.as_str()).ok()).map(|value| (ACCOUNT, value)));
+        if let Some(tab) = tab.as_mut().filter(|_| !body.is_end_stream() && found.asks_for_usage()) {
+            tab.usage_asked = Some(UsageAsked::default());
         }
         // Only a preflight has no account on such a route.
         if let (Some(spec), Some(account)) = (&found.route.idempotency, account)
@@ -286,8 +308,14 @@ impl Passage {
             };
             return Box::pin(self.run_keyed(request, tab)).await;
         }
+        if let Some(asked) = tab.as_ref().and_then(|tab| tab.usage_asked.clone()) {
+            body = match body.size_hint().exact().is_some_and(|length| length <= body_bytes_max as u64) {
+                true => asked.in_whole(read_whole(body, body_bytes_max, frontend).await?).into(),
+                false => asked.in_passing(body),
+            };
+        }
         headers::frame(&mut headers, &head.method, &body);
-        self.pass_on(&target, found.route, request_to(&head.method, &head.uri, headers, body), tab).await
+        self.pass_on(target, found.route, request_to(&head.method, &head.uri, headers, body), tab).await
     }
 
     /// Runs a request with a key in a task of its own, which goes on if the client leaves.
@@ -313,29 +341,42 @@ impl Passage {
     /// Passes a request on that has no key. Both bodies stream.
     async fn pass_on(
         &self,
-        target: &Target,
+        target: Target,
         route: &RouteSpec,
         request: Request<Body>,
         tab: Option<Tab>,
     ) -> Result<Response, Problem> {
-        let is_upgrade = headers::is_upgrade(request.headers());
-        let call = pin!(async {
-            let answer = self.gateway.apis.pass(target, request).await?;
-            if answer.status() == StatusCode::SWITCHING_PROTOCOLS && !is_upgrade {
-                return Err(CallError::Lost);
+        let idle_timeout = route.timeouts.idle_ms.map(Duration::from_millis);
+        let mut response = match tab {
+            Some(tab) => {
+                let apis = self.gateway.apis.clone();
+                Box::pin(tab.watch(async move { call(&apis, &target, request, idle_timeout).await })).await?
             }
-            Ok(answer.map(|body| match route.timeouts.idle_ms {
-                Some(idle_ms) => Idling::limit(Body::new(body), Duration::from_millis(idle_ms)),
-                None => Body::new(body),
-            }))
-        });
-        let mut response = Tab::watch(tab, call).await?;
+            None => call(&self.gateway.apis, &target, request, idle_timeout).await?,
+        };
         let status = response.status();
         // A proxy names its own version, whatever the upstream speaks (RFC 9110, 6.2).
         *response.version_mut() = Version::HTTP_11;
         headers::to_client(response.headers_mut(), status);
         Ok(response)
     }
+}
+
+async fn call(
+    apis: &Apis,
+    target: &Target,
+    request: Request<Body>,
+    idle_timeout: Option<Duration>,
+) -> Result<Response, CallError> {
+    let is_upgrade = headers::is_upgrade(request.headers());
+    let answer = apis.pass(target, request).await?;
+    if answer.status() == StatusCode::SWITCHING_PROTOCOLS && !is_upgrade {
+        return Err(CallError::Lost);
+    }
+    Ok(answer.map(|body| match idle_timeout {
+        Some(timeout) => Idling::limit(Body::new(body), timeout),
+        None => Body::new(body),
+    }))
 }
 
 /// Returns an id for a lease or an attempt. Whoever knows it can end them, so it must be impossible to guess.

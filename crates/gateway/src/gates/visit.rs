@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use axum::http::{HeaderMap, StatusCode, request::Parts as Head};
 use onceward_api::limits::{headers, refusal::refused};
 use onceward_core::{
-    gates::{Found, LimitSpec, Plan, PlanError},
+    gates::{Found, HashSecret, LimitSpec, Plan, PlanError},
     limits::{CheckItem, Mode, Policy, Refusal},
     system::Gate,
 };
@@ -49,6 +49,10 @@ impl<'v> Visit<'v> {
         })
     }
 
+    pub fn secret(&self) -> &'v HashSecret {
+        &self.gates.head.as_ref().expect("there is a gate").secret
+    }
+
     /// `body` is empty if the route doesn't read it.
     pub async fn plan(&self, found: &Found<'_, '_>, body: &[u8]) -> Result<Plan, Problem> {
         let is_preflight = cors::asked_method(self.head).is_some();
@@ -59,9 +63,12 @@ impl<'v> Visit<'v> {
             Some(jwt) => Box::pin(self.gateway.tokens.claims(jwt, &self.head.headers)).await?,
             None => None,
         };
-        let parts = RequestParts::new(self.head, self.sender, body, claims.as_ref());
-        let head = self.gates.head.as_ref().expect("there is a gate");
-        match found.plan(&parts, &head.secret) {
+        let mut parts = RequestParts::new(self.head, self.sender, body, claims.as_ref());
+        let credential = found.credential(&parts, self.secret());
+        if let Ok(Some((spec, credential))) = credential.clone() {
+            parts.identity = Box::pin(self.gateway.identities.of(self, spec, credential)).await?;
+        }
+        match credential.and_then(|_| found.plan(&parts, self.secret())) {
             Ok(plan) => Ok(plan),
             Err(PlanError::NoAccount) if is_preflight => Ok(self.plan_preflight()),
             Err(PlanError::NoAccount) => Err(Problem::new(

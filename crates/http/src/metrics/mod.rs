@@ -82,6 +82,7 @@ pub struct Metrics {
     messages: Family<OutcomeLabels, Counter>,
     gates: Family<OutcomeLabels, Histogram>,
     gate_costs: Family<OutcomeLabels, Counter>,
+    identifications: Family<OutcomeLabels, Counter>,
     received: Family<InboxLabels, Counter>,
     envoy: Family<OutcomeLabels, Histogram>,
     unknown_domains: Family<[(&'static str, String); 1], Counter>,
@@ -137,6 +138,12 @@ impl Default for Metrics {
             "Calls through a gate whose limit has `settle`, by outcome: reported, or why the cost is the estimate: missing, \
              invalid or interrupted",
             gate_costs.clone(),
+        );
+        let identifications = Family::<OutcomeLabels, Counter>::default();
+        registry.register(
+            "gate_identifications",
+            "Credentials that a gate had to ask `identify` about, by outcome: known, unknown, failed, or limited before the call",
+            identifications.clone(),
         );
         let gate_settlements_failed = Counter::default();
         registry.register(
@@ -207,6 +214,7 @@ impl Default for Metrics {
             messages,
             gates,
             gate_costs,
+            identifications,
             gate_settlements_failed,
             received,
             received_too_large,
@@ -261,6 +269,11 @@ impl Metrics {
     /// Counts how a gate has learned the cost of a call.
     pub fn read_gate_cost(&self, outcome: &'static str) {
         self.gate_costs.get_or_create(&OutcomeLabels { outcome }).inc();
+    }
+
+    /// Counts how a gate has learned who calls.
+    pub fn identified(&self, outcome: &'static str) {
+        self.identifications.get_or_create(&OutcomeLabels { outcome }).inc();
     }
 
     /// Counts a request to a route that receives webhooks.

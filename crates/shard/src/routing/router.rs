@@ -467,10 +467,14 @@ async fn read_here(shard: &Shard, query: &Query) -> Outcome<Answer> {
     } else if query.is_list() {
         let turn = shard.surroundings.list_readers.clone().acquire_owned().await.expect("nobody closes it");
         let (id, group, query) = (shard.id, shard.group.clone(), query.clone());
+        let now = shard.clock_now().unwrap_or_default();
         blocking(move || {
             // Held until the list is read, even if the caller is gone.
             let _turn = turn;
-            group.read(|rows| query::answer(id, rows, &query))
+            group.read(|rows| match &query {
+                Query::Periods(periods) => periods.answer(rows, now).map(Answer::Periods),
+                query => query::answer(id, rows, query),
+            })
         })
         .await
     } else {

@@ -117,6 +117,8 @@ impl LocalBuckets {
                 }
                 (Allowance::Limit(terms), OnUnavailable::Allow) => untouched(&terms, true),
                 (Allowance::Limit(terms), OnUnavailable::Deny) => untouched(&terms, false),
+                // A plan without an allowance has no share.
+                (Allowance::Limit(terms), OnUnavailable::Local) if terms.limit() == 0 => untouched(&terms, false),
                 (Allowance::Limit(terms), OnUnavailable::Local) => {
                     let draft = drafts.entry(bucket_key(item)).or_insert_with_key(|key| {
                         let share = terms.share(nodes);
@@ -348,7 +350,7 @@ mod tests {
 
     #[test]
     fn what_is_allowed_without_a_bucket_has_the_limit_of_its_key() {
-        let more = OverrideDraft::Limit { rate: Some("5/s".to_owned()), burst: Some(50) };
+        let more = OverrideDraft::Limit { rate: Some("5/s".to_owned()), burst: Some(50), overage: None };
         let policy = checked(PolicyDraft {
             on_unavailable: Some("allow".to_owned()),
             overrides: BTreeMap::from([("big".to_owned(), more)]),

@@ -73,6 +73,10 @@ impl Gates {
         Gates { head: Some(head), by_host, by_suffix, by_name, domains }
     }
 
+    pub fn all(&self) -> impl Iterator<Item = &Arc<Gate>> {
+        self.by_name.values()
+    }
+
     pub fn named(&self, name: &str) -> Option<&Arc<Gate>> {
         self.by_name.get(name)
     }

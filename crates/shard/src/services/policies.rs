@@ -37,6 +37,8 @@ pub enum PolicyWrite {
     Stored { policy: Policy, created: bool, pending_shards: Vec<ShardId> },
     /// The cluster has reached a limit: at most `max` of `what`.
     LimitReached { what: String, max: u64 },
+    /// Another algorithm would lose the periods that the policy keeps, so nothing was stored.
+    KeepsPeriods,
 }
 
 pub(crate) async fn put(
@@ -51,6 +53,7 @@ pub(crate) async fn put(
             Ok(PolicyWrite::Stored { policy, created, pending_shards })
         }
         PolicyReply::LimitReached { what, max } => Ok(PolicyWrite::LimitReached { what, max }),
+        PolicyReply::KeepsPeriods => Ok(PolicyWrite::KeepsPeriods),
         PolicyReply::Deleted { .. } | PolicyReply::NotFound => Err(ServiceError::Unknown),
     }
 }
@@ -64,7 +67,9 @@ pub(crate) async fn delete(
     match write(router, SystemCommand::DeletePolicy { name }, deadline).await? {
         PolicyReply::Deleted { revision } => Ok(Some(copy_to_all::<Policies>(router, revision, deadline).await)),
         PolicyReply::NotFound => Ok(None),
-        PolicyReply::Stored { .. } | PolicyReply::LimitReached { .. } => Err(ServiceError::Unknown),
+        PolicyReply::Stored { .. } | PolicyReply::LimitReached { .. } | PolicyReply::KeepsPeriods => {
+            Err(ServiceError::Unknown)
+        }
     }
 }
 

@@ -12,7 +12,7 @@ use futures::future::join_all;
 use maud::Markup;
 use onceward_api::{
     App,
-    limits::{assignments, reset, usage::usage},
+    limits::{assignments, reset},
 };
 use onceward_core::{
     idempotency::{Account, RecordState, RecordSummary},
@@ -63,7 +63,7 @@ pub async fn show(
 
 pub async fn meter(app: &App, policy: &Policy, key: &str, deadline: Instant) -> Result<Meter, Problem> {
     let key = reset::command(policy.name.to_string(), key.to_owned())?.key;
-    Ok(Meter::new(&policy.spec, usage(app, policy, &key, None, deadline).await?))
+    Meter::read(app, policy, &key, deadline).await
 }
 
 /// A customer's usage under the policies.

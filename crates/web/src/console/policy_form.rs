@@ -40,11 +40,11 @@ fn keys(lines: &str) -> Vec<String> {
     lines.map(|line| serde_json::from_str(line).unwrap_or_else(|_| line.to_owned())).collect()
 }
 
-/// The fields that can be changed. Each plan has one value in `plan_name`, `plan_limit` and `plan_burst`.
+/// The fields that can be changed. Each plan has one value in `plan_name`, `plan_limit`, `plan_burst` and `plan_overage`.
 pub fn of_policy(stored: &Value) -> Form {
     let list = |name: &str| stored[name].as_array().into_iter().flatten().map(text).collect::<Vec<_>>();
     let denied = stored["overrides"].as_object().into_iter().flatten().filter(|(_, value)| value.is_string());
-    let plain = ["algorithm", "rate", "limit", "default", "time_zone", "on_unavailable"];
+    let plain = ["algorithm", "rate", "limit", "default", "time_zone", "on_unavailable", "keep_periods", "overage"];
     let mut fields = plain.map(|name| (name, text(&stored[name]))).to_vec();
     fields.retain(|(name, value)| *name != "rate" || value != NO_RATE);
     fields.extend([
@@ -56,22 +56,25 @@ pub fn of_policy(stored: &Value) -> Form {
     for (name, plan) in stored["plans"].as_object().into_iter().flatten() {
         let limit = text(plan.get("rate").or(plan.get("limit")).unwrap_or(plan));
         fields.extend([("plan_name", name.clone()), ("plan_limit", limit), ("plan_burst", burst(plan))]);
+        fields.push(("plan_overage", text(&plan["overage"])));
     }
     Form(fields.into_iter().map(|(name, value)| (name.to_owned(), value)).collect())
 }
 
-/// The name, limit and burst of each plan that has a name or a limit.
-pub fn plans(form: &Form) -> impl Iterator<Item = [&str; 3]> {
-    let bursts = form.all("plan_burst").chain(std::iter::repeat(""));
-    let rows = form.all("plan_name").zip(form.all("plan_limit")).zip(bursts);
-    rows.map(|((name, limit), burst)| [name, limit, burst].map(str::trim)).filter(|row| row[..2] != ["", ""])
+/// The name, limit, burst and overage of each plan that has a name or a limit.
+pub fn plans(form: &Form) -> impl Iterator<Item = [&str; 4]> {
+    let [bursts, overages] = ["plan_burst", "plan_overage"].map(|name| form.all(name).chain(std::iter::repeat("")));
+    let rows = form.all("plan_name").zip(form.all("plan_limit")).zip(bursts.zip(overages));
+    let rows = rows.map(|((name, limit), (burst, overage))| [name, limit, burst, overage].map(str::trim));
+    rows.filter(|row| row[..2] != ["", ""])
 }
 
 /// A limit with the members that this algorithm has.
-fn limit(algorithm: &str, rate: &str, burst: &str, slots: &str) -> Map<String, Value> {
+fn limit(algorithm: &str, [rate, burst, slots, overage]: [&str; 4]) -> Map<String, Value> {
     let members = match algorithm {
         "concurrency" => vec![("limit", number(slots))],
         "token_bucket" => vec![("rate", rate.into()), ("burst", number(burst))],
+        "calendar" => vec![("rate", rate.into()), ("overage", number(overage))],
         _ => vec![("rate", rate.into())],
     };
     members.into_iter().filter(|(_, value)| value != "").map(|(name, value)| (name.to_owned(), value)).collect()
@@ -85,22 +88,29 @@ pub fn changed(stored: &Value, form: &Form) -> Result<Value, Problem> {
     for name in ["default", "time_zone", "on_unavailable"].into_iter().filter(|name| form.has(name)) {
         policy.insert(name.to_owned(), one(name).into());
     }
+    if form.has("keep_periods") {
+        policy.insert("keep_periods".to_owned(), number(one("keep_periods")));
+    }
     if form.has("notify_at") {
         let percentages = one("notify_at").split([',', ' ', '%']).filter(|part| !part.is_empty());
         policy.insert("notify_at".to_owned(), percentages.map(number).collect());
     }
     policy.retain(|name, value| match name.as_str() {
-        "rate" | "burst" | "limit" => false,
-        "time_zone" | "notify_at" if algorithm != "calendar" => false,
+        "rate" | "burst" | "limit" | "overage" => false,
+        "time_zone" | "notify_at" | "keep_periods" if algorithm != "calendar" => false,
         _ => value != "",
     });
     if !policy.contains_key("default") {
-        policy.extend(limit(algorithm, one("rate"), one("burst"), one("limit")));
+        policy.extend(limit(algorithm, ["rate", "burst", "limit", "overage"].map(one)));
     }
     if form.has("plan_name") {
         let mut all = Map::new();
-        for [name, amount, burst] in plans(form) {
-            let plan = if amount == "deny" { amount.into() } else { limit(algorithm, amount, burst, amount).into() };
+        for [name, amount, burst, overage] in plans(form) {
+            let plan = if amount == "deny" {
+                amount.into()
+            } else {
+                limit(algorithm, [amount, burst, amount, overage]).into()
+            };
             if all.insert(name.to_owned(), plan).is_some() {
                 return Err(Problem::invalid(format!("two plans have the name {name:?}")));
             }
@@ -146,6 +156,14 @@ mod tests {
             "overrides": { "vip": { "rate": "9/s" } }, "plans": { "pro": { "rate": "50/s" } },
         });
         assert_eq!(changed(&stored, &edited).unwrap(), expected);
+    }
+
+    #[test]
+    fn saving_keeps_the_periods_and_the_overages() {
+        let plans = json!({ "pro": { "rate": "9/day", "overage": "unlimited" }, "prepaid": { "rate": "0/day" } });
+        let stored = json!({ "algorithm": "calendar", "rate": "5/day", "overage": 3, "keep_periods": 12, "plans": plans,
+            "notify_at": [], "exempt": [], "overrides": {} });
+        assert_eq!(changed(&stored, &of_policy(&stored)).unwrap(), stored);
     }
 
     #[test]

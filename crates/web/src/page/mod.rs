@@ -6,6 +6,7 @@
 
 mod form;
 mod frame;
+pub mod history;
 pub mod icon;
 mod json;
 pub mod text;

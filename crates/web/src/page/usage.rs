@@ -1,16 +1,26 @@
 //! The meter of one key under one policy. Customers see it too, so it shows nothing but the key's own numbers.
 
 use maud::{Markup, Render, html};
-use onceward_api::limits::usage::UsageBody;
-use onceward_core::limits::{Override, PolicySpec};
+use onceward_api::{
+    App,
+    limits::{
+        periods::{self, KeyPeriodBody},
+        usage::{UsageBody, usage},
+    },
+};
+use onceward_core::limits::{Override, Policy, PolicySpec, UNLIMITED};
+use onceward_http::problem::Problem;
+use tokio::time::Instant;
 
 use super::{
-    text::{self, duration, instant_in, number},
+    text::{self, count, duration, instant_in, number},
     ui::{Tone, badge, bar},
 };
 
 /// From this percentage on, a meter warns.
 const WARN_AT_PERCENT: u64 = 80;
+/// The present period, and the twelve before it.
+const PERIODS_SHOWN: usize = 13;
 
 /// Names an algorithm of the API.
 pub fn kind(algorithm: &str) -> &'static str {
@@ -27,8 +37,19 @@ pub fn limit_text(spec: &PolicySpec, given: Override) -> String {
     let Override::Limit { rate, burst } = given else { return "Denied".to_owned() };
     match spec.kind.rate_text(rate).as_deref().map(text::rate) {
         None => format!("{} at once", number(burst)),
+        Some(_) if burst == 0 => "Prepaid".to_owned(),
         Some(text) if burst == rate.amount => text,
         Some(text) => format!("{text}, burst {}", number(burst)),
+    }
+}
+
+/// Writes the limit of a plan, or of the default, with its overage.
+pub fn plan_text(spec: &PolicySpec, plan: Option<&str>) -> String {
+    let given = plan.and_then(|plan| spec.plans.get(plan)).copied().unwrap_or_else(|| default_limit(spec));
+    match (limit_text(spec, given), spec.overage("", plan)) {
+        (limit, 0) => limit,
+        (limit, UNLIMITED) => format!("{limit}, unlimited overage"),
+        (limit, units) => format!("{limit}, overage up to {}", number(units)),
     }
 }
 
@@ -43,17 +64,32 @@ pub struct Meter {
     limit: String,
     /// The periods of a quota begin by its clocks.
     pub zone: String,
+    overage_cap: u64,
+    pub periods: Vec<KeyPeriodBody>,
 }
 
 impl Meter {
-    pub fn new(spec: &PolicySpec, usage: UsageBody) -> Meter {
+    /// Reads the meter of a valid key.
+    pub async fn read(app: &App, policy: &Policy, key: &str, deadline: Instant) -> Result<Meter, Problem> {
+        let (usage, periods) = tokio::try_join!(
+            usage(app, policy, key, None, deadline),
+            periods::latest(app, policy, key, PERIODS_SHOWN, deadline)
+        )?;
+        let (spec, overage_cap) = (&policy.spec, policy.spec.overage(key, usage.plan.as_deref()));
         let own = spec.overrides.get(&usage.key).or_else(|| spec.plans.get(usage.plan.as_deref()?));
         let zone = spec.kind.calendar().map_or("UTC", |calendar| &calendar.time_zone).to_owned();
-        Meter { limit: limit_text(spec, own.copied().unwrap_or_else(|| default_limit(spec))), zone, usage }
+        let limit = limit_text(spec, own.copied().unwrap_or_else(|| default_limit(spec)));
+        Ok(Meter { limit, zone, usage, overage_cap, periods })
     }
 
     pub fn is_used(&self) -> bool {
-        self.usage.used > 0 || self.usage.reserved > 0
+        let has_credits = self.usage.billing.is_some_and(|billing| billing.credits > 0);
+        self.usage.used > 0 || self.usage.reserved > 0 || has_credits || !self.periods.is_empty()
+    }
+
+    /// Returns what the plan includes, or `None` if the key is denied.
+    fn allowance(&self) -> Option<u64> {
+        self.usage.billing.map_or(Some(self.usage.limit).filter(|limit| *limit > 0), |billing| billing.allowance)
     }
 
     /// `name` is the heading of the meter, and `footer` stands below it.
@@ -64,28 +100,28 @@ impl Meter {
                 div.name {
                     h3 { (name) }
                     @if let Some(plan) = &usage.plan { (badge(Tone::Info, plan)) }
-                    @if !usage.exempt && usage.limit > 0 { span.quiet { (self.limit) } }
+                    @if !usage.exempt && self.allowance().is_some() { span.quiet { (self.limit) } }
                 }
                 @if usage.exempt {
                     p.amount { strong { "Unlimited" } }
                     p.quiet { "Requests are not counted." }
-                } @else if usage.limit == 0 {
+                } @else if let Some(allowance) = self.allowance() {
+                    (self.amounts(allowance))
+                } @else {
                     p.amount { strong { "No access" } }
                     p.quiet { "Every request is denied." }
-                } @else {
-                    (self.amounts())
                 }
                 (footer)
             }
         }
     }
 
-    fn amounts(&self) -> Markup {
-        let UsageBody { limit, used, remaining, reserved, debt, reset_after_ms, period, algorithm, .. } = self.usage;
+    fn amounts(&self, limit: u64) -> Markup {
+        let UsageBody { used, remaining, reserved, debt, reset_after_ms, period, algorithm, billing, .. } = self.usage;
         let is_slots = algorithm == "concurrency";
         // The lease of a slot is in `used` already.
         let reserved = if is_slots { 0 } else { reserved };
-        let percent = (u128::from(used) * 100 / u128::from(limit)) as u64;
+        let percent = (u128::from(used) * 100).checked_div(limit.into()).unwrap_or(0) as u64;
         let tone = match remaining {
             0 => Tone::Bad,
             _ if percent >= WARN_AT_PERCENT => Tone::Warning,
@@ -93,17 +129,26 @@ impl Meter {
         };
         html! {
             p.amount {
-                strong { (number(used)) } " of " (number(limit)) @if is_slots { " in use" } @else { " used" } " "
-                @if remaining == 0 { (badge(tone, "Limit reached")) } @else { span.share { (percent) "%" } }
+                strong { (number(used)) } @if limit > 0 { " of " (number(limit)) } @if is_slots { " in use" } @else { " used" } " "
+                @if remaining == 0 { (badge(tone, "Limit reached")) } @else if limit > 0 { span.share { (percent) "%" } }
             }
-            (bar(&[(tone.class(), used), ("reserved", reserved)], limit))
+            @if limit > 0 { (bar(&[(tone.class(), used), ("reserved", reserved)], limit)) }
             ul.facts {
-                li { (number(remaining)) " remaining" }
+                @if self.overage_cap != UNLIMITED && limit > 0 { li { (number(remaining)) " remaining" } }
+                @if let Some(billing) = billing {
+                    @if billing.credits > 0 || limit == 0 { li { (count(billing.credits, "credit")) " left" } }
+                    @if billing.prepaid > 0 { li { (number(billing.prepaid)) " paid by credits" } }
+                    @if (1..UNLIMITED).contains(&self.overage_cap) {
+                        li { (number(billing.overage)) " of " (number(self.overage_cap)) " overage" }
+                    } @else if billing.overage > 0 || self.overage_cap > 0 {
+                        li { (number(billing.overage)) " overage" }
+                    }
+                }
                 @if reserved > 0 { li { (number(reserved)) " reserved" } }
                 @if debt > 0 { li { (number(debt)) " over the limit" } }
-                @if let Some(period) = period {
+                @if let Some(period) = period.filter(|_| limit > 0) {
                     li.period { "Resets in " (duration(reset_after_ms)) ", " (instant_in(period.end, &self.zone)) }
-                } @else if !is_slots && reset_after_ms > 0 {
+                } @else if limit > 0 && !is_slots && reset_after_ms > 0 {
                     li { "Resets in " (duration(reset_after_ms)) }
                 }
             }

@@ -1,12 +1,12 @@
 //! Which limits a customer may see, and under which key.
 //!
 //! Many limits are defences, such as one on failed logins, and even their names are the operator's business. So a customer sees
-//! only what is sold to them: a policy in which they have an assignment, or one with plans that counts their requests.
+//! only what is sold to them: a policy in which they have an assignment, or one with plans or billing that counts their requests.
 
 use std::{collections::BTreeSet, time::Duration};
 
 use futures::future::try_join_all;
-use onceward_api::{App, limits::usage::usage};
+use onceward_api::App;
 use onceward_core::limits::Policy;
 use onceward_http::problem::Problem;
 use tokio::time::Instant;
@@ -57,11 +57,11 @@ async fn meter(
     // Elsewhere the key `a:b` belongs to the account `a`, as it does for bound tokens.
     let key = if is_gated { account.to_owned() } else { account.replace('%', "%25").replace(':', "%3A") };
     // The API's reason may name the policy.
-    let found = usage(app, policy, &key, None, deadline)
+    let meter = Meter::read(app, policy, &key, deadline)
         .await
         .map_err(|_| Problem::unavailable("usage can't be read right now"))?;
-    let meter = Meter::new(&policy.spec, found);
     let is_counted = meter.usage.plan.is_some() || meter.is_used() || (is_gated && !policy.spec.denies_default);
-    let is_shown = meter.usage.assignment.is_some() || (is_counted && !policy.spec.plans.is_empty());
+    let is_sold = !policy.spec.plans.is_empty() || policy.spec.uses_billing() || meter.usage.billing.is_some();
+    let is_shown = meter.usage.assignment.is_some() || (is_counted && is_sold);
     Ok(is_shown.then_some(meter))
 }

@@ -5,7 +5,7 @@ use crate::limits::bounds::LEASES_OF_ID_MAX;
 use crate::limits::counter::{Claim, Counter, Ending, Purpose, Subject};
 use crate::limits::items::{CheckItem, first_items};
 use crate::limits::policy::{PlanChoice, PolicyKind, Terms};
-use crate::limits::results::{CheckReply, Decision, ItemResult, Refusal, Usage, Verdict};
+use crate::limits::results::{Beyond, CheckReply, Decision, ItemResult, Refusal, Usage, Verdict};
 use crate::limits::tx::{AdmittedId, Chains, Found, Lease, Leases, LimitsState, LimitsTx, Stop, View};
 use crate::{rows::RowsError, time::ShardTime};
 
@@ -82,7 +82,7 @@ impl LimitsTx<'_> {
             },
             Ok(assessment) => {
                 let reply = assessment.untaken();
-                assessment.store_refusal(self);
+                assessment.store_refusal(self)?;
                 Err(reply)
             }
         })
@@ -163,12 +163,12 @@ impl<'a> Demand<'a> {
             (None, Err(denied)) => return Ok(Err(denied)),
             (None, Ok(terms)) => terms,
         };
-        // With plans, a cost that is too high for one key is a usual one for another.
-        if self.cost > terms.burst() && spec.plans.is_empty() {
+        let mut counter = view.counter_under(of, plan, assignment.anchor)?;
+        let has_credits = counter.value.quota().is_some_and(|quota| quota.books.has_credits());
+        if spec.never_admits(&terms, self.cost) && !has_credits {
             let (cost, burst) = (self.cost, terms.burst());
             return Err(Refusal::CostExceedsBurst { policy: policy(), key: key(), cost, burst }.into());
         }
-        let mut counter = view.counter_under(of, plan, assignment.anchor)?;
         counter.value.expect_current(of)?;
         let is_switched = counter.value.plan() != plan || counter.value.has_lost_plan();
         if is_switched {
@@ -184,7 +184,8 @@ impl<'a> Demand<'a> {
         counter.expect_current(&self.of)?;
         let usage =
             counter.report(&self.of.terms(counter.plan()), 0, true, (view.now, view.format()?)).usage_or_plain();
-        Ok(ItemResult { usage: Some(Box::new(Usage { plan: plan.map(str::to_owned), ..usage })), ..denied })
+        let beyond = usage.beyond.map(|beyond| Beyond { allowance: None, overage_cap: 0, ..beyond });
+        Ok(ItemResult { usage: Some(Box::new(Usage { plan: plan.map(str::to_owned), beyond, ..usage })), ..denied })
     }
 
     /// Returns the cost and the result of the lease that the request_id has already.
@@ -249,7 +250,12 @@ impl Assessment<'_> {
 
     /// Takes the costs, and writes the counters and the leases. Costs with a lease are set aside, and `take` has to take the
     /// others. After a check, a request_id without a lease is remembered as admitted.
-    pub(crate) fn take(mut self, tx: &mut LimitsTx<'_>, by: TakenBy, mut take: impl FnMut(Taking<'_>)) -> Decision {
+    pub(crate) fn take(
+        mut self,
+        tx: &mut LimitsTx<'_>,
+        by: TakenBy,
+        mut take: impl FnMut(Taking<'_>),
+    ) -> Result<Decision, RowsError> {
         let (taken_at, is_listed) = (tx.now, !self.at.1.has(Capability::Ledger));
         for Assessed { demand: Demand { of, place, cost, .. }, standing } in &mut self.counters {
             let (Ok(counted), cost @ 1..) = (standing, *cost) else { continue };
@@ -260,10 +266,13 @@ impl Assessment<'_> {
         }
         let (results, mut changed) = (self.results(), Vec::new());
         for Assessed { demand: Demand { of, item, place, cost, .. }, standing } in self.counters {
-            let Ok(Counted { counter, admitted_id, lease, is_switched, .. }) = standing.map(|it| *it) else { continue };
+            let Ok(Counted { mut counter, admitted_id, lease, is_switched, .. }) = standing.map(|it| *it) else {
+                continue;
+            };
             let epoch = counter.value.epoch();
             if let Some(found) = admitted_id.filter(|_| by == TakenBy::Check) {
                 tx.remember(found, (&of, item), (epoch, cost), results[place].clone());
+                counter.value.quota().into_iter().for_each(|quota| quota.await_refund(epoch, taken_at));
             }
             if let Some((at, ends_at)) = lease {
                 let claim = Claim { purpose: Purpose::Lease, epoch, taken_at, ends_at, cost, is_listed };
@@ -274,18 +283,18 @@ impl Assessment<'_> {
                 tx.note_switch(&counter.row);
             }
             if cost > 0 || is_switched {
-                tx.put_counter(&of, counter);
+                tx.put_counter(&of, counter)?;
             }
         }
         self.leases.into_iter().filter(|(key, _)| changed.contains(key)).for_each(|(_, it)| tx.put_leases(it));
-        Decision { allowed: true, results }
+        Ok(Decision { allowed: true, results })
     }
 
     /// Writes what a refusal changes: a bucket refills by its new plan from now on, and a quota tells that it is used up.
-    pub(crate) fn store_refusal(self, tx: &mut LimitsTx<'_>) {
+    pub(crate) fn store_refusal(self, tx: &mut LimitsTx<'_>) -> Result<(), RowsError> {
         for Assessed { demand, standing } in self.counters {
             let Ok(mut counted) = standing else { continue };
-            let (counter, limit) = (&mut counted.counter.value, counted.terms.burst());
+            let (counter, limit) = (&mut counted.counter.value, counted.terms.limit());
             let owes_notice = matches!(counter, Counter::Quota(quota) if quota.owes_notice(limit, demand.cost));
             if owes_notice {
                 tx.tell_thresholds(&demand.of, counter, true);
@@ -294,8 +303,9 @@ impl Assessment<'_> {
                 tx.note_switch(&counted.counter.row);
             }
             if owes_notice || counted.is_switched {
-                tx.put_counter(&demand.of, counted.counter);
+                tx.put_counter(&demand.of, counted.counter)?;
             }
         }
+        Ok(())
     }
 }

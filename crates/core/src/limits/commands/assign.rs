@@ -99,8 +99,8 @@ impl AssignmentChange {
         }
         let terms = of.terms(plan.as_deref());
         tx.note_switch(&found.row);
-        if found.exists || found.value.left(&terms) < terms.burst() {
-            tx.put_counter(of, found);
+        if found.exists || found.value.left(&terms) < terms.limit() {
+            tx.put_counter(of, found)?;
         }
         Ok(())
     }

@@ -30,7 +30,7 @@ impl CheckCommand {
             }
         };
         Ok(match tx.admit(&self.items, self.request_id.as_deref())? {
-            Ok(assessment) => CheckReply::Decided(assessment.take(tx, TakenBy::Check, take)),
+            Ok(assessment) => CheckReply::Decided(assessment.take(tx, TakenBy::Check, take)?),
             Err(reply) => reply,
         })
     }
@@ -39,7 +39,7 @@ impl CheckCommand {
 impl NoteRefusal {
     pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<(), RowsError> {
         match tx.assess(&self.items, None) {
-            Ok(assessment) => assessment.store_refusal(tx),
+            Ok(assessment) => assessment.store_refusal(tx)?,
             Err(stop) => drop(stop.refusal()?),
         }
         Ok(())

@@ -83,10 +83,22 @@ fn put_policy(tx: &mut LimitsTx<'_>, policy: &Policy) -> Result<(), RowsError> {
         if tx.view().format()?.has(Capability::DatedQuotas) {
             chain.note_edit(policy.revision, local_times_s(tx, [chain.spec(), &policy.spec])?);
         }
+        if moves_periods(chain.spec(), &policy.spec) {
+            tx.begin_review(name)?;
+        }
         chain.push(policy, tx.now);
     }
     tx.put_chain(name, chain);
     Ok(())
+}
+
+/// Returns whether an edit begins to keep periods, or changes when those that are kept end.
+fn moves_periods(before: &PolicySpec, after: &PolicySpec) -> bool {
+    let kept = |spec: &PolicySpec| {
+        let calendar = spec.kind.calendar().filter(|_| spec.keep_periods() > 0)?;
+        Some((calendar.unit, calendar.time_zone.clone()))
+    };
+    kept(after).is_some() && kept(after) != kept(before)
 }
 
 /// Buckets without a row count as full at their policy's last change. So those that have not refilled a debit get a row
@@ -140,13 +152,15 @@ fn keep_debit_of_key(tx: &mut LimitsTx<'_>, of: &Subject<'_>, next: &PolicySpec)
     Ok(())
 }
 
-/// Returns the date and its last set-back in the first zone of these quotas that the shard knows. The sender of an edit has set the date before.
-fn local_times_s(tx: &LimitsTx<'_>, specs: [&PolicySpec; 2]) -> Result<Option<[i64; 2]>, RowsError> {
+/// Returns the date and its last set-back in the first zone of these quotas that the shard knows, and that zone's offset. The sender of an
+/// edit has set the date before.
+fn local_times_s(tx: &LimitsTx<'_>, specs: [&PolicySpec; 2]) -> Result<Option<([i64; 2], i32)>, RowsError> {
     let Some(date) = ShardDate::of(tx.rows)? else { return Ok(None) };
     let dates_ms = [date.now_ms(tx.now), date.set_back.unwrap_or_default().to_ms];
     for calendar in specs.into_iter().filter_map(|spec| spec.kind.calendar()) {
         if let Some(zone) = read::<Zone>(tx.rows, &keys::zone(&calendar.time_zone))? {
-            return Ok(Some(dates_ms.map(|ms| zone.reached_local_s(ms))));
+            let times_s = dates_ms.map(|ms| zone.reached_local_s(ms));
+            return Ok(Some((times_s, (times_s[0] - (dates_ms[0] / 1_000) as i64) as i32)));
         }
     }
     Ok(None)

@@ -49,7 +49,7 @@ impl LapsingHold {
         };
         let untaken = (0..).zip(assessment.of_items()).filter(|(_, (standing, _))| standing.is_err());
         let (untaken, mut tentative, now) = (untaken.map(|(place, _)| place).collect(), Vec::new(), tx.now);
-        let decision = assessment.take(tx, TakenBy::LapsingHold, |taking| tentative.extend(self.take(taking, now)));
+        let decision = assessment.take(tx, TakenBy::LapsingHold, |taking| tentative.extend(self.take(taking, now)))?;
         let held = self.held(decision.clone(), now.plus_us(self.lease_us), untaken, tentative);
         let value = LapsingHoldRow { held: Some(held), ..row };
         let due = value.due();
@@ -158,7 +158,7 @@ impl EndLapsingHold {
             }
             // Without a row nothing is held either: it was spent, or the policy is another one by now.
             if counter.exists {
-                tx.put_counter(of, counter);
+                tx.put_counter(of, counter)?;
             }
             let is_admitted = self.spent && held.took_for(at) && !tentative.is_some_and(|it| it.is_leased);
             if let Some(request_id) = held.request_id.as_deref().filter(|_| is_admitted)

@@ -37,7 +37,7 @@ impl HoldCommand {
             Some(hold) if self.may_share(&hold, tx.view())? => hold,
             Some(_) => return Ok(HoldReply::Busy),
             None => match tx.admit(&self.items, self.request_id.as_deref())? {
-                Ok(assessment) => self.take(tx, assessment),
+                Ok(assessment) => self.take(tx, assessment)?,
                 Err(reply) => return Ok(reply.into()),
             },
         };
@@ -48,7 +48,7 @@ impl HoldCommand {
         Ok(reply)
     }
 
-    fn take(&self, tx: &mut LimitsTx<'_>, assessment: Assessment<'_>) -> Hold {
+    fn take(&self, tx: &mut LimitsTx<'_>, assessment: Assessment<'_>) -> Result<Hold, RowsError> {
         let (mut claims, taken_at, ends_at) = (Vec::new(), tx.now, Ending::end(tx.now, HOLD_CLAIM_US));
         let set_aside = |Taking { place, counter, terms, cost, created_revision, lease }: Taking<'_>| {
             let (purpose, is_listed) = lease.map_or((Purpose::Hold, false), |it| (Purpose::HeldLease, it.is_listed));
@@ -56,11 +56,11 @@ impl HoldCommand {
             counter.set_aside(terms, &claim);
             claims.push(HeldClaim { place, created_revision, claim });
         };
-        let decision = assessment.take(tx, TakenBy::Hold, set_aside);
+        let decision = assessment.take(tx, TakenBy::Hold, set_aside)?;
         let HoldCommand { decider, items, request_id, .. } = self.clone();
         let hold = Hold { attempts: Vec::new(), decider, items, request_id, decision, claims };
         held_ids(&hold).for_each(|row| tx.rows.put(Table::State, row, Bytes::new()));
-        hold
+        Ok(hold)
     }
 
     fn may_share(&self, hold: &Hold, view: View<'_>) -> Result<bool, RowsError> {
@@ -121,10 +121,11 @@ impl EndHold {
             if let Some(request_id) = request_id.filter(|_| self.is_admitted) {
                 let earlier = tx.view().admitted_id(item, request_id)?;
                 tx.remember(earlier, (of, item), (claim.epoch, claim.cost), hold.decision.results[held.place].clone());
+                counter.quota().into_iter().for_each(|quota| quota.await_refund(claim.epoch, tx.now));
             }
         }
         if found.exists {
-            tx.put_counter(of, found);
+            tx.put_counter(of, found)?;
         }
         Ok(())
     }

@@ -76,7 +76,7 @@ impl LeaseItem {
             LeaseAction::Extend { lease_us } => {
                 lease.ends_at = lease.ends_at.max(Ending::end(now, lease_us));
                 counter.unlist(&claim);
-                counter.ledger_of(&claim).into_iter().for_each(|ledger| ledger.add(&lease.claim()));
+                counter.list(&lease.claim());
             }
             LeaseAction::Settle { cost } => {
                 let cost = cost.unwrap_or(lease.cost);
@@ -91,7 +91,7 @@ impl LeaseItem {
         if lease.settled.is_some() {
             lease.result = result.clone();
         }
-        tx.put_counter(of, found);
+        tx.put_counter(of, found)?;
         tx.put_leases(leases);
         Ok(LeaseOutcome::Done(result))
     }

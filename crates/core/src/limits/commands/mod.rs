@@ -5,17 +5,19 @@ mod assess;
 mod assign;
 mod check;
 mod copy_policies;
+mod credits;
 mod decide;
 mod format2;
 mod format3;
 mod hold;
 mod lease;
 mod peek;
+mod periods;
 mod refund;
 mod reset;
 mod set_date;
 
 pub use self::{
-    ahead::*, assign::*, check::*, copy_policies::*, decide::*, format2::*, format3::*, hold::*, lease::*, peek::*,
-    refund::*, reset::*, set_date::*,
+    ahead::*, assign::*, check::*, copy_policies::*, credits::*, decide::*, format2::*, format3::*, hold::*, lease::*,
+    peek::*, periods::*, refund::*, reset::*, set_date::*,
 };

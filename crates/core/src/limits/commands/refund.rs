@@ -1,6 +1,6 @@
 //! Refund: gives back, at most once and never above the capacity, what was admitted under a request_id. The id is no longer
-//! admitted then, so the next check with it is charged anew and may be refunded in turn. A credit belongs to no check, so whoever
-//! repeats it gives twice.
+//! admitted then, so the next check with it is charged anew and may be refunded in turn. `GiveBackCommand` belongs to no check, so
+//! whoever repeats it gives twice.
 
 use serde::{Deserialize, Serialize};
 
@@ -22,7 +22,7 @@ pub struct RefundCommand {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CreditCommand {
+pub struct GiveBackCommand {
     pub policy: String,
     pub key: String,
     pub cost: u64,
@@ -71,13 +71,13 @@ impl RefundCommand {
             None if self.cost <= admitted.cost => {}
             _ => return Ok(RefundReply::CostMismatch { admitted_cost: admitted.cost }),
         }
-        let refund = give_back(tx, of, tx.view().counter(of)?, (admitted.epoch, admitted.admitted_at), self.cost);
+        let refund = give_back(tx, of, tx.view().counter(of)?, (admitted.epoch, admitted.admitted_at), self.cost)?;
         tx.put(found.row, &AdmittedId { refund: Some(refund), ..admitted });
         Ok(refund.reply())
     }
 }
 
-impl CreditCommand {
+impl GiveBackCommand {
     pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<RefundReply, RowsError> {
         tx.own_subject(&self.policy, &self.key).map_or_else(refused, |of| {
             let counter = tx.view().counter(&of)?;
@@ -86,7 +86,7 @@ impl CreditCommand {
             };
             // Whatever still counts can be given back, the oldest first.
             let taken = (counter.value.epoch(), ShardTime(tx.now.0.saturating_sub(terms.window_us())));
-            Ok(give_back(tx, &of, counter, taken, self.cost).reply())
+            Ok(give_back(tx, &of, counter, taken, self.cost)?.reply())
         })
     }
 }
@@ -105,14 +105,15 @@ fn give_back(
     mut counter: Found<Counter>,
     taken: (u64, ShardTime),
     cost: u64,
-) -> Refunded {
+) -> Result<Refunded, RowsError> {
     let credited = counter.value.give_back(taken.0, taken.1, cost);
-    let terms = of.counted(counter.value.plan()).terms();
-    let (limit, remaining) = terms.map_or((0, 0), |terms| (terms.burst(), counter.value.left(&terms)));
-    if credited > 0 {
-        tx.put_counter(of, counter);
+    let (at, terms) = ((tx.now, tx.view().format()?), of.counted(counter.value.plan()).terms());
+    let result = terms.map(|terms| counter.value.report(&terms, 0, true, at)).unwrap_or_default();
+    // A period that has ended is charged less, even if nothing reaches the present one.
+    if credited > 0 || counter.value.quota().is_some_and(|quota| !quota.books.tallies.is_empty()) {
+        tx.put_counter(of, counter)?;
     }
-    Refunded { cost, credited, limit, remaining }
+    Ok(Refunded { cost, credited, limit: result.limit, remaining: result.remaining })
 }
 
 impl Refunded {

@@ -31,7 +31,7 @@ impl ResetCommand {
         };
         let mut counter = tx.view().counter(of)?;
         counter.value.reset(of.terms(counter.value.plan()), tx.now);
-        tx.put_counter(of, counter);
+        tx.put_counter(of, counter)?;
         Ok(ResetReply::Done)
     }
 }

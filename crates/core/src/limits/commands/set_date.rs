@@ -45,6 +45,6 @@ impl SetDate {
                 tx.put(keys::zone(&zone.name), zone);
             }
         }
-        Ok(())
+        tx.follow_date()
     }
 }

@@ -4,11 +4,13 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::Subject;
 use crate::codec::keys::{self, Kind};
 use crate::limits::bounds::{DATE_AHEAD_MS_MAX, DATE_LEAP_MS_MAX, DATE_MS_MAX};
 use crate::limits::policy::Zone;
 use crate::rows::{ReadRows, RowsError, Table, decode, read};
-use crate::{time::ShardTime, webhooks::Nonce};
+use crate::time::ShardTime;
+use crate::webhooks::{LimitEvent, LimitNotice, Nonce, Stamp};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardDate {
@@ -65,6 +67,12 @@ impl ShardDate {
     /// Returns whether the date is well ahead of the wall clocks.
     pub fn is_ahead_of(&self, wall_ms: u64, now: ShardTime) -> bool {
         self.now_ms(now).saturating_sub(wall_ms) > DATE_AHEAD_MS_MAX
+    }
+
+    /// Returns a message to the operational endpoints, which has the date `wall_ms`.
+    pub(crate) fn notice(&self, wall_ms: u64, of: &Subject<'_>, event: LimitEvent) -> LimitNotice {
+        let (stamp, retention_us) = (Stamp { nonce: self.nonce, wall_ms, trace: None }, self.retention_us);
+        LimitNotice { policy: of.policy.to_owned(), key: of.key.to_owned(), event, stamp, retention_us }
     }
 
     fn is_leap(&self, ms: u64) -> bool {

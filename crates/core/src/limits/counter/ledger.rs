@@ -84,7 +84,7 @@ impl Ledger {
 
     pub(crate) fn lapse(&mut self, now: ShardTime) {
         for ending in [&mut self.reserved, &mut self.held, &mut self.held_reserved] {
-            ending.0.retain(|&(end, _)| end > now);
+            ending.lapse(now);
         }
     }
 
@@ -110,7 +110,11 @@ impl Ending {
         ShardTime(now.plus_us(length_us).0.div_ceil(step).saturating_mul(step))
     }
 
-    fn add(&mut self, end: ShardTime, amount: u64) {
+    pub(super) fn lapse(&mut self, now: ShardTime) {
+        self.0.retain(|&(end, _)| end > now);
+    }
+
+    pub(super) fn add(&mut self, end: ShardTime, amount: u64) {
         match self.0.binary_search_by_key(&end, |&(end, _)| end) {
             Ok(at) => self.0[at].1 = self.0[at].1.saturating_add(amount),
             Err(at) => self.0.insert(at, (end, amount)),
@@ -118,7 +122,7 @@ impl Ending {
     }
 
     /// Removes an amount, unless it has ended.
-    fn remove(&mut self, end: ShardTime, amount: u64) {
+    pub(super) fn remove(&mut self, end: ShardTime, amount: u64) {
         let Ok(at) = self.0.binary_search_by_key(&end, |&(end, _)| end) else { return };
         self.0[at].1 = self.0[at].1.saturating_sub(amount);
         if self.0[at].1 == 0 {

@@ -85,11 +85,21 @@ impl Counter {
             Counter::Bucket(bucket) => bucket.set_aside(terms, claim),
             _ => self.take(terms, claim.tokens()),
         }
+        self.list(claim);
+    }
+
+    pub(crate) fn list(&mut self, claim: &Claim) {
         self.ledger_of(claim).into_iter().for_each(|ledger| ledger.add(claim));
+        self.quota().into_iter().for_each(|quota| quota.await_claim(claim));
     }
 
     pub(crate) fn unlist(&mut self, claim: &Claim) {
         self.ledger_of(claim).into_iter().for_each(|ledger| ledger.remove(claim));
+        self.quota().into_iter().for_each(|quota| quota.end_claim(claim));
+    }
+
+    pub(crate) fn quota(&mut self) -> Option<&mut Quota> {
+        if let Counter::Quota(quota) = self { Some(quota) } else { None }
     }
 
     /// Puts the real cost in the place of a claim.
@@ -99,7 +109,7 @@ impl Counter {
         match self {
             Counter::Bucket(bucket) => bucket.close(terms, claim, cost),
             Counter::Quota(quota) if cost < claim.cost => _ = quota.give_back(claim.epoch, claim.cost - cost),
-            Counter::Quota(quota) => quota.charge(terms.burst(), cost - claim.cost),
+            Counter::Quota(quota) => quota.charge(terms.limit(), cost - claim.cost),
             Counter::Slots(_) => {}
         }
     }
@@ -117,19 +127,20 @@ impl Counter {
     pub(crate) fn left(&self, terms: &Terms) -> u64 {
         match self {
             Counter::Bucket(bucket) => bucket.left(terms),
-            Counter::Quota(quota) => quota.left(terms.burst()),
+            Counter::Quota(quota) => quota.left(terms.limit()),
             Counter::Slots(slots) => slots.left(terms.burst()),
         }
     }
 
     pub(crate) fn verdict(&self, terms: &Terms, cost: u64) -> Verdict {
-        let (taken, ledger) = match self {
+        let fits_without_holds = match self {
             Counter::Bucket(bucket) => return bucket.verdict(terms, cost),
             _ if cost <= self.left(terms) => return Verdict::Fits,
-            Counter::Quota(Quota { taken, ledger, .. }) => (*taken, ledger),
-            Counter::Slots(Slots { ledger, .. }) => (ledger.reserved.total(), ledger),
+            Counter::Quota(quota) => quota.fits_without(terms.limit(), cost, quota.ledger.in_holds()),
+            Counter::Slots(Slots { ledger, .. }) => {
+                ledger.reserved.total().saturating_sub(ledger.in_holds()).saturating_add(cost) <= terms.burst()
+            }
         };
-        let fits_without_holds = taken.saturating_sub(ledger.in_holds()).saturating_add(cost) <= terms.burst();
         if fits_without_holds { Verdict::AwaitsHolds } else { Verdict::Denied }
     }
 
@@ -137,7 +148,7 @@ impl Counter {
     pub(crate) fn take(&mut self, terms: &Terms, cost: u64) {
         match self {
             Counter::Bucket(bucket) => bucket.take(terms, cost),
-            Counter::Quota(quota) => quota.take(cost),
+            Counter::Quota(quota) => quota.charge(terms.limit(), cost),
             Counter::Slots(_) => {}
         }
     }
@@ -171,7 +182,7 @@ impl Counter {
     pub(crate) fn report(&self, terms: &Terms, cost: u64, allowed: bool, at: (ShardTime, Format)) -> ItemResult {
         match self {
             Counter::Bucket(bucket) => bucket.report(terms, cost, allowed, at.1),
-            Counter::Quota(quota) => quota.report(terms.burst(), cost, allowed),
+            Counter::Quota(quota) => quota.report(terms.limit(), cost, allowed),
             Counter::Slots(slots) => slots.report(terms.burst(), cost, allowed, at.0),
         }
     }

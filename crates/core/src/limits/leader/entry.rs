@@ -128,7 +128,7 @@ impl LeaderBuckets {
                 assign.changes.iter().for_each(|change| self.name_row(&assign.policy, &change.key, 0, |_| true));
             }
             Command::Refund(refund) => self.name(&refund.policy, &refund.key, 0),
-            Command::Credit(credit) => self.name(&credit.policy, &credit.key, 0),
+            Command::GiveBack(gift) => self.name(&gift.policy, &gift.key, 0),
             Command::Reset(reset) => self.name(&reset.policy, &reset.key, 0),
             other => self.name_for_lapsing_hold(other, rows),
         }

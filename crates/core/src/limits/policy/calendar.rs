@@ -6,10 +6,11 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use time::{Date, Month, OffsetDateTime};
 
-use super::{ParseError, Rate, RateUnit, parse_error::quoted};
-use crate::limits::bounds::DATE_MS_MAX;
+use super::{Billing, ParseError, Rate, RateUnit, parse_error::quoted};
+use crate::{codec, limits::bounds::DATE_MS_MAX};
 
 const DAY_S: i64 = 86_400;
+const IN_RANGE: &str = "dates and anchors are far from the year 9999";
 /// Periods without an anchor count from Monday, 1 January 2001, at midnight.
 const DEFAULT_ANCHOR_S: i64 = 978_307_200;
 
@@ -20,11 +21,14 @@ pub struct Calendar {
     pub time_zone: String,
     /// Percentages from 1 to 100, in ascending order.
     pub notify_at: Vec<u8>,
+    #[serde(default, skip_serializing_if = "codec::is_default")]
+    pub billing: Billing,
 }
 
 impl Calendar {
     pub(super) fn months_of_utc() -> Calendar {
-        Calendar { unit: PeriodUnit::Month, time_zone: "UTC".to_owned(), notify_at: Vec::new() }
+        let time_zone = "UTC".to_owned();
+        Calendar { unit: PeriodUnit::Month, time_zone, notify_at: Vec::new(), billing: Billing::default() }
     }
 }
 
@@ -60,10 +64,25 @@ pub struct Period {
     pub end_ms: u64,
 }
 
+/// A day on the clocks of a policy's zone.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Day {
+    pub year: u16,
+    pub month: u8,
+    pub day: u8,
+}
+
+impl Day {
+    pub(crate) fn at(local_s: i64) -> Day {
+        let at = OffsetDateTime::from_unix_timestamp(local_s.clamp(0, DATE_MS_MAX as i64 / 1_000)).expect(IN_RANGE);
+        Day { year: at.year() as u16, month: at.month().into(), day: at.day() }
+    }
+}
+
 impl PeriodUnit {
-    /// Reads a quota like `100000/month`. The rate has the unit's usual length, which is 30 days for a month.
+    /// Reads a quota like `100000/month` or `0/day`. The rate has the unit's usual length, which is 30 days for a month.
     pub fn read(text: &str) -> Result<(Rate, PeriodUnit), ParseError> {
-        let rate: Rate = text.parse()?;
+        let rate = Rate::read(text, 0)?;
         match (rate.every, rate.unit) {
             (1, RateUnit::Day) => Ok((rate, PeriodUnit::Day)),
             (7, RateUnit::Day) => Ok((rate, PeriodUnit::Week)),
@@ -99,6 +118,15 @@ impl PeriodUnit {
         Period { number, start_ms: ms(number), end_ms: ms(number + 1) }
     }
 
+    /// Returns the nearest number that a period between the years 1970 and 8999 has. A damaged row may have any.
+    pub(crate) fn bounded(self, anchor: Option<Anchor>, number: i64) -> i64 {
+        number.clamp(self.number_at(anchor, i64::MIN), self.number_at(anchor, i64::MAX))
+    }
+
+    pub(crate) fn last_day(self, anchor: Option<Anchor>, number: i64) -> Day {
+        Day::at(self.local_start_s(anchor, self.bounded(anchor, number) + 1) - 1)
+    }
+
     /// Returns the number of the period that has this local time.
     pub(crate) fn number_at(self, anchor: Option<Anchor>, local_s: i64) -> i64 {
         self.search(anchor, local_s.clamp(-DAY_S, DATE_MS_MAX as i64 / 1_000 + DAY_S), |local_s| local_s)
@@ -121,7 +149,6 @@ impl PeriodUnit {
     /// Every start is computed from the anchor, so the 31st comes back after a shorter month.
     fn local_start_s(self, anchor: Option<Anchor>, number: i64) -> i64 {
         let anchor_s = anchor.map_or(DEFAULT_ANCHOR_S, |it| it.local_s.clamp(-DAY_S, DATE_MS_MAX as i64 / 1_000));
-        const IN_RANGE: &str = "dates and anchors are far from the year 9999";
         if self != PeriodUnit::Month {
             return anchor_s + number * self.most_days() * DAY_S;
         }
@@ -148,6 +175,11 @@ fn bounded(offset_s: i32) -> i64 {
 }
 
 impl Zone {
+    /// Returns a zone whose offset never changes.
+    pub(crate) fn fixed(offset_s: i32) -> Zone {
+        Zone { name: String::new(), first_offset_s: offset_s, changes: Vec::new() }
+    }
+
     /// Returns the latest time that the zone's clocks have shown until this instant.
     pub(crate) fn reached_local_s(&self, wall_ms: u64) -> i64 {
         let now_s = (wall_ms.min(DATE_MS_MAX) / 1_000) as i64;

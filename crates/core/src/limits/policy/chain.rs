@@ -50,6 +50,8 @@ pub(crate) struct QuotaEdit {
     /// They had this time when the date was last set back.
     pub(crate) set_back_s: i64,
     pub(crate) former_unit: PeriodUnit,
+    /// The former zone was so far ahead of UTC.
+    pub(crate) former_offset_s: i32,
 }
 
 type Named = BTreeMap<String, Changes<Option<Allowance>>>;
@@ -118,11 +120,14 @@ impl PolicyChain {
         self.bucket_rules.for_debits.get_or_insert(ForDebits { changed_at: stamp, escrow }).changed_at = stamp;
     }
 
-    /// Notes that `revision` is about to replace the newest one at format 4. A quota has the two local times of its edit.
-    pub(crate) fn note_edit(&mut self, revision: u64, times_s: Option<[i64; 2]>) {
+    /// Notes that `revision` is about to replace the newest one at format 4. A quota has the local times of its edit and of the last
+    /// set-back, and the offset of its zone.
+    pub(crate) fn note_edit(&mut self, revision: u64, times_s: Option<([i64; 2], i32)>) {
         let edits = self.bucket_rules.quota_edits.get_or_insert_default();
-        if let (Some(calendar), Some([local_s, set_back_s])) = (self.newest.spec.kind.calendar(), times_s) {
-            edits.push(QuotaEdit { revision, local_s, set_back_s, former_unit: calendar.unit });
+        if let (Some(calendar), Some(([local_s, set_back_s], former_offset_s))) =
+            (self.newest.spec.kind.calendar(), times_s)
+        {
+            edits.push(QuotaEdit { revision, local_s, set_back_s, former_unit: calendar.unit, former_offset_s });
             edits.drain(..edits.len().saturating_sub(QUOTA_EDITS_MAX));
         }
     }
@@ -136,8 +141,8 @@ impl PolicyChain {
     pub(crate) fn limit_under(&self, key: &str, plan: Option<&str>, revision: u64) -> u64 {
         let course = self.course(key, plan, revision);
         match course.first.or(course.then.first().map(|(_, oldest)| *oldest)) {
-            Some(Allowance::Limit(terms)) => terms.burst(),
-            _ => self.terms.at(revision).copied().unwrap_or_else(|| self.newest.spec.terms()).burst(),
+            Some(Allowance::Limit(terms)) => terms.limit(),
+            _ => self.terms.at(revision).copied().unwrap_or_else(|| self.newest.spec.terms()).limit(),
         }
     }
 

@@ -4,13 +4,13 @@ use std::{collections::BTreeMap, iter::Take};
 
 use super::parse_error::quoted;
 use super::{
-    Calendar, Escrow, Exemptions, OnUnavailable, Override, PeriodUnit, PolicyKind, PolicyName, PolicySpec, Rate,
-    RateUnit,
+    Billing, Calendar, Escrow, Exemptions, OnUnavailable, Override, PeriodUnit, PolicyKind, PolicyName, PolicySpec,
+    Rate, RateUnit, UNLIMITED,
 };
 use crate::codec;
 use crate::limits::bounds::{
-    BURST_MAX, EXEMPT_MAX, KEY_BYTES_MAX, OVERRIDES_MAX, PLANS_MAX, SPEC_BYTES_MAX, THRESHOLDS_MAX, TIMEOUT_MS_DEFAULT,
-    TIMEOUT_MS_MAX, TIMEOUT_MS_MIN,
+    BURST_MAX, EXEMPT_MAX, KEY_BYTES_MAX, OVERRIDES_MAX, PERIODS_MAX, PLANS_MAX, SPEC_BYTES_MAX, THRESHOLDS_MAX,
+    TIMEOUT_MS_DEFAULT, TIMEOUT_MS_MAX, TIMEOUT_MS_MIN,
 };
 
 const HAS_NO_BURST: &str = "whose limit is the amount in its rate: leave it out";
@@ -32,6 +32,8 @@ pub struct PolicyDraft {
     pub notify_at: Vec<u64>,
     pub plans: BTreeMap<String, OverrideDraft>,
     pub default: Option<String>,
+    pub keep_periods: Option<u64>,
+    pub overage: Option<u64>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,6 +43,7 @@ pub enum OverrideDraft {
     Limit {
         rate: Option<String>,
         burst: Option<u64>,
+        overage: Option<u64>,
     },
     Slots {
         limit: u64,
@@ -88,6 +91,15 @@ impl PolicyDraft {
         let escrow = reader.choice("escrow", self.escrow.as_deref(), escrows);
         let timeout_ms = reader.timeout_ms(self.timeout_ms);
         let exempt = reader.exemptions(self.exempt);
+        let billing = Billing {
+            keep_periods: reader.keep_periods(self.keep_periods),
+            overage: reader.overage("overage", self.overage),
+            overage_of_plans: reader.overages("plans", &self.plans),
+            overage_of_keys: reader.overages("overrides", &self.overrides),
+        };
+        if denies_default && billing.overage > 0 {
+            reader.add("overage", "is for keys without a plan, and those are denied: write it in a plan");
+        }
         let overrides = reader.named("overrides", self.overrides, OVERRIDES_MAX, |key| key_fault("a key", key));
         let has_plan = self.plans.values().any(|plan| !matches!(plan, OverrideDraft::Text(_)));
         if denies_default && (own != (None, None, None) || !has_plan) {
@@ -96,7 +108,7 @@ impl PolicyDraft {
         let name_fault = |name: &str| PolicyName::parse(name).err().map(|error| format!("the name {error}"));
         let plans = reader.named("plans", self.plans, PLANS_MAX, name_fault);
         reader.expect_one_window(limit.map(|(rate, _)| rate), &plans);
-        reader.calendar(self.time_zone, self.notify_at);
+        reader.calendar(self.time_zone, self.notify_at, billing);
         let limit = limit.or_else(|| limits_of(&plans).map(|(_, limit)| limit).min_by_key(|(_, burst)| *burst));
         let Some((rate, burst)) = limit.filter(|_| reader.faults.is_empty()) else { return Err(reader.faults) };
 
@@ -186,7 +198,7 @@ impl Reader {
                 self.add(at, format!("{} is not \"deny\"; {allowed}", quoted(word)));
                 return None;
             }
-            OverrideDraft::Limit { rate, burst } => (rate.as_deref(), *burst, None),
+            OverrideDraft::Limit { rate, burst, .. } => (rate.as_deref(), *burst, None),
             OverrideDraft::Slots { limit } => (None, None, Some(*limit)),
         };
         self.limit(&format!("{at}."), fields).map(|(rate, burst)| Override::Limit { rate, burst })
@@ -219,13 +231,42 @@ impl Reader {
         }
     }
 
-    fn calendar(&mut self, time_zone: Option<String>, mut notify_at: Vec<u64>) {
+    /// Reads a number of a field that only quotas have.
+    fn of_quota(&mut self, field: &str, given: Option<u64>, is_allowed: impl Fn(u64) -> bool, allowed: &str) -> u64 {
+        match given {
+            Some(_) if self.kind.calendar().is_none() => self.add(field, "is only for the algorithm calendar"),
+            Some(number) if !is_allowed(number) => self.add(field, format!("is {allowed}, not {number}")),
+            _ => {}
+        }
+        given.unwrap_or(0)
+    }
+
+    fn keep_periods(&mut self, given: Option<u64>) -> u16 {
+        self.of_quota("keep_periods", given, |it| it <= PERIODS_MAX as u64, &format!("0 to {PERIODS_MAX}")) as u16
+    }
+
+    fn overage(&mut self, field: &str, given: Option<u64>) -> u64 {
+        let is_allowed = |units| units <= BURST_MAX || units == UNLIMITED;
+        self.of_quota(field, given, is_allowed, &format!("0 to {BURST_MAX} or \"unlimited\""))
+    }
+
+    fn overages(&mut self, field: &str, drafts: &BTreeMap<String, OverrideDraft>) -> BTreeMap<String, u64> {
+        let of_draft = |(name, draft): (&String, &OverrideDraft)| {
+            let OverrideDraft::Limit { overage, .. } = draft else { return None };
+            let units = self.overage(&format!("{field}[{}].overage", quoted(name)), *overage);
+            (units > 0).then(|| (name.clone(), units))
+        };
+        drafts.iter().filter_map(of_draft).collect()
+    }
+
+    fn calendar(&mut self, time_zone: Option<String>, mut notify_at: Vec<u64>, billing: Billing) {
         let PolicyKind::Quota(calendar) = &mut self.kind else {
             let given = [("time_zone", time_zone.is_some()), ("notify_at", !notify_at.is_empty())];
             return given.iter().filter(|it| it.1).for_each(|it| self.add(it.0, "is only for the algorithm calendar"));
         };
         notify_at.sort_unstable();
         notify_at.dedup();
+        calendar.billing = billing;
         calendar.unit = self.unit.unwrap_or(calendar.unit);
         calendar.time_zone = time_zone.unwrap_or_else(|| calendar.time_zone.clone());
         calendar.notify_at = notify_at.iter().map(|&percent| percent as u8).collect();

@@ -1,5 +1,6 @@
 //! Policies say what a limit allows. A specification is parsed and checked once, when it comes in.
 
+mod billing;
 mod calendar;
 mod chain;
 mod draft;
@@ -14,7 +15,7 @@ use std::{collections::BTreeMap, fmt};
 
 use serde::{Deserialize, Serialize};
 
-pub use self::{calendar::*, chain::*, draft::*, exempt::*, parse_error::*, rate::*, spec::*, terms::*};
+pub use self::{billing::*, calendar::*, chain::*, draft::*, exempt::*, parse_error::*, rate::*, spec::*, terms::*};
 use crate::limits::bounds::{POLICY_NAME_BYTES_MAX, TIMEOUT_MS_MAX};
 use crate::placement::Placement;
 

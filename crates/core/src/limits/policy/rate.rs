@@ -51,6 +51,10 @@ impl RateUnit {
 }
 
 impl Rate {
+    pub(super) fn read(text: &str, amount_min: u64) -> Result<Rate, ParseError> {
+        read(text.trim(), amount_min).map_err(|mistake| ParseError(format!("{} {mistake}", quoted(text))))
+    }
+
     /// The window in µs.
     pub const fn window_us(self) -> u64 {
         (self.every as u64).saturating_mul(self.unit.symbol_and_us().1)
@@ -69,11 +73,11 @@ impl FromStr for Rate {
     /// Reads the spellings of nginx (`10r/s`), Celery (`0.5/s`, `100/m`), Flask-Limiter (`2 per 3 hours`) and Django REST
     /// framework (`1000/day`), in any letter case.
     fn from_str(text: &str) -> Result<Rate, ParseError> {
-        read(text.trim()).map_err(|mistake| ParseError(format!("{} {mistake}", quoted(text))))
+        Rate::read(text, 1)
     }
 }
 
-fn read(text: &str) -> Result<Rate, Mistake> {
+fn read(text: &str, amount_min: u64) -> Result<Rate, Mistake> {
     let lower = text.to_ascii_lowercase();
     let (amount, window) = lower.split_once('/').or_else(|| lower.split_once("per")).ok_or(MALFORMED)?;
     if window.contains([';', ',', '|']) {
@@ -95,7 +99,7 @@ fn read(text: &str) -> Result<Rate, Mistake> {
     // One token in the longest window is the slowest rate there is.
     let window_us = rate.window_us();
     let in_bounds =
-        amount > 0 && window_us > 0 && window_us <= WINDOW_US_MAX && amount <= TOKENS_PER_US_MAX * window_us;
+        amount >= amount_min && window_us > 0 && window_us <= WINDOW_US_MAX && amount <= TOKENS_PER_US_MAX * window_us;
     if in_bounds { Ok(rate) } else { Err(OUT_OF_BOUNDS) }
 }
 

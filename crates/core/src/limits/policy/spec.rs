@@ -106,6 +106,12 @@ impl PolicySpec {
         burst - left
     }
 
+    /// Returns whether a cost is a mistake of its caller. With plans or billing, a cost that is too high for one key is a usual one for
+    /// another.
+    pub fn never_admits(&self, terms: &Terms, cost: u64) -> bool {
+        cost > terms.burst() && self.plans.is_empty() && !self.uses_billing()
+    }
+
     /// Returns whether it is a token bucket or a sliding window without plans.
     pub fn is_plain_rate(&self) -> bool {
         self.kind.is_rate() && self.plans.is_empty() && !self.denies_default

@@ -80,6 +80,11 @@ impl Terms {
         self.burst
     }
 
+    /// The limit of a quota, which may be 0. For other kinds it is the burst.
+    pub fn limit(&self) -> u64 {
+        if self.amount == 0 { 0 } else { self.burst }
+    }
+
     /// What one of `nodes` nodes may admit on its own: 1/nodes of the rate, max(1, 1/nodes) of the burst. A sliding
     /// window keeps its length and has the limit max(1, limit/nodes).
     pub fn share(&self, nodes: u16) -> Terms {

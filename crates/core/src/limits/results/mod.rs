@@ -1,9 +1,11 @@
 //! The results of checks, and the refusals of commands.
 
+mod billing;
 mod format3;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::billing::*;
 use crate::limits::policy::{Allowance, Period, PolicySpec, Terms};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,7 +46,7 @@ pub struct ItemResult {
     pub allowed: bool,
     /// The key is exempt: always allowed, never counted.
     pub exempt: bool,
-    /// The capacity in whole tokens; 0 for a `deny` override.
+    /// The capacity in whole tokens, for a quota with its credits and its overage; 0 for a `deny` override.
     pub limit: u64,
     /// Whole tokens left after this decision, never above `limit`.
     pub remaining: u64,
@@ -84,10 +86,15 @@ impl ItemResult {
         if self.allowed { Verdict::Fits } else { Verdict::Denied }
     }
 
+    /// Returns whether the policy gives the key nothing, and no credits would help.
+    pub fn is_denied_by_policy(&self) -> bool {
+        self.limit == 0 && self.usage.as_ref().and_then(|usage| usage.beyond?.allowance).is_none()
+    }
+
     /// Returns what has run out, if the item is denied.
     pub fn reason(&self) -> Option<Reason> {
         (!self.allowed).then_some(match self.usage.as_ref().map(|usage| usage.metered) {
-            _ if self.limit == 0 => Reason::NoPlan,
+            _ if self.is_denied_by_policy() => Reason::NoPlan,
             None | Some(Metered::Rate) => Reason::Rate,
             Some(Metered::Quota(_)) => Reason::Quota,
             Some(Metered::Slots) => Reason::Slots,
@@ -190,6 +197,9 @@ pub struct Usage {
     pub is_denied_by_reservations: bool,
     /// This is the first refusal of a period, and the shard has to be told of it by a [`super::NoteRefusal`] if it has only been peeked at.
     pub owes_notice: bool,
+    /// Only a quota with credits, with an overage or without an allowance has it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub beyond: Option<Beyond>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

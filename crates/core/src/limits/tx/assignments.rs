@@ -5,7 +5,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{LimitsTx, View, read_chain};
-use crate::codec::keys;
+use crate::codec::keys::{self, Kind};
 use crate::limits::bounds::ASSIGNMENTS_MAX;
 use crate::limits::counter::Subject;
 use crate::limits::policy::{Anchor, PolicyChain};
@@ -60,19 +60,21 @@ impl AssignmentsQuery {
 }
 
 impl LimitsTx<'_> {
-    /// Has the assignments of a policy that is gone removed, piece by piece.
+    /// Has the rows of a policy that is gone removed piece by piece, if they are of a kind that doesn't expire.
     pub(crate) fn begin_clearing(&mut self, policy: &str, chain: &PolicyChain) -> Result<(), RowsError> {
-        let prefix = keys::assignment(policy, chain.created_revision, "");
-        if !self.rows.scan(Table::State, &prefix, None, 1)?.is_empty() {
-            self.rows.put(Table::Expiry, keys::due(self.now.plus_us(1), &prefix), Bytes::new());
+        for kind in Kind::GO_WITH_POLICY {
+            let prefix = keys::of_creation(kind, policy, chain.created_revision, &[]);
+            if !self.rows.scan(Table::State, &prefix, None, 1)?.is_empty() {
+                self.rows.put(Table::Expiry, keys::due(self.now.plus_us(1), &prefix), Bytes::new());
+            }
         }
         Ok(())
     }
 
-    /// Removes the assignments behind the row `after`, and files the last of them so that the next piece goes on there. Returns
-    /// how many it removed.
-    pub(crate) fn clear_assignments(&mut self, after: &Bytes) -> Result<usize, RowsError> {
-        let prefix = keys::assignments_of(after).ok_or_else(|| corrupt(Table::Expiry, after, "no assignment's key"))?;
+    /// Removes such rows behind the row `after`, and files the last of them so that the next piece goes on there. Returns how many it
+    /// removed.
+    pub(crate) fn clear_piece(&mut self, after: &Bytes) -> Result<usize, RowsError> {
+        let prefix = keys::creation_of(after).ok_or_else(|| corrupt(Table::Expiry, after, "names no policy"))?;
         let found = self.rows.scan(Table::State, prefix, Some(after), ASSIGNMENTS_MAX)?;
         if let Some((last, _)) = found.last() {
             self.rows.put(Table::Expiry, keys::due(self.now.plus_us(1), last), Bytes::new());

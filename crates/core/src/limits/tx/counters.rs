@@ -57,9 +57,8 @@ impl View<'_> {
     pub(crate) fn switch(&self, of: &Subject<'_>, counter: &mut Counter, plan: Option<&str>) -> Result<(), RowsError> {
         match counter {
             Counter::Bucket(it) => it.switch(of, &self.bucket_without_row(of, plan)?, self.succession, self.format()?),
-            Counter::Quota(Quota { plan: own, .. }) | Counter::Slots(Slots { plan: own, .. }) => {
-                *own = plan.map(str::to_owned);
-            }
+            Counter::Quota(quota) => quota.switch(of, plan),
+            Counter::Slots(slots) => slots.plan = plan.map(str::to_owned),
         }
         Ok(())
     }
@@ -67,8 +66,11 @@ impl View<'_> {
 
 impl LimitsTx<'_> {
     /// Writes a counter, and tells of the thresholds that it has reached.
-    pub(crate) fn put_counter(&mut self, of: &Subject<'_>, mut found: Found<Counter>) {
+    pub(crate) fn put_counter(&mut self, of: &Subject<'_>, mut found: Found<Counter>) -> Result<(), RowsError> {
         self.tell_thresholds(of, &mut found.value, false);
+        if let Some(quota) = found.value.quota() {
+            self.file_periods(of, quota)?;
+        }
         let (Found { row, exists, value }, now) = (found, self.now);
         let due = value.kept_until(now).unwrap_or(now.plus_us(FULL_BUCKET_SLACK_US));
         match value {
@@ -76,13 +78,25 @@ impl LimitsTx<'_> {
             Counter::Quota(value) => self.put_expiring(Found { row, exists, value }, due),
             Counter::Slots(value) => self.put_expiring(Found { row, exists, value }, due),
         }
+        Ok(())
+    }
+
+    /// Returns a key's quota, and writes what the date and the edits have changed about its row and its periods.
+    pub(super) fn refresh_quota(&mut self, of: &Subject<'_>) -> Result<Option<Quota>, RowsError> {
+        let Found { row, exists: true, value: Counter::Quota(mut quota) } = self.view().counter(of)? else {
+            return Ok(None);
+        };
+        if self.file_periods(of, &mut quota)? || quota.has_lagged() {
+            self.put(row, &quota);
+        }
+        Ok(Some(quota))
     }
 
     pub(crate) fn tell_thresholds(&mut self, of: &Subject<'_>, counter: &mut Counter, is_refused: bool) {
         if let Counter::Quota(quota) = counter
             && let Allowance::Limit(terms) = of.counted(quota.plan.as_deref())
         {
-            self.state.reached.extend(quota.take_reached(of, terms.burst(), is_refused));
+            self.state.notices.extend(quota.take_reached(of, terms.limit(), is_refused));
         }
     }
 }

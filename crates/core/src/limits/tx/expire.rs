@@ -5,7 +5,8 @@ use bytes::Bytes;
 use super::{AdmittedId, LapsingHoldRow, Leases, LimitsTx};
 use crate::codec::keys::{self, Kind};
 use crate::limits::bounds::{ADMITTED_ID_US, BUCKET_RECHECK_US};
-use crate::limits::counter::{Bucket, Counter, DEFAULT_KEY, PlanState};
+use crate::limits::counter::{Bucket, Counter, DEFAULT_KEY, PlanState, Quota};
+use crate::limits::policy::PolicyKind;
 use crate::rows::{RowsError, Table, corrupt, read};
 use crate::{expire::Verdict, time::ShardTime};
 
@@ -18,6 +19,7 @@ impl LimitsTx<'_> {
             Some(Kind::LapsingHold) => read::<LapsingHoldRow>(self.rows, row)?.map(|hold| hold.due()),
             Some(Kind::Hold | Kind::Outcome) => return self.look_at_unfinished(row),
             Some(Kind::Quota | Kind::Slots) => self.counter_kept_until(row)?,
+            Some(Kind::Closer) => self.close_piece()?,
             Some(Kind::Leases) => read::<Leases>(self.rows, row)?.and_then(|leases| leases.kept_until(self.now)),
             _ => return Err(corrupt(Table::Expiry, row, "filed for a row that doesn't expire")),
         };
@@ -28,15 +30,19 @@ impl LimitsTx<'_> {
         let (policy, key) =
             keys::parse_counter(row).ok_or_else(|| corrupt(Table::State, row, "not a counter's key"))?;
         let Some(of) = self.subject(policy, key)? else { return Ok(None) };
-        let found = self.view().counter(&of)?;
-        if let Counter::Quota(quota) = &found.value
-            && quota.has_lagged()
-            && found.row == row
-        {
-            self.put(row.clone(), quota);
-        }
         // The policy may count something else by now.
-        Ok(found.value.kept_until(self.now).filter(|_| found.row == row))
+        match (Kind::of(row), &of.spec().kind) {
+            (Some(Kind::Quota), PolicyKind::Quota(_)) => {
+                Ok(self.refresh_quota(&of)?.and_then(|quota| Counter::Quota(quota).kept_until(self.now)))
+            }
+            (Some(Kind::Quota), _) => {
+                let is_own = |quota: &Quota| quota.created_revision == of.chain.created_revision;
+                let has_credits = read(self.rows, row)?.filter(is_own).is_some_and(|quota| quota.books.has_credits());
+                Ok(has_credits.then(|| self.now.plus_us(BUCKET_RECHECK_US)))
+            }
+            (_, PolicyKind::Slots) => Ok(self.view().counter(&of)?.value.kept_until(self.now)),
+            _ => Ok(None),
+        }
     }
 
     fn bucket_kept_until(&mut self, row: &Bytes) -> Result<Option<ShardTime>, RowsError> {

@@ -3,6 +3,7 @@
 mod admitted;
 mod assignments;
 mod buckets;
+mod closing;
 mod counters;
 mod expire;
 mod format3;
@@ -21,7 +22,7 @@ use crate::codec::{self, keys};
 use crate::limits::counter::{Bucket, Succession};
 use crate::limits::{policy::PolicyChain, results::Refusal};
 use crate::rows::{ReadRows, Rows, RowsError, Table, read};
-use crate::{format::Format, placement::Seat, time::ShardTime, webhooks::ThresholdReached};
+use crate::{format::Format, placement::Seat, time::ShardTime, webhooks::LimitNotice};
 
 /// What a shard's machine keeps of the limits. All of it comes from the rows, or from the entry that is being applied.
 #[derive(Debug, Default)]
@@ -33,8 +34,8 @@ pub(crate) struct LimitsState {
     /// The leader's holds in memory, by the row of their bucket. They count for one entry.
     pub(crate) held: BTreeMap<Bytes, u64>,
     pub(crate) applied: AppliedLimits,
-    /// The thresholds that the present command has reached. The machine publishes them.
-    pub(crate) reached: Vec<ThresholdReached>,
+    /// What the present command has to tell the operational endpoints. The machine publishes it.
+    pub(crate) notices: Vec<LimitNotice>,
 }
 
 /// What an entry has changed of the limits. The leader's memory follows it.

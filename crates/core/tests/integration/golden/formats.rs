@@ -206,13 +206,18 @@ fn format_3_adds_to_deliveries_jobs_and_refusals() {
 fn format_3_adds_to_gates_and_routes() {
     let SystemCommand::PutGate { mut spec, .. } = crate::gates::put("shop", "example.com") else { panic!() };
     assert_eq!(spec.needs(), None);
-    spec.options =
-        GateOptions { further_upstreams: vec!["http://127.0.0.1:8081".into()], host_header: HostHeader::Upstream };
-    spec.routes[0].timeouts = Timeouts { response_ms: Some(65_000), connect_ms: None, idle_ms: Some(100) };
+    spec.options = GateOptions {
+        further_upstreams: vec!["http://127.0.0.1:8081".into()],
+        host_header: HostHeader::Upstream,
+        identify: None,
+    };
+    spec.routes[0].timeouts =
+        Timeouts { response_ms: Some(65_000), connect_ms: None, idle_ms: Some(100), read_on_ms: None };
     assert_eq!(spec.needs(), Some(("upstreams", Format::THREE)));
     let mut limit = spec.routes[0].limits[0].clone();
     let plan = KeyTemplate::parse("{claim.plan}").ok();
-    limit.options = LimitOptions { plan, settle: Some(CostSource::Header), counts: vec![401, 403] };
+    limit.options =
+        LimitOptions { plan, settle: Some(CostSource::Header), counts: vec![401, 403], ..LimitOptions::default() };
     let added =
         [("gate-spec", bytes_of(&spec)), ("limit", bytes_of(&limit)), ("cost-sources", bytes_of(&CostSource::ALL))];
     assert_golden("format-3/gates.hex", &added.map(|(name, bytes)| (name.to_owned(), bytes)));

@@ -4,6 +4,7 @@
 //! `ONCEWARD_WRITE_GOLDEN=1` makes the tests write them anew.
 
 mod ahead;
+mod billing;
 mod formats;
 mod histories;
 mod inboxes;
@@ -143,7 +144,7 @@ fn commands() -> Vec<Command> {
         ]
         .map(Command::System),
     );
-    commands.push(Command::Credit(CreditCommand { policy: "=5/min".into(), key: "k".into(), cost: 1 }));
+    commands.push(Command::GiveBack(GiveBackCommand { policy: "=5/min".into(), key: "k".into(), cost: 1 }));
     commands
 }
 

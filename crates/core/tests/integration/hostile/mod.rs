@@ -214,7 +214,7 @@ fn command() -> impl Strategy<Value = Command> {
         }),
         1 => (policy_text(), key_text()).prop_map(|(policy, key)| Command::Reset(ResetCommand { policy, key })),
         1 => (policy_text(), key_text(), number())
-            .prop_map(|(policy, key, cost)| Command::Credit(CreditCommand { policy, key, cost })),
+            .prop_map(|(policy, key, cost)| Command::GiveBack(GiveBackCommand { policy, key, cost })),
         1 => Just(Command::RunPieces),
         1 => select(vec![Resume::Deliveries, Resume::UnknownKeys]).prop_map(Command::Resume),
         2 => items().prop_map(|items| Command::Spend(SpendCommand { items })),
@@ -330,7 +330,7 @@ proptest! {
             Command::Check(CheckCommand { items: items_of(&[("api", "k", cost)]), request_id: Some("1".into()) }),
             Command::EndLapsingHold(EndLapsingHold { id: HoldId(1), attempt: 1, spent: false }),
             Command::Refund(RefundCommand { policy: "api".into(), key: "k".into(), cost, request_id: "1".into(), by_tenant: false }),
-            Command::Credit(CreditCommand { policy: "api".into(), key: "k".into(), cost }),
+            Command::GiveBack(GiveBackCommand { policy: "api".into(), key: "k".into(), cost }),
             Command::Begin(done),
             Command::Complete(complete),
             Command::Complete(CompleteCommand { account: account("acme"), key: key("k"), token, response: response("ok"), wall_ms: cost, publishing: Default::default(), trace: None }),

@@ -11,7 +11,7 @@ use proptest::{
 };
 
 use super::{Damage, ahead_command, key_text, number, policy_text, rate, spec};
-use crate::kit::{Shard, ahead::SECOND, plans::*};
+use crate::kit::{Shard, ahead::SECOND, billing::*, plans::*};
 
 fn plan_text() -> impl Strategy<Value = String> {
     select(vec!["pro", "pro", "max", "", "a/b"]).prop_map(str::to_owned)
@@ -28,10 +28,19 @@ fn signed() -> impl Strategy<Value = i64> {
 /// A kind, plans, and whether the default is to deny.
 pub fn options() -> impl Strategy<Value = (PolicyKind, BTreeMap<String, Override>, bool)> {
     let unit = select(vec![PeriodUnit::Day, PeriodUnit::Week, PeriodUnit::Month]);
-    let calendar =
-        (unit, select(vec!["UTC", "UTC", ""]), vec(any::<u8>(), 0..4)).prop_map(|(unit, zone, notify_at)| {
-            PolicyKind::Quota(Calendar { unit, time_zone: zone.into(), notify_at }.into())
-        });
+    let billing = (select(vec![0, 1, u16::MAX]), number(), btree_map(plan_text(), number(), 0..3)).prop_map(
+        |(keep_periods, overage, overage_of_plans)| Billing {
+            keep_periods,
+            overage,
+            overage_of_plans,
+            ..Billing::default()
+        },
+    );
+    let calendar = (unit, select(vec!["UTC", "UTC", ""]), vec(any::<u8>(), 0..4), billing).prop_map(
+        |(unit, zone, notify_at, billing)| {
+            PolicyKind::Quota(Calendar { unit, time_zone: zone.into(), notify_at, billing }.into())
+        },
+    );
     let kind = prop_oneof![1 => select(vec![PolicyKind::TokenBucket, PolicyKind::SlidingWindow]), 1 => calendar, 1 => Just(PolicyKind::Slots)];
     let limit = (rate(), number()).prop_map(|(rate, burst)| Override::Limit { rate, burst });
     let plans = btree_map(plan_text(), prop_oneof![1 => Just(Override::Deny), 4 => limit], 0..4);
@@ -87,6 +96,8 @@ fn command_on(names: BoxedStrategy<(String, String)>) -> impl Strategy<Value = C
             AssignCommand { policy, created_revision: 1, changes: vec![AssignmentChange { key, plan, anchor }] }.into()
         }),
         1 => set_date(),
+        1 => (names.clone(), plan_text(), number(), option::of(number()))
+            .prop_map(|((policy, key), id, units, expires_ms)| AddCredits { policy, key, id, units, expires_ms }.into()),
         1 => (names, number(), item_options()).prop_map(|((policy, key), cost, options)| {
             NoteRefusal { items: vec![CheckItem { policy, key, cost, options }] }.into()
         }),
@@ -121,7 +132,7 @@ fn command_on_one_key() -> impl Strategy<Value = Command> {
         }),
         1 => (0_u128..3).prop_flat_map(|attempt| select(vec![FenceCommand { attempt }.into(), ForgetOutcome { attempt }.into()])),
         1 => number().prop_map(move |cost| RefundCommand { policy: policy(), key: key(), cost, request_id: "1".into(), by_tenant: false }.into()),
-        1 => number().prop_map(move |cost| CreditCommand { policy: policy(), key: key(), cost }.into()),
+        1 => number().prop_map(move |cost| GiveBackCommand { policy: policy(), key: key(), cost }.into()),
         1 => Just(ResetCommand { policy: policy(), key: key() }.into()),
         1 => Just(Command::Expire { up_to: ShardTime(u64::MAX), limit: 100 }),
         1 => ahead_command().prop_map(Command::Ahead),
@@ -148,6 +159,8 @@ proptest! {
                 prop_assert_eq!(shard.apply(command.clone()), other.apply(command));
                 prop_assert_eq!(&shard.rows, &other.rows);
                 shard.peek_item(item(1, None, None));
+                shard.history();
+                shard.periods(&JANUARY);
             }
         }
     }
@@ -159,7 +172,7 @@ proptest! {
         cost in number(),
     ) {
         let plans = [("pro", "100/month")];
-        let specs = [bucket("10/day", &plans), quota("10/month", &plans), slots("1", &[("pro", "100")])];
+        let specs = [bucket("10/day", &plans), keeping(1, "10/month", &plans), slots("1", &[("pro", "100")])];
         let mut shard = Shard::opened(specs[meter].clone());
         shard.apply(setting_date(DATE_MS, Zone { changes: vec![(1_774_746_000, 3_600)], ..zone("UTC", 0) }));
         shard.assign(Some("pro"));
@@ -168,6 +181,7 @@ proptest! {
         shard.reserve("2", 2, SECOND);
         let items = vec![item(2, None, Some(SECOND))];
         shard.apply(LapsingHold { id: HoldId(1), attempt: 1, items, request_id: Some("3".into()), lease_us: u64::MAX }.into());
+        shard.add_credits("a", 5, None);
         shard.settle_at("2", 120);
         let damage = Damage::new(shard, row, byte, flip);
         for command in [

@@ -1,6 +1,7 @@
 //! A shard in memory for tests: rows in ordered maps, a machine over them, and short words for commands.
 
 pub mod ahead;
+pub mod billing;
 pub mod idempotency;
 pub mod plans;
 pub mod webhooks;
@@ -175,7 +176,7 @@ impl Shard {
         }
         filed.retain(|row| !AT_LEAST_ONCE.iter().any(|&kind| Kind::of(row) == Some(kind)));
         // The removal of a deleted policy's assignments is filed under the place that it has reached.
-        filed.retain(|row| Kind::of(row) != Some(Kind::Assignment));
+        filed.retain(|row| !Kind::GO_WITH_POLICY.iter().any(|&kind| Kind::of(row) == Some(kind)));
         for row in [Kind::Hold, Kind::Outcome].into_iter().flat_map(|kind| of_kinds(kind as u8..=kind as u8)) {
             assert!(
                 self.rows.state.contains_key(&keys::overdue(row)) || filed.contains(&row),
@@ -184,7 +185,8 @@ impl Shard {
         }
         filed.retain(|row| !matches!(Kind::of(row), Some(Kind::Hold | Kind::Outcome)));
         let default_buckets = of_kinds(Kind::DefaultBucket as u8..=Kind::DefaultBucket as u8);
-        let of_plans = of_kinds(Kind::Quota as u8..=Kind::Leases as u8);
+        let of_plans =
+            of_kinds(Kind::Quota as u8..=Kind::Leases as u8).chain(of_kinds(Kind::Closer as u8..=Kind::Closer as u8));
         assert_eq!(filed, of_kinds(4..=6).chain(default_buckets).chain(of_plans).collect::<Vec<_>>());
     }
 

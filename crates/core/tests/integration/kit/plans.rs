@@ -20,19 +20,26 @@ pub const DATE_MS: u64 = 1_769_299_200_000;
 /// Messages about thresholds outlive every test.
 const RETENTION_US: u64 = 400_000 * DAY_US;
 
-/// Returns a policy of this algorithm. Each limit is `deny`, a number of slots, a rate, or a rate and a burst like `1/s:80`.
+/// Returns a policy of this algorithm. Each limit is `deny`, a number of slots, a rate, a rate and a burst like `1/s:80`, or a
+/// quota and an overage like `5/day+3`.
 pub fn draft(algorithm: &str, default: &str, plans: &[(&str, &str)]) -> PolicyDraft {
     let given = |text: &str| match (text.parse(), text.split_once(':')) {
         _ if text == "deny" => OverrideDraft::Text(text.into()),
         (Ok(limit), _) => OverrideDraft::Slots { limit },
-        (_, Some((rate, burst))) => OverrideDraft::Limit { rate: Some(rate.into()), burst: burst.parse().ok() },
-        _ => OverrideDraft::Limit { rate: Some(text.into()), burst: None },
+        (_, Some((rate, burst))) => {
+            OverrideDraft::Limit { rate: Some(rate.into()), burst: burst.parse().ok(), overage: None }
+        }
+        _ => {
+            let (rate, overage) = text.split_once('+').unzip();
+            let overage = overage.map(|units| units.parse().unwrap_or(UNLIMITED));
+            OverrideDraft::Limit { rate: Some(rate.unwrap_or(text).into()), burst: None, overage }
+        }
     };
     let plans = plans.iter().map(|&(name, text)| (name.to_owned(), given(text))).collect();
     let draft = PolicyDraft { algorithm: Some(algorithm.into()), plans, ..PolicyDraft::default() };
     match given(default) {
         OverrideDraft::Text(word) => PolicyDraft { default: Some(word), ..draft },
-        OverrideDraft::Limit { rate, burst } => PolicyDraft { rate, burst, ..draft },
+        OverrideDraft::Limit { rate, burst, overage } => PolicyDraft { rate, burst, overage, ..draft },
         OverrideDraft::Slots { limit } => PolicyDraft { limit: Some(limit), ..draft },
     }
 }

@@ -1,10 +1,12 @@
 //! The rules of plans and assignments, each with an example.
 
 mod crashes;
+mod credits;
 mod dates;
 mod edits;
 mod holds;
 mod leases;
+mod periods;
 mod quotas;
 mod results;
 mod rows;
@@ -16,7 +18,7 @@ use onceward_core::{
     limits::{bounds::ASSIGNMENTS_MAX, *},
 };
 
-use crate::kit::{Shard, ahead::SECOND, plans::*, webhooks::DAY_US};
+use crate::kit::{Shard, ahead::SECOND, billing::*, plans::*, webhooks::DAY_US};
 
 /// Returns a bucket, a window and a quota that allow 10, or 100 with the plan `pro`.
 fn each_kind() -> [Shard; 3] {

@@ -202,3 +202,19 @@ fn the_first_refusal_under_a_lowered_limit_tells_every_threshold() {
     shard.apply(NoteRefusal { items: vec![item(1, None, None)] }.into());
     assert_eq!((shard.thresholds(), usage(shard.peek(1)).owes_notice), (vec![80, 100], false));
 }
+
+#[test]
+fn thresholds_are_told_again_under_a_higher_limit_and_never_twice_under_one() {
+    let mut shard = Shard::dated(quota("10/day", &[("pro", "100/day"), ("free", "10/day")]));
+    shard.check(10);
+    shard.assign(Some("pro"));
+    assert_eq!(shard.thresholds(), [80, 100]);
+    shard.check(70);
+    assert!(!shard.check_under("free", 1).allowed);
+    assert_eq!(shard.thresholds(), [80, 100, 80]);
+    shard.check(20);
+    for plan in ["free", "pro", "free"] {
+        shard.check_under(plan, 1);
+    }
+    assert_eq!(shard.thresholds(), [80, 100, 80, 100]);
+}

@@ -9,7 +9,7 @@ use crate::kit::denying;
 fn a_check_without_a_cost_and_a_credit_to_a_full_bucket_write_no_row() {
     let mut shard = Shard::dated(bucket("1/s:10", &[]));
     shard.check(0);
-    shard.apply(Command::Credit(CreditCommand { policy: "api".into(), key: "k".into(), cost: 1 }));
+    shard.apply(Command::GiveBack(GiveBackCommand { policy: "api".into(), key: "k".into(), cost: 1 }));
     assert_eq!(shard.rows_of(Kind::Bucket), 0);
 }
 

@@ -1,6 +1,6 @@
 //! What a key has used, for each kind of policy. The model learns of every moment at once, and has no rows.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use super::calendar::Periods;
 
@@ -36,7 +36,8 @@ pub struct Quota {
     pub beyond: u64,
     /// Each past era since the last reset has left this debt to the next one.
     pub left_over: Vec<(u64, u64)>,
-    pub told: BTreeSet<u64>,
+    /// Each threshold was told under this limit.
+    pub told: BTreeMap<u64, u64>,
 }
 
 impl Limit {

@@ -1,5 +1,6 @@
 //! Plans, quotas, reservations and slots do what a simple model does, whatever happens to a key and in whatever order.
 
+mod billing;
 mod calendar;
 mod count;
 mod model;
@@ -331,7 +332,8 @@ impl Trial {
         let (cost, model) = (self.model.costs.remove(at), &mut self.model);
         let reply = self.shard.refund(cost.tokens, &cost.id.to_string());
         assert_eq!(reply == RefundReply::Forgotten, !cost.is_remembered(model.now_us));
-        if cost.is_remembered(model.now_us) && model.give_back(&cost, cost.tokens, cost.taken_at_us) {
+        if cost.is_remembered(model.now_us) {
+            model.give_back(&cost, cost.tokens, cost.taken_at_us);
             model.tell(false);
         }
     }
@@ -550,5 +552,14 @@ fn each_seeded_fault_departs_from_a_model() {
         let failed = cases.filter(|steps| std::panic::catch_unwind(|| Trial::run(counting, steps)).is_err()).count();
         println!("{fault:?} fails {failed} of 100 cases of {counting:?}");
         assert!(failed > 0);
+    }
+    for fault in [Fault::CloseEarly, Fault::AddCreditsTwice, Fault::RefundToNextPeriod] {
+        choose(fault);
+        let mut runner = TestRunner::deterministic();
+        let mut cases = (0..300).map(|_| billing::actions().new_tree(&mut runner).unwrap().current());
+        assert!(
+            cases.any(|actions| std::panic::catch_unwind(|| billing::run(PeriodUnit::Day, &actions)).is_err()),
+            "{fault:?}"
+        );
     }
 }

@@ -145,8 +145,8 @@ impl Model {
         cost.is_leased(self.now_us) && (cost.era == self.era || !matches!(self.count, Count::Slots))
     }
 
-    /// Gives back tokens that count as spent since this time, and returns whether any have arrived.
-    pub fn give_back(&mut self, cost: &Cost, tokens: u64, spent_at_us: u64) -> bool {
+    /// Gives back tokens that count as spent since this time.
+    pub fn give_back(&mut self, cost: &Cost, tokens: u64, spent_at_us: u64) {
         let tokens = match &mut self.count {
             Count::Window(..) if self.now_us / SECOND - spent_at_us / SECOND > WINDOW_S => 0,
             _ if cost.era == self.era => tokens,
@@ -155,7 +155,6 @@ impl Model {
         };
         self.count.give_back(tokens, spent_at_us);
         self.count.keep_reserved(self.limit(), self.reserved());
-        tokens > 0
     }
 
     /// Puts the real cost in the place of a lease or a hold. `costs` must no longer have it as one that is reserved.
@@ -171,14 +170,14 @@ impl Model {
                 let refilled = self.now_us.saturating_sub(end) * limit.amount / (limit.every_s * SECOND);
                 self.give_back(cost, unused.saturating_sub(refilled), end);
             }
-            _ => _ = self.give_back(cost, unused, end),
+            _ => self.give_back(cost, unused, end),
         }
         self.count.take(real.saturating_sub(cost.tokens), self.now_us, limit, self.reserved());
     }
 
     /// Returns whether a refusal of this cost is the first of its period that real use causes.
     pub fn is_first_refusal(&self, cost: u64) -> bool {
-        matches!(&self.count, Count::Quota(quota) if !quota.told.contains(&100))
+        matches!(&self.count, Count::Quota(quota) if quota.told.get(&100) < Some(&self.limit().limit))
             && cost <= self.limit().limit
             && !self.fits_without(cost, self.reserved())
     }
@@ -188,7 +187,10 @@ impl Model {
         let (limit, used) = (self.limit().limit, self.taken().saturating_sub(self.reserved()));
         let Count::Quota(quota) = &mut self.count else { return };
         for percent in THRESHOLDS {
-            if (100 * used >= percent * limit || is_refused && percent == 100) && quota.told.insert(percent) {
+            if (100 * used >= percent * limit || is_refused && percent == 100)
+                && quota.told.get(&percent) < Some(&limit)
+            {
+                quota.told.insert(percent, limit);
                 self.notices.push([percent, limit, used]);
             }
         }

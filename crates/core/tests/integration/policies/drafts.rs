@@ -30,7 +30,7 @@ fn all_faults_are_told_at_once() {
         exempt: vec!["ok".into(), String::new()],
         overrides: BTreeMap::from([
             ("a".into(), OverrideDraft::Text("allow".into())),
-            ("b".into(), OverrideDraft::Limit { rate: None, burst: Some(BURST_MAX + 1) }),
+            ("b".into(), OverrideDraft::Limit { rate: None, burst: Some(BURST_MAX + 1), overage: None }),
             ("c".repeat(KEY_BYTES_MAX + 1), OverrideDraft::Text("deny".into())),
         ]),
         escrow: Some("on".into()),

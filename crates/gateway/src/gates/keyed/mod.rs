@@ -201,6 +201,10 @@ impl KeyedRequest {
                 return self.holding(token, self.complete(command, tell)).await;
             }
             Err(CallError::Lost | CallError::BrokenRequest) => Err(self.lose(token).await),
+            Err(CallError::Unmetered) => {
+                self.lose(token).await;
+                Err(CallError::Unmetered.into())
+            }
             Err(CallError::NotSent) => {
                 self.free(token).await;
                 Err(CallError::NotSent.into())
@@ -229,16 +233,23 @@ impl KeyedRequest {
     async fn call(&self, token: u64, tab: Option<Tab>) -> Result<ApiAnswer, CallError> {
         let ApiRequest { method, uri, headers, body } = &self.request;
         let mut headers = headers.clone();
+        let body =
+            tab.as_ref().and_then(|tab| tab.usage_asked.as_ref()).map_or(body.clone(), |it| it.in_whole(body.clone()));
         headers.insert(TOKEN, HeaderValue::from(token));
         headers.insert(header::CONTENT_LENGTH, HeaderValue::from(body.len()));
         // A retry may come from a client that reads no compressed answers.
         headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("identity"));
-        let request = request_to(method, uri, headers, Body::from(body.clone()));
-        let call = async {
-            let response = self.gateway.apis.call(&self.target, request).await?;
-            Ok(response.map(|body| Idling::limit(Body::new(body), self.idle_timeout)))
+        let request = request_to(method, uri, headers, Body::from(body));
+        let (apis, target, idle_timeout) = (self.gateway.apis.clone(), self.target.clone(), self.idle_timeout);
+        let call = async move {
+            let response = apis.call(&target, request).await?;
+            Ok(response.map(|body| Idling::limit(Body::new(body), idle_timeout)))
         };
-        ApiAnswer::read(Tab::watch(tab, call).await?, self.target.timeout).await
+        let response = match tab {
+            Some(tab) => tab.watch(call).await,
+            None => call.await,
+        };
+        ApiAnswer::read(response?, self.target.timeout).await
     }
 
     /// Renews the lease while the work runs.

@@ -4,72 +4,108 @@
 //! and the task settles when that is dropped. So no way out of a call can forget it.
 //!
 //! - [`task`]: the check, the renewals and the settlement; [`report`]: what the call has cost
-//! - [`tab`]: the side of the request, which watches the answer
+//! - [`tab`]: the side of the request, which watches the answer; [`read_on`]: the same after its client has left
+//! - [`quotas`]: what a request has taken without a lease
 //! - [`usage`]: the usage in the answers of language models; [`scanner`]: their JSON
 
+mod quotas;
+mod read_on;
 mod report;
 mod scanner;
 mod tab;
 mod task;
 mod usage;
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
 use axum::http::HeaderMap;
 use onceward_core::{
-    gates::{LimitSpec, Plan},
+    gates::{Found, LimitSpec, Plan},
     limits::{CheckItem, ItemResult, Metered, Mode, Refusal},
 };
 use onceward_http::problem::Problem;
 use onceward_shard::{CheckAnswer, CheckError, Checked, ServiceError};
 use onceward_trace::{Span, SpanKind};
+pub use quotas::TakenQuotas;
+use read_on::ReadOn;
 use report::Report;
 pub use tab::{Settlement, Tab};
 use task::Task;
-use tokio::{sync::oneshot, time::timeout};
+use tokio::{
+    sync::{Semaphore, oneshot},
+    time::timeout,
+};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::Instrument;
 
-use super::visit::{Visit, ask};
-use crate::bounds::{CALL_LEASE_MS, SETTLE_WAIT};
+use super::{
+    secret_id,
+    visit::{Visit, ask, limits_of},
+};
+use crate::{
+    Gateway,
+    bounds::{CALL_LEASE_MS, SETTLE_WAIT},
+};
 
 pub struct Leases {
     /// The policies that count slots. Their shards say so by refusing a check without a lease.
     slots: ArcSwap<BTreeSet<String>>,
     tasks: TaskTracker,
     stopping: CancellationToken,
+    /// The places for calls whose clients have left.
+    reading_on: Arc<Semaphore>,
+}
+
+/// What an admitted request has taken.
+#[derive(Default)]
+pub struct Taken {
+    pub leased: Option<(Tab, Settlement)>,
+    pub quotas: TakenQuotas,
 }
 
 impl Leases {
-    pub fn new(tasks: TaskTracker) -> Leases {
-        Leases { slots: ArcSwap::default(), tasks, stopping: CancellationToken::new() }
+    pub fn new(tasks: TaskTracker, reading_on_max: usize) -> Leases {
+        let reading_on = Arc::new(Semaphore::new(reading_on_max));
+        Leases { slots: ArcSwap::default(), tasks, stopping: CancellationToken::new(), reading_on }
     }
 
-    /// Checks the `limits` of a request, with a lease for each one that needs it. Their headers go to `told`.
+    /// Checks the limits of a request, with a lease for each one that needs it. Their headers go to `told`.
     pub async fn admit(
         &self,
         visit: &Visit<'_>,
-        limits: &[LimitSpec],
+        found: &Found<'_, '_>,
         plan: &Plan,
         told: &mut HeaderMap,
-    ) -> Result<Option<(Tab, Settlement)>, Problem> {
+    ) -> Result<Taken, Problem> {
         if plan.checks.is_empty() {
-            return Ok(None);
+            return Ok(Taken::default());
         }
+        let limits = limits_of(found, plan);
         let mut retries = limits.iter();
         loop {
-            let (checked, leased) = match limits.iter().any(|limit| self.is_leased(limit)) {
-                true => Box::pin(self.reserve(visit, limits, &plan.checks)).await,
-                false => (ask(visit.gateway, Mode::Enforce, &plan.checks, None).await, None),
+            let (checked, taken) = if limits.iter().any(|limit| self.is_leased(limit)) {
+                let read_on =
+                    ReadOn { time: Duration::from_millis(found.route.read_on_ms()), places: self.reading_on.clone() };
+                Box::pin(self.reserve(visit, limits, &plan.checks, read_on)).await
+            } else {
+                let checked = ask(visit.gateway, Mode::Enforce, &plan.checks, None).await;
+                let quotas =
+                    checked.as_ref().map(|answer| TakenQuotas::of(&plan.checks, answer, None)).unwrap_or_default();
+                (checked, Taken { leased: None, quotas })
             };
             match checked {
                 Err(CheckError::Refused(Refusal::NeedsLease { policy })) if retries.next().is_some() => {
                     self.learn(&policy, true);
                 }
-                checked => return visit.judge(Mode::Enforce, &plan.checks, checked, told).map(|()| leased),
+                checked => return visit.judge(Mode::Enforce, &plan.checks, checked, told).map(|()| taken),
             }
         }
+    }
+
+    /// Gives back what a request has taken that never reached the API. That goes on if the client stops waiting.
+    pub async fn give_back(&self, gateway: &Arc<Gateway>, quotas: TakenQuotas) {
+        let _ = timeout(SETTLE_WAIT, self.tasks.spawn(quotas.give_back(gateway.clone()))).await;
     }
 
     /// Settles the leases of the calls that are still running, because the node ends now.
@@ -97,18 +133,21 @@ impl Leases {
         visit: &Visit<'_>,
         limits: &[LimitSpec],
         checks: &[CheckItem],
-    ) -> (Checked, Option<(Tab, Settlement)>) {
+        read_on: ReadOn,
+    ) -> (Checked, Taken) {
         let mut items = checks.to_vec();
         for (item, limit) in items.iter_mut().zip(limits) {
             item.options.lease_us = self.is_leased(limit).then_some(CALL_LEASE_MS * 1_000);
         }
         let report = Arc::new(Report::new(&items, limits));
         let ended = self.stopping.child_token();
-        let mut tab = Tab::new(report.clone(), ended.clone());
+        let mut tab = Tab::new(report.clone(), ended.clone(), read_on);
         let ((tell, told), (settling, settled)) = (oneshot::channel(), oneshot::channel());
-        let task = Task::new(visit, report, ended.clone());
+        // A client could repeat the id of its request, so this one is the node's own.
+        let (request_id, asked) = (secret_id(), items.clone());
+        let task = Task::new(visit, request_id.clone(), report, ended.clone());
         let span = Span::part("lease", SpanKind::Internal);
-        self.tasks.spawn(async move { span.around(task.run(items, tell, settling)).await }.in_current_span());
+        self.tasks.spawn(async move { span.around(task.run(asked, tell, settling)).await }.in_current_span());
         // It is only dropped without an answer if it panicked.
         let checked: Checked = told.await.unwrap_or(Err(CheckError::Service(ServiceError::Unknown)));
         if let Ok(answer @ CheckAnswer { decision, .. }) = &checked
@@ -121,7 +160,9 @@ impl Leases {
                 }
             }
         }
-        (checked, Some((tab, Settlement::new(ended, settled))))
+        let quotas =
+            checked.as_ref().map(|answer| TakenQuotas::of(&items, answer, Some(request_id))).unwrap_or_default();
+        (checked, Taken { leased: Some((tab, Settlement::new(ended, settled))), quotas })
     }
 }
 

@@ -47,7 +47,7 @@ impl Report {
     }
 
     pub fn reads_body(&self) -> bool {
-        self.lines.iter().any(|(_, options)| options.settle.is_some_and(|source| source != CostSource::Header))
+        self.lines.iter().any(|(_, options)| options.reads_usage())
     }
 
     /// Returns each lease once, with this action.

@@ -4,7 +4,7 @@
 //! hide the usage.
 
 /// No member that matters lies deeper.
-const DEPTH_MAX: usize = 3;
+const DEPTH_MAX: usize = 5;
 /// No name or value that matters is longer.
 const TOKEN_BYTES_MAX: usize = 32;
 

@@ -19,10 +19,10 @@ use onceward_http::problem::Problem;
 use tokio::{sync::oneshot, time::timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::report::Report;
+use super::{read_on::ReadOn, report::Report};
 use crate::{
     bounds::{SETTLE_WAIT, STREAM_AFTER},
-    gates::apis::CallError,
+    gates::{apis::CallError, stream_usage::UsageAsked},
 };
 
 type Polled = Option<Result<Frame<Bytes>, axum::Error>>;
@@ -31,12 +31,17 @@ type Polled = Option<Result<Frame<Bytes>, axum::Error>>;
 pub struct Tab {
     report: Arc<Report>,
     pub(super) has_slot: bool,
+    /// `None` once the client has left.
+    read_on: Option<ReadOn>,
+    pub usage_asked: Option<UsageAsked>,
     _ends: DropGuard,
 }
 
+type Called = Result<Response, CallError>;
+
 impl Tab {
-    pub(super) fn new(report: Arc<Report>, ended: CancellationToken) -> Tab {
-        Tab { report, has_slot: false, _ends: ended.drop_guard() }
+    pub(super) fn new(report: Arc<Report>, ended: CancellationToken, read_on: ReadOn) -> Tab {
+        Tab { report, has_slot: false, read_on: Some(read_on), usage_asked: None, _ends: ended.drop_guard() }
     }
 
     /// Returns whether the cost is in the body of the answer.
@@ -45,25 +50,43 @@ impl Tab {
     }
 
     /// Makes the call. The answer keeps the tab for as long as the call needs its leases.
-    pub async fn watch(
-        tab: Option<Tab>,
-        call: impl Future<Output = Result<Response, CallError>>,
-    ) -> Result<Response, CallError> {
-        tab.iter().for_each(|tab| tab.report.seen().is_sent = true);
-        let answer = call.await;
-        let Some(tab) = tab else { return answer };
+    pub async fn watch(self, call: impl Future<Output = Called> + Send + 'static) -> Called {
+        self.report.seen().is_sent = true;
+        let mut waiting = Waiting(Some((self, call.boxed())));
+        let answer = waiting.0.as_mut().expect("it was just made").1.as_mut().await;
+        let (mut tab, _) = waiting.0.take().expect("only its drop takes it");
+        match (tab.usage_asked.take(), tab.follow(answer)?) {
+            (Some(asked), answer) => asked.answer(answer),
+            (None, answer) => Ok(answer),
+        }
+    }
+
+    fn follow(self, answer: Called) -> Called {
         let mut answer =
-            answer.inspect_err(|error| tab.report.seen().is_sent = !matches!(error, CallError::NotSent))?;
-        tab.report.seen().note_head(answer.status(), answer.headers());
-        let (reads_body, is_whole) = (tab.reads_body(), answer.body().is_end_stream());
-        tab.report.seen().is_whole = is_whole;
-        if answer.status() == StatusCode::SWITCHING_PROTOCOLS && tab.has_slot {
+            answer.inspect_err(|error| self.report.seen().is_sent = !matches!(error, CallError::NotSent))?;
+        self.report.seen().note_head(answer.status(), answer.headers());
+        let (reads_body, is_whole) = (self.reads_body(), answer.body().is_end_stream());
+        self.report.seen().is_whole = is_whole;
+        if answer.status() == StatusCode::SWITCHING_PROTOCOLS && self.has_slot {
             // The listener keeps the extensions until the tunnel closes.
-            answer.extensions_mut().insert(Arc::new(tab));
-        } else if !is_whole && (reads_body || tab.has_slot) {
-            answer = answer.map(|body| Body::new(Watched { body, tab: Some(tab), reads_body }));
+            answer.extensions_mut().insert(Arc::new(self));
+        } else if !is_whole && (reads_body || self.has_slot) {
+            answer = answer.map(|body| Body::new(Watched { body, tab: Some(self), reads_body }));
         }
         Ok(answer)
+    }
+}
+
+/// A call whose answer has not begun.
+struct Waiting(Option<(Tab, BoxFuture<'static, Called>)>);
+
+impl Drop for Waiting {
+    fn drop(&mut self) {
+        if let Some((mut tab, call)) = self.0.take()
+            && let Some(read_on) = tab.read_on.take()
+        {
+            read_on.spawn(async move { Some(tab.follow(call.await).ok()?.into_body()) });
+        }
     }
 }
 
@@ -72,6 +95,16 @@ struct Watched {
     body: Body,
     tab: Option<Tab>,
     reads_body: bool,
+}
+
+impl Drop for Watched {
+    fn drop(&mut self) {
+        if let Some(read_on) = self.tab.as_mut().and_then(|tab| tab.read_on.take()) {
+            let rest =
+                Watched { body: std::mem::take(&mut self.body), tab: self.tab.take(), reads_body: self.reads_body };
+            read_on.spawn(async { Some(Body::new(rest)) });
+        }
+    }
 }
 
 impl HttpBody for Watched {

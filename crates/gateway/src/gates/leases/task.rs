@@ -19,10 +19,7 @@ use super::report::Report;
 use crate::{
     Gateway,
     bounds::{CALL_LEASE_MS, REPEAT_FOR},
-    gates::{
-        secret_id,
-        visit::{Visit, ask},
-    },
+    gates::visit::{Visit, ask},
 };
 
 const DEADLINE: Duration = Duration::from_millis(DEADLINE_MS_MAX);
@@ -33,15 +30,13 @@ const PAUSE_MIN: Duration = Duration::from_millis(50);
 pub struct Task {
     gateway: Arc<Gateway>,
     gate: GateName,
-    /// A client could repeat the id of its request, so this one is the node's own.
     request_id: String,
     report: Arc<Report>,
     ended: CancellationToken,
 }
 
 impl Task {
-    pub fn new(visit: &Visit<'_>, report: Arc<Report>, ended: CancellationToken) -> Task {
-        let request_id = secret_id();
+    pub fn new(visit: &Visit<'_>, request_id: String, report: Arc<Report>, ended: CancellationToken) -> Task {
         Task { gateway: visit.gateway.clone(), gate: visit.gate.name.clone(), request_id, report, ended }
     }
 

@@ -1,7 +1,7 @@
 //! Reads the usage in the answers of OpenAI, Anthropic and Gemini, as JSON or as server-sent events, in whatever pieces they come.
 //!
 //! For each field, the last value that is not null counts. A later one may be smaller, because some servers lower `input_tokens`
-//! when they report their cache.
+//! when they report their cache. Anthropic lists steps like a compaction only in `iterations`, so their sum counts if it is more.
 
 use onceward_core::{gates::CostSource, limits::bounds::BURST_MAX};
 
@@ -64,6 +64,7 @@ pub struct UsageReader {
 #[derive(Clone, Copy, Default)]
 struct Said {
     fields: [Reading; FIELDS.len()],
+    iterations: Reading,
     is_last_event: bool,
 }
 
@@ -88,7 +89,12 @@ impl UsageReader {
 
     pub fn total(&self, source: CostSource) -> Reading {
         let fields = FIELDS.iter().zip(self.complete.fields).filter(|((of, _), _)| *of == source);
-        fields.fold(Reading::Missing, |total, (_, reading)| total.plus(reading))
+        let total = fields.fold(Reading::Missing, |total, (_, reading)| total.plus(reading));
+        match (total, self.complete.iterations) {
+            _ if source != CostSource::Anthropic => total,
+            (Reading::Cost(own), Reading::Cost(of_steps)) => Reading::Cost(own.max(of_steps)),
+            (_, of_steps) => total.plus(of_steps),
+        }
     }
 
     fn read_byte(&mut self, byte: u8) {
@@ -130,14 +136,23 @@ impl UsageReader {
 
 impl Said {
     fn note(&mut self, names: &[&[u8]], value: Value<'_>) {
-        let name = match (names, value) {
+        let members = match (names, value) {
             ([b"type"], Value::Text(kind)) => return self.is_last_event |= LAST_EVENTS.contains(&kind),
             (_, Value::Word(b"null")) => return,
-            ([b"usage" | b"usageMetadata", name] | [b"response" | b"message", b"usage", name], _) => name,
+            ([b"usage" | b"usageMetadata", members @ ..] | [b"response" | b"message", b"usage", members @ ..], _) => {
+                members
+            }
             _ => return,
         };
-        if let Some(at) = FIELDS.iter().position(|(_, field)| field == name) {
-            self.fields[at] = if let Value::Word(number) = value { Reading::of(number) } else { Reading::Invalid };
+        let field = |name: &[u8]| FIELDS.iter().position(|(_, field)| *field == name);
+        let reading = if let Value::Word(number) = value { Reading::of(number) } else { Reading::Invalid };
+        match members {
+            [b"iterations"] => self.iterations = Reading::Missing,
+            [b"iterations", b"", name] if field(name).is_some_and(|at| FIELDS[at].0 == CostSource::Anthropic) => {
+                self.iterations = self.iterations.plus(reading);
+            }
+            [name] => field(name).into_iter().for_each(|at| self.fields[at] = reading),
+            _ => {}
         }
     }
 }
@@ -199,6 +214,19 @@ mod tests {
                 assert_eq!(read(source, &text.replace('\n', newline)), (Cost(total), has_ended), "{text}");
             }
         }
+    }
+
+    #[test]
+    fn the_iterations_of_anthropic_count_once() {
+        let steps = r#"[{"type":"compaction","input_tokens":180000,"output_tokens":3500,"cache_creation":{"input_tokens":9}},{"input_tokens":23000,"output_tokens":1000}]"#;
+        let usage =
+            |steps: &str| format!(r#""usage":{{"input_tokens":23000,"iterations":{steps},"output_tokens":1000}}"#);
+        let [whole, none, empty] = [steps, "null", "[]"].map(|steps| format!("{{{}}}", usage(steps)));
+        let start = format!(r#"{{"message":{whole}}}"#);
+        for text in [&whole, &events(&[&start]), &events(&[&start, &whole, &none])] {
+            assert_eq!(read(Anthropic, text).0, Cost(207_500), "{text}");
+        }
+        assert_eq!([&none, &empty].map(|text| read(Anthropic, text).0), [Cost(24_000); 2]);
     }
 
     #[test]

@@ -85,7 +85,9 @@ async fn hand_on(gateway: &Gateway, inbox: &Inbox, event: InboxEvent) -> Result<
         gateway.apis.pass(&target, request_to(&Method::POST, &uri, headers, body)).await.map_err(
             |error| match error {
                 CallError::NotSent => "the upstream can't be reached; the node's log says why",
-                CallError::Lost | CallError::BrokenRequest => "the upstream didn't answer; the node's log says why",
+                CallError::Lost | CallError::BrokenRequest | CallError::Unmetered => {
+                    "the upstream didn't answer; the node's log says why"
+                }
             },
         )?;
     let ((head, mut body), mut kept) = (answer.into_parts(), BytesMut::new());

@@ -4,11 +4,11 @@ use std::{collections::BTreeSet, fmt::Display};
 
 use onceward_core::{
     gates::{
-        ANY_HOST, ANY_ORIGIN, CostSource, GateName, GateOptions, GateSpec, HostHeader, JwtKeys, JwtSpec, KeyTemplate,
-        KeyedSpec, LimitOptions, LimitSpec, Pattern, RouteSpec, Spelling, Timeouts,
+        ANY_HOST, ANY_ORIGIN, CostSource, Estimate, GateName, GateOptions, GateSpec, HostHeader, JwtKeys, JwtSpec,
+        KeyTemplate, KeyedSpec, LimitOptions, LimitSpec, Pattern, RouteSpec, Spelling, Timeouts, TokenOptions,
         bounds::{
-            CALL_MS_DEFAULT, CALL_MS_MAX, CALL_MS_MIN, COUNTS_MAX, EVENTS_MAX, HOSTS_MAX, LIMITS_MAX, METHODS_MAX,
-            ROUTES_MAX, UPSTREAMS_MAX,
+            CALL_MS_DEFAULT, CALL_MS_MAX, CALL_MS_MIN, COUNTS_MAX, ESTIMATE_PARTS_MAX, EVENTS_MAX, HOSTS_MAX,
+            LIMITS_MAX, METHODS_MAX, ROUTES_MAX, UPSTREAMS_MAX,
         },
     },
     idempotency::{OnLeaseExpiry, bounds::TTL_MS_DEFAULT},
@@ -22,7 +22,10 @@ use onceward_http::{
 use onceward_settings::origin;
 use utoipa::ToSchema;
 
-use super::receive::{ReceiveBody, Secrets};
+use super::{
+    identify::IdentifyBody,
+    receive::{ReceiveBody, Secrets},
+};
 use crate::gates::{apis::Apis, tokens::keys::KeySet};
 
 /// Web pages of more origins are rather a case for the API itself.
@@ -30,7 +33,7 @@ const ORIGINS_MAX: usize = 100;
 /// Statuses that can say that the API did nothing.
 const FREES_MAX: usize = 32;
 const SOURCES: &str = r#""header", "openai", "anthropic" or "gemini""#;
-const MILLISECONDS: &str = "a whole number of milliseconds";
+pub(super) const MILLISECONDS: &str = "a whole number of milliseconds";
 
 #[derive(ToSchema)]
 #[schema(as = GateRequest)]
@@ -53,6 +56,9 @@ pub struct GateBody {
     /// that an authenticating proxy writes. It must stay the same as long as the customer is the same.
     #[schema(value_type = String, required = false)]
     account: Field<String>,
+    /// Instead of `account`: the gate asks your API whose API key a request has.
+    #[schema(value_type = IdentifyBody, required = false)]
+    identify: Field<Object<IdentifyBody>>,
     /// Which JSON Web Tokens count.
     #[schema(value_type = JwtBody, required = false)]
     jwt: Field<Object<JwtBody>>,
@@ -128,6 +134,9 @@ pub struct RouteBody {
     /// How long the API may be silent within the body of its answer. Default: no limit; with a key, `idempotency.timeout_ms`.
     #[schema(value_type = u64, required = false, minimum = 100, maximum = 3_600_000)]
     idle_timeout_ms: Field<u64>,
+    /// How long a call with a slot or an estimate goes on after its client has left. Default: the route's `timeout_ms`.
+    #[schema(value_type = u64, required = false, minimum = 0, maximum = 3_600_000)]
+    read_on_ms: Field<u64>,
 }
 
 #[derive(ToSchema)]
@@ -137,7 +146,7 @@ pub struct LimitBody {
     policy: Field<String>,
     /// The key in the policy, as a template of `{account}`, `{client}`, `{method}`, `{route}`, `{path.NAME}`,
     /// `{header.NAME}`, `{query.NAME}`, `{cookie.NAME}`, `{body.NAME}` and `{claim.NAME}`. Filters: `{body.email|trim|lower}`,
-    /// `|hash`. `{claim.org.id}` and `{body.user.email}` are nested values. A missing part is replaced by the client's address.
+    /// `|hash`, `|credential`. `{claim.org.id}` and `{body.user.email}` are nested values. A missing part is replaced by the client's address.
     #[schema(value_type = String)]
     key: Field<String>,
     /// Default: 1. With `settle`, it is the estimate.
@@ -153,6 +162,26 @@ pub struct LimitBody {
     /// The cost is given back if the answer has none of these statuses. Default: all statuses count.
     #[schema(value_type = Vec<u16>, required = false, min_items = 1, max_items = 64)]
     counts: Field<Elements<u64, COUNTS_MAX>>,
+    /// With `settle`: the estimate comes from the request. A request that has none of its parts reserves `cost`.
+    #[schema(value_type = EstimateBody, required = false)]
+    estimate: Field<Object<EstimateBody>>,
+    /// With `openai`: the gate asks for the usage of a stream, and keeps it from a client that didn't. Default: true on paths that end
+    /// in `/completions`. Set it to false for a server that refuses `stream_options`.
+    #[schema(value_type = bool, required = false)]
+    include_usage: Field<bool>,
+}
+
+#[derive(ToSchema)]
+#[schema(as = GateEstimate)]
+pub struct EstimateBody {
+    /// Parts like `{body.max_tokens}`. The greatest of them counts, and anything but a positive number counts as `max`.
+    #[schema(value_type = Vec<String>, min_items = 1, max_items = 4)]
+    from: Field<Elements<String, ESTIMATE_PARTS_MAX>>,
+    /// Default: 1.
+    #[schema(value_type = u64, required = false, minimum = 1, maximum = 1_000_000_000_000_u64)]
+    min: Field<u64>,
+    #[schema(value_type = u64, minimum = 1, maximum = 1_000_000_000_000_u64)]
+    max: Field<u64>,
 }
 
 #[derive(ToSchema)]
@@ -194,7 +223,8 @@ object!(GateBody {
     name,
     revision,
     pending_nodes,
-    warnings
+    warnings,
+    identify
 });
 object!(JwtBody { jwks, jwks_url, issuer, audience });
 object!(RouteBody {
@@ -206,9 +236,11 @@ object!(RouteBody {
     receive,
     timeout_ms,
     connect_timeout_ms,
-    idle_timeout_ms
+    idle_timeout_ms,
+    read_on_ms
 });
-object!(LimitBody { policy, key, cost, plan, settle, counts });
+object!(LimitBody { policy, key, cost, plan, settle, counts, estimate, include_usage });
+object!(EstimateBody { from, min, max });
 object!(KeyedBody { required, on_lease_expiry, events, frees, timeout_ms, ttl_ms });
 
 /// Reads and checks the body of a write to the gate `name`.
@@ -245,7 +277,8 @@ pub fn parse(apis: &Apis, secrets: Secrets<'_>, name: &GateName, body: &[u8]) ->
     let routes = reader.objects(routes, "routes").into_iter().filter_map(|(at, route)| reader.route(&at, route));
     let routes = routes.collect();
     let upstream = servers.next();
-    let options = GateOptions { further_upstreams: servers.collect(), host_header };
+    let identify = reader.optional(body.identify, "identify", "an object").and_then(|it| reader.identify(apis, it));
+    let options = GateOptions { further_upstreams: servers.collect(), host_header, identify };
     let spec =
         upstream.map(|upstream| GateSpec { upstream, hosts, account, jwt, paths, cors_origins, routes, options });
     let spec = reader.validator.finish(spec)?;
@@ -394,6 +427,7 @@ impl Reader<'_> {
             response_ms: self.optional(route.timeout_ms, &path("timeout_ms"), MILLISECONDS),
             connect_ms: self.optional(route.connect_timeout_ms, &path("connect_timeout_ms"), MILLISECONDS),
             idle_ms: self.optional(route.idle_timeout_ms, &path("idle_timeout_ms"), MILLISECONDS),
+            read_on_ms: self.optional(route.read_on_ms, &path("read_on_ms"), MILLISECONDS),
         };
         let call_ms = timeouts.response_ms.map_or(CALL_MS_DEFAULT, |ms| ms.clamp(CALL_MS_MIN, CALL_MS_MAX));
         let keyed = self.optional(route.idempotency, &path("idempotency"), "an object");
@@ -441,7 +475,21 @@ impl Reader<'_> {
             self.validator.refuse(path("counts"), "must have a status; leave it out if all statuses count");
         }
         let counts = self.statuses(limit.counts, &path("counts"));
-        Some(LimitSpec { policy: policy?, key: key?, cost, options: LimitOptions { plan, settle, counts } })
+        let estimate = self.optional(limit.estimate, &path("estimate"), "an object with from and max");
+        let tokens = TokenOptions {
+            estimate: estimate.and_then(|estimate| self.estimate(&path("estimate"), estimate)),
+            include_usage: self.optional(limit.include_usage, &path("include_usage"), "true or false"),
+        };
+        Some(LimitSpec { policy: policy?, key: key?, cost, options: LimitOptions { plan, settle, counts, tokens } })
+    }
+
+    fn estimate(&mut self, at: &str, estimate: Object<EstimateBody>) -> Option<Estimate> {
+        let estimate = self.validator.object(estimate, format_args!("{at}."));
+        let path = |name: &str| format!("{at}.{name}");
+        let from = self.texts(estimate.from, &path("from"), "a list like [\"{body.max_tokens}\"]");
+        let from = from.iter().filter_map(|text| self.read(&path("from"), KeyTemplate::parse(text))).collect();
+        let min = self.optional(estimate.min, &path("min"), "a whole number").unwrap_or(1);
+        Some(Estimate { from, min, max: self.required(estimate.max, &path("max"), "a whole number")? })
     }
 
     fn statuses<const MAX: usize>(&mut self, field: Field<Elements<u64, MAX>>, at: &str) -> Vec<u16> {

@@ -3,6 +3,7 @@
 pub mod auth;
 pub mod body;
 pub mod explain;
+mod identify;
 pub mod inboxes;
 mod policies;
 pub mod receive;

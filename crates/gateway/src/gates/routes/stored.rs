@@ -1,13 +1,16 @@
 //! A stored gate as JSON, with what its owner should know about it.
 
 use onceward_core::{
-    gates::{CostSource, GateSpec, HostHeader, JwtKeys, JwtSpec, LimitSpec, RouteSpec, Spelling},
+    gates::{CostSource, Estimate, GateSpec, HostHeader, JwtKeys, JwtSpec, LimitSpec, RouteSpec, Spelling},
     idempotency::OnLeaseExpiry,
 };
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::receive::{Masks, ReceiveOut};
+use super::{
+    identify::IdentifyOut,
+    receive::{Masks, ReceiveOut},
+};
 use crate::gates::tokens::keys::KeySet;
 
 /// Says what a gate does that is probably not meant. Each warning is a sentence.
@@ -38,6 +41,8 @@ pub struct GateAnswerBody {
     hosts: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     account: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    identify: Option<IdentifyOut>,
     #[serde(skip_serializing_if = "Option::is_none")]
     jwt: Option<JwtOut>,
     paths: &'static str,
@@ -83,6 +88,8 @@ pub struct RouteOut {
     connect_timeout_ms: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     idle_timeout_ms: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    read_on_ms: Option<u64>,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -97,6 +104,18 @@ pub struct LimitOut {
     settle: Option<&'static str>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     counts: Vec<u16>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    estimate: Option<EstimateOut>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    include_usage: Option<bool>,
+}
+
+#[derive(Serialize, ToSchema)]
+#[schema(as = GateEstimateOut)]
+pub struct EstimateOut {
+    from: Vec<String>,
+    min: u64,
+    max: u64,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -125,6 +144,7 @@ impl GateAnswerBody {
             host_header: (spec.options.host_header == HostHeader::Upstream).then_some("upstream"),
             hosts: spec.hosts,
             account: spec.account.map(String::from),
+            identify: spec.options.identify.map(IdentifyOut::from),
             jwt: spec.jwt.map(|jwt| {
                 let (jwks, jwks_url) = match jwt.keys {
                     JwtKeys::Given(keys) => (serde_json::from_str(&keys).ok(), None),
@@ -152,6 +172,12 @@ impl RouteOut {
             plan: limit.options.plan.map(String::from),
             settle: limit.options.settle.map(CostSource::as_str),
             counts: limit.options.counts,
+            estimate: limit.options.tokens.estimate.map(|Estimate { from, min, max }| EstimateOut {
+                from: from.into_iter().map(String::from).collect(),
+                min,
+                max,
+            }),
+            include_usage: limit.options.tokens.include_usage,
         };
         RouteOut {
             path: route.path.into(),
@@ -173,6 +199,7 @@ impl RouteOut {
             timeout_ms: route.timeouts.response_ms,
             connect_timeout_ms: route.timeouts.connect_ms,
             idle_timeout_ms: route.timeouts.idle_ms,
+            read_on_ms: route.timeouts.read_on_ms,
         }
     }
 }

@@ -28,8 +28,8 @@ use onceward_core::{
     },
     layout::{Layout, Order, OrderRefusal},
     limits::{
-        CreditCommand, Decision, ItemResult, Policy, PolicyName, PolicySpec, RefundCommand, RefundReply, ResetCommand,
-        ResetReply,
+        Decision, GiveBackCommand, ItemResult, Policy, PolicyName, PolicySpec, RefundCommand, RefundReply,
+        ResetCommand, ResetReply,
     },
     system::{Domain, Gate, GateSet, GatesHead, NodeRecord, NodeReply, ReplaceState},
     webhooks::{AppView, Page, PageIn, RecordOutcomes, ValidatedTypes, WebhookAnswer, WebhookQuery, WebhookReply},
@@ -174,8 +174,8 @@ impl Service for Fake {
         self.call(format!("{command:?}"), deadline, |script| script.refund.clone())
     }
 
-    fn credit(&self, command: CreditCommand, deadline: Instant) -> Served<'_, RefundReply> {
-        let reply = self.0.lock().unwrap().shards.credit(command);
+    fn give_back(&self, command: GiveBackCommand, deadline: Instant) -> Served<'_, RefundReply> {
+        let reply = self.0.lock().unwrap().shards.give_back(command);
         self.call("credit".to_owned(), deadline, |_| Ok(reply))
     }
 
@@ -197,6 +197,15 @@ impl Service for Fake {
         command: onceward_core::limits::AssignCommand,
         deadline: Instant,
     ) -> Served<'_, Option<onceward_core::limits::Refusal>> {
+        self.call(format!("{command:?}"), deadline, |_| Err(ServiceError::Unknown))
+    }
+
+    fn add_credits(
+        &self,
+        _: onceward_core::cluster::ShardId,
+        command: onceward_core::limits::AddCredits,
+        deadline: Instant,
+    ) -> Served<'_, onceward_core::limits::CreditsReply> {
         self.call(format!("{command:?}"), deadline, |_| Err(ServiceError::Unknown))
     }
 

@@ -8,7 +8,7 @@ use onceward_core::{
     codec,
     command::{Command, EntryBatch, Reply},
     format::Format,
-    limits::{CheckCommand, CheckItem, CheckReply, CreditCommand, Mode, PeekQuery, RefundReply},
+    limits::{CheckCommand, CheckItem, CheckReply, GiveBackCommand, Mode, PeekQuery, RefundReply},
     machine::Machine,
     query::{Answer, Query, answer},
     rows::{ReadRows, Row, Rows, RowsError, Table},
@@ -153,8 +153,8 @@ impl Shards {
         super::answer(decision.results)
     }
 
-    pub fn credit(&mut self, command: CreditCommand) -> RefundReply {
-        let Reply::Refund(reply) = self.apply(false, Command::Credit(command)) else { panic!() };
+    pub fn give_back(&mut self, command: GiveBackCommand) -> RefundReply {
+        let Reply::Refund(reply) = self.apply(false, Command::GiveBack(command)) else { panic!() };
         reply
     }
 

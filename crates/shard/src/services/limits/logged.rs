@@ -370,7 +370,7 @@ impl Run {
             {
                 return Err(CheckError::Refused(Refusal::NeedsLease { policy: item.policy.clone() }));
             }
-            if cost > burst && policy.spec.plans.is_empty() {
+            if policy.spec.never_admits(&terms, cost) {
                 let (policy, key) = (item.policy.clone(), item.key.clone());
                 return Err(CheckError::Refused(Refusal::CostExceedsBurst { policy, key, cost, burst }));
             }

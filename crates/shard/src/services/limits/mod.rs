@@ -27,8 +27,7 @@ use onceward_core::{
     cluster::ShardId,
     format::Capability,
     limits::{
-        Allowance, AssignCommand, CheckItem, Decision, Escrow, Mode, Others, Policy, RefundCommand, RefundReply,
-        Refusal,
+        Allowance, CheckItem, Decision, Escrow, Mode, Others, Policy, RefundCommand, RefundReply, Refusal,
         bounds::{CHECKS_MAX, TIMEOUT_MS_MAX},
     },
     operation::Operation,
@@ -166,7 +165,7 @@ impl Limits {
         let results = items.iter().zip(&answer.decision.results).zip(&answer.degraded);
         // The policy alone decides about exempt and blocked keys.
         for ((item, result), _) in
-            results.filter(|((_, it), degraded)| degraded.is_none() && !it.exempt && it.limit > 0)
+            results.filter(|((_, it), degraded)| degraded.is_none() && !it.exempt && !it.is_denied_by_policy())
         {
             self.local.note(item, result);
         }
@@ -201,18 +200,21 @@ impl Limits {
         }
     }
 
-    pub(crate) async fn assign(
+    /// Sends a command. If its shard refuses it for lack of a date, this sets the date and sends it again.
+    pub(crate) async fn submit_with_date<O: Operation + Clone>(
         &self,
         shard: ShardId,
-        command: &AssignCommand,
+        command: &O,
+        refusal: impl Fn(&O::Reply) -> Option<&Refusal>,
         deadline: Instant,
-    ) -> Result<Option<Refusal>, ServiceError> {
+    ) -> Result<O::Reply, ServiceError> {
         let submit = || async { self.router.submit(shard, command.clone(), deadline).await.into_result() };
-        match submit().await? {
-            Some(Refusal::NoDate { time_zone }) if date::set(&self.router, shard, &time_zone, deadline).await => {
+        let reply = submit().await?;
+        match refusal(&reply) {
+            Some(Refusal::NoDate { time_zone }) if date::set(&self.router, shard, time_zone, deadline).await => {
                 submit().await
             }
-            refusal => Ok(refusal),
+            _ => Ok(reply),
         }
     }
 

@@ -16,7 +16,7 @@ use crate::{
         customers::{NO_PLAN, Usage},
     },
     page::{
-        icon, query,
+        history, icon, query,
         text::{instant_in, sentence, time},
         ui::{self, Dialog, Tone, badge},
         usage::Meter,
@@ -77,6 +77,7 @@ impl CustomerPage<'_> {
                 }))
             }
             (part("Usage", &self.usage, |usage| (html! {}, self.usage(usage))))
+            (history::cards(self.usage.iter().flatten().flat_map(|usage| &usage.policies).flat_map(|(_, meter)| meter)))
             (part("Endpoints", &self.application, |found| endpoints(found.as_ref())))
             (part("Idempotency keys", &self.keys, |(records, has_more)| keys(records, *has_more)))
         }

@@ -13,7 +13,7 @@ use crate::{
         Form, icon,
         text::{count, number, percent},
         ui::{self, Tone},
-        usage::{Meter, default_limit, kind, limit_text},
+        usage::{Meter, kind, limit_text, plan_text},
     },
 };
 
@@ -85,9 +85,9 @@ impl PolicyPage<'_> {
             table.compact {
                 thead { tr { th { "Plan" } th { "Limit" } } }
                 tbody {
-                    tr { td { "Default" } td { (limit_text(spec, default_limit(spec))) } }
-                    @for (plan, limit) in &spec.plans {
-                        tr { td { (ui::badge(Tone::Info, plan)) } td { (limit_text(spec, *limit)) } }
+                    tr { td { "Default" } td { (plan_text(spec, None)) } }
+                    @for plan in spec.plans.keys() {
+                        tr { td { (ui::badge(Tone::Info, plan)) } td { (plan_text(spec, Some(plan))) } }
                     }
                 }
             }

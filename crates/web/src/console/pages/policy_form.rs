@@ -72,11 +72,13 @@ pub fn fields(form: &Form, is_new: bool) -> Markup {
         div.fields.default-limit {
             div.not-for-slots { (field("rate", "Rate", "Like 100/s, 5000/15min or 100000/month.")) }
             div.for-bucket { (field("burst", "Burst", "Default: the rate's amount.")) }
+            div.for-calendar { (field("overage", "Overage", "Units beyond the quota, or unlimited.")) }
             div.for-slots { (field("limit", "Concurrent requests", "The slots that each key has.")) }
         }
         div.fields.for-calendar {
             (field("time_zone", "Time zone", "Like Europe/Berlin. Default: UTC."))
             (field("notify_at", "Notify at", "Percentages for a webhook, like 80, 100."))
+            (field("keep_periods", "Periods to keep", "Keeps each key's count for invoices, like 12. Default: none."))
         }
         (plan_rows(form))
         details.fold open[!is_new] {
@@ -105,12 +107,13 @@ fn plan_rows(form: &Form) -> Markup {
     html! {
         fieldset.field aria-describedby="plans-hint" {
             legend { "Plans" }
-            @for (at, [name, limit, burst]) in plans(form).chain([[""; 3]; NEW_PLANS]).enumerate() {
+            @for (at, [name, limit, burst, overage]) in plans(form).chain([[""; 4]; NEW_PLANS]).enumerate() {
                 @let label = |what: &str| format!("{what} of plan {}", at + 1);
                 div.row {
                     input name="plan_name" value=(name) placeholder="Name" aria-label=(label("Name")) spellcheck="false";
                     input name="plan_limit" value=(limit) placeholder="Limit" aria-label=(label("Limit")) spellcheck="false";
                     input.for-bucket name="plan_burst" value=(burst) placeholder="Burst" aria-label=(label("Burst")) inputmode="numeric";
+                    input.for-calendar name="plan_overage" value=(overage) placeholder="Overage" aria-label=(label("Overage")) spellcheck="false";
                 }
             }
             p.hint #plans-hint { "Write a limit like the default one, or deny. Clear a row to remove its plan. Saving adds empty rows." }

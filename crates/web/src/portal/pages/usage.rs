@@ -2,7 +2,7 @@
 
 use maud::{Markup, html};
 
-use crate::page::{icon, ui, usage::Meter};
+use crate::page::{history, icon, ui, usage::Meter};
 
 pub fn content(meters: &[Meter]) -> Markup {
     html! {
@@ -14,5 +14,6 @@ pub fn content(meters: &[Meter]) -> Markup {
                 div.meters { @for meter in meters { (meter.show(&meter.usage.policy, "")) } }
             }
         }))
+        (history::cards(meters))
     }
 }

@@ -4,8 +4,9 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::History;
 use crate::format::{Capability, Format};
+use crate::limits::bounds::LATE_SETTLE_US;
 use crate::limits::counter::{Quota, Schedule, SetBack};
-use crate::limits::policy::{Period, Zone};
+use crate::limits::policy::{Period, PeriodUnit, Zone};
 use crate::{codec, rows::RowsError};
 
 /// The bounds of a period differ by less than this between any two zones.
@@ -31,7 +32,8 @@ impl Quota {
         if has_risen {
             let Some(zone) = zone()? else { return Ok(false) };
             let revision = schedule.of.chain.revision();
-            self.history = Some(History { revision, carried: Vec::new(), set_backs: set_back.count });
+            self.history = Some(History { revision, set_backs: set_back.count, ..History::default() });
+            self.begin_books(schedule, schedule.calendar.unit, revision);
             let reached_s = self.follow_edits(schedule, set_back, &zone);
             self.move_to_date(schedule, &zone, reached_s, true);
         }
@@ -53,7 +55,7 @@ impl Quota {
             }
             // Newer data on the zone may move the end of a period, which renews nothing.
             if date_ms >= self.period.end_ms {
-                self.begin_period(period.number, of.terms(self.plan.as_deref()).burst(), now);
+                self.begin_period(period.number, of.terms(self.plan.as_deref()).limit(), now);
             }
             (self.schedule, self.period) = (schedule, period);
         }
@@ -61,15 +63,33 @@ impl Quota {
     }
 
     /// Gives a row of format 3 a history, if its period is one of the unit that the policy had when its shard rose.
-    fn adopt(&mut self, Schedule { of, calendar, anchor, .. }: Schedule<'_>) -> bool {
-        let unit = of.chain.quota_edits().first().map_or(calendar.unit, |edit| edit.former_unit);
-        let (own, utc) = (self.period, Zone { name: String::new(), first_offset_s: 0, changes: Vec::new() });
+    fn adopt(&mut self, schedule: Schedule<'_>) -> bool {
+        let (Schedule { of, calendar, anchor, .. }, first_edit) = (schedule, schedule.of.chain.quota_edits().first());
+        let unit = first_edit.map_or(calendar.unit, |edit| edit.former_unit);
+        let (own, utc) = (self.period, Zone::fixed(0));
         let is_near = |other: Period| {
             own.start_ms.abs_diff(other.start_ms).max(own.end_ms.abs_diff(other.end_ms)) < ZONES_APART_MS
         };
         let near = unit.period(&utc, anchor, own.start_ms).number;
         let fits = own.number.abs_diff(near) <= 1 && is_near(unit.numbered(&utc, anchor, own.number));
         self.history = fits.then(History::default);
+        if fits {
+            self.begin_books(schedule, unit, first_edit.map_or(of.chain.revision(), |edit| edit.revision - 1));
+        }
         fits
+    }
+
+    /// The count that format 3 has left is the first charge of its period. The row doesn't know all leases that can still be settled.
+    fn begin_books(&mut self, Schedule { of, anchor, now, .. }: Schedule<'_>, unit: PeriodUnit, revision: u64) {
+        let (charged, limit) = (self.taken, of.chain.limit_under(of.key, self.plan.as_deref(), revision));
+        let settled_by = self.ledger.reserved.last_end().unwrap_or(now).plus_us(LATE_SETTLE_US);
+        self.note_told(self.told, limit);
+        self.read.calendar = Some((unit, anchor));
+        if charged > 0
+            && let Some(tally) = self.begin_tally()
+        {
+            (tally.count.charged, tally.count.limit) = (charged, limit);
+            tally.stay_open_until(settled_by);
+        }
     }
 }

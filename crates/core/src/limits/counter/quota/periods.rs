@@ -7,7 +7,7 @@
 use super::Reading;
 use crate::limits::bounds::CARRIED_DEBTS_MAX;
 use crate::limits::counter::{Quota, SetBack, ShardDate, Subject};
-use crate::limits::policy::{Anchor, Calendar, Zone};
+use crate::limits::policy::{Anchor, Calendar, PeriodUnit, Zone};
 use crate::rows::{ReadRows, RowsError, read};
 use crate::{codec::keys, time::ShardTime};
 
@@ -27,9 +27,11 @@ impl Quota {
     pub(crate) fn catch_up(&mut self, schedule: Schedule<'_>, has_new_anchor: bool) -> Result<(), RowsError> {
         let Schedule { calendar, rows, now, .. } = schedule;
         self.ledger.lapse(now);
+        self.books.tallies.iter_mut().for_each(|tally| tally.lapse(now));
         let Some(date) = ShardDate::of(rows)? else { return Ok(()) };
         let date_ms = date.now_ms(now);
         self.read = Reading { date_ms, ..Reading::default() };
+        self.books.credits.forget_expired(date_ms);
         let zone = || read::<Zone>(rows, &keys::zone(&calendar.time_zone));
         let set_back = date.set_back.unwrap_or_default();
         if self.history.is_none() && !self.begin_history(schedule, date_ms, set_back, zone)? {
@@ -47,9 +49,12 @@ impl Quota {
             date: Some(date),
             date_ms,
             thresholds: calendar.notify_at.iter().fold(0, |bits, &percent| bits | 1 << percent.min(100)),
-            longest_period_ms: calendar.unit.longest_ms(),
+            calendar: Some((calendar.unit, schedule.anchor)),
+            overage_cap: 0,
             has_lagged,
+            edited_ms: 0,
         };
+        self.read_overage(schedule.of);
         Ok(())
     }
 
@@ -61,7 +66,8 @@ impl Quota {
         let next_edit = edits.iter().find(|edit| edit.revision > set_back.revision);
         let back_to_s = next_edit.map_or_else(|| zone.reached_local_s(set_back.to_ms), |edit| edit.set_back_s);
         let unit_at = |at: usize| edits.get(at).map_or(calendar.unit, |edit| edit.former_unit);
-        if std::mem::replace(&mut history.set_backs, set_back.count) != set_back.count {
+        let mut has_moved = std::mem::replace(&mut history.set_backs, set_back.count) != set_back.count;
+        if has_moved {
             let unit = unit_at(edits.partition_point(|edit| edit.revision <= followed));
             self.period.number = self.period.number.min(unit.number_at(anchor, back_to_s));
         }
@@ -70,8 +76,13 @@ impl Quota {
             let local_s = if edit.revision <= set_back.revision { edit.local_s.min(back_to_s) } else { edit.local_s };
             let local_s = *reached_s.insert(reached_s.map_or(local_s, |before: i64| before.max(local_s)));
             if edit.revision > followed {
+                if std::mem::replace(&mut has_moved, true) {
+                    self.move_tally(edit.former_unit, &Zone::fixed(edit.former_offset_s), anchor);
+                }
                 let limit = of.chain.limit_under(of.key, self.plan.as_deref(), edit.revision - 1);
                 self.begin_period(edit.former_unit.number_at(anchor, local_s), limit, now);
+                let edited_s = local_s.min(edit.local_s).saturating_sub(edit.former_offset_s.into());
+                self.read.edited_ms = u64::try_from(edited_s).map_or(0, |s| (s + 1).saturating_mul(1_000));
                 if unit_at(at + 1) != edit.former_unit {
                     self.period.number = unit_at(at + 1).number_at(anchor, local_s);
                 }
@@ -94,9 +105,20 @@ impl Quota {
         if keeps_count {
             self.period.number = number;
         }
-        self.begin_period(number, of.terms(self.plan.as_deref()).burst(), now);
+        self.move_tally(unit, zone, anchor);
+        self.begin_period(number, of.terms(self.plan.as_deref()).limit(), now);
         // Only a damaged row is further ahead than newer data on the zone can explain.
         self.period = unit.numbered(zone, anchor, self.period.number.min(number + 1));
+    }
+
+    /// Gives the tally the end that the present period has in this calendar. If an edit has moved that into the past, it ends the period.
+    fn move_tally(&mut self, unit: PeriodUnit, zone: &Zone, anchor: Option<Anchor>) {
+        if let Some(tally) = self.books.present() {
+            let number = unit.bounded(anchor, self.period.number);
+            let mut period = unit.numbered(zone, anchor, number);
+            period.end_ms = period.end_ms.max(self.read.edited_ms);
+            tally.follow((unit, period, unit.last_day(anchor, number)));
+        }
     }
 
     /// Renews the count if this period is a later one. Each period that ends pays `limit` of the debt.
@@ -104,6 +126,8 @@ impl Quota {
         let Ok(passed @ 1..) = u64::try_from(number.saturating_sub(self.period.number)) else { return };
         let debt = self.debt(limit).saturating_sub(limit.saturating_mul(passed - 1));
         let (epoch, mut carried) = (self.epoch, self.history.as_ref().map(|it| it.carried.clone()).unwrap_or_default());
+        self.books.present().into_iter().for_each(|tally| tally.has_ended = true);
+        self.history.iter_mut().for_each(|history| history.told_under.clear());
         self.reset(now);
         (self.taken, self.debt, self.told, self.period.number) = (debt, debt.saturating_sub(limit), 0, number);
         if let Some(history) = self.history.as_mut().filter(|_| debt > 0) {

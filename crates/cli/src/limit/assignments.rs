@@ -23,7 +23,7 @@ use crate::{
 const PAGE_LENGTH: u32 = 1_000;
 
 #[derive(Args)]
-pub struct ExportArgs {
+pub struct AssignmentsArgs {
     policy: String,
     /// Prints JSON lines instead of CSV.
     #[arg(long)]
@@ -42,7 +42,7 @@ struct Listed {
     anchor: Option<String>,
 }
 
-pub async fn run(ExportArgs { policy, json, target }: ExportArgs) -> Result<ExitCode, Failure> {
+pub async fn run(AssignmentsArgs { policy, json, target }: AssignmentsArgs) -> Result<ExitCode, Failure> {
     let client = target.client()?;
     let first = || Question::get(&["v1", "policies", &policy, "assignments"]).query("limit", PAGE_LENGTH);
     let answer = client.ask(&first()).await?.succeeded();
@@ -65,15 +65,9 @@ pub async fn run(ExportArgs { policy, json, target }: ExportArgs) -> Result<Exit
 }
 
 impl Listed {
-    /// CSV has no escapes, so only a terminal gets them. A file gets the exact key.
     fn csv(&self, is_terminal: bool) -> String {
-        let is_special =
-            |letter: char| letter.is_control() || letter.is_whitespace() || ",;\"\u{feff}".contains(letter);
-        let cell = spreadsheet::cell_of(&self.key);
-        let key = if cell.contains(is_special) { format!("\"{}\"", cell.replace('"', "\"\"")) } else { cell };
         let [plan, anchor] = [&self.plan, &self.anchor].map(|field| field.as_deref().unwrap_or_default());
-        let line = format!("{key},{plan},{anchor}");
-        if is_terminal { escape::line(&line) } else { line }
+        spreadsheet::line(&self.key, &format!("{plan},{anchor}"), is_terminal)
     }
 }
 

@@ -1,0 +1,122 @@
+//! `POST /v1/limits/{policy}/{key}/credits`: adds prepaid units to a key.
+
+use axum::{Json, extract::State, http::StatusCode};
+use onceward_core::{
+    format::Capability,
+    limits::{
+        AddCredits, CreditsRefusal, CreditsReply, Policy, ResetCommand,
+        bounds::{BURST_MAX, CREDIT_EXPIRIES_MAX},
+    },
+};
+use onceward_http::{
+    audit,
+    call::{Deadline, JsonBody, PathSegments},
+    json::{Field, Validator, object, read_object, shown},
+    openapi::{NotApplied, SafeToRepeat},
+    problem::{Code, Problem},
+};
+use onceward_shard::zones;
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use super::{cost, reset, shard_of};
+use crate::{App, policies, webhooks::call::check_format};
+
+/// The ids of payments are longer than those of requests: Stripe's have up to 255 characters.
+const ID_BYTES_MAX: usize = 255;
+
+#[derive(ToSchema)]
+#[schema(as = CreditsRequest)]
+pub struct CreditsBody {
+    /// Names the purchase, like the id of its payment. An id adds credits to a key only once, for as long as the policy exists.
+    #[schema(value_type = String, min_length = 1, max_length = 255)]
+    id: Field<String>,
+    #[schema(value_type = u64, minimum = 1, maximum = 1_000_000_000_000_u64)]
+    amount: Field<u64>,
+    /// What is left of them is lost at this time. Like `2027-01-31T00:00:00Z`, or `2027-01-31` for the start of that day in the policy's
+    /// time zone. Default: never.
+    #[schema(value_type = Option<String>, required = false)]
+    expires_at: Field<String>,
+}
+
+object!(CreditsBody { id, amount, expires_at });
+
+#[derive(Serialize, ToSchema)]
+#[schema(as = Credits)]
+pub struct CreditsAnswerBody {
+    /// All prepaid units that the key has now.
+    credits: u64,
+}
+
+fn command(policy: &Policy, key: String, body: &[u8]) -> Result<AddCredits, Problem> {
+    const EXPIRY: &str = "an instant like \"2027-01-31T00:00:00Z\" or a date like \"2027-01-31\", from 1970 to 8999";
+    let mut validator = Validator::default();
+    let body: CreditsBody = read_object(body, &mut validator)?;
+    let zone = &policy.spec.kind.calendar().ok_or_else(|| refused(CreditsRefusal::NoQuota))?.time_zone;
+    let id = validator.text(body.id, || "id".to_owned(), ID_BYTES_MAX, "a string of 1 to 255 bytes");
+    let units = cost(&mut validator, body.amount, || "amount".to_owned(), 1, "a whole number from 1 to 1000000000000");
+    let expires_ms = validator.nullable(body.expires_at, || "expires_at".to_owned(), EXPIRY).and_then(|text| {
+        let read = zones::anchor(text.trim(), zone);
+        if read.is_none() {
+            validator.refuse("expires_at", format!("must be {EXPIRY}, not {:?}", shown(&text)));
+        }
+        Some(read?.wall_ms)
+    });
+    let policy = policy.name.to_string();
+    validator.finish(id.zip(units).map(|(id, units)| AddCredits { policy, key, id, units, expires_ms }))
+}
+
+fn refused(refusal: CreditsRefusal) -> Problem {
+    let (code, detail) = match refusal {
+        CreditsRefusal::NoQuota => (Code::Conflict, "only a policy with the algorithm calendar has credits".to_owned()),
+        CreditsRefusal::IdReused => (
+            Code::FingerprintMismatch,
+            "this id has added credits with another amount or expiry to this key".to_owned(),
+        ),
+        CreditsRefusal::Expired => (Code::InvalidRequest, "expires_at must be in the future".to_owned()),
+        CreditsRefusal::TooMany => (Code::LimitReached, format!("a key has at most {BURST_MAX} credits")),
+        CreditsRefusal::TooManyExpiries => (
+            Code::LimitReached,
+            format!("the credits of a key expire at {CREDIT_EXPIRIES_MAX} different times at most"),
+        ),
+    };
+    Problem::new(code, format!("{detail}; nothing was added"))
+}
+
+/// Adds prepaid units to a key of a quota.
+///
+/// They pay a debt at once, and otherwise what the key uses beyond its allowance. Those that expire first are spent first.
+#[utoipa::path(
+    post, path = "/v1/limits/{policy}/{key}/credits", tag = "limits", request_body = CreditsBody,
+    params(("policy" = String, Path), ("key" = String, Path, description = "percent-encoded")),
+    responses(
+        (status = 200, description = "this id had added them before", body = CreditsAnswerBody),
+        (status = 201, description = "added", body = CreditsAnswerBody),
+        (status = 400, description = "invalid_request, or limit_reached: the key has too many credits or times of expiry"),
+        (status = 404, description = "not_found: no such policy"),
+        (status = 409, description = "conflict: the policy is no calendar"),
+        (status = 422, description = "fingerprint_mismatch: this id has added other credits"),
+        NotApplied,
+        SafeToRepeat,
+    )
+)]
+pub async fn add_credits(
+    State(app): State<App>,
+    Deadline(deadline): Deadline,
+    PathSegments((policy, key)): PathSegments<(String, String)>,
+    JsonBody(body): JsonBody,
+) -> Result<(StatusCode, Json<CreditsAnswerBody>), Problem> {
+    let ResetCommand { policy, key } = reset::command(policy, key)?;
+    let policy = policies::stored(&app, &policy, deadline).await?;
+    let command = command(&policy, key, &body)?;
+    check_format(&app, "credits", Capability::Billing.format())?;
+    audit::about("id", &command.id);
+    audit::about("amount", &command.units.to_string());
+    match app.service.add_credits(shard_of(&app, &policy, &command.key), command, deadline).await? {
+        CreditsReply::Added { credits, is_new } => {
+            Ok((if is_new { StatusCode::CREATED } else { StatusCode::OK }, Json(CreditsAnswerBody { credits })))
+        }
+        CreditsReply::NotAdded(refusal) => Err(refused(refusal)),
+        CreditsReply::Refused(refusal) => Err(refusal.into()),
+    }
+}

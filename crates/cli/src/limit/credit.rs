@@ -1,0 +1,52 @@
+//! `onceward limit credit`: adds prepaid units to a key.
+
+use std::process::ExitCode;
+
+use clap::Args;
+use serde::Deserialize;
+use serde_json::json;
+
+use crate::{
+    client::Question,
+    escape,
+    failure::Failure,
+    output::{Format, counted},
+    policy,
+    target::Target,
+};
+
+#[derive(Args)]
+pub struct CreditArgs {
+    policy: String,
+    key: String,
+    /// How many units to add.
+    amount: u64,
+    /// Names the purchase, like the id of its payment. Repeating it adds nothing.
+    #[arg(long)]
+    id: String,
+    /// What is left is lost at this time, such as 2027-01-31 in the policy's zone or 2027-01-31T00:00:00Z. Default: never.
+    #[arg(long, value_name = "DATE")]
+    expires: Option<String>,
+    #[command(flatten)]
+    format: Format,
+    #[command(flatten)]
+    target: Target,
+}
+
+#[derive(Deserialize)]
+struct Added {
+    credits: u64,
+}
+
+pub async fn run(
+    CreditArgs { policy, key, amount, id, expires, format, target }: CreditArgs,
+) -> Result<ExitCode, Failure> {
+    let body = json!({ "id": id, "amount": amount, "expires_at": expires });
+    let answer = target.client()?.insist(&Question::post(&["v1", "limits", &policy, &key, "credits"], body)).await?;
+    let answer = answer.succeeded().map_err(|failure| failure.advise("not_found", policy::unknown(&policy)))?;
+    let done = if answer.status == 201 { "added" } else { "this id has already added" };
+    let Added { credits } = answer.parse()?;
+    format
+        .print(&answer, &format!("{done} {}; {} has {credits} now", counted(amount, "credit"), escape::line(&key)))?;
+    Ok(ExitCode::SUCCESS)
+}

@@ -1,0 +1,137 @@
+//! Reads what keys were charged in the periods of a quota.
+
+use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::codec::keys::{self, PeriodKey};
+use crate::limits::bounds::PERIODS_MAX;
+use crate::limits::counter::{Counter, ShardDate, Subject, Tally};
+use crate::limits::policy::{Day, PolicyChain, Zone};
+use crate::limits::results::PeriodCount;
+use crate::limits::tx::{View, read_chain, read_succession};
+use crate::rows::{ReadRows, RowsError, Table, corrupt, decode, read};
+use crate::{machine, placement::Seat, time::ShardTime};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PeriodsQuery {
+    pub policy: String,
+    /// A shard that doesn't have this revision of the policy yet gives no answer.
+    pub revision: u64,
+    pub which: WhichPeriods,
+    /// The `next` of the page before.
+    pub after: Option<Bytes>,
+    pub limit: u32,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum WhichPeriods {
+    /// The latest comes first.
+    OfKey(String),
+    /// The periods of all keys whose last day is in this month, or is this day.
+    EndingIn { year: u16, month: u8, day: Option<u8> },
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PeriodsPage {
+    pub periods: Vec<ListedPeriod>,
+    pub next: Option<Bytes>,
+    /// The month or the day is over, and no further period will be listed under it.
+    pub is_complete: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListedPeriod {
+    pub key: String,
+    pub count: PeriodCount,
+    pub is_final: bool,
+}
+
+/// One reading of a quota's periods.
+struct Reader<'a> {
+    query: &'a PeriodsQuery,
+    view: View<'a>,
+    chain: Arc<PolicyChain>,
+    date_ms: u64,
+    limit: usize,
+}
+
+impl PeriodsQuery {
+    /// `now` is the clock of the shard's leader.
+    pub fn answer(&self, rows: &dyn ReadRows, now: ShardTime) -> Result<Option<PeriodsPage>, RowsError> {
+        let Some(chain) = read_chain(rows, &self.policy)?.filter(|chain| chain.revision() >= self.revision) else {
+            return Ok(None);
+        };
+        let (now, succession) = (now.max(machine::clock(rows)?), &read_succession(rows)?);
+        let view = View { rows, now, seat: Seat::default(), succession, held: &BTreeMap::new(), memory: None };
+        let date_ms = ShardDate::of(rows)?.map_or(0, |date| date.now_ms(now));
+        let reader = Reader { query: self, view, chain, date_ms, limit: (self.limit as usize).clamp(1, PERIODS_MAX) };
+        Ok(Some(match self.which {
+            WhichPeriods::OfKey(ref key) => reader.of_key(key)?,
+            WhichPeriods::EndingIn { year, month, day } => reader.ending_in(year, month, day)?,
+        }))
+    }
+}
+
+impl Reader<'_> {
+    fn subject<'s>(&'s self, key: &'s str) -> Subject<'s> {
+        Subject { chain: Arc::clone(&self.chain), policy: &self.query.policy, key }
+    }
+
+    fn tallies(&self, key: &str) -> Result<Vec<Tally>, RowsError> {
+        Ok(match self.view.counter(&self.subject(key))?.value {
+            Counter::Quota(quota) => quota.books.tallies,
+            Counter::Bucket(_) | Counter::Slots(_) => Vec::new(),
+        })
+    }
+
+    /// A row may outlast the time for which the policy keeps it.
+    fn is_kept(&self, period: &ListedPeriod) -> bool {
+        !period.is_final || period.count.kept_until_ms(self.chain.spec().keep_periods()) > self.date_ms
+    }
+
+    fn of_key(&self, key: &str) -> Result<PeriodsPage, RowsError> {
+        let (of, rows) = (self.subject(key), self.view.rows);
+        let before = self.query.after.as_deref().and_then(keys::parse_epoch).unwrap_or(u64::MAX);
+        let listed = |count, is_final| ListedPeriod { key: key.to_owned(), count, is_final };
+        let open = self.tallies(key)?.into_iter().filter(|tally| tally.first_epoch < before);
+        let mut found: Vec<_> = open.map(|tally| (tally.first_epoch, listed(tally.count(), false))).collect();
+        let prefix = keys::periods_of_key(of.policy, of.chain.created_revision, key);
+        let end = keys::period_of_key(of.policy, of.chain.created_revision, key, before);
+        for (row, last_day) in rows.scan_back(Table::State, &prefix, Some(&end), self.limit + 1)? {
+            let lost = || corrupt(Table::State, &row, "names no final period");
+            let epoch = keys::parse_epoch(&row).ok_or_else(lost)?;
+            let count: Option<Option<PeriodCount>> = read(rows, &of.period_row(decode(&row, &last_day)?, epoch))?;
+            found.push((epoch, listed(count.flatten().ok_or_else(lost)?, true)));
+        }
+        found.sort_unstable_by_key(|(epoch, _)| Reverse(*epoch));
+        let next = found.get(self.limit).map(|_| Bytes::copy_from_slice(&found[self.limit - 1].0.to_be_bytes()));
+        let periods = found.into_iter().take(self.limit).map(|(_, period)| period).filter(|it| self.is_kept(it));
+        Ok(PeriodsPage { periods: periods.collect(), next, is_complete: false })
+    }
+
+    fn ending_in(&self, year: u16, month: u8, day: Option<u8>) -> Result<PeriodsPage, RowsError> {
+        let (rows, policy) = (self.view.rows, &self.query.policy);
+        let prefix = keys::periods_in(policy, self.chain.created_revision, year, month, day);
+        let after = self.query.after.as_ref().map(|rest| [&prefix[..], rest].concat());
+        let found = rows.scan(Table::State, &prefix, after.as_deref(), self.limit + 1)?;
+        let mut periods = Vec::new();
+        for (row, value) in found.iter().take(self.limit) {
+            let PeriodKey { key, epoch, .. } =
+                keys::parse_period(row).ok_or_else(|| corrupt(Table::State, row, "not a period's key"))?;
+            let (count, is_final) = match decode(row, value)? {
+                Some(count) => (Some(count), true),
+                None => (self.tallies(key)?.iter().find(|it| it.first_epoch == epoch).map(Tally::count), false),
+            };
+            let period = count.map(|count| ListedPeriod { key: key.to_owned(), count, is_final });
+            periods.extend(period.filter(|period| self.is_kept(period)));
+        }
+        let zone = self.chain.spec().kind.calendar().map(|it| read::<Zone>(rows, &keys::zone(&it.time_zone)));
+        let today = zone.transpose()?.flatten().map(|zone| Day::at(zone.reached_local_s(self.date_ms)));
+        let is_over = today.is_some_and(|today| today > Day { year, month, day: day.unwrap_or(u8::MAX) });
+        let is_complete = is_over && rows.get(Table::State, &keys::review(policy))?.is_none();
+        let next = found.get(self.limit).map(|_| found[self.limit - 1].0.slice(prefix.len()..));
+        Ok(PeriodsPage { periods, next, is_complete })
+    }
+}

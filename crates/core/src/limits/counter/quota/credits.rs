@@ -1,0 +1,60 @@
+//! The prepaid units of a key.
+
+use serde::{Deserialize, Serialize};
+
+use crate::limits::bounds::{CREDIT_EXPIRIES_MAX, DATE_LEAP_MS_MAX};
+
+/// The expiry of credits that have none.
+pub(crate) const NEVER_MS: u64 = u64::MAX;
+
+/// The units by ascending expiry, which is also the order in which they are spent.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Credits(Vec<(u64, u64)>);
+
+impl Credits {
+    /// Returns the expiries and the units that are valid at this date.
+    pub(super) fn valid(&self, date_ms: u64) -> &[(u64, u64)] {
+        &self.0[self.expired(date_ms)..]
+    }
+
+    fn expired(&self, date_ms: u64) -> usize {
+        self.0.partition_point(|&(expires_ms, _)| expires_ms <= date_ms)
+    }
+
+    pub(super) fn balance(&self, date_ms: u64) -> u64 {
+        self.valid(date_ms).iter().fold(0, |sum, &(_, units)| sum.saturating_add(units))
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn has_room_for(&self, expires_ms: u64, date_ms: u64) -> bool {
+        let valid = self.valid(date_ms);
+        valid.len() < CREDIT_EXPIRIES_MAX || valid.iter().any(|&(own, _)| own == expires_ms)
+    }
+
+    pub(super) fn add(&mut self, expires_ms: u64, units: u64) {
+        match self.0.binary_search_by_key(&expires_ms, |&(own, _)| own) {
+            Ok(at) => self.0[at].1 = self.0[at].1.saturating_add(units),
+            Err(at) => self.0.insert(at, (expires_ms, units)),
+        }
+    }
+
+    /// Spends at most `units` of the credits that expire first. Returns their expiry, and how many it has spent.
+    pub(super) fn spend(&mut self, units: u64, date_ms: u64) -> Option<(u64, u64)> {
+        let at = self.expired(date_ms);
+        let (expires_ms, left) = *self.0.get(at).filter(|_| units > 0)?;
+        match units < left {
+            true => self.0[at].1 -= units,
+            false => _ = self.0.remove(at),
+        }
+        Some((expires_ms, units.min(left)))
+    }
+
+    /// Expired credits are remembered for a while, because the date may be wrong and be set back.
+    pub(super) fn forget_expired(&mut self, date_ms: u64) {
+        let beyond_room = self.expired(date_ms).saturating_sub(CREDIT_EXPIRIES_MAX);
+        self.0.drain(..self.expired(date_ms.saturating_sub(DATE_LEAP_MS_MAX)).max(beyond_room));
+    }
+}

@@ -1,0 +1,70 @@
+//! What a result says of a quota.
+
+use super::{Quota, sources::Source};
+use crate::limits::bounds::{BURST_MAX, RETURN_RETRY_US};
+use crate::limits::results::{Beyond, ItemResult, Metered, Usage};
+
+impl Quota {
+    /// Returns a time after which `cost` fits into a later period, beside what is left of the debt. `None` means never.
+    fn until_renewed_us(&self, limit: u64, cost: u64) -> Option<u64> {
+        let fresh = limit.saturating_add(self.read.overage_cap);
+        let wait_us = |credits: u64| {
+            let room = fresh.saturating_add(credits).checked_sub(cost)?;
+            let lacking = self.debt(limit).saturating_sub(room);
+            let further = if lacking == 0 { 0 } else { (limit > 0).then(|| lacking.div_ceil(limit))? };
+            Some(self.until_end_us().saturating_add(further.saturating_mul(self.read.longest_period_ms() * 1_000)))
+        };
+        // The credits count only if they last that long.
+        let then_ms = self.read.date_ms.saturating_add(wait_us(self.credits())? / 1_000);
+        if self.books.credits.balance(then_ms) == self.credits() { wait_us(self.credits()) } else { wait_us(0) }
+    }
+
+    /// Returns what the key has besides its allowance, unless it is a plain quota.
+    fn beyond(&self, limit: u64) -> Option<Beyond> {
+        let (prepaid, overage) = (self.paid_by(Source::is_credits), self.paid_by(Source::is_overage));
+        let beyond = Beyond {
+            allowance: Some(limit),
+            credits: self.credits(),
+            prepaid,
+            overage,
+            overage_cap: self.read.overage_cap,
+        };
+        Some(beyond).filter(|it| limit == 0 || *it != Beyond { allowance: Some(limit), ..Beyond::default() })
+    }
+
+    pub(crate) fn report(&self, limit: u64, cost: u64, allowed: bool) -> ItemResult {
+        let is_denied_by_reservations = !allowed && self.fits_without(limit, cost, self.ledger.total());
+        let retry_after_us = match allowed {
+            true => Some(0),
+            false if is_denied_by_reservations => {
+                Some(self.until_renewed_us(limit, cost).map_or(RETURN_RETRY_US, |us| us.min(RETURN_RETRY_US)))
+            }
+            false => self.until_renewed_us(limit, cost),
+        };
+        let beyond = self.beyond(limit);
+        let parts = beyond.iter().flat_map(|it| [it.credits, it.prepaid, it.overage.max(it.overage_cap)]);
+        let capacity = parts.fold(limit, u64::saturating_add).min(BURST_MAX);
+        let usage = Usage {
+            metered: Metered::Quota(self.period),
+            plan: self.plan.clone(),
+            used: self.used(),
+            reserved: self.ledger.total(),
+            debt: self.debt(limit),
+            is_denied_by_reservations,
+            owes_notice: !allowed && self.owes_notice(limit, cost),
+            beyond,
+        };
+        let renewed_us = self.until_renewed_us(limit, if self.history.is_some() { 1 } else { limit });
+        ItemResult {
+            allowed,
+            exempt: false,
+            limit: capacity,
+            remaining: self.left(limit).min(capacity),
+            retry_after_us,
+            reset_after_us: renewed_us.unwrap_or_else(|| self.until_end_us()),
+            window_us: self.period.end_ms.saturating_sub(self.period.start_ms).saturating_mul(1_000),
+            more_after_us: self.until_renewed_us(limit, 1),
+            usage: Some(Box::new(usage)),
+        }
+    }
+}

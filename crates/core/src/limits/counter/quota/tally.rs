@@ -1,0 +1,130 @@
+//! A tally is what a key was charged in one period. It begins with the first charge, and stays in the quota's row until no refund,
+//! settlement or hold can change it any more.
+
+use serde::{Deserialize, Serialize};
+
+use super::sources::{Source, Sources};
+use crate::faults::{self, Fault};
+use crate::limits::bounds::{ADMITTED_ID_US, LATE_SETTLE_US};
+use crate::limits::counter::{Claim, Ending, Purpose};
+use crate::limits::policy::{Day, Period, PeriodUnit};
+use crate::limits::results::PeriodCount;
+use crate::time::ShardTime;
+
+/// The times until which leases can be settled are rounded up to this, so that their list is short.
+const GRAIN_US: u64 = 300_000_000;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Tally {
+    /// The first epoch of the period names the tally. Each reset begins a further one.
+    pub(crate) first_epoch: u64,
+    pub(super) epoch: u64,
+    /// The sources have its `prepaid` and its `overage`.
+    pub(super) count: PeriodCount,
+    pub(crate) last_day: Day,
+    pub(crate) has_ended: bool,
+    /// What counts in the last epoch, with the debt that the period began with.
+    pub(super) sources: Sources,
+    before_reset: Sources,
+    /// The estimates of the leases that can still be settled.
+    unsettled: Ending,
+    holds: u32,
+    /// Refunds are possible until then, and so is whatever format 3 has left open.
+    open_until: ShardTime,
+    /// The day under which the period is listed, and the date at which it is looked at.
+    pub(crate) filed: Option<(Day, u64)>,
+}
+
+impl Tally {
+    pub(super) fn new(epoch: u64, (unit, period, last_day): (PeriodUnit, Period, Day), debt: u64) -> Tally {
+        let Period { start_ms, end_ms, .. } = period;
+        let mut sources = Sources::default();
+        sources.push(Source::Allowance, debt);
+        Tally {
+            first_epoch: epoch,
+            epoch,
+            count: PeriodCount { start_ms, end_ms, unit, plan: None, limit: 0, charged: 0, prepaid: 0, overage: 0 },
+            last_day,
+            has_ended: false,
+            sources,
+            before_reset: Sources::default(),
+            unsettled: Ending::default(),
+            holds: 0,
+            open_until: ShardTime::ZERO,
+            filed: None,
+        }
+    }
+
+    /// The period has these bounds now. Its start stays, unless the date was set back before it.
+    pub(super) fn follow(&mut self, (unit, period, last_day): (PeriodUnit, Period, Day)) {
+        (self.count.unit, self.count.end_ms, self.last_day) = (unit, period.end_ms, last_day);
+        if self.count.start_ms >= period.end_ms {
+            self.count.start_ms = period.start_ms;
+        }
+    }
+
+    pub(crate) fn count(&self) -> PeriodCount {
+        let sum =
+            |is_meant: fn(Source) -> bool| self.sources.sum(is_meant).saturating_add(self.before_reset.sum(is_meant));
+        PeriodCount { prepaid: sum(Source::is_credits), overage: sum(Source::is_overage), ..self.count.clone() }
+    }
+
+    pub(super) fn has(&self, epoch: u64) -> bool {
+        (self.first_epoch..=self.epoch).contains(&epoch)
+    }
+
+    pub(super) fn sources_of(&mut self, epoch: u64) -> &mut Sources {
+        if epoch == self.epoch { &mut self.sources } else { &mut self.before_reset }
+    }
+
+    /// What was charged before a reset stays charged.
+    pub(super) fn reset(&mut self, epoch: u64) {
+        self.epoch = epoch;
+        self.before_reset.append(std::mem::take(&mut self.sources));
+    }
+
+    pub(super) fn stay_open_until(&mut self, until: ShardTime) {
+        self.open_until = self.open_until.max(until);
+    }
+
+    pub(super) fn await_refund(&mut self, now: ShardTime) {
+        self.stay_open_until(now.plus_us(ADMITTED_ID_US));
+    }
+
+    pub(super) fn await_claim(&mut self, claim: &Claim) {
+        match claim.purpose {
+            _ if claim.is_listed => self.stay_open_until(settled_by(claim)),
+            Purpose::Lease => self.unsettled.add(settled_by(claim), claim.cost),
+            Purpose::Hold | Purpose::HeldLease => self.holds = self.holds.saturating_add(1),
+        }
+    }
+
+    pub(super) fn end_claim(&mut self, claim: &Claim) {
+        match claim.purpose {
+            _ if claim.is_listed => {}
+            Purpose::Lease => self.unsettled.remove(settled_by(claim), claim.cost),
+            Purpose::Hold | Purpose::HeldLease => self.holds = self.holds.saturating_sub(1),
+        }
+    }
+
+    pub(super) fn lapse(&mut self, now: ShardTime) {
+        self.unsettled.lapse(now);
+    }
+
+    /// Returns for how long the count may still change once the period has ended. Nobody knows that of a hold.
+    pub(crate) fn may_change_for_us(&self, now: ShardTime) -> u64 {
+        let until = self.unsettled.last_end().map_or(self.open_until, |end| end.max(self.open_until));
+        let us = until.since_us(now).max(if self.holds > 0 { GRAIN_US } else { 0 });
+        if faults::active(Fault::CloseEarly) { 0 } else { us }
+    }
+
+    /// Returns a later date at which it may be final. Whole seconds keep that date the same from one command to the next.
+    pub(crate) fn due_ms(&self, now: ShardTime, date_ms: u64) -> u64 {
+        let quiet_ms = if self.has_ended { date_ms + self.may_change_for_us(now) / 1_000 } else { date_ms };
+        self.count.end_ms.max((quiet_ms + 1).next_multiple_of(1_000))
+    }
+}
+
+fn settled_by(claim: &Claim) -> ShardTime {
+    ShardTime(claim.ends_at.plus_us(LATE_SETTLE_US).0.div_ceil(GRAIN_US).saturating_mul(GRAIN_US))
+}

@@ -1,0 +1,48 @@
+//! A threshold is told once in a period, and again only under a higher limit.
+
+use super::Quota;
+use crate::limits::counter::Subject;
+use crate::webhooks::{LimitEvent, LimitNotice};
+
+impl Quota {
+    /// Returns the policy's thresholds that can still be told under this limit, as in `told`.
+    fn untold(&self, limit: u64) -> u128 {
+        let under_less = self.history.iter().flat_map(|it| &it.told_under).filter(|(_, then)| *then < limit);
+        self.read.thresholds & under_less.fold(!self.told, |bits, (percent, _)| bits | 1 << percent.min(&100))
+    }
+
+    /// Counts these thresholds as told under this limit.
+    pub(super) fn note_told(&mut self, thresholds: u128, limit: u64) {
+        self.told |= thresholds;
+        if let Some(history) = &mut self.history {
+            history.told_under.retain(|(percent, _)| thresholds & 1 << percent.min(&100) == 0);
+            history.told_under.extend(percentages(thresholds).map(|percent| (percent, limit)));
+        }
+    }
+
+    /// Returns whether a refusal of `cost` has to be told as the threshold of 100 %.
+    pub(crate) fn owes_notice(&self, limit: u64, cost: u64) -> bool {
+        // A cost that can never fit says nothing of what is used.
+        let can_fit = cost <= limit || limit == 0 || self.history.is_none();
+        can_fit && self.untold(limit) & 1 << 100 != 0 && !self.fits_without(limit, cost, self.ledger.total())
+    }
+
+    /// Returns the thresholds that are reached and were not told, and counts them as told.
+    pub(crate) fn take_reached(&mut self, of: &Subject<'_>, limit: u64, is_refused: bool) -> Vec<LimitNotice> {
+        let (untold, used) = (self.untold(limit), self.used());
+        let used_percent = (u128::from(used.min(self.taken)) * 100).checked_div(limit.into()).unwrap_or(0).min(100);
+        let reached = untold & (((2 << used_percent) - 1) | u128::from(is_refused) << 100);
+        let Some(date) = self.read.date.clone().filter(|_| reached != 0) else { return Vec::new() };
+        self.note_told(reached, limit);
+        let notice = |threshold| {
+            let (plan, period) = (self.plan.clone(), self.period);
+            let event = LimitEvent::ThresholdReached { plan, threshold, limit, used, period };
+            date.notice(self.read.date_ms, of, event)
+        };
+        percentages(reached).map(notice).collect()
+    }
+}
+
+fn percentages(bits: u128) -> impl Iterator<Item = u8> {
+    (1..=100).filter(move |percent| bits & 1 << percent != 0)
+}

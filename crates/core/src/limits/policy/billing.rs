@@ -1,0 +1,55 @@
+//! What a quota does for an invoice: it keeps closed periods, and may admit overage.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Override, PolicySpec};
+
+/// The overage that stands for no cap.
+pub const UNLIMITED: u64 = u64::MAX;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Billing {
+    pub keep_periods: u16,
+    /// The units that a key without a plan may use beyond its allowance in each period.
+    pub overage: u64,
+    /// The same for the plans and the overrides that have an overage.
+    pub overage_of_plans: BTreeMap<String, u64>,
+    pub overage_of_keys: BTreeMap<String, u64>,
+}
+
+impl Billing {
+    pub fn has_overage(&self) -> bool {
+        self.overage > 0 || !self.overage_of_plans.is_empty() || !self.overage_of_keys.is_empty()
+    }
+}
+
+impl PolicySpec {
+    pub fn billing(&self) -> Option<&Billing> {
+        Some(&self.kind.calendar()?.billing)
+    }
+
+    pub fn keep_periods(&self) -> u16 {
+        self.billing().map_or(0, |billing| billing.keep_periods)
+    }
+
+    /// Returns the most that a key may use beyond its allowance in one period.
+    pub fn overage(&self, key: &str, plan: Option<&str>) -> u64 {
+        let Some(billing) = self.billing() else { return 0 };
+        let given = match self.known_plan(plan) {
+            _ if self.overrides.contains_key(key) => billing.overage_of_keys.get(key),
+            Some(plan) => billing.overage_of_plans.get(plan),
+            None => Some(&billing.overage),
+        };
+        given.copied().unwrap_or(0)
+    }
+
+    /// Returns whether it keeps periods, has an overage, or has a limit without an allowance.
+    pub fn uses_billing(&self) -> bool {
+        let is_prepaid = |given: &Override| matches!(given, Override::Limit { burst: 0, .. });
+        self.billing().is_some_and(|billing| *billing != Billing::default())
+            || self.burst == 0
+            || self.plans.values().chain(self.overrides.values()).any(is_prepaid)
+    }
+}

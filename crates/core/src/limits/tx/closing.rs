@@ -1,0 +1,191 @@
+//! The rows of the periods that a quota keeps. A period is listed from its first charge on, under its last day. Its row is empty until
+//! it is final, and then has its count.
+//!
+//! Each of these rows is filed once by the date at which it is to be closed or removed. The expiry table goes by the shard clock, so it
+//! has only the closer, which handles a piece of what is due by the date.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::LimitsTx;
+use crate::codec::keys::{self, Kind, PeriodKey};
+use crate::limits::bounds::{BUCKET_RECHECK_US, CLOSING_PIECE};
+use crate::limits::counter::{Quota, ShardDate, Subject, Tally};
+use crate::limits::policy::Day;
+use crate::limits::results::PeriodCount;
+use crate::rows::{RowsError, Table, corrupt, decode, read};
+use crate::{time::ShardTime, webhooks::LimitEvent};
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Closer {
+    /// It is filed at this time in the expiry table.
+    due: ShardTime,
+    /// No period is filed up to this row. So a scan doesn't pass all the rows that were deleted before.
+    after: Bytes,
+}
+
+impl Subject<'_> {
+    pub(crate) fn period_row(&self, last_day: Day, epoch: u64) -> Bytes {
+        keys::period(self.policy, self.chain.created_revision, last_day, self.key, epoch)
+    }
+}
+
+impl LimitsTx<'_> {
+    /// Brings the rows of a quota's periods in line with its tallies, and closes those that nothing can change any more. Returns whether
+    /// that has changed the quota.
+    pub(super) fn file_periods(&mut self, of: &Subject<'_>, quota: &mut Quota) -> Result<bool, RowsError> {
+        let Some((date, date_ms)) = quota.date().map(|(date, date_ms)| (date.clone(), date_ms)) else {
+            return Ok(false);
+        };
+        let (keep_periods, now, mut has_changed) = (of.spec().keep_periods(), self.now, false);
+        let is_final = |tally: &Tally| tally.has_ended && tally.may_change_for_us(now) == 0;
+        for tally in &mut quota.books.tallies {
+            let filed = (keep_periods > 0 && !is_final(tally)).then(|| (tally.last_day, tally.due_ms(now, date_ms)));
+            has_changed |= is_final(tally) || filed != tally.filed;
+            self.refile(of, tally, filed)?;
+            if keep_periods > 0 && is_final(tally) {
+                let (row, count) = (of.period_row(tally.last_day, tally.first_epoch), tally.count());
+                let of_key = keys::period_of_key(of.policy, of.chain.created_revision, of.key, tally.first_epoch);
+                self.put(of_key, &tally.last_day);
+                self.put(row.clone(), &Some(&count));
+                self.file(count.kept_until_ms(keep_periods), &row)?;
+                self.state.notices.push(date.notice(date_ms, of, LimitEvent::PeriodClosed(count)));
+            }
+        }
+        quota.books.tallies.retain(|tally| !is_final(tally));
+        Ok(has_changed)
+    }
+
+    fn refile(&mut self, of: &Subject<'_>, tally: &mut Tally, filed: Option<(Day, u64)>) -> Result<(), RowsError> {
+        let before = std::mem::replace(&mut tally.filed, filed);
+        if let Some((day, due_ms)) = before.filter(|_| before != filed) {
+            let row = of.period_row(day, tally.first_epoch);
+            self.rows.delete(Table::State, keys::due_period(due_ms, &row));
+            self.rows.delete(Table::State, row);
+        }
+        let Some((day, due_ms)) = filed.filter(|_| before != filed) else { return Ok(()) };
+        let row = of.period_row(day, tally.first_epoch);
+        self.put(row.clone(), &None::<PeriodCount>);
+        self.file(due_ms, &row)
+    }
+
+    fn file(&mut self, due_ms: u64, row: &[u8]) -> Result<(), RowsError> {
+        let filed = keys::due_period(due_ms, row);
+        self.rows.put(Table::State, filed.clone(), Bytes::new());
+        self.wake_closer(self.time_at(due_ms)?, Some(just_before(&filed)))
+    }
+
+    /// Returns when the date will have come, but no time beyond the next day.
+    fn time_at(&self, date_ms: u64) -> Result<ShardTime, RowsError> {
+        let now_ms = ShardDate::of(self.rows)?.map_or(0, |date| date.now_ms(self.now));
+        Ok(self.now.plus_us(date_ms.saturating_sub(now_ms).saturating_mul(1_000).clamp(1, BUCKET_RECHECK_US)))
+    }
+
+    /// Has the closer run by `due`, and look at what is filed behind `after`.
+    fn wake_closer(&mut self, due: ShardTime, after: Option<Bytes>) -> Result<(), RowsError> {
+        let after = after.unwrap_or_else(|| keys::due_period(u64::MAX, &[]));
+        let before: Option<Closer> = read(self.rows, &keys::CLOSER)?;
+        if before.as_ref().is_some_and(|it| it.due <= due && it.after <= after) {
+            return Ok(());
+        }
+        if before.as_ref().is_none_or(|it| due < it.due) {
+            before.iter().for_each(|it| self.rows.delete(Table::Expiry, keys::due(it.due, &keys::CLOSER)));
+            self.rows.put(Table::Expiry, keys::due(due, &keys::CLOSER), Bytes::new());
+        }
+        let (due, after) = before.map_or((due, after.clone()), |it| (it.due.min(due), it.after.min(after)));
+        self.put(keys::CLOSER.clone(), &Closer { due, after });
+        Ok(())
+    }
+
+    /// The date was set, so the next period may be due sooner.
+    pub(crate) fn follow_date(&mut self) -> Result<(), RowsError> {
+        let Some(Closer { after, .. }) = read(self.rows, &keys::CLOSER)? else { return Ok(()) };
+        let Some((due_ms, _)) = keys::parse_due_period(&after) else { return Ok(()) };
+        self.wake_closer(self.time_at(due_ms)?, None)
+    }
+
+    /// Has all rows of a quota looked at soon, because an edit has changed which of their periods are kept, or when those end.
+    pub(crate) fn begin_review(&mut self, policy: &str) -> Result<(), RowsError> {
+        self.put(keys::review(policy), &keys::quota(policy, ""));
+        self.wake_closer(self.now.plus_us(1), None)
+    }
+
+    /// The closer comes up in the expiry table. Returns when it goes on.
+    pub(super) fn close_piece(&mut self) -> Result<Option<ShardTime>, RowsError> {
+        let is_reviewing = self.review_piece()?;
+        let Some(Closer { due, after }) = read(self.rows, &keys::CLOSER)? else { return Ok(None) };
+        let date_ms = ShardDate::of(self.rows)?.map_or(0, |date| date.now_ms(self.now));
+        let mut piece = self.filed_behind(&after, CLOSING_PIECE)?;
+        piece.retain(|(_, due_ms, _)| *due_ms <= date_ms);
+        if let Some((last, ..)) = piece.last() {
+            self.put(keys::CLOSER.clone(), &Closer { due, after: last.clone() });
+        }
+        for (filed, _, row) in piece {
+            self.rows.delete(Table::State, filed);
+            self.look_at_period(&row, date_ms)?;
+        }
+        // What these periods have filed may come before the next one.
+        let after = read::<Closer>(self.rows, &keys::CLOSER)?.map_or(after, |closer| closer.after);
+        let (due, after) = match self.filed_behind(&after, 1)?.pop() {
+            Some((filed, due_ms, _)) => (Some(self.time_at(due_ms)?), just_before(&filed)),
+            None => (None, keys::due_period(u64::MAX, &[])),
+        };
+        let due = if is_reviewing { Some(self.now.plus_us(1)) } else { due };
+        Ok(due.inspect(|&due| self.put(keys::CLOSER.clone(), &Closer { due, after })))
+    }
+
+    /// Returns the next entries, each with its date and the row of its period.
+    fn filed_behind(&self, after: &[u8], limit: usize) -> Result<Vec<(Bytes, u64, Bytes)>, RowsError> {
+        let parse = |(filed, _): (Bytes, Bytes)| match keys::parse_due_period(&filed) {
+            Some((due_ms, row)) => Ok((filed, due_ms, row)),
+            None => Err(corrupt(Table::State, &filed, "has no date")),
+        };
+        self.rows.scan(Table::State, &Kind::DuePeriod.prefix(), Some(after), limit)?.into_iter().map(parse).collect()
+    }
+
+    fn look_at_period(&mut self, row: &Bytes, date_ms: u64) -> Result<(), RowsError> {
+        let PeriodKey { policy, created_revision, key, epoch } =
+            keys::parse_period(row).ok_or_else(|| corrupt(Table::State, row, "not a period's key"))?;
+        // The periods of a deleted policy are removed with its assignments.
+        let Some(of) = self.subject(policy, key)?.filter(|of| of.chain.created_revision == created_revision) else {
+            return Ok(());
+        };
+        match read::<Option<PeriodCount>>(self.rows, row)?.flatten() {
+            Some(count) if count.kept_until_ms(of.spec().keep_periods()) > date_ms => {
+                self.file(count.kept_until_ms(of.spec().keep_periods()), row)?;
+            }
+            Some(_) => {
+                self.rows.delete(Table::State, row.clone());
+                self.rows.delete(Table::State, keys::period_of_key(policy, created_revision, key, epoch));
+            }
+            None => {
+                self.rows.delete(Table::State, row.clone());
+                self.refresh_quota(&of)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Looks at the next rows of a quota that was edited. Returns false if there was none.
+    fn review_piece(&mut self) -> Result<bool, RowsError> {
+        let Some((review, after)) = self.rows.scan(Table::State, &Kind::Review.prefix(), None, 1)?.pop() else {
+            return Ok(false);
+        };
+        let (policy, after) = (String::from_utf8_lossy(&review[1..]), decode::<Bytes>(&review, &after)?);
+        let found = self.rows.scan(Table::State, &keys::quota(&policy, ""), Some(&after), CLOSING_PIECE)?;
+        for (policy, key) in found.iter().filter_map(|(row, _)| keys::parse_counter(row)) {
+            if let Some(of) = self.subject(policy, key)? {
+                self.refresh_quota(&of)?;
+            }
+        }
+        match found.get(CLOSING_PIECE - 1) {
+            Some((last, _)) => self.put(review.clone(), last),
+            None => self.rows.delete(Table::State, review.clone()),
+        }
+        Ok(true)
+    }
+}
+
+fn just_before(row: &Bytes) -> Bytes {
+    row.slice(..row.len() - 1)
+}

@@ -1,0 +1,73 @@
+//! Short words for periods and credits. They are about the key `k` of the policy `api`.
+
+use bytes::Bytes;
+use onceward_core::{codec::keys::Kind, command::Reply, limits::*, time::ShardTime};
+
+use super::{Shard, plans::draft};
+
+pub const JANUARY: WhichPeriods = WhichPeriods::EndingIn { year: 2026, month: 1, day: None };
+
+pub fn keeping(periods: u64, default: &str, plans: &[(&str, &str)]) -> PolicySpec {
+    PolicyDraft { keep_periods: Some(periods), ..draft("calendar", default, plans) }.check().unwrap()
+}
+
+pub fn adding(id: &str, units: u64, expires_ms: Option<u64>) -> AddCredits {
+    AddCredits { policy: "api".into(), key: "k".into(), id: id.into(), units, expires_ms }
+}
+
+impl Shard {
+    pub fn add_credits(&mut self, id: &str, units: u64, expires_ms: Option<u64>) -> CreditsReply {
+        match self.apply(adding(id, units, expires_ms).into()) {
+            Reply::AddCredits(reply) => reply,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    pub fn periods_page(&self, which: WhichPeriods, after: Option<Bytes>, limit: u32) -> PeriodsPage {
+        let query = PeriodsQuery { policy: "api".into(), revision: 1, which, after, limit };
+        query.answer(&self.rows, ShardTime(self.now)).unwrap().unwrap()
+    }
+
+    /// Reads all pages of a list.
+    pub fn periods(&self, which: &WhichPeriods) -> Vec<ListedPeriod> {
+        let (mut all, mut after) = (Vec::new(), None);
+        loop {
+            let page = self.periods_page(which.clone(), after, 2);
+            assert!(page.periods.len() <= 2);
+            all.extend(page.periods);
+            after = page.next;
+            if after.is_none() {
+                return all;
+            }
+        }
+    }
+
+    /// Returns the key's periods, the oldest first.
+    pub fn history(&self) -> Vec<ListedPeriod> {
+        self.periods(&WhichPeriods::OfKey("k".into())).into_iter().rev().collect()
+    }
+
+    /// Lets this time pass, and then does all that is due.
+    pub fn idle(&mut self, us: u64) {
+        self.now += us;
+        loop {
+            self.now += 1;
+            if self.expire() == 0 {
+                return;
+            }
+        }
+    }
+
+    /// Returns the `data` of each `limit.period.closed` so far.
+    pub fn closed(&self) -> Vec<serde_json::Value> {
+        self.notices()
+            .into_iter()
+            .filter(|it| it["type"] == "limit.period.closed")
+            .map(|mut it| it["data"].take())
+            .collect()
+    }
+
+    pub fn rows_of_periods(&self) -> [usize; 5] {
+        [Kind::Period, Kind::PeriodOfKey, Kind::DuePeriod, Kind::Closer, Kind::Review].map(|kind| self.rows_of(kind))
+    }
+}

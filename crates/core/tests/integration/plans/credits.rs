@@ -1,0 +1,245 @@
+//! A cost is paid by the allowance, then by credits, then as overage.
+
+use onceward_core::{
+    format::Format,
+    limits::bounds::{BURST_MAX, CREDIT_EXPIRIES_MAX, DATE_LEAP_MS_MAX, SOURCES_MAX},
+};
+
+use super::*;
+
+const DAY_MS: u64 = DAY_US / 1_000;
+
+/// Returns the credits that are left and spent, the overage and the debt.
+fn parts(shard: &mut Shard) -> [u64; 4] {
+    let usage = usage(shard.peek(0));
+    let Beyond { credits, prepaid, overage, .. } = usage.beyond.unwrap_or_default();
+    [credits, prepaid, overage, usage.debt]
+}
+
+fn added(credits: u64, is_new: bool) -> CreditsReply {
+    CreditsReply::Added { credits, is_new }
+}
+
+#[test]
+fn a_key_uses_its_allowance_then_its_credits_then_its_overage_and_keeps_its_credits() {
+    let mut shard = Shard::dated(quota("10/day+5", &[]));
+    shard.add_credits("a", 20, None);
+    let result = shard.check(13);
+    assert_eq!((result.limit, result.remaining, usage(result).used, parts(&mut shard)), (35, 22, 13, [17, 3, 0, 0]));
+    assert_eq!(shard.thresholds(), [80, 100]);
+    shard.idle(40 * DAY_US);
+    assert_eq!((shard.peek(0).remaining, parts(&mut shard)), (32, [17, 0, 0, 0]));
+    assert!(shard.check(29).allowed && !shard.check(4).allowed && shard.check(3).allowed);
+    assert_eq!(parts(&mut shard), [0, 17, 5, 0]);
+    let waits = [15, 16].map(|cost| shard.check(cost).retry_after_us.is_some());
+    assert_eq!((waits, shard.peek(0).limit), ([true, false], 32));
+}
+
+#[test]
+fn an_unlimited_overage_refuses_nothing_and_belongs_to_its_plan_or_its_key() {
+    let plans = [("pro", "10/day+unlimited"), ("free", "10/day")];
+    let mut shard = Shard::dated(quota("10/day+1", &plans));
+    assert_eq!(
+        [None, Some("free"), Some("pro")].map(|plan| result_of(shard.peek_item(item(0, plan, None))).limit),
+        [11, 10, BURST_MAX]
+    );
+    assert!(shard.check_under("pro", BURST_MAX).allowed && shard.check_under("pro", 10).allowed);
+    assert!(!shard.check(1).allowed);
+    assert_eq!((parts(&mut shard)[2], shard.check_under("pro", 1).remaining), (BURST_MAX, BURST_MAX));
+    for (own, limit) in [("7/day", 7), ("7/day+2", 9)] {
+        let overrides = draft("calendar", "1/day", &[("k", own)]).plans;
+        let mut shard =
+            Shard::dated(PolicyDraft { overrides, ..draft("calendar", "10/day+1", &plans) }.check().unwrap());
+        assert_eq!(shard.check_under("pro", 1).limit, limit);
+    }
+}
+
+#[test]
+fn an_estimate_leaves_no_overage_and_no_spent_credit_and_changes_no_earlier_unit() {
+    let mut shard = Shard::dated(quota("10/day+unlimited", &[("pro", "100/day")]));
+    shard.add_credits("a", 5, None);
+    shard.reserve("1", 50, SECOND);
+    shard.check(3);
+    assert_eq!(parts(&mut shard), [0, 5, 38, 0]);
+    shard.settle_at("1", 4);
+    assert_eq!(parts(&mut shard), [5, 0, 0, 0]);
+    shard.check(10);
+    shard.assign(Some("pro"));
+    shard.reserve("2", 50, SECOND);
+    assert_eq!((shard.settle_at("2", 1).remaining, parts(&mut shard)), (89, [0, 5, 2, 0]));
+}
+
+#[test]
+fn reservations_and_holds_that_have_taken_the_credits_are_worth_waiting_for() {
+    let mut shard = Shard::dated(quota("0/day", &[]));
+    shard.add_credits("a", 5, None);
+    shard.apply(holding(1, 1, item(4, None, None)));
+    let CheckReply::AwaitsHolds(mut denied) = shard.check_items(vec![item(5, None, None)], None) else { panic!() };
+    let denied = denied.results.remove(0);
+    assert_eq!((denied.retry_after_us, usage(denied).is_denied_by_reservations), (Some(SECOND), true));
+    assert_eq!(shard.check(6).retry_after_us, None);
+    shard.end_hold(1, 1, false);
+    assert!(shard.check(5).allowed);
+}
+
+#[test]
+fn a_plan_without_an_allowance_is_paid_by_credits_alone_and_they_pay_its_debt_first() {
+    let mut shard = Shard::dated(quota("0/day", &[]));
+    let refused = shard.check(1);
+    assert_eq!(
+        (refused.allowed, refused.limit, refused.retry_after_us, shard.thresholds()),
+        (false, 0, None, vec![100])
+    );
+    shard.add_credits("a", 10, None);
+    shard.reserve("1", 10, SECOND);
+    shard.settle_at("1", 25);
+    shard.idle(3 * DAY_US);
+    assert_eq!((shard.check(1).retry_after_us, parts(&mut shard)), (None, [0, 0, 0, 15]));
+    assert_eq!(shard.add_credits("b", 10, None), added(0, true));
+    assert_eq!(shard.add_credits("c", 10, None), added(5, true));
+    assert_eq!((parts(&mut shard), shard.check(6).allowed, shard.check(5).allowed), ([5, 15, 0, 0], false, true));
+}
+
+#[test]
+fn a_debt_beyond_the_cap_is_paid_before_the_next_admission() {
+    let mut shard = Shard::dated(quota("10/day+5", &[]));
+    shard.reserve("1", 1, SECOND);
+    shard.settle_at("1", 38);
+    assert_eq!(parts(&mut shard), [0, 0, 5, 23]);
+    // The next day pays 10, and 13 are left. The day after that pays 10, and its overage the other 3.
+    let wait_us = shard.check(2).retry_after_us.unwrap();
+    assert!((2 * DAY_US..2 * DAY_US + 3 * HOUR_US).contains(&wait_us), "{wait_us}");
+    shard.now += DAY_US;
+    assert!(!shard.check(1).allowed);
+    shard.now += DAY_US;
+    assert!(!shard.check(3).allowed && shard.check(2).allowed);
+    assert_eq!(parts(&mut shard), [0, 0, 5, 0]);
+}
+
+#[test]
+fn credits_come_back_from_a_period_that_has_ended_and_from_before_a_reset() {
+    for is_reset in [false, true] {
+        let mut shard = Shard::dated(keeping(9, "10/day", &[]));
+        shard.add_credits("a", 20, None);
+        shard.reserve("1", 25, 2 * DAY_US);
+        if is_reset {
+            _ = shard.reset()
+        } else {
+            shard.now += DAY_US
+        }
+        shard.check(12);
+        shard.settle_at("1", 11);
+        assert_eq!(parts(&mut shard), [17, 2, 0, 0]);
+        let counts = shard.history().into_iter().map(|it| [it.count.charged, it.count.prepaid]);
+        assert_eq!(counts.collect::<Vec<_>>(), if is_reset { vec![[23, 3]] } else { vec![[11, 1], [12, 2]] });
+    }
+}
+
+#[test]
+fn a_late_settlement_lowers_the_debt_of_its_period_before_it_returns_credits() {
+    let mut shard = Shard::dated(quota("0/day", &[]));
+    shard.add_credits("a", 20, None);
+    shard.reserve("1", 10, 2 * DAY_US);
+    shard.reserve("2", 10, SECOND);
+    shard.settle_at("2", 14);
+    shard.now += DAY_US;
+    shard.settle_at("1", 0);
+    assert_eq!(parts(&mut shard), [6, 0, 0, 0]);
+}
+
+#[test]
+fn the_credits_that_expire_first_are_spent_first_and_the_rest_of_them_is_lost() {
+    let mut shard = Shard::dated(quota("0/day", &[]));
+    for (id, expires_ms) in [("a", None), ("b", Some(DATE_MS + 2 * DAY_MS)), ("c", Some(DATE_MS + DAY_MS))] {
+        shard.add_credits(id, 10, expires_ms);
+    }
+    shard.check(12);
+    shard.now += 2 * DAY_US - 1_000;
+    assert_eq!(parts(&mut shard)[0], 18);
+    shard.now += 1_000;
+    assert_eq!((parts(&mut shard)[0], shard.check(11).allowed, shard.check(10).allowed), (10, false, true));
+    // The date was wrong.
+    shard.order_date(DATE_MS);
+    assert_eq!(parts(&mut shard)[0], 8);
+    for days in [100, 4 + DATE_LEAP_MS_MAX / DAY_MS] {
+        assert_eq!(shard.rows_of(Kind::Quota), 1);
+        shard.set_date(DATE_MS + days * DAY_MS);
+        shard.idle(2 * DAY_US);
+    }
+    assert_eq!(shard.rows_of(Kind::Quota), 0);
+}
+
+#[test]
+fn a_wait_counts_only_on_credits_that_last() {
+    for (expires_ms, is_told) in [(DATE_MS + DAY_MS / 2, false), (DATE_MS + 2 * DAY_MS, true)] {
+        let mut shard = Shard::dated(quota("10/day", &[]));
+        shard.check(10);
+        shard.add_credits("a", 5, Some(expires_ms));
+        assert_eq!([10, 12].map(|cost| shard.check(cost).retry_after_us.is_some()), [true, is_told]);
+    }
+}
+
+#[test]
+fn an_id_adds_credits_once_for_as_long_as_its_policy_exists() {
+    let (mut shard, later) = (Shard::dated(quota("1/day", &[])), Some(DATE_MS + DAY_MS));
+    assert_eq!([(); 2].map(|()| shard.add_credits("a", 5, later)), [added(5, true), added(5, false)]);
+    shard.idle(100 * DAY_US);
+    assert_eq!(shard.add_credits("a", 5, later), added(0, false));
+    let refusals =
+        [("a", 6, later), ("a", 5, None), ("b", 5, later)].map(|(id, units, at)| shard.add_credits(id, units, at));
+    assert_eq!(
+        refusals,
+        [CreditsRefusal::IdReused, CreditsRefusal::IdReused, CreditsRefusal::Expired].map(CreditsReply::NotAdded)
+    );
+    let other = AddCredits { key: "other".into(), ..adding("a", 9, None) };
+    assert_eq!(shard.apply(other.into()), Reply::AddCredits(added(9, true)));
+    shard.copy("api", None);
+    shard.idle(2 * DAY_US);
+    assert_eq!([Kind::CreditsId, Kind::Quota].map(|kind| shard.rows_of(kind)), [0, 0]);
+}
+
+#[test]
+fn credits_are_bounded_and_need_a_quota_with_a_date_and_format_4() {
+    let mut shard = Shard::dated(quota("1/day", &[]));
+    let at = |number: usize| Some(DATE_MS + DAY_MS + number as u64);
+    (0..CREDIT_EXPIRIES_MAX).for_each(|number| _ = shard.add_credits(&number.to_string(), 1, at(number)));
+    assert_eq!(shard.add_credits("a", 1, None), CreditsReply::NotAdded(CreditsRefusal::TooManyExpiries));
+    assert_eq!(shard.add_credits("a", BURST_MAX - 100, at(0)), added(BURST_MAX, true));
+    assert_eq!(shard.add_credits("b", 1, at(0)), CreditsReply::NotAdded(CreditsRefusal::TooMany));
+    assert_eq!(
+        Shard::dated(bucket("1/s", &[])).add_credits("a", 1, None),
+        CreditsReply::NotAdded(CreditsRefusal::NoQuota)
+    );
+    for mut shard in [Shard::opened(quota("1/day", &[])), Shard::dated_at(Format::THREE, quota("1/day", &[]))] {
+        assert!(matches!(shard.add_credits("a", 1, None).refusal(), Some(Refusal::NoDate { .. })));
+    }
+}
+
+#[test]
+fn credits_outlast_a_reset_a_denial_and_another_algorithm() {
+    let spec = || quota("deny", &[("pro", "1/day+1")]);
+    let mut shard = Shard::dated(spec());
+    shard.add_credits("a", 5, None);
+    shard.reset();
+    shard.policy("api", slots("1", &[]));
+    shard.idle(3 * DAY_US);
+    shard.policy("api", spec());
+    let denied = shard.peek(0);
+    assert!(denied.is_denied_by_policy() && !shard.check(1).allowed);
+    assert_eq!(usage(denied).beyond, Some(Beyond { credits: 5, ..Beyond::default() }));
+}
+
+#[test]
+fn a_key_that_changes_its_source_all_the_time_keeps_its_sums_and_a_small_row() {
+    let mut shard = Shard::dated(keeping(1, "0/day+unlimited", &[("pro", "1000/day")]));
+    let mut sizes = Vec::new();
+    for round in 0..4 * SOURCES_MAX {
+        shard.add_credits(&round.to_string(), 2, None);
+        shard.check(5);
+        shard.check_under("pro", 1);
+        sizes.push(shard.rows.state[&onceward_core::codec::keys::quota("api", "k")].len());
+    }
+    let (count, rounds) = (shard.history().remove(0).count, 4 * SOURCES_MAX as u64);
+    assert_eq!([count.charged, count.prepaid, count.overage], [6 * rounds, 2 * rounds, 3 * rounds]);
+    assert!(sizes.last().unwrap() - sizes[SOURCES_MAX] < 10, "{sizes:?}");
+}

@@ -1,0 +1,203 @@
+//! A quota keeps what each key was charged in each period, and tells it once.
+
+use onceward_core::{
+    codec::keys,
+    format::{Format, RaiseFormat},
+    limits::bounds::{ADMITTED_ID_US, CLOSING_PIECE, LATE_SETTLE_US},
+    system::{PolicyReply, SystemCommand, SystemReply},
+};
+use serde_json::json;
+
+use super::*;
+
+const DAY_MS: u64 = DAY_US / 1_000;
+
+fn charged(shard: &Shard) -> Vec<(u64, bool)> {
+    shard.history().iter().map(|period| (period.count.charged, period.is_final)).collect()
+}
+
+fn on_day(month: u8, day: u8) -> WhichPeriods {
+    WhichPeriods::EndingIn { year: 2026, month, day: Some(day) }
+}
+
+/// Returns a shard that has this much left of its first day.
+fn before_midnight(us: u64) -> Shard {
+    let mut shard = Shard::dated(keeping(9, "100/day", &[]));
+    shard.now += DAY_US - us;
+    shard
+}
+
+#[test]
+fn the_period_of_an_idle_key_is_closed_and_told_once_and_removed_in_the_end() {
+    let mut shard = Shard::dated(keeping(2, "1/day", &[("pro", "10/day+9")]));
+    shard.add_credits("a", 2, None);
+    shard.check_under("pro", 15);
+    shard.idle(DAY_US - SECOND);
+    assert_eq!((charged(&shard), shard.closed().len()), (vec![(15, false)], 0));
+    shard.idle(SECOND);
+    let told = json!({"policy": "api", "key": "k", "plan": "pro", "limit": 10, "charged": 15, "prepaid": 2, "overage": 3,
+        "periodStart": "2026-01-25T00:00:00Z", "periodEnd": "2026-01-26T00:00:00Z"});
+    for _ in 0..3 {
+        assert_eq!((charged(&shard), shard.closed()), (vec![(15, true)], vec![told.clone()]));
+        assert_eq!([JANUARY, on_day(1, 25), on_day(1, 26)].map(|which| shard.periods(&which).len()), [1, 1, 0]);
+        shard.idle(DAY_US);
+    }
+    assert_eq!((charged(&shard), shard.rows_of_periods(), shard.rows_of(Kind::Quota)), (vec![], [0; 5], 0));
+}
+
+#[test]
+fn a_period_is_final_only_when_nothing_can_change_it() {
+    let mut shard = before_midnight(SECOND);
+    shard.reserve("r", 10, 2 * SECOND);
+    shard.now += SECOND + SECOND / 2;
+    shard.lease("r", LeaseAction::Extend { lease_us: HOUR_US });
+    shard.idle(HOUR_US + LATE_SETTLE_US - SECOND);
+    assert_eq!(charged(&shard), [(10, false)]);
+    let mut unsettled = shard.reopened();
+    unsettled.idle(HOUR_US / 6);
+    assert_eq!(charged(&unsettled), [(10, true)]);
+    shard.settle_at("r", 4);
+    assert_eq!((charged(&shard), shard.closed().len()), (vec![(4, true)], 1));
+
+    let mut shard = before_midnight(SECOND);
+    shard.check_with_id(10, "r");
+    shard.idle(ADMITTED_ID_US - SECOND);
+    shard.refund(3, "r");
+    assert_eq!(charged(&shard), [(7, false)]);
+    shard.idle(2 * SECOND);
+    assert_eq!(charged(&shard), [(7, true)]);
+
+    for is_admitted in [false, true] {
+        let mut shard = before_midnight(SECOND);
+        shard.apply(holding(1, 1, item(10, None, None)));
+        shard.idle(3 * DAY_US);
+        assert_eq!(charged(&shard), [(10, false)]);
+        shard.end_hold(1, 1, is_admitted);
+        assert_eq!(charged(&shard), [(if is_admitted { 10 } else { 0 }, !is_admitted)], "it can be refunded now");
+    }
+}
+
+#[test]
+fn a_debt_is_charged_in_its_own_period_alone() {
+    let mut shard = before_midnight(SECOND);
+    shard.reserve("r", 10, SECOND);
+    shard.settle_at("r", 130);
+    shard.idle(DAY_US);
+    assert_eq!((shard.check(5).remaining, charged(&shard)), (65, vec![(130, true), (5, false)]));
+}
+
+#[test]
+fn many_periods_are_closed_in_pieces_as_soon_as_the_date_says_so() {
+    let (mut shard, keys) = (Shard::dated(keeping(1, "100/month", &[])), 3 * CLOSING_PIECE + 1);
+    (0..keys).for_each(|key| _ = shard.checks(&[("api", &key.to_string(), 1 + key as u64)]));
+    assert!(!shard.periods_page(JANUARY, None, 1).is_complete);
+    shard.set_date(DATE_MS + 7 * DAY_MS);
+    assert!(shard.periods_page(JANUARY, None, 1).is_complete && !shard.periods_page(on_day(2, 1), None, 1).is_complete);
+    for closed in [0, CLOSING_PIECE, 2 * CLOSING_PIECE, 3 * CLOSING_PIECE, keys, keys] {
+        let listed = shard.periods(&JANUARY);
+        assert!(listed.iter().all(|it| it.count.charged == 1 + it.key.parse::<u64>().unwrap()));
+        assert_eq!(
+            [listed.len(), listed.iter().filter(|it| it.is_final).count(), shard.closed().len()],
+            [keys, closed, closed]
+        );
+        shard.now += 1;
+        shard.expire();
+    }
+}
+
+#[test]
+fn a_period_is_listed_under_the_last_day_that_its_anchor_gives_it() {
+    let mut shard = Shard::dated(keeping(1, "100/month", &[]));
+    shard.check(5);
+    // That is 15 January.
+    shard.set_anchor(1_768_435_200);
+    assert_eq!([JANUARY, on_day(2, 14)].map(|which| shard.periods(&which).len()), [0, 1]);
+    shard.idle(21 * DAY_US);
+    let PeriodCount { start_ms, end_ms, .. } = shard.history().remove(0).count;
+    assert_eq!((charged(&shard), start_ms, end_ms), (vec![(5, true)], DATE_MS - 24 * DAY_MS, DATE_MS + 21 * DAY_MS));
+}
+
+#[test]
+fn an_edit_reaches_the_periods_of_idle_keys() {
+    let (mut shard, keys) = (Shard::dated(quota("100/month", &[])), 2 * CLOSING_PIECE);
+    (0..keys).for_each(|key| _ = shard.checks(&[("api", &key.to_string(), 1)]));
+    assert_eq!(shard.rows_of_periods(), [0; 5]);
+    shard.policy("api", keeping(3, "100/month", &[]));
+    shard.idle(0);
+    assert_eq!(shard.periods(&JANUARY).len(), keys);
+    shard.policy("api", keeping(4, "200/month", &[]));
+    assert_eq!(shard.rows_of(Kind::Review), 0);
+    shard.policy("api", keeping(3, "100/day", &[]));
+    shard.set_date(DATE_MS + DAY_MS);
+    assert!(!shard.periods_page(on_day(1, 25), None, 1).is_complete);
+    shard.idle(0);
+    assert!(shard.periods_page(on_day(1, 25), None, 1).is_complete);
+    assert_eq!((shard.periods(&on_day(1, 25)).len(), shard.closed().len()), (keys, keys));
+}
+
+#[test]
+fn what_is_kept_follows_the_policy_and_goes_with_it() {
+    let mut shard = Shard::dated(keeping(2, "100/day", &[]));
+    shard.check(5);
+    shard.idle(DAY_US);
+    shard.policy("api", keeping(9, "100/day", &[]));
+    shard.idle(5 * DAY_US);
+    for (periods, kept) in [(1, 0), (9, 1)] {
+        shard.policy("api", keeping(periods, "100/day", &[]));
+        assert_eq!([shard.history().len(), shard.periods(&JANUARY).len()], [kept; 2]);
+    }
+    shard.check(1);
+    shard.policy_of_creation("api", keeping(9, "100/day", &[]), 99);
+    assert_eq!(charged(&shard), []);
+    shard.idle(20 * DAY_US);
+    assert_eq!((shard.rows_of_periods(), shard.closed().len()), ([0; 5], 1));
+    let ahead = PeriodsQuery { policy: "api".into(), revision: 1_000, which: JANUARY, after: None, limit: 1 };
+    assert_eq!(ahead.answer(&shard.rows, onceward_core::time::ShardTime::ZERO).unwrap(), None);
+}
+
+#[test]
+fn a_quota_that_keeps_periods_gets_no_other_algorithm() {
+    let mut system = Shard::system();
+    let replies =
+        [keeping(1, "1/day", &[]), bucket("1/s", &[]), keeping(0, "1/day", &[]), bucket("1/s", &[])].map(|spec| {
+            let put = SystemCommand::PutPolicy { name: PolicyName::parse("api").unwrap(), spec };
+            system.apply(put.into()) == Reply::System(SystemReply::Policy(PolicyReply::KeepsPeriods))
+        });
+    assert_eq!(replies, [false, true, false, false]);
+}
+
+#[test]
+fn a_final_period_stays_as_it_is_when_the_date_is_set_back() {
+    let mut shard = Shard::dated(keeping(9, "100/month", &[]));
+    shard.check(5);
+    shard.set_date(DATE_MS + 40 * DAY_MS);
+    shard.check(7);
+    shard.order_date(DATE_MS);
+    shard.check(1);
+    shard.idle(7 * DAY_US);
+    let january = shard.periods(&JANUARY).into_iter().map(|it| (it.count.start_ms, it.count.charged, it.is_final));
+    assert_eq!(january.collect::<Vec<_>>(), [5, 8].map(|charged| (DATE_MS - 24 * DAY_MS, charged, true)));
+}
+
+#[test]
+fn the_count_of_format_3_is_the_first_charge_of_its_period() {
+    let mut shard = Shard::dated_at(Format::THREE, quota("100/day", &[]));
+    shard.check(80);
+    shard.reserve("r", 10, DAY_US);
+    shard.checks(&[("api", "idle", 3)]);
+    shard.apply(RaiseFormat { to: Format::NEWEST }.into());
+    shard.policy(
+        "api",
+        PolicyDraft { keep_periods: Some(2), notify_at: vec![80], ..draft("calendar", "110/day", &[]) }
+            .check()
+            .unwrap(),
+    );
+    shard.idle(0);
+    shard.check(10);
+    assert_eq!((shard.thresholds(), shard.rows.state.contains_key(&keys::review("api"))), (vec![80, 80], false));
+    shard.idle(DAY_US + LATE_SETTLE_US / 2);
+    shard.settle_at("r", 1);
+    assert_eq!(charged(&shard), [(91, false)]);
+    shard.idle(2 * HOUR_US);
+    assert_eq!(shard.closed().iter().map(|it| &it["charged"]).collect::<Vec<_>>(), [3, 91]);
+}

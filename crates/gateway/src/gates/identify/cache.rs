@@ -1,0 +1,50 @@
+//! A map of bounded size. When it is full, it forgets the half that was not used for longest.
+
+use std::collections::HashMap;
+
+/// The keyed hash of a credential. No credential is kept.
+pub type Digest = u128;
+
+pub struct Cache<T> {
+    young: HashMap<Digest, T>,
+    old: HashMap<Digest, T>,
+    half: usize,
+}
+
+impl<T> Cache<T> {
+    pub fn new(entries_max: usize) -> Cache<T> {
+        Cache { young: HashMap::new(), old: HashMap::new(), half: entries_max / 2 }
+    }
+
+    pub fn get(&mut self, digest: Digest) -> Option<&mut T> {
+        if let Some(value) = self.old.remove(&digest) {
+            self.insert(digest, value);
+        }
+        self.young.get_mut(&digest)
+    }
+
+    pub fn insert(&mut self, digest: Digest, value: T) {
+        self.remove(digest);
+        if self.young.len() >= self.half {
+            self.old = std::mem::take(&mut self.young);
+        }
+        self.young.insert(digest, value);
+    }
+
+    pub fn remove(&mut self, digest: Digest) {
+        self.young.remove(&digest);
+        self.old.remove(&digest);
+    }
+}
+
+#[test]
+fn a_flood_fills_no_more_than_the_bound_and_what_is_used_stays() {
+    let mut cache = Cache::new(10);
+    cache.insert(0, "used");
+    for digest in 1..1_000 {
+        cache.insert(digest, "once");
+        assert_eq!(cache.get(0).copied(), Some("used"));
+        assert!(cache.young.len() + cache.old.len() <= 10);
+    }
+    assert!(cache.get(1).is_none() && cache.get(999).is_some());
+}

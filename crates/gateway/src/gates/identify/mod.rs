@@ -1,0 +1,214 @@
+//! Gates that ask their API who calls. Each node remembers the answers, and has one call at a time for a credential.
+//!
+//! Credentials that the API has refused are remembered apart, so made-up ones push no customer out of the memory.
+
+mod cache;
+mod call;
+
+use std::{
+    collections::HashMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use cache::{Cache, Digest};
+use futures::{
+    FutureExt,
+    future::{BoxFuture, Shared},
+};
+use onceward_core::{
+    gates::{GateName, IdentifySpec, Identity},
+    limits::{CheckItem, GiveBackCommand, Mode, Policy},
+};
+use onceward_http::{
+    client::network,
+    problem::{Code, Problem},
+};
+use tokio::{
+    sync::Semaphore,
+    time::{Instant, timeout},
+};
+use tracing::warn;
+
+use super::visit::{Visit, ask};
+use crate::{
+    Gateway,
+    bounds::{
+        CREDENTIAL_BYTES_MAX, IDENTIFY_AGAIN_AFTER, IDENTIFY_CALLS_MAX, IDENTIFY_TIMEOUT, IDENTITIES_MAX,
+        SERVER_LOGGED_EVERY, UNKNOWN_CREDENTIALS_MAX,
+    },
+};
+
+type Outcome = Result<Option<Identity>, Problem>;
+
+/// What this node knows of the callers of each gate.
+#[derive(Default)]
+pub struct Identities(Mutex<HashMap<GateName, Arc<Directory>>>);
+
+/// What one URL has said.
+struct Directory {
+    url: String,
+    calls: Semaphore,
+    memory: Mutex<Memory>,
+}
+
+struct Memory {
+    known: Cache<Known>,
+    /// When the API was asked about each.
+    unknown: Cache<Instant>,
+    asking: HashMap<Digest, Shared<BoxFuture<'static, Outcome>>>,
+    logged_at: Option<Instant>,
+}
+
+#[derive(Clone)]
+struct Known {
+    identity: Identity,
+    asked_at: Instant,
+    /// When the last of the calls since then has failed.
+    failed_at: Option<Instant>,
+}
+
+/// A question that runs in a task of its own, so that no client's hang-up ends it for the others.
+struct Question {
+    gateway: Arc<Gateway>,
+    directory: Arc<Directory>,
+    digest: Digest,
+    credential: String,
+    /// What a credential takes from its client's limit, unless the API has known it before.
+    guess: Option<CheckItem>,
+}
+
+impl Identities {
+    fn directory(&self, visit: &Visit<'_>, url: &str) -> Arc<Directory> {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(directory) = all.get(&visit.gate.name).filter(|directory| directory.url == url) {
+            return directory.clone();
+        }
+        all.retain(|name, _| visit.gates.named(name.as_str()).is_some());
+        let (known, unknown) = (Cache::new(IDENTITIES_MAX), Cache::new(UNKNOWN_CREDENTIALS_MAX));
+        let memory = Mutex::new(Memory { known, unknown, asking: HashMap::new(), logged_at: None });
+        let directory = Arc::new(Directory { url: url.to_owned(), calls: Semaphore::new(IDENTIFY_CALLS_MAX), memory });
+        all.insert(visit.gate.name.clone(), directory.clone());
+        directory
+    }
+
+    /// Returns `None` for a credential that the API doesn't know. The error says that nobody can tell now.
+    pub async fn of(&self, visit: &Visit<'_>, spec: &IdentifySpec, credential: String) -> Outcome {
+        if credential.len() > CREDENTIAL_BYTES_MAX {
+            return Ok(None);
+        }
+        let (directory, fresh_for) = (self.directory(visit, &spec.url), Duration::from_millis(spec.cache_ms));
+        let digest =
+            u128::from_str_radix(&visit.secret().hash(&credential), 16).expect("a hash has 32 hexadecimal digits");
+        let (answer, last) = {
+            let mut memory = directory.memory();
+            let known = memory.known.get(digest).cloned();
+            let guess = known.is_none().then(|| guess_of(visit, spec));
+            let last = known.filter(|it| it.asked_at.elapsed() < fresh_for + Duration::from_millis(spec.outage_ms));
+            let is_recent = |at: Instant| at.elapsed() < IDENTIFY_AGAIN_AFTER.min(fresh_for);
+            match last {
+                Some(it) if it.asked_at.elapsed() < fresh_for || it.failed_at.is_some_and(is_recent) => {
+                    return Ok(Some(it.identity));
+                }
+                None if memory.unknown.get(digest).is_some_and(|at| is_recent(*at)) => return Ok(None),
+                _ => {}
+            }
+            let question =
+                Question { gateway: visit.gateway.clone(), directory: directory.clone(), digest, credential, guess };
+            (memory.asking.entry(digest).or_insert_with(|| question.spawn()).clone(), last)
+        };
+        match last {
+            // Only the first failure keeps a customer waiting.
+            Some(Known { identity, failed_at: Some(_), .. }) => Ok(Some(identity)),
+            Some(Known { identity, .. }) => answer.await.or(Ok(Some(identity))),
+            None => answer.await,
+        }
+    }
+}
+
+fn guess_of(visit: &Visit<'_>, spec: &IdentifySpec) -> CheckItem {
+    let key = format!("identify:{}:{}", visit.gate.name, network(visit.sender.client));
+    CheckItem::new(Policy::name_of_rate(spec.unknown_rate), key, 1)
+}
+
+fn unavailable() -> Problem {
+    Problem::unavailable("not applied: the API key can't be checked right now")
+}
+
+impl Directory {
+    fn memory(&self) -> MutexGuard<'_, Memory> {
+        self.memory.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn note(&self, digest: Digest, asked_at: Instant, outcome: &Outcome) {
+        let mut memory = self.memory();
+        memory.asking.remove(&digest);
+        match outcome.clone() {
+            Ok(Some(identity)) => memory.known.insert(digest, Known { identity, asked_at, failed_at: None }),
+            Ok(None) => {
+                memory.known.remove(digest);
+                memory.unknown.insert(digest, asked_at);
+            }
+            Err(_) => memory.known.get(digest).into_iter().for_each(|known| known.failed_at = Some(Instant::now())),
+        }
+    }
+
+    fn log(&self, why: &str) {
+        let mut memory = self.memory();
+        if memory.logged_at.is_none_or(|at| at.elapsed() >= SERVER_LOGGED_EVERY) {
+            memory.logged_at = Some(Instant::now());
+            warn!(url = self.url, why, "identify gives no answer");
+        }
+    }
+}
+
+impl Question {
+    fn spawn(self) -> Shared<BoxFuture<'static, Outcome>> {
+        let task = tokio::spawn(async move {
+            let asked_at = Instant::now();
+            let (outcome, label) = match self.admit().await {
+                Ok(()) => self.call().await,
+                Err(problem) => (Err(problem), "limited"),
+            };
+            self.gateway.api.frontend.metrics.identified(label);
+            self.directory.note(self.digest, asked_at, &outcome);
+            // Only what the API doesn't know is a guess. So one client may use any number of real keys.
+            if let Some(CheckItem { policy, key, cost, .. }) = self.guess.filter(|_| matches!(outcome, Ok(Some(_)))) {
+                let (api, deadline) = (self.gateway.api.clone(), Instant::now() + IDENTIFY_TIMEOUT);
+                tokio::spawn(
+                    async move { api.service.give_back(GiveBackCommand { policy, key, cost }, deadline).await },
+                );
+            }
+            outcome
+        });
+        task.map(|ended| ended.unwrap_or_else(|_| Err(unavailable()))).boxed().shared()
+    }
+
+    async fn admit(&self) -> Result<(), Problem> {
+        let Some(guess) = &self.guess else { return Ok(()) };
+        let answer =
+            ask(&self.gateway, Mode::Enforce, std::slice::from_ref(guess), None).await.map_err(|_| unavailable())?;
+        let Some(refused) = answer.decision.results.iter().find(|result| !result.allowed) else { return Ok(()) };
+        let detail = "this address has sent too many unknown API keys; ask again later";
+        Err(Problem {
+            retry_after_ms: refused.retry_after_us.map(|us| us.div_ceil(1_000)),
+            ..Problem::new(Code::RateLimited, detail)
+        })
+    }
+
+    /// Returns the outcome, and its name in the metrics.
+    async fn call(&self) -> (Outcome, &'static str) {
+        let asked = timeout(IDENTIFY_TIMEOUT, async {
+            let _turn = self.directory.calls.acquire().await;
+            call::ask(&self.gateway.apis, &self.directory.url, &self.credential).await
+        });
+        match asked.await.unwrap_or_else(|_| Err("it didn't answer in time".to_owned())) {
+            Ok(Some(identity)) => (Ok(Some(identity)), "known"),
+            Ok(None) => (Ok(None), "unknown"),
+            Err(why) => {
+                self.directory.log(&why);
+                (Err(unavailable()), "failed")
+            }
+        }
+    }
+}

@@ -1,0 +1,62 @@
+//! What a request has taken from quotas for good. It comes back if the gate itself answers 503, because quotas are billed. Rates
+//! keep their tokens, so that they still bound the retries.
+
+use std::{sync::Arc, time::Duration};
+
+use futures::future::join_all;
+use onceward_core::limits::{CheckItem, GiveBackCommand, Metered, RefundCommand, RefundReply};
+use onceward_http::bounds::DEADLINE_MS_MAX;
+use onceward_shard::{CheckAnswer, ServiceError};
+use tokio::time::{Instant, sleep};
+
+use crate::{
+    Gateway,
+    bounds::{REPEAT_FOR, STORE_AGAIN_AFTER},
+};
+
+#[derive(Default)]
+pub struct TakenQuotas {
+    /// Each counter occurs once.
+    items: Vec<CheckItem>,
+    request_id: Option<String>,
+}
+
+impl TakenQuotas {
+    pub(super) fn of(items: &[CheckItem], answer: &CheckAnswer, request_id: Option<String>) -> TakenQuotas {
+        let mut taken: Vec<CheckItem> = Vec::new();
+        for (item, result) in items.iter().zip(&answer.decision.results) {
+            let is_quota = result.usage.as_ref().is_some_and(|usage| matches!(usage.metered, Metered::Quota(_)));
+            let is_leased = |other: &CheckItem| other.is_on_counter_of(item) && other.options.lease_us.is_some();
+            if is_quota && !items.iter().any(is_leased) && !taken.iter().any(|other| other.is_on_counter_of(item)) {
+                taken.push(CheckItem::new(&item.policy, &item.key, item.cost_among(items)));
+            }
+        }
+        TakenQuotas { items: taken, request_id }
+    }
+
+    pub(super) async fn give_back(self, gateway: Arc<Gateway>) {
+        let until = Instant::now() + REPEAT_FOR;
+        join_all(self.items.iter().map(async |item| {
+            while !self.try_once(&gateway, item).await && Instant::now() < until {
+                sleep(STORE_AGAIN_AFTER).await;
+            }
+        }))
+        .await;
+    }
+
+    /// Returns false if it is safe and worth repeating.
+    async fn try_once(&self, gateway: &Gateway, item: &CheckItem) -> bool {
+        let (CheckItem { policy, key, cost, .. }, service) = (item.clone(), &gateway.api.service);
+        let deadline = Instant::now() + Duration::from_millis(DEADLINE_MS_MAX);
+        match self.request_id.clone() {
+            Some(request_id) => {
+                let refund = RefundCommand { policy, key, cost, request_id, by_tenant: false };
+                service.refund(refund, deadline).await.is_ok_and(|reply| reply != RefundReply::AwaitsHold)
+            }
+            None => matches!(
+                service.give_back(GiveBackCommand { policy, key, cost }, deadline).await,
+                Ok(_) | Err(ServiceError::Unknown)
+            ),
+        }
+    }
+}

@@ -1,0 +1,51 @@
+//! Drops the server-sent event that has the usage and no choices. It holds each short event back until that is complete.
+
+use serde_json::Value;
+
+use super::edited::Edit;
+use crate::bounds::USAGE_TEXT_BYTES_MAX;
+
+#[derive(Default)]
+pub struct UsageFilter {
+    event: Vec<u8>,
+    /// The event is too long to be the usage.
+    is_passing: bool,
+    is_in_line: bool,
+    is_after_cr: bool,
+    has_dropped: bool,
+}
+
+impl Edit for UsageFilter {
+    fn edit(&mut self, piece: &[u8], out: &mut Vec<u8>) {
+        for &byte in piece {
+            let ends_crlf = std::mem::replace(&mut self.is_after_cr, byte == b'\r') && byte == b'\n';
+            if ends_crlf && self.event.is_empty() && !self.is_passing {
+                // It belongs to the event that has just ended.
+                out.extend((!self.has_dropped).then_some(byte));
+                continue;
+            }
+            self.event.push(byte);
+            let is_newline = matches!(byte, b'\r' | b'\n');
+            let has_ended = !std::mem::replace(&mut self.is_in_line, !is_newline) && is_newline && !ends_crlf;
+            if has_ended || self.is_passing || self.event.len() > USAGE_TEXT_BYTES_MAX {
+                self.has_dropped = has_ended && !self.is_passing && is_only_usage(&self.event);
+                out.extend(self.event.drain(..).filter(|_| !self.has_dropped));
+                self.is_passing = !has_ended;
+            }
+        }
+    }
+
+    fn rest(&mut self) -> Vec<u8> {
+        std::mem::take(&mut self.event)
+    }
+}
+
+fn is_only_usage(event: &[u8]) -> bool {
+    // Most events are not worth parsing.
+    if memchr::memmem::find(event, b"usage").is_none() {
+        return false;
+    }
+    let lines = event.split(|byte| matches!(byte, b'\r' | b'\n')).filter_map(|line| line.strip_prefix(b"data:"));
+    let data: Value = serde_json::from_slice(&lines.collect::<Vec<_>>().join(&b'\n')).unwrap_or_default();
+    data["usage"].is_object() && data["choices"].as_array().is_none_or(Vec::is_empty) && data["error"].is_null()
+}

@@ -1,0 +1,153 @@
+//! A stream of completions has its usage only if the request asks for it. So the gate asks, and keeps the extra event from a client
+//! that didn't.
+//!
+//! - [`request`]: adds `stream_options.include_usage`; [`events`]: drops the event; [`edited`]: the bodies that they pass through
+
+mod edited;
+mod events;
+mod request;
+
+use std::sync::{Arc, OnceLock};
+
+use axum::{
+    body::{Body, HttpBody},
+    http::header,
+    response::Response,
+};
+use bytes::Bytes;
+use edited::{Edit, Edited};
+use events::UsageFilter;
+use request::{GROWTH_BYTES_MAX, RequestEditor};
+
+use super::apis::CallError;
+
+/// Says whether the gate has added the option to one request. It says nothing if it could not read that request.
+#[derive(Clone, Default)]
+pub struct UsageAsked(Arc<OnceLock<bool>>);
+
+impl UsageAsked {
+    /// Edits a body that has been read. One that needs no option stays as it is.
+    pub fn in_whole(&self, body: Bytes) -> Bytes {
+        let mut edited = Vec::with_capacity(body.len() + GROWTH_BYTES_MAX);
+        RequestEditor::new(self.0.clone()).edit(&body, &mut edited);
+        if self.0.get() == Some(&true) { edited.into() } else { body }
+    }
+
+    /// Edits a body while it is passed on. Its length is sent before it is known, so blanks fill up what it doesn't grow.
+    pub fn in_passing(&self, body: Body) -> Body {
+        let length = body.size_hint().exact().map(|length| length + GROWTH_BYTES_MAX as u64);
+        Body::new(Edited::new(body, RequestEditor::new(self.0.clone()), length))
+    }
+
+    /// Returns the answer as its client has asked for it.
+    pub fn answer(&self, mut answer: Response) -> Result<Response, CallError> {
+        let kind = answer.headers().get(header::CONTENT_TYPE).map(|kind| kind.as_bytes().to_ascii_lowercase());
+        match self.0.get() {
+            Some(true) if answer.status().is_success() => {
+                answer.headers_mut().remove(header::CONTENT_LENGTH);
+                Ok(answer.map(|body| Body::new(Edited::new(body, UsageFilter::default(), None))))
+            }
+            None if kind.is_some_and(|kind| kind.starts_with(b"text/event-stream")) => Err(CallError::Unmetered),
+            _ => Ok(answer),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::stream;
+    use http_body_util::BodyExt;
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn in_pieces(text: &str, size: usize) -> Body {
+        let pieces: Vec<_> = text.as_bytes().chunks(size).map(Bytes::copy_from_slice).collect();
+        Body::from_stream(stream::iter(pieces.into_iter().map(Ok::<_, std::io::Error>)))
+    }
+
+    async fn text_of(body: Body) -> String {
+        String::from_utf8(body.collect().await.expect("no error").to_bytes().into()).expect("UTF-8")
+    }
+
+    /// Returns what the API reads, and whether the option was added. Both must be the same however the body comes.
+    async fn edit(text: &str) -> (Value, Option<bool>) {
+        let asked = UsageAsked::default();
+        let read = |text: &[u8]| serde_json::from_slice(text).unwrap_or(Value::Null);
+        let whole = (read(&asked.in_whole(text.to_owned().into())), asked.0.get().copied());
+        for body in [in_pieces(text, 1), in_pieces(text, 7), Body::from(text.to_owned())] {
+            let asked = UsageAsked::default();
+            let body = asked.in_passing(body);
+            let (length, sent) = (body.size_hint().exact(), text_of(body).await);
+            assert!(length.is_none_or(|length| length == sent.len() as u64), "{text}");
+            assert_eq!((read(sent.as_bytes()), asked.0.get().copied()), whole, "{text}");
+        }
+        whole
+    }
+
+    #[tokio::test]
+    async fn a_stream_gets_the_option_however_it_is_asked_for() {
+        let content = json!([{"content": "\"}], \"stream\": false\\", "stream_options": 1}]);
+        let (long, others) = ("n".repeat(500), r#"{"include_usage": false, "Include_Usage": false, "other": [1]}"#);
+        for (members, options) in [
+            (r#""stream": true"#.to_owned(), json!({})),
+            (r#""stream_options": null , "stream" : 1"#.to_owned(), json!({})),
+            (format!(r#""str\u0065am":"true","{long}":{{}},"stream_options":{others}"#), json!({"other": [1]})),
+            (r#""stream_options":{"include_usage":true},"Stream":true,"STREAM_options":{}"#.to_owned(), json!({})),
+            (format!(r#""stream":true,"stream_options":{{"a":"{}"}}"#, long.repeat(20)), json!({})),
+        ] {
+            for text in
+                [format!(r#" {{"messages": {content}, {members}}} "#), format!(r#"{{{members},"messages":{content}}}"#)]
+            {
+                let mut expected: Value = serde_json::from_str(&text).expect("JSON");
+                expected.as_object_mut().expect("an object").remove("STREAM_options");
+                expected["stream_options"] = options.clone();
+                expected["stream_options"]["include_usage"] = true.into();
+                assert_eq!(edit(&text).await, (expected, Some(true)), "{text}");
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn other_requests_say_what_they_said() {
+        for text in [
+            "{}",
+            r#"{"stream_options": null, "stream": false, "n": 1e2}"#,
+            r#"{"a": {"stream": true}, "stream": null}"#,
+            r#"{"stream": true, "stream_options": {"include_usage": true}}"#,
+        ] {
+            assert_eq!(edit(text).await, (serde_json::from_str(text).expect("JSON"), Some(false)), "{text}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_request_that_cannot_be_read_gets_no_stream() {
+        let utf_16: String = r#"{"stream":true}"#.chars().flat_map(|letter| [letter, '\0']).collect();
+        for text in [&utf_16, "\x1f\u{8b}", r#"{"stream": tr"#] {
+            assert_eq!(edit(text).await.1, None, "{text}");
+        }
+        let answer = |kind| Response::builder().header("content-type", kind).body(Body::empty()).expect("valid");
+        assert!(UsageAsked::default().answer(answer("text/event-stream")).is_err());
+        assert!(UsageAsked::default().answer(answer("application/json")).is_ok());
+    }
+
+    #[tokio::test]
+    async fn only_the_event_with_nothing_but_the_usage_is_dropped() {
+        let long = format!(r#"{{"choices":[{{"text":"{}"}}]}}"#, "a".repeat(20_000));
+        let kept = [
+            r#"{"choices":[],"usage":null}"#,
+            &long,
+            r#"{"choices":[{}],"usage":{"total_tokens":3}}"#,
+            r#"{"error":1,"usage":{}}"#,
+        ];
+        let kept: String = kept.iter().map(|data| format!(": ping\ndata: {data}\n\n")).collect();
+        for usage in ["data: {\"choices\":[],\"usage\":{}}\n\n", "id: 1\ndata:{\"usage\":\ndata:{}}\n\n"] {
+            for (newline, size) in [("\n", 1), ("\r\n", 1), ("\r\n", 9), ("\r", 1 << 20)] {
+                let text = |usage: &str| format!("{kept}{usage}data: [DONE]\n\nrest").replace('\n', newline);
+                let asked = UsageAsked(Arc::new(true.into()));
+                let answer = asked.answer(Response::new(in_pieces(&text(usage), size))).expect("a stream");
+                assert!(text_of(answer.into_body()).await == text(""), "{usage} {newline:?} {size}");
+            }
+        }
+    }
+}

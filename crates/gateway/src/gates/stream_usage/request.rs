@@ -1,0 +1,161 @@
+//! Adds `stream_options.include_usage` to a JSON object of any size that arrives in pieces.
+//!
+//! `stream` may come anywhere, so `stream_options` is held back and written as the last member. Names count in any case and with any
+//! escapes, because some servers read them so.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, OnceLock},
+};
+
+use serde_json::value::RawValue;
+
+use super::edited::Edit;
+use crate::bounds::USAGE_TEXT_BYTES_MAX;
+
+/// An edited request is at most this much longer.
+pub const GROWTH_BYTES_MAX: usize = 64;
+/// A longer name is none of ours, even if each letter is an escape.
+const NAME_BYTES_MAX: usize = 128;
+/// Servers take all other values of `stream` for true, or refuse them.
+const NO_STREAM: [&[u8]; 4] = [b"false", b"null", b"0", b"\"false\""];
+
+pub struct RequestEditor {
+    is_added: Arc<OnceLock<bool>>,
+    place: Place,
+    /// The open objects and lists within the present member.
+    depth: usize,
+    is_in_text: bool,
+    is_escaped: bool,
+    /// The beginning of the present name, or of a value that matters.
+    held: Vec<u8>,
+    has_member: bool,
+    is_stream: bool,
+    options: Option<Vec<u8>>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Place {
+    Start,
+    BeforeName,
+    Name,
+    Stream,
+    Options,
+    OtherMember,
+    /// The object has ended, or the body is none.
+    Behind,
+}
+
+/// Go's decoder also takes `ſ` for `s`.
+fn is_named(name: &str, ours: &str) -> bool {
+    name.to_uppercase() == ours.to_uppercase()
+}
+
+impl RequestEditor {
+    pub fn new(is_added: Arc<OnceLock<bool>>) -> RequestEditor {
+        let (place, held) = (Place::Start, Vec::new());
+        RequestEditor {
+            is_added,
+            place,
+            depth: 0,
+            is_in_text: false,
+            is_escaped: false,
+            held,
+            has_member: false,
+            is_stream: false,
+            options: None,
+        }
+    }
+
+    fn read(&mut self, byte: u8, out: &mut Vec<u8>) {
+        let is_structure = !self.is_in_text;
+        self.is_in_text ^= byte == b'"' && !self.is_escaped;
+        self.is_escaped = byte == b'\\' && !self.is_escaped;
+        match (self.place, byte) {
+            (Place::Start, b'{') => self.pass(Place::BeforeName, byte, out),
+            (Place::Start, _) if byte.is_ascii_whitespace() || "\u{feff}".as_bytes().contains(&byte) => out.push(byte),
+            // JSON in UTF-16 has such bytes.
+            (Place::Start | Place::Behind, _) | (_, 0) => self.pass(Place::Behind, byte, out),
+            (_, b',' | b'}') if is_structure && self.depth == 0 => self.end_member(byte == b'}', out),
+            (Place::BeforeName, _) if byte.is_ascii_whitespace() => {}
+            (Place::BeforeName | Place::Name, _) => self.read_name(byte, out),
+            (place, _) => {
+                match byte {
+                    b'{' | b'[' if is_structure => self.depth += 1,
+                    b'}' | b']' if is_structure => self.depth = self.depth.saturating_sub(1),
+                    _ => {}
+                }
+                out.extend((place != Place::Options).then_some(byte));
+                let matters = place != Place::OtherMember && !(is_structure && byte.is_ascii_whitespace());
+                self.held.extend((matters && self.held.len() <= USAGE_TEXT_BYTES_MAX).then_some(byte));
+            }
+        }
+    }
+
+    fn pass(&mut self, place: Place, byte: u8, out: &mut Vec<u8>) {
+        self.place = place;
+        out.push(byte);
+    }
+
+    fn read_name(&mut self, byte: u8, out: &mut Vec<u8>) {
+        self.place = Place::Name;
+        self.held.push(byte);
+        if self.is_in_text && self.held.len() <= NAME_BYTES_MAX {
+            return;
+        }
+        let name: String = serde_json::from_slice(&self.held).unwrap_or_default();
+        if is_named(&name, "stream_options") {
+            self.place = Place::Options;
+            return self.held.clear();
+        }
+        self.place = if is_named(&name, "stream") { Place::Stream } else { Place::OtherMember };
+        self.begin_member(out);
+        out.append(&mut self.held);
+    }
+
+    fn begin_member(&mut self, out: &mut Vec<u8>) {
+        out.extend(std::mem::replace(&mut self.has_member, true).then_some(b','));
+    }
+
+    fn end_member(&mut self, is_last: bool, out: &mut Vec<u8>) {
+        let held = std::mem::take(&mut self.held);
+        let value = held.strip_prefix(b":").unwrap_or_default();
+        match std::mem::replace(&mut self.place, Place::BeforeName) {
+            Place::Stream => self.is_stream |= !NO_STREAM.contains(&value),
+            Place::Options => self.options = Some(value.to_vec()).filter(|_| held.len() <= USAGE_TEXT_BYTES_MAX),
+            _ => {}
+        }
+        if !is_last {
+            return;
+        }
+        let given = self.options.take();
+        let (options, is_added) = if self.is_stream { with_usage(given.as_deref()) } else { (given, false) };
+        if let Some(options) = options {
+            self.begin_member(out);
+            out.extend([&b"\"stream_options\":"[..], &options].concat());
+        }
+        self.is_added.get_or_init(|| is_added);
+        self.pass(Place::Behind, b'}', out);
+    }
+}
+
+/// Returns the options with the usage, and whether the client had not asked for that.
+fn with_usage(given: Option<&[u8]>) -> (Option<Vec<u8>>, bool) {
+    let mut options: BTreeMap<String, &RawValue> =
+        given.and_then(|it| serde_json::from_slice(it).ok()).unwrap_or_default();
+    let has_asked = options.get("include_usage").is_some_and(|value| value.get() == "true");
+    options.retain(|name, _| !is_named(name, "include_usage"));
+    options.insert("include_usage".to_owned(), RawValue::TRUE);
+    (serde_json::to_vec(&options).ok(), !has_asked)
+}
+
+impl Edit for RequestEditor {
+    fn edit(&mut self, piece: &[u8], out: &mut Vec<u8>) {
+        piece.iter().for_each(|byte| self.read(*byte, out));
+    }
+
+    /// What it holds at the end is part of a broken object.
+    fn rest(&mut self) -> Vec<u8> {
+        Vec::new()
+    }
+}

@@ -1,0 +1,53 @@
+//! What one key was charged in the latest periods of its quotas.
+
+use maud::{Markup, html};
+use onceward_api::limits::periods::KeyPeriodBody;
+use onceward_shard::zones;
+
+use super::{
+    text::number,
+    ui::{Tone, badge, card},
+    usage::Meter,
+};
+
+/// Returns a card for each meter that has periods.
+pub fn cards<'m>(meters: impl IntoIterator<Item = &'m Meter>) -> Markup {
+    html! {
+        @for meter in meters.into_iter().filter(|meter| !meter.periods.is_empty()) {
+            (card(&format!("History of {}", meter.usage.policy), html! { span.quiet { "Time zone " (meter.zone) } }, table(meter)))
+        }
+    }
+}
+
+fn table(meter: &Meter) -> Markup {
+    let local = |instant: String| {
+        let text = zones::local(&instant, &meter.zone).unwrap_or(instant);
+        text.trim_end_matches(" 00:00:00").to_owned()
+    };
+    let has = |units: fn(&KeyPeriodBody) -> u64| meter.periods.iter().any(|period| units(period) > 0);
+    let (has_prepaid, has_overage) = (has(|period| period.prepaid), has(|period| period.overage));
+    html! {
+        table {
+            thead { tr {
+                th { "From" } th { "Until" } th { "Plan" } th.number { "Included" } th.number { "Used" }
+                @if has_prepaid { th.number { "Paid by credits" } }
+                @if has_overage { th.number { "Overage" } }
+                th { "Status" }
+            } }
+            tbody {
+                @for period in &meter.periods {
+                    tr {
+                        td data-label="From" { (local(period.start.to_string())) }
+                        td data-label="Until" { (local(period.end.to_string())) }
+                        td data-label="Plan" { (period.plan.as_deref().unwrap_or("–")) }
+                        td.number data-label="Included" { (number(period.limit)) }
+                        td.number data-label="Used" { (number(period.charged)) }
+                        @if has_prepaid { td.number data-label="Credits" { (number(period.prepaid)) } }
+                        @if has_overage { td.number data-label="Overage" { (number(period.overage)) } }
+                        td data-label="Status" { @if period.is_final { "Final" } @else { (badge(Tone::Info, "Open")) } }
+                    }
+                }
+            }
+        }
+    }
+}
