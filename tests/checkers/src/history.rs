@@ -14,7 +14,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-pub use self::meters::{Allowance, Charge, Count, Lease, Meter, MeterKind, Threshold, WallClock};
+pub use self::meters::{Allowance, Charge, Closed, Count, KeyPeriod, Lease, Meter, MeterKind, Threshold, WallClock};
 pub use self::nodes::{Members, Start};
 pub use self::rates::parse_rate;
 
@@ -38,6 +38,7 @@ pub enum Record {
     Restore(Restore),
     WallClock(WallClock),
     Threshold(Threshold),
+    Closed(Closed),
     Start(Start),
     Members(Members),
     HandOver(HandOver),
@@ -167,7 +168,7 @@ pub enum Call {
         policy: String,
         meter: Meter,
     },
-    /// Creates the operational endpoint that is told of thresholds.
+    /// Creates the operational endpoint that is told of thresholds and of closed periods.
     WatchThresholds,
     /// `None` takes the plan away.
     Assign {
@@ -193,6 +194,16 @@ pub enum Call {
     GetUsage {
         policy: String,
         key: String,
+    },
+    GetPeriods {
+        policy: String,
+        key: String,
+    },
+    AddCredits {
+        policy: String,
+        key: String,
+        id: String,
+        amount: u64,
     },
     /// Idempotency keys.
     Begin {
@@ -426,6 +437,9 @@ pub enum Reply {
         algorithm: String,
         count: Count,
     },
+    Periods {
+        periods: Vec<KeyPeriod>,
+    },
     Started {
         token: u64,
     },
@@ -646,6 +660,7 @@ pub struct History {
     pub restores: Vec<Restore>,
     pub wall_clocks: Vec<WallClock>,
     pub thresholds: Vec<Threshold>,
+    pub closed: Vec<Closed>,
     pub starts: Vec<Start>,
     pub members: Vec<Members>,
     pub hand_overs: Vec<HandOver>,
@@ -692,6 +707,7 @@ impl History {
             Record::Replica(replica) => self.replicas.push(replica),
             Record::Restore(restore) => self.restores.push(restore),
             Record::WallClock(clock) => self.wall_clocks.push(clock),
+            Record::Closed(closed) => self.closed.push(closed),
             Record::Threshold(threshold) => self.thresholds.push(threshold),
             Record::Start(start) => self.starts.push(start),
             Record::Members(members) => self.members.push(members),

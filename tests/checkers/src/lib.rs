@@ -35,7 +35,7 @@ mod together;
 pub use exercised::exercised;
 use history::History;
 pub use limits::SHARES_USED_UP;
-pub use meters::{periods_seen, untold_thresholds};
+pub use meters::{periods_seen, untold_periods, untold_thresholds};
 pub use received::not_handed_over;
 pub use surviving::surviving;
 use verdict::{Checker, Verdict};
@@ -72,5 +72,6 @@ pub fn all() -> Vec<Box<dyn Checker>> {
         Box::new(meters::Reservations),
         Box::new(meters::Slots),
         Box::new(received::Received),
+        Box::new(meters::Periods),
     ]
 }

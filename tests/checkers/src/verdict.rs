@@ -7,7 +7,7 @@ use crate::history::History;
 /// The verdict about one promise. See `docs/partition-tests.md`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Verdict {
-    /// `G1` … `G16`.
+    /// `G1` … `G17`.
     pub promise: String,
     /// What was judged and how often, like `("buckets", 412)`. If nothing was judged, the promise is not kept but
     /// untested.

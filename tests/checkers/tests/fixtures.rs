@@ -180,6 +180,7 @@ const FIXTURES: &[(&str, &str)] = &[
     ("g13-one-clock", "before a majority of clocks says so"),
     ("g13-goes-back", "the period at 2.001000 s is before that at 1.001000 s"),
     ("g13-untold", "50 % were reached at 1.001000 s, and never told"),
+    ("g13-untold-after-upgrade", "100 % were reached at 3.001000 s, and never told"),
     ("g13-told-twice", "50 % were told at 1.100000 s and at 2.000000 s"),
     ("g13-told-id", "with the id of another message"),
     ("g13-told-restored", "50 % were told at 1.100000 s and at 7.100000 s"),
@@ -209,6 +210,17 @@ const FIXTURES: &[(&str, &str)] = &[
     ("g16-refused", "that no gate had taken"),
     ("g16-signature", "a wrong signature at 1.002000 s"),
     ("g16-restored", "stored more than once"),
+    ("g17-lost", "add up to 2, although 3 to 7 were charged"),
+    ("g17-twice", "add up to 8, although 3 to 7 were charged"),
+    ("g17-estimate", "add up to 5, although 1 to 1 were charged"),
+    ("g17-overage", "an overage of 6, where 5 are allowed"),
+    ("g17-unpaid", "has 15, which nothing has paid for"),
+    ("g17-credits-twice", "14 credits are left or spent, although 7 to 7 were added"),
+    ("g17-credits-lost", "6 credits are left or spent, although 7 to 7"),
+    ("g17-changed", "final at 3.001000 s has changed by 4.001000 s"),
+    ("g17-untold", "never told with that count"),
+    ("g17-told-twice", "told at 4.000000 s and at 5.000000 s"),
+    ("g17-not-kept", "is not kept with that count"),
 ];
 
 fn text(name: &str, twin: &str) -> String {

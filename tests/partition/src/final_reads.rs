@@ -10,14 +10,14 @@ use std::{
 use onceward_checkers::{
     bounds::SLOTS_FREE_MAX_US,
     history::{Call, Charge, History, Message, ORDERED, Operation, Outcome, Reply},
-    not_handed_over, untold_thresholds,
+    not_handed_over, untold_periods, untold_thresholds,
 };
 use parking_lot::Mutex;
 use tokio::{task::JoinSet, time::Instant};
 
 use crate::{
     load::{Client, Load},
-    workload::ordered::resend_blocker,
+    workload::{billing, ordered::resend_blocker},
 };
 use onceward_tests::draw::Draw;
 
@@ -34,8 +34,8 @@ const READERS: u32 = 16;
 const TRIES: u64 = 20;
 
 /// Waits until every delivery of an accepted message has succeeded, has failed for good or waits for a disabled
-/// endpoint, and until all thresholds are told and all received events are handed over. Meanwhile it resends messages that block a queue. It gives up after some
-/// time, because the checkers decide what is wrong.
+/// endpoint, and until all thresholds and final periods are told and all received events are handed over. Meanwhile it resends messages that
+/// block a queue. It gives up after some time, because the checkers decide what is wrong.
 pub async fn settle(load: &Arc<Load>) {
     let deadline = Instant::now() + SETTLE_MAX;
     let mut over = BTreeSet::new();
@@ -46,6 +46,7 @@ pub async fn settle(load: &Arc<Load>) {
         open.retain(|delivery| !over.contains(delivery));
         if open.is_empty()
             && load.recorder.with(untold_thresholds).is_empty()
+            && load.recorder.with(untold_periods).is_empty()
             && load.recorder.with(not_handed_over) == 0
         {
             return;
@@ -138,9 +139,10 @@ fn calls(history: &History) -> Vec<Call> {
             }
             Call::Spend { items, .. } => {
                 for Charge { policy, key, .. } in items {
-                    calls.insert(format!("usage {policy} {key}"), Call::GetUsage { policy, key });
+                    read_key(&mut calls, policy, key);
                 }
             }
+            Call::AddCredits { policy, key, .. } => read_key(&mut calls, policy, key),
             Call::Begin { account, key, .. } => {
                 calls.insert(format!("record {account} {key}"), Call::GetRecord { account, key });
             }
@@ -169,6 +171,13 @@ fn calls(history: &History) -> Vec<Call> {
         }
     }
     calls.into_values().collect()
+}
+
+fn read_key(calls: &mut BTreeMap<String, Call>, policy: String, key: String) {
+    if policy == billing::POLICY {
+        calls.insert(format!("periods {key}"), Call::GetPeriods { policy: policy.clone(), key: key.clone() });
+    }
+    calls.insert(format!("usage {policy} {key}"), Call::GetUsage { policy, key });
 }
 
 fn messages(call: &Call) -> &[Message] {

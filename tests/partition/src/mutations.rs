@@ -33,7 +33,7 @@ pub struct Mutation {
     pub promises: &'static [&'static str],
 }
 
-pub const MUTATIONS: [Mutation; 35] = [
+pub const MUTATIONS: [Mutation; 37] = [
     Mutation {
         fault: "skip-fsync",
         what: "a write is acknowledged before it has left the process",
@@ -385,6 +385,28 @@ pub const MUTATIONS: [Mutation; 35] = [
         rate: 100.0,
         old_format: None,
         promises: &["G14"],
+    },
+    Mutation {
+        fault: "close-early",
+        what: "a period is final as soon as it has ended, although its reservations are still open",
+        workload: "billing",
+        nemesis: "month-end",
+        seed: 1,
+        seconds: 60,
+        rate: 100.0,
+        old_format: None,
+        promises: &["G17"],
+    },
+    Mutation {
+        fault: "add-credits-twice",
+        what: "a call that adds credits takes effect each time that it is repeated",
+        workload: "billing",
+        nemesis: "kill-one",
+        seed: 1,
+        seconds: 60,
+        rate: 100.0,
+        old_format: None,
+        promises: &["G17"],
     },
     Mutation {
         fault: "release-any-slot",

@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     message::{digest, event_id},
     recorder::Recorder,
-    wire::{Targets, events, threshold},
+    wire::{Targets, events, notice},
 };
 
 /// There are several, so that one can be down while others work.
@@ -170,7 +170,7 @@ impl Receivers {
                 recorder.record(Record::HandOver(events::hand_over(recorder.at_us(got.at), &got)));
             }
             for told in self.operator.news(&mut thresholds) {
-                recorder.record(Record::Threshold(threshold(recorder.at_us(told.at), told.id(), &told.body)));
+                recorder.record(notice(recorder.at_us(told.at), told.id(), &told.body));
             }
             if over {
                 return;

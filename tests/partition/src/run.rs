@@ -51,8 +51,8 @@ const RECOVERY: &str = "G10";
 const REFUSALS: &str = "G9";
 /// The promises whose workloads are left out if a build of format 2 founds the cluster.
 const OF_FORMAT_3: [&str; 4] = ["G12", "G13", "G14", "G15"];
-/// The workload of this one is left out if any older build founds it.
-const OF_FORMAT_4: &str = "G16";
+/// The workloads of these are left out if any older build founds it.
+const OF_FORMAT_4: [&str; 2] = ["G16", "G17"];
 /// How long there is load before the first nemesis and after the last, so that requests are running when each of them
 /// acts.
 const CALM: Duration = Duration::from_secs(2);
@@ -218,7 +218,7 @@ fn never_judged(history: &History, verdicts: &[Verdict]) -> Vec<String> {
     let all_worked = history.run.as_ref().is_some_and(|run| run.workload == "all");
     let is_mixed = history.run.as_ref().is_some_and(Run::is_mixed);
     let has_meters = history.operations.iter().any(|operation| matches!(operation.call, Call::PutMeter { .. }));
-    let is_too_new = |promise: &str| promise == OF_FORMAT_4 || (!has_meters && OF_FORMAT_3.contains(&promise));
+    let is_too_new = |promise: &str| OF_FORMAT_4.contains(&promise) || (!has_meters && OF_FORMAT_3.contains(&promise));
     let is_excused = |promise: &str| promise == REFUSALS || (is_mixed && is_too_new(promise));
     let untested = verdicts.iter().filter(|verdict| all_worked && !verdict.tested() && !is_excused(&verdict.promise));
     untested.map(|verdict| format!("{} could not be judged", verdict.promise)).collect()

@@ -22,7 +22,7 @@ use onceward_tests::{
 use serde_json::{Value, json};
 
 use self::batches::Received;
-pub use self::meters::threshold;
+pub use self::meters::notice;
 use crate::{
     message::{EVENT_TYPE, digest, payload},
     recorder::Recorder,
@@ -164,8 +164,7 @@ pub fn request(targets: &Targets, call: &Call) -> (&'static str, String, Option<
         Call::DeletePolicy { policy } => ("DELETE", format!("/v1/policies/{policy}"), None),
         Call::PutMeter { policy, meter } => ("PUT", format!("/v1/policies/{policy}"), Some(meters::policy(meter))),
         Call::WatchThresholds => {
-            let body =
-                json!({ "url": targets.thresholds, "uid": "thresholds", "filterTypes": ["limit.threshold.reached"] });
+            let body = json!({ "url": targets.thresholds, "uid": "thresholds", "filterTypes": ["limit.threshold.reached", "limit.period.closed"] });
             ("PUT", "/api/v1/operational-webhook/endpoint/thresholds".to_owned(), Some(body))
         }
         Call::Assign { policy, key, plan } => {
@@ -179,6 +178,10 @@ pub fn request(targets: &Targets, call: &Call) -> (&'static str, String, Option<
         }
         Call::Settle { items, request_id } => post("/v1/limits/settle", meters::leases(items, request_id, None)),
         Call::GetUsage { policy, key } => ("GET", format!("/v1/limits/{policy}/{key}"), None),
+        Call::GetPeriods { policy, key } => ("GET", format!("/v1/limits/{policy}/{key}/periods"), None),
+        Call::AddCredits { policy, key, id, amount } => {
+            post(&format!("/v1/limits/{policy}/{key}/credits"), json!({ "id": id, "amount": amount }))
+        }
         Call::Begin { account, key, fingerprint, attempt_id, lease_ms, ttl_ms, hold } => post(
             "/v1/idempotency/begin",
             json!({
@@ -312,6 +315,8 @@ fn reply(call: &Call, status: u16, body: &Value) -> Option<Reply> {
         | Call::Spend { .. }
         | Call::ExtendLeases { .. }
         | Call::Settle { .. }
+        | Call::GetPeriods { .. }
+        | Call::AddCredits { .. }
         | Call::GetUsage { .. } => meters::reply(call, status, body),
         Call::Begin { .. }
         | Call::Complete { .. }

@@ -53,6 +53,7 @@ fn records(history: &History) -> impl Iterator<Item = Record> {
         .chain(history.restores.iter().copied().map(Record::Restore))
         .chain(history.wall_clocks.iter().copied().map(Record::WallClock))
         .chain(history.thresholds.iter().cloned().map(Record::Threshold))
+        .chain(history.closed.iter().cloned().map(Record::Closed))
         .chain(history.starts.iter().copied().map(Record::Start))
         .chain(history.members.iter().copied().map(Record::Members))
 }

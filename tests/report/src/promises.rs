@@ -35,7 +35,7 @@ pub fn status(verdict: &Verdict) -> PromiseStatus {
     }
 }
 
-/// Whether this is one of the product's promises G1 to G16. The others are requirements on the run itself.
+/// Whether this is one of the product's promises G1 to G17. The others are requirements on the run itself.
 pub fn is_promise(name: &str) -> bool {
     name.starts_with('G')
 }
@@ -98,6 +98,10 @@ pub fn words(promise: &str) -> (&'static str, &'static str) {
         "G16" => (
             "Received events are stored once",
             "An event that a gate has answered with 200 reaches the upstream, and is stored once however often it came.",
+        ),
+        "G17" => (
+            "Periods add up",
+            "A key's periods add up to what it was charged, and each credit is spent once. A final period never changes, and is told once.",
         ),
         _ => ("", ""),
     }

@@ -15,7 +15,7 @@ use onceward_dispatch::{Answered, Exchange, Failure, Post};
 use onceward_partition::{
     message::{digest, event_id},
     recorder::Recorder,
-    wire::threshold,
+    wire::notice,
     workload::webhooks::GRAVE,
 };
 use tokio::time::sleep;
@@ -49,7 +49,7 @@ impl Receivers {
         let world = &self.world;
         sleep(Duration::from_millis(world.between(1, 10))).await;
         if post.url == THRESHOLDS_URL {
-            self.recorder.record(Record::Threshold(threshold(world.now_us(), post.message_id, &post.body)));
+            self.recorder.record(notice(world.now_us(), post.message_id, &post.body));
             return Answered { status: 200, ..Answered::default() };
         }
         let (app, endpoint) = path(post.url);

@@ -13,8 +13,8 @@ use onceward_partition::{
     run::CLUSTER,
     wire::Targets,
     workload::{
-        Workload, ahead, batches, fresh, idempotency, limits, local, ordered, plans, publishing, quotas, registers,
-        reservations, slots, webhooks,
+        Workload, ahead, batches, billing, fresh, idempotency, limits, local, ordered, plans, publishing, quotas,
+        registers, reservations, slots, webhooks,
     },
 };
 use onceward_tests::draw::Draw;
@@ -36,7 +36,7 @@ const TORMENT: Duration = Duration::from_secs(12);
 /// The calls per second of all clients together.
 const RATE: f64 = 90.0;
 /// What clients do, and its part of the calls if they do everything.
-pub const WORKLOADS: [(Workload, f64); 14] = [
+pub const WORKLOADS: [(Workload, f64); 15] = [
     (Workload::Limits, 0.2),
     (Workload::Idempotency, 0.2),
     (Workload::Publishing, 0.1),
@@ -51,6 +51,7 @@ pub const WORKLOADS: [(Workload, f64); 14] = [
     (Workload::Slots, 0.05),
     (Workload::Batches, 0.05),
     (Workload::Local, 0.05),
+    (Workload::Billing, 0.05),
 ];
 /// How many things are done to the cluster at the same time.
 const HANDS: u64 = 2;
@@ -90,8 +91,12 @@ pub fn run(seed: u64, only: Option<Workload>, again: String) -> Finished {
     // 0: everything.
     let drawn = usize::try_from(Draw::new(seed, "workloads").below(WORKLOADS.len() as u64 + 1)).expect("few");
     let only = only.or_else(|| Some(WORKLOADS[drawn.checked_sub(1)?].0));
-    let has_quotas =
-        matches!(only, None | Some(Workload::Quotas | Workload::Reservations | Workload::Slots | Workload::Batches));
+    let has_quotas = matches!(
+        only,
+        None | Some(
+            Workload::Quotas | Workload::Reservations | Workload::Slots | Workload::Batches | Workload::Billing
+        )
+    );
     let options = Options {
         seed,
         nodes,
@@ -193,6 +198,7 @@ async fn work(load: &Arc<Load>, only: Option<Workload>) -> JoinSet<()> {
             Workload::Plans => plans::start(load, rate, &mut clients).await,
             Workload::Quotas => quotas::start(load, rate, &mut clients).await,
             Workload::Reservations => reservations::start(load, rate, &mut clients).await,
+            Workload::Billing => billing::start(load, rate, &mut clients).await,
             Workload::Slots => slots::start(load, rate, &mut clients).await,
             Workload::Batches => batches::start(load, rate, &mut clients, true).await,
             Workload::Local => local::start(load, rate, &mut clients, true).await,

@@ -100,6 +100,7 @@ fn every_seeded_fault_is_caught_within_four_hundred_seeds() {
             Fault::SwitchRefills => &["--workload", "plans"],
             Fault::DateByOneClock | Fault::CommitUnasked => &["--workload", "quotas"],
             Fault::ForgetDebt | Fault::RefundToNextPeriod => &["--workload", "reservations"],
+            Fault::CloseEarly | Fault::AddCreditsTwice => &["--workload", "billing"],
             Fault::ReleaseAnySlot => &["--workload", "slots"],
             Fault::LocalShareAnew => &["--workload", "local"],
             Fault::BatchLinesSwapped => &["--workload", "batches"],

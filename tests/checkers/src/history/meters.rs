@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// A policy that is written once, before it is used.
+/// A policy that is written before it is used. Only the default of one with an `overage` changes later.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Meter {
     pub kind: MeterKind,
@@ -21,6 +21,9 @@ pub struct Meter {
     /// The percentages of a quota that are told.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notify_at: Vec<u64>,
+    /// The quota keeps its periods, its keys get credits, and its plans have this overage.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub overage: Option<u64>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -82,6 +85,7 @@ pub struct Count {
     pub reserved: u64,
     /// When the period of a quota began, in milliseconds since 1970.
     pub period_ms: Option<u64>,
+    pub credits: u64,
 }
 
 /// The wall clock of a node was set, and goes on from there. It may show the new time a moment later, but not earlier.
@@ -101,4 +105,27 @@ pub struct Threshold {
     pub key: String,
     pub period_ms: u64,
     pub percent: u64,
+    #[serde(default)]
+    pub limit: Option<u64>,
+}
+
+/// What a key was charged in one period.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(default)]
+pub struct KeyPeriod {
+    pub start_ms: u64,
+    pub charged: u64,
+    pub prepaid: u64,
+    pub overage: u64,
+    pub is_final: bool,
+}
+
+/// A `limit.period.closed` that a receiver got.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Closed {
+    pub at_us: u64,
+    pub message_id: String,
+    pub policy: String,
+    pub key: String,
+    pub period: KeyPeriod,
 }

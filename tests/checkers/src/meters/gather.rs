@@ -20,7 +20,17 @@ enum Holds {
     MayLapse,
 }
 
+/// Returns the counters whose limits are those of their plans.
 pub(super) fn counters(history: &History) -> Vec<Counter<'_>> {
+    all_counters(history).into_iter().filter(|counter| counter.meter.overage.is_none()).collect()
+}
+
+/// Returns the counters that have credits and an overage too.
+pub(super) fn billed_counters(history: &History) -> Vec<Counter<'_>> {
+    all_counters(history).into_iter().filter(|counter| counter.meter.overage.is_some()).collect()
+}
+
+fn all_counters(history: &History) -> Vec<Counter<'_>> {
     // Others see the holds of a check that is refused in the end, and a backup may keep them.
     let may_count = |it: &&Operation| it.may_have_applied() || spans_keys(&it.call);
     let mut operations: Vec<&Operation> = history.operations.iter().filter(may_count).collect();
@@ -64,6 +74,15 @@ pub(super) fn counters(history: &History) -> Vec<Counter<'_>> {
                     counter.readings.push(Reading { operation, from_us, count, charge: None, is_admission: false });
                 }
             }
+            Call::GetPeriods { policy, key } => {
+                if let (Some(counter), Some(Reply::Periods { periods })) = (all.counter(policy, key), operation.reply())
+                {
+                    counter.histories.push((operation, periods));
+                }
+            }
+            Call::AddCredits { policy, key, id, amount } => {
+                all.counter(policy, key).into_iter().for_each(|it| it.purchases.push((operation, id, *amount)));
+            }
             _ => {}
         }
     }
@@ -74,8 +93,18 @@ impl<'a> Gathered<'a> {
     /// Returns `None` if the history doesn't define the policy.
     fn counter(&mut self, policy: &'a str, key: &'a str) -> Option<&mut Counter<'a>> {
         let meter = *self.meters.get(policy)?;
-        let (requests, readings, assignments) = Default::default();
-        let new = Counter { policy, key, meter, requests, readings, crashes_cost: crashes_cost(meter), assignments };
+        let (requests, readings, assignments, histories, purchases) = Default::default();
+        let new = Counter {
+            policy,
+            key,
+            meter,
+            requests,
+            readings,
+            crashes_cost: crashes_cost(meter),
+            assignments,
+            histories,
+            purchases,
+        };
         Some(self.counters.entry((policy, key)).or_insert(new))
     }
 }

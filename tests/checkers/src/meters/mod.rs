@@ -1,14 +1,16 @@
-//! G12 to G15: plans, quotas, reservations and slots. One check may combine all of them, so the four checkers share what they
+//! G12 to G15 and G17: plans, quotas, reservations, slots and periods. One check may combine all of them, so the checkers share what they
 //! gather from a history: a [`Counter`] for each policy and key, with the requests on it and the answers about it.
 
 mod counts;
 mod gather;
+mod periods;
 mod plans;
 mod quotas;
 mod reservations;
 mod slots;
 mod whole;
 
+pub use periods::{Periods, untold_periods};
 pub use plans::Plans;
 pub use quotas::{Quotas, periods_seen, untold_thresholds};
 pub use reservations::Reservations;
@@ -19,7 +21,7 @@ use std::{fmt, ptr};
 
 use crate::{
     bounds::STEP_US,
-    history::{Charge, Count, Meter, Operation},
+    history::{Charge, Count, KeyPeriod, Meter, Operation},
 };
 
 /// What a history says about a key under a policy.
@@ -32,6 +34,10 @@ struct Counter<'a> {
     /// A rate that is answered from memory may be off by this much after crashes.
     crashes_cost: u64,
     assignments: Vec<(&'a Operation, Option<&'a str>)>,
+    /// The reads of its periods.
+    histories: Vec<(&'a Operation, &'a [KeyPeriod])>,
+    /// The calls that may have added credits, each with its id and its amount.
+    purchases: Vec<(&'a Operation, &'a str, u64)>,
 }
 
 /// A check, with all later calls that have its request_id.

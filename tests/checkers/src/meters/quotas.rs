@@ -1,9 +1,12 @@
 //! G13: in each period a key is admitted at most its quota, and a crash changes no count. A period begins only when a majority of
-//! wall clocks says so, and never goes back. Each threshold is told once for each key and period.
+//! wall clocks says so, and never goes back. Each threshold is told once for each key and period, and again only under a higher limit.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use super::{Counter, Reading, counts, gather::counters};
+use super::{
+    Counter, Reading, counts,
+    gather::{billed_counters, counters},
+};
 use crate::{
     bounds::DRIFT_PERCENT,
     history::{History, MeterKind, Threshold},
@@ -41,7 +44,7 @@ impl Checker for Quotas {
 
 /// Counts the periods that answers have shown.
 pub fn periods_seen(history: &History) -> usize {
-    quotas(history).iter().flat_map(Counter::periods).collect::<BTreeSet<_>>().len()
+    quotas(history).iter().chain(&billed_counters(history)).flat_map(Counter::periods).collect::<BTreeSet<_>>().len()
 }
 
 /// Returns a sentence for each threshold that was reached, and that no receiver has got yet.
@@ -84,19 +87,29 @@ impl Counter<'_> {
     }
 }
 
-fn name(told: &Threshold) -> (&str, &str, u64, u64) {
-    (&told.policy, &told.key, told.period_ms, told.percent)
+fn name(told: &Threshold) -> (&str, &str, u64, u64, Option<u64>) {
+    (&told.policy, &told.key, told.period_ms, told.percent, told.limit)
 }
 
 fn untold(history: &History, counters: &[Counter<'_>]) -> Vec<String> {
-    let mut known: BTreeSet<_> = history.thresholds.iter().map(name).collect();
+    // Each threshold has the highest limit under which it was told.
+    let mut known = BTreeMap::new();
+    for (policy, key, period_ms, percent, limit) in history.thresholds.iter().map(name) {
+        let highest = known.entry((policy, key, period_ms, percent)).or_insert(0);
+        *highest = limit.unwrap_or(u64::MAX).max(*highest);
+    }
     let mut untold = Vec::new();
     for counter in counters {
+        // An older format tells a threshold under one limit alone.
+        let is_old = counter.requests.iter().any(|request| history.is_of_older_format(request.first));
         for admission in counter.requests.iter().filter_map(|request| request.admitted) {
             let (count, at) = (admission.count, seconds(admission.until_us()));
             for &percent in counter.meter.notify_at.iter().filter(|&percent| count.used * 100 >= percent * count.limit)
             {
-                if known.insert((counter.policy, counter.key, count.period_ms.unwrap_or(0), percent)) {
+                let highest =
+                    known.entry((counter.policy, counter.key, count.period_ms.unwrap_or(0), percent)).or_insert(0);
+                if *highest < if is_old { 1 } else { count.limit } {
+                    *highest = count.limit;
                     untold.push(format!("{counter}: {percent} % were reached at {at}, and never told"));
                 }
             }

@@ -203,6 +203,8 @@ impl Reference {
             | Call::Spend { .. }
             | Call::ExtendLeases { .. }
             | Call::Settle { .. }
+            | Call::GetPeriods { .. }
+            | Call::AddCredits { .. }
             | Call::GetUsage { .. }
             | Call::Receive { .. }
             | Call::Pay { .. } => Reply::NotFound,

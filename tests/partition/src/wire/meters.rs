@@ -1,6 +1,8 @@
 //! The calls about plans, quotas, reservations and slots as HTTP, and their answers.
 
-use onceward_checkers::history::{Allowance, Call, Charge, Count, Lease, Meter, MeterKind, Reply, Threshold};
+use onceward_checkers::history::{
+    Allowance, Call, Charge, Closed, Count, KeyPeriod, Lease, Meter, MeterKind, Record, Reply, Threshold,
+};
 use serde_json::{Value, json};
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
@@ -26,6 +28,10 @@ pub(super) fn policy(meter: &Meter) -> Value {
     }
     for (name, plan) in &meter.plans {
         body["plans"][name] = allowance(plan);
+        meter.overage.into_iter().for_each(|units| body["plans"][name]["overage"] = units.into());
+    }
+    if meter.overage.is_some() {
+        body["keep_periods"] = 1_000.into();
     }
     body
 }
@@ -52,7 +58,9 @@ fn given(mut object: Value) -> Value {
 pub(super) fn reply(call: &Call, status: u16, body: &Value) -> Option<Reply> {
     match (call, status) {
         (Call::PutMeter { .. }, 200..=202) => Some(Reply::Stored { pending: status == 202 }),
-        (Call::Assign { .. }, 200) | (Call::WatchThresholds, 200 | 201) => Some(Reply::Stored { pending: false }),
+        (Call::Assign { .. }, 200) | (Call::WatchThresholds | Call::AddCredits { .. }, 200 | 201) => {
+            Some(Reply::Stored { pending: false })
+        }
         (Call::Spend { .. }, 200 | 429) | (Call::ExtendLeases { .. } | Call::Settle { .. }, 200) => {
             let results = body["results"].as_array()?.iter().map(count).collect::<Option<_>>()?;
             Some(Reply::Counted { allowed: body["allowed"].as_bool()?, results })
@@ -62,6 +70,10 @@ pub(super) fn reply(call: &Call, status: u16, body: &Value) -> Option<Reply> {
         (Call::Settle { .. }, 422) => Some(Reply::Mismatch),
         (Call::GetUsage { .. }, 200) => {
             Some(Reply::Usage { algorithm: body["algorithm"].as_str()?.to_owned(), count: count(body)? })
+        }
+        (Call::GetPeriods { .. }, 200) if body["done"] == true => {
+            let periods = body["data"].as_array()?.iter().map(|it| period(it, "start", it["final"] == true));
+            Some(Reply::Periods { periods: periods.collect::<Option<_>>()? })
         }
         _ => None,
     }
@@ -77,6 +89,18 @@ fn count(result: &Value) -> Option<Count> {
         used: result["used"].as_u64().or(limit.checked_sub(result["remaining"].as_u64()?))?,
         reserved: result["reserved"].as_u64().unwrap_or(0),
         period_ms: instant_ms(&result["period"]["start"]),
+        credits: result["billing"]["credits"].as_u64().unwrap_or(0),
+    })
+}
+
+fn period(data: &Value, start: &str, is_final: bool) -> Option<KeyPeriod> {
+    let [charged, prepaid, overage] = ["charged", "prepaid", "overage"].map(|name| data[name].as_u64());
+    Some(KeyPeriod {
+        start_ms: instant_ms(&data[start])?,
+        charged: charged?,
+        prepaid: prepaid?,
+        overage: overage?,
+        is_final,
     })
 }
 
@@ -85,16 +109,20 @@ fn instant_ms(text: &Value) -> Option<u64> {
     u64::try_from(instant.unix_timestamp_nanos() / 1_000_000).ok()
 }
 
-/// Reads the body of a `limit.threshold.reached`. What it lacks stays empty, so the checker misses that threshold.
-pub fn threshold(at_us: u64, message_id: &str, body: &[u8]) -> Threshold {
-    let data = &serde_json::from_slice(body).unwrap_or(Value::Null)["data"];
-    let text = |name: &str| data[name].as_str().unwrap_or_default().to_owned();
-    Threshold {
-        at_us,
-        message_id: message_id.to_owned(),
-        policy: text("policy"),
-        key: text("key"),
-        period_ms: instant_ms(&data["periodStart"]).unwrap_or(0),
-        percent: data["threshold"].as_u64().unwrap_or(0),
+/// Reads the body of a message about a quota. What it lacks stays empty, so the checker misses that threshold or that period.
+pub fn notice(at_us: u64, message_id: &str, body: &[u8]) -> Record {
+    let body: Value = serde_json::from_slice(body).unwrap_or(Value::Null);
+    let (data, message_id) = (&body["data"], message_id.to_owned());
+    let [policy, key] = ["policy", "key"].map(|name| data[name].as_str().unwrap_or_default().to_owned());
+    if body["type"] == "limit.period.closed" {
+        return Record::Closed(Closed {
+            at_us,
+            message_id,
+            policy,
+            key,
+            period: period(data, "periodStart", true).unwrap_or_default(),
+        });
     }
+    let (period_ms, percent) = (instant_ms(&data["periodStart"]).unwrap_or(0), data["threshold"].as_u64().unwrap_or(0));
+    Record::Threshold(Threshold { at_us, message_id, policy, key, period_ms, percent, limit: data["limit"].as_u64() })
 }

@@ -1,4 +1,4 @@
-//! The policies of the workloads `plans`, `quotas`, `reservations` and `slots`, and what their clients have in common.
+//! The policies of the workloads `plans`, `quotas`, `reservations`, `slots` and `billing`, and what their clients have in common.
 
 use std::sync::Arc;
 
@@ -15,11 +15,11 @@ const WINDOW: MeterKind = MeterKind::Window { window_us: 600_000_000 };
 /// Some leases expire before they are settled. All end long before the final reads give up.
 const LEASES_MS: [u64; 4] = [100, 300, 1_000, 3_000];
 
-fn meter(policy: &str) -> Meter {
+pub(super) fn meter(policy: &str) -> Meter {
     let of = |kind, default: (u64, u64), pro: (u64, u64)| {
         let allowance = |(limit, per_minute)| Allowance { limit, per_minute };
         let (default, plans) = (allowance(default), [(PRO.to_owned(), allowance(pro))].into());
-        Meter { kind, default, plans, escrow: false, is_lenient: false, notify_at: Vec::new() }
+        Meter { kind, default, plans, escrow: false, is_lenient: false, notify_at: Vec::new(), overage: None }
     };
     let quota = |limit| Meter { notify_at: vec![50, 100], ..of(MeterKind::Month, (limit, 0), (2 * limit, 0)) };
     match policy {
@@ -29,6 +29,7 @@ fn meter(policy: &str) -> Meter {
         "monthly" => quota(12),
         "monthly-lenient" => Meter { is_lenient: true, ..quota(12) },
         "budget" => quota(50),
+        "billed" => Meter { overage: Some(15), ..of(MeterKind::Month, (10, 0), (30, 0)) },
         "budget-bucket" => Meter { plans: [].into(), ..of(MeterKind::Bucket, (50, 30), (0, 0)) },
         "budget-window" => of(WINDOW, (50, 0), (100, 0)),
         "slots" => of(MeterKind::Slots, (3, 0), (5, 0)),
@@ -43,7 +44,7 @@ pub(super) async fn create(load: &Arc<Load>, name: &str, checks: &[&[&str]]) {
     let mut policies = checks.concat();
     policies.sort_unstable();
     policies.dedup();
-    let watches = policies.iter().any(|policy| !meter(policy).notify_at.is_empty());
+    let watches = policies.iter().any(|policy| !meter(policy).notify_at.is_empty() || meter(policy).overage.is_some());
     if watches {
         set_up(&mut client, Call::WatchThresholds).await;
     }

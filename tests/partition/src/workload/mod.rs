@@ -3,6 +3,7 @@
 
 pub mod ahead;
 pub mod batches;
+pub mod billing;
 pub mod fresh;
 pub mod gates;
 pub mod hostile;
@@ -54,10 +55,11 @@ pub enum Workload {
     Batches,
     Local,
     Receiving,
+    Billing,
 }
 
 impl Workload {
-    pub const ALL: [Workload; 19] = [
+    pub const ALL: [Workload; 20] = [
         Workload::Limits,
         Workload::Ahead,
         Workload::Fresh,
@@ -77,6 +79,7 @@ impl Workload {
         Workload::Batches,
         Workload::Local,
         Workload::Receiving,
+        Workload::Billing,
     ];
 
     pub const fn name(self) -> &'static str {
@@ -100,13 +103,14 @@ impl Workload {
             Workload::Batches => "batches",
             Workload::Local => "local",
             Workload::Receiving => "receiving",
+            Workload::Billing => "billing",
         }
     }
 
     /// Whether a cluster of this format takes its calls.
     pub const fn runs_at(self, format: u64) -> bool {
         match self {
-            Workload::Receiving => format >= 4,
+            Workload::Receiving | Workload::Billing => format >= 4,
             Workload::Plans | Workload::Quotas | Workload::Reservations | Workload::Slots => format >= 3,
             _ => true,
         }
@@ -119,7 +123,7 @@ impl Workload {
             Workload::Idempotency => 3.0,
             Workload::Publishing | Workload::Webhooks | Workload::Gates | Workload::Replays => 1.0,
             Workload::Plans | Workload::Quotas | Workload::Reservations | Workload::Slots => 1.0,
-            Workload::Batches | Workload::Local | Workload::Receiving => 1.0,
+            Workload::Batches | Workload::Local | Workload::Receiving | Workload::Billing => 1.0,
             Workload::Ordered | Workload::Polling => 0.5,
             Workload::Ahead | Workload::Fresh | Workload::Registers | Workload::Hostile => 2.0,
         }
@@ -176,6 +180,7 @@ pub async fn start(
             Workload::Plans => plans::start(load, rate, &mut clients).await,
             Workload::Quotas => quotas::start(load, rate, &mut clients).await,
             Workload::Reservations => reservations::start(load, rate, &mut clients).await,
+            Workload::Billing => billing::start(load, rate, &mut clients).await,
             Workload::Slots => slots::start(load, rate, &mut clients).await,
             Workload::Batches => batches::start(load, rate, &mut clients, has_format_3).await,
             Workload::Local => local::start(load, rate, &mut clients, has_format_3).await,

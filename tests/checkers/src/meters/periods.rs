@@ -1,0 +1,157 @@
+//! G17: over all periods, a key's counts add up to what it was charged, and each credit is spent once. A final period never changes,
+//! and is told once.
+
+use std::collections::{BTreeMap, HashMap};
+
+use super::{Counter, Request, gather::billed_counters};
+use crate::{
+    history::{History, KeyPeriod, Operation},
+    surviving,
+    time::seconds,
+    verdict::{Checker, Verdict},
+};
+
+pub struct Periods;
+
+impl Checker for Periods {
+    fn promise(&self) -> &'static str {
+        "G17"
+    }
+
+    fn check(&self, history: &History) -> Verdict {
+        let (mut verdict, counters) = (Verdict::new(self.promise()), billed_counters(history));
+        for counter in &counters {
+            let wrong_sum = || counter.histories.iter().find_map(|(read, periods)| counter.wrong_sum(read, periods));
+            if let Some(wrong) = wrong_sum().or_else(|| counter.wrong_credits()).or_else(|| counter.changed()) {
+                verdict.violated(format!("{counter}: {wrong}"));
+            }
+        }
+        untold(history, &counters).into_iter().for_each(|sentence| verdict.violated(sentence));
+        told_once(history, &counters, &mut verdict);
+        verdict.judged("keys", counters.iter().filter(|counter| !counter.histories.is_empty()).count());
+        verdict.judged("keys with credits", counters.iter().filter(|counter| !counter.purchases.is_empty()).count());
+        verdict.told_briefly()
+    }
+}
+
+/// Returns a sentence for each period that was read as final, and that no receiver has got yet.
+pub fn untold_periods(history: &History) -> Vec<String> {
+    untold(history, &billed_counters(&surviving(history)))
+}
+
+fn sum(periods: &[KeyPeriod], part: fn(&KeyPeriod) -> u64) -> u64 {
+    periods.iter().map(part).sum()
+}
+
+impl Request<'_> {
+    /// Returns the least and the most that it has been charged when this read takes effect.
+    fn charged(&self, read: &Operation) -> (u64, u64) {
+        let precedes = |operation: &Operation| operation.returned_us < read.invoked_us;
+        if self.asked_us > read.returned_us || self.takes_max == 0 && !self.may_be_held {
+            return (0, 0);
+        }
+        let most = self.costs(read.returned_us).fold(0, u64::max);
+        match self.settled().filter(|settlement| precedes(settlement.operation)) {
+            Some(settlement) => (settlement.cost, settlement.cost),
+            None if self.admitted.is_some_and(|it| precedes(it.operation)) => (self.least_cost(read.returned_us), most),
+            None => (0, most),
+        }
+    }
+}
+
+impl Counter<'_> {
+    fn wrong_sum(&self, read: &Operation, periods: &[KeyPeriod]) -> Option<String> {
+        let (charged, at) = (sum(periods, |it| it.charged), seconds(read.returned_us));
+        let bounds = self.requests.iter().map(|request| request.charged(read));
+        let (least, most) = bounds.fold((0, 0), |(least, most), it| (least + it.0, most + it.1));
+        if !(least..=most).contains(&charged) {
+            return Some(format!("the periods at {at} add up to {charged}, although {least} to {most} were charged"));
+        }
+        // Only what calls cost beyond their estimates can be a debt.
+        let beyond = |request: &Request<'_>| request.costs(read.returned_us).fold(0, u64::max) - request.charge.cost;
+        let unpaid_max = self.greatest_limit() + self.requests.iter().map(beyond).sum::<u64>();
+        periods.iter().find_map(|KeyPeriod { charged, prepaid, overage, .. }| match self.meter.overage {
+            Some(cap) if *overage > cap => {
+                Some(format!("a period at {at} has an overage of {overage}, where {cap} are allowed"))
+            }
+            _ if *charged > unpaid_max + prepaid + overage => {
+                Some(format!("a period at {at} has {charged}, which nothing has paid for"))
+            }
+            _ => None,
+        })
+    }
+
+    /// Compares the credits that are left or spent in the end with those that were added.
+    fn wrong_credits(&self) -> Option<String> {
+        let (_, periods) = self.histories.iter().rfind(|(read, _)| read.last)?;
+        let left = self.readings.iter().rfind(|reading| reading.operation.last)?.count.credits;
+        let added = |is_meant: fn(&Operation) -> bool| {
+            let by_id = self.purchases.iter().filter(|(call, ..)| is_meant(call)).map(|(_, id, amount)| (id, amount));
+            by_id.collect::<BTreeMap<_, _>>().into_values().sum::<u64>()
+        };
+        // The hold of a check that was not admitted may end between the two reads.
+        let held: u64 =
+            self.requests.iter().filter(|it| it.may_be_held && it.admitted.is_none()).map(|it| it.charge.cost).sum();
+        let (least, most, found) =
+            (added(|call| call.reply().is_some()), added(|_| true), left + sum(periods, |it| it.prepaid));
+        (found + held < least || found > most + held)
+            .then(|| format!("{found} credits are left or spent, although {least} to {most} were added"))
+    }
+
+    fn finals(&self) -> impl Iterator<Item = (&Operation, &KeyPeriod)> {
+        self.histories
+            .iter()
+            .flat_map(|(read, periods)| periods.iter().filter(|it| it.is_final).map(move |it| (*read, it)))
+    }
+
+    fn changed(&self) -> Option<String> {
+        self.finals().find_map(|(first, period)| {
+            let mut later = self.histories.iter().filter(|(read, _)| first.returned_us < read.invoked_us);
+            let (read, _) = later.find(|(_, periods)| !periods.contains(period))?;
+            Some(format!(
+                "a period that was final at {} has changed by {}",
+                seconds(first.returned_us),
+                seconds(read.returned_us)
+            ))
+        })
+    }
+}
+
+/// Nobody waits for the messages of periods that only the final reads have found.
+fn untold(history: &History, counters: &[Counter<'_>]) -> Vec<String> {
+    let untold = |counter: &Counter<'_>| {
+        let told: Vec<_> =
+            history.closed.iter().filter(|it| (&*it.policy, &*it.key) == (counter.policy, counter.key)).collect();
+        let (read, _) =
+            counter.finals().find(|(read, period)| !read.last && told.iter().all(|it| it.period != **period))?;
+        Some(format!("{counter}: a period was final at {}, and never told with that count", seconds(read.returned_us)))
+    };
+    counters.iter().filter_map(untold).collect()
+}
+
+/// A message may be delivered again. What a restore has lost may be told again, in another message.
+fn told_once(history: &History, counters: &[Counter<'_>], verdict: &mut Verdict) {
+    let may_be_lost = |us: u64| history.restores.iter().any(|it| (it.backup_from_us..=it.at_us).contains(&us));
+    let mut first_told = HashMap::new();
+    for told in history.closed.iter().filter(|told| !may_be_lost(told.at_us)) {
+        let (name, at) = ((told.policy.as_str(), told.key.as_str()), seconds(told.at_us));
+        let first = *first_told.entry((name, told.period.start_ms)).or_insert(told);
+        if first.message_id != told.message_id {
+            verdict.violated(format!(
+                "{}/{}: a period was told at {} and at {at}",
+                name.0,
+                name.1,
+                seconds(first.at_us)
+            ));
+        }
+        let Some(counter) = counters.iter().find(|counter| (counter.policy, counter.key) == name) else { continue };
+        if counter
+            .histories
+            .iter()
+            .any(|(read, periods)| told.at_us < read.invoked_us && !periods.contains(&told.period))
+        {
+            verdict.violated(format!("{counter}: the period that was told at {at} is not kept with that count"));
+        }
+    }
+    verdict.judged("periods told", first_told.len());
+}
