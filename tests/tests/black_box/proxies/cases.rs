@@ -40,6 +40,8 @@ const FORGED: &[&str] = &[
     "x_forwarded_for: 192.0.2.6",
     "x-real-ip: 192.0.2.6",
     "forwarded: for=192.0.2.6",
+    "x-plan: forged",
+    "x_plan: forged",
     "x-forwarded-host: forged",
     "x-forwarded-proto: forged",
     "x-forwarded-prefix: /forged",
