@@ -81,7 +81,7 @@ pub struct Options {
     #[arg(long, value_name = "NAME=VALUE", value_parser = setting, help_heading = "The cluster")]
     pub set: Vec<(String, toml::Value)>,
 
-    /// How many buckets `buckets` and `restart` create, and how many keys `plans` assigns
+    /// How many buckets `buckets` and `restart` create, and how many keys `plans` and `month-end` have
     #[arg(long, default_value_t = 1_000_000, help_heading = "Scenarios")]
     pub buckets: u32,
     /// How many idempotency records `records`, `restart`, `moves` and `backup` create

@@ -1,15 +1,8 @@
 //! The scenario of a backup and its restore.
 
-use std::{
-    fs,
-    process::{Command, Stdio},
-    time::{Duration, Instant},
-};
-
-use onceward_tests::node::binary;
 use tokio::time::sleep;
 
-use super::{records::light_checks, report};
+use super::{command::run, records::light_checks, report};
 use crate::{
     idempotency::{Run, make},
     measuring::{SETTLE, wait},
@@ -45,21 +38,4 @@ pub async fn backup(target: &Target, options: &Options) {
 /// Returns the p99 of checks that are made while `work` runs.
 async fn p99_ms(target: &Target, options: &Options, work: impl Future<Output = ()>) -> f64 {
     light_checks(target, options, work).await.0.ms(0.99)
-}
-
-/// Runs a command, reports its time and its most memory, and returns what it printed.
-async fn run(what: &str, arguments: &[&str]) -> String {
-    let (began, mut peak_kib) = (Instant::now(), 0);
-    let child = Command::new(binary()).args(arguments).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
-    let mut child = child.expect("the binary can be run");
-    while child.try_wait().expect("a child can be waited for").is_none() {
-        let status = fs::read_to_string(format!("/proc/{}/status", child.id())).unwrap_or_default();
-        let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.split_whitespace().next()?.parse().ok());
-        peak_kib = peak.unwrap_or(peak_kib);
-        sleep(Duration::from_millis(20)).await;
-    }
-    let output = child.wait_with_output().expect("the output can be read");
-    assert!(output.status.success(), "{what}: {}", String::from_utf8_lossy(&output.stderr));
-    report::line(what, format!("{:.1} s, with at most {} MiB", began.elapsed().as_secs_f64(), peak_kib / 1024_u64));
-    String::from_utf8_lossy(&output.stdout).into_owned()
 }

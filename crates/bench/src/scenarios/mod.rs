@@ -3,8 +3,10 @@
 
 mod backup;
 mod cluster;
+mod command;
 mod edge;
 mod envoy;
+mod month_end;
 mod moves;
 mod neighbours;
 mod plans;
@@ -26,6 +28,8 @@ use crate::{
 pub enum Scenario {
     /// Assigns a plan to --buckets keys; then checks with plans, quotas and slots take turns with plain ones
     Plans,
+    /// Charges --buckets keys, and lets their periods end at once: what checks feel of it, and how long the export takes
+    MonthEnd,
     /// No requests at all: the CPU time and the memory of idle nodes
     Idle,
     /// Creates --buckets buckets: the disk space and the memory that they take
@@ -70,6 +74,7 @@ impl Scenario {
         let target = async || Target::reach(options, Variant::Usual).await;
         match self {
             Scenario::Plans => plans::plans(&target().await?, options, connections).await?,
+            Scenario::MonthEnd => month_end::month_end(&target().await?, options).await?,
             Scenario::Idle => cluster::idle(&target().await?, options).await,
             Scenario::Buckets => cluster::buckets(&target().await?, options).await,
             Scenario::Failover => cluster::failover(&mut target().await?, options, connections).await,

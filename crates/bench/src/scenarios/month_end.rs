@@ -1,0 +1,108 @@
+//! The scenario of a period that ends for all keys at once, and of its export.
+
+use std::time::{Duration, Instant};
+
+use anyhow::ensure;
+use serde_json::{Value, json};
+use time::{OffsetDateTime, format_description::well_known::Rfc3339};
+use tokio::{task::JoinSet, time::sleep};
+
+use super::{command::run, records::light_checks, report};
+use crate::{
+    keys::key,
+    measuring::{SETTLE, WARM_UP, wait},
+    options::Options,
+    systems::onceward::Target,
+    usage::resident_mib,
+};
+
+const BATCH: u32 = 100;
+const CALLS_AT_ONCE: usize = 8;
+/// A shard closes its keys in their order, and this many of the last ones are on all shards.
+const WATCHED_KEYS: u32 = 100;
+
+pub async fn month_end(target: &Target, options: &Options) -> anyhow::Result<()> {
+    let quotas = [("bench-tenth", options.buckets / 10), ("bench-whole", options.buckets)];
+    report::heading("month-end", &format!("quotas with {} and {} keys", quotas[0].1, quotas[1].1));
+    let policy = json!({"algorithm": "calendar", "rate": "100000/month", "keep_periods": 12, "timeout_ms": 2_000});
+    let began = Instant::now();
+    for (name, keys) in quotas {
+        target.client.put_policy(name, &policy).await?;
+        let check = |key| json!({"checks": [{"policy": name, "key": key}]});
+        in_batches(target, ("/v1/limits/batch", "requests"), keys, check).await?;
+    }
+    let charging = began.elapsed();
+    report::line("charged in", format!("{:.1} s", charging.as_secs_f64()));
+
+    // An anchor ends the periods at a time of our choice. Assigning it takes no longer than charging did.
+    let quiet = WARM_UP * 2 + options.length();
+    let end = (OffsetDateTime::now_utc() + charging + SETTLE.min(charging) + quiet * 2).replace_nanosecond(0)?;
+    let (anchor, left) =
+        (end.format(&Rfc3339)?, || Duration::try_from(end - OffsetDateTime::now_utc()).unwrap_or_default());
+    for (name, keys) in quotas {
+        let path = format!("/v1/policies/{name}/assignments");
+        in_batches(target, (&path, "assignments"), keys, |key| json!({"key": key, "anchor": anchor})).await?;
+    }
+    if left() < quiet {
+        report::line("warning", "the anchors were not assigned in time");
+    }
+    sleep(left().saturating_sub(quiet)).await;
+
+    let before = light_checks(target, options, wait(options.length())).await;
+    report::resident(resident_mib(target));
+    sleep(left().saturating_sub(WARM_UP)).await;
+    let during = light_checks(target, options, until_closed(target, quotas[1])).await;
+    report::line("closed in", format!("{:.1} s", during.1.elapsed.as_secs_f64()));
+    report::resident(resident_mib(target));
+    let after = light_checks(target, options, wait(options.length())).await;
+    for (when, (measured, spent)) in [("before", before), ("during", during), ("after", after)] {
+        let per_s = measured.decided() as f64 / spent.elapsed.as_secs_f64();
+        report::line(
+            &format!("checks {when}"),
+            format!("p99 {:.1} ms, {per_s:.0}/s, {}", measured.ms(0.99), measured.summary()),
+        );
+    }
+
+    let last_day = (end - Duration::from_secs(1)).date().to_string();
+    for (name, keys) in quotas {
+        let export = ["limit", "export", name, "--period", &last_day, "--url", &target.apis[0].url];
+        let printed = run(&format!("export of {keys} keys"), &export).await;
+        let closed = printed.lines().filter(|line| line.ends_with(",1,0,0,true")).count();
+        report::line("its final counts of 1", closed);
+    }
+    report::resident(resident_mib(target));
+    Ok(())
+}
+
+/// Posts an element for each key, in lists that have the name `member`.
+async fn in_batches(
+    target: &Target,
+    (path, member): (&str, &str),
+    keys: u32,
+    element: impl Fn(String) -> Value,
+) -> anyhow::Result<()> {
+    let mut calls = JoinSet::new();
+    for first in (0..keys).step_by(BATCH as usize) {
+        let body =
+            json!({member: (first..keys.min(first + BATCH)).map(|number| element(key(number))).collect::<Value>()});
+        let (api, path) = (target.apis[(first / BATCH) as usize % target.apis.len()].clone(), path.to_owned());
+        calls.spawn(async move {
+            let answer = api.try_json("POST", &path, &body).await;
+            ensure!(answer.as_ref().is_ok_and(|answer| answer.status == 200), "{path}: {answer:?}");
+            Ok(())
+        });
+        if calls.len() >= CALLS_AT_ONCE {
+            calls.join_next().await.expect("there are calls")??;
+        }
+    }
+    calls.join_all().await.into_iter().collect()
+}
+
+async fn until_closed(target: &Target, (name, keys): (&str, u32)) {
+    for number in keys.saturating_sub(WATCHED_KEYS)..keys {
+        let path = format!("/v1/limits/{name}/{}/periods", key(number));
+        while !target.apis[0].try_get(&path).await.is_ok_and(|answer| answer.json()["data"][0]["final"] != false) {
+            sleep(Duration::from_millis(200)).await;
+        }
+    }
+}
