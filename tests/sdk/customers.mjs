@@ -118,6 +118,29 @@ async function theCustomerSeesTheSameUsage() {
   await meter("monthly").getByText("85,000 of 100,000 used").waitFor();
 }
 
+async function historyCreditsAndOverageAreShown(customer) {
+  const plans = { "Name of plan 1": "pro", "Limit of plan 1": "5000/month", "Overage of plan 1": "2000" };
+  await create("tokens", "Calendar quota", { Rate: "0/month", "Periods to keep": "12", ...plans });
+  await shown("The policy is created");
+  const created = await read("/v1/policies/tokens");
+  assert.deepEqual([created.keep_periods, created.plans], [12, { pro: { rate: "5000/month", overage: 2000 } }]);
+  await done("PUT", "/v1/policies/tokens", { ...created, timeout_ms: 2_000 });
+  const path = `/v1/limits/tokens/${encodeURIComponent(ann)}`;
+  await done("POST", `${path}/credits`, { id: "pi_1", amount: 500 });
+  await done("PUT", path, { plan: "pro" });
+  await done("POST", "/v1/limits/check", { checks: [{ policy: "tokens", key: ann, cost: 5_600 }] });
+  // This anchor ends the period.
+  await done("PUT", path, { anchor: new Date(Date.now() + 5_000).toISOString().replace(/\.\d+/, "") });
+  while (!(await read(`${path}/periods`)).data[0].final) await page.waitForTimeout(500);
+  await done("POST", `${path}/credits`, { id: "pi_2", amount: 300 });
+  await done("POST", "/v1/limits/check", { checks: [{ policy: "tokens", key: ann, cost: 1_200 }] });
+  for (const url of [customer, `${urls[0]}/portal/usage`]) {
+    await page.goto(url);
+    for (const text of ["1,200 of 5,000 used", "300 credits left", "0 of 2,000 overage"]) await meter("tokens").getByText(text).waitFor();
+    for (const name of [/pro 5,000 1,200 0 0 Open/, /pro 5,000 5,600 500 100 Final/]) await page.getByRole("row", { name }).waitFor();
+  }
+}
+
 async function aPlanIsRemovedFromOnePolicy(customer) {
   await page.goto(customer);
   await button("Assign plan").click();
@@ -165,6 +188,7 @@ try {
   await policiesOfAllKindsAreCreatedAndSurviveTheirForm();
   const customer = await aCustomerIsFoundByNameAndGetsAPlan();
   await theCustomerSeesTheSameUsage();
+  await historyCreditsAndOverageAreShown(customer);
   await aPlanIsRemovedFromOnePolicy(customer);
   await renamingAPlanAsksFirst();
   await oddKeysSurviveTheForms();

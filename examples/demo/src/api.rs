@@ -1,4 +1,4 @@
-//! A small API that knows nothing of Onceward. `scripts/edge` puts it behind a gate.
+//! A small API that calls no function of Onceward. `scripts/edge` puts it behind a gate.
 
 use std::{
     collections::BTreeMap,
@@ -33,6 +33,7 @@ type Shared = Arc<Mutex<Seen>>;
 pub async fn serve(listen: SocketAddr) -> Result<()> {
     let router = Router::new()
         .route("/health", get(async || "fine\n"))
+        .route("/identify", post(identify))
         .route("/login", post(login))
         .route("/payments", post(pay))
         .route("/hook", post(hook))
@@ -48,6 +49,12 @@ fn count(shared: &Shared, what: &'static str) -> u64 {
     let count = seen.counts.entry(what).or_default();
     *count += 1;
     *count
+}
+
+/// Tells a gate whose API key this is.
+async fn identify(Json(question): Json<Value>) -> Result<Json<Value>, StatusCode> {
+    let is_known = question["credential"] == "sk-ann";
+    is_known.then(|| Json(json!({ "account": "ann", "plan": "pro" }))).ok_or(StatusCode::UNAUTHORIZED)
 }
 
 async fn login(State(shared): State<Shared>) -> impl IntoResponse {

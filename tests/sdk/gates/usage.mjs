@@ -125,8 +125,10 @@ for (const name of ["chat", "messages"]) {
     assert.equal(responses.size, running.length);
 
     const costs = running.map(async ({ number, events }, index) => {
-      if (index % 2 === 0) {
-        await events.return();
+      // Half of the clients hang up. Every other one of their calls breaks off afterwards.
+      if (index % 2 === 0) await events.return();
+      if (index % 4 === 0) {
+        responses.get(number).destroy();
         return Math.max(ESTIMATE, early(number));
       }
       send(responses.get(number), api.last(100 + number));

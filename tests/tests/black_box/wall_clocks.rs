@@ -26,7 +26,7 @@ impl WallClocks {
         clocks
     }
 
-    fn file(&self, node: u16) -> PathBuf {
+    pub fn file(&self, node: u16) -> PathBuf {
         self.dir.path().join(node.to_string())
     }
 

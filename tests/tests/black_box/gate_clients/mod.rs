@@ -6,7 +6,7 @@ use std::{os::unix::process::ExitStatusExt, process::Stdio, time::Duration};
 use onceward_tests::{cluster::Cluster, node::binary};
 use tokio::{process::Command, time::timeout};
 
-use crate::{PATIENCE, scripts::installed};
+use crate::{PATIENCE, plans::quotas::offset_s, scripts::installed, wall_clocks::WallClocks};
 
 /// A case of a script fails after a minute. This leaves the script time to say which one it was.
 const SCRIPT_MAX: Duration = Duration::from_secs(300);
@@ -18,12 +18,16 @@ async fn cluster() -> Cluster {
 
 /// Runs a script of `tests/sdk/gates`, whose first gate is on the node `first`.
 async fn run(name: &str, cluster: &mut Cluster, first: u16) {
+    run_with(name, cluster, first, &[]).await;
+}
+
+async fn run_with(name: &str, cluster: &mut Cluster, first: u16, variables: &[(&str, &str)]) {
     let mut gates: Vec<String> = cluster.gates().into_iter().map(|gate| gate.url).collect();
     gates.rotate_left(usize::from(first) - 1);
     let mut script = Command::new("node");
     script.arg(format!("sdk/gates/{name}.mjs")).arg(installed("ONCEWARD_SDK_JAVASCRIPT")).arg(cluster.api(first).url);
     script.env("GATES", gates.join(" ")).env("FIRST_NODE_PID", cluster.node(first).pid().to_string());
-    script.env("PROGRAM", binary()).stdin(Stdio::null()).kill_on_drop(true);
+    script.envs(variables.iter().copied()).env("PROGRAM", binary()).stdin(Stdio::null()).kill_on_drop(true);
     let output = timeout(SCRIPT_MAX, script.output()).await.expect("the script ends").unwrap();
     let printed = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{name}: {}\n{printed}", output.status);
@@ -45,6 +49,15 @@ async fn the_official_sdks_of_providers_sign_what_gates_receive_and_verify_what_
     let mut cluster = cluster().await;
     run("providers", &mut cluster, 1).await;
     run("stripe_guide", &mut cluster, 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_guide_to_a_paid_api_ends_in_the_export_of_what_the_official_sdk_has_used() {
+    let clocks = WallClocks::new();
+    (1..=3).for_each(|node| clocks.set(node, offset_s(0) + 3_600));
+    let mut cluster = clocks.builder().data_shards(2).with_gates().start().await;
+    let files = [1, 2, 3].map(|node| clocks.file(node).display().to_string()).join(" ");
+    run_with("paid_guide", &mut cluster, 1, &[("CLOCKS", &files)]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -67,5 +67,14 @@ async fn new_fields_wait_for_format_3_and_older_records_are_still_replayed() {
     for spec in novelties {
         draft.put(spec).await.expect_status(200);
     }
+    let url = format!("{}/who", draft.upstream.url);
+    for answer in [
+        draft.put_exactly(&json!({"upstream": dead(), "identify": {"url": url}, "routes": [keyed("/**")]})).await,
+        draft.put(json!({"account": "{header.authorization|credential|hash}"})).await,
+        draft.put(limit(json!({"settle": "openai", "include_usage": false}))).await,
+        draft.put(route(json!({"read_on_ms": 0}))).await,
+    ] {
+        assert!(answer.status == 409 && answer.body.contains("format 4"), "{answer:?}");
+    }
     site.cluster.assert_equal_data().await;
 }

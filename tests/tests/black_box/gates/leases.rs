@@ -1,115 +1,25 @@
 //! Slots and estimates at a gate: what each way out of a call costs, and that it frees the slot.
 
-use std::time::{Duration, Instant};
-
-use onceward_tests::client::{Api, applied_indexes, metric};
-use serde_json::{Value, json};
+use onceward_tests::client::{applied_indexes, metric};
+use serde_json::json;
 
 use super::{
-    PATIENCE, cluster, run_cases,
-    site::{ANN, Case, Gate, Site, cases, keyed, limited, merged},
+    PATIENCE, cluster,
+    paid::{ESTIMATE, Paid, relay, usage, used},
+    run_cases,
+    site::{ANN, Case, Site, cases, keyed, limited, merged},
     upstream::dead,
-    wire::{LAST_CHUNK, Message, Wire, chunk, head, response, stream_head},
+    wire::{LAST_CHUNK, chunk, head, response, stream_head},
 };
 use crate::{
     attempts::{attempt, same, strict},
     plenty, until,
 };
 
-const ESTIMATE: u64 = 100;
-/// A lease that is freed within this time has not expired.
-const SOON: Duration = Duration::from_secs(6);
-
-/// A gate whose calls take the only slot, and an estimate from a quota.
-struct Paid {
-    gate: Gate,
-    slots: String,
-    tokens: String,
-}
-
-impl Paid {
-    /// The `limit` and the `route` are merged into those of the gate.
-    async fn new(site: &Site, name: String, limit: Value, route: Value) -> Paid {
-        let (slots, tokens, api) = (format!("{name}-slots"), format!("{name}-tokens"), site.cluster.api(1));
-        api.settle_policy(&slots, strict(json!({"algorithm": "concurrency", "limit": 1}))).await;
-        api.settle_policy(&tokens, strict(json!({"algorithm": "calendar", "rate": "100000/month"}))).await;
-        let estimate = json!({"policy": tokens, "key": "ann", "cost": ESTIMATE, "settle": "openai"});
-        let limits = json!({"path": "/**", "limits": [{"policy": slots, "key": "ann"}, merged(estimate, limit)]});
-        let gate = site.draft(&name).await;
-        gate.settle(json!({"routes": [merged(limits, route)]})).await;
-        Paid { gate, slots, tokens }
-    }
-
-    async fn call(&self, node: usize, headers: &[&str], answer: String) -> Message {
-        self.gate.upstream.answer("/call", answer);
-        self.gate.send_to(node, "POST /call", headers, "").await
-    }
-
-    /// Begins a call, and returns the connections of its client and its API.
-    async fn open(&self, node: usize, headers: &[&str]) -> Result<(Wire, Wire), String> {
-        self.gate.upstream.hold("/held");
-        let mut client = self.gate.open(node, "GET /held", headers, "").await;
-        tokio::select! {
-            api = self.gate.upstream.held() => Ok((client, api)),
-            _ = client.has_more() => Err(format!("{:?}", client.message().await)),
-        }
-    }
-
-    /// Begins a call whose client has got the head of a stream.
-    async fn stream(&self, node: usize, headers: &[&str]) -> Result<(Wire, Wire), String> {
-        let (mut client, mut api) = self.open(node, headers).await?;
-        api.write(&stream_head(200, "text/event-stream", &[])).await;
-        same(client.head().await.unwrap().status(), 200)?;
-        Ok((client, api))
-    }
-
-    /// Returns the slots in use, and the tokens that are used and reserved.
-    async fn state(&self) -> Result<[u64; 3], String> {
-        let (slots, tokens) = (usage(&self.gate.api, &self.slots).await?, usage(&self.gate.api, &self.tokens).await?);
-        Ok([&slots["used"], &tokens["used"], &tokens["reserved"]].map(|number| number.as_u64().unwrap()))
-    }
-
-    async fn is_settled(&self, used: u64) -> Result<(), String> {
-        same(self.state().await?, [0, used, 0])
-    }
-
-    async fn settles(&self, used: u64) -> Result<(), String> {
-        let begun = Instant::now();
-        loop {
-            match self.is_settled(used).await {
-                Err(_) if begun.elapsed() < SOON => tokio::time::sleep(Duration::from_millis(20)).await,
-                settled => return settled,
-            }
-        }
-    }
-}
-
-async fn usage(api: &Api, policy: &str) -> Result<Value, String> {
-    let answer = api.get(&format!("/v1/limits/{policy}/ann")).await;
-    same(answer.status, 200).map(|()| answer.json())
-}
-
-fn used(total: impl std::fmt::Display) -> String {
-    format!(r#"{{"usage":{{"total_tokens":{total}}}}}"#)
-}
-
-/// Sends an event, which must reach the client before anything else is sent.
-async fn relay(api: &mut Wire, client: &mut Wire, data: &str) {
-    let event = format!("data: {data}\n\n");
-    for piece in <[&str; 2]>::from(event.split_at(event.len() - 5)) {
-        api.write(&chunk(piece)).await;
-        let mut got = Vec::new();
-        while got.len() < piece.len() {
-            got.extend(client.chunk().await.unwrap());
-        }
-        assert_eq!(got, piece.as_bytes());
-    }
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_way_out_of_a_call_frees_its_slot_and_settles_its_estimate() {
     let mut site = Site::start(cluster().set("gates.stop_timeout_ms", 100)).await;
-    run_cases(&site, &[cases, super::plans::cases]).await;
+    run_cases(&site, &[cases, super::plans::cases, super::usage::cases]).await;
     plain_rates_are_not_logged(&site).await;
     attempt("an unknown outcome", async |number| a_check_has_no_answer(&mut site, number).await).await;
     attempt("nodes end", async |number| nodes_end(&mut site, number).await).await;
@@ -204,7 +114,7 @@ async fn an_answer_without_a_usable_cost_costs_the_estimate(site: &Site) {
 async fn a_call_that_is_cut_short_costs_the_estimate_or_more(site: &Site) {
     attempt("cut short", async |number| {
         // A call without a status counts, whatever `counts` says.
-        let paid = Paid::new(site, format!("cut-{number}"), json!({"counts": [200]}), json!({})).await;
+        let paid = Paid::new(site, format!("cut-{number}"), json!({"counts": [200]}), json!({"read_on_ms": 300})).await;
         let (client, _api) = paid.open(1, &[]).await?;
         drop(client);
         paid.settles(ESTIMATE).await?;

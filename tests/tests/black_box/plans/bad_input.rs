@@ -88,6 +88,10 @@ async fn bad_input_is_told_what_is_allowed_and_changes_nothing() {
         (settle, settled(json!(-1)), 400, "0 to 1000000000000"),
         (settle, settled(json!(1_000_000_000_001_u64)), 400, "0 to 1000000000000"),
         (settle, settled(json!(1)), 404, "has no lease"),
+        (policy, calendar(json!({ "keep_periods": 1 })), 409, "format 4"),
+        (policy, calendar(json!({ "overage": 1 })), 409, "format 4"),
+        (policy, calendar(json!({ "rate": "0/month" })), 409, "format 4"),
+        (("POST", "/v1/limits/quota/k/credits"), json!({ "id": "a", "amount": 1 }), 409, "format 4"),
     ] {
         expect(&api, call, body, status, words).await;
     }
@@ -96,4 +100,40 @@ async fn bad_input_is_told_what_is_allowed_and_changes_nothing() {
     // The policy is from format 2, and so places its buckets by policy and key.
     super::assign(&api, "rate", "k", json!({ "plan": "pro" })).await;
     assert_eq!(usage(&api, "rate", "k", &["used", "limit"]).await, json!([2, 9]));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn wrong_credits_and_periods_are_told_what_is_allowed_and_change_nothing() {
+    let cluster = Cluster::builder().nodes(1).data_shards(2).start().await;
+    let api = cluster.api(1);
+    let quota = |field: &str, value: Value| strict(json!({ "algorithm": "calendar", "rate": "9/month", field: value }));
+    api.settle_policy("kept", quota("keep_periods", json!(2))).await;
+    api.settle_policy("rate", crate::fixed(5)).await;
+    let (policy, credits) = (("PUT", "/v1/policies/p"), ("POST", "/v1/limits/kept/k/credits"));
+    let get = |path| ("GET", path);
+    for (call, body, status, words) in [
+        (policy, quota("keep_periods", json!(1_001)), 400, "0 to 1000"),
+        (policy, quota("overage", json!("20%")), 400, "unlimited"),
+        (policy, json!({ "rate": "9/s", "keep_periods": 1 }), 400, "only for the algorithm calendar"),
+        (policy, json!({ "rate": "0/s" }), 400, "rate"),
+        (policy, quota("overage", json!("unlimited")), 201, "set keep_periods"),
+        (("PUT", "/v1/policies/kept"), json!({ "rate": "9/s" }), 409, "keeps periods"),
+        (credits, json!({ "id": "a", "amount": 5 }), 201, "5"),
+        (credits, json!({ "id": "a", "amount": 6 }), 422, "another amount"),
+        (credits, json!({ "amount": 5 }), 400, "1 to 255 bytes"),
+        (credits, json!({ "id": "b", "amount": -5 }), 400, "1 to 1000000000000"),
+        (credits, json!({ "id": "b", "amount": 1_000_000_000_000_u64 }), 400, "at most 1000000000000"),
+        (credits, json!({ "id": "b", "amount": 5, "expires_at": "31.1.2099" }), 400, "2027-01-31"),
+        (credits, json!({ "id": "b", "amount": 5, "expires_at": "2020-01-31" }), 400, "in the future"),
+        (credits, json!({ "id": "b", "amount": 5, "expires": "2099-01-31" }), 400, "expires_at"),
+        (("POST", "/v1/limits/rate/k/credits"), json!({ "id": "b", "amount": 5 }), 409, "calendar"),
+        (get("/v1/limits/p/k/periods"), Value::Null, 409, "keep_periods"),
+        (get("/v1/policies/none/periods?period=2026-01"), Value::Null, 404, "no policy"),
+        (get("/v1/policies/kept/periods"), Value::Null, 400, "a month like 2026-01"),
+        (get("/v1/policies/kept/periods?period=2026-02-30"), Value::Null, 400, "a day like 2026-01-31"),
+        (get("/v1/policies/kept/periods?period=2026-01&iterator=x"), Value::Null, 400, "iterator"),
+    ] {
+        expect(&api, call, body, status, words).await;
+    }
+    assert_eq!(usage(&api, "kept", "k", &["remaining"]).await, json!([14]));
 }

@@ -1,11 +1,12 @@
 //! Plans, calendar quotas, reservations and slots through the HTTP API of real nodes.
 
 mod bad_input;
+mod billing;
 mod crashes;
 mod dates;
 mod edits;
 mod leases;
-mod quotas;
+pub mod quotas;
 mod refusals;
 
 use std::sync::atomic::{AtomicU64, Ordering};

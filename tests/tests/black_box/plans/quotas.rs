@@ -16,7 +16,7 @@ const JANUARY_20_S: i64 = 1_958_169_600;
 const DAY_S: i64 = 86_400;
 
 /// Returns the offset that puts a clock this many days after 20 January.
-pub(super) fn offset_s(days: i64) -> i64 {
+pub fn offset_s(days: i64) -> i64 {
     JANUARY_20_S + days * DAY_S - SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs() as i64
 }
 

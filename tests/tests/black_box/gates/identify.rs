@@ -1,0 +1,171 @@
+//! Gates that ask their API who calls.
+
+use futures::future::join_all;
+use serde_json::{Value, json};
+
+use super::{
+    PATIENCE, cluster, run_cases,
+    site::{Case, Gate, Site, cases, exempt, limited, merged},
+    wire::{Message, response},
+};
+use crate::{
+    attempts::{attempt, same, strict},
+    until,
+};
+
+/// Stores a gate whose quota has the gate's name.
+async fn asking(site: &Site, name: &str, identify: Value) -> Gate {
+    let gate = site.draft(name).await;
+    let plans = json!({"pro": {"rate": "5000/month"}});
+    gate.api.settle_policy(name, strict(json!({"algorithm": "calendar", "rate": "1000/month", "plans": plans}))).await;
+    gate.api.settle(&format!("/v1/gates/{name}"), &spec(&gate, identify)).await;
+    gate
+}
+
+fn spec(gate: &Gate, identify: Value) -> Value {
+    let identify = merged(json!({"url": format!("{}/who", gate.upstream.url)}), identify);
+    let routes = [exempt("/health"), limited("/**", &gate.name, "{account}")];
+    json!({"hosts": [gate.host()], "upstream": gate.upstream.url, "identify": identify, "routes": routes})
+}
+
+fn says(gate: &Gate, status: u16, body: Value) {
+    gate.upstream.answer("/who", response(status, &[], &body.to_string()));
+}
+
+async fn call(gate: &Gate, node: usize, key: &str) -> Message {
+    gate.send_to(node, "GET /call", &[&format!("authorization: Bearer {key}"), "onceward-account: forged"], "").await
+}
+
+async fn await_status(gate: &Gate, key: &str, status: u16) {
+    until(&format!("{key} gets {status}"), PATIENCE, async || call(gate, 1, key).await.status() == status).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_api_says_who_calls() {
+    let mut site = Site::start(cluster()).await;
+    run_cases(&site, &[cases]).await;
+
+    let gate = asking(&site, "killed", json!({})).await;
+    says(&gate, 200, json!({"account": "ann"}));
+    await_status(&gate, "sk-secret", 200).await;
+    says(&gate, 500, json!({}));
+    site.cluster.kill(1);
+    site.cluster.start(1);
+    site.cluster.wait_ready(1).await;
+    call(&gate, 1, "sk-secret").await.expect_status(503);
+    says(&gate, 200, json!({"account": "ann"}));
+    await_status(&gate, "sk-secret", 200).await;
+    let found = std::process::Command::new("grep").args(["-rl", "sk-secret"]).arg(site.cluster.dir()).output().unwrap();
+    assert_eq!(found.status.code(), Some(1), "neither the data nor a log has an API key: {found:?}");
+}
+
+fn cases(site: &Site) -> Vec<Case<'_>> {
+    cases![site:
+        all_keys_of_a_customer_share_the_count_and_the_plan,
+        a_revoked_key_stops_working_and_an_outage_stops_only_new_keys,
+        concurrent_misses_make_one_call,
+        made_up_keys_are_limited_before_they_cause_a_call,
+        what_cannot_work_is_refused,
+    ]
+}
+
+async fn all_keys_of_a_customer_share_the_count_and_the_plan(site: &Site) {
+    attempt("rotation", async |number| {
+        let gate = asking(site, &format!("rotate-{number}"), json!({})).await;
+        says(&gate, 200, json!({"account": "ann", "plan": "pro"}));
+        for (node, key, left) in [(1, "sk-old", "4999"), (1, " sk-old", "4998"), (2, "sk-new", "4997")] {
+            same(call(&gate, node, key).await.header("ratelimit-remaining").as_str(), left)?;
+        }
+        let asked: Vec<_> = gate.upstream.requests("/who").iter().map(Message::json).collect();
+        same(asked, vec![json!({"credential": "sk-old"}), json!({"credential": "sk-new"})])?;
+        gate.upstream.last("/call").expect_header("onceward-account", "ann");
+        gate.send("GET /health", &["onceward-account: forged"], "").await.expect_status(200);
+        gate.upstream.last("/health").expect_header("onceward-account", "");
+        gate.send("GET /call", &[], "").await.expect_status(401);
+
+        // Another gate, and this one with another URL, know nothing of those keys.
+        let other = asking(site, &format!("rotate-other-{number}"), json!({})).await;
+        says(&other, 401, json!({}));
+        same(call(&other, 1, "sk-old").await.status(), 401)?;
+        let moved = spec(&gate, json!({"url": format!("{}/who", other.upstream.url)}));
+        gate.api.settle(&format!("/v1/gates/{}", gate.name), &moved).await;
+        same(call(&gate, 1, "sk-old").await.status(), 401)
+    })
+    .await;
+}
+
+async fn a_revoked_key_stops_working_and_an_outage_stops_only_new_keys(site: &Site) {
+    let gate = asking(site, "revoke", json!({"cache_ms": 100})).await;
+    says(&gate, 200, json!({"account": "ann"}));
+    await_status(&gate, "sk-ann", 200).await;
+    says(&gate, 401, json!({}));
+    await_status(&gate, "sk-ann", 401).await;
+    says(&gate, 200, json!({"account": "ann"}));
+    await_status(&gate, "sk-ann", 200).await;
+
+    for (status, body) in [(500, json!({})), (200, json!({"id": "ann"})), (404, json!({}))] {
+        says(&gate, status, body);
+        let asked = gate.upstream.count("/who");
+        until("the answer is too old", PATIENCE, async || {
+            call(&gate, 1, "sk-ann").await.status() == 200 && gate.upstream.count("/who") > asked + 1
+        })
+        .await;
+        call(&gate, 1, "sk-new").await.expect_problem(503, "unavailable");
+    }
+    site.wait_warning(&["identify gives no answer", "it answers 500"]).await;
+    gate.api.settle("/v1/gates/revoke", &spec(&gate, json!({"cache_ms": 100, "outage_ms": 0}))).await;
+    for _ in 0..2 {
+        await_status(&gate, "sk-ann", 503).await;
+    }
+}
+
+async fn concurrent_misses_make_one_call(site: &Site) {
+    attempt("one call", async |number| {
+        let gate = asking(site, &format!("misses-{number}"), json!({})).await;
+        gate.upstream.hold("/who");
+        let open = async || gate.open(1, "GET /call", &["authorization: Bearer sk-ann"], "").await;
+        let (first, mut api) = (open().await, gate.upstream.held().await);
+        let clients = join_all((0..20).map(|_| open())).await;
+        // The client that has caused the call leaves.
+        drop(first);
+        gate.send("GET /health", &[], "").await;
+        api.write(&response(200, &["connection: close"], r#"{"account": "ann"}"#)).await;
+        for mut client in clients {
+            same(client.message().await.unwrap().status(), 200)?;
+        }
+        same(gate.upstream.count("/who"), 1)
+    })
+    .await;
+}
+
+async fn made_up_keys_are_limited_before_they_cause_a_call(site: &Site) {
+    let gate = asking(site, "guess", json!({"unknown_rate": "20/d"})).await;
+    says(&gate, 200, json!({"account": "ann"}));
+    for key in 0..25 {
+        await_status(&gate, &format!("sk-real-{key}"), 200).await;
+    }
+    says(&gate, 401, json!({}));
+    let asked = gate.upstream.count("/who");
+    let guesses = (0..300).map(async |key| call(&gate, key % 3 + 1, &format!("sk-{key}")).await.status());
+    let statuses = join_all(guesses).await;
+    assert!(statuses.contains(&429) && statuses.iter().all(|status| [401, 429, 503].contains(status)), "{statuses:?}");
+    assert!((1..=20).contains(&(gate.upstream.count("/who") - asked)));
+    await_status(&gate, "sk-real-0", 200).await;
+}
+
+async fn what_cannot_work_is_refused(site: &Site) {
+    let gate = asking(site, "wrong", json!({})).await;
+    assert_eq!(gate.stored().await["identify"]["cache_ms"], 60_000);
+    for (spec, words) in [
+        (spec(&gate, json!({"url": "http://127.0.0.2:9/who"})), "gates.upstreams"),
+        (spec(&gate, json!({"url": "/who"})), "must be a URL"),
+        (spec(&gate, json!({"credential": "{header.x-api-key|hash}"})), "without hash"),
+        (spec(&gate, json!({"cache_ms": 0})), "identify.cache_ms"),
+        (spec(&gate, json!({"unknown_rate": "often"})), "identify.unknown_rate"),
+        (merged(spec(&gate, json!({})), json!({"account": "{header.x-user}"})), "must be left out"),
+        (merged(spec(&gate, json!({})), json!({"routes": [exempt("/**")]})), "is never asked"),
+    ] {
+        let answer = gate.put_exactly(&spec).await;
+        assert!(answer.status == 400 && answer.body.contains(words), "{spec}: {answer:?}");
+    }
+}

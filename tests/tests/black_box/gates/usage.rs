@@ -1,0 +1,180 @@
+//! The ways in which a client could get tokens for free, or be charged for what it didn't get.
+
+use serde_json::{Value, json};
+
+use super::{
+    paid::{ESTIMATE, Paid, relay, usage, used},
+    site::{ANN, Case, Site, cases, keyed, merged},
+    upstream::dead,
+    wire::{LAST_CHUNK, chunk, response, stream_head},
+};
+use crate::attempts::{attempt, same, strict};
+
+pub fn cases(site: &Site) -> Vec<Case<'_>> {
+    cases![site:
+        a_client_that_leaves_keeps_its_slot_and_pays_what_the_answer_reports,
+        the_gate_asks_for_the_usage_of_a_stream_and_keeps_it_to_itself,
+        a_route_that_reads_usage_takes_no_websocket,
+        the_estimate_comes_from_the_request,
+        the_gates_own_503_uses_up_no_quota,
+        every_spelling_of_a_credential_has_the_account_of_the_usual_one,
+        a_plan_below_the_estimate_gets_a_warning,
+    ]
+}
+
+async fn a_client_that_leaves_keeps_its_slot_and_pays_what_the_answer_reports(site: &Site) {
+    attempt("read on", async |number| {
+        let paid = Paid::new(site, format!("leave-{number}"), json!({}), json!({})).await;
+        let is_refused = async || same(paid.call(1, &[], response(200, &[], "")).await.status(), 429);
+        let (mut client, mut api) = paid.stream(1, &[]).await?;
+        relay(&mut api, &mut client, r#"{"choices":[{"finish_reason":"stop"}]}"#).await;
+        drop(client);
+        // A node that writes to a closed connection has certainly noticed that.
+        for _ in 0..5 {
+            api.write(&chunk(": ping\n\n")).await;
+            is_refused().await?;
+        }
+        api.write(&(chunk(&format!("data: {}\n\n", used(9_000))) + LAST_CHUNK)).await;
+        paid.settles(9_000).await?;
+
+        let (client, mut api) = paid.open(1, &[]).await?;
+        drop(client);
+        is_refused().await?;
+        api.write(&response(200, &[], &used(7))).await;
+        paid.settles(9_007).await?;
+
+        let paid = Paid::new(site, format!("leave-cut-{number}"), json!({}), json!({"read_on_ms": 0})).await;
+        let (client, mut api) = paid.stream(1, &[]).await?;
+        drop(client);
+        assert!(!api.has_more().await, "the API sees the call end");
+        paid.settles(ESTIMATE).await
+    })
+    .await;
+}
+
+async fn the_gate_asks_for_the_usage_of_a_stream_and_keeps_it_to_itself(site: &Site) {
+    const TEXT: &str = "data: {\"choices\":[{}]}\n\n";
+    const USAGE: &str = "data: {\"choices\":[],\"usage\":{\"total_tokens\":7}}\n\n";
+    let (asking, plain) = (json!({"stream": true, "stream_options": {"include_usage": true}}), json!({"stream": true}));
+    let large = merged(plain.clone(), json!({"prompt": "a".repeat(3 << 20)}));
+    let rows = [
+        (json!({}), json!({}), "/v1/chat/completions", &plain, true),
+        (json!({}), json!({}), "/v1/chat/completions", &large, true),
+        (json!({}), keyed("/**"), "/v1/completions", &plain, true),
+        (json!({}), json!({}), "/v1/chat/completions", &asking, false),
+        (json!({}), json!({}), "/v1/responses", &plain, false),
+        (json!({"include_usage": false}), json!({}), "/v1/chat/completions", &plain, false),
+        (json!({"include_usage": true}), json!({}), "/generate", &plain, true),
+    ];
+    for (row, (limit, route, path, body, is_added)) in rows.into_iter().enumerate() {
+        attempt(path, async |number| {
+            let paid = Paid::new(site, format!("ask-{row}-{number}"), limit.clone(), route.clone()).await;
+            let stream = stream_head(200, "text/event-stream", &[]) + &chunk(&[TEXT, USAGE].concat()) + LAST_CHUNK;
+            paid.gate.upstream.answer(path, stream);
+            let answer = paid.gate.send(&format!("POST {path}"), &[ANN, &paid.gate.key("a")], &body.to_string()).await;
+            same(answer.text(), &if is_added { TEXT.to_owned() } else { [TEXT, USAGE].concat() })?;
+            let sent = if is_added { merged(body.clone(), asking.clone()) } else { body.clone() };
+            assert!(paid.gate.upstream.last(path).json() == sent, "row {row}");
+            paid.is_settled(7).await
+        })
+        .await;
+    }
+}
+
+async fn a_route_that_reads_usage_takes_no_websocket(site: &Site) {
+    for (row, limit) in [json!({}), json!({"settle": "header", "counts": [200]})].into_iter().enumerate() {
+        let paid = Paid::new(site, format!("no-socket-{row}"), limit, json!({})).await;
+        let answer = paid.gate.send("GET /v1/realtime", &["connection: upgrade", "upgrade: websocket"], "").await;
+        assert!(answer.expect_status(400).text().contains("WebSockets"));
+        assert_eq!(paid.gate.upstream.count("/v1/realtime"), 0);
+    }
+}
+
+async fn the_estimate_comes_from_the_request(site: &Site) {
+    let from = |from: Value| json!({"estimate": {"from": from, "min": 10, "max": 60_000}});
+    attempt("estimates", async |number| {
+        let limit = from(json!(["{body.max_tokens}", "{body.max_completion_tokens}"]));
+        let paid = Paid::new(site, format!("estimate-{number}"), limit, json!({})).await;
+        paid.gate.upstream.hold("/held");
+        for (body, reserved) in [
+            (json!({"max_tokens": 500}), 500),
+            (json!({"max_tokens": 500, "max_completion_tokens": "7e2"}), 700),
+            (json!({"max_tokens": 1}), 10),
+            (json!({"max_tokens": 1e9}), 60_000),
+            (json!({"max_tokens": -1}), 60_000),
+            (json!({"max_tokens": null}), ESTIMATE),
+        ] {
+            let mut client =
+                paid.gate.open(1, "POST /held", &["content-type: application/json"], &body.to_string()).await;
+            let mut api = tokio::select! {
+                api = paid.gate.upstream.held() => api,
+                _ = client.has_more() => return Err(format!("{:?}", client.message().await)),
+            };
+            same(paid.state().await?, [1, 0, reserved])?;
+            api.write(&response(200, &["connection: close"], &used(0))).await;
+            client.message().await.unwrap();
+        }
+        Ok(())
+    })
+    .await;
+    let gate = site.draft("estimate-wrong").await;
+    for (limit, words) in [
+        (from(json!(["{body.max_tokens}"])), ["limits[0].estimate", "needs settle"]),
+        (merged(from(json!(["{client}"])), json!({"settle": "openai"})), ["estimate.from[0]", "{body.max_tokens}"]),
+        (json!({"settle": "gemini", "include_usage": true}), ["include_usage", "openai"]),
+    ] {
+        let limit = merged(json!({"policy": "many", "key": "ann"}), limit);
+        gate.refuses(json!({"routes": [{"path": "/**", "limits": [limit]}]}), &words).await;
+    }
+}
+
+async fn the_gates_own_503_uses_up_no_quota(site: &Site) {
+    attempt("503", async |number| {
+        let paid = Paid::new(site, format!("refund-{number}"), json!({}), json!({})).await;
+        let (gate, calls) = (&paid.gate, format!("refund-{number}-calls"));
+        gate.api.settle_policy(&calls, strict(json!({"algorithm": "calendar", "rate": "9/month"}))).await;
+        let (quota, slot) = (json!({"policy": calls, "key": "ann"}), json!({"policy": paid.slots, "key": "ann"}));
+        let routes = json!([{"path": "/leased", "limits": [quota, slot]}, {"path": "/**", "limits": [quota]}]);
+        gate.settle(json!({"routes": routes})).await;
+        gate.upstream.answer("/own", response(503, &[], ""));
+        same(gate.send("GET /own", &[], "").await.status(), 503)?;
+        gate.settle(json!({"upstream": dead(), "routes": routes})).await;
+        for request in ["GET /leased", "GET /plain"] {
+            same(gate.send(request, &[], "").await.status(), 503)?;
+            same(usage(&gate.api, &calls).await?["used"].as_u64(), Some(1))?;
+        }
+        Ok(())
+    })
+    .await;
+}
+
+async fn every_spelling_of_a_credential_has_the_account_of_the_usual_one(site: &Site) {
+    let gate = site.draft("spelling").await;
+    let by = |account: &str| json!({"account": account, "routes": [keyed("/**")]});
+    let account = async |value: &str| {
+        gate.explain(json!({"method": "POST", "path": "/", "headers": {"authorization": value}})).await["account"]
+            .take()
+    };
+    gate.settle(by("{header.authorization|hash}")).await;
+    let usual = account("Bearer sk-ann").await;
+    assert!(usual.is_string() && gate.stored().await["warnings"].to_string().contains("|credential|hash"));
+    gate.settle(by("{header.authorization|credential|hash}")).await;
+    for spelling in ["Bearer sk-ann", "bearer sk-ann", "Bearer  sk-ann", "BEARER\tsk-ann ", "sk-ann"] {
+        assert_eq!(account(spelling).await, usual, "{spelling}");
+    }
+    assert_ne!(account("Bearer sk-Ann").await, usual);
+}
+
+async fn a_plan_below_the_estimate_gets_a_warning(site: &Site) {
+    let paid = Paid::new(site, "small-plan".to_owned(), json!({}), json!({})).await;
+    let policy = json!({"algorithm": "calendar", "rate": "1000/month", "plans": {"free": {"rate": "99/month"}}});
+    let warning = "routes[0].limits[1].cost is never admitted under the plan \\\"free\\\"";
+    attempt("the warnings", async |_| {
+        let answers = [
+            paid.gate.api.put_policy(&paid.tokens, policy.clone()).await,
+            paid.gate.put_exactly(&paid.gate.api.get("/v1/gates/small-plan").await.json()).await,
+        ];
+        same(answers.map(|answer| answer.body.contains(warning)), [true; 2])
+    })
+    .await;
+}

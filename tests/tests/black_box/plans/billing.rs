@@ -1,0 +1,98 @@
+//! From a month's charges to its export, through kills and edits.
+
+use std::collections::BTreeMap;
+
+use onceward_tests::{node::Node, receiver::Receiver};
+
+use super::{quotas::offset_s, *};
+use crate::{command, wall_clocks::WallClocks};
+
+const IDLE_KEYS: usize = 1_500;
+const JANUARY: &str = "2032-01-01T00:00:00Z,2032-02-01T00:00:00Z";
+
+fn tokens(allowance: u64) -> Value {
+    let plans =
+        json!({ "pro": { "rate": format!("{allowance}/month"), "overage": 50 }, "prepaid": { "rate": "0/month" } });
+    strict(json!({ "algorithm": "calendar", "rate": "10/month", "keep_periods": 2, "plans": plans }))
+}
+
+/// Returns the sorted lines of an export, unless it fails.
+fn export(api: &Api, options: &[&str]) -> Option<Vec<String>> {
+    let output =
+        Node::run(&[&["limit", "export", "tokens", "--period", "2032-01", "--url", &api.url], options].concat());
+    let mut lines: Vec<String> = String::from_utf8(output.stdout).unwrap().lines().map(str::to_owned).collect();
+    lines.sort();
+    output.status.success().then_some(lines)
+}
+
+/// Returns the data of each message once.
+fn told(receiver: &Receiver) -> Vec<Value> {
+    let data = |text: &str| serde_json::from_str::<Value>(text).unwrap()["data"].take();
+    let by_id: BTreeMap<_, _> =
+        receiver.deliveries("/ops").iter().map(|it| (it.id().to_owned(), data(it.text()))).collect();
+    by_id.into_values().collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_month_is_closed_once_for_each_key_and_its_export_never_changes() {
+    let (clocks, receiver) = (WallClocks::new(), Receiver::start().await);
+    let set_day = |days| (1..=3).for_each(|node| clocks.set(node, offset_s(days)));
+    set_day(0);
+    let mut cluster = clocks.builder().data_shards(2).set("webhooks.allow_private", vec!["127.0.0.0/8"]).start().await;
+    let api = cluster.api(1);
+    let watch = json!({ "url": receiver.url("/ops"), "filterTypes": ["limit.period.closed"] });
+    api.webhooks("POST", "/operational-webhook/endpoint", &watch).await.expect_status(201);
+    api.settle_policy("tokens", tokens(100)).await;
+    let spend = async |key, cost| check(&api, json!([item("tokens", key, cost)])).await.status;
+
+    reserve(&api, "long", 600_000, json!([item("tokens", "=cy", 9)])).await.expect_status(200);
+    for (key, plan) in [("ann", "pro"), ("bob", "prepaid")] {
+        assign(&api, "tokens", key, json!({ "plan": plan })).await;
+    }
+    assert_eq!(spend("bob", 1).await, 429);
+    for key in ["ann", "ann", "bob"] {
+        let (code, said) = command(&cluster, 2, &["limit", "credit", "tokens", key, "30", "--id", "pi_1"]);
+        assert!(code == 0 && said.contains("has 30 now"), "{said}");
+    }
+    assert_eq!([spend("ann", 181).await, spend("ann", 150).await, spend("bob", 12).await], [429, 200, 200]);
+    for key in 0..IDLE_KEYS {
+        check(&api, json!([item("tokens", &format!("idle-{key}"), 3)])).await.expect_status(200);
+    }
+    api.settle_policy("tokens", tokens(200)).await;
+    assert_eq!(export(&api, &["--final"]), None, "the month is not over");
+    assert!(export(&api, &[]).unwrap().contains(&format!("ann,{JANUARY},pro,100,150,30,20,false")));
+
+    // The nodes die while they close periods.
+    set_day(13);
+    until("the first period is closed", 3 * PATIENCE, async || receiver.count("/ops") > 0).await;
+    restart(&mut cluster).await;
+    until("all others are closed", 4 * PATIENCE, async || receiver.distinct("/ops") >= IDLE_KEYS + 2).await;
+    assert_eq!(export(&api, &["--final"]), None, "a reservation is open");
+    settle(&api, "long", json!([item("tokens", "=cy", 4)])).await.expect_status(200);
+    until("all are final", PATIENCE, async || export(&api, &["--final"]).is_some()).await;
+    let mut expected: Vec<_> = (0..IDLE_KEYS).map(|key| format!("idle-{key},{JANUARY},,10,3,0,0,true")).collect();
+    expected.extend([
+        "key,start,end,plan,limit,charged,prepaid,overage,final".to_owned(),
+        format!("ann,{JANUARY},pro,100,150,30,20,true"),
+        format!("bob,{JANUARY},prepaid,0,12,12,0,true"),
+        format!("'=cy,{JANUARY},,10,4,0,0,true"),
+    ]);
+    expected.sort();
+
+    assert_eq!([spend("bob", 19).await, spend("bob", 18).await, spend("ann", 7).await], [429, 200, 200]);
+    api.settle_policy("tokens", tokens(5)).await;
+    restart(&mut cluster).await;
+    assert_eq!(export(&cluster.api(3), &["--final"]).unwrap(), expected);
+    let lines = export(&api, &["--json"]).unwrap();
+    let counts = |it: &Value| json!([it["key"], it["charged"], it["prepaid"], it["overage"]]).to_string();
+    let mut exported: Vec<_> = lines.iter().map(|line| counts(&serde_json::from_str(line).unwrap())).collect();
+    until("all are told", PATIENCE, async || receiver.distinct("/ops") >= exported.len()).await;
+    let mut told: Vec<_> = told(&receiver).iter().map(counts).collect();
+    exported.sort();
+    told.sort();
+    assert_eq!(told, exported);
+    let history = command(&cluster, 1, &["limit", "history", "tokens", "bob"]).1;
+    let rows: Vec<_> = history.lines().skip(1).map(|row| row.split_whitespace().skip(4).collect::<Vec<_>>()).collect();
+    assert_eq!(rows, [["18", "18", "0", "false"], ["12", "12", "0", "true"]], "{history}");
+    cluster.assert_equal_data().await;
+}
