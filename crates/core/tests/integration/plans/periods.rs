@@ -106,6 +106,17 @@ fn many_periods_are_closed_in_pieces_as_soon_as_the_date_says_so() {
 }
 
 #[test]
+fn the_expiry_of_their_rows_closes_no_more_periods_than_a_piece() {
+    let mut shard = before_midnight(HOUR_US);
+    for key in 0..3 * CLOSING_PIECE {
+        shard.apply(checking(vec![CheckItem::new("api", key.to_string(), 1)], None));
+    }
+    shard.now += 3 * HOUR_US;
+    shard.expire();
+    assert_eq!(shard.closed().len(), CLOSING_PIECE);
+}
+
+#[test]
 fn a_period_is_listed_under_the_last_day_that_its_anchor_gives_it() {
     let mut shard = Shard::dated(keeping(1, "100/month", &[]));
     shard.check(5);

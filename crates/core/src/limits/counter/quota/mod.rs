@@ -144,9 +144,12 @@ impl Quota {
 
     /// Returns the time until the row is to be looked at, or `None` if the row says no more than an absent one.
     pub(crate) fn needed_for_us(&self) -> Option<u64> {
+        // The closer handles a period that is kept. A look at every row at its end would close them all at once.
+        if self.books.has_credits() || self.books.tallies.iter().any(|tally| tally.filed.is_some()) {
+            return Some(BUCKET_RECHECK_US);
+        }
         let most_us = if self.history.is_some() { BUCKET_RECHECK_US } else { u64::MAX };
-        let has_books = self.books.has_credits() || !self.books.tallies.is_empty();
-        (self.taken > 0 || self.told != 0 || has_books).then(|| self.until_end_us().min(most_us))
+        (self.taken > 0 || self.told != 0 || !self.books.tallies.is_empty()).then(|| self.until_end_us().min(most_us))
     }
 
     fn until_end_us(&self) -> u64 {
