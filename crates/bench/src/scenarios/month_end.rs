@@ -10,7 +10,7 @@ use tokio::{task::JoinSet, time::sleep};
 use super::{command::run, records::light_checks, report};
 use crate::{
     keys::key,
-    measuring::{SETTLE, WARM_UP, wait},
+    measuring::{WARM_UP, wait},
     options::Options,
     systems::onceward::Target,
     usage::resident_mib,
@@ -18,6 +18,7 @@ use crate::{
 
 const BATCH: u32 = 100;
 const CALLS_AT_ONCE: usize = 8;
+const TIME_FACTOR: u32 = 24;
 /// A shard closes its keys in their order, and this many of the last ones are on all shards.
 const WATCHED_KEYS: u32 = 100;
 
@@ -25,26 +26,28 @@ pub async fn month_end(target: &Target, options: &Options) -> anyhow::Result<()>
     let quotas = [("bench-tenth", options.buckets / 10), ("bench-whole", options.buckets)];
     report::heading("month-end", &format!("quotas with {} and {} keys", quotas[0].1, quotas[1].1));
     let policy = json!({"algorithm": "calendar", "rate": "100000/month", "keep_periods": 12, "timeout_ms": 2_000});
-    let began = Instant::now();
-    for (name, keys) in quotas {
+    for (name, _) in quotas {
         target.client.put_policy(name, &policy).await?;
-        let check = |key| json!({"checks": [{"policy": name, "key": key}]});
-        in_batches(target, ("/v1/limits/batch", "requests"), keys, check).await?;
     }
-    let charging = began.elapsed();
-    report::line("charged in", format!("{:.1} s", charging.as_secs_f64()));
-
-    // An anchor ends the periods at a time of our choice. Assigning it takes no longer than charging did.
+    let charge = async |(name, keys): (&str, u32)| {
+        let (began, check) = (Instant::now(), |key| json!({"checks": [{"policy": name, "key": key}]}));
+        in_batches(target, ("/v1/limits/batch", "requests"), keys, check).await?;
+        report::line(&format!("charged {keys} keys in"), format!("{:.1} s", began.elapsed().as_secs_f64()));
+        anyhow::Ok(began.elapsed())
+    };
+    // An anchor ends the periods at a time of our choice. The smaller quota tells how long the rest will take.
     let quiet = WARM_UP * 2 + options.length();
-    let end = (OffsetDateTime::now_utc() + charging + SETTLE.min(charging) + quiet * 2).replace_nanosecond(0)?;
-    let (anchor, left) =
-        (end.format(&Rfc3339)?, || Duration::try_from(end - OffsetDateTime::now_utc()).unwrap_or_default());
+    let end = (OffsetDateTime::now_utc() + charge(quotas[0]).await? * TIME_FACTOR + quiet * 2).replace_nanosecond(0)?;
+    let anchor = end.format(&Rfc3339)?;
+    let left = || Duration::try_from(end - OffsetDateTime::now_utc()).unwrap_or_default();
     for (name, keys) in quotas {
         let path = format!("/v1/policies/{name}/assignments");
         in_batches(target, (&path, "assignments"), keys, |key| json!({"key": key, "anchor": anchor})).await?;
     }
+    charge(quotas[1]).await?;
     if left() < quiet {
-        report::line("warning", "the anchors were not assigned in time");
+        report::line("left out", "the keys were not charged before their periods ended");
+        return Ok(());
     }
     sleep(left().saturating_sub(quiet)).await;
 
