@@ -107,7 +107,9 @@ async fn a_revoked_key_stops_working_and_an_outage_stops_only_new_keys(site: &Si
         says(&gate, status, body);
         let asked = gate.upstream.count("/who");
         until("the answer is too old", PATIENCE, async || {
-            call(&gate, 1, "sk-ann").await.status() == 200 && gate.upstream.count("/who") > asked + 1
+            let answer = call(&gate, 1, "sk-ann").await;
+            assert!(!answer.text().contains("API key"), "{answer:?}");
+            answer.status() == 200 && gate.upstream.count("/who") > asked + 1
         })
         .await;
         call(&gate, 1, "sk-new").await.expect_problem(503, "unavailable");
