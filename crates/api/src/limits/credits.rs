@@ -111,7 +111,7 @@ pub async fn add_credits(
     let command = command(&policy, key, &body)?;
     check_format(&app, "credits", Capability::Billing.format())?;
     audit::about("id", &command.id);
-    audit::about("amount", &command.units.to_string());
+    audit::about("amount", command.units.to_string());
     match app.service.add_credits(shard_of(&app, &policy, &command.key), command, deadline).await? {
         CreditsReply::Added { credits, is_new } => {
             Ok((if is_new { StatusCode::CREATED } else { StatusCode::OK }, Json(CreditsAnswerBody { credits })))
