@@ -173,7 +173,10 @@ impl Trial {
     /// Returns the bill of the present period.
     fn bill(&mut self) -> usize {
         if !std::mem::replace(&mut self.is_billed, true) {
-            self.bills.push(Bill { bounds_ms: self.periods.bounds_ms(ZONES[self.zone].1), ..Bill::default() });
+            // No bill begins after its first charge.
+            let (start_ms, end_ms) = self.periods.bounds_ms(ZONES[self.zone].1);
+            let bounds_ms = (start_ms.min(self.date_ms() / 1_000 * 1_000), end_ms);
+            self.bills.push(Bill { bounds_ms, ..Bill::default() });
         }
         self.bills.len() - 1
     }

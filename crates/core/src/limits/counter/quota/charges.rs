@@ -5,6 +5,7 @@ use super::{History, Quota, Tally};
 use crate::faults::{self, Fault};
 use crate::limits::bounds::BURST_MAX;
 use crate::limits::counter::Claim;
+use crate::limits::policy::Period;
 use crate::limits::results::CreditsRefusal;
 use crate::time::ShardTime;
 
@@ -152,7 +153,9 @@ impl Quota {
     pub(super) fn begin_tally(&mut self) -> Option<&mut Tally> {
         let (unit, anchor) = self.read.calendar.filter(|_| self.history.is_some())?;
         if self.books.present().is_none() {
-            let bounds = (unit, self.period, unit.last_day(anchor, self.period.number));
+            // After a move of the zone to the west, the present period may have its start yet to come.
+            let start_ms = self.period.start_ms.min(self.read.date_ms - self.read.date_ms % 1_000);
+            let bounds = (unit, Period { start_ms, ..self.period }, unit.last_day(anchor, self.period.number));
             self.books.tallies.push(Tally::new(self.epoch, bounds, self.taken));
         }
         let tally = self.books.present()?;
