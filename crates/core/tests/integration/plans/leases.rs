@@ -328,3 +328,14 @@ fn a_repeat_guards_only_what_a_service_repeats_and_keeps_that_beside_a_new_lease
         assert_eq!(shard.tokens("k"), if is_guarded { 6 } else { 10 });
     }
 }
+
+#[test]
+fn one_refilled_token_stands_for_those_of_only_one_late_settlement() {
+    let mut shard = Shard::dated(bucket("60/min", &[]));
+    shard.check(20);
+    for id in ["a", "b"] {
+        shard.reserve(id, 10, SECOND);
+    }
+    shard.now += 6 * SECOND + SECOND / 2;
+    assert_eq!(["a", "b"].map(|id| shard.settle_at(id, 0).remaining), [31, 41]);
+}

@@ -97,6 +97,7 @@ impl Trial {
         let limits: BTreeMap<Plan, Limit> = [None].into_iter().chain(PLANS.map(Some)).zip(LIMITS).collect();
         let shard = Shard::dated(counting.spec(&limits, None, ZONES[0].0));
         let model = Model {
+            refilled_late: (0, 0, 0),
             now_us: shard.now,
             wall: (DATE_MS, shard.now),
             date_ms: DATE_MS,

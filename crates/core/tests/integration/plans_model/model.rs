@@ -29,6 +29,8 @@ pub struct Model {
     /// Each reset and each period begins another era.
     pub era: u64,
     pub costs: Vec<Cost>,
+    /// So much of the refill between these times has stood for the tokens of late settlements.
+    pub refilled_late: (u64, u64, u64),
     /// Each notice has its threshold, the limit, and what was used.
     pub notices: Vec<[u64; 3]>,
 }
@@ -167,7 +169,13 @@ impl Model {
             }
             Count::Window(..) if end > self.now_us => {}
             Count::Bucket(_) => {
-                let refilled = self.now_us.saturating_sub(end) * limit.amount / (limit.every_s * SECOND);
+                let since = |us| self.now_us.saturating_sub(us) * limit.amount / (limit.every_s * SECOND);
+                let (from, until, got) = self.refilled_late;
+                let (from, got) = if end < until { (from.min(end), got) } else { (end, 0) };
+                let refilled = unused.min(since(end)).min(since(from).saturating_sub(got));
+                if refilled > 0 && cost.era == self.era {
+                    self.refilled_late = (from, self.now_us, got + refilled);
+                }
                 self.give_back(cost, unused.saturating_sub(refilled), end);
             }
             _ => self.give_back(cost, unused, end),

@@ -67,6 +67,9 @@ pub(crate) struct Books {
     /// When the first claim of this epoch was made. An earlier one belongs to a row that is gone, whose epoch may have been the same.
     #[serde(default)]
     claims_since: Option<ShardTime>,
+    /// Late settlements have got so many of the tokens that have refilled between these times.
+    #[serde(default)]
+    refilled_late: Option<(ShardTime, ShardTime, u64)>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -83,6 +86,18 @@ impl Books {
     /// Returns whether a result has nothing to say of them. A hold lasts too short a time to change its fields.
     fn is_plain(&self) -> bool {
         self.plan.is_none() && self.listed.is_empty() && self.ledger.reserved.total() == 0
+    }
+
+    /// Returns how many of these tokens have refilled since their lease lapsed. No refilled token stands for those of two leases.
+    fn claim_refill(&mut self, terms: &Terms, lapsed: std::ops::Range<ShardTime>, unused: u64) -> u64 {
+        let overlapping = self.refilled_late.filter(|(_, until, _)| lapsed.start < *until);
+        let (from, claimed) = overlapping.map_or((lapsed.start, 0), |(from, _, got)| (from.min(lapsed.start), got));
+        let since = |start| terms.refilled_in(lapsed.end.since_us(start));
+        let own = unused.min(since(lapsed.start)).min(since(from).saturating_sub(claimed));
+        if own > 0 {
+            self.refilled_late = Some((from, lapsed.end, claimed + own));
+        }
+        own
     }
 
     fn leased(&self) -> u64 {
@@ -369,7 +384,7 @@ impl Bucket {
         } else if is_own {
             // It has counted as spent since it lapsed, so the key has back what has refilled since.
             let refilled = match terms.algorithm() {
-                Algorithm::TokenBucket => terms.refilled_in(self.as_of.since_us(claim.ends_at)),
+                Algorithm::TokenBucket => self.books.claim_refill(terms, claim.ends_at..self.as_of, unused),
                 Algorithm::SlidingWindow => 0,
             };
             self.refund(claim.epoch, claim.ends_at, unused.saturating_sub(refilled));
