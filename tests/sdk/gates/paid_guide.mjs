@@ -44,7 +44,7 @@ test("the guide goes from the first call to the month's export", { timeout: 240_
   assert.ok(blocks.length === 5 && blocks.join("").trim().split("\n").length <= LINES_MAX);
   const ann = { id: "ann", plan: "pro" };
   const customers = new Map([["sk-ann", ann], ["sk-bob", { id: 7, plan: "pro" }]]);
-  let paused;
+  let paused = Promise.resolve();
   const directory = mkdtempSync(join(tmpdir(), "onceward-guide-"));
   t.after(() => rmSync(directory, { recursive: true }));
   writeFileSync(join(directory, "gate.json"), gate.replaceAll("http://127.0.0.1:8080", await listen(t, api(customers, () => paused))));
