@@ -118,6 +118,33 @@ export interface Usage {
   /** Only a quota has one. */
   period: Period | null;
   assignment: { plan: string | null; anchor: Date | null } | null;
+  /** Only a quota with credits or overage has it. */
+  billing?: Billing | null;
+}
+
+export interface Billing {
+  /** What the plan includes in each period. It is `null` if the key is denied. */
+  allowance: number | null;
+  /** The prepaid units that are left. */
+  credits: number;
+  /** The prepaid units that were spent in this period. */
+  prepaid: number;
+  /** The units that were admitted as overage in this period. */
+  overage: number;
+}
+
+/** What a key was charged in one period. */
+export interface ChargedPeriod extends Period {
+  /** The plan of the last charge. It is `null` for the default. */
+  plan: string | null;
+  /** What that plan included. */
+  limit: number;
+  charged: number;
+  /** The credits that were spent. */
+  prepaid: number;
+  overage: number;
+  /** Whether the numbers can't change any more. */
+  final: boolean;
 }
 
 /** `null` removes a field, and what is left out stays. */
@@ -202,6 +229,10 @@ export class Onceward {
   assign(policy: string, key: string, change: AssignmentChange): Promise<void>;
   /** Assigns up to 1000 keys. */
   assignAll(policy: string, assignments: (AssignmentChange & { key: string })[]): Promise<void>;
+  /** Adds prepaid units to a key, once for each `purchaseId`. Returns the credits that the key has now. */
+  addCredits(policy: string, key: string, amount: number, options: { purchaseId: string; expiresAt?: Date | string | null }): Promise<number>;
+  /** Tells what a key was charged in each of its latest 1000 periods, the latest first. */
+  history(policy: string, key: string): Promise<ChargedPeriod[]>;
   /** Returns the result of `work`, which runs at most once for this key. All callers get it as it is read back. */
   once<T>(account: string, key: string, work: () => T | Promise<T>, options?: OnceOptions<T>): Promise<T>;
   /** Like `once`, and tells whether the result is a replay. */

@@ -1,6 +1,7 @@
 // The calls of Onceward's API that most services need, and one for any API that takes an `Idempotency-Key`.
 
 import { crypto } from "#crypto";
+import { addCredits, history } from "./src/billing.js";
 import { checkLength, LEASE_DEFAULT_MS, reserve } from "./src/leases.js";
 import { checkCall, decide, leaseCall } from "./src/limits.js";
 import { withDefaults } from "./src/middleware/options.js";
@@ -86,6 +87,14 @@ export class Onceward {
 
   async assignAll(policy, assignments) {
     await assign(this.#nodes, policy, assignments);
+  }
+
+  async addCredits(policy, key, amount, options) {
+    return await addCredits(this.#nodes, policy, key, { amount, ...withDefaults(options, { purchaseId: undefined, expiresAt: undefined }) });
+  }
+
+  async history(policy, key) {
+    return await history(this.#nodes, policy, key);
   }
 
   async once(account, key, work, options = {}) {

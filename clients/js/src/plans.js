@@ -1,5 +1,6 @@
 // The plans that keys are assigned to, and what keys have used.
 
+import { keyPath } from "./billing.js";
 import { periodOf } from "./limits.js";
 import { Call, refusal } from "./nodes.js";
 
@@ -15,12 +16,12 @@ import { Call, refusal } from "./nodes.js";
  */
 export async function usage(nodes, policy, key, named) {
   const query = named === undefined ? "" : `?plan=${encodeURIComponent(named)}`;
-  const path = `/v1/limits/${encodeURIComponent(policy)}/${encodeURIComponent(key)}${query}`;
-  const answer = await nodes.ask(new Call("GET", path, undefined, `${policy}\n${key}`));
+  const answer = await nodes.ask(new Call("GET", keyPath(policy, key) + query, undefined, `${policy}\n${key}`));
   if (answer.status !== 200) throw refusal(answer);
   const { algorithm, plan, exempt, limit, used, remaining, reserved, debt, reset_after_ms: resetAfterMs, period, assignment: stored } = answer.json;
   const assignment = stored && { plan: stored.plan, anchor: stored.anchor && new Date(stored.anchor) };
-  return { algorithm, plan, exempt, limit, used, remaining, reserved, debt, resetAfterMs, period: period && periodOf(period), assignment };
+  const billing = answer.json.billing ?? null;
+  return { algorithm, plan, exempt, limit, used, remaining, reserved, debt, resetAfterMs, period: period && periodOf(period), assignment, billing };
 }
 
 /**

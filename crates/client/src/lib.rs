@@ -1,6 +1,7 @@
 //! Rate limits, idempotency keys and webhooks with an Onceward cluster. The README shows how.
 
 mod attempts;
+mod billing;
 mod calls;
 mod keys;
 mod leaders;
@@ -23,6 +24,7 @@ use std::{
     time::Duration,
 };
 
+pub use billing::{Billing, ChargedPeriod, Credits};
 use calls::Call;
 pub use keys::{Begin, Begun, Ended, OnLeaseExpiry, StoredResponse};
 use leaders::Leaders;

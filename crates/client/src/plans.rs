@@ -7,7 +7,7 @@ use reqwest::Method;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::json;
 
-use crate::{Error, Onceward, Period, SEGMENT, calls::Call};
+use crate::{Billing, Error, Onceward, Period, SEGMENT, billing::key_path, calls::Call};
 
 /// A change of a key's assignment. What it doesn't name stays as it is.
 #[derive(Debug, Clone, Copy, Serialize)]
@@ -51,6 +51,8 @@ pub struct Usage {
     /// Only a quota has one.
     pub period: Option<Period>,
     pub assignment: Option<Assignment>,
+    /// Only a quota with credits or overage has it.
+    pub billing: Option<Billing>,
 }
 
 fn milliseconds<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {
@@ -77,10 +79,8 @@ impl<'a> Assign<'a> {
 impl Onceward {
     /// Tells what a key has used of its limit, and takes nothing. With a `plan`, it counts as a check that names it would.
     pub async fn usage(&self, policy: &str, key: &str, plan: Option<&str>) -> Result<Usage, Error> {
-        let encoded = |text| utf8_percent_encode(text, SEGMENT);
-        let query = plan.map(|plan| format!("?plan={}", encoded(plan))).unwrap_or_default();
-        let (about, path) =
-            (format!("{policy}\n{key}"), format!("/v1/limits/{}/{}{query}", encoded(policy), encoded(key)));
+        let query = plan.map(|plan| format!("?plan={}", utf8_percent_encode(plan, SEGMENT))).unwrap_or_default();
+        let (about, path) = (format!("{policy}\n{key}"), key_path(policy, key) + &query);
         self.call(&Call::new(&about, Method::GET, &path, None)).await?.expect(&[200])?.parse()
     }
 

@@ -65,6 +65,21 @@ test("plans are assigned or named", async () => {
   await assert.rejects(onceward.checkAll(limits(key), { plan: "pro" }), /no option plan/);
 });
 
+test("credits and overage are billed", async () => {
+  await onceward.putPolicy("billed", { algorithm: "calendar", rate: "5/month", overage: 4, keep_periods: 2 });
+  const key = "a/b ?";
+  const buy = (options) => onceward.addCredits("billed", key, 10, options);
+  const purchase = { purchaseId: "pi_1", expiresAt: new Date("2999-01-01") };
+  assert.deepEqual([await buy(purchase), await buy(purchase)], [10, 10]);
+  await assert.rejects(buy({ purchaseId: "pi_1" }), /another amount or expiry/);
+  await assert.rejects(buy({ purchaseId: "pi_2", expiresAt: new Date("soon") }), /invalid date/);
+  await assert.rejects(buy(), /need a purchaseId/);
+  assert.deepEqual([(await onceward.check("billed", key, 20)).allowed, (await onceward.check("billed", key, 17)).allowed], [false, true]);
+  const { billing, period } = await onceward.usage("billed", key);
+  assert.deepEqual(billing, { allowance: 5, credits: 0, prepaid: 10, overage: 2 });
+  assert.deepEqual(await onceward.history("billed", key), [{ ...period, plan: null, limit: 5, charged: 17, prepaid: 10, overage: 2, final: false }]);
+});
+
 test("a lease is extended and settled by hand", async () => {
   const key = randomUUID();
   const checked = [...limits(key), { policy: "requests", key, reserve: false }];

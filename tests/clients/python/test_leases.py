@@ -10,7 +10,7 @@ from pathlib import Path
 import httpx
 import pytest
 
-from onceward_client import AsyncOnceward, Limit, Onceward, RateLimited, Refused, Unavailable, asgi, wsgi
+from onceward_client import AsyncOnceward, Billing, Limit, Onceward, RateLimited, Refused, Unavailable, asgi, wsgi
 from onceward_client.testing import FakeCluster
 
 HOUR = 3_600
@@ -84,6 +84,25 @@ def test_plans_are_assigned_or_named(onceward, nodes):
 
     assignment = asyncio.run(downgrade())
     assert (assignment.plan, assignment.anchor) == (None, datetime(2026, 1, 15, tzinfo=timezone.utc))
+
+
+def test_credits_and_overage_are_billed(onceward, nodes):
+    onceward.put_policy("billed", algorithm="calendar", rate="5/month", overage=4, keep_periods=2)
+    key, expiry = "a/b ?", datetime(2999, 1, 1, tzinfo=timezone.utc)
+    assert [onceward.add_credits("billed", key, 10, purchase_id="pi_1", expires_at=expiry) for _ in range(2)] == [10, 10]
+    with pytest.raises(Refused, match="another amount or expiry"):
+        onceward.add_credits("billed", key, 10, purchase_id="pi_1")
+    assert [onceward.check("billed", key, cost).allowed for cost in (20, 17)] == [False, True]
+    assert onceward.usage("billed", key).billing == Billing(allowance=5, credits=0, prepaid=10, overage=2)
+
+    async def buy():
+        async with AsyncOnceward(nodes, deadline=30) as client:
+            return await client.add_credits("billed", key, 3, purchase_id="pi_2"), await client.history("billed", key)
+
+    left, [period] = asyncio.run(buy())
+    assert (left, period.start.day, period.limit, period.final) == (3, 1, 5, False)
+    assert (period.charged, period.prepaid, period.overage) == (17, 10, 2)
+    assert onceward.history("billed", "nobody") == []
 
 
 def test_a_lease_is_extended_and_settled_by_hand(onceward, account):

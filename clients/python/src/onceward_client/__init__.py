@@ -1,5 +1,6 @@
 """Rate limits, idempotency keys and webhooks with an Onceward cluster."""
 
+from ._billing import Billing, ChargedPeriod
 from ._call_once import call_once, call_once_async
 from ._calls import Unavailable
 from ._client import AsyncOnceward, Onceward
@@ -16,6 +17,8 @@ __all__ = [
     "Assignment",
     "AsyncOnceward",
     "Attempt",
+    "Billing",
+    "ChargedPeriod",
     "CompletionPending",
     "Cost",
     "Decision",

@@ -11,6 +11,7 @@ from urllib.parse import quote
 
 import httpx
 
+from ._billing import ChargedPeriod, add_credits, history
 from ._calls import Steps
 from ._connections import AsyncConnections, Connections
 from ._errors import Refused
@@ -116,6 +117,14 @@ class Onceward(_Calls):
     def assign_all(self, policy: str, assignments: Iterable[Mapping[str, str | date | None]]) -> None:
         """Assigns up to 1000 keys. Each has a `key`, and the changes that `assign` takes."""
         self._connections.run(assign(self._nodes, policy, assignments))
+
+    def add_credits(self, policy: str, key: str, amount: int, *, purchase_id: str, expires_at: date | str | None = None) -> int:
+        """Adds prepaid units to a key, once for each `purchase_id`. Returns the credits that the key has now."""
+        return self._connections.run(add_credits(self._nodes, policy, key, amount, purchase_id, expires_at))
+
+    def history(self, policy: str, key: str) -> list[ChargedPeriod]:
+        """Tells what a key was charged in each of its latest 1000 periods, the latest first."""
+        return self._connections.run(history(self._nodes, policy, key))
 
     def once(
         self,
@@ -223,6 +232,12 @@ class AsyncOnceward(_Calls):
 
     async def assign_all(self, policy: str, assignments: Iterable[Mapping[str, str | date | None]]) -> None:
         await self._connections.run(assign(self._nodes, policy, assignments))
+
+    async def add_credits(self, policy: str, key: str, amount: int, *, purchase_id: str, expires_at: date | str | None = None) -> int:
+        return await self._connections.run(add_credits(self._nodes, policy, key, amount, purchase_id, expires_at))
+
+    async def history(self, policy: str, key: str) -> list[ChargedPeriod]:
+        return await self._connections.run(history(self._nodes, policy, key))
 
     async def once(
         self,

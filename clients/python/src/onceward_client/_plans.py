@@ -8,6 +8,7 @@ from datetime import datetime
 from typing import Any
 from urllib.parse import quote, urlencode
 
+from ._billing import Billing, key_path
 from ._calls import Steps
 from ._errors import Refused
 from ._limits import Period, instant, period_of
@@ -45,21 +46,23 @@ class Usage:
     #: Only a quota has one.
     period: Period | None
     assignment: Assignment | None
+    #: Only a quota with credits or overage has it.
+    billing: Billing | None = None
 
 
 def usage(nodes: Nodes, policy: str, key: str, plan: str | None) -> Steps[Usage]:
     query = "" if plan is None else f"?{urlencode({'plan': plan})}"
-    path = f"/v1/limits/{quote(policy, safe='')}/{quote(key, safe='')}{query}"
-    answer = yield from nodes.ask(Call("GET", path, about=(policy, key)))
+    answer = yield from nodes.ask(Call("GET", key_path(policy, key) + query, about=(policy, key)))
     if answer.status_code != 200:
         raise Refused(answer)
     body = answer.json()
-    assigned = body["assignment"]
+    assigned, billing = body["assignment"], body.get("billing")
     return Usage(
         **{name: body[name] for name in ("algorithm", "plan", "exempt", "limit", "used", "remaining", "reserved", "debt")},
         reset_after=body["reset_after_ms"] / 1000,
         period=period_of(body),
         assignment=assigned and Assignment(assigned["plan"], assigned["anchor"] and instant(assigned["anchor"])),
+        billing=billing and Billing(*(billing[name] for name in ("allowance", "credits", "prepaid", "overage"))),
     )
 
 

@@ -45,7 +45,7 @@ pub const QUOTA_SLACK_US: u64 = 3_600_000_000;
 /// The closed periods that a quota keeps for each key, and the periods on one page.
 pub const PERIODS_MAX: usize = 1_000;
 /// Periods that are closed or removed in one entry. Checks wait behind that entry.
-pub const CLOSING_PIECE: usize = 16;
+pub const CLOSING_PIECE: usize = 8;
 /// The different times at which the credits of one key expire.
 pub const CREDIT_EXPIRIES_MAX: usize = 100;
 /// How often a period remembers that its units went on with another source. Beyond that, the oldest ones lose their order.

@@ -37,7 +37,7 @@ use std::{
 use apis::{Apis, CallError, Target, request_to};
 use axum::{
     body::{Body, HttpBody},
-    http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode, Version, header},
+    http::{HeaderMap, HeaderValue, Request, StatusCode, Version, header},
     response::{IntoResponse, Response},
 };
 use bytes::Bytes;
@@ -78,9 +78,6 @@ use tracing::{Instrument, debug, error_span, warn};
 use visit::{Visit, gate_of, host_of};
 
 use crate::{Gateway, bounds::KEYS_BODY_BYTES_MIN};
-
-/// Tells the API what `identify` has said.
-const ACCOUNT: HeaderName = HeaderName::from_static("onceward-account");
 
 /// Answers requests to APIs.
 #[derive(Clone)]
@@ -278,8 +275,7 @@ impl Passage {
         if tab.as_ref().is_some_and(Tab::reads_body) {
             headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("identity"));
         }
-        let identified = account.as_ref().filter(|_| gate.spec.options.identify.is_some());
-        headers.extend(identified.and_then(|it| HeaderValue::from_str(it.as_str()).ok()).map(|value| (ACCOUNT, value)));
+        headers.extend(identify::account_header(&gate.spec, account.as_ref()));
         if let Some(tab) = tab.as_mut().filter(|_| !body.is_end_stream() && found.asks_for_usage()) {
             tab.usage_asked = Some(UsageAsked::default());
         }

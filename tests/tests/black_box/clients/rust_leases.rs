@@ -12,7 +12,7 @@ use axum::{
     response::IntoResponse,
     routing::get,
 };
-use onceward_client::{Assign, Error, InvalidCost, Limit, Onceward, ReserveError, middleware::RateLimit};
+use onceward_client::{Assign, Credits, Error, InvalidCost, Limit, Onceward, ReserveError, middleware::RateLimit};
 use onceward_tests::client::Api;
 use serde_json::{Value, json};
 
@@ -27,6 +27,7 @@ pub async fn run_all(onceward: &Onceward, node: Api) {
     leases::put_policies(&node).await;
     the_readme_reserves(onceward).await.unwrap();
     plans_are_assigned_or_named(onceward).await;
+    credits_and_overage_are_billed(onceward).await;
     a_lease_is_extended_and_settled_by_hand(onceward).await;
     a_reservation_is_settled_when_it_is_dropped(onceward).await;
     lost_answers_lose_no_slot(onceward, node).await;
@@ -74,6 +75,25 @@ async fn plans_are_assigned_or_named(onceward: &Onceward) {
     assert_eq!(onceward.check_all(&[Limit::new("monthly", "bob").plan("pro")], None).await.unwrap().limit, 90);
     let error = onceward.assign("monthly", &[Assign::key(key).plan("gold")]).await.unwrap_err();
     assert!(error.to_string().contains("it has pro"), "{error}");
+}
+
+async fn credits_and_overage_are_billed(onceward: &Onceward) {
+    let policy = json!({ "algorithm": "calendar", "rate": "5/month", "overage": 4, "keep_periods": 2 });
+    onceward.put_policy("billed", &policy).await.unwrap();
+    let (key, credits) = ("a/b ?", Credits::new("pi_1", 10));
+    for _ in 0..2 {
+        assert_eq!(onceward.add_credits("billed", key, credits.expires_at("2999-01-01")).await.unwrap(), 10);
+    }
+    let error = onceward.add_credits("billed", key, credits).await.unwrap_err();
+    assert!(error.to_string().contains("another amount or expiry"), "{error}");
+    for (cost, allowed) in [(20, false), (17, true)] {
+        assert_eq!(onceward.check_all(&[Limit::new("billed", key).cost(cost)], None).await.unwrap().allowed, allowed);
+    }
+    let billing = onceward.usage("billed", key, None).await.unwrap().billing.unwrap();
+    assert_eq!((billing.allowance, billing.credits, billing.prepaid, billing.overage), (Some(5), 0, 10, 2));
+    let periods = onceward.history("billed", key).await.unwrap();
+    let counts: Vec<_> = periods.iter().map(|it| (it.limit, it.charged, it.prepaid, it.overage, it.is_final)).collect();
+    assert_eq!(counts, [(5, 17, 10, 2, false)]);
 }
 
 async fn a_lease_is_extended_and_settled_by_hand(onceward: &Onceward) {

@@ -54,6 +54,8 @@ const FORGED: &[&str] = &[
     "x-http-method-override: FORGED",
     "x-user: forged",
     "x_user: forged",
+    "onceward-account: forged",
+    "onceward_account: forged",
 ];
 
 /// This origin is in the gate's `cors_origins`, and the other one isn't.
@@ -197,6 +199,21 @@ async fn another_client_has_its_own_limit(site: &Site, proxy: &Proxy) -> Result<
     let mut call = proxy.send_from(2, "POST /login", &[]).await?;
     let status = call.response().await?.status();
     ensure!(status == 200 && site.upstream.received(&call.id).is_some(), "the status is {status}");
+    Ok(())
+}
+
+/// The gate has `identify`, and the upstream says that each API key is Ann's.
+pub async fn the_upstream_learns_the_account(site: &Site, proxy: &Proxy) -> Result<(), String> {
+    for (line, account) in [("PUT /orders", "ann"), ("GET /files/a", "")] {
+        let mut call = proxy.send(line, &[&["authorization: Bearer sk-ann"], FORGED].concat()).await?;
+        let status = call.response().await?.status();
+        let received = site.upstream.received(&call.id).ok_or(format!("{line} got {status}"))?;
+        let told: Vec<_> =
+            received.headers.iter().filter(|(name, _)| name.to_lowercase().ends_with("account")).collect();
+        ensure!(told.iter().map(|(_, value)| value.as_str()).collect::<String>() == account, "{line}: {told:?}");
+    }
+    let status = proxy.ask("PUT /orders", FORGED).await?.status();
+    ensure!(status == 401, "the status without a key is {status}");
     Ok(())
 }
 

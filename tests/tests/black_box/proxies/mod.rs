@@ -23,7 +23,7 @@ use futures::future::join_all;
 use onceward_tests::{client::Api, cluster::Cluster, config::TOKEN, loopback::rerun_in_namespace, prerequisites::skip};
 use outages::LongCalls;
 use recipes::{Proxy, RECIPES};
-use serde_json::json;
+use serde_json::{Value, json};
 use upstream::Upstream;
 
 use crate::{PATIENCE, docs::is_installed, fixed, until};
@@ -78,22 +78,26 @@ async fn start_cluster() -> Cluster {
     builder.set("auth.tokens", toml::Value::try_from(tokens).unwrap()).set("http.drain_ms", 60_000).start().await
 }
 
-async fn put_gates(admin: &Api) {
-    admin.put_policy("once", fixed(1)).await.expect_status(201);
-    // This policy never refuses, not even while the nodes elect a leader.
-    admin.put_policy("plenty", json!({ "rate": "1000000/s", "on_unavailable": "allow" })).await.expect_status(201);
+/// Returns the gate that the recipes ask. The field says who calls.
+fn gate_with(field: &str, value: Value) -> Value {
     let limit = |policy: &str, key: &str| json!({ "policy": policy, "key": key });
-    let upstream = format!("http://{}", upstream::ADDRESS);
-    let api = json!({ "upstream": upstream, "account": "{header.x-user}", "cors_origins": [ORIGIN], "routes": [
+    json!({ "upstream": format!("http://{}", upstream::ADDRESS), field: value, "cors_origins": [ORIGIN], "routes": [
         { "path": "/login", "methods": ["POST"], "limits": [limit("once", "{client}")] },
         { "path": "/once", "limits": [limit("once", "{header.x-api-key}"), limit("plenty", "{client}")] },
         { "path": "/orders", "methods": ["PUT"], "limits": [limit("plenty", "{account}")] },
         { "path": "/own-cors", "limits": [limit("plenty", "{client}")] },
         { "path": "/files/**", "limits": [limit("plenty", "{client}")], "timeout_ms": 3_600_000 },
-    ]});
+    ]})
+}
+
+async fn put_gates(admin: &Api) {
+    admin.put_policy("once", fixed(1)).await.expect_status(201);
+    // This policy never refuses, not even while the nodes elect a leader.
+    admin.put_policy("plenty", json!({ "rate": "1000000/s", "on_unavailable": "allow" })).await.expect_status(201);
+    let upstream = format!("http://{}", upstream::ADDRESS);
     let routes = json!([{ "path": "/payments", "idempotency": { "on_lease_expiry": "hold" } }]);
     let keys = json!({ "upstream": upstream, "hosts": ["keys.example"], "account": "{header.api_key|hash}", "routes": routes });
-    for (name, gate) in [("api", api), ("keys", keys)] {
+    for (name, gate) in [("api", gate_with("account", json!("{header.x-user}"))), ("keys", keys)] {
         admin.try_json("PUT", &format!("/v1/gates/{name}"), &gate).await.unwrap().expect_status(201);
     }
 }
@@ -116,6 +120,9 @@ async fn every_recipe_holds_against_forged_headers_bad_paths_and_failing_nodes()
         true => cases::run_in_browser(&site).await,
         false => skip("Chromium is not installed"),
     }
+    let identify = json!({ "url": format!("http://{}/identify", upstream::ADDRESS) });
+    site.admin.settle("/v1/gates/api", &gate_with("identify", identify)).await;
+    site.for_all("identify", async |proxy| cases::the_upstream_learns_the_account(&site, proxy).await).await;
     outages::a_node_dies(&site, &mut cluster).await;
     outages::a_node_stops(&site, &mut cluster).await;
     // A node that wakes up works off old requests, which would confuse the search for it. So this comes last.

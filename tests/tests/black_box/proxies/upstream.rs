@@ -5,6 +5,7 @@
 //! | `/files/held` | 200, once the test releases it |
 //! | `/files/stream` | an event, and another one once the test releases it |
 //! | `/files/socket` | 101, and then an echo |
+//! | `/identify` | 200 with the account `ann` |
 //! | `/own-cors` | 200 with CORS headers for any origin |
 //! | `/page` | the web page for the browser |
 //! | any other | 200, or 405 for OPTIONS |
@@ -60,6 +61,8 @@ impl Upstream {
     pub fn repeated_posts(&self) -> Vec<String> {
         let received = self.received.borrow();
         let repeated = received.iter().filter(|(_, heads)| heads.len() > 1 && heads[0].line.starts_with("POST"));
+        // The nodes send their own questions, which have no id.
+        let repeated = repeated.filter(|(_, heads)| heads[0].target() != "/identify");
         repeated.map(|(id, _)| id.clone()).collect()
     }
 
@@ -96,6 +99,7 @@ impl Upstream {
                 let (reader, mut writer) = stream.into_inner().into_split();
                 return copy_buf(&mut BufReader::new(reader), &mut writer).await.map(drop);
             }
+            "/identify" => whole("200 OK", "", r#"{"account": "ann"}"#),
             "/own-cors" => whole("200 OK", &cors_headers(&head), "done"),
             target if target.starts_with("/page") => {
                 whole("200 OK", "content-type: text/html\r\n", include_str!("page.html"))

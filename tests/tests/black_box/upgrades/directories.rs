@@ -12,6 +12,7 @@ use std::{
 use onceward_tests::{client::Api, cluster::Cluster, receiver::Receiver};
 use serde::Deserialize;
 use serde_json::{Value, json};
+use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
 use crate::{PATIENCE, command, growing, until, wall_clocks::WallClocks};
 
@@ -280,4 +281,44 @@ async fn a_conversion_waits_for_room_and_two_nodes_serve_before_the_third_is_con
     stored.cluster.wait_all_ready().await;
     stored.wait_format(3).await;
     stored.cluster.assert_equal_state().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_counts_of_format_3_become_the_first_kept_periods() {
+    let mut stored = Stored::unpack("format-3-killed");
+    stored.cluster.start_all();
+    stored.cluster.wait_all_ready().await;
+    assert_eq!(command(&stored.cluster, 2, &["upgrade", "finish"]).0, 0);
+    let api = stored.cluster.api(1);
+    let plans = json!({ "pro": { "rate": "900/month", "overage": 50 } });
+    let policy =
+        json!({ "algorithm": "calendar", "rate": "100/month", "keep_periods": 3, "plans": plans, "timeout_ms": 2_000 });
+    api.settle_policy("monthly", policy).await;
+    let credit = json!({ "id": "pi_1", "amount": 10 });
+    api.try_json("POST", "/v1/limits/monthly/ann/credits", &credit).await.unwrap().expect_status(201);
+    // The release has charged Ann 300. Bob has 7, and nobody charges him again.
+    let check = json!({ "checks": [{ "policy": "monthly", "key": "ann", "cost": 630 }] });
+    api.try_json("POST", "/v1/limits/check", &check).await.unwrap().expect_status(200);
+
+    stored.cluster.kill(1);
+    stored.cluster.start(1);
+    stored.cluster.wait_all_ready().await;
+    for (key, counts) in [("ann", [930, 10, 20]), ("bob", [7, 0, 0])] {
+        let periods = api.get(&format!("/v1/limits/monthly/{key}/periods")).await.json();
+        let found: Vec<_> = periods["data"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|it| json!([it["charged"], it["prepaid"], it["overage"]]))
+            .collect();
+        assert_eq!(found, [json!(counts)], "{periods}");
+        // The list of all keys has its own rows.
+        let end = OffsetDateTime::parse(periods["data"][0]["end"].as_str().unwrap(), &Rfc3339).unwrap();
+        let list = format!("/v1/policies/monthly/periods?period={}", (end - Duration::from_secs(1)).date());
+        until("the period is listed", PATIENCE, async || {
+            api.get(&list).await.json()["data"].as_array().is_some_and(|all| all.contains(&periods["data"][0]))
+        })
+        .await;
+    }
+    stored.cluster.assert_equal_data().await;
 }

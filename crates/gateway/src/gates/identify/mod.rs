@@ -11,13 +11,15 @@ use std::{
     time::Duration,
 };
 
+use axum::http::{HeaderName, HeaderValue};
 use cache::{Cache, Digest};
 use futures::{
     FutureExt,
     future::{BoxFuture, Shared},
 };
 use onceward_core::{
-    gates::{GateName, IdentifySpec, Identity},
+    gates::{GateName, GateSpec, IdentifySpec, Identity},
+    idempotency::Account,
     limits::{CheckItem, GiveBackCommand, Mode, Policy},
 };
 use onceward_http::{
@@ -124,6 +126,12 @@ impl Identities {
             None => answer.await,
         }
     }
+}
+
+/// Returns the header that tells the upstream which account `identify` has named.
+pub fn account_header(gate: &GateSpec, account: Option<&Account>) -> Option<(HeaderName, HeaderValue)> {
+    let account = account.filter(|_| gate.options.identify.is_some())?;
+    Some((HeaderName::from_static("onceward-account"), HeaderValue::from_str(account.as_str()).ok()?))
 }
 
 fn guess_of(visit: &Visit<'_>, spec: &IdentifySpec) -> CheckItem {

@@ -20,6 +20,7 @@ use crate::{
     gates::{
         cors::{self, Cors},
         head::Sender,
+        identify::account_header,
         refusal,
         visit::{Visit, limits_of},
     },
@@ -107,7 +108,7 @@ pub async fn auth(
     Ok(response)
 }
 
-/// Decides whether the request may pass. The headers for its client go to `added`.
+/// Decides whether the request may pass. The headers for the proxy and its client go to `added`.
 async fn decide(visit: &Visit<'_>, caller: &Caller, cors: &Cors, added: &mut HeaderMap) -> Result<(), Problem> {
     if let Some(headers) = cors.preflight(visit.head) {
         // The proxy may still pass it on to the API.
@@ -140,7 +141,9 @@ async fn decide(visit: &Visit<'_>, caller: &Caller, cors: &Cors, added: &mut Hea
         }
         caller.check_limit_key(&item.key)?;
     }
-    visit.check_for_proxy(&plan, added).await
+    visit.check_for_proxy(&plan, added).await?;
+    added.extend(account_header(&visit.gate.spec, plan.account.as_ref()));
+    Ok(())
 }
 
 /// The head of the client's request.
