@@ -13,12 +13,27 @@ curl() { command curl -sS -w '%{stderr}%{http_code}' "$@" 2>"$TMPDIR/status"; }
 run() {
   local status
   printf '\n$ %s\n' "$2"
-  rm -f "$TMPDIR/status"
-  eval "$2"
+  rm -f "$TMPDIR/status" "$TMPDIR/printed"
+  eval "$2" >"$TMPDIR/printed"
   status=$?
+  tee -a "$TMPDIR/output" <"$TMPDIR/printed"
+  # A person needs longer for the next command than a server needs to start.
+  if [[ $2 == *' &' ]]; then
+    until ss -Hltnp | grep -q "pid=$!,"; do
+      kill -0 $! || fail "It has ended."
+      sleep 0.1
+    done
+  fi
   [ ! -e "$TMPDIR/status" ] || status=$(cat "$TMPDIR/status")
   [[ $status =~ ^$1$ ]] || fail "The status is $status instead of $1."
 }
+
+# printed PATTERN: what the commands have printed since the last `forget_output` must match, apart from white space.
+printed() {
+  [[ $(tr -d '[:space:]' <"$TMPDIR/output") =~ ^$1$ ]] || fail "The page shows another output: $1"
+}
+
+forget_output() { : >"$TMPDIR/output"; }
 
 # start_dev COMMANDS: runs the commands, of which the last is `onceward dev`, and waits until its nodes are ready.
 start_dev() {

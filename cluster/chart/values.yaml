@@ -27,6 +27,17 @@ settings: ""
 #   [webhooks]
 #   https_only = true
 
+# Policies, gates and the like, as docs/configuration.md describes them. A job applies them after each installation, upgrade and
+# rollback. This may also be the text of a file: --set-file configuration=onceward.yaml
+configuration: null
+applyJob:
+  # Deletes what the cluster has in the sections of `configuration`, and that doesn't list.
+  prune: false
+  # The variables for references like ${STRIPE_SECRET}. Like [{ secretRef: { name: stripe } }].
+  envFrom: []
+  annotations: {}
+  podAnnotations: {}
+
 # A Secret of your own, with the keys peers.secret, admin.token, api.token, metrics.token, and webhooks-ID.key for each of
 # encryptionKeys. Without it, `helm install` makes one. Tools that only run `helm template` need your own.
 existingSecret: ""

@@ -1,9 +1,10 @@
 # shellcheck shell=bash
 # Reads the code blocks of README and the manual. ROOT is the root of the repository.
 
-# block PAGE KIND: prints the first code block of a page that is for KIND.
+# block PAGE KIND [HEADING]: prints the first code block of a page that is for KIND, or the first one behind the heading.
 block() {
-  awk -v fence="\`\`\`$2" 'inside && $0 == "```" { exit } inside; $0 == fence { inside = 1 }' "$ROOT/$1" | grep . ||
+  sed -n "/^#* ${3:-}/,\$p" "$ROOT/$1" |
+    awk -v fence="\`\`\`$2" 'inside && $0 == "```" { inside = 0; done = 1 } inside; !done && $0 == fence { inside = 1 }' | grep . ||
     { echo "$1 has no block for $2" >&2 && exit 1; }
 }
 

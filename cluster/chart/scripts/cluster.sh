@@ -1,5 +1,5 @@
 # shellcheck shell=sh
-# The scripts of the nodes and of the drain job begin with this. Kubernetes would turn two dollar signs into one, so none has them.
+# The scripts of the nodes and of the jobs begin with this. Kubernetes would turn two dollar signs into one, so none has them.
 set -eu
 
 # Prints the host name of node $1.

@@ -29,7 +29,7 @@ ipFamilyPolicy: {{ if eq (len .) 1 }}SingleStack{{ else }}PreferDualStack{{ end 
 {{- end }}
 {{- end }}
 
-{{/* What the pods of the nodes and of the drain job have in common. */}}
+{{/* What the pods of the nodes and of the jobs have in common. */}}
 {{- define "onceward.pod" -}}
 automountServiceAccountToken: false
 # The variables of a Service named onceward would look like settings.

@@ -18,7 +18,6 @@ pub mod reencrypt;
 mod restored;
 mod routes;
 pub mod webhooks;
-pub mod yaml_aliases;
 
 use std::{
     ops::Deref,

@@ -296,7 +296,7 @@ fn limits(validator: &mut Validator, name: &str, field: Field<OverridesIn>) -> B
     drafts
 }
 
-fn name(text: &str) -> Result<PolicyName, Problem> {
+pub fn name(text: &str) -> Result<PolicyName, Problem> {
     PolicyName::parse(text).map_err(|error| {
         Problem::invalid_fields(vec![FieldError { field: "policy".to_owned(), message: error.to_string() }])
     })
@@ -499,6 +499,17 @@ pub async fn put_policy(
     Ok((status, Json(stored)).into_response())
 }
 
+/// Refuses a policy that needs a finished upgrade.
+pub fn check_features(app: &App, spec: &PolicySpec) -> Result<(), Problem> {
+    if !spec.is_plain_rate() {
+        expect_plans(app, "a plan, a calendar or concurrency")?;
+    }
+    if spec.uses_billing() {
+        check_format(app, "keep_periods, an overage or a quota of 0", Capability::Billing.format())?;
+    }
+    Ok(())
+}
+
 /// Stores a policy. The status says whether it is new, and whether all shards have it.
 pub async fn put(
     app: &App,
@@ -506,12 +517,7 @@ pub async fn put(
     spec: PolicySpec,
     deadline: Instant,
 ) -> Result<(StatusCode, PolicyAnswerBody), Problem> {
-    if !spec.is_plain_rate() {
-        expect_plans(app, "a plan, a calendar or concurrency")?;
-    }
-    if spec.uses_billing() {
-        check_format(app, "keep_periods, an overage or a quota of 0", Capability::Billing.format())?;
-    }
+    check_features(app, &spec)?;
     match app.service.put_policy(name, spec, deadline).await? {
         PolicyWrite::Stored { policy, created, pending_shards } => {
             info!(policy = %policy.name, revision = policy.revision, "policy stored");

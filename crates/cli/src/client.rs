@@ -44,8 +44,8 @@ pub struct Question {
     method: Method,
     /// The path and the query, percent-encoded.
     target: String,
-    /// The body is JSON.
     body: Option<Bytes>,
+    media_type: &'static str,
     /// How long the node may wait before it answers, in addition to its usual time.
     waits: Duration,
 }
@@ -74,7 +74,8 @@ impl Question {
     /// `path` has the segments of the path, not encoded.
     pub fn new(method: Method, path: &[&str], body: Option<Value>) -> Question {
         let target = path.iter().map(|segment| format!("/{}", encoded(segment))).collect();
-        Question { method, target, body: body.map(|body| body.to_string().into()), waits: Duration::ZERO }
+        let body = body.map(|body| body.to_string().into());
+        Question { method, target, body, media_type: "application/json", waits: Duration::ZERO }
     }
 
     pub fn get(path: &[&str]) -> Question {
@@ -93,6 +94,10 @@ impl Question {
     pub fn with_body(self, body: &impl Serialize) -> Result<Question, Failure> {
         let body = serde_json::to_vec(body).map_err(|error| Failure::new(error.to_string()))?;
         Ok(Question { body: Some(body.into()), ..self })
+    }
+
+    pub fn with_yaml(self, text: &str) -> Question {
+        Question { body: Some(text.to_owned().into()), media_type: "application/yaml", ..self }
     }
 
     pub fn query(mut self, name: &str, value: impl Display) -> Question {
@@ -257,7 +262,7 @@ impl Client {
         }
         let body = match &question.body {
             Some(body) => {
-                request = request.header(header::CONTENT_TYPE, "application/json");
+                request = request.header(header::CONTENT_TYPE, question.media_type);
                 body.clone()
             }
             None => Bytes::new(),

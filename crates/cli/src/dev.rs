@@ -21,6 +21,7 @@ use tokio::{
 
 use crate::{
     client::{Client, Question},
+    configuration::{self, Configuration},
     failure::Failure,
     local,
     output::print,
@@ -53,6 +54,9 @@ pub struct DevArgs {
     /// The HTTP port of the first node. The others have the next ones. Default: 4001, or higher if that is in use.
     #[arg(long, value_parser = local::port_range())]
     port: Option<u16>,
+    /// Applies this file or folder, as `onceward apply` does, once the nodes are ready. Can be repeated.
+    #[arg(long, value_name = "PATH")]
+    apply: Vec<PathBuf>,
 }
 
 /// Where the cluster keeps its data, and where it listens.
@@ -69,10 +73,11 @@ struct Place {
 
 pub async fn run(args: DevArgs) -> Result<ExitCode, Failure> {
     let mut stop = Stop::new()?;
+    let configuration = (!args.apply.is_empty()).then(|| Configuration::read(&args.apply)).transpose()?;
     let place = Place::choose(args)?;
     let mut nodes = Nodes::new(&place)?;
     let outcome = tokio::select! {
-        failure = serve(&place, &mut nodes) => Err(failure),
+        failure = serve(&place, &mut nodes, configuration.as_ref()) => Err(failure),
         () = stop.told() => Ok(ExitCode::SUCCESS),
     };
     nodes.stop().await;
@@ -244,14 +249,18 @@ impl Nodes {
 }
 
 /// Runs the cluster until it fails.
-async fn serve(place: &Place, nodes: &mut Nodes) -> Failure {
-    match try_serve(place, nodes).await {
+async fn serve(place: &Place, nodes: &mut Nodes, configuration: Option<&Configuration>) -> Failure {
+    match try_serve(place, nodes, configuration).await {
         Ok(never) => match never {},
         Err(failure) => failure,
     }
 }
 
-async fn try_serve(place: &Place, nodes: &mut Nodes) -> Result<std::convert::Infallible, Failure> {
+async fn try_serve(
+    place: &Place,
+    nodes: &mut Nodes,
+    configuration: Option<&Configuration>,
+) -> Result<std::convert::Infallible, Failure> {
     if !place.founded {
         nodes.found().await?;
     }
@@ -262,6 +271,9 @@ async fn try_serve(place: &Place, nodes: &mut Nodes) -> Result<std::convert::Inf
     let ready = async {
         for url in &urls {
             wait_ready(url).await?;
+        }
+        if let Some(configuration) = configuration {
+            configuration::apply(&client_of(&urls[0])?, configuration, false).await?;
         }
         Ok::<(), Failure>(())
     };
@@ -283,9 +295,12 @@ async fn try_serve(place: &Place, nodes: &mut Nodes) -> Result<std::convert::Inf
     }
 }
 
+fn client_of(url: &str) -> Result<Client, Failure> {
+    Client::new(vec![node_url(url).map_err(Failure::new)?], None, None)
+}
+
 async fn wait_ready(url: &str) -> Result<(), Failure> {
-    let node = node_url(url).map_err(Failure::new)?;
-    let client = Client::new(vec![node], None, None)?;
+    let client = client_of(url)?;
     let end = Instant::now() + READY_MAX;
     while !client.ask(&Question::get(&["readyz"])).await.is_ok_and(|answer| answer.is_success()) {
         if Instant::now() > end {

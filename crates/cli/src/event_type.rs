@@ -152,7 +152,8 @@ pub async fn run(command: EventTypeCommand) -> Result<ExitCode, Failure> {
 
 async fn create(args: CreateArgs) -> Result<ExitCode, Failure> {
     let CreateArgs { name, description, schema, validate, group, feature_flag, format, target } = args;
-    let schemas = schema.map(|file| input::json(&file)).transpose()?.map(|schema| BTreeMap::from([(1, schema)]));
+    let schemas =
+        schema.map(|file| input::document(&file, |_| ())).transpose()?.map(|schema| BTreeMap::from([(1, schema)]));
     let new = NewEventType {
         name: &name,
         description,

@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, path::PathBuf, process::ExitCode};
 
 use clap::{Args, Subcommand};
 use hyper::{Method, Uri};
+use onceward_yaml::Node;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
@@ -40,7 +41,7 @@ pub enum GateCommand {
     /// Creates or replaces a gate.
     Put {
         name: String,
-        /// The gate as JSON, like {"upstream": "http://127.0.0.1:8080", "routes": [{"path": "/**"}]}. - is the standard
+        /// The gate in YAML or JSON, like {"upstream": "http://127.0.0.1:8080", "routes": [{"path": "/**"}]}. - is the standard
         /// input.
         #[arg(default_value = "-")]
         file: PathBuf,
@@ -171,7 +172,8 @@ pub async fn run(command: GateCommand) -> Result<ExitCode, Failure> {
             reading.show(&target.client()?, Question::get(&["v1", "gates", &name]), text).await
         }
         GateCommand::Put { name, file, format, target } => {
-            let question = Question::new(Method::PUT, &["v1", "gates", &name], None).with_body(&input::json(&file)?)?;
+            let gate = input::document(&file, Node::restore_templates)?;
+            let question = Question::new(Method::PUT, &["v1", "gates", &name], None).with_body(&gate)?;
             let answer = target.client()?.ask(&question).await?;
             format.print(&answer, &described(&answer)?)?;
             Ok(ExitCode::SUCCESS)

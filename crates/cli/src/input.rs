@@ -7,6 +7,7 @@ use std::{
     path::Path,
 };
 
+use onceward_yaml::{Node, SyntaxError};
 use serde_json::value::RawValue;
 
 use crate::failure::Failure;
@@ -18,7 +19,7 @@ const LF: u16 = 10;
 
 /// A text that is read line by line.
 pub struct Lines {
-    name: String,
+    pub name: String,
     reader: Box<dyn BufRead>,
     /// Only UTF-16 has this, which makes a code unit of two bytes.
     wide: Option<fn([u8; 2]) -> u16>,
@@ -119,8 +120,21 @@ impl Lines {
     }
 }
 
-/// Returns the text of a file, which must be JSON.
-pub fn json(path: &Path) -> Result<Box<RawValue>, Failure> {
+/// Returns the JSON of a file in JSON or YAML. `prepare` may change what was read from YAML.
+pub fn document(path: &Path, prepare: impl FnOnce(&mut Node)) -> Result<Box<RawValue>, Failure> {
     let mut lines = Lines::open(path)?;
-    serde_json::from_str(&lines.whole()?).map_err(|error| Failure::new(format!("{} is not JSON: {error}", lines.name)))
+    let text = lines.whole()?;
+    let not_json = match serde_json::from_str(&text) {
+        Ok(json) => return Ok(json),
+        Err(error) => Failure::new(format!("{} is not JSON: {error}", lines.name)),
+    };
+    let mut node = match Node::read(&text) {
+        Ok(node) if !node.members().is_empty() => node,
+        Err(SyntaxError(why)) if !text.trim_start().starts_with('{') => {
+            return Err(Failure::new(format!("{} is not YAML: {why}", lines.name)));
+        }
+        _ => return Err(not_json),
+    };
+    prepare(&mut node);
+    Ok(RawValue::from_string(node.to_json()).expect("it is JSON"))
 }

@@ -10,6 +10,7 @@
 mod application;
 mod audit;
 pub mod client;
+mod configuration;
 mod dev;
 mod endpoint;
 mod escape;
@@ -53,6 +54,12 @@ pub enum Command {
     Dev(dev::DevArgs),
     /// Shows the nodes of the cluster, and whether every shard has a leader.
     Status(status::StatusArgs),
+    /// Gives the cluster the policies, gates, event types, Envoy domains and operational endpoints of a file.
+    Apply(configuration::FileArgs),
+    /// Shows what `apply` would change. The exit status is 1 if that is anything.
+    Diff(configuration::FileArgs),
+    /// Prints the configuration of the cluster as a file for `apply`.
+    Export(configuration::export::ExportArgs),
     /// Lists, shows and changes the policies of rate limits, quotas and slots, with their plans.
     #[command(subcommand)]
     Policy(policy::PolicyCommand),
@@ -109,6 +116,9 @@ pub async fn run(command: Command) -> Result<ExitCode, Failure> {
     match command {
         Command::Dev(args) => dev::run(args).await,
         Command::Status(args) => status::run(args).await,
+        Command::Apply(args) => configuration::run_apply(args).await,
+        Command::Diff(args) => configuration::diff(args).await,
+        Command::Export(args) => configuration::export::run(args).await,
         Command::Policy(command) => policy::run(command).await,
         Command::Limit(command) => limit::run(command).await,
         Command::Gate(command) => gate::run(command).await,

@@ -146,6 +146,20 @@ fn the_first_minute_has_no_surprises() {
 }
 
 #[test]
+fn a_file_is_applied_before_the_cluster_is_announced_and_a_wrong_one_ends_the_command() {
+    let user = User::new();
+    let file = user.home.path().join("onceward.yaml");
+    let args = ["dev", "--nodes", "1", "--apply", file.to_str().unwrap()];
+    fs::write(&file, "policies:\n  api: {rate: often}").unwrap();
+    let (status, said) = user.says(&args);
+    assert!(status == 3 && said.contains("onceward.yaml:2: policies.api.rate"), "{said}");
+    assert_eq!(user.temporary_data(), [] as [PathBuf; 0]);
+    fs::write(&file, "policies:\n  api: {rate: 1/s}").unwrap();
+    let _dev = user.dev(&args[1..]);
+    assert_eq!(user.says(&["diff", "-f", args[4]]).0, 0);
+}
+
+#[test]
 fn a_killed_node_comes_back_and_no_node_outlives_the_command() {
     let user = User::new();
     let mut dev = user.dev(&["--data", user.home.path().join("data").to_str().unwrap()]);

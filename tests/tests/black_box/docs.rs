@@ -1,7 +1,8 @@
 //! Every command in README and in docs/ does what the page says, and every link leads somewhere.
 //!
 //! What a code block is for stands behind its three backticks: `sh` asks the cluster of `onceward dev`, `sh checkout` needs
-//! the repository, and `tests/packages` runs the others. A block of settings has the name of its file.
+//! the repository, and `tests/packages` runs the others. A block of settings has the name of its file. A block
+//! `output` shows what the `sh` block before it prints, with `…` for any text.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,6 +22,8 @@ const PROXIES: [&str; 5] = ["nginx", "caddy", "traefik", "haproxy", "envoy"];
 /// The benchmark can't install the packages of its apps without a network, so it gets those of the tests.
 const APP_PACKAGES: [(&str, &str); 2] =
     [("ONCEWARD_BENCH_PYTHON", "ONCEWARD_SDK_PYTHON"), ("ONCEWARD_BENCH_JAVASCRIPT", "ONCEWARD_SDK_JAVASCRIPT")];
+/// These pages name an API, and either start it or never call it.
+const NEEDS_NO_API: [&str; 2] = ["README.md", "docs/configuration.md"];
 /// Runs what stands in the blocks.
 const RUNNER: &str = include_str!("../../commands.sh");
 
@@ -80,13 +83,24 @@ fn script(block: &str, mut change: impl FnMut(&str) -> String) -> String {
     script
 }
 
+/// Writes a shell command that compares the output of the last block with the one that a page shows.
+fn comparison(shown: &str) -> String {
+    let pattern = shown.chars().filter(|letter| !letter.is_whitespace()).map(|letter| match letter {
+        '…' => ".*".to_owned(),
+        '\'' => r"'\''".to_owned(),
+        _ if r"\.^$|?*+()[]{}".contains(letter) => format!("\\{letter}"),
+        _ => letter.to_string(),
+    });
+    format!("printed '{}'\n", pattern.collect::<String>())
+}
+
 /// A pattern for the status: that of the answer for curl, or else that of the command.
 fn expected(command: &str, comment: &str) -> String {
     if command.starts_with("curl") {
         let mut numbers = comment.split(|letter: char| !letter.is_ascii_digit());
         return numbers.find(|number| ("200".."600").contains(number) && number.len() == 3).unwrap_or("2..").to_owned();
     }
-    if comment.contains("refused") { "1".to_owned() } else { "0".to_owned() }
+    if comment.contains("refused") || comment.contains("exit status 1") { "1".to_owned() } else { "0".to_owned() }
 }
 
 pub fn is_installed(program: &str) -> bool {
@@ -130,8 +144,12 @@ fn the_examples_work_on_a_new_cluster() {
     let mut count = 0;
     for (name, page) in pages() {
         let blocks = split(&page).1;
-        let commands: String =
-            blocks.iter().filter(|(info, _)| *info == "sh").map(|(_, block)| script(block, str::to_owned)).collect();
+        let commands = blocks.iter().filter_map(|(info, block)| match *info {
+            "sh" => Some(format!("forget_output\n{}", script(block, str::to_owned))),
+            "output" => Some(comparison(block)),
+            _ => None,
+        });
+        let commands: String = commands.collect();
         if commands.is_empty() {
             continue;
         }
@@ -143,7 +161,7 @@ fn the_examples_work_on_a_new_cluster() {
             fs::write(dir.path().join(file), text).unwrap();
         }
         // The API that the page speaks of.
-        let api = match page.contains("127.0.0.1:8080") {
+        let api = match page.contains("127.0.0.1:8080") && !NEEDS_NO_API.contains(&name.as_str()) {
             true => "onceward-demo api --listen 127.0.0.1:8080 &\n",
             false => "",
         };
@@ -242,7 +260,14 @@ fn id(heading: &str) -> String {
 #[test]
 fn every_link_leads_somewhere() {
     let mut pages = pages();
-    for name in ["ARCHITECTURE.md", "CONTRIBUTING.md", "examples/payments/RECIPE.md", "fuzz/README.md"] {
+    for name in [
+        "ARCHITECTURE.md",
+        "CONTRIBUTING.md",
+        "CHANGELOG.md",
+        "SECURITY.md",
+        "examples/payments/RECIPE.md",
+        "fuzz/README.md",
+    ] {
         pages.insert(name.to_owned(), fs::read_to_string(format!("{ROOT}/{name}")).unwrap());
     }
     let file = |name: &str| Path::new(ROOT).join(name).canonicalize().unwrap();

@@ -14,6 +14,7 @@ mod chart;
 mod clients;
 mod clocks;
 mod command_line;
+mod configuration;
 mod console;
 mod descriptors;
 mod dev;

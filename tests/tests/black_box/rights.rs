@@ -25,8 +25,10 @@ enum Asks {
     Right(&'static str),
     /// A right for something that concerns all accounts.
     Unbound(&'static str),
+    /// One of these rights, for all accounts.
+    OneOf(&'static [&'static str]),
 }
-use Asks::{Nothing, Right, Token, Unbound};
+use Asks::{Nothing, OneOf, Right, Token, Unbound};
 
 /// Every operation, as in the table of the contract. They are about the account `acme`.
 const OPERATIONS: &[(&str, &str, Asks)] = &[
@@ -50,6 +52,8 @@ const OPERATIONS: &[(&str, &str, Asks)] = &[
     ("POST", "/v1/cluster/restored/release-deliveries", Unbound("cluster")),
     ("POST", "/v1/cluster/restored/trust-unknown-keys", Unbound("cluster")),
     ("GET", "/v1/audit", Unbound("cluster")),
+    ("GET", "/v1/configuration/schema", Nothing),
+    ("POST", "/v1/configuration/diff", OneOf(&["policies", "gates", "webhooks", "cluster"])),
     ("GET", "/v1/gates", Unbound("gates")),
     ("GET", "/v1/gates/{gate}", Unbound("gates")),
     ("PUT", "/v1/gates/{gate}", Unbound("gates")),
@@ -277,7 +281,7 @@ async fn each_operation_opens_to_its_right_alone_and_to_bound_tokens_for_their_o
         let (target, body) = request(method, path, "acme");
         let needed = match asks {
             Right(right) | Unbound(right) => Some(*right),
-            Nothing | Token => None,
+            Nothing | Token | OneOf(_) => None,
         };
         let nobody = call(&api, "", method, &target, body.clone()).await;
         match asks {
@@ -287,7 +291,8 @@ async fn each_operation_opens_to_its_right_alone_and_to_bound_tokens_for_their_o
         let of_service = ["limits", "keys", "publish"];
         for name in RIGHTS.iter().chain(&["admin", "service", "acme"]) {
             let allowed = match (*name, needed) {
-                (_, None) | ("admin", _) => true,
+                ("admin", _) => true,
+                (name, None) => !matches!(asks, OneOf(rights) if !rights.contains(&name)),
                 ("service", Some(right)) => of_service.contains(&right),
                 ("acme", Some(right)) => bound.contains(&right) && !matches!(asks, Unbound(_)),
                 (name, Some(right)) => name == right,

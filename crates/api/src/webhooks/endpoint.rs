@@ -450,7 +450,7 @@ pub async fn create(
 }
 
 /// Checks an endpoint as far as that needs the network, and encrypts its password.
-async fn prepare(
+pub async fn prepare(
     app: &App,
     owner: &Owner,
     spec: &mut EndpointSpec,

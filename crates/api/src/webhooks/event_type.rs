@@ -124,7 +124,7 @@ fn read_schemas(validator: &mut Validator, field: Field<RawObject>) -> Option<St
 }
 
 /// Refuses schemas that don't compile, if payloads are validated by them or `webhooks.strict_event_types` is set.
-fn check_schemas(app: &App, schemas: Option<&str>, validates: bool) -> Result<(), Problem> {
+pub fn check_schemas(app: &App, schemas: Option<&str>, validates: bool) -> Result<(), Problem> {
     let mut validator = Validator::default();
     let checked = schemas.filter(|_| validates || app.webhooks.strict_event_types);
     for (version, error) in checked.map(schemas::errors).unwrap_or_default() {
@@ -262,7 +262,7 @@ pub async fn all<T>(
 }
 
 /// What `take` takes of each event type, by name. `deadline` is asked for each page.
-pub(super) async fn walk<T>(
+pub async fn walk<T>(
     app: &App,
     include_archived: bool,
     mut take: impl FnMut(EventTypeView) -> Option<T>,

@@ -8,7 +8,6 @@ mod content;
 mod document;
 mod sample;
 mod webhook;
-mod yaml;
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -200,7 +199,7 @@ pub async fn import_openapi(
 }
 
 /// How long the caller waits. A large document takes longer than that, so it counts for each read and each write.
-pub struct Timeout(Duration);
+pub struct Timeout(pub Duration);
 
 impl FromRequestParts<App> for Timeout {
     type Rejection = Problem;
@@ -239,7 +238,7 @@ impl Source {
         let root: &RawValue = match serde_json::from_str(text) {
             Ok(root) => root,
             Err(_) => {
-                converted = yaml::to_json(text).map_err(|why| unreadable(&why))?;
+                converted = onceward_yaml::to_json(text).map_err(|why| unreadable(&why))?;
                 serde_json::from_str(&converted).map_err(|error| unreadable(&error.to_string()))?
             }
         };

@@ -9,7 +9,7 @@ pub mod app;
 mod app_filter;
 pub mod attempt;
 pub mod call;
-mod confidential;
+pub mod confidential;
 mod credentials;
 pub mod delivery;
 mod described;

@@ -48,9 +48,24 @@ fn not_found(domain: &str) -> Problem {
     Problem::not_found(format!("there is no domain {domain:?}"))
 }
 
-fn stored(app: &App) -> Result<Arc<Gates>, Problem> {
+pub fn stored(app: &App) -> Result<Arc<Gates>, Problem> {
     let gates = app.service.gates_here();
     gates.ok_or_else(|| Problem::unavailable("this node doesn't know the domains yet"))
+}
+
+/// Reads and checks the text of a domain.
+pub fn read(app: &App, domain: &str, text: &str) -> Result<Domain, Problem> {
+    let read = Domain::parse(text).map_err(|error| Problem::invalid(error.to_string()))?;
+    if read.name != domain {
+        return Err(Problem::invalid(format!("the domain in the body must be that of the path, {domain:?}")));
+    }
+    let format = app.service.format();
+    if !format.has(Capability::DomainYaml)
+        && let Err(error) = format2::check(text)
+    {
+        return Err(Problem::needs_upgrade(&format!("this text ({error})"), Capability::DomainYaml.format(), format));
+    }
+    Ok(read)
 }
 
 /// Creates or replaces the limits of a domain for Envoy's rate limit service.
@@ -78,16 +93,7 @@ pub async fn put_domain(
     PathSegments(domain): PathSegments<String>,
     TextBody(text): TextBody,
 ) -> Result<Response, Problem> {
-    let read = Domain::parse(&text).map_err(|error| Problem::invalid(error.to_string()))?;
-    if read.name != domain {
-        return Err(Problem::invalid(format!("the domain in the body must be that of the path, {domain:?}")));
-    }
-    let format = app.service.format();
-    if !format.has(Capability::DomainYaml)
-        && let Err(error) = format2::check(&text)
-    {
-        return Err(Problem::needs_upgrade(&format!("this text ({error})"), Capability::DomainYaml.format(), format));
-    }
+    let read = read(&app, &domain, &text)?;
     match app.service.put_domain(domain.clone(), text, deadline).await? {
         DomainWrite::Stored { created, pending_nodes } => {
             info!(domain, "the limits of a domain are stored");

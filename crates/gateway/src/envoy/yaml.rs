@@ -5,7 +5,7 @@
 
 use std::fmt::Display;
 
-use onceward_api::yaml_aliases;
+use onceward_yaml::aliases;
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::Value;
 use serde_saphyr::{Budget, DuplicateKeyPolicy, Error, NonFiniteFloatPolicy, Options, Spanned};
@@ -121,7 +121,7 @@ const FIELDS: [&str; 16] = [
 pub(super) fn read(text: &str, warnings: &mut Warnings) -> Result<DomainIn, ConfigError> {
     // Some editors begin a text with this mark.
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-    yaml_aliases::check(text, &budget(text)).map_err(ConfigError)?;
+    aliases::check(text, &budget(text)).map_err(ConfigError)?;
     let strict = match serde_saphyr::from_str_with_options(text, options(text, DuplicateKeyPolicy::Error)) {
         Ok(read) => return Ok(read),
         Err(error) => error,

@@ -205,6 +205,23 @@ async fn a_scheduled_backup_is_restored_into_a_new_release() {
     lose_volume(&mut release, 1).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_job_applies_the_configuration() {
+    if lacks_helm() || rerun_in_namespace() {
+        return;
+    }
+    let policies =
+        json!({ "policies": { "api": { "rate": "1/s", "burst": 1_000_000_000 }, "old": { "rate": "1/s" } } });
+    let mut release = Release::install(values(json!({ "configuration": policies })), None);
+    assert!(release.apply().unwrap().ends_with("Applied 2 changes.\n"));
+    release.wait_all_started().await;
+    let text = json!("policies:\n  api: {rate: 1/s, burst: 5}\n");
+    assert!(!upgrade(&mut release, "configuration", text).await, "a new configuration replaces no pod");
+    assert_eq!(release.apply().unwrap(), "update policy api\n  burst: 1000000000 -> 5\nApplied 1 change.\n");
+    upgrade(&mut release, "applyJob", json!({ "prune": true })).await;
+    assert!(release.apply().unwrap().starts_with("delete policy old\n"));
+}
+
 #[test]
 fn bad_values_are_refused_by_name_and_good_ones_fit_together() {
     if lacks_helm() {

@@ -44,6 +44,10 @@ pub fn of_kind<'a>(objects: &'a [Value], kind: &str) -> Option<&'a Value> {
     objects.iter().find(|object| object["kind"] == kind)
 }
 
+fn named<'a>(objects: &'a [Value], kind: &str, name: &Value) -> &'a Value {
+    objects.iter().find(|object| object["kind"] == kind && object["metadata"]["name"] == *name).unwrap()
+}
+
 fn list(value: &Value) -> &[Value] {
     value.as_array().map_or(&[], Vec::as_slice)
 }
@@ -79,7 +83,7 @@ impl Release {
         let secret = secret.unwrap_or_else(|| of_kind(&objects, "Secret").unwrap()["stringData"].clone());
         let mut release = Release { values, objects, secret, pods: BTreeMap::new(), dir: tempfile::tempdir().unwrap() };
         // Argo CD does this.
-        release.run_job(&release.objects, "pre-upgrade").unwrap();
+        release.run_job(&release.objects, "drain", "pre-upgrade").unwrap();
         release.scale();
         release
     }
@@ -90,7 +94,7 @@ impl Release {
         let mut values = self.values.clone();
         values[name] = value;
         let objects = render(&values).unwrap();
-        self.run_job(&objects, "pre-upgrade")?;
+        self.run_job(&objects, "drain", "pre-upgrade")?;
         let before = self.set()["template"].clone();
         (self.values, self.objects) = (values, objects);
         self.scale();
@@ -100,12 +104,20 @@ impl Release {
             self.start(id);
             self.wait_started(id).await;
         }
-        until("the job succeeds again", PATIENCE, async || self.run_job(&self.objects, "post-upgrade").is_ok()).await;
+        until("the job succeeds again", PATIENCE, async || {
+            self.run_job(&self.objects, "drain", "post-upgrade").is_ok()
+        })
+        .await;
         Ok(rolls)
     }
 
-    fn run_job(&self, objects: &[Value], hook: &str) -> Result<String, String> {
-        let job = of_kind(objects, "Job").unwrap();
+    /// Runs the job that applies the value `configuration`.
+    pub fn apply(&self) -> Result<String, String> {
+        self.run_job(&self.objects, "apply", "post-install")
+    }
+
+    fn run_job(&self, objects: &[Value], name: &str, hook: &str) -> Result<String, String> {
+        let job = named(objects, "Job", &json!(format!("onceward-{name}")));
         assert!(text(&job["metadata"]["annotations"]["helm.sh/hook"]).contains(hook));
         let template = &job["spec"]["template"];
         run(self.command(template, 0, &template["spec"]["containers"][0]["command"]))
@@ -219,7 +231,7 @@ impl Release {
                 None => assert_eq!(self.set()["volumeClaimTemplates"][0]["metadata"]["name"], mount["name"]),
                 Some(volume) if volume["secret"].is_object() => files.push((dir.clone(), &self.secret)),
                 Some(volume) if volume["configMap"].is_object() => {
-                    files.push((dir.clone(), &of_kind(&self.objects, "ConfigMap").unwrap()["data"]));
+                    files.push((dir.clone(), &named(&self.objects, "ConfigMap", &volume["configMap"]["name"])["data"]));
                 }
                 Some(volume) => dir = text(&volume["hostPath"]["path"]).into(),
             }
@@ -250,7 +262,8 @@ impl Release {
                 (_, Some(key)) => text(&self.secret[key]).to_owned(),
                 _ if source["configMapKeyRef"].is_object() && self.pods.is_empty() => continue,
                 _ if source["configMapKeyRef"].is_object() => {
-                    text(&of_kind(&self.objects, "ConfigMap").unwrap()["data"][text(&source["configMapKeyRef"]["key"])])
+                    let reference = &source["configMapKeyRef"];
+                    text(&named(&self.objects, "ConfigMap", &reference["name"])["data"][text(&reference["key"])])
                         .to_owned()
                 }
                 _ => local(&variable["value"]),

@@ -106,7 +106,7 @@ impl Gateway {
     }
 }
 
-pub(super) fn reveal(vault: &Vault, secret: &Sealed) -> Result<Bytes, String> {
+pub fn reveal(vault: &Vault, secret: &Sealed) -> Result<Bytes, String> {
     vault.open(Use::Receiving, secret).map_err(|why| format!("a secret of the route can't be decrypted: {why}"))
 }
 

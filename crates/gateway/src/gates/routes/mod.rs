@@ -5,9 +5,10 @@ pub mod body;
 pub mod explain;
 mod identify;
 pub mod inboxes;
-mod policies;
+pub mod policies;
 pub mod receive;
 mod stored;
+mod yaml;
 
 use std::sync::Arc;
 
@@ -18,19 +19,23 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use body::GateBody;
-use onceward_core::{cluster::NodeId, gates::GateName, limits::FieldError};
+use onceward_core::{
+    cluster::NodeId,
+    gates::{GateName, GateSpec},
+    limits::FieldError,
+};
 use onceward_http::{
-    call::{Deadline, JsonBody, PathSegments},
+    call::{Deadline, PathSegments},
     openapi::{NoQuorum, NotApplied, SafeToRepeat},
     problem::{Code, Problem},
 };
 use onceward_shard::{GateWrite, Gates};
 use receive::{Masks, Secrets};
 use serde::Serialize;
-use stored::GateAnswerBody;
-pub use stored::warnings;
+pub use stored::{GateAnswerBody, warnings};
 use tracing::info;
 use utoipa::ToSchema;
+use yaml::JsonOrYaml;
 
 use crate::Gateway;
 
@@ -48,7 +53,7 @@ pub struct GateDeletionBody {
     pending_nodes: Vec<u16>,
 }
 
-fn name(text: &str) -> Result<GateName, Problem> {
+pub fn name(text: &str) -> Result<GateName, Problem> {
     GateName::parse(text).map_err(|error| {
         Problem::invalid_fields(vec![FieldError { field: "gate".to_owned(), message: error.to_string() }])
     })
@@ -66,12 +71,24 @@ pub(crate) fn numbers(nodes: Vec<NodeId>) -> Vec<u16> {
     nodes.into_iter().map(|node| node.0).collect()
 }
 
+/// Reads and checks a gate as JSON. It may name the secrets of the `stored` one by their masks.
+pub fn read(gateway: &Gateway, name: &GateName, stored: Option<&GateSpec>, json: &[u8]) -> Result<GateSpec, Problem> {
+    let here = gateway.api.service.gates_here();
+    let secrets = Secrets { vault: &gateway.api.vault, stored, masks: masks(here.as_deref()) };
+    let (spec, format) = (body::parse(&gateway.apis, secrets, name, json)?, gateway.api.service.format());
+    match spec.needs().filter(|(_, needed)| *needed > format) {
+        Some((feature, needed)) => Err(Problem::needs_upgrade(feature, needed, format)),
+        None => Ok(spec),
+    }
+}
+
 /// Creates or replaces a gate.
 ///
 /// A gate says what happens to a request before your API gets it: first its limits, then its idempotency key. Each request
 /// that begins after the 200 or 201 meets the new gate, on any node. The answer of a `GET` can be sent back unchanged.
 #[utoipa::path(
-    put, path = "/v1/gates/{gate}", tag = "gates", request_body = GateBody,
+    put, path = "/v1/gates/{gate}", tag = "gates",
+    request_body(content((GateBody = "application/json"), (GateBody = "application/yaml"))),
     params(("gate" = String, Path, description = "[a-z0-9][a-z0-9_.-]{0,62}")),
     responses(
         (status = 200, description = "replaced", body = GateAnswerBody),
@@ -91,17 +108,12 @@ pub async fn put_gate(
     State(gateway): State<Arc<Gateway>>,
     Deadline(deadline): Deadline,
     PathSegments(gate): PathSegments<String>,
-    JsonBody(body): JsonBody,
+    JsonOrYaml(body): JsonOrYaml,
 ) -> Result<Response, Problem> {
     let name = name(&gate)?;
     let here = gateway.api.service.gates_here();
     let before = here.as_ref().and_then(|gates| Some(&gates.named(&gate)?.spec));
-    let secrets = Secrets { vault: &gateway.api.vault, stored: before, masks: masks(here.as_deref()) };
-    let spec = body::parse(&gateway.apis, secrets, &name, &body)?;
-    let format = gateway.api.service.format();
-    if let Some((feature, needed)) = spec.needs().filter(|(_, needed)| *needed > format) {
-        return Err(Problem::needs_upgrade(feature, needed, format));
-    }
+    let spec = read(&gateway, &name, before, &body)?;
     let mut warnings = policies::check(&spec, &gateway.api.service.policies(deadline).await?)?;
     warnings.extend(before.into_iter().flat_map(|before| receive::left_inboxes(before, &spec)));
     match gateway.api.service.put_gate(name, spec, deadline).await? {

@@ -21,6 +21,12 @@ async fn the_api_reference_is_up_to_date() {
     super::assert_up_to_date("api.md", &reference(&document));
 }
 
+#[tokio::test]
+async fn the_schema_of_configuration_files_is_up_to_date() {
+    let schema = api().call("GET", "/v1/configuration/schema", "").await.json();
+    super::assert_up_to_date("onceward.schema.json", &format!("{schema:#}\n"));
+}
+
 fn reference(document: &Value) -> String {
     let mut tags: BTreeMap<&str, String> = BTreeMap::new();
     for (path, methods) in document["paths"].as_object().unwrap() {

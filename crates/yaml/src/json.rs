@@ -6,34 +6,22 @@ use serde::{
     Deserialize, Deserializer, Serialize,
     de::{DeserializeSeed, Error, MapAccess, SeqAccess, Visitor},
 };
-use serde_saphyr::options::NonFiniteFloatPolicy;
+use serde_saphyr::Budget;
 
-use super::IMPORT_BODY_BYTES_MAX;
-use crate::yaml_aliases;
-
-/// Quotes and escapes make JSON longer than YAML, and aliases can multiply it.
-const JSON_BYTES_MAX: usize = 2 * IMPORT_BODY_BYTES_MAX;
-/// Keys and values. Real documents have one for every 20 bytes or more.
-const NODES_MAX: usize = 1_000_000;
+/// Quotes and escapes make JSON longer than YAML, and aliases can multiply it. This is twice the largest document.
+const JSON_BYTES_MAX: usize = 16 << 20;
 
 /// The error says where the text is wrong.
 pub fn to_json(yaml: &str) -> Result<String, String> {
-    let options = serde_saphyr::options! {
-        // OpenAPI uses YAML 1.2, in which `NO` and `on` are strings.
-        strict_booleans: true,
-        // A phone number like 0612 keeps its zero.
-        leading_zero_numbers_as_strings: true,
-        non_finite_float_policy: NonFiniteFloatPolicy::AsString,
-        with_snippet: false,
-        budget: serde_saphyr::budget! {
-            max_nodes: NODES_MAX,
-            max_events: 2 * NODES_MAX,
-            enforce_alias_anchor_ratio: false,
-        },
-    };
-    options.budget.iter().try_for_each(|budget| yaml_aliases::check(yaml, budget))?;
+    let options = crate::options_for(yaml, Budget::default().max_depth)?;
     let Json(json) = serde_saphyr::from_str_with_options(yaml, options).map_err(|error| error.to_string())?;
     Ok(String::from_utf8(json).expect("JSON is written in UTF-8"))
+}
+
+/// Returns JSON without spaces and needless escapes. Its members keep their order.
+pub fn compact(json: &str) -> Option<String> {
+    let Json(json) = serde_json::from_str(json).ok()?;
+    String::from_utf8(json).ok()
 }
 
 struct Json(Vec<u8>);

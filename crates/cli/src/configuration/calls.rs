@@ -1,0 +1,66 @@
+//! Makes one change with the calls of the API. Each call is safe to repeat.
+
+use hyper::Method;
+use onceward_yaml::Node;
+
+use super::{
+    comparison::{Action, Change},
+    files::Configuration,
+    section::Section,
+};
+use crate::{
+    client::{Client, Question},
+    failure::Failure,
+    output::note,
+};
+
+pub async fn make(client: &Client, change: &Change, configuration: &Configuration) -> Result<(), Failure> {
+    let path = change.section.path(&[change.id.as_ref().unwrap_or(&change.name)]);
+    let put = Question::new(Method::PUT, &path, None);
+    let answer = match configuration.entry(change.section, &change.name).map(|entry| &entry.body) {
+        None => client.insist(&Question::delete(&path)).await?,
+        Some(endpoint) if change.section == Section::OperationalEndpoints => {
+            return write_endpoint(client, change, endpoint).await;
+        }
+        Some(body) => match body.as_text() {
+            Some(domain) => client.insist(&put.with_yaml(domain)).await?,
+            None => client.insist(&put.with_body(body)?).await?,
+        },
+    };
+    match answer.status {
+        202 => note(&format!("{}: some nodes can't be reached, and learn of the change later", change.title())),
+        // An earlier try has deleted it.
+        404 if change.action == Action::Delete => {}
+        _ => drop(answer.succeeded()?),
+    }
+    Ok(())
+}
+
+/// Only a new endpoint takes its secret and its headers with its other fields.
+async fn write_endpoint(client: &Client, change: &Change, entry: &Node) -> Result<(), Failure> {
+    let call = async |method: Method, below: &[&str], body: &Node| {
+        client.insist(&Question::new(method, &change.section.path(below), None).with_body(body)?).await
+    };
+    let mut endpoint = entry.clone();
+    endpoint.set("uid", Node::text(&change.name));
+    if change.action == Action::Create {
+        let answer = call(Method::POST, &[], &endpoint).await?;
+        // With 409, an earlier try or another run has created it, and it is updated like any other.
+        if answer.status != 409 {
+            return answer.succeeded().map(drop);
+        }
+    }
+    let id = change.id.as_ref().unwrap_or(&change.name).as_str();
+    let differs = |name: &str| change.fields.is_empty() || change.fields.iter().any(|it| it.field.starts_with(name));
+    let given = |name: &str| entry.get(name).filter(|node| !node.is_null()).cloned();
+    let object = |name: &str, node: Node| Node::map(vec![(name.to_owned(), node)]);
+    call(Method::PUT, &[id], &endpoint).await?.succeeded()?;
+    if differs("headers") {
+        let headers = given("headers").unwrap_or(Node::map(Vec::new()));
+        call(Method::PUT, &[id, "headers"], &object("headers", headers)).await?.succeeded()?;
+    }
+    if let Some(secret) = given("secret").filter(|_| differs("secret")) {
+        call(Method::POST, &[id, "secret", "rotate"], &object("key", secret)).await?.succeeded()?;
+    }
+    Ok(())
+}

@@ -1,0 +1,171 @@
+//! Has a node check a configuration, and tells its findings with the files and lines that they are about.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use hyper::Method;
+use onceward_yaml::Node;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::{
+    files::{Configuration, Entry, refused},
+    references::has_reference,
+    section::Section,
+};
+use crate::{
+    client::{Client, Question},
+    escape::line,
+    failure::Failure,
+    output::{joined, note, print},
+};
+
+/// A node may have to read a thousand event types, and to compile their schemas.
+const COMPARISON_MAX: Duration = Duration::from_secs(120);
+/// An update shows this many of its fields, and this much of each value.
+const FIELDS_SHOWN_MAX: usize = 30;
+const VALUE_CHARS_MAX: usize = 200;
+
+#[derive(Serialize)]
+struct Request<'c> {
+    #[serde(flatten)]
+    sections: BTreeMap<Section, BTreeMap<&'c str, &'c Node>>,
+    prune: bool,
+}
+
+#[derive(Deserialize)]
+pub struct Comparison {
+    pub changes: Vec<Change>,
+    unlisted: Vec<Change>,
+    warnings: Vec<Finding>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Action {
+    Create,
+    Update,
+    Delete,
+}
+
+#[derive(Deserialize)]
+pub struct Change {
+    pub action: Action,
+    pub section: Section,
+    pub name: String,
+    /// The id of an endpoint that exists.
+    pub id: Option<String>,
+    pub fields: Vec<FieldChange>,
+    loses: Option<String>,
+}
+
+#[derive(Deserialize)]
+pub struct FieldChange {
+    pub field: String,
+    before: Option<Value>,
+    after: Option<Value>,
+}
+
+/// An error or a warning.
+#[derive(Deserialize)]
+struct Finding {
+    /// A path like `policies["api"].rate`.
+    field: String,
+    message: String,
+}
+
+#[derive(Deserialize)]
+struct Refusal {
+    errors: Vec<Finding>,
+}
+
+impl Comparison {
+    pub async fn ask(client: &Client, configuration: &Configuration, prune: bool) -> Result<Comparison, Failure> {
+        let sections = configuration.sections.iter().map(|(section, entries)| {
+            (*section, entries.iter().map(|(name, entry)| (name.as_str(), &entry.body)).collect())
+        });
+        let question = Question::new(Method::POST, &["v1", "configuration", "diff"], None).waits(COMPARISON_MAX);
+        let answer = client.insist(&question.with_body(&Request { sections: sections.collect(), prune })?).await?;
+        if answer.is_success() {
+            return answer.parse();
+        }
+        let Ok(Refusal { errors }) = answer.parse() else {
+            return Err(answer.failure().advise("not_found", "This node is older than the command. Upgrade it first."));
+        };
+        Err(refused(&errors.iter().map(|error| error.text(configuration, " ")).collect::<Vec<_>>()))
+    }
+
+    /// The changes go to the standard output, and all else to the standard error.
+    pub fn print(&self, configuration: &Configuration) -> Result<(), Failure> {
+        self.warnings.iter().for_each(|warning| note(&format!("warning: {}", warning.text(configuration, ": "))));
+        if let Some(titles) = joined(self.unlisted.iter().map(Change::title), ", ") {
+            note(&format!("Only the cluster has these, and --prune would delete them: {titles}"));
+        }
+        self.changes.iter().try_for_each(|change| print(&change.text(configuration)))
+    }
+}
+
+impl Change {
+    pub fn title(&self) -> String {
+        format!("{} {}", self.section.noun(), line(&self.name))
+    }
+
+    pub fn deletes(&self) -> bool {
+        self.action == Action::Delete || self.loses.is_some()
+    }
+
+    fn text(&self, configuration: &Configuration) -> String {
+        let verb = match (self.action, self.section) {
+            (Action::Create, _) => "create",
+            (Action::Update, _) => "update",
+            (Action::Delete, Section::EventTypes) => "archive",
+            (Action::Delete, _) => "delete",
+        };
+        let mut lines = vec![format!("{verb} {}", self.title())];
+        let written = configuration.entry(self.section, &self.name).map(|entry| &entry.written);
+        for change in self.fields.iter().take(FIELDS_SHOWN_MAX) {
+            let is_secret = written.is_some_and(|entry| has_reference(entry.nearest(&format!(".{}", change.field))));
+            let shown = |value: &Option<Value>| match value {
+                Some(value) => format!("{:.VALUE_CHARS_MAX$}", configuration.secrets.hide(&value.to_string())),
+                None => "nothing".to_owned(),
+            };
+            lines.push(line(&match is_secret || change.before == change.after {
+                true => format!("{} changes", change.field),
+                false => format!("{}: {} -> {}", change.field, shown(&change.before), shown(&change.after)),
+            }));
+        }
+        if self.fields.len() > FIELDS_SHOWN_MAX {
+            lines.push(format!("and {} more", self.fields.len() - FIELDS_SHOWN_MAX));
+        }
+        lines.extend(self.loses.iter().map(|loses| format!("This loses {loses}.")));
+        lines.join("\n  ")
+    }
+}
+
+impl Finding {
+    /// `separator` stands between a field and its message.
+    fn text(&self, configuration: &Configuration, separator: &str) -> String {
+        let mut entries = configuration
+            .sections
+            .iter()
+            .flat_map(|(section, entries)| entries.iter().map(move |(name, entry)| (section.name(), name, entry)));
+        let found = entries.find_map(|(section, name, entry)| {
+            Some((format!("{section}.{name}"), self.field.strip_prefix(&format!("{section}[{name:?}]"))?, entry))
+        });
+        let Some((title, path, entry)) = found else { return line(&format!("{} {}", self.field, self.message)) };
+        let node = entry.written.nearest(path);
+        // The node quotes a wrong value behind these words, but only its beginning, which would not be recognised.
+        let unquoted = self.message.split_once(", not ").filter(|_| has_reference(node));
+        let message = unquoted.map_or(self.message.as_str(), |(allowed, _)| allowed);
+        let (number, message) = line_in_domain(entry, message).unwrap_or((node.line, message));
+        let (separator, message) =
+            (if path.is_empty() { ": " } else { separator }, configuration.secrets.hide(message));
+        line(&format!("{}:{number}: {title}{path}{separator}{message}", entry.file))
+    }
+}
+
+/// A message about a domain ends with a place in its text. Returns the line of the file, and the rest of the message.
+fn line_in_domain<'m>(entry: &Entry, message: &'m str) -> Option<(u64, &'m str)> {
+    let (message, place) = message.rsplit_once(" at line ")?;
+    let number: usize = place.split(',').next()?.parse().ok()?;
+    Some((*entry.domain_lines.get(number.checked_sub(1)?)?, message))
+}

@@ -1,0 +1,45 @@
+//! Writes a domain of Envoy as the text that the cluster stores.
+//!
+//! Envoy compares a value like `1.10` or `0x1F` as text, so each number stays as it was written.
+
+use onceward_yaml::{Content, Node, Scalar};
+use serde_json::Value;
+
+#[derive(Default)]
+pub struct DomainText {
+    pub text: String,
+    /// The line in the file for each line of the text.
+    pub lines: Vec<u64>,
+}
+
+impl DomainText {
+    pub fn of(name: &str, domain: &Node) -> DomainText {
+        let mut written = DomainText::default();
+        if domain.get("domain").is_none() {
+            written.write("domain:", &Node { line: domain.line, ..Node::text(name) }, 0);
+        }
+        domain.members().iter().for_each(|(name, member)| written.write(&key(name), member, 0));
+        written
+    }
+
+    /// `lead` is the name of a member with its colon, or the dash of an element.
+    fn write(&mut self, lead: &str, node: &Node, indent: usize) {
+        let value = match &node.content {
+            Content::Scalar(Scalar::Null, _) => String::new(),
+            Content::Scalar(_, written) => written.clone(),
+            Content::Text(text) => Value::from(text.as_str()).to_string(),
+            Content::List(elements) => if elements.is_empty() { "[]" } else { "" }.to_owned(),
+            Content::Map(members) => if members.is_empty() { "{}" } else { "" }.to_owned(),
+        };
+        self.text += format!("{:indent$}{lead} {value}", "").trim_end();
+        self.text.push('\n');
+        self.lines.push(node.line);
+        node.elements().iter().for_each(|element| self.write("-", element, indent + 2));
+        node.members().iter().for_each(|(name, member)| self.write(&key(name), member, indent + 2));
+    }
+}
+
+fn key(name: &str) -> String {
+    let is_plain = !name.is_empty() && name.chars().all(|letter| letter.is_ascii_lowercase() || letter == '_');
+    if is_plain { format!("{name}:") } else { format!("{}:", Value::from(name)) }
+}

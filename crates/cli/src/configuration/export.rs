@@ -1,0 +1,192 @@
+//! `onceward export`: prints what the cluster has as a file for `apply`. Each secret becomes a reference to a variable.
+
+use std::process::ExitCode;
+
+use clap::Args;
+use onceward_yaml::{Content, Node, Scalar, SyntaxError};
+
+use super::{references::escape, section::Section};
+use crate::{
+    client::{Client, Question},
+    escape::json,
+    failure::Failure,
+    output::{joined, note, print_exactly},
+    target::Target,
+};
+
+/// A page of this many event types fits into one document, even with the largest schemas.
+const PAGE_LENGTH: u32 = 25;
+
+#[derive(Args)]
+pub struct ExportArgs {
+    /// The sections to print. Default: all.
+    #[arg(value_name = "SECTION")]
+    sections: Vec<Section>,
+    /// Prints JSON instead of YAML.
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    target: Target,
+}
+
+struct Export {
+    client: Client,
+    /// The variables that stand for secrets.
+    variables: Vec<String>,
+}
+
+pub async fn run(ExportArgs { sections, json: as_json, target }: ExportArgs) -> Result<ExitCode, Failure> {
+    let (mut export, mut file) = (Export { client: target.client()?, variables: Vec::new() }, Vec::new());
+    for section in Section::ALL.into_iter().filter(|section| sections.is_empty() || sections.contains(section)) {
+        let entries = export.section(section).await.map_err(|failure| failure.at(section.name()))?;
+        file.push((section.name().to_owned(), Node::map(entries)));
+    }
+    let file = Node::map(file);
+    print_exactly(&match as_json {
+        true => json(&serde_json::to_string_pretty(&file).expect("names are strings")),
+        // The last line ends the document. Without it, a text that ends with empty lines would lose them.
+        false => file.to_yaml().map_err(Failure::new)? + "...",
+    })?;
+    if let Some(variables) = joined(&export.variables, ", ") {
+        note(&format!("Secrets are not exported. Set these variables before you apply the file: {variables}"));
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+impl Export {
+    async fn section(&mut self, section: Section) -> Result<Vec<(String, Node)>, Failure> {
+        let mut entries = Vec::new();
+        for mut entry in self.list(section).await? {
+            let text = |name: &str| entry.get(name).and_then(Node::as_text).map(str::to_owned);
+            let id = text("id").unwrap_or_default();
+            let name = entry.as_text().map(str::to_owned).or_else(|| text("name")).or_else(|| text("uid"));
+            let name = name.unwrap_or_else(|| id.replace('_', "-"));
+            if section == Section::EnvoyDomains {
+                entry =
+                    Node::text(self.client.insist(&Question::get(&section.path(&[&name]))).await?.succeeded()?.text);
+            }
+            escape(&mut entry);
+            match section {
+                Section::Policies => tidy_policy(&mut entry),
+                Section::Gates => self.tidy_gate(&name, &mut entry),
+                Section::EventTypes => tidy_event_type(&mut entry),
+                Section::EnvoyDomains => {}
+                Section::OperationalEndpoints => self.tidy_endpoint(&name, &id, &mut entry).await?,
+            }
+            entries.push((name, entry));
+        }
+        entries.sort_by(|(one, _), (other, _)| one.cmp(other));
+        Ok(entries)
+    }
+
+    async fn get(&self, question: &Question) -> Result<Node, Failure> {
+        let answer = self.client.insist(question).await?.succeeded()?;
+        // YAML allows no control characters, which JSON does.
+        Node::read(&json(&answer.text))
+            .map_err(|SyntaxError(why)| Failure::new(format!("cannot read the answer: {why}")))
+    }
+
+    async fn list(&self, section: Section) -> Result<Vec<Node>, Failure> {
+        let (mut all, mut iterator) = (Vec::new(), None::<String>);
+        loop {
+            let question = Question::get(&section.path(&[]));
+            let question = match section {
+                Section::EventTypes => question.query("with_content", true).query("limit", PAGE_LENGTH),
+                Section::OperationalEndpoints => question.query("limit", PAGE_LENGTH),
+                _ => question,
+            };
+            let page = self.get(&iterator.iter().fold(question, |list, after| list.query("iterator", after))).await?;
+            // The list is the only array of a page.
+            all.extend(page.members().iter().flat_map(|(_, member)| member.elements()).cloned());
+            iterator = page.get("iterator").and_then(Node::as_text).map(str::to_owned);
+            if iterator.is_none() || !page.get("done").is_some_and(is_empty) {
+                return Ok(all);
+            }
+        }
+    }
+
+    /// Returns a reference to a new variable, whose name has these words.
+    fn variable(&mut self, words: &[&str]) -> String {
+        let letter = |letter: char| if letter.is_ascii_alphanumeric() { letter.to_ascii_uppercase() } else { '_' };
+        let stem: String = words.join("_").chars().map(letter).collect();
+        let mut names = (1..).map(|number| if number == 1 { stem.clone() } else { format!("{stem}_{number}") });
+        let name = names.find(|name| !self.variables.contains(name)).expect("the numbers never end");
+        self.variables.push(name.clone());
+        format!("${{{name}}}")
+    }
+
+    fn tidy_gate(&mut self, name: &str, gate: &mut Node) {
+        let has_several = gate.get("upstreams").is_some();
+        gate.retain(|field, _| field != "upstream" || !has_several);
+        tidy(gate, &["name", "revision", "warnings"], &["cors_origins"]);
+        for route in gate.get_mut("routes").map(Node::children_mut).unwrap_or_default() {
+            tidy(route, &[], &["methods", "exempt", "limits"]);
+            route.get_mut("idempotency").into_iter().for_each(|keys| tidy(keys, &[], &["required", "events"]));
+            let Some(receive) = route.get_mut("receive") else { continue };
+            let inbox = receive.get("inbox").and_then(Node::as_text).unwrap_or_default().to_owned();
+            for secret in receive.get_mut("secrets").map(Node::children_mut).unwrap_or_default() {
+                *secret = Node::text(self.variable(&["gate", name, &inbox, "secret"]));
+            }
+            if let Some(token) = receive.get_mut("verify_token") {
+                *token = Node::text(self.variable(&["gate", name, &inbox, "verify_token"]));
+            }
+        }
+    }
+
+    async fn tidy_endpoint(&mut self, name: &str, id: &str, endpoint: &mut Node) -> Result<(), Failure> {
+        let of_answers = ["id", "uid", "version", "createdAt", "updatedAt", "rateLimit", "filterTypes", "ordering"];
+        tidy(endpoint, &of_answers, &["description", "disabled", "metadata", "polling"]);
+        endpoint.set("secret", Node::text(self.variable(&["endpoint", name, "secret"])));
+        let answer = self.get(&Question::get(&Section::OperationalEndpoints.path(&[id, "headers"]))).await?;
+        let shown = answer.get("headers").map(Node::members).unwrap_or_default().iter().map(|(name, _)| name.as_str());
+        let sensitive =
+            answer.get("sensitive").map(Node::elements).unwrap_or_default().iter().filter_map(Node::as_text);
+        let mut names: Vec<&str> = shown.chain(sensitive).collect();
+        // A file has credentials in a header, and not in the URL.
+        if let Some(Node { content: Content::Text(url), .. }) = endpoint.get_mut("url")
+            && let Some(plain) = without_credentials(url)
+        {
+            *url = plain;
+            names.push("Authorization");
+        }
+        let header = |header: &str| (header.to_owned(), Node::text(self.variable(&["endpoint", name, header])));
+        let headers: Vec<_> = names.into_iter().map(header).collect();
+        if !headers.is_empty() {
+            endpoint.set("headers", Node::map(headers));
+        }
+        Ok(())
+    }
+}
+
+fn tidy_policy(policy: &mut Node) {
+    policy.retain(|field, value| (field, value.as_text()) != ("rate", Some("none")));
+    tidy(policy, &["name", "revision"], &["exempt", "overrides"]);
+}
+
+fn tidy_event_type(event_type: &mut Node) {
+    let of_answers = ["name", "createdAt", "updatedAt", "featureFlags"];
+    tidy(event_type, &of_answers, &["archived", "deprecated", "validatePayloads"]);
+}
+
+/// Removes the members that are null, those that only answers have, and those that are empty `by_default` and here.
+fn tidy(entry: &mut Node, of_answers: &[&str], by_default: &[&str]) {
+    entry.retain(|field, value| {
+        !(value.is_null() || of_answers.contains(&field) || by_default.contains(&field) && is_empty(value))
+    });
+}
+
+fn is_empty(node: &Node) -> bool {
+    match &node.content {
+        Content::Scalar(scalar, _) => *scalar == Scalar::Bool(false),
+        Content::Text(text) => text.is_empty(),
+        Content::List(elements) => elements.is_empty(),
+        Content::Map(members) => members.is_empty(),
+    }
+}
+
+/// Returns `None` if the URL has no user.
+fn without_credentials(url: &str) -> Option<String> {
+    let (scheme, rest) = url.split_once("://")?;
+    let at = rest.split('/').next()?.rfind('@')?;
+    Some(format!("{scheme}://{}", &rest[at + 1..]))
+}

@@ -1,0 +1,96 @@
+//! `onceward apply`, `diff` and `export`: the configuration of a cluster as files.
+//!
+//! - `files`, `references`, `domain`: read the files
+//! - `comparison`: has a node check them, and says what differs
+//! - `calls`: makes the changes
+//! - `export`: writes a file
+//!
+//! No state is kept between runs. Each run compares anew, so it goes on where an interrupted one has ended.
+
+mod calls;
+mod comparison;
+mod domain;
+pub mod export;
+mod files;
+mod references;
+mod section;
+
+use std::{
+    io::{self, IsTerminal},
+    path::PathBuf,
+    process::ExitCode,
+};
+
+use clap::Args;
+use comparison::Comparison;
+pub use files::Configuration;
+
+use crate::{
+    EXIT_NO,
+    client::Client,
+    failure::Failure,
+    output::{counted, note, print},
+    target::Target,
+};
+
+const NO_DIFFERENCE: &str = "The cluster has this configuration already.";
+
+#[derive(Args)]
+pub struct FileArgs {
+    /// A file in YAML or JSON, a folder of such files, or - for the standard input. Can be repeated.
+    #[arg(long = "file", short = 'f', value_name = "PATH", default_value = "onceward.yaml")]
+    files: Vec<PathBuf>,
+    /// Also deletes what the cluster has in the sections of the files, and the files don't list.
+    #[arg(long)]
+    prune: bool,
+    #[command(flatten)]
+    target: Target,
+}
+
+pub async fn diff(FileArgs { files, prune, target }: FileArgs) -> Result<ExitCode, Failure> {
+    let configuration = Configuration::read(&files)?;
+    let comparison = Comparison::ask(&target.client()?, &configuration, prune).await?;
+    comparison.print(&configuration)?;
+    if comparison.changes.is_empty() {
+        print(NO_DIFFERENCE)?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    Ok(ExitCode::from(EXIT_NO))
+}
+
+pub async fn run_apply(FileArgs { files, prune, target }: FileArgs) -> Result<ExitCode, Failure> {
+    let configuration = Configuration::read(&files)?;
+    apply(&target.client()?, &configuration, prune).await
+}
+
+pub async fn apply(client: &Client, configuration: &Configuration, prune: bool) -> Result<ExitCode, Failure> {
+    let comparison = Comparison::ask(client, configuration, prune).await?;
+    comparison.print(configuration)?;
+    let changes = &comparison.changes;
+    if changes.is_empty() {
+        print(NO_DIFFERENCE)?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    if changes.iter().any(comparison::Change::deletes) && !is_confirmed() {
+        print("Nothing was changed.")?;
+        return Ok(ExitCode::from(EXIT_NO));
+    }
+    let all = counted(changes.len() as u64, "change");
+    for (made, change) in changes.iter().enumerate() {
+        calls::make(client, change, configuration).await.map_err(|failure| {
+            let failure = Failure::new(configuration.secrets.hide(&failure.to_string())).at(change.title());
+            failure.after(format_args!("This run has made {made} of {all}. The next one goes on from there."))
+        })?;
+    }
+    print(&format!("Applied {all}."))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Only a person at a terminal is asked.
+fn is_confirmed() -> bool {
+    if !io::stdin().is_terminal() {
+        return true;
+    }
+    note("Type yes to delete this:");
+    io::stdin().lines().next().and_then(Result::ok).is_some_and(|line| line.trim().eq_ignore_ascii_case("yes"))
+}

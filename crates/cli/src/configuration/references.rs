@@ -1,0 +1,115 @@
+//! `${NAME}` and `${file:PATH}` in the strings of a configuration. What they stand for is never printed.
+
+use std::{collections::BTreeMap, env, path::Path};
+
+use onceward_yaml::{Content, Node};
+
+use crate::input::Lines;
+
+const OPENING: &str = "${";
+/// A file writes this for an [`OPENING`] that begins no reference.
+const ESCAPED: &str = "$${";
+const ALLOWED: &str = "a reference is ${NAME} or ${file:PATH}; write $${ for the two characters themselves";
+/// A shorter value is no secret, and occurs in any text by chance.
+const HIDDEN_BYTES_MIN: usize = 4;
+
+/// The references that were resolved, by their values.
+#[derive(Default)]
+pub struct Secrets(BTreeMap<String, String>);
+
+impl Secrets {
+    /// Replaces the references in all strings of a node. Paths of files begin at `folder`.
+    pub fn resolve(&mut self, node: &mut Node, at: &str, folder: &Path, refuse: &mut impl FnMut(u64, String)) {
+        match &mut node.content {
+            Content::Text(text) => match self.resolved(text, folder) {
+                Ok(resolved) => *text = resolved,
+                Err(why) => refuse(node.line, format!("{at}: {why}")),
+            },
+            Content::List(elements) => {
+                for (index, element) in elements.iter_mut().enumerate() {
+                    self.resolve(element, &format!("{at}[{index}]"), folder, refuse);
+                }
+            }
+            Content::Map(members) => {
+                members
+                    .iter_mut()
+                    .for_each(|(name, member)| self.resolve(member, &format!("{at}.{name}"), folder, refuse));
+            }
+            Content::Scalar(..) => {}
+        }
+    }
+
+    fn resolved(&mut self, mut rest: &str, folder: &Path) -> Result<String, String> {
+        let mut text = String::new();
+        while let Some((before, behind)) = rest.split_once(OPENING) {
+            if let Some(before) = before.strip_suffix('$') {
+                text.extend([before, OPENING]);
+                rest = behind;
+                continue;
+            }
+            let (reference, behind) = behind.split_once('}').ok_or(ALLOWED)?;
+            let value = look_up(reference, folder)?;
+            text.extend([before, &value]);
+            self.0.insert(value, format!("${{{reference}}}"));
+            rest = behind;
+        }
+        Ok(text + rest)
+    }
+
+    /// Puts the references back in the place of their values.
+    pub fn hide(&self, text: &str) -> String {
+        let mut secrets: Vec<_> = self.0.iter().filter(|(value, _)| value.len() >= HIDDEN_BYTES_MIN).collect();
+        secrets.sort_by_key(|(value, _)| std::cmp::Reverse(value.len()));
+        secrets.into_iter().fold(text.to_owned(), |text, (value, reference)| text.replace(value, reference))
+    }
+}
+
+/// An empty value is refused, because a pipeline that lacks a secret often has one.
+fn look_up(reference: &str, folder: &Path) -> Result<String, String> {
+    if let Some(path) = reference.strip_prefix("file:") {
+        let text = Lines::open(&Path::new(".").join(folder).join(path.trim())).and_then(|mut lines| lines.whole());
+        return Ok(text.map_err(|failure| failure.to_string())?.trim_end_matches(['\r', '\n']).to_owned());
+    }
+    if reference.is_empty() || !reference.chars().all(|letter| letter.is_ascii_alphanumeric() || letter == '_') {
+        return Err(ALLOWED.to_owned());
+    }
+    match env::var(reference).map(|value| value.trim_end_matches(['\r', '\n']).to_owned()) {
+        Ok(value) if !value.is_empty() => Ok(value),
+        Ok(_) => Err(format!("the variable {reference} is empty")),
+        Err(env::VarError::NotPresent) => Err(format!("the variable {reference} is not set")),
+        Err(env::VarError::NotUnicode(_)) => Err(format!("the variable {reference} is not UTF-8")),
+    }
+}
+
+/// Returns whether a string in the node has a reference.
+pub fn has_reference(node: &Node) -> bool {
+    node.as_text().is_some_and(|text| text.replace(ESCAPED, "").contains(OPENING))
+        || node.elements().iter().any(has_reference)
+        || node.members().iter().any(|(_, member)| has_reference(member))
+}
+
+/// Rewrites the strings of a node so that they are read back as they are.
+pub fn escape(node: &mut Node) {
+    if let Content::Text(text) = &mut node.content {
+        *text = text.replace(OPENING, ESCAPED);
+    }
+    node.children_mut().into_iter().for_each(escape);
+}
+
+#[test]
+fn references_are_resolved_once_and_escaped_text_stays() {
+    let folder = tempfile::tempdir().unwrap();
+    std::fs::write(folder.path().join("key"), "\u{feff}se${cret}\r\n").unwrap();
+    let mut secrets = Secrets::default();
+    assert_eq!(secrets.resolved("Bearer ${file:key}, $5", folder.path()).unwrap(), "Bearer se${cret}, $5");
+    assert_eq!(secrets.hide("it is se${cret}."), "it is ${file:key}.");
+    for wrong in ["${", "${}", "${A:-b}", "${file:missing}", "${ONCEWARD_TEST_UNSET}"] {
+        assert!(secrets.resolved(wrong, folder.path()).is_err(), "{wrong}");
+    }
+    for text in ["${a}", "$${a}", "$$${a} ${", "$$"] {
+        let mut node = Node::text(text);
+        escape(&mut node);
+        assert!(!has_reference(&node));
+        assert_eq!(secrets.resolved(node.as_text().unwrap(), folder.path()).unwrap(), text);
+    }
+}

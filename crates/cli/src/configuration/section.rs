@@ -1,0 +1,45 @@
+//! The sections of a configuration, and where the API has their entries.
+
+use serde::{Deserialize, Serialize};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize, clap::ValueEnum)]
+#[serde(rename_all = "snake_case")]
+#[value(rename_all = "snake_case")]
+pub enum Section {
+    Policies,
+    Gates,
+    EventTypes,
+    EnvoyDomains,
+    OperationalEndpoints,
+}
+
+impl Section {
+    pub const ALL: [Section; 5] =
+        [Section::Policies, Section::Gates, Section::EventTypes, Section::EnvoyDomains, Section::OperationalEndpoints];
+
+    /// Returns the name in a file, the noun for one entry, and the path of the API.
+    fn described(self) -> (&'static str, &'static str, &'static [&'static str]) {
+        match self {
+            Section::Policies => ("policies", "policy", &["v1", "policies"]),
+            Section::Gates => ("gates", "gate", &["v1", "gates"]),
+            Section::EventTypes => ("event_types", "event type", &["api", "v1", "event-type"]),
+            Section::EnvoyDomains => ("envoy_domains", "Envoy domain", &["v1", "envoy", "domains"]),
+            Section::OperationalEndpoints => {
+                ("operational_endpoints", "operational endpoint", &["api", "v1", "operational-webhook", "endpoint"])
+            }
+        }
+    }
+
+    pub fn name(self) -> &'static str {
+        self.described().0
+    }
+
+    pub fn noun(self) -> &'static str {
+        self.described().1
+    }
+
+    /// Returns the path of the API for the section, followed by these segments.
+    pub fn path<'p>(self, below: &[&'p str]) -> Vec<&'p str> {
+        [self.described().2, below].concat()
+    }
+}

@@ -1,0 +1,145 @@
+//! `POST /v1/configuration/diff`: checks a whole configuration, and lists the changes that would put it in force.
+
+use std::sync::Arc;
+
+use axum::{
+    Json,
+    extract::{FromRequest, FromRequestParts, Request, State},
+};
+use onceward_api::{App, webhooks::event_type_import::Timeout};
+use onceward_gateway::Gateway;
+use onceward_http::{
+    auth::{Access, Caller},
+    call::JsonBody,
+    json::{ByName, DUPLICATE, Field, FromJson, RawObject, Validator, object, read_object},
+    openapi::NoQuorum,
+    problem::{Code, Problem},
+};
+use tokio::{sync::Mutex, time::Instant};
+use utoipa::ToSchema;
+
+use crate::{
+    domains, endpoints, event_types, gates, policies,
+    report::{DiffOut, Listed, Report, Section},
+};
+
+/// No section holds more.
+const ENTRIES_MAX: usize = 1_000;
+
+/// A comparison holds everything that the cluster has, so a node makes one at a time.
+static COMPARING: Mutex<()> = Mutex::const_new(());
+
+#[derive(Clone)]
+pub struct Doors {
+    pub app: App,
+    pub gateway: Arc<Gateway>,
+}
+
+#[derive(ToSchema)]
+#[schema(as = ConfigurationDiffRequest)]
+pub struct DiffBody {
+    /// The bodies of their `PUT`, by name. A section that is left out is not compared.
+    #[schema(value_type = Object, required = false)]
+    policies: Field<ByName<RawObject, ENTRIES_MAX>>,
+    #[schema(value_type = Object, required = false)]
+    gates: Field<ByName<RawObject, ENTRIES_MAX>>,
+    #[schema(value_type = Object, required = false)]
+    event_types: Field<ByName<RawObject, ENTRIES_MAX>>,
+    /// The text of each domain.
+    #[schema(value_type = BTreeMap<String, String>, required = false)]
+    envoy_domains: Field<ByName<String, ENTRIES_MAX>>,
+    /// The bodies of their `POST`, by uid.
+    #[schema(value_type = Object, required = false)]
+    operational_endpoints: Field<ByName<RawObject, ENTRIES_MAX>>,
+    /// Whether the changes delete what a section doesn't list. Default: false.
+    #[schema(value_type = bool, required = false)]
+    prune: Field<bool>,
+}
+
+object!(DiffBody { policies, gates, event_types, envoy_domains, operational_endpoints, prune });
+
+/// Checks a configuration, and lists the changes that would put it in force. It changes nothing.
+///
+/// The token needs the right to change each section that the body has.
+#[utoipa::path(
+    post, path = "/v1/configuration/diff", tag = "configuration", request_body = DiffBody,
+    responses(
+        (status = 200, description = "the changes, in the order in which they can be made", body = DiffOut),
+        (status = 400, description = "invalid_request; each error has a field like policies[\"api\"].rate"),
+        (status = 403, description = "forbidden: the token lacks the right for a section"),
+        (status = 413, description = "too_large: the body has more than 8 MiB"),
+        NoQuorum,
+    )
+)]
+pub async fn diff_configuration(
+    State(Doors { app, gateway }): State<Doors>,
+    caller: Caller,
+    request: Request,
+) -> Result<Json<DiffOut>, Problem> {
+    let may_change = |section: Section| caller.check_access(Access::Unbound(section.right()));
+    // Only an operator may make a node read a large body.
+    if Section::ALL.into_iter().all(|section| may_change(section).is_err()) {
+        return Err(Problem::new(Code::Forbidden, "this token may change no section of a configuration"));
+    }
+    let (mut head, body) = request.into_parts();
+    let Timeout(timeout) = Timeout::from_request_parts(&mut head, &app).await?;
+    let JsonBody(body) = JsonBody::from_request(Request::from_parts(head, body), &()).await?;
+    let _comparing = COMPARING.lock().await;
+
+    let mut reader = Reader { validator: Validator::default(), sections: Vec::new() };
+    let body: DiffBody = read_object(&body, &mut reader.validator)?;
+    let prunes = reader.validator.optional(body.prune, || "prune".to_owned(), "true or false").unwrap_or_default();
+    let listed_policies = reader.section(Section::Policies, body.policies);
+    let listed_gates = reader.section(Section::Gates, body.gates);
+    let listed_types = reader.section(Section::EventTypes, body.event_types);
+    let listed_domains = reader.section(Section::EnvoyDomains, body.envoy_domains);
+    let listed_endpoints = reader.section(Section::OperationalEndpoints, body.operational_endpoints);
+    reader.sections.into_iter().try_for_each(may_change)?;
+
+    let (mut report, deadline) = (Report::new(reader.validator, prunes), || Instant::now() + timeout);
+    if listed_policies.is_some() || listed_gates.is_some() {
+        let (stored, stored_gates) = (app.service.policies(deadline()).await?, app.service.gates(deadline()).await?);
+        let policies = policies::compare(&mut report, &app, stored, listed_policies)?;
+        gates::compare(&mut report, (&app, &gateway), &stored_gates, listed_gates, &policies)?;
+    }
+    if let Some(listed) = listed_types {
+        event_types::compare(&mut report, &app, listed, deadline).await?;
+    }
+    if let Some(listed) = listed_domains {
+        domains::compare(&mut report, &app, listed)?;
+    }
+    if let Some(listed) = listed_endpoints {
+        endpoints::compare(&mut report, &app, listed, deadline).await?;
+    }
+    report.finish().map(Json)
+}
+
+struct Reader {
+    validator: Validator,
+    /// The sections that the body has.
+    sections: Vec<Section>,
+}
+
+impl Reader {
+    fn section<T: for<'de> FromJson<'de>>(
+        &mut self,
+        section: Section,
+        field: Field<ByName<T, ENTRIES_MAX>>,
+    ) -> Option<Listed<T>> {
+        let validator = &mut self.validator;
+        let given = validator.optional(field, || section.name().to_owned(), "an object with an entry for each name")?;
+        self.sections.push(section);
+        let Some(given) = given.all() else {
+            validator.refuse(section.name(), format!("must have at most {} entries", section.entries_max()));
+            return None;
+        };
+        let mut listed = Listed::new();
+        for (name, entry) in given {
+            let (at, entry) = (section.path(&name), validator.required(entry, || section.path(&name), T::WHAT));
+            if listed.insert(name, entry).is_some() {
+                validator.refuse(at, DUPLICATE);
+            }
+        }
+        Some(listed)
+    }
+}

@@ -1,0 +1,36 @@
+//! The section `envoy_domains`. The cluster stores a domain as text, so its lines are compared.
+
+use onceward_api::App;
+use onceward_gateway::envoy::routes::{self, DOMAIN_BODY_BYTES_MAX};
+use onceward_http::problem::Problem;
+use serde_json::{Value, json};
+
+use crate::{
+    fields::changes,
+    report::{Change, Listed, Report, Section, within},
+};
+
+const SECTION: Section = Section::EnvoyDomains;
+
+pub fn compare(report: &mut Report, app: &App, listed: Listed<String>) -> Result<(), Problem> {
+    let here = routes::stored(app)?;
+    for domain in here.domains.iter().filter(|domain| !listed.contains_key(&domain.name)) {
+        let loses = Some("what Envoy's descriptors have used of their limits".to_owned());
+        report.unlisted(Change { loses, ..Change::delete(SECTION, &domain.name) });
+    }
+    let stored = |name: &str| here.domains.iter().find(|domain| domain.name == name);
+    report.check_room(SECTION, here.domains.len(), listed.keys().filter(|name| stored(name).is_none()).count());
+    for (name, text) in listed {
+        let (at, Some(text)) = (SECTION.path(&name), text) else { continue };
+        let read = within(&text, DOMAIN_BODY_BYTES_MAX).and_then(|_| routes::read(app, &name, &text));
+        let Some(domain) = report.checked(&at, read)? else { continue };
+        report.warn(&at, domain.warnings);
+        let fields = stored(&name).map(|stored| changes(&lines(&stored.text), &lines(&text)));
+        report.writes.extend(Change::write(SECTION, &name, fields));
+    }
+    Ok(())
+}
+
+fn lines(text: &str) -> Value {
+    json!({ "lines": text.trim_end().lines().collect::<Vec<_>>() })
+}

@@ -1,0 +1,118 @@
+//! The section `operational_endpoints`. The name of an entry is the endpoint's uid.
+
+use std::collections::BTreeMap;
+
+use onceward_api::{
+    App,
+    bounds::WEBHOOKS_BODY_BYTES_MAX,
+    webhooks::{
+        call::{Owner, ask},
+        confidential::{open_header, open_secret},
+        endpoint::{self, Described},
+    },
+};
+use onceward_core::webhooks::{
+    AppRef, EndpointRef, EndpointView, Headers, Name, OPERATIONAL_TYPES, Page, PageIn, WebhookQuery,
+    bounds::OPERATIONAL_ENDPOINTS_MAX, has_credentials,
+};
+use onceward_http::{json::RawObject, problem::Problem};
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use crate::{
+    fields::{changes, secret},
+    report::{Change, Listed, Report, Section, within},
+};
+
+const SECTION: Section = Section::OperationalEndpoints;
+const OWNER: AppRef = AppRef::Operational;
+pub const FIELDS: [&str; 9] = [
+    "url",
+    "description",
+    "eventTypes",
+    "secret",
+    "headers",
+    "disabled",
+    "throttleRate",
+    "retryScheduleSeconds",
+    "metadata",
+];
+
+pub async fn compare(
+    report: &mut Report,
+    app: &App,
+    listed: Listed<RawObject>,
+    deadline: impl Fn() -> Instant,
+) -> Result<(), Problem> {
+    let page = PageIn { cursor: None, backwards: false, descending: false, limit: OPERATIONAL_ENDPOINTS_MAX };
+    let found: Page<EndpointView> = ask(app, WebhookQuery::Endpoints { app: OWNER, page }, deadline()).await?;
+    let stored: BTreeMap<_, _> = found.items.into_iter().map(|endpoint| (name_of(&endpoint), endpoint)).collect();
+    for (name, endpoint) in stored.iter().filter(|(name, _)| !listed.contains_key(*name)) {
+        let (id, loses) = (Some(endpoint.id.to_string()), Some("the events that it has not got yet".to_owned()));
+        report.unlisted(Change { id, loses, ..Change::delete(SECTION, name) });
+    }
+    report.check_room(SECTION, stored.len(), listed.keys().filter(|name| !stored.contains_key(*name)).count());
+    for (name, entry) in listed {
+        let (at, Some(entry)) = (SECTION.path(&name), entry) else { continue };
+        report.refuse_unknown(&at, &entry, &FIELDS);
+        let Some(mut wanted) = report.checked(&at, read(&name, &entry))? else { continue };
+        if has_credentials(&wanted.spec.url) {
+            // No call shows a stored password, so a new one would go unnoticed.
+            report.refuse(&at, "url", "must have no user or password; send them in the header Authorization");
+            continue;
+        }
+        report.checked(&at, endpoint::prepare(app, &Owner(OWNER), &mut wanted.spec, deadline()).await)?;
+        let types = wanted.spec.event_types.iter().flatten().map(Name::as_str);
+        let unknown = types.filter(|name| !OPERATIONAL_TYPES.contains(name));
+        report.warn(&at, unknown.map(|name| format!("there is no operational event {name:?}")));
+        let (mut fields, id) = (None, stored.get(&name).map(|endpoint| endpoint.id.to_string()));
+        if let Some(endpoint) = stored.get(&name) {
+            let before = described(app, endpoint, wanted.secret.is_some(), deadline()).await?;
+            fields = Some(changes(&settings(&before), &settings(&wanted)));
+        }
+        report.writes.extend(Change::write(SECTION, &name, fields).map(|change| Change { id, ..change }));
+    }
+    Ok(())
+}
+
+/// An endpoint without a uid goes by its id. A uid must not read like an id, so the name has a hyphen.
+fn name_of(endpoint: &EndpointView) -> String {
+    endpoint.uid.as_ref().map_or_else(|| endpoint.id.to_string().replace('_', "-"), |uid| uid.as_str().to_owned())
+}
+
+fn read(name: &str, entry: &RawObject) -> Result<Described, Problem> {
+    Name::parse_uid(name).map_err(|error| Problem::invalid(format!("the name {error}")))?;
+    endpoint::parse(within(entry.text(), WEBHOOKS_BODY_BYTES_MAX)?)
+}
+
+/// An entry without a secret keeps the one that its endpoint has, so that is read only `with_secret`.
+async fn described(
+    app: &App,
+    stored: &EndpointView,
+    with_secret: bool,
+    deadline: Instant,
+) -> Result<Described, Problem> {
+    let endpoint = EndpointRef::Id(stored.id);
+    let sealed: Headers = ask(app, WebhookQuery::Headers { app: OWNER, endpoint: endpoint.clone() }, deadline).await?;
+    let headers = sealed.into_iter().map(|(name, value)| Ok((name, open_header(app, &value)?)));
+    let headers = headers.collect::<Result<_, Problem>>()?;
+    let secret = match with_secret {
+        true => Some(open_secret(app, &ask(app, WebhookQuery::Secret { app: OWNER, endpoint }, deadline).await?)?),
+        false => None,
+    };
+    Ok(Described { uid: None, spec: stored.spec.clone(), headers, secret })
+}
+
+fn settings(Described { spec, headers, secret: key, .. }: &Described) -> Value {
+    json!({
+        "url": spec.url,
+        "description": spec.description,
+        "eventTypes": spec.event_types.as_ref().map(|types| types.iter().map(Name::as_str).collect::<Value>()),
+        "secret": key.as_ref().map(|key| secret(&key.key)),
+        "headers": headers.iter().map(|(name, value)| (name.clone(), secret(value.as_bytes()))).collect::<Value>(),
+        "disabled": spec.disabled,
+        "throttleRate": spec.rate_limit,
+        "retryScheduleSeconds": spec.retry_schedule_s,
+        "metadata": spec.metadata,
+    })
+}

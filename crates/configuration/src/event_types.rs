@@ -1,0 +1,72 @@
+//! The section `event_types`. Pruning archives a type, as the API's `DELETE` does.
+
+use std::collections::BTreeMap;
+
+use onceward_api::{App, bounds::WEBHOOKS_BODY_BYTES_MAX, webhooks::event_type};
+use onceward_core::webhooks::{EventTypeSpec, EventTypeView, Name};
+use onceward_http::{json::RawObject, problem::Problem};
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use crate::{
+    fields::{FieldChange, changes},
+    report::{Change, Listed, Report, Section, within},
+};
+
+const SECTION: Section = Section::EventTypes;
+pub const FIELDS: [&str; 7] =
+    ["description", "archived", "deprecated", "schemas", "validatePayloads", "groupName", "featureFlag"];
+
+pub async fn compare(
+    report: &mut Report,
+    app: &App,
+    listed: Listed<RawObject>,
+    deadline: impl Fn() -> Instant,
+) -> Result<(), Problem> {
+    let by_name = |found: EventTypeView| Some((found.name.as_str().to_owned(), found.spec));
+    let stored = BTreeMap::from_iter(event_type::walk(app, true, by_name, deadline).await?);
+    for (name, _) in stored.iter().filter(|(name, spec)| !spec.archived && !listed.contains_key(*name)) {
+        report.unlisted(Change::delete(SECTION, name));
+    }
+    report.check_room(SECTION, stored.len(), listed.keys().filter(|name| !stored.contains_key(*name)).count());
+    for (name, entry) in listed {
+        let (at, Some(entry)) = (SECTION.path(&name), entry) else { continue };
+        report.refuse_unknown(&at, &entry, &FIELDS);
+        let Some(spec) = report.checked(&at, read(&name, &entry))? else { continue };
+        let fields = stored.get(&name).map(|stored| differences(stored, &spec));
+        let Some(change) = Change::write(SECTION, &name, fields) else { continue };
+        report.checked(&at, event_type::check_schemas(app, spec.schemas.as_deref(), spec.validates))?;
+        report.writes.push(change);
+        // Compiling a schema takes a while.
+        tokio::task::yield_now().await;
+    }
+    Ok(())
+}
+
+fn read(name: &str, entry: &RawObject) -> Result<EventTypeSpec, Problem> {
+    Name::parse(name).map_err(|error| Problem::invalid(format!("the name {error}")))?;
+    event_type::parse_put(within(entry.text(), WEBHOOKS_BODY_BYTES_MAX)?)
+}
+
+fn differences(before: &EventTypeSpec, after: &EventTypeSpec) -> Vec<FieldChange> {
+    let mut fields = changes(&settings(before), &settings(after));
+    // Customers see the properties of a schema in their order.
+    let schemas = |spec: &EventTypeSpec| spec.schemas.as_deref().and_then(onceward_yaml::compact);
+    if fields.is_empty() && schemas(before) != schemas(after) {
+        fields.push(FieldChange { field: "the order in schemas".to_owned(), before: None, after: None });
+    }
+    fields
+}
+
+fn settings(spec: &EventTypeSpec) -> Value {
+    let schemas = spec.schemas.as_deref().map(|text| serde_json::from_str(text).unwrap_or_else(|_| Value::from(text)));
+    json!({
+        "description": spec.description,
+        "archived": spec.archived,
+        "deprecated": spec.deprecated,
+        "schemas": schemas,
+        "validatePayloads": spec.validates,
+        "groupName": spec.group_name.as_ref().map(Name::as_str),
+        "featureFlag": spec.feature_flag.as_ref().map(Name::as_str),
+    })
+}

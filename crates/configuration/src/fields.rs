@@ -1,0 +1,98 @@
+//! Finds the fields in which two JSON values differ. A secret is compared by its hash, and never shown.
+
+use std::collections::BTreeSet;
+
+use serde::Serialize;
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
+use utoipa::ToSchema;
+
+/// The only member of an object that stands for a secret.
+const SECRET: &str = "\0secret";
+const MASK: &str = "****";
+
+#[derive(Debug, PartialEq, Serialize, ToSchema)]
+#[schema(as = ConfigurationField)]
+pub struct FieldChange {
+    /// A path like `routes[0].limits[0].cost`.
+    pub field: String,
+    /// It is absent if the field is new. A secret is `****`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub before: Option<Value>,
+    /// It is absent if the field is removed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub after: Option<Value>,
+}
+
+/// Returns the value that stands for a secret.
+pub fn secret(bytes: &[u8]) -> Value {
+    json!({ SECRET: hex::encode(Sha256::digest(bytes)) })
+}
+
+/// Returns the JSON of an answer, without the members that describe no setting.
+pub fn settings_of(answer: impl Serialize) -> Value {
+    let mut value = json!(answer);
+    if let Some(members) = value.as_object_mut() {
+        members.retain(|name, _| !["revision", "warnings"].contains(&name.as_str()));
+    }
+    value
+}
+
+pub fn changes(before: &Value, after: &Value) -> Vec<FieldChange> {
+    let mut found = Vec::new();
+    compare("", Some(before), Some(after), &mut found);
+    found
+}
+
+fn compare(path: &str, before: Option<&Value>, after: Option<&Value>, found: &mut Vec<FieldChange>) {
+    match (before, after) {
+        _ if before == after => {}
+        (Some(Value::Object(old)), Some(Value::Object(new)))
+            if !old.contains_key(SECRET) && !new.contains_key(SECRET) =>
+        {
+            for name in old.keys().chain(new.keys()).collect::<BTreeSet<_>>() {
+                compare(&member(path, name), old.get(name), new.get(name), found);
+            }
+        }
+        (Some(Value::Array(old)), Some(Value::Array(new))) => {
+            // An element that was added or removed doesn't make those behind it differ.
+            let same_end = old.iter().rev().zip(new.iter().rev()).take_while(|(old, new)| old == new).count();
+            let (old, new) = (&old[..old.len() - same_end], &new[..new.len() - same_end]);
+            for at in 0..old.len().max(new.len()) {
+                compare(&format!("{path}[{at}]"), old.get(at), new.get(at), found);
+            }
+        }
+        _ => found.push(FieldChange { field: path.to_owned(), before: before.map(masked), after: after.map(masked) }),
+    }
+}
+
+fn member(path: &str, name: &str) -> String {
+    match name.chars().all(|letter| letter.is_ascii_alphanumeric() || letter == '_') {
+        true if path.is_empty() => name.to_owned(),
+        true => format!("{path}.{name}"),
+        false => format!("{path}[{name:?}]"),
+    }
+}
+
+fn masked(value: &Value) -> Value {
+    match value {
+        Value::Object(members) if members.contains_key(SECRET) => MASK.into(),
+        Value::Object(members) => members.iter().map(|(name, value)| (name.clone(), masked(value))).collect(),
+        Value::Array(elements) => elements.iter().map(masked).collect(),
+        _ => value.clone(),
+    }
+}
+
+#[test]
+fn only_what_differs_is_listed_and_no_secret_is_shown() {
+    let before = json!({"routes": [{"path": "/a"}, {"path": "/**"}], "key": secret(b"one"), "by name": {"a": 1}});
+    let added = json!({"path": "/b", "secrets": [secret(b"new")]});
+    let after = json!({"routes": [{"path": "/a"}, added, {"path": "/**"}], "key": secret(b"two"), "by name": {}});
+    let expected = json!([
+        {"field": "[\"by name\"].a", "before": 1},
+        {"field": "key", "before": "****", "after": "****"},
+        {"field": "routes[1]", "after": {"path": "/b", "secrets": ["****"]}},
+    ]);
+    assert_eq!(json!(changes(&before, &after)), expected);
+    assert_eq!(changes(&after, &after), []);
+}

@@ -1,0 +1,143 @@
+//! The section `gates`. Gates name policies and share the hosts, so each is checked against all that there will be.
+
+use std::collections::BTreeMap;
+
+use onceward_api::{App, bounds::POLICY_BODY_BYTES_MAX};
+use onceward_core::{gates::GateSpec, system::Gate};
+use onceward_gateway::{
+    Gateway,
+    gates::{
+        receiving::reveal,
+        routes::{
+            self, GateAnswerBody,
+            receive::{Masks, left_inboxes},
+        },
+    },
+};
+use onceward_http::{json::RawObject, problem::Problem};
+use serde_json::Value;
+
+use crate::{
+    fields::{changes, secret, settings_of},
+    policies::Policies,
+    report::{Action, Change, Listed, Report, Section, about_name, within},
+};
+
+const SECTION: Section = Section::Gates;
+
+/// A change, and the hosts that its gate has afterwards.
+type Step = (Change, Vec<String>);
+
+pub fn compare(
+    report: &mut Report,
+    (app, gateway): (&App, &Gateway),
+    stored: &[Gate],
+    listed: Option<Listed<RawObject>>,
+    policies: &Policies,
+) -> Result<(), Problem> {
+    let mut steps: Vec<Step> = Vec::new();
+    for gate in
+        stored.iter().filter(|gate| listed.as_ref().is_none_or(|listed| !listed.contains_key(gate.name.as_str())))
+    {
+        let inboxes = gate.spec.receiving().next();
+        let loses = inboxes.map(|_| "the received events that still wait for the upstream".to_owned());
+        let deletion = Change { loses, ..Change::delete(SECTION, gate.name.as_str()) };
+        match listed {
+            Some(_) if report.prunes => {
+                steps.push((deletion, Vec::new()));
+                continue;
+            }
+            Some(_) => report.unlisted(deletion),
+            None => {}
+        }
+        check_kept(report, gate, policies);
+    }
+    for (name, entry) in listed.unwrap_or_default() {
+        let (at, before) = (SECTION.path(&name), stored.iter().find(|gate| gate.name.as_str() == name));
+        let Some(entry) = entry else { continue };
+        let Some(gate) = report.checked(&at, read(gateway, &name, before, &entry))? else { continue };
+        // The error of a policy is enough. Each of its limits would repeat it.
+        if !policies.refused.iter().any(|name| uses(&gate.spec, name)) {
+            let warnings = report.checked(&at, routes::policies::check(&gate.spec, &policies.after))?;
+            report.warn(&at, warnings.unwrap_or_default());
+        }
+        report.warn(&at, routes::warnings(&gate.spec));
+        report.warn(&at, before.into_iter().flat_map(|before| left_inboxes(&before.spec, &gate.spec)));
+        let fields = before.map(|before| changes(&settings(app, before), &settings(app, &gate)));
+        steps.extend(Change::write(SECTION, &name, fields).map(|change| (change, gate.spec.hosts)));
+    }
+    report.check_room(
+        SECTION,
+        stored.len(),
+        steps.iter().filter(|(change, _)| change.action == Action::Create).count(),
+    );
+    order(report, stored, steps);
+    Ok(())
+}
+
+fn read(gateway: &Gateway, name: &str, stored: Option<&Gate>, entry: &RawObject) -> Result<Gate, Problem> {
+    let (name, json) = (routes::name(name).map_err(about_name)?, within(entry.text(), POLICY_BODY_BYTES_MAX)?);
+    Ok(Gate { spec: routes::read(gateway, &name, stored.map(|gate| &gate.spec), json)?, name, revision: 0 })
+}
+
+fn uses(gate: &GateSpec, policy: &str) -> bool {
+    gate.routes.iter().flat_map(|route| &route.limits).any(|limit| limit.policy.as_str() == policy)
+}
+
+/// Refuses changes of policies that would break a gate which the configuration doesn't list.
+fn check_kept(report: &mut Report, gate: &Gate, policies: &Policies) {
+    if !policies.refused.is_empty() {
+        return;
+    }
+    let errors = |policies| routes::policies::check(&gate.spec, policies).err().map(|it| it.errors).unwrap_or_default();
+    let known = errors(&policies.before);
+    for error in errors(&policies.after).into_iter().filter(|error| !known.contains(error)) {
+        let message = format!("would break the gate {:?}, whose {} {}", gate.name.as_str(), error.field, error.message);
+        report.refuse(Section::Policies.name(), "", message);
+    }
+}
+
+/// The masks of an answer differ with each encryption, so the secrets themselves are compared.
+fn settings(app: &App, gate: &Gate) -> Value {
+    let mut value = settings_of(GateAnswerBody::new(gate, Masks(None), Vec::new()));
+    // A secret that this node can't decrypt differs from all others.
+    let compared = |sealed| secret(reveal(&app.vault, sealed).as_deref().unwrap_or_default());
+    for (at, route) in gate.spec.routes.iter().enumerate() {
+        let Some(receive) = &route.receive else { continue };
+        let shown = &mut value["routes"][at]["receive"];
+        shown["secrets"] = receive.secrets.iter().map(compared).collect();
+        if let Some(token) = &receive.verify_token {
+            shown["verify_token"] = compared(token);
+        }
+    }
+    value
+}
+
+/// Orders the steps so that each host is free when a gate takes it. A gate is deleted early only to free a host.
+fn order(report: &mut Report, stored: &[Gate], mut steps: Vec<Step>) {
+    let mut hosts: BTreeMap<String, Vec<String>> =
+        stored.iter().map(|gate| (gate.name.to_string(), gate.spec.hosts.clone())).collect();
+    loop {
+        let blocker = |(change, wanted): &Step| {
+            let mut others = hosts.iter().filter(|(name, _)| **name != change.name);
+            others.find_map(|(name, held)| Some((name, wanted.iter().find(|host| held.contains(host))?.clone())))
+        };
+        let is_deletion = |step: &Step| step.0.action == Action::Delete;
+        let blocks = |step: &Step| steps.iter().filter_map(blocker).any(|(name, _)| *name == step.0.name);
+        let free = steps.iter().position(|step| !is_deletion(step) && blocker(step).is_none());
+        let Some(next) = free.or_else(|| steps.iter().position(|step| is_deletion(step) && blocks(step))) else {
+            for step in steps {
+                let Some((other, host)) = blocker(&step) else {
+                    report.unlisted(step.0);
+                    continue;
+                };
+                let message = format!("must not have {host:?} while the gate {other:?} has it");
+                report.refuse(&SECTION.path(&step.0.name), "hosts", message);
+            }
+            return;
+        };
+        let (change, wanted) = steps.remove(next);
+        hosts.insert(change.name.clone(), wanted);
+        report.writes.push(change);
+    }
+}

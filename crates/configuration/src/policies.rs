@@ -1,0 +1,95 @@
+//! The section `policies`, and the counts that its changes would lose.
+
+use onceward_api::{App, bounds::POLICY_BODY_BYTES_MAX, policies};
+use onceward_core::limits::{Policy, PolicyKind, PolicySpec};
+use onceward_http::{json::RawObject, problem::Problem};
+
+use crate::{
+    fields::{changes, settings_of},
+    report::{Change, Listed, Report, Section, about_name, within},
+};
+
+const SECTION: Section = Section::Policies;
+
+/// The policies that gates are checked against.
+pub struct Policies {
+    pub before: Vec<Policy>,
+    pub after: Vec<Policy>,
+    /// The names of the entries that have errors.
+    pub refused: Vec<String>,
+}
+
+pub fn compare(
+    report: &mut Report,
+    app: &App,
+    before: Vec<Policy>,
+    listed: Option<Listed<RawObject>>,
+) -> Result<Policies, Problem> {
+    let (mut after, mut refused, mut new) = (Vec::new(), Vec::new(), 0);
+    for policy in &before {
+        let name = policy.name.as_str();
+        let is_unlisted = listed.as_ref().is_some_and(|listed| !listed.contains_key(name));
+        if is_unlisted {
+            let loses = format!("{}, and the plans that keys are assigned to", counts_of(&policy.spec));
+            report.unlisted(Change { loses: Some(loses), ..Change::delete(SECTION, name) });
+        }
+        if listed.is_none() || is_unlisted && !report.prunes {
+            after.push(policy.clone());
+        }
+    }
+    for (name, entry) in listed.unwrap_or_default() {
+        let at = SECTION.path(&name);
+        let policy = entry.map(|entry| report.checked(&at, read(app, &name, &entry))).transpose()?.flatten();
+        let Some(policy) = policy else {
+            refused.push(name);
+            continue;
+        };
+        let stored = before.iter().find(|stored| stored.name == policy.name);
+        let settings = |policy: &Policy| settings_of(policies::answer_body(policy.clone(), &[]));
+        let fields = stored.map(|stored| changes(&settings(stored), &settings(&policy)));
+        let loses = stored.and_then(|stored| check_edit(report, &at, &stored.spec, &policy.spec));
+        report.writes.extend(Change::write(SECTION, &name, fields).map(|change| Change { loses, ..change }));
+        report.warn(&at, policies::warnings(&policy.spec));
+        new += usize::from(stored.is_none());
+        after.push(policy);
+    }
+    report.check_room(SECTION, before.len(), new);
+    Ok(Policies { before, after, refused })
+}
+
+fn read(app: &App, name: &str, entry: &RawObject) -> Result<Policy, Problem> {
+    let name = policies::name(name).map_err(about_name)?;
+    let spec = policies::parse(&name, within(entry.text(), POLICY_BODY_BYTES_MAX)?)?;
+    policies::check_features(app, &spec)?;
+    Ok(Policy { name, revision: 0, created_revision: 0, spec, placement: Default::default() })
+}
+
+/// Returns the counts that an edit loses. Only a run that prunes may lose any.
+fn check_edit(report: &mut Report, at: &str, before: &PolicySpec, after: &PolicySpec) -> Option<String> {
+    let counter = |spec: &PolicySpec| (spec.kind.calendar().is_some(), spec.kind == PolicyKind::Slots);
+    let (field, loses) = match after.keep_periods() {
+        _ if before.keep_periods() > 0 && after.kind.calendar().is_none() => {
+            let message = "must stay calendar while the policy keeps periods; first apply keep_periods: 0";
+            report.refuse(at, "algorithm", message);
+            return None;
+        }
+        _ if counter(before) != counter(after) => ("algorithm", counts_of(before)),
+        kept if kept < before.keep_periods() => ("keep_periods", format!("the closed periods of each key but {kept}")),
+        _ => return None,
+    };
+    if !report.prunes {
+        report.refuse(at, field, format!("would lose {loses}; only a run with --prune does that"));
+    }
+    Some(loses)
+}
+
+fn counts_of(spec: &PolicySpec) -> String {
+    match (&spec.kind, spec.keep_periods()) {
+        (PolicyKind::TokenBucket | PolicyKind::SlidingWindow, _) => "what each key has used of its rate".to_owned(),
+        (PolicyKind::Slots, _) => "the slots that keys hold".to_owned(),
+        (PolicyKind::Quota(_), 0) => "each key's credits and its count in this period".to_owned(),
+        (PolicyKind::Quota(_), kept) => {
+            format!("each key's credits, its count in this period and its closed periods (up to {kept})")
+        }
+    }
+}

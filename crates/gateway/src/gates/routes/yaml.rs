@@ -1,0 +1,51 @@
+//! A gate may be written in YAML.
+
+use axum::{
+    extract::{FromRequest, Request},
+    http::header,
+};
+use bytes::Bytes;
+use onceward_api::bounds::POLICY_BODY_BYTES_MAX;
+use onceward_http::{
+    call::{JsonBody, TextBody},
+    problem::{Code, Problem},
+};
+use onceward_yaml::{Node, SyntaxError};
+use tokio::{sync::Semaphore, task::spawn_blocking};
+
+/// RFC 9512 names the first, and lists the others as older names.
+const MEDIA_TYPES: [&str; 4] = ["application/yaml", "application/x-yaml", "text/yaml", "text/x-yaml"];
+
+/// A tree takes many times the memory of its text, so a node builds one at a time.
+static READING: Semaphore = Semaphore::const_new(1);
+
+/// A body as JSON, whichever of the two it was.
+pub struct JsonOrYaml(pub Bytes);
+
+impl<S: Send + Sync> FromRequest<S> for JsonOrYaml {
+    type Rejection = Problem;
+
+    async fn from_request(request: Request, state: &S) -> Result<JsonOrYaml, Problem> {
+        let given = request.headers().get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
+        let given = given.and_then(|value| value.split(';').next()).unwrap_or_default().trim();
+        if !MEDIA_TYPES.iter().any(|yaml| given.eq_ignore_ascii_case(yaml)) {
+            return Ok(JsonOrYaml(JsonBody::from_request(request, state).await?.0));
+        }
+        let TextBody(text) = TextBody::from_request(request, state).await?;
+        let permit = READING.acquire().await;
+        let read = spawn_blocking(move || (to_json(&text), permit)).await;
+        read.map_err(|_| Problem::unavailable("not applied: the node is stopping"))?.0.map(JsonOrYaml)
+    }
+}
+
+fn to_json(yaml: &str) -> Result<Bytes, Problem> {
+    let invalid = |SyntaxError(why)| Problem::invalid(format!("the body is not valid YAML: {why}"));
+    let mut gate = Node::read(yaml).map_err(invalid)?;
+    gate.restore_templates();
+    match gate.to_json() {
+        json if json.len() <= POLICY_BODY_BYTES_MAX => Ok(json.into()),
+        _ => {
+            Err(Problem::new(Code::TooLarge, format!("as JSON, the gate has more than {POLICY_BODY_BYTES_MAX} bytes")))
+        }
+    }
+}

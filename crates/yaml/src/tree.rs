@@ -1,0 +1,332 @@
+//! A document as a tree. Members keep their order, and each value knows its line.
+
+use std::fmt;
+
+use serde::{
+    Deserialize, Deserializer, Serialize, Serializer,
+    de::{Error, MapAccess, SeqAccess, Visitor},
+};
+use serde_saphyr::Spanned;
+
+/// A JSON schema may have 128 levels, and stands a few levels deep in its file.
+const DEPTH_MAX: usize = 136;
+
+#[derive(Debug, Clone, PartialEq)]
+pub struct Node {
+    /// The line of a member is that of its name. A node that was not read from a text has 0.
+    pub line: u64,
+    pub content: Content,
+}
+
+#[derive(Debug, Clone, PartialEq)]
+pub enum Content {
+    /// A value that is no string, and how it was written.
+    Scalar(Scalar, String),
+    Text(String),
+    List(Vec<Node>),
+    Map(Vec<(String, Node)>),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Serialize)]
+#[serde(untagged)]
+pub enum Scalar {
+    Null,
+    Bool(bool),
+    Integer(i128),
+    Float(f64),
+}
+
+/// The message has the line. It never quotes the text, which may contain a secret.
+#[derive(Debug)]
+pub struct SyntaxError(pub String);
+
+impl Node {
+    /// Reads all documents of a text. Empty ones are left out.
+    pub fn read_all(text: &str) -> Result<Vec<Node>, SyntaxError> {
+        let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+        let options = crate::options_for(text, DEPTH_MAX).map_err(SyntaxError)?;
+        let documents = serde_saphyr::from_multiple_with_options::<Spanned<Read>>(text, options);
+        let documents = documents.map_err(|error| SyntaxError(error.to_string()))?;
+        Ok(documents.into_iter().map(|read| Node::of(read, text)).filter(|node| !node.is_null()).collect())
+    }
+
+    /// Reads a text that must have one document.
+    pub fn read(text: &str) -> Result<Node, SyntaxError> {
+        let [node] = Node::read_all(text)?
+            .try_into()
+            .map_err(|all: Vec<Node>| SyntaxError(format!("the text must have one document, not {}", all.len())))?;
+        Ok(node)
+    }
+
+    fn of(read: Spanned<Read>, text: &str) -> Node {
+        let content = match read.value {
+            Read::Scalar(scalar) => {
+                let span = read.defined.span();
+                let bytes = span.byte_offset().zip(span.byte_len());
+                let written = bytes.and_then(|(at, len)| text.get(at as usize..(at + len) as usize));
+                Content::Scalar(scalar, written.unwrap_or_default().to_owned())
+            }
+            Read::Text(text) => Content::Text(text),
+            Read::List(elements) => Content::List(elements.into_iter().map(|read| Node::of(read, text)).collect()),
+            Read::Map(members) => {
+                let member = |(name, read): (Spanned<String>, _)| {
+                    (name.value, Node { line: name.defined.line(), ..Node::of(read, text) })
+                };
+                Content::Map(members.into_iter().map(member).collect())
+            }
+        };
+        Node { line: read.defined.line(), content }
+    }
+
+    pub fn text(text: impl Into<String>) -> Node {
+        Node { line: 0, content: Content::Text(text.into()) }
+    }
+
+    pub fn map(members: Vec<(String, Node)>) -> Node {
+        Node { line: 0, content: Content::Map(members) }
+    }
+
+    pub fn is_null(&self) -> bool {
+        matches!(self.content, Content::Scalar(Scalar::Null, _))
+    }
+
+    pub fn as_text(&self) -> Option<&str> {
+        if let Content::Text(text) = &self.content { Some(text) } else { None }
+    }
+
+    /// Anything but a mapping has no members.
+    pub fn members(&self) -> &[(String, Node)] {
+        if let Content::Map(members) = &self.content { members } else { &[] }
+    }
+
+    /// Anything but a list has no elements.
+    pub fn elements(&self) -> &[Node] {
+        if let Content::List(elements) = &self.content { elements } else { &[] }
+    }
+
+    pub fn get(&self, name: &str) -> Option<&Node> {
+        self.members().iter().find(|(found, _)| found == name).map(|(_, node)| node)
+    }
+
+    pub fn get_mut(&mut self, name: &str) -> Option<&mut Node> {
+        let Content::Map(members) = &mut self.content else { return None };
+        members.iter_mut().find(|(found, _)| found == name).map(|(_, node)| node)
+    }
+
+    /// Keeps only these members of a mapping.
+    pub fn retain(&mut self, mut keeps: impl FnMut(&str, &Node) -> bool) {
+        if let Content::Map(members) = &mut self.content {
+            members.retain(|(name, node)| keeps(name, node));
+        }
+    }
+
+    /// Replaces a member of a mapping, or adds it at the end.
+    pub fn set(&mut self, name: &str, node: Node) {
+        self.retain(|found, _| found != name);
+        if let Content::Map(members) = &mut self.content {
+            members.push((name.to_owned(), node));
+        }
+    }
+
+    /// Returns the elements of a list, or the values of a mapping.
+    pub fn children_mut(&mut self) -> Vec<&mut Node> {
+        match &mut self.content {
+            Content::List(elements) => elements.iter_mut().collect(),
+            Content::Map(members) => members.iter_mut().map(|(_, node)| node).collect(),
+            _ => Vec::new(),
+        }
+    }
+
+    /// Follows a path like `.routes[0].limits` or `["a b"].rate` as far as it exists.
+    pub fn nearest(&self, path: &str) -> &Node {
+        let elements = self.elements().iter().enumerate().map(|(at, node)| (format!("[{at}]"), node));
+        let members = self.members().iter();
+        let members = members.flat_map(|(name, node)| [(format!("[{name:?}]"), node), (format!(".{name}"), node)]);
+        let rests = elements.chain(members).filter_map(|(step, node)| Some((path.strip_prefix(&step)?, node)));
+        let rests = rests.filter(|(rest, _)| rest.is_empty() || rest.starts_with(['.', '[']));
+        rests.min_by_key(|(rest, _)| rest.len()).map_or(self, |(rest, node)| node.nearest(rest))
+    }
+
+    /// YAML reads `key: {account}` as a mapping without a value. This turns each of those back into the text.
+    pub fn restore_templates(&mut self) {
+        if let [(name, Node { content: Content::Scalar(Scalar::Null, written), .. })] = self.members()
+            && written.is_empty()
+            && is_template_part(name)
+        {
+            self.content = Content::Text(format!("{{{name}}}"));
+        }
+        self.children_mut().into_iter().for_each(Node::restore_templates);
+    }
+
+    pub fn to_json(&self) -> String {
+        serde_json::to_string(self).expect("names are strings")
+    }
+
+    pub fn to_yaml(&self) -> Result<String, String> {
+        let options = serde_saphyr::ser_options! { compact_list_indent: false, min_fold_chars: usize::MAX };
+        serde_saphyr::to_string_with_options(self, options).map_err(|error| error.to_string())
+    }
+}
+
+/// No field of a gate has a dot or a filter in its name. `account` is a field, but never the only one.
+fn is_template_part(name: &str) -> bool {
+    name.contains(['.', '|']) || ["account", "client", "method", "route"].contains(&name)
+}
+
+impl Serialize for Node {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match &self.content {
+            Content::Scalar(scalar, _) => scalar.serialize(serializer),
+            Content::Text(text) => serializer.serialize_str(text),
+            Content::List(elements) => serializer.collect_seq(elements),
+            Content::Map(members) => serializer.collect_map(members.iter().map(|(name, node)| (name, node))),
+        }
+    }
+}
+
+/// A value as the parser hands it over.
+enum Read {
+    Scalar(Scalar),
+    Text(String),
+    List(Vec<Spanned<Read>>),
+    Map(Vec<(Spanned<String>, Spanned<Read>)>),
+}
+
+struct Reader;
+
+impl<'de> Deserialize<'de> for Read {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Read, D::Error> {
+        deserializer.deserialize_any(Reader)
+    }
+}
+
+impl<'de> Visitor<'de> for Reader {
+    type Value = Read;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a value that JSON has, too")
+    }
+
+    fn visit_unit<E: Error>(self) -> Result<Read, E> {
+        Ok(Read::Scalar(Scalar::Null))
+    }
+
+    fn visit_none<E: Error>(self) -> Result<Read, E> {
+        self.visit_unit()
+    }
+
+    fn visit_bool<E: Error>(self, value: bool) -> Result<Read, E> {
+        Ok(Read::Scalar(Scalar::Bool(value)))
+    }
+
+    fn visit_i64<E: Error>(self, value: i64) -> Result<Read, E> {
+        self.visit_i128(value.into())
+    }
+
+    fn visit_u64<E: Error>(self, value: u64) -> Result<Read, E> {
+        self.visit_i128(value.into())
+    }
+
+    fn visit_i128<E: Error>(self, value: i128) -> Result<Read, E> {
+        Ok(Read::Scalar(Scalar::Integer(value)))
+    }
+
+    fn visit_u128<E: Error>(self, value: u128) -> Result<Read, E> {
+        self.visit_i128(value.try_into().map_err(|_| E::custom("the number is too large"))?)
+    }
+
+    fn visit_f64<E: Error>(self, value: f64) -> Result<Read, E> {
+        Ok(Read::Scalar(Scalar::Float(value)))
+    }
+
+    fn visit_str<E: Error>(self, value: &str) -> Result<Read, E> {
+        Ok(Read::Text(value.to_owned()))
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Read, A::Error> {
+        std::iter::from_fn(|| list.next_element().transpose()).collect::<Result<_, _>>().map(Read::List)
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Read, A::Error> {
+        std::iter::from_fn(|| map.next_entry().transpose()).collect::<Result<_, _>>().map(Read::Map)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn value(text: &str) -> Value {
+        let mut node = Node::read(text).unwrap();
+        node.restore_templates();
+        serde_json::from_str(&node.to_json()).unwrap()
+    }
+
+    #[test]
+    fn values_are_read_as_people_mean_them() {
+        for (text, meant) in [
+            (
+                "{a: no, b: 0612, c: 1_000, 17: on, 1.10: 2026-01-01}",
+                json!({"a": "no", "b": "0612", "c": 1000, "17": "on", "1.10": "2026-01-01"}),
+            ),
+            (
+                "key: {header.x-api-key|hash}\nplan: {client}\nb: {required}",
+                json!({"key": "{header.x-api-key|hash}", "plan": "{client}", "b": {"required": null}}),
+            ),
+            ("a: &base {x: 1}\nb: {<<: *base, y: 2}", json!({"a": {"x": 1}, "b": {"x": 1, "y": 2}})),
+            ("\u{feff}{\r\n\t\"a\":\t\"\\ud83d\\ude00\\/\"\r\n}", json!({"a": "😀/"})),
+        ] {
+            assert_eq!(value(text), meant, "{text}");
+        }
+    }
+
+    #[test]
+    fn a_path_leads_to_the_nearest_line() {
+        let node = Node::read("a:\n  b c:\n    - x: 1\n    - x: 2\n      y: 1.10\nab: 3").unwrap();
+        let lines =
+            [".a[\"b c\"][1].y", ".a[\"b c\"][1].missing", ".a.other", ".ab"].map(|path| node.nearest(path).line);
+        assert_eq!(lines, [5, 4, 1, 6]);
+        assert_eq!(node.nearest(".a.b c[1].y").content, Content::Scalar(Scalar::Float(1.1), "1.10".to_owned()));
+    }
+
+    #[test]
+    fn an_error_has_the_line_but_not_the_text() {
+        for text in ["a: 1\nb: 'whsec_1", "a: 1\na: whsec_1", "a: 1\nb: !!int whsec_1", "a: 1\nb: {a}:whsec_1"] {
+            let SyntaxError(error) = Node::read(text).unwrap_err();
+            assert!(error.contains("line 2") && !error.contains("whsec"), "{error}");
+        }
+    }
+
+    #[test]
+    fn what_is_written_is_read_back() {
+        let long = "word  ".repeat(50);
+        let texts = [
+            "",
+            " a ",
+            "no",
+            "null",
+            "~",
+            "0612",
+            "1e3",
+            "1_0",
+            "{account}",
+            "*",
+            "a: b",
+            "a #b",
+            "<<",
+            "- a",
+            "a\n",
+            "\n a\n\n",
+            " a\r\nb",
+            "a\n\tb \n",
+            "\u{1b}\u{85}\u{2028}\u{feff}",
+            &long,
+        ];
+        let members: serde_json::Map<_, _> =
+            texts.iter().map(|text| ((*text).to_owned(), json!([text, {"k": text}]))).collect();
+        let original = json!({"texts": members, "others": [null, true, -1, u64::MAX, 0.5, 1e300, [], {}, [[]]]});
+        assert_eq!(value(&Node::read(&original.to_string()).unwrap().to_yaml().unwrap()), original);
+    }
+}
