@@ -7,7 +7,7 @@ use std::{
     path::Path,
 };
 
-use onceward_yaml::{Node, SyntaxError};
+use onceward_yaml::Node;
 use serde_json::value::RawValue;
 
 use crate::failure::Failure;
@@ -130,7 +130,7 @@ pub fn document(path: &Path, prepare: impl FnOnce(&mut Node)) -> Result<Box<RawV
     };
     let mut node = match Node::read(&text) {
         Ok(node) if !node.members().is_empty() => node,
-        Err(SyntaxError(why)) if !text.trim_start().starts_with('{') => {
+        Err(why) if !text.trim_start().starts_with('{') => {
             return Err(Failure::new(format!("{} is not YAML: {why}", lines.name)));
         }
         _ => return Err(not_json),

@@ -36,25 +36,53 @@ pub enum Scalar {
     Float(f64),
 }
 
-/// The message has the line. It never quotes the text, which may contain a secret.
+/// It never quotes a value, which may be a secret.
 #[derive(Debug)]
-pub struct SyntaxError(pub String);
+pub struct SyntaxError {
+    pub line: Option<u64>,
+    pub message: String,
+}
+
+impl SyntaxError {
+    fn of(error: &serde_saphyr::Error, text: &str) -> SyntaxError {
+        let line = error.location().map(|location| location.line());
+        let written = line.and_then(|line| text.lines().nth(line.saturating_sub(1) as usize)).unwrap_or_default();
+        let said = error.to_string();
+        let said = said.rsplit_once(" at line ").map_or(said.as_str(), |(what, _)| what);
+        let message = match error {
+            serde_saphyr::Error::DuplicateMappingKey { key, .. } => {
+                format!("{} appears twice", key.as_deref().unwrap_or("a name"))
+            }
+            _ if written.contains(['{', '*']) => format!("{said}; a text with {{ or * in it may need quotes"),
+            _ => said.to_owned(),
+        };
+        SyntaxError { line, message }
+    }
+}
+
+impl fmt::Display for SyntaxError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.line.iter().try_for_each(|line| write!(f, "line {line}: "))?;
+        f.write_str(&self.message)
+    }
+}
 
 impl Node {
     /// Reads all documents of a text. Empty ones are left out.
     pub fn read_all(text: &str) -> Result<Vec<Node>, SyntaxError> {
         let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-        let options = crate::options_for(text, DEPTH_MAX).map_err(SyntaxError)?;
+        let options = crate::options_for(text, DEPTH_MAX).map_err(|message| SyntaxError { line: None, message })?;
         let documents = serde_saphyr::from_multiple_with_options::<Spanned<Read>>(text, options);
-        let documents = documents.map_err(|error| SyntaxError(error.to_string()))?;
+        let documents = documents.map_err(|error| SyntaxError::of(&error, text))?;
         Ok(documents.into_iter().map(|read| Node::of(read, text)).filter(|node| !node.is_null()).collect())
     }
 
     /// Reads a text that must have one document.
     pub fn read(text: &str) -> Result<Node, SyntaxError> {
-        let [node] = Node::read_all(text)?
-            .try_into()
-            .map_err(|all: Vec<Node>| SyntaxError(format!("the text must have one document, not {}", all.len())))?;
+        let [node] = Node::read_all(text)?.try_into().map_err(|all: Vec<Node>| SyntaxError {
+            line: None,
+            message: format!("the text must have one document, not {}", all.len()),
+        })?;
         Ok(node)
     }
 
@@ -294,7 +322,7 @@ mod tests {
     #[test]
     fn an_error_has_the_line_but_not_the_text() {
         for text in ["a: 1\nb: 'whsec_1", "a: 1\na: whsec_1", "a: 1\nb: !!int whsec_1", "a: 1\nb: {a}:whsec_1"] {
-            let SyntaxError(error) = Node::read(text).unwrap_err();
+            let error = Node::read(text).unwrap_err().to_string();
             assert!(error.contains("line 2") && !error.contains("whsec"), "{error}");
         }
     }

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use clap::Args;
-use onceward_yaml::{Content, Node, Scalar, SyntaxError};
+use onceward_yaml::{Content, Node, Scalar};
 
 use super::{references::escape, section::Section};
 use crate::{
@@ -44,8 +44,11 @@ pub async fn run(ExportArgs { sections, json: as_json, target }: ExportArgs) -> 
     let file = Node::map(file);
     print_exactly(&match as_json {
         true => json(&serde_json::to_string_pretty(&file).expect("names are strings")),
-        // The last line ends the document. Without it, a text that ends with empty lines would lose them.
-        false => file.to_yaml().map_err(Failure::new)? + "...",
+        false => match file.to_yaml().map_err(Failure::new)? {
+            // Printing trims the text. The dots end the document, so that its last value keeps its white space.
+            yaml if yaml.trim_end().len() + 1 < yaml.len() => yaml + "...",
+            yaml => yaml,
+        },
     })?;
     if let Some(variables) = joined(&export.variables, ", ") {
         note(&format!("Secrets are not exported. Set these variables before you apply the file: {variables}"));
@@ -82,8 +85,7 @@ impl Export {
     async fn get(&self, question: &Question) -> Result<Node, Failure> {
         let answer = self.client.insist(question).await?.succeeded()?;
         // YAML allows no control characters, which JSON does.
-        Node::read(&json(&answer.text))
-            .map_err(|SyntaxError(why)| Failure::new(format!("cannot read the answer: {why}")))
+        Node::read(&json(&answer.text)).map_err(|why| Failure::new(format!("cannot read the answer: {why}")))
     }
 
     async fn list(&self, section: Section) -> Result<Vec<Node>, Failure> {

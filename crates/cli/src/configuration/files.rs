@@ -14,7 +14,6 @@ use crate::{failure::Failure, input::Lines};
 const EXTENSIONS: [&str; 3] = [".yaml", ".yml", ".json"];
 /// An editor's copy of the schema may lie among the files.
 const SCHEMA_ENDING: &str = ".schema.json";
-const QUOTES: &str = "If a value has { or [ in it, like {client}:{route} or ${NAME} in a list, put it in quotes.";
 
 #[derive(Default)]
 pub struct Configuration {
@@ -57,8 +56,9 @@ impl Configuration {
     fn add_file(&mut self, path: &Path, errors: &mut Vec<String>) -> Result<(), Failure> {
         let mut lines = Lines::open(path)?;
         let (text, file) = (lines.whole()?, lines.name);
-        let documents =
-            Node::read_all(&text).map_err(|SyntaxError(why)| Failure::new(why).at(&file).with_advice(QUOTES))?;
+        let documents = Node::read_all(&text).map_err(|SyntaxError { line, message }| {
+            Failure::new(message).at(line.map_or(file.clone(), |line| format!("{file}:{line}")))
+        })?;
         let mut refuse = |line: u64, what: String| errors.push(format!("{file}:{line}: {what}"));
         for document in documents {
             let Content::Map(members) = document.content else {

@@ -65,3 +65,12 @@ async fn the_client_for_rust_installs_from_its_package_and_from_a_git_url() {
     }
     fs::remove_dir_all(cache.join("home/git")).unwrap();
 }
+
+#[test]
+fn the_clients_have_the_version_of_the_server() {
+    let read = |file: &str| fs::read_to_string(format!("{}/clients/{file}", crate::docs::ROOT)).unwrap();
+    let python: toml::Table = read("python/pyproject.toml").parse().unwrap();
+    let javascript: serde_json::Value = serde_json::from_str(&read("js/package.json")).unwrap();
+    let versions = [python["project"]["version"].as_str(), javascript["version"].as_str()];
+    assert_eq!(versions, [Some(env!("CARGO_PKG_VERSION")); 2]);
+}

@@ -9,7 +9,8 @@ const MISTAKES: &[(&str, &str, &str)] = &[
     ("17: deny", "17: block", "onceward.yaml:11: policies.api.overrides[\"17\"] "),
     ("timeout_ms: 2000", "timeout_ms: 2s", "onceward.yaml:3: policies.monthly.timeout_ms must be"),
     ("  slots:", "  All Slots:", "onceward.yaml:20: policies.All Slots: the name "),
-    ("  slots:", "  api:", "onceward.yaml: "),
+    ("  slots:", "  api:", "onceward.yaml:20: api appears twice"),
+    ("{account}", "{account}:{route}", "onceward.yaml:34: "),
     ("gates:", "gate:", "onceward.yaml:22: gate is unknown"),
     (
         "policy: monthly",

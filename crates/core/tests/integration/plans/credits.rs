@@ -16,6 +16,10 @@ fn parts(shard: &mut Shard) -> [u64; 4] {
     [credits, prepaid, overage, usage.debt]
 }
 
+fn row_bytes(shard: &Shard) -> usize {
+    shard.rows.state[&onceward_core::codec::keys::quota("api", "k")].len()
+}
+
 fn added(credits: u64, is_new: bool) -> CreditsReply {
     CreditsReply::Added { credits, is_new }
 }
@@ -227,6 +231,8 @@ fn credits_outlast_a_reset_a_denial_and_another_algorithm() {
     let denied = shard.peek(0);
     assert!(denied.is_denied_by_policy() && !shard.check(1).allowed);
     assert_eq!(usage(denied).beyond, Some(Beyond { credits: 5, ..Beyond::default() }));
+    shard.check_under("pro", 1);
+    assert_eq!(usage(shard.peek(0)).beyond, Some(Beyond { credits: 5, ..Beyond::default() }));
 }
 
 #[test]
@@ -237,9 +243,54 @@ fn a_key_that_changes_its_source_all_the_time_keeps_its_sums_and_a_small_row() {
         shard.add_credits(&round.to_string(), 2, None);
         shard.check(5);
         shard.check_under("pro", 1);
-        sizes.push(shard.rows.state[&onceward_core::codec::keys::quota("api", "k")].len());
+        sizes.push(row_bytes(&shard));
     }
     let (count, rounds) = (shard.history().remove(0).count, 4 * SOURCES_MAX as u64);
     assert_eq!([count.charged, count.prepaid, count.overage], [6 * rounds, 2 * rounds, 3 * rounds]);
     assert!(sizes.last().unwrap() - sizes[SOURCES_MAX] < 10, "{sizes:?}");
+}
+
+#[test]
+fn a_row_keeps_nothing_of_calls_that_are_over() {
+    let mut shard = Shard::dated(quota("0/month+unlimited", &[]));
+    shard.add_credits("a", 5, None);
+    let mut estimate = |id: &str, cost| {
+        shard.reserve(id, 9, SECOND);
+        shard.settle_at(id, cost);
+        row_bytes(&shard)
+    };
+    let (of_credits, with_overage) = (estimate("1", 5), estimate("2", 1));
+    assert!(with_overage > of_credits, "an estimate that has come back takes no room");
+    assert_eq!(estimate("3", 0), with_overage);
+    let unsettled = |number: u64| {
+        shard.reserve(&format!("lost-{number}"), 1, SECOND);
+        shard.now += 2 * HOUR_US;
+        row_bytes(&shard)
+    };
+    let sizes: Vec<_> = (0..20).map(unsettled).collect();
+    assert_eq!(sizes[2], sizes[19], "{sizes:?}");
+    shard.idle(10 * DAY_US);
+    assert_eq!(shard.rows_of(Kind::Quota), 0);
+}
+
+#[test]
+fn a_row_that_has_only_overage_is_kept_and_a_plain_quota_tells_of_none() {
+    let mut shard = Shard::dated(quota("0/month+5", &[("pro", "9/month")]));
+    shard.check(3);
+    shard.idle(2 * DAY_US);
+    assert_eq!(shard.peek(0).remaining, 2);
+    shard.reserve("1", 1, SECOND);
+    shard.settle_at("1", 30);
+    assert_eq!(shard.check(1).retry_after_us, None, "no period pays this debt");
+    assert_eq!(usage(Shard::dated(quota("9/month", &[])).check(1)).beyond, None);
+}
+
+#[test]
+fn a_debt_that_credits_have_paid_is_gone_under_every_plan() {
+    let mut shard = Shard::dated(quota("10/day", &[("pro", "100/day"), ("tiny", "1/day")]));
+    shard.reserve("1", 10, SECOND);
+    shard.settle_at("1", 25);
+    shard.add_credits("a", 10, None);
+    let [pro, tiny] = ["pro", "tiny"].map(|plan| result_of(shard.peek_item(item(0, Some(plan), None))));
+    assert_eq!((pro.remaining, usage(tiny).debt), (85, 5));
 }

@@ -339,3 +339,36 @@ fn one_refilled_token_stands_for_those_of_only_one_late_settlement() {
     shard.now += 6 * SECOND + SECOND / 2;
     assert_eq!(["a", "b"].map(|id| shard.settle_at(id, 0).remaining), [31, 41]);
 }
+
+#[test]
+fn late_settlements_share_a_refill_only_if_their_leases_had_lapsed_together() {
+    let returned = |shard: &mut Shard, id: &str| {
+        let before = shard.peek(0).remaining;
+        shard.settle_at(id, 0).remaining - before
+    };
+    // A lease of a power of two ends exactly after that time, if it begins at a multiple of it.
+    const LEASE_US: u64 = 1 << 23;
+    let mut shard = Shard::dated(bucket("60/min", &[]));
+    shard.now = shard.now.next_multiple_of(LEASE_US);
+    shard.check(30);
+    for (id, cost, lease_us) in [("early", 1, LEASE_US / 8), ("a", 10, LEASE_US), ("b", 10, LEASE_US)] {
+        shard.reserve(id, cost, lease_us);
+    }
+    shard.now += LEASE_US;
+    assert_eq!(returned(&mut shard, "early"), 0);
+    shard.now += 3 * SECOND;
+    assert_eq!(returned(&mut shard, "a"), 7);
+    // No token refills for this one, so it changes nothing for the others.
+    shard.reserve("brief", 1, SECOND / 10);
+    shard.now += SECOND / 5;
+    assert_eq!(["brief", "b"].map(|id| returned(&mut shard, id)), [1, 10]);
+}
+
+#[test]
+fn the_row_of_slots_outlasts_the_lease_that_has_made_it() {
+    let mut shard = Shard::dated(slots("2", &[]));
+    shard.reserve("short", 1, SECOND);
+    shard.reserve("long", 1, DAY_US);
+    shard.idle(3 * HOUR_US);
+    assert_eq!(shard.peek(0).remaining, 1);
+}

@@ -212,3 +212,111 @@ fn the_count_of_format_3_is_the_first_charge_of_its_period() {
     shard.idle(2 * HOUR_US);
     assert_eq!(shard.closed().iter().map(|it| &it["charged"]).collect::<Vec<_>>(), [3, 91]);
 }
+
+#[test]
+fn pages_of_any_length_have_each_period_once() {
+    let mut shard = Shard::dated(keeping(9, "100/day", &[]));
+    for cost in 1..=5 {
+        shard.idle(DAY_US);
+        shard.check(cost);
+    }
+    for limit in 1..=3 {
+        let page = |after| shard.periods_page(WhichPeriods::OfKey("k".into()), after, limit);
+        let pages = std::iter::successors(Some(page(None)), |before| Some(page(Some(before.next.clone()?))));
+        let costs: Vec<_> = pages.take(9).flat_map(|page| page.periods).map(|it| it.count.charged).collect();
+        assert_eq!(costs, [5, 4, 3, 2, 1]);
+    }
+    shard.idle(DAY_US);
+    assert_eq!(shard.history().len(), 5);
+}
+
+#[test]
+fn a_period_is_kept_until_the_longest_further_ones_would_have_ended() {
+    let mut shard = Shard::dated(keeping(1, "100/day", &[]));
+    let kept_until = shard.now + 2 * DAY_US + 2 * HOUR_US;
+    shard.check(5);
+    shard.idle(kept_until - shard.now - 1_000);
+    assert_eq!(shard.history().len(), 1);
+    shard.now = kept_until + 999;
+    assert_eq!(shard.history().len(), 0);
+    shard.expire();
+    assert_eq!(shard.rows_of(Kind::Period), 0);
+}
+
+#[test]
+fn a_settlement_counts_in_its_own_period_while_an_earlier_one_is_open() {
+    let mut shard = before_midnight(SECOND);
+    shard.reserve("1", 10, HOUR_US);
+    shard.idle(2 * SECOND);
+    shard.reserve("2", 20, HOUR_US);
+    shard.settle_at("2", 5);
+    assert_eq!(charged(&shard), [(10, false), (5, false)]);
+}
+
+#[test]
+fn an_open_period_is_filed_once_and_not_looked_at_before_it_can_be_final() {
+    let mut shard = before_midnight(SECOND);
+    shard.reserve("r", 10, HOUR_US);
+    shard.idle(2 * SECOND);
+    shard.now += 10 * SECOND;
+    assert_eq!(shard.expire(), 0);
+    shard.settle_at("r", 4);
+    assert_eq!(shard.rows_of(Kind::DuePeriod), 1);
+
+    // It can be refunded for another half millisecond.
+    let mut shard = before_midnight(ADMITTED_ID_US - 500);
+    shard.check_with_id(10, "r");
+    shard.now += ADMITTED_ID_US - 500;
+    assert!(shard.expire() > 0);
+    shard.now += 1;
+    assert_eq!(shard.expire(), 0);
+}
+
+#[test]
+fn the_end_of_a_hold_of_format_3_makes_no_period_final() {
+    let mut shard = before_midnight(SECOND);
+    shard.apply(holding(1, 1, item(10, None, None)));
+    let (id, items) = (HoldId(2), vec![item(5, None, None)]);
+    shard.apply(LapsingHold { id, attempt: 1, items, request_id: None, lease_us: SECOND }.into());
+    shard.apply(EndLapsingHold { id, attempt: 1, spent: false }.into());
+    shard.idle(DAY_US);
+    assert_eq!(charged(&shard), [(10, false)]);
+}
+
+/// Returns a shard whose date is this far from the beginning of February, and whose key was charged in January.
+fn near_february(ms: i64) -> Shard {
+    let mut shard = Shard::dated(keeping(9, "100/month", &[]));
+    shard.check(5);
+    shard.now += (7 * DAY_US).checked_add_signed(ms * 1_000).unwrap();
+    shard
+}
+
+fn move_to(shard: &mut Shard, rate: &str, offset_h: i32) {
+    shard.apply(setting_date(DATE_MS + (shard.now - 600 * SECOND) / 1_000, zone("Other", offset_h * 3_600)));
+    let draft = PolicyDraft { time_zone: Some("Other".into()), keep_periods: Some(9), ..draft("calendar", rate, &[]) };
+    shard.policy("api", draft.check().unwrap());
+}
+
+#[test]
+fn a_move_of_the_zone_leaves_each_charge_within_the_bounds_of_its_period() {
+    const HOUR_MS: u64 = 3_600_000;
+    let february_ms = DATE_MS + 7 * DAY_MS;
+    let end_ms = |shard: &Shard| shard.history()[0].count.end_ms;
+
+    let mut shard = near_february(-86_400_000);
+    move_to(&mut shard, "100/month", 2);
+    shard.now += 2 * DAY_US;
+    move_to(&mut shard, "200/month", 2);
+    assert_eq!(end_ms(&shard), february_ms - 2 * HOUR_MS);
+
+    // February has begun there, so the edit ends January.
+    let mut shard = near_february(-3_599_700);
+    move_to(&mut shard, "100/month", 2);
+    assert_eq!(end_ms(&shard), february_ms - HOUR_MS + 1_000);
+
+    // February has yet to begin there, but January is over.
+    let mut shard = near_february(3_600_300);
+    move_to(&mut shard, "100/month", -5);
+    shard.check(1);
+    assert_eq!(shard.history()[1].count.start_ms, february_ms + HOUR_MS);
+}

@@ -10,7 +10,7 @@ use onceward_http::{
     call::{JsonBody, TextBody},
     problem::{Code, Problem},
 };
-use onceward_yaml::{Node, SyntaxError};
+use onceward_yaml::Node;
 use tokio::{sync::Semaphore, task::spawn_blocking};
 
 /// RFC 9512 names the first, and lists the others as older names.
@@ -39,7 +39,7 @@ impl<S: Send + Sync> FromRequest<S> for JsonOrYaml {
 }
 
 fn to_json(yaml: &str) -> Result<Bytes, Problem> {
-    let invalid = |SyntaxError(why)| Problem::invalid(format!("the body is not valid YAML: {why}"));
+    let invalid = |why| Problem::invalid(format!("the body is not valid YAML: {why}"));
     let mut gate = Node::read(yaml).map_err(invalid)?;
     gate.restore_templates();
     match gate.to_json() {
