@@ -264,7 +264,9 @@ fn an_open_period_is_filed_once_and_not_looked_at_before_it_can_be_final() {
     assert_eq!(shard.rows_of(Kind::DuePeriod), 1);
 
     // It can be refunded for another half millisecond.
-    let mut shard = before_midnight(ADMITTED_ID_US - 500);
+    let mut shard = before_midnight(ADMITTED_ID_US);
+    shard.check(1);
+    shard.now += 500;
     shard.check_with_id(10, "r");
     shard.now += ADMITTED_ID_US - 500;
     assert!(shard.expire() > 0);
