@@ -5,7 +5,11 @@ use std::{env, path::PathBuf};
 use clap::Args;
 use hyper::Uri;
 
-use crate::{client::Client, failure::Failure, running};
+use crate::{
+    client::{Client, Question},
+    failure::Failure,
+    running,
+};
 
 /// Where `scripts/cluster`, and normally `onceward dev`, run their nodes.
 const LOCAL: [&str; 3] = ["http://127.0.0.1:4001", "http://127.0.0.1:4002", "http://127.0.0.1:4003"];
@@ -32,6 +36,13 @@ impl Target {
         let token = self.token.or_else(|| env::var("ONCEWARD_TOKEN").ok());
         let nodes = if self.url.is_empty() { nodes_by_default()? } else { self.url };
         Client::new(nodes, token, self.ca)
+    }
+
+    /// Fails at once if no node answers. Calls that are retried would find that out only after their last try.
+    pub async fn reached(self) -> Result<Client, Failure> {
+        let client = self.client()?;
+        client.ask(&Question::get(&["livez"])).await?;
+        Ok(client)
     }
 }
 

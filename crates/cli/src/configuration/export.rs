@@ -36,7 +36,7 @@ struct Export {
 }
 
 pub async fn run(ExportArgs { sections, json: as_json, target }: ExportArgs) -> Result<ExitCode, Failure> {
-    let (mut export, mut file) = (Export { client: target.client()?, variables: Vec::new() }, Vec::new());
+    let (mut export, mut file) = (Export { client: target.reached().await?, variables: Vec::new() }, Vec::new());
     for section in Section::ALL.into_iter().filter(|section| sections.is_empty() || sections.contains(section)) {
         let entries = export.section(section).await.map_err(|failure| failure.at(section.name()))?;
         file.push((section.name().to_owned(), Node::map(entries)));
@@ -122,7 +122,9 @@ impl Export {
         gate.retain(|field, _| field != "upstream" || !has_several);
         tidy(gate, &["name", "revision", "warnings"], &["cors_origins"]);
         for route in gate.get_mut("routes").map(Node::children_mut).unwrap_or_default() {
-            tidy(route, &[], &["methods", "exempt", "limits"]);
+            // A route with either of these has other methods by default.
+            let has_own_default = route.get("idempotency").or(route.get("receive")).is_some();
+            tidy(route, &[], if has_own_default { &["exempt", "limits"] } else { &["exempt", "limits", "methods"] });
             route.get_mut("idempotency").into_iter().for_each(|keys| tidy(keys, &[], &["required", "events"]));
             let Some(receive) = route.get_mut("receive") else { continue };
             let inbox = receive.get("inbox").and_then(Node::as_text).unwrap_or_default().to_owned();

@@ -49,7 +49,7 @@ pub struct FileArgs {
 
 pub async fn diff(FileArgs { files, prune, target }: FileArgs) -> Result<ExitCode, Failure> {
     let configuration = Configuration::read(&files)?;
-    let comparison = Comparison::ask(&target.client()?, &configuration, prune).await?;
+    let comparison = Comparison::ask(&target.reached().await?, &configuration, prune).await?;
     comparison.print(&configuration)?;
     if comparison.changes.is_empty() {
         print(NO_DIFFERENCE)?;
@@ -60,7 +60,7 @@ pub async fn diff(FileArgs { files, prune, target }: FileArgs) -> Result<ExitCod
 
 pub async fn run_apply(FileArgs { files, prune, target }: FileArgs) -> Result<ExitCode, Failure> {
     let configuration = Configuration::read(&files)?;
-    apply(&target.client()?, &configuration, prune).await
+    apply(&target.reached().await?, &configuration, prune).await
 }
 
 pub async fn apply(client: &Client, configuration: &Configuration, prune: bool) -> Result<ExitCode, Failure> {

@@ -187,6 +187,10 @@ async fn a_host_moves_between_gates_and_a_gate_is_yaml_everywhere() {
     let answer = put(&yaml.replace("{client}", "{route}")).await;
     assert_eq!(answer.json()["routes"][0]["limits"][0]["key"], "{route}", "{answer:?}");
     assert!(put("routes: [").await.expect_status(400).body.contains("line 1"));
+    for depth in [130, 100_000] {
+        put(&format!("routes: {}{}", "[".repeat(depth), "]".repeat(depth))).await.expect_status(400);
+        put(&format!("routes:\n{}a", "- ".repeat(depth))).await.expect_status(400);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
