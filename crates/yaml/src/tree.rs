@@ -53,6 +53,7 @@ impl SyntaxError {
             serde_saphyr::Error::DuplicateMappingKey { key, .. } => {
                 format!("{} appears twice", key.as_deref().unwrap_or("a name"))
             }
+            serde_saphyr::Error::Budget { .. } => "the document is too large, or nested too deeply".to_owned(),
             _ if written.contains(['{', '*']) => format!("{said}; a text with {{ or * in it may need quotes"),
             _ => said.to_owned(),
         };
@@ -70,8 +71,12 @@ impl fmt::Display for SyntaxError {
 impl Node {
     /// Reads all documents of a text. Empty ones are left out.
     pub fn read_all(text: &str) -> Result<Vec<Node>, SyntaxError> {
+        Node::read_within(text, DEPTH_MAX)
+    }
+
+    fn read_within(text: &str, depth_max: usize) -> Result<Vec<Node>, SyntaxError> {
         let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-        let options = crate::options_for(text, DEPTH_MAX).map_err(|message| SyntaxError { line: None, message })?;
+        let options = crate::options_for(text, depth_max).map_err(|message| SyntaxError { line: None, message })?;
         let documents = serde_saphyr::from_multiple_with_options::<Spanned<Read>>(text, options);
         let documents = documents.map_err(|error| SyntaxError::of(&error, text))?;
         Ok(documents.into_iter().map(|read| Node::of(read, text)).filter(|node| !node.is_null()).collect())
@@ -79,7 +84,12 @@ impl Node {
 
     /// Reads a text that must have one document.
     pub fn read(text: &str) -> Result<Node, SyntaxError> {
-        let [node] = Node::read_all(text)?.try_into().map_err(|all: Vec<Node>| SyntaxError {
+        Node::read_nested(text, DEPTH_MAX)
+    }
+
+    /// Works like [`Node::read`] with a lower depth. Each level takes much stack, and only the main thread has enough for all.
+    pub fn read_nested(text: &str, depth_max: usize) -> Result<Node, SyntaxError> {
+        let [node] = Node::read_within(text, depth_max)?.try_into().map_err(|all: Vec<Node>| SyntaxError {
             line: None,
             message: format!("the text must have one document, not {}", all.len()),
         })?;

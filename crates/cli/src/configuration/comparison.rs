@@ -125,7 +125,10 @@ impl Change {
         for change in self.fields.iter().take(FIELDS_SHOWN_MAX) {
             let is_secret = written.is_some_and(|entry| has_reference(entry.nearest(&format!(".{}", change.field))));
             let shown = |value: &Option<Value>| match value {
-                Some(value) => format!("{:.VALUE_CHARS_MAX$}", configuration.secrets.hide(&value.to_string())),
+                Some(value) => format!(
+                    "{:.VALUE_CHARS_MAX$}",
+                    configuration.secrets.hide(&format!("{:.*}", 2 * VALUE_CHARS_MAX, value.to_string()))
+                ),
                 None => "nothing".to_owned(),
             };
             lines.push(line(&match is_secret || change.before == change.after {
@@ -153,10 +156,7 @@ impl Finding {
         });
         let Some((title, path, entry)) = found else { return line(&format!("{} {}", self.field, self.message)) };
         let node = entry.written.nearest(path);
-        // The node quotes a wrong value behind these words, but only its beginning, which would not be recognised.
-        let unquoted = self.message.split_once(", not ").filter(|_| has_reference(node));
-        let message = unquoted.map_or(self.message.as_str(), |(allowed, _)| allowed);
-        let (number, message) = line_in_domain(entry, message).unwrap_or((node.line, message));
+        let (number, message) = line_in_domain(entry, &self.message).unwrap_or((node.line, &self.message));
         let (separator, message) =
             (if path.is_empty() { ": " } else { separator }, configuration.secrets.hide(message));
         line(&format!("{}:{number}: {title}{path}{separator}{message}", entry.file))

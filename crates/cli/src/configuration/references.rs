@@ -12,6 +12,8 @@ const ESCAPED: &str = "$${";
 const ALLOWED: &str = "a reference is ${NAME} or ${file:PATH}; write $${ for the two characters themselves";
 /// A shorter value is no secret, and occurs in any text by chance.
 const HIDDEN_BYTES_MIN: usize = 4;
+/// A node quotes at least this much of a value that it cuts short.
+const BEGINNING_BYTES_MIN: usize = 24;
 
 /// The references that were resolved, by their values.
 #[derive(Default)]
@@ -56,11 +58,22 @@ impl Secrets {
         Ok(text + rest)
     }
 
-    /// Puts the references back in the place of their values.
+    /// Puts the references back in the place of their values. A node's message may quote a value with escapes, or
+    /// only its beginning.
     pub fn hide(&self, text: &str) -> String {
         let mut secrets: Vec<_> = self.0.iter().filter(|(value, _)| value.len() >= HIDDEN_BYTES_MIN).collect();
         secrets.sort_by_key(|(value, _)| std::cmp::Reverse(value.len()));
-        secrets.into_iter().fold(text.to_owned(), |text, (value, reference)| text.replace(value, reference))
+        let forms = secrets.into_iter().flat_map(|(value, reference)| {
+            let quoted = format!("{value:?}");
+            [(value.clone(), reference), (quoted[1..quoted.len() - 1].to_owned(), reference)]
+        });
+        forms.fold(text.to_owned(), |text, (value, reference)| {
+            let lengths = (BEGINNING_BYTES_MIN.min(value.len())..=value.len().min(text.len())).rev();
+            match lengths.filter_map(|length| value.get(..length)).find(|beginning| text.contains(beginning)) {
+                Some(beginning) => text.replace(beginning, reference),
+                None => text,
+            }
+        })
     }
 }
 

@@ -5,6 +5,8 @@ use super::*;
 /// The text that is replaced in the file, its replacement, and the beginning of the error.
 const MISTAKES: &[(&str, &str, &str)] = &[
     ("10/min", "often", "onceward.yaml:7: policies.api.rate "),
+    ("10/min", "${STRIPE_SECRET}", "onceward.yaml:7: policies.api.rate \"${STRIPE_SECRET}"),
+    ("Europe/Berlin", "${LONG}", "onceward.yaml:17: policies.monthly.time_zone "),
     ("burst: 2", "brust: 2", "onceward.yaml:8: policies.api.brust is unknown"),
     ("17: deny", "17: block", "onceward.yaml:11: policies.api.overrides[\"17\"] "),
     ("timeout_ms: 2000", "timeout_ms: 2s", "onceward.yaml:3: policies.monthly.timeout_ms must be"),
@@ -48,7 +50,8 @@ fn expect_refusal(shell: &Shell, line: &str, errors: &[&str]) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_mistake_anywhere_changes_nothing_and_is_told_with_its_line() {
     let cluster = start().await;
-    let (shell, empty) = (Shell::new(&cluster), stored(&cluster).await);
+    let (mut shell, empty) = (Shell::new(&cluster), stored(&cluster).await);
+    shell.set("LONG", &"4711\"".repeat(100));
     for (right, wrong, error) in MISTAKES {
         assert_eq!(SHOP.matches(right).count(), 1, "{right}");
         shell.write("onceward.yaml", &SHOP.replace(right, wrong));
@@ -61,6 +64,11 @@ async fn a_mistake_anywhere_changes_nothing_and_is_told_with_its_line() {
     let errors =
         ["all/a.yaml:2: policies.one.rate", "all/a.yaml:5: policies.two", "all/below/b.JSON:2: policies.three.rate"];
     expect_refusal(&shell, "apply -f all", &errors);
+    for (depth, error) in [(130, "deep.yaml:2: policies.a"), (200, "deep.yaml:2: the document is too large, or nested")]
+    {
+        shell.write("deep.yaml", &format!("policies:\n  a: {}{}", "[".repeat(depth), "]".repeat(depth)));
+        expect_refusal(&shell, "apply -f deep.yaml", &[error]);
+    }
     shell.write("more.yaml", "policies: {one: {rate: 1/s}}");
     expect_refusal(&shell, "apply -f all -f more.yaml", &["more.yaml:1: policies.one is also at all/a.yaml:2"]);
     assert_eq!(stored(&cluster).await, empty);

@@ -269,6 +269,8 @@ fn a_row_keeps_nothing_of_calls_that_are_over() {
     };
     let sizes: Vec<_> = (0..20).map(unsettled).collect();
     assert_eq!(sizes[2], sizes[19], "{sizes:?}");
+    shard.reserve("4", 9, SECOND);
+    shard.settle_at("4", 0);
     shard.idle(10 * DAY_US);
     assert_eq!(shard.rows_of(Kind::Quota), 0);
 }

@@ -272,6 +272,8 @@ fn an_open_period_is_filed_once_and_not_looked_at_before_it_can_be_final() {
     assert!(shard.expire() > 0);
     shard.now += 1;
     assert_eq!(shard.expire(), 0);
+    shard.idle(2 * SECOND);
+    assert_eq!(charged(&shard), [(11, true)]);
 }
 
 #[test]

@@ -16,6 +16,9 @@ use tokio::{sync::Semaphore, task::spawn_blocking};
 /// RFC 9512 names the first, and lists the others as older names.
 const MEDIA_TYPES: [&str; 4] = ["application/yaml", "application/x-yaml", "text/yaml", "text/x-yaml"];
 
+/// The deepest values of a gate are at the eighth level.
+const DEPTH_MAX: usize = 16;
+
 /// A tree takes many times the memory of its text, so a node builds one at a time.
 static READING: Semaphore = Semaphore::const_new(1);
 
@@ -40,7 +43,7 @@ impl<S: Send + Sync> FromRequest<S> for JsonOrYaml {
 
 fn to_json(yaml: &str) -> Result<Bytes, Problem> {
     let invalid = |why| Problem::invalid(format!("the body is not valid YAML: {why}"));
-    let mut gate = Node::read(yaml).map_err(invalid)?;
+    let mut gate = Node::read_nested(yaml, DEPTH_MAX).map_err(invalid)?;
     gate.restore_templates();
     match gate.to_json() {
         json if json.len() <= POLICY_BODY_BYTES_MAX => Ok(json.into()),
