@@ -12,7 +12,7 @@ use tokio::{io::AsyncWriteExt, net::TcpStream, time::sleep};
 use crate::{PATIENCE, command, until};
 
 /// These operations are no GET, and yet they are not audited.
-const DATA_TRAFFIC: [&str; 13] = [
+const DATA_TRAFFIC: [&str; 14] = [
     "/v1/limits/check",
     "/v1/limits/batch",
     "/v1/limits/refund",
@@ -23,6 +23,7 @@ const DATA_TRAFFIC: [&str; 13] = [
     "/v1/idempotency/abandon",
     "/v1/idempotency/extend",
     "/v1/gates/{gate}/explain",
+    "/v1/configuration/diff",
     "/api/v1/app/{app_id}/msg",
     "/api/v1/app/{app_id}/endpoint/{endpoint_id}/send-example",
     "/api/v1/app/{app_id}/poller/{endpoint_id}/consumer/{consumer_id}/commit",
