@@ -146,6 +146,7 @@ require_conda() {
 }
 
 # require_helm: Helm, for the tests of cluster/chart.
+require_mdbook() { require_conda mdbook mdbook || skip "mdBook can't be installed; the manual is not built"; }
 require_helm() { require_conda helm kubernetes-helm || skip "Helm can't be installed; the chart is not tested"; }
 
 # require_proxies: the proxies of docs/edge, after require_sdk. Only their pages need them, so one that can't be installed is left out.

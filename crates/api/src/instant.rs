@@ -3,8 +3,8 @@
 
 use std::fmt;
 
+use onceward_core::time::utc;
 use serde::{Serialize, Serializer};
-use time::OffsetDateTime;
 
 /// The last millisecond that RFC 3339, with its four digits of a year, can write.
 const WALL_MS_MAX: u64 = 253_402_300_799_999;
@@ -21,11 +21,7 @@ impl Instant {
 
 impl fmt::Display for Instant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (seconds, ms) = ((self.0 / 1_000) as i64, self.0 % 1_000);
-        let at = OffsetDateTime::from_unix_timestamp(seconds).expect("it lies before the year 10000");
-        let (year, month, day) = at.to_calendar_date();
-        let (hour, minute, second) = at.to_hms();
-        write!(f, "{year:04}-{:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{ms:03}Z", u8::from(month))
+        write!(f, "{:.3}Z", utc(self.0).expect("it lies before the year 10000"))
     }
 }
 

@@ -1,8 +1,10 @@
 //! The names of a backup and of its files. An id like `20270131T020000Z-1f0c9a7e-5b2d41` has the time at which the backup
 //! began, the start of its cluster's id, and a random part.
 
-use onceward_core::cluster::ShardId;
-use time::OffsetDateTime;
+use onceward_core::{
+    cluster::ShardId,
+    time::{UNIX_EPOCH_UTC, utc},
+};
 
 pub(crate) const MANIFEST: &str = "manifest.json";
 const CLUSTER_DIGITS: usize = 8;
@@ -35,6 +37,5 @@ pub(crate) fn compact_time(wall_ms: u64) -> String {
 
 /// Writes a time as RFC 3339, in whole seconds.
 pub(crate) fn time(wall_ms: u64) -> String {
-    let at = OffsetDateTime::from_unix_timestamp((wall_ms / 1_000) as i64).unwrap_or(OffsetDateTime::UNIX_EPOCH);
-    format!("{}T{:02}:{:02}:{:02}Z", at.date(), at.hour(), at.minute(), at.second())
+    format!("{:.0}Z", utc(wall_ms).unwrap_or(UNIX_EPOCH_UTC))
 }

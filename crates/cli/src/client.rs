@@ -1,26 +1,34 @@
-//! An HTTP client for one question at a time. It knows several nodes, and asks the first one that answers.
+//! Sends the command line's requests to the first node that answers.
+//!
+//! This uses hyper's client and not `onceward-client`. That one retries every call, but a command must not repeat a
+//! change whose outcome is unknown. It also can't name the key `..` in a path, or stream an export.
 
-use std::{fmt::Display, fs, path::PathBuf, sync::Arc, time::Duration};
+use std::{error::Error, fmt::Display, fs, iter::successors, path::PathBuf, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
-use hyper::{Method, Request, Response, Uri, body::Incoming, client::conn::http1, header};
-use hyper_util::rt::TokioIo;
+use hyper::{Method, Request, Response, Uri, body::Incoming, header};
+use hyper_rustls::{HttpsConnectorBuilder, MaybeHttpsStream};
+use hyper_util::{
+    client::legacy,
+    rt::{TokioExecutor, TokioIo},
+};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 use tokio::{
-    io::{AsyncRead, AsyncWrite},
     net::TcpStream,
     time::{Instant, sleep, timeout},
 };
-use tokio_rustls::{
-    TlsConnector,
-    rustls::{
-        ClientConfig, RootCertStore,
-        crypto::ring,
-        pki_types::{CertificateDer, ServerName, pem::PemObject},
-    },
+use tokio_rustls::rustls::{
+    ClientConfig, RootCertStore,
+    crypto::ring,
+    pki_types::{CertificateDer, pem::PemObject},
+};
+use tower::{
+    BoxError,
+    timeout::{Timeout, error::Elapsed},
+    util::BoxCloneSyncService,
 };
 
 use crate::failure::Failure;
@@ -33,10 +41,12 @@ const ANSWER_MAX: Duration = Duration::from_secs(4);
 const INSIST_MAX: Duration = Duration::from_secs(30);
 const INSIST_PAUSE: Duration = Duration::from_millis(250);
 
+type Connector = BoxCloneSyncService<Uri, MaybeHttpsStream<TokioIo<TcpStream>>, BoxError>;
+
 pub struct Client {
     nodes: Vec<Uri>,
     token: Option<String>,
-    tls: TlsConnector,
+    http: legacy::Client<Connector, Full<Bytes>>,
 }
 
 /// A question to the API.
@@ -59,7 +69,7 @@ pub struct Answer {
 pub struct Download {
     response: Response<Incoming>,
     /// The node may be silent for this long.
-    patience: Duration,
+    silence_max: Duration,
 }
 
 /// Why there is no answer.
@@ -149,9 +159,9 @@ impl Download {
 
     /// Returns the next part of the body, or `None` at its end.
     pub async fn part(&mut self) -> Result<Option<Bytes>, String> {
-        let patience = self.patience;
-        let frame = timeout(patience, self.response.body_mut().frame()).await;
-        let frame = frame.map_err(|_| format!("the node was silent for {patience:?}"))?;
+        let silence_max = self.silence_max;
+        let frame = timeout(silence_max, self.response.body_mut().frame()).await;
+        let frame = frame.map_err(|_| format!("the node was silent for {silence_max:?}"))?;
         Ok(frame.transpose().map_err(|error| error.to_string())?.and_then(|frame| frame.into_data().ok()))
     }
 
@@ -166,7 +176,13 @@ impl Download {
 
 impl Client {
     pub fn new(nodes: Vec<Uri>, token: Option<String>, ca: Option<PathBuf>) -> Result<Client, Failure> {
-        Ok(Client { nodes, token, tls: connector(ca)? })
+        let connector =
+            HttpsConnectorBuilder::new().with_tls_config(tls_config(ca)?).https_or_http().enable_http1().build();
+        // Each request gets a new connection. If an old one broke, nobody could tell whether the request was sent.
+        let http = legacy::Client::builder(TokioExecutor::new())
+            .pool_max_idle_per_host(0)
+            .build(Connector::new(Timeout::new(connector, CONNECT_MAX)));
+        Ok(Client { nodes, token, http })
     }
 
     /// Asks the first node that answers. A question that may have been processed is repeated only if it changes
@@ -217,46 +233,22 @@ impl Client {
     }
 
     async fn download_from(&self, node: &Uri, question: &Question) -> Result<Download, Unanswered> {
-        let lost = |error: hyper::Error| Unanswered::Lost(error.to_string());
-        let request = self.request(node, question)?;
-        let connected = timeout(CONNECT_MAX, self.connect(node)).await;
-        let stream = connected.map_err(|_| Unanswered::NotSent(format!("no connection after {CONNECT_MAX:?}")))??;
-        let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(lost)?;
-        // It ends when the answer is dropped.
-        tokio::spawn(connection);
-        let patience = ANSWER_MAX + question.waits;
-        let response = timeout(patience, sender.send_request(request)).await;
-        let response =
-            response.map_err(|_| Unanswered::Lost(format!("no answer after {patience:?}")))?.map_err(lost)?;
-        Ok(Download { response, patience })
+        let silence_max = ANSWER_MAX + question.waits;
+        match timeout(silence_max, self.http.request(self.request(node, question)?)).await {
+            Ok(Ok(response)) => Ok(Download { response, silence_max }),
+            Ok(Err(error)) if error.is_connect() => Err(Unanswered::NotSent(root_cause(&error))),
+            Ok(Err(error)) => Err(Unanswered::Lost(root_cause(&error))),
+            Err(_) => Err(Unanswered::Lost(format!("no answer after {silence_max:?}"))),
+        }
     }
 
     async fn ask_node(&self, node: &Uri, question: &Question) -> Result<Answer, Unanswered> {
-        let request = self.request(node, question)?;
-        let connected = timeout(CONNECT_MAX, self.connect(node)).await;
-        let stream = connected.map_err(|_| Unanswered::NotSent(format!("no connection after {CONNECT_MAX:?}")))??;
-        let patience = ANSWER_MAX + question.waits;
-        let answer = timeout(patience, exchange(stream, request)).await;
-        answer.map_err(|_| Unanswered::Lost(format!("no answer after {patience:?}")))?
-    }
-
-    async fn connect(&self, node: &Uri) -> Result<Box<dyn Stream>, Unanswered> {
-        let not_sent = |error: &dyn Display| Unanswered::NotSent(error.to_string());
-        let https = node.scheme_str() == Some("https");
-        let host = node.host().unwrap_or_default().trim_matches(['[', ']']);
-        let port = node.port_u16().unwrap_or(if https { 443 } else { 80 });
-        let stream = TcpStream::connect((host, port)).await.map_err(|error| not_sent(&error))?;
-        if !https {
-            return Ok(Box::new(stream));
-        }
-        let name = ServerName::try_from(host.to_owned()).map_err(|error| not_sent(&error))?;
-        Ok(Box::new(self.tls.connect(name, stream).await.map_err(|error| not_sent(&error))?))
+        self.download_from(node, question).await?.whole().await.map_err(Unanswered::Lost)
     }
 
     fn request(&self, node: &Uri, question: &Question) -> Result<Request<Full<Bytes>>, Unanswered> {
-        let target = format!("{}{}", node.path().trim_end_matches('/'), question.target);
-        let host = node.authority().map_or("", |authority| authority.as_str());
-        let mut request = Request::builder().method(&question.method).uri(target).header(header::HOST, host);
+        let mut request =
+            Request::builder().method(&question.method).uri(format!("{}{}", shown(node), question.target));
         if let Some(token) = &self.token {
             request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));
         }
@@ -281,28 +273,15 @@ fn shown(node: &Uri) -> String {
     node.to_string().trim_end_matches('/').to_owned()
 }
 
-trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
-
-impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
-
-async fn exchange(stream: Box<dyn Stream>, request: Request<Full<Bytes>>) -> Result<Answer, Unanswered> {
-    let lost = |error: hyper::Error| Unanswered::Lost(error.to_string());
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(lost)?;
-    let asking = async {
-        let answer = sender.send_request(request).await.map_err(lost)?;
-        let status = answer.status().as_u16();
-        let body = answer.into_body().collect().await.map_err(lost)?.to_bytes();
-        Ok(Answer { status, text: String::from_utf8_lossy(&body).into_owned() })
-    };
-    tokio::pin!(asking);
-    tokio::select! {
-        answer = &mut asking => answer,
-        // The connection may end together with the answer.
-        _ = connection => asking.await,
+/// The outer errors of hyper say only which step failed.
+fn root_cause(error: &(dyn Error + 'static)) -> String {
+    match successors(Some(error), |error| (*error).source()).last().unwrap_or(error) {
+        cause if cause.is::<Elapsed>() => format!("no connection after {CONNECT_MAX:?}"),
+        cause => cause.to_string(),
     }
 }
 
-fn connector(ca: Option<PathBuf>) -> Result<TlsConnector, Failure> {
+fn tls_config(ca: Option<PathBuf>) -> Result<ClientConfig, Failure> {
     let mut roots = RootCertStore::empty();
     match &ca {
         Some(file) => {
@@ -319,7 +298,7 @@ fn connector(ca: Option<PathBuf>) -> Result<TlsConnector, Failure> {
         .map_err(|error| Failure::new(error.to_string()))?
         .with_root_certificates(roots)
         .with_no_client_auth();
-    Ok(TlsConnector::from(Arc::new(config)))
+    Ok(config)
 }
 
 #[cfg(test)]

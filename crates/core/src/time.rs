@@ -3,6 +3,7 @@
 //! It may run slow but never fast. A slow clock only delays refills and expiry; a fast one would break guarantees.
 //! Monotonic readings come in as arguments.
 
+use jiff::{SignedDuration, civil::DateTime};
 use serde::{Deserialize, Serialize};
 
 /// Microseconds of a shard's life. An entry's stamp and every due time in a shard's rows are of this type.
@@ -21,6 +22,14 @@ impl ShardTime {
     pub const fn since_us(self, earlier: ShardTime) -> u64 {
         self.0.saturating_sub(earlier.0)
     }
+}
+
+/// The Unix epoch, as clocks in UTC show it.
+pub const UNIX_EPOCH_UTC: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
+
+/// Returns the date and the time in UTC for milliseconds since 1970, or `None` after the year 9999.
+pub fn utc(wall_ms: u64) -> Option<DateTime> {
+    UNIX_EPOCH_UTC.checked_add(SignedDuration::from_millis(wall_ms.try_into().ok()?)).ok()
 }
 
 /// The base of a replica's shard clock: a stamp, and the monotonic reading when it arrived.

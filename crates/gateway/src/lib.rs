@@ -7,7 +7,7 @@ pub mod gates;
 
 use std::sync::Arc;
 
-use gates::{Turns, apis::Apis, identify::Identities, receiving::inboxes::LocalInboxes, tokens::Tokens};
+use gates::{Turns, apis::Apis, identify::Identities, jwt::JwtVerifier, receiving::inboxes::LocalInboxes};
 use onceward_api::{App, bounds::POLICY_BODY_BYTES_MAX};
 use onceward_http::{
     Routes,
@@ -28,7 +28,7 @@ pub struct Gateway {
     /// Connections to the APIs behind gates.
     apis: Arc<Apis>,
     /// The key sets for tokens that say who calls these APIs.
-    tokens: Tokens,
+    tokens: JwtVerifier,
     identities: Identities,
     turns: Turns,
     pub inboxes: LocalInboxes,
@@ -39,7 +39,7 @@ impl Gateway {
     pub fn new(settings: &Settings, api: App) -> Result<Arc<Gateway>, String> {
         let apis = Arc::new(Apis::new(settings)?);
         let (tokens, inboxes) =
-            (Tokens::new(apis.clone()), LocalInboxes::new(settings.http.max_buffered_bytes as usize));
+            (JwtVerifier::new(apis.clone()), LocalInboxes::new(settings.http.max_buffered_bytes as usize));
         let (identities, turns) = (Identities::default(), Turns::default());
         Ok(Arc::new(Gateway { api, settings: settings.gates.clone(), apis, tokens, identities, turns, inboxes }))
     }

@@ -2,8 +2,13 @@
 
 use std::path::PathBuf;
 
+use jiff::{
+    Timestamp,
+    civil::DateTime,
+    fmt::temporal::{Pieces, PiecesOffset},
+    tz::Offset,
+};
 use sha2::{Digest as _, Sha256};
-use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use toml::Value;
 
 use crate::schema::{Declared, InvalidSetting, List, Notation, Secret, Setting, brief, choice, section};
@@ -148,13 +153,25 @@ impl Setting for SecretHash {
     }
 }
 
-/// A point in time by the wall clock.
+/// A point in time by the wall clock. It is no [`Timestamp`], because those end before `9999-12-31`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Expiry(pub OffsetDateTime);
+pub struct Expiry {
+    local: DateTime,
+    offset: Offset,
+}
 
 impl Expiry {
+    /// Reads RFC 3339, which allows any character after the date, and fractions of any length.
+    pub fn parse(text: &str) -> Option<Expiry> {
+        let (date, time) = (text.get(..10)?, text.get(11..)?);
+        let (time, offset) = time.split_at(time.find(['Z', 'z', '+', '-'])?);
+        let text = format!("{date}T{time:.18}{offset}");
+        let pieces = Pieces::parse(&text).ok().filter(|pieces| pieces.time_zone_annotation().is_none())?;
+        Some(Expiry { local: pieces.date().to_datetime(pieces.time()?), offset: pieces.to_numeric_offset()? })
+    }
+
     pub fn has_passed(self) -> bool {
-        self.0 <= OffsetDateTime::now_utc()
+        self.local <= self.offset.to_datetime(Timestamp::now())
     }
 }
 
@@ -166,7 +183,7 @@ impl Setting for Expiry {
             Value::Datetime(instant) => instant.to_string(),
             _ => String::new(),
         };
-        let read = OffsetDateTime::parse(&text, &Rfc3339).ok().map(Expiry);
+        let read = Expiry::parse(&text);
         if read.is_none() {
             errors.push(InvalidSetting(format!(
                 "{path} must be an instant like 2027-01-31T00:00:00Z, not {}",
@@ -177,10 +194,40 @@ impl Setting for Expiry {
     }
 
     fn show(&self) -> Option<Value> {
-        self.0.format(&Rfc3339).ok().map(Value::String)
+        let pieces = Pieces::from(self.local);
+        let pieces = if self.offset.is_zero() {
+            pieces.with_offset(PiecesOffset::Zulu)
+        } else {
+            pieces.with_offset(self.offset)
+        };
+        Some(Value::String(pieces.to_string()))
     }
 
     fn declare(path: &str, declared: &mut Vec<Declared>) {
         declared.push(Declared { name: path.to_owned(), notation: Notation::Text });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_expiry_is_any_instant_of_rfc_3339() {
+        for (text, shown, has_passed) in [
+            ("2020-01-31T00:00:00Z", "2020-01-31T00:00:00Z", true),
+            ("9999-12-31T23:59:59Z", "9999-12-31T23:59:59Z", false),
+            ("2020-01-31 10:00:00.50-05:30", "2020-01-31T10:00:00.5-05:30", true),
+            ("2999-01-31_10:00:00.123456789123z", "2999-01-31T10:00:00.123456789Z", false),
+        ] {
+            let expiry = Expiry::parse(text).unwrap();
+            assert_eq!((expiry.show(), expiry.has_passed()), (Some(Value::from(shown)), has_passed), "{text}");
+        }
+        for text in ["2027-01-31", "2027-01-31T00:00:00", "2027-02-30T00:00:00Z", "2027-01-31T00:00:00Z[UTC]"] {
+            assert_eq!(Expiry::parse(text), None, "{text}");
+        }
+        let in_an_hour = Offset::UTC.to_datetime(Timestamp::now() + std::time::Duration::from_secs(3_600));
+        let has_passed = |offset| Expiry::parse(&format!("{in_an_hour}{offset}")).unwrap().has_passed();
+        assert_eq!([has_passed("+02:00"), has_passed("Z")], [true, false]);
     }
 }

@@ -7,12 +7,13 @@ use std::{
     panic::AssertUnwindSafe,
     path::{Path, PathBuf},
     process::ExitCode,
-    time::{Duration, SystemTime},
+    time::Duration,
 };
 
 use anyhow::{Result, bail};
 use clap::{Parser, Subcommand, ValueEnum};
 use futures::FutureExt as _;
+use jiff::Timestamp;
 use onceward_partition::{
     arena::{Net, Old},
     mutations,
@@ -23,7 +24,6 @@ use onceward_partition::{
     summary::summary,
     workload::{self, Workload},
 };
-use time::{OffsetDateTime, macros::format_description};
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Does to a cluster of real processes what networks, kernels and operators do, and checks that it keeps its promises.
@@ -252,6 +252,5 @@ fn options(arguments: Arguments) -> Result<Options, String> {
 }
 
 fn now() -> String {
-    let format = format_description!("[year][month][day]T[hour][minute][second]");
-    OffsetDateTime::from(SystemTime::now()).format(format).expect("this century has a notation")
+    Timestamp::now().strftime("%Y%m%dT%H%M%S").to_string()
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use time::{Date, OffsetDateTime, Time};
+use jiff::{Timestamp, tz::TimeZone};
 
 /// A clock that is this far ahead is in a later month, however long the months are.
 pub const AHEAD_MS: i64 = 32 * 86_400_000;
@@ -10,10 +10,9 @@ pub const AHEAD_MS: i64 = 32 * 86_400_000;
 /// Returns how far clocks that show this time must jump, so that their month in UTC ends after `left`.
 pub fn jump_ms(wall_ms: u64, left: Duration) -> i64 {
     let now_ms = wall_ms.cast_signed();
-    let today = OffsetDateTime::from_unix_timestamp(now_ms / 1_000).expect("the year is below 9999").date();
-    let last = today.replace_day(today.month().length(today.year())).ok();
-    let first = last.and_then(Date::next_day).expect("another month follows");
-    let end_ms = first.with_time(Time::MIDNIGHT).assume_utc().unix_timestamp() * 1_000;
+    let now = Timestamp::from_millisecond(now_ms).expect("the year is below 9999").to_zoned_datetime(TimeZone::UTC);
+    let end = now.last_of_month().and_then(|last| last.tomorrow()?.start_of_day()).expect("another month follows");
+    let end_ms = end.timestamp().as_millisecond();
     (end_ms - left.as_millis() as i64 - now_ms).max(0)
 }
 

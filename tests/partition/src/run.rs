@@ -1,16 +1,10 @@
 //! A run from its options to its verdicts: it starts the cluster and the load, runs the nemeses, heals everything,
 //! makes the final reads, judges the history and writes the report. It doesn't decide what is correct.
 
-use std::{
-    fs,
-    io::BufReader,
-    net::IpAddr,
-    path::Path,
-    sync::Arc,
-    time::{Duration, SystemTime},
-};
+use std::{fs, io::BufReader, net::IpAddr, path::Path, sync::Arc, time::Duration};
 
 use anyhow::{Context as _, Result};
+use jiff::Timestamp;
 use onceward_checkers::{
     SHARES_USED_UP,
     history::{Call, History, Nemesis, Record, Run},
@@ -18,7 +12,6 @@ use onceward_checkers::{
     verdict::Verdict,
 };
 use onceward_tests::client::Api;
-use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
@@ -303,7 +296,7 @@ fn arena_options(options: &Options) -> ArenaOptions {
 }
 
 fn described(options: &Options) -> Run {
-    let started_at = OffsetDateTime::from(SystemTime::now()).format(&Rfc3339).expect("this century has a notation");
+    let started_at = Timestamp::now().to_string();
     Run {
         seed: options.seed,
         nodes: options.nodes,

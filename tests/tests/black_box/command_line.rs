@@ -172,7 +172,7 @@ async fn a_customer_gets_a_plan_reserves_and_settles() {
 
 /// Returns the date of yesterday.
 fn yesterday() -> String {
-    (time::OffsetDateTime::now_utc() - time::Duration::DAY).date().to_string()
+    (jiff::Timestamp::now() - jiff::SignedDuration::from_hours(24)).strftime("%F").to_string()
 }
 
 #[tokio::test(flavor = "multi_thread")]

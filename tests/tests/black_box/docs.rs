@@ -11,7 +11,6 @@ use std::{
     process::{Command, Stdio},
 };
 
-use mdbook_driver::MDBook;
 use onceward_tests::{node::binary, prerequisites::skip};
 
 use crate::short_commands::Shortener;
@@ -304,9 +303,12 @@ fn every_link_leads_somewhere() {
 #[test]
 fn the_book_has_every_page() {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("book");
-    let mut book = MDBook::load(format!("{ROOT}/docs")).unwrap();
-    book.config.build.build_dir = dir.clone();
-    book.build().unwrap();
+    if !is_installed("mdbook") {
+        return skip("mdbook is not installed");
+    }
+    let built =
+        Command::new("mdbook").args(["build", &format!("{ROOT}/docs"), "--dest-dir"]).arg(&dir).output().unwrap();
+    assert!(built.status.success(), "{}", String::from_utf8_lossy(&built.stderr));
     for name in pages().keys().filter_map(|name| name.strip_prefix("docs/")).filter(|name| *name != "SUMMARY.md") {
         let page = dir.join(name).with_extension("html");
         assert!(page.exists(), "SUMMARY.md does not mention {name}");

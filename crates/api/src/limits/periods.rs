@@ -6,6 +6,7 @@ use axum::{
 };
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use bytes::Bytes;
+use jiff::civil::Date;
 use onceward_core::{
     cluster::ShardId,
     limits::{ListedPeriod, PeriodCount, PeriodsPage, PeriodsQuery, Policy, ResetCommand, WhichPeriods},
@@ -20,7 +21,6 @@ use onceward_http::{
 };
 use onceward_shard::ServiceError;
 use serde::Serialize;
-use time::{Date, Month};
 use tokio::time::Instant;
 use utoipa::ToSchema;
 
@@ -158,8 +158,8 @@ pub async fn latest(
 fn ending_in(text: &str) -> Option<WhichPeriods> {
     let mut parts = text.trim().splitn(3, ['-', '/']);
     let year: u16 = parts.next().filter(|year| year.len() == 4)?.parse().ok()?;
-    let (month, day) = (parts.next()?.parse().ok()?, parts.next().map(str::parse).transpose().ok()?);
-    Date::from_calendar_date(year.into(), Month::try_from(month).ok()?, day.unwrap_or(1)).ok()?;
+    let (month, day): (u8, Option<u8>) = (parts.next()?.parse().ok()?, parts.next().map(str::parse).transpose().ok()?);
+    Date::new(year.try_into().ok()?, i8::try_from(month).ok()?, i8::try_from(day.unwrap_or(1)).ok()?).ok()?;
     Some(WhichPeriods::EndingIn { year, month, day })
 }
 

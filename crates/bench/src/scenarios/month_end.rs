@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
+use jiff::Timestamp;
 use serde_json::{Value, json};
-use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use tokio::{task::JoinSet, time::sleep};
 
 use super::{command::run, records::light_checks, report};
@@ -37,9 +37,10 @@ pub async fn month_end(target: &Target, options: &Options) -> anyhow::Result<()>
     };
     // An anchor ends the periods at a time of our choice. The smaller quota tells how long the rest will take.
     let quiet = WARM_UP * 2 + options.length();
-    let end = (OffsetDateTime::now_utc() + charge(quotas[0]).await? * TIME_FACTOR + quiet * 2).replace_nanosecond(0)?;
-    let anchor = end.format(&Rfc3339)?;
-    let left = || Duration::try_from(end - OffsetDateTime::now_utc()).unwrap_or_default();
+    let rest = charge(quotas[0]).await? * TIME_FACTOR + quiet * 2;
+    let end = Timestamp::from_second((Timestamp::now() + rest).as_second())?;
+    let anchor = end.to_string();
+    let left = || Duration::try_from(end.duration_since(Timestamp::now())).unwrap_or_default();
     for (name, keys) in quotas {
         let path = format!("/v1/policies/{name}/assignments");
         in_batches(target, (&path, "assignments"), keys, |key| json!({"key": key, "anchor": anchor})).await?;
@@ -66,7 +67,7 @@ pub async fn month_end(target: &Target, options: &Options) -> anyhow::Result<()>
         );
     }
 
-    let last_day = (end - Duration::from_secs(1)).date().to_string();
+    let last_day = (end - Duration::from_secs(1)).strftime("%F").to_string();
     for (name, keys) in quotas {
         let export = ["limit", "export", name, "--period", &last_day, "--url", &target.apis[0].url];
         let printed = run(&format!("export of {keys} keys"), &export).await;

@@ -8,10 +8,10 @@ use std::{
 
 use anyhow::Context;
 use hdrhistogram::Histogram;
+use jiff::Timestamp;
 use onceward_tests::{process_stats::disk_bytes, providers::stripe};
 use reqwest::Method;
 use serde_json::{Value, json};
-use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use tokio::{
     sync::Notify,
     task::{JoinSet, LocalSet},
@@ -370,8 +370,7 @@ pub async fn replay(target: &Target, options: &Options, connections: usize) {
             tokio::time::sleep(SETTLE).await;
             let before_us = at_rate(target, &apps, &live, LIVE_PER_S, Through::Leader, wait(options.length())).await;
 
-            let since =
-                json!({ "since": OffsetDateTime::from(SystemTime::now() - DAY).format(&Rfc3339).expect("a date") });
+            let since = json!({ "since": (Timestamp::now() - DAY).to_string() });
             let ended = Notify::new();
             let replaying = async {
                 let before = target.meter().read().await;

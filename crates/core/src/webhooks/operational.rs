@@ -2,7 +2,6 @@
 //! of a gate is refused, and when a quota reaches a threshold or closes a period. They are written on the system shard and copied into every data shard, so that such a message commits in the same entry as its cause.
 
 use serde::{Deserialize, Serialize};
-use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
 use super::{
     command::Stamp,
@@ -343,6 +342,5 @@ impl LimitNotice {
 
 /// A display time in RFC 3339.
 pub(super) fn rfc3339(wall_ms: u64) -> String {
-    let instant = OffsetDateTime::from_unix_timestamp_nanos(i128::from(wall_ms) * 1_000_000).ok();
-    instant.and_then(|instant| instant.format(&Rfc3339).ok()).unwrap_or_default()
+    crate::time::utc(wall_ms).map(|at| format!("{at}Z")).unwrap_or_default()
 }

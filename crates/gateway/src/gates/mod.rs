@@ -2,7 +2,7 @@
 //!
 //! - [`visit`]: which route fits a request, who calls, and what its limits say; [`head`], [`multipart`]: the parts of a request
 //! - [`routes`]: the operations that configure gates, and that proxies ask
-//! - [`tokens`]: JSON Web Tokens that say who calls; [`identify`]: APIs that say it
+//! - [`jwt`]: JSON Web Tokens that say who calls; [`identify`]: APIs that say it
 //! - [`keyed`]: requests with an idempotency key; [`leases`]: requests that hold slots or estimates; [`stream_usage`]: those for streams
 //! - [`receiving`]: webhooks, which are stored and handed on later
 //! - [`apis`]: requests to the [`servers`] of APIs, over [`connections`]; [`silence`]: their timeouts
@@ -14,6 +14,7 @@ mod cors;
 mod head;
 mod headers;
 pub(crate) mod identify;
+pub(crate) mod jwt;
 mod keyed;
 mod leases;
 mod limit_headers;
@@ -24,7 +25,6 @@ pub mod routes;
 mod servers;
 mod silence;
 mod stream_usage;
-pub(crate) mod tokens;
 mod visit;
 
 use std::{

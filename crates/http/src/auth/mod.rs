@@ -121,7 +121,6 @@ fn bearer(headers: &HeaderMap) -> Option<&[u8]> {
 #[cfg(test)]
 mod tests {
     use onceward_settings::{Right, Role, Secret, TokenSettings};
-    use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
     use super::*;
 
@@ -176,7 +175,7 @@ mod tests {
         let expiring = |name: &str, at: &str| TokenSettings {
             secret: None,
             secret_sha256: Some(SecretHash::of(format!("secret-of-{name}").as_bytes())),
-            expires_at: Some(Expiry(OffsetDateTime::parse(at, &Rfc3339).expect("valid"))),
+            expires_at: Some(Expiry::parse(at).expect("valid")),
             ..token(name, Role::Service)
         };
         let tokens = vec![expiring("old", "2026-01-01T00:00:00Z"), expiring("new", "9999-01-01T00:00:00Z")];

@@ -6,12 +6,16 @@ use std::{
 };
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
-use jsonwebtoken::{Algorithm, EncodingKey, Header, encode, jwk::Jwk};
 use onceward_core::idempotency::{AbandonReply, Body as StoredBody, HeaderValues, Replay, Response as Stored};
 use onceward_gateway::gates::Gatekeeper;
 use onceward_http::Listener;
 use onceward_settings::{Override, Settings, Sources, load};
 use onceward_shard::{BeginAnswer, ServiceError};
+use ring::{
+    hmac,
+    rand::SystemRandom,
+    signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair},
+};
 use serde_json::{Value, json};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -626,23 +630,29 @@ async fn proxies_ask_with_their_own_headers_and_get_answers_that_they_pass_on() 
 }
 
 /// A private key for ES256.
-fn signer() -> EncodingKey {
-    EncodingKey::from_ec_der(&rcgen::KeyPair::generate().unwrap().serialize_der())
+fn signer() -> EcdsaKeyPair {
+    let pkcs8 = rcgen::KeyPair::generate().unwrap().serialize_der();
+    EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &pkcs8, &SystemRandom::new()).unwrap()
 }
 
 /// The set with the public key, under the id `k1`.
-fn key_set(signer: &EncodingKey) -> Value {
-    let mut key = serde_json::to_value(Jwk::from_encoding_key(signer, Algorithm::ES256).unwrap()).unwrap();
-    key["kid"] = "k1".into();
-    json!({"keys": [key]})
+fn key_set(signer: &EcdsaKeyPair) -> Value {
+    let (x, y) = signer.public_key().as_ref()[1..].split_at(32);
+    let [x, y] = [x, y].map(|number| URL_SAFE_NO_PAD.encode(number));
+    json!({"keys": [{"kty": "EC", "crv": "P-256", "alg": "ES256", "kid": "k1", "x": x, "y": y}]})
 }
 
-fn token(algorithm: Algorithm, signer: &EncodingKey, change: Value) -> String {
+fn token(signer: &EcdsaKeyPair, change: Value) -> String {
+    signed("ES256", change, |message| signer.sign(&SystemRandom::new(), message).unwrap())
+}
+
+fn signed<S: AsRef<[u8]>>(algorithm: &str, change: Value, sign: impl Fn(&[u8]) -> S) -> String {
     let mut claims = json!({"sub": "ann", "iss": "idp", "aud": "shop", "exp": 4_102_444_800_u64});
     claims.as_object_mut().unwrap().extend(change.as_object().unwrap().clone());
     claims.as_object_mut().unwrap().retain(|_, value| !value.is_null());
-    let header = Header { kid: Some("k1".to_owned()), ..Header::new(algorithm) };
-    encode(&header, &claims, signer).unwrap()
+    let parts = [json!({"alg": algorithm, "kid": "k1"}), claims];
+    let message = parts.map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
+    format!("{message}.{}", URL_SAFE_NO_PAD.encode(sign(message.as_bytes())))
 }
 
 fn by_token(keys: Value) -> Value {
@@ -662,27 +672,27 @@ async fn a_token_says_who_calls_only_if_its_signature_and_its_claims_are_right()
     let gate = Gate::before(PASSES, Duration::ZERO, by_token(json!({"jwks": keys}))).await;
     let ask =
         async |token: &str| status(&gate.post("/", &format!("authorization: Bearer {token}\r\n"), "").await).to_owned();
-    let right = token(Algorithm::ES256, &own, json!({}));
+    let right = token(&own, json!({}));
     assert_eq!(ask(&right).await, "201");
     assert!(gate.api.fake.asked()[0].contains("\"ann\""));
 
     // Somebody who knows the public key takes it for a secret, or leaves the signature out.
-    let public = keys["keys"][0]["x"].as_str().unwrap();
+    let public = hmac::Key::new(hmac::HMAC_SHA256, keys["keys"][0]["x"].as_str().unwrap().as_bytes());
     let payload = right.split('.').nth(1).unwrap();
     let unsigned = format!("{}.{payload}.", URL_SAFE_NO_PAD.encode(r#"{"alg":"none","kid":"k1"}"#));
     let (head, signature) = right.rsplit_once('.').unwrap();
     let altered = format!("{}.{signature}", head.replace(payload, &URL_SAFE_NO_PAD.encode(r#"{"sub":"bob"}"#)));
     for (what, wrong) in [
-        ("another key", token(Algorithm::ES256, &signer(), json!({}))),
-        ("a secret", token(Algorithm::HS256, &EncodingKey::from_secret(public.as_bytes()).unwrap(), json!({}))),
+        ("another key", token(&signer(), json!({}))),
+        ("a secret", signed("HS256", json!({}), |message| hmac::sign(&public, message))),
         ("no signature", unsigned),
         ("altered", altered),
-        ("expired", token(Algorithm::ES256, &own, json!({"exp": 1_000_000_000}))),
-        ("without an end", token(Algorithm::ES256, &own, json!({"exp": null}))),
-        ("not valid yet", token(Algorithm::ES256, &own, json!({"nbf": 4_102_444_000_u64}))),
-        ("another issuer", token(Algorithm::ES256, &own, json!({"iss": "other"}))),
-        ("another audience", token(Algorithm::ES256, &own, json!({"aud": "other"}))),
-        ("without a subject", token(Algorithm::ES256, &own, json!({"sub": null}))),
+        ("expired", token(&own, json!({"exp": 1_000_000_000}))),
+        ("without an end", token(&own, json!({"exp": null}))),
+        ("not valid yet", token(&own, json!({"nbf": 4_102_444_000_u64}))),
+        ("another issuer", token(&own, json!({"iss": "other"}))),
+        ("another audience", token(&own, json!({"aud": "other"}))),
+        ("without a subject", token(&own, json!({"sub": null}))),
         ("no token", "x".to_owned()),
     ] {
         assert_eq!(ask(&wrong).await, "401", "{what}");
@@ -699,7 +709,7 @@ async fn the_keys_of_tokens_are_fetched_from_their_url() {
     let spec = by_token(json!({"jwks_url": format!("{}/keys", provider.url)}));
     let gate = Gate::before(PASSES, Duration::ZERO, spec).await;
     for _ in 0..3 {
-        let right = format!("authorization: Bearer {}\r\n", token(Algorithm::ES256, &own, json!({})));
+        let right = format!("authorization: Bearer {}\r\n", token(&own, json!({})));
         assert_eq!(status(&gate.post("/", &right, "").await), "201");
     }
     assert_eq!(provider.got().len(), 1, "the keys are kept");

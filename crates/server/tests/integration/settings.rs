@@ -3,7 +3,7 @@
 use std::{fs, path::Path, time::Duration};
 
 use onceward_dispatch::{DispatchConfig, Transport};
-use onceward_settings::{Override, Settings, Sources, effective, load};
+use onceward_settings::{Expiry, Override, Settings, Sources, effective, load};
 
 const EXAMPLE: &str = include_str!("../../../../cluster/onceward.example.toml");
 
@@ -299,7 +299,7 @@ fn an_expiry_is_a_string_or_an_instant_of_toml() {
     for at in ["2027-01-31T00:00:00Z", "2027-01-31 01:00:00+01:00", "\"2027-01-31T00:00:00Z\""] {
         let token = "name = \"a\", role = \"service\", secret = \"0123456789abcdef\"";
         let settings = from_file(&format!("auth.tokens = [{{{token}, expires_at = {at}}}]")).unwrap();
-        assert_eq!(settings.auth.tokens[0].expires_at.unwrap().0.unix_timestamp(), 1_801_353_600, "{at}");
+        assert_eq!(settings.auth.tokens[0].expires_at.unwrap(), Expiry::parse(at.trim_matches('"')).unwrap(), "{at}");
     }
 }
 

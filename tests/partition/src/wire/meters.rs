@@ -1,10 +1,10 @@
 //! The calls about plans, quotas, reservations and slots as HTTP, and their answers.
 
+use jiff::Timestamp;
 use onceward_checkers::history::{
     Allowance, Call, Charge, Closed, Count, KeyPeriod, Lease, Meter, MeterKind, Record, Reply, Threshold,
 };
 use serde_json::{Value, json};
-use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
 pub(super) fn policy(meter: &Meter) -> Value {
     let allowance = |&Allowance { limit, per_minute }: &Allowance| match meter.kind {
@@ -105,8 +105,7 @@ fn period(data: &Value, start: &str, is_final: bool) -> Option<KeyPeriod> {
 }
 
 fn instant_ms(text: &Value) -> Option<u64> {
-    let instant = OffsetDateTime::parse(text.as_str()?, &Rfc3339).ok()?;
-    u64::try_from(instant.unix_timestamp_nanos() / 1_000_000).ok()
+    text.as_str()?.parse::<Timestamp>().ok()?.as_millisecond().try_into().ok()
 }
 
 /// Reads the body of a message about a quota. What it lacks stays empty, so the checker misses that threshold or that period.

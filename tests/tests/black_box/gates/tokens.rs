@@ -1,9 +1,17 @@
 //! JSON Web Tokens: which keys of a set count, which claims limits read, and the warning about a missing audience.
 
-use std::process::Command;
+use std::{
+    io::Write,
+    process::{Command, Stdio},
+};
 
-use jsonwebtoken::{Algorithm, EncodingKey, Header, encode, jwk::Jwk};
+use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
+use ring::{
+    rand::SystemRandom,
+    signature::{self, EcdsaKeyPair, Ed25519KeyPair, KeyPair},
+};
 use serde_json::{Value, json};
+use tempfile::NamedTempFile;
 
 use super::site::{Case, Site, cases, exempt, limited, merged};
 use crate::fixed;
@@ -13,6 +21,7 @@ pub fn cases(site: &Site) -> Vec<Case<'_>> {
         a_signing_key_that_cannot_be_used_is_refused,
         a_key_for_encryption_verifies_no_token,
         a_token_must_have_the_algorithm_of_its_key,
+        every_algorithm_admits_its_own_signatures_and_no_others,
         a_gate_without_an_audience_has_a_warning,
         limits_read_nested_claims,
     ]
@@ -21,31 +30,87 @@ pub fn cases(site: &Site) -> Vec<Case<'_>> {
 /// A private key with its id.
 pub struct Signer {
     pub id: Option<String>,
-    key: EncodingKey,
-    algorithm: Algorithm,
+    key: PrivateKey,
+    algorithm: &'static str,
+}
+
+enum PrivateKey {
+    Ecdsa(EcdsaKeyPair),
+    Ed25519(Ed25519KeyPair),
+    /// A file for openssl, because ring neither makes RSA keys nor signs with short ones.
+    Rsa(NamedTempFile),
+}
+
+fn openssl(arguments: &[&str], input: &[u8]) -> Vec<u8> {
+    let mut command = Command::new("openssl");
+    let mut child = command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    child.stdin.take().unwrap().write_all(input).unwrap();
+    let output = child.wait_with_output().unwrap();
+    assert!(output.status.success(), "{arguments:?}");
+    output.stdout
 }
 
 impl Signer {
     pub fn new(id: &str) -> Signer {
-        let key = EncodingKey::from_ec_der(&rcgen::KeyPair::generate().unwrap().serialize_der());
-        Signer { id: Some(id.to_owned()), key, algorithm: Algorithm::ES256 }
+        Signer::ecdsa(id, "ES256", &signature::ECDSA_P256_SHA256_FIXED_SIGNING)
     }
 
-    /// Only an RSA key fits several algorithms, and rcgen can't make one.
+    fn ecdsa(id: &str, algorithm: &'static str, curve: &'static signature::EcdsaSigningAlgorithm) -> Signer {
+        let pkcs8 = EcdsaKeyPair::generate_pkcs8(curve, &SystemRandom::new()).unwrap();
+        let key = EcdsaKeyPair::from_pkcs8(curve, pkcs8.as_ref(), &SystemRandom::new()).unwrap();
+        Signer { id: Some(id.to_owned()), key: PrivateKey::Ecdsa(key), algorithm }
+    }
+
+    fn ed25519(seed: u8) -> Signer {
+        let key = PrivateKey::Ed25519(Ed25519KeyPair::from_seed_unchecked(&[seed; 32]).unwrap());
+        Signer { id: None, key, algorithm: "EdDSA" }
+    }
+
+    /// Only an RSA key fits several algorithms.
     pub async fn rsa(id: &str) -> Signer {
-        let generate =
-            || Command::new("sh").args(["-c", "openssl genrsa 2048 | openssl rsa -traditional -outform DER"]).output();
-        let output = tokio::task::spawn_blocking(generate).await.unwrap().unwrap();
-        assert!(output.status.success(), "{output:?}");
-        Signer { id: Some(id.to_owned()), key: EncodingKey::from_rsa_der(&output.stdout), algorithm: Algorithm::RS256 }
+        Signer::rsa_with_bits(id, "2048").await
+    }
+
+    async fn rsa_with_bits(id: &str, bits: &'static str) -> Signer {
+        let mut file = NamedTempFile::new().unwrap();
+        file.write_all(&tokio::task::spawn_blocking(move || openssl(&["genrsa", bits], b"")).await.unwrap()).unwrap();
+        Signer { id: Some(id.to_owned()), key: PrivateKey::Rsa(file), algorithm: "RS256" }
     }
 
     /// The public key, without `alg`, and with these further members.
     pub fn jwk(&self, more: Value) -> Value {
-        let mut key = serde_json::to_value(Jwk::from_encoding_key(&self.key, self.algorithm).unwrap()).unwrap();
-        key.as_object_mut().unwrap().remove("alg");
+        let number = |bytes: &[u8]| URL_SAFE_NO_PAD.encode(bytes);
+        let mut key = match &self.key {
+            PrivateKey::Ecdsa(key) => {
+                let point = &key.public_key().as_ref()[1..];
+                let (x, y) = point.split_at(point.len() / 2);
+                json!({"kty": "EC", "crv": self.algorithm.replace("ES", "P-"), "x": number(x), "y": number(y)})
+            }
+            PrivateKey::Ed25519(key) => json!({"kty": "OKP", "crv": "Ed25519", "x": number(key.public_key().as_ref())}),
+            PrivateKey::Rsa(file) => {
+                let line = openssl(&["rsa", "-noout", "-modulus", "-in", file.path().to_str().unwrap()], b"");
+                // Many providers write the modulus with a zero byte before it, as a signed number.
+                let digits = str::from_utf8(&line).unwrap().trim().replace("Modulus=", "00");
+                json!({"kty": "RSA", "n": number(&hex::decode(&digits[digits.len() % 2..]).unwrap()), "e": "AQAB"})
+            }
+        };
         key["kid"] = json!(self.id);
         merged(key, more)
+    }
+
+    fn sign(&self, message: &[u8]) -> Vec<u8> {
+        match &self.key {
+            PrivateKey::Ecdsa(key) => key.sign(&SystemRandom::new(), message).unwrap().as_ref().to_vec(),
+            PrivateKey::Ed25519(key) => key.sign(message).as_ref().to_vec(),
+            PrivateKey::Rsa(file) => {
+                let hash = format!("-sha{}", &self.algorithm[2..]);
+                let mut arguments = vec!["dgst", &hash, "-sign", file.path().to_str().unwrap()];
+                if self.algorithm.starts_with("PS") {
+                    arguments.extend(["-sigopt", "rsa_padding_mode:pss", "-sigopt", "rsa_pss_saltlen:digest"]);
+                }
+                openssl(&arguments, message)
+            }
+        }
     }
 
     /// An `Authorization` header.
@@ -55,7 +120,9 @@ impl Signer {
 
     pub fn token(&self, claims: Value) -> String {
         let claims = merged(json!({"sub": "ann", "aud": "shop", "exp": 4_102_444_800_u64}), claims);
-        encode(&Header { kid: self.id.clone(), ..Header::new(self.algorithm) }, &claims, &self.key).unwrap()
+        let parts = [json!({"alg": self.algorithm, "kid": self.id}), claims];
+        let message = parts.map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
+        format!("{message}.{}", URL_SAFE_NO_PAD.encode(self.sign(message.as_bytes())))
     }
 }
 
@@ -84,6 +151,11 @@ pub fn unusable_keys() -> Vec<Value> {
         other.jwk(json!({"alg": "ES384"})),
         other.jwk(json!({"alg": "none"})),
         other.jwk(json!({"x": "AAAA"})),
+        // These numbers have the right lengths, and are no points of their curves.
+        other.jwk(json!({"x": "A".repeat(43)})),
+        json!({"kty": "OKP", "kid": "other", "crv": "Ed25519", "x": format!("Ag{}", "A".repeat(41))}),
+        // With this exponent, anybody could sign.
+        json!({"kty": "RSA", "kid": "other", "n": "_".repeat(344), "e": "AQ"}),
     ]
 }
 
@@ -116,11 +188,36 @@ async fn a_token_must_have_the_algorithm_of_its_key(site: &Site) {
     let mut signer = Signer::rsa("rsa").await;
     let named = site.gate("alg", with_keys(&[signer.jwk(json!({"alg": "RS256"}))])).await;
     let unnamed = site.gate("no-alg", with_keys(&[signer.jwk(json!({}))])).await;
-    for (algorithm, status) in [(Algorithm::RS256, 200), (Algorithm::RS512, 401), (Algorithm::PS256, 401)] {
+    for (algorithm, status) in [("RS256", 200), ("RS512", 401), ("PS256", 401)] {
         signer.algorithm = algorithm;
         let bearer = signer.bearer();
         assert_eq!(named.send("GET /", &[&bearer], "").await.status(), status, "{algorithm:?}");
         assert_eq!(unnamed.send("GET /", &[&bearer], "").await.status(), 200, "{algorithm:?}");
+    }
+}
+
+async fn every_algorithm_admits_its_own_signatures_and_no_others(site: &Site) {
+    const RSA: [&str; 6] = ["RS256", "RS384", "RS512", "PS256", "PS384", "PS512"];
+    let mut signers = vec![
+        (Signer::new("k"), &["ES256"][..]),
+        (Signer::ecdsa("k", "ES384", &signature::ECDSA_P384_SHA384_FIXED_SIGNING), &["ES384"]),
+        // PS512 needs a longer key.
+        (Signer::rsa_with_bits("k", "1024").await, &RSA[..5]),
+        (Signer::rsa_with_bits("k", "1537").await, &RSA),
+        (Signer::rsa("k").await, &RSA),
+    ];
+    signers.extend((0..8).map(|seed| (Signer::ed25519(seed), &["EdDSA"][..])));
+    for (number, (mut signer, algorithms)) in signers.into_iter().enumerate() {
+        let gate = site.gate(&format!("signed-{number}"), with_keys(&[signer.jwk(json!({}))])).await;
+        for algorithm in algorithms {
+            signer.algorithm = algorithm;
+            let [ann, bob] = ["ann", "bob"].map(|subject| signer.token(json!({"sub": subject})));
+            let forged = format!("{}.{}", bob.rsplit_once('.').unwrap().0, ann.rsplit_once('.').unwrap().1);
+            for (token, status) in [(ann, 200), (forged, 401)] {
+                let answer = gate.send("GET /", &[&format!("authorization: Bearer {token}")], "").await;
+                assert_eq!(answer.status(), status, "{algorithm} with key {number}");
+            }
+        }
     }
 }
 

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use jiff::Timestamp;
 use onceward_tests::receiver::Behaviour;
 use serde_json::{Value, json};
-use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use tokio::time::sleep;
 
 use super::{SOON, Svix, id};
@@ -36,12 +36,12 @@ async fn a_message_without_an_answer_is_being_sent_only_while_its_schedule_goes_
 }
 
 /// An instant as Svix's tests write it into queries.
-fn at(instant: OffsetDateTime) -> String {
-    instant.format(&Rfc3339).unwrap().replace('T', " ").replace('Z', " UTC")
+fn at(instant: Timestamp) -> String {
+    instant.to_string().replace('T', " ").replace('Z', " UTC")
 }
 
-fn instant(attempt: &Value) -> OffsetDateTime {
-    OffsetDateTime::parse(attempt["timestamp"].as_str().unwrap(), &Rfc3339).unwrap()
+fn instant(attempt: &Value) -> Timestamp {
+    attempt["timestamp"].as_str().unwrap().parse().unwrap()
 }
 
 async fn publish(svix: &Svix, app: &str, count: usize) {
@@ -192,7 +192,7 @@ async fn outcomes(svix: &Svix) {
         assert!(svix.list(&format!("{messages}?status=3")).await.is_empty(), "nothing is still being sent");
         let counted = svix.get(&stats).await;
         assert_eq!(counted[if status == 0 { "success" } else { "fail" }], 1, "{counted}");
-        let old = at(OffsetDateTime::now_utc() - time::Duration::days(29));
+        let old = at(Timestamp::now() - Duration::from_secs(29 * 86_400));
         svix.call("GET", &format!("{stats}?since={old}"), Value::Null, 400).await;
     }
 }
@@ -201,15 +201,15 @@ async fn sending_again(svix: &Svix) {
     let app = svix.app().await;
     svix.receiver.behave("/recovers", Behaviour::Answer(500));
     let endpoint = svix.endpoint(&app, "/recovers").await;
-    let before = OffsetDateTime::now_utc() - time::Duration::seconds(1);
+    let before = Timestamp::now() - Duration::from_secs(1);
     let sent = svix.publish(&app, json!({ "eventType": "a", "payload": {} })).await;
     let attempts = format!("{app}/attempt/msg/{}/", id(&sent));
     let made = svix.wait(&attempts, 3).await;
     let recover = format!("{app}/endpoint/{endpoint}/recover/");
-    let old = OffsetDateTime::now_utc() - time::Duration::weeks(3);
+    let old = Timestamp::now() - Duration::from_secs(21 * 86_400);
     svix.call("POST", &recover, json!({ "since": at(old) }), 422).await;
     svix.receiver.wait("/recovers", 3, SOON).await;
-    svix.call("POST", &recover, json!({ "since": at(OffsetDateTime::now_utc()) }), 202).await;
+    svix.call("POST", &recover, json!({ "since": at(Timestamp::now()) }), 202).await;
     svix.call("POST", &recover, json!({ "since": at(before) }), 202).await;
     svix.wait(&attempts, 4).await;
 

@@ -9,10 +9,10 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
+use jiff::Timestamp;
 use onceward_tests::{client::Api, cluster::Cluster, receiver::Receiver};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
 use crate::{PATIENCE, command, growing, until, wall_clocks::WallClocks};
 
@@ -313,8 +313,8 @@ async fn the_counts_of_format_3_become_the_first_kept_periods() {
             .collect();
         assert_eq!(found, [json!(counts)], "{periods}");
         // The list of all keys has its own rows.
-        let end = OffsetDateTime::parse(periods["data"][0]["end"].as_str().unwrap(), &Rfc3339).unwrap();
-        let list = format!("/v1/policies/monthly/periods?period={}", (end - Duration::from_secs(1)).date());
+        let end: Timestamp = periods["data"][0]["end"].as_str().unwrap().parse().unwrap();
+        let list = format!("/v1/policies/monthly/periods?period={}", (end - Duration::from_secs(1)).strftime("%F"));
         until("the period is listed", PATIENCE, async || {
             api.get(&list).await.json()["data"].as_array().is_some_and(|all| all.contains(&periods["data"][0]))
         })

@@ -3,11 +3,11 @@
 
 use std::fmt;
 
+use jiff::{SignedDuration, Span};
 use serde::{Deserialize, Serialize};
-use time::{Date, Month, OffsetDateTime};
 
 use super::{Billing, ParseError, Rate, RateUnit, parse_error::quoted};
-use crate::{codec, limits::bounds::DATE_MS_MAX};
+use crate::{codec, limits::bounds::DATE_MS_MAX, time::UNIX_EPOCH_UTC};
 
 const DAY_S: i64 = 86_400;
 const IN_RANGE: &str = "dates and anchors are far from the year 9999";
@@ -74,8 +74,8 @@ pub struct Day {
 
 impl Day {
     pub(crate) fn at(local_s: i64) -> Day {
-        let at = OffsetDateTime::from_unix_timestamp(local_s.clamp(0, DATE_MS_MAX as i64 / 1_000)).expect(IN_RANGE);
-        Day { year: at.year() as u16, month: at.month().into(), day: at.day() }
+        let at = UNIX_EPOCH_UTC + SignedDuration::from_secs(local_s.clamp(0, DATE_MS_MAX as i64 / 1_000));
+        Day { year: at.year() as u16, month: at.month() as u8, day: at.day() as u8 }
     }
 }
 
@@ -152,11 +152,10 @@ impl PeriodUnit {
         if self != PeriodUnit::Month {
             return anchor_s + number * self.most_days() * DAY_S;
         }
-        let anchor = OffsetDateTime::from_unix_timestamp(anchor_s).expect(IN_RANGE);
-        let months = i64::from(anchor.year()) * 12 + i64::from(u8::from(anchor.month())) - 1 + number;
-        let (year, month) = (months.div_euclid(12) as i32, Month::January.nth_next(months.rem_euclid(12) as u8));
-        let date = Date::from_calendar_date(year, month, anchor.day().min(month.length(year))).expect(IN_RANGE);
-        anchor.replace_date(date).unix_timestamp()
+        let anchor = UNIX_EPOCH_UTC + SignedDuration::from_secs(anchor_s);
+        // In a month that lacks the anchor's day, jiff takes the last day.
+        let start = anchor.checked_add(Span::new().months(number)).expect(IN_RANGE);
+        start.duration_since(UNIX_EPOCH_UTC).as_secs()
     }
 }
 

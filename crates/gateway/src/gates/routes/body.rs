@@ -26,7 +26,7 @@ use super::{
     identify::IdentifyBody,
     receive::{ReceiveBody, Secrets},
 };
-use crate::gates::{apis::Apis, tokens::keys::KeySet};
+use crate::gates::{apis::Apis, jwt::keys::KeySet};
 
 /// Web pages of more origins are rather a case for the API itself.
 const ORIGINS_MAX: usize = 100;

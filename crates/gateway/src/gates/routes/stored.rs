@@ -11,7 +11,7 @@ use super::{
     identify::IdentifyOut,
     receive::{Masks, ReceiveOut},
 };
-use crate::gates::tokens::keys::KeySet;
+use crate::gates::jwt::keys::KeySet;
 
 /// Says what a gate does that is probably not meant. Each warning is a sentence.
 pub fn warnings(spec: &GateSpec) -> Vec<String> {

@@ -2,6 +2,8 @@
 
 mod fetched;
 pub mod keys;
+mod short_rsa;
+mod signatures;
 
 use std::sync::Arc;
 
@@ -15,11 +17,12 @@ use serde_json::Value;
 
 use super::apis::Apis;
 
-pub struct Tokens(FetchedKeys);
+pub struct JwtVerifier(FetchedKeys);
 
-impl Tokens {
-    pub fn new(apis: Arc<Apis>) -> Tokens {
-        Tokens(FetchedKeys::new(apis))
+impl JwtVerifier {
+    pub fn new(apis: Arc<Apis>) -> JwtVerifier {
+        signatures::install();
+        JwtVerifier(FetchedKeys::new(apis))
     }
 
     /// The claims of the request's token. `None` if it has none that counts. The error says that nobody can tell now.

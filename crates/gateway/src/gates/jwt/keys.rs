@@ -1,16 +1,16 @@
 //! JWK Sets (RFC 7517). Each key is read by itself, so that one of an unknown kind doesn't spoil the others.
 
-use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, Header, crypto};
+use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, Header};
 use onceward_http::json::shown;
 use serde::Deserialize;
 use serde_json::Value;
+
+use super::signatures;
 
 /// A token without a key id is tried with this many keys. Providers publish two or three at a time.
 const TRIED_MAX: usize = 8;
 /// The length in Base64 of an RSA modulus of 1 024 to 8 192 bits, which may begin with a zero byte.
 const MODULUS_CHARS: std::ops::RangeInclusive<usize> = 171..=1_367;
-/// The length in Base64 of an Ed25519 key. jsonwebtoken panics on a shorter one.
-const ED25519_CHARS: usize = 43;
 
 #[derive(Default)]
 pub struct KeySet {
@@ -91,15 +91,11 @@ impl Key {
             }
             ("EC", "P-256") => (&[Algorithm::ES256][..], point()),
             ("EC", "P-384") => (&[Algorithm::ES384][..], point()),
-            ("OKP", "Ed25519") => {
-                let x = Some(number("x")).filter(|x| x.len() == ED25519_CHARS);
-                (&[Algorithm::EdDSA][..], x.and_then(|x| DecodingKey::from_ed_components(&x).ok()))
-            }
+            ("OKP", "Ed25519") => (&[Algorithm::EdDSA][..], DecodingKey::from_ed_components(&number("x")).ok()),
             // The gate's specification is no place for secrets, so `oct` is among these.
             _ => return Err("must be a public key of RSA, P-256, P-384 or Ed25519".to_owned()),
         };
-        // Verifying fails, instead of saying no, if the numbers aren't a point of the curve.
-        let key = key.filter(|key| crypto::verify("", b"", key, possible[0]).is_ok());
+        let key = key.filter(|key| signatures::is_key_for(key, possible[0]));
         let key = key.ok_or("has numbers that aren't a key of its type")?;
         let algorithms = match text("alg") {
             "" => possible.to_vec(),

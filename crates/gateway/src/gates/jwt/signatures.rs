@@ -1,0 +1,117 @@
+//! Checks the signatures of tokens with ring, which the node needs for TLS anyway. jsonwebtoken does all the rest.
+
+use jsonwebtoken::{
+    Algorithm, DecodingKey, DecodingKeyKind,
+    crypto::{CryptoProvider, JwtVerifier, KeyUtils},
+    errors::ErrorKind,
+    signature::{Error, Verifier},
+};
+use num_bigint::BigUint;
+use ring::{
+    agreement::{self, EphemeralPrivateKey},
+    rand::SystemRandom,
+    signature::{self, RsaParameters, RsaPublicKeyComponents, UnparsedPublicKey, VerificationAlgorithm},
+};
+
+use super::short_rsa;
+
+/// ring accepts no shorter modulus for most algorithms.
+const RING_MODULUS_BITS_MIN: u64 = 2_048;
+/// ring accepts no longer exponent. It bounds the work that one token can cause.
+const EXPONENT_BITS_MAX: u64 = 33;
+
+static RING: CryptoProvider = CryptoProvider {
+    signer_factory: |_, _| Err(ErrorKind::InvalidAlgorithm.into()),
+    verifier_factory: |algorithm, key| Ok(Box::new(RingVerifier { algorithm: *algorithm, key: key.clone() })),
+    key_utils: KeyUtils::new_unimplemented(),
+};
+
+/// Call this before a token is decoded.
+pub(super) fn install() {
+    // The error says only that it is installed already.
+    let _ = RING.install_default();
+}
+
+struct RingVerifier {
+    algorithm: Algorithm,
+    key: DecodingKey,
+}
+
+impl JwtVerifier for RingVerifier {
+    fn algorithm(&self) -> Algorithm {
+        self.algorithm
+    }
+}
+
+impl Verifier<Vec<u8>> for RingVerifier {
+    fn verify(&self, message: &[u8], signature: &Vec<u8>) -> Result<(), Error> {
+        let is_valid = match self.key.kind() {
+            DecodingKeyKind::RsaModulusExponent { n, e } => {
+                let (n, e) = (BigUint::from_bytes_be(n), BigUint::from_bytes_be(e));
+                if n.bits() < RING_MODULUS_BITS_MIN {
+                    short_rsa::verifies(self.algorithm, (&n, &e), message, signature)
+                } else {
+                    // Some providers write a leading zero byte, which ring would refuse.
+                    let key = RsaPublicKeyComponents { n: n.to_bytes_be(), e: e.to_bytes_be() };
+                    with_rsa(self.algorithm).is_some_and(|padding| key.verify(padding, message, signature).is_ok())
+                }
+            }
+            DecodingKeyKind::SecretOrDer(point) => with_curve(self.algorithm)
+                .is_some_and(|curve| UnparsedPublicKey::new(curve, point).verify(message, signature).is_ok()),
+        };
+        if is_valid { Ok(()) } else { Err(Error::new()) }
+    }
+}
+
+fn with_rsa(algorithm: Algorithm) -> Option<&'static RsaParameters> {
+    Some(match algorithm {
+        Algorithm::RS256 => &signature::RSA_PKCS1_2048_8192_SHA256,
+        Algorithm::RS384 => &signature::RSA_PKCS1_2048_8192_SHA384,
+        Algorithm::RS512 => &signature::RSA_PKCS1_2048_8192_SHA512,
+        Algorithm::PS256 => &signature::RSA_PSS_2048_8192_SHA256,
+        Algorithm::PS384 => &signature::RSA_PSS_2048_8192_SHA384,
+        Algorithm::PS512 => &signature::RSA_PSS_2048_8192_SHA512,
+        _ => return None,
+    })
+}
+
+fn with_curve(algorithm: Algorithm) -> Option<&'static dyn VerificationAlgorithm> {
+    Some(match algorithm {
+        Algorithm::ES256 => &signature::ECDSA_P256_SHA256_FIXED,
+        Algorithm::ES384 => &signature::ECDSA_P384_SHA384_FIXED,
+        Algorithm::EdDSA => &signature::ED25519,
+        _ => return None,
+    })
+}
+
+/// Returns whether the numbers of `key` are a public key for this algorithm. With others, every token would be refused.
+pub(super) fn is_key_for(key: &DecodingKey, algorithm: Algorithm) -> bool {
+    match (key.kind(), algorithm) {
+        (DecodingKeyKind::RsaModulusExponent { n, e }, _) => {
+            let (n, e) = (BigUint::from_bytes_be(n), BigUint::from_bytes_be(e));
+            n.bit(0) && e.bit(0) && (2..=EXPONENT_BITS_MAX).contains(&e.bits())
+        }
+        (DecodingKeyKind::SecretOrDer(point), Algorithm::ES256) => is_on(&agreement::ECDH_P256, point),
+        (DecodingKeyKind::SecretOrDer(point), Algorithm::ES384) => is_on(&agreement::ECDH_P384, point),
+        (DecodingKeyKind::SecretOrDer(point), Algorithm::EdDSA) => is_on_ed25519(point),
+        _ => false,
+    }
+}
+
+/// ring has no function that only checks a point, but a key agreement fails unless the point is on the curve.
+fn is_on(curve: &'static agreement::Algorithm, point: &[u8]) -> bool {
+    let agree = |own| agreement::agree_ephemeral(own, &agreement::UnparsedPublicKey::new(curve, point), |_| ());
+    EphemeralPrivateKey::generate(curve, &SystemRandom::new()).and_then(agree).is_ok()
+}
+
+/// The bytes are a coordinate y. It belongs to a point if (y² − 1) / (d y² + 1) is a square modulo p, with
+/// d = −121665 / 121666 (RFC 8032, section 5.1.3).
+fn is_on_ed25519(point: &[u8]) -> bool {
+    let p = (BigUint::from(1_u8) << 255_u8) - 19_u8;
+    let mut y = BigUint::from_bytes_le(point);
+    y.set_bit(255, false);
+    let y2 = &y * &y % &p;
+    // A quotient is a square exactly if the product is one. Both of its parts are multiplied by 121666 here.
+    let product = (&y2 + &p - 1_u8) * 121_666_u32 * ((&p - &y2) * 121_665_u32 + 121_666_u32);
+    point.len() == signature::ED25519_PUBLIC_KEY_LEN && product.modpow(&(&p >> 1_u8), &p).bits() <= 1
+}
