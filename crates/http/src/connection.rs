@@ -172,7 +172,8 @@ impl<F: Front> Connections<F> {
             })
         };
         let mut serving = self.http(full.is_none()).serve_connection(TokioIo::new(&mut stream), service_fn(answer));
-        let mut stopping = pin!(self.stop.cancelled().fuse());
+        // Each poll locks the token, so every connection has its own.
+        let mut stopping = pin!(self.stop.child_token().cancelled_owned().fuse());
         let ended = poll_fn(|context| {
             if stopping.as_mut().poll(context).is_ready() {
                 Pin::new(&mut serving).graceful_shutdown();

@@ -2,8 +2,8 @@
 //! flight. An answer gets the id and the trace context, and is counted in the metrics.
 
 use std::{
+    future::ready,
     net::IpAddr,
-    pin::pin,
     sync::{
         Arc, OnceLock,
         atomic::{AtomicU32, Ordering},
@@ -18,7 +18,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use bytes::Bytes;
-use futures::future::BoxFuture;
+use futures::{FutureExt, future::BoxFuture};
 use onceward_shard::noting_leader;
 use onceward_trace::Span;
 use tokio::task::JoinHandle;
@@ -79,7 +79,13 @@ impl Edge {
         self.answer_unless(None, peer, request)
     }
 
-    async fn answer_unless<B>(&self, refusal: Option<Problem>, peer: IpAddr, request: Request<B>) -> Response
+    /// The request is routed before the future begins. So the future stays small, and every check allocates and copies it.
+    fn answer_unless<B>(
+        &self,
+        refusal: Option<Problem>,
+        peer: IpAddr,
+        request: Request<B>,
+    ) -> impl Future<Output = Response>
     where
         B: HttpBody<Data = Bytes> + Send + 'static,
         B::Error: Into<axum::BoxError>,
@@ -108,74 +114,77 @@ impl Edge {
 
         let is_webhooks = svix::is_webhooks(request.uri().path());
         let traced = self.frontend.sampling.span(request.headers());
-        // The parts around it hold only a pointer to this large future.
-        let routed = pin!(self.route(refusal, shortcut, request, &context));
-        let (mut response, leader) = noting_leader(traced.around(routed.instrument(span.clone()))).await;
-        if is_webhooks {
-            response = svix::rewrite(response);
-        }
+        let (slot, routed) = match span.in_scope(|| self.route(refusal, shortcut, request, &context)) {
+            Ok((slot, routed)) => (Some(slot), routed),
+            Err(problem) => (None, ready(problem.into_response()).boxed()),
+        };
+        async move {
+            let (mut response, leader) = noting_leader(traced.around(routed.instrument(span.clone()))).await;
+            drop(slot);
+            if is_webhooks {
+                response = svix::rewrite(response);
+            }
 
-        let took = started.elapsed();
-        debug!(parent: &span, status = response.status().as_u16(), micros = took.as_micros() as u64, "answered");
-        let headers = response.headers_mut();
-        headers.insert(REQUEST_ID, request_id);
-        headers.insert(NODE, self.node.clone());
-        if let Some(leader) = leader {
-            headers.insert(LEADER, leader.0.into());
+            let took = started.elapsed();
+            debug!(parent: &span, status = response.status().as_u16(), micros = took.as_micros() as u64, "answered");
+            let headers = response.headers_mut();
+            headers.insert(REQUEST_ID, request_id);
+            headers.insert(NODE, self.node.clone());
+            if let Some(leader) = leader {
+                headers.insert(LEADER, leader.0.into());
+            }
+            if let Some(traceparent) = traceparent {
+                headers.insert(TRACEPARENT, traceparent);
+            }
+            if traced.is_traced() {
+                describe(&traced, context.operation.get(), response.status());
+            }
+            self.frontend.metrics.answered(context.operation.get(), response.status(), took);
+            response
         }
-        if let Some(traceparent) = traceparent {
-            headers.insert(TRACEPARENT, traceparent);
-        }
-        if traced.is_traced() {
-            describe(&traced, context.operation.get(), response.status());
-        }
-        self.frontend.metrics.answered(context.operation.get(), response.status(), took);
-        response
     }
 
-    async fn route<B>(
-        &self,
+    fn route<'e, B>(
+        &'e self,
         refusal: Option<Problem>,
-        shortcut: Option<&Route>,
+        shortcut: Option<&'e Route>,
         request: Request<B>,
         context: &Arc<Context>,
-    ) -> Response
+    ) -> Result<(InFlightSlot<'e>, BoxFuture<'e, Response>), Problem>
     where
         B: HttpBody<Data = Bytes> + Send + 'static,
         B::Error: Into<axum::BoxError>,
     {
-        if let Err(problem) = self.check_head(&request) {
-            return problem.into_response();
-        }
+        self.check_head(&request)?;
         let is_health = is_health(&request);
         if let Some(refusal) = refusal.filter(|_| !is_health) {
-            return refusal.into_response();
+            return Err(refusal);
         }
         let max = if is_health { u32::MAX } else { self.frontend.settings.max_in_flight };
-        let Some(_slot) = InFlightSlot::take(&self.in_flight, max) else {
+        let Some(slot) = InFlightSlot::take(&self.in_flight, max) else {
             self.frontend.metrics.refused_in_flight.inc();
-            return Problem::unavailable("not applied: too many requests are in flight on this node").into_response();
+            return Err(Problem::unavailable("not applied: too many requests are in flight on this node"));
         };
         let (mut parts, body) = request.into_parts();
         take_host(&mut parts);
         svix::trim_slash(&mut parts.uri);
         parts.extensions.insert(context.clone());
         let request = Request::from_parts(parts, Body::new(body));
-        match shortcut {
-            Some(route) => route.answer(request).await,
-            // The box keeps the future of a check small.
-            None => Box::pin(self.find_route(request, is_health, context)).await,
-        }
+        let routed = match shortcut {
+            Some(route) => route.answer(request),
+            None => self.find_route(request, is_health, context.clone()).boxed(),
+        };
+        Ok((slot, routed))
     }
 
-    async fn find_route(&self, request: Request<Body>, is_health: bool, context: &Context) -> Response {
+    async fn find_route(&self, request: Request<Body>, is_health: bool, context: Arc<Context>) -> Response {
         let response = match self.router.clone().oneshot(request).await {
             Ok(response) => response,
             Err(never) => match never {},
         };
         match large::is_large(&response) {
             true if is_health => self.large.count_if_room(response).await,
-            true => self.count(response, context).await,
+            true => self.count(response, &context).await,
             false => response,
         }
     }

@@ -3,7 +3,7 @@
 //! An operation is stated once: its handler's `#[utoipa::path]` has the method and the path, and [`routes!`](crate::routes!)
 //! adds what the caller needs for it, and how it is audited. The router, the metrics and the OpenAPI document all come from there.
 
-use std::sync::Arc;
+use std::{future::ready, sync::Arc};
 
 use axum::{
     Router,
@@ -160,7 +160,8 @@ impl Route {
         request.uri().path() == self.operation.path && request.method() == self.operation.method
     }
 
-    pub(crate) async fn answer(&self, request: Request) -> Response {
+    /// For most requests, this returns the handler's own future, so nothing more is allocated.
+    pub(crate) fn answer(&self, request: Request) -> BoxFuture<'_, Response> {
         let context = context(request.extensions());
         context.operation.set(self.operation).expect("a request is routed once");
         let access = self.operation.access;
@@ -170,23 +171,45 @@ impl Route {
         let caller = match auth::portal_token(request.headers()).filter(is_customers).map(str::to_owned) {
             Some(token) => {
                 let deadline = Deadline::of(&context, request.headers());
-                // The box keeps the future of every other request small.
-                Box::pin(customer(&context, &token, deadline)).await
+                return Box::pin(async move {
+                    let caller = customer(&context, &token, deadline).await;
+                    self.audit_and_admit(context, caller, request).await
+                });
             }
-            None if access == Access::Open => return (self.handler)(request).await,
+            None if access == Access::Open => return (self.handler)(request),
             None if may_be_customer => context.frontend.authenticator.identify(request.headers(), context.client),
             None => context.frontend.authenticator.identify(&auth::of_proxy(request.headers()), context.client),
         };
-        if self.operation.audited != Audited::Unaudited
-            && let Ok(caller) = &caller
-        {
-            Box::pin(audit::identified(caller, caller.check_access(access).is_ok())).await;
+        match self.operation.audited {
+            Audited::Unaudited => self.admit(&context, caller, request),
+            _ => Box::pin(self.audit_and_admit(context, caller, request)),
         }
-        match caller.and_then(|caller| caller.check_access(access).map(|()| caller)) {
+    }
+
+    async fn audit_and_admit(
+        &self,
+        context: Arc<Context>,
+        caller: Result<Caller, Problem>,
+        request: Request,
+    ) -> Response {
+        if let Ok(caller) = &caller {
+            audit::identified(caller, caller.check_access(self.operation.access).is_ok()).await;
+        }
+        self.admit(&context, caller, request).await
+    }
+
+    /// Calls the handler if the caller has the right.
+    fn admit(
+        &self,
+        context: &Context,
+        caller: Result<Caller, Problem>,
+        request: Request,
+    ) -> BoxFuture<'static, Response> {
+        match caller.and_then(|caller| caller.check_access(self.operation.access).map(|()| caller)) {
             Ok(caller) => context.caller.set(caller).expect("a request is routed once"),
-            Err(problem) => return problem.into_response(),
+            Err(problem) => return Box::pin(ready(problem.into_response())),
         }
-        (self.handler)(request).await
+        (self.handler)(request)
     }
 }
 

@@ -12,6 +12,9 @@ use tokio::{
     time::{Sleep, sleep},
 };
 
+/// The parts of a write up to this size are joined, because `send` costs the kernel less than `writev`.
+const JOINED_BYTES_MAX: usize = 1 << 10;
+
 pub struct WriteTimeout<S> {
     stream: S,
     patience: Duration,
@@ -53,6 +56,12 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for WriteTimeout<S> {
         cx: &mut Context<'_>,
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        let length = bufs.iter().map(|buf| buf.len()).sum();
+        if length <= JOINED_BYTES_MAX {
+            let mut joined = [0; JOINED_BYTES_MAX];
+            let length = io::Write::write_vectored(&mut &mut joined[..length], bufs)?;
+            return self.poll_write(cx, &joined[..length]);
+        }
         let written = Pin::new(&mut self.stream).poll_write_vectored(cx, bufs);
         self.watch(cx, written)
     }

@@ -175,17 +175,20 @@ impl Router {
         let mut tries = Tries::new(deadline);
         loop {
             let route = self.route(shard, tries.number);
+            // The boxes keep this future small for checks that are answered from a leader's memory.
             let outcome = match (&route, sent) {
-                (Route::Here(local), _) => local.execute(sent.to_command(), deadline).await,
+                (Route::Here(local), _) => Box::pin(local.execute(sent.to_command(), deadline)).await,
                 (Route::There(node), Sent::Check(check)) => {
                     forward::forward_check(&self.surroundings, *node, shard, check, deadline).await
                 }
-                (Route::There(node), _) => self.forwarder.forward(*node, shard, sent.to_command(), deadline).await,
+                (Route::There(node), _) => {
+                    Box::pin(self.forwarder.forward(*node, shard, sent.to_command(), deadline)).await
+                }
                 (Route::Nowhere, _) => Outcome::NotApplied(NotApplied::NoQuorum),
             };
             match (outcome, route) {
                 (Outcome::NotApplied(why), _) => {
-                    if let Err(why) = self.pause_after(shard, why, &mut tries).await {
+                    if let Err(why) = Box::pin(self.pause_after(shard, why, &mut tries)).await {
                         return Outcome::NotApplied(why);
                     }
                 }

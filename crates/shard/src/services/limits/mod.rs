@@ -121,8 +121,8 @@ pub(crate) struct Limits {
 }
 
 impl Limits {
-    pub(crate) async fn check(self: &Arc<Self>, request: CheckRequest<'_>) -> Checked {
-        self.check_after(request, None).await
+    pub(crate) fn check<'a>(self: &'a Arc<Self>, request: CheckRequest<'a>) -> impl Future<Output = Checked> {
+        self.check_after(request, None)
     }
 
     /// `first` is what the only shard of the check has already said.
