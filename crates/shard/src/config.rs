@@ -13,8 +13,6 @@ use onceward_core::{
 use onceward_storage::{LogWriter, StorageError, Store};
 use onceward_transport::{Network, TransportError};
 
-use crate::membership::identity::IdentityError;
-
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     #[error("{0}")]
@@ -31,15 +29,6 @@ pub enum StartError {
     Consensus(#[from] ConsensusError),
     #[error("an actor did not start: {0}")]
     Actor(String),
-}
-
-impl From<IdentityError> for StartError {
-    fn from(error: IdentityError) -> Self {
-        match error {
-            IdentityError::Storage(error) => StartError::Storage(error),
-            other => StartError::Identity(other.to_string()),
-        }
-    }
 }
 
 /// Ends the process, for the reason that it is given.

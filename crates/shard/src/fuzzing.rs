@@ -9,10 +9,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
     membership::identity::Identity,
-    routing::{
-        wire,
-        wire::{Adopt, ClockReading, Forward, Forwarded, Members, Probed, Queried, QueryRequest},
-    },
+    protocol::wire::{self, Adopt, ClockReading, Forward, Forwarded, Members, Probed, Queried, QueryRequest},
 };
 
 /// Reads the body of each request and each answer, and writes what can be read.

@@ -4,34 +4,44 @@
 //! definitely not applied, or unknown. This crate knows nothing about HTTP, JSON, openraft or RocksDB. Clocks,
 //! randomness, peer links and the store come in through traits.
 //!
-//! - [`Service`]: the calls that the front doors make; [`Node`] implements them
-//! - [`services`]: the calls that take more than one command or query
-//! - [`routing`]: the way to the leader of a shard
-//! - [`actor`]: the actor of each shard on this node
-//! - [`membership`]: how a node joins its cluster; [`surroundings`]: what its parts share then
-//! - [`layout`]: how nodes join and leave, and how replicas move
-//! - [`disk`]: what a node does while its disk is nearly full
-//! - [`status`], [`hashing`], [`stats`]: what a node tells about itself
+//! Each part uses only those below it in this list:
+//!
+//! - [`Node`] implements [`Service`], the calls that the front doors make
+//! - [`peer_port`] serves the calls of other nodes
+//! - [`entering`] starts the tasks of a member, and [`status`] tells about the node and its cluster
+//! - [`layout`] lets nodes join and leave, and moves replicas
+//! - [`membership`] makes a node a member of its cluster, and keeps it one
+//! - [`services`] has the calls that take more than one command or query; [`watermark`] acts on a disk that is nearly full
+//! - [`routing`] sends commands and queries to the leader of a shard
+//! - [`actor`] runs the replicas on this node
+//! - [`context`] has what these parts share, such as the [`config`], the [`disk`] and the [`stats`]
+//! - [`protocol`] has the messages between nodes
 
 mod actor;
 mod background;
+mod common_settings;
 mod config;
+mod context;
 mod disk;
+mod entering;
 #[cfg(feature = "faults")]
 mod faulty_clock;
+mod findings;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
 mod hashing;
 mod layout;
 mod membership;
 mod node;
+mod peer_port;
+mod protocol;
 mod routing;
 mod service;
 mod services;
 mod sources;
 mod stats;
 mod status;
-mod surroundings;
+mod watermark;
 pub mod zones;
 
 #[cfg(feature = "faults")]
@@ -40,11 +50,11 @@ pub use actor::{
     shard_port::{Recorded, ShardPort},
     touches::Touched,
 };
+pub use common_settings::CommonSettings;
 pub use config::{NodeConfig, PeerConfig, StartError, Tuning};
 #[cfg(feature = "faults")]
 pub use faulty_clock::{ClockFaults, FaultyClock};
 pub use hashing::StateHashStatus;
-pub use membership::common_settings::CommonSettings;
 pub use membership::founding::{FoundError, found};
 pub use membership::{formats::Upgrade, founding::Founded};
 pub use membership::{
@@ -53,7 +63,8 @@ pub use membership::{
 };
 pub use node::Node;
 pub use onceward_transport::Build;
-pub use routing::{leaders::noting_leader, outcome::ServiceError};
+pub use protocol::outcome::ServiceError;
+pub use routing::leaders::noting_leader;
 pub use service::{Served, Service};
 pub use services::reencrypt::{Cursor, Encrypt, Reencrypted};
 pub use services::{

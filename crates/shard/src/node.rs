@@ -32,34 +32,33 @@ use crate::{
     actor::shard_port::ShardPort,
     background::blocking,
     config::{NodeConfig, StartError},
-    disk::watermark,
+    entering::enter,
     layout::{orders, stalls},
     membership::{
         format1,
         formats::{self, Upgrade},
         founding,
         identity::{Identity, Membership},
-        lifecycle::Shared,
+        local_node::LocalNode,
         replacing,
         serving::Serving,
         starts::Starts,
     },
-    routing::{outcome::ServiceError, peer_port::PeerPort, wire::Method},
+    peer_port::PeerPort,
+    protocol::{outcome::ServiceError, wire::Method},
     service::{Served, Service},
     services::{
         export::{self, BackupStatus, Export},
-        gates,
-        gates::{DomainWrite, GateWrite, Gates},
+        gates::{self, DomainWrite, GateWrite, Gates},
         idempotency::{BeginAnswer, BeginRequest},
         limits::{CheckError, CheckRequest, Checked, OnChecked},
-        policies,
-        policies::PolicyWrite,
+        policies::{self, PolicyWrite},
         reencrypt::{self, Cursor, Encrypt, Reencrypted},
         webhooks::WebhookCall,
     },
     stats::NodeStats,
-    status,
-    status::{ClusterStatus, Readiness, ShardStatus},
+    status::{self, ClusterStatus, Readiness, ShardStatus},
+    watermark,
 };
 
 /// How long the other nodes may take to answer [`Service::ask_all`].
@@ -68,7 +67,7 @@ const ASK_TIMEOUT: Duration = Duration::from_millis(500);
 /// A handle to the node that runs in this process.
 #[derive(Clone)]
 pub struct Node {
-    shared: Arc<Shared>,
+    local: Arc<LocalNode>,
 }
 
 impl Node {
@@ -99,25 +98,25 @@ impl Node {
         let (store, accepts_old_copy) = (config.store.clone(), config.tuning.accepts_old_copy);
         let starts =
             Starts::begin(config.node, identity.incarnation, store, config.entropy.as_ref(), accepts_old_copy)?;
-        let shared = Arc::new(Shared::new(config, identity.clone(), starts));
-        watch_disk(&shared);
-        let port = Arc::new(PeerPort::new(&shared));
-        shared.set_links(shared.config.network.open(port.clone(), port).await?);
+        let local = Arc::new(LocalNode::new(config, identity.clone(), starts));
+        watch_disk(&local);
+        let port = Arc::new(PeerPort::new(&local));
+        local.set_links(local.config.network.open(port.clone(), port).await?);
         match identity.membership {
-            Membership::Member { manifest } => shared.enter(manifest, None).await?,
+            Membership::Member { manifest } => enter(&local, manifest, None).await?,
             Membership::Founder { cluster_id, data_shards } => {
-                shared.background.spawn(found_cluster(shared.clone(), cluster_id, data_shards));
+                local.background.spawn(found_cluster(local.clone(), cluster_id, data_shards));
             }
             Membership::Empty => info!(
                 "the data directory is empty: standing by until a founder (`onceward init` on one node) takes this node in"
             ),
         }
-        Ok(Node { shared })
+        Ok(Node { local })
     }
 
     /// The node is about to stop: answers all callers that wait for another attempt.
     pub fn stop_waiting(&self) {
-        if let Some(serving) = self.shared.serving.load().as_ref() {
+        if let Some(serving) = self.local.serving.load().as_ref() {
             serving.idempotency.stop_waiting();
             serving.webhooks.stop_waiting();
         }
@@ -125,35 +124,35 @@ impl Node {
 
     /// A port for each data shard. Waits until the node serves; the ports work until it stops.
     pub async fn shard_ports(&self) -> Vec<ShardPort> {
-        self.shared.entered.wait().await;
-        let serving = self.shared.serving.load();
+        self.local.entered.wait().await;
+        let serving = self.local.serving.load();
         let slots = serving.iter().flat_map(|serving| (0..).zip(&serving.replicas.slots).skip(1));
         slots.map(|(id, slot)| ShardPort::new(ShardId(id), slot.clone())).collect()
     }
 
     /// Waits until the node serves. Fails if most members encrypt with a key that it lacks.
     pub async fn expect_keys(&self) -> Result<(), String> {
-        self.shared.entered.wait().await;
-        let Some(serving) = self.shared.serving.load_full() else { return Ok(()) };
+        self.local.entered.wait().await;
+        let Some(serving) = self.local.serving.load_full() else { return Ok(()) };
         status::expect_keys_of_most(&serving.router).await
     }
 
     /// Sets how this node answers [`Service::ask_all`]. Only the first call counts.
     pub fn answer_with(&self, answer: impl Fn(&[u8]) -> Bytes + Send + Sync + 'static) {
-        let _ = self.shared.answer.set(Box::new(answer));
+        let _ = self.local.answer.set(Box::new(answer));
     }
 
     /// Hands leaderships over, then stops everything. The store is let go with the last handle to the node.
     pub async fn stop(&self) {
-        self.shared.stop().await;
+        self.local.stop().await;
         info!("the node has stopped");
     }
 
     fn serving(&self) -> Result<Arc<Serving>, ServiceError> {
-        self.shared
+        self.local
             .serving
             .load_full()
-            .ok_or_else(|| ServiceError::Unavailable { reason: self.shared.why_standing_by(), retry_after_ms: 1_000 })
+            .ok_or_else(|| ServiceError::Unavailable { reason: self.local.why_standing_by(), retry_after_ms: 1_000 })
     }
 }
 
@@ -312,7 +311,7 @@ impl Service for Node {
     }
 
     fn gates_here(&self) -> Option<Arc<Gates>> {
-        self.shared.serving.load().as_ref()?.gates.now()
+        self.local.serving.load().as_ref()?.gates.now()
     }
 
     fn webhook(&self, call: WebhookCall, deadline: Instant) -> Served<'_, WebhookReply> {
@@ -342,9 +341,9 @@ impl Service for Node {
 
     fn cluster(&self, state_hash: bool) -> BoxFuture<'_, ClusterStatus> {
         Box::pin(async move {
-            match self.shared.serving.load_full() {
-                Some(serving) => status::cluster(&self.shared, &serving.router, state_hash).await,
-                None => ClusterStatus::standing_by(self.shared.config.node),
+            match self.local.serving.load_full() {
+                Some(serving) => status::cluster(&self.local, &serving.router, state_hash).await,
+                None => ClusterStatus::standing_by(self.local.config.node),
             }
         })
     }
@@ -354,13 +353,13 @@ impl Service for Node {
             let serving = self.serving()?;
             let reply = replacing::begin(&serving.router, node, deadline).await?;
             // It may be connected with its empty directory already. Only a new connection lets it in.
-            self.shared.links().drop_connections_of(node);
+            self.local.links().drop_connections_of(node);
             Ok(reply)
         })
     }
 
     fn order(&self, order: Order, deadline: Instant) -> Served<'_, Result<Layout, OrderRefusal>> {
-        Box::pin(async move { orders::give(&self.shared, &self.serving()?.router, &order, deadline).await })
+        Box::pin(async move { orders::give(&self.local, &self.serving()?.router, &order, deadline).await })
     }
 
     fn submit(&self, shard: ShardId, command: Command, deadline: Instant) -> Served<'_, Reply> {
@@ -372,11 +371,11 @@ impl Service for Node {
     }
 
     fn format(&self) -> Format {
-        self.serving().map(|serving| formats::of_cluster(&serving.router)).unwrap_or_default()
+        self.serving().map(|serving| serving.router.cluster_format()).unwrap_or_default()
     }
 
     fn finish_upgrade(&self, deadline: Instant) -> Served<'_, Upgrade> {
-        Box::pin(async move { formats::finish(&self.shared, &self.serving()?.router, deadline).await })
+        Box::pin(async move { formats::finish(&self.local, &self.serving()?.router, deadline).await })
     }
 
     fn set_date(&self, said_ms: u64, deadline: Instant) -> Served<'_, Result<u64, u64>> {
@@ -392,18 +391,21 @@ impl Service for Node {
     }
 
     fn export(&self, shard: ShardId, bytes_per_s: u64, deadline: Instant) -> Served<'_, Option<Export>> {
-        Box::pin(async move { export::begin(self.serving()?, shard, bytes_per_s, deadline).await })
+        Box::pin(async move {
+            let serving = self.serving()?;
+            export::begin(serving.router.clone(), serving.exports.clone(), shard, bytes_per_s, deadline).await
+        })
     }
 
     fn shards(&self) -> Vec<ShardStatus> {
-        self.shared.serving.load().as_ref().map_or_else(Vec::new, |serving| status::shards(&serving.router))
+        self.local.serving.load().as_ref().map_or_else(Vec::new, |serving| status::shards(&serving.router))
     }
 
     fn ask_all(&self, question: Bytes) -> BoxFuture<'_, BTreeMap<NodeId, Bytes>> {
         Box::pin(async move {
-            let (me, links) = (self.shared.config.node, self.shared.links());
-            let own = self.shared.answer.get().map(|answer| (me, answer(&question)));
-            let others = self.serving().map(|serving| serving.router.surroundings.others()).unwrap_or_default();
+            let (me, links) = (self.local.config.node, self.local.links());
+            let own = self.local.answer.get().map(|answer| (me, answer(&question)));
+            let others = self.serving().map(|serving| serving.router.context.others()).unwrap_or_default();
             let ask = |node| {
                 let request = Request {
                     lane: Lane::Data,
@@ -419,22 +421,22 @@ impl Service for Node {
     }
 
     fn wall_ms(&self) -> u64 {
-        self.shared.config.clock.wall_ms()
+        self.local.config.clock.wall_ms()
     }
 
     fn readiness(&self) -> Readiness {
-        self.shared.readiness()
+        status::readiness(&self.local)
     }
 
     fn stats(&self) -> NodeStats {
-        let mut stats = self.shared.stats.read();
-        stats.log_writer = self.shared.config.log_writer.stats();
-        stats.store = self.shared.config.store.stats();
-        stats.disk_free_bytes = self.shared.disk.free_bytes();
-        stats.build = Some(Build::own(self.shared.config.tuning.max_format));
-        stats.disk_is_low = self.shared.disk.is_low();
-        if let Some(serving) = self.shared.serving.load().as_ref() {
-            stats.format = Some(formats::of_cluster(&serving.router));
+        let mut stats = self.local.stats.read();
+        stats.log_writer = self.local.config.log_writer.stats();
+        stats.store = self.local.config.store.stats();
+        stats.disk_free_bytes = self.local.disk.free_bytes();
+        stats.build = Some(Build::own(self.local.config.tuning.max_format));
+        stats.disk_is_low = self.local.disk.is_low();
+        if let Some(serving) = self.local.serving.load().as_ref() {
+            stats.format = Some(serving.router.cluster_format());
             stats.stalls = stalls::here(&serving.router).len() as u64;
             if let Some(restored) = status::restored(&serving.router) {
                 (stats.holds_deliveries, stats.doubts_keys) = (restored.holds_deliveries, restored.doubts_keys);
@@ -459,24 +461,24 @@ impl Service for Node {
     }
 }
 
-fn watch_disk(shared: &Arc<Shared>) {
-    let node = Arc::downgrade(shared);
+fn watch_disk(local: &Arc<LocalNode>) {
+    let node = Arc::downgrade(local);
     let router = move || Some(node.upgrade()?.serving.load_full()?.router.clone());
-    shared.background.spawn(watermark::watch(shared.disk.clone(), shared.config.store.clone(), router));
+    local.background.spawn(watermark::watch(local.disk.clone(), local.config.store.clone(), router));
 }
 
 /// Founds the cluster once every other node answers, and enters it.
-async fn found_cluster(shared: Arc<Shared>, cluster_id: u128, data_shards: u16) {
-    let manifest = founding::gather(&shared, cluster_id, data_shards).await;
+async fn found_cluster(local: Arc<LocalNode>, cluster_id: u128, data_shards: u16) {
+    let manifest = founding::gather(&local, cluster_id, data_shards).await;
     let entered = match manifest {
         Some(manifest) => {
             info!(cluster_id = format!("{cluster_id:032x}"), "the cluster is founded");
-            shared.enter(manifest, None).await
+            enter(&local, manifest, None).await
         }
-        None => shared.stand_by().await,
+        None => local.stand_by().await,
     };
     if let Err(error) = entered {
-        (shared.config.on_fatal)(format!("founding the cluster: {error}"));
+        (local.config.on_fatal)(format!("founding the cluster: {error}"));
     }
 }
 

@@ -33,13 +33,11 @@ use crate::{
         touches::Touched,
     },
     config::{PeerConfig, Tuning},
-    routing::{
-        peer_port, wire,
-        wire::{Forward, ForwardItem, Forwarded, Method, WireOutcome},
-    },
+    context::MemberContext,
+    peer_port,
+    protocol::wire::{self, Forward, ForwardItem, Forwarded, Method, WireOutcome},
     services::{limits::Degraded, webhooks::Prepared},
     sources::{OsEntropy, SystemClock},
-    surroundings::Surroundings,
 };
 
 /// How long anything may take that is waited for. Far beyond what a busy machine needs.
@@ -166,7 +164,7 @@ async fn hold(node: &Node, key: &str, ends: Option<bool>) {
     let serving = node.serving().unwrap();
     let items = vec![CheckItem::new("p", key, 3)];
     let (id, attempt) = (HoldId(key.parse().unwrap()), 1);
-    let shard = Placement::Key.shard("p", key, serving.router.surroundings.manifest.data_shards);
+    let shard = Placement::Key.shard("p", key, serving.router.context.manifest.data_shards);
     match ends {
         None => {
             let hold = LapsingHold { id, attempt, items, request_id: None, lease_us: 60_000_000 };
@@ -190,7 +188,7 @@ async fn a_check_waits_for_the_holds_of_others_without_writing_and_is_denied_onl
     node.put_policy(PolicyName::parse("p").unwrap(), draft.check().unwrap(), deadline()).await.unwrap();
     // One on each of the three shards.
     let keys = [1, 2, 3].map(|shard| {
-        let manifest = &node.serving().unwrap().router.surroundings.manifest;
+        let manifest = &node.serving().unwrap().router.context.manifest;
         (0..)
             .map(|n| n.to_string())
             .find(|key| Placement::Key.shard("p", key, manifest.data_shards) == ShardId(shard))
@@ -269,7 +267,7 @@ async fn a_shard_that_stalls_holds_up_no_command_for_another_in_the_same_bundle(
     });
     let (sender, mut parts) = mpsc::unbounded_channel();
     let request = Inbound {
-        from: Peer { hello: PeerPort::new(&cluster.nodes[&1].shared).hello(), address: ([127, 0, 0, 1], 1).into() },
+        from: Peer { hello: PeerPort::new(&cluster.nodes[&1].local).hello(), address: ([127, 0, 0, 1], 1).into() },
         lane: Lane::Data,
         method: Method::Forward.code(),
         shard: ShardId::SYSTEM,
@@ -278,7 +276,7 @@ async fn a_shard_that_stalls_holds_up_no_command_for_another_in_the_same_bundle(
         caller: Arc::new(Listening(sender)),
     };
     let router = serving.router.clone();
-    let answer = tokio::spawn(async move { peer_port::execute(&router, request).await.unwrap() });
+    let answer = tokio::spawn(async move { peer_port::commands::execute(&router, request).await.unwrap() });
     let places = |part: Bytes| {
         let Forwarded { outcomes } = wire::decode(&part).unwrap();
         assert!(outcomes.iter().all(|(_, outcome)| matches!(outcome, WireOutcome::Applied(_))), "{outcomes:?}");
@@ -381,7 +379,7 @@ async fn five_nodes_serve_everything_and_one_that_only_follows_the_system_shard_
     cluster.nodes[&2].replace(NodeId(4), deadline()).await.unwrap();
     cluster.wait_ready().await;
     let serving = cluster.nodes[&4].serving().unwrap();
-    let Surroundings { me, manifest, .. } = serving.router.surroundings.as_ref();
+    let MemberContext { me, manifest, .. } = serving.router.context.as_ref();
     for shard in serving.router.local_shards() {
         assert_eq!(
             shard.group.status().voters.contains(me),
@@ -414,7 +412,7 @@ async fn a_node_without_a_replica_notices_that_a_shard_is_back() {
     let shard = ShardId(1);
     let key = {
         let serving = cluster.nodes[&5].serving().unwrap();
-        let manifest = &serving.router.surroundings.manifest;
+        let manifest = &serving.router.context.manifest;
         assert_eq!(manifest.voters(shard), [2, 3, 4].map(NodeId));
         (0..).map(|n| n.to_string()).find(|key| Placement::Key.shard("p", key, manifest.data_shards) == shard).unwrap()
     };

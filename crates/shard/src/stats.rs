@@ -8,7 +8,7 @@ use std::{
 use onceward_storage::{StoreStats, WriterStats};
 use parking_lot::Mutex;
 
-use crate::{layout::stalls::Stalls, services::limits::date::WrongDate};
+use crate::findings::{Stalls, WrongDate};
 
 /// A number that only grows.
 #[derive(Debug, Default)]

@@ -2,13 +2,12 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, OnceLock},
+    sync::Arc,
     time::Duration,
 };
 
 use bytes::Bytes;
 use futures::future::{join, join_all, join5};
-use onceward_consensus::{Group, GroupStatus};
 use onceward_core::cluster::{MemberId, NodeEntry, NodeId, ShardId};
 use onceward_core::format::Format;
 use onceward_core::layout::{Layout, Role};
@@ -20,19 +19,13 @@ use tracing::warn;
 
 use crate::{
     actor::shard_actor::Shard,
+    common_settings::{CommonSettings, differences, lacking_keys},
+    context::MemberContext,
     hashing::{Hashes, StateHashStatus},
     layout::stalls,
-    membership::{
-        common_settings::{CommonSettings, differences, lacking_keys},
-        formats,
-        lifecycle::Shared,
-        replacing,
-    },
-    routing::{
-        router::Router,
-        wire::{self, Method, Probed},
-    },
-    surroundings::Surroundings,
+    membership::{formats, local_node::LocalNode, replacing},
+    protocol::wire::{self, Method, Probed},
+    routing::router::Router,
 };
 
 /// How long a status waits for the other nodes.
@@ -100,50 +93,32 @@ impl Readiness {
         (!self.ready).then_some(self.detail)
     }
 
-    pub(crate) fn not_ready(detail: impl Into<String>) -> Readiness {
+    fn not_ready(detail: impl Into<String>) -> Readiness {
         Readiness { ready: false, detail: detail.into(), waiting_shards: Vec::new() }
     }
 }
 
-/// How far a replica must have applied its log before it is ready: all that may have been committed when it was opened.
-pub(crate) struct Target {
-    /// The end of its own log at the start.
-    log_index: u64,
-    /// The committed index that it first heard of. It is greater than the own log's if the replica was away.
-    committed_index: OnceLock<u64>,
-}
-
-impl Target {
-    pub(crate) fn new(group: &Group) -> Target {
-        Target { log_index: group.last_log_index().unwrap_or(0), committed_index: OnceLock::new() }
+pub(crate) fn readiness(node: &LocalNode) -> Readiness {
+    if node.is_stopping() {
+        return Readiness::not_ready("the node is stopping");
     }
-
-    fn is_reached(&self, status: &GroupStatus) -> bool {
-        let Some(told) = status.committed_index else { return false };
-        let committed = *self.committed_index.get_or_init(|| told);
-        // A new leader may have cut off entries that were never committed.
-        let log_index = self.log_index.min(status.last_log_index.unwrap_or(0));
-        status.applied_index.unwrap_or(0) >= committed.max(log_index)
+    match node.serving.load().as_ref() {
+        Some(serving) => member_readiness(&serving.router),
+        None => Readiness::not_ready(node.why_standing_by()),
     }
 }
 
-/// Whether the replica here is of use: it had data when the node started, or has caught up since then. A new disk has nothing at
-/// first.
-pub(crate) fn is_informed(shard: &Shard) -> bool {
-    shard.recovery.log_index > 0 || shard.recovery.is_reached(&shard.group.status())
-}
-
-pub(crate) fn readiness(router: &Router) -> Readiness {
-    let (surroundings, layout) = (&router.surroundings, router.surroundings.layout());
+fn member_readiness(router: &Router) -> Readiness {
+    let (context, layout) = (&router.context, router.context.layout());
     let waiting = router.local_shards().filter(|shard| shard.is_settled() && !is_ready(router, &layout, shard));
     let waiting_shards: Vec<ShardId> = waiting.map(|shard| shard.id).collect();
     if !waiting_shards.is_empty() {
         let list = waiting_shards.iter().map(ShardId::to_string).collect::<Vec<_>>().join(", ");
         let detail = format!("no leader heard of, not caught up, or no vote yet, in shards {list}");
         Readiness { ready: false, detail, waiting_shards }
-    } else if surroundings.disk.is_low() {
-        Readiness::not_ready(surroundings.disk.describe())
-    } else if layout.nodes.get(&surroundings.me.node).is_none_or(|node| node.is_draining) {
+    } else if context.disk.is_low() {
+        Readiness::not_ready(context.disk.describe())
+    } else if layout.nodes.get(&context.me.node).is_none_or(|node| node.is_draining) {
         Readiness::not_ready("the node is being drained")
     } else if layout.is_forming {
         let awaited = layout
@@ -170,7 +145,7 @@ fn is_ready(router: &Router, layout: &Layout, shard: &Shard) -> bool {
 /// The shards of a new cluster rise to its format a moment after their first election. Until then, they would act like an older
 /// release. A converted shard serves meanwhile, because it rises only when all its replicas are there.
 fn has_founding_format(router: &Router, shard: &Shard) -> bool {
-    let founded = router.surroundings.manifest.format;
+    let founded = router.context.manifest.format;
     founded <= Format::TWO || shard.group.format().is_ok_and(|format| format >= founded || format == Format::ONE)
 }
 
@@ -203,24 +178,24 @@ impl ClusterStatus {
     }
 }
 
-pub(crate) async fn cluster(node: &Shared, router: &Arc<Router>, state_hash: bool) -> ClusterStatus {
-    let surroundings = &router.surroundings;
-    let (manifest, layout) = (&surroundings.manifest, surroundings.layout());
-    let nodes = join_all(layout.nodes.values().map(|member| node_status(node, surroundings, &member.entry)));
+pub(crate) async fn cluster(node: &LocalNode, router: &Arc<Router>, state_hash: bool) -> ClusterStatus {
+    let context = &router.context;
+    let (manifest, layout) = (&context.manifest, context.layout());
+    let nodes = join_all(layout.nodes.values().map(|member| node_status(node, context, &member.entry)));
     let awaited = join_all(layout.awaited.keys().map(async |id| (*id, why_awaited(node, *id).await)));
     let hashes = async {
         let hash = || hash_all(router.clone());
         if state_hash { node.hashing.ask(hash).await.unwrap_or_default() } else { Arc::default() }
     };
     let leaders = join_all(manifest.shards().map(|id| find_leader(router, &layout, id)));
-    let told = join(stalls_of_all(router, &layout), settings_of_all(surroundings, &layout));
+    let told = join(stalls_of_all(router, &layout), settings_of_all(context, &layout));
     let (nodes, awaited, hashes, leaders, (stalls, settings)) = join5(nodes, awaited, hashes, leaders, told).await;
     let shard = |(id, leader)| ShardStatus { leader, ..shard_status(router, id, hashes.get(&id).cloned()) };
     let shards = manifest.shards().zip(leaders).map(shard).collect();
     ClusterStatus {
         cluster_id: Some(manifest.cluster_id),
-        node: surroundings.me.node,
-        format: Some(formats::of_cluster(router)),
+        node: context.me.node,
+        format: Some(router.cluster_format()),
         warnings: [node.warnings(&layout), lacking_keys(&settings)].concat(),
         notices: [notices(router), stalls, vital_zones(&layout), differences(&settings)].concat(),
         nodes,
@@ -232,7 +207,7 @@ pub(crate) async fn cluster(node: &Shared, router: &Arc<Router>, state_hash: boo
 
 /// Without a replica that is settled, this node knows a leader only from its last request. So it asks the voters.
 async fn find_leader(router: &Router, layout: &Layout, shard: ShardId) -> Option<NodeId> {
-    let (believed, me) = (router.believed_leader(shard), router.surroundings.me.node);
+    let (believed, me) = (router.believed_leader(shard), router.context.me.node);
     if router.settled(shard).is_some() || believed == Some(me) {
         return believed;
     }
@@ -244,39 +219,34 @@ async fn find_leader(router: &Router, layout: &Layout, shard: ShardId) -> Option
 }
 
 fn notices(router: &Router) -> Vec<String> {
-    let wrong_date = router.surroundings.stats.wrong_date.lock().map(|wrong| wrong.to_string());
+    let wrong_date = router.context.stats.wrong_date.lock().map(|wrong| wrong.to_string());
     held_back(router).into_iter().map(str::to_owned).chain(wrong_date).collect()
 }
 
 /// Returns the answers of the other members that give one in time.
-async fn ask_others<T: DeserializeOwned>(
-    surroundings: &Surroundings,
-    layout: &Layout,
-    method: Method,
-) -> Vec<(NodeId, T)> {
-    let ask =
-        async |id| Some((id, timeout(PROBE_TIMEOUT, wire::ask(surroundings.links.as_ref(), id, method)).await.ok()??));
-    let others = layout.nodes.keys().copied().filter(|id| *id != surroundings.me.node);
+async fn ask_others<T: DeserializeOwned>(context: &MemberContext, layout: &Layout, method: Method) -> Vec<(NodeId, T)> {
+    let ask = async |id| Some((id, timeout(PROBE_TIMEOUT, wire::ask(context.links.as_ref(), id, method)).await.ok()??));
+    let others = layout.nodes.keys().copied().filter(|id| *id != context.me.node);
     join_all(others.map(ask)).await.into_iter().flatten().collect()
 }
 
 async fn stalls_of_all(router: &Router, layout: &Layout) -> Vec<String> {
-    let others = ask_others::<Vec<String>>(&router.surroundings, layout, Method::Stalls).await;
+    let others = ask_others::<Vec<String>>(&router.context, layout, Method::Stalls).await;
     stalls::here(router).into_iter().chain(others.into_iter().flat_map(|(_, stalls)| stalls)).collect()
 }
 
-async fn settings_of_all(surroundings: &Surroundings, layout: &Layout) -> BTreeMap<NodeId, CommonSettings> {
-    let others = ask_others(surroundings, layout, Method::CommonSettings).await;
-    others.into_iter().chain([(surroundings.me.node, surroundings.tuning.common.clone())]).collect()
+async fn settings_of_all(context: &MemberContext, layout: &Layout) -> BTreeMap<NodeId, CommonSettings> {
+    let others = ask_others(context, layout, Method::CommonSettings).await;
+    others.into_iter().chain([(context.me.node, context.tuning.common.clone())]).collect()
 }
 
 /// Fails if most members encrypt with a key that this node lacks. It asks them until the node is ready.
 pub(crate) async fn expect_keys_of_most(router: &Router) -> Result<(), String> {
-    let surroundings = &router.surroundings;
+    let context = &router.context;
     loop {
-        let (was_ready, layout) = (readiness(router).ready, surroundings.layout());
-        let (own, all) = (&surroundings.tuning.common, settings_of_all(surroundings, &layout).await);
-        match own.lacks_key_of_most(surroundings.me.node, &all, layout.nodes.len()) {
+        let (was_ready, layout) = (member_readiness(router).ready, context.layout());
+        let (own, all) = (&context.tuning.common, settings_of_all(context, &layout).await);
+        match own.lacks_key_of_most(context.me.node, &all, layout.nodes.len()) {
             Some(why) => return Err(format!("{why}, with which most nodes encrypt: start it with their keys")),
             None if was_ready || all.len() == layout.nodes.len() => return Ok(()),
             None => sleep(PROBE_TIMEOUT).await,
@@ -304,7 +274,7 @@ fn held_back(router: &Router) -> Vec<&'static str> {
     restored.holds_deliveries.then_some(deliveries).into_iter().chain(restored.doubts_keys.then_some(keys)).collect()
 }
 
-async fn why_awaited(node: &Shared, id: NodeId) -> String {
+async fn why_awaited(node: &LocalNode, id: NodeId) -> String {
     let (method, body) = (Method::Probe.code(), Bytes::new());
     let request = Request { lane: Lane::Control, method, shard: ShardId::SYSTEM, body, timeout: PROBE_TIMEOUT };
     let why = match node.links().call(id, request).await.map(|body| wire::decode::<Probed>(&body)) {
@@ -323,16 +293,16 @@ async fn why_awaited(node: &Shared, id: NodeId) -> String {
 
 /// The shards as this node knows them.
 pub(crate) fn shards(router: &Router) -> Vec<ShardStatus> {
-    router.surroundings.manifest.shards().map(|id| shard_status(router, id, None)).collect()
+    router.context.manifest.shards().map(|id| shard_status(router, id, None)).collect()
 }
 
 /// A node is shown with the addresses that it says it has, or else with those in this node's settings.
-async fn node_status(node: &Shared, surroundings: &Surroundings, entry: &NodeEntry) -> NodeStatus {
-    let (probed, not_ready) = if entry.id == surroundings.me.node {
-        (Some((node.probed(), 0)), Some(node.readiness().why_not()))
+async fn node_status(node: &LocalNode, context: &MemberContext, entry: &NodeEntry) -> NodeStatus {
+    let (probed, not_ready) = if entry.id == context.me.node {
+        (Some((node.probed(), 0)), Some(readiness(node).why_not()))
     } else {
-        let ready = timeout(PROBE_TIMEOUT, wire::ask(surroundings.links.as_ref(), entry.id, Method::Readiness));
-        let (probed, ready) = join(probe(surroundings, entry.id), ready).await;
+        let ready = timeout(PROBE_TIMEOUT, wire::ask(context.links.as_ref(), entry.id, Method::Readiness));
+        let (probed, ready) = join(probe(context, entry.id), ready).await;
         (probed, ready.ok().flatten())
     };
     let (http_address, peer_address) = match (&probed, node.config.peers.get(&entry.id)) {
@@ -345,17 +315,17 @@ async fn node_status(node: &Shared, surroundings: &Surroundings, entry: &NodeEnt
         http_address: http_address.clone(),
         peer_address: peer_address.clone(),
         reachable: probed.is_some(),
-        build: formats::build_of(surroundings, entry.id).filter(|_| probed.is_some()),
+        build: formats::build_of(context, entry.id).filter(|_| probed.is_some()),
         not_ready,
         wall_clock_offset_ms: probed.as_ref().map(|(_, offset_ms)| *offset_ms),
     }
 }
 
 /// Also returns the offset of the node's wall clock. It assumes that the clock is read half-way through the round trip.
-async fn probe(surroundings: &Surroundings, node: NodeId) -> Option<(Probed, i64)> {
-    let clock = &surroundings.clock;
+async fn probe(context: &MemberContext, node: NodeId) -> Option<(Probed, i64)> {
+    let clock = &context.clock;
     let sent_ms = clock.wall_ms();
-    let probed = timeout(PROBE_TIMEOUT, wire::probe(surroundings.links.as_ref(), node)).await.ok()??;
+    let probed = timeout(PROBE_TIMEOUT, wire::probe(context.links.as_ref(), node)).await.ok()??;
     let here_ms = sent_ms.midpoint(clock.wall_ms());
     let offset_ms = i64::try_from(probed.wall_ms).ok()?.saturating_sub(i64::try_from(here_ms).ok()?);
     Some((probed, offset_ms))
@@ -371,7 +341,7 @@ fn shard_status(router: &Router, id: ShardId, state_hash: Option<StateHashStatus
             format: None,
             last_log_index: None,
             applied_index: None,
-            members: router.surroundings.layout().shard(id).replicas.iter().map(|replica| replica.node).collect(),
+            members: router.context.layout().shard(id).replicas.iter().map(|replica| replica.node).collect(),
             state_hash: None,
         };
     };
@@ -418,19 +388,6 @@ mod tests {
     use onceward_core::cluster::Generation;
 
     use super::*;
-
-    #[test]
-    fn a_replica_that_was_away_is_caught_up_once_it_applied_what_was_committed_when_it_first_heard_of_it() {
-        let target = Target { log_index: 7, committed_index: OnceLock::new() };
-        let is_reached = |committed_index, applied_index| {
-            let last_log_index = Some(applied_index);
-            let applied_index = Some(applied_index);
-            target.is_reached(&GroupStatus { last_log_index, committed_index, applied_index, ..GroupStatus::default() })
-        };
-        assert!(!is_reached(None, 7), "nobody said yet how much there is");
-        assert!(!is_reached(Some(1_000), 7));
-        assert!(!is_reached(Some(2_000), 999) && is_reached(Some(2_000), 1_000), "what came since doesn't count");
-    }
 
     #[test]
     fn a_replacement_has_its_place_once_it_votes_and_its_predecessor_does_not() {

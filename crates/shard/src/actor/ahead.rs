@@ -32,7 +32,7 @@ impl Shard {
     /// Answers a check without a request_id from memory, if this node leads the shard, and its lease and the buckets allow it.
     pub(crate) fn answer_ahead(&self, items: &[CheckItem], mode: Mode) -> Option<CheckReply> {
         let reply = self.while_leading(|memory, leading| memory.answer(items, mode, leading, self))??;
-        self.surroundings.stats.checks_answered_ahead.add((mode != Mode::Peek).into());
+        self.context.stats.checks_answered_ahead.add((mode != Mode::Peek).into());
         Some(reply)
     }
 
@@ -40,7 +40,7 @@ impl Shard {
     pub(crate) fn hold_ahead(&self, id: HoldId, items: &[CheckItem], others: Others) -> HeldAhead {
         let held = self.while_leading(|memory, leading| memory.hold(id, items, others, leading, self));
         let held = held.unwrap_or(HeldAhead::AskTheLog);
-        self.surroundings.stats.checks_answered_ahead.add((held != HeldAhead::AskTheLog).into());
+        self.context.stats.checks_answered_ahead.add((held != HeldAhead::AskTheLog).into());
         held
     }
 
@@ -70,7 +70,7 @@ impl Shard {
     }
 
     fn while_leading<R>(&self, act: impl FnOnce(&mut LeaderBuckets, Leading) -> R) -> Option<R> {
-        if self.surroundings.disk.is_low() || !self.leadership.borrow().am_leader {
+        if self.context.disk.is_low() || !self.leadership.borrow().am_leader {
             return None;
         }
         self.with_memory(|memory| self.group.leading_now().map(|leading| act(memory, leading)))

@@ -14,11 +14,8 @@ use tokio::time::sleep;
 use tracing::{info, warn};
 
 use crate::{
-    routing::{
-        wire,
-        wire::{ClockReading, Method},
-    },
-    surroundings::Surroundings,
+    context::MemberContext,
+    protocol::wire::{self, ClockReading, Method},
 };
 
 const ASK_TIMEOUT: Duration = Duration::from_millis(300);
@@ -27,14 +24,14 @@ const ASK_PAUSE: Duration = Duration::from_millis(100);
 
 /// Sets the group's clock once a majority of the shard's voters, this one included, has reported theirs. Without a
 /// majority it returns and sets nothing; the next flush tries again.
-pub(crate) async fn recover(group: &Group, shard: ShardId, surroundings: &Surroundings) {
+pub(crate) async fn recover(group: &Group, shard: ShardId, context: &MemberContext) {
     let sets = group.voter_sets();
     let voters: BTreeSet<NodeId> = sets.iter().flatten().map(|voter| voter.node).collect();
     let own = reading(group);
     let mut others = Vec::new();
     let mut asked: FuturesUnordered<_> = voters
         .iter()
-        .filter(|node| **node != surroundings.me.node)
+        .filter(|node| **node != context.me.node)
         .map(|node| {
             let request = Request {
                 lane: Lane::Control,
@@ -43,7 +40,7 @@ pub(crate) async fn recover(group: &Group, shard: ShardId, surroundings: &Surrou
                 body: Bytes::new(),
                 timeout: ASK_TIMEOUT,
             };
-            surroundings.links.call(*node, request).map(move |answer| (*node, answer))
+            context.links.call(*node, request).map(move |answer| (*node, answer))
         })
         .collect();
     while let Some((node, answer)) = asked.next().await {

@@ -16,7 +16,7 @@ use onceward_core::{
 use parking_lot::Mutex;
 use tokio::{sync::oneshot, time::Instant};
 
-use crate::routing::outcome::{NotApplied, Outcome, Ticket};
+use crate::protocol::outcome::{NotApplied, Outcome, Ticket};
 
 /// Bytes of commands that may wait for one shard: some tens of full entries, a fraction of a second at full speed. One
 /// caller alone may have half of it.

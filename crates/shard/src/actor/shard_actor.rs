@@ -37,15 +37,15 @@ use tracing::{debug, error, warn};
 use crate::{
     actor::{
         alarm::Alarm,
+        catching_up::CatchUpTarget,
         clock, expiry,
         pending::{Job, Pending},
         pieces,
         touches::Touches,
         waiting::Waiting,
     },
-    routing::outcome::{NotApplied, Outcome, Ticket},
-    status::Target,
-    surroundings::Surroundings,
+    context::MemberContext,
+    protocol::outcome::{NotApplied, Outcome, Ticket},
 };
 
 /// A leader that has lost its majority tries again after this time to make an entry that is due.
@@ -82,11 +82,11 @@ pub(crate) struct Shard {
     pub(super) closers: AtomicUsize,
     /// The replica neither joins nor leaves.
     is_settled: AtomicBool,
-    pub recovery: Target,
+    pub recovery: CatchUpTarget,
     pub(super) leadership: watch::Receiver<Leadership>,
     pending: Pending,
     actor: ArcSwapOption<ActorRef<Message>>,
-    pub surroundings: Arc<Surroundings>,
+    pub context: Arc<MemberContext>,
 }
 
 /// A message to the actor. It carries no data: the actor looks at the present state and decides what to do.
@@ -119,12 +119,12 @@ pub(crate) enum Message {
 pub(crate) static RESUMED: tokio::sync::Notify = tokio::sync::Notify::const_new();
 
 impl Shard {
-    pub(crate) fn new(id: ShardId, group: Group, surroundings: Arc<Surroundings>) -> Arc<Shard> {
+    pub(crate) fn new(id: ShardId, group: Group, context: Arc<MemberContext>) -> Arc<Shard> {
         let leadership = group.leadership();
         let (waiting, touches) = (Arc::<Waiting>::default(), Arc::<Touches>::default());
-        let (wake, touch, stats) = (waiting.clone(), touches.clone(), surroundings.stats.clone());
-        let seat = Seat { shard: id, data_shards: surroundings.manifest.data_shards };
-        let buckets = Arc::new(Mutex::new(LeaderBuckets::new(surroundings.entropy.nonce(), seat)));
+        let (wake, touch, stats) = (waiting.clone(), touches.clone(), context.stats.clone());
+        let seat = Seat { shard: id, data_shards: context.manifest.data_shards };
+        let buckets = Arc::new(Mutex::new(LeaderBuckets::new(context.entropy.nonce(), seat)));
         let (led, changes) = (buckets.clone(), leadership.clone());
         group.set_on_moved(Box::new(move |moved| {
             if let Moved::Limits { term, applied } = moved {
@@ -144,7 +144,7 @@ impl Shard {
         Arc::new(Shard {
             id,
             is_settled: AtomicBool::new(true),
-            recovery: Target::new(&group),
+            recovery: CatchUpTarget::new(&group),
             group,
             waiting,
             touches,
@@ -156,7 +156,7 @@ impl Shard {
             leadership,
             pending: Pending::default(),
             actor: ArcSwapOption::empty(),
-            surroundings,
+            context,
         })
     }
 
@@ -164,10 +164,10 @@ impl Shard {
     pub(crate) fn leads(&self) -> Result<(), NotApplied> {
         let leadership = *self.leadership.borrow();
         if !leadership.am_leader {
-            let hint = leadership.leader.map(|member| member.node).filter(|node| *node != self.surroundings.me.node);
+            let hint = leadership.leader.map(|member| member.node).filter(|node| *node != self.context.me.node);
             return Err(NotApplied::NotLeader { hint });
         }
-        if self.group.heard_from_leader_within(self.surroundings.tuning.timing.leader_lease()) {
+        if self.group.heard_from_leader_within(self.context.tuning.timing.leader_lease()) {
             Ok(())
         } else {
             Err(NotApplied::NoQuorum)
@@ -194,7 +194,7 @@ impl Shard {
     /// The leader, if this replica heard from it within the lease.
     pub(crate) fn live_leader(&self) -> Option<NodeId> {
         let leader = self.leadership.borrow().leader?;
-        self.group.heard_from_leader_within(self.surroundings.tuning.timing.leader_lease()).then_some(leader.node)
+        self.group.heard_from_leader_within(self.context.tuning.timing.leader_lease()).then_some(leader.node)
     }
 
     /// Waits until the leader or the term changes.
@@ -210,11 +210,11 @@ impl Shard {
     /// Puts `command` into the log of this shard and waits for the outcome. This node must lead the shard. For a check,
     /// try [`Shard::answer_ahead`] first.
     pub(crate) async fn execute(&self, command: Command, deadline: Instant) -> Outcome<Reply> {
-        if let Err(why) = self.leads().and_then(|()| self.surroundings.disk.admit(&command)) {
+        if let Err(why) = self.leads().and_then(|()| self.context.disk.admit(&command)) {
             return Outcome::NotApplied(why);
         }
         if matches!(command, Command::Check(_)) {
-            self.surroundings.stats.checks_logged_first.add(1);
+            self.context.stats.checks_logged_first.add(1);
         }
         let span = Span::part("log", SpanKind::Internal);
         span.set("onceward.shard", i64::from(self.id.0));
@@ -256,7 +256,7 @@ impl Shard {
                 Ok(answer)
             }
             Err(why) => {
-                self.surroundings.stats.refused_overloaded.add(1);
+                self.context.stats.refused_overloaded.add(1);
                 Err(why)
             }
         }
@@ -342,7 +342,7 @@ impl Actor for ShardActor {
         let watch = tokio::spawn(async move {
             while leadership.changed().await.is_ok() && myself.cast(Message::Leadership).is_ok() {}
         });
-        let pieces = pieces::Pace::new(Instant::now(), shard.surroundings.tuning.job_rate);
+        let pieces = pieces::Pace::new(Instant::now(), shard.context.tuning.job_rate);
         Ok(ShardActorState {
             shard,
             began_term: 0,
@@ -458,7 +458,7 @@ impl ShardActorState {
         }
         let (shard, nudge) = (self.shard.clone(), Nudge::new(myself, Message::ClockRecovered));
         tokio::spawn(async move {
-            clock::recover(&shard.group, shard.id, &shard.surroundings).await;
+            clock::recover(&shard.group, shard.id, &shard.context).await;
             drop(nudge);
         });
     }
@@ -523,7 +523,7 @@ impl ShardActorState {
             let outcome = shard.execute(command, Instant::now() + PROPOSAL_TIMEOUT).await;
             debug!(shard = %shard.id, ?outcome, "handled what was due");
             if let Outcome::Applied(Reply::Expire { removed }) = outcome {
-                shard.surroundings.stats.rows_expired.add(removed.into());
+                shard.context.stats.rows_expired.add(removed.into());
             }
             drop(then);
         });
@@ -560,7 +560,7 @@ impl Drop for InFlight {
         if std::thread::panicking() {
             // Checks that were answered from memory may be neither in this entry nor in the next one.
             let shard = self.shard.id;
-            (self.shard.surroundings.on_fatal)(format!("the task that proposed an entry of shard {shard} panicked"));
+            (self.shard.context.on_fatal)(format!("the task that proposed an entry of shard {shard} panicked"));
         }
         // Another term has begun its own entries by now, if the numbers differ.
         let _ = self.shard.in_flight.compare_exchange(self.term, 0, Ordering::AcqRel, Ordering::Relaxed);
@@ -577,7 +577,7 @@ async fn propose(in_flight: InFlight, jobs: Vec<Job>) {
         commands.push(job.command);
         replies.push(job.reply);
     }
-    let stats = &shard.surroundings.stats;
+    let stats = &shard.context.stats;
     stats.entries_proposed.add(1);
     stats.commands_proposed.add(commands.len() as u64);
     #[cfg(feature = "faults")]

@@ -13,7 +13,10 @@ use onceward_core::{
 };
 use tokio::time::Instant;
 
-use crate::{actor::touches::Touched, layout::replicas::Slot, routing::outcome::Outcome};
+use crate::{
+    actor::{slot::Slot, touches::Touched},
+    protocol::outcome::Outcome,
+};
 
 /// A handle to whichever replica of one shard this node has. It works until the node stops.
 #[derive(Clone)]

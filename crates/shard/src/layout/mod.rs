@@ -7,7 +7,6 @@
 pub(crate) mod following;
 pub(crate) mod orders;
 pub(crate) mod planning;
-pub(crate) mod replicas;
 pub(crate) mod reshaping;
 pub(crate) mod stalls;
 pub(crate) mod survey;
@@ -23,10 +22,7 @@ use onceward_core::{
 };
 use tokio::time::Instant;
 
-use crate::{
-    membership::formats,
-    routing::{outcome::ServiceError, router::Router},
-};
+use crate::{membership::formats, protocol::outcome::ServiceError, routing::router::Router};
 
 const STEP_TIMEOUT: Duration = Duration::from_secs(2);
 /// The leaders look at the layout this often while there is nothing to do.
@@ -36,7 +32,7 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 async fn read(router: &Router, deadline: Instant) -> Result<Layout, ServiceError> {
     let (stored, records): (Option<Box<Layout>>, Vec<NodeRecord>) =
         router.query(ShardId::SYSTEM, Query::Layout, deadline).await.into_result()?;
-    Ok(stored.map_or_else(|| Layout::founded(&router.surroundings.manifest), |stored| *stored).with_registry(&records))
+    Ok(stored.map_or_else(|| Layout::founded(&router.context.manifest), |stored| *stored).with_registry(&records))
 }
 
 /// Stores a changed layout, unless another change came first.

@@ -8,18 +8,19 @@ use tokio::time::Instant;
 
 use crate::{
     layout::{put, read, survey},
-    membership::{formats, lifecycle::Shared, replacing},
-    routing::{outcome::ServiceError, router::Router},
+    membership::{local_node::LocalNode, replacing},
+    protocol::outcome::ServiceError,
+    routing::router::Router,
 };
 
 /// Puts the order into the layout, and returns that. The moves follow later.
 pub(crate) async fn give(
-    node: &Shared,
+    node: &LocalNode,
     router: &Router,
     order: &Order,
     deadline: Instant,
 ) -> Result<Result<Layout, OrderRefusal>, ServiceError> {
-    if !formats::of_cluster(router).has(Capability::MovingReplicas) {
+    if !router.cluster_format().has(Capability::MovingReplicas) {
         return Ok(Err(OrderRefusal::NotRisen));
     }
     let layout = read(router, deadline).await?;

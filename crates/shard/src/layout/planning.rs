@@ -16,11 +16,9 @@ use crate::{
         IDLE_INTERVAL, STEP_TIMEOUT, put,
         survey::{self, Report},
     },
-    membership::{formats, lifecycle::Shared, replacing},
-    routing::{
-        router::Router,
-        wire::{self, Method},
-    },
+    membership::{local_node::LocalNode, replacing},
+    protocol::wire::{self, Method},
+    routing::router::Router,
 };
 
 /// A move is turned around when the node that it goes to has not been healthy for this long. A restart takes less.
@@ -29,8 +27,8 @@ const PATIENCE: Duration = Duration::from_secs(10);
 const BUSY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Plans while this node leads the system shard, until the node stops.
-pub(crate) async fn run(node: Arc<Shared>, router: Arc<Router>) {
-    let mut changes = router.surroundings.layout.subscribe();
+pub(crate) async fn run(node: Arc<LocalNode>, router: Arc<Router>) {
+    let mut changes = router.context.layout.subscribe();
     let mut planner = Planner { node: &node, router: &router, stalled: BTreeMap::new(), leaderless_since: None };
     loop {
         let layout = changes.borrow_and_update().clone();
@@ -45,7 +43,7 @@ pub(crate) async fn run(node: Arc<Shared>, router: Arc<Router>) {
 }
 
 struct Planner<'a> {
-    node: &'a Shared,
+    node: &'a LocalNode,
     router: &'a Router,
     /// Since when the move of a shard has been waiting for a node that is not healthy.
     stalled: BTreeMap<ShardId, Instant>,
@@ -58,7 +56,7 @@ impl Planner<'_> {
     fn is_needed(&self, layout: &Layout) -> bool {
         let tuning = &self.node.config.tuning;
         let is_asked_for = !tuning.zone.is_empty() || usize::from(tuning.replicas) != REPLICATION_FACTOR;
-        layout.is_stored() || (is_asked_for && formats::of_cluster(self.router).has(Capability::MovingReplicas))
+        layout.is_stored() || (is_asked_for && self.router.cluster_format().has(Capability::MovingReplicas))
     }
 
     /// Makes one change, and returns whether more may follow soon.

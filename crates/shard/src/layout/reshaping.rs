@@ -23,7 +23,7 @@ const STEP_MAX: Duration = Duration::from_secs(8);
 
 /// Reshapes the shards that this node leads, until the node stops.
 pub(crate) async fn run(router: Arc<Router>) {
-    let mut changes = router.surroundings.layout.subscribe();
+    let mut changes = router.context.layout.subscribe();
     loop {
         let layout = changes.borrow_and_update().clone();
         let mut pause = IDLE_INTERVAL;

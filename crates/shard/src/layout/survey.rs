@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use crate::{
-    membership::lifecycle::Shared,
-    routing::wire::{self, Method, Probed},
+    membership::local_node::LocalNode,
+    protocol::wire::{self, Method, Probed},
 };
 
 /// An order waits this long for the nodes, which leaves it most of its time.
@@ -29,7 +29,7 @@ pub(crate) struct Report {
     pub leads: Vec<(ShardId, u64)>,
 }
 
-pub(crate) fn report(node: &Shared) -> Report {
+pub(crate) fn report(node: &LocalNode) -> Report {
     let serving = node.serving.load_full().filter(|_| !node.is_stopping());
     let led = serving.iter().flat_map(|serving| serving.router.local_shards()).filter(|shard| shard.leads().is_ok());
     Report {
@@ -41,7 +41,7 @@ pub(crate) fn report(node: &Shared) -> Report {
 }
 
 /// Returns the reports of the nodes that answer.
-pub(super) async fn ask(node: &Shared, nodes: impl Iterator<Item = NodeId>) -> BTreeMap<NodeId, Report> {
+pub(super) async fn ask(node: &LocalNode, nodes: impl Iterator<Item = NodeId>) -> BTreeMap<NodeId, Report> {
     let ask = async |id| {
         if id == node.config.node {
             return Some((id, report(node)));

@@ -19,13 +19,13 @@ use tracing::info;
 use crate::{
     actor::shard_actor::Shard,
     background::blocking,
-    membership::lifecycle::Shared,
-    routing::{
+    context::MemberContext,
+    membership::local_node::LocalNode,
+    protocol::{
         outcome::{Outcome, ServiceError},
-        router::Router,
         wire::{self, Method},
     },
-    surroundings::Surroundings,
+    routing::router::Router,
 };
 
 /// A node looks this often while one of its replicas has yet to rise, and otherwise at the idle interval.
@@ -47,26 +47,20 @@ pub enum Upgrade {
     },
 }
 
-/// Returns the format that the cluster has or is rising to, as far as this node knows.
-pub(crate) fn of_cluster(router: &Router) -> Format {
-    let risen = router.local(ShardId::SYSTEM).and_then(|system| system.group.format().ok());
-    risen.max(Some(router.surroundings.manifest.format)).unwrap_or_default()
-}
-
 /// Returns the build of a member, if it is connected.
-pub(crate) fn build_of(surroundings: &Surroundings, node: NodeId) -> Option<Build> {
-    if node == surroundings.me.node {
-        return Some(Build::own(surroundings.tuning.max_format));
+pub(crate) fn build_of(context: &MemberContext, node: NodeId) -> Option<Build> {
+    if node == context.me.node {
+        return Some(Build::own(context.tuning.max_format));
     }
-    surroundings.links.peer_hello(node).map(|hello| hello.build())
+    context.links.peer_hello(node).map(|hello| hello.build())
 }
 
 /// Raises the shards that this node leads to the cluster's format, until all replicas here have this node's newest one.
 pub(crate) async fn follow(router: Arc<Router>, store: Arc<dyn Store>) {
     let lags = |shard: &Shard, target| shard.group.format().is_ok_and(|format| format < target);
-    let newest = router.surroundings.tuning.max_format;
+    let newest = router.context.tuning.max_format;
     while router.local_shards().any(|shard| lags(&shard, newest)) {
-        let target = of_cluster(&router);
+        let target = router.cluster_format();
         let led: Vec<_> = router.local_shards().filter(|shard| shard.leads().is_ok() && lags(shard, target)).collect();
         // One shard after the other, because each snapshot takes room on both disks.
         for shard in led {
@@ -82,7 +76,7 @@ pub(crate) async fn follow(router: Arc<Router>, store: Arc<dyn Store>) {
     }
     // A node that joined while the cluster rose was not asked to mark its directory.
     if let Err(error) = blocking(move || store.raise_format(newest)).await {
-        (router.surroundings.on_fatal)(error.to_string());
+        (router.context.on_fatal)(error.to_string());
     }
 }
 
@@ -91,18 +85,18 @@ async fn raise(router: &Router, shard: ShardId, to: Format, deadline: Instant) -
 }
 
 /// Raises the cluster to the newest format that all members support, if they are all up.
-pub(crate) async fn finish(node: &Shared, router: &Router, deadline: Instant) -> Result<Upgrade, ServiceError> {
-    let from = of_cluster(router);
+pub(crate) async fn finish(node: &LocalNode, router: &Router, deadline: Instant) -> Result<Upgrade, ServiceError> {
+    let from = router.cluster_format();
     if from >= Format::NEWEST {
         return Ok(Upgrade::Finished { from, to: from });
     }
-    let surroundings = router.surroundings.as_ref();
-    let layout = surroundings.layout();
+    let context = router.context.as_ref();
+    let layout = context.layout();
     let members = || layout.nodes.keys().copied();
     let builds = join_all(members().map(|member| async move {
         // A node that hangs is still connected.
-        let is_up = member == surroundings.me.node || wire::probe(surroundings.links.as_ref(), member).await.is_some();
-        (member, build_of(surroundings, member).filter(|_| is_up))
+        let is_up = member == context.me.node || wire::probe(context.links.as_ref(), member).await.is_some();
+        (member, build_of(context, member).filter(|_| is_up))
     }));
     let mut blocking = builds.await;
     let common = blocking.iter().filter_map(|(_, build)| Some(build.as_ref()?.max_format)).min();
@@ -124,12 +118,12 @@ pub(crate) async fn finish(node: &Shared, router: &Router, deadline: Instant) ->
 
 /// Returns once all data shards have this format, which the cluster must have.
 pub(crate) async fn raise_data_shards(router: &Router, to: Format, deadline: Instant) -> Result<(), ServiceError> {
-    let data_shards = router.surroundings.manifest.shards().filter(|shard| !shard.is_system());
+    let data_shards = router.context.manifest.shards().filter(|shard| !shard.is_system());
     let raised = join_all(data_shards.map(|shard| raise(router, shard, to, deadline))).await;
     raised.into_iter().try_for_each(|outcome| outcome.into_result().map(drop))
 }
 
-async fn ask_to_mark(node: &Shared, member: NodeId, format: Format) -> bool {
+async fn ask_to_mark(node: &LocalNode, member: NodeId, format: Format) -> bool {
     if member == node.config.node {
         return mark(node, format).await.is_ok();
     }
@@ -139,7 +133,7 @@ async fn ask_to_mark(node: &Shared, member: NodeId, format: Format) -> bool {
 }
 
 /// Makes builds that lack this format refuse the node's directory.
-pub(crate) async fn mark(node: &Shared, format: Format) -> Result<(), String> {
+pub(crate) async fn mark(node: &LocalNode, format: Format) -> Result<(), String> {
     let (store, max_format) = (node.config.store.clone(), node.config.tuning.max_format);
     if format > max_format {
         return Err(format!("this node supports formats up to {max_format}, not {format}"));

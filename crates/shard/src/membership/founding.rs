@@ -17,15 +17,12 @@ use tracing::{debug, info, warn};
 
 use crate::{
     config::NodeConfig,
+    context::MemberContext,
     membership::{
         identity::{Identity, IdentityError, Membership},
-        lifecycle::Shared,
+        local_node::LocalNode,
     },
-    routing::{
-        wire,
-        wire::{Adopt, Method},
-    },
-    surroundings::Surroundings,
+    protocol::wire::{self, Adopt, Method},
 };
 
 /// The pause before asking again the nodes that didn't answer yet.
@@ -88,7 +85,7 @@ pub(crate) fn check_nodes(config: &NodeConfig) -> Result<(), String> {
 /// Asks every other node who it is, until all have answered, and returns the manifest with the newest format that
 /// all support. The other nodes are adopted by any member that meets them, see [`adopt_known`]. `None`: a member of a cluster
 /// that exists already has let this node in.
-pub(crate) async fn gather(node: &Shared, cluster_id: u128, data_shards: u16) -> Option<Manifest> {
+pub(crate) async fn gather(node: &LocalNode, cluster_id: u128, data_shards: u16) -> Option<Manifest> {
     let (links, own) = (node.links().as_ref(), node.probed().entry(node.config.node, Generation(0)));
     let others: Vec<NodeId> = node.config.peers.keys().copied().filter(|id| *id != own.id).collect();
     loop {
@@ -131,11 +128,11 @@ pub(crate) async fn gather(node: &Shared, cluster_id: u128, data_shards: u16) ->
 
 /// Adopts every node that is standing by with the data directory that the layout names for it. Every member does
 /// this.
-pub(crate) async fn adopt_known(surroundings: &Surroundings, layout: &Layout, format: Format) {
+pub(crate) async fn adopt_known(context: &MemberContext, layout: &Layout, format: Format) {
     let nodes = layout.nodes.values().map(|node| node.entry.clone()).collect();
-    let manifest = Manifest { nodes, format, ..surroundings.manifest };
-    for expected in manifest.nodes.iter().filter(|entry| entry.id != surroundings.me.node) {
-        let Some(hello) = surroundings.links.peer_hello(expected.id) else { continue };
+    let manifest = Manifest { nodes, format, ..context.manifest };
+    for expected in manifest.nodes.iter().filter(|entry| entry.id != context.me.node) {
+        let Some(hello) = context.links.peer_hello(expected.id) else { continue };
         if hello.cluster_id.is_some() || hello.incarnation != expected.incarnation {
             continue;
         }
@@ -149,13 +146,13 @@ pub(crate) async fn adopt_known(surroundings: &Surroundings, layout: &Layout, fo
             }),
             timeout: ASK_TIMEOUT,
         };
-        match surroundings.links.call(expected.id, request).await {
+        match context.links.call(expected.id, request).await {
             Ok(_) => info!(node = %expected.id, "took the node into the cluster"),
             Err(error @ CallError::Refused { .. }) => warn!(node = %expected.id, %error, "could not take the node in"),
             // A node drops its connections when the first member takes it in.
             Err(error) => debug!(node = %expected.id, %error, "the node did not answer its adoption"),
         }
         // It has to reconnect, as a member now.
-        surroundings.links.drop_connections_of(expected.id);
+        context.links.drop_connections_of(expected.id);
     }
 }

@@ -8,6 +8,8 @@ use onceward_core::{
 use onceward_storage::{Family, StorageError, Store, WriteSet, keys};
 use serde::{Deserialize, Serialize};
 
+use crate::config::StartError;
+
 /// A data directory's identity.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Identity {
@@ -82,6 +84,15 @@ impl Identity {
                 own.map_or(Generation(0), |entry| entry.generation)
             }
             _ => Generation(0),
+        }
+    }
+}
+
+impl From<IdentityError> for StartError {
+    fn from(error: IdentityError) -> Self {
+        match error {
+            IdentityError::Storage(error) => StartError::Storage(error),
+            other => StartError::Identity(other.to_string()),
         }
     }
 }

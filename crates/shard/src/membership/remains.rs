@@ -11,12 +11,10 @@ use onceward_core::{
 };
 use onceward_storage::{Family, ShardState, Store, keys};
 
-use crate::{
-    layout::following,
-    membership::{
-        identity::{Identity, Membership},
-        restoring::{Restoration, RestoreError},
-    },
+use crate::membership::{
+    identity::{Identity, Membership},
+    known_layout,
+    restoring::{Restoration, RestoreError},
 };
 
 /// The data directories that are left of one cluster.
@@ -125,7 +123,7 @@ impl Directory {
             return Err(refused("was never the data directory of a member of a cluster"));
         };
         let (member, layout) =
-            (MemberId::new(identity.node, identity.generation()), following::load(store.as_ref(), manifest)?);
+            (MemberId::new(identity.node, identity.generation()), known_layout::load(store.as_ref(), manifest)?);
         Ok(Directory { name, store, member, manifest: manifest.clone(), layout })
     }
 

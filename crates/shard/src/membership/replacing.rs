@@ -21,14 +21,13 @@ use tracing::{info, warn};
 
 use crate::{
     actor::shard_actor::Shard,
-    membership::{formats, founding},
-    routing::{
+    context::MemberContext,
+    membership::founding,
+    protocol::{
         outcome::{Outcome, ServiceError},
-        router::Router,
-        wire,
-        wire::{Members, Method},
+        wire::{self, Members, Method},
     },
-    surroundings::Surroundings,
+    routing::router::Router,
 };
 
 const CARE_INTERVAL: Duration = Duration::from_secs(1);
@@ -46,9 +45,9 @@ pub(crate) fn registry(router: &Router) -> Vec<NodeRecord> {
 
 /// An operator reports that the node lost its disk.
 pub(crate) async fn begin(router: &Router, node: NodeId, deadline: Instant) -> Result<NodeReply, ServiceError> {
-    let manifest = &router.surroundings.manifest;
+    let manifest = &router.context.manifest;
     // The registry also has the nodes that were drained.
-    if !router.surroundings.layout().nodes.contains_key(&node) {
+    if !router.context.layout().nodes.contains_key(&node) {
         return Ok(NodeReply::NotFound);
     }
     let reply = ask(router, SystemCommand::BeginReplace { node }, deadline).await?;
@@ -72,12 +71,12 @@ pub(crate) async fn take_care(router: Arc<Router>) {
     let mut placing = JoinSet::new();
     loop {
         let mut records = registry(&router);
-        let layout = router.surroundings.layout().with_registry(&records);
+        let layout = router.context.layout().with_registry(&records);
         records.retain(|record| layout.nodes.contains_key(&record.entry.id));
-        founding::adopt_known(&router.surroundings, &layout, formats::of_cluster(&router)).await;
+        founding::adopt_known(&router.context, &layout, router.cluster_format()).await;
         let leads_system = router.local(ShardId::SYSTEM).is_some_and(|shard| shard.leads().is_ok());
         if leads_system && records.is_empty() {
-            let manifest = router.surroundings.manifest.clone();
+            let manifest = router.context.manifest.clone();
             submit(&router, SystemCommand::RecordManifest { manifest }).await;
         }
         for record in records.iter().filter(|record| leads_system && record.replace == ReplaceState::Awaited) {
@@ -94,7 +93,7 @@ pub(crate) async fn take_care(router: Arc<Router>) {
 /// Adds every node to the shards led here that it should hold, and records replacements that are complete. Once the layout is
 /// stored, [`reshaping`](crate::layout::reshaping) adds them.
 async fn place(router: Arc<Router>, layout: Layout, records: Vec<NodeRecord>) {
-    for node in layout.nodes.values().filter(|node| !layout.is_stored() && is_here(&router.surroundings, &node.entry)) {
+    for node in layout.nodes.values().filter(|node| !layout.is_stored() && is_here(&router.context, &node.entry)) {
         fill_led_shards(&router, &layout, &node.entry).await;
     }
     for record in records.iter().filter(|record| record.replace == ReplaceState::Filling) {
@@ -108,8 +107,8 @@ async fn place(router: Arc<Router>, layout: Layout, records: Vec<NodeRecord>) {
 }
 
 /// Whether the node is connected as a member, with the data directory that the cluster expects.
-fn is_here(surroundings: &Surroundings, entry: &NodeEntry) -> bool {
-    surroundings
+fn is_here(context: &MemberContext, entry: &NodeEntry) -> bool {
+    context
         .links
         .peer_hello(entry.id)
         .is_some_and(|hello| hello.cluster_id.is_some() && hello.incarnation == entry.incarnation)
@@ -122,11 +121,11 @@ async fn submit(router: &Router, command: SystemCommand) -> Outcome<SystemReply>
 /// Admits the node's new, empty data directory if it is connected.
 async fn admit(router: &Router, record: &NodeRecord) {
     let node = record.entry.id;
-    let Some(probed) = wire::probe(router.surroundings.links.as_ref(), node).await else { return };
+    let Some(probed) = wire::probe(router.context.links.as_ref(), node).await else { return };
     if probed.cluster_id.is_some() {
         return;
     }
-    let Surroundings { tuning, me, links, stats, .. } = router.surroundings.as_ref();
+    let MemberContext { tuning, me, links, stats, .. } = router.context.as_ref();
     if let Err(why) = tuning.common.expect_of(me.node, links.as_ref(), node).await {
         return stats.stalls.note(node, format!("Node {node} is not let in: {why}."));
     }
@@ -182,8 +181,8 @@ async fn is_filled(router: &Router, layout: &Layout, record: &NodeRecord) -> boo
 /// The members of a shard, from its leader. Asks every voter if the leader isn't known.
 async fn members(router: &Router, shard: ShardId) -> Option<Members> {
     let believed = router.believed_leader(shard);
-    for node in believed.into_iter().chain(router.surroundings.layout().voters(shard)) {
-        let members = if node == router.surroundings.me.node {
+    for node in believed.into_iter().chain(router.context.layout().voters(shard)) {
+        let members = if node == router.context.me.node {
             router.local(shard).map(|shard| members_here(&shard))
         } else {
             ask_for_members(router, shard, node).await
@@ -203,7 +202,7 @@ pub(crate) async fn ask_for_members(router: &Router, shard: ShardId, node: NodeI
         body: Bytes::new(),
         timeout: STEP_TIMEOUT,
     };
-    wire::decode(&router.surroundings.links.call(node, request).await.ok()?).ok()
+    wire::decode(&router.context.links.call(node, request).await.ok()?).ok()
 }
 
 pub(crate) fn members_here(shard: &Shard) -> Members {

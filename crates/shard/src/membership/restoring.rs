@@ -22,8 +22,10 @@ use onceward_storage::{Install, Room, ShardState, StateHash, StorageError, Store
 
 use crate::{
     config::PeerConfig,
-    layout::following,
-    membership::identity::{Identity, Membership},
+    membership::{
+        identity::{Identity, Membership},
+        known_layout,
+    },
 };
 
 #[derive(Debug, thiserror::Error)]
@@ -154,7 +156,7 @@ impl Restoration {
         restored.store(&mut system);
         found_alone(&mut system, me)?;
 
-        following::save(self.store.as_ref(), &layout)?;
+        known_layout::save(self.store.as_ref(), &layout)?;
         let cluster_id = manifest.cluster_id;
         identity.membership = Membership::Member { manifest };
         identity.save(self.store.as_ref())?;

@@ -11,8 +11,9 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 use crate::{
+    actor::replicas::Replicas,
     config::{NodeConfig, StartError},
-    layout::{replicas::Replicas, reshaping},
+    context::MemberContext,
     membership::replacing,
     routing::router::Router,
     services::{
@@ -25,7 +26,6 @@ use crate::{
         reconcile::reconcile,
         webhooks::Webhooks,
     },
-    surroundings::Surroundings,
 };
 
 /// How long a stopping node tries to hand its leaderships over.
@@ -43,28 +43,28 @@ pub(crate) struct Serving {
 
 impl Serving {
     /// Opens the shards that this node holds. Their groups run once [`Serving::run`] is called.
-    pub(crate) async fn start(config: &NodeConfig, surroundings: Arc<Surroundings>) -> Result<Serving, StartError> {
-        let replicas = Replicas::open(config, surroundings.clone()).await?;
-        let router = Arc::new(Router::new(surroundings.clone(), replicas.slots.clone()));
+    pub(crate) async fn start(config: &NodeConfig, context: Arc<MemberContext>) -> Result<Serving, StartError> {
+        let replicas = Replicas::open(config, context.clone()).await?;
+        let router = Arc::new(Router::new(context.clone(), replicas.slots.clone()));
         let (policies, gates) = (Arc::new(PolicyView::default()), Arc::new(GateView::default()));
         let limits = Arc::new(Limits {
             router: router.clone(),
-            surroundings: surroundings.clone(),
-            local: LocalBuckets::new(surroundings.clock.clone(), surroundings.entropy.nonce()),
+            context: context.clone(),
+            local: LocalBuckets::new(context.clock.clone(), context.entropy.nonce()),
             policies: policies.clone(),
             holds_ahead: AtomicBool::new(false),
         });
         if let Some(system) = router.local(ShardId::SYSTEM) {
-            surroundings.background.spawn(policies.follow(system.clone()));
-            surroundings.background.spawn(gates.clone().follow(system));
+            context.background.spawn(policies.follow(system.clone()));
+            context.background.spawn(gates.clone().follow(system));
         }
-        surroundings.background.spawn(reconcile(router.clone()));
-        surroundings.background.spawn(date::keep(router.clone()));
-        surroundings.background.spawn(overdue::finish(router.clone()));
+        context.background.spawn(reconcile(router.clone()));
+        context.background.spawn(date::keep(router.clone()));
+        context.background.spawn(overdue::finish(router.clone()));
         Ok(Serving {
             limits,
-            idempotency: Idempotency::new(router.clone(), surroundings.clone()),
-            webhooks: Webhooks::new(router.clone(), surroundings.clone()),
+            idempotency: Idempotency::new(router.clone(), context.clone()),
+            webhooks: Webhooks::new(router.clone(), context.clone()),
             gates,
             exports: Arc::default(),
             router,
@@ -74,8 +74,8 @@ impl Serving {
 
     /// Lets the groups run; those that begin here are initialised.
     pub(crate) async fn run(&self) -> Result<(), StartError> {
-        let Surroundings { me, manifest, background, .. } = self.router.surroundings.as_ref();
-        let is_as_founded = !self.router.surroundings.layout().is_stored();
+        let MemberContext { me, manifest, background, .. } = self.router.context.as_ref();
+        let is_as_founded = !self.router.context.layout().is_stored();
         for shard in self.router.local_shards() {
             shard.group.run();
             // A node that joins or is replaced never founds a group: whatever it should hold exists already, elsewhere.
@@ -86,7 +86,6 @@ impl Serving {
             }
         }
         background.spawn(replacing::take_care(self.router.clone()));
-        background.spawn(reshaping::run(self.router.clone()));
         info!(shards = self.router.local_shards().count(), "the node is a member of the cluster");
         Ok(())
     }

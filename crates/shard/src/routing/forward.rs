@@ -32,12 +32,11 @@ use tracing::debug;
 
 use crate::{
     actor::pending::Job,
-    routing::{
+    context::MemberContext,
+    protocol::{
         outcome::{NotApplied, Outcome, Ticket},
-        wire,
-        wire::{Forward, ForwardItem, Forwarded, Method, Traced, WireOutcome},
+        wire::{self, Forward, ForwardItem, Forwarded, Method, Traced, WireOutcome},
     },
-    surroundings::Surroundings,
 };
 
 /// Commands that may wait for one node. Further ones are refused.
@@ -57,7 +56,7 @@ const ANSWER_GRACE: Duration = Duration::from_millis(500);
 /// The outgoing side: a queue and a task for each node that a command was sent to.
 pub(crate) struct Forwarder {
     queues: Mutex<BTreeMap<NodeId, Queue>>,
-    surroundings: Arc<Surroundings>,
+    context: Arc<MemberContext>,
 }
 
 struct Queue {
@@ -79,15 +78,15 @@ impl Queue {
 }
 
 impl Forwarder {
-    pub(crate) fn new(surroundings: Arc<Surroundings>) -> Forwarder {
-        Forwarder { queues: Mutex::default(), surroundings }
+    pub(crate) fn new(context: Arc<MemberContext>) -> Forwarder {
+        Forwarder { queues: Mutex::default(), context }
     }
 
     fn push(&self, node: NodeId, shard: ShardId, job: Job) -> Result<(), NotApplied> {
         let begin = || {
             let (queue, jobs) = mpsc::channel(QUEUE_MAX);
             let bytes = Arc::<AtomicUsize>::default();
-            tokio::spawn(forward_to(node, jobs, bytes.clone(), self.surroundings.clone()));
+            tokio::spawn(forward_to(node, jobs, bytes.clone(), self.context.clone()));
             Queue { jobs: queue, bytes }
         };
         self.queues.lock().entry(node).or_insert_with(begin).push(shard, job)
@@ -110,8 +109,8 @@ impl Forwarder {
             // It travels alone, because a call has one span.
             let bundle = Bundle::fill(&mut std::iter::once((shard, job)).peekable());
             if !bundle.replies.is_empty() {
-                self.surroundings.stats.commands_forwarded.add(1);
-                tokio::spawn(bundle.send(node, self.surroundings.clone(), span));
+                self.context.stats.commands_forwarded.add(1);
+                tokio::spawn(bundle.send(node, self.context.clone(), span));
             }
         } else if let Err(why) = self.push(node, shard, job) {
             return Outcome::NotApplied(why);
@@ -129,7 +128,7 @@ async fn forward_to(
     node: NodeId,
     mut jobs: mpsc::Receiver<(ShardId, Job)>,
     bytes: Arc<AtomicUsize>,
-    surroundings: Arc<Surroundings>,
+    context: Arc<MemberContext>,
 ) {
     let mut waiting = Vec::with_capacity(BUNDLE_COMMANDS_MAX);
     while jobs.recv_many(&mut waiting, BUNDLE_COMMANDS_MAX).await > 0 {
@@ -138,8 +137,8 @@ async fn forward_to(
         while rest.peek().is_some() {
             let bundle = Bundle::fill(&mut rest);
             if !bundle.replies.is_empty() {
-                surroundings.stats.commands_forwarded.add(bundle.replies.len() as u64);
-                tokio::spawn(bundle.send(node, surroundings.clone(), Span::default()));
+                context.stats.commands_forwarded.add(bundle.replies.len() as u64);
+                tokio::spawn(bundle.send(node, context.clone(), Span::default()));
             }
         }
     }
@@ -171,12 +170,12 @@ impl Bundle {
         bundle
     }
 
-    async fn send(self, node: NodeId, surroundings: Arc<Surroundings>, span: Span) {
+    async fn send(self, node: NodeId, context: Arc<MemberContext>, span: Span) {
         let request = Traced::wrap(&span, bundle_request(self.items, self.last_deadline));
         let callers = Arc::new(Callers::new(self.replies));
         let told = callers.clone();
         let on_part = Arc::new(move |part: Bytes| told.tell(&part));
-        match surroundings.links.call_in_parts(node, request, on_part).await {
+        match context.links.call_in_parts(node, request, on_part).await {
             Ok(last_part) => {
                 callers.tell(&last_part);
                 callers.tell_rest(None);
@@ -248,13 +247,13 @@ impl Check<'_> {
 /// Sends a check to `node`. Most are answered from its memory, so a check doesn't wait for the commands of a bundle.
 /// `NotApplied` means that it is safe to try another node.
 pub(crate) async fn forward_check(
-    surroundings: &Surroundings,
+    context: &MemberContext,
     node: NodeId,
     shard: ShardId,
     check: Check<'_>,
     deadline: Instant,
 ) -> Outcome<Reply> {
-    surroundings.stats.commands_forwarded.add(1);
+    context.stats.commands_forwarded.add(1);
     let request = Request {
         lane: Lane::Data,
         method: Method::Check.code(),
@@ -263,7 +262,7 @@ pub(crate) async fn forward_check(
         timeout: deadline.saturating_duration_since(Instant::now()),
     };
     let span = span_to(node);
-    match surroundings.links.call(node, Traced::wrap(&span, request)).await {
+    match context.links.call(node, Traced::wrap(&span, request)).await {
         Ok(body) => match wire::decode::<WireOutcome>(&body) {
             Ok(outcome) => outcome.into(),
             Err(error) => {
@@ -288,7 +287,7 @@ pub(crate) struct ForwardedChecks {
 impl ForwardedChecks {
     /// Sends the checks now. Each comes with its shard and its deadline.
     pub(crate) fn send<'c>(
-        surroundings: &Surroundings,
+        context: &MemberContext,
         node: NodeId,
         checks: impl Iterator<Item = (ShardId, Check<'c>, Instant)>,
     ) -> ForwardedChecks {
@@ -300,11 +299,11 @@ impl ForwardedChecks {
         };
         let items: Vec<ForwardItem> = checks.map(item).collect();
         let (count, span) = (items.len(), span_to(node));
-        surroundings.stats.commands_forwarded.add(count as u64);
+        context.stats.commands_forwarded.add(count as u64);
         let (sender, parts) = mpsc::unbounded_channel();
         let request = Traced::wrap(&span, bundle_request(items, last_deadline));
         let on_part = Arc::new(move |part| drop(sender.send(part)));
-        let mut call = surroundings.links.call_in_parts(node, request, on_part).fuse();
+        let mut call = context.links.call_in_parts(node, request, on_part).fuse();
         // The first poll queues the call.
         let end = (&mut call).now_or_never();
         ForwardedChecks { count, parts, call, end, _span: span }

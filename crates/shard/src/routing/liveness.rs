@@ -88,14 +88,14 @@ impl Router {
     /// heartbeat.
     pub(crate) async fn is_busy(&self, Asked { shard, leader, wait }: Asked) -> bool {
         let (Some(leader), Some(pulse)) = (leader, self.pulse(shard)) else { return false };
-        let (timing, began) = (&self.surroundings.tuning.timing, Instant::now());
+        let (timing, began) = (&self.context.tuning.timing, Instant::now());
         // What a leader sent soon after the question may have been its last.
         let recent = wait.since + (began.min(wait.answer_by).saturating_duration_since(wait.since)) / 2;
         let lateness = Some(began.saturating_duration_since(wait.answer_by)).filter(|late| *late > LATENESS_MIN);
         let listened_at = began + lateness.unwrap_or_default().min(SILENT_HEARTBEATS * timing.heartbeat);
         loop {
             let (local, now) = (self.settled(shard), Instant::now());
-            let is_linked = leader == self.surroundings.me.node || self.surroundings.links.connected(leader);
+            let is_linked = leader == self.context.me.node || self.context.links.connected(leader);
             let leads = local.is_none() || self.believed_leader(shard) == Some(leader);
             let by_raft = local.as_ref().and_then(|local| now.checked_sub(local.group.silence()?));
             let heard_at = pulse.0.lock().answered_at.max(by_raft);

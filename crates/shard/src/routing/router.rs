@@ -17,6 +17,7 @@ use onceward_core::{
     cluster::{NodeId, ShardId},
     command::{Command, Reply},
     faults::{self, Fault},
+    format::Format,
     limits::{CheckCommand, CheckReply, Mode},
     operation::Operation,
     query::{self, Answer, Query},
@@ -27,19 +28,18 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::debug;
 
 use crate::{
-    actor::shard_actor::Shard,
+    actor::{shard_actor::Shard, slot::Slot},
     background::blocking,
-    layout::replicas::Slot,
+    context::MemberContext,
+    protocol::{
+        outcome::{NotApplied, Outcome},
+        wire::{self, Method, Queried, QueryRequest, Traced},
+    },
     routing::{
-        forward,
-        forward::{Check, Forwarder, not_carried_out},
+        forward::{self, Check, Forwarder, not_carried_out},
         leaders,
         liveness::{Asked, Pulse},
-        outcome::{NotApplied, Outcome},
-        wire,
-        wire::{Method, Queried, QueryRequest, Traced},
     },
-    surroundings::Surroundings,
 };
 
 /// The pause between two tries while a shard has no leader. It doubles each time, because an election takes hundreds of
@@ -56,7 +56,7 @@ const QUORUM_LOST_AFTER_LEASES: f64 = 1.5;
 const PROBE_EVERY: Duration = Duration::from_millis(250);
 
 pub(crate) struct Router {
-    pub surroundings: Arc<Surroundings>,
+    pub context: Arc<MemberContext>,
     /// The index is the shard's id.
     slots: Vec<Arc<Slot>>,
     forwarder: Forwarder,
@@ -108,10 +108,10 @@ enum Route {
 }
 
 impl Router {
-    pub(crate) fn new(surroundings: Arc<Surroundings>, slots: Vec<Arc<Slot>>) -> Router {
-        let forwarder = Forwarder::new(surroundings.clone());
-        let remote = surroundings.manifest.shards().map(|shard| (shard, RemoteView::default())).collect();
-        Router { surroundings, slots, forwarder, remote }
+    pub(crate) fn new(context: Arc<MemberContext>, slots: Vec<Arc<Slot>>) -> Router {
+        let forwarder = Forwarder::new(context.clone());
+        let remote = context.manifest.shards().map(|shard| (shard, RemoteView::default())).collect();
+        Router { context, slots, forwarder, remote }
     }
 
     pub(crate) fn local(&self, shard: ShardId) -> Option<Arc<Shard>> {
@@ -127,9 +127,15 @@ impl Router {
         self.slots.iter().filter_map(|slot| slot.get())
     }
 
+    /// Returns the format that the cluster has or is rising to, as far as this node knows.
+    pub(crate) fn cluster_format(&self) -> Format {
+        let risen = self.local(ShardId::SYSTEM).and_then(|system| system.group.format().ok());
+        risen.max(Some(self.context.manifest.format)).unwrap_or_default()
+    }
+
     /// The node that probably leads `shard`.
     pub(crate) fn believed_leader(&self, shard: ShardId) -> Option<NodeId> {
-        let me = self.surroundings.me.node;
+        let me = self.context.me.node;
         match self.local(shard) {
             Some(local) if local.is_settled() => local.live_leader(),
             Some(local) if local.leads().is_ok() => Some(me),
@@ -140,7 +146,7 @@ impl Router {
     /// Returns the node that a command for `shard` would be sent to first.
     pub(crate) fn first_to_try(&self, shard: ShardId) -> Option<NodeId> {
         match self.route(shard, 0) {
-            Route::Here(_) => Some(self.surroundings.me.node),
+            Route::Here(_) => Some(self.context.me.node),
             Route::There(node) => Some(node),
             Route::Nowhere => None,
         }
@@ -179,7 +185,7 @@ impl Router {
             let outcome = match (&route, sent) {
                 (Route::Here(local), _) => Box::pin(local.execute(sent.to_command(), deadline)).await,
                 (Route::There(node), Sent::Check(check)) => {
-                    forward::forward_check(&self.surroundings, *node, shard, check, deadline).await
+                    forward::forward_check(&self.context, *node, shard, check, deadline).await
                 }
                 (Route::There(node), _) => {
                     Box::pin(self.forwarder.forward(*node, shard, sent.to_command(), deadline)).await
@@ -277,7 +283,7 @@ impl Router {
     pub(crate) fn quorum_is_lost(&self, shard: ShardId) -> bool {
         let Some(view) = self.remote.get(&shard) else { return false };
         let local = self.settled(shard);
-        let lease = self.surroundings.tuning.timing.leader_lease();
+        let lease = self.context.tuning.timing.leader_lease();
         let lost_after = lease.mul_f64(QUORUM_LOST_AFTER_LEASES);
         // A replica here knows how long its leader has been silent, so nobody has to try first.
         if let Some(silence) = local.as_ref().and_then(|local| local.group.silence()) {
@@ -290,7 +296,7 @@ impl Router {
     }
 
     fn route(&self, shard: ShardId, attempt: u32) -> Route {
-        let me = self.surroundings.me.node;
+        let me = self.context.me.node;
         match self.believed_leader(shard) {
             Some(node) if node == me => self.local(shard).map_or(Route::Nowhere, Route::Here),
             Some(node) => Route::There(node),
@@ -298,7 +304,7 @@ impl Router {
             // No replica here knows the leader, so this node asks the voters in turn until one names it.
             None => {
                 let Some(view) = self.remote.get(&shard) else { return Route::Nowhere };
-                let mut voters = self.surroundings.layout.borrow().voters(shard);
+                let mut voters = self.context.layout.borrow().voters(shard);
                 voters.retain(|voter| *voter != me);
                 let turn = view.turn.load(Ordering::Relaxed).wrapping_add(attempt as usize);
                 voters.get(turn % voters.len().max(1)).copied().map_or(Route::Nowhere, Route::There)
@@ -315,7 +321,7 @@ impl Router {
             timeout: deadline.saturating_duration_since(Instant::now()).min(QUERY_TRY_MAX),
         };
         let span = forward::span_to(node);
-        let answer = match self.surroundings.links.call(node, Traced::wrap(&span, request)).await {
+        let answer = match self.context.links.call(node, Traced::wrap(&span, request)).await {
             Ok(body) => wire::decode::<Queried>(&body),
             Err(error) => {
                 debug!(%node, %shard, %error, "query not answered");
@@ -468,7 +474,7 @@ async fn read_here(shard: &Shard, query: &Query) -> Outcome<Answer> {
         let buckets = shard.buckets.lock();
         shard.group.read(|rows| peek.answer(rows, &mut policies, Some(&*buckets), now)).map(Answer::Peek)
     } else if query.is_list() {
-        let turn = shard.surroundings.list_readers.clone().acquire_owned().await.expect("nobody closes it");
+        let turn = shard.context.list_readers.clone().acquire_owned().await.expect("nobody closes it");
         let (id, group, query) = (shard.id, shard.group.clone(), query.clone());
         let now = shard.clock_now().unwrap_or_default();
         blocking(move || {

@@ -28,7 +28,7 @@ pub(crate) trait Copied {
 /// Brings every data shard to `revision` or later. Returns the shards for which that failed.
 pub(crate) async fn copy_to_all<C: Copied>(router: &Router, revision: u64, deadline: Instant) -> Vec<ShardId> {
     let copied =
-        join_all(router.surroundings.manifest.shards().filter(|shard| !shard.is_system()).map(|shard| async move {
+        join_all(router.context.manifest.shards().filter(|shard| !shard.is_system()).map(|shard| async move {
             let reached = C::copy(router, shard, revision, deadline).await;
             (shard, reached.is_some_and(|reached| reached >= revision))
         }))

@@ -31,13 +31,11 @@ use tokio::{
 use tracing::debug;
 
 use crate::{
-    membership::serving::Serving,
-    routing::{
-        leaders::noting_leader,
+    protocol::{
         outcome::ServiceError,
-        router::Router,
         wire::{self, Method},
     },
+    routing::{leaders::noting_leader, router::Router},
 };
 
 /// A node runs at most this many exports at once. Each has a thread, and keeps the engine from removing old rows.
@@ -95,26 +93,27 @@ pub(crate) struct Exports(Mutex<BTreeMap<u128, mpsc::Sender<Demand>>>);
 
 pub(crate) async fn status(router: &Router, deadline: Instant) -> Result<BackupStatus, ServiceError> {
     let Backups { last, .. } = router.query(ShardId::SYSTEM, Query::Backups, deadline).await.into_result()?;
-    let manifest = &router.surroundings.manifest;
+    let manifest = &router.context.manifest;
     Ok(BackupStatus { cluster_id: manifest.cluster_id, data_shards: manifest.data_shards, last })
 }
 
 /// Begins an export on the shard's leader. Returns `None` if the cluster has no such shard.
 pub(crate) async fn begin(
-    serving: Arc<Serving>,
+    router: Arc<Router>,
+    exports: Arc<Exports>,
     shard: ShardId,
     bytes_per_s: u64,
     deadline: Instant,
 ) -> Result<Option<Export>, ServiceError> {
-    let surroundings = serving.router.surroundings.clone();
-    if shard.0 > surroundings.manifest.data_shards {
+    let context = router.context.clone();
+    if shard.0 > context.manifest.data_shards {
         return Ok(None);
     }
     // The node that answers a query is the leader.
-    let (answer, leader) = noting_leader(serving.router.ask(shard, Query::Clock, deadline)).await;
+    let (answer, leader) = noting_leader(router.ask(shard, Query::Clock, deadline)).await;
     answer.into_result()?;
-    let id = surroundings.entropy.nonce();
-    let reader = Reader(Exporter { serving, node: leader.unwrap_or(surroundings.me.node), shard }, id);
+    let id = context.entropy.nonce();
+    let reader = Reader(Exporter { router, exports, node: leader.unwrap_or(context.me.node), shard }, id);
     let unavailable = |reason| ServiceError::Unavailable { reason, retry_after_ms: 1_000 };
     let begun = reader.0.call(ExportCall::Begin { id, bytes_per_s }).await.map_err(unavailable)?;
     let Exported::Begun { term, index } = begun else { return Err(unavailable("the export has ended".to_owned())) };
@@ -124,27 +123,28 @@ pub(crate) async fn begin(
             Exported::Begun { .. } | Exported::Ended => Ok::<_, String>(None),
         }
     });
-    Ok(Some(Export { cluster_id: surroundings.manifest.cluster_id, term, index, pieces: pieces.boxed() }))
+    Ok(Some(Export { cluster_id: context.manifest.cluster_id, term, index, pieces: pieces.boxed() }))
 }
 
 /// The node that exports a shard, which may be this one.
 #[derive(Clone)]
 struct Exporter {
-    serving: Arc<Serving>,
+    router: Arc<Router>,
+    exports: Arc<Exports>,
     node: NodeId,
     shard: ShardId,
 }
 
 impl Exporter {
     async fn call(&self, call: ExportCall) -> Result<Exported, String> {
-        let Exporter { serving, node, shard } = self;
-        let surroundings = &serving.router.surroundings;
-        if *node == surroundings.me.node {
-            return answer(serving, *shard, call).await;
+        let Exporter { router, exports, node, shard } = self;
+        let context = &router.context;
+        if *node == context.me.node {
+            return answer(router, exports, *shard, call).await;
         }
         let (method, body) = (Method::Export.code(), wire::encode(&call));
         let request = Request { lane: Lane::Snapshot, method, shard: *shard, body, timeout: CALL_TIMEOUT };
-        wire::decode(&surroundings.links.call(*node, request).await.map_err(|error| format!("node {node}: {error}"))?)
+        wire::decode(&context.links.call(*node, request).await.map_err(|error| format!("node {node}: {error}"))?)
     }
 }
 
@@ -161,11 +161,15 @@ impl Drop for Reader {
 }
 
 /// Answers a call about an export on this node.
-pub(crate) async fn answer(serving: &Serving, shard: ShardId, call: ExportCall) -> Result<Exported, String> {
-    let exports = &serving.exports;
+pub(crate) async fn answer(
+    router: &Router,
+    exports: &Arc<Exports>,
+    shard: ShardId,
+    call: ExportCall,
+) -> Result<Exported, String> {
     let id = match call {
         ExportCall::Begin { id, bytes_per_s } => {
-            let local = serving.router.local(shard).ok_or(MOVED)?;
+            let local = router.local(shard).ok_or(MOVED)?;
             local.group.read_index().await.map_err(|error| error.to_string())?;
             outlast_holds(&local.group).await?;
             exports.start(id, local.group.clone(), bytes_per_s)?;

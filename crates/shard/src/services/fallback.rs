@@ -48,7 +48,7 @@ impl Seed {
 }
 
 /// A bucket of the check, and the total cost of its items.
-struct Draft {
+struct BucketInCheck {
     bucket: LocalBucket,
     share: Terms,
     cost: u64,
@@ -106,7 +106,7 @@ impl LocalBuckets {
     ) -> Vec<ItemResult> {
         let now_us = self.clock.monotonic_us();
         let mut buckets = self.buckets.lock();
-        let mut drafts: HashMap<BucketKey, Draft> = HashMap::new();
+        let mut drafts: HashMap<BucketKey, BucketInCheck> = HashMap::new();
         let mut results = Vec::with_capacity(items.len());
         for (item, policy) in items.iter().zip(policies) {
             results.push(match (policy.spec.guess(&item.key, &item.options.plan), policy.spec.on_unavailable) {
@@ -125,14 +125,14 @@ impl LocalBuckets {
                         if let Some(at_us) = self.exhausted.take(self.seed.hash(&item.policy, &item.key)) {
                             buckets.keep(key, LocalBucket::new(&share, at_us), now_us);
                         }
-                        Draft { bucket: buckets.find(key, &share, now_us), share, cost: item.cost_among(items) }
+                        BucketInCheck { bucket: buckets.find(key, &share, now_us), share, cost: item.cost_among(items) }
                     });
                     with_short_waits(draft.bucket.peek(&draft.share, draft.cost, now_us))
                 }
             });
         }
         if take && results.iter().all(|result| result.allowed) {
-            let take = |(key, Draft { mut bucket, share, cost }): (BucketKey, Draft)| {
+            let take = |(key, BucketInCheck { mut bucket, share, cost }): (BucketKey, BucketInCheck)| {
                 let result = with_short_waits(bucket.take(&share, cost, now_us));
                 buckets.keep(&key, bucket, now_us);
                 (key, result)

@@ -19,8 +19,11 @@ use tracing::warn;
 
 use crate::{
     actor::shard_actor::Shard,
-    routing::{outcome::ServiceError, router::Router, wire, wire::Method},
-    status::is_informed,
+    protocol::{
+        outcome::ServiceError,
+        wire::{self, Method},
+    },
+    routing::router::Router,
 };
 
 /// How soon a replica that begins empty is looked at again.
@@ -111,7 +114,7 @@ impl GateView {
         spec: GateSpec,
         deadline: Instant,
     ) -> Result<GateWrite, ServiceError> {
-        let (spec, secret) = (Box::new(spec), draw_secret(router.surroundings.entropy.as_ref()));
+        let (spec, secret) = (Box::new(spec), draw_secret(router.context.entropy.as_ref()));
         match write(router, SystemCommand::PutGate { name, spec, secret }, deadline).await? {
             GateReply::Stored { gate, created } => {
                 let pending_nodes = self.reach_everywhere(router, gate.revision, deadline).await;
@@ -133,7 +136,7 @@ impl GateView {
         text: String,
         deadline: Instant,
     ) -> Result<DomainWrite, ServiceError> {
-        let secret = draw_secret(router.surroundings.entropy.as_ref());
+        let secret = draw_secret(router.context.entropy.as_ref());
         match write(router, SystemCommand::PutDomain { name, text, secret }, deadline).await? {
             GateReply::DomainStored { revision, created } => {
                 let pending_nodes = self.reach_everywhere(router, revision, deadline).await;
@@ -160,8 +163,8 @@ impl GateView {
 
     /// Waits until every node uses the gates of this revision. Returns those that don't by the deadline.
     async fn reach_everywhere(&self, router: &Router, revision: u64, deadline: Instant) -> Vec<NodeId> {
-        let me = router.surroundings.me.node;
-        let layout = router.surroundings.layout();
+        let me = router.context.me.node;
+        let layout = router.context.layout();
         let reached = join_all(layout.nodes.keys().map(|&node| async move {
             let reached = match node == me {
                 true => self.reach(revision, deadline).await,
@@ -182,7 +185,7 @@ impl GateView {
     /// Follows the replica until the group ends.
     pub(crate) async fn follow(self: Arc<Self>, system: Arc<Shard>) {
         let mut applied = system.group.applied_index();
-        while !is_informed(&system) {
+        while !system.recovery.is_informed(&system.group.status()) {
             sleep(INFORMED_PAUSE).await;
         }
         loop {
@@ -219,7 +222,7 @@ async fn ask_to_reach(router: &Router, node: NodeId, revision: u64, deadline: In
             body: wire::encode(&revision),
             timeout: deadline.saturating_duration_since(Instant::now()),
         };
-        match router.surroundings.links.call(node, request).await {
+        match router.context.links.call(node, request).await {
             Err(CallError::NotSent(_) | CallError::Lost(_)) if Instant::now() + RELINK_PAUSE < last_try => {
                 sleep(RELINK_PAUSE).await;
             }

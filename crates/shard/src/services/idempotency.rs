@@ -27,13 +27,10 @@ use tracing::error;
 
 use crate::{
     actor::shard_actor::Shard,
-    membership::formats,
-    routing::{
-        outcome::{NotApplied, Outcome, ServiceError},
-        router::{Resent, Router},
-    },
-    services::places::Places,
-    surroundings::{Surroundings, draw_nonce},
+    context::{MemberContext, draw_nonce},
+    protocol::outcome::{NotApplied, Outcome, ServiceError},
+    routing::router::{Resent, Router},
+    services::permits::Permits,
 };
 
 /// The longest `retry_after`: most work finishes well before its lease ends.
@@ -104,21 +101,21 @@ enum Tried {
 
 pub(crate) struct Idempotency {
     router: Arc<Router>,
-    surroundings: Arc<Surroundings>,
+    context: Arc<MemberContext>,
     /// One permit for each caller that may wait.
     waiters: Semaphore,
-    large_answers: Places<Account>,
+    large_answers: Permits<Account>,
     /// Cancelled when the node stops.
     stopping: CancellationToken,
 }
 
 impl Idempotency {
-    pub(crate) fn new(router: Arc<Router>, surroundings: Arc<Surroundings>) -> Idempotency {
+    pub(crate) fn new(router: Arc<Router>, context: Arc<MemberContext>) -> Idempotency {
         Idempotency {
-            waiters: Semaphore::new(surroundings.tuning.waiters_max),
+            waiters: Semaphore::new(context.tuning.waiters_max),
             router,
-            surroundings,
-            large_answers: Places::new(LARGE_ANSWERS_MAX, LARGE_ANSWERS_OF_ACCOUNT_MAX),
+            context,
+            large_answers: Permits::new(LARGE_ANSWERS_MAX, LARGE_ANSWERS_OF_ACCOUNT_MAX),
             stopping: CancellationToken::new(),
         }
     }
@@ -142,10 +139,10 @@ impl Idempotency {
             on_lease_expiry: request.on_lease_expiry,
             attempt: match request.attempt_id {
                 Some(id) => AttemptId::Given(id),
-                None => AttemptId::Drawn(self.surroundings.entropy.nonce()),
+                None => AttemptId::Drawn(self.context.entropy.nonce()),
             },
             wall_ms: 0,
-            request: request.request.filter(|_| formats::of_cluster(&self.router).has(Capability::Explanations)),
+            request: request.request.filter(|_| self.router.cluster_format().has(Capability::Explanations)),
         };
         let mut resent = Resent(false);
         match self.begin_or_wait(shard, &mut command, patience, wait_until, &mut resent).await {
@@ -165,7 +162,7 @@ impl Idempotency {
         resent: &mut Resent,
     ) -> Result<BeginAnswer, ServiceError> {
         loop {
-            command.wall_ms = self.surroundings.clock.wall_ms();
+            command.wall_ms = self.context.clock.wall_ms();
             let (token, lease_remaining_us) =
                 match self.try_begin(shard, command, Instant::now() + patience, resent).await? {
                     Tried::Answered(answer) => return Ok(answer),
@@ -252,7 +249,7 @@ impl Idempotency {
         bytes: Option<u32>,
         deadline: Instant,
     ) -> Result<A, ServiceError> {
-        let _place = match bytes {
+        let _permit = match bytes {
             Some(..=LARGE_RESPONSE_BYTES) => None,
             _ => Some(self.large_answers.take(account.clone(), deadline).await?),
         };
@@ -311,8 +308,8 @@ impl Idempotency {
         deadline: Instant,
     ) -> Result<CompleteReply, ServiceError> {
         let shard = self.shard(&command.account);
-        command.wall_ms = self.surroundings.clock.wall_ms();
-        command.publishing.nonce = draw_nonce(&self.surroundings);
+        command.wall_ms = self.context.clock.wall_ms();
+        command.publishing.nonce = draw_nonce(&self.context);
         command.trace = onceward_trace::current();
         let (outcome, resent) = self.router.submit_until_known(shard, command, deadline).await;
         match outcome.into_result()? {
@@ -338,7 +335,7 @@ impl Idempotency {
         deadline: Instant,
     ) -> Result<ExtendReply, ServiceError> {
         let shard = self.shard(&command.account);
-        command.wall_ms = self.surroundings.clock.wall_ms();
+        command.wall_ms = self.context.clock.wall_ms();
         let (outcome, resent) = self.router.submit_until_known(shard, command, deadline).await;
         match outcome.into_result()? {
             ExtendReply::Fenced if resent.0 => Err(ServiceError::Unknown),
@@ -363,7 +360,7 @@ impl Idempotency {
         deadline: Instant,
     ) -> Result<SettleRecordReply, ServiceError> {
         let shard = self.shard(&command.account);
-        command.wall_ms = self.surroundings.clock.wall_ms();
+        command.wall_ms = self.context.clock.wall_ms();
         self.router.submit(shard, command, deadline).await.into_result()
     }
 
@@ -396,7 +393,7 @@ impl Idempotency {
 
     /// Indeterminate records of all accounts, at most `limit` of each shard.
     pub(crate) async fn unsettled(&self, limit: u32, deadline: Instant) -> Result<Vec<Unsettled>, ServiceError> {
-        let shards = self.surroundings.manifest.shards().filter(|shard| !shard.is_system());
+        let shards = self.context.manifest.shards().filter(|shard| !shard.is_system());
         let of_shard = |shard| async move {
             let found: Outcome<Vec<Unsettled>> = self.router.query(shard, Query::Unsettled { limit }, deadline).await;
             found.into_result()
@@ -405,21 +402,21 @@ impl Idempotency {
     }
 
     fn shard(&self, account: &Account) -> ShardId {
-        self.surroundings.manifest.account_shard(account.as_str())
+        self.context.manifest.account_shard(account.as_str())
     }
 }
 
 /// Waits on this node's replica. If it lags behind the leader's, the wait only ends later.
 async fn wait_here(replica: &Shard, command: &BeginCommand, token: u64, until: Instant) -> bool {
     let (account, key) = (&command.account, &command.key);
-    let mut place = replica.waiting.join(keys::record(account.as_str(), key.as_str()));
+    let mut waiter = replica.waiting.join(keys::record(account.as_str(), key.as_str()));
     loop {
         match replica.group.read(|rows| has_moved_on(rows, account, key, token)) {
             Ok(false) if replica.is_settled() => {}
             // After a read error the caller asks the leader, which reports it. So it does if the replica leaves this node.
             Ok(_) | Err(_) => return true,
         }
-        if timeout_at(until, place.woken()).await.is_err() {
+        if timeout_at(until, waiter.woken()).await.is_err() {
             return false;
         }
     }

@@ -1,7 +1,7 @@
 //! The calls of the API that take more than one command or query.
 //!
 //! [`limits`] decides checks over several shards, with [`fallback`] and [`exhausted`] for those that are down.
-//! [`idempotency`] and [`webhooks`] know which calls are safe to retry, and [`places`] bounds their large answers.
+//! [`idempotency`] and [`webhooks`] know which calls are safe to retry, and [`permits`] bounds their large answers.
 //! [`policies`], [`operational`] and [`gates`] write to the system shard; [`copies`] and [`reconcile`] bring that to every
 //! data shard. [`export`] reads whole shards for backups.
 
@@ -13,7 +13,7 @@ pub(crate) mod gates;
 pub(crate) mod idempotency;
 pub(crate) mod limits;
 pub(crate) mod operational;
-pub(crate) mod places;
+pub(crate) mod permits;
 pub(crate) mod policies;
 pub(crate) mod reconcile;
 pub(crate) mod reencrypt;

@@ -10,8 +10,9 @@ use tokio::time::Instant;
 
 use crate::{
     actor::shard_actor::Shard,
-    routing::{outcome::Outcome, router::Router},
-    services::{copies, copies::Copied},
+    protocol::outcome::Outcome,
+    routing::router::Router,
+    services::copies::{self, Copied},
 };
 
 pub(crate) struct OperationalEndpoints;

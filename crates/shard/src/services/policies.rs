@@ -14,12 +14,12 @@ use tracing::{debug, warn};
 
 use crate::{
     actor::shard_actor::Shard,
-    routing::{
-        outcome::{Outcome, ServiceError},
-        router::Router,
+    protocol::outcome::{Outcome, ServiceError},
+    routing::router::Router,
+    services::{
+        copies::{Copied, copy_to_all},
+        limits::date,
     },
-    services::copies::{Copied, copy_to_all},
-    services::limits::date,
 };
 
 /// Bytes of policies in one copy command, so that it fits into an entry.

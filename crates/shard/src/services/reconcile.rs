@@ -48,14 +48,14 @@ impl Reached {
     /// Returns the revision that every data shard has.
     async fn bring_up<C: Copied>(&mut self, router: &Router, system: &Shard, deadline: Instant) -> u64 {
         if let Some(head) = C::head(system) {
-            let shards = router.surroundings.manifest.shards().filter(|shard| !shard.is_system());
+            let shards = router.context.manifest.shards().filter(|shard| !shard.is_system());
             let lagging: Vec<_> =
                 shards.filter(|shard| self.0.get(shard).is_none_or(|revision| *revision < head)).collect();
             let copied = join_all(lagging.iter().map(|shard| C::copy(router, *shard, head, deadline))).await;
             let known = lagging.into_iter().zip(copied).filter_map(|(shard, reached)| Some((shard, reached?)));
             self.0.extend(known);
         }
-        let all_known = self.0.len() == usize::from(router.surroundings.manifest.data_shards);
+        let all_known = self.0.len() == usize::from(router.context.manifest.data_shards);
         self.0.values().copied().min().filter(|_| all_known).unwrap_or(0)
     }
 }

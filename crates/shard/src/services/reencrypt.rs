@@ -9,11 +9,7 @@ use onceward_core::{
 };
 use tokio::time::Instant;
 
-use crate::{
-    membership::formats,
-    routing::{outcome::ServiceError, router::Router},
-    services::gates,
-};
+use crate::{protocol::outcome::ServiceError, routing::router::Router, services::gates};
 
 /// Returns what replaces a value, or `None` if the value stays.
 pub type Encrypt<'a> = &'a (dyn Fn(Use, &Sealed) -> Option<Sealed> + Send + Sync);
@@ -42,11 +38,11 @@ pub(crate) async fn page(
     encrypt: Encrypt<'_>,
     deadline: Instant,
 ) -> Result<Reencrypted, ServiceError> {
-    let format = formats::of_cluster(router);
+    let format = router.cluster_format();
     if !format.has(Capability::Reencryption) {
         return Ok(Reencrypted::NeedsUpgrade(format));
     }
-    if shard.0 > router.surroundings.manifest.data_shards {
+    if shard.0 > router.context.manifest.data_shards {
         return Ok(Reencrypted::Page { replaced: 0, next: None });
     }
     let page: ConfidentialPage = router.query(shard, Query::Confidential { after }, deadline).await.into_result()?;

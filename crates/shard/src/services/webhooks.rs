@@ -27,12 +27,10 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    routing::{
-        outcome::ServiceError,
-        router::{Resent, Router},
-    },
-    services::{operational, places::Places},
-    surroundings::{Surroundings, draw_nonce},
+    context::{MemberContext, draw_nonce},
+    protocol::outcome::ServiceError,
+    routing::router::{Resent, Router},
+    services::{operational, permits::Permits},
 };
 
 /// Pages and payloads that this node requests at once. A page takes up to two megabytes, and together they must not fill
@@ -66,8 +64,8 @@ pub(crate) struct Prepared {
 
 pub(crate) struct Webhooks {
     router: Arc<Router>,
-    surroundings: Arc<Surroundings>,
-    large_answers: Places<(ShardId, Option<AppRef>)>,
+    context: Arc<MemberContext>,
+    large_answers: Permits<(ShardId, Option<AppRef>)>,
     /// One permit for each receiver that may wait for messages.
     waiters: Semaphore,
     /// Cancelled when the node stops.
@@ -75,13 +73,13 @@ pub(crate) struct Webhooks {
 }
 
 impl Webhooks {
-    pub(crate) fn new(router: Arc<Router>, surroundings: Arc<Surroundings>) -> Webhooks {
+    pub(crate) fn new(router: Arc<Router>, context: Arc<MemberContext>) -> Webhooks {
         Webhooks {
-            large_answers: Places::new(LARGE_ANSWERS_MAX, LARGE_ANSWERS_OF_APP_MAX),
-            waiters: Semaphore::new(surroundings.tuning.waiters_max),
+            large_answers: Permits::new(LARGE_ANSWERS_MAX, LARGE_ANSWERS_OF_APP_MAX),
+            waiters: Semaphore::new(context.tuning.waiters_max),
             stopping: CancellationToken::new(),
             router,
-            surroundings,
+            context,
         }
     }
 
@@ -98,7 +96,7 @@ impl Webhooks {
         deadline: Instant,
     ) -> Result<WebhookAnswer, ServiceError> {
         let patience = deadline.saturating_duration_since(Instant::now());
-        let (replica, mut place) = (OnceLock::new(), None);
+        let (replica, mut waiter) = (OnceLock::new(), None);
         loop {
             let answer = self.query(query.clone(), Instant::now() + patience).await?;
             let WebhookAnswer::Polled(polled) = &answer else { return Ok(answer) };
@@ -107,12 +105,12 @@ impl Webhooks {
             }
             let Ok(_permit) = self.waiters.try_acquire() else { return Ok(answer) };
             let endpoint = EndpointKey { app: polled.app, endpoint: polled.endpoint };
-            let shard = self.surroundings.manifest.id_shard(&endpoint.app.0);
+            let shard = self.context.manifest.id_shard(&endpoint.app.0);
             let local = replica.get_or_init(|| self.router.settled(shard?));
             let coming = async {
-                match (local, &mut place) {
+                match (local, &mut waiter) {
                     // Look once more before waiting: something may have come in between.
-                    (Some(replica), None) => place = Some(replica.waiting.join(keys::endpoint_state(endpoint))),
+                    (Some(replica), None) => waiter = Some(replica.waiting.join(keys::endpoint_state(endpoint))),
                     // This replica may lag behind the leader's, so it also asks by itself now and then.
                     (_, Some(waiter)) => drop(timeout(ASK_AGAIN, waiter.woken()).await),
                     (None, None) => sleep(LOOK_EVERY).await,
@@ -159,11 +157,11 @@ impl Webhooks {
         let shard = self.shard_of(&action, request.as_ref())?;
         let by_event_id = action.message().is_some_and(|message| message.event_id.is_some());
         let lands_once = request.is_some() || by_event_id;
-        let wall_ms = self.surroundings.clock.wall_ms();
+        let wall_ms = self.context.clock.wall_ms();
         let command = WebhookCommand {
             action,
             request,
-            nonce: draw_nonce(&self.surroundings),
+            nonce: draw_nonce(&self.context),
             wall_ms,
             trace: onceward_trace::current(),
         };
@@ -177,13 +175,13 @@ impl Webhooks {
         if action.message().is_some() {
             return None;
         }
-        let drawn = format!("{:032x}", self.surroundings.entropy.nonce());
+        let drawn = format!("{:032x}", self.context.entropy.nonce());
         let key = Key::parse(&drawn).expect("32 digits are a key");
         Some(RequestKey { scope: DRAWN_SCOPE.to_owned(), key, fingerprint: [0; 32] })
     }
 
     fn shard_of(&self, action: &Action, request: Option<&RequestKey>) -> Option<ShardId> {
-        let manifest = &self.surroundings.manifest;
+        let manifest = &self.context.manifest;
         match action {
             Action::CreateApp(create) => Some(match &create.uid {
                 Some(uid) => manifest.account_shard(uid.as_str()),
@@ -200,7 +198,7 @@ impl Webhooks {
 
     /// What reads like an id of another cluster can only be a uid here, so it is placed like any account.
     fn app_shard(&self, app: &AppRef) -> Option<ShardId> {
-        let manifest = &self.surroundings.manifest;
+        let manifest = &self.context.manifest;
         match app {
             AppRef::Id(id) => manifest.app_shard(app).or_else(|| Some(manifest.account_shard(&id.to_string()))),
             AppRef::Uid(_) | AppRef::Operational => manifest.app_shard(app),
@@ -208,7 +206,7 @@ impl Webhooks {
     }
 
     pub(crate) async fn query(&self, query: WebhookQuery, deadline: Instant) -> Result<WebhookAnswer, ServiceError> {
-        let manifest = &self.surroundings.manifest;
+        let manifest = &self.context.manifest;
         let (shard, missing) = match &query {
             WebhookQuery::Apps { page } => return Ok(WebhookAnswer::Apps(self.apps(*page, deadline).await?)),
             WebhookQuery::Jobs { page } => {
@@ -238,7 +236,7 @@ impl Webhooks {
         query: WebhookQuery,
         deadline: Instant,
     ) -> Result<A, ServiceError> {
-        let _place = match is_large(&query) {
+        let _permit = match is_large(&query) {
             true => Some(self.large_answers.take((shard, query.app().cloned()), deadline).await?),
             false => None,
         };
@@ -261,7 +259,7 @@ impl Webhooks {
     where
         Page<T>: TryFrom<WebhookAnswer>,
     {
-        let shards = self.surroundings.manifest.shards().filter(|shard| !shard.is_system());
+        let shards = self.context.manifest.shards().filter(|shard| !shard.is_system());
         let pages = shards.map(|shard| self.ask::<Page<T>>(shard, query(page), deadline));
         Ok(merge(try_join_all(pages).await?, page, id))
     }

@@ -6,10 +6,12 @@ use onceward_core::{
 };
 
 use super::Limits;
-use crate::routing::{
-    forward::Check,
-    liveness::{Asked, Wait},
-    outcome::{NotApplied, Outcome},
+use crate::{
+    protocol::outcome::{NotApplied, Outcome},
+    routing::{
+        forward::Check,
+        liveness::{Asked, Wait},
+    },
 };
 
 /// The answer of one shard. `may_have_counted` says that the command was handed over.

@@ -15,10 +15,7 @@ use sha2::{Digest, Sha256};
 use tokio::time::Instant;
 
 use super::{Limits, SETTLE_TIMEOUT, asking::ShardReply};
-use crate::{
-    membership::formats,
-    routing::{forward::Check, liveness::Wait, router::Router},
-};
+use crate::routing::{forward::Check, liveness::Wait, router::Router};
 
 #[derive(Clone, Copy)]
 pub(super) struct Attempt {
@@ -31,8 +28,8 @@ pub(super) struct Attempt {
 
 impl Attempt {
     pub(super) fn new(router: &Router, Check { items, request_id }: Check<'_>) -> Attempt {
-        let nonce = router.surroundings.entropy.nonce();
-        let lapses = !formats::of_cluster(router).has(Capability::DecidedHolds);
+        let nonce = router.context.entropy.nonce();
+        let lapses = !router.cluster_format().has(Capability::DecidedHolds);
         Attempt { hold: request_id.map_or(HoldId(nonce), |id| hold_id(id, items)), nonce, lapses }
     }
 

@@ -11,10 +11,12 @@ use onceward_core::{
 use tokio::time::timeout_at;
 
 use super::{CheckRequest, Limits, OnChecked, patience, placing::Placing};
-use crate::routing::{
-    forward::{Check, ForwardedChecks},
-    liveness::{Asked, Wait},
-    outcome::{NotApplied, Outcome},
+use crate::{
+    protocol::outcome::{NotApplied, Outcome},
+    routing::{
+        forward::{Check, ForwardedChecks},
+        liveness::{Asked, Wait},
+    },
 };
 
 /// The checks of a batch, and where their outcomes go.
@@ -40,7 +42,7 @@ impl Limits {
             let leader_of = |shard| self.router.first_to_try(shard).filter(|_| !self.router.quorum_is_lost(shard));
             let leader = shard.and_then(|shard| *leaders.entry(shard).or_insert_with(|| leader_of(shard)));
             match shard.zip(leader) {
-                Some((shard, node)) if node == self.surroundings.me.node => here.push((index, shard)),
+                Some((shard, node)) if node == self.context.me.node => here.push((index, shard)),
                 Some((shard, node)) => {
                     let wait = Wait::new(patience(&placing.policies, request.items), request.deadline);
                     elsewhere.entry(node).or_default().push((index, Asked { shard, leader, wait }));
@@ -50,7 +52,7 @@ impl Limits {
         }
         for (node, sent) in elsewhere {
             let checks = sent.iter().map(|(index, asked)| (asked.shard, batch.check(*index), asked.wait.answer_by));
-            let forwarded = ForwardedChecks::send(&self.surroundings, node, checks);
+            let forwarded = ForwardedChecks::send(&self.context, node, checks);
             rest.push(batch.receive(sent, forwarded).boxed());
         }
         for (index, shard) in here {

@@ -3,7 +3,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fmt,
     sync::Arc,
     time::Duration,
 };
@@ -13,21 +12,21 @@ use onceward_core::{
     cluster::{NodeId, ShardId},
     faults::{self, Fault},
     format::Capability,
-    limits::{CopyPolicies, PolicyChange, SetDate, ShardDate, bounds::DATE_MS_MAX},
+    limits::{CopyPolicies, PolicyChange, SetDate, ShardDate},
 };
 use tokio::time::{Instant, sleep, timeout_at};
 use tracing::{info, warn};
 
 use crate::{
     actor::shard_actor::Shard,
-    membership::formats,
-    routing::{
+    context::{MemberContext, draw_nonce},
+    findings::WrongDate,
+    protocol::{
         outcome::{NotApplied, ServiceError},
-        router::Router,
         wire,
     },
+    routing::router::Router,
     services::policies,
-    surroundings::{Surroundings, draw_nonce},
     zones,
 };
 
@@ -45,11 +44,11 @@ const GRACE: Duration = Duration::from_millis(100);
 struct Clocks(BTreeMap<NodeId, u64>);
 
 impl Clocks {
-    async fn read(surroundings: &Surroundings, nodes: BTreeSet<NodeId>, mut deadline: Instant) -> Clocks {
+    async fn read(context: &MemberContext, nodes: BTreeSet<NodeId>, mut deadline: Instant) -> Clocks {
         let read = |node| async move {
-            let wall_ms = match node == surroundings.me.node {
-                true => surroundings.clock.wall_ms(),
-                false => wire::probe(surroundings.links.as_ref(), node).await?.wall_ms,
+            let wall_ms = match node == context.me.node {
+                true => context.clock.wall_ms(),
+                false => wire::probe(context.links.as_ref(), node).await?.wall_ms,
             };
             Some((node, wall_ms, Instant::now()))
         };
@@ -85,20 +84,20 @@ pub(crate) async fn set_for_edits(router: &Router, shard: ShardId, copy: &CopyPo
     let zone = |change: &PolicyChange| Some(change.policy.as_ref()?.spec.kind.calendar()?.time_zone.clone());
     let zones = Vec::from_iter(copy.changes.iter().filter_map(zone).collect::<BTreeSet<_>>());
     zones.is_empty()
-        || !formats::of_cluster(router).has(Capability::DatedQuotas)
+        || !router.cluster_format().has(Capability::DatedQuotas)
         || set_with_zones(router, shard, &zones, deadline).await
 }
 
 async fn set_with_zones(router: &Router, shard: ShardId, zones: &[String], deadline: Instant) -> bool {
-    let voters = router.surroundings.layout().voters(shard);
-    let clocks = Clocks::read(&router.surroundings, voters.iter().copied().collect(), deadline).await;
+    let voters = router.context.layout().voters(shard);
+    let clocks = Clocks::read(&router.context, voters.iter().copied().collect(), deadline).await;
     let Some(wall_ms) = clocks.of_majority(&voters) else { return false };
     submit(router, shard, setting(router, wall_ms, zones), deadline).await
 }
 
 fn setting(router: &Router, wall_ms: u64, zones: &[String]) -> SetDate {
     let zones = zones.iter().filter_map(|name| zones::offsets(name, wall_ms)).collect();
-    let (nonce, retention_us) = (draw_nonce(&router.surroundings), router.surroundings.tuning.retention_us);
+    let (nonce, retention_us) = (draw_nonce(&router.context), router.context.tuning.retention_us);
     SetDate { wall_ms, zones, nonce, retention_us, is_ordered: false }
 }
 
@@ -109,12 +108,12 @@ async fn submit(router: &Router, shard: ShardId, setting: SetDate, deadline: Ins
 /// Sets the date of all data shards by the clocks, however far that is. Returns what the clocks say. If they don't agree with the
 /// operator, that is an error and nothing is changed.
 pub(crate) async fn order(router: &Router, said_ms: u64, deadline: Instant) -> Result<Result<u64, u64>, ServiceError> {
-    let (surroundings, layout) = (&router.surroundings, router.surroundings.layout());
+    let (context, layout) = (&router.context, router.context.layout());
     let policies = policies::list(router, deadline).await?;
     let zones = policies.iter().filter_map(|policy| Some(policy.spec.kind.calendar()?.time_zone.clone()));
     let zones = Vec::from_iter(zones.collect::<BTreeSet<_>>());
-    let clocks = Clocks::read(surroundings, layout.nodes.keys().copied().collect(), deadline).await;
-    let shards = surroundings.manifest.shards().filter(|shard| !shard.is_system());
+    let clocks = Clocks::read(context, layout.nodes.keys().copied().collect(), deadline).await;
+    let shards = context.manifest.shards().filter(|shard| !shard.is_system());
     let dates: Option<Vec<_>> = shards.map(|shard| Some((shard, clocks.of_majority(&layout.voters(shard))?))).collect();
     let dates = dates.ok_or(NotApplied::NoQuorum)?;
     let furthest_ms = dates.iter().map(|(_, wall_ms)| *wall_ms).max_by_key(|wall_ms| wall_ms.abs_diff(said_ms));
@@ -132,13 +131,13 @@ pub(crate) async fn order(router: &Router, said_ms: u64, deadline: Instant) -> R
 pub(crate) async fn keep(router: Arc<Router>) {
     loop {
         sleep(LOOK_EVERY).await;
-        let layout = router.surroundings.layout();
+        let layout = router.context.layout();
         let dated: Vec<_> = router.local_shards().filter(|shard| date_of(shard).is_some()).collect();
         let voters = dated.iter().flat_map(|shard| layout.voters(shard.id)).collect();
-        let clocks = Clocks::read(&router.surroundings, voters, Instant::now() + LOOK_EVERY).await;
+        let clocks = Clocks::read(&router.context, voters, Instant::now() + LOOK_EVERY).await;
         let wall_ms = |shard: &Shard| clocks.of_majority(&layout.voters(shard.id));
-        let wrong = dated.iter().find_map(|shard| WrongDate::of(shard, wall_ms(shard)?));
-        match (std::mem::replace(&mut *router.surroundings.stats.wrong_date.lock(), wrong), wrong) {
+        let wrong = dated.iter().find_map(|shard| wrong_date(shard, wall_ms(shard)?));
+        match (std::mem::replace(&mut *router.context.stats.wrong_date.lock(), wrong), wrong) {
             (None, Some(wrong)) => warn!("{wrong}"),
             (Some(_), None) => info!("the date of quotas is no longer known to be wrong"),
             _ => {}
@@ -163,33 +162,10 @@ async fn correct(router: &Router, shard: &Shard, wall_ms: Option<u64>) -> Option
     Some(submit(router, shard.id, setting(router, wall_ms, &zones), Instant::now() + LOOK_EVERY).await)
 }
 
-/// The date of a shard differs from the wall clocks, and doesn't follow them.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct WrongDate {
-    date_ms: u64,
-    wall_ms: u64,
-}
-
-impl WrongDate {
-    fn of(shard: &Shard, wall_ms: u64) -> Option<WrongDate> {
-        let (date, now) = (date_of(shard)?, shard.clock_now()?);
-        let is_wrong = date.refuses(wall_ms, now) || date.is_ahead_of(wall_ms, now);
-        is_wrong.then(|| WrongDate { date_ms: date.now_ms(now), wall_ms })
-    }
-}
-
-impl fmt::Display for WrongDate {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let [date, clocks] = [self.date_ms, self.wall_ms].map(|ms| {
-            let at = jiff::Timestamp::from_millisecond(ms.min(DATE_MS_MAX) as i64).expect("it is before the year 9000");
-            at.strftime("%Y-%m-%d %H:%M UTC")
-        });
-        write!(
-            f,
-            "Quotas have the date {date}, and most clocks say {clocks}. Set the clocks right, or if they are, run `onceward set-date` \
-             with today's date."
-        )
-    }
+fn wrong_date(shard: &Shard, wall_ms: u64) -> Option<WrongDate> {
+    let (date, now) = (date_of(shard)?, shard.clock_now()?);
+    let is_wrong = date.refuses(wall_ms, now) || date.is_ahead_of(wall_ms, now);
+    is_wrong.then(|| WrongDate { date_ms: date.now_ms(now), wall_ms })
 }
 
 #[cfg(test)]

@@ -12,11 +12,9 @@ use onceward_transport::{CallError, Lane, Request};
 use tokio::time::Instant;
 
 use super::{CheckError, SETTLE_TIMEOUT, logged::overloaded, placing::Part};
-use crate::routing::{
-    forward,
-    liveness::Wait,
-    router::Router,
-    wire::{self, Method, Traced},
+use crate::{
+    protocol::wire::{self, Method, Traced},
+    routing::{forward, liveness::Wait, router::Router},
 };
 
 /// What a check knows when it has to go through the log.
@@ -64,7 +62,7 @@ pub(super) async fn decide(
 async fn hold_all(router: &Arc<Router>, parts: &[Part], others: Others, deadline: Instant) -> InMemory {
     let at: Option<Vec<_>> = parts.iter().map(|part| Some((router.first_to_try(part.shard)?, part.shard))).collect();
     let Some(at) = at else { return InMemory::Undecided(Undecided::default()) };
-    let mut holds = Holds { router, id: HoldId(router.surroundings.entropy.nonce()), at, spent: false };
+    let mut holds = Holds { router, id: HoldId(router.context.entropy.nonce()), at, spent: false };
     let asked =
         parts.iter().zip(&holds.at).map(|(part, &(node, _))| hold(router, node, holds.id, part, others, deadline));
     let answers = join_all(asked).await;
@@ -99,18 +97,18 @@ async fn hold(
     others: Others,
     deadline: Instant,
 ) -> Result<HeldAhead, CallError> {
-    let surroundings = &router.surroundings;
-    if node == surroundings.me.node {
+    let context = &router.context;
+    if node == context.me.node {
         return Ok(router
             .local(part.shard)
             .map_or(HeldAhead::AskTheLog, |shard| shard.hold_ahead(id, &part.items, others)));
     }
-    surroundings.stats.commands_forwarded.add(1);
+    context.stats.commands_forwarded.add(1);
     let (body, timeout) = (wire::encode(&(id, &part.items)), deadline.saturating_duration_since(Instant::now()));
     let method = if others == Others::Unknown { Method::HoldAhead } else { Method::HoldAfterLook };
     let request = Request { lane: Lane::Data, method: method.code(), shard: part.shard, body, timeout };
     let span = forward::span_to(node);
-    match surroundings.links.call(node, Traced::wrap(&span, request)).await {
+    match context.links.call(node, Traced::wrap(&span, request)).await {
         Ok(body) => wire::decode(&body).map_err(CallError::Lost),
         Err(error) if forward::not_carried_out(&error).is_some() => Ok(HeldAhead::AskTheLog),
         Err(error) => Err(error),
@@ -119,12 +117,12 @@ async fn hold(
 
 /// Returns whether this has certainly ended the hold.
 async fn settle(router: &Router, (node, shard): (NodeId, ShardId), id: HoldId, spent: bool) -> bool {
-    if node == router.surroundings.me.node {
+    if node == router.context.me.node {
         return settle_here(router, shard, id, spent);
     }
     let (method, body) = (Method::SettleAhead.code(), wire::encode(&(id, spent)));
     let request = Request { lane: Lane::Data, method, shard, body, timeout: SETTLE_TIMEOUT };
-    router.surroundings.links.call(node, request).await.is_ok_and(|body| wire::decode(&body) == Ok(true))
+    router.context.links.call(node, request).await.is_ok_and(|body| wire::decode(&body) == Ok(true))
 }
 
 fn settle_here(router: &Router, shard: ShardId, id: HoldId, spent: bool) -> bool {
@@ -149,7 +147,7 @@ impl Drop for Holds<'_> {
     fn drop(&mut self) {
         let (id, spent) = (self.id, self.spent);
         for (node, shard) in self.at.drain(..) {
-            if node == self.router.surroundings.me.node {
+            if node == self.router.context.me.node {
                 settle_here(self.router, shard, id, spent);
             } else {
                 let router = Arc::clone(self.router);

@@ -10,7 +10,7 @@ use onceward_core::{
 use tokio::time::Instant;
 
 use super::{DATES_MAX, Limits, date, pause_before, placing::Placing};
-use crate::routing::outcome::ServiceError;
+use crate::protocol::outcome::ServiceError;
 
 impl Limits {
     /// Returns an outcome for each item.

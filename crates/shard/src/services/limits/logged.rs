@@ -31,10 +31,9 @@ use super::{
     held::{self, InMemory, Undecided},
     placing::Part,
 };
-use crate::routing::{
-    forward::Check,
-    liveness::Wait,
-    outcome::{NotApplied, ServiceError},
+use crate::{
+    protocol::outcome::{NotApplied, ServiceError},
+    routing::{forward::Check, liveness::Wait},
 };
 
 /// The first pause while other checks hold the missing tokens: about as long as most checks take. Each pause is twice
@@ -162,7 +161,7 @@ impl Run {
     }
 
     async fn decide(mut self, parts: &[Part]) -> Result<CheckAnswer, CheckError> {
-        let entropy = self.limits.surroundings.entropy.clone();
+        let entropy = self.limits.context.entropy.clone();
         let mut pauses = Pauses::new(self.wait().answer_by);
         // A check on a single shard skips the read, so the usual check costs only one entry.
         let mut looks_first = parts.len() > 1 || self.request.mode == Mode::Peek;
@@ -381,7 +380,7 @@ impl Run {
                 OnUnavailable::Deny => Degraded::Denied,
             });
         }
-        let nodes = self.limits.surroundings.layout().nodes.len() as u16;
+        let nodes = self.limits.context.layout().nodes.len() as u16;
         let results = self.limits.local.decide(&part.items, &known, nodes, take && !denied);
         let allowed = results.iter().all(|result| result.allowed);
         Ok(self.note(part, Decision { allowed, results }, Verdict::Denied))

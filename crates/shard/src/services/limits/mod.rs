@@ -41,13 +41,13 @@ use self::{
     placing::Placing,
 };
 use crate::{
-    membership::formats,
-    routing::{forward::Check, liveness::Wait, outcome::ServiceError, router::Router},
+    context::MemberContext,
+    protocol::outcome::ServiceError,
+    routing::{forward::Check, liveness::Wait, router::Router},
     services::{
         fallback::LocalBuckets,
         policies::{Known, PolicyView},
     },
-    surroundings::Surroundings,
 };
 
 /// The pause of a refund or a settlement that its shard can't take yet.
@@ -113,7 +113,7 @@ pub type OnChecked<'a> = &'a (dyn Fn(usize, Checked) + Sync);
 /// Decides checks.
 pub(crate) struct Limits {
     pub router: Arc<Router>,
-    pub surroundings: Arc<Surroundings>,
+    pub context: Arc<MemberContext>,
     pub policies: Arc<PolicyView>,
     pub local: LocalBuckets,
     /// The cluster is known to have a format with holds in memory.
@@ -250,8 +250,7 @@ impl Limits {
             })
         };
         if !self.holds_ahead.load(Ordering::Relaxed) {
-            self.holds_ahead
-                .store(formats::of_cluster(&self.router).has(Capability::AnsweringAhead), Ordering::Relaxed);
+            self.holds_ahead.store(self.router.cluster_format().has(Capability::AnsweringAhead), Ordering::Relaxed);
         }
         request.mode != Mode::Peek
             && request.request_id.is_none()

@@ -9,7 +9,7 @@ use onceward_core::{
     placement::Placement,
 };
 
-use crate::{membership::formats, routing::router::Router, services::policies::Known};
+use crate::{routing::router::Router, services::policies::Known};
 
 /// What one request assumes of its policies.
 pub(super) struct Placing<'r> {
@@ -38,10 +38,10 @@ impl Placing<'_> {
         let assumed = match self.policies.stored(policy) {
             Some(policy) => policy.placement,
             None if Policy::rate_in_name(policy).is_some() => Placement::PolicyAndKey,
-            None => *self.of_unknown.get_or_insert_with(|| Placement::at(formats::of_cluster(self.router))),
+            None => *self.of_unknown.get_or_insert_with(|| Placement::at(self.router.cluster_format())),
         };
         let placement = if self.is_corrected(policy) { assumed.other() } else { assumed };
-        placement.shard(policy, key, self.router.surroundings.manifest.data_shards)
+        placement.shard(policy, key, self.router.context.manifest.data_shards)
     }
 
     /// Notes that a shard has refused a bucket of the policy. False: both placements were refused, because the policy was

@@ -9,7 +9,7 @@ use onceward_core::{cluster::NodeId, format::Capability};
 use onceward_transport::{CallError, NodeLinks};
 use serde::{Deserialize, Serialize};
 
-use crate::routing::wire::{self, Method};
+use crate::protocol::wire::{self, Method};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CommonSettings {

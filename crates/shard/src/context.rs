@@ -14,12 +14,12 @@ use tokio::sync::{Semaphore, watch};
 use crate::{
     background::Background,
     config::{OnFatal, Tuning},
-    disk::space::Disk,
+    disk::Disk,
     stats::Stats,
 };
 
 /// Shared by everything that runs on a serving node.
-pub(crate) struct Surroundings {
+pub(crate) struct MemberContext {
     pub me: MemberId,
     /// As of the node's adoption. Only the cluster's id and shards may be read from it, because they never change.
     pub manifest: Manifest,
@@ -38,7 +38,7 @@ pub(crate) struct Surroundings {
     pub on_fatal: OnFatal,
 }
 
-impl Surroundings {
+impl MemberContext {
     pub(crate) fn layout(&self) -> Arc<Layout> {
         self.layout.borrow().clone()
     }
@@ -50,7 +50,7 @@ impl Surroundings {
 }
 
 /// Draws the random part of the ids that a command creates.
-pub(crate) fn draw_nonce(surroundings: &Surroundings) -> Nonce {
-    let [a, b, c, d, e, f, ..] = surroundings.entropy.nonce().to_le_bytes();
+pub(crate) fn draw_nonce(context: &MemberContext) -> Nonce {
+    let [a, b, c, d, e, f, ..] = context.entropy.nonce().to_le_bytes();
     [a, b, c, d, e, f]
 }

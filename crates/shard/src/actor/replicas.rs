@@ -2,7 +2,6 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use arc_swap::ArcSwapOption;
 use futures::future::join_all;
 use onceward_consensus::{ConsensusError, Group, GroupConfig};
 use onceward_core::{
@@ -13,51 +12,29 @@ use onceward_core::{
 use onceward_storage::{Family, StorageError, Store, WriteSet, erase_shard, keys};
 use parking_lot::Mutex;
 use ractor::{Actor, ActorRef};
-use tokio::{sync::watch, task::JoinHandle, time::timeout};
+use tokio::{task::JoinHandle, time::timeout};
 use tracing::info;
 
 use crate::{
     actor::{
         shard_actor::Shard,
+        slot::Slot,
         supervisor::{self, Supervisor},
     },
     background::blocking,
     config::{NodeConfig, StartError},
-    surroundings::Surroundings,
+    context::MemberContext,
 };
 
 /// How long a replica that stops waits for its actor.
 const ACTOR_STOP_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// The replica of one shard on this node, while there is one.
-#[derive(Default)]
-pub(crate) struct Slot {
-    shard: ArcSwapOption<Shard>,
-    changes: watch::Sender<()>,
-}
-
-impl Slot {
-    pub(crate) fn get(&self) -> Option<Arc<Shard>> {
-        self.shard.load_full()
-    }
-
-    /// Returns a watch that is told when a replica comes or goes.
-    pub(crate) fn changes(&self) -> watch::Receiver<()> {
-        self.changes.subscribe()
-    }
-
-    fn set(&self, shard: Option<Arc<Shard>>) {
-        self.shard.store(shard);
-        self.changes.send_replace(());
-    }
-}
 
 /// The supervisor of a replica's actor, and its task.
 type Supervising = (ActorRef<supervisor::Start>, JoinHandle<()>);
 
 pub(crate) struct Replicas {
     config: NodeConfig,
-    surroundings: Arc<Surroundings>,
+    context: Arc<MemberContext>,
     /// The index is the shard's id.
     pub slots: Vec<Arc<Slot>>,
     supervisors: Mutex<BTreeMap<ShardId, Supervising>>,
@@ -65,10 +42,10 @@ pub(crate) struct Replicas {
 
 impl Replicas {
     /// Opens the replicas that this node has in the layout. Their groups don't run yet.
-    pub(crate) async fn open(config: &NodeConfig, surroundings: Arc<Surroundings>) -> Result<Replicas, StartError> {
-        let layout = surroundings.layout();
+    pub(crate) async fn open(config: &NodeConfig, context: Arc<MemberContext>) -> Result<Replicas, StartError> {
+        let layout = context.layout();
         let slots = layout.shard_ids().map(|_| Arc::default()).collect();
-        let replicas = Replicas { config: config.clone(), surroundings, slots, supervisors: Mutex::default() };
+        let replicas = Replicas { config: config.clone(), context, slots, supervisors: Mutex::default() };
         for id in layout.shard_ids() {
             replicas.open_one(&layout, id).await?;
         }
@@ -78,7 +55,7 @@ impl Replicas {
     /// Deletes the replicas that the layout no longer has here, and runs those that it has added.
     pub(crate) async fn follow(&self, layout: &Layout) -> Result<(), StartError> {
         for (id, slot) in layout.shard_ids().zip(&self.slots) {
-            let (wanted, present) = (layout.shard(id).on(self.surroundings.me.node), slot.get());
+            let (wanted, present) = (layout.shard(id).on(self.context.me.node), slot.get());
             if let Some(shard) = &present {
                 shard.set_settled(is_settled(id, wanted));
             }
@@ -105,13 +82,13 @@ impl Replicas {
     }
 
     async fn open_one(&self, layout: &Layout, id: ShardId) -> Result<Option<Arc<Shard>>, StartError> {
-        let wanted = layout.shard(id).on(self.surroundings.me.node);
+        let wanted = layout.shard(id).on(self.context.me.node);
         if layout.is_stored() {
             let store = self.config.store.clone();
             blocking(move || keep_only(store.as_ref(), id, wanted.map(|replica| replica.serial))).await?;
         }
         let Some(replica) = wanted else { return Ok(None) };
-        let shard = Shard::new(id, self.open_group(id, replica).await?, self.surroundings.clone());
+        let shard = Shard::new(id, self.open_group(id, replica).await?, self.context.clone());
         shard.set_settled(is_settled(id, wanted));
         let supervisor = Actor::spawn(None, Supervisor, shard.clone()).await;
         self.supervisors.lock().insert(id, supervisor.map_err(|error| StartError::Actor(error.to_string()))?);
@@ -120,18 +97,18 @@ impl Replicas {
     }
 
     async fn open_group(&self, id: ShardId, replica: Replica) -> Result<Group, ConsensusError> {
-        let Replicas { config, surroundings, .. } = self;
-        let tuning = &surroundings.tuning;
-        let mut group = GroupConfig::new(id, surroundings.me.with_serial(replica.serial));
+        let Replicas { config, context, .. } = self;
+        let tuning = &context.tuning;
+        let mut group = GroupConfig::new(id, context.me.with_serial(replica.serial));
         group.place = usize::from(replica.place) % VOTERS_MAX;
-        group.data_shards = surroundings.manifest.data_shards;
+        group.data_shards = context.manifest.data_shards;
         group.timing = tuning.timing.clone();
         group.snapshot_every_entries = tuning.snapshot_every_entries;
         group.snapshot_every_bytes = tuning.snapshot_every_bytes;
         group.keep_entries = tuning.keep_entries;
         group.keep_bytes = tuning.keep_bytes;
         group.min_free_bytes = tuning.min_free_bytes;
-        let (links, clock) = (surroundings.links.clone(), surroundings.clock.clone());
+        let (links, clock) = (context.links.clone(), context.clock.clone());
         Group::open(group, config.store.clone(), config.log_writer.clone(), links, clock, config.on_fatal.clone()).await
     }
 

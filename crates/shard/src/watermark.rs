@@ -23,9 +23,10 @@ use tokio::time::{Instant, sleep};
 use tracing::{debug, error, info, warn};
 
 use crate::{
-    disk::space::{Disk, LOOK_EVERY},
-    routing::{router::Router, wire, wire::Probed},
-    surroundings::Surroundings,
+    context::MemberContext,
+    disk::{Disk, LOOK_EVERY},
+    protocol::wire::{self, Probed},
+    routing::router::Router,
 };
 
 /// Reclaiming takes at most one part in this many of the time, and pauses for at least this long in between.
@@ -110,7 +111,7 @@ async fn hand_over(router: &Router) {
     if led.is_empty() {
         return;
     }
-    let roomy = with_room(&router.surroundings).await;
+    let roomy = with_room(&router.context).await;
     if roomy.is_empty() {
         return;
     }
@@ -123,9 +124,9 @@ async fn hand_over(router: &Router) {
 }
 
 /// The other nodes that answer and report enough free space.
-async fn with_room(surroundings: &Surroundings) -> BTreeSet<NodeId> {
-    let links: &dyn Links = surroundings.links.as_ref();
-    let others = surroundings.others().into_iter();
+async fn with_room(context: &MemberContext) -> BTreeSet<NodeId> {
+    let links: &dyn Links = context.links.as_ref();
+    let others = context.others().into_iter();
     let asked = others.map(|node| async move { (node, wire::probe(links, node).await) });
     let has_room = |(node, probed): (NodeId, Option<Probed>)| probed.filter(|probed| !probed.disk_is_low).map(|_| node);
     join_all(asked).await.into_iter().filter_map(has_room).collect()

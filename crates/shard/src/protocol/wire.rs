@@ -16,7 +16,7 @@ use onceward_trace::Span;
 use onceward_transport::{CallError, Lane, Links, Request};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use crate::routing::outcome::{NotApplied, Outcome};
+use crate::protocol::outcome::{NotApplied, Outcome};
 
 /// How long another node may take to answer a probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);

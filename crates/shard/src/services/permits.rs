@@ -12,13 +12,13 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use crate::routing::outcome::NotApplied;
+use crate::protocol::outcome::NotApplied;
 
-/// Calls of one account that may have a place or wait for one. Further ones are refused, so that they can't use up all
+/// Calls of one account that may have a permit or wait for one. Further ones are refused, so that they can't use up all
 /// the slots for requests.
 const CALLS_MAX: usize = 512;
 
-pub(crate) struct Places<Account: Eq + Hash + Clone> {
+pub(crate) struct Permits<Account: Eq + Hash + Clone> {
     all: Semaphore,
     /// How many of them one account may have.
     each: usize,
@@ -27,54 +27,54 @@ pub(crate) struct Places<Account: Eq + Hash + Clone> {
 
 /// The calls of one account.
 struct Calls {
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     number: usize,
 }
 
-/// A place, which becomes free when this is dropped.
-pub(crate) struct Place<'p, Account: Eq + Hash + Clone> {
+/// A permit, which becomes free when this is dropped.
+pub(crate) struct Permit<'p, Account: Eq + Hash + Clone> {
     _of_all: SemaphorePermit<'p>,
     _own: OwnedSemaphorePermit,
     _call: Call<'p, Account>,
 }
 
 struct Call<'p, Account: Eq + Hash + Clone> {
-    places: &'p Places<Account>,
+    permits: &'p Permits<Account>,
     account: Account,
 }
 
-impl<Account: Eq + Hash + Clone> Places<Account> {
+impl<Account: Eq + Hash + Clone> Permits<Account> {
     pub(crate) fn new(all: usize, each: usize) -> Self {
-        Places { all: Semaphore::new(all), each, accounts: Mutex::default() }
+        Permits { all: Semaphore::new(all), each, accounts: Mutex::default() }
     }
 
-    /// Waits for a place. A call waits for calls of its own account first, and only then for others.
-    pub(crate) async fn take(&self, account: Account, deadline: Instant) -> Result<Place<'_, Account>, NotApplied> {
+    /// Waits for a permit. A call waits for calls of its own account first, and only then for others.
+    pub(crate) async fn take(&self, account: Account, deadline: Instant) -> Result<Permit<'_, Account>, NotApplied> {
         let (call, own) = self.join(account)?;
         let waiting = async {
             let own = own.acquire_owned().await.expect("nobody closes it");
-            Place { _of_all: self.all.acquire().await.expect("nobody closes it"), _own: own, _call: call }
+            Permit { _of_all: self.all.acquire().await.expect("nobody closes it"), _own: own, _call: call }
         };
         timeout_at(deadline, waiting).await.map_err(|_| NotApplied::Overloaded)
     }
 
     fn join(&self, account: Account) -> Result<(Call<'_, Account>, Arc<Semaphore>), NotApplied> {
         let mut accounts = self.accounts.lock();
-        let new = || Calls { places: Arc::new(Semaphore::new(self.each)), number: 0 };
+        let new = || Calls { permits: Arc::new(Semaphore::new(self.each)), number: 0 };
         let calls = accounts.entry(account.clone()).or_insert_with(new);
         if calls.number >= CALLS_MAX {
             return Err(NotApplied::Overloaded);
         }
         calls.number += 1;
-        let own = calls.places.clone();
+        let own = calls.permits.clone();
         drop(accounts);
-        Ok((Call { places: self, account }, own))
+        Ok((Call { permits: self, account }, own))
     }
 }
 
 impl<Account: Eq + Hash + Clone> Drop for Call<'_, Account> {
     fn drop(&mut self) {
-        if let Entry::Occupied(mut calls) = self.places.accounts.lock().entry(self.account.clone()) {
+        if let Entry::Occupied(mut calls) = self.permits.accounts.lock().entry(self.account.clone()) {
             calls.get_mut().number -= 1;
             if calls.get().number == 0 {
                 calls.remove();
@@ -92,26 +92,26 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn an_account_that_asks_for_everything_leaves_places_to_others_and_is_forgotten_afterwards() {
-        let places = Places::new(4, 2);
+    async fn an_account_that_asks_for_everything_leaves_permits_to_others_and_is_forgotten_afterwards() {
+        let permits = Permits::new(4, 2);
         let deadline = Instant::now() + Duration::from_secs(1);
-        let mut greedy: Vec<_> = (0..CALLS_MAX).map(|_| Box::pin(places.take("greedy", deadline))).collect();
+        let mut greedy: Vec<_> = (0..CALLS_MAX).map(|_| Box::pin(permits.take("greedy", deadline))).collect();
         let got: Vec<_> = greedy.iter_mut().filter_map(|call| call.now_or_never()).collect();
-        assert_eq!(got.iter().filter(|place| place.is_ok()).count(), 2);
-        assert!(matches!(places.take("greedy", deadline).now_or_never(), Some(Err(NotApplied::Overloaded))));
-        let normal = places.take("normal", deadline).now_or_never();
+        assert_eq!(got.iter().filter(|permit| permit.is_ok()).count(), 2);
+        assert!(matches!(permits.take("greedy", deadline).now_or_never(), Some(Err(NotApplied::Overloaded))));
+        let normal = permits.take("normal", deadline).now_or_never();
         assert!(matches!(normal, Some(Ok(_))), "nobody has to wait for another account's queue");
         drop((got, greedy, normal));
-        assert!(places.accounts.lock().is_empty());
-        assert_eq!(places.all.available_permits(), 4);
+        assert!(permits.accounts.lock().is_empty());
+        assert_eq!(permits.all.available_permits(), 4);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_call_waits_until_its_deadline_and_no_longer() {
-        let places = Places::new(1, 1);
-        let _taken = places.take("one", Instant::now()).await;
+        let permits = Permits::new(1, 1);
+        let _taken = permits.take("one", Instant::now()).await;
         let deadline = Instant::now() + Duration::from_secs(1);
-        assert!(matches!(places.take("other", deadline).await, Err(NotApplied::Overloaded)));
+        assert!(matches!(permits.take("other", deadline).await, Err(NotApplied::Overloaded)));
         assert_eq!(Instant::now(), deadline);
     }
 }

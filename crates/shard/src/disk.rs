@@ -7,7 +7,7 @@ use std::{
 
 use onceward_core::command::Command;
 
-use crate::routing::outcome::NotApplied;
+use crate::protocol::outcome::NotApplied;
 
 /// The longest pause between two looks at the disk.
 pub(crate) const LOOK_EVERY: Duration = Duration::from_secs(1);

@@ -1,0 +1,47 @@
+//! What the tasks of a node have found that needs an operator. The status and the metrics show it.
+
+use std::{collections::BTreeMap, fmt, time::Duration};
+
+use onceward_core::{cluster::NodeId, limits::bounds::DATE_MS_MAX};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+/// A reason that is not noted again for this long is gone.
+const STALL_LASTS: Duration = Duration::from_secs(3);
+
+/// The reasons that the leader of the system shard has found, by the node that waits.
+#[derive(Debug, Default)]
+pub(crate) struct Stalls(Mutex<BTreeMap<NodeId, (String, Instant)>>);
+
+impl Stalls {
+    pub(crate) fn note(&self, node: NodeId, sentence: String) {
+        self.0.lock().insert(node, (sentence, Instant::now()));
+    }
+
+    pub(crate) fn current(&self) -> Vec<String> {
+        let mut noted = self.0.lock();
+        noted.retain(|_, (_, at)| at.elapsed() < STALL_LASTS);
+        noted.values().map(|(sentence, _)| sentence.clone()).collect()
+    }
+}
+
+/// The date of a shard differs from the wall clocks, and doesn't follow them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct WrongDate {
+    pub date_ms: u64,
+    pub wall_ms: u64,
+}
+
+impl fmt::Display for WrongDate {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [date, clocks] = [self.date_ms, self.wall_ms].map(|ms| {
+            let at = jiff::Timestamp::from_millisecond(ms.min(DATE_MS_MAX) as i64).expect("it is before the year 9000");
+            at.strftime("%Y-%m-%d %H:%M UTC")
+        });
+        write!(
+            f,
+            "Quotas have the date {date}, and most clocks say {clocks}. Set the clocks right, or if they are, run `onceward set-date` \
+             with today's date."
+        )
+    }
+}

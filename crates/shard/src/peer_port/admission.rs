@@ -1,0 +1,155 @@
+//! Decides which nodes may connect to this one, and which cluster may adopt it.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use onceward_core::{
+    cluster::{DATA_SHARDS_MAX, Generation, Manifest, NodeId},
+    system::ReplaceState,
+};
+use onceward_transport::{
+    Build, Doorkeeper, Hello, Inbound, Introduction, PROTOCOL_VERSION, Refusal, RefusalCode, Start,
+};
+
+use super::{PeerPort, STOPPED};
+use crate::{
+    background::blocking,
+    entering::enter,
+    membership::{identity::Identity, known_layout, local_node::LocalNode},
+    protocol::wire::{self, Adopt},
+    routing::router::Router,
+};
+
+pub(super) fn hello(node: &LocalNode) -> Hello {
+    let (identity, build) = (node.identity.lock(), Build::own(node.config.tuning.max_format));
+    Hello {
+        version: PROTOCOL_VERSION,
+        cluster_id: identity.member_of(),
+        node: identity.node,
+        generation: identity.generation(),
+        incarnation: identity.incarnation,
+        introduction: Some(Introduction { build, start: node.starts.current.number, start_seen: None }),
+    }
+}
+
+impl Doorkeeper for PeerPort {
+    fn hello(&self) -> Hello {
+        self.node.upgrade().map_or(self.last_hello, |node| hello(&node))
+    }
+
+    fn admit(&self, peer: &Hello) -> Result<(), String> {
+        let Some(node) = self.node.upgrade() else { return Err(STOPPED.to_owned()) };
+        // The settings of a node that joins name no other node, and those of the members don't name it.
+        if !node.config.peers.contains_key(&peer.node) && peer.cluster_id.is_none() && node.serving.load().is_none() {
+            return Err(format!("node {} is not among the configured nodes of the cluster", peer.node));
+        }
+        let own = node.identity.lock().member_of();
+        if let (Some(own), Some(other)) = (own, peer.cluster_id)
+            && own != other
+        {
+            return Err(format!("this node belongs to cluster {own:032x}, node {} to {other:032x}", peer.node));
+        }
+        if node.has_left() {
+            return Err(known_layout::was_drained(node.config.node));
+        }
+        if !node.config.tuning.accepts_old_copy {
+            node.starts.expect_known(peer).inspect_err(|why| (node.config.on_fatal)(why.clone()))?;
+        }
+        match node.serving.load().as_ref() {
+            Some(serving) => admit_to_cluster(&serving.router, peer),
+            None => Ok(()),
+        }
+    }
+
+    fn start_seen(&self, of: NodeId) -> Option<Start> {
+        self.node.upgrade()?.starts.seen(of)
+    }
+
+    fn welcome(&self, peer: &Hello) -> BoxFuture<'_, Result<(), String>> {
+        let peer = *peer;
+        Box::pin(async move {
+            let node = self.node.upgrade().ok_or(STOPPED)?;
+            let Some(start) = node.starts.news(&peer) else { return Ok(()) };
+            blocking(move || node.starts.remember(peer.node, start)).await.map_err(|error| error.to_string())
+        })
+    }
+}
+
+/// Admits only the data directory that the cluster knows for the node, or an empty one if the node joins or is being replaced.
+fn admit_to_cluster(router: &Router, peer: &Hello) -> Result<(), String> {
+    let (layout, records) = known_layout::newest(router).map_err(|error| error.to_string())?;
+    let (node, build, format) = (peer.node, peer.build(), router.cluster_format());
+    if build.max_format < format {
+        return Err(format!(
+            "the cluster has format {format}, and node {node} (version {}) supports formats up to {}: upgrade it",
+            build.name(),
+            build.max_format
+        ));
+    }
+    let Some(known) = layout.nodes.get(&node).map(|member| &member.entry) else {
+        let former = records.iter().find(|record| record.entry.id == node).filter(|_| layout.is_stored());
+        return match peer.cluster_id {
+            None if layout.awaited.contains_key(&node) => Ok(()),
+            Some(_) if former.is_some_and(|former| former.entry.generation >= peer.generation) => {
+                Err(known_layout::was_drained(node))
+            }
+            // This node may not have heard yet that the other one has joined.
+            Some(_) if peer.generation > Generation(0) => Ok(()),
+            _ => Err(format!("node {node} is no member of the cluster: `onceward join` makes it one")),
+        };
+    };
+    if known.incarnation == peer.incarnation {
+        return Ok(());
+    }
+    let awaited = records.iter().any(|record| record.entry.id == node && record.replace == ReplaceState::Awaited);
+    match peer.cluster_id {
+        None if awaited => Ok(()),
+        None => Err(format!(
+            "node {node} comes with an empty data directory, but the cluster knows it with another one. If its disk is \
+             lost, `onceward replace {node}` (POST /v1/cluster/nodes/{node}/replace) brings it back; otherwise give it \
+             its data directory"
+        )),
+        // This node may not have heard yet that the other one was replaced.
+        Some(_) if peer.generation > known.generation => Ok(()),
+        Some(_) => Err(format!("node {node} was replaced by another data directory; this one must not come back")),
+    }
+}
+
+pub(super) async fn adopt(node: &Arc<LocalNode>, request: Inbound) -> Result<Bytes, Refusal> {
+    let Adopt { manifest, layout } =
+        wire::decode(&request.body).map_err(|error| Refusal::new(RefusalCode::Invalid, error))?;
+    judge_adoption(&node.identity.lock(), &request.from.hello, &manifest)
+        .map_err(|why| Refusal::new(RefusalCode::WrongMember, why))?;
+    if layout.as_ref().is_some_and(|layout| layout.shards.len() != manifest.shards().count()) {
+        return Err(Refusal::new(RefusalCode::Invalid, "the layout has other shards than the manifest"));
+    }
+    // In a task of its own, so that it isn't cancelled half-way when the caller disconnects.
+    let entering = node.clone();
+    let entered = tokio::spawn(async move { enter(&entering, manifest, layout).await }).await;
+    let failed = match entered {
+        Ok(Ok(())) => return Ok(Bytes::new()),
+        Ok(Err(error)) => error.to_string(),
+        Err(crashed) => crashed.to_string(),
+    };
+    // The node is stored as a member now, so nobody will adopt it again, but it doesn't serve. A restart tries again.
+    (node.config.on_fatal)(format!("entering the cluster: {failed}"));
+    Err(Refusal::new(RefusalCode::Unavailable, failed))
+}
+
+/// Only a member of the cluster may adopt this node, and only with a manifest that names this data directory.
+fn judge_adoption(own: &Identity, from: &Hello, manifest: &Manifest) -> Result<(), &'static str> {
+    if from.cluster_id != Some(manifest.cluster_id) {
+        return Err("the sender doesn't belong to the cluster it speaks for");
+    }
+    if own.cluster_id().is_some_and(|id| id != manifest.cluster_id) {
+        return Err("this node belongs to another cluster");
+    }
+    if !(1..=DATA_SHARDS_MAX).contains(&manifest.data_shards) {
+        return Err("the manifest names no possible number of shards");
+    }
+    if !manifest.nodes.iter().any(|entry| entry.id == own.node && entry.incarnation == own.incarnation) {
+        return Err("the cluster expects another data directory for this node");
+    }
+    Ok(())
+}

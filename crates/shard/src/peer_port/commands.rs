@@ -1,0 +1,72 @@
+//! Executes the commands and checks that other nodes forward to the leaders on this node.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::{StreamExt, stream::FuturesUnordered};
+use onceward_core::{
+    cluster::ShardId,
+    command::{Command, Reply},
+    faults::{self, Fault},
+    limits::{CheckCommand, Mode},
+};
+use onceward_transport::Inbound;
+use tokio::time::Instant;
+
+use crate::{
+    protocol::{
+        outcome::{NotApplied, Outcome},
+        wire::{self, Forward, ForwardItem, Forwarded, WireOutcome},
+    },
+    routing::router::Router,
+};
+
+/// Executes the commands that another node forwarded. Nothing is forwarded a second time. The first part has the checks that are
+/// answered from memory. Commands that finish together are answered in one part.
+pub(crate) async fn execute(router: &Router, request: Inbound) -> Result<Bytes, String> {
+    let Forward { items } = wire::decode(&request.body)?;
+    let now = Instant::now();
+    let (mut outcomes, commands) = (Vec::with_capacity(items.len()), FuturesUnordered::new());
+    for (place, ForwardItem { shard, remaining_ms, command }) in (0..=u16::MAX).zip(items) {
+        match answer_ahead(router, shard, &command) {
+            Some(outcome) => outcomes.push((place, outcome)),
+            None => commands.push(async move {
+                let deadline = now + Duration::from_millis(remaining_ms.into());
+                (place, execute_here(router, shard, command, deadline).await.into())
+            }),
+        }
+    }
+    let mut left = commands.len();
+    let mut done = commands.ready_chunks(left.max(1));
+    // The commands wait in the queues of their shards now, and those have their own limits.
+    request.caller.free_place();
+    while left > 0 {
+        if !outcomes.is_empty() {
+            request.caller.send_part(wire::encode(&Forwarded { outcomes }));
+        }
+        outcomes = done.next().await.expect("a command is left");
+        left -= outcomes.len();
+    }
+    Ok(wire::encode(&Forwarded { outcomes }))
+}
+
+pub(super) fn answer_ahead(router: &Router, shard: ShardId, command: &Command) -> Option<WireOutcome> {
+    let Command::Check(CheckCommand { items, request_id: None }) = command else { return None };
+    let shard = router.local(shard).filter(|_| !faults::active(Fault::ApplyForwardedTwice))?;
+    Some(WireOutcome::Applied(Reply::Check(shard.answer_ahead(items, Mode::Enforce)?)))
+}
+
+pub(super) async fn execute_here(
+    router: &Router,
+    shard: ShardId,
+    command: Command,
+    deadline: Instant,
+) -> Outcome<Reply> {
+    let Some(shard) = router.local(shard) else {
+        return Outcome::NotApplied(NotApplied::NotLeader { hint: None });
+    };
+    if faults::active(Fault::ApplyForwardedTwice) {
+        shard.execute(command.clone(), deadline).await;
+    }
+    shard.execute(command, deadline).await
+}

@@ -1,0 +1,190 @@
+//! Serves the calls of other nodes. No other module of this crate calls this one, except the node that opens the links.
+//!
+//! [`admission`] decides who may connect, and [`commands`] executes what was forwarded. Each other call goes to the module
+//! that it concerns.
+
+mod admission;
+pub(crate) mod commands;
+
+use std::{
+    future::ready,
+    sync::{Arc, Weak},
+};
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use onceward_core::{
+    cluster::{MemberId, NodeId, ShardId},
+    command::Command,
+    limits::{CheckCommand, CheckItem, HoldId, Others},
+};
+use onceward_trace::{Span, SpanKind};
+use onceward_transport::{Handler, Hello, Inbound, Refusal, RefusalCode};
+use tokio::time::Instant;
+
+use self::{
+    admission::{adopt, hello},
+    commands::{answer_ahead, execute, execute_here},
+};
+use crate::{
+    actor::clock,
+    layout::{stalls, survey},
+    membership::{formats, local_node::LocalNode, replacing, serving::Serving},
+    protocol::{
+        outcome::{NotApplied, Outcome},
+        wire::{self, METHODS_FROM, Method, Queried, QueryRequest, Traced, WireOutcome},
+    },
+    routing::{forward, router},
+    services::export,
+    status,
+};
+
+/// Connects the links with the node. The links may outlive the node, so the reference is weak.
+pub(crate) struct PeerPort {
+    node: Weak<LocalNode>,
+    /// Used when the node is gone.
+    last_hello: Hello,
+}
+
+const STOPPED: &str = "the node has stopped";
+
+impl PeerPort {
+    pub(crate) fn new(node: &Arc<LocalNode>) -> PeerPort {
+        PeerPort { node: Arc::downgrade(node), last_hello: hello(node) }
+    }
+}
+
+impl Handler for PeerPort {
+    fn answer_at_once(&self, method: u8, shard: ShardId, body: &Bytes) -> Option<Bytes> {
+        let method = Method::from_code(method)?;
+        let node = self.node.upgrade()?;
+        let serving = node.serving.load();
+        let router = &serving.as_ref()?.router;
+        match method {
+            Method::Check => {
+                Some(wire::encode(&answer_ahead(router, shard, &Command::Check(wire::decode(body).ok()?))?))
+            }
+            Method::HoldAhead | Method::HoldAfterLook => {
+                let others = if method == Method::HoldAhead { Others::Unknown } else { Others::HadRoom };
+                let (id, items): (HoldId, Vec<CheckItem>) = wire::decode(body).ok()?;
+                Some(wire::encode(&router.local(shard)?.hold_ahead(id, &items, others)))
+            }
+            Method::SettleAhead => {
+                let (id, spent) = wire::decode(body).ok()?;
+                Some(wire::encode(&router.local(shard)?.settle_ahead(id, spent)))
+            }
+            _ => None,
+        }
+    }
+
+    fn handle(&self, request: Inbound) -> BoxFuture<'static, Result<Bytes, Refusal>> {
+        if request.method == Method::Traced.code() {
+            return self.handle_traced(request);
+        }
+        let node = self.node.upgrade();
+        Box::pin(async move {
+            let node = node.ok_or_else(|| Refusal::new(RefusalCode::Unavailable, STOPPED))?;
+            match Method::from_code(request.method) {
+                Some(Method::Probe) => Ok(wire::encode(&node.probed())),
+                Some(Method::Report) => Ok(wire::encode(&survey::report(&node))),
+                Some(Method::Readiness) => Ok(wire::encode(&status::readiness(&node).why_not())),
+                Some(Method::CommonSettings) => Ok(wire::encode(&node.config.tuning.common)),
+                Some(Method::Mark) => {
+                    let invalid = |why| Refusal::new(RefusalCode::Invalid, why);
+                    formats::mark(&node, wire::decode(&request.body).map_err(invalid)?).await.map_err(invalid)?;
+                    Ok(Bytes::new())
+                }
+                Some(Method::Adopt) => adopt(&node, request).await,
+                Some(Method::Ask) => match node.answer.get() {
+                    Some(answer) => Ok(answer(&request.body)),
+                    None => Err(Refusal::new(RefusalCode::Unavailable, "the node is starting")),
+                },
+                method => match node.serving.load_full() {
+                    Some(serving) => handle(&serving, request, method).await,
+                    None => Err(Refusal::new(RefusalCode::Unavailable, "the node is not a serving member yet")),
+                },
+            }
+        })
+    }
+}
+
+impl PeerPort {
+    /// Handles the call in a [`Traced`] as a part of its trace.
+    fn handle_traced(&self, request: Inbound) -> BoxFuture<'static, Result<Bytes, Refusal>> {
+        let refuse =
+            |why: String| -> BoxFuture<'static, _> { Box::pin(ready(Err(Refusal::new(RefusalCode::Invalid, why)))) };
+        let Traced { parent, method, body } = match wire::decode(&request.body) {
+            Ok(traced) => traced,
+            Err(error) => return refuse(error),
+        };
+        if method == Method::Traced.code() {
+            return refuse("a traced call in a traced call".to_owned());
+        }
+        let span = Span::part_of(parent, "lead", SpanKind::Server);
+        if let Some(answer) = self.answer_at_once(method, request.shard, &body) {
+            return Box::pin(ready(Ok(answer)));
+        }
+        let handled = self.handle(Inbound { method, body, ..request });
+        Box::pin(async move { span.around(handled).await })
+    }
+}
+
+async fn handle(serving: &Serving, request: Inbound, method: Option<Method>) -> Result<Bytes, Refusal> {
+    let router = &serving.router;
+    let invalid = |error: String| Refusal::new(RefusalCode::Invalid, error);
+    if method == Some(Method::Forward) {
+        return execute(router, request).await.map_err(invalid);
+    }
+    if method == Some(Method::Export) {
+        let exported =
+            export::answer(router, &serving.exports, request.shard, wire::decode(&request.body).map_err(invalid)?)
+                .await;
+        return exported.map(|it| wire::encode(&it)).map_err(|why| Refusal::new(RefusalCode::Unavailable, why));
+    }
+    let Some(shard) = router.local(request.shard) else {
+        return Err(Refusal::new(RefusalCode::Unavailable, format!("shard {} is not on this node", request.shard)));
+    };
+    match method {
+        None if request.method < METHODS_FROM => {
+            let hello = request.from.hello;
+            let from = MemberId::new(hello.node, hello.generation);
+            let refuse = |why| Refusal::new(RefusalCode::Unavailable, why);
+            shard.group.handle(from, request.method, request.body).await.map_err(refuse)
+        }
+        Some(Method::Query) => {
+            let QueryRequest { query } = wire::decode(&request.body).map_err(invalid)?;
+            let Ok(_permit) = shard.peer_reads.try_acquire() else {
+                return Err(Refusal::new(RefusalCode::Overloaded, "too many reads of the shard wait"));
+            };
+            request.caller.free_place();
+            Ok(wire::encode(&match router::answer_here(&shard, &query).await {
+                Outcome::Applied(answer) => Queried::Answer(Box::new(answer)),
+                Outcome::NotApplied(NotApplied::NotLeader { hint }) => Queried::NotLeader { hint },
+                Outcome::NotApplied(_) | Outcome::Unknown => Queried::NoQuorum,
+            }))
+        }
+        Some(Method::Check) => {
+            let check: CheckCommand = wire::decode(&request.body).map_err(invalid)?;
+            // It waits in the queue of its shard now, and that has its own limits.
+            request.caller.free_place();
+            let now = Instant::now();
+            let deadline = now + forward::leaders_time(request.deadline.saturating_duration_since(now));
+            let outcome = execute_here(router, request.shard, Command::Check(check), deadline).await;
+            Ok(wire::encode(&WireOutcome::from(outcome)))
+        }
+        Some(Method::Gates) => {
+            let revision = wire::decode(&request.body).map_err(invalid)?;
+            request.caller.free_place();
+            Ok(wire::encode(&serving.gates.reach(revision, request.deadline).await))
+        }
+        Some(Method::Stalls) => Ok(wire::encode(&stalls::here(router))),
+        Some(Method::Clock) => Ok(wire::encode(&clock::reading(&shard.group))),
+        Some(Method::Members) => Ok(wire::encode(&replacing::members_here(&shard))),
+        Some(Method::HandOver) => {
+            let to: NodeId = wire::decode(&request.body).map_err(invalid)?;
+            let handed = shard.hand_over_to(&[to].into()).await;
+            handed.map(|()| Bytes::new()).map_err(|error| Refusal::new(RefusalCode::Unavailable, error.to_string()))
+        }
+        _ => Err(invalid(format!("method {} is unknown", request.method))),
+    }
+}
