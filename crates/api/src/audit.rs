@@ -27,7 +27,7 @@ use onceward_settings::Right;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use crate::{App, instant::Instant, webhooks::call::check_format};
+use crate::{App, capabilities::check_format, instant::Instant};
 
 pub(crate) fn routes(app: &App) -> Routes {
     routes! { app; export_audit_log => Unbound(Right::Cluster), Unaudited; }

@@ -12,7 +12,7 @@ use onceward_shard::zones;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use crate::{App, instant::Instant, webhooks::call::check_format};
+use crate::{App, capabilities::check_format, instant::Instant};
 
 #[derive(ToSchema)]
 #[schema(as = DateRequest)]

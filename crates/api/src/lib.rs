@@ -6,6 +6,7 @@
 pub mod audit;
 mod backups;
 pub mod bounds;
+pub(crate) mod capabilities;
 pub mod cluster;
 mod date;
 pub mod health;
@@ -34,7 +35,7 @@ use onceward_dispatch::{Dispatch, DispatchStats, Vault};
 use onceward_http::Frontend;
 use onceward_settings::{Settings, WebhookSettings};
 use onceward_shard::{CheckAnswer, Service};
-use onceward_traffic::{Answer, Traffic};
+use onceward_traffic::{CheckOutcome, Traffic};
 pub use routes::routes;
 use webhooks::{UrlGuard, schemas::Schemas};
 
@@ -94,8 +95,8 @@ impl App {
         }
         let answers =
             answer.decision.results.iter().zip(&answer.degraded).map(|(result, degraded)| match result.allowed {
-                true => Answer::Allowed,
-                false => Answer::Denied(limits::result::reason(result, *degraded)),
+                true => CheckOutcome::Allowed,
+                false => CheckOutcome::Denied(limits::result::reason(result, *degraded)),
             });
         self.traffic.note(items.iter().zip(answers), now_ms());
     }

@@ -30,7 +30,10 @@ use tokio::time::Instant;
 use tracing::info;
 use utoipa::ToSchema;
 
-use crate::{App, limits::expect_plans, webhooks::call::check_format};
+use crate::{
+    App,
+    capabilities::{check_format, expect_plans},
+};
 
 #[derive(ToSchema)]
 #[schema(as = PolicyRequest)]

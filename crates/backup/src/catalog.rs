@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use futures::{StreamExt, TryStreamExt, stream};
 
-use crate::{Backup, Error, Manifest, Place, name};
+use crate::{Backup, Error, Location, Manifest, name};
 
 /// A manifest of 65 shards takes a fiftieth of this.
 const MANIFEST_BYTES_MAX: usize = 1 << 20;
@@ -36,7 +36,7 @@ impl Listed {
     }
 }
 
-impl Place {
+impl Location {
     /// Returns all backups, the oldest first. If the place is the folder of a backup, it returns that one.
     pub async fn list(&self) -> Result<Vec<Listed>, Error> {
         let contents = self.files.list("").await?;
@@ -79,7 +79,7 @@ impl Place {
             )));
         }
         match listed.into_iter().max_by_key(|it| !it.is_cut_off()) {
-            Some(Listed { folder, manifest }) => Ok(Backup { manifest: manifest?, place: self.clone(), folder }),
+            Some(Listed { folder, manifest }) => Ok(Backup { manifest: manifest?, location: self.clone(), folder }),
             None => Err(Error::Refused(match id {
                 Some(id) => format!("there is no backup {id} in {self}: `onceward backup list` shows all"),
                 None => format!("there is no backup in {self}"),

@@ -9,8 +9,8 @@ pub enum Error {
     #[error("{0}")]
     Unavailable(String),
     /// The directory or the bucket has failed.
-    #[error("{place}: {detail}")]
-    Store { place: String, detail: String },
+    #[error("{location}: {detail}")]
+    Store { location: String, detail: String },
     #[error("the backup {backup} is cut off: {detail}")]
     CutOff { backup: String, detail: String },
     #[error("the backup {backup} is damaged: {detail}")]

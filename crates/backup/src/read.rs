@@ -6,12 +6,12 @@ use onceward_core::cluster::ShardId;
 use onceward_storage::SnapshotReader;
 use sha2::{Digest, Sha256};
 
-use crate::{Error, Manifest, Place, ShardFile, manifest::hex, name, place::Parts};
+use crate::{Error, Location, Manifest, ShardFile, location::Parts, manifest::hex, name};
 
 /// A backup whose manifest is sound. Its files are checked when they are read.
 pub struct Backup {
     pub manifest: Manifest,
-    pub(crate) place: Place,
+    pub(crate) location: Location,
     pub(crate) folder: String,
 }
 
@@ -27,9 +27,9 @@ impl Backup {
 
     /// Opens the file of a shard.
     pub async fn pieces(&self, shard: ShardId) -> Result<Pieces, Error> {
-        let (backup, name) = (self.place.show(&self.folder), name::shard_file(shard));
+        let (backup, name) = (self.location.show(&self.folder), name::shard_file(shard));
         let expected = self.manifest.shards.get(usize::from(shard.0)).cloned();
-        let (Some(expected), Some(parts)) = (expected, self.place.files.read(&self.folder, &name).await?) else {
+        let (Some(expected), Some(parts)) = (expected, self.location.files.read(&self.folder, &name).await?) else {
             return Err(Error::CutOff { backup, detail: format!("{name} is missing") });
         };
         Ok(Pieces { backup, expected, parts, reader: SnapshotReader::new(shard), sha256: Sha256::new(), bytes: 0 })

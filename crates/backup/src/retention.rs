@@ -2,12 +2,12 @@
 
 use tracing::warn;
 
-use crate::{Error, Manifest, Place, name};
+use crate::{Error, Location, Manifest, name};
 
 /// A backup without a manifest may still be running for this long.
 const RUNNING_MS_MAX: u64 = 24 * 3_600_000;
 
-impl Place {
+impl Location {
     /// Keeps `newest`, which was just taken, and as many scheduled backups of its cluster as make `keep` with it. Returns
     /// the ids of those that it deleted. A backup that is damaged or can't be read doesn't count, and stays.
     pub async fn prune(&self, newest: &Manifest, keep: u32) -> Result<Vec<String>, Error> {

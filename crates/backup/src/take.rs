@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::warn;
 
 use crate::{
-    Error, Manifest, Place, ShardFile,
+    Error, Location, Manifest, ShardFile,
     manifest::{hex, is_cluster_id},
     name,
 };
@@ -63,10 +63,10 @@ pub enum Progress<'a> {
 
 pub struct Plan<'a> {
     pub source: &'a dyn Source,
-    pub place: &'a Place,
+    pub location: &'a Location,
     pub scheduled: bool,
     /// A step is repeated for this long after its first failure, while the cluster is unavailable.
-    pub patience: Duration,
+    pub retry_for: Duration,
     pub progress: &'a (dyn Fn(Progress<'_>) + Sync),
 }
 
@@ -75,7 +75,7 @@ pub async fn take(plan: &Plan<'_>, stop: impl Future<Output = ()>) -> Result<Man
     let mut stop = std::pin::pin!(stop);
     let stopped = || Error::Refused("the backup was stopped before its end".to_owned());
     let cluster = tokio::select! {
-        cluster = plan.patiently(|| plan.source.cluster()) => cluster?,
+        cluster = plan.with_retries(|| plan.source.cluster()) => cluster?,
         () = &mut stop => return Err(stopped()),
     };
     check(&cluster)?;
@@ -87,15 +87,15 @@ pub async fn take(plan: &Plan<'_>, stop: impl Future<Output = ()>) -> Result<Man
     };
     if written.is_err() {
         // What stays has no manifest, or is a whole backup.
-        let _ = timeout(CLEAN_UP_MAX, plan.place.delete(&id)).await;
+        let _ = timeout(CLEAN_UP_MAX, plan.location.delete(&id)).await;
     }
     let manifest = written?;
     let noted = tokio::select! {
         biased;
-        noted = plan.patiently(|| plan.source.note(&manifest)) => noted,
+        noted = plan.with_retries(|| plan.source.note(&manifest)) => noted,
         () = &mut stop => Err(Error::Refused("the command was stopped".to_owned())),
     };
-    let unnoted = |error| format!("{} is complete, but the cluster has not noted it: {error}", plan.place.show(&id));
+    let unnoted = |error| format!("{} is complete, but the cluster has not noted it: {error}", plan.location.show(&id));
     noted.map(|()| manifest).map_err(|error| Error::Unavailable(unnoted(error)))
 }
 
@@ -115,13 +115,13 @@ impl Plan<'_> {
     async fn write(&self, cluster: &Cluster, id: &str) -> Result<Manifest, Error> {
         let began = Instant::now();
         // A place that can't be listed ends the backup before a shard is read. One that refuses deletions doesn't.
-        self.place.files.list("").await?;
-        if let Err(error) = self.place.sweep(&cluster.cluster_id, cluster.now_ms).await {
+        self.location.files.list("").await?;
+        if let Err(error) = self.location.sweep(&cluster.cluster_id, cluster.now_ms).await {
             warn!(%error, "the files of interrupted backups were not removed");
         }
         let (mut shards, mut secrets) = (Vec::new(), Secrets::default());
         for shard in (1..=cluster.data_shards).chain([0]).map(ShardId) {
-            let (file, found) = self.patiently(|| self.copy(cluster, id, shard)).await?;
+            let (file, found) = self.with_retries(|| self.copy(cluster, id, shard)).await?;
             let (done, all) = (shards.len() + 1, usize::from(cluster.data_shards) + 1);
             (self.progress)(Progress::Stored { file: &file, done, all });
             shards.push(file);
@@ -129,7 +129,7 @@ impl Plan<'_> {
             secrets.clear += found.clear;
         }
         shards.rotate_right(1);
-        if self.patiently(|| self.source.cluster()).await?.format != cluster.format {
+        if self.with_retries(|| self.source.cluster()).await?.format != cluster.format {
             return Err(Error::Refused("the cluster's format rose during the backup: take another".to_owned()));
         }
         let manifest = Manifest {
@@ -145,11 +145,15 @@ impl Plan<'_> {
             clear_secrets: secrets.clear,
             shards,
         };
-        if let Err(error) = self.place.expect_files(id, &manifest).await {
+        if let Err(error) = self.location.expect_files(id, &manifest).await {
             let detail = "files of the backup were removed or changed while it was taken".to_owned();
-            return Err(if error.is_damage() { Error::Store { place: self.place.show(id), detail } } else { error });
+            return Err(if error.is_damage() {
+                Error::Store { location: self.location.show(id), detail }
+            } else {
+                error
+            });
         }
-        let mut file = self.place.files.create(id, name::MANIFEST).await?;
+        let mut file = self.location.files.create(id, name::MANIFEST).await?;
         file.write(manifest.encode().into()).await?;
         file.finish().await?;
         Ok(manifest)
@@ -162,7 +166,7 @@ impl Plan<'_> {
             return Err(Error::Refused("the nodes that were asked belong to different clusters".to_owned()));
         }
         let broken = |why: String| Error::Unavailable(format!("shard {shard} did not arrive whole: {why}"));
-        let mut file = self.place.files.create(id, &name::shard_file(shard)).await?;
+        let mut file = self.location.files.create(id, &name::shard_file(shard)).await?;
         let (mut reader, mut secrets) = (SnapshotReader::new(shard), Secrets::default());
         let (mut sha256, mut bytes) = (Sha256::new(), 0);
         loop {
@@ -185,12 +189,12 @@ impl Plan<'_> {
         }
     }
 
-    async fn patiently<T, F: Future<Output = Result<T, Error>>>(&self, step: impl Fn() -> F) -> Result<T, Error> {
+    async fn with_retries<T, F: Future<Output = Result<T, Error>>>(&self, step: impl Fn() -> F) -> Result<T, Error> {
         let mut first_failure = None;
         loop {
             match step().await {
                 Err(error @ Error::Unavailable(_))
-                    if first_failure.get_or_insert_with(Instant::now).elapsed() < self.patience =>
+                    if first_failure.get_or_insert_with(Instant::now).elapsed() < self.retry_for =>
                 {
                     (self.progress)(Progress::Retrying(&error));
                 }

@@ -21,8 +21,8 @@ use onceward_storage::{MemoryStore, ShardState};
 use tempfile::TempDir;
 use tokio::sync::Notify;
 
-use crate::place::{Contents, Files, NewFile, Parts};
-use crate::{Cluster, Error, Manifest, Place, Plan, S3, ShardStream, Source, take};
+use crate::location::{Contents, Files, NewFile, Parts};
+use crate::{Cluster, Error, Location, Manifest, Plan, S3, ShardStream, Source, take};
 
 const HOUR_MS: u64 = 3_600_000;
 
@@ -87,7 +87,7 @@ impl Source for Fake {
 
 struct Store {
     dir: PathBuf,
-    place: Place,
+    location: Location,
     _temporary: TempDir,
 }
 
@@ -95,11 +95,11 @@ impl Store {
     fn new() -> Store {
         let temporary = tempfile::tempdir().unwrap();
         let dir = temporary.path().join("not/there/yet");
-        Store { place: open(&dir), dir, _temporary: temporary }
+        Store { location: open(&dir), dir, _temporary: temporary }
     }
 
     fn plan<'a>(&'a self, source: &'a Fake) -> Plan<'a> {
-        Plan { source, place: &self.place, scheduled: true, patience: Duration::MAX, progress: &|_| {} }
+        Plan { source, location: &self.location, scheduled: true, retry_for: Duration::MAX, progress: &|_| {} }
     }
 
     async fn take(&self, cluster: u128, hour: u64) -> Manifest {
@@ -111,11 +111,11 @@ impl Store {
     }
 
     async fn ids(&self) -> Vec<String> {
-        self.place.list().await.unwrap().iter().map(|listed| listed.id().to_owned()).collect()
+        self.location.list().await.unwrap().iter().map(|listed| listed.id().to_owned()).collect()
     }
 
     async fn verify(&self, id: Option<&str>) -> Result<Manifest, Error> {
-        let backup = self.place.choose(id, None).await?;
+        let backup = self.location.choose(id, None).await?;
         backup.verify().await.map(|()| backup.manifest)
     }
 
@@ -124,8 +124,8 @@ impl Store {
     }
 }
 
-fn open(dir: &Path) -> Place {
-    Place::open(dir.to_str().unwrap(), &S3::default()).unwrap()
+fn open(dir: &Path) -> Location {
+    Location::open(dir.to_str().unwrap(), &S3::default()).unwrap()
 }
 
 #[tokio::test(start_paused = true)]
@@ -155,7 +155,7 @@ async fn a_backup_that_fails_or_is_stopped_leaves_nothing_and_disturbs_no_other(
     let store = Store::new();
     for (mishap, cause) in [(Mishap::EndsEarly, "stopped sending"), (Mishap::OtherCluster, "different clusters")] {
         let source = Fake { mishaps: vec![mishap].into(), ..Fake::default() };
-        let error = take(&Plan { patience: Duration::ZERO, ..store.plan(&source) }, pending()).await.unwrap_err();
+        let error = take(&Plan { retry_for: Duration::ZERO, ..store.plan(&source) }, pending()).await.unwrap_err();
         assert!(error.to_string().contains(cause), "{error}");
         assert_eq!(source.calls.lock().unwrap().join(" "), "1 2");
         assert_eq!(fs::read_dir(&store.dir).unwrap().count(), 0);
@@ -222,7 +222,7 @@ async fn the_newest_backup_is_chosen_unless_that_would_be_a_guess() {
     assert!(store.refusal(None).await.contains("is damaged"));
     let (other, newest) = (store.take(2, 4).await, store.take(1, 5).await);
     for of in [&other, &newest] {
-        assert_eq!(&store.place.choose(None, Some(&of.cluster_id)).await.unwrap().manifest, of);
+        assert_eq!(&store.location.choose(None, Some(&of.cluster_id)).await.unwrap().manifest, of);
         assert!(store.refusal(None).await.contains(&of.cluster_id));
     }
     assert!(store.refusal(None).await.contains("backups of 2 clusters"));
@@ -246,13 +246,13 @@ async fn retention_counts_only_whole_scheduled_backups_of_its_own_cluster() {
     };
 
     let newest = store.take(1, 30).await;
-    assert_eq!(store.place.prune(&newest, 2).await, Ok(vec![oldest.id]));
+    assert_eq!(store.location.prune(&newest, 2).await, Ok(vec![oldest.id]));
     assert_eq!(store.ids().await, stay(&[&older, &broken, &running, &newest]));
 
     // The clock was set back, and somebody keeps notes beside a backup.
     fs::write(store.file(&newest, "notes.txt"), "").unwrap();
     let last = store.take(1, 9).await;
-    assert_eq!(store.place.prune(&last, 1).await, Ok(vec![newest.id.clone(), older.id]));
+    assert_eq!(store.location.prune(&last, 1).await, Ok(vec![newest.id.clone(), older.id]));
     assert_eq!(store.verify(Some(&last.id)).await, Ok(last));
     assert!(store.file(&newest, "notes.txt").exists());
 }
@@ -287,8 +287,8 @@ impl Files for Locked {
 async fn retention_goes_on_past_a_backup_that_cannot_be_deleted() {
     let mut store = Store::new();
     let (oldest, locked, newest) = (store.take(1, 1).await, store.take(1, 2).await, store.take(1, 3).await);
-    store.place.files = Arc::new(Locked(store.place.files.clone(), locked.id.clone()));
-    assert_eq!(store.place.prune(&newest, 1).await, Ok(vec![oldest.id]));
+    store.location.files = Arc::new(Locked(store.location.files.clone(), locked.id.clone()));
+    assert_eq!(store.location.prune(&newest, 1).await, Ok(vec![oldest.id]));
     assert_eq!(store.verify(Some(&locked.id)).await, Ok(locked));
 }
 
@@ -304,5 +304,5 @@ async fn a_backup_that_cannot_be_read_is_in_the_way_of_no_other() {
 
     let newest = store.take(1, 4).await;
     assert_eq!(store.verify(None).await, Ok(newest.clone()));
-    assert_eq!(store.place.prune(&newest, 1).await, Ok(vec![oldest.id]));
+    assert_eq!(store.location.prune(&newest, 1).await, Ok(vec![oldest.id]));
 }

@@ -6,12 +6,10 @@ use clap::Subcommand;
 use serde::Deserialize;
 
 use crate::{
-    client::{Answer, Question},
+    client::{ApiRequest, ApiResponse},
     failure::Failure,
-    key::more,
-    message::Page,
     output::{Reading, table},
-    paging::Paging,
+    paging::{Page, Paging, more},
     target::Target,
 };
 
@@ -39,10 +37,10 @@ struct Application {
 
 pub async fn run(command: ApplicationCommand) -> Result<ExitCode, Failure> {
     let ApplicationCommand::List { paging, reading, target } = command;
-    reading.show(&target.client()?, paging.of(Question::get(&["api", "v1", "app"])), listed).await
+    reading.show(&target.client()?, paging.of(ApiRequest::get(&["api", "v1", "app"])), listed).await
 }
 
-fn listed(answer: &Answer) -> Result<(String, ExitCode), Failure> {
+fn listed(answer: &ApiResponse) -> Result<(String, ExitCode), Failure> {
     if !answer.is_success() {
         return Err(answer.failure());
     }

@@ -6,7 +6,7 @@ use clap::Args;
 use serde::Deserialize;
 
 use crate::{
-    client::{Answer, Question},
+    client::{ApiRequest, ApiResponse},
     escape::clean,
     failure::Failure,
     output::print,
@@ -40,16 +40,16 @@ pub async fn run(AuditArgs { mut after, section, follow, target }: AuditArgs) ->
     let client = target.client()?;
     let mut is_following = false;
     loop {
-        let question = Question::get(&["v1", "audit"]).query("after", after);
+        let question = ApiRequest::get(&["v1", "audit"]).query("after", after);
         let question = section.iter().fold(question, |question, section| question.query("section", section));
         let page = match client.ask(&question).await {
-            Err(_) | Ok(Answer { status: 500.., .. }) if is_following => String::new(),
+            Err(_) | Ok(ApiResponse { status: 500.., .. }) if is_following => String::new(),
             answer => answer?.succeeded()?.text,
         };
         is_following = follow;
         match page.lines().last() {
             Some(last) => {
-                after = Answer { status: 200, text: clean(last) }.parse::<Event>()?.number;
+                after = ApiResponse { status: 200, text: clean(last) }.parse::<Event>()?.number;
                 print(&page)?;
             }
             None if follow => tokio::time::sleep(FOLLOW_PAUSE).await,

@@ -50,7 +50,7 @@ pub struct Client {
 }
 
 /// A question to the API.
-pub struct Question {
+pub struct ApiRequest {
     method: Method,
     /// The path and the query, percent-encoded.
     target: String,
@@ -60,7 +60,7 @@ pub struct Question {
     waits: Duration,
 }
 
-pub struct Answer {
+pub struct ApiResponse {
     pub status: u16,
     pub text: String,
 }
@@ -80,44 +80,44 @@ enum Unanswered {
     Lost(String),
 }
 
-impl Question {
+impl ApiRequest {
     /// `path` has the segments of the path, not encoded.
-    pub fn new(method: Method, path: &[&str], body: Option<Value>) -> Question {
+    pub fn new(method: Method, path: &[&str], body: Option<Value>) -> ApiRequest {
         let target = path.iter().map(|segment| format!("/{}", encoded(segment))).collect();
         let body = body.map(|body| body.to_string().into());
-        Question { method, target, body, media_type: "application/json", waits: Duration::ZERO }
+        ApiRequest { method, target, body, media_type: "application/json", waits: Duration::ZERO }
     }
 
-    pub fn get(path: &[&str]) -> Question {
-        Question::new(Method::GET, path, None)
+    pub fn get(path: &[&str]) -> ApiRequest {
+        ApiRequest::new(Method::GET, path, None)
     }
 
-    pub fn post(path: &[&str], body: Value) -> Question {
-        Question::new(Method::POST, path, Some(body))
+    pub fn post(path: &[&str], body: Value) -> ApiRequest {
+        ApiRequest::new(Method::POST, path, Some(body))
     }
 
-    pub fn delete(path: &[&str]) -> Question {
-        Question::new(Method::DELETE, path, None)
+    pub fn delete(path: &[&str]) -> ApiRequest {
+        ApiRequest::new(Method::DELETE, path, None)
     }
 
     /// Gives it a body that contains JSON as somebody wrote it. A `Value` would sort the fields, and drop a repeated one.
-    pub fn with_body(self, body: &impl Serialize) -> Result<Question, Failure> {
+    pub fn with_body(self, body: &impl Serialize) -> Result<ApiRequest, Failure> {
         let body = serde_json::to_vec(body).map_err(|error| Failure::new(error.to_string()))?;
-        Ok(Question { body: Some(body.into()), ..self })
+        Ok(ApiRequest { body: Some(body.into()), ..self })
     }
 
-    pub fn with_yaml(self, text: &str) -> Question {
-        Question { body: Some(text.to_owned().into()), media_type: "application/yaml", ..self }
+    pub fn with_yaml(self, text: &str) -> ApiRequest {
+        ApiRequest { body: Some(text.to_owned().into()), media_type: "application/yaml", ..self }
     }
 
-    pub fn query(mut self, name: &str, value: impl Display) -> Question {
+    pub fn query(mut self, name: &str, value: impl Display) -> ApiRequest {
         let separator = if self.target.contains('?') { '&' } else { '?' };
         self.target.push_str(&format!("{separator}{name}={}", encoded(&value.to_string())));
         self
     }
 
-    pub fn waits(self, waits: Duration) -> Question {
-        Question { waits, ..self }
+    pub fn waits(self, waits: Duration) -> ApiRequest {
+        ApiRequest { waits, ..self }
     }
 }
 
@@ -128,13 +128,13 @@ fn encoded(text: &str) -> String {
     utf8_percent_encode(text, ENCODED).to_string()
 }
 
-impl Answer {
+impl ApiResponse {
     pub fn is_success(&self) -> bool {
         (200..300).contains(&self.status)
     }
 
     /// The answer, or an error if the request did not succeed.
-    pub fn succeeded(self) -> Result<Answer, Failure> {
+    pub fn succeeded(self) -> Result<ApiResponse, Failure> {
         if self.is_success() { Ok(self) } else { Err(self.failure()) }
     }
 
@@ -165,12 +165,12 @@ impl Download {
         Ok(frame.transpose().map_err(|error| error.to_string())?.and_then(|frame| frame.into_data().ok()))
     }
 
-    pub async fn whole(mut self) -> Result<Answer, String> {
+    pub async fn whole(mut self) -> Result<ApiResponse, String> {
         let mut body = Vec::new();
         while let Some(part) = self.part().await? {
             body.extend_from_slice(&part);
         }
-        Ok(Answer { status: self.response.status().as_u16(), text: String::from_utf8_lossy(&body).into_owned() })
+        Ok(ApiResponse { status: self.response.status().as_u16(), text: String::from_utf8_lossy(&body).into_owned() })
     }
 }
 
@@ -187,7 +187,7 @@ impl Client {
 
     /// Asks the first node that answers. A question that may have been processed is repeated only if it changes
     /// nothing.
-    pub async fn ask(&self, question: &Question) -> Result<Answer, Failure> {
+    pub async fn ask(&self, question: &ApiRequest) -> Result<ApiResponse, Failure> {
         let mut reasons = Vec::new();
         for node in &self.nodes {
             let reason = match self.ask_node(node, question).await {
@@ -205,7 +205,7 @@ impl Client {
     }
 
     /// Asks a question that is safe to repeat. While the cluster is unavailable, it asks one node after the other.
-    pub async fn insist(&self, question: &Question) -> Result<Answer, Failure> {
+    pub async fn insist(&self, question: &ApiRequest) -> Result<ApiResponse, Failure> {
         let (end, mut skipped) = (Instant::now() + INSIST_MAX, 0);
         loop {
             let answer = async { self.download(question, skipped).await?.whole().await.map_err(Failure::new) }.await;
@@ -218,7 +218,7 @@ impl Client {
     }
 
     /// Asks a question that is safe to repeat, and whose answer may be long. The first `skipped` nodes are asked last.
-    pub async fn download(&self, question: &Question, skipped: usize) -> Result<Download, Failure> {
+    pub async fn download(&self, question: &ApiRequest, skipped: usize) -> Result<Download, Failure> {
         let mut reasons = Vec::new();
         for at in 0..self.nodes.len() {
             let node = &self.nodes[(skipped + at) % self.nodes.len()];
@@ -232,7 +232,7 @@ impl Client {
         Err(nobody_answers(&reasons))
     }
 
-    async fn download_from(&self, node: &Uri, question: &Question) -> Result<Download, Unanswered> {
+    async fn download_from(&self, node: &Uri, question: &ApiRequest) -> Result<Download, Unanswered> {
         let silence_max = ANSWER_MAX + question.waits;
         match timeout(silence_max, self.http.request(self.request(node, question)?)).await {
             Ok(Ok(response)) => Ok(Download { response, silence_max }),
@@ -242,11 +242,11 @@ impl Client {
         }
     }
 
-    async fn ask_node(&self, node: &Uri, question: &Question) -> Result<Answer, Unanswered> {
+    async fn ask_node(&self, node: &Uri, question: &ApiRequest) -> Result<ApiResponse, Unanswered> {
         self.download_from(node, question).await?.whole().await.map_err(Unanswered::Lost)
     }
 
-    fn request(&self, node: &Uri, question: &Question) -> Result<Request<Full<Bytes>>, Unanswered> {
+    fn request(&self, node: &Uri, question: &ApiRequest) -> Result<Request<Full<Bytes>>, Unanswered> {
         let mut request =
             Request::builder().method(&question.method).uri(format!("{}{}", shown(node), question.target));
         if let Some(token) = &self.token {
@@ -307,7 +307,7 @@ mod tests {
 
     #[test]
     fn whatever_a_key_contains_stays_in_its_segment() {
-        let question = Question::get(&["v1", "idempotency", "shop/1", ".."]).query("iterator", "a&b=c");
+        let question = ApiRequest::get(&["v1", "idempotency", "shop/1", ".."]).query("iterator", "a&b=c");
         assert_eq!(question.target, "/v1/idempotency/shop%2F1/%2E%2E?iterator=a%26b%3Dc");
     }
 }

@@ -20,7 +20,7 @@ use tokio::{
 };
 
 use crate::{
-    client::{Client, Question},
+    client::{ApiRequest, Client},
     configuration::{self, Configuration},
     failure::Failure,
     local,
@@ -60,7 +60,7 @@ pub struct DevArgs {
 }
 
 /// Where the cluster keeps its data, and where it listens.
-struct Place {
+struct Site {
     dir: PathBuf,
     /// Deletes the directory in the end.
     temporary: Option<TempDir>,
@@ -74,7 +74,7 @@ struct Place {
 pub async fn run(args: DevArgs) -> Result<ExitCode, Failure> {
     let mut stop = Stop::new()?;
     let configuration = (!args.apply.is_empty()).then(|| Configuration::read(&args.apply)).transpose()?;
-    let place = Place::choose(args)?;
+    let place = Site::choose(args)?;
     let mut nodes = Nodes::new(&place)?;
     let outcome = tokio::select! {
         failure = serve(&place, &mut nodes, configuration.as_ref()) => Err(failure),
@@ -106,18 +106,18 @@ impl Stop {
     }
 }
 
-impl Place {
-    fn choose(args: DevArgs) -> Result<Place, Failure> {
+impl Site {
+    fn choose(args: DevArgs) -> Result<Site, Failure> {
         let Some(dir) = args.data else {
             let temporary = tempfile::Builder::new().prefix("onceward-dev-").tempdir();
             let temporary =
                 temporary.map_err(|error| Failure::new(format!("cannot make a temporary directory: {error}")))?;
             let dir = temporary.path().to_owned();
-            return Place::new(dir, Some(temporary), args.nodes, args.port);
+            return Site::new(dir, Some(temporary), args.nodes, args.port);
         };
         let ports = local::read_ports(&dir)?;
         let Some(first) = ports.first().copied() else {
-            return Place::new(dir, None, args.nodes, args.port);
+            return Site::new(dir, None, args.nodes, args.port);
         };
         let shown = dir.display();
         let nodes = ports.len();
@@ -131,11 +131,11 @@ impl Place {
             Failure::new(format!("the cluster in {shown} needs port {port}, but another program uses it"))
         })?;
         let founded = dir.join("node-1").exists();
-        Ok(Place { dir, temporary: None, ports, _reservation: reservation, founded })
+        Ok(Site { dir, temporary: None, ports, _reservation: reservation, founded })
     }
 
     /// A place for a new cluster.
-    fn new(dir: PathBuf, temporary: Option<TempDir>, nodes: Option<u16>, port: Option<u16>) -> Result<Place, Failure> {
+    fn new(dir: PathBuf, temporary: Option<TempDir>, nodes: Option<u16>, port: Option<u16>) -> Result<Site, Failure> {
         let nodes = nodes.unwrap_or(3);
         let (first, reservation) = match port {
             Some(port) => match reserve(nodes, port) {
@@ -151,7 +151,7 @@ impl Place {
         };
         local::write(&dir, nodes, first)?;
         let ports = local::ports(nodes, first).collect();
-        Ok(Place { dir, temporary, ports, _reservation: reservation, founded: false })
+        Ok(Site { dir, temporary, ports, _reservation: reservation, founded: false })
     }
 
     fn urls(&self) -> Vec<String> {
@@ -176,7 +176,7 @@ struct Nodes {
 }
 
 impl Nodes {
-    fn new(place: &Place) -> Result<Nodes, Failure> {
+    fn new(place: &Site) -> Result<Nodes, Failure> {
         let program = env::current_exe().map_err(|error| Failure::new(format!("cannot find this program: {error}")))?;
         Ok(Nodes { program, dir: place.dir.clone(), running: JoinSet::new(), pids: Vec::new() })
     }
@@ -249,7 +249,7 @@ impl Nodes {
 }
 
 /// Runs the cluster until it fails.
-async fn serve(place: &Place, nodes: &mut Nodes, configuration: Option<&Configuration>) -> Failure {
+async fn serve(place: &Site, nodes: &mut Nodes, configuration: Option<&Configuration>) -> Failure {
     match try_serve(place, nodes, configuration).await {
         Ok(never) => match never {},
         Err(failure) => failure,
@@ -257,7 +257,7 @@ async fn serve(place: &Place, nodes: &mut Nodes, configuration: Option<&Configur
 }
 
 async fn try_serve(
-    place: &Place,
+    place: &Site,
     nodes: &mut Nodes,
     configuration: Option<&Configuration>,
 ) -> Result<std::convert::Infallible, Failure> {
@@ -302,7 +302,7 @@ fn client_of(url: &str) -> Result<Client, Failure> {
 async fn wait_ready(url: &str) -> Result<(), Failure> {
     let client = client_of(url)?;
     let end = Instant::now() + READY_MAX;
-    while !client.ask(&Question::get(&["readyz"])).await.is_ok_and(|answer| answer.is_success()) {
+    while !client.ask(&ApiRequest::get(&["readyz"])).await.is_ok_and(|answer| answer.is_success()) {
         if Instant::now() > end {
             return Err(Failure::new(format!("{url} is not ready after {READY_MAX:?}")));
         }

@@ -8,7 +8,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use crate::{
-    client::{Answer, Question},
+    client::{ApiRequest, ApiResponse},
     escape::argument,
     failure::Failure,
     message::no_account,
@@ -76,7 +76,7 @@ pub async fn run(command: EndpointCommand) -> Result<ExitCode, Failure> {
     match command {
         EndpointCommand::Add { account, url, types, target } => add(&account, &url, types, target).await,
         EndpointCommand::List { account, reading, target } => {
-            let question = Question::get(&["api", "v1", "app", &account, "endpoint"]).query("limit", 250);
+            let question = ApiRequest::get(&["api", "v1", "app", &account, "endpoint"]).query("limit", 250);
             reading.show(&target.client()?, question, |answer| listed(answer, &account)).await
         }
         EndpointCommand::Enable(one) => {
@@ -94,7 +94,7 @@ pub async fn run(command: EndpointCommand) -> Result<ExitCode, Failure> {
             set_disabled(one, true, &done).await
         }
         EndpointCommand::Delete(OneEndpoint { account, endpoint, target }) => {
-            let question = Question::delete(&["api", "v1", "app", &account, "endpoint", &endpoint]);
+            let question = ApiRequest::delete(&["api", "v1", "app", &account, "endpoint", &endpoint]);
             target.client()?.ask(&question).await?.succeeded()?;
             print(&format!("deleted the endpoint {endpoint}"))?;
             Ok(ExitCode::SUCCESS)
@@ -104,26 +104,26 @@ pub async fn run(command: EndpointCommand) -> Result<ExitCode, Failure> {
 
 async fn set_disabled(one: OneEndpoint, disabled: bool, done: &str) -> Result<ExitCode, Failure> {
     let path = ["api", "v1", "app", &one.account, "endpoint", &one.endpoint];
-    let question = Question::new(Method::PATCH, &path, Some(json!({ "disabled": disabled })));
+    let question = ApiRequest::new(Method::PATCH, &path, Some(json!({ "disabled": disabled })));
     one.target.client()?.ask(&question).await?.succeeded()?;
     print(done).map(|()| ExitCode::SUCCESS)
 }
 
 async fn add(account: &str, url: &str, types: Vec<String>, target: Target) -> Result<ExitCode, Failure> {
     let client = target.client()?;
-    let application = Question::post(&["api", "v1", "app"], json!({ "name": account, "uid": account }));
+    let application = ApiRequest::post(&["api", "v1", "app"], json!({ "name": account, "uid": account }));
     client.ask(&application.query("get_if_exists", true)).await?.succeeded()?;
     let types = Some(types).filter(|types| !types.is_empty());
     let endpoints = ["api", "v1", "app", account, "endpoint"];
-    let endpoint = Question::post(&endpoints, json!({ "url": url, "eventTypes": types }));
+    let endpoint = ApiRequest::post(&endpoints, json!({ "url": url, "eventTypes": types }));
     let Endpoint { id, url, .. } = client.ask(&endpoint).await?.succeeded()?.parse()?;
-    let secret = Question::get(&["api", "v1", "app", account, "endpoint", &id, "secret"]);
+    let secret = ApiRequest::get(&["api", "v1", "app", account, "endpoint", &id, "secret"]);
     let Secret { key } = client.ask(&secret).await?.succeeded()?.parse()?;
     print(&pairs([("endpoint", Some(id)), ("url", Some(url)), ("secret", Some(key))]))?;
     Ok(ExitCode::SUCCESS)
 }
 
-fn listed(answer: &Answer, account: &str) -> Result<(String, ExitCode), Failure> {
+fn listed(answer: &ApiResponse, account: &str) -> Result<(String, ExitCode), Failure> {
     if !answer.is_success() {
         return Err(answer.failure().advise("not_found", no_account(account)));
     }

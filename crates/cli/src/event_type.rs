@@ -8,13 +8,12 @@ use serde::{Deserialize, Serialize};
 use serde_json::{json, value::RawValue};
 
 use crate::{
-    client::{Answer, Question},
+    client::{ApiRequest, ApiResponse},
     escape,
     failure::Failure,
     input::{self, Lines},
-    key::more,
-    message::Page,
     output::{Format, Reading, counted, joined, print, table, warnings},
+    paging::{Page, more},
     target::Target,
 };
 
@@ -134,14 +133,14 @@ struct Changes {
 pub async fn run(command: EventTypeCommand) -> Result<ExitCode, Failure> {
     match command {
         EventTypeCommand::List { archived, limit, after, reading, target } => {
-            let question = Question::get(&["api", "v1", "event-type"]).query("include_archived", archived);
+            let question = ApiRequest::get(&["api", "v1", "event-type"]).query("include_archived", archived);
             let question = after.iter().fold(question, |question, after| question.query("iterator", after));
             reading.show(&target.client()?, question.query("limit", limit), listed).await
         }
         EventTypeCommand::Create(args) => create(args).await,
         EventTypeCommand::Import(args) => import(args).await,
         EventTypeCommand::Archive { name, target } => {
-            let answer = target.client()?.ask(&Question::delete(&["api", "v1", "event-type", &name])).await?;
+            let answer = target.client()?.ask(&ApiRequest::delete(&["api", "v1", "event-type", &name])).await?;
             let advice = "`onceward event-type list` shows all event types.";
             answer.succeeded().map_err(|failure| failure.advise("not_found", advice))?;
             print(&format!("archived the event type {name}"))?;
@@ -162,7 +161,7 @@ async fn create(args: CreateArgs) -> Result<ExitCode, Failure> {
         group_name: group,
         feature_flag,
     };
-    let question = Question::new(Method::POST, &["api", "v1", "event-type"], None).with_body(&new)?;
+    let question = ApiRequest::new(Method::POST, &["api", "v1", "event-type"], None).with_body(&new)?;
     let answer = target.client()?.ask(&question).await?.succeeded()?;
     format.print(&answer, &format!("created the event type {name}"))?;
     Ok(ExitCode::SUCCESS)
@@ -170,7 +169,7 @@ async fn create(args: CreateArgs) -> Result<ExitCode, Failure> {
 
 async fn import(ImportArgs { file, replace_all, dry_run, format, target }: ImportArgs) -> Result<ExitCode, Failure> {
     let body = json!({ "specRaw": Lines::open(&file)?.whole()?, "replaceAll": replace_all, "dryRun": dry_run });
-    let question = Question::post(&["api", "v1", "event-type", "import", "openapi"], body).waits(IMPORT_MAX);
+    let question = ApiRequest::post(&["api", "v1", "event-type", "import", "openapi"], body).waits(IMPORT_MAX);
     let answer = target.client()?.ask(&question).await?.succeeded()?;
     let Imported { data } = answer.parse()?;
     let written = data.to_modify.map_or(data.modified, |types| types.into_iter().map(|found| found.name).collect());
@@ -186,7 +185,7 @@ async fn import(ImportArgs { file, replace_all, dry_run, format, target }: Impor
     Ok(ExitCode::SUCCESS)
 }
 
-fn listed(answer: &Answer) -> Result<(String, ExitCode), Failure> {
+fn listed(answer: &ApiResponse) -> Result<(String, ExitCode), Failure> {
     if !answer.is_success() {
         return Err(answer.failure());
     }

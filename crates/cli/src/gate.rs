@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 
 use crate::{
     EXIT_NO,
-    client::{Answer, Question},
+    client::{ApiRequest, ApiResponse},
     failure::Failure,
     input,
     output::{Format, Reading, joined, pairs, print, table, warnings},
@@ -165,21 +165,21 @@ fn header(text: &str) -> Result<(String, String), String> {
 pub async fn run(command: GateCommand) -> Result<ExitCode, Failure> {
     match command {
         GateCommand::List { reading, target } => {
-            reading.show(&target.client()?, Question::get(&["v1", "gates"]), listed).await
+            reading.show(&target.client()?, ApiRequest::get(&["v1", "gates"]), listed).await
         }
         GateCommand::Get { name, reading, target } => {
-            let text = |answer: &Answer| Ok((described(answer)?, ExitCode::SUCCESS));
-            reading.show(&target.client()?, Question::get(&["v1", "gates", &name]), text).await
+            let text = |answer: &ApiResponse| Ok((described(answer)?, ExitCode::SUCCESS));
+            reading.show(&target.client()?, ApiRequest::get(&["v1", "gates", &name]), text).await
         }
         GateCommand::Put { name, file, format, target } => {
             let gate = input::document(&file, Node::restore_templates)?;
-            let question = Question::new(Method::PUT, &["v1", "gates", &name], None).with_body(&gate)?;
+            let question = ApiRequest::new(Method::PUT, &["v1", "gates", &name], None).with_body(&gate)?;
             let answer = target.client()?.ask(&question).await?;
             format.print(&answer, &described(&answer)?)?;
             Ok(ExitCode::SUCCESS)
         }
         GateCommand::Delete { name, target } => {
-            let answer = target.client()?.ask(&Question::delete(&["v1", "gates", &name])).await?;
+            let answer = target.client()?.ask(&ApiRequest::delete(&["v1", "gates", &name])).await?;
             let pending = if found(&answer)?.status == 202 { format!("; {PENDING}") } else { String::new() };
             print(&format!("deleted the gate {name}{pending}"))?;
             Ok(ExitCode::SUCCESS)
@@ -188,7 +188,7 @@ pub async fn run(command: GateCommand) -> Result<ExitCode, Failure> {
     }
 }
 
-fn found(answer: &Answer) -> Result<&Answer, Failure> {
+fn found(answer: &ApiResponse) -> Result<&ApiResponse, Failure> {
     if answer.is_success() { Ok(answer) } else { Err(answer.failure().advise("not_found", UNKNOWN)) }
 }
 
@@ -205,10 +205,10 @@ async fn explain(args: ExplainArgs) -> Result<ExitCode, Failure> {
     let path = path.path_and_query().map_or_else(|| path.to_string(), ToString::to_string);
     let request =
         json!({ "method": method.to_uppercase(), "path": path, "headers": headers, "body": body, "client": client });
-    reading.show(&target.client()?, Question::post(&["v1", "gates", &name, "explain"], request), explained).await
+    reading.show(&target.client()?, ApiRequest::post(&["v1", "gates", &name, "explain"], request), explained).await
 }
 
-fn explained(answer: &Answer) -> Result<(String, ExitCode), Failure> {
+fn explained(answer: &ApiResponse) -> Result<(String, ExitCode), Failure> {
     let said: Explanation = found(answer)?.parse()?;
     let outcome = said.status.map(|status| format!("{status}: ")).unwrap_or_default() + &said.detail;
     let text = pairs([
@@ -221,7 +221,7 @@ fn explained(answer: &Answer) -> Result<(String, ExitCode), Failure> {
     Ok((text + &warnings(&said.warnings), if is_refused { ExitCode::from(EXIT_NO) } else { ExitCode::SUCCESS }))
 }
 
-fn listed(answer: &Answer) -> Result<(String, ExitCode), Failure> {
+fn listed(answer: &ApiResponse) -> Result<(String, ExitCode), Failure> {
     let Gates { gates } = found(answer)?.parse()?;
     if gates.is_empty() {
         return Ok((
@@ -241,7 +241,7 @@ fn listed(answer: &Answer) -> Result<(String, ExitCode), Failure> {
     Ok((table(["NAME", "HOSTS", "UPSTREAM", "ROUTES", "WARNINGS"], rows), ExitCode::SUCCESS))
 }
 
-fn described(answer: &Answer) -> Result<String, Failure> {
+fn described(answer: &ApiResponse) -> Result<String, Failure> {
     let gate: Gate = found(answer)?.parse()?;
     let servers = gate.servers();
     let head = pairs([

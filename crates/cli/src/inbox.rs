@@ -6,13 +6,11 @@ use clap::Subcommand;
 use serde::Deserialize;
 
 use crate::{
-    client::{Answer, Client, Question},
+    client::{ApiRequest, ApiResponse, Client},
     escape::argument,
     failure::Failure,
-    key::more,
-    message::Page,
     output::{Reading, table},
-    paging::Paging,
+    paging::{Page, Paging, more},
     resend,
     target::Target,
 };
@@ -82,7 +80,7 @@ pub async fn run(command: InboxCommand) -> Result<ExitCode, Failure> {
         InboxCommand::Events { gate, inbox, paging, reading, target } => {
             let client = target.client()?;
             let (app, endpoint) = find(&client, &gate, &inbox).await?;
-            let question = paging.of(Question::get(&["api", "v1", "app", &app, "endpoint", &endpoint, "msg"]));
+            let question = paging.of(ApiRequest::get(&["api", "v1", "app", &app, "endpoint", &endpoint, "msg"]));
             reading.show(&client, question, events).await
         }
         InboxCommand::Resend { gate, inbox, event, target } => {
@@ -94,8 +92,8 @@ pub async fn run(command: InboxCommand) -> Result<ExitCode, Failure> {
     }
 }
 
-fn of_gate(gate: &str) -> Question {
-    Question::get(&["v1", "gates", gate, "inboxes"])
+fn of_gate(gate: &str) -> ApiRequest {
+    ApiRequest::get(&["v1", "gates", gate, "inboxes"])
 }
 
 /// Returns the ids of an inbox's application and endpoint.
@@ -107,7 +105,7 @@ async fn find(client: &Client, gate: &str, name: &str) -> Result<(String, String
     inbox.app_id.zip(inbox.endpoint_id).ok_or_else(|| Failure::new(format!("the inbox {name} has no events yet")))
 }
 
-fn inboxes(answer: &Answer) -> Result<(String, ExitCode), Failure> {
+fn inboxes(answer: &ApiResponse) -> Result<(String, ExitCode), Failure> {
     if !answer.is_success() {
         return Err(answer.failure());
     }
@@ -127,7 +125,7 @@ fn inboxes(answer: &Answer) -> Result<(String, ExitCode), Failure> {
     Ok((table(["INBOX", "PATH", "STORED", "WAITING", "APPLICATION"], rows), ExitCode::SUCCESS))
 }
 
-fn events(answer: &Answer) -> Result<(String, ExitCode), Failure> {
+fn events(answer: &ApiResponse) -> Result<(String, ExitCode), Failure> {
     if !answer.is_success() {
         return Err(answer.failure());
     }

@@ -9,11 +9,11 @@ use serde_json::{Value, json};
 
 use crate::{
     EXIT_NO,
-    client::{Answer, Question},
+    client::{ApiRequest, ApiResponse},
     escape::argument,
     failure::Failure,
-    message::Page,
     output::{Format, Reading, pairs, print, table},
+    paging::{Page, more},
     target::Target,
     times::duration_within,
 };
@@ -115,7 +115,7 @@ pub struct ListArgs {
     account: Option<String>,
     /// Only keys in this state.
     #[arg(long, value_enum)]
-    state: Option<State>,
+    state: Option<KeyState>,
     /// The length of a page.
     #[arg(long, value_name = "N", requires = "account", default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=250))]
     limit: u32,
@@ -129,7 +129,7 @@ pub struct ListArgs {
 }
 
 #[derive(Clone, Copy, ValueEnum)]
-enum State {
+enum KeyState {
     #[value(alias = "in_progress", alias = "in progress")]
     InProgress,
     Completed,
@@ -188,23 +188,23 @@ pub async fn run(command: KeyCommand) -> Result<ExitCode, Failure> {
         KeyCommand::Begin(args) => return begin(args).await,
         KeyCommand::List(args) => return list(args).await,
         KeyCommand::Get { key: Key { account, key }, reading, target } => {
-            let question = Question::get(&["v1", "idempotency", &account, &key]);
+            let question = ApiRequest::get(&["v1", "idempotency", &account, &key]);
             return reading.show(&target.client()?, question, described).await;
         }
         KeyCommand::Complete { key: Key { account, key }, fencing_token, response, target } => {
             let body = json!({ "account": account, "key": key, "token": fencing_token, "response": response.json() });
-            (Question::post(&["v1", "idempotency", "complete"], body), target, format!("completed {key}"))
+            (ApiRequest::post(&["v1", "idempotency", "complete"], body), target, format!("completed {key}"))
         }
         KeyCommand::Abandon { key: Key { account, key }, fencing_token, target } => {
             let body = json!({ "account": account, "key": key, "token": fencing_token });
-            (Question::post(&["v1", "idempotency", "abandon"], body), target, format!("{key} is free again"))
+            (ApiRequest::post(&["v1", "idempotency", "abandon"], body), target, format!("{key} is free again"))
         }
         KeyCommand::Settle { key: Key { account, key }, response, target } => {
             let body = json!({ "account": account, "key": key, "response": response.json() });
-            (Question::post(&["v1", "idempotency", "settle"], body), target, format!("completed {key}"))
+            (ApiRequest::post(&["v1", "idempotency", "settle"], body), target, format!("completed {key}"))
         }
         KeyCommand::Free { key: Key { account, key }, target } => {
-            let question = Question::new(Method::DELETE, &["v1", "idempotency", &account, &key], None);
+            let question = ApiRequest::new(Method::DELETE, &["v1", "idempotency", &account, &key], None);
             (question, target, format!("{key} is free again"))
         }
     };
@@ -217,7 +217,7 @@ async fn begin(args: BeginArgs) -> Result<ExitCode, Failure> {
     let BeginArgs { key: Key { account, key }, fingerprint, lease, wait, format, target } = args;
     let body =
         json!({ "account": account, "key": key, "fingerprint": fingerprint, "lease_ms": lease, "wait_ms": wait });
-    let question = Question::post(&["v1", "idempotency", "begin"], body).waits(Duration::from_millis(wait));
+    let question = ApiRequest::post(&["v1", "idempotency", "begin"], body).waits(Duration::from_millis(wait));
     let answer = target.client()?.ask(&question).await?;
     let (text, code) = match answer.status {
         200 | 201 => match answer.parse()? {
@@ -243,17 +243,20 @@ async fn begin(args: BeginArgs) -> Result<ExitCode, Failure> {
 
 async fn list(args: ListArgs) -> Result<ExitCode, Failure> {
     let Some(account) = args.account else {
-        if !matches!(args.state, None | Some(State::Indeterminate)) {
+        if !matches!(args.state, None | Some(KeyState::Indeterminate)) {
             return Err(Failure::new("only indeterminate keys can be listed without an account"));
         }
-        return args.reading.show(&args.target.client()?, Question::get(&["v1", "idempotency"]), of_all_accounts).await;
+        return args
+            .reading
+            .show(&args.target.client()?, ApiRequest::get(&["v1", "idempotency"]), of_all_accounts)
+            .await;
     };
-    let mut question = Question::get(&["v1", "idempotency", &account]).query("limit", args.limit);
+    let mut question = ApiRequest::get(&["v1", "idempotency", &account]).query("limit", args.limit);
     if let Some(state) = args.state {
         let state = match state {
-            State::InProgress => "in_progress",
-            State::Completed => "completed",
-            State::Indeterminate => "indeterminate",
+            KeyState::InProgress => "in_progress",
+            KeyState::Completed => "completed",
+            KeyState::Indeterminate => "indeterminate",
         };
         question = question.query("state", state);
     }
@@ -263,7 +266,7 @@ async fn list(args: ListArgs) -> Result<ExitCode, Failure> {
     args.reading.show(&args.target.client()?, question, listed).await
 }
 
-fn listed(answer: &Answer) -> Result<(String, ExitCode), Failure> {
+fn listed(answer: &ApiResponse) -> Result<(String, ExitCode), Failure> {
     if !answer.is_success() {
         return Err(answer.failure());
     }
@@ -275,7 +278,7 @@ fn listed(answer: &Answer) -> Result<(String, ExitCode), Failure> {
     Ok((more(table(["KEY", "STATE", "BEGUN", "UNTIL"], rows), iterator), ExitCode::SUCCESS))
 }
 
-fn of_all_accounts(answer: &Answer) -> Result<(String, ExitCode), Failure> {
+fn of_all_accounts(answer: &ApiResponse) -> Result<(String, ExitCode), Failure> {
     if !answer.is_success() {
         return Err(answer.failure());
     }
@@ -288,15 +291,7 @@ fn of_all_accounts(answer: &Answer) -> Result<(String, ExitCode), Failure> {
     Ok((table(["ACCOUNT", "KEY", "BEGUN", "REQUEST"], rows) + more, ExitCode::SUCCESS))
 }
 
-/// Adds to a page of a list how to get the next one.
-pub fn more(list: String, iterator: Option<String>) -> String {
-    match iterator {
-        Some(iterator) => format!("{list}\n\nThere may be more: --after {iterator}"),
-        None => list,
-    }
-}
-
-fn described(answer: &Answer) -> Result<(String, ExitCode), Failure> {
+fn described(answer: &ApiResponse) -> Result<(String, ExitCode), Failure> {
     if !answer.is_success() {
         return Err(answer.failure());
     }

@@ -8,7 +8,7 @@ use serde_json::json;
 use tokio::time::sleep;
 
 use crate::{
-    client::{Client, Question},
+    client::{ApiRequest, Client},
     failure::Failure,
     output::print,
     status::{Cluster, changes},
@@ -68,7 +68,7 @@ struct Asking {
 pub async fn join(JoinArgs { node, peer_address, asking }: JoinArgs) -> Result<ExitCode, Failure> {
     let (client, waits) = (asking.target.client()?, !asking.no_wait);
     let body = json!({ "peer_address": peer_address });
-    order(&client, Question::post(&["v1", "cluster", "nodes", &node.to_string(), "join"], body)).await?;
+    order(&client, ApiRequest::post(&["v1", "cluster", "nodes", &node.to_string(), "join"], body)).await?;
     let looks_down = Cell::new(0);
     let outcome = |cluster: &Cluster| {
         cluster.nodes.iter().find(|it| it.id == node && !it.draining && it.reachable)?;
@@ -88,7 +88,7 @@ pub async fn join(JoinArgs { node, peer_address, asking }: JoinArgs) -> Result<E
 
 pub async fn drain(DrainArgs { nodes, asking }: DrainArgs) -> Result<ExitCode, Failure> {
     let (client, waits) = (asking.target.client()?, !asking.no_wait);
-    let cluster: Cluster = client.ask(&Question::get(&["v1", "cluster"])).await?.succeeded()?.parse()?;
+    let cluster: Cluster = client.ask(&ApiRequest::get(&["v1", "cluster"])).await?.succeeded()?.parse()?;
     if waits && nodes.contains(&cluster.node_id) {
         let why =
             format!("node {} can't tell how its own draining ends: ask a node that stays, with --url", cluster.node_id);
@@ -97,11 +97,14 @@ pub async fn drain(DrainArgs { nodes, asking }: DrainArgs) -> Result<ExitCode, F
     // Nodes of 0.2.0 have only the call for one node.
     let has_call_for_all = cluster.nodes.iter().any(|it| it.id == cluster.node_id && it.max_format > Some(3));
     if has_call_for_all && nodes.len() > 1 {
-        order(&client, Question::post(&["v1", "cluster", "drain"], json!({ "nodes": nodes }))).await?;
+        order(&client, ApiRequest::post(&["v1", "cluster", "drain"], json!({ "nodes": nodes }))).await?;
     } else {
         for node in &nodes {
-            order(&client, Question::new(Method::POST, &["v1", "cluster", "nodes", &node.to_string(), "drain"], None))
-                .await?;
+            order(
+                &client,
+                ApiRequest::new(Method::POST, &["v1", "cluster", "nodes", &node.to_string(), "drain"], None),
+            )
+            .await?;
         }
     }
     let (awaited, members): (Vec<u16>, Vec<u16>) =
@@ -117,13 +120,13 @@ pub async fn drain(DrainArgs { nodes, asking }: DrainArgs) -> Result<ExitCode, F
 
 pub async fn replicas(ReplicasArgs { replicas, asking }: ReplicasArgs) -> Result<ExitCode, Failure> {
     let (client, waits) = (asking.target.client()?, !asking.no_wait);
-    order(&client, Question::new(Method::PUT, &["v1", "cluster", "replicas"], Some(json!({ "replicas": replicas }))))
+    order(&client, ApiRequest::new(Method::PUT, &["v1", "cluster", "replicas"], Some(json!({ "replicas": replicas }))))
         .await?;
     let done = || format!("Each data shard has {replicas} replicas, if there are that many nodes.");
     wait(waits.then_some(&client), |cluster| (cluster.settled && cluster.replicas == Some(replicas)).then(done)).await
 }
 
-async fn order(client: &Client, question: Question) -> Result<(), Failure> {
+async fn order(client: &Client, question: ApiRequest) -> Result<(), Failure> {
     let mut answer = client.ask(&question).await?;
     for _ in 1..TRIES_MAX {
         if !matches!(answer.status, 503 | 504) && !answer.text.contains("are down") {
@@ -150,7 +153,7 @@ async fn wait(client: Option<&Client>, outcome: impl Fn(&Cluster) -> Option<Stri
     };
     let (mut told, mut silent) = (Vec::new(), 0);
     loop {
-        let answer = client.ask(&Question::get(&["v1", "cluster"])).await;
+        let answer = client.ask(&ApiRequest::get(&["v1", "cluster"])).await;
         match answer.and_then(|answer| answer.succeeded()?.parse::<Cluster>()) {
             Ok(cluster) => {
                 if let Some(outcome) = outcome(&cluster) {

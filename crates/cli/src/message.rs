@@ -8,13 +8,12 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use crate::{
-    client::{Answer, Question},
+    client::{ApiRequest, ApiResponse},
     escape::argument,
     failure::Failure,
     input::Lines,
-    key::more,
     output::{Format, Reading, duration, table},
-    paging::Paging,
+    paging::{Page, Paging, more},
     resend,
     target::Target,
 };
@@ -80,13 +79,6 @@ struct NewMessage {
 }
 
 #[derive(Deserialize)]
-pub struct Page<T> {
-    pub data: Vec<T>,
-    pub iterator: Option<String>,
-    pub done: bool,
-}
-
-#[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Message {
     id: String,
@@ -110,11 +102,11 @@ pub async fn run(command: MessageCommand) -> Result<ExitCode, Failure> {
     match command {
         MessageCommand::Send(args) => send(args).await,
         MessageCommand::List { account, paging, reading, target } => {
-            let question = paging.of(Question::get(&["api", "v1", "app", &account, "msg"]));
+            let question = paging.of(ApiRequest::get(&["api", "v1", "app", &account, "msg"]));
             reading.show(&target.client()?, question, |answer| messages(answer, &account)).await
         }
         MessageCommand::Attempts { account, message, reading, target } => {
-            let question = Question::get(&["api", "v1", "app", &account, "attempt", "msg", &message]);
+            let question = ApiRequest::get(&["api", "v1", "app", &account, "attempt", "msg", &message]);
             reading.show(&target.client()?, question, attempts).await
         }
         MessageCommand::Resend(args) => resend::one(args).await,
@@ -139,7 +131,7 @@ async fn send(args: SendArgs) -> Result<ExitCode, Failure> {
     let payload = serde_json::from_str(&payload).map_err(|error| {
         Failure::new(format!("the payload is not JSON: {error}")).with_advice("It must be like '{\"order\": 17}'.")
     })?;
-    let question = Question::new(Method::POST, &["api", "v1", "app", &account, "msg"], None);
+    let question = ApiRequest::new(Method::POST, &["api", "v1", "app", &account, "msg"], None);
     let answer = target.client()?.ask(&question.with_body(&NewMessage { event_type, event_id, payload })?).await?;
     let answer = answer.succeeded().map_err(|failure| failure.advise("not_found", no_account(&account)))?;
     let Message { id, .. } = answer.parse()?;
@@ -149,7 +141,7 @@ async fn send(args: SendArgs) -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn messages(answer: &Answer, account: &str) -> Result<(String, ExitCode), Failure> {
+fn messages(answer: &ApiResponse, account: &str) -> Result<(String, ExitCode), Failure> {
     if !answer.is_success() {
         return Err(answer.failure().advise("not_found", no_account(account)));
     }
@@ -161,7 +153,7 @@ fn messages(answer: &Answer, account: &str) -> Result<(String, ExitCode), Failur
     Ok((more(list, iterator.filter(|_| !done)), ExitCode::SUCCESS))
 }
 
-fn attempts(answer: &Answer) -> Result<(String, ExitCode), Failure> {
+fn attempts(answer: &ApiResponse) -> Result<(String, ExitCode), Failure> {
     if !answer.is_success() {
         return Err(answer.failure());
     }

@@ -10,7 +10,7 @@ use clap::Args;
 use comfy_table::{Table, presets::NOTHING};
 
 use crate::{
-    client::{Answer, Client, Question},
+    client::{ApiRequest, ApiResponse, Client},
     escape::{self, clean, line},
     failure::Failure,
     times::duration_within,
@@ -46,8 +46,8 @@ impl Reading {
     pub async fn show(
         &self,
         client: &Client,
-        question: Question,
-        text: impl Fn(&Answer) -> Result<(String, ExitCode), Failure>,
+        question: ApiRequest,
+        text: impl Fn(&ApiResponse) -> Result<(String, ExitCode), Failure>,
     ) -> Result<ExitCode, Failure> {
         self.repeat(async |json| {
             let answer = client.ask(&question).await?;
@@ -81,7 +81,7 @@ impl Reading {
 
 impl Format {
     /// Prints the answer as JSON, or else the text. An answer without a body has only a text.
-    pub fn print(&self, answer: &Answer, text: &str) -> Result<(), Failure> {
+    pub fn print(&self, answer: &ApiResponse, text: &str) -> Result<(), Failure> {
         if self.json && !answer.text.is_empty() { print_exactly(&escape::json(&answer.text)) } else { print(text) }
     }
 }

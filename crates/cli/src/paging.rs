@@ -1,8 +1,9 @@
 //! The options of lists that come in pages.
 
 use clap::Args;
+use serde::Deserialize;
 
-use crate::client::Question;
+use crate::client::ApiRequest;
 
 #[derive(Args)]
 pub struct Paging {
@@ -15,7 +16,22 @@ pub struct Paging {
 }
 
 impl Paging {
-    pub fn of(self, list: Question) -> Question {
+    pub fn of(self, list: ApiRequest) -> ApiRequest {
         self.after.into_iter().fold(list.query("limit", self.limit), |list, after| list.query("iterator", after))
+    }
+}
+
+#[derive(Deserialize)]
+pub struct Page<T> {
+    pub data: Vec<T>,
+    pub iterator: Option<String>,
+    pub done: bool,
+}
+
+/// Adds to a page of a list how to get the next one.
+pub fn more(list: String, iterator: Option<String>) -> String {
+    match iterator {
+        Some(iterator) => format!("{list}\n\nThere may be more: --after {iterator}"),
+        None => list,
     }
 }

@@ -6,7 +6,7 @@ use clap::Subcommand;
 use serde::Deserialize;
 use serde_json::json;
 
-use crate::{client::Question, failure::Failure, output::Format, target::Target, times::duration_within};
+use crate::{client::ApiRequest, failure::Failure, output::Format, target::Target, times::duration_within};
 
 #[derive(Subcommand)]
 pub enum PortalCommand {
@@ -44,7 +44,7 @@ pub async fn run(command: PortalCommand) -> Result<ExitCode, Failure> {
     if create {
         body["application"] = json!({ "name": account, "uid": account });
     }
-    let question = Question::post(&["api", "v1", "auth", "app-portal-access", &account], body);
+    let question = ApiRequest::post(&["api", "v1", "auth", "app-portal-access", &account], body);
     let answer = target.client()?.ask(&question).await?.succeeded();
     let answer = answer.map_err(|failure| failure.advise("not_found", "For a new customer, add --create."))?;
     let Link { url } = answer.parse()?;

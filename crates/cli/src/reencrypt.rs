@@ -6,7 +6,7 @@ use clap::Args;
 use hyper::Method;
 use serde::Deserialize;
 
-use crate::{EXIT_NO, client::Question, failure::Failure, output::print, target::Target};
+use crate::{EXIT_NO, client::ApiRequest, failure::Failure, output::print, target::Target};
 
 /// The token needs the right `cluster`. The exit status is 1 if some values can't be decrypted. It is safe to repeat.
 #[derive(Args)]
@@ -25,7 +25,7 @@ struct Page {
 
 pub async fn run(ReencryptArgs { target }: ReencryptArgs) -> Result<ExitCode, Failure> {
     let client = target.client()?;
-    let first = || Question::new(Method::POST, &["v1", "cluster", "reencrypt"], None);
+    let first = || ApiRequest::new(Method::POST, &["v1", "cluster", "reencrypt"], None);
     let mut all: Page = client.ask(&first()).await?.succeeded()?.parse()?;
     while let Some(cursor) = all.next {
         let page: Page = client.ask(&first().query("cursor", cursor)).await?.succeeded()?.parse()?;

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use clap::Args;
 use hyper::Method;
 
-use crate::{client::Question, failure::Failure, output::print, target::Target};
+use crate::{client::ApiRequest, failure::Failure, output::print, target::Target};
 
 /// The token needs the right `cluster`.
 #[derive(Args)]
@@ -18,7 +18,7 @@ pub struct ReplaceArgs {
 }
 
 pub async fn run(ReplaceArgs { node, target }: ReplaceArgs) -> Result<ExitCode, Failure> {
-    let question = Question::new(Method::POST, &["v1", "cluster", "nodes", &node.to_string(), "replace"], None);
+    let question = ApiRequest::new(Method::POST, &["v1", "cluster", "nodes", &node.to_string(), "replace"], None);
     let answer = target.client()?.ask(&question).await?.succeeded()?;
     print(&format!("node {node} can come back: start it with an empty data directory. {}", answer.text))?;
     Ok(ExitCode::SUCCESS)

@@ -10,11 +10,11 @@ use serde_json::json;
 
 use crate::{
     EXIT_NO,
-    client::{Client, Question},
+    client::{ApiRequest, Client},
     escape,
     failure::Failure,
-    message::Page,
     output::{counted, print},
+    paging::Page,
     target::Target,
     times::past,
 };
@@ -93,7 +93,11 @@ pub async fn one(OneArgs { account, message, mut endpoints, target }: OneArgs) -
 /// Sends a message to one endpoint again.
 pub async fn to(client: &Client, account: &str, message: &str, endpoint: &str) -> Result<(), Failure> {
     let path = ["api", "v1", "app", account, "msg", message, "endpoint", endpoint, "resend"];
-    client.ask(&Question::new(Method::POST, &path, None)).await?.succeeded().map_err(|failure| failure.at(endpoint))?;
+    client
+        .ask(&ApiRequest::new(Method::POST, &path, None))
+        .await?
+        .succeeded()
+        .map_err(|failure| failure.at(endpoint))?;
     print(&escape::line(&format!("{endpoint}: queued {message} again")))
 }
 
@@ -112,7 +116,8 @@ pub async fn failed(args: FailedArgs) -> Result<ExitCode, Failure> {
         times["until"] = until.to_string().into();
     }
     for endpoint in endpoints {
-        let recover = Question::post(&["api", "v1", "app", &account, "endpoint", &endpoint, "recover"], times.clone());
+        let recover =
+            ApiRequest::post(&["api", "v1", "app", &account, "endpoint", &endpoint, "recover"], times.clone());
         let sent = finish(&client, &recover).await.map_err(|failure| failure.at(&endpoint))?;
         print(&escape::line(&format!("{endpoint}: {sent}")))?;
     }
@@ -120,11 +125,11 @@ pub async fn failed(args: FailedArgs) -> Result<ExitCode, Failure> {
 }
 
 /// Starts a job, waits for its end, and says what it did.
-async fn finish(client: &Client, start: &Question) -> Result<String, Failure> {
+async fn finish(client: &Client, start: &ApiRequest) -> Result<String, Failure> {
     let mut job: Job = client.ask(start).await?.succeeded()?.parse()?;
     while job.status == "running" {
         tokio::time::sleep(JOB_PAUSE).await;
-        let answer = client.insist(&Question::get(&["api", "v1", "background-task", &job.id])).await?;
+        let answer = client.insist(&ApiRequest::get(&["api", "v1", "background-task", &job.id])).await?;
         // A token that is bound to an account may start a job, but not read it.
         if answer.status == 403 {
             return Ok(format!("the job {} queues the failed messages again", job.id));
@@ -153,11 +158,11 @@ async fn enabled(client: &Client, account: &str, is_chosen: impl Fn(&str) -> boo
 
 /// Reads all pages of a list of endpoints.
 async fn listed(client: &Client, path: &[&str]) -> Result<Vec<Endpoint>, Failure> {
-    let (mut all, mut question) = (Vec::new(), Question::get(path));
+    let (mut all, mut question) = (Vec::new(), ApiRequest::get(path));
     loop {
         let Page::<Endpoint> { data, iterator, done } = client.ask(&question).await?.succeeded()?.parse()?;
         all.extend(data);
         let Some(iterator) = iterator.filter(|_| !done) else { return Ok(all) };
-        question = Question::get(path).query("iterator", iterator);
+        question = ApiRequest::get(path).query("iterator", iterator);
     }
 }

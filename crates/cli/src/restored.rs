@@ -7,7 +7,7 @@ use hyper::Method;
 use serde::Deserialize;
 
 use crate::{
-    client::Question,
+    client::ApiRequest,
     failure::Failure,
     output::{Format, pairs},
     target::Target,
@@ -45,9 +45,9 @@ struct Restored {
 }
 
 pub async fn run(RestoredArgs { action, format, target }: RestoredArgs) -> Result<ExitCode, Failure> {
-    let post = |name| Question::new(Method::POST, &["v1", "cluster", "restored", name], None);
+    let post = |name| ApiRequest::new(Method::POST, &["v1", "cluster", "restored", name], None);
     let question = match action {
-        None => Question::get(&["v1", "cluster", "restored"]),
+        None => ApiRequest::get(&["v1", "cluster", "restored"]),
         Some(Action::ReleaseDeliveries) => post("release-deliveries"),
         Some(Action::TrustUnknownKeys) => post("trust-unknown-keys"),
     };

@@ -8,7 +8,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use crate::{
-    client::{Answer, Question},
+    client::{ApiRequest, ApiResponse},
     failure::Failure,
     output::Reading,
     target::Target,
@@ -31,11 +31,11 @@ struct Set {
 }
 
 pub async fn run(SetDateArgs { today, reading, target }: SetDateArgs) -> Result<ExitCode, Failure> {
-    let question = Question::new(Method::POST, &["v1", "cluster", "date"], Some(json!({ "today": today })));
+    let question = ApiRequest::new(Method::POST, &["v1", "cluster", "date"], Some(json!({ "today": today })));
     reading.show(&target.client()?, question, text).await
 }
 
-fn text(answer: &Answer) -> Result<(String, ExitCode), Failure> {
+fn text(answer: &ApiResponse) -> Result<(String, ExitCode), Failure> {
     if !answer.is_success() {
         return Err(answer.failure().advise("not_found", "The node that was asked has an older version."));
     }

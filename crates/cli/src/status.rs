@@ -7,7 +7,7 @@ use serde::Deserialize;
 
 use crate::{
     EXIT_NO,
-    client::{Answer, Question},
+    client::{ApiRequest, ApiResponse},
     failure::Failure,
     output::{Reading, table},
     target::Target,
@@ -79,11 +79,11 @@ struct Shard {
 }
 
 pub async fn run(args: StatusArgs) -> Result<ExitCode, Failure> {
-    let question = Question::get(&["v1", "cluster"]);
+    let question = ApiRequest::get(&["v1", "cluster"]);
     args.reading.show(&args.target.client()?, question, text).await
 }
 
-fn text(answer: &Answer) -> Result<(String, ExitCode), Failure> {
+fn text(answer: &ApiResponse) -> Result<(String, ExitCode), Failure> {
     if !answer.is_success() {
         return Err(answer.failure());
     }
@@ -115,14 +115,14 @@ fn text(answer: &Answer) -> Result<(String, ExitCode), Failure> {
         .iter()
         .filter(|node| !node.draining)
         .filter_map(|node| Some(format!("Node {} is not ready: {}.", node.id, node.detail.as_ref()?)));
-    let troubles: Vec<String> =
+    let problems: Vec<String> =
         not_ready.chain(cluster.warnings.iter().map(|warning| format!("Settings: {warning}."))).collect();
     let notes: Vec<String> =
-        format_note(&cluster).into_iter().chain(changes(&cluster)).chain(troubles.iter().cloned()).collect();
+        format_note(&cluster).into_iter().chain(changes(&cluster)).chain(problems.iter().cloned()).collect();
     if !notes.is_empty() {
         text = format!("{}\n\n{}", text.trim_end(), notes.join("\n"));
     }
-    let healthy = up == cluster.nodes.len() && leaderless.is_empty() && troubles.is_empty();
+    let healthy = up == cluster.nodes.len() && leaderless.is_empty() && problems.is_empty();
     Ok((text, if healthy { ExitCode::SUCCESS } else { ExitCode::from(EXIT_NO) }))
 }
 
@@ -199,7 +199,7 @@ mod tests {
     #[test]
     fn what_keeps_a_cluster_from_being_healthy_is_named() {
         let waiting = json!({ "node_id": 2, "version": "0.1.0", "nodes": [], "shards": [] });
-        let (shown, code) = text(&Answer { status: 200, text: waiting.to_string() }).unwrap();
+        let (shown, code) = text(&ApiResponse { status: 200, text: waiting.to_string() }).unwrap();
         assert!(shown.starts_with("Node 2 is not a member") && code == ExitCode::from(EXIT_NO));
 
         let node = |id: u16, reachable: bool, offset: Option<i64>| {
@@ -209,7 +209,7 @@ mod tests {
         let body = json!({ "node_id": 1, "version": "0.1.0",
             "nodes": [node(1, true, Some(0)), node(2, true, Some(-3)), node(3, false, None)],
             "shards": [{ "id": 0, "leader": 2 }, { "id": 1, "leader": null }] });
-        let (text, code) = text(&Answer { status: 200, text: body.to_string() }).unwrap();
+        let (text, code) = text(&ApiResponse { status: 200, text: body.to_string() }).unwrap();
         assert_eq!(code, ExitCode::from(EXIT_NO));
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(lines[0], "2 of 3 nodes are up, no leader for shards 1 (seen from node 1, version 0.1.0)");

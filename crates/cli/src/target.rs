@@ -6,7 +6,7 @@ use clap::Args;
 use hyper::Uri;
 
 use crate::{
-    client::{Client, Question},
+    client::{ApiRequest, Client},
     failure::Failure,
     running,
 };
@@ -41,7 +41,7 @@ impl Target {
     /// Fails at once if no node answers. Calls that are retried would find that out only after their last try.
     pub async fn reached(self) -> Result<Client, Failure> {
         let client = self.client()?;
-        client.ask(&Question::get(&["livez"])).await?;
+        client.ask(&ApiRequest::get(&["livez"])).await?;
         Ok(client)
     }
 }

@@ -7,7 +7,7 @@ use hyper::Method;
 use serde::Deserialize;
 
 use crate::{
-    client::{Answer, Question},
+    client::{ApiRequest, ApiResponse},
     failure::Failure,
     output::Reading,
     target::Target,
@@ -31,11 +31,11 @@ struct Finished {
 }
 
 pub async fn run(UpgradeCommand::Finish { reading, target }: UpgradeCommand) -> Result<ExitCode, Failure> {
-    let question = Question::new(Method::POST, &["v1", "cluster", "upgrade", "finish"], None);
+    let question = ApiRequest::new(Method::POST, &["v1", "cluster", "upgrade", "finish"], None);
     reading.show(&target.client()?, question, text).await
 }
 
-fn text(answer: &Answer) -> Result<(String, ExitCode), Failure> {
+fn text(answer: &ApiResponse) -> Result<(String, ExitCode), Failure> {
     if !answer.is_success() {
         return Err(answer
             .failure()

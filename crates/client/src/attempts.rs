@@ -12,7 +12,10 @@ use serde_json::{Value, json};
 use tokio::sync::oneshot;
 use tracing::{error, warn};
 
-use crate::{Answer, Begin, Ended, Error, Onceward, calls::Call, keys::BEGIN};
+use crate::{
+    Answer, Begin, Ended, Error, Onceward,
+    calls::{BEGIN, Call},
+};
 
 /// How long a step is retried in the background. By then, a shard that can have a leader has one.
 pub(crate) const BACKGROUND_MAX: Duration = Duration::from_secs(60);

@@ -8,16 +8,16 @@ use std::{
     time::{Duration, Instant},
 };
 
-use reqwest::{Method, header::RETRY_AFTER};
+use reqwest::Method;
 use serde_json::Value;
 
 use crate::{
     Answer, Error, Onceward,
-    keys::BEGIN,
     leaders::Leaders,
-    transport::{CHECK, Check, Failure, Lane, Route, Terms},
+    transport::{CHECK, Check, Failed, Failure, Lane, Route, Terms},
 };
 
+pub(crate) const BEGIN: &str = "/v1/idempotency/begin";
 /// How long to wait for one node, which may be frozen or cut off.
 pub(crate) const TRY_MAX: Duration = Duration::from_millis(2_500);
 /// The backoff before a retry is random, up to a limit that starts here and doubles.
@@ -152,33 +152,6 @@ impl Onceward {
 
     fn leaders(&self) -> MutexGuard<'_, Leaders> {
         self.leaders.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// A try that is worth a retry.
-#[derive(Clone)]
-pub(crate) struct Failed {
-    pub retry_after: Duration,
-    pub reason: String,
-}
-
-impl From<&Answer> for Failed {
-    fn from(answer: &Answer) -> Failed {
-        let seconds = answer.headers.get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse::<u32>().ok());
-        let retry_after = Duration::from_secs(seconds.unwrap_or(0).into());
-        Failed { retry_after, reason: format!("status {}", answer.status) }
-    }
-}
-
-/// A request that can't be built is worth no retry.
-impl TryFrom<reqwest::Error> for Failed {
-    type Error = Error;
-
-    fn try_from(error: reqwest::Error) -> Result<Failed, Error> {
-        if error.is_builder() {
-            return Err(error.into());
-        }
-        Ok(Failed { retry_after: Duration::ZERO, reason: format!("{error:?}") })
     }
 }
 

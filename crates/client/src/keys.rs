@@ -6,9 +6,10 @@ use reqwest::Method;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::{Answer, Error, Onceward, Refusal, calls::Call};
-
-pub(crate) const BEGIN: &str = "/v1/idempotency/begin";
+use crate::{
+    Answer, Error, Onceward, Refusal,
+    calls::{BEGIN, Call},
+};
 
 /// A key, and the request that wants it.
 #[derive(Debug, Clone)]

@@ -8,11 +8,7 @@ use reqwest::{
     header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderValue},
 };
 
-use crate::{
-    Answer, Error,
-    calls::{Failed, Tries},
-    multipart, new_id,
-};
+use crate::{Answer, Error, calls::Tries, multipart, new_id, transport::Failed};
 
 /// How long an API may take to answer once, unless the request has a timeout of its own.
 const ANSWER_MAX: Duration = Duration::from_secs(30);

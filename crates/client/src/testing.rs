@@ -37,7 +37,7 @@ struct Known {
     messages: Vec<(String, Value)>,
 }
 
-type Answer = (StatusCode, Json<Value>);
+type JsonResponse = (StatusCode, Json<Value>);
 
 impl FakeCluster {
     pub async fn start() -> std::io::Result<FakeCluster> {
@@ -84,7 +84,7 @@ fn lock(known: &Mutex<Known>) -> MutexGuard<'_, Known> {
     known.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn problem(status: StatusCode, code: &str) -> Answer {
+fn problem(status: StatusCode, code: &str) -> JsonResponse {
     (status, Json(json!({ "status": status.as_u16(), "code": code, "detail": "says the fake cluster" })))
 }
 
@@ -157,7 +157,7 @@ async fn put_policy(
     State(known): State<Arc<Mutex<Known>>>,
     Path(policy): Path<String>,
     Json(body): Json<Value>,
-) -> Answer {
+) -> JsonResponse {
     let mut known = lock(&known);
     let limit = body["burst"].as_u64().or(body["limit"].as_u64()).or(amount(&body["rate"]));
     known.limits.insert(policy.clone(), limit.unwrap_or(u64::MAX));
@@ -173,7 +173,7 @@ async fn idempotency(
     State(known): State<Arc<Mutex<Known>>>,
     Path(call): Path<String>,
     Json(body): Json<Value>,
-) -> Answer {
+) -> JsonResponse {
     let mut known = lock(&known);
     let key = name(&body, "account", "key");
     match (call.as_str(), known.keys.get_mut(&key)) {
@@ -205,7 +205,11 @@ async fn idempotency(
     }
 }
 
-async fn publish(State(known): State<Arc<Mutex<Known>>>, Path(app): Path<String>, Json(body): Json<Value>) -> Answer {
+async fn publish(
+    State(known): State<Arc<Mutex<Known>>>,
+    Path(app): Path<String>,
+    Json(body): Json<Value>,
+) -> JsonResponse {
     let mut known = lock(&known);
     let id = |(of, message): &(String, Value)| *of == app && message["eventId"] == body["eventId"];
     let index = known.messages.iter().position(id).unwrap_or_else(|| {

@@ -72,11 +72,11 @@ impl StoredPair {
 
 pub(crate) struct GroupClock {
     clock: Arc<dyn Clock>,
-    state: Mutex<State>,
+    state: Mutex<ClockState>,
 }
 
 #[derive(Default)]
-struct State {
+struct ClockState {
     living: ShardClock,
     /// This is the last pair that this process or the previous one stored.
     pair: Option<StoredPair>,
@@ -87,7 +87,7 @@ struct State {
 
 impl GroupClock {
     pub(crate) fn new(clock: Arc<dyn Clock>, pair: Option<StoredPair>) -> GroupClock {
-        GroupClock { clock, state: Mutex::new(State { pair, ..State::default() }) }
+        GroupClock { clock, state: Mutex::new(ClockState { pair, ..ClockState::default() }) }
     }
 
     /// Sets the clock from the stamp of another leader's entry or of a snapshot. Any delay between the stamp's arrival
@@ -174,7 +174,7 @@ impl GroupClock {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, ClockState> {
         self.state.lock().expect("no code panics while it holds the clock")
     }
 }

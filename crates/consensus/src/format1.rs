@@ -23,7 +23,7 @@ use crate::{
     error::ConsensusError,
     log::value::{decode_entry, encode_entry, encode_purged, read_positions},
     network::Network,
-    state::{Raft, State},
+    state::{Raft, ReplicaState},
     types::{Payload, member},
 };
 
@@ -73,12 +73,12 @@ pub fn convert_log(store: &dyn Store, shard: ShardId, applied: Option<&[u8]>) ->
 
 /// This records which members have received the state of this member, in which of its terms as the leader.
 pub(crate) struct Equalizer {
-    state: Arc<State>,
+    state: Arc<ReplicaState>,
     equal: Mutex<BTreeSet<(u64, MemberId)>>,
 }
 
 impl Equalizer {
-    pub(crate) fn new(state: Arc<State>) -> Equalizer {
+    pub(crate) fn new(state: Arc<ReplicaState>) -> Equalizer {
         Equalizer { state, equal: Mutex::default() }
     }
 

@@ -48,7 +48,7 @@ use crate::{
     log::Log,
     maintenance, membership,
     network::Network,
-    state::{ApplyStats, OnMoved, Raft, State, StateMachine},
+    state::{ApplyStats, OnMoved, Raft, ReplicaState, StateMachine},
     types::{AppendRequest, AppendResponse, Batch, ReplyPort, Types, Vote, member},
 };
 
@@ -105,7 +105,7 @@ struct Inner {
     me: MemberId,
     raft: Raft,
     log: Log,
-    state: Arc<State>,
+    state: Arc<ReplicaState>,
     clock: Arc<GroupClock>,
     incoming: Incoming,
     lagging: Arc<Lagging>,
@@ -162,7 +162,7 @@ impl Group {
             let lease = Arc::new(Lease::new(Arc::clone(&clock)));
             let clock = Arc::new(GroupClock::new(clock, pair));
             let log = Log::open(shard, me, Arc::clone(&store), writer, Arc::clone(&clock))?;
-            let state = Arc::new(State::open(&config, store)?);
+            let state = Arc::new(ReplicaState::open(&config, store)?);
             let lagging = Arc::<Lagging>::default();
             let equalizer = Arc::new(Equalizer::new(Arc::clone(&state)));
             let timing = config.timing.clone();

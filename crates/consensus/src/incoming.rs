@@ -24,14 +24,14 @@ use tokio::{
 use crate::{
     aside::aside,
     frames::{SnapshotPiece, Transfer},
-    state::State,
+    state::ReplicaState,
 };
 
 /// A leader that sends nothing for this long has abandoned the transfer, because it stops retrying sooner than that.
 const SILENCE_MAX: Duration = Duration::from_secs(90);
 
 pub(crate) struct Incoming {
-    state: Arc<State>,
+    state: Arc<ReplicaState>,
     transfer: Arc<Mutex<Option<Arc<Receiving>>>>,
 }
 
@@ -102,7 +102,7 @@ impl Receiving {
 }
 
 impl Incoming {
-    pub(crate) fn new(state: Arc<State>) -> Incoming {
+    pub(crate) fn new(state: Arc<ReplicaState>) -> Incoming {
         Incoming { state, transfer: Arc::default() }
     }
 

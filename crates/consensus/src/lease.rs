@@ -18,12 +18,12 @@ use onceward_core::{
 pub(crate) struct Lease {
     clock: Arc<dyn Clock>,
     /// This maps each member's id to its latest response.
-    answered: Mutex<BTreeMap<u64, Answer>>,
+    answered: Mutex<BTreeMap<u64, AppendAck>>,
 }
 
 /// This describes the latest append that a member answered with anything but a higher vote.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Answer {
+struct AppendAck {
     term: u64,
     sent_us: u64,
 }
@@ -40,7 +40,7 @@ impl Lease {
     }
 
     pub(crate) fn answered(&self, member: u64, term: u64, sent_us: u64) {
-        let answer = Answer { term, sent_us };
+        let answer = AppendAck { term, sent_us };
         let mut answered = self.answered.lock().expect("no code panics while it holds the answers");
         let latest = answered.entry(member).or_insert(answer);
         *latest = answer.max(*latest);

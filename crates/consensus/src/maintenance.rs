@@ -13,13 +13,13 @@ use crate::{
     config::{GroupConfig, HELD_BACK_MAX, KEEP_BYTES_LOW, SMALL_STATE_BYTES},
     lagging::Lagging,
     log::{Extent, Log},
-    state::{Raft, State},
+    state::{Raft, ReplicaState},
     types::member,
 };
 
 /// Flushes applied rows when `after` has passed since the first became dirty, or sooner if there are many. It returns
 /// only with an error, which is fatal.
-pub(crate) async fn write_behind(state: Arc<State>, after: Duration) -> String {
+pub(crate) async fn write_behind(state: Arc<ReplicaState>, after: Duration) -> String {
     loop {
         state.dirty().await;
         // The rows are flushed in either case: when the overlay is full, and when the time is up.
@@ -48,7 +48,7 @@ fn is_enough(cut: Extent, now: Extent, config: &GroupConfig) -> bool {
 pub(crate) async fn bound_log(
     raft: Raft,
     log: Log,
-    state: Arc<State>,
+    state: Arc<ReplicaState>,
     lagging: Arc<Lagging>,
     asked: Arc<Notify>,
     config: GroupConfig,
@@ -102,7 +102,7 @@ fn positions(raft: &Raft, me: MemberId) -> Option<(u64, Vec<(MemberId, u64)>)> {
 /// has been waited for long enough.
 fn purge_through(
     log: &Log,
-    state: &State,
+    state: &ReplicaState,
     lagging: &Lagging,
     config: &GroupConfig,
     written: u64,

@@ -30,7 +30,7 @@ use crate::{
     frames::{self, Method, SnapshotPiece, Transfer},
     lagging::Lagging,
     lease::Lease,
-    state::{RaftSnapshot, SnapshotRows, State},
+    state::{RaftSnapshot, ReplicaState, SnapshotRows},
     types::{
         AppendRequest, AppendResponse, TransferRequest, TransferResponse, Types, Vote, VoteRequest, VoteResponse,
         member,
@@ -78,7 +78,7 @@ impl Network {
     }
 
     /// Sends a snapshot that openraft has not asked for, and returns whether the member accepted it from this leader.
-    pub(crate) async fn push_snapshot(&self, target: u64, vote: Vote, state: Arc<State>) -> bool {
+    pub(crate) async fn push_snapshot(&self, target: u64, vote: Vote, state: Arc<ReplicaState>) -> bool {
         let sent = self.member(target, Appends::Entries).send_snapshot(vote, state, false).await;
         sent.is_ok_and(|response| response.vote == vote)
     }
@@ -154,7 +154,7 @@ impl Member {
     async fn send_snapshot(
         &self,
         vote: Vote,
-        state: Arc<State>,
+        state: Arc<ReplicaState>,
         is_paced: bool,
     ) -> Result<SnapshotResponse<Types>, RPCError<Types>> {
         let timeout = self.network.timing.snapshot_piece;

@@ -53,7 +53,7 @@ use crate::{
 pub(crate) enum SnapshotRows {
     /// The rows are in a live state, which keeps applying entries. They are written to a file only when a member needs
     /// them, so the file may hold a later position than the snapshot names.
-    In(Arc<State>),
+    In(Arc<ReplicaState>),
     /// The rows came from another member and are loaded beside the current state.
     Loaded(LoadedState),
 }
@@ -61,7 +61,7 @@ pub(crate) enum SnapshotRows {
 pub(crate) type RaftSnapshot = openraft::type_config::alias::SnapshotOf<Types, SnapshotRows>;
 
 /// This is a shard's state on this member.
-pub(crate) struct State {
+pub(crate) struct ReplicaState {
     shard: ShardId,
     data_shards: u16,
     rows: Arc<ShardRows>,
@@ -126,8 +126,8 @@ pub struct ApplyStats {
     pub engine_reads: u64,
 }
 
-impl State {
-    pub(crate) fn open(config: &GroupConfig, store: Arc<dyn Store>) -> Result<State, ConsensusError> {
+impl ReplicaState {
+    pub(crate) fn open(config: &GroupConfig, store: Arc<dyn Store>) -> Result<ReplicaState, ConsensusError> {
         let shard = config.shard;
         let room = Room::new(Arc::clone(&store), config.min_free_bytes);
         let rows = ShardState::open(store, shard)?;
@@ -135,7 +135,7 @@ impl State {
             Some(applied) => decode_applied(shard, applied)?,
             None => Applied::default(),
         };
-        Ok(State {
+        Ok(ReplicaState {
             shard,
             data_shards: config.data_shards,
             room,
@@ -271,7 +271,7 @@ impl State {
         Ok((index, frozen.hash()?.to_string()))
     }
 
-    /// Works like [`State::freeze`], and also returns the term and the index of the last entry in the view.
+    /// Works like [`ReplicaState::freeze`], and also returns the term and the index of the last entry in the view.
     pub(crate) fn freeze_at(&self) -> Result<(u64, u64, FrozenState<'_>), ConsensusError> {
         let frozen = self.freeze()?;
         let applied = frozen.applied().map(|applied| decode_applied(self.shard, applied)).transpose()?;
@@ -416,7 +416,7 @@ impl State {
     }
 
     /// Loads the rows of another state in the same process, without using the network.
-    pub(crate) fn load(&self, from: &State) -> Result<LoadedState, StorageError> {
+    pub(crate) fn load(&self, from: &ReplicaState) -> Result<LoadedState, StorageError> {
         let mut install = self.begin_install();
         for piece in from.pieces()? {
             install.take(&piece?.0.into())?;
@@ -457,8 +457,8 @@ fn decode_applied(shard: ShardId, applied: &[u8]) -> Result<Applied, ConsensusEr
 
 /// Runs long blocking work on the blocking pool, so that it delays no other group.
 async fn aside<T: Send + 'static>(
-    state: &Arc<State>,
-    work: impl FnOnce(&State) -> Result<T, ConsensusError> + Send + 'static,
+    state: &Arc<ReplicaState>,
+    work: impl FnOnce(&ReplicaState) -> Result<T, ConsensusError> + Send + 'static,
 ) -> io::Result<T> {
     let state = Arc::clone(state);
     match crate::aside(move || work(&state)).await {
@@ -472,7 +472,7 @@ pub(crate) type Raft = openraft::Raft<Types, StateMachine>;
 
 /// This is the state machine that openraft drives.
 pub(crate) struct StateMachine {
-    state: Arc<State>,
+    state: Arc<ReplicaState>,
     log: Log,
     on_fatal: Arc<dyn Fn(String) + Send + Sync>,
     /// This is true if the last entry was slow to apply. The next one may be slow too, so it is applied on the blocking
@@ -481,7 +481,7 @@ pub(crate) struct StateMachine {
 }
 
 impl StateMachine {
-    pub(crate) fn new(state: Arc<State>, log: Log, on_fatal: Arc<dyn Fn(String) + Send + Sync>) -> StateMachine {
+    pub(crate) fn new(state: Arc<ReplicaState>, log: Log, on_fatal: Arc<dyn Fn(String) + Send + Sync>) -> StateMachine {
         StateMachine { state, log, on_fatal, is_slow: false }
     }
 }
@@ -566,7 +566,7 @@ impl RaftStateMachine<Types> for StateMachine {
 }
 
 pub(crate) struct SnapshotBuilder {
-    state: Arc<State>,
+    state: Arc<ReplicaState>,
 }
 
 impl RaftSnapshotBuilder<Types> for SnapshotBuilder {

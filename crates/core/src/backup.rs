@@ -21,7 +21,7 @@ pub struct Backups {
     pub last: Option<GoodBackup>,
     /// The last good backup of the schedule began at this time.
     scheduled_at: Option<ShardTime>,
-    turn: Option<Turn>,
+    turn: Option<BackupLease>,
 }
 
 /// A backup that was stored completely.
@@ -35,7 +35,7 @@ pub struct GoodBackup {
 
 /// A lease on the next scheduled backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-struct Turn {
+struct BackupLease {
     node: NodeId,
     since: ShardTime,
     until: ShardTime,
@@ -70,7 +70,7 @@ impl BackupCommand {
                     return Ok(BackupReply::Wait { us: at.since_us(now) });
                 }
                 let since = running.map_or(now, |turn| turn.since);
-                backups.turn = Some(Turn { node, since, until: now.plus_us(u64::from(lease_s) * US_PER_S) });
+                backups.turn = Some(BackupLease { node, since, until: now.plus_us(u64::from(lease_s) * US_PER_S) });
             }
             BackupCommand::Note { backup, scheduled_by } => {
                 backups.last = Some(backup.clone());

@@ -26,7 +26,6 @@ use crate::{
     sender::{Answered, Exchange, Post, retry_after, text_of},
     signature::{SigningKey, sign},
     stats::Stats,
-    unrecorded::Urgency,
     upstreams::{self, InboxEvent},
     vault::{Use, Vault, VaultError},
     verdict::{verdict, verdict_in_inbox},
@@ -283,4 +282,19 @@ fn receiver_answer(answered: Answered, started_wall_ms: u64, url: String) -> Rec
         None => (answered.status, answered.body, answered.truncated),
     };
     ReceiverAnswer { status_code, body, truncated, duration_ms, started_wall_ms, url }
+}
+
+/// How soon an outcome must be recorded.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Urgency {
+    /// It is a failure, or the next message of a queue waits for it.
+    Now,
+    /// It may wait for others, see [`REPORT_EVERY`](crate::bounds::REPORT_EVERY).
+    Soon,
+}
+
+impl Urgency {
+    pub(crate) fn of(verdict: Verdict, is_ordered: bool) -> Urgency {
+        if verdict == Verdict::Succeeded && !is_ordered { Urgency::Soon } else { Urgency::Now }
+    }
 }

@@ -24,7 +24,7 @@ use tokio::{
 use tracing::{debug, info};
 
 use crate::{
-    attempt::{Delivery, Ended, Node},
+    attempt::{Delivery, Ended, Node, Urgency},
     bounds::{AGAIN, CATCH_UP_TIMEOUT, LANE_IDLE, LANE_PAUSE, LEAD_PAUSE, LOAD_PAGE},
     feed::{Feed, Touched, read},
     lane::{Lane, Rates},
@@ -32,7 +32,7 @@ use crate::{
     permits::{EndpointHealth, Permit, Weight},
     recording::Recording,
     throttle::{Throttle, take_all},
-    unrecorded::{Unrecorded, Urgency},
+    unrecorded::Unrecorded,
 };
 
 /// The behaviour of the actor. One value serves all shards.

@@ -50,7 +50,7 @@ pub use failure::Failure;
 pub use feed::{Feed, Recorded, Touched};
 pub use guard::{Cidr, Guard, Refused, UrlError};
 pub use resolve::{Resolve, SystemResolver};
-pub use sender::{Answered, Exchange, Post, Sender, Wish};
+pub use sender::{Answered, Directive, Exchange, Post, Sender};
 pub use signature::{SigningKey, is_ed25519_pair, sign};
 pub use stats::{DispatchStats, LAG_BOUNDS_MS};
 pub use transport::{Proxy, Transport};

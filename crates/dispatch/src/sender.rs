@@ -9,7 +9,6 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::{Bytes, BytesMut};
 use futures::future::BoxFuture;
 use http_body_util::Full;
@@ -27,7 +26,6 @@ use onceward_core::{
     webhooks::{AppId, Skipped, bounds::ANSWER_BYTES_MAX},
 };
 use onceward_pool::Pool;
-use percent_encoding::percent_decode_str;
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_rustls::{TlsConnector, rustls::pki_types::ServerName};
 use tracing::debug;
@@ -40,7 +38,7 @@ use crate::{
     guard::{Guard, UrlError},
     resolve::{Names, Resolve},
     spelling::spelling,
-    transport::{Proxy, Transport},
+    transport::{Proxy, Transport, credentials},
 };
 
 const AGENT: HeaderValue = HeaderValue::from_static(concat!("Onceward/", env!("CARGO_PKG_VERSION")));
@@ -95,25 +93,25 @@ pub struct Answered {
     /// How long the receiver asks to wait before the next attempt.
     pub retry_after: Option<Duration>,
     /// What else the receiver asks for.
-    pub wish: Option<Wish>,
+    pub directive: Option<Directive>,
     /// `None` if the answer was read completely, or as far as it is kept.
     pub failure: Option<Failure>,
 }
 
 /// What a receiver may answer in the header `webhook-delivery`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Wish {
+pub enum Directive {
     /// `disable`: no messages any more.
     Disable,
     /// `abort-message`: not this message again.
     Abort,
 }
 
-impl Wish {
-    fn of(value: &HeaderValue) -> Option<Wish> {
+impl Directive {
+    fn of(value: &HeaderValue) -> Option<Directive> {
         match value.as_bytes() {
-            b"disable" => Some(Wish::Disable),
-            b"abort-message" => Some(Wish::Abort),
+            b"disable" => Some(Directive::Disable),
+            b"abort-message" => Some(Directive::Abort),
             _ => None,
         }
     }
@@ -291,7 +289,7 @@ impl Sender {
         let (head, body) = response.into_parts();
         answered.status = head.status.as_u16();
         answered.retry_after = retry_after(&head.headers, self.clock.as_ref());
-        answered.wish = head.headers.get(WISH).and_then(Wish::of);
+        answered.directive = head.headers.get(WISH).and_then(Directive::of);
         let mut bytes = BytesMut::new();
         let read = connection.read_body(body, &mut bytes).await;
         (answered.body, answered.truncated) = match head.headers.get(LOCATION).filter(|_| head.status.is_redirection())
@@ -340,17 +338,6 @@ fn request(url: &Url, post: &Post<'_>, names: &[SignedNames]) -> Result<Outgoing
     *request.uri_mut() = target.parse::<Uri>().map_err(|_| Failure::Url)?;
     *request.headers_mut() = headers(url, post, names)?;
     Ok(request)
-}
-
-/// The user name and the password of a URL, for Basic authentication (RFC 7617).
-pub(crate) fn credentials(url: &Url) -> Option<String> {
-    if url.username().is_empty() && url.password().is_none() {
-        return None;
-    }
-    let mut plain: Vec<u8> = percent_decode_str(url.username()).collect();
-    plain.push(b':');
-    plain.extend(percent_decode_str(url.password().unwrap_or_default()));
-    Some(format!("Basic {}", BASE64_STANDARD.encode(plain)))
 }
 
 fn headers(url: &Url, post: &Post<'_>, names: &[SignedNames]) -> Result<HeaderMap, Failure> {

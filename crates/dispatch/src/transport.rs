@@ -2,11 +2,13 @@
 
 use std::{error::Error, fmt, sync::Arc};
 
+use base64::{Engine, prelude::BASE64_STANDARD};
 use hyper::{Uri, header::HeaderValue};
 use hyper_util::{
     client::legacy::connect::proxy::{SocksV5, Tunnel},
     rt::TokioIo,
 };
+use percent_encoding::percent_decode_str;
 use tokio::net::TcpStream;
 use tokio_rustls::rustls::{
     self, ClientConfig, RootCertStore, client::ResolvesClientCert, crypto::ring, pki_types::CertificateDer,
@@ -14,7 +16,7 @@ use tokio_rustls::rustls::{
 use tower::{Service, service_fn};
 use url::{Position, Url};
 
-use crate::{failure::Failure, sender::credentials};
+use crate::failure::Failure;
 
 #[derive(Debug, Clone, Default)]
 pub struct Transport {
@@ -104,6 +106,17 @@ impl fmt::Debug for Proxy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0[Position::BeforeHost..Position::AfterPort])
     }
+}
+
+/// The user name and the password of a URL, for Basic authentication (RFC 7617).
+pub(crate) fn credentials(url: &Url) -> Option<String> {
+    if url.username().is_empty() && url.password().is_none() {
+        return None;
+    }
+    let mut plain: Vec<u8> = percent_decode_str(url.username()).collect();
+    plain.push(b':');
+    plain.extend(percent_decode_str(url.password().unwrap_or_default()));
+    Some(format!("Basic {}", BASE64_STANDARD.encode(plain)))
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use onceward_core::{
 use tokio::time::Instant;
 
 use crate::{
-    attempt::Delivery,
+    attempt::{Delivery, Urgency},
     bounds::{OUTCOME_BYTES_MAX, REPORT_EVERY, UNRECORDED_BYTES_MAX, UNRECORDED_MAX},
 };
 
@@ -20,21 +20,6 @@ use crate::{
 const OUTCOME_BYTES: usize = 128;
 /// The least that an outcome counts for, so that no more than [`UNRECORDED_MAX`] can wait.
 const WEIGHT_MIN: usize = UNRECORDED_BYTES_MAX / UNRECORDED_MAX;
-
-/// How soon an outcome must be recorded.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Urgency {
-    /// It is a failure, or the next message of a queue waits for it.
-    Now,
-    /// It may wait for others, see [`REPORT_EVERY`].
-    Soon,
-}
-
-impl Urgency {
-    pub(crate) fn of(verdict: Verdict, is_ordered: bool) -> Urgency {
-        if verdict == Verdict::Succeeded && !is_ordered { Urgency::Soon } else { Urgency::Now }
-    }
-}
 
 #[derive(Debug)]
 pub(crate) struct Unrecorded {

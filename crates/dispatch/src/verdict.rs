@@ -6,7 +6,7 @@ use onceward_core::webhooks::Verdict;
 
 use crate::{
     bounds::{JITTER_PERCENT, RETRY_AFTER_MAX},
-    sender::{Answered, Wish},
+    sender::{Answered, Directive},
 };
 
 const GONE: u16 = 410;
@@ -15,10 +15,10 @@ const GONE: u16 = 410;
 pub(crate) fn verdict(answered: &Answered, tries: u16, schedule: &[Duration], nonce: u64) -> Verdict {
     let complete = answered.failure.is_none();
     match answered.status {
-        _ if complete && answered.wish == Some(Wish::Disable) => Verdict::Gone,
+        _ if complete && answered.directive == Some(Directive::Disable) => Verdict::Gone,
         200..300 if complete => Verdict::Succeeded,
         GONE if complete => Verdict::Gone,
-        _ if complete && answered.wish == Some(Wish::Abort) => Verdict::Refused,
+        _ if complete && answered.directive == Some(Directive::Abort) => Verdict::Refused,
         _ => after_failure(answered, tries, schedule, nonce),
     }
 }
@@ -101,12 +101,12 @@ mod tests {
 
     #[test]
     fn a_receiver_can_refuse_a_message_or_all() {
-        let of = |status, wish| {
-            let answered = Answered { status, wish: Some(wish), ..Answered::default() };
+        let of = |status, directive| {
+            let answered = Answered { status, directive: Some(directive), ..Answered::default() };
             verdict(&answered, 0, &DispatchConfig::default().schedule, 0)
         };
-        assert_eq!([200, 500].map(|status| of(status, Wish::Disable)), [Verdict::Gone; 2]);
-        assert_eq!([200, 500].map(|status| of(status, Wish::Abort)), [Verdict::Succeeded, Verdict::Refused]);
+        assert_eq!([200, 500].map(|status| of(status, Directive::Disable)), [Verdict::Gone; 2]);
+        assert_eq!([200, 500].map(|status| of(status, Directive::Abort)), [Verdict::Succeeded, Verdict::Refused]);
     }
 
     #[test]

@@ -7,7 +7,7 @@ pub mod gates;
 
 use std::sync::Arc;
 
-use gates::{Turns, apis::Apis, identify::Identities, jwt::JwtVerifier, receiving::inboxes::LocalInboxes};
+use gates::{Turns, identify::Identities, jwt::JwtVerifier, receiving::inboxes::LocalInboxes, upstreams::Upstreams};
 use onceward_api::{App, bounds::POLICY_BODY_BYTES_MAX};
 use onceward_http::{
     Routes,
@@ -26,7 +26,7 @@ pub struct Gateway {
     api: App,
     settings: GateSettings,
     /// Connections to the APIs behind gates.
-    apis: Arc<Apis>,
+    upstreams: Arc<Upstreams>,
     /// The key sets for tokens that say who calls these APIs.
     tokens: JwtVerifier,
     identities: Identities,
@@ -37,11 +37,11 @@ pub struct Gateway {
 impl Gateway {
     /// The error names a setting whose file can't be read.
     pub fn new(settings: &Settings, api: App) -> Result<Arc<Gateway>, String> {
-        let apis = Arc::new(Apis::new(settings)?);
+        let upstreams = Arc::new(Upstreams::new(settings)?);
         let (tokens, inboxes) =
-            (JwtVerifier::new(apis.clone()), LocalInboxes::new(settings.http.max_buffered_bytes as usize));
+            (JwtVerifier::new(upstreams.clone()), LocalInboxes::new(settings.http.max_buffered_bytes as usize));
         let (identities, turns) = (Identities::default(), Turns::default());
-        Ok(Arc::new(Gateway { api, settings: settings.gates.clone(), apis, tokens, identities, turns, inboxes }))
+        Ok(Arc::new(Gateway { api, settings: settings.gates.clone(), upstreams, tokens, identities, turns, inboxes }))
     }
 }
 

@@ -82,7 +82,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Deadline {
 
 impl Deadline {
     pub fn of(context: &Context, headers: &HeaderMap) -> Result<Deadline, Problem> {
-        let deadline = Instant::now() + patience(headers)?;
+        let deadline = Instant::now() + requested_timeout(headers)?;
         Ok(Deadline(*context.deadline.get_or_init(|| deadline)))
     }
 }
@@ -92,7 +92,7 @@ pub fn context(extensions: &axum::http::Extensions) -> Arc<Context> {
 }
 
 /// How long the caller waits: `Onceward-Timeout-Ms`, or the default, which is also the maximum.
-pub(crate) fn patience(headers: &HeaderMap) -> Result<Duration, Problem> {
+pub(crate) fn requested_timeout(headers: &HeaderMap) -> Result<Duration, Problem> {
     let mut values = headers.get_all(const { header::HeaderName::from_static("onceward-timeout-ms") }).iter();
     let Some(value) = values.next() else { return Ok(Duration::from_millis(DEADLINE_MS_MAX)) };
     let text = value.to_str().unwrap_or_default();

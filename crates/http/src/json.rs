@@ -26,7 +26,7 @@ use tokio::{
 
 use crate::{
     bounds::{BODY_BYTES_UNCOUNTED, FIELD_ERRORS_MAX},
-    problem::{Place, Problem},
+    problem::{Problem, RequestPart},
 };
 
 /// A member of a JSON object.
@@ -421,7 +421,7 @@ pub fn read_refusing<T: for<'de> Members<'de>>(
 }
 
 fn parse<T: for<'de> Members<'de>>(body: &[u8]) -> Result<Object<T>, Problem> {
-    let invalid = |detail| Problem::invalid(detail).in_place(Place::Body);
+    let invalid = |detail| Problem::invalid(detail).in_place(RequestPart::Body);
     let read = || Ok(serde_json::from_str(text(body)?));
     let is_large = body.len() > BODY_BYTES_UNCOUNTED;
     let found = match if is_large { beside_others(read) } else { read() }.map_err(invalid)? {
@@ -453,7 +453,7 @@ fn text(body: &[u8]) -> Result<&str, String> {
 /// Checks fields one after the other and collects the errors.
 #[derive(Debug, Default)]
 pub struct Validator {
-    place: Place,
+    place: RequestPart,
     errors: Vec<FieldError>,
     /// Errors about fields that are well-formed, but too large.
     too_large: Vec<FieldError>,
@@ -461,7 +461,7 @@ pub struct Validator {
 
 impl Validator {
     /// For fields that are not in the body.
-    pub fn of(place: Place) -> Validator {
+    pub fn of(place: RequestPart) -> Validator {
         Validator { place, ..Validator::default() }
     }
 

@@ -99,7 +99,7 @@ impl Code {
 
 /// The part of a request that a wrong field is in.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Place {
+pub enum RequestPart {
     #[default]
     Body,
     Query,
@@ -116,7 +116,7 @@ pub struct Problem {
     pub detail: String,
     pub errors: Vec<FieldError>,
     /// The part of the request that is wrong, if it is the request's fault.
-    pub place: Option<Place>,
+    pub place: Option<RequestPart>,
     pub retry_after_ms: Option<u64>,
     /// What has run out, if a limit refuses.
     pub reason: Option<&'static str>,
@@ -173,7 +173,7 @@ impl Problem {
         Problem { status, ..self }
     }
 
-    pub fn in_place(self, place: Place) -> Problem {
+    pub fn in_place(self, place: RequestPart) -> Problem {
         Problem { place: Some(place), ..self }
     }
 

@@ -17,15 +17,15 @@ const JOINED_BYTES_MAX: usize = 1 << 10;
 
 pub struct WriteTimeout<S> {
     stream: S,
-    patience: Duration,
+    wait_max: Duration,
     /// Runs while a write is waiting. A stream that accepts the data at once needs no timer.
     stalled: Option<Pin<Box<Sleep>>>,
 }
 
 impl<S> WriteTimeout<S> {
-    /// Writes fail once `stream` has accepted nothing for `patience`.
-    pub fn new(stream: S, patience: Duration) -> WriteTimeout<S> {
-        WriteTimeout { stream, patience, stalled: None }
+    /// Writes fail once `stream` has accepted nothing for `wait_max`.
+    pub fn new(stream: S, wait_max: Duration) -> WriteTimeout<S> {
+        WriteTimeout { stream, wait_max, stalled: None }
     }
 
     fn watch<T>(&mut self, cx: &mut Context<'_>, written: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
@@ -33,8 +33,8 @@ impl<S> WriteTimeout<S> {
             self.stalled = None;
             return written;
         }
-        let patience = self.patience;
-        let stalled = self.stalled.get_or_insert_with(|| Box::pin(sleep(patience)));
+        let wait_max = self.wait_max;
+        let stalled = self.stalled.get_or_insert_with(|| Box::pin(sleep(wait_max)));
         stalled.as_mut().poll(cx).map(|()| Err(io::Error::from(io::ErrorKind::TimedOut)))
     }
 }

@@ -10,7 +10,7 @@ use axum::{
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use crate::problem::{Code, Place, Problem};
+use crate::problem::{Code, Problem, RequestPart};
 
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
@@ -120,12 +120,12 @@ fn is_unprocessable(problem: &Problem) -> bool {
     }
 }
 
-fn places(problem: &Problem, place: Place) -> Vec<InvalidPlace<'_>> {
+fn places(problem: &Problem, place: RequestPart) -> Vec<InvalidPlace<'_>> {
     let name = match place {
-        Place::Body => "body",
-        Place::Query => "query",
-        Place::Path => "path",
-        Place::Header => "header",
+        RequestPart::Body => "body",
+        RequestPart::Query => "query",
+        RequestPart::Path => "path",
+        RequestPart::Header => "header",
     };
     let kind = "value_error";
     if problem.errors.is_empty() {

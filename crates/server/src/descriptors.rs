@@ -87,10 +87,10 @@ impl Budget {
         let clients = listeners * u64::from(self.connections + spare_connections(self.connections));
         // Each client of a gate may have a connection to the API, and as many may be idle. Calls with keys outlive their clients, and so do
         // as many with leases.
-        let apis = has_gates * u64::from(2 * (self.connections + self.gate_calls));
+        let upstreams = has_gates * u64::from(2 * (self.connections + self.gate_calls));
         let receivers = u64::from(self.attempts + self.idle_to_receivers) + (LOOKUPS_MAX + CREATE_LOOKUPS_MAX) as u64;
         let peers = 2 * Lane::ALL.len() * (settings.nodes().len() - 1) + UNAUTHENTICATED_MAX;
-        u64::from(self.table_files) + OTHER_FILES + peers as u64 + clients + apis + receivers
+        u64::from(self.table_files) + OTHER_FILES + peers as u64 + clients + upstreams + receivers
     }
 }
 

@@ -15,7 +15,7 @@ use tokio::{
 };
 
 /// How long a caller waits for the end of a run: long enough for small states.
-const PATIENCE: Duration = Duration::from_secs(1);
+const WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// How long a result that nobody has fetched is kept for the next caller.
 const KEPT: Duration = Duration::from_secs(10);
@@ -45,7 +45,7 @@ impl Hashing {
         F: Future<Output = Hashes> + Send + 'static,
     {
         let mut run = self.join(hash);
-        let ended = timeout(PATIENCE, run.wait_for(Option::is_some)).await.ok()?.map(|result| result.clone());
+        let ended = timeout(WAIT_MAX, run.wait_for(Option::is_some)).await.ok()?.map(|result| result.clone());
         // The next caller gets a new run, because the state may have changed.
         self.last().take_if(|last| last.same_channel(&run));
         ended.ok()?.map(|(_, hashes)| hashes)
@@ -115,7 +115,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn who_asks_meanwhile_shares_the_run_and_who_asks_later_gets_another() {
-        let runs = runs(PATIENCE / 2);
+        let runs = runs(WAIT_MAX / 2);
         let (first, second) = join(runs.ask(), runs.ask()).await;
         assert_eq!((index(first), index(second)), (Some(1), Some(1)));
         assert_eq!(index(runs.ask().await), Some(2));
@@ -123,10 +123,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_long_run_holds_up_nobody_and_its_result_waits_for_the_next_who_asks() {
-        let runs = runs(PATIENCE * 5 / 2);
+        let runs = runs(WAIT_MAX * 5 / 2);
         let asked = Instant::now();
         assert_eq!((index(runs.ask().await), index(runs.ask().await)), (None, None));
-        assert_eq!(asked.elapsed(), PATIENCE * 2);
+        assert_eq!(asked.elapsed(), WAIT_MAX * 2);
         assert_eq!(index(runs.ask().await), Some(1));
         // Nobody comes for the second until it is old.
         assert_eq!(index(runs.ask().await), None);

@@ -41,7 +41,7 @@ use crate::{
 };
 
 /// How long anything may take that is waited for. Far beyond what a busy machine needs.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// A cluster founded by node 1.
 struct Cluster {
@@ -125,7 +125,7 @@ fn found(dir: &std::path::Path, data_shards: u16) -> Result<founding::Founded, f
 }
 
 async fn until(condition: impl Fn() -> bool) -> Result<(), ()> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_MAX;
     while Instant::now() < deadline {
         if condition() {
             return Ok(());
@@ -262,7 +262,7 @@ async fn a_shard_that_stalls_holds_up_no_command_for_another_in_the_same_bundle(
     let command = Command::Expire { up_to: ShardTime::ZERO, limit: 1 };
     let items = [1, 2, 1, 3].map(|shard| ForwardItem {
         shard: ShardId(shard),
-        remaining_ms: PATIENCE.as_millis() as u32,
+        remaining_ms: WAIT_MAX.as_millis() as u32,
         command: command.clone(),
     });
     let (sender, mut parts) = mpsc::unbounded_channel();
@@ -272,7 +272,7 @@ async fn a_shard_that_stalls_holds_up_no_command_for_another_in_the_same_bundle(
         method: Method::Forward.code(),
         shard: ShardId::SYSTEM,
         body: wire::encode(&Forward { items: items.into() }),
-        deadline: Instant::now() + PATIENCE,
+        deadline: Instant::now() + WAIT_MAX,
         caller: Arc::new(Listening(sender)),
     };
     let router = serving.router.clone();
@@ -428,7 +428,7 @@ async fn a_node_without_a_replica_notices_that_a_shard_is_back() {
 
     cluster.start_node(3).await;
     cluster.start_node(4).await;
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_MAX;
     while check(&cluster.nodes[&5], &key).await.degraded != [None] {
         assert!(Instant::now() < deadline, "it answers by itself for ever");
         sleep(Duration::from_millis(20)).await;

@@ -1,7 +1,7 @@
 //! The errors of this crate are grouped by what the caller can do about them.
 
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{io, sync::Arc};
 
 /// Every error except [`StorageError::Snapshot`] and [`StorageError::NoRoom`] is fatal to the process. This crate never
 /// retries or skips a failed operation.
@@ -50,3 +50,5 @@ impl StorageError {
         StorageError::Failed { place: path.display().to_string(), detail: format!("{action}: {error}") }
     }
 }
+
+pub(crate) type OnFatal = Arc<dyn Fn(StorageError) + Send + Sync>;

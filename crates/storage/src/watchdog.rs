@@ -11,8 +11,8 @@ use std::time::Duration;
 use std::{process, thread};
 
 use crate::StorageError;
+use crate::error::OnFatal;
 use crate::limits::{ROUND_LOOKS_MAX, TELLING_MAX};
-use crate::writer::OnFatal;
 
 /// This watches a log writer's rounds from a separate thread. The thread ends with the writer and sleeps while nothing
 /// is written.
@@ -124,7 +124,7 @@ mod tests {
         const HANGS: &str = "ONCEWARD_TEST_DISK_HANGS";
         const NAME: &str = "watchdog::tests::a_disk_that_hangs_ends_the_process_which_says_so";
         /// This is far longer than a busy machine needs.
-        const PATIENCE: Duration = Duration::from_secs(60);
+        const WAIT_MAX: Duration = Duration::from_secs(60);
 
         if env::var_os(HANGS).is_none() {
             let mut again = Command::new(env::current_exe().unwrap());
@@ -135,7 +135,7 @@ mod tests {
             assert_eq!(ended.status.signal(), Some(6), "{}: {said}", ended.status);
             return;
         }
-        let faults = DiskFaults { sync_delay: PATIENCE * 60, ..DiskFaults::default() };
+        let faults = DiskFaults { sync_delay: WAIT_MAX * 60, ..DiskFaults::default() };
         let store = FailingStore::new(Arc::new(MemoryStore::new()), Arc::new(Mutex::new(faults)));
         let on_fatal: OnFatal = Arc::new(|error| eprintln!("{error}"));
         let watchdog = Watchdog::start("/data".to_owned(), Arc::clone(&on_fatal), Duration::from_millis(1));
@@ -143,7 +143,7 @@ mod tests {
         let mut set = WriteSet::new();
         set.put(Family::RaftLog, b"key", b"value");
         writer.submit(LogWrite { set, synced: true, done: None });
-        thread::sleep(PATIENCE);
+        thread::sleep(WAIT_MAX);
         process::exit(0);
     }
 }

@@ -13,13 +13,15 @@ use std::thread::{self, JoinHandle};
 
 use onceward_core::faults::{self, Fault};
 
-use crate::limits::{ROUND_BYTES_MAX, ROUND_LOOK_EVERY};
 use crate::watchdog::Watchdog;
 use crate::{StorageError, Store, WriteSet};
+use crate::{
+    error::OnFatal,
+    limits::{ROUND_BYTES_MAX, ROUND_LOOK_EVERY},
+};
 
 /// This callback is called exactly once with the outcome of a write. See [`LogWrite::done`].
 type Done = Box<dyn FnOnce(Result<(), StorageError>) + Send>;
-pub(crate) type OnFatal = Arc<dyn Fn(StorageError) + Send + Sync>;
 type OnQueued = Box<dyn Fn() + Send + Sync>;
 
 /// This is one submission to the log writer.

@@ -11,7 +11,7 @@ use heavykeeper::CuckooTopK;
 use onceward_core::limits::Reason;
 use serde::{Deserialize, Serialize};
 
-use crate::Answer;
+use crate::CheckOutcome;
 
 /// How many keys are shown.
 pub const KEYS_SHOWN: usize = 100;
@@ -69,7 +69,7 @@ impl Window {
 }
 
 impl Busiest {
-    pub(crate) fn note(&mut self, policy: &str, key: &str, answer: Answer, now_ms: u64) {
+    pub(crate) fn note(&mut self, policy: &str, key: &str, answer: CheckOutcome, now_ms: u64) {
         // Checks may be noted in another order than that of their times.
         let is_over = |window: &Window| now_ms.abs_diff(window.began_ms) >= WINDOW_MS;
         if self.windows.last().is_none_or(is_over) {
@@ -84,7 +84,7 @@ impl Busiest {
         name.clear();
         name.extend([policy, "\n", key]);
         window.checked.add(name.as_str(), 1);
-        if let Some(at) = REASONS.iter().position(|reason| Answer::Denied(*reason) == answer) {
+        if let Some(at) = REASONS.iter().position(|reason| CheckOutcome::Denied(*reason) == answer) {
             name.insert(0, char::from(b'0' + at as u8));
             window.refused.add(name.as_str(), 1);
         }
@@ -140,7 +140,7 @@ pub(crate) fn add(sum: &mut Vec<KeyRate>, other: Vec<KeyRate>) {
 mod tests {
     use super::*;
 
-    const DENIED: Answer = Answer::Denied(Some(Reason::Rate));
+    const DENIED: CheckOutcome = CheckOutcome::Denied(Some(Reason::Rate));
     const AT: u64 = 1_800_000_000_000;
 
     fn names(rates: &[KeyRate]) -> Vec<&str> {
@@ -151,12 +151,12 @@ mod tests {
     fn frequent_keys_are_found_among_a_million() {
         let mut busiest = Busiest::default();
         for n in 0..1_000_000_u64 {
-            busiest.note("api", &format!("rare-{n}"), Answer::Allowed, AT);
+            busiest.note("api", &format!("rare-{n}"), CheckOutcome::Allowed, AT);
             if n % 100 == 0 {
                 busiest.note(
                     "api",
                     &format!("frequent-{}", n / 100 % 10),
-                    if n % 200 == 0 { Answer::Allowed } else { DENIED },
+                    if n % 200 == 0 { CheckOutcome::Allowed } else { DENIED },
                     AT,
                 );
             }
@@ -175,7 +175,7 @@ mod tests {
         busiest.note("api", "early", DENIED, AT);
         assert_eq!(names(&busiest.rates(AT).1), ["early"]);
         for later in [1, 11_000, 21_500] {
-            busiest.note("api", "steady", Answer::Allowed, AT + later);
+            busiest.note("api", "steady", CheckOutcome::Allowed, AT + later);
         }
         assert_eq!(names(&busiest.rates(AT + 21_500).0), ["steady"]);
         assert_eq!(names(&busiest.rates(AT + 60_000).0), [""; 0]);
@@ -185,9 +185,9 @@ mod tests {
     #[test]
     fn a_check_that_is_noted_late_ends_no_window() {
         let mut busiest = Busiest::default();
-        busiest.note("api", "first", Answer::Allowed, AT);
-        busiest.note("api", "next", Answer::Allowed, AT + WINDOW_MS);
-        busiest.note("api", "late", Answer::Allowed, AT + WINDOW_MS - 1);
+        busiest.note("api", "first", CheckOutcome::Allowed, AT);
+        busiest.note("api", "next", CheckOutcome::Allowed, AT + WINDOW_MS);
+        busiest.note("api", "late", CheckOutcome::Allowed, AT + WINDOW_MS - 1);
         assert_eq!(names(&busiest.rates(AT + WINDOW_MS).0), ["first", "late", "next"]);
     }
 

@@ -58,7 +58,7 @@ pub struct Now {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Answer {
+pub enum CheckOutcome {
     Allowed,
     /// There is no reason if a policy denies while its shard is unavailable.
     Denied(Option<Reason>),
@@ -82,17 +82,17 @@ impl Default for Traffic {
 
 impl Traffic {
     /// Notes the answer to each item of a request. The request is denied if any item is.
-    pub fn note<'i>(&self, items: impl IntoIterator<Item = (&'i CheckItem, Answer)>, now_ms: u64) {
+    pub fn note<'i>(&self, items: impl IntoIterator<Item = (&'i CheckItem, CheckOutcome)>, now_ms: u64) {
         let (mut known, mut is_allowed) = (self.0.lock(), true);
         for (CheckItem { policy, key, cost, .. }, answer) in items {
-            is_allowed &= answer == Answer::Allowed;
+            is_allowed &= answer == CheckOutcome::Allowed;
             known.busiest.note(policy, key, answer, now_ms);
             let of_policy = match known.policies.get_mut(policy) {
                 Some(of_policy) => of_policy,
                 None => known.begin(policy),
             };
             of_policy.checked_at_ms = now_ms;
-            of_policy.minutes.note(answer == Answer::Allowed, now_ms);
+            of_policy.minutes.note(answer == CheckOutcome::Allowed, now_ms);
             of_policy.sample.note(key, *cost, now_ms);
         }
         known.seconds.note(is_allowed, now_ms);
@@ -166,10 +166,10 @@ mod tests {
     fn a_check_is_counted_for_its_key_its_second_and_its_policy() {
         let (one, other) = (Traffic::default(), Traffic::default());
         let at = 1_800_000_000_000;
-        one.note([(&CheckItem::new("api", "a/b", 1), Answer::Allowed)], at);
-        one.note([(&CheckItem::new("api", "a/b", 1), Answer::Denied(Some(Reason::Quota)))], at + 1);
-        other.note([(&CheckItem::new("api", "a/b", 1), Answer::Denied(Some(Reason::Quota)))], at + 500);
-        other.note([(&CheckItem::new("login", "x", 1), Answer::Allowed)], at + 1_000);
+        one.note([(&CheckItem::new("api", "a/b", 1), CheckOutcome::Allowed)], at);
+        one.note([(&CheckItem::new("api", "a/b", 1), CheckOutcome::Denied(Some(Reason::Quota)))], at + 1);
+        other.note([(&CheckItem::new("api", "a/b", 1), CheckOutcome::Denied(Some(Reason::Quota)))], at + 500);
+        other.note([(&CheckItem::new("login", "x", 1), CheckOutcome::Allowed)], at + 1_000);
         let mut now = one.now(at + 1_000);
         now.add(other.now(at + 1_000));
         let refused: Vec<_> = now.refused.iter().map(|rate| (rate.policy.as_str(), rate.key.as_str())).collect();
@@ -186,7 +186,12 @@ mod tests {
     #[test]
     fn a_request_counts_once_and_is_denied_by_any_of_its_limits() {
         let (traffic, items) = (Traffic::default(), ["a", "b", "c", "d"].map(|policy| CheckItem::new(policy, "k", 1)));
-        let answers = [Answer::Allowed, Answer::Denied(Some(Reason::Slots)), Answer::Denied(None), Answer::Allowed];
+        let answers = [
+            CheckOutcome::Allowed,
+            CheckOutcome::Denied(Some(Reason::Slots)),
+            CheckOutcome::Denied(None),
+            CheckOutcome::Allowed,
+        ];
         traffic.note(items.iter().zip(answers), 1_000_000);
         let now = traffic.now(1_000_000);
         assert_eq!(now.seconds.into_iter().sum::<Tally>(), Tally { allowed: 0, refused: 1 });
@@ -200,7 +205,7 @@ mod tests {
     fn the_policies_that_were_checked_last_are_known() {
         let traffic = Traffic::default();
         (0..=POLICIES_MAX as u64)
-            .for_each(|n| traffic.note([(&CheckItem::new(n.to_string(), "k", 1), Answer::Allowed)], n));
+            .for_each(|n| traffic.note([(&CheckItem::new(n.to_string(), "k", 1), CheckOutcome::Allowed)], n));
         let known = traffic.policies(300);
         assert_eq!((known.len(), known.contains_key("0"), known.contains_key("1")), (POLICIES_MAX, false, true));
     }

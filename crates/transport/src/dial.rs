@@ -13,6 +13,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
+use crate::context::LinkContext;
 use crate::frame::{Frame, body_bytes_max};
 use crate::handshake::{self, HandshakeError, Proofs};
 use crate::limits::CALL_TIMEOUT_MAX;
@@ -21,7 +22,6 @@ use crate::notices::{Subject, clean};
 use crate::outbox::Calls;
 use crate::security::{Security, certificate_name};
 use crate::stream::{FrameReader, FrameWriter, ReadHalf, WriteHalf};
-use crate::tcp::Shared;
 
 /// The connections that this node dials to one peer.
 pub(crate) struct PeerLinks {
@@ -171,7 +171,7 @@ impl LaneLink {
 }
 
 /// Keeps one lane to a peer up as long as it is polled.
-pub(crate) async fn keep(shared: Arc<Shared>, peer: Arc<PeerLinks>, lane: Lane) {
+pub(crate) async fn keep(shared: Arc<LinkContext>, peer: Arc<PeerLinks>, lane: Lane) {
     let link = peer.link(lane);
     let timing = shared.timing;
     let mut backoff = timing.backoff_min;
@@ -198,7 +198,7 @@ pub(crate) async fn keep(shared: Arc<Shared>, peer: Arc<PeerLinks>, lane: Lane) 
     }
 }
 
-fn failed(shared: &Shared, peer: &PeerLinks, link: &LaneLink, error: &HandshakeError) {
+fn failed(shared: &LinkContext, peer: &PeerLinks, link: &LaneLink, error: &HandshakeError) {
     let (node, address) = (peer.node, peer.address());
     link.down(&format!("no connection to node {node}: {}", clean(&error.to_string())), true);
     match error {
@@ -217,7 +217,7 @@ fn failed(shared: &Shared, peer: &PeerLinks, link: &LaneLink, error: &HandshakeE
 }
 
 async fn connect(
-    shared: &Shared,
+    shared: &LinkContext,
     peer: &PeerLinks,
     lane: Lane,
 ) -> Result<(Hello, FrameReader, WriteHalf), HandshakeError> {
@@ -250,7 +250,7 @@ async fn connect(
 
 /// Carries calls until the connection ends. Returns why it ended.
 async fn run(
-    shared: &Shared,
+    shared: &LinkContext,
     link: &LaneLink,
     own: &Hello,
     peer: Hello,

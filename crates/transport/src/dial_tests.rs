@@ -7,13 +7,14 @@ use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 
 use super::*;
+use crate::context::Timing;
 use crate::limits::UNAUTHENTICATED_MAX;
 use crate::links::{Doorkeeper, Handler, Inbound, Links, NodeLinks as _, PROTOCOL_VERSION};
 use crate::outbox::Answers;
-use crate::tcp::{TcpConfig, TcpLinks, Timing};
+use crate::tcp::{TcpConfig, TcpLinks};
 
 const SECRET: &[u8] = b"a secret of the cluster";
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_MAX: Duration = Duration::from_secs(30);
 
 struct Door(u16);
 
@@ -85,10 +86,10 @@ async fn lanes(peer: &mut mpsc::Receiver<(Lane, TcpStream)>) -> (TcpStream, [(La
 fn echo(stream: TcpStream, lane: Lane) {
     let (read, write) = stream.into_split();
     let outbox = Arc::new(Answers::default());
-    let writer = FrameWriter { half: Box::new(write), outbox: outbox.clone(), ping_every: None, dead_after: PATIENCE };
+    let writer = FrameWriter { half: Box::new(write), outbox: outbox.clone(), ping_every: None, dead_after: WAIT_MAX };
     tokio::spawn(writer.run());
     tokio::spawn(async move {
-        let mut reader = FrameReader::new(Box::new(read), lane, PATIENCE);
+        let mut reader = FrameReader::new(Box::new(read), lane, WAIT_MAX);
         while let Ok(frame) = reader.next().await {
             match frame {
                 Frame::Request { id, body, .. } => outbox.push(Frame::Answer { id, body }, None),
@@ -100,7 +101,7 @@ fn echo(stream: TcpStream, lane: Lane) {
 }
 
 fn request(lane: Lane, body: Vec<u8>) -> Request {
-    Request { lane, method: 1, shard: ShardId(0), body: body.into(), timeout: PATIENCE }
+    Request { lane, method: 1, shard: ShardId(0), body: body.into(), timeout: WAIT_MAX }
 }
 
 async fn eventually(what: &str, condition: impl Fn() -> bool) {
@@ -109,7 +110,7 @@ async fn eventually(what: &str, condition: impl Fn() -> bool) {
             sleep(Duration::from_millis(1)).await;
         }
     };
-    timeout(PATIENCE, wait).await.unwrap_or_else(|_| panic!("never: {what}"));
+    timeout(WAIT_MAX, wait).await.unwrap_or_else(|_| panic!("never: {what}"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -232,7 +233,7 @@ async fn strangers_who_say_nothing_are_bounded_and_cut_off() {
     }
     for mut stream in silent {
         // It is over, whether it was reset or closed.
-        let _ = timeout(PATIENCE, stream.read_to_end(&mut Vec::new())).await.expect("cut off");
+        let _ = timeout(WAIT_MAX, stream.read_to_end(&mut Vec::new())).await.expect("cut off");
     }
     let two = node(2, &[(1, address)], Timing::default()).await;
     eventually("connected", || two.connected(NodeId(1))).await;

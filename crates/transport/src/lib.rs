@@ -11,6 +11,7 @@
 pub mod frame;
 pub mod limits;
 
+mod context;
 mod dial;
 mod error;
 mod handshake;
@@ -22,6 +23,7 @@ mod security;
 mod stream;
 mod tcp;
 
+pub use context::Timing;
 pub use error::TransportError;
 #[cfg(any(test, fuzzing))]
 pub use handshake::fuzzing;
@@ -30,7 +32,7 @@ pub use links::{
     OnPart, PROTOCOL_VERSION, Peer, Refusal, RefusalCode, Request, Start,
 };
 pub use security::{Security, Tls};
-pub use tcp::{TcpConfig, TcpLinks, Timing};
+pub use tcp::{TcpConfig, TcpLinks};
 
 #[cfg(test)]
 mod golden;

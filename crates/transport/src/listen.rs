@@ -3,18 +3,17 @@
 //! Everything that a peer can make this node keep in memory is limited: strangers, connections, requests and their
 //! bytes, and answers that the peer doesn't read.
 
-use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use onceward_core::cluster::{NodeId, ShardId};
+use onceward_core::cluster::ShardId;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
-use tokio_util::sync::CancellationToken;
 
+use crate::context::LinkContext;
 use crate::frame::{Frame, body_bytes_max};
 use crate::handshake::{self, HandshakeError, Proofs};
 use crate::limits::{CALL_TIMEOUT_MAX, INBOUND_BYTES_MAX, INBOUND_REQUESTS_MAX, UNAUTHENTICATED_MAX};
@@ -23,39 +22,12 @@ use crate::notices::{Subject, clean};
 use crate::outbox::{Answers, Held};
 use crate::security::Security;
 use crate::stream::{FrameReader, FrameWriter, ReadHalf, WriteHalf};
-use crate::tcp::Shared;
 
 /// The pause after the system could not accept a connection, for example without free file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// The connections that are being served: the newest one for each peer and lane.
-#[derive(Default)]
-pub(crate) struct ServedConnections {
-    connections: Mutex<HashMap<(NodeId, Lane), CancellationToken>>,
-}
-
-impl ServedConnections {
-    /// Adds a connection and ends the one before it. The peer has given that one up, even if this side doesn't know it
-    /// yet.
-    fn enter(&self, node: NodeId, lane: Lane, token: CancellationToken) {
-        let mut connections = self.connections.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(before) = connections.insert((node, lane), token) {
-            before.cancel();
-        }
-    }
-
-    pub fn close(&self, node: NodeId) {
-        let mut connections = self.connections.lock().unwrap_or_else(PoisonError::into_inner);
-        for lane in Lane::ALL {
-            if let Some(token) = connections.remove(&(node, lane)) {
-                token.cancel();
-            }
-        }
-    }
-}
-
 /// Accepts connections as long as it is polled.
-pub(crate) async fn listen(shared: Arc<Shared>, listener: TcpListener) {
+pub(crate) async fn listen(shared: Arc<LinkContext>, listener: TcpListener) {
     let strangers = Arc::new(Semaphore::new(UNAUTHENTICATED_MAX));
     loop {
         let (stream, address) = match listener.accept().await {
@@ -76,7 +48,7 @@ pub(crate) async fn listen(shared: Arc<Shared>, listener: TcpListener) {
     }
 }
 
-async fn welcome(shared: Arc<Shared>, stream: TcpStream, address: SocketAddr, place: OwnedSemaphorePermit) {
+async fn welcome(shared: Arc<LinkContext>, stream: TcpStream, address: SocketAddr, place: OwnedSemaphorePermit) {
     let own = shared.doorkeeper.hello();
     let entered = tokio::select! {
         entered = timeout(shared.timing.handshake, enter(&shared, stream)) => entered,
@@ -96,7 +68,10 @@ async fn welcome(shared: Arc<Shared>, stream: TcpStream, address: SocketAddr, pl
     }
 }
 
-async fn enter(shared: &Shared, mut stream: TcpStream) -> Result<(Hello, Lane, ReadHalf, WriteHalf), HandshakeError> {
+async fn enter(
+    shared: &LinkContext,
+    mut stream: TcpStream,
+) -> Result<(Hello, Lane, ReadHalf, WriteHalf), HandshakeError> {
     stream.set_nodelay(true)?;
     handshake::preamble_listening(&mut stream, &shared.security).await?;
     let doorkeeper = &*shared.doorkeeper;
@@ -119,7 +94,14 @@ async fn enter(shared: &Shared, mut stream: TcpStream) -> Result<(Hello, Lane, R
 }
 
 /// Serves a peer until the connection ends. Returns why it ended.
-async fn serve(shared: &Shared, own: &Hello, peer: Peer, lane: Lane, reader: FrameReader, half: WriteHalf) -> String {
+async fn serve(
+    shared: &LinkContext,
+    own: &Hello,
+    peer: Peer,
+    lane: Lane,
+    reader: FrameReader,
+    half: WriteHalf,
+) -> String {
     let token = shared.stopped.child_token();
     shared.served.enter(peer.hello.node, lane, token.clone());
     if !shared.still_holds(own, &peer.hello) {

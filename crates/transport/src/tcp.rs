@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::future::ready;
 use std::net::SocketAddr;
 use std::sync::{Arc, PoisonError, RwLock};
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
@@ -14,11 +13,11 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use crate::context::{LinkContext, ServedConnections, Timing};
 use crate::dial::{self, PeerLinks};
 use crate::error::TransportError;
-use crate::limits;
 use crate::links::{CallError, Doorkeeper, Handler, Hello, Lane, Links, Network, NodeLinks, OnPart, Request};
-use crate::listen::{self, ServedConnections};
+use crate::listen;
 use crate::notices::Notices;
 use crate::security::Security;
 
@@ -33,48 +32,12 @@ pub struct TcpConfig {
     pub timing: Timing,
 }
 
-/// The times of the links. The defaults are in [`limits`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Timing {
-    pub handshake: Duration,
-    pub ping_every: Duration,
-    pub dead_after: Duration,
-    pub backoff_min: Duration,
-    pub backoff_max: Duration,
-    pub snapshot_idle: Duration,
-}
-
-impl Default for Timing {
-    fn default() -> Timing {
-        Timing {
-            handshake: limits::HANDSHAKE_TIMEOUT,
-            ping_every: limits::PING_EVERY,
-            dead_after: limits::DEAD_AFTER,
-            backoff_min: limits::BACKOFF_MIN,
-            backoff_max: limits::BACKOFF_MAX,
-            snapshot_idle: limits::SNAPSHOT_IDLE,
-        }
-    }
-}
-
 /// The links of one node. Dropping this stops them at once, without the orderly end of [`NodeLinks::stop`].
 pub struct TcpLinks {
-    shared: Arc<Shared>,
+    shared: Arc<LinkContext>,
     local: SocketAddr,
     own: NodeId,
     peers: RwLock<BTreeMap<NodeId, Arc<PeerLinks>>>,
-}
-
-/// What all tasks of the links need.
-pub(crate) struct Shared {
-    pub security: Security,
-    pub timing: Timing,
-    pub doorkeeper: Arc<dyn Doorkeeper>,
-    pub handler: Arc<dyn Handler>,
-    pub notices: Notices,
-    pub served: ServedConnections,
-    pub stopped: CancellationToken,
-    pub tasks: TaskTracker,
 }
 
 impl TcpLinks {
@@ -89,7 +52,7 @@ impl TcpLinks {
         let listener = TcpListener::bind(config.listen).await.map_err(cannot_listen)?;
         let local = listener.local_addr().map_err(cannot_listen)?;
         let own = doorkeeper.hello().node;
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(LinkContext {
             security: config.security,
             timing: config.timing,
             doorkeeper,
@@ -126,20 +89,6 @@ impl TcpLinks {
 
     fn peer(&self, node: NodeId) -> Option<Arc<PeerLinks>> {
         self.peers.read().unwrap_or_else(PoisonError::into_inner).get(&node).cloned()
-    }
-}
-
-impl Shared {
-    /// Whether the handshake of a connection that has just come up is still true. While it was under way, this node may
-    /// have changed its identity or its decision about the peer, and [`NodeLinks::drop_connections_of`] could not close
-    /// the connection yet.
-    pub fn still_holds(&self, own: &Hello, peer: &Hello) -> bool {
-        self.doorkeeper.hello() == *own && self.doorkeeper.admit(peer).is_ok()
-    }
-
-    /// Runs a task until the links are stopped.
-    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.tasks.spawn(self.stopped.clone().run_until_cancelled_owned(task));
     }
 }
 

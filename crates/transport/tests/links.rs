@@ -20,7 +20,7 @@ use onceward_transport::{
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use tokio::sync::Notify;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// Admits peers with the same cluster id, if `also` allows it, too.
 struct Door {
@@ -168,7 +168,7 @@ async fn connected_pair() -> Pair {
 
 impl Pair {
     async fn call(&self, lane: Lane, method: u8, body: &'static [u8]) -> Result<Bytes, CallError> {
-        self.one.call(NodeId(2), request(lane, method, body, PATIENCE)).await
+        self.one.call(NodeId(2), request(lane, method, body, WAIT_MAX)).await
     }
 
     async fn stop(self) {
@@ -187,7 +187,7 @@ async fn eventually(what: &str, condition: impl Fn() -> bool) {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, wait).await.unwrap_or_else(|_| panic!("never: {what}"));
+    tokio::time::timeout(WAIT_MAX, wait).await.unwrap_or_else(|_| panic!("never: {what}"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -201,7 +201,7 @@ async fn a_call_is_answered_on_every_lane_and_the_handler_knows_who_called() {
     }
     assert_eq!(pair.one.peer_hello(NodeId(2)), Some(pair.door_two.hello));
     assert!(matches!(
-        pair.one.call(NodeId(5), request(Lane::Data, ECHO, b"", PATIENCE)).await,
+        pair.one.call(NodeId(5), request(Lane::Data, ECHO, b"", WAIT_MAX)).await,
         Err(CallError::NotSent(_))
     ));
     pair.stop().await;
@@ -212,7 +212,7 @@ async fn bodies_up_to_the_bound_of_their_lane_pass_and_longer_ones_never_leave()
     use onceward_transport::frame::body_bytes_max;
     let pair = connected_pair().await;
     for lane in Lane::ALL {
-        let mut call = request(lane, ECHO, b"", PATIENCE);
+        let mut call = request(lane, ECHO, b"", WAIT_MAX);
         call.body = vec![3; body_bytes_max(lane)].into();
         assert_eq!(pair.one.call(NodeId(2), call.clone()).await, Ok(call.body));
         call.body = vec![3; body_bytes_max(lane) + 1].into();
@@ -237,7 +237,7 @@ async fn a_refusal_is_definite_and_a_dead_handler_is_unknown() {
 async fn more_requests_than_are_handled_at_once_are_refused_as_overload() {
     let pair = connected_pair().await;
     let held: Vec<_> = (0..INBOUND_REQUESTS_MAX)
-        .map(|_| tokio::spawn(pair.one.call(NodeId(2), request(Lane::Data, HOLD, b"", PATIENCE))))
+        .map(|_| tokio::spawn(pair.one.call(NodeId(2), request(Lane::Data, HOLD, b"", WAIT_MAX))))
         .collect();
     eventually("all held", || pair.methods.held.load(Ordering::SeqCst) == INBOUND_REQUESTS_MAX).await;
     let refused = pair.call(Lane::Data, ECHO, b"").await;
@@ -260,7 +260,7 @@ async fn a_part_comes_before_the_rest_and_what_waits_without_a_place_refuses_nob
         .map(|_| {
             let parts = parts.clone();
             let on_part: OnPart = Arc::new(move |part| parts.lock().unwrap().push(part));
-            tokio::spawn(pair.one.call_in_parts(NodeId(2), request(Lane::Data, PARTS, b"ab", PATIENCE), on_part))
+            tokio::spawn(pair.one.call_in_parts(NodeId(2), request(Lane::Data, PARTS, b"ab", WAIT_MAX), on_part))
         })
         .collect();
     eventually("first parts", || parts.lock().unwrap().len() == CALLS).await;
@@ -373,7 +373,7 @@ async fn certificates_of_one_authority_connect() {
     let (first, second) = (authority.node(1, &authority), authority.node(2, &authority));
     let pair = pair_of(Door::new(1, 9, 1), Door::new(2, 9, 2), first, second).await;
     eventually("connected", || pair.one.connected(NodeId(2))).await;
-    let mut call = request(Lane::Data, ECHO, b"", PATIENCE);
+    let mut call = request(Lane::Data, ECHO, b"", WAIT_MAX);
     call.body = vec![3; 4 << 20].into();
     assert_eq!(pair.one.call(NodeId(2), call.clone()).await, Ok(call.body));
     pair.stop().await;
@@ -415,10 +415,10 @@ async fn a_node_that_changes_during_a_handshake_is_known_by_what_it_became() {
         } else {
             start(&Door::new(1, 9, 7), &Arc::default(), secret(SECRET), any_port(), &peers).await
         };
-        let deadline = tokio::time::Instant::now() + PATIENCE;
+        let deadline = tokio::time::Instant::now() + WAIT_MAX;
         loop {
             assert!(tokio::time::Instant::now() < deadline, "it is taken for what it was, for ever");
-            let called = one.call(NodeId(2), request(Lane::Data, ECHO, b"", PATIENCE)).await;
+            let called = one.call(NodeId(2), request(Lane::Data, ECHO, b"", WAIT_MAX)).await;
             let known = if dialler_changes {
                 called.ok().and(methods.seen.lock().unwrap().as_ref().map(|request| request.from.hello))
             } else {

@@ -17,7 +17,7 @@ use standardwebhooks::Webhook;
 use crate::{cluster::Cluster, heading};
 
 /// How long an outage or a delivery may take.
-const PATIENCE: Duration = Duration::from_secs(20);
+const WAIT_MAX: Duration = Duration::from_secs(20);
 
 /// The API and its gates.
 struct Shop {
@@ -172,7 +172,7 @@ async fn event(shop: &Shop, secret: &str, paid: &str) -> Result<()> {
     heading("Webhooks: the API announced each payment in its answer");
     let webhook = Webhook::new(secret)?;
     let began = Instant::now();
-    while began.elapsed() < PATIENCE {
+    while began.elapsed() < WAIT_MAX {
         let seen = shop.seen().await?;
         let hooks = seen["hooks"].as_array().context("no list")?;
         if let Some(hook) = hooks.iter().find(|hook| hook["body"] == paid) {
@@ -200,7 +200,7 @@ async fn lose_a_node(cluster: &mut Cluster, shop: &Shop, paid: &str) -> Result<(
     let (began, mut turn) = (Instant::now(), 1);
     for (key, body, expected) in [("order-1", "{\"order\": 1}", Some(paid)), ("order-4", "{\"order\": 4}", None)] {
         let answer = loop {
-            ensure!(began.elapsed() < PATIENCE, "no gate answers");
+            ensure!(began.elapsed() < WAIT_MAX, "no gate answers");
             turn += 1;
             match shop.post(turn, "/payments", Some(key), body).await {
                 Ok(answer) if answer.status != 503 && answer.retry_after.is_none() => break answer,

@@ -98,7 +98,7 @@ impl Receivers {
     ) -> BTreeSet<String> {
         /// How often the last messages are asked for. Everything has healed by then.
         const LAST_TRIES: usize = 100;
-        const PATIENCE: Duration = Duration::from_secs(3);
+        const WAIT_MAX: Duration = Duration::from_secs(3);
         let mut draw = Draw::new(seed, "consumer");
         let mut secrets = Secrets { nodes: nodes.clone(), known: BTreeMap::new() };
         let (mut last_tries, mut unexpected) = (0, BTreeSet::new());
@@ -110,7 +110,7 @@ impl Receivers {
                 let node = draw.pick(&nodes).clone();
                 let path = format!("/api/v1/app/{app}/poller/{endpoint}/consumer/one");
                 let dies = !over && draw.chance(30);
-                let answer = tokio::time::timeout(PATIENCE, node.try_get(&format!("{path}?limit=20"))).await;
+                let answer = tokio::time::timeout(WAIT_MAX, node.try_get(&format!("{path}?limit=20"))).await;
                 let answer = answer.ok().and_then(Result::ok);
                 unexpected.extend(not_allowed(&path, answer.as_ref()));
                 let Some((read, reached, done)) = answer.and_then(page) else {
@@ -129,7 +129,7 @@ impl Receivers {
                     // Without an answer, the same messages come again.
                     let commit_path = format!("{path}/commit");
                     let sent = node.send("POST", &commit_path, &headers, commit);
-                    let answer = tokio::time::timeout(PATIENCE, sent).await.ok().and_then(Result::ok);
+                    let answer = tokio::time::timeout(WAIT_MAX, sent).await.ok().and_then(Result::ok);
                     unexpected.extend(not_allowed(&commit_path, answer.as_ref()));
                 }
             }

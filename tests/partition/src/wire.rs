@@ -30,7 +30,7 @@ use crate::{
 };
 
 /// Longer than the product's own deadline of 2 s. A node that is silent for this long is frozen or cut off.
-const PATIENCE: Duration = Duration::from_secs(3);
+const WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// The deadline of a hurried call. It is enough for a write on a good day, and too short on a bad one.
 const HURRY_MS: &str = "20";
@@ -86,7 +86,7 @@ impl HttpAccess {
 
     /// Batches are sent from the address `host`.
     pub fn patient(api: Api, gate: Api, host: IpAddr) -> HttpAccess {
-        let batches = reqwest::Client::builder().no_proxy().local_address(host).timeout(PATIENCE).build();
+        let batches = reqwest::Client::builder().no_proxy().local_address(host).timeout(WAIT_MAX).build();
         let batches = batches.expect("a client without TLS needs nothing from the system");
         let token = (!host.is_loopback()).then_some(TOKEN);
         HttpAccess { api, gate, batches, token, hurry_every: u64::MAX, calls: AtomicU64::new(0) }
@@ -120,7 +120,7 @@ impl HttpAccess {
 impl NodeAccess for HttpAccess {
     fn perform<'c>(&'c self, targets: &'c Targets, call: &'c Call) -> BoxFuture<'c, Outcome> {
         Box::pin(async move {
-            match tokio::time::timeout(PATIENCE, self.send(targets, call)).await {
+            match tokio::time::timeout(WAIT_MAX, self.send(targets, call)).await {
                 Ok(Ok(answer)) => {
                     let decided = matches!(call, Call::Receive { .. }).then(|| events::decided(&answer)).flatten();
                     decided.unwrap_or_else(|| outcome(call, answer.status, &answer.body))

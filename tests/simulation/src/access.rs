@@ -18,7 +18,7 @@ use tokio::time::{sleep, timeout};
 use crate::{cluster::Controls, machine::Answered};
 
 /// How long a client waits for an answer. This is more than the product's own deadline of 2 s.
-const PATIENCE: Duration = Duration::from_secs(3);
+const WAIT_MAX: Duration = Duration::from_secs(3);
 
 pub fn access(controls: &Controls) -> Vec<Arc<dyn NodeAccess>> {
     let access =
@@ -36,7 +36,7 @@ impl SimulatedAccess {
     async fn ask(&self, method: &'static str, path: String, body: String) -> Result<Answered, Outcome> {
         self.travel().await;
         let Some(answer) = self.controls.ask(self.node, method, path, body).await else { return Err(Outcome::Refused) };
-        let Ok(Ok(answer)) = timeout(PATIENCE, answer).await else { return Err(Outcome::Unknown) };
+        let Ok(Ok(answer)) = timeout(WAIT_MAX, answer).await else { return Err(Outcome::Unknown) };
         self.travel().await;
         Ok(answer)
     }

@@ -17,7 +17,7 @@ use tokio::{runtime::Builder, sync::oneshot, time::sleep};
 
 use crate::{
     calendar::Calendar,
-    machine::{Answered, Machine, Surroundings},
+    machine::{Answered, ClusterContext, Machine},
     net::Net,
     receivers::Receivers,
     world::World,
@@ -144,7 +144,7 @@ where
     let recorder = recorder(world.clone());
     let failures = Arc::new(Mutex::new(Vec::new()));
     let receivers = Receivers::new(world.clone(), recorder.clone());
-    let surroundings = Surroundings {
+    let context = ClusterContext {
         seed: options.seed,
         net: Net::new(world.clone()),
         receivers: receivers.clone(),
@@ -157,8 +157,8 @@ where
         },
     };
     let controls = Controls {
-        net: surroundings.net.clone(),
-        nodes: surroundings.nodes.clone(),
+        net: context.net.clone(),
+        nodes: context.nodes.clone(),
         world: world.clone(),
         recorder,
         receivers,
@@ -166,8 +166,8 @@ where
         orders: Arc::default(),
         leaders: Arc::default(),
     };
-    let machines = surroundings.nodes.iter();
-    let machines = machines.map(|id| Machine::new(*id, options.calendar.wall_start_ms(*id), surroundings.clone()));
+    let machines = context.nodes.iter();
+    let machines = machines.map(|id| Machine::new(*id, options.calendar.wall_start_ms(*id), context.clone()));
     let mut cluster = Cluster { machines: machines.collect(), controls: controls.clone() };
     cluster.machines.iter_mut().for_each(|machine| controls.start(machine));
     cluster.machines.iter().for_each(|machine| controls.record_wall_clock(machine));

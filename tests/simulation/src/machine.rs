@@ -49,7 +49,7 @@ pub type Answered = (u16, String);
 
 /// What all machines of a cluster share.
 #[derive(Clone)]
-pub struct Surroundings {
+pub struct ClusterContext {
     pub seed: u64,
     pub world: Arc<World>,
     pub net: Net,
@@ -62,7 +62,7 @@ pub struct Surroundings {
 
 pub struct Machine {
     pub id: NodeId,
-    surroundings: Surroundings,
+    context: ClusterContext,
     disk: MemoryStore,
     sync: Arc<SyncTime>,
     clock: Arc<MachineClock>,
@@ -96,17 +96,17 @@ struct SyncTime {
 }
 
 impl Machine {
-    pub fn new(id: NodeId, wall_start_ms: i64, surroundings: Surroundings) -> Machine {
+    pub fn new(id: NodeId, wall_start_ms: i64, context: ClusterContext) -> Machine {
         let (disk, clock) = (MemoryStore::new(), Arc::new(MachineClock::new(wall_start_ms)));
-        clock.boot(&surroundings.world);
-        let entropy = MachineEntropy::new(surroundings.seed, id.0);
-        if id == surroundings.nodes[0] {
-            found(id, &disk, surroundings.data_shards, entropy.as_ref()).expect("an empty disk can be founded on");
+        clock.boot(&context.world);
+        let entropy = MachineEntropy::new(context.seed, id.0);
+        if id == context.nodes[0] {
+            found(id, &disk, context.data_shards, entropy.as_ref()).expect("an empty disk can be founded on");
             disk.sync().expect("a simulated disk syncs");
         }
         Machine {
             id,
-            surroundings,
+            context,
             disk,
             sync: Arc::default(),
             clock,
@@ -163,7 +163,7 @@ impl Machine {
     /// Stops the process like SIGSTOP: nothing runs, and nobody is told.
     pub fn freeze(&mut self) {
         self.frozen_ms.get_or_insert(0);
-        self.surroundings.net.silence(self.id);
+        self.context.net.silence(self.id);
     }
 
     /// Continues the process like SIGCONT: everything that became due meanwhile is due at once.
@@ -172,7 +172,7 @@ impl Machine {
         if let Some(process) = &self.process {
             process.runtime.block_on(advance(Duration::from_millis(frozen)));
         }
-        self.surroundings.net.unsilence(self.id);
+        self.context.net.unsilence(self.id);
     }
 
     /// Ends the process. A random part of the unsynced writes is lost, because the storage engine keeps its log in the
@@ -182,7 +182,7 @@ impl Machine {
         let Some(process) = self.process.take() else { return };
         process.ended.store(true, Ordering::Relaxed);
         self.frozen_ms = None;
-        let Surroundings { net, world, .. } = &self.surroundings;
+        let ClusterContext { net, world, .. } = &self.context;
         net.close_port(self.id, !power_loss);
         net.unsilence(self.id);
         self.disk = self.disk.crash_seeded(world.between(0, u64::MAX - 1));
@@ -208,7 +208,7 @@ impl Machine {
         let runtime = runtime.expect("a runtime without threads and sockets can be made");
         let (live, ended) = (Arc::<OnceLock<Live>>::default(), Arc::<AtomicBool>::default());
         let on_fatal: Arc<dyn Fn(String) + Send + Sync> = {
-            let (id, ended, on_failure) = (self.id, ended.clone(), self.surroundings.on_failure.clone());
+            let (id, ended, on_failure) = (self.id, ended.clone(), self.context.on_failure.clone());
             Arc::new(move |what| {
                 if !ended.load(Ordering::Relaxed) {
                     on_failure(format!("node {id} failed: {what}"));
@@ -225,11 +225,11 @@ impl Machine {
             };
             let on_error = Arc::new(move |error| on_fatal(format!("log writer: {error}")));
             let (writer, rounds) = LogWriter::stepwise(store.clone(), on_error, on_queued);
-            runtime.spawn(write_log(rounds, queued, self.sync.clone(), self.surroundings.world.clone()));
+            runtime.spawn(write_log(rounds, queued, self.sync.clone(), self.context.world.clone()));
             writer
         };
         let config = self.node_config(store, log_writer, on_fatal.clone());
-        runtime.spawn(serve(config, self.surroundings.clone(), live.clone(), self.clock.clone(), on_fatal));
+        runtime.spawn(serve(config, self.context.clone(), live.clone(), self.clock.clone(), on_fatal));
         self.process = Some(Process { runtime, live, ended });
     }
 
@@ -239,7 +239,7 @@ impl Machine {
         log_writer: LogWriter,
         on_fatal: Arc<dyn Fn(String) + Send + Sync>,
     ) -> NodeConfig {
-        let Surroundings { net, nodes, .. } = &self.surroundings;
+        let ClusterContext { net, nodes, .. } = &self.context;
         let peer = |node: &NodeId| {
             let address = format!("node-{node}:1");
             (*node, PeerConfig { peer_address: address.clone(), http_address: address })
@@ -308,7 +308,7 @@ async fn write_log(mut rounds: Rounds, queued: Arc<Notify>, sync: Arc<SyncTime>,
 /// Does what the main function of the server does, with the simulated surroundings.
 async fn serve(
     config: NodeConfig,
-    surroundings: Surroundings,
+    context: ClusterContext,
     live: Arc<OnceLock<Live>>,
     clock: Arc<MachineClock>,
     on_fatal: Arc<dyn Fn(String) + Send + Sync>,
@@ -318,7 +318,7 @@ async fn serve(
         Ok(node) => node,
         Err(error) => return on_fatal(format!("it does not start: {error}")),
     };
-    let doors = Doors::new(&settings(id, &surroundings), Arc::new(node.clone()), Arc::new(AnyUrl));
+    let doors = Doors::new(&settings(id, &context), Arc::new(node.clone()), Arc::new(AnyUrl));
     let doors = doors.expect("the settings name no file");
     // Only this task sets these two, and each only once.
     drop(live.set(Live { node: node.clone(), edge: doors.edge(), ports: OnceLock::new() }));
@@ -332,15 +332,15 @@ async fn serve(
         timeout: ATTEMPT_TIMEOUT,
         ..DispatchConfig::default()
     };
-    match Dispatch::over(dispatch, feeds, Arc::new(surroundings.receivers), clock, entropy).await {
+    match Dispatch::over(dispatch, feeds, Arc::new(context.receivers), clock, entropy).await {
         // The dispatcher works until the process ends.
         Ok(_dispatch) => std::future::pending().await,
         Err(error) => on_fatal(error.to_string()),
     }
 }
 
-fn settings(id: NodeId, surroundings: &Surroundings) -> Settings {
-    let nodes: Vec<String> = surroundings
+fn settings(id: NodeId, context: &ClusterContext) -> Settings {
+    let nodes: Vec<String> = context
         .nodes
         .iter()
         .map(|node| format!(r#"{{ id = {node}, peer_address = "node-{node}:1", http_address = "node-{node}:1" }}"#))
@@ -350,7 +350,7 @@ fn settings(id: NodeId, surroundings: &Surroundings) -> Settings {
         set("node.id", id.to_string()),
         set("node.data_dir", "unused".to_owned()),
         set("peers.secret", "a secret of the simulation".to_owned()),
-        set("cluster.data_shards", surroundings.data_shards.to_string()),
+        set("cluster.data_shards", context.data_shards.to_string()),
         set("cluster.nodes", format!("[{}]", nodes.join(", "))),
     ];
     let sources = settings::Sources { overrides, ..settings::Sources::default() };

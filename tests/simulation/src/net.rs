@@ -479,10 +479,10 @@ impl MachineLinks {
         let (net, way) = (self.net.clone(), (self.me, to));
         Box::pin(async move {
             let (on, call, answer) = net.begin(way, on_part)?;
-            let patience: Duration = request.timeout.min(CALL_TIMEOUT_MAX);
+            let wait_max: Duration = request.timeout.min(CALL_TIMEOUT_MAX);
             let waiting = Waiting { net: net.clone(), way, call };
             net.send(Packet::Call { connection: way, on, call, request });
-            let answered = timeout(patience, answer).await;
+            let answered = timeout(wait_max, answer).await;
             drop(waiting);
             match answered {
                 Ok(Ok(answer)) => answer,

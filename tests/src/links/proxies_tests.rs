@@ -11,7 +11,7 @@ use super::{Condition, Flow, Proxies, Route};
 const THERE: Flow = Flow { from: super::Party::Node(1), to: super::Party::Node(2) };
 /// This is long enough for a few bytes over loopback on a loaded machine. It is not waited for when they arrive
 /// earlier.
-const PATIENCE: Duration = Duration::from_secs(20);
+const WAIT_MAX: Duration = Duration::from_secs(20);
 /// How long to wait for data that must not arrive.
 const SILENCE: Duration = Duration::from_millis(300);
 
@@ -27,7 +27,7 @@ async fn pair() -> Pair {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let proxies = Proxies::start(&[Route { flow: THERE, target: listener.local_addr().unwrap() }]);
     let mut dialler = TcpStream::connect(("127.0.0.1", proxies.port(THERE))).await.unwrap();
-    let (mut acceptor, _) = timeout(PATIENCE, listener.accept()).await.unwrap().unwrap();
+    let (mut acceptor, _) = timeout(WAIT_MAX, listener.accept()).await.unwrap().unwrap();
     // Until this arrives, the proxy may still be dialling.
     dialler.write_all(b"!").await.unwrap();
     arrives(&mut acceptor, b"!").await;
@@ -36,7 +36,7 @@ async fn pair() -> Pair {
 
 async fn arrives(at: &mut TcpStream, bytes: &[u8]) {
     let mut received = vec![0; bytes.len()];
-    timeout(PATIENCE, at.read_exact(&mut received)).await.expect("it arrives").unwrap();
+    timeout(WAIT_MAX, at.read_exact(&mut received)).await.expect("it arrives").unwrap();
     assert_eq!(received, bytes);
 }
 
@@ -64,7 +64,7 @@ async fn the_end_of_a_connection_passes_no_held_flow_either() {
     drop(pair.dialler);
     is_silent(&mut pair.acceptor).await;
     pair.proxies.heal();
-    assert_eq!(timeout(PATIENCE, pair.acceptor.read(&mut [0])).await.expect("it is told now").unwrap_or(0), 0);
+    assert_eq!(timeout(WAIT_MAX, pair.acceptor.read(&mut [0])).await.expect("it is told now").unwrap_or(0), 0);
 }
 
 #[tokio::test]
@@ -78,7 +78,7 @@ async fn a_connection_through_a_held_flow_is_made_when_it_is_healed_unless_its_d
     drop(hasty);
     assert!(timeout(SILENCE, pair.listener.accept()).await.is_err());
     pair.proxies.heal();
-    let (mut acceptor, _) = timeout(PATIENCE, pair.listener.accept()).await.unwrap().unwrap();
+    let (mut acceptor, _) = timeout(WAIT_MAX, pair.listener.accept()).await.unwrap().unwrap();
     arrives(&mut acceptor, b"patient").await;
     assert!(timeout(SILENCE, pair.listener.accept()).await.is_err());
 }
@@ -88,7 +88,7 @@ async fn a_reset_is_seen_as_one_by_both_ends() {
     let mut pair = pair().await;
     pair.proxies.reset(THERE.back());
     for end in [&mut pair.dialler, &mut pair.acceptor] {
-        let error = timeout(PATIENCE, end.read(&mut [0])).await.expect("it is told").unwrap_err();
+        let error = timeout(WAIT_MAX, end.read(&mut [0])).await.expect("it is told").unwrap_err();
         assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset);
     }
     assert_eq!(pair.proxies.counters()["connections_reset"], 1);
@@ -98,9 +98,9 @@ async fn a_reset_is_seen_as_one_by_both_ends() {
 async fn while_a_flow_is_reset_no_connection_lasts() {
     let mut pair = pair().await;
     pair.proxies.set(THERE, Condition::reset());
-    assert!(timeout(PATIENCE, pair.dialler.read(&mut [0])).await.unwrap().is_err());
+    assert!(timeout(WAIT_MAX, pair.dialler.read(&mut [0])).await.unwrap().is_err());
     let mut again = TcpStream::connect(("127.0.0.1", pair.proxies.port(THERE))).await.unwrap();
-    assert!(timeout(PATIENCE, again.read(&mut [0])).await.unwrap().is_err());
+    assert!(timeout(WAIT_MAX, again.read(&mut [0])).await.unwrap().is_err());
 }
 
 #[tokio::test]
@@ -109,7 +109,7 @@ async fn a_half_closed_flow_ends_and_the_other_direction_goes_on() {
     pair.dialler.write_all(b"before").await.unwrap();
     arrives(&mut pair.acceptor, b"before").await;
     pair.proxies.half_close(THERE);
-    assert_eq!(timeout(PATIENCE, pair.acceptor.read(&mut [0])).await.unwrap().unwrap(), 0);
+    assert_eq!(timeout(WAIT_MAX, pair.acceptor.read(&mut [0])).await.unwrap().unwrap(), 0);
     pair.acceptor.write_all(b"still").await.unwrap();
     arrives(&mut pair.dialler, b"still").await;
 }
@@ -158,7 +158,7 @@ async fn a_corrupting_flow_changes_as_many_bytes_as_it_counts() {
         dialler
     });
     let mut received = vec![0; SENT];
-    timeout(PATIENCE, acceptor.read_exact(&mut received)).await.expect("all of it arrives").unwrap();
+    timeout(WAIT_MAX, acceptor.read_exact(&mut received)).await.expect("all of it arrives").unwrap();
     sending.await.unwrap();
     let changed = received.iter().filter(|byte| **byte != 0).count() as u64;
     assert!(changed > 0);
@@ -170,9 +170,9 @@ async fn whoever_dials_a_party_that_is_down_is_refused() {
     let mut pair = pair().await;
     let port = pair.proxies.port(THERE);
     pair.proxies.down(THERE.to);
-    let refused = timeout(PATIENCE, async { while TcpStream::connect(("127.0.0.1", port)).await.is_ok() {} });
+    let refused = timeout(WAIT_MAX, async { while TcpStream::connect(("127.0.0.1", port)).await.is_ok() {} });
     refused.await.expect("the listener goes away");
     pair.proxies.up(THERE.to);
-    let taken = timeout(PATIENCE, async { while TcpStream::connect(("127.0.0.1", port)).await.is_err() {} });
+    let taken = timeout(WAIT_MAX, async { while TcpStream::connect(("127.0.0.1", port)).await.is_err() {} });
     taken.await.expect("it listens again");
 }

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use crate::{
-    PATIENCE,
+    WAIT_MAX,
     attempts::{LIMIT, admit, attempt, left, same, strict, window, with_status},
     envoy::{Envoy, has_envoy, listening, put_domain},
     item, until,
@@ -183,7 +183,7 @@ async fn gate(cluster: &Cluster, upstream: &Receiver, policy: &str) -> Result<()
 
 async fn envoy(cluster: &Cluster, upstream: &Receiver, ports: &[u16]) {
     let limits = "domain: d\ndescriptors: [{key: user, rate_limit: {unit: minute, requests_per_unit: 100}}]";
-    until("all nodes have the domain", PATIENCE, async || put_domain(cluster, "d", limits).await.status == 200).await;
+    until("all nodes have the domain", WAIT_MAX, async || put_domain(cluster, "d", limits).await.status == 200).await;
     let by_user = json!({ "actions": [{ "request_headers": { "header_name": "x-user", "descriptor_key": "user" } }] });
     let envoy = Envoy::start(cluster.dir(), upstream, ports, vec![route("/orders", "d", vec![by_user])]).await;
     attempt("Envoy", async |n| {
@@ -273,7 +273,7 @@ async fn a_crash_costs_a_key_at_most_its_advance_and_never_adds_a_token() {
     println!("a first check is answered from memory after {:.1?}", killed.elapsed());
 
     let (saturated, mut admitted) = (format!("saturated-{run}"), 0);
-    until("the idle key is full again", PATIENCE, async || {
+    until("the idle key is full again", WAIT_MAX, async || {
         admitted += u32::from(survivors[0].check(minutely, &saturated).await.status == 200);
         left(&survivors[0], minutely, "idle").await == Ok(100)
     })

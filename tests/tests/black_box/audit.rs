@@ -9,7 +9,7 @@ use onceward_tests::{
 use serde_json::{Value, json};
 use tokio::{io::AsyncWriteExt, net::TcpStream, time::sleep};
 
-use crate::{PATIENCE, command, until};
+use crate::{WAIT_MAX, command, until};
 
 /// These operations are no GET, and yet they are not audited.
 const DATA_TRAFFIC: [&str; 14] = [
@@ -47,7 +47,7 @@ async fn find(api: &Api, wanted: &Value) -> Option<Value> {
 /// Waits for such an event, because a busy node may replicate it after it has answered.
 async fn logged(api: &Api, wanted: Value) -> Value {
     let mut found = None;
-    until(&format!("the audit log has {wanted}"), PATIENCE, async || {
+    until(&format!("the audit log has {wanted}"), WAIT_MAX, async || {
         found = find(api, &wanted).await;
         found.is_some()
     })
@@ -69,7 +69,7 @@ async fn call(api: &Api, token: &str, method: &str, path: &str, body: &str, id: 
         ("idempotency-key", if id.is_empty() { "none" } else { id }),
     ];
     let mut answer = None;
-    until(&format!("{method} {path} is served"), PATIENCE, async || {
+    until(&format!("{method} {path} is served"), WAIT_MAX, async || {
         answer.insert(api.send(method, path, &headers, body.as_bytes().to_vec()).await.unwrap()).status < 500
     })
     .await;
@@ -181,7 +181,7 @@ async fn every_change_and_every_read_of_a_secret_is_recorded_with_its_caller_and
             .collect()
     };
     let mut text = String::new();
-    until("all events are exported", PATIENCE, async || {
+    until("all events are exported", WAIT_MAX, async || {
         let (status, printed) = export(&[]);
         text = printed;
         status == 0 && ids(&text).is_superset(&expected)
@@ -226,7 +226,7 @@ async fn a_killed_node_leaves_a_trace_and_calls_go_on_while_the_system_shard_has
     let head = "PUT /v1/policies/api HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length: 9\r\n\r\n";
     let (doomed, mut streams) = (cluster.api(killed[0]), Vec::new());
     let started = json!({ "path": "/v1/policies/api", "outcome": "started", "node": killed[0], "token": null });
-    until("a call has started", PATIENCE, async || {
+    until("a call has started", WAIT_MAX, async || {
         let mut stream = TcpStream::connect(doomed.url.trim_start_matches("http://")).await.unwrap();
         stream.write_all(head.as_bytes()).await.unwrap();
         streams.push(stream);

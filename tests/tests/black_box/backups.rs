@@ -14,7 +14,7 @@ use onceward_tests::{
 };
 use serde_json::{Value, json};
 
-use crate::{PATIENCE, command, until};
+use crate::{WAIT_MAX, command, until};
 
 const LAST_GOOD: &str = "onceward_backup_last_success_timestamp_seconds";
 /// A real backup of two data shards. It has the policy `api`, a completed key, and an endpoint whose secret is encrypted.
@@ -27,7 +27,7 @@ fn text(path: &Path) -> &str {
 /// Repeats a call until its outcome is known, and returns the answer.
 async fn settled(api: &Api, method: &str, path: &str, body: Value) -> Value {
     let mut last = None;
-    until(path, PATIENCE, async || last.insert(api.try_json(method, path, &body).await.unwrap()).status < 500).await;
+    until(path, WAIT_MAX, async || last.insert(api.try_json(method, path, &body).await.unwrap()).status < 500).await;
     let answer = last.unwrap();
     assert!(answer.status < 300, "{answer:?}");
     answer.json()
@@ -53,7 +53,7 @@ impl Running {
         command.args(cluster.apis().iter().flat_map(|api| ["--url", &api.url]));
         let folders = || fs::read_dir(place).map_or(0, Iterator::count);
         let (before, running) = (folders(), Running(command.spawn().unwrap()));
-        until("the backup has a folder", PATIENCE, async || folders() > before).await;
+        until("the backup has a folder", WAIT_MAX, async || folders() > before).await;
         running
     }
 
@@ -101,7 +101,7 @@ async fn a_backup_has_the_rows_of_the_cluster_and_outlasts_kills() {
     assert!(first["shards"][1]["index"].as_u64().unwrap() >= acknowledged, "{first}");
     let began_s = first["began_ms"].as_f64().unwrap() / 1e3;
     for api in cluster.apis() {
-        until("every node knows the backup", PATIENCE, async || api.metric(LAST_GOOD).await == began_s).await;
+        until("every node knows the backup", WAIT_MAX, async || api.metric(LAST_GOOD).await == began_s).await;
     }
 
     // The test starts three backups and kills the first. Then it kills the node that sends a shard to the other two.
@@ -128,7 +128,7 @@ async fn the_schedule_goes_on_past_a_broken_store_and_a_dead_node_and_keeps_so_m
     let builder = Cluster::builder().data_shards(1).set("backup.every_s", 1).set("backup.keep", 2);
     let mut cluster = builder.env(1, "ONCEWARD_BACKUP__TO", text(&broken.join("backups"))).start().await;
     let api = cluster.api(1);
-    until("node 1 fails", PATIENCE, async || api.metric("onceward_backups_failed_total").await > 0.0).await;
+    until("node 1 fails", WAIT_MAX, async || api.metric("onceward_backups_failed_total").await > 0.0).await;
     assert_eq!(api.metric(LAST_GOOD).await, 0.0);
 
     for node in [2, 3] {
@@ -138,7 +138,7 @@ async fn the_schedule_goes_on_past_a_broken_store_and_a_dead_node_and_keeps_so_m
     }
     let mut seen = Vec::new();
     let mut keeps_two_after = async |count: usize| {
-        until("old backups make way", PATIENCE, async || {
+        until("old backups make way", WAIT_MAX, async || {
             let kept = complete(&place);
             seen.extend(kept.iter().filter(|it| !seen.contains(*it)).cloned().collect::<Vec<_>>());
             seen.len() >= count && kept.len() == 2
@@ -149,9 +149,9 @@ async fn the_schedule_goes_on_past_a_broken_store_and_a_dead_node_and_keeps_so_m
     let taker = if cluster.node(2).log().contains("a scheduled backup is stored") { 2 } else { 3 };
     cluster.kill(taker);
     let heir = cluster.node(5 - taker);
-    heir.wait_log(heir.log().len(), "a scheduled backup is stored", PATIENCE).await;
+    heir.wait_log(heir.log().len(), "a scheduled backup is stored", WAIT_MAX).await;
     keeps_two_after(4).await;
-    until("node 1 knows of it", PATIENCE, async || api.metric(LAST_GOOD).await > 0.0).await;
+    until("node 1 knows of it", WAIT_MAX, async || api.metric(LAST_GOOD).await > 0.0).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -176,7 +176,7 @@ async fn a_backup_is_refused_with_the_cause_and_works_once_that_is_gone() {
     cluster.start(1);
     cluster.wait_ready(1).await;
     let finish = ["upgrade", "finish", "--token", "the-secret-of-ops"];
-    until("the upgrade is finished", PATIENCE, async || command(&cluster, 1, &finish).0 == 0).await;
+    until("the upgrade is finished", WAIT_MAX, async || command(&cluster, 1, &finish).0 == 0).await;
 
     refused(back_up(&cluster, "ops", text(&place)), r#"lacks the right "backups""#);
     refused(back_up(&cluster, "cron", "ftp://127.0.0.1/backups"), "neither a directory nor");

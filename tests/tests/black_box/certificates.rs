@@ -10,7 +10,7 @@ use onceward_tests::{cluster::Cluster, config::SECRET, ports::free_port};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair, date_time_ymd};
 use rustix::process::Signal;
 
-use crate::{PATIENCE, command, until};
+use crate::{WAIT_MAX, command, until};
 
 pub type Authority = CertifiedIssuer<'static, KeyPair>;
 
@@ -42,7 +42,7 @@ fn file(cluster: &Cluster, node: u16, name: &str) -> String {
 }
 
 async fn wait_healthy(cluster: &Cluster) {
-    until("all nodes reach each other", PATIENCE, async || {
+    until("all nodes reach each other", WAIT_MAX, async || {
         (1..=3).all(|node| command(cluster, node, &["status"]).0 == 0)
     })
     .await;
@@ -65,21 +65,21 @@ async fn every_port_takes_a_renewed_certificate_and_keeps_its_old_one_while_the_
     cluster.set(1, "gates.tls", vec![tls]);
     cluster.start(1);
     let all_show = |certificate: &str| addresses.iter().all(|address| shows(address, certificate));
-    until("the first certificate", PATIENCE, async || all_show(&first)).await;
+    until("the first certificate", WAIT_MAX, async || all_show(&first)).await;
 
     let (renewed, _) = issue(&dir, 1, &authority, 2_101);
-    until("the renewed certificate", PATIENCE, async || all_show(&renewed)).await;
+    until("the renewed certificate", WAIT_MAX, async || all_show(&renewed)).await;
 
     let said = cluster.node(1).log().len();
     fs::write(file(&cluster, 1, "key"), KeyPair::generate().unwrap().serialize_pem()).unwrap();
     let node = cluster.node(1);
     let refusals =
         |node: &onceward_tests::node::Node| node.log()[said..].matches("the certificate is not reloaded").count();
-    until("the key is refused on each port", PATIENCE, async || refusals(node) == 3).await;
+    until("the key is refused on each port", WAIT_MAX, async || refusals(node) == 3).await;
     assert!(all_show(&renewed));
     // The files are unchanged, so only the signal makes the node read them again.
     node.signal(Signal::HUP);
-    until("SIGHUP reads the files", PATIENCE, async || refusals(node) == 6).await;
+    until("SIGHUP reads the files", WAIT_MAX, async || refusals(node) == 6).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -100,7 +100,7 @@ async fn a_node_that_restarts_after_the_certificates_were_renewed_is_let_in() {
     for node in 1..=3 {
         let (_, expires) = issue(&dir, node, &second, 2_101);
         let gauge = "onceward_certificate_expiry_timestamp_seconds{setting=\"peers.cert\"}";
-        until("the gauge follows", PATIENCE, async || cluster.api(node).metric(gauge).await == expires).await;
+        until("the gauge follows", WAIT_MAX, async || cluster.api(node).metric(gauge).await == expires).await;
     }
     cluster.kill(2);
     cluster.start(2);
@@ -124,5 +124,5 @@ async fn the_secret_of_the_peers_changes_node_by_node() {
     cluster.kill(3);
     cluster.set(3, "peers.secret", SECRET);
     cluster.start(3);
-    cluster.node(3).wait_log(0, "the peer secrets of the two nodes differ", PATIENCE).await;
+    cluster.node(3).wait_log(0, "the peer secrets of the two nodes differ", WAIT_MAX).await;
 }

@@ -12,7 +12,7 @@ use onceward_tests::{
 };
 use serde_json::{Value, json};
 
-use crate::{PATIENCE, fixed, until};
+use crate::{WAIT_MAX, fixed, until};
 
 /// Runs commands against all nodes of a cluster.
 struct Shell {
@@ -280,7 +280,7 @@ async fn text_stays_text_and_numbers_keep_their_digits() {
     let payload = r#"{"z":123456789012345678901,"amount":10.10}"#;
     shell.expect(&format!("message send shop paid {payload}"), 0, &[]);
     shell.fed(&format!("\u{feff}{payload}\r\n"), "message send shop paid -", 0, &[]);
-    assert!(receiver.wait("/", 2, PATIENCE).await.iter().all(|delivery| delivery.text() == payload));
+    assert!(receiver.wait("/", 2, WAIT_MAX).await.iter().all(|delivery| delivery.text() == payload));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -300,7 +300,7 @@ async fn options_take_what_is_printed_and_operators_find_what_waits_for_them() {
             json!({ "account": account, "key": "k", "fingerprint": "f", "lease_ms": 1_000, "on_lease_expiry": "hold" });
         api.try_json("POST", "/v1/idempotency/begin", &begin).await.unwrap().expect_status(201);
     }
-    until("all three are listed", PATIENCE, async || shell.json("key list")["data"].as_array().unwrap().len() == 3)
+    until("all three are listed", WAIT_MAX, async || shell.json("key list")["data"].as_array().unwrap().len() == 3)
         .await;
     shell.expect("key list --state indeterminate", 0, &["\nann k ", "\nbob k ", "\ncy k "]);
     shell.expect("key list --state completed", 3, &["without an account"]);
@@ -322,19 +322,19 @@ async fn options_take_what_is_printed_and_operators_find_what_waits_for_them() {
 async fn an_import_stores_while_it_reads_and_outlasts_a_node() {
     let mut cluster = Cluster::builder().data_shards(3).start().await;
     let shell = Shell::of(&cluster);
-    until("the policy is stored", PATIENCE, async || shell.run("policy set api 1/s --plan pro=9/s", "").0 == 0).await;
+    until("the policy is stored", WAIT_MAX, async || shell.run("policy set api 1/s --plan pro=9/s", "").0 == 0).await;
     let rows = |from: u32, to: u32| (from..to).map(|n| format!("{n:05},pro,\n")).collect::<String>();
     let mut import = shell.start("limit import -");
     let mut input = import.stdin.take().unwrap();
     input.write_all(rows(0, 1_500).as_bytes()).unwrap();
-    until("the first batch is stored", PATIENCE, async || shell.run("limit assignments api", "").1.contains("00999"))
+    until("the first batch is stored", WAIT_MAX, async || shell.run("limit assignments api", "").1.contains("00999"))
         .await;
     cluster.kill(1);
     input.write_all(rows(1_500, 10_500).as_bytes()).unwrap();
     drop(input);
     assert_eq!(finish(import), (0, "stored 10500 assignments: 10500 in api\n10000 assignments so far\n".to_owned()));
     let expected = format!("key,plan,anchor\n{}", rows(0, 10_500));
-    until("all are listed", PATIENCE, async || shell.run("limit assignments api", "").1 == expected).await;
+    until("all are listed", WAIT_MAX, async || shell.run("limit assignments api", "").1 == expected).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -405,19 +405,19 @@ async fn event_types_are_managed_and_failed_messages_are_sent_again() {
     };
     for message in ["m1", "m2", "m3"] {
         shell.expect(&format!("message send shop order.paid --event-id {message}"), 0, &[]);
-        until("one endpoint gets it, and one fails", PATIENCE, async || has_ended(message, [0, 2]).await).await;
+        until("one endpoint gets it, and one fails", WAIT_MAX, async || has_ended(message, [0, 2]).await).await;
     }
     receiver.behave("/down", Behaviour::Answer(200));
     assert_eq!(shell.expect("message resend shop m1", 0, &[]), format!("{down}: queued m1 again\n"));
-    until("it arrives", PATIENCE, async || has_ended("m1", [0, 0]).await).await;
+    until("it arrives", WAIT_MAX, async || has_ended("m1", [0, 0]).await).await;
     shell.expect("message resend shop m1", 1, &["--endpoint"]);
     shell.expect("message resend-failed shop --since 2d --until 1d", 0, &[&format!("{down}: queued 0 messages")]);
     let parts = [format!("{up}: queued 0 messages"), format!("{down}: queued 2 messages")];
     shell.expect("message resend-failed shop --since 1h", 0, &[&parts[0], &parts[1]]);
-    until("they arrive", PATIENCE, async || has_ended("m2", [0, 0]).await && has_ended("m3", [0, 0]).await).await;
+    until("they arrive", WAIT_MAX, async || has_ended("m2", [0, 0]).await && has_ended("m3", [0, 0]).await).await;
     let before = receiver.count("/up");
     shell.expect(&format!("message resend shop m1 --endpoint {up}"), 0, &[]);
-    receiver.wait("/up", before + 1, PATIENCE).await;
+    receiver.wait("/up", before + 1, WAIT_MAX).await;
     // The token of a customer can't read jobs.
     shell.expect(&format!("message resend-failed shop --since 1h --token {token}"), 0, &[&down]);
     shell.expect("message resend-failed shop --since 15d", 3, &["at most 14 days ago"]);

@@ -14,7 +14,7 @@ use tokio::{
 };
 
 use crate::{
-    PATIENCE,
+    WAIT_MAX,
     certificates::{authority, issue},
     fixed,
     scripts::{installed, works},
@@ -186,7 +186,7 @@ async fn an_endpoint_leaves_the_failing_ones_when_it_is_deleted_or_moved_or_answ
     let (receiver, api) = (Receiver::start().await, cluster.api(1));
     receiver.behave_by_default(Behaviour::Answer(500));
     let until_listed = async |api: &Api, present: &[&str], absent: &[&str]| {
-        until(&format!("the list has {present:?} and not {absent:?}"), PATIENCE, async || {
+        until(&format!("the list has {present:?} and not {absent:?}"), WAIT_MAX, async || {
             let page = api.get("/console/webhooks").await.body;
             present.iter().all(|text| page.contains(text)) && !absent.iter().any(|text| page.contains(text))
         })
@@ -200,14 +200,14 @@ async fn an_endpoint_leaves_the_failing_ones_when_it_is_deleted_or_moved_or_answ
         api.webhooks("POST", "/app/closed/endpoint", &endpoint).await.expect_status(201);
     }
     let message = api.publish("closed", "paid", &json!({})).await.id;
-    api.wait_attempts("closed", &message, 101, PATIENCE).await;
+    api.wait_attempts("closed", &message, 101, WAIT_MAX).await;
     api.create_app("shop").await;
     let mut endpoints = Vec::new();
     for path in ["/deleted", "/moved", "/disabled", "/recovers", "/stays"] {
         endpoints.push(api.create_endpoint("shop", &receiver, path, json!({})).await.id);
     }
     let message = api.publish("shop", "paid", &json!({})).await.id;
-    api.wait_attempts("shop", &message, 5, PATIENCE).await;
+    api.wait_attempts("shop", &message, 5, WAIT_MAX).await;
     until_listed(&api, &["/closed", "These are the 100 "], &[]).await;
     api.webhooks("DELETE", "/app/closed", &json!({})).await.expect_status(204);
     until_listed(&api, &["/deleted", "/moved", "/recovers", ">shop<"], &["/closed", "These are", "Disabled"]).await;
@@ -222,7 +222,7 @@ async fn an_endpoint_leaves_the_failing_ones_when_it_is_deleted_or_moved_or_answ
     until_listed(&api, &["/stays", "/disabled", "Disabled", "Operational"], &["/deleted", "/moved", "/new"]).await;
     let backup = json!({ "id": "old", "began_ms": 1, "bytes": 1 });
     api.try_json("PUT", "/v1/cluster/backup/last", &backup).await.unwrap().expect_status(204);
-    until("the first page names the disabled endpoint and the old backup", PATIENCE, async || {
+    until("the first page names the disabled endpoint and the old backup", WAIT_MAX, async || {
         let page = api.get("/console").await.body;
         page.contains("1 endpoint is disabled after failures") && page.contains("The last good backup is")
     })
@@ -236,8 +236,8 @@ async fn an_endpoint_leaves_the_failing_ones_when_it_is_deleted_or_moved_or_answ
     let api = cluster.api(leader % 3 + 1);
     receiver.behave("/recovers", Behaviour::Answer(200));
     let resend = format!("/app/shop/msg/{message}/endpoint/{}/resend", endpoints[3]);
-    until("another node leads", PATIENCE, async || api.webhooks("POST", &resend, &json!({})).await.status == 202).await;
-    receiver.wait("/recovers", 2, PATIENCE).await;
+    until("another node leads", WAIT_MAX, async || api.webhooks("POST", &resend, &json!({})).await.status == 202).await;
+    receiver.wait("/recovers", 2, WAIT_MAX).await;
     cluster.node(leader).resume();
     until_listed(&api, &["/stays"], &["/recovers"]).await;
 }

@@ -10,7 +10,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::json;
 use tokio::net::TcpStream;
 
-use crate::{PATIENCE, until};
+use crate::{WAIT_MAX, until};
 
 const LIMIT: usize = 1_024;
 
@@ -37,7 +37,7 @@ async fn idle_clients_and_receivers_that_hang_leave_storage_its_descriptors() {
         }
         api.publish(&app, "t", &json!({})).await;
     }
-    until("deliveries hang", PATIENCE, async || receiver.received() >= 16).await;
+    until("deliveries hang", WAIT_MAX, async || receiver.received() >= 16).await;
     let mut idle = Vec::new();
     for _ in 0..600 {
         idle.push(TcpStream::connect(api.url.trim_start_matches("http://")).await.unwrap());

@@ -13,7 +13,7 @@ use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use tempfile::TempDir;
 
 /// Long enough for anything that ever happens.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// A user with a home directory, whose temporary files are there, too.
 struct User {
@@ -107,7 +107,7 @@ impl Drop for Dev {
 fn wait_for(what: &str, mut holds: impl FnMut() -> bool) {
     let start = Instant::now();
     while !holds() {
-        assert!(start.elapsed() < PATIENCE, "{what}: this did not happen");
+        assert!(start.elapsed() < WAIT_MAX, "{what}: this did not happen");
         std::thread::sleep(Duration::from_millis(20));
     }
 }

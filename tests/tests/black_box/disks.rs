@@ -22,7 +22,7 @@ use crate::fixed;
 /// The write-ahead log and the table files of a new node take about forty.
 const SIZE_MIB: u64 = 224;
 const WATERMARK_BYTES: u64 = 32 << 20;
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// A small file system for a node's data directory. Dropping this unmounts it.
 struct SmallDisk {
@@ -129,7 +129,7 @@ fn expect_nearly_full(answer: &Answer) {
 /// Waits until `/readyz` says that the disk is nearly full. A node that starts doesn't listen yet, or says at first that a
 /// shard has no leader.
 async fn wait_nearly_full(api: &Api) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_MAX;
     loop {
         let answer = api.try_get("/readyz").await;
         if answer.as_ref().is_ok_and(says_nearly_full) {
@@ -200,7 +200,7 @@ async fn a_disk_that_is_really_full_ends_the_process_and_nothing_acknowledged_is
             other => panic!("{other:?}: {answer:?}"),
         }
     }
-    let status = cluster.node(1).wait_exit(PATIENCE).await;
+    let status = cluster.node(1).wait_exit(WAIT_MAX).await;
     assert_eq!(status.code(), Some(4), "{status}");
     assert!(cluster.node(1).log().contains("No space left on device"));
 
@@ -237,7 +237,7 @@ async fn among_others_with_room_a_node_with_a_nearly_full_disk_leads_nothing_and
     let (full, other) = (cluster.api(1), cluster.api(2));
     assert!(full.metric("onceward_shards_led").await > 0.0);
     disk.fill_up_to(WATERMARK_BYTES / 2);
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_MAX;
     let mut number = 0;
     while full.metric("onceward_shards_led").await > 0.0 || !says_nearly_full(&full.get("/readyz").await) {
         for api in [&full, &other] {
@@ -253,7 +253,7 @@ async fn among_others_with_room_a_node_with_a_nearly_full_disk_leads_nothing_and
         number += 1;
         let key = format!("k{number}");
         while begin(api, &key).await.status == 503 {
-            assert!(Instant::now() < deadline + PATIENCE, "nobody leads the shard of {key}");
+            assert!(Instant::now() < deadline + WAIT_MAX, "nobody leads the shard of {key}");
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }
@@ -333,7 +333,7 @@ async fn a_node_that_is_given_more_than_its_disk_takes_refuses_in_time_and_start
     for _ in 0..5 {
         cluster.node(1).kill();
         cluster.node(1).start();
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_MAX;
         while api.try_get("/v1/cluster").await.is_err() || begin(&api, "k0").await.status != 200 {
             assert!(Instant::now() < deadline, "{}", cluster.node(1).log());
             tokio::time::sleep(Duration::from_millis(50)).await;

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use crate::{
-    PATIENCE,
+    WAIT_MAX,
     attempts::{attempt, same},
     batches::{batch, one},
     until,
@@ -98,11 +98,11 @@ async fn a_node_admits_its_share_once_however_often_the_shard_comes_and_goes() {
     api.put_policy("probe", json!({ "rate": "1000/s", "on_unavailable": "allow" })).await.expect_status(201);
     let hourly = |key: &str| json!({ "checks": [{ "rate": "30/hour", "key": key }] });
     let is_spent = async || batch(&api, &vec![hourly("spent"); 10]).await.iter().all(|line| line["status"] == 429);
-    until("the key is over its limit", PATIENCE, is_spent).await;
+    until("the key is over its limit", WAIT_MAX, is_spent).await;
     for share in [10, 0] {
         cluster.kill_together(&[2, 3]);
         let is_down = async || !api.is_ready().await && api.check("probe", "k").await.body.contains(r#":"allowed""#);
-        until("the shard is down", PATIENCE, is_down).await;
+        until("the shard is down", WAIT_MAX, is_down).await;
         for (key, share) in [("ann", share), ("spent", 0)] {
             let lines = batch(&api, &vec![hourly(key); 40]).await;
             assert!(lines.iter().all(|line| line["results"][0]["degraded"] == "local"), "{lines:?}");
@@ -116,7 +116,7 @@ async fn a_node_admits_its_share_once_however_often_the_shard_comes_and_goes() {
         let is_back = async || {
             api.try_check(&hourly("ann")).await.is_ok_and(|it| it.status == 200 && it.result().degraded.is_none())
         };
-        until("the shard answers again", PATIENCE, is_back).await;
+        until("the shard answers again", WAIT_MAX, is_back).await;
     }
 }
 

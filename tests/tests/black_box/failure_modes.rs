@@ -6,7 +6,7 @@ use onceward_tests::{client::Outcome, cluster::Cluster};
 use serde_json::json;
 use tokio::task::JoinSet;
 
-use crate::{PATIENCE, fixed, item, until};
+use crate::{WAIT_MAX, fixed, item, until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_a_majority_each_policy_fails_the_way_it_says_and_tells() {
@@ -44,7 +44,7 @@ async fn without_a_majority_each_policy_fails_the_way_it_says_and_tells() {
     // The same holds over two shards, once the node knows that the other one has no majority either.
     let elsewhere = cluster.key_on(cluster.shard_of("allow", "k") % cluster.data_shards() + 1, "deny", 0);
     let both = [item("allow", "k", 1), item("deny", &elsewhere, 1)];
-    until("both shards are refused", PATIENCE, async || api.check_items(&both, "enforce").await.status == 503).await;
+    until("both shards are refused", WAIT_MAX, async || api.check_items(&both, "enforce").await.status == 503).await;
     let exempt = api.check("deny", "health").await.expect_status(200).result();
     assert_eq!(exempt.degraded, None);
 

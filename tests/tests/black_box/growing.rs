@@ -10,7 +10,7 @@ use onceward_tests::{
 };
 use serde_json::{Value, json};
 
-use crate::{PATIENCE, command, fixed, until};
+use crate::{WAIT_MAX, command, fixed, until};
 
 const BURST: u64 = 1_000_000_000;
 
@@ -36,7 +36,7 @@ pub fn add(cluster: &mut Cluster, asked: u16) -> u16 {
 
 /// A drain is refused while a node doesn't answer in time, which happens on a busy machine.
 pub async fn drain(cluster: &Cluster, asked: u16, nodes: &[&str]) {
-    until("the drain is accepted", PATIENCE, async || {
+    until("the drain is accepted", WAIT_MAX, async || {
         let (status, shown) = command(cluster, asked, &[&["drain", "--no-wait"], nodes].concat());
         assert!(status == 0 || shown.contains("are down"), "{shown}");
         status == 0
@@ -57,7 +57,7 @@ pub async fn settled(cluster: &Cluster, nodes: &[u16]) -> Vec<Vec<u16>> {
     let mut seen = Value::Null;
     for node in nodes {
         let api = cluster.api(*node);
-        until(&format!("node {node} is settled among {nodes:?}"), 3 * PATIENCE, async || {
+        until(&format!("node {node} is settled among {nodes:?}"), 3 * WAIT_MAX, async || {
             if !api.is_ready().await {
                 return false;
             }
@@ -105,7 +105,7 @@ async fn one_node_grows_to_three_and_nine_and_shrinks_to_three_others_under_load
     let third = cluster.add_node();
     let address = peer_address(&mut cluster, third);
     run(&cluster, 1, &["join", "3", &address, "--no-wait"]);
-    until("node 3 is awaited", PATIENCE, async || command(&cluster, 1, &["status"]).1.contains("Node 3 is awaited at"))
+    until("node 3 is awaited", WAIT_MAX, async || command(&cluster, 1, &["status"]).1.contains("Node 3 is awaited at"))
         .await;
     cluster.start(third);
     assert!(run(&cluster, 1, &["join", "3", &address]).contains("Node 3 is a member"));
@@ -123,7 +123,7 @@ async fn one_node_grows_to_three_and_nine_and_shrinks_to_three_others_under_load
     assert_eq!(voters[1..].concat().into_iter().collect::<BTreeSet<_>>().len(), 9, "each node has one replica");
 
     // Node 9 has one data shard, and has not sent a request to the others.
-    until("the status knows all leaders", PATIENCE, async || command(&cluster, 9, &["status"]).0 == 0).await;
+    until("the status knows all leaders", WAIT_MAX, async || command(&cluster, 9, &["status"]).0 == 0).await;
 
     let everywhere = Load::start(&cluster.apis(), "p", &keys, 2);
     drain(&cluster, 9, &["1", "2", "3", "4", "5", "6"]).await;
@@ -132,7 +132,7 @@ async fn one_node_grows_to_three_and_nine_and_shrinks_to_three_others_under_load
     let mut tally = load.stop().await;
     tally.add(everywhere.stop().await);
     tally.assert_only_expected_statuses();
-    until("node 1 serves no more", PATIENCE, async || first.get("/readyz").await.body.contains("was drained")).await;
+    until("node 1 serves no more", WAIT_MAX, async || first.get("/readyz").await.body.contains("was drained")).await;
     first.check("p", &keys[0]).await.expect_status(503);
     (1..=6).for_each(|node| cluster.kill(node));
 
@@ -149,9 +149,9 @@ async fn one_node_grows_to_three_and_nine_and_shrinks_to_three_others_under_load
     for account in &accounts {
         let message = json!({ "eventType": "order.paid", "eventId": "e", "payload": {} }).to_string();
         let is_published = async || cluster.api(8).try_publish(account, &message).await.is_ok_and(|it| it.status < 500);
-        until("a message is published", PATIENCE, is_published).await;
+        until("a message is published", WAIT_MAX, is_published).await;
     }
-    until("the replicas that moved deliver", PATIENCE, async || receiver.distinct("/hook") == accounts.len()).await;
+    until("the replicas that moved deliver", WAIT_MAX, async || receiver.distinct("/hook") == accounts.len()).await;
     cluster.assert_equal_state_of(&[7, 8, 9]).await;
 }
 
@@ -163,7 +163,7 @@ async fn five_replicas_serve_every_account_with_two_nodes_dead_and_three_spread_
     cluster.node(1).init();
     cluster.start_all();
     cluster.wait_all_ready().await;
-    until("five replicas are wanted", PATIENCE, async || status(&cluster.api(1)).await["replicas"] == 5).await;
+    until("five replicas are wanted", WAIT_MAX, async || status(&cluster.api(1)).await["replicas"] == 5).await;
     run(&cluster, 1, &["replicas", "5"]);
     let all = [1, 2, 3, 4, 5];
     assert!(settled(&cluster, &all).await.iter().all(|voters| voters.len() == 5));
@@ -171,7 +171,7 @@ async fn five_replicas_serve_every_account_with_two_nodes_dead_and_three_spread_
     assert!(command(&cluster, 4, &["status"]).1.contains("The loss of the zone \"a\" would stop these shards: 0, 1,"));
     cluster.kill_together(&[1, 2]);
     for account in accounts(&cluster) {
-        until(&account, PATIENCE, async || begin(&cluster.api(4), &account).await.is_some()).await;
+        until(&account, WAIT_MAX, async || begin(&cluster.api(4), &account).await.is_some()).await;
     }
     let (_, shown) = command(&cluster, 4, &["drain", "5"]);
     assert!(shown.contains("need 5 of the nodes, and 4 would stay"), "{shown}");
@@ -189,13 +189,13 @@ async fn five_replicas_serve_every_account_with_two_nodes_dead_and_three_spread_
     }
     cluster.kill_together(&[1, 2, 3]);
     let put = async || cluster.api(4).put_policy("p", fixed(10)).await.status < 300;
-    until("the system shard serves without the zone", PATIENCE, put).await;
+    until("the system shard serves without the zone", WAIT_MAX, put).await;
     let (_, shown) = command(&cluster, 4, &["drain", "5"]);
     assert!(shown.contains("node 1, node 2") || shown.contains("not applied"), "{shown}");
 }
 
 async fn until_status_says(cluster: &Cluster, asked: u16, words: &str) {
-    until(words, PATIENCE, async || command(cluster, asked, &["status"]).1.contains(words)).await;
+    until(words, WAIT_MAX, async || command(cluster, asked, &["status"]).1.contains(words)).await;
 }
 
 pub fn restart_with(cluster: &mut Cluster, node: u16, name: &str, value: impl Into<toml::Value>) {
@@ -224,7 +224,7 @@ async fn full_nodes_give_their_replicas_away_and_a_move_without_room_says_so() {
     for asked in 1..=3 {
         until_status_says(&cluster, asked, "can't be sent to node 4: ").await;
     }
-    until("a metric shows it", PATIENCE, async || {
+    until("a metric shows it", WAIT_MAX, async || {
         let mut stalled = 0.0;
         for node in 1..=3 {
             stalled += cluster.api(node).metric("onceward_moves_stalled").await;
@@ -244,7 +244,7 @@ async fn full_nodes_give_their_replicas_away_and_a_move_without_room_says_so() {
     settled(&cluster, &[4, 5, 6]).await;
     for (account, token) in accounts.iter().zip(&tokens) {
         let has_token = async || begin(&cluster.api(4), account).await.is_some_and(|begun| begun["token"] == *token);
-        until(account, PATIENCE, has_token).await;
+        until(account, WAIT_MAX, has_token).await;
     }
 }
 
@@ -256,7 +256,7 @@ async fn a_node_without_the_keys_of_the_cluster_is_not_let_in() {
     cluster.node(1).init();
     cluster.start_all();
     let differs = "webhooks.keys of node 3 has another secret for the key 7";
-    until(differs, PATIENCE, async || {
+    until(differs, WAIT_MAX, async || {
         cluster.api(1).try_get("/readyz").await.is_ok_and(|it| it.body.contains(differs))
     })
     .await;
@@ -269,7 +269,7 @@ async fn a_node_without_the_keys_of_the_cluster_is_not_let_in() {
     cluster.node(3).wipe();
     cluster.set(3, "webhooks.keys", keys("b"));
     cluster.start(3);
-    until("node 3 may come back", PATIENCE, async || command(&cluster, 2, &["replace", "3"]).0 == 0).await;
+    until("node 3 may come back", WAIT_MAX, async || command(&cluster, 2, &["replace", "3"]).0 == 0).await;
     until_status_says(&cluster, 1, &format!("Node 3 is not let in: {differs}")).await;
     assert_eq!(ids(&status(&cluster.api(1)).await["awaited"], "id"), [new]);
     [3, new].into_iter().for_each(|node| restart_with(&mut cluster, node, "webhooks.keys", keys("a")));
@@ -300,7 +300,7 @@ async fn keys_change_node_by_node_and_a_member_that_starts_without_them_ends() {
         let (node, words) = (cluster.node(3), "webhooks.keys of node 3 lacks the key 2");
         let logged = node.log().len();
         node.start();
-        assert_eq!(node.wait_exit(PATIENCE).await.code(), Some(3));
+        assert_eq!(node.wait_exit(WAIT_MAX).await.code(), Some(3));
         assert!(node.log()[logged..].contains(words), "{}", node.log());
         cluster.set(3, "webhooks.keys", keys(&[2]));
         cluster.start(3);
@@ -316,7 +316,7 @@ async fn a_node_that_is_held_at_an_older_format_needs_the_keys_too() {
     cluster.node(1).init();
     cluster.start_all();
     let lacks = "webhooks.keys of node 3 lacks the key 7";
-    until(lacks, PATIENCE, async || cluster.api(1).try_get("/readyz").await.is_ok_and(|it| it.body.contains(lacks)))
+    until(lacks, WAIT_MAX, async || cluster.api(1).try_get("/readyz").await.is_ok_and(|it| it.body.contains(lacks)))
         .await;
 }
 
@@ -326,7 +326,7 @@ async fn the_status_names_settings_that_differ_between_nodes() {
     restart_with(&mut cluster, 2, "webhooks.header_prefixes", vec!["svix", "webhook"]);
     restart_with(&mut cluster, 3, "webhooks.retention_days", 7);
     let differs = "webhooks.retention_days must be the same on all nodes: node 1 has 90, node 2 has 90, node 3 has 7.";
-    until(differs, PATIENCE, async || status(&cluster.api(1)).await["notices"] == json!([differs])).await;
+    until(differs, WAIT_MAX, async || status(&cluster.api(1)).await["notices"] == json!([differs])).await;
     until_status_says(&cluster, 2, differs).await;
 }
 
@@ -368,7 +368,7 @@ async fn moves_go_on_after_kills_and_a_number_joins_again_with_replicas_of_new_n
     };
 
     add(&mut cluster, 1);
-    cluster.node(4).wait_log(0, "the shard's actor runs", PATIENCE).await;
+    cluster.node(4).wait_log(0, "the shard's actor runs", WAIT_MAX).await;
     cluster.kill_all();
     cluster.start_all();
     settled(&cluster, &[1, 2, 3, 4]).await;
@@ -381,7 +381,7 @@ async fn moves_go_on_after_kills_and_a_number_joins_again_with_replicas_of_new_n
     settled(&cluster, &[1, 2, 3]).await;
     cluster.start(4);
     let says_so = async || cluster.api(4).try_get("/readyz").await.is_ok_and(|it| it.body.contains("was drained"));
-    until("node 4 knows that it was drained", PATIENCE, says_so).await;
+    until("node 4 knows that it was drained", WAIT_MAX, says_so).await;
     cluster.kill(4);
 
     cluster.node(4).wipe();
@@ -396,17 +396,17 @@ async fn moves_go_on_after_kills_and_a_number_joins_again_with_replicas_of_new_n
     cluster.node(1).wipe();
     cluster.node(1).init();
     cluster.start(1);
-    until("node 1 may come back", PATIENCE, async || command(&cluster, 2, &["replace", "1"]).0 == 0).await;
+    until("node 1 may come back", WAIT_MAX, async || command(&cluster, 2, &["replace", "1"]).0 == 0).await;
     settled(&cluster, &[1, 2, 3, 4]).await;
     cluster.kill(2);
     cluster.wait_serving("p").await;
     for (account, token) in accounts.iter().zip(&tokens) {
         let has_token = async || begin(&cluster.api(1), account).await.is_some_and(|begun| begun["token"] == *token);
-        until(account, PATIENCE, has_token).await;
+        until(account, WAIT_MAX, has_token).await;
         let other = json!({ "account": account, "key": "k", "fingerprint": "other" });
         let is_taken =
             async || cluster.api(1).try_json("POST", "/v1/idempotency/begin", &other).await.unwrap().status == 422;
-        until(account, PATIENCE, is_taken).await;
+        until(account, WAIT_MAX, is_taken).await;
     }
 }
 
@@ -427,7 +427,7 @@ async fn a_leader_that_is_drained_costs_no_token() {
         }
         let load = Load::start(&apis, "p", &keys, 2);
         nodes.push(add(&mut cluster, nodes[0]));
-        until("the node has joined", PATIENCE, async || cluster.api(nodes[2]).is_ready().await).await;
+        until("the node has joined", WAIT_MAX, async || cluster.api(nodes[2]).is_ready().await).await;
         drain(&cluster, nodes[0], &[&old.to_string()]).await;
         settled(&cluster, &nodes).await;
         cluster.kill(old);
@@ -475,7 +475,7 @@ async fn wrong_orders_are_refused_with_the_reason() {
     cluster.start(stranger);
     let address = peer_address(&mut cluster, stranger);
     run(&cluster, 1, &["join", "2", &address, "--no-wait"]);
-    until("the reason is shown", PATIENCE, async || command(&cluster, 1, &["status"]).1.contains("secret")).await;
+    until("the reason is shown", WAIT_MAX, async || command(&cluster, 1, &["status"]).1.contains("secret")).await;
     run(&cluster, 1, &["drain", "2"]);
     settled(&cluster, &[1]).await;
 }

@@ -24,7 +24,7 @@ use toml::{Table, Value};
 use crate::fixed;
 
 /// Long enough for anything that ever happens.
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_MAX: Duration = Duration::from_secs(30);
 
 const CHECK: &str = r#"{"checks": [{"policy": "p", "key": "k"}]}"#;
 
@@ -41,9 +41,9 @@ async fn connect(api: &Api, host: u8) -> TcpStream {
 /// Sends everything before it reads. Returns the status and the text of the answer.
 async fn exchange(api: &Api, request: &str) -> (u16, String) {
     let mut stream = connect(api, 1).await;
-    timeout(PATIENCE, stream.write_all(request.as_bytes())).await.expect("the node reads on").expect("all is taken");
+    timeout(WAIT_MAX, stream.write_all(request.as_bytes())).await.expect("the node reads on").expect("all is taken");
     let mut answer = String::new();
-    timeout(PATIENCE, stream.read_to_string(&mut answer)).await.expect("the node hangs up").expect("an answer");
+    timeout(WAIT_MAX, stream.read_to_string(&mut answer)).await.expect("the node hangs up").expect("an answer");
     (answer.split(' ').nth(1).unwrap().parse().unwrap(), answer)
 }
 
@@ -155,7 +155,7 @@ async fn state_hashes_are_for_operators_who_share_them_when_they_ask_at_once() {
         async move { api.get("/v1/cluster?state_hash=true").await }
     };
     hashes("the-token-of-orders").await.expect_status(403);
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_MAX;
     loop {
         let mut asking = JoinSet::new();
         (0..50).for_each(|_| drop(asking.spawn(hashes("the-token-of-admin"))));

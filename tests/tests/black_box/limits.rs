@@ -6,7 +6,7 @@ use onceward_tests::{client::Answer, cluster::Cluster};
 use serde_json::json;
 use tokio::task::JoinSet;
 
-use crate::{PATIENCE, attempts::strict, fixed, item, until};
+use crate::{WAIT_MAX, attempts::strict, fixed, item, until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_thousand_concurrent_checks_of_a_bucket_through_all_nodes_admit_exactly_its_limit() {
@@ -63,7 +63,7 @@ async fn t_is_the_time_until_more_is_available() {
     let leader = cluster.leader_of_shard(1).await;
     let has_risen =
         async || cluster.api(leader).get("/v1/cluster").await.json()["shards"][1]["format"].as_u64() >= Some(3);
-    until("the shard has risen", PATIENCE, has_risen).await;
+    until("the shard has risen", WAIT_MAX, has_risen).await;
     let t =
         |answer: &Answer| -> u64 { answer.header("ratelimit").unwrap().rsplit_once(";t=").unwrap().1.parse().unwrap() };
     let bucket = json!({ "rate": "1/d", "burst": 100, "on_unavailable": "deny", "timeout_ms": 2000 });

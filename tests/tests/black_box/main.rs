@@ -89,7 +89,7 @@ async fn until(what: &str, at_most: Duration, mut holds: impl AsyncFnMut() -> bo
 }
 
 /// How long something may take that needs a few seconds on an idle machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// Runs a command of the program against a node, and returns its exit status with all that it printed.
 fn command(cluster: &Cluster, node: u16, arguments: &[&str]) -> (i32, String) {

@@ -8,14 +8,14 @@ use onceward_tests::{
 };
 use serde_json::json;
 
-use crate::{PATIENCE, command, until};
+use crate::{WAIT_MAX, command, until};
 
 const KEYS: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
 
 /// Repeats a call while the cluster has no leader for it.
 async fn post(api: &Api, path: &str, body: serde_json::Value) -> Answer {
     let mut answer = None;
-    until(path, PATIENCE, async || {
+    until(path, WAIT_MAX, async || {
         answer = api.try_json("POST", path, &body).await.ok().filter(|answer| answer.status < 500);
         answer.is_some()
     })
@@ -34,7 +34,7 @@ async fn copy(cluster: &mut Cluster) -> PathBuf {
     let copy = cluster.dir().join("copy");
     assert!(Command::new("cp").arg("-a").arg(&cluster.node(3).data_dir).arg(&copy).status().unwrap().success());
     cluster.start(3);
-    until("all nodes reach node 3", PATIENCE, async || (1..=2).all(|node| command(cluster, node, &["status"]).0 == 0))
+    until("all nodes reach node 3", WAIT_MAX, async || (1..=2).all(|node| command(cluster, node, &["status"]).0 == 0))
         .await;
     copy
 }
@@ -60,12 +60,12 @@ async fn an_old_copy_is_refused_and_completed_keys_stay_completed() {
 
     cluster.start(2);
     cluster.start(3);
-    assert_eq!(cluster.node(3).wait_exit(PATIENCE).await.code(), Some(4));
+    assert_eq!(cluster.node(3).wait_exit(WAIT_MAX).await.code(), Some(4));
     assert!(cluster.node(3).log().contains("is an old copy") && cluster.node(3).log().contains("onceward replace 3"));
     // The directory remembers that, even where no peer tells it.
     cluster.kill(2);
     cluster.start(3);
-    assert_eq!(cluster.node(3).wait_exit(PATIENCE).await.code(), Some(3));
+    assert_eq!(cluster.node(3).wait_exit(WAIT_MAX).await.code(), Some(3));
 
     cluster.start(1);
     cluster.start(2);
@@ -86,7 +86,7 @@ async fn an_operator_may_accept_an_old_copy_for_one_start() {
     put_back(&mut cluster, copy);
     cluster.set(3, "node.accept_old_copy", true);
     cluster.start_all();
-    until("all nodes are ready", PATIENCE, async || (1..=2).all(|node| command(&cluster, node, &["status"]).0 == 0))
+    until("all nodes are ready", WAIT_MAX, async || (1..=2).all(|node| command(&cluster, node, &["status"]).0 == 0))
         .await;
     cluster.kill(3);
     cluster.set(3, "node.accept_old_copy", false);

@@ -9,7 +9,7 @@ use onceward_tests::{
 use serde_json::json;
 
 use crate::{
-    PATIENCE,
+    WAIT_MAX,
     attempts::{ATTEMPTS, LIMIT, admit, attempt, left, same, window, with_status},
     command, fixed, item, until,
 };
@@ -48,7 +48,7 @@ async fn new_policies_place_buckets_by_key_older_ones_keep_their_place_and_no_no
     cluster.ids().for_each(|node| cluster.set(node, "node.max_format", 3));
     cluster.start_all();
     cluster.wait_all_ready().await;
-    until("the upgrade is finished", PATIENCE, async || command(&cluster, 1, &["upgrade", "finish"]).0 == 0).await;
+    until("the upgrade is finished", WAIT_MAX, async || command(&cluster, 1, &["upgrade", "finish"]).0 == 0).await;
 
     for burst in [100, 200] {
         cluster.api(1).settle_policy("old", fixed(burst)).await;

@@ -19,7 +19,7 @@ use onceward_tests::{
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
-use crate::{PATIENCE, command, fixed, item, until};
+use crate::{WAIT_MAX, command, fixed, item, until};
 
 const SECRET: &str = "a key of this test, with more than 32 bytes";
 /// The exit status of a command that refuses or fails.
@@ -50,7 +50,7 @@ fn assert_says((status, said): (i32, String), expected: i32, words: &str) -> Str
 /// Sends a call that is safe to repeat, until its outcome is known.
 async fn post(api: &Api, path: &str, body: Value) -> Answer {
     let mut known = None;
-    until(path, PATIENCE, async || {
+    until(path, WAIT_MAX, async || {
         known = api.try_json("POST", path, &body).await.ok().filter(|answer| !matches!(answer.status, 503 | 504));
         known.is_some()
     })
@@ -89,7 +89,7 @@ fn accepted(receiver: &Receiver) -> BTreeMap<u64, Delivery> {
 
 /// Runs a command against a node until it succeeds, and returns what it printed.
 async fn ask(cluster: &Cluster, node: u16, arguments: &[&str]) -> String {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_MAX;
     loop {
         match command(cluster, node, arguments) {
             (0, said) => return said,
@@ -136,12 +136,12 @@ async fn a_restored_cluster_of_another_size_gives_no_token_or_number_twice_and_h
     let (api, place) = (old.api(1), old.dir().join("backups"));
     api.settle_policy("api", fixed(10)).await;
     let check = json!({ "checks": [{ "policy": "api", "key": "k" }], "request_id": "1" });
-    until("a check is admitted", PATIENCE, async || api.try_check(&check).await.unwrap().status == 200).await;
+    until("a check is admitted", WAIT_MAX, async || api.try_check(&check).await.unwrap().status == 200).await;
     api.create_app("shop").await;
     let endpoint = api.create_endpoint("shop", &receiver, "/", json!({})).await;
     receiver.behave("/", Behaviour::Hang);
     publish(&api, "pending").await;
-    receiver.wait("/", 1, PATIENCE).await;
+    receiver.wait("/", 1, WAIT_MAX).await;
     pay(&api, "shop", "paid").await;
     let open_token = start(&api, "shop", "open").await;
     assert_eq!(api.get("/v1/cluster/restored").await.json()["restored"], false);
@@ -157,7 +157,7 @@ async fn a_restored_cluster_of_another_size_gives_no_token_or_number_twice_and_h
     new.start(1);
     new.start(2);
     let hints = async || new.api(1).try_get("/readyz").await.is_ok_and(|it| it.body.contains("`onceward drain 3`"));
-    until("a node says whom it waits for", PATIENCE, hints).await;
+    until("a node says whom it waits for", WAIT_MAX, hints).await;
     new.start(3);
     new.wait_all_ready().await;
     let api = new.api(3);
@@ -169,7 +169,7 @@ async fn a_restored_cluster_of_another_size_gives_no_token_or_number_twice_and_h
     assert_eq!(json!(fields.map(|field| &shown[field])), json!([old_id, 1, true, true]));
     assert!(shown["lost_from"].as_str() < shown["restored_at"].as_str(), "{shown}");
 
-    until("the bucket is as it was", PATIENCE, async || {
+    until("the bucket is as it was", WAIT_MAX, async || {
         let peek = api.check_items(&[item("api", "k", 0)], "peek").await;
         peek.status == 200 && peek.result().remaining == 9
     })
@@ -191,7 +191,7 @@ async fn a_restored_cluster_of_another_size_gives_no_token_or_number_twice_and_h
     tokio::time::sleep(Duration::from_millis(500)).await;
     assert!(accepted(&receiver).is_empty(), "{:?}", receiver.deliveries("/"));
     assert!(ask(&new, 1, &["restored", "release-deliveries"]).await.contains("released"));
-    until("both messages arrive", PATIENCE, async || accepted(&receiver).len() == 2).await;
+    until("both messages arrive", WAIT_MAX, async || accepted(&receiver).len() == 2).await;
     let sent = accepted(&receiver);
     let (&number, jumped) = sent.last_key_value().unwrap();
     assert!(!sent[&1].headers.contains_key("onceward-sequence-skipped") && jumped.is_signed_with(&endpoint.secret));
@@ -203,7 +203,7 @@ async fn a_restored_cluster_of_another_size_gives_no_token_or_number_twice_and_h
     let mut again = builder(1).prepare();
     let (node, restore) = (again.node(1), ["restore", "--from", text(&place)]);
     let hanging = Hanging::start(node, &restore);
-    until("the restore has begun", PATIENCE, async || node.data_dir.join("CURRENT").exists()).await;
+    until("the restore has begun", WAIT_MAX, async || node.data_dir.join("CURRENT").exists()).await;
     assert_says(offline(node, &restore), FAILED, "in use by another process");
     drop(hanging);
     assert_says(offline(node, &["init"]), FAILED, "has not finished");
@@ -268,7 +268,7 @@ async fn a_backup_that_cannot_be_restored_is_refused_and_leaves_nothing() {
         let pipe = fs::File::options().write(true).open(&path).unwrap();
         kill_process(Pid::from_child(&running), signal).unwrap();
         if signal == Signal::INT {
-            until("the copies go", PATIENCE, async || fs::read_dir(&temporary).unwrap().next().is_none()).await;
+            until("the copies go", WAIT_MAX, async || fs::read_dir(&temporary).unwrap().next().is_none()).await;
         }
         drop(pipe);
         assert!(!running.wait().unwrap().success());
@@ -301,7 +301,7 @@ async fn two_directories_of_five_make_a_cluster_of_their_most_advanced_replicas(
             *index = shard.applied_index.unwrap_or(0).max(*index);
         }
     }
-    until("node 1 has all entries", PATIENCE, async || {
+    until("node 1 has all entries", WAIT_MAX, async || {
         api.cluster()
             .await
             .shards

@@ -10,7 +10,7 @@ use onceward_tests::{
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::{PATIENCE, fixed, until};
+use crate::{WAIT_MAX, fixed, until};
 
 const RIGHTS: [&str; 9] =
     ["limits", "keys", "publish", "webhooks", "policies", "gates", "cluster", "metrics", "backups"];
@@ -427,7 +427,7 @@ async fn a_bound_token_settles_extends_and_refunds_only_what_it_took_itself() {
     let answered = async |name, operation: &str, body: Value| {
         let mut status = 0;
         let target = format!("/v1/limits/{operation}");
-        until(operation, PATIENCE, async || {
+        until(operation, WAIT_MAX, async || {
             status = post(&api, name, &target, body.clone()).await.status;
             status < 500
         })
@@ -484,7 +484,7 @@ async fn a_tenant_that_floods_with_the_ids_of_a_service_gets_no_call_free() {
     let api = cluster.api(1);
     let answered = async |name, method, target: &str, body: Value| {
         let mut answer = None;
-        until(target, PATIENCE, async || {
+        until(target, WAIT_MAX, async || {
             let body = if body.is_null() { Vec::new() } else { body.to_string().into_bytes() };
             answer.insert(call(&api, name, method, target, body).await).status < 500
         })

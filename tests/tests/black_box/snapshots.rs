@@ -17,7 +17,7 @@ use crate::{fixed, plenty};
 /// missed.
 const ENTRIES_MISSED: f64 = 2_000.0;
 /// A busy machine makes a few hundred entries per second.
-const PATIENCE: Duration = Duration::from_secs(300);
+const WAIT_MAX: Duration = Duration::from_secs(300);
 
 /// A cluster with one data shard, which cuts its log every few entries and keeps few of them.
 fn forgetful() -> Builder {
@@ -33,10 +33,10 @@ async fn a_node_that_missed_purged_entries_catches_up_by_snapshot() {
     cluster.node(3).kill();
     let before = entries_proposed(&cluster).await;
     let load = Load::start(&[cluster.api(1), cluster.api(2)], "tight", &keys, 6);
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_MAX;
     while entries_proposed(&cluster).await < before + ENTRIES_MISSED {
         let proposed = entries_proposed(&cluster).await - before;
-        assert!(Instant::now() < deadline, "{proposed} entries in {PATIENCE:?}");
+        assert!(Instant::now() < deadline, "{proposed} entries in {WAIT_MAX:?}");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     load.stop().await.assert_only_expected_statuses();

@@ -3,7 +3,7 @@
 use onceward_tests::{cluster::Cluster, node::Node, ports::free_port};
 use serde_json::json;
 
-use crate::{PATIENCE, command, until};
+use crate::{WAIT_MAX, command, until};
 
 fn nodes(http_addresses: &[String]) -> toml::Value {
     let node = |(id, http): (u16, &String)| json!({ "id": id, "http_address": http, "peer_address": format!("127.0.0.1:{}", free_port()) });
@@ -35,7 +35,7 @@ async fn a_node_that_is_up_but_not_ready_fails_the_status() {
     cluster.kill(2);
     cluster.set(2, "storage.min_free_bytes", 1_i64 << 44);
     cluster.start(2);
-    until("node 2 says why it is not ready", PATIENCE, async || {
+    until("node 2 says why it is not ready", WAIT_MAX, async || {
         let (code, said) = command(&cluster, 1, &["status"]);
         code == 1 && said.starts_with("3 of 3 nodes are up, all") && said.contains("Node 2 is not ready: the disk")
     })
@@ -46,7 +46,7 @@ async fn a_node_that_is_up_but_not_ready_fails_the_status() {
 async fn init_founds_a_cluster_after_a_first_start_and_changes_nothing_when_repeated() {
     let mut cluster = Cluster::builder().data_shards(1).prepare();
     cluster.start_all();
-    cluster.node(1).wait_log(0, "standing by", PATIENCE).await;
+    cluster.node(1).wait_log(0, "standing by", WAIT_MAX).await;
     cluster.kill(1);
     cluster.node(1).init();
     cluster.node(1).init();
@@ -68,6 +68,6 @@ async fn nodes_that_all_ran_init_say_so() {
     for api in cluster.apis() {
         let says_so =
             async || api.try_get("/readyz").await.is_ok_and(|it| it.body.contains("must run on one node only"));
-        until("the node names the cause", PATIENCE, says_so).await;
+        until("the node names the cause", WAIT_MAX, says_so).await;
     }
 }

@@ -15,7 +15,7 @@ use prost::Message;
 use serde_json::json;
 
 use crate::{
-    PATIENCE,
+    WAIT_MAX,
     gates::{
         upstream::{Ca, Upstream},
         wire::response,
@@ -148,7 +148,7 @@ async fn a_collector_with_a_private_ca_gets_the_spans_of_the_nodes_that_trust_it
         let answer = cluster.api(node).send("GET", "/v1/policies", &[("traceparent", &parent)], Vec::new()).await;
         answer.unwrap().expect_status(200);
     }
-    until("the spans of node 1 arrive", PATIENCE, async || {
+    until("the spans of node 1 arrive", WAIT_MAX, async || {
         let exports = collector.requests(COLLECTOR);
         let exports = exports.iter().map(|export| ExportTraceServiceRequest::decode(&export.body[..]).unwrap());
         let mut spans = exports.flat_map(|of| of.resource_spans).flat_map(|of| of.scope_spans).flat_map(|of| of.spans);

@@ -27,8 +27,8 @@ use serde::Serialize;
 use tokio::time::Instant;
 use utoipa::ToSchema;
 
-use super::{data_shards, expect_plans, paging::Paging, shard_of};
-use crate::{App, instant, policies};
+use super::{data_shards, paging::Paging, shard_of};
+use crate::{App, capabilities::expect_plans, instant, policies};
 
 /// A field that is left out stays as it is, and `null` removes it.
 #[derive(ToSchema)]

@@ -19,10 +19,10 @@ use tokio::time::Instant;
 use utoipa::ToSchema;
 
 use super::{
-    checks, cost, expect_plans, headers, is_tenant, key, lease_us, plan, policy_or_rate, refusal::refused, request_id,
+    checks, cost, headers, is_tenant, key, lease_us, plan, policy_or_rate, refusal::refused, request_id,
     result::CheckResultBody,
 };
-use crate::App;
+use crate::{App, capabilities::expect_plans};
 
 /// The content of a valid body.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -20,7 +20,7 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::{cost, reset, shard_of};
-use crate::{App, policies, webhooks::call::check_format};
+use crate::{App, capabilities::check_format, policies};
 
 /// The ids of payments are longer than those of requests: Stripe's have up to 255 characters.
 const ID_BYTES_MAX: usize = 255;

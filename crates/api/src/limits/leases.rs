@@ -18,10 +18,9 @@ use tokio::time::Instant;
 use utoipa::ToSchema;
 
 use super::{
-    check::CheckAnswerBody, checks, cost, expect_plans, is_tenant, key, lease_us, policy_or_rate, request_id,
-    result::CheckResultBody,
+    check::CheckAnswerBody, checks, cost, is_tenant, key, lease_us, policy_or_rate, request_id, result::CheckResultBody,
 };
-use crate::App;
+use crate::{App, capabilities::expect_plans};
 
 #[derive(ToSchema)]
 #[schema(as = LeaseExtension)]

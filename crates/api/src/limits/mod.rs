@@ -27,15 +27,9 @@ use onceward_core::{
 use onceward_http::{
     auth::Caller,
     json::{Elements, Field, FromJson, Validator},
-    problem::Problem,
 };
 
-use crate::{App, webhooks::call::check_format};
-
-/// Refuses plans, quotas, slots and leases while the cluster has not finished its upgrade.
-pub(crate) fn expect_plans(app: &App, what: &str) -> Result<(), Problem> {
-    check_format(app, what, Capability::Plans.format())
-}
+use crate::App;
 
 /// The number of data shards. A node that has told a policy serves, so it knows them.
 fn data_shards(app: &App) -> u16 {

@@ -10,7 +10,7 @@ use onceward_http::{
 };
 use tokio::time::Instant;
 
-use crate::App;
+use crate::{App, capabilities::expect_plans};
 
 /// Envoy's limits for calendar months have such names.
 fn is_calendar_month(name: &str) -> bool {
@@ -60,7 +60,7 @@ pub async fn reset(
 /// Makes the bucket of a key full.
 pub async fn fill(app: &App, policy: String, key: String, deadline: Instant) -> Result<(), Problem> {
     if is_calendar_month(&policy) {
-        super::expect_plans(app, "a calendar month")?;
+        expect_plans(app, "a calendar month")?;
     }
     match app.service.reset(command(policy.clone(), key)?, deadline).await? {
         ResetReply::Done => Ok(()),

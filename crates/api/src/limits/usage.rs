@@ -21,7 +21,7 @@ use super::{
     reset,
     result::{BillingBody, PeriodBody, to_ms},
 };
-use crate::{App, bounds::INTEGER_MAX, policies};
+use crate::{App, bounds::INTEGER_MAX, capabilities::expect_plans, policies};
 
 /// A read is repeated this often if its shard is silent.
 const TRIES_MAX: u32 = 8;
@@ -116,7 +116,7 @@ pub async fn usage(
         assignments::expect_plan(policy, &plan).map_err(Problem::not_found)?;
         item.options.plan = PlanChoice::Named(plan);
     } else if has_options {
-        super::expect_plans(app, "a calendar month")?;
+        expect_plans(app, "a calendar month")?;
         item.options.plan = PlanChoice::LastUsed;
     }
     let items = &[item];

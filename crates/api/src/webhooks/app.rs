@@ -18,7 +18,7 @@ use onceward_http::{
     call::Deadline,
     json::{Field, Object, Validator, object, read_tolerantly},
     openapi::{NoQuorum, NotApplied, SafeToRepeat},
-    problem::{Place, Problem},
+    problem::{Problem, RequestPart},
 };
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -271,7 +271,7 @@ pub async fn put_app(
     if let AppRef::Uid(named) = &named
         && let Err(error) = Name::parse_app_uid(named.as_str())
     {
-        return Err(unprocessable(Place::Path, Owner::SEGMENT, error.to_string()));
+        return Err(unprocessable(RequestPart::Path, Owner::SEGMENT, error.to_string()));
     }
     Ok(stored(change(&app, Action::PutApp(PutApp { app: named, uid, spec }), None, deadline).await?))
 }

@@ -7,7 +7,6 @@ use axum::{
 };
 use bytes::Bytes;
 use onceward_core::{
-    format::Format,
     idempotency::Key,
     operation::OtherReply,
     webhooks::{
@@ -18,14 +17,14 @@ use onceward_core::{
 use onceward_http::{
     auth::Caller,
     call::{CountedBody, Deadline},
-    problem::{Code, Place, Problem},
+    problem::{Code, Problem, RequestPart},
 };
 use onceward_shard::WebhookCall;
 use sha2::{Digest, Sha256};
 use tokio::{sync::OwnedSemaphorePermit, time::Instant};
 
 use super::{missing, refused, unprocessable};
-use crate::App;
+use crate::{App, capabilities::check_format};
 
 pub const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
@@ -68,7 +67,7 @@ impl FromRequestParts<App> for Owner {
             }
             _ => caller.check_account(&text)?,
         }
-        let named = parsed.map_err(|error| unprocessable(Place::Path, Owner::SEGMENT, error.to_string()))?;
+        let named = parsed.map_err(|error| unprocessable(RequestPart::Path, Owner::SEGMENT, error.to_string()))?;
         check_format(app, ANY_UID, named.format()).map_err(|problem| match problem.code {
             // No such application exists yet, and a publisher would take a 409 for a message that was published before.
             Code::Conflict => Problem::not_found(problem.detail),
@@ -99,7 +98,7 @@ impl Segment for EndpointRef {
     const NAME: &'static str = "endpoint_id";
 
     fn parse(text: &str) -> Result<EndpointRef, Problem> {
-        EndpointRef::parse(text).map_err(|error| unprocessable(Place::Path, Self::NAME, error.to_string()))
+        EndpointRef::parse(text).map_err(|error| unprocessable(RequestPart::Path, Self::NAME, error.to_string()))
     }
 }
 
@@ -107,7 +106,7 @@ impl Segment for MessageRef {
     const NAME: &'static str = "msg_id";
 
     fn parse(text: &str) -> Result<MessageRef, Problem> {
-        MessageRef::parse(text).map_err(|error| unprocessable(Place::Path, Self::NAME, error.to_string()))
+        MessageRef::parse(text).map_err(|error| unprocessable(RequestPart::Path, Self::NAME, error.to_string()))
     }
 }
 
@@ -123,7 +122,7 @@ impl Segment for Name {
     const NAME: &'static str = "event_type_name";
 
     fn parse(text: &str) -> Result<Name, Problem> {
-        Name::parse(text).map_err(|error| unprocessable(Place::Path, Self::NAME, error.to_string()))
+        Name::parse(text).map_err(|error| unprocessable(RequestPart::Path, Self::NAME, error.to_string()))
     }
 }
 
@@ -141,7 +140,7 @@ impl<T: Segment> FromRequestParts<App> for At<T> {
 
 async fn segment(parts: &mut Parts, app: &App, name: &str) -> Result<Option<String>, Problem> {
     let segments = RawPathParams::from_request_parts(parts, app).await;
-    let segments = segments.map_err(|_| Problem::invalid("the path cannot be read").in_place(Place::Path))?;
+    let segments = segments.map_err(|_| Problem::invalid("the path cannot be read").in_place(RequestPart::Path))?;
     Ok(segments.iter().find(|(found, _)| *found == name).map(|(_, text)| text.to_owned()))
 }
 
@@ -181,7 +180,7 @@ impl FromRequest<App> for Call {
 fn idempotency_key(headers: &HeaderMap) -> Result<Option<Key>, Problem> {
     let mut values = headers.get_all(IDEMPOTENCY_KEY).iter();
     let Some(value) = values.next() else { return Ok(None) };
-    let wrong = |message: String| unprocessable(Place::Header, IDEMPOTENCY_KEY.as_str(), message);
+    let wrong = |message: String| unprocessable(RequestPart::Header, IDEMPOTENCY_KEY.as_str(), message);
     if values.next().is_some() {
         return Err(wrong("appears twice".to_owned()));
     }
@@ -211,23 +210,6 @@ where
         WebhookReply::Refused(refusal) => Err(refused(refusal)),
         reply => Ok(reply.try_into()?),
     }
-}
-
-/// Refuses what older nodes in the cluster would not understand.
-pub(crate) fn check_format(app: &App, what: &str, needed: Format) -> Result<(), Problem> {
-    if needed <= Format::TWO {
-        return Ok(());
-    }
-    let format = app.service.format();
-    if format >= needed {
-        return Ok(());
-    }
-    // A node that has not caught up may not know yet that the cluster has risen.
-    let readiness = app.service.readiness();
-    Err(match readiness.ready {
-        true => Problem::needs_upgrade(what, needed, format),
-        false => Problem::unavailable(format!("not applied: {}", readiness.detail)),
-    })
 }
 
 /// Runs a query. If something isn't found, that becomes a problem.

@@ -4,7 +4,7 @@
 //! again, which also catches two calls at the same time.
 
 use onceward_core::webhooks::{AppRef, EndpointRef, WebhookAnswer, WebhookQuery, has_authorization, has_credentials};
-use onceward_http::problem::{Place, Problem};
+use onceward_http::problem::{Problem, RequestPart};
 use tokio::time::Instant;
 
 use super::unprocessable;
@@ -15,7 +15,7 @@ pub const CONFLICT: &str =
     "would give the endpoint both credentials in its URL and an Authorization header; only one of them can be sent";
 
 pub fn refused(field: &str) -> Problem {
-    unprocessable(Place::Body, field, CONFLICT)
+    unprocessable(RequestPart::Body, field, CONFLICT)
 }
 
 /// Checks a URL, with its password hidden, against the stored headers. An endpoint may keep the URL that it has.

@@ -20,7 +20,7 @@ use onceward_http::{
     call::Deadline,
     json::{Elements, Field, Validator, object, read_tolerantly, shown},
     openapi::{NoQuorum, NotApplied, SafeToRepeat},
-    problem::{Place, Problem},
+    problem::{Problem, RequestPart},
 };
 use serde::Serialize;
 use tokio::time::timeout;
@@ -265,9 +265,9 @@ fn check_credentials<'n>(validator: &mut Validator, url: Option<&str>, headers: 
 /// Checks that webhooks may go to this URL. If its name takes long to resolve, it passes, so that there is time left to
 /// store the endpoint. The address is checked again before each connection anyway.
 async fn vet(app: &App, url: &str, deadline: tokio::time::Instant) -> Result<(), Problem> {
-    let patience = deadline.saturating_duration_since(tokio::time::Instant::now()) / 4;
-    let judged = timeout(patience, app.url_guard.vet(url)).await;
-    judged.unwrap_or(Ok(())).map_err(|reason| unprocessable(Place::Body, "url", reason))
+    let wait_max = deadline.saturating_duration_since(tokio::time::Instant::now()) / 4;
+    let judged = timeout(wait_max, app.url_guard.vet(url)).await;
+    judged.unwrap_or(Ok(())).map_err(|reason| unprocessable(RequestPart::Body, "url", reason))
 }
 
 /// With `webhooks.strict_event_types`, refuses event types that don't exist, because a misspelled one would never get a message.
@@ -288,7 +288,7 @@ async fn check_types(
     }
     let unknown: Vec<&str> = unknown.iter().map(Name::as_str).collect();
     let message = format!("has event types that don't exist: {}", shown(&unknown.join(", ")));
-    Err(unprocessable(Place::Body, "eventTypes", message))
+    Err(unprocessable(RequestPart::Body, "eventTypes", message))
 }
 
 /// An endpoint, without its secret.
@@ -516,7 +516,7 @@ pub async fn put_endpoint(
     if let EndpointRef::Uid(named) = &endpoint
         && let Err(error) = Name::parse_uid(named.as_str())
     {
-        return Err(unprocessable(Place::Path, EndpointRef::NAME, error.to_string()));
+        return Err(unprocessable(RequestPart::Path, EndpointRef::NAME, error.to_string()));
     }
     prepare(&app, &owner, &mut spec, deadline).await?;
     credentials::check_url(&app, (&owner.0, &endpoint), &spec.url, deadline).await?;

@@ -13,7 +13,7 @@ use onceward_http::{
     call::Deadline,
     json::{Field, RawObject, Validator, object, read_tolerantly},
     openapi::{NoQuorum, NotApplied},
-    problem::{Place, Problem},
+    problem::{Problem, RequestPart},
 };
 use onceward_settings::Right;
 use serde::Serialize;
@@ -249,7 +249,7 @@ pub async fn send_example(
             caller.check_right(Right::Publish)?;
             let message = new_message(event_type, payload);
             let checked = app.schemas.check(app.service.as_ref(), &message);
-            checked.map_err(|why| unprocessable(Place::Body, "payload", why))?;
+            checked.map_err(|why| unprocessable(RequestPart::Body, "payload", why))?;
             message
         }
         None => example_message(&app, event_type, index.unwrap_or(0), deadline).await?,
@@ -323,15 +323,16 @@ fn example_at(event_type: EventTypeView, index: u64) -> Result<Bytes, Problem> {
         Some((_, Some(listed))) => {
             usize::try_from(index).ok().and_then(|index| listed.get(index).copied()).ok_or_else(|| {
                 let message = format!("must be less than {}, the number of examples, not {index}", listed.len());
-                unprocessable(Place::Body, "exampleIndex", message)
+                unprocessable(RequestPart::Body, "exampleIndex", message)
             })?
         }
         Some((single, None)) => single,
         None => {
             let message = "has no example: add an object as the first of `examples` to its newest schema";
-            return Err(unprocessable(Place::Body, "eventType", message));
+            return Err(unprocessable(RequestPart::Body, "eventType", message));
         }
     };
-    message::check_payload(example.get().as_bytes())
-        .map_err(|error| unprocessable(Place::Body, "eventType", format!("has an example that can't be sent: {error}")))
+    message::check_payload(example.get().as_bytes()).map_err(|error| {
+        unprocessable(RequestPart::Body, "eventType", format!("has an example that can't be sent: {error}"))
+    })
 }

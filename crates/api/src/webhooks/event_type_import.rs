@@ -25,7 +25,7 @@ use onceward_http::{
     bounds::DOCUMENT_BYTES_MAX,
     call::Deadline,
     json::{Field, RawObject, Validator, object, read_tolerantly},
-    problem::{Place, Problem},
+    problem::{Problem, RequestPart},
 };
 use onceward_shard::WebhookCall;
 use serde::Serialize;
@@ -173,7 +173,7 @@ pub async fn import_openapi(
     // The lock goes with the work, which continues even if the caller hangs up.
     let planning = spawn_blocking(move || (source.plan(stored, is_strict, dry_run), importing));
     let (plan, _importing) = planning.await.map_err(|_| Problem::unavailable("not applied: the import was stopped"))?;
-    let Plan { writes, others, warnings } = plan.map_err(|(at, error)| unprocessable(Place::Body, &at, error))?;
+    let Plan { writes, others, warnings } = plan.map_err(|(at, error)| unprocessable(RequestPart::Body, &at, error))?;
     if count + writes.iter().filter(|write| write.before.is_none()).count() > EVENT_TYPES_MAX as usize {
         return Err(refused(Refusal::TooMany { max: EVENT_TYPES_MAX }));
     }

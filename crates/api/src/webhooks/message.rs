@@ -18,7 +18,7 @@ use onceward_http::{
     call::Deadline,
     json::{Field, Object, RawObject, Validator, object, read_tolerantly},
     openapi::{NoQuorum, NotApplied, SafeToRepeat},
-    problem::{Place, Problem},
+    problem::{Problem, RequestPart},
 };
 use onceward_settings::Right;
 use onceward_shard::WebhookCall;
@@ -290,7 +290,9 @@ pub async fn create_message(
 ) -> Result<Response, Problem> {
     let retention_us = app.webhooks.retention_us();
     let Published { message, application } = parse(&call.body, retention_us)?;
-    app.schemas.check(app.service.as_ref(), &message).map_err(|why| unprocessable(Place::Body, "payload", why))?;
+    app.schemas
+        .check(app.service.as_ref(), &message)
+        .map_err(|why| unprocessable(RequestPart::Body, "payload", why))?;
     let with_content = parameters.flag("with_content", true);
     let with_content = parameters.finish_tolerantly(with_content)?;
     let request = call.request(owner.scope());
@@ -333,7 +335,7 @@ pub(super) async fn make(
     deadline: Until,
 ) -> Result<(), Problem> {
     if create.uid.clone().map(AppRef::from).as_ref() != Some(named) {
-        return Err(unprocessable(Place::Body, "application.uid", "must be the uid in the path"));
+        return Err(unprocessable(RequestPart::Body, "application.uid", "must be the uid in the path"));
     }
     caller.check_right(Right::Webhooks)?;
     caller.check_account(create.uid.as_ref().map_or("", Name::as_str))?;

@@ -36,7 +36,7 @@ use onceward_core::{
     limits::FieldError,
     webhooks::{Missing, Refusal},
 };
-use onceward_http::problem::{Code, Place, Problem};
+use onceward_http::problem::{Code, Problem, RequestPart};
 pub(crate) use routes::routes;
 pub use url_guard::UrlGuard;
 
@@ -66,7 +66,7 @@ fn refused(refusal: Refusal) -> Problem {
         Refusal::NoPayload => Problem::new(Code::MissingPayload, "the payload of this message is no longer kept"),
         Refusal::Taken => Problem::new(Code::Conflict, "this id or uid is taken"),
         Refusal::UidFixed => unprocessable(
-            Place::Body,
+            RequestPart::Body,
             "uid",
             "cannot be changed: an application's uid is the name of its account, which never changes",
         ),
@@ -74,13 +74,13 @@ fn refused(refusal: Refusal) -> Problem {
             Problem::new(Code::LimitReached, format!("at most {max} of these are allowed; nothing was stored"))
         }
         Refusal::PasswordHidden => {
-            unprocessable(Place::Body, "url", "has **** instead of its password; write the password again")
+            unprocessable(RequestPart::Body, "url", "has **** instead of its password; write the password again")
         }
         Refusal::NotPolled => missing(Missing::PolledEndpoint),
         Refusal::TooManyDeliveries { max } => {
             Problem::new(Code::LimitReached, format!("the messages would go to more than {max} endpoints in all"))
         }
-        Refusal::HeadersTooLarge => unprocessable(Place::Body, "headers", fields::HEADERS_ALLOWED),
+        Refusal::HeadersTooLarge => unprocessable(RequestPart::Body, "headers", fields::HEADERS_ALLOWED),
         Refusal::TooManySecrets => Problem::new(
             Code::LimitReached,
             "too many former secrets are still valid; wait until their grace periods end",
@@ -98,12 +98,12 @@ fn refused(refusal: Refusal) -> Problem {
             let message = "was used for another request; repeat that one, or choose a new key";
             let errors = vec![FieldError { field: call::IDEMPOTENCY_KEY.to_string(), message: message.to_owned() }];
             let detail = format!("this idempotency-key {message}");
-            Problem { errors, ..Problem::new(Code::FingerprintMismatch, detail) }.in_place(Place::Header)
+            Problem { errors, ..Problem::new(Code::FingerprintMismatch, detail) }.in_place(RequestPart::Header)
         }
     }
 }
 
 /// A problem about one field.
-fn unprocessable(place: Place, field: &str, message: impl Into<String>) -> Problem {
+fn unprocessable(place: RequestPart, field: &str, message: impl Into<String>) -> Problem {
     Problem::invalid_fields(vec![FieldError { field: field.to_owned(), message: message.into() }]).in_place(place)
 }

@@ -20,7 +20,7 @@ use onceward_core::webhooks::{
 };
 use onceward_http::{
     json::{DUPLICATE, Validator, shown},
-    problem::{Place, Problem},
+    problem::{Problem, RequestPart},
 };
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -44,7 +44,7 @@ impl FromRequestParts<App> for Parameters {
     async fn from_request_parts(parts: &mut Parts, app: &App) -> Result<Parameters, Problem> {
         let query = Query::<Vec<(String, String)>>::from_request_parts(parts, app).await;
         let Query(given) = query.map_err(|_| Problem::invalid("the query cannot be read"))?;
-        let mut validator = Validator::of(Place::Query);
+        let mut validator = Validator::of(RequestPart::Query);
         let (mut single, mut event_types) = (BTreeMap::new(), Vec::new());
         for (name, value) in given {
             if name == "event_types" || (name.starts_with("event_types[") && name.ends_with(']')) {

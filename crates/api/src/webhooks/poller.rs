@@ -19,7 +19,7 @@ use onceward_http::{
     call::Deadline,
     json::{Field, Validator, object, read_tolerantly},
     openapi::{NoQuorum, NotApplied, SafeToRepeat},
-    problem::{Place, Problem},
+    problem::{Problem, RequestPart},
 };
 use serde::Serialize;
 use tokio::time::Instant as Until;
@@ -44,7 +44,7 @@ impl Segment for Consumer {
     const NAME: &'static str = "consumer_id";
 
     fn parse(text: &str) -> Result<Consumer, Problem> {
-        Name::parse(text).map(Consumer).map_err(|error| unprocessable(Place::Path, Self::NAME, error.to_string()))
+        Name::parse(text).map(Consumer).map_err(|error| unprocessable(RequestPart::Path, Self::NAME, error.to_string()))
     }
 }
 

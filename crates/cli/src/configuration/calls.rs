@@ -9,16 +9,16 @@ use super::{
     section::Section,
 };
 use crate::{
-    client::{Client, Question},
+    client::{ApiRequest, Client},
     failure::Failure,
     output::note,
 };
 
 pub async fn make(client: &Client, change: &Change, configuration: &Configuration) -> Result<(), Failure> {
     let path = change.section.path(&[change.id.as_ref().unwrap_or(&change.name)]);
-    let put = Question::new(Method::PUT, &path, None);
+    let put = ApiRequest::new(Method::PUT, &path, None);
     let answer = match configuration.entry(change.section, &change.name).map(|entry| &entry.body) {
-        None => client.insist(&Question::delete(&path)).await?,
+        None => client.insist(&ApiRequest::delete(&path)).await?,
         Some(endpoint) if change.section == Section::OperationalEndpoints => {
             return write_endpoint(client, change, endpoint).await;
         }
@@ -39,7 +39,7 @@ pub async fn make(client: &Client, change: &Change, configuration: &Configuratio
 /// Only a new endpoint takes its secret and its headers with its other fields.
 async fn write_endpoint(client: &Client, change: &Change, entry: &Node) -> Result<(), Failure> {
     let call = async |method: Method, below: &[&str], body: &Node| {
-        client.insist(&Question::new(method, &change.section.path(below), None).with_body(body)?).await
+        client.insist(&ApiRequest::new(method, &change.section.path(below), None).with_body(body)?).await
     };
     let mut endpoint = entry.clone();
     endpoint.set("uid", Node::text(&change.name));

@@ -13,7 +13,7 @@ use super::{
     section::Section,
 };
 use crate::{
-    client::{Client, Question},
+    client::{ApiRequest, Client},
     escape::line,
     failure::Failure,
     output::{joined, note, print},
@@ -83,7 +83,7 @@ impl Comparison {
         let sections = configuration.sections.iter().map(|(section, entries)| {
             (*section, entries.iter().map(|(name, entry)| (name.as_str(), &entry.body)).collect())
         });
-        let question = Question::new(Method::POST, &["v1", "configuration", "diff"], None).waits(COMPARISON_MAX);
+        let question = ApiRequest::new(Method::POST, &["v1", "configuration", "diff"], None).waits(COMPARISON_MAX);
         let answer = client.insist(&question.with_body(&Request { sections: sections.collect(), prune })?).await?;
         if answer.is_success() {
             return answer.parse();

@@ -7,7 +7,7 @@ use onceward_yaml::{Content, Node, Scalar};
 
 use super::{references::escape, section::Section};
 use crate::{
-    client::{Client, Question},
+    client::{ApiRequest, Client},
     escape::json,
     failure::Failure,
     output::{joined, note, print_exactly},
@@ -66,7 +66,7 @@ impl Export {
             let name = name.unwrap_or_else(|| id.replace('_', "-"));
             if section == Section::EnvoyDomains {
                 entry =
-                    Node::text(self.client.insist(&Question::get(&section.path(&[&name]))).await?.succeeded()?.text);
+                    Node::text(self.client.insist(&ApiRequest::get(&section.path(&[&name]))).await?.succeeded()?.text);
             }
             escape(&mut entry);
             match section {
@@ -82,7 +82,7 @@ impl Export {
         Ok(entries)
     }
 
-    async fn get(&self, question: &Question) -> Result<Node, Failure> {
+    async fn get(&self, question: &ApiRequest) -> Result<Node, Failure> {
         let answer = self.client.insist(question).await?.succeeded()?;
         // YAML allows no control characters, which JSON does.
         Node::read(&json(&answer.text)).map_err(|why| Failure::new(format!("cannot read the answer: {why}")))
@@ -91,7 +91,7 @@ impl Export {
     async fn list(&self, section: Section) -> Result<Vec<Node>, Failure> {
         let (mut all, mut iterator) = (Vec::new(), None::<String>);
         loop {
-            let question = Question::get(&section.path(&[]));
+            let question = ApiRequest::get(&section.path(&[]));
             let question = match section {
                 Section::EventTypes => question.query("with_content", true).query("limit", PAGE_LENGTH),
                 Section::OperationalEndpoints => question.query("limit", PAGE_LENGTH),
@@ -141,7 +141,7 @@ impl Export {
         let of_answers = ["id", "uid", "version", "createdAt", "updatedAt", "rateLimit", "filterTypes", "ordering"];
         tidy(endpoint, &of_answers, &["description", "disabled", "metadata", "polling"]);
         endpoint.set("secret", Node::text(self.variable(&["endpoint", name, "secret"])));
-        let answer = self.get(&Question::get(&Section::OperationalEndpoints.path(&[id, "headers"]))).await?;
+        let answer = self.get(&ApiRequest::get(&Section::OperationalEndpoints.path(&[id, "headers"]))).await?;
         let shown = answer.get("headers").map(Node::members).unwrap_or_default().iter().map(|(name, _)| name.as_str());
         let sensitive =
             answer.get("sensitive").map(Node::elements).unwrap_or_default().iter().filter_map(Node::as_text);

@@ -10,7 +10,7 @@ use serde_json::{Map, Value};
 
 use super::spreadsheet;
 use crate::{
-    client::{Client, Question},
+    client::{ApiRequest, Client},
     escape,
     failure::Failure,
     output::{joined, note, print},
@@ -90,7 +90,7 @@ pub async fn run(args: AssignArgs) -> Result<ExitCode, Failure> {
             None => format!("no {field}"),
         });
         let done = format!("{policy}: {} has {}", assignment.key, joined(changes, " and ").unwrap_or_default());
-        let question = Question::new(Method::PUT, &["v1", "limits", &policy, &assignment.key], Some(fields.into()));
+        let question = ApiRequest::new(Method::PUT, &["v1", "limits", &policy, &assignment.key], Some(fields.into()));
         async { client.insist(&question).await?.succeeded() }.await.map_err(|failure| failure.at(&policy))?;
         print(&escape::line(&done))?;
     }

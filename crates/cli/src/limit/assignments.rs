@@ -11,11 +11,11 @@ use serde_json::json;
 
 use super::spreadsheet;
 use crate::{
-    client::Question,
+    client::ApiRequest,
     escape,
     failure::Failure,
-    message::Page,
     output::{print, print_exactly},
+    paging::Page,
     policy,
     target::Target,
 };
@@ -44,7 +44,7 @@ struct Listed {
 
 pub async fn run(AssignmentsArgs { policy, json, target }: AssignmentsArgs) -> Result<ExitCode, Failure> {
     let client = target.client()?;
-    let first = || Question::get(&["v1", "policies", &policy, "assignments"]).query("limit", PAGE_LENGTH);
+    let first = || ApiRequest::get(&["v1", "policies", &policy, "assignments"]).query("limit", PAGE_LENGTH);
     let answer = client.ask(&first()).await?.succeeded();
     let mut answer = answer.map_err(|failure| failure.advise("not_found", policy::unknown(&policy)))?;
     if !json {

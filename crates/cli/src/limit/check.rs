@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::{Bucket, is_rate};
 use crate::{
     EXIT_NO,
-    client::{Answer, Question},
+    client::{ApiRequest, ApiResponse},
     escape,
     failure::Failure,
     output::{Format, Reading, duration},
@@ -138,7 +138,7 @@ pub async fn check(args: CheckArgs) -> Result<ExitCode, Failure> {
     let CheckArgs { limits, cost, plan, lease, request_id, format, target } = args;
     let checks = limits.items(Some(cost), plan.as_deref());
     let check = given(json!({ "checks": checks, "lease_ms": lease, "request_id": request_id }));
-    let answer = target.client()?.ask(&Question::post(&["v1", "limits", "check"], check)).await?;
+    let answer = target.client()?.ask(&ApiRequest::post(&["v1", "limits", "check"], check)).await?;
     let (text, code) = limits.checked(&answer, plan.is_some())?;
     format.print(&answer, &text)?;
     Ok(code)
@@ -146,13 +146,13 @@ pub async fn check(args: CheckArgs) -> Result<ExitCode, Failure> {
 
 pub async fn peek(PeekArgs { limits, plan, reading, target }: PeekArgs) -> Result<ExitCode, Failure> {
     let check = json!({ "mode": "peek", "checks": limits.items(Some(1), plan.as_deref()) });
-    let question = Question::post(&["v1", "limits", "check"], check);
+    let question = ApiRequest::post(&["v1", "limits", "check"], check);
     reading.show(&target.client()?, question, |answer| limits.checked(answer, plan.is_some())).await
 }
 
 pub async fn extend(ExtendArgs { limits, request_id, lease, format, target }: ExtendArgs) -> Result<ExitCode, Failure> {
     let body = json!({ "request_id": request_id, "lease_ms": lease, "checks": limits.items(None, None) });
-    let answer = target.client()?.ask(&Question::post(&["v1", "limits", "extend"], body)).await?.succeeded()?;
+    let answer = target.client()?.ask(&ApiRequest::post(&["v1", "limits", "extend"], body)).await?.succeeded()?;
     let Checked { results } = answer.parse()?;
     format.print(&answer, &limits.lines(&results, |result| format!("extended: {}", result.left())))?;
     Ok(ExitCode::SUCCESS)
@@ -160,7 +160,7 @@ pub async fn extend(ExtendArgs { limits, request_id, lease, format, target }: Ex
 
 pub async fn settle(SettleArgs { limits, request_id, cost, format, target }: SettleArgs) -> Result<ExitCode, Failure> {
     let body = json!({ "request_id": request_id, "checks": limits.items(cost, None) });
-    let answer = target.client()?.ask(&Question::post(&["v1", "limits", "settle"], body)).await?.succeeded()?;
+    let answer = target.client()?.ask(&ApiRequest::post(&["v1", "limits", "settle"], body)).await?.succeeded()?;
     let Checked { results } = answer.parse()?;
     format.print(&answer, &limits.lines(&results, |result| format!("settled: {}", result.left())))?;
     Ok(ExitCode::SUCCESS)
@@ -189,7 +189,7 @@ impl Limits {
         self.policies(None).zip(results).map(line).map(|line| escape::line(&line)).collect::<Vec<_>>().join("\n")
     }
 
-    fn checked(&self, answer: &Answer, has_plan: bool) -> Result<(String, ExitCode), Failure> {
+    fn checked(&self, answer: &ApiResponse, has_plan: bool) -> Result<(String, ExitCode), Failure> {
         // A refused check has a body like any other.
         if !answer.is_success() && answer.status != 429 {
             // Otherwise a plan or another policy may be what is missing.
@@ -256,7 +256,7 @@ mod tests {
     fn shown(status: u16, result: serde_json::Value) -> (String, ExitCode) {
         let bucket = Bucket { policy: "api".to_owned(), key: "alice".to_owned() };
         Limits { bucket, and: Vec::new() }
-            .checked(&Answer { status, text: json!({ "results": [result] }).to_string() }, false)
+            .checked(&ApiResponse { status, text: json!({ "results": [result] }).to_string() }, false)
             .unwrap()
     }
 

@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use crate::{
-    client::Question,
+    client::ApiRequest,
     escape,
     failure::Failure,
     output::{Format, counted},
@@ -42,7 +42,7 @@ pub async fn run(
     CreditArgs { policy, key, amount, id, expires, format, target }: CreditArgs,
 ) -> Result<ExitCode, Failure> {
     let body = json!({ "id": id, "amount": amount, "expires_at": expires });
-    let answer = target.client()?.insist(&Question::post(&["v1", "limits", &policy, &key, "credits"], body)).await?;
+    let answer = target.client()?.insist(&ApiRequest::post(&["v1", "limits", &policy, &key, "credits"], body)).await?;
     let answer = answer.succeeded().map_err(|failure| failure.advise("not_found", policy::unknown(&policy)))?;
     let done = if answer.status == 201 { "added" } else { "this id has already added" };
     let Added { credits } = answer.parse()?;

@@ -11,7 +11,7 @@ use super::{
     rows::Rows,
 };
 use crate::{
-    client::{Client, Question},
+    client::{ApiRequest, Client},
     failure::Failure,
     input::Lines,
     output::{Progress, counted, joined, print},
@@ -151,7 +151,8 @@ impl Import {
             if self.dry_run {
                 body["dry_run"] = true.into();
             }
-            let answer = self.client.insist(&Question::post(&["v1", "policies", policy, "assignments"], body)).await?;
+            let answer =
+                self.client.insist(&ApiRequest::post(&["v1", "policies", policy, "assignments"], body)).await?;
             if answer.is_success() {
                 continue;
             }

@@ -15,7 +15,7 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 
-use crate::{client::Question, escape, failure::Failure, output::print, policy, target::Target};
+use crate::{client::ApiRequest, escape, failure::Failure, output::print, policy, target::Target};
 
 #[derive(Subcommand)]
 pub enum LimitCommand {
@@ -76,7 +76,7 @@ pub async fn run(command: LimitCommand) -> Result<ExitCode, Failure> {
         LimitCommand::Settle(args) => check::settle(args).await,
         LimitCommand::Reset { bucket: Bucket { policy, key }, target } => {
             let policy = in_path(&policy);
-            let answer = target.client()?.ask(&Question::delete(&["v1", "limits", &policy, &key])).await?;
+            let answer = target.client()?.ask(&ApiRequest::delete(&["v1", "limits", &policy, &key])).await?;
             answer.succeeded().map_err(|failure| failure.advise("not_found", policy::unknown(&policy)))?;
             print(&format!("the bucket of {} is full again", escape::line(&key)))?;
             Ok(ExitCode::SUCCESS)

@@ -10,12 +10,11 @@ use serde::{Deserialize, Serialize};
 
 use super::spreadsheet;
 use crate::{
-    client::Question,
+    client::ApiRequest,
     escape,
     failure::Failure,
-    key::more,
     output::{Format, Progress, counted, note, print, print_exactly, table},
-    paging::Paging,
+    paging::{Paging, more},
     policy,
     target::Target,
 };
@@ -85,7 +84,7 @@ impl Period {
 }
 
 pub async fn history(HistoryArgs { policy, key, paging, format, target }: HistoryArgs) -> Result<ExitCode, Failure> {
-    let answer = target.client()?.ask(&paging.of(Question::get(&["v1", "limits", &policy, &key, "periods"]))).await?;
+    let answer = target.client()?.ask(&paging.of(ApiRequest::get(&["v1", "limits", &policy, &key, "periods"]))).await?;
     let answer = answer.succeeded().map_err(|failure| failure.advise("not_found", policy::unknown(&policy)))?;
     let Page { data, iterator, .. } = answer.parse()?;
     let header = ["START", "END", "PLAN", "LIMIT", "CHARGED", "PREPAID", "OVERAGE", "FINAL"];
@@ -101,8 +100,9 @@ pub async fn export(
     ExportArgs { policy, period, must_be_final, json, target }: ExportArgs,
 ) -> Result<ExitCode, Failure> {
     let (client, is_terminal) = (target.client()?, io::stdout().is_terminal());
-    let first =
-        || Question::get(&["v1", "policies", &policy, "periods"]).query("period", &period).query("limit", PAGE_LENGTH);
+    let first = || {
+        ApiRequest::get(&["v1", "policies", &policy, "periods"]).query("period", &period).query("limit", PAGE_LENGTH)
+    };
     let answer = client.insist(&first()).await?.succeeded();
     let mut answer = answer.map_err(|failure| failure.advise("not_found", policy::unknown(&policy)))?;
     let line = |period: &Period| match json {

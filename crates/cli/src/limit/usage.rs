@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::in_path;
 use crate::{
-    client::{Client, Question},
+    client::{ApiRequest, Client},
     failure::Failure,
     output::{Reading, duration, table},
     policy,
@@ -67,7 +67,7 @@ pub async fn run(UsageArgs { key, policies, plan, reading, target }: UsageArgs) 
         let policies = if policies.is_empty() { with_plan(&client, plan.as_deref()).await? } else { policies.clone() };
         let (mut answers, mut rows, mut parts) = (Vec::<Value>::new(), Vec::new(), String::new());
         for policy in policies {
-            let question = Question::get(&["v1", "limits", &in_path(&policy), &key]);
+            let question = ApiRequest::get(&["v1", "limits", &in_path(&policy), &key]);
             let question = plan.iter().fold(question, |question, plan| question.query("plan", plan));
             let answer = client.ask(&question).await?.succeeded()?;
             answers.push(answer.parse()?);

@@ -15,7 +15,7 @@ use self::{
     shown::{described, listed},
 };
 use crate::{
-    client::{Answer, Client, Question},
+    client::{ApiRequest, ApiResponse, Client},
     escape::argument,
     failure::Failure,
     output::{Format, Reading, print},
@@ -105,7 +105,7 @@ impl Policy {
 
 /// Returns all policies by name.
 pub async fn all(client: &Client) -> Result<Vec<Policy>, Failure> {
-    let question = Question::get(&["v1", "policies"]);
+    let question = ApiRequest::get(&["v1", "policies"]);
     // A cluster that is there gets time for an election, but a wrong address fails at once.
     let answer = client.ask(&question).await?;
     let answer = if answer.status < 500 { answer } else { client.insist(&question).await? };
@@ -116,18 +116,18 @@ pub async fn all(client: &Client) -> Result<Vec<Policy>, Failure> {
 pub async fn run(command: PolicyCommand) -> Result<ExitCode, Failure> {
     match command {
         PolicyCommand::List { reading, target } => {
-            reading.show(&target.client()?, Question::get(&["v1", "policies"]), listed).await
+            reading.show(&target.client()?, ApiRequest::get(&["v1", "policies"]), listed).await
         }
         PolicyCommand::Get { name, reading, target } => {
-            let text = |answer: &Answer| match answer.is_success() {
+            let text = |answer: &ApiResponse| match answer.is_success() {
                 true => Ok((described(answer)?, ExitCode::SUCCESS)),
                 false => Err(answer.failure().advise("not_found", unknown(&name))),
             };
-            reading.show(&target.client()?, Question::get(&["v1", "policies", &name]), text).await
+            reading.show(&target.client()?, ApiRequest::get(&["v1", "policies", &name]), text).await
         }
         PolicyCommand::Set(args) => set(*args).await,
         PolicyCommand::Delete { name, target } => {
-            let answer = target.client()?.ask(&Question::delete(&["v1", "policies", &name])).await?;
+            let answer = target.client()?.ask(&ApiRequest::delete(&["v1", "policies", &name])).await?;
             answer.succeeded().map_err(|failure| failure.advise("not_found", unknown(&name)))?;
             print(&format!("deleted the policy {name}"))?;
             Ok(ExitCode::SUCCESS)
@@ -152,13 +152,13 @@ async fn set(SetArgs { name, change, format, target }: SetArgs) -> Result<ExitCo
         return Err(Failure::new(format!("the policy {name} is new and needs a rate")).with_advice(example));
     }
     change.apply(&mut policy);
-    let answer = client.ask(&Question::new(Method::PUT, &path, Some(Value::Object(policy)))).await?.succeeded()?;
+    let answer = client.ask(&ApiRequest::new(Method::PUT, &path, Some(Value::Object(policy)))).await?.succeeded()?;
     format.print(&answer, &described(&answer)?)?;
     Ok(ExitCode::SUCCESS)
 }
 
 /// The fields of a policy, or none if there is no such policy.
 async fn stored(client: &Client, path: &[&str]) -> Result<Map<String, Value>, Failure> {
-    let answer = client.ask(&Question::get(path)).await?;
+    let answer = client.ask(&ApiRequest::get(path)).await?;
     if answer.status == 404 { Ok(Map::new()) } else { answer.succeeded()?.parse() }
 }

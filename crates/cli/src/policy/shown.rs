@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::{Limit, Policies, Policy};
 use crate::{
-    client::Answer,
+    client::ApiResponse,
     failure::Failure,
     output::{counted, duration, joined, pairs, table, warnings},
 };
@@ -28,7 +28,7 @@ impl Limit {
     }
 }
 
-pub fn listed(answer: &Answer) -> Result<(String, ExitCode), Failure> {
+pub fn listed(answer: &ApiResponse) -> Result<(String, ExitCode), Failure> {
     if !answer.is_success() {
         return Err(answer.failure());
     }
@@ -47,7 +47,7 @@ pub fn listed(answer: &Answer) -> Result<(String, ExitCode), Failure> {
     Ok((table(header, rows), ExitCode::SUCCESS))
 }
 
-pub fn described(answer: &Answer) -> Result<String, Failure> {
+pub fn described(answer: &ApiResponse) -> Result<String, Failure> {
     let policy: Policy = answer.parse()?;
     let (rate, Limit { burst, limit, .. }) = (policy.own.rate(), &policy.own);
     let default = (rate.is_none() && limit.is_none()).then(|| "keys without a plan are denied".to_owned());

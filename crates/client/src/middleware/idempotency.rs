@@ -55,11 +55,11 @@ pub struct Idempotency {
 #[derive(Clone)]
 pub struct Attempt {
     held: Held,
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<AttemptState>>,
 }
 
 #[derive(Default)]
-struct State {
+struct AttemptState {
     messages: Vec<Value>,
     is_released: bool,
     has_ended: bool,
@@ -98,7 +98,7 @@ impl Attempt {
         self.state().is_released = true;
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, AttemptState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -280,8 +280,8 @@ impl Idempotency {
 
     /// Ends the attempt. The client gets the handler's response only afterwards, so that no retry gets another one.
     async fn finish(&self, attempt: Attempt, status: StatusCode, stored: Value) -> Result<(), Problem> {
-        let ended = State { has_ended: true, ..State::default() };
-        let State { mut messages, is_released, .. } = std::mem::replace(&mut *attempt.state(), ended);
+        let ended = AttemptState { has_ended: true, ..AttemptState::default() };
+        let AttemptState { mut messages, is_released, .. } = std::mem::replace(&mut *attempt.state(), ended);
         // After these redirects, a client sends the same request with the same key to another target.
         let is_redirect = matches!(status, StatusCode::TEMPORARY_REDIRECT | StatusCode::PERMANENT_REDIRECT);
         let frees = is_released || is_redirect || self.frees.contains(&status.as_u16());

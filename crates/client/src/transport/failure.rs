@@ -8,7 +8,9 @@ use std::{
     time::Duration,
 };
 
-use crate::{Answer, calls::Failed};
+use reqwest::header::RETRY_AFTER;
+
+use crate::Answer;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Cause {
@@ -74,5 +76,32 @@ impl From<reqwest::Error> for Failure {
             None => Cause::Broken,
         };
         Failure::new(cause, reason, !(error.is_connect() || error.is_builder()))
+    }
+}
+
+/// A try that is worth a retry.
+#[derive(Clone)]
+pub(crate) struct Failed {
+    pub retry_after: Duration,
+    pub reason: String,
+}
+
+impl From<&Answer> for Failed {
+    fn from(answer: &Answer) -> Failed {
+        let seconds = answer.headers.get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse::<u32>().ok());
+        let retry_after = Duration::from_secs(seconds.unwrap_or(0).into());
+        Failed { retry_after, reason: format!("status {}", answer.status) }
+    }
+}
+
+/// A request that can't be built is worth no retry.
+impl TryFrom<reqwest::Error> for Failed {
+    type Error = crate::Error;
+
+    fn try_from(error: reqwest::Error) -> Result<Failed, crate::Error> {
+        if error.is_builder() {
+            return Err(error.into());
+        }
+        Ok(Failed { retry_after: Duration::ZERO, reason: format!("{error:?}") })
     }
 }

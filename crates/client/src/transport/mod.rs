@@ -19,7 +19,7 @@ use std::{
 
 pub(crate) use batch::CHECK;
 use failure::Cause;
-pub(crate) use failure::Failure;
+pub(crate) use failure::{Failed, Failure};
 use health::{Health, listen};
 #[cfg(feature = "axum")]
 pub(crate) use outage::LastVerdict;

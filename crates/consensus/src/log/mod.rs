@@ -64,14 +64,14 @@ struct Shared {
     store: Arc<dyn Store>,
     writer: LogWriter,
     clock: Arc<GroupClock>,
-    state: Mutex<State>,
+    state: Mutex<LogMemory>,
     /// This changes whenever an append becomes durable or fails.
     progress: watch::Sender<Result<u64, String>>,
     /// This publishes the end of the log to the task that purges it.
     grown: watch::Sender<Extent>,
 }
 
-struct State {
+struct LogMemory {
     at: Positions,
     /// This is true if `at.committed` has changed and has not been handed to the writer yet.
     committed_changed: bool,
@@ -96,7 +96,7 @@ impl Log {
                 clock,
                 progress: watch::Sender::new(Ok(0)),
                 grown: watch::Sender::new(extent(&at)),
-                state: Mutex::new(State { at, committed_changed: false, tail: Tail::default() }),
+                state: Mutex::new(LogMemory { at, committed_changed: false, tail: Tail::default() }),
             }),
         };
         log.find_last_stamp()?;
@@ -204,7 +204,7 @@ impl Log {
 }
 
 impl Shared {
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, LogMemory> {
         self.state.lock().expect("no code panics while it holds the log's state")
     }
 
@@ -213,7 +213,7 @@ impl Shared {
     }
 
     /// Waits until `reached` returns true. It is checked again each time an append becomes durable.
-    async fn until(&self, mut reached: impl FnMut(&State) -> bool) -> io::Result<()> {
+    async fn until(&self, mut reached: impl FnMut(&LogMemory) -> bool) -> io::Result<()> {
         let mut progress = self.progress.subscribe();
         loop {
             if let Err(error) = &*progress.borrow_and_update() {

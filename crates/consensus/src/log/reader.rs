@@ -17,7 +17,7 @@ use openraft::{
     storage::{LeaderBoundedStreamError, LeaderBoundedStreamResult},
 };
 
-use super::{Shared, State, tail::entry_bytes, value};
+use super::{LogMemory, Shared, tail::entry_bytes, value};
 use crate::types::{Entry, LeaderId, LogId, Types, Vote};
 
 /// A read stops after the entry that brings it to this many bytes. This limits the size of an append request and the
@@ -35,7 +35,7 @@ impl LogReader {
 }
 
 /// This says where the next entries of a read are.
-enum Place {
+enum EntrySource {
     Nowhere,
     Memory,
     Disk { to: u64 },
@@ -58,17 +58,17 @@ impl Shared {
                 }
                 let to = to.min(state.at.last.map_or(0, |last| last.index + 1));
                 match state.tail.first() {
-                    _ if from >= to || bytes >= bytes_max => Place::Nowhere,
+                    _ if from >= to || bytes >= bytes_max => EntrySource::Nowhere,
                     Some(kept) if kept <= from => {
                         state.tail.read(from, to, bytes_max - bytes, &mut entries);
-                        Place::Memory
+                        EntrySource::Memory
                     }
-                    kept => Place::Disk { to: kept.unwrap_or(to).min(to) },
+                    kept => EntrySource::Disk { to: kept.unwrap_or(to).min(to) },
                 }
             };
             match place {
-                Place::Nowhere | Place::Memory => return Ok(entries),
-                Place::Disk { to } => match self.read_disk(from, to, bytes_max - bytes)? {
+                EntrySource::Nowhere | EntrySource::Memory => return Ok(entries),
+                EntrySource::Disk { to } => match self.read_disk(from, to, bytes_max - bytes)? {
                     Some(found) => {
                         bytes += found.iter().map(entry_bytes).sum::<usize>();
                         from += found.len() as u64;
@@ -114,7 +114,7 @@ impl Shared {
         self.find_in(&self.lock(), index)
     }
 
-    pub(super) fn find_in(&self, state: &State, index: u64) -> io::Result<Option<(LogId, u64)>> {
+    pub(super) fn find_in(&self, state: &LogMemory, index: u64) -> io::Result<Option<(LogId, u64)>> {
         if let Some(purged) = state.at.purged.filter(|purged| purged.index == index) {
             return Ok(Some((purged, state.at.purged_bytes)));
         }

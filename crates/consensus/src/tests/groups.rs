@@ -19,7 +19,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::{Cluster, PATIENCE, RealClock, Wire, config, has_policy, member, propose, put_policy, until, write};
+use super::{Cluster, RealClock, WAIT_MAX, Wire, config, has_policy, member, propose, put_policy, until, write};
 use crate::{Group, ProposeError, ReadError, log::READ_BYTES_MAX};
 
 /// Returns a command of about `bytes` bytes. It changes nothing on the system shard, because it is meant for a data
@@ -65,7 +65,7 @@ async fn an_isolated_leader_serves_no_read_and_loses_its_leadership_to_the_other
     let old = cluster.leader().await;
     old.read_index().await.unwrap();
     let lease = Duration::from_millis(500);
-    assert!(old.heard_from_leader_within(PATIENCE));
+    assert!(old.heard_from_leader_within(WAIT_MAX));
     cluster.wires.isolate(old.me().node.0, (1..=3).filter(|node| *node != old.me().node.0));
 
     let refused = until("a refused read", || async { old.read_index().await.err() }).await;
@@ -114,7 +114,7 @@ async fn leadership_moves_on_demand_and_the_new_leader_knows_the_time() {
     let now = new.shard_clock().expect("a follower's clock lives by the entries it received");
     // The new leader's clock may be slow by the entry's time in transit, but it is never ahead of the old leader's.
     assert!(now <= old.shard_clock().unwrap());
-    assert!(now.plus_us(PATIENCE.as_micros() as u64) >= then);
+    assert!(now.plus_us(WAIT_MAX.as_micros() as u64) >= then);
     assert!(write(&cluster.groups(), "after").await);
     cluster.agree().await;
 }
@@ -185,7 +185,7 @@ async fn a_failing_disk_is_told_and_acknowledges_nothing() {
     let doomed = super::propose(&member.group, put_policy("doomed", 1));
     tokio::select! {
         answered = doomed => assert!(matches!(answered, Err(ProposeError::Unknown(_))), "{answered:?}"),
-        () = sleep(PATIENCE) => panic!("neither answered nor given up"),
+        () = sleep(WAIT_MAX) => panic!("neither answered nor given up"),
     }
     until("the fatal error of writer and group", || async { (member.fatal.lock().unwrap().len() >= 2).then_some(()) })
         .await;

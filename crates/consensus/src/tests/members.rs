@@ -17,7 +17,7 @@ use crate::{
     ConsensusError, Group,
     frames::{self, Method, SnapshotPiece, Transfer},
     group::Operation,
-    state::State,
+    state::ReplicaState,
     types::{AppendRequest, Entry, Payload, Vote, log_id},
 };
 
@@ -149,7 +149,7 @@ impl Follower {
 /// Returns the transfer and the chunks that `leader` would send for a state with `entries` applied entries.
 fn snapshot(leader: u16, entries: u64) -> (Transfer, Vec<SnapshotPiece>) {
     let me = member(leader, 0);
-    let state = State::open(&config(me), Arc::new(MemoryStore::new())).unwrap();
+    let state = ReplicaState::open(&config(me), Arc::new(MemoryStore::new())).unwrap();
     (0..entries).for_each(|index| drop(state.apply(blank(index)).unwrap()));
     let vote = Vote::new_committed(leader.into(), me.to_u64());
     let transfer = Transfer { vote, number: 1, bytes: 0 };

@@ -33,7 +33,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::{Group, GroupConfig, ProposeError, StateHash, Timing};
 
 /// Every wait in these tests times out after this long, which is far more than a busy machine needs.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_secs(60);
 
 pub(crate) fn member(node: u16, generation: u32) -> MemberId {
     MemberId::new(NodeId(node), Generation(generation))
@@ -41,7 +41,7 @@ pub(crate) fn member(node: u16, generation: u32) -> MemberId {
 
 /// Polls `condition` until it returns a value.
 pub(crate) async fn until<T, F: Future<Output = Option<T>>>(what: &str, mut condition: impl FnMut() -> F) -> T {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_MAX;
     loop {
         if let Some(value) = condition().await {
             return value;

@@ -27,7 +27,7 @@ use crate::{
     clock::GroupClock,
     error::ConsensusError,
     log::{Log, positions_on_disk},
-    state::{State, StateMachine},
+    state::{ReplicaState, StateMachine},
     types::{Batch, Entry, Payload, Types, Vote, log_id},
 };
 
@@ -49,14 +49,14 @@ fn open(store: Arc<dyn Store>) -> (Log, StateMachine) {
     (log, machine)
 }
 
-fn open_state(store: Arc<dyn Store>) -> (Log, Arc<State>) {
+fn open_state(store: Arc<dyn Store>) -> (Log, Arc<ReplicaState>) {
     let writer = LogWriter::start(Arc::clone(&store), Arc::new(|error| panic!("{error}")));
     let clock = Arc::new(GroupClock::new(Arc::new(RealClock(Instant::now())), None));
     // The suite calls its own node 0.
     let mut config = config(member(0, 0));
     config.shard = SHARD;
     let log = Log::open(SHARD, config.me, Arc::clone(&store), writer, clock).unwrap();
-    (log, Arc::new(State::open(&config, store).unwrap()))
+    (log, Arc::new(ReplicaState::open(&config, store).unwrap()))
 }
 
 fn blank(term: u64, index: u64) -> Entry {
@@ -105,7 +105,7 @@ fn stamped(index: u64, commands: Vec<Command>) -> Entry {
 
 #[test]
 fn a_read_that_takes_its_time_holds_up_no_entry_and_sees_nothing_of_it() {
-    let state = State::open(&config(member(1, 0)), Arc::new(MemoryStore::new())).unwrap();
+    let state = ReplicaState::open(&config(member(1, 0)), Arc::new(MemoryStore::new())).unwrap();
     state.apply(stamped(1, Vec::new())).unwrap();
     // If the read held a lock that applying or flushing needs, this would deadlock.
     state.read(|rows| {
@@ -120,7 +120,7 @@ fn a_read_that_takes_its_time_holds_up_no_entry_and_sees_nothing_of_it() {
 fn rows_are_read_and_written_behind_while_an_entry_waits_for_the_disk() {
     let disk = SlowDisk::new(MemoryStore::new(), Duration::ZERO);
     let (reads, begun) = (Arc::clone(&disk.reads), Arc::clone(&disk.reads_begun));
-    let state = State::open(&config(member(1, 0)), Arc::new(disk)).unwrap();
+    let state = ReplicaState::open(&config(member(1, 0)), Arc::new(disk)).unwrap();
     let state = &state;
     state.apply(stamped(1, Vec::new())).unwrap();
     std::thread::scope(|scope| {
@@ -145,7 +145,7 @@ fn rows_are_read_and_written_behind_while_an_entry_waits_for_the_disk() {
 fn rows_are_applied_and_read_while_the_engine_stalls_a_write_of_rows() {
     let disk = SlowDisk::new(MemoryStore::new(), Duration::ZERO);
     let stall = Arc::clone(&disk.rows);
-    let state = State::open(&config(member(1, 0)), Arc::new(disk)).unwrap();
+    let state = ReplicaState::open(&config(member(1, 0)), Arc::new(disk)).unwrap();
     let state = &state;
     state.apply(stamped(1, Vec::new())).unwrap();
     std::thread::scope(|scope| {

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Account, Key, RecordTx,
-    record::{Attempt, AttemptId, Lease, OnLeaseExpiry, Phase, Record, State},
+    record::{Attempt, AttemptId, Lease, OnLeaseExpiry, Phase, Record, StoredState},
 };
 use crate::rows::RowsError;
 
@@ -61,8 +61,8 @@ impl BeginCommand {
                     });
                 }
                 (Phase::Indeterminate, Some(attempt)) => {
-                    if matches!(record.state, State::InProgress(_)) {
-                        let record = Record { state: State::Indeterminate(attempt.clone()), ..record.clone() };
+                    if matches!(record.state, StoredState::InProgress(_)) {
+                        let record = Record { state: StoredState::Indeterminate(attempt.clone()), ..record.clone() };
                         tx.put(found, &record);
                     }
                     return Ok(BeginReply::Indeterminate);
@@ -88,7 +88,7 @@ impl BeginCommand {
             fingerprint: self.fingerprint.clone(),
             created_wall_ms,
             ttl_us: self.ttl_us,
-            state: State::InProgress(attempt),
+            state: StoredState::InProgress(attempt),
         };
         tx.put(found, &record);
         Ok(BeginReply::Started { token, lease })

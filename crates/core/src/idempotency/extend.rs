@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Account, Key, RecordTx,
-    record::{Attempt, Lease, Record, State},
+    record::{Attempt, Lease, Record, StoredState},
 };
 use crate::rows::RowsError;
 
@@ -41,7 +41,7 @@ impl ExtendCommand {
         };
         let lease = attempt.lease(tx.now);
         // An indeterminate record is in progress again, because its owner is still alive.
-        let record = Record { state: State::InProgress(attempt), ..record.clone() };
+        let record = Record { state: StoredState::InProgress(attempt), ..record.clone() };
         tx.put(found, &record);
         Ok(ExtendReply::Extended(lease))
     }

@@ -21,11 +21,11 @@ pub(crate) struct Record {
     /// Display time.
     pub(super) created_wall_ms: u64,
     pub(super) ttl_us: u64,
-    pub(super) state: State,
+    pub(super) state: StoredState,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum State {
+pub(super) enum StoredState {
     InProgress(Attempt),
     /// The lease ended, and the work must not be repeated.
     Indeterminate(Attempt),
@@ -127,7 +127,7 @@ impl Record {
             fingerprint: String::new(),
             created_wall_ms: completion.completed_wall_ms,
             ttl_us: TTL_MS_DEFAULT * 1_000,
-            state: State::Completed(completion),
+            state: StoredState::Completed(completion),
         }
     }
 
@@ -142,7 +142,7 @@ impl Record {
             fingerprint: self.fingerprint.clone(),
             created_wall_ms: self.created_wall_ms,
             ttl_us: self.ttl_us,
-            state: State::Completed(completion),
+            state: StoredState::Completed(completion),
         }
     }
 
@@ -153,11 +153,13 @@ impl Record {
 
     pub(super) fn phase(&self, now: ShardTime) -> Phase {
         match &self.state {
-            State::Completed(completion) if now < completion.completed_at.plus_us(self.ttl_us) => Phase::Completed,
-            State::Completed(_) => Phase::Gone,
-            State::Indeterminate(_) => Phase::Indeterminate,
-            State::InProgress(attempt) if now < attempt.lease_ends_at => Phase::Leased,
-            State::InProgress(attempt) => match attempt.on_lease_expiry {
+            StoredState::Completed(completion) if now < completion.completed_at.plus_us(self.ttl_us) => {
+                Phase::Completed
+            }
+            StoredState::Completed(_) => Phase::Gone,
+            StoredState::Indeterminate(_) => Phase::Indeterminate,
+            StoredState::InProgress(attempt) if now < attempt.lease_ends_at => Phase::Leased,
+            StoredState::InProgress(attempt) => match attempt.on_lease_expiry {
                 OnLeaseExpiry::Hold => Phase::Indeterminate,
                 OnLeaseExpiry::Takeover if now < attempt.lease_ends_at.plus_us(self.ttl_us) => Phase::Lapsed,
                 OnLeaseExpiry::Takeover => Phase::Gone,
@@ -168,10 +170,10 @@ impl Record {
     /// When the record must be checked again; `None`: never.
     pub(super) fn due(&self, now: ShardTime) -> Option<ShardTime> {
         match &self.state {
-            State::Completed(completion) => Some(completion.completed_at.plus_us(self.ttl_us)),
-            State::Indeterminate(_) => None,
-            State::InProgress(attempt) if now < attempt.lease_ends_at => Some(attempt.lease_ends_at),
-            State::InProgress(attempt) => match attempt.on_lease_expiry {
+            StoredState::Completed(completion) => Some(completion.completed_at.plus_us(self.ttl_us)),
+            StoredState::Indeterminate(_) => None,
+            StoredState::InProgress(attempt) if now < attempt.lease_ends_at => Some(attempt.lease_ends_at),
+            StoredState::InProgress(attempt) => match attempt.on_lease_expiry {
                 OnLeaseExpiry::Hold => Some(attempt.lease_ends_at),
                 OnLeaseExpiry::Takeover => Some(attempt.lease_ends_at.plus_us(self.ttl_us)),
             },
@@ -180,15 +182,15 @@ impl Record {
 
     pub(super) fn attempt(&self) -> Option<&Attempt> {
         match &self.state {
-            State::InProgress(attempt) | State::Indeterminate(attempt) => Some(attempt),
-            State::Completed(_) => None,
+            StoredState::InProgress(attempt) | StoredState::Indeterminate(attempt) => Some(attempt),
+            StoredState::Completed(_) => None,
         }
     }
 
     pub(super) fn completion(&self) -> Option<&Completion> {
         match &self.state {
-            State::Completed(completion) => Some(completion),
-            State::InProgress(_) | State::Indeterminate(_) => None,
+            StoredState::Completed(completion) => Some(completion),
+            StoredState::InProgress(_) | StoredState::Indeterminate(_) => None,
         }
     }
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use super::{
     Account, Key,
     bounds::TOKEN_MAX,
-    record::{Phase, Record, State},
+    record::{Phase, Record, StoredState},
     response::Response,
 };
 use crate::{
@@ -81,7 +81,7 @@ impl<'a> RecordTx<'a> {
         let Some((record, attempt)) = found.present().and_then(|(record, _)| Some((record, record.attempt()?))) else {
             return Ok(false);
         };
-        let record = Record { token, state: State::Indeterminate(attempt.clone()), ..record.clone() };
+        let record = Record { token, state: StoredState::Indeterminate(attempt.clone()), ..record.clone() };
         self.put(found, &record);
         Ok(true)
     }
@@ -105,7 +105,8 @@ impl<'a> RecordTx<'a> {
             self.remove_response(&found);
         }
         // If the lease was only extended, the attempt continues.
-        let goes_on = |stored: &Record| stored.token == record.token && matches!(record.state, State::InProgress(_));
+        let goes_on =
+            |stored: &Record| stored.token == record.token && matches!(record.state, StoredState::InProgress(_));
         if found.stored.as_ref().is_some_and(|stored| stored.attempt().is_some() && !goes_on(stored)) {
             self.moved.push(found.row.clone());
         }
@@ -114,7 +115,7 @@ impl<'a> RecordTx<'a> {
 
     /// Removes a record. Its entry in the expiry table is removed when that is due.
     pub(super) fn remove(&mut self, found: RecordSlot) {
-        if matches!(found.stored, Some(Record { state: State::Indeterminate(_), .. })) {
+        if matches!(found.stored, Some(Record { state: StoredState::Indeterminate(_), .. })) {
             self.rows.delete(Table::State, keys::indeterminate(&found.row));
         }
         self.remove_response(&found);
@@ -132,7 +133,7 @@ impl<'a> RecordTx<'a> {
 
     /// Keeps the index of indeterminate records, so that they can be found among millions of others.
     fn note_indeterminate(&mut self, found: &RecordSlot, record: &Record) {
-        let is = |record: &Record| matches!(record.state, State::Indeterminate(_));
+        let is = |record: &Record| matches!(record.state, StoredState::Indeterminate(_));
         match (found.stored.as_ref().is_some_and(is), is(record)) {
             (false, true) => self.rows.put(Table::State, keys::indeterminate(&found.row), Bytes::new()),
             (true, false) => self.rows.delete(Table::State, keys::indeterminate(&found.row)),
@@ -157,8 +158,8 @@ impl<'a> RecordTx<'a> {
                 self.remove(found);
                 Verdict::Leave
             }
-            (Phase::Indeterminate, State::InProgress(attempt)) => {
-                let record = Record { state: State::Indeterminate(attempt.clone()), ..record.clone() };
+            (Phase::Indeterminate, StoredState::InProgress(attempt)) => {
+                let record = Record { state: StoredState::Indeterminate(attempt.clone()), ..record.clone() };
                 self.put(found, &record);
                 Verdict::Leave
             }

@@ -121,3 +121,6 @@ pub const DUE_FILLS_MAX: usize = 1_024;
 pub const HOLD_LEASE_US: u64 = 5_000_000;
 /// Holds that a leader has in memory, for each shard. Further checks over several shards go through the log.
 pub const CACHED_HOLDS_MAX: usize = 8_192;
+
+/// The most policies, and the most tombstones. Every shard keeps all policies decoded in memory.
+pub const POLICIES_MAX: u64 = 1_000;

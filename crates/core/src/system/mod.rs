@@ -7,6 +7,7 @@ mod layout;
 mod nodes;
 mod policies;
 
+pub use crate::limits::bounds::POLICIES_MAX;
 pub use domains::Domain;
 pub use gate_set::{GateSet, gates_newer};
 pub(crate) use gates::replace_secrets as replace_gate_secrets;
@@ -15,7 +16,7 @@ pub(crate) use gates::{gates, head as gates_head};
 pub(crate) use layout::layout;
 pub(crate) use nodes::nodes;
 pub use nodes::{NodeRecord, NodeReply, ReplaceState};
-pub use policies::{POLICIES_BYTES_MAX, POLICIES_MAX, PolicyReply};
+pub use policies::{POLICIES_BYTES_MAX, PolicyReply};
 pub(crate) use policies::{policies, policies_beyond, policy, policy_changes};
 use serde::{Deserialize, Serialize};
 

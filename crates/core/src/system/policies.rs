@@ -4,15 +4,16 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    codec::{self, keys, keys::Kind},
+    codec::{
+        self,
+        keys::{self, Kind},
+    },
     format::Format,
-    limits::{Policy, PolicyChange, PolicyName, PolicySpec},
+    limits::{Policy, PolicyChange, PolicyName, PolicySpec, bounds::POLICIES_MAX},
     placement::Placement,
     rows::{ReadRows, Rows, RowsError, Table, read},
 };
 
-/// The most policies, and the most tombstones. Every shard keeps all policies decoded in memory.
-pub const POLICIES_MAX: u64 = 1_000;
 /// The total size of all encoded policies.
 pub const POLICIES_BYTES_MAX: u64 = 16 << 20;
 /// Rows read at a time when policies are listed.

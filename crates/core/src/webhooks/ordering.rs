@@ -11,7 +11,7 @@ use super::{
     dispatch::{DueItem, EndpointKey},
     id::MessageId,
     names::{AppRef, EndpointRef, MessageRef},
-    rows::{DeliveryRow, Due, EndpointState, Place, QueueRow, QueuedRow},
+    rows::{DeliveryRow, Due, EndpointState, QueuePosition, QueueRow, QueuedRow},
     transaction::{WebhookTx, find_message},
 };
 use crate::{
@@ -82,7 +82,7 @@ impl WebhookTx<'_> {
         queue: Option<QueueId>,
         payload_bytes: u32,
         wall_ms: u64,
-    ) -> Result<(Option<Due>, Option<Place>), RowsError> {
+    ) -> Result<(Option<Due>, Option<QueuePosition>), RowsError> {
         let now = Due { at: self.now, wall_ms };
         let jumps = faults::active(Fault::JumpTheQueue) && self.now.0.is_multiple_of(4);
         let Some(queue) = queue.filter(|_| !jumps) else {
@@ -92,7 +92,7 @@ impl WebhookTx<'_> {
         let row = keys::queue(endpoint, &queue);
         let before: Option<QueueRow> = read(self.rows, &row)?;
         let ticket = before.map_or(0, |before| before.last.saturating_add(1));
-        let place = Some(Place { queue, ticket, blocks: false });
+        let place = Some(QueuePosition { queue, ticket, blocks: false });
         self.put(row, &QueueRow { first: before.map_or(ticket, |before| before.first), last: ticket });
         if before.is_none() {
             self.make_due(endpoint, message, now, payload_bytes);
@@ -107,7 +107,7 @@ impl WebhookTx<'_> {
     pub(super) fn leave_queue(
         &mut self,
         endpoint: EndpointKey,
-        Place { queue, ticket, .. }: Place,
+        QueuePosition { queue, ticket, .. }: QueuePosition,
     ) -> Result<(), RowsError> {
         let row = keys::queue(endpoint, &queue);
         // The rows of a deleted endpoint are removed, its queues first.

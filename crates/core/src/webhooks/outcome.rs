@@ -8,7 +8,7 @@ use super::{
     dispatch::{DueItem, EndpointKey},
     id::{AppId, DeliveryAttemptId, EndpointId, MessageId, Nonce},
     operational::{self, AboutAttempt, AboutEndpoint, LastAttempt, Notice, Trigger},
-    rows::{AttemptRow, DeliveryRow, Due, EndpointState, Failing, MessageRow, Place},
+    rows::{AttemptRow, DeliveryRow, Due, EndpointState, Failing, MessageRow, QueuePosition},
     subscribers::Subscriber,
     transaction::WebhookTx,
 };
@@ -173,7 +173,7 @@ impl RecordOutcomes {
         if let Some(place) = leaves {
             let is_given_up = settled.is_none() && outcome.verdict == Verdict::Exhausted;
             let blocks = delivery.status == DeliveryStatus::Failed && (had_blocked || is_given_up);
-            delivery.place = blocks.then_some(Place { blocks, ..place });
+            delivery.place = blocks.then_some(QueuePosition { blocks, ..place });
         }
         tx.put(row, &delivery);
         if let Some(place) = leaves.filter(|_| delivery.place.is_none()) {

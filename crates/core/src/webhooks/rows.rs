@@ -122,7 +122,7 @@ pub(super) struct DeliveryRow {
     /// How many attempts people have asked for.
     pub asked: u16,
     /// Its place in a queue, until the next message of the queue may follow.
-    pub place: Option<Place>,
+    pub place: Option<QueuePosition>,
     /// The call that published the message, if it was traced.
     #[serde(default)]
     pub trace: Option<TraceContext>,
@@ -190,7 +190,7 @@ pub(super) struct Due {
 
 /// The place of a delivery in a queue of its endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Place {
+pub(super) struct QueuePosition {
     #[serde(with = "serde_bytes")]
     pub queue: QueueId,
     pub ticket: u64,

@@ -190,7 +190,7 @@ impl RateLimitService for Limits {
         request: tonic::Request<RateLimitRequest>,
     ) -> Result<tonic::Response<RateLimitResponse>, Status> {
         let arrival = request.extensions().get::<Arrival>().expect("the front notes every arrival");
-        let deadline = arrival.at + patience(request.metadata());
+        let deadline = arrival.at + time_to_decide(request.metadata());
         let answer = match arrival.is_too_large {
             true => Ok(too_large()),
             false => self.answer(&arrival.caller, request.get_ref(), deadline, arrival.is_overloaded).await,
@@ -209,7 +209,7 @@ impl RateLimitService for Limits {
 
 /// How long the caller waits, as `grpc-timeout` says: a whole number and a unit. <https://grpc.io/docs/guides/wire/> An Envoy
 /// that retries names the shorter timeout of this try in a header of its own.
-fn patience(metadata: &MetadataMap) -> Duration {
+fn time_to_decide(metadata: &MetadataMap) -> Duration {
     let max = Duration::from_millis(DEADLINE_MS_MAX);
     let read = || {
         let text = metadata.get("grpc-timeout")?.to_str().ok()?;

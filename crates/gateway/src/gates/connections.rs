@@ -55,7 +55,12 @@ impl Connection {
     }
 
     /// Makes an answer whose connection goes to the pool once the body was read.
-    pub fn lend(mut self, pool: &Arc<Pool<Connection>>, server: Server, answer: Response<Incoming>) -> Answer {
+    pub fn lend(
+        mut self,
+        pool: &Arc<Pool<Connection>>,
+        server: Server,
+        answer: Response<Incoming>,
+    ) -> UpstreamResponse {
         if answer.status() == StatusCode::SWITCHING_PROTOCOLS {
             // The connection must first end as one of HTTP.
             self.driver.detach();
@@ -80,7 +85,7 @@ fn authenticates_connection(headers: &HeaderMap) -> bool {
     schemes.any(|scheme| scheme.eq_ignore_ascii_case(b"ntlm") || scheme.eq_ignore_ascii_case(b"negotiate"))
 }
 
-pub type Answer = Response<AnswerBody>;
+pub type UpstreamResponse = Response<AnswerBody>;
 
 /// The body of an API's answer. Reading it drives the connection.
 pub struct AnswerBody {

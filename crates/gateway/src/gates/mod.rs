@@ -1,14 +1,14 @@
-//! Gates: requests to somebody's API pass through here. Their limits come first, then their idempotency key, then the API.
+//! Gates are reverse proxies. A gate checks a request's limits, then its idempotency key, and then calls the upstream.
 //!
-//! - [`visit`]: which route fits a request, who calls, and what its limits say; [`head`], [`multipart`]: the parts of a request
-//! - [`routes`]: the operations that configure gates, and that proxies ask
-//! - [`jwt`]: JSON Web Tokens that say who calls; [`identify`]: APIs that say it
-//! - [`keyed`]: requests with an idempotency key; [`leases`]: requests that hold slots or estimates; [`stream_usage`]: those for streams
-//! - [`receiving`]: webhooks, which are stored and handed on later
-//! - [`apis`]: requests to the [`servers`] of APIs, over [`connections`]; [`silence`]: their timeouts
-//! - [`headers`], [`limit_headers`], [`cors`]: what is passed on and added; [`refusal`]: the gate's own errors
+//! - [`routes`] has the operations that configure gates, and those that other proxies call.
+//! - [`request_context`] finds a request's route, caller and limits. [`head`] and [`multipart`] parse the request.
+//! - [`jwt`] identifies callers by JSON Web Tokens, and [`identify`] by asking a service.
+//! - [`keyed`] handles requests with an idempotency key.
+//! - [`leases`] holds slots and estimates during a request, and [`usage`] finds what a language model has used.
+//! - [`receiving`] stores webhooks, and forwards them later.
+//! - [`upstreams`] sends requests to [`servers`] over [`connections`], with the timeouts of [`silence`].
+//! - [`headers`], [`limit_headers`] and [`cors`] decide which headers pass. [`refusal`] writes the gate's own errors.
 
-pub mod apis;
 mod connections;
 mod cors;
 mod head;
@@ -21,11 +21,12 @@ mod limit_headers;
 mod multipart;
 pub mod receiving;
 mod refusal;
+mod request_context;
 pub mod routes;
 mod servers;
 mod silence;
-mod stream_usage;
-mod visit;
+pub mod upstreams;
+mod usage;
 
 use std::{
     net::IpAddr,
@@ -34,7 +35,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use apis::{Apis, CallError, Target, request_to};
 use axum::{
     body::{Body, HttpBody},
     http::{HeaderMap, HeaderValue, Request, StatusCode, Version, header},
@@ -63,10 +63,10 @@ use onceward_http::{
 use onceward_shard::OsEntropy;
 use onceward_trace::{Span, SpanKind};
 use receiving::Reception;
+use request_context::{RequestContext, gate_of, host_of};
 pub(crate) use servers::Turns;
 pub use servers::causes;
 use silence::Idling;
-use stream_usage::UsageAsked;
 use tokio::{
     sync::{Semaphore, oneshot},
     task::JoinHandle,
@@ -75,7 +75,8 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{Instrument, debug, error_span, warn};
-use visit::{Visit, gate_of, host_of};
+use upstreams::{CallError, Target, Upstreams, request_to};
+use usage::UsageAsked;
 
 use crate::{Gateway, bounds::KEYS_BODY_BYTES_MIN};
 
@@ -121,9 +122,9 @@ impl Gatekeeper {
 
     /// Waits for the calls that the node makes to APIs for requests with keys or leases. Nobody else could end them.
     pub async fn finish_calls(&self) {
-        let patience = Duration::from_millis(u64::from(self.0.gateway.settings.stop_timeout_ms));
+        let wait_max = Duration::from_millis(u64::from(self.0.gateway.settings.stop_timeout_ms));
         self.0.calls.close();
-        if timeout(patience, self.0.calls.wait()).await.is_err() {
+        if timeout(wait_max, self.0.calls.wait()).await.is_err() {
             warn!(calls = self.0.calls.len(), "APIs did not answer in time; what was asked of them is unclear");
             self.0.leases.abandon().await;
         }
@@ -182,7 +183,7 @@ impl Gateway {
     /// The servers that this node's settings allow, in the order in which this request tries them.
     fn target(&self, gate: &Gate, route: &RouteSpec) -> Result<Target, Problem> {
         let allowed = gate.spec.servers().filter_map(|upstream| {
-            self.apis.server(upstream).map_err(|why| warn!(upstream, "a gate's upstream must be {why}")).ok()
+            self.upstreams.server(upstream).map_err(|why| warn!(upstream, "a gate's upstream must be {why}")).ok()
         });
         let mut servers: Vec<_> = allowed.collect();
         if servers.is_empty() {
@@ -222,11 +223,11 @@ impl Passage {
         }
         let (frontend, body_bytes_max) = (&self.gateway.api.frontend, self.gateway.settings.max_body_bytes as usize);
         let sender = Sender::new(&frontend.settings, peer, &head);
-        let visit = Visit { gateway: &self.gateway, gates: &gates, gate, head: &head, sender };
-        let found = visit.find()?;
+        let context = RequestContext { gateway: &self.gateway, gates: &gates, gate, head: &head, sender };
+        let found = context.find()?;
         if let Some(spec) = &found.route.receive {
             let headers = headers::to_api(&head, &[], sender, self.scheme, request_id);
-            return Box::pin(Reception { visit: &visit, found: &found, spec }.answer(headers, body)).await;
+            return Box::pin(Reception { context: &context, found: &found, spec }.answer(headers, body)).await;
         }
         if headers::is_upgrade(&head.headers)
             && found.route.limits.iter().any(|limit| limit.options.lets_upgrades_go_free())
@@ -244,11 +245,11 @@ impl Passage {
             }
             false => (body, None),
         };
-        let plan = visit.plan(&found, read.as_deref().unwrap_or_default()).await?;
-        let Taken { leased, quotas } = self.leases.admit(&visit, &found, &plan, &mut added.limits).await?;
+        let plan = context.plan(&found, read.as_deref().unwrap_or_default()).await?;
+        let Taken { leased, quotas } = self.leases.admit(&context, &found, &plan, &mut added.limits).await?;
         let (tab, settlement) = leased.unzip();
         let admitted = Admitted { request_id, account: plan.account, body, read, tab };
-        let answer = self.forward(&visit, &found, admitted).await;
+        let answer = self.forward(&context, &found, admitted).await;
         if answer.as_ref().is_err_and(|problem| problem.code == Code::Unavailable) {
             Box::pin(self.leases.give_back(&self.gateway, quotas)).await;
         }
@@ -260,12 +261,12 @@ impl Passage {
 
     async fn forward(
         &self,
-        visit: &Visit<'_>,
+        context: &RequestContext<'_>,
         found: &Found<'_, '_>,
         admitted: Admitted<'_>,
     ) -> Result<Response, Problem> {
-        let (&Visit { gate, head, sender, .. }, Admitted { request_id, account, mut body, read, mut tab }) =
-            (visit, admitted);
+        let (&RequestContext { gate, head, sender, .. }, Admitted { request_id, account, mut body, read, mut tab }) =
+            (context, admitted);
         let (frontend, body_bytes_max) = (&self.gateway.api.frontend, self.gateway.settings.max_body_bytes as usize);
         let target = self.gateway.target(gate, found.route)?;
         let mut headers = headers::to_api(head, &found.headers().collect::<Vec<_>>(), sender, self.scheme, request_id);
@@ -345,10 +346,10 @@ impl Passage {
         let idle_timeout = route.timeouts.idle_ms.map(Duration::from_millis);
         let mut response = match tab {
             Some(tab) => {
-                let apis = self.gateway.apis.clone();
-                Box::pin(tab.watch(async move { call(&apis, &target, request, idle_timeout).await })).await?
+                let upstreams = self.gateway.upstreams.clone();
+                Box::pin(tab.watch(async move { call(&upstreams, &target, request, idle_timeout).await })).await?
             }
-            None => call(&self.gateway.apis, &target, request, idle_timeout).await?,
+            None => call(&self.gateway.upstreams, &target, request, idle_timeout).await?,
         };
         let status = response.status();
         // A proxy names its own version, whatever the upstream speaks (RFC 9110, 6.2).
@@ -359,13 +360,13 @@ impl Passage {
 }
 
 async fn call(
-    apis: &Apis,
+    upstreams: &Upstreams,
     target: &Target,
     request: Request<Body>,
     idle_timeout: Option<Duration>,
 ) -> Result<Response, CallError> {
     let is_upgrade = headers::is_upgrade(request.headers());
-    let answer = apis.pass(target, request).await?;
+    let answer = upstreams.pass(target, request).await?;
     if answer.status() == StatusCode::SWITCHING_PROTOCOLS && !is_upgrade {
         return Err(CallError::Lost);
     }

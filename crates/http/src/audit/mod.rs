@@ -28,7 +28,7 @@ use recorder::Storing;
 use crate::{
     auth::Caller,
     bounds::{AUDIT_NAME_BYTES_MAX, AUDIT_PATH_BYTES_MAX, AUDIT_WAIT_DIVISOR},
-    call::{Context, context, patience},
+    call::{Context, context, requested_timeout},
     problem::Problem,
     request_id, svix,
 };
@@ -78,7 +78,7 @@ impl Call {
             status: None,
         };
         // A call with a wrong header is refused at once.
-        let wait = patience(request.headers()).unwrap_or_default() / AUDIT_WAIT_DIVISOR;
+        let wait = requested_timeout(request.headers()).unwrap_or_default() / AUDIT_WAIT_DIVISOR;
         Call { audited, context, wait, draft: Mutex::new(Draft { event, section: None, started: None }) }
     }
 
@@ -99,7 +99,8 @@ impl Call {
     }
 }
 
-/// Has `answer` answer a request, and records the outcome if it has [`identified`] the caller.
+/// Runs the handler `answer`, and writes an audit entry with its status. Nothing is written unless the handler has called
+/// [`identified`].
 pub(crate) async fn around<F>(audited: Audited, request: Request, answer: impl FnOnce(Request) -> F) -> Response
 where
     F: Future<Output = Response>,

@@ -9,14 +9,14 @@ use std::{
 };
 
 use clap::{Args, Subcommand};
-use onceward_backup::{Error, Listed, Place, Plan, Progress, S3, take};
+use onceward_backup::{Error, Listed, Location, Plan, Progress, S3, take};
 use onceward_cli::{
     output::{print, table},
     target::Target,
 };
 use serde_json::{Value, json};
 
-use super::{PATIENCE, clear_text_warning, remote::Remote};
+use super::{RETRY_FOR, clear_text_warning, remote::Remote};
 use crate::{
     cli::{load_file, runtime},
     process::{Failure, StopSignals},
@@ -52,8 +52,8 @@ struct StoreArgs {
 }
 
 impl StoreArgs {
-    fn open(self, place: &str) -> Result<Place, Error> {
-        Place::open(place, &self.config.map_or_else(S3::from_env, |file| super::s3(&load_file(file).backup)))
+    fn open(self, location: &str) -> Result<Location, Error> {
+        Location::open(location, &self.config.map_or_else(S3::from_env, |file| super::s3(&load_file(file).backup)))
     }
 }
 
@@ -95,7 +95,7 @@ fn tell(line: &str) {
 }
 
 async fn back_up(store: StoreArgs, to: &str, json: bool, target: Target) -> Result<String, Failure> {
-    let place = store.open(to).map_err(failed)?;
+    let location = store.open(to).map_err(failed)?;
     let source = Remote::new(target.client().map_err(failed)?);
     let told_at = Mutex::new(Instant::now());
     let progress = |progress: Progress<'_>| {
@@ -111,9 +111,10 @@ async fn back_up(store: StoreArgs, to: &str, json: bool, target: Target) -> Resu
         *told_at = Instant::now();
     };
     let mut signals = StopSignals::new().map_err(failed)?;
-    let plan = Plan { source: &source, place: &place, scheduled: false, patience: PATIENCE, progress: &progress };
+    let plan =
+        Plan { source: &source, location: &location, scheduled: false, retry_for: RETRY_FOR, progress: &progress };
     let manifest = take(&plan, signals.next()).await.map_err(failed)?;
-    let (location, began) = (place.show(&manifest.id), manifest.began());
+    let (location, began) = (location.show(&manifest.id), manifest.began());
     tell(&format!("{location} has everything from before {began}, in {}.", size(manifest.bytes())));
     if !manifest.key_ids.is_empty() {
         let ids: Vec<String> = manifest.key_ids.iter().map(u32::to_string).collect();
@@ -126,10 +127,10 @@ async fn back_up(store: StoreArgs, to: &str, json: bool, target: Target) -> Resu
 }
 
 async fn list(store: StoreArgs, from: &str, json: bool) -> Result<String, Error> {
-    let (place, mut listed) = (store.open(from)?, Vec::new());
-    for backup in place.list().await? {
+    let (location, mut listed) = (store.open(from)?, Vec::new());
+    for backup in location.list().await? {
         let soundness = match &backup.manifest {
-            Ok(manifest) => place.expect_files(&backup.folder, manifest).await,
+            Ok(manifest) => location.expect_files(&backup.folder, manifest).await,
             Err(error) => Err(error.clone()),
         };
         let state = match &soundness {

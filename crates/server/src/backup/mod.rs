@@ -10,7 +10,7 @@ use onceward_backup::{Manifest, S3};
 use onceward_settings::BackupSettings;
 
 /// A backup waits this long for a shard that is unavailable. An election takes a second or two.
-const PATIENCE: Duration = Duration::from_secs(30);
+const RETRY_FOR: Duration = Duration::from_secs(30);
 
 /// Returns the way to the store: the settings, and the environment for what they lack.
 pub(crate) fn s3(settings: &BackupSettings) -> S3 {

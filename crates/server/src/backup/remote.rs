@@ -8,7 +8,7 @@ use std::{
 use axum::http::Method;
 use futures::{StreamExt, stream};
 use onceward_backup::{Cluster, Error, Manifest, ShardStream, Source};
-use onceward_cli::client::{Client, Download, Question};
+use onceward_cli::client::{ApiRequest, Client, Download};
 use onceward_core::cluster::ShardId;
 use serde_json::json;
 
@@ -29,7 +29,7 @@ impl Remote {
     }
 
     /// Returns an answer that is a success.
-    async fn ask(&self, question: Question) -> Result<Download, Error> {
+    async fn ask(&self, question: ApiRequest) -> Result<Download, Error> {
         let is_first = !self.was_reached.swap(true, Relaxed);
         let answer = self.client.download(&question.waits(SILENCE), self.turn.load(Relaxed)).await;
         let answer = answer.map_err(|failure| match is_first {
@@ -50,12 +50,12 @@ impl Remote {
 #[async_trait::async_trait]
 impl Source for Remote {
     async fn cluster(&self) -> Result<Cluster, Error> {
-        let answer = self.ask(Question::get(&["v1", "cluster", "backup"])).await?;
+        let answer = self.ask(ApiRequest::get(&["v1", "cluster", "backup"])).await?;
         answer.whole().await.map_err(Error::Unavailable)?.parse().map_err(|failure| Error::Refused(failure.to_string()))
     }
 
     async fn shard(&self, shard: ShardId) -> Result<ShardStream, Error> {
-        let answer = self.ask(Question::get(&["v1", "cluster", "backup", "shards", &shard.to_string()])).await?;
+        let answer = self.ask(ApiRequest::get(&["v1", "cluster", "backup", "shards", &shard.to_string()])).await?;
         let number = |name| answer.header(name)?.parse().ok();
         let (Some(cluster_id), Some(term), Some(index)) = (
             answer.header("onceward-cluster-id").map(str::to_owned),
@@ -72,6 +72,6 @@ impl Source for Remote {
 
     async fn note(&self, manifest: &Manifest) -> Result<(), Error> {
         let body = json!({ "id": manifest.id, "began_ms": manifest.began_ms, "bytes": manifest.bytes() });
-        self.ask(Question::new(Method::PUT, &["v1", "cluster", "backup", "last"], Some(body))).await.map(drop)
+        self.ask(ApiRequest::new(Method::PUT, &["v1", "cluster", "backup", "last"], Some(body))).await.map(drop)
     }
 }

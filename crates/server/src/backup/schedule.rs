@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use onceward_api::now_ms;
-use onceward_backup::{Cluster, Error, Manifest, Place, Plan, Progress, ShardStream, Source, take};
+use onceward_backup::{Cluster, Error, Location, Manifest, Plan, Progress, ShardStream, Source, take};
 use onceward_core::{
     backup::{BackupCommand, BackupReply, GoodBackup},
     cluster::{NodeId, ShardId},
@@ -21,7 +21,7 @@ use tokio::{
 };
 use tracing::{debug, error, info, warn};
 
-use super::{PATIENCE, clear_text_warning, s3};
+use super::{RETRY_FOR, clear_text_warning, s3};
 
 /// The lease is as long as the interval, within these bounds. Its holder extends it after a third of that time.
 const LEASE_S_MIN: u32 = 3;
@@ -33,15 +33,15 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct Schedule {
     settings: BackupSettings,
     me: NodeId,
-    place: Place,
+    location: Location,
 }
 
 impl Schedule {
     /// Returns `None` if the node takes no backups. It doesn't reach the place, which may be away when the node starts.
     pub(crate) fn new(settings: &Settings) -> Result<Option<Schedule>, String> {
         let Some(to) = &settings.backup.to else { return Ok(None) };
-        let place = Place::open(to, &s3(&settings.backup)).map_err(|error| format!("backup.to: {error}"))?;
-        Ok(Some(Schedule { settings: settings.backup.clone(), me: NodeId(settings.node.id), place }))
+        let location = Location::open(to, &s3(&settings.backup)).map_err(|error| format!("backup.to: {error}"))?;
+        Ok(Some(Schedule { settings: settings.backup.clone(), me: NodeId(settings.node.id), location }))
     }
 
     /// Follows the schedule until the node stops.
@@ -114,11 +114,11 @@ impl Running {
                 debug!(%error, "a step of the backup is repeated");
             }
         };
-        let place = &self.schedule.place;
-        let plan = Plan { source: self, place, scheduled: true, patience: PATIENCE, progress: &progress };
+        let location = &self.schedule.location;
+        let plan = Plan { source: self, location, scheduled: true, retry_for: RETRY_FOR, progress: &progress };
         let stop = async { _ = self.frontend.stopping.run_until_cancelled(self.keep_turn()).await };
         let manifest = take(&plan, stop).await?;
-        info!(backup = place.show(&manifest.id), bytes = manifest.bytes(), "a scheduled backup is stored");
+        info!(backup = location.show(&manifest.id), bytes = manifest.bytes(), "a scheduled backup is stored");
         if let Some(warning) = clear_text_warning(&manifest) {
             warn!("{warning}");
         }
@@ -126,7 +126,7 @@ impl Running {
     }
 
     async fn prune(&self, newest: &Manifest) {
-        match self.schedule.place.prune(newest, self.schedule.settings.keep).await {
+        match self.schedule.location.prune(newest, self.schedule.settings.keep).await {
             Ok(deleted) => deleted.iter().for_each(|id| info!(id, "an old backup is deleted")),
             Err(error) => warn!(%error, "old backups were not deleted"),
         }

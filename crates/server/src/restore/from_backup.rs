@@ -8,7 +8,7 @@ use std::{
 };
 
 use clap::Args;
-use onceward_backup::{Backup, Place};
+use onceward_backup::{Backup, Location};
 use onceward_core::restore::Restored;
 use onceward_settings::Settings;
 use onceward_shard::{OsEntropy, Restoration};
@@ -128,9 +128,9 @@ async fn load(
     settings: &Settings,
     checks_keys: bool,
 ) -> Result<(Restoration, Restored), Failure> {
-    let place = Place::open(&source.from, &crate::backup::s3(&settings.backup)).map_err(failed)?;
+    let location = Location::open(&source.from, &crate::backup::s3(&settings.backup)).map_err(failed)?;
     let of_cluster = source.cluster_id.map(|id| format!("{id:032x}"));
-    let backup = place.choose(source.backup.as_deref(), of_cluster.as_deref()).await.map_err(failed)?;
+    let backup = location.choose(source.backup.as_deref(), of_cluster.as_deref()).await.map_err(failed)?;
     let manifest = &backup.manifest;
     let former_cluster_id =
         cluster_id(&manifest.cluster_id).map_err(|why| failed(format!("the backup is damaged: {why}")))?;

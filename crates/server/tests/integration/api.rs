@@ -45,7 +45,7 @@ async fn an_allowed_check_is_200_with_results_and_headers() {
         api.fake.asked(),
         [format!("check Enforce {:?} None", [onceward_core::limits::CheckItem::new("api", "key_123", 1)])]
     );
-    assert!((1_900..=2_000).contains(&api.fake.patience_ms()));
+    assert!((1_900..=2_000).contains(&api.fake.time_left_ms()));
 }
 
 #[tokio::test]
@@ -369,10 +369,10 @@ async fn the_callers_timeout_lowers_the_deadline_and_nothing_else() {
         request.header("onceward-timeout-ms", value).body(ONE).unwrap()
     };
     assert_eq!(api.send(with("50")).await.status, 200);
-    assert!(api.fake.patience_ms() <= 50);
+    assert!(api.fake.time_left_ms() <= 50);
     for more in ["2000", "2001", "99999999999999999999"] {
         assert_eq!(api.send(with(more)).await.status, 200);
-        assert!((1_900..=2_000).contains(&api.fake.patience_ms()), "{more} is cut to the most");
+        assert!((1_900..=2_000).contains(&api.fake.time_left_ms()), "{more} is cut to the most");
     }
     for value in ["0", "-1", "+5", "1.5", "", "x", "99999999999999999999x"] {
         api.send(with(value)).await.assert_problem(400, "invalid_request");

@@ -13,7 +13,7 @@ use std::{
 use rustix::process::{Pid, Signal, kill_process};
 
 /// Long enough for anything that ever happens.
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_MAX: Duration = Duration::from_secs(30);
 
 fn onceward(args: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_onceward")).args(args).env_clear().output().unwrap()
@@ -31,7 +31,7 @@ fn free_port() -> u16 {
 fn wait_for(what: &str, mut holds: impl FnMut() -> bool) {
     let start = Instant::now();
     while !holds() {
-        assert!(start.elapsed() < PATIENCE, "{what} did not come about");
+        assert!(start.elapsed() < WAIT_MAX, "{what} did not come about");
         sleep(Duration::from_millis(20));
     }
 }

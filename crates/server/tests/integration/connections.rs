@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use crate::support::{Api, api_with, large_replay, trusting};
 
 /// Long enough for anything that ever happens.
-const PATIENCE: Duration = Duration::from_secs(20);
+const WAIT_MAX: Duration = Duration::from_secs(20);
 
 struct Server {
     api: Api,
@@ -63,7 +63,7 @@ async fn exchange(mut stream: impl AsyncRead + AsyncWrite + Unpin, bytes: &[u8])
 
 async fn read_to_end(stream: &mut (impl AsyncRead + Unpin)) -> String {
     let mut answer = Vec::new();
-    timeout(PATIENCE, stream.read_to_end(&mut answer)).await.expect("the server closes the connection").ok();
+    timeout(WAIT_MAX, stream.read_to_end(&mut answer)).await.expect("the server closes the connection").ok();
     String::from_utf8(answer).unwrap()
 }
 
@@ -72,7 +72,7 @@ async fn read_answer(stream: &mut TcpStream) -> String {
     let mut answer = String::new();
     loop {
         let mut buffer = [0; 1024];
-        let count = timeout(PATIENCE, stream.read(&mut buffer)).await.expect("an answer").unwrap();
+        let count = timeout(WAIT_MAX, stream.read(&mut buffer)).await.expect("an answer").unwrap();
         assert_ne!(count, 0, "closed after {answer:?}");
         answer.push_str(std::str::from_utf8(&buffer[..count]).unwrap());
         let Some((head, body)) = answer.split_once("\r\n\r\n") else { continue };
@@ -161,7 +161,7 @@ async fn one_connection_too_many_is_503_and_a_closed_one_makes_room() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    timeout(PATIENCE, retried).await.expect("the place is free again");
+    timeout(WAIT_MAX, retried).await.expect("the place is free again");
 }
 
 /// More than fits in the buffers of both sockets.
@@ -188,7 +188,7 @@ async fn an_early_refusal_reaches_a_client_that_sends_all_before_it_reads() {
     for (change, request, status) in cases {
         let server = serve(change).await;
         let mut stream = server.connect().await;
-        timeout(PATIENCE, stream.write_all(request.as_bytes())).await.expect("it goes on reading").expect(status);
+        timeout(WAIT_MAX, stream.write_all(request.as_bytes())).await.expect("it goes on reading").expect(status);
         let answer = read_to_end(&mut stream).await;
         assert!(
             answer.starts_with(&format!("HTTP/1.1 {status}")) && answer.contains("\"code\":"),
@@ -247,7 +247,7 @@ async fn a_client_that_takes_nothing_of_its_answers_is_cut_off() {
     let requests = "GET /openapi.json HTTP/1.1\r\nhost: localhost\r\n\r\n".repeat(1_000);
     // Send until the answers fill all buffers, and then the requests do: after that nothing moves any more.
     let asking = async { while stream.write_all(requests.as_bytes()).await.is_ok() {} };
-    timeout(PATIENCE, asking).await.expect("the server closes the connection");
+    timeout(WAIT_MAX, asking).await.expect("the server closes the connection");
 }
 
 #[tokio::test]
@@ -262,13 +262,13 @@ async fn stopping_answers_what_is_in_flight_and_closes_what_is_idle() {
     let (head, body) = request.split_at(request.len() - CHECK_BODY.len());
     busy.write_all(head.as_bytes()).await.unwrap();
     let mut go_on = [0; 25];
-    timeout(PATIENCE, busy.read_exact(&mut go_on)).await.expect("100 Continue").unwrap();
+    timeout(WAIT_MAX, busy.read_exact(&mut go_on)).await.expect("100 Continue").unwrap();
 
     server.stop.cancel();
     assert_eq!(read_to_end(&mut idle).await, "");
     busy.write_all(body.as_bytes()).await.unwrap();
     assert!(read_to_end(&mut busy).await.starts_with("HTTP/1.1 200"));
-    timeout(PATIENCE, server.serving).await.expect("serving ends").unwrap();
+    timeout(WAIT_MAX, server.serving).await.expect("serving ends").unwrap();
     assert!(TcpStream::connect(server.address).await.is_err());
 }
 
@@ -323,7 +323,7 @@ async fn large_bodies_beyond_their_budget_are_503_and_small_ones_pass() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    timeout(PATIENCE, buffered).await.expect("what came in is counted");
+    timeout(WAIT_MAX, buffered).await.expect("what came in is counted");
 
     let refused = server.exchange(complete(200_000).as_bytes()).await;
     assert!(refused.starts_with("HTTP/1.1 503") && refused.contains("retry-after: 1"), "{refused}");
@@ -342,7 +342,7 @@ async fn large_bodies_beyond_their_budget_are_503_and_small_ones_pass() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    timeout(PATIENCE, free).await.expect("nothing stays counted");
+    timeout(WAIT_MAX, free).await.expect("nothing stays counted");
     assert!(server.exchange(complete(200_000).as_bytes()).await.starts_with("HTTP/1.1 200"));
 }
 
@@ -378,7 +378,7 @@ async fn large_answers_count_until_they_are_written_and_one_too_many_is_503() {
         // It must stay that way.
         tokio::time::sleep(Duration::from_millis(300)).await;
     };
-    timeout(PATIENCE, full).await.expect("answers that nobody reads are counted");
+    timeout(WAIT_MAX, full).await.expect("answers that nobody reads are counted");
     let asked = std::time::Instant::now();
     let refused = server.exchange(begin(0, "connection: close\r\nonceward-timeout-ms: 300\r\n").as_bytes()).await;
     assert!(refused.starts_with("HTTP/1.1 503") && refused.contains("retry-after: 1"), "{refused}");
@@ -392,7 +392,7 @@ async fn large_answers_count_until_they_are_written_and_one_too_many_is_503() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    timeout(PATIENCE, free).await.expect("nothing stays counted");
+    timeout(WAIT_MAX, free).await.expect("nothing stays counted");
     let answer = server.exchange(begin(0, "connection: close\r\n").as_bytes()).await;
     assert!(answer.starts_with("HTTP/1.1 200") && answer.len() > 6 * TEXT);
     assert_eq!(budget.available_permits(), BUDGET);

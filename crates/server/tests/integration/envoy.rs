@@ -26,7 +26,7 @@ use tonic::{Request, Status, client::GrpcService};
 
 use crate::support::{Api, api_with, with_tokens};
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const WAIT_MAX: Duration = Duration::from_secs(20);
 
 struct Service {
     api: Api,
@@ -241,7 +241,7 @@ async fn files_go_first_are_read_again_and_stay_as_they_were_if_a_new_one_is_wro
     assert_eq!(ask().await, 18);
     std::fs::remove_file(dir.path().join("b.yaml")).unwrap();
     write("a.yaml", &limit(1_000));
-    timeout(PATIENCE, async {
+    timeout(WAIT_MAX, async {
         while ask().await < 900 {
             sleep(Duration::from_millis(20)).await;
         }
@@ -253,20 +253,20 @@ async fn files_go_first_are_read_again_and_stay_as_they_were_if_a_new_one_is_wro
 #[tokio::test]
 async fn a_node_answers_before_its_envoy_gives_up() {
     let service = Service::with(LIMITS).await;
-    for (timeout, patience) in
+    for (timeout, wait_max) in
         [("20m", 0..=15), ("4m", 0..=2), ("1S", 16..=995), ("99999999H", 996..=1_995), ("x", 996..=1_995)]
     {
         let mut request = Request::new(request(vec![descriptor(&[("five", timeout)])]));
         request.metadata_mut().insert("grpc-timeout", timeout.parse().unwrap());
         service.ask(request).await.unwrap();
-        let waited = service.api.fake.patience_ms();
-        assert!(patience.contains(&waited), "{timeout}: {waited}");
+        let waited = service.api.fake.time_left_ms();
+        assert!(wait_max.contains(&waited), "{timeout}: {waited}");
     }
     let mut one_try = Request::new(request(vec![descriptor(&[("five", "try")])]));
     one_try.metadata_mut().insert("grpc-timeout", "1S".parse().unwrap());
     one_try.metadata_mut().insert("x-envoy-expected-rq-timeout-ms", "250".parse().unwrap());
     service.ask(one_try).await.unwrap();
-    assert!(service.api.fake.patience_ms() <= 245);
+    assert!(service.api.fake.time_left_ms() <= 245);
 }
 
 #[tokio::test]

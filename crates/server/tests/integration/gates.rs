@@ -28,7 +28,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::support::{Api, WALL_MS, answer, api_with, call_as, denied, trusting, with_tokens};
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const WAIT_MAX: Duration = Duration::from_secs(20);
 
 fn settings(more: &[(&str, &str)]) -> Settings {
     let given = [("gates.upstreams", "[\"http://127.0.0.1:*\"]"), ("gates.listen", "127.0.0.1:0")];
@@ -108,7 +108,7 @@ async fn read_message(stream: &mut TcpStream) -> Option<String> {
             }
         }
         let mut bytes = [0; 65_536];
-        match timeout(PATIENCE, stream.read(&mut bytes)).await.expect("a message in time") {
+        match timeout(WAIT_MAX, stream.read(&mut bytes)).await.expect("a message in time") {
             Ok(count @ 1..) => text.push_str(str::from_utf8(&bytes[..count]).unwrap()),
             _ => return None,
         }
@@ -167,7 +167,7 @@ impl Gate {
     /// Waits until the service was asked for something.
     async fn wait_asked(&self, what: &str) -> Vec<String> {
         let mut asked = Vec::new();
-        timeout(PATIENCE, async {
+        timeout(WAIT_MAX, async {
             while !asked.iter().any(|asked| asked == what) {
                 sleep(Duration::from_millis(5)).await;
                 asked.extend(self.asked());
@@ -350,7 +350,7 @@ async fn a_websocket_passes_and_no_other_protocol() {
     assert!(status(&head) == "101" && head.contains("upgrade: websocket"), "{head}");
     stream.write_all(b"hello").await.unwrap();
     let mut echo = [0; 5];
-    timeout(PATIENCE, stream.read_exact(&mut echo)).await.unwrap().unwrap();
+    timeout(WAIT_MAX, stream.read_exact(&mut echo)).await.unwrap().unwrap();
     assert_eq!(&echo, b"HELLO");
     let other = gate.send(&ask.replace("websocket", "h2c")).await;
     assert_eq!(status(&other), "504", "the API switched, though nobody had asked it to");
@@ -394,7 +394,7 @@ async fn a_client_that_leaves_in_the_middle_of_its_request_begins_nothing() {
         stream.shutdown().await.unwrap();
         // The gate closes the connection, whatever it says first.
         let mut said = Vec::new();
-        timeout(PATIENCE, stream.read_to_end(&mut said)).await.expect("an end").unwrap();
+        timeout(WAIT_MAX, stream.read_to_end(&mut said)).await.expect("an end").unwrap();
     }
     assert!(gate.asked().is_empty() && gate.behind.got().is_empty());
 }
@@ -736,7 +736,7 @@ async fn a_client_gets_the_certificate_of_the_name_that_it_asks_for() {
         let request = format!("GET / HTTP/1.1\r\nhost: {name}\r\nconnection: close\r\n\r\n");
         stream.write_all(request.as_bytes()).await.unwrap();
         let mut answer = String::new();
-        timeout(PATIENCE, stream.read_to_string(&mut answer)).await.expect("an answer").unwrap();
+        timeout(WAIT_MAX, stream.read_to_string(&mut answer)).await.expect("an answer").unwrap();
         assert_eq!(status(&answer), "201", "{name}");
     }
     assert!(gate.behind.got().iter().all(|got| got.contains("x-forwarded-proto: https")));

@@ -50,7 +50,7 @@ async fn a_begin_that_gets_the_key_is_201_with_its_token_and_lease() {
         ]
     );
     // The node adds wait_ms to the deadline by itself.
-    assert!((1_900..=2_000).contains(&api.fake.patience_ms()), "{}", api.fake.patience_ms());
+    assert!((1_900..=2_000).contains(&api.fake.time_left_ms()), "{}", api.fake.time_left_ms());
 }
 
 #[tokio::test]

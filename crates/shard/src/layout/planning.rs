@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// A move is turned around when the node that it goes to has not been healthy for this long. A restart takes less.
-const PATIENCE: Duration = Duration::from_secs(10);
+const WAIT_MAX: Duration = Duration::from_secs(10);
 /// The planner looks this often while nodes join or drain, replicas move, or leaders change.
 const BUSY_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -134,7 +134,7 @@ impl Planner<'_> {
         for shard in layout.shard_ids() {
             if layout.shard(shard).with_role(Role::Joining).all(|node| survey.healthy.contains(&node)) {
                 self.stalled.remove(&shard);
-            } else if self.stalled.entry(shard).or_insert_with(Instant::now).elapsed() > PATIENCE {
+            } else if self.stalled.entry(shard).or_insert_with(Instant::now).elapsed() > WAIT_MAX {
                 warn!(%shard, "a move is turned around, because its node is down or has a full disk");
                 self.stalled.remove(&shard);
                 layout.reverse_move(shard);
@@ -147,7 +147,7 @@ impl Planner<'_> {
         let is_leaderless = |shard| layout.shard(shard).is_moving() && !survey.leaders.contains_key(&shard);
         let since = self.leaderless_since.unwrap_or_else(Instant::now);
         self.leaderless_since = layout.shard_ids().any(is_leaderless).then_some(since);
-        self.leaderless_since.is_some_and(|since| since.elapsed() < PATIENCE)
+        self.leaderless_since.is_some_and(|since| since.elapsed() < WAIT_MAX)
     }
 
     /// Asks one leader that has too many shards to hand one over, and returns whether it did.

@@ -127,7 +127,7 @@ impl Idempotency {
 
     pub(crate) async fn begin(&self, request: BeginRequest) -> Result<BeginAnswer, ServiceError> {
         let now = Instant::now();
-        let patience = request.deadline.saturating_duration_since(now);
+        let wait_max = request.deadline.saturating_duration_since(now);
         let wait_until = now + Duration::from_millis(request.wait_ms);
         let shard = self.shard(&request.account);
         let mut command = BeginCommand {
@@ -145,26 +145,26 @@ impl Idempotency {
             request: request.request.filter(|_| self.router.cluster_format().has(Capability::Explanations)),
         };
         let mut resent = Resent(false);
-        match self.begin_or_wait(shard, &mut command, patience, wait_until, &mut resent).await {
+        match self.begin_or_wait(shard, &mut command, wait_max, wait_until, &mut resent).await {
             // An earlier copy of the command may have got the key, or may still get it.
             Err(ServiceError::Unavailable { .. }) if resent.0 => Err(ServiceError::Unknown),
             answer => answer,
         }
     }
 
-    /// Tries again after each wait. Each try may take as long as `patience`.
+    /// Tries again after each wait. Each try may take as long as `wait_max`.
     async fn begin_or_wait(
         &self,
         shard: ShardId,
         command: &mut BeginCommand,
-        patience: Duration,
+        wait_max: Duration,
         wait_until: Instant,
         resent: &mut Resent,
     ) -> Result<BeginAnswer, ServiceError> {
         loop {
             command.wall_ms = self.context.clock.wall_ms();
             let (token, lease_remaining_us) =
-                match self.try_begin(shard, command, Instant::now() + patience, resent).await? {
+                match self.try_begin(shard, command, Instant::now() + wait_max, resent).await? {
                     Tried::Answered(answer) => return Ok(answer),
                     Tried::Held { token, lease_remaining_us } => (token, lease_remaining_us),
                 };
@@ -174,7 +174,7 @@ impl Idempotency {
                 continue;
             }
             // The answer from before the wait may be out of date, and this node's replica may not know yet.
-            let deadline = Instant::now() + patience;
+            let deadline = Instant::now() + wait_max;
             if began.elapsed() > STALE_AFTER && self.has_moved_on(shard, command, token, deadline).await? {
                 continue;
             }

@@ -95,10 +95,10 @@ impl Webhooks {
         until: Instant,
         deadline: Instant,
     ) -> Result<WebhookAnswer, ServiceError> {
-        let patience = deadline.saturating_duration_since(Instant::now());
+        let wait_max = deadline.saturating_duration_since(Instant::now());
         let (replica, mut waiter) = (OnceLock::new(), None);
         loop {
-            let answer = self.query(query.clone(), Instant::now() + patience).await?;
+            let answer = self.query(query.clone(), Instant::now() + wait_max).await?;
             let WebhookAnswer::Polled(polled) = &answer else { return Ok(answer) };
             if !polled.messages.is_empty() || !polled.done || Instant::now() >= until {
                 return Ok(answer);

@@ -25,7 +25,7 @@ use tokio::time::Instant;
 
 use super::{
     Console, Shown,
-    pages::{self, Trouble},
+    pages::{self, ErrorPage},
     session::Session,
 };
 use crate::{page::Form, portal};
@@ -51,7 +51,7 @@ pub async fn list(
     session: Session,
     Deadline(deadline): Deadline,
     Query(shown): Query<Shown>,
-) -> Result<Markup, Trouble> {
+) -> Result<Markup, ErrorPage> {
     session.check(Unbound(Right::Webhooks))?;
     let (mut items, older) = search(&console.api, &shown.q, AppId::parse(&shown.before), deadline).await?;
     // An id or a uid finds its application however old it is.
@@ -114,7 +114,7 @@ pub async fn open(
     session: Session,
     Deadline(deadline): Deadline,
     form: Form,
-) -> Result<Response, Trouble> {
+) -> Result<Response, ErrorPage> {
     session.check(Unbound(Right::Webhooks))?;
     let owner = AppRef::parse(form.one("app").trim()).map_err(|error| Problem::invalid(error.to_string()))?;
     audit::about("application", form.one("app").trim());

@@ -30,7 +30,7 @@ pub struct Finding {
 pub async fn findings(console: &Console, session: &Session, status: &ClusterStatus) -> Vec<Finding> {
     let (reports, keys, endpoints) =
         tokio::join!(nodes::reports(console), of_keys(console, session), of_endpoints(console, session));
-    let nodes = pages::cluster::troubles(status, &reports).into_iter();
+    let nodes = pages::cluster::problems(status, &reports).into_iter();
     let nodes =
         nodes.map(|text| Finding { tone: Tone::Bad, text, link: Some((pages::CLUSTER.address, "View cluster")) });
     let backup = last_backup_ms(console, session).and_then(|began_ms| of_backup(began_ms, now_ms()));

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use super::{
     Console, Shown, applications,
     customers::{AT_ONCE, meter},
-    pages::{self, Trouble},
+    pages::{self, ErrorPage},
     session::Session,
 };
 use crate::page::usage::Meter;
@@ -44,7 +44,7 @@ pub async fn list(
     session: Session,
     Deadline(deadline): Deadline,
     Query(shown): Query<Shown>,
-) -> Result<Markup, Trouble> {
+) -> Result<Markup, ErrorPage> {
     session.check(Right::Limits)?;
     let (app, text, sees_names) = (&console.api, shown.q.trim().to_lowercase(), session.may(Right::Webhooks));
     let mut policies = app.service.policies(deadline).await.map_err(Problem::from)?;

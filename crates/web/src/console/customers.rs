@@ -25,7 +25,7 @@ use tokio::time::Instant;
 
 use super::{
     Console, Shown, applications,
-    pages::{self, Trouble, customer::CustomerPage},
+    pages::{self, ErrorPage, customer::CustomerPage},
     session::Session,
 };
 use crate::page::{self, Form, usage::Meter};
@@ -44,7 +44,7 @@ pub async fn show(
     session: Session,
     Deadline(deadline): Deadline,
     Query(shown): Query<Shown>,
-) -> Result<Markup, Trouble> {
+) -> Result<Markup, ErrorPage> {
     if !session.may(Right::Keys) && !session.may(Right::Webhooks) {
         session.check(Right::Limits)?;
     }
@@ -102,7 +102,7 @@ pub async fn assign(
     session: Session,
     Deadline(deadline): Deadline,
     form: Form,
-) -> Result<Redirect, Trouble> {
+) -> Result<Redirect, ErrorPage> {
     session.check(Unbound(Right::Policies))?;
     let [key, plan, anchor, only] = ["key", "plan", "anchor", "policy"].map(|name| form.one(name));
     for (name, value) in [("key", key), ("plan", plan), ("anchor", anchor), ("policy", only)] {

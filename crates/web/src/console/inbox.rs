@@ -27,7 +27,7 @@ use tokio::time::Instant;
 
 use super::{
     Console, Shown, nodes,
-    pages::{self, Trouble},
+    pages::{self, ErrorPage},
     session::Session,
 };
 use crate::{page::Form, portal::deliveries::Deliveries};
@@ -67,7 +67,7 @@ pub async fn show(
     PathSegments((gate, name)): PathSegments<(String, String)>,
     Deadline(deadline): Deadline,
     Query(shown): Query<Shown>,
-) -> Result<Markup, Trouble> {
+) -> Result<Markup, ErrorPage> {
     session.check(Unbound(Right::Webhooks))?;
     let ((inbox, stored), api) = (find(&console, &gate, &name, deadline).await?, &console.api);
     let gates = api.service.gates_here().unwrap_or_default();
@@ -95,7 +95,7 @@ pub async fn show_event(
     PathSegments(names): PathSegments<(String, String, String)>,
     Deadline(deadline): Deadline,
     Query(shown): Query<Shown>,
-) -> Result<Markup, Trouble> {
+) -> Result<Markup, ErrorPage> {
     session.check(Unbound(Right::Webhooks))?;
     let (inbox, endpoint, event) = find_event(&console, &names, deadline).await?;
     let (app, message) = (AppRef::Id(endpoint.app), MessageRef::Id(event));
@@ -115,7 +115,7 @@ pub async fn act(
     PathSegments(names): PathSegments<(String, String, String)>,
     Deadline(deadline): Deadline,
     form: Form,
-) -> Result<Redirect, Trouble> {
+) -> Result<Redirect, ErrorPage> {
     session.check(Unbound(Right::Webhooks))?;
     let (inbox, EndpointKey { app, endpoint }, event) = find_event(&console, &names, deadline).await?;
     let (app, message, endpoint) = (AppRef::Id(app), MessageRef::Id(event), EndpointRef::Id(endpoint));

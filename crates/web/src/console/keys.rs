@@ -19,7 +19,7 @@ use serde_json::json;
 
 use super::{
     Console, Shown,
-    pages::{self, Trouble},
+    pages::{self, ErrorPage},
     session::Session,
 };
 use crate::page::Form;
@@ -32,7 +32,7 @@ pub async fn list(
     session: Session,
     Deadline(deadline): Deadline,
     Query(shown): Query<Shown>,
-) -> Result<Markup, Trouble> {
+) -> Result<Markup, ErrorPage> {
     session.check(Right::Keys)?;
     let found = console.api.service.unsettled(UNSETTLED_MAX, deadline).await.map_err(Problem::from)?;
     Ok(session.page(pages::KEYS, pages::keys::content(&found, &shown.done, session.may(Right::Policies))))
@@ -45,7 +45,7 @@ pub async fn settle(
     PathSegments(action): PathSegments<String>,
     Deadline(deadline): Deadline,
     form: Form,
-) -> Result<Redirect, Trouble> {
+) -> Result<Redirect, ErrorPage> {
     let caller = session.check(Unbound(Right::Policies))?;
     let (account, key) = (form.one("account").to_owned(), form.one("key").to_owned());
     audit::about("account", &account);

@@ -37,7 +37,7 @@ use onceward_http::{
     problem::Problem,
 };
 use onceward_settings::Right;
-use pages::Trouble;
+use pages::ErrorPage;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use session::Session;
@@ -158,12 +158,12 @@ async fn overview_now(console: &Console, session: &Session) -> Markup {
     pages::overview::now(&findings, &status, checks.as_ref(), activity.as_ref())
 }
 
-async fn limits_page(State(console): State<Arc<Console>>, session: Session) -> Result<Markup, Trouble> {
+async fn limits_page(State(console): State<Arc<Console>>, session: Session) -> Result<Markup, ErrorPage> {
     session.check(Right::Limits)?;
     Ok(session.page(pages::TRAFFIC, pages::limits::content(&pages::limits::now(&nodes::now(&console).await))))
 }
 
-async fn limits_part(State(console): State<Arc<Console>>, session: Session) -> Result<Markup, Trouble> {
+async fn limits_part(State(console): State<Arc<Console>>, session: Session) -> Result<Markup, ErrorPage> {
     session.check(Right::Limits)?;
     Ok(pages::limits::now(&nodes::now(&console).await))
 }
@@ -172,7 +172,7 @@ async fn gates_page(
     State(console): State<Arc<Console>>,
     session: Session,
     Deadline(deadline): Deadline,
-) -> Result<Markup, Trouble> {
+) -> Result<Markup, ErrorPage> {
     session.check(Unbound(Right::Gates))?;
     let gates = console.api.service.gates(deadline).await.map_err(Problem::from)?;
     Ok(session.page(pages::GATES, pages::gates::content(&gates, &Form::default(), None)))
@@ -183,7 +183,7 @@ async fn explain_request(
     session: Session,
     Deadline(deadline): Deadline,
     form: Form,
-) -> Result<Markup, Trouble> {
+) -> Result<Markup, ErrorPage> {
     session.check(Unbound(Right::Gates))?;
     let gates = console.api.service.gates(deadline).await.map_err(Problem::from)?;
     let headers = form.one("headers").lines().filter_map(|line| line.split_once(':'));
@@ -198,12 +198,12 @@ async fn explain_request(
     Ok(session.page(pages::GATES, pages::gates::content(&gates, &form, Some(&told))))
 }
 
-async fn webhooks_page(State(console): State<Arc<Console>>, session: Session) -> Result<Markup, Trouble> {
+async fn webhooks_page(State(console): State<Arc<Console>>, session: Session) -> Result<Markup, ErrorPage> {
     session.check(Right::Webhooks)?;
     Ok(session.page(pages::DELIVERIES, pages::webhooks::content(&webhooks_now(&console).await)))
 }
 
-async fn webhooks_part(State(console): State<Arc<Console>>, session: Session) -> Result<Markup, Trouble> {
+async fn webhooks_part(State(console): State<Arc<Console>>, session: Session) -> Result<Markup, ErrorPage> {
     session.check(Right::Webhooks)?;
     Ok(webhooks_now(&console).await)
 }
@@ -218,7 +218,7 @@ async fn audit_page(
     session: Session,
     Deadline(deadline): Deadline,
     Query(shown): Query<Shown>,
-) -> Result<Markup, Trouble> {
+) -> Result<Markup, ErrorPage> {
     let (section, from) = (Section::parse(&shown.section), shown.before.parse().map_or(Cursor::NEWEST, Cursor::Before));
     let query = AuditQuery { section, from, limit: EVENTS_MAX as u32 + 1 };
     let mut entries = onceward_api::audit::page(&console.api, query, deadline).await?;

@@ -24,7 +24,7 @@ use super::{
     Console, Shown,
     customer_list::ASSIGNMENTS_READ,
     customers, nodes,
-    pages::{self, Trouble, policy::PolicyPage},
+    pages::{self, ErrorPage, policy::PolicyPage},
     policy_form,
     session::Session,
 };
@@ -43,7 +43,7 @@ pub async fn list(
     session: Session,
     Deadline(deadline): Deadline,
     Query(shown): Query<Shown>,
-) -> Result<Markup, Trouble> {
+) -> Result<Markup, ErrorPage> {
     session.check(Right::Limits)?;
     let mut found = console.api.service.policies(deadline).await.map_err(Problem::from)?;
     found.retain(|policy| policy.name.as_str().contains(shown.q.trim()));
@@ -51,7 +51,7 @@ pub async fn list(
     Ok(session.page(pages::POLICIES, pages::policies::content(&found, &checks, &shown.q, may_create)))
 }
 
-pub async fn new(session: Session) -> Result<Markup, Trouble> {
+pub async fn new(session: Session) -> Result<Markup, ErrorPage> {
     session.check(Unbound(Right::Policies))?;
     let form = Form(vec![("algorithm".to_owned(), "token_bucket".to_owned())]);
     Ok(session.page_in(pages::POLICIES, "Create policy", pages::policy_form::new(&form, None)))
@@ -62,7 +62,7 @@ pub async fn create(
     session: Session,
     Deadline(deadline): Deadline,
     request: Request,
-) -> Result<Response, Trouble> {
+) -> Result<Response, ErrorPage> {
     session.check(Unbound(Right::Policies))?;
     let form = Form::read(request, FORM_BYTES_MAX).await?;
     let name = form.one("name").trim();
@@ -100,7 +100,7 @@ pub async fn show(
     PathSegments(policy): PathSegments<String>,
     Deadline(deadline): Deadline,
     Query(shown): Query<Shown>,
-) -> Result<Markup, Trouble> {
+) -> Result<Markup, ErrorPage> {
     session.check(Right::Limits)?;
     let policy = policies::stored(&console.api, &policy, deadline).await?;
     let form = policy_form::of_policy(&as_json(&policy));
@@ -142,7 +142,7 @@ pub async fn change(
     PathSegments(name): PathSegments<String>,
     Deadline(deadline): Deadline,
     request: Request,
-) -> Result<Response, Trouble> {
+) -> Result<Response, ErrorPage> {
     session.check(Unbound(Right::Policies))?;
     let form = Form::read(request, FORM_BYTES_MAX).await?;
     let before = policies::stored(&console.api, &name, deadline).await?;
@@ -201,7 +201,7 @@ pub async fn reset(
     PathSegments(policy): PathSegments<String>,
     Deadline(deadline): Deadline,
     form: Form,
-) -> Result<Redirect, Trouble> {
+) -> Result<Redirect, ErrorPage> {
     session.check(Unbound(Right::Policies))?;
     let key = form.one("key");
     audit::about("key", key);

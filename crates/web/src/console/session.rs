@@ -20,7 +20,7 @@ use onceward_http::{
 };
 use onceward_settings::Right;
 
-use super::{Console, pages, pages::Trouble};
+use super::{Console, pages, pages::ErrorPage};
 use crate::page::{self, Form, Frame, Link};
 
 const NAME: &str = "onceward-console";
@@ -99,15 +99,15 @@ fn sign_in(why: Option<&Problem>) -> Response {
 }
 
 /// Takes the token that somebody has entered. Whether it opens the console turns out at the next page.
-pub async fn open(State(console): State<Arc<Console>>, form: Form) -> Result<Response, Trouble> {
+pub async fn open(State(console): State<Arc<Console>>, form: Form) -> Result<Response, ErrorPage> {
     enter(&console, form.one("token").trim())
 }
 
-pub async fn close(State(console): State<Arc<Console>>) -> Result<Response, Trouble> {
+pub async fn close(State(console): State<Arc<Console>>) -> Result<Response, ErrorPage> {
     enter(&console, "")
 }
 
-fn enter(console: &Console, token: &str) -> Result<Response, Trouble> {
+fn enter(console: &Console, token: &str) -> Result<Response, ErrorPage> {
     let cookie = page::set_cookie(&console.api, "/console", NAME, token)?;
     Ok(([(SET_COOKIE, cookie)], Redirect::to("/console")).into_response())
 }

@@ -40,7 +40,7 @@ use onceward_http::{
     call::{Deadline, PathSegments},
     problem::Problem,
 };
-use pages::{Trouble, endpoint::EndpointPage, endpoint_form, page};
+use pages::{ErrorPage, endpoint::EndpointPage, endpoint_form, page};
 use serde::Deserialize;
 use serde_json::json;
 use session::Session;
@@ -77,13 +77,17 @@ async fn endpoints(
     session: Session,
     Query(shown): Query<Shown>,
     Deadline(deadline): Deadline,
-) -> Result<Markup, Trouble> {
+) -> Result<Markup, ErrorPage> {
     let before = EndpointId::parse(&shown.before).map(|id| id.0);
     let (found, attempts) = deliveries::endpoints(&app, session.app.id, before, deadline).await?;
     Ok(page(Some(&session), "Endpoints", pages::endpoints::content(&found, &attempts, &session.own("/portal/new"))))
 }
 
-async fn usage_page(State(app): State<App>, session: Session, Deadline(deadline): Deadline) -> Result<Markup, Trouble> {
+async fn usage_page(
+    State(app): State<App>,
+    session: Session,
+    Deadline(deadline): Deadline,
+) -> Result<Markup, ErrorPage> {
     let meters = usage::meters(&app, &session.app.account(), deadline).await?;
     Ok(page(Some(&session), "Usage", pages::usage::content(&meters)))
 }
@@ -97,7 +101,7 @@ async fn event_types(
     State(app): State<App>,
     session: Session,
     Deadline(deadline): Deadline,
-) -> Result<Markup, Trouble> {
+) -> Result<Markup, ErrorPage> {
     let all = catalogue(&app, &session, deadline).await?;
     Ok(page(Some(&session), "Event types", pages::event_types::content(&all)))
 }
@@ -107,7 +111,7 @@ async fn new_endpoint(
     session: Session,
     uri: Uri,
     Deadline(deadline): Deadline,
-) -> Result<Response, Trouble> {
+) -> Result<Response, ErrorPage> {
     form_page(&app, &session, "Add endpoint", &uri, &Form::default(), None, deadline).await
 }
 
@@ -117,7 +121,7 @@ async fn create_endpoint(
     uri: Uri,
     Deadline(deadline): Deadline,
     form: Form,
-) -> Result<Response, Trouble> {
+) -> Result<Response, ErrorPage> {
     let made = match endpoint::parse(&form.endpoint()) {
         Ok(described) => endpoint::create(&app, Owner(session.owner()), described, None, deadline).await,
         Err(problem) => Err(problem),
@@ -137,7 +141,7 @@ async fn form_page(
     form: &Form,
     problem: Option<&Problem>,
     deadline: Instant,
-) -> Result<Response, Trouble> {
+) -> Result<Response, ErrorPage> {
     let types = catalogue(app, session, deadline).await?;
     let form = endpoint_form::content(title, &session.own(uri.path()), form, &types, problem);
     Ok((problem.map_or(StatusCode::OK, |problem| problem.status), page(Some(session), title, form)).into_response())
@@ -163,7 +167,7 @@ async fn edit_page(
     uri: Uri,
     PathSegments(endpoint): PathSegments<String>,
     Deadline(deadline): Deadline,
-) -> Result<Response, Trouble> {
+) -> Result<Response, ErrorPage> {
     let found = one_endpoint(&app, &session, &endpoint, deadline).await?;
     form_page(&app, &session, "Edit endpoint", &uri, &Form::of(&found), None, deadline).await
 }
@@ -175,7 +179,7 @@ async fn edit(
     PathSegments(endpoint): PathSegments<String>,
     Deadline(deadline): Deadline,
     form: Form,
-) -> Result<Response, Trouble> {
+) -> Result<Response, ErrorPage> {
     let endpoint = named(&endpoint)?;
     let changed = match endpoint::parse_patch(&form.endpoint()) {
         Ok(patch) => endpoint::patch(&app, Owner(session.owner()), endpoint, patch, deadline).await,
@@ -233,7 +237,7 @@ async fn messages_part(
     PathSegments(endpoint): PathSegments<String>,
     Query(shown): Query<Shown>,
     Deadline(deadline): Deadline,
-) -> Result<Markup, Trouble> {
+) -> Result<Markup, ErrorPage> {
     let found = one_endpoint(&app, &session, &endpoint, deadline).await?;
     Ok(messages(&app, &session, &found, &shown, deadline).await?)
 }
@@ -243,7 +247,7 @@ async fn state_part(
     session: Session,
     PathSegments(endpoint): PathSegments<String>,
     Deadline(deadline): Deadline,
-) -> Result<Markup, Trouble> {
+) -> Result<Markup, ErrorPage> {
     let found = one_endpoint(&app, &session, &endpoint, deadline).await?;
     let last = Deliveries { app: &app, owner: session.app.id, endpoint: &found, deadline }.last_attempt().await?;
     Ok(pages::endpoint::state(&found, last.as_ref()))
@@ -254,7 +258,7 @@ async fn stats_part(
     session: Session,
     PathSegments(endpoint): PathSegments<String>,
     Deadline(deadline): Deadline,
-) -> Result<Markup, Trouble> {
+) -> Result<Markup, ErrorPage> {
     let found = one_endpoint(&app, &session, &endpoint, deadline).await?;
     let stats = Deliveries { app: &app, owner: session.app.id, endpoint: &found, deadline }.stats().await?;
     Ok(pages::endpoint::stats(&stats))
@@ -266,7 +270,7 @@ async fn endpoint_page(
     PathSegments(endpoint): PathSegments<String>,
     Query(shown): Query<Shown>,
     Deadline(deadline): Deadline,
-) -> Result<Markup, Trouble> {
+) -> Result<Markup, ErrorPage> {
     let found = one_endpoint(&app, &session, &endpoint, deadline).await?;
     let types = catalogue(&app, &session, deadline).await?;
     let with_example = |event_type: &EventTypeView| endpoint_message::example(event_type.clone()).is_ok();
@@ -291,7 +295,7 @@ async fn act(
     PathSegments((endpoint, action)): PathSegments<(String, String)>,
     Deadline(deadline): Deadline,
     form: Form,
-) -> Result<Redirect, Trouble> {
+) -> Result<Redirect, ErrorPage> {
     let found = one_endpoint(&app, &session, &endpoint, deadline).await?.id;
     let (owner, endpoint) = (session.owner(), EndpointRef::Id(found));
     let done = match action.as_str() {
@@ -340,7 +344,7 @@ async fn message_page(
     PathSegments((endpoint, message)): PathSegments<(String, String)>,
     Query(shown): Query<Shown>,
     Deadline(deadline): Deadline,
-) -> Result<Markup, Trouble> {
+) -> Result<Markup, ErrorPage> {
     let found = one_endpoint(&app, &session, &endpoint, deadline).await?;
     let message = one_message(&message)?;
     let query = WebhookQuery::Message { app: session.owner(), message: message.clone(), with_payload: true };
@@ -361,7 +365,7 @@ async fn resend(
     session: Session,
     PathSegments((endpoint, message)): PathSegments<(String, String)>,
     Deadline(deadline): Deadline,
-) -> Result<Redirect, Trouble> {
+) -> Result<Redirect, ErrorPage> {
     let back = format!("/portal/endpoint/{endpoint}/message/{message}?done=resent");
     let resend = Resend { app: session.owner(), message: one_message(&message)?, endpoint: named(&endpoint)? };
     change::<()>(&app, Action::Resend(resend), None, deadline).await?;
@@ -373,7 +377,7 @@ async fn skip(
     session: Session,
     PathSegments((endpoint, message)): PathSegments<(String, String)>,
     Deadline(deadline): Deadline,
-) -> Result<Redirect, Trouble> {
+) -> Result<Redirect, ErrorPage> {
     let back = format!("/portal/endpoint/{endpoint}/message/{message}?done=skipped");
     let skip = Skip { app: session.owner(), message: one_message(&message)?, endpoint: named(&endpoint)? };
     change::<()>(&app, Action::Skip(skip), None, deadline).await?;

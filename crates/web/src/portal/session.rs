@@ -20,7 +20,7 @@ use url::form_urlencoded;
 
 use super::{
     pages,
-    pages::{Trouble, page},
+    pages::{ErrorPage, page},
     usage,
 };
 use crate::{page, page::Form};
@@ -79,13 +79,13 @@ impl FromRequestParts<App> for Session {
                 let session =
                     Session { app: view.app.clone(), shows_usage, token, caller: Caller::customer(token, view) };
                 audit::identified(&session.caller, true).await;
-                session.check_address(&parts.uri).map_err(|problem| Trouble(problem).into_response())?;
+                session.check_address(&parts.uri).map_err(|problem| ErrorPage(problem).into_response())?;
                 Ok(session)
             }
             Err(problem) if problem.code == Code::Unauthorized => {
                 Err(sign_in(Some("This link is no longer valid. Open the page again from where you found the link.")))
             }
-            Err(problem) => Err(Trouble(problem).into_response()),
+            Err(problem) => Err(ErrorPage(problem).into_response()),
         }
     }
 }
@@ -108,9 +108,9 @@ pub async fn open(
 ) -> Result<Response, Response> {
     let text = form.one("token").trim();
     match customer::recognise(&app.frontend, text, client.0, deadline).await {
-        Ok(_) => enter(&app, text).map_err(|problem| Trouble(problem).into_response()),
+        Ok(_) => enter(&app, text).map_err(|problem| ErrorPage(problem).into_response()),
         Err(problem) if problem.code == Code::Unauthorized => Err(sign_in(Some("This link is not valid."))),
-        Err(problem) => Err(Trouble(problem).into_response()),
+        Err(problem) => Err(ErrorPage(problem).into_response()),
     }
 }
 
@@ -119,7 +119,7 @@ pub async fn close(
     State(app): State<App>,
     session: Session,
     Deadline(deadline): Deadline,
-) -> Result<Response, Trouble> {
+) -> Result<Response, ErrorPage> {
     change::<()>(&app, Action::DeletePortalToken { token: session.token }, None, deadline).await?;
     Ok(enter(&app, "")?)
 }

@@ -9,7 +9,7 @@ use onceward_tests::{loopback::rerun_in_namespace, node::Node, prerequisites::sk
 use serde_json::{Value, json};
 
 use crate::{
-    PATIENCE,
+    WAIT_MAX,
     docs::{ROOT, is_installed},
     until,
 };
@@ -36,7 +36,7 @@ fn values(more: Value) -> Value {
 /// Repeats a command in a pod until it succeeds, because a leader may change at any time. Returns what it printed.
 async fn exec(release: &Release, pod: u16, line: &str) -> String {
     let mut said = Err(String::new());
-    until(line, PATIENCE, async || {
+    until(line, WAIT_MAX, async || {
         said = release.exec(pod, line).inspect_err(|why| println!("{line}: {why}"));
         said.is_ok()
     })
@@ -54,7 +54,7 @@ async fn exec_as_documented(release: &Release, pod: u16, line: &str) -> String {
 /// Repeats the upgrade until its job succeeds, and returns whether it has replaced the pods.
 async fn upgrade(release: &mut Release, name: &str, value: Value) -> bool {
     let mut outcome = Err(String::new());
-    until("the upgrade succeeds", PATIENCE, async || {
+    until("the upgrade succeeds", WAIT_MAX, async || {
         outcome = release.upgrade(name, value.clone()).await.inspect_err(|why| println!("the job failed: {why}"));
         outcome.is_ok()
     })
@@ -69,7 +69,7 @@ async fn cluster(release: &Release) -> Value {
 /// Waits until the members are the pods, and no replica moves.
 async fn wait_settled(release: &Release) {
     release.wait_all_started().await;
-    until("the members are the pods", PATIENCE, async || {
+    until("the members are the pods", WAIT_MAX, async || {
         let cluster = cluster(release).await;
         let members: Vec<&Value> = cluster["nodes"].as_array().unwrap().iter().map(|node| &node["id"]).collect();
         json!(members) == json!(release.ids()) && cluster["settled"] == true
@@ -78,7 +78,7 @@ async fn wait_settled(release: &Release) {
 }
 
 async fn store_key(release: &Release) {
-    until("the key is stored", PATIENCE, async || {
+    until("the key is stored", WAIT_MAX, async || {
         // An attempt whose outcome was unknown may have stored it.
         let _ = release.exec(1, "onceward key begin shop order-17 --lease 3600");
         release.exec(1, "onceward key list shop").is_ok_and(|keys| keys.contains("order-17"))
@@ -94,7 +94,7 @@ async fn assert_has_key(release: &Release) {
 async fn lose_volume(release: &mut Release, pod: u16) {
     release.lose_volume(pod);
     let advice = format!("`onceward replace {pod}`");
-    until("the pod is told what to do", PATIENCE, async || release.log(pod).contains(&advice)).await;
+    until("the pod is told what to do", WAIT_MAX, async || release.log(pod).contains(&advice)).await;
     assert!(!release.passes(pod, "startupProbe").await);
 }
 
@@ -136,7 +136,7 @@ async fn a_release_is_installed_upgraded_scaled_and_mended() {
 
     // Without a quorum, a pod stays in the Service, and nothing is scaled down.
     [2, 3, 4].into_iter().for_each(|pod| release.kill(pod));
-    until("node 1 has no quorum", PATIENCE, async || !release.passes(1, "startupProbe").await).await;
+    until("node 1 has no quorum", WAIT_MAX, async || !release.passes(1, "startupProbe").await).await;
     assert!(release.passes(1, "readinessProbe").await && release.passes(1, "livenessProbe").await);
     let refusal = release.upgrade("replicas", json!(3)).await.unwrap_err();
     assert!(refusal.contains("None of the nodes 1 to 3 is ready") || refusal.contains("onceward:"), "{refusal}");
@@ -150,7 +150,7 @@ async fn a_release_is_installed_upgraded_scaled_and_mended() {
 
 /// A pod sets its old data aside only if a founder is ready as it starts. Otherwise the runbook says to delete the pod.
 async fn wait_settled_with_old_volume(release: &mut Release, pod: u16) {
-    until("the pod sets its old data aside", PATIENCE, async || {
+    until("the pod sets its old data aside", WAIT_MAX, async || {
         let log = release.log(pod);
         let is_aside = log.contains("so it starts empty");
         if !is_aside && log.contains("the node has started") {
@@ -178,7 +178,7 @@ async fn a_scheduled_backup_is_restored_into_a_new_release() {
     store_key(&former).await;
     let former_id = cluster(&former).await["cluster_id"].clone();
     upgrade(&mut former, "backup", json!({ "to": "/mnt/backups" })).await;
-    until("a backup is complete", PATIENCE, async || {
+    until("a backup is complete", WAIT_MAX, async || {
         let metrics = former.api(1, "metrics.token").get("/metrics").await.expect_status(200).body;
         let mut times =
             metrics.lines().filter_map(|line| line.strip_prefix("onceward_backup_last_success_timestamp_seconds "));

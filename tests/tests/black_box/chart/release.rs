@@ -17,7 +17,7 @@ use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::{PATIENCE, docs::ROOT, until};
+use crate::{WAIT_MAX, docs::ROOT, until};
 
 /// Returns the objects of the release `onceward` in the namespace `shop`, or why Helm refuses the values.
 pub fn render(values: &Value) -> Result<Vec<Value>, String> {
@@ -104,7 +104,7 @@ impl Release {
             self.start(id);
             self.wait_started(id).await;
         }
-        until("the job succeeds again", PATIENCE, async || {
+        until("the job succeeds again", WAIT_MAX, async || {
             self.run_job(&self.objects, "drain", "post-upgrade").is_ok()
         })
         .await;
@@ -160,7 +160,7 @@ impl Release {
     pub async fn stop(&mut self, id: u16) {
         let mut pod = self.pods.remove(&id).unwrap();
         kill_process(Pid::from_child(&pod.0), Signal::TERM).unwrap();
-        until("the pod ends", PATIENCE, async || pod.0.try_wait().unwrap().is_some()).await;
+        until("the pod ends", WAIT_MAX, async || pod.0.try_wait().unwrap().is_some()).await;
         assert!(pod.0.wait().unwrap().success(), "pod {id} did not stop in order");
     }
 
@@ -192,7 +192,7 @@ impl Release {
     }
 
     pub async fn wait_started(&self, id: u16) {
-        until(&format!("pod {id} has started"), PATIENCE, async || self.passes(id, "startupProbe").await).await;
+        until(&format!("pod {id} has started"), WAIT_MAX, async || self.passes(id, "startupProbe").await).await;
     }
 
     pub async fn wait_all_started(&self) {

@@ -8,7 +8,7 @@ use std::{
 use futures::future::{join, join_all};
 
 use super::*;
-use crate::{PATIENCE, until};
+use crate::{WAIT_MAX, until};
 
 const POLICIES: usize = 150;
 const QUOTA: usize = 300;
@@ -32,13 +32,13 @@ async fn an_interrupted_run_goes_on_and_loses_no_count() {
     };
     let runs = async {
         let mut killed = begin(1_000);
-        until("it has begun", PATIENCE, async || has("r001", 1_000).await).await;
+        until("it has begun", WAIT_MAX, async || has("r001", 1_000).await).await;
         killed.kill().await.unwrap();
         assert!(begin(1_000).wait().await.unwrap().success());
 
         // The command asks node 1 first.
         let mut run = begin(2_000);
-        until("it has begun again", PATIENCE, async || has("r001", 2_000).await).await;
+        until("it has begun again", WAIT_MAX, async || has("r001", 2_000).await).await;
         cluster.kill(1);
         assert!(run.wait().await.unwrap().success());
         is_over.store(true, Ordering::Relaxed);

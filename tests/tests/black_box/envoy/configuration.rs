@@ -6,7 +6,7 @@ use onceward_tests::{cluster::Cluster, envoy::route, ports::free_port, receiver:
 use serde_json::json;
 
 use super::{Envoy, has_envoy, listening, put_domain};
-use crate::{PATIENCE, command, until};
+use crate::{WAIT_MAX, command, until};
 
 /// The release of format 2 can't read these texts. Each stands with a part of its warning, if it has one.
 const NEWER: [(&str, &str); 12] = [
@@ -43,7 +43,7 @@ async fn a_text_that_the_former_release_cannot_read_is_stored_once_the_upgrade_i
     cluster.set(1, "node.max_format", 3);
     cluster.start(1);
     cluster.wait_ready(1).await;
-    until("the upgrade is finished", PATIENCE, async || command(&cluster, 1, &["upgrade", "finish"]).0 == 0).await;
+    until("the upgrade is finished", WAIT_MAX, async || command(&cluster, 1, &["upgrade", "finish"]).0 == 0).await;
     for (text, warning) in newer() {
         let stored = put_domain(&cluster, "d", text).await.expect_status(200).json();
         let told = stored["warnings"][0].as_str().unwrap_or_default();
@@ -128,17 +128,17 @@ async fn files_of_any_name_are_loaded_and_merged_and_an_unknown_domain_is_report
 
     // A file in use keeps its limits if it becomes wrong, and loses them if it is removed.
     write(dir, "team/deep/limits", "domain: [");
-    cluster.node(1).wait_log(0, "stay as they were", PATIENCE).await;
+    cluster.node(1).wait_log(0, "stay as they were", WAIT_MAX).await;
     assert_eq!(ask("b", "deep").await, 429);
     fs::remove_file(dir.join("team/deep/limits")).unwrap();
-    until("the domain is gone", PATIENCE, async || ask("b", "deep").await == 200).await;
+    until("the domain is gone", WAIT_MAX, async || ask("b", "deep").await == 200).await;
 
     write(dir, "more.yml", &refusing("a", "more"));
     cluster.node(1).stop().await;
     cluster.set(1, "envoy.merge_domains", true);
     cluster.start(1);
-    until("the files are merged", PATIENCE, async || ask("a", "more").await == 429).await;
+    until("the files are merged", WAIT_MAX, async || ask("a", "more").await == 429).await;
     assert_eq!([ask("a", "top").await, ask("a", "backup").await, ask("a", "other").await], [429, 429, 200]);
     write(dir, "twice.yaml", &refusing("a", "more"));
-    cluster.node(1).wait_log(0, "another file has a descriptor", PATIENCE).await;
+    cluster.node(1).wait_log(0, "another file has a descriptor", WAIT_MAX).await;
 }

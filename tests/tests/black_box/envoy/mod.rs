@@ -29,7 +29,7 @@ use tokio::{
 
 use crate::attempts::{attempt, same};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// A request with these headers, which stands for a number of hits, and the status of its answer. Where a window is short, the
 /// request that is refused has more hits than the limit, so that it doesn't matter how late it comes.
@@ -235,7 +235,7 @@ impl Envoy {
         command.args(["--disable-hot-restart", "--concurrency", "1", "--log-level", "warn", "-c"]).arg(file);
         let process = command.stdout(Stdio::null()).stderr(fs::File::create(&log).unwrap()).spawn().unwrap();
         let mut envoy = Envoy { process, port, client: Api::new(format!("http://127.0.0.1:{port}")) };
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_MAX;
         while !envoy.client.send("POST", "/health", &[], Vec::new()).await.is_ok_and(|answer| answer.status == 200) {
             let is_starting = Instant::now() < deadline && envoy.process.try_wait().unwrap().is_none();
             assert!(is_starting, "{}", fs::read_to_string(&log).unwrap());
@@ -299,7 +299,7 @@ async fn envoy_is_answered_as_its_own_rate_limit_service_describes_it() {
     let number = EXAMPLES.iter().position(|(domain, ..)| *domain == "messaging").unwrap();
     let spent = [("to_number", "2063333333")];
     cluster.kill(3);
-    let (deadline, mut in_a_row) = (Instant::now() + PATIENCE, 0);
+    let (deadline, mut in_a_row) = (Instant::now() + WAIT_MAX, 0);
     while in_a_row < 20 {
         assert!(Instant::now() < deadline, "Envoy still asks the node that is gone");
         in_a_row = if proxy.ask(number, &spent, 1).await == Some(429) { in_a_row + 1 } else { 0 };

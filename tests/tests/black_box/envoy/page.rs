@@ -8,7 +8,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::sleep;
 
 use super::{Envoy, has_envoy, listening, port_of, put_domain};
-use crate::{PATIENCE, until};
+use crate::{WAIT_MAX, until};
 
 /// A file of the page, in which some texts are replaced.
 fn file(name: &str, changes: &[(&str, String)]) -> String {
@@ -73,7 +73,7 @@ async fn the_settings_of_the_page_let_nobody_pass_the_limit() {
     let stays_limited = async || assert_eq!(join_all((0..9).map(|_| send("/login", ""))).await, [429; 9]);
     let mut client = 1;
     let mut others_pass = async || {
-        until("another client passes", PATIENCE, async || {
+        until("another client passes", WAIT_MAX, async || {
             client = client % 250 + 1;
             let other = Api::of_stranger(envoy.client.url.clone(), "none", Ipv4Addr::new(127, 0, 1, client).into());
             other.send("POST", "/login", &[], Vec::new()).await.unwrap().status == 200

@@ -5,7 +5,7 @@ use onceward_tests::{cluster::Cluster, envoy::route, ports::free_port, receiver:
 use serde_json::{Value, json};
 
 use super::{Envoy, has_envoy, listening, put_domain};
-use crate::{PATIENCE, until};
+use crate::{WAIT_MAX, until};
 
 const LIMITS: &str = "
 domain: d
@@ -87,8 +87,8 @@ async fn nothing_that_a_client_sends_turns_into_an_error() {
     cluster.set(1, "http.max_in_flight", 1);
     cluster.start(1);
     let spent = async || envoy.send("/agent", "user-agent", b"caf\xe9").await;
-    until("the node is back", PATIENCE, async || spent().await == 429).await;
-    until("the node is overloaded", PATIENCE, async || {
+    until("the node is back", WAIT_MAX, async || spent().await == 429).await;
+    until("the node is overloaded", WAIT_MAX, async || {
         let statuses = join_all((0..32).map(|_| spent())).await;
         assert_eq!(statuses, [429; 32]);
         cluster.api(1).get("/metrics").await.body.contains(&outcome("overloaded"))

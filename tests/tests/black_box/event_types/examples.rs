@@ -4,7 +4,7 @@ use onceward_tests::receiver::Receiver;
 use serde_json::{Map, Value, json};
 
 use super::{assert_refused, import, node, publish, stored, validate, webhook};
-use crate::{PATIENCE, until};
+use crate::{WAIT_MAX, until};
 
 /// A media type whose payloads have an `id`, and further members.
 fn media_type(more: Value) -> Value {
@@ -108,7 +108,7 @@ async fn examples_come_from_the_media_type_or_the_schema_and_reach_the_receiver(
         assert_eq!(sent.status, 200, "{media_type}: {sent:?}");
         let id = sent.json()["id"].take();
         let arrived = || receiver.deliveries("/").into_iter().find(|came| id == came.id());
-        until("the example arrives", PATIENCE, async || arrived().is_some()).await;
+        until("the example arrives", WAIT_MAX, async || arrived().is_some()).await;
         let came: Value = serde_json::from_slice(&arrived().unwrap().body).unwrap();
         assert!(expected.is_null() || came == *expected, "{media_type}: {came}");
         assert_eq!(publish(&api, &name, &came).await.status, 202, "{media_type}: {came}");

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use tokio::process::Command;
 
 use crate::{
-    PATIENCE,
+    WAIT_MAX,
     scripts::{installed, works},
     until,
 };
@@ -55,7 +55,7 @@ async fn publish(api: &Api, event_type: &str, payload: &Value) -> Answer {
 async fn validate(api: &Api, event_type: &str, wrong: &Value) {
     patch(api, event_type, json!({"validatePayloads": true})).await;
     let is_refused = async || publish(api, event_type, wrong).await.status == 422;
-    until(&format!("{event_type} refuses {wrong}"), PATIENCE, is_refused).await;
+    until(&format!("{event_type} refuses {wrong}"), WAIT_MAX, is_refused).await;
 }
 
 #[track_caller]

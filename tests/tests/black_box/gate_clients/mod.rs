@@ -6,7 +6,7 @@ use std::{os::unix::process::ExitStatusExt, process::Stdio, time::Duration};
 use onceward_tests::{cluster::Cluster, node::binary};
 use tokio::{process::Command, time::timeout};
 
-use crate::{PATIENCE, plans::quotas::offset_s, scripts::installed, wall_clocks::WallClocks};
+use crate::{WAIT_MAX, plans::quotas::offset_s, scripts::installed, wall_clocks::WallClocks};
 
 /// A case of a script fails after a minute. This leaves the script time to say which one it was.
 const SCRIPT_MAX: Duration = Duration::from_secs(300);
@@ -41,7 +41,7 @@ async fn the_official_sdks_of_openai_anthropic_and_stripe_work_with_only_their_a
     // The script kills this node, so the retry depends on what the followers have.
     let leader = cluster.leader_of_shard(1).await;
     run("stripe", &mut cluster, leader).await;
-    assert_eq!(cluster.node(leader).wait_exit(PATIENCE).await.signal(), Some(9));
+    assert_eq!(cluster.node(leader).wait_exit(WAIT_MAX).await.signal(), Some(9));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

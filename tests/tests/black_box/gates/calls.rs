@@ -15,7 +15,7 @@ use onceward_tests::{
 use serde_json::{Value, json};
 use tokio::{task::JoinSet, time::sleep};
 
-use super::{PATIENCE, cluster};
+use super::{WAIT_MAX, cluster};
 use crate::fixed;
 
 const USER: (&str, &str) = ("x-api-key", "key of ann");
@@ -67,7 +67,7 @@ async fn a_client_hangs_up_and_its_retry_gets_the_answer_of_the_one_call() {
     let [gate, other, ..] = &cluster.gates()[..] else { panic!("three nodes") };
     let hurried = tokio::time::timeout(Duration::from_millis(300), post(gate, "/payments", "k", "1")).await;
     assert!(hurried.is_err());
-    api.wait("/payments", 1, PATIENCE).await;
+    api.wait("/payments", 1, WAIT_MAX).await;
     let retry = post(other, "/payments", "k", "1").await.unwrap().expect_status(201);
     assert_eq!(retry.header("idempotent-replayed"), Some("true"));
     assert_eq!(api.count("/payments"), 1);
@@ -83,7 +83,7 @@ async fn retries(gates: &[Api], number: usize, key: &str) -> Vec<(u16, String)> 
     for (place, gate) in gates.iter().cycle().take(number).enumerate() {
         let (gates, gate, key) = (gates.to_vec(), gate.clone(), key.to_owned());
         all.spawn(async move {
-            let deadline = Instant::now() + PATIENCE;
+            let deadline = Instant::now() + WAIT_MAX;
             let mut answer = post(&gate, "/payments", &key, "1").await;
             let mut next = place;
             // A client that knows all nodes goes on with the next one.
@@ -113,7 +113,7 @@ async fn a_thousand_retries_through_three_gates_make_one_call_while_a_node_is_ki
         let gate = gates[0].clone();
         async move { post(&gate, "/payments", "k", "1").await }
     });
-    api.wait("/payments", 1, PATIENCE).await;
+    api.wait("/payments", 1, WAIT_MAX).await;
     let all = retries(&gates, 1_000, "k");
     let (answers, ()) = tokio::join!(all, async {
         sleep(Duration::from_millis(300)).await;
@@ -136,7 +136,7 @@ async fn a_node_that_dies_during_its_call_leaves_an_indeterminate_key_and_never_
         let gate = gates[0].clone();
         async move { post(&gate, "/payments", "k", "1").await }
     });
-    api.wait("/payments", 1, PATIENCE).await;
+    api.wait("/payments", 1, WAIT_MAX).await;
     cluster.kill(1);
     assert!(first.await.unwrap().is_err());
     let answers = retries(&gates[1..], 8, "k").await;
@@ -164,7 +164,7 @@ async fn an_event_of_the_api_arrives_signed_at_the_accounts_endpoint() {
         let answer = post(&gate, "/payments", "k", "1").await.unwrap().expect_status(201);
         assert_eq!((answer.body.as_str(), answer.header("onceward-event")), ("{\"id\": 7}", None));
     }
-    let delivered = api.wait("/hook", 1, PATIENCE).await;
+    let delivered = api.wait("/hook", 1, WAIT_MAX).await;
     assert!(delivered.len() == 1 && delivered[0].is_signed_with(&secret), "{delivered:?}");
     assert_eq!(delivered[0].text(), "{\"id\": 7}");
     assert_eq!(api.count("/payments"), 1);
@@ -190,7 +190,7 @@ async fn without_a_quorum_requests_pass_limits_follow_their_policies_and_keys_wa
     // A node begins with the gates on its disk, although it can't ask anybody.
     cluster.node(1).stop().await;
     cluster.start(1);
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_MAX;
     while !matches!(post(gate, "/orders", "", "").await, Ok(Answer { status: 200, .. })) {
         assert!(Instant::now() < deadline, "the gate of the restarted node doesn't pass requests on");
         sleep(Duration::from_millis(50)).await;
@@ -207,7 +207,7 @@ async fn a_node_that_stops_waits_for_its_calls() {
         let gate = gates[0].clone();
         async move { post(&gate, "/payments", "k", "1").await }
     });
-    api.wait("/payments", 1, PATIENCE).await;
+    api.wait("/payments", 1, WAIT_MAX).await;
     cluster.node(1).terminate();
     assert_eq!(first.await.unwrap().unwrap().status, 201);
     let retry = post(&gates[1], "/payments", "k", "1").await.unwrap().expect_status(201);

@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::{
-    PATIENCE, cluster,
+    WAIT_MAX, cluster,
     fingerprints::form,
     site::{ANN, Site, exempt, keyed, keyed_with, merged},
     upstream::dead,
@@ -49,9 +49,9 @@ async fn new_fields_wait_for_format_3_and_older_records_are_still_replayed() {
     site.cluster.start_all();
     site.cluster.wait_all_ready().await;
     site.cluster.wait_linked().await;
-    until("the upgrade is finished", PATIENCE, async || command(&site.cluster, 1, &["upgrade", "finish"]).0 == 0).await;
+    until("the upgrade is finished", WAIT_MAX, async || command(&site.cluster, 1, &["upgrade", "finish"]).0 == 0).await;
     for api in site.cluster.apis() {
-        until("the node knows it", PATIENCE, async || api.metric("onceward_cluster_format").await == 3.0).await;
+        until("the node knows it", WAIT_MAX, async || api.metric("onceward_cluster_format").await == 3.0).await;
     }
     site.cluster.wait_serving("many").await;
 

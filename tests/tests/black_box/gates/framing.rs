@@ -6,7 +6,7 @@ use serde_json::json;
 use tokio::{net::TcpStream, time::timeout};
 
 use super::{
-    PATIENCE,
+    WAIT_MAX,
     site::{ANN, Case, Site, cases, exempt, keyed, limited, limited_by_part},
     wire::{LAST_CHUNK, Wire, chunk, head},
 };
@@ -82,7 +82,7 @@ async fn grpc_is_refused_in_a_way_that_its_clients_show(site: &Site) {
     for kind in ["application/grpc", "application/grpc+proto"] {
         let request = Request::post(format!("http://{}{METHOD}", gate.host())).header("content-type", kind);
         let request = request.header("te", "trailers").body(EMPTY_MESSAGE.to_owned()).unwrap();
-        let answer = timeout(PATIENCE, client.send_request(request)).await.unwrap().unwrap();
+        let answer = timeout(WAIT_MAX, client.send_request(request)).await.unwrap().unwrap();
         let header = |name: &str| answer.headers().get(name).map_or("", |value| value.to_str().unwrap());
         // gRPC's clients read the status only from a response of this type that ends with its head.
         assert!(answer.status() == 200 && header("content-type").starts_with("application/grpc"), "{answer:?}");
@@ -94,7 +94,7 @@ async fn grpc_is_refused_in_a_way_that_its_clients_show(site: &Site) {
         assert!(old.header("grpc-message").contains("Envoy"), "{old:?}");
     }
     let other = Request::get(format!("http://{}/", gate.host())).body(String::new()).unwrap();
-    assert_eq!(timeout(PATIENCE, client.send_request(other)).await.unwrap().unwrap().status(), 505);
+    assert_eq!(timeout(WAIT_MAX, client.send_request(other)).await.unwrap().unwrap().status(), 505);
     for kind in ["content-type: application/grpc-web+proto", "content-type: application/grpc-web-text"] {
         gate.send(&format!("POST {METHOD}"), &[ANN, kind], EMPTY_MESSAGE).await.expect_status(200);
     }

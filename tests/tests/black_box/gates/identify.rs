@@ -4,7 +4,7 @@ use futures::future::join_all;
 use serde_json::{Value, json};
 
 use super::{
-    PATIENCE, cluster, run_cases,
+    WAIT_MAX, cluster, run_cases,
     site::{Case, Gate, Site, cases, exempt, limited, merged},
     wire::{Message, response},
 };
@@ -37,7 +37,7 @@ async fn call(gate: &Gate, node: usize, key: &str) -> Message {
 }
 
 async fn await_status(gate: &Gate, key: &str, status: u16) {
-    until(&format!("{key} gets {status}"), PATIENCE, async || call(gate, 1, key).await.status() == status).await;
+    until(&format!("{key} gets {status}"), WAIT_MAX, async || call(gate, 1, key).await.status() == status).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -106,7 +106,7 @@ async fn a_revoked_key_stops_working_and_an_outage_stops_only_new_keys(site: &Si
     for (status, body) in [(500, json!({})), (200, json!({"id": "ann"})), (404, json!({}))] {
         says(&gate, status, body);
         let asked = gate.upstream.count("/who");
-        until("the answer is too old", PATIENCE, async || {
+        until("the answer is too old", WAIT_MAX, async || {
             let answer = call(&gate, 1, "sk-ann").await;
             assert!(!answer.text().contains("API key"), "{answer:?}");
             answer.status() == 200 && gate.upstream.count("/who") > asked + 1

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::{
-    PATIENCE,
+    WAIT_MAX,
     site::{Case, Gate, Site, cases},
     tokens::{Signer, by_token, unusable_keys},
     upstream::{Ca, Upstream, dead},
@@ -50,7 +50,7 @@ async fn a_known_key_does_not_wait_for_the_fetch_of_a_new_one(site: &Site) {
             fetch.write(&key_set(&[new.jwk(json!({})), old.jwk(json!({}))])).await;
         }
     };
-    let ask = until("the new key counts", PATIENCE, async || {
+    let ask = until("the new key counts", WAIT_MAX, async || {
         sleep(Duration::from_millis(200)).await;
         gate.send("GET /", &[&unknown], "").await.status() == 200
     });
@@ -85,7 +85,7 @@ async fn keys_that_cannot_be_fetched_are_no_fault_of_the_token(site: &Site) {
     assert!(provider.count("/keys") as u64 <= began.elapsed().as_secs() + 1, "at most one fetch a second");
 
     provider.answer("/keys", key_set(&[signer.jwk(json!({}))]));
-    until("the keys are fetched again", PATIENCE, async || failing.send("GET /", &[&bearer], "").await.status() == 200)
+    until("the keys are fetched again", WAIT_MAX, async || failing.send("GET /", &[&bearer], "").await.status() == 200)
         .await;
     failing.send("GET /", &[&Signer::new("unknown").bearer()], "").await.expect_status(401);
 }

@@ -4,7 +4,7 @@ use onceward_tests::client::{applied_indexes, metric};
 use serde_json::json;
 
 use super::{
-    PATIENCE, cluster,
+    WAIT_MAX, cluster,
     paid::{ESTIMATE, Paid, relay, usage, used},
     run_cases,
     site::{ANN, Case, Site, cases, keyed, limited, merged},
@@ -251,7 +251,7 @@ async fn plain_rates_are_not_logged(site: &Site) {
     gate.settle(json!({"routes": [limited("/**", "plenty", "ann")]})).await;
     attempt("a slot", async |_| same(gate.send("GET /", &[], "").await.status(), 200)).await;
     let delete = async || gate.api.send("DELETE", "/v1/policies/plenty", &[], Vec::new()).await.unwrap().status;
-    until("the policy is gone", PATIENCE, async || delete().await == 404).await;
+    until("the policy is gone", WAIT_MAX, async || delete().await == 404).await;
     gate.api.settle_policy("plenty", plenty()).await;
     let entries = async || applied_indexes(&site.cluster.apis()).await.values().sum::<u64>();
     attempt("plain rates", async |_| {
@@ -304,7 +304,7 @@ async fn nodes_end(site: &mut Site, number: u32) -> Result<(), String> {
 
     // The lease of node 1 is the oldest, so it would have expired first without its renewals.
     let have_ended = async || paid.state().await.is_ok_and(|[slots, _, reserved]| slots <= 1 && reserved <= ESTIMATE);
-    until("the lease of the killed node expires", PATIENCE, have_ended).await;
+    until("the lease of the killed node expires", WAIT_MAX, have_ended).await;
     same(paid.state().await?, [1, ESTIMATE + 5_000, ESTIMATE])?;
     relay(&mut api, &mut client, &used(7)).await;
     api.write(LAST_CHUNK).await;

@@ -32,7 +32,7 @@ use futures::{FutureExt, StreamExt, stream};
 use onceward_tests::cluster::{Builder, Cluster};
 use site::{Case, Site};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_MAX: Duration = Duration::from_secs(30);
 /// Several cases wait for a timeout, and the others run meanwhile.
 const CASES_AT_ONCE: usize = 10;
 

@@ -10,7 +10,7 @@ use onceward_tests::{
 use serde_json::{Value, json};
 
 use super::{
-    PATIENCE,
+    WAIT_MAX,
     upstream::{Ca, Upstream},
     wire::{Message, Wire, head},
 };
@@ -75,7 +75,7 @@ impl Site {
     pub async fn wait_warning(&self, words: &[&str]) {
         let fits = |line: &str| line.contains("WARN") && words.iter().all(|word| line.contains(word));
         let is_logged = async || fs::read_to_string(&self.log_file).unwrap().lines().any(fits);
-        until(&format!("a warning with {words:?}"), PATIENCE, is_logged).await;
+        until(&format!("a warning with {words:?}"), WAIT_MAX, is_logged).await;
     }
 }
 
@@ -154,7 +154,7 @@ impl Gate {
     /// Sends a request to node 2, and again for as long as it is told that the first one is outstanding.
     pub async fn retry(&self, request: &str, headers: &[&str], body: &str) -> Message {
         let mut last = None;
-        until("the first request ends", PATIENCE, async || {
+        until("the first request ends", WAIT_MAX, async || {
             let answer = last.insert(self.send_to(2, request, headers, body).await);
             answer.status() != 409 || answer.json()["code"] != "in_progress"
         })

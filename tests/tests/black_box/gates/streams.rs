@@ -7,7 +7,7 @@ use serde_json::json;
 use tokio::time::timeout;
 
 use super::{
-    PATIENCE, cluster,
+    WAIT_MAX, cluster,
     site::{ANN, Case, Gate, Site, cases, keyed, keyed_with},
     wire::{LAST_CHUNK, Message, Wire, chunk, head, response, stream_head},
 };
@@ -171,7 +171,7 @@ async fn a_stream_ends_only_when_it_is_stored_and_a_killed_node_causes_no_second
     gate.upstream.answer("/takeover", response(201, &[], "again"));
     let settled = async |key: &str| {
         let mut last = None;
-        until("the shard has a leader", PATIENCE, async || last.insert(retry(&gate, key).await).status() != 503).await;
+        until("the shard has a leader", WAIT_MAX, async || last.insert(retry(&gate, key).await).status() != 503).await;
         last.unwrap()
     };
     settled("ended").await.expect_replay("first");

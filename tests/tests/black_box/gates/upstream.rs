@@ -21,7 +21,7 @@ use tokio_rustls::{
 };
 
 use super::{
-    PATIENCE,
+    WAIT_MAX,
     wire::{Message, Wire, response},
 };
 
@@ -124,7 +124,7 @@ impl Upstream {
 
     /// Waits for the next request that is held, and returns its connection.
     pub async fn held(&self) -> Wire {
-        timeout(PATIENCE, self.held.lock().await.recv()).await.expect("a request at the upstream").unwrap()
+        timeout(WAIT_MAX, self.held.lock().await.recv()).await.expect("a request at the upstream").unwrap()
     }
 
     pub fn count(&self, path: &str) -> usize {

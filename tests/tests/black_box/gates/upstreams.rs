@@ -6,7 +6,7 @@ use onceward_tests::cluster::Cluster;
 use serde_json::json;
 
 use super::{
-    PATIENCE,
+    WAIT_MAX,
     site::{ANN, Case, Site, cases, exempt, keyed},
     upstream::{Ca, Upstream, dead},
 };
@@ -161,7 +161,7 @@ async fn a_node_does_not_start_with_a_ca_file_that_it_cannot_use() {
         cluster.set(1, setting, file.to_str().unwrap());
         cluster.start(1);
         let node = cluster.node(1);
-        assert!(!node.wait_exit(PATIENCE).await.success());
+        assert!(!node.wait_exit(WAIT_MAX).await.success());
         assert!(node.log().contains(setting) && node.log().contains("ca.pem"), "{}", node.log());
     }
 }

@@ -10,7 +10,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::PATIENCE;
+use super::WAIT_MAX;
 
 /// The end of a chunked body.
 pub const LAST_CHUNK: &str = "0\r\n\r\n";
@@ -161,13 +161,13 @@ impl Wire {
 
     async fn bytes(&mut self, length: usize) -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; length];
-        timeout(PATIENCE, self.0.read_exact(&mut bytes)).await.expect("a body in time")?;
+        timeout(WAIT_MAX, self.0.read_exact(&mut bytes)).await.expect("a body in time")?;
         Ok(bytes)
     }
 
     async fn line(&mut self) -> io::Result<String> {
         let mut line = Vec::new();
-        timeout(PATIENCE, self.0.read_until(b'\n', &mut line)).await.expect("a line in time")?;
+        timeout(WAIT_MAX, self.0.read_until(b'\n', &mut line)).await.expect("a line in time")?;
         let line = line.strip_suffix(b"\r\n").ok_or(io::ErrorKind::UnexpectedEof)?;
         Ok(String::from_utf8_lossy(line).into_owned())
     }

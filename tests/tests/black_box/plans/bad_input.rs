@@ -4,7 +4,7 @@ use onceward_tests::{client::Api, cluster::Cluster};
 use serde_json::{Value, json};
 
 use super::{call, item, usage};
-use crate::{PATIENCE, attempts::strict, command, until};
+use crate::{WAIT_MAX, attempts::strict, command, until};
 
 const ENVOYS_MONTH: &str = "/v1/limits/=2%2Fcalendar-month/k";
 
@@ -48,7 +48,7 @@ async fn bad_input_is_told_what_is_allowed_and_changes_nothing() {
     cluster.set(1, "node.max_format", 3);
     cluster.start_all();
     cluster.wait_all_ready().await;
-    until("the upgrade is finished", PATIENCE, async || command(&cluster, 1, &["upgrade", "finish"]).0 == 0).await;
+    until("the upgrade is finished", WAIT_MAX, async || command(&cluster, 1, &["upgrade", "finish"]).0 == 0).await;
     for (name, policy) in [("rate", planned), ("quota", strict(calendar(json!({})))), ("slots", slots)] {
         api.settle_policy(name, policy).await;
     }

@@ -64,12 +64,12 @@ async fn a_month_is_closed_once_for_each_key_and_its_export_never_changes() {
 
     // The nodes die while they close periods.
     set_day(13);
-    until("the first period is closed", 3 * PATIENCE, async || receiver.count("/ops") > 0).await;
+    until("the first period is closed", 3 * WAIT_MAX, async || receiver.count("/ops") > 0).await;
     restart(&mut cluster).await;
-    until("all others are closed", 4 * PATIENCE, async || receiver.distinct("/ops") >= IDLE_KEYS + 2).await;
+    until("all others are closed", 4 * WAIT_MAX, async || receiver.distinct("/ops") >= IDLE_KEYS + 2).await;
     assert_eq!(export(&api, &["--final"]), None, "a reservation is open");
     settle(&api, "long", json!([item("tokens", "=cy", 4)])).await.expect_status(200);
-    until("all are final", PATIENCE, async || export(&api, &["--final"]).is_some()).await;
+    until("all are final", WAIT_MAX, async || export(&api, &["--final"]).is_some()).await;
     let mut expected: Vec<_> = (0..IDLE_KEYS).map(|key| format!("idle-{key},{JANUARY},,10,3,0,0,true")).collect();
     expected.extend([
         "key,start,end,plan,limit,charged,prepaid,overage,final".to_owned(),
@@ -86,7 +86,7 @@ async fn a_month_is_closed_once_for_each_key_and_its_export_never_changes() {
     let lines = export(&api, &["--json"]).unwrap();
     let counts = |it: &Value| json!([it["key"], it["charged"], it["prepaid"], it["overage"]]).to_string();
     let mut exported: Vec<_> = lines.iter().map(|line| counts(&serde_json::from_str(line).unwrap())).collect();
-    until("all are told", PATIENCE, async || receiver.distinct("/ops") >= exported.len()).await;
+    until("all are told", WAIT_MAX, async || receiver.distinct("/ops") >= exported.len()).await;
     let mut told: Vec<_> = told(&receiver).iter().map(counts).collect();
     exported.sort();
     told.sort();

@@ -101,7 +101,7 @@ async fn every_count_is_what_was_acknowledged_or_one_whole_check_without_an_answ
             own
         };
         let killer = async {
-            until("checks are admitted", PATIENCE, async || admitted.get() >= CALLERS).await;
+            until("checks are admitted", WAIT_MAX, async || admitted.get() >= CALLERS).await;
             cluster.kill(victim);
             is_killed.set(true);
         };
@@ -121,13 +121,13 @@ async fn every_count_is_what_was_acknowledged_or_one_whole_check_without_an_answ
         taken += loop {
             match is_taken(&apis[0], check).await {
                 Ok(is_taken) => break u64::from(is_taken),
-                Err(wrong) => assert!(began.elapsed() < PATIENCE, "{wrong}"),
+                Err(wrong) => assert!(began.elapsed() < WAIT_MAX, "{wrong}"),
             }
             sleep(Duration::from_millis(100)).await;
         };
     }
     let team = async || usage(&apis[1], "monthly", "team", &["used", "reserved"]).await == json!([taken, 0]);
-    until("the shared key has one for each check that is taken", PATIENCE, team).await;
+    until("the shared key has one for each check that is taken", WAIT_MAX, team).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -15,12 +15,12 @@ const TEN_YEARS: i64 = 3_653;
 async fn await_alarm(cluster: &Cluster, is_raised: bool) {
     for api in cluster.apis() {
         let has_changed = async || (api.metric("onceward_quota_date_wrong").await == 1.0) == is_raised;
-        until("every node has compared the date with the clocks", PATIENCE, has_changed).await;
+        until("every node has compared the date with the clocks", WAIT_MAX, has_changed).await;
     }
 }
 
 async fn set_date(cluster: &Cluster, today: &str) {
-    until("the date is set", PATIENCE, async || command(cluster, 1, &["set-date", today]).0 == 0).await;
+    until("the date is set", WAIT_MAX, async || command(cluster, 1, &["set-date", today]).0 == 0).await;
     await_alarm(cluster, false).await;
 }
 
@@ -122,7 +122,7 @@ async fn an_order_whose_node_is_killed_is_repeated_and_changes_no_count() {
         for (at, key) in keys.iter().enumerate() {
             let expected = json!([counts[at] + counts[(at + 3) % 4], period("2032-01-01T00", "2032-02-01T00")]);
             let is_counted = async || usage(&doomed, "monthly", key, &["reserved"]).await[0] == 0;
-            until("every hold has ended", PATIENCE, is_counted).await;
+            until("every hold has ended", WAIT_MAX, is_counted).await;
             assert_eq!(usage(&doomed, "monthly", key, &["used", "period"]).await, expected);
         }
     }

@@ -5,7 +5,7 @@ use onceward_tests::{client::Api, cluster::Cluster};
 use serde_json::{Value, json};
 
 use super::{call, check, item, reserve, restart, settle, usage};
-use crate::{PATIENCE, attempts::strict, fixed, until};
+use crate::{WAIT_MAX, attempts::strict, fixed, until};
 
 const LONG_MS: u64 = 600_000;
 
@@ -50,7 +50,7 @@ async fn slots_and_estimates_never_exceed_their_limits_and_never_leak() {
     reserve(&api, "short", 100, json!([item("slots", "ann", 5), item("tokens", "ann", 4_000)]))
         .await
         .expect_status(200);
-    until("the lease expires", PATIENCE, async || usage(&api, "slots", "ann", &["used"]).await[0] == 0).await;
+    until("the lease expires", WAIT_MAX, async || usage(&api, "slots", "ann", &["used"]).await[0] == 0).await;
     assert_eq!(state("ann").await, json!([4_000, 0, 0, 6_000]), "an expired reservation counts as spent");
     let long = reserve(&api, "long", LONG_MS, json!([item("slots", "ann", 5)])).await.expect_status(200);
     assert_eq!(long.header("ratelimit-policy"), Some(r#""slots";q=5;qu="concurrent-requests""#));
@@ -95,7 +95,7 @@ async fn without_a_majority(cluster: &mut Cluster) {
     cluster.kill_together(&[2, 3]);
     for (name, _, status, degraded) in kinds {
         let body = json!({ "request_id": "r", "lease_ms": 1_000, "checks": [item(name, "ann", 1)] });
-        until(&format!("{name} is decided as {degraded}"), PATIENCE, async || {
+        until(&format!("{name} is decided as {degraded}"), WAIT_MAX, async || {
             let answer = api.try_check(&body).await.unwrap();
             answer.status == status && answer.json()["results"][0]["degraded"] == degraded
         })

@@ -18,7 +18,7 @@ use onceward_tests::{
 use serde_json::{Value, json};
 
 use crate::{
-    PATIENCE,
+    WAIT_MAX,
     attempts::{attempt, same, strict, with_status},
     until,
 };
@@ -26,7 +26,7 @@ use crate::{
 /// Makes a call that is safe to repeat, until its outcome is known.
 async fn call(api: &Api, method: &str, path: &str, body: Value) -> Answer {
     let mut known = None;
-    until(&format!("{method} {path} is answered"), PATIENCE, async || {
+    until(&format!("{method} {path} is answered"), WAIT_MAX, async || {
         let answer = if method == "GET" { api.try_get(path).await } else { api.try_json(method, path, &body).await };
         known = answer.ok().filter(|answer| ![503, 504].contains(&answer.status));
         known.is_some()

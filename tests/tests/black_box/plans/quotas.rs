@@ -9,7 +9,7 @@ use onceward_tests::{client::Api, cluster::Cluster, receiver::Receiver};
 use serde_json::{Value, json};
 
 use super::{assign, call, check, item, reserve, restart, settle, usage};
-use crate::{PATIENCE, attempts::strict, until, wall_clocks::WallClocks};
+use crate::{WAIT_MAX, attempts::strict, until, wall_clocks::WallClocks};
 
 /// 2032-01-20T00:00:00Z. The year has a 29 February.
 const JANUARY_20_S: i64 = 1_958_169_600;
@@ -45,7 +45,7 @@ fn told(receiver: &Receiver) -> Vec<String> {
 }
 
 pub(super) async fn await_period(api: &Api, key: &str, expected: Value) {
-    until("the next period", PATIENCE, async || usage(api, "monthly", key, &["period"]).await[0] == expected).await;
+    until("the next period", WAIT_MAX, async || usage(api, "monthly", key, &["period"]).await[0] == expected).await;
 }
 
 /// A rate on another shard refuses nothing here, but makes the check span two shards.
@@ -113,6 +113,6 @@ async fn a_quota_is_renewed_by_a_majority_of_clocks_and_tells_each_threshold_onc
     assert_eq!(state("new").await, json!([0, 0, 0, february]), "the date never goes back");
 
     let expected = ["ann 100 01", "ann 80 01", "ann 80 02", "bob 100 01", "cy 100 01", "cy 80 01"];
-    until("all thresholds are told", PATIENCE, async || told(&receiver).len() >= expected.len()).await;
+    until("all thresholds are told", WAIT_MAX, async || told(&receiver).len() >= expected.len()).await;
     assert_eq!(told(&receiver), expected);
 }

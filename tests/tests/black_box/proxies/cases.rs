@@ -9,7 +9,7 @@ use super::{
     recipes::{Mode, Proxy},
     wire::Head,
 };
-use crate::PATIENCE;
+use crate::WAIT_MAX;
 
 /// The method and the target, the headers, and what must happen.
 type Case<'a> = (&'a str, &'a [&'a str], Expect);
@@ -246,7 +246,7 @@ pub async fn run_in_browser(site: &Site) {
     // Virtual time stands still while a request is open, so the page ends first on any machine.
     browser.arg("--virtual-time-budget=600000").arg(format!("--user-data-dir={}", profile.path().display()));
     browser.arg(format!("{ORIGIN}/page?{}", ports.join(","))).env("HOME", profile.path()).env("TMPDIR", profile.path());
-    let output = timeout(PATIENCE * 2, browser.stdin(Stdio::null()).kill_on_drop(true).output()).await;
+    let output = timeout(WAIT_MAX * 2, browser.stdin(Stdio::null()).kill_on_drop(true).output()).await;
     let page = String::from_utf8(output.expect("Chromium ends").unwrap().stdout).unwrap();
     for proxy in &site.proxies {
         let seen = page.split_once(&format!("{}: ", proxy.port)).and_then(|(_, rest)| rest.lines().next());

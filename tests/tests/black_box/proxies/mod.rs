@@ -26,7 +26,7 @@ use recipes::{Proxy, RECIPES};
 use serde_json::{Value, json};
 use upstream::Upstream;
 
-use crate::{PATIENCE, docs::is_installed, fixed, until};
+use crate::{WAIT_MAX, docs::is_installed, fixed, until};
 
 /// The origin of the web page that may call the API.
 const ORIGIN: &str = "http://localhost:8080";
@@ -55,7 +55,7 @@ impl Site {
         }
         for proxy in &proxies {
             let serves = async || proxy.ask("GET /files/a", &[]).await.is_ok_and(|response| response.status() == 200);
-            until(&format!("{} serves", proxy.name), PATIENCE, serves).await;
+            until(&format!("{} serves", proxy.name), WAIT_MAX, serves).await;
         }
         Site { proxies, upstream, admin, failures: RefCell::default() }
     }

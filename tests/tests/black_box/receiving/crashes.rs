@@ -35,7 +35,7 @@ async fn with_the_app_down_for_a_minute_and_a_node_killed_the_app_gets_each_even
     tokio::time::sleep_until((down_since + Duration::from_secs(60)).into()).await;
     let term = cluster.term(cluster.shard_of_account("api/hooks")).await;
     app.listen().await;
-    until("no event waits", 2 * PATIENCE, async || inbox(&cluster.api(1), "hooks").await["waiting"] == 0).await;
+    until("no event waits", 2 * WAIT_MAX, async || inbox(&cluster.api(1), "hooks").await["waiting"] == 0).await;
     let got = app.deliveries("/hooks");
     assert_eq!(got.iter().map(id_of).collect::<BTreeSet<_>>(), ids);
     // Only an election could have cut an attempt off since the app is back.
@@ -60,10 +60,10 @@ async fn a_gate_waits_for_an_election_and_an_attempt_that_is_cut_off_is_made_aga
 
     app.script("/slow", [Behaviour::Hang, Behaviour::Answer(200)]);
     send(&cluster.gates()[0], "/slow", SECRET, event("evt_1")).await.expect_status(200);
-    app.wait("/slow", 1, PATIENCE).await;
+    app.wait("/slow", 1, WAIT_MAX).await;
     cluster.kill_all();
     cluster.start_all();
-    let got = app.wait("/slow", 2, PATIENCE).await;
+    let got = app.wait("/slow", 2, WAIT_MAX).await;
     assert_eq!(got[0].header("onceward-message-id"), got[1].header("onceward-message-id"));
 
     cluster.wait_all_ready().await;

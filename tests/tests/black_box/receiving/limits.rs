@@ -26,7 +26,7 @@ async fn any_bytes_up_to_3_mib_arrive_and_a_larger_body_gets_413_and_a_metric() 
         send(&cluster.gates()[1], "/hooks", SECRET, bodies[0].clone()).await.header("onceward-duplicate"),
         Some("true")
     );
-    until("no event waits", PATIENCE, async || inbox(&cluster.api(1), "hooks").await["waiting"] == 0).await;
+    until("no event waits", WAIT_MAX, async || inbox(&cluster.api(1), "hooks").await["waiting"] == 0).await;
     let mut got: Vec<Vec<u8>> = app.deliveries("/hooks").into_iter().map(|it| it.body).collect();
     got.dedup();
     assert!(got == bodies);
@@ -58,19 +58,19 @@ async fn a_route_sets_the_rate_the_concurrency_and_the_order_and_an_edit_counts_
     for (path, count) in [("/paced", 300), ("/narrow", 12)] {
         join_all((0..count).map(|number| send(gate, path, SECRET, event(&number.to_string())))).await;
     }
-    let narrow = app.wait("/narrow", 12, PATIENCE).await;
+    let narrow = app.wait("/narrow", 12, WAIT_MAX).await;
     assert!(narrow.windows(3).all(|three| three[2].at - three[0].at >= takes), "three attempts ran at once");
     assert!(app.count("/paced") as u64 <= began.elapsed().as_secs() + 2);
     put_routes(&cluster, &app, routes(json!({}))).await.expect_status(200);
-    app.wait("/paced", 300, PATIENCE).await;
+    app.wait("/paced", 300, WAIT_MAX).await;
 
     app.script("/ordered", [Behaviour::Answer(500), Behaviour::Answer(200)]);
     for (id, customer) in [("a1", "ann"), ("a2", "ann"), ("b1", "bob"), ("a3", "ann")] {
         let body = json!({ "id": id, "data": { "customer": customer } }).to_string();
         send(gate, "/ordered", SECRET, body.into()).await.expect_status(200);
-        app.wait("/ordered", 1, PATIENCE).await;
+        app.wait("/ordered", 1, WAIT_MAX).await;
     }
-    let got = app.wait("/ordered", 5, PATIENCE).await;
+    let got = app.wait("/ordered", 5, WAIT_MAX).await;
     assert_eq!(got.iter().map(id_of).filter(|id| id.starts_with('a')).collect::<Vec<_>>(), ["a1", "a1", "a2", "a3"]);
 }
 
@@ -99,6 +99,6 @@ async fn a_route_that_is_flooded_and_whose_app_hangs_holds_up_no_other() {
         same(try_send(gate, "/quiet", SECRET, noise(BYTES_MAX, number as u8)).await.unwrap().status, 200)
     })
     .await;
-    app.wait("/quiet", 1, PATIENCE).await;
+    app.wait("/quiet", 1, WAIT_MAX).await;
     assert!(inbox(&cluster.api(1), "flooded").await["waiting"].as_u64().unwrap() > 100);
 }

@@ -16,7 +16,7 @@ use onceward_tests::{
 use serde_json::{Value, json};
 
 use crate::{
-    PATIENCE,
+    WAIT_MAX,
     attempts::{attempt, same},
     command, until,
 };
@@ -41,7 +41,7 @@ fn route(path: &str, more: Value) -> Value {
 /// Writes the gate `api` through node 1, until the outcome is known.
 async fn put_routes(cluster: &Cluster, app: &Receiver, routes: Value) -> Answer {
     let (gate, mut known) = (json!({ "upstream": app.url(""), "routes": routes }), None);
-    until("the gate is written", PATIENCE, async || {
+    until("the gate is written", WAIT_MAX, async || {
         known = cluster.api(1).try_json("PUT", "/v1/gates/api", &gate).await.ok().filter(|it| it.status < 500);
         known.is_some()
     })
@@ -60,7 +60,7 @@ async fn try_send(gate: &Api, path: &str, secret: &str, body: Vec<u8>) -> Result
 /// Sends an event until it is answered with less than 500, as a provider does.
 async fn send(gate: &Api, path: &str, secret: &str, body: Vec<u8>) -> Answer {
     let mut known = None;
-    until("the event is answered", PATIENCE, async || {
+    until("the event is answered", WAIT_MAX, async || {
         known = try_send(gate, path, secret, body.clone()).await.ok().filter(|it| it.status < 500);
         known.is_some()
     })
@@ -81,7 +81,7 @@ fn id_of(got: &Delivery) -> String {
 
 async fn read(api: &Api, path: &str) -> Value {
     let mut found = None;
-    until(path, PATIENCE, async || {
+    until(path, WAIT_MAX, async || {
         found = api.try_get(path).await.ok().filter(|it| it.status < 500);
         found.is_some()
     })
@@ -97,7 +97,7 @@ async fn inbox(api: &Api, name: &str) -> Value {
 /// Waits until a command prints these words.
 async fn says(cluster: &Cluster, arguments: &[&str], words: &str) -> String {
     let mut said = String::new();
-    until(words, PATIENCE, async || {
+    until(words, WAIT_MAX, async || {
         said = tokio::task::block_in_place(|| command(cluster, 1, arguments).1);
         said.contains(words)
     })
@@ -124,7 +124,7 @@ async fn an_event_is_stored_once_and_handed_on_as_it_came_with_a_new_signature()
     }
 
     // A customer's endpoint would be disabled by 410.
-    until("the app is tried twice", PATIENCE, async || app.received() >= 2).await;
+    until("the app is tried twice", WAIT_MAX, async || app.received() >= 2).await;
     says(&cluster, &["inbox", "events", "api", "hooks-stripe"], "waits until").await;
     app.behave_by_default(Behaviour::Answer(200));
     let listed = says(&cluster, &["inbox", "events", "api", "hooks-stripe"], "delivered").await;
@@ -132,7 +132,7 @@ async fn an_event_is_stored_once_and_handed_on_as_it_came_with_a_new_signature()
     assert_eq!([row[0], row[1], row[3]], ["evt_1", "invoice.paid", "2"], "{listed}");
     let tried = app.received();
     says(&cluster, &["inbox", "resend", "api", "hooks-stripe", "evt_1"], "queued evt_1 again").await;
-    until("the event is resent", PATIENCE, async || app.received() > tried).await;
+    until("the event is resent", WAIT_MAX, async || app.received() > tried).await;
     for got in app.news(&mut Default::default()) {
         assert_eq!((got.path.as_str(), &got.body, got.header("authorization")), (target, &body, "Basic YTpi"));
         assert_eq!(got.headers.get_all("x-own").iter().collect::<Vec<_>>(), ["a", "b"]);
@@ -182,7 +182,7 @@ async fn a_request_that_is_not_verified_costs_no_entry_and_uses_up_no_id() {
         assert!(api.metric(&name).await >= 10.0, "{name}");
     }
     assert_eq!(send(gate, "/hooks", SECRET, body).await.header("onceward-duplicate"), Some("false"));
-    assert_eq!(app.wait("/hooks", 1, PATIENCE).await.len(), 1);
+    assert_eq!(app.wait("/hooks", 1, WAIT_MAX).await.len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -201,6 +201,6 @@ async fn the_events_of_a_route_that_is_gone_fail_visibly_and_arrive_when_a_route
         .await;
 
     put_routes(&cluster, &app, json!([route("/new", json!({ "inbox": "old" }))])).await.expect_status(200);
-    app.wait("/old", 1, PATIENCE).await;
+    app.wait("/old", 1, WAIT_MAX).await;
     assert_eq!(send(gate, "/new", SECRET, event("evt_1")).await.header("onceward-duplicate"), Some("true"));
 }

@@ -36,7 +36,7 @@ async fn a_secret_is_shown_nowhere_and_its_mask_keeps_it_through_a_rotation() {
     for (id, secret) in [("1", SECRET), ("2", NEW)] {
         send(gate, "/hooks", secret, event(id)).await.expect_status(200);
     }
-    for got in app.wait("/hooks", 2, PATIENCE).await {
+    for got in app.wait("/hooks", 2, WAIT_MAX).await {
         assert!(signed_at(&got, SECRET).and(signed_at(&got, NEW)).is_some(), "{got:?}");
     }
     let explained =
@@ -92,5 +92,5 @@ async fn a_secret_is_reencrypted_and_a_backup_has_it_with_the_ids_and_the_waitin
     assert_eq!(send(&new.gates()[0], "/hooks", SECRET, event("1")).await.header("onceward-duplicate"), Some("true"));
     assert_eq!(inbox(&new.api(1), "hooks").await["stored"], 1);
     assert_eq!(command(&new, 1, &["restored", "release-deliveries"]).0, 0);
-    assert!(signed_at(&app.wait("/hooks", 1, PATIENCE).await[0], SECRET).is_some());
+    assert!(signed_at(&app.wait("/hooks", 1, WAIT_MAX).await[0], SECRET).is_some());
 }

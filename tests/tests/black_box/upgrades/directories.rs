@@ -14,7 +14,7 @@ use onceward_tests::{client::Api, cluster::Cluster, receiver::Receiver};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::{PATIENCE, command, growing, until, wall_clocks::WallClocks};
+use crate::{WAIT_MAX, command, growing, until, wall_clocks::WallClocks};
 
 /// These fields count down, so they depend on the moment of the call.
 const COUNTDOWNS: [&str; 3] = ["reset_after_ms", "retry_after_ms", "reset_ms"];
@@ -113,7 +113,7 @@ impl Stored {
             return;
         }
         api.publish("shop", "order.paid", &json!({ "n": 4 })).await;
-        until("all messages arrive", PATIENCE, async || receiver.distinct("/shop") == 4).await;
+        until("all messages arrive", WAIT_MAX, async || receiver.distinct("/shop") == 4).await;
         let secret = api.secret("shop", "main").await;
         for delivery in receiver.deliveries("/shop") {
             assert_eq!(serde_json::from_str::<Value>(delivery.text()).unwrap(), json!({ "n": delivery.sequence() }));
@@ -125,7 +125,7 @@ impl Stored {
             let numbers = || -> BTreeMap<String, u64> {
                 receiver.deliveries("/busy").iter().map(|came| (came.id().to_owned(), came.sequence())).collect()
             };
-            until(id, PATIENCE, async || numbers().contains_key(id)).await;
+            until(id, WAIT_MAX, async || numbers().contains_key(id)).await;
             assert_eq!(numbers()[id], number);
         }
         self.assert_tokens_grow().await;
@@ -161,7 +161,7 @@ impl Stored {
 
     async fn wait_format(&self, format: u64) {
         for api in self.cluster.apis() {
-            until("all shards rise", PATIENCE, async || {
+            until("all shards rise", WAIT_MAX, async || {
                 let status = api.get("/v1/cluster").await.json();
                 status["shards"].as_array().unwrap().iter().all(|shard| shard["format"] == format)
             })
@@ -262,14 +262,14 @@ async fn a_conversion_waits_for_room_and_two_nodes_serve_before_the_third_is_con
     let cluster = &mut stored.cluster;
     cluster.set(1, "storage.min_free_bytes", 1_i64 << 44);
     cluster.start(1);
-    assert_eq!(cluster.node(1).wait_exit(PATIENCE).await.code(), Some(3));
+    assert_eq!(cluster.node(1).wait_exit(WAIT_MAX).await.code(), Some(3));
     assert!(cluster.node(1).log().contains("Make room"));
     assert!(!cluster.node(1).data_dir.join("VERSION").exists());
     cluster.set(1, "storage.min_free_bytes", 0);
 
     // Node 3 ended earlier than the others, so it has the fewest entries. Its process dies when it begins to convert.
     cluster.start(3);
-    cluster.node(3).wait_log(0, "converting the data directory", PATIENCE).await;
+    cluster.node(3).wait_log(0, "converting the data directory", WAIT_MAX).await;
     cluster.kill(3);
     [1, 3].into_iter().for_each(|node| cluster.start(node));
     cluster.wait_ready(1).await;
@@ -315,7 +315,7 @@ async fn the_counts_of_format_3_become_the_first_kept_periods() {
         // The list of all keys has its own rows.
         let end: Timestamp = periods["data"][0]["end"].as_str().unwrap().parse().unwrap();
         let list = format!("/v1/policies/monthly/periods?period={}", (end - Duration::from_secs(1)).strftime("%F"));
-        until("the period is listed", PATIENCE, async || {
+        until("the period is listed", WAIT_MAX, async || {
             api.get(&list).await.json()["data"].as_array().is_some_and(|all| all.contains(&periods["data"][0]))
         })
         .await;

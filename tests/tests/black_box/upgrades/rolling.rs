@@ -6,7 +6,7 @@ use std::{env, fs, process::Command};
 use onceward_tests::{client::Outcome, cluster::Cluster, load::Load, node::binary};
 use serde_json::json;
 
-use crate::{PATIENCE, command, fixed};
+use crate::{WAIT_MAX, command, fixed};
 
 const BURST: u64 = 1_000_000;
 
@@ -64,7 +64,7 @@ async fn nodes_are_upgraded_and_step_back_under_load_until_a_person_finishes() {
     cluster.kill_all();
     cluster.set(3, "node.max_format", 2);
     cluster.start_all();
-    assert_eq!(cluster.node(3).wait_exit(PATIENCE).await.code(), Some(3));
+    assert_eq!(cluster.node(3).wait_exit(WAIT_MAX).await.code(), Some(3));
     assert!(cluster.node(3).log().contains("the data directory has format 4"));
     cluster.wait_serving_through(&[1, 2], "api").await;
     let mut taken = 0;
@@ -80,7 +80,7 @@ async fn nodes_are_upgraded_and_step_back_under_load_until_a_person_finishes() {
     cluster.api(1).try_json("POST", "/v1/cluster/nodes/3/replace", &json!({})).await.unwrap().expect_status(200);
     cluster.node(3).wipe();
     cluster.start(3);
-    cluster.node(3).wait_log(0, "supports formats up to 2: upgrade it", PATIENCE).await;
+    cluster.node(3).wait_log(0, "supports formats up to 2: upgrade it", WAIT_MAX).await;
     restart(&mut cluster, 3, 4).await;
     assert!(fs::read_to_string(cluster.node(3).data_dir.join("VERSION")).unwrap().contains("format 4"));
     cluster.assert_equal_state().await;

@@ -9,7 +9,7 @@ use super::{
     credentials::the_pair_is_refused,
     resends::Failing,
 };
-use crate::{PATIENCE, command, until};
+use crate::{WAIT_MAX, command, until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_older_nodes_would_not_understand_waits_for_format_3() {
@@ -17,7 +17,7 @@ async fn what_older_nodes_would_not_understand_waits_for_format_3() {
     let (receiver, api, gate) = (Receiver::start().await, cluster.api(1), cluster.gates().remove(0));
     // A node that doesn't serve yet can't tell whether the application exists.
     cluster.start(1);
-    until("the node answers", PATIENCE, async || api.try_get("/livez").await.is_ok()).await;
+    until("the node answers", WAIT_MAX, async || api.try_get("/livez").await.is_ok()).await;
     api.webhooks_get("/app/auth0%7C123").await.expect_status(503);
     cluster.kill(1);
     cluster.node(1).init();
@@ -52,7 +52,7 @@ async fn what_older_nodes_would_not_understand_waits_for_format_3() {
     cluster.set(1, "node.max_format", 3);
     cluster.start_all();
     cluster.wait_all_ready().await;
-    until("the upgrade is finished", PATIENCE, async || command(&cluster, 1, &["upgrade", "finish"]).0 == 0).await;
+    until("the upgrade is finished", WAIT_MAX, async || command(&cluster, 1, &["upgrade", "finish"]).0 == 0).await;
     for (method, path, body, _, status) in &novelties {
         until(path, SOON, async || api.webhooks(method, path, body).await.status == *status).await;
     }

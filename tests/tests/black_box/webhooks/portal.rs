@@ -10,7 +10,7 @@ use tokio::process::Command;
 
 use super::{SOON, cluster, schedule, until};
 use crate::{
-    PATIENCE,
+    WAIT_MAX,
     scripts::{installed, works},
 };
 
@@ -43,7 +43,7 @@ impl Browser {
     /// Asks until a page has this text, and returns the page.
     async fn sees(&self, api: &Api, path: &str, text: &str) -> Answer {
         let mut last = None;
-        until(&format!("{path} has {text}"), PATIENCE, async || {
+        until(&format!("{path} has {text}"), WAIT_MAX, async || {
             last.insert(self.get(api, path).await).body.contains(text)
         })
         .await;
@@ -173,7 +173,7 @@ async fn json_is_shown_as_it_was_sent() {
     api.webhooks("POST", &example, &json!({"eventType": "paid"})).await.expect_status(200);
     let raw = json!({"eventType": "paid", "payload": {}, "transformationsParams": {"rawPayload": SENT}});
     api.try_publish("shop", &raw.to_string()).await.unwrap().expect_status(202);
-    assert!(receiver.wait("/", 3, PATIENCE).await.iter().all(|delivery| delivery.text() == SENT));
+    assert!(receiver.wait("/", 3, WAIT_MAX).await.iter().all(|delivery| delivery.text() == SENT));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -189,7 +189,7 @@ async fn a_failing_endpoint_says_so_and_lists_the_messages_that_wait_for_a_retry
     let attempted = async |behaviour: Behaviour| {
         receiver.behave("/", behaviour);
         let message = api.publish("shop", "paid", &json!({})).await.id;
-        api.wait_attempts("shop", &message, 1, PATIENCE).await;
+        api.wait_attempts("shop", &message, 1, WAIT_MAX).await;
         message
     };
 

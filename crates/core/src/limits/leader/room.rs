@@ -8,12 +8,12 @@ use super::cached::{CachedBucket, LOG_AFTER_US_MAX};
 use super::{LeaderBuckets, LeaderRows};
 use crate::codec::{self, keys};
 use crate::faults::{self, Fault};
+use crate::limits::bounds::POLICIES_MAX;
 use crate::limits::counter::{Bucket, DEFAULT_KEY, PlanState, Subject};
 use crate::limits::items::{CheckItem, Mode};
 use crate::limits::policy::{Allowance, Escrow, PlanChoice, PolicyChain};
 use crate::limits::results::ItemResult;
 use crate::limits::tx::{Assignment, read_chain, read_default};
-use crate::system::POLICIES_MAX;
 
 /// Callers choose the names of rates, so the policies in memory need a bound of their own.
 const CACHED_POLICIES_MAX: usize = 2 * POLICIES_MAX as usize;

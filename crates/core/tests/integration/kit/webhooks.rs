@@ -132,7 +132,7 @@ pub struct StoredDelivery {
 
 impl StoredDelivery {
     pub fn read(bytes: &[u8]) -> StoredDelivery {
-        type Place = (Bytes, u64, bool);
+        type QueuePosition = (Bytes, u64, bool);
         #[derive(Deserialize)]
         #[expect(dead_code, reason = "some fields are only there for their places")]
         struct Row(
@@ -142,7 +142,7 @@ impl StoredDelivery {
             Option<(ShardTime, u64)>,
             Option<DeliveryStatus>,
             u16,
-            Option<Place>,
+            Option<QueuePosition>,
             #[serde(default)] Option<TraceContext>,
             #[serde(default)] (u16, Option<(ShardTime, u64)>),
         );

@@ -205,7 +205,7 @@ fn an_endpoint_that_is_gone_or_fails_for_too_long_is_disabled_and_that_is_told_o
 }
 
 #[test]
-fn success_starts_an_endpoints_patience_anew_and_so_does_enabling_it() {
+fn success_starts_an_endpoints_time_of_failing_anew_and_so_does_enabling_it() {
     for by_success in [true, false] {
         let mut shard = Shard::with_acme();
         let endpoint = shard.endpoint(everything());

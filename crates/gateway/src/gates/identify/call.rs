@@ -11,13 +11,13 @@ use url::Url;
 
 use crate::{
     bounds::{IDENTIFY_TIMEOUT, IDENTITY_BYTES_MAX},
-    gates::apis::{Apis, Target, request_to},
+    gates::upstreams::{Target, Upstreams, request_to},
 };
 
 /// Returns `None` if the API doesn't know the credential. The error says why it has given no answer that counts.
-pub async fn ask(apis: &Apis, url: &str, credential: &str) -> Result<Option<Identity>, String> {
+pub async fn ask(upstreams: &Upstreams, url: &str, credential: &str) -> Result<Option<Identity>, String> {
     let origin = Url::parse(url).map_err(|error| error.to_string())?.origin().ascii_serialization();
-    let server = apis.server(&origin).map_err(|why| format!("{origin} must be {why}"))?;
+    let server = upstreams.server(&origin).map_err(|why| format!("{origin} must be {why}"))?;
     let target = Target { servers: vec![server], connect_timeout: IDENTIFY_TIMEOUT, timeout: IDENTIFY_TIMEOUT };
     let (uri, body) =
         (url.parse::<Uri>().map_err(|error| error.to_string())?, json!({ "credential": credential }).to_string());
@@ -26,9 +26,9 @@ pub async fn ask(apis: &Apis, url: &str, credential: &str) -> Result<Option<Iden
         [(header::CONTENT_TYPE, json.clone()), (header::ACCEPT, json), (header::CONTENT_LENGTH, body.len().into())];
     let request = || request_to(&Method::POST, &uri, HeaderMap::from_iter(headers.clone()), Body::from(body.clone()));
     // The server may have closed an idle connection, and the question is safe to repeat.
-    let answer = match apis.pass(&target, request()).await {
+    let answer = match upstreams.pass(&target, request()).await {
         Ok(answer) => answer,
-        Err(_) => apis.call(&target, request()).await.map_err(|_| "it can't be reached, or didn't answer")?,
+        Err(_) => upstreams.call(&target, request()).await.map_err(|_| "it can't be reached, or didn't answer")?,
     };
     let status = answer.status();
     let body = Limited::new(answer.into_body(), IDENTITY_BYTES_MAX).collect().await;

@@ -32,7 +32,7 @@ use tokio::{
 };
 use tracing::warn;
 
-use super::visit::{Visit, ask};
+use super::request_context::{RequestContext, ask};
 use crate::{
     Gateway,
     bounds::{
@@ -81,31 +81,31 @@ struct Question {
 }
 
 impl Identities {
-    fn directory(&self, visit: &Visit<'_>, url: &str) -> Arc<Directory> {
+    fn directory(&self, context: &RequestContext<'_>, url: &str) -> Arc<Directory> {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(directory) = all.get(&visit.gate.name).filter(|directory| directory.url == url) {
+        if let Some(directory) = all.get(&context.gate.name).filter(|directory| directory.url == url) {
             return directory.clone();
         }
-        all.retain(|name, _| visit.gates.named(name.as_str()).is_some());
+        all.retain(|name, _| context.gates.named(name.as_str()).is_some());
         let (known, unknown) = (Cache::new(IDENTITIES_MAX), Cache::new(UNKNOWN_CREDENTIALS_MAX));
         let memory = Mutex::new(Memory { known, unknown, asking: HashMap::new(), logged_at: None });
         let directory = Arc::new(Directory { url: url.to_owned(), calls: Semaphore::new(IDENTIFY_CALLS_MAX), memory });
-        all.insert(visit.gate.name.clone(), directory.clone());
+        all.insert(context.gate.name.clone(), directory.clone());
         directory
     }
 
     /// Returns `None` for a credential that the API doesn't know. The error says that nobody can tell now.
-    pub async fn of(&self, visit: &Visit<'_>, spec: &IdentifySpec, credential: String) -> Outcome {
+    pub async fn of(&self, context: &RequestContext<'_>, spec: &IdentifySpec, credential: String) -> Outcome {
         if credential.len() > CREDENTIAL_BYTES_MAX {
             return Ok(None);
         }
-        let (directory, fresh_for) = (self.directory(visit, &spec.url), Duration::from_millis(spec.cache_ms));
+        let (directory, fresh_for) = (self.directory(context, &spec.url), Duration::from_millis(spec.cache_ms));
         let digest =
-            u128::from_str_radix(&visit.secret().hash(&credential), 16).expect("a hash has 32 hexadecimal digits");
+            u128::from_str_radix(&context.secret().hash(&credential), 16).expect("a hash has 32 hexadecimal digits");
         let (answer, last) = {
             let mut memory = directory.memory();
             let known = memory.known.get(digest).cloned();
-            let guess = known.is_none().then(|| guess_of(visit, spec));
+            let guess = known.is_none().then(|| guess_of(context, spec));
             let last = known.filter(|it| it.asked_at.elapsed() < fresh_for + Duration::from_millis(spec.outage_ms));
             let is_recent = |at: Instant| at.elapsed() < IDENTIFY_AGAIN_AFTER.min(fresh_for);
             match last {
@@ -116,7 +116,7 @@ impl Identities {
                 _ => {}
             }
             let question =
-                Question { gateway: visit.gateway.clone(), directory: directory.clone(), digest, credential, guess };
+                Question { gateway: context.gateway.clone(), directory: directory.clone(), digest, credential, guess };
             (memory.asking.entry(digest).or_insert_with(|| question.spawn()).clone(), last)
         };
         match last {
@@ -134,8 +134,8 @@ pub fn account_header(gate: &GateSpec, account: Option<&Account>) -> Option<(Hea
     Some((HeaderName::from_static("onceward-account"), HeaderValue::from_str(account.as_str()).ok()?))
 }
 
-fn guess_of(visit: &Visit<'_>, spec: &IdentifySpec) -> CheckItem {
-    let key = format!("identify:{}:{}", visit.gate.name, network(visit.sender.client));
+fn guess_of(context: &RequestContext<'_>, spec: &IdentifySpec) -> CheckItem {
+    let key = format!("identify:{}:{}", context.gate.name, network(context.sender.client));
     CheckItem::new(Policy::name_of_rate(spec.unknown_rate), key, 1)
 }
 
@@ -208,7 +208,7 @@ impl Question {
     async fn call(&self) -> (Outcome, &'static str) {
         let asked = timeout(IDENTIFY_TIMEOUT, async {
             let _turn = self.directory.calls.acquire().await;
-            call::ask(&self.gateway.apis, &self.directory.url, &self.credential).await
+            call::ask(&self.gateway.upstreams, &self.directory.url, &self.credential).await
         });
         match asked.await.unwrap_or_else(|_| Err("it didn't answer in time".to_owned())) {
             Ok(Some(identity)) => (Ok(Some(identity)), "known"),

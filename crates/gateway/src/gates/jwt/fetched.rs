@@ -22,8 +22,8 @@ use url::Url;
 
 use super::keys::KeySet;
 use crate::gates::{
-    apis::{Apis, Target, request_to},
-    connections::Answer,
+    connections::UpstreamResponse,
+    upstreams::{Target, Upstreams, request_to},
 };
 
 /// Keys are fetched again after this time, so that a key that was withdrawn stops working.
@@ -40,19 +40,19 @@ const KEYS_BYTES_MAX: usize = 256 * 1024;
 const USER_AGENT: &str = concat!("onceward/", env!("CARGO_PKG_VERSION"));
 
 pub struct FetchedKeys {
-    apis: Arc<Apis>,
+    upstreams: Arc<Upstreams>,
     by_url: Mutex<HashMap<String, Arc<Source>>>,
 }
 
 #[derive(Default)]
 struct Source {
-    state: Mutex<State>,
+    state: Mutex<LastFetch>,
     /// The task that fetches holds this.
     fetching: Arc<tokio::sync::Mutex<()>>,
 }
 
 #[derive(Clone, Default)]
-struct State {
+struct LastFetch {
     /// The keys stay if a later fetch fails.
     keys: Arc<KeySet>,
     /// When the last fetch ended.
@@ -61,27 +61,27 @@ struct State {
 }
 
 impl Source {
-    fn state(&self) -> State {
+    fn state(&self) -> LastFetch {
         self.state.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
 
-impl State {
+impl LastFetch {
     fn is_due(&self, after_success: Duration, after_failure: Duration) -> bool {
         self.at.is_none_or(|at| at.elapsed() >= if self.has_failed { after_failure } else { after_success })
     }
 }
 
 impl FetchedKeys {
-    pub fn new(apis: Arc<Apis>) -> FetchedKeys {
-        FetchedKeys { apis, by_url: Mutex::default() }
+    pub fn new(upstreams: Arc<Upstreams>) -> FetchedKeys {
+        FetchedKeys { upstreams, by_url: Mutex::default() }
     }
 
     /// The keys for a token with this header. `None` if its key isn't known, and the set can't be fetched.
     pub async fn get(&self, url: &str, header: &Header) -> Option<Arc<KeySet>> {
         let source =
             self.by_url.lock().unwrap_or_else(PoisonError::into_inner).entry(url.to_owned()).or_default().clone();
-        let has_key = |state: &State| state.keys.fitting(header).next().is_some();
+        let has_key = |state: &LastFetch| state.keys.fitting(header).next().is_some();
         let state = source.state();
         if has_key(&state) {
             if state.is_due(FETCH_EVERY, UNKNOWN_KEY_BACKOFF)
@@ -103,9 +103,9 @@ impl FetchedKeys {
     }
 
     fn spawn_fetch(&self, url: &str, source: Arc<Source>, fetching: OwnedMutexGuard<()>) -> JoinHandle<()> {
-        let (apis, url) = (self.apis.clone(), url.to_owned());
+        let (upstreams, url) = (self.upstreams.clone(), url.to_owned());
         tokio::spawn(async move {
-            let fetched = timeout(FETCH_TIMEOUT, fetch(&apis, &url)).await;
+            let fetched = timeout(FETCH_TIMEOUT, fetch(&upstreams, &url)).await;
             let mut state = source.state.lock().unwrap_or_else(PoisonError::into_inner);
             (state.at, state.has_failed) = (Some(Instant::now()), !matches!(fetched, Ok(Ok(_))));
             match fetched.unwrap_or_else(|_| Err("no answer in time".to_owned())) {
@@ -120,10 +120,10 @@ impl FetchedKeys {
     }
 }
 
-async fn fetch(apis: &Apis, url: &str) -> Result<KeySet, String> {
+async fn fetch(upstreams: &Upstreams, url: &str) -> Result<KeySet, String> {
     let mut url = Url::parse(url).map_err(|error| error.to_string())?;
     for _ in 0..=REDIRECTS_MAX {
-        let answer = get(apis, &url).await?;
+        let answer = get(upstreams, &url).await?;
         let location =
             answer.headers().get(header::LOCATION).and_then(|location| url.join(location.to_str().ok()?).ok());
         match (answer.status(), location) {
@@ -144,13 +144,13 @@ async fn fetch(apis: &Apis, url: &str) -> Result<KeySet, String> {
     Err(format!("the server redirects more than {REDIRECTS_MAX} times"))
 }
 
-async fn get(apis: &Apis, url: &Url) -> Result<Answer, String> {
+async fn get(upstreams: &Upstreams, url: &Url) -> Result<UpstreamResponse, String> {
     let origin = url.origin().ascii_serialization();
-    let server = apis.server(&origin).map_err(|why| format!("{origin} must be {why}"))?;
+    let server = upstreams.server(&origin).map_err(|why| format!("{origin} must be {why}"))?;
     let target = Target { servers: vec![server], connect_timeout: FETCH_TIMEOUT, timeout: FETCH_TIMEOUT };
     let uri: Uri = url.as_str().parse().map_err(|_| "the URL is invalid")?;
     let headers = [(header::ACCEPT, "application/jwk-set+json, application/json"), (header::USER_AGENT, USER_AGENT)];
     let headers = HeaderMap::from_iter(headers.map(|(name, value)| (name, HeaderValue::from_static(value))));
-    let answer = apis.pass(&target, request_to(&Method::GET, &uri, headers, Body::empty())).await;
+    let answer = upstreams.pass(&target, request_to(&Method::GET, &uri, headers, Body::empty())).await;
     answer.map_err(|_| format!("{origin} can't be reached, or didn't answer"))
 }

@@ -15,14 +15,14 @@ use onceward_core::gates::{JwtKeys, JwtSpec};
 use onceward_http::problem::Problem;
 use serde_json::Value;
 
-use super::apis::Apis;
+use super::upstreams::Upstreams;
 
 pub struct JwtVerifier(FetchedKeys);
 
 impl JwtVerifier {
-    pub fn new(apis: Arc<Apis>) -> JwtVerifier {
+    pub fn new(upstreams: Arc<Upstreams>) -> JwtVerifier {
         signatures::install();
-        JwtVerifier(FetchedKeys::new(apis))
+        JwtVerifier(FetchedKeys::new(upstreams))
     }
 
     /// The claims of the request's token. `None` if it has none that counts. The error says that nobody can tell now.

@@ -22,7 +22,7 @@ use tokio::time::{Instant, timeout_at};
 use super::relay::Relay;
 use crate::{
     bounds::{KEPT_HEADER_BYTES_MAX, STREAM_AFTER},
-    gates::{apis::CallError, cors, headers},
+    gates::{cors, headers, upstreams::CallError},
 };
 
 /// Clients read these types piece by piece.

@@ -33,10 +33,10 @@ use tokio::{
 use tracing::warn;
 
 use super::{
-    apis::{CallError, Target, request_to},
     headers,
     leases::Tab,
     silence::Idling,
+    upstreams::{CallError, Target, request_to},
 };
 use crate::{
     Gateway,
@@ -240,9 +240,10 @@ impl KeyedRequest {
         // A retry may come from a client that reads no compressed answers.
         headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("identity"));
         let request = request_to(method, uri, headers, Body::from(body));
-        let (apis, target, idle_timeout) = (self.gateway.apis.clone(), self.target.clone(), self.idle_timeout);
+        let (upstreams, target, idle_timeout) =
+            (self.gateway.upstreams.clone(), self.target.clone(), self.idle_timeout);
         let call = async move {
-            let response = apis.call(&target, request).await?;
+            let response = upstreams.call(&target, request).await?;
             Ok(response.map(|body| Idling::limit(Body::new(body), idle_timeout)))
         };
         let response = match tab {

@@ -6,15 +6,12 @@
 //! - [`task`]: the check, the renewals and the settlement; [`report`]: what the call has cost
 //! - [`tab`]: the side of the request, which watches the answer; [`read_on`]: the same after its client has left
 //! - [`quotas`]: what a request has taken without a lease
-//! - [`usage`]: the usage in the answers of language models; [`scanner`]: their JSON
 
 mod quotas;
 mod read_on;
 mod report;
-mod scanner;
 mod tab;
 mod task;
-mod usage;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -40,8 +37,8 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::Instrument;
 
 use super::{
+    request_context::{RequestContext, ask, limits_of},
     secret_id,
-    visit::{Visit, ask, limits_of},
 };
 use crate::{
     Gateway,
@@ -73,7 +70,7 @@ impl Leases {
     /// Checks the limits of a request, with a lease for each one that needs it. Their headers go to `told`.
     pub async fn admit(
         &self,
-        visit: &Visit<'_>,
+        context: &RequestContext<'_>,
         found: &Found<'_, '_>,
         plan: &Plan,
         told: &mut HeaderMap,
@@ -87,9 +84,9 @@ impl Leases {
             let (checked, taken) = if limits.iter().any(|limit| self.is_leased(limit)) {
                 let read_on =
                     ReadOn { time: Duration::from_millis(found.route.read_on_ms()), places: self.reading_on.clone() };
-                Box::pin(self.reserve(visit, limits, &plan.checks, read_on)).await
+                Box::pin(self.reserve(context, limits, &plan.checks, read_on)).await
             } else {
-                let checked = ask(visit.gateway, Mode::Enforce, &plan.checks, None).await;
+                let checked = ask(context.gateway, Mode::Enforce, &plan.checks, None).await;
                 let quotas =
                     checked.as_ref().map(|answer| TakenQuotas::of(&plan.checks, answer, None)).unwrap_or_default();
                 (checked, Taken { leased: None, quotas })
@@ -98,7 +95,7 @@ impl Leases {
                 Err(CheckError::Refused(Refusal::NeedsLease { policy })) if retries.next().is_some() => {
                     self.learn(&policy, true);
                 }
-                checked => return visit.judge(Mode::Enforce, &plan.checks, checked, told).map(|()| taken),
+                checked => return context.judge(Mode::Enforce, &plan.checks, checked, told).map(|()| taken),
             }
         }
     }
@@ -130,7 +127,7 @@ impl Leases {
 
     async fn reserve(
         &self,
-        visit: &Visit<'_>,
+        context: &RequestContext<'_>,
         limits: &[LimitSpec],
         checks: &[CheckItem],
         read_on: ReadOn,
@@ -145,7 +142,7 @@ impl Leases {
         let ((tell, told), (settling, settled)) = (oneshot::channel(), oneshot::channel());
         // A client could repeat the id of its request, so this one is the node's own.
         let (request_id, asked) = (secret_id(), items.clone());
-        let task = Task::new(visit, request_id.clone(), report, ended.clone());
+        let task = Task::new(context, request_id.clone(), report, ended.clone());
         let span = Span::part("lease", SpanKind::Internal);
         self.tasks.spawn(async move { span.around(task.run(asked, tell, settling)).await }.in_current_span());
         // It is only dropped without an answer if it panicked.

@@ -9,7 +9,7 @@ use onceward_core::{
 };
 use onceward_http::metrics::Metrics;
 
-use super::usage::{Reading, UsageReader};
+use crate::gates::usage::reader::{Reading, UsageReader};
 
 const COST: HeaderName = HeaderName::from_static("onceward-cost");
 

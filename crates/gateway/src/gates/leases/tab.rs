@@ -22,7 +22,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use super::{read_on::ReadOn, report::Report};
 use crate::{
     bounds::{SETTLE_WAIT, STREAM_AFTER},
-    gates::{apis::CallError, stream_usage::UsageAsked},
+    gates::{upstreams::CallError, usage::UsageAsked},
 };
 
 type Polled = Option<Result<Frame<Bytes>, axum::Error>>;

@@ -19,7 +19,7 @@ use super::report::Report;
 use crate::{
     Gateway,
     bounds::{CALL_LEASE_MS, REPEAT_FOR},
-    gates::visit::{Visit, ask},
+    gates::request_context::{RequestContext, ask},
 };
 
 const DEADLINE: Duration = Duration::from_millis(DEADLINE_MS_MAX);
@@ -36,8 +36,13 @@ pub struct Task {
 }
 
 impl Task {
-    pub fn new(visit: &Visit<'_>, request_id: String, report: Arc<Report>, ended: CancellationToken) -> Task {
-        Task { gateway: visit.gateway.clone(), gate: visit.gate.name.clone(), request_id, report, ended }
+    pub fn new(
+        context: &RequestContext<'_>,
+        request_id: String,
+        report: Arc<Report>,
+        ended: CancellationToken,
+    ) -> Task {
+        Task { gateway: context.gateway.clone(), gate: context.gate.name.clone(), request_id, report, ended }
     }
 
     /// `settling` is dropped once the client has no reason to wait any longer.
@@ -77,9 +82,9 @@ impl Task {
         }
     }
 
-    async fn settle(&self, patience: Duration) -> bool {
+    async fn settle(&self, wait_max: Duration) -> bool {
         let items = self.report.settlement(&self.gateway.api.frontend.metrics);
-        let (until, mut pause) = (Instant::now() + patience, PAUSE_MIN);
+        let (until, mut pause) = (Instant::now() + wait_max, PAUSE_MIN);
         while !self.submit(&items).await {
             if Instant::now() >= until {
                 return false;

@@ -23,8 +23,8 @@ use super::{
 use crate::{
     Gateway,
     gates::{
-        apis::{CallError, request_to},
         headers,
+        upstreams::{CallError, request_to},
     },
 };
 
@@ -82,14 +82,14 @@ async fn hand_on(gateway: &Gateway, inbox: &Inbox, event: InboxEvent) -> Result<
 
     let target = gateway.target(gate, route).map_err(|_| "gates.upstreams of this node doesn't allow the upstream")?;
     let answer =
-        gateway.apis.pass(&target, request_to(&Method::POST, &uri, headers, body)).await.map_err(
-            |error| match error {
+        gateway.upstreams.pass(&target, request_to(&Method::POST, &uri, headers, body)).await.map_err(|error| {
+            match error {
                 CallError::NotSent => "the upstream can't be reached; the node's log says why",
                 CallError::Lost | CallError::BrokenRequest | CallError::Unmetered => {
                     "the upstream didn't answer; the node's log says why"
                 }
-            },
-        )?;
+            }
+        })?;
     let ((head, mut body), mut kept) = (answer.into_parts(), BytesMut::new());
     // The status decides, so a body that breaks off is no failure.
     let reading = async {

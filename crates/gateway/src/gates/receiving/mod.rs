@@ -47,7 +47,7 @@ use tokio::{
 };
 use tracing::warn;
 
-use super::{head::RequestParts, visit::Visit};
+use super::{head::RequestParts, request_context::RequestContext};
 use crate::{
     Gateway,
     bounds::{STORE_AGAIN_AFTER, STORE_WAIT},
@@ -61,7 +61,7 @@ const UNTYPED: &str = "event";
 
 /// A request on a route that receives.
 pub(super) struct Reception<'r> {
-    pub visit: &'r Visit<'r>,
+    pub context: &'r RequestContext<'r>,
     pub found: &'r Found<'r, 'r>,
     pub spec: &'r ReceiveSpec,
 }
@@ -113,7 +113,7 @@ pub fn reveal(vault: &Vault, secret: &Sealed) -> Result<Bytes, String> {
 impl Reception<'_> {
     /// The upstream will get these `headers`.
     pub(super) async fn answer(&self, headers: HeaderMap, body: Body) -> Result<Response, Problem> {
-        let (gateway, inbox) = (self.visit.gateway, Inbox::new(&self.visit.gate.name, &self.spec.inbox));
+        let (gateway, inbox) = (self.context.gateway, Inbox::new(&self.context.gate.name, &self.spec.inbox));
         let local = gateway.inboxes.get(&inbox);
         let count = |outcome| gateway.api.frontend.metrics.received(inbox.as_str(), outcome);
         match self.take(&inbox, &local, headers, body).await {
@@ -144,7 +144,7 @@ impl Reception<'_> {
         mut headers: HeaderMap,
         body: Body,
     ) -> Result<Taken, NotTaken> {
-        let Visit { gateway, head, .. } = self.visit;
+        let RequestContext { gateway, head, .. } = self.context;
         let unusable = |why: String| {
             warn!(%inbox, why, "a route can't receive");
             Problem::unavailable("not applied: this node can't verify the request; its log says why")
@@ -181,7 +181,7 @@ impl Reception<'_> {
     }
 
     fn message(&self, scheme: &Scheme, signed_id: Option<&str>, content: Content<'_>, payload: Bytes) -> NewMessage {
-        let Visit { gates, head, sender, .. } = self.visit;
+        let RequestContext { gates, head, sender, .. } = self.context;
         let parts = RequestParts::new(head, *sender, content.body, None);
         let secret = &gates.head.as_ref().expect("there is a gate").secret;
         let first = |templates: &[KeyTemplate]| templates.iter().find_map(|it| self.found.fill(it, &parts, secret));
@@ -193,7 +193,7 @@ impl Reception<'_> {
         };
         let ordering_key = first(self.spec.ordering_key.as_slice())
             .map(|key| if key.len() > ORDERING_KEY_BYTES_MAX { secret.hash(key) } else { key });
-        let retention_us = self.visit.gateway.api.webhooks.retention_us();
+        let retention_us = self.context.gateway.api.webhooks.retention_us();
         NewMessage {
             event_type: event_type(first(&scheme.event_type).as_deref().unwrap_or(UNTYPED)),
             event_id: Some(event_id),
@@ -207,7 +207,7 @@ impl Reception<'_> {
 
     /// Tries again during an election, because some providers never do. The event's id makes that safe.
     async fn store(&self, inbox: &Inbox, message: NewMessage) -> Result<Taken, Problem> {
-        let api = &self.visit.gateway.api;
+        let api = &self.context.gateway.api;
         let retention_us = api.webhooks.retention_us();
         let action = Action::Receive(Receive { inbox: inbox.clone(), message, retention_us });
         if faults::active(Fault::AnswerUnstored) {

@@ -22,7 +22,7 @@ use crate::{
         head::Sender,
         identify::account_header,
         refusal,
-        visit::{Visit, limits_of},
+        request_context::{RequestContext, limits_of},
     },
 };
 
@@ -90,7 +90,7 @@ pub async fn auth(
     let head = original(request.into_parts().0, proxy)?;
     let gates = gateway.api.service.gates_here().ok_or_else(|| Problem::unavailable("this node has no gates yet"))?;
     let gate = gates.named(&gate).ok_or_else(|| not_found(&gate))?;
-    let visit = Visit {
+    let context = RequestContext {
         gateway: &gateway,
         gates: &gates,
         gate,
@@ -98,7 +98,7 @@ pub async fn auth(
         sender: Sender::new(&gateway.api.frontend.settings, peer, &head),
     };
     let (cors, mut added) = (Cors::of(&gate.spec, &head), HeaderMap::new());
-    let mut response = match decide(&visit, &caller, &cors, &mut added).await {
+    let mut response = match decide(&context, &caller, &cors, &mut added).await {
         Ok(()) => StatusCode::OK.into_response(),
         Err(problem) if problem.code == Code::RateLimited => refusal::respond(problem.with_status(proxy.denied)),
         Err(problem) => refusal::respond(problem),
@@ -109,27 +109,32 @@ pub async fn auth(
 }
 
 /// Decides whether the request may pass. The headers for the proxy and its client go to `added`.
-async fn decide(visit: &Visit<'_>, caller: &Caller, cors: &Cors, added: &mut HeaderMap) -> Result<(), Problem> {
-    if let Some(headers) = cors.preflight(visit.head) {
+async fn decide(
+    context: &RequestContext<'_>,
+    caller: &Caller,
+    cors: &Cors,
+    added: &mut HeaderMap,
+) -> Result<(), Problem> {
+    if let Some(headers) = cors.preflight(context.head) {
         // The proxy may still pass it on to the API.
-        visit.check_for_proxy(&visit.plan_preflight(), added).await?;
+        context.check_for_proxy(&context.plan_preflight(), added).await?;
         added.extend(headers);
         return Ok(());
     }
-    let found = visit.find()?;
+    let found = context.find()?;
     if found.route.receive.is_some() {
         let path = &found.route.path;
         return Err(Problem::invalid(format!(
             "the route {path} receives webhooks: its requests must pass through the gate"
         )));
     }
-    if (found.route.idempotency.is_some() || found.reads_body()) && cors::asked_method(visit.head).is_none() {
+    if (found.route.idempotency.is_some() || found.reads_body()) && cors::asked_method(context.head).is_none() {
         return Err(Problem::invalid(format!(
             "the route {} has idempotency, or a limit by a part of the body: its requests must pass through the gate",
             found.route.path
         )));
     }
-    let plan = visit.plan(&found, &[]).await?;
+    let plan = context.plan(&found, &[]).await?;
     // The limit of preflights is the gate's own, whatever keys the proxy's token is bound to.
     for (limit, item) in limits_of(&found, &plan).iter().zip(&plan.checks) {
         if limit.options.awaits_answer() {
@@ -141,8 +146,8 @@ async fn decide(visit: &Visit<'_>, caller: &Caller, cors: &Cors, added: &mut Hea
         }
         caller.check_limit_key(&item.key)?;
     }
-    visit.check_for_proxy(&plan, added).await?;
-    added.extend(account_header(&visit.gate.spec, plan.account.as_ref()));
+    context.check_for_proxy(&plan, added).await?;
+    added.extend(account_header(&context.gate.spec, plan.account.as_ref()));
     Ok(())
 }
 

@@ -26,7 +26,7 @@ use super::{
     identify::IdentifyBody,
     receive::{ReceiveBody, Secrets},
 };
-use crate::gates::{apis::Apis, jwt::keys::KeySet};
+use crate::gates::{jwt::keys::KeySet, upstreams::Upstreams};
 
 /// Web pages of more origins are rather a case for the API itself.
 const ORIGINS_MAX: usize = 100;
@@ -244,7 +244,7 @@ object!(EstimateBody { from, min, max });
 object!(KeyedBody { required, on_lease_expiry, events, frees, timeout_ms, ttl_ms });
 
 /// Reads and checks the body of a write to the gate `name`.
-pub fn parse(apis: &Apis, secrets: Secrets<'_>, name: &GateName, body: &[u8]) -> Result<GateSpec, Problem> {
+pub fn parse(upstreams: &Upstreams, secrets: Secrets<'_>, name: &GateName, body: &[u8]) -> Result<GateSpec, Problem> {
     let mut reader = Reader { validator: Validator::default(), secrets };
     let body: GateBody = read_object(body, &mut reader.validator)?;
     if let Some(other) = reader.optional(body.name, "name", "a string").filter(|other| other != name.as_str()) {
@@ -255,7 +255,7 @@ pub fn parse(apis: &Apis, secrets: Secrets<'_>, name: &GateName, body: &[u8]) ->
     reader.optional(body.pending_nodes, "pending_nodes", "a list of nodes");
     reader.optional(body.warnings, "warnings", "a list of texts");
 
-    let mut servers = reader.servers(apis, body.upstream, body.upstreams).into_iter();
+    let mut servers = reader.servers(upstreams, body.upstream, body.upstreams).into_iter();
     let host_headers = [("client", HostHeader::Client), ("upstream", HostHeader::Upstream)];
     let host_header = reader.either(body.host_header, "host_header", host_headers);
     let hosts = match body.hosts {
@@ -264,7 +264,7 @@ pub fn parse(apis: &Apis, secrets: Secrets<'_>, name: &GateName, body: &[u8]) ->
     };
     let account = reader.optional(body.account, "account", "a template like \"{header.x-api-key|hash}\"");
     let account = account.and_then(|text| reader.read("account", KeyTemplate::parse(&text)));
-    let jwt = reader.optional(body.jwt, "jwt", "an object").and_then(|jwt| reader.jwt(apis, jwt));
+    let jwt = reader.optional(body.jwt, "jwt", "an object").and_then(|jwt| reader.jwt(upstreams, jwt));
     let paths = reader.either(body.paths, "paths", [("any", Spelling::Any), ("exact", Spelling::Exact)]);
     let cors_origins = reader.texts(body.cors_origins, "cors_origins", "a list of origins");
     for (at, text) in cors_origins.iter().enumerate() {
@@ -277,7 +277,8 @@ pub fn parse(apis: &Apis, secrets: Secrets<'_>, name: &GateName, body: &[u8]) ->
     let routes = reader.objects(routes, "routes").into_iter().filter_map(|(at, route)| reader.route(&at, route));
     let routes = routes.collect();
     let upstream = servers.next();
-    let identify = reader.optional(body.identify, "identify", "an object").and_then(|it| reader.identify(apis, it));
+    let identify =
+        reader.optional(body.identify, "identify", "an object").and_then(|it| reader.identify(upstreams, it));
     let options = GateOptions { further_upstreams: servers.collect(), host_header, identify };
     let spec =
         upstream.map(|upstream| GateSpec { upstream, hosts, account, jwt, paths, cors_origins, routes, options });
@@ -356,10 +357,15 @@ impl Reader<'_> {
     }
 
     /// The origins of all servers. The answer of a `GET` has both fields.
-    fn servers(&mut self, apis: &Apis, one: Field<String>, all: Field<Elements<String, UPSTREAMS_MAX>>) -> Vec<String> {
+    fn servers(
+        &mut self,
+        upstreams: &Upstreams,
+        one: Field<String>,
+        all: Field<Elements<String, UPSTREAMS_MAX>>,
+    ) -> Vec<String> {
         const URL: &str = "the URL of a server, like \"http://127.0.0.1:8080\"";
         let origin = |reader: &mut Reader, at: &str, url: &str| {
-            let server = apis.read(url).map_err(|why| format!("must be {why}"));
+            let server = upstreams.read(url).map_err(|why| format!("must be {why}"));
             reader.read(at, server).map(|url| url.origin().ascii_serialization())
         };
         if matches!(&all, Field::Given(list) if list.count == 0) {
@@ -387,7 +393,7 @@ impl Reader<'_> {
         servers
     }
 
-    fn jwt(&mut self, apis: &Apis, jwt: Object<JwtBody>) -> Option<JwtSpec> {
+    fn jwt(&mut self, upstreams: &Upstreams, jwt: Object<JwtBody>) -> Option<JwtSpec> {
         let jwt = self.validator.object(jwt, "jwt.");
         let issuer = self.optional(jwt.issuer, "jwt.issuer", "a string");
         let audience = self.optional(jwt.audience, "jwt.audience", "a string");
@@ -404,7 +410,7 @@ impl Reader<'_> {
             }
             (None, Some(url)) => {
                 let server = url.splitn(4, '/').take(3).collect::<Vec<_>>().join("/");
-                let server = apis.read(&server).map_err(|why| format!("must be {why}"));
+                let server = upstreams.read(&server).map_err(|why| format!("must be {why}"));
                 self.read("jwt.jwks_url", server).map(|_| JwtKeys::Url(url))
             }
             _ => {

@@ -33,7 +33,7 @@ use crate::{
         cors::Cors,
         head::Sender,
         keyed,
-        visit::{Visit, ask, limits_of},
+        request_context::{RequestContext, ask, limits_of},
     },
 };
 
@@ -213,8 +213,8 @@ impl Explaining<'_> {
             said.status = Some(StatusCode::NO_CONTENT.as_u16());
             return Ok("the gate answers this preflight itself".to_owned());
         }
-        let visit = Visit { gateway: self.gateway, gates: self.gates, gate: self.gate, head, sender };
-        let found = visit.find()?;
+        let context = RequestContext { gateway: self.gateway, gates: self.gates, gate: self.gate, head, sender };
+        let found = context.find()?;
         let number = self.gate.spec.routes.iter().position(|route| std::ptr::eq(route, found.route));
         said.route = number.map(|number| ExplainedRoute { number, path: found.route.path.to_string() });
         if let Some(receive) = &found.route.receive {
@@ -223,7 +223,7 @@ impl Explaining<'_> {
                 "if its signature is right, the gate stores it in the inbox {inbox}, and hands it to the API later"
             ));
         }
-        let plan = visit.plan(&found, body.as_bytes()).await?;
+        let plan = context.plan(&found, body.as_bytes()).await?;
         said.account = plan.account.as_ref().map(|account| account.as_str().to_owned());
         let options = |at: usize| limits_of(&found, &plan).get(at).map(|limit| &limit.options);
         let limits = plan.checks.iter().enumerate().map(|(at, check)| ExplainedLimit {
@@ -241,7 +241,7 @@ impl Explaining<'_> {
             for (limit, result) in said.limits.iter_mut().zip(checked.iter().flat_map(|it| &it.decision.results)) {
                 limit.plan = result.usage.as_ref().and_then(|usage| usage.plan.clone());
             }
-            visit.judge(Mode::Peek, &plan.checks, checked, &mut HeaderMap::new())?;
+            context.judge(Mode::Peek, &plan.checks, checked, &mut HeaderMap::new())?;
         }
         match found.route.idempotency.as_ref().zip(plan.account) {
             Some((spec, account)) => self.key(spec, account, head).await,

@@ -75,7 +75,7 @@ pub(crate) fn numbers(nodes: Vec<NodeId>) -> Vec<u16> {
 pub fn read(gateway: &Gateway, name: &GateName, stored: Option<&GateSpec>, json: &[u8]) -> Result<GateSpec, Problem> {
     let here = gateway.api.service.gates_here();
     let secrets = Secrets { vault: &gateway.api.vault, stored, masks: masks(here.as_deref()) };
-    let (spec, format) = (body::parse(&gateway.apis, secrets, name, json)?, gateway.api.service.format());
+    let (spec, format) = (body::parse(&gateway.upstreams, secrets, name, json)?, gateway.api.service.format());
     match spec.needs().filter(|(_, needed)| *needed > format) {
         Some((feature, needed)) => Err(Problem::needs_upgrade(feature, needed, format)),
         None => Ok(spec),

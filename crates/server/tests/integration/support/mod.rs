@@ -92,7 +92,7 @@ pub struct Script {
     pub domains: Vec<Domain>,
     pub ready: bool,
     pub asked: Vec<String>,
-    pub patience_ms: u64,
+    pub time_left_ms: u64,
 }
 
 #[derive(Clone)]
@@ -124,7 +124,7 @@ impl Fake {
     ) -> Served<'_, T> {
         let mut script = self.0.lock().unwrap();
         script.asked.push(what);
-        script.patience_ms = deadline.saturating_duration_since(Instant::now()).as_millis() as u64;
+        script.time_left_ms = deadline.saturating_duration_since(Instant::now()).as_millis() as u64;
         Box::pin(ready(script.webhooks.clone().map(|()| answer(&mut script.shards))))
     }
 
@@ -132,8 +132,8 @@ impl Fake {
         std::mem::take(&mut self.0.lock().unwrap().asked)
     }
 
-    pub fn patience_ms(&self) -> u64 {
-        self.0.lock().unwrap().patience_ms
+    pub fn time_left_ms(&self) -> u64 {
+        self.0.lock().unwrap().time_left_ms
     }
 
     fn call<T>(&self, what: String, deadline: Instant, answer: impl FnOnce(&Script) -> T) -> BoxFuture<'static, T>
@@ -142,7 +142,7 @@ impl Fake {
     {
         let mut script = self.0.lock().unwrap();
         script.asked.push(what);
-        script.patience_ms = deadline.saturating_duration_since(Instant::now()).as_millis() as u64;
+        script.time_left_ms = deadline.saturating_duration_since(Instant::now()).as_millis() as u64;
         Box::pin(ready(answer(&script)))
     }
 }
@@ -630,7 +630,7 @@ fn api_over(settings: &Settings, guard: Arc<dyn UrlGuard>) -> Api {
         domains: Vec::new(),
         ready: true,
         asked: Vec::new(),
-        patience_ms: 0,
+        time_left_ms: 0,
     })));
     let doors = Doors::new(settings, Arc::new(fake.clone()), guard).unwrap();
     Api { edge: doors.edge(), doors, fake }

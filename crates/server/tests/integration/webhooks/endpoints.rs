@@ -8,8 +8,8 @@ async fn an_endpoint_whose_name_resolves_slowly_is_made_with_time_left_to_store_
     let api = api_with_slow_names();
     made(call(&api, "POST", "/app", json!({"name": "Acme", "uid": "acme"})).await, 201);
     made(call(&api, "POST", "/app/acme/endpoint", json!({"url": "https://slow.example/"})).await, 201);
-    let patience_ms = api.fake.patience_ms();
-    assert!(patience_ms >= 1_000, "{patience_ms} ms are left of 2 s");
+    let time_left_ms = api.fake.time_left_ms();
+    assert!(time_left_ms >= 1_000, "{time_left_ms} ms are left of 2 s");
 }
 
 #[tokio::test]

@@ -10,7 +10,7 @@ use onceward_core::{
 };
 use tokio::time::timeout_at;
 
-use super::{CheckRequest, Limits, OnChecked, patience, placing::Placing};
+use super::{CheckRequest, Limits, OnChecked, placing::Placing, shard_timeout};
 use crate::{
     protocol::outcome::{NotApplied, Outcome},
     routing::{
@@ -44,7 +44,7 @@ impl Limits {
             match shard.zip(leader) {
                 Some((shard, node)) if node == self.context.me.node => here.push((index, shard)),
                 Some((shard, node)) => {
-                    let wait = Wait::new(patience(&placing.policies, request.items), request.deadline);
+                    let wait = Wait::new(shard_timeout(&placing.policies, request.items), request.deadline);
                     elsewhere.entry(node).or_default().push((index, Asked { shard, leader, wait }));
                 }
                 None => rest.push(batch.alone(index)),

@@ -81,7 +81,7 @@ pub(super) struct Run {
     limits: Arc<Limits>,
     request: Request,
     /// How long a shard may take to answer.
-    patience: Duration,
+    wait_max: Duration,
     attempt: Attempt,
     /// The check has asked for holds in memory, and may do so again.
     may_hold_ahead: bool,
@@ -107,7 +107,7 @@ impl Run {
     pub(super) fn new(
         limits: Arc<Limits>,
         request: CheckRequest<'_>,
-        patience: Duration,
+        wait_max: Duration,
         reply: Option<ShardReply>,
         undecided: Option<Undecided>,
     ) -> Run {
@@ -119,7 +119,7 @@ impl Run {
         Run {
             limits,
             request,
-            patience,
+            wait_max,
             attempt,
             may_hold_ahead,
             reply,
@@ -135,7 +135,7 @@ impl Run {
 
     /// The wait for a shard that is asked now.
     fn wait(&self) -> Wait {
-        Wait::new(self.patience, self.request.deadline)
+        Wait::new(self.wait_max, self.request.deadline)
     }
 
     pub(super) async fn finish(self, mut parts: Vec<Part>) -> Result<CheckAnswer, CheckError> {

@@ -55,7 +55,7 @@ const AGAIN_PAUSE: Duration = Duration::from_millis(20);
 /// How long a node tries to end a hold.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A check waits this long for policies that this node doesn't know yet.
-const PATIENCE_MAX: Duration = Duration::from_secs(60);
+const UNKNOWN_POLICY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A request tells shards the date this often at most. Each of its items may have another zone.
 const DATES_MAX: usize = CHECKS_MAX + 1;
@@ -136,7 +136,7 @@ impl Limits {
                 // A policy was created again meanwhile, so the buckets are no longer those that were asked for.
                 (Some(reply), None) if reply.may_have_counted() => return Err(overloaded(true)),
                 (None, Some(shard)) => {
-                    let wait = || Wait::new(patience(&placing.policies, items), deadline);
+                    let wait = || Wait::new(shard_timeout(&placing.policies, items), deadline);
                     Some(self.ask_to_check(shard, Check { items, request_id }, wait).await)
                 }
                 (_, None) => None,
@@ -225,17 +225,17 @@ impl Limits {
         placing: &mut Placing<'_>,
         reply: Option<ShardReply>,
     ) -> Checked {
-        let (parts, patience) = (placing.parts(request.items), patience(&placing.policies, request.items));
+        let (parts, wait_max) = (placing.parts(request.items), shard_timeout(&placing.policies, request.items));
         let mut undecided = None;
         if parts.len() > 1 && self.may_hold_ahead(request, &placing.policies) {
-            let wait = Wait::new(patience, request.deadline).for_first_step();
+            let wait = Wait::new(wait_max, request.deadline).for_first_step();
             undecided = Some(match held::decide(&self.router, &parts, Others::Unknown, wait).await? {
                 InMemory::Decided(decision) => return Ok(decision.into()),
                 InMemory::AwaitsHolds(_) => Undecided::default(),
                 InMemory::Undecided(undecided) => undecided,
             });
         }
-        Box::pin(Run::new(self.clone(), request, patience, reply, undecided).finish(parts)).await
+        Box::pin(Run::new(self.clone(), request, wait_max, reply, undecided).finish(parts)).await
     }
 
     /// Returns whether it is worth asking for holds in memory.
@@ -269,12 +269,12 @@ async fn pause_before(deadline: Instant) -> bool {
 }
 
 /// Returns how long a check waits for a shard: the smallest timeout of its policies.
-fn patience(policies: &Known, items: &[CheckItem]) -> Duration {
+fn shard_timeout(policies: &Known, items: &[CheckItem]) -> Duration {
     let timeout_ms = |item: &CheckItem| match policies.stored(&item.policy) {
         Some(policy) => Some(policy.spec.timeout_ms),
         None => Policy::rate_in_name(&item.policy).map(|_| TIMEOUT_MS_MAX),
     };
-    items.iter().filter_map(timeout_ms).min().map_or(PATIENCE_MAX, |ms| Duration::from_millis(ms.into()))
+    items.iter().filter_map(timeout_ms).min().map_or(UNKNOWN_POLICY_TIMEOUT, |ms| Duration::from_millis(ms.into()))
 }
 
 impl From<Decision> for CheckAnswer {

@@ -36,30 +36,30 @@ pub fn content(now: &Markup) -> Markup {
 }
 
 /// What an operator should look at.
-pub fn troubles(status: &ClusterStatus, reports: &BTreeMap<NodeId, NodeReport>) -> Vec<String> {
-    let mut troubles: Vec<String> = status.warnings.iter().map(|warning| format!("Settings: {warning}.")).collect();
-    troubles.extend(status.notices.iter().cloned());
+pub fn problems(status: &ClusterStatus, reports: &BTreeMap<NodeId, NodeReport>) -> Vec<String> {
+    let mut problems: Vec<String> = status.warnings.iter().map(|warning| format!("Settings: {warning}.")).collect();
+    problems.extend(status.notices.iter().cloned());
     for node in status.nodes.iter().filter(|node| !is_draining(status, node.id)) {
         if let Some(Some(why)) = &node.not_ready {
-            troubles.push(format!("Node {} is not ready: {why}.", node.id));
+            problems.push(format!("Node {} is not ready: {why}.", node.id));
         }
         if !node.reachable {
-            troubles.push(format!("Node {} can't be reached.", node.id));
+            problems.push(format!("Node {} can't be reached.", node.id));
         }
         if let Some(offset) = node.wall_clock_offset_ms.filter(|offset| offset.abs() > CLOCK_OFFSET_MAX_MS) {
-            troubles.push(format!("The clock of node {} differs by {} s.", node.id, offset / 1_000));
+            problems.push(format!("The clock of node {} differs by {} s.", node.id, offset / 1_000));
         }
     }
     for (node, report) in reports {
         if report.disk_is_low {
-            troubles.push(format!("The disk of node {node} is nearly full. It refuses writes that need space."));
+            problems.push(format!("The disk of node {node} is nearly full. It refuses writes that need space."));
         }
         if report.expiry_late_s > 60 {
-            troubles.push(format!("Node {node} removes expired rows {} s late.", report.expiry_late_s));
+            problems.push(format!("Node {node} removes expired rows {} s late.", report.expiry_late_s));
         }
         for replica in &report.replicas {
             if replica.leader.is_none() && stays(status, replica.shard, *node) {
-                troubles.push(format!("Node {node} knows no leader of shard {}.", replica.shard));
+                problems.push(format!("Node {node} knows no leader of shard {}.", replica.shard));
             }
         }
     }
@@ -67,10 +67,10 @@ pub fn troubles(status: &ClusterStatus, reports: &BTreeMap<NodeId, NodeReport>) 
         for (node, lag) in
             lags(shard, reports).into_iter().filter(|(node, lag)| *lag > LAG_MAX && stays(status, shard, *node))
         {
-            troubles.push(format!("Node {node} is {lag} entries behind in shard {shard}."));
+            problems.push(format!("Node {node} is {lag} entries behind in shard {shard}."));
         }
     }
-    troubles
+    problems
 }
 
 fn member(status: &ClusterStatus, node: NodeId) -> Option<&LayoutNode> {
@@ -144,11 +144,11 @@ fn bytes(value: u64) -> String {
 }
 
 pub fn now(status: &ClusterStatus, reports: &BTreeMap<NodeId, NodeReport>, activity: &Activities) -> Markup {
-    let (troubles, changes) = (troubles(status, reports), changes(status));
+    let (problems, changes) = (problems(status, reports), changes(status));
     html! {
         @if status.cluster_id.is_none() { (notice(Tone::Info, "This node waits to join its cluster.")) }
-        @else if troubles.is_empty() && changes.is_empty() { (notice(Tone::Good, "All nodes are healthy.")) }
-        @for trouble in &troubles { (notice(Tone::Bad, trouble)) }
+        @else if problems.is_empty() && changes.is_empty() { (notice(Tone::Good, "All nodes are healthy.")) }
+        @for problem in &problems { (notice(Tone::Bad, problem)) }
         @for change in &changes { (notice(Tone::Info, change)) }
         (nodes(status, reports))
         div.columns {
@@ -290,7 +290,7 @@ mod tests {
         };
         let leaderless = || Replica { shard: 1, leader: None, term: None, last_log_index: 0, applied_index: 0 };
         let report = |node| (NodeId(node), NodeReport { replicas: vec![leaderless()], ..NodeReport::default() });
-        assert_eq!(troubles(&status, &(1..=3).map(report).collect()), ["Node 1 knows no leader of shard 1."]);
+        assert_eq!(problems(&status, &(1..=3).map(report).collect()), ["Node 1 knows no leader of shard 1."]);
         let page = now(&status, &BTreeMap::new(), &BTreeMap::new()).into_string();
         let told = [
             "Node 4 is awaited at four:4101: it is silent.",

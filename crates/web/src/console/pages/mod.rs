@@ -57,15 +57,15 @@ pub const LINKS: [(Link, Right); 10] = [
 ];
 
 /// An error, as a page.
-pub struct Trouble(Problem);
+pub struct ErrorPage(Problem);
 
-impl From<Problem> for Trouble {
-    fn from(problem: Problem) -> Trouble {
-        Trouble(problem)
+impl From<Problem> for ErrorPage {
+    fn from(problem: Problem) -> ErrorPage {
+        ErrorPage(problem)
     }
 }
 
-impl IntoResponse for Trouble {
+impl IntoResponse for ErrorPage {
     fn into_response(self) -> Response {
         let content = ui::error_page(&self.0, "/console", "Back to the console");
         (self.0.status, frame("Error").around(&content)).into_response()

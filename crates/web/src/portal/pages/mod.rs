@@ -23,15 +23,15 @@ const EVENT_TYPES: Link = Link { group: "", address: "/portal/event-types", name
 const USAGE: Link = Link { group: "", address: "/portal/usage", name: "Usage", icon: icon::GAUGE };
 
 /// An error, as a page.
-pub struct Trouble(pub Problem);
+pub struct ErrorPage(pub Problem);
 
-impl From<Problem> for Trouble {
-    fn from(problem: Problem) -> Trouble {
-        Trouble(problem)
+impl From<Problem> for ErrorPage {
+    fn from(problem: Problem) -> ErrorPage {
+        ErrorPage(problem)
     }
 }
 
-impl IntoResponse for Trouble {
+impl IntoResponse for ErrorPage {
     fn into_response(self) -> Response {
         (self.0.status, page(None, "Error", ui::error_page(&self.0, "/portal", "Back to endpoints"))).into_response()
     }

@@ -8,10 +8,10 @@ use tokio::{
     net::TcpListener,
 };
 
-use crate::{Place, S3};
+use crate::{Location, S3};
 
 /// Answers each request by its head in lower case, and closes the connection. Returns the place, and the heads so far.
-async fn store(answer: fn(&str) -> String) -> (Place, Arc<Mutex<Vec<String>>>) {
+async fn store(answer: fn(&str) -> String) -> (Location, Arc<Mutex<Vec<String>>>) {
     let (listener, heads) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), Arc::new(Mutex::new(Vec::new())));
     let s3 = S3 {
         endpoint: Some("http://s3.invalid".to_owned()),
@@ -37,23 +37,23 @@ async fn store(answer: fn(&str) -> String) -> (Place, Arc<Mutex<Vec<String>>>) {
             }
         }
     });
-    (Place::open("s3://backups/prefix", &s3).unwrap(), heads)
+    (Location::open("s3://backups/prefix", &s3).unwrap(), heads)
 }
 
 fn whole(status: &str, body: &str) -> String {
     format!("{status}\r\nconnection: close\r\netag: \"1\"\r\ncontent-length: {}\r\n\r\n{body}", body.len())
 }
 
-async fn write(place: &Place) {
-    let mut file = place.files.create("folder", "file").await.unwrap();
+async fn write(location: &Location) {
+    let mut file = location.files.create("folder", "file").await.unwrap();
     file.write("rows".into()).await.unwrap();
     file.finish().await.unwrap();
 }
 
 #[tokio::test]
 async fn an_upload_goes_through_the_proxy_to_the_host_of_its_bucket_and_has_a_checksum() {
-    let (place, heads) = store(|_| whole("200 OK", "")).await;
-    write(&place).await;
+    let (location, heads) = store(|_| whole("200 OK", "")).await;
+    write(&location).await;
     let heads = heads.lock().unwrap();
     assert!(heads[0].starts_with("connect backups.s3.invalid:80 "), "{heads:?}");
     assert!(heads[1].starts_with("put /prefix/folder/file "), "{heads:?}");
@@ -62,13 +62,13 @@ async fn an_upload_goes_through_the_proxy_to_the_host_of_its_bucket_and_has_a_ch
 
 #[tokio::test]
 async fn a_store_that_refuses_checksums_is_asked_once() {
-    let (place, heads) = store(|head| match head.contains("x-amz-checksum") {
+    let (location, heads) = store(|head| match head.contains("x-amz-checksum") {
         true => whole("400 Bad Request", "Unsupported header 'x-amz-checksum-sha256'"),
         false => whole("200 OK", ""),
     })
     .await;
-    write(&place).await;
-    write(&place).await;
+    write(&location).await;
+    write(&location).await;
     assert_eq!(heads.lock().unwrap().iter().filter(|head| head.starts_with("put ")).count(), 3);
 }
 
@@ -82,7 +82,7 @@ async fn a_download_goes_on_after_each_break_while_bytes_arrive() {
         let (length, body) = (12 - from, &"0123456789ab"[from..until.min(from + 2)]);
         format!("{status}\r\ncontent-range: bytes {from}-11/12\r\ncontent-length: {length}\r\n\r\n{body}")
     }
-    let read = async |place: Place| place.files.read("", "file").await?.unwrap().try_collect::<Vec<_>>().await;
+    let read = async |location: Location| location.files.read("", "file").await?.unwrap().try_collect::<Vec<_>>().await;
     assert_eq!(read(store(|head| two_bytes(head, 12)).await.0).await.unwrap().concat(), b"0123456789ab");
     assert!(read(store(|head| two_bytes(head, 4)).await.0).await.is_err());
 }

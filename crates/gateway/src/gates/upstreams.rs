@@ -36,14 +36,14 @@ use tower::{Service, ServiceExt};
 use url::Url;
 
 use super::{
-    connections::{Answer, Connection, Server},
+    connections::{Connection, Server, UpstreamResponse},
     servers::KnownServer,
     silence::Moved,
 };
 use crate::bounds::{API_IDLE_TIMEOUT, API_KEEPALIVE};
 
 /// Sends requests to APIs.
-pub struct Apis {
+pub struct Upstreams {
     upstreams: Vec<Upstream>,
     /// The servers of gates that may be called. The settings say which, so there are few.
     allowed: RwLock<HashMap<String, Arc<KnownServer>>>,
@@ -95,10 +95,10 @@ impl From<CallError> for Problem {
     }
 }
 
-impl Apis {
+impl Upstreams {
     /// The error says why `gates.ca` can't be read.
-    pub fn new(settings: &Settings) -> Result<Apis, String> {
-        Ok(Apis {
+    pub fn new(settings: &Settings) -> Result<Upstreams, String> {
+        Ok(Upstreams {
             upstreams: settings.gates.upstreams.0.clone(),
             allowed: RwLock::default(),
             own_ports: settings.own_ports(),
@@ -137,16 +137,21 @@ impl Apis {
     }
 
     /// Sends a request, on a connection that is idle if there is one. Without a `Host`, each server gets its own name.
-    pub(super) async fn pass(&self, target: &Target, request: Request<Body>) -> Result<Answer, CallError> {
+    pub(super) async fn pass(&self, target: &Target, request: Request<Body>) -> Result<UpstreamResponse, CallError> {
         self.send(target, request, true).await
     }
 
     /// Sends a request once, on a new connection. So it is known whether anything was sent.
-    pub(super) async fn call(&self, target: &Target, request: Request<Body>) -> Result<Answer, CallError> {
+    pub(super) async fn call(&self, target: &Target, request: Request<Body>) -> Result<UpstreamResponse, CallError> {
         self.send(target, request, false).await
     }
 
-    async fn send(&self, target: &Target, request: Request<Body>, mut reuses: bool) -> Result<Answer, CallError> {
+    async fn send(
+        &self,
+        target: &Target,
+        request: Request<Body>,
+        mut reuses: bool,
+    ) -> Result<UpstreamResponse, CallError> {
         let (head, body) = request.into_parts();
         let (moved, body) = Moved::watch(body);
         let mut request = Request::from_parts(head, body);

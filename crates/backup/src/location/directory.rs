@@ -23,7 +23,7 @@ const SYNC_BYTES: usize = 4 << 20;
 pub(super) struct Directory(pub PathBuf);
 
 fn failed(path: &Path) -> impl Fn(io::Error) -> Error + '_ {
-    move |error| Error::Store { place: path.display().to_string(), detail: error.to_string() }
+    move |error| Error::Store { location: path.display().to_string(), detail: error.to_string() }
 }
 
 /// A backup may be deleted while somebody looks at it.

@@ -16,7 +16,7 @@ pub use self::bucket::S3;
 use crate::Error;
 
 #[derive(Clone)]
-pub struct Place {
+pub struct Location {
     shown: String,
     pub(crate) files: Arc<dyn Files>,
 }
@@ -52,9 +52,9 @@ pub(crate) trait NewFile: Send {
     async fn finish(self: Box<Self>) -> Result<(), Error>;
 }
 
-impl Place {
+impl Location {
     /// Takes a directory or `s3://bucket/prefix`. Nothing is read or written yet.
-    pub fn open(to: &str, s3: &S3) -> Result<Place, Error> {
+    pub fn open(to: &str, s3: &S3) -> Result<Location, Error> {
         let files: Arc<dyn Files> = match to.strip_prefix("s3://") {
             Some(rest) => Arc::new(bucket::Bucket::open(rest, s3)?),
             None if to.is_empty() || to.contains("://") => {
@@ -62,7 +62,7 @@ impl Place {
             }
             None => Arc::new(directory::Directory(to.into())),
         };
-        Ok(Place { shown: to.to_owned(), files })
+        Ok(Location { shown: to.to_owned(), files })
     }
 
     /// Returns the location of a folder, for messages.
@@ -71,7 +71,7 @@ impl Place {
     }
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for Location {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.shown)
     }

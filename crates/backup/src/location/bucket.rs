@@ -177,7 +177,7 @@ impl Bucket {
     }
 
     fn failed(&self, path: &Path, error: object_store::Error) -> Error {
-        Error::Store { place: format!("s3://{}/{path}", self.name), detail: error.to_string() }
+        Error::Store { location: format!("s3://{}/{path}", self.name), detail: error.to_string() }
     }
 }
 

@@ -10,7 +10,7 @@ const TOKEN_BYTES_MAX: usize = 32;
 
 #[derive(Default)]
 pub struct Scanner {
-    state: State,
+    state: ScannerState,
     /// The open objects and lists, without a list around everything.
     depth: usize,
     /// The name of the present member at each depth. It is empty in a list.
@@ -20,7 +20,7 @@ pub struct Scanner {
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-enum State {
+enum ScannerState {
     #[default]
     Between,
     Word,
@@ -64,32 +64,36 @@ impl Token {
 impl Scanner {
     /// Forgets what is incomplete.
     pub fn reset(&mut self) {
-        (self.state, self.depth, self.is_after_colon) = (State::Between, 0, false);
+        (self.state, self.depth, self.is_after_colon) = (ScannerState::Between, 0, false);
     }
 
     pub fn read(&mut self, byte: u8, found: &mut impl FnMut(Found<'_>)) {
         let is_in_word = !byte.is_ascii_whitespace() && !b"{}[]:,\"".contains(&byte);
         match (self.state, byte) {
-            (State::Text, b'"') => {
+            (ScannerState::Text, b'"') => {
                 self.tell(self.token.whole().map_or(Value::Other, Value::Text), found);
-                (self.state, self.is_after_colon) = (State::Between, false);
+                (self.state, self.is_after_colon) = (ScannerState::Between, false);
             }
-            (State::Text | State::Escape, _) => {
+            (ScannerState::Text | ScannerState::Escape, _) => {
                 self.token.push(byte);
-                self.state = if self.state == State::Text && byte == b'\\' { State::Escape } else { State::Text };
+                self.state = if self.state == ScannerState::Text && byte == b'\\' {
+                    ScannerState::Escape
+                } else {
+                    ScannerState::Text
+                };
             }
-            (State::Word, _) if is_in_word => self.token.push(byte),
-            (State::Word, _) => {
+            (ScannerState::Word, _) if is_in_word => self.token.push(byte),
+            (ScannerState::Word, _) => {
                 self.tell(self.token.whole().map_or(Value::Other, Value::Word), found);
-                (self.state, self.is_after_colon) = (State::Between, false);
+                (self.state, self.is_after_colon) = (ScannerState::Between, false);
                 self.read(byte, found);
             }
-            (State::Between, _) if is_in_word => {
+            (ScannerState::Between, _) if is_in_word => {
                 self.token.0.clear();
                 self.token.push(byte);
-                self.state = State::Word;
+                self.state = ScannerState::Word;
             }
-            (State::Between, _) => self.punctuate(byte, found),
+            (ScannerState::Between, _) => self.punctuate(byte, found),
         }
     }
 
@@ -97,7 +101,7 @@ impl Scanner {
         match (byte, self.depth) {
             (b'"', _) => {
                 self.token.0.clear();
-                self.state = State::Text;
+                self.state = ScannerState::Text;
             }
             (b'[' | b']' | b'}' | b':', 0) => {}
             (b'{' | b'[', depth) => {

@@ -52,7 +52,7 @@ impl Reading {
 
 #[derive(Default)]
 pub struct UsageReader {
-    place: Place,
+    place: ReaderState,
     is_after_cr: bool,
     scanner: Scanner,
     /// What the complete objects have said.
@@ -70,7 +70,7 @@ struct Said {
 
 /// The first byte tells JSON from events, because not every server names the right type.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-enum Place {
+enum ReaderState {
     #[default]
     Start,
     Json,
@@ -84,7 +84,7 @@ impl UsageReader {
     /// Reads the next piece. Returns whether the last event of a stream has come.
     pub fn read(&mut self, piece: &[u8]) -> bool {
         piece.iter().for_each(|byte| self.read_byte(*byte));
-        self.complete.is_last_event && self.place != Place::Json
+        self.complete.is_last_event && self.place != ReaderState::Json
     }
 
     pub fn total(&self, source: CostSource) -> Reading {
@@ -100,26 +100,28 @@ impl UsageReader {
     fn read_byte(&mut self, byte: u8) {
         let is_after_cr = std::mem::replace(&mut self.is_after_cr, byte == b'\r');
         match (self.place, byte) {
-            (Place::Start, _) if byte.is_ascii_whitespace() || BYTE_ORDER_MARK.contains(&byte) => {}
-            (Place::Start, _) => {
-                self.place = if matches!(byte, b'{' | b'[') { Place::Json } else { Place::Name(0) };
+            (ReaderState::Start, _) if byte.is_ascii_whitespace() || BYTE_ORDER_MARK.contains(&byte) => {}
+            (ReaderState::Start, _) => {
+                self.place = if matches!(byte, b'{' | b'[') { ReaderState::Json } else { ReaderState::Name(0) };
                 self.read_byte(byte);
             }
-            (Place::Json, _) => self.scan(byte),
+            (ReaderState::Json, _) => self.scan(byte),
             (_, b'\n') if is_after_cr => {}
             // An empty line ends an event, so a broken one spoils no other.
-            (Place::Name(0), b'\r' | b'\n') => {
+            (ReaderState::Name(0), b'\r' | b'\n') => {
                 self.scanner.reset();
                 self.latest = self.complete;
             }
             (_, b'\r' | b'\n') => {
                 self.scan(b'\n');
-                self.place = Place::Name(0);
+                self.place = ReaderState::Name(0);
             }
-            (Place::Name(at), _) if byte != DATA[at] => self.place = Place::OtherLine,
-            (Place::Name(at), _) => self.place = if at + 1 < DATA.len() { Place::Name(at + 1) } else { Place::Data },
-            (Place::Data, _) => self.scan(byte),
-            (Place::OtherLine, _) => {}
+            (ReaderState::Name(at), _) if byte != DATA[at] => self.place = ReaderState::OtherLine,
+            (ReaderState::Name(at), _) => {
+                self.place = if at + 1 < DATA.len() { ReaderState::Name(at + 1) } else { ReaderState::Data }
+            }
+            (ReaderState::Data, _) => self.scan(byte),
+            (ReaderState::OtherLine, _) => {}
         }
     }
 

@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{Gateway, bounds::PREFLIGHTS_RATE};
 
-pub struct Visit<'v> {
+pub struct RequestContext<'v> {
     pub gateway: &'v Arc<Gateway>,
     pub gates: &'v Gates,
     pub gate: &'v Gate,
@@ -32,7 +32,7 @@ pub struct Visit<'v> {
     pub sender: Sender,
 }
 
-impl<'v> Visit<'v> {
+impl<'v> RequestContext<'v> {
     pub fn find(&self) -> Result<Found<'v, 'v>, Problem> {
         let (method, path) = (self.head.method.as_str(), self.head.uri.path());
         let find =

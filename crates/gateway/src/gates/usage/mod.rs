@@ -1,11 +1,14 @@
-//! A stream of completions has its usage only if the request asks for it. So the gate asks, and keeps the extra event from a client
-//! that didn't.
+//! Finds out how many tokens a call to a language model has used.
 //!
-//! - [`request`]: adds `stream_options.include_usage`; [`events`]: drops the event; [`edited`]: the bodies that they pass through
+//! The [`reader`] finds the usage in a response, and the [`scanner`] parses its JSON. A streamed response has the usage only if
+//! the request asks for it. So the gate adds `stream_options.include_usage` to the [`request`], and removes the extra one of the
+//! [`events`] if the client didn't ask for it. Both changes are made by an [`edited`] body.
 
 mod edited;
 mod events;
+pub(super) mod reader;
 mod request;
+mod scanner;
 
 use std::sync::{Arc, OnceLock};
 
@@ -19,7 +22,7 @@ use edited::{Edit, Edited};
 use events::UsageFilter;
 use request::{GROWTH_BYTES_MAX, RequestEditor};
 
-use super::apis::CallError;
+use super::upstreams::CallError;
 
 /// Says whether the gate has added the option to one request. It says nothing if it could not read that request.
 #[derive(Clone, Default)]

@@ -22,7 +22,7 @@ const NO_STREAM: [&[u8]; 4] = [b"false", b"null", b"0", b"\"false\""];
 
 pub struct RequestEditor {
     is_added: Arc<OnceLock<bool>>,
-    place: Place,
+    place: JsonPosition,
     /// The open objects and lists within the present member.
     depth: usize,
     is_in_text: bool,
@@ -35,7 +35,7 @@ pub struct RequestEditor {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Place {
+enum JsonPosition {
     Start,
     BeforeName,
     Name,
@@ -53,7 +53,7 @@ fn is_named(name: &str, ours: &str) -> bool {
 
 impl RequestEditor {
     pub fn new(is_added: Arc<OnceLock<bool>>) -> RequestEditor {
-        let (place, held) = (Place::Start, Vec::new());
+        let (place, held) = (JsonPosition::Start, Vec::new());
         RequestEditor {
             is_added,
             place,
@@ -72,43 +72,45 @@ impl RequestEditor {
         self.is_in_text ^= byte == b'"' && !self.is_escaped;
         self.is_escaped = byte == b'\\' && !self.is_escaped;
         match (self.place, byte) {
-            (Place::Start, b'{') => self.pass(Place::BeforeName, byte, out),
-            (Place::Start, _) if byte.is_ascii_whitespace() || "\u{feff}".as_bytes().contains(&byte) => out.push(byte),
+            (JsonPosition::Start, b'{') => self.pass(JsonPosition::BeforeName, byte, out),
+            (JsonPosition::Start, _) if byte.is_ascii_whitespace() || "\u{feff}".as_bytes().contains(&byte) => {
+                out.push(byte)
+            }
             // JSON in UTF-16 has such bytes.
-            (Place::Start | Place::Behind, _) | (_, 0) => self.pass(Place::Behind, byte, out),
+            (JsonPosition::Start | JsonPosition::Behind, _) | (_, 0) => self.pass(JsonPosition::Behind, byte, out),
             (_, b',' | b'}') if is_structure && self.depth == 0 => self.end_member(byte == b'}', out),
-            (Place::BeforeName, _) if byte.is_ascii_whitespace() => {}
-            (Place::BeforeName | Place::Name, _) => self.read_name(byte, out),
+            (JsonPosition::BeforeName, _) if byte.is_ascii_whitespace() => {}
+            (JsonPosition::BeforeName | JsonPosition::Name, _) => self.read_name(byte, out),
             (place, _) => {
                 match byte {
                     b'{' | b'[' if is_structure => self.depth += 1,
                     b'}' | b']' if is_structure => self.depth = self.depth.saturating_sub(1),
                     _ => {}
                 }
-                out.extend((place != Place::Options).then_some(byte));
-                let matters = place != Place::OtherMember && !(is_structure && byte.is_ascii_whitespace());
+                out.extend((place != JsonPosition::Options).then_some(byte));
+                let matters = place != JsonPosition::OtherMember && !(is_structure && byte.is_ascii_whitespace());
                 self.held.extend((matters && self.held.len() <= USAGE_TEXT_BYTES_MAX).then_some(byte));
             }
         }
     }
 
-    fn pass(&mut self, place: Place, byte: u8, out: &mut Vec<u8>) {
+    fn pass(&mut self, place: JsonPosition, byte: u8, out: &mut Vec<u8>) {
         self.place = place;
         out.push(byte);
     }
 
     fn read_name(&mut self, byte: u8, out: &mut Vec<u8>) {
-        self.place = Place::Name;
+        self.place = JsonPosition::Name;
         self.held.push(byte);
         if self.is_in_text && self.held.len() <= NAME_BYTES_MAX {
             return;
         }
         let name: String = serde_json::from_slice(&self.held).unwrap_or_default();
         if is_named(&name, "stream_options") {
-            self.place = Place::Options;
+            self.place = JsonPosition::Options;
             return self.held.clear();
         }
-        self.place = if is_named(&name, "stream") { Place::Stream } else { Place::OtherMember };
+        self.place = if is_named(&name, "stream") { JsonPosition::Stream } else { JsonPosition::OtherMember };
         self.begin_member(out);
         out.append(&mut self.held);
     }
@@ -120,9 +122,9 @@ impl RequestEditor {
     fn end_member(&mut self, is_last: bool, out: &mut Vec<u8>) {
         let held = std::mem::take(&mut self.held);
         let value = held.strip_prefix(b":").unwrap_or_default();
-        match std::mem::replace(&mut self.place, Place::BeforeName) {
-            Place::Stream => self.is_stream |= !NO_STREAM.contains(&value),
-            Place::Options => self.options = Some(value.to_vec()).filter(|_| held.len() <= USAGE_TEXT_BYTES_MAX),
+        match std::mem::replace(&mut self.place, JsonPosition::BeforeName) {
+            JsonPosition::Stream => self.is_stream |= !NO_STREAM.contains(&value),
+            JsonPosition::Options => self.options = Some(value.to_vec()).filter(|_| held.len() <= USAGE_TEXT_BYTES_MAX),
             _ => {}
         }
         if !is_last {
@@ -135,7 +137,7 @@ impl RequestEditor {
             out.extend([&b"\"stream_options\":"[..], &options].concat());
         }
         self.is_added.get_or_init(|| is_added);
-        self.pass(Place::Behind, b'}', out);
+        self.pass(JsonPosition::Behind, b'}', out);
     }
 }
 

@@ -1,0 +1,90 @@
+//! What the tasks that dial and those that listen have in common.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use onceward_core::cluster::NodeId;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use crate::limits;
+use crate::links::{Doorkeeper, Handler, Hello, Lane};
+use crate::notices::Notices;
+use crate::security::Security;
+
+/// The times of the links. The defaults are in [`limits`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Timing {
+    pub handshake: Duration,
+    pub ping_every: Duration,
+    pub dead_after: Duration,
+    pub backoff_min: Duration,
+    pub backoff_max: Duration,
+    pub snapshot_idle: Duration,
+}
+
+impl Default for Timing {
+    fn default() -> Timing {
+        Timing {
+            handshake: limits::HANDSHAKE_TIMEOUT,
+            ping_every: limits::PING_EVERY,
+            dead_after: limits::DEAD_AFTER,
+            backoff_min: limits::BACKOFF_MIN,
+            backoff_max: limits::BACKOFF_MAX,
+            snapshot_idle: limits::SNAPSHOT_IDLE,
+        }
+    }
+}
+
+/// What all tasks of the links need.
+pub(crate) struct LinkContext {
+    pub security: Security,
+    pub timing: Timing,
+    pub doorkeeper: Arc<dyn Doorkeeper>,
+    pub handler: Arc<dyn Handler>,
+    pub notices: Notices,
+    pub served: ServedConnections,
+    pub stopped: CancellationToken,
+    pub tasks: TaskTracker,
+}
+
+impl LinkContext {
+    /// Whether the handshake of a connection that has just come up is still true. While it was under way, this node may
+    /// have changed its identity or its decision about the peer, and [`NodeLinks::drop_connections_of`] could not close
+    /// the connection yet.
+    pub fn still_holds(&self, own: &Hello, peer: &Hello) -> bool {
+        self.doorkeeper.hello() == *own && self.doorkeeper.admit(peer).is_ok()
+    }
+
+    /// Runs a task until the links are stopped.
+    pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.tasks.spawn(self.stopped.clone().run_until_cancelled_owned(task));
+    }
+}
+
+/// The connections that are being served: the newest one for each peer and lane.
+#[derive(Default)]
+pub(crate) struct ServedConnections {
+    connections: Mutex<HashMap<(NodeId, Lane), CancellationToken>>,
+}
+
+impl ServedConnections {
+    /// Adds a connection and ends the one before it. The peer has given that one up, even if this side doesn't know it
+    /// yet.
+    pub fn enter(&self, node: NodeId, lane: Lane, token: CancellationToken) {
+        let mut connections = self.connections.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(before) = connections.insert((node, lane), token) {
+            before.cancel();
+        }
+    }
+
+    pub fn close(&self, node: NodeId) {
+        let mut connections = self.connections.lock().unwrap_or_else(PoisonError::into_inner);
+        for lane in Lane::ALL {
+            if let Some(token) = connections.remove(&(node, lane)) {
+                token.cancel();
+            }
+        }
+    }
+}
