@@ -1,9 +1,9 @@
 # shellcheck shell=bash
-# Every script here sources this file. It sets strict mode and the root of the repository, checks what a build needs, and
-# sets the same build environment for all scripts.
+# Every script here sources this file. It sets strict mode and the root of the repository, checks what a build needs,
+# and sets the same build environment for all scripts.
 #
-# All scripts build into one target directory, with the same C++ compiler through ccache. So RocksDB, which takes most of
-# the first build, is compiled only once.
+# All scripts build into one target directory, with the same C++ compiler through ccache. So RocksDB, which takes most
+# of the first build, is compiled only once.
 
 set -euo pipefail
 
@@ -136,8 +136,8 @@ require_browser() { have chromium || require_packages chromium; }
 # require_prometheus: Prometheus, for the queries of cluster/monitoring. Its service would take a port.
 require_prometheus() { have prometheus || RUNLEVEL=1 require_packages prometheus; }
 
-# require_conda PROGRAM PACKAGE…: a program that Debian lacks. Its packages come from conda-forge, into the target directory. Fails if
-# they can't be installed.
+# require_conda PROGRAM PACKAGE…: a program that Debian lacks. Its packages come from conda-forge, into the target
+# directory. Fails if they can't be installed.
 require_conda() {
   local program=$1 prefix="$CARGO_TARGET_DIR/$1"
   shift
@@ -149,7 +149,8 @@ require_conda() {
 require_mdbook() { require_conda mdbook mdbook || skip "mdBook can't be installed; the manual is not built"; }
 require_helm() { require_conda helm kubernetes-helm || skip "Helm can't be installed; the chart is not tested"; }
 
-# require_proxies: the proxies of docs/edge, after require_sdk. Only their pages need them, so one that can't be installed is left out.
+# require_proxies: the proxies of docs/edge, after require_sdk. Only their pages need them, so one that can't be
+# installed is left out.
 require_proxies() {
   local missing=() program
   for program in nginx haproxy caddy; do have "$program" || missing+=("$program"); done
@@ -175,13 +176,14 @@ build_release() { build_program --bin onceward-bench --bin onceward-demo --bin o
 # mistakes and failpoints, and a simulation can stop tokio's clock. Releases contain none of this.
 TESTED=(--profile tested --locked --workspace --features "onceward-server/faults,onceward-simulation/faults")
 
-# build_suites: the partition suite with its `onceward-faults`, and the simulation. With a test among them, cargo also counts
-# the features that tests need, so that nothing is compiled again after `cargo test`.
+# build_suites: the partition suite with its `onceward-faults`, and the simulation. With a test among them, cargo also
+# counts the features that tests need, so that nothing is compiled again after `cargo test`.
 build_suites() {
   build tested/onceward-faults "${TESTED[@]}" --bin onceward-faults --bin partition --bin simulate --test partition
 }
 
-# built_rocksdb LOCKFILE: prints the directory of a RocksDB that is already built in the version that the lock file names.
+# built_rocksdb LOCKFILE: prints the directory of a RocksDB that is already built in the version that the lock file
+# names.
 built_rocksdb() {
   local version library
   version=$(awk -F '"' '$2 == "librocksdb-sys" && /^name/ { getline; print $2 }' "$1")
@@ -194,8 +196,8 @@ built_rocksdb() {
   done
 }
 
-# build PROGRAM OPTION…: runs `cargo build`. If the program does not exist yet, that takes long, because RocksDB is compiled
-# from source. So this says every minute how long it still takes.
+# build PROGRAM OPTION…: runs `cargo build`. If the program does not exist yet, that takes long, because RocksDB is
+# compiled from source. So this says every minute how long it still takes.
 build() {
   local program="$CARGO_TARGET_DIR/$1" reporter='' status=0
   shift
@@ -209,8 +211,9 @@ build() {
   return "$status"
 }
 
-# report_progress DIR: prints how long the build in the target directory DIR still takes. The libraries are a third of the
-# work, and the files of RocksDB are half of it. Their numbers are estimates, so neither counts for more than its share.
+# report_progress DIR: prints how long the build in the target directory DIR still takes. The libraries are a third of
+# the work, and the files of RocksDB are half of it. Their numbers are estimates, so neither counts for more than its
+# share.
 report_progress() {
   local start=$SECONDS pause libraries objects percent
   trap 'kill "$pause"; exit' TERM

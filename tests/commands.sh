@@ -44,8 +44,8 @@ start_dev() {
   done
 }
 
-# Runs the receiver of the page with the interpreter $1. It takes the messages of the page in order, also those that came
-# before it was there.
+# Runs the receiver of the page with the interpreter $1. It takes the messages of the page in order, also those that
+# came before it was there.
 try_receiver() {
   local secret pid message
   secret=$(command curl -sS localhost:4001/api/v1/app/shop_1/endpoint/main/secret | sed 's/.*"key": *"\([^"]*\)".*/\1/')

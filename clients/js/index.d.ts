@@ -215,8 +215,8 @@ export class Onceward {
   /** Takes tokens from up to 16 limits, or from none of them. */
   checkAll(limits: Limit[], options?: CheckOptions): Promise<Decision>;
   /**
-   * Holds slots and estimates while `work` runs, or throws `RateLimited`. Every way out of `work` settles them. They are renewed
-   * in the background, and expire `leaseMs` (default: 30000) after this process dies.
+   * Holds slots and estimates while `work` runs, or throws `RateLimited`. Every way out of `work` settles them. They
+   * are renewed in the background, and expire `leaseMs` (default: 30000) after this process dies.
    */
   reserve<T>(limits: Limit[], work: (reservation: Reservation) => T | Promise<T>, options?: { leaseMs?: number }): Promise<T>;
   /** Lets the reservations and slots of a check last for `leaseMs` from now. */
@@ -238,8 +238,9 @@ export class Onceward {
   /** Like `once`, and tells whether the result is a replay. */
   onceOutcome<T>(account: string, key: string, work: () => T | Promise<T>, options?: OnceOptions<T>): Promise<Outcome<T>>;
   /**
-   * Verifies a Standard Webhook, and calls `handler` with its JSON unless that has succeeded for its id. Returns whether it ran.
-   * `sender` keeps the ids of several senders apart. If the handler throws, the sender's retry runs it again.
+   * Verifies a Standard Webhook, and calls `handler` with its JSON unless that has succeeded for its id. Returns
+   * whether it ran. `sender` keeps the ids of several senders apart. If the handler throws, the sender's retry runs it
+   * again.
    */
   handleWebhook(sender: string, webhook: Webhook, handler: (event: any) => unknown): Promise<boolean>;
   /** Sends a message to the endpoints of an application, and returns its id. The same `eventId` is sent once. */

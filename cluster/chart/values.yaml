@@ -9,8 +9,8 @@ image:
   # Like [{ name: my-registry }].
   pullSecrets: []
 
-# The name of the StatefulSet, its Service and the others, instead of that of the release. Set it if this is a subchart. A later change
-# makes a new cluster.
+# The name of the StatefulSet, its Service and the others, instead of that of the release. Set it if this is a subchart.
+# A later change makes a new cluster.
 fullnameOverride: ""
 
 # The number of nodes (3 to 32). New nodes join by themselves, and an upgrade drains those that it removes.
@@ -20,15 +20,15 @@ dataShards: 8
 # The replicas of each data shard: 3 or 5. After the installation, only `onceward replicas` changes the number.
 shardReplicas: 3
 
-# More settings for all nodes, as TOML. The chart sets node.id, node.data_dir, cluster.nodes, the addresses to listen on, the secret
-# of the peers, and what other values of this file stand for.
+# More settings for all nodes, as TOML. The chart sets node.id, node.data_dir, cluster.nodes, the addresses to listen
+# on, the secret of the peers, and what other values of this file stand for.
 settings: ""
 # settings: |
 #   [webhooks]
 #   https_only = true
 
-# Policies, gates and the like, as docs/configuration.md describes them. A job applies them after each installation, upgrade and
-# rollback. This may also be the text of a file: --set-file configuration=onceward.yaml
+# Policies, gates and the like, as docs/configuration.md describes them. A job applies them after each installation,
+# upgrade and rollback. This may also be the text of a file: --set-file configuration=onceward.yaml
 configuration: null
 applyJob:
   # Deletes what the cluster has in the sections of `configuration`, and that doesn't list.
@@ -38,10 +38,11 @@ applyJob:
   annotations: {}
   podAnnotations: {}
 
-# A Secret of your own, with the keys peers.secret, admin.token, api.token, metrics.token, and webhooks-ID.key for each of
-# encryptionKeys. Without it, `helm install` makes one. Tools that only run `helm template` need your own.
+# A Secret of your own, with the keys peers.secret, admin.token, api.token, metrics.token, and webhooks-ID.key for each
+# of encryptionKeys. Without it, `helm install` makes one. Tools that only run `helm template` need your own.
 existingSecret: ""
-# The ids of the keys that encrypt the secrets of endpoints. The first one encrypts. Add a further key to the Secret before you name it.
+# The ids of the keys that encrypt the secrets of endpoints. The first one encrypts. Add a further key to the Secret
+# before you name it.
 encryptionKeys: [1]
 
 # The volume of each node. Kubernetes doesn't let an upgrade change these.

@@ -1,5 +1,5 @@
-//! Gates and the limits for Envoys: what their owners write, and what any client sends. The first lines of an input are a
-//! request, and the rest is a gate as JSON, or a domain as YAML:
+//! Gates and the limits for Envoys: what their owners write, and what any client sends. The first lines of an input are
+//! a request, and the rest is a gate as JSON, or a domain as YAML:
 //!
 //! ```text
 //! POST /login

@@ -1,6 +1,7 @@
 # shellcheck shell=bash
 # Boots three machines on a private network, and runs commands on them. They are called onceward-1.internal to
-# onceward-3.internal, and each has a user who may use sudo. The caller has its own network namespace, and sets HERE and WORK.
+# onceward-3.internal, and each has a user who may use sudo. The caller has its own network namespace, and sets HERE and
+# WORK.
 
 MACHINES=(1 2 3)
 # Only a test that fails waits this long.
@@ -34,7 +35,8 @@ on() {
     env --chdir /home/tester bash -e -o pipefail -c "$2"
 }
 
-# on_each FUNCTION ARGUMENT…: calls the function for all machines at the same time, with the machine as its first argument.
+# on_each FUNCTION ARGUMENT…: calls the function for all machines at the same time, with the machine as its first
+# argument.
 on_each() {
   local n job jobs=()
   for n in "${MACHINES[@]}"; do

@@ -1,5 +1,5 @@
-// Looks in Chromium at what needs a person's attention: a policy's overrides, a gate's warnings, and an endpoint that fails. See
-// browser.mjs for the arguments.
+// Looks in Chromium at what needs a person's attention: a policy's overrides, a gate's warnings, and an endpoint that
+// fails. See browser.mjs for the arguments.
 
 import assert from "node:assert/strict";
 import { generateKeyPairSync } from "node:crypto";

@@ -1,5 +1,5 @@
-// Sells a plan in Chromium: it creates policies of all kinds, finds a customer by name, assigns the plan, and sees the usage in the
-// console and in the portal. See browser.mjs for the arguments.
+// Sells a plan in Chromium: it creates policies of all kinds, finds a customer by name, assigns the plan, and sees the
+// usage in the console and in the portal. See browser.mjs for the arguments.
 
 import assert from "node:assert/strict";
 

@@ -1,4 +1,5 @@
-// Opens the portals of two customers in two tabs of one browser, and uses the older tab. See browser.mjs for the arguments.
+// Opens the portals of two customers in two tabs of one browser, and uses the older tab. See browser.mjs for the
+// arguments.
 
 import assert from "node:assert/strict";
 

@@ -1,4 +1,5 @@
-// Signs in to the console in Chromium with a token that has the rights cluster and limits. See browser.mjs for the arguments.
+// Signs in to the console in Chromium with a token that has the rights cluster and limits. See browser.mjs for the
+// arguments.
 
 import assert from "node:assert/strict";
 

@@ -224,8 +224,8 @@ impl Api {
         self.try_json("PUT", &format!("/v1/policies/{name}"), &policy).await.expect("an answer")
     }
 
-    /// Repeats the PUT of a policy or a gate until it is in force everywhere. A shard takes no policy for two seconds after a
-    /// change of leaders.
+    /// Repeats the PUT of a policy or a gate until it is in force everywhere. A shard takes no policy for two seconds
+    /// after a change of leaders.
     pub async fn settle(&self, path: &str, body: &Value) {
         let deadline = Instant::now() + SETTLE_MAX;
         loop {

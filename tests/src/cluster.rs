@@ -306,7 +306,8 @@ impl Cluster {
         }
     }
 
-    /// Waits until every node reaches all others. A node is ready before that, but a write of a gate or a domain would get 202.
+    /// Waits until every node reaches all others. A node is ready before that, but a write of a gate or a domain would
+    /// get 202.
     pub async fn wait_linked(&self) {
         let deadline = Instant::now() + READY_MAX;
         for mut api in self.clients.clone() {

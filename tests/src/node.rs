@@ -180,7 +180,8 @@ impl Node {
         self.signal(Signal::TERM);
     }
 
-    /// Sends SIGSTOP, and waits for its effect. On a busy machine, the other threads run on until one has taken the signal.
+    /// Sends SIGSTOP, and waits for its effect. On a busy machine, the other threads run on until one has taken the
+    /// signal.
     pub fn pause(&self) {
         self.signal(Signal::STOP);
         let runs = |thread: fs::DirEntry| {

@@ -1,7 +1,7 @@
 // Taking a key and ending its attempt, for `once` and the middleware.
 //
-// A key must not stay held for work that never began, and work that is done must be recorded. So these steps go on in the
-// background if their deadline passes.
+// A key must not stay held for work that never began, and work that is done must be recorded. So these steps go on in
+// the background if their deadline passes.
 
 import { crypto } from "#crypto";
 import { Unavailable } from "./errors.js";

@@ -1,7 +1,7 @@
 // The lease of one check, from the check to its settlement, for `reserve` and the middleware.
 //
-// A slot must not stay taken for work that has ended or never began. So a settlement goes on in the background if its deadline
-// passes.
+// A slot must not stay taken for work that has ended or never began. So a settlement goes on in the background if its
+// deadline passes.
 
 import { crypto } from "#crypto";
 import { Answer } from "./answer.js";

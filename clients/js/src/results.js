@@ -13,7 +13,8 @@ const TYPED = "application/vnd.onceward.javascript+json";
 const UNDEFINED = "application/vnd.onceward.undefined+json";
 
 /**
- * By name: how to recognize a value, how to write it, and how to read it. A Buffer is also a Uint8Array, so it comes first.
+ * By name: how to recognize a value, how to write it, and how to read it. A Buffer is also a Uint8Array, so it comes
+ * first.
  * @type {Record<string, [(value: any) => boolean, (value: any) => unknown, (written: any) => unknown]>}
  */
 const TYPES = {

@@ -46,8 +46,8 @@ export async function within(ms, exchange) {
 }
 
 /**
- * Calls `send` with the number of the try and the time that is left, until a response is final. Each of the `servers` is
- * tried once before the first backoff: one that fails says nothing about the next.
+ * Calls `send` with the number of the try and the time that is left, until a response is final. Each of the `servers`
+ * is tried once before the first backoff: one that fails says nothing about the next.
  * @template {{ url: string, status: number, headers: Headers }} T
  * @param {(tries: number, leftMs: number) => Promise<{ answer: T, isFinal: boolean }>} send
  * @param {{ deadlineMs: number, backoffMaxMs: number, servers?: number, signal?: AbortSignal | null }} options

@@ -84,13 +84,15 @@ spec:
           ports:
             - { name: http, containerPort: 4001 }
             - { name: peers, containerPort: 4101 }
-          # A rolling update goes on only when the node has caught up. No time is too long for that, and a restart would not help.
+          # A rolling update goes on only when the node has caught up. No time is too long for that, and a restart would
+          # not help.
           startupProbe:
             httpGet: { port: http, path: /readyz }
             periodSeconds: 2
             timeoutSeconds: 2
             failureThreshold: 1000000
-          # After that, the pod stays in the Service without a quorum, because it still answers checks by `on_unavailable`.
+          # After that, the pod stays in the Service without a quorum, because it still answers checks by
+          # `on_unavailable`.
           readinessProbe:
             httpGet: { port: http, path: "/readyz?for=gates" }
             periodSeconds: 2

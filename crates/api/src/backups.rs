@@ -105,8 +105,8 @@ pub async fn backup_status(State(app): State<App>, Deadline(deadline): Deadline)
 
 /// Streams all rows of a shard, secrets included, at one applied index.
 ///
-/// The rows have everything that was acknowledged before the call. The headers `Onceward-Cluster-Id`, `Onceward-Term` and
-/// `Onceward-Index` say where they are from. If a node fails or stops, the body ends without its footer.
+/// The rows have everything that was acknowledged before the call. The headers `Onceward-Cluster-Id`, `Onceward-Term`
+/// and `Onceward-Index` say where they are from. If a node fails or stops, the body ends without its footer.
 #[utoipa::path(
     get, path = "/v1/cluster/backup/shards/{shard}", tag = "cluster", params(("shard" = u16, Path)),
     responses(

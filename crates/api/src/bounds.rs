@@ -14,7 +14,8 @@ pub const LIMITS_BODY_BYTES_MAX: usize = 64 * 1024;
 pub const BATCH_REQUESTS_MAX: usize = 1_000;
 /// The body of a batch. Its checks fit into one message to a leader.
 pub const BATCH_BODY_BYTES_MAX: usize = 1 << 20;
-/// The requests of all batches that a node has in flight: a fraction of a second's work. One caller alone may have half of them.
+/// The requests of all batches that a node has in flight: a fraction of a second's work. One caller alone may have half
+/// of them.
 pub const BATCH_CHECKS_IN_FLIGHT_MAX: usize = 64_000;
 /// The first lines of a batch wait this long for the others, because an answer in one piece costs both sides less.
 pub const BATCH_FIRST_LINES_WITHIN: Duration = Duration::from_millis(5);

@@ -1,4 +1,5 @@
-//! `/v1/cluster`: the state of nodes and shards, the replacement of a node that lost its disk, and the end of an upgrade.
+//! `/v1/cluster`: the state of nodes and shards, the replacement of a node that lost its disk, and the end of an
+//! upgrade.
 
 use axum::{
     Json,
@@ -32,12 +33,13 @@ pub struct ClusterBody {
     format: Option<u16>,
     /// How the settings of this node contradict the cluster.
     warnings: Vec<String>,
-    /// What waits for a person: what a restored cluster holds back, a wrong date of quotas, a stalled move, a zone that a shard
-    /// depends on, or a setting that differs between nodes.
+    /// What waits for a person: what a restored cluster holds back, a wrong date of quotas, a stalled move, a zone that
+    /// a shard depends on, or a setting that differs between nodes.
     notices: Vec<String>,
     nodes: Vec<ClusterNodeBody>,
     shards: Vec<ClusterShardBody>,
-    /// Each data shard has this many replicas, if there are enough nodes. Null while this node waits to join its cluster.
+    /// Each data shard has this many replicas, if there are enough nodes. Null while this node waits to join its
+    /// cluster.
     replicas: Option<u8>,
     /// Whether no node joins or is being drained, and no replica has to move.
     settled: bool,

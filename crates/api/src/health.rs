@@ -48,8 +48,8 @@ pub struct NotReadyBody<'a> {
 /// Answers 200 if the node is ready for traffic.
 ///
 /// That means: each shard on this node follows a leader, has caught up and may vote, and the disk has room. With
-/// `?for=gates`, it means that requests may pass through gates here: only a node that stops, or isn't a member of a cluster
-/// yet, is not ready for that.
+/// `?for=gates`, it means that requests may pass through gates here: only a node that stops, or isn't a member of a
+/// cluster yet, is not ready for that.
 #[utoipa::path(
     get, path = "/readyz", tag = "node",
     params(("for" = Option<String>, Query, description = "gates")),

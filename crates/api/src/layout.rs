@@ -69,8 +69,8 @@ pub struct ReplicasAnswerBody {
 
 /// Lets a node join the cluster.
 ///
-/// The node runs with an empty data directory, before or after this call. Replicas move to it while the cluster serves. For a
-/// member, the call ends its draining, and gives it the new address if it doesn't answer at its old one.
+/// The node runs with an empty data directory, before or after this call. Replicas move to it while the cluster serves.
+/// For a member, the call ends its draining, and gives it the new address if it doesn't answer at its old one.
 #[utoipa::path(
     post, path = "/v1/cluster/nodes/{id}/join", tag = "cluster", params(("id" = u16, Path)), request_body = JoinBody,
     responses(

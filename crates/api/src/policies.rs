@@ -41,9 +41,10 @@ pub struct PolicyBody {
     /// `token_bucket` (default), `sliding_window`, `calendar` or `concurrency`.
     #[schema(value_type = String, required = false)]
     algorithm: Field<String>,
-    /// Like `2/s`, `100/min`, `1000 per day` or `5000/15min`. It is the refill rate of a token bucket, or the limit and the
-    /// window of a sliding window. Answers write it with the units ms, s, min, h and d. A calendar has a quota like `100000/month`,
-    /// per day, week or month, and with `0/month` only credits pay. It is required, except for concurrency and with `default`, where it may be `none`.
+    /// Like `2/s`, `100/min`, `1000 per day` or `5000/15min`. It is the refill rate of a token bucket, or the limit and
+    /// the window of a sliding window. Answers write it with the units ms, s, min, h and d. A calendar has a quota like
+    /// `100000/month`, per day, week or month, and with `0/month` only credits pay. It is required, except for
+    /// concurrency and with `default`, where it may be `none`.
     #[schema(value_type = String, required = false)]
     rate: Field<String>,
     /// The capacity of a token bucket. Default: the amount in the rate. Not allowed for a sliding window.
@@ -61,8 +62,8 @@ pub struct PolicyBody {
     /// Only for a calendar: each key's count is kept for so many periods after its own has ended. Default: 0.
     #[schema(value_type = u64, minimum = 0, maximum = 1000, required = false)]
     keep_periods: Field<u64>,
-    /// Only for a calendar: the units that a key without a plan may use beyond its quota in each period, or `"unlimited"`. Plans and
-    /// overrides have this field too. Default: 0.
+    /// Only for a calendar: the units that a key without a plan may use beyond its quota in each period, or
+    /// `"unlimited"`. Plans and overrides have this field too. Default: 0.
     #[schema(value_type = Value, required = false)]
     overage: Field<Overage>,
     /// Up to 64 limits for groups of keys, by name. Each is written like an override.
@@ -71,8 +72,9 @@ pub struct PolicyBody {
     /// `deny`, instead of `rate` or `limit`: keys without a plan are refused.
     #[schema(value_type = String, required = false)]
     default: Field<String>,
-    /// What decides while the shard is unavailable. `local` (default for rates; not for concurrency): each node admits its share
-    /// of the rate. `allow`: every request passes. `deny` (default for a calendar and for concurrency): every request gets 503.
+    /// What decides while the shard is unavailable. `local` (default for rates; not for concurrency): each node admits
+    /// its share of the rate. `allow`: every request passes. `deny` (default for a calendar and for concurrency): every
+    /// request gets 503.
     #[schema(value_type = String, required = false)]
     on_unavailable: Field<String>,
     /// How long a check waits for the shard before `on_unavailable` decides. Default: 250.
@@ -82,7 +84,8 @@ pub struct PolicyBody {
     /// precedence.
     #[schema(value_type = Vec<String>, required = false)]
     exempt: Field<ExemptIn>,
-    /// Other limits for single keys: `{"rate", "burst"}`, `{"limit"}` for concurrency, or `"deny"` to block the key. A `*` is part of the key.
+    /// Other limits for single keys: `{"rate", "burst"}`, `{"limit"}` for concurrency, or `"deny"` to block the key. A
+    /// `*` is part of the key.
     #[schema(value_type = Object, required = false)]
     overrides: Field<OverridesIn>,
     /// `auto` (default): most checks are answered from memory, without waiting for the log. If a leader dies, a

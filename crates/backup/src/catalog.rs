@@ -54,8 +54,8 @@ impl Location {
         Ok(listed)
     }
 
-    /// Returns the backup with this id, or else the newest of this cluster that is not cut off. It never takes an older backup in the
-    /// place of a damaged one, and it doesn't choose between clusters.
+    /// Returns the backup with this id, or else the newest of this cluster that is not cut off. It never takes an older
+    /// backup in the place of a damaged one, and it doesn't choose between clusters.
     pub async fn choose(&self, id: Option<&str>, cluster_id: Option<&str>) -> Result<Backup, Error> {
         let mut listed = self.list().await?;
         listed.retain(|it| id.is_none_or(|id| it.id() == id));

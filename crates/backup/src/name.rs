@@ -1,5 +1,5 @@
-//! The names of a backup and of its files. An id like `20270131T020000Z-1f0c9a7e-5b2d41` has the time at which the backup
-//! began, the start of its cluster's id, and a random part.
+//! The names of a backup and of its files. An id like `20270131T020000Z-1f0c9a7e-5b2d41` has the time at which the
+//! backup began, the start of its cluster's id, and a random part.
 
 use onceward_core::{
     cluster::ShardId,

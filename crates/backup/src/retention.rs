@@ -8,8 +8,8 @@ use crate::{Error, Location, Manifest, name};
 const RUNNING_MS_MAX: u64 = 24 * 3_600_000;
 
 impl Location {
-    /// Keeps `newest`, which was just taken, and as many scheduled backups of its cluster as make `keep` with it. Returns
-    /// the ids of those that it deleted. A backup that is damaged or can't be read doesn't count, and stays.
+    /// Keeps `newest`, which was just taken, and as many scheduled backups of its cluster as make `keep` with it.
+    /// Returns the ids of those that it deleted. A backup that is damaged or can't be read doesn't count, and stays.
     pub async fn prune(&self, newest: &Manifest, keep: u32) -> Result<Vec<String>, Error> {
         let (mut kept, mut deleted) = (1, Vec::new());
         for listed in self.list().await?.into_iter().rev() {

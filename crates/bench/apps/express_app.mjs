@@ -1,5 +1,5 @@
-// An Express app that does nothing. `src/systems/apps.rs` starts it, and describes its environment. Its arguments are its
-// port and the directory of its packages.
+// An Express app that does nothing. `src/systems/apps.rs` starts it, and describes its environment. Its arguments are
+// its port and the directory of its packages.
 
 import { createRequire } from "node:module";
 

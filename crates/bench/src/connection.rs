@@ -1,6 +1,6 @@
 //! One connection with one request at a time. It writes prepared bytes, and reads just enough of the answer to know its
-//! status and its end. It speaks HTTP/1.1 or another protocol of the same kind, so that the client costs the same for every
-//! server.
+//! status and its end. It speaks HTTP/1.1 or another protocol of the same kind, so that the client costs the same for
+//! every server.
 
 use std::{borrow::Cow, io};
 
@@ -12,8 +12,8 @@ use tokio::{
 /// A stored answer has at most 256 KiB, and JSON may escape each byte.
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 
-/// Reads the status of the answer that begins here, as HTTP has it, and the length of the whole answer. `None`: more bytes
-/// are needed.
+/// Reads the status of the answer that begins here, as HTTP has it, and the length of the whole answer. `None`: more
+/// bytes are needed.
 pub type StatusAndLength = fn(&[u8]) -> io::Result<Option<(u16, usize)>>;
 
 /// What differs between protocols that answer one request after the other.
@@ -130,7 +130,8 @@ fn is_chunked(answer: &[u8]) -> bool {
     header(answer, "transfer-encoding") == Some(b"chunked")
 }
 
-/// Hands out the data of each chunk. Returns the length of the encoded body, once all of it is there. It has no trailers.
+/// Hands out the data of each chunk. Returns the length of the encoded body, once all of it is there. It has no
+/// trailers.
 fn read_chunks(bytes: &[u8], mut take: impl FnMut(&[u8])) -> io::Result<Option<usize>> {
     let mut rest = bytes;
     while let Some(end) = rest.iter().position(|byte| *byte == b'\n') {

@@ -43,7 +43,8 @@ impl Draw {
     }
 }
 
-/// Numbers of which the k-th most frequent comes 1/k times as often as the first: Zipf's law, as keys are used in practice.
+/// Numbers of which the k-th most frequent comes 1/k times as often as the first: Zipf's law, as keys are used in
+/// practice.
 ///
 /// Draws from the hull of the columns 1/k and rejects what lies above them ([rejection-inversion]): the same few steps
 /// however many numbers there are, and no table.
@@ -60,8 +61,8 @@ impl Zipf {
         Zipf { count, draw }
     }
 
-    /// A prime. Multiplying by it takes numbers that are alike in frequency far apart, so that frequent keys don't lie in the
-    /// same pages of a disk.
+    /// A prime. Multiplying by it takes numbers that are alike in frequency far apart, so that frequent keys don't lie
+    /// in the same pages of a disk.
     const SCATTER: u64 = 2_147_483_647;
 
     pub fn next(&mut self) -> u32 {

@@ -1,8 +1,8 @@
 //! `onceward-bench` measures the speed and the memory of Onceward, alone or beside other systems.
 //!
-//! The command line ([`options`]) names workloads and scenarios, and becomes a [`plan`]. [`workloads`] say what is sent.
-//! They are measured in [`rounds`], in which the [`systems`] take turns. [`scenarios`] do something to a cluster, such as
-//! killing its nodes, and report what follows.
+//! The command line ([`options`]) names workloads and scenarios, and becomes a [`plan`]. [`workloads`] say what is
+//! sent. They are measured in [`rounds`], in which the [`systems`] take turns. [`scenarios`] do something to a cluster,
+//! such as killing its nodes, and report what follows.
 //!
 //! The load generator ([`generator`], [`open_loop`]) shares the machine with what it measures, so it is one thread and
 //! does as little as possible.

@@ -1,6 +1,6 @@
-//! Open-loop load: a request is sent when it is due, however long the answers to others take. Its latency counts from when
-//! it was due. So a pause of the server is felt by every request that fell into it, and not by one for each connection
-//! ("coordinated omission").
+//! Open-loop load: a request is sent when it is due, however long the answers to others take. Its latency counts from
+//! when it was due. So a pause of the server is felt by every request that fell into it, and not by one for each
+//! connection ("coordinated omission").
 
 use std::{
     cell::{Cell, RefCell},

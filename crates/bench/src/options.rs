@@ -32,8 +32,8 @@ pub struct Options {
     /// after the other [default: 256]
     #[arg(long, value_delimiter = ',', value_parser = RangedU64ValueParser::<usize>::new().range(1..))]
     pub connections: Vec<usize>,
-    /// Also measures the latency of `many-keys` at these checks a second, however long the answers take. `half` is half of
-    /// each system's maximum
+    /// Also measures the latency of `many-keys` at these checks a second, however long the answers take. `half` is half
+    /// of each system's maximum
     #[arg(long, value_delimiter = ',')]
     pub rates: Vec<Rate>,
     /// How many keys are drawn from [default: as the workload says, and 100000 in scenarios]
@@ -50,18 +50,19 @@ pub struct Options {
     #[arg(long, value_name = "PATH", value_parser = |path: &str| std::fs::canonicalize(path))]
     #[arg(required_if_eq("systems", "onceward-other"), help_heading = "Comparing")]
     pub other: Option<PathBuf>,
-    /// Changes the defaults to a full comparison: all systems that are installed, the workloads from `many-keys` to `pairs`,
-    /// 64 and 256 connections, latency at 1000/s, 5000/s and half of the maximum, a killed leader, and a plot
+    /// Changes the defaults to a full comparison: all systems that are installed, the workloads from `many-keys` to
+    /// `pairs`, 64 and 256 connections, latency at 1000/s, 5000/s and half of the maximum, a killed leader, and a plot
     #[arg(long, help_heading = "Comparing")]
     pub compare: bool,
-    /// Prints one table that compares Onceward with what it is meant to keep up with. Workloads, --connections and --systems
-    /// select parts of it
+    /// Prints one table that compares Onceward with what it is meant to keep up with. Workloads, --connections and
+    /// --systems select parts of it
     #[arg(long, conflicts_with_all = ["compare", "rates", "no_latency"], help_heading = "Comparing")]
     pub aims: bool,
     /// Measures no latency, neither at --rates nor at half of the maximum
     #[arg(long, help_heading = "Comparing")]
     pub no_latency: bool,
-    /// Kills no leader. Otherwise --compare ends each turn of Onceward with a kill under `many-keys` at half of its maximum
+    /// Kills no leader. Otherwise --compare ends each turn of Onceward with a kill under `many-keys` at half of its
+    /// maximum
     #[arg(long, help_heading = "Comparing")]
     pub no_kill: bool,
     /// Where to draw a plot (SVG) [default with --compare: comparison.svg]

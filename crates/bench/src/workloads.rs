@@ -112,7 +112,8 @@ impl Workload {
         }
     }
 
-    /// Whether a system gets it from `--compare` if no workloads are named. A full run would take too long if all systems got all.
+    /// Whether a system gets it from `--compare` if no workloads are named. A full run would take too long if all
+    /// systems got all.
     pub fn is_default_for(self, system: System) -> bool {
         match self {
             Workload::TenMillionKeys | Workload::TwoLimits | Workload::TwoShards | Workload::Batches => {

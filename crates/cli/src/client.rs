@@ -100,7 +100,8 @@ impl ApiRequest {
         ApiRequest::new(Method::DELETE, path, None)
     }
 
-    /// Gives it a body that contains JSON as somebody wrote it. A `Value` would sort the fields, and drop a repeated one.
+    /// Gives it a body that contains JSON as somebody wrote it. A `Value` would sort the fields, and drop a repeated
+    /// one.
     pub fn with_body(self, body: &impl Serialize) -> Result<ApiRequest, Failure> {
         let body = serde_json::to_vec(body).map_err(|error| Failure::new(error.to_string()))?;
         Ok(ApiRequest { body: Some(body.into()), ..self })

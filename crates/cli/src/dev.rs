@@ -159,8 +159,8 @@ impl Site {
     }
 }
 
-/// Takes the ports of a cluster, or returns one that another program uses. Two commands that begin at the same moment both
-/// find the ports free, but only one of them gets the UDP port, which no node uses.
+/// Takes the ports of a cluster, or returns one that another program uses. Two commands that begin at the same moment
+/// both find the ports free, but only one of them gets the UDP port, which no node uses.
 fn reserve(nodes: u16, first: u16) -> Result<UdpSocket, u16> {
     let reservation = UdpSocket::bind((Ipv4Addr::LOCALHOST, first)).map_err(|_| first)?;
     local::taken(nodes, first).map_or(Ok(reservation), Err)

@@ -41,8 +41,8 @@ pub enum GateCommand {
     /// Creates or replaces a gate.
     Put {
         name: String,
-        /// The gate in YAML or JSON, like {"upstream": "http://127.0.0.1:8080", "routes": [{"path": "/**"}]}. - is the standard
-        /// input.
+        /// The gate in YAML or JSON, like {"upstream": "http://127.0.0.1:8080", "routes": [{"path": "/**"}]}. - is the
+        /// standard input.
         #[arg(default_value = "-")]
         file: PathBuf,
         #[command(flatten)]

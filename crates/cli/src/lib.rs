@@ -100,7 +100,8 @@ pub enum Command {
     Audit(audit::AuditArgs),
     /// Shows and ends what a restored cluster holds back.
     Restored(restored::RestoredArgs),
-    /// Sets the date of quotas by the clocks of the nodes, after these were wrong or the cluster was down for half a year.
+    /// Sets the date of quotas by the clocks of the nodes, after these were wrong or the cluster was down for half a
+    /// year.
     SetDate(set_date::SetDateArgs),
     /// Lets a node that lost its disk come back with an empty data directory.
     Replace(replace::ReplaceArgs),

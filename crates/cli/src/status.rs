@@ -13,7 +13,8 @@ use crate::{
     target::Target,
 };
 
-/// The exit status is 1 if a node is unreachable or not ready, a shard has no leader, or the settings contradict the cluster.
+/// The exit status is 1 if a node is unreachable or not ready, a shard has no leader, or the settings contradict the
+/// cluster.
 #[derive(Args)]
 pub struct StatusArgs {
     #[command(flatten)]

@@ -1,7 +1,7 @@
 //! Taking a key and ending its attempt, for `once` and the middleware.
 //!
-//! A key must not stay held for work that never began, and work that is done must be recorded. So these steps go on in the
-//! background if the caller is cancelled, its deadline passes or its runtime ends.
+//! A key must not stay held for work that never began, and work that is done must be recorded. So these steps go on in
+//! the background if the caller is cancelled, its deadline passes or its runtime ends.
 
 use std::{
     sync::atomic::AtomicBool,
@@ -108,7 +108,8 @@ impl Held {
         let _ = self.persist(abandon).await;
     }
 
-    /// Runs `step` in a task of its own. If the nodes don't answer in time, the caller is told so, and the task goes on.
+    /// Runs `step` in a task of its own. If the nodes don't answer in time, the caller is told so, and the task goes
+    /// on.
     async fn persist<T, F>(self, step: impl Fn(Held) -> F + Send + 'static) -> Result<T, Error>
     where
         T: Send + 'static,

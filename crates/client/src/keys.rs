@@ -30,7 +30,8 @@ pub struct Begin<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum OnLeaseExpiry {
-    /// The next attempt gets it. Choose this if the work tolerates being done again, for example because it checks the token.
+    /// The next attempt gets it. Choose this if the work tolerates being done again, for example because it checks the
+    /// token.
     Takeover,
     /// Nobody gets it until a person has decided.
     Hold,

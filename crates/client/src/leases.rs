@@ -1,7 +1,7 @@
 //! The lease of one check, from the check to its settlement, for reservations and the middleware.
 //!
-//! A slot must not stay taken for work that has ended or never began. So a settlement is a task of its own, which goes on if
-//! the caller is dropped, its deadline passes or its runtime ends.
+//! A slot must not stay taken for work that has ended or never began. So a settlement is a task of its own, which goes
+//! on if the caller is dropped, its deadline passes or its runtime ends.
 
 use std::{
     mem::take,

@@ -43,8 +43,8 @@ pub use webhooks::{Webhook, WebhookError};
 
 /// What is percent-encoded in a segment of a path: all but the unreserved characters of RFC 3986.
 const SEGMENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
-/// The refusals of the fake cluster have this header. The middleware doesn't repeat them by itself, because a test may reset
-/// the buckets at any time.
+/// The refusals of the fake cluster have this header. The middleware doesn't repeat them by itself, because a test may
+/// reset the buckets at any time.
 #[cfg(any(test, feature = "axum", feature = "testing"))]
 const FAKE: &str = "onceward-fake";
 
@@ -79,8 +79,8 @@ pub struct Answer {
 }
 
 impl Onceward {
-    /// A cluster with at least one node, each like `http://localhost:4001`. Without a scheme, it is `http://`. Any other
-    /// bad URL is [`Error::Refused`] with the code `invalid_node`.
+    /// A cluster with at least one node, each like `http://localhost:4001`. Without a scheme, it is `http://`. Any
+    /// other bad URL is [`Error::Refused`] with the code `invalid_node`.
     pub fn new(nodes: impl IntoIterator<Item = impl Into<String>>) -> Result<Onceward, Error> {
         let nodes: Vec<String> = nodes.into_iter().map(Into::into).collect();
         assert!(!nodes.is_empty(), "a cluster has at least one node");

@@ -21,8 +21,8 @@ pub struct Limit<'a> {
     pub(crate) reserve: bool,
 }
 
-/// The answer to a check. Of several limits, the numbers describe the one that refuses longest, or else the one with the
-/// smallest share left.
+/// The answer to a check. Of several limits, the numbers describe the one that refuses longest, or else the one with
+/// the smallest share left.
 #[derive(Debug)]
 pub struct Decision {
     pub allowed: bool,
@@ -174,14 +174,14 @@ fn with(mut object: Value, name: &str, value: Option<impl Into<Value>>) -> Value
 }
 
 impl Onceward {
-    /// Asks whether a request may pass, and takes one token if it may. `policy` is the name of a stored policy, or a rate
-    /// like `100/min`. A check that is retried after a lost answer may be counted twice.
+    /// Asks whether a request may pass, and takes one token if it may. `policy` is the name of a stored policy, or a
+    /// rate like `100/min`. A check that is retried after a lost answer may be counted twice.
     pub async fn check(&self, policy: &str, key: &str) -> Result<Decision, Error> {
         self.check_all(&[Limit::new(policy, key)], None).await
     }
 
-    /// Like [`Onceward::check`], for a request that has an id of its own. With the same id, it is counted once. Such a check
-    /// is never answered from memory.
+    /// Like [`Onceward::check`], for a request that has an id of its own. With the same id, it is counted once. Such a
+    /// check is never answered from memory.
     pub async fn check_request(&self, policy: &str, key: &str, request_id: &str) -> Result<Decision, Error> {
         self.check_all(&[Limit::new(policy, key)], Some(request_id)).await
     }

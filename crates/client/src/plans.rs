@@ -69,15 +69,16 @@ impl<'a> Assign<'a> {
         Assign { plan: Some(plan.into()), ..self }
     }
 
-    /// The periods of the key's quota begin on this day, at this time: like `2026-01-31T00:00:00Z` or `2026-01-31`. `None`
-    /// removes the anchor.
+    /// The periods of the key's quota begin on this day, at this time: like `2026-01-31T00:00:00Z` or `2026-01-31`.
+    /// `None` removes the anchor.
     pub fn anchor(self, anchor: impl Into<Option<&'a str>>) -> Assign<'a> {
         Assign { anchor: Some(anchor.into()), ..self }
     }
 }
 
 impl Onceward {
-    /// Tells what a key has used of its limit, and takes nothing. With a `plan`, it counts as a check that names it would.
+    /// Tells what a key has used of its limit, and takes nothing. With a `plan`, it counts as a check that names it
+    /// would.
     pub async fn usage(&self, policy: &str, key: &str, plan: Option<&str>) -> Result<Usage, Error> {
         let query = plan.map(|plan| format!("?plan={}", utf8_percent_encode(plan, SEGMENT))).unwrap_or_default();
         let (about, path) = (format!("{policy}\n{key}"), key_path(policy, key) + &query);

@@ -56,8 +56,8 @@ pub enum InvalidCost {
 }
 
 impl Onceward {
-    /// Takes slots and estimates from up to 16 limits, or from none of them. They are renewed in the background, and expire
-    /// after `lease` if this process dies.
+    /// Takes slots and estimates from up to 16 limits, or from none of them. They are renewed in the background, and
+    /// expire after `lease` if this process dies.
     pub async fn reserve(&self, limits: &[Limit<'_>], lease: Duration) -> Result<Reservation, ReserveError> {
         if !limits.iter().any(|limit| limit.reserve) {
             return Err(ReserveError::NothingToReserve);

@@ -16,8 +16,8 @@ const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
 /// Calls any API that takes an `Idempotency-Key`, and retries with the same key and bytes until a response is final.
 ///
-/// 409, 425, 429 and 5xx are retried unless they are replays, and so is a lost connection. The request keeps its own key
-/// and its own timeout, which counts for each try. A body that is a stream is read into memory first.
+/// 409, 425, 429 and 5xx are retried unless they are replays, and so is a lost connection. The request keeps its own
+/// key and its own timeout, which counts for each try. A body that is a stream is read into memory first.
 pub async fn send_once(http: &reqwest::Client, mut request: Request, deadline: Duration) -> Result<Answer, Error> {
     let key = HeaderValue::from_str(&new_id()).expect("hex digits are a header");
     request.headers_mut().entry("idempotency-key").or_insert(key);
@@ -47,8 +47,8 @@ fn is_final(answer: &Answer) -> bool {
         }
 }
 
-/// Reads a stream into memory. A form gets a boundary that depends only on its content, so that a job that runs twice sends
-/// the same bytes.
+/// Reads a stream into memory. A form gets a boundary that depends only on its content, so that a job that runs twice
+/// sends the same bytes.
 async fn buffer_body(request: &mut Request) -> Result<(), Error> {
     let Some(stream) = request.body_mut().take_if(|body| body.as_bytes().is_none()) else { return Ok(()) };
     let mut body = stream.collect().await?.to_bytes();

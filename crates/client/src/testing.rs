@@ -17,8 +17,8 @@ use axum::{
 use serde_json::{Value, json};
 use tokio::{net::TcpListener, task::AbortHandle};
 
-/// Answers limits, idempotency keys and messages. Buckets don't refill, leases don't end, and plans change nothing. It stops
-/// when it is dropped.
+/// Answers limits, idempotency keys and messages. Buckets don't refill, leases don't end, and plans change nothing. It
+/// stops when it is dropped.
 pub struct FakeCluster {
     /// Pass it to [`crate::Onceward::new`].
     pub url: String,

@@ -86,9 +86,11 @@ impl<'w> Webhook<'w> {
 }
 
 impl Onceward {
-    /// Verifies a Standard Webhook, and calls `handler` with its JSON unless that has succeeded for its id. Returns whether it ran.
+    /// Verifies a Standard Webhook, and calls `handler` with its JSON unless that has succeeded for its id. Returns
+    /// whether it ran.
     ///
-    /// `sender` keeps the ids of several senders apart. If the handler fails or this process dies, the sender's retry runs it again.
+    /// `sender` keeps the ids of several senders apart. If the handler fails or this process dies, the sender's retry
+    /// runs it again.
     pub async fn handle_webhook<T, E, W>(
         &self,
         sender: &str,

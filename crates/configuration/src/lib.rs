@@ -1,5 +1,5 @@
-//! Compares a configuration with what the cluster has, for `onceward diff` and `onceward apply`. Nothing here writes: the
-//! command makes each change with the usual call, so rights and the audit log are those of that call.
+//! Compares a configuration with what the cluster has, for `onceward diff` and `onceward apply`. Nothing here writes:
+//! the command makes each change with the usual call, so rights and the audit log are those of that call.
 //!
 //! - `diff`: the operation; `report`, `fields`: its answer
 //! - `policies`, `gates`, `event_types`, `domains`, `endpoints`: the sections of a configuration

@@ -49,7 +49,8 @@ impl StoredPair {
         Ok(Some(StoredPair { pair, uptime: row.filter(|(of, _)| *of == pair).map(|(_, uptime)| uptime) }))
     }
 
-    /// The uptime has a row of its own, which older releases never read. They replace only the pair, so that row repeats it.
+    /// The uptime has a row of its own, which older releases never read. They replace only the pair, so that row
+    /// repeats it.
     pub(crate) fn put(self, shard: ShardId, set: &mut WriteSet) {
         set.put(Family::RaftMeta, keys::clock_pair(shard), codec::encode(&self.pair));
         if let Some(uptime) = self.uptime {

@@ -118,8 +118,8 @@ pub struct GroupConfig {
     pub keep_entries: u64,
     /// A purge keeps this many bytes of the log. Of this limit and `keep_entries`, the one that keeps less wins.
     pub keep_bytes: u64,
-    /// With less than this free on the disk, the node refuses requests that make its data grow. A snapshot that arrives must
-    /// leave twice as much free.
+    /// With less than this free on the disk, the node refuses requests that make its data grow. A snapshot that arrives
+    /// must leave twice as much free.
     pub min_free_bytes: u64,
     /// These three limits say when the overlay of applied but unwritten rows is flushed.
     pub flush_rows: usize,

@@ -91,8 +91,8 @@ impl Equalizer {
         self.state.is_converted() && !self.equal().contains(&(term, member))
     }
 
-    /// Sends the state to the members that lack it, and returns whether all have it now. The caller must have applied an
-    /// entry of `term`, because only then is its state beyond everything that earlier leaders have told the members.
+    /// Sends the state to the members that lack it, and returns whether all have it now. The caller must have applied
+    /// an entry of `term`, because only then is its state beyond everything that earlier leaders have told the members.
     pub(crate) async fn send(&self, raft: &Raft, network: &Network, term: u64) -> bool {
         let metrics = raft.metrics().borrow_watched().clone();
         let Some(progress) = metrics.replication.filter(|_| metrics.state == ServerState::Leader) else { return false };

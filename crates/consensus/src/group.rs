@@ -607,8 +607,8 @@ impl Group {
         })
     }
 
-    /// Takes the steps toward these members that need no waiting for a replica. It returns whether the group has committed them.
-    /// Only the leader of `term` can do this, and it must be among the `voters`.
+    /// Takes the steps toward these members that need no waiting for a replica. It returns whether the group has
+    /// committed them. Only the leader of `term` can do this, and it must be among the `voters`.
     pub fn approach<'a>(
         &'a self,
         term: u64,
@@ -630,7 +630,8 @@ impl Group {
         sets.map(|set| set.iter().copied().map(member).collect()).collect()
     }
 
-    /// Returns whether [`Group::stop`] was called. The rows may be deleted after that, so what was read from them doesn't count.
+    /// Returns whether [`Group::stop`] was called. The rows may be deleted after that, so what was read from them
+    /// doesn't count.
     pub fn has_stopped(&self) -> bool {
         self.inner.stopping.load(Ordering::Relaxed)
     }
@@ -742,8 +743,8 @@ impl Group {
     }
 }
 
-/// Checks that the sender is the candidate or leader that the vote names, because no member may speak for another. A link
-/// names the node and its generation, and no replica.
+/// Checks that the sender is the candidate or leader that the vote names, because no member may speak for another. A
+/// link names the node and its generation, and no replica.
 fn expect_sender(from: MemberId, vote: &Vote) -> Result<(), String> {
     if member(vote.leader_id.voted_for).with_serial(0) == from {
         return Ok(());

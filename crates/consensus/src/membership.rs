@@ -69,9 +69,9 @@ pub(crate) async fn replace(raft: &Raft, old: MemberId, new: MemberId) -> Result
     raft.change_membership(change, false).await.map(drop).map_err(change_failed)
 }
 
-/// Takes the steps toward these members that need no waiting for a replica, and returns whether the group has them. The voters
-/// change only when the new ones have caught up, and when a majority of them all has answered within `lease`. Nothing changes
-/// after `term`.
+/// Takes the steps toward these members that need no waiting for a replica, and returns whether the group has them. The
+/// voters change only when the new ones have caught up, and when a majority of them all has answered within `lease`.
+/// Nothing changes after `term`.
 pub(crate) async fn approach(
     raft: &Raft,
     term: u64,
@@ -119,8 +119,8 @@ pub(crate) async fn approach(
     Ok(voting == *voters && !joint && is_committed)
 }
 
-/// Purges the first entries of a log that is still whole. A new replica then gets a snapshot, which is paced and is loaded aside,
-/// instead of applying all entries at full speed. If the purge takes too long, it gets the entries.
+/// Purges the first entries of a log that is still whole. A new replica then gets a snapshot, which is paced and is
+/// loaded aside, instead of applying all entries at full speed. If the purge takes too long, it gets the entries.
 async fn cut_beginning(raft: &Raft) {
     let metrics = raft.metrics();
     let cut = async {
@@ -137,7 +137,8 @@ async fn cut_beginning(raft: &Raft) {
     let _ = timeout(CUT_MAX, cut).await;
 }
 
-/// Returns the members that lack only a few entries and have answered since then, each after its last index and its last answer.
+/// Returns the members that lack only a few entries and have answered since then, each after its last index and its
+/// last answer.
 fn followers_in_step(metrics: &RaftMetrics<Types>, answered_since: TokioInstant) -> Vec<(u64, TokioInstant, MemberId)> {
     let needed = metrics.last_log_index.unwrap_or(0).saturating_sub(CAUGHT_UP_ENTRIES);
     let in_step = |id: u64| {

@@ -1,4 +1,5 @@
-//! This module reads and writes the Raft data of replicas whose groups don't run, in order to make a new cluster of old rows.
+//! This module reads and writes the Raft data of replicas whose groups don't run, in order to make a new cluster of old
+//! rows.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -42,8 +43,8 @@ pub fn reached(state: &ShardState) -> Result<Option<Reached>, ConsensusError> {
     Ok(applied.log_id.map(|last| Reached { last: term_and_index(&last), voters, wall_ms }))
 }
 
-/// Applies the rest of the log in the store `from` to a copy of its rows. That includes the entries that are not known to be committed,
-/// because a lost leader may have acknowledged them.
+/// Applies the rest of the log in the store `from` to a copy of its rows. That includes the entries that are not known
+/// to be committed, because a lost leader may have acknowledged them.
 pub fn replay(from: &Arc<dyn Store>, state: &mut ShardState, data_shards: u16) -> Result<(), ConsensusError> {
     let shard = state.shard();
     let mut machine = Machine::new(shard).among(data_shards);

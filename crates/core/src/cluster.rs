@@ -1,4 +1,5 @@
-//! The members of the cluster, and the placement of data: node and member ids, the manifest, and the shard of each account.
+//! The members of the cluster, and the placement of data: node and member ids, the manifest, and the shard of each
+//! account.
 
 use std::fmt;
 
@@ -102,9 +103,9 @@ impl Manifest {
         (0..=self.data_shards).map(ShardId)
     }
 
-    /// The nodes that vote in a shard at the founding, in the order in which they should lead it. The first one initialises the shard.
-    /// Shard g starts at node g mod n, and in every other round the followers swap places. So leaders are spread
-    /// evenly, even when a node is down.
+    /// The nodes that vote in a shard at the founding, in the order in which they should lead it. The first one
+    /// initialises the shard. Shard g starts at node g mod n, and in every other round the followers swap places. So
+    /// leaders are spread evenly, even when a node is down.
     pub fn voters(&self, shard: ShardId) -> Vec<NodeId> {
         let count = self.nodes.len();
         let replicas = if count >= REPLICATION_FACTOR { REPLICATION_FACTOR } else { 1 };

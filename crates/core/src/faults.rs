@@ -105,8 +105,8 @@ pub enum Fault {
     AddCreditsTwice,
 }
 
-/// Whether the log refuses the entry that is proposed now. openraft seldom does so while a leadership goes on, and then for
-/// moments; simulations have it happen often.
+/// Whether the log refuses the entry that is proposed now. openraft seldom does so while a leadership goes on, and then
+/// for moments; simulations have it happen often.
 #[cfg(not(feature = "faults"))]
 #[inline(always)]
 pub fn refuses_entry() -> bool {

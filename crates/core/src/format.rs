@@ -49,7 +49,8 @@ pub enum Capability {
     Ledger,
     /// A hold in the log ends as its check did.
     DecidedHolds,
-    /// A quota follows each edit from the time of that edit, and what comes back to a period lowers the debt that it left.
+    /// A quota follows each edit from the time of that edit, and what comes back to a period lowers the debt that it
+    /// left.
     DatedQuotas,
     /// A bucket pays a crash under the right plan and only once, and no debt arises before it has paid.
     ExactDebits,

@@ -1,5 +1,5 @@
-//! An endpoint's deliveries that are due, read, and not started. New messages go before those that are sent again, so a job
-//! doesn't make them late.
+//! An endpoint's deliveries that are due, read, and not started. New messages go before those that are sent again, so a
+//! job doesn't make them late.
 
 use std::collections::VecDeque;
 

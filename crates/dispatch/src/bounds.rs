@@ -40,7 +40,8 @@ pub const FAILING_STREAK: u32 = 3;
 pub const LANE_SHARE: usize = 4;
 /// How many new deliveries are kept ahead of their attempts, and how many others.
 pub const READ_AHEAD: usize = 64;
-/// After this many new messages, one that is sent again has its turn. So it is also sent to an endpoint that is always busy.
+/// After this many new messages, one that is sent again has its turn. So it is also sent to an endpoint that is always
+/// busy.
 pub const OVERTAKING_MAX: usize = 8;
 /// The most attempts to one endpoint that are in flight or not yet recorded.
 pub const LANE_UNRECORDED_MAX: usize = 288;
@@ -65,8 +66,8 @@ pub const OUTCOME_BYTES_MAX: usize = 512 << 10;
 pub const UNRECORDED_MAX: usize = 4_096;
 /// The bytes of these outcomes.
 pub const UNRECORDED_BYTES_MAX: usize = 8 << 20;
-/// Successes wait until the last report began this long ago, so that many share a log entry. If the leader is lost, the next one
-/// sends them again.
+/// Successes wait until the last report began this long ago, so that many share a log entry. If the leader is lost, the
+/// next one sends them again.
 pub const REPORT_EVERY: Duration = Duration::from_millis(10);
 /// How long a report may take before its result counts as unknown.
 pub const RECORD_TIMEOUT: Duration = Duration::from_secs(5);

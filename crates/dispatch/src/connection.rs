@@ -1,5 +1,5 @@
-//! One HTTP connection to a receiver. It is dialled at an address that the guard has allowed, and used for one request at a
-//! time, also with HTTP/2.
+//! One HTTP connection to a receiver. It is dialled at an address that the guard has allowed, and used for one request
+//! at a time, also with HTTP/2.
 //!
 //! The task that uses a connection also drives it, so that a request wakes no other task. The caller sets the
 //! deadlines.

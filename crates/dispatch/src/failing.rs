@@ -1,5 +1,5 @@
-//! The endpoints whose last attempt from this node failed, for people who look for trouble. It lies in memory alone: a new
-//! leader learns it again from its own attempts.
+//! The endpoints whose last attempt from this node failed, for people who look for trouble. It lies in memory alone: a
+//! new leader learns it again from its own attempts.
 
 use std::collections::HashMap;
 

@@ -146,14 +146,15 @@ impl Lane {
         (self.unread && (self.ahead.is_empty() || self.seeks_new())).then(|| (self.floor, self.marks.len() + ahead))
     }
 
-    /// Whether to look for new messages behind the old ones, as far as a job fills the rows. A failing endpoint isn't worth it.
+    /// Whether to look for new messages behind the old ones, as far as a job fills the rows. A failing endpoint isn't
+    /// worth it.
     fn seeks_new(&self) -> bool {
         let has_only_old = self.ahead.new_len() == 0 && !self.ahead.is_empty();
         self.new_unread && has_only_old && self.health() != EndpointHealth::Failing
     }
 
-    /// Takes the deliveries that were read as [`Lane::wants_rows`] said. All others, also those that appear later, come after
-    /// these or are due no earlier than `clock`.
+    /// Takes the deliveries that were read as [`Lane::wants_rows`] said. All others, also those that appear later, come
+    /// after these or are due no earlier than `clock`.
     pub(crate) fn take_rows(&mut self, found: Vec<DueDelivery>, limit: usize, next: Option<Instant>, clock: ShardTime) {
         self.floor = Some(DueItem::before(found.first().map_or(clock, |first| first.item.at.min(clock))));
         self.due_at = next;

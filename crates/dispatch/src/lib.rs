@@ -9,8 +9,8 @@
 //! - [`failing`]: the endpoints whose last attempt failed
 //! - [`unrecorded`], [`recording`]: reports with the outcomes of attempts
 //! - [`permits`], [`shares`], [`throttle`], [`pacing`]: how many attempts at once, how they are shared, and how fast
-//! - [`sender`]: the POST, over [`connection`]s that are kept in a pool, to addresses that the [`guard`] allows; [`transport`], how
-//!   these are reached; [`spelling`], headers with capitals
+//! - [`sender`]: the POST, over [`connection`]s that are kept in a pool, to addresses that the [`guard`] allows;
+//!   [`transport`], how these are reached; [`spelling`], headers with capitals
 //! - [`signature`]: Standard Webhooks, with keys from the [`vault`]
 //! - [`upstreams`]: the events of inboxes, which gates sign and send
 

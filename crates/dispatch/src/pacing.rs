@@ -1,5 +1,5 @@
-//! How many attempts to an endpoint may run while a job sends its messages again: as many as hardly wait for each other, at the
-//! receiver or on this node. So other deliveries wait behind few. TCP Vegas sends by the same rule.
+//! How many attempts to an endpoint may run while a job sends its messages again: as many as hardly wait for each
+//! other, at the receiver or on this node. So other deliveries wait behind few. TCP Vegas sends by the same rule.
 
 use std::{ops::RangeInclusive, time::Duration};
 

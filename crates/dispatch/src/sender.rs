@@ -1,7 +1,8 @@
 //! One attempt over HTTP: a POST with one deadline for name resolution, connection, TLS, head and body.
 //!
-//! A name is resolved once, its addresses are judged, and exactly these are dialled. With a proxy, the name goes to the proxy.
-//! Redirects are not followed. This module doesn't know which deliveries are sent when, or what happens to them afterwards.
+//! A name is resolved once, its addresses are judged, and exactly these are dialled. With a proxy, the name goes to the
+//! proxy. Redirects are not followed. This module doesn't know which deliveries are sent when, or what happens to them
+//! afterwards.
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -311,7 +312,8 @@ impl Sender {
     }
 }
 
-/// Reads `Retry-After`. It is a number of seconds, perhaps with a fraction, or a date, which is compared with the wall clock.
+/// Reads `Retry-After`. It is a number of seconds, perhaps with a fraction, or a date, which is compared with the wall
+/// clock.
 pub(crate) fn retry_after(headers: &HeaderMap, clock: &dyn Clock) -> Option<Duration> {
     let text = headers.get(RETRY_AFTER)?.to_str().ok()?.trim();
     if text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.')

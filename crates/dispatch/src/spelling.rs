@@ -1,7 +1,8 @@
 //! Headers with the capitals that their owner gave them. HTTP ignores capitals, but some receivers don't.
 //!
-//! hyper writes the names of headers in small letters, unless they come from a request that it has read: a proxy can pass on a
-//! request as it was spelled. So the names are written into a request, hyper reads it, and its spelling goes to the delivery.
+//! hyper writes the names of headers in small letters, unless they come from a request that it has read: a proxy can
+//! pass on a request as it was spelled. So the names are written into a request, hyper reads it, and its spelling goes
+//! to the delivery.
 
 use std::convert::Infallible;
 

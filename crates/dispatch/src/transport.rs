@@ -53,8 +53,8 @@ impl Transport {
     }
 }
 
-/// A proxy through which all deliveries go: HTTP with CONNECT, or SOCKS5. It looks the names of receivers up, and must refuse inner
-/// addresses by itself.
+/// A proxy through which all deliveries go: HTTP with CONNECT, or SOCKS5. It looks the names of receivers up, and must
+/// refuse inner addresses by itself.
 #[derive(Clone)]
 pub struct Proxy(Url);
 

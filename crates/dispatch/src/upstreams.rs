@@ -32,8 +32,8 @@ pub struct InboxEvent {
     pub timestamp_s: u64,
 }
 
-/// The pauses between the attempts for an event. The first ones are short, because the upstream has probably just restarted. All
-/// together take three days, as long as Stripe tries.
+/// The pauses between the attempts for an event. The first ones are short, because the upstream has probably just
+/// restarted. All together take three days, as long as Stripe tries.
 pub(crate) fn schedule() -> Vec<Duration> {
     let short = [1, 2, 4, 8, 15, 30, 30, 60, 90, 120, 300, 600, 1_800];
     short.into_iter().chain([1, 2, 5, 10, 14, 20, 20].map(|hours| hours * 3_600)).map(Duration::from_secs).collect()

@@ -1,7 +1,7 @@
 //! Encrypts confidential values with keys from the configuration (XChaCha20-Poly1305), and decrypts them for their use.
 //!
-//! The nonce is computed from the value (HMAC-SHA256) instead of drawn. So values that are equal also look alike, and a repeated
-//! call is recognised without decrypting anything.
+//! The nonce is computed from the value (HMAC-SHA256) instead of drawn. So values that are equal also look alike, and a
+//! repeated call is recognised without decrypting anything.
 
 use std::fmt;
 
@@ -126,8 +126,8 @@ impl Vault {
         self.keys.iter().map(fingerprint).collect()
     }
 
-    /// A digest of something that may contain a confidential value. Without the key, nobody can find the value by trying. The key
-    /// with the lowest id makes it, so that it stays the same when keys are added.
+    /// A digest of something that may contain a confidential value. Without the key, nobody can find the value by
+    /// trying. The key with the lowest id makes it, so that it stays the same when keys are added.
     pub fn digest(&self, hash: [u8; 32]) -> [u8; 32] {
         match self.keys.iter().min_by_key(|key| key.id) {
             Some(key) => mac(&key.for_digests, &[&hash]),

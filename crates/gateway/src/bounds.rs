@@ -14,7 +14,8 @@ pub const SERVER_LOGGED_EVERY: Duration = Duration::from_secs(10);
 /// The headers of an upstream's response. A page may have a `Link` for each of its files.
 pub const RESPONSE_HEADERS_MAX: usize = 256;
 
-/// How long a connection to an API is kept for the next request. Common servers close idle connections after 2 s or more.
+/// How long a connection to an API is kept for the next request. Common servers close idle connections after 2 s or
+/// more.
 pub const API_IDLE_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// How often the system asks whether the host of an API still exists, while it is silent.
@@ -35,18 +36,20 @@ pub const KEYS_BODY_BYTES_MIN: usize = 64 << 10;
 /// How long a retry waits for the first request with its idempotency key. Then the client asks again.
 pub const RETRY_WAIT_MS: u64 = 5_000;
 
-/// The lease of a call to an API. It is renewed three times as often. If the node dies, retries learn of it after this, and the
-/// call's slots are free.
+/// The lease of a call to an API. It is renewed three times as often. If the node dies, retries learn of it after this,
+/// and the call's slots are free.
 pub const CALL_LEASE_MS: u64 = 9_000;
 
 /// How long the end of a response waits for the settlement of its leases. That is enough for an election.
 pub const SETTLE_WAIT: Duration = Duration::from_secs(2);
 
-/// How long a received event waits for its shard, and the backoff between the tries. GitHub waits for 10 s, and never retries.
+/// How long a received event waits for its shard, and the backoff between the tries. GitHub waits for 10 s, and never
+/// retries.
 pub const STORE_WAIT: Duration = Duration::from_secs(8);
 pub const STORE_AGAIN_AFTER: Duration = Duration::from_millis(100);
 
-/// The bodies of one inbox may take this part of `http.max_buffered_bytes`, so that a flood leaves the rest to other routes.
+/// The bodies of one inbox may take this part of `http.max_buffered_bytes`, so that a flood leaves the rest to other
+/// routes.
 pub const INBOX_SHARES: usize = 4;
 
 /// How far a signed timestamp may be from the node's clock. Most providers' SDKs allow five minutes.
@@ -67,8 +70,8 @@ pub const REPEAT_FOR: Duration = Duration::from_secs(60);
 
 /// How long `identify` may take. A request waits for it.
 pub const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(3);
-/// A credential that was refused, or whose call has failed, is asked about again after this time. A key that was just issued
-/// may reach the API's database a moment late.
+/// A credential that was refused, or whose call has failed, is asked about again after this time. A key that was just
+/// issued may reach the API's database a moment late.
 pub const IDENTIFY_AGAIN_AFTER: Duration = Duration::from_secs(5);
 /// The calls that a node has open to one gate's `identify`. Further ones wait.
 pub const IDENTIFY_CALLS_MAX: usize = 64;

@@ -1,5 +1,5 @@
-//! Limits of the HTTP server that nobody needs to change, each with its reason. Limits that depend on the deployment are
-//! settings.
+//! Limits of the HTTP server that nobody needs to change, each with its reason. Limits that depend on the deployment
+//! are settings.
 
 use std::time::Duration;
 
@@ -12,7 +12,8 @@ pub const REQUEST_ID_BYTES_MAX: usize = 128;
 /// The default deadline of a call, and also the longest. `Onceward-Timeout-Ms` can only lower it.
 pub const DEADLINE_MS_MAX: u64 = 2_000;
 
-/// The body of a call that takes a whole document, like an import of OpenAPI. Those of large APIs have several megabytes.
+/// The body of a call that takes a whole document, like an import of OpenAPI. Those of large APIs have several
+/// megabytes.
 pub const DOCUMENT_BYTES_MAX: usize = 8 << 20;
 
 /// A client that takes longer to send its body is stalled. The largest body that the default settings allow arrives in
@@ -78,6 +79,7 @@ pub const AUDIT_RETRY_PAUSE: Duration = Duration::from_millis(250);
 pub const AUDIT_BACKLOG_MAX: usize = 1_024;
 /// A node sends this many events of each section at once, so that they can't fill the queue of the system shard.
 pub const AUDIT_IN_FLIGHT_MAX: usize = 16;
-/// An audit event has this much of a path, and of each name beside it. The longest key fits unless it is percent-encoded.
+/// An audit event has this much of a path, and of each name beside it. The longest key fits unless it is
+/// percent-encoded.
 pub const AUDIT_PATH_BYTES_MAX: usize = 1_024;
 pub const AUDIT_NAME_BYTES_MAX: usize = 512;

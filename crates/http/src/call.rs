@@ -220,7 +220,8 @@ pub async fn read_whole(body: Body, max: usize, frontend: &Frontend) -> Result<B
     Ok(read(body, max, frontend).await?.into_bytes())
 }
 
-/// Works like [`read_whole`], and also counts a large body in `share`, so that its sender can't use up the node's whole budget.
+/// Works like [`read_whole`], and also counts a large body in `share`, so that its sender can't use up the node's whole
+/// budget.
 pub async fn read_within(
     body: Body,
     max: usize,

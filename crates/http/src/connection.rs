@@ -130,8 +130,8 @@ impl<F: Front> Connections<F> {
         let mut http = http2::Builder::new(TokioExecutor::new());
         http.timer(TokioTimer::new())
             .max_concurrent_streams(STREAMS_MAX)
-            // Envoy lets a request pass if it gets an error. It passes its client's trace headers on, and cancels a call whose
-            // client has left.
+            // Envoy lets a request pass if it gets an error. It passes its client's trace headers on, and cancels a
+            // call whose client has left.
             .max_header_list_size(HEAD_BYTES_HARD_MAX as u32)
             .max_pending_accept_reset_streams(STREAMS_MAX as usize)
             .keep_alive_interval(self.idle_timeout)
@@ -218,8 +218,8 @@ impl<F: Front> Connections<F> {
     }
 }
 
-/// Passes bytes on in both directions, after client and API have agreed on another protocol. `first` came from the client
-/// already.
+/// Passes bytes on in both directions, after client and API have agreed on another protocol. `first` came from the
+/// client already.
 async fn tunnel(client: &mut (impl AsyncRead + AsyncWrite + Unpin), first: Bytes, api: OnUpgrade) {
     let passing = async {
         let mut api = TokioIo::new(api.await.ok()?);

@@ -79,7 +79,8 @@ impl Edge {
         self.answer_unless(None, peer, request)
     }
 
-    /// The request is routed before the future begins. So the future stays small, and every check allocates and copies it.
+    /// The request is routed before the future begins. So the future stays small, and every check allocates and copies
+    /// it.
     fn answer_unless<B>(
         &self,
         refusal: Option<Problem>,
@@ -94,8 +95,8 @@ impl Edge {
         let serial = request_id::next_serial();
         let request_id = request_id::with_serial(request.headers(), serial);
         let traceparent = request_id::traceparent(request.headers());
-        // With this span, log lines name the request. It costs a check more than its decision, and nothing is logged about a
-        // single check unless the level is `debug`.
+        // With this span, log lines name the request. It costs a check more than its decision, and nothing is logged
+        // about a single check unless the level is `debug`.
         let shortcut = self.shortcut.as_ref().filter(|route| route.fits(&request));
         let span = match shortcut.is_none() || enabled!(Level::DEBUG) {
             true => error_span!("request", request_id = request_id.to_str().unwrap_or_default(), token = Empty),
@@ -233,7 +234,8 @@ impl Edge {
         Ok(())
     }
 
-    /// Serves a listener in a new task. This is not generic, so the listener's code is compiled here and not with the binary.
+    /// Serves a listener in a new task. This is not generic, so the listener's code is compiled here and not with the
+    /// binary.
     pub fn serve(self, listener: Listener, stop: CancellationToken) -> JoinHandle<()> {
         tokio::spawn(listener.serve(self, stop))
     }

@@ -481,7 +481,8 @@ impl Validator {
         }
     }
 
-    /// The members of an object. ExtraMember ones are errors. `at` is the path of the object: empty, or ending in a dot.
+    /// The members of an object. ExtraMember ones are errors. `at` is the path of the object: empty, or ending in a
+    /// dot.
     pub fn object<T>(&mut self, object: Object<T>, at: impl std::fmt::Display) -> T {
         for extra in object.extra {
             self.refuse(format!("{at}{}", extra.name), extra.message());

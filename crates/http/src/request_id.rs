@@ -39,8 +39,8 @@ pub(crate) fn next_serial() -> u64 {
     NEXT.fetch_add(1, Ordering::Relaxed)
 }
 
-/// Returns a random number of this process, followed by a counter. That is unique and needs no randomness for each request.
-/// Anybody can guess it, so it must not prove who holds something.
+/// Returns a random number of this process, followed by a counter. That is unique and needs no randomness for each
+/// request. Anybody can guess it, so it must not prove who holds something.
 fn of_serial(serial: u64) -> HeaderValue {
     static PROCESS: LazyLock<u64> = LazyLock::new(|| RandomState::new().hash_one("request ids"));
     const DIGITS: &[u8; 16] = b"0123456789abcdef";

@@ -1,7 +1,8 @@
 //! The routes that a door exports, and the way of a request to its handler.
 //!
-//! An operation is stated once: its handler's `#[utoipa::path]` has the method and the path, and [`routes!`](crate::routes!)
-//! adds what the caller needs for it, and how it is audited. The router, the metrics and the OpenAPI document all come from there.
+//! An operation is stated once: its handler's `#[utoipa::path]` has the method and the path, and
+//! [`routes!`](crate::routes!) adds what the caller needs for it, and how it is audited. The router, the metrics and
+//! the OpenAPI document all come from there.
 
 use std::{future::ready, sync::Arc};
 
@@ -24,8 +25,9 @@ use crate::{
     svix,
 };
 
-/// Makes the [`Routes`] of handlers that share a state. Each line has a handler, what its caller needs, how it is audited, and
-/// the size of the largest body if it takes one: `refund => Right::Limits, Unaudited, LIMITS_BODY_BYTES_MAX;`
+/// Makes the [`Routes`] of handlers that share a state. Each line has a handler, what its caller needs, how it is
+/// audited, and the size of the largest body if it takes one: `refund => Right::Limits, Unaudited,
+/// LIMITS_BODY_BYTES_MAX;`
 #[macro_export]
 macro_rules! routes {
     ($state:expr; $($handler:path => $access:expr, $audited:expr $(, $body_bytes_max:expr)?;)*) => {{

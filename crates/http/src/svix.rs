@@ -29,7 +29,8 @@ pub fn trim_slash(uri: &mut Uri) {
     }
 }
 
-/// The parts of Svix's API that don't exist here: the beginning of their paths, in which `*` is any segment, and their names.
+/// The parts of Svix's API that don't exist here: the beginning of their paths, in which `*` is any segment, and their
+/// names.
 const UNSUPPORTED: [(&str, &str); 17] = [
     ("/api/v1/app/*/autoconfig", "autoconfig"),
     ("/api/v1/app/*/destination", "destinations"),

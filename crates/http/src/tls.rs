@@ -1,5 +1,5 @@
-//! TLS from PEM files, for listeners and for calls to upstreams and collectors. If a listener has several certificates, the
-//! name that a client asks for decides.
+//! TLS from PEM files, for listeners and for calls to upstreams and collectors. If a listener has several certificates,
+//! the name that a client asks for decides.
 
 use std::{
     path::{Path, PathBuf},

@@ -1,7 +1,7 @@
 //! Reads certificates again when their files change and on SIGHUP, and reports when they expire.
 //!
-//! The files are compared by their content, because tools replace them in many ways: Kubernetes and certbot swap symbolic
-//! links, and others write in place. Connections that are open keep their certificate.
+//! The files are compared by their content, because tools replace them in many ways: Kubernetes and certbot swap
+//! symbolic links, and others write in place. Connections that are open keep their certificate.
 
 use std::{
     fs,

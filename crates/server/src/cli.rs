@@ -214,8 +214,8 @@ fn start(sources: Sources, settings: Settings) -> Result<(), Failure> {
     let outcome = runtime.block_on(process::run(sources, settings));
     // Usually, the last task closes the store.
     runtime.shutdown_timeout(CLOSE_TIMEOUT);
-    // After a failure, another thread may still use or close it. A normal exit would destroy RocksDB's global locks under that
-    // thread, and the process would abort. This is `_exit`, which runs no destructors.
+    // After a failure, another thread may still use or close it. A normal exit would destroy RocksDB's global locks
+    // under that thread, and the process would abort. This is `_exit`, which runs no destructors.
     signal_hook::low_level::exit(outcome.map_or_else(report, |()| 0).into())
 }
 

@@ -1,5 +1,5 @@
-//! Divides the file descriptors of the process. Storage gets its part first, because a node ends if it can't open a file.
-//! Clients, gates and deliveries share the rest, and their limits are lowered until they fit.
+//! Divides the file descriptors of the process. Storage gets its part first, because a node ends if it can't open a
+//! file. Clients, gates and deliveries share the rest, and their limits are lowered until they fit.
 
 use onceward_dispatch::bounds::{CREATE_LOOKUPS_MAX, IDLE_MAX, LOOKUPS_MAX};
 use onceward_http::listener::spare_connections;
@@ -85,8 +85,8 @@ impl Budget {
         let has_gates = u64::from(settings.gates.listen.is_some());
         let listeners = 1 + has_gates + u64::from(settings.envoy.listen.is_some());
         let clients = listeners * u64::from(self.connections + spare_connections(self.connections));
-        // Each client of a gate may have a connection to the API, and as many may be idle. Calls with keys outlive their clients, and so do
-        // as many with leases.
+        // Each client of a gate may have a connection to the API, and as many may be idle. Calls with keys outlive
+        // their clients, and so do as many with leases.
         let upstreams = has_gates * u64::from(2 * (self.connections + self.gate_calls));
         let receivers = u64::from(self.attempts + self.idle_to_receivers) + (LOOKUPS_MAX + CREATE_LOOKUPS_MAX) as u64;
         let peers = 2 * Lane::ALL.len() * (settings.nodes().len() - 1) + UNAUTHENTICATED_MAX;

@@ -150,8 +150,8 @@ pub async fn run(sources: Sources, mut settings: Settings) -> Result<(), Failure
     }
 }
 
-/// Stops in order: turns load balancers away, answers requests in flight, finishes calls to APIs and attempts to deliver,
-/// and hands leaderships over.
+/// Stops in order: turns load balancers away, answers requests in flight, finishes calls to APIs and attempts to
+/// deliver, and hands leaderships over.
 async fn end(
     frontend: &Frontend,
     node: &Node,

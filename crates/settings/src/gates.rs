@@ -25,11 +25,11 @@ section! {
         ca: Option<PathBuf> = None;
         /// The certificates. The name that a client asks for decides which one it gets.
         tls: Vec<TlsSettings> = Vec::new();
-        /// How many requests with an idempotency key are worked on at once. A further one gets 503. As many calls with slots or
-        /// estimates go on after their clients have left, and a further one is cut off.
+        /// How many requests with an idempotency key are worked on at once. A further one gets 503. As many calls with
+        /// slots or estimates go on after their clients have left, and a further one is cut off.
         max_open_calls: u32 = 1_024, in 1..=65_536;
-        /// The largest body of a request with an idempotency key, or with a limit by a part of its body. It is in memory until the API
-        /// has answered.
+        /// The largest body of a request with an idempotency key, or with a limit by a part of its body. It is in
+        /// memory until the API has answered.
         max_body_bytes: u32 = 1 << 20, in 1_024..=1 << 22;
         /// How long a stopping node waits for APIs to answer requests with keys or leases.
         stop_timeout_ms: u32 = 30_000, in 0..=CALL_MS_MAX as u32;

@@ -169,7 +169,8 @@ section! {
         replicas: u16 = REPLICATION_FACTOR as u16;
         /// A replica that moves gets its rows no faster than this.
         move_bytes_per_s: u64 = 32 << 20, in 64 << 10..=16 << 30;
-        /// The nodes of the founding, including this one. A node that joins names only itself. If it is empty, this node is a cluster of its own.
+        /// The nodes of the founding, including this one. A node that joins names only itself. If it is empty, this
+        /// node is a cluster of its own.
         nodes: Vec<NodeAddress> = Vec::new();
     }
 }

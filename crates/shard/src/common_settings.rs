@@ -1,6 +1,6 @@
-//! Nodes compare the settings that must be the same on all. Each must be able to decrypt what the others encrypt, so a new node
-//! without the keys is refused, and a member that starts without them ends. Other differences are only told, because they also
-//! exist while a change goes from node to node.
+//! Nodes compare the settings that must be the same on all. Each must be able to decrypt what the others encrypt, so a
+//! new node without the keys is refused, and a member that starts without them ends. Other differences are only told,
+//! because they also exist while a change goes from node to node.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +27,8 @@ impl CommonSettings {
         Some(format!("webhooks.keys of node {of} {what} the key {id} of node {owner}"))
     }
 
-    /// Says so if the node `of` can't decrypt what the other one encrypts. A change of keys by the manual never leads to that.
+    /// Says so if the node `of` can't decrypt what the other one encrypts. A change of keys by the manual never leads
+    /// to that.
     fn cannot_read(&self, of: NodeId, (other, theirs): (NodeId, &CommonSettings)) -> Option<String> {
         self.lack(of, other, theirs.keys.first())
     }
@@ -42,7 +43,8 @@ impl CommonSettings {
         all.iter().filter_map(|(other, theirs)| self.cannot_read(me, (*other, theirs))).nth(members / 2)
     }
 
-    /// Fails unless a new node has all keys of this one, and encrypts with one of them. An older release refuses the question.
+    /// Fails unless a new node has all keys of this one, and encrypts with one of them. An older release refuses the
+    /// question.
     pub(crate) async fn expect_of(&self, me: NodeId, links: &dyn NodeLinks, new: NodeId) -> Result<(), String> {
         let may_be_older =
             || links.peer_hello(new).is_some_and(|it| !it.build().max_format.has(Capability::ComparedKeys));

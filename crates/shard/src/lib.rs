@@ -11,7 +11,8 @@
 //! - [`entering`] starts the tasks of a member, and [`status`] tells about the node and its cluster
 //! - [`layout`] lets nodes join and leave, and moves replicas
 //! - [`membership`] makes a node a member of its cluster, and keeps it one
-//! - [`services`] has the calls that take more than one command or query; [`watermark`] acts on a disk that is nearly full
+//! - [`services`] has the calls that take more than one command or query; [`watermark`] acts on a disk that is nearly
+//!   full
 //! - [`routing`] sends commands and queries to the leader of a shard
 //! - [`actor`] runs the replicas on this node
 //! - [`context`] has what these parts share, such as the [`config`], the [`disk`] and the [`stats`]

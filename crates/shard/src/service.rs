@@ -44,9 +44,11 @@ pub trait Service: Send + Sync + 'static {
     /// Gives tokens back that belong to no known check.
     fn give_back(&self, command: GiveBackCommand, deadline: Instant) -> Served<'_, RefundReply>;
     fn reset(&self, command: ResetCommand, deadline: Instant) -> Served<'_, ResetReply>;
-    /// Extends or settles leases, and returns an outcome for each item. The caller makes sure that the cluster's format has them.
+    /// Extends or settles leases, and returns an outcome for each item. The caller makes sure that the cluster's format
+    /// has them.
     fn lease(&self, command: LeaseCommand, deadline: Instant) -> Served<'_, Vec<LeaseOutcome>>;
-    /// Changes assignments on one shard, and returns why nothing was changed. The caller makes sure that the cluster's format has them.
+    /// Changes assignments on one shard, and returns why nothing was changed. The caller makes sure that the cluster's
+    /// format has them.
     fn assign(&self, shard: ShardId, command: AssignCommand, deadline: Instant) -> Served<'_, Option<Refusal>>;
     /// Adds prepaid units to a key on this shard. The caller makes sure that the cluster's format has them.
     fn add_credits(&self, shard: ShardId, command: AddCredits, deadline: Instant) -> Served<'_, CreditsReply>;
@@ -95,8 +97,8 @@ pub trait Service: Send + Sync + 'static {
     fn webhook_query(&self, query: WebhookQuery, deadline: Instant) -> Served<'_, WebhookAnswer>;
     /// The messages of an endpoint whose receiver polls. If there are none, it waits for some until `until`.
     fn poll(&self, query: WebhookQuery, until: Instant, deadline: Instant) -> Served<'_, WebhookAnswer>;
-    /// The event types whose messages must match a schema, as this node knows them. `None`: nothing has changed since the revision
-    /// `known`, or this node can't tell.
+    /// The event types whose messages must match a schema, as this node knows them. `None`: nothing has changed since
+    /// the revision `known`, or this node can't tell.
     fn validated_types(&self, known: Option<u64>) -> Option<ValidatedTypes>;
     /// A page of all applications, by age.
     fn apps(&self, page: PageIn, deadline: Instant) -> Served<'_, Page<AppView>>;
@@ -113,10 +115,11 @@ pub trait Service: Send + Sync + 'static {
     fn query(&self, shard: ShardId, query: Query, deadline: Instant) -> Served<'_, Answer>;
     /// The format of the cluster, as far as this node knows. A feature of a newer format must not be used yet.
     fn format(&self) -> Format;
-    /// Raises the cluster to the newest format that all its nodes support. After that, no node can go back to an older build.
+    /// Raises the cluster to the newest format that all its nodes support. After that, no node can go back to an older
+    /// build.
     fn finish_upgrade(&self, deadline: Instant) -> Served<'_, Upgrade>;
-    /// Sets the date of quotas by the wall clocks, if they are on the day whose noon is `said_ms`. Both results have what they say.
-    /// The caller makes sure that the cluster's format has it.
+    /// Sets the date of quotas by the wall clocks, if they are on the day whose noon is `said_ms`. Both results have
+    /// what they say. The caller makes sure that the cluster's format has it.
     fn set_date(&self, said_ms: u64, deadline: Instant) -> Served<'_, Result<u64, u64>>;
     /// Replaces the confidential values of the next endpoints by what `encrypt` makes of them.
     fn reencrypt<'a>(&'a self, from: Cursor, encrypt: Encrypt<'a>, deadline: Instant) -> Served<'a, Reencrypted>;

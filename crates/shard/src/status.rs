@@ -40,8 +40,8 @@ pub struct ClusterStatus {
     pub format: Option<Format>,
     /// These sentences say how this node's settings contradict the cluster.
     pub warnings: Vec<String>,
-    /// These sentences say what waits for a person: what a restored cluster holds back, a wrong date, a stalled move, a zone that a
-    /// shard depends on, or a setting that differs between nodes.
+    /// These sentences say what waits for a person: what a restored cluster holds back, a wrong date, a stalled move, a
+    /// zone that a shard depends on, or a setting that differs between nodes.
     pub notices: Vec<String>,
     pub nodes: Vec<NodeStatus>,
     pub shards: Vec<ShardStatus>,
@@ -142,8 +142,8 @@ fn is_ready(router: &Router, layout: &Layout, shard: &Shard) -> bool {
         && has_founding_format(router, shard)
 }
 
-/// The shards of a new cluster rise to its format a moment after their first election. Until then, they would act like an older
-/// release. A converted shard serves meanwhile, because it rises only when all its replicas are there.
+/// The shards of a new cluster rise to its format a moment after their first election. Until then, they would act like
+/// an older release. A converted shard serves meanwhile, because it rises only when all its replicas are there.
 fn has_founding_format(router: &Router, shard: &Shard) -> bool {
     let founded = router.context.manifest.format;
     founded <= Format::TWO || shard.group.format().is_ok_and(|format| format >= founded || format == Format::ONE)

@@ -11,7 +11,8 @@ pub fn name(text: &str) -> Option<String> {
     TimeZone::get(text).ok()?.iana_name().map(str::to_owned)
 }
 
-/// Reads an instant of RFC 3339, or a date with or without a time on the clocks of the zone. Fractions of a second are dropped.
+/// Reads an instant of RFC 3339, or a date with or without a time on the clocks of the zone. Fractions of a second are
+/// dropped.
 pub fn anchor(text: &str, zone: &str) -> Option<Anchor> {
     let zone = TimeZone::get(zone).ok()?;
     let (instant, local) = match text.parse::<Timestamp>() {

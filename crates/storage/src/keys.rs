@@ -107,7 +107,8 @@ pub(crate) const fn state_head(shard: ShardId) -> MetaKey {
     meta(shard, Kind::StateHead)
 }
 
-/// Returns the key of the row that says which replica of the shard this node has. Without it, that is the one of the founding.
+/// Returns the key of the row that says which replica of the shard this node has. Without it, that is the one of the
+/// founding.
 pub const fn replica(shard: ShardId) -> MetaKey {
     meta(shard, Kind::Replica)
 }

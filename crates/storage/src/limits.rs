@@ -77,5 +77,6 @@ pub const WAL_BYTES_MIN: u64 = 8 << 20;
 /// and a shutdown may have to wait for it.
 pub const RECLAIM_BYTES: usize = 64 << 20;
 
-/// By default, the engine keeps at most this many table files open. Each costs a few kilobytes of memory besides its cached blocks.
+/// By default, the engine keeps at most this many table files open. Each costs a few kilobytes of memory besides its
+/// cached blocks.
 pub const OPEN_FILES_MAX: u32 = 256;

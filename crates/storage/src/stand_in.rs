@@ -1,7 +1,8 @@
 //! This module reads the data directory of a stopped node without changing it.
 //!
-//! The engine writes whenever it opens a directory, and a power loss may have left logs that need a repair. So it opens a stand-in,
-//! which has links to the table files and copies of the rest. The engine never changes a table file, and deletes only the link.
+//! The engine writes whenever it opens a directory, and a power loss may have left logs that need a repair. So it opens
+//! a stand-in, which has links to the table files and copies of the rest. The engine never changes a table file, and
+//! deletes only the link.
 
 use std::{
     fs::{self, File},

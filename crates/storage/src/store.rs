@@ -56,7 +56,8 @@ impl Family {
 pub trait Store: Send + Sync + 'static {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StorageError>;
 
-    /// Works like [`Store::get`], but never waits for the disk. It returns `None` if it would have to, and after an error.
+    /// Works like [`Store::get`], but never waits for the disk. It returns `None` if it would have to, and after an
+    /// error.
     fn get_cached(&self, family: Family, key: &[u8]) -> Option<Option<Bytes>> {
         self.get(family, key).ok()
     }

@@ -1,5 +1,5 @@
-//! This module guards a data directory while a restore fills it. A marker file keeps nodes from opening the directory, and tells the
-//! next restore that everything in it may be deleted.
+//! This module guards a data directory while a restore fills it. A marker file keeps nodes from opening the directory,
+//! and tells the next restore that everything in it may be deleted.
 
 use std::{
     fs::{self, File, TryLockError},
@@ -14,7 +14,8 @@ const MARKER: &str = "RESTORING";
 const LOST_AND_FOUND: &str = "lost+found";
 const SCRATCH: &str = "scratch";
 
-/// This is a data directory that no node can open yet. Dropping it deletes what it holds, so its stores must be dropped first.
+/// This is a data directory that no node can open yet. Dropping it deletes what it holds, so its stores must be dropped
+/// first.
 pub struct Unfinished {
     dir: PathBuf,
     /// This handle of the directory holds the lock against a second restore.
@@ -24,7 +25,8 @@ pub struct Unfinished {
 }
 
 impl Unfinished {
-    /// Takes a directory that is absent or empty, or that an interrupted restore has left. Returns `None` if it holds anything else.
+    /// Takes a directory that is absent or empty, or that an interrupted restore has left. Returns `None` if it holds
+    /// anything else.
     pub fn claim(dir: &Path) -> Result<Option<Unfinished>, StorageError> {
         let failed = |error| StorageError::io(dir, "preparing the data directory", &error);
         let was_absent = !dir.exists();

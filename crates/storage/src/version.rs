@@ -1,4 +1,5 @@
-//! This module records the format of a data directory in the file `VERSION`. A build refuses a newer format than its own.
+//! This module records the format of a data directory in the file `VERSION`. A build refuses a newer format than its
+//! own.
 
 use std::{
     fs::{self, File},

@@ -1,6 +1,8 @@
-//! Spans of traced requests. Most requests are not traced: their spans are nothing, and cost a look at the memory of a thread.
+//! Spans of traced requests. Most requests are not traced: their spans are nothing, and cost a look at the memory of a
+//! thread.
 //!
-//! The server decides which requests are traced, and where spans go. Everything else makes parts of the span that runs now.
+//! The server decides which requests are traced, and where spans go. Everything else makes parts of the span that runs
+//! now.
 
 use std::{borrow::Cow, future::poll_fn, pin::pin, sync::OnceLock};
 

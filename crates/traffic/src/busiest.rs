@@ -20,7 +20,8 @@ const KEYS_REPORTED: usize = 300;
 /// When a window is full, the next one begins, and the one before is forgotten.
 const WINDOW_MS: u64 = 10_000;
 
-/// The size of a sketch: buckets, and places in each. It takes 80 kB and finds each key that has one of a thousand checks.
+/// The size of a sketch: buckets, and places in each. It takes 80 kB and finds each key that has one of a thousand
+/// checks.
 const BUCKETS: usize = 1_024;
 const PLACES: usize = 4;
 const DECAY: f64 = 0.9;
@@ -42,8 +43,8 @@ pub struct KeyRate {
 pub(crate) struct Busiest {
     /// The newest at the end, and at most two.
     windows: Vec<Window>,
-    /// The policy and the key, with a line break between them. No policy's name has one. That of a refusal begins with the digit of
-    /// its reason.
+    /// The policy and the key, with a line break between them. No policy's name has one. That of a refusal begins with
+    /// the digit of its reason.
     name: String,
 }
 

@@ -18,8 +18,8 @@
 //! it is absent. Because of the role's name, the proof of one side cannot serve as that of the other, and because of
 //! the nonces it cannot be used twice.
 //!
-//! The Opening and the Challenge are followed by an [`Introduction`](crate::Introduction), within their length. A reader
-//! ignores what comes after the values that it knows, so a later build can append more.
+//! The Opening and the Challenge are followed by an [`Introduction`](crate::Introduction), within their length. A
+//! reader ignores what comes after the values that it knows, so a later build can append more.
 
 use std::io;
 

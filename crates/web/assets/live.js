@@ -1,4 +1,5 @@
-// Some parts of a page are read again every two seconds. Somebody who reads or tabs through them must not lose their place.
+// Some parts of a page are read again every two seconds. Somebody who reads or tabs through them must not lose their
+// place.
 document.addEventListener("htmx:beforeSwap", ({ detail }) => {
   if (!detail.shouldSwap) return;
   const part = detail.target;

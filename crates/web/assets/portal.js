@@ -1,4 +1,5 @@
-// A link to the portal has its token behind the #, so that the token is in no log. It goes into a form, and out of the address.
+// A link to the portal has its token behind the #, so that the token is in no log. It goes into a form, and out of the
+// address.
 const token = location.hash.slice(1);
 if (token.startsWith("appsk_")) {
   history.replaceState(null, "", location.pathname);

@@ -1,5 +1,5 @@
-//! Aliases can multiply a short text of YAML. The reader has a budget for that, but it takes over 100 MiB to reach it. So the size is
-//! added up first, without expanding anything.
+//! Aliases can multiply a short text of YAML. The reader has a budget for that, but it takes over 100 MiB to reach it.
+//! So the size is added up first, without expanding anything.
 
 use std::collections::HashMap;
 

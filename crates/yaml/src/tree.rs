@@ -87,7 +87,8 @@ impl Node {
         Node::read_nested(text, DEPTH_MAX)
     }
 
-    /// Works like [`Node::read`] with a lower depth. Each level takes much stack, and only the main thread has enough for all.
+    /// Works like [`Node::read`] with a lower depth. Each level takes much stack, and only the main thread has enough
+    /// for all.
     pub fn read_nested(text: &str, depth_max: usize) -> Result<Node, SyntaxError> {
         let [node] = Node::read_within(text, depth_max)?.try_into().map_err(|all: Vec<Node>| SyntaxError {
             line: None,

@@ -1,5 +1,5 @@
-//! The message that tells an account about a payment. Onceward publishes it together with the completion of the payment's
-//! key, so neither exists without the other.
+//! The message that tells an account about a payment. Onceward publishes it together with the completion of the
+//! payment's key, so neither exists without the other.
 //!
 //! The message depends only on the stored response. So it is the same, whichever attempt completes the key.
 

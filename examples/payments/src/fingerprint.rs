@@ -29,7 +29,9 @@ mod tests {
 
     #[test]
     fn it_is_the_published_recipe() {
-        // printf '\0\0\0\0\0\0\0\4POST\0\0\0\0\0\0\0\11/payments\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\20application/json\0\0\0\0\0\0\0\2{}' | sha256sum
+        // printf
+        // '\0\0\0\0\0\0\0\4POST\0\0\0\0\0\0\0\11/payments\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\20application/json\0\0\0\0\0\0\0\2{}'
+        // | sha256sum
         let expected = "aa370117199233d4a7e63c4f8efd88a6a7a9db002c0375c081ad962270cbc4b9";
         assert_eq!(fingerprint("POST", "/payments", "", "application/json", b"{}"), expected);
     }

@@ -7,8 +7,8 @@ use axum::{
 };
 use onceward_client::StoredResponse;
 
-/// Makes an HTTP response with exactly these bytes. With `replayed`, an additional header says that an earlier request made
-/// them.
+/// Makes an HTTP response with exactly these bytes. With `replayed`, an additional header says that an earlier request
+/// made them.
 pub fn to_http(stored: &StoredResponse, replayed: bool) -> Result<Response, axum::http::Error> {
     let mut response = Response::builder().status(stored.status).body(Body::from(stored.body.clone()))?;
     for (name, value) in &stored.headers {

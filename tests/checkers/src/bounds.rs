@@ -8,11 +8,12 @@ pub const DRIFT_PERCENT: u64 = 1;
 /// How long an admitted request_id is remembered and gets the same answer.
 pub(crate) const REQUEST_ID_US: u64 = 60_000_000;
 
-/// How long after its last contact with a majority a leader may answer checks from memory: a second by a clock that drifts,
-/// as another one sees it.
+/// How long after its last contact with a majority a leader may answer checks from memory: a second by a clock that
+/// drifts, as another one sees it.
 pub(crate) const LEASE_MAX_US: u64 = 100 * (100 + DRIFT_PERCENT) * (100 + DRIFT_PERCENT);
 
-/// A leader may admit this part of a token bucket's burst before it is logged, but no more than the rate brings in this time.
+/// A leader may admit this part of a token bucket's burst before it is logged, but no more than the rate brings in this
+/// time.
 const ADVANCE_PART: u64 = 8;
 const ADVANCE_REFILL_US: u64 = 15_000_000;
 /// A smaller burst has no advance.
@@ -35,7 +36,8 @@ pub(crate) const RESEND_PAUSE_US: u64 = 20_000;
 /// The number of attempts before a delivery is given up. The schedule of the runs has six pauses.
 pub(crate) const DELIVERY_ATTEMPTS: u64 = 7;
 
-/// All slots must be free this long after the final reads have begun. The leases of the runs last for at most three seconds.
+/// All slots must be free this long after the final reads have begun. The leases of the runs last for at most three
+/// seconds.
 pub const SLOTS_FREE_MAX_US: u64 = 20_000_000;
 
 /// After healing, every shard must serve through every node within this time.
@@ -55,8 +57,8 @@ pub(crate) fn least_passed_us(us: u64) -> u64 {
     us - us.saturating_mul(DRIFT_PERCENT).div_ceil(100)
 }
 
-/// Returns the most that a bucket can lack although nobody took it: an advance for each recent crash, and one for the holds
-/// in a leader's memory. `None`: no bound is promised.
+/// Returns the most that a bucket can lack although nobody took it: an advance for each recent crash, and one for the
+/// holds in a leader's memory. `None`: no bound is promised.
 pub(crate) fn may_lack(terms: &Terms, history: &History) -> Option<u64> {
     if !terms.escrow {
         return Some(0);

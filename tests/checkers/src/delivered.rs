@@ -1,7 +1,8 @@
 //! G5: every accepted message is delivered at least once to each endpoint that it matched, or ends visibly. Repeated
 //! deliveries are equal, and nothing arrives that nobody published. An event id is accepted with only one content.
 //!
-//! A message to an ordered endpoint may also wait behind an exhausted one, but only if the API shows that one as blocking.
+//! A message to an ordered endpoint may also wait behind an exhausted one, but only if the API shows that one as
+//! blocking.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 

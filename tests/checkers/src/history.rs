@@ -93,8 +93,8 @@ pub struct Operation {
     /// Whether this is a final read, made after everything has healed and while nothing else is going on.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub last: bool,
-    /// Whether this is a check of a batch. The checks of one batch have the same node and `invoked_us`, and each ends when
-    /// its line arrives.
+    /// Whether this is a check of a batch. The checks of one batch have the same node and `invoked_us`, and each ends
+    /// when its line arrives.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub batched: bool,
     pub call: Call,
@@ -339,7 +339,8 @@ pub struct Terms {
     pub burst: u64,
     /// `local`, `allow` or `deny`.
     pub on_unavailable: String,
-    /// Whether checks may be answered from memory (`escrow: "auto"`). Then a change of leaders may cost a bucket some tokens.
+    /// Whether checks may be answered from memory (`escrow: "auto"`). Then a change of leaders may cost a bucket some
+    /// tokens.
     #[serde(default)]
     pub escrow: bool,
     /// Other limits for single keys.
@@ -476,8 +477,8 @@ pub enum Reply {
     Recovering,
     /// The message is due again.
     Resending,
-    /// The message that the API shows with `"blocking": true`. If this page has none, `next` is the iterator of the next
-    /// page. If both are `None`, the queue is not blocked.
+    /// The message that the API shows with `"blocking": true`. If this page has none, `next` is the iterator of the
+    /// next page. If both are `None`, the queue is not blocked.
     Blocker {
         event_id: Option<String>,
         next: Option<String>,
@@ -667,7 +668,8 @@ pub struct History {
 }
 
 impl History {
-    /// Returns whether a call began before the cluster had finished its upgrade. Its holds may then lapse, and count as spent.
+    /// Returns whether a call began before the cluster had finished its upgrade. Its holds may then lapse, and count as
+    /// spent.
     pub(crate) fn is_of_older_format(&self, operation: &Operation) -> bool {
         let has_risen = |it: &Nemesis| it.name == "finish-upgrade" && it.until_us < operation.invoked_us;
         self.run.as_ref().is_some_and(Run::is_mixed) && !self.nemeses.iter().any(has_risen)

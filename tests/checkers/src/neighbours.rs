@@ -1,6 +1,6 @@
 //! G11: tenants are isolated. If a client checks only one bucket, it is denied only because of what was taken from that
-//! bucket. Checks that combine this bucket with a used-up one of another client must not matter. A check of several quotas
-//! takes all or nothing.
+//! bucket. Checks that combine this bucket with a used-up one of another client must not matter. A check of several
+//! quotas takes all or nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -48,8 +48,8 @@ impl Checker for Owner {
         verdict.told_briefly()
     }
 
-    /// A restored cluster can't know which keys got tokens after the backup. So its tokens must be greater than all that
-    /// the account has had.
+    /// A restored cluster can't know which keys got tokens after the backup. So its tokens must be greater than all
+    /// that the account has had.
     fn check_across_restores(&self, history: &History, verdict: &mut Verdict) {
         // These are the least and the greatest token that each cluster gave to each account.
         let mut given: BTreeMap<&str, BTreeMap<usize, (u64, u64)>> = BTreeMap::new();
@@ -169,8 +169,8 @@ fn fenced_changes_nothing((account, key): &KeyName<'_>, operations: &[&Operation
     }
 }
 
-/// The API gets each key at most once, and everybody who sends the key gets the answer of that call. Returns the number of
-/// keys.
+/// The API gets each key at most once, and everybody who sends the key gets the answer of that call. Returns the number
+/// of keys.
 fn gates_call_once(history: &History, verdict: &mut Verdict) -> usize {
     let mut calls: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
     for call in &history.api_calls {

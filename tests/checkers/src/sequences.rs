@@ -49,8 +49,8 @@ impl Checker for Sequences {
         verdict.told_briefly()
     }
 
-    /// A restored cluster can't know which numbers were sent after the backup. So a message that it has accepted must have
-    /// a greater number than all that came before the restore.
+    /// A restored cluster can't know which numbers were sent after the backup. So a message that it has accepted must
+    /// have a greater number than all that came before the restore.
     fn check_across_restores(&self, history: &History, verdict: &mut Verdict) {
         let (published, known) = (messages::published(history), endpoints::endpoints(history));
         let mut compared = 0;

@@ -8,8 +8,9 @@ use crate::{
     received,
 };
 
-/// Returns the history as the last cluster may have had it. A call that was answered before a backup began stays as it is.
-/// One that ran during the backup has an unknown outcome, and one that came between the backup and its restore is left out.
+/// Returns the history as the last cluster may have had it. A call that was answered before a backup began stays as it
+/// is. One that ran during the backup has an unknown outcome, and one that came between the backup and its restore is
+/// left out.
 pub fn surviving(history: &History) -> Cow<'_, History> {
     if history.restores.is_empty() {
         return Cow::Borrowed(history);

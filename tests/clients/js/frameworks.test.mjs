@@ -26,8 +26,9 @@ const post = (url, headers, body) => fetch(url, { method: "POST", headers: { "id
 const userOf = (name) => (name === undefined ? false : name);
 
 /**
- * Each application has CORS and authenticates `x-user`. Only its route `/orders/` has a limit and keys, and answers with the user,
- * the number of the run and the fencing token. `/orders` has keys, and redirects there with the status in `x-status`.
+ * Each application has CORS and authenticates `x-user`. Only its route `/orders/` has a limit and keys, and answers
+ * with the user, the number of the run and the fencing token. `/orders` has keys, and redirects there with the status
+ * in `x-status`.
  */
 const APPLICATIONS = {
   Express(onceward, limit, options, run) {

@@ -31,8 +31,8 @@ export const refused = (more) => ({ status: 429, allowed: false, results: [{ all
 export const NEVER = new Promise(() => {});
 
 /**
- * A node that answers each check with what `decide` returns for its key. `intercept` may answer a call by itself, and returns true then.
- * `calls` has the path and the keys of each call.
+ * A node that answers each check with what `decide` returns for its key. `intercept` may answer a call by itself, and
+ * returns true then. `calls` has the path and the keys of each call.
  */
 export async function mockNode(t, decide, intercept = () => false) {
   const mock = { calls: [], connections: 0, checks: () => mock.calls.flatMap(({ keys }) => keys) };

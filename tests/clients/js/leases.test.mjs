@@ -26,8 +26,8 @@ async function waitUntil(condition) {
 }
 
 /**
- * A client whose first call of each `lost` operation gets a 504. Of those, only a check reaches the node. Each lease lasts for an
- * hour there, so none expires on a slow machine.
+ * A client whose first call of each `lost` operation gets a 504. Of those, only a check reaches the node. Each lease
+ * lasts for an hour there, so none expires on a slow machine.
  */
 function lossy(lost, retryAfter = 3_600) {
   const [left, seen, ids] = [new Set(lost), [], new Set()];

@@ -48,7 +48,8 @@ const FAULT_VARIABLE: &str = "ONCEWARD_FAULT";
 /// A stop in order includes handing over leaderships and finishing running requests. Without a majority, the node waits
 /// for both.
 const STOP_MAX: Duration = Duration::from_secs(10);
-/// Checks are answered for some milliseconds before they are applied, and under a test's load there are some each second.
+/// Checks are answered for some milliseconds before they are applied, and under a test's load there are some each
+/// second.
 const UNAPPLIED_EVERY: Duration = Duration::from_millis(1);
 const UNAPPLIED_MAX: Duration = Duration::from_secs(2);
 const ASK_EVERY: Duration = Duration::from_millis(50);
@@ -277,7 +278,8 @@ impl Arena {
         }
     }
 
-    /// Fails the run because a change never ended. No further nemesis acts, because each would only wait for its timeout.
+    /// Fails the run because a change never ended. No further nemesis acts, because each would only wait for its
+    /// timeout.
     pub(crate) fn give_up(&self, sentence: String) {
         self.inner.observed.lock().is_given_up = true;
         self.note_wrong(sentence);
@@ -449,8 +451,9 @@ impl Arena {
         self.inner.observed.lock().killed_with_unapplied += left;
     }
 
-    /// Waits until a node has answered checks that it has not applied yet, and returns it. The shards of the `preferred`
-    /// one may be closed after many crashes, so another will do. If no node has such checks, it returns the preferred one.
+    /// Waits until a node has answered checks that it has not applied yet, and returns it. The shards of the
+    /// `preferred` one may be closed after many crashes, so another will do. If no node has such checks, it returns the
+    /// preferred one.
     pub(crate) async fn wait_unapplied(&self, preferred: u16) -> u16 {
         let deadline = Instant::now() + UNAPPLIED_MAX;
         while Instant::now() < deadline {

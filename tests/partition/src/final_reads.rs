@@ -34,8 +34,8 @@ const READERS: u32 = 16;
 const TRIES: u64 = 20;
 
 /// Waits until every delivery of an accepted message has succeeded, has failed for good or waits for a disabled
-/// endpoint, and until all thresholds and final periods are told and all received events are handed over. Meanwhile it resends messages that
-/// block a queue. It gives up after some time, because the checkers decide what is wrong.
+/// endpoint, and until all thresholds and final periods are told and all received events are handed over. Meanwhile it
+/// resends messages that block a queue. It gives up after some time, because the checkers decide what is wrong.
 pub async fn settle(load: &Arc<Load>) {
     let deadline = Instant::now() + SETTLE_MAX;
     let mut over = BTreeSet::new();
@@ -98,7 +98,8 @@ pub async fn read_all(load: &Arc<Load>) -> usize {
     readers.join_all().await.into_iter().sum()
 }
 
-/// Makes a final read. If its answer has several pages, this reads all of them. Slots are read until they are free, or overdue.
+/// Makes a final read. If its answer has several pages, this reads all of them. Slots are read until they are free, or
+/// overdue.
 async fn is_answered(client: &mut Client, mut call: Call) -> bool {
     let (mut failures, mut overdue) = (0, None);
     while failures < TRIES {
@@ -126,8 +127,8 @@ async fn is_answered(client: &mut Client, mut call: Call) -> bool {
     false
 }
 
-/// One read for every record, policy, usage, endpoint and message that a call may have written. Deliveries are read only
-/// if their receivers did not accept them. Each ordered endpoint is also asked for the message that blocks it.
+/// One read for every record, policy, usage, endpoint and message that a call may have written. Deliveries are read
+/// only if their receivers did not accept them. Each ordered endpoint is also asked for the message that blocks it.
 fn calls(history: &History) -> Vec<Call> {
     let mut calls = BTreeMap::new();
     let taken = taken(history);

@@ -86,8 +86,8 @@ impl Receivers {
         self.polled.lock().push((app.to_owned(), endpoint.to_owned()));
     }
 
-    /// Reads the messages of endpoints that nothing is sent to, through one node after the other, until it is stopped and
-    /// everything is read. Now and then this consumer dies before it has processed what it has read. Returns a
+    /// Reads the messages of endpoints that nothing is sent to, through one node after the other, until it is stopped
+    /// and everything is read. Now and then this consumer dies before it has processed what it has read. Returns a
     /// sentence for each answer that the API doesn't allow.
     pub async fn consume(
         self,

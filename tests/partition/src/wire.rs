@@ -99,7 +99,8 @@ impl HttpAccess {
         let (method, path, body) = request(targets, call);
         let body = body.map(|body| body.to_string().into_bytes()).unwrap_or_default();
         let mut headers = vec![("content-type", "application/json")];
-        // An operational endpoint is copied to the shards until the deadline, and the answer doesn't say if all have it.
+        // An operational endpoint is copied to the shards until the deadline, and the answer doesn't say if all have
+        // it.
         if self.is_turn_to_hurry() && *call != Call::WatchThresholds {
             headers.push(("onceward-timeout-ms", HURRY_MS));
         }

@@ -142,8 +142,8 @@ async fn when_a_month_ends_while_one_clock_is_a_month_ahead_every_promise_is_kep
     kept_and_shown(&options).await;
 }
 
-/// Judges a run of this workload and command, in which a node was cut off and no call was made. `wrong` is what was wrong
-/// with its cluster.
+/// Judges a run of this workload and command, in which a node was cut off and no call was made. `wrong` is what was
+/// wrong with its cluster.
 fn judge_nothing(workload: &str, command: &str, wrong: &str) -> (Option<i32>, String) {
     let dir = out().join(format!("nothing-{workload}{command}"));
     fs::create_dir_all(&dir).unwrap();

@@ -1,5 +1,5 @@
-// The lines of docs/paid-api.md lead from the first call of OpenAI's SDK to the month's export. The nodes' clocks are in January 2032,
-// and CLOCKS names the files with their offsets.
+// The lines of docs/paid-api.md lead from the first call of OpenAI's SDK to the month's export. The nodes' clocks are
+// in January 2032, and CLOCKS names the files with their offsets.
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";

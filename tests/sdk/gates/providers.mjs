@@ -1,4 +1,5 @@
-// The official SDK of each provider signs what a gate receives, and verifies what the gate hands on. No provider is called.
+// The official SDK of each provider signs what a gate receives, and verifies what the gate hands on. No provider is
+// called.
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";

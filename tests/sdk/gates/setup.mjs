@@ -1,7 +1,7 @@
 // What the scripts that send clients through a gate share: the packages, a mock upstream, and the gate before it.
 //
-// A script gets the directory with the packages and the URLs of the nodes as arguments, and the URLs of their gate ports
-// in GATES. Its cases run one after another, and each replaces the cluster's only gate.
+// A script gets the directory with the packages and the URLs of the nodes as arguments, and the URLs of their gate
+// ports in GATES. Its cases run one after another, and each replaces the cluster's only gate.
 
 import assert from "node:assert/strict";
 import { once } from "node:events";

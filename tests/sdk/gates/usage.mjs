@@ -1,5 +1,5 @@
-// The official SDKs of OpenAI and Anthropic stream through a gate that reserves tokens, and settles what each call has used.
-// See setup.mjs for the arguments.
+// The official SDKs of OpenAI and Anthropic stream through a gate that reserves tokens, and settles what each call has
+// used. See setup.mjs for the arguments.
 
 import assert from "node:assert/strict";
 import { setTimeout as sleep } from "node:timers/promises";

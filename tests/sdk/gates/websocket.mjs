@@ -33,8 +33,8 @@ async function chat(t, route) {
 }
 
 /**
- * Exchanges messages, lets `closer` close the connection, and reports what happened. This function also runs in Chromium,
- * so it uses only the standard interface and nothing else from this file.
+ * Exchanges messages, lets `closer` close the connection, and reports what happened. This function also runs in
+ * Chromium, so it uses only the standard interface and nothing else from this file.
  */
 async function converse({ url, closer, Socket = globalThis.WebSocket }) {
   const socket = new Socket(url, ["chat.v1", "chat.v2"]);

@@ -1,5 +1,6 @@
-//! Where the wall clocks of a run begin. A month ends while the nemeses act, and in runs with quotas one clock is a month ahead from
-//! the start. If all clocks jumped there later, a restart of all nodes would take that for time that has passed.
+//! Where the wall clocks of a run begin. A month ends while the nemeses act, and in runs with quotas one clock is a
+//! month ahead from the start. If all clocks jumped there later, a restart of all nodes would take that for time that
+//! has passed.
 
 use std::time::Duration;
 

@@ -66,8 +66,8 @@ pub struct Controls {
     pub nodes: Vec<NodeId>,
     pub recorder: Recorder,
     pub receivers: Receivers,
-    /// Whether a node has lost its disk. Each run has one that does so at most, because two could have been the only ones
-    /// with some entry.
+    /// Whether a node has lost its disk. Each run has one that does so at most, because two could have been the only
+    /// ones with some entry.
     pub has_lost_disk: Arc<AtomicBool>,
     orders: Arc<Mutex<Vec<(NodeId, Order)>>>,
     leaders: Arc<Mutex<Leaders>>,

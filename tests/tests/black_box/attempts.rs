@@ -1,5 +1,5 @@
-//! Steps that a busy machine can disturb, because a leader changes or loses its lease. Such a step returns an error, and is
-//! repeated with new keys. It panics on what must never happen.
+//! Steps that a busy machine can disturb, because a leader changes or loses its lease. Such a step returns an error,
+//! and is repeated with new keys. It panics on what must never happen.
 
 use std::{fmt::Debug, time::Duration};
 
@@ -10,8 +10,8 @@ pub const ATTEMPTS: u32 = 8;
 /// The limit of [`window`].
 pub const LIMIT: u64 = 2_880;
 
-/// A policy with an advance of 12 that gets nothing back while a test runs. A debit stays on all its keys, so each attempt
-/// needs its own policy.
+/// A policy with an advance of 12 that gets nothing back while a test runs. A debit stays on all its keys, so each
+/// attempt needs its own policy.
 pub fn window() -> Value {
     strict(json!({ "algorithm": "sliding_window", "rate": format!("{LIMIT}/h") }))
 }

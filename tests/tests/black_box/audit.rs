@@ -222,7 +222,8 @@ async fn a_killed_node_leaves_a_trace_and_calls_go_on_while_the_system_shard_has
     assert!(call(&api, "", "PUT", &path, &endpoint.to_string(), "").await.status < 300);
     let secret = call(&api, "", "GET", &format!("{path}/secret"), "", "").await.expect_status(200).body;
 
-    // The node waits for the bodies of these calls when it is killed. It gives up on each after a while, so new ones follow.
+    // The node waits for the bodies of these calls when it is killed. It gives up on each after a while, so new ones
+    // follow.
     let head = "PUT /v1/policies/api HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length: 9\r\n\r\n";
     let (doomed, mut streams) = (cluster.api(killed[0]), Vec::new());
     let started = json!({ "path": "/v1/policies/api", "outcome": "started", "node": killed[0], "token": null });

@@ -17,7 +17,8 @@ use serde_json::{Value, json};
 use crate::{WAIT_MAX, command, until};
 
 const LAST_GOOD: &str = "onceward_backup_last_success_timestamp_seconds";
-/// A real backup of two data shards. It has the policy `api`, a completed key, and an endpoint whose secret is encrypted.
+/// A real backup of two data shards. It has the policy `api`, a completed key, and an endpoint whose secret is
+/// encrypted.
 const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../crates/backup/golden/format-3");
 
 fn text(path: &Path) -> &str {

@@ -39,7 +39,8 @@ impl Shell {
         finish(process)
     }
 
-    /// Expects a status and some parts of the output, in which several spaces count as one. It returns the exact output.
+    /// Expects a status and some parts of the output, in which several spaces count as one. It returns the exact
+    /// output.
     #[track_caller]
     fn fed(&self, input: &str, line: &str, status: i32, parts: &[&str]) -> String {
         let (actual, text) = self.run(line, input);

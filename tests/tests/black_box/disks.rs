@@ -126,8 +126,8 @@ fn expect_nearly_full(answer: &Answer) {
     assert!(says_nearly_full(answer), "{answer:?}");
 }
 
-/// Waits until `/readyz` says that the disk is nearly full. A node that starts doesn't listen yet, or says at first that a
-/// shard has no leader.
+/// Waits until `/readyz` says that the disk is nearly full. A node that starts doesn't listen yet, or says at first
+/// that a shard has no leader.
 async fn wait_nearly_full(api: &Api) {
     let deadline = Instant::now() + WAIT_MAX;
     loop {

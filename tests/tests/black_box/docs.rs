@@ -1,7 +1,7 @@
 //! Every command in README and in docs/ does what the page says, and every link leads somewhere.
 //!
-//! What a code block is for stands behind its three backticks: `sh` asks the cluster of `onceward dev`, `sh checkout` needs
-//! the repository, and `tests/packages` runs the others. A block of settings has the name of its file. A block
+//! What a code block is for stands behind its three backticks: `sh` asks the cluster of `onceward dev`, `sh checkout`
+//! needs the repository, and `tests/packages` runs the others. A block of settings has the name of its file. A block
 //! `output` shows what the `sh` block before it prints, with `…` for any text.
 
 use std::{
@@ -62,8 +62,8 @@ pub fn split(page: &str) -> (String, Vec<(&str, String)>) {
     (text, blocks)
 }
 
-/// Writes a shell command that runs the commands of a block, and compares each status with what the comment above or behind
-/// it says. `change` may shorten a command.
+/// Writes a shell command that runs the commands of a block, and compares each status with what the comment above or
+/// behind it says. `change` may shorten a command.
 fn script(block: &str, mut change: impl FnMut(&str) -> String) -> String {
     let (mut script, mut comment) = (String::new(), String::new());
     for line in block.lines() {
@@ -106,8 +106,8 @@ pub fn is_installed(program: &str) -> bool {
     env::split_paths(&env::var_os("PATH").unwrap()).any(|dir| dir.join(program).exists())
 }
 
-/// A shell in namespaces of its own, where every port is free and nothing outlives the shell. `None` if this machine doesn't
-/// allow that.
+/// A shell in namespaces of its own, where every port is free and nothing outlives the shell. `None` if this machine
+/// doesn't allow that.
 fn isolated(dir: &Path) -> Option<Command> {
     let command = || {
         let mut command = Command::new("unshare");

@@ -52,7 +52,8 @@ fn ids(list: &Value, field: &str) -> Vec<u16> {
     list.as_array().unwrap().iter().map(|item| item[field].as_u64().unwrap() as u16).collect()
 }
 
-/// Waits until each of these nodes is ready and says that the cluster is settled with just them. Returns the voters of each shard.
+/// Waits until each of these nodes is ready and says that the cluster is settled with just them. Returns the voters of
+/// each shard.
 pub async fn settled(cluster: &Cluster, nodes: &[u16]) -> Vec<Vec<u16>> {
     let mut seen = Value::Null;
     for node in nodes {

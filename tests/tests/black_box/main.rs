@@ -64,8 +64,8 @@ use std::time::{Duration, Instant};
 use onceward_tests::{client::Item, cluster::Cluster, node::Node};
 use serde_json::{Value, json};
 
-/// A limit that does not refill while a test runs, that refuses if its shard is unavailable, and that loses nothing when a
-/// leader dies.
+/// A limit that does not refill while a test runs, that refuses if its shard is unavailable, and that loses nothing
+/// when a leader dies.
 fn fixed(burst: u64) -> Value {
     json!({ "rate": "1/h", "burst": burst, "on_unavailable": "deny", "timeout_ms": 2000, "escrow": "off" })
 }

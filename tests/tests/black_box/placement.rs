@@ -14,7 +14,8 @@ use crate::{
     command, fixed, item, until,
 };
 
-/// With five nodes, each voter of the system shard lacks two of these shards. Nodes 4 and 5 only follow the system shard.
+/// With five nodes, each voter of the system shard lacks two of these shards. Nodes 4 and 5 only follow the system
+/// shard.
 const SHARDS: u16 = 4;
 
 fn former_shard(policy: &str, key: &str) -> u16 {
@@ -86,8 +87,8 @@ async fn one_keys_limits_are_decided_on_one_shard(cluster: &Cluster) {
     }
 }
 
-/// Node 5 is cut off from the leader of the system shard, so it never learns that the policy is deleted and created again.
-/// It still reaches the shards that this leader has no part in.
+/// Node 5 is cut off from the leader of the system shard, so it never learns that the policy is deleted and created
+/// again. It still reaches the shards that this leader has no part in.
 async fn a_stale_node_counts_on_the_right_shard(cluster: &mut Cluster, policy: &str) -> Result<(), String> {
     let (stale, fresh, leader) = (cluster.api(5), cluster.api(4), cluster.leader_of_shard(0).await);
     let reached: Vec<u16> = (1..=SHARDS).filter(|shard| !cluster.voters(*shard).contains(&leader)).collect();

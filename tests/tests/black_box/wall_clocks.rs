@@ -58,8 +58,8 @@ impl WallClocks {
         builder
     }
 
-    /// Kills all nodes, and lets each see a new boot of its machine from its next start on. So only the wall clock tells it how
-    /// long it was down. Returns false if this machine can't show that.
+    /// Kills all nodes, and lets each see a new boot of its machine from its next start on. So only the wall clock
+    /// tells it how long it was down. Returns false if this machine can't show that.
     pub fn power_off(&self, cluster: &mut Cluster) -> bool {
         cluster.kill_all();
         let boot = self.dir.path().join("boot_id");

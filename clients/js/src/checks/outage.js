@@ -1,7 +1,8 @@
 // Decides about checks while every node is taken for dead.
 //
-// That verdict is never trusted for a length of time. The checks wait for a probe of each node, which costs nothing if the node
-// refuses the connection. The probe of a frozen node stays open and serves later checks too, so its response ends the outage at once.
+// That verdict is never trusted for a length of time. The checks wait for a probe of each node, which costs nothing if
+// the node refuses the connection. The probe of a frozen node stays open and serves later checks too, so its response
+// ends the outage at once.
 
 import { sharesIo } from "#runtime";
 import { sleep } from "../retries.js";

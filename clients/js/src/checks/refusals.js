@@ -1,4 +1,5 @@
-// Remembers checks that the nodes keep refusing, so that a flood of one key costs them little. It never admits anything.
+// Remembers checks that the nodes keep refusing, so that a flood of one key costs them little. It never admits
+// anything.
 
 /** @import { Answer } from "../answer.js" */
 

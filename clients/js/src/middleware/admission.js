@@ -1,7 +1,7 @@
 // A request that has passed a limit, until its response ends. This file knows no framework.
 //
-// An adapter calls `end` before the last bytes leave. A client that has the whole response may send its next request at once,
-// and must find its slot free.
+// An adapter calls `end` before the last bytes leave. A client that has the whole response may send its next request at
+// once, and must find its slot free.
 
 import { RealCost } from "../leases.js";
 import { originOf } from "./origins.js";

@@ -1,7 +1,7 @@
 // Hides from a handler with an idempotency key that its client has left, for Express and Fastify.
 //
-// `sendFile`, `pipeline`, body parsers and Fastify all give up when they see a closed connection. The retry needs the response that
-// they would have made. So they learn of the hang-up only after the attempt has ended.
+// `sendFile`, `pipeline`, body parsers and Fastify all give up when they see a closed connection. The retry needs the
+// response that they would have made. So they learn of the hang-up only after the attempt has ended.
 
 /** @import { ServerResponse } from "node:http" */
 /** @import { Socket } from "node:net" */

@@ -73,7 +73,8 @@ export class Keeper {
   }
 
   /**
-   * Returns the attempt if the handler is to run under a key, and `undefined` if the middleware leaves the request alone.
+   * Returns the attempt if the handler is to run under a key, and `undefined` if the middleware leaves the request
+   * alone.
    * @param {R} request
    * @param {Incoming} incoming
    * @returns {Promise<RunningAttempt | Reply | undefined>}

@@ -7,8 +7,8 @@ import { pendingAttempts } from "./attempt.js";
 /** @import { Admission } from "./admission.js" */
 
 /**
- * Settles when the response ends or its client leaves. Returns false if the client has left already: the handler must not run
- * then, because it would have no slot.
+ * Settles when the response ends or its client leaves. Returns false if the client has left already: the handler must
+ * not run then, because it would have no slot.
  * @param {object} request The framework's request.
  * @param {ServerResponse} response
  * @param {Admission} admission

@@ -1,4 +1,5 @@
-// Which objects stand for the same request: Hono's context, and the copies that middleware such as `bodyLimit` makes of a Request.
+// Which objects stand for the same request: Hono's context, and the copies that middleware such as `bodyLimit` makes of
+// a Request.
 
 import { currentRequest } from "#runtime";
 

@@ -95,7 +95,8 @@ async function contentOf(own) {
   if (typeof own === "string") return { headers: [["content-type", "text/plain; charset=utf-8"]], body: utf8(own) };
   if (own instanceof Uint8Array) return { headers: [["content-type", "application/octet-stream"]], body: new Uint8Array(own) };
   if (typeof own !== "object") throw new TypeError(`refusal must return a string, bytes, an object for JSON or a Response, not a ${typeof own}`);
-  // Servers replace the global class, so `instanceof` would miss some responses. The copy lets one Response serve all refusals.
+  // Servers replace the global class, so `instanceof` would miss some responses. The copy lets one Response serve all
+  // refusals.
   if (!("arrayBuffer" in own && "clone" in own)) return { headers: [["content-type", "application/json"]], body: utf8(JSON.stringify(own)) };
   const response = /** @type {Response} */ (own).clone();
   return { headers: [...response.headers], body: new Uint8Array(await response.arrayBuffer()) };

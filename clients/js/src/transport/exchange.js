@@ -1,7 +1,7 @@
 // One request to one node and its response, under a timeout that runs only while this process listens.
 //
-// The timeout is a number of ticks of a timer, not a time on the clock. The event loop reads its sockets between any two ticks,
-// and a stall of any length is one tick. So a response that has arrived is never taken for silence.
+// The timeout is a number of ticks of a timer, not a time on the clock. The event loop reads its sockets between any
+// two ticks, and a stall of any length is one tick. So a response that has arrived is never taken for silence.
 
 import { concat } from "../bytes.js";
 import { failureOf } from "./failures.js";
@@ -17,7 +17,8 @@ import { failureOf } from "./failures.js";
  */
 
 /**
- * `onEnd` is called once, and nothing is called after it. With `onData`, the exchange keeps only the chunks for which that returns false.
+ * `onEnd` is called once, and nothing is called after it. With `onData`, the exchange keeps only the chunks for which
+ * that returns false.
  * @typedef {object} Listener
  * @property {(exchange: Exchange) => void} onEnd
  * @property {(chunk: Uint8Array, exchange: Exchange) => boolean} [onData]

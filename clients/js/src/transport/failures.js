@@ -1,4 +1,5 @@
-// Why a call got no response, and whether that is the node's doing. Only the errors that are listed here can mean an outage.
+// Why a call got no response, and whether that is the node's doing. Only the errors that are listed here can mean an
+// outage.
 
 import { isShortOfFiles } from "#runtime";
 

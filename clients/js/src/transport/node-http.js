@@ -1,4 +1,5 @@
-// Sends calls with node:http, which takes a fraction of the CPU time of `fetch`. Idle connections don't keep the process alive.
+// Sends calls with node:http, which takes a fraction of the CPU time of `fetch`. Idle connections don't keep the
+// process alive.
 
 import http from "node:http";
 import https from "node:https";

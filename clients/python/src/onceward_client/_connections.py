@@ -199,7 +199,8 @@ class AsyncConnections:
         for other_pid, other_loop in self._loops.copy():
             if other_pid != pid and isinstance(self._route.transport, httpx.AsyncHTTPTransport):
                 raise RuntimeError("this transport has connections of the parent process: make a client after the fork")
-            # The parent's connections are kept untouched. Closing one would remove it from the parent's event loop, too.
+            # The parent's connections are kept untouched. Closing one would remove it from the parent's event loop,
+            # too.
             if other_pid == pid and other_loop.is_closed():
                 self._loops.pop((other_pid, other_loop), None)
         return self._loops.setdefault((pid, loop), _Loop(self._route, loop))

@@ -1,5 +1,5 @@
-//! `GET /v1/idempotency/{account}`: lists an account's keys page by page, in the order of their bytes. `GET /v1/idempotency`
-//! lists the indeterminate keys of all accounts.
+//! `GET /v1/idempotency/{account}`: lists an account's keys page by page, in the order of their bytes.
+//! `GET /v1/idempotency` lists the indeterminate keys of all accounts.
 
 use axum::{
     Json,

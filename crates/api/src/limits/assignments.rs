@@ -37,8 +37,8 @@ pub struct AssignBody {
     /// One of the policy's plans.
     #[schema(value_type = Option<String>, required = false)]
     plan: Field<String>,
-    /// Only for a calendar: the key's periods begin on this day, at this time. Like `2026-01-31T00:00:00Z`, or `2026-01-31` for
-    /// midnight in the policy's time zone.
+    /// Only for a calendar: the key's periods begin on this day, at this time. Like `2026-01-31T00:00:00Z`, or
+    /// `2026-01-31` for midnight in the policy's time zone.
     #[schema(value_type = Option<String>, required = false)]
     anchor: Field<String>,
     /// In an import, it names the key. With a key in the path, it must be that one.
@@ -130,8 +130,8 @@ fn change(validator: &mut Validator, policy: &Policy, body: AssignBody, at: &str
 
 /// Gives a key a plan, or an anchor for its periods.
 ///
-/// Each check that begins after the answer uses them. What the key has used stays used. The assignment lasts until it is removed,
-/// or until the policy is deleted.
+/// Each check that begins after the answer uses them. What the key has used stays used. The assignment lasts until it
+/// is removed, or until the policy is deleted.
 #[utoipa::path(
     put, path = "/v1/limits/{policy}/{key}", tag = "limits", request_body = AssignBody,
     params(("policy" = String, Path), ("key" = String, Path, description = "percent-encoded")),

@@ -139,8 +139,9 @@ fn read_requests<T: for<'de> FromJson<'de>>(
 
 /// Checks up to 1000 independent requests.
 ///
-/// The answer has a line of JSON for each request, in the order in which they are decided. No line waits longer than 5 ms for
-/// the others, so read the lines as they arrive. If the answer breaks off, the outcome of the missing ones is unknown.
+/// The answer has a line of JSON for each request, in the order in which they are decided. No line waits longer than 5
+/// ms for the others, so read the lines as they arrive. If the answer breaks off, the outcome of the missing ones is
+/// unknown.
 #[utoipa::path(
     post, path = "/v1/limits/batch", tag = "limits", request_body = BatchBody,
     responses(

@@ -47,7 +47,8 @@ pub struct CheckBody {
     /// could repeat an admitted id and pass for free.
     #[schema(value_type = String, min_length = 1, max_length = 64, required = false)]
     request_id: Field<String>,
-    /// Makes the costs reservations, and takes slots, for this long. It needs a `request_id`, under which you extend and settle them.
+    /// Makes the costs reservations, and takes slots, for this long. It needs a `request_id`, under which you extend
+    /// and settle them.
     #[schema(value_type = u64, minimum = 100, maximum = 86_400_000, required = false)]
     lease_ms: Field<u64>,
 }
@@ -58,8 +59,8 @@ pub struct CheckItemBody {
     /// The name of a stored policy. Give either this or `rate`.
     #[schema(value_type = String, required = false)]
     policy: Field<String>,
-    /// A rate like `100/min` or `1000 per day`, instead of `policy`: a sliding window that nobody has to store. The answer
-    /// names it as the policy `=100/min`. Tokens that are bound to an account can't use it.
+    /// A rate like `100/min` or `1000 per day`, instead of `policy`: a sliding window that nobody has to store. The
+    /// answer names it as the policy `=100/min`. Tokens that are bound to an account can't use it.
     #[schema(value_type = String, required = false)]
     rate: Field<String>,
     /// 1–512 bytes.
@@ -68,7 +69,8 @@ pub struct CheckItemBody {
     /// Default: 1. 0 is allowed only with mode `peek`.
     #[schema(value_type = u64, maximum = 1_000_000_000_000_u64, required = false)]
     cost: Field<u64>,
-    /// Counts under this plan of the policy, instead of the assigned one. Tokens that are bound to an account can't use it.
+    /// Counts under this plan of the policy, instead of the assigned one. Tokens that are bound to an account can't use
+    /// it.
     #[schema(value_type = String, required = false)]
     plan: Field<String>,
     /// `false` in a check with `lease_ms`: this cost is final, and is not settled.
@@ -108,7 +110,8 @@ impl Check {
         validator.finish(items.map(|items| Check { mode, items, request_id }))
     }
 
-    /// Refuses what this caller may not ask, or the cluster can't do yet. What a service takes is guarded from its tenants.
+    /// Refuses what this caller may not ask, or the cluster can't do yet. What a service takes is guarded from its
+    /// tenants.
     pub(super) fn for_caller(mut self, app: &App, caller: &Caller) -> Result<Check, Problem> {
         self.items.iter().try_for_each(|item| caller.check_bucket(&item.policy, &item.key))?;
         if self.items.iter().any(|item| item.options != ItemOptions::default()) {

@@ -28,13 +28,14 @@ const ID_BYTES_MAX: usize = 255;
 #[derive(ToSchema)]
 #[schema(as = CreditsRequest)]
 pub struct CreditsBody {
-    /// Names the purchase, like the id of its payment. An id adds credits to a key only once, for as long as the policy exists.
+    /// Names the purchase, like the id of its payment. An id adds credits to a key only once, for as long as the policy
+    /// exists.
     #[schema(value_type = String, min_length = 1, max_length = 255)]
     id: Field<String>,
     #[schema(value_type = u64, minimum = 1, maximum = 1_000_000_000_000_u64)]
     amount: Field<u64>,
-    /// What is left of them is lost at this time. Like `2027-01-31T00:00:00Z`, or `2027-01-31` for the start of that day in the policy's
-    /// time zone. Default: never.
+    /// What is left of them is lost at this time. Like `2027-01-31T00:00:00Z`, or `2027-01-31` for the start of that
+    /// day in the policy's time zone. Default: never.
     #[schema(value_type = Option<String>, required = false)]
     expires_at: Field<String>,
 }
@@ -85,7 +86,8 @@ fn refused(refusal: CreditsRefusal) -> Problem {
 
 /// Adds prepaid units to a key of a quota.
 ///
-/// They pay a debt at once, and otherwise what the key uses beyond its allowance. Those that expire first are spent first.
+/// They pay a debt at once, and otherwise what the key uses beyond its allowance. Those that expire first are spent
+/// first.
 #[utoipa::path(
     post, path = "/v1/limits/{policy}/{key}/credits", tag = "limits", request_body = CreditsBody,
     params(("policy" = String, Path), ("key" = String, Path, description = "percent-encoded")),

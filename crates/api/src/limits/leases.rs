@@ -1,4 +1,5 @@
-//! `POST /v1/limits/extend` and `POST /v1/limits/settle`: what becomes of the reservations and slots of a check with `lease_ms`.
+//! `POST /v1/limits/extend` and `POST /v1/limits/settle`: what becomes of the reservations and slots of a check with
+//! `lease_ms`.
 
 use axum::{
     Json,
@@ -94,7 +95,8 @@ fn items(validator: &mut Validator, field: Field<LeasesIn>, extension: Option<Le
 
 /// Renews reservations and slots.
 ///
-/// Each item takes effect by itself, also if another one makes the call fail. A lease that has expired is never revived.
+/// Each item takes effect by itself, also if another one makes the call fail. A lease that has expired is never
+/// revived.
 #[utoipa::path(
     post, path = "/v1/limits/extend", tag = "limits", request_body = ExtendBody,
     responses(
@@ -123,9 +125,9 @@ pub async fn extend_leases(
 
 /// Puts the real costs in the place of their estimates, and frees slots.
 ///
-/// What a call has cost beyond its estimate is taken even if it doesn't fit, and is a debt then. Each item takes effect by itself,
-/// also if another one makes the call fail. For 60 s, a repeated settlement gets the same answer. A lease that has expired can be
-/// settled for an hour.
+/// What a call has cost beyond its estimate is taken even if it doesn't fit, and is a debt then. Each item takes effect
+/// by itself, also if another one makes the call fail. For 60 s, a repeated settlement gets the same answer. A lease
+/// that has expired can be settled for an hour.
 #[utoipa::path(
     post, path = "/v1/limits/settle", tag = "limits", request_body = SettleBody,
     responses(

@@ -58,7 +58,8 @@ pub struct PeriodsBody {
     /// Pass it as `iterator` to get the next page. Null at the end of the list.
     pub iterator: Option<String>,
     pub done: bool,
-    /// Only the list of all keys has it. If each page says true, the month or the day is over, and the list has all its periods.
+    /// Only the list of all keys has it. If each page says true, the month or the day is over, and the list has all its
+    /// periods.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub complete: Option<bool>,
 }
@@ -165,8 +166,8 @@ fn ending_in(text: &str) -> Option<WhichPeriods> {
 
 /// Lists the periods of all keys that end in a month, or on a day.
 ///
-/// A period is listed from its first charge on, under its last day in the policy's time zone. The list has no order, and a page may be
-/// shorter than `limit` although more follow.
+/// A period is listed from its first charge on, under its last day in the policy's time zone. The list has no order,
+/// and a page may be shorter than `limit` although more follow.
 #[utoipa::path(
     get, path = "/v1/policies/{policy}/periods", tag = "policies",
     params(

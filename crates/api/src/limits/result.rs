@@ -18,8 +18,8 @@ pub struct CheckResultBody<'a> {
     limit: u64,
     /// Whole tokens that are left after this answer, never more than `limit`. A denied check takes none.
     remaining: u64,
-    /// After this time the cost is admitted, if nobody else takes tokens. Null if it never is (a `deny` override). If slots or the
-    /// reservations of a quota are in the way, it is at most 1000, and only a time to try again.
+    /// After this time the cost is admitted, if nobody else takes tokens. Null if it never is (a `deny` override). If
+    /// slots or the reservations of a quota are in the way, it is at most 1000, and only a time to try again.
     retry_after_ms: Option<u64>,
     /// After this time the bucket is full again, or the quota is renewed.
     reset_after_ms: u64,
@@ -62,7 +62,8 @@ pub struct PeriodBody {
     pub end: Instant,
 }
 
-/// The parts of a quota that has credits, an overage or no allowance. Until calls are settled, their estimates count as spent.
+/// The parts of a quota that has credits, an overage or no allowance. Until calls are settled, their estimates count as
+/// spent.
 #[derive(Debug, Clone, Copy, Serialize, ToSchema)]
 #[schema(as = Billing)]
 pub struct BillingBody {

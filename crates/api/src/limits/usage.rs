@@ -37,7 +37,8 @@ pub struct UsageBody {
     pub plan: Option<String>,
     /// The key is never counted.
     pub exempt: bool,
-    /// 0 if the key is denied. For a quota, it includes the credits and the overage, and is 1000000000000 if the overage is unlimited.
+    /// 0 if the key is denied. For a quota, it includes the credits and the overage, and is 1000000000000 if the
+    /// overage is unlimited.
     pub limit: u64,
     /// What is spent and still counts, or the slots in use.
     pub used: u64,

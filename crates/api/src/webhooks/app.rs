@@ -39,8 +39,8 @@ use crate::{App, instant::Instant};
 pub struct AppBody {
     #[schema(value_type = String, min_length = 1, max_length = 256)]
     name: Field<String>,
-    /// Your own name for the application, which is also the name of its account: 1 to 255 bytes without control characters. It
-    /// cannot be changed later. Without a uid, the account is named by the application's id.
+    /// Your own name for the application, which is also the name of its account: 1 to 255 bytes without control
+    /// characters. It cannot be changed later. Without a uid, the account is named by the application's id.
     #[schema(value_type = String, required = false, max_length = 255)]
     uid: Field<String>,
     /// The most messages a second, to all of its endpoints together.

@@ -1,5 +1,5 @@
-//! Filters the list of applications by their endpoints. The node reads the endpoints of each application on a page, so the
-//! shards need no index for it.
+//! Filters the list of applications by their endpoints. The node reads the endpoints of each application on a page, so
+//! the shards need no index for it.
 
 use futures::{StreamExt, TryStreamExt, stream};
 use onceward_core::webhooks::{AppId, AppRef, EndpointSpec, PageIn, WebhookAnswer, WebhookQuery, bounds::PAGE_DEFAULT};

@@ -267,7 +267,8 @@ pub async fn get_attempt(
 
 /// Sends a message to an endpoint once more, whatever became of it before.
 ///
-/// The endpoint gets it even if it did not match the message. If the message waits for a retry, its schedule stays as it is.
+/// The endpoint gets it even if it did not match the message. If the message waits for a retry, its schedule stays as
+/// it is.
 #[utoipa::path(
     post, path = "/api/v1/app/{app_id}/msg/{msg_id}/endpoint/{endpoint_id}/resend", tag = "webhooks",
     operation_id = "v1.message-attempt.resend",

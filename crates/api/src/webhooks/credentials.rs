@@ -1,4 +1,5 @@
-//! Refuses credentials in an endpoint's URL beside an `Authorization` header, because a delivery can carry only one of them.
+//! Refuses credentials in an endpoint's URL beside an `Authorization` header, because a delivery can carry only one of
+//! them.
 //!
 //! The checks here read the endpoint before it is changed, and work at every format. From format 3 on, the shard checks
 //! again, which also catches two calls at the same time.

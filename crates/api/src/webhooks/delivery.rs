@@ -46,8 +46,8 @@ impl Status {
 #[serde(rename_all = "camelCase")]
 pub struct DeliveryOut {
     id: String,
-    /// 0: success, 1: pending (the endpoint is disabled, other messages come first, or the receiver has not read it), 2: fail,
-    /// 3: sending.
+    /// 0: success, 1: pending (the endpoint is disabled, other messages come first, or the receiver has not read it),
+    /// 2: fail, 3: sending.
     status: u8,
     status_text: &'static str,
     /// When the next attempt is due. Null unless the status is 3.

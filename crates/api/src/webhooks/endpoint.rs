@@ -42,9 +42,9 @@ use crate::{App, instant::Instant};
 #[derive(ToSchema)]
 #[schema(as = EndpointIn)]
 pub struct EndpointBody {
-    /// http or https, at most 2048 bytes, to an address that webhooks may reach. A user name and a password are sent as Basic
-    /// authentication, so the endpoint can't also have an `Authorization` header. The password is never shown again. Ignored if
-    /// the receiver polls.
+    /// http or https, at most 2048 bytes, to an address that webhooks may reach. A user name and a password are sent as
+    /// Basic authentication, so the endpoint can't also have an `Authorization` header. The password is never shown
+    /// again. Ignored if the receiver polls.
     #[schema(value_type = String, format = "uri")]
     url: Field<String>,
     #[schema(value_type = String, required = false, max_length = 1024)]
@@ -71,23 +71,24 @@ pub struct EndpointBody {
     channels: Field<SetIn<ENDPOINT_CHANNELS_MAX>>,
     #[schema(value_type = BTreeMap<String, String>, required = false)]
     metadata: Field<MetadataIn>,
-    /// Only for POST: the secret that signs its deliveries: `whsec_` and 24 to 75 bytes in base64, or `whsk_` and an Ed25519 key
-    /// pair. Default: a new `whsec_`.
+    /// Only for POST: the secret that signs its deliveries: `whsec_` and 24 to 75 bytes in base64, or `whsk_` and an
+    /// Ed25519 key pair. Default: a new `whsec_`.
     #[schema(value_type = String, required = false)]
     secret: Field<String>,
     /// Only for POST: headers that are added to its deliveries.
     #[schema(value_type = BTreeMap<String, String>, required = false)]
     headers: Field<HeadersIn>,
-    /// `best_effort` (default): each message is sent as soon as possible. `fifo`: each is sent after the one before it was
-    /// delivered. `fifo_by_key`: the same for messages with the same `orderingKey`. A change counts for messages that are published
-    /// later. Ignored for operational endpoints.
+    /// `best_effort` (default): each message is sent as soon as possible. `fifo`: each is sent after the one before it
+    /// was delivered. `fifo_by_key`: the same for messages with the same `orderingKey`. A change counts for messages
+    /// that are published later. Ignored for operational endpoints.
     #[schema(value_type = String, required = false)]
     ordering: Field<String>,
-    /// The seconds between attempts, each from 1 to 604800. Without any, a message is tried once. Null or left out: as the cluster is
-    /// configured.
+    /// The seconds between attempts, each from 1 to 604800. Without any, a message is tried once. Null or left out: as
+    /// the cluster is configured.
     #[schema(value_type = Vec<u32>, required = false, max_items = 32, rename = "retryScheduleSeconds")]
     retry_schedule: Field<Elements<u64, RETRIES_MAX>>,
-    /// Only for new endpoints: nothing is sent, and the receiver reads its messages at `/api/v1/app/{app_id}/poller/{endpoint_id}`.
+    /// Only for new endpoints: nothing is sent, and the receiver reads its messages at
+    /// `/api/v1/app/{app_id}/poller/{endpoint_id}`.
     #[schema(value_type = bool, required = false)]
     polling: Field<bool>,
     /// Accepted, but has no effect.
@@ -122,8 +123,8 @@ pub struct Described {
     pub secret: Option<SigningKey>,
 }
 
-/// Reads a URL and gives it its normal form: `HTTP://Example.com:80` is `http://example.com/`. What isn't a URL, or has spaces or
-/// control characters, stays as it is, and is refused by the guard.
+/// Reads a URL and gives it its normal form: `HTTP://Example.com:80` is `http://example.com/`. What isn't a URL, or has
+/// spaces or control characters, stays as it is, and is refused by the guard.
 fn url(validator: &mut Validator, field: Field<String>, describes: Describes) -> Option<String> {
     const ALLOWED: &str = "a URL of 1 to 2048 bytes";
     let text = describes.needed(field, |field| validator.text(field, || "url".to_owned(), URL_BYTES_MAX, ALLOWED))?;
@@ -270,7 +271,8 @@ async fn vet(app: &App, url: &str, deadline: tokio::time::Instant) -> Result<(),
     judged.unwrap_or(Ok(())).map_err(|reason| unprocessable(RequestPart::Body, "url", reason))
 }
 
-/// With `webhooks.strict_event_types`, refuses event types that don't exist, because a misspelled one would never get a message.
+/// With `webhooks.strict_event_types`, refuses event types that don't exist, because a misspelled one would never get a
+/// message.
 async fn check_types(
     app: &App,
     owner: &Owner,

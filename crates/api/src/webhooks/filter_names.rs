@@ -1,5 +1,5 @@
-//! Programs send parameters that mean nothing here, such as `_=1` against caches, and those are ignored. But a list or a job
-//! that ignored a filter would cover more than its caller has asked for.
+//! Programs send parameters that mean nothing here, such as `_=1` against caches, and those are ignored. But a list or
+//! a job that ignored a filter would cover more than its caller has asked for.
 
 /// The filters of all lists and jobs, and the iterator, in the form of [`plain`].
 const FILTERS: [&str; 13] = [

@@ -81,8 +81,8 @@ pub struct BulkBody {
     /// 0: only those that succeeded; 2: only those that failed. Default: both.
     #[schema(value_type = u8, required = false)]
     status: Field<u64>,
-    /// Only messages whose last attempt to this endpoint got a status code of this class: 100, 200, 300, 400 or 500. 0: it got no
-    /// answer.
+    /// Only messages whose last attempt to this endpoint got a status code of this class: 100, 200, 300, 400 or 500. 0:
+    /// it got no answer.
     #[schema(value_type = u16, required = false, rename = "statusCodeClass")]
     status_code_class: Field<u64>,
 }
@@ -222,8 +222,8 @@ async fn start(
 
 /// Sends the failed messages of an endpoint again.
 ///
-/// These are the messages that were given up, and those that came while the endpoint was disabled. Each gets one more attempt;
-/// those that were never tried are then retried by the schedule. The answer is a job, which goes on by itself.
+/// These are the messages that were given up, and those that came while the endpoint was disabled. Each gets one more
+/// attempt; those that were never tried are then retried by the schedule. The answer is a job, which goes on by itself.
 #[utoipa::path(
     post, path = "/api/v1/app/{app_id}/endpoint/{endpoint_id}/recover", tag = "webhooks",
     operation_id = "v1.endpoint.recover", request_body = SinceBody,
@@ -257,8 +257,8 @@ pub async fn recover(
 
 /// Sends an endpoint the messages that it never got.
 ///
-/// These are the messages that match its filters now, but didn't when they were published, for example because the endpoint did
-/// not exist yet, and those that came while it was disabled.
+/// These are the messages that match its filters now, but didn't when they were published, for example because the
+/// endpoint did not exist yet, and those that came while it was disabled.
 #[utoipa::path(
     post, path = "/api/v1/app/{app_id}/endpoint/{endpoint_id}/replay-missing", tag = "webhooks",
     operation_id = "v1.endpoint.replay-missing", request_body = SinceBody,

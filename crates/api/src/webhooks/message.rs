@@ -63,7 +63,8 @@ pub struct MessageBody {
     /// Labels by which messages can be listed.
     #[schema(value_type = Vec<String>, required = false, max_items = 8)]
     tags: Field<SetIn<TAGS_MAX>>,
-    /// Endpoints with the ordering `fifo_by_key` get messages with the same key one after the other, in the order of publishing.
+    /// Endpoints with the ordering `fifo_by_key` get messages with the same key one after the other, in the order of
+    /// publishing.
     #[schema(value_type = String, required = false, max_length = 255, rename = "orderingKey")]
     ordering_key: Field<String>,
     /// The number of days for which the payload is kept. It is never kept longer than the message, which is also the

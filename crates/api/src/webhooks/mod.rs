@@ -1,9 +1,9 @@
 //! Webhooks over HTTP, with Svix's API: `/api/v1`, one file per resource. This code checks requests and writes answers.
 //! It makes no decisions about webhooks.
 //!
-//! Bodies that describe an object are read tolerantly, because SDKs of other versions send more fields. Filters are read
-//! strictly, because a filter that is ignored selects too much. An endpoint belongs to an application or, if it is an
-//! operational one, to the cluster. Both have the same operations, on two paths.
+//! Bodies that describe an object are read tolerantly, because SDKs of other versions send more fields. Filters are
+//! read strictly, because a filter that is ignored selects too much. An endpoint belongs to an application or, if it is
+//! an operational one, to the cluster. Both have the same operations, on two paths.
 
 pub mod app;
 mod app_filter;

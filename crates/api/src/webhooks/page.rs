@@ -242,7 +242,8 @@ impl<T> ListBody<T> {
     ) -> ListBody<T> {
         let (first, last) = (page.items.first().map(&id), page.items.last().map(&id));
         // If rows after the last item were searched as well, the next page begins after them, and the way back includes
-        // them. But if none of these can match, the next page begins after the last item, for callers without the filter.
+        // them. But if none of these can match, the next page begins after the last item, for callers without the
+        // filter.
         let searched = page.cursor.filter(|_| !page.done || last.is_none());
         let (first, last) = match backwards {
             true => (searched.clone().or(first), last.or(searched)),

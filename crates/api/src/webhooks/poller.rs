@@ -1,7 +1,7 @@
 //! Polling: receivers that can't be called read their messages here.
 //!
-//! A consumer is a name for which the cluster remembers how far it has come. It reads a batch, processes it, and commits. If it dies
-//! in between, the same messages come again.
+//! A consumer is a name for which the cluster remembers how far it has come. It reads a batch, processes it, and
+//! commits. If it dies in between, the same messages come again.
 
 use std::{collections::BTreeMap, time::Duration};
 

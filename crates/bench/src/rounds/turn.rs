@@ -193,8 +193,8 @@ impl Turn<'_> {
     }
 }
 
-/// Reports unexpected answers, because a system that gives them does other work than the rest. If they are all that came,
-/// that is an error, unless the system was only too busy.
+/// Reports unexpected answers, because a system that gives them does other work than the rest. If they are all that
+/// came, that is an error, unless the system was only too busy.
 fn check_answers(workload: Workload, measured: &Measured) -> anyhow::Result<()> {
     let is_only_busy = measured.lost == 0 && measured.statuses.keys().all(|status| matches!(status, 503 | 504));
     ensure!(measured.decided() > 0 || is_only_busy, "nothing was decided; answers by status: {}", measured.summary());

@@ -1,5 +1,5 @@
-//! What a gate costs: an API by itself, behind nginx, and behind gates that do more and more. All of it runs at the same
-//! time, and each way takes its turn over several rounds.
+//! What a gate costs: an API by itself, behind nginx, and behind gates that do more and more. All of it runs at the
+//! same time, and each way takes its turn over several rounds.
 
 use std::{fs, path::PathBuf};
 

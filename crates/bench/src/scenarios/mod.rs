@@ -1,5 +1,5 @@
-//! A scenario does something to a cluster of Onceward, such as filling it or killing its nodes. It prints a line for each
-//! result.
+//! A scenario does something to a cluster of Onceward, such as filling it or killing its nodes. It prints a line for
+//! each result.
 
 mod backup;
 mod cluster;
@@ -28,7 +28,8 @@ use crate::{
 pub enum Scenario {
     /// Assigns a plan to --buckets keys; then checks with plans, quotas and slots take turns with plain ones
     Plans,
-    /// Charges --buckets keys, and lets their periods end at once: what checks feel of it, and how long the export takes
+    /// Charges --buckets keys, and lets their periods end at once: what checks feel of it, and how long the export
+    /// takes
     MonthEnd,
     /// No requests at all: the CPU time and the memory of idle nodes
     Idle,
@@ -39,7 +40,8 @@ pub enum Scenario {
     /// Creates --records completed records: the disk space and the memory that they take. Then all expire at once,
     /// under load
     Records,
-    /// Creates --buckets buckets and --records records, then kills every node with -9: how long until each is ready again
+    /// Creates --buckets buckets and --records records, then kills every node with -9: how long until each is ready
+    /// again
     Restart,
     /// Creates --records records, backs them up under load and restores them: time, memory, and what checks feel of it
     Backup,

@@ -218,8 +218,8 @@ pub async fn received(target: &Target, options: &Options, connections: usize) ->
     LocalSet::new().run_until(measuring).await
 }
 
-/// Publishes messages at a steady rate, however long the answers take. After warming up, it measures them while `meanwhile` runs.
-/// Returns their latency in µs.
+/// Publishes messages at a steady rate, however long the answers take. After warming up, it measures them while
+/// `meanwhile` runs. Returns their latency in µs.
 async fn at_rate(
     target: &Target,
     apps: &Rc<Apps>,

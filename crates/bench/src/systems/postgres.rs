@@ -1,5 +1,6 @@
-//! PostgreSQL as people use it for both: a row for each bucket and each idempotency key, one statement a request. Alone, or
-//! with two standbys, one of which must have a commit on its disk before it is answered: as Onceward, two of three.
+//! PostgreSQL as people use it for both: a row for each bucket and each idempotency key, one statement a request.
+//! Alone, or with two standbys, one of which must have a commit on its disk before it is answered: as Onceward, two of
+//! three.
 
 use std::{cell::Cell, path::PathBuf, process::Command, rc::Rc};
 
@@ -36,8 +37,8 @@ const COMPLETE: &str = "
 UPDATE records SET response = $4, completed_at = now()
 WHERE account = $1 AND key = $2 AND token = $3 AND completed_at IS NULL";
 
-/// Takes a token and returns a row, or returns none. A bucket is the time at which it will be full again. What is denied at
-/// the first look writes and locks nothing.
+/// Takes a token and returns a row, or returns none. A bucket is the time at which it will be full again. What is
+/// denied at the first look writes and locks nothing.
 fn token_bucket(limit: &Limit) -> String {
     let interval = format!("interval '{} us'", limit.interval_us());
     let enough = format!("full_at <= now() + {interval} * {}", limit.burst - 1);
@@ -109,7 +110,8 @@ async fn start(standbys: usize) -> anyhow::Result<Postgres> {
     Ok(Postgres { address, processes, _home: home })
 }
 
-/// Settings beyond the defaults: connections for everybody, memory for a million rows, and no checkpoint while we measure.
+/// Settings beyond the defaults: connections for everybody, memory for a million rows, and no checkpoint while we
+/// measure.
 fn server(home: &Home, program: &std::path::Path, data: &str, port: &str) -> Command {
     let mut server = home.command(program);
     server.args(["-D", data, "-p", port, "-h", "127.0.0.1", "-k", ""]);

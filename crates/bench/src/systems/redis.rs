@@ -18,9 +18,10 @@ use crate::{
     usage::Meter,
 };
 
-/// A bucket is the time at which it will be full again, in µs: one read, and one write if a token is taken. `ARGV` is the
-/// time in which a token comes back, and the burst. The answer is whether it was allowed, the tokens left, and the ms after
-/// which to ask again. The row outlives its use by a second, so that a key in use is not deleted and made again.
+/// A bucket is the time at which it will be full again, in µs: one read, and one write if a token is taken. `ARGV` is
+/// the time in which a token comes back, and the burst. The answer is whether it was allowed, the tokens left, and the
+/// ms after which to ask again. The row outlives its use by a second, so that a key in use is not deleted and made
+/// again.
 const TOKEN_BUCKET: &str = "
 local time = redis.call('TIME')
 local now = time[1] * 1000000 + time[2]

@@ -24,8 +24,8 @@ pub fn command(words: &[&str]) -> Vec<u8> {
     command.into_bytes()
 }
 
-/// An error is 500. A list that begins with the number 0 is 429, as a limiter answers that lists first whether it allows.
-/// All else is 200.
+/// An error is 500. A list that begins with the number 0 is 429, as a limiter answers that lists first whether it
+/// allows. All else is 200.
 fn status_and_length(bytes: &[u8]) -> io::Result<Option<(u16, usize)>> {
     let Some(length) = length(bytes)? else { return Ok(None) };
     let status = match bytes[0] {

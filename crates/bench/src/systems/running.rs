@@ -79,8 +79,8 @@ pub trait Running {
         None
     }
 
-    /// A request with [`BATCH`] independent checks, and the protocol that reads its answer. It is `None` if the system has
-    /// no such request.
+    /// A request with [`BATCH`] independent checks, and the protocol that reads its answer. It is `None` if the system
+    /// has no such request.
     fn batch(&self, _limit: &Limit) -> Option<(Protocol, Vec<u8>)> {
         None
     }
@@ -95,8 +95,8 @@ pub trait Running {
         None
     }
 
-    /// Begins and completes idempotency keys. New ones get their numbers from the counter. It is `None` if the system has no
-    /// such keys.
+    /// Begins and completes idempotency keys. New ones get their numbers from the counter. It is `None` if the system
+    /// has no such keys.
     fn idempotency(&self, _pattern: Pattern, _run: Run, _numbers: Rc<Cell<u32>>) -> Option<Box<dyn Requests>> {
         None
     }

@@ -173,7 +173,8 @@ impl Policies {
         Ok(())
     }
 
-    /// Says once for each plan what stays as it is. After a downgrade, a key could otherwise keep its old plan unnoticed.
+    /// Says once for each plan what stays as it is. After a downgrade, a key could otherwise keep its old plan
+    /// unnoticed.
     fn warn(&mut self, plan: &str, has_anchor: bool) {
         let is_new = !self.seen.iter().any(|(seen, _)| seen == plan);
         if !self.seen.insert((plan.to_owned(), has_anchor)) {

@@ -1,7 +1,7 @@
 //! Splits a row of CSV into its cells. Spaces around a cell are dropped, and those within quotes are kept.
 //!
-//! The reader of the crate `csv` can't tell these spaces apart, and takes a quote that is never closed. So this asks its parser for one
-//! cell at a time.
+//! The reader of the crate `csv` can't tell these spaces apart, and takes a quote that is never closed. So this asks
+//! its parser for one cell at a time.
 
 use csv_core::{ReadFieldResult, ReaderBuilder};
 
@@ -18,7 +18,8 @@ pub fn separator(line: &str) -> char {
     ['\t', ';'].into_iter().find(is_outside_quotes).unwrap_or(',')
 }
 
-/// Splits the row that begins with this line, and takes more lines while a quote is open. The inner error says what is wrong with it.
+/// Splits the row that begins with this line, and takes more lines while a quote is open. The inner error says what is
+/// wrong with it.
 pub fn split(
     line: String,
     separator: char,

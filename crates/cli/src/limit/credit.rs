@@ -24,7 +24,8 @@ pub struct CreditArgs {
     /// Names the purchase, like the id of its payment. Repeating it adds nothing.
     #[arg(long)]
     id: String,
-    /// What is left is lost at this time, such as 2027-01-31 in the policy's zone or 2027-01-31T00:00:00Z. Default: never.
+    /// What is left is lost at this time, such as 2027-01-31 in the policy's zone or 2027-01-31T00:00:00Z. Default:
+    /// never.
     #[arg(long, value_name = "DATE")]
     expires: Option<String>,
     #[command(flatten)]

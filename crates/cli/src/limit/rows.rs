@@ -1,5 +1,5 @@
-//! Reads assignments from CSV or JSON lines, as people and their spreadsheets write them. The first line that isn't blank
-//! tells the form.
+//! Reads assignments from CSV or JSON lines, as people and their spreadsheets write them. The first line that isn't
+//! blank tells the form.
 
 use std::collections::BTreeSet;
 

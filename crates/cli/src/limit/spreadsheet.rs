@@ -1,4 +1,5 @@
-//! What a spreadsheet makes of a cell. An apostrophe before a key keeps it text: the export writes it, and the import drops it.
+//! What a spreadsheet makes of a cell. An apostrophe before a key keeps it text: the export writes it, and the import
+//! drops it.
 
 use crate::escape;
 
@@ -16,7 +17,8 @@ fn needs_apostrophe(key: &str) -> bool {
     key.trim_start().starts_with(['=', '+', '-', '@', '＝', '＋', '－', '＠']) || is_rounded(key)
 }
 
-/// Writes a line of CSV that begins with a key. CSV has no escapes, so only a terminal gets them. A file gets the exact key.
+/// Writes a line of CSV that begins with a key. CSV has no escapes, so only a terminal gets them. A file gets the exact
+/// key.
 pub fn line(key: &str, other_cells: &str, is_terminal: bool) -> String {
     let is_special = |letter: char| letter.is_control() || letter.is_whitespace() || ",;\"\u{feff}".contains(letter);
     let cell = cell_of(key);
@@ -33,7 +35,8 @@ pub fn key_of(cell: &str) -> &str {
     cell.strip_prefix('\'').filter(|key| needs_apostrophe(key)).unwrap_or(cell)
 }
 
-/// Writes a date that begins with its year as ISO 8601 does: `2026/3/15 9:30` becomes `2026-03-15 09:30`. Other text stays.
+/// Writes a date that begins with its year as ISO 8601 does: `2026/3/15 9:30` becomes `2026-03-15 09:30`. Other text
+/// stays.
 pub fn iso_date(text: &str) -> String {
     let converted = || {
         let (date, time) = text.split_at(text.find([' ', 'T']).unwrap_or(text.len()));

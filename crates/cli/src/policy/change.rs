@@ -24,7 +24,8 @@ pub struct Change {
     #[arg(long, value_enum)]
     algorithm: Option<Algorithm>,
     /// Adds or replaces a plan: pro=50/s, pro=50/s:500 with a burst, pro=5 for concurrency, or unpaid=deny. For a
-    /// calendar, pro=1000/month+500 or pro=1000/month+unlimited has an overage, and prepaid=0/month only credits. Can be repeated.
+    /// calendar, pro=1000/month+500 or pro=1000/month+unlimited has an overage, and prepaid=0/month only credits. Can
+    /// be repeated.
     #[arg(long = "plan", value_name = "NAME=LIMIT", value_parser = own_limit)]
     plans: Vec<(String, Value)>,
     /// Removes a plan. Its keys get the default.
@@ -39,7 +40,8 @@ pub struct Change {
     /// Undoes --notify-at.
     #[arg(long, conflicts_with = "notify_at")]
     no_notify: bool,
-    /// For a calendar: keeps what each key was charged for so many periods, and sends an operational event when one is final.
+    /// For a calendar: keeps what each key was charged for so many periods, and sends an operational event when one is
+    /// final.
     #[arg(long, value_name = "N")]
     keep_periods: Option<u64>,
     /// For a calendar: what a key without a plan may use beyond its quota in each period. A number, or unlimited.

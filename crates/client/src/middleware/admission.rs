@@ -1,7 +1,7 @@
 //! A request that holds a lease, until its response ends.
 //!
-//! The lease is settled before the last bytes leave. A client that has the whole response may send its next request at once,
-//! and must find its slot free.
+//! The lease is settled before the last bytes leave. A client that has the whole response may send its next request at
+//! once, and must find its slot free.
 
 use std::{
     panic::{AssertUnwindSafe, resume_unwind},

@@ -1,4 +1,5 @@
-//! How a limit layer asks the nodes. It tells an outage, in which requests may pass, from overload, in which they must not.
+//! How a limit layer asks the nodes. It tells an outage, in which requests may pass, from overload, in which they must
+//! not.
 
 use std::{
     sync::{Mutex, MutexGuard, PoisonError},

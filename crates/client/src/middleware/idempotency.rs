@@ -161,8 +161,8 @@ impl Idempotency {
         Idempotency { on_lease_expiry, ..self }
     }
 
-    /// The statuses with which the handler did nothing, so that the key is free again. Default: 401 and 429. The redirects
-    /// 307 and 308 always free it.
+    /// The statuses with which the handler did nothing, so that the key is free again. Default: 401 and 429. The
+    /// redirects 307 and 308 always free it.
     #[track_caller]
     pub fn frees(self, statuses: impl IntoIterator<Item = u16>) -> Idempotency {
         let frees: Vec<u16> = statuses.into_iter().collect();

@@ -50,8 +50,9 @@ pub struct RateLimit {
 }
 
 impl RateLimit {
-    /// `policy` is the name of a stored policy, a rate like `100/minute`, or several rates like `200 per day; 50 per hour`.
-    /// Each client address has its own bucket, which needs `into_make_service_with_connect_info::<SocketAddr>()`.
+    /// `policy` is the name of a stored policy, a rate like `100/minute`, or several rates like
+    /// `200 per day; 50 per hour`. Each client address has its own bucket, which needs
+    /// `into_make_service_with_connect_info::<SocketAddr>()`.
     #[track_caller]
     pub fn new(onceward: &Onceward, policy: impl Into<String>) -> RateLimit {
         RateLimit::empty(onceward).and(policy)
@@ -124,7 +125,8 @@ impl RateLimit {
         RateLimit { refusal: Arc::new(move |head, decision| refusal(head, decision).into_response()), ..self }
     }
 
-    /// Names the plan of a request, which each stored policy of this layer must have. For `None`, it is the assigned one.
+    /// Names the plan of a request, which each stored policy of this layer must have. For `None`, it is the assigned
+    /// one.
     pub fn plan(self, plan: impl Fn(&Parts) -> Option<String> + Send + Sync + 'static) -> RateLimit {
         RateLimit { plan: Some(Arc::new(plan)), ..self }
     }

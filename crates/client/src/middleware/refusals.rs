@@ -1,5 +1,5 @@
-//! Checks that the nodes refuse again and again. The middleware repeats such a refusal for a moment, so that a flood on one
-//! key costs few calls. It never admits a request that way.
+//! Checks that the nodes refuse again and again. The middleware repeats such a refusal for a moment, so that a flood on
+//! one key costs few calls. It never admits a request that way.
 
 use std::{
     collections::HashMap,
@@ -71,7 +71,8 @@ mod tests {
     fn only_ten_refusals_in_a_row_within_a_second_are_repeated_and_not_beyond_their_wait() {
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
-        // Each case has the statuses of the answers, the time between them, their wait, and how long the last is repeated.
+        // Each case has the statuses of the answers, the time between them, their wait, and how long the last is
+        // repeated.
         for (statuses, every_ms, wait_ms, repeated_ms) in [
             (vec![429; 10], 1, 5_000, 100),
             (vec![429; 10], 1, 30, 30),

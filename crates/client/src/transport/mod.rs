@@ -1,7 +1,7 @@
 //! The way to the nodes: one try of a call, and what it tells about the node. Retries belong to the callers.
 //!
-//! All connections and timeouts live on one thread of the client's own. So a runtime of the application that is blocked,
-//! idle or gone neither holds up another caller nor makes a node look silent.
+//! All connections and timeouts live on one thread of the client's own. So a runtime of the application that is
+//! blocked, idle or gone neither holds up another caller nor makes a node look silent.
 
 mod batch;
 mod failure;

@@ -1,4 +1,5 @@
-//! The queue of all checks of a client. A lone check is sent at once, and those that arrive meanwhile share the next call.
+//! The queue of all checks of a client. A lone check is sent at once, and those that arrive meanwhile share the next
+//! call.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -22,8 +23,8 @@ use crate::Answer;
 const WAITING_MAX: usize = 10_000;
 /// How many calls with checks are in flight at most. Each has a connection.
 const IN_FLIGHT_MAX: u32 = 32;
-/// A call holds up the next one for this long, times the number of calls in flight. Then the connections last for a second
-/// even if each call has a slow check.
+/// A call holds up the next one for this long, times the number of calls in flight. Then the connections last for a
+/// second even if each call has a slow check.
 const LINGER: Duration = Duration::from_millis(2);
 /// For this long, a node that refused a batch gets smaller ones, or single checks.
 const REFUSAL_KEPT_FOR: Duration = Duration::from_secs(60);

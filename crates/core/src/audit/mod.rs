@@ -1,7 +1,7 @@
 //! The audit log: rows of the system shard that say who changed the configuration or read a secret.
 //!
-//! Events are numbered in the order in which they are stored. Each lies in a [`Section`], and pushes only older events of its own
-//! section out. The event that says how a call ended replaces the one that says that it started.
+//! Events are numbered in the order in which they are stored. Each lies in a [`Section`], and pushes only older events
+//! of its own section out. The event that says how a call ended replaces the one that says that it started.
 
 mod event;
 

@@ -160,7 +160,8 @@ impl Kind {
     /// Rows of these kinds are not in the expiry table, and are removed with their policy.
     pub const GO_WITH_POLICY: [Kind; 4] = [Kind::Assignment, Kind::Period, Kind::PeriodOfKey, Kind::CreditsId];
 
-    /// Whether a row is likely to be read again soon after it was written to the disk. Most deliveries have ended by then.
+    /// Whether a row is likely to be read again soon after it was written to the disk. Most deliveries have ended by
+    /// then.
     pub fn is_read_again(row: &[u8]) -> bool {
         use Kind::{Attempt, AttemptOfEndpoint, Delivery, Due, Message, Payload};
         !matches!(Kind::of(row), Some(Message | Payload | Delivery | Due | Attempt | AttemptOfEndpoint))

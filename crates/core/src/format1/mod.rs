@@ -1,11 +1,11 @@
 //! Converts the rows and log entries of format 1 to those of format 2.
 //!
-//! Both formats write structs as MessagePack arrays, so the conversion inserts and removes elements. It checks the length
-//! of every array that it changes, and so refuses data of any other format.
+//! Both formats write structs as MessagePack arrays, so the conversion inserts and removes elements. It checks the
+//! length of every array that it changes, and so refuses data of any other format.
 //!
-//! A node that was killed has entries that it answered but whose rows are not on its disk. They are converted and applied
-//! again, and must then make the same ids as before. The few rules that decide how many ids an entry makes therefore ask
-//! [`is_replaying`].
+//! A node that was killed has entries that it answered but whose rows are not on its disk. They are converted and
+//! applied again, and must then make the same ids as before. The few rules that decide how many ids an entry makes
+//! therefore ask [`is_replaying`].
 
 mod entries;
 mod rows;

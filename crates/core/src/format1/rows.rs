@@ -23,7 +23,8 @@ use crate::{
     webhooks::{AppId, MessageId},
 };
 
-/// These kinds differ, and are converted in this order. Policies come last, because converting a bucket reads its policy.
+/// These kinds differ, and are converted in this order. Policies come last, because converting a bucket reads its
+/// policy.
 const KINDS: [Kind; 11] = [
     Kind::Bucket,
     Kind::Endpoint,
@@ -197,7 +198,8 @@ fn bucket(row: &mut Value, chain: Option<&Chain>, key: &str) -> Converted {
 #[derive(Deserialize)]
 struct Chain {
     created_revision: u64,
-    /// This sums up the revisions before `earlier`. Format 2 lets no token come back for a time whose terms it doesn't know.
+    /// This sums up the revisions before `earlier`. Format 2 lets no token come back for a time whose terms it doesn't
+    /// know.
     _past: IgnoredAny,
     newest: Link,
     earlier: Vec<Link>,

@@ -28,7 +28,8 @@ pub const ANY_ORIGIN: &str = "*";
 pub struct GateSpec {
     /// The URL of the API, without a path.
     pub upstream: String,
-    /// The names that clients use for the API, in lower case and without ports: names, `*.` before a name, or [`ANY_HOST`].
+    /// The names that clients use for the API, in lower case and without ports: names, `*.` before a name, or
+    /// [`ANY_HOST`].
     pub hosts: Vec<String>,
     /// Who calls. See [`GateSpec::check`] for what it can be.
     pub account: Option<KeyTemplate>,
@@ -102,7 +103,8 @@ pub struct RouteSpec {
     pub receive: Option<Box<ReceiveSpec>>,
 }
 
-/// Leaves out the last fields while they have their defaults. A derived implementation would skip `timeouts` before `receive`.
+/// Leaves out the last fields while they have their defaults. A derived implementation would skip `timeouts` before
+/// `receive`.
 impl Serialize for RouteSpec {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let RouteSpec { path, methods, exempt, limits, idempotency, timeouts, receive } = self;
@@ -147,8 +149,8 @@ pub struct KeyedSpec {
 }
 
 impl KeyedSpec {
-    /// Returns whether an answer with this status frees the key. 307 and 308 ask for the same request at another URL, which
-    /// would not fit the key's fingerprint.
+    /// Returns whether an answer with this status frees the key. 307 and 308 ask for the same request at another URL,
+    /// which would not fit the key's fingerprint.
     pub fn is_freed_by(&self, status: u16) -> bool {
         matches!(status, 307 | 308) || self.frees.contains(&status)
     }
@@ -316,7 +318,8 @@ impl Found<'_, '_> {
         self.gate.account.iter().chain(credential).chain(self.templates()).flat_map(KeyTemplate::headers)
     }
 
-    /// Returns whom to ask who calls, and the request's credential. `None` if the gate asks nobody, or has nothing to ask about.
+    /// Returns whom to ask who calls, and the request's credential. `None` if the gate asks nobody, or has nothing to
+    /// ask about.
     pub fn credential(
         &self,
         parts: &impl Parts,
@@ -330,7 +333,8 @@ impl Found<'_, '_> {
         Ok(credential.map(|credential| (identify, credential.into_owned())))
     }
 
-    /// Returns whether the gate asks for the usage of a stream. OpenAI's other streams always have it, and refuse the option.
+    /// Returns whether the gate asks for the usage of a stream. OpenAI's other streams always have it, and refuse the
+    /// option.
     pub fn asks_for_usage(&self) -> bool {
         let is_completion = || {
             self.path

@@ -85,7 +85,8 @@ pub enum TemplateError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Twice;
 
-/// Looks up parts of a request: all but the account, the route and the path. `None` if the request doesn't have the part.
+/// Looks up parts of a request: all but the account, the route and the path. `None` if the request doesn't have the
+/// part.
 pub trait Parts {
     fn value(&self, part: &Part) -> Result<Option<Cow<'_, str>>, Twice>;
     /// The client's address.

@@ -1,8 +1,8 @@
 //! Gates: what happens to a request before it reaches the API behind a node.
 //!
-//! A gate has an ordered list of routes. The first one that fits a request says against which limits the request counts,
-//! whether it has an idempotency key, or whether it is a webhook to be stored. Nothing here knows HTTP: the server passes
-//! the parts of a request as text.
+//! A gate has an ordered list of routes. The first one that fits a request says against which limits the request
+//! counts, whether it has an idempotency key, or whether it is a webhook to be stored. Nothing here knows HTTP: the
+//! server passes the parts of a request as text.
 
 pub mod bounds;
 mod check;

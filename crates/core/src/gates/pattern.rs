@@ -7,11 +7,12 @@ use serde::{Deserialize, Serialize};
 
 use super::{bounds::PATTERN_BYTES_MAX, path::RequestPath};
 
-/// What clients encode in a path (<https://url.spec.whatwg.org/#path-percent-encode-set>). A pattern has no `%`, `?`, `#`,
-/// `{` and `}`.
+/// What clients encode in a path (<https://url.spec.whatwg.org/#path-percent-encode-set>). A pattern has no `%`, `?`,
+/// `#`, `{` and `}`.
 const ENCODED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>').add(b'^').add(b'`');
 
-/// A pattern that paths are compared with. `{name}` and `*` stand for one segment, `**` at the end for any number of them.
+/// A pattern that paths are compared with. `{name}` and `*` stand for one segment, `**` at the end for any number of
+/// them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Pattern {
@@ -121,8 +122,8 @@ impl Pattern {
         has_length && self.segments.iter().zip(&other.segments).all(covers)
     }
 
-    /// Finds a segment that other routers read as a parameter: `:id`, `<int:id>`, `[id]` or a regular expression. Returns it
-    /// with a name for the parameter.
+    /// Finds a segment that other routers read as a parameter: `:id`, `<int:id>`, `[id]` or a regular expression.
+    /// Returns it with a name for the parameter.
     pub(super) fn foreign_parameter(&self) -> Option<(&str, &str)> {
         let is_name = |name: &&str| {
             name.starts_with(|char: char| char.is_ascii_alphabetic() || char == '_')

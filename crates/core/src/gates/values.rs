@@ -1,5 +1,5 @@
-//! Finds a named value in a query, a cookie header or a body, as servers do. If there are several values, an API may use
-//! any of them, so none counts.
+//! Finds a named value in a query, a cookie header or a body, as servers do. If there are several values, an API may
+//! use any of them, so none counts.
 
 use std::{borrow::Cow, fmt};
 
@@ -48,9 +48,9 @@ pub fn cookie_value<'a>(header: &'a str, name: &str) -> Result<Option<&'a str>, 
     }
 }
 
-/// The string, number or boolean in a JSON object. Names have no case, because some parsers ignore it. `user.email` is a
-/// member with that name, or `email` within `user`; `items.0` is the first element of a list. `None` if the text isn't such
-/// an object.
+/// The string, number or boolean in a JSON object. Names have no case, because some parsers ignore it. `user.email` is
+/// a member with that name, or `email` within `user`; `items.0` is the first element of a list. `None` if the text
+/// isn't such an object.
 pub fn json_value(body: &[u8], name: &str) -> Result<Option<String>, Twice> {
     let mut json = serde_json::Deserializer::from_slice(body);
     let Ok(found) = json.deserialize_map(Member(name)) else { return Ok(None) };

@@ -20,8 +20,8 @@ pub const TTL_MS_DEFAULT: u64 = 86_400_000;
 /// How long a `begin` may wait for another attempt.
 pub const WAIT_MS_MAX: u64 = 30_000;
 
-/// Tokens are JSON numbers that every client reads exactly (RFC 8259, section 6). Counting from 1 never reaches bit 40. A
-/// restored shard goes on above [`crate::restore::Restored::floor`].
+/// Tokens are JSON numbers that every client reads exactly (RFC 8259, section 6). Counting from 1 never reaches bit 40.
+/// A restored shard goes on above [`crate::restore::Restored::floor`].
 pub const TOKEN_MAX: u64 = (1 << 53) - 1;
 
 /// The decoded body of a stored response.

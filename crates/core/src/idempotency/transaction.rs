@@ -74,8 +74,8 @@ impl<'a> RecordTx<'a> {
         Ok(Restored::of(self.rows)?.is_some_and(|restored| restored.doubts_keys))
     }
 
-    /// Makes a restored record indeterminate if it has an attempt, and returns whether it did. It gets `token`, which nobody has,
-    /// because another attempt may have fenced its owner in the lost time.
+    /// Makes a restored record indeterminate if it has an attempt, and returns whether it did. It gets `token`, which
+    /// nobody has, because another attempt may have fenced its owner in the lost time.
     pub(crate) fn restore(&mut self, row: &Bytes, value: &[u8], token: u64) -> Result<bool, RowsError> {
         let found = RecordSlot { row: row.clone(), stored: Some(decode(row, value)?), now: self.now };
         let Some((record, attempt)) = found.present().and_then(|(record, _)| Some((record, record.attempt()?))) else {

@@ -1,7 +1,7 @@
 //! The layout says which nodes a cluster has, and which of them have the replicas of each shard.
 //!
-//! It is one row of the system shard, and is replaced as a whole. [`orders`] are what people change in it, and [`plan`] chooses
-//! the moves that follow. A cluster that never changed has no such row: its layout follows from the manifest.
+//! It is one row of the system shard, and is replaced as a whole. [`orders`] are what people change in it, and [`plan`]
+//! chooses the moves that follow. A cluster that never changed has no such row: its layout follows from the manifest.
 
 mod orders;
 mod plan;
@@ -48,7 +48,8 @@ pub struct LayoutNode {
     pub zone: String,
     /// The node gives all its replicas away, and then leaves the cluster.
     pub is_draining: bool,
-    /// It joined later, so its peer address is the one that it was ordered with, and not the one that it names for itself.
+    /// It joined later, so its peer address is the one that it was ordered with, and not the one that it names for
+    /// itself.
     pub has_joined: bool,
 }
 
@@ -62,7 +63,8 @@ pub struct ShardLayout {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Replica {
     pub node: NodeId,
-    /// It is a part of the replica's name in Raft. So a shard that comes back to a node doesn't use a name whose votes were deleted.
+    /// It is a part of the replica's name in Raft. So a shard that comes back to a node doesn't use a name whose votes
+    /// were deleted.
     pub serial: u16,
     /// Voters campaign in the order of their places.
     pub place: u8,
@@ -143,8 +145,8 @@ impl Layout {
         }
     }
 
-    /// Returns the first layout of a restored cluster. `manifest` names the one node that has the data, and the `others` join by
-    /// themselves.
+    /// Returns the first layout of a restored cluster. `manifest` names the one node that has the data, and the
+    /// `others` join by themselves.
     pub fn restored(manifest: &Manifest, replicas: u8, others: BTreeMap<NodeId, String>) -> Layout {
         Layout { revision: 1, replicas, is_forming: !others.is_empty(), awaited: others, ..Layout::founded(manifest) }
     }
@@ -185,7 +187,8 @@ impl Layout {
         layout
     }
 
-    /// Returns the Raft members that a shard should have after the move that is under way: its voters, and its learners.
+    /// Returns the Raft members that a shard should have after the move that is under way: its voters, and its
+    /// learners.
     pub fn members(&self, shard: ShardId) -> (Vec<MemberId>, Vec<MemberId>) {
         let named = |wanted: &dyn Fn(Role) -> bool| {
             let replicas = self.shard(shard).replicas.iter().filter(|replica| wanted(replica.role));

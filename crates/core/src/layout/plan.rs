@@ -1,4 +1,5 @@
-//! This module chooses the next move. It balances zones first, then the number and the bytes of replicas, and then leaders.
+//! This module chooses the next move. It balances zones first, then the number and the bytes of replicas, and then
+//! leaders.
 //!
 //! A move that only balances lowers a sum of squares, so there is an end to them.
 
@@ -39,7 +40,8 @@ struct Rank {
     gives_up_staying: bool,
     gives_up_live: bool,
     gives_up_healthy: bool,
-    /// These two are what the move adds to the sums of squares: of the shard's voters in each zone, and of the replicas on each node.
+    /// These two are what the move adds to the sums of squares: of the shard's voters in each zone, and of the replicas
+    /// on each node.
     zones: i64,
     load: i64,
     /// The bytes of the node that gets the replica, less those of the node that gives it.
@@ -100,8 +102,8 @@ impl Layout {
         vital
     }
 
-    /// Returns how many voters a shard should have. Four would survive no more failures than three. The system shard has five,
-    /// unless only the number of the other shards would survive the loss of any zone.
+    /// Returns how many voters a shard should have. Four would survive no more failures than three. The system shard
+    /// has five, unless only the number of the other shards would survive the loss of any zone.
     fn voters_wanted(&self, shard: ShardId) -> usize {
         let (nodes, replicas) = (self.staying().count(), usize::from(self.replicas));
         let has_five =
@@ -116,7 +118,8 @@ impl Layout {
         sizes.values().map(|size| *size.min(&(voters / 2))).sum::<usize>() >= voters
     }
 
-    /// Returns the moves that bring a shard nearer to its number of voters or keep that, and leave it a majority that is up.
+    /// Returns the moves that bring a shard nearer to its number of voters or keep that, and leave it a majority that
+    /// is up.
     fn possible_moves(&self, id: ShardId, survey: &Survey) -> Vec<Move> {
         let shard = self.shard(id);
         let voters: Vec<NodeId> = shard.with_role(Role::Voter).collect();

@@ -48,7 +48,8 @@ pub const PERIODS_MAX: usize = 1_000;
 pub const CLOSING_PIECE: usize = 8;
 /// The different times at which the credits of one key expire.
 pub const CREDIT_EXPIRIES_MAX: usize = 100;
-/// How often a period remembers that its units went on with another source. Beyond that, the oldest ones lose their order.
+/// How often a period remembers that its units went on with another source. Beyond that, the oldest ones lose their
+/// order.
 pub const SOURCES_MAX: usize = 16;
 
 /// The length of a lease. Longer work extends it.
@@ -64,8 +65,8 @@ pub const RETURN_RETRY_US: u64 = 1_000_000;
 /// How much of a wrong text an error quotes: enough to find it.
 pub const QUOTED_CHARS_MAX: usize = 64;
 
-/// Changes of a policy's rate, burst or algorithm that a data shard remembers. A bucket that nobody asks for is brought up
-/// to date once in [`BUCKET_RECHECK_US`], so these are about the changes of a day.
+/// Changes of a policy's rate, burst or algorithm that a data shard remembers. A bucket that nobody asks for is brought
+/// up to date once in [`BUCKET_RECHECK_US`], so these are about the changes of a day.
 pub const TERMS_CHANGES_MAX: usize = 32;
 /// Edits of a quota whose dates a data shard remembers. A key's row is brought up to date as often as a bucket.
 pub const QUOTA_EDITS_MAX: usize = 256;
@@ -82,7 +83,8 @@ pub const ADMITTED_ID_US: u64 = 60_000_000;
 pub const OVERDUE_US: u64 = 1_000_000;
 /// How long an attempt stays fenced. That is far longer than a command is on its way, even from a node that was frozen.
 pub const FENCE_US: u64 = 86_400_000_000;
-/// While its decider can't be reached, a hold keeps a bucket from refilling for this long. It can still be given back afterwards.
+/// While its decider can't be reached, a hold keeps a bucket from refilling for this long. It can still be given back
+/// afterwards.
 pub const HOLD_CLAIM_US: u64 = 86_400_000_000;
 /// Attempts that share a hold at one time. Further ones have to wait.
 pub const HOLD_ATTEMPTS_MAX: usize = 64;
@@ -94,11 +96,11 @@ pub const BUCKET_RECHECK_US: u64 = 86_400_000_000;
 /// How often a bucket that cannot fill (its key is denied) is looked at again.
 pub const FROZEN_BUCKET_RECHECK_US: u64 = 3_600_000_000;
 
-/// How long a leader answers checks from memory after it sent the last append that a majority answered. Heartbeats go out
-/// several times in it, so a busy machine doesn't lose it.
+/// How long a leader answers checks from memory after it sent the last append that a majority answered. Heartbeats go
+/// out several times in it, so a busy machine doesn't lose it.
 pub const LEADER_LEASE_US: u64 = 1_000_000;
-/// By then a former leader is silent, counted from the first entry of its successor: the lease by clocks that differ by up to
-/// 1 %, and as much again for what nobody thought of.
+/// By then a former leader is silent, counted from the first entry of its successor: the lease by clocks that differ by
+/// up to 1 %, and as much again for what nobody thought of.
 pub const FORMER_LEADER_US: u64 = 2 * LEADER_LEASE_US;
 /// An advance is at most what its bucket refills in this time.
 pub const ADVANCE_REFILL_US: u64 = 15_000_000;
@@ -117,7 +119,8 @@ const _: () = assert!((DEBITS_MAX / RECENT_DEBITS_MAX - 2) as u64 * RECENT_DEBIT
 pub const CACHED_BUCKETS_MAX: usize = 32_768;
 /// Fills in one entry, besides those of the buckets that its commands name.
 pub const DUE_FILLS_MAX: usize = 1_024;
-/// A hold in memory or of format 3 that nobody ends counts as spent after this time. It is longer than the deadline of any request.
+/// A hold in memory or of format 3 that nobody ends counts as spent after this time. It is longer than the deadline of
+/// any request.
 pub const HOLD_LEASE_US: u64 = 5_000_000;
 /// Holds that a leader has in memory, for each shard. Further checks over several shards go through the log.
 pub const CACHED_HOLDS_MAX: usize = 8_192;

@@ -1,7 +1,7 @@
 //! A restore makes a new cluster from old rows. What the old cluster did after them is unknown.
 //!
-//! [`rewrite`] changes the rows once, before any node runs on them. Afterwards each shard has a [`Restored`] row, which says what it
-//! holds back until a person sends [`Resume`].
+//! [`rewrite`] changes the rows once, before any node runs on them. Afterwards each shard has a [`Restored`] row, which
+//! says what it holds back until a person sends [`Resume`].
 
 mod rewrite;
 
@@ -40,8 +40,9 @@ impl Restored {
         read(rows, &keys::RESTORED)
     }
 
-    /// Fencing tokens and sequence numbers go on above this number, which is the time of the restore in microseconds. A shard counts
-    /// far slower than that clock, so no earlier cluster has reached it, not even another restore of the same rows.
+    /// Fencing tokens and sequence numbers go on above this number, which is the time of the restore in microseconds. A
+    /// shard counts far slower than that clock, so no earlier cluster has reached it, not even another restore of the
+    /// same rows.
     pub fn floor(&self) -> u64 {
         self.restored_wall_ms.min(Restored::WALL_MS_MAX) * 1_000
     }
@@ -59,7 +60,8 @@ pub enum Resume {
 }
 
 impl Resume {
-    /// Returns the shard's row afterwards. A release of deliveries puts that row into `moved`, which wakes the dispatcher.
+    /// Returns the shard's row afterwards. A release of deliveries puts that row into `moved`, which wakes the
+    /// dispatcher.
     pub(crate) fn apply(
         self,
         rows: &mut dyn Rows,

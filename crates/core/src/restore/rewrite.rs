@@ -1,5 +1,5 @@
-//! Makes the rows of an old cluster safe for a new one. The shards may have stopped at different moments, so the system shard
-//! is rewritten first, and the data shards then take its [`Copies`].
+//! Makes the rows of an old cluster safe for a new one. The shards may have stopped at different moments, so the system
+//! shard is rewritten first, and the data shards then take its [`Copies`].
 
 use bytes::Bytes;
 
@@ -54,7 +54,8 @@ pub struct Copies {
     operational: CopyOperational,
 }
 
-/// Replaces what the system shard knows of the old cluster's nodes and backups. Its revisions go on above those that were `copied`.
+/// Replaces what the system shard knows of the old cluster's nodes and backups. Its revisions go on above those that
+/// were `copied`.
 pub fn rewrite_system(
     rows: &mut dyn Rows,
     manifest: &Manifest,

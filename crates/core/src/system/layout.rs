@@ -7,8 +7,9 @@ use crate::{
     system::{NodeRecord, ReplaceState, nodes},
 };
 
-/// Stores the layout if it is the next revision, and returns whether it did. The registry gains the nodes that have joined. It
-/// keeps those that have left, so that their directories are refused, and their numbers come back with a later generation.
+/// Stores the layout if it is the next revision, and returns whether it did. The registry gains the nodes that have
+/// joined. It keeps those that have left, so that their directories are refused, and their numbers come back with a
+/// later generation.
 pub(super) fn put(rows: &mut dyn Rows, next: &Layout) -> Result<bool, RowsError> {
     if next.revision != layout(rows)?.map_or(0, |stored| stored.revision) + 1 {
         return Ok(false);

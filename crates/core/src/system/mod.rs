@@ -1,4 +1,5 @@
-//! The system shard: the policies, the gates, the limits for Envoys, the node registry and the layout. Every node has a replica of it.
+//! The system shard: the policies, the gates, the limits for Envoys, the node registry and the layout. Every node has a
+//! replica of it.
 
 mod domains;
 mod gate_set;

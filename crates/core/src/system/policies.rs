@@ -185,8 +185,8 @@ pub(super) fn forget_deleted(rows: &mut dyn Rows, through: u64) -> Result<(), Ro
     Ok(())
 }
 
-/// Returns the newest revision and all policies, for a restore. If a data shard has `copied` revisions that the system shard has
-/// lost, the policies first get new revisions beyond those.
+/// Returns the newest revision and all policies, for a restore. If a data shard has `copied` revisions that the system
+/// shard has lost, the policies first get new revisions beyond those.
 pub(crate) fn policies_beyond(rows: &mut dyn Rows, copied: u64) -> Result<(u64, Vec<Policy>), RowsError> {
     let (_, changes, _) = policy_changes(rows, 0, u32::MAX)?;
     let mut policies: Vec<Policy> = changes.into_iter().filter_map(|change| change.policy).collect();

@@ -15,8 +15,8 @@ pub const METADATA_BYTES_MAX: usize = 4 << 10;
 pub const HEADERS_MAX: usize = 32;
 pub const HEADER_BYTES_MAX: usize = 4 << 10;
 
-/// Endpoints of an application. A message gets its deliveries to all of them in the entry that stores it. For a thousand, that
-/// takes some milliseconds.
+/// Endpoints of an application. A message gets its deliveries to all of them in the entry that stores it. For a
+/// thousand, that takes some milliseconds.
 pub const ENDPOINTS_MAX: u32 = 1_000;
 /// Operational endpoints: each is copied into every shard.
 pub const OPERATIONAL_ENDPOINTS_MAX: u32 = 10;

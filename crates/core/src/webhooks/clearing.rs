@@ -21,8 +21,8 @@ pub(crate) const PIECE_WORK_MAX: usize = 256;
 /// Rows read at a time: at most half a megabyte, as an attempt contains the receiver's answer.
 const CHUNK_ROWS: usize = 32;
 /// All kinds of rows whose keys begin with an application's id. Rows of the first three kinds are removed with their
-/// messages, attempts and deliveries, without being read. They only remain alone if the progress of the removal wasn't stored; that
-/// is why they are first. Queues come before what they make due.
+/// messages, attempts and deliveries, without being read. They only remain alone if the progress of the removal wasn't
+/// stored; that is why they are first. Queues come before what they make due.
 const KINDS_OF_APP: [Kind; 15] = [
     Kind::Payload,
     Kind::AttemptOfEndpoint,

@@ -166,7 +166,8 @@ pub enum Refusal {
     EventIdTaken,
     /// The `idempotency-key` was used for another call.
     RequestMismatch,
-    /// The endpoint would have credentials in its URL and an `Authorization` header. A delivery can carry only one of them.
+    /// The endpoint would have credentials in its URL and an `Authorization` header. A delivery can carry only one of
+    /// them.
     TwoCredentials,
     /// The call needs a format to which the shard has not risen yet.
     NotRisen,
@@ -245,7 +246,8 @@ impl WebhookCommand {
 }
 
 impl Action {
-    /// The application that it names; `None` for event types, jobs, inboxes, tokens that are withdrawn, and a new application.
+    /// The application that it names; `None` for event types, jobs, inboxes, tokens that are withdrawn, and a new
+    /// application.
     pub fn app(&self) -> Option<&AppRef> {
         Some(match self {
             Action::CreateApp(_)

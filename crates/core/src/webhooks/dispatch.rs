@@ -75,8 +75,8 @@ pub struct PendingDelivery {
     /// The latest jump of the numbers before `sequence`.
     pub skipped: Option<Skipped>,
     pub tries: u16,
-    /// How many attempts of the retry schedule were made. `None`: a person has asked for this attempt, and the schedule has its
-    /// next one already.
+    /// How many attempts of the retry schedule were made. `None`: a person has asked for this attempt, and the schedule
+    /// has its next one already.
     pub scheduled_tries: Option<u16>,
     /// See [`super::DeliveryOutcome::asked`].
     pub asked: Option<u16>,
@@ -134,7 +134,8 @@ fn parse(row: &[u8]) -> Result<(EndpointKey, DueItem), RowsError> {
     keys::parse_delivery_due(row).ok_or_else(|| corrupt(Table::State, row, "not a due delivery's key"))
 }
 
-/// Where an endpoint's deliveries go; `None` if it is deleted, if its receiver polls, or while a restore holds deliveries.
+/// Where an endpoint's deliveries go; `None` if it is deleted, if its receiver polls, or while a restore holds
+/// deliveries.
 pub fn target(rows: &dyn ReadRows, endpoint: EndpointKey, now: ShardTime) -> Result<Option<Target>, RowsError> {
     if Restored::of(rows)?.is_some_and(|restored| restored.holds_deliveries) {
         return Ok(None);

@@ -131,8 +131,8 @@ pub fn has_authorization<'n>(names: impl IntoIterator<Item = &'n String>) -> boo
     names.into_iter().any(|name| name.eq_ignore_ascii_case("authorization"))
 }
 
-/// Refuses credentials in a URL beside an `Authorization` header. Only calls that bring one of the two are checked, so an
-/// endpoint that was stored with both can still be changed otherwise.
+/// Refuses credentials in a URL beside an `Authorization` header. Only calls that bring one of the two are checked, so
+/// an endpoint that was stored with both can still be changed otherwise.
 fn check_credentials<'n>(tx: &WebhookTx<'_>, url: &str, headers: impl IntoIterator<Item = &'n String>) -> Changed<()> {
     if has_credentials(url) && has_authorization(headers) && tx.format()?.has(Capability::OneCredential) {
         return Err(Refusal::TwoCredentials.into());

@@ -154,7 +154,8 @@ pub struct ValidatedTypes {
     pub types: Vec<(Name, String)>,
 }
 
-/// On the system shard: the event types whose messages must match a schema. `None`: nothing has changed since the revision `known`.
+/// On the system shard: the event types whose messages must match a schema. `None`: nothing has changed since the
+/// revision `known`.
 pub fn validated_types(rows: &dyn ReadRows, known: Option<u64>) -> Result<Option<ValidatedTypes>, RowsError> {
     let EventTypesRow { revision, .. } = all(rows)?;
     if known == Some(revision) {

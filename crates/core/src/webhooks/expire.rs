@@ -1,4 +1,5 @@
-//! Handles due rows of webhooks. Messages are removed after their retention, and stored replies, tokens and ended jobs after their time.
+//! Handles due rows of webhooks. Messages are removed after their retention, and stored replies, tokens and ended jobs
+//! after their time.
 
 use super::{
     dispatch::EndpointKey,

@@ -1,7 +1,8 @@
 //! Inboxes keep the events that the routes of gates receive from providers such as Stripe.
 //!
-//! An inbox is an application with one endpoint, and its events are messages. The first event creates both. The endpoint's URL
-//! only names the inbox: the upstream, the secrets and the limits stay in the gate, where each attempt finds their present values.
+//! An inbox is an application with one endpoint, and its events are messages. The first event creates both. The
+//! endpoint's URL only names the inbox: the upstream, the secrets and the limits stay in the gate, where each attempt
+//! finds their present values.
 
 use std::{collections::BTreeMap, fmt};
 

@@ -30,8 +30,8 @@ use crate::{
 
 /// The backlog of an endpoint up to which a job adds deliveries.
 pub const AHEAD_MAX: usize = 512;
-/// If all of these are still due, a job waits as long again as it has waited since its last piece, within these bounds. So it
-/// goes on before a quick receiver runs out of messages, and costs little if the endpoint is disabled.
+/// If all of these are still due, a job waits as long again as it has waited since its last piece, within these bounds.
+/// So it goes on before a quick receiver runs out of messages, and costs little if the endpoint is disabled.
 const FULL_WAIT_US_MIN: u64 = 10_000;
 const FULL_WAIT_US_MAX: u64 = 500_000;
 /// How many messages a piece sends, so that its entry doesn't delay the next ones.
@@ -326,7 +326,8 @@ impl WebhookTx<'_> {
         }
     }
 
-    /// The first [`AHEAD_MAX`] deliveries that became due from `since` until now. Later retries don't keep an endpoint busy.
+    /// The first [`AHEAD_MAX`] deliveries that became due from `since` until now. Later retries don't keep an endpoint
+    /// busy.
     fn due_since(&self, endpoint: EndpointKey, since: ShardTime) -> Result<Vec<DueItem>, RowsError> {
         let first = keys::delivery_due(endpoint, DueItem::before(since));
         let rows = self.rows.scan(Table::State, &keys::due_of(endpoint), Some(&first), AHEAD_MAX)?;
@@ -334,8 +335,9 @@ impl WebhookTx<'_> {
         Ok(items.take_while(|item| item.at <= self.now).collect())
     }
 
-    /// Counts the deliveries that are `due`, and those of the `queued` ones that a job has to wait for, up to about [`AHEAD_MAX`].
-    /// A key that is blocked or waits for a retry must not hold up other keys, so its queue doesn't count.
+    /// Counts the deliveries that are `due`, and those of the `queued` ones that a job has to wait for, up to about
+    /// [`AHEAD_MAX`]. A key that is blocked or waits for a retry must not hold up other keys, so its queue doesn't
+    /// count.
     fn backlog(
         &self,
         endpoint: EndpointKey,
@@ -358,7 +360,8 @@ impl WebhookTx<'_> {
         Ok(with(moving))
     }
 
-    /// Reads the deliveries of `messages` to an endpoint. A scan of a few endpoints' rows costs much less than to look for each.
+    /// Reads the deliveries of `messages` to an endpoint. A scan of a few endpoints' rows costs much less than to look
+    /// for each.
     fn deliveries_among(
         &self,
         endpoint: EndpointKey,

@@ -1,7 +1,7 @@
 //! Finds out how an endpoint answered the last attempt to deliver a message, for jobs that choose messages by that.
 //!
-//! The attempts of a message to all endpoints are stored together, and may be thousands. So a piece of a job reads only a part of
-//! them, and the next piece continues the search.
+//! The attempts of a message to all endpoints are stored together, and may be thousands. So a piece of a job reads only
+//! a part of them, and the next piece continues the search.
 
 use bytes::Bytes;
 
@@ -33,7 +33,8 @@ pub(super) enum LastAnswer {
 }
 
 impl LastAnswers {
-    /// Searches the attempts that are older than the row `searched_to`, and keeps in it where an unfinished search continues.
+    /// Searches the attempts that are older than the row `searched_to`, and keeps in it where an unfinished search
+    /// continues.
     pub(super) fn find(
         &mut self,
         tx: &mut WebhookTx<'_>,

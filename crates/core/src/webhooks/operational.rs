@@ -1,5 +1,7 @@
-//! Operational endpoints receive a message when an endpoint is created, changed, deleted, disabled or enabled, when attempts fail or succeed again, when an event
-//! of a gate is refused, and when a quota reaches a threshold or closes a period. They are written on the system shard and copied into every data shard, so that such a message commits in the same entry as its cause.
+//! Operational endpoints receive a message when an endpoint is created, changed, deleted, disabled or enabled, when
+//! attempts fail or succeed again, when an event of a gate is refused, and when a quota reaches a threshold or closes a
+//! period. They are written on the system shard and copied into every data shard, so that such a message commits in the
+//! same entry as its cause.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,7 +1,9 @@
-//! Ordered delivery: an endpoint may get its messages one after the other, all of them or those with the same ordering key.
+//! Ordered delivery: an endpoint may get its messages one after the other, all of them or those with the same ordering
+//! key.
 //!
-//! Such messages form queues. Only the first message of a queue is due, so the dispatcher knows nothing of queues. When it is
-//! delivered, the next one is due. A message that is given up blocks its queue until a person skips it or sends it again.
+//! Such messages form queues. Only the first message of a queue is due, so the dispatcher knows nothing of queues. When
+//! it is delivered, the next one is due. A message that is given up blocks its queue until a person skips it or sends
+//! it again.
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};

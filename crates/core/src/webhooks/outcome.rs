@@ -385,7 +385,8 @@ const FAILING_AFTER: u16 = 4;
 /// An inbox retries sooner. So many failures take four minutes, which is longer than a restart of its upstream.
 const INBOX_FAILING_AFTER: u16 = 10;
 
-/// The rows that an outcome changes, also in a queue, and the rows of a notice to the largest number of operational endpoints.
+/// The rows that an outcome changes, also in a queue, and the rows of a notice to the largest number of operational
+/// endpoints.
 const ROWS: usize = 10;
 pub(crate) const NOTICE_ROWS: usize = 6 + 3 * OPERATIONAL_ENDPOINTS_MAX as usize;
 

@@ -1,7 +1,8 @@
 //! Long work is done piece by piece: jobs, and the removal of deleted applications and endpoints.
 //!
-//! Applications take turns in a queue of the shard, and the work of each takes turns in a queue of that application. So nothing
-//! waits for rows that expire, and an application with many jobs gets no more pieces than its neighbour with one.
+//! Applications take turns in a queue of the shard, and the work of each takes turns in a queue of that application. So
+//! nothing waits for rows that expire, and an application with many jobs gets no more pieces than its neighbour with
+//! one.
 
 use bytes::Bytes;
 
@@ -33,7 +34,8 @@ pub fn next_piece(rows: &(impl ReadRows + ?Sized)) -> Result<Option<ShardTime>, 
 /// Items by their due time. Each is the key of a row.
 struct Queue {
     prefix: Bytes,
-    /// The row with the first due time. A scan from the beginning would have to skip all rows that storage has not cleaned up yet.
+    /// The row with the first due time. A scan from the beginning would have to skip all rows that storage has not
+    /// cleaned up yet.
     head: Bytes,
 }
 

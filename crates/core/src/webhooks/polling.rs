@@ -1,7 +1,8 @@
-//! Polling: a receiver that can't be called asks for its messages. They have the same numbers and signatures as deliveries.
+//! Polling: a receiver that can't be called asks for its messages. They have the same numbers and signatures as
+//! deliveries.
 //!
-//! An endpoint may have several consumers. Each is a name with the number up to which it has committed, so that it goes on there
-//! after a crash. What is read stays readable for as long as messages are kept.
+//! An endpoint may have several consumers. Each is a name with the number up to which it has committed, so that it goes
+//! on there after a crash. What is read stays readable for as long as messages are kept.
 
 use serde::{Deserialize, Serialize};
 
@@ -131,8 +132,8 @@ impl WebhookTx<'_> {
     }
 }
 
-/// The greatest number so that all messages up to it were published before `wall_ms`. Later messages have greater numbers, so it is
-/// found by halving.
+/// The greatest number so that all messages up to it were published before `wall_ms`. Later messages have greater
+/// numbers, so it is found by halving.
 fn number_before(
     rows: &(impl ReadRows + ?Sized),
     endpoint: EndpointKey,

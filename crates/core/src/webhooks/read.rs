@@ -344,7 +344,8 @@ fn messages_of_endpoint(
     })
 }
 
-/// Counts an endpoint's deliveries of messages of this time, newest first. One answer counts as many as a page may read.
+/// Counts an endpoint's deliveries of messages of this time, newest first. One answer counts as many as a page may
+/// read.
 fn tally(
     rows: &CountedRows<'_>,
     endpoint: EndpointKey,

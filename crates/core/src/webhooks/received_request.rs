@@ -45,7 +45,8 @@ impl ReceivedRequest {
             let value = if is_confidential { "****".into() } else { String::from_utf8_lossy(value) };
             headers.entry(name.as_str()).and_modify(|all| all.push_str(", ")).or_default().push_str(&value);
         }
-        // JSON takes six bytes for a control character, which could make an answer too large for the links between nodes.
+        // JSON takes six bytes for a control character, which could make an answer too large for the links between
+        // nodes.
         let is_plain = |text: &&str| !text.contains(|it: char| it.is_ascii_control() && !"\t\r\n".contains(it));
         let body = match str::from_utf8(&self.body).ok().filter(is_plain) {
             Some(text) => serde_json::from_str(text).map_or(ShownBody::Text(text), ShownBody::Json),

@@ -19,7 +19,8 @@ const PAGE_ROWS: usize = 256;
 /// A command has each value twice, and must fit into an entry.
 const PAGE_BYTES: usize = 128 << 10;
 
-/// The confidential values of some endpoints of a shard, in the order of their ids. After the last page comes an empty one.
+/// The confidential values of some endpoints of a shard, in the order of their ids. After the last page comes an empty
+/// one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConfidentialPage {
     pub endpoints: Vec<(EndpointKey, Vec<(Use, Sealed)>)>,

@@ -1,7 +1,7 @@
 //! Sends a message to an endpoint once more, because a person asked for it.
 //!
-//! A delivery has one due time. If its retry schedule still runs, the time of the next retry is put aside, and is restored
-//! when the attempt has failed.
+//! A delivery has one due time. If its retry schedule still runs, the time of the next retry is put aside, and is
+//! restored when the attempt has failed.
 
 use serde::{Deserialize, Serialize};
 
@@ -41,8 +41,8 @@ impl Resend {
 }
 
 impl WebhookTx<'_> {
-    /// Makes a message due for an endpoint, whatever became of it `before`. False if its payload is gone. In a queue, it comes after
-    /// the others, unless it has a place already. The caller stores the `state` of the endpoint.
+    /// Makes a message due for an endpoint, whatever became of it `before`. False if its payload is gone. In a queue,
+    /// it comes after the others, unless it has a place already. The caller stores the `state` of the endpoint.
     pub(super) fn send_again(
         &mut self,
         endpoint: EndpointKey,

@@ -15,7 +15,8 @@ use crate::{
     rows::{ReadRows, RowsError, Table, corrupt, decode, read},
 };
 
-/// An endpoint remembers its jumps at this many restores. Only deliveries that are older than all of them lose their mark.
+/// An endpoint remembers its jumps at this many restores. Only deliveries that are older than all of them lose their
+/// mark.
 const SKIPPED_MAX: usize = 4;
 /// Counting from 1 never reaches this number, and the floor of every restore is above it.
 const COUNTED_MAX: u64 = 1 << 40;

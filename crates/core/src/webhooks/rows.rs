@@ -131,7 +131,8 @@ pub(super) struct DeliveryRow {
     pub resends: Resends,
 }
 
-/// Leaves out the last fields while they have their defaults. A derived implementation would skip `trace` before `resends`.
+/// Leaves out the last fields while they have their defaults. A derived implementation would skip `trace` before
+/// `resends`.
 impl Serialize for DeliveryRow {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let DeliveryRow { sequence, tries, status, due, asked_from, asked, place, trace, resends } = self;

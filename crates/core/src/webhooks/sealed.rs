@@ -1,7 +1,7 @@
 //! Confidential values: signing keys, passwords, the values of headers.
 //!
-//! The node that receives such a value encrypts it, and the node that uses it decrypts it. What lies in between sees it only like
-//! this: commands, the log, rows, snapshots, and messages between nodes.
+//! The node that receives such a value encrypts it, and the node that uses it decrypts it. What lies in between sees it
+//! only like this: commands, the log, rows, snapshots, and messages between nodes.
 
 use std::fmt;
 
@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 /// How much longer an encrypted value is: by the tag that shows changes.
 const TAG_BYTES: usize = 16;
 
-/// A confidential value. Values that are equal are also equal when they are encrypted by the same key, so that a repeated call is
-/// recognised.
+/// A confidential value. Values that are equal are also equal when they are encrypted by the same key, so that a
+/// repeated call is recognised.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Sealed {
     /// The node that received it had no key.
@@ -26,8 +26,8 @@ pub enum Sealed {
     },
 }
 
-/// What a value is for. What was encrypted for one use can't be decrypted for another, so somebody who can change the files of a
-/// node can't have a signing key shown as a header.
+/// What a value is for. What was encrypted for one use can't be decrypted for another, so somebody who can change the
+/// files of a node can't have a signing key shown as a header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Use {
     Signing,

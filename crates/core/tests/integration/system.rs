@@ -1,4 +1,5 @@
-//! What the system shard promises: policies with one order of revisions, and a registry that lets a node come back once.
+//! What the system shard promises: policies with one order of revisions, and a registry that lets a node come back
+//! once.
 
 use onceward_core::{
     cluster::{Generation, Manifest, NodeEntry, NodeId},

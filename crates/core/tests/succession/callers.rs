@@ -259,7 +259,8 @@ impl World {
         let leader = &mut self.leaders[at];
         let cache = Cache { rows: &leader.replica.rows, is_cold: self.dice.one_in(self.plan.cache_misses) };
         let leading = leader.leading(self.now_us, self.plan.lease_us);
-        // Only a caller that goes on to the log looks first. A flooding one is denied elsewhere, so it never finds room there.
+        // Only a caller that goes on to the log looks first. A flooding one is denied elsewhere, so it never finds room
+        // there.
         let has_looked = self.plan.holds_in_log && is_admitted && self.callers.holds.is_multiple_of(4);
         let others = if has_looked { Others::HadRoom } else { Others::Unknown };
         match leading.map_or(HeldAhead::AskTheLog, |leading| leader.memory.hold(id, &items, others, leading, &cache)) {

@@ -1,5 +1,5 @@
-//! A leader of format 2 is played by hand. It admits up to the advance in a row that was written lately in its term, and logs
-//! that with `Spend`.
+//! A leader of format 2 is played by hand. It admits up to the advance in a row that was written lately in its term,
+//! and logs that with `Spend`.
 
 use onceward_core::{
     codec::keys,

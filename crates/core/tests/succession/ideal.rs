@@ -9,7 +9,8 @@ const PARTS: i128 = 86_400_000_000;
 pub enum Bound {
     /// No shard may have more than this bucket.
     Upper,
-    /// A shard without faults has at least as much. It takes tokens up to one flight late, and counts a window in sixteenths.
+    /// A shard without faults has at least as much. It takes tokens up to one flight late, and counts a window in
+    /// sixteenths.
     Lower { flight_us: u64 },
 }
 
@@ -135,9 +136,9 @@ impl Ideal {
         }
     }
 
-    /// The plans of a key change from these terms to those, and `greatest` stands for them from now on. A token bucket keeps what it has
-    /// left, so it lacks less if the burst of its plan falls. What a denial or another shape leaves depends on the plan that the key
-    /// had, so the bucket counts as full then.
+    /// The plans of a key change from these terms to those, and `greatest` stands for them from now on. A token bucket
+    /// keeps what it has left, so it lacks less if the burst of its plan falls. What a denial or another shape leaves
+    /// depends on the plan that the key had, so the bucket counts as full then.
     pub fn change_plans(
         &mut self,
         plans: impl Iterator<Item = (Option<Terms>, Option<Terms>)>,

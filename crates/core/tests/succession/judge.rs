@@ -1,7 +1,7 @@
 //! The judge reads the story of one bucket.
 //!
-//! G1 holds over every interval exactly if an ideal bucket has enough for each admission. In a schedule without faults, a
-//! second ideal bucket must also have too little for each denial, and every peek must lie between the two.
+//! G1 holds over every interval exactly if an ideal bucket has enough for each admission. In a schedule without faults,
+//! a second ideal bucket must also have too little for each denial, and every peek must lie between the two.
 
 use onceward_core::limits::Escrow;
 

@@ -1,4 +1,5 @@
-//! A leader has its own clock, lease, replica and memory, and one entry in flight. It never learns that it has a successor.
+//! A leader has its own clock, lease, replica and memory, and one entry in flight. It never learns that it has a
+//! successor.
 
 use onceward_core::{
     command::{Command, EntryBatch},

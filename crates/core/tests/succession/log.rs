@@ -123,7 +123,8 @@ impl Log {
                 story.tell(bucket_of(&credit.policy, &credit.key), made, event);
             }
             (Command::Reset(reset), _) => {
-                // The leases lose their estimates. The row may go now, and a later settle would not find the plan that was named.
+                // The leases lose their estimates. The row may go now, and a later settle would not find the plan that
+                // was named.
                 self.leases.retain(|_, (bucket, _)| *bucket != bucket_of(&reset.policy, &reset.key));
                 story.tell(bucket_of(&reset.policy, &reset.key), made, Event::Reset);
             }

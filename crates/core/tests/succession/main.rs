@@ -1,7 +1,8 @@
-//! Leaders answer checks from memory, one after the other and beside each other, and an exact judge reads what they said.
+//! Leaders answer checks from memory, one after the other and beside each other, and an exact judge reads what they
+//! said.
 //!
-//! The rows, the commands and the leader's memory are the real ones. Only Raft is played, in [`world`]. With the feature
-//! `faults` the rules are left out one by one, and the same schedules must then admit too much.
+//! The rows, the commands and the leader's memory are the real ones. Only Raft is played, in [`world`]. With the
+//! feature `faults` the rules are left out one by one, and the same schedules must then admit too much.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 

@@ -1,4 +1,5 @@
-//! A plan says how often each thing happens in one schedule. Most plans leave several things out, so that the others go deep.
+//! A plan says how often each thing happens in one schedule. Most plans leave several things out, so that the others go
+//! deep.
 
 use onceward_core::limits::bounds::{CACHED_BUCKETS_MAX, FORMER_LEADER_US, LEADER_LEASE_US};
 
@@ -87,8 +88,8 @@ impl Plan {
     }
 
     fn calm(self, dice: &mut Dice) -> Plan {
-        // A bucket that is nearly full at a change loses much against one that is full. So the judge can follow changes only
-        // if entries take no time, and no hold in the log keeps a bucket from being full.
+        // A bucket that is nearly full at a change loses much against one that is full. So the judge can follow changes
+        // only if entries take no time, and no hold in the log keeps a bucket from being full.
         let is_exact = self.changes > 0 && dice.one_in(2);
         Plan {
             calm_flight_us: Some(if is_exact { 0 } else { dice.pick(&[0, self.tick_us]) }),

@@ -1,4 +1,5 @@
-//! The plans of keys, and their leases. Callers name plans, the administrator assigns them, and calls cost more than estimated.
+//! The plans of keys, and their leases. Callers name plans, the administrator assigns them, and calls cost more than
+//! estimated.
 
 use onceward_core::{command::Command, limits::*};
 

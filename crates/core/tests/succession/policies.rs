@@ -57,7 +57,8 @@ impl Policies {
     pub fn change_anything(&mut self, dice: &mut Dice) {
         let (name, key) = dice.pick(&BUCKETS);
         let Some(mut spec) = self.spec(name) else { return self.create(name, dice) };
-        // A bucket skips the terms that its shard has forgotten. The judge doesn't, which matters only if the shape changes.
+        // A bucket skips the terms that its shard has forgotten. The judge doesn't, which matters only if the shape
+        // changes.
         if dice.one_in(20) || self.reshapes && self.latest[name].1 + 1 >= OVERRIDE_CHANGES_MAX {
             return self.put(name, None);
         }

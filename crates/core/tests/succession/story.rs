@@ -1,4 +1,5 @@
-//! The story of a schedule is what callers were told of each bucket, and when. The tally counts what the schedule exercised.
+//! The story of a schedule is what callers were told of each bucket, and when. The tally counts what the schedule
+//! exercised.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
 //! The world plays Raft for one shard, and lets time pass.
 //!
-//! Only the newest leader renews its lease and extends the log. A former one answers until its lease ends, and its entry in
-//! flight is lost, or committed at a later election.
+//! Only the newest leader renews its lease and extends the log. A former one answers until its lease ends, and its
+//! entry in flight is lost, or committed at a later election.
 
 use onceward_core::{
     codec::keys,

@@ -1,4 +1,5 @@
-//! Decides whether a request may pass: it finds the limit of each descriptor, counts them all at once, and adds up the answers.
+//! Decides whether a request may pass: it finds the limit of each descriptor, counts them all at once, and adds up the
+//! answers.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -219,8 +220,8 @@ impl Limits {
         let check = async |mode, cost| {
             let items = [CheckItem::new(policy.clone(), counted.key.clone(), cost)];
             let request = CheckRequest { mode, items: &items, request_id: None, deadline };
-            // The policy always exists, the cost fits it, and it decides locally without a quorum. Only a full queue is left,
-            // or a calendar month whose shard doesn't know the date.
+            // The policy always exists, the cost fits it, and it decides locally without a quorum. Only a full queue is
+            // left, or a calendar month whose shard doesn't know the date.
             let mut answer = self.app.service.check(request).await.map_err(|_| Overloaded)?;
             self.app.note_check(mode, &items, &answer);
             Ok(answer.decision.results.swap_remove(0))
@@ -237,7 +238,8 @@ impl Limits {
         if hits == 1 || (first.allowed && hits <= limit) {
             return Ok(first);
         }
-        // What is counted afterwards has happened already. So it takes all that is left, and the next request is refused.
+        // What is counted afterwards has happened already. So it takes all that is left, and the next request is
+        // refused.
         let mut last = first;
         for _ in 0..REST_TRIES {
             if last.allowed || last.remaining == 0 {
@@ -250,8 +252,8 @@ impl Limits {
     }
 }
 
-/// The limit that a descriptor brings along. It holds for domains that exist. Envoy takes it from the request's metadata, so
-/// a wrong unit is no error: the configured limit holds then.
+/// The limit that a descriptor brings along. It holds for domains that exist. Envoy takes it from the request's
+/// metadata, so a wrong unit is no error: the configured limit holds then.
 fn own_limit(descriptor: &Descriptor) -> Option<Limit> {
     let given = descriptor.limit.as_ref()?;
     let rate = Some(PerUnit { requests: given.requests_per_unit, unit: Unit::numbered(given.unit)? });

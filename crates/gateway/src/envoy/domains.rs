@@ -63,8 +63,8 @@ impl Domains {
         }
     }
 
-    /// Reads a file, or the files below a directory, and goes on reading them as long as the process runs. Wrong ones are an
-    /// error now. Later they are logged, and the old limits stay. `merges` allows several files for one domain.
+    /// Reads a file, or the files below a directory, and goes on reading them as long as the process runs. Wrong ones
+    /// are an error now. Later they are logged, and the old limits stay. `merges` allows several files for one domain.
     pub fn follow(self: &Arc<Domains>, path: PathBuf, merges: bool) -> Result<(), String> {
         let mut files = Files::new(path, merges);
         let first = files.load_if_changed().expect("nothing was loaded before");

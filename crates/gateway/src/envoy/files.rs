@@ -55,8 +55,8 @@ impl Files {
         texts.extend(read.map_err(|error| error.to_string()).transpose().map(|text| (path.to_owned(), text)));
     }
 
-    /// Hidden entries are left out, because Kubernetes keeps a second copy of each file in one. Links to directories are not
-    /// followed, so there are no cycles.
+    /// Hidden entries are left out, because Kubernetes keeps a second copy of each file in one. Links to directories
+    /// are not followed, so there are no cycles.
     fn read_directory(&self, directory: &Path, texts: &mut Texts) -> io::Result<()> {
         for entry in fs::read_dir(directory)? {
             let entry = entry?;

@@ -96,8 +96,8 @@ impl RateLimiter {
         Ok(call(self.limits.clone(), Request::from_parts(head, body)).await)
     }
 
-    /// Reads a body to its end. Returns `None` if it is too large, or if the budget for large bodies is used up. `permits`
-    /// gets what the body takes of that budget.
+    /// Reads a body to its end. Returns `None` if it is too large, or if the budget for large bodies is used up.
+    /// `permits` gets what the body takes of that budget.
     async fn read<'a>(
         &'a self,
         mut body: RequestBody,
@@ -123,7 +123,8 @@ impl RateLimiter {
         Ok(kept)
     }
 
-    /// Serves a listener in a new task. This is not generic, so the listener's code is compiled here and not with the binary.
+    /// Serves a listener in a new task. This is not generic, so the listener's code is compiled here and not with the
+    /// binary.
     pub fn serve(self, listener: Listener, stop: CancellationToken) -> JoinHandle<()> {
         tokio::spawn(listener.serve(self, stop))
     }
@@ -207,8 +208,8 @@ impl RateLimitService for Limits {
     }
 }
 
-/// How long the caller waits, as `grpc-timeout` says: a whole number and a unit. <https://grpc.io/docs/guides/wire/> An Envoy
-/// that retries names the shorter timeout of this try in a header of its own.
+/// How long the caller waits, as `grpc-timeout` says: a whole number and a unit. <https://grpc.io/docs/guides/wire/> An
+/// Envoy that retries names the shorter timeout of this try in a header of its own.
 fn time_to_decide(metadata: &MetadataMap) -> Duration {
     let max = Duration::from_millis(DEADLINE_MS_MAX);
     let read = || {

@@ -1,7 +1,8 @@
-//! Envoy's rate limit service: Envoys ask over gRPC whether a request may pass. It takes the place of envoyproxy/ratelimit.
+//! Envoy's rate limit service: Envoys ask over gRPC whether a request may pass. It takes the place of
+//! envoyproxy/ratelimit.
 //!
-//! An Envoy that gets an error lets the request pass. So nothing that an Envoy's client can cause is answered with an error.
-//! A request that can't be counted is over the limit.
+//! An Envoy that gets an error lets the request pass. So nothing that an Envoy's client can cause is answered with an
+//! error. A request that can't be counted is over the limit.
 //!
 //! - `front`: reads the calls of the listener
 //! - `decide`: counts the descriptors of a call

@@ -70,8 +70,8 @@ pub fn read(app: &App, domain: &str, text: &str) -> Result<Domain, Problem> {
 
 /// Creates or replaces the limits of a domain for Envoy's rate limit service.
 ///
-/// The body is a configuration of envoyproxy/ratelimit, in YAML. Each question that begins after the 200 or 201 meets the
-/// new limits, on any node. A limit whose numbers have changed begins to count anew.
+/// The body is a configuration of envoyproxy/ratelimit, in YAML. Each question that begins after the 200 or 201 meets
+/// the new limits, on any node. A limit whose numbers have changed begins to count anew.
 #[utoipa::path(
     put, path = "/v1/envoy/domains/{domain}", tag = "envoy",
     request_body(content = String, content_type = "application/yaml"),

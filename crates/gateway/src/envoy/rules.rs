@@ -1,5 +1,5 @@
-//! The limits of a domain, as [envoyproxy/ratelimit](https://github.com/envoyproxy/ratelimit#configuration) is configured, and
-//! the one that holds for a descriptor.
+//! The limits of a domain, as [envoyproxy/ratelimit](https://github.com/envoyproxy/ratelimit#configuration) is
+//! configured, and the one that holds for a descriptor.
 
 use std::collections::BTreeMap;
 
@@ -113,8 +113,8 @@ impl Domain {
         Ok(())
     }
 
-    /// The limit for a descriptor, and the key of its bucket. The descriptor has as many entries as the limit has levels. On
-    /// each level a rule for exactly this value goes first, then the patterns, then the rule for all values.
+    /// The limit for a descriptor, and the key of its bucket. The descriptor has as many entries as the limit has
+    /// levels. On each level a rule for exactly this value goes first, then the patterns, then the rule for all values.
     ///
     /// Clients choose the entries, so these are any bytes.
     pub fn find(&self, descriptor: &[(impl AsRef<[u8]>, impl AsRef<[u8]>)]) -> Option<(&Limit, String)> {
@@ -129,7 +129,8 @@ impl Domain {
     }
 }
 
-/// The key of a descriptor's bucket. It begins with the domain, so a token for one account can have a domain of its own.
+/// The key of a descriptor's bucket. It begins with the domain, so a token for one account can have a domain of its
+/// own.
 pub fn bucket_key(domain: &str, descriptor: &[(impl AsRef<[u8]>, impl AsRef<[u8]>)]) -> String {
     const SEPARATORS: AsciiSet = AsciiSet::EMPTY.add(b'%').add(b':').add(b',').add(b'=');
     let part = |bytes| percent_encode(bytes, &SEPARATORS);

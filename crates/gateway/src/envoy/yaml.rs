@@ -1,7 +1,8 @@
 //! The YAML of a domain, as [envoyproxy/ratelimit](https://github.com/envoyproxy/ratelimit#configuration) reads it.
 //!
-//! That parser knows one list of field names for all levels, and skips a field that stands at the wrong one. It also skips
-//! all documents but the first, and all but the last of equal fields. The same texts are accepted here, with a warning.
+//! That parser knows one list of field names for all levels, and skips a field that stands at the wrong one. It also
+//! skips all documents but the first, and all but the last of equal fields. The same texts are accepted here, with a
+//! warning.
 
 use std::fmt::Display;
 

@@ -130,8 +130,8 @@ impl Drop for AnswerBody {
     }
 }
 
-/// An API may refuse an upload and close the connection without reading the rest. hyper would stop at the failed write and lose
-/// the answer. So such a write counts as done, and the next read tells what happened.
+/// An API may refuse an upload and close the connection without reading the rest. hyper would stop at the failed write
+/// and lose the answer. So such a write counts as done, and the next read tells what happened.
 struct ReadToTheEnd<S>(S);
 
 fn unless_closed<T>(written: Poll<io::Result<T>>, done: T) -> Poll<io::Result<T>> {

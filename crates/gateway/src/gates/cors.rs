@@ -1,6 +1,7 @@
 //! Cross-origin requests of browsers (<https://fetch.spec.whatwg.org/#http-cors-protocol>).
 //!
-//! A gate with `cors_origins` speaks for its upstream. Without them, the upstream decides, and the gate stays out of its way.
+//! A gate with `cors_origins` speaks for its upstream. Without them, the upstream decides, and the gate stays out of
+//! its way.
 
 use axum::http::{
     HeaderMap, HeaderName, HeaderValue, Method,

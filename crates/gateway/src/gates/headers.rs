@@ -23,8 +23,8 @@ static OF_THE_CONNECTION: [HeaderName; 8] = [
     header::TRANSFER_ENCODING,
     header::UPGRADE,
 ];
-/// Some frameworks believe them more than the request itself, so that another path or method would get past a limit. Old
-/// CGI programs take `Proxy` for their own setting.
+/// Some frameworks believe them more than the request itself, so that another path or method would get past a limit.
+/// Old CGI programs take `Proxy` for their own setting.
 const DECEIVING: [&str; 7] = [
     "x-original-url",
     "x-rewrite-url",
@@ -59,8 +59,8 @@ fn named_by_connection(headers: &HeaderMap) -> Vec<HeaderName> {
     named.filter_map(|name| HeaderName::from_bytes(name.as_bytes()).ok()).collect()
 }
 
-/// Removes from a request what was only for its connection to the gate. That comes first, so that limits and the upstream read
-/// the same request.
+/// Removes from a request what was only for its connection to the gate. That comes first, so that limits and the
+/// upstream read the same request.
 pub fn leave_connection(headers: &mut HeaderMap) -> Result<(), Problem> {
     if list(headers, &header::TRANSFER_ENCODING).any(|coding| !coding.eq_ignore_ascii_case("chunked")) {
         return Err(Problem::invalid("Transfer-Encoding must be chunked; name a compression in Content-Encoding")
@@ -88,7 +88,8 @@ pub fn count_hop(head: &mut Head) -> bool {
     hops != Some(0)
 }
 
-/// Whether the client wants to switch to a protocol that is passed on. With h2c, it could send requests that nobody checks.
+/// Whether the client wants to switch to a protocol that is passed on. With h2c, it could send requests that nobody
+/// checks.
 pub fn is_upgrade(headers: &HeaderMap) -> bool {
     let mut values = headers.get_all(header::UPGRADE).iter();
     values.next().is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(WEBSOCKET.as_bytes()))
@@ -107,7 +108,8 @@ fn is_always_removed(name: &str) -> bool {
         || name == header::EXPECT
 }
 
-/// Many servers take `_` in a name for `-`. So they could mistake this header for one that the gate has read or removed.
+/// Many servers take `_` in a name for `-`. So they could mistake this header for one that the gate has read or
+/// removed.
 fn is_double(name: &str, given: &HeaderMap, read: &[&str]) -> bool {
     let hyphen = |byte: u8| if byte == b'_' { b'-' } else { byte };
     if let Some(other) = read.iter().find(|other| other.bytes().map(hyphen).eq(name.bytes().map(hyphen))) {

@@ -159,7 +159,8 @@ impl Gatekeeper {
         response
     }
 
-    /// Serves a listener in a new task. This is not generic, so the listener's code is compiled here and not with the binary.
+    /// Serves a listener in a new task. This is not generic, so the listener's code is compiled here and not with the
+    /// binary.
     pub fn serve(self, listener: Listener, stop: CancellationToken) -> JoinHandle<()> {
         tokio::spawn(listener.serve(self, stop))
     }

@@ -87,7 +87,8 @@ impl<'v> RequestContext<'v> {
         Plan { account: None, checks: vec![CheckItem::new(policy, key, 1)], missing: Vec::new() }
     }
 
-    /// Asks the limits for a proxy, which never reports the end of a request. Their headers go to `told`, whatever they say.
+    /// Asks the limits for a proxy, which never reports the end of a request. Their headers go to `told`, whatever they
+    /// say.
     pub async fn check_for_proxy(&self, plan: &Plan, told: &mut HeaderMap) -> Result<(), Problem> {
         if plan.checks.is_empty() {
             return Ok(());

@@ -1,5 +1,5 @@
-//! Calls to the upstreams of gates. A request goes to another server only if nothing of it was sent, or if it is safe to
-//! repeat.
+//! Calls to the upstreams of gates. A request goes to another server only if nothing of it was sent, or if it is safe
+//! to repeat.
 
 use std::{
     collections::{BTreeSet, HashMap},

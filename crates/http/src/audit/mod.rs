@@ -1,7 +1,7 @@
 //! Records who changes the configuration or reads a secret, in the API and on the pages alike.
 //!
-//! Each operation and page says how it is [`Audited`]. A change is recorded before its handler acts and again with its outcome,
-//! so that it leaves a trace if the node is killed. A secret is recorded before it is sent.
+//! Each operation and page says how it is [`Audited`]. A change is recorded before its handler acts and again with its
+//! outcome, so that it leaves a trace if the node is killed. A secret is recorded before it is sent.
 
 mod recorder;
 
@@ -33,7 +33,8 @@ use crate::{
     request_id, svix,
 };
 
-/// Says how an operation or a page is audited. The section is that of a caller who has the right, and is bound to no account.
+/// Says how an operation or a page is audited. The section is that of a caller who has the right, and is bound to no
+/// account.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Audited {
     /// The call is data traffic, or it changes nothing and shows no secret.
@@ -99,8 +100,8 @@ impl Call {
     }
 }
 
-/// Runs the handler `answer`, and writes an audit entry with its status. Nothing is written unless the handler has called
-/// [`identified`].
+/// Runs the handler `answer`, and writes an audit entry with its status. Nothing is written unless the handler has
+/// called [`identified`].
 pub(crate) async fn around<F>(audited: Audited, request: Request, answer: impl FnOnce(Request) -> F) -> Response
 where
     F: Future<Output = Response>,
@@ -123,8 +124,8 @@ pub(crate) async fn page(State(audited): State<Audited>, request: Request, next:
     around(audited, request, |request| next.run(request)).await
 }
 
-/// Says who makes the call, and whether it has the right. Await this before anything is changed. It does nothing if the call is
-/// not audited.
+/// Says who makes the call, and whether it has the right. Await this before anything is changed. It does nothing if the
+/// call is not audited.
 pub async fn identified(caller: &Caller, has_right: bool) {
     let Ok(call) = CALL.try_with(Arc::clone) else { return };
     let (Audited::Change(usual) | Audited::Secret(usual)) = call.audited else { return };

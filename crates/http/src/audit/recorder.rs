@@ -1,5 +1,5 @@
-//! Brings events to the system shard. A call waits only briefly for that, and never fails because of it: an event that is not
-//! replicated in time is written to this node's log before the call goes on.
+//! Brings events to the system shard. A call waits only briefly for that, and never fails because of it: an event that
+//! is not replicated in time is written to this node's log before the call goes on.
 
 use std::{
     sync::{
@@ -51,8 +51,8 @@ impl Recorder {
         Recorder { service, lanes: Section::ALL.map(lane) }
     }
 
-    /// Returns when the event is replicated or in this node's log, at the latest after `wait`. It replaces the one that `started`
-    /// stores.
+    /// Returns when the event is replicated or in this node's log, at the latest after `wait`. It replaces the one that
+    /// `started` stores.
     pub(super) async fn record(
         &self,
         section: Section,

@@ -1,4 +1,5 @@
-//! The tokens of customers: `appsk_` with the token's id, a dot, and its secret part. A node keeps only a hash of that part.
+//! The tokens of customers: `appsk_` with the token's id, a dot, and its secret part. A node keeps only a hash of that
+//! part.
 
 use std::{
     net::IpAddr,

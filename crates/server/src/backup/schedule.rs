@@ -1,5 +1,5 @@
-//! Takes backups by the settings. Each node with `backup.to` asks the system shard for the turn, which is a lease, so one
-//! node at a time takes a backup, and another one takes over if that node dies or fails.
+//! Takes backups by the settings. Each node with `backup.to` asks the system shard for the turn, which is a lease, so
+//! one node at a time takes a backup, and another one takes over if that node dies or fails.
 
 use std::{sync::Arc, time::Duration};
 

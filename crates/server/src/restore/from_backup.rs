@@ -22,13 +22,14 @@ use crate::{
 
 const COPY_PREFIX: &str = "onceward-verify-";
 
-/// Run it on one node, whose data directory must be empty. It prints the id of the new cluster. If it is interrupted, repeat it.
+/// Run it on one node, whose data directory must be empty. It prints the id of the new cluster. If it is interrupted,
+/// repeat it.
 #[derive(Args)]
 pub struct RestoreArgs {
     #[command(flatten)]
     source: Source,
-    /// Makes every idempotency key without a record indeterminate, until `onceward restored trust-unknown-keys`. Without this, a key
-    /// that was begun after the backup runs again.
+    /// Makes every idempotency key without a record indeterminate, until `onceward restored trust-unknown-keys`.
+    /// Without this, a key that was begun after the backup runs again.
     #[arg(long)]
     doubt_unknown_keys: bool,
     /// Does nothing, and succeeds, if the data directory is not empty.
@@ -38,7 +39,8 @@ pub struct RestoreArgs {
     settings: SettingsArgs,
 }
 
-/// It opens no port, sends no webhook and doesn't touch node.data_dir. The settings give it webhooks.keys and the way to S3.
+/// It opens no port, sends no webhook and doesn't touch node.data_dir. The settings give it webhooks.keys and the way
+/// to S3.
 #[derive(Args)]
 pub struct VerifyArgs {
     #[command(flatten)]

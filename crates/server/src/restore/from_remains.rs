@@ -16,8 +16,8 @@ use crate::{
     process::Failure,
 };
 
-/// Use it only if most nodes are lost for good. It fills an empty data directory, and leaves the old ones as they are. Without
-/// --confirm it only says what may be missing, and the exit status is 1.
+/// Use it only if most nodes are lost for good. It fills an empty data directory, and leaves the old ones as they are.
+/// Without --confirm it only says what may be missing, and the exit status is 1.
 #[derive(Args)]
 pub struct RecoverArgs {
     /// The data directory of a stopped node of the old cluster, or a copy of it. Repeat it for all that are left.
@@ -29,8 +29,8 @@ pub struct RecoverArgs {
     /// Goes on although no directory has a replica of some shards. Those begin empty.
     #[arg(long)]
     accept_lost_shards: bool,
-    /// Makes every idempotency key without a record indeterminate, until `onceward restored trust-unknown-keys`. Without this, a key
-    /// whose record is lost runs again.
+    /// Makes every idempotency key without a record indeterminate, until `onceward restored trust-unknown-keys`.
+    /// Without this, a key whose record is lost runs again.
     #[arg(long)]
     doubt_unknown_keys: bool,
     #[command(flatten)]

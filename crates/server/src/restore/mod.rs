@@ -1,5 +1,5 @@
-//! The commands that make a new cluster while no node runs: [`restore`] from a backup, and [`recover`] from the directories that are
-//! left of an old one. [`verify`] rehearses a restore.
+//! The commands that make a new cluster while no node runs: [`restore`] from a backup, and [`recover`] from the
+//! directories that are left of an old one. [`verify`] rehearses a restore.
 
 mod from_backup;
 mod from_remains;
@@ -96,7 +96,8 @@ fn new_cluster(settings: &Settings) -> NewCluster {
     }
 }
 
-/// Makes the directory that of the new cluster's first node. It prints the cluster's id, and tells the operator what comes next.
+/// Makes the directory that of the new cluster's first node. It prints the cluster's id, and tells the operator what
+/// comes next.
 fn finish(
     restoration: Restoration,
     dir: Unfinished,

@@ -1,6 +1,7 @@
 //! Gives the leader's memory of buckets what it needs from its group: the lease, the clock and the rows.
 //!
-//! The clock is read while the memory is locked. So times only grow, and an entry's stamp is later than every answer before it.
+//! The clock is read while the memory is locked. So times only grow, and an entry's stamp is later than every answer
+//! before it.
 
 use std::{sync::atomic::Ordering, time::Duration};
 
@@ -29,7 +30,8 @@ impl LeaderRows for Shard {
 }
 
 impl Shard {
-    /// Answers a check without a request_id from memory, if this node leads the shard, and its lease and the buckets allow it.
+    /// Answers a check without a request_id from memory, if this node leads the shard, and its lease and the buckets
+    /// allow it.
     pub(crate) fn answer_ahead(&self, items: &[CheckItem], mode: Mode) -> Option<CheckReply> {
         let reply = self.while_leading(|memory, leading| memory.answer(items, mode, leading, self))??;
         self.context.stats.checks_answered_ahead.add((mode != Mode::Peek).into());
@@ -56,8 +58,8 @@ impl Shard {
         Some(EntryBatch { stamp, commands, term })
     }
 
-    /// Logs all that was answered from memory, so that the next leader adds no debit. Nothing more is answered from memory
-    /// until the result is dropped.
+    /// Logs all that was answered from memory, so that the next leader adds no debit. Nothing more is answered from
+    /// memory until the result is dropped.
     pub(crate) async fn close(&self) -> Closing<'_> {
         let (closing, mut applied) = (Closing::begin(self), self.group.applied_index());
         let closed = async {

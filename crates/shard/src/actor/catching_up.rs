@@ -17,8 +17,8 @@ impl CatchUpTarget {
         CatchUpTarget { log_index: group.last_log_index().unwrap_or(0), committed_index: OnceLock::new() }
     }
 
-    /// Returns whether the replica is of use: it had data when the node started, or has caught up since then. A new disk
-    /// has nothing at first.
+    /// Returns whether the replica is of use: it had data when the node started, or has caught up since then. A new
+    /// disk has nothing at first.
     pub(crate) fn is_informed(&self, status: &GroupStatus) -> bool {
         self.log_index > 0 || self.is_reached(status)
     }

@@ -1,4 +1,5 @@
-//! How soon one piece of a job or a removal follows the other: at the rate of jobs, and in at most half of a shard's time.
+//! How soon one piece of a job or a removal follows the other: at the rate of jobs, and in at most half of a shard's
+//! time.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! A shard on this node: the handle that others call, and the actor that turns queued commands into log entries.
 //!
-//! The actor only decides when to propose, and keeps the timer for what comes due. Other tasks wait for replication, the state is
-//! in the group, and the queue survives a crash of the actor.
+//! The actor only decides when to propose, and keeps the timer for what comes due. Other tasks wait for replication,
+//! the state is in the group, and the queue survives a crash of the actor.
 
 use std::{
     collections::BTreeSet,
@@ -233,8 +233,8 @@ impl Shard {
         }
     }
 
-    /// Takes the place of the entry in flight, of which there is one: the next must have what was admitted from memory and
-    /// refused with this one. False: it is taken.
+    /// Takes the place of the entry in flight, of which there is one: the next must have what was admitted from memory
+    /// and refused with this one. False: it is taken.
     fn begin_entry(&self, term: u64) -> bool {
         self.in_flight.swap(term, Ordering::AcqRel) != term || faults::active(Fault::TwoEntriesInFlight)
     }

@@ -1,7 +1,8 @@
-//! A node follows the layout on its replica of the system shard: it dials the members, and opens and closes its replicas.
+//! A node follows the layout on its replica of the system shard: it dials the members, and opens and closes its
+//! replicas.
 //!
-//! After a crash, that replica may show an older layout for a while. So the node stores the newest one by itself before it acts on
-//! it, and never opens a replica again that it has deleted.
+//! After a crash, that replica may show an older layout for a while. So the node stores the newest one by itself before
+//! it acts on it, and never opens a replica again that it has deleted.
 
 use std::sync::Arc;
 
@@ -20,7 +21,8 @@ use crate::{
     },
 };
 
-/// Dials the nodes of a layout, and no longer those that only the one before had. An address in the settings comes first.
+/// Dials the nodes of a layout, and no longer those that only the one before had. An address in the settings comes
+/// first.
 pub(crate) fn dial(node: &LocalNode, before: Option<&Layout>, layout: &Layout) {
     let members = layout.nodes.iter().map(|(id, member)| (id, &member.entry.peer_address));
     for (id, address) in members.chain(&layout.awaited) {

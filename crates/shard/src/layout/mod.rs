@@ -1,8 +1,9 @@
 //! How the nodes and replicas of a running cluster change.
 //!
-//! People give [`orders`]. The leader of the system shard asks all nodes for a [`survey`], and [`planning`] puts the next move
-//! into the layout. Each node opens and closes its replicas by [`following`] the layout, and the leader of each shard brings its
-//! Raft members in line by [`reshaping`]. All of them start from what is stored, so any node may die at any step.
+//! People give [`orders`]. The leader of the system shard asks all nodes for a [`survey`], and [`planning`] puts the
+//! next move into the layout. Each node opens and closes its replicas by [`following`] the layout, and the leader of
+//! each shard brings its Raft members in line by [`reshaping`]. All of them start from what is stored, so any node may
+//! die at any step.
 
 pub(crate) mod following;
 pub(crate) mod orders;

@@ -56,8 +56,8 @@ fn differs(layout: &Layout, shard: &Shard) -> bool {
     layout.shard(shard.id).is_moving() || status.joint || (status.voters, status.learners) != members(layout, shard.id)
 }
 
-/// This node's own copy of the layout may be old, and would bring back replicas that are deleted. So a leader reads the layout
-/// anew, and makes sure that it led both before and after.
+/// This node's own copy of the layout may be old, and would bring back replicas that are deleted. So a leader reads the
+/// layout anew, and makes sure that it led both before and after.
 async fn step(router: &Router, shard: &Shard) -> Result<(), Box<dyn Error + Send + Sync>> {
     let (group, me) = (&shard.group, shard.group.me());
     let term = group.status().term;

@@ -83,8 +83,8 @@ pub(crate) fn check_nodes(config: &NodeConfig) -> Result<(), String> {
 }
 
 /// Asks every other node who it is, until all have answered, and returns the manifest with the newest format that
-/// all support. The other nodes are adopted by any member that meets them, see [`adopt_known`]. `None`: a member of a cluster
-/// that exists already has let this node in.
+/// all support. The other nodes are adopted by any member that meets them, see [`adopt_known`]. `None`: a member of a
+/// cluster that exists already has let this node in.
 pub(crate) async fn gather(node: &LocalNode, cluster_id: u128, data_shards: u16) -> Option<Manifest> {
     let (links, own) = (node.links().as_ref(), node.probed().entry(node.config.node, Generation(0)));
     let others: Vec<NodeId> = node.config.peers.keys().copied().filter(|id| *id != own.id).collect();

@@ -70,8 +70,8 @@ impl Identity {
         }
     }
 
-    /// A founder names no cluster in handshakes. So the members of one that exists already can take it for the replacement of a
-    /// lost disk.
+    /// A founder names no cluster in handshakes. So the members of one that exists already can take it for the
+    /// replacement of a lost disk.
     pub(crate) fn member_of(&self) -> Option<u128> {
         self.cluster_id().filter(|_| matches!(self.membership, Membership::Member { .. }))
     }

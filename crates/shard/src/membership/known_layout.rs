@@ -26,7 +26,8 @@ pub(crate) fn save(store: &dyn Store, layout: &Layout) -> Result<(), StorageErro
     store.sync()
 }
 
-/// Returns the newest layout that this node has, and the registry. The replica of the system shard gives both at one index.
+/// Returns the newest layout that this node has, and the registry. The replica of the system shard gives both at one
+/// index.
 pub(crate) fn newest(router: &Router) -> Result<(Layout, Vec<NodeRecord>), RowsError> {
     let system = router.local(ShardId::SYSTEM).expect("every member has the system shard");
     let answer = system.group.read(|rows| query::answer(ShardId::SYSTEM, rows, &Query::Layout))?;

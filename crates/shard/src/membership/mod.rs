@@ -1,9 +1,10 @@
 //! How a node becomes and stays a member of its cluster.
 //!
-//! [`identity`] belongs to the data directory. [`founding`] makes a cluster, and [`replacing`] brings back a node that lost its
-//! disk. The [`local_node`] stands by until it is [`serving`], and stores its [`known_layout`]. [`starts`] notices an old copy of a data directory.
-//! [`formats`] raises the format of the cluster, and [`format1`] converts a directory of the first release.
-//! [`restoring`] makes a new cluster from a backup, or from the [`remains`] of an old one.
+//! [`identity`] belongs to the data directory. [`founding`] makes a cluster, and [`replacing`] brings back a node that
+//! lost its disk. The [`local_node`] stands by until it is [`serving`], and stores its [`known_layout`]. [`starts`]
+//! notices an old copy of a data directory. [`formats`] raises the format of the cluster, and [`format1`] converts a
+//! directory of the first release. [`restoring`] makes a new cluster from a backup, or from the [`remains`] of an old
+//! one.
 
 pub(crate) mod format1;
 pub(crate) mod formats;

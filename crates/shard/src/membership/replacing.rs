@@ -90,8 +90,8 @@ pub(crate) async fn take_care(router: Arc<Router>) {
     }
 }
 
-/// Adds every node to the shards led here that it should hold, and records replacements that are complete. Once the layout is
-/// stored, [`reshaping`](crate::layout::reshaping) adds them.
+/// Adds every node to the shards led here that it should hold, and records replacements that are complete. Once the
+/// layout is stored, [`reshaping`](crate::layout::reshaping) adds them.
 async fn place(router: Arc<Router>, layout: Layout, records: Vec<NodeRecord>) {
     for node in layout.nodes.values().filter(|node| !layout.is_stored() && is_here(&router.context, &node.entry)) {
         fill_led_shards(&router, &layout, &node.entry).await;

@@ -1,7 +1,8 @@
 //! Makes the first node of a new cluster from old rows, while no node runs. The rows come from a backup, or from
 //! [`remains`](super::remains).
 //!
-//! The node becomes the only voter of every shard. The other nodes join by themselves, and get their replicas by ordinary moves.
+//! The node becomes the only voter of every shard. The other nodes join by themselves, and get their replicas by
+//! ordinary moves.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -118,8 +119,8 @@ impl Restoration {
         Ok(gates_newer(&self.open(ShardId::SYSTEM)?, 0)?.map(|set| set.gates).unwrap_or_default())
     }
 
-    /// Rewrites the rows, and makes the store that of a member. A shard that was not loaded begins empty. Returns the id of the new
-    /// cluster, and what its system shard remembers.
+    /// Rewrites the rows, and makes the store that of a member. A shard that was not loaded begins empty. Returns the
+    /// id of the new cluster, and what its system shard remembers.
     pub fn finish(
         self,
         cluster: &NewCluster,
@@ -190,7 +191,8 @@ impl NewCluster {
     }
 }
 
-/// The old cluster may itself have been restored. Its doubt about keys then lasts, and its floor must lie below the new one.
+/// The old cluster may itself have been restored. Its doubt about keys then lasts, and its floor must lie below the new
+/// one.
 fn follow_earlier(restored: &mut Restored, earlier: Option<Restored>) -> Result<(), RestoreError> {
     let Some(earlier) = earlier else { return Ok(()) };
     if earlier.floor() >= restored.floor() {

@@ -1,8 +1,9 @@
 //! Notices that a data directory was put back from an old copy. Its node has forgotten votes and entries that it had
 //! acknowledged, so it must not count for a majority again.
 //!
-//! Each start of a node gets a random number. The directory lists its own starts, and the latest start that it has seen of
-//! every other node. In each handshake, a peer tells the node which start it has seen. An old copy doesn't list that one.
+//! Each start of a node gets a random number. The directory lists its own starts, and the latest start that it has seen
+//! of every other node. In each handshake, a peer tells the node which start it has seen. An old copy doesn't list that
+//! one.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -68,8 +69,8 @@ impl Starts {
         self.row.lock().seen.get(&of).copied()
     }
 
-    /// Returns why this node must end, if the peer knows of a start that this directory doesn't. The directory remembers
-    /// that, because its next peer may know less.
+    /// Returns why this node must end, if the peer knows of a start that this directory doesn't. The directory
+    /// remembers that, because its next peer may know less.
     pub(crate) fn expect_known(&self, peer: &Hello) -> Result<(), String> {
         let Some(seen) = peer.introduction.and_then(|introduction| introduction.start_seen) else { return Ok(()) };
         let is_listed = |own: &[u64]| own.len() >= OWN_MAX || own.contains(&seen.number);

@@ -76,7 +76,8 @@ impl Doorkeeper for PeerPort {
     }
 }
 
-/// Admits only the data directory that the cluster knows for the node, or an empty one if the node joins or is being replaced.
+/// Admits only the data directory that the cluster knows for the node, or an empty one if the node joins or is being
+/// replaced.
 fn admit_to_cluster(router: &Router, peer: &Hello) -> Result<(), String> {
     let (layout, records) = known_layout::newest(router).map_err(|error| error.to_string())?;
     let (node, build, format) = (peer.node, peer.build(), router.cluster_format());

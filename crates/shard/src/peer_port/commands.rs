@@ -21,8 +21,8 @@ use crate::{
     routing::router::Router,
 };
 
-/// Executes the commands that another node forwarded. Nothing is forwarded a second time. The first part has the checks that are
-/// answered from memory. Commands that finish together are answered in one part.
+/// Executes the commands that another node forwarded. Nothing is forwarded a second time. The first part has the checks
+/// that are answered from memory. Commands that finish together are answered in one part.
 pub(crate) async fn execute(router: &Router, request: Inbound) -> Result<Bytes, String> {
     let Forward { items } = wire::decode(&request.body)?;
     let now = Instant::now();

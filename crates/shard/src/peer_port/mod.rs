@@ -1,7 +1,7 @@
 //! Serves the calls of other nodes. No other module of this crate calls this one, except the node that opens the links.
 //!
-//! [`admission`] decides who may connect, and [`commands`] executes what was forwarded. Each other call goes to the module
-//! that it concerns.
+//! [`admission`] decides who may connect, and [`commands`] executes what was forwarded. Each other call goes to the
+//! module that it concerns.
 
 mod admission;
 pub(crate) mod commands;

@@ -309,8 +309,8 @@ impl ForwardedChecks {
         ForwardedChecks { count, parts, call, end, _span: span }
     }
 
-    /// Waits for further outcomes. Once the call has ended, this returns one for every check, which counts only for those that
-    /// had none. Dropping the future loses nothing.
+    /// Waits for further outcomes. Once the call has ended, this returns one for every check, which counts only for
+    /// those that had none. Dropping the future loses nothing.
     pub(crate) async fn next(&mut self) -> Outcomes {
         if !self.call.is_terminated() {
             tokio::select! {

@@ -9,7 +9,8 @@ tokio::task_local! {
     static LEADER: Cell<Option<NodeId>>;
 }
 
-/// Does `work`. Also returns the node that carried it out, if that was another one. Of several nodes, it is the last one.
+/// Does `work`. Also returns the node that carried it out, if that was another one. Of several nodes, it is the last
+/// one.
 pub fn noting_leader<T>(work: impl Future<Output = T>) -> impl Future<Output = (T, Option<NodeId>)> {
     LEADER.scope(Cell::new(None), work.map(|done| (done, LEADER.with(Cell::get))))
 }

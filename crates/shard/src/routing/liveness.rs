@@ -1,5 +1,5 @@
-//! Tells a shard that is too busy to answer from one that is down. Only one that is down lets `on_unavailable` decide, because
-//! otherwise a flood would open the limit that it runs into.
+//! Tells a shard that is too busy to answer from one that is down. Only one that is down lets `on_unavailable` decide,
+//! because otherwise a flood would open the limit that it runs into.
 //!
 //! A shard is busy if the leader that was asked still leads, still sends something, and has done some work lately.
 
@@ -84,8 +84,8 @@ impl Router {
         Asked { shard, leader: self.first_to_try(shard), wait }
     }
 
-    /// Returns whether a shard that has not answered is only busy. If that is not clear yet, this waits for the leader's next
-    /// heartbeat.
+    /// Returns whether a shard that has not answered is only busy. If that is not clear yet, this waits for the
+    /// leader's next heartbeat.
     pub(crate) async fn is_busy(&self, Asked { shard, leader, wait }: Asked) -> bool {
         let (Some(leader), Some(pulse)) = (leader, self.pulse(shard)) else { return false };
         let (timing, began) = (&self.context.tuning.timing, Instant::now());

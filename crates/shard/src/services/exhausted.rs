@@ -1,12 +1,14 @@
-//! Remembers which buckets their shards have found empty, so that a key over its limit gains nothing when its shard goes down.
+//! Remembers which buckets their shards have found empty, so that a key over its limit gains nothing when its shard
+//! goes down.
 //!
-//! Every answered check comes by here, so the table has a fixed size and no lock. A bucket may push another one out, which then
-//! only gets the share that every key has.
+//! Every answered check comes by here, so the table has a fixed size and no lock. A bucket may push another one out,
+//! which then only gets the share that every key has.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 const SLOTS: usize = 1 << 16;
-/// A slot has a time in milliseconds in these bits, which last 34 years, and the upper bits of a bucket's hash in the others.
+/// A slot has a time in milliseconds in these bits, which last 34 years, and the upper bits of a bucket's hash in the
+/// others.
 const TIME_BITS: u64 = (1 << 40) - 1;
 
 pub(super) struct Exhausted(Box<[AtomicU64]>);

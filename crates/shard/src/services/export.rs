@@ -1,7 +1,8 @@
 //! Reads a shard's rows at one applied index, for a backup.
 //!
 //! The leader freezes its rows behind ReadIndex. A thread there makes the pieces of a snapshot from them, one for each
-//! call, so no file is written and a slow reader costs no memory. The frozen rows outlast the leadership and the replica.
+//! call, so no file is written and a slow reader costs no memory. The frozen rows outlast the leadership and the
+//! replica.
 
 use std::{
     collections::BTreeMap,
@@ -187,8 +188,8 @@ pub(crate) async fn answer(
     answer.await.map_err(|_| "the export has ended".to_owned())?
 }
 
-/// A check over several shards is answered before its holds end. Its decider may have forgotten it by the time that it is exported,
-/// and a restored hold would then be given back. So an export waits for the holds that it finds.
+/// A check over several shards is answered before its holds end. Its decider may have forgotten it by the time that it
+/// is exported, and a restored hold would then be given back. So an export waits for the holds that it finds.
 async fn outlast_holds(group: &Group) -> Result<(), String> {
     let holding = || group.read(holding_attempts).map_err(|error| error.to_string());
     let (found, until) = (holding()?, Instant::now() + HOLDS_WAIT_MAX);

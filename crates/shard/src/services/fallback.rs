@@ -1,7 +1,7 @@
 //! Local buckets that answer checks while a shard is unavailable.
 //!
-//! A local bucket starts full, so that an election refuses no ordinary caller. It is kept when the shard comes back, so a
-//! shard that comes and goes grants no further burst. A key that its shard has found [`Exhausted`] starts empty.
+//! A local bucket starts full, so that an election refuses no ordinary caller. It is kept when the shard comes back, so
+//! a shard that comes and goes grants no further burst. A key that its shard has found [`Exhausted`] starts empty.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -148,7 +148,8 @@ impl LocalBuckets {
     }
 }
 
-/// The times of a local bucket say nothing about the shard's bucket, which may also admit a cost above this node's share.
+/// The times of a local bucket say nothing about the shard's bucket, which may also admit a cost above this node's
+/// share.
 fn with_short_waits(result: ItemResult) -> ItemResult {
     let short = |us: u64| us.min(RETRY_AFTER_US);
     ItemResult {

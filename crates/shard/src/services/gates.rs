@@ -96,8 +96,8 @@ impl Gates {
     }
 }
 
-/// The gates on this node's replica of the system shard. `None` until the replica knows them: without that, a node with a new
-/// disk would say that there are none.
+/// The gates on this node's replica of the system shard. `None` until the replica knows them: without that, a node with
+/// a new disk would say that there are none.
 #[derive(Default)]
 pub(crate) struct GateView(watch::Sender<Option<Arc<Gates>>>);
 

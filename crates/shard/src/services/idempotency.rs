@@ -413,7 +413,8 @@ async fn wait_here(replica: &Shard, command: &BeginCommand, token: u64, until: I
     loop {
         match replica.group.read(|rows| has_moved_on(rows, account, key, token)) {
             Ok(false) if replica.is_settled() => {}
-            // After a read error the caller asks the leader, which reports it. So it does if the replica leaves this node.
+            // After a read error the caller asks the leader, which reports it. So it does if the replica leaves this
+            // node.
             Ok(_) | Err(_) => return true,
         }
         if timeout_at(until, waiter.woken()).await.is_err() {

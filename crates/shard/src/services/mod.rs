@@ -2,8 +2,8 @@
 //!
 //! [`limits`] decides checks over several shards, with [`fallback`] and [`exhausted`] for those that are down.
 //! [`idempotency`] and [`webhooks`] know which calls are safe to retry, and [`permits`] bounds their large answers.
-//! [`policies`], [`operational`] and [`gates`] write to the system shard; [`copies`] and [`reconcile`] bring that to every
-//! data shard. [`export`] reads whole shards for backups.
+//! [`policies`], [`operational`] and [`gates`] write to the system shard; [`copies`] and [`reconcile`] bring that to
+//! every data shard. [`export`] reads whole shards for backups.
 
 pub(crate) mod copies;
 mod exhausted;

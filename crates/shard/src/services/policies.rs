@@ -163,8 +163,8 @@ impl Known {
     }
 }
 
-/// The policies on this node's replica of the system shard. They may be a little old, so they only decide which shard is
-/// asked first, how long a check waits for it, and what happens when it doesn't answer.
+/// The policies on this node's replica of the system shard. They may be a little old, so they only decide which shard
+/// is asked first, how long a check waits for it, and what happens when it doesn't answer.
 #[derive(Default)]
 pub(crate) struct PolicyView(ArcSwap<BTreeMap<String, Arc<Policy>>>);
 

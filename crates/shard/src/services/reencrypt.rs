@@ -1,5 +1,5 @@
-//! Encrypts the confidential values of all gates and endpoints anew, page by page. The system shard comes first, because data shards
-//! copy their operational endpoints from it.
+//! Encrypts the confidential values of all gates and endpoints anew, page by page. The system shard comes first,
+//! because data shards copy their operational endpoints from it.
 
 use onceward_core::{
     cluster::ShardId,

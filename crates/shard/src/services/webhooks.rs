@@ -33,8 +33,8 @@ use crate::{
     services::{operational, permits::Permits},
 };
 
-/// Pages and payloads that this node requests at once. A page takes up to two megabytes, and together they must not fill
-/// the link.
+/// Pages and payloads that this node requests at once. A page takes up to two megabytes, and together they must not
+/// fill the link.
 const LARGE_ANSWERS_MAX: usize = 16;
 /// How many of them one application may have.
 const LARGE_ANSWERS_OF_APP_MAX: usize = 2;

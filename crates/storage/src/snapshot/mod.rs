@@ -1,10 +1,9 @@
 //! A snapshot carries one shard's rows and applied position from one node to another. It is a sequence of pieces: a
 //! header, chunks of rows and a footer.
 //!
-//! The engine already stores the state, so a node writes no snapshot files. A leader reads the pieces as it sends them, and
-//! needs no free space for that. The receiver
-//! loads each piece as it arrives: see [`Install`](crate::Install). A backup keeps the same pieces, so every later release
-//! must read this layout.
+//! The engine already stores the state, so a node writes no snapshot files. A leader reads the pieces as it sends them,
+//! and needs no free space for that. The receiver loads each piece as it arrives: see [`Install`](crate::Install). A
+//! backup keeps the same pieces, so every later release must read this layout.
 //!
 //! All numbers are big-endian. Each `crc` is a CRC32C (u32) of all the preceding bytes of its piece.
 //!

@@ -3,7 +3,8 @@
 use super::{RowHasher, format};
 use crate::{FrozenState, StorageError, state::RowPosition};
 
-/// The pieces of a snapshot, each with the bytes of the rows that are packed in it. Asking for one blocks while its rows are read.
+/// The pieces of a snapshot, each with the bytes of the rows that are packed in it. Asking for one blocks while its
+/// rows are read.
 pub struct Pieces<'s> {
     frozen: FrozenState<'s>,
     hasher: RowHasher,

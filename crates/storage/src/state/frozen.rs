@@ -53,7 +53,8 @@ impl FrozenState<'_> {
         Ok(hasher.finish())
     }
 
-    /// Visits the rows, the State table first, each in key order. If `goes_on` returns false, this returns where to continue.
+    /// Visits the rows, the State table first, each in key order. If `goes_on` returns false, this returns where to
+    /// continue.
     pub(crate) fn visit_from(
         &self,
         RowPosition { table: first, mut key }: RowPosition,

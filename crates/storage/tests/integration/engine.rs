@@ -170,7 +170,8 @@ fn a_torn_end_of_the_older_of_two_logs_takes_the_younger_with_it() {
 fn an_older_log_that_lost_what_was_synced_is_refused() {
     let dir = tempdir().unwrap();
     let db = dir.path().join("db");
-    // A family's memtable is full at half of this. The limit of all memtables is not reached, so no other one is flushed.
+    // A family's memtable is full at half of this. The limit of all memtables is not reached, so no other one is
+    // flushed.
     let store = RocksStore::open(&db, &StoreOptions { memtable_bytes: 8 << 20, ..StoreOptions::default() }).unwrap();
     let files = |extension: &str| {
         let files = fs::read_dir(&db).unwrap().map(|entry| entry.unwrap().path());

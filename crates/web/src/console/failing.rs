@@ -1,7 +1,7 @@
 //! The endpoints that fail now.
 //!
-//! A node reports an endpoint until one of its own attempts succeeds. Meanwhile the endpoint may be deleted, get another
-//! URL, or answer a new leader. So the console checks each report against the endpoint's shard.
+//! A node reports an endpoint until one of its own attempts succeeds. Meanwhile the endpoint may be deleted, get
+//! another URL, or answer a new leader. So the console checks each report against the endpoint's shard.
 
 use std::{collections::HashSet, time::Duration};
 

@@ -63,8 +63,8 @@ impl Console {
         Arc::new(Console { api, gateway, asked, failing, history })
     }
 
-    /// Starts to record the node's history, and returns how the node answers the questions of other consoles. The node keeps
-    /// that, so it must not keep the node.
+    /// Starts to record the node's history, and returns how the node answers the questions of other consoles. The node
+    /// keeps that, so it must not keep the node.
     pub fn answer(self: &Arc<Console>) -> impl Fn(&[u8]) -> Bytes + Send + Sync + use<> {
         history::record(self);
         let console = Arc::downgrade(self);

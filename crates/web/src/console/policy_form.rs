@@ -40,7 +40,8 @@ fn keys(lines: &str) -> Vec<String> {
     lines.map(|line| serde_json::from_str(line).unwrap_or_else(|_| line.to_owned())).collect()
 }
 
-/// The fields that can be changed. Each plan has one value in `plan_name`, `plan_limit`, `plan_burst` and `plan_overage`.
+/// The fields that can be changed. Each plan has one value in `plan_name`, `plan_limit`, `plan_burst` and
+/// `plan_overage`.
 pub fn of_policy(stored: &Value) -> Form {
     let list = |name: &str| stored[name].as_array().into_iter().flatten().map(text).collect::<Vec<_>>();
     let denied = stored["overrides"].as_object().into_iter().flatten().filter(|(_, value)| value.is_string());

@@ -63,8 +63,8 @@ impl Session {
 impl FromRequestParts<Arc<Console>> for Session {
     type Rejection = Response;
 
-    /// Without a token that opens the console, the answer is the page to sign in. Without configured tokens, the programs on
-    /// this machine may do everything, and so may its browser.
+    /// Without a token that opens the console, the answer is the page to sign in. Without configured tokens, the
+    /// programs on this machine may do everything, and so may its browser.
     async fn from_request_parts(parts: &mut Parts, console: &Arc<Console>) -> Result<Session, Response> {
         let client = context(&parts.extensions).client;
         let mut headers = parts.headers.clone();

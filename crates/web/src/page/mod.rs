@@ -1,8 +1,8 @@
-//! What the pages for people have in common: the [portal](crate::portal) for customers and the [console](crate::console)
-//! for operators.
+//! What the pages for people have in common: the [portal](crate::portal) for customers and the
+//! [console](crate::console) for operators.
 //!
-//! Everything that a page needs comes from the node that serves it. The pages work without JavaScript; htmx keeps lists up to
-//! date.
+//! Everything that a page needs comes from the node that serves it. The pages work without JavaScript; htmx keeps lists
+//! up to date.
 
 mod form;
 mod frame;

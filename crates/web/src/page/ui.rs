@@ -123,7 +123,8 @@ pub fn hidden(name: &str, value: &str) -> Markup {
     html! { input type="hidden" name=(name) value=(value); }
 }
 
-/// Works like [`hidden`] for a POST. Browsers change line ends and NUL in fields, so a value with control characters is encoded.
+/// Works like [`hidden`] for a POST. Browsers change line ends and NUL in fields, so a value with control characters is
+/// encoded.
 pub fn hidden_exactly(name: &str, value: &str) -> Markup {
     match value.contains(char::is_control) {
         true => hidden(ENCODED, &query(&[(name, value)])),

@@ -93,8 +93,9 @@ impl Deliveries<'_> {
         })
     }
 
-    /// A page of messages, newest first. `search` is empty, or the id or event id of a message, a status code, or an event type.
-    /// With `only_failed`, the page has the messages that are exhausted, were withheld, or wait for a retry.
+    /// A page of messages, newest first. `search` is empty, or the id or event id of a message, a status code, or an
+    /// event type. With `only_failed`, the page has the messages that are exhausted, were withheld, or wait for a
+    /// retry.
     pub async fn list(self, search: &str, only_failed: bool, before: Option<Id>) -> Result<Page<Delivery>, Problem> {
         let status_code = search.parse::<u16>().ok().filter(|code| (100..600).contains(code));
         let named = match MessageRef::parse(search) {

@@ -1,7 +1,8 @@
-//! The portal: pages where a customer manages the endpoints of one application and sees their usage, without an account.
+//! The portal: pages where a customer manages the endpoints of one application and sees their usage, without an
+//! account.
 //!
-//! A link with a token opens it. The token then lies in a cookie, and every page asks the token's shard again, so that a withdrawn
-//! token ends at once. The pages use the same functions as the API.
+//! A link with a token opens it. The token then lies in a cookie, and every page asks the token's shard again, so that
+//! a withdrawn token ends at once. The pages use the same functions as the API.
 
 pub mod deliveries;
 mod form;

@@ -1,7 +1,7 @@
 //! Who looks at the portal: the token in the browser's cookie, and the application that it opens.
 //!
-//! All tabs of a browser share the cookie, so another link may have replaced it since a page was shown. Therefore an address
-//! that changes something names its application, unless it has the id of an endpoint.
+//! All tabs of a browser share the cookie, so another link may have replaced it since a page was shown. Therefore an
+//! address that changes something names its application, unless it has the id of an endpoint.
 
 use axum::{
     extract::{FromRequestParts, State},

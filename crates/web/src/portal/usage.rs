@@ -1,7 +1,8 @@
 //! Which limits a customer may see, and under which key.
 //!
-//! Many limits are defences, such as one on failed logins, and even their names are the operator's business. So a customer sees
-//! only what is sold to them: a policy in which they have an assignment, or one with plans or billing that counts their requests.
+//! Many limits are defences, such as one on failed logins, and even their names are the operator's business. So a
+//! customer sees only what is sold to them: a policy in which they have an assignment, or one with plans or billing
+//! that counts their requests.
 
 use std::{collections::BTreeSet, time::Duration};
 

@@ -3,7 +3,8 @@
 use super::{Item, Terms};
 
 impl Item {
-    /// Returns the rate of an item that names no stored policy. Its policy is written as answers name it, like `=100/min`.
+    /// Returns the rate of an item that names no stored policy. Its policy is written as answers name it, like
+    /// `=100/min`.
     pub fn rate(&self) -> Option<&str> {
         self.policy.strip_prefix('=')
     }

@@ -13,7 +13,8 @@ use crate::{
 /// The first check that was denied although it must have fitted.
 pub(super) fn without_cause(policy: &Policy, bucket: &Bucket<'_>, history: &History) -> Option<String> {
     let lacking = policy.may_lack(history)?;
-    // A check of several buckets may hold tokens of each for a while, whatever its answer. G11 judges that they come back.
+    // A check of several buckets may hold tokens of each for a while, whatever its answer. G11 judges that they come
+    // back.
     let alone = bucket.operations.iter().filter(|operation| !is_of_several(operation));
     let mut taken: Vec<(u64, u64)> =
         alone.filter_map(|operation| may_take(operation)).chain(bucket.in_company.clone()).collect();

@@ -1,8 +1,8 @@
 //! What a node answers by itself while a shard is unavailable (`on_unavailable: local`).
 //!
 //! Each process has one bucket for each policy and key, with the node's share of the limit. It admits no more than that
-//! share, however often the shard comes and goes. A refusal names a short wait. No check that fits is refused, but a key
-//! that its shard has found empty gets only what refills after that. Earlier releases promise only the share.
+//! share, however often the shard comes and goes. A refusal names a short wait. No check that fits is refused, but a
+//! key that its shard has found empty gets only what refills after that. Earlier releases promise only the share.
 
 use std::collections::BTreeMap;
 

@@ -210,8 +210,9 @@ impl Policy {
         self.changes.iter().all(|change| change.terms.as_ref() == Some(first)).then_some(first)
     }
 
-    /// The least and the greatest terms of a policy that was always `local`. A node that is cut off may still have any of
-    /// them. `None` if it was changed in another way than in the limit of its window, because that may refill a bucket.
+    /// The least and the greatest terms of a policy that was always `local`. A node that is cut off may still have any
+    /// of them. `None` if it was changed in another way than in the limit of its window, because that may refill a
+    /// bucket.
     pub(super) fn local_terms(&self) -> Option<(&Terms, &Terms)> {
         let least = self.terms().min_by_key(|terms| terms.burst)?;
         let keeps_counts = |terms: &Terms| terms.algorithm == Algorithm::SlidingWindow && terms.is_alike(least);

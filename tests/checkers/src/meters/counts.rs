@@ -1,5 +1,5 @@
-//! The rules that rates and quotas share. A key is admitted no more than its limit and its refill. Each answer shows a count
-//! between what was certainly taken and what may have been taken. Nobody is denied a cost that certainly fits.
+//! The rules that rates and quotas share. A key is admitted no more than its limit and its refill. Each answer shows a
+//! count between what was certainly taken and what may have been taken. Nobody is denied a cost that certainly fits.
 
 use std::collections::BTreeSet;
 
@@ -43,8 +43,8 @@ impl Counter<'_> {
         self.requests.first().map_or(0, |request| request.asked_us)
     }
 
-    /// Looks for an interval in which more was admitted than the greatest plan allows. With leases, intervals begin at the key's
-    /// first use, because a later one may get back what was reserved before it.
+    /// Looks for an interval in which more was admitted than the greatest plan allows. With leases, intervals begin at
+    /// the key's first use, because a later one may get back what was reserved before it.
     fn excess(&self) -> Option<String> {
         let mut admitted: Vec<_> = self.requests.iter().filter_map(|it| Some((it, it.admitted?))).collect();
         admitted.sort_by_key(|(_, admission)| admission.until_us());
@@ -70,7 +70,8 @@ impl Counter<'_> {
     fn contradiction(&self, reading: &Reading<'_>) -> Option<String> {
         let (count, at) = (reading.count, seconds(reading.until_us()));
         let (shown, limit) = (count.used + count.reserved, count.limit);
-        // A leader that is cut off answers from memory until its lease ends, and knows nothing of what its successor does.
+        // A leader that is cut off answers from memory until its lease ends, and knows nothing of what its successor
+        // does.
         let known = Reading {
             from_us: reading.from_us.saturating_sub(if self.meter.escrow { LEASE_MAX_US } else { 0 }),
             ..*reading
@@ -108,7 +109,8 @@ impl Counter<'_> {
 }
 
 impl Request<'_> {
-    /// Returns the least that this request adds to a reading. A cost beyond the estimate counts in the period of its settlement.
+    /// Returns the least that this request adds to a reading. A cost beyond the estimate counts in the period of its
+    /// settlement.
     fn least(&self, reading: &Reading<'_>) -> u64 {
         let period = reading.count.period_ms;
         let admitted = self.admitted.filter(|it| reading.follows(it.operation) && it.count.period_ms == period);

@@ -16,7 +16,8 @@ struct Gathered<'a> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Holds {
     EndAsDecided,
-    /// The cluster has an older format. There a hold may lapse, which counts as spent and is not remembered under its request_id.
+    /// The cluster has an older format. There a hold may lapse, which counts as spent and is not remembered under its
+    /// request_id.
     MayLapse,
 }
 

@@ -1,5 +1,6 @@
-//! G12 to G15 and G17: plans, quotas, reservations, slots and periods. One check may combine all of them, so the checkers share what they
-//! gather from a history: a [`Counter`] for each policy and key, with the requests on it and the answers about it.
+//! G12 to G15 and G17: plans, quotas, reservations, slots and periods. One check may combine all of them, so the
+//! checkers share what they gather from a history: a [`Counter`] for each policy and key, with the requests on it and
+//! the answers about it.
 
 mod counts;
 mod gather;

@@ -1,5 +1,5 @@
-//! G17: over all periods, a key's counts add up to what it was charged, and each credit is spent once. A final period never changes,
-//! and is told once.
+//! G17: over all periods, a key's counts add up to what it was charged, and each credit is spent once. A final period
+//! never changes, and is told once.
 
 use std::collections::{BTreeMap, HashMap};
 

@@ -1,5 +1,5 @@
-//! G12: a check that begins after an assignment was answered is counted under it. However the plan of a key changes, the key never
-//! gets more than the greatest burst and rate of its plans.
+//! G12: a check that begins after an assignment was answered is counted under it. However the plan of a key changes,
+//! the key never gets more than the greatest burst and rate of its plans.
 
 use super::{Counter, Reading, counts, gather::counters};
 use crate::{
@@ -33,7 +33,8 @@ impl Checker for Plans {
 }
 
 impl Counter<'_> {
-    /// Returns the plans that may have been assigned. A leader that is cut off answers from memory until its lease ends.
+    /// Returns the plans that may have been assigned. A leader that is cut off answers from memory until its lease
+    /// ends.
     fn assigned(&self, reading: &Reading<'_>) -> Vec<Option<&str>> {
         let from_us = reading.from_us.saturating_sub(if self.meter.escrow { LEASE_MAX_US } else { 0 });
         let known = self.assignments.iter().filter(|(operation, _)| operation.effective_until_us() < from_us);

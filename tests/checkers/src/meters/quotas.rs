@@ -1,5 +1,6 @@
-//! G13: in each period a key is admitted at most its quota, and a crash changes no count. A period begins only when a majority of
-//! wall clocks says so, and never goes back. Each threshold is told once for each key and period, and again only under a higher limit.
+//! G13: in each period a key is admitted at most its quota, and a crash changes no count. A period begins only when a
+//! majority of wall clocks says so, and never goes back. Each threshold is told once for each key and period, and again
+//! only under a higher limit.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -56,8 +57,8 @@ fn quotas(history: &History) -> Vec<Counter<'_>> {
     counters(history).into_iter().filter(|counter| counter.meter.kind == MeterKind::Month).collect()
 }
 
-/// Compares a period with the furthest that two clocks have ever been ahead. Every majority has two nodes, except in a restored
-/// cluster, which begins with one.
+/// Compares a period with the furthest that two clocks have ever been ahead. Every majority has two nodes, except in a
+/// restored cluster, which begins with one.
 fn too_early(history: &History, reading: &Reading<'_>) -> Option<String> {
     let until_us = reading.until_us();
     let mut reached_ms: BTreeMap<u16, u64> = BTreeMap::new();

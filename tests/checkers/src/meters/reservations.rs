@@ -1,5 +1,5 @@
-//! G14: estimates never exceed the limit. Each call is charged what it settled, or else its estimate, and a debt is paid before the
-//! next admission. A repeated settlement gets the same answer.
+//! G14: estimates never exceed the limit. Each call is charged what it settled, or else its estimate, and a debt is
+//! paid before the next admission. A repeated settlement gets the same answer.
 
 use super::{Request, counts, gather::counters};
 use crate::{

@@ -1,7 +1,8 @@
 //! G15: a key never has more leases at once than its limit, and no slot leaks.
 //!
-//! A lease is certainly held from its answer until its first settlement begins, or until it may have expired. No history shows when
-//! it must have expired, because the clock of a shard without a leader stands still. So only the final reads show that.
+//! A lease is certainly held from its answer until its first settlement begins, or until it may have expired. No
+//! history shows when it must have expired, because the clock of a shard without a leader stands still. So only the
+//! final reads show that.
 
 use std::ops::Range;
 

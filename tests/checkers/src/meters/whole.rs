@@ -1,5 +1,5 @@
-//! G11: a check of several quotas takes all or nothing, also if it gets no answer. This judges the keys that only one check has used.
-//! Once one of them shows its cost as used, every other one shows its own as used or reserved.
+//! G11: a check of several quotas takes all or nothing, also if it gets no answer. This judges the keys that only one
+//! check has used. Once one of them shows its cost as used, every other one shows its own as used or reserved.
 
 use std::collections::HashMap;
 

@@ -1,5 +1,5 @@
-//! The wall clocks of the nodes. All show the same date, which may be later than the true one, and each may be off from it. The
-//! history records how they are set.
+//! The wall clocks of the nodes. All show the same date, which may be later than the true one, and each may be off from
+//! it. The history records how they are set.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

@@ -91,7 +91,8 @@ impl Arena {
         Ok(())
     }
 
-    /// Records how many members all nodes know of from now on, if that has changed. `None` means that they may disagree.
+    /// Records how many members all nodes know of from now on, if that has changed. `None` means that they may
+    /// disagree.
     pub(super) fn record_members(&self, count: Option<u16>) {
         let recorder = &self.inner.recorder;
         if recorder.with(|history| history.members.last().map_or(Some(self.inner.nodes), |last| last.count)) != count {
@@ -99,8 +100,8 @@ impl Arena {
         }
     }
 
-    /// Repeats an order through one member after the other, until `is_done` accepts the answer. It waits for the answer of a
-    /// frozen node, too, which might otherwise obey after the opposite order.
+    /// Repeats an order through one member after the other, until `is_done` accepts the answer. It waits for the answer
+    /// of a frozen node, too, which might otherwise obey after the opposite order.
     pub(super) async fn order(
         &self,
         method: &str,

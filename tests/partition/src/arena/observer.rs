@@ -1,5 +1,5 @@
-//! Watches a cluster from outside as long as the arena exists: who leads which shard, where its replicas are, which wall
-//! clock is wrong, and which process ended unexpectedly.
+//! Watches a cluster from outside as long as the arena exists: who leads which shard, where its replicas are, which
+//! wall clock is wrong, and which process ended unexpectedly.
 
 use std::{
     collections::BTreeMap,

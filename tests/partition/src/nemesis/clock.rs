@@ -37,8 +37,9 @@ pub async fn wall_clock(turn: &mut Turn) -> Bite {
 
 /// A month ends while one node's wall clock is a month ahead of the others.
 ///
-/// If all replicas of a shard restart, an earlier release guesses its clock from wall clocks alone, and one of these must be right.
-/// While such a program runs, no process ends until each shard has logged an entry that relates its clock to the new date.
+/// If all replicas of a shard restart, an earlier release guesses its clock from wall clocks alone, and one of these
+/// must be right. While such a program runs, no process ends until each shard has logged an entry that relates its
+/// clock to the new date.
 pub async fn month_end(turn: &mut Turn) -> Bite {
     let _clocks = turn.arena.take_wall_clocks().await;
     let node = turn.draw_node();

@@ -156,8 +156,8 @@ impl Kind {
 
     /// Whether the two may act at the same time. A node is replaced only while no other nemesis takes away nodes or
     /// links and no disk is full, because the other nodes must have all of its data and must be able to send it. A
-    /// client that is cut off during a restore might build on an answer of the old cluster, and a restore refuses a backup
-    /// from a clock that is a month ahead.
+    /// client that is cut off during a restore might build on an answer of the old cluster, and a restore refuses a
+    /// backup from a clock that is a month ahead.
     pub fn goes_with(self, other: Kind) -> bool {
         let apart = |one: Kind, two: Kind| {
             let disturbs = two.cuts() || two.runs_processes() || two == DiskFull || two.group() == Group::Layout;

@@ -43,7 +43,8 @@ pub async fn drain(turn: &mut Turn) -> Result<Bite> {
     Ok(Turn::bite(format!("nodes {drained:?}"), effects))
 }
 
-/// If no node stands by, some are drained first. Once all are members, the shards get five replicas and then three again.
+/// If no node stands by, some are drained first. Once all are members, the shards get five replicas and then three
+/// again.
 pub async fn join(turn: &mut Turn) -> Result<Bite> {
     let _layout = turn.arena.take_layout().await;
     let before = turn.before().await;

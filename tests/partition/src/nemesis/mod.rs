@@ -26,9 +26,9 @@ pub use self::turn::KILLED_WITH_UNAPPLIED;
 use self::turn::{Bite, Turn};
 use crate::{arena::Arena, load::Pause, recorder::Recorder};
 
-/// Runs a plan, and leaves the cluster healed and with all its nodes. `progress` gets what begins. The plan ends early if
-/// two builds have diverged or a change never ends: the run has failed then, and further nemeses would only wait for their
-/// timeouts.
+/// Runs a plan, and leaves the cluster healed and with all its nodes. `progress` gets what begins. The plan ends early
+/// if two builds have diverged or a change never ends: the run has failed then, and further nemeses would only wait for
+/// their timeouts.
 pub async fn play(arena: &mut Arena, plan: &Plan, recorder: &Recorder, pause: &Pause, progress: &dyn Fn(&str)) {
     for bout in &plan.bouts {
         let alone = bout.steps.len() == 1;

@@ -11,7 +11,8 @@ use crate::arena::REPLICAS;
 
 /// The holds of checks that ended before the nemesis are given back within this time, so the backup has none of them.
 const BEFORE: Duration = Duration::from_secs(1);
-/// The cluster goes on for this long after the backup, and gives out the tokens and numbers that must not be given again.
+/// The cluster goes on for this long after the backup, and gives out the tokens and numbers that must not be given
+/// again.
 const LOST_MS: (u64, u64) = (1_500, 3_000);
 /// Clients give up their calls within this time, so none of them builds on an answer of the old cluster.
 const DEAD: Duration = Duration::from_secs(2);

@@ -179,8 +179,8 @@ impl Turn {
         }
     }
 
-    /// Compares the replicas of a mixed cluster while the clients pause. If other nemeses are acting, they need the load,
-    /// and the comparison is left to the next calm.
+    /// Compares the replicas of a mixed cluster while the clients pause. If other nemeses are acting, they need the
+    /// load, and the comparison is left to the next calm.
     pub async fn compare_builds(&self) {
         if self.alone && self.arena.is_mixed() {
             self.pause.during(self.arena.compare_builds()).await;

@@ -53,8 +53,8 @@ impl Changes {
         turn.arena.install(node, build).await;
         turn.arena.start_node(node).await;
         turn.undone().await;
-        // The change counts only if the node itself says that it now supports a newer format, or an older one. If both builds
-        // have the same format, its process must run another program.
+        // The change counts only if the node itself says that it now supports a newer format, or an older one. If both
+        // builds have the same format, its process must run another program.
         let after = turn.arena.build_seen(node).await;
         if before.zip(after).is_some_and(|((format_before, program_before), (format, program))| {
             format.cmp(&format_before) == build.cmp(&other) || (format == format_before && program != program_before)

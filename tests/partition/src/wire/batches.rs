@@ -53,7 +53,8 @@ impl Received {
         vec![(ended_us, of_all); calls.len()]
     }
 
-    /// A call has no outcome if the answer broke off before its line. The error says how the answer breaks the contract.
+    /// A call has no outcome if the answer broke off before its line. The error says how the answer breaks the
+    /// contract.
     fn outcomes_of_lines(&self, calls: &[Call]) -> Result<Vec<Option<(u64, Outcome)>>, String> {
         let (mut outcomes, mut rest) = (vec![None; calls.len()], Vec::new());
         for (at_us, chunk) in &self.chunks {

@@ -1,4 +1,5 @@
-//! The webhooks that gates receive, as HTTP. They are signed as GitHub does, without a time, so wrong clocks refuse none.
+//! The webhooks that gates receive, as HTTP. They are signed as GitHub does, without a time, so wrong clocks refuse
+//! none.
 
 use onceward_checkers::history::{HandOver, Outcome, Reply};
 use onceward_tests::{

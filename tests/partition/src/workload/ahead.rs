@@ -1,6 +1,6 @@
 //! Checks that a leader answers from memory before they are logged. The buckets have few tokens and are asked until
-//! none is left, so a single token too many is noticed. Some checks span shards and are held in memory. Some have a request
-//! id: these wait for their log entries, beside the others. One policy and its overrides change all the time.
+//! none is left, so a single token too many is noticed. Some checks span shards and are held in memory. Some have a
+//! request id: these wait for their log entries, beside the others. One policy and its overrides change all the time.
 
 use std::sync::{
     Arc,
@@ -118,8 +118,8 @@ fn lasting(client: &mut Client) -> Item {
     item(policy, format!("k-{}", client.draw.below(2)))
 }
 
-/// Changes the rate of a policy, and gives a key in use an override until the next change. The rates are nearly the same,
-/// so a token that a change forgets is noticed.
+/// Changes the rate of a policy, and gives a key in use an override until the next change. The rates are nearly the
+/// same, so a token that a change forgets is noticed.
 async fn change(mut client: Client, shared: Arc<Shared>) {
     for count in 0.. {
         if !client.turn().await {

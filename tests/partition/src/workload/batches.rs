@@ -1,6 +1,6 @@
-//! Checks in batches, and the same checks alone. A batch mixes checks that are answered from memory with those that wait
-//! for the log: policies and rates, one key and several, request ids and quotas. A request id may come again in the same
-//! batch, in a later one, or alone.
+//! Checks in batches, and the same checks alone. A batch mixes checks that are answered from memory with those that
+//! wait for the log: policies and rates, one key and several, request ids and quotas. A request id may come again in
+//! the same batch, in a later one, or alone.
 
 use std::{collections::VecDeque, sync::Arc};
 

@@ -1,4 +1,5 @@
-//! Customers use a quota that keeps its periods. They buy credits and change their plans, and the quota is edited meanwhile.
+//! Customers use a quota that keeps its periods. They buy credits and change their plans, and the quota is edited
+//! meanwhile.
 
 use std::sync::Arc;
 

@@ -1,6 +1,6 @@
-//! Many keys, each of which is used once, left alone for a moment, and then used up. A leader answers the first check of a
-//! key from memory, and usually never logs it. So whenever a leader dies, there are keys of which only it knew, and its
-//! successor is asked for all that they have.
+//! Many keys, each of which is used once, left alone for a moment, and then used up. A leader answers the first check
+//! of a key from memory, and usually never logs it. So whenever a leader dies, there are keys of which only it knew,
+//! and its successor is asked for all that they have.
 
 use std::{sync::Arc, time::Duration};
 
@@ -85,7 +85,8 @@ async fn begin(client: &mut Client, policy: &Policy) -> Option<Begun> {
     Some(Begun { policy: policy.name, key, due: Instant::now() + pause })
 }
 
-/// Takes one token, and then all that is said to remain, until a check is denied. `None` means that one was not answered.
+/// Takes one token, and then all that is said to remain, until a check is denied. `None` means that one was not
+/// answered.
 async fn use_up(client: &mut Client, begun: &Begun) -> Option<()> {
     let mut cost = 1;
     for _ in 0..CALLS_MAX {

@@ -1,5 +1,5 @@
-//! Payments through gates: several clients send the same request with the same idempotency key, as retries do. The API behind
-//! the gates counts its calls for each key.
+//! Payments through gates: several clients send the same request with the same idempotency key, as retries do. The API
+//! behind the gates counts its calls for each key.
 
 use std::sync::Arc;
 

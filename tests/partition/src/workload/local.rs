@@ -1,6 +1,6 @@
-//! Checks of rates and policies with the default settings, which each node answers by itself while a shard is unavailable.
-//! A client that gets such an answer stays with the node, and asks until the node's share is used up. Half of the keys are
-//! new. The others last for the whole run, so they show whether a later outage gives a share anew.
+//! Checks of rates and policies with the default settings, which each node answers by itself while a shard is
+//! unavailable. A client that gets such an answer stays with the node, and asks until the node's share is used up. Half
+//! of the keys are new. The others last for the whole run, so they show whether a later outage gives a share anew.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! The policies of the workloads `plans`, `quotas`, `reservations`, `slots` and `billing`, and what their clients have in common.
+//! The policies of the workloads `plans`, `quotas`, `reservations`, `slots` and `billing`, and what their clients have
+//! in common.
 
 use std::sync::Arc;
 

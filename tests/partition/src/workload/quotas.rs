@@ -36,7 +36,8 @@ async fn ask(mut client: Client, keys: Arc<Rotation>) {
     }
 }
 
-/// Checks three keys that nobody else uses, with or without a request_id and a retry. Their usage shows whether it took all or nothing.
+/// Checks three keys that nobody else uses, with or without a request_id and a retry. Their usage shows whether it took
+/// all or nothing.
 async fn check_new_keys(client: &mut Client) {
     let new = |key| Charge { policy: "monthly".to_owned(), key, cost: 1, plan: None, reserve: false };
     let items: Vec<Charge> = (0..3).map(|_| new(client.unique("visitor"))).collect();

@@ -1,4 +1,5 @@
-//! Webhooks from a provider: each event is sent several times through the gates of different nodes, now and then after a forgery.
+//! Webhooks from a provider: each event is sent several times through the gates of different nodes, now and then after
+//! a forgery.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! The settings and commands that the Helm chart renders run a real cluster. `scripts/chart-test` shows what Kubernetes itself does
-//! with the chart.
+//! The settings and commands that the Helm chart renders run a real cluster. `scripts/chart-test` shows what Kubernetes
+//! itself does with the chart.
 
 mod release;
 

@@ -88,8 +88,8 @@ impl Release {
         release
     }
 
-    /// Changes one value as `helm upgrade` does: it runs the job, scales, and replaces the pods in turn if their template has
-    /// changed. Returns whether it has. If the job fails, nothing changes, and the error is the job's log.
+    /// Changes one value as `helm upgrade` does: it runs the job, scales, and replaces the pods in turn if their
+    /// template has changed. Returns whether it has. If the job fails, nothing changes, and the error is the job's log.
     pub async fn upgrade(&mut self, name: &str, value: Value) -> Result<bool, String> {
         let mut values = self.values.clone();
         values[name] = value;
@@ -256,7 +256,8 @@ impl Release {
             let source = &variable["valueFrom"];
             let value = match (source["fieldRef"]["fieldPath"].as_str(), source["secretKeyRef"]["key"].as_str()) {
                 (Some("metadata.name"), _) => format!("onceward-{id}"),
-                // Without the label, the variable is empty. Only the nodes that join get a zone here, to have both cases.
+                // Without the label, the variable is empty. Only the nodes that join get a zone here, to have both
+                // cases.
                 (Some("metadata.labels['topology.kubernetes.io/zone']"), _) if id > 3 => format!("zone-{id}"),
                 (Some("metadata.labels['topology.kubernetes.io/zone']"), _) => String::new(),
                 (_, Some(key)) => text(&self.secret[key]).to_owned(),

@@ -21,8 +21,8 @@ use super::{
 };
 
 const REQUESTS: usize = 5_000;
-/// One key gets half of the requests, and this many keys share the other half. A client refuses a key locally after many refusals,
-/// and each of these keys gets too few requests for that.
+/// One key gets half of the requests, and this many keys share the other half. A client refuses a key locally after
+/// many refusals, and each of these keys gets too few requests for that.
 const KEYS: usize = 500;
 /// The application stalls after this many requests, while their checks are on their way.
 const STALL_AFTER: usize = 500;

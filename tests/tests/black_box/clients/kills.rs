@@ -1,4 +1,5 @@
-//! Each node is killed in turn, while callers that use less than a quarter of their rates send requests to every application.
+//! Each node is killed in turn, while callers that use less than a quarter of their rates send requests to every
+//! application.
 
 use std::{
     cell::{Cell, RefCell},

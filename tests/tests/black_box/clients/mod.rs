@@ -102,7 +102,8 @@ fn node(cluster: &Cluster, project: &Path, arguments: impl IntoIterator<Item: As
     command
 }
 
-/// A copy of `tests/clients/js` with the packed client. It lies below the installed packages, so that Node.js finds them.
+/// A copy of `tests/clients/js` with the packed client. It lies below the installed packages, so that Node.js finds
+/// them.
 async fn javascript_project() -> TempDir {
     let project = tempfile::tempdir_in(installed("ONCEWARD_SDK_JAVASCRIPT")).unwrap();
     let client = project.path().join("node_modules/onceward-client");

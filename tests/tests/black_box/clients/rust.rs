@@ -67,7 +67,8 @@ async fn never<T>() -> Result<T, &'static str> {
     Err("the work ran again")
 }
 
-/// The blocks of Rust in the README. All lines but those of the fake cluster and those that name the nodes are in these tests.
+/// The blocks of Rust in the README. All lines but those of the fake cluster and those that name the nodes are in these
+/// tests.
 fn readme_blocks() -> Vec<&'static str> {
     let blocks: Vec<&str> = README.split("```rust\n").skip(1).map(|rest| rest.split("```").next().unwrap()).collect();
     let own = [include_str!("rust.rs"), include_str!("readme_of_client.rs"), include_str!("rust_leases.rs")].concat();

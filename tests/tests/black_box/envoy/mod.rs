@@ -31,8 +31,8 @@ use crate::attempts::{attempt, same};
 
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
-/// A request with these headers, which stands for a number of hits, and the status of its answer. Where a window is short, the
-/// request that is refused has more hits than the limit, so that it doesn't matter how late it comes.
+/// A request with these headers, which stands for a number of hits, and the status of its answer. Where a window is
+/// short, the request that is refused has more hits than the limit, so that it doesn't matter how late it comes.
 type Step = (&'static [(&'static str, &'static str)], u32, u16);
 
 /// The keys of the descriptors that Envoy makes of headers of the same name, and requests.
@@ -276,7 +276,8 @@ async fn envoy_is_answered_as_its_own_rate_limit_service_describes_it() {
     let api = Receiver::start().await;
     let configurations: Vec<&str> = include_str!("examples.yaml").split("---\n").collect();
     assert_eq!(configurations.len(), EXAMPLES.len());
-    // The examples take whole limits. After an election every bucket lacks its advance, so each attempt has its own cluster.
+    // The examples take whole limits. After an election every bucket lacks its advance, so each attempt has its own
+    // cluster.
     let (mut cluster, proxy) = attempt("the examples", async |_| {
         let ports = [free_port(), free_port(), free_port()];
         let cluster = listening(Cluster::builder().data_shards(3), &ports).start().await;

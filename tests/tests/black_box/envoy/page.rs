@@ -1,4 +1,5 @@
-//! The settings of `docs/edge/envoy.md` keep their limit against forged headers, odd paths, a flood, and nodes that die or freeze.
+//! The settings of `docs/edge/envoy.md` keep their limit against forged headers, odd paths, a flood, and nodes that die
+//! or freeze.
 
 use std::{net::Ipv4Addr, time::Duration};
 

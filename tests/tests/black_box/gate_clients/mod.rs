@@ -1,5 +1,5 @@
-//! Real clients work through a gate: the official SDKs of Stripe, OpenAI and Anthropic, those of providers of webhooks, Chromium, and WebSockets. The cases and
-//! their mock upstreams are in `tests/sdk/gates`.
+//! Real clients work through a gate: the official SDKs of Stripe, OpenAI and Anthropic, those of providers of webhooks,
+//! Chromium, and WebSockets. The cases and their mock upstreams are in `tests/sdk/gates`.
 
 use std::{os::unix::process::ExitStatusExt, process::Stdio, time::Duration};
 

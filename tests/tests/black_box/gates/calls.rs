@@ -1,5 +1,5 @@
-//! Limits, keys and events at gates, while clients hang up and nodes die. The upstream is a receiver that answers as a test
-//! asks, and counts what it gets.
+//! Limits, keys and events at gates, while clients hang up and nodes die. The upstream is a receiver that answers as a
+//! test asks, and counts what it gets.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

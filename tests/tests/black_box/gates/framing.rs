@@ -13,8 +13,8 @@ use super::{
 use crate::fixed;
 
 const CHUNKED: &str = "transfer-encoding: chunked";
-/// Ends of a chunked body. Servers that take a bare line feed for the end of a line disagree with others on where the next
-/// request begins.
+/// Ends of a chunked body. Servers that take a bare line feed for the end of a line disagree with others on where the
+/// next request begins.
 const BARE_LINE_FEEDS: [&str; 3] =
     ["0\r\nx-sum: 1\nx-more: 2\r\n\r\n", "0\r\nx-sum: 1\n\r\n\r\n", "0\r\n\nx-sum: 1\r\n\r\n"];
 const TRAILERS: &str = "0\r\nx-sum: 1\r\n\r\n";

@@ -40,8 +40,8 @@ async fn a_known_key_does_not_wait_for_the_fetch_of_a_new_one(site: &Site) {
     let gate = gate(site, "rotation", &provider.url).await;
     gate.send("GET /", &[&known], "").await.expect_status(200);
     provider.hold("/keys");
-    // The new key can arrive only by a fetch that was open for all the time that a request with the old key took. If a fetch
-    // times out on a slow machine, the next one gets its chance.
+    // The new key can arrive only by a fetch that was open for all the time that a request with the old key took. If a
+    // fetch times out on a slow machine, the next one gets its chance.
     let provide = async {
         loop {
             let mut fetch = provider.held().await;

@@ -1,5 +1,5 @@
-//! Gates on real clusters, with a file for each topic. Most topics list their cases in a function `cases`, and one test runs
-//! them all on one cluster. [`site`], [`upstream`] and [`wire`] are the tools of those cases.
+//! Gates on real clusters, with a file for each topic. Most topics list their cases in a function `cases`, and one test
+//! runs them all on one cluster. [`site`], [`upstream`] and [`wire`] are the tools of those cases.
 
 mod calls;
 mod cors;

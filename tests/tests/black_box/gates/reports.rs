@@ -1,4 +1,5 @@
-//! What users of other proxies have reported: unusual clients, upstreams and identity providers. Each case names the GitHub issue.
+//! What users of other proxies have reported: unusual clients, upstreams and identity providers. Each case names the
+//! GitHub issue.
 
 use serde_json::json;
 use tokio::net::TcpListener;

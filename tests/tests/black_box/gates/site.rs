@@ -179,7 +179,8 @@ impl Gate {
         wire.message().await.unwrap()
     }
 
-    /// A header with an idempotency key that no other gate's case uses. Keys belong to an account, which all cases share.
+    /// A header with an idempotency key that no other gate's case uses. Keys belong to an account, which all cases
+    /// share.
     pub fn key(&self, key: &str) -> String {
         format!("idempotency-key: {}-{key}", self.name)
     }

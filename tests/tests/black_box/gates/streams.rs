@@ -1,5 +1,5 @@
-//! Streamed answers to requests with an idempotency key. The upstream writes its next chunk only after the client has read
-//! the last one, so a gate that holds a stream back fails these tests.
+//! Streamed answers to requests with an idempotency key. The upstream writes its next chunk only after the client has
+//! read the last one, so a gate that holds a stream back fails these tests.
 
 use std::time::Duration;
 
@@ -27,7 +27,8 @@ pub fn cases(site: &Site) -> Vec<Case<'_>> {
     ]
 }
 
-/// Posts to `/{key}` at node 1, and returns the client's and the upstream's connection once the chunk "first" has passed.
+/// Posts to `/{key}` at node 1, and returns the client's and the upstream's connection once the chunk "first" has
+/// passed.
 pub async fn begin(gate: &Gate, key: &str, head: &str) -> (Wire, Wire) {
     gate.upstream.hold(&format!("/{key}"));
     let headers = [ANN, &gate.key(key), "accept: text/event-stream"];

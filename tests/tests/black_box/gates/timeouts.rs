@@ -1,5 +1,5 @@
-//! The timeouts of a route. A timeout that must expire meets a silence without end. It is [`LONG_MS`] if something has to
-//! happen before it expires, so that a busy machine doesn't decide the test.
+//! The timeouts of a route. A timeout that must expire meets a silence without end. It is [`LONG_MS`] if something has
+//! to happen before it expires, so that a busy machine doesn't decide the test.
 
 use std::time::{Duration, Instant};
 

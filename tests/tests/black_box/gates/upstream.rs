@@ -189,8 +189,8 @@ pub fn dead() -> String {
     format!("http://127.0.0.1:{}", free_port())
 }
 
-/// A port that neither accepts nor refuses, like a host that is gone: its backlog is full, so Linux drops each SYN. It stays so
-/// until the sockets are dropped.
+/// A port that neither accepts nor refuses, like a host that is gone: its backlog is full, so Linux drops each SYN. It
+/// stays so until the sockets are dropped.
 pub async fn unresponsive() -> (String, (TcpListener, TcpStream)) {
     let (socket, address) = (TcpSocket::new_v4().unwrap(), SocketAddr::from(([127, 0, 0, 1], free_port())));
     socket.set_reuseaddr(true).unwrap();

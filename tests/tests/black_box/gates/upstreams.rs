@@ -1,4 +1,5 @@
-//! How a gate reaches its upstreams: several servers, their own `Host`, a private CA, and what the log says if it can't.
+//! How a gate reaches its upstreams: several servers, their own `Host`, a private CA, and what the log says if it
+//! can't.
 
 use std::fs;
 

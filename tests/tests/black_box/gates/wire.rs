@@ -1,5 +1,5 @@
-//! HTTP/1 over a plain socket, for clients and upstreams. An HTTP library would hide or repair the bytes that these tests
-//! are about.
+//! HTTP/1 over a plain socket, for clients and upstreams. An HTTP library would hide or repair the bytes that these
+//! tests are about.
 
 use std::{fmt, io};
 

@@ -1,5 +1,5 @@
-//! The recipes of docs/edge hold against forged headers, bad paths, browsers and failing nodes. The real proxies run with
-//! the files of their pages, all at once before one cluster, so that they share the waiting.
+//! The recipes of docs/edge hold against forged headers, bad paths, browsers and failing nodes. The real proxies run
+//! with the files of their pages, all at once before one cluster, so that they share the waiting.
 
 /// Returns a message as the error unless the condition holds.
 macro_rules! ensure {

@@ -12,16 +12,16 @@ use super::{
     wire::{Call, SILENCE_MAX},
 };
 
-/// The recipes wait 4 s for a frozen node, or 2 s once its queue of connections is full. So a request that took less than
-/// this has not been sent there.
+/// The recipes wait 4 s for a frozen node, or 2 s once its queue of connections is full. So a request that took less
+/// than this has not been sent there.
 const NOT_HELD: Duration = Duration::from_millis(1_900);
 /// This is longer than the minute after which proxies end a silent request by default.
 const LONG_SILENCE: Duration = Duration::from_secs(63);
 /// In this time, HAProxy's health check fails often enough to take a node for down.
 const HEALTH_CHECKS: Duration = Duration::from_secs(5);
 
-/// Sends a request until it reaches the API through node 1, or through another node. No other request may run meanwhile,
-/// because the count of node 1's checks shows where it went.
+/// Sends a request until it reaches the API through node 1, or through another node. No other request may run
+/// meanwhile, because the count of node 1's checks shows where it went.
 async fn place(site: &Site, proxy: &Proxy, on_node_1: bool, line: &str, headers: &[&str]) -> Result<Call, String> {
     let deadline = Instant::now() + SILENCE_MAX;
     loop {
@@ -56,8 +56,8 @@ async fn finish(site: &Site, call: &mut Call, is_cut_off: bool) -> Result<(), St
     Ok(())
 }
 
-/// Sends so many requests at once that each node gets some of each kind, and returns those with a wrong status. Some must
-/// be refused, which shows that the proxy doesn't just let everything pass.
+/// Sends so many requests at once that each node gets some of each kind, and returns those with a wrong status. Some
+/// must be refused, which shows that the proxy doesn't just let everything pass.
 async fn round(proxy: &Proxy) -> Result<Vec<(&'static str, u16)>, String> {
     let requests = [[("GET /files/a", 200); 4], [("POST /files/a", 200); 4], [("PUT /orders", 401); 4]].concat();
     let responses = join_all(requests.iter().map(|(line, _)| proxy.ask(line, &[]))).await;

@@ -62,7 +62,8 @@ pub struct Call {
 }
 
 impl Call {
-    /// `line` is the method and the target. A POST gets a body, because some proxies can't repeat a request that has one.
+    /// `line` is the method and the target. A POST gets a body, because some proxies can't repeat a request that has
+    /// one.
     pub async fn send(from: Ipv4Addr, port: u16, id: String, line: &str, headers: &[&str]) -> io::Result<Call> {
         let socket = TcpSocket::new_v4()?;
         socket.bind((from, 0).into())?;

@@ -1,5 +1,5 @@
-//! What Svix's public tests ask of its open server, asked here of three nodes. `docs/svix-compatibility.md` lists what doesn't
-//! apply, with the reasons.
+//! What Svix's public tests ask of its open server, asked here of three nodes. `docs/svix-compatibility.md` lists what
+//! doesn't apply, with the reasons.
 //!
 //! Every path ends with a slash, as in those tests.
 

@@ -1,5 +1,6 @@
-//! The released programs wrote the directories and the backup in `tests/releases/data`, and then said what they contain. The
-//! wall clocks are set back to that time, so that nothing has expired and no quota has begun another period.
+//! The released programs wrote the directories and the backup in `tests/releases/data`, and then said what they
+//! contain. The wall clocks are set back to that time, so that nothing has expired and no quota has begun another
+//! period.
 
 use std::{
     collections::BTreeMap,
@@ -138,8 +139,9 @@ impl Stored {
         assert!(begun.json()["token"].as_u64().unwrap() > self.expected.token, "{begun:?}");
     }
 
-    /// Reboots the cluster hours later. A shard doesn't count that time if a replica lagged at the kill, so this may take
-    /// several rounds. They stay within the day for which a former secret signs. Returns false if there is no way to reboot.
+    /// Reboots the cluster hours later. A shard doesn't count that time if a replica lagged at the kill, so this may
+    /// take several rounds. They stay within the day for which a former secret signs. Returns false if there is no way
+    /// to reboot.
     async fn pass_hours_until(&mut self, is_done: impl Fn() -> bool) -> bool {
         for hours in (3..24).step_by(3) {
             self.cluster.assert_equal_state().await;

@@ -1,5 +1,5 @@
-//! Follows `docs/upgrading.md` under load. With `node.max_format`, nodes of this build stand in for the release of format 2.
-//! `scripts/upgrade-test` runs the real one.
+//! Follows `docs/upgrading.md` under load. With `node.max_format`, nodes of this build stand in for the release of
+//! format 2. `scripts/upgrade-test` runs the real one.
 
 use std::{env, fs, process::Command};
 

@@ -175,7 +175,8 @@ class Limiter:
 
     def _bucket(self, request: Request, chosen: object, route: str) -> str:
         key = name_of(chosen, "key") or address_key(request.client)
-        # A stored policy knows its keys, for example their plans. So they get no scope that the caller has not asked for.
+        # A stored policy knows its keys, for example their plans. So they get no scope that the caller has not asked
+        # for.
         if scope := route if self.scope is None and self._has_only_rates else self.scope:
             key = f"{scope}:{key}"
         if key.isascii() and len(key) <= KEY_BYTES_MAX:

@@ -30,8 +30,8 @@ class NoAnswer(NamedTuple):
     was_sent: bool
 
 
-# These errors come from the network or its filters. Any other may be a shortage in disguise: a lookup without a free file
-# descriptor can fail with EBUSY.
+# These errors come from the network or its filters. Any other may be a shortage in disguise: a lookup without a free
+# file descriptor can fail with EBUSY.
 _OF_NETWORK = {
     *(errno.ECONNREFUSED, errno.ECONNRESET, errno.ECONNABORTED, errno.EPIPE, errno.ENOTCONN, errno.ETIMEDOUT),
     *(errno.EHOSTUNREACH, errno.EHOSTDOWN, errno.ENETUNREACH, errno.ENETDOWN, errno.ENETRESET),

@@ -36,8 +36,8 @@ struct WithExamples<'a> {
     examples: Vec<Box<RawValue>>,
 }
 
-/// Takes the schema and the examples out of a webhook, and completes them from the `stored` schemas. `None`: the webhook
-/// states neither. The error completes "the webhook …".
+/// Takes the schema and the examples out of a webhook, and completes them from the `stored` schemas. `None`: the
+/// webhook states neither. The error completes "the webhook …".
 pub fn content(webhook: &mut Webhook, stored: Option<&str>, must_compile: bool) -> Result<Option<Content>, String> {
     let Webhook { schema, examples, warnings, .. } = webhook;
     if schema.is_none() && examples.is_empty() {

@@ -1,7 +1,8 @@
 //! Makes an example from a schema.
 //!
-//! Each value is the first candidate that its schemas accept: a value that the author gave, or else one that is made up.
-//! Objects and lists are built from their members, so only their own keywords are checked here. The caller checks the whole.
+//! Each value is the first candidate that its schemas accept: a value that the author gave, or else one that is made
+//! up. Objects and lists are built from their members, so only their own keywords are checked here. The caller checks
+//! the whole.
 
 mod pattern;
 mod scalar;

@@ -1,5 +1,5 @@
-//! How deeply the validator recurses. For each level of a payload, it enters every schema that `$ref`, `allOf` and their
-//! like apply to the same value. A schema that contains itself multiplies the two, and could overflow the stack.
+//! How deeply the validator recurses. For each level of a payload, it enters every schema that `$ref`, `allOf` and
+//! their like apply to the same value. A schema that contains itself multiplies the two, and could overflow the stack.
 
 use std::{collections::HashMap, ptr};
 

@@ -1,5 +1,5 @@
-//! The commands with which a leader answers ahead. It puts them into its entries itself, and nobody waits for their replies.
-//! They do nothing before format 3.
+//! The commands with which a leader answers ahead. It puts them into its entries itself, and nobody waits for their
+//! replies. They do nothing before format 3.
 
 use serde::{Deserialize, Serialize};
 
@@ -14,8 +14,8 @@ pub enum AheadCommand {
     Open,
     /// Says that the leader has logged all that it admitted, and admits no more. Its successor adds no debit.
     Close,
-    /// Replaces the fills of buckets by the leader's. It stands first in its entry, so the other commands are decided by what
-    /// is left.
+    /// Replaces the fills of buckets by the leader's. It stands first in its entry, so the other commands are decided
+    /// by what is left.
     SetFills(Vec<LeaderFill>),
 }
 

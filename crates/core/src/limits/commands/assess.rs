@@ -67,7 +67,8 @@ pub(crate) struct Taking<'a> {
 }
 
 impl LimitsTx<'_> {
-    /// Assesses the items of a check or a hold. If they are not admitted, it stores what that changes, and returns the reply.
+    /// Assesses the items of a check or a hold. If they are not admitted, it stores what that changes, and returns the
+    /// reply.
     pub(crate) fn admit<'i>(
         &mut self,
         items: &'i [CheckItem],
@@ -205,8 +206,8 @@ impl Assessment<'_> {
         self.counters.iter().map(verdict).fold(Verdict::Fits, Verdict::max)
     }
 
-    /// A tenant may have used the id before a service did. What it took then pays for the service's call, so it is guarded
-    /// from now on. Returns whether a lease has changed.
+    /// A tenant may have used the id before a service did. What it took then pays for the service's call, so it is
+    /// guarded from now on. Returns whether a lease has changed.
     fn guard_repeats(&self, tx: &mut LimitsTx<'_>, id: &str) -> Result<bool, RowsError> {
         let mut has_changed = false;
         let repeats = self.counters.iter().filter(|it| it.standing.is_err() && it.demand.item.options.is_guarded);
@@ -248,8 +249,8 @@ impl Assessment<'_> {
         self.verdict().reply(self.results())
     }
 
-    /// Takes the costs, and writes the counters and the leases. Costs with a lease are set aside, and `take` has to take the
-    /// others. After a check, a request_id without a lease is remembered as admitted.
+    /// Takes the costs, and writes the counters and the leases. Costs with a lease are set aside, and `take` has to
+    /// take the others. After a check, a request_id without a lease is remembered as admitted.
     pub(crate) fn take(
         mut self,
         tx: &mut LimitsTx<'_>,
@@ -290,7 +291,8 @@ impl Assessment<'_> {
         Ok(Decision { allowed: true, results })
     }
 
-    /// Writes what a refusal changes: a bucket refills by its new plan from now on, and a quota tells that it is used up.
+    /// Writes what a refusal changes: a bucket refills by its new plan from now on, and a quota tells that it is used
+    /// up.
     pub(crate) fn store_refusal(self, tx: &mut LimitsTx<'_>) -> Result<(), RowsError> {
         for Assessed { demand, standing } in self.counters {
             let Ok(mut counted) = standing else { continue };

@@ -86,7 +86,8 @@ impl AssignmentChange {
             false => tx.put(row, &after),
         }
         let plan = of.spec().known_plan(after.plan.as_deref());
-        // A bucket whose key is denied now goes on refilling under the plan that it had. A new anchor changes no plan either.
+        // A bucket whose key is denied now goes on refilling under the plan that it had. A new anchor changes no plan
+        // either.
         let is_denied = of.counted(plan) == Allowance::Deny && matches!(found.value, Counter::Bucket(_));
         let plan = if is_denied || after.plan == before.plan { found.value.plan() } else { plan }.map(str::to_owned);
         tx.view().switch(of, &mut found.value, plan.as_deref())?;

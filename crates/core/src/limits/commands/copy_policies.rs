@@ -48,8 +48,8 @@ impl CopyPolicies {
     }
 }
 
-/// Gives a restored shard exactly these policies, which the system shard has at `revision`. The changes that the shard has missed
-/// are no longer known there, because tombstones are dropped.
+/// Gives a restored shard exactly these policies, which the system shard has at `revision`. The changes that the shard
+/// has missed are no longer known there, because tombstones are dropped.
 pub(crate) fn copy_anew(tx: &mut LimitsTx<'_>, revision: u64, policies: &[Policy]) -> Result<(), RowsError> {
     let live: BTreeSet<_> = policies.iter().map(|policy| keys::policy_chain(policy.name.as_str())).collect();
     for (row, _) in tx.rows.scan(Table::State, &Kind::PolicyChain.prefix(), None, usize::MAX)? {
@@ -102,7 +102,8 @@ fn moves_periods(before: &PolicySpec, after: &PolicySpec) -> bool {
 }
 
 /// Buckets without a row count as full at their policy's last change. So those that have not refilled a debit get a row
-/// before the change: the default buckets of the policy and its plans, and the buckets of keys that have or get an override.
+/// before the change: the default buckets of the policy and its plans, and the buckets of keys that have or get an
+/// override.
 fn keep_debits(tx: &mut LimitsTx<'_>, chain: &Arc<PolicyChain>, next: &Policy) -> Result<(), RowsError> {
     let (policy, spec) = (next.name.as_str(), chain.spec());
     let subject = |key| Subject { chain: Arc::clone(chain), policy, key };
@@ -152,8 +153,8 @@ fn keep_debit_of_key(tx: &mut LimitsTx<'_>, of: &Subject<'_>, next: &PolicySpec)
     Ok(())
 }
 
-/// Returns the date and its last set-back in the first zone of these quotas that the shard knows, and that zone's offset. The sender of an
-/// edit has set the date before.
+/// Returns the date and its last set-back in the first zone of these quotas that the shard knows, and that zone's
+/// offset. The sender of an edit has set the date before.
 fn local_times_s(tx: &LimitsTx<'_>, specs: [&PolicySpec; 2]) -> Result<Option<([i64; 2], i32)>, RowsError> {
     let Some(date) = ShardDate::of(tx.rows)? else { return Ok(None) };
     let dates_ms = [date.now_ms(tx.now), date.set_back.unwrap_or_default().to_ms];

@@ -1,7 +1,7 @@
 //! The holds of formats 2 and 3, which count as spent when they lapse.
 //!
-//! A commit by any attempt that has the hold is final. An abort gives nothing back while another attempt may have been admitted by
-//! the same hold, and leaves a tombstone, so that a hold that arrives after its abort takes nothing.
+//! A commit by any attempt that has the hold is final. An abort gives nothing back while another attempt may have been
+//! admitted by the same hold, and leaves a tombstone, so that a hold that arrives after its abort takes nothing.
 
 use serde::{Deserialize, Serialize};
 
@@ -57,7 +57,8 @@ impl LapsingHold {
         Ok(HoldReply::Decided(decision))
     }
 
-    /// A bucket keeps a cost without a lease as a grant. All other costs are taken as those of a check, and an abort undoes that.
+    /// A bucket keeps a cost without a lease as a grant. All other costs are taken as those of a check, and an abort
+    /// undoes that.
     fn take(&self, taking: Taking<'_>, now: ShardTime) -> Option<Tentative> {
         let Taking { place, counter, terms, cost, lease, .. } = taking;
         let is_leased = lease.is_some();

@@ -15,7 +15,8 @@ use crate::{cluster::ShardId, codec::keys};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HoldCommand {
     pub id: HoldId,
-    /// All attempts with one id share the hold. It is spent if one of them is admitted, and comes back when all are aborted.
+    /// All attempts with one id share the hold. It is spent if one of them is admitted, and comes back when all are
+    /// aborted.
     pub attempt: u128,
     pub decider: ShardId,
     pub items: Vec<CheckItem>,

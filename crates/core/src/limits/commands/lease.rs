@@ -1,5 +1,5 @@
-//! A lease is a cost that a check has reserved under its request_id: an estimate, or a slot. `extend` renews it, and `settle` puts
-//! the real cost in its place. A lease that expires counts as spent, and its slot is free.
+//! A lease is a cost that a check has reserved under its request_id: an estimate, or a slot. `extend` renews it, and
+//! `settle` puts the real cost in its place. A lease that expires counts as spent, and its slot is free.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,7 +8,8 @@ use crate::limits::results::{ItemResult, Refusal};
 use crate::limits::tx::{LimitsTx, Stop};
 use crate::rows::RowsError;
 
-/// Extends or settles leases on this shard. Each item takes effect by itself, so that a wrong one keeps no slot of another taken.
+/// Extends or settles leases on this shard. Each item takes effect by itself, so that a wrong one keeps no slot of
+/// another taken.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseCommand {
     pub request_id: String,

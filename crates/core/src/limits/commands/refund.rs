@@ -1,6 +1,6 @@
-//! Refund: gives back, at most once and never above the capacity, what was admitted under a request_id. The id is no longer
-//! admitted then, so the next check with it is charged anew and may be refunded in turn. `GiveBackCommand` belongs to no check, so
-//! whoever repeats it gives twice.
+//! Refund: gives back, at most once and never above the capacity, what was admitted under a request_id. The id is no
+//! longer admitted then, so the next check with it is charged anew and may be refunded in turn. `GiveBackCommand`
+//! belongs to no check, so whoever repeats it gives twice.
 
 use serde::{Deserialize, Serialize};
 

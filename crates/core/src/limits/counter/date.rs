@@ -1,6 +1,6 @@
-//! The date of a shard. The shard clock never catches up, so it can't tell the date. A node asks the voters for their wall clocks,
-//! and logs the time that a majority has reached. From there the date follows the shard clock. Only an operator makes it leap or
-//! go back.
+//! The date of a shard. The shard clock never catches up, so it can't tell the date. A node asks the voters for their
+//! wall clocks, and logs the time that a majority has reached. From there the date follows the shard clock. Only an
+//! operator makes it leap or go back.
 
 use serde::{Deserialize, Serialize};
 
@@ -48,8 +48,8 @@ impl ShardDate {
         found.iter().map(|(row, value)| decode(row, value)).collect()
     }
 
-    /// Returns what the wall clocks should say now, by their last reading. The shard clock itself leaps if all replicas restart
-    /// with wrong wall clocks, and that doesn't count.
+    /// Returns what the wall clocks should say now, by their last reading. The shard clock itself leaps if all replicas
+    /// restart with wrong wall clocks, and that doesn't count.
     pub fn expected_ms(&self, now: ShardTime) -> u64 {
         let passed_ms = now.since_us(self.set_at) / 1_000;
         self.wall_ms.saturating_add(if self.is_leap(passed_ms) { 0 } else { passed_ms })

@@ -4,7 +4,8 @@
 //! - A claim is closed at its real cost. The rest comes back, and a cost beyond it is charged.
 //! - A claim that lapses counts as spent. So nothing has to run for a slot to become free.
 //!
-//! A hold in the leader's memory follows the same rule. No row may depend on it, so its bucket has it beside the ledger.
+//! A hold in the leader's memory follows the same rule. No row may depend on it, so its bucket has it beside the
+//! ledger.
 
 use serde::{Deserialize, Serialize};
 

@@ -170,7 +170,8 @@ impl Counter {
         }
     }
 
-    /// Returns when the row of a quota or of slots is to be looked at, or `None` if it can go. Buckets have rules of their own.
+    /// Returns when the row of a quota or of slots is to be looked at, or `None` if it can go. Buckets have rules of
+    /// their own.
     pub(crate) fn kept_until(&self, now: ShardTime) -> Option<ShardTime> {
         match self {
             Counter::Bucket(_) => None,

@@ -1,8 +1,9 @@
 //! Succession is what a shard knows of its leaders, and of the checks that they may have answered and not logged.
 //!
-//! While a shard is *open*, its leader admits checks from memory. For each bucket, at most its *advance* is missing in the log.
-//! If the next leader finds the shard open, it adds a *debit*: every bucket pays its advance when the former leader is certain
-//! to be silent, and keeps it back until then. So a crash may cost a key a few admits, and never adds one.
+//! While a shard is *open*, its leader admits checks from memory. For each bucket, at most its *advance* is missing in
+//! the log. If the next leader finds the shard open, it adds a *debit*: every bucket pays its advance when the former
+//! leader is certain to be silent, and keeps it back until then. So a crash may cost a key a few admits, and never adds
+//! one.
 
 use serde::{Deserialize, Serialize};
 
@@ -33,8 +34,8 @@ pub(super) struct Debits {
 }
 
 impl Succession {
-    /// The first entry of another leader is applied at `now`. A majority has answered it, so the former leader can't renew
-    /// its lease any more.
+    /// The first entry of another leader is applied at `now`. A majority has answered it, so the former leader can't
+    /// renew its lease any more.
     pub(crate) fn pass_to(&mut self, term: u64, now: ShardTime) {
         let silent_at = now.plus_us(FORMER_LEADER_US);
         self.former_silent_at = (self.term > 0).then_some(silent_at);

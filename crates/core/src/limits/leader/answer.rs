@@ -31,7 +31,8 @@ impl LeaderBuckets {
         Some(verdict.reply(self.results()))
     }
 
-    /// Fills `assessed`, and takes nothing. `None`: only the log can tell, or the cost fits and may not be admitted before it is logged.
+    /// Fills `assessed`, and takes nothing. `None`: only the log can tell, or the cost fits and may not be admitted
+    /// before it is logged.
     pub(super) fn assess(
         &mut self,
         items: &[CheckItem],

@@ -84,8 +84,8 @@ impl CachedBucket {
             && self.chain.spec().plan(choice, self.assigned.as_deref()) == self.bucket.plan()
     }
 
-    /// Brings the bucket to `now`. Unlogged tokens that had come back when the lease was `renewed` no longer count: no row can
-    /// be fuller than full. A later refill may be a successor's to give away.
+    /// Brings the bucket to `now`. Unlogged tokens that had come back when the lease was `renewed` no longer count: no
+    /// row can be fuller than full. A later refill may be a successor's to give away.
     pub(super) fn refresh(&mut self, succession: &Succession, renewed: ShardTime, now: ShardTime) {
         let limit = Allowance::Limit(self.terms);
         let certain = if faults::active(Fault::RefillBeyondLease) { now } else { renewed };
@@ -103,8 +103,8 @@ impl CachedBucket {
             && (self.undecided == 0 || self.undecided.saturating_add(cost) <= self.bucket.left(&self.terms))
     }
 
-    /// Takes tokens, and returns how soon the fill should be logged. An entry costs as much as fifty fills, so one is asked for
-    /// as late as the bucket's pace allows, and it takes along the buckets that would need the next one.
+    /// Takes tokens, and returns how soon the fill should be logged. An entry costs as much as fifty fills, so one is
+    /// asked for as late as the bucket's pace allows, and it takes along the buckets that would need the next one.
     pub(super) fn take(&mut self, cost: u64) -> Log {
         let now = self.bucket.as_of;
         if self.unsent() == 0 {

@@ -1,4 +1,5 @@
-//! What the leader adds to its entries, and what it learns when they are applied or refused. One entry is in flight at a time.
+//! What the leader adds to its entries, and what it learns when they are applied or refused. One entry is in flight at
+//! a time.
 
 use std::sync::Arc;
 
@@ -59,8 +60,8 @@ impl LeaderBuckets {
         self.due_at = Some(self.due_at.map_or(by, |due_at| due_at.min(by)));
     }
 
-    /// An entry with these commands is about to be handed to the log, and no other is in flight. This adds the leader's own
-    /// commands, and returns the entry's stamp.
+    /// An entry with these commands is about to be handed to the log, and no other is in flight. This adds the leader's
+    /// own commands, and returns the entry's stamp.
     pub fn begin_entry(
         &mut self,
         commands: &mut Vec<Command>,
@@ -233,7 +234,8 @@ impl LeaderBuckets {
         }
     }
 
-    /// An entry of `term` is applied: if this node leads in it, the one in flight. To be told before anybody who waits for it.
+    /// An entry of `term` is applied: if this node leads in it, the one in flight. To be told before anybody who waits
+    /// for it.
     pub fn entry_applied(&mut self, term: u64, applied: AppliedLimits) {
         self.enter(term);
         let Some((succession, now, format)) = applied.shard.filter(|_| term == self.term) else { return };
@@ -278,7 +280,8 @@ impl LeaderBuckets {
         }
     }
 
-    /// Drops the buckets of a policy that has changed. Those with unlogged tokens or holds stay, as their terms are the same.
+    /// Drops the buckets of a policy that has changed. Those with unlogged tokens or holds stay, as their terms are the
+    /// same.
     fn follow_change(&mut self, name: &str, chain: Option<Arc<PolicyChain>>) {
         self.policies.remove(name);
         self.buckets.retain(|row, cached| {
@@ -307,8 +310,8 @@ fn changes_terms(changes: &[PolicyChange], row: &[u8], cached: &CachedBucket) ->
     policies.any(|policy| !policy.is_some_and(|policy| cached.has_terms(policy.created_revision, &policy.spec, key)))
 }
 
-/// Returns the row of a hold, if it is cached. Ending a hold takes nothing, so a bucket that goes unnamed only counts its unlogged
-/// tokens as taken later.
+/// Returns the row of a hold, if it is cached. Ending a hold takes nothing, so a bucket that goes unnamed only counts
+/// its unlogged tokens as taken later.
 pub(super) fn cached_row<T: DeserializeOwned>(row: &[u8], rows: &dyn LeaderRows) -> Option<T> {
     codec::decode(&rows.get_cached(row)??).ok()
 }

@@ -1,5 +1,5 @@
-//! Holds in memory are a shard's part of a check over several shards. A hold only sets tokens aside. The leader takes them
-//! when the hold is committed or lapses, and a give-back adds nothing.
+//! Holds in memory are a shard's part of a check over several shards. A hold only sets tokens aside. The leader takes
+//! them when the hold is committed or lapses, and a give-back adds nothing.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -37,7 +37,8 @@ pub enum HeldAhead {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Others {
     Unknown,
-    /// It has looked, and all had room. Such a hold is rarely given back, so it need not stand behind a check that waits.
+    /// It has looked, and all had room. Such a hold is rarely given back, so it need not stand behind a check that
+    /// waits.
     HadRoom,
 }
 

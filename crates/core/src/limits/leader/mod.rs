@@ -3,11 +3,12 @@
 //! For each bucket the leader has a fill of its own, and a count of *unlogged* tokens. Two things always hold:
 //!
 //! - The leader's level, less its holds and the debits to come, is never above the true level.
-//! - The level in the rows exceeds the leader's by at most the unlogged tokens. With the holds, those are at most the advance.
+//! - The level in the rows exceeds the leader's by at most the unlogged tokens. With the holds, those are at most the
+//!   advance.
 //!
 //! [`answer`] decides checks, [`holds`] takes part in checks over several shards, [`entry`] logs what was admitted, and
-//! [`room`] brings buckets in and out. None of them knows a clock or a log: the caller reads the clock while it has the memory
-//! to itself, and passes the time in.
+//! [`room`] brings buckets in and out. None of them knows a clock or a log: the caller reads the clock while it has the
+//! memory to itself, and passes the time in.
 
 mod answer;
 mod cached;
@@ -124,7 +125,8 @@ impl LeaderBuckets {
         }
     }
 
-    /// Begins or stops closing the shard. While it closes, the leader's entries log all unlogged tokens and then `Close`.
+    /// Begins or stops closing the shard. While it closes, the leader's entries log all unlogged tokens and then
+    /// `Close`.
     pub fn set_closing(&mut self, is_closing: bool) {
         self.is_closing = is_closing;
     }

@@ -130,7 +130,8 @@ impl LeaderBuckets {
         }
     }
 
-    /// Finds a bucket that nobody has asked for lately. If it has unlogged tokens, it leaves after the entry that logs them.
+    /// Finds a bucket that nobody has asked for lately. If it has unlogged tokens, it leaves after the entry that logs
+    /// them.
     fn let_one_go(&mut self) {
         for _ in 0..SEARCH_STEPS.min(self.buckets.len()) {
             self.hand = (self.hand + 1) % self.buckets.len();

@@ -1,5 +1,5 @@
-//! The periods of calendar quotas. `apply` has no data on time zones of its own, because builds may differ in them. It gets a
-//! zone's offsets from an entry, and the rest is arithmetic.
+//! The periods of calendar quotas. `apply` has no data on time zones of its own, because builds may differ in them. It
+//! gets a zone's offsets from an entry, and the rest is arithmetic.
 
 use std::fmt;
 
@@ -43,7 +43,8 @@ pub enum PeriodUnit {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Anchor {
     pub wall_ms: u64,
-    /// The same instant on the clocks of the policy's zone, in seconds since 1970. Periods begin at this date and time of day.
+    /// The same instant on the clocks of the policy's zone, in seconds since 1970. Periods begin at this date and time
+    /// of day.
     pub local_s: i64,
 }
 
@@ -80,7 +81,8 @@ impl Day {
 }
 
 impl PeriodUnit {
-    /// Reads a quota like `100000/month` or `0/day`. The rate has the unit's usual length, which is 30 days for a month.
+    /// Reads a quota like `100000/month` or `0/day`. The rate has the unit's usual length, which is 30 days for a
+    /// month.
     pub fn read(text: &str) -> Result<(Rate, PeriodUnit), ParseError> {
         let rate = Rate::read(text, 0)?;
         match (rate.every, rate.unit) {
@@ -190,7 +192,8 @@ impl Zone {
         reached_s.max(now_s + offset_s)
     }
 
-    /// Returns the Unix time of a local time. One that occurs twice means the first, and one that is skipped moves on by the gap.
+    /// Returns the Unix time of a local time. One that occurs twice means the first, and one that is skipped moves on
+    /// by the gap.
     fn instant_s(&self, local_s: i64) -> i64 {
         let mut offset_s = bounded(self.first_offset_s);
         for &(at_s, next_s) in &self.changes {

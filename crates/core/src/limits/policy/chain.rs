@@ -120,8 +120,8 @@ impl PolicyChain {
         self.bucket_rules.for_debits.get_or_insert(ForDebits { changed_at: stamp, escrow }).changed_at = stamp;
     }
 
-    /// Notes that `revision` is about to replace the newest one at format 4. A quota has the local times of its edit and of the last
-    /// set-back, and the offset of its zone.
+    /// Notes that `revision` is about to replace the newest one at format 4. A quota has the local times of its edit
+    /// and of the last set-back, and the offset of its zone.
     pub(crate) fn note_edit(&mut self, revision: u64, times_s: Option<([i64; 2], i32)>) {
         let edits = self.bucket_rules.quota_edits.get_or_insert_default();
         if let (Some(calendar), Some(([local_s, set_back_s], former_offset_s))) =
@@ -230,8 +230,8 @@ fn plans_of(spec: &PolicySpec) -> BTreeMap<&str, Allowance> {
     plans.chain(spec.denies_default.then_some((NO_PLAN, Allowance::Deny))).collect()
 }
 
-/// Notes the overrides or plans of a new revision. Beyond `former_max`, it forgets those that are gone, the oldest first, and
-/// returns the latest change that it has forgotten.
+/// Notes the overrides or plans of a new revision. Beyond `former_max`, it forgets those that are gone, the oldest
+/// first, and returns the latest change that it has forgotten.
 fn push_named(
     named: &mut Named,
     at: Start,

@@ -204,7 +204,8 @@ impl Reader {
         self.limit(&format!("{at}."), fields).map(|(rate, burst)| Override::Limit { rate, burst })
     }
 
-    /// A rate and the capacity that goes with it; `at` is the path of the object they stand in, empty or ending in a dot.
+    /// A rate and the capacity that goes with it; `at` is the path of the object they stand in, empty or ending in a
+    /// dot.
     fn limit(&mut self, at: &str, (rate, burst, slots): LimitFields<'_>) -> Option<(Rate, u64)> {
         let mut fault = |field: &str, message| self.faults.push(FieldError { field: format!("{at}{field}"), message });
         match self.kind {

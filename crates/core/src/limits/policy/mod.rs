@@ -69,8 +69,8 @@ impl fmt::Display for PolicyName {
 }
 
 impl Policy {
-    /// The policy that a name like `=100/min` stands for: a sliding window with this rate, and defaults for all else. Nobody
-    /// stores such policies, as no [`PolicyName`] can be parsed from their names. `None` for every other name.
+    /// The policy that a name like `=100/min` stands for: a sliding window with this rate, and defaults for all else.
+    /// Nobody stores such policies, as no [`PolicyName`] can be parsed from their names. `None` for every other name.
     pub fn of_rate(name: &str) -> Option<Policy> {
         let text = Policy::rate_in_name(name)?;
         let (rate, kind, escrow) = match text.strip_suffix(CALENDAR_MONTH) {

@@ -70,8 +70,8 @@ const OUT_OF_BOUNDS: Mistake =
 impl FromStr for Rate {
     type Err = ParseError;
 
-    /// Reads the spellings of nginx (`10r/s`), Celery (`0.5/s`, `100/m`), Flask-Limiter (`2 per 3 hours`) and Django REST
-    /// framework (`1000/day`), in any letter case.
+    /// Reads the spellings of nginx (`10r/s`), Celery (`0.5/s`, `100/m`), Flask-Limiter (`2 per 3 hours`) and Django
+    /// REST framework (`1000/day`), in any letter case.
     fn from_str(text: &str) -> Result<Rate, ParseError> {
         Rate::read(text, 1)
     }

@@ -63,7 +63,8 @@ pub enum PlanChoice {
 }
 
 impl PolicySpec {
-    /// What holds for a key with this plan. An override goes before an exemption if it denies, and an exemption before the rest.
+    /// What holds for a key with this plan. An override goes before an exemption if it denies, and an exemption before
+    /// the rest.
     pub fn resolve(&self, key: &str, plan: Option<&str>) -> Allowance {
         match self.exempt.contains(key) && self.overrides.get(key) != Some(&Override::Deny) {
             true => Allowance::Exempt,
@@ -87,8 +88,8 @@ impl PolicySpec {
         }
     }
 
-    /// What holds for an item as far as a node can tell that doesn't know the key's assignment. If the default is to deny, that
-    /// is the smallest plan.
+    /// What holds for an item as far as a node can tell that doesn't know the key's assignment. If the default is to
+    /// deny, that is the smallest plan.
     pub fn guess(&self, key: &str, choice: &PlanChoice) -> Allowance {
         let plan = self.plan(choice, None);
         match self.resolve(key, plan) {
@@ -97,8 +98,8 @@ impl PolicySpec {
         }
     }
 
-    /// Returns the most that a leader may admit from memory under any plan. Its successor may count the key under another plan and
-    /// keep back only that plan's advance, and both together must stay within the greatest burst.
+    /// Returns the most that a leader may admit from memory under any plan. Its successor may count the key under
+    /// another plan and keep back only that plan's advance, and both together must stay within the greatest burst.
     pub(crate) fn advance_max(&self) -> u64 {
         let all = self.plans.values().filter_map(|given| self.allowance(*given).terms()).chain([self.terms()]);
         let (burst, left) =
@@ -106,8 +107,8 @@ impl PolicySpec {
         burst - left
     }
 
-    /// Returns whether a cost is a mistake of its caller. With plans or billing, a cost that is too high for one key is a usual one for
-    /// another.
+    /// Returns whether a cost is a mistake of its caller. With plans or billing, a cost that is too high for one key is
+    /// a usual one for another.
     pub fn never_admits(&self, terms: &Terms, cost: u64) -> bool {
         cost > terms.burst() && self.plans.is_empty() && !self.uses_billing()
     }

@@ -97,8 +97,8 @@ impl Terms {
         }
     }
 
-    /// Returns how many tokens a leader may admit from memory before they are in the log, unless `escrow` is off. This is
-    /// what a crash costs a key, so it is a small part of the capacity, and it soon comes back.
+    /// Returns how many tokens a leader may admit from memory before they are in the log, unless `escrow` is off. This
+    /// is what a crash costs a key, so it is a small part of the capacity, and it soon comes back.
     pub fn advance(&self) -> u64 {
         let share = match self.algorithm {
             Algorithm::TokenBucket => (self.burst / 8).max((self.burst >= 5).into()),

@@ -17,7 +17,8 @@ pub enum CheckReply {
     AwaitsHolds(Decision),
 }
 
-/// What a counter says of a cost. The greatest verdict on any of its counters decides a check, in the log and in memory.
+/// What a counter says of a cost. The greatest verdict on any of its counters decides a check, in the log and in
+/// memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Verdict {
     Fits,
@@ -107,8 +108,8 @@ impl ItemResult {
         self.usage.as_deref().cloned().unwrap_or_else(plain)
     }
 
-    /// Returns the wait until more tokens are left, or 0 if the bucket is full. Without `more_after_us` it may be too long,
-    /// but it is never too short.
+    /// Returns the wait until more tokens are left, or 0 if the bucket is full. Without `more_after_us` it may be too
+    /// long, but it is never too short.
     pub fn until_more_us(&self) -> u64 {
         let refused_us = self.retry_after_us.filter(|_| !self.allowed);
         [self.more_after_us, refused_us].into_iter().flatten().fold(self.reset_after_us, u64::min)
@@ -177,7 +178,8 @@ pub enum Refusal {
     NoDate {
         time_zone: String,
     },
-    /// The settlement would make a debt while checks may still be admitted that this shard has not logged. That ends within seconds.
+    /// The settlement would make a debt while checks may still be admitted that this shard has not logged. That ends
+    /// within seconds.
     DebtWaits,
 }
 
@@ -195,7 +197,8 @@ pub struct Usage {
     pub debt: u64,
     /// The cost is denied, and would fit if the reservations came back.
     pub is_denied_by_reservations: bool,
-    /// This is the first refusal of a period, and the shard has to be told of it by a [`super::NoteRefusal`] if it has only been peeked at.
+    /// This is the first refusal of a period, and the shard has to be told of it by a [`super::NoteRefusal`] if it has
+    /// only been peeked at.
     pub owes_notice: bool,
     /// Only a quota with credits, with an overage or without an allowance has it.
     #[serde(default, skip_serializing_if = "Option::is_none")]

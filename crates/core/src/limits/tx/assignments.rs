@@ -1,5 +1,5 @@
-//! An assignment gives a key its plan and the anchor of its periods. It is a row beside the key's counter, and never expires. It
-//! goes with its policy.
+//! An assignment gives a key its plan and the anchor of its periods. It is a row beside the key's counter, and never
+//! expires. It goes with its policy.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -71,8 +71,8 @@ impl LimitsTx<'_> {
         Ok(())
     }
 
-    /// Removes such rows behind the row `after`, and files the last of them so that the next piece goes on there. Returns how many it
-    /// removed.
+    /// Removes such rows behind the row `after`, and files the last of them so that the next piece goes on there.
+    /// Returns how many it removed.
     pub(crate) fn clear_piece(&mut self, after: &Bytes) -> Result<usize, RowsError> {
         let prefix = keys::creation_of(after).ok_or_else(|| corrupt(Table::Expiry, after, "names no policy"))?;
         let found = self.rows.scan(Table::State, prefix, Some(after), ASSIGNMENTS_MAX)?;

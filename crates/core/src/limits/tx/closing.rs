@@ -1,8 +1,8 @@
-//! The rows of the periods that a quota keeps. A period is listed from its first charge on, under its last day. Its row is empty until
-//! it is final, and then has its count.
+//! The rows of the periods that a quota keeps. A period is listed from its first charge on, under its last day. Its row
+//! is empty until it is final, and then has its count.
 //!
-//! Each of these rows is filed once by the date at which it is to be closed or removed. The expiry table goes by the shard clock, so it
-//! has only the closer, which handles a piece of what is due by the date.
+//! Each of these rows is filed once by the date at which it is to be closed or removed. The expiry table goes by the
+//! shard clock, so it has only the closer, which handles a piece of what is due by the date.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -31,8 +31,8 @@ impl Subject<'_> {
 }
 
 impl LimitsTx<'_> {
-    /// Brings the rows of a quota's periods in line with its tallies, and closes those that nothing can change any more. Returns whether
-    /// that has changed the quota.
+    /// Brings the rows of a quota's periods in line with its tallies, and closes those that nothing can change any
+    /// more. Returns whether that has changed the quota.
     pub(super) fn file_periods(&mut self, of: &Subject<'_>, quota: &mut Quota) -> Result<bool, RowsError> {
         let Some((date, date_ms)) = quota.date().map(|(date, date_ms)| (date.clone(), date_ms)) else {
             return Ok(false);
@@ -104,7 +104,8 @@ impl LimitsTx<'_> {
         self.wake_closer(self.time_at(due_ms)?, None)
     }
 
-    /// Has all rows of a quota looked at soon, because an edit has changed which of their periods are kept, or when those end.
+    /// Has all rows of a quota looked at soon, because an edit has changed which of their periods are kept, or when
+    /// those end.
     pub(crate) fn begin_review(&mut self, policy: &str) -> Result<(), RowsError> {
         self.put(keys::review(policy), &keys::quota(policy, ""));
         self.wake_closer(self.now.plus_us(1), None)

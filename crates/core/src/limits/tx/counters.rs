@@ -7,7 +7,8 @@ use crate::limits::policy::{Allowance, Anchor, PolicyKind};
 use crate::{codec::keys, rows::RowsError};
 
 impl View<'_> {
-    /// Returns the counter as it stands now, under the plan that it was last counted under. A new one has the assigned plan.
+    /// Returns the counter as it stands now, under the plan that it was last counted under. A new one has the assigned
+    /// plan.
     pub(crate) fn counter(&self, of: &Subject<'_>) -> Result<Found<Counter>, RowsError> {
         let Assignment { plan, anchor } = self.assignment(of)?;
         self.counter_under(of, of.spec().known_plan(plan.as_deref()), anchor)

@@ -8,7 +8,8 @@ use crate::limits::items::{CheckItem, HoldId};
 use crate::limits::results::{Decision, Refusal};
 use crate::{codec::keys, rows::RowsError, time::ShardTime};
 
-/// How long an ended hold, or an abort that came before its hold, is remembered: far longer than a command is on its way.
+/// How long an ended hold, or an abort that came before its hold, is remembered: far longer than a command is on its
+/// way.
 const TOMBSTONE_US: u64 = 60_000_000;
 /// Aborted attempts that a hold remembers; each is a request that ran into its deadline within [`TOMBSTONE_US`].
 pub const ABORTED_ATTEMPTS_MAX: usize = 8;
@@ -36,8 +37,8 @@ pub(crate) struct Held {
     /// with the newest these are more than can be known to have aborted, so that the hold never goes back.
     #[serde(default)]
     pub(crate) earlier: Vec<u128>,
-    /// Places of items for which nothing was taken: their key is exempt, or had the request_id admitted before. A refund
-    /// may end that admission meanwhile, and then the hold must not renew it.
+    /// Places of items for which nothing was taken: their key is exempt, or had the request_id admitted before. A
+    /// refund may end that admission meanwhile, and then the hold must not renew it.
     #[serde(default)]
     pub(crate) untaken: Vec<u32>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -1,6 +1,8 @@
-//! The rows of checks over several shards: a hold on each shard but the last, and the outcome on the last one, which decides.
+//! The rows of checks over several shards: a hold on each shard but the last, and the outcome on the last one, which
+//! decides.
 //!
-//! A hold or an admission that is still there after [`OVERDUE_US`] is listed as overdue, and its shard's leader finishes it.
+//! A hold or an admission that is still there after [`OVERDUE_US`] is listed as overdue, and its shard's leader
+//! finishes it.
 
 use std::collections::BTreeSet;
 

@@ -76,7 +76,8 @@ impl Leases {
         self.0.iter().position(|it| it.policy == of.policy && it.created_revision == of.chain.created_revision)
     }
 
-    /// Returns when the row is to be looked at, or `None` if it can go. Most leases are settled long before they would expire.
+    /// Returns when the row is to be looked at, or `None` if it can go. Most leases are settled long before they would
+    /// expire.
     pub(crate) fn kept_until(&self, now: ShardTime) -> Option<ShardTime> {
         let forgotten_at = self.0.iter().map(Lease::forgotten_at).max()?;
         let age_us = self.0.iter().map(|lease| now.since_us(lease.taken_at)).min()?;

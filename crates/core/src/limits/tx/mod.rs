@@ -1,4 +1,5 @@
-//! A command's access to the rows of the limits, at the time of its entry. A row that expires is filed once in the expiry table.
+//! A command's access to the rows of the limits, at the time of its entry. A row that expires is filed once in the
+//! expiry table.
 
 mod admitted;
 mod assignments;

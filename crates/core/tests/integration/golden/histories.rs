@@ -1,5 +1,5 @@
-//! Random histories of limits leave the rows and get the replies that they did in the release of their format. Otherwise
-//! replicas of two builds would differ, and so would a log that is replayed after an upgrade.
+//! Random histories of limits leave the rows and get the replies that they did in the release of their format.
+//! Otherwise replicas of two builds would differ, and so would a log that is replayed after an upgrade.
 
 use bytes::Bytes;
 use onceward_core::{

@@ -151,8 +151,8 @@ impl Shard {
     }
 
     /// Every row of the limits that can expire is filed exactly once. Of the other mechanisms, each that can expire is
-    /// filed at least once, idempotency records that are indeterminate excepted; what is filed for one that is gone goes
-    /// when it comes up. Nothing else is filed. Jobs and removals may have a piece in the queue instead.
+    /// filed at least once, idempotency records that are indeterminate excepted; what is filed for one that is gone
+    /// goes when it comes up. Nothing else is filed. Jobs and removals may have a piece in the queue instead.
     fn assert_rows_are_filed(&self) {
         const AT_LEAST_ONCE: [Kind; 7] = [
             Kind::Record,

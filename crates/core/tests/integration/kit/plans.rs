@@ -20,8 +20,8 @@ pub const DATE_MS: u64 = 1_769_299_200_000;
 /// Messages about thresholds outlive every test.
 const RETENTION_US: u64 = 400_000 * DAY_US;
 
-/// Returns a policy of this algorithm. Each limit is `deny`, a number of slots, a rate, a rate and a burst like `1/s:80`, or a
-/// quota and an overage like `5/day+3`.
+/// Returns a policy of this algorithm. Each limit is `deny`, a number of slots, a rate, a rate and a burst like
+/// `1/s:80`, or a quota and an overage like `5/day+3`.
 pub fn draft(algorithm: &str, default: &str, plans: &[(&str, &str)]) -> PolicyDraft {
     let given = |text: &str| match (text.parse(), text.split_once(':')) {
         _ if text == "deny" => OverrideDraft::Text(text.into()),

@@ -441,8 +441,8 @@ impl Shard {
     }
 
     /// The due index has each pending delivery of an endpoint that is there once, at its time, and no other but those
-    /// of endpoints that are being cleared away. Those that wait for others are in their queue instead. A pending one has its
-    /// payload.
+    /// of endpoints that are being cleared away. Those that wait for others are in their queue instead. A pending one
+    /// has its payload.
     pub(super) fn assert_what_is_pending_is_due(&self) {
         let of_kind = |kind: Kind| {
             let from = Bytes::copy_from_slice(&kind.prefix());

@@ -1,5 +1,5 @@
-//! G17: each period has exactly what its key was charged in it, and each credit is spent once. The model has a calendar and a list of
-//! calls. It knows nothing of limits, and believes the shard only in whether a call was admitted.
+//! G17: each period has exactly what its key was charged in it, and each credit is spent once. The model has a calendar
+//! and a list of calls. It knows nothing of limits, and believes the shard only in whether a call was admitted.
 
 use std::collections::BTreeMap;
 

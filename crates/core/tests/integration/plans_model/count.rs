@@ -191,7 +191,8 @@ impl Count {
         Count::Window(vec![(now_us / 1_000_000, spent as i64)], taken.saturating_sub(limit.limit))
     }
 
-    /// The key's plan is changed or deleted. As after any change of a policy, a bucket that isn't full keeps what it has left.
+    /// The key's plan is changed or deleted. As after any change of a policy, a bucket that isn't full keeps what it
+    /// has left.
     pub fn change(&mut self, from: Limit, to: Limit) {
         if let Count::Bucket(used @ 1..) = self {
             *used = to.round_up(*used + PARTS * (i128::from(to.limit) - i128::from(from.limit))).max(0);

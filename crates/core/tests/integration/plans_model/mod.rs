@@ -407,7 +407,8 @@ impl Trial {
 
     fn order_date(&mut self) {
         if let Counting::Quota(_) = self.counting {
-            // The key is used under the wrong date. One that is not gets its former count back, which `plans::dates` shows.
+            // The key is used under the wrong date. One that is not gets its former count back, which `plans::dates`
+            // shows.
             self.ids += 1;
             self.shard.reserve(&self.ids.to_string(), 0, SECOND);
             self.shard.settle_at(&self.ids.to_string(), 0);
@@ -457,7 +458,8 @@ impl Trial {
         if [Kind::Bucket, Kind::Quota, Kind::Slots].iter().all(|&kind| self.shard.rows_of(kind) == 0) {
             assert_eq!((model.taken(), model.reserved()), (0, 0), "the row is gone too early");
             model.plan = model.chosen(None);
-            // The key has had back all that was reserved before. A refund is a gift, which only a reset keeps from arriving.
+            // The key has had back all that was reserved before. A refund is a gift, which only a reset keeps from
+            // arriving.
             if self.counting.is_rate() {
                 let was_reset = std::mem::take(&mut model.era) > 0;
                 model.costs.retain(|cost| !was_reset || cost.lease.is_some() || cost.hold.is_some());

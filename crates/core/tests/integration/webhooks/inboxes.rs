@@ -17,7 +17,8 @@ fn risen() -> Shard {
     shard
 }
 
-/// Returns the event's message, and whether the reply calls it a duplicate. A command that is sent again has the same nonce.
+/// Returns the event's message, and whether the reply calls it a duplicate. A command that is sent again has the same
+/// nonce.
 fn receive(shard: &mut Shard, event_id: &str, body: &str, nonce: u8) -> (MessageView, bool) {
     let command = WebhookCommand { nonce: [nonce; 6], ..shard.webhook(receiving(event_id, body)) };
     let Reply::Webhook(reply) = shard.apply(command.into()) else { panic!("it is a command of webhooks") };

@@ -308,8 +308,8 @@ impl ReadRows for Counting<'_> {
     }
 }
 
-/// Asks for a page of which nothing is wanted; checks that it takes about as much work as it may, leads on, and that the
-/// list ends at last.
+/// Asks for a page of which nothing is wanted; checks that it takes about as much work as it may, leads on, and that
+/// the list ends at last.
 fn assert_a_vain_search_is_paid_by_the_page(shard: &Shard, query: impl Fn(PageIn) -> (WebhookQuery, &'static str)) {
     let (mut asked, mut pages) = (all_of_it(), 0);
     loop {

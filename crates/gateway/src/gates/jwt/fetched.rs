@@ -1,4 +1,5 @@
-//! The JWK Sets that gates name by URL. A fetch runs in a task of its own, and only tokens with unknown keys wait for it.
+//! The JWK Sets that gates name by URL. A fetch runs in a task of its own, and only tokens with unknown keys wait for
+//! it.
 
 use std::{
     collections::HashMap,

@@ -9,8 +9,8 @@ use sha2::{Digest, Sha256};
 use super::{ApiRequest, hex};
 use crate::gates::multipart;
 
-/// Nodes of format 2 know only the fingerprint of method, target and body. A record keeps its fingerprint when the cluster rises,
-/// so a request has both, and the other one is tried after a mismatch.
+/// Nodes of format 2 know only the fingerprint of method, target and body. A record keeps its fingerprint when the
+/// cluster rises, so a request has both, and the other one is tried after a mismatch.
 pub struct Fingerprints {
     /// A new record gets this one.
     pub current: String,
@@ -22,7 +22,8 @@ impl Fingerprints {
         let ApiRequest { method, uri, headers, body } = request;
         let (method, target) = (method.as_str().as_bytes(), uri.path_and_query().map_or("/", |target| target.as_str()));
         let of_format_2 = hash([method, target.as_bytes(), body]);
-        // The names below a wildcard may be different tenants. Other hosts may be names of nodes, which differ between retries.
+        // The names below a wildcard may be different tenants. Other hosts may be names of nodes, which differ between
+        // retries.
         let is_below = |name: &String| name.strip_prefix('*').is_some_and(|end| !end.is_empty() && host.ends_with(end));
         let host = if gate.spec.hosts.iter().any(is_below) { host } else { "" };
         let head = [gate.name.as_str().as_bytes(), host.as_bytes(), method, target.as_bytes()].into_iter();

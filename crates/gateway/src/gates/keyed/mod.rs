@@ -141,8 +141,8 @@ impl KeyedRequest {
         let _ = client.send(answer);
     }
 
-    /// Repeats a `begin` whose answer is lost. The result is unknown if one of them may have got the key, or may still get
-    /// it.
+    /// Repeats a `begin` whose answer is lost. The result is unknown if one of them may have got the key, or may still
+    /// get it.
     async fn begin(&self) -> Result<BeginAnswer, ServiceError> {
         let until = Instant::now() + DEADLINE;
         let mut is_unclear = false;
@@ -305,7 +305,8 @@ impl KeyedRequest {
         CompleteCommand { account, key, token, response, wall_ms: 0, publishing, trace: None }
     }
 
-    /// Stores the answer, and repeats that until it is certain. `tell` learns the outcome, or after a while that it is unknown.
+    /// Stores the answer, and repeats that until it is certain. `tell` learns the outcome, or after a while that it is
+    /// unknown.
     async fn complete(&self, command: CompleteCommand, tell: impl FnOnce(Result<(), Problem>)) {
         let (begun, mut waiting) = (Instant::now(), Some(tell));
         while begun.elapsed() < REPEAT_FOR {

@@ -10,8 +10,8 @@ use bytes::Bytes;
 use hyper::body::Frame;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
-/// The writing side. It never waits for the client, so its user must bound what it sends. If it is dropped before [`Relay::end`],
-/// the client's response breaks off.
+/// The writing side. It never waits for the client, so its user must bound what it sends. If it is dropped before
+/// [`Relay::end`], the client's response breaks off.
 pub struct Relay(UnboundedSender<Relayed>);
 
 enum Relayed {

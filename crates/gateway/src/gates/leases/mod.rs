@@ -1,7 +1,7 @@
 //! Calls that hold leases: slots, and estimates whose real cost is known only from the answer.
 //!
-//! One task makes the check, renews the leases and settles them, whatever becomes of the client. The request only has a [`Tab`],
-//! and the task settles when that is dropped. So no way out of a call can forget it.
+//! One task makes the check, renews the leases and settles them, whatever becomes of the client. The request only has a
+//! [`Tab`], and the task settles when that is dropped. So no way out of a call can forget it.
 //!
 //! - [`task`]: the check, the renewals and the settlement; [`report`]: what the call has cost
 //! - [`tab`]: the side of the request, which watches the answer; [`read_on`]: the same after its client has left

@@ -1,5 +1,5 @@
-//! What a request has taken from quotas for good. It comes back if the gate itself answers 503, because quotas are billed. Rates
-//! keep their tokens, so that they still bound the retries.
+//! What a request has taken from quotas for good. It comes back if the gate itself answers 503, because quotas are
+//! billed. Rates keep their tokens, so that they still bound the retries.
 
 use std::{sync::Arc, time::Duration};
 

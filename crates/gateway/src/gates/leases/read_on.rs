@@ -1,4 +1,5 @@
-//! A call with leases goes on for a while after its client has left. The API works on, and its answer has yet to tell the cost.
+//! A call with leases goes on for a while after its client has left. The API works on, and its answer has yet to tell
+//! the cost.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,4 +1,5 @@
-//! The request's side of its leases. The [`Tab`] goes with the call to the API, and the [`Settlement`] stays with the client.
+//! The request's side of its leases. The [`Tab`] goes with the call to the API, and the [`Settlement`] stays with the
+//! client.
 
 use std::{
     pin::Pin,
@@ -136,7 +137,8 @@ impl HttpBody for Watched {
     }
 }
 
-/// Keeps the end of a call from its client until the leases are settled. So the client's next call is not refused because of this one.
+/// Keeps the end of a call from its client until the leases are settled. So the client's next call is not refused
+/// because of this one.
 pub struct Settlement {
     ended: CancellationToken,
     settled: BoxFuture<'static, ()>,

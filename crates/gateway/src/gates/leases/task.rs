@@ -72,7 +72,8 @@ impl Task {
         }
     }
 
-    /// The call goes on if a renewal fails. The next one may succeed, and a lease that has expired can still be settled.
+    /// The call goes on if a renewal fails. The next one may succeed, and a lease that has expired can still be
+    /// settled.
     async fn renew(&self) -> Infallible {
         let items = self.report.leases(LeaseAction::Extend { lease_us: CALL_LEASE_MS * 1_000 });
         let mut pause = LEASE / 3;

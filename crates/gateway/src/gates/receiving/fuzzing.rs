@@ -7,7 +7,8 @@ use super::{handshake, scheme::Scheme, signature::Content};
 
 const NOW_S: u64 = 1_800_000_000;
 
-/// Reads a request as a route does, and signs it again. The scheme must verify its own signature. Returns whether it could sign.
+/// Reads a request as a route does, and signs it again. The scheme must verify its own signature. Returns whether it
+/// could sign.
 pub fn receive(signed_by: &SignedBy, target: &str, headers: &[(&str, &str)], body: &[u8]) -> bool {
     let scheme = Scheme::of(signed_by).expect("a gate that was accepted has a scheme");
     // This secret is text, base64 and hexadecimal.

@@ -1,4 +1,5 @@
-//! Before they send events to a URL, Slack and Meta ask it to repeat a challenge. The gate does that, and stores nothing.
+//! Before they send events to a URL, Slack and Meta ask it to repeat a challenge. The gate does that, and stores
+//! nothing.
 
 use onceward_core::gates::{form_value, json_value};
 use subtle::ConstantTimeEq;

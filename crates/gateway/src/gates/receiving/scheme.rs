@@ -1,5 +1,5 @@
-//! A scheme says how a provider signs with HMAC, and where its events have their ids. Presets and the schemes of users are the same
-//! JSON.
+//! A scheme says how a provider signs with HMAC, and where its events have their ids. Presets and the schemes of users
+//! are the same JSON.
 
 use std::{
     borrow::Cow,

@@ -97,8 +97,8 @@ impl Scheme {
         }
     }
 
-    /// Signs under each name that the provider has used. A list gets a signature for each key, and any other header one for the
-    /// first key.
+    /// Signs under each name that the provider has used. A list gets a signature for each key, and any other header one
+    /// for the first key.
     pub fn sign(
         &self,
         headers: &mut HeaderMap,
@@ -140,7 +140,8 @@ impl Scheme {
         context.sign()
     }
 
-    /// Returns the names and values of a form's fields, sorted and joined. Any other body has its hash in the signed URL instead.
+    /// Returns the names and values of a form's fields, sorted and joined. Any other body has its hash in the signed
+    /// URL instead.
     fn form(&self, Content { target, body, .. }: Content<'_>) -> Result<String, Wrong> {
         if !self.signs(&Signed::Form) {
             return Ok(String::new());
@@ -178,7 +179,8 @@ fn first<'n, 'h>(headers: &'h HeaderMap, names: &'n [HeaderName]) -> Result<(&'n
     Ok((name, text.ok_or_else(|| Wrong::Header(format!("the header {name} is empty, or is not ASCII")))?))
 }
 
-/// Returns the one value of these headers, or `None` if there are no names. The upstream may read any of them, so they must agree.
+/// Returns the one value of these headers, or `None` if there are no names. The upstream may read any of them, so they
+/// must agree.
 fn agreed<'h>(headers: &'h HeaderMap, names: &[HeaderName]) -> Result<Option<&'h str>, Wrong> {
     if names.is_empty() {
         return Ok(None);

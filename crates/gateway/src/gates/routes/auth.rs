@@ -1,5 +1,5 @@
-//! `GET /v1/gates/{gate}/auth/{proxy}`: a proxy asks whether a request may pass. It has the request already, so only limits
-//! are possible.
+//! `GET /v1/gates/{gate}/auth/{proxy}`: a proxy asks whether a request may pass. It has the request already, so only
+//! limits are possible.
 
 use std::sync::Arc;
 
@@ -59,10 +59,10 @@ static PROXIES: [Proxy; 3] = [
 
 /// Answers a proxy that asks whether a request may pass.
 ///
-/// For `auth_request` of nginx, `forward_auth` of Caddy and `ForwardAuth` of Traefik. The request counts against the limits
-/// of its route. The token goes into `Onceward-Authorization`, because `Authorization` is the client's. The proxy must be in
-/// `http.trusted_proxies`, or all clients count as one. Routes with `idempotency`, `receive`, slots, `settle` or `counts` need a gate that
-/// requests pass through.
+/// For `auth_request` of nginx, `forward_auth` of Caddy and `ForwardAuth` of Traefik. The request counts against the
+/// limits of its route. The token goes into `Onceward-Authorization`, because `Authorization` is the client's. The
+/// proxy must be in `http.trusted_proxies`, or all clients count as one. Routes with `idempotency`, `receive`, slots,
+/// `settle` or `counts` need a gate that requests pass through.
 #[utoipa::path(
     get, path = "/v1/gates/{gate}/auth/{proxy}", tag = "gates",
     params(("gate" = String, Path), ("proxy" = String, Path, description = "nginx, caddy or traefik")),

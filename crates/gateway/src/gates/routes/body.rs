@@ -38,8 +38,8 @@ pub(super) const MILLISECONDS: &str = "a whole number of milliseconds";
 #[derive(ToSchema)]
 #[schema(as = GateRequest)]
 pub struct GateBody {
-    /// The server of your API, without a path: `http://127.0.0.1:8080`. `gates.upstreams` in the settings must allow it.
-    /// Required, unless there is `upstreams`.
+    /// The server of your API, without a path: `http://127.0.0.1:8080`. `gates.upstreams` in the settings must allow
+    /// it. Required, unless there is `upstreams`.
     #[schema(value_type = String, required = false)]
     upstream: Field<String>,
     /// Several servers, which take turns. A request goes to the next one if nothing of it could be sent.
@@ -48,8 +48,8 @@ pub struct GateBody {
     /// Whose name your API gets as `Host`: `client` (default) or `upstream`.
     #[schema(value_type = String, required = false)]
     host_header: Field<String>,
-    /// The names that clients use for your API, without ports. `*.example.com` stands for all names below that one. Default: `*`,
-    /// all that no other gate has.
+    /// The names that clients use for your API, without ports. `*.example.com` stands for all names below that one.
+    /// Default: `*`, all that no other gate has.
     #[schema(value_type = Vec<String>, required = false)]
     hosts: Field<Elements<String, HOSTS_MAX>>,
     /// Who calls, as a template: `{header.x-api-key|hash}` for a static API key, `{claim.sub}` for a token, or a header
@@ -62,8 +62,8 @@ pub struct GateBody {
     /// Which JSON Web Tokens count.
     #[schema(value_type = JwtBody, required = false)]
     jwt: Field<Object<JwtBody>>,
-    /// `any` (default): all spellings of a path are the same, and those that servers read in different ways are refused.
-    /// `exact`: the API distinguishes them.
+    /// `any` (default): all spellings of a path are the same, and those that servers read in different ways are
+    /// refused. `exact`: the API distinguishes them.
     #[schema(value_type = String, required = false)]
     paths: Field<String>,
     /// Origins of web pages that may read the answers of the gate, like `https://shop.example.com` or
@@ -125,13 +125,15 @@ pub struct RouteBody {
     /// The route receives webhooks: it verifies them, stores each once, and hands them to your API until it has them.
     #[schema(value_type = ReceiveBody, required = false)]
     receive: Field<Object<ReceiveBody>>,
-    /// How long the API may be silent before it begins to answer. Default: 60000, or `idempotency.timeout_ms` if that is more.
+    /// How long the API may be silent before it begins to answer. Default: 60000, or `idempotency.timeout_ms` if that
+    /// is more.
     #[schema(value_type = u64, required = false, minimum = 100, maximum = 3_600_000)]
     timeout_ms: Field<u64>,
     /// How long connecting to one server may take. Default: 5000.
     #[schema(value_type = u64, required = false, minimum = 100, maximum = 3_600_000)]
     connect_timeout_ms: Field<u64>,
-    /// How long the API may be silent within the body of its answer. Default: no limit; with a key, `idempotency.timeout_ms`.
+    /// How long the API may be silent within the body of its answer. Default: no limit; with a key,
+    /// `idempotency.timeout_ms`.
     #[schema(value_type = u64, required = false, minimum = 100, maximum = 3_600_000)]
     idle_timeout_ms: Field<u64>,
     /// How long a call with a slot or an estimate goes on after its client has left. Default: the route's `timeout_ms`.
@@ -145,18 +147,20 @@ pub struct LimitBody {
     #[schema(value_type = String)]
     policy: Field<String>,
     /// The key in the policy, as a template of `{account}`, `{client}`, `{method}`, `{route}`, `{path.NAME}`,
-    /// `{header.NAME}`, `{query.NAME}`, `{cookie.NAME}`, `{body.NAME}` and `{claim.NAME}`. Filters: `{body.email|trim|lower}`,
-    /// `|hash`, `|credential`. `{claim.org.id}` and `{body.user.email}` are nested values. A missing part is replaced by the client's address.
+    /// `{header.NAME}`, `{query.NAME}`, `{cookie.NAME}`, `{body.NAME}` and `{claim.NAME}`. Filters:
+    /// `{body.email|trim|lower}`, `|hash`, `|credential`. `{claim.org.id}` and `{body.user.email}` are nested values. A
+    /// missing part is replaced by the client's address.
     #[schema(value_type = String)]
     key: Field<String>,
     /// Default: 1. With `settle`, it is the estimate.
     #[schema(value_type = u64, required = false, minimum = 1, maximum = 1_000_000_000_000_u64)]
     cost: Field<u64>,
-    /// The name of a plan, a claim like `{claim.plan}`, or a header like `{header.x-plan}`, which counts only from a trusted
-    /// proxy. If it is missing or unknown, the key's assigned plan counts, or else the default.
+    /// The name of a plan, a claim like `{claim.plan}`, or a header like `{header.x-plan}`, which counts only from a
+    /// trusted proxy. If it is missing or unknown, the key's assigned plan counts, or else the default.
     #[schema(value_type = String, required = false)]
     plan: Field<String>,
-    /// Where the answer has the real cost: `header` (`Onceward-Cost`), or the usage of `openai`, `anthropic` or `gemini`.
+    /// Where the answer has the real cost: `header` (`Onceward-Cost`), or the usage of `openai`, `anthropic` or
+    /// `gemini`.
     #[schema(value_type = String, required = false)]
     settle: Field<String>,
     /// The cost is given back if the answer has none of these statuses. Default: all statuses count.
@@ -165,8 +169,8 @@ pub struct LimitBody {
     /// With `settle`: the estimate comes from the request. A request that has none of its parts reserves `cost`.
     #[schema(value_type = EstimateBody, required = false)]
     estimate: Field<Object<EstimateBody>>,
-    /// With `openai`: the gate asks for the usage of a stream, and keeps it from a client that didn't. Default: true on paths that end
-    /// in `/completions`. Set it to false for a server that refuses `stream_options`.
+    /// With `openai`: the gate asks for the usage of a stream, and keeps it from a client that didn't. Default: true on
+    /// paths that end in `/completions`. Set it to false for a server that refuses `stream_options`.
     #[schema(value_type = bool, required = false)]
     include_usage: Field<bool>,
 }

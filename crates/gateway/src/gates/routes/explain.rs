@@ -111,8 +111,8 @@ pub struct ExplainedLimit {
 
 /// Says what would happen to a request.
 ///
-/// It names the route that fits, who calls, the buckets that the request counts against, and the answer. It takes nothing,
-/// and calls nobody but the gate's `identify`.
+/// It names the route that fits, who calls, the buckets that the request counts against, and the answer. It takes
+/// nothing, and calls nobody but the gate's `identify`.
 #[utoipa::path(
     post, path = "/v1/gates/{gate}/explain", tag = "gates", request_body = ExplainBody,
     params(("gate" = String, Path)),

@@ -18,8 +18,8 @@ const UNKNOWN_RATE_DEFAULT: &str = "100/min";
 #[derive(ToSchema)]
 #[schema(as = GateIdentify)]
 pub struct IdentifyBody {
-    /// It gets a POST with `{"credential": "…"}`, and answers `{"account": "…", "plan": "…"}` or 401. The plan is optional.
-    /// `gates.upstreams` in the settings must allow the server.
+    /// It gets a POST with `{"credential": "…"}`, and answers `{"account": "…", "plan": "…"}` or 401. The plan is
+    /// optional. `gates.upstreams` in the settings must allow the server.
     #[schema(value_type = String)]
     url: Field<String>,
     /// Where a request has its API key. Default: `{header.authorization|credential}`.

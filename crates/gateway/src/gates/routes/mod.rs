@@ -84,8 +84,9 @@ pub fn read(gateway: &Gateway, name: &GateName, stored: Option<&GateSpec>, json:
 
 /// Creates or replaces a gate.
 ///
-/// A gate says what happens to a request before your API gets it: first its limits, then its idempotency key. Each request
-/// that begins after the 200 or 201 meets the new gate, on any node. The answer of a `GET` can be sent back unchanged.
+/// A gate says what happens to a request before your API gets it: first its limits, then its idempotency key. Each
+/// request that begins after the 200 or 201 meets the new gate, on any node. The answer of a `GET` can be sent back
+/// unchanged.
 #[utoipa::path(
     put, path = "/v1/gates/{gate}", tag = "gates",
     request_body(content((GateBody = "application/json"), (GateBody = "application/yaml"))),

@@ -32,8 +32,8 @@ const RATE_MAX: u64 = 1_000_000;
 #[derive(ToSchema)]
 #[schema(as = GateReceive)]
 pub struct ReceiveBody {
-    /// `stripe`, `github`, `shopify`, `slack`, `paddle`, `twilio`, `meta`, `whatsapp`, `standard-webhooks`, `svix`, `gitlab` or
-    /// `onceward`. Required, unless there is `scheme`.
+    /// `stripe`, `github`, `shopify`, `slack`, `paddle`, `twilio`, `meta`, `whatsapp`, `standard-webhooks`, `svix`,
+    /// `gitlab` or `onceward`. Required, unless there is `scheme`.
     #[schema(value_type = String, required = false)]
     provider: Field<String>,
     /// How any other provider signs with HMAC.
@@ -48,7 +48,8 @@ pub struct ReceiveBody {
     /// Required for Meta: the token that you give Meta for its handshake.
     #[schema(value_type = String, required = false)]
     verify_token: Field<String>,
-    /// Required for Twilio: what stands before the route's path in the URL that Twilio calls, like `https://api.example.com`.
+    /// Required for Twilio: what stands before the route's path in the URL that Twilio calls, like
+    /// `https://api.example.com`.
     #[schema(value_type = String, required = false)]
     public_url: Field<String>,
     /// The most events a second that your API gets. Default: no limit.
@@ -57,8 +58,8 @@ pub struct ReceiveBody {
     /// The most events that your API gets at once. Default: 32.
     #[schema(value_type = u32, required = false, minimum = 1, maximum = 32)]
     concurrency: Field<u64>,
-    /// Events with the same key are handed on one after the other. It is a template like `{body.data.object.customer}`. An event
-    /// that lacks a part of it waits for no other.
+    /// Events with the same key are handed on one after the other. It is a template like `{body.data.object.customer}`.
+    /// An event that lacks a part of it waits for no other.
     #[schema(value_type = String, required = false)]
     ordering_key: Field<String>,
 }

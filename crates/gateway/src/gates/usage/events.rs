@@ -1,4 +1,5 @@
-//! Drops the server-sent event that has the usage and no choices. It holds each short event back until that is complete.
+//! Drops the server-sent event that has the usage and no choices. It holds each short event back until that is
+//! complete.
 
 use serde_json::Value;
 

@@ -1,8 +1,8 @@
 //! Finds out how many tokens a call to a language model has used.
 //!
-//! The [`reader`] finds the usage in a response, and the [`scanner`] parses its JSON. A streamed response has the usage only if
-//! the request asks for it. So the gate adds `stream_options.include_usage` to the [`request`], and removes the extra one of the
-//! [`events`] if the client didn't ask for it. Both changes are made by an [`edited`] body.
+//! The [`reader`] finds the usage in a response, and the [`scanner`] parses its JSON. A streamed response has the usage
+//! only if the request asks for it. So the gate adds `stream_options.include_usage` to the [`request`], and removes the
+//! extra one of the [`events`] if the client didn't ask for it. Both changes are made by an [`edited`] body.
 
 mod edited;
 mod events;
@@ -36,7 +36,8 @@ impl UsageAsked {
         if self.0.get() == Some(&true) { edited.into() } else { body }
     }
 
-    /// Edits a body while it is passed on. Its length is sent before it is known, so blanks fill up what it doesn't grow.
+    /// Edits a body while it is passed on. Its length is sent before it is known, so blanks fill up what it doesn't
+    /// grow.
     pub fn in_passing(&self, body: Body) -> Body {
         let length = body.size_hint().exact().map(|length| length + GROWTH_BYTES_MAX as u64);
         Body::new(Edited::new(body, RequestEditor::new(self.0.clone()), length))

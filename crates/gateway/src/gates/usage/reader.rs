@@ -1,7 +1,9 @@
-//! Reads the usage in the answers of OpenAI, Anthropic and Gemini, as JSON or as server-sent events, in whatever pieces they come.
+//! Reads the usage in the answers of OpenAI, Anthropic and Gemini, as JSON or as server-sent events, in whatever pieces
+//! they come.
 //!
-//! For each field, the last value that is not null counts. A later one may be smaller, because some servers lower `input_tokens`
-//! when they report their cache. Anthropic lists steps like a compaction only in `iterations`, so their sum counts if it is more.
+//! For each field, the last value that is not null counts. A later one may be smaller, because some servers lower
+//! `input_tokens` when they report their cache. Anthropic lists steps like a compaction only in `iterations`, so their
+//! sum counts if it is more.
 
 use onceward_core::{gates::CostSource, limits::bounds::BURST_MAX};
 

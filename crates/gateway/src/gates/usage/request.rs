@@ -1,7 +1,7 @@
 //! Adds `stream_options.include_usage` to a JSON object of any size that arrives in pieces.
 //!
-//! `stream` may come anywhere, so `stream_options` is held back and written as the last member. Names count in any case and with any
-//! escapes, because some servers read them so.
+//! `stream` may come anywhere, so `stream_options` is held back and written as the last member. Names count in any case
+//! and with any escapes, because some servers read them so.
 
 use std::{
     collections::BTreeMap,

@@ -1,7 +1,7 @@
 //! Finds the members near the top of JSON objects that arrive in pieces. It keeps a few bytes, however large they are.
 //!
-//! The objects may follow each other, or stand in a list. It checks no grammar, so nothing that a model writes into an answer can
-//! hide the usage.
+//! The objects may follow each other, or stand in a list. It checks no grammar, so nothing that a model writes into an
+//! answer can hide the usage.
 
 /// No member that matters lies deeper.
 const DEPTH_MAX: usize = 5;

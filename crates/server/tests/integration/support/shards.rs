@@ -1,4 +1,5 @@
-//! Webhooks, and limits without a stored policy, in memory, as a node serves them: a system shard and one data shard, each a machine with its rows.
+//! Webhooks, and limits without a stored policy, in memory, as a node serves them: a system shard and one data shard,
+//! each a machine with its rows.
 
 use std::collections::BTreeMap;
 

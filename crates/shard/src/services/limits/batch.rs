@@ -1,5 +1,5 @@
-//! Decides many independent checks. Those that this node's memory can answer come first, and each other leader gets one message
-//! with its checks. A check that is not decided by that goes on as a single one does, beside the others.
+//! Decides many independent checks. Those that this node's memory can answer come first, and each other leader gets one
+//! message with its checks. A check that is not decided by that goes on as a single one does, beside the others.
 
 use std::{collections::BTreeMap, sync::Arc};
 

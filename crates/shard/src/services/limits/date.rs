@@ -1,5 +1,6 @@
-//! Tells shards the date, by the wall clocks of a majority of their voters. A change of a quota or its first check in a term does that, and
-//! the leader keeps it up from then on. A date that the clocks have leapt away from, or that is ahead of them, needs an operator.
+//! Tells shards the date, by the wall clocks of a majority of their voters. A change of a quota or its first check in a
+//! term does that, and the leader keeps it up from then on. A date that the clocks have leapt away from, or that is
+//! ahead of them, needs an operator.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -79,7 +80,8 @@ pub(super) async fn set(router: &Router, shard: ShardId, zone: &str, deadline: I
     set_with_zones(router, shard, &[zone.to_owned()], deadline).await
 }
 
-/// A shard notes the date at which it gets an edit of a quota. This sets it before, and returns whether the copy may follow.
+/// A shard notes the date at which it gets an edit of a quota. This sets it before, and returns whether the copy may
+/// follow.
 pub(crate) async fn set_for_edits(router: &Router, shard: ShardId, copy: &CopyPolicies, deadline: Instant) -> bool {
     let zone = |change: &PolicyChange| Some(change.policy.as_ref()?.spec.kind.calendar()?.time_zone.clone());
     let zones = Vec::from_iter(copy.changes.iter().filter_map(zone).collect::<BTreeSet<_>>());
@@ -105,8 +107,8 @@ async fn submit(router: &Router, shard: ShardId, setting: SetDate, deadline: Ins
     router.submit(shard, setting, deadline).await.applied().is_some()
 }
 
-/// Sets the date of all data shards by the clocks, however far that is. Returns what the clocks say. If they don't agree with the
-/// operator, that is an error and nothing is changed.
+/// Sets the date of all data shards by the clocks, however far that is. Returns what the clocks say. If they don't
+/// agree with the operator, that is an error and nothing is changed.
 pub(crate) async fn order(router: &Router, said_ms: u64, deadline: Instant) -> Result<Result<u64, u64>, ServiceError> {
     let (context, layout) = (&router.context, router.context.layout());
     let policies = policies::list(router, deadline).await?;
@@ -126,8 +128,8 @@ pub(crate) async fn order(router: &Router, said_ms: u64, deadline: Instant) -> R
     if done.await.contains(&false) { Err(ServiceError::Unknown) } else { Ok(Ok(furthest_ms)) }
 }
 
-/// Keeps the dates of the shards that this node leads, and watches those of all its replicas. It sends nothing while none of them
-/// has a date.
+/// Keeps the dates of the shards that this node leads, and watches those of all its replicas. It sends nothing while
+/// none of them has a date.
 pub(crate) async fn keep(router: Arc<Router>) {
     loop {
         sleep(LOOK_EVERY).await;

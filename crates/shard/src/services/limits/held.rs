@@ -1,5 +1,6 @@
-//! Decides a check over several shards from the memory of their leaders. All of them are asked at once for a hold. If all
-//! hold, the check is admitted, and its holds are committed behind the answer. Otherwise they are given back before it goes on.
+//! Decides a check over several shards from the memory of their leaders. All of them are asked at once for a hold. If
+//! all hold, the check is admitted, and its holds are committed behind the answer. Otherwise they are given back before
+//! it goes on.
 
 use std::sync::Arc;
 

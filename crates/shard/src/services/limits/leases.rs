@@ -1,4 +1,5 @@
-//! Extends and settles leases. Each shard does its part by itself, and a command may be repeated, so nothing has to be held.
+//! Extends and settles leases. Each shard does its part by itself, and a command may be repeated, so nothing has to be
+//! held.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,9 @@
 //! Decides a check in steps through the log. If a shard is down, the policy's `on_unavailable` decides.
 //!
-//! A check on several shards first reads all of them, without taking anything: if one denies, that is the answer. Otherwise it
-//! may be [`held`] in memory after all. If not, all shards but the last hold the cost, the last one decides, and the holds are committed after the answer. If this node dies or
-//! doesn't learn the decision, the leaders of the shards [end the holds](super::overdue) as the last shard has decided.
+//! A check on several shards first reads all of them, without taking anything: if one denies, that is the answer.
+//! Otherwise it may be [`held`] in memory after all. If not, all shards but the last hold the cost, the last one
+//! decides, and the holds are committed after the answer. If this node dies or doesn't learn the decision, the leaders
+//! of the shards [end the holds](super::overdue) as the last shard has decided.
 //!
 //! If only the holds of other checks are in the way, the check releases its own holds and reads again after a pause,
 //! until the others are settled. Then it starts over. So a check that is denied in the end never makes another one
@@ -403,7 +404,8 @@ impl Run {
         Verdict::Denied
     }
 
-    /// Gives the holds back. One that this doesn't reach comes back when its shard has asked the last one, unless it lapses.
+    /// Gives the holds back. One that this doesn't reach comes back when its shard has asked the last one, unless it
+    /// lapses.
     async fn abort(&mut self) {
         let (held, unsure) = (std::mem::take(&mut self.held), std::mem::take(&mut self.unsure));
         let abort = |&shard: &ShardId| self.attempt.end_hold(&self.limits.router, shard, false);
@@ -413,8 +415,8 @@ impl Run {
         self.given_back &= is_back || !self.attempt.lapses;
     }
 
-    /// Commits the holds in the background. The check waits for that if no shard has recorded its admission, unless its holds would
-    /// lapse as spent anyway and no refund can ask for them.
+    /// Commits the holds in the background. The check waits for that if no shard has recorded its admission, unless its
+    /// holds would lapse as spent anyway and no refund can ask for them.
     async fn commit(&mut self, decided_by: Option<ShardId>) {
         let (holders, lapses) = (self.holders(), self.attempt.lapses);
         if holders.is_empty() {

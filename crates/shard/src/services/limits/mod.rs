@@ -1,8 +1,8 @@
 //! Rate-limit checks over any number of shards, all or nothing, and the commands that give tokens back.
 //!
-//! The leader of a shard answers a check on that shard alone, from memory or after one log entry. A check on several shards is
-//! [`held`] in the memory of their leaders. What those ways don't decide is [`logged`]. If [`asking`] finds that a shard is down,
-//! the policy's `on_unavailable` decides. The checks of a [`batch`] share their first step.
+//! The leader of a shard answers a check on that shard alone, from memory or after one log entry. A check on several
+//! shards is [`held`] in the memory of their leaders. What those ways don't decide is [`logged`]. If [`asking`] finds
+//! that a shard is down, the policy's `on_unavailable` decides. The checks of a [`batch`] share their first step.
 
 mod asking;
 mod attempt;

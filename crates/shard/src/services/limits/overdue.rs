@@ -1,4 +1,5 @@
-//! Finishes the checks over several shards that their nodes have left unfinished. Each leader looks after its own shard.
+//! Finishes the checks over several shards that their nodes have left unfinished. Each leader looks after its own
+//! shard.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,5 +1,5 @@
-//! Finds the shards of buckets. A node's view of a policy may be old, but a shard refuses a bucket that the policy places
-//! elsewhere. There are two placements, so the node then knows where to ask.
+//! Finds the shards of buckets. A node's view of a policy may be old, but a shard refuses a bucket that the policy
+//! places elsewhere. There are two placements, so the node then knows where to ask.
 
 use std::collections::BTreeMap;
 
@@ -44,8 +44,8 @@ impl Placing<'_> {
         placement.shard(policy, key, self.router.context.manifest.data_shards)
     }
 
-    /// Notes that a shard has refused a bucket of the policy. False: both placements were refused, because the policy was
-    /// deleted and created again and only one of the two shards knows it yet.
+    /// Notes that a shard has refused a bucket of the policy. False: both placements were refused, because the policy
+    /// was deleted and created again and only one of the two shards knows it yet.
     pub(super) fn correct(&mut self, policy: &str) -> bool {
         let is_first = !self.is_corrected(policy);
         self.corrected.push(policy.to_owned());

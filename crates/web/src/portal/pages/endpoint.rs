@@ -20,8 +20,8 @@ use crate::{
     },
 };
 
-/// The API hides the values of a few well-known headers. A page is seen by more people, so it also hides those whose names
-/// contain one of these words.
+/// The API hides the values of a few well-known headers. A page is seen by more people, so it also hides those whose
+/// names contain one of these words.
 const SECRET_WORDS: [&str; 8] = ["auth", "credential", "key", "pass", "secret", "session", "signature", "token"];
 
 pub struct EndpointPage<'p> {

@@ -9,7 +9,8 @@ use crate::time::ShardTime;
 
 /// Format 2 gives rows no advance for this long after a former leader is silent.
 const ROW_ADVANCE_PAUSE_US: u64 = 30_000_000;
-/// A leader of format 2 uses the advance in a row for this long after the row was written, so the row stays for as long.
+/// A leader of format 2 uses the advance in a row for this long after the row was written, so the row stays for as
+/// long.
 pub const ROW_ADVANCE_AGE_US: u64 = 30_000_000;
 
 /// What a leader of format 2 may admit on a bucket from memory. Rows get one until their shard is first opened.
@@ -20,7 +21,8 @@ pub struct RowAdvance {
 }
 
 impl Bucket {
-    /// The bucket is about to be written. Until its shard is first opened, it gets the advance that a leader of format 2 needs.
+    /// The bucket is about to be written. Until its shard is first opened, it gets the advance that a leader of format
+    /// 2 needs.
     pub(crate) fn set_row_advance(&mut self, terms: &Terms, escrow: Escrow, succession: &Succession) {
         if gives_row_advance(succession, self.as_of) {
             let tokens = row_advance(terms, escrow);
@@ -47,7 +49,8 @@ impl Bucket {
         self.refill(allowance, until);
     }
 
-    /// The advance is taken when it is due, but not while the key is denied: then nothing refills, and nothing is admitted.
+    /// The advance is taken when it is due, but not while the key is denied: then nothing refills, and nothing is
+    /// admitted.
     pub(super) fn pay_row_advance(&mut self, allowance: Allowance, until: ShardTime) {
         if let Allowance::Limit(terms) = allowance
             && let Some(owed) = self.owed.take_if(|owed| owed.taken_at <= until)

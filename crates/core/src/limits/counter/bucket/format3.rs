@@ -1,5 +1,5 @@
-//! Formats 2 and 3 keep the cost of a hold as a grant, which is set aside like a claim of the ledger. Format 3 takes the cost of a
-//! lease as spent, and only lists it.
+//! Formats 2 and 3 keep the cost of a hold as a grant, which is set aside like a claim of the ledger. Format 3 takes
+//! the cost of a lease as spent, and only lists it.
 
 use serde::{Deserialize, Serialize, Serializer};
 
@@ -99,8 +99,8 @@ impl Bucket {
         self.grants.insert(at, grant);
     }
 
-    /// Ends a grant: spent, or given back. A grant that isn't there was spent. A reset in between changes nothing, because
-    /// it kept back what was outstanding.
+    /// Ends a grant: spent, or given back. A grant that isn't there was spent. A reset in between changes nothing,
+    /// because it kept back what was outstanding.
     pub(crate) fn end_grant(&mut self, id: HoldId, holder: u128, spent: bool) {
         let Some(at) = self.grants.iter().position(|grant| grant.id == id && grant.holder == holder) else { return };
         let grant = self.grants.remove(at);

@@ -1,4 +1,5 @@
-//! A bucket's row has its fill and its ledger. It catches up over the shard's debits as it does over the changes of its policy.
+//! A bucket's row has its fill and its ledger. It catches up over the shard's debits as it does over the changes of its
+//! policy.
 
 pub(super) mod format2;
 pub(super) mod format3;
@@ -64,7 +65,8 @@ pub(crate) struct Books {
     /// The switches of plans have taken this many tokens for the debits up to this time.
     #[serde(default)]
     paid_at_switches: Option<(ShardTime, u64)>,
-    /// When the first claim of this epoch was made. An earlier one belongs to a row that is gone, whose epoch may have been the same.
+    /// When the first claim of this epoch was made. An earlier one belongs to a row that is gone, whose epoch may have
+    /// been the same.
     #[serde(default)]
     claims_since: Option<ShardTime>,
     /// Late settlements have got so many of the tokens that have refilled between these times.
@@ -88,7 +90,8 @@ impl Books {
         self.plan.is_none() && self.listed.is_empty() && self.ledger.reserved.total() == 0
     }
 
-    /// Returns how many of these tokens have refilled since their lease lapsed. No refilled token stands for those of two leases.
+    /// Returns how many of these tokens have refilled since their lease lapsed. No refilled token stands for those of
+    /// two leases.
     fn claim_refill(&mut self, terms: &Terms, lapsed: std::ops::Range<ShardTime>, unused: u64) -> u64 {
         let overlapping = self.refilled_late.filter(|(_, until, _)| lapsed.start < *until);
         let (from, claimed) = overlapping.map_or((lapsed.start, 0), |(from, _, got)| (from.min(lapsed.start), got));
@@ -149,8 +152,8 @@ impl Bucket {
         bucket
     }
 
-    /// Brings the bucket to `now` and to the newest revision, piece by piece over the changes, debits and ends of claims
-    /// between. Returns whether the revision is another one.
+    /// Brings the bucket to `now` and to the newest revision, piece by piece over the changes, debits and ends of
+    /// claims between. Returns whether the revision is another one.
     pub(crate) fn catch_up(&mut self, chain: &PolicyChain, key: &str, succession: &Succession, now: ShardTime) -> bool {
         self.owe_row_advance(succession);
         let lagged = self.revision != chain.revision();
@@ -222,8 +225,8 @@ impl Bucket {
         self.books.plan.as_deref()
     }
 
-    /// Goes over to the plan of `without_row`, which is the bucket that the key would have under that plan if it had no row.
-    /// What is used stays used, as a debt if need be. The holds in the leader's memory count as spent.
+    /// Goes over to the plan of `without_row`, which is the bucket that the key would have under that plan if it had no
+    /// row. What is used stays used, as a debt if need be. The holds in the leader's memory count as spent.
     pub(crate) fn switch(&mut self, of: &Subject<'_>, without_row: &Bucket, succession: &Succession, format: Format) {
         let (from, to) = (of.terms(self.plan()), of.terms(without_row.plan()));
         let is_alike = of.counted(self.plan()) == of.counted(without_row.plan());
@@ -233,7 +236,8 @@ impl Bucket {
         if is_alike {
             return;
         }
-        // A former leader may have admitted the advance of either plan. A key that switches to and fro pays that only once.
+        // A former leader may have admitted the advance of either plan. A key that switches to and fro pays that only
+        // once.
         let debit =
             succession.debits_after(ShardTime::ZERO).last().copied().filter(|_| format.has(Capability::ExactDebits));
         let before = self.books.paid_at_switches.filter(|(due, _)| Some(*due) == debit).map_or(0, |(_, tokens)| tokens);
@@ -264,8 +268,8 @@ impl Bucket {
         tokens
     }
 
-    /// Returns whether a cost that was not reserved has to wait. A debit makes no debt, so the cost must not take the tokens that a
-    /// former leader may admit, nor those that are held in memory.
+    /// Returns whether a cost that was not reserved has to wait. A debit makes no debt, so the cost must not take the
+    /// tokens that a former leader may admit, nor those that are held in memory.
     pub(crate) fn delays_close(&self, terms: &Terms, claim: &Claim, cost: u64) -> bool {
         !claim.is_listed
             && (self.coming.is_some() || self.held > 0)

@@ -8,8 +8,8 @@ use crate::limits::policy::{Allowance, Terms};
 use crate::limits::results::{ItemResult, Usage};
 
 impl Bucket {
-    /// µs until `tokens` can be taken if nobody else asks; `None` when never. Holds count as spent now: most are settled
-    /// within milliseconds, and only those of a coordinator that died last until they lapse.
+    /// µs until `tokens` can be taken if nobody else asks; `None` when never. Holds count as spent now: most are
+    /// settled within milliseconds, and only those of a coordinator that died last until they lapse.
     pub(crate) fn wait_us(&self, terms: &Terms, tokens: u64) -> Option<u64> {
         if self.held > 0 {
             let mut spent = Bucket { held: 0, ..self.clone() };

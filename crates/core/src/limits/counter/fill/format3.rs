@@ -5,7 +5,8 @@ use crate::limits::policy::{Algorithm, Terms};
 use crate::time::ShardTime;
 
 impl Fill {
-    /// Goes over to the algorithm of `to`. A window counts a bucket's debt once, and a bucket begins no lower than empty.
+    /// Goes over to the algorithm of `to`. A window counts a bucket's debt once, and a bucket begins no lower than
+    /// empty.
     pub(crate) fn convert_without_debt(&mut self, to: &Terms, at: ShardTime, reserved: u64) {
         match (&mut *self, to.algorithm()) {
             (Fill::Tokens(tokens), Algorithm::SlidingWindow) => {

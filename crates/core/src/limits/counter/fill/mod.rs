@@ -1,7 +1,7 @@
 //! A fill says how full a bucket is, and has the exact arithmetic on it.
 //!
-//! `reserved` are the tokens that are set aside, which the caller keeps: a token bucket was debited for them already, and a
-//! sliding window counts them on top.
+//! `reserved` are the tokens that are set aside, which the caller keeps: a token bucket was debited for them already,
+//! and a sliding window counts them on top.
 
 mod format3;
 mod tokens;
@@ -160,8 +160,8 @@ impl Fill {
     }
 
     /// Other terms come into force. Between token buckets what is left stays, cut to the new capacity and never topped
-    /// up. A sliding window keeps its counts while its length stays. Otherwise what was taken and has not come back counts
-    /// as taken now. A debt stays a debt, and what is reserved lacks in full, so giving that back gains nothing.
+    /// up. A sliding window keeps its counts while its length stays. Otherwise what was taken and has not come back
+    /// counts as taken now. A debt stays a debt, and what is reserved lacks in full, so giving that back gains nothing.
     pub(crate) fn change(&mut self, to: &Terms, at: ShardTime, reserved: u64) {
         let (taken, debt) = match (&mut *self, to.algorithm()) {
             (Fill::Full, _) => return,

@@ -1,4 +1,5 @@
-//! What a quota takes and gives back. A cost is paid by the allowance, then by credits, then as overage. The rest is a debt.
+//! What a quota takes and gives back. A cost is paid by the allowance, then by credits, then as overage. The rest is a
+//! debt.
 
 use super::sources::{Source, Sources};
 use super::{History, Quota, Tally};

@@ -13,8 +13,8 @@ use crate::{codec, rows::RowsError};
 const ZONES_APART_MS: u64 = 15 * 3_600_000;
 
 impl Quota {
-    /// Catches up by the rules of format 3, or gives the row a history if its shard has risen. Returns false if that needs the offsets
-    /// of a zone that the shard lacks.
+    /// Catches up by the rules of format 3, or gives the row a history if its shard has risen. Returns false if that
+    /// needs the offsets of a zone that the shard lacks.
     pub(super) fn begin_history(
         &mut self,
         schedule: Schedule<'_>,
@@ -79,7 +79,8 @@ impl Quota {
         fits
     }
 
-    /// The count that format 3 has left is the first charge of its period. The row doesn't know all leases that can still be settled.
+    /// The count that format 3 has left is the first charge of its period. The row doesn't know all leases that can
+    /// still be settled.
     fn begin_books(&mut self, Schedule { of, anchor, now, .. }: Schedule<'_>, unit: PeriodUnit, revision: u64) {
         let (charged, limit) = (self.taken, of.chain.limit_under(of.key, self.plan.as_deref(), revision));
         let settled_by = self.ledger.reserved.last_end().unwrap_or(now).plus_us(LATE_SETTLE_US);

@@ -1,4 +1,5 @@
-//! A key's count under a calendar quota. No job resets it: a row catches up with the date and the edits when it is next read.
+//! A key's count under a calendar quota. No job resets it: a row catches up with the date and the edits when it is next
+//! read.
 
 mod charges;
 mod credits;
@@ -47,7 +48,8 @@ pub(crate) struct Quota {
 pub(super) struct History {
     /// The row has followed the policy up to this revision.
     revision: u64,
-    /// The epochs of past periods, each with how much of the present count is a debt that came from there or passed through.
+    /// The epochs of past periods, each with how much of the present count is a debt that came from there or passed
+    /// through.
     carried: Vec<(u64, u64)>,
     /// The date had been set back this often when the row was last brought to it.
     set_backs: u32,

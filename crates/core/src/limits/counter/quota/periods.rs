@@ -1,8 +1,8 @@
 //! Brings a quota to the date, over the edits of its policy. The result doesn't depend on when the row was last read.
 //!
-//! An edit keeps the count. The count is renewed whenever the policy's local time passes the start of a period for the first time,
-//! by the unit and the anchor in force. So the calendar stands still after a move to the west, and skips ahead after one to the
-//! east. A period pays a debt by the limit that is in force when it ends.
+//! An edit keeps the count. The count is renewed whenever the policy's local time passes the start of a period for the
+//! first time, by the unit and the anchor in force. So the calendar stands still after a move to the west, and skips
+//! ahead after one to the east. A period pays a debt by the limit that is in force when it ends.
 
 use super::Reading;
 use crate::limits::bounds::CARRIED_DEBTS_MAX;
@@ -23,7 +23,8 @@ pub(crate) struct Schedule<'a> {
 }
 
 impl Quota {
-    /// Brings the quota to the shard's date, as far as that is known. If it `has_new_anchor`, it must have caught up under the former one.
+    /// Brings the quota to the shard's date, as far as that is known. If it `has_new_anchor`, it must have caught up
+    /// under the former one.
     pub(crate) fn catch_up(&mut self, schedule: Schedule<'_>, has_new_anchor: bool) -> Result<(), RowsError> {
         let Schedule { calendar, rows, now, .. } = schedule;
         self.ledger.lapse(now);
@@ -58,7 +59,8 @@ impl Quota {
         Ok(())
     }
 
-    /// Returns the local time that the edits had reached. After the date was set back, neither they nor the row are later than that.
+    /// Returns the local time that the edits had reached. After the date was set back, neither they nor the row are
+    /// later than that.
     pub(super) fn follow_edits(&mut self, schedule: Schedule<'_>, set_back: SetBack, zone: &Zone) -> Option<i64> {
         let (Schedule { of, calendar, anchor, now, .. }, history) = (schedule, self.history.as_mut()?);
         let followed = std::mem::replace(&mut history.revision, of.chain.revision());
@@ -111,7 +113,8 @@ impl Quota {
         self.period = unit.numbered(zone, anchor, self.period.number.min(number + 1));
     }
 
-    /// Gives the tally the end that the present period has in this calendar. If an edit has moved that into the past, it ends the period.
+    /// Gives the tally the end that the present period has in this calendar. If an edit has moved that into the past,
+    /// it ends the period.
     fn move_tally(&mut self, unit: PeriodUnit, zone: &Zone, anchor: Option<Anchor>) {
         if let Some(tally) = self.books.present() {
             let number = unit.bounded(anchor, self.period.number);

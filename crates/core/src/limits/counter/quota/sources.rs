@@ -1,5 +1,6 @@
-//! Says what has paid for the units of a count, in the order in which they were taken. The last units come back first. So an estimate
-//! that comes back leaves no overage and no spent credit behind, and it changes nothing about earlier units.
+//! Says what has paid for the units of a count, in the order in which they were taken. The last units come back first.
+//! So an estimate that comes back leaves no overage and no spent credit behind, and it changes nothing about earlier
+//! units.
 
 use std::mem::discriminant;
 

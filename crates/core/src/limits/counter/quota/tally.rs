@@ -1,5 +1,5 @@
-//! A tally is what a key was charged in one period. It begins with the first charge, and stays in the quota's row until no refund,
-//! settlement or hold can change it any more.
+//! A tally is what a key was charged in one period. It begins with the first charge, and stays in the quota's row until
+//! no refund, settlement or hold can change it any more.
 
 use serde::{Deserialize, Serialize};
 
@@ -118,7 +118,8 @@ impl Tally {
         if faults::active(Fault::CloseEarly) { 0 } else { us }
     }
 
-    /// Returns a later date at which it may be final. Whole seconds keep that date the same from one command to the next.
+    /// Returns a later date at which it may be final. Whole seconds keep that date the same from one command to the
+    /// next.
     pub(crate) fn due_ms(&self, now: ShardTime, date_ms: u64) -> u64 {
         let quiet_ms = if self.has_ended { date_ms + self.may_change_for_us(now) / 1_000 } else { date_ms };
         self.count.end_ms.max((quiet_ms + 1).next_multiple_of(1_000))
