@@ -37,7 +37,8 @@ forget_output() { : >"$TMPDIR/output"; }
 
 # start_dev COMMANDS: runs the commands, of which the last is `onceward dev`, and waits until its nodes are ready.
 start_dev() {
-  eval "$1" >"$TMPDIR/dev" 2>&1 &
+  : >"$TMPDIR/dev"
+  eval "$1" >>"$TMPDIR/dev" 2>&1 &
   until grep -q ^Ctrl-C "$TMPDIR/dev"; do
     kill -0 $! || fail "$(cat "$TMPDIR/dev")"
     sleep 0.1

@@ -51,7 +51,7 @@ const UNSUPPORTED: [(&str, &str); 17] = [
     ("/ingest/api/v1", "ingest"),
 ];
 
-/// The problem for a path that has no route, if it is one of Svix's. The status is 404, because the SDKs would retry a 501.
+/// The problem for an unsupported path of Svix. The status is 404, because the SDKs would retry a 501.
 pub(crate) fn unsupported(path: &str) -> Option<Problem> {
     let begins_with = |pattern: &str| {
         let mut segments = path.split('/');

@@ -16,7 +16,9 @@ import { failure, gates, listen, require } from "./setup.mjs";
 const [express, { OpenAI }] = [require("express"), require("openai")];
 const LINES_MAX = 39;
 const TOKENS = 100_000;
-const blocks = [...readFileSync("../docs/paid-api.md", "utf8").matchAll(/```.*\n([^]*?)```/g)].map(([, code]) => code);
+const blocks = [...readFileSync("../docs/paid-api.md", "utf8").matchAll(/```(.*)\n([^]*?)```/g)]
+  .filter(([, info]) => info !== "output")
+  .map(([, , code]) => code);
 const [handler, gate, setUp, client, invoices] = blocks;
 const AsyncFunction = (async () => {}).constructor;
 

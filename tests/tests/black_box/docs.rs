@@ -2,7 +2,8 @@
 //!
 //! What a code block is for stands behind its three backticks: `sh` asks the cluster of `onceward dev`, `sh checkout`
 //! needs the repository, and `tests/packages` runs the others. A block of settings has the name of its file. A block
-//! `output` shows what the `sh` block before it prints, with `…` for any text.
+//! `output` shows what the `sh` block before it prints, with `…` for any text. Without one, the commands must print
+//! nothing. Only `onceward dev` runs before the examples of a page, so the page must start whatever else they need.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,8 +22,6 @@ const PROXIES: [&str; 5] = ["nginx", "caddy", "traefik", "haproxy", "envoy"];
 /// The benchmark can't install the packages of its apps without a network, so it gets those of the tests.
 const APP_PACKAGES: [(&str, &str); 2] =
     [("ONCEWARD_BENCH_PYTHON", "ONCEWARD_SDK_PYTHON"), ("ONCEWARD_BENCH_JAVASCRIPT", "ONCEWARD_SDK_JAVASCRIPT")];
-/// These pages name an API, and either start it or never call it.
-const NEEDS_NO_API: [&str; 2] = ["README.md", "docs/configuration.md"];
 /// Runs what stands in the blocks.
 const RUNNER: &str = include_str!("../../commands.sh");
 
@@ -65,20 +64,27 @@ pub fn split(page: &str) -> (String, Vec<(&str, String)>) {
 /// Writes a shell command that runs the commands of a block, and compares each status with what the comment above or
 /// behind it says. `change` may shorten a command.
 fn script(block: &str, mut change: impl FnMut(&str) -> String) -> String {
-    let (mut script, mut comment) = (String::new(), String::new());
+    let (mut script, mut comment, mut command) = (String::new(), String::new(), String::new());
     for line in block.lines() {
         if let Some(words) = line.strip_prefix('#') {
             comment.push_str(words);
             continue;
         }
-        let (command, behind) = line.split_once("  #").unwrap_or((line, ""));
+        let (code, behind) = line.split_once("  #").unwrap_or((line, ""));
         comment.push_str(behind);
+        command.extend([code.trim(), "\n"]);
+        // The command goes on after a backslash, and within quotes.
+        if code.ends_with('\\') || command.matches('\'').count() % 2 == 1 {
+            continue;
+        }
         if !command.trim().is_empty() {
             let command = change(command.trim()).replace('\'', r"'\''");
             script.push_str(&format!("run '{}' '{command}'\n", expected(&command, &comment)));
         }
         comment.clear();
+        command.clear();
     }
+    assert_eq!(command, "", "the block ends within a command");
     script
 }
 
@@ -143,30 +149,21 @@ fn the_examples_work_on_a_new_cluster() {
     let mut count = 0;
     for (name, page) in pages() {
         let blocks = split(&page).1;
-        let commands = blocks.iter().filter_map(|(info, block)| match *info {
-            "sh" => Some(format!("forget_output\n{}", script(block, str::to_owned))),
-            "output" => Some(comparison(block)),
-            _ => None,
+        let examples = blocks.iter().enumerate().filter(|(_, (info, _))| *info == "sh").map(|(at, (_, block))| {
+            let shown = blocks.get(at + 1).filter(|(info, _)| *info == "output").map_or("", |(_, shown)| shown);
+            format!("forget_output\n{}{}", script(block, str::to_owned), comparison(shown))
         });
-        let commands: String = commands.collect();
+        let commands: String = examples.collect();
         if commands.is_empty() {
             continue;
         }
         let dir = tempfile::tempdir().unwrap();
         let Some(mut shell) = isolated(dir.path()) else { return };
         shell.current_dir(dir.path());
-        // The settings of a proxy, with the name of their file.
+        // The files that the page shows, with their names.
         for (file, text) in blocks.iter().filter_map(|(info, text)| Some((info.split_once(' ')?.1, text))) {
             fs::write(dir.path().join(file), text).unwrap();
         }
-        // The API that the page speaks of.
-        let api = match page.contains("127.0.0.1:8080") && !NEEDS_NO_API.contains(&name.as_str()) {
-            true => "onceward-demo api --listen 127.0.0.1:8080 &\n",
-            false => "",
-        };
-        // The secret of the nodes, for a page that adds one.
-        let secret = r#"sed -n 's/^secret = "\(.*\)"/\1/p' "$TMPDIR"/onceward-dev-*/node-1.toml >peers.secret"#;
-        let secret = if page.contains("\"peers.secret\"") { secret } else { "" };
         let receiver = blocks.iter().find(|(info, block)| *info == "python" && block.contains("WEBHOOK_SECRET"));
         let python = env::var("ONCEWARD_SDK_PYTHON");
         let received = match (receiver, python) {
@@ -186,7 +183,7 @@ fn the_examples_work_on_a_new_cluster() {
             continue;
         }
         println!("{name}");
-        run(shell, &format!("{api}start_dev 'onceward dev'\n{secret}\n{commands}{received}"), dir.path());
+        run(shell, &format!("start_dev 'onceward dev'\n{commands}{received}"), dir.path());
         count += 1;
     }
     assert!(count >= 8, "only {count} pages have examples");

@@ -29,7 +29,9 @@ fn refused_by(answer: &Message, policy: &str) -> Result<(), String> {
 async fn the_guide_sets_up_all_four_limits_in_25_lines() {
     let page = fs::read_to_string(format!("{ROOT}/docs/paid-api.md")).unwrap();
     let blocks = split(page.split("## Try it").next().unwrap()).1;
-    let [("js", _), ("json gate.json", spec), ("sh", commands)] = &blocks[..] else { panic!("{blocks:?}") };
+    let [("js", _), ("json gate.json", spec), ("sh", commands), ("output", _)] = &blocks[..] else {
+        panic!("{blocks:?}")
+    };
     assert!(spec.lines().count() + commands.lines().count() <= LINES_MAX);
 
     attempt("the guide", async |_| {
