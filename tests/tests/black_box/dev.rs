@@ -5,6 +5,8 @@ use std::{
     io::{BufRead, BufReader},
     path::PathBuf,
     process::{Child, ChildStdout, Command, Output, Stdio},
+    sync::mpsc,
+    thread,
     time::{Duration, Instant},
 };
 
@@ -41,8 +43,15 @@ impl User {
         command
     }
 
+    /// Runs a command that must end by itself. `onceward dev` doesn't if it misses a mistake.
     fn run(&self, args: &[&str]) -> Output {
-        self.command(args).output().unwrap()
+        let process = self.command(args).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        let (pid, (sender, ended)) = (Pid::from_child(&process), mpsc::channel());
+        thread::spawn(move || sender.send(process.wait_with_output().unwrap()));
+        ended.recv_timeout(WAIT_MAX).unwrap_or_else(|_| {
+            kill_process(pid, Signal::KILL).unwrap();
+            panic!("{args:?} did not end");
+        })
     }
 
     /// Runs a command and returns its exit status and everything that it prints.
