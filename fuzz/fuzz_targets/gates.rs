@@ -23,19 +23,19 @@ use onceward_fuzz::{assert_bounded, memory_bytes_max};
 use onceward_gateway::{
     envoy::rules::Domain,
     gates::{
-        apis::Apis,
         receiving::fuzzing::receive,
         routes::{
             body,
             receive::{Masks, Secrets},
         },
+        upstreams::Upstreams,
     },
 };
 use onceward_settings::{Override, Sources, load};
 
-static APIS: LazyLock<Apis> = LazyLock::new(|| {
+static APIS: LazyLock<Upstreams> = LazyLock::new(|| {
     let allowed = Override { name: "gates.upstreams".to_owned(), value: "[\"http://127.0.0.1:*\"]".to_owned() };
-    Apis::new(&load(&Sources { overrides: vec![allowed], ..Sources::default() }).expect("the settings are right"))
+    Upstreams::new(&load(&Sources { overrides: vec![allowed], ..Sources::default() }).expect("the settings are right"))
         .expect("they name no file")
 });
 
