@@ -5,11 +5,8 @@
 //! ends.
 
 use std::{
-    cell::Cell,
     collections::BTreeSet,
-    env, fs,
-    future::ready,
-    io,
+    env, fs, io,
     path::{Path, PathBuf},
     pin::pin,
     process::{ExitCode, Output, Stdio},
@@ -180,21 +177,23 @@ async fn interrupted() {
 }
 
 async fn all(options: &Options) -> Result<bool> {
-    let (began, failed) = (Instant::now(), Cell::new(0));
+    let (began, mut failed) = (Instant::now(), 0);
     let seeds = stream::iter((options.first..=u64::MAX).take(usize::try_from(options.seeds)?));
-    let wanted = seeds.take_while(|_| ready(failed.get() == 0 || !options.stop_at_failure));
-    let mut ended = pin!(wanted.map(|seed| one(options, seed)).buffer_unordered(options.jobs.max(1)));
+    let mut ended = pin!(seeds.map(|seed| one(options, seed)).buffer_unordered(options.jobs.max(1)));
     let (mut done, mut shown) = (0, BTreeSet::new());
     while let Some(seed) = ended.try_next().await? {
         done += 1;
         shown.extend(seed.shown);
         if let Some(failure) = seed.failure {
-            failed.set(failed.get() + 1);
+            failed += 1;
             print!("{failure}");
+            if options.stop_at_failure {
+                break;
+            }
         }
     }
     println!("{SHOWN}{}", shown.into_iter().collect::<Vec<_>>().join(" "));
-    let (seconds, failed) = (began.elapsed().as_secs_f64(), failed.get());
+    let seconds = began.elapsed().as_secs_f64();
     println!("{done} seeds in {seconds:.1} s ({:.1} a second), {failed} failed", f64::from(done) / seconds);
     Ok(failed == 0)
 }

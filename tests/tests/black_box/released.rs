@@ -2,6 +2,7 @@
 
 use std::{fs, process::Command};
 
+use memchr::memmem;
 use onceward_tests::node::binary;
 
 #[test]
@@ -9,7 +10,7 @@ fn nothing_of_the_faults_that_tests_choose_is_in_the_program() {
     let program = binary();
     let bytes = fs::read(&program).unwrap();
     for name in ["ONCEWARD_FAULT", "answer-before-apply", "monotonic_rate_ppm"] {
-        assert!(!bytes.windows(name.len()).any(|text| text == name.as_bytes()), "{name} is in {}", program.display());
+        assert!(memmem::find(&bytes, name.as_bytes()).is_none(), "{name} is in {}", program.display());
     }
     let check = || {
         let mut command = Command::new(&program);

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, fs, path::Path};
 
+use memchr::memmem;
 use onceward_tests::{cluster::Cluster, receiver::Receiver};
 use serde_json::json;
 
@@ -19,7 +20,7 @@ fn search(dir: &Path, found: &mut BTreeSet<&'static str>) {
         if path.is_dir() {
             search(&path, found);
         } else if let Ok(bytes) = fs::read(&path) {
-            let is_there = |text: &str| bytes.windows(text.len()).any(|part| part == text.as_bytes());
+            let is_there = |text: &str| memmem::find(&bytes, text.as_bytes()).is_some();
             found.extend(CONFIDENTIAL.into_iter().filter(|text| is_there(text)));
         }
     }
