@@ -79,8 +79,7 @@ impl Edge {
         self.answer_unless(None, peer, request)
     }
 
-    /// The request is routed before the future begins. So the future stays small, and every check allocates and copies
-    /// it.
+    /// Routes the request before it makes the future. That keeps the future small, which each request has to allocate.
     fn answer_unless<B>(
         &self,
         refusal: Option<Problem>,
