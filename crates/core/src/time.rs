@@ -1,7 +1,7 @@
 //! The shard clock: the time since the shard began. It is never a wall time.
 //!
 //! It may run slow but never fast. A slow clock only delays refills and expiry; a fast one would break guarantees.
-//! Monotonic readings come in as arguments.
+//! Monotonic readings come in as arguments. Only [`utc`] is about wall times: it turns one into a calendar date.
 
 use jiff::{SignedDuration, civil::DateTime};
 use serde::{Deserialize, Serialize};

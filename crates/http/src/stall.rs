@@ -1,4 +1,5 @@
 //! A stream whose writes time out. A client that doesn't read its answers for too long must not keep its connection.
+//! The stream also joins the parts of a small write.
 
 use std::{
     io,

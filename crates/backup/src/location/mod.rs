@@ -1,4 +1,4 @@
-//! A place keeps backups, each in a folder of its own. It is a directory, or a prefix in an S3 bucket.
+//! A location keeps backups, each in a folder of its own. It is a directory, or a prefix in an S3 bucket.
 
 mod bucket;
 #[cfg(test)]
@@ -32,7 +32,7 @@ pub(crate) struct Contents {
     pub files: BTreeMap<String, u64>,
 }
 
-/// The empty name of a folder means the place itself.
+/// The empty name of a folder means the location itself.
 #[async_trait]
 pub(crate) trait Files: Send + Sync {
     /// A folder that doesn't exist is empty.
