@@ -27,6 +27,12 @@ pub(crate) trait Model {
     /// The states that the object may have after `call` took effect with its outcome, no later than `until_us`. If
     /// there are none, the call cannot have had this outcome.
     fn step(&self, state: &Self::State, call: &Self::Call, until_us: u64) -> Vec<Self::State>;
+
+    /// Whether `step` does the same for these two calls, which never returned. `false` is always correct, but then the
+    /// search tries every subset of such calls.
+    fn are_alike(&self, _one: &Self::Call, _other: &Self::Call) -> bool {
+        false
+    }
 }
 
 /// A call, and the time in which it took effect. If it never returned, it may take effect at any later time, or never.
@@ -58,6 +64,7 @@ pub(crate) fn judge<M: Model>(model: &M, spans: &[Span<M::Call>]) -> Judgement {
         spans,
         slots: vec![None; SLOTS],
         open: 0,
+        alike_before: [0; SLOTS],
         steps_left: STEPS_MAX,
         configurations: vec![Configuration { state: model.initial(), done: 0 }],
     };
@@ -65,8 +72,7 @@ pub(crate) fn judge<M: Model>(model: &M, spans: &[Span<M::Call>]) -> Judgement {
         match event {
             Event::Invoked(at) => {
                 let Some(slot) = search.slots.iter().position(Option::is_none) else { return Judgement::Undecided };
-                search.slots[slot] = Some(at);
-                search.open |= u128::from(spans[at].returned_us.is_none()) << slot;
+                search.begin(at, slot);
             }
             Event::Returned { at, at_us } => match search.finish(at, at_us) {
                 None => return Judgement::Undecided,
@@ -105,11 +111,28 @@ struct Search<'a, M: Model> {
     slots: Vec<Option<usize>>,
     /// The slots of calls that never return.
     open: u128,
+    /// For each of those slots, the slots of earlier such calls that do the same. It makes no difference which of them
+    /// took effect, so they are tried only in the order in which they began.
+    alike_before: [u128; SLOTS],
     steps_left: usize,
     configurations: Vec<Configuration<M::State>>,
 }
 
 impl<M: Model> Search<'_, M> {
+    fn begin(&mut self, call: usize, slot: usize) {
+        let span = &self.spans[call];
+        if span.returned_us.is_none() {
+            for (other, at) in self.slots.iter().enumerate() {
+                let is_alike = |at: usize| self.model.are_alike(&self.spans[at].call, &span.call);
+                if self.open & 1 << other != 0 && at.is_some_and(is_alike) {
+                    self.alike_before[slot] |= 1 << other;
+                }
+            }
+            self.open |= 1 << slot;
+        }
+        self.slots[slot] = Some(call);
+    }
+
     /// Keeps the configurations in which the call has taken effect, and returns their number. `None` if that takes too
     /// long.
     fn finish(&mut self, call: usize, now_us: u64) -> Option<usize> {
@@ -127,6 +150,9 @@ impl<M: Model> Search<'_, M> {
             }
             for (other, at) in self.slots.iter().enumerate() {
                 let Some(at) = at.filter(|_| configuration.done & (1 << other) == 0) else { continue };
+                if self.alike_before[other] & !configuration.done != 0 {
+                    continue;
+                }
                 self.steps_left = self.steps_left.checked_sub(1)?;
                 let done = configuration.done | 1 << other;
                 for state in self.model.step(&configuration.state, &self.spans[at].call, now_us) {
@@ -172,12 +198,13 @@ mod tests {
 
     use super::*;
 
-    /// A register with a number, which can be written and read.
+    /// A register with a number, which can be written, increased and read.
     struct Register;
 
-    #[derive(Debug)]
+    #[derive(Debug, PartialEq)]
     enum Access {
         Write(u8),
+        Increase,
         Read(u8),
     }
 
@@ -192,9 +219,14 @@ mod tests {
         fn step(&self, state: &u8, call: &Access, _until_us: u64) -> Vec<u8> {
             match call {
                 Access::Write(value) => vec![*value],
+                Access::Increase => vec![state + 1],
                 Access::Read(value) if value == state => vec![*value],
                 Access::Read(_) => Vec::new(),
             }
+        }
+
+        fn are_alike(&self, one: &Access, other: &Access) -> bool {
+            one == other
         }
     }
 
@@ -202,7 +234,7 @@ mod tests {
         Span { invoked_us, returned_us: returned_us.into(), call }
     }
 
-    use Access::{Read, Write};
+    use Access::{Increase, Read, Write};
 
     #[test]
     fn calls_under_way_at_once_take_effect_in_any_order() {
@@ -239,6 +271,16 @@ mod tests {
         assert_eq!(judge(&Register, &history), Judgement::Undecided);
     }
 
+    #[test]
+    fn many_equal_calls_of_unknown_outcome_are_decided() {
+        let judged = |read| {
+            let unknown = (0..100).map(|_| span(0, None, Increase));
+            judge(&Register, &unknown.chain([span(1, 2, Read(50)), span(3, 4, Read(read))]).collect::<Vec<_>>())
+        };
+        assert_eq!([50, 100].map(judged), [Judgement::Linearizable; 2]);
+        assert_eq!([49, 101].map(judged), [Judgement::Violated(101); 2]);
+    }
+
     /// Tries all orders.
     fn is_linearizable(state: u8, left: &[&Span<Access>]) -> bool {
         // A call may be next if no other one returned before it began.
@@ -253,9 +295,13 @@ mod tests {
     }
 
     fn any_span() -> impl Strategy<Value = Span<Access>> {
-        let call = (any::<bool>(), 0..3_u8).prop_map(|(write, value)| if write { Write(value) } else { Read(value) });
-        (0..8_u64, 0..6_u64, prop::bool::weighted(0.25), call).prop_map(|(invoked_us, took_us, unknown, call)| {
-            let open = unknown && matches!(call, Write(_));
+        let call = (0..5, 0..3_u8).prop_map(|(kind, value)| match kind {
+            0 | 1 => Read(value),
+            2 | 3 => Write(value),
+            _ => Increase,
+        });
+        (0..8_u64, 0..6_u64, prop::bool::weighted(0.4), call).prop_map(|(invoked_us, took_us, unknown, call)| {
+            let open = unknown && !matches!(call, Read(_));
             Span { invoked_us, returned_us: (!open).then_some(invoked_us + took_us), call }
         })
     }

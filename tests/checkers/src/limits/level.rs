@@ -96,6 +96,10 @@ impl<'a> Model for Level<'a> {
         };
         if span(operation).returned_us.is_none() || answer.is(operation.reply()) { vec![next] } else { Vec::new() }
     }
+
+    fn are_alike(&self, one: &&'a Operation, other: &&'a Operation) -> bool {
+        one.call == other.call
+    }
 }
 
 impl<'a> State<'a> {
