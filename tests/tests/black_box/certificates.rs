@@ -6,7 +6,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use onceward_tests::{cluster::Cluster, config::SECRET, ports::free_port};
+use onceward_tests::{cluster::Cluster, config::SECRET, node::Node, ports::free_port};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair, date_time_ymd};
 use rustix::process::Signal;
 
@@ -22,7 +22,7 @@ pub fn authority() -> Authority {
 
 /// Writes the files of a node into `dir`. Returns the certificate, and when it expires.
 pub fn issue(dir: &Path, node: u16, authority: &Authority, year: i32) -> (String, f64) {
-    let mut parameters = CertificateParams::new([format!("node-{node}.onceward")]).unwrap();
+    let mut parameters = CertificateParams::new([format!("node-{node}.onceward"), "127.0.0.1".to_owned()]).unwrap();
     parameters.not_after = date_time_ymd(year, 1, 1);
     let key = KeyPair::generate().unwrap();
     let certificate = parameters.signed_by(&key, authority).unwrap().pem();
@@ -73,13 +73,32 @@ async fn every_port_takes_a_renewed_certificate_and_keeps_its_old_one_while_the_
     let said = cluster.node(1).log().len();
     fs::write(file(&cluster, 1, "key"), KeyPair::generate().unwrap().serialize_pem()).unwrap();
     let node = cluster.node(1);
-    let refusals =
-        |node: &onceward_tests::node::Node| node.log()[said..].matches("the certificate is not reloaded").count();
+    let refusals = |node: &Node| node.log()[said..].matches("the certificate is not reloaded").count();
     until("the key is refused on each port", WAIT_MAX, async || refusals(node) == 3).await;
     assert!(all_show(&renewed));
     // The files are unchanged, so only the signal makes the node read them again.
     node.signal(Signal::HUP);
     until("SIGHUP reads the files", WAIT_MAX, async || refusals(node) == 6).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_command_line_trusts_a_node_only_with_the_authority_that_signed_its_certificate() {
+    let mut cluster = Cluster::builder().nodes(1).data_shards(1).prepare();
+    (1..=2).for_each(|node| drop(issue(cluster.dir(), node, &authority(), 2_100)));
+    let tls = serde_json::json!({ "cert": file(&cluster, 1, "cert"), "key": file(&cluster, 1, "key") });
+    cluster.set(1, "http.tls", toml::Value::try_from(tls).unwrap());
+    cluster.node(1).init();
+    cluster.start(1);
+    let url = cluster.api(1).url.replace("http://", "https://");
+    let status = |options: &[&str]| Node::run(&[&["status", "--url", &url], options].concat());
+    let (own, other) = (file(&cluster, 1, "ca"), file(&cluster, 2, "ca"));
+    until("the node answers", WAIT_MAX, async || status(&["--ca", &own]).status.success()).await;
+
+    for options in [&[][..], &["--ca", &other]] {
+        let output = status(options);
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert!(!output.status.success() && said.contains("invalid peer certificate"), "{options:?}: {said}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
