@@ -19,6 +19,7 @@ pub mod cluster;
 pub mod machine;
 pub mod nemesis;
 pub mod net;
+pub mod overdue;
 pub mod panics;
 pub mod randomness;
 pub mod receivers;

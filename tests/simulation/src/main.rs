@@ -18,6 +18,7 @@ use clap::Parser;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use onceward_partition::workload::Workload;
 use onceward_simulation::{
+    overdue::overdue,
     panics,
     randomness::seeded,
     run::{self, Finished},
@@ -25,10 +26,14 @@ use onceward_simulation::{
 use tokio::{
     process::Command,
     signal::unix::{SignalKind, signal},
-    time::timeout,
 };
 
-/// A seed takes a second or two. If it takes this long, it hangs at a place where virtual time doesn't pass.
+/// The same allocator as in the product. It is faster than the system's.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+/// A seed takes a second or two. If it takes this long, it hangs at a place where virtual time doesn't pass. The time
+/// in which it waits for a processor doesn't count, so a busy machine fails no seed.
 const REAL_TIME_MAX: Duration = Duration::from_secs(120);
 
 /// The start of the line in which a seed reports what could be judged and what was done to its cluster.
@@ -216,9 +221,12 @@ async fn one(options: &Options, seed: u64) -> Result<Seed> {
     // failed.
     let process = command.stdout(Stdio::piped()).stderr(logs).process_group(0).kill_on_drop(true).spawn();
     let process = process.context("a seed cannot be started")?;
-    let (told, shown) = match timeout(REAL_TIME_MAX, process.wait_with_output()).await {
-        Ok(output) => told(&output?),
-        Err(_) => (Some(format!("  it was killed after {REAL_TIME_MAX:?}: it hangs\n")), Vec::new()),
+    let pid = process.id().context("a seed has no process")?;
+    let (told, shown) = tokio::select! {
+        output = process.wait_with_output() => told(&output?),
+        () = overdue(pid, REAL_TIME_MAX) => {
+            (Some(format!("  it was killed after {REAL_TIME_MAX:?}: it hangs\n")), Vec::new())
+        }
     };
     let failure = told.map(|told| format!("seed {seed} failed; again: {}\n{told}", options.again(seed)));
     Ok(Seed { failure, shown })

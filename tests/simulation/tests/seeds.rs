@@ -10,7 +10,7 @@ use std::{
 
 use onceward_simulation::{calendar::MONTH_END, nemesis::Kind};
 
-/// This takes about a minute on two cores.
+/// This takes about two minutes on two cores.
 const SEEDS: &str = "200";
 
 fn simulate(arguments: &[&str], out: &Path, logged: Option<&str>) -> Output {
@@ -106,7 +106,8 @@ fn every_seeded_fault_is_caught_within_four_hundred_seeds() {
             Fault::BatchLinesSwapped => &["--workload", "batches"],
             _ => &[],
         };
-        let arguments = [&["--seeds", "400", "--stop-at-failure", "--fault", name], workload].concat();
+        // A second job would only start a seed that is then stopped.
+        let arguments = [&["--seeds", "400", "--jobs", "1", "--stop-at-failure", "--fault", name], workload].concat();
         let output = simulate(&arguments, out.path(), None);
         assert_eq!(output.status.code(), Some(1), "{name} is not caught: {}", text(&output));
     }

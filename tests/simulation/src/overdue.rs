@@ -1,0 +1,24 @@
+//! A time limit for a process that doesn't depend on how busy the machine is.
+
+use std::{
+    fs,
+    time::{Duration, Instant},
+};
+
+/// Returns when the process has had `limit` to run or to sleep. The time in which it waits for a processor is added.
+pub async fn overdue(pid: u32, limit: Duration) {
+    let began = Instant::now();
+    while let Some(left) = (limit + waited(pid)).checked_sub(began.elapsed()) {
+        tokio::time::sleep(left).await;
+    }
+}
+
+/// How long the threads of the process have waited for a processor. It is zero if the system doesn't say.
+fn waited(pid: u32) -> Duration {
+    let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    let of_thread = |thread: fs::DirEntry| {
+        let figures = fs::read_to_string(thread.path().join("schedstat")).ok()?;
+        figures.split(' ').nth(1)?.parse().ok().map(Duration::from_nanos)
+    };
+    threads.filter_map(of_thread).sum()
+}
