@@ -145,8 +145,10 @@ require_conda() {
   have "$program" || { have micromamba && rm -rf "$prefix" && micromamba create -q -y -p "$prefix" -c conda-forge "$@"; }
 }
 
-# require_helm: Helm, for the tests of cluster/chart.
+# require_mdbook: mdBook, which builds the manual.
 require_mdbook() { require_conda mdbook mdbook || skip "mdBook can't be installed; the manual is not built"; }
+
+# require_helm: Helm, for the tests of cluster/chart.
 require_helm() { require_conda helm kubernetes-helm || skip "Helm can't be installed; the chart is not tested"; }
 
 # require_proxies: the proxies of docs/edge, after require_sdk. Only their pages need them, so one that can't be
