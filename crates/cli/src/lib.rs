@@ -39,7 +39,7 @@ pub mod target;
 mod times;
 mod upgrade;
 
-use std::process::ExitCode;
+use std::{pin::Pin, process::ExitCode};
 
 use clap::Subcommand;
 
@@ -113,7 +113,13 @@ pub enum Command {
 }
 
 /// Runs a command. The exit code is 0 or [`EXIT_NO`].
-pub async fn run(command: Command) -> Result<ExitCode, Failure> {
+///
+/// The future is boxed, so that it is compiled in this crate, which is optimised less than the caller's.
+pub fn run(command: Command) -> Pin<Box<dyn Future<Output = Result<ExitCode, Failure>>>> {
+    Box::pin(dispatch(command))
+}
+
+async fn dispatch(command: Command) -> Result<ExitCode, Failure> {
     match command {
         Command::Dev(args) => dev::run(args).await,
         Command::Status(args) => status::run(args).await,

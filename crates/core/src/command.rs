@@ -1,7 +1,7 @@
 //! The commands that go through the log, and their replies. A command contains everything that `apply` may depend on,
 //! besides the rows and the entry's stamp.
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::{
     cluster::ShardId,
@@ -52,6 +52,7 @@ pub struct EntryBatch {
 /// A change of one shard. It is stored as positional MessagePack, so fields and variants may only be added at the end.
 /// The golden tests fail otherwise.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 pub enum Command {
     Check(CheckCommand),
     #[serde(rename = "Hold")]
@@ -96,6 +97,22 @@ pub enum Command {
     Fence(FenceCommand),
     ForgetOutcome(ForgetOutcome),
     AddCredits(AddCredits),
+}
+
+// These two call the derived functions. They are never inlined, so that other crates use this crate's copy of them
+// instead of compiling more than a megabyte of code again.
+impl Serialize for Command {
+    #[inline(never)]
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        Command::serialize(self, serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Command {
+    #[inline(never)]
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Command, D::Error> {
+        Command::deserialize(deserializer)
+    }
 }
 
 /// The reply to a [`Command`]. The table below says which reply belongs to which command.

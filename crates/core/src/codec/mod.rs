@@ -50,6 +50,8 @@ pub fn encode<T: Serialize + ?Sized>(value: &T) -> Bytes {
 }
 
 /// Decodes the output of [`encode`]. Trailing bytes are an error.
+// An optimised build compiles a generic function again in each crate that uses it, unless it is never inlined.
+#[inline(never)]
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     let (&version, body) = bytes.split_first().ok_or(DecodeError::Empty)?;
     if version != FORMAT_VERSION {
