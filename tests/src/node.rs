@@ -139,11 +139,7 @@ impl Node {
         assert!(status.success(), "node {} ended with {status} after SIGTERM", self.id);
         let log = self.log();
         let last = log.lines().last().unwrap_or_default();
-        assert!(
-            last.contains("closing the data directory"),
-            "node {} ended before its store was closed: {last}",
-            self.id
-        );
+        assert!(ends_with_closing(&log), "node {} ended before its store was closed: {last}", self.id);
     }
 
     /// Waits until the process ends by itself.
@@ -236,4 +232,29 @@ impl Drop for Node {
             let _ = child.wait();
         }
     }
+}
+
+/// Whether closing the store is the latest event in the log. A thread that is interrupted may write its line after
+/// later ones, so the time at the start of each line decides.
+fn ends_with_closing(log: &str) -> bool {
+    let is_closing = |line: &&str| line.contains("closing the data directory");
+    let mut written_later = log.lines().rev().take_while(|line| !is_closing(line));
+    let time = |line: &str| line.split(' ').next().and_then(|time| time.parse::<jiff::Timestamp>().ok());
+    log.lines()
+        .rfind(is_closing)
+        .is_some_and(|closing| written_later.all(|line| time(line).is_some_and(|at| Some(at) < time(closing))))
+}
+
+#[test]
+fn only_lines_of_earlier_events_may_follow_the_closing_of_the_store() {
+    let closing = "2026-01-01T00:00:02Z  INFO closing the data directory\n";
+    for (after, is_closed) in [
+        ("", true),
+        ("2026-01-01T00:00:01Z ERROR late", true),
+        ("2026-01-01T00:00:03Z  INFO on", false),
+        (" 0:", false),
+    ] {
+        assert_eq!(ends_with_closing(&format!("{closing}{after}")), is_closed, "{after}");
+    }
+    assert!(!ends_with_closing("2026-01-01T00:00:01Z  INFO stopping"));
 }
