@@ -1,11 +1,11 @@
 //! The commands that go through the log, and their replies. A command contains everything that `apply` may depend on,
 //! besides the rows and the entry's stamp.
 
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 
 use crate::{
     cluster::ShardId,
-    codec,
+    codec::{self, compile_codec_here},
     format::{Format, RaiseFormat},
     idempotency::{
         AbandonCommand, AbandonReply, AttemptId, BeginCommand, BeginReply, CompleteCommand, CompleteReply,
@@ -99,24 +99,9 @@ pub enum Command {
     AddCredits(AddCredits),
 }
 
-// These two call the derived functions. They are never inlined, so that other crates use this crate's copy of them
-// instead of compiling more than a megabyte of code again.
-impl Serialize for Command {
-    #[inline(never)]
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        Command::serialize(self, serializer)
-    }
-}
-
-impl<'de> Deserialize<'de> for Command {
-    #[inline(never)]
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Command, D::Error> {
-        Command::deserialize(deserializer)
-    }
-}
-
 /// The reply to a [`Command`]. The table below says which reply belongs to which command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 pub enum Reply {
     Check(CheckReply),
     Hold(HoldReply),
@@ -170,6 +155,8 @@ pub enum Reply {
     Fence(bool),
     AddCredits(CreditsReply),
 }
+
+compile_codec_here!(Command, Reply);
 
 operations! {
     Check(CheckCommand) -> CheckReply { Reply::Check(reply) => reply }

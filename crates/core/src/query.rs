@@ -7,6 +7,7 @@ use crate::{
     audit::{AuditPage, AuditQuery},
     backup::{self, Backups},
     cluster::ShardId,
+    codec::compile_codec_here,
     gates::GateName,
     idempotency::{self, Account, Key, RecordPage, RecordState, RecordView, Replay, Unsettled},
     layout::Layout,
@@ -24,6 +25,7 @@ use crate::{
 };
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 pub enum Query {
     /// System shard: one policy.
     Policy {
@@ -158,6 +160,7 @@ impl Query {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 pub enum Answer {
     Policy(Option<Policy>),
     /// `more`: the list continues after the last one.
@@ -201,6 +204,8 @@ pub enum Answer {
     /// `None`: the shard does not have that revision of the policy.
     Periods(Option<PeriodsPage>),
 }
+
+compile_codec_here!(Query, Answer);
 
 answers! {
     Answer:

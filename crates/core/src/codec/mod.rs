@@ -67,6 +67,36 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     }
 }
 
+/// Implements `Serialize` and `Deserialize` for large types that derive them with `#[serde(remote = "Self")]`.
+///
+/// The code for such a type has megabytes, and each crate that uses it would compile it again. So this crate compiles
+/// it, and the others call that copy because it is never inlined.
+macro_rules! compile_codec_here {
+    ($($name:ident),+) => {$(
+        impl serde::Serialize for $name {
+            #[inline(never)]
+            fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                $name::serialize(self, serializer)
+            }
+        }
+
+        impl<'de> serde::Deserialize<'de> for $name {
+            #[inline(never)]
+            fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<$name, D::Error> {
+                $name::deserialize(deserializer)
+            }
+        }
+
+        // Generic code is compiled only if something uses it. rmp-serde has a second serializer for the items of lists.
+        const _: () = {
+            #[used]
+            static USE: fn(&[u8]) -> Option<bytes::Bytes> =
+                |bytes| $crate::codec::decode::<Vec<$name>>(bytes).ok().map(|list| $crate::codec::encode(&list));
+        };
+    )+};
+}
+pub(crate) use compile_codec_here;
+
 /// Returns whether a field at the end of a struct can be left out.
 pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
