@@ -23,7 +23,6 @@ mod hostile;
 mod idempotency;
 #[cfg(not(mutants))]
 mod idempotency_model;
-mod kit;
 #[cfg(not(mutants))]
 mod layout;
 mod leader;
@@ -45,3 +44,5 @@ mod system;
 mod webhooks;
 #[cfg(not(mutants))]
 mod webhooks_model;
+
+use onceward_core_kit as kit;

@@ -1,4 +1,9 @@
 //! A shard in memory for tests: rows in ordered maps, a machine over them, and short words for commands.
+//!
+//! It checks all rows after each entry, which is most of the work of the tests. As a crate of its own, it is optimised
+//! although the tests are not.
+
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 pub mod ahead;
 pub mod billing;
@@ -168,7 +173,8 @@ impl Shard {
         filed.extend(queued.iter().map(|row| &row[..]));
         filed.sort_unstable();
         let of_kinds = |kinds: RangeInclusive<u8>| {
-            self.rows.state.keys().map(AsRef::as_ref).filter(move |key: &&[u8]| kinds.contains(&key[0]))
+            let rows = self.rows.state.range(Bytes::copy_from_slice(&[*kinds.start()])..);
+            rows.map(|(key, _)| &key[..]).take_while(move |key| kinds.contains(&key[0]))
         };
         for row in AT_LEAST_ONCE.into_iter().flat_map(|kind| of_kinds(kind as u8..=kind as u8)) {
             let is_noted = self.rows.state.contains_key(&keys::indeterminate(row));
