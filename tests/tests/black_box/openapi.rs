@@ -1,11 +1,12 @@
 //! Schemathesis asks for everything that `/openapi.json` describes, with thousands of values that fit and that don't.
 
-use std::{process::Stdio, time::Duration};
+use std::process::Stdio;
 
 use onceward_tests::cluster::Cluster;
 use tokio::process::Command;
 
-const AT_MOST: Duration = Duration::from_secs(400);
+use crate::scripts::SCRIPT_MAX;
+
 const CHECKS: &str = "not_a_server_error,status_code_conformance,content_type_conformance,response_schema_conformance,\
                       response_headers_conformance";
 
@@ -22,7 +23,7 @@ async fn no_request_gets_an_answer_that_the_openapi_document_does_not_declare() 
     // It leaves files where it runs.
     command.current_dir(cluster.dir());
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
-    let output = tokio::time::timeout(AT_MOST, command.output()).await.expect("it ends").unwrap();
+    let output = tokio::time::timeout(SCRIPT_MAX, command.output()).await.expect("it ends").unwrap();
     let said = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{}\n{said}", output.status);
     let cases = said.lines().find_map(|line| line.trim().split_once(" generated")?.0.parse::<u32>().ok());

@@ -5,8 +5,9 @@ use std::{ffi::OsString, process::Stdio, time::Duration};
 use onceward_tests::cluster::Cluster;
 use tokio::process::Command;
 
-/// The scripts wait themselves for what should happen, and say what doesn't.
-const SCRIPT_MAX: Duration = Duration::from_secs(300);
+/// This only ends a program that hangs. Scripts wait themselves for what should happen, and say what doesn't. A whole
+/// suite of tests takes more than five minutes on a slow machine that is busy.
+pub const SCRIPT_MAX: Duration = Duration::from_secs(15 * 60);
 
 /// Where `scripts/test` has installed something.
 pub fn installed(variable: &str) -> OsString {

@@ -24,7 +24,7 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use crate::scripts::{installed, works};
+use crate::scripts::{SCRIPT_MAX, installed, works};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 /// How long a test waits for what must happen.
@@ -119,7 +119,7 @@ async fn javascript_project() -> TempDir {
 /// Returns what the command prints.
 async fn succeeds(command: &mut Command) -> String {
     command.stdin(Stdio::null()).kill_on_drop(true);
-    let output = timeout(WAIT_MAX, command.output()).await.expect("the command ends").unwrap();
+    let output = timeout(SCRIPT_MAX, command.output()).await.expect("the command ends").unwrap();
     let (said, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success(), "{command:?}: {}\n{said}{errors}", output.status);
     said.into_owned()

@@ -1,15 +1,17 @@
 //! Real clients work through a gate: the official SDKs of Stripe, OpenAI and Anthropic, those of providers of webhooks,
 //! Chromium, and WebSockets. The cases and their mock upstreams are in `tests/sdk/gates`.
 
-use std::{os::unix::process::ExitStatusExt, process::Stdio, time::Duration};
+use std::{os::unix::process::ExitStatusExt, process::Stdio};
 
 use onceward_tests::{cluster::Cluster, node::binary};
 use tokio::{process::Command, time::timeout};
 
-use crate::{WAIT_MAX, plans::quotas::offset_s, scripts::installed, wall_clocks::WallClocks};
-
-/// A case of a script fails after a minute. This leaves the script time to say which one it was.
-const SCRIPT_MAX: Duration = Duration::from_secs(300);
+use crate::{
+    WAIT_MAX,
+    plans::quotas::offset_s,
+    scripts::{SCRIPT_MAX, installed},
+    wall_clocks::WallClocks,
+};
 
 /// With one data shard, one node leads all buckets and keys.
 async fn cluster() -> Cluster {
