@@ -1,7 +1,6 @@
 //! The parts of the tests: receivers that behave and misbehave, a scripted resolver, a clock.
 
 mod receiver;
-mod rows;
 mod shard;
 
 use std::{

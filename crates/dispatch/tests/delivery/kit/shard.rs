@@ -24,14 +24,13 @@ use onceward_core::{
     time::ShardTime,
     webhooks::*,
 };
+use onceward_core_kit::MemoryRows;
 use onceward_dispatch::{Feed, Recorded, Touched};
 use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, watch},
     time::Instant,
 };
-
-use super::rows::MemoryRows;
 
 const DAY_US: u64 = 86_400_000_000;
 
