@@ -13,7 +13,7 @@ use onceward_core::{
     codec,
     faults::{self, Fault},
     seams::Clock,
-    time::{ClockPair, ShardClock, ShardTime, Uptime},
+    time::{ClockPair, Downtime, ShardClock, ShardTime, Uptime},
 };
 use onceward_storage::{Family, Store, WriteSet, keys};
 
@@ -65,9 +65,19 @@ impl StoredPair {
 
     /// Estimates the shard clock. Within one boot, a wall clock that is ahead adds no more time than has passed.
     fn guess(self, wall_ms: u64, uptime: Option<Uptime>, last_stamp: ShardTime) -> ShardTime {
-        let passed_us = uptime.zip(self.uptime).and_then(|(now, then)| now.since_us(then));
-        let latest_ms = passed_us.map_or(u64::MAX, |us| self.pair.wall_ms.saturating_add(us / 1_000));
+        let latest_ms = self.age_us(uptime).map_or(u64::MAX, |us| self.pair.wall_ms.saturating_add(us / 1_000));
         self.pair.guess(wall_ms.min(latest_ms).saturating_sub(PAIR_SLACK_MS), last_stamp)
+    }
+
+    /// Returns `None` if the uptime bounds the guess.
+    fn downtime(self, wall_ms: u64, uptime: Option<Uptime>) -> Option<Downtime> {
+        let until_ms = wall_ms.saturating_sub(PAIR_SLACK_MS);
+        self.age_us(uptime).is_none().then_some(Downtime { since: self.pair, until_ms })
+    }
+
+    /// Returns the time since the pair was taken, or `None` if the machine may have booted since.
+    fn age_us(self, uptime: Option<Uptime>) -> Option<u64> {
+        uptime?.since_us(self.uptime?)
     }
 }
 
@@ -142,6 +152,13 @@ impl GroupClock {
             (None, Some(pair)) => pair.guess(wall_ms, uptime, state.last_stamp),
             (None, None) => state.last_stamp,
         }
+    }
+
+    /// Returns what [`GroupClock::guess`] is based on, if that is the wall clock alone.
+    pub(crate) fn downtime(&self) -> Option<Downtime> {
+        let (now_us, wall_ms, uptime) = (self.monotonic_us(), self.clock.wall_ms(), self.clock.uptime());
+        let state = self.lock();
+        state.pair.filter(|_| state.living.now(now_us).is_none())?.downtime(wall_ms, uptime)
     }
 
     /// Returns a new pair to store, unless the last one is still fresh.
@@ -222,9 +239,12 @@ mod tests {
         let clock = GroupClock::new(hands.clone(), Some(StoredPair { pair, uptime: None }));
         assert_eq!(clock.now(), None);
         assert_eq!(clock.guess(), ShardTime(2_000_000 - PAIR_SLACK_MS * 1_000));
+        assert_eq!(clock.downtime(), Some(Downtime { since: pair, until_ms: 10_000 - PAIR_SLACK_MS }));
         hands.wall_ms.store(0, Ordering::Relaxed);
         clock.seen(ShardTime(1_500_000));
         assert_eq!(clock.guess(), ShardTime(1_500_000), "a wall clock set back adds nothing");
+        clock.adopt(ShardTime(1_500_000));
+        assert_eq!(clock.downtime(), None);
     }
 
     #[test]
@@ -239,6 +259,8 @@ mod tests {
         assert_eq!(passed_ms(10_000, 1, 7_000_000), 1_000, "the smaller one counts");
         assert_eq!(passed_ms(69_000, 2, 7_000_000), 60_000, "the machine has booted");
         assert_eq!(passed_ms(69_000, 1, 4_000_000), 60_000, "this is another clock");
+        let has_downtime = |boot| stored.downtime(69_000, Some(Uptime { boot, us: 7_000_000 })).is_some();
+        assert_eq!([1, 2].map(has_downtime), [false, true]);
     }
 
     #[test]

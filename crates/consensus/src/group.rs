@@ -19,7 +19,7 @@ use onceward_core::{
     limits::Leading,
     rows::{ReadRows, RowsError},
     seams::Clock,
-    time::ShardTime,
+    time::{Downtime, ShardTime},
 };
 use onceward_storage::{FrozenState, LogWriter, Store};
 use onceward_transport::Links;
@@ -460,6 +460,11 @@ impl Group {
     /// Returns the shard time if the clock is running, and otherwise an estimate from what the previous process stored.
     pub fn clock_guess(&self) -> ShardTime {
         self.inner.clock.guess()
+    }
+
+    /// Returns what [`Group::clock_guess`] is based on, if that is the wall clock alone.
+    pub fn downtime(&self) -> Option<Downtime> {
+        self.inner.clock.downtime()
     }
 
     /// Starts the clock of a leader whose clock is not running. It starts at `stamp`, or at the log's last stamp if

@@ -77,6 +77,15 @@ impl ClockPair {
     }
 }
 
+/// The time that a replica was down, if only its wall clock can tell it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Downtime {
+    /// The last pair that the replica stored.
+    pub since: ClockPair,
+    /// Its wall clock now.
+    pub until_ms: u64,
+}
+
 /// A reading of a clock that all processes of one boot of a machine share.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Uptime {

@@ -88,6 +88,29 @@ async fn a_reboot_with_one_wall_clock_an_hour_ahead_refills_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_reboot_of_a_bare_majority_refills_nothing_if_one_wall_clock_was_behind_and_the_other_is_ahead() {
+    let clocks = WallClocks::new();
+    clocks.set(1, -HOUR_S);
+    let mut cluster = clocks.builder().data_shards(2).start().await;
+    clocks.move_clock(&cluster, 1, -HOUR_S).await;
+    let policy = json!({ "rate": "60/h", "burst": 60, "on_unavailable": "deny", "timeout_ms": 2000 });
+    cluster.api(1).put_policy("hourly", policy).await.expect_status(201);
+    let began = std::time::Instant::now();
+    cluster.api(1).check_items(&[item("hourly", "k", 60)], "enforce").await.expect_status(200);
+    cluster.assert_equal_state().await;
+    if !clocks.power_off(&mut cluster) {
+        return;
+    }
+    clocks.set(1, 0);
+    clocks.set(2, HOUR_S);
+    cluster.start(1);
+    cluster.start(2);
+    cluster.wait_serving("hourly").await;
+    let left = cluster.api(1).remaining("hourly", "k").await;
+    assert!(left <= began.elapsed().as_secs() / 60 + 1, "{left} left");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_a_reboot_lets_the_wall_clocks_say_how_long_all_nodes_were_down() {
     for nodes in [1, 3] {
         let clocks = WallClocks::new();

@@ -37,7 +37,7 @@ pub(crate) async fn recover(group: &Group, shard: ShardId, context: &MemberConte
                 lane: Lane::Control,
                 method: Method::Clock.code(),
                 shard,
-                body: Bytes::new(),
+                body: wire::encode(&true),
                 timeout: ASK_TIMEOUT,
             };
             context.links.call(*node, request).map(move |answer| (*node, answer))
@@ -71,13 +71,22 @@ pub(crate) async fn recover(group: &Group, shard: ShardId, context: &MemberConte
 pub(crate) fn reading(group: &Group) -> ClockReading {
     // The term first: then the clocks know of its last entry at least.
     let log_term = group.last_log_term();
-    ClockReading { log_term, living: group.shard_clock(), guess: group.clock_guess() }
+    ClockReading { log_term, living: group.shard_clock(), guess: group.clock_guess(), downtime: group.downtime() }
+}
+
+/// Encodes a reading for the leader that sent this request. The request of an older release is empty.
+pub(crate) fn answer(reading: ClockReading, request: &Bytes) -> Bytes {
+    let reads_downtime = wire::decode(request).unwrap_or(false);
+    wire::encode(&ClockReading { downtime: reading.downtime.filter(|_| reads_downtime), ..reading })
 }
 
 /// The stamp to continue from. A majority must have logs that have reached the leader's term, because the clock of a
 /// replica that lags may have missed that the shard ran slow. A living clock of this majority never runs fast, so it
 /// beats every guess. Otherwise the smallest guess wins, even that of a replica that lags: it can only make the clock
 /// slower.
+///
+/// A guess is too late if the wall clock is ahead now, but also if it was behind when the pair was stored. So each pair
+/// also makes a guess with each other wall clock. Then one right clock before the downtime and one after it are enough.
 fn agree(leader: ClockReading, others: &[ClockReading], voters: usize) -> Option<ShardTime> {
     let readings = || iter::once(&leader).chain(others).filter(|reading| reading.log_term.is_some());
     let level = || readings().filter(|reading| reading.log_term == leader.log_term);
@@ -85,15 +94,26 @@ fn agree(leader: ClockReading, others: &[ClockReading], voters: usize) -> Option
         return None;
     }
     let least_living = level().filter_map(|reading| reading.living).min();
-    least_living.or_else(|| readings().map(|reading| reading.guess).min())
+    let downtimes = || readings().filter_map(|reading| reading.downtime);
+    let crossed =
+        downtimes().flat_map(|one| downtimes().map(move |other| one.since.guess(other.until_ms, ShardTime::ZERO)));
+    least_living.or_else(|| readings().map(|reading| reading.guess).chain(crossed).min())
 }
 
 #[cfg(test)]
 mod tests {
+    use onceward_core::time::{ClockPair, Downtime};
+
     use super::*;
 
     fn guess(us: u64) -> ClockReading {
-        ClockReading { log_term: Some(7), living: None, guess: ShardTime(us) }
+        ClockReading { log_term: Some(7), living: None, guess: ShardTime(us), downtime: None }
+    }
+
+    /// A replica that stored the stamp 0 when its wall clock showed `from_ms`.
+    fn rebooted(from_ms: u64, until_ms: u64) -> ClockReading {
+        let downtime = Downtime { since: ClockPair { stamp: ShardTime::ZERO, wall_ms: from_ms }, until_ms };
+        ClockReading { downtime: Some(downtime), ..guess((until_ms - from_ms) * 1_000) }
     }
 
     fn living(us: u64) -> ClockReading {
@@ -106,6 +126,21 @@ mod tests {
     }
 
     #[test]
+    fn one_wall_clock_that_was_behind_and_another_that_is_ahead_add_only_the_time_that_passed() {
+        let (was_behind, is_ahead) = (rebooted(0, 5_002), rebooted(5_000, 9_000));
+        assert_eq!(agree(was_behind, &[is_ahead], 3), Some(ShardTime(2_000)));
+        assert_eq!(agree(is_ahead, &[was_behind], 3), Some(ShardTime(2_000)));
+    }
+
+    #[test]
+    fn an_older_leader_gets_a_reading_that_it_can_decode() {
+        let reading = rebooted(0, 7);
+        let older: (Option<u64>, Option<ShardTime>, ShardTime) = wire::decode(&answer(reading, &Bytes::new())).unwrap();
+        assert_eq!(older, (Some(7), None, ShardTime(7_000)));
+        assert_eq!(wire::decode::<ClockReading>(&answer(reading, &wire::encode(&true))).unwrap(), reading);
+    }
+
+    #[test]
     fn a_living_clock_beats_every_guess() {
         assert_eq!(agree(guess(5), &[living(70)], 3), Some(ShardTime(70)));
     }
@@ -113,7 +148,7 @@ mod tests {
     #[test]
     fn one_that_lags_behind_the_leaders_log_does_not_count() {
         let an_hour = ShardTime(3_600_000_000);
-        let lagging = ClockReading { log_term: Some(6), living: Some(an_hour), guess: an_hour };
+        let lagging = ClockReading { log_term: Some(6), living: Some(an_hour), ..guess(an_hour.0) };
         assert_eq!(agree(guess(5), &[lagging], 3), None);
         assert_eq!(agree(guess(5), &[lagging, guess(6)], 3), Some(ShardTime(5)));
     }

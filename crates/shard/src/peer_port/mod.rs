@@ -178,7 +178,7 @@ async fn handle(serving: &Serving, request: Inbound, method: Option<Method>) -> 
             Ok(wire::encode(&serving.gates.reach(revision, request.deadline).await))
         }
         Some(Method::Stalls) => Ok(wire::encode(&stalls::here(router))),
-        Some(Method::Clock) => Ok(wire::encode(&clock::reading(&shard.group))),
+        Some(Method::Clock) => Ok(clock::answer(clock::reading(&shard.group), &request.body)),
         Some(Method::Members) => Ok(wire::encode(&replacing::members_here(&shard))),
         Some(Method::HandOver) => {
             let to: NodeId = wire::decode(&request.body).map_err(invalid)?;

@@ -9,7 +9,7 @@ use onceward_core::{
     command::{Command, Reply},
     layout::Layout,
     query::{Answer, Query},
-    time::ShardTime,
+    time::{Downtime, ShardTime},
     trace::TraceContext,
 };
 use onceward_trace::Span;
@@ -30,7 +30,7 @@ pub(crate) enum Method {
     Forward,
     /// A query answered behind ReadIndex: [`Query`] → [`Queried`].
     Query,
-    /// The receiver's shard clock: nothing → [`ClockReading`].
+    /// The receiver's shard clock: nothing, or whether the sender can read a [`Downtime`] → [`ClockReading`].
     Clock,
     /// The receiver's identity and state: nothing → [`Probed`].
     Probe,
@@ -199,6 +199,9 @@ pub(crate) struct ClockReading {
     pub log_term: Option<u64>,
     pub living: Option<ShardTime>,
     pub guess: ShardTime,
+    /// Older releases can't read this field, so it is sent only on request.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub downtime: Option<Downtime>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -325,7 +328,7 @@ mod tests {
             (name(Method::Query, "no quorum"), encode(&Queried::NoQuorum)),
             (
                 name(Method::Clock, "answer"),
-                encode(&ClockReading { log_term: Some(4), living: None, guess: ShardTime(9) }),
+                encode(&ClockReading { log_term: Some(4), living: None, guess: ShardTime(9), downtime: None }),
             ),
             (name(Method::Probe, "answer"), encode(&probed)),
             (name(Method::Adopt, "request"), encode(&Adopt { manifest: manifest(), layout: None })),
@@ -399,6 +402,16 @@ mod tests {
         ];
         let named = bodies.map(|(what, body)| (format!("{} {what}", Method::Export.code()), body));
         assert_golden("golden/format-3/export.txt", named.into());
+    }
+
+    #[test]
+    fn a_reading_of_the_clock_has_a_downtime_on_request() {
+        let since = onceward_core::time::ClockPair { stamp: ShardTime(5), wall_ms: 6 };
+        let downtime = Some(Downtime { since, until_ms: 7 });
+        let reading = ClockReading { log_term: Some(4), living: None, guess: ShardTime(9), downtime };
+        let bodies = [("request", encode(&true)), ("answer", encode(&reading))];
+        let named = bodies.map(|(what, body)| (format!("{} {what}", Method::Clock.code()), body));
+        assert_golden("golden/format-4/clock.txt", named.into());
     }
 
     #[test]
