@@ -122,7 +122,8 @@ async fn connect(port: u16) -> Option<TcpStream> {
     TcpStream::connect(("127.0.0.1", port)).await.ok()
 }
 
-/// Sends a request, and returns the status of its response.
+/// Sends a request, and returns the status of its response, or `None` if the server dropped it. The server of Node.js
+/// says 408 when it drops a connection whose request it has not read within a minute. No middleware has seen that one.
 async fn exchange(port: u16, opened: Option<TcpStream>, request: &str) -> Option<u16> {
     let mut stream = match opened {
         Some(stream) => stream,
@@ -131,5 +132,5 @@ async fn exchange(port: u16, opened: Option<TcpStream>, request: &str) -> Option
     stream.write_all(request.as_bytes()).await.ok()?;
     let mut start = [0; "HTTP/1.1 200".len()];
     stream.read_exact(&mut start).await.ok()?;
-    str::from_utf8(&start[start.len() - 3..]).ok()?.parse().ok()
+    str::from_utf8(&start[start.len() - 3..]).ok()?.parse().ok().filter(|status| *status != 408)
 }
