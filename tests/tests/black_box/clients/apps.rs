@@ -16,7 +16,9 @@ use tokio::{process::Child, sync::oneshot};
 
 use super::{WAIT_MAX, axum_app, bank::Bank, eventually, node, python, succeeds, urls};
 
-const GUNICORN: &str = "gunicorn --preload --workers 4 --timeout 300 --no-control-socket --bind 127.0.0.1:PORT";
+/// With its default backlog, up to a sixth of a flood is dropped before it reaches the middleware.
+const GUNICORN: &str =
+    "gunicorn --preload --workers 4 --backlog 8192 --timeout 300 --no-control-socket --bind 127.0.0.1:PORT";
 const UVICORN: &str = "uvicorn --no-access-log --lifespan off --port PORT";
 const NEXT: &str = "../node_modules/next/dist/bin/next";
 /// The name of each application, and the arguments of its Python module.
