@@ -62,7 +62,7 @@ impl ShardClock {
     }
 }
 
-/// Stored now and then, to estimate the shard clock after a restart. This is the only use of the wall clock.
+/// Stored now and then, to estimate the shard clock after a restart.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClockPair {
     pub stamp: ShardTime,
