@@ -5,6 +5,7 @@ and 3, and expected.json: what the same program answers when it starts on a copy
 also writes NAME-backup.tar.gz, with the directory backup, and with what it answers after it has restored that.
 """
 
+import hmac
 import itertools
 import json
 import signal
@@ -35,18 +36,19 @@ def free_port():
 class Cluster:
     def __init__(self, program, directory):
         self.program, self.directory, self.processes = program, directory, []
-        self.ports = {node: (free_port(), free_port()) for node in (1, 2, 3)}
+        self.ports = {node: (free_port(), free_port(), free_port()) for node in (1, 2, 3)}
         settings = subprocess.check_output([program, "config", "check"])
         self.has_gates, self.has_format_3 = b"[gates]" in settings, b"[backup]" in settings
+        self.has_format_4 = b"inbox" in subprocess.check_output([program, "--help"])
 
     def command(self, name, node):
-        http, peer = self.ports[node]
+        http, peer, gate = self.ports[node]
         nodes = "".join(
             f'[[cluster.nodes]]\nid = {other}\nhttp_address = "127.0.0.1:{ports[0]}"\n'
             f'peer_address = "127.0.0.1:{ports[1]}"\n'
             for other, ports in self.ports.items()
         )
-        gates = 'gates.upstreams = ["http://127.0.0.1:9"]\n' if self.has_gates else ""
+        gates = f'gates = {{ listen = "127.0.0.1:{gate}", upstreams = ["http://127.0.0.1:9"] }}\n' if self.has_gates else ""
         keys = f'webhooks.keys = [{{ id = 1, secret = "{KEY}" }}]\n' if self.has_format_3 else ""
         file = self.directory / f"{node}.toml"
         file.write_text(
@@ -262,6 +264,55 @@ def format_3(cluster):
     return [*reads, attempts, ("GET", "/v1/gates/paid"), ("GET", "/api/v1/app/auth0%7C123")]
 
 
+def billing(cluster):
+    """The day of `ended` is over two seconds after its charge, so the directories have a final period."""
+    policy = {"algorithm": "calendar", "keep_periods": 3, "overage": 50, "timeout_ms": 2000, "on_unavailable": "deny"}
+    cluster.do("PUT", "/v1/policies/billed", policy | {"rate": "100/month"})
+    cluster.do("PUT", "/v1/policies/daily", policy | {"rate": "10/day"})
+    anchor = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(time.time() + 3 - DAY_MS // 1000))
+    cluster.do("PUT", "/v1/limits/daily/ended", {"anchor": anchor})
+    cluster.do(*check("daily", "ended", 14))
+    purchases = [("POST", f"/v1/limits/billed/{key}/credits", {"id": "pi_1", "amount": 30}) for key in ("ann", "bob")]
+    for purchase in purchases:
+        cluster.do(*purchase)
+    cluster.do(*check("billed", "ann", 140))
+    cluster.do(*lease("check", "open", "billed", "bob", 110, lease_ms=DAY_MS))
+    items = [{"policy": "billed", "key": f"several-{n}", "cost": 2} for n in range(4)]
+    cluster.do("POST", "/v1/limits/check", {"checks": items, "request_id": "several"})
+    ended = ("GET", "/v1/limits/daily/ended/periods")
+    until(lambda: any(period["final"] for period in cluster.do(*ended)["data"]))
+    keys = ["ann", "bob", "several-0", "several-3"]
+    reads = [("GET", f"/v1/limits/billed/{key}{part}") for key in keys for part in ("", "/periods")]
+    return [*purchases, lease("settle", "open", "billed", "bob", 105), ended, *reads]
+
+
+def inboxes(cluster):
+    """Nobody listens at the upstream, so the events wait."""
+    route = {"path": "/hooks", "receive": {"provider": "github", "secrets": [SECRET]}}
+    cluster.do("PUT", "/v1/gates/hooks", {"upstream": "http://127.0.0.1:9", "hosts": ["hooks.test"], "routes": [route]})
+    for event in ("first", "second"):
+        signature = "sha256=" + hmac.digest(SECRET.encode(), event.encode(), "sha256").hex()
+        headers = {"host": "hooks.test", "x-github-delivery": event, "x-hub-signature-256": signature}
+        OPENER.open(urllib.request.Request(f"http://127.0.0.1:{cluster.ports[1][2]}/hooks", event.encode(), headers)).close()
+    return [("GET", "/v1/gates/hooks")]
+
+
+def format_4(cluster):
+    if not cluster.has_format_4:
+        return []
+    reads = billing(cluster) + inboxes(cluster)
+    estimate = {"from": ["{body.max_tokens}"], "min": 1, "max": 90}
+    limit = {"policy": "billed", "key": "{account}", "settle": "openai", "estimate": estimate, "include_usage": False}
+    gate = {
+        "upstream": "http://127.0.0.1:9",
+        "hosts": ["asking.test"],
+        "identify": {"url": "http://127.0.0.1:9/who", "cache_ms": 700},
+        "routes": [{"path": "/**", "limits": [limit], "read_on_ms": 300}],
+    }
+    cluster.do("PUT", "/v1/gates/asking", gate)
+    return [*reads, ("GET", "/v1/gates/asking")]
+
+
 def under_load(cluster, reads):
     """Kills the nodes amid calls of all kinds, so that the last acknowledged ones are only in the logs."""
 
@@ -314,7 +365,8 @@ def make(program, name, ending, directory):
     try:
         cluster.run("init")
         cluster.start()
-        reads = limits(cluster) + webhooks(cluster) + gates(cluster) + format_3(cluster) + payment(cluster, "order-1")
+        reads = limits(cluster) + webhooks(cluster) + gates(cluster) + format_3(cluster) + format_4(cluster)
+        reads += payment(cluster, "order-1")
         token = cluster.do(*begin("in-doubt", lease_ms=1000, on_lease_expiry="hold"))["token"]
         reads.append(("GET", "/v1/idempotency/shop/in-doubt"))
         time.sleep(1.5)

@@ -25,10 +25,10 @@ def run(program, *args, variables=None, directory=None):
     )
 
 
-def request(method, path, body=None, port=HTTP_PORT):
+def request(method, path, body=None, port=HTTP_PORT, headers=None):
     """Sends one request to node 1, and returns the status and the text of the response."""
     with contextlib.closing(http.client.HTTPConnection(HOST, port + 1, timeout=TIMEOUT_S)) as connection:
-        headers = {} if body is None else {"content-type": "application/json"}
+        headers = (headers or {}) | ({} if body is None else {"content-type": "application/json"})
         connection.request(method, path, None if body is None else json.dumps(body), headers)
         response = connection.getresponse()
         return response.status, response.read().decode()
@@ -84,6 +84,8 @@ def write_settings(directory, node, size, listeners):
         # This fails if another program has the port, so that no request goes to that program.
         socket.create_server((HOST, port + node)).close()
         lines.append(f'{section}.listen = "{HOST}:{port + node}"')
+        if section == "gates":
+            lines.append(f'gates.upstreams = ["http://{HOST}:*"]')
     for member in range(1, size + 1):
         lines += ["[[cluster.nodes]]", f"id = {member}"]
         lines += [f'http_address = "{HOST}:{HTTP_PORT + member}"', f'peer_address = "{HOST}:{PEER_PORT + member}"']

@@ -2,9 +2,13 @@
 
 A metric with labels appears only when it has a value, so a cluster first gets one request of each kind."""
 
+import contextlib
+import http.server
 import json
 import re
 import socket
+import socketserver
+import threading
 
 import cluster
 import records
@@ -54,6 +58,9 @@ def describe(program):
         if "gates" in listeners:
             # There is no gate, and the refusal is counted.
             cluster.request("GET", "/", port=cluster.GATE_PORT)
+        if "/inboxes" in cluster.call("GET", "/openapi.json"):
+            with empty_api() as upstream:
+                use_gates(upstream)
         if "envoy" in listeners:
             ask_as_envoy()
         check_limits(others=nodes[1:])
@@ -66,6 +73,35 @@ def use_keys_and_webhooks():
     cluster.call("POST", "/v1/idempotency/complete", key | {"token": json.loads(lease)["token"], "response": {"status": 200}})
     cluster.call("PUT", "/api/v1/app/ann", {"name": "Ann", "uid": "ann"})
     cluster.call("POST", "/api/v1/app/ann/msg", {"eventType": "order.paid", "payload": {"order": 1}})
+
+
+@contextlib.contextmanager
+def empty_api():
+    """Yields the URL of a server that answers every GET with an empty 200."""
+
+    class Handler(http.server.BaseHTTPRequestHandler):
+        def do_GET(self):
+            self.wfile.write(b"HTTP/1.0 200 OK\r\ncontent-length: 0\r\n\r\n")
+
+    with socketserver.TCPServer((cluster.HOST, 0), Handler) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        yield f"http://{cluster.HOST}:{server.server_address[1]}"
+        server.shutdown()
+
+
+def use_gates(upstream):
+    """Lets gates miss a cost, refuse a webhook, and ask who calls."""
+    cluster.call("PUT", "/v1/policies/paid", {"rate": "1000/s", "timeout_ms": 2000})
+    gates = {
+        "paid": {"routes": [{"path": "/**", "limits": [{"policy": "paid", "key": "ann", "settle": "header"}]}]},
+        "inbox": {"routes": [{"path": "/call", "receive": {"provider": "github", "secrets": ["a secret"]}}]},
+        "asking": {"identify": {"url": upstream}, "routes": [{"path": "/**", "limits": [{"policy": "paid", "key": "{account}"}]}]},
+    }
+    for name, gate in gates.items():
+        host = f"{name}.localhost"
+        cluster.call("PUT", f"/v1/gates/{name}", gate | {"upstream": upstream, "hosts": [host]}, lambda status, _: status == 200)
+        method = "POST" if name == "inbox" else "GET"
+        cluster.request(method, "/call", port=cluster.GATE_PORT, headers={"host": host, "authorization": "Bearer key"})
 
 
 def check_limits(others):

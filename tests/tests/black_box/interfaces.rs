@@ -6,7 +6,7 @@ use std::process::Command;
 use onceward_tests::node::binary;
 
 const DIRECTORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/releases/interfaces");
-const RELEASES: [&str; 3] = ["9e1fab4", "2f53880", "956aa47"];
+const RELEASES: [&str; 4] = ["9e1fab4", "2f53880", "956aa47", "301cd3a0"];
 
 #[test]
 fn the_openapi_document_has_all_that_a_release_had() {
@@ -31,7 +31,7 @@ fn the_metrics_of_every_release_keep_their_names_types_and_labels() {
 #[test]
 fn the_clients_for_python_and_javascript_export_all_that_a_release_did() {
     let printed = succeeds(python().args(["clients.py", "compare", "../../../clients"]));
-    assert!(printed.contains("2f53880, 956aa47"), "{printed}");
+    assert!(RELEASES[1..].iter().all(|release| printed.contains(release)), "{printed}");
 }
 
 #[test]

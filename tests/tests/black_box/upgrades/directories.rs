@@ -11,7 +11,12 @@ use std::{
 };
 
 use jiff::Timestamp;
-use onceward_tests::{client::Api, cluster::Cluster, receiver::Receiver};
+use onceward_tests::{
+    client::Api,
+    cluster::Cluster,
+    providers::{GITHUB_ID, GITHUB_SIGNATURE, github},
+    receiver::Receiver,
+};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -60,7 +65,7 @@ impl Stored {
         let expected: Expected =
             serde_json::from_slice(&fs::read(unpacked.path().join("expected.json")).unwrap()).unwrap();
         let builder = clocks.builder().data_shards(2).set("webhooks.allow_private", vec!["127.0.0.0/8".to_owned()]);
-        let mut cluster = builder.set("webhooks.keys", expected.keys()).prepare();
+        let mut cluster = builder.with_gates().set("webhooks.keys", expected.keys()).prepare();
         if name.ends_with("backup") {
             fs::rename(unpacked.path().join("backup"), cluster.dir().join("backup")).unwrap();
         } else {
@@ -133,6 +138,22 @@ impl Stored {
         self.cluster.assert_equal_state().await;
     }
 
+    /// The gate still verifies with its secret, and knows the ids of its events. Returns the app that gets them from now
+    /// on.
+    async fn assert_inbox(&self) -> Receiver {
+        let (app, api) = (Receiver::start().await, self.cluster.api(1));
+        let mut gate = api.get("/v1/gates/hooks").await.json();
+        gate["upstream"] = json!(app.url(""));
+        api.settle("/v1/gates/hooks", &gate).await;
+        for (event, is_duplicate) in [("first", "true"), ("third", "false")] {
+            let signature = github(&self.expected.former_secret, event.as_bytes());
+            let headers = [("host", "hooks.test"), (GITHUB_ID, event), (GITHUB_SIGNATURE, &signature)];
+            let answer = self.cluster.gates()[1].send("POST", "/hooks", &headers, event.into()).await.unwrap();
+            assert_eq!(answer.expect_status(200).header("onceward-duplicate"), Some(is_duplicate));
+        }
+        app
+    }
+
     async fn assert_tokens_grow(&self) {
         let begin = json!({ "account": "shop", "key": "afterwards", "fingerprint": "f" });
         let begun = self.cluster.api(1).try_json("POST", "/v1/idempotency/begin", &begin).await.unwrap();
@@ -201,7 +222,13 @@ async fn opens(name: &str, format: u64) {
     let version = fs::read_to_string(stored.cluster.node(1).data_dir.join("VERSION")).unwrap();
     assert_eq!(version == "0.1.0\n", format == 2, "the release of format 2 opens only its own text: {version}");
     assert_eq!(command(&stored.cluster, 2, &["upgrade", "finish"]).0, 0);
+    let app = if format >= 4 { Some(stored.assert_inbox().await) } else { None };
     stored.assert_goes_on().await;
+    if let Some(app) = app {
+        for event in ["first", "second", "third"] {
+            until(event, WAIT_MAX, async || app.deliveries("/hooks").iter().any(|got| got.text() == event)).await;
+        }
+    }
     if name.ends_with("stopped") {
         let cluster = &mut stored.cluster;
         let new = growing::add(cluster, 2);
@@ -244,8 +271,27 @@ async fn format_3_opens_after_a_kill_under_load() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn format_4_opens_after_a_clean_stop() {
+    opens("format-4-stopped", 4).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn format_4_opens_after_a_kill_under_load() {
+    opens("format-4-killed", 4).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_of_format_3_is_restored() {
-    let mut stored = Stored::unpack("format-3-backup");
+    restored("format-3-backup").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_of_format_4_is_restored() {
+    restored("format-4-backup").await.assert_inbox().await;
+}
+
+async fn restored(name: &str) -> Stored {
+    let mut stored = Stored::unpack(name);
     let backup = stored.cluster.dir().join("backup").display().to_string();
     // The restore runs before the node's own command, so that it has the node's settings and its wall clock.
     let script = r#""$1" restore --from "$0" "$3" "$4" && exec "$@""#;
@@ -256,6 +302,7 @@ async fn a_backup_of_format_3_is_restored() {
     stored.assert_answers(&stored.cluster.api(3)).await;
     stored.assert_tokens_grow().await;
     stored.cluster.assert_equal_state().await;
+    stored
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 use onceward_core::{
+    cluster::ShardId,
     codec,
     command::Command,
     format::{Format, RaiseFormat},
@@ -29,6 +30,7 @@ struct History {
     dice: Dice,
     shard: Shard,
     has_plans: bool,
+    has_ledger: bool,
     algorithms: Vec<&'static str>,
     wall_ms: u64,
     hash: Xxh3,
@@ -40,7 +42,9 @@ impl History {
         let all = ["token_bucket", "sliding_window", "calendar", "concurrency"];
         let algorithms = (0..2).map(|_| dice.pick(&all[..if has_plans { 4 } else { 2 }])).collect();
         let shard = Shard { term: 1, now: 600 * SECOND, ..Shard::data() };
-        let mut history = History { dice, shard, has_plans, algorithms, wall_ms: DATE_MS, hash: Xxh3::new() };
+        let has_ledger = format >= Format::FOUR;
+        let mut history =
+            History { dice, shard, has_plans, has_ledger, algorithms, wall_ms: DATE_MS, hash: Xxh3::new() };
         history.shard.apply(RaiseFormat { to: format }.into());
         history.shard.copy_operational(1, operational_ids(1).into_iter().map(operational).collect());
         POLICIES.into_iter().for_each(|name| history.edit(name));
@@ -88,6 +92,10 @@ impl History {
         policy.exempt.extend(self.dice.one_in(10).then(|| "k".to_owned()));
         if algorithm == "calendar" {
             (policy.time_zone, policy.notify_at) = (Some(self.dice.pick(&ZONES).0.into()), vec![50, 100]);
+            if self.has_ledger {
+                policy.keep_periods = self.dice.pick(&[None, Some(2), Some(2)]);
+                policy.overage = self.dice.pick(&[None, Some(5)]).filter(|_| policy.rate.is_some());
+            }
         }
         let (from, to) = (self.shard.revision, self.shard.revision + 1);
         let policy = Some(self.shard.next_policy(name, policy.check().unwrap()));
@@ -124,6 +132,19 @@ impl History {
         let (id, attempt) =
             (HoldId(self.dice.below(3).into()), u128::from(self.shard.now / (20 * SECOND) + self.dice.below(2)));
         match self.dice.below(if self.has_plans { 40 } else { 24 }) {
+            8..18 if self.has_ledger => match self.dice.below(10) {
+                0..3 => {
+                    HoldCommand { id, attempt, decider: ShardId(2), items: self.items(), request_id: self.id() }.into()
+                }
+                3..6 => EndHold { id, attempt, is_admitted: self.dice.one_in(2) }.into(),
+                6 => {
+                    let check = CheckCommand { items: self.items(), request_id: self.id() };
+                    DecideCommand { id, attempt, holders: vec![ShardId(2)], check }.into()
+                }
+                7 => FenceCommand { attempt }.into(),
+                8 => ForgetOutcome { attempt }.into(),
+                _ => AddCredits { policy, key, id: self.request_id(), units: cost + 1, expires_ms: None }.into(),
+            },
             0..8 => CheckCommand { items: self.items(), request_id: self.id() }.into(),
             8..13 => {
                 LapsingHold { id, attempt, items: self.items(), request_id: self.id(), lease_us: 5 * SECOND }.into()
@@ -172,4 +193,6 @@ fn histories_of_limits_end_as_they_did_in_the_release_of_their_format() {
     let line = |(format, seed)| (format!("format {format}, seed {seed}"), History::hash_of(format, seed));
     let runs = (0..40).map(|seed| (Format::TWO, seed)).chain((0..200).map(|seed| (Format::THREE, seed)));
     assert_golden("format-3/histories.hex", &runs.map(line).collect::<Vec<_>>());
+    let runs = (0..200).map(|seed| (Format::FOUR, seed));
+    assert_golden("format-4/histories.hex", &runs.map(line).collect::<Vec<_>>());
 }
