@@ -4,6 +4,9 @@ use std::{fs, net::SocketAddr, path::Path};
 
 use toml::{Table, Value};
 
+/// The newest format is the open one.
+pub const LAST_RELEASED_FORMAT: u16 = onceward_core::format::Format::NEWEST.0 - 1;
+
 /// The secret that the nodes of a test share.
 pub const SECRET: &str = "a secret of the test kit, long enough";
 

@@ -2,8 +2,8 @@
 //! counts what was admitted, links between nodes that can be made to fail, and questions to a running cluster.
 //!
 //! It knows the product only from outside, by config files, command line, HTTP and signals. From `core` it uses only
-//! the placement of buckets. The black-box tests in this crate and `onceward-bench` are built on it. It panics on every
-//! error.
+//! the placement of buckets and the newest format. The black-box tests in this crate and `onceward-bench` are built on
+//! it. It panics on every error.
 
 pub mod client;
 pub mod cluster;

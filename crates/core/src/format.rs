@@ -110,8 +110,9 @@ impl Format {
     pub const TWO: Format = Format(2);
     pub const THREE: Format = Format(3);
     pub const FOUR: Format = Format(4);
+    pub const FIVE: Format = Format(5);
     /// This build supports all formats up to this one.
-    pub const NEWEST: Format = Format::FOUR;
+    pub const NEWEST: Format = Format::FIVE;
 
     /// Returns the format of a shard.
     pub fn of(rows: &(impl ReadRows + ?Sized)) -> Result<Format, RowsError> {

@@ -1,14 +1,16 @@
-//! Follows `docs/upgrading.md` under load. With `node.max_format`, nodes of this build stand in for the release of
-//! format 2. `scripts/upgrade-test` runs the real one.
+//! Follows `docs/upgrading.md` under load. With `node.max_format`, nodes of this build stand in for a release.
+//! `scripts/upgrade-test` runs the real one.
 
 use std::{env, fs, process::Command};
 
-use onceward_tests::{client::Outcome, cluster::Cluster, load::Load, node::binary};
+use onceward_core::format::Format;
+use onceward_tests::{client::Outcome, cluster::Cluster, config::LAST_RELEASED_FORMAT, load::Load, node::binary};
 use serde_json::json;
 
 use crate::{WAIT_MAX, command, fixed};
 
 const BURST: u64 = 1_000_000;
+const NEWEST: i64 = Format::NEWEST.0 as i64;
 
 /// Runs the block of the page that contains `words`, and returns what it printed if it succeeded.
 fn follow_page(cluster: &Cluster, words: &str) -> Result<String, String> {
@@ -31,57 +33,71 @@ async fn restart(cluster: &mut Cluster, node: u16, max_format: i64) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_are_upgraded_and_step_back_under_load_until_a_person_finishes() {
+async fn nodes_of_the_last_release_are_upgraded_and_step_back_under_load_until_a_person_finishes() {
+    upgrade_from(LAST_RELEASED_FORMAT.into()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nodes_of_format_2_skip_the_releases_in_between() {
+    upgrade_from(2).await;
+}
+
+async fn upgrade_from(old: i64) {
     let key =
         toml::Value::try_from(json!({ "id": 1, "secret": "a key of this test, with more than 32 bytes" })).unwrap();
-    let builder = Cluster::builder().data_shards(2).set("node.max_format", 2).set("webhooks.keys", vec![key]);
+    let builder = Cluster::builder().data_shards(2).set("node.max_format", old).set("webhooks.keys", vec![key]);
     let mut cluster = builder.start().await;
     cluster.api(1).put_policy("api", fixed(BURST)).await.expect_status(201);
     let keys = cluster.key_on_every_shard("api");
     let load = Load::start(&cluster.apis(), "api", &keys, 3);
 
-    restart(&mut cluster, 1, 4).await;
-    restart(&mut cluster, 2, 4).await;
-    restart(&mut cluster, 2, 2).await;
-    restart(&mut cluster, 3, 4).await;
+    restart(&mut cluster, 1, NEWEST).await;
+    restart(&mut cluster, 2, NEWEST).await;
+    restart(&mut cluster, 2, old).await;
+    restart(&mut cluster, 3, NEWEST).await;
     let refused = follow_page(&cluster, "finish").unwrap_err();
-    assert!(refused.contains("node 2 (version") && refused.contains("formats up to 2"), "{refused}");
-    assert!(restart(&mut cluster, 2, 4).await.contains("`onceward upgrade finish` raises it"));
-    assert!(command(&cluster, 1, &["reencrypt"]).1.contains("run `onceward upgrade finish`"));
-    assert_eq!(cluster.api(2).metric("onceward_cluster_format").await, 2.0);
+    assert!(refused.contains("node 2 (version") && refused.contains(&format!("formats up to {old}")), "{refused}");
+    assert!(restart(&mut cluster, 2, NEWEST).await.contains("`onceward upgrade finish` raises it"));
+    assert_eq!(command(&cluster, 1, &["reencrypt"]).1.contains("run `onceward upgrade finish`"), old == 2);
+    assert_eq!(cluster.api(2).metric("onceward_cluster_format").await, old as f64);
 
     cluster.kill(3);
     assert!(follow_page(&cluster, "finish").unwrap_err().contains("node 3 can't be reached"));
-    assert_eq!(fs::read_to_string(cluster.node(1).data_dir.join("VERSION")).unwrap(), "0.1.0\n");
+    let version = fs::read_to_string(cluster.node(1).data_dir.join("VERSION")).unwrap();
+    assert!(if old == 2 { version == "0.1.0\n" } else { version.ends_with(&format!("format {old}\n")) }, "{version}");
     cluster.start(3);
     follow_page(&cluster, "until").unwrap();
-    assert!(follow_page(&cluster, "finish").unwrap().contains("from format 2 to format 4"));
-    assert!(follow_page(&cluster, "finish").unwrap().contains("format 4 already"));
+    assert!(follow_page(&cluster, "finish").unwrap().contains(&format!("from format {old} to format {NEWEST}")));
+    assert!(follow_page(&cluster, "finish").unwrap().contains(&format!("format {NEWEST} already")));
     assert_eq!(command(&cluster, 1, &["reencrypt"]).0, 0);
 
     let tally = load.stop().await;
     tally.assert_only_expected_statuses();
     cluster.kill_all();
-    cluster.set(3, "node.max_format", 2);
+    cluster.set(3, "node.max_format", old);
     cluster.start_all();
     assert_eq!(cluster.node(3).wait_exit(WAIT_MAX).await.code(), Some(3));
-    assert!(cluster.node(3).log().contains("the data directory has format 4"));
+    assert!(cluster.node(3).log().contains(&format!("the data directory has format {NEWEST}")));
     cluster.wait_serving_through(&[1, 2], "api").await;
     let mut taken = 0;
     for key in &keys {
         taken += BURST - cluster.api(2).remaining("api", key).await;
     }
     assert!(tally.count(&Outcome::Done) > 0 && taken >= tally.count(&Outcome::Done), "{taken}");
-    assert_eq!(cluster.api(2).metric("onceward_cluster_format").await, 4.0);
+    assert_eq!(cluster.api(2).metric("onceward_cluster_format").await, NEWEST as f64);
     let console = cluster.api(1).get("/console/cluster").await.body;
-    assert!(console.contains("The cluster has format 4.") && console.contains(env!("CARGO_PKG_VERSION")));
+    assert!(
+        console.contains(&format!("The cluster has format {NEWEST}.")) && console.contains(env!("CARGO_PKG_VERSION"))
+    );
 
     // An older build can't come in as a replacement either.
     cluster.api(1).try_json("POST", "/v1/cluster/nodes/3/replace", &json!({})).await.unwrap().expect_status(200);
     cluster.node(3).wipe();
     cluster.start(3);
-    cluster.node(3).wait_log(0, "supports formats up to 2: upgrade it", WAIT_MAX).await;
-    restart(&mut cluster, 3, 4).await;
-    assert!(fs::read_to_string(cluster.node(3).data_dir.join("VERSION")).unwrap().contains("format 4"));
+    cluster.node(3).wait_log(0, &format!("supports formats up to {old}: upgrade it"), WAIT_MAX).await;
+    restart(&mut cluster, 3, NEWEST).await;
+    assert!(
+        fs::read_to_string(cluster.node(3).data_dir.join("VERSION")).unwrap().contains(&format!("format {NEWEST}"))
+    );
     cluster.assert_equal_state().await;
 }
