@@ -1,6 +1,6 @@
 //! The numbers by which promises are judged.
 
-use crate::history::{Algorithm, History, Meter, MeterKind, Run, Terms};
+use crate::history::{Algorithm, History, Meter, MeterKind, Terms};
 
 /// ρ: how much faster or slower than real time a node's monotonic clock may run, in percent.
 pub const DRIFT_PERCENT: u64 = 1;
@@ -64,7 +64,7 @@ pub(crate) fn may_lack(terms: &Terms, history: &History) -> Option<u64> {
         return Some(0);
     }
     // A window forgets its debits slowly, and format 2 takes an advance at any change of leaders.
-    if terms.algorithm == Algorithm::SlidingWindow || history.run.as_ref().is_some_and(Run::is_mixed) {
+    if terms.algorithm == Algorithm::SlidingWindow || history.began_below_format(4) {
         return None;
     }
     Some((CRASHES_MAX + 1) * advance(terms.burst, terms.amount, terms.window_us))

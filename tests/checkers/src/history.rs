@@ -42,6 +42,7 @@ pub enum Record {
     Start(Start),
     Members(Members),
     HandOver(HandOver),
+    Founded { format: u64 },
 }
 
 /// The first record: the parameters of the run, so that it can be repeated.
@@ -97,6 +98,9 @@ pub struct Operation {
     /// when its line arrives.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub batched: bool,
+    /// The workload that made the call, if that is known.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub workload: String,
     pub call: Call,
     pub outcome: Outcome,
 }
@@ -617,6 +621,13 @@ pub struct Isolation {
     pub node: u16,
 }
 
+impl Isolation {
+    /// Returns whether the isolated node got the call, which began and ended during the isolation.
+    pub fn covers(&self, operation: &Operation) -> bool {
+        operation.node == self.node && operation.invoked_us >= self.from_us && operation.returned_us <= self.until_us
+    }
+}
+
 /// The leader of a shard, recorded whenever an observer sees a change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Leader {
@@ -649,6 +660,8 @@ pub enum RecoveryFrom {
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct History {
     pub run: Option<Run>,
+    /// The format that the cluster was founded with.
+    pub first_format: Option<u64>,
     pub operations: Vec<Operation>,
     pub deliveries: Vec<Delivery>,
     pub state_hashes: Vec<StateHash>,
@@ -668,11 +681,11 @@ pub struct History {
 }
 
 impl History {
-    /// Returns whether a call began before the cluster had finished its upgrade. Its holds may then lapse, and count as
+    /// Returns whether a call began before the cluster had risen to format 4. Its holds may then lapse, and count as
     /// spent.
     pub(crate) fn is_of_older_format(&self, operation: &Operation) -> bool {
         let has_risen = |it: &Nemesis| it.name == "finish-upgrade" && it.until_us < operation.invoked_us;
-        self.run.as_ref().is_some_and(Run::is_mixed) && !self.nemeses.iter().any(has_risen)
+        self.began_below_format(4) && !self.nemeses.iter().any(has_risen)
     }
 
     /// Reads `history.jsonl`. If the last line is incomplete, the recorder died while it wrote it, and the line is
@@ -698,6 +711,7 @@ impl History {
     pub fn push(&mut self, record: Record) {
         match record {
             Record::Run(run) => self.run = Some(run),
+            Record::Founded { format } => self.first_format = Some(format),
             Record::Operation(operation) => self.operations.push(operation),
             Record::Delivery(delivery) => self.deliveries.push(delivery),
             Record::StateHash(hash) => self.state_hashes.push(hash),

@@ -1,6 +1,7 @@
 //! G9: failures are distinguished. A call that was answered 503 was not applied, so nobody ever sees its effect. A node
 //! without a majority refuses, or says that its answer is degraded. Only a former leader may still answer checks from
-//! memory for a moment. And no answer is outside the contract.
+//! memory for a moment, and any node may reject a forged webhook, which needs no log. And no answer is outside the
+//! contract.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -55,14 +56,13 @@ fn judge_isolated(history: &History, verdict: &mut Verdict) -> usize {
     let ahead: BTreeSet<&str> = history.operations.iter().filter_map(answered_ahead).collect();
     let mut judged = 0;
     for isolation in &history.isolations {
-        let within = |operation: &&Operation| {
-            operation.node == isolation.node
-                && operation.invoked_us >= isolation.from_us
-                && operation.returned_us <= isolation.until_us
-        };
-        for operation in history.operations.iter().filter(within) {
+        for operation in history.operations.iter().filter(|operation| isolation.covers(operation)) {
             judged += 1;
             if operation.invoked_us <= isolation.from_us + LEASE_MAX_US && is_check_of(&ahead, &operation.call) {
+                continue;
+            }
+            if let (Call::Receive { forged: true, .. }, Some(Reply::Unverified)) = (&operation.call, operation.reply())
+            {
                 continue;
             }
             if let Some(reply) = operation.reply().filter(|reply| !is_degraded(reply)) {

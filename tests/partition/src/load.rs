@@ -45,6 +45,7 @@ impl Pause {
 }
 
 /// What all clients of a run share.
+#[derive(Clone)]
 pub struct Load {
     pub seed: u64,
     pub recorder: Recorder,
@@ -55,6 +56,7 @@ pub struct Load {
     /// The nodes, over links that may be cut.
     nodes: Vec<Arc<dyn NodeAccess>>,
     processes: Arc<AtomicU64>,
+    workload: &'static str,
 }
 
 pub struct Client {
@@ -68,15 +70,17 @@ pub struct Client {
 impl Load {
     pub fn new(seed: u64, nodes: Vec<Arc<dyn NodeAccess>>, targets: Targets, recorder: Recorder) -> Arc<Load> {
         let (stop, pause) = (CancellationToken::new(), Pause::default());
-        Arc::new(Load { seed, recorder, targets, stop, pause, nodes, processes: Arc::default() })
+        Arc::new(Load { seed, recorder, targets, stop, pause, nodes, processes: Arc::default(), workload: "" })
     }
 
     /// More clients of the same run, over other links to the same nodes. They must be stopped separately.
     pub fn by(&self, nodes: Vec<Arc<dyn NodeAccess>>) -> Arc<Load> {
-        let Load { seed, recorder, targets, processes, .. } = self;
-        let (recorder, targets, processes) = (recorder.clone(), targets.clone(), processes.clone());
-        let (stop, pause) = (CancellationToken::new(), Pause::default());
-        Arc::new(Load { seed: *seed, recorder, targets, stop, pause, nodes, processes })
+        Arc::new(Load { stop: CancellationToken::new(), pause: Pause::default(), nodes, ..self.clone() })
+    }
+
+    /// The same load, for clients whose calls are recorded as those of a workload.
+    pub fn of(&self, workload: &'static str) -> Arc<Load> {
+        Arc::new(Load { workload, ..self.clone() })
     }
 
     /// A client that makes `rate` steps a second. Its decisions depend on the seed and its name.
@@ -163,7 +167,17 @@ impl Client {
         };
         for (call, (returned_us, outcome)) in calls.into_iter().zip(outcomes) {
             let (process, last, batched) = (self.load.new_process(), false, true);
-            let operation = Operation { process, node, invoked_us, returned_us, last, batched, call, outcome };
+            let operation = Operation {
+                process,
+                node,
+                invoked_us,
+                returned_us,
+                last,
+                batched,
+                workload: self.load.workload.into(),
+                call,
+                outcome,
+            };
             recorder.record(Record::Operation(operation));
         }
     }
@@ -198,8 +212,17 @@ impl Client {
         let outcome = access.perform(&load.targets, &call).await;
         let returned_us = load.recorder.now_us();
         let (process, batched) = (self.process, false);
-        let operation =
-            Operation { process, node, invoked_us, returned_us, last, batched, call, outcome: outcome.clone() };
+        let operation = Operation {
+            process,
+            node,
+            invoked_us,
+            returned_us,
+            last,
+            batched,
+            workload: load.workload.into(),
+            call,
+            outcome: outcome.clone(),
+        };
         load.recorder.record(Record::Operation(operation));
         if outcome == Outcome::Unknown {
             self.process = load.new_process();

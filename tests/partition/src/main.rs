@@ -24,11 +24,13 @@ use onceward_partition::{
     summary::summary,
     workload::{self, Workload},
 };
+use onceward_tests::config::LAST_RELEASED_FORMAT;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Does to a cluster of real processes what networks, kernels and operators do, and checks that it keeps its promises.
 ///
-/// Without arguments it runs all nemeses in turn, which takes about ten minutes.
+/// Without arguments it runs all nemeses in turn, which takes about ten minutes. With --release, the script
+/// chooses the optimised build.
 #[derive(Parser)]
 #[command(name = "scripts/partition", bin_name = "scripts/partition", args_override_self = true)]
 struct Arguments {
@@ -121,11 +123,8 @@ fn program(text: &str) -> Result<PathBuf, String> {
 }
 
 fn old_format(text: &str) -> Result<u16, String> {
-    match text {
-        "2" => Ok(2),
-        "3" => Ok(3),
-        _ => Err("the older formats that this build can act as are 2 and 3".to_owned()),
-    }
+    let format = text.parse().ok().filter(|format| (2..=LAST_RELEASED_FORMAT).contains(format));
+    format.ok_or_else(|| format!("the older formats that this build can act as are 2 to {LAST_RELEASED_FORMAT}"))
 }
 
 fn workloads(words: &str) -> Result<Chosen<Workload>, String> {

@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result};
 use jiff::Timestamp;
 use onceward_checkers::{
     SHARES_USED_UP,
-    history::{Call, History, Nemesis, Record, Run},
+    history::{History, Nemesis, Record, Run},
     periods_seen,
     verdict::Verdict,
 };
@@ -44,7 +44,7 @@ const RECOVERY: &str = "G10";
 const REFUSALS: &str = "G9";
 /// The promises whose workloads are left out if a build of format 2 founds the cluster.
 const OF_FORMAT_3: [&str; 4] = ["G12", "G13", "G14", "G15"];
-/// The workloads of these are left out if any older build founds it.
+/// The workloads of these are left out if a build of format 2 or 3 founds it.
 const OF_FORMAT_4: [&str; 2] = ["G16", "G17"];
 /// How long there is load before the first nemesis and after the last, so that requests are running when each of them
 /// acts.
@@ -142,6 +142,7 @@ async fn play_in(
     );
     progress.say("setting up the workloads");
     let format = arena.formats(1).await.context("the founder doesn't name its format")?.supported;
+    recorder.record(Record::Founded { format });
     if Workload::Receiving.runs_at(format) {
         arena.create_receiving_gate(&receivers.app_url()).await?;
     }
@@ -209,10 +210,11 @@ fn never_acted(history: &History) -> Vec<String> {
 /// not every nemesis causes.
 fn never_judged(history: &History, verdicts: &[Verdict]) -> Vec<String> {
     let all_worked = history.run.as_ref().is_some_and(|run| run.workload == "all");
-    let is_mixed = history.run.as_ref().is_some_and(Run::is_mixed);
-    let has_meters = history.operations.iter().any(|operation| matches!(operation.call, Call::PutMeter { .. }));
-    let is_too_new = |promise: &str| OF_FORMAT_4.contains(&promise) || (!has_meters && OF_FORMAT_3.contains(&promise));
-    let is_excused = |promise: &str| promise == REFUSALS || (is_mixed && is_too_new(promise));
+    let is_excused = |promise: &str| {
+        promise == REFUSALS
+            || (OF_FORMAT_3.contains(&promise) && history.began_below_format(3))
+            || (OF_FORMAT_4.contains(&promise) && history.began_below_format(4))
+    };
     let untested = verdicts.iter().filter(|verdict| all_worked && !verdict.tested() && !is_excused(&verdict.promise));
     untested.map(|verdict| format!("{} could not be judged", verdict.promise)).collect()
 }

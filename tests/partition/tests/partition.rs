@@ -4,8 +4,9 @@
 
 #![allow(clippy::unwrap_used)]
 
-use std::{fs, path::Path, process::Command, time::Duration};
+use std::{collections::BTreeSet, fs, path::Path, process::Command, time::Duration};
 
+use onceward_checkers::history::History;
 use onceward_partition::{
     arena::{Net, Old},
     mutations::MUTATIONS,
@@ -14,9 +15,9 @@ use onceward_partition::{
     progress::Progress,
     run,
     summary::summary,
-    workload,
+    workload::{self, Workload},
 };
-use onceward_tests::{links::namespaces::Namespaces, prerequisites::skip};
+use onceward_tests::{config::LAST_RELEASED_FORMAT, links::namespaces::Namespaces, prerequisites::skip};
 
 /// With this seed, all of the nemeses act in the available time.
 const SEED: u64 = 1;
@@ -47,6 +48,20 @@ async fn under_combined_nemeses_every_promise_is_kept_and_every_nemesis_bites() 
     kept_and_shown(&combined()).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_workload_meets_an_isolated_node_and_every_promise_is_kept() {
+    let nemesis = nemeses("kill-leader,leader-isolated,pause-leader");
+    let options = Options { nemesis, seed: 543_419_023, out: out().join("isolated"), ..combined() };
+    kept_and_shown_without(&options, never_isolated).await;
+}
+
+fn never_isolated(history: &History) -> Vec<String> {
+    let calls = history.operations.iter().filter(|call| history.isolations.iter().any(|it| it.covers(call)));
+    let met: BTreeSet<&str> = calls.map(|call| call.workload.as_str()).collect();
+    let missing = Workload::ALL.map(Workload::name).into_iter().filter(|name| !met.contains(name));
+    missing.map(|name| format!("workload {name} met no isolated node")).collect()
+}
+
 fn combined() -> Options {
     Options {
         nemesis: nemeses(NEMESES),
@@ -64,12 +79,17 @@ fn combined() -> Options {
 }
 
 async fn kept_and_shown(options: &Options) {
+    kept_and_shown_without(options, |_| Vec::new()).await;
+}
+
+/// `lacks` returns further reasons why a run shows too little.
+async fn kept_and_shown_without(options: &Options, lacks: fn(&History) -> Vec<String>) {
     let mut shortcomings = Vec::new();
     for _ in 0..ATTEMPTS {
         let finished = run::run(options, &Progress::new()).await.unwrap();
         println!("{}", summary(&finished));
         assert!(finished.is_clean(), "again: {}", options.again());
-        shortcomings = finished.shortcomings;
+        shortcomings = [lacks(&finished.history), finished.shortcomings].concat();
         if shortcomings.is_empty() {
             return;
         }
@@ -97,19 +117,27 @@ async fn in_network_namespaces_every_promise_is_kept_too() {
 
 /// The run is inconclusive unless nodes go both ways, the builds are compared, and the upgrade is finished.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn while_nodes_are_upgraded_and_stepped_back_every_promise_is_kept() {
-    let options = Options {
+async fn while_nodes_of_the_last_release_are_upgraded_and_stepped_back_every_promise_is_kept() {
+    kept_and_shown(&mixed(LAST_RELEASED_FORMAT, "all")).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn while_nodes_of_format_2_are_upgraded_and_stepped_back_every_promise_is_kept() {
+    kept_and_shown(&mixed(2, MIXED_WORKLOADS)).await;
+}
+
+fn mixed(format: u16, workloads: &str) -> Options {
+    Options {
         nemesis: nemeses("slow-links"),
         time: Duration::from_secs(14),
         // With this seed, the links are slow while builds change.
         seed: 2,
-        workload: Chosen::new(MIXED_WORKLOADS, workload::parse(MIXED_WORKLOADS).unwrap()),
+        workload: Chosen::new(workloads, workload::parse(workloads).unwrap()),
         rate: 100.0,
-        out: out().join("mixed"),
-        old: Some(Old::Format(2)),
+        out: out().join(format!("mixed-{format}")),
+        old: Some(Old::Format(format)),
         ..combined()
-    };
-    kept_and_shown(&options).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

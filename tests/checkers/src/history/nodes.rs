@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::History;
+use super::{History, Run};
 
 /// The former process of a node is gone, and the next one is about to start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,9 +29,15 @@ impl History {
         in_force(starts.copied(), |start| start.at_us, from_us, until_us)
     }
 
-    /// Returns whether a node may have run the program of an earlier release at some time in this interval.
+    /// Returns whether the run is an upgrade that may have begun at a format below this one.
+    pub fn began_below_format(&self, format: u64) -> bool {
+        self.run.as_ref().is_some_and(Run::is_mixed) && self.first_format.is_none_or(|first| first < format)
+    }
+
+    /// Returns whether a node may have run a release below format 4 at some time in this interval.
     pub fn may_be_old(&self, node: u16, from_us: u64, until_us: u64) -> bool {
-        self.processes(node, from_us, until_us).iter().any(|start| start.is_old)
+        self.first_format.is_none_or(|first| first < 4)
+            && self.processes(node, from_us, until_us).iter().any(|start| start.is_old)
     }
 
     /// Returns what may have held for the members at some time in this interval, the newest first.

@@ -223,6 +223,7 @@ impl Play {
             returned_us,
             last: false,
             batched: false,
+            workload: String::new(),
             call,
             outcome,
         });
@@ -287,6 +288,7 @@ impl Play {
                     returned_us: self.now_us + 10,
                     last: true,
                     batched: false,
+                    workload: String::new(),
                     call: call.clone(),
                     outcome,
                 });

@@ -44,7 +44,7 @@ pub async fn month_end(turn: &mut Turn) -> Bite {
     let _clocks = turn.arena.take_wall_clocks().await;
     let node = turn.draw_node();
     let mut processes = None;
-    if turn.arena.has_old_program() {
+    if turn.arena.has_old_program() && turn.recorder.with(|history| history.began_below_format(4)) {
         processes = Some(turn.arena.take_processes().await);
         turn.arena.wait_healed().await;
     }

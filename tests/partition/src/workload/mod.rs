@@ -158,7 +158,7 @@ pub async fn start(
     let shares: f64 = workloads.iter().map(|workload| workload.share()).sum();
     let mut clients = JoinSet::new();
     for workload in workloads {
-        let rate = rate * workload.share() / shares;
+        let (load, rate) = (&load.of(workload.name()), rate * workload.share() / shares);
         match workload {
             Workload::Limits => limits::start(load, rate, &mut clients).await,
             Workload::Ahead => ahead::start(load, rate, &mut clients).await,

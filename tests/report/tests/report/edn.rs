@@ -18,7 +18,17 @@ fn written(history: &History) -> String {
 fn get_policy(process: u64, times_us: (u64, u64), outcome: Outcome) -> Operation {
     let call = Call::GetPolicy { policy: "p".to_owned() };
     let (invoked_us, returned_us) = times_us;
-    Operation { process, node: 1, invoked_us, returned_us, last: false, batched: false, call, outcome }
+    Operation {
+        process,
+        node: 1,
+        invoked_us,
+        returned_us,
+        last: false,
+        batched: false,
+        workload: String::new(),
+        call,
+        outcome,
+    }
 }
 
 fn not_found() -> Outcome {

@@ -126,6 +126,7 @@ fn answered(at: u64, call: Call, reply: Reply) -> Operation {
         returned_us: invoked_us + 500,
         last: false,
         batched: false,
+        workload: String::new(),
         call,
         outcome,
     }

@@ -72,6 +72,7 @@ fn put_policies(history: &mut History) {
             returned_us: 9_000,
             last: false,
             batched: false,
+            workload: String::new(),
             call,
             outcome,
         });
@@ -131,6 +132,7 @@ fn call(history: &mut History, draw: &mut Draw, levels: &mut [u64; 8], i: u64, i
         returned_us,
         last: false,
         batched: false,
+        workload: String::new(),
         call,
         outcome,
     });
