@@ -421,6 +421,11 @@ impl Group {
         Some(Leading { term, now, renewed: ShardTime(now.0.saturating_sub(now_us - renewed_us)) })
     }
 
+    /// Returns how often [`Group::leading_now`] has found the lease lapsed.
+    pub fn lease_found_lapsed(&self) -> u64 {
+        self.inner.lease.found_lapsed()
+    }
+
     /// Returns how long ago this member last heard from a leader or, if it leads, from a majority. `None` means that it
     /// has not heard from one since the group was opened.
     pub fn silence(&self) -> Option<Duration> {
@@ -554,7 +559,18 @@ impl Group {
                 return Err("the snapshot is of a later term than its leader".to_owned());
             }
             let _alone = inner.appending.write().await;
-            let response = inner.raft.install_full_snapshot(transfer.vote, snapshot).await.map_err(text)?;
+            // openraft takes a snapshot for the end of what its leader has sent, and would not apply the entries behind
+            // it. If the log has such entries, the snapshot only says how far it is committed. A converted member needs
+            // the rows all the same.
+            let (vote, last) = (transfer.vote, snapshot.meta.last_log_id);
+            let logged = inner.raft.watch_log_progress().get();
+            if logged.is_some_and(|it| it.vote == vote && it.last_log_id > last) && !inner.state.is_converted() {
+                let commit = AppendRequest { vote, prev_log_id: last, entries: Vec::new(), leader_commit: last };
+                if inner.raft.append_entries(commit).await.map_err(text)?.is_success() {
+                    return Ok(frames::snapshot_response(&vote));
+                }
+            }
+            let response = inner.raft.install_full_snapshot(vote, snapshot).await.map_err(text)?;
             Ok(frames::snapshot_response(&response.vote))
         };
         receiving.install(install).await

@@ -6,7 +6,10 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
 use onceward_core::{
@@ -19,6 +22,7 @@ pub(crate) struct Lease {
     clock: Arc<dyn Clock>,
     /// This maps each member's id to its latest response.
     answered: Mutex<BTreeMap<u64, AppendAck>>,
+    found_lapsed: AtomicU64,
 }
 
 /// This describes the latest append that a member answered with anything but a higher vote.
@@ -30,7 +34,12 @@ struct AppendAck {
 
 impl Lease {
     pub(crate) fn new(clock: Arc<dyn Clock>) -> Lease {
-        Lease { clock, answered: Mutex::default() }
+        Lease { clock, answered: Mutex::default(), found_lapsed: AtomicU64::new(0) }
+    }
+
+    /// Returns how often [`Lease::renewed_us`] has found that a lease had begun and lapsed.
+    pub(crate) fn found_lapsed(&self) -> u64 {
+        self.found_lapsed.load(Ordering::Relaxed)
     }
 
     /// Reads the lease's clock. Read it before sending an append, and before making a decision that relies on the
@@ -69,7 +78,11 @@ impl Lease {
                 times().filter(|&at| times().filter(|&other| other >= at).count() > set.len() / 2).max()?;
             Some(earliest.min(by_majority))
         })?;
-        (now_us - renewed_us < LEADER_LEASE_US).then_some(renewed_us)
+        if now_us - renewed_us >= LEADER_LEASE_US {
+            self.found_lapsed.fetch_add(1, Ordering::Relaxed);
+            return None;
+        }
+        Some(renewed_us)
     }
 }
 
@@ -101,6 +114,7 @@ mod tests {
         let lease = lease(&[(2, 7, 100), (3, 7, 300), (4, 7, 200), (3, 7, 50)]);
         assert_eq!(lease.renewed_us(1, 7, voters.iter(), 200 + LEADER_LEASE_US - 1), Some(200));
         assert_eq!(lease.renewed_us(1, 7, voters.iter(), 200 + LEADER_LEASE_US), None);
+        assert_eq!((lease.renewed_us(1, 8, voters.iter(), 400), lease.found_lapsed()), (None, 1));
     }
 
     #[test]

@@ -60,6 +60,8 @@ pub struct NodeStats {
     pub rows_expired: u64,
     pub checks_answered_ahead: u64,
     pub checks_logged_first: u64,
+    /// Checks that a leader here could not answer from memory, because its lease had lapsed.
+    pub checks_lease_lapsed: u64,
     pub tokens_taken_for_former: u64,
     /// How long the first due row has been waiting: the longest time over all shards that this node leads.
     pub expiry_late: Duration,

@@ -185,7 +185,7 @@ async fn a_snapshot_waits_for_every_append_before_it_also_for_one_whose_sender_g
     let disk = SlowDisk::new(MemoryStore::new(), Duration::ZERO);
     let stall_log = Arc::clone(&disk.stall_log);
     let follower = Follower::start(disk).await;
-    let (transfer, pieces) = snapshot(FIRST_LEADER, 16);
+    let (transfer, pieces) = snapshot(FIRST_LEADER, 24);
     for piece in &pieces {
         follower.send(FIRST_LEADER, piece).await.unwrap();
     }
@@ -195,6 +195,18 @@ async fn a_snapshot_waits_for_every_append_before_it_also_for_one_whose_sender_g
     assert!(timeout(moment, follower.install(FIRST_LEADER, &transfer)).await.is_err());
     assert_eq!(follower.group.status().snapshot_index, None, "openraft knows of a snapshot among its appends");
     stall_log.store(false, Ordering::SeqCst);
+    follower.install(FIRST_LEADER, &transfer).await.unwrap();
+    follower.until_applied(23).await;
+    follower.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_snapshot_that_ends_within_what_its_leader_has_sent_commits_the_log_that_far() {
+    let follower = Follower::start(SlowDisk::new(MemoryStore::new(), Duration::ZERO)).await;
+    let (transfer, pieces) = snapshot(FIRST_LEADER, 16);
+    for piece in &pieces {
+        follower.send(FIRST_LEADER, piece).await.unwrap();
+    }
     follower.install(FIRST_LEADER, &transfer).await.unwrap();
     follower.until_applied(15).await;
     follower.stop().await;

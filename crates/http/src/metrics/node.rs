@@ -30,6 +30,11 @@ pub fn registry(stats: &NodeStats) -> Registry {
             "Rate-limit checks answered from memory, without waiting for the log",
             stats.checks_answered_ahead,
         ),
+        (
+            "checks_lease_lapsed",
+            "Times that a leader could not answer a check from memory, because no majority had answered it for a second",
+            stats.checks_lease_lapsed,
+        ),
         ("checks_logged_first", "Rate-limit checks that waited for their log entry", stats.checks_logged_first),
         (
             "tokens_taken_for_former_leaders",

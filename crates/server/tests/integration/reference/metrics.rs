@@ -30,6 +30,10 @@ async fn the_reference_of_metrics_is_up_to_date() {
     metrics.completed("completed");
     metrics.published("published");
     metrics.passed_gate("passed", Duration::ZERO);
+    metrics.read_gate_cost("missing");
+    metrics.identified("known");
+    metrics.received("shop/hooks", "stored");
+    metrics.certificate_expires("http.tls", 0);
     metrics.answered_envoy("ok", Duration::ZERO);
     metrics.asked_unknown_domain("api");
     api.call("GET", "/livez", "").await;

@@ -1,5 +1,5 @@
 //! The reference pages of the manual are made from the code. After a change of the API, the settings or the metrics,
-//! `ONCEWARD_WRITE_GOLDEN=1 cargo test -p onceward-server --test integration reference` writes them anew.
+//! `ONCEWARD_WRITE_GOLDEN=1 scripts/test reference` writes them anew.
 
 mod api;
 mod metrics;
