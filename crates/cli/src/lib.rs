@@ -45,6 +45,12 @@ use clap::Subcommand;
 
 use failure::Failure;
 
+/// What a debug build says when it starts a node. The optimised build has `None`.
+pub const DEBUG_BUILD_WARNING: Option<&str> = match cfg!(debug_assertions) {
+    true => Some("This is a debug build, not for benchmarks or production. Build with --release for those."),
+    false => None,
+};
+
 /// The exit code if the answer is no: a refused check, a key that somebody else has, a cluster that is not healthy.
 pub const EXIT_NO: u8 = 1;
 

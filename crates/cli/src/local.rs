@@ -15,8 +15,8 @@ use crate::failure::Failure;
 pub const PORT: u16 = 4001;
 /// How much higher the ports for peers, gates and Envoys are.
 const TO_PEER_PORT: u16 = 100;
-const TO_GATE_PORT: u16 = 200;
-const TO_ENVOY_PORT: u16 = 300;
+pub(crate) const TO_GATE_PORT: u16 = 200;
+pub(crate) const TO_ENVOY_PORT: u16 = 300;
 
 /// Writes the settings of a cluster on this machine: DIR/node-1.toml, DIR/node-2.toml and so on.
 #[derive(Args)]
@@ -67,14 +67,19 @@ pub fn settings_file(dir: &Path, node: u16) -> PathBuf {
     dir.join(format!("node-{node}.toml"))
 }
 
+/// Returns 128 random bits in hex.
+pub(crate) fn new_secret() -> Result<String, Failure> {
+    let mut secret = [0; 16];
+    getrandom::fill(&mut secret).map_err(|error| Failure::new(format!("cannot make a secret: {error}")))?;
+    Ok(secret.iter().map(|byte| format!("{byte:02x}")).collect())
+}
+
 /// Writes the settings of all nodes. Their data will be beside them.
 pub fn write(dir: &Path, nodes: u16, first: u16) -> Result<Vec<PathBuf>, Failure> {
     let error = |error: &dyn std::fmt::Display| Failure::new(format!("{}: {error}", dir.display()));
     fs::create_dir_all(dir).map_err(|e| error(&e))?;
     let dir = dir.canonicalize().map_err(|e| error(&e))?;
-    let mut secret = [0; 16];
-    getrandom::fill(&mut secret).map_err(|e| error(&e))?;
-    let secret: String = secret.iter().map(|byte| format!("{byte:02x}")).collect();
+    let secret = new_secret()?;
     let files = (1..=nodes).map(|node| {
         let file = settings_file(&dir, node);
         let mut out = fs::File::create(&file).map_err(|e| error(&e))?;

@@ -8,9 +8,11 @@ use serde::{Deserialize, Serialize};
 use crate::failure::Failure;
 
 #[derive(Serialize, Deserialize)]
-struct Running {
+pub struct Running {
     pid: i32,
-    urls: Vec<String>,
+    pub urls: Vec<String>,
+    /// The token of a cluster that is exposed.
+    pub token: Option<String>,
 }
 
 /// The note of this process. It is deleted when this is dropped.
@@ -29,16 +31,16 @@ fn read() -> Option<Running> {
     serde_json::from_slice(&fs::read(file()?).ok()?).ok()
 }
 
-/// The nodes of the `onceward dev` that was started last, if it runs.
-pub fn nodes() -> Vec<String> {
+/// The cluster of the `onceward dev` that was started last, if it runs.
+pub fn cluster() -> Option<Running> {
     let runs = |noted: &Running| Pid::from_raw(noted.pid).is_some_and(|pid| test_kill_process(pid).is_ok());
-    read().filter(runs).map(|noted| noted.urls).unwrap_or_default()
+    read().filter(runs)
 }
 
 impl Note {
     /// Notes where the nodes of this process are.
-    pub fn write(urls: Vec<String>) -> Result<Note, Failure> {
-        let running = Running { pid: process::id().cast_signed(), urls };
+    pub fn write(urls: Vec<String>, token: Option<String>) -> Result<Note, Failure> {
+        let running = Running { pid: process::id().cast_signed(), urls, token };
         if let Some(file) = file() {
             let error = |error: &dyn std::fmt::Display| Failure::new(format!("{}: {error}", file.display()));
             fs::create_dir_all(file.parent().expect("it is in a directory")).map_err(|e| error(&e))?;

@@ -33,9 +33,9 @@ pub struct Target {
 
 impl Target {
     pub fn client(self) -> Result<Client, Failure> {
-        let token = self.token.or_else(|| env::var("ONCEWARD_TOKEN").ok());
-        let nodes = if self.url.is_empty() { nodes_by_default()? } else { self.url };
-        Client::new(nodes, token, self.ca)
+        let token = self.token.or_else(|| env::var("ONCEWARD_TOKEN").ok().filter(|token| !token.is_empty()));
+        let (nodes, noted_token) = if self.url.is_empty() { by_default()? } else { (self.url, None) };
+        Client::new(nodes, token.or(noted_token), self.ca)
     }
 
     /// Fails at once if no node answers. Calls that are retried would find that out only after their last try.
@@ -46,15 +46,16 @@ impl Target {
     }
 }
 
-fn nodes_by_default() -> Result<Vec<Uri>, Failure> {
+/// Returns the nodes to ask, and the token of `onceward dev` if they are its nodes. No other node may get that token.
+fn by_default() -> Result<(Vec<Uri>, Option<String>), Failure> {
     if let Ok(urls) = env::var("ONCEWARD_URL") {
-        let urls = urls.split(',').map(|url| node_url(url.trim()));
-        return urls.collect::<Result<_, _>>().map_err(|error| Failure::new(format!("ONCEWARD_URL: {error}")));
+        let urls: Result<_, _> = urls.split(',').map(|url| node_url(url.trim())).collect();
+        return Ok((urls.map_err(|error| Failure::new(format!("ONCEWARD_URL: {error}")))?, None));
     }
-    let running = running::nodes();
-    let local = LOCAL.map(str::to_owned).into_iter().filter(|url| !running.contains(url));
-    let nodes: Vec<String> = running.iter().cloned().chain(local).collect();
-    Ok(nodes.iter().filter_map(|url| node_url(url).ok()).collect())
+    let (running, token) = running::cluster().map(|cluster| (cluster.urls, cluster.token)).unwrap_or_default();
+    let local = LOCAL.map(str::to_owned).into_iter().filter(|url| token.is_none() && !running.contains(url));
+    let nodes = running.iter().cloned().chain(local).filter_map(|url| node_url(&url).ok()).collect();
+    Ok((nodes, token))
 }
 
 /// Reads the URL of a node. Without a scheme it means http.

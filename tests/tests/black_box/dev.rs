@@ -3,6 +3,7 @@
 use std::{
     fs,
     io::{BufRead, BufReader},
+    net::TcpStream,
     path::PathBuf,
     process::{Child, ChildStdout, Command, Output, Stdio},
     sync::mpsc,
@@ -10,7 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use onceward_tests::node::binary;
+use onceward_tests::{client::Api, loopback::rerun_in_namespace, node::binary};
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use tempfile::TempDir;
 
@@ -20,6 +21,7 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 /// A user with a home directory, whose temporary files are there, too.
 struct User {
     home: TempDir,
+    token: Option<&'static str>,
 }
 
 /// A running `onceward dev`.
@@ -32,7 +34,7 @@ struct Dev {
 
 impl User {
     fn new() -> User {
-        User { home: tempfile::tempdir().unwrap() }
+        User { home: tempfile::tempdir().unwrap(), token: None }
     }
 
     fn command(&self, args: &[&str]) -> Command {
@@ -40,6 +42,7 @@ impl User {
         command.args(args).env_clear().env("HOME", self.home.path()).env("TMPDIR", self.home.path());
         // A setting for another node must not reach those of `onceward dev`.
         command.env("ONCEWARD_NODE__DATA_DIR", self.home.path().join("other"));
+        command.envs(self.token.map(|token| ("ONCEWARD_TOKEN", token)));
         command
     }
 
@@ -100,6 +103,11 @@ impl Dev {
         children.collect()
     }
 
+    fn stop(mut self) {
+        self.signal(Signal::TERM);
+        assert_eq!(self.process.wait().unwrap().code(), Some(0));
+    }
+
     fn signal(&self, signal: Signal) {
         kill_process(Pid::from_child(&self.process), signal).unwrap();
     }
@@ -130,6 +138,8 @@ fn the_first_minute_has_no_surprises() {
 
     let mut dev = user.dev(&[]);
     assert!(dev.welcome.starts_with("3 nodes are ready"), "{}", dev.welcome);
+    let is_debug = binary().parent().unwrap().ends_with("debug");
+    assert_eq!(dev.welcome.contains("not for benchmarks or production"), is_debug, "{}", dev.welcome);
     let first_node = dev.welcome.split_whitespace().find(|word| word.starts_with("http://")).unwrap();
     assert_eq!(dev.welcome.lines().nth(2).unwrap().trim(), format!("Open the console:  {first_node}/console"));
     let (status, text) = user.says(&["status"]);
@@ -188,22 +198,65 @@ fn a_named_directory_keeps_the_data_and_one_of_a_later_format_is_refused() {
     let data = user.home.path().join("my data");
     // Other tests take the default ports while this cluster is stopped.
     let args = ["--nodes", "1", "--port", "5001", "--data", data.to_str().unwrap()];
-    let stop = |mut dev: Dev| {
-        dev.signal(Signal::TERM);
-        assert_eq!(dev.process.wait().unwrap().code(), Some(0));
-    };
     let dev = user.dev(&args);
     assert_eq!(user.says(&["policy", "set", "api", "5/min"]).0, 0);
-    stop(dev);
+    dev.stop();
     let (status, text) = user.says(&["dev", "--data", data.to_str().unwrap(), "--nodes", "3"]);
     assert!(status == 3 && text.contains("has 1 node"), "{text}");
     let dev = user.dev(&args[4..]);
     assert!(user.says(&["policy", "get", "api"]).1.contains("5/min"));
-    stop(dev);
+    dev.stop();
 
     fs::write(data.join("node-1/VERSION"), "9.0.0, format 99\n").unwrap();
     let (status, text) = user.says(&["dev", "--data", data.to_str().unwrap()]);
     assert!(status == 3 && text.contains("is marked \"9.0.0, format 99\""), "{text}");
+}
+
+/// A node that listens on 127.0.0.1 doesn't answer at 127.0.0.2, which stands for the address of a container here.
+#[tokio::test]
+async fn an_exposed_cluster_answers_at_any_address_but_only_with_its_token() {
+    if rerun_in_namespace() {
+        return;
+    }
+    let mut user = User::new();
+    let (data, file) = (user.home.path().join("ann's data"), user.home.path().join("onceward.yaml"));
+    fs::write(&file, "policies:\n  api: {rate: 1/s}").unwrap();
+    let args = ["--expose", "--data", data.to_str().unwrap(), "--apply", file.to_str().unwrap()];
+    let listening = || [4003, 4103, 4203, 4303].map(|port| TcpStream::connect(("127.0.0.2", port)).is_ok());
+    let status = async |port: u16, token: &str| {
+        let headers = [("host", "container"), ("authorization", &format!("Bearer {token}"))];
+        let answer =
+            Api::new(format!("http://127.0.0.2:{port}")).send("GET", "/v1/cluster", &headers, Vec::new()).await;
+        answer.unwrap().status
+    };
+
+    let mut dev = user.dev(&args);
+    let token = dev.welcome.split_once("ONCEWARD_TOKEN='").unwrap().1[..32].to_owned();
+    assert_eq!(listening(), [true, false, true, true]);
+    kill_process(dev.nodes()[0], Signal::KILL).unwrap();
+    dev.read_until("Node");
+    wait_for("the node is back", || user.says(&["status"]).0 == 0);
+    for port in 4001..=4003 {
+        assert_eq!([status(port, &token).await, status(port, "a-guess-of-it").await], [200, 401]);
+    }
+    let (_, said) = user.says(&["status", "--url", "127.0.0.2:4001"]);
+    assert!(said.contains("ONCEWARD_TOKEN"), "the token went to an address that is not noted: {said}");
+    dev.stop();
+
+    let dev = user.dev(&args[1..3]);
+    assert_eq!(listening(), [false; 4]);
+    dev.stop();
+    let dev = user.dev(&args[..3]);
+    assert_eq!(status(4001, &token).await, 200);
+    dev.stop();
+
+    user.token = Some("short");
+    assert!(user.says(&["dev", "--expose"]).1.contains("ONCEWARD_TOKEN must have 8 or more"));
+    user.token = Some("a-chosen-token");
+    let dev = user.dev(&args[..3]);
+    assert!(!dev.welcome.contains("a-chosen-token"));
+    assert_eq!([status(4001, "a-chosen-token").await, status(4001, &token).await], [200, 401]);
+    dev.stop();
 }
 
 #[test]

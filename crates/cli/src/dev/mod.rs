@@ -1,5 +1,7 @@
 //! `onceward dev`: a cluster on this machine for as long as the command runs.
 
+mod exposed;
+
 use std::{
     env, fs,
     fs::File,
@@ -19,7 +21,9 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
+use self::exposed::Exposed;
 use crate::{
+    DEBUG_BUILD_WARNING,
     client::{ApiRequest, Client},
     configuration::{self, Configuration},
     failure::Failure,
@@ -57,6 +61,10 @@ pub struct DevArgs {
     /// Applies this file or folder, as `onceward apply` does, once the nodes are ready. Can be repeated.
     #[arg(long, value_name = "PATH")]
     apply: Vec<PathBuf>,
+    /// Listens on all IPv4 addresses, so that a container's published ports reach the nodes. Calls then need a token:
+    /// ONCEWARD_TOKEN, or else one that is made and printed.
+    #[arg(long)]
+    expose: bool,
 }
 
 /// Where the cluster keeps its data, and where it listens.
@@ -74,8 +82,10 @@ struct Site {
 pub async fn run(args: DevArgs) -> Result<ExitCode, Failure> {
     let mut stop = Stop::new()?;
     let configuration = (!args.apply.is_empty()).then(|| Configuration::read(&args.apply)).transpose()?;
+    let is_exposed = args.expose;
     let place = Site::choose(args)?;
-    let mut nodes = Nodes::new(&place)?;
+    let exposed = is_exposed.then(|| Exposed::new(&place.dir)).transpose()?;
+    let mut nodes = Nodes::new(&place, exposed)?;
     let outcome = tokio::select! {
         failure = serve(&place, &mut nodes, configuration.as_ref()) => Err(failure),
         () = stop.told() => Ok(ExitCode::SUCCESS),
@@ -170,15 +180,24 @@ fn reserve(nodes: u16, first: u16) -> Result<UdpSocket, u16> {
 struct Nodes {
     program: PathBuf,
     dir: PathBuf,
+    ports: Vec<u16>,
+    exposed: Option<Exposed>,
     /// Ends with the id of a node and why its process ended.
     running: JoinSet<(u16, std::io::Result<ExitStatus>)>,
     pids: Vec<(u16, Pid)>,
 }
 
 impl Nodes {
-    fn new(place: &Site) -> Result<Nodes, Failure> {
+    fn new(place: &Site, exposed: Option<Exposed>) -> Result<Nodes, Failure> {
         let program = env::current_exe().map_err(|error| Failure::new(format!("cannot find this program: {error}")))?;
-        Ok(Nodes { program, dir: place.dir.clone(), running: JoinSet::new(), pids: Vec::new() })
+        Ok(Nodes {
+            program,
+            dir: place.dir.clone(),
+            ports: place.ports.clone(),
+            exposed,
+            running: JoinSet::new(),
+            pids: Vec::new(),
+        })
     }
 
     fn command(&self, node: u16, args: &[&str]) -> Result<Command, Failure> {
@@ -206,7 +225,8 @@ impl Nodes {
 
     fn start(&mut self, node: u16) -> Result<(), Failure> {
         let parent = std::process::id().to_string();
-        let spawned = self.command(node, &["start", "--parent", &parent])?.spawn();
+        let options = self.exposed.iter().flat_map(|exposed| exposed.options(self.ports[usize::from(node) - 1]));
+        let spawned = self.command(node, &["start", "--parent", &parent])?.args(options).spawn();
         let mut process: Child = spawned.map_err(|error| Failure::new(format!("cannot start node {node}: {error}")))?;
         let pid = process.id().and_then(|id| Pid::from_raw(id.cast_signed()));
         self.pids.extend(pid.map(|pid| (node, pid)));
@@ -267,13 +287,13 @@ async fn try_serve(
     for node in (1..).take(place.ports.len()) {
         nodes.start(node)?;
     }
-    let urls = place.urls();
+    let (urls, token) = (place.urls(), nodes.exposed.as_ref().map(|exposed| exposed.token.clone()));
     let ready = async {
         for url in &urls {
             wait_ready(url).await?;
         }
         if let Some(configuration) = configuration {
-            configuration::apply(&client_of(&urls[0])?, configuration, false).await?;
+            configuration::apply(&client_of(&urls[0], token.clone())?, configuration, false).await?;
         }
         Ok::<(), Failure>(())
     };
@@ -281,8 +301,8 @@ async fn try_serve(
         ready = ready => ready?,
         (node, _) = nodes.next_end() => return Err(nodes.ended(node, &format!("node {node} has ended"))),
     }
-    let _note = Note::write(urls.clone())?;
-    print(&welcome(&urls, &nodes.dir, place.temporary.is_some()))?;
+    let _note = Note::write(urls.clone(), token)?;
+    print(&welcome(&urls, &nodes.dir, place.temporary.is_some(), nodes.exposed.as_ref()))?;
     loop {
         let (node, status) = nodes.next_end().await;
         // One who kills a node wants to see what happens, and what happens when it comes back.
@@ -295,12 +315,12 @@ async fn try_serve(
     }
 }
 
-fn client_of(url: &str) -> Result<Client, Failure> {
-    Client::new(vec![node_url(url).map_err(Failure::new)?], None, None)
+fn client_of(url: &str, token: Option<String>) -> Result<Client, Failure> {
+    Client::new(vec![node_url(url).map_err(Failure::new)?], token, None)
 }
 
 async fn wait_ready(url: &str) -> Result<(), Failure> {
-    let client = client_of(url)?;
+    let client = client_of(url, None)?;
     let end = Instant::now() + READY_MAX;
     while !client.ask(&ApiRequest::get(&["readyz"])).await.is_ok_and(|answer| answer.is_success()) {
         if Instant::now() > end {
@@ -311,7 +331,7 @@ async fn wait_ready(url: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-fn welcome(urls: &[String], dir: &Path, temporary: bool) -> String {
+fn welcome(urls: &[String], dir: &Path, temporary: bool, exposed: Option<&Exposed>) -> String {
     let (first, last) = (&urls[0], &urls[urls.len() - 1]);
     let nodes = if urls.len() == 1 { "node is" } else { "nodes are" };
     let dir = dir.display();
@@ -320,20 +340,23 @@ fn welcome(urls: &[String], dir: &Path, temporary: bool) -> String {
     } else {
         format!("Ctrl-C stops the nodes. Their data and logs are in {dir}.")
     };
+    let notice = exposed.map(Exposed::notice).unwrap_or_default();
+    let curl = if exposed.is_some() { r#"curl --oauth2-bearer "$ONCEWARD_TOKEN""# } else { "curl" };
+    let warning = DEBUG_BUILD_WARNING.map(|warning| format!("{warning}\n")).unwrap_or_default();
     format!(
         r#"{} {nodes} ready: {}
 
   Open the console:  {first}/console
 
-Try it in another terminal:
+{notice}Try it in another terminal:
   onceward policy set api 10/min --burst 2
   onceward limit check api alice      # the third time, it is refused
 
 The same over HTTP, with any node:
-  curl -X PUT {first}/v1/policies/api -H 'content-type: application/json' -d '{{"rate": "10/min", "burst": 2}}'
-  curl -i {last}/v1/limits/check -H 'content-type: application/json' -d '{{"checks": [{{"policy": "api", "key": "alice"}}]}}'
+  {curl} -X PUT {first}/v1/policies/api -H 'content-type: application/json' -d '{{"rate": "10/min", "burst": 2}}'
+  {curl} -i {last}/v1/limits/check -H 'content-type: application/json' -d '{{"checks": [{{"policy": "api", "key": "alice"}}]}}'
 
-{end}"#,
+{warning}{end}"#,
         urls.len(),
         urls.join(" "),
     )

@@ -1,0 +1,58 @@
+//! `onceward dev --expose`: nodes that listen on all addresses, and so need a token.
+
+use std::{env, fs, io, path::Path};
+
+use crate::{failure::Failure, local};
+
+/// The least length that nodes accept.
+const TOKEN_BYTES_MIN: usize = 8;
+
+/// The token of an exposed cluster, which is also in a file of the cluster's directory.
+pub struct Exposed {
+    pub token: String,
+    /// Whether the user has chosen the token, so that it need not be printed.
+    is_chosen: bool,
+    file: String,
+}
+
+impl Exposed {
+    /// Takes the token from `ONCEWARD_TOKEN`, or from an earlier run in `dir`, or makes one.
+    pub fn new(dir: &Path) -> Result<Exposed, Failure> {
+        let file = dir.join("token");
+        let error = |error: io::Error| Failure::new(format!("{}: {error}", file.display()));
+        // A compose file passes a variable that is not set as an empty one.
+        let chosen = env::var_os("ONCEWARD_TOKEN").filter(|token| !token.is_empty());
+        let (token, source) = match &chosen {
+            Some(token) => (token.to_string_lossy().into_owned(), "ONCEWARD_TOKEN".to_owned()),
+            None if file.exists() => (fs::read_to_string(&file).map_err(error)?, file.display().to_string()),
+            None => (local::new_secret()?, String::new()),
+        };
+        let token = token.trim().to_owned();
+        if token.len() < TOKEN_BYTES_MIN || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
+            return Err(Failure::new(format!("{source} must have {TOKEN_BYTES_MIN} or more visible ASCII characters")));
+        }
+        fs::write(&file, &token).map_err(error)?;
+        Ok(Exposed { token, is_chosen: chosen.is_some(), file: file.display().to_string() })
+    }
+
+    /// Returns the options of `onceward start` for the node with this HTTP port. Its file of settings stays as it is,
+    /// so a later run without `--expose` listens only on loopback. The port for peers always does.
+    pub fn options(&self, port: u16) -> Vec<String> {
+        let file = toml::Value::from(self.file.as_str());
+        vec![
+            format!("--set=http.listen=0.0.0.0:{port}"),
+            format!("--set=gates.listen=0.0.0.0:{}", port + local::TO_GATE_PORT),
+            format!("--set=envoy.listen=0.0.0.0:{}", port + local::TO_ENVOY_PORT),
+            format!(r#"--set=auth.tokens=[{{ name = "dev", role = "admin", secret_file = {file} }}]"#),
+        ]
+    }
+
+    /// Returns a paragraph that tells the user about the token.
+    pub fn notice(&self) -> String {
+        let which = match self.is_chosen {
+            true => "the token in ONCEWARD_TOKEN.".to_owned(),
+            false => format!("this token:\n  export ONCEWARD_TOKEN='{}'", self.token.replace('\'', r"'\''")),
+        };
+        format!("The nodes listen on all addresses, without TLS. The API and the console need {which}\n\n")
+    }
+}
