@@ -63,6 +63,9 @@ struct Options {
     /// Stop at the first seed that fails.
     #[arg(long)]
     stop_at_failure: bool,
+    /// Stop at the first seed that breaks one of these promises, such as G3,G7.
+    #[arg(long, value_name = "PROMISES", value_delimiter = ',', value_parser = promise)]
+    stop_at: Vec<String>,
     /// The directory for the histories of failed seeds, with a page for each.
     #[arg(long, value_name = "DIR", default_value = "simulation-failures")]
     out: PathBuf,
@@ -94,6 +97,11 @@ fn workload(name: &str) -> Result<Workload, String> {
     let all = run::WORKLOADS.map(|(workload, _)| workload);
     let found = all.into_iter().find(|workload| workload.name() == name);
     found.ok_or_else(|| format!("the workloads are {}", all.map(Workload::name).join(", ")))
+}
+
+fn promise(name: &str) -> Result<String, String> {
+    let all: Vec<&str> = onceward_checkers::all().iter().map(|checker| checker.promise()).collect();
+    all.contains(&name).then(|| name.to_owned()).ok_or_else(|| format!("the promises are {}", all.join(", ")))
 }
 
 fn main() -> ExitCode {
@@ -192,7 +200,7 @@ async fn all(options: &Options) -> Result<bool> {
         if let Some(failure) = seed.failure {
             failed += 1;
             print!("{failure}");
-            if options.stop_at_failure {
+            if options.stop_at_failure || options.stop_at.iter().any(|promise| run::tells_of(&failure, promise)) {
                 break;
             }
         }

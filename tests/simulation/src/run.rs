@@ -82,6 +82,11 @@ impl Finished {
     }
 }
 
+/// Returns whether the output of `simulate` has a violation that the checker of this promise has found.
+pub fn tells_of(output: &str, promise: &str) -> bool {
+    output.contains(&format!("\n  {promise}: "))
+}
+
 /// Runs a seed. With `only`, the clients do nothing else; without it, the seed decides.
 /// `again` is the command that repeats the run. A process must run only one seed, inside
 /// [`seeded`](crate::randomness::seeded).

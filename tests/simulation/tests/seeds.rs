@@ -10,7 +10,6 @@ use std::{
 
 use onceward_simulation::{calendar::MONTH_END, nemesis::Kind};
 
-/// This takes about two minutes on two cores.
 const SEEDS: &str = "200";
 
 fn simulate(arguments: &[&str], out: &Path, logged: Option<&str>) -> Output {
@@ -42,6 +41,13 @@ fn a_seed_leaves_the_same_history_every_time_whatever_is_logged() {
 }
 
 #[test]
+fn some_seeds_are_clean() {
+    let out = tempfile::tempdir().expect("a directory can be made");
+    let output = simulate(&["--first", "201", "--seeds", "12", "--jobs", "1"], out.path(), None);
+    assert!(output.status.success(), "{}", text(&output));
+}
+
+#[test]
 fn seeds_are_clean_and_together_show_every_promise_and_every_nemesis() {
     let out = tempfile::tempdir().expect("a directory can be made");
     let output = simulate(&["--seeds", SEEDS], out.path(), None);
@@ -60,8 +66,10 @@ fn seeds_are_clean_and_together_show_every_promise_and_every_nemesis() {
 /// Most mistakes are caught within ten seeds. A change of the product changes the runs of all seeds.
 #[cfg(feature = "faults")]
 #[test]
-fn every_seeded_fault_is_caught_within_four_hundred_seeds() {
+fn every_seeded_fault_is_caught_by_its_checker_within_four_hundred_seeds() {
     use onceward_core::faults::Fault;
+    use onceward_partition::mutations::MUTATIONS;
+    use onceward_simulation::run::tells_of;
 
     const FRESH: [Fault; 4] =
         [Fault::ForgetAdvance, Fault::KeepNothingBack, Fault::CountUntilSent, Fault::DebitOnlyRows];
@@ -106,9 +114,20 @@ fn every_seeded_fault_is_caught_within_four_hundred_seeds() {
             Fault::BatchLinesSwapped => &["--workload", "batches"],
             _ => &[],
         };
+        let promises = match fault {
+            Fault::DebitOnlyRows
+            | Fault::CountUntilSent
+            | Fault::ForgetRefusedSpends
+            | Fault::ChangeUndrained
+            | Fault::GiveBackAdds => &["G1"],
+            Fault::CommitUnasked => &["G13"],
+            _ => MUTATIONS.iter().find(|mutation| mutation.fault == name).expect("a fault names its promises").promises,
+        };
+        let stop_at = promises.join(",");
         // A second job would only start a seed that is then stopped.
-        let arguments = [&["--seeds", "400", "--jobs", "1", "--stop-at-failure", "--fault", name], workload].concat();
-        let output = simulate(&arguments, out.path(), None);
-        assert_eq!(output.status.code(), Some(1), "{name} is not caught: {}", text(&output));
+        let arguments = [&["--seeds", "400", "--jobs", "1", "--stop-at", &stop_at, "--fault", name], workload].concat();
+        let said = text(&simulate(&arguments, out.path(), None));
+        assert!(promises.iter().any(|promise| tells_of(&said, promise)), "{stop_at} did not catch {name}: {said}");
+        println!("{name}: {}", said.lines().last().unwrap_or_default());
     }
 }
