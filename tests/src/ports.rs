@@ -2,7 +2,8 @@
 //! the system takes local ports for outgoing connections: a peer that dials a dead node must not occupy its port.
 
 use std::{
-    net::{Ipv4Addr, TcpListener},
+    mem,
+    net::{Ipv4Addr, TcpListener, UdpSocket},
     sync::atomic::{AtomicU32, Ordering},
 };
 
@@ -13,14 +14,17 @@ const COUNT: u32 = 12_000;
 /// ratio.)
 const SPREAD: u32 = 2_654_435_769;
 
-/// A loopback port on which nobody listens. Each call returns another one. The search begins at a place that depends on
-/// the process, so that parallel test runs rarely clash.
+/// A loopback port on which nobody listens. Each call returns another one. Until it ends, this process holds the UDP port
+/// of the same number, so that no other test takes the port while its node is down.
 pub fn free_port() -> u16 {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     let start = std::process::id().wrapping_mul(SPREAD);
     for _ in 0..COUNT {
         let port = FIRST + (start.wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed)) % COUNT) as u16;
-        if TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok() {
+        if let Ok(reservation) = UdpSocket::bind((Ipv4Addr::LOCALHOST, port))
+            && TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok()
+        {
+            mem::forget(reservation);
             return port;
         }
     }

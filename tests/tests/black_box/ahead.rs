@@ -15,7 +15,10 @@ use tokio::time::sleep;
 
 use crate::{
     WAIT_MAX,
-    attempts::{LIMIT, admit, attempt, left, same, strict, window, with_status},
+    attempts::{
+        LIMIT, admit, attempt, is_limited, left, same, same_left, strict, until_undisturbed, window, with_status,
+    },
+    disturbances::{Disturbed, Watch},
     envoy::{Envoy, has_envoy, listening, put_domain},
     item, until,
 };
@@ -52,7 +55,7 @@ async fn leave_unlogged(cluster: &Cluster, policy: &str) -> Result<Vec<String>, 
     api.settle_policy(policy, window()).await;
     from_memory(&cluster.apis(), async {
         for key in &keys {
-            same(admit(&api, &[item(policy, key, UNLOGGED)], "enforce").await?, vec![LIMIT - UNLOGGED])?;
+            same_left(admit(&api, &[item(policy, key, UNLOGGED)], "enforce").await?, [LIMIT - UNLOGGED])?;
         }
         Ok(())
     })
@@ -64,17 +67,21 @@ async fn leave_unlogged(cluster: &Cluster, policy: &str) -> Result<Vec<String>, 
 async fn checks_are_answered_from_memory_at_every_door_and_counted_exactly() {
     let ports = [free_port(), free_port(), free_port()];
     let mut cluster = listening(Cluster::builder().data_shards(3).with_gates(), &ports).start().await;
-    attempt("first checks", async |n| first_checks(&cluster, &format!("first-{n}")).await).await;
-    attempt("checks that wait", async |n| slow_policies_and_escrow_off_wait(&cluster, n).await).await;
-    attempt("two shards", async |n| two_shards(&cluster, &format!("two-{n}")).await).await;
-    attempt("a race over two shards", async |n| race(&cluster, &format!("race-{n}")).await).await;
-    attempt("a change and a reset", async |n| change_and_reset(&cluster, &format!("changed-{n}")).await).await;
+    attempt("first checks", &cluster.apis(), async |n| first_checks(&cluster, &format!("first-{n}")).await).await;
+    attempt("two shards", &cluster.apis(), async |n| two_shards(&cluster, &format!("two-{n}")).await).await;
+    attempt("a change and a reset", &cluster.apis(), async |n| {
+        change_and_reset(&cluster, &format!("changed-{n}")).await
+    })
+    .await;
     let upstream = Receiver::start().await;
-    attempt("a gate", async |n| gate(&cluster, &upstream, &format!("gate-{n}")).await).await;
+    attempt("a gate", &cluster.apis(), async |n| gate(&cluster, &upstream, &format!("gate-{n}")).await).await;
     if has_envoy() {
         envoy(&cluster, &upstream, &ports).await;
     }
-    attempt("a peek", async |n| peek_without_followers(&mut cluster, &format!("peeked-{n}")).await).await;
+    until_undisturbed("a peek", async |n| peek_without_followers(&mut cluster, &format!("peeked-{n}")).await).await;
+    // These steps come last, because their rows expire, and that takes entries.
+    attempt("checks that wait", &cluster.apis(), async |n| slow_policies_and_escrow_off_wait(&cluster, n).await).await;
+    attempt("a race over two shards", &cluster.apis(), async |n| race(&cluster, &format!("race-{n}")).await).await;
 }
 
 async fn first_checks(cluster: &Cluster, policy: &str) -> Result<(), String> {
@@ -84,7 +91,7 @@ async fn first_checks(cluster: &Cluster, policy: &str) -> Result<(), String> {
     let counts = counted(&apis, async {
         for (n, api) in (0..KEYS).zip(apis.iter().cycle()) {
             let mode = if n % 2 == 0 { "enforce" } else { "shadow" };
-            same(admit(api, &[item(policy, &format!("k{n}"), 1)], mode).await?, vec![99])?;
+            same_left(admit(api, &[item(policy, &format!("k{n}"), 1)], mode).await?, [99])?;
         }
         // What a leader wants to log is in an entry within a second.
         sleep(Duration::from_millis(1_200)).await;
@@ -125,13 +132,14 @@ async fn two_shards(cluster: &Cluster, policy: &str) -> Result<(), String> {
         admit(api, &[item(policy, &spent, LIMIT)], "enforce").await?;
         from_memory(&apis, async {
             let items = [item(policy, &a, 3), item(policy, &b, 1), item(policy, &c, 2)];
-            same(admit(api, &items, "enforce").await?, vec![LIMIT - 3, LIMIT - 1, LIMIT - 2])?;
+            same_left(admit(api, &items, "enforce").await?, [LIMIT - 3, LIMIT - 1, LIMIT - 2])?;
             let denied = api.check_items(&[item(policy, &a, 2), item(policy, &spent, 1)], "enforce").await;
-            let results = with_status(denied, 429)?.results().into_iter();
+            is_limited(denied.status)?;
+            let results = denied.results().into_iter();
             let results = results.map(|result| (result.key, result.allowed, result.remaining)).collect();
             same(results, vec![(a.clone(), true, LIMIT - 3), (spent.clone(), false, 0)])?;
             let peek = [&a, &b, &c].map(|key| item(policy, key, 0));
-            same(admit(api, &peek, "peek").await?, vec![LIMIT - 3, LIMIT - 1, LIMIT - 2])
+            same_left(admit(api, &peek, "peek").await?, [LIMIT - 3, LIMIT - 1, LIMIT - 2])
         })
         .await?;
     }
@@ -149,7 +157,8 @@ async fn race(cluster: &Cluster, policy: &str) -> Result<(), String> {
     let answers = join_all(apis.iter().cycle().take(90).map(|api| api.check_items(&items, "enforce"))).await;
     let admitted = answers.iter().filter(|answer| answer.status == 200).count() as u64;
     assert!(admitted <= FITS, "{admitted} were admitted");
-    same((admitted, left(&apis[0], policy, &large).await?), (FITS, LIMIT - FITS))
+    same_left([left(&apis[0], policy, &large).await?], [LIMIT - admitted])?;
+    same(admitted, FITS)
 }
 
 async fn change_and_reset(cluster: &Cluster, policy: &str) -> Result<(), String> {
@@ -157,9 +166,9 @@ async fn change_and_reset(cluster: &Cluster, policy: &str) -> Result<(), String>
     let mut doubled = window();
     doubled["rate"] = json!(format!("{}/h", 2 * LIMIT));
     api.settle_policy(policy, doubled).await;
-    same(left(&api, policy, key).await?, 2 * LIMIT - UNLOGGED)?;
+    same_left([left(&api, policy, key).await?], [2 * LIMIT - UNLOGGED])?;
 
-    let take = async |cost, left| same(admit(&api, &[item(policy, key, cost)], "enforce").await?, vec![left]);
+    let take = async |cost, left| same_left(admit(&api, &[item(policy, key, cost)], "enforce").await?, [left]);
     from_memory(&cluster.apis(), take(3, 2 * LIMIT - UNLOGGED - 3)).await?;
     with_status(api.send("DELETE", &format!("/v1/limits/{policy}/{key}"), &[], Vec::new()).await.unwrap(), 204)?;
     from_memory(&cluster.apis(), take(2, 2 * LIMIT - 2)).await?;
@@ -174,7 +183,7 @@ async fn gate(cluster: &Cluster, upstream: &Receiver, policy: &str) -> Result<()
     from_memory(&cluster.apis(), async {
         for (taken, gate) in (1..).zip(cluster.gates()) {
             let answer = with_status(gate.send("POST", "/orders", &[], Vec::new()).await.unwrap(), 200)?;
-            same(answer.header("ratelimit-remaining"), Some(&(LIMIT - taken).to_string()))?;
+            same_left([answer.header("ratelimit-remaining").unwrap().parse().unwrap()], [LIMIT - taken])?;
         }
         Ok(())
     })
@@ -186,7 +195,7 @@ async fn envoy(cluster: &Cluster, upstream: &Receiver, ports: &[u16]) {
     until("all nodes have the domain", WAIT_MAX, async || put_domain(cluster, "d", limits).await.status == 200).await;
     let by_user = json!({ "actions": [{ "request_headers": { "header_name": "x-user", "descriptor_key": "user" } }] });
     let envoy = Envoy::start(cluster.dir(), upstream, ports, vec![route("/orders", "d", vec![by_user])]).await;
-    attempt("Envoy", async |n| {
+    attempt("Envoy", &cluster.apis(), async |n| {
         let request = async { same(envoy.send("/orders", "x-user", format!("user-{n}").as_bytes()).await, 200) };
         from_memory(&cluster.apis(), request).await
     })
@@ -194,15 +203,19 @@ async fn envoy(cluster: &Cluster, upstream: &Receiver, ports: &[u16]) {
 }
 
 /// No metric counts peeks. But only its memory lets a leader answer one while its followers are frozen.
-async fn peek_without_followers(cluster: &mut Cluster, policy: &str) -> Result<(), String> {
-    let key = &leave_unlogged(cluster, policy).await?[0];
+async fn peek_without_followers(cluster: &mut Cluster, policy: &str) -> Result<(), Disturbed> {
+    let watch = Watch::begin(&cluster.apis()).await;
+    let key = &watch.judge(leave_unlogged(cluster, policy).await).await?[0];
     let leader = cluster.leader_of(policy, key).await;
     let followers = cluster.ids().filter(|id| *id != leader);
+    // The followers may start an election when they go on, so only the leader is asked, and before that.
+    let watch = Watch::begin(&[cluster.api(leader)]).await.despite_degraded();
     followers.clone().for_each(|id| cluster.node(id).pause());
     sleep(Duration::from_millis(50)).await;
     let peeked = left(&cluster.api(leader), policy, key).await;
+    let judged = watch.judge(peeked.and_then(|left| same_left([left], [LIMIT - UNLOGGED]))).await;
     followers.for_each(|id| cluster.node(id).resume());
-    same(peeked?, LIMIT - UNLOGGED)
+    judged
 }
 
 /// A policy, its limit, its advance, and the most tokens that come back in a second.
@@ -228,15 +241,15 @@ async fn a_crash_costs_a_key_at_most_its_advance_and_never_adds_a_token() {
     for (name, (policy, ..)) in &table {
         cluster.api(1).settle_policy(name, strict(policy.clone())).await;
     }
-    let (began, run, exact, used) = attempt("tokens are taken", async |n| {
+    let (began, run, exact, used) = attempt("tokens are taken", &cluster.apis(), async |n| {
         let (api, began, exact) = (cluster.api(1), Instant::now(), format!("exact-{n}"));
+        let used = leave_unlogged(&cluster, &exact).await?.remove(0);
         admit(&api, &[item(minutely, &format!("saturated-{n}"), 100)], "enforce").await?;
         for (name, (_, limit, ..)) in &table {
             for cost in [limit / 2, 1] {
                 admit(&api, &[item(name, &format!("busy-{n}"), cost)], "enforce").await?;
             }
         }
-        let used = leave_unlogged(&cluster, &exact).await?.remove(0);
         Ok((began, n, exact, used))
     })
     .await;
@@ -244,8 +257,9 @@ async fn a_crash_costs_a_key_at_most_its_advance_and_never_adds_a_token() {
     let killed = Instant::now();
     cluster.kill(victim);
     let survivors: Vec<Api> = cluster.ids().filter(|id| *id != victim).map(|id| cluster.api(id)).collect();
-    let peek =
-        async |policy: &str, key: &str| attempt("a peek", async |_| left(&survivors[0], policy, key).await).await;
+    let peek = async |policy: &str, key: &str| {
+        attempt("a peek", &survivors, async |_| left(&survivors[0], policy, key).await).await
+    };
     cluster.wait_serving(minutely).await;
     println!("the shard serves again after {:.1?}", killed.elapsed());
 
@@ -265,9 +279,11 @@ async fn a_crash_costs_a_key_at_most_its_advance_and_never_adds_a_token() {
     assert!((ADVANCE..=most).contains(&lacking[0]), "{lacking:?}");
     assert!((ADVANCE..=most + UNLOGGED).contains(&lacking[1]), "{lacking:?}");
 
-    attempt("the successor answers from memory", async |n| {
+    attempt("the successor answers from memory", &survivors, async |n| {
         let check = async { with_status(survivors[0].check(minutely, &format!("new-{n}")).await, 200).map(drop) };
-        from_memory(&survivors, check).await
+        // The log may get entries meanwhile, because the rows of the busy keys expire.
+        let [ahead, logged_first, _] = counted(&survivors, check).await?;
+        same((ahead, logged_first), (1, 0))
     })
     .await;
     println!("a first check is answered from memory after {:.1?}", killed.elapsed());
@@ -289,21 +305,22 @@ async fn a_rolling_restart_and_the_restart_of_a_single_node_cost_no_token() {
         let mut cluster = Cluster::builder().nodes(nodes).data_shards(3).start().await;
         for id in cluster.ids() {
             let what = format!("the restart of node {id} of {nodes}");
-            attempt(&what, async |n| restart(&mut cluster, id, &format!("p-{id}-{n}")).await).await;
+            until_undisturbed(&what, async |n| restart(&mut cluster, id, &format!("p-{id}-{n}")).await).await;
         }
     }
 }
 
-async fn restart(cluster: &mut Cluster, id: u16, policy: &str) -> Result<(), String> {
-    let keys = leave_unlogged(cluster, policy).await?;
+async fn restart(cluster: &mut Cluster, id: u16, policy: &str) -> Result<(), Disturbed> {
+    let watch = Watch::begin(&cluster.apis()).await;
+    let keys = watch.judge(leave_unlogged(cluster, policy).await).await?;
+    let watch = Watch::despite_loss_of(id, &cluster.apis()).await;
     cluster.node(id).stop().await;
     cluster.start(id);
     cluster.wait_ready(id).await;
     cluster.wait_serving(policy).await;
     for key in &keys {
-        let left = left(&cluster.api(id), policy, key).await?;
-        assert!(left <= LIMIT - UNLOGGED, "{left} are left of {key}");
-        same(left, LIMIT - UNLOGGED)?;
+        let left = attempt("a peek", &cluster.apis(), async |_| left(&cluster.api(id), policy, key).await).await;
+        watch.judge(same_left([left], [LIMIT - UNLOGGED])).await?;
     }
     Ok(())
 }

@@ -1,12 +1,20 @@
-//! Steps that a busy machine can disturb, because a leader changes or loses its lease. Such a step returns an error,
-//! and is repeated with new keys. It panics on what must never happen.
+//! Steps that a busy machine can disturb. Such a step returns an error for a result that a disturbance could explain,
+//! and is repeated with new keys only if the nodes show one. It panics on what nothing explains, such as a limit that
+//! admits too much or a wrong bill.
 
 use std::{fmt::Debug, time::Duration};
 
-use onceward_tests::client::{Answer, Api, Item};
+use onceward_tests::{
+    client::{Answer, Api, Item},
+    prerequisites::note,
+};
 use serde_json::{Value, json};
 
-pub const ATTEMPTS: u32 = 8;
+use crate::disturbances::{Disturbed, Watch};
+
+pub const ATTEMPTS: u32 = 4;
+/// After this time, an election is over and its debit is taken.
+const RECOVERY: Duration = Duration::from_secs(4);
 /// The limit of [`window`].
 pub const LIMIT: u64 = 2_880;
 
@@ -22,22 +30,46 @@ pub fn strict(mut policy: Value) -> Value {
     policy
 }
 
-/// Runs the step with the number of the attempt, until it succeeds.
-pub async fn attempt<T>(what: &str, mut step: impl AsyncFnMut(u32) -> Result<T, String>) -> T {
+/// Runs the step with the number of the attempt. It is repeated if it fails while these nodes show a disturbance.
+pub async fn attempt<T>(what: &str, apis: &[Api], mut step: impl AsyncFnMut(u32) -> Result<T, String>) -> T {
+    until_undisturbed(what, async |number| {
+        let watch = Watch::begin(apis).await;
+        watch.judge(step(number).await.map_err(|failure| format!("{what}: {failure}"))).await
+    })
+    .await
+}
+
+/// Works like [`attempt`] for a step that has its own [`Watch`], because it starts or ends nodes.
+pub async fn until_undisturbed<T>(what: &str, mut step: impl AsyncFnMut(u32) -> Result<T, Disturbed>) -> T {
     for number in 0..ATTEMPTS {
-        tokio::time::sleep(Duration::from_millis(500) * number).await;
-        match step(number).await {
+        match Box::pin(step(number)).await {
             Ok(done) => return done,
-            Err(error) => eprintln!("{what}, attempt {number}: {error}"),
+            Err(Disturbed(why)) => note(&format!("a step is repeated, because {why:.300}")),
         }
+        tokio::time::sleep(RECOVERY).await;
     }
-    panic!("all attempts have failed: {what}");
+    panic!("all attempts were disturbed: {what}");
 }
 
 #[track_caller]
 pub fn same<T: PartialEq + Debug>(found: T, expected: T) -> Result<(), String> {
     let place = std::panic::Location::caller();
     if found == expected { Ok(()) } else { Err(format!("{place}: {found:?} instead of {expected:?}")) }
+}
+
+/// Compares what buckets have left. A disturbance may cost tokens, but never adds one.
+#[track_caller]
+pub fn same_left(found: impl AsRef<[u64]>, expected: impl AsRef<[u64]>) -> Result<(), String> {
+    let (found, expected) = (found.as_ref(), expected.as_ref());
+    assert!(found.iter().zip(expected).all(|(found, most)| found <= most), "{found:?} are left, not {expected:?}");
+    same(found, expected)
+}
+
+/// Expects the 429 of a [`strict`] policy. A disturbance may turn it into an error, but never into an admission.
+#[track_caller]
+pub fn is_limited(status: u16) -> Result<(), String> {
+    assert!(status >= 400, "a request over the limit got {status}");
+    same(status, 429)
 }
 
 pub fn with_status(answer: Answer, status: u16) -> Result<Answer, String> {
@@ -52,4 +84,10 @@ pub async fn admit(api: &Api, items: &[Item<'_>], mode: &str) -> Result<Vec<u64>
 
 pub async fn left(api: &Api, policy: &str, key: &str) -> Result<u64, String> {
     Ok(admit(api, &[Item { policy, key, cost: 0 }], "peek").await?[0])
+}
+
+#[tokio::test]
+#[should_panic(expected = "no disturbance explains this")]
+async fn a_step_that_fails_only_once_fails_its_test_without_evidence() {
+    attempt("a step", &[], async |number| same(number, 1)).await;
 }

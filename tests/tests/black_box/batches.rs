@@ -10,7 +10,8 @@ use onceward_tests::{
 use serde_json::{Value, json};
 
 use crate::{
-    attempts::{attempt, same},
+    attempts::{attempt, same, until_undisturbed},
+    disturbances::Watch,
     fixed, plenty,
 };
 
@@ -131,7 +132,7 @@ async fn batches_through_all_nodes_admit_exactly_the_limit_and_are_answered_from
     let from_memory = async || {
         join_all(apis.iter().map(|api| api.metric("onceward_checks_answered_ahead_total"))).await.iter().sum::<f64>()
     };
-    attempt("a batch is answered from the memory of all leaders", async |_| {
+    attempt("a batch is answered from the memory of all leaders", &apis, async |_| {
         let before = from_memory().await;
         same(statuses(&batch(&apis[0], &requests).await), vec![200; 1_000])?;
         same(from_memory().await - before, 1_000.0)
@@ -146,14 +147,15 @@ async fn a_frozen_leader_holds_up_only_its_own_lines_and_a_killed_one_leaves_non
     cluster.api(1).put_policy("usual", json!({ "rate": "1000/min" })).await.expect_status(201);
     let keys = cluster.key_on_every_shard("strict");
     let http = reqwest::Client::builder().no_proxy().build().unwrap();
-    attempt("the other lines arrive first", async |_| {
+    until_undisturbed("the other lines arrive first", async |_| {
         cluster.wait_serving("strict").await;
         let mut leaders = Vec::new();
         for key in &keys {
             leaders.push(cluster.leader_of("strict", key).await);
         }
         let frozen = leaders[0];
-        let well = &keys[leaders.iter().position(|leader| *leader != frozen).ok_or("one node leads all")?];
+        let well = &keys[leaders.iter().position(|leader| *leader != frozen).expect("no node leads all shards")];
+        let watch = Watch::despite_loss_of(frozen, &cluster.apis()).await;
         let requests = [one("strict", &keys[0]), one("usual", &keys[0]), one("strict", well), one("usual", well)];
         let url = format!("{}{PATH}", cluster.api(frozen % 3 + 1).url);
         cluster.node(frozen).pause();
@@ -166,8 +168,8 @@ async fn a_frozen_leader_holds_up_only_its_own_lines_and_a_killed_one_leaves_non
         cluster.node(frozen).resume();
         // Each of the frozen leader's checks waits as long as its own policy says.
         let late = chunks.split_off(chunks.len().saturating_sub(2));
-        same(json!(late), json!([[[1, 200]], [[0, 504]]]))?;
-        same(chunks.concat().iter().filter(|(_, status)| status == 200).count(), 2)
+        watch.judge(same(json!(late), json!([[[1, 200]], [[0, 504]]]))).await?;
+        watch.judge(same(chunks.concat().iter().filter(|(_, status)| status == 200).count(), 2)).await
     })
     .await;
 

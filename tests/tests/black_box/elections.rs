@@ -13,8 +13,9 @@ use tokio::time::sleep;
 
 use crate::{
     WAIT_MAX,
-    attempts::{attempt, same},
+    attempts::{same, until_undisturbed},
     batches::{batch, one},
+    disturbances::{DEGRADED, Disturbed, Watch},
     until,
 };
 
@@ -50,9 +51,9 @@ async fn killing_or_freezing_any_node_refuses_no_key_below_a_quarter_of_its_rate
     for (victim, is_killed) in [(1, true), (2, false), (2, true), (3, true)] {
         let other = victim % 3 + 1;
         let (api, gate) = (cluster.api(other), cluster.gates()[usize::from(other) - 1].clone());
-        // A busy machine may make a living leader miss its time, which is 503 or 504. A 429 is never right.
-        attempt("ordinary callers pass", async |number| {
+        until_undisturbed("ordinary callers pass", async |number| {
             cluster.wait_serving("secondly").await;
+            let watch = Watch::despite_loss_of(victim, &cluster.apis()).await;
             if is_killed {
                 cluster.kill(victim)
             } else {
@@ -77,6 +78,7 @@ async fn killing_or_freezing_any_node_refuses_no_key_below_a_quarter_of_its_rate
             };
             let calls = (0..24).flat_map(|user| (0..25).map(move |tick| (user, tick)));
             let failed = join_all(calls.map(|(user, tick)| caller(user, tick))).await;
+            let judged = watch.judge(same(failed.into_iter().flatten().next(), None)).await;
             if is_killed {
                 cluster.start(victim)
             } else {
@@ -84,7 +86,7 @@ async fn killing_or_freezing_any_node_refuses_no_key_below_a_quarter_of_its_rate
             }
             cluster.wait_all_ready().await;
             cluster.wait_linked().await;
-            same(failed.into_iter().flatten().next(), None)
+            judged
         })
         .await;
     }
@@ -122,6 +124,7 @@ async fn a_node_admits_its_share_once_however_often_the_shard_comes_and_goes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_flood_that_makes_checks_miss_their_timeout_opens_no_limit() {
+    const FLOODS: u32 = 4;
     let builder = Cluster::builder().data_shards(1).with_gates().set("http.max_connections", 8_000);
     let mut cluster = builder.start().await;
     let (apis, gates, upstream) = (cluster.apis(), cluster.gates(), Receiver::start().await);
@@ -129,21 +132,35 @@ async fn a_flood_that_makes_checks_miss_their_timeout_opens_no_limit() {
     let policy = json!({ "rate": "1/d", "burst": 1, "escrow": "off", "timeout_ms": 10, "on_unavailable": "allow" });
     apis[0].put_policy("once", policy).await.expect_status(201);
     put_gate(&apis[0], &upstream, &["once"]).await;
-    // The step is repeated if the machine is so slow that the shard really loses its leader.
-    attempt("at most one request of each key passes", async |number| {
-        cluster.wait_all_ready().await;
-        let user = format!("user-{number}");
-        let (request, asked) = (one("once", &user), format!("asked-{number}"));
-        let nginx = [("x-original-method", "GET"), ("x-original-uri", "/once"), ("x-user", &asked)];
-        let send = async |n: usize| match n % 3 {
-            0 => apis[n / 3 % 3].try_check(&request).await.unwrap().status,
-            1 => through(&gates[n / 3 % 3], "once", &user).await.status,
-            _ => apis[n / 3 % 3].send("GET", "/v1/gates/api/auth/nginx", &nginx, Vec::new()).await.unwrap().status,
-        };
-        let statuses = join_all((0..2_700).map(send)).await;
-        same(statuses.iter().any(|status| matches!(status, 503 | 504)), true)?;
-        let passed = statuses.iter().filter(|status| **status == 200).count();
-        if passed <= 3 { Ok(()) } else { Err(format!("{passed} requests passed")) }
-    })
-    .await;
+    // Every flood is judged. On a fast machine, some make no check miss its timeout.
+    let mut missed = 0;
+    for flood in 0..FLOODS {
+        missed += until_undisturbed("at most one request of each key passes", async |number| {
+            cluster.wait_all_ready().await;
+            flood_three_keys(&apis, &gates, &format!("{flood}-{number}")).await
+        })
+        .await;
+    }
+    assert!(missed > 0, "no check missed its timeout");
+}
+
+/// Floods one key through the API, one through the gates and one as nginx. Returns how many checks missed their timeout.
+async fn flood_three_keys(apis: &[Api], gates: &[Api], name: &str) -> Result<usize, Disturbed> {
+    let (user, asked) = (format!("user-{name}"), format!("asked-{name}"));
+    let request = one("once", &user);
+    let nginx = [("x-original-method", "GET"), ("x-original-uri", "/once"), ("x-user", &asked)];
+    let send = async |n: usize| match n % 3 {
+        0 => apis[n / 3 % 3].try_check(&request).await.unwrap().status,
+        1 => through(&gates[n / 3 % 3], "once", &user).await.status,
+        _ => apis[n / 3 % 3].send("GET", "/v1/gates/api/auth/nginx", &nginx, Vec::new()).await.unwrap().status,
+    };
+    let degraded = async || join_all(apis.iter().map(|api| api.metric(DEGRADED))).await.iter().sum::<f64>() as usize;
+    let (watch, degraded_before) = (Watch::begin(apis).await.despite_degraded(), degraded().await);
+    let statuses = join_all((0..2_700).map(send)).await;
+    let passed = [0, 1, 2].map(|door| statuses[door..].iter().step_by(3).filter(|status| **status == 200).count());
+    let too_many: usize = passed.iter().map(|count| count.saturating_sub(1)).sum();
+    assert!(too_many <= degraded().await - degraded_before, "the shard itself admitted too much: {passed:?}");
+    // Only a shard that has really lost its leader lets `on_unavailable` decide.
+    watch.judge(same(too_many, 0)).await?;
+    Ok(statuses.iter().filter(|status| matches!(status, 503 | 504)).count())
 }

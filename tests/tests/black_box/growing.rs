@@ -10,7 +10,13 @@ use onceward_tests::{
 };
 use serde_json::{Value, json};
 
-use crate::{WAIT_MAX, command, fixed, until};
+use crate::{
+    WAIT_MAX,
+    attempts::{same, until_undisturbed},
+    command,
+    disturbances::Watch,
+    fixed, until,
+};
 
 const BURST: u64 = 1_000_000_000;
 
@@ -413,36 +419,36 @@ async fn moves_go_on_after_kills_and_a_number_joins_again_with_replicas_of_new_n
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_is_drained_costs_no_token() {
-    const TAKEN: &str = "onceward_tokens_taken_for_former_leaders_total";
-    let mut cluster = Cluster::builder().data_shards(3).start().await;
-    cluster.api(1).settle_policy("p", json!({ "rate": "1000/s", "burst": 1_000_000 })).await;
-    let (keys, mut nodes) = (cluster.key_on_every_shard("p"), vec![1, 2, 3]);
-    // On a busy machine a leader may also be voted out, which does cost tokens. Then the next node is tried.
-    for _ in 0..6 {
+    until_undisturbed("a join and a drain", async |_| {
+        let mut cluster = Cluster::builder().data_shards(3).start().await;
+        cluster.api(1).settle_policy("p", json!({ "rate": "1000/s", "burst": 1_000_000 })).await;
+        let watch = Watch::begin(&cluster.apis()).await.despite_degraded();
+        let load = Load::start(&cluster.apis(), "p", &cluster.key_on_every_shard("p"), 2);
+        let new = add(&mut cluster, 1);
+        cluster.wait_ready(new).await;
+        watch.judge(no_token_is_taken(&cluster, &[1, 2, 3, new]).await).await?;
+
         let old = cluster.leader_of_shard(1).await;
-        nodes.retain(|node| *node != old);
-        let apis: Vec<Api> = nodes.iter().map(|node| cluster.api(*node)).collect();
-        let mut taken = 0.0;
-        for api in &apis {
-            taken -= api.metric(TAKEN).await;
-        }
-        let load = Load::start(&apis, "p", &keys, 2);
-        nodes.push(add(&mut cluster, nodes[0]));
-        until("the node has joined", WAIT_MAX, async || cluster.api(nodes[2]).is_ready().await).await;
+        let nodes: Vec<u16> = cluster.ids().filter(|node| *node != old).collect();
+        let watch = Watch::despite_loss_of(old, &cluster.apis()).await;
         drain(&cluster, nodes[0], &[&old.to_string()]).await;
         settled(&cluster, &nodes).await;
         cluster.kill(old);
-        // A debit is taken when the former leader's lease has ended, and its bucket is used after that.
-        tokio::time::sleep(std::time::Duration::from_secs(2)).await;
+        let outcome = no_token_is_taken(&cluster, &nodes).await;
         assert!(load.stop().await.count(&Outcome::Done) > 0);
-        for node in &nodes {
-            taken += cluster.api(*node).metric(TAKEN).await;
-        }
-        if taken == 0.0 {
-            return;
-        }
+        watch.judge(outcome).await
+    })
+    .await;
+}
+
+async fn no_token_is_taken(cluster: &Cluster, nodes: &[u16]) -> Result<(), String> {
+    settled(cluster, nodes).await;
+    // A debit is taken when the former leader's lease has ended, and its bucket is used after that.
+    tokio::time::sleep(std::time::Duration::from_secs(2)).await;
+    for node in nodes {
+        same(cluster.api(*node).metric("onceward_tokens_taken_for_former_leaders_total").await, 0.0)?;
     }
-    panic!("each drain cost tokens");
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

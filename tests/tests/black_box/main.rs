@@ -19,6 +19,7 @@ mod console;
 mod descriptors;
 mod dev;
 mod disks;
+mod disturbances;
 mod docs;
 mod elections;
 mod envoy;

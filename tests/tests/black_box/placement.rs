@@ -10,7 +10,7 @@ use serde_json::json;
 
 use crate::{
     WAIT_MAX,
-    attempts::{ATTEMPTS, LIMIT, admit, attempt, left, same, window, with_status},
+    attempts::{ATTEMPTS, LIMIT, admit, attempt, left, same, same_left, window, with_status},
     command, fixed, item, until,
 };
 
@@ -54,16 +54,20 @@ async fn new_policies_place_buckets_by_key_older_ones_keep_their_place_and_no_no
     for burst in [100, 200] {
         cluster.api(1).settle_policy("old", fixed(burst)).await;
         for api in cluster.apis() {
-            assert_eq!(attempt("a peek", async |_| left(&api, "old", &key).await).await, 70, "with a burst of {burst}");
+            assert_eq!(
+                attempt("a peek", &cluster.apis(), async |_| left(&api, "old", &key).await).await,
+                70,
+                "with a burst of {burst}"
+            );
         }
     }
-    attempt("the older policy", async |_| {
+    attempt("the older policy", &cluster.apis(), async |_| {
         let check = async { with_status(cluster.api(2).check("old", &key).await, 200).map(drop) };
         same(written(&cluster, check).await?, vec![former_shard("old", &key)])
     })
     .await;
     one_keys_limits_are_decided_on_one_shard(&cluster).await;
-    attempt("a stale view", async |n| {
+    attempt("a stale view", &cluster.apis(), async |n| {
         let outcome = a_stale_node_counts_on_the_right_shard(&mut cluster, &format!("replaced-{n}")).await;
         cluster.network().heal();
         outcome
@@ -78,7 +82,7 @@ async fn one_keys_limits_are_decided_on_one_shard(cluster: &Cluster) {
     for (shard, api) in (1..=SHARDS).zip(cluster.apis()) {
         let differs = |key: &str| former_shard("rate", key) != former_shard("quota", key);
         let key = key_where(|key| cluster.shard_of("rate", key) == shard && differs(key));
-        attempt("two limits of one key", async |_| {
+        attempt("two limits of one key", &cluster.apis(), async |_| {
             let check =
                 async { admit(&api, &[item("rate", &key, 1), item("quota", &key, 1)], "enforce").await.map(drop) };
             same(written(cluster, check).await?, vec![shard])
@@ -105,18 +109,18 @@ async fn a_stale_node_counts_on_the_right_shard(cluster: &mut Cluster, policy: &
     fresh.settle_policy(policy, window()).await;
 
     // The leader's memory decides the first two checks, and the log the third.
-    same(admit(&stale, &[item(policy, &key, 1)], "enforce").await?, vec![LIMIT - 1])?;
+    same_left(admit(&stale, &[item(policy, &key, 1)], "enforce").await?, [LIMIT - 1])?;
     let both = [item(policy, &key, 2), item(policy, &other, 1)];
-    same(admit(&stale, &both, "enforce").await?, vec![LIMIT - 3, LIMIT - 1])?;
+    same_left(admit(&stale, &both, "enforce").await?, [LIMIT - 3, LIMIT - 1])?;
     with_status(stale.try_check(&json!({ "checks": both, "request_id": "r" })).await.unwrap(), 200)?;
     for api in [&stale, &fresh] {
-        same([left(api, policy, &key).await?, left(api, policy, &other).await?], [LIMIT - 5, LIMIT - 2])?;
+        same_left([left(api, policy, &key).await?, left(api, policy, &other).await?], [LIMIT - 5, LIMIT - 2])?;
     }
     let refund = json!({ "policy": policy, "key": key, "cost": 2, "request_id": "r" });
     with_status(stale.try_json("POST", "/v1/limits/refund", &refund).await.unwrap(), 200)?;
-    same(admit(&fresh, &[item(policy, &key, LIMIT - 3)], "enforce").await?, vec![0])?;
+    same_left(admit(&fresh, &[item(policy, &key, LIMIT - 3)], "enforce").await?, [0])?;
     assert_ne!(stale.check(policy, &key).await.status, 200, "the limit is used up");
     with_status(stale.send("DELETE", &format!("/v1/limits/{policy}/{key}"), &[], Vec::new()).await.unwrap(), 204)?;
-    same(left(&fresh, policy, &key).await?, LIMIT)?;
+    same_left([left(&fresh, policy, &key).await?], [LIMIT])?;
     same(known().await, known_before)
 }

@@ -1,4 +1,4 @@
-//! Programs in other languages, which `scripts/test` installs and the tests run against a cluster.
+//! Programs in other languages, which `scripts/test --all` installs and the tests run against a cluster.
 
 use std::{ffi::OsString, process::Stdio, time::Duration};
 
@@ -9,9 +9,9 @@ use tokio::process::Command;
 /// suite of tests takes more than five minutes on a slow machine that is busy.
 pub const SCRIPT_MAX: Duration = Duration::from_secs(15 * 60);
 
-/// Where `scripts/test` has installed something.
+/// Where `scripts/test --all` has installed something.
 pub fn installed(variable: &str) -> OsString {
-    std::env::var_os(variable).unwrap_or_else(|| panic!("{variable} is not set; scripts/test sets it"))
+    std::env::var_os(variable).unwrap_or_else(|| panic!("{variable} is not set; scripts/test --all sets it"))
 }
 
 /// Runs a script that gets the URLs of the nodes.

@@ -27,7 +27,10 @@ use tokio::{
     time::sleep,
 };
 
-use crate::attempts::{attempt, same};
+use crate::{
+    attempts::{same, until_undisturbed},
+    disturbances::Watch,
+};
 
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
@@ -278,10 +281,11 @@ async fn envoy_is_answered_as_its_own_rate_limit_service_describes_it() {
     assert_eq!(configurations.len(), EXAMPLES.len());
     // The examples take whole limits. After an election every bucket lacks its advance, so each attempt has its own
     // cluster.
-    let (mut cluster, proxy) = attempt("the examples", async |_| {
+    let (mut cluster, proxy) = until_undisturbed("the examples", async |_| {
         let ports = [free_port(), free_port(), free_port()];
         let cluster = listening(Cluster::builder().data_shards(3), &ports).start().await;
         cluster.wait_linked().await;
+        let watch = Watch::begin(&cluster.apis()).await;
         let routes = EXAMPLES.iter().enumerate().map(|(number, example)| route(number, example)).collect();
         let proxy = Envoy::start(cluster.dir(), &api, &ports, routes).await;
         for (number, ((domain, _, steps), text)) in EXAMPLES.iter().zip(&configurations).enumerate() {
@@ -289,7 +293,8 @@ async fn envoy_is_answered_as_its_own_rate_limit_service_describes_it() {
             assert!(matches!(stored.status, 200 | 201), "{stored:?}");
             for (headers, hits, status) in *steps {
                 let answered = proxy.ask(number, headers, *hits).await;
-                same(answered, Some(*status)).map_err(|error| format!("{domain} {headers:?} {hits}: {error}"))?;
+                let outcome = same(answered, Some(*status));
+                watch.judge(outcome.map_err(|error| format!("{domain} {headers:?} {hits}: {error}"))).await?;
             }
         }
         Ok((cluster, proxy))

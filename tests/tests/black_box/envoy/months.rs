@@ -22,7 +22,7 @@ async fn a_month_is_a_calendar_month_if_the_setting_says_so_and_the_format_allow
         let actions = json!({"actions": [{"request_headers": {"header_name": "x-user", "descriptor_key": "user"}}]});
         let proxy = Envoy::start(cluster.dir(), &api, &ports, vec![route("/a", "d", vec![actions])]).await;
         let node = cluster.api(1);
-        attempt("a month", async |number| {
+        attempt("a month", &cluster.apis(), async |number| {
             let user = format!("ann{number}");
             let ask = async || proxy.client.send("POST", "/a", &[("x-user", &user)], Vec::new()).await.unwrap();
             same([ask().await.status, ask().await.status], [200, 200])?;

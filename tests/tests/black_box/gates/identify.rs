@@ -70,7 +70,7 @@ fn cases(site: &Site) -> Vec<Case<'_>> {
 }
 
 async fn all_keys_of_a_customer_share_the_count_and_the_plan(site: &Site) {
-    attempt("rotation", async |number| {
+    attempt("rotation", &site.cluster.apis(), async |number| {
         let gate = asking(site, &format!("rotate-{number}"), json!({})).await;
         says(&gate, 200, json!({"account": "ann", "plan": "pro"}));
         for (node, key, left) in [(1, "sk-old", "4999"), (1, " sk-old", "4998"), (2, "sk-new", "4997")] {
@@ -122,7 +122,7 @@ async fn a_revoked_key_stops_working_and_an_outage_stops_only_new_keys(site: &Si
 }
 
 async fn concurrent_misses_make_one_call(site: &Site) {
-    attempt("one call", async |number| {
+    attempt("one call", &site.cluster.apis(), async |number| {
         let gate = asking(site, &format!("misses-{number}"), json!({})).await;
         gate.upstream.hold("/who");
         let open = async || gate.open(1, "GET /call", &["authorization: Bearer sk-ann"], "").await;

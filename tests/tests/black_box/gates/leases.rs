@@ -12,7 +12,8 @@ use super::{
     wire::{LAST_CHUNK, chunk, head, response, stream_head},
 };
 use crate::{
-    attempts::{attempt, same, strict},
+    attempts::{attempt, is_limited, same, strict, until_undisturbed},
+    disturbances::{Disturbed, Watch},
     plenty, until,
 };
 
@@ -21,8 +22,8 @@ async fn every_way_out_of_a_call_frees_its_slot_and_settles_its_estimate() {
     let mut site = Site::start(cluster().set("gates.stop_timeout_ms", 100)).await;
     run_cases(&site, &[cases, super::plans::cases, super::usage::cases]).await;
     plain_rates_are_not_logged(&site).await;
-    attempt("an unknown outcome", async |number| a_check_has_no_answer(&mut site, number).await).await;
-    attempt("nodes end", async |number| nodes_end(&mut site, number).await).await;
+    until_undisturbed("an unknown outcome", async |number| a_check_has_no_answer(&mut site, number).await).await;
+    until_undisturbed("nodes end", async |number| nodes_end(&mut site, number).await).await;
 }
 
 fn cases(site: &Site) -> Vec<Case<'_>> {
@@ -40,7 +41,7 @@ fn cases(site: &Site) -> Vec<Case<'_>> {
 }
 
 async fn a_client_cannot_guess_the_id_of_its_lease(site: &Site) {
-    attempt("guesses", async |number| {
+    attempt("guesses", &site.cluster.apis(), async |number| {
         let paid = Paid::new(site, format!("guess-{number}"), json!({}), json!({})).await;
         let api = site.cluster.api(3);
         let next_id =
@@ -58,7 +59,7 @@ async fn a_client_cannot_guess_the_id_of_its_lease(site: &Site) {
 }
 
 async fn a_call_is_settled_before_its_client_sees_its_end(site: &Site) {
-    attempt("in turn", async |number| {
+    attempt("in turn", &site.cluster.apis(), async |number| {
         let paid = Paid::new(site, format!("turn-{number}"), json!({}), json!({})).await;
         let large = format!(r#"{{"text":"{}","usage":{{"total_tokens":7}}}}"#, "a".repeat(3 << 20));
         let chunked = stream_head(200, "application/json", &[]) + &chunk(&used(7)) + LAST_CHUNK;
@@ -72,7 +73,8 @@ async fn a_call_is_settled_before_its_client_sees_its_end(site: &Site) {
         let (mut client, mut api) = paid.stream(1, &[]).await?;
         relay(&mut api, &mut client, &used(9)).await;
         let refused = paid.call(2, &[], String::new()).await;
-        same((refused.status(), paid.state().await?), (429, [1, 21, ESTIMATE]))?;
+        is_limited(refused.status())?;
+        same(paid.state().await?, [1, 21, ESTIMATE])?;
         // The body is still open.
         relay(&mut api, &mut client, "[DONE]").await;
         paid.is_settled(30).await?;
@@ -95,7 +97,7 @@ async fn an_answer_without_a_usable_cost_costs_the_estimate(site: &Site) {
         let text = site.cluster.api(1).get("/metrics").await.body;
         ["missing", "invalid"].map(|why| metric(&text, &format!("onceward_gate_costs_total{{outcome=\"{why}\"}}")))
     };
-    attempt("no cost", async |number| {
+    attempt("no cost", &site.cluster.apis(), async |number| {
         let before = counted().await;
         let bodies = ["{}", "<html>", &used(-5), &used(u64::MAX)].map(|body| response(200, &[], body));
         let headers = [&[][..], &["x: y"], &["onceward-cost: -5"], &["onceward-cost: 1", "onceward-cost: 2"]];
@@ -112,7 +114,7 @@ async fn an_answer_without_a_usable_cost_costs_the_estimate(site: &Site) {
 }
 
 async fn a_call_that_is_cut_short_costs_the_estimate_or_more(site: &Site) {
-    attempt("cut short", async |number| {
+    attempt("cut short", &site.cluster.apis(), async |number| {
         // A call without a status counts, whatever `counts` says.
         let paid = Paid::new(site, format!("cut-{number}"), json!({"counts": [200]}), json!({"read_on_ms": 300})).await;
         let (client, _api) = paid.open(1, &[]).await?;
@@ -142,7 +144,7 @@ async fn a_call_that_is_cut_short_costs_the_estimate_or_more(site: &Site) {
 }
 
 async fn a_call_that_never_reached_the_api_costs_nothing(site: &Site) {
-    attempt("never sent", async |number| {
+    attempt("never sent", &site.cluster.apis(), async |number| {
         let paid = Paid::new(site, format!("unsent-{number}"), json!({}), keyed("/**")).await;
         let routes = paid.gate.api.get(&format!("/v1/gates/{}", paid.gate.name)).await.json()["routes"].take();
         paid.gate.settle(json!({"upstream": dead(), "routes": routes})).await;
@@ -159,14 +161,14 @@ async fn a_call_that_never_reached_the_api_costs_nothing(site: &Site) {
 }
 
 async fn a_keyed_call_goes_on_without_its_client_and_is_paid_once(site: &Site) {
-    attempt("keyed", async |number| {
+    attempt("keyed", &site.cluster.apis(), async |number| {
         let route = merged(keyed("/**"), json!({"methods": ["GET", "POST"]}));
         let paid = Paid::new(site, format!("keyed-{number}"), json!({}), route).await;
         let headers = [ANN, &paid.gate.key("stream")];
         let (client, mut api) = paid.stream(1, &headers).await?;
         drop(client);
         // This request gives the node time to notice that the client is gone.
-        same(paid.call(1, &[ANN], String::new()).await.status(), 429)?;
+        is_limited(paid.call(1, &[ANN], String::new()).await.status())?;
         same(paid.state().await?, [1, 0, ESTIMATE])?;
         let event = format!("data: {}\n\n", used(7));
         api.write(&(chunk(&event) + LAST_CHUNK)).await;
@@ -184,14 +186,14 @@ async fn a_keyed_call_goes_on_without_its_client_and_is_paid_once(site: &Site) {
 }
 
 async fn a_websocket_keeps_its_slot_until_it_closes(site: &Site) {
-    attempt("websocket", async |number| {
+    attempt("websocket", &site.cluster.apis(), async |number| {
         let paid = Paid::new(site, format!("socket-{number}"), json!({"settle": "header"}), json!({})).await;
         let upgrade = ["connection: upgrade", "upgrade: websocket", "onceward-cost: 7"];
         let (mut client, mut api) = paid.open(1, &upgrade).await?;
         api.write(&head("HTTP/1.1 101 Switching Protocols", &upgrade)).await;
         client.head().await.unwrap().expect_status(101);
         relay(&mut api, &mut client, "through the tunnel").await;
-        same(paid.call(2, &[], String::new()).await.status(), 429)?;
+        is_limited(paid.call(2, &[], String::new()).await.status())?;
         drop((client, api));
         paid.settles(7).await
     })
@@ -199,7 +201,7 @@ async fn a_websocket_keeps_its_slot_until_it_closes(site: &Site) {
 }
 
 async fn only_the_statuses_in_counts_cost_something(site: &Site) {
-    attempt("counts", async |number| {
+    attempt("counts", &site.cluster.apis(), async |number| {
         let name = format!("login-{number}");
         site.cluster.api(1).settle_policy(&name, crate::fixed(3)).await;
         let gate = site.draft(&name).await;
@@ -219,7 +221,7 @@ async fn only_the_statuses_in_counts_cost_something(site: &Site) {
         // The token is taken first, so a guess in parallel finds none.
         let paid = Paid { gate, slots: name.clone(), tokens: name };
         let (mut client, mut api) = paid.open(1, &[]).await?;
-        same(paid.call(2, &[], response(200, &[], "")).await.status(), 429)?;
+        is_limited(paid.call(2, &[], response(200, &[], "")).await.status())?;
         api.write(&stream_head(200, "text/html", &[])).await;
         client.head().await.unwrap();
         same(paid.call(2, &[], response(200, &[], "")).await.status(), 200)
@@ -228,7 +230,7 @@ async fn only_the_statuses_in_counts_cost_something(site: &Site) {
 }
 
 async fn a_proxy_that_only_asks_gets_no_lease(site: &Site) {
-    attempt("forward-auth", async |number| {
+    attempt("forward-auth", &site.cluster.apis(), async |number| {
         let paid = Paid::new(site, format!("asking-{number}"), json!({}), json!({})).await;
         let counts = json!({"path": "/counts", "limits": [{"policy": paid.tokens, "key": "ann", "counts": [401]}]});
         let settle = json!({"path": "/settle", "limits": [{"policy": paid.tokens, "key": "ann", "settle": "header"}]});
@@ -249,12 +251,12 @@ async fn plain_rates_are_not_logged(site: &Site) {
     let gate = site.draft("plain").await;
     gate.api.settle_policy("plenty", strict(json!({"algorithm": "concurrency", "limit": 1}))).await;
     gate.settle(json!({"routes": [limited("/**", "plenty", "ann")]})).await;
-    attempt("a slot", async |_| same(gate.send("GET /", &[], "").await.status(), 200)).await;
+    attempt("a slot", &site.cluster.apis(), async |_| same(gate.send("GET /", &[], "").await.status(), 200)).await;
     let delete = async || gate.api.send("DELETE", "/v1/policies/plenty", &[], Vec::new()).await.unwrap().status;
     until("the policy is gone", WAIT_MAX, async || delete().await == 404).await;
     gate.api.settle_policy("plenty", plenty()).await;
     let entries = async || applied_indexes(&site.cluster.apis()).await.values().sum::<u64>();
-    attempt("plain rates", async |_| {
+    attempt("plain rates", &site.cluster.apis(), async |_| {
         let before = entries().await;
         for _ in 0..REQUESTS {
             same(gate.send("GET /", &[], "").await.status(), 200)?;
@@ -265,7 +267,8 @@ async fn plain_rates_are_not_logged(site: &Site) {
 }
 
 /// The leader's followers are paused, so the gate gives up on a check that is committed later.
-async fn a_check_has_no_answer(site: &mut Site, number: u32) -> Result<(), String> {
+async fn a_check_has_no_answer(site: &mut Site, number: u32) -> Result<(), Disturbed> {
+    let watch = Watch::begin(&site.cluster.apis()).await;
     let paid = Paid::new(site, format!("unknown-{number}"), json!({}), json!({})).await;
     let (api, calls) = (&paid.gate.api, format!("unknown-{number}-calls"));
     api.settle_policy(&calls, strict(json!({"algorithm": "calendar", "rate": "9/month"}))).await;
@@ -277,27 +280,32 @@ async fn a_check_has_no_answer(site: &mut Site, number: u32) -> Result<(), Strin
     paid.gate.settle(json!({"routes": [{"path": "/**", "limits": limits}]})).await;
     let leader = site.cluster.leader_of(&calls, "ann").await;
     let call = async || paid.call(leader.into(), &[], response(200, &["onceward-cost: 7"], "")).await.status();
-    same(call().await, 200)?;
+    watch.judge(same(call().await, 200)).await?;
+    let watch = watch.despite_degraded();
     let followers = site.cluster.ids().filter(|node| *node != leader);
     followers.clone().for_each(|node| site.cluster.node(node).pause());
     let status = call().await;
     followers.for_each(|node| site.cluster.node(node).resume());
     site.cluster.wait_serving("many").await;
     // The limit without a lease shows that the check was applied.
-    same((status, usage(api, &calls).await?["used"].as_u64()), (504, Some(2)))?;
-    paid.settles(7).await
+    let applied = usage(api, &calls).await.and_then(|usage| same((status, usage["used"].as_u64()), (504, Some(2))));
+    watch.judge(applied).await?;
+    watch.judge(paid.settles(7).await).await
 }
 
 /// One node is killed and one is stopped, while each of the three has a call.
-async fn nodes_end(site: &mut Site, number: u32) -> Result<(), String> {
+async fn nodes_end(site: &mut Site, number: u32) -> Result<(), Disturbed> {
+    let watch = Watch::begin(&site.cluster.apis()).await;
     let paid = Paid::new(site, format!("ending-{number}"), json!({}), json!({})).await;
     paid.gate.api.settle_policy(&paid.slots, strict(json!({"algorithm": "concurrency", "limit": 3}))).await;
-    let (mut client, mut api) = paid.stream(1, &[]).await?;
-    let (mut stopped, _killed) = (paid.stream(2, &[]).await?, paid.stream(3, &[]).await?);
+    let stream = async |node| watch.judge(paid.stream(node, &[]).await).await;
+    let ((mut client, mut api), mut stopped, _killed) = (stream(1).await?, stream(2).await?, stream(3).await?);
     relay(&mut stopped.1, &mut stopped.0, &used(5_000)).await;
     site.cluster.kill(3);
     site.cluster.start(3);
     site.cluster.wait_ready(3).await;
+    site.cluster.wait_serving("many").await;
+    let watch = Watch::despite_loss_of(2, &site.cluster.apis()).await;
     site.cluster.node(2).stop().await;
     site.cluster.start(2);
     site.cluster.wait_ready(2).await;
@@ -305,8 +313,8 @@ async fn nodes_end(site: &mut Site, number: u32) -> Result<(), String> {
     // The lease of node 1 is the oldest, so it would have expired first without its renewals.
     let have_ended = async || paid.state().await.is_ok_and(|[slots, _, reserved]| slots <= 1 && reserved <= ESTIMATE);
     until("the lease of the killed node expires", WAIT_MAX, have_ended).await;
-    same(paid.state().await?, [1, ESTIMATE + 5_000, ESTIMATE])?;
+    watch.judge(paid.state().await.and_then(|state| same(state, [1, ESTIMATE + 5_000, ESTIMATE]))).await?;
     relay(&mut api, &mut client, &used(7)).await;
     api.write(LAST_CHUNK).await;
-    paid.settles(ESTIMATE + 5_007).await
+    watch.judge(paid.settles(ESTIMATE + 5_007).await).await
 }

@@ -11,7 +11,7 @@ use crate::attempts::{attempt, with_status};
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_write_waits_for_a_link_that_is_dialled_again() {
     let mut cluster = cluster().data_shards(1).network(NetworkKind::Proxies).start().await;
-    attempt("the write reaches all nodes", async |n| {
+    attempt("the write reaches all nodes", &cluster.apis(), async |n| {
         cluster.wait_linked().await;
         // Both nodes still reach the leader, so the gate is stored and both get it.
         let leader = cluster.leader_of_shard(0).await;

@@ -64,8 +64,12 @@ impl Paid {
         Ok([&slots["used"], &tokens["used"], &tokens["reserved"]].map(|number| number.as_u64().unwrap()))
     }
 
+    /// A disturbance may delay a settlement. But once nothing is reserved, the bill must be right.
     pub async fn is_settled(&self, used: u64) -> Result<(), String> {
-        same(self.state().await?, [0, used, 0])
+        let [slots, billed, reserved] = self.state().await?;
+        same([slots, reserved], [0, 0])?;
+        assert_eq!(billed, used, "the bill of {}", self.tokens);
+        Ok(())
     }
 
     pub async fn settles(&self, used: u64) -> Result<(), String> {

@@ -44,7 +44,7 @@ async fn a_plan_comes_from_a_verified_claim_or_else_from_the_assignment(site: &S
     ];
     for (path, header, limit) in requests {
         let told = async || gate.send(&format!("GET {path}"), &[&header], "").await.header("ratelimit-limit");
-        attempt(path, async |_| same(told().await.as_str(), limit)).await;
+        attempt(path, &site.cluster.apis(), async |_| same(told().await.as_str(), limit)).await;
     }
 }
 
@@ -69,7 +69,7 @@ async fn limits_that_cannot_work_are_refused(site: &Site) {
     }
 
     let fields = json!({"cost": 60, "plan": "team", "settle": "gemini", "counts": [200]});
-    let stored = attempt("the gate", async |_| {
+    let stored = attempt("the gate", &site.cluster.apis(), async |_| {
         let answer = gate.put(with(fields.clone())).await;
         same(answer.status / 100, 2).map(|()| answer.json())
     })
@@ -79,7 +79,7 @@ async fn limits_that_cannot_work_are_refused(site: &Site) {
     let warning =
         "routes[0].limits[0].cost is never admitted under the plan \"team\", because \"sized\" has a limit of 50";
     assert_eq!(stored["warnings"], json!([warning]));
-    attempt("explain", async |_| {
+    attempt("explain", &site.cluster.apis(), async |_| {
         let explained = gate.explain(json!({"path": "/"})).await;
         same((&explained["limits"], &explained["status"]), (&json!([limit]), &json!(429)))?;
         same(explained["detail"].as_str().unwrap().contains("asking again does not help"), true)

@@ -8,7 +8,7 @@ use super::{
     upstream::dead,
     wire::{LAST_CHUNK, chunk, response, stream_head},
 };
-use crate::attempts::{attempt, same, strict};
+use crate::attempts::{attempt, is_limited, same, strict};
 
 pub fn cases(site: &Site) -> Vec<Case<'_>> {
     cases![site:
@@ -23,9 +23,9 @@ pub fn cases(site: &Site) -> Vec<Case<'_>> {
 }
 
 async fn a_client_that_leaves_keeps_its_slot_and_pays_what_the_answer_reports(site: &Site) {
-    attempt("read on", async |number| {
+    attempt("read on", &site.cluster.apis(), async |number| {
         let paid = Paid::new(site, format!("leave-{number}"), json!({}), json!({})).await;
-        let is_refused = async || same(paid.call(1, &[], response(200, &[], "")).await.status(), 429);
+        let is_refused = async || is_limited(paid.call(1, &[], response(200, &[], "")).await.status());
         let (mut client, mut api) = paid.stream(1, &[]).await?;
         relay(&mut api, &mut client, r#"{"choices":[{"finish_reason":"stop"}]}"#).await;
         drop(client);
@@ -67,7 +67,7 @@ async fn the_gate_asks_for_the_usage_of_a_stream_and_keeps_it_to_itself(site: &S
         (json!({"include_usage": true}), json!({}), "/generate", &plain, true),
     ];
     for (row, (limit, route, path, body, is_added)) in rows.into_iter().enumerate() {
-        attempt(path, async |number| {
+        attempt(path, &site.cluster.apis(), async |number| {
             let paid = Paid::new(site, format!("ask-{row}-{number}"), limit.clone(), route.clone()).await;
             let stream = stream_head(200, "text/event-stream", &[]) + &chunk(&[TEXT, USAGE].concat()) + LAST_CHUNK;
             paid.gate.upstream.answer(path, stream);
@@ -92,7 +92,7 @@ async fn a_route_that_reads_usage_takes_no_websocket(site: &Site) {
 
 async fn the_estimate_comes_from_the_request(site: &Site) {
     let from = |from: Value| json!({"estimate": {"from": from, "min": 10, "max": 60_000}});
-    attempt("estimates", async |number| {
+    attempt("estimates", &site.cluster.apis(), async |number| {
         let limit = from(json!(["{body.max_tokens}", "{body.max_completion_tokens}"]));
         let paid = Paid::new(site, format!("estimate-{number}"), limit, json!({})).await;
         paid.gate.upstream.hold("/held");
@@ -129,7 +129,7 @@ async fn the_estimate_comes_from_the_request(site: &Site) {
 }
 
 async fn the_gates_own_503_uses_up_no_quota(site: &Site) {
-    attempt("503", async |number| {
+    attempt("503", &site.cluster.apis(), async |number| {
         let paid = Paid::new(site, format!("refund-{number}"), json!({}), json!({})).await;
         let (gate, calls) = (&paid.gate, format!("refund-{number}-calls"));
         gate.api.settle_policy(&calls, strict(json!({"algorithm": "calendar", "rate": "9/month"}))).await;
@@ -169,7 +169,7 @@ async fn a_plan_below_the_estimate_gets_a_warning(site: &Site) {
     let paid = Paid::new(site, "small-plan".to_owned(), json!({}), json!({})).await;
     let policy = json!({"algorithm": "calendar", "rate": "1000/month", "plans": {"free": {"rate": "99/month"}}});
     let warning = "routes[0].limits[1].cost is never admitted under the plan \\\"free\\\"";
-    attempt("the warnings", async |_| {
+    attempt("the warnings", &site.cluster.apis(), async |_| {
         let answers = [
             paid.gate.api.put_policy(&paid.tokens, policy.clone()).await,
             paid.gate.put_exactly(&paid.gate.api.get("/v1/gates/small-plan").await.json()).await,

@@ -6,6 +6,7 @@ mod crashes;
 mod dates;
 mod edits;
 mod leases;
+mod periods;
 pub mod quotas;
 mod refusals;
 
@@ -131,7 +132,7 @@ async fn keys_with_plans_are_answered_from_memory(cluster: &Cluster) {
     assign(&api, "fast", "ann", json!({ "plan": "pro" })).await;
     check(&api, json!([item("fast", "stranger", 1)])).await.expect_status(429);
     for checked in [item("fast", "ann", 1), json!({ "policy": "fast", "key": "bob", "plan": "pro" })] {
-        attempt("checks without an entry", async |_| {
+        attempt("checks without an entry", &cluster.apis(), async |_| {
             let before = applied_indexes(&cluster.apis()).await;
             for _ in 0..20 {
                 let answer = with_status(api.try_check(&json!({ "checks": [checked] })).await.unwrap(), 200)?;

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use futures::future::join_all;
 
 use super::*;
+use crate::{attempts::until_undisturbed, disturbances::Watch};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn with_the_app_down_for_a_minute_and_a_node_killed_the_app_gets_each_event_once() {
@@ -47,14 +48,15 @@ async fn with_the_app_down_for_a_minute_and_a_node_killed_the_app_gets_each_even
 async fn a_gate_waits_for_an_election_and_an_attempt_that_is_cut_off_is_made_again() {
     let (mut cluster, app) = (builder().start().await, Receiver::start().await);
     put_routes(&cluster, &app, json!([route("/hooks", json!({})), route("/slow", json!({}))])).await.expect_status(201);
-    attempt("an event during an election", async |number| {
+    until_undisturbed("an event during an election", async |number| {
         cluster.wait_all_ready().await;
         let leader = cluster.leader_of_shard(cluster.shard_of_account("api/hooks")).await;
+        let watch = Watch::despite_loss_of(leader, &cluster.apis()).await;
         cluster.kill(leader);
         let answer =
             try_send(&cluster.gates()[usize::from(leader) % 3], "/hooks", SECRET, event(&number.to_string())).await;
         cluster.start(leader);
-        same(answer.unwrap().status, 200)
+        watch.judge(same(answer.unwrap().status, 200)).await
     })
     .await;
 

@@ -85,7 +85,7 @@ async fn a_route_that_is_flooded_and_whose_app_hangs_holds_up_no_other() {
     app.behave("/flooded", Behaviour::Hang);
     join_all((0..500).map(|number| try_send(gate, "/flooded", SECRET, event(&number.to_string())))).await;
 
-    attempt("a large event beside forged ones that never end", async |number| {
+    attempt("a large event beside forged ones that never end", &cluster.apis(), async |number| {
         let head = format!(
             "POST /flooded HTTP/1.1\r\nhost: a\r\nstripe-signature: t=1,v1=00\r\ncontent-length: {BYTES_MAX}\r\n\r\n"
         );

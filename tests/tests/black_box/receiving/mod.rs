@@ -168,7 +168,7 @@ async fn a_request_that_is_not_verified_costs_no_entry_and_uses_up_no_id() {
         (stripe(SECRET, now_s() - 3_600, &body), "wrong_time", "s behind this node's clock"),
         ("t=1,v0=ab".to_owned(), "wrong_header", "stripe-signature has no signature"),
     ];
-    attempt("forgeries without an entry", async |_| {
+    attempt("forgeries without an entry", &cluster.apis(), async |_| {
         let before = applied_indexes(&cluster.apis()).await;
         for (signature, _, words) in wrong.iter().cycle().take(30) {
             let answer = gate.send("POST", "/hooks", &[("stripe-signature", signature)], body.clone()).await.unwrap();

@@ -1,0 +1,123 @@
+//! Evidence that a busy machine has disturbed a cluster: a new term, a lapsed lease, or a degraded answer.
+
+use std::collections::BTreeMap;
+
+use onceward_tests::client::{Api, ShardStatus, metric};
+
+const LAPSED: &str = "onceward_checks_lease_lapsed_total";
+pub const DEGRADED: &str = "onceward_checks_degraded_total";
+
+/// The failure of a step, with the evidence that explains it.
+#[derive(Debug)]
+pub struct Disturbed(pub String);
+
+impl Disturbed {
+    /// # Panics
+    /// If there is no evidence.
+    pub fn by(evidence: Option<String>, failure: &str) -> Disturbed {
+        let evidence = evidence.unwrap_or_else(|| panic!("no disturbance explains this: {failure}"));
+        Disturbed(format!("{evidence}: {failure}"))
+    }
+}
+
+/// The terms and counters of some nodes before a step. These nodes must answer when the step is judged.
+pub struct Watch {
+    apis: Vec<Api>,
+    before: Reading,
+    counts_degraded: bool,
+}
+
+#[derive(Default)]
+struct Reading {
+    nodes: Vec<u16>,
+    /// Each shard as the node with its newest term sees it.
+    shards: BTreeMap<u16, ShardStatus>,
+    lapsed: f64,
+    degraded: f64,
+}
+
+impl Reading {
+    async fn of(apis: &[Api]) -> Reading {
+        let mut reading = Reading::default();
+        for api in apis {
+            let (metrics, status) = (api.get("/metrics").await.expect_status(200).body, api.cluster().await);
+            reading.lapsed += metric(&metrics, LAPSED);
+            reading.degraded += metric(&metrics, DEGRADED);
+            reading.nodes.push(status.node_id);
+            for shard in status.shards {
+                let newest = reading.shards.entry(shard.id).or_default();
+                if (shard.term, shard.leader) > (newest.term, newest.leader) {
+                    *newest = shard;
+                }
+            }
+        }
+        reading
+    }
+}
+
+impl Watch {
+    pub async fn begin(apis: &[Api]) -> Watch {
+        Watch { apis: apis.to_vec(), before: Reading::of(apis).await, counts_degraded: true }
+    }
+
+    /// For a step that kills, stops or freezes a node. Neither degraded answers nor one new term in the shards that
+    /// the node leads are evidence then.
+    pub async fn despite_loss_of(node: u16, apis: &[Api]) -> Watch {
+        let others: Vec<Api> = (1..).zip(apis).filter(|(id, _)| *id != node).map(|(_, api)| api.clone()).collect();
+        Watch::begin(&others).await.despite_degraded()
+    }
+
+    /// For a step in which degraded answers are expected, or are the fault that it looks for.
+    pub fn despite_degraded(self) -> Watch {
+        Watch { counts_degraded: false, ..self }
+    }
+
+    pub async fn evidence(&self) -> Option<String> {
+        self.evidence_in(&Reading::of(&self.apis).await)
+    }
+
+    /// # Panics
+    /// If the step has failed, and the nodes show no disturbance.
+    pub async fn judge<T>(&self, outcome: Result<T, String>) -> Result<T, Disturbed> {
+        match outcome {
+            Ok(done) => Ok(done),
+            Err(failure) => Err(Disturbed::by(self.evidence().await, &failure)),
+        }
+    }
+
+    fn evidence_in(&self, after: &Reading) -> Option<String> {
+        for (id, before) in &self.before.shards {
+            let now = &after.shards[id];
+            let has_left =
+                before.leader.is_some_and(|node| !after.nodes.contains(&node) || !now.members.contains(&node));
+            if now.term > before.term.map(|term| term + u64::from(has_left)) {
+                return Some(format!("shard {id} has a new term"));
+            }
+        }
+        if after.lapsed > self.before.lapsed {
+            return Some("a leader's lease has lapsed".to_owned());
+        }
+        (self.counts_degraded && after.degraded > self.before.degraded).then(|| "an answer was degraded".to_owned())
+    }
+}
+
+#[test]
+fn what_a_step_has_caused_itself_is_no_evidence() {
+    let reading = |leader, term| {
+        let shard =
+            ShardStatus { leader: Some(leader), term: Some(term), members: vec![1, 2, 3], ..Default::default() };
+        Reading { nodes: vec![1, 2], shards: [(1, shard)].into(), ..Reading::default() }
+    };
+    for (leader, counts_degraded, after, is_evidence) in [
+        (1, true, reading(1, 5), false),
+        (1, true, reading(2, 6), true),
+        (3, false, reading(2, 6), false),
+        (3, false, reading(2, 7), true),
+        (1, false, Reading { lapsed: 1.0, ..reading(1, 5) }, true),
+        (1, true, Reading { degraded: 1.0, ..reading(1, 5) }, true),
+        (1, false, Reading { degraded: 1.0, ..reading(1, 5) }, false),
+    ] {
+        let watch = Watch { apis: Vec::new(), before: reading(leader, 5), counts_degraded };
+        assert_eq!(watch.evidence_in(&after).is_some(), is_evidence, "{leader} {:?}", after.shards);
+    }
+}
