@@ -6,6 +6,7 @@
 
 use std::{env, process::ExitCode};
 
+use anyhow::anyhow;
 use onceward_core::faults::{self, Fault};
 use onceward_server::{cli, failpoints};
 
@@ -22,14 +23,14 @@ fn main() -> ExitCode {
     }
 }
 
-fn choose() -> Result<(), String> {
+fn choose() -> anyhow::Result<()> {
     if let Some(name) = env::var_os("ONCEWARD_FAULT") {
-        let fault: Fault = name.to_string_lossy().parse().map_err(|error| format!("ONCEWARD_FAULT: {error}"))?;
+        let fault: Fault = name.to_string_lossy().parse().map_err(|error| anyhow!("ONCEWARD_FAULT: {error}"))?;
         faults::choose(fault);
         eprintln!("onceward-faults: this node makes a mistake on purpose: {}", fault.name());
     }
     if let Some(file) = env::var_os("ONCEWARD_FAILPOINTS") {
-        failpoints::follow(file.into()).map_err(|error| format!("ONCEWARD_FAILPOINTS: {error}"))?;
+        failpoints::follow(file.into()).map_err(|error| anyhow!("ONCEWARD_FAILPOINTS: {error}"))?;
     }
     Ok(())
 }
