@@ -14,16 +14,11 @@ run() {
   local status
   printf '\n$ %s\n' "$2"
   rm -f "$TMPDIR/status" "$TMPDIR/printed"
+  # A server starts late, as on a busy machine. So a page that doesn't wait for it always fails.
+  [[ $2 != *' &' ]] || set -- "$1" "{ sleep 2; exec ${2% &}; } &"
   eval "$2" >"$TMPDIR/printed"
   status=$?
   tee -a "$TMPDIR/output" <"$TMPDIR/printed"
-  # A person needs longer for the next command than a server needs to start.
-  if [[ $2 == *' &' ]]; then
-    until ss -Hltnp | grep -q "pid=$!,"; do
-      kill -0 $! || fail "It has ended."
-      sleep 0.1
-    done
-  fi
   [ ! -e "$TMPDIR/status" ] || status=$(cat "$TMPDIR/status")
   [[ $status =~ ^$1$ ]] || fail "The status is $status instead of $1."
 }
@@ -34,6 +29,19 @@ printed() {
 }
 
 forget_output() { : >"$TMPDIR/output"; }
+
+# again_after_503 COMMAND…: repeats a benchmark of apps once, if a shard was too busy to answer an app in time.
+again_after_503() {
+  "$@" 2>"$TMPDIR/errors" && return
+  cat "$TMPDIR/errors"
+  grep -q 'HTTP/1.[01] 503' "$TMPDIR/errors" && "$@"
+}
+
+# Stops what the commands have started in the background.
+stop_servers() {
+  jobs -p | xargs -r kill
+  wait
+}
 
 # start_dev COMMANDS: runs the commands, of which the last is `onceward dev`, and waits until its nodes are ready.
 start_dev() {
@@ -66,9 +74,11 @@ try_receiver() {
   { [ "$count" -ge 3 ] && [ "$(cut -d ' ' -f 1 "$TMPDIR/received")" = "$(seq "$count")" ]; } || fail "$(cat "$TMPDIR/received")"
 }
 
-# Gives the repository an empty directory for its local cluster.
+# Gives the repository an empty directory for its local cluster, and one for the link of scripts/run.
 use_checkout() {
   cp -r cluster/local "$TMPDIR/local"
   rm -rf "$TMPDIR/local/data"
   mount --bind "$TMPDIR/local" cluster/local
+  mkdir -p target/bin
+  mount -t tmpfs tmpfs target/bin
 }

@@ -8,6 +8,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     env, fs,
+    net::TcpListener,
     path::{Path, PathBuf},
     process::{Command, Stdio},
 };
@@ -22,6 +23,7 @@ const PROXIES: [&str; 5] = ["nginx", "caddy", "traefik", "haproxy", "envoy"];
 /// The benchmark can't install the packages of its apps without a network, so it gets those of the tests.
 const APP_PACKAGES: [(&str, &str); 2] =
     [("ONCEWARD_BENCH_PYTHON", "ONCEWARD_SDK_PYTHON"), ("ONCEWARD_BENCH_JAVASCRIPT", "ONCEWARD_SDK_JAVASCRIPT")];
+const NO_NAMESPACES: &str = "this needs root or user namespaces, and the program ip";
 /// Runs what stands in the blocks.
 const RUNNER: &str = include_str!("../../commands.sh");
 
@@ -65,7 +67,8 @@ pub fn split(page: &str) -> (String, Vec<(&str, String)>) {
 /// behind it says. `change` may shorten a command.
 fn script(block: &str, mut change: impl FnMut(&str) -> String) -> String {
     let (mut script, mut comment, mut command) = (String::new(), String::new(), String::new());
-    for line in block.lines() {
+    let mut lines = block.lines();
+    while let Some(line) = lines.next() {
         if let Some(words) = line.strip_prefix('#') {
             comment.push_str(words);
             continue;
@@ -76,6 +79,10 @@ fn script(block: &str, mut change: impl FnMut(&str) -> String) -> String {
         // The command goes on after a backslash, and within quotes.
         if code.ends_with('\\') || command.matches('\'').count() % 2 == 1 {
             continue;
+        }
+        if code.ends_with("<<'END'") {
+            command.extend(lines.by_ref().take_while(|line| *line != "END").flat_map(|line| [line, "\n"]));
+            command.push_str("END");
         }
         if !command.trim().is_empty() {
             let command = change(command.trim()).replace('\'', r"'\''");
@@ -125,68 +132,90 @@ fn isolated(dir: &Path) -> Option<Command> {
     };
     let possible = command().args(["ip", "link", "set", "lo", "up"]).stderr(Stdio::null()).status();
     if !possible.is_ok_and(|status| status.success()) {
-        skip("this needs root or user namespaces, and the program ip");
         return None;
     }
+    let mut shell = command();
+    shell.args(["sh", "-c", r#"ip link set lo up && exec bash "$0""#]);
+    Some(of_new_user(shell, dir))
+}
+
+/// A shell on the machine's own loopback, if the ports of README are free there.
+fn on_free_ports(dir: &Path) -> Option<Command> {
+    let of_nodes = [4001, 4101, 4201, 4301].into_iter().flat_map(|first| first..first + 3);
+    let are_free = of_nodes.chain([4090, 8080]).all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok());
+    are_free.then(|| of_new_user(Command::new("bash"), dir))
+}
+
+fn of_new_user(mut shell: Command, dir: &Path) -> Command {
     let mut path = vec![binary().parent().unwrap().to_owned()];
     path.extend(env::split_paths(&env::var_os("PATH").unwrap()));
-    let mut shell = command();
-    shell.arg("bash").env_clear().env("PATH", env::join_paths(path).unwrap());
+    shell.env_clear().env("PATH", env::join_paths(path).unwrap());
     shell.env("TMPDIR", dir).env("XDG_STATE_HOME", dir).env("HOME", dir);
-    Some(shell)
+    shell
 }
 
 fn run(mut shell: Command, script: &str, dir: &Path) {
     let file = dir.join("script");
-    fs::write(&file, [RUNNER, "ip link set lo up\n", script].concat()).unwrap();
+    fs::write(&file, [RUNNER, script].concat()).unwrap();
     let output = shell.arg(file).output().unwrap();
     let shown = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
     assert!(output.status.success(), "{shown}");
 }
 
 #[test]
-fn the_examples_work_on_a_new_cluster() {
-    let mut count = 0;
-    for (name, page) in pages() {
-        let blocks = split(&page).1;
-        let examples = blocks.iter().enumerate().filter(|(_, (info, _))| *info == "sh").map(|(at, (_, block))| {
-            let shown = blocks.get(at + 1).filter(|(info, _)| *info == "output").map_or("", |(_, shown)| shown);
-            format!("forget_output\n{}{}", script(block, str::to_owned), comparison(shown))
-        });
-        let commands: String = examples.collect();
-        if commands.is_empty() {
-            continue;
-        }
+fn the_examples_of_the_readme_work_on_a_new_cluster() {
+    let dir = tempfile::tempdir().unwrap();
+    let Some(shell) = isolated(dir.path()).or_else(|| on_free_ports(dir.path())) else {
+        return skip("the examples need user namespaces and the program ip, or else their ports must be free");
+    };
+    run_examples("README.md", &pages()["README.md"], shell, dir.path());
+}
+
+#[test]
+fn the_examples_of_the_manual_work_on_a_new_cluster() {
+    let mut pages = pages();
+    pages.retain(|name, page| name.starts_with("docs/") && split(page).1.iter().any(|(info, _)| *info == "sh"));
+    assert!(pages.len() >= 8, "only {} pages have examples", pages.len());
+    for (name, page) in pages {
         let dir = tempfile::tempdir().unwrap();
-        let Some(mut shell) = isolated(dir.path()) else { return };
-        shell.current_dir(dir.path());
-        // The files that the page shows, with their names.
-        for (file, text) in blocks.iter().filter_map(|(info, text)| Some((info.split_once(' ')?.1, text))) {
-            fs::write(dir.path().join(file), text).unwrap();
-        }
-        let receiver = blocks.iter().find(|(info, block)| *info == "python" && block.contains("WEBHOOK_SECRET"));
-        let python = env::var("ONCEWARD_SDK_PYTHON");
-        let received = match (receiver, python) {
-            (Some((_, program)), Ok(python)) => {
-                fs::write(dir.path().join("receiver.py"), program).unwrap();
-                format!("try_receiver {python}\n")
-            }
-            (Some(_), Err(_)) => {
-                skip(&format!("the receiver of {name} needs ONCEWARD_SDK_PYTHON, which scripts/test sets"));
-                String::new()
-            }
-            (None, _) => String::new(),
-        };
-        let proxy = Path::new(&name).file_stem().unwrap().to_str().unwrap();
-        if PROXIES.contains(&proxy) && !is_installed(proxy) {
-            skip(&format!("{name} needs {proxy}, which is not installed"));
-            continue;
-        }
-        println!("{name}");
-        run(shell, &format!("start_dev 'onceward dev'\n{commands}{received}"), dir.path());
-        count += 1;
+        let Some(shell) = isolated(dir.path()) else { return skip(NO_NAMESPACES) };
+        run_examples(&name, &page, shell, dir.path());
     }
-    assert!(count >= 8, "only {count} pages have examples");
+}
+
+fn run_examples(name: &str, page: &str, mut shell: Command, dir: &Path) {
+    let blocks = split(page).1;
+    let examples = blocks.iter().enumerate().filter(|(_, (info, _))| *info == "sh").map(|(at, (_, block))| {
+        let shown = blocks.get(at + 1).filter(|(info, _)| *info == "output").map_or("", |(_, shown)| shown);
+        format!("forget_output\n{}{}", script(block, str::to_owned), comparison(shown))
+    });
+    let commands: String = examples.collect();
+    assert!(!commands.is_empty(), "{name} has no examples");
+    shell.current_dir(dir);
+    // The files that the page shows, with their names.
+    for (file, text) in blocks.iter().filter_map(|(info, text)| Some((info.split_once(' ')?.1, text))) {
+        fs::write(dir.join(file), text).unwrap();
+    }
+    let receiver = blocks.iter().find(|(info, block)| *info == "python" && block.contains("WEBHOOK_SECRET"));
+    let python = env::var("ONCEWARD_SDK_PYTHON");
+    let received = match (receiver, python) {
+        (Some((_, program)), Ok(python)) => {
+            fs::write(dir.join("receiver.py"), program).unwrap();
+            format!("try_receiver {python}\n")
+        }
+        (Some(_), Err(_)) => {
+            skip(&format!("the receiver of {name} needs ONCEWARD_SDK_PYTHON, which scripts/test --all sets"));
+            String::new()
+        }
+        (None, _) => String::new(),
+    };
+    let proxy = Path::new(name).file_stem().unwrap().to_str().unwrap();
+    if PROXIES.contains(&proxy) && !is_installed(proxy) {
+        skip(&format!("{name} needs {proxy}, which is not installed"));
+        return;
+    }
+    println!("{name}");
+    run(shell, &format!("trap stop_servers EXIT\nstart_dev 'exec onceward dev'\n{commands}{received}"), dir);
 }
 
 /// The lines of a script that runs the commands which need the repository.
@@ -213,7 +242,7 @@ fn commands_of_the_repository() -> Vec<String> {
 fn the_benchmarks_of_the_repository_work() {
     let has_apps = APP_PACKAGES.iter().all(|(_, ours)| env::var_os(ours).is_some());
     if !has_apps {
-        skip("the apps of --aims need ONCEWARD_SDK_PYTHON and ONCEWARD_SDK_JAVASCRIPT, which scripts/test sets");
+        skip("the apps of --aims need ONCEWARD_SDK_PYTHON and ONCEWARD_SDK_JAVASCRIPT, which scripts/test --all sets");
     }
     run_in_checkout(&["scripts/bench"], |command| {
         command.contains("scripts/bench") && (has_apps || !command.contains("--aims"))
@@ -227,6 +256,19 @@ fn the_other_commands_of_the_repository_work() {
     });
 }
 
+#[test]
+fn the_first_command_starts_a_cluster_and_says_how_to_call_it() {
+    let script = r#"
+        start_dev "exec scripts/run --nodes 1 --data '$TMPDIR/my data'"
+        PATH=${PATH#*:}
+        eval "$(grep '^  export PATH=' "$TMPDIR/dev")"
+        cd "$TMPDIR/my data" || exit
+        run 0 'onceward status'
+        printed '1of1nodesareup.*'
+    "#;
+    run_script_in_checkout(script);
+}
+
 /// Runs the chosen commands. Each of `programs` must be among them.
 fn run_in_checkout(programs: &[&str], is_chosen: impl Fn(&String) -> bool) {
     let commands: Vec<String> = commands_of_the_repository().into_iter().filter(is_chosen).collect();
@@ -234,17 +276,20 @@ fn run_in_checkout(programs: &[&str], is_chosen: impl Fn(&String) -> bool) {
     for program in programs {
         assert!(commands.iter().any(|command| command.contains(program)), "no page shows a command of {program}");
     }
+    run_script_in_checkout(&commands.join("\n"));
+}
 
+fn run_script_in_checkout(script: &str) {
     let dir = tempfile::tempdir().unwrap();
-    let Some(mut shell) = isolated(dir.path()) else { return };
-    for name in ["HOME", "CARGO_TARGET_DIR", "CARGO_HOME", "RUSTUP_HOME"] {
+    let Some(mut shell) = isolated(dir.path()) else { return skip(NO_NAMESPACES) };
+    for name in ["HOME", "CARGO_TARGET_DIR", "CARGO_HOME", "RUSTUP_HOME", "RUSTFLAGS", "ROCKSDB_COMPILE", "CI"] {
         shell.envs(env::var_os(name).map(|value| (name, value)));
     }
     for (name, ours) in APP_PACKAGES {
         shell.envs(env::var_os(ours).map(|value| (name, value)));
     }
     shell.current_dir(ROOT);
-    run(shell, &format!("use_checkout\n{}\n", commands.join("\n")), dir.path());
+    run(shell, &format!("use_checkout\n{script}\n"), dir.path());
 }
 
 /// The id that a heading gets, on GitHub as well as in the book.

@@ -23,9 +23,9 @@ impl Shortener {
         if command.starts_with("scripts/simulate") {
             return short;
         }
-        // One 503 of an app fails this command, and a machine that stalls can cause one. A fault fails both tries.
+        // One 503 of an app fails this command, and a machine that stalls can cause one.
         if command.starts_with("scripts/bench --aims") {
-            return format!("{short} || {short}");
+            return format!("again_after_503 {short}");
         }
         let first = self.first.entry(Effect::of(&short)).or_insert_with(|| short.clone());
         if *first == short { short } else { format!("{command} --help >/dev/null") }
