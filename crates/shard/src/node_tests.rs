@@ -340,7 +340,7 @@ async fn put_gate(node: &Node, host: &str) -> GateWrite {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_node_uses_a_gate_once_its_write_is_answered() {
     let mut cluster = Cluster::start(3).await;
-    let has = |node: &Node, host: &str| node.gates_here().unwrap().of_host(host).is_some();
+    let has = |node: &Node, host: &str| node.gates_here().is_some_and(|gates| gates.of_host(host).is_some());
     for (writer, host) in [(1, "a"), (2, "b"), (3, "c")] {
         let GateWrite::Stored { created, pending_nodes, .. } = put_gate(&cluster.nodes[&writer], host).await else {
             panic!("the host is free");

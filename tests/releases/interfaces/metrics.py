@@ -92,10 +92,11 @@ def empty_api():
 def use_gates(upstream):
     """Lets gates miss a cost, refuse a webhook, and ask who calls."""
     cluster.call("PUT", "/v1/policies/paid", {"rate": "1000/s", "timeout_ms": 2000})
+    by_account = {"policy": "paid", "key": "{account}"}
     gates = {
         "paid": {"routes": [{"path": "/**", "limits": [{"policy": "paid", "key": "ann", "settle": "header"}]}]},
         "inbox": {"routes": [{"path": "/call", "receive": {"provider": "github", "secrets": ["a secret"]}}]},
-        "asking": {"identify": {"url": upstream}, "routes": [{"path": "/**", "limits": [{"policy": "paid", "key": "{account}"}]}]},
+        "asking": {"identify": {"url": upstream}, "routes": [{"path": "/**", "limits": [by_account]}]},
     }
     for name, gate in gates.items():
         host = f"{name}.localhost"

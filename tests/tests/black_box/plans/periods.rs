@@ -19,7 +19,8 @@ async fn periods_add_up_to_what_was_charged_and_a_final_one_outlasts_a_kill_of_a
     let anchor = Timestamp::now() + Duration::from_secs(15) - Duration::from_secs(86_400);
     assign(&api, "daily", "ann", json!({ "anchor": format!("{anchor:.0}") })).await;
     buy().await;
-    check(&api, json!([item("daily", "ann", 12)])).await.expect_status(200);
+    // With a request_id, the period would stay open for a refund.
+    api.check_items(&[crate::item("daily", "ann", 12)], "enforce").await.expect_status(200);
     until("the period is final", WAIT_MAX, async || periods().await[0]["final"] == true).await;
     let closed = periods().await[0].take();
 
