@@ -298,9 +298,11 @@ impl Cluster {
     /// Cuts a member's power and returns its disk as it is at that moment. Nobody sees what the member does afterwards.
     pub(crate) async fn kill(&mut self, node: u16, seed: u64) -> (MemberId, MemoryStore) {
         let member = self.members.remove(&node).unwrap();
-        let disk = member.disk.crash_seeded(seed);
-        self.wires.nodes.lock().unwrap().remove(&NodeId(node));
         assert_eq!(*member.fatal.lock().unwrap(), [""; 0], "of member {}", member.me);
+        self.wires.nodes.lock().unwrap().remove(&NodeId(node));
+        // The member runs until it is stopped, and must not acknowledge what it syncs after the cut.
+        member.disk.fail_after(0);
+        let disk = member.disk.crash_seeded(seed);
         member.group.stop().await;
         (member.me, disk)
     }
