@@ -28,5 +28,7 @@ have() { command -v "$1" >/dev/null 2>&1; }
 
 # shellcheck source=scripts/lib/tools.sh
 . "$ROOT/scripts/lib/tools.sh"
+# shellcheck source=scripts/lib/sources.sh
+. "$ROOT/scripts/lib/sources.sh"
 # shellcheck source=scripts/lib/build.sh
 . "$ROOT/scripts/lib/build.sh"

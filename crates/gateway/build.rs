@@ -3,8 +3,9 @@
 use std::error::Error;
 
 fn main() -> Result<(), Box<dyn Error>> {
-    println!("cargo:rerun-if-changed=proto");
-    let messages = protox::compile(["envoy.proto", "health.proto"], ["proto"])?;
+    let files = ["envoy.proto", "health.proto"];
+    files.iter().for_each(|file| println!("cargo:rerun-if-changed=proto/{file}"));
+    let messages = protox::compile(files, ["proto"])?;
     tonic_prost_build::configure().build_transport(false).compile_fds(messages)?;
     Ok(())
 }

@@ -7,8 +7,8 @@
 BUILD=debug
 
 # Cargo chooses the features of libraries by the packages that are named together. So every command of a build names the
-# same ones, and nothing is compiled twice. Only the tests need onceward-client/axum, but it changes a feature of axum.
-DEBUG=(--locked --workspace --features "onceward-simulation/faults,onceward-client/axum")
+# same ones, and nothing is compiled twice. That is also why it names features that only the tests need.
+DEBUG=(--locked --workspace --features "onceward-simulation/faults,onceward-client/axum,onceward-client/testing")
 # The simulation needs a tokio whose clock can be stopped.
 RELEASE=(--release --locked --workspace --exclude onceward-simulation)
 
@@ -89,6 +89,8 @@ in_build() (
       [ "$1" = release ] || warn "with micromamba, mamba or conda, this build can download it instead"
     fi
   fi
+  date_sources
+  trap copy_sources EXIT
   "${@:2}"
 )
 

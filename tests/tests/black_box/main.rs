@@ -13,6 +13,7 @@ mod certificates;
 mod chart;
 mod clients;
 mod clocks;
+mod clones;
 mod command_line;
 mod configuration;
 mod console;

@@ -1,0 +1,30 @@
+# shellcheck shell=bash
+# Lets several clones take turns at one target directory. Cargo compiles only what is newer than its last build, so an
+# older clone would get the other one's program, and a new one would compile everything.
+
+# This has the files that cargo saw last, with their times. Its file .clone says where they were.
+SOURCES="$CARGO_TARGET_DIR/sources"
+
+list_sources() {
+  git ls-files -z --cached --others --exclude-standard 2>/dev/null ||
+    find Cargo.toml cluster crates docs examples fuzz tests -type f -not -path '*/local/data/*' -print0
+}
+
+copy_sources() {
+  mkdir -p "$SOURCES"
+  # Git also lists deleted files.
+  list_sources | xargs -0 cp --parents --update --preserve=timestamps --target-directory "$SOURCES" 2>/dev/null || true
+}
+
+# If another clone was built last, gives the files here the times that they would have if that one had been edited.
+date_sources() {
+  local file last
+  last=$(cat "$SOURCES/.clone" 2>/dev/null) || true
+  if [ "${last:-$PWD}" != "$PWD" ]; then
+    while IFS= read -rd '' file; do
+      if cmp -s "$file" "$SOURCES/$file"; then touch -r "$SOURCES/$file" "$file"; else touch -c "$file"; fi
+    done < <(list_sources)
+  fi
+  copy_sources
+  [ "$last" = "$PWD" ] || say "$PWD" >"$SOURCES/.clone"
+}
