@@ -17,6 +17,8 @@ use serde_json::{Value, json};
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 /// How long a write is repeated until all nodes have it.
 const SETTLE_MAX: Duration = Duration::from_secs(60);
+/// What a leader wants to log is in an entry within a second.
+const REST: Duration = Duration::from_millis(1_200);
 
 #[derive(Clone)]
 pub struct Api {
@@ -271,6 +273,20 @@ impl Api {
         self.get("/v1/cluster").await.expect_status(200).parse()
     }
 
+    /// Waits until the data shards get no more entries, and returns their [`applied_indexes`]. After a new policy or a new
+    /// leader, shards make a few entries by themselves.
+    pub async fn indexes_at_rest(apis: &[Api]) -> BTreeMap<u16, u64> {
+        let deadline = Instant::now() + SETTLE_MAX;
+        loop {
+            let before = applied_indexes(apis).await;
+            tokio::time::sleep(REST).await;
+            if applied_indexes(apis).await == before {
+                return before;
+            }
+            assert!(Instant::now() < deadline, "the shards still get entries after {SETTLE_MAX:?}");
+        }
+    }
+
     /// The sum over all series of a metric, or 0 if there are none.
     pub async fn metric(&self, name: &str) -> f64 {
         metric(&self.get("/metrics").await.expect_status(200).body, name)
@@ -287,6 +303,20 @@ pub async fn applied_indexes(apis: &[Api]) -> BTreeMap<u16, u64> {
         }
     }
     highest
+}
+
+/// Waits until the data shards get no more entries, and returns their [`applied_indexes`]. After a new policy or a new
+/// leader, shards make a few entries by themselves.
+pub async fn indexes_at_rest(apis: &[Api]) -> BTreeMap<u16, u64> {
+    let deadline = Instant::now() + SETTLE_MAX;
+    loop {
+        let before = applied_indexes(apis).await;
+        tokio::time::sleep(REST).await;
+        if applied_indexes(apis).await == before {
+            return before;
+        }
+        assert!(Instant::now() < deadline, "the shards still get entries after {SETTLE_MAX:?}");
+    }
 }
 
 /// The sum over all series of a metric in Prometheus' text format, or 0 if there are none.

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use onceward_tests::{
-    client::{Api, applied_indexes, metric},
+    client::{Api, applied_indexes, indexes_at_rest, metric},
     cluster::Cluster,
     envoy::route,
     ports::free_port,
@@ -45,6 +45,7 @@ async fn counted(apis: &[Api], step: impl Future<Output = Result<(), String>>) -
 
 /// Fails unless the checks of the step are answered from memory, and nothing is logged.
 async fn from_memory(apis: &[Api], step: impl Future<Output = Result<(), String>>) -> Result<(), String> {
+    indexes_at_rest(apis).await;
     let [ahead, logged_first, entries] = counted(apis, step).await?;
     same((ahead > 0, logged_first, entries), (true, 0, 0))
 }
@@ -88,13 +89,13 @@ async fn first_checks(cluster: &Cluster, policy: &str) -> Result<(), String> {
     const KEYS: u64 = 30;
     let apis = cluster.apis();
     apis[0].settle_policy(policy, strict(json!({ "rate": "100/min" }))).await;
+    indexes_at_rest(&apis).await;
     let counts = counted(&apis, async {
         for (n, api) in (0..KEYS).zip(apis.iter().cycle()) {
             let mode = if n % 2 == 0 { "enforce" } else { "shadow" };
             same_left(admit(api, &[item(policy, &format!("k{n}"), 1)], mode).await?, [99])?;
         }
-        // What a leader wants to log is in an entry within a second.
-        sleep(Duration::from_millis(1_200)).await;
+        indexes_at_rest(&apis).await;
         Ok(())
     });
     same(counts.await?, [KEYS, 0, 0])
@@ -242,8 +243,9 @@ async fn a_crash_costs_a_key_at_most_its_advance_and_never_adds_a_token() {
         cluster.api(1).settle_policy(name, strict(policy.clone())).await;
     }
     let (began, run, exact, used) = attempt("tokens are taken", &cluster.apis(), async |n| {
-        let (api, began, exact) = (cluster.api(1), Instant::now(), format!("exact-{n}"));
+        let (api, exact) = (cluster.api(1), format!("exact-{n}"));
         let used = leave_unlogged(&cluster, &exact).await?.remove(0);
+        let began = Instant::now();
         admit(&api, &[item(minutely, &format!("saturated-{n}"), 100)], "enforce").await?;
         for (name, (_, limit, ..)) in &table {
             for cost in [limit / 2, 1] {

@@ -6,9 +6,7 @@ use std::time::Duration;
 use onceward_tests::cluster::Cluster;
 use serde_json::json;
 
-use crate::item;
-
-use crate::wall_clocks::WallClocks;
+use crate::{attempts::strict, item, wall_clocks::WallClocks};
 
 const HOUR_S: i64 = 3600;
 
@@ -26,7 +24,7 @@ async fn a_wall_clock_moved_by_an_hour_either_way_changes_no_level_and_no_expiry
         cluster.api(1).check_items(&[item("hourly", key, 60)], "enforce").await.expect_status(200);
     }
     cluster.api(1).check_items(&[item("window", "k", 60)], "enforce").await.expect_status(200);
-    cluster.api(1).put_policy("expiry", json!({ "rate": "1/h", "burst": 10 })).await.expect_status(201);
+    cluster.api(1).put_policy("expiry", strict(json!({ "rate": "1/h", "burst": 10 }))).await.expect_status(201);
     let remembered = json!({ "checks": [{ "policy": "expiry", "key": "k", "cost": 3 }], "request_id": "once" });
     cluster.api(1).try_check(&remembered).await.unwrap().expect_status(200);
     let began = std::time::Instant::now();
@@ -49,7 +47,7 @@ async fn a_wall_clock_moved_by_an_hour_either_way_changes_no_level_and_no_expiry
         }
     }
     // Time still passes.
-    cluster.api(1).put_policy("fast", json!({ "rate": "10/s", "burst": 2 })).await.expect_status(201);
+    cluster.api(1).put_policy("fast", strict(json!({ "rate": "10/s", "burst": 2 }))).await.expect_status(201);
     cluster.api(1).check_items(&[item("fast", "k", 2)], "enforce").await.expect_status(200);
     tokio::time::sleep(Duration::from_millis(250)).await;
     assert_eq!(cluster.api(2).remaining("fast", "k").await, 2);

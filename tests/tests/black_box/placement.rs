@@ -2,7 +2,7 @@
 
 use onceward_core::placement::Placement;
 use onceward_tests::{
-    client::applied_indexes,
+    client::{applied_indexes, indexes_at_rest},
     cluster::Cluster,
     links::{Condition, Flow, NetworkKind},
 };
@@ -28,7 +28,7 @@ fn key_where(fits: impl Fn(&str) -> bool) -> String {
 
 /// Returns the data shards to whose logs a step adds entries.
 async fn written(cluster: &Cluster, step: impl Future<Output = Result<(), String>>) -> Result<Vec<u16>, String> {
-    let before = applied_indexes(&cluster.apis()).await;
+    let before = indexes_at_rest(&cluster.apis()).await;
     step.await?;
     let after = applied_indexes(&cluster.apis()).await;
     Ok((1..=SHARDS).filter(|shard| before[shard] != after[shard]).collect())

@@ -19,7 +19,7 @@ impl Shortener {
             return command.to_owned();
         }
         let short = format!("{command} {options}");
-        // scripts/simulate answers --help without checking the other arguments, and two seeds take only a second.
+        // scripts/simulate answers --help without checking the other arguments, and two seeds are quick.
         if command.starts_with("scripts/simulate") {
             return short;
         }

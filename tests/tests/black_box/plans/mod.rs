@@ -13,7 +13,7 @@ mod refusals;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use onceward_tests::{
-    client::{Answer, Api, applied_indexes},
+    client::{Answer, Api, applied_indexes, indexes_at_rest},
     cluster::Cluster,
 };
 use serde_json::{Value, json};
@@ -133,7 +133,7 @@ async fn keys_with_plans_are_answered_from_memory(cluster: &Cluster) {
     check(&api, json!([item("fast", "stranger", 1)])).await.expect_status(429);
     for checked in [item("fast", "ann", 1), json!({ "policy": "fast", "key": "bob", "plan": "pro" })] {
         attempt("checks without an entry", &cluster.apis(), async |_| {
-            let before = applied_indexes(&cluster.apis()).await;
+            let before = indexes_at_rest(&cluster.apis()).await;
             for _ in 0..20 {
                 let answer = with_status(api.try_check(&json!({ "checks": [checked] })).await.unwrap(), 200)?;
                 assert_eq!(answer.json()["results"][0]["plan"], "pro");

@@ -8,7 +8,7 @@ mod writing;
 use std::{collections::BTreeSet, time::SystemTime};
 
 use onceward_tests::{
-    client::{Answer, Api, NoAnswer, applied_indexes},
+    client::{Answer, Api, NoAnswer, applied_indexes, indexes_at_rest},
     cluster::{Builder, Cluster},
     providers::stripe,
     receiver::{Behaviour, Delivery, Receiver},
@@ -169,7 +169,7 @@ async fn a_request_that_is_not_verified_costs_no_entry_and_uses_up_no_id() {
         ("t=1,v0=ab".to_owned(), "wrong_header", "stripe-signature has no signature"),
     ];
     attempt("forgeries without an entry", &cluster.apis(), async |_| {
-        let before = applied_indexes(&cluster.apis()).await;
+        let before = indexes_at_rest(&cluster.apis()).await;
         for (signature, _, words) in wrong.iter().cycle().take(30) {
             let answer = gate.send("POST", "/hooks", &[("stripe-signature", signature)], body.clone()).await.unwrap();
             assert!(answer.status == 401 && answer.body.contains(words), "{answer:?}");
