@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use onceward_core::cluster::{NodeId, ShardId};
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep_until};
 
 use crate::routing::router::Router;
 
@@ -17,6 +17,10 @@ const SILENT_HEARTBEATS: u32 = 2;
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 /// A timer that is later than this shows that this node was too busy to listen.
 const LATENESS_MIN: Duration = Duration::from_millis(10);
+/// A heartbeat and its answer pass about this many tasks, and each of them waits as long as a timer does.
+const HEARTBEAT_TASKS: u32 = 8;
+/// A node that is late allows the leader at most this much more silence.
+const EXCUSE_MAX: Duration = Duration::from_millis(1_500);
 
 /// How long a check waits for one shard.
 #[derive(Debug, Clone, Copy)]
@@ -58,6 +62,8 @@ struct Signs {
     answered_at: Option<Instant>,
     /// The progress that unanswered checks have found, and when the first of them found it.
     unchanged: Option<(Progress, Instant)>,
+    /// The greatest lateness that checks have had here of late, and when.
+    late: Option<(Duration, Instant)>,
 }
 
 /// The time of the last answer, and the index of the last entry that was applied here.
@@ -66,6 +72,14 @@ type Progress = (Option<Instant>, Option<u64>);
 impl Pulse {
     pub(super) fn note_answer(&self) {
         self.0.lock().answered_at = Some(Instant::now());
+    }
+
+    /// Notes how late a timer was, and returns how much of the leader's silence this node's own load explains.
+    fn excuse(&self, lateness: Duration, now: Instant) -> Duration {
+        let late = &mut self.0.lock().late;
+        let recent = late.filter(|(_, at)| now < *at + EXCUSE_MAX);
+        *late = recent.max((lateness > LATENESS_MIN).then_some((lateness, now)));
+        late.map_or(Duration::ZERO, |(lateness, _)| EXCUSE_MAX.min(HEARTBEAT_TASKS * lateness))
     }
 
     /// Returns for how long unanswered checks have found no progress.
@@ -93,8 +107,10 @@ impl Router {
         let recent = wait.since + (began.min(wait.answer_by).saturating_duration_since(wait.since)) / 2;
         let lateness = Some(began.saturating_duration_since(wait.answer_by)).filter(|late| *late > LATENESS_MIN);
         let listened_at = began + lateness.unwrap_or_default().min(SILENT_HEARTBEATS * timing.heartbeat);
+        let mut due = wait.answer_by;
         loop {
             let (local, now) = (self.settled(shard), Instant::now());
+            let excuse = pulse.excuse(now.saturating_duration_since(due), now);
             let is_linked = leader == self.context.me.node || self.context.links.connected(leader);
             let leads = local.is_none() || self.believed_leader(shard) == Some(leader);
             let by_raft = local.as_ref().and_then(|local| now.checked_sub(local.group.silence()?));
@@ -102,14 +118,30 @@ impl Router {
             if is_linked && leads && heard_at.is_some_and(|at| at >= recent) {
                 // A leader whose disk hangs still sends heartbeats.
                 let applied = local.map(|local| *local.group.applied_index().borrow());
-                return pulse.stuck_for(applied, now) < timing.leader_lease();
+                return pulse.stuck_for(applied, now) < timing.leader_lease() + excuse;
             }
-            let down_at = heard_at.filter(|_| leads).map_or(began, |at| at + SILENT_HEARTBEATS * timing.heartbeat);
+            let silence_max = SILENT_HEARTBEATS * timing.heartbeat + excuse;
+            let down_at = heard_at.filter(|_| leads).map_or(began, |at| at + silence_max);
             let verdict_at = down_at.min(wait.verdict_by).max(listened_at);
             if !is_linked || now >= verdict_at {
-                return false;
+                // If the deadline leaves the question open, a node that is far behind blames itself.
+                return is_linked && now < down_at && excuse == EXCUSE_MAX;
             }
-            sleep(LOOK_EVERY.min(verdict_at - now)).await;
+            due = verdict_at.min(now + LOOK_EVERY);
+            sleep_until(due).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_late_timer_excuses_silence_for_all_checks_but_only_for_a_while() {
+        let (pulse, began, ms) = (Pulse::default(), Instant::now(), Duration::from_millis);
+        for (at, lateness, excuse) in [(0, 5, 0), (0, 50, 400), (900, 20, 400), (1_500, 0, 0), (1_600, 9_000, 1_500)] {
+            assert_eq!(pulse.excuse(ms(lateness), began + ms(at)), ms(excuse), "at {at} ms");
         }
     }
 }
