@@ -7,9 +7,12 @@ use std::{
 
 use bytes::Bytes;
 use onceward_core::{
+    cluster::{Generation, MemberId},
     command::Command,
     gates::{Pattern, RouteSpec, Spelling},
-    limits::{CheckItem, EndLapsingHold, HoldId, HoldReply, LapsingHold, Mode, PolicyDraft},
+    limits::{
+        CheckItem, EndLapsingHold, HoldCommand, HoldId, HoldReply, LapsingHold, Mode, PolicyDraft, holding_attempts,
+    },
     placement::Placement,
     query::{self, Answer, Query},
     system::ReplaceState,
@@ -393,15 +396,35 @@ async fn five_nodes_serve_everything_and_one_that_only_follows_the_system_shard_
         cluster.nodes.values().all(|node| {
             let records = replacing::registry(&node.serving().unwrap().router);
             let record = records.iter().find(|record| record.entry.id == NodeId(4));
-            record.is_some_and(|record| {
-                (record.replace, record.entry.generation) == (ReplaceState::No, onceward_core::cluster::Generation(1))
-            })
+            record.is_some_and(|record| (record.replace, record.entry.generation) == (ReplaceState::No, Generation(1)))
         })
     };
     until(finished).await.expect("the replacement is finished, and every node knows it");
     for key in 0..16 {
         assert_eq!(remaining_after_check(&cluster.nodes[&4], &format!("1-{key}")).await, 1);
     }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replacement_that_leads_removes_its_predecessor_itself() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.lose_disk(3).await;
+    cluster.nodes[&1].replace(NodeId(3), deadline()).await.unwrap();
+    cluster.wait_ready().await;
+    let shard = |node| cluster.nodes[&node].serving().unwrap().router.local(ShardId(1)).unwrap();
+    let (predecessor, by) = (MemberId::new(NodeId(3), Generation(0)), Instant::now() + WAIT_MAX);
+    // An election in the middle of the replacement leaves a voter. A learner is easier to stage.
+    while shard(3).group.add_learner(predecessor).await.is_err() {
+        assert!(Instant::now() < by, "the replacement never leads");
+        for node in [1, 2] {
+            drop(shard(node).hand_over_to(&[NodeId(3)].into()).await);
+        }
+        sleep(Duration::from_millis(20)).await;
+    }
+    // An answer of the group comes after it has published the new members.
+    drop(shard(3).group.read_index().await);
+    until(|| shard(3).group.status().learners.is_empty()).await.expect("the predecessor is removed");
     cluster.stop().await;
 }
 
@@ -626,11 +649,8 @@ async fn a_dispatcher_hears_of_what_came_due_on_its_shard_and_reports_what_came_
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_export_begins_after_the_holds_that_it_finds_have_ended() {
-    use onceward_core::limits::{HoldCommand, holding_attempts};
-    let cluster = Cluster::start(1).await;
-    let node = &cluster.nodes[&1];
+/// Holds a token of the key `k` for a check that no node goes on with, and returns the shard.
+async fn leave_hold(node: &Node) -> Arc<Shard> {
     put_policy(node).await;
     let shard = Placement::Key.shard("p", "k", 3);
     let (items, decider) = (vec![CheckItem::new("p", "k", 1)], ShardId(shard.0 % 3 + 1));
@@ -638,9 +658,38 @@ async fn an_export_begins_after_the_holds_that_it_finds_have_ended() {
     let router = node.serving().unwrap().router.clone();
     let reply = router.submit(shard, hold, deadline()).await.into_result().unwrap();
     assert!(matches!(reply, HoldReply::Decided(decision) if decision.allowed));
-    let export = node.export(shard, u64::MAX, deadline()).await.unwrap().unwrap();
-    let group = router.local(shard).unwrap().group.clone();
-    assert_eq!(group.read(holding_attempts).unwrap(), BTreeSet::new());
-    drop((export, group, router));
+    router.local(shard).unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_export_begins_after_the_holds_that_it_finds_have_ended() {
+    let cluster = Cluster::start(1).await;
+    let shard = leave_hold(&cluster.nodes[&1]).await;
+    let export = cluster.nodes[&1].export(shard.id, u64::MAX, deadline()).await.unwrap().unwrap();
+    assert_eq!(shard.group.read(holding_attempts).unwrap(), BTreeSet::new());
+    drop((export, shard));
     cluster.stop().await;
+}
+
+/// Returns how many tokens a hold has cost that its node has left.
+async fn cost_of_left_hold() -> u64 {
+    let cluster = Cluster::start(1).await;
+    let shard = leave_hold(&cluster.nodes[&1]).await;
+    until(move || shard.group.read(holding_attempts).unwrap().is_empty()).await.expect("the hold ends");
+    let remaining = remaining_after_check(&cluster.nodes[&1], "k").await;
+    cluster.stop().await;
+    2 - remaining
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_hold_that_was_never_admitted_is_given_back() {
+    assert_eq!(cost_of_left_hold().await, 0);
+}
+
+#[cfg(feature = "faults")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "a fault holds for the whole process, so this has to run alone"]
+async fn a_seeded_fault_spends_a_hold_that_was_never_admitted() {
+    onceward_core::faults::choose(onceward_core::faults::Fault::CommitUnasked);
+    assert_eq!(cost_of_left_hold().await, 1);
 }

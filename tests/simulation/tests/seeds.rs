@@ -71,8 +71,7 @@ fn every_seeded_fault_is_caught_by_its_checker_within_four_hundred_seeds() {
     use onceward_partition::mutations::MUTATIONS;
     use onceward_simulation::run::tells_of;
 
-    const FRESH: [Fault; 4] =
-        [Fault::ForgetAdvance, Fault::KeepNothingBack, Fault::CountUntilSent, Fault::DebitOnlyRows];
+    const FRESH: [Fault; 3] = [Fault::ForgetAdvance, Fault::KeepNothingBack, Fault::DebitOnlyRows];
     const AHEAD: [Fault; 5] = [
         Fault::LogSpendsLast,
         Fault::ForgetRefusedSpends,
@@ -80,14 +79,17 @@ fn every_seeded_fault_is_caught_by_its_checker_within_four_hundred_seeds() {
         Fault::ChangeUndrained,
         Fault::GiveBackAdds,
     ];
-    const LEFT_OUT: [Fault; 13] = [
+    const LEFT_OUT: [Fault; 15] = [
         // Few seeds have an isolation that is long enough. `scripts/partition mutations` has such isolations.
         Fault::IgnoreLease,
         // These need a rare order of events, or a full memory. The test `succession` of onceward-core catches them.
+        Fault::CountUntilSent,
         Fault::RefillBeyondLease,
         Fault::CloseUndrained,
         Fault::LogIgnoresHolds,
         Fault::EvictUnlogged,
+        // A node must die within one round trip. A test of onceward-shard stages that.
+        Fault::CommitUnasked,
         // Gates, replays and polling are not simulated, and the simulation has no mixed builds.
         Fault::CallBeforeBegin,
         Fault::StoreDuplicate,
@@ -106,7 +108,7 @@ fn every_seeded_fault_is_caught_by_its_checker_within_four_hundred_seeds() {
             _ if FRESH.contains(&fault) => &["--workload", "fresh"],
             _ if AHEAD.contains(&fault) => &["--workload", "ahead"],
             Fault::SwitchRefills => &["--workload", "plans"],
-            Fault::DateByOneClock | Fault::CommitUnasked => &["--workload", "quotas"],
+            Fault::DateByOneClock => &["--workload", "quotas"],
             Fault::ForgetDebt | Fault::RefundToNextPeriod => &["--workload", "reservations"],
             Fault::CloseEarly | Fault::AddCreditsTwice => &["--workload", "billing"],
             Fault::ReleaseAnySlot => &["--workload", "slots"],
@@ -115,12 +117,7 @@ fn every_seeded_fault_is_caught_by_its_checker_within_four_hundred_seeds() {
             _ => &[],
         };
         let promises = match fault {
-            Fault::DebitOnlyRows
-            | Fault::CountUntilSent
-            | Fault::ForgetRefusedSpends
-            | Fault::ChangeUndrained
-            | Fault::GiveBackAdds => &["G1"],
-            Fault::CommitUnasked => &["G13"],
+            Fault::DebitOnlyRows | Fault::ForgetRefusedSpends | Fault::ChangeUndrained | Fault::GiveBackAdds => &["G1"],
             _ => MUTATIONS.iter().find(|mutation| mutation.fault == name).expect("a fault names its promises").promises,
         };
         let stop_at = promises.join(",");

@@ -106,12 +106,12 @@ async fn place(router: Arc<Router>, layout: Layout, records: Vec<NodeRecord>) {
     }
 }
 
-/// Whether the node is connected as a member, with the data directory that the cluster expects.
+/// Whether the node is connected as a member, with the data directory that the cluster expects. This node counts too,
+/// because a replacement may be elected before its predecessor is removed.
 fn is_here(context: &MemberContext, entry: &NodeEntry) -> bool {
-    context
-        .links
-        .peer_hello(entry.id)
-        .is_some_and(|hello| hello.cluster_id.is_some() && hello.incarnation == entry.incarnation)
+    let hello = context.links.peer_hello(entry.id);
+    context.me == MemberId::new(entry.id, entry.generation)
+        || hello.is_some_and(|hello| hello.cluster_id.is_some() && hello.incarnation == entry.incarnation)
 }
 
 async fn submit(router: &Router, command: SystemCommand) -> Outcome<SystemReply> {
