@@ -273,20 +273,6 @@ impl Api {
         self.get("/v1/cluster").await.expect_status(200).parse()
     }
 
-    /// Waits until the data shards get no more entries, and returns their [`applied_indexes`]. After a new policy or a new
-    /// leader, shards make a few entries by themselves.
-    pub async fn indexes_at_rest(apis: &[Api]) -> BTreeMap<u16, u64> {
-        let deadline = Instant::now() + SETTLE_MAX;
-        loop {
-            let before = applied_indexes(apis).await;
-            tokio::time::sleep(REST).await;
-            if applied_indexes(apis).await == before {
-                return before;
-            }
-            assert!(Instant::now() < deadline, "the shards still get entries after {SETTLE_MAX:?}");
-        }
-    }
-
     /// The sum over all series of a metric, or 0 if there are none.
     pub async fn metric(&self, name: &str) -> f64 {
         metric(&self.get("/metrics").await.expect_status(200).body, name)

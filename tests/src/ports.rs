@@ -14,8 +14,8 @@ const COUNT: u32 = 12_000;
 /// ratio.)
 const SPREAD: u32 = 2_654_435_769;
 
-/// A loopback port on which nobody listens. Each call returns another one. Until it ends, this process holds the UDP port
-/// of the same number, so that no other test takes the port while its node is down.
+/// A loopback port on which nobody listens. Each call returns another one. Until it ends, this process holds the UDP
+/// port of the same number, so that no other test takes the port while its node is down.
 pub fn free_port() -> u16 {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     let start = std::process::id().wrapping_mul(SPREAD);

@@ -144,7 +144,7 @@ async fn a_flood_that_makes_checks_miss_their_timeout_opens_no_limit() {
     assert!(missed > 0, "no check missed its timeout");
 }
 
-/// Floods one key through the API, one through the gates and one as nginx. Returns how many checks missed their timeout.
+/// Floods one key through the API, one through the gates and one as nginx. Returns how many checks timed out.
 async fn flood_three_keys(apis: &[Api], gates: &[Api], name: &str) -> Result<usize, Disturbed> {
     let (user, asked) = (format!("user-{name}"), format!("asked-{name}"));
     let request = one("once", &user);

@@ -138,8 +138,8 @@ impl Stored {
         self.cluster.assert_equal_state().await;
     }
 
-    /// The gate still verifies with its secret, and knows the ids of its events. Returns the app that gets them from now
-    /// on.
+    /// The gate still verifies with its secret, and knows the ids of its events. Returns the app that gets them from
+    /// now on.
     async fn assert_inbox(&self) -> Receiver {
         let (app, api) = (Receiver::start().await, self.cluster.api(1));
         let mut gate = api.get("/v1/gates/hooks").await.json();
