@@ -85,7 +85,7 @@ in_build() (
   if [ "$1" = release ] || ! use_prebuilt_rocksdb Cargo.lock; then
     use_rocksdb_sources
     if ! compiled_rocksdb Cargo.lock debug release >/dev/null; then
-      warn "RocksDB is compiled from source, which takes about ten minutes on two cores"
+      warn "RocksDB is compiled from source, which takes five to ten minutes on two cores"
       [ "$1" = release ] || warn "with micromamba, mamba or conda, this build can download it instead"
     fi
   fi
