@@ -4,7 +4,6 @@
 use std::{ops::Range, sync::Arc, time::Duration};
 
 use onceward_core::cluster::{MemberId, REPLICATION_FACTOR, ShardId};
-use onceward_storage::limits::{ROUND_LOOK_EVERY, ROUND_LOOKS_MAX};
 use openraft::{Config, SnapshotPolicy};
 
 use crate::error::ConsensusError;
@@ -42,13 +41,8 @@ const APPEND_ENTRIES_MAX: u64 = 512;
 const WRITE_ENTRIES_MAX: u64 = 512;
 /// This many calls can queue for openraft in one group. The shard's admission control keeps the real number far lower.
 const CALLS_MAX: u64 = 4096;
-/// This many notifications, mostly ticks, can queue from openraft's tasks to its core. While the core writes a vote to
-/// disk it reads none of them, and afterwards it adds one itself. If the queue were full by then, the core would
-/// deadlock.
-const NOTICES_MAX: u64 = 1 << 16;
-/// The watchdog ends a process whose disk hangs before that queue is full. openraft ticks at most once a millisecond,
-/// and here 33 times a second.
-const _: () = assert!(NOTICES_MAX as u128 > 2 * ROUND_LOOK_EVERY.as_millis() * ROUND_LOOKS_MAX as u128);
+/// A follower takes no entries while more than this many bytes are committed and not applied.
+const UNAPPLIED_BYTES_MAX: u64 = 16 << 20;
 
 /// These are the intervals and timeouts of a group's protocol. All members should use the same values.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -125,6 +119,7 @@ pub struct GroupConfig {
     pub flush_rows: usize,
     pub flush_bytes: usize,
     pub flush_after: Duration,
+    pub unapplied_bytes_max: u64,
 }
 
 impl GroupConfig {
@@ -144,6 +139,7 @@ impl GroupConfig {
             flush_rows: FLUSH_ROWS,
             flush_bytes: FLUSH_BYTES,
             flush_after: FLUSH_AFTER,
+            unapplied_bytes_max: UNAPPLIED_BYTES_MAX,
         }
     }
 
@@ -154,8 +150,8 @@ impl GroupConfig {
         let config = Config {
             cluster_name: format!("shard {}", self.shard),
             heartbeat_interval: millis(timing.heartbeat),
-            // A member that acknowledged an append this recently needs no heartbeat. The sum of this value, the
-            // heartbeat interval and one tick must stay below the election timeout.
+            // A member that acknowledged an append this recently needs no heartbeat. The sum of this value and the
+            // heartbeat interval must stay below the election timeout.
             heartbeat_min_interval: Some(millis(timing.heartbeat) / 2),
             election_timeout_min: millis(election_timeouts.start),
             election_timeout_max: millis(election_timeouts.end),
@@ -169,10 +165,9 @@ impl GroupConfig {
             // rule.
             replication_lag_threshold: self.snapshot_every_entries,
             api_channel_size: Some(CALLS_MAX),
-            notification_channel_size: Some(NOTICES_MAX),
             // A member that was cut off, or restarted with an old log, must not depose a leader that works.
             enable_pre_vote: Some(true),
-            // A restarted leader's state may be older than what it answered; an election makes it catch up first.
+            // A restarted leader would campaign without a pre-vote, and so could depose its successor.
             enable_leader_restore: Some(false),
             ..Config::default()
         };
@@ -195,8 +190,7 @@ mod tests {
         assert!(
             timeouts[0].start >= timing.election_min && timeouts[REPLICATION_FACTOR - 1].end <= timing.election_max
         );
-        // openraft checks its timers at this interval.
-        let tick = timing.heartbeat * 13 / 64;
-        assert!(timeouts.windows(2).all(|two| two[0].end + tick <= two[1].start), "{timeouts:?}");
+        let round_trip = Duration::from_millis(40);
+        assert!(timeouts.windows(2).all(|two| two[0].end + round_trip <= two[1].start), "{timeouts:?}");
     }
 }

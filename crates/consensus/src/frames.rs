@@ -5,11 +5,13 @@
 
 use bytes::{BufMut, Bytes};
 use onceward_core::cluster::MemberId;
-use openraft::raft::TransferLeaderError;
+use openraft::raft::{AppendError, TransferLeaderError};
 
 use crate::{
     encoding::{self, Malformed, Reader, VERSION, payload_bytes, put_log_id, put_maybe_log_id, put_payload, put_vote},
-    types::{AppendRequest, AppendResponse, Entry, TransferRequest, TransferResponse, Vote, VoteRequest, VoteResponse},
+    types::{
+        AppendRequest, AppendResult, Entry, LogId, TransferRequest, TransferResponse, Vote, VoteRequest, VoteResponse,
+    },
 };
 
 /// This crate owns these method numbers on the links between nodes.
@@ -39,6 +41,63 @@ impl Method {
         [Append, Vote, PreVote, Transfer, SnapshotPiece, SnapshotInstall, SnapshotOffer]
             .into_iter()
             .find(|method| *method as u8 == number)
+    }
+}
+
+/// The response to an append. It leaves out the log ids that the request names.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum AppendResponse {
+    Success,
+    /// The member has the entries only up to here.
+    PartialSuccess(Option<LogId>),
+    Conflict,
+    HigherVote(Vote),
+}
+
+impl AppendResponse {
+    /// Returns the response to a request whose entries end at `last`.
+    pub(crate) fn of(result: AppendResult, last: Option<LogId>) -> AppendResponse {
+        match result {
+            Ok(through) if through == last => AppendResponse::Success,
+            Ok(through) => AppendResponse::PartialSuccess(through),
+            Err(AppendError::Conflict { .. }) => AppendResponse::Conflict,
+            Err(AppendError::HigherVote(vote)) => AppendResponse::HigherVote(vote),
+        }
+    }
+
+    /// Fails if no member can answer `rpc` like this, because openraft assumes that none does.
+    pub(crate) fn into_result(self, rpc: &AppendRequest) -> Result<AppendResult, Malformed> {
+        let (prev, last) = (rpc.prev_log_id, rpc.last_log_id());
+        match (self, prev) {
+            (AppendResponse::Success, _) => Ok(Ok(last)),
+            (AppendResponse::PartialSuccess(through), _) if (prev..=last).contains(&through) => Ok(Ok(through)),
+            (AppendResponse::Conflict, Some(log_id)) => Ok(Err(AppendError::Conflict { log_id, hint: None })),
+            (AppendResponse::HigherVote(vote), _) => Ok(Err(AppendError::HigherVote(vote))),
+            _ => Err(Malformed("append response")),
+        }
+    }
+}
+
+/// A request for a vote or a pre-vote.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Candidacy {
+    pub(crate) vote: Vote,
+    last_log_id: Option<LogId>,
+    /// The leader of the term before has asked the candidate to take over.
+    is_handover: bool,
+}
+
+impl Candidacy {
+    pub(crate) fn of(rpc: &VoteRequest) -> Candidacy {
+        Candidacy { vote: rpc.vote, last_log_id: rpc.last_log_id, is_handover: rpc.leadership_transfer_from.is_some() }
+    }
+
+    /// Returns the request for a voter whose vote is `own`. openraft overrides a lease only for the leader that hands
+    /// over. A term has one leader, so the term tells whether the voter follows that one.
+    pub(crate) fn into_request(self, own: Vote) -> VoteRequest {
+        let follows_it = own.committed && self.vote.leader_id.term.checked_sub(1) == Some(own.leader_id.term);
+        let leadership_transfer_from = (self.is_handover && follows_it).then_some(own);
+        VoteRequest { vote: self.vote, last_log_id: self.last_log_id, leadership_transfer_from }
     }
 }
 
@@ -148,17 +207,20 @@ pub(crate) fn read_append_response(body: Bytes) -> Result<AppendResponse, Malfor
     Ok(response)
 }
 
-pub(crate) fn vote_request(to: MemberId, rpc: &VoteRequest) -> Bytes {
+pub(crate) fn vote_request(to: MemberId, rpc: &Candidacy) -> Bytes {
     let mut body = request(to, 64);
     put_vote(&mut body, &rpc.vote);
     put_maybe_log_id(&mut body, rpc.last_log_id.as_ref());
-    body.put_u8(u8::from(rpc.leadership_transfer));
+    body.put_u8(u8::from(rpc.is_handover));
     Bytes::from(body)
 }
 
-pub(crate) fn read_vote_request(mut reader: Reader) -> Result<VoteRequest, Malformed> {
-    let mut rpc = VoteRequest::new(reader.vote()?, reader.maybe_log_id()?);
-    rpc.leadership_transfer = reader.flag("vote request")?;
+pub(crate) fn read_vote_request(mut reader: Reader) -> Result<Candidacy, Malformed> {
+    let rpc = Candidacy {
+        vote: reader.vote()?,
+        last_log_id: reader.maybe_log_id()?,
+        is_handover: reader.flag("vote request")?,
+    };
     reader.end("vote request")?;
     Ok(rpc)
 }
@@ -323,8 +385,7 @@ mod tests {
         let vote = Vote::new(4, 1);
         let transfer = Transfer { vote: Vote::new_committed(4, 1), number: 3, bytes: 9 };
         let piece = SnapshotPiece { transfer, offset: 4, bytes: Bytes::from_static(b"piece") };
-        let mut vote_rpc = VoteRequest::new(vote, Some(log_id(3, 7)));
-        vote_rpc.leadership_transfer = true;
+        let vote_rpc = Candidacy { vote, last_log_id: Some(log_id(3, 7)), is_handover: true };
         let refused = Err(TransferLeaderError::LogNotFlushed { expected: Some(log_id(3, 7)), actual: None });
         vec![
             ("append_request", append_request(TARGET, &append()), |b| {
@@ -394,6 +455,27 @@ mod tests {
             version[0] = 2;
             assert!(!is_readable(Bytes::from(version)), "{name} of another version");
         }
+    }
+
+    #[test]
+    fn a_handover_overrides_only_the_lease_of_the_leader_that_asked_for_it() {
+        let leader = Vote::new_committed(4, 1);
+        let plain = VoteRequest::new(Vote::new(5, 2), None);
+        let handover = VoteRequest { leadership_transfer_from: Some(leader), ..plain.clone() };
+        assert_eq!(Candidacy::of(&plain).into_request(leader), plain);
+        assert_eq!(Candidacy::of(&handover).into_request(leader), handover);
+        for other in [Vote::new_committed(3, 1), Vote::new_committed(5, 3), Vote::new(4, 3)] {
+            assert_eq!(Candidacy::of(&handover).into_request(other), plain, "{other}");
+        }
+    }
+
+    #[test]
+    fn a_response_never_acknowledges_more_than_was_sent() {
+        let read =
+            |index| AppendResponse::of(Ok(Some(log_id(4, index))), append().last_log_id()).into_result(&append());
+        assert_eq!([read(9), read(10)], [9, 10].map(|index| Ok(Ok(Some(log_id(4, index))))));
+        assert!(read(11).is_err());
+        assert!(AppendResponse::Conflict.into_result(&AppendRequest { prev_log_id: None, ..append() }).is_err());
     }
 
     #[test]

@@ -34,7 +34,7 @@ const HANDOVER_MAX: Duration = Duration::from_secs(5);
 pub(crate) fn members(metrics: &RaftMetrics<Types>) -> (BTreeSet<MemberId>, BTreeSet<MemberId>, bool) {
     let membership = metrics.membership_config.membership();
     let voters: BTreeSet<MemberId> = membership.voter_ids().map(member).collect();
-    let learners = membership.learner_ids().map(member).collect();
+    let learners = membership.non_write_voter_ids().map(member).collect();
     (voters, learners, membership.get_joint_config().len() > 1)
 }
 

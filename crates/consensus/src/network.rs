@@ -17,7 +17,7 @@ use openraft::{
     OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2,
     errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable},
     network::{Backoff, RPCOption, stream_append_sequential},
-    raft::{SnapshotResponse, StreamAppendResult},
+    raft::SnapshotResponse,
 };
 use tokio::time::{Instant, sleep};
 
@@ -27,13 +27,12 @@ use crate::{
     config::Timing,
     encoding::Malformed,
     format1::Equalizer,
-    frames::{self, Method, SnapshotPiece, Transfer},
+    frames::{self, AppendResponse, Candidacy, Method, SnapshotPiece, Transfer},
     lagging::Lagging,
     lease::Lease,
     state::{RaftSnapshot, ReplicaState, SnapshotRows},
     types::{
-        AppendRequest, AppendResponse, TransferRequest, TransferResponse, Types, Vote, VoteRequest, VoteResponse,
-        member,
+        AppendRequest, AppendResult, TransferRequest, TransferResponse, Types, Vote, VoteRequest, VoteResponse, member,
     },
 };
 
@@ -143,7 +142,7 @@ impl Member {
         rpc: VoteRequest,
         timeout: Duration,
     ) -> Result<VoteResponse, RPCError<Types>> {
-        let body = frames::vote_request(self.target, &rpc);
+        let body = frames::vote_request(self.target, &Candidacy::of(&rpc));
         let answer = self.call(Lane::Control, method, body, timeout).await;
         let answer = answer.map_err(|error| self.failed(RPCTypes::Vote, timeout, error))?;
         frames::read_vote_response(answer).map_err(unreadable)
@@ -224,7 +223,7 @@ fn unreadable(error: Malformed) -> RPCError<Types> {
 }
 
 /// This stream yields a member's responses in the order of the appends.
-type Answers<'s> = BoxStream<'s, Result<StreamAppendResult<Types>, RPCError<Types>>>;
+type Answers<'s> = BoxStream<'s, Result<AppendResult, RPCError<Types>>>;
 
 impl RaftNetworkV2<Types> for Member {
     type SnapshotData = SnapshotRows;
@@ -233,7 +232,7 @@ impl RaftNetworkV2<Types> for Member {
         &mut self,
         mut rpc: AppendRequest,
         option: RPCOption,
-    ) -> Result<AppendResponse, RPCError<Types>> {
+    ) -> Result<AppendResult, RPCError<Types>> {
         let prev = rpc.prev_log_id.as_ref().map(|id| id.index);
         if self.appends == Appends::Entries && self.network.lagging.is_cut_behind(prev) {
             return Err(RPCError::Unreachable(Unreachable::from_string("the log is cut before what it needs")));
@@ -254,12 +253,7 @@ impl RaftNetworkV2<Types> for Member {
         if !matches!(answer, AppendResponse::HigherVote(_)) {
             self.network.lease.answered(self.target.to_u64(), rpc.vote.leader_id.term, sent_us);
         }
-        match answer {
-            // openraft assumes that an append at the very beginning of the log never conflicts, so such a response is
-            // refused.
-            AppendResponse::Conflict if rpc.prev_log_id.is_none() => Err(unreadable(Malformed("append response"))),
-            response => Ok(response),
-        }
+        answer.into_result(&rpc).map_err(unreadable)
     }
 
     fn stream_append<'s, S>(

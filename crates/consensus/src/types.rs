@@ -10,7 +10,6 @@ use onceward_core::{
     time::ShardTime,
 };
 use openraft::{EntryPayload, OptionalSend, raft::responder::Responder, vote::RaftLeaderId};
-use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
 /// This is openraft's type configuration for a shard's group.
@@ -27,6 +26,8 @@ impl openraft::RaftTypeConfig for Types {
     type Term = u64;
     type LeaderId = LeaderId;
     type Vote = Vote;
+    type Membership = Members;
+    type MembershipEdit = openraft::ChangeMembers<u64, openraft::EmptyNode>;
     type Payload = Payload;
     type Entry = Entry;
     type Responder<T>
@@ -46,14 +47,14 @@ pub(crate) type LeaderId = openraft::impls::leader_id_std::LeaderId<u64, u64>;
 type CommittedLeaderId = <LeaderId as RaftLeaderId>::Committed;
 pub(crate) type Vote = openraft::impls::Vote<LeaderId>;
 pub(crate) type LogId = openraft::impls::LogId<CommittedLeaderId>;
-pub(crate) type Payload = EntryPayload<Batch, u64, openraft::EmptyNode>;
+pub(crate) type Payload = EntryPayload<Batch, Members>;
 pub(crate) type Entry = openraft::impls::Entry<CommittedLeaderId, Payload>;
 pub(crate) type Members = openraft::Membership<u64, openraft::EmptyNode>;
-pub(crate) type StoredMembers = openraft::StoredMembership<CommittedLeaderId, u64, openraft::EmptyNode>;
-pub(crate) type SnapshotMeta = openraft::SnapshotMeta<CommittedLeaderId, u64, openraft::EmptyNode>;
+pub(crate) type StoredMembers = openraft::StoredMembership<CommittedLeaderId, Members>;
+pub(crate) type SnapshotMeta = openraft::SnapshotMeta<CommittedLeaderId, Members>;
 
 pub(crate) type AppendRequest = openraft::raft::AppendEntriesRequest<Types>;
-pub(crate) type AppendResponse = openraft::raft::AppendEntriesResponse<Types>;
+pub(crate) type AppendResult = openraft::raft::AppendResult<Types>;
 pub(crate) type VoteRequest = openraft::raft::VoteRequest<Types>;
 pub(crate) type VoteResponse = openraft::raft::VoteResponse<Types>;
 pub(crate) type TransferRequest = openraft::raft::TransferLeaderRequest<Types>;
@@ -76,7 +77,7 @@ pub(crate) fn member(id: u64) -> MemberId {
 
 /// This is an encoded [`EntryBatch`]. The proposer encodes it once, and each member that applies it decodes it once.
 /// The stamp is kept beside the bytes, so that setting the clock needs no decoding.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Batch {
     pub(crate) stamp: ShardTime,
     pub(crate) encoded: Bytes,

@@ -144,6 +144,15 @@ impl Log {
         Ok(found.map_or_else(|| self.shared.lock().at.purged_bytes, |(_, bytes)| bytes))
     }
 
+    /// Returns how many bytes the committed entries after `index` take.
+    pub(crate) fn committed_bytes_after(&self, index: u64) -> io::Result<u64> {
+        let committed = self.shared.lock().at.committed.map(|id| id.index);
+        if committed <= Some(index) {
+            return Ok(0);
+        }
+        Ok(self.bytes_through(committed)?.saturating_sub(self.bytes_through(Some(index))?))
+    }
+
     /// Returns the position of the last purged entry, after which the log now begins.
     pub(crate) fn beginning(&self) -> Extent {
         let at = &self.shared.lock().at;

@@ -20,8 +20,7 @@ use openraft::{
 use super::{LogMemory, Shared, tail::entry_bytes, value};
 use crate::types::{Entry, LeaderId, LogId, Types, Vote};
 
-/// A read stops after the entry that brings it to this many bytes. This limits the size of an append request and the
-/// memory that `apply` holds at a time.
+/// A read stops after the entry that brings it to this many bytes. This limits the size of an append request.
 pub(crate) const READ_BYTES_MAX: usize = 1 << 20;
 
 pub(crate) struct LogReader {
@@ -194,15 +193,6 @@ impl RaftLogReader<Types> for LogReader {
             shared.leads(&leader)?;
             Ok::<_, LeaderBoundedStreamError<Types>>(entries)
         }))
-    }
-
-    async fn entries_stream<RB>(&mut self, range: RB) -> impl Stream<Item = io::Result<Entry>> + OptionalSend
-    where
-        RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
-    {
-        let shared = Arc::clone(&self.shared);
-        let (from, to) = bounds(&range);
-        stream::iter(pieces(from, to, move |from, to| shared.read(from, to, READ_BYTES_MAX)))
     }
 
     async fn try_get_log_entries<RB>(&mut self, range: RB) -> io::Result<Vec<Entry>>

@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout};
 
 use super::{Cluster, RealClock, SlowDisk, Wire, config, has_policy, member, until, write};
 use crate::{
-    ConsensusError, Group,
+    ConsensusError, Group, GroupConfig,
     frames::{self, Method, SnapshotPiece, Transfer},
     group::Operation,
     state::ReplicaState,
@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// Lowers the byte limits for snapshots and purges, so that a test doesn't need thousands of entries.
-fn small(config: &mut crate::GroupConfig) {
+fn small(config: &mut GroupConfig) {
     config.snapshot_every_bytes = 16 << 10;
     config.keep_bytes = 4 << 10;
 }
@@ -103,7 +103,10 @@ impl Follower {
         let fatal: Arc<Mutex<Vec<String>>> = Arc::default();
         let told = Arc::clone(&fatal);
         let on_fatal = Arc::new(move |what: String| told.lock().unwrap().push(what));
-        let group = Group::open(config(me), store, writer, links, clock, on_fatal).await.unwrap();
+        let group =
+            Group::open(GroupConfig { unapplied_bytes_max: 0, ..config(me) }, store, writer, links, clock, on_fatal)
+                .await
+                .unwrap();
         group.run();
         let follower = Follower { group, fatal };
         follower.append(FIRST_LEADER, None, 0..20).await.unwrap();
@@ -117,11 +120,21 @@ impl Follower {
 
     /// Sends an append from `leader`, whose term equals its node number.
     fn append(&self, leader: u16, prev: Option<u64>, entries: Range<u64>) -> Operation<'_, Result<Bytes, String>> {
+        self.append_committed(leader, prev, entries, 2)
+    }
+
+    fn append_committed(
+        &self,
+        leader: u16,
+        prev: Option<u64>,
+        entries: Range<u64>,
+        committed: u64,
+    ) -> Operation<'_, Result<Bytes, String>> {
         let rpc = AppendRequest {
             vote: Vote::new_committed(leader.into(), member(leader, 0).to_u64()),
             prev_log_id: prev.map(|index| log_id(1, index)),
             entries: entries.map(blank).collect(),
-            leader_commit: Some(log_id(1, 2)),
+            leader_commit: Some(log_id(1, committed)),
         };
         self.call(leader, Method::Append, frames::append_request(self.group.me(), &rpc))
     }
@@ -181,7 +194,7 @@ async fn a_snapshot_whose_pieces_come_twice_and_among_appends_is_installed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_snapshot_waits_for_every_append_before_it_also_for_one_whose_sender_gave_up() {
+async fn a_snapshot_is_installed_behind_an_append_whose_sender_gave_up() {
     let disk = SlowDisk::new(MemoryStore::new(), Duration::ZERO);
     let stall_log = Arc::clone(&disk.stall_log);
     let follower = Follower::start(disk).await;
@@ -193,7 +206,6 @@ async fn a_snapshot_waits_for_every_append_before_it_also_for_one_whose_sender_g
     let moment = Duration::from_millis(100);
     assert!(timeout(moment, follower.append(FIRST_LEADER, Some(19), 20..22)).await.is_err());
     assert!(timeout(moment, follower.install(FIRST_LEADER, &transfer)).await.is_err());
-    assert_eq!(follower.group.status().snapshot_index, None, "openraft knows of a snapshot among its appends");
     stall_log.store(false, Ordering::SeqCst);
     follower.install(FIRST_LEADER, &transfer).await.unwrap();
     follower.until_applied(23).await;
@@ -201,7 +213,7 @@ async fn a_snapshot_waits_for_every_append_before_it_also_for_one_whose_sender_g
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_snapshot_that_ends_within_what_its_leader_has_sent_commits_the_log_that_far() {
+async fn a_snapshot_that_ends_within_what_its_leader_has_sent_holds_up_no_later_entry() {
     let follower = Follower::start(SlowDisk::new(MemoryStore::new(), Duration::ZERO)).await;
     let (transfer, pieces) = snapshot(FIRST_LEADER, 16);
     for piece in &pieces {
@@ -209,6 +221,25 @@ async fn a_snapshot_that_ends_within_what_its_leader_has_sent_commits_the_log_th
     }
     follower.install(FIRST_LEADER, &transfer).await.unwrap();
     follower.until_applied(15).await;
+    follower.append_committed(FIRST_LEADER, Some(19), 0..0, 19).await.unwrap();
+    follower.until_applied(19).await;
+    follower.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_takes_no_entries_while_too_many_wait_to_be_applied() {
+    let disk = SlowDisk::new(MemoryStore::new(), Duration::ZERO);
+    let stall_log = Arc::clone(&disk.stall_log);
+    let follower = Follower::start(disk).await;
+    stall_log.store(true, Ordering::SeqCst);
+    let moment = Duration::from_millis(100);
+    assert!(timeout(moment, follower.append_committed(FIRST_LEADER, Some(19), 20..22, 21)).await.is_err());
+    follower.until_applied(19).await;
+    assert!(timeout(moment, follower.append(FIRST_LEADER, Some(21), 22..24)).await.is_err());
+    let last = follower.group.last_log_index();
+    stall_log.store(false, Ordering::SeqCst);
+    assert_eq!(last, Some(21));
+    follower.append(FIRST_LEADER, Some(21), 22..24).await.unwrap();
     follower.stop().await;
 }
 

@@ -1,5 +1,7 @@
 //! This module holds a shard's Raft group on this node, which is the API that the shard crate uses.
 
+mod answering;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
@@ -29,7 +31,7 @@ use openraft::{
     errors::{ClientWriteError, InitializeError, LinearizableReadError, RaftError},
 };
 use tokio::{
-    sync::{Notify, RwLock, watch},
+    sync::{Notify, watch},
     task::JoinHandle,
     time::Instant,
 };
@@ -40,7 +42,6 @@ use crate::{
     config::GroupConfig,
     error::{ConsensusError, ProposeError, ReadError},
     format1::Equalizer,
-    frames::{self, Method},
     incoming::Incoming,
     lagging::Lagging,
     leadership::{self, Leadership},
@@ -49,7 +50,7 @@ use crate::{
     maintenance, membership,
     network::Network,
     state::{ApplyStats, OnMoved, Raft, ReplicaState, StateMachine},
-    types::{AppendRequest, AppendResponse, Batch, ReplyPort, Types, Vote, member},
+    types::{Batch, ReplyPort, Types, member},
 };
 
 type OnFatal = Arc<dyn Fn(String) + Send + Sync>;
@@ -113,10 +114,6 @@ struct Inner {
     network: Network,
     equalizer: Arc<Equalizer>,
     cut_log: Arc<Notify>,
-    /// Each append holds this lock shared while openraft processes it, and a snapshot install holds it exclusively.
-    /// Otherwise openraft could panic (its issue 2116): it forgets at once the log ids that a snapshot covers, and may
-    /// find only afterwards that it can apply some of those entries.
-    appending: Arc<RwLock<()>>,
     leadership: Arc<watch::Sender<Leadership>>,
     /// This is when this member last accepted an append from a leader.
     heard: Mutex<Option<Instant>>,
@@ -199,7 +196,6 @@ impl Group {
                 network,
                 equalizer,
                 cut_log: Arc::default(),
-                appending: Arc::default(),
                 raft,
                 log,
                 state,
@@ -283,7 +279,7 @@ impl Group {
             match self.inner.raft.initialize(members).await {
                 // `NotAllowed` means that another member founded the group in the meantime.
                 Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
-                Err(RaftError::APIError(error @ InitializeError::NotInMembers(_))) => {
+                Err(RaftError::APIError(error @ (InitializeError::NotInMembers(_) | InitializeError::InvalidMembership(_)))) => {
                     Err(ConsensusError::Config(error.to_string()))
                 }
                 Err(RaftError::Fatal(fatal)) => Err(stopped(fatal)),
@@ -478,104 +474,6 @@ impl Group {
         self.inner.clock.adopt(stamp);
     }
 
-    /// Answers a frame from another member. `from` is who the link says it is.
-    pub fn handle(&self, from: MemberId, method: u8, body: Bytes) -> Operation<'_, Result<Bytes, String>> {
-        Box::pin(async move {
-            let inner = &self.inner;
-            self.expect_started().map_err(|error| error.to_string())?;
-            let method = Method::from_u8(method).ok_or_else(|| format!("method {method} is unknown"))?;
-            let (target, reader) = frames::open(body).map_err(text)?;
-            if target != inner.me {
-                return Err(format!("this is member {}, the request is for {target}", inner.me));
-            }
-            match method {
-                Method::Append => {
-                    let rpc = frames::read_append_request(reader).map_err(text)?;
-                    expect_sender(from, &rpc.vote)?;
-                    let response = self.append(rpc).await?;
-                    if !matches!(response, AppendResponse::HigherVote(_)) {
-                        *inner.heard.lock().expect("no code panics while it holds the time") = Some(Instant::now());
-                    }
-                    Ok(frames::append_response(&response))
-                }
-                Method::Vote | Method::PreVote => {
-                    let rpc = frames::read_vote_request(reader).map_err(text)?;
-                    expect_sender(from, &rpc.vote)?;
-                    let response = match method {
-                        Method::Vote => inner.raft.vote(rpc).await,
-                        _ => inner.raft.pre_vote(rpc).await,
-                    };
-                    Ok(frames::vote_response(&response.map_err(text)?))
-                }
-                Method::Transfer => {
-                    let rpc = frames::read_transfer_request(reader).map_err(text)?;
-                    expect_sender(from, rpc.from_leader())?;
-                    let response = inner.raft.handle_transfer_leader(rpc).await.map_err(text)?;
-                    Ok(frames::transfer_response(&response))
-                }
-                Method::SnapshotPiece => {
-                    let piece = frames::read_snapshot_piece(reader).map_err(text)?;
-                    expect_sender(from, &piece.transfer.vote)?;
-                    inner.incoming.piece(from, piece).await?;
-                    Ok(Bytes::new())
-                }
-                Method::SnapshotInstall => {
-                    let transfer = frames::read_snapshot_install(reader).map_err(text)?;
-                    expect_sender(from, &transfer.vote)?;
-                    self.install(from, transfer).await
-                }
-                Method::SnapshotOffer => {
-                    let bytes = frames::read_snapshot_offer(reader).map_err(text)?;
-                    // An empty response accepts the offer. Any other response gives the reason for refusing it.
-                    Ok(inner
-                        .state
-                        .room()
-                        .expect(bytes)
-                        .map_or_else(|error| error.to_string().into(), |()| Bytes::new()))
-                }
-            }
-        })
-    }
-
-    /// Passes an append to openraft from a separate task. openraft goes on with the append if the caller gives up, so
-    /// the lock has to outlive the caller.
-    async fn append(&self, rpc: AppendRequest) -> Result<AppendResponse, String> {
-        let (raft, appending) = (self.inner.raft.clone(), Arc::clone(&self.inner.appending));
-        let append = tokio::spawn(async move {
-            let _appending = appending.read().await;
-            raft.append_entries(rpc).await
-        });
-        append.await.map_err(text)?.map_err(text)
-    }
-
-    /// Installs the snapshot whose chunks were received.
-    async fn install(&self, from: MemberId, transfer: frames::Transfer) -> Result<Bytes, String> {
-        let receiving = self.inner.incoming.expected(from, &transfer)?;
-        let inner = Arc::clone(&self.inner);
-        let install = move |loaded| async move {
-            let snapshot = inner.state.loaded(loaded).map_err(text)?;
-            // openraft assumes that a leader sends nothing from a later term than its own, so that is checked here.
-            if snapshot.meta.last_log_id.is_some_and(|id| id.leader_id.term > transfer.vote.leader_id.term) {
-                return Err("the snapshot is of a later term than its leader".to_owned());
-            }
-            let _alone = inner.appending.write().await;
-            // openraft takes a snapshot for the end of what its leader has sent, and would not apply the entries behind
-            // it. If the log has such entries, the snapshot only says how far it is committed. A converted member needs
-            // the rows all the same.
-            let (vote, last) = (transfer.vote, snapshot.meta.last_log_id);
-            let logged = inner.raft.watch_log_progress().get();
-            if logged.is_some_and(|it| it.vote == vote && it.last_log_id > last) && !inner.state.is_converted() {
-                let commit = AppendRequest { vote, prev_log_id: last, entries: Vec::new(), leader_commit: last };
-                if inner.raft.append_entries(commit).await.map_err(text)?.is_success() {
-                    return Ok(frames::snapshot_response(&vote));
-                }
-            }
-            let response = inner.raft.install_full_snapshot(vote, snapshot).await.map_err(text)?;
-            Ok(frames::snapshot_response(&response.vote))
-        };
-        receiving.install(install).await
-    }
-
     /// Returns the format of this member's state.
     pub fn format(&self) -> Result<Format, RowsError> {
         self.read(|rows| Format::of(rows))
@@ -762,17 +660,4 @@ impl Group {
         }
         Err(ConsensusError::Unavailable(format!("the group of shard {} isn't started", self.inner.shard)))
     }
-}
-
-/// Checks that the sender is the candidate or leader that the vote names, because no member may speak for another. A
-/// link names the node and its generation, and no replica.
-fn expect_sender(from: MemberId, vote: &Vote) -> Result<(), String> {
-    if member(vote.leader_id.voted_for).with_serial(0) == from {
-        return Ok(());
-    }
-    Err(format!("member {from} sends what is member {}'s", member(vote.leader_id.voted_for)))
-}
-
-fn text(error: impl std::fmt::Display) -> String {
-    error.to_string()
 }

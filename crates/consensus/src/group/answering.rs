@@ -1,0 +1,126 @@
+//! This module answers the frames that other members send to a group.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use onceward_core::cluster::MemberId;
+use openraft::async_runtime::watch::WatchReceiver;
+use tokio::time::Instant;
+
+use super::{Group, Operation};
+use crate::{
+    frames::{self, AppendResponse, Method},
+    types::{AppendRequest, Vote, member},
+};
+
+impl Group {
+    /// Answers a frame from another member. `from` is who the link says it is.
+    pub fn handle(&self, from: MemberId, method: u8, body: Bytes) -> Operation<'_, Result<Bytes, String>> {
+        Box::pin(async move {
+            let inner = &self.inner;
+            self.expect_started().map_err(|error| error.to_string())?;
+            let method = Method::from_u8(method).ok_or_else(|| format!("method {method} is unknown"))?;
+            let (target, reader) = frames::open(body).map_err(text)?;
+            if target != inner.me {
+                return Err(format!("this is member {}, the request is for {target}", inner.me));
+            }
+            match method {
+                Method::Append => {
+                    let rpc = frames::read_append_request(reader).map_err(text)?;
+                    expect_sender(from, &rpc.vote)?;
+                    let response = self.append(rpc).await?;
+                    if !matches!(response, AppendResponse::HigherVote(_)) {
+                        *inner.heard.lock().expect("no code panics while it holds the time") = Some(Instant::now());
+                    }
+                    Ok(frames::append_response(&response))
+                }
+                Method::Vote | Method::PreVote => {
+                    let rpc = frames::read_vote_request(reader).map_err(text)?;
+                    expect_sender(from, &rpc.vote)?;
+                    let rpc = rpc.into_request(inner.raft.server_metrics().borrow_watched().vote);
+                    let response = match method {
+                        Method::Vote => inner.raft.vote(rpc).await,
+                        _ => inner.raft.pre_vote(rpc).await,
+                    };
+                    Ok(frames::vote_response(&response.map_err(text)?))
+                }
+                Method::Transfer => {
+                    let rpc = frames::read_transfer_request(reader).map_err(text)?;
+                    expect_sender(from, rpc.from_leader())?;
+                    let response = inner.raft.handle_transfer_leader(rpc).await.map_err(text)?;
+                    Ok(frames::transfer_response(&response))
+                }
+                Method::SnapshotPiece => {
+                    let piece = frames::read_snapshot_piece(reader).map_err(text)?;
+                    expect_sender(from, &piece.transfer.vote)?;
+                    inner.incoming.piece(from, piece).await?;
+                    Ok(Bytes::new())
+                }
+                Method::SnapshotInstall => {
+                    let transfer = frames::read_snapshot_install(reader).map_err(text)?;
+                    expect_sender(from, &transfer.vote)?;
+                    self.install(from, transfer).await
+                }
+                Method::SnapshotOffer => {
+                    let bytes = frames::read_snapshot_offer(reader).map_err(text)?;
+                    // An empty response accepts the offer. Any other response gives the reason for refusing it.
+                    Ok(inner
+                        .state
+                        .room()
+                        .expect(bytes)
+                        .map_or_else(|error| error.to_string().into(), |()| Bytes::new()))
+                }
+            }
+        })
+    }
+
+    async fn append(&self, rpc: AppendRequest) -> Result<AppendResponse, String> {
+        if !rpc.entries.is_empty() {
+            self.wait_for_apply().await?;
+        }
+        let last = rpc.last_log_id();
+        Ok(AppendResponse::of(self.inner.raft.append_entries(rpc).await.map_err(text)?, last))
+    }
+
+    /// Waits while too much is committed and not applied. openraft reads a thousand such entries ahead, however large
+    /// they are.
+    async fn wait_for_apply(&self) -> Result<(), String> {
+        let (log, mut applied) = (&self.inner.log, self.applied_index());
+        loop {
+            let index = *applied.borrow_and_update();
+            if log.committed_bytes_after(index).map_err(text)? <= self.inner.config.unapplied_bytes_max {
+                return Ok(());
+            }
+            applied.changed().await.map_err(text)?;
+        }
+    }
+
+    /// Installs the snapshot whose chunks were received.
+    async fn install(&self, from: MemberId, transfer: frames::Transfer) -> Result<Bytes, String> {
+        let receiving = self.inner.incoming.expected(from, &transfer)?;
+        let inner = Arc::clone(&self.inner);
+        let install = move |loaded| async move {
+            let snapshot = inner.state.loaded(loaded).map_err(text)?;
+            // openraft assumes that a leader sends nothing from a later term than its own, so that is checked here.
+            if snapshot.meta.last_log_id.is_some_and(|id| id.leader_id.term > transfer.vote.leader_id.term) {
+                return Err("the snapshot is of a later term than its leader".to_owned());
+            }
+            let response = inner.raft.install_full_snapshot(transfer.vote, snapshot).await.map_err(text)?;
+            Ok(frames::snapshot_response(&response.vote))
+        };
+        receiving.install(install).await
+    }
+}
+
+/// Checks that the sender is the candidate or leader that the vote names, because no member may speak for another. A
+/// link names the node and its generation, and no replica.
+fn expect_sender(from: MemberId, vote: &Vote) -> Result<(), String> {
+    if member(vote.leader_id.voted_for).with_serial(0) == from {
+        return Ok(());
+    }
+    Err(format!("member {from} sends what is member {}'s", member(vote.leader_id.voted_for)))
+}
+
+fn text(error: impl std::fmt::Display) -> String {
+    error.to_string()
+}
