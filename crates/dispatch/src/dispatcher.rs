@@ -15,6 +15,7 @@ use onceward_core::{
     time::ShardTime,
     webhooks::{self, AppId, DeliveryOutcome, EndpointKey, Inbox, Target, Verdict},
 };
+use onceward_tasks::vital;
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 use tokio::{
     sync::{Notify, oneshot, watch},
@@ -122,8 +123,8 @@ impl Actor for DispatcherActor {
     ) -> Result<Dispatcher, ActorProcessingErr> {
         let heard = Arc::<Notify>::default();
         let watches = vec![
-            tokio::spawn(watch_terms(feed.clone(), myself.clone())).abort_handle(),
-            tokio::spawn(watch_touched(feed.clone(), heard.clone(), myself)).abort_handle(),
+            tokio::spawn(vital(watch_terms(feed.clone(), myself.clone()))).abort_handle(),
+            tokio::spawn(vital(watch_touched(feed.clone(), heard.clone(), myself))).abort_handle(),
         ];
         Ok(Dispatcher {
             lanes: Lanes::new(node.clone()),

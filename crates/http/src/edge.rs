@@ -20,6 +20,7 @@ use axum::{
 use bytes::Bytes;
 use futures::{FutureExt, future::BoxFuture};
 use onceward_shard::noting_leader;
+use onceward_tasks::vital;
 use onceward_trace::Span;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -236,7 +237,7 @@ impl Edge {
     /// Serves a listener in a new task. This is not generic, so the listener's code is compiled here and not with the
     /// binary.
     pub fn serve(self, listener: Listener, stop: CancellationToken) -> JoinHandle<()> {
-        tokio::spawn(listener.serve(self, stop))
+        tokio::spawn(vital(listener.serve(self, stop)))
     }
 }
 

@@ -11,6 +11,7 @@ use std::{
     time::Duration,
 };
 
+use onceward_tasks::vital;
 use parking_lot::Mutex;
 use tokio::{
     runtime::Handle,
@@ -123,7 +124,7 @@ impl<C: Reusable> Pool<C> {
             && let Ok(runtime) = Handle::try_current()
         {
             idle.is_swept = true;
-            runtime.spawn(sweep(Arc::downgrade(self)));
+            runtime.spawn(vital(sweep(Arc::downgrade(self))));
         }
     }
 

@@ -18,6 +18,7 @@ use onceward_dispatch::{
 use onceward_http::tls::{self, KeyPair};
 use onceward_settings::WebhookSettings;
 use onceward_shard::{Node, OsEntropy, ShardPort};
+use onceward_tasks::vital;
 use tokio::{task::AbortHandle, time::Instant};
 
 use crate::{descriptors::Budget, node};
@@ -37,13 +38,13 @@ impl Deliveries {
         on_fatal: Arc<dyn Fn(String) + Send + Sync>,
     ) -> Deliveries {
         let begun = dispatch.clone();
-        let beginning = tokio::spawn(async move {
+        let beginning = tokio::spawn(vital(async move {
             match dispatch_over(node.shard_ports().await, config).await {
                 // Only this task sets it, once.
                 Ok(dispatch) => drop(begun.set(dispatch)),
                 Err(error) => on_fatal(error.to_string()),
             }
-        });
+        }));
         Deliveries { dispatch, beginning: beginning.abort_handle() }
     }
 

@@ -31,9 +31,10 @@ fn filter(level: LogLevel) -> Targets {
         _ => LevelFilter::WARN,
     };
     // openraft warns about every heartbeat that a stopped node doesn't answer, in each shard. The links log it once.
+    // It calls it an error if a request meets a group that stops. Its real errors reach `consensus`, which logs them.
     let of_raft = match level {
         LogLevel::Debug | LogLevel::Trace => of_libraries,
-        _ => LevelFilter::ERROR,
+        _ => LevelFilter::OFF,
     };
     // Targets match by prefix, so this covers all crates of the project, and new ones, too.
     Targets::new().with_default(of_libraries).with_target("openraft", of_raft).with_target("onceward", own)
@@ -49,7 +50,6 @@ mod tests {
     fn a_node_that_is_down_floods_no_log_unless_that_is_asked_for() {
         let says = |level, target, of| filter(level).would_enable(target, &of);
         assert!(!says(LogLevel::Info, "openraft::replication", Level::WARN));
-        assert!(says(LogLevel::Info, "openraft::core", Level::ERROR));
         assert!(says(LogLevel::Debug, "openraft::replication", Level::WARN));
         assert!(says(LogLevel::Info, "rocksdb", Level::WARN));
     }

@@ -13,6 +13,7 @@ use onceward_http::{Frontend, Listener};
 use onceward_settings as settings;
 use onceward_settings::{Settings, Sources};
 use onceward_shard::Node;
+use onceward_tasks::vital;
 use onceward_transport::Security;
 use tokio::{
     signal::unix::{Signal, SignalKind, signal},
@@ -108,7 +109,7 @@ pub async fn run(sources: Sources, mut settings: Settings) -> Result<(), Failure
     let deliveries = Deliveries::begin(node.clone(), deliveries, doors.api.dispatch.clone(), on_fatal);
     node.answer_with(doors.console.answer());
     let hung_up = Arc::new(Notify::new());
-    tokio::spawn(certificates::watch(watched, doors.frontend.clone(), hung_up.clone()));
+    tokio::spawn(vital(certificates::watch(watched, doors.frontend.clone(), hung_up.clone())));
     let address = listener.address().map_err(at_start)?;
     let stop = CancellationToken::new();
     let mut serving = vec![doors.edge().serve(listener, stop.clone())];

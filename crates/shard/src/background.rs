@@ -1,18 +1,20 @@
 //! Background tasks that run until the node stops, and a way to run work that blocks its thread.
 
-use std::panic::resume_unwind;
+use std::{future::pending, panic::resume_unwind};
 
 use onceward_consensus::aside;
+use onceward_tasks::vital;
 use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 
-/// The tasks that end when the node stops.
+/// The tasks that end when the node stops. If one of them panics, the process ends.
 #[derive(Debug, Default)]
 pub(crate) struct Background(Mutex<Vec<AbortHandle>>);
 
 impl Background {
+    #[track_caller]
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.0.lock().push(tokio::spawn(task).abort_handle());
+        self.0.lock().push(tokio::spawn(vital(task)).abort_handle());
     }
 
     pub(crate) fn stop(&self) {
@@ -26,6 +28,29 @@ impl Background {
 pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     match aside(work).await {
         Ok(value) => value,
-        Err(error) => resume_unwind(error.into_panic()),
+        Err(error) if error.is_panic() => resume_unwind(error.into_panic()),
+        // The runtime ends, and is about to drop the caller.
+        Err(_) => pending().await,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{env, os::unix::process::ExitStatusExt, process::Command};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_panic_in_a_task_ends_the_process() {
+        /// The test runs itself again with this variable.
+        const PANICS: &str = "ONCEWARD_TEST_TASK_PANICS";
+        const SIGABRT: i32 = 6;
+        if env::var_os(PANICS).is_some() {
+            Background::default().spawn(async { panic!("asked to by a test") });
+            return tokio::task::yield_now().await;
+        }
+        let mut again = Command::new(env::current_exe().unwrap());
+        let ended = again.arg("a_panic_in_a_task_ends_the_process").env(PANICS, "1").output().unwrap();
+        assert_eq!(ended.status.signal(), Some(SIGABRT), "{ended:?}");
     }
 }

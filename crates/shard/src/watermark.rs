@@ -18,6 +18,7 @@ use futures::future::join_all;
 use onceward_consensus::aside;
 use onceward_core::cluster::NodeId;
 use onceward_storage::{Family, StorageError, Store};
+use onceward_tasks::vital;
 use onceward_transport::Links;
 use tokio::time::{Instant, sleep};
 use tracing::{debug, error, info, warn};
@@ -48,7 +49,7 @@ pub(crate) async fn watch(disk: Arc<Disk>, store: Arc<dyn Store>, router: impl F
             // Before anything is refused: where others have room, nobody notices.
             hand_over(&router).await;
             if !reclaiming.swap(true, Ordering::AcqRel) {
-                tokio::spawn(reclaim(disk.clone(), router, store.clone(), reclaiming.clone()));
+                tokio::spawn(vital(reclaim(disk.clone(), router, store.clone(), reclaiming.clone())));
             }
         }
         disk.set_low(is_low);

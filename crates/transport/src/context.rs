@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use onceward_core::cluster::NodeId;
+use onceward_tasks::vital;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -59,7 +60,7 @@ impl LinkContext {
 
     /// Runs a task until the links are stopped.
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.tasks.spawn(self.stopped.clone().run_until_cancelled_owned(task));
+        self.tasks.spawn(vital(self.stopped.clone().run_until_cancelled_owned(task)));
     }
 }
 

@@ -71,3 +71,18 @@ async fn nodes_that_all_ran_init_say_so() {
         until("the node names the cause", WAIT_MAX, says_so).await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_clean_stop_logs_no_error() {
+    let mut cluster = Cluster::builder().start().await;
+    for id in cluster.ids() {
+        cluster.node(id).stop().await;
+        cluster.start(id);
+        cluster.wait_all_ready().await;
+    }
+    cluster.stop_all().await;
+    for id in cluster.ids() {
+        let log = cluster.node(id).log();
+        assert_eq!(log.lines().find(|line| line.contains(" ERROR ")), None);
+    }
+}

@@ -24,6 +24,7 @@ use onceward_core::{
     time::{Downtime, ShardTime},
 };
 use onceward_storage::{FrozenState, LogWriter, Store};
+use onceward_tasks::vital;
 use onceward_transport::Links;
 use openraft::{
     EmptyNode, Instant as _, ReadPolicy, ServerState,
@@ -255,16 +256,16 @@ impl Group {
         );
         let behind = maintenance::write_behind(state, inner.config.flush_after);
         let mut tasks = inner.tasks.lock().expect("no code panics while it holds the tasks");
-        tasks.push(tokio::spawn(follow));
-        tasks.push(tokio::spawn({
+        tasks.push(tokio::spawn(vital(follow)));
+        tasks.push(tokio::spawn(vital({
             let fatal = fatal.clone();
             async move {
                 if let Some(error) = bound.await {
                     fatal(error);
                 }
             }
-        }));
-        tasks.push(tokio::spawn(async move { fatal(behind.await) }));
+        })));
+        tasks.push(tokio::spawn(vital(async move { fatal(behind.await) })));
     }
 
     /// Founds the group with these voters. It is enough to call this on one member, and a second call changes nothing.

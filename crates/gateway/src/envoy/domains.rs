@@ -11,6 +11,7 @@ use arc_swap::ArcSwap;
 use onceward_core::{gates::bounds::DOMAIN_BYTES_MAX, system};
 use onceward_http::metrics::Metrics;
 use onceward_shard::Gates;
+use onceward_tasks::vital;
 use tokio::{
     task::spawn_blocking,
     time::{Instant, sleep},
@@ -70,11 +71,13 @@ impl Domains {
         let first = files.load_if_changed().expect("nothing was loaded before");
         self.of_files.store(Arc::new(first.map_err(|error| format!("envoy.config: {error}"))?));
         let domains = self.clone();
-        tokio::spawn(async move {
+        tokio::spawn(vital(async move {
             loop {
                 sleep(READ_EVERY).await;
-                let Ok((loaded, returned)) = spawn_blocking(move || (files.load_if_changed(), files)).await else {
-                    return;
+                let (loaded, returned) = match spawn_blocking(move || (files.load_if_changed(), files)).await {
+                    Ok(read) => read,
+                    Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+                    Err(_) => return,
                 };
                 files = returned;
                 match loaded {
@@ -87,7 +90,7 @@ impl Domains {
                     None => {}
                 }
             }
-        });
+        }));
         Ok(())
     }
 }

@@ -14,6 +14,7 @@ use onceward_http::{
     problem::{Code, Problem},
 };
 use onceward_settings::Right;
+use onceward_tasks::vital;
 use tokio::{
     sync::{Semaphore, SemaphorePermit},
     task::JoinHandle,
@@ -126,7 +127,7 @@ impl RateLimiter {
     /// Serves a listener in a new task. This is not generic, so the listener's code is compiled here and not with the
     /// binary.
     pub fn serve(self, listener: Listener, stop: CancellationToken) -> JoinHandle<()> {
-        tokio::spawn(listener.serve(self, stop))
+        tokio::spawn(vital(listener.serve(self, stop)))
     }
 }
 

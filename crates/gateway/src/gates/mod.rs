@@ -61,6 +61,7 @@ use onceward_http::{
     request_id_of, take_host,
 };
 use onceward_shard::OsEntropy;
+use onceward_tasks::vital;
 use onceward_trace::{Span, SpanKind};
 use receiving::Reception;
 use request_context::{RequestContext, gate_of, host_of};
@@ -162,7 +163,7 @@ impl Gatekeeper {
     /// Serves a listener in a new task. This is not generic, so the listener's code is compiled here and not with the
     /// binary.
     pub fn serve(self, listener: Listener, stop: CancellationToken) -> JoinHandle<()> {
-        tokio::spawn(listener.serve(self, stop))
+        tokio::spawn(vital(listener.serve(self, stop)))
     }
 }
 

@@ -15,6 +15,7 @@ use onceward_core::{
 use onceward_http::Frontend;
 use onceward_settings::{BackupSettings, Settings};
 use onceward_shard::{BackupStatus, Export, Service, ServiceError};
+use onceward_tasks::vital;
 use tokio::{
     task::JoinHandle,
     time::{Instant, sleep},
@@ -46,7 +47,7 @@ impl Schedule {
 
     /// Follows the schedule until the node stops.
     pub(crate) fn begin(self, service: Arc<dyn Service>, frontend: Arc<Frontend>) -> JoinHandle<()> {
-        tokio::spawn(Running { schedule: self, service, frontend }.run())
+        tokio::spawn(vital(Running { schedule: self, service, frontend }.run()))
     }
 }
 

@@ -20,6 +20,7 @@ use onceward_core::{
     command::{Command, Reply},
     limits::{CheckCommand, CheckItem},
 };
+use onceward_tasks::vital;
 use onceward_trace::{Span, SpanKind};
 use onceward_transport::{CallError, Lane, RefusalCode, Request};
 use parking_lot::Mutex;
@@ -86,7 +87,7 @@ impl Forwarder {
         let begin = || {
             let (queue, jobs) = mpsc::channel(QUEUE_MAX);
             let bytes = Arc::<AtomicUsize>::default();
-            tokio::spawn(forward_to(node, jobs, bytes.clone(), self.context.clone()));
+            tokio::spawn(vital(forward_to(node, jobs, bytes.clone(), self.context.clone())));
             Queue { jobs: queue, bytes }
         };
         self.queues.lock().entry(node).or_insert_with(begin).push(shard, job)

@@ -9,6 +9,7 @@ use std::{
 };
 
 use onceward_api::{App, now_ms};
+use onceward_tasks::vital;
 use serde::{Deserialize, Serialize};
 
 use super::Console;
@@ -76,14 +77,14 @@ impl History {
 /// Starts the task. It ends with the console, and doesn't keep it.
 pub fn record(console: &Arc<Console>) {
     let console = Arc::downgrade(console);
-    tokio::spawn(async move {
+    tokio::spawn(vital(async move {
         let mut seconds = tokio::time::interval(Duration::from_secs(1));
         loop {
             seconds.tick().await;
             let Some(console) = console.upgrade() else { return };
             console.history.note(Activity::totals(&console.api), now_ms());
         }
-    });
+    }));
 }
 
 #[cfg(test)]
