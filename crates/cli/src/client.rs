@@ -3,7 +3,7 @@
 //! This uses hyper's client and not `onceward-client`. That one retries every call, but a command must not repeat a
 //! change whose outcome is unknown. It also can't name the key `..` in a path, or stream an export.
 
-use std::{error::Error, fmt::Display, fs, iter::successors, path::PathBuf, sync::Arc, time::Duration};
+use std::{error::Error, fmt::Display, iter::successors, path::PathBuf, time::Duration};
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
@@ -13,17 +13,13 @@ use hyper_util::{
     client::legacy,
     rt::{TokioExecutor, TokioIo},
 };
+use onceward_tls::Trust;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 use tokio::{
     net::TcpStream,
     time::{Instant, sleep, timeout},
-};
-use tokio_rustls::rustls::{
-    ClientConfig, RootCertStore,
-    crypto::ring,
-    pki_types::{CertificateDer, pem::PemObject},
 };
 use tower::{
     BoxError,
@@ -177,8 +173,13 @@ impl Download {
 
 impl Client {
     pub fn new(nodes: Vec<Uri>, token: Option<String>, ca: Option<PathBuf>) -> Result<Client, Failure> {
-        let connector =
-            HttpsConnectorBuilder::new().with_tls_config(tls_config(ca)?).https_or_http().enable_http1().build();
+        let needs_usual = ca.is_none() && nodes.iter().any(|node| node.scheme_str() == Some("https"));
+        if needs_usual {
+            onceward_tls::warnings().iter().for_each(|warning| crate::output::note(&format!("warning: {warning}")));
+        }
+        let trust = if needs_usual { Trust::Usual } else { Trust::OnlyGiven };
+        let tls = trust.client_with_file("--ca", ca.as_deref()).map_err(Failure::new)?;
+        let connector = HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http().enable_http1().build();
         // Each request gets a new connection. If an old one broke, nobody could tell whether the request was sent.
         let http = legacy::Client::builder(TokioExecutor::new())
             .pool_max_idle_per_host(0)
@@ -280,26 +281,6 @@ fn root_cause(error: &(dyn Error + 'static)) -> String {
         cause if cause.is::<Elapsed>() => format!("no connection after {CONNECT_MAX:?}"),
         cause => cause.to_string(),
     }
-}
-
-fn tls_config(ca: Option<PathBuf>) -> Result<ClientConfig, Failure> {
-    let mut roots = RootCertStore::empty();
-    match &ca {
-        Some(file) => {
-            let error = |error: &dyn Display| Failure::new(format!("--ca {}: {error}", file.display()));
-            let pem = fs::read(file).map_err(|e| error(&e))?;
-            for certificate in CertificateDer::pem_slice_iter(&pem) {
-                roots.add(certificate.map_err(|e| error(&e))?).map_err(|e| error(&e))?;
-            }
-        }
-        None => roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned()),
-    }
-    let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
-        .with_safe_default_protocol_versions()
-        .map_err(|error| Failure::new(error.to_string()))?
-        .with_root_certificates(roots)
-        .with_no_client_auth();
-    Ok(config)
 }
 
 #[cfg(test)]

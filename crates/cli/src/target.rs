@@ -26,7 +26,7 @@ pub struct Target {
     #[arg(long)]
     token: Option<String>,
     /// For https: the certificate (PEM) of the authority that signed the nodes' certificates. Default: the public
-    /// authorities.
+    /// authorities, the system's, and those in SSL_CERT_FILE.
     #[arg(long, value_name = "FILE")]
     ca: Option<PathBuf>,
 }

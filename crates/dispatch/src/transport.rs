@@ -8,11 +8,10 @@ use hyper_util::{
     client::legacy::connect::proxy::{SocksV5, Tunnel},
     rt::TokioIo,
 };
+use onceward_tls::Trust;
 use percent_encoding::percent_decode_str;
 use tokio::net::TcpStream;
-use tokio_rustls::rustls::{
-    self, ClientConfig, RootCertStore, client::ResolvesClientCert, crypto::ring, pki_types::CertificateDer,
-};
+use tokio_rustls::rustls::{self, ClientConfig, client::ResolvesClientCert, pki_types::CertificateDer};
 use tower::{Service, service_fn};
 use url::{Position, Url};
 
@@ -20,7 +19,7 @@ use crate::failure::Failure;
 
 #[derive(Debug, Clone, Default)]
 pub struct Transport {
-    /// Certificates that are trusted in addition to the public authorities.
+    /// Certificates that are trusted in addition to the usual CAs.
     pub authorities: Vec<CertificateDer<'static>>,
     /// What receivers get that ask for a certificate.
     pub client: Option<Arc<dyn ResolvesClientCert>>,
@@ -35,17 +34,10 @@ pub(crate) const HTTP2: &[u8] = b"h2";
 
 impl Transport {
     pub(crate) fn tls(&self) -> Result<ClientConfig, rustls::Error> {
-        let mut roots = RootCertStore { roots: webpki_roots::TLS_SERVER_ROOTS.to_vec() };
-        for certificate in &self.authorities {
-            roots.add(certificate.clone())?;
+        let mut config = Trust::Usual.client(&self.authorities)?;
+        if let Some(client) = &self.client {
+            config.client_auth_cert_resolver = client.clone();
         }
-        let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
-            .with_safe_default_protocol_versions()?
-            .with_root_certificates(roots);
-        let mut config = match &self.client {
-            Some(client) => builder.with_client_cert_resolver(client.clone()),
-            None => builder.with_no_client_auth(),
-        };
         if self.http2 {
             config.alpn_protocols = vec![HTTP2.to_vec(), b"http/1.1".to_vec()];
         }

@@ -1,5 +1,4 @@
-//! TLS from PEM files, for listeners and for calls to upstreams and collectors. If a listener has several certificates,
-//! the name that a client asks for decides.
+//! TLS from PEM files for listeners. If a listener has several certificates, the name that a client asks for decides.
 
 use std::{
     path::{Path, PathBuf},
@@ -7,13 +6,14 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
+use onceward_tls::certificates;
 use tokio_rustls::{
     TlsAcceptor,
     rustls::{
-        ClientConfig, RootCertStore, ServerConfig, SignatureScheme,
+        ServerConfig, SignatureScheme,
         client::{ResolvesClientCert, verify_server_name},
         crypto::ring,
-        pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject},
+        pki_types::{PrivateKeyDer, ServerName, pem::PemObject},
         server::{ClientHello, ParsedCertificate, ResolvesServerCert},
         sign::CertifiedKey,
     },
@@ -82,31 +82,8 @@ pub(crate) fn acceptor(pairs: &[Arc<KeyPair>], protocol: Protocol) -> Option<Tls
     Some(TlsAcceptor::from(Arc::new(config)))
 }
 
-/// A client that trusts the public CAs, and those in the file `ca`, which `setting` names.
-pub fn client(setting: &str, ca: Option<&Path>) -> Result<ClientConfig, String> {
-    let mut roots = RootCertStore { roots: webpki_roots::TLS_SERVER_ROOTS.to_vec() };
-    if let Some(ca) = ca {
-        for certificate in certificates(setting, ca)? {
-            roots.add(certificate).map_err(|error| format!("{setting}: {}: {error}", ca.display()))?;
-        }
-    }
-    Ok(ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
-        .with_safe_default_protocol_versions()
-        .expect("ring supports the default versions")
-        .with_root_certificates(roots)
-        .with_no_client_auth())
-}
-
 fn private_key(setting: &str, path: &Path) -> Result<PrivateKeyDer<'static>, String> {
     PrivateKeyDer::from_pem_file(path).map_err(|error| format!("{setting}: {}: {error}", path.display()))
-}
-
-/// At least one certificate.
-pub fn certificates(setting: &str, path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    let error = |detail: String| format!("{setting}: {}: {detail}", path.display());
-    let chain: Result<Vec<_>, _> = CertificateDer::pem_file_iter(path).map_err(|e| error(e.to_string()))?.collect();
-    let chain = chain.map_err(|e| error(e.to_string()))?;
-    if chain.is_empty() { Err(error("there is no certificate in it".to_owned())) } else { Ok(chain) }
 }
 
 /// The first one is also for names that none of them has.

@@ -10,10 +10,7 @@ use std::{
     time::Duration,
 };
 
-use onceward_http::{
-    Frontend,
-    tls::{self, KeyPair},
-};
+use onceward_http::{Frontend, tls::KeyPair};
 use onceward_settings::PeerSettings;
 use onceward_transport::Tls;
 use tokio::{sync::Notify, task::spawn_blocking, time::timeout};
@@ -73,7 +70,7 @@ impl Watched {
 
 /// Returns when the first of the certificates in a file expires.
 fn expiry_unix_s(setting: &str, file: &Path) -> Result<i64, String> {
-    tls::certificates(setting, file)?.iter().try_fold(i64::MAX, |first, der| {
+    onceward_tls::certificates(setting, file)?.iter().try_fold(i64::MAX, |first, der| {
         let certificate =
             Certificate::from_der(der).map_err(|error| format!("{setting}: {}: {error}", file.display()))?;
         let expires = certificate.tbs_certificate().validity().not_after.to_unix_duration();

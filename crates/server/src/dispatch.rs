@@ -15,7 +15,7 @@ use onceward_core::{
 use onceward_dispatch::{
     Dispatch, DispatchConfig, Feed, Proxy, Recorded, StartError, SystemResolver, Touched, Transport,
 };
-use onceward_http::tls::{self, KeyPair};
+use onceward_http::tls::KeyPair;
 use onceward_settings::WebhookSettings;
 use onceward_shard::{Node, OsEntropy, ShardPort};
 use onceward_tasks::vital;
@@ -63,7 +63,7 @@ pub fn transport(
     client: Option<Arc<KeyPair>>,
     budget: &Budget,
 ) -> Result<Transport, String> {
-    let authorities = settings.ca.as_ref().map(|ca| tls::certificates("webhooks.ca", ca)).transpose()?;
+    let authorities = settings.ca.as_ref().map(|ca| onceward_tls::certificates("webhooks.ca", ca)).transpose()?;
     let (client, idle_max) = (client.map(|pair| pair as _), Some(budget.idle_to_receivers as usize));
     let proxy = settings.proxy.as_ref().and_then(|proxy| Proxy::parse(proxy.reveal()));
     Ok(Transport { authorities: authorities.unwrap_or_default(), client, proxy, http2: settings.http2, idle_max })

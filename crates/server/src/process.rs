@@ -62,7 +62,7 @@ fn at_start(error: impl std::fmt::Display) -> Failure {
 pub async fn run(sources: Sources, mut settings: Settings) -> Result<(), Failure> {
     let mut stop_signals = StopSignals::new().map_err(at_start)?;
     let mut hangup = signal(SignalKind::hangup()).map_err(at_start)?;
-    settings.warnings().iter().for_each(|warning| warn!("{warning}"));
+    settings.warnings().iter().chain(onceward_tls::warnings()).for_each(|warning| warn!("{warning}"));
     onceward_cli::DEBUG_BUILD_WARNING.iter().for_each(|warning| warn!("{warning}"));
     let schedule = Schedule::new(&settings).map_err(Failure::Start)?;
     let budget = Budget::apply(&mut settings);

@@ -11,8 +11,8 @@ use hyper_util::{
     rt::TokioExecutor,
 };
 use onceward_gateway::gates::causes;
-use onceward_http::tls;
 use onceward_settings::Settings;
+use onceward_tls::Trust;
 use opentelemetry::{KeyValue, global::BoxedTracer, trace::TracerProvider};
 use opentelemetry_http::{HttpClient, HttpError};
 use opentelemetry_otlp::{SpanExporter, WithExportConfig, WithHttpConfig};
@@ -70,7 +70,8 @@ impl Collector {
     fn new(settings: &Settings) -> Result<Collector, String> {
         let mut tcp = HttpConnector::new();
         tcp.enforce_http(false);
-        let connector = HttpsConnector::from((tcp, tls::client("traces.ca", settings.traces.ca.as_deref())?));
+        let connector =
+            HttpsConnector::from((tcp, Trust::Usual.client_with_file("traces.ca", settings.traces.ca.as_deref())?));
         Ok(Collector { client: Client::builder(TokioExecutor::new()).build(connector), runtime: Handle::current() })
     }
 }

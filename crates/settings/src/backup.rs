@@ -21,7 +21,7 @@ section! {
         bytes_per_s: u64 = 32 << 20, in 1 << 20..=16 << 30;
         s3_endpoint: Option<String> = None;
         s3_region: Option<String> = None;
-        /// A PEM file with CAs that the store may have, besides the public ones.
+        /// A PEM file with CAs that the store may have, besides the public and the system's ones.
         s3_ca: Option<PathBuf> = None;
         /// Without keys in the environment, the node may ask for the credentials of its machine's or pod's role.
         s3_role: bool = false;

@@ -21,7 +21,8 @@ section! {
         listen: Option<SocketAddr> = None;
         /// The APIs that gates may call.
         upstreams: List<Upstream> = List(Vec::new());
-        /// A PEM file with CAs that upstreams and servers of JWK Sets may have, besides the public ones.
+        /// A PEM file with CAs that upstreams and servers of JWK Sets may have, besides the public and the system's
+        /// ones.
         ca: Option<PathBuf> = None;
         /// The certificates. The name that a client asks for decides which one it gets.
         tls: Vec<TlsSettings> = Vec::new();

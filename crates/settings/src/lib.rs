@@ -49,7 +49,7 @@ section! {
     TraceSettings {
         /// The URL of an OTLP collector that takes traces. `None`: nothing is traced.
         endpoint: Option<String> = None;
-        /// A PEM file with CAs that the collector may have, besides the public ones.
+        /// A PEM file with CAs that the collector may have, besides the public and the system's ones.
         ca: Option<PathBuf> = None;
         /// One request of this many is traced, besides those that their senders trace. 0: only these.
         one_in: u32 = 100;

@@ -44,7 +44,7 @@ section! {
         strict_event_types: bool = false;
         /// Receivers may choose HTTP/2.
         http2: bool = true;
-        /// Certificates of authorities that are trusted in addition to the public ones.
+        /// Certificates of authorities that are trusted in addition to the public and the system's ones.
         ca: Option<PathBuf> = None;
         /// What receivers get that ask for a certificate.
         cert: Option<PathBuf> = None;

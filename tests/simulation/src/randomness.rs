@@ -16,6 +16,8 @@ static STATE: AtomicU64 = AtomicU64::new(0);
 /// Does work whose random numbers all depend on the seed. The work gets a thread of its own, because the keys of a hash
 /// map depend on the first numbers that its thread drew. The error is a panic of the work.
 pub fn seeded<T: Send>(seed: u64, work: impl FnOnce() -> T + Send) -> thread::Result<T> {
+    // This reads the machine's CAs, which takes more hash maps on some machines than on others.
+    onceward_tls::warnings();
     STATE.store(seed.wrapping_mul(0xd134_2543_de82_ef95).wrapping_add(1), Ordering::Relaxed);
     thread::scope(|scope| scope.spawn(work).join())
 }

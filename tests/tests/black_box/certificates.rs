@@ -145,3 +145,34 @@ async fn the_secret_of_the_peers_changes_node_by_node() {
     cluster.start(3);
     cluster.node(3).wait_log(0, "the peer secrets of the two nodes differ", WAIT_MAX).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn gates_and_the_command_line_trust_the_cas_that_the_environment_names() {
+    let mut server = Cluster::builder().nodes(1).data_shards(1).prepare();
+    issue(server.dir(), 1, &authority(), 2_100);
+    issue(server.dir(), 2, &authority(), 2_100);
+    let tls = serde_json::json!({ "cert": file(&server, 1, "cert"), "key": file(&server, 1, "key") });
+    server.set(1, "http.tls", toml::Value::try_from(tls).unwrap());
+    server.start(1);
+    server.node(1).wait_log(0, "the node has started", WAIT_MAX).await;
+    let url = server.api(1).url.replace("http:", "https:");
+    let (right, wrong, no_ca) = (file(&server, 1, "ca"), file(&server, 2, "ca"), file(&server, 1, "key"));
+
+    let is_trusted = |variable: &str, arguments: &[&str]| {
+        let mut status = Command::new(onceward_tests::node::binary());
+        let output = status.args(["status", "--url", &url]).args(arguments).env("SSL_CERT_FILE", variable).output();
+        String::from_utf8(output.unwrap().stdout).unwrap().contains("not a member")
+    };
+    assert!(is_trusted(&right, &[]));
+    assert!(!is_trusted(&wrong, &[]) && !is_trusted(&right, &["--ca", &wrong]));
+
+    let builder = Cluster::builder().data_shards(1).with_gates().set("gates.upstreams", vec![url.clone()]);
+    let builder = builder.env(1, "SSL_CERT_FILE", &right);
+    let mut cluster = builder.env(2, "SSL_CERT_FILE", &wrong).env(3, "SSL_CERT_FILE", &no_ca).start().await;
+    let gate = serde_json::json!({ "upstream": url, "routes": [{ "path": "/**", "exempt": true }] });
+    cluster.api(1).settle("/v1/gates/api", &gate).await;
+    for (gate, status) in cluster.gates().iter().zip([200, 503, 503]) {
+        gate.get("/livez").await.expect_status(status);
+    }
+    assert!(cluster.node(3).log().contains("SSL_CERT_DIR: there is no certificate in it"));
+}

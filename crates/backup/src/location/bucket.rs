@@ -36,7 +36,7 @@ pub struct S3 {
     /// The default is Amazon's.
     pub endpoint: Option<String>,
     pub region: Option<String>,
-    /// A PEM file with CAs besides the public ones.
+    /// A PEM file with CAs besides the public and the system's ones.
     pub ca: Option<PathBuf>,
     pub access_key_id: Option<String>,
     pub secret_access_key: Option<String>,

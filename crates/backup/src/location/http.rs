@@ -6,7 +6,6 @@ use std::{
     iter::successors,
     net::IpAddr,
     path::Path,
-    sync::Arc,
     task::{Context, Poll},
     time::Duration,
 };
@@ -28,12 +27,8 @@ use object_store::{
     },
 };
 use onceward_dispatch::Proxy;
+use onceward_tls::Trust;
 use tokio::{net::TcpStream, time::timeout};
-use tokio_rustls::rustls::{
-    ClientConfig, RootCertStore,
-    crypto::ring,
-    pki_types::{CertificateDer, pem::PemObject},
-};
 use tower::Service;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -44,20 +39,9 @@ const SILENCE_MAX: Duration = Duration::from_secs(60);
 pub(super) struct Connector(Client<HttpsConnector<Dialer>, HttpRequestBody>);
 
 impl Connector {
-    /// The client trusts the public CAs, and those in the file `ca`.
+    /// The client trusts the usual CAs, and those in the file `ca`.
     pub(super) fn new(ca: Option<&Path>, proxy: Option<Proxy>) -> Result<Connector, String> {
-        let mut roots = RootCertStore { roots: webpki_roots::TLS_SERVER_ROOTS.to_vec() };
-        if let Some(ca) = ca {
-            let failed = |error: &dyn Error| format!("{}: {error}", ca.display());
-            for certificate in CertificateDer::pem_file_iter(ca).map_err(|error| failed(&error))? {
-                roots.add(certificate.map_err(|error| failed(&error))?).map_err(|error| failed(&error))?;
-            }
-        }
-        let tls = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
-            .with_safe_default_protocol_versions()
-            .expect("ring supports the default versions")
-            .with_root_certificates(roots)
-            .with_no_client_auth();
+        let tls = Trust::Usual.client_with_file("its CAs", ca)?;
         let mut tcp = connect::HttpConnector::new();
         tcp.enforce_http(false);
         tcp.set_nodelay(true);

@@ -25,10 +25,10 @@ use hyper_util::client::legacy::connect::{
 use onceward_http::{
     TRACEPARENT,
     problem::{Code, Problem},
-    tls,
 };
 use onceward_pool::Pool;
 use onceward_settings::{Settings, Upstream, is_link_local, origin};
+use onceward_tls::Trust;
 use onceward_trace::{Span, SpanKind};
 use tokio::time::timeout;
 use tokio_rustls::rustls::ClientConfig;
@@ -102,7 +102,7 @@ impl Upstreams {
             upstreams: settings.gates.upstreams.0.clone(),
             allowed: RwLock::default(),
             own_ports: settings.own_ports(),
-            tls: Arc::new(tls::client("gates.ca", settings.gates.ca.as_deref())?),
+            tls: Arc::new(Trust::Usual.client_with_file("gates.ca", settings.gates.ca.as_deref())?),
             pool: Pool::new(API_IDLE_TIMEOUT, settings.http.max_connections as usize),
         })
     }
