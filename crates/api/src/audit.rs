@@ -10,7 +10,6 @@ use axum::{
 use onceward_core::{
     audit::{AuditPage, AuditQuery, Cursor, Entry, PAGE_MAX, Section},
     cluster::ShardId,
-    format::Capability,
     query,
 };
 use onceward_http::{
@@ -27,7 +26,7 @@ use onceward_settings::Right;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use crate::{App, capabilities::check_format, instant::Instant};
+use crate::{App, instant::Instant};
 
 pub(crate) fn routes(app: &App) -> Routes {
     routes! { app; export_audit_log => Unbound(Right::Cluster), Unaudited; }
@@ -146,7 +145,6 @@ async fn export_audit_log(
 }
 
 pub async fn page(app: &App, query: AuditQuery, deadline: tokio::time::Instant) -> Result<Vec<Entry>, Problem> {
-    check_format(app, "the audit log", Capability::AuditLog.format())?;
     let answer = app.service.query(ShardId::SYSTEM, query::Query::Audit(query), deadline).await?;
     Ok(AuditPage::try_from(answer)?.0)
 }

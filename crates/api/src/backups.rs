@@ -14,7 +14,6 @@ use onceward_core::{
     backup::{BackupCommand, GoodBackup},
     cluster::ShardId,
     command::Command,
-    format::Capability,
     system::SystemCommand,
 };
 use onceward_http::{
@@ -73,15 +72,6 @@ pub struct BackupBody {
     bytes: u64,
 }
 
-fn expect_format(app: &App) -> Result<(), Problem> {
-    match app.service.format() {
-        format if format.has(Capability::Backups) => Ok(()),
-        // A node that waits to join doesn't know the format.
-        _ if app.service.shards().is_empty() => Err(Problem::unavailable("this node is not a member of a cluster yet")),
-        format => Err(Problem::needs_upgrade("a backup", Capability::Backups.format(), format)),
-    }
-}
-
 /// Tells what a backup of this cluster consists of, and which was the last good one.
 #[utoipa::path(
     get, path = "/v1/cluster/backup", tag = "cluster",
@@ -92,7 +82,6 @@ fn expect_format(app: &App) -> Result<(), Problem> {
     )
 )]
 pub async fn backup_status(State(app): State<App>, Deadline(deadline): Deadline) -> Result<Json<StatusBody>, Problem> {
-    expect_format(&app)?;
     let BackupStatus { cluster_id, data_shards, last } = app.service.backup_status(deadline).await?;
     Ok(Json(StatusBody {
         cluster_id: format!("{cluster_id:032x}"),
@@ -123,7 +112,6 @@ pub async fn export_shard(
 ) -> Result<Response, Problem> {
     let no_shard = || Problem::not_found("there is no such shard; GET /v1/cluster/backup tells how many there are");
     let shard = ShardId(shard.parse().map_err(|_| no_shard())?);
-    expect_format(&app)?;
     let export = app.service.export(shard, app.backup_bytes_per_s, deadline).await?;
     let Export { cluster_id, term, index, pieces } = export.ok_or_else(no_shard)?;
     let headers = [
@@ -164,7 +152,6 @@ pub async fn note_backup(
             "the body must have id (1 to {ID_BYTES_MAX} letters, digits and hyphens), and the whole numbers began_ms and bytes"
         ))
     })?;
-    expect_format(&app)?;
     // A time in the future would silence the alert.
     let backup = GoodBackup { id, began_ms: began_ms.min(now_ms()), bytes };
     let note = SystemCommand::Backup(BackupCommand::Note { backup, scheduled_by: None });

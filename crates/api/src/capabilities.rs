@@ -1,4 +1,5 @@
-//! Refuses what needs a format that the cluster doesn't have yet.
+//! Names the part of a request that needs a format which the cluster doesn't have yet. The router can only refuse the
+//! whole command, and never sees what is checked without being stored.
 
 use onceward_core::format::{Capability, Format};
 use onceward_http::problem::Problem;

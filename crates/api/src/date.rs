@@ -1,7 +1,6 @@
 //! `/v1/cluster/date`: an operator sets the date of quotas right.
 
 use axum::{Json, extract::State};
-use onceward_core::format::Capability;
 use onceward_http::{
     call::{Deadline, JsonBody},
     json::{Field, Validator, object, read_object, shown},
@@ -12,7 +11,7 @@ use onceward_shard::zones;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use crate::{App, capabilities::check_format, instant::Instant};
+use crate::{App, instant::Instant};
 
 #[derive(ToSchema)]
 #[schema(as = DateRequest)]
@@ -59,7 +58,6 @@ pub async fn set_date(
         validator.refuse("today", format!("must be {ALLOWED}, not {:?}", shown(today)));
     }
     let said_ms = validator.finish(noon)?.wall_ms;
-    check_format(&app, "setting the date", Capability::GuardedDate.format())?;
     match app.service.set_date(said_ms, deadline).await? {
         Ok(wall_ms) => Ok(Json(DateAnswerBody { date: Instant::of_wall_ms(wall_ms) })),
         Err(wall_ms) => {

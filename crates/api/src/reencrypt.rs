@@ -9,7 +9,6 @@ use axum::{
 };
 use onceward_core::{
     cluster::ShardId,
-    format::Capability,
     webhooks::{AppId, EndpointId, EndpointKey, Sealed, Use},
 };
 use onceward_http::{
@@ -75,15 +74,9 @@ pub async fn reencrypt(
         let clear = app.vault.open(of, value).map_err(|_| unreadable.fetch_add(1, Ordering::Relaxed));
         Some(app.vault.seal(of, &clear.ok()?))
     };
-    match app.service.reencrypt(from, &encrypt, deadline).await? {
-        Reencrypted::Page { replaced, next } => {
-            let unreadable = unreadable.load(Ordering::Relaxed);
-            Ok(Json(ReencryptedBody { key, encrypted: replaced, unreadable, next: next.map(text) }))
-        }
-        Reencrypted::NeedsUpgrade(format) => {
-            Err(Problem::needs_upgrade("this", Capability::Reencryption.format(), format))
-        }
-    }
+    let Reencrypted { replaced, next } = app.service.reencrypt(from, &encrypt, deadline).await?;
+    let unreadable = unreadable.load(Ordering::Relaxed);
+    Ok(Json(ReencryptedBody { key, encrypted: replaced, unreadable, next: next.map(text) }))
 }
 
 fn text(Cursor { shard, after }: Cursor) -> String {

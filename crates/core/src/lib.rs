@@ -18,6 +18,7 @@ pub mod idempotency;
 pub mod layout;
 pub mod limits;
 pub mod machine;
+mod needs;
 pub mod operation;
 pub mod paging;
 pub mod placement;

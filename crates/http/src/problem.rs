@@ -278,6 +278,7 @@ impl From<ServiceError> for Problem {
                 retry_after_ms: Some(retry_after_ms),
                 ..Problem::new(Code::Unavailable, format!("not applied: {reason}"))
             },
+            ServiceError::NeedsUpgrade { needed, format } => Problem::needs_upgrade("this call", needed, format),
             ServiceError::Unknown => Problem::new(
                 Code::OutcomeUnknown,
                 "the deadline passed after the write was handed to the log, so it may or may not be applied. \

@@ -11,7 +11,8 @@ use onceward_core::{
     command::Command,
     gates::{Pattern, RouteSpec, Spelling},
     limits::{
-        CheckItem, EndLapsingHold, HoldCommand, HoldId, HoldReply, LapsingHold, Mode, PolicyDraft, holding_attempts,
+        CheckItem, EndLapsingHold, FenceCommand, HoldCommand, HoldId, HoldReply, LapsingHold, Mode, PolicyDraft,
+        holding_attempts,
     },
     placement::Placement,
     query::{self, Answer, Query},
@@ -51,18 +52,23 @@ struct Cluster {
     peers: BTreeMap<NodeId, PeerConfig>,
     dirs: BTreeMap<u16, TempDir>,
     nodes: BTreeMap<u16, Node>,
+    max_format: Format,
 }
 
 impl Cluster {
     /// Founds a cluster of `count` nodes with two data shards more than that and waits until all are ready.
     async fn start(count: u16) -> Cluster {
+        Cluster::start_at(Format::NEWEST, count).await
+    }
+
+    async fn start_at(max_format: Format, count: u16) -> Cluster {
         // All at once, so that no port is handed out twice.
         let listeners: Vec<_> = (1..=count).map(|_| std::net::TcpListener::bind("127.0.0.1:0").unwrap()).collect();
         let peers = (1..=count).zip(&listeners).map(|(node, listener)| {
             let address = listener.local_addr().unwrap().to_string();
             (NodeId(node), PeerConfig { peer_address: address.clone(), http_address: address })
         });
-        let mut cluster = Cluster { peers: peers.collect(), dirs: BTreeMap::new(), nodes: BTreeMap::new() };
+        let mut cluster = Cluster { peers: peers.collect(), dirs: BTreeMap::new(), nodes: BTreeMap::new(), max_format };
         drop(listeners);
         for node in 1..=count {
             cluster.dirs.insert(node, tempfile::tempdir().unwrap());
@@ -90,7 +96,7 @@ impl Cluster {
             log_writer: LogWriter::start(store.clone(), Arc::new(|error| panic!("fatal: {error}"))),
             store,
             network: Arc::new(network),
-            tuning: Tuning::default(),
+            tuning: Tuning { max_format: self.max_format, ..Tuning::default() },
             clock: Arc::new(SystemClock),
             entropy: Arc::new(OsEntropy),
             on_fatal: Arc::new(|what| panic!("fatal: {what}")),
@@ -242,6 +248,25 @@ async fn a_crashed_shard_actor_is_restarted_and_the_node_goes_on() {
 
     assert_eq!(remaining_after_check(node, "k").await, 1);
     drop(serving);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_command_or_query_of_a_later_format_is_refused_until_the_cluster_has_risen() {
+    let mut cluster = Cluster::start_at(Format::TWO, 1).await;
+    let refusals = async |node: &Node| {
+        let fence = Command::Fence(FenceCommand { attempt: 1 });
+        let asked = node.query(ShardId::SYSTEM, Query::Backups, deadline()).await;
+        [asked.err(), node.submit(ShardId(1), fence, deadline()).await.err()]
+    };
+    cluster.stop_node(1).await;
+    cluster.max_format = Format::NEWEST;
+    cluster.start_node(1).await;
+    cluster.wait_ready().await;
+    let needs = |needed| Some(ServiceError::NeedsUpgrade { needed, format: Format::TWO });
+    assert_eq!(refusals(&cluster.nodes[&1]).await, [Format::THREE, Format::FOUR].map(needs));
+    cluster.nodes[&1].finish_upgrade(deadline()).await.unwrap();
+    assert_eq!(refusals(&cluster.nodes[&1]).await, [None, None]);
     cluster.stop().await;
 }
 

@@ -44,13 +44,11 @@ pub trait Service: Send + Sync + 'static {
     /// Gives tokens back that belong to no known check.
     fn give_back(&self, command: GiveBackCommand, deadline: Instant) -> Served<'_, RefundReply>;
     fn reset(&self, command: ResetCommand, deadline: Instant) -> Served<'_, ResetReply>;
-    /// Extends or settles leases, and returns an outcome for each item. The caller makes sure that the cluster's format
-    /// has them.
+    /// Extends or settles leases, and returns an outcome for each item.
     fn lease(&self, command: LeaseCommand, deadline: Instant) -> Served<'_, Vec<LeaseOutcome>>;
-    /// Changes assignments on one shard, and returns why nothing was changed. The caller makes sure that the cluster's
-    /// format has them.
+    /// Changes assignments on one shard, and returns why nothing was changed.
     fn assign(&self, shard: ShardId, command: AssignCommand, deadline: Instant) -> Served<'_, Option<Refusal>>;
-    /// Adds prepaid units to a key on this shard. The caller makes sure that the cluster's format has them.
+    /// Adds prepaid units to a key on this shard.
     fn add_credits(&self, shard: ShardId, command: AddCredits, deadline: Instant) -> Served<'_, CreditsReply>;
     /// Starts an attempt on a key, or returns why it can't start: another one runs, or the key is completed.
     fn begin(&self, request: BeginRequest) -> Served<'_, BeginAnswer>;
@@ -109,9 +107,9 @@ pub trait Service: Send + Sync + 'static {
     fn replace(&self, node: NodeId, deadline: Instant) -> Served<'_, NodeReply>;
     /// Changes the nodes or replicas that the cluster should have, and returns the layout. The moves follow later.
     fn order(&self, order: Order, deadline: Instant) -> Served<'_, Result<Layout, OrderRefusal>>;
-    /// Sends one command to the leader of a shard. The caller makes sure that the cluster's format has it.
+    /// Sends one command to the leader of a shard.
     fn submit(&self, shard: ShardId, command: Command, deadline: Instant) -> Served<'_, Reply>;
-    /// Asks the leader of a shard. The caller makes sure that the cluster's format has the query.
+    /// Asks the leader of a shard.
     fn query(&self, shard: ShardId, query: Query, deadline: Instant) -> Served<'_, Answer>;
     /// The format of the cluster, as far as this node knows. A feature of a newer format must not be used yet.
     fn format(&self) -> Format;
@@ -119,13 +117,13 @@ pub trait Service: Send + Sync + 'static {
     /// build.
     fn finish_upgrade(&self, deadline: Instant) -> Served<'_, Upgrade>;
     /// Sets the date of quotas by the wall clocks, if they are on the day whose noon is `said_ms`. Both results have
-    /// what they say. The caller makes sure that the cluster's format has it.
+    /// what they say.
     fn set_date(&self, said_ms: u64, deadline: Instant) -> Served<'_, Result<u64, u64>>;
     /// Replaces the confidential values of the next endpoints by what `encrypt` makes of them.
     fn reencrypt<'a>(&'a self, from: Cursor, encrypt: Encrypt<'a>, deadline: Instant) -> Served<'a, Reencrypted>;
-    /// What a backup consists of, and the last good one. The caller makes sure that the cluster's format has backups.
+    /// What a backup consists of, and the last good one.
     fn backup_status(&self, deadline: Instant) -> Served<'_, BackupStatus>;
-    /// Reads a shard for a backup, with the same condition. The deadline is for finding its leader. `None`: there is no
+    /// Reads a shard for a backup. The deadline is for finding its leader. `None`: there is no
     /// such shard.
     fn export(&self, shard: ShardId, bytes_per_s: u64, deadline: Instant) -> Served<'_, Option<Export>>;
     /// The shards as this node knows them, without asking anybody.

@@ -287,7 +287,24 @@ impl Action {
             Action::PutApp(PutApp { app: AppRef::Uid(uid), uid: None, .. }) => Some(uid),
             Action::CreateApp(CreateApp { uid, .. }) | Action::PutApp(PutApp { uid, .. }) => uid.as_ref(),
             Action::PatchApp(PatchApp { patch, .. }) => patch.uid.as_ref().and_then(Option::as_ref),
-            _ => None,
+            Action::DeleteApp { .. }
+            | Action::DeletePortalToken { .. }
+            | Action::CreateEndpoint(_)
+            | Action::PutEndpoint(_)
+            | Action::PatchEndpoint(_)
+            | Action::DeleteEndpoint(_)
+            | Action::SetHeaders(_)
+            | Action::RotateSecret(_)
+            | Action::Publish(_)
+            | Action::ExpungeMessage(_)
+            | Action::ExpungeAttempt(_)
+            | Action::Resend(_)
+            | Action::Skip(_)
+            | Action::MoveConsumer(_)
+            | Action::StartJob(_)
+            | Action::ChangeJob(_)
+            | Action::CreatePortalToken(_)
+            | Action::EventType(_) => None,
         };
         uid.map(Name::format_as_app_uid).max(self.app().map(AppRef::format)).unwrap_or_default()
     }

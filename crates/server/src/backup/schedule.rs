@@ -149,6 +149,7 @@ fn deadline() -> Instant {
 fn unavailable(error: ServiceError) -> Error {
     Error::Unavailable(match error {
         ServiceError::Unavailable { reason, .. } => reason,
+        ServiceError::NeedsUpgrade { .. } => error.to_string(),
         ServiceError::Unknown => "the shard's leader did not answer".to_owned(),
     })
 }

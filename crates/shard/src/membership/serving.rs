@@ -1,9 +1,6 @@
 //! A node that is a member of its cluster: its shards, and what answers requests with them.
 
-use std::{
-    sync::{Arc, atomic::AtomicBool},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use futures::future::join_all;
 use onceward_core::cluster::{Generation, MemberId, ShardId};
@@ -52,7 +49,6 @@ impl Serving {
             context: context.clone(),
             local: LocalBuckets::new(context.clock.clone(), context.entropy.nonce()),
             policies: policies.clone(),
-            holds_ahead: AtomicBool::new(false),
         });
         if let Some(system) = router.local(ShardId::SYSTEM) {
             context.background.spawn(policies.follow(system.clone()));

@@ -13,6 +13,7 @@ use onceward_core::{
     cluster::NodeId,
     command::Reply,
     faults::{self, Fault},
+    format::Format,
     operation::{Operation, OtherReply},
 };
 use tracing::error;
@@ -41,6 +42,8 @@ pub(crate) enum NotApplied {
     DeadlinePassed,
     /// The command adds data, and the disk of the shard's leader is nearly full.
     DiskLow,
+    /// The cluster has not risen to the format that the command needs.
+    NeedsUpgrade { needed: Format, format: Format },
 }
 
 /// Why a call has no answer, as the HTTP contract distinguishes it.
@@ -49,6 +52,9 @@ pub enum ServiceError {
     /// 503: definitely not applied.
     #[error("not applied: {reason}")]
     Unavailable { reason: String, retry_after_ms: u64 },
+    /// 409: not applied, and not until the upgrade is finished.
+    #[error("this needs format {needed}, and the cluster has format {format}")]
+    NeedsUpgrade { needed: Format, format: Format },
     /// 504: it may or may not have been applied.
     #[error("the outcome is unknown")]
     Unknown,
@@ -64,6 +70,7 @@ const RETRY_AFTER_DISK_LOW_MS: u64 = 10_000;
 impl From<NotApplied> for ServiceError {
     fn from(why: NotApplied) -> Self {
         let (reason, retry_after_ms) = match why {
+            NotApplied::NeedsUpgrade { needed, format } => return ServiceError::NeedsUpgrade { needed, format },
             NotApplied::NotLeader { .. } | NotApplied::NoQuorum => {
                 ("the shard has no leader with a quorum", RETRY_AFTER_ELECTION_MS)
             }

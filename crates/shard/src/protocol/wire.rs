@@ -156,7 +156,8 @@ impl From<Outcome<Reply>> for WireOutcome {
         match outcome {
             Outcome::Applied(reply) => WireOutcome::Applied(reply),
             Outcome::NotApplied(NotApplied::NotLeader { hint }) => WireOutcome::NotLeader { hint },
-            Outcome::NotApplied(NotApplied::NoQuorum) => WireOutcome::NoQuorum,
+            // Only the sender's router refuses a command for its format.
+            Outcome::NotApplied(NotApplied::NoQuorum | NotApplied::NeedsUpgrade { .. }) => WireOutcome::NoQuorum,
             Outcome::NotApplied(NotApplied::Overloaded) => WireOutcome::Overloaded,
             Outcome::NotApplied(NotApplied::DeadlinePassed) => WireOutcome::DeadlinePassed,
             Outcome::NotApplied(NotApplied::DiskLow) => WireOutcome::DiskLow,

@@ -7,7 +7,7 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc,
-        atomic::{AtomicUsize, Ordering},
+        atomic::{AtomicU16, AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -18,7 +18,7 @@ use onceward_core::{
     command::{Command, Reply},
     faults::{self, Fault},
     format::Format,
-    limits::{CheckCommand, CheckReply, Mode},
+    limits::{CheckCommand, CheckItem, CheckReply, Mode},
     operation::Operation,
     query::{self, Answer, Query},
 };
@@ -61,6 +61,8 @@ pub(crate) struct Router {
     slots: Vec<Arc<Slot>>,
     forwarder: Forwarder,
     remote: BTreeMap<ShardId, RemoteView>,
+    /// The cluster has at least this format. That saves most commands the read of a row.
+    known_format: AtomicU16,
 }
 
 /// What the answers of other nodes say about a shard.
@@ -92,6 +94,13 @@ enum Sent<'a> {
 }
 
 impl Sent<'_> {
+    fn needs(self) -> Format {
+        match self {
+            Sent::Command(command) => command.needs(),
+            Sent::Check(check) => CheckItem::all_need(check.items),
+        }
+    }
+
     fn to_command(self) -> Command {
         match self {
             Sent::Command(command) => command.clone(),
@@ -111,7 +120,7 @@ impl Router {
     pub(crate) fn new(context: Arc<MemberContext>, slots: Vec<Arc<Slot>>) -> Router {
         let forwarder = Forwarder::new(context.clone());
         let remote = context.manifest.shards().map(|shard| (shard, RemoteView::default())).collect();
-        Router { context, slots, forwarder, remote }
+        Router { context, slots, forwarder, remote, known_format: AtomicU16::new(Format::TWO.0) }
     }
 
     pub(crate) fn local(&self, shard: ShardId) -> Option<Arc<Shard>> {
@@ -131,6 +140,30 @@ impl Router {
     pub(crate) fn cluster_format(&self) -> Format {
         let risen = self.local(ShardId::SYSTEM).and_then(|system| system.group.format().ok());
         risen.max(Some(self.context.manifest.format)).unwrap_or_default()
+    }
+
+    /// Returns whether the cluster has risen to `needed`, as far as this node knows.
+    pub(crate) fn has_format(&self, needed: Format) -> bool {
+        if needed.0 <= self.known_format.load(Ordering::Relaxed) {
+            return true;
+        }
+        let format = self.cluster_format();
+        self.known_format.fetch_max(format.0, Ordering::Relaxed);
+        needed <= format
+    }
+
+    /// Refuses what needs a format that the cluster doesn't have.
+    pub(crate) fn expect_format(&self, needed: Format) -> Result<(), NotApplied> {
+        // Data shards rise after the system shard, but their replicas here may learn of it first.
+        let has_risen = |shard: Arc<Shard>| shard.group.format().is_ok_and(|format| format >= needed);
+        if self.has_format(needed) || self.local_shards().any(has_risen) {
+            return Ok(());
+        }
+        let is_up_to_date = |it: Arc<Shard>| it.live_leader().is_some() && it.recovery.is_reached(&it.group.status());
+        Err(match self.local(ShardId::SYSTEM).is_some_and(is_up_to_date) {
+            true => NotApplied::NeedsUpgrade { needed, format: self.cluster_format() },
+            false => NotApplied::NoQuorum,
+        })
     }
 
     /// The node that probably leads `shard`.
@@ -178,6 +211,9 @@ impl Router {
     }
 
     async fn submit_command(&self, shard: ShardId, sent: Sent<'_>, deadline: Instant) -> Outcome<Reply> {
+        if let Err(why) = self.expect_format(sent.needs()) {
+            return Outcome::NotApplied(why);
+        }
         let mut tries = Tries::new(deadline);
         loop {
             let route = self.route(shard, tries.number);
@@ -251,6 +287,9 @@ impl Router {
 
     /// Works like [`Router::query`], and returns whatever the answer is.
     pub(crate) async fn ask(&self, shard: ShardId, query: Query, deadline: Instant) -> Outcome<Answer> {
+        if let Err(why) = self.expect_format(query.needs()) {
+            return Outcome::NotApplied(why);
+        }
         if faults::active(Fault::ReadWithoutReadIndex)
             && let Some(local) = self.local(shard)
         {
@@ -380,7 +419,10 @@ impl Router {
         let Some(view) = self.remote.get(&shard) else { return Err(why) };
         tries.number += 1;
         match why {
-            NotApplied::Overloaded | NotApplied::DeadlinePassed | NotApplied::DiskLow => return Err(why),
+            NotApplied::Overloaded
+            | NotApplied::DeadlinePassed
+            | NotApplied::DiskLow
+            | NotApplied::NeedsUpgrade { .. } => return Err(why),
             NotApplied::NoQuorum => self.note_leaderless(view),
             NotApplied::NotLeader { hint } => {
                 view.leader.store(Arc::new(hint));

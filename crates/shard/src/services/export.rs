@@ -17,6 +17,7 @@ use onceward_consensus::Group;
 use onceward_core::{
     backup::{Backups, GoodBackup},
     cluster::{NodeId, ShardId},
+    format::Capability,
     limits::holding_attempts,
     query::Query,
 };
@@ -106,6 +107,7 @@ pub(crate) async fn begin(
     bytes_per_s: u64,
     deadline: Instant,
 ) -> Result<Option<Export>, ServiceError> {
+    router.expect_format(Capability::Backups.format())?;
     let context = router.context.clone();
     if shard.0 > context.manifest.data_shards {
         return Ok(None);

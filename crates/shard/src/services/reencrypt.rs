@@ -3,7 +3,7 @@
 
 use onceward_core::{
     cluster::ShardId,
-    format::{Capability, Format},
+    format::Capability,
     query::Query,
     webhooks::{ConfidentialPage, EndpointKey, Reencrypt, Replacement, Sealed, Use},
 };
@@ -22,14 +22,10 @@ pub struct Cursor {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Reencrypted {
-    Page {
-        replaced: u32,
-        /// `None` after the last page.
-        next: Option<Cursor>,
-    },
-    /// The cluster has this format, which is too old.
-    NeedsUpgrade(Format),
+pub struct Reencrypted {
+    pub replaced: u32,
+    /// `None` after the last page.
+    pub next: Option<Cursor>,
 }
 
 pub(crate) async fn page(
@@ -38,12 +34,8 @@ pub(crate) async fn page(
     encrypt: Encrypt<'_>,
     deadline: Instant,
 ) -> Result<Reencrypted, ServiceError> {
-    let format = router.cluster_format();
-    if !format.has(Capability::Reencryption) {
-        return Ok(Reencrypted::NeedsUpgrade(format));
-    }
     if shard.0 > router.context.manifest.data_shards {
-        return Ok(Reencrypted::Page { replaced: 0, next: None });
+        return Ok(Reencrypted { replaced: 0, next: None });
     }
     let page: ConfidentialPage = router.query(shard, Query::Confidential { after }, deadline).await.into_result()?;
     let next = match page.endpoints.last() {
@@ -69,5 +61,5 @@ pub(crate) async fn page(
         let reason = format!("shard {shard} has not risen to format {} yet", Capability::Reencryption.format());
         replaced += count.ok_or(ServiceError::Unavailable { reason, retry_after_ms: 1_000 })?;
     }
-    Ok(Reencrypted::Page { replaced, next: Some(next) })
+    Ok(Reencrypted { replaced, next: Some(next) })
 }

@@ -129,8 +129,8 @@ impl KeyedRequest {
                 Code::FingerprintMismatch,
                 "Idempotency-Key is already used: it belongs to a request with another gate, method, path or body",
             )),
-            Err(ServiceError::Unavailable { reason, .. }) => {
-                Err(Problem::unavailable(format!("not applied: {reason}")))
+            Err(error @ (ServiceError::Unavailable { .. } | ServiceError::NeedsUpgrade { .. })) => {
+                Err(Problem::unavailable(error.to_string()))
             }
             Err(ServiceError::Unknown) => {
                 let _ = client.send(Err(Problem::unavailable("not applied: the API was not called")));

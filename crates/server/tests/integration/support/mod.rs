@@ -451,7 +451,7 @@ impl Service for Fake {
     fn reencrypt<'a>(&'a self, from: Cursor, _: Encrypt<'a>, deadline: Instant) -> Served<'a, Reencrypted> {
         self.call(format!("reencrypt {from:?}"), deadline, |script| {
             script.policies.clone()?;
-            Ok(Reencrypted::Page { replaced: 0, next: None })
+            Ok(Reencrypted { replaced: 0, next: None })
         })
     }
 

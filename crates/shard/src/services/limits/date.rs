@@ -110,6 +110,7 @@ async fn submit(router: &Router, shard: ShardId, setting: SetDate, deadline: Ins
 /// Sets the date of all data shards by the clocks, however far that is. Returns what the clocks say. If they don't
 /// agree with the operator, that is an error and nothing is changed.
 pub(crate) async fn order(router: &Router, said_ms: u64, deadline: Instant) -> Result<Result<u64, u64>, ServiceError> {
+    router.expect_format(Capability::GuardedDate.format())?;
     let (context, layout) = (&router.context, router.context.layout());
     let policies = policies::list(router, deadline).await?;
     let zones = policies.iter().filter_map(|policy| Some(policy.spec.kind.calendar()?.time_zone.clone()));

@@ -14,13 +14,7 @@ mod logged;
 pub(crate) mod overdue;
 mod placing;
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use futures::future::join_all;
 use onceward_core::{
@@ -116,8 +110,6 @@ pub(crate) struct Limits {
     pub context: Arc<MemberContext>,
     pub policies: Arc<PolicyView>,
     pub local: LocalBuckets,
-    /// The cluster is known to have a format with holds in memory.
-    pub holds_ahead: AtomicBool,
 }
 
 impl Limits {
@@ -249,12 +241,9 @@ impl Limits {
                 Allowance::Exempt | Allowance::Deny => true,
             })
         };
-        if !self.holds_ahead.load(Ordering::Relaxed) {
-            self.holds_ahead.store(self.router.cluster_format().has(Capability::AnsweringAhead), Ordering::Relaxed);
-        }
         request.mode != Mode::Peek
             && request.request_id.is_none()
-            && self.holds_ahead.load(Ordering::Relaxed)
+            && self.router.has_format(Capability::AnsweringAhead.format())
             && request.items.iter().all(has_advance)
     }
 }

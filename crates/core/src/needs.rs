@@ -1,0 +1,158 @@
+//! Says which capability a command or a query needs, as the first format that has it. Nodes of older formats could not
+//! decode it, so the router refuses it until the cluster has risen.
+//!
+//! The matches are exhaustive, so that a new variant has to be decided here.
+
+use crate::{
+    command::Command,
+    format::{Capability, Format},
+    limits::{CheckItem, ItemOptions},
+    query::Query,
+    system::SystemCommand,
+    webhooks::WebhookQuery,
+};
+
+/// Every cluster has this format.
+const ANY: Format = Format::TWO;
+
+impl Command {
+    /// Returns the format that the cluster must have before the command is sent.
+    pub fn needs(&self) -> Format {
+        match self {
+            Command::Check(check) => CheckItem::all_need(&check.items),
+            Command::LapsingHold(hold) => CheckItem::all_need(&hold.items),
+            Command::System(command) => command.needs(),
+            Command::Webhook(command) => command.action.format(),
+            Command::Refund(refund) if refund.by_tenant => Capability::GuardedCosts.format(),
+            Command::Lease(lease) if lease.by_tenant => Capability::GuardedCosts.format(),
+            Command::Begin(begin) if begin.request.is_some() => Capability::Explanations.format(),
+            Command::SetDate(date) if date.is_ordered => Capability::GuardedDate.format(),
+            Command::Reencrypt(values) if values.gate.is_some() => Capability::Inboxes.format(),
+            Command::Reencrypt(_) => Capability::Reencryption.format(),
+            Command::Ahead(_) => Capability::AnsweringAhead.format(),
+            Command::Resume(_) => Capability::Backups.format(),
+            Command::Lease(_) | Command::Assign(_) | Command::SetDate(_) | Command::NoteRefusal(_) => {
+                Capability::Plans.format()
+            }
+            Command::Hold(_)
+            | Command::Decide(_)
+            | Command::EndHold(_)
+            | Command::Fence(_)
+            | Command::ForgetOutcome(_) => Capability::DecidedHolds.format(),
+            Command::AddCredits(_) => Capability::Billing.format(),
+            // Its sender has asked all members.
+            Command::RaiseFormat(_) => ANY,
+            // These copy what the system shard has accepted.
+            Command::CopyPolicies(_) | Command::CopyOperational(_) => ANY,
+            Command::EndLapsingHold(_)
+            | Command::Refund(_)
+            | Command::Reset(_)
+            | Command::Expire { .. }
+            | Command::Begin(_)
+            | Command::Complete(_)
+            | Command::Abandon(_)
+            | Command::Extend(_)
+            | Command::DeleteRecord(_)
+            | Command::RecordOutcomes(_)
+            | Command::SettleRecord(_)
+            | Command::Spend(_)
+            | Command::GiveBack(_)
+            | Command::RunPieces => ANY,
+        }
+    }
+}
+
+impl CheckItem {
+    /// Returns the format that the cluster must have before these items are sent.
+    pub fn all_need(items: &[CheckItem]) -> Format {
+        let needs = |item: &CheckItem| match &item.options {
+            options if options.is_guarded => Capability::GuardedCosts.format(),
+            options if *options != ItemOptions::default() => Capability::Plans.format(),
+            _ => ANY,
+        };
+        items.iter().map(needs).max().unwrap_or(ANY)
+    }
+}
+
+impl SystemCommand {
+    fn needs(&self) -> Format {
+        match self {
+            Self::PutPolicy { spec, .. } if spec.uses_billing() => Capability::Billing.format(),
+            Self::PutPolicy { spec, .. } if !spec.is_plain_rate() => Capability::Plans.format(),
+            Self::PutGate { spec, .. } => spec.needs().map_or(ANY, |(_, format)| format),
+            Self::PutLayout(_) => Capability::MovingReplicas.format(),
+            Self::Audit(_) => Capability::AuditLog.format(),
+            Self::Backup(_) => Capability::Backups.format(),
+            Self::PutPolicy { .. }
+            | Self::DeletePolicy { .. }
+            | Self::ForgetDeletedPolicies { .. }
+            | Self::RecordManifest { .. }
+            | Self::BeginReplace { .. }
+            | Self::AdmitReplacement { .. }
+            | Self::FinishReplace { .. }
+            | Self::DeleteGate { .. }
+            | Self::PutDomain { .. }
+            | Self::DeleteDomain { .. } => ANY,
+        }
+    }
+}
+
+impl Query {
+    /// Returns the format that the cluster must have before the query is sent.
+    pub fn needs(&self) -> Format {
+        match self {
+            Query::Peek(peek) => CheckItem::all_need(&peek.items),
+            Query::Webhook(query) => query.needs(),
+            Query::Confidential { .. } => Capability::Reencryption.format(),
+            Query::Layout => Capability::MovingReplicas.format(),
+            Query::Audit(_) => Capability::AuditLog.format(),
+            Query::Backups | Query::Restored => Capability::Backups.format(),
+            Query::Assignments(_) => Capability::Plans.format(),
+            Query::Periods(_) => Capability::Billing.format(),
+            Query::Policy { .. }
+            | Query::Policies { .. }
+            | Query::PolicyChanges { .. }
+            | Query::SyncedRevision
+            | Query::Nodes
+            | Query::Clock
+            | Query::Record { .. }
+            | Query::Replay { .. }
+            | Query::HasMovedOn { .. }
+            | Query::Records { .. }
+            | Query::GatesHead
+            | Query::Gates { .. }
+            | Query::Unsettled { .. } => ANY,
+        }
+    }
+}
+
+impl WebhookQuery {
+    fn needs(&self) -> Format {
+        match self {
+            Self::Inboxes { .. } => Capability::Inboxes.format(),
+            Self::App { app, .. }
+            | Self::Endpoint { app, .. }
+            | Self::Endpoints { app, .. }
+            | Self::Secret { app, .. }
+            | Self::Headers { app, .. }
+            | Self::Message { app, .. }
+            | Self::Messages { app, .. }
+            | Self::AttemptsOfMessage { app, .. }
+            | Self::AttemptsOfEndpoint { app, .. }
+            | Self::Attempt { app, .. }
+            | Self::Deliveries { app, .. }
+            | Self::MessagesOfEndpoint { app, .. }
+            | Self::Tally { app, .. }
+            | Self::Poll { app, .. } => app.format(),
+            Self::Apps { .. }
+            | Self::Job { .. }
+            | Self::Jobs { .. }
+            | Self::PortalToken { .. }
+            | Self::EventType { .. }
+            | Self::EventTypes { .. }
+            | Self::UnknownEventTypes { .. }
+            | Self::Operational
+            | Self::OperationalRevision => ANY,
+        }
+    }
+}
