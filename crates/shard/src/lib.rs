@@ -20,6 +20,7 @@
 
 mod actor;
 mod background;
+mod calls;
 mod common_settings;
 mod config;
 mod context;
@@ -37,7 +38,6 @@ mod node;
 mod peer_port;
 mod protocol;
 mod routing;
-mod service;
 mod services;
 mod sources;
 mod stats;
@@ -51,6 +51,7 @@ pub use actor::{
     shard_port::{Recorded, ShardPort},
     touches::Touched,
 };
+pub use calls::{ClusterCalls, GateCalls, IdempotencyCalls, LimitCalls, Served, Service, WebhookCalls};
 pub use common_settings::CommonSettings;
 pub use config::{NodeConfig, PeerConfig, StartError, Tuning};
 #[cfg(feature = "faults")]
@@ -66,7 +67,6 @@ pub use node::Node;
 pub use onceward_transport::Build;
 pub use protocol::outcome::ServiceError;
 pub use routing::leaders::noting_leader;
-pub use service::{Served, Service};
 pub use services::reencrypt::{Cursor, Encrypt, Reencrypted};
 pub use services::{
     export::{BackupStatus, Export},

@@ -7,30 +7,34 @@ use std::{
 
 use bytes::Bytes;
 use onceward_core::{
-    cluster::{Generation, MemberId},
+    cluster::{Generation, MemberId, NodeId},
     command::Command,
-    gates::{Pattern, RouteSpec, Spelling},
+    gates::{GateName, GateSpec, Pattern, RouteSpec, Spelling},
     limits::{
         CheckItem, EndLapsingHold, FenceCommand, HoldCommand, HoldId, HoldReply, LapsingHold, Mode, PolicyDraft,
-        holding_attempts,
+        PolicyName, holding_attempts,
     },
     placement::Placement,
     query::{self, Answer, Query},
     system::ReplaceState,
     time::ShardTime,
     webhooks::{
-        self, Action, AppRef, AppSpec, CreateApp, CreateEndpoint, DeliveryOutcome, EndpointKey, EndpointSpec, Name,
-        NewMessage, Publish, ReceiverAnswer, RecordOutcomes, Sealed, Secret, SecretKind, Verdict,
+        self, Action, AppRef, AppSpec, AppView, CreateApp, CreateEndpoint, DeliveryOutcome, EndpointKey, EndpointSpec,
+        Name, NewMessage, PageIn, Publish, ReceiverAnswer, RecordOutcomes, Sealed, Secret, SecretKind, Verdict,
+        WebhookAnswer, WebhookQuery, WebhookReply,
     },
 };
 use onceward_storage::{LogWriter, RocksStore, Store, StoreOptions};
 use onceward_transport::{Caller, Doorkeeper as _, Inbound, Lane, Peer, Security, TcpConfig};
 use tempfile::TempDir;
-use tokio::{sync::mpsc, time::sleep};
+use tokio::{
+    sync::mpsc,
+    time::{Instant, sleep},
+};
 
 use super::*;
-use crate::CheckAnswer;
 use crate::{
+    CheckAnswer, ClusterCalls, GateCalls, LimitCalls, WebhookCalls,
     actor::{
         shard_actor::{Message, RESUMED, Shard},
         shard_port::Recorded,
@@ -38,9 +42,14 @@ use crate::{
     },
     config::{PeerConfig, Tuning},
     context::MemberContext,
+    membership::replacing,
     peer_port,
     protocol::wire::{self, Forward, ForwardItem, Forwarded, Method, WireOutcome},
-    services::{limits::Degraded, webhooks::Prepared},
+    services::{
+        gates::GateWrite,
+        limits::{CheckRequest, Degraded},
+        webhooks::{Prepared, WebhookCall},
+    },
     sources::{OsEntropy, SystemClock},
 };
 

@@ -22,7 +22,7 @@ use onceward_http::Edge;
 use onceward_server::{Doors, dispatch::feeds};
 use onceward_settings as settings;
 use onceward_settings::Settings;
-use onceward_shard::{ClusterStatus, Node, NodeConfig, PeerConfig, Service, ShardPort, Tuning, found};
+use onceward_shard::{ClusterCalls, ClusterStatus, Node, NodeConfig, PeerConfig, ShardPort, Tuning, found};
 use onceward_storage::{LogWriter, MemoryStore, Rounds, Store};
 use tokio::{
     runtime::{Builder, Runtime},

@@ -39,9 +39,10 @@ use onceward_http::Edge;
 use onceward_server::Doors;
 use onceward_settings::{List, Right, Role, Secret, Settings, TokenSettings};
 use onceward_shard::{
-    BeginAnswer, BeginRequest, Build, CheckAnswer, CheckError, CheckRequest, ClusterStatus, Cursor, DomainWrite,
-    Encrypt, GateWrite, Gates, NodeStats, NodeStatus, PolicyWrite, Readiness, Reencrypted, Served, Service,
-    ServiceError, ShardStatus, StateHashStatus, Upgrade, WebhookCall,
+    BeginAnswer, BeginRequest, Build, CheckAnswer, CheckError, CheckRequest, ClusterCalls, ClusterStatus, Cursor,
+    DomainWrite, Encrypt, GateCalls, GateWrite, Gates, IdempotencyCalls, LimitCalls, NodeStats, NodeStatus,
+    PolicyWrite, Readiness, Reencrypted, Served, ServiceError, ShardStatus, StateHashStatus, Upgrade, WebhookCall,
+    WebhookCalls,
 };
 use serde_json::Value;
 use shards::Shards;
@@ -147,7 +148,7 @@ impl Fake {
     }
 }
 
-impl Service for Fake {
+impl LimitCalls for Fake {
     fn check<'a>(&'a self, request: CheckRequest<'a>) -> BoxFuture<'a, Result<CheckAnswer, CheckError>> {
         let what = format!("check {:?} {:?} {:?}", request.mode, request.items, request.request_id);
         if request.items.iter().all(|item| item.policy.starts_with('=')) {
@@ -209,6 +210,50 @@ impl Service for Fake {
         self.call(format!("{command:?}"), deadline, |_| Err(ServiceError::Unknown))
     }
 
+    fn put_policy(&self, name: PolicyName, spec: PolicySpec, deadline: Instant) -> Served<'_, PolicyWrite> {
+        self.call(format!("put {name}"), deadline, |script| {
+            script.policies.clone()?;
+            Ok(match script.limit_reached {
+                true => PolicyWrite::LimitReached { what: "policies".to_owned(), max: 10_000 },
+                false => PolicyWrite::Stored {
+                    policy: Policy { name, revision: 7, created_revision: 7, spec, placement: Default::default() },
+                    created: script.created,
+                    pending_shards: script.pending_shards.clone(),
+                },
+            })
+        })
+    }
+
+    fn delete_policy(&self, name: PolicyName, deadline: Instant) -> Served<'_, Option<Vec<ShardId>>> {
+        self.call(format!("delete {name}"), deadline, |script| {
+            script.policies.clone()?;
+            Ok(script.exists.then(|| script.pending_shards.clone()))
+        })
+    }
+
+    fn policy(&self, name: PolicyName, deadline: Instant) -> Served<'_, Option<Policy>> {
+        self.call(format!("get {name}"), deadline, |script| {
+            script.policies.clone()?;
+            Ok(script.exists.then(|| policy(name.as_str())))
+        })
+    }
+
+    fn policies(&self, deadline: Instant) -> Served<'_, Vec<Policy>> {
+        self.call("list".to_owned(), deadline, |script| {
+            script.policies.clone()?;
+            Ok(vec![policy("a"), policy("b")])
+        })
+    }
+
+    fn set_date(&self, said_ms: u64, deadline: Instant) -> Served<'_, Result<u64, u64>> {
+        self.call(format!("set date {said_ms}"), deadline, move |script| {
+            script.policies.clone()?;
+            Ok(Ok(said_ms))
+        })
+    }
+}
+
+impl IdempotencyCalls for Fake {
     fn begin(&self, request: BeginRequest) -> Served<'_, BeginAnswer> {
         let (deadline, wait_ms) = (request.deadline, request.wait_ms);
         let what = format!(
@@ -283,62 +328,9 @@ impl Service for Fake {
         let what = format!("settle {:?} {:?} {}", account.as_str(), key.as_str(), response.status);
         self.call(what, deadline, |script| script.settle_record.clone())
     }
+}
 
-    fn webhook(&self, call: WebhookCall, deadline: Instant) -> Served<'_, WebhookReply> {
-        self.webhooks(format!("{:?}", call.action), deadline, |shards| shards.call(call))
-    }
-
-    fn webhook_query(&self, query: WebhookQuery, deadline: Instant) -> Served<'_, WebhookAnswer> {
-        self.webhooks(format!("{query:?}"), deadline, |shards| shards.query(query))
-    }
-
-    fn poll(&self, query: WebhookQuery, _: Instant, deadline: Instant) -> Served<'_, WebhookAnswer> {
-        self.webhook_query(query, deadline)
-    }
-
-    fn validated_types(&self, known: Option<u64>) -> Option<ValidatedTypes> {
-        self.0.lock().unwrap().shards.validated_types(known)
-    }
-
-    fn apps(&self, page: PageIn, deadline: Instant) -> Served<'_, Page<AppView>> {
-        self.webhooks(format!("apps {page:?}"), deadline, |shards| shards.apps(page))
-    }
-
-    fn put_policy(&self, name: PolicyName, spec: PolicySpec, deadline: Instant) -> Served<'_, PolicyWrite> {
-        self.call(format!("put {name}"), deadline, |script| {
-            script.policies.clone()?;
-            Ok(match script.limit_reached {
-                true => PolicyWrite::LimitReached { what: "policies".to_owned(), max: 10_000 },
-                false => PolicyWrite::Stored {
-                    policy: Policy { name, revision: 7, created_revision: 7, spec, placement: Default::default() },
-                    created: script.created,
-                    pending_shards: script.pending_shards.clone(),
-                },
-            })
-        })
-    }
-
-    fn delete_policy(&self, name: PolicyName, deadline: Instant) -> Served<'_, Option<Vec<ShardId>>> {
-        self.call(format!("delete {name}"), deadline, |script| {
-            script.policies.clone()?;
-            Ok(script.exists.then(|| script.pending_shards.clone()))
-        })
-    }
-
-    fn policy(&self, name: PolicyName, deadline: Instant) -> Served<'_, Option<Policy>> {
-        self.call(format!("get {name}"), deadline, |script| {
-            script.policies.clone()?;
-            Ok(script.exists.then(|| policy(name.as_str())))
-        })
-    }
-
-    fn policies(&self, deadline: Instant) -> Served<'_, Vec<Policy>> {
-        self.call("list".to_owned(), deadline, |script| {
-            script.policies.clone()?;
-            Ok(vec![policy("a"), policy("b")])
-        })
-    }
-
+impl GateCalls for Fake {
     fn put_gate(&self, name: GateName, spec: GateSpec, deadline: Instant) -> Served<'_, GateWrite> {
         let what = format!("put gate {name}");
         let (gate, created) = {
@@ -398,7 +390,38 @@ impl Service for Fake {
         let (gates, domains) = (script.gates.clone(), script.domains.clone());
         Some(Arc::new(Gates::new(GateSet { head, gates, domains })))
     }
+}
 
+impl WebhookCalls for Fake {
+    fn webhook(&self, call: WebhookCall, deadline: Instant) -> Served<'_, WebhookReply> {
+        self.webhooks(format!("{:?}", call.action), deadline, |shards| shards.call(call))
+    }
+
+    fn webhook_query(&self, query: WebhookQuery, deadline: Instant) -> Served<'_, WebhookAnswer> {
+        self.webhooks(format!("{query:?}"), deadline, |shards| shards.query(query))
+    }
+
+    fn poll(&self, query: WebhookQuery, _: Instant, deadline: Instant) -> Served<'_, WebhookAnswer> {
+        self.webhook_query(query, deadline)
+    }
+
+    fn validated_types(&self, known: Option<u64>) -> Option<ValidatedTypes> {
+        self.0.lock().unwrap().shards.validated_types(known)
+    }
+
+    fn apps(&self, page: PageIn, deadline: Instant) -> Served<'_, Page<AppView>> {
+        self.webhooks(format!("apps {page:?}"), deadline, |shards| shards.apps(page))
+    }
+
+    fn reencrypt<'a>(&'a self, from: Cursor, _: Encrypt<'a>, deadline: Instant) -> Served<'a, Reencrypted> {
+        self.call(format!("reencrypt {from:?}"), deadline, |script| {
+            script.policies.clone()?;
+            Ok(Reencrypted { replaced: 0, next: None })
+        })
+    }
+}
+
+impl ClusterCalls for Fake {
     fn cluster(&self, state_hash: bool) -> BoxFuture<'_, ClusterStatus> {
         Box::pin(ready(ClusterStatus {
             cluster_id: Some(0xabc),
@@ -430,28 +453,18 @@ impl Service for Fake {
         }))
     }
 
-    fn format(&self) -> Format {
-        Format::NEWEST
-    }
-
-    fn finish_upgrade(&self, deadline: Instant) -> Served<'_, Upgrade> {
-        self.call("finish upgrade".to_owned(), deadline, |script| {
+    fn replace(&self, node: NodeId, deadline: Instant) -> Served<'_, NodeReply> {
+        self.call(format!("replace {node}"), deadline, |script| {
             script.policies.clone()?;
-            Ok(Upgrade::Finished { from: Format::TWO, to: Format::THREE })
-        })
-    }
-
-    fn set_date(&self, said_ms: u64, deadline: Instant) -> Served<'_, Result<u64, u64>> {
-        self.call(format!("set date {said_ms}"), deadline, move |script| {
-            script.policies.clone()?;
-            Ok(Ok(said_ms))
-        })
-    }
-
-    fn reencrypt<'a>(&'a self, from: Cursor, _: Encrypt<'a>, deadline: Instant) -> Served<'a, Reencrypted> {
-        self.call(format!("reencrypt {from:?}"), deadline, |script| {
-            script.policies.clone()?;
-            Ok(Reencrypted { replaced: 0, next: None })
+            let entry = NodeEntry {
+                id: node,
+                generation: Generation(2),
+                incarnation: 1,
+                http_address: String::new(),
+                peer_address: String::new(),
+            };
+            let record = NodeRecord { entry, replace: ReplaceState::Awaited };
+            Ok(if script.exists { NodeReply::Recorded(record) } else { NodeReply::NotFound })
         })
     }
 
@@ -480,6 +493,17 @@ impl Service for Fake {
         Box::pin(std::future::ready(Err(ServiceError::Unknown)))
     }
 
+    fn format(&self) -> Format {
+        Format::NEWEST
+    }
+
+    fn finish_upgrade(&self, deadline: Instant) -> Served<'_, Upgrade> {
+        self.call("finish upgrade".to_owned(), deadline, |script| {
+            script.policies.clone()?;
+            Ok(Upgrade::Finished { from: Format::TWO, to: Format::THREE })
+        })
+    }
+
     fn backup_status(&self, deadline: Instant) -> Served<'_, onceward_shard::BackupStatus> {
         self.call("backup status".to_owned(), deadline, |script| {
             script.policies.clone()?;
@@ -489,21 +513,6 @@ impl Service for Fake {
 
     fn export(&self, shard: ShardId, _: u64, deadline: Instant) -> Served<'_, Option<onceward_shard::Export>> {
         self.call(format!("export {shard}"), deadline, |script| script.policies.clone().map(|_| None))
-    }
-
-    fn replace(&self, node: NodeId, deadline: Instant) -> Served<'_, NodeReply> {
-        self.call(format!("replace {node}"), deadline, |script| {
-            script.policies.clone()?;
-            let entry = NodeEntry {
-                id: node,
-                generation: Generation(2),
-                incarnation: 1,
-                http_address: String::new(),
-                peer_address: String::new(),
-            };
-            let record = NodeRecord { entry, replace: ReplaceState::Awaited };
-            Ok(if script.exists { NodeReply::Recorded(record) } else { NodeReply::NotFound })
-        })
     }
 
     fn shards(&self) -> Vec<ShardStatus> {

@@ -1,0 +1,182 @@
+//! The calls about the cluster, its shards and this node.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use bytes::Bytes;
+use futures::future::{BoxFuture, join_all};
+use onceward_core::{
+    backup::backups,
+    cluster::{NodeId, ShardId},
+    command::{Command, Reply},
+    format::Format,
+    layout::{Layout, Order, OrderRefusal},
+    query::{Answer, Query},
+    system::NodeReply,
+};
+use onceward_transport::{Build, Lane, Request};
+use tokio::time::Instant;
+
+use super::Served;
+use crate::{
+    layout::{orders, stalls},
+    membership::{
+        formats::{self, Upgrade},
+        replacing,
+    },
+    node::Node,
+    protocol::wire::Method,
+    services::export::{self, BackupStatus, Export},
+    stats::NodeStats,
+    status::{self, ClusterStatus, Readiness, ShardStatus},
+};
+
+/// How long the other nodes may take to answer [`ClusterCalls::ask_all`].
+const ASK_TIMEOUT: Duration = Duration::from_millis(500);
+
+pub trait ClusterCalls {
+    /// The cluster as this node sees it. With `state_hash` it also hashes every replica here; if that takes long, the
+    /// hashes are missing and a later call returns them.
+    fn cluster(&self, state_hash: bool) -> BoxFuture<'_, ClusterStatus>;
+    /// Allows `node` to come back with an empty data directory, because it lost its disk.
+    fn replace(&self, node: NodeId, deadline: Instant) -> Served<'_, NodeReply>;
+    /// Changes the nodes or replicas that the cluster should have, and returns the layout. The moves follow later.
+    fn order(&self, order: Order, deadline: Instant) -> Served<'_, Result<Layout, OrderRefusal>>;
+    /// Sends one command to the leader of a shard.
+    fn submit(&self, shard: ShardId, command: Command, deadline: Instant) -> Served<'_, Reply>;
+    /// Asks the leader of a shard.
+    fn query(&self, shard: ShardId, query: Query, deadline: Instant) -> Served<'_, Answer>;
+    /// The format of the cluster, as far as this node knows. A feature of a newer format must not be used yet.
+    fn format(&self) -> Format;
+    /// Raises the cluster to the newest format that all its nodes support. After that, no node can go back to an older
+    /// build.
+    fn finish_upgrade(&self, deadline: Instant) -> Served<'_, Upgrade>;
+    /// What a backup consists of, and the last good one.
+    fn backup_status(&self, deadline: Instant) -> Served<'_, BackupStatus>;
+    /// Reads a shard for a backup. The deadline is for finding its leader. `None`: there is no
+    /// such shard.
+    fn export(&self, shard: ShardId, bytes_per_s: u64, deadline: Instant) -> Served<'_, Option<Export>>;
+    /// The shards as this node knows them, without asking anybody.
+    fn shards(&self) -> Vec<ShardStatus>;
+    /// Asks all nodes, this one too, and returns the answers of those that are reached soon.
+    fn ask_all(&self, question: Bytes) -> BoxFuture<'_, BTreeMap<NodeId, Bytes>>;
+    /// The wall clock of this node, in milliseconds since 1970.
+    fn wall_ms(&self) -> u64;
+    fn readiness(&self) -> Readiness;
+    fn stats(&self) -> NodeStats;
+}
+
+impl ClusterCalls for Node {
+    fn cluster(&self, state_hash: bool) -> BoxFuture<'_, ClusterStatus> {
+        Box::pin(async move {
+            match self.local.serving.load_full() {
+                Some(serving) => status::cluster(&self.local, &serving.router, state_hash).await,
+                None => ClusterStatus::standing_by(self.local.config.node),
+            }
+        })
+    }
+
+    fn replace(&self, node: NodeId, deadline: Instant) -> Served<'_, NodeReply> {
+        Box::pin(async move {
+            let serving = self.serving()?;
+            let reply = replacing::begin(&serving.router, node, deadline).await?;
+            // It may be connected with its empty directory already. Only a new connection lets it in.
+            self.local.links().drop_connections_of(node);
+            Ok(reply)
+        })
+    }
+
+    fn order(&self, order: Order, deadline: Instant) -> Served<'_, Result<Layout, OrderRefusal>> {
+        Box::pin(async move { orders::give(&self.local, &self.serving()?.router, &order, deadline).await })
+    }
+
+    fn submit(&self, shard: ShardId, command: Command, deadline: Instant) -> Served<'_, Reply> {
+        Box::pin(async move { self.serving()?.router.submit_any(shard, &command, deadline).await.into_result() })
+    }
+
+    fn query(&self, shard: ShardId, query: Query, deadline: Instant) -> Served<'_, Answer> {
+        Box::pin(async move { self.serving()?.router.ask(shard, query, deadline).await.into_result() })
+    }
+
+    fn format(&self) -> Format {
+        self.serving().map(|serving| serving.router.cluster_format()).unwrap_or_default()
+    }
+
+    fn finish_upgrade(&self, deadline: Instant) -> Served<'_, Upgrade> {
+        Box::pin(async move { formats::finish(&self.local, &self.serving()?.router, deadline).await })
+    }
+
+    fn backup_status(&self, deadline: Instant) -> Served<'_, BackupStatus> {
+        Box::pin(async move { export::status(&self.serving()?.router, deadline).await })
+    }
+
+    fn export(&self, shard: ShardId, bytes_per_s: u64, deadline: Instant) -> Served<'_, Option<Export>> {
+        Box::pin(async move {
+            let serving = self.serving()?;
+            export::begin(serving.router.clone(), serving.exports.clone(), shard, bytes_per_s, deadline).await
+        })
+    }
+
+    fn shards(&self) -> Vec<ShardStatus> {
+        self.local.serving.load().as_ref().map_or_else(Vec::new, |serving| status::shards(&serving.router))
+    }
+
+    fn ask_all(&self, question: Bytes) -> BoxFuture<'_, BTreeMap<NodeId, Bytes>> {
+        Box::pin(async move {
+            let (me, links) = (self.local.config.node, self.local.links());
+            let own = self.local.answer.get().map(|answer| (me, answer(&question)));
+            let others = self.serving().map(|serving| serving.router.context.others()).unwrap_or_default();
+            let ask = |node| {
+                let request = Request {
+                    lane: Lane::Data,
+                    method: Method::Ask.code(),
+                    shard: ShardId::SYSTEM,
+                    body: question.clone(),
+                    timeout: ASK_TIMEOUT,
+                };
+                async move { Some((node, links.call(node, request).await.ok()?)) }
+            };
+            join_all(others.into_iter().map(ask)).await.into_iter().flatten().chain(own).collect()
+        })
+    }
+
+    fn wall_ms(&self) -> u64 {
+        self.local.config.clock.wall_ms()
+    }
+
+    fn readiness(&self) -> Readiness {
+        status::readiness(&self.local)
+    }
+
+    fn stats(&self) -> NodeStats {
+        let mut stats = self.local.stats.read();
+        stats.log_writer = self.local.config.log_writer.stats();
+        stats.store = self.local.config.store.stats();
+        stats.disk_free_bytes = self.local.disk.free_bytes();
+        stats.build = Some(Build::own(self.local.config.tuning.max_format));
+        stats.disk_is_low = self.local.disk.is_low();
+        if let Some(serving) = self.local.serving.load().as_ref() {
+            stats.format = Some(serving.router.cluster_format());
+            stats.stalls = stalls::here(&serving.router).len() as u64;
+            if let Some(restored) = status::restored(&serving.router) {
+                (stats.holds_deliveries, stats.doubts_keys) = (restored.holds_deliveries, restored.doubts_keys);
+            }
+            let system = serving.router.local(ShardId::SYSTEM);
+            let last_backup = system.and_then(|system| system.group.read(|rows| backups(rows)).ok()?.last);
+            stats.last_backup_ms = last_backup.map(|backup| backup.began_ms);
+            for shard in serving.router.local_shards() {
+                let leadership = *shard.group.leadership().borrow();
+                stats.commands_queued += shard.queued() as u64;
+                stats.shards_led += u64::from(leadership.am_leader);
+                stats.terms += leadership.term;
+                let applying = shard.group.apply_stats();
+                stats.apply_time += applying.time;
+                stats.apply_engine_reads += applying.engine_reads;
+                stats.expiry_late = stats.expiry_late.max(shard.expiry_late().unwrap_or_default());
+                stats.log_kept_bytes += shard.group.log_bytes();
+                stats.replicas_left_behind += shard.group.left_behind();
+                stats.checks_lease_lapsed += shard.group.lease_found_lapsed();
+            }
+        }
+        stats
+    }
+}

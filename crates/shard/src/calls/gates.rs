@@ -1,0 +1,70 @@
+//! The calls about gates and Envoy's domains.
+
+use std::sync::Arc;
+
+use onceward_core::{
+    cluster::NodeId,
+    gates::{GateName, GateSpec},
+    system::{Gate, SystemCommand},
+};
+use tokio::time::Instant;
+
+use super::Served;
+use crate::{
+    node::Node,
+    services::gates::{self, DomainWrite, GateWrite, Gates},
+};
+
+pub trait GateCalls {
+    /// Creates or replaces a gate.
+    fn put_gate(&self, name: GateName, spec: GateSpec, deadline: Instant) -> Served<'_, GateWrite>;
+    /// Returns the nodes that still use the gate for a moment; `None` if there was no such gate.
+    fn delete_gate(&self, name: GateName, deadline: Instant) -> Served<'_, Option<Vec<NodeId>>>;
+    /// All gates, by name.
+    fn gates(&self, deadline: Instant) -> Served<'_, Vec<Gate>>;
+    /// Creates or replaces the limits of one of Envoy's domains.
+    fn put_domain(&self, name: String, text: String, deadline: Instant) -> Served<'_, DomainWrite>;
+    /// Returns the nodes that still use the domain for a moment; `None` if there was no such domain.
+    fn delete_domain(&self, name: String, deadline: Instant) -> Served<'_, Option<Vec<NodeId>>>;
+    /// The gates and domains that requests to this node meet. `None` if the node isn't a member of a cluster yet, or
+    /// has a new disk and doesn't know them yet.
+    fn gates_here(&self) -> Option<Arc<Gates>>;
+}
+
+impl GateCalls for Node {
+    fn put_gate(&self, name: GateName, spec: GateSpec, deadline: Instant) -> Served<'_, GateWrite> {
+        Box::pin(async move {
+            let serving = self.serving()?;
+            serving.gates.put(&serving.router, name, spec, deadline).await
+        })
+    }
+
+    fn delete_gate(&self, name: GateName, deadline: Instant) -> Served<'_, Option<Vec<NodeId>>> {
+        Box::pin(async move {
+            let serving = self.serving()?;
+            serving.gates.delete(&serving.router, SystemCommand::DeleteGate { name }, deadline).await
+        })
+    }
+
+    fn gates(&self, deadline: Instant) -> Served<'_, Vec<Gate>> {
+        Box::pin(async move { gates::list(&self.serving()?.router, deadline).await })
+    }
+
+    fn put_domain(&self, name: String, text: String, deadline: Instant) -> Served<'_, DomainWrite> {
+        Box::pin(async move {
+            let serving = self.serving()?;
+            serving.gates.put_domain(&serving.router, name, text, deadline).await
+        })
+    }
+
+    fn delete_domain(&self, name: String, deadline: Instant) -> Served<'_, Option<Vec<NodeId>>> {
+        Box::pin(async move {
+            let serving = self.serving()?;
+            serving.gates.delete(&serving.router, SystemCommand::DeleteDomain { name }, deadline).await
+        })
+    }
+
+    fn gates_here(&self) -> Option<Arc<Gates>> {
+        self.local.serving.load().as_ref()?.gates.now()
+    }
+}

@@ -1,0 +1,83 @@
+//! The calls about idempotency keys.
+
+use onceward_core::idempotency::{
+    AbandonCommand, AbandonReply, Account, CompleteCommand, CompleteReply, DeleteRecordCommand, DeleteRecordReply,
+    ExtendCommand, ExtendReply, Key, RecordPage, RecordState, RecordView, SettleRecordCommand, SettleRecordReply,
+    Unsettled,
+};
+use tokio::time::Instant;
+
+use super::Served;
+use crate::{
+    node::Node,
+    services::idempotency::{BeginAnswer, BeginRequest},
+};
+
+pub trait IdempotencyCalls {
+    /// Starts an attempt on a key, or returns why it can't start: another one runs, or the key is completed.
+    fn begin(&self, request: BeginRequest) -> Served<'_, BeginAnswer>;
+    /// Stores the outcome of a key's work.
+    fn complete(&self, command: CompleteCommand, deadline: Instant) -> Served<'_, CompleteReply>;
+    fn abandon(&self, command: AbandonCommand, deadline: Instant) -> Served<'_, AbandonReply>;
+    fn extend(&self, command: ExtendCommand, deadline: Instant) -> Served<'_, ExtendReply>;
+    fn record(&self, account: Account, key: Key, deadline: Instant) -> Served<'_, Option<RecordView>>;
+    /// A page of an account's records, behind the key `after`.
+    fn records(
+        &self,
+        account: Account,
+        state: Option<RecordState>,
+        after: Option<Key>,
+        limit: u32,
+        deadline: Instant,
+    ) -> Served<'_, RecordPage>;
+    /// Indeterminate records of all accounts, at most `limit` of each shard.
+    fn unsettled(&self, limit: u32, deadline: Instant) -> Served<'_, Vec<Unsettled>>;
+    fn delete_record(&self, command: DeleteRecordCommand, deadline: Instant) -> Served<'_, DeleteRecordReply>;
+    /// Completes an indeterminate record, after a person found out that the work was done.
+    fn settle_record(&self, command: SettleRecordCommand, deadline: Instant) -> Served<'_, SettleRecordReply>;
+}
+
+impl IdempotencyCalls for Node {
+    fn begin(&self, request: BeginRequest) -> Served<'_, BeginAnswer> {
+        Box::pin(async move { self.serving()?.idempotency.begin(request).await })
+    }
+
+    fn complete(&self, command: CompleteCommand, deadline: Instant) -> Served<'_, CompleteReply> {
+        Box::pin(async move { self.serving()?.idempotency.complete(command, deadline).await })
+    }
+
+    fn abandon(&self, command: AbandonCommand, deadline: Instant) -> Served<'_, AbandonReply> {
+        Box::pin(async move { self.serving()?.idempotency.abandon(command, deadline).await })
+    }
+
+    fn extend(&self, command: ExtendCommand, deadline: Instant) -> Served<'_, ExtendReply> {
+        Box::pin(async move { self.serving()?.idempotency.extend(command, deadline).await })
+    }
+
+    fn record(&self, account: Account, key: Key, deadline: Instant) -> Served<'_, Option<RecordView>> {
+        Box::pin(async move { self.serving()?.idempotency.record(account, key, deadline).await })
+    }
+
+    fn records(
+        &self,
+        account: Account,
+        state: Option<RecordState>,
+        after: Option<Key>,
+        limit: u32,
+        deadline: Instant,
+    ) -> Served<'_, RecordPage> {
+        Box::pin(async move { self.serving()?.idempotency.records(account, state, after, limit, deadline).await })
+    }
+
+    fn unsettled(&self, limit: u32, deadline: Instant) -> Served<'_, Vec<Unsettled>> {
+        Box::pin(async move { self.serving()?.idempotency.unsettled(limit, deadline).await })
+    }
+
+    fn delete_record(&self, command: DeleteRecordCommand, deadline: Instant) -> Served<'_, DeleteRecordReply> {
+        Box::pin(async move { self.serving()?.idempotency.delete(command, deadline).await })
+    }
+
+    fn settle_record(&self, command: SettleRecordCommand, deadline: Instant) -> Served<'_, SettleRecordReply> {
+        Box::pin(async move { self.serving()?.idempotency.settle(command, deadline).await })
+    }
+}

@@ -1,0 +1,130 @@
+//! The calls about rate limits, quotas and their policies.
+
+use futures::future::BoxFuture;
+use onceward_core::{
+    cluster::ShardId,
+    limits::{
+        AddCredits, AssignCommand, CreditsReply, GiveBackCommand, LeaseCommand, LeaseOutcome, Policy, PolicyName,
+        PolicySpec, RefundCommand, RefundReply, Refusal, ResetCommand, ResetReply,
+    },
+};
+use tokio::time::Instant;
+
+use super::Served;
+use crate::{
+    node::Node,
+    services::{
+        limits::{CheckError, CheckRequest, Checked, OnChecked},
+        policies::{self, PolicyWrite},
+    },
+};
+
+pub trait LimitCalls {
+    /// Decides a rate-limit check of 1–16 valid items.
+    fn check<'a>(&'a self, request: CheckRequest<'a>) -> BoxFuture<'a, Checked>;
+    /// Decides independent checks, and reports each as soon as it is decided.
+    fn check_batch<'a>(&'a self, requests: &'a [CheckRequest<'a>], on_checked: OnChecked<'a>) -> BoxFuture<'a, ()>;
+    fn refund(&self, command: RefundCommand, deadline: Instant) -> Served<'_, RefundReply>;
+    /// Gives tokens back that belong to no known check.
+    fn give_back(&self, command: GiveBackCommand, deadline: Instant) -> Served<'_, RefundReply>;
+    fn reset(&self, command: ResetCommand, deadline: Instant) -> Served<'_, ResetReply>;
+    /// Extends or settles leases, and returns an outcome for each item.
+    fn lease(&self, command: LeaseCommand, deadline: Instant) -> Served<'_, Vec<LeaseOutcome>>;
+    /// Changes assignments on one shard, and returns why nothing was changed.
+    fn assign(&self, shard: ShardId, command: AssignCommand, deadline: Instant) -> Served<'_, Option<Refusal>>;
+    /// Adds prepaid units to a key on this shard.
+    fn add_credits(&self, shard: ShardId, command: AddCredits, deadline: Instant) -> Served<'_, CreditsReply>;
+    fn put_policy(&self, name: PolicyName, spec: PolicySpec, deadline: Instant) -> Served<'_, PolicyWrite>;
+    /// Returns the shards that still use the policy for a moment; `None` if there was no such policy.
+    fn delete_policy(&self, name: PolicyName, deadline: Instant) -> Served<'_, Option<Vec<ShardId>>>;
+    fn policy(&self, name: PolicyName, deadline: Instant) -> Served<'_, Option<Policy>>;
+    /// All policies, by name.
+    fn policies(&self, deadline: Instant) -> Served<'_, Vec<Policy>>;
+    /// Sets the date of quotas by the wall clocks, if they are on the day whose noon is `said_ms`. Both results have
+    /// what they say.
+    fn set_date(&self, said_ms: u64, deadline: Instant) -> Served<'_, Result<u64, u64>>;
+}
+
+impl LimitCalls for Node {
+    fn check<'a>(&'a self, request: CheckRequest<'a>) -> BoxFuture<'a, Checked> {
+        Box::pin(async move {
+            let serving = self.serving().map_err(CheckError::Service)?;
+            serving.limits.check(request).await
+        })
+    }
+
+    fn check_batch<'a>(&'a self, requests: &'a [CheckRequest<'a>], on_checked: OnChecked<'a>) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            match self.serving() {
+                Ok(serving) => serving.limits.check_batch(requests, on_checked).await,
+                Err(error) => {
+                    (0..requests.len()).for_each(|at| on_checked(at, Err(CheckError::Service(error.clone()))))
+                }
+            }
+        })
+    }
+
+    fn refund(&self, command: RefundCommand, deadline: Instant) -> Served<'_, RefundReply> {
+        Box::pin(async move { self.serving()?.limits.refund(&command, deadline).await })
+    }
+
+    fn give_back(&self, command: GiveBackCommand, deadline: Instant) -> Served<'_, RefundReply> {
+        Box::pin(async move {
+            self.serving()?
+                .limits
+                .submit(&command, (&command.policy, &command.key), RefundReply::Misplaced, deadline)
+                .await
+        })
+    }
+
+    fn reset(&self, command: ResetCommand, deadline: Instant) -> Served<'_, ResetReply> {
+        Box::pin(async move {
+            self.serving()?
+                .limits
+                .submit(&command, (&command.policy, &command.key), ResetReply::Misplaced, deadline)
+                .await
+        })
+    }
+
+    fn lease(&self, command: LeaseCommand, deadline: Instant) -> Served<'_, Vec<LeaseOutcome>> {
+        Box::pin(async move { self.serving()?.limits.lease(&command, deadline).await })
+    }
+
+    fn assign(&self, shard: ShardId, command: AssignCommand, deadline: Instant) -> Served<'_, Option<Refusal>> {
+        Box::pin(
+            async move { self.serving()?.limits.submit_with_date(shard, &command, Option::as_ref, deadline).await },
+        )
+    }
+
+    fn add_credits(&self, shard: ShardId, command: AddCredits, deadline: Instant) -> Served<'_, CreditsReply> {
+        Box::pin(async move {
+            self.serving()?.limits.submit_with_date(shard, &command, CreditsReply::refusal, deadline).await
+        })
+    }
+
+    fn put_policy(&self, name: PolicyName, spec: PolicySpec, deadline: Instant) -> Served<'_, PolicyWrite> {
+        Box::pin(async move {
+            let serving = self.serving()?;
+            policies::put(&serving.router, name, spec, deadline).await
+        })
+    }
+
+    fn delete_policy(&self, name: PolicyName, deadline: Instant) -> Served<'_, Option<Vec<ShardId>>> {
+        Box::pin(async move {
+            let serving = self.serving()?;
+            policies::delete(&serving.router, name, deadline).await
+        })
+    }
+
+    fn policy(&self, name: PolicyName, deadline: Instant) -> Served<'_, Option<Policy>> {
+        Box::pin(async move { policies::get(&self.serving()?.router, name.as_str(), deadline).await })
+    }
+
+    fn policies(&self, deadline: Instant) -> Served<'_, Vec<Policy>> {
+        Box::pin(async move { policies::list(&self.serving()?.router, deadline).await })
+    }
+
+    fn set_date(&self, said_ms: u64, deadline: Instant) -> Served<'_, Result<u64, u64>> {
+        Box::pin(async move { crate::services::limits::date::order(&self.serving()?.router, said_ms, deadline).await })
+    }
+}

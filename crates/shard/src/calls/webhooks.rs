@@ -1,0 +1,63 @@
+//! The calls about webhooks.
+
+use onceward_core::{
+    cluster::ShardId,
+    webhooks::{AppView, Page, PageIn, ValidatedTypes, WebhookAnswer, WebhookQuery, WebhookReply, validated_types},
+};
+use tokio::time::Instant;
+use tracing::warn;
+
+use super::Served;
+use crate::{
+    node::Node,
+    services::{
+        reencrypt::{self, Cursor, Encrypt, Reencrypted},
+        webhooks::WebhookCall,
+    },
+};
+
+pub trait WebhookCalls {
+    /// Applies a change of applications, endpoints, event types or messages.
+    fn webhook(&self, call: WebhookCall, deadline: Instant) -> Served<'_, WebhookReply>;
+    fn webhook_query(&self, query: WebhookQuery, deadline: Instant) -> Served<'_, WebhookAnswer>;
+    /// The messages of an endpoint whose receiver polls. If there are none, it waits for some until `until`.
+    fn poll(&self, query: WebhookQuery, until: Instant, deadline: Instant) -> Served<'_, WebhookAnswer>;
+    /// The event types whose messages must match a schema, as this node knows them. `None`: nothing has changed since
+    /// the revision `known`, or this node can't tell.
+    fn validated_types(&self, known: Option<u64>) -> Option<ValidatedTypes>;
+    /// A page of all applications, by age.
+    fn apps(&self, page: PageIn, deadline: Instant) -> Served<'_, Page<AppView>>;
+    /// Replaces the confidential values of the next endpoints by what `encrypt` makes of them.
+    fn reencrypt<'a>(&'a self, from: Cursor, encrypt: Encrypt<'a>, deadline: Instant) -> Served<'a, Reencrypted>;
+}
+
+impl WebhookCalls for Node {
+    fn webhook(&self, call: WebhookCall, deadline: Instant) -> Served<'_, WebhookReply> {
+        Box::pin(async move { self.serving()?.webhooks.call(call, deadline).await })
+    }
+
+    fn webhook_query(&self, query: WebhookQuery, deadline: Instant) -> Served<'_, WebhookAnswer> {
+        Box::pin(async move { self.serving()?.webhooks.query(query, deadline).await })
+    }
+
+    fn poll(&self, query: WebhookQuery, until: Instant, deadline: Instant) -> Served<'_, WebhookAnswer> {
+        Box::pin(async move { self.serving()?.webhooks.poll(query, until, deadline).await })
+    }
+
+    fn validated_types(&self, known: Option<u64>) -> Option<ValidatedTypes> {
+        let serving = self.serving().ok()?;
+        let system = serving.router.local(ShardId::SYSTEM)?;
+        system.group.read(|rows| validated_types(rows, known)).unwrap_or_else(|error| {
+            warn!(%error, "the event types of this replica can't be read");
+            None
+        })
+    }
+
+    fn apps(&self, page: PageIn, deadline: Instant) -> Served<'_, Page<AppView>> {
+        Box::pin(async move { self.serving()?.webhooks.apps(page, deadline).await })
+    }
+
+    fn reencrypt<'a>(&'a self, from: Cursor, encrypt: Encrypt<'a>, deadline: Instant) -> Served<'a, Reencrypted> {
+        Box::pin(async move { reencrypt::page(&self.serving()?.router, from, encrypt, deadline).await })
+    }
+}
