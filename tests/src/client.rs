@@ -305,6 +305,11 @@ pub async fn indexes_at_rest(apis: &[Api]) -> BTreeMap<u16, u64> {
     }
 }
 
+/// The number of fsyncs that took more than 100 ms, from the text of a node's metrics.
+pub fn slow_syncs(text: &str) -> f64 {
+    metric(text, "onceward_log_fsync_seconds_count") - metric(text, r#"onceward_log_fsync_seconds_bucket{le="0.1"}"#)
+}
+
 /// The sum over all series of a metric in Prometheus' text format, or 0 if there are none.
 pub fn metric(text: &str, name: &str) -> f64 {
     text.lines()

@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use onceward_storage::{StoreStats, WriterStats};
+use onceward_storage::{Durations, StoreStats, WriterStats};
 use parking_lot::Mutex;
 
 use crate::findings::{Stalls, WrongDate};
@@ -42,6 +42,7 @@ pub(crate) struct Stats {
     pub checks_logged_first: Counter,
     /// Tokens that this node took off buckets as a new leader, for what the former one may have admitted.
     pub tokens_taken_for_former: Counter,
+    pub commit_times: Durations,
     pub wrong_date: Mutex<Option<WrongDate>>,
     pub stalls: Stalls,
 }
@@ -80,6 +81,9 @@ pub struct NodeStats {
     /// How often a leader here cut log entries that another replica still needed. That replica gets a snapshot instead.
     pub replicas_left_behind: u64,
     pub log_writer: WriterStats,
+    pub sync_times: Durations,
+    /// From the proposal of an entry until this node has applied it.
+    pub commit_times: Durations,
     pub store: StoreStats,
     /// At the last look; `None` before the first one.
     pub disk_free_bytes: Option<u64>,
@@ -109,6 +113,7 @@ impl Stats {
             checks_answered_ahead: self.checks_answered_ahead.get(),
             checks_logged_first: self.checks_logged_first.get(),
             tokens_taken_for_former: self.tokens_taken_for_former.get(),
+            commit_times: self.commit_times.clone(),
             is_date_wrong: self.wrong_date.lock().is_some(),
             ..NodeStats::default()
         }

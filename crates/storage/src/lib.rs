@@ -4,6 +4,7 @@
 //! once they are durable. Log entries, votes and applied positions are opaque bytes here, because this crate knows
 //! nothing of Raft or of commands. It is the only crate that imports RocksDB, and it does so in one module, [`rocks`].
 
+mod durations;
 mod error;
 #[cfg(feature = "faults")]
 mod failing;
@@ -25,6 +26,7 @@ mod watchdog;
 mod write_set;
 mod writer;
 
+pub use durations::Durations;
 pub use error::StorageError;
 #[cfg(feature = "faults")]
 pub use failing::{DiskFaults, FailingStore};

@@ -10,11 +10,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
+use std::time::Instant;
 
 use onceward_core::faults::{self, Fault};
 
 use crate::watchdog::Watchdog;
-use crate::{StorageError, Store, WriteSet};
+use crate::{Durations, StorageError, Store, WriteSet};
 use crate::{
     error::OnFatal,
     limits::{ROUND_BYTES_MAX, ROUND_LOOK_EVERY},
@@ -68,6 +69,7 @@ struct Counters {
     syncs: AtomicU64,
     writes: AtomicU64,
     bytes: AtomicU64,
+    sync_times: Durations,
 }
 
 enum Message {
@@ -142,6 +144,10 @@ impl LogWriter {
             writes: counters.writes.load(Ordering::Relaxed),
             bytes: counters.bytes.load(Ordering::Relaxed),
         }
+    }
+
+    pub fn sync_times(&self) -> Durations {
+        self.shared.counters.sync_times.clone()
     }
 
     /// Writes what is queued, syncs, and waits for the thread to end. Later submissions through other handles fail with
@@ -300,7 +306,9 @@ impl Worker {
     fn sync(&self, round: &[Queued], joined: &WriteSet, next: Next) -> Result<(), StorageError> {
         let sync = next == Next::Stop || round.iter().any(|queued| queued.synced);
         if sync && !faults::active(Fault::SkipFsync) {
+            let began = Instant::now();
             self.store.sync()?;
+            self.counters.sync_times.observe(began.elapsed());
         }
         self.counters.rounds.fetch_add(1, Ordering::Relaxed);
         self.counters.syncs.fetch_add(u64::from(sync), Ordering::Relaxed);

@@ -69,6 +69,9 @@ pub fn registry(stats: &NodeStats) -> Registry {
     }
     let apply_seconds = ConstCounter::new(stats.apply_time.as_secs_f64());
     registry.register("apply_seconds", "Time spent on applying log entries, over all shards here", apply_seconds);
+    registry.register("log_fsync_seconds", "Time that an fsync of the log takes", stats.sync_times.0.clone());
+    let commit = "Time from the proposal of a log entry until a majority has synced it and this leader has applied it";
+    registry.register("commit_seconds", commit, stats.commit_times.0.clone());
     let late_s = ConstGauge::new(stats.expiry_late.as_secs_f64());
     let late = "How long the oldest due row has been waiting for expiry, on the shards that this node leads";
     registry.register("expiry_late_seconds", late, late_s);

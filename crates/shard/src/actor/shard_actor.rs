@@ -592,7 +592,7 @@ async fn propose(in_flight: InFlight, jobs: Vec<Job>) {
         // The clock died with the leadership that it was recovered for.
         return replies.into_iter().for_each(|reply| drop(reply.send(Outcome::NotApplied(NotApplied::NoQuorum))));
     };
-    let mut proposal = shard.group.propose(batch);
+    let (began, mut proposal) = (Instant::now(), shard.group.propose(batch));
     let outcome = match timeout(PROPOSAL_TIMEOUT, &mut proposal).await {
         Ok(outcome) => outcome,
         Err(_) => {
@@ -603,6 +603,7 @@ async fn propose(in_flight: InFlight, jobs: Vec<Job>) {
     };
     let refuse_with = match outcome {
         Ok(applied) => {
+            stats.commit_times.observe(began.elapsed());
             let applied: Vec<Reply> = applied.into_iter().filter(|reply| *reply != Reply::Ahead).collect();
             if !replies.is_empty() && applied.len() != replies.len() {
                 error!(shard = %shard.id, expected = replies.len(), got = applied.len(), "apply answered another number of commands");

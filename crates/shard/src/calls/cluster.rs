@@ -150,6 +150,7 @@ impl ClusterCalls for Node {
     fn stats(&self) -> NodeStats {
         let mut stats = self.local.stats.read();
         stats.log_writer = self.local.config.log_writer.stats();
+        stats.sync_times = self.local.config.log_writer.sync_times();
         stats.store = self.local.config.store.stats();
         stats.disk_free_bytes = self.local.disk.free_bytes();
         stats.build = Some(Build::own(self.local.config.tuning.max_format));
