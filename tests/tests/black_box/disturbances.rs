@@ -1,11 +1,21 @@
-//! Evidence that a busy machine has disturbed a cluster: a new term, a lapsed lease, or a degraded answer.
+//! Evidence that a busy machine has disturbed a cluster: a new term, a lapsed lease, or a degraded answer. For a
+//! timeout, a stall of the machine or its disk is evidence, too.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
-use onceward_tests::client::{Api, ShardStatus, metric};
+use onceward_tests::client::{Api, ShardStatus, metric, slow_syncs};
+use tokio::{
+    task::JoinHandle,
+    time::{Instant, sleep},
+};
 
 const LAPSED: &str = "onceward_checks_lease_lapsed_total";
 pub const DEGRADED: &str = "onceward_checks_degraded_total";
+/// Two or three stalls of this length use up the default timeout of a check.
+const STALL: Duration = Duration::from_millis(100);
+/// The answers of calls that have run out of time say one of these.
+const TIMEOUTS: [&str; 2] = ["the deadline passed", "the node is overloaded"];
+const TICK: Duration = Duration::from_millis(10);
 
 /// The failure of a step, with the evidence that explains it.
 #[derive(Debug)]
@@ -25,6 +35,28 @@ pub struct Watch {
     apis: Vec<Api>,
     before: Reading,
     counts_degraded: bool,
+    stall: Stall,
+}
+
+/// A task that ends when the machine has held it up.
+struct Stall(JoinHandle<()>);
+
+impl Stall {
+    fn watch() -> Stall {
+        Stall(tokio::spawn(async {
+            let mut woken = Instant::now();
+            while woken.elapsed() < TICK + STALL {
+                woken = Instant::now();
+                sleep(TICK).await;
+            }
+        }))
+    }
+}
+
+impl Drop for Stall {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
 }
 
 #[derive(Default)]
@@ -34,6 +66,7 @@ struct Reading {
     shards: BTreeMap<u16, ShardStatus>,
     lapsed: f64,
     degraded: f64,
+    slow_syncs: f64,
 }
 
 impl Reading {
@@ -43,6 +76,7 @@ impl Reading {
             let (metrics, status) = (api.get("/metrics").await.expect_status(200).body, api.cluster().await);
             reading.lapsed += metric(&metrics, LAPSED);
             reading.degraded += metric(&metrics, DEGRADED);
+            reading.slow_syncs += slow_syncs(&metrics);
             reading.nodes.push(status.node_id);
             for shard in status.shards {
                 let newest = reading.shards.entry(shard.id).or_default();
@@ -57,7 +91,7 @@ impl Reading {
 
 impl Watch {
     pub async fn begin(apis: &[Api]) -> Watch {
-        Watch { apis: apis.to_vec(), before: Reading::of(apis).await, counts_degraded: true }
+        Watch { apis: apis.to_vec(), before: Reading::of(apis).await, counts_degraded: true, stall: Stall::watch() }
     }
 
     /// For a step that kills, stops or freezes a node. Neither degraded answers nor one new term in the shards that
@@ -72,17 +106,23 @@ impl Watch {
         Watch { counts_degraded: false, ..self }
     }
 
-    pub async fn evidence(&self) -> Option<String> {
-        self.evidence_in(&Reading::of(&self.apis).await)
-    }
-
     /// # Panics
     /// If the step has failed, and the nodes show no disturbance.
     pub async fn judge<T>(&self, outcome: Result<T, String>) -> Result<T, Disturbed> {
         match outcome {
             Ok(done) => Ok(done),
-            Err(failure) => Err(Disturbed::by(self.evidence().await, &failure)),
+            Err(failure) => {
+                let after = Reading::of(&self.apis).await;
+                Err(Disturbed::by(self.evidence_in(&after).or_else(|| self.stall_behind(&failure, &after)), &failure))
+            }
         }
+    }
+
+    /// A stall explains only that a call has run out of time.
+    fn stall_behind(&self, failure: &str, after: &Reading) -> Option<String> {
+        let stalls = [(after.slow_syncs > self.before.slow_syncs, "disk"), (self.stall.0.is_finished(), "machine")];
+        let is_timeout = TIMEOUTS.iter().any(|words| failure.contains(words));
+        stalls.iter().find(|(is_seen, _)| *is_seen && is_timeout).map(|(_, what)| format!("the {what} has stalled"))
     }
 
     fn evidence_in(&self, after: &Reading) -> Option<String> {
@@ -101,8 +141,8 @@ impl Watch {
     }
 }
 
-#[test]
-fn what_a_step_has_caused_itself_is_no_evidence() {
+#[tokio::test]
+async fn what_a_step_has_caused_itself_is_no_evidence() {
     let reading = |leader, term| {
         let shard =
             ShardStatus { leader: Some(leader), term: Some(term), members: vec![1, 2, 3], ..Default::default() };
@@ -117,7 +157,16 @@ fn what_a_step_has_caused_itself_is_no_evidence() {
         (1, true, Reading { degraded: 1.0, ..reading(1, 5) }, true),
         (1, false, Reading { degraded: 1.0, ..reading(1, 5) }, false),
     ] {
-        let watch = Watch { apis: Vec::new(), before: reading(leader, 5), counts_degraded };
+        let watch = Watch { apis: Vec::new(), before: reading(leader, 5), counts_degraded, stall: Stall::watch() };
         assert_eq!(watch.evidence_in(&after).is_some(), is_evidence, "{leader} {:?}", after.shards);
     }
+}
+
+#[tokio::test]
+async fn a_stall_explains_a_timeout_and_nothing_else() {
+    let watch = Watch::begin(&[]).await;
+    let explains =
+        |failure, slow_syncs| watch.stall_behind(failure, &Reading { slow_syncs, ..Reading::default() }).is_some();
+    assert!(explains("504: the deadline passed", 1.0));
+    assert!(!explains("504: the deadline passed", 0.0) && !explains("2 instead of 0", 1.0));
 }
