@@ -6,7 +6,10 @@ use onceward_core::cluster::MemberId;
 use openraft::{ServerState, async_runtime::watch::WatchReceiver};
 use tokio::sync::watch;
 
-use crate::{state::Raft, types::member};
+use crate::{
+    state::Raft,
+    types::{Vote, member},
+};
 
 /// This says who leads a group, as far as this member knows.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -18,6 +21,26 @@ pub struct Leadership {
     /// This is true if this member leads and has applied the first entry of its term. Its state then covers everything
     /// that was acknowledged.
     pub am_leader: bool,
+}
+
+/// Takes note of the leader that has sent an append, and returns whether it is the newest one. openraft reports a new
+/// leader only after two syncs, and calls through a node with a slow disk must not wait for those.
+pub(crate) fn hear(leadership: &watch::Sender<Leadership>, vote: &Vote) -> bool {
+    let heard =
+        Leadership { leader: Some(member(vote.leader_id.voted_for)), term: vote.leader_id.term, am_leader: false };
+    if *leadership.borrow() != heard {
+        publish(leadership, heard);
+    }
+    *leadership.borrow() == heard
+}
+
+/// Publishes `now`, unless a later leader is known.
+fn publish(leadership: &watch::Sender<Leadership>, now: Leadership) {
+    leadership.send_if_modified(|last| {
+        let leader = now.leader.or(last.leader.filter(|_| now.term == last.term));
+        let now = Leadership { leader, ..now };
+        now.term >= last.term && std::mem::replace(last, now) != now
+    });
 }
 
 /// Keeps `leadership` up to date until openraft stops, which happens only on request or after a fatal error.
@@ -36,7 +59,7 @@ pub(crate) async fn follow(
             let am_leader = server.state == ServerState::Leader && *applied_term.borrow_and_update() == term;
             Leadership { leader: server.current_leader.map(member), term, am_leader }
         };
-        leadership.send_if_modified(|last| std::mem::replace(last, now) != now);
+        publish(&leadership, now);
         tokio::select! {
             changed = WatchReceiver::changed(&mut server) => if changed.is_err() { break },
             changed = applied_term.changed() => if changed.is_err() { break },

@@ -9,10 +9,14 @@ use openraft::{
     errors::{ChangeMembershipError, ClientWriteError, RaftError},
 };
 use openraft_rt_tokio::TokioInstant;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep, timeout},
+};
 
 use crate::{
     error::ConsensusError,
+    leadership::Leadership,
     state::Raft,
     types::{Types, member},
 };
@@ -25,8 +29,6 @@ const NO_PROGRESS_MAX: Duration = Duration::from_secs(60);
 /// A move waits this long for the beginning of the log to be purged, and looks this often.
 const CUT_MAX: Duration = Duration::from_secs(2);
 const CUT_LOOK_EVERY: Duration = Duration::from_millis(10);
-/// A handover is retried after this time, with whichever follower is the best by then.
-const HANDOVER_ATTEMPT: Duration = Duration::from_millis(1000);
 /// A handover times out after this time. It takes one election, which is a few milliseconds on a quiet node.
 const HANDOVER_MAX: Duration = Duration::from_secs(5);
 
@@ -196,43 +198,25 @@ fn change_failed(error: RaftError<Types, ClientWriteError<Types>>) -> ConsensusE
 /// Hands leadership to a follower for which `may_lead` is true, and waits until there is a new leader. It picks the
 /// follower that lacks the fewest entries, and among equals the one that answered last. A leader stops serving once it
 /// begins a handover, so it never picks a follower that would have to catch up first or that didn't answer within
-/// `lease`.
+/// `lease`. If the follower fails, openraft calls an election, which this member may win.
 pub(crate) async fn handover(
     raft: &Raft,
-    me: MemberId,
+    mut leadership: watch::Receiver<Leadership>,
     lease: Duration,
     may_lead: impl Fn(MemberId) -> bool,
 ) -> Result<(), ConsensusError> {
-    let deadline = Instant::now() + HANDOVER_MAX;
-    // Later attempts keep this cutoff, because a leader that is handing over sends no heartbeats and so gets no
-    // responses.
-    let answered_since = TokioInstant::now() - lease;
-    let mut server = raft.server_metrics();
-    while Instant::now() < deadline {
-        if server.borrow_watched().state != ServerState::Leader {
-            return Ok(());
-        }
-        let best = best_follower(&raft.metrics().borrow_watched(), me, answered_since, &may_lead);
-        let Some(best) = best else {
-            return Err(ConsensusError::Unavailable("no follower can take over leadership".to_owned()));
-        };
-        let stopped = |_| ConsensusError::Stopped(crate::leadership::end_of(raft));
-        raft.trigger().transfer_leader(best.to_u64()).await.map_err(stopped)?;
-        let gone = async {
-            while server.borrow_watched().state == ServerState::Leader
-                || server.borrow_watched().current_leader.is_none()
-            {
-                WatchReceiver::changed(&mut server).await.ok()?;
-            }
-            Some(())
-        };
-        match timeout(HANDOVER_ATTEMPT, gone).await {
-            Ok(Some(())) => return Ok(()),
-            Ok(None) => return Err(ConsensusError::Stopped(crate::leadership::end_of(raft))),
-            Err(_) => {}
-        }
+    let metrics = raft.metrics().borrow_watched().clone();
+    let (me, term) = (member(metrics.id), metrics.current_term);
+    if metrics.state != ServerState::Leader || leadership.borrow().term > term {
+        return Ok(());
     }
-    Err(ConsensusError::TimedOut("handing over leadership".to_owned()))
+    let best = best_follower(&metrics, me, TokioInstant::now() - lease, may_lead);
+    let best = best.ok_or_else(|| ConsensusError::Unavailable("no follower can take over leadership".to_owned()))?;
+    raft.trigger().transfer_leader(best.to_u64()).await.map_err(|fatal| ConsensusError::Stopped(fatal.to_string()))?;
+    match timeout(HANDOVER_MAX, leadership.wait_for(|now| now.term > term && now.leader.is_some())).await {
+        Ok(Ok(now)) if now.leader != Some(me) => Ok(()),
+        _ => Err(ConsensusError::TimedOut("handing over leadership".to_owned())),
+    }
 }
 
 fn best_follower(

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use super::{Group, Operation};
 use crate::{
     frames::{self, AppendResponse, Method},
+    leadership,
     types::{AppendRequest, Vote, member},
 };
 
@@ -28,11 +29,7 @@ impl Group {
                 Method::Append => {
                     let rpc = frames::read_append_request(reader).map_err(text)?;
                     expect_sender(from, &rpc.vote)?;
-                    let response = self.append(rpc).await?;
-                    if !matches!(response, AppendResponse::HigherVote(_)) {
-                        *inner.heard.lock().expect("no code panics while it holds the time") = Some(Instant::now());
-                    }
-                    Ok(frames::append_response(&response))
+                    Ok(frames::append_response(&self.append(rpc).await?))
                 }
                 Method::Vote | Method::PreVote => {
                     let rpc = frames::read_vote_request(reader).map_err(text)?;
@@ -75,6 +72,9 @@ impl Group {
     }
 
     async fn append(&self, rpc: AppendRequest) -> Result<AppendResponse, String> {
+        if leadership::hear(&self.inner.leadership, &rpc.vote) {
+            *self.inner.heard.lock().expect("no code panics while it holds the time") = Some(Instant::now());
+        }
         if !rpc.entries.is_empty() {
             self.wait_for_apply().await?;
         }

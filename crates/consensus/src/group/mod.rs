@@ -116,7 +116,7 @@ struct Inner {
     equalizer: Arc<Equalizer>,
     cut_log: Arc<Notify>,
     leadership: Arc<watch::Sender<Leadership>>,
-    /// This is when this member last accepted an append from a leader.
+    /// This is when this member last got an append from the newest leader.
     heard: Mutex<Option<Instant>>,
     started: AtomicBool,
     stopping: Arc<AtomicBool>,
@@ -280,9 +280,9 @@ impl Group {
             match self.inner.raft.initialize(members).await {
                 // `NotAllowed` means that another member founded the group in the meantime.
                 Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
-                Err(RaftError::APIError(error @ (InitializeError::NotInMembers(_) | InitializeError::InvalidMembership(_)))) => {
-                    Err(ConsensusError::Config(error.to_string()))
-                }
+                Err(RaftError::APIError(
+                    error @ (InitializeError::NotInMembers(_) | InitializeError::InvalidMembership(_)),
+                )) => Err(ConsensusError::Config(error.to_string())),
                 Err(RaftError::Fatal(fatal)) => Err(stopped(fatal)),
             }
         })
@@ -396,7 +396,7 @@ impl Group {
     }
 
     /// Returns whether the leader was confirmed within the last `lease`. A follower counts the last append that it
-    /// accepted, and the leader counts the last response of a majority.
+    /// got, and the leader counts the last response of a majority.
     pub fn heard_from_leader_within(&self, lease: Duration) -> bool {
         self.silence().is_some_and(|silence| silence <= lease)
     }
@@ -426,9 +426,10 @@ impl Group {
     /// Returns how long ago this member last heard from a leader or, if it leads, from a majority. `None` means that it
     /// has not heard from one since the group was opened.
     pub fn silence(&self) -> Option<Duration> {
+        let newest_term = self.inner.leadership.borrow().term;
         let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow_watched();
-        if metrics.state == ServerState::Leader {
+        if metrics.state == ServerState::Leader && metrics.current_term >= newest_term {
             let mut voters = metrics.membership_config.membership().get_joint_config().iter().flatten();
             let alone = voters.all(|voter| *voter == self.inner.me.to_u64());
             let is_heard = alone || faults::active(Fault::IgnoreLease);
@@ -490,21 +491,14 @@ impl Group {
         })
     }
 
-    /// Hands leadership to the best follower and waits until it leads. Does nothing if this member is not the leader.
-    pub fn handover(&self) -> Operation<'_, Result<(), ConsensusError>> {
-        Box::pin(async move {
-            self.expect_started()?;
-            let lease = self.inner.config.timing.election_max;
-            membership::handover(&self.inner.raft, self.inner.me, lease, |_| true).await
-        })
-    }
-
-    /// Works like [`Group::handover`], but considers only followers on these nodes.
+    /// Hands leadership to the best follower on these nodes, and waits until another member leads. Does nothing if this
+    /// member is not the leader.
     pub fn handover_to<'a>(&'a self, nodes: &'a BTreeSet<NodeId>) -> Operation<'a, Result<(), ConsensusError>> {
         Box::pin(async move {
             self.expect_started()?;
             let lease = self.inner.config.timing.election_max;
-            membership::handover(&self.inner.raft, self.inner.me, lease, |member| nodes.contains(&member.node)).await
+            membership::handover(&self.inner.raft, self.leadership(), lease, |member| nodes.contains(&member.node))
+                .await
         })
     }
 
@@ -563,15 +557,15 @@ impl Group {
 
     pub fn status(&self) -> GroupStatus {
         let inner = &self.inner;
-        let am_leader = inner.leadership.borrow().am_leader;
+        let Leadership { leader, term, am_leader } = *inner.leadership.borrow();
         let (applied_index, log_bytes, dirty_rows) =
             (inner.state.applied_index(), inner.log.bytes(), inner.state.dirty_rows());
         let metrics = inner.raft.metrics();
         let metrics = metrics.borrow_watched();
         let (voters, learners, joint) = membership::members(&metrics);
         GroupStatus {
-            leader: metrics.current_leader.map(member),
-            term: metrics.current_term,
+            leader,
+            term,
             am_leader,
             last_log_index: metrics.last_log_index,
             committed_index: metrics.cluster_committed.map(|id| id.index),

@@ -105,7 +105,7 @@ async fn leadership_moves_on_demand_and_the_new_leader_knows_the_time() {
     cluster.agree().await;
     let old = cluster.leader().await;
     let then = old.shard_clock().unwrap();
-    old.handover().await.unwrap();
+    old.handover_to(&cluster.groups().iter().map(|group| group.me().node).collect()).await.unwrap();
     let new = until("another leader", || async {
         let leader = cluster.leader().await;
         (leader.me() != old.me()).then_some(leader)

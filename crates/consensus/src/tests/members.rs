@@ -227,6 +227,22 @@ async fn a_snapshot_that_ends_within_what_its_leader_has_sent_holds_up_no_later_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_knows_a_new_leader_before_its_disk_does_and_ignores_the_old_one() {
+    let disk = SlowDisk::new(MemoryStore::new(), Duration::ZERO);
+    let stall_log = Arc::clone(&disk.stall_log);
+    let follower = Follower::start(disk).await;
+    stall_log.store(true, Ordering::SeqCst);
+    let mut known = Vec::new();
+    for leader in [FIRST_LEADER, SECOND_LEADER, FIRST_LEADER] {
+        drop(timeout(Duration::from_millis(100), follower.append(leader, Some(19), 20..22)).await);
+        known.push(follower.group.status().leader);
+    }
+    stall_log.store(false, Ordering::SeqCst);
+    assert_eq!(known, [FIRST_LEADER, SECOND_LEADER, SECOND_LEADER].map(|node| Some(member(node, 0))));
+    follower.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_takes_no_entries_while_too_many_wait_to_be_applied() {
     let disk = SlowDisk::new(MemoryStore::new(), Duration::ZERO);
     let stall_log = Arc::clone(&disk.stall_log);

@@ -91,10 +91,11 @@ impl Serving {
         // The shards that others lead stay closed, too, in case they are handed to this node.
         let shards: Vec<_> = self.router.local_shards().collect();
         let _closed = join_all(shards.iter().map(|shard| shard.close())).await;
+        let others = &self.router.context.others().into_iter().collect();
         // A single node has nobody to hand anything over to.
         let led = shards.iter().filter(|shard| shard.leads().is_ok() && shard.group.status().voters.len() > 1);
         join_all(led.map(|shard| async move {
-            match timeout(HANDOVER_TIMEOUT, shard.group.handover()).await {
+            match timeout(HANDOVER_TIMEOUT, shard.group.handover_to(others)).await {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => warn!(shard = %shard.id, %error, "leadership was not handed over"),
                 Err(_) => warn!(shard = %shard.id, "leadership was not handed over in {HANDOVER_TIMEOUT:?}"),
