@@ -52,6 +52,13 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} is nearly full, and it refuses writes that need space."
 
+      - alert: OncewardDiskSlow
+        expr: onceward_disk_slow > 0 or histogram_quantile(0.9, rate(onceward_log_fsync_seconds_bucket[5m])) > 0.1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is far slower than the others, or its syncs take over 100 ms."
+
       - alert: OncewardDiskSoonFull
         expr: predict_linear(onceward_disk_free_bytes[6h], 86400) < 0
         for: 1h

@@ -34,7 +34,7 @@ pub struct ClusterBody {
     /// How the settings of this node contradict the cluster.
     warnings: Vec<String>,
     /// What waits for a person: what a restored cluster holds back, a wrong date of quotas, a stalled move, a zone that
-    /// a shard depends on, or a setting that differs between nodes.
+    /// a shard depends on, slow links, or a setting that differs between nodes.
     notices: Vec<String>,
     nodes: Vec<ClusterNodeBody>,
     shards: Vec<ClusterShardBody>,
@@ -79,6 +79,9 @@ pub struct ClusterNodeBody {
     /// Why it is not ready.
     #[serde(skip_serializing_if = "Option::is_none")]
     detail: Option<String>,
+    /// A sentence that names its disk, if that is far slower than those of the other nodes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    slow_disk: Option<String>,
     /// The version of its program. Null if it isn't reachable.
     version: Option<String>,
     /// It supports all formats up to this one. Null if it isn't reachable.
@@ -132,6 +135,7 @@ fn answer_body(status: ClusterStatus) -> ClusterBody {
         reachable: node.reachable,
         ready: node.not_ready.as_ref().map(Option::is_none),
         detail: node.not_ready.flatten(),
+        slow_disk: node.slow_disk,
         version: node.build.map(|build| build.name()),
         max_format: node.build.map(|build| build.max_format.0),
         wall_clock_offset_ms: node.wall_clock_offset_ms,

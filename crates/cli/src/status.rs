@@ -13,8 +13,8 @@ use crate::{
     target::Target,
 };
 
-/// The exit status is 1 if a node is unreachable or not ready, a shard has no leader, or the settings contradict the
-/// cluster.
+/// The exit status is 1 if a node is unreachable or not ready, a disk is slow, a shard has no leader, or the settings
+/// contradict the cluster.
 #[derive(Args)]
 pub struct StatusArgs {
     #[command(flatten)]
@@ -62,6 +62,7 @@ pub struct Node {
     pub reachable: bool,
     /// Why it is not ready.
     detail: Option<String>,
+    slow_disk: Option<String>,
     version: Option<String>,
     pub max_format: Option<u16>,
     wall_clock_offset_ms: Option<i64>,
@@ -116,8 +117,11 @@ fn text(answer: &ApiResponse) -> Result<(String, ExitCode), Failure> {
         .iter()
         .filter(|node| !node.draining)
         .filter_map(|node| Some(format!("Node {} is not ready: {}.", node.id, node.detail.as_ref()?)));
-    let problems: Vec<String> =
-        not_ready.chain(cluster.warnings.iter().map(|warning| format!("Settings: {warning}."))).collect();
+    let slow_disks = cluster.nodes.iter().filter_map(|node| node.slow_disk.clone());
+    let problems: Vec<String> = not_ready
+        .chain(slow_disks)
+        .chain(cluster.warnings.iter().map(|warning| format!("Settings: {warning}.")))
+        .collect();
     let notes: Vec<String> =
         format_note(&cluster).into_iter().chain(changes(&cluster)).chain(problems.iter().cloned()).collect();
     if !notes.is_empty() {

@@ -15,6 +15,7 @@ use crate::{
     background::Background,
     config::{OnFatal, Tuning},
     disk::Disk,
+    speeds::Speeds,
     stats::Stats,
 };
 
@@ -30,6 +31,7 @@ pub(crate) struct MemberContext {
     pub entropy: Arc<dyn Entropy>,
     pub stats: Arc<Stats>,
     pub disk: Arc<Disk>,
+    pub speeds: Speeds,
     pub background: Arc<Background>,
     /// One permit for each list that is being read on this node.
     pub list_readers: Arc<Semaphore>,
@@ -41,6 +43,11 @@ pub(crate) struct MemberContext {
 impl MemberContext {
     pub(crate) fn layout(&self) -> Arc<Layout> {
         self.layout.borrow().clone()
+    }
+
+    /// Returns whether this node is far slower than the others. Its replicas may then lag by seconds.
+    pub(crate) fn is_slow(&self) -> bool {
+        self.speeds.last(self.me.node).slow.is_some()
     }
 
     /// Returns the other members of the cluster.

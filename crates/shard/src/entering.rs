@@ -18,6 +18,8 @@ use crate::{
     context::MemberContext,
     layout::{following, planning, reshaping},
     membership::{formats, identity::Membership, known_layout, local_node::LocalNode, serving::Serving},
+    slowness::{leaderships, measuring},
+    speeds::Speeds,
 };
 
 /// Makes the node a member and starts serving. Does nothing if it has done so before. `layout` comes with an adoption.
@@ -60,6 +62,8 @@ pub(crate) async fn enter(node: &Arc<LocalNode>, manifest: Manifest, layout: Opt
     // directories.
     context.others().into_iter().for_each(|other| context.links.drop_connections_of(other));
     serving.run().await?;
+    node.background.spawn(measuring::run(context, node.config.log_writer.clone(), store.place()));
+    node.background.spawn(leaderships::run(serving.router.clone()));
     node.background.spawn(reshaping::run(serving.router.clone()));
     node.background.spawn(formats::follow(serving.router.clone(), node.config.store.clone()));
     node.background.spawn(planning::run(node.clone(), serving.router.clone()));
@@ -78,6 +82,7 @@ fn context_of(node: &LocalNode, me: MemberId, manifest: Manifest, layout: Layout
         entropy: node.config.entropy.clone(),
         stats: node.stats.clone(),
         disk: node.disk.clone(),
+        speeds: Speeds::default(),
         background: node.background.clone(),
         list_readers: Arc::new(Semaphore::new(list_readers())),
         tuning: node.config.tuning.clone(),

@@ -89,6 +89,9 @@ pub struct NodeStats {
     pub disk_free_bytes: Option<u64>,
     /// The disk is nearly full, and commands that add data are refused.
     pub disk_is_low: bool,
+    /// These are far slower than those of the other nodes.
+    pub disk_is_slow: bool,
+    pub links_are_slow: bool,
     /// The wall time at which the last good backup began, as far as this node knows.
     pub last_backup_ms: Option<u64>,
     /// A shard here has a date that only an operator can set right.

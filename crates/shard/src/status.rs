@@ -26,6 +26,7 @@ use crate::{
     membership::{formats, local_node::LocalNode, replacing},
     protocol::wire::{self, Method, Probed},
     routing::router::Router,
+    speeds::Part,
 };
 
 /// How long a status waits for the other nodes.
@@ -41,7 +42,7 @@ pub struct ClusterStatus {
     /// These sentences say how this node's settings contradict the cluster.
     pub warnings: Vec<String>,
     /// These sentences say what waits for a person: what a restored cluster holds back, a wrong date, a stalled move, a
-    /// zone that a shard depends on, or a setting that differs between nodes.
+    /// zone that a shard depends on, slow links, or a setting that differs between nodes.
     pub notices: Vec<String>,
     pub nodes: Vec<NodeStatus>,
     pub shards: Vec<ShardStatus>,
@@ -61,6 +62,8 @@ pub struct NodeStatus {
     pub build: Option<Build>,
     /// Why it is not ready. The outer `None` means that it didn't say.
     pub not_ready: Option<Option<String>>,
+    /// If its disk is far slower than the others', this sentence says so.
+    pub slow_disk: Option<String>,
     /// Its wall clock minus this node's, to within the round trip.
     pub wall_clock_offset_ms: Option<i64>,
 }
@@ -220,7 +223,9 @@ async fn find_leader(router: &Router, layout: &Layout, shard: ShardId) -> Option
 
 fn notices(router: &Router) -> Vec<String> {
     let wrong_date = router.context.stats.wrong_date.lock().map(|wrong| wrong.to_string());
-    held_back(router).into_iter().map(str::to_owned).chain(wrong_date).collect()
+    let speeds = &router.context.speeds;
+    let slow_links = speeds.slow().into_iter().filter_map(|node| speeds.why_slow(node, Part::Links));
+    held_back(router).into_iter().map(str::to_owned).chain(wrong_date).chain(slow_links).collect()
 }
 
 /// Returns the answers of the other members that give one in time.
@@ -317,6 +322,7 @@ async fn node_status(node: &LocalNode, context: &MemberContext, entry: &NodeEntr
         reachable: probed.is_some(),
         build: formats::build_of(context, entry.id).filter(|_| probed.is_some()),
         not_ready,
+        slow_disk: context.speeds.why_slow(entry.id, Part::Disk),
         wall_clock_offset_ms: probed.as_ref().map(|(_, offset_ms)| *offset_ms),
     }
 }

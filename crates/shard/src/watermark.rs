@@ -125,7 +125,7 @@ async fn hand_over(router: &Router) {
 }
 
 /// The other nodes that answer and report enough free space.
-async fn with_room(context: &MemberContext) -> BTreeSet<NodeId> {
+pub(crate) async fn with_room(context: &MemberContext) -> BTreeSet<NodeId> {
     let links: &dyn Links = context.links.as_ref();
     let others = context.others().into_iter();
     let asked = others.map(|node| async move { (node, wire::probe(links, node).await) });

@@ -41,6 +41,7 @@ enum Kind {
     Manifest = 17,
     Starts = 18,
     Layout = 19,
+    Probe = 20,
 }
 
 /// Returns the key of the entry at `index` in a shard's log.
@@ -131,6 +132,11 @@ pub const fn manifest() -> MetaKey {
 /// Returns the key of the row that lists this node's starts, and the latest one that it has seen of each other node.
 pub const fn starts() -> MetaKey {
     meta(NODE, Kind::Starts)
+}
+
+/// Returns a key that no row has. Deleting it gives a sync something to write.
+pub const fn probe() -> MetaKey {
+    meta(NODE, Kind::Probe)
 }
 
 /// Returns the prefix of all keys in one generation of a shard's state.

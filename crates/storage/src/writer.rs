@@ -65,6 +65,7 @@ struct Shared {
 
 #[derive(Default)]
 struct Counters {
+    submitted: AtomicU64,
     rounds: AtomicU64,
     syncs: AtomicU64,
     writes: AtomicU64,
@@ -133,7 +134,13 @@ impl LogWriter {
     /// they have in flight.
     pub fn submit(&self, write: LogWrite) {
         let queued = Queued { set: write.set, synced: write.synced, done: write.done };
+        self.shared.counters.submitted.fetch_add(1, Ordering::Relaxed);
         self.shared.queue(Message::Write(queued));
+    }
+
+    /// Returns how many writes were submitted, including those that still wait.
+    pub fn submitted(&self) -> u64 {
+        self.shared.counters.submitted.load(Ordering::Relaxed)
     }
 
     pub fn stats(&self) -> WriterStats {

@@ -132,7 +132,7 @@ struct ActiveFaults {
 }
 
 /// The program under test: `$ONCEWARD_BIN`, or the program with the feature `faults` next to this one.
-fn program() -> anyhow::Result<PathBuf> {
+pub fn program() -> anyhow::Result<PathBuf> {
     if std::env::var_os("ONCEWARD_BIN").is_some() {
         return Ok(node::binary());
     }

@@ -82,6 +82,11 @@ pub fn registry(stats: &NodeStats) -> Registry {
             "1 while the disk is nearly full and writes that need space are refused",
             u64::from(stats.disk_is_low),
         ),
+        (
+            "disk_slow",
+            "1 while the disk counts as far slower than those of the other nodes",
+            u64::from(stats.disk_is_slow),
+        ),
     ];
     let gauges = [
         ("commands_queued", "Commands that are waiting for a log entry now", stats.commands_queued),
@@ -104,6 +109,11 @@ pub fn registry(stats: &NodeStats) -> Registry {
             "restored_keys_doubted",
             "1 while the cluster refuses idempotency keys without a record, because it was restored",
             u64::from(stats.doubts_keys),
+        ),
+        (
+            "links_slow",
+            "1 while the links of this node count as far slower than those of the other nodes",
+            u64::from(stats.links_are_slow),
         ),
         ("log_kept_bytes", "Bytes of the logs of this node's replicas", stats.log_kept_bytes),
         ("shards_led", "Shards that this node leads now", stats.shards_led),

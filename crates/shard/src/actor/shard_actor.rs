@@ -188,7 +188,15 @@ impl Shard {
     /// Logs what was answered from memory, and hands the shard to one of these nodes.
     pub(crate) async fn hand_over_to(&self, nodes: &BTreeSet<NodeId>) -> Result<(), ConsensusError> {
         let _closed = self.close().await;
-        self.group.handover_to(nodes).await
+        self.hand_over_closed(nodes).await
+    }
+
+    /// Hands a closed shard to one of these nodes. A slow one gets it only if no other can.
+    pub(crate) async fn hand_over_closed(&self, nodes: &BTreeSet<NodeId>) -> Result<(), ConsensusError> {
+        match self.group.handover_to(&(nodes - &self.context.speeds.slow())).await {
+            Err(ConsensusError::Unavailable(_)) => self.group.handover_to(nodes).await,
+            handed => handed,
+        }
     }
 
     /// The leader, if this replica heard from it within the lease.

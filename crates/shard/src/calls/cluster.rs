@@ -26,6 +26,7 @@ use crate::{
     node::Node,
     protocol::wire::Method,
     services::export::{self, BackupStatus, Export},
+    speeds::Part,
     stats::NodeStats,
     status::{self, ClusterStatus, Readiness, ShardStatus},
 };
@@ -157,6 +158,8 @@ impl ClusterCalls for Node {
         stats.disk_is_low = self.local.disk.is_low();
         if let Some(serving) = self.local.serving.load().as_ref() {
             stats.format = Some(serving.router.cluster_format());
+            let is_slow = |part| serving.router.context.speeds.why_slow(self.local.config.node, part).is_some();
+            (stats.disk_is_slow, stats.links_are_slow) = (is_slow(Part::Disk), is_slow(Part::Links));
             stats.stalls = stalls::here(&serving.router).len() as u64;
             if let Some(restored) = status::restored(&serving.router) {
                 (stats.holds_deliveries, stats.doubts_keys) = (restored.holds_deliveries, restored.doubts_keys);

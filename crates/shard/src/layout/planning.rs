@@ -153,13 +153,18 @@ impl Planner<'_> {
     /// Asks one leader that has too many shards to hand one over, and returns whether it did.
     async fn spread_leaders(&self, layout: &Layout, survey: &Survey) -> bool {
         let Some((shard, to)) = layout.next_handover(survey) else { return false };
-        let leader = survey.leaders[&shard];
-        if leader == self.node.config.node {
-            let Some(shard) = self.router.local(shard) else { return false };
-            return shard.hand_over_to(&[to].into()).await.is_ok();
-        }
-        let (method, body) = (Method::HandOver.code(), wire::encode(&to));
-        let request = Request { lane: Lane::Control, method, shard, body, timeout: STEP_TIMEOUT };
-        self.node.links().call(leader, request).await.is_ok()
+        !self.router.context.speeds.slow().contains(&to)
+            && ask_to_hand_over(self.router, shard, survey.leaders[&shard], to).await
     }
+}
+
+/// Asks the leader of a shard to hand it to a node, and returns whether it did.
+pub(crate) async fn ask_to_hand_over(router: &Router, shard: ShardId, leader: NodeId, to: NodeId) -> bool {
+    if leader == router.context.me.node {
+        let Some(shard) = router.local(shard) else { return false };
+        return shard.hand_over_to(&[to].into()).await.is_ok();
+    }
+    let (method, body) = (Method::HandOver.code(), wire::encode(&to));
+    let request = Request { lane: Lane::Control, method, shard, body, timeout: STEP_TIMEOUT };
+    router.context.links.call(leader, request).await.is_ok()
 }

@@ -95,7 +95,7 @@ impl Serving {
         // A single node has nobody to hand anything over to.
         let led = shards.iter().filter(|shard| shard.leads().is_ok() && shard.group.status().voters.len() > 1);
         join_all(led.map(|shard| async move {
-            match timeout(HANDOVER_TIMEOUT, shard.group.handover_to(others)).await {
+            match timeout(HANDOVER_TIMEOUT, shard.hand_over_closed(others)).await {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => warn!(shard = %shard.id, %error, "leadership was not handed over"),
                 Err(_) => warn!(shard = %shard.id, "leadership was not handed over in {HANDOVER_TIMEOUT:?}"),

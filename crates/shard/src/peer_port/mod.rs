@@ -177,6 +177,11 @@ async fn handle(serving: &Serving, request: Inbound, method: Option<Method>) -> 
             request.caller.free_place();
             Ok(wire::encode(&serving.gates.reach(revision, request.deadline).await))
         }
+        Some(Method::Speed) => {
+            let context = &router.context;
+            context.speeds.note(request.from.hello.node, wire::decode(&request.body).map_err(invalid)?);
+            Ok(wire::encode(&context.speeds.last(context.me.node)))
+        }
         Some(Method::Stalls) => Ok(wire::encode(&stalls::here(router))),
         Some(Method::Clock) => Ok(clock::answer(clock::reading(&shard.group), &request.body)),
         Some(Method::Members) => Ok(wire::encode(&replacing::members_here(&shard))),

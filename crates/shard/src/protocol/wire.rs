@@ -67,6 +67,8 @@ pub(crate) enum Method {
     CommonSettings,
     /// Why the receiver can't get replicas to other nodes: nothing → `Vec<String>`.
     Stalls,
+    /// The sender's `Speed` → the receiver's. Releases up to format 4 refuse it.
+    Speed,
 }
 
 impl Method {
@@ -75,7 +77,7 @@ impl Method {
     }
 
     pub(crate) fn from_code(code: u8) -> Option<Method> {
-        const ALL: [Method; 20] = [
+        const ALL: [Method; 21] = [
             Method::Forward,
             Method::Query,
             Method::Clock,
@@ -96,6 +98,7 @@ impl Method {
             Method::HoldAfterLook,
             Method::CommonSettings,
             Method::Stalls,
+            Method::Speed,
         ];
         ALL.into_iter().find(|method| method.code() == code)
     }
@@ -424,6 +427,17 @@ mod tests {
     }
 
     #[test]
+    fn nodes_tell_each_other_their_speeds() {
+        use crate::speeds::{Part, Speed};
+        let (sync, round_trip) = (Duration::from_millis(1_300), Duration::from_micros(7));
+        let named = [None, Some(Part::Disk), Some(Part::Links)].map(|part| {
+            let speed = Speed { sync, round_trip, slow: part.map(|part| (part, "why".to_owned())) };
+            (format!("{} {part:?}", Method::Speed.code()), encode(&speed))
+        });
+        assert_golden("golden/format-5/speed.txt", named.into());
+    }
+
+    #[test]
     fn a_borrowed_check_is_encoded_as_its_command() {
         for request_id in [None, Some("req-1")] {
             let command = CheckCommand { request_id: request_id.map(str::to_owned), ..check() };
@@ -433,9 +447,9 @@ mod tests {
 
     #[test]
     fn every_method_is_found_by_its_code() {
-        for code in METHODS_FROM..METHODS_FROM + 20 {
+        for code in METHODS_FROM..METHODS_FROM + 21 {
             assert_eq!(Method::from_code(code).map(Method::code), Some(code));
         }
-        assert_eq!(Method::from_code(METHODS_FROM + 20), None);
+        assert_eq!(Method::from_code(METHODS_FROM + 21), None);
     }
 }

@@ -16,9 +16,9 @@ const SILENT_HEARTBEATS: u32 = 2;
 /// A check looks this often for a sign of a silent leader.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 /// A timer that is later than this shows that this node was too busy to listen.
-const LATENESS_MIN: Duration = Duration::from_millis(10);
-/// A heartbeat and its answer pass about this many tasks, and each of them waits as long as a timer does.
-const HEARTBEAT_TASKS: u32 = 8;
+pub(crate) const LATENESS_MIN: Duration = Duration::from_millis(10);
+/// A call to a peer and its answer pass about this many tasks, and each of them waits as long as a timer does.
+pub(crate) const ROUND_TRIP_TASKS: u32 = 8;
 /// A node that is late allows the leader at most this much more silence.
 const EXCUSE_MAX: Duration = Duration::from_millis(1_500);
 
@@ -79,7 +79,7 @@ impl Pulse {
         let late = &mut self.0.lock().late;
         let recent = late.filter(|(_, at)| now < *at + EXCUSE_MAX);
         *late = recent.max((lateness > LATENESS_MIN).then_some((lateness, now)));
-        late.map_or(Duration::ZERO, |(lateness, _)| EXCUSE_MAX.min(HEARTBEAT_TASKS * lateness))
+        late.map_or(Duration::ZERO, |(lateness, _)| EXCUSE_MAX.min(ROUND_TRIP_TASKS * lateness))
     }
 
     /// Returns for how long unanswered checks have found no progress.

@@ -132,6 +132,11 @@ impl Router {
         self.local(shard).filter(|local| local.is_settled())
     }
 
+    /// Returns the replica here if a caller may wait for its changes, instead of asking the leader again and again.
+    pub(crate) fn in_step(&self, shard: ShardId) -> Option<Arc<Shard>> {
+        self.settled(shard).filter(|_| !self.context.is_slow())
+    }
+
     pub(crate) fn local_shards(&self) -> impl Iterator<Item = Arc<Shard>> {
         self.slots.iter().filter_map(|slot| slot.get())
     }

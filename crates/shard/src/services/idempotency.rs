@@ -45,7 +45,8 @@ const LARGE_RESPONSE_BYTES: u32 = 16 << 10;
 const LARGE_ANSWERS_MAX: usize = 64;
 /// How many of them one account may have.
 const LARGE_ANSWERS_OF_ACCOUNT_MAX: usize = 16;
-/// How often a waiter asks a shard that has no replica on this node; the interval grows from the first to the second.
+/// How often a waiter asks a shard whose replica here is missing or slow; the interval grows from the first to the
+/// second.
 const LOOK_EVERY_MIN: Duration = Duration::from_millis(50);
 const LOOK_EVERY_MAX: Duration = Duration::from_millis(400);
 
@@ -263,7 +264,7 @@ impl Idempotency {
         }
         let Ok(_permit) = self.waiters.try_acquire() else { return Waited::InVain };
         let waiting = async {
-            match self.router.settled(shard) {
+            match self.router.in_step(shard) {
                 Some(replica) => wait_here(&replica, command, token, until).await,
                 None => self.look_there(shard, command, token, until).await,
             }

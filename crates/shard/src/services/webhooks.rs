@@ -106,7 +106,7 @@ impl Webhooks {
             let Ok(_permit) = self.waiters.try_acquire() else { return Ok(answer) };
             let endpoint = EndpointKey { app: polled.app, endpoint: polled.endpoint };
             let shard = self.context.manifest.id_shard(&endpoint.app.0);
-            let local = replica.get_or_init(|| self.router.settled(shard?));
+            let local = replica.get_or_init(|| self.router.in_step(shard?));
             let coming = async {
                 match (local, &mut waiter) {
                     // Look once more before waiting: something may have come in between.

@@ -216,6 +216,11 @@ impl Arena {
         }
     }
 
+    pub(crate) async fn says_disk_slow(&self, node: u16) -> bool {
+        let metrics = timeout(ANSWER_MAX, self.observer_of(node).try_get("/metrics")).await;
+        matches!(metrics, Ok(Ok(answer)) if metric(&answer.body, "onceward_disk_slow") > 0.0)
+    }
+
     /// Asks all nodes several times for the hashes of their replicas, and records them.
     pub(crate) async fn record_hashes(&self) {
         for _ in 0..HASH_ROUNDS {

@@ -15,6 +15,8 @@ use super::{
 /// fails.
 const EXIT_MAX: Duration = Duration::from_secs(10);
 const SLOW_MS: (u64, u64) = (60, 200);
+/// With the first delay, calls are slow. With the second, they fail.
+const ONE_SLOW_MS: [u64; 2] = [300, 4_000];
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// This is for a small state on a busy machine.
 const INSTALLED_MAX: Duration = Duration::from_secs(10);
@@ -50,6 +52,22 @@ pub async fn slow_fsync(turn: &mut Turn) -> Bite {
     // Some answers are slow on any busy machine.
     let answers = if tally.slow() * 2 > tally.served() + tally.refused() { tally.slow() } else { 0 };
     Turn::bite(format!("nodes {slow:?} by {delay:?}"), [("slow_answers", answers)])
+}
+
+/// Every fsync of one leader takes far longer than on the other nodes. It says so, and hands its shards over.
+pub async fn slow_disk(turn: &mut Turn) -> Bite {
+    let (node, delay_ms) = (turn.draw_leader().await, *turn.draw.pick(&ONE_SLOW_MS));
+    let before = turn.before().await;
+    turn.arena.fail(node, |failpoints| failpoints.sync_delay_ms = delay_ms).await;
+    let mut told = 0;
+    while !turn.left().is_zero() {
+        turn.last_for(LOOK_EVERY).await;
+        told += u64::from(turn.arena.says_disk_slow(node).await);
+    }
+    let moved = turn.since(&before, ["leaders_changed"]).await;
+    turn.arena.fail(node, |failpoints| failpoints.sync_delay_ms = 0).await;
+    turn.undone().await;
+    Turn::bite(format!("node {node} by {delay_ms} ms"), moved.into_iter().chain([("told_by_metrics", told)]))
 }
 
 /// The process must end, because nobody knows what is on its disk. Then it is started again, as an operator would do.

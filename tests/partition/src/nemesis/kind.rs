@@ -24,6 +24,7 @@ pub enum Kind {
     ClockRate,
     DiskFull,
     SlowFsync,
+    SlowDisk,
     FsyncError,
     Snapshots,
     ReplaceNode,
@@ -47,13 +48,15 @@ enum Group {
     /// Which nodes are members, and where the replicas are.
     Layout,
     WallClocks,
+    /// How long syncs take.
+    Syncs,
     /// Each of these nemeses is a group of its own.
     Other,
 }
 
 impl Kind {
     /// The nemeses that can be chosen by name. The plan of a mixed run adds the other two.
-    pub const ALL: [Kind; 25] = [
+    pub const ALL: [Kind; 26] = [
         LeaderIsolated,
         RandomHalves,
         OneWay,
@@ -79,6 +82,7 @@ impl Kind {
         Join,
         BackupRestore,
         MonthEnd,
+        SlowDisk,
     ];
 
     pub fn name(self) -> &'static str {
@@ -101,6 +105,7 @@ impl Kind {
             ClockRate => "clock-rate",
             DiskFull => "disk-full",
             SlowFsync => "slow-fsync",
+            SlowDisk => "slow-disk",
             FsyncError => "fsync-error",
             Snapshots => "snapshots",
             ReplaceNode => "replace-node",
@@ -140,7 +145,8 @@ impl Kind {
             ReplaceNode => Group::Membership,
             Drain | Join | BackupRestore => Group::Layout,
             WallClock | WallClockStrobe | MonthEnd => Group::WallClocks,
-            SlowLinks | FlakyLinks | Corrupt | ClientLinks | ClockRate | DiskFull | SlowFsync => Group::Other,
+            SlowLinks | FlakyLinks | Corrupt | ClientLinks | ClockRate | DiskFull => Group::Other,
+            SlowFsync | SlowDisk => Group::Syncs,
         }
     }
 

@@ -88,6 +88,7 @@ async fn act(mut turn: Turn) {
         Kind::ClockRate => clock::clock_rate(&mut turn).await,
         Kind::DiskFull => disk::disk_full(&mut turn).await,
         Kind::SlowFsync => disk::slow_fsync(&mut turn).await,
+        Kind::SlowDisk => disk::slow_disk(&mut turn).await,
         Kind::FsyncError => disk::fsync_error(&mut turn).await,
         Kind::Snapshots => disk::snapshots(&mut turn).await,
         Kind::ReplaceNode => membership::replace_node(&mut turn).await,

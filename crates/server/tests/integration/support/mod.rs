@@ -434,6 +434,7 @@ impl ClusterCalls for Fake {
             nodes: vec![NodeStatus {
                 build: Some(Build { version: [0, 1, 0], max_format: Format::TWO }),
                 not_ready: None,
+                slow_disk: None,
                 id: NodeId(1),
                 http_address: "127.0.0.1:4001".to_owned(),
                 peer_address: "127.0.0.1:4101".to_owned(),

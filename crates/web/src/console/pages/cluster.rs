@@ -43,6 +43,7 @@ pub fn problems(status: &ClusterStatus, reports: &BTreeMap<NodeId, NodeReport>) 
         if let Some(Some(why)) = &node.not_ready {
             problems.push(format!("Node {} is not ready: {why}.", node.id));
         }
+        problems.extend(node.slow_disk.clone());
         if !node.reachable {
             problems.push(format!("Node {} can't be reached.", node.id));
         }

@@ -4,6 +4,8 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod slow_nodes;
+
 use std::{collections::BTreeSet, fs, path::Path, process::Command, time::Duration};
 
 use onceward_checkers::history::History;

@@ -1,0 +1,141 @@
+//! A node with a slow disk or slow links gives its leaderships away, and gets them back only when it is well.
+
+use std::time::Duration;
+
+use onceward_partition::arena::program;
+use onceward_tests::{
+    client::{Answer, Api, metric, slow_syncs},
+    cluster::{Builder, Cluster},
+    failpoints::Failpoints,
+    links::{Condition, Flow, NetworkKind},
+    node::Node,
+};
+use serde_json::json;
+use tokio::time::{Instant, sleep};
+
+/// This is longer than a call may take, so a call that waits for such a disk fails.
+const SYNC: Duration = Duration::from_secs(4);
+/// A node comes to its verdict twice within this time.
+const A_WHILE: Duration = Duration::from_secs(7);
+const WAIT_MAX: Duration = Duration::from_secs(90);
+
+/// A cluster, and a client that begins new keys on all its shards.
+struct Scene {
+    cluster: Cluster,
+    keys: u32,
+}
+
+async fn begin(api: &Api, number: u32, wait_ms: u32) -> Answer {
+    let body = json!({ "account": format!("a{number}"), "key": "k", "fingerprint": "f", "wait_ms": wait_ms });
+    api.try_json("POST", "/v1/idempotency/begin", &body).await.unwrap()
+}
+
+impl Scene {
+    async fn start(builder: Builder) -> Scene {
+        Scene { cluster: builder.data_shards(6).with_failpoints(program().unwrap()).start().await, keys: 0 }
+    }
+
+    fn delay_syncs(&self, node: u16, delay: Duration) {
+        self.cluster
+            .set_failpoints(node, &Failpoints { sync_delay_ms: delay.as_millis() as u64, ..Failpoints::default() });
+    }
+
+    async fn begin(&mut self, through: u16) -> Answer {
+        self.keys += 1;
+        sleep(Duration::from_millis(50)).await;
+        begin(&self.cluster.api(through), self.keys, 0).await
+    }
+
+    /// Returns the leader and the term of each shard.
+    async fn leaders(&self) -> Vec<(Option<u16>, Option<u64>)> {
+        self.cluster.api(2).cluster().await.shards.iter().map(|shard| (shard.leader, shard.term)).collect()
+    }
+
+    /// Returns the shards that node 1 leads, if all have a leader.
+    async fn led(&self) -> Option<Vec<usize>> {
+        let leaders: Vec<u16> = self.leaders().await.iter().map(|(leader, _)| *leader).collect::<Option<_>>()?;
+        Some((0..leaders.len()).filter(|shard| leaders[*shard] == 1).collect())
+    }
+
+    async fn write_until(&mut self, what: &str, holds: impl AsyncFn(&Scene) -> bool) {
+        let deadline = Instant::now() + WAIT_MAX;
+        while !holds(self).await {
+            assert!(Instant::now() < deadline, "not within {WAIT_MAX:?}: {what}");
+            self.begin(2).await;
+        }
+    }
+
+    async fn assert_calls_pass_and_no_leader_moves(&mut self, through: &[u16]) {
+        let (before, until) = (self.leaders().await, Instant::now() + A_WHILE);
+        for node in through.iter().cycle().take_while(|_| Instant::now() < until) {
+            self.begin(*node).await.expect_status(201);
+        }
+        assert_eq!(self.leaders().await, before);
+    }
+
+    fn status(&self) -> (Option<i32>, String) {
+        let output = Node::run(&["status", "--url", &self.cluster.api(2).url]);
+        (output.status.code(), String::from_utf8(output.stdout).unwrap())
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_call_waits_for_one_slow_disk_and_its_node_leads_again_after_it_has_been_well_for_a_while() {
+    let mut scene = Scene::start(Cluster::builder()).await;
+    let (led, slow, fast) = (scene.led().await, scene.cluster.api(1), scene.cluster.api(2));
+    scene.delay_syncs(1, SYNC);
+    scene.write_until("node 1 leads nothing", async |scene| scene.led().await == Some(vec![])).await;
+    scene.assert_calls_pass_and_no_leader_moves(&[1, 2, 3]).await;
+
+    let (code, said) = scene.status();
+    let disk = format!("The disk of node 1 ({}", scene.cluster.dir().display());
+    assert!(code == Some(1) && said.contains(&disk), "{said}");
+    let metrics = slow.get("/metrics").await.body;
+    assert!(metric(&metrics, "onceward_disk_slow") == 1.0 && slow_syncs(&metrics) > 0.0, "{metrics}");
+    assert!(fast.metric("onceward_commit_seconds_count").await > 0.0);
+
+    let token = begin(&fast, 0, 0).await.expect_status(201).json()["token"].clone();
+    let began = Instant::now();
+    let complete = async {
+        sleep(Duration::from_millis(300)).await;
+        let body = json!({ "account": "a0", "key": "k", "token": token, "response": { "status": 201, "body": "" } });
+        fast.try_json("POST", "/v1/idempotency/complete", &body).await.unwrap().expect_status(200);
+    };
+    tokio::join!(begin(&slow, 0, 10_000), complete).0.expect_status(200);
+    assert!(began.elapsed() < SYNC, "a duplicate has waited for the slow replica");
+
+    scene.delay_syncs(1, Duration::ZERO);
+    scene.assert_calls_pass_and_no_leader_moves(&[1, 2, 3]).await;
+    scene.write_until("node 1 leads again", async |scene| scene.led().await == led).await;
+    scene.write_until("the status is healthy", async |scene| scene.status().0 == Some(0)).await;
+    scene.cluster.assert_equal_state().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_leader_moves_while_every_majority_needs_a_slow_disk() {
+    let mut scene = Scene::start(Cluster::builder()).await;
+    (1..=3).for_each(|node| scene.delay_syncs(node, Duration::from_millis(80)));
+    scene.assert_calls_pass_and_no_leader_moves(&[1, 2, 3]).await;
+    assert_eq!(scene.status().0, Some(0));
+
+    scene.cluster.kill(3);
+    let is_led = async |scene: &Scene| scene.leaders().await.iter().all(|(leader, _)| matches!(leader, Some(1 | 2)));
+    scene.write_until("the others lead", is_led).await;
+    scene.delay_syncs(2, Duration::ZERO);
+    scene.assert_calls_pass_and_no_leader_moves(&[1, 2]).await;
+    scene.cluster.start(3);
+    scene.delay_syncs(3, Duration::ZERO);
+    scene.write_until("node 1 leads nothing", async |scene| scene.led().await == Some(vec![])).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_with_slow_links_leads_nothing_although_the_cluster_spreads_its_leaders() {
+    let mut scene = Scene::start(Cluster::builder().network(NetworkKind::Proxies).set("node.zone", "a")).await;
+    let slow = Condition { delay: Duration::from_millis(70), ..Condition::default() };
+    let flows = [(1, 2), (2, 1), (1, 3), (3, 1)].map(|(from, to)| (Flow::between_nodes(from, to), slow));
+    scene.cluster.network().set(&flows);
+    scene.write_until("node 1 leads nothing", async |scene| scene.led().await == Some(vec![])).await;
+    scene.assert_calls_pass_and_no_leader_moves(&[1, 2, 3]).await;
+    let (code, said) = scene.status();
+    assert!(code == Some(0) && said.contains("The links of node 1 are slow"), "{said}");
+}
