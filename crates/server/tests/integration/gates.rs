@@ -631,7 +631,7 @@ async fn proxies_ask_with_their_own_headers_and_get_answers_that_they_pass_on() 
 
 /// A private key for ES256.
 fn signer() -> EcdsaKeyPair {
-    let pkcs8 = rcgen::KeyPair::generate().unwrap().serialize_der();
+    let pkcs8 = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap().serialize_der();
     EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &pkcs8, &SystemRandom::new()).unwrap()
 }
 
