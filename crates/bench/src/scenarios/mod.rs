@@ -13,6 +13,7 @@ mod plans;
 mod receiver;
 mod records;
 mod report;
+mod slow_disk;
 mod webhooks;
 
 use anyhow::Context;
@@ -37,6 +38,8 @@ pub enum Scenario {
     Buckets,
     /// Kills a leader with -9 under load, --rounds times: the time until every shard serves again
     Failover,
+    /// Delays the syncs of one node: what new idempotency keys feel of it in the first --seconds, and after that
+    SlowDisk,
     /// Creates --records completed records: the disk space and the memory that they take. Then all expire at once,
     /// under load
     Records,
@@ -80,6 +83,7 @@ impl Scenario {
             Scenario::Idle => cluster::idle(&target().await?, options).await,
             Scenario::Buckets => cluster::buckets(&target().await?, options).await,
             Scenario::Failover => cluster::failover(&mut target().await?, options, connections).await,
+            Scenario::SlowDisk => slow_disk::slow_disk(options).await?,
             Scenario::Records => records::records(&target().await?, options).await,
             Scenario::Restart => cluster::restart(&mut target().await?, options).await,
             Scenario::Backup => backup::backup(&target().await?, options).await,

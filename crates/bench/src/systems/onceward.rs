@@ -10,7 +10,10 @@ use std::{
 use anyhow::{Context, ensure};
 use onceward_client::Onceward;
 use onceward_core::placement::Placement;
-use onceward_tests::{client::Api, cluster::Cluster};
+use onceward_tests::{
+    client::Api,
+    cluster::{Builder, Cluster},
+};
 use serde_json::json;
 
 use super::{
@@ -60,7 +63,7 @@ impl Target {
     /// Starts a cluster unless there is one at `--url`, and writes the policies.
     pub async fn reach(options: &Options, variant: Variant<'_>) -> anyhow::Result<Target> {
         let is_other = matches!(variant, Variant::Other(_));
-        let own = if options.url.is_empty() || is_other { Some(start(options, variant).await) } else { None };
+        let own = if options.url.is_empty() || is_other { Some(builder(options, variant).start().await) } else { None };
         let apis = match &own {
             Some(cluster) => cluster.apis(),
             None => options.url.iter().map(|url| Api::new(url.trim_end_matches('/').to_owned())).collect(),
@@ -116,7 +119,7 @@ impl Target {
     }
 }
 
-async fn start(options: &Options, variant: Variant<'_>) -> Cluster {
+pub fn builder(options: &Options, variant: Variant<'_>) -> Builder {
     let mut builder = Cluster::builder().nodes(options.nodes).data_shards(options.data_shards);
     if variant == Variant::WithGates {
         builder = builder.with_gates();
@@ -131,7 +134,7 @@ async fn start(options: &Options, variant: Variant<'_>) -> Cluster {
     for (name, value) in &options.set {
         builder = builder.set(name, value.clone());
     }
-    builder.start().await
+    builder
 }
 
 /// Finds out how a build places buckets, which the API doesn't tell. It checks keys that one placement puts on shard 1
