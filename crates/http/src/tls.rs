@@ -12,7 +12,6 @@ use tokio_rustls::{
     rustls::{
         ServerConfig, SignatureScheme,
         client::{ResolvesClientCert, verify_server_name},
-        crypto::ring,
         pki_types::{PrivateKeyDer, ServerName, pem::PemObject},
         server::{ClientHello, ParsedCertificate, ResolvesServerCert},
         sign::CertifiedKey,
@@ -48,7 +47,7 @@ impl KeyPair {
 fn read(section: &str, cert: &Path, key: &Path) -> Result<CertifiedKey, String> {
     let (chain, secret) =
         (certificates(&format!("{section}.cert"), cert)?, private_key(&format!("{section}.key"), key)?);
-    CertifiedKey::from_der(chain, secret, &ring::default_provider())
+    CertifiedKey::from_der(chain, secret, &onceward_tls::provider())
         .map_err(|error| format!("{section}: {}: {error}", cert.display()))
 }
 
@@ -67,7 +66,7 @@ pub(crate) fn acceptor(pairs: &[Arc<KeyPair>], protocol: Protocol) -> Option<Tls
     if pairs.is_empty() {
         return None;
     }
-    let mut config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let mut config = ServerConfig::builder_with_provider(onceward_tls::provider())
         .with_safe_default_protocol_versions()
         .expect("ring supports the default versions")
         .with_no_client_auth()

@@ -13,7 +13,7 @@ use std::{
 use rustls_native_certs::{load_certs_from_paths, load_native_certs};
 use tokio_rustls::rustls::{
     self, ClientConfig, RootCertStore,
-    crypto::ring,
+    crypto::{CryptoProvider, ring},
     pki_types::{CertificateDer, pem::PemObject},
 };
 
@@ -42,6 +42,13 @@ pub fn warnings() -> &'static [String] {
     &USUAL.1
 }
 
+/// Returns the cryptography of all TLS connections, also those of listeners and peers. It has no post-quantum key
+/// exchange.
+#[allow(deprecated, reason = "the alternative, aws-lc, would be a second library for cryptography in every build")]
+pub fn provider() -> Arc<CryptoProvider> {
+    Arc::new(ring::default_provider())
+}
+
 /// Which CAs a client trusts beside those that it is given.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Trust {
@@ -54,7 +61,7 @@ impl Trust {
     pub fn client(self, given: &[CertificateDer<'static>]) -> Result<ClientConfig, rustls::Error> {
         let mut roots = if self == Trust::Usual { USUAL.0.clone() } else { RootCertStore::empty() };
         given.iter().try_for_each(|certificate| roots.add(certificate.clone()))?;
-        Ok(ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        Ok(ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()?
             .with_root_certificates(roots)
             .with_no_client_auth())

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use onceward_core::cluster::NodeId;
-use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
+use tokio_rustls::rustls::crypto::CryptoProvider;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio_rustls::rustls::server::{ParsedCertificate, WebPkiClientVerifier};
@@ -79,7 +79,7 @@ impl Tls {
             roots.add(certificate).map_err(|error| tls(format!("authority: {error}")))?;
         }
         let roots = Arc::new(roots);
-        let provider = Arc::new(ring::default_provider());
+        let provider = onceward_tls::provider();
         Ok(Tls(Arc::new(ArcSwap::from_pointee(Sides {
             acceptor: acceptor(chain.clone(), key.clone_key(), roots.clone(), provider.clone())?,
             connector: connector(chain, key, roots, provider)?,

@@ -16,7 +16,7 @@ use tokio::{
 use tokio_rustls::rustls::sign::{self, SingleCertAndKey};
 use tokio_rustls::{
     TlsAcceptor,
-    rustls::{RootCertStore, ServerConfig, crypto::ring, pki_types::PrivateKeyDer, server::WebPkiClientVerifier},
+    rustls::{RootCertStore, ServerConfig, pki_types::PrivateKeyDer, server::WebPkiClientVerifier},
 };
 
 use crate::{
@@ -37,7 +37,7 @@ fn key(made: &CertifiedKey<KeyPair>) -> PrivateKeyDer<'static> {
 
 /// The TLS of a receiver. With `clients`, it asks for a certificate that this one has signed.
 fn tls(made: &CertifiedKey<KeyPair>, clients: Option<&CertifiedKey<KeyPair>>) -> ServerConfig {
-    let provider = Arc::new(ring::default_provider());
+    let provider = onceward_tls::provider();
     let builder = ServerConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions().unwrap();
     let builder = match clients {
         None => builder.with_no_client_auth(),
@@ -119,7 +119,7 @@ async fn a_receiver_that_asks_for_a_certificate_gets_the_one_that_is_set() {
     let receiver = Receiver::start_with(|_, _| ok(200), Some(acceptor)).await;
     let url = format!("https://hooks.example:{}/", receiver.address.port());
     let plain = Transport { authorities: vec![made.cert.der().clone()], ..Transport::default() };
-    let provider = tokio_rustls::rustls::crypto::ring::default_provider();
+    let provider = onceward_tls::provider();
     let client = sign::CertifiedKey::from_der(vec![mine.cert.der().clone()], key(&mine), &provider).unwrap();
     let client = Arc::new(SingleCertAndKey::from(client));
     let known = sender_over(&Transport { client: Some(client), ..plain.clone() }).post(&post(&url)).await;
