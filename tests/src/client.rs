@@ -199,7 +199,7 @@ impl Api {
         let method = Method::from_bytes(method.as_bytes()).expect("an HTTP method");
         let mut request = self.http.request(method, format!("{}{path}", self.url)).body(body);
         for (name, value) in headers {
-            request = request.header(*name, *value);
+            request = request.header(*name, value.as_bytes());
         }
         let lost = |error: reqwest::Error| NoAnswer::Lost(format!("{error:?}"));
         let response = request.send().await.map_err(|error| match error.is_connect() {

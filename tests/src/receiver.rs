@@ -348,7 +348,7 @@ fn parse_head(head: &[u8]) -> (String, HeaderMap) {
     for line in lines {
         let (name, value) = line.split_once(':').unwrap_or_else(|| panic!("no header: {line:?}"));
         let name: HeaderName = name.parse().unwrap_or_else(|_| panic!("no header: {line:?}"));
-        let value = HeaderValue::from_str(value.trim()).unwrap_or_else(|_| panic!("no header: {line:?}"));
+        let value = HeaderValue::from_bytes(value.trim().as_bytes()).unwrap_or_else(|_| panic!("no header: {line:?}"));
         headers.append(name, value);
     }
     (path.unwrap_or_default().to_owned(), headers)

@@ -252,7 +252,7 @@ impl Client {
         let mut request =
             Request::builder().method(&question.method).uri(format!("{}{}", shown(node), question.target));
         if let Some(token) = &self.token {
-            request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));
+            request = request.header(header::AUTHORIZATION, format!("Bearer {token}").into_bytes());
         }
         let body = match &question.body {
             Some(body) => {

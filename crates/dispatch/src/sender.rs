@@ -343,7 +343,7 @@ fn request(url: &Url, post: &Post<'_>, names: &[SignedNames]) -> Result<Outgoing
 }
 
 fn headers(url: &Url, post: &Post<'_>, names: &[SignedNames]) -> Result<HeaderMap, Failure> {
-    let value = |text: &str| HeaderValue::from_str(text).map_err(|_| Failure::Url);
+    let value = |text: &str| HeaderValue::from_bytes(text.as_bytes()).map_err(|_| Failure::Url);
     let mut headers = HeaderMap::with_capacity(5 + 3 * names.len() + post.headers.len());
     headers.insert(HOST, value(&url[Position::BeforeHost..Position::AfterPort])?);
     headers.insert(CONTENT_TYPE, JSON);

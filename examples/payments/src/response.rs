@@ -13,7 +13,7 @@ pub fn to_http(stored: &StoredResponse, replayed: bool) -> Result<Response, axum
     let mut response = Response::builder().status(stored.status).body(Body::from(stored.body.clone()))?;
     for (name, value) in &stored.headers {
         let name: HeaderName = name.parse()?;
-        response.headers_mut().insert(name, value.parse::<HeaderValue>()?);
+        response.headers_mut().insert(name, HeaderValue::from_bytes(value.as_bytes())?);
     }
     if replayed {
         response.headers_mut().insert("idempotent-replayed", HeaderValue::from_static("true"));

@@ -24,7 +24,10 @@ use health::{Health, listen};
 #[cfg(feature = "axum")]
 pub(crate) use outage::LastVerdict;
 pub(crate) use queue::{Check, Route};
-use reqwest::{Method, RequestBuilder, Response, Url};
+use reqwest::{
+    Method, RequestBuilder, Response, Url,
+    header::{AUTHORIZATION, HeaderValue},
+};
 use tokio::{
     runtime::{Builder, Handle},
     sync::Semaphore,
@@ -100,10 +103,13 @@ impl Transport {
         // The node should give up first, because its 503 or 504 tells more than no answer.
         let timeout_ms = u32::try_from((terms.timeout / 5 * 4).as_millis()).unwrap_or(u32::MAX);
         let request = request.header("onceward-timeout-ms", timeout_ms.max(1));
-        match &terms.token {
-            Some(token) => request.bearer_auth(token),
-            None => request,
-        }
+        let Some(token) = &terms.token else { return request };
+        // `bearer_auth` takes only ASCII, so it only reports a token that is no header at all.
+        let Ok(mut value) = HeaderValue::from_bytes(format!("Bearer {token}").as_bytes()) else {
+            return request.bearer_auth(token);
+        };
+        value.set_sensitive(true);
+        request.header(AUTHORIZATION, value)
     }
 
     /// Sends a request that is no check, and gives it up if the future is dropped.

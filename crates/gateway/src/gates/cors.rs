@@ -94,7 +94,7 @@ fn merge(headers: &mut HeaderMap, name: HeaderName, ours: &'static str) {
             names.push(own);
         }
     }
-    let merged = HeaderValue::from_str(&names.join(", ")).expect("the names come from headers");
+    let merged = HeaderValue::from_bytes(names.join(", ").as_bytes()).expect("the names come from headers");
     headers.insert(name, merged);
 }
 

@@ -585,7 +585,7 @@ async fn explain_says_what_would_happen_and_does_nothing() {
     assert_eq!(limited["limits"], json!([{"policy": "a", "key": "192.0.2.1", "cost": 1}]));
     assert_eq!(limited["status"], Value::Null);
     gate.api.fake.set(|script| script.record = Ok(None));
-    let headers = json!({"X-Api-Key": "secret", "Idempotency-Key": "k"});
+    let headers = json!({"X-Api-Key": "secret", "Idempotency-Key": "k", "X-Name": "Zoë"});
     let paid = explain(json!({"method": "POST", "path": "/payments", "headers": headers})).await;
     assert_eq!(paid["account"].as_str().unwrap().len(), 32);
     assert!(paid["detail"].as_str().unwrap().contains("once"), "{paid}");

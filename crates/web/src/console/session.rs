@@ -90,7 +90,7 @@ impl FromRequestParts<Arc<Console>> for Session {
 }
 
 fn bearer(token: &str) -> Option<HeaderValue> {
-    HeaderValue::from_str(&format!("Bearer {token}")).ok()
+    HeaderValue::from_bytes(format!("Bearer {token}").as_bytes()).ok()
 }
 
 fn sign_in(why: Option<&Problem>) -> Response {

@@ -90,7 +90,7 @@ pub fn set_cookie(app: &App, root: &str, name: &str, value: &str) -> Result<Head
     let age = if value.is_empty() { "; Max-Age=0" } else { "" };
     let cookie = format!("{name}={value}; Path={root}; HttpOnly; SameSite=Lax{secure}{age}");
     let fits = !value.contains([';', ',', ' ']);
-    let cookie = HeaderValue::from_str(&cookie).ok().filter(|_| fits);
+    let cookie = HeaderValue::from_bytes(cookie.as_bytes()).ok().filter(|_| fits);
     cookie.ok_or_else(|| {
         Problem::invalid("browsers can't keep this token: it has a space, a comma, a semicolon or letters beyond ASCII")
     })

@@ -72,13 +72,13 @@ fn cases(site: &Site) -> Vec<Case<'_>> {
 async fn all_keys_of_a_customer_share_the_count_and_the_plan(site: &Site) {
     attempt("rotation", &site.cluster.apis(), async |number| {
         let gate = asking(site, &format!("rotate-{number}"), json!({})).await;
-        says(&gate, 200, json!({"account": "ann", "plan": "pro"}));
+        says(&gate, 200, json!({"account": "Zoë", "plan": "pro"}));
         for (node, key, left) in [(1, "sk-old", "4999"), (1, " sk-old", "4998"), (2, "sk-new", "4997")] {
             same(call(&gate, node, key).await.header("ratelimit-remaining").as_str(), left)?;
         }
         let asked: Vec<_> = gate.upstream.requests("/who").iter().map(Message::json).collect();
         same(asked, vec![json!({"credential": "sk-old"}), json!({"credential": "sk-new"})])?;
-        gate.upstream.last("/call").expect_header("onceward-account", "ann");
+        gate.upstream.last("/call").expect_header("onceward-account", "Zoë");
         gate.send("GET /health", &["onceward-account: forged"], "").await.expect_status(200);
         gate.upstream.last("/health").expect_header("onceward-account", "");
         gate.send("GET /call", &[], "").await.expect_status(401);

@@ -131,7 +131,7 @@ impl Identities {
 /// Returns the header that tells the upstream which account `identify` has named.
 pub fn account_header(gate: &GateSpec, account: Option<&Account>) -> Option<(HeaderName, HeaderValue)> {
     let account = account.filter(|_| gate.options.identify.is_some())?;
-    Some((HeaderName::from_static("onceward-account"), HeaderValue::from_str(account.as_str()).ok()?))
+    Some((HeaderName::from_static("onceward-account"), HeaderValue::from_bytes(account.as_str().as_bytes()).ok()?))
 }
 
 fn guess_of(context: &RequestContext<'_>, spec: &IdentifySpec) -> CheckItem {

@@ -13,8 +13,9 @@ pub fn receive(signed_by: &SignedBy, target: &str, headers: &[(&str, &str)], bod
     let scheme = Scheme::of(signed_by).expect("a gate that was accepted has a scheme");
     // This secret is text, base64 and hexadecimal.
     let keys = [scheme.key(b"abcd0123").expect("every scheme takes it")];
-    let header =
-        |(name, value): &(&str, &str)| HeaderName::try_from(*name).ok().zip(HeaderValue::try_from(*value).ok());
+    let header = |(name, value): &(&str, &str)| {
+        HeaderName::try_from(*name).ok().zip(HeaderValue::from_bytes(value.as_bytes()).ok())
+    };
     let mut headers: HeaderMap = headers.iter().filter_map(header).collect();
     let content = Content { public_url: "https://example.com", target, body };
     let verify = |headers: &HeaderMap| scheme.verify(&scheme.claimed(headers)?, content, &keys, NOW_S);

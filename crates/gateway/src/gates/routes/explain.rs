@@ -177,7 +177,7 @@ fn parse(body: &[u8]) -> Result<(Head, String, IpAddr), Problem> {
     for (name, value) in headers.all().unwrap_or_default() {
         let at = || format!("headers[{:?}]", shown(&name));
         let Some(value) = validator.required(value, at, "a string") else { continue };
-        match (HeaderName::from_bytes(name.as_bytes()), HeaderValue::from_str(&value)) {
+        match (HeaderName::from_bytes(name.as_bytes()), HeaderValue::from_bytes(value.as_bytes())) {
             (Ok(name), Ok(value)) => drop(map.append(name, value)),
             _ => validator.refuse(at(), "must be a header as HTTP allows it"),
         }
