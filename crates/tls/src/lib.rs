@@ -10,7 +10,7 @@ use std::{
     sync::{Arc, LazyLock},
 };
 
-use rustls_native_certs::{load_certs_from_paths, load_native_certs};
+use rustls_native_certs::{CertificateResult, load_certs_from_paths, load_native_certs};
 use tokio_rustls::rustls::{
     self, ClientConfig, RootCertStore,
     crypto::{CryptoProvider, ring},
@@ -20,20 +20,30 @@ use tokio_rustls::rustls::{
 /// The usual CAs, and what could not be read of them.
 static USUAL: LazyLock<(RootCertStore, Vec<String>)> = LazyLock::new(|| {
     let mut roots = RootCertStore { roots: webpki_roots::TLS_SERVER_ROOTS.to_vec() };
-    let found = load_native_certs();
-    let mut reasons: Vec<String> = found.errors.iter().map(ToString::to_string).collect();
-    let (added, _) = roots.add_parsable_certificates(found.certs);
-    if ["SSL_CERT_FILE", "SSL_CERT_DIR"].iter().all(|name| env::var_os(name).is_none()) {
-        return (roots, Vec::new());
+    let mut warnings = Vec::new();
+    let mut add = |variable: &str, found: CertificateResult| {
+        let (added, _) = roots.add_parsable_certificates(found.certs);
+        if added == 0 && found.errors.is_empty() {
+            warnings.push(format!("{variable}: there is no certificate in it"));
+        }
+        warnings.extend(found.errors.iter().map(|error| format!("{variable}: {error}")));
+    };
+    let (file, dirs) = (env::var_os("SSL_CERT_FILE"), env::var_os("SSL_CERT_DIR"));
+    if let Some(file) = &file {
+        add("SSL_CERT_FILE", load_certs_from_paths(Some(Path::new(file)), None));
     }
-    if added == 0 && reasons.is_empty() {
-        reasons.push("there is no certificate in it".to_owned());
+    for dir in dirs.iter().flat_map(env::split_paths) {
+        add("SSL_CERT_DIR", load_certs_from_paths(None, Some(&dir)));
     }
-    // With one of these variables, the library leaves the system's CAs out.
-    for dir in openssl_probe::candidate_cert_dirs() {
-        roots.add_parsable_certificates(load_certs_from_paths(None, Some(dir)).certs);
+    if file.is_none() && dirs.is_none() {
+        roots.add_parsable_certificates(load_native_certs().certs);
+    } else {
+        // With one of these variables, the library would leave the system's CAs out.
+        for dir in openssl_probe::candidate_cert_dirs() {
+            roots.add_parsable_certificates(load_certs_from_paths(None, Some(dir)).certs);
+        }
     }
-    (roots, reasons.iter().map(|why| format!("SSL_CERT_FILE or SSL_CERT_DIR: {why}")).collect())
+    (roots, warnings)
 });
 
 /// Reads the usual CAs, and says what is wrong with the files that the environment names. That is no error, because
