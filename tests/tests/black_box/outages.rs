@@ -175,11 +175,8 @@ async fn a_rolling_restart_under_load_shows_only_503_and_504_and_refills_no_limi
         assert_eq!(tally.degraded, 0);
     }
     println!("tight: {:?}, wide: {:?}", tight.outcomes, wide.outcomes);
-    for (key, admitted) in &tight.admitted {
-        let unknown = tight.unknown.get(key).copied().unwrap_or(0);
-        assert!((LIMIT - unknown..=LIMIT).contains(admitted), "{key}: {admitted} of {LIMIT}, {unknown} unknown");
-    }
     cluster.wait_serving("wide").await;
+    assert_accounts(&cluster, "tight", LIMIT, &tight).await;
     assert_accounts(&cluster, "wide", PLENTY, &wide).await;
     cluster.assert_equal_state().await;
 }

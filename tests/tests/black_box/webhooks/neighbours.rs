@@ -206,9 +206,7 @@ async fn others_come_between_the_calls_of_an_account_that_publishes_to_many_endp
     }
     // One entry is done, and all others are waiting.
     answers.recv().await;
-    for n in 0..3 {
-        begin("normal", &format!("k{n}")).await;
-    }
+    tokio::join!(begin("normal", "k0"), begin("normal", "k1"), begin("normal", "k2"));
     let meanwhile = std::iter::from_fn(|| answers.try_recv().ok()).filter(|is_done| *is_done).count();
     assert!(meanwhile < CALLS / 2, "{meanwhile} calls of {CALLS} went before three of somebody else");
     calls.join_all().await;
