@@ -7,6 +7,7 @@ use std::{
 };
 
 use crate::{
+    bodies,
     connection::post,
     generator::{Load, Requests},
     keys::Draw,
@@ -60,8 +61,7 @@ impl Record {
 
     /// The stored answer, as JSON.
     pub fn response(&self) -> String {
-        let alphabet = b"0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ:, ";
-        let body = noise(self.number, self.body_bytes, alphabet);
+        let body = bodies::escaped(self.number, self.body_bytes);
         format!("{{\"status\":201,\"headers\":{{\"content-type\":\"application/json\"}},\"body\":\"{body}\"}}")
     }
 

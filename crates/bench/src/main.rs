@@ -8,6 +8,7 @@
 //! does as little as possible.
 
 mod aims;
+mod bodies;
 mod connection;
 mod generator;
 mod idempotency;

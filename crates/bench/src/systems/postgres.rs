@@ -110,12 +110,18 @@ async fn start(standbys: usize) -> anyhow::Result<Postgres> {
     Ok(Postgres { address, processes, _home: home })
 }
 
-/// Settings beyond the defaults: connections for everybody, memory for a million rows, and no checkpoint while we
-/// measure.
+/// Settings beyond the defaults: connections for everybody, memory for a million rows, no checkpoint while we measure,
+/// and the faster compression.
 fn server(home: &Home, program: &std::path::Path, data: &str, port: &str) -> Command {
     let mut server = home.command(program);
     server.args(["-D", data, "-p", port, "-h", "127.0.0.1", "-k", ""]);
-    for setting in ["max_connections=1000", "shared_buffers=512MB", "max_wal_size=8GB", "checkpoint_timeout=1h"] {
+    for setting in [
+        "max_connections=1000",
+        "shared_buffers=512MB",
+        "max_wal_size=8GB",
+        "checkpoint_timeout=1h",
+        "default_toast_compression=lz4",
+    ] {
         server.args(["-c", setting]);
     }
     server

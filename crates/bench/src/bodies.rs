@@ -1,0 +1,60 @@
+//! The bodies that idempotency keys store. They are invoices in JSON, and compress as the answers of an API do.
+
+use std::sync::LazyLock;
+
+use serde_json::json;
+
+use crate::{idempotency::noise, keys::Draw};
+
+const LINES: u32 = 1 << 14;
+const ID: &[u8] = b"0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
+const EMPTY: &str = r#"{"lines":[],"id":""}"#;
+
+/// The length and the escaped text of each line. They are made once, because the load generator shares the cores.
+static PREPARED: LazyLock<Vec<(usize, String)>> =
+    LazyLock::new(|| (0..LINES).map(line).map(|line| (line.len(), line.replace('"', "\\\""))).collect());
+
+fn line(number: u32) -> String {
+    let mut draw = Draw::new(u64::from(number));
+    let (currency, start) = (["usd", "eur", "gbp"][draw.below(3) as usize], 1_700_000_000 + draw.below(1 << 25));
+    let line = json!({
+        "id": format!("il_{}", noise(number, 24, ID)),
+        "object": "line_item",
+        "amount": draw.below(100_000),
+        "currency": currency,
+        "description": noise(LINES + number, 20, b"etaoin shrdlu "),
+        "discountable": draw.below(2) == 0,
+        "metadata": {},
+        "period": {"start": start, "end": start + 2_592_000},
+        "price": {"id": format!("price_{}", noise(draw.below(20), 24, ID)), "type": "recurring"},
+        "quantity": 1 + draw.below(20),
+    });
+    line.to_string()
+}
+
+/// Returns a body of exactly this size, escaped for a string in JSON. It is the same each time.
+pub fn escaped(number: u32, bytes: usize) -> String {
+    let Some(mut left) = bytes.checked_sub(EMPTY.len()) else { return noise(number, bytes, ID) };
+    let (mut draw, mut lines) = (Draw::new(u64::from(number)), Vec::new());
+    loop {
+        let (length, line) = &PREPARED[draw.below(LINES) as usize];
+        let Some(rest) = left.checked_sub(length + usize::from(!lines.is_empty())) else { break };
+        lines.push(line.as_str());
+        left = rest;
+    }
+    format!(r#"{{\"lines\":[{}],\"id\":\"{}\"}}"#, lines.join(","), noise(number, left, ID))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_body_is_json_of_exactly_its_size() {
+        for bytes in [EMPTY.len(), 100, 10_000, 256 << 10] {
+            let body: String = serde_json::from_str(&format!("\"{}\"", escaped(7, bytes))).unwrap();
+            assert_eq!(body.len(), bytes);
+            serde_json::from_str::<serde_json::Value>(&body).unwrap();
+        }
+    }
+}
