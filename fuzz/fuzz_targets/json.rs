@@ -138,7 +138,7 @@ fn complete(body: &[u8]) {
     let Some(complete) = accepted(complete::parse(body, &Caller::default(), RETENTION_US)) else { return };
     assert_record(&complete.account, &complete.key);
     assert!((1..=TOKEN_MAX).contains(&complete.token));
-    assert_response(&complete.response);
+    assert_response(&complete.response.clone().into_plain().expect("a plain response"));
     let messages = &complete.publishing.messages;
     assert!(messages.len() <= COMPLETION_MESSAGES_MAX);
     assert!(messages.iter().map(|message| message.payload.len()).sum::<usize>() <= COMPLETION_PAYLOAD_BYTES_MAX);

@@ -41,6 +41,11 @@ impl Draw {
         &from[usize::try_from(self.below(from.len() as u64)).expect("an index fits")]
     }
 
+    /// Returns letters that hardly compress.
+    pub fn letters(&mut self, count: usize) -> String {
+        (0..count).map(|_| char::from(b'a' + self.below(26) as u8)).collect()
+    }
+
     pub fn shuffle<T>(&mut self, items: &mut [T]) {
         for end in (1..items.len()).rev() {
             let other = usize::try_from(self.below(end as u64 + 1)).expect("an index fits");

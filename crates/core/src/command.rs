@@ -8,9 +8,9 @@ use crate::{
     codec::{self, compile_codec_here},
     format::{Format, RaiseFormat},
     idempotency::{
-        AbandonCommand, AbandonReply, AttemptId, BeginCommand, BeginReply, CompleteCommand, CompleteReply,
+        AbandonCommand, AbandonReply, AttemptId, BeginCommand, BeginReply, CompleteCommand, CompleteReply, Compressed,
         DeleteRecordCommand, DeleteRecordReply, ExtendCommand, ExtendReply, Response, SettleRecordCommand,
-        SettleRecordReply,
+        SettleRecordReply, StoredResponse,
     },
     limits::{
         AddCredits, AheadCommand, AssignCommand, CheckCommand, CheckItem, CheckReply, CopyPolicies, CreditsReply,
@@ -460,7 +460,11 @@ impl Command {
                     let names = complete.account.as_str().len() + complete.key.as_str().len();
                     let messages = complete.publishing.all().map(size_of_message).sum::<usize>();
                     let event = complete.publishing.event.as_ref().map_or(0, |event| FIXED_BYTES + event.bytes());
-                    names + size_of_response(&complete.response) + messages + event
+                    let response = match &complete.response {
+                        StoredResponse::Plain(response) => size_of_response(response),
+                        StoredResponse::Compressed(Compressed::Lz4 { block, .. }) => FIXED_BYTES + block.len(),
+                    };
+                    names + response + messages + event
                 }
                 Command::SettleRecord(settle) => {
                     let names = settle.account.as_str().len() + settle.key.as_str().len();

@@ -68,6 +68,8 @@ pub enum Capability {
     Billing,
     /// Gates ask an API who calls, and have the other fields that `GateSpec::needs` names for paid APIs.
     PaidGates,
+    /// The large responses of idempotency keys are compressed in entries and rows.
+    CompressedResponses,
 }
 
 impl Capability {
@@ -99,6 +101,7 @@ impl Capability {
             | Capability::Inboxes
             | Capability::Billing
             | Capability::PaidGates => Format::FOUR,
+            Capability::CompressedResponses => Format::FIVE,
         }
     }
 }

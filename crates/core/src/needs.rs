@@ -6,6 +6,7 @@
 use crate::{
     command::Command,
     format::{Capability, Format},
+    idempotency::StoredResponse,
     limits::{CheckItem, ItemOptions},
     query::Query,
     system::SystemCommand,
@@ -26,6 +27,9 @@ impl Command {
             Command::Refund(refund) if refund.by_tenant => Capability::GuardedCosts.format(),
             Command::Lease(lease) if lease.by_tenant => Capability::GuardedCosts.format(),
             Command::Begin(begin) if begin.request.is_some() => Capability::Explanations.format(),
+            Command::Complete(complete) if matches!(complete.response, StoredResponse::Compressed(_)) => {
+                Capability::CompressedResponses.format()
+            }
             Command::SetDate(date) if date.is_ordered => Capability::GuardedDate.format(),
             Command::Reencrypt(values) if values.gate.is_some() => Capability::Inboxes.format(),
             Command::Reencrypt(_) => Capability::Reencryption.format(),

@@ -9,6 +9,7 @@ use std::{
 use onceward_tests::{
     client::{Api, applied_indexes},
     cluster::Cluster,
+    draw::Draw,
     node::{Node, binary},
     prerequisites::skip,
 };
@@ -79,7 +80,8 @@ async fn a_backup_has_the_rows_of_the_cluster_and_outlasts_kills() {
     settled(&api, "POST", "/api/v1/app/shop/endpoint", json!({ "url": "http://127.0.0.1:9/", "disabled": true })).await;
     // These make several pieces, which take two seconds at the pace.
     for n in 0..10 {
-        let (key, response) = (format!("key-{n}"), json!({ "status": 200, "body": "x".repeat(220_000) }));
+        let (key, response) =
+            (format!("key-{n}"), json!({ "status": 200, "body": Draw::new(n, "body").letters(220_000) }));
         let begin = json!({ "account": "shop", "key": key, "fingerprint": "f", "attempt_id": "attempt-number-one", "lease_ms": 600_000 });
         let token = &settled(&api, "POST", "/v1/idempotency/begin", begin).await["token"];
         let done = json!({ "account": "shop", "key": key, "token": token, "response": response });

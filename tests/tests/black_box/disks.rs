@@ -13,6 +13,7 @@ use std::{
 use onceward_tests::{
     client::{Answer, Api, Outcome},
     cluster::{Builder, Cluster},
+    draw::Draw,
     prerequisites::skip,
 };
 use serde_json::{Value, json};
@@ -185,7 +186,7 @@ async fn a_disk_that_is_really_full_ends_the_process_and_nothing_acknowledged_is
     let Some(disk) = SmallDisk::under(&mut cluster, 1).await else { return };
     let api = cluster.api(1);
     // Together, the responses are more than the engine keeps preallocated for its log.
-    let response = "x".repeat(200_000);
+    let response = Draw::new(1, "body").letters(200_000);
     let mut tokens = Vec::new();
     for n in 0..200 {
         tokens.push((format!("k{n}"), token(&api, &format!("k{n}")).await));

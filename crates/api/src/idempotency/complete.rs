@@ -65,7 +65,7 @@ pub fn parse(body: &[u8], caller: &Caller, retention_us: u64) -> Result<Complete
         account,
         key,
         token,
-        response,
+        response: response.into(),
         wall_ms: 0,
         publishing: Publishing { messages, retention_us, ..Publishing::default() },
         trace: None,

@@ -6,7 +6,8 @@ use sha2::{Digest as _, Sha256};
 use super::{
     Account, Key, RecordTx,
     record::{Completion, Phase, PublishedMessage},
-    response::{Digest, Response},
+    response::Digest,
+    stored::StoredResponse,
 };
 use crate::{
     cluster::ShardId,
@@ -25,7 +26,7 @@ pub struct CompleteCommand {
     pub account: Account,
     pub key: Key,
     pub token: u64,
-    pub response: Response,
+    pub response: StoredResponse,
     /// Display time, set by the node that received the call.
     pub wall_ms: u64,
     /// Published in the same entry, or not at all.

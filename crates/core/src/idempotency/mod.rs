@@ -17,6 +17,7 @@ mod read;
 mod record;
 mod response;
 mod settle;
+mod stored;
 mod transaction;
 
 pub use abandon::{AbandonCommand, AbandonReply};
@@ -32,4 +33,5 @@ pub(crate) use read::{read_record, replay};
 pub use record::{AttemptId, Lease, OnLeaseExpiry, PublishedMessage, RecordState, RecordView, Replay};
 pub use response::{Body, HeaderValues, Response, ResponseError};
 pub use settle::{SettleRecordCommand, SettleRecordReply};
+pub use stored::{Compressed, StoredResponse};
 pub(crate) use transaction::RecordTx;

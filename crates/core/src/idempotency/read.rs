@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::{
-    Account, Key, Response,
+    Account, Key, Response, StoredResponse,
     record::{Completion, Phase, Record, RecordView, Replay},
 };
 use crate::{
@@ -22,7 +22,9 @@ fn find(rows: &dyn ReadRows, account: &Account, key: &Key) -> Result<Option<(Byt
 /// The response of a completed record.
 fn response(rows: &dyn ReadRows, record: &[u8]) -> Result<Response, RowsError> {
     let row = keys::response(record);
-    read(rows, &row)?.ok_or_else(|| corrupt(Table::State, &row, "a completed record has no response"))
+    let stored: StoredResponse =
+        read(rows, &row)?.ok_or_else(|| corrupt(Table::State, &row, "a completed record has no response"))?;
+    stored.into_plain().map_err(|error| corrupt(Table::State, &row, &error.to_string()))
 }
 
 pub(crate) fn read_record(rows: &dyn ReadRows, account: &Account, key: &Key) -> Result<Option<RecordView>, RowsError> {

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
+    StoredResponse,
     bounds::TTL_MS_DEFAULT,
     response::{Digest, Response},
 };
@@ -108,10 +109,10 @@ impl Completion {
         completed_at: ShardTime,
         completed_wall_ms: u64,
         digest: Digest,
-        response: &Response,
+        response: &StoredResponse,
         messages: Vec<PublishedMessage>,
     ) -> Completion {
-        let response_bytes = u32::try_from(response.bytes()).unwrap_or(u32::MAX);
+        let response_bytes = u32::try_from(response.plain_bytes()).unwrap_or(u32::MAX);
         Completion { completed_at, completed_wall_ms, digest, response_bytes, messages }
     }
 }

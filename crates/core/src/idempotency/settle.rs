@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Account, Key, RecordTx,
+    Account, Key, RecordTx, StoredResponse,
     record::{Completion, Phase, Record},
     response::Response,
 };
@@ -39,14 +39,15 @@ impl SettleRecordCommand {
     /// owner had completed it.
     pub(crate) fn apply(&self, tx: &mut RecordTx<'_>) -> Result<SettleRecordReply, RowsError> {
         let found = tx.find(&self.account, &self.key)?;
-        let digest = self.response.digest();
-        let completion = Completion::new(tx.now, self.wall_ms, digest, &self.response, Vec::new());
+        let response = StoredResponse::from(self.response.clone());
+        let digest = response.digest();
+        let completion = Completion::new(tx.now, self.wall_ms, digest, &response, Vec::new());
         let Some((record, phase)) = found.present() else {
             if !tx.doubts_unknown_keys()? {
                 return Ok(SettleRecordReply::NotFound);
             }
             let record = Record::never_begun(completion.clone());
-            tx.put_completed(found, &record, &self.response);
+            tx.put_completed(found, &record, &response);
             let expires_wall_ms = record.expires_wall_ms(&completion);
             return Ok(SettleRecordReply::Completed { completed_wall_ms: self.wall_ms, expires_wall_ms });
         };
@@ -65,7 +66,7 @@ impl SettleRecordCommand {
         }
         let expires_wall_ms = record.expires_wall_ms(&completion);
         let record = record.completed(completion);
-        tx.put_completed(found, &record, &self.response);
+        tx.put_completed(found, &record, &response);
         Ok(SettleRecordReply::Completed { completed_wall_ms: self.wall_ms, expires_wall_ms })
     }
 }

@@ -4,10 +4,9 @@
 use bytes::Bytes;
 
 use super::{
-    Account, Key,
+    Account, Key, StoredResponse,
     bounds::TOKEN_MAX,
     record::{Phase, Record, StoredState},
-    response::Response,
 };
 use crate::{
     cluster::ShardId,
@@ -87,7 +86,7 @@ impl<'a> RecordTx<'a> {
     }
 
     /// Writes a completed record and its response.
-    pub(super) fn put_completed(&mut self, found: RecordSlot, record: &Record, response: &Response) {
+    pub(super) fn put_completed(&mut self, found: RecordSlot, record: &Record, response: &StoredResponse) {
         self.rows.put(Table::State, keys::response(&found.row), codec::encode(response));
         self.put(found, record);
     }

@@ -592,7 +592,7 @@ fn commands_of_one_entry_see_each_other() {
         account,
         key,
         token,
-        response: response("ok"),
+        response: response("ok").into(),
         wall_ms: 5,
         publishing: Default::default(),
         trace: None,
@@ -655,7 +655,7 @@ fn largest_completions() -> Vec<Command> {
                     account: account(&name),
                     key: key(&name),
                     token: u64::MAX,
-                    response: Response { status: STATUS_MAX, headers: headers.clone(), body: body.clone() },
+                    response: Response { status: STATUS_MAX, headers: headers.clone(), body: body.clone() }.into(),
                     wall_ms: u64::MAX,
                     publishing: Default::default(),
                     trace: None,
@@ -673,7 +673,7 @@ fn the_size_of_a_command_is_never_underestimated_and_the_largest_fits_an_entry()
     // Settling takes the same responses.
     let settling = commands.iter().filter_map(|command| match command {
         Command::Complete(CompleteCommand { account, key, response, wall_ms, .. }) => {
-            let (account, key, response) = (account.clone(), key.clone(), response.clone());
+            let (account, key, response) = (account.clone(), key.clone(), response.clone().into_plain().unwrap());
             Some(Command::SettleRecord(SettleRecordCommand { account, key, response, wall_ms: *wall_ms }))
         }
         _ => None,

@@ -254,7 +254,7 @@ async fn trailers_pass_in_both_directions_and_early_hints_are_not_taken_for_the_
 
     let gate = Gate::before(ANSWER, Duration::ZERO, keyed()).await;
     assert_eq!(status(&gate.post("/payments", KEY, "").await), "200");
-    assert_eq!(gate.api.fake.completed().unwrap().response.status, 200);
+    assert_eq!(gate.api.fake.stored().unwrap().status, 200);
 }
 
 #[tokio::test]
@@ -367,9 +367,10 @@ async fn a_keyed_request_is_begun_called_once_and_completed_before_its_answer() 
     let got = gate.behind.got();
     assert!(got.len() == 1 && got[0].contains("onceward-token: 4711") && got[0].contains("accept-encoding: identity"));
     let completed = gate.api.fake.completed().unwrap();
-    assert_eq!(completed.response.status, 201);
-    let headers: Vec<&str> = completed.response.headers.iter().map(|(name, _)| name.as_str()).collect();
-    assert_eq!((headers, completed.response.body), (vec!["x-own"], StoredBody::Text("ok".to_owned())));
+    let stored = completed.response.into_plain().unwrap();
+    assert_eq!(stored.status, 201);
+    let headers: Vec<&str> = stored.headers.iter().map(|(name, _)| name.as_str()).collect();
+    assert_eq!((headers, stored.body), (vec!["x-own"], StoredBody::Text("ok".to_owned())));
 }
 
 #[tokio::test]

@@ -312,6 +312,9 @@ impl Idempotency {
         command.wall_ms = self.context.clock.wall_ms();
         command.publishing.nonce = draw_nonce(&self.context);
         command.trace = onceward_trace::current();
+        if self.router.cluster_format().has(Capability::CompressedResponses) {
+            command.response.compress();
+        }
         let (outcome, resent) = self.router.submit_until_known(shard, command, deadline).await;
         match outcome.into_result()? {
             // An earlier copy may have been applied, and the record deleted or expired since.

@@ -130,7 +130,8 @@ impl Attempt {
     }
 
     pub async fn complete(&self, client: &mut Client, token: u64, messages: Vec<Message>) -> Option<Reply> {
-        let body = client.unique("body");
+        // Some are large enough to be compressed.
+        let body = client.unique("body").repeat(if token.is_multiple_of(16) { 80 } else { 1 });
         let call = Call::Complete { account: self.account.clone(), key: self.key.clone(), token, body, messages };
         client.insist(call, TRIES).await
     }

@@ -12,6 +12,7 @@ use std::{
 use onceward_tests::{
     client::{Answer, Api, Outcome},
     cluster::Cluster,
+    draw::Draw,
     receiver::Receiver,
     webhooks::{Accepted, judge},
 };
@@ -116,18 +117,6 @@ struct Try {
     ending: Ending,
 }
 
-/// Random enough to choose victims and moments.
-struct Draw(u64);
-
-impl Draw {
-    fn below(&mut self, bound: u64) -> u64 {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        (self.0 >> 33) % bound
-    }
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_kill_at_any_instant_leaves_a_completion_without_its_messages_or_messages_without_it() {
     const ACCOUNTS: usize = 4;
@@ -165,7 +154,7 @@ async fn no_kill_at_any_instant_leaves_a_completion_without_its_messages_or_mess
     }
     let seed = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_nanos() as u64 | 1;
     println!("seed {seed}");
-    kill_at_random(&mut cluster, &mut Draw(seed), kills).await;
+    kill_at_random(&mut cluster, &mut Draw::new(seed, "kills"), kills).await;
     stop.store(true, Ordering::Relaxed);
     workers.join_all().await;
 
@@ -299,7 +288,7 @@ async fn the_largest_response_and_the_largest_payload_pass_through_each_node_in_
     for (number, api) in apis.iter().enumerate() {
         let (key, messages) = (number.to_string(), [json!({ "eventType": "t", "payload": payload })]);
         let mut body = complete("shop", &key, token(api, "shop", &key).await, &messages);
-        body["response"]["body"] = "x".repeat(256 << 10).into();
+        body["response"]["body"] = Draw::new(1, "body").letters(256 << 10).into();
         post(api, &body).await.expect_status(200);
     }
     assert!(receiver.wait("/", 3, SOON).await.iter().all(|delivery| delivery.body.len() == 1 << 20));

@@ -10,6 +10,7 @@ mod histories;
 mod inboxes;
 mod ledger;
 mod plans;
+mod responses;
 mod webhooks;
 
 use std::{fmt::Debug, fmt::Write, fs, path::Path};
@@ -220,13 +221,13 @@ fn idempotency_commands() -> Vec<Command> {
     };
     let (on_lease_expiry, attempt) = (OnLeaseExpiry::Hold, AttemptId::Drawn(1 << 100));
     let held = BeginCommand { on_lease_expiry, attempt, ..begin.clone() };
-    let complete = |response| {
+    let complete = |response: Response| {
         let (account, key, token, wall_ms) = (account.clone(), key.clone(), 4_711, 1_700_000_000_001);
         Command::Complete(CompleteCommand {
             account,
             key,
             token,
-            response,
+            response: response.into(),
             wall_ms,
             publishing: Default::default(),
             trace: None,
@@ -485,7 +486,7 @@ fn shard_with_idempotency_keys() -> Shard {
             account,
             key,
             token,
-            response,
+            response: response.into(),
             wall_ms,
             publishing: Default::default(),
             trace: None,

@@ -284,7 +284,7 @@ pub fn commands() -> Vec<Command> {
         account: account("acme"),
         key: key("k"),
         token: 4_711,
-        response: response("ok"),
+        response: response("ok").into(),
         wall_ms: WALL_MS,
         publishing: Publishing { messages: vec![new_message()], retention_us: RETENTION_US, nonce: NONCE, event: None },
         trace: None,

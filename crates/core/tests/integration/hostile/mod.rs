@@ -184,7 +184,7 @@ fn idempotency_command() -> impl Strategy<Value = Command> {
         }),
         2 => (owner(), token(), any_response(), number(), webhooks::any_publishing()).prop_map(
             |((account, key), token, response, wall_ms, publishing)| {
-                Command::Complete(CompleteCommand { account, key, token, response, wall_ms, publishing, trace: None })
+                Command::Complete(CompleteCommand { account, key, token, response: response.into(), wall_ms, publishing, trace: None })
             }
         ),
         1 => (owner(), token())
@@ -321,7 +321,7 @@ proptest! {
         let done = BeginCommand { key: key("done"), ..shard.beginning("1") };
         shard.start(done.clone());
         let complete = CompleteCommand {
-            account: account("acme"), key: key("done"), token: token + 1, response: response("ok"), wall_ms: cost,
+            account: account("acme"), key: key("done"), token: token + 1, response: response("ok").into(), wall_ms: cost,
             publishing: Default::default(), trace: None,
         };
         shard.apply(Command::Complete(complete.clone()));
@@ -333,7 +333,7 @@ proptest! {
             Command::GiveBack(GiveBackCommand { policy: "api".into(), key: "k".into(), cost }),
             Command::Begin(done),
             Command::Complete(complete),
-            Command::Complete(CompleteCommand { account: account("acme"), key: key("k"), token, response: response("ok"), wall_ms: cost, publishing: Default::default(), trace: None }),
+            Command::Complete(CompleteCommand { account: account("acme"), key: key("k"), token, response: response("ok").into(), wall_ms: cost, publishing: Default::default(), trace: None }),
             Command::Expire { up_to: ShardTime(u64::MAX), limit: 100 },
         ];
         for command in commands {
@@ -429,7 +429,7 @@ fn the_longest_times_at_every_stage_of_a_key_and_at_the_end_of_time_overflow_not
                     account,
                     key,
                     token,
-                    response,
+                    response: response.into(),
                     wall_ms: u64::MAX,
                     publishing: Default::default(),
                     trace: None,

@@ -451,7 +451,7 @@ fn longest_completion() -> CompleteCommand {
         account: Account::parse(&"a".repeat(255)).unwrap(),
         key: Key::parse(&"k".repeat(255)).unwrap(),
         token: u64::MAX,
-        response: Response { status: 599, headers, body: Body::Text(text) },
+        response: Response { status: 599, headers, body: Body::Text(text) }.into(),
         wall_ms: u64::MAX,
         publishing: Publishing {
             messages: messages.collect(),
@@ -577,7 +577,7 @@ fn the_largest_completion_reaches_every_endpoint_in_its_entry() {
         account: account("acme"),
         key: key("k"),
         token,
-        response: response("ok"),
+        response: response("ok").into(),
         ..longest_completion()
     };
     let Reply::Complete(_) = shard.apply(Command::Complete(complete)) else { panic!("not completed") };

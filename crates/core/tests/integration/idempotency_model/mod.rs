@@ -242,7 +242,7 @@ impl Trial {
                     account,
                     key,
                     token,
-                    response,
+                    response: response.into(),
                     wall_ms,
                     publishing: Default::default(),
                     trace: None,

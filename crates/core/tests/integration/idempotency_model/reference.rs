@@ -191,17 +191,17 @@ impl Reference {
     }
 
     pub fn complete(&mut self, complete: &CompleteCommand) -> CompleteReply {
-        let now = self.now;
+        let (now, given) = (self.now, complete.response.clone().into_plain().unwrap());
         let Some(record) = self.owned(&complete.account, &complete.key, complete.token) else {
             return CompleteReply::Fenced;
         };
         if let Stage::Done { response, .. } = &record.stage {
-            if !is_same_content(response, &complete.response) {
+            if !is_same_content(response, &given) {
                 return CompleteReply::AlreadyCompleted;
             }
         } else {
             let (end, wall_ms) = (now + record.ttl_us, complete.wall_ms);
-            record.stage = Stage::Done { end, wall_ms, response: complete.response.clone() };
+            record.stage = Stage::Done { end, wall_ms, response: given };
         }
         let Stage::Done { wall_ms, .. } = record.stage else { unreachable!("it is now") };
         CompleteReply::Completed {

@@ -70,7 +70,8 @@ fn an_application_is_the_account_of_its_uid_or_of_its_id_where_it_has_none() {
         let publishing =
             Publishing { messages: vec![message("{}")], retention_us: RETENTION_US, nonce: NONCE, event: None };
         let (response, wall_ms) = (response("ok"), shard.wall_ms());
-        let complete = CompleteCommand { account: of, key, token, response, wall_ms, publishing, trace: None };
+        let complete =
+            CompleteCommand { account: of, key, token, response: response.into(), wall_ms, publishing, trace: None };
         let reply = shard.apply(Command::Complete(complete));
         let is_completed = matches!(reply, Reply::Complete(CompleteReply::Completed { .. }));
         assert_eq!(is_completed, is_account, "{reply:?}");

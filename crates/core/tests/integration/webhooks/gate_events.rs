@@ -14,7 +14,7 @@ fn announcing(shard: &Shard, token: u64, of: &str, message: Result<NewMessage, S
         account: account(of),
         key: key("k"),
         token,
-        response: response("ok"),
+        response: response("ok").into(),
         wall_ms: shard.wall_ms(),
         publishing: Publishing { retention_us: RETENTION_US, event: Some(Box::new(event)), ..Publishing::default() },
         trace: None,

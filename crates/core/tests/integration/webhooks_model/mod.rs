@@ -354,7 +354,8 @@ impl Trial {
         let messages = said.iter().map(|said| said.message()).collect();
         let publishing = Publishing { messages, retention_us, nonce: NONCE, event: None };
         let (response, wall_ms) = (response("ok"), self.shard.wall_ms());
-        let complete = CompleteCommand { account, key, token, response, wall_ms, publishing, trace: None };
+        let complete =
+            CompleteCommand { account, key, token, response: response.into(), wall_ms, publishing, trace: None };
         vec![Command::Begin(begin), Command::Complete(complete)]
     }
 

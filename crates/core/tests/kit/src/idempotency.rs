@@ -76,13 +76,13 @@ impl Shard {
         }
     }
 
-    pub fn complete(&mut self, token: u64, response: Response) -> CompleteReply {
+    pub fn complete(&mut self, token: u64, response: impl Into<StoredResponse>) -> CompleteReply {
         let (account, key, wall_ms) = (account("acme"), key("k"), self.wall_ms());
         match self.apply(Command::Complete(CompleteCommand {
             account,
             key,
             token,
-            response,
+            response: response.into(),
             wall_ms,
             publishing: Default::default(),
             trace: None,

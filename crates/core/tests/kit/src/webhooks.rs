@@ -302,7 +302,7 @@ impl Shard {
             account,
             key,
             token,
-            response,
+            response: response.into(),
             wall_ms,
             publishing,
             trace: None,

@@ -302,7 +302,7 @@ impl KeyedRequest {
             ..Publishing::default()
         };
         let (account, key, response) = (self.account.clone(), self.key.clone(), answer.stored());
-        CompleteCommand { account, key, token, response, wall_ms: 0, publishing, trace: None }
+        CompleteCommand { account, key, token, response: response.into(), wall_ms: 0, publishing, trace: None }
     }
 
     /// Stores the answer, and repeats that until it is certain. `tell` learns the outcome, or after a while that it is

@@ -109,7 +109,7 @@ impl Fake {
     }
 
     pub fn stored(&self) -> Option<Stored> {
-        self.completed().map(|command| command.response)
+        self.completed().map(|command| command.response.into_plain().unwrap())
     }
 
     /// Records outcomes of deliveries.
