@@ -22,6 +22,7 @@ pub mod net;
 pub mod overdue;
 pub mod panics;
 pub mod randomness;
+mod real_time;
 pub mod receivers;
 pub mod run;
 pub mod world;

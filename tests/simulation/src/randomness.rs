@@ -19,6 +19,10 @@ pub fn seeded<T: Send>(seed: u64, work: impl FnOnce() -> T + Send) -> thread::Re
     // This reads the machine's CAs, which takes more hash maps on some machines than on others.
     onceward_tls::warnings();
     STATE.store(seed.wrapping_mul(0xd134_2543_de82_ef95).wrapping_add(1), Ordering::Relaxed);
+    let work = || {
+        crate::real_time::stop();
+        work()
+    };
     thread::scope(|scope| scope.spawn(work).join())
 }
 
