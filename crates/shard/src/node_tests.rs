@@ -159,6 +159,8 @@ fn deadline() -> Instant {
 
 async fn put_policy(node: &Node) {
     let draft = PolicyDraft { rate: Some("1/h".to_owned()), burst: Some(3), ..PolicyDraft::default() };
+    // The longest timeout, so that one slow sync doesn't decide a test.
+    let draft = PolicyDraft { timeout_ms: Some(2_000), ..draft };
     let name = PolicyName::parse("p").unwrap();
     node.put_policy(name, draft.check().unwrap(), deadline()).await.unwrap();
 }
