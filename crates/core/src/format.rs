@@ -146,8 +146,9 @@ impl Format {
     pub const THREE: Format = Format(3);
     pub const FOUR: Format = Format(4);
     pub const FIVE: Format = Format(5);
+    pub const SIX: Format = Format(6);
     /// This build supports all formats up to this one.
-    pub const NEWEST: Format = Format::FIVE;
+    pub const NEWEST: Format = Format::SIX;
 
     /// Returns the format of a shard.
     pub fn of(rows: &(impl ReadRows + ?Sized)) -> Result<Format, RowsError> {

@@ -40,6 +40,7 @@ class Cluster:
         settings = subprocess.check_output([program, "config", "check"])
         self.has_gates, self.has_format_3 = b"[gates]" in settings, b"[backup]" in settings
         self.has_format_4 = b"inbox" in subprocess.check_output([program, "--help"])
+        self.has_format_5 = self.has_format_4 and b"wake" in subprocess.check_output([program, "inbox", "--help"])
 
     def command(self, name, node):
         http, peer, gate = self.ports[node]
@@ -313,6 +314,50 @@ def format_4(cluster):
     return [*reads, ("GET", "/v1/gates/asking")]
 
 
+def purchases(cluster):
+    """Reservations are open across a purchase and a revocation, and a deleted policy has a successor."""
+    policy = {"algorithm": "calendar", "rate": "100/month", "keep_periods": 3, "overage": 50, "timeout_ms": 2000}
+    for name in ("prepaid", "deleted"):
+        cluster.do("PUT", f"/v1/policies/{name}", policy | {"notify_below": 10})
+        for purchase in [{"id": "pi_2", "amount": 30}, {"id": "pi_1", "amount": 20, "expires_at": "2099-01-01T00:00:00Z"}]:
+            cluster.do("POST", f"/v1/limits/{name}/ann/credits", purchase)
+        cluster.do(*check(name, "ann", 125))
+    cluster.do("DELETE", "/v1/limits/prepaid/ann/credits/pi_2")
+    for key, lease_ms in [("bob", DAY_MS), ("cy", 100)]:
+        item = {"policy": "prepaid", "key": key, "cost": 120, "cost_if_expired": 7}
+        cluster.do("POST", "/v1/limits/check", {"checks": [item], "request_id": "open", "lease_ms": lease_ms})
+    cluster.do("POST", "/v1/limits/prepaid/bob/credits", {"id": "pi_3", "amount": 40})
+    cluster.do(*check("prepaid", "bob", 15))
+    cluster.do("DELETE", "/v1/policies/deleted")
+    cluster.do("PUT", "/v1/policies/deleted", policy)
+    cluster.do(*check("deleted", "ann", 3))
+    cluster.do("PUT", "/v1/configuration/owners/policies/prepaid", {"owner": "billing"})
+    deleted = ("GET", "/v1/policies/deleted/deleted")
+    counters = ["prepaid/ann", "prepaid/bob", "prepaid/cy", "deleted/ann"]
+    reads = [("GET", f"/v1/limits/{name}{part}") for name in counters for part in ("", "/credits", "/periods")]
+    restore = ("POST", f"{deleted[1]}/{cluster.do(*deleted)['deleted'][0]['id']}/restore", {})
+    return [*reads, deleted, lease("settle", "open", "prepaid", "bob", 60), restore, *reads]
+
+
+def format_5(cluster):
+    if not cluster.has_format_5:
+        return []
+    reads = purchases(cluster) + payment(cluster, "compressed", response={"status": 200, "body": "large " * 500})
+    application(cluster, "settled")
+    cluster.do(*begin("late", account="settled", lease_ms=1000, on_lease_expiry="hold"))
+    settlement = {"account": "settled", "key": "late", "response": {"status": 201}}
+    messages = [{"eventType": "order.paid", "payload": {}}]
+    until(lambda: cluster.ask("POST", "/v1/idempotency/settle", settlement | {"messages": messages})[0] == 200)
+    guesses = {"policy": "api", "key": "{body.user|nfkc}", "resets": [302]}
+    routes = [
+        {"path": "/login", "limits": [guesses, {"policy": "window", "key": "{client}"}]},
+        {"path": "/bots/{name}", "receive": {"provider": "telegram", "secrets": ["the-token-of-the-bot"]}},
+        {"path": "/**", "limits": [{"policy": "prepaid", "key": "{client}", "settle": "openai", "background": False}]},
+    ]
+    cluster.do("PUT", "/v1/gates/logins", {"upstream": "http://127.0.0.1:9", "hosts": ["logins.test"], "routes": routes})
+    return [*reads, begin("late", account="settled"), ("GET", "/api/v1/app/settled/msg"), ("GET", "/v1/gates/logins")]
+
+
 def under_load(cluster, reads):
     """Kills the nodes amid calls of all kinds, so that the last acknowledged ones are only in the logs."""
 
@@ -366,7 +411,7 @@ def make(program, name, ending, directory):
         cluster.run("init")
         cluster.start()
         reads = limits(cluster) + webhooks(cluster) + gates(cluster) + format_3(cluster) + format_4(cluster)
-        reads += payment(cluster, "order-1")
+        reads += format_5(cluster) + payment(cluster, "order-1")
         token = cluster.do(*begin("in-doubt", lease_ms=1000, on_lease_expiry="hold"))["token"]
         reads.append(("GET", "/v1/idempotency/shop/in-doubt"))
         time.sleep(1.5)

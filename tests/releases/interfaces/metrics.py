@@ -9,6 +9,7 @@ import re
 import socket
 import socketserver
 import threading
+import time
 
 import cluster
 import records
@@ -63,8 +64,9 @@ def describe(program):
                 use_gates(upstream)
         if "envoy" in listeners:
             ask_as_envoy()
+        of_leaders = parse(use_inboxes()) if "/wake" in cluster.call("GET", "/openapi.json") else {}
         check_limits(others=nodes[1:])
-        return parse(cluster.call("GET", "/metrics"))
+        return of_leaders | parse(cluster.call("GET", "/metrics"))
 
 
 def use_keys_and_webhooks():
@@ -103,6 +105,21 @@ def use_gates(upstream):
         cluster.call("PUT", f"/v1/gates/{name}", gate | {"upstream": upstream, "hosts": [host]}, lambda status, _: status == 200)
         method = "POST" if name == "inbox" else "GET"
         cluster.request(method, "/call", port=cluster.GATE_PORT, headers={"host": host, "authorization": "Bearer key"})
+
+
+def use_inboxes():
+    """Lets an event wait in an inbox, and returns the metrics of the node that leads its shard."""
+    route = {"path": "/bot", "receive": {"provider": "telegram", "secrets": ["the-token-of-the-bot"]}}
+    gate = {"upstream": f"http://{cluster.HOST}:9", "hosts": ["bot.localhost"], "routes": [route]}
+    cluster.call("PUT", "/v1/gates/bot", gate, lambda status, _: status == 200)
+    headers = {"host": "bot.localhost", "x-telegram-bot-api-secret-token": "the-token-of-the-bot"}
+    for turn in range(cluster.TIMEOUT_S * 10):
+        cluster.request("POST", "/bot", {"update_id": 1}, port=cluster.GATE_PORT, headers=headers)
+        _, text = cluster.request("GET", "/metrics", port=cluster.HTTP_PORT + turn % 3)
+        if "onceward_inbox_waiting_events{" in text:
+            return text
+        time.sleep(0.1)
+    return ""
 
 
 def check_limits(others):

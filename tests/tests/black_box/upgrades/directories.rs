@@ -281,6 +281,16 @@ async fn format_4_opens_after_a_kill_under_load() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn format_5_opens_after_a_clean_stop() {
+    opens("format-5-stopped", 5).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn format_5_opens_after_a_kill_under_load() {
+    opens("format-5-killed", 5).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_of_format_3_is_restored() {
     restored("format-3-backup").await;
 }
@@ -288,6 +298,11 @@ async fn a_backup_of_format_3_is_restored() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_of_format_4_is_restored() {
     restored("format-4-backup").await.assert_inbox().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_of_format_5_is_restored() {
+    restored("format-5-backup").await.assert_inbox().await;
 }
 
 async fn restored(name: &str) -> Stored {

@@ -60,7 +60,7 @@ fn format_4_adds_to_gates_what_a_paid_api_needs() {
 fn format_5_adds_purchases_deleted_policies_and_owners() {
     let spec = PolicyDraft { notify_below: Some(3), keep_periods: Some(2), ..draft("calendar", "1/day+9", &[]) };
     let (spec, name) = (spec.check().unwrap(), PolicyName::parse("api").unwrap());
-    let (mut system, mut shard, mut lines) = (Shard::system(), Shard::dated(spec.clone()), Vec::new());
+    let (mut system, mut shard, mut lines) = (Shard::system(), Shard::dated_at(Format::FIVE, spec.clone()), Vec::new());
     shard.reserve_priced("r", 5, 2);
     shard.add_credits("pay", 7, None);
     shard.check(1);

@@ -31,6 +31,7 @@ struct History {
     shard: Shard,
     has_plans: bool,
     has_ledger: bool,
+    has_purchases: bool,
     algorithms: Vec<&'static str>,
     wall_ms: u64,
     hash: Xxh3,
@@ -40,11 +41,22 @@ impl History {
     fn hash_of(format: Format, seed: u64) -> Bytes {
         let (mut dice, has_plans) = (Dice::new(seed), format >= Format::THREE);
         let all = ["token_bucket", "sliding_window", "calendar", "concurrency"];
-        let algorithms = (0..2).map(|_| dice.pick(&all[..if has_plans { 4 } else { 2 }])).collect();
+        let has_purchases = format >= Format::FIVE;
+        // Most of what format 5 adds is about quotas.
+        let among = if has_purchases && seed >= 100 { &all[2..3] } else { &all[..if has_plans { 4 } else { 2 }] };
+        let algorithms = (0..2).map(|_| dice.pick(among)).collect();
         let shard = Shard { term: 1, now: 600 * SECOND, ..Shard::data() };
         let has_ledger = format >= Format::FOUR;
-        let mut history =
-            History { dice, shard, has_plans, has_ledger, algorithms, wall_ms: DATE_MS, hash: Xxh3::new() };
+        let mut history = History {
+            dice,
+            shard,
+            has_plans,
+            has_ledger,
+            has_purchases,
+            algorithms,
+            wall_ms: DATE_MS,
+            hash: Xxh3::new(),
+        };
         history.shard.apply(RaiseFormat { to: format }.into());
         history.shard.copy_operational(1, operational_ids(1).into_iter().map(operational).collect());
         POLICIES.into_iter().for_each(|name| history.edit(name));
@@ -96,10 +108,18 @@ impl History {
                 policy.keep_periods = self.dice.pick(&[None, Some(2), Some(2)]);
                 policy.overage = self.dice.pick(&[None, Some(5)]).filter(|_| policy.rate.is_some());
             }
+            if self.has_purchases {
+                policy.notify_below = self.dice.pick(&[None, Some(3)]);
+            }
         }
         let (from, to) = (self.shard.revision, self.shard.revision + 1);
-        let policy = Some(self.shard.next_policy(name, policy.check().unwrap()));
-        let changes = vec![PolicyChange { name: name.into(), revision: to, policy, restorable: Vec::new() }];
+        let (mut policy, mut restorable) = (Some(self.shard.next_policy(name, policy.check().unwrap())), Vec::new());
+        if self.has_purchases && self.dice.one_in(8) {
+            // The policy is deleted, and may get a successor. The next edit restores it.
+            policy = policy.filter(|_| self.dice.one_in(2)).map(|policy| Policy { created_revision: to, ..policy });
+            restorable.extend((to > 1).then_some(1));
+        }
+        let changes = vec![PolicyChange { name: name.into(), revision: to, policy, restorable }];
         let reply = self.shard.apply(CopyPolicies { from, to, changes }.into());
         self.shard.revision += u64::from(reply == onceward_core::command::Reply::CopyPolicies { synced_revision: to });
     }
@@ -122,7 +142,11 @@ impl History {
             let plan = this.dice.pick(&[None, None, None, Some("pro"), Some("max")]).filter(|_| this.has_plans);
             let lease_us = this.dice.pick(&[None, Some(SECOND), Some(60 * SECOND), Some(DAY_US)]);
             let ((policy, key), cost) = (this.names(), this.dice.pick(&[1, 1, 3, 3, 9, 30]));
-            CheckItem { policy, key, ..item(cost, plan, lease_us.filter(|_| this.has_plans)) }
+            let mut item = CheckItem { policy, key, ..item(cost, plan, lease_us.filter(|_| this.has_plans)) };
+            if this.has_purchases && lease_us.is_some() {
+                item.options.expiry_cost = this.dice.pick(&[None, Some(2)]);
+            }
+            item
         };
         (0..self.dice.pick(&[1, 1, 1, 2])).map(|_| one(self)).collect()
     }
@@ -132,6 +156,20 @@ impl History {
         let (id, attempt) =
             (HoldId(self.dice.below(3).into()), u128::from(self.shard.now / (20 * SECOND) + self.dice.below(2)));
         match self.dice.below(if self.has_plans { 40 } else { 24 }) {
+            drawn if self.has_purchases && (8..14).contains(&drawn) => {
+                let id = self.dice.below(12).to_string();
+                let expires_ms = self.dice.one_in(3).then_some(self.wall_ms + (self.shard.now + HOUR_US) / 1_000);
+                match self.dice.below(8) {
+                    0..4 => AddCredits { policy, key, id, units: cost + 1, expires_ms }.into(),
+                    4..6 => RevokeCredits { policy, key, id }.into(),
+                    6 => ResetCommand { policy, key, only_rates: true }.into(),
+                    _ => {
+                        let action = LeaseAction::Reprice { lease_us: SECOND, expiry_cost: cost };
+                        let items = vec![LeaseItem { policy, key, action }];
+                        LeaseCommand { request_id: self.request_id(), items, by_tenant: false }.into()
+                    }
+                }
+            }
             8..18 if self.has_ledger => match self.dice.below(10) {
                 0..3 => {
                     HoldCommand { id, attempt, decider: ShardId(2), items: self.items(), request_id: self.id() }.into()
@@ -195,4 +233,6 @@ fn histories_of_limits_end_as_they_did_in_the_release_of_their_format() {
     assert_golden("format-3/histories.hex", &runs.map(line).collect::<Vec<_>>());
     let runs = (0..200).map(|seed| (Format::FOUR, seed));
     assert_golden("format-4/histories.hex", &runs.map(line).collect::<Vec<_>>());
+    let runs = (0..200).map(|seed| (Format::FIVE, seed));
+    assert_golden("format-5/histories.hex", &runs.map(line).collect::<Vec<_>>());
 }
