@@ -8,6 +8,7 @@
 pub mod client;
 pub mod cluster;
 pub mod config;
+pub mod damage;
 pub mod draw;
 pub mod envoy;
 pub mod failover;

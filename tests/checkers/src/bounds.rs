@@ -42,6 +42,10 @@ pub const SLOTS_FREE_MAX_US: u64 = 20_000_000;
 
 /// After healing, every shard must serve through every node within this time.
 pub const HEALING_MAX_US: u64 = 5_000_000;
+/// A run stops waiting for a healed cluster after this time. Such a cluster is not late: it has not recovered.
+pub const NEVER_HEALED_US: u64 = 60_000_000;
+/// From this long into a fault, a sound majority must serve.
+pub const SERVING_FROM_US: u64 = 10_000_000;
 /// The time from the loss of a leader to the first success: the limit for each, and for the median of all.
 pub const LEADER_LOSS_MAX_US: u64 = 2_500_000;
 pub const LEADER_LOSS_MEDIAN_MAX_US: u64 = 1_500_000;

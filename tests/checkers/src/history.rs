@@ -6,6 +6,7 @@
 mod meters;
 mod nodes;
 mod rates;
+mod service;
 
 use std::{
     collections::BTreeMap,
@@ -17,6 +18,7 @@ use serde::{Deserialize, Serialize};
 pub use self::meters::{Allowance, Charge, Closed, Count, KeyPeriod, Lease, Meter, MeterKind, Threshold, WallClock};
 pub use self::nodes::{Members, Start};
 pub use self::rates::parse_rate;
+pub use self::service::{LastingFault, Probe, Saturation};
 
 /// An endpoint whose name begins with this gets its messages one after the other.
 pub const ORDERED: &str = "fifo";
@@ -33,6 +35,8 @@ pub enum Record {
     Isolation(Isolation),
     Leader(Leader),
     Recovery(Recovery),
+    LastingFault(LastingFault),
+    Saturation(Saturation),
     ApiCall(ApiCall),
     Replica(Replica),
     Restore(Restore),
@@ -671,6 +675,8 @@ pub struct History {
     pub isolations: Vec<Isolation>,
     pub leaders: Vec<Leader>,
     pub recoveries: Vec<Recovery>,
+    pub lasting_faults: Vec<LastingFault>,
+    pub saturations: Vec<Saturation>,
     pub api_calls: Vec<ApiCall>,
     pub replicas: Vec<Replica>,
     pub restores: Vec<Restore>,
@@ -718,6 +724,8 @@ impl History {
             Record::Delivery(delivery) => self.deliveries.push(delivery),
             Record::StateHash(hash) => self.state_hashes.push(hash),
             Record::Nemesis(nemesis) => self.nemeses.push(nemesis),
+            Record::LastingFault(fault) => self.lasting_faults.push(fault),
+            Record::Saturation(saturation) => self.saturations.push(saturation),
             Record::Isolation(isolation) => self.isolations.push(isolation),
             Record::Leader(leader) => self.leaders.push(leader),
             Record::Recovery(recovery) => self.recoveries.push(recovery),

@@ -1,11 +1,13 @@
 //! G10: it comes back. After healing, every shard serves through every node within seconds, and losing a leader costs
-//! little time.
+//! little time. While a fault lasts, a sound majority serves.
+//!
+//! These times assume a machine that is not saturated. A time that is missed on a saturated one is inconclusive.
 
 use std::collections::BTreeMap;
 
 use crate::{
-    bounds::{HEALING_MAX_US, LEADER_LOSS_MAX_US, LEADER_LOSS_MEDIAN_MAX_US},
-    history::{History, Recovery, RecoveryFrom},
+    bounds::{HEALING_MAX_US, LEADER_LOSS_MAX_US, LEADER_LOSS_MEDIAN_MAX_US, NEVER_HEALED_US, SERVING_FROM_US},
+    history::{History, Probe, Recovery, RecoveryFrom},
     time::seconds,
     verdict::{Checker, Verdict},
 };
@@ -28,10 +30,15 @@ impl Checker for Recoveries {
         ] {
             let recoveries = || history.recoveries.iter().filter(|recovery| recovery.after == after);
             verdict.judged(&format!("recoveries from {what}"), recoveries().count());
-            for Recovery { from_us, took_us, nemesis, .. } in recoveries().filter(|recovery| recovery.took_us > max_us)
-            {
+            let is_excused = |recovery: &Recovery| {
+                let Recovery { from_us, took_us, .. } = *recovery;
+                took_us < NEVER_HEALED_US && was_saturated(history, from_us, from_us + took_us)
+            };
+            for recovery in recoveries().filter(|recovery| recovery.took_us > max_us) {
+                let Recovery { from_us, took_us, nemesis, .. } = recovery;
                 let (from, took, max) = (seconds(*from_us), seconds(*took_us), seconds(max_us));
-                verdict.violated(format!("{nemesis}: {what} at {from} took {took}, more than {max}"));
+                let sentence = format!("{nemesis}: {what} at {from} took {took}, more than {max}");
+                missed(&mut verdict, sentence, is_excused(recovery));
             }
             let mut by_nemesis: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
             for recovery in recoveries() {
@@ -47,13 +54,48 @@ impl Checker for Recoveries {
             let median_us = median(all.clone());
             let is_judged = after == RecoveryFrom::LeaderLoss && all.len() >= MEDIAN_OF_MIN;
             if is_judged && median_us > LEADER_LOSS_MEDIAN_MAX_US {
+                let at_best_us = median(recoveries().map(|it| if is_excused(it) { 0 } else { it.took_us }).collect());
                 let (median, max) = (seconds(median_us), seconds(LEADER_LOSS_MEDIAN_MAX_US));
-                verdict.violated(format!("the median {what} took {median}, more than {max}"));
+                let sentence = format!("the median {what} took {median}, more than {max}");
+                missed(&mut verdict, sentence, at_best_us <= LEADER_LOSS_MEDIAN_MAX_US);
             }
             verdict.measured(what, summary(all));
         }
+        judge_lasting_faults(history, &mut verdict);
         verdict.told_briefly()
     }
+}
+
+fn judge_lasting_faults(history: &History, verdict: &mut Verdict) {
+    let mut judged = 0;
+    for fault in &history.lasting_faults {
+        let is_due = |probe: &&Probe| probe.invoked_us >= fault.from_us + SERVING_FROM_US;
+        for probe in fault.probes.iter().filter(is_due).filter(|probe| fault.must_serve(probe.node, probe.shard)) {
+            judged += 1;
+            let Probe { node, shard, invoked_us, returned_us, failure: Some(failure) } = probe else { continue };
+            let (nemesis, from, at) = (&fault.nemesis, seconds(fault.from_us), seconds(*invoked_us));
+            let sentence =
+                format!("{nemesis} since {from}: shard {shard} did not serve through node {node} at {at}: {failure}");
+            missed(verdict, sentence, was_saturated(history, fault.from_us, *returned_us));
+        }
+    }
+    verdict.judged("probes during lasting faults", judged);
+}
+
+fn missed(verdict: &mut Verdict, sentence: String, is_excused: bool) {
+    match is_excused {
+        true => {
+            verdict.inconclusive.push(format!("G10 is inconclusive, because the machine was saturated: {sentence}"))
+        }
+        false => verdict.violated(sentence),
+    }
+}
+
+/// Returns whether the machine was saturated for most of this interval.
+fn was_saturated(history: &History, from_us: u64, until_us: u64) -> bool {
+    let overlaps =
+        history.saturations.iter().map(|it| it.until_us.min(until_us).saturating_sub(it.from_us.max(from_us)));
+    2 * overlaps.sum::<u64>() > until_us - from_us
 }
 
 fn summary(times: Vec<u64>) -> String {

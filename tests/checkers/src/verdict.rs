@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::history::History;
 
 /// The verdict about one promise. See `docs/internals/checkers.md`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Verdict {
     /// `G1` … `G17`.
     pub promise: String,
@@ -18,6 +18,9 @@ pub struct Verdict {
     /// Measurements for people, like `("median of leader losses", "0.93 s")`.
     #[serde(default)]
     pub measured: Vec<(String, String)>,
+    /// The times that were missed on a saturated machine. They leave the promise untested.
+    #[serde(default)]
+    pub inconclusive: Vec<String>,
 }
 
 /// How many violations of one promise are listed. The others are only counted, because one fault can show in thousands
@@ -35,7 +38,7 @@ pub trait Checker {
 
 impl Verdict {
     pub fn new(promise: &str) -> Verdict {
-        Verdict { promise: promise.to_owned(), judged: Vec::new(), violations: Vec::new(), measured: Vec::new() }
+        Verdict { promise: promise.to_owned(), ..Verdict::default() }
     }
 
     pub(crate) fn judged(&mut self, what: &str, count: usize) {
@@ -64,8 +67,8 @@ impl Verdict {
         self.violations.is_empty()
     }
 
-    /// Whether there was anything to judge.
+    /// Whether there was anything to judge, and all of it could be judged.
     pub fn tested(&self) -> bool {
-        self.judged.iter().any(|(_, count)| *count > 0)
+        self.inconclusive.is_empty() && self.judged.iter().any(|(_, count)| *count > 0)
     }
 }

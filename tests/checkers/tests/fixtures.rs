@@ -3,7 +3,11 @@
 
 use std::{fs, path::Path};
 
-use onceward_checkers::{all, history::History, verdict::Verdict};
+use onceward_checkers::{
+    all,
+    history::{History, Saturation},
+    verdict::Verdict,
+};
 
 /// A history, and what must be said about its broken version. The name begins with the promise.
 const FIXTURES: &[(&str, &str)] = &[
@@ -142,6 +146,10 @@ const FIXTURES: &[(&str, &str)] = &[
     ("g9-received", "node 1, without a majority, answered Received"),
     ("g9-unexpected", "node 1 answered 500"),
     ("g10-healing", "healing at 9.000000 s took 5.100000 s"),
+    ("g10-lasting", "shard 0 did not serve through node 1 at 11.000000 s"),
+    ("g10-lasting-unlinked", "shard 0 did not serve through node 1 at 11.000000 s"),
+    ("g10-lasting-unsound", "shard 0 did not serve through node 1 at 11.000000 s"),
+    ("g10-lasting-star", "shard 0 did not serve through node 1 at 11.000000 s"),
     ("g10-leader-loss", "kill-leader: loss of a leader at 9.000000 s took 2.600000 s"),
     ("g10-median", "the median loss of a leader took 1.600000 s"),
     ("g11-denied-after-crash", "1 denied at 3.001000 s, although at most 1 of 5"),
@@ -164,6 +172,8 @@ const FIXTURES: &[(&str, &str)] = &[
     ("g12-named", "counted under the default at 1.001000 s, instead of pro"),
     ("g12-from-memory", "counts 26, although at most 25"),
     ("g12-billed", "the limit 16 at"),
+    ("g12-lost-edit", "the limit 5 at 2.001000 s is not that of the default"),
+    ("g12-pending-edit", "the limit 5 at 2.001000 s is not that of the default"),
     ("g12-limit", "the limit 5 at 2.001000 s is not that of pro"),
     ("g12-switch", "admitted 25 between 2.000000 s and 4.001000 s, where at most 22 fit"),
     ("g12-downgrade", "the admission at 4.001000 s makes at least 9 of 5"),
@@ -286,4 +296,26 @@ fn every_fixture_is_listed() {
         let name = entry.unwrap().file_name().into_string().unwrap();
         assert!(FIXTURES.iter().any(|(listed, _)| name.split('.').next() == Some(*listed)), "{name}");
     }
+}
+
+#[test]
+fn a_saturated_machine_makes_a_missed_time_inconclusive_and_excuses_nothing_else() {
+    let read = |name: &str| {
+        let file = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/fixtures/{name}.broken.jsonl"));
+        History::read(fs::read(file).unwrap().as_slice()).unwrap()
+    };
+    let is_excused = |history: History, until_us| {
+        let verdicts =
+            onceward_checkers::judge(&History { saturations: vec![Saturation { from_us: 0, until_us }], ..history });
+        let is_kept = verdicts.iter().all(Verdict::kept);
+        assert_eq!(verdicts.iter().any(|verdict| !verdict.inconclusive.is_empty() && !verdict.tested()), is_kept);
+        is_kept
+    };
+    for (name, _) in FIXTURES {
+        assert_eq!(is_excused(read(name), u64::MAX), name.starts_with("g10-"), "{name}");
+        assert!(!is_excused(read(name), 1_200_000), "{name}: it was saturated at another time");
+    }
+    let mut never_healed = read("g10-healing");
+    never_healed.recoveries[1].took_us = onceward_checkers::bounds::NEVER_HEALED_US;
+    assert!(!is_excused(never_healed, u64::MAX));
 }

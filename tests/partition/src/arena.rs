@@ -24,6 +24,7 @@ use onceward_checkers::history::{Record, Start};
 use onceward_tests::{
     client::Api,
     cluster::Cluster,
+    damage::Damage,
     failpoints::Failpoints,
     links::{Condition, Flow, Namespaces, Network, NetworkKind, Passage},
     node,
@@ -419,8 +420,10 @@ impl ActiveFaults {
     fn condition(&self, flow: Flow) -> Condition {
         let strictness = |passage| match passage {
             Passage::Open => 0,
-            Passage::Reset => 1,
-            Passage::Hold => 2,
+            Passage::SmallOnly => 1,
+            Passage::AnswersOnly => 2,
+            Passage::Reset => 3,
+            Passage::Hold => 4,
         };
         let layers = self.layers.values().filter_map(|layer| layer.get(&flow));
         layers.fold(Condition::default(), |sum, next| Condition {
@@ -560,6 +563,20 @@ impl Arena {
 
 /// Clocks and disks.
 impl Arena {
+    /// Damages the directory of a stopped node and starts it. Returns whether it exits and names a damaged file.
+    pub(crate) async fn refuses(&self, node: u16, damage: Damage) -> bool {
+        let (files, logged) = {
+            let mut cluster = self.inner.cluster.lock().await;
+            let before = (damage.inflict(&cluster.node(node).data_dir), cluster.node(node).log().len());
+            self.launch(&mut cluster, node);
+            before
+        };
+        let has_exited = self.wait_exit(node, READY_MAX).await;
+        self.kill(&[node]).await;
+        let said = self.inner.cluster.lock().await.node(node).log().split_off(logged);
+        has_exited && said.contains("onceward replace") && files.iter().any(|file| said.contains(file))
+    }
+
     pub(crate) async fn fail(&self, node: u16, change: impl FnOnce(&mut Failpoints)) {
         let cluster = self.inner.cluster.lock().await;
         let mut faults = self.inner.faults.lock();

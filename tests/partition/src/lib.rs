@@ -4,6 +4,7 @@
 
 pub mod arena;
 pub mod final_reads;
+pub mod lasting;
 pub mod load;
 pub mod message;
 pub mod mixed;
@@ -15,6 +16,7 @@ pub mod progress;
 pub mod receivers;
 pub mod recorder;
 pub mod run;
+mod saturation;
 pub mod summary;
 pub mod wire;
 pub mod workload;

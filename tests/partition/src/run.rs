@@ -25,6 +25,7 @@ use crate::{
     progress::Progress,
     receivers::Receivers,
     recorder::Recorder,
+    saturation,
     wire::{HttpAccess, NodeAccess},
     workload::{self, Workload, receiving},
 };
@@ -99,9 +100,11 @@ pub async fn run(options: &Options, progress: &Progress) -> Result<Finished> {
     recorder.record(Record::Run(described(options)));
     let shown = CancellationToken::new();
     let display = tokio::spawn(progress.clone().show(recorder.clone(), shown.clone()));
+    let watching = tokio::spawn(shown.clone().run_until_cancelled_owned(saturation::watch(recorder.clone())));
     let wrong = play(options, progress, &recorder).await;
     shown.cancel();
     display.await?;
+    watching.await?;
     let history = recorder.finish()?;
     let wrong = wrong?;
     fs::write(dir.join(CLUSTER_FILE), wrong.join("\n"))?;
@@ -187,6 +190,7 @@ fn judged(dir: &Path, history: History, wrong: Vec<String>) -> Result<Finished> 
         ..Verdict::new(CLUSTER)
     });
     let mut shortcomings = onceward_checkers::exercised(&history);
+    shortcomings.extend(verdicts.iter().flat_map(|verdict| verdict.inconclusive.clone()));
     shortcomings.extend(never_acted(&history));
     shortcomings.extend(never_judged(&history, &verdicts));
     shortcomings.extend(nothing_lost(&history));
@@ -220,7 +224,10 @@ fn never_judged(history: &History, verdicts: &[Verdict]) -> Vec<String> {
             || (OF_FORMAT_4.contains(&promise) && history.began_below_format(4))
     };
     let untested = verdicts.iter().filter(|verdict| all_worked && !verdict.tested() && !is_excused(&verdict.promise));
-    untested.map(|verdict| format!("{} could not be judged", verdict.promise)).collect()
+    untested
+        .filter(|verdict| verdict.inconclusive.is_empty())
+        .map(|verdict| format!("{} could not be judged", verdict.promise))
+        .collect()
 }
 
 /// Killing leaders shows little about checks that are answered before they are applied, if there never were any.

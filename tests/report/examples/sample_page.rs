@@ -22,6 +22,7 @@ fn main() -> std::io::Result<()> {
 
 fn verdict(number: u64, violated: bool) -> Verdict {
     let mut verdict = Verdict {
+        inconclusive: Vec::new(),
         promise: format!("G{number}"),
         judged: vec![("calls".to_owned(), number * 4321), ("keys".to_owned(), 20)],
         violations: Vec::new(),

@@ -73,7 +73,7 @@ pub fn words(promise: &str) -> (&'static str, &'static str) {
         ),
         "G10" => (
             "The cluster recovers",
-            "Losing a leader costs less than 1.5 s of refusals (median). 5 s after healing, every shard serves through every node.",
+            "Losing a leader costs less than 1.5 s of refusals (median). 5 s after healing, every shard serves through every node. From 10 s into a fault, a sound majority serves.",
         ),
         "G11" => (
             "Tenants don't affect each other",

@@ -64,6 +64,8 @@ pub struct Controls {
     pub world: Arc<World>,
     pub net: Net,
     pub nodes: Vec<NodeId>,
+    /// How many voters each data shard is to have.
+    pub replicas: u8,
     pub recorder: Recorder,
     pub receivers: Receivers,
     /// Whether a node has lost its disk. Each run has one that does so at most, because two could have been the only
@@ -151,6 +153,7 @@ where
         world: world.clone(),
         nodes: (1..=options.nodes).map(NodeId).collect(),
         data_shards: options.data_shards,
+        replicas: options.replicas,
         on_failure: {
             let failures = failures.clone();
             Arc::new(move |what| failures.lock().push(what))
@@ -159,6 +162,7 @@ where
     let controls = Controls {
         net: context.net.clone(),
         nodes: context.nodes.clone(),
+        replicas: options.replicas,
         world: world.clone(),
         recorder,
         receivers,
@@ -198,6 +202,7 @@ pub struct Options {
     pub seed: u64,
     pub nodes: u16,
     pub data_shards: u16,
+    pub replicas: u8,
     pub calendar: Calendar,
     /// Returns the first panic in this process, even if something caught it.
     pub panics: fn() -> Option<String>,

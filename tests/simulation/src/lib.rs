@@ -9,6 +9,7 @@
 //!   of random numbers
 //! - [`machine`]: a disk, clocks, and a process that can end at any moment; [`net`]: connections; [`receivers`]:
 //!   receivers of webhooks
+//! - [`liveness`]: faults that last, during which a sound majority must serve
 //! - [`calendar`]: where the wall clocks begin
 //! - [`run`]: the run of one seed; [`nemesis`]: what is done to the cluster; [`access`]: how clients reach the nodes
 
@@ -16,6 +17,7 @@ pub mod access;
 pub mod calendar;
 pub mod clock;
 pub mod cluster;
+pub mod liveness;
 pub mod machine;
 pub mod nemesis;
 pub mod net;

@@ -56,6 +56,7 @@ pub struct ClusterContext {
     pub receivers: Receivers,
     pub nodes: Vec<NodeId>,
     pub data_shards: u16,
+    pub replicas: u8,
     /// Called with a description of something that must never happen.
     pub on_failure: Arc<dyn Fn(String) + Send + Sync>,
 }
@@ -253,6 +254,7 @@ impl Machine {
             tuning: Tuning {
                 snapshot_every_entries: SNAPSHOT_EVERY_ENTRIES,
                 keep_bytes: KEEP_BYTES,
+                replicas: self.context.replicas,
                 ..Tuning::default()
             },
             clock: self.clock.clone(),

@@ -60,6 +60,9 @@ struct Options {
     /// The only workload of the clients, as in scripts/partition. Default: the seed decides.
     #[arg(long, value_name = "NAME", value_parser = workload)]
     workload: Option<Workload>,
+    /// Inflict only faults that last, during which a sound majority must serve. Default: a quarter of the seeds end so.
+    #[arg(long)]
+    liveness: bool,
     /// Stop at the first seed that fails.
     #[arg(long)]
     stop_at_failure: bool,
@@ -89,7 +92,8 @@ impl Options {
     /// The options that change what a seed does.
     fn chosen(&self) -> impl Iterator<Item = String> {
         let fault = self.fault.as_ref().map(|fault| format!("--fault={fault}"));
-        fault.into_iter().chain(self.workload.map(|workload| format!("--workload={}", workload.name())))
+        let workload = self.workload.map(|workload| format!("--workload={}", workload.name()));
+        fault.into_iter().chain(workload).chain(self.liveness.then(|| "--liveness".to_owned()))
     }
 }
 
@@ -126,7 +130,7 @@ fn alone(options: &Options) -> Result<bool> {
     }
     panics::watch();
     let (seed, again) = (options.first, options.again(options.first));
-    let finished = seeded(seed, || run::run(seed, options.workload, again))
+    let finished = seeded(seed, || run::run(seed, options.workload, options.liveness, again))
         .map_err(|_| anyhow!("the simulation itself failed"))?;
     println!("{SHOWN}{}", finished.shown().collect::<Vec<_>>().join(" "));
     println!("{} operations, {} deliveries", finished.history.operations.len(), finished.history.deliveries.len());

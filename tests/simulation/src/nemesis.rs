@@ -153,9 +153,9 @@ async fn inflict(controls: &Controls, kind: Kind, lasts: Duration, draw: &mut Dr
         }
         Kind::SlowLinks => {
             let ms = draw.between(10, 400);
-            around(controls, any).into_iter().for_each(|way| controls.net.slow(way, ms));
+            around(controls, any).into_iter().for_each(|way| controls.net.slow(way, 0, ms));
             sleep_until(over).await;
-            around(controls, any).into_iter().for_each(|way| controls.net.slow(way, 0));
+            around(controls, any).into_iter().for_each(|way| controls.net.slow(way, 0, 0));
             format!("up to {ms} ms around node {any}")
         }
         Kind::Frozen => {
@@ -229,7 +229,7 @@ async fn cut(controls: &Controls, ways: Vec<Way>, over: tokio::time::Instant) {
 }
 
 /// All ways from and to a node.
-fn around(controls: &Controls, node: NodeId) -> Vec<Way> {
+pub(crate) fn around(controls: &Controls, node: NodeId) -> Vec<Way> {
     let others = controls.nodes.iter().copied().filter(|other| *other != node);
     others.flat_map(|other| [(node, other), (other, node)]).collect()
 }

@@ -1,5 +1,5 @@
 //! The network between the machines. Its connections behave like those of TCP. The ways between machines lose nothing
-//! silently, but each direction can be cut or slow.
+//! silently, but each direction can be cut, slow, closed to large packets, or closed to calls.
 //!
 //! If a way is cut or the receiving node is frozen, packets wait and arrive once the way is open again. So a call may
 //! arrive long after its caller has given up or died. It is lost only when the called process ends. A connection over a
@@ -17,9 +17,9 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use onceward_core::cluster::NodeId;
 use onceward_transport::{
-    CallError, Caller, Doorkeeper, Handler, Hello, Inbound, Links, Network, NodeLinks, OnPart, Peer, Refusal, Request,
-    TransportError,
-    limits::{BACKOFF_MAX, BACKOFF_MIN, CALL_TIMEOUT_MAX, DEAD_AFTER},
+    CallError, Caller, Doorkeeper, Handler, Hello, Inbound, Lane, Links, Network, NodeLinks, OnPart, Peer, Refusal,
+    Request, TransportError,
+    limits::{BACKOFF_MAX, BACKOFF_MIN, CALL_TIMEOUT_MAX, DEAD_AFTER, HANDSHAKE_TIMEOUT},
 };
 use parking_lot::Mutex;
 use tokio::{
@@ -53,8 +53,14 @@ struct State {
     ports: BTreeMap<NodeId, Port>,
     connections: BTreeMap<Way, Connection>,
     cut: BTreeSet<Way>,
-    /// The additional latency in milliseconds.
-    slow: BTreeMap<Way, u64>,
+    /// The least and the greatest additional latency in milliseconds.
+    slow: BTreeMap<Way, (u64, u64)>,
+    /// The size of the largest body that passes.
+    narrow: BTreeMap<Way, usize>,
+    /// The lanes of connections that hang behind a large packet, each with the time at which it is dialled anew.
+    stuck: BTreeMap<(Way, Lane), u64>,
+    /// The connections that a firewall stops.
+    firewalled: BTreeSet<Way>,
     /// Nodes that neither receive nor send, and have not closed any connection: they are frozen or without power.
     silent: BTreeSet<NodeId>,
     held: BTreeMap<Way, Vec<Packet>>,
@@ -110,6 +116,7 @@ enum Packet {
     },
     Part {
         connection: Way,
+        lane: Lane,
         call: u64,
         body: Bytes,
     },
@@ -117,6 +124,7 @@ enum Packet {
     /// real connection.
     Answer {
         connection: Way,
+        lane: Lane,
         call: u64,
         parts: Vec<Bytes>,
         answer: Answer,
@@ -124,6 +132,17 @@ enum Packet {
 }
 
 impl Packet {
+    /// Returns the lane of a connection that carries it, and the size of its body.
+    fn load(&self) -> ((Way, Lane), usize) {
+        match self {
+            Packet::Call { connection, request, .. } => ((*connection, request.lane), request.body.len()),
+            Packet::Part { connection, lane, body, .. } => ((*connection, *lane), body.len()),
+            Packet::Answer { connection, lane, answer, .. } => {
+                ((*connection, *lane), answer.as_ref().map_or(0, Bytes::len))
+            }
+        }
+    }
+
     fn way(&self) -> Way {
         match self {
             Packet::Call { connection, .. } => *connection,
@@ -166,13 +185,27 @@ impl Net {
         let (cut, held): (Vec<Way>, Vec<Way>) = {
             let mut state = self.state.lock();
             state.slow.clear();
+            state.narrow.clear();
+            state.stuck.clear();
+            state.firewalled.clear();
             (state.cut.iter().copied().collect(), state.held.keys().copied().collect())
         };
         self.mend(cut.into_iter().chain(held));
     }
 
-    pub fn slow(&self, way: Way, ms: u64) {
-        self.state.lock().slow.insert(way, ms);
+    pub fn slow(&self, way: Way, least_ms: u64, most_ms: u64) {
+        self.state.lock().slow.insert(way, (least_ms, most_ms));
+    }
+
+    /// Holds up larger bodies, and all that follows one on its lane.
+    pub fn narrow(&self, way: Way, bytes_max: usize) {
+        self.state.lock().narrow.insert(way, bytes_max);
+    }
+
+    /// Stops the connection that the first node dials to the second. The opposite one still works.
+    pub fn firewall(&self, connection: Way) {
+        self.state.lock().firewalled.insert(connection);
+        self.watch(connection);
     }
 
     /// The node is frozen or has lost its power. Nobody is told, so the other nodes find out later that their
@@ -228,7 +261,8 @@ impl Net {
             for (way, epoch) in [(a, b), (b, a)].into_iter().zip(epochs) {
                 let dead = {
                     let state = net.state.lock();
-                    state.is_blocked(a, b) && state.connections.get(&way).map(|connection| connection.epoch) == epoch
+                    state.is_blocked(way.0, way.1)
+                        && state.connections.get(&way).map(|connection| connection.epoch) == epoch
                 };
                 if dead {
                     net.hang_up(way);
@@ -241,6 +275,7 @@ impl Net {
     fn hang_up(&self, way: Way) {
         let calls = {
             let mut state = self.state.lock();
+            state.stuck.retain(|(connection, _), _| *connection != way);
             let State { connections, epochs, .. } = &mut *state;
             let Some(connection) = connections.get_mut(&way) else { return };
             *epochs += 1;
@@ -279,7 +314,7 @@ impl Net {
     fn dial(&self, way: Way) {
         let (caller, callee, blocked) = {
             let state = self.state.lock();
-            (state.ports.get(&way.0).cloned(), state.ports.get(&way.1).cloned(), state.is_blocked(way.0, way.1))
+            (state.ports.get(&way.0).cloned(), state.ports.get(&way.1).cloned(), !state.can_dial(way))
         };
         // When the process of the caller opens its port, it dials by itself.
         let Some(caller) = caller else { return };
@@ -305,8 +340,9 @@ impl Net {
 
     fn send(&self, packet: Packet) {
         let way = packet.way();
-        let slow = self.state.lock().slow.get(&way).copied().unwrap_or_default();
-        let latency = self.world.between(1, LATENCY_MS_MAX) + if slow > 0 { self.world.between(0, slow) } else { 0 };
+        let (least, most) = self.state.lock().slow.get(&way).copied().unwrap_or_default();
+        let latency =
+            self.world.between(1, LATENCY_MS_MAX) + if most > 0 { self.world.between(least, most) } else { 0 };
         let net = self.clone();
         self.world.after(latency, move || net.arrive(packet));
     }
@@ -314,13 +350,13 @@ impl Net {
     fn arrive(&self, packet: Packet) {
         let (from, to) = packet.way();
         let mut state = self.state.lock();
-        if state.cut.contains(&(from, to)) || state.silent.contains(&from) || state.silent.contains(&to) {
+        if state.holds_up(&packet, self.world.now_ms()) {
             state.held_up += 1;
             state.held.entry((from, to)).or_default().push(packet);
             return;
         }
         match packet {
-            Packet::Part { connection, call, body } => {
+            Packet::Part { connection, call, body, .. } => {
                 let connection = state.connections.get(&connection);
                 let on_part = connection.and_then(|connection| connection.calls.get(&call)?.on_part.clone());
                 drop(state);
@@ -328,7 +364,7 @@ impl Net {
                     on_part(body);
                 }
             }
-            Packet::Answer { connection, call, parts, answer } => {
+            Packet::Answer { connection, call, parts, answer, .. } => {
                 let connection = state.connections.get_mut(&connection);
                 let caller = connection.and_then(|connection| connection.calls.remove(&call));
                 drop(state);
@@ -356,7 +392,7 @@ impl Net {
             let deadline = Instant::now() + request.timeout.min(CALL_TIMEOUT_MAX);
             let Request { lane, method, shard, body, .. } = request;
             let from = Peer { hello, address: address(hello.node) };
-            let caller = Arc::new(Remote { net: net.clone(), connection, call, parts: Mutex::default() });
+            let caller = Arc::new(Remote { net: net.clone(), connection, lane, call, parts: Mutex::default() });
             let inbound = Inbound { from, lane, method, shard, body, deadline, caller: caller.clone() };
             let answer = match handler.answer_at_once(method, shard, &inbound.body) {
                 Some(body) => Ok(body),
@@ -367,7 +403,7 @@ impl Net {
             };
             let answer = answer.map_err(|Refusal { code, message }| CallError::Refused { code, message });
             let parts = std::mem::take(&mut *caller.parts.lock());
-            net.send(Packet::Answer { connection, call, parts, answer });
+            net.send(Packet::Answer { connection, lane, call, parts, answer });
         });
     }
 
@@ -399,6 +435,7 @@ impl Net {
 struct Remote {
     net: Net,
     connection: Way,
+    lane: Lane,
     call: u64,
     parts: Mutex<Vec<Bytes>>,
 }
@@ -406,15 +443,36 @@ struct Remote {
 impl Caller for Remote {
     fn send_part(&self, body: Bytes) {
         self.parts.lock().push(body.clone());
-        self.net.send(Packet::Part { connection: self.connection, call: self.call, body });
+        self.net.send(Packet::Part { connection: self.connection, lane: self.lane, call: self.call, body });
     }
 
     fn free_place(&self) {}
 }
 
 impl State {
+    fn holds_up(&mut self, packet: &Packet, now_ms: u64) -> bool {
+        let ((from, to), (lane @ (connection, _), bytes)) = (packet.way(), packet.load());
+        self.stuck.retain(|_, until_ms| now_ms < *until_ms);
+        if self.narrow.get(&(from, to)).is_some_and(|bytes_max| bytes > *bytes_max) {
+            self.stuck.entry(lane).or_insert(now_ms + DEAD_AFTER_MS);
+        }
+        self.stuck.contains_key(&lane)
+            || self.firewalled.contains(&connection)
+            || self.cut.contains(&(from, to))
+            || self.silent.contains(&from)
+            || self.silent.contains(&to)
+    }
+
+    /// A handshake takes at least three round trips.
+    fn can_dial(&self, (a, b): Way) -> bool {
+        let round_trip_ms = [(a, b), (b, a)].iter().filter_map(|way| Some(self.slow.get(way)?.0)).sum();
+        !self.is_blocked(a, b) && 3 * Duration::from_millis(round_trip_ms) < HANDSHAKE_TIMEOUT
+    }
+
+    /// Returns whether `a` can't have a connection to `b`.
     fn is_blocked(&self, a: NodeId, b: NodeId) -> bool {
         self.cut.contains(&(a, b))
+            || self.firewalled.contains(&(a, b))
             || self.cut.contains(&(b, a))
             || self.silent.contains(&a)
             || self.silent.contains(&b)

@@ -28,7 +28,7 @@ use crate::{
     access::access,
     calendar::Calendar,
     cluster::{self, Controls, Options},
-    nemesis, receivers,
+    liveness, nemesis, receivers,
 };
 
 /// How long the nemeses act, in virtual time.
@@ -64,6 +64,13 @@ const CALM: Duration = Duration::from_secs(2);
 /// How long it may take until all replicas have applied the same entries.
 const LEVEL_MAX: Duration = Duration::from_secs(20);
 
+/// What is done to the cluster, in this order.
+#[derive(Clone, Copy)]
+struct Phases {
+    torment: bool,
+    liveness: bool,
+}
+
 pub struct Finished {
     pub history: History,
     pub verdicts: Vec<Verdict>,
@@ -87,12 +94,14 @@ pub fn tells_of(output: &str, promise: &str) -> bool {
     output.contains(&format!("\n  {promise}: "))
 }
 
-/// Runs a seed. With `only`, the clients do nothing else; without it, the seed decides.
+/// Runs a seed. With `only`, the clients do nothing else; without it, the seed decides. Some seeds have a
+/// [`liveness`] phase, and with `only_liveness`, that is all that is done to the cluster.
 /// `again` is the command that repeats the run. A process must run only one seed, inside
 /// [`seeded`](crate::randomness::seeded).
-pub fn run(seed: u64, only: Option<Workload>, again: String) -> Finished {
+pub fn run(seed: u64, only: Option<Workload>, only_liveness: bool, again: String) -> Finished {
     let mut draw = Draw::new(seed, "cluster");
-    let nodes = if draw.chance(20) { 5 } else { 3 };
+    let phases = Phases { torment: !only_liveness, liveness: only_liveness || Draw::new(seed, "phases").chance(25) };
+    let nodes = if draw.chance(if phases.liveness { 50 } else { 20 }) { 5 } else { 3 };
     // 0: everything.
     let drawn = usize::try_from(Draw::new(seed, "workloads").below(WORKLOADS.len() as u64 + 1)).expect("few");
     let only = only.or_else(|| Some(WORKLOADS[drawn.checked_sub(1)?].0));
@@ -106,6 +115,7 @@ pub fn run(seed: u64, only: Option<Workload>, again: String) -> Finished {
         seed,
         nodes,
         data_shards: u16::try_from(draw.between(1, 3)).expect("few"),
+        replicas: if phases.liveness && nodes == 5 && draw.chance(50) { 5 } else { 3 },
         calendar: Calendar::new(seed, nodes, has_quotas),
         panics: crate::panics::first,
     };
@@ -119,7 +129,7 @@ pub fn run(seed: u64, only: Option<Workload>, again: String) -> Finished {
         }
     };
     let description = described(&options, again);
-    let ended = cluster::run(&options, recorder, |controls| scenario(controls, seed, only, description));
+    let ended = cluster::run(&options, recorder, |controls| scenario(controls, seed, only, phases, description));
     let recorder = made.lock().take().expect("a run makes its recorder");
     let mut history = recorder.finish().expect("nothing is written while it runs");
     history.nemeses.extend(options.calendar.nemesis(&history));
@@ -145,18 +155,27 @@ async fn scenario(
     controls: Controls,
     seed: u64,
     only: Option<Workload>,
+    phases: Phases,
     description: Run,
 ) -> Result<Vec<String>, String> {
     controls.recorder.record(Record::Run(description));
     all_ready(&controls).await.map_err(|node| format!("node {node} does not become ready"))?;
+    liveness::settled_voters(&controls).await;
     let targets =
         Targets { receivers: vec![receivers::URL.to_owned()], thresholds: receivers::THRESHOLDS_URL.to_owned() };
     let load = Load::new(seed, access(&controls), targets, controls.recorder.clone());
     let mut clients = work(&load, only).await;
-    torment(&controls, seed).await?;
+    let not_ready = |node| format!("node {node} is not ready {READY_MAX:?} after the healing");
+    if phases.torment {
+        torment(&controls, seed).await?;
+    }
+    if phases.liveness {
+        all_ready(&controls).await.map_err(not_ready)?;
+        liveness::run(&controls, Draw::new(seed, "liveness")).await;
+    }
     controls.receivers.get_well();
     sleep(CALM).await;
-    all_ready(&controls).await.map_err(|node| format!("node {node} is not ready {READY_MAX:?} after the healing"))?;
+    all_ready(&controls).await.map_err(not_ready)?;
     all_commit(&load).await?;
     load.stop.cancel();
     while let Some(ended) = clients.join_next().await {

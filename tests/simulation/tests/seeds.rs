@@ -8,7 +8,7 @@ use std::{
     process::{Command, Output},
 };
 
-use onceward_simulation::{calendar::MONTH_END, nemesis::Kind};
+use onceward_simulation::{calendar::MONTH_END, liveness, nemesis::Kind};
 
 const SEEDS: &str = "200";
 
@@ -55,10 +55,10 @@ fn seeds_are_clean_and_together_show_every_promise_and_every_nemesis() {
     assert!(output.status.success(), "{text}");
     let shown = text.lines().find_map(|line| line.strip_prefix("shown: ")).expect("it says what it showed");
     let shown: BTreeSet<&str> = shown.split(' ').collect();
-    // The time of a recovery is not simulated, and neither are gates. The partition suite shows these two promises.
+    // Gates are not simulated. The partition suite shows their promise.
     let promises = onceward_checkers::all().into_iter().map(|checker| checker.promise());
-    let promises = promises.filter(|name| !["G10", "G16"].contains(name));
-    for name in promises.chain(Kind::ALL.map(Kind::name)).chain([MONTH_END]) {
+    let promises = promises.filter(|name| *name != "G16");
+    for name in promises.chain(Kind::ALL.map(Kind::name)).chain([MONTH_END, liveness::NAME]) {
         assert!(shown.contains(name), "nothing showed {name}: {shown:?}");
     }
 }

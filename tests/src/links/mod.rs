@@ -43,10 +43,17 @@ pub struct Condition {
     pub corrupt_per_1000: u32,
 }
 
+/// The size of the largest packet that passes [`Passage::SmallOnly`].
+pub const SMALL_BYTES_MAX: usize = 1400;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Passage {
     #[default]
     Open,
+    /// Large packets vanish, as with a wrong MTU. A connection hangs from its first one on.
+    SmallOnly,
+    /// The connections that the sender has dialled hang, as behind a firewall. It can still answer on the others.
+    AnswersOnly,
     /// Nothing passes, and nobody is told. Connections hang, and continue afterwards if they still exist.
     Hold,
     /// Existing connections are reset, and so are new ones.

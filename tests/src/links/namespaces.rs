@@ -16,7 +16,7 @@ use std::{
 
 use tokio::{task::block_in_place, time::sleep};
 
-use super::{Condition, Flow, Party, Passage};
+use super::{Condition, Flow, Party, Passage, SMALL_BYTES_MAX};
 
 /// The ports of the nodes. They can be the same, because each namespace has its own.
 pub const HTTP_PORT: u16 = 4001;
@@ -179,6 +179,8 @@ impl Namespaces {
                         writeln!(rules, "{packets} numgen random mod 1000 < {lost} counter drop")
                     }
                     Passage::Open => continue,
+                    Passage::SmallOnly => writeln!(rules, "{packets} meta length > {SMALL_BYTES_MAX} counter drop"),
+                    Passage::AnswersOnly => writeln!(rules, "{packets} tcp dport {PEER_PORT} counter drop"),
                     Passage::Hold => writeln!(rules, "{packets} counter drop"),
                     Passage::Reset => writeln!(rules, "{packets} meta l4proto tcp counter reject with tcp reset"),
                 }

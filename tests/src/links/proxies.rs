@@ -27,7 +27,7 @@ use tokio::{
     time::{Instant, sleep, sleep_until, timeout},
 };
 
-use super::{Condition, Flow, Party, Passage};
+use super::{Condition, Flow, Party, Passage, SMALL_BYTES_MAX};
 use crate::{draw::Draw, ports::free_port};
 
 const CHUNK_BYTES: usize = 16 << 10;
@@ -75,6 +75,24 @@ struct State {
     /// How often connections were reset or half closed on request.
     resets: u64,
     half_closes: u64,
+}
+
+impl State {
+    fn passes(&self, sender: Sender, bytes: usize) -> bool {
+        match self.condition.passage {
+            Passage::Open => true,
+            Passage::SmallOnly => bytes <= SMALL_BYTES_MAX,
+            Passage::AnswersOnly => sender == Sender::Acceptor,
+            Passage::Hold | Passage::Reset => false,
+        }
+    }
+}
+
+/// The end of a connection from which data comes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Sender {
+    Dialler,
+    Acceptor,
 }
 
 #[derive(Default)]
@@ -249,7 +267,10 @@ async fn carry(mut dialler: TcpStream, target: SocketAddr, there: Arc<Way>, back
         let (dialler_reads, dialler_writes) = dialler.split();
         let (acceptor_reads, acceptor_writes) = acceptor.split();
         let both = async {
-            tokio::join!(pump(dialler_reads, acceptor_writes, &there), pump(acceptor_reads, dialler_writes, &back))
+            tokio::join!(
+                pump(dialler_reads, acceptor_writes, &there, Sender::Dialler),
+                pump(acceptor_reads, dialler_writes, &back, Sender::Acceptor)
+            )
         };
         let broken = async {
             let (there_ended, back_ended) = both.await;
@@ -289,11 +310,11 @@ async fn wait_for_reset(there: &Way, back: &Way) {
 
 /// Dials the target as soon as packets pass in both directions. `None` if the dialler is gone or nobody answers.
 async fn connect(dialler: &TcpStream, target: SocketAddr, there: &Way, back: &Way) -> Option<TcpStream> {
-    let passes = |way: &Way| way.state.borrow().condition.passage == Passage::Open;
-    if !(passes(there) && passes(back)) {
+    let is_open = || there.state.borrow().passes(Sender::Dialler, 0) && back.state.borrow().passes(Sender::Acceptor, 0);
+    if !is_open() {
         count(&there.counters.connections_held, 1);
     }
-    while !(passes(there) && passes(back)) {
+    while !is_open() {
         sleep(LOOK_EVERY).await;
         let gone = timeout(Duration::ZERO, dialler.ready(Interest::READABLE)).await;
         if gone.is_ok_and(|ready| ready.is_ok_and(|ready| ready.is_read_closed())) {
@@ -314,13 +335,13 @@ enum Piece {
 }
 
 /// Carries one direction of a connection. Returns an error if the sender broke off.
-async fn pump(from: ReadHalf<'_>, to: WriteHalf<'_>, way: &Way) -> io::Result<()> {
+async fn pump(from: ReadHalf<'_>, to: WriteHalf<'_>, way: &Way, sender: Sender) -> io::Result<()> {
     let (queue, queued) = mpsc::channel(QUEUED_CHUNKS_MAX);
-    let ((), written) = tokio::join!(read(from, queue, way), write(queued, to, way));
+    let ((), written) = tokio::join!(read(from, queue, way, sender), write(queued, to, way, sender));
     written
 }
 
-async fn read(mut from: ReadHalf<'_>, queue: mpsc::Sender<(Instant, Piece)>, way: &Way) {
+async fn read(mut from: ReadHalf<'_>, queue: mpsc::Sender<(Instant, Piece)>, way: &Way, sender: Sender) {
     // These numbers need not come from the seed of the run, because the timing of bytes doesn't either.
     let mut draw = Draw::new(way.counters.connections.load(Ordering::Relaxed), "read");
     let mut last_due = Instant::now();
@@ -340,7 +361,7 @@ async fn read(mut from: ReadHalf<'_>, queue: mpsc::Sender<(Instant, Piece)>, way
         last_due = last_due.max(Instant::now() + condition.delay + jitter);
         let last = !matches!(piece, Piece::Bytes(_));
         if let Piece::Bytes(bytes) = &piece {
-            way.count_read(&condition, bytes.len());
+            way.count_read(&condition, sender, bytes.len());
         }
         if queue.send((last_due, piece)).await.is_err() || last {
             return;
@@ -348,7 +369,12 @@ async fn read(mut from: ReadHalf<'_>, queue: mpsc::Sender<(Instant, Piece)>, way
     }
 }
 
-async fn write(mut queued: mpsc::Receiver<(Instant, Piece)>, mut to: WriteHalf<'_>, way: &Way) -> io::Result<()> {
+async fn write(
+    mut queued: mpsc::Receiver<(Instant, Piece)>,
+    mut to: WriteHalf<'_>,
+    way: &Way,
+    sender: Sender,
+) -> io::Result<()> {
     let mut state = way.state.subscribe();
     let half_closes = state.borrow().half_closes;
     let mut draw = Draw::new(way.counters.connections.load(Ordering::Relaxed), "write");
@@ -356,7 +382,8 @@ async fn write(mut queued: mpsc::Receiver<(Instant, Piece)>, mut to: WriteHalf<'
     let carrying = async {
         while let Some((due, piece)) = queued.recv().await {
             sleep_until(due).await;
-            if state.wait_for(|state| state.condition.passage == Passage::Open).await.is_err() {
+            let length = if let Piece::Bytes(bytes) = &piece { bytes.len() } else { 0 };
+            if state.wait_for(|state| state.passes(sender, length)).await.is_err() {
                 return Ok(());
             }
             match piece {
@@ -405,9 +432,9 @@ async fn write_paced(to: &mut WriteHalf<'_>, bytes: &[u8], way: &Way) -> io::Res
 }
 
 impl Way {
-    fn count_read(&self, condition: &Condition, bytes: usize) {
+    fn count_read(&self, condition: &Condition, sender: Sender, bytes: usize) {
         count(&self.counters.bytes, bytes);
-        if condition.passage == Passage::Hold {
+        if condition.passage != Passage::Reset && !self.state.borrow().passes(sender, bytes) {
             count(&self.counters.bytes_held, bytes);
         }
         if condition.bytes_per_s.is_some() || !condition.delay.is_zero() {

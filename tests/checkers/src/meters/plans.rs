@@ -4,7 +4,7 @@
 use super::{Counter, Reading, counts, gather::counters};
 use crate::{
     bounds::LEASE_MAX_US,
-    history::{Call, History, MeterKind},
+    history::{Call, History, MeterKind, Operation, Reply},
     time::seconds,
     verdict::{Checker, Verdict},
 };
@@ -33,16 +33,24 @@ impl Checker for Plans {
 }
 
 impl Counter<'_> {
-    /// Returns the plans that may have been assigned. A leader that is cut off answers from memory until its lease
-    /// ends.
-    fn assigned(&self, reading: &Reading<'_>) -> Vec<Option<&str>> {
+    /// Returns the written values that may have been in force, and whether it may be that none was. A leader that is
+    /// cut off answers from memory until its lease ends.
+    fn in_force<T: Copy>(&self, writes: &[(&Operation, T)], reading: &Reading<'_>) -> (Vec<T>, bool) {
         let from_us = reading.from_us.saturating_sub(if self.meter.escrow { LEASE_MAX_US } else { 0 });
-        let known = self.assignments.iter().filter(|(operation, _)| operation.effective_until_us() < from_us);
-        let newest_us = known.map(|(operation, _)| operation.invoked_us).max();
-        let possible = self.assignments.iter().filter(|(operation, _)| {
-            operation.invoked_us <= reading.until_us() && Some(operation.effective_until_us()) >= newest_us
+        let known = writes.iter().filter(|(write, _)| {
+            write.effective_until_us() < from_us && write.reply() != Some(&Reply::Stored { pending: true })
         });
-        possible.map(|(_, plan)| *plan).chain(newest_us.is_none().then_some(None)).collect()
+        let newest_us = known.map(|(write, _)| write.invoked_us).max();
+        let possible = writes.iter().filter(|(write, _)| {
+            write.invoked_us <= reading.until_us() && Some(write.effective_until_us()) >= newest_us
+        });
+        (possible.map(|(_, value)| *value).collect(), newest_us.is_none())
+    }
+
+    /// Returns the plans that may have been assigned.
+    fn assigned(&self, reading: &Reading<'_>) -> Vec<Option<&str>> {
+        let (plans, may_have_none) = self.in_force(&self.assignments, reading);
+        plans.into_iter().chain(may_have_none.then_some(None)).collect()
     }
 
     fn wrong_plan(&self, reading: &Reading<'_>) -> Option<String> {
@@ -51,9 +59,7 @@ impl Counter<'_> {
         let allowance = reading.count.limit - reading.count.beyond;
         let is_known = match plan {
             Some(plan) => self.meter.plans.get(plan).is_some_and(|it| it.limit == allowance),
-            None => {
-                self.defaults.iter().any(|(put, limit)| *limit == allowance && put.invoked_us <= reading.until_us())
-            }
+            None => self.in_force(&self.defaults, reading).0.contains(&allowance),
         };
         if !is_known || reading.count.beyond > self.greatest_beyond(reading.until_us()) {
             return Some(format!("the limit {} at {at} is not that of {}", reading.count.limit, name(plan)));

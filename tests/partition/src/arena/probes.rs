@@ -11,7 +11,10 @@ use std::{
 };
 
 use anyhow::Context as _;
-use onceward_checkers::history::{Record, StateHash};
+use onceward_checkers::{
+    bounds::NEVER_HEALED_US,
+    history::{Record, StateHash},
+};
 use onceward_tests::client::{Answer, Api, ClusterStatus, NoAnswer, Outcome, metric};
 use serde_json::json;
 use tokio::{
@@ -29,7 +32,7 @@ pub const SLOW_POLICY: &str = "nemesis-clock";
 const TRY_MS: &str = "300";
 const PROBE_PAUSE: Duration = Duration::from_millis(20);
 /// The longest wait for a healed cluster to serve. It is far longer than promised, so that the real time is measured.
-const HEALED_MAX: Duration = Duration::from_secs(60);
+const HEALED_MAX: Duration = Duration::from_micros(NEVER_HEALED_US);
 /// To hash a state, a node reads all of it.
 const HASH_MAX: Duration = Duration::from_secs(10);
 const HASH_ROUNDS: u32 = 3;

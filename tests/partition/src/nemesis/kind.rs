@@ -32,6 +32,13 @@ pub enum Kind {
     Join,
     BackupRestore,
     MonthEnd,
+    CutLink,
+    WrongMtu,
+    Firewall,
+    DistantNode,
+    LoneLink,
+    DamagedLog,
+    DamagedTable,
     ChangeBuilds,
     FinishUpgrade,
 }
@@ -41,6 +48,8 @@ pub enum Kind {
 enum Group {
     /// Which nodes reach each other.
     Cut,
+    /// Which links fail by halves.
+    Links,
     /// Which processes run.
     Processes,
     /// The whole disk of a node, which can only be restored from other nodes.
@@ -56,7 +65,7 @@ enum Group {
 
 impl Kind {
     /// The nemeses that can be chosen by name. The plan of a mixed run adds the other two.
-    pub const ALL: [Kind; 26] = [
+    pub const ALL: [Kind; 33] = [
         LeaderIsolated,
         RandomHalves,
         OneWay,
@@ -83,6 +92,13 @@ impl Kind {
         BackupRestore,
         MonthEnd,
         SlowDisk,
+        CutLink,
+        WrongMtu,
+        Firewall,
+        DistantNode,
+        LoneLink,
+        DamagedLog,
+        DamagedTable,
     ];
 
     pub fn name(self) -> &'static str {
@@ -113,14 +129,22 @@ impl Kind {
             Join => "join",
             BackupRestore => "backup-restore",
             MonthEnd => "month-end",
+            CutLink => "cut-link",
+            WrongMtu => "wrong-mtu",
+            Firewall => "firewall",
+            DistantNode => "distant-node",
+            LoneLink => "lone-link",
+            DamagedLog => "damaged-log",
+            DamagedTable => "damaged-table",
             ChangeBuilds => "change-builds",
             FinishUpgrade => "finish-upgrade",
         }
     }
 
-    /// A bridge needs two nodes on each side, and three nodes must stay when others are drained.
+    /// A bridge needs two nodes on each side, a lone link must not make a majority, and three nodes must stay when
+    /// others are drained.
     pub fn nodes_min(self) -> u16 {
-        if matches!(self, Bridge | Drain | Join) { 5 } else { 3 }
+        if matches!(self, Bridge | LoneLink | Drain | Join) { 5 } else { 3 }
     }
 
     /// How long the nemesis acts. Undoing it may take longer.
@@ -128,11 +152,14 @@ impl Kind {
         let seconds = |least, most| Duration::from_secs(least)..=Duration::from_secs(most);
         match self {
             // Each of these ends when it has done its work.
-            KillAll | RollingRestart | FsyncError | ReplaceNode | ChangeBuilds | FinishUpgrade => seconds(5, 8),
+            KillAll | RollingRestart | FsyncError | ReplaceNode | DamagedLog | DamagedTable | ChangeBuilds
+            | FinishUpgrade => seconds(5, 8),
             // These take two or three leaders, one after the other.
             LeaderIsolated | KillLeader | PauseLeader => seconds(12, 15),
             // Each of these makes many moves, one after the other.
             Drain | Join => seconds(12, 15),
+            // A sound majority must serve from the tenth second on.
+            CutLink | WrongMtu | Firewall | DistantNode | LoneLink => seconds(13, 14),
             _ => seconds(8, 12),
         }
     }
@@ -140,9 +167,10 @@ impl Kind {
     fn group(self) -> Group {
         match self {
             LeaderIsolated | RandomHalves | OneWay | Bridge | Snapshots => Group::Cut,
+            CutLink | WrongMtu | Firewall | DistantNode | LoneLink => Group::Links,
             KillOne | KillLeader | KillAll | PauseLeader | RollingRestart | FsyncError | ChangeBuilds
             | FinishUpgrade => Group::Processes,
-            ReplaceNode => Group::Membership,
+            ReplaceNode | DamagedLog | DamagedTable => Group::Membership,
             Drain | Join | BackupRestore => Group::Layout,
             WallClock | WallClockStrobe | MonthEnd => Group::WallClocks,
             SlowLinks | FlakyLinks | Corrupt | ClientLinks | ClockRate | DiskFull => Group::Other,
@@ -152,7 +180,7 @@ impl Kind {
 
     /// Whether the nemesis decides which nodes reach each other.
     pub fn cuts(self) -> bool {
-        matches!(self.group(), Group::Cut | Group::Membership)
+        matches!(self.group(), Group::Cut | Group::Links | Group::Membership)
     }
 
     /// Whether the nemesis decides which processes run.
@@ -179,7 +207,9 @@ impl Kind {
 pub fn parse(spec: &str, nodes: u16, is_mixed: bool) -> Result<Vec<Kind>, String> {
     let lack = |kind: Kind| match kind {
         _ if nodes < kind.nodes_min() => Some(format!("{} nodes", kind.nodes_min())),
-        _ if is_mixed && kind.group() == Group::Layout => Some("a cluster without old nodes".to_owned()),
+        _ if is_mixed && (kind.group() == Group::Layout || matches!(kind, DamagedLog | DamagedTable)) => {
+            Some("a cluster without old nodes".to_owned())
+        }
         _ => None,
     };
     if spec == "all" {

@@ -1,7 +1,8 @@
-//! Nemeses of membership: a node loses its disk, and another one takes its place while the cluster serves.
+//! Nemeses of membership: a node loses its disk or a part of it, and is replaced while the cluster serves.
 
 use std::time::Duration;
 
+use onceward_tests::damage::Damage;
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -11,8 +12,23 @@ use super::turn::{Bite, Turn};
 const REPLACED_MAX: Duration = Duration::from_secs(60);
 const ASK_EVERY: Duration = Duration::from_millis(100);
 
-/// This acts only while all nodes are up and serve, so that the others have everything that was on the disk.
 pub async fn replace_node(turn: &mut Turn) -> Bite {
+    replace(turn, None).await
+}
+
+/// A stopped node loses a part of its write-ahead logs. It must refuse to start.
+pub async fn damaged_log(turn: &mut Turn) -> Bite {
+    let damage = *turn.draw.pick(&Damage::OF_LOGS);
+    replace(turn, Some(damage)).await
+}
+
+/// Bits flip in the table files of a stopped node. It must exit when it reads them.
+pub async fn damaged_table(turn: &mut Turn) -> Bite {
+    replace(turn, Some(Damage::TableBitsFlipped)).await
+}
+
+/// This acts only while all nodes are up and serve, so that the others have everything that was on the disk.
+async fn replace(turn: &mut Turn, damage: Option<Damage>) -> Bite {
     let _layout = turn.arena.take_layout().await;
     let node = turn.draw_node();
     let others = turn.nodes_but(node);
@@ -23,7 +39,14 @@ pub async fn replace_node(turn: &mut Turn) -> Bite {
     if !sound {
         return Turn::bite(format!("node {node}: not replaced, because the others did not serve"), []);
     }
-    let (led, began) = (turn.arena.led_by(node), Instant::now());
+    let led = match damage {
+        Some(damage) => {
+            expect_refusal(turn, node, damage).await;
+            Vec::new()
+        }
+        None => turn.arena.led_by(node),
+    };
+    let began = Instant::now();
     turn.arena.kill(&[node]).await;
     let loss = turn.lost(began, &led, &others);
     turn.arena.wipe(node).await;
@@ -35,6 +58,19 @@ pub async fn replace_node(turn: &mut Turn) -> Bite {
     // How long it takes until then depends on how much must be sent.
     turn.undone().await;
     Turn::bite(format!("node {node}"), [("nodes_replaced", u64::from(asked && ready))])
+}
+
+async fn expect_refusal(turn: &Turn, node: u16, damage: Damage) {
+    if damage == Damage::TableBitsFlipped {
+        // A start makes table files from the logs.
+        turn.arena.terminate(node).await;
+        turn.arena.start_node(node).await;
+        turn.arena.wait_ready(node).await;
+    }
+    turn.arena.terminate(node).await;
+    if !turn.arena.refuses(node, damage).await {
+        turn.arena.note_wrong(format!("after {damage:?}, node {node} did not exit with the file's name and a way out"));
+    }
 }
 
 /// Asks one of the other nodes to let the empty node come back.

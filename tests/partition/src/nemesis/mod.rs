@@ -6,6 +6,7 @@ mod clock;
 mod disk;
 mod kind;
 mod layout;
+mod links;
 mod membership;
 mod network;
 mod process;
@@ -77,6 +78,13 @@ async fn act(mut turn: Turn) {
         Kind::FlakyLinks => network::flaky_links(&mut turn).await,
         Kind::Corrupt => network::corrupt(&mut turn).await,
         Kind::ClientLinks => network::client_links(&mut turn).await,
+        Kind::CutLink => links::cut_link(&mut turn).await,
+        Kind::WrongMtu => links::wrong_mtu(&mut turn).await,
+        Kind::Firewall => links::firewall(&mut turn).await,
+        Kind::DistantNode => links::distant_node(&mut turn).await,
+        Kind::LoneLink => links::lone_link(&mut turn).await,
+        Kind::DamagedLog => membership::damaged_log(&mut turn).await,
+        Kind::DamagedTable => membership::damaged_table(&mut turn).await,
         Kind::KillOne => process::kill_one(&mut turn).await,
         Kind::KillLeader => process::kill_leader(&mut turn).await,
         Kind::KillAll => process::kill_all(&mut turn).await,

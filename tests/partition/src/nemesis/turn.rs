@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use onceward_checkers::history::{Effect, Record, Recovery, RecoveryFrom};
+use onceward_checkers::history::{Effect, LastingFault, Record, Recovery, RecoveryFrom};
 use onceward_tests::{client::Api, draw::Draw};
 use tokio::{
     task::JoinHandle,
@@ -13,6 +13,7 @@ use tokio::{
 use super::Step;
 use crate::{
     arena::{Arena, Observed, Tally},
+    lasting,
     load::Pause,
     recorder::Recorder,
 };
@@ -72,6 +73,21 @@ impl Turn {
     /// Waits until its time is over.
     pub async fn last(&self) {
         sleep_until(self.ends).await;
+    }
+
+    /// Waits until its time is over, and records whether shards serve without these links. That may take longer. Beside
+    /// other nemeses or old nodes, there is nothing to judge.
+    pub async fn last_probing(&self, links: Vec<(u16, u16)>) {
+        let Turn { arena, recorder, .. } = self;
+        if self.alone && !arena.is_mixed() {
+            let (from_us, nemesis) = (recorder.now_us(), self.step.kind.name().to_owned());
+            let voters = arena.shards().into_iter().map(|shard| arena.voters(shard)).collect();
+            let nodes: Vec<_> =
+                arena.members().into_iter().map(|node| (node, arena.observer_of(node).clone())).collect();
+            let fault = LastingFault { from_us, nemesis, links, voters, ..LastingFault::default() };
+            lasting::probe(fault, &nodes, recorder).await;
+        }
+        self.last().await;
     }
 
     /// Waits for this long, or until its time is over.

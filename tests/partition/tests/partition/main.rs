@@ -92,6 +92,8 @@ async fn kept_and_shown_without(options: &Options, lacks: fn(&History) -> Vec<St
         println!("{}", summary(&finished));
         assert!(finished.is_clean(), "again: {}", options.again());
         shortcomings = [lacks(&finished.history), finished.shortcomings].concat();
+        // These runs don't judge the times of G10.
+        shortcomings.retain(|it| !finished.verdicts.iter().any(|verdict| verdict.inconclusive.contains(it)));
         if shortcomings.is_empty() {
             return;
         }

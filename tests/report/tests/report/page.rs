@@ -17,6 +17,7 @@ fn page(history: &History, verdicts: &[Verdict], shortcomings: &[String]) -> Str
 
 fn verdict(promise: &str, judged: u64, violations: &[&str]) -> Verdict {
     Verdict {
+        inconclusive: Vec::new(),
         promise: promise.to_owned(),
         judged: vec![("keys".to_owned(), judged)],
         measured: Vec::new(),
