@@ -11,9 +11,10 @@ use onceward_core::{
 };
 use onceward_settings::{PeerSecurity, PeerSettings, RaftSettings, Settings, StorageSettings};
 use onceward_shard::{CommonSettings, NodeConfig, OsEntropy, PeerConfig, SystemClock, Tuning};
-use onceward_storage::{LogWriter, RocksStore, Store, StoreOptions};
+use onceward_storage::{LogWriter, RocksStore, StorageError, Store, StoreOptions};
 use onceward_transport::{Security, TcpConfig, Tls};
 use tokio::task::spawn_blocking;
+use tracing::warn;
 
 use crate::descriptors::Budget;
 
@@ -41,10 +42,22 @@ pub async fn config(
     };
     let opened = {
         let dir = settings.node.data_dir.clone();
-        let options = StoreOptions { open_files_max: budget.table_files, ..store_options(&settings.storage) };
+        let options = StoreOptions {
+            open_files_max: budget.table_files,
+            accepts_loss: settings.node.accept_old_copy,
+            ..store_options(&settings.storage)
+        };
         spawn_blocking(move || RocksStore::open(&dir, &options)).await.map_err(|error| error.to_string())?
     };
-    let store = on_its_disk(Arc::new(opened.map_err(|error| error.to_string())?));
+    let store = opened.map_err(|error| error.to_string())?;
+    if let Some(StorageError::Corrupt { place, detail }) = store.loss() {
+        warn!("acknowledged writes are lost, and node.accept_old_copy accepts that: {place}: {detail}");
+    }
+    store.report_to({
+        let on_fatal = on_fatal.clone();
+        Arc::new(move |error| on_fatal(error.to_string()))
+    });
+    let store = on_its_disk(Arc::new(store));
     // Releases up to format 3 write snapshots there while they send them, and leave them behind at a crash.
     drop(std::fs::remove_dir_all(settings.node.data_dir.join("snapshots")));
     Ok(NodeConfig {

@@ -62,7 +62,7 @@ pub use hashing::StateHashStatus;
 pub use membership::founding::{FoundError, found};
 pub use membership::{formats::Upgrade, founding::Founded};
 pub use membership::{
-    remains::{BestReplica, Remains, ShardRemains},
+    remains::{BestReplica, OldDirectory, Remains, ShardRemains},
     restoring::{Loading, NewCluster, Restoration, RestoreError},
 };
 pub use node::Node;

@@ -26,7 +26,8 @@ pub enum StorageError {
     /// The data that was read differs from what was written. The detail names the file if the engine knows it.
     #[error(
         "corrupt data in {place}: {detail}. The node doesn't go on with damaged data: check the disk, then bring \
-         the node back with an empty data directory through `onceward replace`"
+         the node back with an empty data directory through `onceward replace`. If most nodes are damaged, \
+         `onceward recover` makes a new cluster from what is left"
     )]
     Corrupt { place: String, detail: String },
     /// The disk, the file system or the engine failed.

@@ -108,6 +108,10 @@ impl Store for FailingStore {
         self.store.reclaim(family, from)
     }
 
+    fn record_loss(&self, detail: &str) -> Result<(), StorageError> {
+        self.store.record_loss(detail)
+    }
+
     fn keep_reserve(&self) -> Result<(), StorageError> {
         self.store.keep_reserve()
     }

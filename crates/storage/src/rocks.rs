@@ -6,24 +6,28 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use bytes::Bytes;
 use onceward_core::{format::Format, rows::Row};
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType,
-    DBRawIterator, DBRecoveryMode, ErrorKind, InfoLogger, LogLevel, Options, Range, ReadOptions, ReadTier, Snapshot,
-    WriteBatch, properties,
+    DBRawIterator, DBRecoveryMode, ErrorKind, FlushOptions, InfoLogger, LogLevel, Options, Range, ReadOptions,
+    ReadTier, Snapshot, WriteBatch, properties,
 };
 
+use crate::error::OnFatal;
 use crate::limits::{
     BLOCK_CACHE_BYTES_DEFAULT, MEMTABLE_BYTES_DEFAULT, OPEN_FILES_MAX, RECLAIM_BYTES, WAL_BYTES_MAX, WAL_BYTES_MIN,
 };
-use crate::power_loss::cut_lost_end;
 use crate::private;
 use crate::reserve::{Reserve, free_bytes};
 use crate::unfinished;
 use crate::version;
+use crate::wal::{
+    marker::{Engine, Marker},
+    opening,
+};
 use crate::{Family, FamilyStats, Op, StorageError, Store, StoreStats, StoreView, Visitor, WriteSet};
 
 /// These are the engine's settings that an operator may want to change.
@@ -38,6 +42,8 @@ pub struct StoreOptions {
     pub min_free_bytes: u64,
     /// The engine keeps at most this many table files open.
     pub open_files_max: u32,
+    /// Whether to open a directory that has lost acknowledged writes. [`RocksStore::loss`] then says what it lacks.
+    pub accepts_loss: bool,
 }
 
 impl StoreOptions {
@@ -66,16 +72,18 @@ impl Default for StoreOptions {
             memtable_bytes: MEMTABLE_BYTES_DEFAULT,
             min_free_bytes: 0,
             open_files_max: OPEN_FILES_MAX,
+            accepts_loss: false,
         }
     }
 }
 
 /// This is a [`Store`] in its own directory. Dropping it syncs and closes it.
 pub struct RocksStore {
-    db: DB,
+    marker: Marker,
+    engine: Arc<Database>,
+    loss: Option<StorageError>,
     /// A read with these options fails if it needs the disk.
     cached_only: ReadOptions,
-    dir: PathBuf,
     format: Mutex<Format>,
     reserve: Reserve,
     min_free_bytes: u64,
@@ -102,19 +110,28 @@ impl RocksStore {
         let format = Mutex::new(version::open(dir)?);
         let reserve = Reserve::new(dir, options.reserve_bytes());
         reserve.release_if_needed()?;
-        cut_lost_end(dir)?;
+        let loss = opening::prepare(dir, options.accepts_loss)?;
         let cache = Cache::new_lru_cache(options.block_cache_bytes);
-        let families = Family::ALL
-            .map(|family| ColumnFamilyDescriptor::new(family.name(), family_options(family, &cache, options)));
-        let warnings = Arc::default();
-        let db = DB::open_cf_descriptors(&database_options(options, &warnings), dir, families)
-            .map_err(|error| open_error(dir, &error, &warnings))?;
+        let open = |verifies_logs| {
+            let families = Family::ALL
+                .map(|family| ColumnFamilyDescriptor::new(family.name(), family_options(family, &cache, options)));
+            let warnings = Arc::default();
+            let mut options = database_options(options, &warnings);
+            options.set_track_and_verify_wals_in_manifest(verifies_logs);
+            DB::open_cf_descriptors(&options, dir, families).map_err(|error| open_error(dir, &error, &warnings))
+        };
+        if loss.is_some() {
+            // This makes the manifest forget the logs that are lost.
+            drop(open(false)?);
+        }
+        let engine = Arc::new(Database { db: open(true)?, dir: dir.to_owned(), on_failure: OnceLock::new() });
         let mut cached_only = ReadOptions::default();
         cached_only.set_read_tier(ReadTier::BlockCache);
         Ok(RocksStore {
-            db,
+            marker: Marker::start(dir.to_owned(), engine.clone()),
+            engine,
+            loss,
             cached_only,
-            dir: dir.to_owned(),
             format,
             reserve,
             min_free_bytes: options.min_free_bytes,
@@ -124,27 +141,38 @@ impl RocksStore {
         })
     }
 
+    /// Returns the damage that [`StoreOptions::accepts_loss`] has let pass.
+    pub fn loss(&self) -> Option<&StorageError> {
+        self.loss.as_ref()
+    }
+
+    /// Reports every error of the engine to `on_failure`, whatever the caller that meets it does. Only the first call
+    /// counts.
+    pub fn report_to(&self, on_failure: OnFatal) {
+        drop(self.engine.on_failure.set(on_failure));
+    }
+
     fn family(&self, family: Family) -> &ColumnFamily {
-        self.db.cf_handle(family.name()).expect("every family was opened with the store")
+        self.engine.family(family)
     }
 
     fn error(&self, error: rocksdb::Error) -> StorageError {
-        storage_error(&self.dir, &error)
+        self.engine.error(&error)
     }
 
     fn number(&self, family: Family, property: &properties::PropName) -> u64 {
-        self.db.property_int_value_cf(self.family(family), property).ok().flatten().unwrap_or(0)
+        self.engine.db.property_int_value_cf(self.family(family), property).ok().flatten().unwrap_or(0)
     }
 }
 
 impl Store for RocksStore {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        let value = self.db.get_pinned_cf(self.family(family), key).map_err(|error| self.error(error))?;
+        let value = self.engine.db.get_pinned_cf(self.family(family), key).map_err(|error| self.error(error))?;
         Ok(value.map(|value| Bytes::copy_from_slice(&value)))
     }
 
     fn get_cached(&self, family: Family, key: &[u8]) -> Option<Option<Bytes>> {
-        let value = self.db.get_pinned_cf_opt(self.family(family), key, &self.cached_only).ok()?;
+        let value = self.engine.db.get_pinned_cf_opt(self.family(family), key, &self.cached_only).ok()?;
         Some(value.map(|value| Bytes::copy_from_slice(&value)))
     }
 
@@ -156,7 +184,7 @@ impl Store for RocksStore {
         limit: usize,
         bytes_max: usize,
     ) -> Result<Vec<Row>, StorageError> {
-        let open = |options| self.db.raw_iterator_cf_opt(self.family(family), options);
+        let open = |options| self.engine.db.raw_iterator_cf_opt(self.family(family), options);
         page(open, from, to, limit, bytes_max).map_err(|error| self.error(error))
     }
 
@@ -168,7 +196,7 @@ impl Store for RocksStore {
         limit: usize,
         bytes_max: usize,
     ) -> Result<Vec<Row>, StorageError> {
-        let open = |options| self.db.raw_iterator_cf_opt(self.family(family), options);
+        let open = |options| self.engine.db.raw_iterator_cf_opt(self.family(family), options);
         page_back(open, from, to, limit, bytes_max).map_err(|error| self.error(error))
     }
 
@@ -182,26 +210,24 @@ impl Store for RocksStore {
                 Op::DeleteRange { family, from, to } => batch.delete_range_cf(families[family.index()], from, to),
             }
         }
-        self.db.write(batch).map_err(|error| self.error(error))?;
+        self.engine.db.write(batch).map_err(|error| self.error(error))?;
         self.writes.fetch_add(1, Ordering::Relaxed);
         self.bytes_written.fetch_add(set.bytes() as u64, Ordering::Relaxed);
         Ok(())
     }
 
     fn sync(&self) -> Result<(), StorageError> {
-        // This syncs the log separately, because a synced write would block all other writers of the database during
-        // the fsync.
-        self.db.flush_wal(true).map_err(|error| self.error(error))?;
+        self.marker.observe(|| self.engine.sync_log())?;
         self.syncs.fetch_add(1, Ordering::Relaxed);
         Ok(())
     }
 
     fn view(&self) -> Box<dyn StoreView + '_> {
-        Box::new(RocksView { store: self, snapshot: self.db.snapshot() })
+        Box::new(RocksView { store: self, snapshot: self.engine.db.snapshot() })
     }
 
     fn place(&self) -> String {
-        self.dir.display().to_string()
+        self.engine.dir.display().to_string()
     }
 
     fn format(&self) -> Format {
@@ -211,22 +237,27 @@ impl Store for RocksStore {
     fn raise_format(&self, to: Format) -> Result<(), StorageError> {
         let mut format = self.format.lock().unwrap_or_else(PoisonError::into_inner);
         if to > *format {
-            version::write(&self.dir, to)?;
+            version::write(&self.engine.dir, to)?;
             *format = to;
         }
         Ok(())
     }
 
+    fn record_loss(&self, detail: &str) -> Result<(), StorageError> {
+        let dir = &self.engine.dir;
+        opening::record_loss(dir, detail).map_err(|error| StorageError::io(dir, "recording a loss", &error))
+    }
+
     fn size_of(&self, family: Family, from: &[u8], to: &[u8]) -> u64 {
-        self.db.get_approximate_sizes_cf(self.family(family), &[Range::new(from, to)]).into_iter().sum()
+        self.engine.db.get_approximate_sizes_cf(self.family(family), &[Range::new(from, to)]).into_iter().sum()
     }
 
     fn free_bytes(&self) -> Result<u64, StorageError> {
-        free_bytes(&self.dir)
+        free_bytes(&self.engine.dir)
     }
 
     fn reclaim(&self, family: Family, from: &[u8]) -> Option<Bytes> {
-        let mut files: Vec<_> = self.db.live_files().ok()?;
+        let mut files: Vec<_> = self.engine.db.live_files().ok()?;
         files.retain(|file| file.column_family_name == family.name() && file.end_key.as_deref() >= Some(from));
         files.sort_by(|one, other| one.end_key.cmp(&other.end_key));
         let mut bytes = 0;
@@ -235,7 +266,7 @@ impl Store for RocksStore {
             bytes >= RECLAIM_BYTES
         });
         let through = last.filter(|last| last + 1 < files.len()).and_then(|last| files.swap_remove(last).end_key);
-        self.db.compact_range_cf(self.family(family), Some(from), through.as_deref());
+        self.engine.db.compact_range_cf(self.family(family), Some(from), through.as_deref());
         through.map(|key| [&key[..], &[0]].concat().into())
     }
 
@@ -263,11 +294,42 @@ impl Store for RocksStore {
     }
 }
 
-impl Drop for RocksStore {
-    fn drop(&mut self) {
-        if let Err(error) = self.db.flush_wal(true) {
-            tracing::error!(dir = %self.dir.display(), %error, "syncing the store at its close failed");
+/// The open database, which the store shares with its marker.
+struct Database {
+    db: DB,
+    dir: PathBuf,
+    on_failure: OnceLock<OnFatal>,
+}
+
+impl Database {
+    fn family(&self, family: Family) -> &ColumnFamily {
+        self.db.cf_handle(family.name()).expect("every family was opened with the store")
+    }
+
+    fn error(&self, error: &rocksdb::Error) -> StorageError {
+        let error = storage_error(&self.dir, error);
+        if let Some(on_failure) = self.on_failure.get() {
+            on_failure(error.clone());
         }
+        error
+    }
+}
+
+impl Engine for Database {
+    fn sync_log(&self) -> Result<(), StorageError> {
+        // This syncs the log separately, because a synced write would block all other writers of the database during
+        // the fsync.
+        self.db.flush_wal(true).map_err(|error| self.error(&error))
+    }
+
+    fn retire_logs(&self) -> Result<(), StorageError> {
+        let families = Family::ALL.map(|family| self.family(family));
+        self.db.flush_cfs_opt(&families, &FlushOptions::default()).map_err(|error| self.error(&error))
+    }
+}
+
+impl Drop for Database {
+    fn drop(&mut self) {
         self.db.cancel_all_background_work(true);
         tracing::info!(dir = %self.dir.display(), "closing the data directory");
     }
@@ -422,7 +484,8 @@ fn database_options(sizes: &StoreOptions, warnings: &Warnings) -> Options {
     // A waiting writer sleeps instead of spinning, which leaves its core to the writer that it waits for.
     options.set_enable_write_thread_adaptive_yield(false);
     options.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
-    options.set_track_and_verify_wals_in_manifest(true);
+    // The table files of all families end at the same write, so they are a consistent state even if the logs are lost.
+    options.set_atomic_flush(true);
     // Log files are not recycled, because old records in a recycled file could be mistaken for the tail of the new
     // ones.
     options.set_recycle_log_file_num(0);
@@ -514,8 +577,13 @@ fn storage_error(dir: &Path, error: &rocksdb::Error) -> StorageError {
     match error.kind() {
         ErrorKind::Corruption => StorageError::Corrupt { place, detail },
         ErrorKind::IOError if is_lock_failure(&detail) => StorageError::Locked { dir: dir.to_owned() },
+        ErrorKind::IOError if is_lost_table(&detail) => StorageError::Corrupt { place, detail },
         _ => StorageError::Failed { place, detail },
     }
+}
+
+fn is_lost_table(message: &str) -> bool {
+    message.contains(".sst") && (message.contains("No such file") || message.contains("Input/output error"))
 }
 
 fn is_lock_failure(message: &str) -> bool {

@@ -13,7 +13,10 @@ use std::{
 
 use rustix::fs::{FlockOperation, fcntl_lock};
 
-use crate::{RocksStore, StorageError, StoreOptions, private, unfinished};
+use crate::{
+    RocksStore, StorageError, StoreOptions, private, unfinished,
+    wal::{mark, opening::LOSS_FILE},
+};
 
 /// While this exists, no node starts in the original directory.
 pub struct OriginalLock {
@@ -50,7 +53,10 @@ fn fill(original: &Path, dir: &Path) -> io::Result<()> {
         let name = name.to_string_lossy();
         if name.ends_with(".sst") {
             symlink(from, to)?;
-        } else if name.ends_with(".log") || name.starts_with("MANIFEST-") || ["CURRENT", "VERSION"].contains(&&*name) {
+        } else if name.ends_with(".log")
+            || name.starts_with("MANIFEST-")
+            || ["CURRENT", "VERSION", mark::FILE, LOSS_FILE].contains(&&*name)
+        {
             // This takes no permissions along, because the original may be read-only.
             io::copy(&mut File::open(from)?, &mut File::create(to)?)?;
         }

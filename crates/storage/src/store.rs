@@ -114,6 +114,11 @@ pub trait Store: Send + Sync + 'static {
         Ok(())
     }
 
+    /// Records that the store has lost acknowledged writes, so that it doesn't open again.
+    fn record_loss(&self, _detail: &str) -> Result<(), StorageError> {
+        Ok(())
+    }
+
     /// Estimates how many bytes the rows of `from..to` take on disk.
     fn size_of(&self, _family: Family, _from: &[u8], _to: &[u8]) -> u64 {
         0

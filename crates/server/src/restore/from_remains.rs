@@ -7,8 +7,8 @@ use onceward_api::instant::Instant;
 use onceward_cli::{EXIT_NO, output::table};
 use onceward_core::{cluster::NodeId, restore::Restored};
 use onceward_settings::Settings;
-use onceward_shard::{Remains, Restoration, RestoreError, ShardRemains};
-use onceward_storage::{Store, StoreOptions, Unfinished, open_stand_in};
+use onceward_shard::{OldDirectory, Remains, Restoration, RestoreError, ShardRemains};
+use onceward_storage::{StoreOptions, Unfinished, open_stand_in};
 
 use super::{begin, check_secrets, claim, cluster_id, failed, finish, now_ms};
 use crate::{
@@ -16,7 +16,7 @@ use crate::{
     process::Failure,
 };
 
-/// Use it only if most nodes are lost for good. It fills an empty data directory, and leaves the old ones as they are.
+/// Use it only if most nodes are lost or damaged. It fills an empty data directory, and leaves the old ones as they are.
 /// Without --confirm it only says what may be missing, and the exit status is 1.
 #[derive(Args)]
 pub struct RecoverArgs {
@@ -48,15 +48,25 @@ pub fn recover(args: RecoverArgs) -> Result<ExitCode, Failure> {
         ));
     }
     let dir = claim(&settings.node.data_dir)?;
-    let (mut stores, mut locks) = (Vec::new(), Vec::new());
+    let stand_in = |number: usize| dir.scratch().join(format!("{number}-stand-in"));
+    // Errors name the files of the stand-ins, and the operator knows only the originals.
+    let for_operator = |text: String| {
+        let originals = from.iter().enumerate();
+        originals.fold(text, |text, (number, old)| {
+            text.replace(&*stand_in(number).to_string_lossy(), &old.to_string_lossy())
+        })
+    };
+    let (mut directories, mut locks) = (Vec::new(), Vec::new());
     for (number, old) in from.iter().enumerate() {
-        let opened = open_stand_in(old, &dir.scratch().join(number.to_string()), &StoreOptions::default());
-        let (store, lock) =
-            opened.map_err(|error| failed(format!("--from {}: {}", old.display(), RestoreError::from(error))))?;
-        stores.push((old.display().to_string(), Arc::new(store) as Arc<dyn Store>));
+        let (name, options) =
+            (old.display().to_string(), StoreOptions { accepts_loss: true, ..StoreOptions::default() });
+        let (store, lock) = open_stand_in(old, &stand_in(number), &options)
+            .map_err(|error| failed(for_operator(format!("--from {name}: {}", RestoreError::from(error)))))?;
+        directories.push(OldDirectory { name, loss: store.loss().cloned(), store: Arc::new(store) });
         locks.push(lock);
     }
-    let remains = Remains::read(stores).map_err(failed)?;
+    let remains = Remains::read(directories).map_err(|error| failed(for_operator(error.to_string())))?;
+    remains.damage.iter().for_each(|sentence| eprintln!("{}", for_operator(sentence.clone())));
     eprintln!("{}", report(&remains));
     expect_shards(&remains, accept_lost_shards)?;
     match confirm {

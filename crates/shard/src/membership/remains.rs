@@ -2,14 +2,17 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use onceward_consensus::restore::{self, Reached};
+use onceward_consensus::{
+    ConsensusError,
+    restore::{self, Reached},
+};
 use onceward_core::{
     cluster::{Manifest, MemberId, NodeId, ShardId},
     codec,
     format::Format,
     layout::Layout,
 };
-use onceward_storage::{Family, ShardState, Store, keys};
+use onceward_storage::{Family, ShardState, StorageError, Store, keys};
 
 use crate::membership::{
     identity::{Identity, Membership},
@@ -23,7 +26,17 @@ pub struct Remains {
     pub data_shards: u16,
     /// The index is the shard's id.
     pub shards: Vec<ShardRemains>,
+    /// A sentence for each damaged file or replica.
+    pub damage: Vec<String>,
     directories: Vec<Directory>,
+}
+
+/// A data directory of the old cluster.
+pub struct OldDirectory {
+    pub name: String,
+    pub store: Arc<dyn Store>,
+    /// Why it lacks writes that it had acknowledged.
+    pub loss: Option<StorageError>,
 }
 
 /// What is left of one shard.
@@ -31,7 +44,7 @@ pub struct Remains {
 pub struct ShardRemains {
     /// `None` if no directory has anything of the shard.
     pub best: Option<BestReplica>,
-    /// These nodes had voters whose directories are not among the remains.
+    /// These nodes had voters whose directories are damaged or not among the remains.
     pub missing: BTreeSet<NodeId>,
     /// The missing voters were no majority, so the best replica has everything that was acknowledged.
     pub is_whole: bool,
@@ -49,25 +62,39 @@ pub struct BestReplica {
 struct Directory {
     name: String,
     store: Arc<dyn Store>,
+    has_lost_writes: bool,
     member: MemberId,
     manifest: Manifest,
     layout: Layout,
 }
 
 impl Remains {
-    /// Each store comes with the name of its directory. There must be at least one.
-    pub fn read(stores: Vec<(String, Arc<dyn Store>)>) -> Result<Remains, RestoreError> {
+    /// There must be at least one directory.
+    pub fn read(old: Vec<OldDirectory>) -> Result<Remains, RestoreError> {
         let mut directories: Vec<Directory> = Vec::new();
-        for (name, store) in stores {
-            let new = Directory::read(name, store)?;
+        let mut damage = Vec::new();
+        for OldDirectory { name, store, loss } in old {
+            let has_lost_writes = loss.is_some();
+            damage
+                .extend(loss.map(|loss| format!("{name} has lost acknowledged writes: {}.", RestoreError::from(loss))));
+            match store.get(Family::RaftMeta, &keys::identity()) {
+                Ok(None) if has_lost_writes => continue,
+                Err(error) => {
+                    damage.push(format!("{name} can't be read: {}.", RestoreError::from(error)));
+                    continue;
+                }
+                Ok(_) => {}
+            }
+            let new = Directory::read(name, store, has_lost_writes)?;
             directories.iter().try_for_each(|known| known.expect_beside(&new))?;
             directories.push(new);
         }
         let newest = directories.iter().max_by_key(|directory| directory.layout.revision);
-        let Directory { manifest, layout, .. } = newest.expect("there is a directory");
-        let shards = manifest.shards().map(|shard| ShardRemains::find(&directories, layout, shard));
-        let shards = shards.collect::<Result<_, _>>()?;
-        Ok(Remains { cluster_id: manifest.cluster_id, data_shards: manifest.data_shards, shards, directories })
+        let nothing = || RestoreError::Refused(format!("{} Nothing is left: restore a backup", damage.join(" ")));
+        let Directory { manifest, layout, .. } = newest.ok_or_else(nothing)?;
+        let shards =
+            manifest.shards().map(|shard| ShardRemains::find(&directories, layout, shard, &mut damage)).collect();
+        Ok(Remains { cluster_id: manifest.cluster_id, data_shards: manifest.data_shards, shards, damage, directories })
     }
 
     /// Loads the best replica of a shard with all entries of its log.
@@ -86,31 +113,33 @@ impl Remains {
 }
 
 impl ShardRemains {
-    fn find(directories: &[Directory], layout: &Layout, shard: ShardId) -> Result<ShardRemains, RestoreError> {
-        let mut left = Vec::new();
+    fn find(directories: &[Directory], layout: &Layout, shard: ShardId, damage: &mut Vec<String>) -> ShardRemains {
+        let (mut left, mut sound) = (Vec::new(), BTreeSet::new());
         for directory in directories {
-            left.extend(directory.replica(shard)?);
+            match directory.replica(shard) {
+                Ok(replica) => {
+                    sound.extend(replica.iter().filter(|_| !directory.has_lost_writes).map(|(member, _)| *member));
+                    left.extend(replica);
+                }
+                Err(error) => damage.push(format!("Shard {shard} can't be read from {}: {error}.", directory.name)),
+            }
         }
         let Some((member, Reached { last: (term, index), voters, wall_ms })) =
             left.iter().max_by_key(|(_, at)| at.last)
         else {
-            return Ok(ShardRemains {
-                best: None,
-                missing: layout.voters(shard).into_iter().collect(),
-                is_whole: false,
-            });
+            return ShardRemains { best: None, missing: layout.voters(shard).into_iter().collect(), is_whole: false };
         };
-        let is_missing = |voter: &&MemberId| left.iter().all(|(member, _)| member != *voter);
-        Ok(ShardRemains {
+        let is_missing = |voter: &&MemberId| !sound.contains(*voter);
+        ShardRemains {
             best: Some(BestReplica { node: member.node, term: *term, index: *index, wall_ms: *wall_ms }),
             missing: voters.iter().flatten().filter(is_missing).map(|voter| voter.node).collect(),
             is_whole: voters.iter().all(|set| set.iter().filter(is_missing).count() <= set.len() / 2),
-        })
+        }
     }
 }
 
 impl Directory {
-    fn read(name: String, store: Arc<dyn Store>) -> Result<Directory, RestoreError> {
+    fn read(name: String, store: Arc<dyn Store>, has_lost_writes: bool) -> Result<Directory, RestoreError> {
         let refused = |why: &str| RestoreError::Refused(format!("{name} {why}"));
         if store.format() == Format::ONE {
             return Err(refused(
@@ -124,7 +153,7 @@ impl Directory {
         };
         let (member, layout) =
             (MemberId::new(identity.node, identity.generation()), known_layout::load(store.as_ref(), manifest)?);
-        Ok(Directory { name, store, member, manifest: manifest.clone(), layout })
+        Ok(Directory { name, store, has_lost_writes, member, manifest: manifest.clone(), layout })
     }
 
     fn expect_beside(&self, other: &Directory) -> Result<(), RestoreError> {
@@ -139,13 +168,18 @@ impl Directory {
         Err(RestoreError::Refused(format!("{} and {} {why}", self.name, other.name)))
     }
 
-    /// Returns the name of the shard's replica in this directory, and how far that has come.
+    /// Returns the name of the shard's replica in this directory, and how far that has come. It reads all
+    /// rows, so that a damaged replica is never chosen.
     fn replica(&self, shard: ShardId) -> Result<Option<(MemberId, Reached)>, RestoreError> {
-        let unreadable = |error: &dyn std::fmt::Display| RestoreError::Refused(format!("{}: {error}", self.name));
         let row = self.store.get(Family::RaftMeta, &keys::replica(shard))?;
-        let serial = row.map_or(Ok(Some(0)), |row| codec::decode(&row)).map_err(|error| unreadable(&error))?;
-        let reached =
-            restore::reached(&ShardState::open(self.store.clone(), shard)?).map_err(|error| unreadable(&error))?;
+        let serial = row.map_or(Ok(Some(0)), |row| codec::decode(&row));
+        let serial = serial.map_err(|error| RestoreError::Refused(error.to_string()))?;
+        let state = ShardState::open(self.store.clone(), shard)?;
+        state.rows().freeze()?.pieces().try_for_each(|piece| piece.map(drop))?;
+        let reached = restore::reached(&state).map_err(|error| match error {
+            ConsensusError::Storage(error) => RestoreError::from(error),
+            error => error.into(),
+        })?;
         Ok(serial.map(|serial| self.member.with_serial(serial)).zip(reached))
     }
 }

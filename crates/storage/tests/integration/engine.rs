@@ -11,32 +11,31 @@ use onceward_storage::limits::RECLAIM_BYTES;
 use onceward_storage::{Family, RocksStore, StorageError, Store, StoreOptions, WriteSet, keys};
 use tempfile::tempdir;
 
-fn open(dir: &Path) -> Result<RocksStore, StorageError> {
+pub fn open(dir: &Path) -> Result<RocksStore, StorageError> {
     RocksStore::open(dir, &StoreOptions::default())
 }
 
-fn append(store: &dyn Store, index: u64) {
+pub fn append(store: &dyn Store, index: u64) {
     let mut set = WriteSet::new();
     set.put(Family::RaftLog, keys::log_entry(ShardId(1), index), vec![index as u8; 100]);
     set.put(Family::State, index.to_be_bytes(), b"row of the same write");
     store.write(&set).unwrap();
 }
 
-fn count(store: &dyn Store, family: Family) -> usize {
+pub fn count(store: &dyn Store, family: Family) -> usize {
     store.scan(family, &[], &[255; 11], usize::MAX, usize::MAX).unwrap().len()
 }
 
 /// Copies the directory as the next process would find it if this one were killed now. The copy lacks whatever is only
-/// in this process's memory.
-fn killed(dir: &Path, into: &Path) {
+/// in this process's memory. It has no mark, so that a test can treat the end of the log as if it had not been synced.
+pub fn killed(dir: &Path, into: &Path) {
     fs::create_dir_all(into).unwrap();
-    for entry in fs::read_dir(dir).unwrap() {
-        let path = entry.unwrap().path();
+    for path in fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).filter(|path| !path.ends_with("SYNCED")) {
         fs::copy(&path, into.join(path.file_name().unwrap())).unwrap();
     }
 }
 
-fn newest(dir: &Path, extension: &str) -> PathBuf {
+pub fn newest(dir: &Path, extension: &str) -> PathBuf {
     let files = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
     files.filter(|path| path.extension().is_some_and(|e| e == extension)).max().unwrap()
 }
@@ -170,27 +169,22 @@ fn a_torn_end_of_the_older_of_two_logs_takes_the_younger_with_it() {
 fn an_older_log_that_lost_what_was_synced_is_refused() {
     let dir = tempdir().unwrap();
     let db = dir.path().join("db");
-    // A family's memtable is full at half of this. The limit of all memtables is not reached, so no other one is
-    // flushed.
-    let store = RocksStore::open(&db, &StoreOptions { memtable_bytes: 8 << 20, ..StoreOptions::default() }).unwrap();
+    drop(open(&db).unwrap());
+    // Releases up to 0.4.0 flush each family by itself, so their directories often have several logs.
+    let mut options = rocksdb::Options::default();
+    options.set_track_and_verify_wals_in_manifest(true);
+    let earlier = rocksdb::DB::open_cf(&options, &db, Family::ALL.map(Family::name)).unwrap();
+    let family = |family: Family| earlier.cf_handle(family.name()).unwrap();
     let files = |extension: &str| {
         let files = fs::read_dir(&db).unwrap().map(|entry| entry.unwrap().path());
         files.filter(|path| path.extension().is_some_and(|e| e == extension)).collect::<Vec<PathBuf>>()
     };
     // One unflushed row in another family makes the engine keep the oldest log, although its other rows are flushed.
-    append(&store, 0);
-    let mut index = 0u64;
-    while files("log").len() < 2 {
-        index += 1;
-        let mut set = WriteSet::new();
-        set.put(Family::State, index.to_be_bytes(), [index as u8; 20_000]);
-        store.write(&set).unwrap();
-        store.sync().unwrap();
-    }
-    // The directory is copied only after the flush, when nothing changes it any more.
-    while store.stats().family(Family::State).live_bytes == 0 {
-        std::thread::sleep(std::time::Duration::from_millis(5));
-    }
+    earlier.put_cf(family(Family::RaftLog), "key", "value").unwrap();
+    earlier.put_cf(family(Family::State), "key", [7; 20_000]).unwrap();
+    earlier.flush_cf(family(Family::State)).unwrap();
+    earlier.put_cf(family(Family::State), "key", "value").unwrap();
+    earlier.flush_wal(true).unwrap();
     assert_eq!((files("log").len(), files("sst").len()), (2, 1));
     let oldest = files("log").into_iter().min().unwrap();
     let name = oldest.file_name().unwrap();
@@ -205,6 +199,9 @@ fn an_older_log_that_lost_what_was_synced_is_refused() {
         assert!(matches!(&error, StorageError::Corrupt { .. }), "{what}: {error}");
         assert!(error.to_string().contains(name.to_str().unwrap()), "{what}: {error}");
         assert_eq!(fs::read(damaged.join(name)).unwrap(), left, "{what}: nothing is made worse");
+        let accepting =
+            RocksStore::open(&damaged, &StoreOptions { accepts_loss: true, ..StoreOptions::default() }).unwrap();
+        assert_eq!((accepting.loss(), count(&accepting, Family::RaftLog)), (Some(&error), 1), "{what}");
     }
 }
 

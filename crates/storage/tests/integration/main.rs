@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 mod cached;
+mod damage;
 mod disks;
 mod engine;
 mod snapshots;

@@ -1,0 +1,81 @@
+//! Reads what RocksDB's manifest says about the write-ahead logs.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io;
+use std::path::Path;
+
+use super::records::read_records;
+
+#[derive(Default)]
+pub(super) struct Manifest {
+    pub name: String,
+    /// The bytes before its end or its first damage.
+    pub sound_bytes: u64,
+    /// Logs with a lower number are obsolete and only wait to be removed.
+    pub first_needed: u64,
+    /// The synced bytes of each log that is no longer written.
+    pub synced: BTreeMap<u64, u64>,
+}
+
+impl Manifest {
+    /// Returns the name of the manifest that is in use.
+    pub(super) fn current(dir: &Path) -> io::Result<String> {
+        Ok(String::from_utf8_lossy(&fs::read(dir.join("CURRENT"))?).trim_end().to_owned())
+    }
+
+    pub(super) fn read(dir: &Path, name: &str) -> io::Result<Manifest> {
+        let mut manifest = Manifest { name: name.to_owned(), ..Manifest::default() };
+        let file = File::open(dir.join(name))?;
+        let records = read_records(file, usize::MAX, &mut |edit| manifest.note(edit).unwrap_or_default())?;
+        manifest.sound_bytes = records.sound_bytes();
+        Ok(manifest)
+    }
+
+    /// Notes what a version edit (`db/version_edit.cc`) says about the logs. It stops at the first field that never
+    /// occurs in an edit about logs.
+    fn note(&mut self, mut edit: &[u8]) -> Option<()> {
+        const WAL_ADDITION: u64 = (1 << 13) + 7;
+        const WAL_DELETION: u64 = (1 << 13) + 8;
+        const SYNCED_SIZE: u64 = 2;
+        loop {
+            match varint(&mut edit)? {
+                // These fields are skipped. They hold log, file and sequence numbers, the column family, and the edit's
+                // position in an atomic group.
+                2 | 3 | 4 | 9 | 10 | 200 | 203 | 300 => drop(varint(&mut edit)?),
+                WAL_ADDITION => {
+                    let mut addition = prefixed(&mut edit)?;
+                    let number = varint(&mut addition)?;
+                    if varint(&mut addition)? == SYNCED_SIZE {
+                        let bytes = self.synced.entry(number).or_default();
+                        *bytes = varint(&mut addition)?.max(*bytes);
+                    }
+                }
+                WAL_DELETION => {
+                    self.first_needed = varint(&mut prefixed(&mut edit)?)?.max(self.first_needed);
+                }
+                _ => return None,
+            }
+        }
+    }
+}
+
+fn prefixed<'b>(bytes: &mut &'b [u8]) -> Option<&'b [u8]> {
+    let length = usize::try_from(varint(bytes)?).ok()?;
+    let (content, rest) = bytes.split_at_checked(length)?;
+    *bytes = rest;
+    Some(content)
+}
+
+fn varint(bytes: &mut &[u8]) -> Option<u64> {
+    let mut value = 0;
+    for shift in (0..64).step_by(7) {
+        let (byte, rest) = bytes.split_first()?;
+        *bytes = rest;
+        value |= u64::from(byte & 0x7f) << shift;
+        if byte & 0x80 == 0 {
+            return Some(value);
+        }
+    }
+    None
+}

@@ -1,0 +1,57 @@
+//! The file `SYNCED`, which says how much of the newest log and of the manifest is known to be on disk.
+//!
+//! It may be behind, and is never ahead. Releases up to 0.4.0 leave it as it is, and retire the files that it names.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+use super::{log_numbers, log_path, manifest::Manifest};
+
+pub(crate) const FILE: &str = "SYNCED";
+/// The file is one padded line that is overwritten in place, which needs no free space.
+const LINE_WIDTH: usize = 127;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Mark {
+    pub log: u64,
+    pub log_bytes: u64,
+    pub manifest: String,
+    pub manifest_bytes: u64,
+}
+
+impl Mark {
+    /// Returns the present lengths of the files, or `None` if there is no log.
+    pub(super) fn measure(dir: &Path) -> io::Result<Option<Mark>> {
+        let Some(log) = log_numbers(dir)?.pop() else { return Ok(None) };
+        let (log_bytes, manifest) = (log_path(dir, log).metadata()?.len(), Manifest::current(dir)?);
+        Ok(Some(Mark { log, log_bytes, manifest_bytes: dir.join(&manifest).metadata()?.len(), manifest }))
+    }
+
+    /// Returns `None` if the file is missing or torn.
+    pub(super) fn read(dir: &Path) -> Option<Mark> {
+        let line = fs::read_to_string(dir.join(FILE)).ok()?;
+        let mut words = line.split(' ');
+        let (log, log_bytes) = (words.next()?.strip_suffix(".log")?.parse().ok()?, words.next()?.parse().ok()?);
+        let mark =
+            Mark { log, log_bytes, manifest: words.next()?.to_owned(), manifest_bytes: words.next()?.parse().ok()? };
+        (mark.line() == line).then_some(mark)
+    }
+
+    /// Replaces the `last` mark. The log must have been synced since this one was measured.
+    pub(super) fn write(&self, dir: &Path, last: &Mark) -> io::Result<()> {
+        let file = File::options().write(true).create(true).truncate(false).open(dir.join(FILE))?;
+        if (self.log, &self.manifest, self.manifest_bytes) != (last.log, &last.manifest, last.manifest_bytes) {
+            File::open(dir.join(&self.manifest))?.sync_data()?;
+            File::open(dir)?.sync_all()?;
+        }
+        file.write_all_at(self.line().as_bytes(), 0)?;
+        file.sync_data()
+    }
+
+    fn line(&self) -> String {
+        let text = format!("{:06}.log {} {} {}", self.log, self.log_bytes, self.manifest, self.manifest_bytes);
+        format!("{:LINE_WIDTH$}\n", format!("{text} {:08x}", crc32c::crc32c(text.as_bytes())))
+    }
+}

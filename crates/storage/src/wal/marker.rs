@@ -1,0 +1,134 @@
+//! The thread that writes the [mark](super::mark): about once a second while the store is synced, and when it closes.
+//!
+//! It measures the log, and then waits for a sync that a commit needs anyway. It syncs by itself only if none comes.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use super::mark::Mark;
+use crate::StorageError;
+
+const MEASURE_AFTER: Duration = Duration::from_millis(800);
+const SYNC_WAIT: Duration = Duration::from_millis(100);
+
+/// What the marker needs of the storage engine, which reports its errors itself.
+pub(crate) trait Engine: Send + Sync + 'static {
+    fn sync_log(&self) -> Result<(), StorageError>;
+
+    /// Writes all that the logs have to table files, and begins a new log.
+    fn retire_logs(&self) -> Result<(), StorageError>;
+}
+
+/// A handle to the thread. Dropping it syncs the log and writes a last mark.
+pub(crate) struct Marker {
+    syncs: Arc<Syncs>,
+    synced: SyncSender<()>,
+    stop: SyncSender<()>,
+    thread: Option<JoinHandle<()>>,
+}
+
+/// The numbers of the last sync that has begun, and of the last one that has succeeded.
+#[derive(Default)]
+struct Syncs {
+    begun: AtomicU64,
+    succeeded: AtomicU64,
+}
+
+impl Marker {
+    pub(crate) fn start(dir: PathBuf, engine: Arc<dyn Engine>) -> Marker {
+        let ((synced, wakes), (stop, stops), syncs) = (sync_channel(1), sync_channel(1), Arc::<Syncs>::default());
+        let worker = Worker { dir, engine, syncs: syncs.clone(), stops, is_stopping: false, last: Mark::default() };
+        let thread = thread::Builder::new().name("log-marker".to_owned()).spawn(move || worker.run(&wakes));
+        Marker {
+            syncs,
+            synced,
+            stop,
+            thread: Some(thread.expect("a process that has just started can start a thread")),
+        }
+    }
+
+    /// Runs a sync of the log, and takes note of it.
+    pub(crate) fn observe(&self, sync: impl FnOnce() -> Result<(), StorageError>) -> Result<(), StorageError> {
+        let number = self.syncs.begun.fetch_add(1, SeqCst) + 1;
+        sync()?;
+        self.syncs.succeeded.fetch_max(number, SeqCst);
+        // If the channel is full, the thread wakes anyway.
+        let _ = self.synced.try_send(());
+        Ok(())
+    }
+}
+
+impl Drop for Marker {
+    fn drop(&mut self) {
+        let _ = (self.stop.try_send(()), self.synced.try_send(()));
+        drop(self.thread.take().map(JoinHandle::join));
+    }
+}
+
+struct Worker {
+    dir: PathBuf,
+    engine: Arc<dyn Engine>,
+    syncs: Arc<Syncs>,
+    stops: Receiver<()>,
+    is_stopping: bool,
+    last: Mark,
+}
+
+impl Worker {
+    fn run(mut self, wakes: &Receiver<()>) {
+        let mut outcome = Ok(());
+        while outcome.is_ok() && !self.is_stopping && wakes.recv().is_ok() && self.sleep(MEASURE_AFTER) {
+            outcome = self.mark();
+        }
+        if let Err(error) = outcome.and_then(|()| self.engine.sync_log()).and_then(|()| self.mark()) {
+            tracing::error!(dir = %self.dir.display(), %error, "syncing the store failed");
+        }
+    }
+
+    /// Returns false, at once, if the store closes.
+    fn sleep(&mut self, time: Duration) -> bool {
+        self.is_stopping = self.is_stopping || self.stops.recv_timeout(time) != Err(RecvTimeoutError::Timeout);
+        !self.is_stopping
+    }
+
+    fn mark(&mut self) -> Result<(), StorageError> {
+        let is_whole = |mark: &Mark| (mark.log, mark.log_bytes) >= (self.last.log, self.last.log_bytes);
+        let written = match Mark::measure(&self.dir).map(|mark| mark.filter(is_whole)) {
+            Ok(Some(mark)) if mark == self.last => Ok(()),
+            Ok(Some(mark)) => {
+                self.await_sync()?;
+                mark.write(&self.dir, &self.last).map(|()| self.last = mark)
+            }
+            Ok(None) => {
+                tracing::error!(
+                    dir = %self.dir.display(),
+                    "another program has deleted or cut the write-ahead log, so its data is saved from memory: keep \
+                     clean-up scripts away from the *.log files of the data directory"
+                );
+                return self.engine.retire_logs();
+            }
+            Err(error) => Err(error),
+        };
+        if let Err(error) = written {
+            tracing::warn!(dir = %self.dir.display(), %error, "cannot record how far the log is synced");
+        }
+        Ok(())
+    }
+
+    /// Returns when a sync has succeeded that began after this call.
+    fn await_sync(&mut self) -> Result<(), StorageError> {
+        let before = self.syncs.begun.load(SeqCst);
+        while self.sleep(SYNC_WAIT) {
+            match self.syncs.succeeded.load(SeqCst) {
+                succeeded if succeeded > before => return Ok(()),
+                succeeded if succeeded == self.syncs.begun.load(SeqCst) => break,
+                _ => {}
+            }
+        }
+        self.engine.sync_log()
+    }
+}

@@ -1,0 +1,104 @@
+//! Reads the records of RocksDB's write-ahead logs and of its manifest.
+
+use std::fs::File;
+use std::io::{self, Read as _};
+
+/// The logs and the manifest share one format (RocksDB's `db/log_format.h`). A file consists of blocks of this size.
+/// Each record has a header with its checksum, length and type, and a record that doesn't fit into a block is split
+/// into fragments. A block with no space for another header is padded with zeros.
+const BLOCK: usize = 32 << 10;
+const HEADER: usize = 7;
+/// File systems write data back in pages of this size.
+const PAGE: usize = 4 << 10;
+
+/// These record types mark a whole record, and the first and last fragments of a split one.
+const FULL: u8 = 1;
+const FIRST: u8 = 2;
+const LAST: u8 = 4;
+
+pub(super) struct Records {
+    /// The last complete record ends at this offset.
+    pub whole: u64,
+    pub stopped: Stopped,
+}
+
+impl Records {
+    /// Returns the bytes before the end of the file or its first damage, which may end within a record.
+    pub(super) fn sound_bytes(&self) -> u64 {
+        match self.stopped {
+            Stopped::End(offset) | Stopped::Hole(offset) => offset,
+            Stopped::Damage => self.whole,
+        }
+    }
+}
+
+pub(super) enum Stopped {
+    /// Reading reached the end of the file, which has this length. The file may end in the middle of a record.
+    End(u64),
+    /// Reading stopped at a record that has a page of zeros from this offset on.
+    Hole(u64),
+    Damage,
+}
+
+/// Reads records up to the end of the file or the first damaged one. `visit` gets the first `keep` bytes of each.
+pub(super) fn read_records(mut file: File, keep: usize, visit: &mut dyn FnMut(&[u8])) -> io::Result<Records> {
+    let (mut block, mut begins) = (Vec::with_capacity(BLOCK), 0);
+    let (mut record, mut whole) = (Vec::new(), 0);
+    loop {
+        block.clear();
+        (&mut file).take(BLOCK as u64).read_to_end(&mut block)?;
+        let mut at = 0;
+        while at + HEADER <= block.len() {
+            let end = at + HEADER + length(&block, at);
+            if !is_sound(&block, at) {
+                let stopped = if let Some(hole) = hole(&block, at) {
+                    Stopped::Hole(begins + hole as u64)
+                } else if end > block.len() && block.len() < BLOCK {
+                    Stopped::End(begins + block.len() as u64)
+                } else {
+                    Stopped::Damage
+                };
+                return Ok(Records { whole, stopped });
+            }
+            let kind = block[at + HEADER - 1];
+            if kind == FULL || kind == FIRST {
+                record.clear();
+            }
+            let part = &block[at + HEADER..end];
+            record.extend_from_slice(&part[..part.len().min(keep - record.len())]);
+            if kind == FULL || kind == LAST {
+                visit(&record);
+                whole = begins + end as u64;
+            }
+            at = end;
+        }
+        if block.len() < BLOCK {
+            return Ok(Records { whole, stopped: Stopped::End(begins + block.len() as u64) });
+        }
+        begins += BLOCK as u64;
+    }
+}
+
+fn is_sound(block: &[u8], at: usize) -> bool {
+    let record = block.get(at + HEADER - 1..at + HEADER + length(block, at));
+    record.is_some_and(|record| masked(crc32c::crc32c(record)).to_le_bytes() == block[at..at + 4])
+}
+
+fn length(block: &[u8], at: usize) -> usize {
+    usize::from(u16::from_le_bytes([block[at + 4], block[at + 5]]))
+}
+
+/// Masks a checksum in the way that RocksDB does before storing it.
+fn masked(checksum: u32) -> u32 {
+    checksum.rotate_right(15).wrapping_add(0xa282_ead8)
+}
+
+/// Looks for a page of the record at `at` that holds only zeros, and returns the offset at which they begin. In the
+/// record's first page only the bytes from `at` on count. Such a page is still on disk as it was before the record was
+/// written.
+fn hole(block: &[u8], at: usize) -> Option<usize> {
+    let end = (at + HEADER + length(block, at)).min(block.len());
+    let pages = (at / PAGE * PAGE..end).step_by(PAGE);
+    let mut parts = pages.map(|page| (page.max(at), (page + PAGE).min(block.len())));
+    parts.find(|(from, to)| block[*from..*to].iter().all(|byte| *byte == 0)).map(|(from, _)| from)
+}

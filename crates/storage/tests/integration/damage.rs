@@ -1,0 +1,170 @@
+//! Whatever happens to a file, a store either has all that it has synced, or fails with the file's name.
+
+use std::fs;
+use std::path::Path;
+use std::sync::{Arc, mpsc};
+use std::time::{Duration, Instant};
+
+use onceward_storage::{Family, RocksStore, StorageError, Store, StoreOptions, WriteSet};
+use tempfile::tempdir;
+
+use crate::engine::{append, count, killed, newest, open};
+
+/// Leaves 100 writes in table files, and 200 in the log.
+fn write_and_close(dir: &Path) {
+    for indexes in [0..100, 100..300] {
+        let store = open(dir).unwrap();
+        indexes.for_each(|index| append(&store, index));
+    }
+}
+
+fn copy(dir: &Path, into: &Path) {
+    killed(dir, into);
+    drop(fs::copy(dir.join("SYNCED"), into.join("SYNCED")));
+}
+
+fn accepting_loss(dir: &Path) -> RocksStore {
+    RocksStore::open(dir, &StoreOptions { accepts_loss: true, ..StoreOptions::default() }).unwrap()
+}
+
+fn count_all(store: RocksStore) -> Result<usize, StorageError> {
+    Family::ALL.into_iter().map(|family| Ok(store.scan(family, &[], &[255; 11], usize::MAX, usize::MAX)?.len())).sum()
+}
+
+/// Returns damaged versions of a file. `None` stands for its deletion.
+fn damaged(bytes: &[u8]) -> Vec<Option<Vec<u8>>> {
+    let offsets = (0..bytes.len()).step_by(bytes.len() / 4 + 1).chain(bytes.len().checked_sub(1));
+    let at = |offset: usize| {
+        let (mut zeroed, mut flipped) = (bytes.to_vec(), bytes.to_vec());
+        zeroed.iter_mut().skip(offset / 4096 * 4096).take(4096).for_each(|byte| *byte = 0);
+        flipped[offset] ^= 4;
+        [bytes[..offset].to_vec(), zeroed, flipped]
+    };
+    offsets.flat_map(at).map(Some).chain([None]).collect()
+}
+
+#[test]
+fn no_damage_to_any_file_of_a_closed_store_loses_a_write_in_silence() {
+    let original = tempdir().unwrap();
+    write_and_close(original.path());
+    for file in fs::read_dir(original.path()).unwrap().map(Result::unwrap).filter(|it| it.file_name() != "VERSION") {
+        let name = file.file_name().into_string().unwrap();
+        for (case, left) in damaged(&fs::read(file.path()).unwrap()).into_iter().enumerate() {
+            let dir = tempdir().unwrap();
+            let (dir, file) = (dir.path(), dir.path().join(&name));
+            copy(original.path(), dir);
+            left.as_ref().map_or_else(|| fs::remove_file(&file), |left| fs::write(&file, left)).unwrap();
+            match open(dir).and_then(count_all).map_err(|error| error.to_string()) {
+                Ok(rows) => assert_eq!(rows, 600, "{name}, case {case}"),
+                Err(said) => {
+                    assert!(
+                        name != "SYNCED" && said.contains(&name) && said.contains("onceward replace"),
+                        "{name}: {said}"
+                    );
+                    assert_eq!(fs::read(&file).ok(), left, "nothing is made worse");
+                }
+            }
+            if name.ends_with(".log") {
+                let store = accepting_loss(dir);
+                let entries = count(&store, Family::RaftLog);
+                assert!(store.loss().is_some() && (100..300).contains(&entries), "case {case}: {entries}");
+                drop(store);
+                assert_eq!(open(dir).and_then(count_all), Ok(2 * entries), "case {case}");
+            }
+        }
+    }
+}
+
+#[test]
+fn an_open_store_marks_what_it_has_synced() {
+    let (dir, began) = (tempdir().unwrap(), Instant::now());
+    let store = open(dir.path()).unwrap();
+    for index in 0..2 {
+        append(&store, index);
+        store.sync().unwrap();
+        let misses_last_byte = || {
+            let crashed = tempdir().unwrap();
+            copy(dir.path(), crashed.path());
+            let log = fs::File::options().write(true).open(newest(crashed.path(), "log")).unwrap();
+            log.set_len(log.metadata().unwrap().len() - 1).unwrap();
+            open(crashed.path()).is_err()
+        };
+        while !misses_last_byte() {
+            assert!(began.elapsed() < Duration::from_secs(60));
+        }
+    }
+}
+
+#[test]
+fn a_power_loss_behind_the_mark_needs_no_person() {
+    let dir = tempdir().unwrap();
+    write_and_close(dir.path());
+    let log = newest(dir.path(), "log");
+    fs::write(&log, [fs::read(&log).unwrap(), vec![0; 9_000], vec![7; 4_096]].concat()).unwrap();
+    assert_eq!(open(dir.path()).and_then(count_all), Ok(600));
+}
+
+/// Writes enough for several flushes. One family gets far more than the other.
+fn write_unevenly(dir: &Path) -> RocksStore {
+    let store = RocksStore::open(dir, &StoreOptions { memtable_bytes: 8 << 20, ..StoreOptions::default() }).unwrap();
+    for index in 0..700_u64 {
+        let mut set = WriteSet::new();
+        set.put(Family::State, index.to_be_bytes(), [index as u8; 20_000]);
+        set.put(Family::RaftMeta, index.to_be_bytes(), "applied");
+        store.write(&set).unwrap();
+        store.sync().unwrap();
+    }
+    store
+}
+
+/// Releases up to 0.4.0 don't touch the mark.
+#[test]
+fn a_mark_of_any_earlier_time_refuses_nothing() {
+    let dir = tempdir().unwrap();
+    let (dir, file, mut marks) = (dir.path(), dir.path().join("SYNCED"), Vec::new());
+    let runs: [fn(&Path); 3] = [|dir| drop(open(dir)), write_and_close, |dir| drop(write_unevenly(dir))];
+    for run in [0, 0, 1, 0, 2, 0] {
+        runs[run](dir);
+        marks.push(fs::read(&file).unwrap());
+        for mark in &marks {
+            let later = tempdir().unwrap();
+            copy(dir, later.path());
+            fs::write(later.path().join("SYNCED"), mark).unwrap();
+            open(later.path()).unwrap();
+        }
+    }
+}
+
+#[test]
+fn without_its_logs_a_store_is_as_it_was_after_one_of_its_writes() {
+    let dir = tempdir().unwrap();
+    drop(write_unevenly(dir.path()));
+    fs::remove_file(newest(dir.path(), "log")).unwrap();
+    let store = accepting_loss(dir.path());
+    let rows = count(&store, Family::State);
+    assert!(rows > 0 && rows == count(&store, Family::RaftMeta), "{rows}");
+}
+
+#[test]
+fn a_log_that_is_deleted_under_an_open_store_is_saved_from_memory() {
+    let dir = tempdir().unwrap();
+    let store = open(dir.path()).unwrap();
+    append(&store, 0);
+    fs::remove_file(newest(dir.path(), "log")).unwrap();
+    append(&store, 1);
+    drop(store);
+    assert_eq!(open(dir.path()).and_then(count_all), Ok(4));
+}
+
+#[test]
+fn a_read_that_meets_damage_reports_it_whatever_its_caller_does() {
+    let dir = tempdir().unwrap();
+    write_and_close(dir.path());
+    let table = newest(dir.path(), "sst");
+    let mut bytes = fs::read(&table).unwrap();
+    bytes[5] ^= 1;
+    fs::write(&table, bytes).unwrap();
+    let (store, (report, reported)) = (open(dir.path()).unwrap(), mpsc::channel());
+    store.report_to(Arc::new(move |error| report.send(error).unwrap()));
+    assert_eq!(count_all(store).unwrap_err(), reported.try_recv().unwrap());
+}
