@@ -15,7 +15,8 @@ use onceward_core::cluster::NodeId;
 use onceward_settings as settings;
 use onceward_settings::{Override, Settings, Sources};
 use onceward_shard::{Founded, OsEntropy, found};
-use onceward_storage::RocksStore;
+use onceward_storage::{RocksStore, StoreOptions};
+use onceward_tasks::stderr;
 use rustix::{
     fs::Mode,
     process::{Pid, Signal, getppid, set_parent_process_death_signal, umask},
@@ -214,13 +215,18 @@ fn start(sources: Sources, settings: Settings) -> Result<(), Failure> {
     let outcome = runtime.block_on(process::run(sources, settings));
     // Usually, the last task closes the store.
     runtime.shutdown_timeout(CLOSE_TIMEOUT);
+    if let Err(failure) = &outcome {
+        stderr::write(format!("onceward: {failure}\n"));
+    }
+    stderr::flush();
     // After a failure, another thread may still use or close it. A normal exit would destroy RocksDB's global locks
     // under that thread, and the process would abort. This is `_exit`, which runs no destructors.
-    signal_hook::low_level::exit(outcome.map_or_else(report, |()| 0).into())
+    signal_hook::low_level::exit(outcome.map_or_else(|failure| failure.exit_code(), |()| 0).into())
 }
 
 fn init(_sources: Sources, settings: Settings) -> Result<(), Failure> {
-    let options = node::store_options(&settings.storage);
+    let options =
+        StoreOptions { accepts_loss: settings.node.accept_old_copy, ..node::store_options(&settings.storage) };
     let (dir, data_shards) = (&settings.node.data_dir, settings.cluster.data_shards);
     let store = RocksStore::open(dir, &options).map_err(|error| Failure::Start(error.to_string()))?;
     let Founded { cluster_id, data_shards, is_new } = found(NodeId(settings.node.id), &store, data_shards, &OsEntropy)

@@ -1,8 +1,13 @@
 //! The log: to stderr, as text for people or JSON for machines.
 
-use std::io::{self, IsTerminal};
+use std::{
+    backtrace::{Backtrace, BacktraceStatus},
+    io::{self, IsTerminal},
+    panic, thread,
+};
 
 use onceward_settings::{LogFormat, LogLevel, LogSettings};
+use onceward_tasks::stderr;
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::{filter::Targets, fmt, layer::SubscriberExt, util::SubscriberInitExt};
 
@@ -11,8 +16,32 @@ pub fn start(settings: &LogSettings) {
     let registry = tracing_subscriber::registry().with(filter(settings.level));
     let colours = io::stderr().is_terminal();
     match settings.format {
-        LogFormat::Text => registry.with(fmt::layer().with_ansi(colours).with_writer(io::stderr)).init(),
-        LogFormat::Json => registry.with(fmt::layer().json().with_writer(io::stderr)).init(),
+        LogFormat::Text => registry.with(fmt::layer().with_ansi(colours).with_writer(|| QueuedStderr)).init(),
+        LogFormat::Json => registry.with(fmt::layer().json().with_writer(|| QueuedStderr)).init(),
+    }
+    // The default hook would wait for standard error.
+    panic::set_hook(Box::new(|panic| {
+        let trace = Some(Backtrace::capture()).filter(|trace| trace.status() == BacktraceStatus::Captured);
+        let (thread, trace) = (thread::current(), trace.map(|trace| trace.to_string()).unwrap_or_default());
+        stderr::write(format!("thread '{}' {panic}\n{trace}", thread.name().unwrap_or("<unnamed>")));
+        // The process may abort next.
+        if !stderr::is_stalled() {
+            stderr::flush();
+        }
+    }));
+}
+
+/// A writer that takes each write for a line.
+struct QueuedStderr;
+
+impl io::Write for QueuedStderr {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        stderr::write(line);
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }
 

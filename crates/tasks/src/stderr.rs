@@ -1,0 +1,91 @@
+//! Writes to standard error from a thread of its own, so that a reader that stalls can't stop the node.
+
+use std::{
+    collections::VecDeque,
+    io::{self, Write},
+    sync::{Condvar, Mutex, MutexGuard, Once, PoisonError},
+    thread,
+    time::{Duration, Instant},
+};
+
+/// Lines are dropped while this many bytes wait.
+const WAITING_BYTES_MAX: usize = 1 << 20;
+/// How long a process that exits waits for its last lines.
+const FLUSH_MAX: Duration = Duration::from_secs(1);
+
+struct Queue {
+    lines: VecDeque<Vec<u8>>,
+    /// The size of these lines, and of the one that is being written.
+    bytes: usize,
+    dropped: u64,
+    /// How many of the dropped lines the log has been told of.
+    reported: u64,
+    /// When the write began that is under way.
+    writing_since: Option<Instant>,
+}
+
+static QUEUE: Mutex<Queue> =
+    Mutex::new(Queue { lines: VecDeque::new(), bytes: 0, dropped: 0, reported: 0, writing_since: None });
+static FILLED: Condvar = Condvar::new();
+static EMPTIED: Condvar = Condvar::new();
+
+fn queue() -> MutexGuard<'static, Queue> {
+    QUEUE.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Queues a line that ends with a newline, or drops it. It never waits.
+pub fn write(line: impl Into<Vec<u8>>) {
+    static STARTED: Once = Once::new();
+    // Without the thread, all lines are dropped and counted.
+    STARTED.call_once(|| drop(thread::Builder::new().name("stderr".to_owned()).spawn(drain)));
+    let (line, mut queue) = (line.into(), queue());
+    if queue.bytes >= WAITING_BYTES_MAX {
+        queue.dropped += 1;
+        return;
+    }
+    queue.bytes += line.len();
+    queue.lines.push_back(line);
+    FILLED.notify_one();
+}
+
+/// Waits until all lines are written, for a second at most.
+pub fn flush() {
+    drop(EMPTIED.wait_timeout_while(queue(), FLUSH_MAX, |queue| queue.bytes > 0));
+}
+
+/// Returns how many lines were dropped since the process started.
+pub fn dropped() -> u64 {
+    queue().dropped
+}
+
+/// Returns whether a write hangs, or lines were dropped and standard error has not caught up since.
+pub fn is_stalled() -> bool {
+    let queue = queue();
+    queue.dropped > queue.reported || queue.writing_since.is_some_and(|since| since.elapsed() > FLUSH_MAX)
+}
+
+fn drain() {
+    loop {
+        let line = {
+            let filled = FILLED.wait_while(queue(), |queue| queue.lines.is_empty());
+            let mut queue = filled.unwrap_or_else(PoisonError::into_inner);
+            queue.writing_since = Some(Instant::now());
+            queue.lines.pop_front().unwrap_or_default()
+        };
+        let is_written = io::stderr().write_all(&line).is_ok();
+        let mut queue = queue();
+        queue.writing_since = None;
+        queue.bytes -= line.len();
+        queue.dropped += u64::from(!is_written);
+        if queue.bytes > 0 {
+            continue;
+        }
+        EMPTIED.notify_all();
+        let lines = queue.dropped - queue.reported;
+        if is_written && lines > 0 {
+            queue.reported = queue.dropped;
+            drop(queue);
+            tracing::warn!(lines, "log lines were dropped, because standard error did not take them");
+        }
+    }
+}
