@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use onceward_core::cluster::NodeId;
-use tokio::net::TcpStream;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
+use crate::address::{self, Address};
 use crate::context::LinkContext;
 use crate::frame::{Frame, body_bytes_max};
 use crate::handshake::{self, HandshakeError, Proofs};
@@ -26,7 +26,7 @@ use crate::stream::{FrameReader, FrameWriter, ReadHalf, WriteHalf};
 /// The connections that this node dials to one peer.
 pub(crate) struct PeerLinks {
     node: NodeId,
-    address: Mutex<String>,
+    address: Mutex<Arc<Address>>,
     lanes: [LaneLink; 4],
     /// What the peer said when it last refused this node. `None` once it has admitted it.
     refusal: Mutex<Option<String>>,
@@ -55,7 +55,7 @@ impl PeerLinks {
         });
         PeerLinks {
             node,
-            address: Mutex::new(address),
+            address: Mutex::new(Address::new(address)),
             lanes,
             refusal: Mutex::new(None),
             forgotten: CancellationToken::new(),
@@ -76,6 +76,10 @@ impl PeerLinks {
         self.link(lane).calls().is_ok_and(|calls| calls.is_open())
     }
 
+    pub fn work_done(&self, lane: Lane) -> u64 {
+        self.link(lane).calls().map_or(0, |calls| calls.work_done())
+    }
+
     pub fn hello(&self) -> Option<Hello> {
         match &*self.link(Lane::Data).state.borrow() {
             LinkState::Up { peer, .. } => Some(*peer),
@@ -91,14 +95,14 @@ impl PeerLinks {
         *self.refusal.lock().unwrap_or_else(PoisonError::into_inner) = text;
     }
 
-    fn address(&self) -> String {
+    fn address(&self) -> Arc<Address> {
         self.address.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Dials another address from now on.
     pub fn set_address(&self, address: String) {
-        let before = std::mem::replace(&mut *self.address.lock().unwrap_or_else(PoisonError::into_inner), address);
-        if before != self.address() {
+        if address != self.address().text {
+            *self.address.lock().unwrap_or_else(PoisonError::into_inner) = Address::new(address);
             self.close("its address changed");
         }
     }
@@ -199,7 +203,7 @@ pub(crate) async fn keep(shared: Arc<LinkContext>, peer: Arc<PeerLinks>, lane: L
 }
 
 fn failed(shared: &LinkContext, peer: &PeerLinks, link: &LaneLink, error: &HandshakeError) {
-    let (node, address) = (peer.node, peer.address());
+    let (node, address) = (peer.node, peer.address().text.clone());
     link.down(&format!("no connection to node {node}: {}", clean(&error.to_string())), true);
     match error {
         HandshakeError::Io(_) | HandshakeError::TimedOut => {
@@ -221,8 +225,9 @@ async fn connect(
     peer: &PeerLinks,
     lane: Lane,
 ) -> Result<(Hello, FrameReader, WriteHalf), HandshakeError> {
+    let addresses = peer.address().resolve().await?;
     let attempt = async {
-        let mut stream = TcpStream::connect(peer.address()).await?;
+        let mut stream = address::connect(addresses).await?;
         stream.set_nodelay(true)?;
         handshake::preamble_dialling(&mut stream, &shared.security).await?;
         let doorkeeper = &*shared.doorkeeper;

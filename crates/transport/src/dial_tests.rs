@@ -3,7 +3,7 @@
 use futures::future::BoxFuture;
 use onceward_core::cluster::{Generation, ShardId};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 
 use super::*;

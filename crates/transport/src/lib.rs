@@ -11,6 +11,7 @@
 pub mod frame;
 pub mod limits;
 
+mod address;
 mod context;
 mod dial;
 mod error;

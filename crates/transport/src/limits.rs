@@ -26,6 +26,8 @@ pub const WAITING_CALLS_MAX: usize = 4096;
 pub const WAITING_BYTES_MAX: usize = 32 << 20;
 /// How many calls of one connection may be sent and not yet answered.
 pub const UNANSWERED_CALLS_MAX: usize = 16_384;
+/// A call counts as this many bytes of work, beside its bodies.
+pub const CALL_WORK_BYTES: usize = 1 << 10;
 /// How many bytes are given to the socket at once. If the connection breaks, calls beyond them still count as not sent.
 pub const WRITE_ROUND_BYTES: usize = 256 << 10;
 /// Bodies up to this size are copied behind their heads, so that many frames leave in one system call. Larger bodies

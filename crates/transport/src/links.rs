@@ -274,6 +274,12 @@ pub trait NodeLinks: Links {
         on_part: OnPart,
     ) -> BoxFuture<'static, Result<Bytes, CallError>>;
 
+    /// The bytes of the answered calls on the present connection of a lane, with a fixed amount for each call. A lane
+    /// on which this grows quickly is busy, not broken.
+    fn work_done(&self, _node: NodeId, _lane: Lane) -> u64 {
+        0
+    }
+
     /// The Hello of the peer on the connection that now carries calls to this node.
     fn peer_hello(&self, node: NodeId) -> Option<Hello>;
 

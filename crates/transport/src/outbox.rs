@@ -14,8 +14,8 @@ use tokio::time::Instant;
 
 use crate::frame::Frame;
 use crate::limits::{
-    UNANSWERED_CALLS_MAX, WAITING_ANSWER_BYTES_MAX, WAITING_ANSWERS_MAX, WAITING_BYTES_MAX, WAITING_CALLS_MAX,
-    WRITE_ROUND_BYTES,
+    CALL_WORK_BYTES, UNANSWERED_CALLS_MAX, WAITING_ANSWER_BYTES_MAX, WAITING_ANSWERS_MAX, WAITING_BYTES_MAX,
+    WAITING_CALLS_MAX, WRITE_ROUND_BYTES,
 };
 use crate::links::{CallError, OnPart};
 
@@ -52,6 +52,7 @@ struct CallsState {
     waiting_bytes: usize,
     /// Calls that were given to the socket and are not answered.
     sent: HashMap<u64, CallWaiter>,
+    work_done: u64,
     /// Why the connection ended, once it has.
     closed: Option<String>,
 }
@@ -68,6 +69,7 @@ struct QueuedCall {
 struct CallWaiter {
     outcome: oneshot::Sender<Outcome>,
     on_part: Option<OnPart>,
+    request_bytes: usize,
 }
 
 impl Calls {
@@ -87,7 +89,8 @@ impl Calls {
         on_part: Option<OnPart>,
     ) -> Outcome {
         let (outcome, mut receiver) = oneshot::channel();
-        let id = self.enqueue(QueuedCall { method, shard, body, deadline, waiter: CallWaiter { outcome, on_part } })?;
+        let waiter = CallWaiter { outcome, on_part, request_bytes: body.len() };
+        let id = self.enqueue(QueuedCall { method, shard, body, deadline, waiter })?;
         let slot = Slot { calls: &self, id };
         if let Ok(outcome) = tokio::time::timeout_at(deadline, &mut receiver).await {
             return outcome.unwrap_or_else(|_| Err(CallError::Lost("the connection is gone".to_owned())));
@@ -134,7 +137,11 @@ impl Calls {
     /// The peer's answer to a call. If nobody waits for the call any longer, or it was never sent, the answer is
     /// ignored.
     pub fn settle(&self, id: u64, outcome: Outcome) {
-        let waiter = self.state().sent.remove(&id);
+        let mut state = self.state();
+        let waiter = state.sent.remove(&id);
+        let bytes = waiter.as_ref().map_or(0, |waiter| waiter.request_bytes) + outcome.as_ref().map_or(0, Bytes::len);
+        state.work_done += (CALL_WORK_BYTES + bytes) as u64;
+        drop(state);
         if let Some(waiter) = waiter {
             // The caller may be gone by now. Then nobody needs the answer.
             let _ = waiter.outcome.send(outcome);
@@ -143,7 +150,10 @@ impl Calls {
 
     /// A part of the answer to a call. Parts that nobody asked for are ignored.
     pub fn part(&self, id: u64, body: Bytes) {
-        let on_part = self.state().sent.get(&id).and_then(|waiter| waiter.on_part.clone());
+        let mut state = self.state();
+        let on_part = state.sent.get(&id).and_then(|waiter| waiter.on_part.clone());
+        state.work_done += body.len() as u64;
+        drop(state);
         if let Some(on_part) = on_part {
             on_part(body);
         }
@@ -171,6 +181,11 @@ impl Calls {
 
     pub fn is_open(&self) -> bool {
         self.state().closed.is_none()
+    }
+
+    /// See [`NodeLinks::work_done`](crate::NodeLinks::work_done).
+    pub fn work_done(&self) -> u64 {
+        self.state().work_done
     }
 
     /// The number of calls so far.

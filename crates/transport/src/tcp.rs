@@ -119,6 +119,10 @@ impl NodeLinks for TcpLinks {
         self.call_peer(to, request, Some(on_part))
     }
 
+    fn work_done(&self, node: NodeId, lane: Lane) -> u64 {
+        self.peer(node).map_or(0, |peer| peer.work_done(lane))
+    }
+
     fn peer_hello(&self, node: NodeId) -> Option<Hello> {
         self.peer(node)?.hello()
     }

@@ -1,0 +1,69 @@
+//! Resolves the address of a peer, and opens TCP connections to it.
+//!
+//! A lookup takes as long as the resolver needs: five seconds or more if its first name server is down. Only the first
+//! connection waits for that. Later ones use the last result while a slow lookup goes on.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::{BoxFuture, Shared, select_ok};
+use tokio::net::{TcpStream, lookup_host};
+use tokio::time::{sleep, timeout};
+
+/// How long a lookup or one of its results is waited for before the next choice is tried, as in RFC 8305.
+const NEXT_CHOICE_AFTER: Duration = Duration::from_millis(250);
+
+type Lookup = Shared<BoxFuture<'static, Result<Vec<SocketAddr>, Arc<io::Error>>>>;
+
+/// The `host:port` of a peer. All lanes share its lookups.
+pub(crate) struct Address {
+    pub text: String,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    last_found: Option<Vec<SocketAddr>>,
+    lookup: Option<Lookup>,
+}
+
+impl Address {
+    pub fn new(text: String) -> Arc<Address> {
+        Arc::new(Address { text, state: Mutex::default() })
+    }
+
+    /// Returns at least one socket address.
+    pub async fn resolve(&self) -> io::Result<Vec<SocketAddr>> {
+        let (lookup, last_found) = {
+            let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+            if let Some(ended) = state.lookup.clone().and_then(FutureExt::now_or_never) {
+                *state = State { last_found: ended.ok().or(state.last_found.take()), lookup: None };
+            }
+            let lookup = state.lookup.get_or_insert_with(|| look_up(self.text.clone()).boxed().shared()).clone();
+            (lookup, state.last_found.clone())
+        };
+        match last_found {
+            Some(last) => Ok(timeout(NEXT_CHOICE_AFTER, lookup).await.ok().and_then(Result::ok).unwrap_or(last)),
+            None => lookup.await.map_err(io::Error::other),
+        }
+    }
+}
+
+async fn look_up(text: String) -> Result<Vec<SocketAddr>, Arc<io::Error>> {
+    let found: Vec<SocketAddr> = lookup_host(text).await?.collect();
+    if found.is_empty() { Err(io::Error::other("the name has no address").into()) } else { Ok(found) }
+}
+
+/// Connects to the first address that answers. One that is silent doesn't use up the time of the others.
+pub(crate) async fn connect(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
+    let attempts = (0..).zip(addresses).map(|(index, address)| {
+        Box::pin(async move {
+            sleep(NEXT_CHOICE_AFTER * index).await;
+            TcpStream::connect(address).await
+        })
+    });
+    Ok(select_ok(attempts).await?.0)
+}
