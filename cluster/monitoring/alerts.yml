@@ -59,6 +59,13 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} is far slower than the others, or its syncs take over 100 ms."
 
+      - alert: OncewardLinkBroken
+        expr: onceward_links_broken > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} knows of a link that fails between running nodes. `onceward status` names it."
+
       - alert: OncewardDiskSoonFull
         expr: predict_linear(onceward_disk_free_bytes[6h], 86400) < 0
         for: 1h

@@ -34,8 +34,10 @@ pub struct ClusterBody {
     /// How the settings of this node contradict the cluster.
     warnings: Vec<String>,
     /// What waits for a person: what a restored cluster holds back, a wrong date of quotas, a stalled move, a zone that
-    /// a shard depends on, slow links, or a setting that differs between nodes.
+    /// a shard depends on, slow links, a log that nobody reads, or a setting that differs between nodes.
     notices: Vec<String>,
+    /// A sentence for each link that fails although both its nodes are up.
+    broken_links: Vec<String>,
     nodes: Vec<ClusterNodeBody>,
     shards: Vec<ClusterShardBody>,
     /// Each data shard has this many replicas, if there are enough nodes. Null while this node waits to join its
@@ -162,6 +164,7 @@ fn answer_body(status: ClusterStatus) -> ClusterBody {
         format: status.format.map(|format| format.0),
         warnings: status.warnings,
         notices: status.notices,
+        broken_links: status.broken_links,
         nodes: nodes.collect(),
         shards: shards.collect(),
         replicas: layout.map(|layout| layout.replicas),

@@ -13,8 +13,8 @@ use crate::{
     target::Target,
 };
 
-/// The exit status is 1 if a node is unreachable or not ready, a disk is slow, a shard has no leader, or the settings
-/// contradict the cluster.
+/// The exit status is 1 if a node is unreachable or not ready, a disk is slow, a link is broken, a shard has no leader,
+/// or the settings contradict the cluster.
 #[derive(Args)]
 pub struct StatusArgs {
     #[command(flatten)]
@@ -33,6 +33,8 @@ pub struct Cluster {
     warnings: Vec<String>,
     #[serde(default)]
     notices: Vec<String>,
+    #[serde(default)]
+    broken_links: Vec<String>,
     pub nodes: Vec<Node>,
     shards: Vec<Shard>,
     pub replicas: Option<u8>,
@@ -120,6 +122,7 @@ fn text(answer: &ApiResponse) -> Result<(String, ExitCode), Failure> {
     let slow_disks = cluster.nodes.iter().filter_map(|node| node.slow_disk.clone());
     let problems: Vec<String> = not_ready
         .chain(slow_disks)
+        .chain(cluster.broken_links.iter().cloned())
         .chain(cluster.warnings.iter().map(|warning| format!("Settings: {warning}.")))
         .collect();
     let notes: Vec<String> =

@@ -16,6 +16,7 @@ use onceward_core::{
     time::{ClockPair, Downtime, ShardClock, ShardTime, Uptime},
 };
 use onceward_storage::{Family, Store, WriteSet, keys};
+use tokio::sync::Notify;
 
 use crate::error::ConsensusError;
 
@@ -28,6 +29,9 @@ const PAIR_SLACK_MS: u64 = 10;
 /// The tolerance exists because entries arrive after varying delays, and a pair for each would be wasteful. It is two
 /// milliseconds less than [`PAIR_SLACK_MS`], to allow for the resolution of wall clocks.
 const PAIR_AHEAD_MAX_US: u64 = 8_000;
+
+/// A stamp that is older than this when it is sent would leave its receiver's clock too slow.
+const STAMP_AGE_MAX_US: u64 = 500_000;
 
 /// A clock pair, and the machine's uptime at the same instant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -84,6 +88,7 @@ impl StoredPair {
 pub(crate) struct GroupClock {
     clock: Arc<dyn Clock>,
     state: Mutex<ClockState>,
+    stamp_wanted: Notify,
 }
 
 #[derive(Default)]
@@ -94,11 +99,27 @@ struct ClockState {
     pair_taken_us: Option<u64>,
     /// This is the greatest stamp that is known to be in the log or in the state.
     last_stamp: ShardTime,
+    /// The pair from before this member began to catch up. It is kept until a leader sends a stamp of its own, because
+    /// old stamps say nothing about the time since they were made.
+    pair_before_catching_up: Option<StoredPair>,
+}
+
+impl ClockState {
+    fn pair_to_guess_from(&self, now_us: u64) -> Option<StoredPair> {
+        match self.living.now(now_us) {
+            Some(_) => self.pair_before_catching_up,
+            None => self.pair,
+        }
+    }
 }
 
 impl GroupClock {
     pub(crate) fn new(clock: Arc<dyn Clock>, pair: Option<StoredPair>) -> GroupClock {
-        GroupClock { clock, state: Mutex::new(ClockState { pair, ..ClockState::default() }) }
+        GroupClock {
+            clock,
+            stamp_wanted: Notify::new(),
+            state: Mutex::new(ClockState { pair, ..ClockState::default() }),
+        }
     }
 
     /// Sets the clock from the stamp of another leader's entry or of a snapshot. Any delay between the stamp's arrival
@@ -110,11 +131,32 @@ impl GroupClock {
         if let (Some(StoredPair { pair, .. }), Some(taken_us)) = (state.pair, state.pair_taken_us) {
             let says = pair.stamp.plus_us(now_us.saturating_sub(taken_us));
             // If the stored pair is ahead of the log, a restarted process would guess too late a time. So a new pair is
-            // due at once.
-            state.pair_taken_us = state.pair_taken_us.filter(|_| says.since_us(stamp) <= PAIR_AHEAD_MAX_US);
+            // due at once. So it is if the pair is far behind.
+            let fits = says.since_us(stamp) <= PAIR_AHEAD_MAX_US && stamp.since_us(says) <= STAMP_AGE_MAX_US;
+            state.pair_taken_us = state.pair_taken_us.filter(|_| fits);
         }
         state.living.observe(stamp, now_us);
         state.last_stamp = state.last_stamp.max(stamp);
+    }
+
+    /// Notes whether the stamps that arrive next were made by others than the leader that sends them.
+    pub(crate) fn set_catching_up(&self, is_catching_up: bool) {
+        let mut state = self.lock();
+        state.pair_before_catching_up = state.pair_before_catching_up.or(state.pair).filter(|_| is_catching_up);
+    }
+
+    /// Returns whether this is the last stamp of the log, and too old to set a follower's clock by.
+    pub(crate) fn is_outdated(&self, stamp: ShardTime) -> bool {
+        let (now_us, state) = (self.monotonic_us(), self.lock());
+        stamp >= state.last_stamp && state.living.now(now_us).is_some_and(|now| now.since_us(stamp) > STAMP_AGE_MAX_US)
+    }
+
+    pub(crate) fn want_stamp(&self) {
+        self.stamp_wanted.notify_one();
+    }
+
+    pub(crate) async fn stamp_wanted(&self) {
+        self.stamp_wanted.notified().await;
     }
 
     /// Notes a stamp that is in the log or in the state, whoever made it. This does not set the running clock.
@@ -143,22 +185,18 @@ impl GroupClock {
         if faults::active(Fault::ClockFollowsWall) { self.now() } else { self.lock().living.now(monotonic_us) }
     }
 
-    /// Returns the shard time if the clock is running. Otherwise it estimates the time from the stored pair.
+    /// Returns the shard time if the clock runs from a leader's own stamp. Otherwise it estimates the time from a pair.
     pub(crate) fn guess(&self) -> ShardTime {
         let (now_us, wall_ms, uptime) = (self.monotonic_us(), self.clock.wall_ms(), self.clock.uptime());
         let state = self.lock();
-        match (state.living.now(now_us), state.pair) {
-            (Some(now), _) => now.max(state.last_stamp),
-            (None, Some(pair)) => pair.guess(wall_ms, uptime, state.last_stamp),
-            (None, None) => state.last_stamp,
-        }
+        let least = state.living.now(now_us).unwrap_or_default().max(state.last_stamp);
+        state.pair_to_guess_from(now_us).map_or(least, |pair| pair.guess(wall_ms, uptime, least))
     }
 
     /// Returns what [`GroupClock::guess`] is based on, if that is the wall clock alone.
     pub(crate) fn downtime(&self) -> Option<Downtime> {
         let (now_us, wall_ms, uptime) = (self.monotonic_us(), self.clock.wall_ms(), self.clock.uptime());
-        let state = self.lock();
-        state.pair.filter(|_| state.living.now(now_us).is_none())?.downtime(wall_ms, uptime)
+        self.lock().pair_to_guess_from(now_us)?.downtime(wall_ms, uptime)
     }
 
     /// Returns a new pair to store, unless the last one is still fresh.

@@ -120,6 +120,8 @@ pub struct GroupConfig {
     pub flush_bytes: usize,
     pub flush_after: Duration,
     pub unapplied_bytes_max: u64,
+    /// Whether the member goes on if it has lost entries that it had acknowledged.
+    pub accepts_loss: bool,
 }
 
 impl GroupConfig {
@@ -140,6 +142,7 @@ impl GroupConfig {
             flush_bytes: FLUSH_BYTES,
             flush_after: FLUSH_AFTER,
             unapplied_bytes_max: UNAPPLIED_BYTES_MAX,
+            accepts_loss: false,
         }
     }
 
@@ -169,6 +172,8 @@ impl GroupConfig {
             enable_pre_vote: Some(true),
             // A restarted leader would campaign without a pre-vote, and so could depose its successor.
             enable_leader_restore: Some(false),
+            // A follower that has lost entries decides itself whether it goes on. Its leader always does.
+            allow_log_reversion: Some(true),
             ..Config::default()
         };
         config.validate().map(Arc::new).map_err(|error| ConsensusError::Config(error.to_string()))

@@ -8,6 +8,7 @@
 
 mod applied;
 mod aside;
+mod campaigns;
 mod clock;
 mod commits;
 mod config;

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use onceward_core::cluster::MemberId;
+use onceward_core::cluster::{MemberId, NodeId};
 use openraft::{
     ChangeMembers, EmptyNode, Instant as _, RaftMetrics, ServerState,
     async_runtime::watch::WatchReceiver,
@@ -15,6 +15,7 @@ use tokio::{
 };
 
 use crate::{
+    campaigns::Campaigns,
     error::ConsensusError,
     leadership::Leadership,
     state::Raft,
@@ -216,6 +217,20 @@ pub(crate) async fn handover(
     match timeout(HANDOVER_MAX, leadership.wait_for(|now| now.term > term && now.leader.is_some())).await {
         Ok(Ok(now)) if now.leader != Some(me) => Ok(()),
         _ => Err(ConsensusError::TimedOut("handing over leadership".to_owned())),
+    }
+}
+
+/// Begins a handover even if no follower can complete it. The heartbeats stop either way, so the others elect a leader.
+pub(crate) async fn resign(raft: &Raft, campaigns: &Campaigns, lease: Duration, heirs: &[NodeId]) {
+    let metrics = raft.metrics().borrow_watched().clone();
+    let (me, since, (voters, ..)) = (member(metrics.id), TokioInstant::now() - lease, members(&metrics));
+    let in_step = heirs.iter().find_map(|heir| best_follower(&metrics, me, since, |member| member.node == *heir));
+    if let Some(heir) = in_step.or_else(|| voters.into_iter().find(|voter| heirs.contains(&voter.node)))
+        && metrics.state == ServerState::Leader
+    {
+        campaigns.resign(metrics.current_term);
+        // A group that has stopped reports that itself.
+        drop(raft.trigger().transfer_leader(heir.to_u64()).await);
     }
 }
 

@@ -23,6 +23,8 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     aside::in_place,
+    campaigns::Campaigns,
+    clock::GroupClock,
     commits,
     config::Timing,
     encoding::Malformed,
@@ -32,7 +34,8 @@ use crate::{
     lease::Lease,
     state::{RaftSnapshot, ReplicaState, SnapshotRows},
     types::{
-        AppendRequest, AppendResult, TransferRequest, TransferResponse, Types, Vote, VoteRequest, VoteResponse, member,
+        AppendRequest, AppendResult, LogId, Payload, TransferRequest, TransferResponse, Types, Vote, VoteRequest,
+        VoteResponse, member,
     },
 };
 
@@ -41,6 +44,9 @@ use crate::{
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 /// This is the longest backoff. A member that comes back may wait this long for its first entries.
 const BACKOFF_MAX: Duration = Duration::from_millis(400);
+
+/// How long a vote may take. It waits for the voter's disk, and openraft counts it for as long as its election runs.
+const VOTE_MAX: Duration = Duration::from_secs(20);
 
 /// A transfer fails if the retries of one request get no response for this long. The member is then sent a new
 /// snapshot.
@@ -54,28 +60,18 @@ static TRANSFERS: AtomicU64 = AtomicU64::new(1);
 /// This factory makes the clients through which one group reaches its other members.
 #[derive(Clone)]
 pub(crate) struct Network {
-    shard: ShardId,
-    me: MemberId,
-    links: Arc<dyn Links>,
-    timing: Timing,
-    lagging: Arc<Lagging>,
-    lease: Arc<Lease>,
-    equalizer: Arc<Equalizer>,
+    pub shard: ShardId,
+    pub me: MemberId,
+    pub links: Arc<dyn Links>,
+    pub timing: Timing,
+    pub lagging: Arc<Lagging>,
+    pub lease: Arc<Lease>,
+    pub equalizer: Arc<Equalizer>,
+    pub clock: Arc<GroupClock>,
+    pub campaigns: Arc<Campaigns>,
 }
 
 impl Network {
-    pub(crate) fn new(
-        shard: ShardId,
-        me: MemberId,
-        links: Arc<dyn Links>,
-        timing: Timing,
-        lagging: Arc<Lagging>,
-        lease: Arc<Lease>,
-        equalizer: Arc<Equalizer>,
-    ) -> Network {
-        Network { shard, me, links, timing, lagging, lease, equalizer }
-    }
-
     /// Sends a snapshot that openraft has not asked for, and returns whether the member accepted it from this leader.
     pub(crate) async fn push_snapshot(&self, target: u64, vote: Vote, state: Arc<ReplicaState>) -> bool {
         let sent = self.member(target, Appends::Entries).send_snapshot(vote, state, false).await;
@@ -83,7 +79,7 @@ impl Network {
     }
 
     fn member(&self, target: u64, appends: Appends) -> Member {
-        Member { network: self.clone(), target: member(target), appends }
+        Member { network: self.clone(), target: member(target), appends, acknowledged: None }
     }
 }
 
@@ -113,6 +109,8 @@ pub(crate) struct Member {
     network: Network,
     target: MemberId,
     appends: Appends,
+    /// The last entry that the member has acknowledged to this client, which lasts for one term at most.
+    acknowledged: Option<LogId>,
 }
 
 impl Member {
@@ -136,15 +134,27 @@ impl Member {
         }
     }
 
-    async fn vote_by(
-        &self,
-        method: Method,
-        rpc: VoteRequest,
-        timeout: Duration,
-    ) -> Result<VoteResponse, RPCError<Types>> {
+    async fn append(&self, appends: Appends, rpc: &AppendRequest) -> Result<AppendResponse, RPCError<Types>> {
+        let (lane, timeout) = match appends {
+            Appends::Entries => (Lane::Log, self.network.timing.append),
+            // The next heartbeat waits for this one, and must come before the member campaigns.
+            Appends::Heartbeats => (Lane::Control, self.network.timing.election_min),
+        };
+        let body = frames::append_request(self.target, rpc);
+        let sent_us = self.network.lease.now_us();
+        let answer = self.call(lane, Method::Append, body, timeout).await;
+        let answer = answer.map_err(|error| self.failed(RPCTypes::AppendEntries, timeout, error))?;
+        let answer = frames::read_append_response(answer).map_err(unreadable)?;
+        if !matches!(answer, AppendResponse::HigherVote(_)) {
+            self.network.lease.answered(self.target.to_u64(), rpc.vote.leader_id.term, sent_us);
+        }
+        Ok(answer)
+    }
+
+    async fn vote_by(&self, method: Method, rpc: VoteRequest) -> Result<VoteResponse, RPCError<Types>> {
         let body = frames::vote_request(self.target, &Candidacy::of(&rpc));
-        let answer = self.call(Lane::Control, method, body, timeout).await;
-        let answer = answer.map_err(|error| self.failed(RPCTypes::Vote, timeout, error))?;
+        let answer = self.call(Lane::Control, method, body, VOTE_MAX).await;
+        let answer = answer.map_err(|error| self.failed(RPCTypes::Vote, VOTE_MAX, error))?;
         frames::read_vote_response(answer).map_err(unreadable)
     }
 
@@ -187,6 +197,7 @@ impl Member {
         drop(pieces);
         let body = frames::snapshot_install(self.target, &transfer);
         let answer = self.insist(Method::SnapshotInstall, body).await.map_err(failed)?;
+        self.network.clock.want_stamp();
         Ok(SnapshotResponse::new(frames::read_snapshot_response(answer).map_err(unreadable)?))
     }
 
@@ -228,30 +239,33 @@ type Answers<'s> = BoxStream<'s, Result<AppendResult, RPCError<Types>>>;
 impl RaftNetworkV2<Types> for Member {
     type SnapshotData = SnapshotRows;
 
-    async fn append_entries(
-        &mut self,
-        mut rpc: AppendRequest,
-        option: RPCOption,
-    ) -> Result<AppendResult, RPCError<Types>> {
+    async fn append_entries(&mut self, mut rpc: AppendRequest, _: RPCOption) -> Result<AppendResult, RPCError<Types>> {
         let prev = rpc.prev_log_id.as_ref().map(|id| id.index);
         if self.appends == Appends::Entries && self.network.lagging.is_cut_behind(prev) {
             return Err(RPCError::Unreachable(Unreachable::from_string("the log is cut before what it needs")));
         }
-        let (lane, timeout) = match self.appends {
-            // The timeout in `option` is the heartbeat interval, which is too short for a member that is catching up.
-            Appends::Entries => (Lane::Log, self.network.timing.append),
-            Appends::Heartbeats => (Lane::Control, option.hard_ttl()),
-        };
         if self.network.equalizer.awaits(rpc.vote.leader_id.term, self.target) {
             rpc.leader_commit = None;
         }
-        let body = frames::append_request(self.target, &rpc);
-        let sent_us = self.network.lease.now_us();
-        let answer = self.call(lane, Method::Append, body, timeout).await;
-        let answer = answer.map_err(|error| self.failed(RPCTypes::AppendEntries, timeout, error))?;
-        let answer = frames::read_append_response(answer).map_err(unreadable)?;
-        if !matches!(answer, AppendResponse::HigherVote(_)) {
-            self.network.lease.answered(self.target.to_u64(), rpc.vote.leader_id.term, sent_us);
+        let stamp = rpc.entries.iter().rev().find_map(|entry| match &entry.payload {
+            Payload::Normal(batch) => Some(batch.stamp),
+            _ => None,
+        });
+        let is_outdated = stamp.is_some_and(|stamp| self.network.clock.is_outdated(stamp));
+        let answer = self.append(self.appends, &rpc).await?;
+        match answer {
+            AppendResponse::Success => {
+                self.acknowledged = self.acknowledged.max(rpc.last_log_id());
+                if is_outdated {
+                    self.network.clock.want_stamp();
+                }
+            }
+            // The member has lost entries. A heartbeat tells it so, before openraft sends them again.
+            AppendResponse::Conflict if rpc.prev_log_id <= self.acknowledged => {
+                self.append(Appends::Heartbeats, &AppendRequest { entries: Vec::new(), ..rpc }).await?;
+                self.acknowledged = None;
+            }
+            _ => {}
         }
         answer.into_result(&rpc).map_err(unreadable)
     }
@@ -270,12 +284,16 @@ impl RaftNetworkV2<Types> for Member {
         }
     }
 
-    async fn vote(&mut self, rpc: VoteRequest, option: RPCOption) -> Result<VoteResponse, RPCError<Types>> {
-        self.vote_by(Method::Vote, rpc, option.hard_ttl()).await
+    async fn vote(&mut self, rpc: VoteRequest, _: RPCOption) -> Result<VoteResponse, RPCError<Types>> {
+        self.vote_by(Method::Vote, rpc).await
     }
 
-    async fn pre_vote(&mut self, rpc: VoteRequest, option: RPCOption) -> Result<VoteResponse, RPCError<Types>> {
-        self.vote_by(Method::PreVote, rpc, option.hard_ttl()).await
+    async fn pre_vote(&mut self, rpc: VoteRequest, _: RPCOption) -> Result<VoteResponse, RPCError<Types>> {
+        let delay = self.network.campaigns.delay(rpc.vote.leader_id.term, &self.network.timing);
+        if !delay.is_zero() {
+            sleep(delay).await;
+        }
+        self.vote_by(Method::PreVote, rpc).await
     }
 
     async fn full_snapshot(

@@ -15,6 +15,7 @@ use crate::{
     background::Background,
     config::{OnFatal, Tuning},
     disk::Disk,
+    mesh::Mesh,
     speeds::Speeds,
     stats::Stats,
 };
@@ -32,6 +33,7 @@ pub(crate) struct MemberContext {
     pub stats: Arc<Stats>,
     pub disk: Arc<Disk>,
     pub speeds: Speeds,
+    pub mesh: Arc<Mesh>,
     pub background: Arc<Background>,
     /// One permit for each list that is being read on this node.
     pub list_readers: Arc<Semaphore>,

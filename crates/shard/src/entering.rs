@@ -18,6 +18,7 @@ use crate::{
     context::MemberContext,
     layout::{following, planning, reshaping},
     membership::{formats, identity::Membership, known_layout, local_node::LocalNode, serving::Serving},
+    mesh::probing,
     slowness::{leaderships, measuring},
     speeds::Speeds,
 };
@@ -62,6 +63,7 @@ pub(crate) async fn enter(node: &Arc<LocalNode>, manifest: Manifest, layout: Opt
     // directories.
     context.others().into_iter().for_each(|other| context.links.drop_connections_of(other));
     serving.run().await?;
+    node.background.spawn(probing::run(node.clone(), context.clone()));
     node.background.spawn(measuring::run(context, node.config.log_writer.clone(), store.place()));
     node.background.spawn(leaderships::run(serving.router.clone()));
     node.background.spawn(reshaping::run(serving.router.clone()));
@@ -82,6 +84,7 @@ fn context_of(node: &LocalNode, me: MemberId, manifest: Manifest, layout: Layout
         entropy: node.config.entropy.clone(),
         stats: node.stats.clone(),
         disk: node.disk.clone(),
+        mesh: node.mesh.clone(),
         speeds: Speeds::default(),
         background: node.background.clone(),
         list_readers: Arc::new(Semaphore::new(list_readers())),

@@ -9,6 +9,10 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
     membership::identity::Identity,
+    mesh::{
+        detours::{Relay, Relayed},
+        gossip::Rumour,
+    },
     protocol::wire::{self, Adopt, ClockReading, Forward, Forwarded, Members, Probed, Queried, QueryRequest},
 };
 
@@ -26,6 +30,9 @@ pub fn peer_messages(body: &[u8]) {
     assert_survives::<Adopt>(body);
     assert_survives::<Members>(body);
     assert_survives::<(HoldId, Vec<CheckItem>)>(body);
+    assert_survives::<Vec<Rumour>>(body);
+    assert_survives::<Relay>(body);
+    assert_survives::<Relayed>(body);
     assert_survives::<HeldAhead>(body);
     assert_survives::<(HoldId, bool)>(body);
 }

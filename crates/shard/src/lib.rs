@@ -34,6 +34,7 @@ pub mod fuzzing;
 mod hashing;
 mod layout;
 mod membership;
+mod mesh;
 mod node;
 mod peer_port;
 mod protocol;

@@ -729,3 +729,29 @@ async fn a_seeded_fault_spends_a_hold_that_was_never_admitted() {
     onceward_core::faults::choose(onceward_core::faults::Fault::CommitUnasked);
     assert_eq!(cost_of_left_hold().await, 1);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_row_that_cannot_be_decoded_fails_only_its_read() {
+    use onceward_core::{
+        idempotency::{Account, Key},
+        rows::{Rows, Table},
+    };
+
+    use crate::{IdempotencyCalls, protocol::outcome::NotApplied};
+
+    let cluster = Cluster::start(3).await;
+    let shard = cluster.nodes[&1].serving().unwrap().router.context.manifest.account_shard("a");
+    for node in cluster.nodes.values() {
+        node.serving().unwrap().router.local(shard).unwrap().group.freeze().unwrap();
+        let mut state = onceward_storage::ShardState::open(node.local.config.store.clone(), shard).unwrap();
+        state.put(Table::State, onceward_core::codec::keys::record("a", "bad"), Bytes::from_static(b"nonsense"));
+        state.set_applied(state.applied().unwrap().to_vec().into());
+        state.flush().unwrap();
+    }
+    for node in cluster.nodes.values() {
+        let read = |key| node.record(Account::parse("a").unwrap(), Key::parse(key).unwrap(), deadline());
+        assert_eq!(read("bad").await.unwrap_err(), NotApplied::Unreadable.into());
+        assert!(read("other").await.unwrap().is_none());
+    }
+    cluster.stop().await;
+}

@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    sync::atomic::{AtomicBool, Ordering},
     time::Duration,
 };
 
@@ -32,40 +33,40 @@ pub(crate) enum Part {
 
 /// The last speed of each node, this one included.
 #[derive(Debug, Default)]
-pub(crate) struct Speeds(Mutex<BTreeMap<NodeId, (Speed, Instant)>>);
+pub(crate) struct Speeds {
+    last: Mutex<BTreeMap<NodeId, (Speed, Instant)>>,
+    is_slow_now: AtomicBool,
+}
 
 impl Speeds {
     pub(crate) fn note(&self, node: NodeId, speed: Speed) {
-        self.0.lock().insert(node, (speed, Instant::now()));
+        self.last.lock().insert(node, (speed, Instant::now()));
     }
 
     /// Returns the last speed of a node, however old it is.
     pub(crate) fn last(&self, node: NodeId) -> Speed {
-        self.0.lock().get(&node).map(|(speed, _)| speed.clone()).unwrap_or_default()
+        self.last.lock().get(&node).map(|(speed, _)| speed.clone()).unwrap_or_default()
     }
 
     /// Returns the nodes that have lately said that they are slow.
     pub(crate) fn slow(&self) -> BTreeSet<NodeId> {
-        self.recent(|speed| speed.slow.is_some())
+        let speeds = self.last.lock();
+        let slow = speeds.iter().filter(|(_, (speed, at))| at.elapsed() < SPEED_LASTS && speed.slow.is_some());
+        slow.map(|(node, _)| *node).collect()
     }
 
-    /// Returns the nodes that have lately said that they are not.
-    pub(crate) fn fast(&self) -> BTreeSet<NodeId> {
-        self.recent(|speed| speed.slow.is_none())
+    /// Returns whether this node is slow, and still was in the last seconds.
+    pub(crate) fn is_slow_now(&self) -> bool {
+        self.is_slow_now.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_slow_now(&self, is_slow: bool) {
+        self.is_slow_now.store(is_slow, Ordering::Relaxed);
     }
 
     /// Returns the sentence for the operator if this part of the node is slow.
     pub(crate) fn why_slow(&self, node: NodeId, part: Part) -> Option<String> {
         let (slow, sentence) = self.last(node).slow?;
         (slow == part && self.slow().contains(&node)).then_some(sentence)
-    }
-
-    fn recent(&self, is_wanted: impl Fn(&Speed) -> bool) -> BTreeSet<NodeId> {
-        let speeds = self.0.lock();
-        speeds
-            .iter()
-            .filter(|(_, (speed, at))| at.elapsed() < SPEED_LASTS && is_wanted(speed))
-            .map(|(node, _)| *node)
-            .collect()
     }
 }

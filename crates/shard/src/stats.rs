@@ -94,6 +94,8 @@ pub struct NodeStats {
     /// These are far slower than those of the other nodes.
     pub disk_is_slow: bool,
     pub links_are_slow: bool,
+    /// How many links fail although both their nodes are up, as far as this node knows.
+    pub links_broken: u64,
     /// The wall time at which the last good backup began, as far as this node knows.
     pub last_backup_ms: Option<u64>,
     /// A shard here has a date that only an operator can set right.

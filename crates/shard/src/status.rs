@@ -42,8 +42,10 @@ pub struct ClusterStatus {
     /// These sentences say how this node's settings contradict the cluster.
     pub warnings: Vec<String>,
     /// These sentences say what waits for a person: what a restored cluster holds back, a wrong date, a stalled move, a
-    /// zone that a shard depends on, slow links, or a setting that differs between nodes.
+    /// zone that a shard depends on, slow links, a log that nobody reads, or a setting that differs between nodes.
     pub notices: Vec<String>,
+    /// A sentence for each link that fails although both its nodes are up.
+    pub broken_links: Vec<String>,
     pub nodes: Vec<NodeStatus>,
     pub shards: Vec<ShardStatus>,
     /// `None` until the node is a member.
@@ -117,7 +119,7 @@ fn member_readiness(router: &Router) -> Readiness {
     let waiting_shards: Vec<ShardId> = waiting.map(|shard| shard.id).collect();
     if !waiting_shards.is_empty() {
         let list = waiting_shards.iter().map(ShardId::to_string).collect::<Vec<_>>().join(", ");
-        let detail = format!("no leader heard of, not caught up, or no vote yet, in shards {list}");
+        let detail = format!("no leader heard of or reached, not caught up, or no vote yet, in shards {list}");
         Readiness { ready: false, detail, waiting_shards }
     } else if context.disk.is_low() {
         Readiness::not_ready(context.disk.describe())
@@ -139,10 +141,16 @@ fn member_readiness(router: &Router) -> Readiness {
 
 fn is_ready(router: &Router, layout: &Layout, shard: &Shard) -> bool {
     let status = shard.group.status();
-    shard.live_leader().is_some()
+    shard.live_leader().is_some_and(|leader| can_call(&router.context, leader))
         && has_its_place(layout, shard, &status.voters)
         && shard.recovery.is_reached(&status)
         && has_founding_format(router, shard)
+}
+
+/// Returns whether calls reach a node. Its heartbeats may arrive here although they don't.
+fn can_call(context: &MemberContext, node: NodeId) -> bool {
+    let (me, next) = (context.me.node, context.mesh.relay_to(node).unwrap_or(node));
+    node == me || context.links.connected(node) && !context.mesh.map.load().carries_only_heartbeats(me, next)
 }
 
 /// The shards of a new cluster rise to its format a moment after their first election. Until then, they would act like
@@ -173,6 +181,7 @@ impl ClusterStatus {
             format: None,
             warnings: Vec::new(),
             notices: Vec::new(),
+            broken_links: Vec::new(),
             nodes: Vec::new(),
             shards: Vec::new(),
             layout: None,
@@ -201,6 +210,7 @@ pub(crate) async fn cluster(node: &LocalNode, router: &Arc<Router>, state_hash: 
         format: Some(router.cluster_format()),
         warnings: [node.warnings(&layout), lacking_keys(&settings)].concat(),
         notices: [notices(router), stalls, vital_zones(&layout), differences(&settings)].concat(),
+        broken_links: context.mesh.map.load().broken_links(),
         nodes,
         shards,
         layout: Some(layout),
@@ -225,7 +235,18 @@ fn notices(router: &Router) -> Vec<String> {
     let wrong_date = router.context.stats.wrong_date.lock().map(|wrong| wrong.to_string());
     let speeds = &router.context.speeds;
     let slow_links = speeds.slow().into_iter().filter_map(|node| speeds.why_slow(node, Part::Links));
-    held_back(router).into_iter().map(str::to_owned).chain(wrong_date).chain(slow_links).collect()
+    let map = router.context.mesh.map.load();
+    let unread = map.0.iter().filter(|(_, health)| health.drops_log_lines);
+    let unread =
+        unread.map(|(node, _)| format!("Node {node} can't write its log: check what reads its standard error."));
+    held_back(router)
+        .into_iter()
+        .map(str::to_owned)
+        .chain(wrong_date)
+        .chain(slow_links)
+        .chain(map.slow_links())
+        .chain(unread)
+        .collect()
 }
 
 /// Returns the answers of the other members that give one in time.

@@ -117,7 +117,10 @@ async fn hand_over(router: &Router) {
         return;
     }
     join_all(led.iter().map(|shard| async {
-        if let Err(error) = shard.hand_over_to(&roomy).await {
+        let heirs = shard.fit_to_lead(&roomy);
+        if !heirs.is_empty()
+            && let Err(error) = shard.hand_over_to(&heirs).await
+        {
             debug!(shard = %shard.id, %error, "no other node takes the shard over");
         }
     }))
@@ -125,7 +128,7 @@ async fn hand_over(router: &Router) {
 }
 
 /// The other nodes that answer and report enough free space.
-pub(crate) async fn with_room(context: &MemberContext) -> BTreeSet<NodeId> {
+async fn with_room(context: &MemberContext) -> BTreeSet<NodeId> {
     let links: &dyn Links = context.links.as_ref();
     let others = context.others().into_iter();
     let asked = others.map(|node| async move { (node, wire::probe(links, node).await) });

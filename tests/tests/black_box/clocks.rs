@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use onceward_tests::cluster::Cluster;
+use onceward_tests::{client::indexes_at_rest, cluster::Cluster};
 use serde_json::json;
 
 use crate::{attempts::strict, item, wall_clocks::WallClocks};
@@ -132,8 +132,7 @@ async fn only_a_reboot_lets_the_wall_clocks_say_how_long_all_nodes_were_down() {
         let left = left_after(&mut cluster, 1).await;
         assert!(left <= began.elapsed().as_secs() / 60 + 1, "{left} left on {nodes} nodes");
 
-        // Three nodes count no time if a replica lagged at the kill.
-        if nodes == 1 && clocks.power_off(&mut cluster) {
+        if clocks.power_off(&mut cluster) {
             assert_eq!(left_after(&mut cluster, 3).await, 60);
         }
     }
@@ -179,4 +178,31 @@ async fn a_wall_clock_moved_by_an_hour_either_way_ends_no_lease_and_forgets_no_c
     let second = post(&cluster, 3, "begin", short).await.expect_status(201).json();
     assert!(second["token"].as_u64() > first["token"].as_u64(), "{second}");
     cluster.assert_equal_state().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replica_that_catches_up_from_old_entries_costs_its_shard_no_time() {
+    const IDLE: Duration = Duration::from_secs(12);
+    let scenario = async |catches_up_before_the_stop: bool| {
+        let mut cluster = Cluster::builder().data_shards(1).start().await;
+        let policy = strict(json!({ "rate": "1/s", "burst": 1_000, "escrow": "off" }));
+        cluster.api(1).put_policy("seconds", policy).await.expect_status(201);
+        cluster.node(3).stop().await;
+        cluster.api(1).check_items(&[item("seconds", "k", 1_000)], "enforce").await.expect_status(200);
+        if catches_up_before_the_stop {
+            tokio::time::sleep(IDLE).await;
+            cluster.start(3);
+            cluster.wait_ready(3).await;
+            indexes_at_rest(&cluster.apis()).await;
+            cluster.kill_all();
+        } else {
+            cluster.kill_together(&[1, 2]);
+            tokio::time::sleep(IDLE).await;
+        }
+        [1, 3].into_iter().for_each(|node| cluster.start(node));
+        cluster.wait_serving_through(&[1], "seconds").await;
+        cluster.api(1).remaining("seconds", "k").await
+    };
+    let refilled = tokio::join!(scenario(false), scenario(true));
+    assert!(refilled.0.min(refilled.1) >= IDLE.as_secs() - 1, "{refilled:?}");
 }

@@ -13,7 +13,7 @@ use crate::{WAIT_MAX, command, until};
 const KEYS: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
 
 /// Repeats a call while the cluster has no leader for it.
-async fn post(api: &Api, path: &str, body: serde_json::Value) -> Answer {
+pub async fn post(api: &Api, path: &str, body: serde_json::Value) -> Answer {
     let mut answer = None;
     until(path, WAIT_MAX, async || {
         answer = api.try_json("POST", path, &body).await.ok().filter(|answer| answer.status < 500);

@@ -11,7 +11,7 @@ use std::{
 };
 
 use onceward_tests::{
-    client::{Api, Outcome},
+    client::{Answer, Api, Outcome},
     cluster::Cluster,
     failover,
     load::{Load, Tally},
@@ -19,7 +19,7 @@ use onceward_tests::{
 use serde_json::json;
 use tokio::task::JoinHandle;
 
-use crate::{fixed, plenty};
+use crate::{WAIT_MAX, fixed, plenty, until};
 
 const WORKERS: usize = 48;
 /// More than any test asks for.
@@ -168,13 +168,28 @@ async fn a_rolling_restart_under_load_shows_only_503_and_504_and_refills_no_limi
         cluster.node(id).start();
         cluster.wait_ready(id).await;
     }
-    tokio::time::sleep(Duration::from_millis(500)).await;
+    until("the leaders are spread again", WAIT_MAX, async || {
+        let shards = cluster.api(1).cluster().await.shards;
+        let led = |node| shards[1..].iter().filter(|shard| shard.leader == Some(node)).count();
+        cluster.ids().all(|node| cluster.ids().all(|other| led(node) > 0 && led(node) <= led(other) + 1))
+    })
+    .await;
+    for key in &keys {
+        let peek = json!({ "checks": [{ "policy": "tight", "key": key }], "mode": "peek" });
+        let is_used_up = |answer: Answer| answer.status < 500 && answer.result().remaining == 0;
+        until("the limit is used up", WAIT_MAX, async || cluster.api(1).try_check(&peek).await.is_ok_and(is_used_up))
+            .await;
+    }
     let (tight, wide) = (load_tight.stop().await, load_wide.stop().await);
     for tally in [&tight, &wide] {
         tally.assert_only_expected_statuses();
         assert_eq!(tally.degraded, 0);
     }
     println!("tight: {:?}, wide: {:?}", tight.outcomes, wide.outcomes);
+    for key in &keys {
+        let [admitted, unknown] = [&tight.admitted, &tight.unknown].map(|counts| counts.get(key).copied().unwrap_or(0));
+        assert!(admitted + unknown >= LIMIT, "{key}: {admitted} of {LIMIT}, {unknown} unknown");
+    }
     cluster.wait_serving("wide").await;
     assert_accounts(&cluster, "tight", LIMIT, &tight).await;
     assert_accounts(&cluster, "wide", PLENTY, &wide).await;

@@ -4,19 +4,22 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use onceward_core::cluster::MemberId;
+use onceward_storage::StorageError;
+use onceward_transport::Lane;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::Instant;
 
-use super::{Group, Operation};
+use super::{Group, Inner, Operation};
 use crate::{
+    aside::in_place,
     frames::{self, AppendResponse, Method},
     leadership,
-    types::{AppendRequest, Vote, member},
+    types::{AppendRequest, LogId, Vote, member},
 };
 
 impl Group {
     /// Answers a frame from another member. `from` is who the link says it is.
-    pub fn handle(&self, from: MemberId, method: u8, body: Bytes) -> Operation<'_, Result<Bytes, String>> {
+    pub fn handle(&self, from: MemberId, lane: Lane, method: u8, body: Bytes) -> Operation<'_, Result<Bytes, String>> {
         Box::pin(async move {
             let inner = &self.inner;
             self.expect_started().map_err(|error| error.to_string())?;
@@ -29,7 +32,12 @@ impl Group {
                 Method::Append => {
                     let rpc = frames::read_append_request(reader).map_err(text)?;
                     expect_sender(from, &rpc.vote)?;
-                    Ok(frames::append_response(&self.append(rpc).await?))
+                    // A heartbeat names the last entry that this member has acknowledged.
+                    let acknowledged = rpc.prev_log_id.filter(|_| lane == Lane::Control && !inner.config.accepts_loss);
+                    match (self.append(rpc).await?, acknowledged) {
+                        (AppendResponse::Conflict, Some(entry)) => Err(self.report_loss(entry, from)),
+                        (response, _) => Ok(frames::append_response(&response)),
+                    }
                 }
                 Method::Vote | Method::PreVote => {
                     let rpc = frames::read_vote_request(reader).map_err(text)?;
@@ -80,6 +88,23 @@ impl Group {
         }
         let last = rpc.last_log_id();
         Ok(AppendResponse::of(self.inner.raft.append_entries(rpc).await.map_err(text)?, last))
+    }
+
+    /// Ends the process, and keeps its directory from being used again: it may have forgotten votes, too, and the next
+    /// leader won't know what it had.
+    fn report_loss(&self, entry: LogId, leader: MemberId) -> String {
+        let Inner { shard, store, on_fatal, .. } = &*self.inner;
+        let detail = format!(
+            "shard {shard} lacks entry {}, which it has acknowledged to node {}, so the newest write-ahead log (*.log) \
+             has lost its end, or this is an old copy",
+            entry.index, leader.node
+        );
+        if let Err(error) = in_place(|| store.record_loss(&detail)) {
+            tracing::error!(%error, "the next start won't know of the loss");
+        }
+        let message = StorageError::Corrupt { place: store.place(), detail }.to_string();
+        on_fatal(message.clone());
+        message
     }
 
     /// Waits while too much is committed and not applied. openraft reads a thousand such entries ahead, however large

@@ -106,6 +106,7 @@ struct Inner {
     shard: ShardId,
     me: MemberId,
     raft: Raft,
+    store: Arc<dyn Store>,
     log: Log,
     state: Arc<ReplicaState>,
     clock: Arc<GroupClock>,
@@ -160,19 +161,20 @@ impl Group {
             let lease = Arc::new(Lease::new(Arc::clone(&clock)));
             let clock = Arc::new(GroupClock::new(clock, pair));
             let log = Log::open(shard, me, Arc::clone(&store), writer, Arc::clone(&clock))?;
-            let state = Arc::new(ReplicaState::open(&config, store)?);
+            let state = Arc::new(ReplicaState::open(&config, Arc::clone(&store))?);
             let lagging = Arc::<Lagging>::default();
             let equalizer = Arc::new(Equalizer::new(Arc::clone(&state)));
-            let timing = config.timing.clone();
-            let network = Network::new(
+            let network = Network {
                 shard,
                 me,
                 links,
-                timing,
-                Arc::clone(&lagging),
-                Arc::clone(&lease),
-                Arc::clone(&equalizer),
-            );
+                timing: config.timing.clone(),
+                lagging: Arc::clone(&lagging),
+                lease: Arc::clone(&lease),
+                equalizer: Arc::clone(&equalizer),
+                clock: Arc::clone(&clock),
+                campaigns: Arc::default(),
+            };
             let raft = Raft::build(
                 me.to_u64(),
                 config.raft()?,
@@ -198,6 +200,7 @@ impl Group {
                 equalizer,
                 cut_log: Arc::default(),
                 raft,
+                store,
                 log,
                 state,
                 clock,
@@ -460,7 +463,7 @@ impl Group {
         self.inner.clock.now()
     }
 
-    /// Returns the shard time if the clock is running, and otherwise an estimate from what the previous process stored.
+    /// Estimates the shard time, without regard to the entries of former leaders from which this member has caught up.
     pub fn clock_guess(&self) -> ShardTime {
         self.inner.clock.guess()
     }
@@ -468,6 +471,11 @@ impl Group {
     /// Returns what [`Group::clock_guess`] is based on, if that is the wall clock alone.
     pub fn downtime(&self) -> Option<Downtime> {
         self.inner.clock.downtime()
+    }
+
+    /// Waits until a follower has caught up from old entries. Its clock is slow until this leader makes a new one.
+    pub async fn stamp_wanted(&self) {
+        self.inner.clock.stamp_wanted().await;
     }
 
     /// Starts the clock of a leader whose clock is not running. It starts at `stamp`, or at the log's last stamp if
@@ -500,6 +508,25 @@ impl Group {
             membership::handover(&self.inner.raft, self.leadership(), lease, |member| nodes.contains(&member.node))
                 .await
         })
+    }
+
+    /// Lets other members campaign first, or no longer.
+    pub fn stand_back(&self, stands_back: bool) {
+        self.inner.network.campaigns.stand_back(stands_back);
+    }
+
+    /// Returns whether this member has won the newest term that it knows, and has not resigned. It may be unable to
+    /// serve.
+    pub fn holds_office(&self) -> bool {
+        let Leadership { leader, term, .. } = *self.inner.leadership.borrow();
+        leader == Some(self.inner.me) && !self.inner.network.campaigns.has_resigned(term)
+    }
+
+    /// Stops leading, in favour of the first of these nodes whose replica is up to date. If none is, they hold an
+    /// election.
+    pub fn resign<'a>(&'a self, heirs: &'a [NodeId]) -> Operation<'a, ()> {
+        let Inner { raft, network, .. } = &*self.inner;
+        Box::pin(membership::resign(raft, &network.campaigns, network.timing.election_max, heirs))
     }
 
     /// Adds `new` as a learner, which gets all entries and doesn't vote. Only the leader can do this, and a second call

@@ -192,6 +192,7 @@ impl Log {
 
     /// Deletes the stored clock pair. The deletion reaches the disk before anything that is written later.
     pub(crate) async fn forget_pair(&self) -> Result<(), StorageError> {
+        self.shared.clock.set_catching_up(true);
         self.shared.clock.forget_pair();
         let mut set = WriteSet::new();
         StoredPair::delete(self.shared.shard, &mut set);
@@ -283,10 +284,11 @@ impl Shared {
             state.at.last = Some(entry.log_id);
             state.at.last_bytes += entry_bytes(&entry) as u64;
             set.put(Family::RaftLog, keys::log_entry(self.shard, index), encode_entry(&entry, state.at.last_bytes));
-            match &entry.payload {
-                Payload::Normal(batch) if mine => self.clock.seen(batch.stamp),
-                Payload::Normal(batch) => self.clock.received(batch.stamp),
-                _ => {}
+            if let Payload::Normal(batch) = &entry.payload {
+                self.clock.set_catching_up(
+                    state.at.vote.is_some_and(|vote| entry.log_id.leader_id.term < vote.leader_id.term),
+                );
+                if mine { self.clock.seen(batch.stamp) } else { self.clock.received(batch.stamp) }
             }
             let bytes_through = state.at.last_bytes;
             first.get_or_insert(index);

@@ -195,7 +195,7 @@ impl Links for Wire {
                     sleep(delay).await;
                 }
             }
-            let answered = timeout(request.timeout, group.handle(me, request.method, request.body)).await;
+            let answered = timeout(request.timeout, group.handle(me, request.lane, request.method, request.body)).await;
             // The response is lost if the link was cut in the meantime.
             wires.answers(me.node, to).ok_or_else(|| CallError::Lost("the wire is cut".to_owned()))?;
             match answered {

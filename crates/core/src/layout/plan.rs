@@ -15,6 +15,8 @@ pub struct Survey {
     pub healthy: BTreeSet<NodeId>,
     /// These nodes answer and vote, but take no replica.
     pub full: BTreeSet<NodeId>,
+    /// No leaders are spread to these nodes.
+    pub on_probation: BTreeSet<NodeId>,
     pub leaders: BTreeMap<ShardId, NodeId>,
     pub bytes: BTreeMap<ShardId, u64>,
 }
@@ -70,7 +72,8 @@ impl Layout {
             return None;
         }
         led().find_map(|(shard, leader)| {
-            let least = self.shard(*shard).with_role(Role::Voter).min_by_key(|node| leads(*node))?;
+            let heirs = self.shard(*shard).with_role(Role::Voter).filter(|node| !survey.on_probation.contains(node));
+            let least = heirs.min_by_key(|node| leads(*node))?;
             (leads(least) + 1 < leads(*leader)).then_some((*shard, least))
         })
     }

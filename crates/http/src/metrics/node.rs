@@ -1,6 +1,7 @@
 //! The node's own counters as metrics. They are read as a snapshot, so each scrape builds a new registry.
 
 use onceward_shard::NodeStats;
+use onceward_tasks::stderr;
 use prometheus_client::{
     metrics::{
         counter::ConstCounter,
@@ -19,6 +20,11 @@ pub fn registry(stats: &NodeStats) -> Registry {
         ("commands_proposed", "Commands in those entries", stats.commands_proposed),
         ("commands_forwarded", "Commands forwarded to another node", stats.commands_forwarded),
         ("commands_refused_overloaded", "Commands refused because a queue was full", stats.refused_overloaded),
+        (
+            "stderr_lines_dropped",
+            "Log lines that were dropped, because standard error did not take them",
+            stderr::dropped(),
+        ),
         (
             "snapshots_installed",
             "Snapshots that replicas here got, because they had missed more than their leader's log held",
@@ -119,6 +125,11 @@ pub fn registry(stats: &NodeStats) -> Registry {
             "idempotency_keys_indeterminate",
             "Idempotency keys that wait for a person, on the shards that this node leads, up to 250 of each",
             stats.keys_indeterminate,
+        ),
+        (
+            "links_broken",
+            "Links of the cluster that fail although both their nodes are up, by direction",
+            stats.links_broken,
         ),
         ("log_kept_bytes", "Bytes of the logs of this node's replicas", stats.log_kept_bytes),
         ("shards_led", "Shards that this node leads now", stats.shards_led),

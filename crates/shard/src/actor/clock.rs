@@ -21,6 +21,8 @@ use crate::{
 const ASK_TIMEOUT: Duration = Duration::from_millis(300);
 /// Without a majority the leader loses its lease soon; until then it asks again after this pause.
 const ASK_PAUSE: Duration = Duration::from_millis(100);
+/// Guesses from right wall clocks differ by less than this.
+const GUESSES_APART_MAX_US: u64 = 5_000_000;
 
 /// Sets the group's clock once a majority of the shard's voters, this one included, has reported theirs. Without a
 /// majority it returns and sets nothing; the next flush tries again.
@@ -82,8 +84,11 @@ pub(crate) fn answer(reading: ClockReading, request: &Bytes) -> Bytes {
 
 /// The stamp to continue from. A majority must have logs that have reached the leader's term, because the clock of a
 /// replica that lags may have missed that the shard ran slow. A living clock of this majority never runs fast, so it
-/// beats every guess. Otherwise the smallest guess wins, even that of a replica that lags: it can only make the clock
-/// slower.
+/// beats every earlier guess. Otherwise the smallest guess wins, even that of a replica that lags: it can only make the
+/// clock slower.
+///
+/// A living clock that old entries have just started lacks the time since then. A later guess beats it if the leader's
+/// uptime bounds that guess, or if no other guess contradicts the leader's.
 ///
 /// A guess is too late if the wall clock is ahead now, but also if it was behind when the pair was stored. So each pair
 /// also makes a guess with each other wall clock. Then one right clock before the downtime and one after it are enough.
@@ -97,7 +102,9 @@ fn agree(leader: ClockReading, others: &[ClockReading], voters: usize) -> Option
     let downtimes = || readings().filter_map(|reading| reading.downtime);
     let crossed =
         downtimes().flat_map(|one| downtimes().map(move |other| one.since.guess(other.until_ms, ShardTime::ZERO)));
-    least_living.or_else(|| readings().map(|reading| reading.guess).chain(crossed).min())
+    let guess = readings().map(|reading| reading.guess).chain(crossed).min()?;
+    let is_confirmed = leader.downtime.is_none() || leader.guess.since_us(guess) <= GUESSES_APART_MAX_US;
+    least_living.max(is_confirmed.then_some(guess)).or(Some(guess))
 }
 
 #[cfg(test)]
@@ -143,6 +150,14 @@ mod tests {
     #[test]
     fn a_living_clock_beats_every_guess() {
         assert_eq!(agree(guess(5), &[living(70)], 3), Some(ShardTime(70)));
+    }
+
+    #[test]
+    fn a_clock_that_old_entries_have_started_gives_way_only_to_a_confirmed_guess() {
+        let caught_up = ClockReading { living: Some(ShardTime(70)), ..rebooted(0, 20_000) };
+        assert_eq!(agree(guess(19_000_000), &[caught_up], 3), Some(ShardTime(19_000_000)));
+        assert_eq!(agree(rebooted(0, 20_100), &[caught_up], 3), Some(ShardTime(20_000_000)));
+        assert_eq!(agree(rebooted(0, 3_600_000), &[caught_up], 3), Some(ShardTime(70)));
     }
 
     #[test]

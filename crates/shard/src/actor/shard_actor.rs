@@ -15,7 +15,7 @@ use std::{
 use arc_swap::ArcSwapOption;
 use onceward_consensus::{ConsensusError, Group, Leadership, Moved, ProposeError};
 use onceward_core::{
-    cluster::{NodeId, ShardId},
+    cluster::{MemberId, NodeId, ShardId},
     command::{Command, Reply},
     faults::{self, Fault},
     limits::{DecodedPolicies, LeaderBuckets},
@@ -108,6 +108,8 @@ pub(crate) enum Message {
     RanPieces,
     /// The leader's memory wants an entry now.
     EntryDue,
+    /// A follower needs a new entry to set its clock by.
+    StampWanted,
     #[cfg(test)]
     Panic,
     /// Do nothing more until [`RESUMED`].
@@ -191,12 +193,30 @@ impl Shard {
         self.hand_over_closed(nodes).await
     }
 
-    /// Hands a closed shard to one of these nodes. A slow one gets it only if no other can.
+    /// Hands a closed shard to one of these nodes. One that is slow or badly linked gets it only if no other can.
     pub(crate) async fn hand_over_closed(&self, nodes: &BTreeSet<NodeId>) -> Result<(), ConsensusError> {
-        match self.group.handover_to(&(nodes - &self.context.speeds.slow())).await {
+        match self.group.handover_to(&(&self.fit_to_lead(nodes) - &self.context.speeds.slow())).await {
             Err(ConsensusError::Unavailable(_)) => self.group.handover_to(nodes).await,
             handed => handed,
         }
+    }
+
+    /// Returns those of these nodes that would not give the shard up again.
+    pub(crate) fn fit_to_lead(&self, nodes: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+        nodes.iter().copied().filter(|node| self.better_leaders(*node).is_empty()).collect()
+    }
+
+    /// Returns the nodes that could lead the shard far better than this one.
+    pub(crate) fn better_leaders(&self, node: NodeId) -> BTreeSet<NodeId> {
+        let (map, layout) = (self.context.mesh.map.load(), self.context.layout());
+        // A node that is being replaced is up, but its voter is gone.
+        let exists =
+            |voter: &&MemberId| layout.nodes.get(&voter.node).is_some_and(|it| it.entry.generation <= voter.generation);
+        let in_set = |set: BTreeSet<MemberId>| {
+            let voters: Vec<NodeId> = set.iter().filter(exists).map(|voter| voter.node).collect();
+            map.better_leaders(node, &voters, set.len() / 2 + 1)
+        };
+        self.group.voter_sets().into_iter().flat_map(in_set).collect()
     }
 
     /// The leader, if this replica heard from it within the lease.
@@ -325,8 +345,9 @@ pub(crate) struct ShardActor;
 
 pub(crate) struct ShardActorState {
     shard: Arc<Shard>,
-    /// The last term for which an entry was made. The first one tells all replicas that the leader is another.
-    began_term: u64,
+    /// The term of the last entry that was made, or 0 if another is wanted. The first one of a term tells all replicas
+    /// that the leader is another.
+    stamped_term: u64,
     entry_due: Alarm,
     /// A clock recovery is under way.
     recovering_clock: bool,
@@ -346,14 +367,22 @@ impl Actor for ShardActor {
         myself: ActorRef<Message>,
         shard: Arc<Shard>,
     ) -> Result<ShardActorState, ActorProcessingErr> {
-        let mut leadership = shard.group.leadership();
+        let (group, mut leadership) = (shard.group.clone(), shard.group.leadership());
         let watch = tokio::spawn(async move {
-            while leadership.changed().await.is_ok() && myself.cast(Message::Leadership).is_ok() {}
+            loop {
+                let message = tokio::select! {
+                    Ok(()) = leadership.changed() => Message::Leadership,
+                    () = group.stamp_wanted() => Message::StampWanted,
+                };
+                if myself.cast(message).is_err() {
+                    return;
+                }
+            }
         });
         let pieces = pieces::Pace::new(Instant::now(), shard.context.tuning.job_rate);
         Ok(ShardActorState {
             shard,
-            began_term: 0,
+            stamped_term: 0,
             entry_due: Alarm::new(Message::EntryDue),
             recovering_clock: false,
             expiry: expiry::Pace::new(Instant::now()),
@@ -377,6 +406,10 @@ impl Actor for ShardActor {
             }
             Message::EntryDue => {
                 state.entry_due.clear();
+                state.flush(&myself);
+            }
+            Message::StampWanted => {
+                state.stamped_term = 0;
                 state.flush(&myself);
             }
             Message::Proposed => {
@@ -425,9 +458,9 @@ impl ShardActorState {
     /// `Proposed`, `ClockRecovered`, `Leadership` or `EntryDue` is certain to follow.
     fn flush(&mut self, myself: &ActorRef<Message>) {
         let leadership = *self.shard.leadership.borrow();
-        let begins_term = leadership.am_leader && self.began_term != leadership.term;
+        let wants_stamp = leadership.am_leader && self.stamped_term != leadership.term;
         let is_due = leadership.am_leader && self.is_entry_due(myself);
-        if self.shard.pending.len() == 0 && !begins_term && !is_due {
+        if self.shard.pending.len() == 0 && !wants_stamp && !is_due {
             return;
         }
         if let Err(why) = self.shard.leads() {
@@ -444,7 +477,7 @@ impl ShardActorState {
         if !self.shard.begin_entry(leadership.term) {
             return;
         }
-        self.began_term = leadership.term;
+        self.stamped_term = leadership.term;
         let jobs = self.shard.pending.take_batch(Instant::now());
         let in_flight = InFlight { shard: self.shard.clone(), term: leadership.term };
         tokio::spawn(propose(in_flight, jobs));

@@ -33,7 +33,7 @@ pub(crate) async fn run(node: Arc<LocalNode>, router: Arc<Router>) {
     loop {
         let layout = changes.borrow_and_update().clone();
         let leads = router.local(ShardId::SYSTEM).is_some_and(|system| system.leads().is_ok());
-        let is_busy = if leads && planner.is_needed(&layout) { planner.round(&layout).await } else { false };
+        let is_busy = leads && planner.round(&layout).await;
         if !leads {
             planner.stalled.clear();
         }
@@ -53,7 +53,7 @@ struct Planner<'a> {
 
 impl Planner<'_> {
     /// A cluster stays as it was founded until somebody gives an order, or the settings name zones or more replicas.
-    fn is_needed(&self, layout: &Layout) -> bool {
+    fn may_change(&self, layout: &Layout) -> bool {
         let tuning = &self.node.config.tuning;
         let is_asked_for = !tuning.zone.is_empty() || usize::from(tuning.replicas) != REPLICATION_FACTOR;
         layout.is_stored() || (is_asked_for && self.router.cluster_format().has(Capability::MovingReplicas))
@@ -68,6 +68,9 @@ impl Planner<'_> {
             }
         }
         let survey = survey::of(layout, &reports);
+        if !self.may_change(layout) {
+            return self.spread_leaders(layout, survey).await;
+        }
         let mut next = layout.clone();
         if !layout.is_stored() {
             next.replicas = self.node.config.tuning.replicas;
@@ -80,7 +83,7 @@ impl Planner<'_> {
         next.is_forming &= !next.is_settled();
         if next == *layout {
             self.note_lack_of_room(layout, &survey);
-            return !layout.is_settled() || self.spread_leaders(layout, &survey).await;
+            return !layout.is_settled() || self.spread_leaders(layout, survey).await;
         }
         match put(self.router, next, Instant::now() + STEP_TIMEOUT).await {
             Ok(true) => {
@@ -151,15 +154,18 @@ impl Planner<'_> {
     }
 
     /// Asks one leader that has too many shards to hand one over, and returns whether it did.
-    async fn spread_leaders(&self, layout: &Layout, survey: &Survey) -> bool {
-        let Some((shard, to)) = layout.next_handover(survey) else { return false };
-        !self.router.context.speeds.slow().contains(&to)
-            && ask_to_hand_over(self.router, shard, survey.leaders[&shard], to).await
+    async fn spread_leaders(&self, layout: &Layout, mut survey: Survey) -> bool {
+        let map = self.router.context.mesh.map.load_full();
+        survey
+            .on_probation
+            .extend(layout.nodes.keys().filter(|node| !map.says(**node, |health| !health.is_on_probation)));
+        let Some((shard, to)) = layout.next_handover(&survey) else { return false };
+        ask_to_hand_over(self.router, shard, survey.leaders[&shard], to).await
     }
 }
 
 /// Asks the leader of a shard to hand it to a node, and returns whether it did.
-pub(crate) async fn ask_to_hand_over(router: &Router, shard: ShardId, leader: NodeId, to: NodeId) -> bool {
+async fn ask_to_hand_over(router: &Router, shard: ShardId, leader: NodeId, to: NodeId) -> bool {
     if leader == router.context.me.node {
         let Some(shard) = router.local(shard) else { return false };
         return shard.hand_over_to(&[to].into()).await.is_ok();

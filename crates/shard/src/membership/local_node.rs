@@ -24,6 +24,7 @@ use crate::{
         serving::Serving,
         starts::Starts,
     },
+    mesh::{Mesh, detours::Detours},
     protocol::wire::Probed,
     stats::Stats,
 };
@@ -34,6 +35,8 @@ pub(crate) struct LocalNode {
     pub identity: Mutex<Identity>,
     pub starts: Starts,
     links: OnceLock<Arc<dyn NodeLinks>>,
+    direct_links: OnceLock<Arc<dyn NodeLinks>>,
+    pub mesh: Arc<Mesh>,
     pub serving: ArcSwapOption<Serving>,
     /// Set once the node serves.
     pub entered: SetOnce<()>,
@@ -60,6 +63,8 @@ impl LocalNode {
             starts,
             identity: Mutex::new(identity),
             links: OnceLock::new(),
+            direct_links: OnceLock::new(),
+            mesh: Arc::default(),
             serving: ArcSwapOption::empty(),
             entered: SetOnce::new(),
             stats: Arc::default(),
@@ -76,12 +81,19 @@ impl LocalNode {
     }
 
     /// Called once, before anything that calls peers.
-    pub(crate) fn set_links(&self, links: Arc<dyn NodeLinks>) {
+    pub(crate) fn set_links(&self, direct: Arc<dyn NodeLinks>) {
+        let direct = self.direct_links.get_or_init(|| direct).clone();
+        let links = Arc::new(Detours { direct, mesh: self.mesh.clone() });
         assert!(self.links.set(links).is_ok(), "a node opens its links once");
     }
 
     pub(crate) fn links(&self) -> &Arc<dyn NodeLinks> {
         self.links.get().expect("the links are opened before anything that calls peers")
+    }
+
+    /// Returns the links without detours.
+    pub(crate) fn direct_links(&self) -> &dyn NodeLinks {
+        self.direct_links.get().expect("the links are opened before anything that calls peers").as_ref()
     }
 
     pub(crate) fn probed(&self) -> Probed {

@@ -19,7 +19,7 @@ use onceward_core::{
     limits::{CheckCommand, CheckItem, HoldId, Others},
 };
 use onceward_trace::{Span, SpanKind};
-use onceward_transport::{Handler, Hello, Inbound, Refusal, RefusalCode};
+use onceward_transport::{Doorkeeper, Handler, Hello, Inbound, Refusal, RefusalCode};
 use tokio::time::Instant;
 
 use self::{
@@ -30,8 +30,9 @@ use crate::{
     actor::clock,
     layout::{stalls, survey},
     membership::{formats, local_node::LocalNode, replacing, serving::Serving},
+    mesh::detours,
     protocol::{
-        outcome::{NotApplied, Outcome},
+        outcome::{NotApplied, Outcome, UNREADABLE},
         wire::{self, METHODS_FROM, Method, Queried, QueryRequest, Traced, WireOutcome},
     },
     routing::{forward, router},
@@ -61,6 +62,7 @@ impl Handler for PeerPort {
         let serving = node.serving.load();
         let router = &serving.as_ref()?.router;
         match method {
+            Method::Ping => Some(Bytes::new()),
             Method::Check => {
                 Some(wire::encode(&answer_ahead(router, shard, &Command::Check(wire::decode(body).ok()?))?))
             }
@@ -78,8 +80,10 @@ impl Handler for PeerPort {
     }
 
     fn handle(&self, request: Inbound) -> BoxFuture<'static, Result<Bytes, Refusal>> {
-        if request.method == Method::Traced.code() {
-            return self.handle_traced(request);
+        match Method::from_code(request.method) {
+            Some(Method::Traced) => return self.handle_traced(request),
+            Some(Method::Relayed) => return self.handle_relayed(request),
+            _ => {}
         }
         let node = self.node.upgrade();
         Box::pin(async move {
@@ -100,6 +104,7 @@ impl Handler for PeerPort {
                     None => Err(Refusal::new(RefusalCode::Unavailable, "the node is starting")),
                 },
                 method => match node.serving.load_full() {
+                    Some(_) if method == Some(Method::Relay) => detours::relay(node.direct_links(), request).await,
                     Some(serving) => handle(&serving, request, method).await,
                     None => Err(Refusal::new(RefusalCode::Unavailable, "the node is not a serving member yet")),
                 },
@@ -111,8 +116,6 @@ impl Handler for PeerPort {
 impl PeerPort {
     /// Handles the call in a [`Traced`] as a part of its trace.
     fn handle_traced(&self, request: Inbound) -> BoxFuture<'static, Result<Bytes, Refusal>> {
-        let refuse =
-            |why: String| -> BoxFuture<'static, _> { Box::pin(ready(Err(Refusal::new(RefusalCode::Invalid, why)))) };
         let Traced { parent, method, body } = match wire::decode(&request.body) {
             Ok(traced) => traced,
             Err(error) => return refuse(error),
@@ -121,12 +124,40 @@ impl PeerPort {
             return refuse("a traced call in a traced call".to_owned());
         }
         let span = Span::part_of(parent, "lead", SpanKind::Server);
-        if let Some(answer) = self.answer_at_once(method, request.shard, &body) {
-            return Box::pin(ready(Ok(answer)));
-        }
-        let handled = self.handle(Inbound { method, body, ..request });
+        let handled = self.handle_unwrapped(Inbound { method, body, ..request });
         Box::pin(async move { span.around(handled).await })
     }
+
+    /// Handles a relayed call if its caller could have connected itself.
+    fn handle_relayed(&self, request: Inbound) -> BoxFuture<'static, Result<Bytes, Refusal>> {
+        let admit = |request: Inbound| match self.is_member(&request.from.hello) {
+            true => Ok(request),
+            false => self.admit(&request.from.hello).map(|()| request),
+        };
+        detours::unwrap(request).and_then(admit).map_or_else(refuse, |request| self.handle_unwrapped(request))
+    }
+
+    /// Returns whether the layout has this data directory. Unlike a full admission, this reads no rows.
+    fn is_member(&self, peer: &Hello) -> bool {
+        let layout = self.node.upgrade().and_then(|node| Some(node.serving.load().as_ref()?.router.context.layout()));
+        layout.is_some_and(|layout| {
+            layout.nodes.get(&peer.node).is_some_and(|it| it.entry.incarnation == peer.incarnation)
+        })
+    }
+
+    fn handle_unwrapped(&self, request: Inbound) -> BoxFuture<'static, Result<Bytes, Refusal>> {
+        if matches!(Method::from_code(request.method), Some(Method::Relay | Method::Relayed)) {
+            return refuse("a relayed call in another call".to_owned());
+        }
+        match self.answer_at_once(request.method, request.shard, &request.body) {
+            Some(answer) => Box::pin(ready(Ok(answer))),
+            None => self.handle(request),
+        }
+    }
+}
+
+fn refuse(why: String) -> BoxFuture<'static, Result<Bytes, Refusal>> {
+    Box::pin(ready(Err(Refusal::new(RefusalCode::Invalid, why))))
 }
 
 async fn handle(serving: &Serving, request: Inbound, method: Option<Method>) -> Result<Bytes, Refusal> {
@@ -149,7 +180,7 @@ async fn handle(serving: &Serving, request: Inbound, method: Option<Method>) -> 
             let hello = request.from.hello;
             let from = MemberId::new(hello.node, hello.generation);
             let refuse = |why| Refusal::new(RefusalCode::Unavailable, why);
-            shard.group.handle(from, request.method, request.body).await.map_err(refuse)
+            shard.group.handle(from, request.lane, request.method, request.body).await.map_err(refuse)
         }
         Some(Method::Query) => {
             let QueryRequest { query } = wire::decode(&request.body).map_err(invalid)?;
@@ -160,6 +191,7 @@ async fn handle(serving: &Serving, request: Inbound, method: Option<Method>) -> 
             Ok(wire::encode(&match router::answer_here(&shard, &query).await {
                 Outcome::Applied(answer) => Queried::Answer(Box::new(answer)),
                 Outcome::NotApplied(NotApplied::NotLeader { hint }) => Queried::NotLeader { hint },
+                Outcome::NotApplied(NotApplied::Unreadable) => return Err(invalid(UNREADABLE.to_owned())),
                 Outcome::NotApplied(_) | Outcome::Unknown => Queried::NoQuorum,
             }))
         }
@@ -181,6 +213,10 @@ async fn handle(serving: &Serving, request: Inbound, method: Option<Method>) -> 
             let context = &router.context;
             context.speeds.note(request.from.hello.node, wire::decode(&request.body).map_err(invalid)?);
             Ok(wire::encode(&context.speeds.last(context.me.node)))
+        }
+        Some(Method::Gossip) => {
+            let wanted: Vec<NodeId> = wire::decode(&request.body).map_err(invalid)?;
+            Ok(wire::encode(&router.context.mesh.gossip.answer(request.from.hello.node, &wanted)))
         }
         Some(Method::Stalls) => Ok(wire::encode(&stalls::here(router))),
         Some(Method::Clock) => Ok(clock::answer(clock::reading(&shard.group), &request.body)),

@@ -42,6 +42,8 @@ pub(crate) enum NotApplied {
     DeadlinePassed,
     /// The command adds data, and the disk of the shard's leader is nearly full.
     DiskLow,
+    /// The query met a row that can't be decoded. All replicas have the same one, so no retry helps.
+    Unreadable,
     /// The cluster has not risen to the format that the command needs.
     NeedsUpgrade { needed: Format, format: Format },
 }
@@ -64,8 +66,11 @@ pub enum ServiceError {
 const RETRY_AFTER_ELECTION_MS: u64 = 1_000;
 /// A full queue drains within a few rounds; a second spreads the clients that come back.
 const RETRY_AFTER_OVERLOAD_MS: u64 = 1_000;
-/// An operator has to free space.
-const RETRY_AFTER_DISK_LOW_MS: u64 = 10_000;
+/// An operator has to act, for example to free space.
+const RETRY_AFTER_OPERATOR_MS: u64 = 10_000;
+
+pub(crate) const UNREADABLE: &str = "a stored row can't be decoded, and the log of the shard's leader names it; all \
+                                     replicas have the same row, so only a fixed version or a backup brings it back";
 
 impl From<NotApplied> for ServiceError {
     fn from(why: NotApplied) -> Self {
@@ -78,8 +83,9 @@ impl From<NotApplied> for ServiceError {
             NotApplied::DeadlinePassed => {
                 ("the deadline passed before the command was taken up", RETRY_AFTER_OVERLOAD_MS)
             }
+            NotApplied::Unreadable => (UNREADABLE, RETRY_AFTER_OPERATOR_MS),
             NotApplied::DiskLow => {
-                ("the disk of the shard's leader is nearly full; deletions are still taken", RETRY_AFTER_DISK_LOW_MS)
+                ("the disk of the shard's leader is nearly full; deletions are still taken", RETRY_AFTER_OPERATOR_MS)
             }
         };
         ServiceError::Unavailable { reason: reason.to_owned(), retry_after_ms }

@@ -69,6 +69,14 @@ pub(crate) enum Method {
     Stalls,
     /// The sender's `Speed` → the receiver's. Releases up to format 4 refuse it.
     Speed,
+    /// Any bytes → nothing. Releases up to format 5 refuse this and the next three.
+    Ping,
+    /// The nodes that the sender can't ask → `Vec<Rumour>`.
+    Gossip,
+    /// A call for a third node: `Relay` → what that node answers, or `None` if that is unknown.
+    Relay,
+    /// A call of a third node: `Relayed` → what the call in it answers.
+    Relayed,
 }
 
 impl Method {
@@ -77,7 +85,7 @@ impl Method {
     }
 
     pub(crate) fn from_code(code: u8) -> Option<Method> {
-        const ALL: [Method; 21] = [
+        const ALL: [Method; 25] = [
             Method::Forward,
             Method::Query,
             Method::Clock,
@@ -99,6 +107,10 @@ impl Method {
             Method::CommonSettings,
             Method::Stalls,
             Method::Speed,
+            Method::Ping,
+            Method::Gossip,
+            Method::Relay,
+            Method::Relayed,
         ];
         ALL.into_iter().find(|method| method.code() == code)
     }
@@ -159,8 +171,10 @@ impl From<Outcome<Reply>> for WireOutcome {
         match outcome {
             Outcome::Applied(reply) => WireOutcome::Applied(reply),
             Outcome::NotApplied(NotApplied::NotLeader { hint }) => WireOutcome::NotLeader { hint },
-            // Only the sender's router refuses a command for its format.
-            Outcome::NotApplied(NotApplied::NoQuorum | NotApplied::NeedsUpgrade { .. }) => WireOutcome::NoQuorum,
+            // Only the sender's router refuses a command for its format, and only a query is unreadable.
+            Outcome::NotApplied(NotApplied::NoQuorum | NotApplied::NeedsUpgrade { .. } | NotApplied::Unreadable) => {
+                WireOutcome::NoQuorum
+            }
             Outcome::NotApplied(NotApplied::Overloaded) => WireOutcome::Overloaded,
             Outcome::NotApplied(NotApplied::DeadlinePassed) => WireOutcome::DeadlinePassed,
             Outcome::NotApplied(NotApplied::DiskLow) => WireOutcome::DiskLow,
@@ -438,6 +452,33 @@ mod tests {
     }
 
     #[test]
+    fn nodes_gossip_and_relay() {
+        use onceward_transport::Hello;
+
+        use crate::mesh::{detours::*, gossip::Rumour, map::*};
+        let link = |node, fault| (NodeId(node), Link { least_ms: 3, most_ms: 400, fault });
+        let links = [link(2, None), link(3, Some(LinkFault::Silent)), link(4, Some(LinkFault::OnlyHeartbeats))].into();
+        let (node, health) = (NodeId(1), Health { links, load_ms: 5, is_slow: true, ..Health::default() });
+        let from = Hello {
+            version: 5,
+            cluster_id: Some(7),
+            node,
+            generation: Generation(2),
+            incarnation: 3,
+            introduction: None,
+        };
+        let bodies = [
+            (Method::Gossip, encode(&vec![Rumour { node, hops: 2, health }])),
+            (Method::Relay, encode(&Relay { to: node, method: 9, body: "body".into() })),
+            (Method::Relayed, encode(&Relayed { from, introduction: None, method: 9, body: "body".into() })),
+        ];
+        assert_golden(
+            "golden/format-6/mesh.txt",
+            bodies.map(|(it, body)| (format!("{} {it:?}", it.code()), body)).into(),
+        );
+    }
+
+    #[test]
     fn a_borrowed_check_is_encoded_as_its_command() {
         for request_id in [None, Some("req-1")] {
             let command = CheckCommand { request_id: request_id.map(str::to_owned), ..check() };
@@ -447,9 +488,9 @@ mod tests {
 
     #[test]
     fn every_method_is_found_by_its_code() {
-        for code in METHODS_FROM..METHODS_FROM + 21 {
+        for code in METHODS_FROM..METHODS_FROM + 25 {
             assert_eq!(Method::from_code(code).map(Method::code), Some(code));
         }
-        assert_eq!(Method::from_code(METHODS_FROM + 21), None);
+        assert_eq!(Method::from_code(METHODS_FROM + 25), None);
     }
 }

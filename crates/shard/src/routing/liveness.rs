@@ -16,11 +16,16 @@ const SILENT_HEARTBEATS: u32 = 2;
 /// A check looks this often for a sign of a silent leader.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 /// A timer that is later than this shows that this node was too busy to listen.
-pub(crate) const LATENESS_MIN: Duration = Duration::from_millis(10);
+const LATENESS_MIN: Duration = Duration::from_millis(10);
 /// A call to a peer and its answer pass about this many tasks, and each of them waits as long as a timer does.
-pub(crate) const ROUND_TRIP_TASKS: u32 = 8;
+const ROUND_TRIP_TASKS: u32 = 8;
 /// A node that is late allows the leader at most this much more silence.
 const EXCUSE_MAX: Duration = Duration::from_millis(1_500);
+
+/// Returns how much of a round trip this node's load explains, if a timer was this late.
+pub(crate) fn delay_by_load(lateness: Duration) -> Duration {
+    if lateness > LATENESS_MIN { ROUND_TRIP_TASKS * lateness } else { Duration::ZERO }
+}
 
 /// How long a check waits for one shard.
 #[derive(Debug, Clone, Copy)]

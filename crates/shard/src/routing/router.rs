@@ -21,6 +21,7 @@ use onceward_core::{
     limits::{CheckCommand, CheckItem, CheckReply, Mode},
     operation::Operation,
     query::{self, Answer, Query},
+    rows::RowsError,
 };
 use onceward_transport::{CallError, Lane, Request};
 use parking_lot::Mutex;
@@ -32,7 +33,7 @@ use crate::{
     background::blocking,
     context::MemberContext,
     protocol::{
-        outcome::{NotApplied, Outcome},
+        outcome::{NotApplied, Outcome, UNREADABLE},
         wire::{self, Method, Queried, QueryRequest, Traced},
     },
     routing::{
@@ -367,6 +368,9 @@ impl Router {
         let span = forward::span_to(node);
         let answer = match self.context.links.call(node, Traced::wrap(&span, request)).await {
             Ok(body) => wire::decode::<Queried>(&body),
+            Err(CallError::Refused { message, .. }) if message == UNREADABLE => {
+                return Outcome::NotApplied(NotApplied::Unreadable);
+            }
             Err(error) => {
                 debug!(%node, %shard, %error, "query not answered");
                 if matches!(error, CallError::TimedOut | CallError::Lost(_)) {
@@ -427,6 +431,7 @@ impl Router {
             NotApplied::Overloaded
             | NotApplied::DeadlinePassed
             | NotApplied::DiskLow
+            | NotApplied::Unreadable
             | NotApplied::NeedsUpgrade { .. } => return Err(why),
             NotApplied::NoQuorum => self.note_leaderless(view),
             NotApplied::NotLeader { hint } => {
@@ -540,10 +545,11 @@ async fn read_here(shard: &Shard, query: &Query) -> Outcome<Answer> {
     match answer {
         _ if shard.group.has_stopped() => Outcome::NotApplied(NotApplied::NotLeader { hint: None }),
         Ok(answer) => Outcome::Applied(answer),
-        Err(error) => {
-            // A row that can't be read is fatal where it is applied; a read only reports it.
+        // The store ends the process, so the caller should wait for the next leader.
+        Err(RowsError::Storage { .. }) => Outcome::NotApplied(NotApplied::NoQuorum),
+        Err(error @ RowsError::Corrupt { .. }) => {
             tracing::error!(shard = %shard.id, %error, "query failed");
-            Outcome::NotApplied(NotApplied::NoQuorum)
+            Outcome::NotApplied(NotApplied::Unreadable)
         }
     }
 }

@@ -1,66 +1,47 @@
-//! Hands the leaderships of this node over while it is slow, and asks for them again when it is well.
+//! Gives up the shards that other nodes could lead far better. The planner brings shards back once this node is well.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, mem, sync::Arc};
 
 use futures::future::join_all;
-use onceward_core::cluster::{NodeId, ShardId};
-use tokio::time::sleep;
-use tracing::debug;
+use onceward_core::cluster::NodeId;
+use tokio::time::{sleep, timeout};
+use tracing::warn;
 
-use super::LOOK_EVERY;
-use crate::{layout::planning::ask_to_hand_over, routing::router::Router, watermark};
-
-/// A node that did not get a shard back asks again after this time. Its replica may have to catch up first.
-const ASK_AGAIN: Duration = Duration::from_secs(3);
+use crate::{actor::shard_actor::Shard, mesh::LOOK_EVERY, routing::router::Router};
 
 /// Runs until the node stops.
 pub(crate) async fn run(router: Arc<Router>) {
-    let (context, mut lent) = (&router.context, BTreeSet::new());
-    for round in 0.. {
+    let (context, mut unfit) = (&router.context, BTreeSet::new());
+    loop {
         sleep(LOOK_EVERY).await;
-        if context.is_slow() {
-            lent.extend(hand_over(&router, round).await);
-        } else if let Some(&shard) = lent.iter().nth(round % lent.len().max(1)).filter(|_| !context.disk.is_low()) {
-            if take_back(&router, shard).await {
-                lent.remove(&shard);
-            } else {
-                sleep(ASK_AGAIN).await;
+        // The parts of the map differ in age, so one look is not enough.
+        let (unfit_before, mut resigning) = (mem::take(&mut unfit), Vec::new());
+        for shard in router.local_shards() {
+            let mut heirs = Vec::from_iter(shard.better_leaders(context.me.node));
+            shard.group.stand_back(!heirs.is_empty() || context.speeds.is_slow_now());
+            unfit.extend(heirs.first().map(|_| shard.id));
+            if heirs.is_empty() || !unfit_before.contains(&shard.id) {
+                continue;
+            }
+            context.mesh.note_unfit();
+            if shard.group.holds_office() {
+                // Taking turns spreads the shards.
+                let first = resigning.len() % heirs.len();
+                heirs.rotate_left(first);
+                resigning.push(resign(shard, heirs));
             }
         }
+        join_all(resigning).await;
     }
 }
 
-/// Returns the shards that this node led. It keeps one whose majority needs a slow node: no leader would be faster, and
-/// the election would wait for a slow vote.
-async fn hand_over(router: &Router, round: usize) -> Vec<ShardId> {
-    let led: Vec<_> = router.local_shards().filter(|shard| shard.leads().is_ok()).collect();
-    if led.is_empty() {
-        return Vec::new();
+async fn resign(shard: Arc<Shard>, heirs: Vec<NodeId>) {
+    warn!(shard = %shard.id, "giving up the shard, because a majority without this node works far better");
+    let _closed = shard.close().await;
+    if shard.better_leaders(shard.context.me.node).is_empty() {
+        return;
     }
-    let (roomy, mut fast) = (watermark::with_room(&router.context).await, router.context.speeds.fast());
-    fast.retain(|node| router.context.links.connected(*node));
-    let handed = led.iter().zip(round..).filter_map(|(shard, turn)| {
-        let voters: BTreeSet<NodeId> = shard.group.status().voters.iter().map(|voter| voter.node).collect();
-        let fast = &voters & &fast;
-        // Taking turns spreads the shards, and gets past a node that can't take one.
-        let heirs = &fast & &roomy;
-        let heir = *heirs.iter().nth(turn % heirs.len().max(1)).filter(|_| fast.len() > voters.len() / 2)?;
-        Some(async move {
-            if let Err(error) = shard.hand_over_to(&[heir].into()).await {
-                debug!(shard = %shard.id, %heir, %error, "the shard was not handed over");
-            }
-        })
-    });
-    join_all(handed).await;
-    led.iter().map(|shard| shard.id).collect()
-}
-
-/// Returns whether this node leads the shard again, or no longer should.
-async fn take_back(router: &Router, shard: ShardId) -> bool {
-    let me = router.context.me.node;
-    match router.believed_leader(shard) {
-        _ if !router.context.layout().voters(shard).contains(&me) => true,
-        Some(leader) => leader == me || ask_to_hand_over(router, shard, leader, me).await,
-        None => false,
-    }
+    shard.group.resign(&heirs).await;
+    // The shard stays closed until another node leads it, or the lease is over.
+    let _ = timeout(shard.context.tuning.timing.leader_lease(), shard.leadership_change()).await;
 }

@@ -16,14 +16,12 @@ use tokio::{
 };
 use tracing::{info, warn};
 
-use super::{
-    LOOK_EVERY,
-    verdict::{Finding, Verdict, WELL_FOR},
-};
+use super::verdict::{Finding, Verdict};
 use crate::{
     context::MemberContext,
+    mesh::{LOOK_EVERY, WELL_FOR},
     protocol::wire::{self, Method},
-    routing::liveness::{LATENESS_MIN, ROUND_TRIP_TASKS},
+    routing::liveness::delay_by_load,
     speeds::{Part, Speed},
 };
 
@@ -45,7 +43,7 @@ pub(crate) async fn run(context: Arc<MemberContext>, writer: LogWriter, place: S
         let (round_trips, others): (Vec<Duration>, Vec<Speed>) = answers.into_iter().flatten().unzip();
         let round_trip = round_trips.into_iter().min().unwrap_or_default();
         // The node's own load is no reason to give shards away, because the load would follow them.
-        let of_load = if lateness > LATENESS_MIN { ROUND_TRIP_TASKS * lateness } else { Duration::ZERO };
+        let of_load = delay_by_load(lateness);
         let was_slow = verdict.slow.is_some();
         verdict.note(
             &Speed { sync, round_trip: round_trip.saturating_sub(of_load), slow: None },
@@ -58,6 +56,7 @@ pub(crate) async fn run(context: Arc<MemberContext>, writer: LogWriter, place: S
             (true, None) => info!("the node is no longer slower than the others"),
             _ => {}
         }
+        context.speeds.set_slow_now(verdict.is_slow_now());
         context.speeds.note(me, Speed { sync, round_trip, slow });
     }
 }

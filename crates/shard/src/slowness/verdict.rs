@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::speeds::{Part, Speed};
+use crate::{
+    mesh::WELL_FOR,
+    speeds::{Part, Speed},
+};
 
 /// A node is far slower if it takes at least this long, and [`SLOWER`] times as long as most others. Once it is slow,
 /// half of that keeps it so.
@@ -14,8 +17,6 @@ const SLOWER: u32 = 5;
 const LOOKS_TO_BECOME: u32 = 6;
 /// This many keep it slow. Every disk has a single slow sync now and then.
 const LOOKS_TO_STAY: u32 = 2;
-/// It is slow until it has been well for this long.
-pub(super) const WELL_FOR: Duration = Duration::from_secs(30);
 
 /// What was far slower here than on most other nodes.
 #[derive(Debug, Clone, Copy)]
@@ -38,6 +39,11 @@ impl Verdict {
     /// Returns whether further looks are needed even if the node is idle.
     pub(super) fn is_open(&self) -> bool {
         self.looks != 0 || self.slow.is_some()
+    }
+
+    /// Returns whether the node is slow, and not just waiting until it has been well for long enough.
+    pub(super) fn is_slow_now(&self) -> bool {
+        self.slow.is_some() && self.looks.count_ones() >= LOOKS_TO_STAY
     }
 
     pub(super) fn note(&mut self, own: &Speed, others: &[Speed], now: Instant) {
@@ -63,7 +69,7 @@ impl Verdict {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::slowness::LOOK_EVERY;
+    use crate::mesh::LOOK_EVERY;
 
     /// Returns the looks at which the verdict changes, within two minutes. The numbers are times of syncs in ms.
     fn changes(own: impl Fn(u32) -> u64, others: &[u64]) -> Vec<u32> {

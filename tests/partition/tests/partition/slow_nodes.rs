@@ -1,13 +1,13 @@
-//! A node with a slow disk or slow links gives its leaderships away, and gets them back only when it is well.
+//! A node with a slow disk or bad links gives its leaderships away, and gets its share back only when it is well.
 
 use std::time::Duration;
 
-use onceward_partition::arena::program;
+use onceward_partition::{arena::program, lasting::serve};
 use onceward_tests::{
     client::{Answer, Api, metric, slow_syncs},
     cluster::{Builder, Cluster},
     failpoints::Failpoints,
-    links::{Condition, Flow, NetworkKind},
+    links::{Condition, Flow, NetworkKind, Passage},
     node::Node,
 };
 use serde_json::json;
@@ -60,7 +60,7 @@ impl Scene {
     async fn write_until(&mut self, what: &str, holds: impl AsyncFn(&Scene) -> bool) {
         let deadline = Instant::now() + WAIT_MAX;
         while !holds(self).await {
-            assert!(Instant::now() < deadline, "not within {WAIT_MAX:?}: {what}");
+            assert!(Instant::now() < deadline, "not within {WAIT_MAX:?}: {what}\n{}", self.status().1);
             self.begin(2).await;
         }
     }
@@ -73,6 +73,19 @@ impl Scene {
         assert_eq!(self.leaders().await, before);
     }
 
+    /// Waits until every shard serves through these nodes.
+    async fn wait_serving(&mut self, through: &[u16]) {
+        let serves = async |scene: &Scene| {
+            for (node, shard) in through.iter().flat_map(|node| (0..=6).map(move |shard| (*node, shard))) {
+                if serve(&scene.cluster.api(node), shard, 6, &format!("{node}-{}", scene.keys)).await.is_err() {
+                    return false;
+                }
+            }
+            true
+        };
+        self.write_until("all shards serve", serves).await;
+    }
+
     fn status(&self) -> (Option<i32>, String) {
         let output = Node::run(&["status", "--url", &self.cluster.api(2).url]);
         (output.status.code(), String::from_utf8(output.stdout).unwrap())
@@ -82,7 +95,7 @@ impl Scene {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_call_waits_for_one_slow_disk_and_its_node_leads_again_after_it_has_been_well_for_a_while() {
     let mut scene = Scene::start(Cluster::builder()).await;
-    let (led, slow, fast) = (scene.led().await, scene.cluster.api(1), scene.cluster.api(2));
+    let (slow, fast) = (scene.cluster.api(1), scene.cluster.api(2));
     scene.delay_syncs(1, SYNC);
     scene.write_until("node 1 leads nothing", async |scene| scene.led().await == Some(vec![])).await;
     scene.assert_calls_pass_and_no_leader_moves(&[1, 2, 3]).await;
@@ -106,7 +119,9 @@ async fn no_call_waits_for_one_slow_disk_and_its_node_leads_again_after_it_has_b
 
     scene.delay_syncs(1, Duration::ZERO);
     scene.assert_calls_pass_and_no_leader_moves(&[1, 2, 3]).await;
-    scene.write_until("node 1 leads again", async |scene| scene.led().await == led).await;
+    scene
+        .write_until("node 1 leads its share", async |scene| scene.led().await.is_some_and(|led| led.len() >= 2))
+        .await;
     scene.write_until("the status is healthy", async |scene| scene.status().0 == Some(0)).await;
     scene.cluster.assert_equal_state().await;
 }
@@ -138,4 +153,55 @@ async fn a_node_with_slow_links_leads_nothing_although_the_cluster_spreads_its_l
     scene.assert_calls_pass_and_no_leader_moves(&[1, 2, 3]).await;
     let (code, said) = scene.status();
     assert!(code == Some(0) && said.contains("The links of node 1 are slow"), "{said}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_dead_node_and_a_disk_that_is_slower_than_an_election_leave_every_shard_a_leader() {
+    for sync_ms in [600, 1_500] {
+        let mut scene = Scene::start(Cluster::builder()).await;
+        scene.delay_syncs(1, Duration::from_millis(sync_ms));
+        scene.cluster.kill(3);
+        let is_led =
+            async |scene: &Scene| scene.leaders().await.iter().all(|(leader, _)| matches!(leader, Some(1 | 2)));
+        scene.write_until("the others lead", is_led).await;
+        if sync_ms == 600 {
+            scene.wait_serving(&[2]).await;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn while_links_fail_by_halves_shards_serve_and_the_status_names_the_links() {
+    let with = |passage| Condition { passage, ..Condition::default() };
+    let slow = Condition { delay: Duration::from_millis(300), ..Condition::default() };
+    for (links, condition, through, (code, named)) in [
+        (&[(1, 2), (1, 3)][..], slow, &[2, 3][..], (0, "The links of node 1 are slow")),
+        (&[(1, 3)], slow, &[1, 2, 3], (0, "The link between node 1 and node 3 is slow")),
+        (&[(1, 2), (1, 3)], with(Passage::SmallOnly), &[2, 3], (1, "Node 1 reaches node 3 only with small")),
+        (&[(2, 1), (3, 1)], with(Passage::AnswersOnly), &[2, 3], (1, "unreachable")),
+        (&[(1, 3), (3, 1)], Condition::hold(), &[1, 2, 3], (1, "Node 1 can't reach node 3")),
+    ] {
+        let mut scene = Scene::start(Cluster::builder().network(NetworkKind::Proxies)).await;
+        let flows: Vec<_> = links.iter().map(|(from, to)| (Flow::between_nodes(*from, *to), condition)).collect();
+        scene.cluster.network().set(&flows);
+        scene
+            .write_until(
+                named,
+                async |scene| matches!(scene.status(), (Some(it), said) if it == code && said.contains(named)),
+            )
+            .await;
+        scene.wait_serving(through).await;
+        let (is_linked, api) = (through.contains(&1), scene.cluster.api(1));
+        scene
+            .write_until("only a linked node leads", async |scene| {
+                scene.led().await.is_some_and(|led| led.is_empty() != is_linked)
+            })
+            .await;
+        scene
+            .write_until("a node is ready if it serves", async |_| api.is_ready().await == (is_linked || code == 0))
+            .await;
+        scene.cluster.network().heal();
+        scene.write_until("the status is healthy", async |scene| scene.status().0 == Some(0)).await;
+        scene.cluster.assert_equal_state().await;
+    }
 }

@@ -455,6 +455,7 @@ impl ClusterCalls for Fake {
             format: Some(Format::TWO),
             warnings: Vec::new(),
             notices: Vec::new(),
+            broken_links: Vec::new(),
             layout: None,
             awaited: BTreeMap::new(),
             nodes: vec![NodeStatus {

@@ -38,7 +38,7 @@ pub fn content(now: &Markup) -> Markup {
 /// What an operator should look at.
 pub fn problems(status: &ClusterStatus, reports: &BTreeMap<NodeId, NodeReport>) -> Vec<String> {
     let mut problems: Vec<String> = status.warnings.iter().map(|warning| format!("Settings: {warning}.")).collect();
-    problems.extend(status.notices.iter().cloned());
+    problems.extend(status.broken_links.iter().chain(&status.notices).cloned());
     for node in status.nodes.iter().filter(|node| !is_draining(status, node.id)) {
         if let Some(Some(why)) = &node.not_ready {
             problems.push(format!("Node {} is not ready: {why}.", node.id));
@@ -284,6 +284,7 @@ mod tests {
             format: Some(Capability::MovingReplicas.format()),
             warnings: Vec::new(),
             notices: Vec::new(),
+            broken_links: Vec::new(),
             nodes: Vec::new(),
             shards: Vec::new(),
             layout: Some(layout.into()),

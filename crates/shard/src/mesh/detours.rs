@@ -1,0 +1,128 @@
+//! Carries calls through a third node while the direct link is bad. That includes Raft's own, so neither the caller
+//! nor the handler knows of it.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::{FutureExt, future::BoxFuture};
+use onceward_core::cluster::NodeId;
+use onceward_transport::{
+    CallError, Hello, Inbound, Introduction, Lane, Links, NodeLinks, OnPart, Peer, Refusal, RefusalCode, Request,
+};
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use super::Mesh;
+use crate::protocol::wire::{self, Method};
+
+/// A call on its way to the relay.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Relay {
+    pub to: NodeId,
+    pub method: u8,
+    pub body: Bytes,
+}
+
+/// A call on its way from the relay, which vouches for the caller.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Relayed {
+    pub from: Hello,
+    pub introduction: Option<Introduction>,
+    pub method: u8,
+    pub body: Bytes,
+}
+
+/// The answer of a relay. `None` means that the outcome is unknown, which a refusal can't say.
+type RelayAnswer = Option<Bytes>;
+
+/// The links of a node, with detours.
+pub(crate) struct Detours {
+    pub direct: Arc<dyn NodeLinks>,
+    pub mesh: Arc<Mesh>,
+}
+
+type Call = BoxFuture<'static, Result<Bytes, CallError>>;
+
+impl Detours {
+    fn route(&self, to: NodeId, request: Request, call: impl FnOnce(NodeId, Request) -> Call) -> Call {
+        let Some(relay) = self.mesh.relay_to(to) else { return call(to, request) };
+        let body = wire::encode(&Relay { to, method: request.method, body: request.body });
+        let unwrap = move |answer: Bytes| {
+            let answer: RelayAnswer = wire::decode(&answer).map_err(CallError::Lost)?;
+            answer.ok_or_else(|| CallError::Lost(format!("node {relay} got no answer from node {to}")))
+        };
+        call(relay, Request { method: Method::Relay.code(), body, ..request })
+            .map(move |it| it.and_then(unwrap))
+            .boxed()
+    }
+}
+
+/// Forwards a call, and its answer. It never takes a further detour.
+pub(crate) async fn relay(direct: &dyn NodeLinks, request: Inbound) -> Result<Bytes, Refusal> {
+    let Inbound { from: Peer { hello, .. }, lane, shard, body, deadline, caller, .. } = request;
+    let Relay { to, method, body } = wire::decode(&body).map_err(|why| Refusal::new(RefusalCode::Invalid, why))?;
+    let introduction = hello.introduction.map(|introduction| Introduction { start_seen: None, ..introduction });
+    let body = wire::encode(&Relayed { from: hello, introduction, method, body });
+    let timeout = deadline.saturating_duration_since(Instant::now());
+    // The next link has its own limits.
+    caller.free_place();
+    let request = Request { lane, method: Method::Relayed.code(), shard, body, timeout };
+    match direct.call_in_parts(to, request, Arc::new(move |part| caller.send_part(part))).await {
+        Err(CallError::NotSent(why)) => Err(Refusal::new(RefusalCode::Unavailable, why)),
+        Err(CallError::Refused { code, message }) => Err(Refusal { code, message }),
+        answer => Ok(wire::encode::<RelayAnswer>(&answer.ok())),
+    }
+}
+
+/// Returns a relayed call as its caller has made it.
+pub(crate) fn unwrap(request: Inbound) -> Result<Inbound, String> {
+    let Relayed { from, introduction, method, body } = wire::decode(&request.body)?;
+    if from.cluster_id.is_none() || from.cluster_id != request.from.hello.cluster_id {
+        return Err("only members relay for each other".to_owned());
+    }
+    Ok(Inbound { from: Peer { hello: Hello { introduction, ..from }, ..request.from }, method, body, ..request })
+}
+
+impl Links for Detours {
+    fn call(&self, to: NodeId, request: Request) -> Call {
+        self.route(to, request, |next, request| self.direct.call(next, request))
+    }
+
+    fn connected(&self, to: NodeId) -> bool {
+        self.direct.connected(self.mesh.relay_to(to).unwrap_or(to))
+    }
+}
+
+impl NodeLinks for Detours {
+    fn call_in_parts(&self, to: NodeId, request: Request, on_part: OnPart) -> Call {
+        self.route(to, request, |next, request| self.direct.call_in_parts(next, request, on_part))
+    }
+
+    fn work_done(&self, node: NodeId, lane: Lane) -> u64 {
+        self.direct.work_done(node, lane)
+    }
+
+    fn peer_hello(&self, node: NodeId) -> Option<Hello> {
+        self.direct.peer_hello(node)
+    }
+
+    fn last_refusal(&self, node: NodeId) -> Option<String> {
+        self.direct.last_refusal(node)
+    }
+
+    fn set_peer(&self, node: NodeId, address: String) {
+        self.direct.set_peer(node, address);
+    }
+
+    fn forget_peer(&self, node: NodeId) {
+        self.direct.forget_peer(node);
+    }
+
+    fn drop_connections_of(&self, node: NodeId) {
+        self.direct.drop_connections_of(node);
+    }
+
+    fn stop(&self) -> BoxFuture<'_, ()> {
+        self.direct.stop()
+    }
+}

@@ -1,0 +1,193 @@
+//! The links of the cluster, and the decisions that follow from them.
+//!
+//! Every decision compares the least that the present choice takes with the most that another one takes. So nothing
+//! changes if all links are slow, or if load could explain the difference.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use itertools::Itertools;
+use onceward_core::cluster::NodeId;
+use serde::{Deserialize, Serialize};
+
+/// The round trip of a link that doesn't answer.
+pub(super) const NEVER_MS: u16 = u16::MAX;
+/// A faster round trip is no reason for a change. Two of them fit into the default timeout of a check.
+pub(super) const SLOW_MS: u16 = 100;
+/// A leader gives way to a majority that is this many times faster, and a call takes a detour that is.
+const LEADER_GAIN: u16 = 5;
+const DETOUR_GAIN: u16 = 2;
+/// The round trip that a node counts for while it is far slower than the others.
+const SLOW_NODE_MS: u16 = 1_000;
+
+/// What a node says of itself.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Health {
+    /// Its calls to each other member. This is empty for a node of a release that doesn't probe and doesn't relay.
+    pub links: BTreeMap<NodeId, Link>,
+    /// How much its load adds to a round trip.
+    pub load_ms: u16,
+    /// It has just started, so what was measured of its links may be from before that.
+    pub is_starting: bool,
+    /// Its disk, or even its best link, is far slower than the others' now.
+    pub is_slow: bool,
+    /// Its disk is nearly full, or it is stopping.
+    pub declines_shards: bool,
+    /// It has not been up and well for long, so no shards are spread to it.
+    pub is_on_probation: bool,
+    pub drops_log_lines: bool,
+}
+
+/// The round trips of the last seconds on the slowest lane of a link.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Link {
+    pub least_ms: u16,
+    pub most_ms: u16,
+    pub fault: Option<LinkFault>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum LinkFault {
+    Silent,
+    OnlyHeartbeats,
+}
+
+/// The health of the nodes that this one hears of, itself included.
+#[derive(Debug, Default)]
+pub(crate) struct LinkMap(pub BTreeMap<NodeId, Health>);
+
+fn is_far_slower(ms: u16, gain: u16, other_ms: u16) -> bool {
+    ms >= SLOW_MS && ms / gain >= other_ms
+}
+
+impl LinkMap {
+    pub(crate) fn says(&self, node: NodeId, what: impl Fn(&Health) -> bool) -> bool {
+        self.0.get(&node).is_some_and(what)
+    }
+
+    /// Returns the node through which `from` should call `to`, or `None` if it should call it directly.
+    pub(super) fn relay(&self, from: NodeId, to: NodeId) -> Option<NodeId> {
+        let relays = |node: NodeId| self.says(node, |health| !health.links.is_empty());
+        let third = self.0.keys().copied().filter(|via| ![from, to].contains(via) && relays(*via) && relays(to));
+        let (ms, via) = third.map(|via| (self.most_ms(from, via).saturating_add(self.most_ms(via, to)), via)).min()?;
+        is_far_slower(self.least_ms(from, to), DETOUR_GAIN, ms).then_some(via)
+    }
+
+    /// Returns the nodes to which `leader` should give way: those of majorities that are far faster than any of its
+    /// own. A majority is `quorum` of the `voters`, and is as slow as its slowest node or link.
+    pub(crate) fn better_leaders(&self, leader: NodeId, voters: &[NodeId], quorum: usize) -> BTreeSet<NodeId> {
+        let time = |nodes: &[NodeId], link_ms: fn(&LinkMap, NodeId, NodeId) -> u16| {
+            let slow = nodes.iter().any(|node| self.says(*node, |it| it.is_slow)).then_some(SLOW_NODE_MS);
+            nodes.iter().array_combinations().map(|[a, b]| link_ms(self, *a, *b)).chain(slow).max().unwrap_or(0)
+        };
+        let (own, others): (Vec<_>, Vec<_>) =
+            voters.iter().copied().combinations(quorum).partition(|it| it.contains(&leader));
+        let own_ms = own.iter().map(|nodes| time(nodes, LinkMap::least_ms)).min().unwrap_or(0);
+        let best_ms = others.iter().map(|nodes| time(nodes, LinkMap::most_ms)).min().unwrap_or(0);
+        let is_better = |ms| is_far_slower(own_ms, LEADER_GAIN, ms) && !is_far_slower(ms, LEADER_GAIN, best_ms);
+        let better = others.into_iter().filter(|nodes| is_better(time(nodes, LinkMap::most_ms))).flatten();
+        let (declining, willing): (BTreeSet<_>, BTreeSet<_>) =
+            better.partition(|it| self.says(*it, |it| it.declines_shards));
+        // A leader without space is worse than a slow one, and better than none.
+        if willing.is_empty() && own_ms == NEVER_MS { declining } else { willing }
+    }
+
+    pub(crate) fn carries_only_heartbeats(&self, a: NodeId, b: NodeId) -> bool {
+        self.both_ways(a, b).any(|link| link.fault == Some(LinkFault::OnlyHeartbeats)) && !self.is_new(a, b)
+    }
+
+    /// Returns a sentence for each link that fails although both its nodes are up.
+    pub(crate) fn broken_links(&self) -> Vec<String> {
+        let sentence = |(from, to): (&NodeId, &NodeId)| {
+            Some(match self.0[from].links.get(to).filter(|_| !self.is_new(*from, *to))?.fault? {
+                LinkFault::Silent => {
+                    format!(
+                        "Node {from} can't reach node {to}, which is up: check routes, and firewalls on its peer port."
+                    )
+                }
+                LinkFault::OnlyHeartbeats => {
+                    format!("Node {from} reaches node {to} only with small messages: check the MTU between them.")
+                }
+            })
+        };
+        self.0.keys().cartesian_product(self.0.keys()).filter_map(sentence).collect()
+    }
+
+    /// Returns a sentence for each link that works, and is far slower than the best one. A slow node has its own.
+    pub(crate) fn slow_links(&self) -> Vec<String> {
+        let pairs = || self.0.keys().copied().array_combinations();
+        let best_ms = pairs().map(|[a, b]| self.most_ms(a, b)).min().unwrap_or(0);
+        let sentence = |[a, b]: [NodeId; 2]| {
+            let ms = self.least_ms(a, b);
+            let works = self.most_ms(a, b) < NEVER_MS && self.both_ways(a, b).all(|link| link.fault.is_none());
+            (works && is_far_slower(ms, LEADER_GAIN, best_ms) && !self.0[&a].is_slow && !self.0[&b].is_slow)
+                .then(|| format!("The link between node {a} and node {b} is slow: a round trip takes {ms} ms."))
+        };
+        pairs().filter_map(sentence).collect()
+    }
+
+    fn least_ms(&self, a: NodeId, b: NodeId) -> u16 {
+        self.both_ways(a, b).map(|link| link.least_ms).max().filter(|_| !self.is_new(a, b)).unwrap_or(0)
+    }
+
+    fn most_ms(&self, a: NodeId, b: NodeId) -> u16 {
+        let are_known = self.0.contains_key(&a) && self.0.contains_key(&b);
+        if are_known { self.both_ways(a, b).map(|link| link.most_ms).max().unwrap_or(0) } else { NEVER_MS }
+    }
+
+    fn is_new(&self, a: NodeId, b: NodeId) -> bool {
+        [a, b].into_iter().any(|node| self.says(node, |health| health.is_starting))
+    }
+
+    fn both_ways(&self, a: NodeId, b: NodeId) -> impl Iterator<Item = &Link> {
+        [(a, b), (b, a)].into_iter().filter_map(|(from, to)| self.0.get(&from)?.links.get(&to))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NODES: [NodeId; 5] = [NodeId(1), NodeId(2), NodeId(3), NodeId(4), NodeId(5)];
+
+    fn map(nodes: &[NodeId], ms: impl Fn(NodeId, NodeId) -> (u16, u16)) -> LinkMap {
+        let health = |from: NodeId| {
+            let link = |to: &NodeId| (*to, Link { least_ms: ms(from, *to).0, most_ms: ms(from, *to).1, fault: None });
+            Health { links: nodes.iter().filter(|to| **to != from).map(link).collect(), ..Health::default() }
+        };
+        LinkMap(nodes.iter().map(|node| (*node, health(*node))).collect())
+    }
+
+    #[test]
+    fn whichever_links_of_five_nodes_fail_one_handover_gives_a_leader_that_every_sound_majority_reaches() {
+        let pairs: Vec<[NodeId; 2]> = NODES.into_iter().array_combinations().collect();
+        for (bad, ms) in pairs.iter().powerset().cartesian_product([300, NEVER_MS]) {
+            let map = map(&NODES, |from, to| if bad.contains(&&[from, to]) { (ms, ms) } else { (1, 3) });
+            let works = |a: NodeId, b: NodeId| !bad.contains(&&[a.min(b), a.max(b)]);
+            let is_sound = |nodes: &Vec<NodeId>| nodes.iter().all(|a| nodes.iter().all(|b| works(*a, *b)));
+            let sound: BTreeSet<NodeId> = NODES.into_iter().combinations(3).filter(is_sound).flatten().collect();
+            for leader in NODES {
+                let expected = if sound.contains(&leader) { BTreeSet::new() } else { sound.clone() };
+                assert_eq!(map.better_leaders(leader, &NODES, 3), expected, "{bad:?}");
+            }
+            for (from, to) in sound.iter().copied().cartesian_product(sound.iter().copied()) {
+                let via = map.relay(from, to).unwrap_or(to);
+                assert!(works(from, via) && works(via, to) && (via == to) == works(from, to), "{bad:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn nothing_changes_for_what_load_explains() {
+        let map = map(&NODES[..3], |from, _| if from == NODES[0] { (400, 900) } else { (0, 300) });
+        assert!(map.better_leaders(NODES[0], &NODES[..3], 2).is_empty() && map.relay(NODES[0], NODES[1]).is_none());
+    }
+
+    #[test]
+    fn nodes_without_space_take_over_only_from_a_leader_that_is_cut_off() {
+        for (ms, heirs) in [(300, 0), (NEVER_MS, 2)] {
+            let mut map = map(&NODES[..3], |from, _| if from == NODES[0] { (ms, ms) } else { (1, 1) });
+            map.0.values_mut().skip(1).for_each(|health| health.declines_shards = true);
+            assert_eq!(map.better_leaders(NODES[0], &NODES[..3], 2).len(), heirs);
+        }
+    }
+}

@@ -1,0 +1,64 @@
+//! Sums up the last looks at a link, so that neither a short stall nor one lucky probe decides anything.
+
+use super::map::{Link, LinkFault, NEVER_MS};
+
+const LOOKS: usize = 6;
+/// A link takes at least as long as it did at this many of the looks.
+const LOOKS_TO_COUNT: usize = 4;
+/// A link that is this slow at the last look is no alternative to another, whatever it was before.
+const STALLED_MS: u16 = 450;
+/// A lane that is this slow doesn't work: it is the default deadline of a call.
+const FAULTY_MS: u16 = 2_000;
+
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Look {
+    pub control_ms: u16,
+    pub slowest_ms: u16,
+    /// How much the load of the two nodes explains.
+    pub load_ms: u16,
+}
+
+impl Look {
+    fn without_load(self, ms: u16) -> u16 {
+        if ms == NEVER_MS { ms } else { ms.saturating_sub(self.load_ms) }
+    }
+
+    fn fault(self) -> Option<LinkFault> {
+        let kind = if self.control_ms >= FAULTY_MS { LinkFault::Silent } else { LinkFault::OnlyHeartbeats };
+        (self.without_load(self.slowest_ms) >= FAULTY_MS).then_some(kind)
+    }
+}
+
+/// The last looks, the newest first.
+#[derive(Default)]
+pub(super) struct Window([Look; LOOKS]);
+
+impl Window {
+    pub(super) fn note(&mut self, last: Look) -> Link {
+        self.0.rotate_right(1);
+        self.0[0] = last;
+        let (mut net, mut gross) =
+            (self.0.map(|look| look.without_load(look.slowest_ms)), self.0.map(|look| look.slowest_ms));
+        net.sort_unstable();
+        gross.sort_unstable();
+        Link {
+            least_ms: net[LOOKS - LOOKS_TO_COUNT],
+            most_ms: gross[LOOKS / 2].max(if last.slowest_ms >= STALLED_MS { last.slowest_ms } else { 0 }),
+            fault: last.fault().filter(|fault| self.0.iter().all(|look| look.fault() == Some(*fault))),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stall_rules_a_link_out_as_an_alternative_at_once_and_counts_against_it_only_if_it_lasts() {
+        let mut window = Window::default();
+        let links = [500, 1_000, 1_500, 2_000, 2, 2, 2]
+            .map(|slowest_ms| window.note(Look { slowest_ms, control_ms: 2, load_ms: 80 }));
+        assert_eq!(links.map(|link| link.least_ms), [0, 0, 0, 420, 420, 420, 0]);
+        assert_eq!((links[0].most_ms, links[3].fault), (500, None));
+    }
+}
