@@ -210,7 +210,7 @@ pub(crate) async fn cluster(node: &LocalNode, router: &Arc<Router>, state_hash: 
         format: Some(router.cluster_format()),
         warnings: [node.warnings(&layout), lacking_keys(&settings)].concat(),
         notices: [notices(router), stalls, vital_zones(&layout), differences(&settings)].concat(),
-        broken_links: context.mesh.map.load().broken_links(),
+        broken_links: context.mesh.broken_links(),
         nodes,
         shards,
         layout: Some(layout),

@@ -161,7 +161,7 @@ impl ClusterCalls for Node {
             stats.format = Some(serving.router.cluster_format());
             let is_slow = |part| serving.router.context.speeds.why_slow(self.local.config.node, part).is_some();
             (stats.disk_is_slow, stats.links_are_slow) = (is_slow(Part::Disk), is_slow(Part::Links));
-            stats.links_broken = self.local.mesh.map.load().broken_links().len() as u64;
+            stats.links_broken = self.local.mesh.broken_links().len() as u64;
             stats.stalls = stalls::here(&serving.router).len() as u64;
             if let Some(restored) = status::restored(&serving.router) {
                 (stats.holds_deliveries, stats.doubts_keys) = (restored.holds_deliveries, restored.doubts_keys);

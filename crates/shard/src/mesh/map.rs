@@ -96,7 +96,7 @@ impl LinkMap {
     }
 
     /// Returns a sentence for each link that fails although both its nodes are up.
-    pub(crate) fn broken_links(&self) -> Vec<String> {
+    pub(super) fn broken_links(&self) -> Vec<String> {
         let sentence = |(from, to): (&NodeId, &NodeId)| {
             Some(match self.0[from].links.get(to).filter(|_| !self.is_new(*from, *to))?.fault? {
                 LinkFault::Silent => {

@@ -17,6 +17,7 @@ use arc_swap::ArcSwap;
 use onceward_core::cluster::NodeId;
 use parking_lot::Mutex;
 use tokio::time::Instant;
+use tracing::warn;
 
 use self::{gossip::Gossip, map::LinkMap};
 
@@ -24,6 +25,8 @@ use self::{gossip::Gossip, map::LinkMap};
 pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// A node that was unfit to lead gets no shards until it has been well for this long.
 pub(crate) const WELL_FOR: Duration = Duration::from_secs(30);
+/// A link is reported as broken after this many looks. The links of a node that comes back recover one after the other.
+const LOOKS_TO_REPORT: u64 = 4;
 
 /// What this node knows about the links of the cluster.
 #[derive(Default)]
@@ -32,12 +35,19 @@ pub(crate) struct Mesh {
     pub map: ArcSwap<LinkMap>,
     /// The relay for each node that is not called directly.
     relays: ArcSwap<BTreeMap<NodeId, NodeId>>,
+    /// The sentence of each broken link, and at how many looks in a row it was broken.
+    broken: Mutex<BTreeMap<String, u64>>,
     unfit_at: Mutex<Option<Instant>>,
 }
 
 impl Mesh {
     pub(crate) fn relay_to(&self, node: NodeId) -> Option<NodeId> {
         self.relays.load().get(&node).copied()
+    }
+
+    /// Returns a sentence for each link that keeps failing although both its nodes are up.
+    pub(crate) fn broken_links(&self) -> Vec<String> {
+        self.broken.lock().iter().filter(|(_, looks)| **looks >= LOOKS_TO_REPORT).map(|(it, _)| it.clone()).collect()
     }
 
     /// Notes that this node should not lead at the moment.
@@ -54,6 +64,17 @@ impl Mesh {
         let map = LinkMap(self.gossip.known());
         let relays = map.0.keys().filter_map(|node| Some((*node, map.relay(me, *node)?)));
         self.relays.store(Arc::new(relays.collect()));
+        self.note_broken(map.broken_links());
         self.map.store(Arc::new(map));
+    }
+
+    fn note_broken(&self, sentences: Vec<String>) {
+        let mut broken = self.broken.lock();
+        broken.retain(|sentence, _| sentences.contains(sentence));
+        for sentence in sentences {
+            if *broken.entry(sentence.clone()).and_modify(|looks| *looks += 1).or_insert(1) == LOOKS_TO_REPORT {
+                warn!("{sentence}");
+            }
+        }
     }
 }

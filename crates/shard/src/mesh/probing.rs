@@ -15,7 +15,6 @@ use onceward_core::cluster::{NodeId, ShardId};
 use onceward_tasks::stderr;
 use onceward_transport::{CallError, Lane, RefusalCode, Request};
 use tokio::time::{Instant, sleep_until};
-use tracing::warn;
 
 use super::{
     LOOK_EVERY,
@@ -118,10 +117,8 @@ impl Prober {
             is_on_probation: self.looks <= PROBATION_LOOKS || mesh.was_unfit_lately() || context.is_slow(),
             drops_log_lines: stderr::is_stalled(),
         };
-        let known = mesh.map.load().broken_links();
         mesh.gossip.note(me, vec![Rumour { node: me, hops: 0, health }]);
         mesh.redraw(me);
-        mesh.map.load().broken_links().iter().filter(|it| !known.contains(it)).for_each(|sentence| warn!("{sentence}"));
     }
 
     fn look_at(&mut self, to: NodeId, own_load_ms: u16) -> Link {
