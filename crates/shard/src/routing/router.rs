@@ -47,7 +47,8 @@ use crate::{
 /// milliseconds and thousands of callers may wait for it.
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(20);
 const RETRY_PAUSE_MAX: Duration = Duration::from_millis(320);
-/// A leader that doesn't answer a query for this long may have stopped. Asking another node does no harm.
+/// A leader that doesn't answer a query for this long may have stopped, unless its heartbeats arrive here. Asking
+/// again does no harm, but the query loses its turn.
 const QUERY_TRY_MAX: Duration = Duration::from_millis(700);
 /// A shard without a leader for this many leases has lost its quorum: an election takes at most twice the longest
 /// election timeout, which is less.
@@ -358,15 +359,24 @@ impl Router {
     }
 
     async fn query_there(&self, node: NodeId, shard: ShardId, query: &Query, deadline: Instant) -> Outcome<Answer> {
+        let try_max = if self.settled(shard).is_some() { Duration::MAX } else { QUERY_TRY_MAX };
         let request = Request {
             lane: Lane::Data,
             method: Method::Query.code(),
             shard,
             body: wire::encode(&QueryRequest { query: query.clone() }),
-            timeout: deadline.saturating_duration_since(Instant::now()).min(QUERY_TRY_MAX),
+            timeout: deadline.saturating_duration_since(Instant::now()).min(try_max),
         };
         let span = forward::span_to(node);
-        let answer = match self.context.links.call(node, Traced::wrap(&span, request)).await {
+        let (mut call, mut wait) = (self.context.links.call(node, Traced::wrap(&span, request)), QUERY_TRY_MAX);
+        let called = loop {
+            match timeout(wait, &mut call).await {
+                Ok(called) => break called,
+                Err(_) if self.believed_leader(shard) == Some(node) => wait = QUERY_TRY_MAX / 8,
+                Err(_) => break Err(CallError::TimedOut),
+            }
+        };
+        let answer = match called {
             Ok(body) => wire::decode::<Queried>(&body),
             Err(CallError::Refused { message, .. }) if message == UNREADABLE => {
                 return Outcome::NotApplied(NotApplied::Unreadable);

@@ -156,6 +156,16 @@ async fn a_node_with_slow_links_leads_nothing_although_the_cluster_spreads_its_l
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_read_waits_for_a_slow_leader_while_its_heartbeats_arrive() {
+    let mut scene = Scene::start(Cluster::builder().network(NetworkKind::Proxies)).await;
+    let slow = Condition { delay: Duration::from_millis(800), ..Condition::default() };
+    scene.cluster.network().set(&[2, 3].map(|to| (Flow::between_nodes(1, to), slow)));
+    let api = scene.cluster.api(1);
+    scene.write_until("node 1 leads nothing", async |scene| scene.led().await == Some(vec![])).await;
+    scene.write_until("a read through node 1 is served", async |_| api.get("/v1/policies").await.status == 200).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_dead_node_and_a_disk_that_is_slower_than_an_election_leave_every_shard_a_leader() {
     for sync_ms in [600, 1_500] {
         let mut scene = Scene::start(Cluster::builder()).await;
