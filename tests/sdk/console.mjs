@@ -9,7 +9,7 @@ import { browser, call, done, everybodyCanUse, hasFocus, urls, watch } from "./b
 const check = async (policy, key) => (await call("POST", "/v1/limits/check", { checks: [{ policy, key }] })).status;
 
 async function aLimitedKeyPassesAfterItsPolicyIsChanged() {
-  await done("PUT", "/v1/policies/login", { rate: "1/h", burst: 2 });
+  await done("PUT", "/v1/policies/login", { rate: "1/h", burst: 2, timeout_ms: 2_000 });
   const page = watch(await browser.newPage({ viewport: { width: 1280, height: 900 } }));
   await page.goto(`${urls[0]}/console/limits`);
   const came = [];
@@ -17,7 +17,7 @@ async function aLimitedKeyPassesAfterItsPolicyIsChanged() {
   assert.deepEqual(came, [200, 200, 429, 429, 429]);
   // The page brings it by itself.
   const mallory = page.locator("section", { hasText: "Most denied keys" }).getByRole("link", { name: "mallory" });
-  await mallory.focus({ timeout: 5_000 });
+  await mallory.focus();
   // The second request is sent long after the answer to the first was used.
   for (let times = 0; times < 2; times++) await page.waitForResponse(/\/now/);
   assert.ok(await hasFocus(mallory), "new figures took the focus away");

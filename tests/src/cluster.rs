@@ -306,6 +306,21 @@ impl Cluster {
         }
     }
 
+    /// Waits until all nodes lead about as many data shards, so that no more are handed over.
+    pub async fn wait_spread(&self) {
+        let deadline = Instant::now() + 3 * READY_MAX;
+        loop {
+            let shards = self.api(1).cluster().await.shards;
+            let led = |node| shards[1..].iter().filter(|shard| shard.leader == Some(node)).count();
+            let is_even = self.ids().all(|node| self.ids().all(|other| led(node) <= led(other) + 1));
+            if is_even && shards.iter().all(|shard| shard.leader.is_some()) {
+                return;
+            }
+            assert!(Instant::now() < deadline, "the leaders are not spread: {shards:?}");
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    }
+
     /// Waits until every node reaches all others. A node is ready before that, but a write of a gate or a domain would
     /// get 202.
     pub async fn wait_linked(&self) {

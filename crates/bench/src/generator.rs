@@ -14,6 +14,7 @@ use crate::connection::{Connection, Protocol};
 
 /// The pause before a node that is down is asked again.
 const RECONNECT: Duration = Duration::from_millis(20);
+const FIRST_RESULT_MAX: Duration = Duration::from_secs(30);
 
 /// Makes the requests of one connection, each in the memory of the last one.
 pub trait Requests: 'static {
@@ -48,6 +49,8 @@ impl Requests for Box<dyn Requests> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Phase {
     WarmUp,
+    /// It measures, and no operation has ended yet.
+    Await,
     Measure,
     Stop,
 }
@@ -94,7 +97,15 @@ impl Load {
     }
 
     pub fn begin_measuring(&self) {
-        self.phase.set(Phase::Measure);
+        self.phase.set(Phase::Await);
+    }
+
+    /// Waits until something is measured. On a busy machine, one operation can take longer than a short measurement.
+    pub async fn first_result(&self) {
+        let end = Instant::now() + FIRST_RESULT_MAX;
+        while self.phase.get() == Phase::Await && !self.connections.is_empty() && Instant::now() < end {
+            self.during(tokio::time::sleep(RECONNECT)).await;
+        }
     }
 
     /// Runs the load while something else happens.
@@ -143,7 +154,7 @@ async fn run(
         };
         let began = *operation_began.get_or_insert_with(Instant::now);
         let answer = open.call(requests.next()).await;
-        let measuring = phase.get() == Phase::Measure;
+        let measuring = matches!(phase.get(), Phase::Await | Phase::Measure);
         match answer {
             Ok(status) => {
                 if requests.answered(status, open.answer()) {
@@ -160,6 +171,9 @@ async fn run(
                 operation_began = None;
                 connection = None;
             }
+        }
+        if measuring && operation_began.is_none() {
+            phase.set(Phase::Measure);
         }
     }
     measured

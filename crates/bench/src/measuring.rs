@@ -66,6 +66,7 @@ pub async fn measure(
     let before = load.during(meter.read()).await;
     load.begin_measuring();
     load.during(meanwhile).await;
+    load.first_result().await;
     let after = load.during(meter.read()).await;
     (load.stop().await, before.until(&after))
 }

@@ -168,12 +168,7 @@ async fn a_rolling_restart_under_load_shows_only_503_and_504_and_refills_no_limi
         cluster.node(id).start();
         cluster.wait_ready(id).await;
     }
-    until("the leaders are spread again", WAIT_MAX, async || {
-        let shards = cluster.api(1).cluster().await.shards;
-        let led = |node| shards[1..].iter().filter(|shard| shard.leader == Some(node)).count();
-        cluster.ids().all(|node| cluster.ids().all(|other| led(node) > 0 && led(node) <= led(other) + 1))
-    })
-    .await;
+    cluster.wait_spread().await;
     for key in &keys {
         let peek = json!({ "checks": [{ "policy": "tight", "key": key }], "mode": "peek" });
         let is_used_up = |answer: Answer| answer.status < 500 && answer.result().remaining == 0;
