@@ -76,7 +76,7 @@ fn judge_lasting_faults(history: &History, verdict: &mut Verdict) {
             let (nemesis, from, at) = (&fault.nemesis, seconds(fault.from_us), seconds(*invoked_us));
             let sentence =
                 format!("{nemesis} since {from}: shard {shard} did not serve through node {node} at {at}: {failure}");
-            missed(verdict, sentence, was_saturated(history, fault.from_us, *returned_us));
+            missed(verdict, sentence, probe.was_late() && was_saturated(history, fault.from_us, *returned_us));
         }
     }
     verdict.judged("probes during lasting faults", judged);

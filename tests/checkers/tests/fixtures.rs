@@ -315,6 +315,9 @@ fn a_saturated_machine_makes_a_missed_time_inconclusive_and_excuses_nothing_else
         assert_eq!(is_excused(read(name), u64::MAX), name.starts_with("g10-"), "{name}");
         assert!(!is_excused(read(name), 1_200_000), "{name}: it was saturated at another time");
     }
+    let mut wrong = read("g10-lasting");
+    wrong.lasting_faults[0].probes[0].failure = Some("begin got 409".to_owned());
+    assert!(!is_excused(wrong, u64::MAX));
     let mut never_healed = read("g10-healing");
     never_healed.recoveries[1].took_us = onceward_checkers::bounds::NEVER_HEALED_US;
     assert!(!is_excused(never_healed, u64::MAX));

@@ -63,7 +63,7 @@ pub async fn probe(mut fault: LastingFault, nodes: &[(u16, impl Caller)], record
 /// Reads from the system shard, or makes a payment on a data shard whose response needs several packets.
 pub async fn serve(caller: &impl Caller, shard: u16, data_shards: u16, key: &str) -> Result<(), String> {
     let call = async |method, path, body| match caller.call(method, path, body).await {
-        Some((200 | 201, body)) => serde_json::from_str::<Value>(&body).map_err(|error| error.to_string()),
+        Some((200 | 201, body)) => serde_json::from_str::<Value>(&body).map_err(|_| format!("{path} got no JSON")),
         Some((status, _)) => Err(format!("{path} got {status}")),
         None => Err(format!("{path} got no response in time")),
     };

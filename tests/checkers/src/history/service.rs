@@ -36,6 +36,13 @@ pub struct Saturation {
     pub until_us: u64,
 }
 
+impl Probe {
+    /// Returns whether it only ran out of time, and got no wrong response.
+    pub fn was_late(&self) -> bool {
+        self.failure.as_ref().is_some_and(|failure| ["503", "504", "in time"].iter().any(|end| failure.ends_with(end)))
+    }
+}
+
 impl LastingFault {
     /// Returns whether the node is linked both ways to a sound, fully connected majority of the shard's voters.
     pub fn must_serve(&self, node: u16, shard: u16) -> bool {
