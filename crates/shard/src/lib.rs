@@ -63,6 +63,7 @@ pub use hashing::StateHashStatus;
 pub use membership::founding::{FoundError, found};
 pub use membership::{formats::Upgrade, founding::Founded};
 pub use membership::{
+    patchwork::LostRows,
     remains::{BestReplica, OldDirectory, Remains, ShardRemains},
     restoring::{Loading, NewCluster, Restoration, RestoreError},
 };

@@ -27,7 +27,7 @@ pub enum StorageError {
     #[error(
         "corrupt data in {place}: {detail}. The node doesn't go on with damaged data: check the disk, then bring \
          the node back with an empty data directory through `onceward replace`. If most nodes are damaged, \
-         `onceward recover` makes a new cluster from what is left"
+         restore a backup, or let `onceward recover` make a new cluster from what is left"
     )]
     Corrupt { place: String, detail: String },
     /// The disk, the file system or the engine failed.

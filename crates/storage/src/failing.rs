@@ -112,6 +112,10 @@ impl Store for FailingStore {
         self.store.record_loss(detail)
     }
 
+    fn damaged_file(&self) -> Option<&str> {
+        self.store.damaged_file()
+    }
+
     fn keep_reserve(&self) -> Result<(), StorageError> {
         self.store.keep_reserve()
     }

@@ -4,6 +4,7 @@
 //! once they are durable. Log entries, votes and applied positions are opaque bytes here, because this crate knows
 //! nothing of Raft or of commands. It is the only crate that imports RocksDB, and it does so in one module, [`rocks`].
 
+mod damaged_table;
 mod durations;
 mod error;
 #[cfg(feature = "faults")]
@@ -35,7 +36,7 @@ pub use rocks::{RocksStore, StoreOptions};
 pub use room::Room;
 pub use snapshot::{Pieces, SnapshotReader, StateHash};
 pub use stand_in::{OriginalLock, open_stand_in};
-pub use state::{Flush, FrozenState, Install, LoadedState, RowsView, ShardRows, ShardState, erase_shard};
+pub use state::{Flush, FrozenState, Install, LoadedState, RowRange, RowsView, ShardRows, ShardState, erase_shard};
 pub use store::{Family, FamilyStats, Store, StoreStats, StoreView, Visitor};
 pub use unfinished::Unfinished;
 pub use write_set::{Op, WriteSet};

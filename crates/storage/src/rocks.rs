@@ -16,6 +16,7 @@ use rocksdb::{
     ReadTier, Snapshot, WriteBatch, properties,
 };
 
+use crate::damaged_table;
 use crate::error::OnFatal;
 use crate::limits::{
     BLOCK_CACHE_BYTES_DEFAULT, MEMTABLE_BYTES_DEFAULT, OPEN_FILES_MAX, RECLAIM_BYTES, WAL_BYTES_MAX, WAL_BYTES_MIN,
@@ -82,6 +83,7 @@ pub struct RocksStore {
     marker: Marker,
     engine: Arc<Database>,
     loss: Option<StorageError>,
+    damaged_file: Option<String>,
     /// A read with these options fails if it needs the disk.
     cached_only: ReadOptions,
     format: Mutex<Format>,
@@ -105,6 +107,22 @@ impl RocksStore {
 
     /// Works like [`RocksStore::open`], even if a restore has not finished in the directory.
     pub(crate) fn open_unguarded(dir: &Path, options: &StoreOptions) -> Result<Self, StorageError> {
+        RocksStore::open_with(dir, options, |_| ())
+    }
+
+    /// Opens a copy that is only read. A table file that is missing or cut fails only the reads that need it.
+    pub(crate) fn open_copy(dir: &Path, options: &StoreOptions) -> Result<Self, StorageError> {
+        RocksStore::open_with(dir, options, |options| {
+            options.set_paranoid_checks(false);
+            options.set_disable_auto_compactions(true);
+        })
+    }
+
+    fn open_with(dir: &Path, options: &StoreOptions, adjust: fn(&mut Options)) -> Result<Self, StorageError> {
+        let adjusted = |mut options| {
+            adjust(&mut options);
+            options
+        };
         private::open(dir)?;
         refuse_headless(dir)?;
         let format = Mutex::new(version::open(dir)?);
@@ -113,10 +131,11 @@ impl RocksStore {
         let loss = opening::prepare(dir, options.accepts_loss)?;
         let cache = Cache::new_lru_cache(options.block_cache_bytes);
         let open = |verifies_logs| {
-            let families = Family::ALL
-                .map(|family| ColumnFamilyDescriptor::new(family.name(), family_options(family, &cache, options)));
+            let families = Family::ALL.map(|family| {
+                ColumnFamilyDescriptor::new(family.name(), adjusted(family_options(family, &cache, options)))
+            });
             let warnings = Arc::default();
-            let mut options = database_options(options, &warnings);
+            let mut options = adjusted(database_options(options, &warnings));
             options.set_track_and_verify_wals_in_manifest(verifies_logs);
             DB::open_cf_descriptors(&options, dir, families).map_err(|error| open_error(dir, &error, &warnings))
         };
@@ -131,6 +150,7 @@ impl RocksStore {
             marker: Marker::start(dir.to_owned(), engine.clone()),
             engine,
             loss,
+            damaged_file: damaged_table::noted(dir),
             cached_only,
             format,
             reserve,
@@ -248,6 +268,10 @@ impl Store for RocksStore {
         opening::record_loss(dir, detail).map_err(|error| StorageError::io(dir, "recording a loss", &error))
     }
 
+    fn damaged_file(&self) -> Option<&str> {
+        self.damaged_file.as_deref()
+    }
+
     fn size_of(&self, family: Family, from: &[u8], to: &[u8]) -> u64 {
         self.engine.db.get_approximate_sizes_cf(self.family(family), &[Range::new(from, to)]).into_iter().sum()
     }
@@ -309,6 +333,9 @@ impl Database {
     fn error(&self, error: &rocksdb::Error) -> StorageError {
         let error = storage_error(&self.dir, error);
         if let Some(on_failure) = self.on_failure.get() {
+            if let StorageError::Corrupt { detail, .. } = &error {
+                damaged_table::note(&self.dir, detail);
+            }
             on_failure(error.clone());
         }
         error

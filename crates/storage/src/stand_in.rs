@@ -32,18 +32,27 @@ pub fn open_stand_in(
     let failed = |error| StorageError::io(original, "reading the data directory", &error);
     let original = original.canonicalize().map_err(failed)?;
     unfinished::refuse(&original)?;
-    if !original.join("CURRENT").exists() {
+    let Some(manifest) =
+        newest_manifest(&original).map_err(failed)?.or_else(|| original.join("CURRENT").exists().then(String::new))
+    else {
         let detail = "this is no data directory of a node".to_owned();
         return Err(StorageError::Failed { place: original.display().to_string(), detail });
-    }
+    };
     let lock = File::open(original.join("LOCK")).ok();
     if lock.as_ref().is_some_and(|lock| fcntl_lock(lock, FlockOperation::NonBlockingLockShared).is_err()) {
         return Err(StorageError::Locked { dir: original });
     }
     private::open(dir)?;
-    fill(&original, dir)
+    // The original's own `CURRENT` replaces this one.
+    fs::write(dir.join("CURRENT"), manifest + "\n")
+        .and_then(|()| fill(&original, dir))
         .map_err(|error| StorageError::io(&original, &format!("copying to {}", dir.display()), &error))?;
-    Ok((RocksStore::open(dir, options)?, OriginalLock { _file: lock }))
+    Ok((RocksStore::open_copy(dir, options)?, OriginalLock { _file: lock }))
+}
+
+fn newest_manifest(dir: &Path) -> io::Result<Option<String>> {
+    let names = fs::read_dir(dir)?.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
+    Ok(names.filter(|name| name.starts_with("MANIFEST-")).max_by_key(|name| (name.len(), name.clone())))
 }
 
 fn fill(original: &Path, dir: &Path) -> io::Result<()> {

@@ -119,6 +119,11 @@ pub trait Store: Send + Sync + 'static {
         Ok(())
     }
 
+    /// Returns a file in which an earlier process has met damage.
+    fn damaged_file(&self) -> Option<&str> {
+        None
+    }
+
     /// Estimates how many bytes the rows of `from..to` take on disk.
     fn size_of(&self, _family: Family, _from: &[u8], _to: &[u8]) -> u64 {
         0

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use super::{
     Account, Key, StoredResponse,
     bounds::TOKEN_MAX,
-    record::{Phase, Record, StoredState},
+    record::{Attempt, AttemptId, Completion, OnLeaseExpiry, Phase, Record, StoredState},
 };
 use crate::{
     cluster::ShardId,
@@ -83,6 +83,33 @@ impl<'a> RecordTx<'a> {
         let record = Record { token, state: StoredState::Indeterminate(attempt.clone()), ..record.clone() };
         self.put(found, &record);
         Ok(true)
+    }
+
+    /// Keeps a key that has lost a row from running again. A response without a record is replayed, and a completion
+    /// without a response is indeterminate.
+    pub(crate) fn mend(&mut self, row: &Bytes, wall_ms: u64) -> Result<(), RowsError> {
+        let response = read::<StoredResponse>(self.rows, &keys::response(row))?;
+        let record = match (read::<Record>(self.rows, row)?, response) {
+            (Some(record), _) if record.phase(self.now) == Phase::Gone => return Ok(()),
+            (Some(record), None) if record.completion().is_some() => {
+                let attempt = Attempt {
+                    id: AttemptId::Drawn(0),
+                    on_lease_expiry: OnLeaseExpiry::Hold,
+                    lease_ends_at: self.now,
+                    lease_ends_wall_ms: record.created_wall_ms,
+                    request: None,
+                };
+                Record { state: StoredState::Indeterminate(attempt), ..record }
+            }
+            (Some(record), _) => record,
+            (None, Some(response)) => {
+                Record::never_begun(Completion::new(self.now, wall_ms, response.digest(), &response, Vec::new()))
+            }
+            (None, None) => return Ok(()),
+        };
+        // Its due time and its entry among the indeterminate ones may be lost, too.
+        self.put(RecordSlot { row: row.clone(), stored: None, now: self.now }, &record);
+        Ok(())
     }
 
     /// Writes a completed record and its response.

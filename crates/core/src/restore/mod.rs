@@ -3,6 +3,7 @@
 //! [`rewrite`] changes the rows once, before any node runs on them. Afterwards each shard has a [`Restored`] row, which
 //! says what it holds back until a person sends [`Resume`].
 
+pub mod holes;
 mod rewrite;
 
 pub use rewrite::{Copies, DataRewrite, Revisions, rewrite_system};

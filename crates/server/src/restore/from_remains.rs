@@ -7,8 +7,8 @@ use onceward_api::instant::Instant;
 use onceward_cli::{EXIT_NO, output::table};
 use onceward_core::{cluster::NodeId, restore::Restored};
 use onceward_settings::Settings;
-use onceward_shard::{OldDirectory, Remains, Restoration, RestoreError, ShardRemains};
-use onceward_storage::{StoreOptions, Unfinished, open_stand_in};
+use onceward_shard::{LostRows, OldDirectory, Remains, Restoration, RestoreError, ShardRemains};
+use onceward_storage::{StorageError, StoreOptions, Unfinished, open_stand_in};
 
 use super::{begin, check_secrets, claim, cluster_id, failed, finish, now_ms};
 use crate::{
@@ -26,7 +26,8 @@ pub struct RecoverArgs {
     /// The id of the old cluster. It confirms that no node of that cluster will run again.
     #[arg(long, value_name = "CLUSTER_ID", value_parser = cluster_id)]
     confirm: Option<u128>,
-    /// Goes on although no directory has a replica of some shards. Those begin empty.
+    /// Goes on although no directory has a replica of some shards. Those begin empty, or with the idempotency
+    /// keys that are left in damaged files.
     #[arg(long)]
     accept_lost_shards: bool,
     /// Makes every idempotency key without a record indeterminate, until `onceward restored trust-unknown-keys`.
@@ -56,16 +57,22 @@ pub fn recover(args: RecoverArgs) -> Result<ExitCode, Failure> {
             text.replace(&*stand_in(number).to_string_lossy(), &old.to_string_lossy())
         })
     };
-    let (mut directories, mut locks) = (Vec::new(), Vec::new());
+    let (mut directories, mut locks, mut damage) = (Vec::new(), Vec::new(), Vec::new());
     for (number, old) in from.iter().enumerate() {
         let (name, options) =
             (old.display().to_string(), StoreOptions { accepts_loss: true, ..StoreOptions::default() });
-        let (store, lock) = open_stand_in(old, &stand_in(number), &options)
-            .map_err(|error| failed(for_operator(format!("--from {name}: {}", RestoreError::from(error)))))?;
+        let (store, lock) = match open_stand_in(old, &stand_in(number), &options) {
+            Ok(opened) => opened,
+            Err(error @ StorageError::Corrupt { .. }) => {
+                damage.push(format!("{name} can't be read: {}.", RestoreError::from(error)));
+                continue;
+            }
+            Err(error) => return Err(failed(for_operator(format!("--from {name}: {error}")))),
+        };
         directories.push(OldDirectory { name, loss: store.loss().cloned(), store: Arc::new(store) });
         locks.push(lock);
     }
-    let remains = Remains::read(directories).map_err(|error| failed(for_operator(error.to_string())))?;
+    let remains = Remains::read(directories, damage).map_err(|error| failed(for_operator(error.to_string())))?;
     remains.damage.iter().for_each(|sentence| eprintln!("{}", for_operator(sentence.clone())));
     eprintln!("{}", report(&remains));
     expect_shards(&remains, accept_lost_shards)?;
@@ -101,10 +108,12 @@ fn load(remains: Remains, dir: &Unfinished, settings: &Settings) -> Result<(Rest
     }
     let nodes: BTreeSet<NodeId> = remains.shards.iter().filter_map(|shard| Some(shard.best?.node)).collect();
     let lossy = remains.shards.iter().filter(|shard| !shard.is_whole);
+    let lost_from_ms =
+        |shard: &ShardRemains| shard.best.filter(|it| it.lost_rows == LostRows::None).map_or(0, |_| written_ms(shard));
     let restored = Restored {
         source: format!("the replicas of the old {}", named(&nodes)),
         former_cluster_id: remains.cluster_id,
-        lost_from_wall_ms: lossy.map(written_ms).min().unwrap_or(restored_wall_ms),
+        lost_from_wall_ms: lossy.map(lost_from_ms).min().unwrap_or(restored_wall_ms),
         restored_wall_ms,
         indeterminate: 0,
         holds_deliveries: true,
@@ -117,11 +126,15 @@ fn expect_shards(remains: &Remains, accepts_lost: bool) -> Result<(), Failure> {
     if remains.shards[0].best.is_none() {
         return Err(failed("no directory has the system shard: add another with --from, or restore a backup"));
     }
-    let lost = remains.shards.iter().filter(|shard| shard.best.is_none()).count();
+    let lost = remains
+        .shards
+        .iter()
+        .filter(|shard| shard.best.is_none_or(|best| best.lost_rows == LostRows::LimitsAndWebhooks))
+        .count();
     if lost > 0 && !accepts_lost {
         return Err(failed(format!(
             "no directory has {lost} of the shards. Add a directory of their missing voters with --from, or restore a backup, or let \
-             those shards begin empty with --accept-lost-shards"
+             those shards begin with what is left, with --accept-lost-shards"
         )));
     }
     Ok(())
@@ -131,6 +144,12 @@ fn report(remains: &Remains) -> String {
     let row = |(id, shard): (usize, &ShardRemains)| {
         let may_lack = match shard.best {
             None => "everything".to_owned(),
+            Some(best) if best.lost_rows == LostRows::SomeKeys => {
+                "some idempotency keys, and its last entries".to_owned()
+            }
+            Some(best) if best.lost_rows == LostRows::LimitsAndWebhooks => {
+                "all limits and webhooks, and some idempotency keys".to_owned()
+            }
             Some(_) if shard.is_whole => "nothing".to_owned(),
             Some(best) => {
                 let since = best.wall_ms.map(|ms| format!(", from about {} on", Instant::of_wall_ms(ms)));

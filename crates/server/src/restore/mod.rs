@@ -113,7 +113,9 @@ fn finish(
         cluster.node,
         restored.source
     );
-    if restored.lost_from_wall_ms < restored.restored_wall_ms {
+    if restored.lost_from_wall_ms == 0 {
+        eprintln!("What the old cluster did at any time may be missing.");
+    } else if restored.lost_from_wall_ms < restored.restored_wall_ms {
         eprintln!(
             "What the old cluster did from {} on may be missing.",
             Instant::of_wall_ms(restored.lost_from_wall_ms)

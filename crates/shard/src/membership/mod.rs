@@ -12,6 +12,7 @@ pub(crate) mod founding;
 pub(crate) mod identity;
 pub(crate) mod known_layout;
 pub(crate) mod local_node;
+pub(crate) mod patchwork;
 pub(crate) mod remains;
 pub(crate) mod replacing;
 pub(crate) mod restoring;

@@ -33,6 +33,8 @@ use crate::{
 pub enum RestoreError {
     #[error("{0}")]
     Refused(String),
+    #[error("corrupt data in {place}: {detail}")]
+    Damaged { place: String, detail: String },
     #[error(transparent)]
     Storage(StorageError),
     #[error(transparent)]
@@ -49,9 +51,7 @@ impl From<StorageError> for RestoreError {
                 "the disk of {place} is too full: {free_bytes} bytes are free, and the next rows need {wanted_bytes} including twice \
                  storage.min_free_bytes. Make room, and repeat the command"
             )),
-            StorageError::Corrupt { place, detail } => {
-                RestoreError::Refused(format!("corrupt data in {place}: {detail}"))
-            }
+            StorageError::Corrupt { place, detail } => RestoreError::Damaged { place, detail },
             other => RestoreError::Storage(other),
         }
     }

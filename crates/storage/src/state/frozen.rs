@@ -15,8 +15,8 @@ use crate::{Family, StorageError, StoreView};
 /// This is a consistent view of one shard's flushed rows, together with their applied position.
 pub struct FrozenState<'s> {
     shard: ShardId,
-    head: Head,
-    view: Box<dyn StoreView + 's>,
+    pub(super) head: Head,
+    pub(super) view: Box<dyn StoreView + 's>,
 }
 
 impl ShardRows {

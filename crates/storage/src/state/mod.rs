@@ -20,6 +20,7 @@ mod layers;
 mod overlay;
 mod recent;
 mod rows;
+mod salvage;
 mod scan;
 
 use std::cell::{Cell, OnceCell, RefCell};
@@ -39,6 +40,7 @@ pub use self::install::{Install, LoadedState};
 use self::layers::Layers;
 use self::overlay::Overlay;
 pub use self::rows::{RowsView, ShardRows};
+pub use self::salvage::RowRange;
 use self::scan::{Engine, Stored, is_front};
 use crate::keys;
 use crate::{Family, StorageError, Store, WriteSet};
@@ -68,11 +70,17 @@ pub struct ShardState {
 impl ShardState {
     /// Opens a shard's state, empty if there is none, and removes what an interrupted install left.
     pub fn open(store: Arc<dyn Store>, shard: ShardId) -> Result<Self, StorageError> {
+        let state = ShardState::open_to_read(store.clone(), shard)?;
+        remove_other_generations(&*store, shard, state.head.generation)?;
+        Ok(state)
+    }
+
+    /// Opens a shard's state without touching its rows, which may be damaged.
+    pub fn open_to_read(store: Arc<dyn Store>, shard: ShardId) -> Result<Self, StorageError> {
         let head = match store.get(Family::RaftMeta, &keys::state_head(shard))? {
             Some(row) => Head::decode(shard, row)?,
             None => Head::default(),
         };
-        remove_other_generations(&*store, shard, head.generation)?;
         Ok(ShardState {
             rows: Arc::new(ShardRows::new(store, shard, head.clone())),
             generation_next: head.generation + 1,

@@ -12,6 +12,7 @@ use super::{log_numbers, log_path, manifest::Manifest};
 pub(crate) const FILE: &str = "SYNCED";
 /// The file is one padded line that is overwritten in place, which needs no free space.
 const LINE_WIDTH: usize = 127;
+const END_BYTES: u64 = 256;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Mark {
@@ -27,6 +28,16 @@ impl Mark {
         let Some(log) = log_numbers(dir)?.pop() else { return Ok(None) };
         let (log_bytes, manifest) = (log_path(dir, log).metadata()?.len(), Manifest::current(dir)?);
         Ok(Some(Mark { log, log_bytes, manifest_bytes: dir.join(&manifest).metadata()?.len(), manifest }))
+    }
+
+    /// Returns the first and the last marked bytes of the log.
+    pub(super) fn ends(&self, dir: &Path) -> io::Result<[Vec<u8>; 2]> {
+        let (log, length) = (File::open(log_path(dir, self.log))?, self.log_bytes.min(END_BYTES));
+        let read = |offset| {
+            let mut bytes = vec![0; length as usize];
+            log.read_exact_at(&mut bytes, offset).map(|()| bytes)
+        };
+        Ok([read(0)?, read(self.log_bytes - length)?])
     }
 
     /// Returns `None` if the file is missing or torn.

@@ -14,6 +14,7 @@ use crate::StorageError;
 
 const MEASURE_AFTER: Duration = Duration::from_millis(800);
 const SYNC_WAIT: Duration = Duration::from_millis(100);
+const IDLE_WAIT: Duration = Duration::from_secs(1);
 
 /// What the marker needs of the storage engine, which reports its errors itself.
 pub(crate) trait Engine: Send + Sync + 'static {
@@ -41,7 +42,8 @@ struct Syncs {
 impl Marker {
     pub(crate) fn start(dir: PathBuf, engine: Arc<dyn Engine>) -> Marker {
         let ((synced, wakes), (stop, stops), syncs) = (sync_channel(1), sync_channel(1), Arc::<Syncs>::default());
-        let worker = Worker { dir, engine, syncs: syncs.clone(), stops, is_stopping: false, last: Mark::default() };
+        let worker =
+            Worker { dir, engine, syncs: syncs.clone(), stops, is_stopping: false, last: Mark::default(), ends: None };
         let thread = thread::Builder::new().name("log-marker".to_owned()).spawn(move || worker.run(&wakes));
         Marker {
             syncs,
@@ -76,17 +78,36 @@ struct Worker {
     stops: Receiver<()>,
     is_stopping: bool,
     last: Mark,
+    /// The ends of the log at the last mark, unless it was lost since.
+    ends: Option<[Vec<u8>; 2]>,
 }
 
 impl Worker {
     fn run(mut self, wakes: &Receiver<()>) {
         let mut outcome = Ok(());
-        while outcome.is_ok() && !self.is_stopping && wakes.recv().is_ok() && self.sleep(MEASURE_AFTER) {
+        while outcome.is_ok() && !self.is_stopping && self.wait(wakes) && self.sleep(MEASURE_AFTER) {
             outcome = self.mark();
         }
         if let Err(error) = outcome.and_then(|()| self.engine.sync_log()).and_then(|()| self.mark()) {
             tracing::error!(dir = %self.dir.display(), %error, "syncing the store failed");
         }
+    }
+
+    /// Waits for a sync. An idle store looks after its log, too.
+    fn wait(&self, wakes: &Receiver<()>) -> bool {
+        wakes.recv_timeout(if self.ends.is_some() { IDLE_WAIT } else { Duration::MAX })
+            != Err(RecvTimeoutError::Disconnected)
+    }
+
+    /// The engine writes on at its offset, so a log that was cut grows back with zeros in it.
+    fn is_whole(&self, mark: &Mark) -> bool {
+        let begins_with_zeros = |[first, _]: [Vec<u8>; 2]| first.iter().max() == Some(&0);
+        let is_changed =
+            || self.ends.as_ref().zip(self.last.ends(&self.dir).ok()).is_some_and(|(old, new)| *old != new);
+        let is_cut = (mark.log, mark.log_bytes) < (self.last.log, self.last.log_bytes)
+            || mark.ends(&self.dir).is_ok_and(begins_with_zeros)
+            || mark.log == self.last.log && is_changed();
+        !is_cut
     }
 
     /// Returns false, at once, if the store closes.
@@ -96,12 +117,12 @@ impl Worker {
     }
 
     fn mark(&mut self) -> Result<(), StorageError> {
-        let is_whole = |mark: &Mark| (mark.log, mark.log_bytes) >= (self.last.log, self.last.log_bytes);
-        let written = match Mark::measure(&self.dir).map(|mark| mark.filter(is_whole)) {
+        let written = match Mark::measure(&self.dir).map(|mark| mark.filter(|mark| self.is_whole(mark))) {
             Ok(Some(mark)) if mark == self.last => Ok(()),
             Ok(Some(mark)) => {
+                let ends = mark.ends(&self.dir).ok();
                 self.await_sync()?;
-                mark.write(&self.dir, &self.last).map(|()| self.last = mark)
+                mark.write(&self.dir, &self.last).map(|()| (self.last, self.ends) = (mark, ends))
             }
             Ok(None) => {
                 tracing::error!(
@@ -109,6 +130,7 @@ impl Worker {
                     "another program has deleted or cut the write-ahead log, so its data is saved from memory: keep \
                      clean-up scripts away from the *.log files of the data directory"
                 );
+                self.ends = None;
                 return self.engine.retire_logs();
             }
             Err(error) => Err(error),

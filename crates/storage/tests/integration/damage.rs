@@ -146,14 +146,21 @@ fn without_its_logs_a_store_is_as_it_was_after_one_of_its_writes() {
 }
 
 #[test]
-fn a_log_that_is_deleted_under_an_open_store_is_saved_from_memory() {
-    let dir = tempdir().unwrap();
-    let store = open(dir.path()).unwrap();
-    append(&store, 0);
-    fs::remove_file(newest(dir.path(), "log")).unwrap();
-    append(&store, 1);
-    drop(store);
-    assert_eq!(open(dir.path()).and_then(count_all), Ok(4));
+fn a_log_that_is_deleted_or_cut_under_an_open_store_is_saved_from_memory() {
+    for (length, is_marked) in [(None, false), (None, true), (Some(0), false), (Some(0), true), (Some(300), true)] {
+        let (dir, began) = (tempdir().unwrap(), Instant::now());
+        let (store, log) = (open(dir.path()).unwrap(), newest(dir.path(), "log"));
+        (0..50).for_each(|index| append(&store, index));
+        store.sync().unwrap();
+        while is_marked && !dir.path().join("SYNCED").exists() {
+            assert!(began.elapsed() < Duration::from_secs(60));
+        }
+        let cut = |length| fs::File::options().write(true).open(&log)?.set_len(length);
+        length.map_or_else(|| fs::remove_file(&log), cut).unwrap();
+        append(&store, 50);
+        drop(store);
+        assert_eq!(open(dir.path()).and_then(count_all), Ok(102), "{length:?}, {is_marked}");
+    }
 }
 
 #[test]
@@ -167,4 +174,5 @@ fn a_read_that_meets_damage_reports_it_whatever_its_caller_does() {
     let (store, (report, reported)) = (open(dir.path()).unwrap(), mpsc::channel());
     store.report_to(Arc::new(move |error| report.send(error).unwrap()));
     assert_eq!(count_all(store).unwrap_err(), reported.try_recv().unwrap());
+    assert_eq!(open(dir.path()).unwrap().damaged_file(), table.to_str());
 }
