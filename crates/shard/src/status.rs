@@ -29,8 +29,9 @@ use crate::{
     speeds::Part,
 };
 
-/// How long a status waits for the other nodes.
+/// How long a status waits for another node, beyond the round trip to it if that is below [`ROUND_TRIP_MAX`].
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+const ROUND_TRIP_MAX: Duration = Duration::from_millis(1_400);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterStatus {
@@ -42,7 +43,8 @@ pub struct ClusterStatus {
     /// These sentences say how this node's settings contradict the cluster.
     pub warnings: Vec<String>,
     /// These sentences say what waits for a person: what a restored cluster holds back, a wrong date, a stalled move, a
-    /// zone that a shard depends on, slow links, a log that nobody reads, or a setting that differs between nodes.
+    /// zone that a shard depends on, slow links, a damaged file, a log that nobody reads, or a setting that differs
+    /// between nodes.
     pub notices: Vec<String>,
     /// A sentence for each link that fails although both its nodes are up.
     pub broken_links: Vec<String>,
@@ -239,6 +241,12 @@ fn notices(router: &Router) -> Vec<String> {
     let unread = map.0.iter().filter(|(_, health)| health.drops_log_lines);
     let unread =
         unread.map(|(node, _)| format!("Node {node} can't write its log: check what reads its standard error."));
+    let damaged = map.0.iter().filter_map(|(node, health)| {
+        let file = health.damaged_file.as_ref()?;
+        Some(format!(
+            "Node {node} has met damage in {file}, and exits when it reads that again: use `onceward replace`."
+        ))
+    });
     held_back(router)
         .into_iter()
         .map(str::to_owned)
@@ -246,12 +254,27 @@ fn notices(router: &Router) -> Vec<String> {
         .chain(slow_links)
         .chain(map.slow_links())
         .chain(unread)
+        .chain(damaged)
         .collect()
+}
+
+/// Returns the answer of a node, if it gives one in time.
+async fn ask<T: DeserializeOwned>(context: &MemberContext, node: NodeId, method: Method) -> Option<T> {
+    let round_trip = Duration::from_millis(context.mesh.map.load().most_ms(context.me.node, node).into());
+    let time = PROBE_TIMEOUT + if round_trip < ROUND_TRIP_MAX { round_trip } else { Duration::ZERO };
+    let request = Request {
+        lane: Lane::Control,
+        method: method.code(),
+        shard: ShardId::SYSTEM,
+        body: Bytes::new(),
+        timeout: time,
+    };
+    wire::decode(&timeout(time, context.links.call(node, request)).await.ok()?.ok()?).ok()
 }
 
 /// Returns the answers of the other members that give one in time.
 async fn ask_others<T: DeserializeOwned>(context: &MemberContext, layout: &Layout, method: Method) -> Vec<(NodeId, T)> {
-    let ask = async |id| Some((id, timeout(PROBE_TIMEOUT, wire::ask(context.links.as_ref(), id, method)).await.ok()??));
+    let ask = async |id| Some((id, ask(context, id, method).await?));
     let others = layout.nodes.keys().copied().filter(|id| *id != context.me.node);
     join_all(others.map(ask)).await.into_iter().flatten().collect()
 }
@@ -327,9 +350,7 @@ async fn node_status(node: &LocalNode, context: &MemberContext, entry: &NodeEntr
     let (probed, not_ready) = if entry.id == context.me.node {
         (Some((node.probed(), 0)), Some(readiness(node).why_not()))
     } else {
-        let ready = timeout(PROBE_TIMEOUT, wire::ask(context.links.as_ref(), entry.id, Method::Readiness));
-        let (probed, ready) = join(probe(context, entry.id), ready).await;
-        (probed, ready.ok().flatten())
+        join(probe(context, entry.id), ask(context, entry.id, Method::Readiness)).await
     };
     let (http_address, peer_address) = match (&probed, node.config.peers.get(&entry.id)) {
         (Some((probed, _)), _) => (&probed.http_address, &probed.peer_address),
@@ -352,7 +373,7 @@ async fn node_status(node: &LocalNode, context: &MemberContext, entry: &NodeEntr
 async fn probe(context: &MemberContext, node: NodeId) -> Option<(Probed, i64)> {
     let clock = &context.clock;
     let sent_ms = clock.wall_ms();
-    let probed = timeout(PROBE_TIMEOUT, wire::probe(context.links.as_ref(), node)).await.ok()??;
+    let probed: Probed = ask(context, node, Method::Probe).await?;
     let here_ms = sent_ms.midpoint(clock.wall_ms());
     let offset_ms = i64::try_from(probed.wall_ms).ok()?.saturating_sub(i64::try_from(here_ms).ok()?);
     Some((probed, offset_ms))

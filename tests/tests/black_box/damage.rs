@@ -1,6 +1,6 @@
 //! A node with a damaged file exits and names it. It never makes a majority forget acknowledged writes.
 
-use std::{fs, ops::Range};
+use std::{fs, ops::Range, path::PathBuf};
 
 use onceward_tests::{
     client::{Answer, Api},
@@ -11,7 +11,7 @@ use onceward_tests::{
 };
 use serde_json::json;
 
-use crate::{WAIT_MAX, old_copies::post};
+use crate::{WAIT_MAX, old_copies::post, until};
 
 async fn begin(api: &Api, key: u32) -> Answer {
     let body = json!({ "account": format!("a{key}"), "key": "k", "fingerprint": "f", "attempt_id": "one" });
@@ -50,15 +50,36 @@ async fn assert_exit(node: &mut Node, status: i32, file: &str) {
     assert!([file, "onceward replace", "onceward recover"].iter().all(|part| said.contains(part)), "{said}");
 }
 
-/// Flips a bit in the middle of the table file that has the rows, and returns its name.
-fn damage_rows(node: &Node) -> String {
+fn table_of_rows(node: &Node) -> PathBuf {
     let has_rows = |table: &_| fs::read(table).unwrap().windows(9).any(|bytes| bytes == b"namestate");
-    let table = files(&node.data_dir, "sst").into_iter().find(has_rows).unwrap();
+    files(&node.data_dir, "sst").into_iter().find(has_rows).unwrap()
+}
+
+/// Flips a bit so far into the table file that has the rows, and returns its name.
+fn damage_rows(node: &Node, percent: usize) -> String {
+    let table = table_of_rows(node);
     let mut bytes = fs::read(&table).unwrap();
-    let middle = bytes.len() / 2;
-    bytes[middle] ^= 1;
+    let at = bytes.len() * percent / 100;
+    bytes[at] ^= 1;
     fs::write(&table, bytes).unwrap();
     table.display().to_string()
+}
+
+/// Stops a cluster, damages it, and starts a node on what `recover` makes of it. Returns what that has said, too.
+async fn recovered(mut old: Cluster, options: &[&str], damage: impl FnOnce(&mut Cluster)) -> (Cluster, String) {
+    let id = old.api(1).get("/v1/cluster").await.json()["cluster_id"].take();
+    old.stop_all().await;
+    damage(&mut old);
+    let mut new = Cluster::builder().nodes(1).prepare();
+    let config = new.node(1).config_file.display().to_string();
+    let dirs: Vec<String> = old.ids().map(|node| old.node(node).data_dir.display().to_string()).collect();
+    let mut arguments = [&["recover", "--config", &config, "--confirm", id.as_str().unwrap()], options].concat();
+    arguments.extend(dirs.iter().flat_map(|dir| ["--from", dir]));
+    let output = Node::run(&arguments);
+    let said = String::from_utf8(output.stderr).unwrap();
+    assert!(output.status.success(), "{said}");
+    new.start(1);
+    (new, said)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -109,33 +130,73 @@ async fn a_follower_that_lacks_what_it_has_acknowledged_exits_and_its_leader_goe
 async fn a_read_that_meets_a_damaged_table_file_ends_the_node() {
     let mut cluster = restarted(1, 1).await;
     cluster.stop_all().await;
-    let table = damage_rows(cluster.node(1));
+    let table = damage_rows(cluster.node(1), 50);
     cluster.start(1);
     cluster.wait_ready(1).await;
     for key in 0..40 {
         drop(cluster.api(1).try_get(&format!("/v1/idempotency/a{key}/k")).await);
     }
     assert_exit(cluster.node(1), 4, &table).await;
+    cluster.start(1);
+    cluster.wait_ready(1).await;
+    until("the status names it", WAIT_MAX, async || cluster.api(1).get("/v1/cluster").await.body.contains(&table))
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn if_all_nodes_are_damaged_recover_takes_what_is_left_and_says_that_writes_are_lost() {
-    let mut old = restarted(3, 2).await;
+    let (old, mut named) = (restarted(3, 2).await, Vec::new());
     pay(&old.api(1), 40..80).await;
-    let id = old.api(1).get("/v1/cluster").await.json()["cluster_id"].take();
-    old.stop_all().await;
-    let mut new = Cluster::builder().nodes(1).prepare();
-    let (config, mut named) = (new.node(1).config_file.display().to_string(), vec![damage_rows(old.node(3))]);
-    let dirs: Vec<String> = (1..=3).map(|node| old.node(node).data_dir.display().to_string()).collect();
-    let mut arguments = vec!["recover", "--config", &config, "--confirm", id.as_str().unwrap()];
-    for (dir, damage) in dirs.iter().zip(Damage::OF_LOGS) {
-        named.push(format!("{dir}/{}", damage.inflict(dir.as_ref())[0]));
-        arguments.extend(["--from", dir]);
-    }
-    let output = Node::run(&arguments);
-    let said = String::from_utf8(output.stderr).unwrap();
-    assert!(output.status.success() && named.iter().all(|file| said.contains(file)), "{said}");
+    let (new, said) = recovered(old, &[], |old| {
+        named.push(damage_rows(old.node(3), 50));
+        for (node, damage) in old.ids().zip(Damage::OF_LOGS) {
+            let dir = &old.node(node).data_dir;
+            named.push(format!("{}/{}", dir.display(), damage.inflict(dir)[0]));
+        }
+    })
+    .await;
+    assert!(named.iter().all(|file| said.contains(file)), "{said}");
     assert!(said.contains("has lost acknowledged writes") && said.contains("may be missing"), "{said}");
-    new.start(1);
     assert_paid(&new.api(1), 0..45).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn recover_takes_each_row_from_a_replica_that_can_read_it() {
+    let in_other_blocks = |old: &mut Cluster| {
+        old.ids().for_each(|node| drop(damage_rows(old.node(node), 10 + 20 * usize::from(node))));
+    };
+    let in_other_files = |old: &mut Cluster| {
+        fs::remove_file(table_of_rows(old.node(1))).unwrap();
+        fs::write(old.node(2).data_dir.join("CURRENT"), "MANIFEST-0\n").unwrap();
+        fs::remove_file(old.node(3).data_dir.join("CURRENT")).unwrap();
+    };
+    for damage in [in_other_blocks, in_other_files] {
+        assert_paid(&recovered(restarted(3, 1).await, &[], damage).await.0.api(1), 0..40).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_wrong_bit_in_the_only_replica_costs_only_the_keys_of_its_block() {
+    for percent in [30, 48, 52, 56, 70, 90] {
+        let damage = |old: &mut Cluster| drop(damage_rows(old.node(1), percent));
+        let (new, said) = recovered(restarted(1, 2).await, &["--accept-lost-shards"], damage).await;
+        let mut statuses = Vec::new();
+        for key in 0..40 {
+            statuses.push(begin(&new.api(1), key).await.status);
+        }
+        let count = |status| statuses.iter().filter(|it| **it == status).count();
+        // One block can have both rows of a few keys.
+        assert!(count(200) >= 34 && count(200) + count(409) >= 37, "{percent}: {statuses:?}\n{said}");
+        assert!(said.contains("some idempotency keys") && said.contains("at any time"), "{said}");
+        pay(&new.api(1), 40..44).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn recover_passes_over_a_founder_that_has_lost_all_it_did_as_a_member() {
+    let mut old = Cluster::builder().data_shards(1).start().await;
+    pay(&old.api(1), 0..10).await;
+    old.assert_equal_state().await;
+    let (new, _) = recovered(old, &[], |old| drop(Damage::LogsDeleted.inflict(&old.node(1).data_dir))).await;
+    assert_paid(&new.api(1), 0..10).await;
 }

@@ -104,7 +104,11 @@ fn agree(leader: ClockReading, others: &[ClockReading], voters: usize) -> Option
         downtimes().flat_map(|one| downtimes().map(move |other| one.since.guess(other.until_ms, ShardTime::ZERO)));
     let guess = readings().map(|reading| reading.guess).chain(crossed).min()?;
     let is_confirmed = leader.downtime.is_none() || leader.guess.since_us(guess) <= GUESSES_APART_MAX_US;
-    least_living.max(is_confirmed.then_some(guess)).or(Some(guess))
+    Some(match least_living {
+        Some(living) if is_confirmed => living.max(guess),
+        Some(living) => living,
+        None => guess,
+    })
 }
 
 #[cfg(test)]

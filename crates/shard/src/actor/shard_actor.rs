@@ -345,9 +345,9 @@ pub(crate) struct ShardActor;
 
 pub(crate) struct ShardActorState {
     shard: Arc<Shard>,
-    /// The term of the last entry that was made, or 0 if another is wanted. The first one of a term tells all replicas
+    /// The term of the last entry that was made, unless another is wanted. The first one of a term tells all replicas
     /// that the leader is another.
-    stamped_term: u64,
+    stamped_term: Option<u64>,
     entry_due: Alarm,
     /// A clock recovery is under way.
     recovering_clock: bool,
@@ -382,7 +382,7 @@ impl Actor for ShardActor {
         let pieces = pieces::Pace::new(Instant::now(), shard.context.tuning.job_rate);
         Ok(ShardActorState {
             shard,
-            stamped_term: 0,
+            stamped_term: None,
             entry_due: Alarm::new(Message::EntryDue),
             recovering_clock: false,
             expiry: expiry::Pace::new(Instant::now()),
@@ -409,7 +409,7 @@ impl Actor for ShardActor {
                 state.flush(&myself);
             }
             Message::StampWanted => {
-                state.stamped_term = 0;
+                state.stamped_term = None;
                 state.flush(&myself);
             }
             Message::Proposed => {
@@ -458,7 +458,7 @@ impl ShardActorState {
     /// `Proposed`, `ClockRecovered`, `Leadership` or `EntryDue` is certain to follow.
     fn flush(&mut self, myself: &ActorRef<Message>) {
         let leadership = *self.shard.leadership.borrow();
-        let wants_stamp = leadership.am_leader && self.stamped_term != leadership.term;
+        let wants_stamp = leadership.am_leader && self.stamped_term != Some(leadership.term);
         let is_due = leadership.am_leader && self.is_entry_due(myself);
         if self.shard.pending.len() == 0 && !wants_stamp && !is_due {
             return;
@@ -477,7 +477,7 @@ impl ShardActorState {
         if !self.shard.begin_entry(leadership.term) {
             return;
         }
-        self.stamped_term = leadership.term;
+        self.stamped_term = Some(leadership.term);
         let jobs = self.shard.pending.take_batch(Instant::now());
         let in_flight = InFlight { shard: self.shard.clone(), term: leadership.term };
         tokio::spawn(propose(in_flight, jobs));

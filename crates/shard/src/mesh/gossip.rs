@@ -24,13 +24,16 @@ pub(crate) struct Rumour {
     pub health: Health,
 }
 
-/// The last answer of each node, this one included.
 #[derive(Default)]
-pub(crate) struct Gossip(Mutex<BTreeMap<NodeId, (Instant, Vec<Rumour>)>>);
+pub(crate) struct Gossip {
+    /// The last answer of each node, this one included.
+    answers: Mutex<BTreeMap<NodeId, (Instant, Vec<Rumour>)>>,
+    asked_at: Mutex<BTreeMap<NodeId, Instant>>,
+}
 
 impl Gossip {
     pub(super) fn note(&self, from: NodeId, rumours: Vec<Rumour>) {
-        self.0.lock().insert(from, (Instant::now(), rumours));
+        self.answers.lock().insert(from, (Instant::now(), rumours));
     }
 
     /// Returns the health of each node that is heard of.
@@ -40,15 +43,21 @@ impl Gossip {
 
     /// Returns this node's health and that of the `wanted` ones, except what `asker` has told it.
     pub(crate) fn answer(&self, asker: NodeId, wanted: &[NodeId]) -> Vec<Rumour> {
+        self.asked_at.lock().insert(asker, Instant::now());
         let told =
             self.nearest(|from, it| it.hops == 0 || from != asker && it.hops < HOPS_MAX && wanted.contains(&it.node));
         told.map(|rumour| Rumour { hops: rumour.hops + 1, ..rumour }).collect()
     }
 
+    /// Returns the nodes that have just asked this one.
+    pub(super) fn askers(&self) -> Vec<NodeId> {
+        self.asked_at.lock().iter().filter(|(_, at)| at.elapsed() < ANSWER_LASTS).map(|(node, _)| *node).collect()
+    }
+
     /// Returns one rumour for each node. Of those that came equally far, it is the newest.
     fn nearest(&self, is_wanted: impl Fn(NodeId, &Rumour) -> bool) -> impl Iterator<Item = Rumour> {
         let mut found = Vec::new();
-        for (from, (at, rumours)) in self.0.lock().iter().filter(|(_, (at, _))| at.elapsed() < ANSWER_LASTS) {
+        for (from, (at, rumours)) in self.answers.lock().iter().filter(|(_, (at, _))| at.elapsed() < ANSWER_LASTS) {
             found.extend(rumours.iter().filter(|it| is_wanted(*from, it)).map(|it| (it.clone(), at.elapsed())));
         }
         found.sort_by_key(|(rumour, age)| (rumour.node, rumour.hops, *age));

@@ -16,6 +16,9 @@ pub(super) const SLOW_MS: u16 = 100;
 /// A leader gives way to a majority that is this many times faster, and a call takes a detour that is.
 const LEADER_GAIN: u16 = 5;
 const DETOUR_GAIN: u16 = 2;
+/// With such round trips, calls that wait behind others miss their deadline. A leader then gives way for the gain of a
+/// detour.
+const TOO_SLOW_MS: u16 = 250;
 /// The round trip that a node counts for while it is far slower than the others.
 const SLOW_NODE_MS: u16 = 1_000;
 
@@ -35,12 +38,17 @@ pub(crate) struct Health {
     /// It has not been up and well for long, so no shards are spread to it.
     pub is_on_probation: bool,
     pub drops_log_lines: bool,
+    /// It has exited before because of a table file that it still has.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub damaged_file: Option<String>,
 }
 
 /// The round trips of the last seconds on the slowest lane of a link.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Link {
+    /// What most looks took at least, without the delay that load explains.
     pub least_ms: u16,
+    /// What half of the looks took at most, with that delay.
     pub most_ms: u16,
     pub fault: Option<LinkFault>,
 }
@@ -57,6 +65,10 @@ pub(crate) struct LinkMap(pub BTreeMap<NodeId, Health>);
 
 fn is_far_slower(ms: u16, gain: u16, other_ms: u16) -> bool {
     ms >= SLOW_MS && ms / gain >= other_ms
+}
+
+fn is_unfit_beside(ms: u16, other_ms: u16) -> bool {
+    is_far_slower(ms, if ms >= TOO_SLOW_MS { DETOUR_GAIN } else { LEADER_GAIN }, other_ms)
 }
 
 impl LinkMap {
@@ -83,7 +95,7 @@ impl LinkMap {
             voters.iter().copied().combinations(quorum).partition(|it| it.contains(&leader));
         let own_ms = own.iter().map(|nodes| time(nodes, LinkMap::least_ms)).min().unwrap_or(0);
         let best_ms = others.iter().map(|nodes| time(nodes, LinkMap::most_ms)).min().unwrap_or(0);
-        let is_better = |ms| is_far_slower(own_ms, LEADER_GAIN, ms) && !is_far_slower(ms, LEADER_GAIN, best_ms);
+        let is_better = |ms| is_unfit_beside(own_ms, ms) && !is_unfit_beside(ms, best_ms);
         let better = others.into_iter().filter(|nodes| is_better(time(nodes, LinkMap::most_ms))).flatten();
         let (declining, willing): (BTreeSet<_>, BTreeSet<_>) =
             better.partition(|it| self.says(*it, |it| it.declines_shards));
@@ -95,8 +107,9 @@ impl LinkMap {
         self.both_ways(a, b).any(|link| link.fault == Some(LinkFault::OnlyHeartbeats)) && !self.is_new(a, b)
     }
 
-    /// Returns a sentence for each link that fails although both its nodes are up.
-    pub(super) fn broken_links(&self) -> Vec<String> {
+    /// Returns a sentence for each link that fails although both its nodes are up. The `callers` are up, even if they
+    /// answer nobody.
+    pub(super) fn broken_links(&self, callers: &[NodeId]) -> Vec<String> {
         let sentence = |(from, to): (&NodeId, &NodeId)| {
             Some(match self.0[from].links.get(to).filter(|_| !self.is_new(*from, *to))?.fault? {
                 LinkFault::Silent => {
@@ -105,11 +118,13 @@ impl LinkMap {
                     )
                 }
                 LinkFault::OnlyHeartbeats => {
-                    format!("Node {from} reaches node {to} only with small messages: check the MTU between them.")
+                    format!(
+                        "Node {from} reaches node {to} only with small messages: check the MTU and the bandwidth between them."
+                    )
                 }
             })
         };
-        self.0.keys().cartesian_product(self.0.keys()).filter_map(sentence).collect()
+        self.0.keys().cartesian_product(self.0.keys().chain(callers).unique()).filter_map(sentence).collect()
     }
 
     /// Returns a sentence for each link that works, and is far slower than the best one. A slow node has its own.
@@ -119,7 +134,7 @@ impl LinkMap {
         let sentence = |[a, b]: [NodeId; 2]| {
             let ms = self.least_ms(a, b);
             let works = self.most_ms(a, b) < NEVER_MS && self.both_ways(a, b).all(|link| link.fault.is_none());
-            (works && is_far_slower(ms, LEADER_GAIN, best_ms) && !self.0[&a].is_slow && !self.0[&b].is_slow)
+            (works && is_unfit_beside(ms, best_ms) && !self.0[&a].is_slow && !self.0[&b].is_slow)
                 .then(|| format!("The link between node {a} and node {b} is slow: a round trip takes {ms} ms."))
         };
         pairs().filter_map(sentence).collect()
@@ -129,7 +144,7 @@ impl LinkMap {
         self.both_ways(a, b).map(|link| link.least_ms).max().filter(|_| !self.is_new(a, b)).unwrap_or(0)
     }
 
-    fn most_ms(&self, a: NodeId, b: NodeId) -> u16 {
+    pub(crate) fn most_ms(&self, a: NodeId, b: NodeId) -> u16 {
         let are_known = self.0.contains_key(&a) && self.0.contains_key(&b);
         if are_known { self.both_ways(a, b).map(|link| link.most_ms).max().unwrap_or(0) } else { NEVER_MS }
     }
@@ -173,6 +188,14 @@ mod tests {
                 let via = map.relay(from, to).unwrap_or(to);
                 assert!(works(from, via) && works(via, to) && (via == to) == works(from, to), "{bad:?}");
             }
+        }
+    }
+
+    #[test]
+    fn a_distant_leader_gives_way_to_a_majority_that_is_not_close_either() {
+        for (near_ms, far_ms, heirs) in [(90, 420, 2), (70, 300, 2), (70, 200, 0), (250, 420, 0)] {
+            let map = map(&NODES[..3], |from, _| if from == NODES[0] { (far_ms, far_ms) } else { (near_ms, near_ms) });
+            assert_eq!((map.better_leaders(NODES[0], &NODES[..3], 2).len(), map.slow_links().len()), (heirs, heirs));
         }
     }
 

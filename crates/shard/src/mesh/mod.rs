@@ -64,7 +64,7 @@ impl Mesh {
         let map = LinkMap(self.gossip.known());
         let relays = map.0.keys().filter_map(|node| Some((*node, map.relay(me, *node)?)));
         self.relays.store(Arc::new(relays.collect()));
-        self.note_broken(map.broken_links());
+        self.note_broken(map.broken_links(&self.gossip.askers()));
         self.map.store(Arc::new(map));
     }
 

@@ -105,7 +105,8 @@ impl Prober {
         self.looks += 1;
         self.peers.retain(|node, _| others.contains(node));
         let links: BTreeMap<_, _> = others.into_iter().map(|to| (to, self.look_at(to, load_ms))).collect();
-        if !links.is_empty() && links.values().all(|link| link.fault.is_some()) {
+        let damaged_file = self.node.config.store.damaged_file().map(str::to_owned);
+        if damaged_file.is_some() || !links.is_empty() && links.values().all(|link| link.fault.is_some()) {
             mesh.note_unfit();
         }
         let health = Health {
@@ -116,6 +117,7 @@ impl Prober {
             declines_shards: context.disk.is_low() || self.node.is_stopping(),
             is_on_probation: self.looks <= PROBATION_LOOKS || mesh.was_unfit_lately() || context.is_slow(),
             drops_log_lines: stderr::is_stalled(),
+            damaged_file,
         };
         mesh.gossip.note(me, vec![Rumour { node: me, hops: 0, health }]);
         mesh.redraw(me);
