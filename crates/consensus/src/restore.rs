@@ -33,10 +33,11 @@ pub struct Reached {
     pub wall_ms: Option<u64>,
 }
 
-/// Returns how far the replica with these rows has come, or `None` if it has nothing.
-pub fn reached(state: &ShardState) -> Result<Option<Reached>, ConsensusError> {
+/// Returns how far the replica with these rows has come, or `None` if it has nothing. Without `with_log`, only the
+/// applied entries count.
+pub fn reached(state: &ShardState, with_log: bool) -> Result<Option<Reached>, ConsensusError> {
     let (store, shard) = (state.rows().store(), state.shard());
-    let applied = visit_log(store, shard, applied(state)?, |_, _| Ok(()))?;
+    let applied = if with_log { visit_log(store, shard, applied(state)?, |_, _| Ok(()))? } else { applied(state)? };
     let wall_ms = StoredPair::read(store.as_ref(), shard)?.map(|stored| stored.pair.wall_ms);
     let sets = applied.members.membership().get_joint_config();
     let voters = sets.iter().map(|set| set.iter().copied().map(member).collect()).collect();

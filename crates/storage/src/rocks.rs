@@ -118,6 +118,11 @@ impl RocksStore {
         })
     }
 
+    /// Gives a directory of table files a manifest that has the sound ones.
+    pub(crate) fn repair(dir: &Path) -> Result<(), StorageError> {
+        DB::repair(&Options::default(), dir).map_err(|error| storage_error(dir, &error))
+    }
+
     fn open_with(dir: &Path, options: &StoreOptions, adjust: fn(&mut Options)) -> Result<Self, StorageError> {
         let adjusted = |mut options| {
             adjust(&mut options);

@@ -45,9 +45,19 @@ pub fn open_stand_in(
     private::open(dir)?;
     // The original's own `CURRENT` replaces this one.
     fs::write(dir.join("CURRENT"), manifest + "\n")
-        .and_then(|()| fill(&original, dir))
+        .and_then(|()| fill(&original, dir, true))
         .map_err(|error| StorageError::io(&original, &format!("copying to {}", dir.display()), &error))?;
     Ok((RocksStore::open_copy(dir, options)?, OriginalLock { _file: lock }))
+}
+
+/// Opens the sound table files of a stand-in alone, in the new directory `dir`. A damaged block hides the rows of its
+/// range in all files, and this shows them. They may be outdated.
+pub fn open_sound_tables(stand_in: &Path, dir: &Path) -> Result<RocksStore, StorageError> {
+    private::open(dir)?;
+    let filled = stand_in.canonicalize().and_then(|stand_in| fill(&stand_in, dir, false));
+    filled.map_err(|error| StorageError::io(dir, "linking table files", &error))?;
+    RocksStore::repair(dir)?;
+    RocksStore::open_copy(dir, &StoreOptions::default())
 }
 
 fn newest_manifest(dir: &Path) -> io::Result<Option<String>> {
@@ -55,16 +65,18 @@ fn newest_manifest(dir: &Path) -> io::Result<Option<String>> {
     Ok(names.filter(|name| name.starts_with("MANIFEST-")).max_by_key(|name| (name.len(), name.clone())))
 }
 
-fn fill(original: &Path, dir: &Path) -> io::Result<()> {
+fn fill(original: &Path, dir: &Path, with_logs: bool) -> io::Result<()> {
     for entry in fs::read_dir(original)? {
         let entry = entry?;
         let (from, to, name) = (entry.path(), dir.join(entry.file_name()), entry.file_name());
         let name = name.to_string_lossy();
         if name.ends_with(".sst") {
             symlink(from, to)?;
-        } else if name.ends_with(".log")
-            || name.starts_with("MANIFEST-")
-            || ["CURRENT", "VERSION", mark::FILE, LOSS_FILE].contains(&&*name)
+        } else if name == "VERSION"
+            || with_logs
+                && (name.ends_with(".log")
+                    || name.starts_with("MANIFEST-")
+                    || ["CURRENT", mark::FILE, LOSS_FILE].contains(&&*name))
         {
             // This takes no permissions along, because the original may be read-only.
             io::copy(&mut File::open(from)?, &mut File::create(to)?)?;

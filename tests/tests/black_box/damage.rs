@@ -19,9 +19,14 @@ async fn begin(api: &Api, key: u32) -> Answer {
 }
 
 async fn pay(api: &Api, keys: Range<u32>) {
+    pay_with(api, keys, 200).await;
+}
+
+async fn pay_with(api: &Api, keys: Range<u32>, status: u16) {
     for key in keys {
         let (token, mut draw) = (begin(api, key).await.json()["token"].take(), Draw::new(key.into(), "body"));
-        let response = json!({ "status": 200, "body": (0..100).map(|_| draw.draw().to_string()).collect::<String>() });
+        let response =
+            json!({ "status": status, "body": (0..100).map(|_| draw.draw().to_string()).collect::<String>() });
         let completion = json!({ "account": format!("a{key}"), "key": "k", "token": token, "response": response });
         post(api, "/v1/idempotency/complete", completion).await.expect_status(200);
     }
@@ -50,14 +55,19 @@ async fn assert_exit(node: &mut Node, status: i32, file: &str) {
     assert!([file, "onceward replace", "onceward recover"].iter().all(|part| said.contains(part)), "{said}");
 }
 
-fn table_of_rows(node: &Node) -> PathBuf {
-    let has_rows = |table: &_| fs::read(table).unwrap().windows(9).any(|bytes| bytes == b"namestate");
-    files(&node.data_dir, "sst").into_iter().find(has_rows).unwrap()
+/// Returns the newest table file of a column family.
+fn table_of(node: &Node, family: &str) -> PathBuf {
+    let name = format!("name{family}");
+    let has_rows = |table: &_| fs::read(table).unwrap().windows(name.len()).any(|bytes| bytes == name.as_bytes());
+    files(&node.data_dir, "sst").into_iter().rfind(has_rows).unwrap()
 }
 
 /// Flips a bit so far into the table file that has the rows, and returns its name.
 fn damage_rows(node: &Node, percent: usize) -> String {
-    let table = table_of_rows(node);
+    flip_bit(table_of(node, "state"), percent)
+}
+
+fn flip_bit(table: PathBuf, percent: usize) -> String {
     let mut bytes = fs::read(&table).unwrap();
     let at = bytes.len() * percent / 100;
     bytes[at] ^= 1;
@@ -166,7 +176,7 @@ async fn recover_takes_each_row_from_a_replica_that_can_read_it() {
         old.ids().for_each(|node| drop(damage_rows(old.node(node), 10 + 20 * usize::from(node))));
     };
     let in_other_files = |old: &mut Cluster| {
-        fs::remove_file(table_of_rows(old.node(1))).unwrap();
+        fs::remove_file(table_of(old.node(1), "state")).unwrap();
         fs::write(old.node(2).data_dir.join("CURRENT"), "MANIFEST-0\n").unwrap();
         fs::remove_file(old.node(3).data_dir.join("CURRENT")).unwrap();
     };
@@ -199,4 +209,44 @@ async fn recover_passes_over_a_founder_that_has_lost_all_it_did_as_a_member() {
     old.assert_equal_state().await;
     let (new, _) = recovered(old, &[], |old| drop(Damage::LogsDeleted.inflict(&old.node(1).data_dir))).await;
     assert_paid(&new.api(1), 0..10).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_damaged_table_file_costs_no_key_that_another_one_has() {
+    for (family, percent) in [("state", 50), ("raft_log", 1), ("raft_log", 50), ("expiry", 1)] {
+        let mut old = restarted(1, 4).await;
+        pay(&old.api(1), 40..48).await;
+        old.stop_all().await;
+        old.start(1);
+        old.wait_ready(1).await;
+        let damage = |old: &mut Cluster| drop(flip_bit(table_of(old.node(1), family), percent));
+        assert_paid(&recovered(old, &["--accept-lost-shards"], damage).await.0.api(1), 0..40).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stale_replica_neither_hides_newer_keys_nor_gives_them_its_responses() {
+    let mut old = restarted(3, 1).await;
+    old.node(3).stop().await;
+    pay(&old.api(1), 40..41).await;
+    for key in 0..41 {
+        old.api(1)
+            .send("DELETE", &format!("/v1/idempotency/a{key}/k"), &[], Vec::new())
+            .await
+            .unwrap()
+            .expect_status(204);
+    }
+    pay_with(&old.api(1), 0..60, 202).await;
+    old.node(1).stop().await;
+    old.start(1);
+    old.wait_ready(1).await;
+    let damage = |old: &mut Cluster| {
+        damage_rows(old.node(1), 40);
+        fs::write(old.node(2).data_dir.join("CURRENT"), "MANIFEST-0\n").unwrap();
+    };
+    let (new, _) = recovered(old, &[], damage).await;
+    for key in 0..60 {
+        let said = begin(&new.api(1), key).await.json();
+        assert!(said["response"]["status"] == 202 || said["code"] == "indeterminate", "{key}: {said}");
+    }
 }

@@ -86,12 +86,17 @@ impl<'a> RecordTx<'a> {
     }
 
     /// Keeps a key that has lost a row from running again. A response without a record is replayed, and a completion
-    /// without a response is indeterminate.
+    /// without its own response is indeterminate.
     pub(crate) fn mend(&mut self, row: &Bytes, wall_ms: u64) -> Result<(), RowsError> {
         let response = read::<StoredResponse>(self.rows, &keys::response(row))?;
         let record = match (read::<Record>(self.rows, row)?, response) {
             (Some(record), _) if record.phase(self.now) == Phase::Gone => return Ok(()),
-            (Some(record), None) if record.completion().is_some() => {
+            (Some(record), response)
+                if record
+                    .completion()
+                    .is_some_and(|it| Some(it.digest) != response.as_ref().map(StoredResponse::digest)) =>
+            {
+                self.rows.delete(Table::State, keys::response(row));
                 let attempt = Attempt {
                     id: AttemptId::Drawn(0),
                     on_lease_expiry: OnLeaseExpiry::Hold,

@@ -9,23 +9,26 @@ use crate::{
     codec::keys::{self, Kind},
     idempotency::RecordTx,
     machine,
-    rows::{Rows, RowsError, Table},
+    rows::{ReadRows, Rows, RowsError, Table},
 };
 
 /// Responses may have 256 KiB each.
 const PIECE_ROWS: usize = 64;
 
-/// Returns whether all other rows can stay if those of `from..to` are lost. A row without its due time only stays longer.
+/// Returns whether all other rows can stay if those of `from..to` are lost.
 pub fn spares_other_rows(table: Table, from: &[u8], to: &[u8]) -> bool {
-    table == Table::Expiry || is_of_keys(from) && is_of_keys(to)
+    table == Table::State && is_of_keys(from) && is_of_keys(to)
 }
 
-/// Returns whether a row stays if only the idempotency keys do.
+/// Returns whether a row stays if only the idempotency keys do. [`mend_keys`] gives those their due times.
 pub fn stays_with_keys(table: Table, key: &Bytes) -> bool {
-    match table {
-        Table::State => is_of_keys(key) || matches!(Kind::of(key), Some(Kind::Clock | Kind::Format | Kind::Restored)),
-        Table::Expiry => keys::parse_due(key).is_some_and(|(_, row)| is_of_keys(&row)),
-    }
+    table == Table::State
+        && (is_of_keys(key) || matches!(Kind::of(key), Some(Kind::Clock | Kind::Format | Kind::Restored)))
+}
+
+/// Returns whether a row from another time may join these rows. A response without its record may be of a deleted key.
+pub fn fits_from_other_time(rows: &dyn ReadRows, table: Table, key: &Bytes) -> Result<bool, RowsError> {
+    Ok(stays_with_keys(table, key) && (Kind::of(key) != Some(Kind::Response) || rows.get(table, &key[1..])?.is_some()))
 }
 
 fn is_of_keys(row: &[u8]) -> bool {

@@ -8,7 +8,7 @@ use onceward_cli::{EXIT_NO, output::table};
 use onceward_core::{cluster::NodeId, restore::Restored};
 use onceward_settings::Settings;
 use onceward_shard::{LostRows, OldDirectory, Remains, Restoration, RestoreError, ShardRemains};
-use onceward_storage::{StorageError, StoreOptions, Unfinished, open_stand_in};
+use onceward_storage::{StorageError, Store, StoreOptions, Unfinished, open_sound_tables, open_stand_in};
 
 use super::{begin, check_secrets, claim, cluster_id, failed, finish, now_ms};
 use crate::{
@@ -70,7 +70,7 @@ pub fn recover(args: RecoverArgs) -> Result<ExitCode, Failure> {
             Err(error) => return Err(failed(for_operator(format!("--from {name}: {error}")))),
         };
         directories.push(OldDirectory { name, loss: store.loss().cloned(), store: Arc::new(store) });
-        locks.push(lock);
+        locks.push((number, lock));
     }
     let remains = Remains::read(directories, damage).map_err(|error| failed(for_operator(error.to_string())))?;
     remains.damage.iter().for_each(|sentence| eprintln!("{}", for_operator(sentence.clone())));
@@ -92,17 +92,30 @@ pub fn recover(args: RecoverArgs) -> Result<ExitCode, Failure> {
             return Ok(ExitCode::from(EXIT_NO));
         }
     }
-    let (restoration, restored) = load(remains, &dir, &settings)?;
+    let has_holes = remains.shards.iter().any(|shard| shard.best.is_some_and(|best| best.lost_rows != LostRows::None));
+    let mut sound_tables: Vec<Arc<dyn Store>> = Vec::new();
+    for number in locks.iter().map(|(number, _)| *number).filter(|_| has_holes) {
+        match open_sound_tables(&stand_in(number), &dir.scratch().join(format!("{number}-tables"))) {
+            Ok(store) => sound_tables.push(Arc::new(store)),
+            Err(error) => eprintln!("The sound table files of {} can't be read alone: {error}", from[number].display()),
+        }
+    }
+    let (restoration, restored) = load(remains, sound_tables, &dir, &settings)?;
     finish(restoration, dir, &settings, Restored { doubts_keys: doubt_unknown_keys, ..restored })
 }
 
 /// Loads the best replica of each shard, and closes the old directories' stand-ins.
-fn load(remains: Remains, dir: &Unfinished, settings: &Settings) -> Result<(Restoration, Restored), Failure> {
+fn load(
+    remains: Remains,
+    sound_tables: Vec<Arc<dyn Store>>,
+    dir: &Unfinished,
+    settings: &Settings,
+) -> Result<(Restoration, Restored), Failure> {
     let written_ms = |shard: &ShardRemains| shard.best.and_then(|best| best.wall_ms).unwrap_or(0);
     let restored_wall_ms = now_ms(remains.shards.iter().map(written_ms).max().unwrap_or(0))?;
     let restoration = begin(dir, settings, remains.data_shards)?;
     for shard in restoration.shards() {
-        remains.load(shard, &restoration).map_err(|error| failed(format!("shard {shard}: {error}")))?;
+        remains.load(shard, &restoration, &sound_tables).map_err(|error| failed(format!("shard {shard}: {error}")))?;
         check_secrets(&restoration, shard, settings)?;
         eprintln!("shard {shard} of {} is loaded", remains.data_shards);
     }

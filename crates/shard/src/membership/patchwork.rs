@@ -1,8 +1,8 @@
-//! Puts a shard together from replicas that all have damaged table files.
+//! Puts a shard together from replicas that have damaged table files.
 
 use bytes::Bytes;
 use onceward_core::{
-    restore::holes::{mend_keys, spares_other_rows, stays_with_keys},
+    restore::holes::{fits_from_other_time, mend_keys, spares_other_rows, stays_with_keys},
     rows::{Rows, Table},
 };
 use onceward_storage::{RowRange, ShardState, StorageError};
@@ -20,58 +20,76 @@ pub enum LostRows {
     LimitsAndWebhooks,
 }
 
-/// One replica, whose holes are filled from others.
-pub(super) struct Patchwork<'s> {
-    /// The replica, and then those that have applied the same entries.
-    equal: Vec<&'s ShardState>,
-    /// Their rows are of another time, so only their idempotency keys fit.
-    unequal: Vec<&'s ShardState>,
-}
+/// One replica, and then those that have applied the same entries.
+pub(super) struct Patchwork<'s>(Vec<&'s ShardState>);
 
 impl<'s> Patchwork<'s> {
     pub(super) fn new(base: &'s ShardState, all: impl Iterator<Item = &'s ShardState>) -> Patchwork<'s> {
-        let others = all.filter(|other| !std::ptr::eq(*other, base));
-        let (equal, unequal) = [base].into_iter().chain(others).partition(|it| it.applied() == base.applied());
-        Patchwork { equal, unequal }
+        let equal = all.filter(|other| !std::ptr::eq(*other, base) && other.applied() == base.applied());
+        Patchwork([base].into_iter().chain(equal).collect())
     }
 
-    pub(super) fn lost_rows(&self) -> Result<LostRows, StorageError> {
-        let cost = |RowRange { table, from, to }| match spares_other_rows(table, &from, &to) {
-            true => LostRows::SomeKeys,
-            false => LostRows::LimitsAndWebhooks,
+    pub(super) fn lost_rows(&self) -> Result<LostRows, RestoreError> {
+        let cost = |RowRange { table, from, to }| match table {
+            // Its due times only remove rows.
+            Table::Expiry if self.0[0].shard().is_system() => LostRows::None,
+            _ if spares_other_rows(table, &from, &to) => LostRows::SomeKeys,
+            _ => LostRows::LimitsAndWebhooks,
         };
-        Ok(read(&self.equal, RowRange::all(), |_, _, _| Ok(()))?.into_iter().map(cost).max().unwrap_or(LostRows::None))
+        Ok(read(&self.0, RowRange::all(), |_, _, _| Ok(()))?.into_iter().map(cost).max().unwrap_or(LostRows::None))
     }
 
-    /// Fills an empty state.
-    pub(super) fn copy(&self, into: &mut ShardState, wall_ms: u64) -> Result<(), RestoreError> {
-        let (lost, mut unflushed) = (self.lost_rows()?, 0);
-        if let Some(applied) = self.equal[0].applied() {
+    /// Fills an empty state with the rows that can stay, and returns the holes.
+    pub(super) fn copy(&self, into: &mut ShardState, lost: LostRows) -> Result<Vec<RowRange>, RestoreError> {
+        if let Some(applied) = self.0[0].applied() {
             into.set_applied(Bytes::copy_from_slice(applied));
         }
-        let mut ranges = RowRange::all();
-        for (replicas, takes_all) in [(&self.equal, lost < LostRows::LimitsAndWebhooks), (&self.unequal, false)] {
-            ranges = read(replicas, ranges, |table, key, value| {
-                if takes_all || stays_with_keys(table, &key) {
-                    unflushed += key.len() + value.len();
-                    into.put(table, key, Bytes::copy_from_slice(value));
-                }
-                if unflushed >= FLUSH_BYTES {
-                    unflushed = 0;
-                    into.flush()?;
-                }
-                Ok(())
-            })?;
+        let stays =
+            |_: &ShardState, table, key: &Bytes| lost < LostRows::LimitsAndWebhooks || stays_with_keys(table, key);
+        Ok(copy(&self.0, RowRange::all(), into, stays)?)
+    }
+}
+
+/// Takes the idempotency keys of these ranges from replicas of another time, the best one last, and mends all keys.
+pub(super) fn add_keys(
+    from: &[&ShardState],
+    ranges: &[RowRange],
+    into: &mut ShardState,
+    wall_ms: u64,
+) -> Result<(), RestoreError> {
+    for source in from {
+        // Mending meets an error of `into` again.
+        copy(&[source], ranges.to_vec(), into, |rows, table, key| {
+            fits_from_other_time(rows, table, key).unwrap_or(false)
+        })?;
+    }
+    let mut after = None;
+    while let Some(last) = mend_keys(into, after.as_deref(), wall_ms)? {
+        after = Some(last);
+        into.flush()?;
+    }
+    Ok(())
+}
+
+fn copy(
+    from: &[&ShardState],
+    ranges: Vec<RowRange>,
+    into: &mut ShardState,
+    is_taken: impl Fn(&ShardState, Table, &Bytes) -> bool,
+) -> Result<Vec<RowRange>, StorageError> {
+    let mut unflushed = 0;
+    let holes = read(from, ranges, |table, key, value| {
+        if is_taken(into, table, &key) {
+            unflushed += key.len() + value.len();
+            into.put(table, key, Bytes::copy_from_slice(value));
         }
-        let mut after = None;
-        while lost != LostRows::None
-            && let Some(last) = mend_keys(into, after.as_deref(), wall_ms)?
-        {
-            after = Some(last);
+        if unflushed >= FLUSH_BYTES {
+            unflushed = 0;
             into.flush()?;
         }
-        Ok(into.flush()?)
-    }
+        Ok(())
+    })?;
+    into.flush().map(|()| holes)
 }
 
 /// Reads each row from the first replica that can give it, and returns the ranges that none can.

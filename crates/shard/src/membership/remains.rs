@@ -12,12 +12,12 @@ use onceward_core::{
     format::Format,
     layout::Layout,
 };
-use onceward_storage::{Family, ShardState, StorageError, Store, keys};
+use onceward_storage::{Family, RowRange, ShardState, StorageError, Store, keys};
 
 use crate::membership::{
     identity::{Identity, Membership},
     known_layout,
-    patchwork::{LostRows, Patchwork},
+    patchwork::{LostRows, Patchwork, add_keys},
     restoring::{Restoration, RestoreError},
 };
 
@@ -67,6 +67,8 @@ struct Replica {
     member: MemberId,
     state: ShardState,
     reached: Reached,
+    /// With this, only its applied entries count.
+    log_damage: Option<RestoreError>,
 }
 
 impl Replica {
@@ -117,25 +119,46 @@ impl Remains {
         Ok(Remains { cluster_id: manifest.cluster_id, data_shards: manifest.data_shards, shards, damage, directories })
     }
 
-    /// Loads the best replica of a shard with all entries of its log.
-    pub fn load(&self, shard: ShardId, into: &Restoration) -> Result<(), RestoreError> {
+    /// Loads the best replica of a shard with all entries of its log. `sound_tables` may have rows that damage hides.
+    pub fn load(
+        &self,
+        shard: ShardId,
+        into: &Restoration,
+        sound_tables: &[Arc<dyn Store>],
+    ) -> Result<(), RestoreError> {
         let Some(best) = self.shards[usize::from(shard.0)].best else { return Ok(()) };
-        let from = self.directories.iter().find(|directory| directory.member.node == best.node);
-        let from = &from.expect("the best replica was found in a directory").store;
-        let old = ShardState::open_to_read(from.clone(), shard)?;
+        let mut replicas: Vec<Replica> = self.directories.iter().filter_map(|it| it.replica(shard).ok()?).collect();
+        replicas.sort_by_key(|replica| Reverse(replica.reached.last));
+        let gone = || RestoreError::Refused(format!("the replica of node {} can't be read again", best.node));
+        let old = replicas.iter().find(|replica| replica.member.node == best.node).ok_or_else(gone)?;
+        let wall_ms = best.wall_ms.unwrap_or_default();
         if best.is_damaged {
-            let others = self.directories.iter().filter(|directory| directory.member.node != best.node);
-            let others: Vec<Replica> = others.filter_map(|directory| directory.replica(shard).ok()?).collect();
-            let patchwork = Patchwork::new(&old, others.iter().map(|replica| &replica.state));
-            patchwork.copy(&mut into.open(shard)?, best.wall_ms.unwrap_or_default())?;
+            let (mut new, states) = (into.open(shard)?, replicas.iter().map(|replica| &replica.state));
+            let holes = Patchwork::new(&old.state, states.clone()).copy(&mut new, best.lost_rows)?;
+            let older: Vec<_> =
+                sound_tables.iter().flat_map(|it| ShardState::open_to_read(it.clone(), shard)).collect();
+            // A source that can be read may still lack a key, so each is asked, and the better ones overwrite.
+            let sources: Vec<_> = older.iter().chain(states.rev()).collect();
+            if best.lost_rows != LostRows::None {
+                add_keys(&sources, &holes, &mut new, wall_ms)?;
+            }
         } else {
             let mut loading = into.load(shard)?;
-            for piece in old.rows().freeze()?.pieces() {
+            for piece in old.state.rows().freeze()?.pieces() {
                 loading.take(&piece?.0.into())?;
             }
             loading.finish()?;
         }
-        Ok(restore::replay(from, &mut into.open(shard)?, into.data_shards)?)
+        if old.log_damage.is_none() {
+            restore::replay(old.state.rows().store(), &mut into.open(shard)?, into.data_shards)?;
+        }
+        // A newer replica was passed over because it has lost limits or webhooks, but its keys must not run again.
+        let newer = replicas.iter().rev().filter(|it| it.reached.last > old.reached.last).map(|it| &it.state);
+        let newer: Vec<_> = newer.collect();
+        if !(newer.is_empty() || shard.is_system() || self.shards[usize::from(shard.0)].is_whole) {
+            add_keys(&newer, &RowRange::all(), &mut into.open(shard)?, wall_ms)?;
+        }
+        Ok(())
     }
 }
 
@@ -144,13 +167,14 @@ impl ShardRemains {
         let mut replicas = Vec::new();
         for directory in directories {
             let mut note = |error| damage.push(format!("Shard {shard} is damaged in {}: {error}.", directory.name));
-            if let Ok(Some(replica)) = directory.replica(shard).map_err(&mut note) {
+            if let Ok(Some(mut replica)) = directory.replica(shard).map_err(&mut note) {
+                let has_lost_writes = replica.log_damage.take().map(&mut note).is_some() || directory.has_lost_writes;
                 let is_damaged = replica.read_rows().map_err(note).is_err();
-                replicas.push((replica, is_damaged, directory.has_lost_writes));
+                replicas.push((replica, is_damaged, has_lost_writes));
             }
         }
         let (mut left, mut sound) = (Vec::new(), BTreeSet::new());
-        for (Replica { member, state, reached }, is_damaged, has_lost_writes) in &replicas {
+        for (Replica { member, state, reached, .. }, is_damaged, has_lost_writes) in &replicas {
             let patchwork = Patchwork::new(state, replicas.iter().map(|(other, ..)| &other.state));
             let Ok(lost_rows) = (if *is_damaged { patchwork.lost_rows() } else { Ok(LostRows::None) }) else {
                 continue;
@@ -164,16 +188,26 @@ impl ShardRemains {
             }
             sound.extend((lost_rows == LostRows::None && !has_lost_writes).then_some(*member));
         }
-        let best = left.into_iter().max_by_key(|(it, _)| (Reverse(it.lost_rows), it.term, it.index, !it.is_damaged));
-        let Some((best, voters)) = best else {
-            return ShardRemains { best: None, missing: layout.voters(shard).into_iter().collect(), is_whole: false };
-        };
         let is_missing = |voter: &&MemberId| !sound.contains(*voter);
-        ShardRemains {
+        let remains = left.into_iter().map(|(best, voters)| ShardRemains {
             best: Some(best),
             missing: voters.iter().flatten().filter(is_missing).map(|voter| voter.node).collect(),
-            is_whole: voters.iter().all(|set| set.iter().filter(is_missing).count() <= set.len() / 2),
-        }
+            is_whole: best.lost_rows == LostRows::None
+                && voters.iter().all(|set| set.iter().filter(is_missing).count() <= set.len() / 2),
+        });
+        let newest_with = |lost_max| {
+            let fit = remains.clone().filter(|it| it.best.is_some_and(|best| best.lost_rows <= lost_max));
+            fit.max_by_key(|it| it.best.map(|it| (it.term, it.index, Reverse(it.lost_rows), !it.is_damaged)))
+        };
+        newest_with(LostRows::None)
+            .filter(|it| it.is_whole)
+            .or_else(|| newest_with(LostRows::SomeKeys))
+            .or_else(|| newest_with(LostRows::LimitsAndWebhooks))
+            .unwrap_or_else(|| ShardRemains {
+                best: None,
+                missing: layout.voters(shard).into_iter().collect(),
+                is_whole: false,
+            })
     }
 }
 
@@ -213,14 +247,17 @@ impl Directory {
         let serial = row.map_or(Ok(Some(0)), |row| codec::decode(&row));
         let serial = serial.map_err(|error| RestoreError::Refused(error.to_string()))?;
         let state = ShardState::open_to_read(self.store.clone(), shard)?;
-        let reached = restore::reached(&state).map_err(|error| match error {
-            ConsensusError::Storage(error) => RestoreError::from(error),
-            error => error.into(),
-        })?;
-        Ok(serial.zip(reached).map(|(serial, reached)| Replica {
-            member: self.member.with_serial(serial),
-            state,
-            reached,
-        }))
+        let reached = |with_log| {
+            restore::reached(&state, with_log).map_err(|error| match error {
+                ConsensusError::Storage(error) => RestoreError::from(error),
+                error => error.into(),
+            })
+        };
+        let (reached, log_damage) = match reached(true) {
+            Ok(reached) => (reached, None),
+            Err(error) => (reached(false)?, Some(error)),
+        };
+        let member = serial.map(|serial| self.member.with_serial(serial));
+        Ok(member.zip(reached).map(|(member, reached)| Replica { member, state, reached, log_damage }))
     }
 }

@@ -16,8 +16,8 @@ pub(super) const SLOW_MS: u16 = 100;
 /// A leader gives way to a majority that is this many times faster, and a call takes a detour that is.
 const LEADER_GAIN: u16 = 5;
 const DETOUR_GAIN: u16 = 2;
-/// With such round trips, calls that wait behind others miss their deadline. A leader then gives way for the gain of a
-/// detour.
+/// With such round trips, calls that wait behind others miss their deadline. A leader then gives way to a majority that
+/// is twice as fast.
 const TOO_SLOW_MS: u16 = 250;
 /// The round trip that a node counts for while it is far slower than the others.
 const SLOW_NODE_MS: u16 = 1_000;
@@ -46,9 +46,9 @@ pub(crate) struct Health {
 /// The round trips of the last seconds on the slowest lane of a link.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Link {
-    /// What most looks took at least, without the delay that load explains.
+    /// A low estimate, without the delay that load explains.
     pub least_ms: u16,
-    /// What half of the looks took at most, with that delay.
+    /// A high estimate, with that delay.
     pub most_ms: u16,
     pub fault: Option<LinkFault>,
 }
