@@ -236,8 +236,8 @@ impl Router {
                 (Route::Nowhere, _) => Outcome::NotApplied(NotApplied::NoQuorum),
             };
             match (outcome, route) {
-                (Outcome::NotApplied(why), _) => {
-                    if let Err(why) = Box::pin(self.pause_after(shard, why, &mut tries)).await {
+                (Outcome::NotApplied(why), route) => {
+                    if let Err(why) = Box::pin(self.pause_after(shard, &route, why, &mut tries)).await {
                         return Outcome::NotApplied(why);
                     }
                 }
@@ -250,7 +250,7 @@ impl Router {
                 (Outcome::Applied(reply), route) => {
                     self.note_served(shard);
                     if let Route::There(node) = route {
-                        leaders::note(node);
+                        self.note_leader(shard, node);
                     }
                     return Outcome::Applied(reply);
                 }
@@ -315,11 +315,11 @@ impl Router {
             let Outcome::NotApplied(why) = outcome else {
                 self.note_served(shard);
                 if let Route::There(node) = route {
-                    leaders::note(node);
+                    self.note_leader(shard, node);
                 }
                 return outcome;
             };
-            if let Err(why) = self.pause_after(shard, why, &mut tries).await {
+            if let Err(why) = self.pause_after(shard, &route, why, &mut tries).await {
                 return Outcome::NotApplied(why);
             }
         }
@@ -350,8 +350,10 @@ impl Router {
             // No replica here knows the leader, so this node asks the voters in turn until one names it.
             None => {
                 let Some(view) = self.remote.get(&shard) else { return Route::Nowhere };
-                let mut voters = self.context.layout.borrow().voters(shard);
-                voters.retain(|voter| *voter != me);
+                let (all, map) = (self.context.layout.borrow().voters(shard), self.context.mesh.map.load());
+                // A voter behind bad links would take the call's whole time to say that it doesn't lead.
+                let may_lead = |voter: &NodeId| map.better_leaders(*voter, &all, all.len() / 2 + 1).is_empty();
+                let voters: Vec<NodeId> = all.iter().copied().filter(|voter| *voter != me).filter(may_lead).collect();
                 let turn = view.turn.load(Ordering::Relaxed).wrapping_add(attempt as usize);
                 voters.get(turn % voters.len().max(1)).copied().map_or(Route::Nowhere, Route::There)
             }
@@ -424,6 +426,14 @@ impl Router {
         }
     }
 
+    /// Remembers a leader that was found by asking in turn, because any call that fails late moves the turn on.
+    fn note_leader(&self, shard: ShardId, node: NodeId) {
+        leaders::note(node);
+        if let Some(view) = self.remote.get(&shard).filter(|view| view.leader.load().is_none()) {
+            view.leader.store(Arc::new(Some(node)));
+        }
+    }
+
     /// `node` didn't answer a command or query for this shard, so the next one goes to another node.
     fn doubt(&self, shard: ShardId, node: NodeId) {
         let Some(view) = self.remote.get(&shard) else { return };
@@ -434,7 +444,13 @@ impl Router {
     }
 
     /// Waits before the next try, or returns the refusal if another try makes no sense or there is no time.
-    async fn pause_after(&self, shard: ShardId, why: NotApplied, tries: &mut Tries) -> Result<(), NotApplied> {
+    async fn pause_after(
+        &self,
+        shard: ShardId,
+        route: &Route,
+        why: NotApplied,
+        tries: &mut Tries,
+    ) -> Result<(), NotApplied> {
         let Some(view) = self.remote.get(&shard) else { return Err(why) };
         tries.number += 1;
         match why {
@@ -445,7 +461,10 @@ impl Router {
             | NotApplied::NeedsUpgrade { .. } => return Err(why),
             NotApplied::NoQuorum => self.note_leaderless(view),
             NotApplied::NotLeader { hint } => {
-                view.leader.store(Arc::new(hint));
+                // A late answer over a bad link must not replace a leader that has been found since.
+                if !matches!((route, **view.leader.load()), (Route::There(asked), Some(known)) if *asked != known) {
+                    view.leader.store(Arc::new(hint));
+                }
                 match hint {
                     // Straight to the leader that was named, unless nodes keep naming each other.
                     Some(_) if tries.number <= 3 && Instant::now() < tries.deadline => return Ok(()),
