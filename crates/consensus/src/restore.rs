@@ -17,8 +17,6 @@ use crate::{
     types::{Entry, LogId, Members, Payload, StoredMembers, Vote, log_id, member, term_and_index},
 };
 
-const PIECE_ENTRIES: usize = 256;
-const PIECE_BYTES: usize = 4 << 20;
 /// Replayed rows are flushed when they take this many bytes.
 const FLUSH_BYTES: usize = 2 << 20;
 
@@ -33,11 +31,11 @@ pub struct Reached {
     pub wall_ms: Option<u64>,
 }
 
-/// Returns how far the replica with these rows has come, or `None` if it has nothing. Without `with_log`, only the
-/// applied entries count.
-pub fn reached(state: &ShardState, with_log: bool) -> Result<Option<Reached>, ConsensusError> {
+/// Returns how far the replica with these rows has come, or `None` if it has nothing. A log that `is_damaged` ends
+/// before the first entry that can't be read.
+pub fn reached(state: &ShardState, is_damaged: bool) -> Result<Option<Reached>, ConsensusError> {
     let (store, shard) = (state.rows().store(), state.shard());
-    let applied = if with_log { visit_log(store, shard, applied(state)?, |_, _| Ok(()))? } else { applied(state)? };
+    let applied = visit_log(store, shard, is_damaged, applied(state)?, |_, _| Ok(()))?;
     let wall_ms = StoredPair::read(store.as_ref(), shard)?.map(|stored| stored.pair.wall_ms);
     let sets = applied.members.membership().get_joint_config();
     let voters = sets.iter().map(|set| set.iter().copied().map(member).collect()).collect();
@@ -46,10 +44,15 @@ pub fn reached(state: &ShardState, with_log: bool) -> Result<Option<Reached>, Co
 
 /// Applies the rest of the log in the store `from` to a copy of its rows. That includes the entries that are not known
 /// to be committed, because a lost leader may have acknowledged them.
-pub fn replay(from: &Arc<dyn Store>, state: &mut ShardState, data_shards: u16) -> Result<(), ConsensusError> {
+pub fn replay(
+    from: &Arc<dyn Store>,
+    state: &mut ShardState,
+    data_shards: u16,
+    is_damaged: bool,
+) -> Result<(), ConsensusError> {
     let shard = state.shard();
     let mut machine = Machine::new(shard).among(data_shards);
-    visit_log(from, shard, applied(state)?, |entry, applied| {
+    visit_log(from, shard, is_damaged, applied(state)?, |entry, applied| {
         if let Payload::Normal(batch) = &entry.payload {
             machine.apply(state, &batch.decode().map_err(corrupt(shard))?).map_err(corrupt(shard))?;
             // Nobody waits for these changes, and they would pile up.
@@ -85,31 +88,29 @@ pub fn found_alone(state: &mut ShardState, me: MemberId) -> Result<(), Consensus
 fn visit_log(
     store: &Arc<dyn Store>,
     shard: ShardId,
+    is_damaged: bool,
     mut applied: Applied,
     mut visit: impl FnMut(&Entry, &Applied) -> Result<(), ConsensusError>,
 ) -> Result<Applied, ConsensusError> {
-    // After a snapshot was installed, the rows may be beyond the end of the log.
-    let last = read_positions(store.as_ref(), shard)?.last;
     let next = |applied: Option<LogId>| applied.map_or(0, |id| id.index + 1);
-    while applied.log_id < last {
-        let rest = keys::log_from(shard, next(applied.log_id));
-        let found = store.scan(Family::RaftLog, &rest.from, &rest.to, PIECE_ENTRIES, PIECE_BYTES)?;
-        let missing = |index| corrupt(shard)(format!("entry {index} is missing"));
-        if found.is_empty() {
-            return Err(missing(next(applied.log_id)));
+    let read = |index| -> Result<Entry, ConsensusError> {
+        let value = store.get(Family::RaftLog, &keys::log_entry(shard, index))?;
+        let value = value.ok_or_else(|| corrupt(shard)(format!("entry {index} is missing")))?;
+        decode_entry(value).and_then(|stored| stored.into_entry(index)).map_err(corrupt(shard))
+    };
+    // After a snapshot was installed, the rows may be beyond the end of the log.
+    let last = if is_damaged { None } else { read_positions(store.as_ref(), shard)?.last };
+    while is_damaged || applied.log_id < last {
+        let entry = match read(next(applied.log_id)) {
+            Ok(entry) if Some(entry.log_id) > applied.log_id => entry,
+            Err(error) if !is_damaged => return Err(error),
+            _ => break,
+        };
+        applied.log_id = Some(entry.log_id);
+        if let Payload::Membership(members) = &entry.payload {
+            applied.set_members(entry.log_id, members.clone());
         }
-        for (key, value) in found {
-            let index = next(applied.log_id);
-            if keys::log_index(&key) != Some(index) {
-                return Err(missing(index));
-            }
-            let entry = decode_entry(value).and_then(|stored| stored.into_entry(index)).map_err(corrupt(shard))?;
-            applied.log_id = Some(entry.log_id);
-            if let Payload::Membership(members) = &entry.payload {
-                applied.set_members(entry.log_id, members.clone());
-            }
-            visit(&entry, &applied)?;
-        }
+        visit(&entry, &applied)?;
     }
     Ok(applied)
 }

@@ -65,7 +65,7 @@ fn newest_manifest(dir: &Path) -> io::Result<Option<String>> {
     Ok(names.filter(|name| name.starts_with("MANIFEST-")).max_by_key(|name| (name.len(), name.clone())))
 }
 
-fn fill(original: &Path, dir: &Path, with_logs: bool) -> io::Result<()> {
+fn fill(original: &Path, dir: &Path, is_whole: bool) -> io::Result<()> {
     for entry in fs::read_dir(original)? {
         let entry = entry?;
         let (from, to, name) = (entry.path(), dir.join(entry.file_name()), entry.file_name());
@@ -73,7 +73,7 @@ fn fill(original: &Path, dir: &Path, with_logs: bool) -> io::Result<()> {
         if name.ends_with(".sst") {
             symlink(from, to)?;
         } else if name == "VERSION"
-            || with_logs
+            || is_whole
                 && (name.ends_with(".log")
                     || name.starts_with("MANIFEST-")
                     || ["CURRENT", mark::FILE, LOSS_FILE].contains(&&*name))

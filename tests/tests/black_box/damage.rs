@@ -220,7 +220,8 @@ async fn a_damaged_table_file_costs_no_key_that_another_one_has() {
         old.start(1);
         old.wait_ready(1).await;
         let damage = |old: &mut Cluster| drop(flip_bit(table_of(old.node(1), family), percent));
-        assert_paid(&recovered(old, &["--accept-lost-shards"], damage).await.0.api(1), 0..40).await;
+        let options: &[&str] = if family == "state" { &["--accept-lost-shards"] } else { &[] };
+        assert_paid(&recovered(old, options, damage).await.0.api(1), 0..40).await;
     }
 }
 
@@ -249,4 +250,17 @@ async fn a_stale_replica_neither_hides_newer_keys_nor_gives_them_its_responses()
         let said = begin(&new.api(1), key).await.json();
         assert!(said["response"]["status"] == 202 || said["code"] == "indeterminate", "{key}: {said}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_key_with_a_message_is_replayed_although_its_shard_has_a_hole() {
+    let mut old = restarted(1, 1).await;
+    let (api, table) = (old.api(1), table_of(old.node(1), "state"));
+    post(&api, "/api/v1/app", json!({ "name": "a99", "uid": "a99" })).await.expect_status(201);
+    let completion = json!({
+        "account": "a99", "key": "k", "token": begin(&api, 99).await.json()["token"],
+        "response": { "status": 200 }, "messages": [{ "eventType": "paid", "payload": {} }],
+    });
+    post(&api, "/v1/idempotency/complete", completion).await.expect_status(200);
+    assert_paid(&recovered(old, &[], |_| drop(flip_bit(table, 40))).await.0.api(1), 99..100).await;
 }

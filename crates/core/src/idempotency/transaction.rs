@@ -13,7 +13,7 @@ use crate::{
     codec::{self, keys},
     expire::Verdict,
     restore::Restored,
-    rows::{Rows, RowsError, Table, corrupt, decode, read},
+    rows::{ReadRows, Rows, RowsError, Table, corrupt, decode, read},
     time::ShardTime,
     webhooks::{Subscribers, WebhookTx},
 };
@@ -85,18 +85,18 @@ impl<'a> RecordTx<'a> {
         Ok(true)
     }
 
+    /// Returns whether the row has a record that has not expired by then.
+    pub(crate) fn is_alive(rows: &dyn ReadRows, row: &[u8], now: ShardTime) -> Result<bool, RowsError> {
+        Ok(read::<Record>(rows, row)?.is_some_and(|record| record.phase(now) != Phase::Gone))
+    }
+
     /// Keeps a key that has lost a row from running again. A response without a record is replayed, and a completion
-    /// without its own response is indeterminate.
+    /// without a response is indeterminate.
     pub(crate) fn mend(&mut self, row: &Bytes, wall_ms: u64) -> Result<(), RowsError> {
         let response = read::<StoredResponse>(self.rows, &keys::response(row))?;
         let record = match (read::<Record>(self.rows, row)?, response) {
             (Some(record), _) if record.phase(self.now) == Phase::Gone => return Ok(()),
-            (Some(record), response)
-                if record
-                    .completion()
-                    .is_some_and(|it| Some(it.digest) != response.as_ref().map(StoredResponse::digest)) =>
-            {
-                self.rows.delete(Table::State, keys::response(row));
+            (Some(record), None) if record.completion().is_some() => {
                 let attempt = Attempt {
                     id: AttemptId::Drawn(0),
                     on_lease_expiry: OnLeaseExpiry::Hold,

@@ -92,7 +92,10 @@ pub fn recover(args: RecoverArgs) -> Result<ExitCode, Failure> {
             return Ok(ExitCode::from(EXIT_NO));
         }
     }
-    let has_holes = remains.shards.iter().any(|shard| shard.best.is_some_and(|best| best.lost_rows != LostRows::None));
+    let has_holes = remains
+        .shards
+        .iter()
+        .any(|shard| shard.newer_keys.or(shard.best).is_some_and(|best| best.lost_rows != LostRows::None));
     let mut sound_tables: Vec<Arc<dyn Store>> = Vec::new();
     for number in locks.iter().map(|(number, _)| *number).filter(|_| has_holes) {
         match open_sound_tables(&stand_in(number), &dir.scratch().join(format!("{number}-tables"))) {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use onceward_core::{
-    restore::holes::{fits_from_other_time, mend_keys, spares_other_rows, stays_with_keys},
+    restore::holes::{fits_from_other_time, mend, spares_other_rows, stays_with_keys},
     rows::{Rows, Table},
 };
 use onceward_storage::{RowRange, ShardState, StorageError};
@@ -31,7 +31,7 @@ impl<'s> Patchwork<'s> {
 
     pub(super) fn lost_rows(&self) -> Result<LostRows, RestoreError> {
         let cost = |RowRange { table, from, to }| match table {
-            // Its due times only remove rows.
+            // In the system shard, a due time only removes a row.
             Table::Expiry if self.0[0].shard().is_system() => LostRows::None,
             _ if spares_other_rows(table, &from, &to) => LostRows::SomeKeys,
             _ => LostRows::LimitsAndWebhooks,
@@ -48,23 +48,36 @@ impl<'s> Patchwork<'s> {
             |_: &ShardState, table, key: &Bytes| lost < LostRows::LimitsAndWebhooks || stays_with_keys(table, key);
         Ok(copy(&self.0, RowRange::all(), into, stays)?)
     }
+
+    /// Replaces all but the idempotency keys of a state with these rows.
+    pub(super) fn lend_limits_and_webhooks(&self, into: &mut ShardState) -> Result<(), StorageError> {
+        // Replayed entries may have made some.
+        let own = ShardState::open_to_read(into.rows().store().clone(), into.shard())?;
+        read(&[&own], RowRange::all(), |table, key, _| {
+            if table == Table::State && !stays_with_keys(table, &key) {
+                into.delete(table, key);
+            }
+            Ok(())
+        })?;
+        copy(&self.0, RowRange::all(), into, |_, table, key| !stays_with_keys(table, key)).map(drop)
+    }
 }
 
-/// Takes the idempotency keys of these ranges from replicas of another time, the best one last, and mends all keys.
-pub(super) fn add_keys(
+/// Fills holes with the idempotency keys of replicas of another time, the best one first, and mends what is left.
+pub(super) fn fill(
     from: &[&ShardState],
-    ranges: &[RowRange],
+    holes: &[RowRange],
     into: &mut ShardState,
     wall_ms: u64,
 ) -> Result<(), RestoreError> {
     for source in from {
-        // Mending meets an error of `into` again.
-        copy(&[source], ranges.to_vec(), into, |rows, table, key| {
-            fits_from_other_time(rows, table, key).unwrap_or(false)
-        })?;
+        // A row whose partner can't be read doesn't fit.
+        let fits =
+            |rows: &ShardState, table, key: &Bytes| fits_from_other_time(rows, *source, table, key).unwrap_or(false);
+        copy(&[source], holes.to_vec(), into, fits)?;
     }
     let mut after = None;
-    while let Some(last) = mend_keys(into, after.as_deref(), wall_ms)? {
+    while let Some(last) = mend(into, after.as_deref(), wall_ms)? {
         after = Some(last);
         into.flush()?;
     }

@@ -12,12 +12,12 @@ use onceward_core::{
     format::Format,
     layout::Layout,
 };
-use onceward_storage::{Family, RowRange, ShardState, StorageError, Store, keys};
+use onceward_storage::{Family, ShardState, StorageError, Store, keys};
 
 use crate::membership::{
     identity::{Identity, Membership},
     known_layout,
-    patchwork::{LostRows, Patchwork, add_keys},
+    patchwork::{LostRows, Patchwork, fill},
     restoring::{Restoration, RestoreError},
 };
 
@@ -45,6 +45,8 @@ pub struct OldDirectory {
 pub struct ShardRemains {
     /// `None` if no directory has anything of the shard.
     pub best: Option<BestReplica>,
+    /// A newer replica that has lost limits or webhooks. The idempotency keys are taken from it.
+    pub newer_keys: Option<BestReplica>,
     /// These nodes had voters whose directories are damaged or not among the remains.
     pub missing: BTreeSet<NodeId>,
     /// The missing voters were no majority, so the best replica has everything that was acknowledged.
@@ -67,7 +69,7 @@ struct Replica {
     member: MemberId,
     state: ShardState,
     reached: Reached,
-    /// With this, only its applied entries count.
+    /// With this, its log ends before the first entry that can't be read.
     log_damage: Option<RestoreError>,
 }
 
@@ -126,21 +128,29 @@ impl Remains {
         into: &Restoration,
         sound_tables: &[Arc<dyn Store>],
     ) -> Result<(), RestoreError> {
-        let Some(best) = self.shards[usize::from(shard.0)].best else { return Ok(()) };
+        let ShardRemains { best: Some(best), newer_keys, .. } = self.shards[usize::from(shard.0)] else {
+            return Ok(());
+        };
         let mut replicas: Vec<Replica> = self.directories.iter().filter_map(|it| it.replica(shard).ok()?).collect();
         replicas.sort_by_key(|replica| Reverse(replica.reached.last));
-        let gone = || RestoreError::Refused(format!("the replica of node {} can't be read again", best.node));
-        let old = replicas.iter().find(|replica| replica.member.node == best.node).ok_or_else(gone)?;
-        let wall_ms = best.wall_ms.unwrap_or_default();
-        if best.is_damaged {
-            let (mut new, states) = (into.open(shard)?, replicas.iter().map(|replica| &replica.state));
-            let holes = Patchwork::new(&old.state, states.clone()).copy(&mut new, best.lost_rows)?;
+        let find = |node| {
+            let gone = || RestoreError::Refused(format!("the replica of node {node} can't be read again"));
+            replicas.iter().find(|replica| replica.member.node == node).ok_or_else(gone)
+        };
+        let (base, states) = (newer_keys.unwrap_or(best), replicas.iter().map(|replica| &replica.state));
+        let old = find(base.node)?;
+        if base.is_damaged {
+            let mut new = into.open(shard)?;
+            let holes = Patchwork::new(&old.state, states.clone()).copy(&mut new, base.lost_rows)?;
             let older: Vec<_> =
                 sound_tables.iter().flat_map(|it| ShardState::open_to_read(it.clone(), shard)).collect();
-            // A source that can be read may still lack a key, so each is asked, and the better ones overwrite.
-            let sources: Vec<_> = older.iter().chain(states.rev()).collect();
-            if best.lost_rows != LostRows::None {
-                add_keys(&sources, &holes, &mut new, wall_ms)?;
+            if base.lost_rows != LostRows::None {
+                fill(
+                    &Vec::from_iter(replicas.iter().map(|it| &it.state).chain(&older)),
+                    &holes,
+                    &mut new,
+                    base.wall_ms.unwrap_or_default(),
+                )?;
             }
         } else {
             let mut loading = into.load(shard)?;
@@ -149,14 +159,9 @@ impl Remains {
             }
             loading.finish()?;
         }
-        if old.log_damage.is_none() {
-            restore::replay(old.state.rows().store(), &mut into.open(shard)?, into.data_shards)?;
-        }
-        // A newer replica was passed over because it has lost limits or webhooks, but its keys must not run again.
-        let newer = replicas.iter().rev().filter(|it| it.reached.last > old.reached.last).map(|it| &it.state);
-        let newer: Vec<_> = newer.collect();
-        if !(newer.is_empty() || shard.is_system() || self.shards[usize::from(shard.0)].is_whole) {
-            add_keys(&newer, &RowRange::all(), &mut into.open(shard)?, wall_ms)?;
+        restore::replay(old.state.rows().store(), &mut into.open(shard)?, into.data_shards, old.log_damage.is_some())?;
+        if newer_keys.is_some() {
+            Patchwork::new(&find(best.node)?.state, states).lend_limits_and_webhooks(&mut into.open(shard)?)?;
         }
         Ok(())
     }
@@ -191,6 +196,7 @@ impl ShardRemains {
         let is_missing = |voter: &&MemberId| !sound.contains(*voter);
         let remains = left.into_iter().map(|(best, voters)| ShardRemains {
             best: Some(best),
+            newer_keys: None,
             missing: voters.iter().flatten().filter(is_missing).map(|voter| voter.node).collect(),
             is_whole: best.lost_rows == LostRows::None
                 && voters.iter().all(|set| set.iter().filter(is_missing).count() <= set.len() / 2),
@@ -201,10 +207,15 @@ impl ShardRemains {
         };
         newest_with(LostRows::None)
             .filter(|it| it.is_whole)
-            .or_else(|| newest_with(LostRows::SomeKeys))
+            .or_else(|| {
+                let newest = newest_with(LostRows::LimitsAndWebhooks)?.best;
+                newest_with(LostRows::SomeKeys)
+                    .map(|it| ShardRemains { newer_keys: newest.filter(|_| newest != it.best), ..it })
+            })
             .or_else(|| newest_with(LostRows::LimitsAndWebhooks))
             .unwrap_or_else(|| ShardRemains {
                 best: None,
+                newer_keys: None,
                 missing: layout.voters(shard).into_iter().collect(),
                 is_whole: false,
             })
@@ -247,15 +258,15 @@ impl Directory {
         let serial = row.map_or(Ok(Some(0)), |row| codec::decode(&row));
         let serial = serial.map_err(|error| RestoreError::Refused(error.to_string()))?;
         let state = ShardState::open_to_read(self.store.clone(), shard)?;
-        let reached = |with_log| {
-            restore::reached(&state, with_log).map_err(|error| match error {
+        let reached = |is_damaged| {
+            restore::reached(&state, is_damaged).map_err(|error| match error {
                 ConsensusError::Storage(error) => RestoreError::from(error),
                 error => error.into(),
             })
         };
-        let (reached, log_damage) = match reached(true) {
+        let (reached, log_damage) = match reached(false) {
             Ok(reached) => (reached, None),
-            Err(error) => (reached(false)?, Some(error)),
+            Err(error) => (reached(true)?, Some(error)),
         };
         let member = serial.map(|serial| self.member.with_serial(serial));
         Ok(member.zip(reached).map(|(member, reached)| Replica { member, state, reached, log_damage }))
