@@ -27,6 +27,8 @@ Stored = dict[str, Any]
 
 # How long a step is retried in the background. By then, a shard that can have a leader has one.
 BACKGROUND_MAX = 60.0
+# How long the lease of a handler is renewed. After that, the key of one that hangs follows `on_lease_expiry`.
+RENEW_MAX = 600.0
 # How long one `begin` waits on its node for another attempt.
 WAIT_STEP = 1.0
 # The shortest time between two of them, for a node that doesn't wait.
@@ -116,11 +118,17 @@ class Held:
     token: int
     deadline: float
 
-    def renew(self, lease: float, seconds: float = math.inf) -> Steps[None]:
+    def renew(self, lease: float, seconds: float | None = None) -> Steps[None]:
         """Renews the lease three times in its length. If one renewal fails, the next may succeed."""
-        end = monotonic() + seconds
-        while monotonic() < end:
+        end = monotonic() + (RENEW_MAX if seconds is None else seconds)
+        while True:
             yield Pause(lease / 3)
+            if monotonic() >= end:
+                if seconds is not None:
+                    log.warning("the work of the idempotency key %r has run for %g s, so its lease will end", self.key, seconds)
+                    return
+                log.warning("the work of the idempotency key %r has run for ten minutes: renew_for can bound that", self.key)
+                end = math.inf
             try:
                 if (yield from self._extend(lease)).status_code == 409:
                     return

@@ -9,7 +9,7 @@ from urllib.parse import quote
 from ._calls import Steps
 from ._errors import Refused
 from ._limits import instant
-from ._nodes import Call, Nodes
+from ._nodes import Call, Nodes, as_name
 
 #: The longest page of periods.
 PERIODS_MAX = 1_000
@@ -48,12 +48,12 @@ class ChargedPeriod:
 
 
 def key_path(policy: str, key: str) -> str:
-    return f"/v1/limits/{quote(policy, safe='')}/{quote(key, safe='')}"
+    return f"/v1/limits/{quote(policy, safe='')}/{quote(as_name(key), safe='')}"
 
 
 def add_credits(nodes: Nodes, policy: str, key: str, amount: int, purchase: str, expires_at: date | str | None) -> Steps[int]:
     expiry = expires_at.isoformat() if isinstance(expires_at, date) else expires_at
-    body = {"id": purchase, "amount": amount, "expires_at": expiry}
+    body = {"id": as_name(purchase), "amount": amount, "expires_at": expiry}
     answer = yield from nodes.ask(Call("POST", f"{key_path(policy, key)}/credits", body, about=(policy, key)))
     if answer.status_code not in (200, 201):
         raise Refused(answer)

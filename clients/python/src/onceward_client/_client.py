@@ -11,13 +11,14 @@ from urllib.parse import quote
 
 import httpx
 
+from ._attempts import RENEW_MAX
 from ._billing import ChargedPeriod, add_credits, history
 from ._calls import Steps
 from ._connections import AsyncConnections, Connections
 from ._errors import Refused
 from ._leases import Reservation, reserve
 from ._limits import Decision, Limit, Limits, check_call, decide, lease_call
-from ._nodes import Call, Nodes
+from ._nodes import Call, Nodes, as_name, clean_token
 from ._once import Errors, Outcome, once
 from ._plans import Usage, assign, usage
 from ._results import plain_json
@@ -31,8 +32,8 @@ class _Calls:
     _nodes: Nodes
 
     def _publish(self, app: str, event_type: str, payload: Any, event_id: str | None) -> Steps[str]:
-        message = {"eventType": event_type, "eventId": event_id or uuid.uuid4().hex, "payload": plain_json(payload)}
-        answer = yield from self._nodes.ask(Call("POST", f"/api/v1/app/{quote(app, safe='')}/msg", message, (app,)))
+        message = {"eventType": event_type, "eventId": as_name(event_id) or uuid.uuid4().hex, "payload": plain_json(payload)}
+        answer = yield from self._nodes.ask(Call("POST", f"/api/v1/app/{quote(as_name(app), safe='')}/msg", message, (app,)))
         if answer.status_code != 202:
             raise Refused(answer)
         return str(answer.json()["id"])
@@ -60,6 +61,7 @@ class Onceward(_Calls):
         transport: httpx.BaseTransport | None = None,
         proxy: str | None = None,
     ) -> None:
+        token = clean_token(token)
         self._connections = Connections(token, transport, proxy)
         self._nodes = Nodes(nodes, token, deadline, self._connections.start, is_direct=transport is None and proxy is None, is_async=False)
 
@@ -141,12 +143,14 @@ class Onceward(_Calls):
         ttl: float = 86_400.0,
         on_lease_expiry: str | None = None,
         database: Any = None,
+        renew_for: float | None = None,
     ) -> Any:
         """Returns the result of `work()`, which runs at most once for this key within `ttl` seconds.
 
         If `work` raises one of `not_done`, it certainly did nothing, and the key is free again. After any other error, or if
         this process dies, nobody knows: the key is `Indeterminate` when the lease ends, and a person decides. With
-        `on_lease_expiry="takeover"`, the next call runs it again instead. The lease is renewed while the work runs.
+        `on_lease_expiry="takeover"`, the next call runs it again instead. The lease is renewed while the work runs, but at most
+        for `renew_for` seconds.
 
         `database` is an alias of Django or a session of SQLAlchemy. The work then runs in its transaction, which also commits a
         receipt with the result. After any error or crash, the next call finds that receipt or runs the work.
@@ -156,7 +160,7 @@ class Onceward(_Calls):
         the result as it is read back, so all callers get the same value.
         """
         options = {"fingerprint": fingerprint, "lease": lease, "not_done": not_done, "serializer": serializer}
-        options |= {"ttl": ttl, "on_lease_expiry": on_lease_expiry, "database": database}
+        options |= {"ttl": ttl, "on_lease_expiry": on_lease_expiry, "database": database, "renew_for": renew_for}
         return self.once_outcome(account, key, work, deadline=deadline, **options).value
 
     def once_outcome(self, account: str, key: str, work: Callable[[], Any], **options: Any) -> Outcome:
@@ -168,14 +172,16 @@ class Onceward(_Calls):
         return self._connections.run(sweep(self._nodes, database))
 
     def handle_webhook(
-        self, sender: str, secret: str | Sequence[str], headers: Headers, body: bytes | str, handler: Callable[[Any], Any], *, lease: float = 30.0
+        self, sender: str, secret: str | Sequence[str], headers: Headers, body: bytes | str, handler: Callable[[Any], Any], *, lease: float = 30.0,
+        renew_for: float = RENEW_MAX,
     ) -> bool:
         """Verifies a Standard Webhook, and calls `handler` with its JSON unless that has succeeded for its id. Returns whether it ran.
 
         `sender` keeps the ids of several senders apart. If the handler raises, or this process dies, the sender's
-        retry runs it again. Raises `Unverified` for a wrong or old signature.
+        retry runs it again. So it does once the handler has run for `renew_for` seconds and its lease has ended.
+        Raises `Unverified` for a wrong or old signature.
         """
-        return self._connections.run(handle_webhook(self._nodes, sender, secret, headers, body, handler, lease))
+        return self._connections.run(handle_webhook(self._nodes, sender, secret, headers, body, handler, lease, renew_for))
 
     def publish(self, app: str, event_type: str, payload: Any, *, event_id: str | None = None) -> str:
         """Sends a message to the endpoints of an application, and returns its id. The same `event_id` is sent once."""
@@ -203,6 +209,7 @@ class AsyncOnceward(_Calls):
         transport: httpx.AsyncBaseTransport | None = None,
         proxy: str | None = None,
     ) -> None:
+        token = clean_token(token)
         self._connections = AsyncConnections(token, transport, proxy)
         self._nodes = Nodes(nodes, token, deadline, self._connections.start, is_direct=transport is None and proxy is None, is_async=True)
 
@@ -266,9 +273,10 @@ class AsyncOnceward(_Calls):
         ttl: float = 86_400.0,
         on_lease_expiry: str | None = None,
         database: Any = None,
+        renew_for: float | None = None,
     ) -> Any:
         options = {"fingerprint": fingerprint, "lease": lease, "not_done": not_done, "serializer": serializer}
-        options |= {"ttl": ttl, "on_lease_expiry": on_lease_expiry, "database": database}
+        options |= {"ttl": ttl, "on_lease_expiry": on_lease_expiry, "database": database, "renew_for": renew_for}
         return (await self.once_outcome(account, key, work, deadline=deadline, **options)).value
 
     async def once_outcome(self, account: str, key: str, work: Callable[[], Any], **options: Any) -> Outcome:
@@ -278,9 +286,10 @@ class AsyncOnceward(_Calls):
         return await self._connections.run(sweep(self._nodes, database))
 
     async def handle_webhook(
-        self, sender: str, secret: str | Sequence[str], headers: Headers, body: bytes | str, handler: Callable[[Any], Any], *, lease: float = 30.0
+        self, sender: str, secret: str | Sequence[str], headers: Headers, body: bytes | str, handler: Callable[[Any], Any], *, lease: float = 30.0,
+        renew_for: float = RENEW_MAX,
     ) -> bool:
-        return await self._connections.run(handle_webhook(self._nodes, sender, secret, headers, body, handler, lease))
+        return await self._connections.run(handle_webhook(self._nodes, sender, secret, headers, body, handler, lease, renew_for))
 
     async def publish(self, app: str, event_type: str, payload: Any, *, event_id: str | None = None) -> str:
         return await self._connections.run(self._publish(app, event_type, payload, event_id))

@@ -20,7 +20,7 @@ from ._calls import Steps, take, take_async
 from ._clock import monotonic
 from ._transport.exchange import Exchange, Outcome
 from ._transport.lanes import TaskLanes, ThreadLanes
-from ._transport.node import Node
+from ._transport.node import HEADERS, Node
 from ._transport.senders import TaskSender, ThreadSender
 from ._transport.sockets import SocketWire
 from ._transport.streams import StreamWire
@@ -56,7 +56,7 @@ class _Route(Generic[T]):
         if self.transport is not None and self.proxy is not None:
             raise ValueError("give either a transport or a proxy; a transport takes a proxy of its own")
         self.is_direct = self.transport is None and self.proxy is None
-        self.headers = {"authorization": f"Bearer {self.token}"} if self.token else {}
+        self.headers = HEADERS | ({"authorization": f"Bearer {self.token}"} if self.token else {})
 
     def needs_httpx(self, exchange: Exchange) -> bool:
         return not self.is_direct or exchange.needs_httpx or monotonic() < exchange.node.redirects_until

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 from ._calls import Steps, problem_of
 from ._errors import Refused
-from ._nodes import Call, Nodes, to_bytes, to_json
+from ._nodes import Call, Nodes, as_name, to_bytes, to_json
 from ._transport.exchange import CHECK_PATH, Answer
 
 
@@ -103,7 +103,7 @@ def check_call_of(limits: Sequence[Fields], request_id: str | None = None, lease
         more = "" if plan is None else f',"plan":{to_json(plan)}'
         if lease is not None and not reserve:
             more += ',"reserve":false'
-        checks.append(f'{{{_naming(policy)},"key":{to_json(key)},"cost":{1 if cost is None else to_json(cost)}{more}}}')
+        checks.append(f'{{{_naming(policy)},"key":{to_json(as_name(key))},"cost":{1 if cost is None else to_json(cost)}{more}}}')
     return _call(CHECK_PATH, limits, checks, request_id, lease)
 
 
@@ -113,7 +113,7 @@ def lease_call(limits: Limits, request_id: str, extension: float | None = None) 
     checks = []
     for policy, key, cost, _, _ in items:
         more = f',"cost":{to_json(cost)}' if extension is None and cost is not None else ""
-        checks.append(f'{{{_naming(policy)},"key":{to_json(key)}{more}}}')
+        checks.append(f'{{{_naming(policy)},"key":{to_json(as_name(key))}{more}}}')
     return _call("/v1/limits/settle" if extension is None else "/v1/limits/extend", items, checks, request_id, extension)
 
 
@@ -124,7 +124,7 @@ def _naming(policy: str) -> str:
 
 def _call(path: str, limits: Sequence[Fields], checks: list[str], request_id: str | None, lease: float | None) -> Call:
     """The body is put together as text, because the encoder of `json` costs more than any other part of a check."""
-    more = "" if request_id is None else f',"request_id":{to_json(request_id)}'
+    more = "" if request_id is None else f',"request_id":{to_json(as_name(request_id))}'
     if lease is not None:
         more += f',"lease_ms":{round(lease * 1000)}'
     call = Call("POST", path, None, limits[0][:2] if limits else ())

@@ -56,8 +56,6 @@ class Nodes:
     def __init__(
         self, urls: Sequence[str], token: str | None, deadline: float, start: Start, *, is_direct: bool, is_async: bool
     ) -> None:
-        if token and not (isinstance(token, str) and re.fullmatch(r"[ -~]*[!-~]", token)):
-            raise ValueError("a token is a string of printable ASCII characters, without a line break or a space at its end")
         if not (isinstance(deadline, int | float) and deadline >= 0):
             raise ValueError("deadline must be a number of seconds, like 5")
         urls = [urls] if isinstance(urls, str) else urls or ()
@@ -162,3 +160,15 @@ def to_json(value: Any) -> str:
 def to_bytes(text: str) -> bytes:
     # A lone surrogate becomes an escape, which the node refuses with its reason.
     return text.encode("utf-8", "backslashreplace")
+
+
+def as_name(value: Any) -> Any:
+    """An integer stands for its digits. The node judges everything else."""
+    return str(int(value)) if isinstance(value, int) and not isinstance(value, bool) else value
+
+
+def clean_token(token: str | None) -> str | None:
+    """A token from a file often ends in a line break."""
+    if token and not (isinstance(token, str) and re.fullmatch(r"[ -~]*[!-~]", token.rstrip())):
+        raise ValueError("a token is a string of printable ASCII characters, without a line break in it")
+    return token and token.rstrip()

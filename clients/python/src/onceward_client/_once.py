@@ -12,7 +12,7 @@ import httpx
 from ._attempts import NOT_KEPT, Held, Stored, acquire, lease_expiry, not_kept
 from ._calls import Steps, Unavailable, Work, problem_of
 from ._errors import CompletionPending, OtherRequest, ResultNotKept, refusal
-from ._nodes import Nodes
+from ._nodes import Nodes, as_name
 from ._results import Codec
 from .receipts._receipt import Found, Receipt
 from .receipts._transaction import transaction_of
@@ -44,7 +44,11 @@ def once(
     ttl: float = 86_400.0,
     on_lease_expiry: str | None = None,
     database: Any = None,
+    renew_for: float | None = None,
 ) -> Steps[Outcome]:
+    if not (renew_for is None or (type(renew_for) in (int, float) and renew_for >= 0)):
+        raise ValueError("renew_for must be a number of seconds, like 600")
+    account, key = as_name(account), as_name(key)
     codec, deadline = Codec(serializer), nodes.deadline if deadline is None else deadline
     begin: dict[str, Any] = {"account": account, "key": key, "fingerprint": fingerprint, "lease_ms": int(lease * 1000)}
     begin["on_lease_expiry"] = lease_expiry(on_lease_expiry, database is not None)
@@ -59,7 +63,7 @@ def once(
         raise refusal(answer)
 
     held = Held(nodes, account, key, answer.json()["token"], deadline)
-    stop_renewing = nodes.start(held.renew(lease))
+    stop_renewing = nodes.start(held.renew(lease, renew_for))
     try:
         if receipt is None:
             result = yield from _work(work, not_done, held.abandon)

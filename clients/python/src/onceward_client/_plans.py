@@ -12,7 +12,7 @@ from ._billing import Billing, key_path
 from ._calls import Steps
 from ._errors import Refused
 from ._limits import Period, instant, period_of
-from ._nodes import Call, Nodes
+from ._nodes import Call, Nodes, as_name
 from ._results import plain_json
 
 
@@ -67,7 +67,8 @@ def usage(nodes: Nodes, policy: str, key: str, plan: str | None) -> Steps[Usage]
 
 
 def assign(nodes: Nodes, policy: str, assignments: Iterable[Mapping[str, Any]]) -> Steps[None]:
-    body = {"assignments": plain_json([dict(assignment) for assignment in assignments])}
+    named = [{name: as_name(value) if name == "key" else value for name, value in dict(one).items()} for one in assignments]
+    body = {"assignments": plain_json(named)}
     answer = yield from nodes.ask(Call("POST", f"/v1/policies/{quote(policy, safe='')}/assignments", body))
     if answer.status_code != 200:
         raise Refused(answer)

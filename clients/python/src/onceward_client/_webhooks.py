@@ -37,6 +37,7 @@ def handle_webhook(
     body: bytes | str,
     handler: Callable[[Any], Any],
     lease: float,
+    renew_for: float,
 ) -> Steps[bool]:
     if not isinstance(body, (bytes, bytearray, str)):
         raise TypeError("the body must be the raw bytes of the request, because they are what is signed")
@@ -48,7 +49,7 @@ def handle_webhook(
         result = handler(event)
         return _without_result(result) if inspect.isawaitable(result) else None
 
-    outcome = yield from once(nodes, sender, webhook_id, work, lease=lease, not_done=Exception, **TERMS)
+    outcome = yield from once(nodes, sender, webhook_id, work, lease=lease, renew_for=renew_for, not_done=Exception, **TERMS)
     return not outcome.replayed
 
 

@@ -1,4 +1,4 @@
-"""Limits and idempotency keys for Django and Django REST framework, under WSGI and ASGI.
+"""Limits and idempotency keys for Django, Django REST framework and Django Ninja, under WSGI and ASGI.
 
 The setting `ONCEWARD` has the arguments of the client. The middleware also needs `ONCEWARD_LIMITS` (a list of the options of each
 limit) or `ONCEWARD_IDEMPOTENCY`. The decorators take the same options for one view. The functions in the options get the request.
@@ -8,15 +8,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from functools import lru_cache, partial, wraps
+from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from asgiref.sync import async_to_sync, iscoroutinefunction, markcoroutinefunction, sync_to_async
+from asgiref.sync import iscoroutinefunction, markcoroutinefunction, sync_to_async
 from django.conf import settings
-from django.core.exceptions import BadRequest, ImproperlyConfigured, PermissionDenied, SuspiciousOperation
-from django.core.handlers.exception import response_for_exception
-from django.db import connections
-from django.http import Http404, HttpRequest, HttpResponse, HttpResponseBase, StreamingHttpResponse
+from django.core.exceptions import ImproperlyConfigured
+from django.http import HttpRequest, HttpResponse, HttpResponseBase, StreamingHttpResponse
 from django.utils.module_loading import import_string
 
 from ._calls import Steps, Work
@@ -25,6 +23,7 @@ from ._middleware.admission import ATTEMPT, note_exception, state_of
 from ._middleware.cors import Layer, lowered
 from ._middleware.django_commits import complete_on_commit
 from ._middleware.django_messages import body_of, capture, capture_async, request_of, response_of, watch
+from ._middleware.django_views import Client, in_mode, responder, roll_back_decorators, wrapped
 from ._middleware.idempotency import Claim, IdempotencyOptions, Keeper
 from ._middleware.messages import Reply, Request
 from ._middleware.options import adapted
@@ -36,7 +35,6 @@ if TYPE_CHECKING:
 __all__ = ["Idempotency", "RateLimit", "idempotent", "limit"]
 
 T = TypeVar("T")
-Client = Onceward | AsyncOnceward
 View = Callable[..., Any]
 #: The steps that give the response of all that stands further inside.
 Inner = Callable[[], Steps[HttpResponseBase]]
@@ -130,39 +128,15 @@ def _decorated(steps: Callable[[Client, Request, Inner, View], Steps[HttpRespons
         # A method gets its view first, and REST framework's request wraps Django's.
         request = next(one for one in arguments if isinstance(getattr(one, "_request", one), HttpRequest))
         onceward = _client(is_async)
-        inner = partial(_respond, onceward, request, partial(view, *arguments, **named))
-        return onceward._connections.run(steps(onceward, request_of(request), inner, view))
+        inner = partial(responder(), onceward, request, partial(view, *arguments, **named))
+        response = onceward._connections.run(steps(onceward, request_of(request), inner, view))
+        roll_back_decorators(request)
+        return response
 
     async def run_async(*arguments: Any, **named: Any) -> Any:
         return await run(*arguments, **named)
 
-    return wraps(view)(run_async if is_async else run)
-
-
-def _respond(onceward: Client, request: Any, view: Callable[[], Any]) -> Steps[Any]:
-    """The response of a view as its client would get it, also if an exception stands for it."""
-    api_view = None if isinstance(request, HttpRequest) else request.parser_context.get("view")
-    try:
-        response = yield Work(view)
-    except Exception as error:
-        note_exception(vars(getattr(request, "_request", request)))
-        if api_view is not None:
-            response = api_view.handle_exception(error)
-        elif isinstance(error, Http404 | PermissionDenied | BadRequest | SuspiciousOperation):
-            response = yield Work(partial(_in_mode(onceward, _error_response), request, error))
-        else:
-            raise
-    if api_view is not None:
-        response = api_view.finalize_response(request, response)
-    return response
-
-
-def _error_response(request: HttpRequest, error: Exception) -> HttpResponseBase:
-    # With ATOMIC_REQUESTS, the exception would have rolled the view's changes back.
-    for connection in connections.all(initialized_only=True):
-        if connection.settings_dict["ATOMIC_REQUESTS"] and connection.in_atomic_block:
-            connection.set_rollback(True)
-    return response_for_exception(request, error)
+    return wrapped(view, run_async if is_async else run)
 
 
 def _limited(onceward: Client, limiter: Limiter, head: Request, inner: Inner, route: str = "") -> Steps[HttpResponseBase]:
@@ -210,13 +184,14 @@ def _once(onceward: Client, keeper: Keeper, claim: Claim, inner: Inner) -> Steps
         try:
             response: Any = yield from inner()
             if not getattr(response, "is_rendered", True):
-                response = yield Work(_in_mode(onceward, response.render))
+                response = yield Work(in_mode(onceward, response.render))
             body = yield Work(partial(capture_async if isinstance(onceward, AsyncOnceward) else capture, response))
         except BaseException as error:
             if reply := (yield from keeper.fail(attempt, error)):
                 return response_of(reply)
             raise
         reply = yield from keeper.prepare(attempt, response.status_code, list(response.items()), body)
+        roll_back_decorators(request)
         if reply is None and not (isinstance(onceward, Onceward) and complete_on_commit(onceward, keeper, attempt, response)):
             reply = yield from keeper.complete(attempt)
     sent: HttpResponseBase = response if reply is None else response_of(reply)
@@ -258,17 +233,10 @@ def _per_client(make: Callable[[Client], T]) -> Callable[[Client], T]:
     return cached
 
 
-def _in_mode(onceward: Client, function: Callable[..., Any]) -> Callable[..., Any]:
-    """A plain function may use the database, as `request.user` does. So it never runs on the event loop."""
-    if isinstance(onceward, AsyncOnceward):
-        return function if iscoroutinefunction(function) else sync_to_async(function)
-    return async_to_sync(function) if iscoroutinefunction(function) else function
-
-
 def _adapted(onceward: Client, options: Mapping[str, Any]) -> dict[str, Any]:
     def adapt(function: Callable[..., Any]) -> Callable[..., Any]:
-        in_mode = _in_mode(onceward, function)
-        return lambda head, *more: in_mode(head.raw, *more)
+        fitting = in_mode(onceward, function)
+        return lambda head, *more: fitting(head.raw, *more)
 
     return adapted(options, adapt)
 

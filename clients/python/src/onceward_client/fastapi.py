@@ -75,7 +75,9 @@ class Routes:
         options, dependencies = _resolved({"account": account, **options})
         keeper = Keeper.of(self._onceward._nodes, options)
         if keeper.database is not None:
-            dependencies["onceward_exceptions"] = params.Depends(_watch_exceptions)
+            # With the scope of the session's dependency, it ends just before that does.
+            same_scope: dict[str, Any] = {"scope": "function"} if getattr(database, "scope", None) == "function" else {}
+            dependencies["onceward_handler"] = params.Depends(self._watch_handler, use_cache=False, **same_scope)
 
         async def depend(hooks: _Hooks, scope: Scope) -> Attempt | None:
             if isinstance(outer := scope.get(ATTEMPT), Attempt):
@@ -100,6 +102,16 @@ class Routes:
 
         return _dependency(depend, dependencies)
 
+    async def _watch_handler(self, request: Request) -> AsyncIterator[None]:
+        try:
+            yield
+        except BaseException:
+            note_exception(request.scope)
+            raise
+        finally:
+            if attempt := request.scope.get(ATTEMPT):
+                await self._run(attempt._end_work())
+
 
 def _check_one_session(dependant: Any, database: params.Depends) -> None:
     """FastAPI calls a dependency once for each scope. The writes of a second session would have no receipt."""
@@ -108,14 +120,6 @@ def _check_one_session(dependant: Any, database: params.Depends) -> None:
         if used.call is database.dependency and (len(scopes) > 1 or not used.use_cache):
             raise RuntimeError("database and the route must share one session: give both Depends the same scope, with a cache")
         _check_one_session(used, database)
-
-
-async def _watch_exceptions(request: Request) -> AsyncIterator[None]:
-    try:
-        yield
-    except Exception:
-        note_exception(request.scope)
-        raise
 
 
 class _Hooks:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import io
 import weakref
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import ExitStack
 from functools import wraps
 from itertools import chain
 from typing import TYPE_CHECKING, Any
@@ -19,6 +20,7 @@ from ._attempts import BODY_BYTES_MAX
 from ._client import Onceward
 from ._middleware.admission import ATTEMPT, WatchedBody, note_exception
 from ._middleware.environ import checked, expose, expose_cost, request_of
+from ._middleware.flask_teardown import Waiting, can_wait, response_of
 from ._middleware.idempotency import IdempotencyOptions, Keeper
 from ._middleware.messages import Reply
 from ._middleware.options import adapted
@@ -44,7 +46,7 @@ def limit(onceward: Onceward, limit: str | Sequence[str] = (), **options: Unpack
             expose_cost(environ)
         verdict = run(limiter.admit(request_of(environ), environ.get(ATTEMPT), request.endpoint or ""))
         if isinstance(verdict, Reply):
-            return _response(verdict)
+            return response_of(verdict)
         try:
             response = view()
         except BaseException:
@@ -81,21 +83,29 @@ def idempotent(
             return view()
         attempt = claim if isinstance(claim, Reply) else run(keeper.begin(claim, _body(keeper.max_body_bytes)))
         if isinstance(attempt, Reply):
-            return _response(attempt)
+            return response_of(attempt)
         expose(environ, ATTEMPT, attempt)
-        with attempt:
+        with ExitStack() as renewing:
+            renewing.enter_context(attempt)
             try:
                 response = view()
                 body = _capture(response)
+                waits = run(attempt._end_work(response.status_code)) and len(body) <= BODY_BYTES_MAX and can_wait()
             except BaseException as error:
                 if reply := run(keeper.fail(attempt, error)):
-                    return _response(reply)
+                    return response_of(reply)
                 raise
-            reply = run(keeper.finish(attempt, response.status_code, list(response.headers), body))
+            finish = keeper.finish(attempt, response.status_code, list(response.headers), body)
+            if waits:
+                renewing.pop_all()
+                attempt._wait_with(response.status_code, list(response.headers), body)
+                Waiting(onceward, attempt, finish)
+                return response
+            reply = run(finish)
         if reply is None:
             return response
         response.close()
-        return _response(reply)
+        return response_of(reply)
 
     return _decorator(around)
 
@@ -158,10 +168,3 @@ def _body(bytes_max: int) -> Body:
         return body
     fields = [*request.form.items(multi=True), *request.files.items(multi=True)]
     return form_parts(fields, lambda file: (file.filename, file.content_type, file.stream)) or b""
-
-
-def _response(reply: Reply) -> Response:
-    response = current_app.response_class(reply.body, reply.status)
-    del response.headers["content-type"]
-    response.headers.extend(reply.headers)
-    return response

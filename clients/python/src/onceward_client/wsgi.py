@@ -116,8 +116,14 @@ class Idempotency:
         expose(environ, ATTEMPT, attempt)
         # A retry may come from a client that reads no compressed responses.
         environ["HTTP_ACCEPT_ENCODING"] = "identity"
+
+        def start(status: str, headers: Headers, exc_info: Any = None) -> Callable[[bytes], object]:
+            # A session that is closed from now on is closed by the framework, not by the handler.
+            self._run(attempt._end_work(int(status[:3])))
+            return response.start(status, headers, exc_info)
+
         try:
-            response.capture(self.app(environ, response.start))
+            response.capture(self.app(environ, start))
             status = int(response.status[:3])
         except BaseException as error:
             if reply := self._run(self._keeper.fail(attempt, error)):

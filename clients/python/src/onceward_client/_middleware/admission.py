@@ -42,7 +42,7 @@ def state_of(request: Request) -> MutableMapping[str, Any]:
 def note_exception(state: MutableMapping[str, Any]) -> None:
     """Notes that the handler has raised an exception, whatever response the framework makes of it."""
     if attempt := state.get(ATTEMPT):
-        attempt._has_raised = True
+        attempt._note_exception()
 
 
 def waive(request: Request) -> None:

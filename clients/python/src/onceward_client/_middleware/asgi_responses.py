@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from collections.abc import AsyncIterator, Awaitable, Coroutine
 from contextlib import asynccontextmanager, suppress
 from typing import Any
 
@@ -13,8 +13,10 @@ from .._connections import log
 from .admission import ATTEMPT, COST, Admission
 from .asgi_messages import Message, Receive, Scope, Send, own_state, raw, remove_bypasses, send_reply, text
 from .attempt import Attempt
+from .callers import variable_of_caller
 from .idempotency import Keeper
-from .messages import Headers, Reply
+from .messages import Headers
+from .threads import pass_queue_while
 
 _HEADS = ("http.response.start", "websocket.accept", "websocket.http.response.start")
 _BODIES = ("http.response.body", "websocket.http.response.body")
@@ -92,10 +94,15 @@ async def attempted(
     others = [header for header in scope["headers"] if header[0] != b"accept-encoding"]
     scope["headers"] = [*others, (b"accept-encoding", b"identity")]
     remove_bypasses(scope)
+    if keeper.database is not None:
+        pass_queue_while(lambda: not attempt._has_ended)
     with attempt:
         try:
-            yield HeldResponse(body, receive, send, lambda *response: run(keeper.finish(attempt, *response)))
+            yield (held := HeldResponse(onceward, keeper, attempt, body, receive, send))
+            await held.finish()
         except BaseException as error:
+            if attempt._is_committed():
+                await held.finish()
             if (reply := await run(keeper.fail(attempt, error))) is None:
                 raise
             await send_reply(send, reply)
@@ -126,10 +133,11 @@ class HeldResponse:
     """Holds a response back until it is stored. Until then, the application does not learn that the client has left."""
 
     def __init__(
-        self, body: bytes | None, receive: Receive, send: Send, finish: Callable[[int, Headers, bytes], Awaitable[Reply | None]]
+        self, onceward: AsyncOnceward, keeper: Keeper, attempt: Attempt, body: bytes | None, receive: Receive, send: Send
     ) -> None:
-        self._request_body = body
-        self._receive, self._send, self._finish = receive, send, finish
+        self._run, self._keeper, self._attempt = onceward._connections.run, keeper, attempt
+        self._request_body, self._receive, self._send = body, receive, send
+        self._last: Message | None = None
         self._start: Message = {}
         self._body = bytearray()
         self._finished = asyncio.Event()
@@ -153,8 +161,18 @@ class HeldResponse:
         self._body += message.get("body", b"")
         if message.get("more_body") and len(self._body) <= BODY_BYTES_MAX:
             return
-        body = bytes(self._body)
-        reply = await self._finish(self._start["status"], text(self._start["headers"]), body)
+        self._last, status = message, self._start["status"]
+        if self._keeper.database is None or not await self._run(self._attempt._end_work(status, _goes_on(message))):
+            await self.finish()
+        else:
+            self._attempt._wait_with(status, text(self._start["headers"]), bytes(self._body))
+
+    async def finish(self) -> None:
+        """Stores and sends the response, if one waits."""
+        message, self._last, body = self._last, None, bytes(self._body)
+        if message is None:
+            return
+        reply = await self._run(self._keeper.finish(self._attempt, self._start["status"], text(self._start["headers"]), body))
         self._is_replaced = reply is not None
         # Sending to a client that has left must not stop the handler's background tasks.
         with suppress(OSError):
@@ -164,3 +182,11 @@ class HeldResponse:
                 await self._send(self._start)
                 await self._send({**message, "body": body})
         self._finished.set()
+
+
+def _goes_on(message: Message) -> bool:
+    """Whether more than the exits of dependencies may follow this message. The response can't wait for that."""
+    response = variable_of_caller("starlette.responses", "self")
+    if response is None or message.get("more_body") or type(response).__name__ == "_StreamingResponse":
+        return True
+    return bool(getattr(response.background, "tasks", response.background))

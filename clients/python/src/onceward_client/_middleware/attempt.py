@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Collection
+from contextlib import suppress
 from typing import Any
 
-from .._attempts import Held, Stored
+from .._attempts import RENEW_MAX, Held, Stored
 from .._calls import Steps, Unavailable
 from .._connections import log
 from .._errors import Fenced, Refused
@@ -15,11 +17,10 @@ from ..receipts._transaction import is_conflict
 from .messages import Headers, Reply, Request, problem
 from .stored import to_stored
 
-# How long a lease is renewed. After that, the key of a handler that hangs follows `on_lease_expiry`.
-RENEW_MAX = 600.0
 # The client repeats its request at another URL, with the same key.
 REDIRECTS = (307, 308)
 
+_RAISED = "a handler was rolled back for an exception: return the %d instead, or call keep() before you raise"
 _AGAIN = "send it again with the same Idempotency-Key"
 IN_PROGRESS = problem(
     409, "in_progress", "a request is outstanding for this Idempotency-Key: send yours again to get its answer", 1000
@@ -42,12 +43,12 @@ class Attempt:
         self._messages: list[Any] = []
         #: The response that `_complete` is to store.
         self._stored: Stored | None = None
-        self._is_released = self._is_kept = self._has_raised = self._has_ended = False
+        self._is_released = self._is_kept = self._has_raised = self._has_raised_response = self._has_ended = False
         self._stop_renewing = held.nodes.start(held.renew(lease, RENEW_MAX))
 
     def publish(self, event_type: str, payload: Any) -> None:
         """Publishes an event to the account's endpoints, in the same step that stores a response below 500."""
-        if self._has_ended:
+        if self._has_ended or self._is_committed():
             raise RuntimeError("the response of this attempt is already stored; publish events before the handler answers")
         self._messages.append({"eventType": event_type, "payload": plain_json(payload)})
 
@@ -66,8 +67,23 @@ class Attempt:
         """The lease is renewed no longer. If the attempt has not finished, its key follows `on_lease_expiry`."""
         self._stop_renewing()
 
+    def _note_exception(self) -> None:
+        error, self._has_raised = sys.exc_info()[1], True
+        self._has_raised_response = getattr(getattr(error, "response", error), "status_code", None) in range(400)
+
+    def _is_committed(self) -> bool:
+        return False
+
     def _is_freed_by(self, status: int) -> bool:
         return self._is_released or status in self._frees
+
+    def _end_work(self, status: int = 200, has_tasks: bool = False) -> Steps[bool]:
+        """The handler has returned. Returns whether its response should wait for the code that cleans up after it."""
+        yield from ()
+        return False
+
+    def _wait_with(self, status: int, headers: Headers, body: bytes) -> None:
+        """This response waits, as `_end_work` has asked."""
 
     def _free(self) -> Steps[None]:
         return self._held.abandon()
@@ -116,6 +132,30 @@ class ReceiptedAttempt(Attempt):
         super().__init__(held, lease, request, frees)
         self._receipt = receipt
 
+    def _is_committed(self) -> bool:
+        return self._receipt.is_committed
+
+    def keep(self) -> None:
+        super().keep()
+        self._receipt.transaction.keep()
+
+    def _end_work(self, status: int = 200, has_tasks: bool = False) -> Steps[bool]:
+        transaction = self._receipt.transaction
+
+        def end() -> bool:
+            # The commit raises such an error again.
+            with suppress(Exception):
+                if has_tasks:
+                    transaction.expect_more_work()
+                return transaction.end_work(is_final=self._has_raised or status >= 400) and not has_tasks
+            return False
+
+        is_over = self._has_ended or self._receipt.is_committed or self._is_freed_by(status)
+        return not is_over and bool((yield transaction.step(end)))
+
+    def _wait_with(self, status: int, headers: Headers, body: bytes) -> None:
+        self._receipt.commit_with_application(to_stored(status, headers, body), self._messages)
+
     def _is_freed_by(self, status: int) -> bool:
         # Frameworks turn exceptions into responses, and half of the work may be done by then.
         has_failed = status >= 500 or (not self._is_kept and (status >= 400 or self._has_raised))
@@ -126,6 +166,11 @@ class ReceiptedAttempt(Attempt):
 
     def _prepare(self, status: int, headers: Headers, body: bytes) -> Steps[Reply | None]:
         yield from super()._prepare(status, headers, body)
+        if self._stored is None and status < 400 and not super()._is_freed_by(status):
+            log.warning(_RAISED, status)
+            # Otherwise the redirect may lead to the page of an error.
+            if self._has_raised_response and self._receipt.transaction.has_commits():
+                return HANDLER_FAILED
         try:
             if self._stored is not None:
                 yield from self._receipt.commit(self._stored, self._messages)
@@ -147,7 +192,7 @@ class ReceiptedAttempt(Attempt):
             return None
         self._has_ended = True
         yield from self._free()
-        return CONFLICT if is_conflict(error) else None
+        return CONFLICT if is_conflict(error) else COMMIT_UNKNOWN if self._receipt.may_be_committed(error) else None
 
     def _rolled_back(self) -> Steps[None]:
         return self._held.abandon()

@@ -84,6 +84,11 @@ class Keeper:
         check_names(options, ["account", *IdempotencyOptions.__annotations__])
         if not callable(options.get("account")):
             raise TypeError("account must be a function that says whose request it is")
+        if options.get("database") is not None and not options.get("required"):
+            log.warning(
+                "database is set without required=True, so callers choose whether an error rolls a handler's writes back: "
+                "with an Idempotency-Key, a wrong PIN before a 403 is not counted. Call attempt.keep() before such an answer."
+            )
         return cls(nodes, layer, **options)
 
     def __post_init__(self) -> None:

@@ -33,6 +33,8 @@ class Host:
 
     def __init__(self, name: str, port: int, is_tls: bool) -> None:
         self.name, self.port, self.is_tls = name, port, is_tls
+        #: No certificate has the dot at the end of an absolute name.
+        self.tls_name = name.removesuffix(".")
         try:
             numeric = [(socket.AF_INET6 if ip_address(name).version == 6 else socket.AF_INET, (name, port))]
         except ValueError:

@@ -11,6 +11,8 @@ import httpx
 from .._clock import monotonic
 from .host import shared_host
 
+#: Without the second one, a proxy may compress its answers.
+HEADERS = {"user-agent": "onceward-client", "accept-encoding": "identity"}
 _HOST = re.compile(r"[\w.:%-]+", re.ASCII)
 
 
@@ -27,7 +29,7 @@ class Node:
         #: The URL for logs and errors.
         self.name = f"{url.scheme}://{url.netloc.decode()}{self.prefix}"
         #: The lines that the head of each request has.
-        self.head = f"host: {url.netloc.decode()}\r\nuser-agent: onceward-client\r\n"
+        self.head = f"host: {url.netloc.decode()}\r\n" + "".join(f"{name}: {value}\r\n" for name, value in HEADERS.items())
         if url.userinfo:
             self.head += f"authorization: Basic {base64.b64encode(f'{url.username}:{url.password}'.encode()).decode()}\r\n"
         elif token:

@@ -90,6 +90,8 @@ def _request(http: httpx.Client | httpx.AsyncClient, exchange: Exchange, timeout
     if exchange.content is not None:
         headers["content-type"] = "application/json"
     method, url, extensions = exchange.method, exchange.node.url + exchange.path, {"trace": trace}
+    if (host := exchange.node.host).name != host.tls_name:
+        extensions["sni_hostname"] = host.tls_name
     return http.build_request(method, url, content=exchange.content, headers=headers, timeout=timeout, extensions=extensions)
 
 

@@ -11,6 +11,7 @@ from django.db import connections
 from django.db.transaction import Atomic, atomic
 
 from .._calls import Work
+from ._table import in_schema
 from ._transaction import Rows, Transaction
 
 
@@ -32,11 +33,25 @@ class DjangoTransaction(Transaction):
             raise RuntimeError("a receipt must commit its transaction, so it needs Django's AUTOCOMMIT")
         block = atomic(self._alias, durable=self._is_async or not self._is_in_request)
         block.__enter__()
-        self._block = block
+        self._block, self._connection, self._settings = block, connection, connection.settings_dict
+        self.is_inner = len(connection.atomic_blocks) > 1
+
+    def keep(self) -> None:
+        # With this setting, the handlers of exceptions mark the transaction for a rollback.
+        if self._block is not None:
+            self._connection.settings_dict = self._settings | {"ATOMIC_REQUESTS": False}
+
+    def take_back(self) -> None:
+        if self._connection.needs_rollback:
+            raise RuntimeError(
+                "the transaction of the receipt is marked for a rollback: put a statement that may fail, or set_rollback(), "
+                "into a `with transaction.atomic():` of its own"
+            )
 
     def run(self, statement: str, values: Mapping[str, Any]) -> Rows:
         with connections[self._alias].cursor() as cursor:
-            cursor.execute(re.sub(r":(\w+)", r"%(\1)s", statement), values or None)
+            schema = self.schema.replace("%", "%%") if values else self.schema
+            cursor.execute(in_schema(re.sub(r":(\w+)", r"%(\1)s", statement), schema), values or None)
             rows: Rows = cursor.fetchall() if cursor.description else []
             return rows
 
@@ -49,6 +64,7 @@ class DjangoTransaction(Transaction):
     def _end(self, error: type[Exception] | None) -> None:
         block, self._block = self._block, None
         if block is not None:
+            self._connection.settings_dict = self._settings
             block.__exit__(error, None, None)
 
     def another(self) -> Transaction:

@@ -12,6 +12,7 @@ import time
 import uuid
 from collections.abc import Mapping
 from enum import Enum, auto
+from functools import partial
 from typing import Any
 
 from .._attempts import Held, Stored, not_kept
@@ -21,7 +22,7 @@ from .._connections import log
 from .._errors import Refused
 from . import _table
 from ._sweep import SWEEP_WITHIN
-from ._transaction import Transaction, is_conflict, state_of
+from ._transaction import OtherAttempt, Transaction, is_conflict, state_of
 
 
 class Found(Enum):
@@ -38,21 +39,21 @@ class Receipt:
 
     def __init__(self, transaction: Transaction, scope: str, begin: Mapping[str, Any]) -> None:
         """It must be made before its key is begun, because it counts the age of the lease."""
-        self._transaction, self._lease = transaction, begin["lease_ms"] / 1000
+        self.transaction, self._lease = transaction, begin["lease_ms"] / 1000
         self._names = {"scope": scope, "account": begin["account"], "key": _bare(str(begin["key"]))}
         self._row = self._names | {"fingerprint": begin["fingerprint"], "ttl": math.ceil(begin["ttl_ms"] / 1000)}
         self._made_at = monotonic(), time.time()
         self._unsent: str | None = None
-        self._is_committing = False
+        self._is_committing = self.is_committed = False
+        self._failure: Exception | None = None
 
     def open(self, held: Held) -> Steps[Found]:
         """The attempt has ended unless nothing is found. Then the work is to be done, in the open transaction."""
         self._held = held
         try:
-            found: Found = yield self._transaction.step(self._take)
+            found: Found = yield self.transaction.step(self._take)
             # While this process slept, another may have done the work, and its receipt may have been swept.
-            age = max(monotonic() - self._made_at[0], time.time() - self._made_at[1])
-            if found is Found.NOTHING and age >= self._lease and not (yield from held.confirm(self._lease)):
+            if found is Found.NOTHING and (yield from self._is_lost(after=self._lease)):
                 found = Found.OTHER_ATTEMPT
         except GeneratorExit:
             raise
@@ -65,12 +66,19 @@ class Receipt:
             yield from self.complete() if found is Found.RESPONSE else self.discard()
         return found
 
+    def _age(self) -> float:
+        return max(monotonic() - self._made_at[0], time.time() - self._made_at[1])
+
+    def _is_lost(self, after: float) -> Steps[bool]:
+        return self._age() >= after and not (yield from self._held.confirm(self._lease))
+
     def _take(self) -> Found:
-        transaction = self._transaction
+        transaction = self.transaction
         transaction.begin()
         # This response stays only if the work gets a commit past its adapter.
-        if transaction.execute(_table.TAKE, **self._row, response=json.dumps(not_kept(500)), unsent=None):
-            transaction.lend()
+        row = self._row | {"response": json.dumps(not_kept(500)), "unsent": None}
+        if transaction.execute(_table.TAKE, **row):
+            transaction.lend(row)
             return Found.NOTHING
         rows = transaction.execute(_table.READ, **self._names)
         transaction.rollback()
@@ -80,33 +88,54 @@ class Receipt:
         self.response = json.loads(response)
         return Found.RESPONSE if fingerprint == self._row["fingerprint"] else Found.OTHER_REQUEST
 
+    def commit_with_application(self, response: Stored, messages: list[Any]) -> None:
+        """Lets the application's next commit be the real one, so that the code behind it finds the rows."""
+
+        def commit() -> None:
+            try:
+                if self._age() < self._row["ttl"]:
+                    self.transaction.take_back()
+                    self._store(response, messages)
+            except Exception as error:
+                self._failure = error
+                raise
+
+        self.transaction.on_commit(commit)
+
     def commit(self, response: Stored, messages: list[Any]) -> Steps[None]:
         """If it raises, the attempt has ended."""
-        # The ids are random, because a key may be used again after its expiry.
-        self._unsent = json.dumps([message | {"eventId": uuid.uuid4().hex} for message in messages]) if messages else None
-        self.response = response
+        if self.is_committed:
+            return
         try:
-            yield self._transaction.step(self._store)
+            if self._failure:
+                raise self._failure
+            yield self.transaction.step(self.transaction.take_back)
+            if self.transaction.was_interrupted and (yield from self._is_lost(after=max(self._lease, self._row["ttl"]))):
+                raise OtherAttempt
+            yield self.transaction.step(partial(self._store, response, messages))
         except GeneratorExit:
             raise
         except BaseException:
             yield from self.discard()
             raise
 
-    def _store(self) -> None:
-        self._transaction.take_back()
-        self._transaction.execute(_table.STORE, **self._row, response=json.dumps(self.response), unsent=self._unsent)
+    def _store(self, response: Stored, messages: list[Any]) -> None:
+        # The ids are random, because a key may be used again after its expiry.
+        self._unsent = json.dumps([message | {"eventId": uuid.uuid4().hex} for message in messages]) if messages else None
+        self.response = response
+        self.transaction.execute(_table.STORE, **self._row, response=json.dumps(response), unsent=self._unsent)
         self._is_committing = True
-        self._transaction.commit()
+        self.transaction.commit()
+        self.is_committed = True
 
-    def may_be_committed(self, error: Exception) -> bool:
+    def may_be_committed(self, error: BaseException | None) -> bool:
         """Whether the database may have committed although `commit` has raised this: the connection was lost or ended."""
-        return self._is_committing and state_of(error)[:2] in ("", "08", "57")
+        return self._is_committing and not self.is_committed and state_of(self._failure or error)[:2] in ("", "08", "57")
 
     def discard(self) -> Steps[None]:
         """Rolls back and frees the key. That is always safe, because a retry asks the database."""
         try:
-            yield self._transaction.step(self._transaction.rollback)
+            yield self.transaction.step(self.transaction.rollback)
         except Exception as error:
             log.warning("the transaction of the idempotency key %r ended with an error: %s", self._held.key, error)
         yield from self._held.abandon()
@@ -124,10 +153,10 @@ class Receipt:
             return True
         try:
             if messages:
-                yield self._transaction.aside(_table.MARK_SENT, **self._names, unsent=self._unsent, left=None)
+                yield self.transaction.aside(_table.MARK_SENT, **self._names, unsent=self._unsent, left=None)
             if monotonic() >= nodes.sweep_asked_at + SWEEP_WITHIN:
                 nodes.sweep_asked_at = monotonic()
-                if not (yield self._transaction.aside(_table.IS_SWEPT)):
+                if not (yield self.transaction.aside(_table.IS_SWEPT)):
                     log.warning("nobody has swept the receipts for ten minutes, so the events of a crashed request are not sent")
         except Exception as error:
             log.info("the receipt of the idempotency key %r is left to the sweep: %s", self._held.key, error)

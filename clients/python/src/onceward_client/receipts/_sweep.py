@@ -13,10 +13,12 @@ from .._connections import log
 from .._errors import Refused
 from .._nodes import Call, Nodes
 from . import _table
-from ._transaction import transaction_of
+from ._transaction import Transaction, transaction_of
 
 # Applications warn if nobody has swept for this many seconds.
 SWEEP_WITHIN = 600
+# A sweep leaves this mark in a table outside of its search path.
+VISITED = "visited"
 
 
 @dataclass
@@ -29,6 +31,17 @@ class Swept:
 
 def sweep(nodes: Nodes, database: Any) -> Steps[Swept]:
     transaction, swept = transaction_of(database, nodes.is_async), Swept()
+    for schema, is_own in (yield transaction.aside("{tables}")) or [("", True)]:
+        transaction.schema = schema
+        # A table that has a sweep of its own may belong to another cluster.
+        if is_own or all(mark == VISITED for (mark,) in (yield transaction.aside(_table.LAST_SWEEP))):
+            yield from _sweep_table(nodes, transaction, "" if is_own else VISITED, swept)
+        elif not (yield transaction.aside(_table.IS_SWEPT)):
+            log.warning("the receipts in %s are left to a sweep of their own, which has not run for ten minutes", schema)
+    return swept
+
+
+def _sweep_table(nodes: Nodes, transaction: Transaction, mark: str, swept: Swept) -> Steps[None]:
     names = nobody = {"scope": "", "account": "", "key": ""}
     while rows := (yield transaction.aside(_table.UNSENT, **names)):
         for scope, account, key, unsent in rows:
@@ -40,10 +53,9 @@ def sweep(nodes: Nodes, database: Any) -> Steps[Swept]:
                     left.append(message)
             swept.refused += len(left)
             yield transaction.aside(_table.MARK_SENT, **names, unsent=unsent, left=json.dumps(left) if left else None)
-    yield transaction.aside(_table.STORE, **nobody, fingerprint="", response="", unsent=None, ttl=SWEEP_WITHIN)
+    yield transaction.aside(_table.STORE, **nobody, fingerprint="", response=mark, unsent=None, ttl=SWEEP_WITHIN)
     while rows := (yield transaction.aside(_table.DELETE)):
         swept.deleted += len(rows)
-    return swept
 
 
 def _publish(nodes: Nodes, account: str, message: dict[str, Any]) -> Steps[bool]:

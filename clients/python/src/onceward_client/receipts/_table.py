@@ -4,6 +4,10 @@
 database. No account is empty, so the row with empty names can say that somebody sweeps.
 """
 
+import re
+
+NAME = "onceward_receipts"
+
 #: The statements that make the table, for PostgreSQL and SQLite.
 MIGRATION = (
     "CREATE TABLE IF NOT EXISTS onceward_receipts (scope text NOT NULL, account text NOT NULL, key text NOT NULL, "
@@ -18,10 +22,24 @@ DIALECTS = {
     "postgresql": {
         "now": "CAST(extract(epoch FROM statement_timestamp()) AS bigint)",
         "lock": "pg_try_advisory_xact_lock(hashtextextended(CAST(ARRAY[CAST(:scope AS text), :account, :key] AS text), 0))",
+        "tables": "SELECT CAST(CAST(relnamespace AS regnamespace) AS text), pg_table_is_visible(oid) FROM pg_class "
+        "WHERE relname = 'onceward_receipts' AND relpersistence <> 't' AND has_schema_privilege(relnamespace, 'USAGE') "
+        "AND relhasindex AND has_table_privilege(oid, 'DELETE') ORDER BY 2 DESC, 1",
     },
-    "sqlite": {"now": "CAST((julianday('now') - 2440587.5) * 86400 AS integer)", "lock": "TRUE"},
+    "sqlite": {
+        "now": "CAST((julianday('now') - 2440587.5) * 86400 AS integer)",
+        "lock": "TRUE",
+        "tables": "SELECT '', TRUE FROM sqlite_master WHERE name = 'onceward_receipts'",
+    },
 }
 
+# The schema of the table in the search path, or else the first of these that has one.
+FIND = (
+    "SELECT CAST(CAST(relnamespace AS regnamespace) AS text) FROM pg_class "
+    "WHERE oid = coalesce(to_regclass('onceward_receipts'), "
+    "(SELECT found FROM unnest(CAST(:schemas AS text[])) WITH ORDINALITY AS given (name, place), "
+    "to_regclass(quote_ident(name) || '.onceward_receipts') AS found WHERE found IS NOT NULL ORDER BY place LIMIT 1))"
+)
 _NAMED = "scope = :scope AND account = :account AND key = :key"
 _INSERT = (
     "INSERT INTO onceward_receipts (scope, account, key, fingerprint, response, unsent, expires_at) "
@@ -29,6 +47,7 @@ _INSERT = (
 )
 # With the lock, a retry doesn't hold a connection while it waits for a frozen transaction.
 TAKE = _INSERT + " WHERE {lock} ON CONFLICT DO NOTHING RETURNING 1"
+GIVE_BACK = f"DELETE FROM onceward_receipts WHERE {_NAMED}"
 READ = f"SELECT fingerprint, response, unsent FROM onceward_receipts WHERE {_NAMED}"
 # Under SERIALIZABLE, an UPDATE would read the index, and conflict with the receipts of other keys.
 STORE = (
@@ -36,10 +55,16 @@ STORE = (
     "DO UPDATE SET response = excluded.response, unsent = excluded.unsent, expires_at = excluded.expires_at"
 )
 MARK_SENT = f"UPDATE onceward_receipts SET unsent = :left WHERE {_NAMED} AND unsent = :unsent"
-IS_SWEPT = "SELECT 1 FROM onceward_receipts WHERE scope = '' AND account = '' AND key = '' AND expires_at > {now}"
+LAST_SWEEP = "SELECT response FROM onceward_receipts WHERE scope = '' AND account = '' AND key = ''"
+IS_SWEPT = LAST_SWEEP + " AND expires_at > {now}"
 UNSENT = (
     "SELECT scope, account, key, unsent FROM onceward_receipts WHERE unsent IS NOT NULL "
     "AND (scope, account, key) > (:scope, :account, :key) ORDER BY scope, account, key LIMIT 100"
 )
 _EXPIRED = "FROM onceward_receipts WHERE expires_at < {now} AND unsent IS NULL"
 DELETE = f"DELETE {_EXPIRED} AND (scope, account, key) IN (SELECT scope, account, key {_EXPIRED} LIMIT 1000) RETURNING 1"
+
+
+def in_schema(statement: str, schema: str) -> str:
+    """`schema` is quoted, or empty for the search path."""
+    return re.sub(f"(?<= ){NAME}", lambda _: f"{schema}.{NAME}", statement) if schema else statement

@@ -12,8 +12,22 @@ from ._table import DIALECTS
 Rows = Sequence[Sequence[Any]]
 
 
+class OtherAttempt(RuntimeError):
+    sqlstate = "55P03"
+
+    def __init__(self, text: str = "another attempt has taken the receipt of this key, so this one is rolled back") -> None:
+        super().__init__(text)
+
+
 class Transaction(ABC):
     """One transaction. Its methods block, so they are called within `step`."""
+
+    #: The quoted schema of the table. It is empty for the search path.
+    schema = ""
+    #: Whether the application has a transaction around it.
+    is_inner = False
+    #: Whether it was begun again while it was lent.
+    was_interrupted = False
 
     def __init__(self, dialect: str) -> None:
         if dialect not in DIALECTS:
@@ -40,8 +54,25 @@ class Transaction(ABC):
     @abstractmethod
     def another(self) -> Transaction: ...
 
-    def lend(self) -> None:  # noqa: B027
+    def lend(self, row: Mapping[str, Any]) -> None:  # noqa: B027
         """The caller's work begins. It must not be able to end the transaction."""
+
+    def keep(self) -> None:  # noqa: B027
+        """The work is to be committed although it ends with an error. Any thread may call this."""
+
+    def end_work(self, is_final: bool) -> bool:
+        """Returns whether code that runs after the work may yet commit or drop some of it. `is_final` commits it now."""
+        return False
+
+    def has_commits(self) -> bool:
+        """Whether the work has asked for the commit of a write."""
+        return False
+
+    def on_commit(self, commit: Callable[[], None]) -> None:  # noqa: B027
+        """The function is to be called if code that runs after the work commits."""
+
+    def expect_more_work(self) -> None:  # noqa: B027
+        """Background tasks will go on where the work has stopped."""
 
     def take_back(self) -> None:  # noqa: B027
         """The work has ended, and all its writes are to be sent."""
@@ -52,12 +83,15 @@ class Transaction(ABC):
     def aside(self, statement: str, **values: Any) -> Work:
         """A step that commits one statement by itself. It makes no serializable transaction of the application fail."""
         other = self.another()
+        other.schema = self.schema
 
         def run() -> Rows:
             try:
                 other.begin()
-                if self.dialect == "postgresql":
+                if other.dialect == "postgresql" and not other.is_inner:
                     other.execute("SET TRANSACTION ISOLATION LEVEL READ COMMITTED")
+                    # If the database loses this commit, the next sweep repeats it.
+                    other.execute("SET LOCAL synchronous_commit = off")
                 rows = other.execute(statement, **values)
                 other.commit()
                 return rows

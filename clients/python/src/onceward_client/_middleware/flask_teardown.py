@@ -1,0 +1,86 @@
+"""Lets a response wait for Flask's `after_request` and teardown functions, which may commit or close the view's session."""
+
+from __future__ import annotations
+
+import weakref
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from contextvars import copy_context
+from functools import cache
+from typing import Any
+
+from flask import Response, current_app, request, signals
+
+from .._calls import Steps
+from .._client import Onceward
+from .attempt import HANDLER_FAILED, Attempt
+from .callers import variable_of_caller
+from .messages import Reply
+
+_WAITING = "onceward.waiting"
+
+
+def can_wait() -> bool:
+    """It can't if a test calls the view itself, or an old Flask lacks signals."""
+    return variable_of_caller("flask.app", "start_response") is not None and hasattr(signals.request_finished, "receivers")
+
+
+def response_of(reply: Reply) -> Response:
+    response = current_app.response_class(reply.body, reply.status)
+    del response.headers["content-type"]
+    response.headers.extend(reply.headers)
+    return response
+
+
+class Waiting:
+    """Takes the steps of `finish` when the server asks for the first bytes."""
+
+    def __init__(self, onceward: Onceward, attempt: Attempt, finish: Steps[Reply | None]) -> None:
+        self._onceward, self._attempt, self._finish, self._context = onceward, attempt, finish, copy_context()
+        self.has_response = False
+        request.environ[_WAITING] = self
+        signals.request_finished.connect(_take_response)
+        signals.request_tearing_down.connect(_check_request)
+
+    def send(self, response: Response, environ: Any, start_response: Any) -> Iterator[bytes]:
+        with self._attempt:
+            if self._attempt._has_ended:
+                reply = HANDLER_FAILED if not self._attempt._is_freed_by(response.status_code) else None
+            else:
+                reply = self._context.run(self._onceward._connections.run, self._finish)
+        if reply is not None:
+            with closing(response):
+                cors = [header for header in response.headers if header[0].lower().startswith("access-control-")]
+            response = self._context.run(response_of, reply)
+            response.headers.extend(cors)
+        yield from response(environ, start_response)
+
+    def fail(self, take: Callable[[Steps[Any]], object]) -> None:
+        if not self._attempt._has_ended:
+            with self._attempt:
+                take(self._attempt._fail(None))
+
+
+@cache
+def _late(kind: type[Response]) -> Any:
+    def call(response: Response, environ: Any, start_response: Any) -> Iterator[bytes]:
+        response.__class__ = kind
+        waiting: Waiting = environ[_WAITING]
+        body = waiting.send(response, environ, start_response)
+        # If a teardown function raises, the server never gets the body.
+        weakref.finalize(body, waiting.fail, waiting._onceward._nodes.start)
+        return body
+
+    return type(kind.__name__, (kind,), {"__call__": call})
+
+
+def _take_response(_: object, response: Any, **__: object) -> None:
+    if waiting := request.environ.get(_WAITING):
+        waiting.has_response, response.__class__ = True, _late(response.__class__)
+        if waiting._attempt._is_freed_by(response.status_code):
+            waiting.fail(waiting._onceward._connections.run)
+
+
+def _check_request(_: object, exc: BaseException | None = None, **__: object) -> None:
+    if (waiting := request.environ.get(_WAITING)) and (exc or not waiting.has_response):
+        waiting.fail(waiting._onceward._connections.run)

@@ -1,0 +1,43 @@
+"""What the text of a statement says about its effect."""
+
+from __future__ import annotations
+
+import re
+from enum import IntEnum
+
+#: From the weakest to the strongest.
+LEVELS = ("READ UNCOMMITTED", "READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE")
+
+
+class Effect(IntEnum):
+    #: It may have to be the first statement of its transaction.
+    SETS = 0
+    READS = 1
+    #: Only the database knows, as for `SELECT pay()`.
+    UNKNOWN = 2
+    WRITES = 3
+
+
+def normalized(statement: str) -> str:
+    """In upper case, without leading comments and without the parentheses of parameters."""
+    bare = re.sub(r"\A(?:\s|--.*|(?s:/\*.*?\*/))+|%\(\w+\)s", "", statement)
+    return " ".join(bare.upper().split()).rstrip("; ")
+
+
+def effect_of(words: str) -> Effect:
+    if re.fullmatch(r"(SET|SHOW|PRAGMA|BEGIN)\b[^;]*|SELECT SET_CONFIG\([^(;]*", words):
+        return Effect.SETS
+    if re.fullmatch(r"(SELECT|SAVEPOINT|RELEASE|ROLLBACK TO) [^(;]*", words) and " INTO " not in words:
+        return Effect.READS
+    return Effect.UNKNOWN if words.startswith(("SELECT", "WITH", "(")) else Effect.WRITES
+
+
+def ends_transaction(words: str) -> bool:
+    bare = re.sub(r"'[^']*'|(\$\w*\$).*?\1", "", words) if ";" in words else words
+    # A later END may close the body of a trigger.
+    return re.search(r"(^END|(^|; ?)(COMMIT|ABORT|ROLLBACK))\b(?![^;]* TO )", bare) is not None
+
+
+def level_in(words: str) -> str | None:
+    """The isolation level that a statement asks for."""
+    return next((level for level in LEVELS if level in words), None) if words.startswith("SET TRANSACTION") else None
