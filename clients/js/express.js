@@ -29,7 +29,7 @@ export function rateLimit(onceward, limit, options) {
 
 /** @type {typeof import("./express.js").idempotency} */
 export function idempotency(onceward, options) {
-  const keeper = new Keeper(onceward, options, { database: undefined });
+  const keeper = new Keeper(onceward, options);
   return (request, response, next) => {
     const begun = begin(keeper, request, request).then((attempt) => {
       if (attempt instanceof Reply) return send(response, attempt);

@@ -1,4 +1,4 @@
-import type { Attempt, Cost, IdempotencyOptions, LimitOptions, Onceward } from "./index.js";
+import type { Attempt, Cost, IdempotencyOptions, LimitOptions, Onceward, ReceiptOptions, Transaction } from "./index.js";
 
 /** Takes a handler, and returns one with the same arguments. */
 export type Wrapper = <R extends Request, A extends unknown[]>(
@@ -13,9 +13,10 @@ export function rateLimit(
 ): Wrapper;
 
 /** Runs the handler once for each `Idempotency-Key` of an account. Retries get the same response. */
-export function idempotency(onceward: Onceward, options: IdempotencyOptions<Request>): Wrapper;
+export function idempotency(onceward: Onceward, options: IdempotencyOptions<Request> & ReceiptOptions): Wrapper;
 
 /** The attempt that holds the key of this request, if it has one. */
+export function attemptOf<Tx = Transaction>(request: Request): Attempt<Tx> | undefined;
 export function attemptOf(request: Request): Attempt | undefined;
 
 /** The cost of a request that has passed a `rateLimit` with the option `reserve`. */

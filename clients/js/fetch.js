@@ -11,7 +11,7 @@ import { Limiter } from "./src/middleware/rate-limit.js";
 import { Reply } from "./src/middleware/replies.js";
 
 /** @type {typeof import("./fetch.js").attemptOf} */
-export const attemptOf = (request) => attemptOfOrigin(recognize(request));
+export const attemptOf = (/** @type {Request} */ request) => attemptOfOrigin(recognize(request));
 
 /** @type {typeof import("./fetch.js").costOf} */
 export const costOf = (request) => costOfOrigin(recognize(request));

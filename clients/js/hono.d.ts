@@ -1,5 +1,5 @@
 import type { Context, Env, MiddlewareHandler } from "hono";
-import type { Attempt, Cost, IdempotencyOptions, LimitOptions, Onceward } from "./index.js";
+import type { Attempt, Cost, IdempotencyOptions, LimitOptions, Onceward, ReceiptOptions, Transaction } from "./index.js";
 
 /** Answers 429 to requests over a limit, and adds the `RateLimit` headers. Most runtimes tell no address, so `key` is required. */
 export function rateLimit<E extends Env = any>(
@@ -9,9 +9,10 @@ export function rateLimit<E extends Env = any>(
 ): MiddlewareHandler<E>;
 
 /** Runs the handler once for each `Idempotency-Key` of an account. Retries get the same response. */
-export function idempotency<E extends Env = any>(onceward: Onceward, options: IdempotencyOptions<Context<E>>): MiddlewareHandler<E>;
+export function idempotency<E extends Env = any>(onceward: Onceward, options: IdempotencyOptions<Context<E>> & ReceiptOptions): MiddlewareHandler<E>;
 
 /** The attempt that holds the key of this request, if it has one. */
+export function attemptOf<Tx = Transaction>(context: Context): Attempt<Tx> | undefined;
 export function attemptOf(context: Context): Attempt | undefined;
 
 /** The cost of a request that has passed a `rateLimit` with the option `reserve`. */

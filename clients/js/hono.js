@@ -13,7 +13,7 @@ import { withFixedBoundary } from "./src/multipart.js";
 /** @import { Context, Next } from "hono" */
 
 /** @type {typeof import("./hono.js").attemptOf} */
-export const attemptOf = (context) => attemptOfOrigin(recognizeContext(context));
+export const attemptOf = (/** @type {Context} */ context) => attemptOfOrigin(recognizeContext(context));
 
 /** @type {typeof import("./hono.js").costOf} */
 export const costOf = (context) => costOfOrigin(recognizeContext(context));
@@ -57,7 +57,8 @@ async function once(keeper, context, next) {
   const attempt = await keeper.begin(context, incoming);
   if (attempt === undefined) return await next();
   const earlier = new Headers(context.res.headers);
-  const outcome = attempt instanceof Reply ? attempt : await run(attempt, context.req.raw, () => responseAfter(context, next), earlier);
+  if (attempt instanceof Reply) return answer(context, attempt.toResponse(earlier));
+  const outcome = await run(attempt, context.req.raw, () => responseAfter(context, next).finally(() => (attempt.error = context.error)), earlier);
   answer(context, outcome instanceof Reply ? outcome.toResponse(earlier) : outcome);
 }
 

@@ -25,10 +25,10 @@ export class CompletionPending extends Unavailable {
   readonly result: unknown;
 }
 
-export interface Limit {
+export interface Limit<K extends Key = string> {
   /** The name of a stored policy, or a rate like `100/min`. */
   policy: string;
-  key: string;
+  key: K;
   /** Default: 1 in a check, and the estimate in a settlement. */
   cost?: number;
   /** The key counts under this plan of the policy, instead of the assigned one. */
@@ -185,6 +185,20 @@ export interface Transaction {
   query<R = any>(statement: string | { text: string; values?: unknown[] }, values?: unknown[]): Promise<{ rows: R[]; rowCount: number | null }>;
 }
 
+/** A template tag that runs a statement in a transaction, and returns its rows. */
+export type Sql = (parts: TemplateStringsArray, ...values: any[]) => PromiseLike<unknown>;
+
+/** Runs `work` in a transaction of an ORM on PostgreSQL: `(work) => orm.transaction((tx) => work(tx, sql))`. */
+export type Transact<Tx = any> = (work: (transaction: Tx, sql: Sql) => Promise<void>) => PromiseLike<unknown>;
+
+export type ReceiptOptions = {
+  /** The attempt's `transaction` is committed together with a receipt. A request without a key gets 400. */
+  database?: Database | Transact;
+};
+
+/** An account or a key. An integer stands for its digits. */
+export type Key = string | number | bigint;
+
 export interface Swept {
   published: number;
   /** The events that the cluster refuses stay, and the next sweep tries them again. */
@@ -200,6 +214,8 @@ export interface OnceOptions<T = any> {
   fingerprint?: string;
   /** How long the key stays held after this process dies. It is renewed while the work runs. Default: 30000. */
   leaseMs?: number;
+  /** The lease is renewed for at most this long. By default, work that takes ten minutes only causes a warning. */
+  renewForMs?: number;
   /** How long the result is kept. Default: a day. */
   ttlMs?: number;
   /** With `takeover`, work without an outcome runs again. Default: `hold`, so a person decides. */
@@ -224,6 +240,8 @@ export interface Webhook {
   body: string | Uint8Array | ArrayBuffer;
   /** How long a retry waits after this process has died in the handler. Default: 30000. */
   leaseMs?: number;
+  /** After this time, the lease of a handler that hangs ends, and a retry runs it again. Default: 600000. */
+  renewForMs?: number;
 }
 
 /** The request is not signed with the secret, or is too old. Answer 401. */
@@ -234,44 +252,48 @@ export class Unverified extends Error {
 export class Onceward {
   /** A node without a scheme, like `localhost:4001`, is reached with `http://`. */
   constructor(nodes: string | string[], options?: Options);
-  /** Closes the idle connections to the nodes, which otherwise expire by themselves. A later call opens a new one. */
+  /** Closes the idle connections to the nodes, and stops giving back reservations that failed. A later call opens a new connection. */
   close(): void;
   /**
    * Asks whether a request may pass. `policy` is the name of a stored policy, or a rate like `100/min`. Without a
    * `requestId`, a check that is retried after a lost answer may be counted twice.
    */
-  check(policy: string, key: string, cost?: number, options?: CheckOptions & { plan?: string }): Promise<Decision>;
+  check(policy: string, key: Key, cost?: number, options?: CheckOptions & { plan?: string }): Promise<Decision>;
   /** Takes tokens from up to 16 limits, or from none of them. */
-  checkAll(limits: Limit[], options?: CheckOptions): Promise<Decision>;
+  checkAll(limits: Limit<Key>[], options?: CheckOptions): Promise<Decision>;
   /**
    * Holds slots and estimates while `work` runs, or throws `RateLimited`. Every way out of `work` settles them. They
    * are renewed in the background, and expire `leaseMs` (default: 30000) after this process dies.
    */
-  reserve<T>(limits: Limit[], work: (reservation: Reservation) => T | Promise<T>, options?: { leaseMs?: number }): Promise<T>;
+  reserve<T>(limits: Limit<Key>[], work: (reservation: Reservation) => T | Promise<T>, options?: { leaseMs?: number }): Promise<T>;
   /** Lets the reservations and slots of a check last for `leaseMs` from now. */
-  extendLease(limits: Limit[], requestId: string, leaseMs: number): Promise<Decision>;
+  extendLease(limits: Limit<Key>[], requestId: string, leaseMs: number): Promise<Decision>;
   /** Frees the slots of a check, and puts the costs of `limits` in the place of its estimates. */
-  settleLease(limits: Limit[], requestId: string): Promise<Decision>;
+  settleLease(limits: Limit<Key>[], requestId: string): Promise<Decision>;
   /** Tells what a key has used of its limit, and takes nothing. */
-  usage(policy: string, key: string, options?: { plan?: string }): Promise<Usage>;
+  usage(policy: string, key: Key, options?: { plan?: string }): Promise<Usage>;
   /** Gives a key a plan, or an anchor for the periods of its quota. */
-  assign(policy: string, key: string, change: AssignmentChange): Promise<void>;
+  assign(policy: string, key: Key, change: AssignmentChange): Promise<void>;
   /** Assigns up to 1000 keys. */
-  assignAll(policy: string, assignments: (AssignmentChange & { key: string })[]): Promise<void>;
+  assignAll(policy: string, assignments: (AssignmentChange & { key: Key })[]): Promise<void>;
   /** Adds prepaid units to a key, once for each `purchaseId`. Returns the credits that the key has now. */
-  addCredits(policy: string, key: string, amount: number, options: { purchaseId: string; expiresAt?: Date | string | null }): Promise<number>;
+  addCredits(policy: string, key: Key, amount: number, options: { purchaseId: string; expiresAt?: Date | string | null }): Promise<number>;
   /** Tells what a key was charged in each of its latest 1000 periods, the latest first. */
-  history(policy: string, key: string): Promise<ChargedPeriod[]>;
+  history(policy: string, key: Key): Promise<ChargedPeriod[]>;
   /** The work runs in a transaction of `database`, which also commits a receipt with its result. */
-  once<T>(account: string, key: string, work: (transaction: Transaction) => T | Promise<T>, options: OnceOptions<T> & { database: Database }): Promise<T>;
+  once<T>(account: Key, key: Key, work: (transaction: Transaction) => T | Promise<T>, options: OnceOptions<T> & { database: Database }): Promise<T>;
+  /** The work gets the ORM's own transaction. */
+  once<T, Tx = any>(account: Key, key: Key, work: (transaction: Tx) => T | Promise<T>, options: Omit<OnceOptions<T>, "database"> & { database: Transact<Tx> }): Promise<T>;
   /** Returns the result of `work`, which runs at most once for this key. All callers get it as it is read back. */
-  once<T>(account: string, key: string, work: () => T | Promise<T>, options?: OnceOptions<T>): Promise<T>;
+  once<T>(account: Key, key: Key, work: () => T | Promise<T>, options?: OnceOptions<T>): Promise<T>;
   /** The work runs in a transaction of `database`, which also commits a receipt with its result. */
-  onceOutcome<T>(account: string, key: string, work: (transaction: Transaction) => T | Promise<T>, options: OnceOptions<T> & { database: Database }): Promise<Outcome<T>>;
+  onceOutcome<T>(account: Key, key: Key, work: (transaction: Transaction) => T | Promise<T>, options: OnceOptions<T> & { database: Database }): Promise<Outcome<T>>;
+  /** The work gets the ORM's own transaction. */
+  onceOutcome<T, Tx = any>(account: Key, key: Key, work: (transaction: Tx) => T | Promise<T>, options: Omit<OnceOptions<T>, "database"> & { database: Transact<Tx> }): Promise<Outcome<T>>;
   /** Like `once`, and tells whether the result is a replay. */
-  onceOutcome<T>(account: string, key: string, work: () => T | Promise<T>, options?: OnceOptions<T>): Promise<Outcome<T>>;
+  onceOutcome<T>(account: Key, key: Key, work: () => T | Promise<T>, options?: OnceOptions<T>): Promise<Outcome<T>>;
   /** Publishes the events that receipts still have, and deletes expired receipts. Call it every minute. */
-  sweep(database: Database): Promise<Swept>;
+  sweep(database: Database | Transact): Promise<Swept>;
   /**
    * Verifies a Standard Webhook, and calls `handler` with its JSON unless that has succeeded for its id. Returns
    * whether it ran. `sender` keeps the ids of several senders apart. If the handler throws, the sender's retry runs it
@@ -279,7 +301,7 @@ export class Onceward {
    */
   handleWebhook(sender: string, webhook: Webhook, handler: (event: any) => unknown): Promise<boolean>;
   /** Sends a message to the endpoints of an application, and returns its id. The same `eventId` is sent once. */
-  publish(app: string, eventType: string, payload: unknown, eventId?: string): Promise<string>;
+  publish(app: Key, eventType: string, payload: unknown, eventId?: string): Promise<string>;
   /** Creates or replaces a policy. */
   putPolicy(name: string, policy: { rate?: string; burst?: number; [field: string]: unknown }): Promise<void>;
   /** Calls anything of the API. What changes something needs an identity in its body, because it may be repeated. */
@@ -362,7 +384,7 @@ export interface IdempotencyOptions<R> {
 }
 
 /** The attempt that holds the key of a request. */
-export interface Attempt {
+export interface Attempt<Tx = Transaction> {
   readonly account: string;
   readonly key: string;
   /** The fencing token. It is greater than those of all earlier attempts on this key. */
@@ -374,5 +396,5 @@ export interface Attempt {
   /** Says that a 4xx is the outcome, as for a declined card. With a receipt, it is then committed and replayed, too. */
   keep(): void;
   /** With the option `database`: the transaction that is committed with the response. */
-  readonly transaction?: Transaction;
+  readonly transaction?: Tx;
 }

@@ -2,10 +2,11 @@
 
 import { crypto } from "#crypto";
 import { addCredits, history } from "./src/billing.js";
+import { groupOf } from "./src/checks/placement.js";
 import { checkLength, LEASE_DEFAULT_MS, reserve } from "./src/leases.js";
 import { checkCall, decide, leaseCall } from "./src/limits.js";
 import { withDefaults } from "./src/middleware/options.js";
-import { Call, Nodes, nodesOfClients, refusal } from "./src/nodes.js";
+import { asName, Call, Nodes, nodesOfClients, refusal } from "./src/nodes.js";
 import { once } from "./src/once.js";
 import { assign, usage } from "./src/plans.js";
 import { sweep } from "./src/receipts/sweep.js";
@@ -27,9 +28,10 @@ class Leaders {
   #places = new Map();
   /** The number of the leader, by what was asked about. */
   #known = new Map();
+  #ofGroups = new Map();
 
   first(about, nodes) {
-    const leader = this.#known.get(about);
+    const leader = this.#known.get(about) ?? this.#ofGroups.get(groupOf(about));
     if (leader === undefined) return this.#last;
     if (this.#places.has(leader)) return this.#places.get(leader);
     // A leader without a place is one of the nodes that haven't answered yet.
@@ -46,6 +48,9 @@ class Leaders {
     if (about === undefined) return;
     if (this.#known.size >= LEADERS_MAX) this.#known.clear();
     this.#known.set(about, headers["onceward-leader"] ?? own);
+    const group = groupOf(about);
+    if (this.#ofGroups.size >= LEADERS_MAX) this.#ofGroups.clear();
+    if (group !== undefined) this.#ofGroups.set(group, this.#known.get(about));
   }
 }
 
@@ -121,7 +126,7 @@ export class Onceward {
 
   async publish(app, eventType, payload, eventId = crypto.randomUUID()) {
     const path = `/api/v1/app/${encodeURIComponent(app)}/msg`;
-    const answer = await this.#nodes.ask(new Call("POST", path, { eventType, eventId, payload }, app));
+    const answer = await this.#nodes.ask(new Call("POST", path, { eventType, eventId: asName(eventId), payload }, app));
     if (answer.status !== 202) throw refusal(answer);
     return answer.json.id;
   }

@@ -49,6 +49,28 @@ __export(express_exports, {
   rateLimit: () => rateLimit
 });
 
+// src/clock-node.js
+var clock_node_exports = {};
+__export(clock_node_exports, {
+  clearInterval: () => clearInterval2,
+  clearTimeout: () => clearTimeout2,
+  performance: () => import_node_perf_hooks.performance,
+  setInterval: () => setInterval2,
+  setTimeout: () => setTimeout2
+});
+var import_node_timers = __toESM(require("node:timers"), 1);
+var import_node_perf_hooks = require("node:perf_hooks");
+function real(name) {
+  const unfaked = /* @__PURE__ */ __name((present) => present.clock?.[`_${name}`] ?? (present.name === name ? present : void 0), "unfaked");
+  let known = unfaked(import_node_timers.default[name]);
+  return (
+    /** @type {any} */
+    ((...given) => ((known ??= unfaked(import_node_timers.default[name])) ?? import_node_timers.default[name])(...given))
+  );
+}
+__name(real, "real");
+var [clearInterval2, clearTimeout2, setInterval2, setTimeout2] = [real("clearInterval"), real("clearTimeout"), real("setInterval"), real("setTimeout")];
+
 // src/crypto-node.js
 var import_node_crypto = require("node:crypto");
 
@@ -99,9 +121,9 @@ var RateLimited = class extends Refused {
    * @param {Problem & { status: number }} problem
    * @param {import("../index.js").Decision} decision
    */
-  constructor(problem3, decision) {
+  constructor(problem3, decision2) {
     super(problem3);
-    this.decision = decision;
+    this.decision = decision2;
   }
 };
 var ResultNotKept = class extends Refused {
@@ -171,6 +193,7 @@ var CHUNK = new RegExp(`^${SIZE}$`);
 var LAST_CHUNK = new RegExp(`^${SIZE}${FIELDS}$`);
 var NOTHING = import_node_buffer.Buffer.alloc(0);
 var CHUNKED = -1;
+var lastNames = [];
 var ResponseReader = class {
   static {
     __name(this, "ResponseReader");
@@ -200,8 +223,8 @@ var ResponseReader = class {
    * @param {Buffer} bytes
    * @returns {boolean}
    */
-  feed(bytes) {
-    this.#unread = this.#unread.length === 0 ? bytes : import_node_buffer.Buffer.concat([this.#unread, bytes]);
+  feed(bytes2) {
+    this.#unread = this.#unread.length === 0 ? bytes2 : import_node_buffer.Buffer.concat([this.#unread, bytes2]);
     this.#left ??= this.#readHead();
     const isWhole = this.#left === CHUNKED ? this.#readChunks() : this.#left !== void 0 && this.#readBody(this.#left);
     if (isWhole && this.#unread.length > 0) this.isReusable = false;
@@ -266,12 +289,17 @@ var ResponseReader = class {
 var garbled = /* @__PURE__ */ __name(() => new Error("its response is no valid HTTP/1.1"), "garbled");
 function headersOf(head) {
   const headers = {};
-  for (const line of head.split("\r\n").slice(1)) {
-    const colon = line.indexOf(":");
-    let [start, end] = [colon + 1, line.length];
-    while (line[start] === " " || line[start] === "	") start++;
-    while (line[end - 1] === " " || line[end - 1] === "	") end--;
-    const [name, value] = [line.slice(0, colon).toLowerCase(), line.slice(start, end)];
+  for (let at = head.indexOf("\n") + 1, index = 0; at > 0; index++) {
+    const colon = head.indexOf(":", at);
+    const written = head.slice(at, colon);
+    if (lastNames[index]?.written !== written) lastNames[index] = { written, name: written.toLowerCase() };
+    const { name } = lastNames[index];
+    at = head.indexOf("\n", colon) + 1;
+    let start = colon + 1;
+    let end = at > 0 ? at - 2 : head.length;
+    while (head[start] === " " || head[start] === "	") start++;
+    while (head[end - 1] === " " || head[end - 1] === "	") end--;
+    const value = head.slice(start, end);
     headers[name] = Object.hasOwn(headers, name) ? `${headers[name]}, ${value}` : value;
   }
   return headers;
@@ -287,14 +315,12 @@ __name(lengthOf, "lengthOf");
 
 // src/transport/pool.js
 var import_node_net2 = __toESM(require("node:net"), 1);
-var import_node_timers2 = require("node:timers");
 var import_node_tls = __toESM(require("node:tls"), 1);
 
 // src/transport/addresses.js
 var import_node_crypto2 = require("node:crypto");
 var import_node_dns = __toESM(require("node:dns"), 1);
 var import_node_net = require("node:net");
-var import_node_timers = require("node:timers");
 var LOOKUP_WAIT_MAX_MS = 250;
 var STAY_MIN_MS = 1e3;
 var Addresses = class {
@@ -337,11 +363,11 @@ var Addresses = class {
   leave(address) {
     if (address !== this.known[0]) return;
     this.known = [...this.known.slice(1), address];
-    this.#leftAt = performance.now();
+    this.#leftAt = import_node_perf_hooks.performance.now();
   }
   /** @param {string} address Like `leave`, for an address that has answered with an error. */
   tryAnother(address) {
-    if (performance.now() - this.#leftAt >= STAY_MIN_MS) this.leave(address);
+    if (import_node_perf_hooks.performance.now() - this.#leftAt >= STAY_MIN_MS) this.leave(address);
   }
   #lookUp() {
     const begun = new Promise((resolve) => (0, import_node_crypto2.randomBytes)(1, resolve));
@@ -351,7 +377,7 @@ var Addresses = class {
       this.known = [.../* @__PURE__ */ new Set([...this.known.filter((address) => addresses.includes(address)), ...addresses])];
     });
     if (this.known.length === 0) return { begun, ended: stored };
-    const late = new Promise((resolve) => (0, import_node_timers.setTimeout)(resolve, LOOKUP_WAIT_MAX_MS).unref());
+    const late = new Promise((resolve) => setTimeout2(resolve, LOOKUP_WAIT_MAX_MS).unref());
     return { begun, ended: Promise.race([stored.catch(() => {
     }), late]) };
   }
@@ -377,7 +403,7 @@ var Connection = class {
   constructor(socket, address) {
     this.socket = socket;
     this.address = address;
-    socket.on("data", (bytes) => this.user ? this.user.onBytes(bytes) : this.close());
+    socket.on("data", (bytes2) => this.user ? this.user.onBytes(bytes2) : this.close());
     socket.on("error", (error) => this.#end(error));
     for (const event of ["end", "close"]) socket.on(event, () => this.#end());
   }
@@ -423,11 +449,11 @@ var Pool = class {
     connection.user = void 0;
     connection.usedAt = Date.now();
     this.#idle.push(connection);
-    this.#sweeper ??= (0, import_node_timers2.setInterval)(() => this.#sweep(), SWEEP_EVERY_MS).unref();
+    this.#sweeper ??= setInterval2(() => this.#sweep(), SWEEP_EVERY_MS).unref();
   }
   closeIdle() {
     for (const connection of this.#idle.splice(0)) connection.close();
-    (0, import_node_timers2.clearInterval)(this.#sweeper);
+    clearInterval2(this.#sweeper);
     this.#sweeper = void 0;
   }
   /**
@@ -444,11 +470,11 @@ var Pool = class {
     let isOver = false;
     const giveUp = /* @__PURE__ */ __name(() => {
       isOver = true;
-      (0, import_node_timers2.clearTimeout)(timer);
+      clearTimeout2(timer);
       for (const connection of opening) connection.close();
     }, "giveUp");
     const tryNext = /* @__PURE__ */ __name((addresses) => {
-      (0, import_node_timers2.clearTimeout)(timer);
+      clearTimeout2(timer);
       const address = addresses.shift();
       if (isOver || address === void 0 && opening.size > 0) return;
       if (address === void 0) return onError(new AggregateError(errors));
@@ -471,7 +497,7 @@ var Pool = class {
         connection.socket.setNoDelay(true).unref();
         onOpen(connection);
       });
-      if (addresses.length > 0) timer = (0, import_node_timers2.setTimeout)(tryNext, HEAD_START_MS, addresses);
+      if (addresses.length > 0) timer = setTimeout2(tryNext, HEAD_START_MS, addresses);
     }, "tryNext");
     this.addresses.inOrder(exchange).then(tryNext).catch((error) => isOver || onError(error));
     return giveUp;
@@ -482,7 +508,7 @@ var Pool = class {
    */
   #dial(host) {
     const target = { host, port: this.#port };
-    return this.#isTls ? import_node_tls.default.connect({ ...target, servername: import_node_net2.default.isIP(this.#name) ? void 0 : this.#name }) : import_node_net2.default.connect(target);
+    return this.#isTls ? import_node_tls.default.connect({ ...target, servername: import_node_net2.default.isIP(this.#name) ? void 0 : this.#name.replace(/\.$/, "") }) : import_node_net2.default.connect(target);
   }
   /** @param {Connection} connection */
   #isUsable({ isClosed, address, usedAt }) {
@@ -502,12 +528,12 @@ function connect2(url) {
   const base = new URL(url);
   const [pool, following, prefix, host] = [new Pool(base), connect(url), base.pathname.replace(/\/$/, ""), base.host];
   let redirectsUntil = 0;
-  const textOf2 = /* @__PURE__ */ __name((method, { path, body = "" }, headers) => {
+  const textOf2 = /* @__PURE__ */ __name((method, { path, body = "", trace = "" }, headers) => {
     if (!/^[A-Z]+$/.test(method)) throw new TypeError(`there is no method ${JSON.stringify(method)}`);
     const target = /^[\w/]+$/.test(path) ? prefix + path : new URL(url + path).href.slice(base.origin.length).split("#")[0];
     let head = `${method} ${target} HTTP/1.1\r
 host: ${host}\r
-`;
+${trace}`;
     for (const name in headers) head += `${name}: ${headers[name]}\r
 `;
     return body === "" && method === "GET" ? `${head}\r
@@ -517,10 +543,10 @@ ${body}`;
   }, "textOf");
   return {
     send(request, headers, exchange) {
-      if (redirectsUntil > 0 && performance.now() < redirectsUntil) return following.send(request, headers, exchange);
+      if (redirectsUntil > 0 && import_node_perf_hooks.performance.now() < redirectsUntil) return following.send(request, headers, exchange);
       const method = request.method.toUpperCase();
       const talk = new Talk(pool, exchange, method, textOf2(method, request, headers), (isOfNode) => {
-        if (!isOfNode) redirectsUntil = performance.now() + REDIRECTS_FOR_MS;
+        if (!isOfNode) redirectsUntil = import_node_perf_hooks.performance.now() + REDIRECTS_FOR_MS;
         return following.send(request, headers, exchange);
       });
       return () => talk.abort();
@@ -564,9 +590,9 @@ var Talk = class {
     this.#drop(true);
   }
   /** @param {Buffer} bytes */
-  onBytes(bytes) {
+  onBytes(bytes2) {
     try {
-      if (!this.#reader.feed(bytes)) return;
+      if (!this.#reader.feed(bytes2)) return;
     } catch (error) {
       return this.onClose(
         /** @type {Error} */
@@ -700,27 +726,27 @@ __name(objectOf, "objectOf");
 // src/bytes.js
 var CHUNK2 = 8192;
 var utf8 = /* @__PURE__ */ __name((text) => new TextEncoder().encode(text), "utf8");
-function textOf(bytes) {
+function textOf(bytes2) {
   try {
-    return new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(bytes);
+    return new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(bytes2);
   } catch {
     return void 0;
   }
 }
 __name(textOf, "textOf");
-function toLatin1(bytes) {
+function toLatin1(bytes2) {
   let text = "";
-  for (let at = 0; at < bytes.length; at += CHUNK2) text += String.fromCharCode(...bytes.subarray(at, at + CHUNK2));
+  for (let at = 0; at < bytes2.length; at += CHUNK2) text += String.fromCharCode(...bytes2.subarray(at, at + CHUNK2));
   return text;
 }
 __name(toLatin1, "toLatin1");
 function fromLatin1(text) {
-  const bytes = new Uint8Array(text.length);
-  for (let at = 0; at < text.length; at++) bytes[at] = text.charCodeAt(at);
-  return bytes;
+  const bytes2 = new Uint8Array(text.length);
+  for (let at = 0; at < text.length; at++) bytes2[at] = text.charCodeAt(at);
+  return bytes2;
 }
 __name(fromLatin1, "fromLatin1");
-var toBase64 = /* @__PURE__ */ __name((bytes) => btoa(toLatin1(bytes)), "toBase64");
+var toBase64 = /* @__PURE__ */ __name((bytes2) => btoa(toLatin1(bytes2)), "toBase64");
 var fromBase64 = /* @__PURE__ */ __name((text) => fromLatin1(atob(text)), "fromBase64");
 function concat(parts) {
   const all = new Uint8Array(parts.reduce((length, part) => length + part.length, 0));
@@ -746,18 +772,18 @@ __name(digest, "digest");
 // src/retries.js
 var BACKOFF_FIRST_MS = 100;
 var TIMER_MAX_MS = 2 ** 31 - 1;
-function sleep(ms, signal) {
+function sleep(ms, signal, { clearTimeout: clearTimeout3, setTimeout: setTimeout3 } = clock_node_exports) {
   return new Promise((resolve, reject) => {
     signal?.throwIfAborted();
     const abort = /* @__PURE__ */ __name(() => {
-      clearTimeout(timer);
+      clearTimeout3(timer);
       reject(signal?.reason);
     }, "abort");
     const wake = /* @__PURE__ */ __name(() => {
       signal?.removeEventListener("abort", abort);
       resolve();
     }, "wake");
-    const timer = setTimeout(wake, Math.min(ms, TIMER_MAX_MS));
+    const timer = setTimeout3(wake, Math.min(ms, TIMER_MAX_MS));
     signal?.addEventListener("abort", abort, { once: true });
   });
 }
@@ -772,17 +798,18 @@ async function within(ms, exchange) {
   }
 }
 __name(within, "within");
-async function retry(send3, { deadlineMs, backoffMaxMs, servers = 1, signal }) {
-  const end = performance.now() + deadlineMs;
+async function retry(send3, { deadlineMs, backoffMaxMs, servers = 1, signal, clock = clock_node_exports }) {
+  const { performance: performance3 } = clock;
+  const end = performance3.now() + deadlineMs;
   for (let tries = 0; ; tries++) {
     let waitMs = 0;
     let reason;
     signal?.throwIfAborted();
     try {
-      const { answer: answer3, isFinal } = await send3(tries, Math.max(end - performance.now(), 1));
-      if (isFinal) return answer3;
-      waitMs = 1e3 * Math.max(Number(answer3.headers.get("retry-after")) || 0, 0);
-      reason = `${answer3.url}: status ${answer3.status}`;
+      const { answer: answer2, isFinal } = await send3(tries, Math.max(end - performance3.now(), 1));
+      if (isFinal) return answer2;
+      waitMs = 1e3 * Math.max(Number(answer2.headers.get("retry-after")) || 0, 0);
+      reason = `${answer2.url}: status ${answer2.status}`;
     } catch (error) {
       signal?.throwIfAborted();
       reason = String(
@@ -793,8 +820,8 @@ async function retry(send3, { deadlineMs, backoffMaxMs, servers = 1, signal }) {
     const backoffs = tries + 1 - servers;
     const jitterMs = Math.random() * Math.max(waitMs, Math.min(backoffMaxMs, BACKOFF_FIRST_MS * 2 ** backoffs));
     waitMs = backoffs < 0 ? 0 : waitMs + jitterMs;
-    if (performance.now() + waitMs >= end) throw new Unavailable(reason);
-    await sleep(waitMs, signal);
+    if (performance3.now() + waitMs >= end) throw new Unavailable(reason);
+    await sleep(waitMs, signal, clock);
   }
 }
 __name(retry, "retry");
@@ -857,12 +884,12 @@ var Exchange = class {
     this.#heardBefore = node.health.heard;
     this.isProbe = request.isProbe === true;
     const { waitMs = 0 } = request;
-    this.#timer = setInterval(() => this.#tick(timeoutMs + waitMs, waitMs === 0 && !this.isProbe), Math.min(Math.ceil((timeoutMs + waitMs) / TICKS), TIMER_MAX_MS));
+    this.#timer = setInterval2(() => this.#tick(timeoutMs + waitMs, waitMs === 0 && !this.isProbe), Math.min(Math.ceil((timeoutMs + waitMs) / TICKS), TIMER_MAX_MS));
     if (this.isProbe) this.#timer.unref?.();
     try {
       this.#abort = node.wire.send(request, node.headersFor(request, timeoutMs), this);
     } catch (error) {
-      queueMicrotask(() => this.onError(error));
+      void Promise.resolve().then(() => this.onError(error));
     }
   }
   /** Whether a node has made the response, and not a proxy before it. */
@@ -905,7 +932,7 @@ var Exchange = class {
     if (this.#hasEnded) return;
     this.#hasEnded = true;
     this.failure = failure;
-    clearInterval(this.#timer);
+    clearInterval2(this.#timer);
     if (this.isOverdue) this.node.health.overdue--;
     this.#listener.onEnd(this);
   }
@@ -977,7 +1004,7 @@ var Health = class {
   }
   noteFailure() {
     if (!this.#hasJustFailed) this.#misses = 0;
-    this.#failedAt = performance.now();
+    this.#failedAt = import_node_perf_hooks.performance.now();
   }
   /** @param {number} timeoutMs */
   noteSilence(timeoutMs) {
@@ -986,7 +1013,7 @@ var Health = class {
   }
   /** @returns {number} Lower ranks are asked first: sound nodes, then overdue or probed ones, then those that failed longest ago. */
   rank() {
-    this.#usedAt = performance.now();
+    this.#usedAt = import_node_perf_hooks.performance.now();
     return this.#usedAt - this.#failedAt < AVOID_MS ? 2 + this.#failedAt : Number(this.overdue > 0 || this.#isWatched);
   }
   get isDown() {
@@ -1002,17 +1029,17 @@ var Health = class {
   }
   /** @param {Node} node Starts the probes, unless they are running. */
   watch(node) {
-    this.#usedAt = performance.now();
+    this.#usedAt = import_node_perf_hooks.performance.now();
     if (!this.#isWatched) void this.#sendProbes(node, this.#watch = { until: Infinity });
   }
   endWatch() {
     this.#watch = void 0;
   }
   get #hasJustFailed() {
-    return performance.now() - this.#failedAt < MISSES_KEPT_MS + this.#silenceMs;
+    return import_node_perf_hooks.performance.now() - this.#failedAt < MISSES_KEPT_MS + this.#silenceMs;
   }
   get #isWatched() {
-    return this.#watch !== void 0 && performance.now() < this.#watch.until;
+    return this.#watch !== void 0 && import_node_perf_hooks.performance.now() < this.#watch.until;
   }
   /**
    * @param {Node} node
@@ -1020,8 +1047,8 @@ var Health = class {
    */
   async #sendProbes(node, watch3) {
     const probes = [];
-    for (let kind; this.#watch === watch3 && performance.now() - this.#usedAt < UNUSED_MAX_MS; ) {
-      watch3.until = performance.now() + LOST_AFTER_MS;
+    for (let kind; this.#watch === watch3 && import_node_perf_hooks.performance.now() - this.#usedAt < UNUSED_MAX_MS; ) {
+      watch3.until = import_node_perf_hooks.performance.now() + LOST_AFTER_MS;
       if (probes[0]?.kind) {
         kind = probes.shift()?.kind;
         if (this.#noteMiss(kind)) continue;
@@ -1033,7 +1060,7 @@ var Health = class {
         new Exchange(node, PROBE, timeoutMs, { onEnd: /* @__PURE__ */ __name(({ failure }) => probe.kind = failure?.kind ?? "broken", "onEnd") });
       }
       const pauseMs = this.isDown ? PAUSE_WHILE_DOWN_MS : kind === "unreachable" ? PAUSE_AFTER_REFUSAL_MS : PAUSE_MS;
-      await new Promise((resolve) => setTimeout(resolve, pauseMs).unref?.());
+      await new Promise((resolve) => setTimeout2(resolve, pauseMs).unref?.());
     }
     if (this.#watch === watch3) this.endWatch();
   }
@@ -1064,6 +1091,25 @@ async function isOutage(nodes, signs) {
   return false;
 }
 __name(isOutage, "isOutage");
+
+// src/transport/tracing.js
+var API = /* @__PURE__ */ Symbol.for("opentelemetry.js.api.1");
+function currentTrace() {
+  const { context, propagation } = (
+    /** @type {any} */
+    globalThis[API] ?? {}
+  );
+  if (!context || !propagation) return "";
+  let lines = "";
+  const set = /* @__PURE__ */ __name((_, name, value) => {
+    if (/^[\w-]+$/.test(name) && /^[ -~]*$/.test(value)) lines += `${name}: ${value}\r
+`;
+  }, "set");
+  propagation.inject(context.active(), {}, { set });
+  return lines;
+}
+__name(currentTrace, "currentTrace");
+var isSampled = /* @__PURE__ */ __name((trace) => trace !== "" && /^traceparent: \S+[13579bdf]\r/m.test(trace), "isSampled");
 
 // src/checks/batch.js
 var RECONNECTS_MAX = 2;
@@ -1128,8 +1174,8 @@ var Batch = class {
       return this.#queue.onEnd(this);
     }
     if (!failure && (isSingle || !hasLines(exchange))) {
-      const answer3 = new Answer(exchange);
-      for (const check of this.#checks) this.#take(check, answer3);
+      const answer2 = new Answer(exchange);
+      for (const check of this.#checks) this.#take(check, answer2);
     }
     const about = this.#about();
     this.#checks = this.#checks.filter((check) => check.resolve !== void 0);
@@ -1166,9 +1212,9 @@ var Batch = class {
    * @param {Check} check
    * @param {Answer} answer
    */
-  #take(check, answer3) {
-    if (answer3.status < 500) this.#queue.settle(check, answer3);
-    else if (check.answer?.json.results === void 0) check.answer = answer3;
+  #take(check, answer2) {
+    if (answer2.status < 500) this.#queue.settle(check, answer2);
+    else if (check.answer?.json.results === void 0) check.answer = answer2;
   }
   /**
    * Returns whether the checks have to be sent in another way, and arranges that.
@@ -1189,12 +1235,12 @@ var Batch = class {
    * @param {Exchange} exchange
    */
   #leave({ node, failure, status, headers, isHeard }) {
-    const [{ terms, answer: answer3 }] = this.#checks;
+    const [{ terms, answer: answer2 }] = this.#checks;
     node.health.noteFailure();
     if (terms.asksAll && failure?.kind === "silent") node.health.watch(node);
     if (Number(headers["retry-after"]) > 0) this.#roundsLeft = 0;
     this.#isLost &&= failure ? failure.kind !== "own" : !isHeard;
-    void this.#goOn(`${node.url}: ${failure?.reason ?? `status ${answer3?.status ?? status}`}`);
+    void this.#goOn(`${node.url}: ${failure?.reason ?? `status ${answer2?.status ?? status}`}`);
   }
   /** @param {string} reason What went wrong at the last node. */
   async #goOn(reason) {
@@ -1212,7 +1258,12 @@ var Batch = class {
   }
 };
 var hasLines = /* @__PURE__ */ __name(({ status, headers }) => status === 200 && Boolean(headers["content-type"]?.startsWith("application/x-ndjson")), "hasLines");
-var requestOf = /* @__PURE__ */ __name((checks) => ({ method: "POST", path: "/v1/limits/batch", body: `{"headers":true,"requests":[${checks.map(({ call: call2 }) => call2.body)}]}` }), "requestOf");
+var requestOf = /* @__PURE__ */ __name((checks) => ({
+  method: "POST",
+  path: "/v1/limits/batch",
+  body: `{"headers":true,"requests":[${checks.map(({ call: call2 }) => call2.body)}]}`,
+  trace: (checks.find(({ call: call2 }) => isSampled(call2.trace)) ?? checks[0]).call.trace
+}), "requestOf");
 
 // src/checks/queue.js
 var OPEN_MAX = 1e4;
@@ -1249,9 +1300,9 @@ var CheckQueue = class {
     return new Promise((resolve) => {
       if (this.#open >= OPEN_MAX) return resolve({ isOutage: false, reason: `${OPEN_MAX} checks are waiting already` });
       this.#open++;
-      this.#laneOf(terms).push({ call: call2, terms, expiresAt: performance.now() + terms.queueMs, isAlone: false, answer: void 0, resolve });
+      this.#laneOf(terms).push({ call: call2, terms, expiresAt: import_node_perf_hooks.performance.now() + terms.queueMs, isAlone: false, answer: void 0, resolve });
       if (this.#holding === void 0) this.#flush();
-      else this.#holdTimer ??= setTimeout(() => this.release(this.#holding), HOLD_MS * this.#inFlight);
+      else this.#holdTimer ??= setTimeout2(() => this.release(this.#holding), HOLD_MS * this.#inFlight);
     });
   }
   /**
@@ -1274,7 +1325,7 @@ var CheckQueue = class {
   }
   /** @param {number} checksMax */
   shrink(checksMax) {
-    this.#shrunk = { checksMax: Math.min(checksMax, this.#checksMax()), until: performance.now() + SHRUNK_MS };
+    this.#shrunk = { checksMax: Math.min(checksMax, this.#checksMax()), until: import_node_perf_hooks.performance.now() + SHRUNK_MS };
   }
   /** @param {Batch | undefined} batch New checks wait for it no longer. */
   release(batch) {
@@ -1298,10 +1349,10 @@ var CheckQueue = class {
   }
   /** @returns {number} */
   #checksMax() {
-    return performance.now() < this.#shrunk.until ? this.#shrunk.checksMax : BATCH_CHECKS_MAX;
+    return import_node_perf_hooks.performance.now() < this.#shrunk.until ? this.#shrunk.checksMax : BATCH_CHECKS_MAX;
   }
   #flush() {
-    clearTimeout(this.#holdTimer);
+    clearTimeout2(this.#holdTimer);
     this.#holding = this.#holdTimer = void 0;
     if (this.#lanes.size === 0) return;
     const checksMax = this.#checksMax();
@@ -1325,12 +1376,12 @@ var CheckQueue = class {
    * @returns {Check[]}
    */
   #take(lane, checksMax) {
-    const now = performance.now();
+    const now = import_node_perf_hooks.performance.now();
     const checks = [];
-    let [taken, bytes] = [0, 0];
+    let [taken, bytes2] = [0, 0];
     for (const check of lane) {
-      bytes += 3 * check.call.body.length + 1;
-      if (checks.length > 0 && (checks.length >= checksMax || bytes > BATCH_BYTES_MAX || check.isAlone || checks[0].isAlone)) break;
+      bytes2 += 3 * check.call.body.length + 1;
+      if (checks.length > 0 && (checks.length >= checksMax || bytes2 > BATCH_BYTES_MAX || check.isAlone || checks[0].isAlone)) break;
       taken++;
       if (check.expiresAt > now) checks.push(check);
       else this.settle(check, { isOutage: false, reason: "the check has waited too long behind others" });
@@ -1358,11 +1409,11 @@ var Lane = class {
     if (this.#free > 0) return this.#free-- > 0;
     return await new Promise((resolve) => {
       const wake = /* @__PURE__ */ __name((hasEntered) => {
-        clearTimeout(timer);
+        clearTimeout2(timer);
         this.#waiting.delete(wake);
         resolve(hasEntered);
       }, "wake");
-      const timer = setTimeout(wake, Math.min(ms, TIMER_MAX_MS), false);
+      const timer = setTimeout2(wake, Math.min(ms, TIMER_MAX_MS), false);
       this.#waiting.add(wake);
     });
   }
@@ -1420,7 +1471,7 @@ var Node = class {
    * @returns {Record<string, string>}
    */
   headersFor({ body }, timeoutMs) {
-    const headers = { "onceward-timeout-ms": String(Math.max(Math.floor(timeoutMs * 0.8), 1)) };
+    const headers = { "user-agent": "onceward-client", "accept-encoding": "identity", "onceward-timeout-ms": String(Math.max(Math.floor(timeoutMs * 0.8), 1)) };
     if (body !== void 0) headers["content-type"] = "application/json";
     if (this.#authorization) headers.authorization = this.#authorization;
     return headers;
@@ -1450,6 +1501,7 @@ var Call = class {
   unclear = false;
   /** How often it was sent. */
   tries = 0;
+  trace = currentTrace();
   /**
    * @param {string} method
    * @param {string} path
@@ -1469,8 +1521,10 @@ var Nodes = class {
   static {
     __name(this, "Nodes");
   }
-  /** How many leases that may not exist are being given back. */
-  doubts = 0;
+  /** @type {Set<AbortController>} The leases that may not exist and are being given back. `close` gives them up. */
+  doubts = /* @__PURE__ */ new Set();
+  /** How often `close` was called. */
+  closings = 0;
   #leaders;
   #queue;
   /**
@@ -1494,18 +1548,19 @@ var Nodes = class {
   /**
    * @param {Call} call
    * @param {number} [deadlineMs]
+   * @param {AbortSignal} [signal] It ends the retries.
    * @returns {Promise<Answer>}
    */
-  async ask(call2, deadlineMs = this.deadlineMs) {
+  async ask(call2, deadlineMs = this.deadlineMs, signal = void 0) {
     const tried = [];
     const send3 = /* @__PURE__ */ __name(async (_, leftMs) => {
       if (tried.length === this.all.length) tried.length = 0;
       const node = this.choose(call2.about, tried);
       tried.push(node);
-      const answer3 = await this.#tryNode(node, call2, leftMs);
-      return { answer: answer3, isFinal: answer3.status < 500 };
+      const answer2 = await this.#tryNode(node, call2, leftMs);
+      return { answer: answer2, isFinal: answer2.status < 500 };
     }, "send");
-    return await retry(send3, { deadlineMs: deadlineMs + call2.waitMs, backoffMaxMs: BACKOFF_MAX_MS, servers: this.all.length });
+    return await retry(send3, { deadlineMs: deadlineMs + call2.waitMs, backoffMaxMs: BACKOFF_MAX_MS, servers: this.all.length, signal });
   }
   /**
    * Like `ask`, for a check. It travels with the other checks of this client.
@@ -1555,6 +1610,8 @@ var Nodes = class {
     this.#leaders.learn(about, node.index, headers);
   }
   close() {
+    this.closings++;
+    for (const doubt of this.doubts) doubt.abort();
     for (const { wire, health } of this.all) {
       health.endWatch();
       wire.close();
@@ -1567,13 +1624,13 @@ var Nodes = class {
    * @returns {Promise<Exchange>}
    */
   async #sendInTurn(node, call2, leftMs) {
-    const [lane, end, { silences }] = [node.lanes.of(call2), performance.now() + leftMs, node.health];
+    const [lane, end, { silences }] = [node.lanes.of(call2), import_node_perf_hooks.performance.now() + leftMs, node.health];
     const notSent = `${node.url}: the calls before this one got no answer in time`;
     if (!await lane.enter(leftMs)) throw new Error(notSent);
     try {
       if (node.health.silences !== silences) throw new Error(notSent);
       call2.tries++;
-      const timeoutMs = Math.min(Math.max(end - performance.now() - call2.waitMs, 1), TRY_MAX_MS);
+      const timeoutMs = Math.min(Math.max(end - import_node_perf_hooks.performance.now() - call2.waitMs, 1), TRY_MAX_MS);
       return await new Promise((onEnd) => new Exchange(node, call2, timeoutMs, { onEnd }));
     } finally {
       lane.leave();
@@ -1602,46 +1659,89 @@ function refusal({ json, status }) {
   return new Refused({ ...json, status });
 }
 __name(refusal, "refusal");
+var asName = /* @__PURE__ */ __name((value) => Number.isSafeInteger(value) || typeof value === "bigint" ? String(value) : value, "asName");
 
-// src/receipts/transaction.js
+// src/receipts/errors.js
+var OF_PRISMA = /* @__PURE__ */ new Map([["P2034", "40001"], ["TransactionWriteConflict", "40001"], ["P2002", "23505"], ["P2003", "23503"]]);
+function stateOf(error, depth = 5) {
+  if (!error || depth === 0) return void 0;
+  for (const code of [error.originalCode, error.code, error.errno, error.kind]) {
+    if (typeof code === "string" && /^(\d[\dA-Z]|P0|XX)[\dA-Z]{3}$/.test(code)) return code;
+    if (OF_PRISMA.has(code)) return OF_PRISMA.get(code);
+  }
+  return stateOf(error.cause ?? error.meta ?? error.driverAdapterError ?? error.original, depth - 1);
+}
+__name(stateOf, "stateOf");
+var isConflict = /* @__PURE__ */ __name((error) => ["40001", "40P01", "55P03"].includes(stateOf(error) ?? ""), "isConflict");
+var ADVICE = /* @__PURE__ */ new Map([
+  ["25P02", "a statement of the work has failed: run one that may fail in a nested transaction or a SAVEPOINT"],
+  ["34000", "the work has ended the transaction, and what it wrote afterwards is committed without a receipt: throw instead of a ROLLBACK"],
+  ["42P01", "the work has changed the search_path: set it in the function database"]
+]);
+function withAdvice(error) {
+  const advice2 = ADVICE.get(stateOf(error) ?? "");
+  return advice2 ? Object.assign(error, { message: `${error.message} (${advice2})` }) : error;
+}
+__name(withAdvice, "withAdvice");
+
+// src/receipts/pool.js
 var OF_TRANSACTION = /^\s*(begin|start\s+transaction|commit|end|abort|rollback(?!\s+((work|transaction)\s+)?to\b))\b/i;
 var ignore = /* @__PURE__ */ __name(() => {
 }, "ignore");
-var isConflict = /* @__PURE__ */ __name((error) => ["40001", "40P01", "55P03"].includes(error?.code), "isConflict");
 function checkDatabase(database) {
   if (typeof database?.connect === "function" && typeof database.totalCount === "number") return;
-  throw new TypeError(`receipts need PostgreSQL: database must be a Pool of node-pg, not this ${database?.constructor?.name ?? database}`);
+  if (typeof database === "function" && !(database.transaction ?? database.begin)) return;
+  const given = typeof database === "function" ? "client" : database?.constructor?.name ?? database;
+  throw new TypeError(`receipts need PostgreSQL: database must be (work) => orm.transaction((tx) => work(tx, sql)) or a Pool of node-pg, not this ${given}`);
 }
 __name(checkDatabase, "checkDatabase");
-var PgTransaction = class {
+function checkStatement(statement, isLent) {
+  if (!isLent) throw new Error("onceward: this transaction has ended; await all queries before you answer");
+  if (OF_TRANSACTION.test(typeof statement === "string" ? statement : statement.text)) {
+    throw new Error("onceward: the receipt begins and ends this transaction; use a SAVEPOINT within it");
+  }
+}
+__name(checkStatement, "checkStatement");
+var Pooled = class {
   static {
-    __name(this, "PgTransaction");
+    __name(this, "Pooled");
   }
   /** Whether a statement of the work has met another transaction. */
   hasConflict = false;
-  /** @type {any} */
-  #client;
-  #isLent = false;
-  /**
-   * @param {Database} database
-   * @param {string} [mode]
-   */
-  async begin(database, mode = "") {
-    this.#client = (await database.connect()).on("error", ignore);
-    await this.rows(`BEGIN ${mode}`);
+  isUsed = false;
+  isLent = true;
+  #pool;
+  /** @param {Database} pool */
+  constructor(pool) {
+    this.#pool = pool;
   }
-  /** @type {(statement: string, values?: unknown[]) => Promise<any[]>} */
-  rows = /* @__PURE__ */ __name(async (statement, values2) => (await this.#client.query(statement, values2)).rows, "rows");
-  /** @returns {Transaction} The work can neither end the transaction, nor use its connection once another request has that. */
-  lend() {
-    this.#isLent = true;
+  /** @param {Parameters<Transact<Transaction>>[0]} work */
+  transact = /* @__PURE__ */ __name(async (work) => {
+    const client = (await this.#pool.connect()).on("error", ignore);
+    const sql = /* @__PURE__ */ __name(async (parts, ...values2) => (await client.query(parts.reduce((text, part, at) => `${text}$${at}${part}`), values2)).rows, "sql");
+    let isSound = true;
+    try {
+      await client.query("BEGIN");
+      await work(this.#lend(client), sql);
+      await client.query("COMMIT");
+    } catch (error) {
+      await client.query("ROLLBACK").catch(() => isSound = false);
+      throw error;
+    } finally {
+      if (isSound) client.off("error", ignore);
+      client.release(!isSound);
+    }
+  }, "transact");
+  /**
+   * @param {any} client
+   * @returns {Transaction}
+   */
+  #lend(client) {
     const query = /* @__PURE__ */ __name(async (statement, values2) => {
-      if (!this.#isLent) throw new Error("onceward: this transaction has ended; await all queries before you answer");
-      if (OF_TRANSACTION.test(typeof statement === "string" ? statement : statement.text)) {
-        throw new Error("onceward: the receipt begins and ends this transaction; use a SAVEPOINT within it");
-      }
+      checkStatement(statement, this.isLent);
+      this.isUsed = true;
       try {
-        return await this.#client.query(statement, values2);
+        return await client.query(statement, values2);
       } catch (error) {
         this.hasConflict ||= isConflict(error);
         throw error;
@@ -1649,40 +1749,11 @@ var PgTransaction = class {
     }, "query");
     return { query };
   }
-  takeBack() {
-    this.#isLent = false;
-  }
-  /** @param {"COMMIT" | "ROLLBACK"} statement It does nothing if the transaction has not begun, or has ended. */
-  async end(statement) {
-    const client = this.#client;
-    this.#client = void 0;
-    this.#isLent = false;
-    if (client === void 0) return;
-    try {
-      await client.query(statement);
-    } catch (error) {
-      client.release(true);
-      if (statement === "COMMIT") throw error;
-      return;
-    }
-    client.off("error", ignore).release();
-  }
 };
-async function aside(database, statement, values2) {
-  const transaction = new PgTransaction();
-  try {
-    await transaction.begin(database, "ISOLATION LEVEL READ COMMITTED");
-    const rows = await transaction.rows(statement, values2);
-    await transaction.end("COMMIT");
-    return rows;
-  } finally {
-    await transaction.end("ROLLBACK");
-  }
-}
-__name(aside, "aside");
 
 // src/attempts.js
 var BACKGROUND_MAX_MS = 6e4;
+var RENEW_MAX_MS = 6e5;
 var WAIT_STEP_MS = 1e3;
 var POLL_MIN_MS = 20;
 var WAITERS_MAX = 64;
@@ -1694,25 +1765,25 @@ var logOpenKey = /* @__PURE__ */ __name((error) => console.error("onceward: an i
 var beginCall = /* @__PURE__ */ __name((begin2, waitMs) => new Call("POST", "/v1/idempotency/begin", { ...begin2, wait_ms: waitMs }, begin2.account, waitMs), "beginCall");
 async function acquire(nodes, terms, waitMs, deadlineMs) {
   const begin2 = { ...terms, attempt_id: import_node_crypto.webcrypto.randomUUID() };
-  const end = performance.now() + waitMs;
+  const end = import_node_perf_hooks.performance.now() + waitMs;
   for (let stepMs = 0; ; ) {
     const isCrowded = stepMs > 0 && waiters.size >= WAITERS_MAX;
     if (isCrowded) await sleep(Math.min(stepMs, POLL_CROWDED_MS));
     const call2 = beginCall(begin2, isCrowded ? 0 : stepMs);
     if (call2.waitMs > 0) waiters.add(call2);
-    const answer3 = await nodes.ask(call2, deadlineMs).finally(() => waiters.delete(call2)).catch((error) => {
+    const answer2 = await nodes.ask(call2, deadlineMs).finally(() => waiters.delete(call2)).catch((error) => {
       if (call2.unclear) freeUnclear(nodes, begin2).catch(logOpenKey);
       throw error;
     });
-    stepMs = Math.floor(Math.min(end - performance.now(), WAIT_STEP_MS));
-    if (answer3.json.code !== "in_progress" || stepMs <= 0) return answer3;
+    stepMs = Math.floor(Math.min(end - import_node_perf_hooks.performance.now(), WAIT_STEP_MS));
+    if (answer2.json.code !== "in_progress" || stepMs <= 0) return answer2;
     await sleep(POLL_MIN_MS);
   }
 }
 __name(acquire, "acquire");
 async function freeUnclear(nodes, begin2) {
-  const answer3 = await nodes.ask(beginCall(begin2, 0), BACKGROUND_MAX_MS);
-  if (answer3.status === 201) await new Held(nodes, begin2, answer3.json.token, BACKGROUND_MAX_MS).abandon();
+  const answer2 = await nodes.ask(beginCall(begin2, 0), BACKGROUND_MAX_MS);
+  if (answer2.status === 201) await new Held(nodes, begin2, answer2.json.token, BACKGROUND_MAX_MS).abandon();
 }
 __name(freeUnclear, "freeUnclear");
 var createApplication = /* @__PURE__ */ __name((nodes, account, deadlineMs) => nodes.ask(new Call("POST", "/api/v1/app?get_if_exists=true", { name: account, uid: account }), deadlineMs), "createApplication");
@@ -1744,20 +1815,30 @@ var Held = class {
   /**
    * Renews the lease three times in its length. If one renewal fails, the next may succeed.
    * @param {number} leaseMs
-   * @param {number} [forMs]
+   * @param {number} [forMs] Without it, long work only causes a warning.
+   * @param {() => unknown} [onEnd] It is called after `forMs`.
    * @returns {() => void} It ends the renewals.
    */
-  renew(leaseMs, forMs = Infinity) {
-    const end = performance.now() + forMs;
-    const timer = setInterval(async () => {
+  renew(leaseMs, forMs, onEnd) {
+    let end = import_node_perf_hooks.performance.now() + (forMs ?? RENEW_MAX_MS);
+    const timer = setInterval2(async () => {
+      if (import_node_perf_hooks.performance.now() > end) {
+        const state = forMs === void 0 ? "ten minutes: renewForMs can bound that" : `${forMs} ms, so its lease will end`;
+        console.warn(`onceward: the work of the idempotency key ${JSON.stringify(this.names.key)} has run for ${state}`);
+        if (forMs !== void 0) {
+          clearInterval2(timer);
+          return void onEnd?.();
+        }
+        end = Infinity;
+      }
       try {
-        if (performance.now() > end || (await this.#extend(leaseMs)).status === 409) clearInterval(timer);
+        if ((await this.#extend(leaseMs)).status === 409) clearInterval2(timer);
       } catch (error) {
         console.warn(`onceward: the lease of the idempotency key ${JSON.stringify(this.names.key)} was not renewed: ${error}`);
       }
     }, leaseMs / 3);
     timer.unref?.();
-    return () => clearInterval(timer);
+    return () => clearInterval2(timer);
   }
   /**
    * Returns whether the attempt certainly still holds the key.
@@ -1808,15 +1889,15 @@ var Held = class {
   async #tryComplete(response, messages, deadlineMs) {
     const key = JSON.stringify(this.names.key);
     for (let isKept2 = true; ; ) {
-      const answer3 = await this.#sendCompletion({ response, messages }, deadlineMs);
-      if (answer3.status === 200) return isKept2;
-      const error = refusal(answer3);
+      const answer2 = await this.#sendCompletion({ response, messages }, deadlineMs);
+      if (answer2.status === 200) return isKept2;
+      const error = refusal(answer2);
       if (isFenced(error)) throw error;
-      const blamesResponse = answer3.json.errors?.some(({ field }) => field.startsWith("response"));
+      const blamesResponse = answer2.json.errors?.some(({ field }) => field.startsWith("response"));
       if (messages.length > 0 && !(blamesResponse && isKept2)) {
         console.error(`onceward: the events of the idempotency key ${key} are not published: ${error.message}`);
         messages.length = 0;
-      } else if (isKept2 && [400, 413].includes(answer3.status)) {
+      } else if (isKept2 && [400, 413].includes(answer2.status)) {
         console.warn(`onceward: the response of the idempotency key ${key} is not kept: ${error.message}`);
         response = notKept(response.status);
         isKept2 = false;
@@ -1831,8 +1912,8 @@ var Held = class {
    * @returns {Promise<Answer>}
    */
   async #sendCompletion(completion, deadlineMs) {
-    const answer3 = await this.#ask("complete", completion, deadlineMs);
-    if (answer3.status !== 404 || completion.messages.length === 0) return answer3;
+    const answer2 = await this.#ask("complete", completion, deadlineMs);
+    if (answer2.status !== 404 || completion.messages.length === 0) return answer2;
     const created = await createApplication(this.#nodes, this.names.account, deadlineMs);
     return created.ok ? await this.#ask("complete", completion, deadlineMs) : created;
   }
@@ -1869,24 +1950,172 @@ async function withFixedBoundary(body, contentType) {
 __name(withFixedBoundary, "withFixedBoundary");
 
 // src/receipts/table.js
-var RECEIPTS_MIGRATION = `CREATE TABLE IF NOT EXISTS onceward_receipts (
+var CREATE = `BEGIN IF to_regclass(quote_ident(current_schema()) || $$.onceward_receipts_unsent$$) IS NULL THEN
+PERFORM pg_advisory_xact_lock(hashtextextended($$onceward_receipts$$, 0));
+CREATE TABLE IF NOT EXISTS onceward_receipts (
   scope text NOT NULL, account text NOT NULL, key text NOT NULL,
   fingerprint text NOT NULL, response text NOT NULL, unsent text, expires_at bigint NOT NULL,
   PRIMARY KEY (scope, account, key));
 CREATE INDEX IF NOT EXISTS onceward_receipts_expiry ON onceward_receipts (expires_at);
-CREATE INDEX IF NOT EXISTS onceward_receipts_unsent ON onceward_receipts (scope, account, key) WHERE unsent IS NOT NULL`;
+CREATE INDEX IF NOT EXISTS onceward_receipts_unsent ON onceward_receipts (scope, account, key) WHERE unsent IS NOT NULL;
+END IF; END`;
+var RECEIPTS_MIGRATION = `DO E'${CREATE.replaceAll(";", "\\x3b")}'`;
 var NOW = "extract(epoch FROM statement_timestamp())::bigint";
 var NAMED = "scope = $1 AND account = $2 AND key = $3";
-var INSERT = `INSERT INTO onceward_receipts (scope, account, key, fingerprint, expires_at, response, unsent) SELECT $1, $2, $3, $4, ${NOW} + $5, $6, $7`;
+var INSERT = `INSERT INTO onceward_receipts (scope, account, key, fingerprint, expires_at, response, unsent) SELECT $1, $2, $3, $4, ${NOW} + $5::bigint, $6, $7`;
 var EXPIRED = `FROM onceward_receipts WHERE expires_at < ${NOW} AND unsent IS NULL`;
-var TAKE = `${INSERT} WHERE pg_try_advisory_xact_lock(hashtextextended(ARRAY[$1::text, $2, $3]::text, 0)) ON CONFLICT DO NOTHING RETURNING 1`;
+var TAKE = `${INSERT} WHERE pg_try_advisory_xact_lock(hashtextextended(ARRAY[$1, $2, $3]::text, 0)) ON CONFLICT DO NOTHING RETURNING txid_current()::text AS id`;
 var READ = `SELECT fingerprint, response, unsent FROM onceward_receipts WHERE ${NAMED}`;
 var STORE = `${INSERT} ON CONFLICT (scope, account, key) DO UPDATE SET response = excluded.response, unsent = excluded.unsent, expires_at = excluded.expires_at`;
-var MARK_SENT = `UPDATE onceward_receipts SET unsent = $5 WHERE ${NAMED} AND unsent = $4`;
-var IS_SWEPT = `SELECT 1 FROM onceward_receipts WHERE scope = '' AND account = '' AND key = '' AND expires_at > ${NOW}`;
+var OUTCOME = "SELECT txid_status($1::bigint) AS status";
+var MARK_SENT = `UPDATE onceward_receipts SET unsent = mark.rest FROM json_to_recordset($1::json) AS mark (names text[], unsent text, rest text)
+  WHERE scope = names[1] AND account = names[2] AND key = names[3] AND onceward_receipts.unsent = mark.unsent`;
+var IS_SWEPT = `SELECT 1 AS one FROM onceward_receipts WHERE scope = '' AND account = '' AND key = '' AND expires_at > ${NOW}`;
 var UNSENT = `SELECT scope, account, key, unsent FROM onceward_receipts
   WHERE unsent IS NOT NULL AND (scope, account, key) > ($1, $2, $3) ORDER BY scope, account, key LIMIT 100`;
-var DELETE = `DELETE ${EXPIRED} AND (scope, account, key) IN (SELECT scope, account, key ${EXPIRED} LIMIT 1000) RETURNING 1`;
+var DELETE = `DELETE ${EXPIRED} AND (scope, account, key) IN (SELECT scope, account, key ${EXPIRED} LIMIT 1000) RETURNING 1 AS one`;
+
+// src/receipts/drizzle.js
+var users = /* @__PURE__ */ new WeakMap();
+var derived = /* @__PURE__ */ __name((original, changes) => Object.assign(Object.create(Object.getPrototypeOf(original)), original, changes), "derived");
+function confined(tx, transaction) {
+  const client = tx?.session?.client;
+  if (typeof client?.query !== "function") return tx;
+  if (users.get(client)?.isOpen) {
+    users.get(client)?.rollback();
+    throw new TypeError("two transactions share one connection: give Drizzle a Pool");
+  }
+  users.set(client, transaction);
+  const query = /* @__PURE__ */ __name(async (statement, ...more) => {
+    checkStatement(statement, transaction.isOpen);
+    return await client.query(statement, ...more);
+  }, "query");
+  return derived(tx, { session: derived(tx.session, { client: { query } }) });
+}
+__name(confined, "confined");
+
+// src/receipts/transaction.js
+var ADVICE2 = "database must return the promise of one transaction, and sql the rows of a statement in it: (work) => orm.transaction((tx) => work(tx, sql))";
+var GUARD = "DECLARE onceward CURSOR WITH HOLD FOR SELECT current_setting('only the receipt may commit, and its sql must use the transaction')";
+var OpenTransaction = class {
+  static {
+    __name(this, "OpenTransaction");
+  }
+  /** @type {any} What the work gets. */
+  lent;
+  /** @type {Pooled | undefined} */
+  pooled;
+  /** @type {Sql | undefined} It is missing unless the transaction is open. */
+  #sql;
+  /** @type {(commits: boolean) => void} */
+  #end = /* @__PURE__ */ __name(() => {
+  }, "#end");
+  /** @type {Promise<unknown> | undefined} */
+  #ended;
+  get isOpen() {
+    return this.#sql !== void 0;
+  }
+  /**
+   * @param {Source} database
+   * @returns {Promise<void>}
+   */
+  begin(database) {
+    const transact = typeof database === "function" ? database : (this.pooled = new Pooled(database)).transact;
+    let isSpent = false;
+    return new Promise((begun, failed) => {
+      const work = /* @__PURE__ */ __name(async (lent, sql) => {
+        if (isSpent || typeof sql !== "function") throw new TypeError(ADVICE2);
+        [isSpent, this.lent, this.#sql] = [true, confined(lent, this), sql];
+        begun();
+        if (!await new Promise((end) => this.#end = end)) throw new Error("onceward: the receipt rolls this transaction back");
+      }, "work");
+      this.#ended = (async () => transact(work))().finally(() => {
+        isSpent = true;
+        this.#close(false);
+      });
+      this.#ended.then(() => failed(new TypeError(ADVICE2)), failed);
+    });
+  }
+  /**
+   * @param {string} statement
+   * @param {unknown[]} [values] They are sent as text, which all libraries pass on alike.
+   * @returns {Promise<any[]>}
+   */
+  async rows(statement, values2 = []) {
+    if (this.#sql === void 0) throw new Error(`the transaction has ended before its receipt: leave its end to the receipt. ${ADVICE2}`);
+    const parts = statement.replace(/\$\d/g, "$&::text").split(/\$\d/);
+    const used = [...statement.matchAll(/\$(\d)/g)].map(([, number]) => values2[Number(number) - 1]?.toString() ?? null);
+    const rows = await this.#sql(Object.assign(parts, { raw: [...parts] }), ...used);
+    if (Array.isArray(rows)) return rows;
+    if (/^SELECT|RETURNING/.test(statement)) throw new TypeError(ADVICE2);
+    return [];
+  }
+  /** Until `takeBack`, nobody can commit. */
+  async guard() {
+    if (!this.pooled) await this.rows(GUARD);
+  }
+  async takeBack() {
+    if (this.pooled) this.pooled.isLent = false;
+    else await this.rows("CLOSE onceward");
+  }
+  async commit() {
+    this.#close(true);
+    await this.#ended;
+  }
+  /** It does nothing if the transaction has not begun, or has ended. */
+  async rollback() {
+    this.#close(false);
+    await this.#ended?.catch(() => {
+    });
+  }
+  /** @param {boolean} commits */
+  #close(commits) {
+    if (this.pooled) this.pooled.isLent = false;
+    this.#sql = void 0;
+    this.#end(commits);
+  }
+};
+async function aside(database, statement, values2, { keepsLevel } = {}) {
+  const transaction = new OpenTransaction();
+  try {
+    await transaction.begin(database);
+    if (!keepsLevel) await transaction.rows("SET TRANSACTION ISOLATION LEVEL READ COMMITTED");
+    const rows = await transaction.rows(statement, values2);
+    await transaction.commit();
+    return rows;
+  } catch (error) {
+    await transaction.rollback();
+    if (!keepsLevel && stateOf(error) === "25001") return await aside(database, statement, values2, { keepsLevel: true });
+    throw error;
+  }
+}
+__name(aside, "aside");
+
+// src/receipts/marks.js
+var PAUSE_MS2 = 100;
+var WAITING_MAX = 1e3;
+var busy = /* @__PURE__ */ new WeakMap();
+var write = /* @__PURE__ */ __name(async (database, marks) => marks.length > 0 && await aside(database, MARK_SENT, [JSON.stringify(marks)]).catch(() => {
+}), "write");
+async function markSent(database, mark) {
+  const known = busy.get(database);
+  if (known) return void (known.waiting.length < WAITING_MAX && known.waiting.push(mark));
+  if (!sharesIo) return void await write(database, [mark]);
+  const waiting = [mark];
+  busy.set(database, { waiting, writing: Promise.resolve() });
+  const next = /* @__PURE__ */ __name(async () => {
+    if (waiting.length === 0) return void busy.delete(database);
+    await flushMarks(database);
+    setTimeout2(next, PAUSE_MS2).unref();
+  }, "next");
+  await next();
+}
+__name(markSent, "markSent");
+async function flushMarks(database) {
+  const known = busy.get(database);
+  if (known) await (known.writing = known.writing.then(() => write(database, known.waiting.splice(0))));
+}
+__name(flushMarks, "flushMarks");
 
 // src/receipts/sweep.js
 var SWEEP_WITHIN_S = 600;
@@ -1894,7 +2123,9 @@ var NOBODY = ["", "", ""];
 async function sweep(nodes, database) {
   checkDatabase(database);
   const swept = { published: 0, refused: 0, deleted: 0 };
-  for (let names = NOBODY, rows; (rows = await aside(database, UNSENT, names)).length > 0; ) {
+  await flushMarks(database);
+  const run2 = /* @__PURE__ */ __name((statement, values2) => aside(database, statement, values2), "run");
+  for (let names = NOBODY, rows; (rows = await run2(UNSENT, names)).length > 0; ) {
     for (const { scope, account, key, unsent } of rows) {
       const left = [];
       for (const message of JSON.parse(unsent)) {
@@ -1903,20 +2134,20 @@ async function sweep(nodes, database) {
       }
       swept.refused += left.length;
       names = [scope, account, key];
-      await aside(database, MARK_SENT, [...names, unsent, left.length > 0 ? JSON.stringify(left) : null]);
+      await run2(MARK_SENT, [JSON.stringify([{ names, unsent, rest: left.length > 0 ? JSON.stringify(left) : null }])]);
     }
   }
-  await aside(database, STORE, [...NOBODY, "", SWEEP_WITHIN_S, "", null]);
-  for (let rows; (rows = await aside(database, DELETE)).length > 0; ) swept.deleted += rows.length;
+  await run2(STORE, [...NOBODY, "", SWEEP_WITHIN_S, "", null]);
+  for (let rows; (rows = await run2(DELETE)).length > 0; ) swept.deleted += rows.length;
   return swept;
 }
 __name(sweep, "sweep");
 async function publish(nodes, account, message) {
   const call2 = new Call("POST", `/api/v1/app/${encodeURIComponent(account)}/msg`, message, account);
-  let answer3 = await nodes.ask(call2);
-  if (answer3.status === 404 && (answer3 = await createApplication(nodes, account)).ok) answer3 = await nodes.ask(call2);
-  if (answer3.status === 202 || answer3.status === 409 && String(answer3.json.detail).includes("eventId")) return true;
-  console.error(`onceward: the event ${message.eventId} of the account ${JSON.stringify(account)} is not published: ${refusal(answer3).message}`);
+  let answer2 = await nodes.ask(call2);
+  if (answer2.status === 404 && (answer2 = await createApplication(nodes, account)).ok) answer2 = await nodes.ask(call2);
+  if (answer2.status === 202 || answer2.status === 409 && String(answer2.json.detail).includes("eventId")) return true;
+  console.error(`onceward: the event ${message.eventId} of the account ${JSON.stringify(account)} is not published: ${refusal(answer2).message}`);
   return false;
 }
 __name(publish, "publish");
@@ -1933,15 +2164,16 @@ var Receipt = class {
   static {
     __name(this, "Receipt");
   }
-  transaction = new PgTransaction();
+  transaction = new OpenTransaction();
   #isCommitting = false;
+  #transactionId = "";
   #database;
   #held;
   #terms;
   #names;
   #row;
   /**
-   * @param {Database} database
+   * @param {Source} database
    * @param {Held} held
    * @param {string} scope
    * @param {{ fingerprint: string, lease_ms: number, ttl_ms: number }} terms
@@ -1963,7 +2195,9 @@ var Receipt = class {
     let found;
     try {
       await transaction.begin(this.#database);
+      await transaction.guard();
       const [taken] = await transaction.rows(TAKE, [...this.#row, JSON.stringify(notKept(500)), null]);
+      this.#transactionId = taken?.id;
       if (taken && (ageMs() < leaseMs || await this.#held.confirm(leaseMs))) return void 0;
       if (!taken) [found] = await transaction.rows(READ, this.#names);
     } catch (error) {
@@ -1975,7 +2209,7 @@ var Receipt = class {
       await this.discard();
       return found ? "fingerprint_mismatch" : "in_progress";
     }
-    await transaction.end("ROLLBACK");
+    await transaction.rollback();
     const response = JSON.parse(found.response);
     await this.#complete(response, found.unsent);
     return response;
@@ -1989,15 +2223,23 @@ var Receipt = class {
   async commit(response, messages) {
     const unsent = messages.length > 0 ? JSON.stringify(messages.map((message) => ({ ...message, eventId: import_node_crypto.webcrypto.randomUUID() }))) : null;
     try {
-      this.transaction.takeBack();
+      await this.transaction.takeBack();
       await this.transaction.rows(STORE, [...this.#row, JSON.stringify(response), unsent]);
       this.#isCommitting = true;
-      await this.transaction.end("COMMIT");
+      await this.transaction.commit();
+      if (!this.transaction.pooled) await this.#confirmCommit();
     } catch (error) {
       await this.discard();
-      throw error;
+      throw withAdvice(error);
     }
     return await this.#complete(response, unsent);
+  }
+  /** After a failed query that the work has not awaited, COMMIT rolls back, and ORMs don't tell. Nor does a function that hides errors. */
+  async #confirmCommit() {
+    const [outcome] = await aside(this.#database, OUTCOME, [this.#transactionId], { keepsLevel: true }).catch(() => []);
+    if (outcome?.status !== "aborted") return;
+    this.#isCommitting = false;
+    throw new Error("the transaction was rolled back: await all queries before you answer, and let database pass its errors on");
   }
   /**
    * Whether the database may have committed although `commit` has thrown this: the connection was lost or ended.
@@ -2005,11 +2247,11 @@ var Receipt = class {
    * @returns {boolean}
    */
   mayBeCommitted(error) {
-    return this.#isCommitting && (error?.severity === void 0 || /^(08|57)/.test(error.code));
+    return this.#isCommitting && /^(08|57|$)/.test(stateOf(error) ?? "");
   }
-  /** Rolls back and frees the key. That is always safe, because a retry asks the database. */
+  /** Rolls back and frees the key. A retry asks the database whether the work is done. */
   async discard() {
-    await this.transaction.end("ROLLBACK");
+    await this.transaction.rollback();
     await this.#held.abandon();
   }
   /**
@@ -2022,7 +2264,7 @@ var Receipt = class {
     let isKept2 = true;
     try {
       isKept2 = await this.#held.complete(response, messages);
-      if (messages.length > 0) await aside(database, MARK_SENT, [...this.#names, unsent, null]);
+      if (unsent && messages.length > 0) await markSent(database, { names: this.#names, unsent });
       if (performance.now() >= (sweepAskedAt.get(database) ?? -Infinity) + SWEEP_WITHIN_S * 1e3) {
         sweepAskedAt.set(database, performance.now());
         const [isSwept] = await aside(database, IS_SWEPT);
@@ -2050,28 +2292,37 @@ var UNITS_MS = [
   [/^months?$/i, 30 * DAY_MS],
   [/^years?$/i, 365 * DAY_MS]
 ];
+var SYMBOLS = { 1: "ms", 1e3: "s", 6e4: "min", 36e5: "h", [DAY_MS]: "d" };
 var isRate = /* @__PURE__ */ __name((name) => !POLICY.test(name) && /[/\s]|^[\d.].*per/i.test(name), "isRate");
 function limitsOf(text) {
   if (POLICY.test(text)) return [text];
   const rates = text.split(/[;,|]/).map((rate) => rate.trim());
-  if (rates.every((rate) => isRate(rate) && isValid(rate))) return rates;
+  if (rates.every((rate) => isRate(rate) && partsOf(rate))) return rates;
   throw new RangeError(
     `the limit ${JSON.stringify(text)} is neither the name of a policy (up to 63 of a-z, 0-9, "_", "." and "-") nor a rate like "2/s", "100/minute", "1000 per day" or "5000/15min" (from 1/365d to 1000000000/s)`
   );
 }
 __name(limitsOf, "limitsOf");
-function isValid(rate) {
-  const [, amount2 = "", every, unit = ""] = RATE.exec(rate) ?? [];
+function nameOfRate(rate) {
+  const { tokens, windowMs, unitMs } = partsOf(rate.trim()) ?? { tokens: 0n, windowMs: 0n, unitMs: 1 };
+  const symbolMs = Math.min(unitMs, DAY_MS);
+  const every = windowMs / BigInt(symbolMs);
+  return `=${tokens}/${every === 1n ? "" : every}${SYMBOLS[symbolMs]}`;
+}
+__name(nameOfRate, "nameOfRate");
+function partsOf(rate) {
+  const [, amount = "", every, unit = ""] = RATE.exec(rate) ?? [];
   const unitMs = UNITS_MS.find(([words]) => words.test(unit))?.[1];
-  if (unitMs === void 0 || /^[1-9]\d{0,2}\.\d{3}$/.test(amount2)) return false;
-  const [whole, decimals = ""] = amount2.split(".");
+  if (unitMs === void 0 || /^[1-9]\d{0,2}\.\d{3}$/.test(amount)) return void 0;
+  const [whole, decimals = ""] = amount.split(".");
   let [tokens, windows] = [BigInt(whole + decimals), 10n ** BigInt(decimals.length)];
   for (const factor of [2n, 5n]) while (tokens % factor === 0n && windows % factor === 0n) [tokens, windows] = [tokens / factor, windows / factor];
   const units = windows * BigInt(every || 1);
   const windowMs = units * BigInt(unitMs);
-  return tokens > 0n && units < 2n ** 32n && windowMs <= 365 * DAY_MS && tokens <= 1000000n * windowMs;
+  const isValid = tokens > 0n && units < 2n ** 32n && windowMs <= 365 * DAY_MS && tokens <= 1000000n * windowMs;
+  return isValid ? { tokens, windowMs, unitMs } : void 0;
 }
-__name(isValid, "isValid");
+__name(partsOf, "partsOf");
 
 // src/limits.js
 function checkCall(limits, requestId, leaseMs) {
@@ -2095,25 +2346,26 @@ function call(operation, checks, requestId, leaseMs) {
   const about = `${checks[0]?.policy}
 ${checks[0]?.key}`;
   for (const check of checks) {
+    check.key = asName(check.key);
     if (!isRate(String(check.policy))) continue;
     check.rate = check.policy;
     check.policy = void 0;
   }
-  return new Call("POST", `/v1/limits/${operation}`, { checks, request_id: requestId, lease_ms: leaseMs }, about);
+  return new Call("POST", `/v1/limits/${operation}`, { checks, request_id: asName(requestId), lease_ms: leaseMs }, about);
 }
 __name(call, "call");
-function decide(answer3) {
-  const decision = decisionOf(answer3);
-  if (decision === void 0) throw refusal(answer3);
-  return decision;
+function decide(answer2) {
+  const decision2 = decisionOf(answer2);
+  if (decision2 === void 0) throw refusal(answer2);
+  return decision2;
 }
 __name(decide, "decide");
-function decisionOf(answer3) {
-  const results = (answer3.json.results ?? []).map(resultOf);
+function decisionOf(answer2) {
+  const results = (answer2.json.results ?? []).map(resultOf);
   if (results.length === 0) return void 0;
   const rank = /* @__PURE__ */ __name(({ allowed, retryAfterMs, remaining, limit }) => allowed ? remaining / (limit || 1) : -1 - (retryAfterMs ?? Infinity), "rank");
   const told = results.reduce((best, result) => rank(result) < rank(best) ? result : best);
-  return { ...told, headers: limitHeaders(answer3), results };
+  return { ...told, headers: limitHeaders(answer2), results };
 }
 __name(decisionOf, "decisionOf");
 function limitHeaders({ fields }) {
@@ -2168,6 +2420,7 @@ var Lease = class {
     __name(this, "Lease");
   }
   #nodes;
+  #closings = 0;
   #limits;
   #leaseMs;
   #requestId = import_node_crypto.webcrypto.randomUUID();
@@ -2196,6 +2449,7 @@ var Lease = class {
    */
   async take(ask, renewForMs = Infinity) {
     const call2 = checkCall(this.#limits, this.#requestId, this.#leaseMs);
+    this.#closings = this.#nodes.closings;
     const giveBack = /* @__PURE__ */ __name(() => {
       if (call2.tries > 0) void this.#settleDoubtful(itemsOf(this.#limits).map((item) => ({ ...item, cost: 0 })));
     }, "giveBack");
@@ -2203,13 +2457,13 @@ var Lease = class {
       giveBack();
       throw error;
     });
-    const answer3 = outcome instanceof Answer ? outcome : void 0;
-    const degraded = ((answer3 && decisionOf(answer3)?.results) ?? []).map((result) => result.degraded !== null);
-    if (answer3?.status === 200) {
+    const answer2 = outcome instanceof Answer ? outcome : void 0;
+    const degraded = ((answer2 && decisionOf(answer2)?.results) ?? []).map((result) => result.degraded !== null);
+    if (answer2?.status === 200) {
       this.#held = itemsOf(this.#limits.filter((_, at) => degraded[at] === false));
       this.#doubtful = itemsOf(this.#limits.filter((_, at) => degraded[at]));
       if (this.#held.length > 0) this.#renew(performance.now() + renewForMs);
-    } else if (answer3 === void 0 || call2.tries > 1 || degraded.includes(true)) {
+    } else if (answer2 === void 0 || call2.tries > 1 || degraded.includes(true)) {
       giveBack();
     }
     return outcome;
@@ -2247,30 +2501,34 @@ var Lease = class {
   }
   /**
    * @param {Item[]} items
+   * @param {AbortSignal} [signal]
    * @returns {Promise<Answer>}
    */
-  #send(items) {
-    return this.#nodes.ask(leaseCall(items, this.#requestId), BACKGROUND_MAX_MS);
+  #send(items, signal) {
+    return this.#nodes.ask(leaseCall(items, this.#requestId), BACKGROUND_MAX_MS, signal);
   }
   /**
    * @param {Item[]} items
    * @returns {Promise<void>}
    */
   async #settleDoubtful(items) {
-    if (this.#nodes.doubts >= DOUBTS_MAX) return;
-    this.#nodes.doubts++;
+    if (this.#nodes.doubts.size >= DOUBTS_MAX) return;
+    const doubt = new AbortController();
+    this.#nodes.doubts.add(doubt);
     try {
-      if ((await this.#send(items)).status !== 404) return;
-      await sleep(TRY_MAX_MS);
-      await this.#send(items);
+      const first = this.#send(items, doubt.signal);
+      if (this.#closings < this.#nodes.closings) doubt.abort();
+      if ((await first).status !== 404) return;
+      await sleep(TRY_MAX_MS, doubt.signal);
+      await this.#send(items, doubt.signal);
     } catch {
     } finally {
-      this.#nodes.doubts--;
+      this.#nodes.doubts.delete(doubt);
     }
   }
 };
-function expectDone(answer3) {
-  if (answer3.status !== 200) throw refusal(answer3);
+function expectDone(answer2) {
+  if (answer2.status !== 200) throw refusal(answer2);
 }
 __name(expectDone, "expectDone");
 function itemsOf(limits) {
@@ -2290,12 +2548,12 @@ async function reserve(nodes, limits, work, leaseMs) {
   for (const { policy } of itemsOf(limits)) cost.policies.add(policy);
   if (cost.policies.size === 0) throw new RangeError("name at least one limit to reserve");
   const lease = new Lease(nodes, limits.map((limit) => ({ ...limit })), leaseMs);
-  const answer3 = await lease.take((call2) => nodes.askCheck(call2));
-  const decision = decisionOf(answer3);
-  if (decision === void 0) throw refusal(answer3);
-  if (!decision.allowed) throw new RateLimited({ ...answer3.json, status: answer3.status }, decision);
+  const answer2 = await lease.take((call2) => nodes.askCheck(call2));
+  const decision2 = decisionOf(answer2);
+  if (decision2 === void 0) throw refusal(answer2);
+  if (!decision2.allowed) throw new RateLimited({ ...answer2.json, status: answer2.status }, decision2);
   try {
-    return await work({ decision, cost });
+    return await work({ decision: decision2, cost });
   } finally {
     await lease.settle((estimate) => cost.settle(estimate), nodes.deadlineMs);
   }
@@ -2389,6 +2647,18 @@ var Admission = class {
     }, timeoutMs);
   }
 };
+
+// src/middleware/log.js
+var QUIET_MS = 1e4;
+function rareLog(level) {
+  let [quietUntil, skipped] = [0, 0];
+  return (message) => {
+    if (performance.now() < quietUntil) return void skipped++;
+    console[level](`onceward: ${message}${skipped > 0 ? ` (${skipped} more since the last line)` : ""}`);
+    [quietUntil, skipped] = [performance.now() + QUIET_MS, 0];
+  };
+}
+__name(rareLog, "rareLog");
 
 // src/middleware/replies.js
 var TITLES = {
@@ -2507,11 +2777,17 @@ function replay({ status, headers: stored, body = "", body_encoding: encoding },
 __name(replay, "replay");
 
 // src/middleware/attempt.js
-var RENEW_MAX_MS = 6e5;
 var REDIRECTS2 = [307, 308];
 var NOT_STORED = problem(504, "outcome_unknown", "the request was handled, but its answer is not stored yet: send it again with the same Idempotency-Key");
 var CONFLICT = problem(409, "in_progress", "the request met another one, and was rolled back: send it again with the same Idempotency-Key", 1e3);
 var COMMIT_UNKNOWN = problem(504, "outcome_unknown", "the request may or may not have been committed: send it again with the same Idempotency-Key");
+var UNUSED = "a handler has not used attempt.transaction, and what it writes in another way is repeated by a retry. With an ORM, let database be a function: (work) => orm.transaction((tx) => work(tx, sql))";
+var warn = rareLog("warn");
+function thrownSuccess() {
+  console.error("onceward: a handler was rolled back, because it has thrown: return a redirect instead of throwing it");
+  return HANDLER_FAILED;
+}
+__name(thrownSuccess, "thrownSuccess");
 var attempts = shared("attempts", /* @__PURE__ */ new WeakMap());
 var pendingAttempts = shared("pendingAttempts", /* @__PURE__ */ new WeakMap());
 var attemptOf = /* @__PURE__ */ __name((request) => attempts.get(originOf(request)), "attemptOf");
@@ -2529,6 +2805,8 @@ var RunningAttempt = class {
   #isReleased = false;
   #isKept = false;
   #hasEnded = false;
+  /** @type {unknown} What the handler has thrown, if the framework tells. */
+  error;
   #onEnd = /* @__PURE__ */ __name(() => {
   }, "#onEnd");
   /** @type {Promise<void>} */
@@ -2547,7 +2825,8 @@ var RunningAttempt = class {
     this.#frees = frees;
     this.#stopRenewing = held.renew(leaseMs, RENEW_MAX_MS);
     this.#receipt = receipt;
-    this.transaction = receipt?.transaction.lend();
+    this.hasReceipt = receipt !== void 0;
+    this.transaction = receipt?.transaction.lent;
     if (receipt) this.#timeout = setTimeout(() => this.finish(500, [], void 0), RENEW_MAX_MS);
     this.#timeout?.unref?.();
     attempts.set(originOf(request), this);
@@ -2573,14 +2852,18 @@ var RunningAttempt = class {
   async finish(status, headers, body) {
     if (this.#receipt && this.#hasEnded) return HANDLER_FAILED;
     this.#hasEnded = true;
-    const hasFailed = this.#receipt !== void 0 && status >= (this.#isKept ? 500 : 400);
+    const hasFailed = this.#receipt !== void 0 && (this.#isKept ? status >= 500 : status >= 400 || this.error !== void 0);
+    if (this.#receipt?.transaction.pooled?.isUsed === false && (status < 300 || status >= 500)) warn(UNUSED);
     const frees = hasFailed || this.#isReleased || REDIRECTS2.includes(status) || this.#frees.includes(status);
     if (this.#messages.length > 0 && (frees || status >= 500)) {
       console.warn(`onceward: the events of a request that was answered with ${status} are not published`);
       this.#messages = [];
     }
     try {
-      if (this.#receipt) return await this.#end(this.#receipt, frees ? void 0 : toStored(status, headers, body));
+      if (this.#receipt) {
+        const reply = await this.#end(this.#receipt, frees ? void 0 : toStored(status, headers, body));
+        return reply ?? (hasFailed && status < 400 && !this.#isReleased ? thrownSuccess() : void 0);
+      }
       await (frees ? this.#held.abandon() : this.#held.complete(toStored(status, headers, body), this.#messages));
       return void 0;
     } catch (error) {
@@ -2601,7 +2884,7 @@ var RunningAttempt = class {
   async #end(receipt, response) {
     try {
       await (response ? receipt.commit(response, this.#messages) : receipt.discard());
-      return !response && receipt.transaction.hasConflict ? CONFLICT : void 0;
+      return !response && (receipt.transaction.pooled?.hasConflict || isConflict(this.error)) ? CONFLICT : void 0;
     } catch (error) {
       if (isConflict(error)) return CONFLICT;
       console.error(`onceward: the commit of the idempotency key ${JSON.stringify(this.key)} has failed: ${error}`);
@@ -2609,18 +2892,6 @@ var RunningAttempt = class {
     }
   }
 };
-
-// src/middleware/log.js
-var QUIET_MS = 1e4;
-function rareLog(level) {
-  let [quietUntil, skipped] = [0, 0];
-  return (message) => {
-    if (performance.now() < quietUntil) return void skipped++;
-    console[level](`onceward: ${message}${skipped > 0 ? ` (${skipped} more since the last line)` : ""}`);
-    [quietUntil, skipped] = [performance.now() + QUIET_MS, 0];
-  };
-}
-__name(rareLog, "rareLog");
 
 // src/middleware/options.js
 function nodesOf(onceward) {
@@ -2666,7 +2937,8 @@ var DEFAULTS = {
   waitMs: 5e3,
   onLeaseExpiry: "hold",
   frees: [401, 429],
-  maxBodyBytes: 1 << 20
+  maxBodyBytes: 1 << 20,
+  database: void 0
 };
 var REFUSALS = {
   in_progress: IN_PROGRESS,
@@ -2682,12 +2954,11 @@ var Keeper = class {
   #log = rareLog("error");
   /**
    * @param {Onceward} onceward
-   * @param {IdempotencyOptions<R> & { database?: Database }} options
-   * @param {{ database?: undefined }} [more] The options that only this adapter has.
+   * @param {IdempotencyOptions<R> & ReceiptOptions} options
    */
-  constructor(onceward, options, more) {
+  constructor(onceward, options) {
     this.#nodes = nodesOf(onceward);
-    this.#options = withDefaults(options, { ...DEFAULTS, ...more });
+    this.#options = withDefaults(options, DEFAULTS);
     const { leaseMs, ttlMs, waitMs, frees, maxBodyBytes, scope } = this.#options;
     if (typeof options?.account !== "function") throw new TypeError("account must be a function that says whose request it is");
     expectType(this.#options, "function", ["when"]);
@@ -2741,11 +3012,11 @@ var Keeper = class {
     const fingerprint = await digest([...head, ...split(body, incoming.header("content-type") ?? "")]);
     const terms = { ...names, fingerprint, lease_ms: leaseMs, ttl_ms: ttlMs, on_lease_expiry: onLeaseExpiry };
     const [{ deadlineMs }, ageMs] = [this.#nodes, stopwatch()];
-    const answer3 = await acquire(this.#nodes, terms, waitMs, deadlineMs).catch((error) => this.#notBegun(error));
-    if (answer3 instanceof Reply) return answer3;
-    if (answer3.status === 200) return replay(answer3.json.response, incoming.header("origin"));
-    if (answer3.status !== 201) return refused(answer3) ?? this.#notBegun(refusal(answer3));
-    const held = new Held(this.#nodes, names, answer3.json.token, deadlineMs);
+    const answer2 = await acquire(this.#nodes, terms, waitMs, deadlineMs).catch((error) => this.#notBegun(error));
+    if (answer2 instanceof Reply) return answer2;
+    if (answer2.status === 200) return replay(answer2.json.response, incoming.header("origin"));
+    if (answer2.status !== 201) return refused(answer2) ?? this.#notBegun(refusal(answer2));
+    const held = new Held(this.#nodes, names, answer2.json.token, deadlineMs);
     const receipt = database && new Receipt(database, held, String(scope ?? ""), terms);
     const found = await receipt?.open(ageMs).catch((error) => this.#notBegun(error));
     if (found === void 0) return new RunningAttempt(request, held, this.#options, receipt);
@@ -2776,11 +3047,11 @@ var Keeper = class {
     return unavailable("the Idempotency-Key can't be checked now");
   }
 };
-function refused(answer3) {
-  if (answer3.json.errors?.some(({ field }) => ["key", "account"].includes(field))) {
+function refused(answer2) {
+  if (answer2.json.errors?.some(({ field }) => ["key", "account"].includes(field))) {
     return invalid("Idempotency-Key and account must each be 1 to 255 bytes without control characters");
   }
-  return REFUSALS[answer3.json.code ?? ""];
+  return REFUSALS[answer2.json.code ?? ""];
 }
 __name(refused, "refused");
 
@@ -2859,11 +3130,11 @@ var TYPES = {
 function writeResult(result, serializer) {
   let isTyped = false;
   function tag(key, value) {
-    for (const [name, [is, write]] of Object.entries(TYPES)) {
+    for (const [name, [is, write2]] of Object.entries(TYPES)) {
       const found = [this[key], value].slice(name === "Object" ? 1 : 0).find(is);
       if (found === void 0) continue;
       isTyped = true;
-      return { $type: name, value: write(found) };
+      return { $type: name, value: write2(found) };
     }
     return value;
   }
@@ -2972,9 +3243,9 @@ function hideHangUp(response, { onLeave, onBreak }) {
   const withheld = [];
   const later = /* @__PURE__ */ __name((event) => void (isHidden ? withheld.push(event) : event()), "later");
   const standIn = standInFor(socket, () => isHidden, later, onBreak);
-  for (const name of ["destroyed", "closed"]) mask(response, name, (real) => real && !isHidden);
-  mask(request, "aborted", (real) => real && !(isHidden && socket.destroyed));
-  for (const message of [request, response]) mask(message, "socket", (real) => real && isHidden ? standIn : real);
+  for (const name of ["destroyed", "closed"]) mask(response, name, (real2) => real2 && !isHidden);
+  mask(request, "aborted", (real2) => real2 && !(isHidden && socket.destroyed));
+  for (const message of [request, response]) mask(message, "socket", (real2) => real2 && isHidden ? standIn : real2);
   Reflect.set(response, "__onFinished", null);
   Reflect.set(response, "emit", (name, ...args) => {
     if (name !== "close" || !isHidden) return Reflect.apply(emit, response, [name, ...args]);
@@ -3062,7 +3333,7 @@ function hold(response, attempt, earlier) {
     if (state !== "collecting") return;
     state = "storing";
     clearTimeout(silence);
-    const isUndone = attempt.transaction !== void 0 && !isWhole && length <= BODY_BYTES_MAX;
+    const isUndone = attempt.hasReceipt && !isWhole && length <= BODY_BYTES_MAX;
     let reply = await (head && !isUndone ? attempt.finish(head.status, added(head.headers, earlier), isWhole ? Buffer.concat(chunks) : void 0) : attempt.finish(HANDLER_FAILED.status, HANDLER_FAILED.headers, HANDLER_FAILED.body));
     if (isUndone) reply ??= HANDLER_FAILED;
     state = "released";
@@ -3093,14 +3364,14 @@ function hold(response, attempt, earlier) {
   function collect(chunk, encoding) {
     if (head === void 0) response.writeHead(response.statusCode);
     if (hasEnded || state === "replaced" || !chunk || typeof chunk === "function") return;
-    const bytes = Buffer.from(
+    const bytes2 = Buffer.from(
       /** @type {string} */
       chunk,
       /** @type {BufferEncoding} */
       typeof encoding === "string" ? encoding : "utf8"
     );
-    chunks.push(bytes);
-    length += bytes.length;
+    chunks.push(bytes2);
+    length += bytes2.length;
   }
   __name(collect, "collect");
   const held = {
@@ -3181,9 +3452,9 @@ var Refusals = class {
    * @param {number} askedAt The wait that a node names has begun no earlier than this.
    * @param {Answer | undefined} answer
    */
-  note(body, askedAt, answer3) {
-    const results = answer3?.status === 429 && answer3.isFromNode ? answer3.json.results : void 0;
-    if (answer3 === void 0 || results === void 0 || results.some(({ degraded }) => degraded)) {
+  note(body, askedAt, answer2) {
+    const results = answer2?.status === 429 && answer2.isFromNode ? answer2.json.results : void 0;
+    if (answer2 === void 0 || results === void 0 || results.some(({ degraded }) => degraded)) {
       if (this.#streaks.size > 0) this.#streaks.delete(body);
       return;
     }
@@ -3191,12 +3462,12 @@ var Refusals = class {
     let streak = this.#streaks.get(body);
     if (streak === void 0 || now - streak.since > STREAK_MS) {
       if (this.#streaks.size >= CHECKS_MAX) this.#streaks.clear();
-      this.#streaks.set(body, streak = { count: 0, since: now, until: 0, answer: answer3 });
+      this.#streaks.set(body, streak = { count: 0, since: now, until: 0, answer: answer2 });
     }
     if (++streak.count < STREAK_MIN) return;
     const waitMs = Math.max(...results.map(({ allowed, retry_after_ms: ms }) => allowed ? 0 : ms ?? Infinity));
     streak.until = Math.min(now + REFUSE_MS, askedAt + waitMs);
-    streak.answer = answer3;
+    streak.answer = answer2;
   }
 };
 
@@ -3387,8 +3658,8 @@ var Limiter = class {
    */
   async #reset(policy, key) {
     try {
-      const answer3 = await this.#nodes.ask(new Call("POST", "/v1/limits/reset", { [isRate(policy) ? "rate" : "policy"]: policy, key }), this.#options.timeoutMs);
-      if (!answer3.ok) throw refusal(answer3);
+      const answer2 = await this.#nodes.ask(new Call("POST", "/v1/limits/reset", { [isRate(policy) ? "rate" : "policy"]: policy, key }), this.#options.timeoutMs);
+      if (!answer2.ok) throw refusal(answer2);
     } catch (error) {
       console.warn(`onceward: a limit was not reset: ${error}`);
     }
@@ -3398,26 +3669,26 @@ var Limiter = class {
    * @param {Answer} answer
    * @returns {Promise<Reply>}
    */
-  async #refuse(request, answer3) {
-    const decision = decisionOf(answer3);
-    if (decision?.allowed === false) return await tooMany(decision, await this.#options.refusal?.(request, decision));
-    this.#logs.mistake(`a limit can't be checked: ${refusal(answer3).message}`);
+  async #refuse(request, answer2) {
+    const decision2 = decisionOf(answer2);
+    if (decision2?.allowed === false) return await tooMany(decision2, await this.#options.refusal?.(request, decision2));
+    this.#logs.mistake(`a limit can't be checked: ${refusal(answer2).message}`);
     return unavailable("this API has a limit that can't be checked; its owner finds the reason in the log");
   }
   /**
    * @param {Undecided} undecided
    * @returns {Reply}
    */
-  #unavailable({ isOutage: isOutage2, reason, answer: answer3 }) {
-    if (answer3?.json.results) return unavailable("a policy denies while its shard is unavailable");
+  #unavailable({ isOutage: isOutage2, reason, answer: answer2 }) {
+    if (answer2?.json.results) return unavailable("a policy denies while its shard is unavailable");
     if (!isOutage2) this.#logs.overload(`no node decides about a limit, and that is no outage, so requests get 503: ${reason}`);
     return unavailable("the limit can't be checked now");
   }
 };
 var isAllowed = /* @__PURE__ */ __name(({ allowed }) => allowed, "isAllowed");
 async function bucketOf(key) {
-  const bytes = utf8(key);
-  return bytes.length > KEY_BYTES_MAX ? await digest([bytes]) : textOf(bytes) ?? key;
+  const bytes2 = utf8(key);
+  return bytes2.length > KEY_BYTES_MAX ? await digest([bytes2]) : textOf(bytes2) ?? key;
 }
 __name(bucketOf, "bucketOf");
 
@@ -3436,7 +3707,7 @@ function rateLimit(onceward, limit, options) {
 }
 __name(rateLimit, "rateLimit");
 function idempotency(onceward, options) {
-  const keeper = new Keeper(onceward, options, { database: void 0 });
+  const keeper = new Keeper(onceward, options);
   return (request, response, next) => {
     const begun = begin(keeper, request, request).then((attempt) => {
       if (attempt instanceof Reply) return send(response, attempt);
@@ -3561,10 +3832,16 @@ async function run(attempt, request, handle, earlier) {
   }
   let response, body;
   try {
-    response = await handling(request, handle);
+    response = await (async () => handling(request, handle))().catch((thrown) => {
+      if (!(attempt.hasReceipt && thrown instanceof Response)) throw thrown;
+      return attempt.error = thrown;
+    });
     body = await read(response.body, BODY_BYTES_MAX);
   } catch (error) {
-    await attempt.finish(HANDLER_FAILED.status, HANDLER_FAILED.headers, HANDLER_FAILED.body);
+    attempt.error = error;
+    const reply2 = await attempt.finish(HANDLER_FAILED.status, HANDLER_FAILED.headers, HANDLER_FAILED.body);
+    if (attempt.hasReceipt && reply2?.status === 409) return reply2;
+    if (attempt.hasReceipt && isRedirect(error)) return thrownSuccess();
     throw error;
   }
   const { first, rest } = body;
@@ -3584,6 +3861,7 @@ async function run(attempt, request, handle, earlier) {
   return new Response(whole, response);
 }
 __name(run, "run");
+var isRedirect = /* @__PURE__ */ __name((thrown) => /^NEXT_REDIRECT/.test(thrown?.digest) || thrown?.status >= 300 && thrown.status < 400, "isRedirect");
 async function read(body, bytesMax) {
   const reader = body?.getReader();
   const chunks = [];
@@ -3671,7 +3949,8 @@ async function once2(keeper, context, next) {
   const attempt = await keeper.begin(context, incoming);
   if (attempt === void 0) return await next();
   const earlier = new Headers(context.res.headers);
-  const outcome = attempt instanceof Reply ? attempt : await run(attempt, context.req.raw, () => responseAfter(context, next), earlier);
+  if (attempt instanceof Reply) return answer(context, attempt.toResponse(earlier));
+  const outcome = await run(attempt, context.req.raw, () => responseAfter(context, next).finally(() => attempt.error = context.error), earlier);
   answer(context, outcome instanceof Reply ? outcome.toResponse(earlier) : outcome);
 }
 __name(once2, "once");
@@ -3713,40 +3992,102 @@ __export(index_exports, {
 // src/billing.js
 var PERIODS_MAX = 1e3;
 var keyPath = /* @__PURE__ */ __name((policy, key) => `/v1/limits/${encodeURIComponent(policy)}/${encodeURIComponent(key)}`, "keyPath");
-async function addCredits(nodes, policy, key, { amount: amount2, purchaseId, expiresAt }) {
+async function addCredits(nodes, policy, key, { amount, purchaseId, expiresAt }) {
   if (expiresAt instanceof Date && Number.isNaN(expiresAt.getTime())) throw new RangeError("expiresAt is an invalid date");
   if (purchaseId === void 0) throw new TypeError("credits need a purchaseId, like the id of their payment");
-  const body = { id: purchaseId, amount: amount2, expires_at: expiresAt };
-  const answer3 = await nodes.ask(new Call("POST", `${keyPath(policy, key)}/credits`, body, `${policy}
+  const body = { id: asName(purchaseId), amount, expires_at: expiresAt };
+  const answer2 = await nodes.ask(new Call("POST", `${keyPath(policy, key)}/credits`, body, `${policy}
 ${key}`));
-  if (answer3.status !== 200 && answer3.status !== 201) throw refusal(answer3);
-  return answer3.json.credits;
+  if (answer2.status !== 200 && answer2.status !== 201) throw refusal(answer2);
+  return answer2.json.credits;
 }
 __name(addCredits, "addCredits");
 async function history(nodes, policy, key) {
-  const answer3 = await nodes.ask(new Call("GET", `${keyPath(policy, key)}/periods?limit=${PERIODS_MAX}`, void 0, `${policy}
+  const answer2 = await nodes.ask(new Call("GET", `${keyPath(policy, key)}/periods?limit=${PERIODS_MAX}`, void 0, `${policy}
 ${key}`));
-  if (answer3.status !== 200) throw refusal(answer3);
+  if (answer2.status !== 200) throw refusal(answer2);
   const read2 = /* @__PURE__ */ __name(({ plan, limit, charged, prepaid, overage, final, ...bounds }) => ({ ...periodOf(bounds), plan, limit, charged, prepaid, overage, final }), "read");
-  return answer3.json.data.map(read2);
+  return answer2.json.data.map(read2);
 }
 __name(history, "history");
 
+// src/checks/placement.js
+var GROUPS = 192n;
+var INPUT_BYTES_MAX = 128;
+var SECRET_HEX = "b8fe6c3923a44bbe7c01812cf721ad1cded46de9839097db7240a4a4b7b3671fcb79e64eccc0e578825ad07dccff7221b8084674f743248ee03590e6813a264c3c2852bb91c300cb88d0658b1b532ea371644897a20df94e3819ef46a9deacd8a8fa763fe39c343ff9dcbbc7c70b4f1d8a51e04bcdb45931c89f7ec9d9787364";
+var secret = new DataView(Uint8Array.from(SECRET_HEX.match(/../g) ?? [], (byte) => Number.parseInt(byte, 16)).buffer);
+var bytes = new Uint8Array(2 * INPUT_BYTES_MAX);
+var input = new DataView(bytes.buffer);
+var encoder = new TextEncoder();
+var lastCall = {};
+var lastPolicy = { hashed: [] };
+function groupOf(about) {
+  const end = about?.indexOf("\n") ?? -1;
+  if (about === void 0 || end < 0) return void 0;
+  if (about === lastCall.about) return lastCall.group;
+  const policy = about.slice(0, end);
+  if (policy !== lastPolicy.policy) lastPolicy = { policy, hashed: isRate(policy) ? [nameOfRate(policy)] : [] };
+  const hash = hashOf([...lastPolicy.hashed, about.slice(end + 1)]);
+  lastCall = { about, group: hash === void 0 ? void 0 : `${hash % GROUPS} ${policy}` };
+  return lastCall.group;
+}
+__name(groupOf, "groupOf");
+function hashOf(parts) {
+  let length = 0;
+  for (const part of parts) {
+    const { written } = encoder.encodeInto(part, bytes.subarray(length + 4));
+    input.setUint32(length, written, true);
+    length += 4 + written;
+    if (length > INPUT_BYTES_MAX) return void 0;
+  }
+  return xxh3(length);
+}
+__name(hashOf, "hashOf");
+var wrapped = /* @__PURE__ */ __name((value) => BigInt.asUintN(64, value), "wrapped");
+var word = /* @__PURE__ */ __name((view, at) => view.getBigUint64(at, true), "word");
+var folded = /* @__PURE__ */ __name((product) => wrapped(product) ^ product >> 64n, "folded");
+var rotated = /* @__PURE__ */ __name((value, bits) => wrapped(value << bits) | value >> 64n - bits, "rotated");
+var mixed = /* @__PURE__ */ __name((at, inSecret) => folded((word(input, at) ^ word(secret, inSecret)) * (word(input, at + 8) ^ word(secret, inSecret + 8))), "mixed");
+function xxh3(length) {
+  let hash = BigInt(length);
+  if (length <= 8) {
+    hash = (wrapped(word(input, 0) << 32n) | BigInt(input.getUint32(length - 4, true))) ^ word(secret, 8) ^ word(secret, 16);
+    hash = wrapped((hash ^ rotated(hash, 49n) ^ rotated(hash, 24n)) * 0x9fb21c651e98df25n);
+    hash = wrapped((hash ^ (hash >> 35n) + BigInt(length)) * 0x9fb21c651e98df25n);
+    return hash ^ hash >> 28n;
+  }
+  if (length <= 16) {
+    const [low, high] = [word(input, 0) ^ word(secret, 24) ^ word(secret, 32), word(input, length - 8) ^ word(secret, 40) ^ word(secret, 48)];
+    const swapped = input.getBigUint64(0) ^ secret.getBigUint64(24) ^ secret.getBigUint64(32);
+    hash += swapped + high + folded(low * high);
+  } else {
+    hash *= 0x9e3779b185ebca87n;
+    for (let at = 0; 2 * at < length; at += 16) hash += mixed(at, 2 * at) + mixed(length - at - 16, 2 * at + 16);
+  }
+  hash = wrapped(hash);
+  hash = wrapped((hash ^ hash >> 37n) * 0x165667919e3779f9n);
+  return hash ^ hash >> 32n;
+}
+__name(xxh3, "xxh3");
+
 // src/once.js
 var STILL_HELD = "another attempt still holds the key";
-async function once3(nodes, names, work, options) {
+async function once3(nodes, given, work, options) {
+  const [names, { renewForMs }] = [{ account: asName(given.account), key: asName(given.key) }, options];
+  if (!(renewForMs === void 0 || typeof renewForMs === "number" && renewForMs >= 0)) throw new RangeError("renewForMs must be a number of milliseconds");
   const { fingerprint = "-", leaseMs = 3e4, ttlMs = 864e5, notDone = /* @__PURE__ */ __name(() => false, "notDone"), serializer, database, deadlineMs = nodes.deadlineMs } = options;
   if (serializer && !(typeof serializer.stringify === "function" && typeof serializer.parse === "function")) {
     throw new TypeError("a serializer has the functions stringify and parse");
   }
   const terms = { ...names, fingerprint, lease_ms: leaseMs, ttl_ms: ttlMs, on_lease_expiry: leaseExpiryOf(options) };
   const ageMs = stopwatch();
-  const answer3 = await acquire(nodes, terms, deadlineMs + leaseMs, deadlineMs);
-  if (answer3.status === 200) return replay2(answer3.json.response, serializer);
-  if (answer3.json.code === "in_progress") throw new Unavailable(STILL_HELD);
-  if (answer3.status !== 201) throw refusal(answer3);
-  const held = new Held(nodes, names, answer3.json.token, deadlineMs);
-  const [stopRenewing, receipt] = [held.renew(leaseMs), database && new Receipt(database, held, "", terms)];
+  const answer2 = await acquire(nodes, terms, deadlineMs + leaseMs, deadlineMs);
+  if (answer2.status === 200) return replay2(answer2.json.response, serializer);
+  if (answer2.json.code === "in_progress") throw new Unavailable(STILL_HELD);
+  if (answer2.status !== 201) throw refusal(answer2);
+  const held = new Held(nodes, names, answer2.json.token, deadlineMs);
+  const receipt = database && new Receipt(database, held, "", terms);
+  const stopRenewing = held.renew(leaseMs, renewForMs, () => receipt?.transaction.rollback());
   try {
     const found = await receipt?.open(ageMs);
     if (found === "in_progress") throw new Unavailable(STILL_HELD);
@@ -3754,7 +4095,7 @@ async function once3(nodes, names, work, options) {
     if (found) return replay2(found, serializer);
     let result;
     try {
-      result = await (receipt ? work(receipt.transaction.lend()) : work());
+      result = await (receipt ? work(receipt.transaction.lent) : work());
     } catch (error) {
       if (receipt) await receipt.discard();
       else if (notDone(error)) await held.abandon();
@@ -3791,19 +4132,20 @@ __name(store, "store");
 // src/plans.js
 async function usage(nodes, policy, key, named) {
   const query = named === void 0 ? "" : `?plan=${encodeURIComponent(named)}`;
-  const answer3 = await nodes.ask(new Call("GET", keyPath(policy, key) + query, void 0, `${policy}
+  const answer2 = await nodes.ask(new Call("GET", keyPath(policy, key) + query, void 0, `${policy}
 ${key}`));
-  if (answer3.status !== 200) throw refusal(answer3);
-  const { algorithm, plan, exempt, limit, used, remaining, reserved, debt, reset_after_ms: resetAfterMs, period, assignment: stored } = answer3.json;
+  if (answer2.status !== 200) throw refusal(answer2);
+  const { algorithm, plan, exempt, limit, used, remaining, reserved, debt, reset_after_ms: resetAfterMs, period, assignment: stored } = answer2.json;
   const assignment = stored && { plan: stored.plan, anchor: stored.anchor && new Date(stored.anchor) };
-  const billing = answer3.json.billing ?? null;
+  const billing = answer2.json.billing ?? null;
   return { algorithm, plan, exempt, limit, used, remaining, reserved, debt, resetAfterMs, period: period && periodOf(period), assignment, billing };
 }
 __name(usage, "usage");
 async function assign(nodes, policy, assignments) {
   if (assignments.some(({ anchor }) => anchor instanceof Date && Number.isNaN(anchor.getTime()))) throw new RangeError("an anchor is an invalid date");
-  const answer3 = await nodes.ask(new Call("POST", `/v1/policies/${encodeURIComponent(policy)}/assignments`, { assignments }));
-  if (answer3.status !== 200) throw refusal(answer3);
+  const named = assignments.map((assignment) => ({ ...assignment, key: asName(assignment.key) }));
+  const answer2 = await nodes.ask(new Call("POST", `/v1/policies/${encodeURIComponent(policy)}/assignments`, { assignments: named }));
+  if (answer2.status !== 200) throw refusal(answer2);
 }
 __name(assign, "assign");
 
@@ -3822,16 +4164,16 @@ var Unverified = class extends Error {
   status = 401;
 };
 shareClasses({ Unverified });
-async function handleWebhook(nodes, sender, { secret, headers, body, leaseMs, ...others }, handler) {
+async function handleWebhook(nodes, sender, { secret: secret2, headers, body, leaseMs, renewForMs = RENEW_MAX_MS, ...others }, handler) {
   if ("database" in others) throw new TypeError("handleWebhook has no option database; call once with it in the handler");
   if (!(typeof body === "string" || body instanceof Uint8Array || body instanceof ArrayBuffer)) {
     throw new TypeError("the body must be the raw bytes of the request, because they are what is signed");
   }
-  const bytes = typeof body === "string" ? utf8(body) : new Uint8Array(body);
-  const key = await verifiedId(await Promise.all([secret].flat().map(keyOf)), headers, bytes);
-  const event = JSON.parse(new TextDecoder().decode(bytes));
+  const bytes2 = typeof body === "string" ? utf8(body) : new Uint8Array(body);
+  const key = await verifiedId(await Promise.all([secret2].flat().map(keyOf)), headers, bytes2);
+  const event = JSON.parse(new TextDecoder().decode(bytes2));
   const work = /* @__PURE__ */ __name(async () => void await handler(event), "work");
-  return !(await once3(nodes, { account: sender, key }, work, { leaseMs, notDone: /* @__PURE__ */ __name(() => true, "notDone"), ...TERMS })).replayed;
+  return !(await once3(nodes, { account: sender, key }, work, { leaseMs, renewForMs, notDone: /* @__PURE__ */ __name(() => true, "notDone"), ...TERMS })).replayed;
 }
 __name(handleWebhook, "handleWebhook");
 function decoded(text) {
@@ -3842,8 +4184,8 @@ function decoded(text) {
   }
 }
 __name(decoded, "decoded");
-function keyOf(secret) {
-  const key = decoded(typeof secret === "string" ? secret.trim().replace(/^whsec_/, "") : "");
+function keyOf(secret2) {
+  const key = decoded(typeof secret2 === "string" ? secret2.trim().replace(/^whsec_/, "") : "");
   if (key.length === 0) throw new TypeError("the secret must be base64, with or without whsec_ before it");
   return import_node_crypto.webcrypto.subtle.importKey("raw", key, { name: "HMAC", hash: "SHA-256" }, false, ["verify"]);
 }
@@ -3882,33 +4224,33 @@ async function fetchOnce(url, init = {}, options = {}) {
   const exchange = /* @__PURE__ */ __name(async (timeout) => {
     const own = current = new AbortController();
     timeout.addEventListener("abort", () => own.abort(timeout.reason));
-    const answer3 = await fetch(url, { ...init, headers, body, signal: own.signal });
-    const isFinal = alsoFinal.includes(answer3.status) || await isFinalResponse(answer3);
-    if (!isFinal) await answer3.body?.cancel();
-    return { answer: answer3, isFinal };
+    const answer2 = await fetch(url, { ...init, headers, body, signal: own.signal });
+    const isFinal = alsoFinal.includes(answer2.status) || await isFinalResponse(answer2);
+    if (!isFinal) await answer2.body?.cancel();
+    return { answer: answer2, isFinal };
   }, "exchange");
   const tryMaxMs = init.signal ? Infinity : ANSWER_MAX_MS;
   const send3 = /* @__PURE__ */ __name((_, leftMs) => within(Math.min(leftMs, tryMaxMs), exchange), "send");
-  return await retry(send3, { deadlineMs, backoffMaxMs: BACKOFF_MAX_MS2, signal });
+  return await retry(send3, { deadlineMs, backoffMaxMs: BACKOFF_MAX_MS2, signal, clock: globalThis });
 }
 __name(fetchOnce, "fetchOnce");
 async function buffered(body, headers, isOfRequest) {
   if (body === void 0 || body === null || typeof body === "string") return body;
   const encoded = new Response(body);
-  const bytes = new Uint8Array(await encoded.arrayBuffer());
-  if (headers.has("content-type") && !isOfRequest) return bytes;
+  const bytes2 = new Uint8Array(await encoded.arrayBuffer());
+  if (headers.has("content-type") && !isOfRequest) return bytes2;
   const drawn = headers.get("content-type") ?? encoded.headers.get("content-type");
-  if (drawn === null) return bytes;
-  const [fixed, contentType] = await withFixedBoundary(bytes, drawn);
+  if (drawn === null) return bytes2;
+  const [fixed, contentType] = await withFixedBoundary(bytes2, drawn);
   headers.set("content-type", contentType);
-  if (fixed !== bytes) headers.delete("content-length");
+  if (fixed !== bytes2) headers.delete("content-length");
   return fixed;
 }
 __name(buffered, "buffered");
-async function isFinalResponse(answer3) {
-  if ((answer3.headers.get("idempotent-replayed") ?? "false") !== "false") return true;
-  if (answer3.status !== 409) return answer3.status < 500 && ![425, 429].includes(answer3.status);
-  const problem3 = await answer3.clone().json().catch(() => void 0);
+async function isFinalResponse(answer2) {
+  if ((answer2.headers.get("idempotent-replayed") ?? "false") !== "false") return true;
+  if (answer2.status !== 409) return answer2.status < 500 && ![425, 429].includes(answer2.status);
+  const problem3 = await answer2.clone().json().catch(() => void 0);
   return ["indeterminate", "answer_not_kept"].includes(problem3?.code);
 }
 __name(isFinalResponse, "isFinalResponse");
@@ -3925,8 +4267,9 @@ var Leaders = class {
   #places = /* @__PURE__ */ new Map();
   /** The number of the leader, by what was asked about. */
   #known = /* @__PURE__ */ new Map();
+  #ofGroups = /* @__PURE__ */ new Map();
   first(about, nodes) {
-    const leader = this.#known.get(about);
+    const leader = this.#known.get(about) ?? this.#ofGroups.get(groupOf(about));
     if (leader === void 0) return this.#last;
     if (this.#places.has(leader)) return this.#places.get(leader);
     const places = [...this.#places.values()];
@@ -3941,6 +4284,9 @@ var Leaders = class {
     if (about === void 0) return;
     if (this.#known.size >= LEADERS_MAX) this.#known.clear();
     this.#known.set(about, headers["onceward-leader"] ?? own);
+    const group = groupOf(about);
+    if (this.#ofGroups.size >= LEADERS_MAX) this.#ofGroups.clear();
+    if (group !== void 0) this.#ofGroups.set(group, this.#known.get(about));
   }
 };
 var Onceward = class {
@@ -3981,8 +4327,8 @@ var Onceward = class {
   async assignAll(policy, assignments) {
     await assign(this.#nodes, policy, assignments);
   }
-  async addCredits(policy, key, amount2, options) {
-    return await addCredits(this.#nodes, policy, key, { amount: amount2, ...withDefaults(options, { purchaseId: void 0, expiresAt: void 0 }) });
+  async addCredits(policy, key, amount, options) {
+    return await addCredits(this.#nodes, policy, key, { amount, ...withDefaults(options, { purchaseId: void 0, expiresAt: void 0 }) });
   }
   async history(policy, key) {
     return await history(this.#nodes, policy, key);
@@ -4001,13 +4347,13 @@ var Onceward = class {
   }
   async publish(app, eventType, payload, eventId = import_node_crypto.webcrypto.randomUUID()) {
     const path = `/api/v1/app/${encodeURIComponent(app)}/msg`;
-    const answer3 = await this.#nodes.ask(new Call("POST", path, { eventType, eventId, payload }, app));
-    if (answer3.status !== 202) throw refusal(answer3);
-    return answer3.json.id;
+    const answer2 = await this.#nodes.ask(new Call("POST", path, { eventType, eventId: asName(eventId), payload }, app));
+    if (answer2.status !== 202) throw refusal(answer2);
+    return answer2.json.id;
   }
   async putPolicy(name, policy) {
-    const answer3 = await this.#nodes.ask(new Call("PUT", `/v1/policies/${encodeURIComponent(name)}`, policy));
-    if (!answer3.ok) throw refusal(answer3);
+    const answer2 = await this.#nodes.ask(new Call("PUT", `/v1/policies/${encodeURIComponent(name)}`, policy));
+    if (!answer2.ok) throw refusal(answer2);
   }
   async request(method, path, body) {
     return (await this.#nodes.ask(new Call(method, path, body))).toResponse(path);
@@ -4019,115 +4365,359 @@ var testing_exports = {};
 __export(testing_exports, {
   FakeCluster: () => FakeCluster
 });
-var answer2 = /* @__PURE__ */ __name((status, body, headers) => new Response(JSON.stringify(body), { status, headers }), "answer");
-var amount = /* @__PURE__ */ __name((rate) => Number.parseInt(rate, 10) || 1, "amount");
-var problem2 = /* @__PURE__ */ __name((status, code, detail) => answer2(status, { status, code, detail }), "problem");
+
+// src/fake/replies.js
+var problem2 = /* @__PURE__ */ __name((status, code, detail) => [status, { status, code, detail }], "problem");
+var isSame = /* @__PURE__ */ __name((one, other) => JSON.stringify(one) === JSON.stringify(other), "isSame");
+
+// src/fake/keys.js
+var nameOf2 = /* @__PURE__ */ __name(({ account, key }) => JSON.stringify([account, String(key).replace(/^"(.*)"$/, "$1")]), "nameOf");
+var Keys = class {
+  static {
+    __name(this, "Keys");
+  }
+  /** @type {Map<string, { begin: Json, endsAt: number, completion?: Json }>} Its lease or its completion ends at that time. */
+  #records = /* @__PURE__ */ new Map();
+  /** @type {Map<string, number>} */
+  #tokens = /* @__PURE__ */ new Map();
+  /** @type {(body: Json) => Reply} */
+  begin(body) {
+    const name = nameOf2(body);
+    const known = this.#records.get(name);
+    const isRunning = known !== void 0 && import_node_perf_hooks.performance.now() < known.endsAt;
+    if (known && (isRunning || !known.completion)) {
+      if (known.begin.fingerprint !== body.fingerprint) return problem2(422, "fingerprint_mismatch", "the key was used for another request");
+      if (known.completion) return [200, { state: "completed", response: known.completion.response }];
+      if (isRunning && known.begin.attempt_id !== (body.attempt_id ?? "")) return problem2(409, "in_progress", "another attempt holds the key");
+      if (!isRunning && known.begin.on_lease_expiry === "hold") return problem2(409, "indeterminate", "an earlier attempt ended without an outcome");
+    }
+    if (!isRunning) {
+      this.#tokens.set(name, (this.#tokens.get(name) ?? 0) + 1);
+      this.#records.set(name, { begin: body, endsAt: import_node_perf_hooks.performance.now() + (body.lease_ms ?? 3e4) });
+    }
+    return [201, { state: "started", token: this.#tokens.get(name) }];
+  }
+  /** @type {(call: string, body: Json, publish: (message: Json) => unknown) => Reply} */
+  end(call2, body, publish2) {
+    const known = this.#records.get(nameOf2(body));
+    if (!known || body.token !== this.#tokens.get(nameOf2(body))) return problem2(409, "fenced", "this token doesn't hold the key");
+    if (known.completion && !isSame(known.completion, body)) return problem2(409, "already_completed", "the key has another response");
+    if (call2 === "extend") known.endsAt = import_node_perf_hooks.performance.now() + (body.lease_ms ?? 3e4);
+    else if (call2 === "abandon") this.delete(body);
+    else if (!known.completion) {
+      [known.completion, known.endsAt] = [body, import_node_perf_hooks.performance.now() + (known.begin.ttl_ms ?? 864e5)];
+      body.messages?.forEach(publish2);
+    }
+    return [200, { state: { abandon: "abandoned", complete: "completed" }[call2] }];
+  }
+  /** @type {(names: Json) => Reply} */
+  delete(names) {
+    this.#records.delete(nameOf2(names));
+    return [204, {}];
+  }
+};
+
+// src/fake/limits.js
+var MISMATCH = problem2(422, "fingerprint_mismatch", "this request_id was used with other costs");
+var ENDED = problem2(409, "conflict", "the lease of this request_id has ended");
+var nameOf3 = /* @__PURE__ */ __name((id, isLeased) => JSON.stringify([id, isLeased]), "nameOf");
+var Limits = class {
+  static {
+    __name(this, "Limits");
+  }
+  /** @type {Map<string, State>} */
+  #states = /* @__PURE__ */ new Map();
+  #policies;
+  /** @param {Policies} policies */
+  constructor(policies) {
+    this.#policies = policies;
+  }
+  /** @type {(body: Json) => Reply} */
+  check({ checks, request_id: id, lease_ms: leaseMs, mode }) {
+    const hasLease = leaseMs !== void 0;
+    const items = [...checks].map((item) => ({ bucket: this.#policies.bucket(item), cost: item.cost ?? 1, isLeased: hasLease && item.reserve !== false }));
+    const total = /* @__PURE__ */ __name(({ name }) => items.reduce((sum, { bucket, cost }) => sum + (bucket.name === name ? cost : 0), 0), "total");
+    const known = new Map(items.map(({ bucket, isLeased }) => [bucket.name, this.#stateOf(bucket).admitted.get(nameOf3(id, isLeased))]));
+    for (const { bucket } of items) {
+      const found = known.get(bucket.name);
+      if (found && found.cost !== total(bucket)) return MISMATCH;
+      if (found?.isLeased && found.ended !== void 0) return ENDED;
+    }
+    const decide2 = /* @__PURE__ */ __name(() => decision(items.map(({ bucket }) => known.get(bucket.name)?.result ?? this.#result(bucket, hasLease, total(bucket)))), "decide");
+    for (const { bucket, isLeased } of decide2()[0] === 200 && mode !== "peek" ? items : []) {
+      if (known.get(bucket.name)) continue;
+      const [state, admitted] = [this.#stateOf(bucket), { isLeased, cost: total(bucket), result: {} }];
+      if (!isLeased && !bucket.exempt) state.spent += admitted.cost;
+      if (typeof id === "string") state.admitted.set(nameOf3(id, isLeased), admitted);
+      admitted.result = this.#result(bucket, hasLease);
+      known.set(bucket.name, admitted);
+    }
+    return decide2();
+  }
+  /** @type {(policy: string, spec: Json) => void} A token bucket keeps its remaining tokens. */
+  put(policy, spec) {
+    const names = [...this.#states.keys()].filter((name) => name.startsWith(`${policy}
+`));
+    const before = names.map((name) => this.#policies.bucket({ policy, key: name.slice(policy.length + 1) }));
+    this.#policies.specs.set(policy, spec);
+    for (const old of before) {
+      const [{ limit, algorithm }, state] = [this.#policies.bucket({ policy, key: old.key }), this.#stateOf(old)];
+      if (state.spent && old.limit && limit && algorithm === "token_bucket") state.spent = Math.max(state.spent + limit - old.limit, 0);
+    }
+  }
+  /** @type {(body: Json, settles: boolean) => Reply} */
+  lease({ checks, request_id: id }, settles) {
+    let refusal2;
+    const results = [...checks].map((item) => {
+      const bucket = this.#policies.bucket(item);
+      const known = this.#stateOf(bucket).admitted.get(nameOf3(id, true));
+      const cost = bucket.algorithm === "concurrency" || bucket.exempt ? 0 : Math.max(item.cost ?? known?.cost, 0);
+      if (!known) refusal2 = problem2(404, "not_found", "this request_id has no lease");
+      else if (known.ended !== void 0) refusal2 = !settles ? ENDED : known.ended === cost ? refusal2 : MISMATCH;
+      else if (settles) this.#stateOf(bucket).spent += known.ended = cost;
+      return this.#result(bucket, false);
+    });
+    return refusal2 ?? decision(results);
+  }
+  /** @type {(bucket: Bucket, body: Json) => Reply} */
+  refund(bucket, { request_id: id, cost = 1 }) {
+    const state = this.#stateOf(bucket);
+    const known = state.admitted.get(nameOf3(id, false));
+    if (!known) return problem2(404, "not_found", "no check with this request_id was admitted");
+    if (known.ended === void 0) state.spent -= known.ended = Math.min(cost, known.cost, state.spent);
+    const { limit, remaining } = this.usage(bucket);
+    return [200, { credited: known.ended, limit, remaining }];
+  }
+  /** @type {(bucket: Bucket) => Reply} */
+  reset({ name }) {
+    this.#states.delete(name);
+    return [204, {}];
+  }
+  /** @param {Bucket} bucket */
+  usage(bucket) {
+    const [{ algorithm, plan, exempt, assignment, limit = 0 }, state] = [bucket, this.#stateOf(bucket)];
+    const held = [...state.admitted.values()].reduce((sum, { isLeased, ended, cost }) => sum + (isLeased && ended === void 0 && !exempt ? cost : 0), 0);
+    const spent = bucket.limit === void 0 ? 0 : state.spent;
+    const [used, reserved] = algorithm === "concurrency" ? [spent + held, 0] : [spent, held];
+    const [remaining, debt] = [Math.max(limit - spent - held, 0), Math.max(spent - limit, 0)];
+    return { algorithm, plan, exempt, assignment, limit, used, reserved, remaining, debt, reset_after_ms: 1e3, period: null };
+  }
+  /** @type {(bucket: Bucket) => State} */
+  #stateOf({ name }) {
+    const state = this.#states.get(name) ?? { spent: 0, admitted: /* @__PURE__ */ new Map() };
+    this.#states.set(name, state);
+    return state;
+  }
+  /** @type {(bucket: Bucket, hasLease: boolean, cost?: number) => Json} With a cost, it says whether that fits. */
+  #result(bucket, hasLease, cost) {
+    const { limit, remaining, plan, used, reserved, debt } = this.usage(bucket);
+    const kind = { calendar: "quota", concurrency: "slots" }[bucket.algorithm] ?? "rate";
+    const more = hasLease || kind !== "rate" || plan || reserved ? { plan: plan ?? void 0, used, reserved, debt } : void 0;
+    const result = { policy: bucket.policy, key: bucket.key, allowed: true, limit, remaining, retry_after_ms: 0, reset_after_ms: 1e3, ...more };
+    if (cost === void 0 || bucket.exempt || bucket.limit !== void 0 && cost <= remaining) return result;
+    const refused2 = { ...result, allowed: false, reason: bucket.limit === void 0 ? "no_plan" : kind, retry_after_ms: null };
+    if (bucket.limit === void 0 || cost > limit && limit > 0 && !bucket.isRefused) return refused2;
+    return { ...refused2, retry_after_ms: 1e3, denied_by: more && (cost <= limit - used ? "reservations" : "usage") };
+  }
+};
+function decision(results) {
+  const reason = results.find(({ allowed }) => !allowed)?.reason;
+  return reason ? [429, { allowed: false, code: "rate_limited", reason, results }] : [200, { allowed: true, results }];
+}
+__name(decision, "decision");
+
+// src/fake/policies.js
+var UNITS = ["second", "minute", "hour", "day", "week", "month", "year", "millisecond"];
+var entryOf = /* @__PURE__ */ __name((object, name) => Object.hasOwn(object ?? {}, name) ? object?.[name] : void 0, "entryOf");
+var Policies = class {
+  static {
+    __name(this, "Policies");
+  }
+  /** @type {Map<string, Json>} */
+  specs = /* @__PURE__ */ new Map();
+  /** @type {Map<string, Json>} */
+  assignments = /* @__PURE__ */ new Map();
+  /** @param {Json} item */
+  bucket(item) {
+    const [policy, key] = [item.rate ? rateOf(item.rate)?.name ?? item.rate : item.policy, String(item.key)];
+    const [name, spec] = [`${policy}
+${key}`, item.rate ? item : this.specs.get(policy) ?? {}];
+    const [assignment = null, own] = [this.assignments.get(name), entryOf(spec.overrides, key)];
+    const named = item.plan ?? assignment?.plan;
+    const plan = !own && entryOf(spec.plans, named) ? named : null;
+    const terms = own ?? (plan ? spec.plans[plan] : spec);
+    const limit = terms.burst ?? terms.limit ?? rateOf(terms.rate)?.tokens ?? ([terms, terms.default].includes("deny") ? void 0 : 1e12);
+    const exempt = own !== "deny" && [spec.exempt ?? []].flat().some((one) => one.endsWith("*") ? key.startsWith(one.slice(0, -1)) : key === one);
+    const isRefused = !(spec.plans || spec.keep_periods || spec.overage || exempt) && item.cost > (limit || Infinity);
+    return { isRefused, name, policy, key, algorithm: String(spec.algorithm ?? "token_bucket"), limit, plan, exempt, assignment };
+  }
+  /** @type {(policy: string, changes: Json[]) => Reply} */
+  assign(policy, changes) {
+    for (const change of changes) {
+      const name = `${policy}
+${change.key}`;
+      const assignment = { plan: null, anchor: null, ...this.assignments.get(name), ...change };
+      if (assignment.plan ?? assignment.anchor) this.assignments.set(name, assignment);
+      else this.assignments.delete(name);
+    }
+    return [200, { assigned: changes.length }];
+  }
+};
+function rateOf(text) {
+  const [, amount, every, word2 = "-"] = /^(\d*\.?\d+)(?:r|req|requests?)?(?:\/|per)(\d*)([a-z]+)$/.exec(String(text).toLowerCase().replace(/\s/g, "")) ?? [];
+  const unit = UNITS.find((one) => one.startsWith(word2.replace("hr", "h").replace(/ms(ec)?/, "milli").replace(/s$/, "")));
+  let tokens = Number(amount);
+  for (let windows = 2; tokens % 1 > 0; windows++) tokens = Number((Number(amount) * windows).toFixed(6));
+  return unit ? { tokens, name: `=${amount}/${every || 1}${unit}` } : void 0;
+}
+__name(rateOf, "rateOf");
+
+// src/fake/mistakes.js
+var ALGORITHMS = ["token_bucket", "sliding_window", "calendar", "concurrency"];
+var FIELDS2 = `algorithm burst default escrow exempt keep_periods limit name notify_at notify_below
+  on_unavailable overage overrides pending_shards plans rate revision time_zone timeout_ms warnings`.split(/\s+/);
+var isWithin = /* @__PURE__ */ __name((value, least, most) => value === void 0 || Number.isInteger(value) && Number(value) >= least && Number(value) <= most, "isWithin");
+var lengthOf3 = /* @__PURE__ */ __name((text) => typeof text === "string" ? utf8(text).length : 0, "lengthOf");
+var ofItem = /* @__PURE__ */ __name((spec, { rate, plan, key }) => [
+  [rate ? rateOf(rate)?.tokens : spec, "the policy or the rate must exist"],
+  [!plan || entryOf(spec?.plans, plan), "the policy must have the plan"],
+  [isWithin(lengthOf3(key), 1, 512), "a key has 1 to 512 bytes"]
+], "ofItem");
+var ofCosts = /* @__PURE__ */ __name((items, least) => [[items.every(({ cost }) => isWithin(cost, least, 1e12)), `a cost is ${least} to 10^12`]], "ofCosts");
+var ofCheck = /* @__PURE__ */ __name((policies, { checks: [...items], lease_ms: leaseMs, request_id: id, mode }) => [
+  ...items.flatMap((item) => ofItem(policies.specs.get(item.policy), item)),
+  [isWithin(items.length, 1, 16), "a check has 1 to 16 limits"],
+  ...ofCosts(items, Number(mode !== "peek")),
+  [isWithin(lengthOf3(id ?? "-"), 1, 64), "a request_id has 1 to 64 bytes"],
+  [isWithin(leaseMs, 100, 864e5), "a lease is 100 ms to a day"],
+  [[...items].every((item) => !policies.bucket(item).isRefused), "a cost is at most the limit"],
+  [!leaseMs || id, "a lease needs a request_id"],
+  [leaseMs || mode === "peek" || [...items].every((item) => policies.bucket(item).algorithm !== "concurrency"), "slots need a lease"]
+], "ofCheck");
+var ofPolicy = /* @__PURE__ */ __name((name, spec) => [
+  [/^[a-z0-9_.-]{1,63}$/.test(name), "a name has 1 to 63 of a-z, 0-9, _, . and -"],
+  [Object.keys(spec).every((field) => FIELDS2.includes(field)), "a policy has no such field"],
+  [!spec.algorithm || ALGORITHMS.includes(spec.algorithm), `the algorithm is one of ${ALGORITHMS.join(", ")}`],
+  [
+    [spec.default ?? spec, ...Object.values(spec.plans ?? {}), ...Object.values(spec.overrides ?? {})].every((terms) => terms === "deny" || (spec.algorithm === "concurrency" ? terms?.limit : rateOf(terms?.rate))),
+    "a policy, a plan and an override need a rate, or for slots a limit"
+  ]
+], "ofPolicy");
+var ofMessage = /* @__PURE__ */ __name(({ eventType = "", eventId, payload }) => [
+  [JSON.stringify(payload)?.startsWith("{") && lengthOf3(JSON.stringify(payload)) <= 1 << 20, "a payload is an object of at most 1 MiB"],
+  [[eventType, eventId ?? "-"].every((word2) => /^[\w.-]{1,256}$/.test(word2)), "an event's type and id have 1 to 256 letters, digits, _, . and -"]
+], "ofMessage");
+var ofKey = /* @__PURE__ */ __name(({ account, key, fingerprint = "-", lease_ms: leaseMs, ttl_ms: ttlMs, response = {}, messages = [] }) => [
+  [isWithin(lengthOf3(fingerprint), 1, 128), "a fingerprint has 1 to 128 bytes"],
+  [[account, key].every((name) => isWithin(lengthOf3(name), 1, 255) && !new RegExp("\\p{Cc}", "u").test(name)), "an account and a key have 1 to 255 bytes of text"],
+  [isWithin(leaseMs, 100, 36e5), "a lease is 100 ms to an hour"],
+  [isWithin(ttlMs, 1e3, 31536e6), "a ttl is a second to a year"],
+  [lengthOf3(response.body) * (response.body_encoding === "base64" ? 0.75 : 1) <= 256 << 10, "a response has at most 256 KiB"],
+  ...messages.flatMap(ofMessage)
+], "ofKey");
+
+// src/fake/node.js
+var FakeNode = class {
+  static {
+    __name(this, "FakeNode");
+  }
+  policies = new Policies();
+  /** @type {Map<string, Json[]>} */
+  messages = /* @__PURE__ */ new Map();
+  #apps = /* @__PURE__ */ new Set();
+  /** @type {Map<string, { id: string, content: Json }>} */
+  #events = /* @__PURE__ */ new Map();
+  #limits = new Limits(this.policies);
+  #keys = new Keys();
+  reset() {
+    for (const state of [this.messages, this.#events, this.policies.assignments]) state.clear();
+    [this.#limits, this.#keys] = [new Limits(this.policies), new Keys()];
+  }
+  /** @type {(call: string, body: Json) => { status: number, body: Json, headers: Record<string, string> }} `call` is a method and a path. */
+  answer(call2, asked) {
+    const [[status, body], rules = []] = this.#reply(call2, asked);
+    const headers = {};
+    const broken = rules.find(([holds]) => !holds);
+    if (broken) {
+      console.warn(`onceward: a real node would refuse ${call2}: ${broken[1]}`);
+      headers["onceward-warning"] = "1";
+    }
+    const [told] = [...body.results ?? []].sort((one, other) => one.allowed - other.allowed || one.remaining - other.remaining);
+    if (told) Object.assign(headers, { "ratelimit-limit": `${told.limit}`, "ratelimit-remaining": `${told.remaining}` }, told.retry_after_ms && { "retry-after": "1" });
+    return { status, body, headers };
+  }
+  /** @type {(call: string, body: Json) => [Reply, Rules?]} */
+  #reply(call2, body) {
+    const [{ policies }, limits, keys, apps] = [this, this.#limits, this.#keys, this.#apps];
+    const routes = {
+      "POST /v1/limits/check": /* @__PURE__ */ __name(() => [limits.check(body), ofCheck(policies, body)], "POST /v1/limits/check"),
+      "POST /v1/limits/(extend|settle)": /* @__PURE__ */ __name((name) => [limits.lease(body, name === "settle"), ofCosts(body.checks, 0)], "POST /v1/limits/(extend|settle)"),
+      "POST /v1/limits/refund": /* @__PURE__ */ __name(() => [limits.refund(policies.bucket(body), body)], "POST /v1/limits/refund"),
+      "POST /v1/limits/reset": /* @__PURE__ */ __name(() => [limits.reset(policies.bucket(body)), [...ofItem(policies.specs.get(body.policy), body), [!["calendar", "concurrency"].includes(policies.bucket(body).algorithm), "this call resets only rates"]]], "POST /v1/limits/reset"),
+      "GET /v1/limits/*/*": /* @__PURE__ */ __name((policy, key) => [[200, limits.usage(policies.bucket({ ...body, policy, key }))], ofItem(policies.specs.get(policy), { ...body, key })], "GET /v1/limits/*/*"),
+      "DELETE /v1/limits/*/*": /* @__PURE__ */ __name((policy, key) => [limits.reset(policies.bucket({ policy, key }))], "DELETE /v1/limits/*/*"),
+      "POST /v1/policies/*/assignments": /* @__PURE__ */ __name((policy) => [policies.assign(policy, body.assignments), [...body.assignments].flatMap((item) => ofItem(policies.specs.get(policy), item))], "POST /v1/policies/*/assignments"),
+      "PUT /v1/policies/*": /* @__PURE__ */ __name((policy) => {
+        const status = policies.specs.has(policy) ? 200 : 201;
+        limits.put(policy, body);
+        return [[status, body], ofPolicy(policy, body)];
+      }, "PUT /v1/policies/*"),
+      "POST /v1/idempotency/begin": /* @__PURE__ */ __name(() => [keys.begin(body), ofKey(body)], "POST /v1/idempotency/begin"),
+      // The clients create the application for these messages.
+      "POST /v1/idempotency/(extend|abandon|complete)": /* @__PURE__ */ __name((name) => [keys.end(name, body, (message) => apps.add(body.account) && this.#publish(body.account, message)), ofKey(body)], "POST /v1/idempotency/(extend|abandon|complete)"),
+      "DELETE /v1/idempotency/*/*": /* @__PURE__ */ __name((account, key) => [keys.delete({ account, key })], "DELETE /v1/idempotency/*/*"),
+      "POST /api/v1/app": /* @__PURE__ */ __name(() => {
+        const id = body.uid ?? body.name;
+        const status = apps.has(id) ? 200 : 201;
+        apps.add(id);
+        return [[status, { id }]];
+      }, "POST /api/v1/app"),
+      "POST /api/v1/app/*/msg": /* @__PURE__ */ __name((app) => [this.#publish(app, body), [...ofMessage(body), [apps.has(app), "the application must be created first"]]], "POST /api/v1/app/*/msg")
+    };
+    for (const [route, reply] of Object.entries(routes)) {
+      const found = new RegExp(`^${route.replaceAll("*", "([^/]+)")}$`).exec(call2);
+      if (found) return reply(...found.slice(1).map(decodeURIComponent));
+    }
+    return [problem2(404, "not_found", `the fake cluster has nothing at ${call2.split(" ")[1]}`)];
+  }
+  /** @type {(app: string, message: Json) => Reply} */
+  #publish(app, { eventType, eventId, payload }) {
+    const [event, content] = [JSON.stringify([app, eventId ?? this.#events.size]), { eventType, payload }];
+    const known = this.#events.get(event) ?? { id: `msg_${this.#events.size + 1}`, content };
+    if (!this.#events.has(event)) this.messages.set(app, [...this.messages.get(app) ?? [], content]);
+    this.#events.set(event, known);
+    return isSame(known.content, content) ? [202, { id: known.id }] : problem2(409, "conflict", "another message has this eventId");
+  }
+};
+
+// testing.js
 var FakeCluster = class {
   static {
     __name(this, "FakeCluster");
   }
-  messages = /* @__PURE__ */ new Map();
-  #limits = /* @__PURE__ */ new Map();
-  #used = /* @__PURE__ */ new Map();
-  #slots = /* @__PURE__ */ new Set();
-  #leases = /* @__PURE__ */ new Map();
-  #keys = /* @__PURE__ */ new Map();
-  #events = /* @__PURE__ */ new Map();
+  #node = new FakeNode();
+  messages = this.#node.messages;
   limit(policy, tokens) {
-    this.#limits.set(policy, tokens);
+    const { specs } = this.#node.policies;
+    specs.set(policy, { ...specs.get(policy), burst: tokens });
   }
   reset() {
-    for (const state of [this.messages, this.#used, this.#leases, this.#keys, this.#events]) state.clear();
+    this.#node.reset();
   }
-  fetch = /* @__PURE__ */ __name(async (url, { body } = {}) => {
-    const { pathname } = new URL(url);
-    const asked = JSON.parse(body ?? "{}");
-    const last = decodeURIComponent(pathname.split("/").at(-1));
-    if (pathname === "/v1/limits/check") return this.#reserve(asked, this.#check(asked.checks));
-    if (pathname === "/v1/limits/reset") {
-      this.#used.set(JSON.stringify([asked.policy ?? asked.rate, asked.key]), 0);
-      return new Response(null, { status: 204 });
-    }
-    if (pathname === "/v1/limits/batch") return await this.#batch(asked.requests);
-    if (["/v1/limits/extend", "/v1/limits/settle"].includes(pathname)) return this.#lease(last, asked);
-    if (/^\/v1\/policies\/[^/]+\/assignments$/.test(pathname)) return answer2(200, { assigned: asked.assignments.length });
-    if (pathname.startsWith("/v1/policies/")) {
-      this.limit(last, asked.burst ?? asked.limit ?? amount(asked.rate));
-      this.#slots[asked.algorithm === "concurrency" ? "add" : "delete"](last);
-      return answer2(200, asked);
-    }
-    if (pathname.startsWith("/v1/idempotency/")) return this.#idempotency(last, asked);
-    if (/^\/api\/v1\/app\/[^/]+\/msg$/.test(pathname)) return this.#publish(decodeURIComponent(pathname.split("/")[4]), asked);
-    return problem2(404, "not_found", `the fake cluster has nothing at ${pathname}`);
+  fetch = /* @__PURE__ */ __name(async (url, { body, method = body ? "POST" : "GET" } = {}) => {
+    const { pathname, searchParams } = new URL(url);
+    const asked = body ? JSON.parse(body) : Object.fromEntries(searchParams);
+    if (pathname === "/v1/limits/batch") return this.#batch(asked.requests);
+    const answer2 = this.#node.answer(`${method.toUpperCase()} ${pathname}`, asked);
+    return new Response(answer2.status === 204 ? null : JSON.stringify(answer2.body), answer2);
   }, "fetch");
-  async #batch(requests) {
-    const lines = requests.map(async (request, index) => {
-      const checked = this.#reserve(request, this.#check(request.checks));
-      return `${JSON.stringify({ index, status: checked.status, ...await checked.json(), headers: Object.fromEntries(checked.headers) })}
+  #batch(requests) {
+    const lines = requests.map((request, index) => {
+      const { status, body, headers } = this.#node.answer("POST /v1/limits/check", request);
+      return `${JSON.stringify({ index, status, ...body, headers })}
 `;
     });
-    return new Response((await Promise.all(lines)).join(""), { headers: { "content-type": "application/x-ndjson" } });
-  }
-  #check(checks) {
-    const used = /* @__PURE__ */ new Map();
-    const results = checks.map((check) => {
-      const { policy, rate, key, cost = 1 } = check;
-      const bucket = JSON.stringify([policy ?? rate, key]);
-      const limit2 = rate ? amount(rate) : this.#limits.get(policy) ?? 1e12;
-      const before = used.get(bucket) ?? this.#used.get(bucket) ?? 0;
-      const allowed2 = Math.max(limit2 - before, 0) >= cost;
-      used.set(bucket, before + (allowed2 ? cost : 0));
-      return { ...check, allowed: allowed2, limit: limit2, remaining: Math.max(limit2 - used.get(bucket), 0), retry_after_ms: allowed2 ? 0 : 1e3, reset_after_ms: 1e3 };
-    });
-    const { allowed, limit, remaining } = results.find((result) => !result.allowed) ?? results[0];
-    if (allowed) for (const [bucket, tokens] of used) this.#used.set(bucket, tokens);
-    const headers = { "ratelimit-limit": limit, "ratelimit-remaining": remaining, ...allowed ? {} : { "retry-after": 1 } };
-    return answer2(allowed ? 200 : 429, { allowed, results }, headers);
-  }
-  #reserve({ checks, request_id, lease_ms }, checked) {
-    if (!checked.ok || lease_ms === void 0) return checked;
-    for (const { policy, rate, key, cost = 1 } of checks.filter(({ reserve: reserve2 }) => reserve2 !== false)) {
-      const lease = JSON.stringify([request_id, policy ?? rate, key]);
-      this.#leases.set(lease, (this.#leases.get(lease) ?? 0) + cost);
-    }
-    return checked;
-  }
-  #lease(call2, { checks, request_id }) {
-    for (const { policy, rate, key, cost } of checks) {
-      const [lease, bucket] = [JSON.stringify([request_id, policy ?? rate, key]), JSON.stringify([policy ?? rate, key])];
-      const estimate = this.#leases.get(lease);
-      if (estimate === void 0) return problem2(404, "not_found", "this request_id has no lease");
-      if (call2 === "extend") continue;
-      this.#leases.delete(lease);
-      this.#used.set(bucket, this.#used.get(bucket) - estimate + (this.#slots.has(policy) ? 0 : cost ?? estimate));
-    }
-    return this.#check(checks.map((check) => ({ ...check, cost: 0 })));
-  }
-  #idempotency(call2, { account, key, fingerprint, attempt_id, response, messages = [] }) {
-    const name = JSON.stringify([account, key]);
-    const known = this.#keys.get(name);
-    if (call2 === "begin") {
-      if (!known || known.attempt_id === attempt_id) {
-        this.#keys.set(name, { fingerprint, attempt_id });
-        return answer2(201, { state: "started", token: 1 });
-      }
-      if (known.fingerprint !== fingerprint) return problem2(422, "fingerprint_mismatch", "the key was used for another request");
-      if (known.response) return answer2(200, { state: "completed", response: known.response });
-      return problem2(409, "in_progress", "another attempt holds the key");
-    }
-    if (!known) return problem2(409, "fenced", "the key is free");
-    if (call2 === "abandon") this.#keys.delete(name);
-    if (call2 === "complete") known.response = response;
-    if (messages.length > 0) this.messages.set(account, [...this.messages.get(account) ?? [], ...messages]);
-    return answer2(200, {});
-  }
-  #publish(app, { eventType, eventId, payload }) {
-    const event = JSON.stringify([app, eventId]);
-    if (!this.#events.has(event)) {
-      this.#events.set(event, `msg_${this.#events.size + 1}`);
-      this.messages.set(app, [...this.messages.get(app) ?? [], { eventType, payload }]);
-    }
-    return answer2(202, { id: this.#events.get(event) });
+    return new Response(lines.join(""), { headers: { "content-type": "application/x-ndjson" } });
   }
 };
 // Annotate the CommonJS export names for ESM import in node:

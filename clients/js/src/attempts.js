@@ -3,10 +3,11 @@
 // A key must not stay held for work that never began, and work that is done must be recorded. So these steps go on in
 // the background if their deadline passes.
 
+import { clearInterval, performance, setInterval } from "#clock";
 import { crypto } from "#crypto";
 import { Unavailable } from "./errors.js";
 import { Call, refusal } from "./nodes.js";
-import { checkDatabase } from "./receipts/transaction.js";
+import { checkDatabase } from "./receipts/pool.js";
 import { sleep } from "./retries.js";
 
 /** @import { Answer } from "./answer.js" */
@@ -21,6 +22,8 @@ import { sleep } from "./retries.js";
 
 /** How long a step is retried in the background. By then, a shard that can have a leader has one. */
 export const BACKGROUND_MAX_MS = 60_000;
+/** How long the lease of a handler is renewed. After that, the key of one that hangs follows `onLeaseExpiry`. */
+export const RENEW_MAX_MS = 600_000;
 /** How long one `begin` waits on its node for another attempt. */
 const WAIT_STEP_MS = 1_000;
 /** The shortest time between two of them, for a node that doesn't wait. */
@@ -115,14 +118,24 @@ export class Held {
   /**
    * Renews the lease three times in its length. If one renewal fails, the next may succeed.
    * @param {number} leaseMs
-   * @param {number} [forMs]
+   * @param {number} [forMs] Without it, long work only causes a warning.
+   * @param {() => unknown} [onEnd] It is called after `forMs`.
    * @returns {() => void} It ends the renewals.
    */
-  renew(leaseMs, forMs = Infinity) {
-    const end = performance.now() + forMs;
+  renew(leaseMs, forMs, onEnd) {
+    let end = performance.now() + (forMs ?? RENEW_MAX_MS);
     const timer = setInterval(async () => {
+      if (performance.now() > end) {
+        const state = forMs === undefined ? "ten minutes: renewForMs can bound that" : `${forMs} ms, so its lease will end`;
+        console.warn(`onceward: the work of the idempotency key ${JSON.stringify(this.names.key)} has run for ${state}`);
+        if (forMs !== undefined) {
+          clearInterval(timer);
+          return void onEnd?.();
+        }
+        end = Infinity;
+      }
       try {
-        if (performance.now() > end || (await this.#extend(leaseMs)).status === 409) clearInterval(timer);
+        if ((await this.#extend(leaseMs)).status === 409) clearInterval(timer);
       } catch (error) {
         console.warn(`onceward: the lease of the idempotency key ${JSON.stringify(this.names.key)} was not renewed: ${error}`);
       }

@@ -1,7 +1,7 @@
 // Prepaid credits, and what keys were charged in their periods.
 
 import { periodOf } from "./limits.js";
-import { Call, refusal } from "./nodes.js";
+import { asName, Call, refusal } from "./nodes.js";
 
 /** @import { ChargedPeriod } from "../index.js" */
 /** @import { Nodes } from "./nodes.js" */
@@ -23,7 +23,7 @@ export async function addCredits(nodes, policy, key, { amount, purchaseId, expir
   // JSON has null for such a date, which would mean that the credits never expire.
   if (expiresAt instanceof Date && Number.isNaN(expiresAt.getTime())) throw new RangeError("expiresAt is an invalid date");
   if (purchaseId === undefined) throw new TypeError("credits need a purchaseId, like the id of their payment");
-  const body = { id: purchaseId, amount, expires_at: expiresAt };
+  const body = { id: asName(purchaseId), amount, expires_at: expiresAt };
   const answer = await nodes.ask(new Call("POST", `${keyPath(policy, key)}/credits`, body, `${policy}\n${key}`));
   if (answer.status !== 200 && answer.status !== 201) throw refusal(answer);
   return answer.json.credits;

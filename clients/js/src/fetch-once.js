@@ -33,7 +33,8 @@ export async function fetchOnce(url, init = {}, options = {}) {
   const tryMaxMs = init.signal ? Infinity : ANSWER_MAX_MS;
   /** @type {(tries: number, leftMs: number) => ReturnType<typeof exchange>} */
   const send = (_, leftMs) => within(Math.min(leftMs, tryMaxMs), exchange);
-  return await retry(send, { deadlineMs, backoffMaxMs: BACKOFF_MAX_MS, signal });
+  // Tests skip these long pauses with fake timers.
+  return await retry(send, { deadlineMs, backoffMaxMs: BACKOFF_MAX_MS, signal, clock: globalThis });
 }
 
 /**

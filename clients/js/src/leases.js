@@ -55,6 +55,7 @@ export function checkLength(leaseMs) {
 
 export class Lease {
   #nodes;
+  #closings = 0;
   #limits;
   #leaseMs;
   #requestId = crypto.randomUUID();
@@ -85,6 +86,7 @@ export class Lease {
    */
   async take(ask, renewForMs = Infinity) {
     const call = checkCall(this.#limits, this.#requestId, this.#leaseMs);
+    this.#closings = this.#nodes.closings;
     const giveBack = () => {
       if (call.tries > 0) void this.#settleDoubtful(itemsOf(this.#limits).map((item) => ({ ...item, cost: 0 })));
     };
@@ -140,10 +142,11 @@ export class Lease {
 
   /**
    * @param {Item[]} items
+   * @param {AbortSignal} [signal]
    * @returns {Promise<Answer>}
    */
-  #send(items) {
-    return this.#nodes.ask(leaseCall(items, this.#requestId), BACKGROUND_MAX_MS);
+  #send(items, signal) {
+    return this.#nodes.ask(leaseCall(items, this.#requestId), BACKGROUND_MAX_MS, signal);
   }
 
   /**
@@ -151,17 +154,20 @@ export class Lease {
    * @returns {Promise<void>}
    */
   async #settleDoubtful(items) {
-    if (this.#nodes.doubts >= DOUBTS_MAX) return;
-    this.#nodes.doubts++;
+    if (this.#nodes.doubts.size >= DOUBTS_MAX) return;
+    const doubt = new AbortController();
+    this.#nodes.doubts.add(doubt);
     try {
-      if ((await this.#send(items)).status !== 404) return;
+      const first = this.#send(items, doubt.signal);
+      if (this.#closings < this.#nodes.closings) doubt.abort();
+      if ((await first).status !== 404) return;
       // The check may still be on its way.
-      await sleep(TRY_MAX_MS);
-      await this.#send(items);
+      await sleep(TRY_MAX_MS, doubt.signal);
+      await this.#send(items, doubt.signal);
     } catch {
       // If there is a lease, it expires by itself.
     } finally {
-      this.#nodes.doubts--;
+      this.#nodes.doubts.delete(doubt);
     }
   }
 }

@@ -1,6 +1,6 @@
 // Rate limits: one check of one or more buckets, and the calls that extend and settle its lease.
 
-import { Call, refusal } from "./nodes.js";
+import { asName, Call, refusal } from "./nodes.js";
 import { isRate } from "./rates.js";
 
 /** @import { Decision, Limit, LimitResult, Period } from "../index.js" */
@@ -47,11 +47,12 @@ export function leaseCall(limits, requestId, extensionMs) {
 function call(operation, checks, requestId, leaseMs) {
   const about = `${checks[0]?.policy}\n${checks[0]?.key}`;
   for (const check of checks) {
+    check.key = asName(check.key);
     if (!isRate(String(check.policy))) continue;
     check.rate = check.policy;
     check.policy = undefined;
   }
-  return new Call("POST", `/v1/limits/${operation}`, { checks, request_id: requestId, lease_ms: leaseMs }, about);
+  return new Call("POST", `/v1/limits/${operation}`, { checks, request_id: asName(requestId), lease_ms: leaseMs }, about);
 }
 
 /**

@@ -1,5 +1,6 @@
 // Calls to the nodes. Each is retried on one node after the other until it gets a final response.
 
+import { performance } from "#clock";
 import { sharesIo } from "#runtime";
 import { Answer } from "./answer.js";
 import { CheckQueue } from "./checks/queue.js";
@@ -8,6 +9,7 @@ import { Refused } from "./errors.js";
 import { retry } from "./retries.js";
 import { Exchange } from "./transport/exchange.js";
 import { Node } from "./transport/node.js";
+import { currentTrace } from "./transport/tracing.js";
 
 /** @import { Options } from "../index.js" */
 /** @import { Terms, Undecided } from "./checks/queue.js" */
@@ -32,6 +34,7 @@ export class Call {
   unclear = false;
   /** How often it was sent. */
   tries = 0;
+  trace = currentTrace();
 
   /**
    * @param {string} method
@@ -51,8 +54,10 @@ export class Call {
 }
 
 export class Nodes {
-  /** How many leases that may not exist are being given back. */
-  doubts = 0;
+  /** @type {Set<AbortController>} The leases that may not exist and are being given back. `close` gives them up. */
+  doubts = new Set();
+  /** How often `close` was called. */
+  closings = 0;
   #leaders;
   #queue;
 
@@ -78,9 +83,10 @@ export class Nodes {
   /**
    * @param {Call} call
    * @param {number} [deadlineMs]
+   * @param {AbortSignal} [signal] It ends the retries.
    * @returns {Promise<Answer>}
    */
-  async ask(call, deadlineMs = this.deadlineMs) {
+  async ask(call, deadlineMs = this.deadlineMs, signal = undefined) {
     /** @type {Node[]} */
     const tried = [];
     /** @type {(tries: number, leftMs: number) => Promise<{ answer: Answer, isFinal: boolean }>} */
@@ -91,7 +97,7 @@ export class Nodes {
       const answer = await this.#tryNode(node, call, leftMs);
       return { answer, isFinal: answer.status < 500 };
     };
-    return await retry(send, { deadlineMs: deadlineMs + call.waitMs, backoffMaxMs: BACKOFF_MAX_MS, servers: this.all.length });
+    return await retry(send, { deadlineMs: deadlineMs + call.waitMs, backoffMaxMs: BACKOFF_MAX_MS, servers: this.all.length, signal });
   }
 
   /**
@@ -148,6 +154,8 @@ export class Nodes {
   }
 
   close() {
+    this.closings++;
+    for (const doubt of this.doubts) doubt.abort();
     for (const { wire, health } of this.all) {
       health.endWatch();
       wire.close();
@@ -201,3 +209,6 @@ export class Nodes {
 export function refusal({ json, status }) {
   return new Refused({ ...json, status });
 }
+
+/** @type {(value: any) => string} An integer stands for its digits. The node judges everything else. */
+export const asName = (value) => (Number.isSafeInteger(value) || typeof value === "bigint" ? String(value) : value);

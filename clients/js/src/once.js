@@ -2,7 +2,7 @@
 
 import { acquire, Held, leaseExpiryOf, NOT_KEPT, notKept } from "./attempts.js";
 import { CompletionPending, Refused, ResultNotKept, Unavailable } from "./errors.js";
-import { refusal } from "./nodes.js";
+import { asName, refusal } from "./nodes.js";
 import { Receipt, stopwatch } from "./receipts/receipt.js";
 import { readResult, writeResult } from "./results.js";
 
@@ -15,12 +15,14 @@ const STILL_HELD = "another attempt still holds the key";
 /**
  * @template T
  * @param {Nodes} nodes
- * @param {{ account: string, key: string }} names
+ * @param {{ account: unknown, key: unknown }} given
  * @param {(transaction?: Transaction) => T | Promise<T>} work
  * @param {OnceOptions<T>} options
  * @returns {Promise<Outcome<T>>}
  */
-export async function once(nodes, names, work, options) {
+export async function once(nodes, given, work, options) {
+  const [names, { renewForMs }] = [{ account: asName(given.account), key: asName(given.key) }, options];
+  if (!(renewForMs === undefined || (typeof renewForMs === "number" && renewForMs >= 0))) throw new RangeError("renewForMs must be a number of milliseconds");
   const { fingerprint = "-", leaseMs = 30_000, ttlMs = 86_400_000, notDone = () => false, serializer, database, deadlineMs = nodes.deadlineMs } = options;
   if (serializer && !(typeof serializer.stringify === "function" && typeof serializer.parse === "function")) {
     throw new TypeError("a serializer has the functions stringify and parse");
@@ -33,7 +35,8 @@ export async function once(nodes, names, work, options) {
   if (answer.status !== 201) throw refusal(answer);
 
   const held = new Held(nodes, names, answer.json.token, deadlineMs);
-  const [stopRenewing, receipt] = [held.renew(leaseMs), database && new Receipt(database, held, "", terms)];
+  const receipt = database && new Receipt(database, held, "", terms);
+  const stopRenewing = held.renew(leaseMs, renewForMs, () => receipt?.transaction.rollback());
   try {
     const found = await receipt?.open(ageMs);
     if (found === "in_progress") throw new Unavailable(STILL_HELD);
@@ -41,7 +44,7 @@ export async function once(nodes, names, work, options) {
     if (found) return replay(found, serializer);
     let result;
     try {
-      result = await (receipt ? work(receipt.transaction.lend()) : work());
+      result = await (receipt ? work(receipt.transaction.lent) : work());
     } catch (error) {
       if (receipt) await receipt.discard();
       else if (notDone(error)) await held.abandon();

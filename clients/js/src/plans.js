@@ -2,7 +2,7 @@
 
 import { keyPath } from "./billing.js";
 import { periodOf } from "./limits.js";
-import { Call, refusal } from "./nodes.js";
+import { asName, Call, refusal } from "./nodes.js";
 
 /** @import { AssignmentChange, Usage } from "../index.js" */
 /** @import { Nodes } from "./nodes.js" */
@@ -33,6 +33,7 @@ export async function usage(nodes, policy, key, named) {
 export async function assign(nodes, policy, assignments) {
   // JSON has null for such a date, which would remove the anchor.
   if (assignments.some(({ anchor }) => anchor instanceof Date && Number.isNaN(anchor.getTime()))) throw new RangeError("an anchor is an invalid date");
-  const answer = await nodes.ask(new Call("POST", `/v1/policies/${encodeURIComponent(policy)}/assignments`, { assignments }));
+  const named = assignments.map((assignment) => ({ ...assignment, key: asName(assignment.key) }));
+  const answer = await nodes.ask(new Call("POST", `/v1/policies/${encodeURIComponent(policy)}/assignments`, { assignments: named }));
   if (answer.status !== 200) throw refusal(answer);
 }

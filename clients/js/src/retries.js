@@ -1,6 +1,9 @@
 // Requests that are retried until they get a final response.
 
+import * as realClock from "#clock";
 import { Unavailable } from "./errors.js";
+
+/** @typedef {Pick<typeof globalThis, "clearTimeout" | "setTimeout"> & { performance: { now(): number } }} Clock */
 
 /** The backoff before a retry is random, up to a limit that starts here and doubles. */
 const BACKOFF_FIRST_MS = 100;
@@ -10,9 +13,10 @@ export const TIMER_MAX_MS = 2 ** 31 - 1;
 /**
  * @param {number} ms
  * @param {AbortSignal | null} [signal]
+ * @param {Clock} [clock]
  * @returns {Promise<void>}
  */
-export function sleep(ms, signal) {
+export function sleep(ms, signal, { clearTimeout, setTimeout } = realClock) {
   return new Promise((resolve, reject) => {
     signal?.throwIfAborted();
     const abort = () => {
@@ -50,10 +54,11 @@ export async function within(ms, exchange) {
  * is tried once before the first backoff: one that fails says nothing about the next.
  * @template {{ url: string, status: number, headers: Headers }} T
  * @param {(tries: number, leftMs: number) => Promise<{ answer: T, isFinal: boolean }>} send
- * @param {{ deadlineMs: number, backoffMaxMs: number, servers?: number, signal?: AbortSignal | null }} options
+ * @param {{ deadlineMs: number, backoffMaxMs: number, servers?: number, signal?: AbortSignal | null, clock?: Clock }} options
  * @returns {Promise<T>}
  */
-export async function retry(send, { deadlineMs, backoffMaxMs, servers = 1, signal }) {
+export async function retry(send, { deadlineMs, backoffMaxMs, servers = 1, signal, clock = realClock }) {
+  const { performance } = clock;
   const end = performance.now() + deadlineMs;
   for (let tries = 0; ; tries++) {
     let waitMs = 0;
@@ -73,6 +78,6 @@ export async function retry(send, { deadlineMs, backoffMaxMs, servers = 1, signa
     const jitterMs = Math.random() * Math.max(waitMs, Math.min(backoffMaxMs, BACKOFF_FIRST_MS * 2 ** backoffs));
     waitMs = backoffs < 0 ? 0 : waitMs + jitterMs;
     if (performance.now() + waitMs >= end) throw new Unavailable(reason);
-    await sleep(waitMs, signal);
+    await sleep(waitMs, signal, clock);
   }
 }

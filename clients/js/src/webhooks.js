@@ -1,6 +1,7 @@
 // Verifies a Standard Webhook, and runs a handler once for its id.
 
 import { crypto } from "#crypto";
+import { RENEW_MAX_MS } from "./attempts.js";
 import { concat, fromBase64, utf8 } from "./bytes.js";
 import { shareClasses } from "./copies.js";
 import { once } from "./once.js";
@@ -29,7 +30,7 @@ shareClasses({ Unverified });
  * @param {(event: any) => unknown} handler
  * @returns {Promise<boolean>}
  */
-export async function handleWebhook(nodes, sender, { secret, headers, body, leaseMs, ...others }, handler) {
+export async function handleWebhook(nodes, sender, { secret, headers, body, leaseMs, renewForMs = RENEW_MAX_MS, ...others }, handler) {
   if ("database" in others) throw new TypeError("handleWebhook has no option database; call once with it in the handler");
   if (!(typeof body === "string" || body instanceof Uint8Array || body instanceof ArrayBuffer)) {
     throw new TypeError("the body must be the raw bytes of the request, because they are what is signed");
@@ -38,7 +39,7 @@ export async function handleWebhook(nodes, sender, { secret, headers, body, leas
   const key = await verifiedId(await Promise.all([secret].flat().map(keyOf)), headers, bytes);
   const event = JSON.parse(new TextDecoder().decode(bytes));
   const work = async () => void (await handler(event));
-  return !(await once(nodes, { account: sender, key }, work, { leaseMs, notDone: () => true, ...TERMS })).replayed;
+  return !(await once(nodes, { account: sender, key }, work, { leaseMs, renewForMs, notDone: () => true, ...TERMS })).replayed;
 }
 
 /** @param {string} text */

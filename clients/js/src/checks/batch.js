@@ -3,6 +3,7 @@
 import { Answer, objectOf } from "../answer.js";
 import { Exchange } from "../transport/exchange.js";
 import { isOutage, signsOf } from "../transport/health.js";
+import { isSampled } from "../transport/tracing.js";
 
 /** @import { Nodes } from "../nodes.js" */
 /** @import { Node } from "../transport/node.js" */
@@ -172,4 +173,9 @@ export class Batch {
 const hasLines = ({ status, headers }) => status === 200 && Boolean(headers["content-type"]?.startsWith("application/x-ndjson"));
 
 /** @type {(checks: Check[]) => import("../transport/exchange.js").Outgoing} */
-const requestOf = (checks) => ({ method: "POST", path: "/v1/limits/batch", body: `{"headers":true,"requests":[${checks.map(({ call }) => call.body)}]}` });
+const requestOf = (checks) => ({
+  method: "POST",
+  path: "/v1/limits/batch",
+  body: `{"headers":true,"requests":[${checks.map(({ call }) => call.body)}]}`,
+  trace: (checks.find(({ call }) => isSampled(call.trace)) ?? checks[0]).call.trace,
+});

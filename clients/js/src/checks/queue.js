@@ -1,5 +1,6 @@
 // The queue of a client's checks. A lone check is sent at once, and those that arrive meanwhile ride in the next batch.
 
+import { clearTimeout, performance, setTimeout } from "#clock";
 import { Batch } from "./batch.js";
 
 /** @import { Answer } from "../answer.js" */

@@ -1,8 +1,9 @@
 // The attempt that holds the key of a request while its handler runs. This file knows no framework.
 
-import { isFenced } from "../attempts.js";
+import { isFenced, RENEW_MAX_MS } from "../attempts.js";
 import { shared } from "../copies.js";
-import { isConflict } from "../receipts/transaction.js";
+import { isConflict } from "../receipts/errors.js";
+import { rareLog } from "./log.js";
 import { originOf } from "./origins.js";
 import { HANDLER_FAILED, IN_PROGRESS, problem } from "./replies.js";
 import { toStored } from "./stored.js";
@@ -12,21 +13,30 @@ import { toStored } from "./stored.js";
 /** @import { Receipt } from "../receipts/receipt.js" */
 /** @import { HeaderList, Reply } from "./replies.js" */
 
-/** How long a lease is renewed. After that, the key of a handler that hangs follows `onLeaseExpiry`. */
-export const RENEW_MAX_MS = 600_000;
 /** These statuses tell the client to send the same request, with the same key, to another URL. */
 const REDIRECTS = [307, 308];
 const NOT_STORED = problem(504, "outcome_unknown", "the request was handled, but its answer is not stored yet: send it again with the same Idempotency-Key");
 const CONFLICT = problem(409, "in_progress", "the request met another one, and was rolled back: send it again with the same Idempotency-Key", 1_000);
 const COMMIT_UNKNOWN = problem(504, "outcome_unknown", "the request may or may not have been committed: send it again with the same Idempotency-Key");
 
-/** @type {WeakMap<object, Attempt>} */
+const UNUSED =
+  "a handler has not used attempt.transaction, and what it writes in another way is repeated by a retry. With an ORM, let " +
+  "database be a function: (work) => orm.transaction((tx) => work(tx, sql))";
+const warn = rareLog("warn");
+
+/** @returns {Reply} It stands for a response that would pass for a success, although its work is rolled back. */
+export function thrownSuccess() {
+  console.error("onceward: a handler was rolled back, because it has thrown: return a redirect instead of throwing it");
+  return HANDLER_FAILED;
+}
+
+/** @type {WeakMap<object, Attempt<any>>} */
 const attempts = shared("attempts", new WeakMap());
 
 /** @type {WeakMap<object, Promise<void>>} The requests whose key is being taken or held. Each promise ends with that. */
 export const pendingAttempts = shared("pendingAttempts", new WeakMap());
 
-/** @type {(request: object) => Attempt | undefined} */
+/** @type {(request: object) => Attempt<any> | undefined} */
 export const attemptOf = (request) => attempts.get(originOf(request));
 
 /** @implements {Attempt} */
@@ -41,6 +51,8 @@ export class RunningAttempt {
   #isReleased = false;
   #isKept = false;
   #hasEnded = false;
+  /** @type {unknown} What the handler has thrown, if the framework tells. */
+  error;
   #onEnd = () => {};
   /** @type {Promise<void>} */
   ended = new Promise((resolve) => (this.#onEnd = resolve));
@@ -59,7 +71,8 @@ export class RunningAttempt {
     this.#frees = frees;
     this.#stopRenewing = held.renew(leaseMs, RENEW_MAX_MS);
     this.#receipt = receipt;
-    this.transaction = receipt?.transaction.lend();
+    this.hasReceipt = receipt !== undefined;
+    this.transaction = receipt?.transaction.lent;
     // A handler that never answers must not keep its connection and its locks.
     if (receipt) this.#timeout = setTimeout(() => this.finish(500, [], undefined), RENEW_MAX_MS);
     this.#timeout?.unref?.();
@@ -91,14 +104,18 @@ export class RunningAttempt {
     if (this.#receipt && this.#hasEnded) return HANDLER_FAILED;
     this.#hasEnded = true;
     // Frameworks turn exceptions into responses, and half of the work may be done by then.
-    const hasFailed = this.#receipt !== undefined && status >= (this.#isKept ? 500 : 400);
+    const hasFailed = this.#receipt !== undefined && (this.#isKept ? status >= 500 : status >= 400 || this.error !== undefined);
+    if (this.#receipt?.transaction.pooled?.isUsed === false && (status < 300 || status >= 500)) warn(UNUSED);
     const frees = hasFailed || this.#isReleased || REDIRECTS.includes(status) || this.#frees.includes(status);
     if (this.#messages.length > 0 && (frees || status >= 500)) {
       console.warn(`onceward: the events of a request that was answered with ${status} are not published`);
       this.#messages = [];
     }
     try {
-      if (this.#receipt) return await this.#end(this.#receipt, frees ? undefined : toStored(status, headers, body));
+      if (this.#receipt) {
+        const reply = await this.#end(this.#receipt, frees ? undefined : toStored(status, headers, body));
+        return reply ?? (hasFailed && status < 400 && !this.#isReleased ? thrownSuccess() : undefined);
+      }
       await (frees ? this.#held.abandon() : this.#held.complete(toStored(status, headers, body), this.#messages));
       return undefined;
     } catch (error) {
@@ -121,7 +138,7 @@ export class RunningAttempt {
   async #end(receipt, response) {
     try {
       await (response ? receipt.commit(response, this.#messages) : receipt.discard());
-      return !response && receipt.transaction.hasConflict ? CONFLICT : undefined;
+      return !response && (receipt.transaction.pooled?.hasConflict || isConflict(this.error)) ? CONFLICT : undefined;
     } catch (error) {
       if (isConflict(error)) return CONFLICT;
       console.error(`onceward: the commit of the idempotency key ${JSON.stringify(this.key)} has failed: ${error}`);

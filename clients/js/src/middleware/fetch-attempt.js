@@ -1,6 +1,7 @@
 // Runs a handler that takes a Request and returns a Response under an idempotency key, for `fetch` handlers and Hono.
 
 import { concat } from "../bytes.js";
+import { thrownSuccess } from "./attempt.js";
 import { handling } from "./origins.js";
 import { HANDLER_FAILED, INCOMPLETE } from "./replies.js";
 import { BODY_BYTES_MAX } from "./stored.js";
@@ -43,10 +44,16 @@ export async function run(attempt, request, handle, earlier) {
   }
   let response, body;
   try {
-    response = await handling(request, handle);
+    response = await (async () => handling(request, handle))().catch((thrown) => {
+      if (!(attempt.hasReceipt && thrown instanceof Response)) throw thrown;
+      return (attempt.error = thrown);
+    });
     body = await read(response.body, BODY_BYTES_MAX);
   } catch (error) {
-    await attempt.finish(HANDLER_FAILED.status, HANDLER_FAILED.headers, HANDLER_FAILED.body);
+    attempt.error = error;
+    const reply = await attempt.finish(HANDLER_FAILED.status, HANDLER_FAILED.headers, HANDLER_FAILED.body);
+    if (attempt.hasReceipt && reply?.status === 409) return reply;
+    if (attempt.hasReceipt && isRedirect(error)) return thrownSuccess();
     throw error;
   }
   const { first, rest } = body;
@@ -64,6 +71,9 @@ export async function run(attempt, request, handle, earlier) {
   });
   return new Response(whole, response);
 }
+
+/** @type {(thrown: any) => boolean} Next.js and SvelteKit throw theirs. */
+const isRedirect = (thrown) => /^NEXT_REDIRECT/.test(thrown?.digest) || (thrown?.status >= 300 && thrown.status < 400);
 
 /**
  * Reads a body, or a little more of it than `bytesMax`. Then `rest` has the remainder.

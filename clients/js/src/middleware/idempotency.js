@@ -12,7 +12,7 @@ import { checkScope, expectType, isStatusList, nameOf, nodesOf, withDefaults } f
 import { IN_PROGRESS, invalid, problem, Reply, unavailable } from "./replies.js";
 import { replay } from "./stored.js";
 
-/** @import { Database, IdempotencyOptions, Onceward } from "../../index.js" */
+/** @import { IdempotencyOptions, ReceiptOptions, Onceward } from "../../index.js" */
 /** @import { Answer } from "../answer.js" */
 
 /**
@@ -26,7 +26,7 @@ import { replay } from "./stored.js";
 
 const SAFE_METHODS = ["GET", "HEAD", "OPTIONS", "TRACE"];
 
-/** @type {Required<IdempotencyOptions<any>> & { database?: Database }} */
+/** @type {Required<IdempotencyOptions<any>> & ReceiptOptions} */
 const DEFAULTS = {
   account: () => undefined,
   when: () => true,
@@ -38,6 +38,7 @@ const DEFAULTS = {
   onLeaseExpiry: "hold",
   frees: [401, 429],
   maxBodyBytes: 1 << 20,
+  database: undefined,
 };
 
 /** @type {Record<string, Reply>} */
@@ -55,12 +56,11 @@ export class Keeper {
 
   /**
    * @param {Onceward} onceward
-   * @param {IdempotencyOptions<R> & { database?: Database }} options
-   * @param {{ database?: undefined }} [more] The options that only this adapter has.
+   * @param {IdempotencyOptions<R> & ReceiptOptions} options
    */
-  constructor(onceward, options, more) {
+  constructor(onceward, options) {
     this.#nodes = nodesOf(onceward);
-    this.#options = withDefaults(options, { ...DEFAULTS, ...more });
+    this.#options = withDefaults(options, DEFAULTS);
     const { leaseMs, ttlMs, waitMs, frees, maxBodyBytes, scope } = this.#options;
     if (typeof options?.account !== "function") throw new TypeError("account must be a function that says whose request it is");
     expectType(this.#options, "function", ["when"]);

@@ -1,6 +1,6 @@
 // Holds a response of Node's HTTP server back until it is stored, for Express and Fastify.
 
-import { RENEW_MAX_MS } from "./attempt.js";
+import { RENEW_MAX_MS } from "../attempts.js";
 import { hideHangUp } from "./hang-up.js";
 import { HANDLER_FAILED } from "./replies.js";
 import { BODY_BYTES_MAX } from "./stored.js";
@@ -64,7 +64,7 @@ export function hold(response, attempt, earlier) {
     state = "storing";
     clearTimeout(silence);
     // With a receipt, a response that breaks off is rolled back, so nothing of it may be sent.
-    const isUndone = attempt.transaction !== undefined && !isWhole && length <= BODY_BYTES_MAX;
+    const isUndone = attempt.hasReceipt && !isWhole && length <= BODY_BYTES_MAX;
     let reply = await (head && !isUndone
       ? attempt.finish(head.status, added(head.headers, earlier), isWhole ? Buffer.concat(chunks) : undefined)
       : attempt.finish(HANDLER_FAILED.status, HANDLER_FAILED.headers, HANDLER_FAILED.body));

@@ -4,14 +4,16 @@
 
 import { crypto } from "#crypto";
 import { notKept } from "../attempts.js";
+import { isConflict, stateOf, withAdvice } from "./errors.js";
+import { markSent } from "./marks.js";
 import { SWEEP_WITHIN_S } from "./sweep.js";
-import { IS_SWEPT, MARK_SENT, READ, STORE, TAKE } from "./table.js";
-import { aside, isConflict, PgTransaction } from "./transaction.js";
+import { IS_SWEPT, OUTCOME, READ, STORE, TAKE } from "./table.js";
+import { aside, OpenTransaction } from "./transaction.js";
 
-/** @import { Database } from "../../index.js" */
 /** @import { Held, Stored } from "../attempts.js" */
+/** @import { Source } from "./transaction.js" */
 
-/** @type {WeakMap<Database, number>} When a receipt last asked whether somebody sweeps. */
+/** @type {WeakMap<Source, number>} When a receipt last asked whether somebody sweeps. */
 const sweepAskedAt = new WeakMap();
 
 /** @returns {() => number} The milliseconds since this call. One clock can be set back, and the other stops in a suspension. */
@@ -24,8 +26,9 @@ export function stopwatch() {
 const bare = (key) => (key.startsWith('"') ? key.slice(1, -1).replace(/\\(.)/g, "$1") : key);
 
 export class Receipt {
-  transaction = new PgTransaction();
+  transaction = new OpenTransaction();
   #isCommitting = false;
+  #transactionId = "";
   #database;
   #held;
   #terms;
@@ -33,7 +36,7 @@ export class Receipt {
   #row;
 
   /**
-   * @param {Database} database
+   * @param {Source} database
    * @param {Held} held
    * @param {string} scope
    * @param {{ fingerprint: string, lease_ms: number, ttl_ms: number }} terms
@@ -56,8 +59,10 @@ export class Receipt {
     let found;
     try {
       await transaction.begin(this.#database);
-      // This response stays only if the work gets a commit past `lend`.
+      await transaction.guard();
+      // This response stays only if the work gets a commit past the guard.
       const [taken] = await transaction.rows(TAKE, [...this.#row, JSON.stringify(notKept(500)), null]);
+      this.#transactionId = taken?.id;
       // While this process slept, another may have done the work, and its receipt may have been swept.
       if (taken && (ageMs() < leaseMs || (await this.#held.confirm(leaseMs)))) return undefined;
       if (!taken) [found] = await transaction.rows(READ, this.#names);
@@ -70,7 +75,7 @@ export class Receipt {
       await this.discard();
       return found ? "fingerprint_mismatch" : "in_progress";
     }
-    await transaction.end("ROLLBACK");
+    await transaction.rollback();
     const response = JSON.parse(found.response);
     await this.#complete(response, found.unsent);
     return response;
@@ -86,15 +91,25 @@ export class Receipt {
     // The ids are random, because a key may be used again after its expiry.
     const unsent = messages.length > 0 ? JSON.stringify(messages.map((message) => ({ ...message, eventId: crypto.randomUUID() }))) : null;
     try {
-      this.transaction.takeBack();
+      await this.transaction.takeBack();
       await this.transaction.rows(STORE, [...this.#row, JSON.stringify(response), unsent]);
       this.#isCommitting = true;
-      await this.transaction.end("COMMIT");
+      await this.transaction.commit();
+      if (!this.transaction.pooled) await this.#confirmCommit();
     } catch (error) {
       await this.discard();
-      throw error;
+      throw withAdvice(error);
     }
     return await this.#complete(response, unsent);
+  }
+
+  /** After a failed query that the work has not awaited, COMMIT rolls back, and ORMs don't tell. Nor does a function that hides errors. */
+  async #confirmCommit() {
+    // If the database can't be asked, the ORM's word counts.
+    const [outcome] = await aside(this.#database, OUTCOME, [this.#transactionId], { keepsLevel: true }).catch(() => []);
+    if (outcome?.status !== "aborted") return;
+    this.#isCommitting = false;
+    throw new Error("the transaction was rolled back: await all queries before you answer, and let database pass its errors on");
   }
 
   /**
@@ -103,12 +118,12 @@ export class Receipt {
    * @returns {boolean}
    */
   mayBeCommitted(error) {
-    return this.#isCommitting && (error?.severity === undefined || /^(08|57)/.test(error.code));
+    return this.#isCommitting && /^(08|57|$)/.test(stateOf(error) ?? "");
   }
 
-  /** Rolls back and frees the key. That is always safe, because a retry asks the database. */
+  /** Rolls back and frees the key. A retry asks the database whether the work is done. */
   async discard() {
-    await this.transaction.end("ROLLBACK");
+    await this.transaction.rollback();
     await this.#held.abandon();
   }
 
@@ -122,7 +137,7 @@ export class Receipt {
     let isKept = true;
     try {
       isKept = await this.#held.complete(response, messages);
-      if (messages.length > 0) await aside(database, MARK_SENT, [...this.#names, unsent, null]);
+      if (unsent && messages.length > 0) await markSent(database, { names: this.#names, unsent });
       if (performance.now() >= (sweepAskedAt.get(database) ?? -Infinity) + SWEEP_WITHIN_S * 1_000) {
         sweepAskedAt.set(database, performance.now());
         const [isSwept] = await aside(database, IS_SWEPT);

@@ -2,11 +2,14 @@
 
 import { createApplication } from "../attempts.js";
 import { Call, refusal } from "../nodes.js";
+import { flushMarks } from "./marks.js";
+import { checkDatabase } from "./pool.js";
 import { DELETE, MARK_SENT, STORE, UNSENT } from "./table.js";
-import { aside, checkDatabase } from "./transaction.js";
+import { aside } from "./transaction.js";
 
-/** @import { Database, Swept } from "../../index.js" */
+/** @import { Swept } from "../../index.js" */
 /** @import { Nodes } from "../nodes.js" */
+/** @import { Source } from "./transaction.js" */
 
 /** Applications warn if nobody has swept for this long. */
 export const SWEEP_WITHIN_S = 600;
@@ -14,13 +17,16 @@ const NOBODY = ["", "", ""];
 
 /**
  * @param {Nodes} nodes
- * @param {Database} database
+ * @param {Source} database
  * @returns {Promise<Swept>}
  */
 export async function sweep(nodes, database) {
   checkDatabase(database);
   const swept = { published: 0, refused: 0, deleted: 0 };
-  for (let names = NOBODY, rows; (rows = await aside(database, UNSENT, names)).length > 0; ) {
+  await flushMarks(database);
+  /** @type {(statement: string, values?: unknown[]) => Promise<any[]>} */
+  const run = (statement, values) => aside(database, statement, values);
+  for (let names = NOBODY, rows; (rows = await run(UNSENT, names)).length > 0; ) {
     for (const { scope, account, key, unsent } of rows) {
       const left = [];
       for (const message of JSON.parse(unsent)) {
@@ -29,11 +35,11 @@ export async function sweep(nodes, database) {
       }
       swept.refused += left.length;
       names = [scope, account, key];
-      await aside(database, MARK_SENT, [...names, unsent, left.length > 0 ? JSON.stringify(left) : null]);
+      await run(MARK_SENT, [JSON.stringify([{ names, unsent, rest: left.length > 0 ? JSON.stringify(left) : null }])]);
     }
   }
-  await aside(database, STORE, [...NOBODY, "", SWEEP_WITHIN_S, "", null]);
-  for (let rows; (rows = await aside(database, DELETE)).length > 0; ) swept.deleted += rows.length;
+  await run(STORE, [...NOBODY, "", SWEEP_WITHIN_S, "", null]);
+  for (let rows; (rows = await run(DELETE)).length > 0; ) swept.deleted += rows.length;
   return swept;
 }
 

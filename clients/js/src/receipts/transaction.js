@@ -1,95 +1,121 @@
-// One transaction on a connection from a pool of node-pg.
+// One transaction of an ORM or a pool. Their callback stays open until the transaction is told to end.
 
-/** @import { Database, Transaction } from "../../index.js" */
+import { confined } from "./drizzle.js";
+import { stateOf } from "./errors.js";
+import { Pooled } from "./pool.js";
 
-const OF_TRANSACTION = /^\s*(begin|start\s+transaction|commit|end|abort|rollback(?!\s+((work|transaction)\s+)?to\b))\b/i;
-/** Without a listener, a connection that breaks would end the process. The next query reports it. */
-const ignore = () => {};
+/** @import { Database, Sql, Transact } from "../../index.js" */
 
-/** @type {(error: any) => boolean} Whether it is a serialization failure, a deadlock or the timeout of a lock. */
-export const isConflict = (error) => ["40001", "40P01", "55P03"].includes(error?.code);
+/** @typedef {Database | Transact<any>} Source */
 
-/** @param {any} database */
-export function checkDatabase(database) {
-  if (typeof database?.connect === "function" && typeof database.totalCount === "number") return;
-  throw new TypeError(`receipts need PostgreSQL: database must be a Pool of node-pg, not this ${database?.constructor?.name ?? database}`);
-}
+const ADVICE = "database must return the promise of one transaction, and sql the rows of a statement in it: (work) => orm.transaction((tx) => work(tx, sql))";
+/** A commit runs the query of this cursor, which fails with that text. So does a statement outside of a transaction. */
+const GUARD = "DECLARE onceward CURSOR WITH HOLD FOR SELECT current_setting('only the receipt may commit, and its sql must use the transaction')";
 
-export class PgTransaction {
-  /** Whether a statement of the work has met another transaction. */
-  hasConflict = false;
-  /** @type {any} */
-  #client;
-  #isLent = false;
+export class OpenTransaction {
+  /** @type {any} What the work gets. */
+  lent;
+  /** @type {Pooled | undefined} */
+  pooled;
+  /** @type {Sql | undefined} It is missing unless the transaction is open. */
+  #sql;
+  /** @type {(commits: boolean) => void} */
+  #end = () => {};
+  /** @type {Promise<unknown> | undefined} */
+  #ended;
+
+  get isOpen() {
+    return this.#sql !== undefined;
+  }
 
   /**
-   * @param {Database} database
-   * @param {string} [mode]
+   * @param {Source} database
+   * @returns {Promise<void>}
    */
-  async begin(database, mode = "") {
-    this.#client = (await database.connect()).on("error", ignore);
-    await this.rows(`BEGIN ${mode}`);
+  begin(database) {
+    const transact = typeof database === "function" ? database : (this.pooled = new Pooled(database)).transact;
+    let isSpent = false;
+    return new Promise((begun, failed) => {
+      /** @type {Parameters<Transact<any>>[0]} */
+      const work = async (lent, sql) => {
+        // The handler can't run again for an ORM that retries.
+        if (isSpent || typeof sql !== "function") throw new TypeError(ADVICE);
+        [isSpent, this.lent, this.#sql] = [true, confined(lent, this), sql];
+        begun();
+        if (!(await new Promise((end) => (this.#end = end)))) throw new Error("onceward: the receipt rolls this transaction back");
+      };
+      this.#ended = (async () => transact(work))().finally(() => {
+        isSpent = true;
+        this.#close(false);
+      });
+      this.#ended.then(() => failed(new TypeError(ADVICE)), failed);
+    });
   }
 
-  /** @type {(statement: string, values?: unknown[]) => Promise<any[]>} */
-  rows = async (statement, values) => (await this.#client.query(statement, values)).rows;
-
-  /** @returns {Transaction} The work can neither end the transaction, nor use its connection once another request has that. */
-  lend() {
-    this.#isLent = true;
-    /** @type {Transaction["query"]} */
-    const query = async (statement, values) => {
-      if (!this.#isLent) throw new Error("onceward: this transaction has ended; await all queries before you answer");
-      if (OF_TRANSACTION.test(typeof statement === "string" ? statement : statement.text)) {
-        throw new Error("onceward: the receipt begins and ends this transaction; use a SAVEPOINT within it");
-      }
-      try {
-        return await this.#client.query(statement, values);
-      } catch (error) {
-        this.hasConflict ||= isConflict(error);
-        throw error;
-      }
-    };
-    return { query };
+  /**
+   * @param {string} statement
+   * @param {unknown[]} [values] They are sent as text, which all libraries pass on alike.
+   * @returns {Promise<any[]>}
+   */
+  async rows(statement, values = []) {
+    if (this.#sql === undefined) throw new Error(`the transaction has ended before its receipt: leave its end to the receipt. ${ADVICE}`);
+    const parts = statement.replace(/\$\d/g, "$&::text").split(/\$\d/);
+    const used = [...statement.matchAll(/\$(\d)/g)].map(([, number]) => values[Number(number) - 1]?.toString() ?? null);
+    const rows = await this.#sql(Object.assign(parts, { raw: [...parts] }), ...used);
+    if (Array.isArray(rows)) return rows;
+    if (/^SELECT|RETURNING/.test(statement)) throw new TypeError(ADVICE);
+    return [];
   }
 
-  takeBack() {
-    this.#isLent = false;
+  /** Until `takeBack`, nobody can commit. */
+  async guard() {
+    if (!this.pooled) await this.rows(GUARD);
   }
 
-  /** @param {"COMMIT" | "ROLLBACK"} statement It does nothing if the transaction has not begun, or has ended. */
-  async end(statement) {
-    const client = this.#client;
-    this.#client = undefined;
-    this.#isLent = false;
-    if (client === undefined) return;
-    try {
-      await client.query(statement);
-    } catch (error) {
-      // Closing the connection also rolls back.
-      client.release(true);
-      if (statement === "COMMIT") throw error;
-      return;
-    }
-    client.off("error", ignore).release();
+  async takeBack() {
+    if (this.pooled) this.pooled.isLent = false;
+    else await this.rows("CLOSE onceward");
+  }
+
+  async commit() {
+    this.#close(true);
+    await this.#ended;
+  }
+
+  /** It does nothing if the transaction has not begun, or has ended. */
+  async rollback() {
+    this.#close(false);
+    await this.#ended?.catch(() => {});
+  }
+
+  /** @param {boolean} commits */
+  #close(commits) {
+    if (this.pooled) this.pooled.isLent = false;
+    this.#sql = undefined;
+    this.#end(commits);
   }
 }
 
 /**
  * Commits one statement by itself. It makes no serializable transaction of the application fail.
- * @param {Database} database
+ * @param {Source} database
  * @param {string} statement
  * @param {unknown[]} [values]
+ * @param {{ keepsLevel?: boolean }} [options]
  * @returns {Promise<any[]>}
  */
-export async function aside(database, statement, values) {
-  const transaction = new PgTransaction();
+export async function aside(database, statement, values, { keepsLevel } = {}) {
+  const transaction = new OpenTransaction();
   try {
-    await transaction.begin(database, "ISOLATION LEVEL READ COMMITTED");
+    await transaction.begin(database);
+    if (!keepsLevel) await transaction.rows("SET TRANSACTION ISOLATION LEVEL READ COMMITTED");
     const rows = await transaction.rows(statement, values);
-    await transaction.end("COMMIT");
+    await transaction.commit();
     return rows;
-  } finally {
-    await transaction.end("ROLLBACK");
+  } catch (error) {
+    await transaction.rollback();
+    // The application's function has run a query, which settles the level.
+    if (!keepsLevel && stateOf(error) === "25001") return await aside(database, statement, values, { keepsLevel: true });
+    throw error;
   }
 }

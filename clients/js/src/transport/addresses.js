@@ -3,7 +3,7 @@
 import { randomBytes } from "node:crypto";
 import dns from "node:dns";
 import { isIP } from "node:net";
-import { setTimeout } from "node:timers";
+import { performance, setTimeout } from "#clock";
 
 /** Once a lookup has taken this long, connections go to the last addresses. */
 const LOOKUP_WAIT_MAX_MS = 250;

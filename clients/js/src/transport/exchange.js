@@ -3,6 +3,7 @@
 // The timeout is a number of ticks of a timer, not a time on the clock. The event loop reads its sockets between any
 // two ticks, and a stall of any length is one tick. So a response that has arrived is never taken for silence.
 
+import { clearInterval, setInterval } from "#clock";
 import { concat } from "../bytes.js";
 import { TIMER_MAX_MS } from "../retries.js";
 import { failureOf } from "./failures.js";
@@ -10,7 +11,7 @@ import { failureOf } from "./failures.js";
 /** @import { Node } from "./node.js" */
 /** @import { Failure } from "./failures.js" */
 
-/** @typedef {{ method: string, path: string, body?: string, waitMs?: number, isProbe?: boolean }} Outgoing */
+/** @typedef {{ method: string, path: string, body?: string, waitMs?: number, isProbe?: boolean, trace?: string }} Outgoing */
 
 /**
  * `send` tells the exchange what follows, and returns a function that aborts the request. `close` ends the idle connections.
@@ -68,7 +69,7 @@ export class Exchange {
     try {
       this.#abort = node.wire.send(request, node.headersFor(request, timeoutMs), this);
     } catch (error) {
-      queueMicrotask(() => this.onError(error));
+      void Promise.resolve().then(() => this.onError(error));
     }
   }
 

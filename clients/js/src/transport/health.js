@@ -2,6 +2,7 @@
 //
 // All clients follow the rule of "What counts as an outage" in docs/middleware.md, with the same numbers.
 
+import { performance, setTimeout } from "#clock";
 import { sleep } from "../retries.js";
 import { Exchange } from "./exchange.js";
 

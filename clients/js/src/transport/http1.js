@@ -13,6 +13,9 @@ const LAST_CHUNK = new RegExp(`^${SIZE}${FIELDS}$`);
 const NOTHING = Buffer.alloc(0);
 const CHUNKED = -1;
 
+/** @type {{ written: string, name: string }[]} The last response's header names. A string that was a key before is far quicker as one. */
+const lastNames = [];
+
 export class ResponseReader {
   /** Whether the connection can carry another request after the response. */
   isReusable = false;
@@ -119,12 +122,17 @@ const garbled = () => new Error("its response is no valid HTTP/1.1");
 function headersOf(head) {
   /** @type {Record<string, string>} */
   const headers = {};
-  for (const line of head.split("\r\n").slice(1)) {
-    const colon = line.indexOf(":");
-    let [start, end] = [colon + 1, line.length];
-    while (line[start] === " " || line[start] === "\t") start++;
-    while (line[end - 1] === " " || line[end - 1] === "\t") end--;
-    const [name, value] = [line.slice(0, colon).toLowerCase(), line.slice(start, end)];
+  for (let at = head.indexOf("\n") + 1, index = 0; at > 0; index++) {
+    const colon = head.indexOf(":", at);
+    const written = head.slice(at, colon);
+    if (lastNames[index]?.written !== written) lastNames[index] = { written, name: written.toLowerCase() };
+    const { name } = lastNames[index];
+    at = head.indexOf("\n", colon) + 1;
+    let start = colon + 1;
+    let end = at > 0 ? at - 2 : head.length;
+    while (head[start] === " " || head[start] === "\t") start++;
+    while (head[end - 1] === " " || head[end - 1] === "\t") end--;
+    const value = head.slice(start, end);
     headers[name] = Object.hasOwn(headers, name) ? `${headers[name]}, ${value}` : value;
   }
   return headers;

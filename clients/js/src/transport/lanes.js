@@ -1,5 +1,6 @@
 // The bound on calls other than checks. Each waits only behind those of its kind, so new work delays no completion.
 
+import { clearTimeout, setTimeout } from "#clock";
 import { sharesIo } from "#runtime";
 import { TIMER_MAX_MS } from "../retries.js";
 

@@ -44,7 +44,7 @@ export class Node {
   headersFor({ body }, timeoutMs) {
     // The node should give up first, because its 503 or 504 tells more than no answer.
     /** @type {Record<string, string>} */
-    const headers = { "onceward-timeout-ms": String(Math.max(Math.floor(timeoutMs * 0.8), 1)) };
+    const headers = { "user-agent": "onceward-client", "accept-encoding": "identity", "onceward-timeout-ms": String(Math.max(Math.floor(timeoutMs * 0.8), 1)) };
     if (body !== undefined) headers["content-type"] = "application/json";
     if (this.#authorization) headers.authorization = this.#authorization;
     return headers;

@@ -1,8 +1,8 @@
 // The connections to one URL. None of them keeps the process alive: the timeout of a call does that.
 
 import net from "node:net";
-import { clearInterval, clearTimeout, setInterval, setTimeout } from "node:timers";
 import tls from "node:tls";
+import { clearInterval, clearTimeout, setInterval, setTimeout } from "#clock";
 import { Addresses } from "./addresses.js";
 
 /** @import { Exchange } from "./exchange.js" */
@@ -145,7 +145,7 @@ export class Pool {
    */
   #dial(host) {
     const target = { host, port: this.#port };
-    return this.#isTls ? tls.connect({ ...target, servername: net.isIP(this.#name) ? undefined : this.#name }) : net.connect(target);
+    return this.#isTls ? tls.connect({ ...target, servername: net.isIP(this.#name) ? undefined : this.#name.replace(/\.$/, "") }) : net.connect(target);
   }
 
   /** @param {Connection} connection */

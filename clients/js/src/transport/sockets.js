@@ -1,6 +1,7 @@
 // Sends calls with node:net, which takes less CPU time than node:http or undici, and works alike in Node.js, Bun and Deno.
 
 import { Buffer } from "node:buffer";
+import { performance } from "#clock";
 import { connect as connectWithFetch } from "./fetch.js";
 import { ResponseReader } from "./http1.js";
 import { closedEarly, Pool } from "./pool.js";
@@ -22,11 +23,11 @@ export function connect(url) {
   let redirectsUntil = 0;
 
   /** @type {(method: string, request: Outgoing, headers: Record<string, string>) => string} */
-  const textOf = (method, { path, body = "" }, headers) => {
+  const textOf = (method, { path, body = "", trace = "" }, headers) => {
     if (!/^[A-Z]+$/.test(method)) throw new TypeError(`there is no method ${JSON.stringify(method)}`);
     // Unusual paths are encoded as `fetch` does it.
     const target = /^[\w/]+$/.test(path) ? prefix + path : new URL(url + path).href.slice(base.origin.length).split("#")[0];
-    let head = `${method} ${target} HTTP/1.1\r\nhost: ${host}\r\n`;
+    let head = `${method} ${target} HTTP/1.1\r\nhost: ${host}\r\n${trace}`;
     for (const name in headers) head += `${name}: ${headers[name]}\r\n`;
     return body === "" && method === "GET" ? `${head}\r\n` : `${head}content-length: ${Buffer.byteLength(body)}\r\n\r\n${body}`;
   };

@@ -1,0 +1,129 @@
+// What keys have used and reserved.
+
+import { problem } from "./replies.js";
+
+/** @import { Bucket, Policies } from "./policies.js" */
+/** @import { Json, Reply } from "./replies.js" */
+
+/** @typedef {{ result: Json, isLeased: boolean, cost: number, ended?: number }} Admitted It has ended with a settlement or a refund of that much. */
+/** @typedef {{ spent: number, admitted: Map<unknown, Admitted> }} State */
+
+const MISMATCH = problem(422, "fingerprint_mismatch", "this request_id was used with other costs");
+const ENDED = problem(409, "conflict", "the lease of this request_id has ended");
+
+/** @type {(id: unknown, isLeased: boolean) => string} */
+const nameOf = (id, isLeased) => JSON.stringify([id, isLeased]);
+
+export class Limits {
+  /** @type {Map<string, State>} */
+  #states = new Map();
+  #policies;
+
+  /** @param {Policies} policies */
+  constructor(policies) {
+    this.#policies = policies;
+  }
+
+  /** @type {(body: Json) => Reply} */
+  check({ checks, request_id: id, lease_ms: leaseMs, mode }) {
+    const hasLease = leaseMs !== undefined;
+    const items = [...checks].map((item) => ({ bucket: this.#policies.bucket(item), cost: item.cost ?? 1, isLeased: hasLease && item.reserve !== false }));
+    /** @type {(bucket: Bucket) => number} */
+    const total = ({ name }) => items.reduce((sum, { bucket, cost }) => sum + (bucket.name === name ? cost : 0), 0);
+    const known = new Map(items.map(({ bucket, isLeased }) => [bucket.name, this.#stateOf(bucket).admitted.get(nameOf(id, isLeased))]));
+    for (const { bucket } of items) {
+      const found = known.get(bucket.name);
+      if (found && found.cost !== total(bucket)) return MISMATCH;
+      if (found?.isLeased && found.ended !== undefined) return ENDED;
+    }
+    const decide = () => decision(items.map(({ bucket }) => known.get(bucket.name)?.result ?? this.#result(bucket, hasLease, total(bucket))));
+    for (const { bucket, isLeased } of decide()[0] === 200 && mode !== "peek" ? items : []) {
+      if (known.get(bucket.name)) continue;
+      const [state, admitted] = [this.#stateOf(bucket), { isLeased, cost: total(bucket), result: {} }];
+      if (!isLeased && !bucket.exempt) state.spent += admitted.cost;
+      if (typeof id === "string") state.admitted.set(nameOf(id, isLeased), admitted);
+      admitted.result = this.#result(bucket, hasLease);
+      known.set(bucket.name, admitted);
+    }
+    return decide();
+  }
+
+  /** @type {(policy: string, spec: Json) => void} A token bucket keeps its remaining tokens. */
+  put(policy, spec) {
+    const names = [...this.#states.keys()].filter((name) => name.startsWith(`${policy}\n`));
+    const before = names.map((name) => this.#policies.bucket({ policy, key: name.slice(policy.length + 1) }));
+    this.#policies.specs.set(policy, spec);
+    for (const old of before) {
+      const [{ limit, algorithm }, state] = [this.#policies.bucket({ policy, key: old.key }), this.#stateOf(old)];
+      if (state.spent && old.limit && limit && algorithm === "token_bucket") state.spent = Math.max(state.spent + limit - old.limit, 0);
+    }
+  }
+
+  /** @type {(body: Json, settles: boolean) => Reply} */
+  lease({ checks, request_id: id }, settles) {
+    /** @type {Reply | undefined} */
+    let refusal;
+    const results = [...checks].map((item) => {
+      const bucket = this.#policies.bucket(item);
+      const known = this.#stateOf(bucket).admitted.get(nameOf(id, true));
+      const cost = bucket.algorithm === "concurrency" || bucket.exempt ? 0 : Math.max(item.cost ?? known?.cost, 0);
+      if (!known) refusal = problem(404, "not_found", "this request_id has no lease");
+      else if (known.ended !== undefined) refusal = !settles ? ENDED : known.ended === cost ? refusal : MISMATCH;
+      else if (settles) this.#stateOf(bucket).spent += known.ended = cost;
+      return this.#result(bucket, false);
+    });
+    return refusal ?? decision(results);
+  }
+
+  /** @type {(bucket: Bucket, body: Json) => Reply} */
+  refund(bucket, { request_id: id, cost = 1 }) {
+    const state = this.#stateOf(bucket);
+    const known = state.admitted.get(nameOf(id, false));
+    if (!known) return problem(404, "not_found", "no check with this request_id was admitted");
+    if (known.ended === undefined) state.spent -= known.ended = Math.min(cost, known.cost, state.spent);
+    const { limit, remaining } = this.usage(bucket);
+    return [200, { credited: known.ended, limit, remaining }];
+  }
+
+  /** @type {(bucket: Bucket) => Reply} */
+  reset({ name }) {
+    this.#states.delete(name);
+    return [204, {}];
+  }
+
+  /** @param {Bucket} bucket */
+  usage(bucket) {
+    const [{ algorithm, plan, exempt, assignment, limit = 0 }, state] = [bucket, this.#stateOf(bucket)];
+    const held = [...state.admitted.values()].reduce((sum, { isLeased, ended, cost }) => sum + (isLeased && ended === undefined && !exempt ? cost : 0), 0);
+    const spent = bucket.limit === undefined ? 0 : state.spent;
+    const [used, reserved] = algorithm === "concurrency" ? [spent + held, 0] : [spent, held];
+    const [remaining, debt] = [Math.max(limit - spent - held, 0), Math.max(spent - limit, 0)];
+    return { algorithm, plan, exempt, assignment, limit, used, reserved, remaining, debt, reset_after_ms: 1_000, period: null };
+  }
+
+  /** @type {(bucket: Bucket) => State} */
+  #stateOf({ name }) {
+    const state = this.#states.get(name) ?? { spent: 0, admitted: new Map() };
+    this.#states.set(name, state);
+    return state;
+  }
+
+  /** @type {(bucket: Bucket, hasLease: boolean, cost?: number) => Json} With a cost, it says whether that fits. */
+  #result(bucket, hasLease, cost) {
+    const { limit, remaining, plan, used, reserved, debt } = this.usage(bucket);
+    const kind = { calendar: "quota", concurrency: "slots" }[bucket.algorithm] ?? "rate";
+    const more = hasLease || kind !== "rate" || plan || reserved ? { plan: plan ?? undefined, used, reserved, debt } : undefined;
+    const result = { policy: bucket.policy, key: bucket.key, allowed: true, limit, remaining, retry_after_ms: 0, reset_after_ms: 1_000, ...more };
+    if (cost === undefined || bucket.exempt || (bucket.limit !== undefined && cost <= remaining)) return result;
+    const refused = { ...result, allowed: false, reason: bucket.limit === undefined ? "no_plan" : kind, retry_after_ms: null };
+    // A limit of 0 stands for an empty bucket.
+    if (bucket.limit === undefined || (cost > limit && limit > 0 && !bucket.isRefused)) return refused;
+    return { ...refused, retry_after_ms: 1_000, denied_by: more && (cost <= limit - used ? "reservations" : "usage") };
+  }
+}
+
+/** @type {(results: Json[]) => Reply} */
+function decision(results) {
+  const reason = results.find(({ allowed }) => !allowed)?.reason;
+  return reason ? [429, { allowed: false, code: "rate_limited", reason, results }] : [200, { allowed: true, results }];
+}

@@ -1,0 +1,79 @@
+// Transactions on a pool of node-pg, in the form in which ORMs offer theirs.
+
+import { isConflict } from "./errors.js";
+
+/** @import { Database, Sql, Transact, Transaction } from "../../index.js" */
+
+const OF_TRANSACTION = /^\s*(begin|start\s+transaction|commit|end|abort|rollback(?!\s+((work|transaction)\s+)?to\b))\b/i;
+/** Without a listener, a connection that breaks would end the process. The next query reports it. */
+const ignore = () => {};
+
+/** @param {any} database */
+export function checkDatabase(database) {
+  if (typeof database?.connect === "function" && typeof database.totalCount === "number") return;
+  // Knex and Postgres.js are functions, too.
+  if (typeof database === "function" && !(database.transaction ?? database.begin)) return;
+  const given = typeof database === "function" ? "client" : (database?.constructor?.name ?? database);
+  throw new TypeError(`receipts need PostgreSQL: database must be (work) => orm.transaction((tx) => work(tx, sql)) or a Pool of node-pg, not this ${given}`);
+}
+
+/** @type {(statement: string | { text: string }, isLent: boolean) => void} */
+export function checkStatement(statement, isLent) {
+  if (!isLent) throw new Error("onceward: this transaction has ended; await all queries before you answer");
+  if (OF_TRANSACTION.test(typeof statement === "string" ? statement : statement.text)) {
+    throw new Error("onceward: the receipt begins and ends this transaction; use a SAVEPOINT within it");
+  }
+}
+
+/** The work can neither end this transaction, nor use its connection once another request has that. */
+export class Pooled {
+  /** Whether a statement of the work has met another transaction. */
+  hasConflict = false;
+  isUsed = false;
+  isLent = true;
+  #pool;
+
+  /** @param {Database} pool */
+  constructor(pool) {
+    this.#pool = pool;
+  }
+
+  /** @param {Parameters<Transact<Transaction>>[0]} work */
+  transact = async (work) => {
+    const client = (await this.#pool.connect()).on("error", ignore);
+    /** @type {(...query: Parameters<Sql>) => Promise<unknown>} */
+    const sql = async (parts, ...values) => (await client.query(parts.reduce((text, part, at) => `${text}$${at}${part}`), values)).rows;
+    let isSound = true;
+    try {
+      await client.query("BEGIN");
+      await work(this.#lend(client), sql);
+      await client.query("COMMIT");
+    } catch (error) {
+      await client.query("ROLLBACK").catch(() => (isSound = false));
+      throw error;
+    } finally {
+      if (isSound) client.off("error", ignore);
+      // Closing the connection also rolls back.
+      client.release(!isSound);
+    }
+  };
+
+  /**
+   * @param {any} client
+   * @returns {Transaction}
+   */
+  #lend(client) {
+    /** @type {Transaction["query"]} */
+    const query = async (statement, values) => {
+      checkStatement(statement, this.isLent);
+      this.isUsed = true;
+      try {
+        return await client.query(statement, values);
+      } catch (error) {
+        this.hasConflict ||= isConflict(error);
+        throw error;
+      }
+    };
+    return { query };
+  }
+}
