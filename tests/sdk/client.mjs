@@ -92,6 +92,11 @@ async function goesToLeaders({ Onceward }) {
   const onceward = new Onceward(urls, { fetch: noting });
   for (let n = 0; n < 36; n++) await onceward.check("api", `key-${n % 12}`);
   assert.ok(detours.slice(0, 12).includes(true) && !detours.slice(24).includes(true), String(detours));
+  // Without a guess, two of three new keys would take a detour.
+  for (const policy of ["api", "1.5 per 2 weeks", "1000/minute"]) {
+    for (let n = 0; n < 800; n++) await onceward.check(policy, n.toString(36) + "ü".repeat([0, 3, n % 50][n % 3]));
+    assert.ok(detours.slice(-200).filter(Boolean).length < 30, `${policy}: ${detours.slice(-200)}`);
+  }
 }
 
 try {

@@ -22,6 +22,8 @@ use crate::{
 
 /// How long a step is retried in the background. By then, a shard that can have a leader has one.
 pub(crate) const BACKGROUND_MAX: Duration = Duration::from_secs(60);
+/// How long the lease of a handler is renewed. After that, the key of one that hangs follows `on_lease_expiry`.
+pub(crate) const RENEW_MAX: Duration = Duration::from_secs(600);
 /// How long one `begin` waits on its node for another attempt.
 const WAIT_STEP: Duration = Duration::from_secs(1);
 /// The shortest time between two of them, for a node that doesn't wait.
@@ -68,7 +70,7 @@ impl Drop for Pending<'_> {
         }
         let onceward = self.onceward.clone().with_deadline(BACKGROUND_MAX);
         let (account, key, body) = (self.begin.account.to_owned(), self.begin.key.to_owned(), self.begin.body());
-        self.onceward.transport.spawn(async move {
+        self.onceward.give_back(async move {
             // The same attempt id gets the same token again.
             let begun = onceward.call(&Call::post(&account, BEGIN, &body)).await;
             if let Ok(token) = begun.and_then(|answer| answer.token()) {
@@ -116,11 +118,22 @@ impl Drop for Renewal {
 
 impl Held {
     /// Renews the lease three times in its length, for up to `time`. If one renewal fails, the next may succeed.
-    pub(crate) fn renew(&self, lease: Duration, time: Duration) -> Renewal {
+    pub(crate) fn renew(&self, lease: Duration, time: Option<Duration>) -> Renewal {
         let (held, started) = (self.clone(), Instant::now());
         Renewal(self.onceward.transport.spawn(async move {
-            while started.elapsed() < time {
+            let mut end = time.unwrap_or(RENEW_MAX);
+            loop {
                 tokio::time::sleep(lease / 3).await;
+                if started.elapsed() >= end {
+                    if time.is_some() {
+                        return warn!(
+                            held.key,
+                            "the work of an idempotency key has run for {end:?}, so its lease will end"
+                        );
+                    }
+                    warn!(held.key, "the work of an idempotency key has run for ten minutes: renew_for can bound that");
+                    end = Duration::MAX;
+                }
                 match held.onceward.extend(&held.account, &held.key, held.token, lease).await {
                     Ok(Ended::Done) => {}
                     Ok(Ended::Fenced) => return,
@@ -150,7 +163,7 @@ impl Held {
         F: Future<Output = Result<T, Error>> + Send,
     {
         let (caller, told) = oneshot::channel();
-        self.onceward.transport.clone().spawn(async move {
+        self.onceward.clone().record(async move {
             let result = step(self.clone()).await;
             let goes_on = matches!(result, Err(Error::Unavailable(_)));
             // The caller may be gone.

@@ -97,9 +97,9 @@ impl Lease {
         let transport = self.onceward.transport.clone();
         let later = || self.onceward.clone().with_deadline(BACKGROUND_MAX);
         if let Some((about, body)) = doubtful {
-            transport.spawn(settle_doubtful(later(), about, body));
+            self.onceward.give_back(settle_doubtful(later(), about, body));
         }
-        let task = held.map(|(about, body)| transport.spawn(settle_held(later(), about, body)));
+        let task = held.map(|(about, body)| self.onceward.record(settle_held(later(), about, body)));
         async move {
             let Some(task) = task else { return Ok(()) };
             match transport.within(deadline, task).await {

@@ -14,12 +14,14 @@ mod once;
 mod plans;
 mod reservation;
 mod send_once;
+mod tasks;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 mod transport;
 mod webhooks;
 
 use std::{
+    fmt,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
@@ -34,7 +36,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 pub use plans::{Assign, Assignment, Usage};
 use reqwest::{Method, header::HeaderMap};
 pub use reservation::{Cost, InvalidCost, Reservation, ReserveError};
-pub use send_once::send_once;
+pub use send_once::{BinaryAnswer, send_once, send_once_binary};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
@@ -57,6 +59,17 @@ pub struct Onceward {
     deadline: Duration,
     leaders: Arc<Mutex<Leaders>>,
     doubts: Arc<Semaphore>,
+    tasks: tasks::Tasks,
+}
+
+/// It shows no token and no password.
+impl fmt::Debug for Onceward {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Onceward")
+            .field("nodes", &self.transport.names())
+            .field("deadline", &self.deadline)
+            .finish_non_exhaustive()
+    }
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -87,11 +100,19 @@ impl Onceward {
         assert!(!nodes.is_empty(), "a cluster has at least one node");
         let transport = Transport::new(&nodes)?;
         let doubts = Arc::new(Semaphore::new(leases::DOUBTS_MAX));
-        Ok(Onceward { transport, token: None, deadline: Duration::from_secs(5), leaders: Arc::default(), doubts })
+        Ok(Onceward {
+            transport,
+            token: None,
+            deadline: Duration::from_secs(5),
+            leaders: Arc::default(),
+            doubts,
+            tasks: Default::default(),
+        })
     }
 
+    /// White space at its end, such as the line break of a file, is left out.
     pub fn with_token(self, token: Option<String>) -> Onceward {
-        Onceward { token: token.map(Arc::from), ..self }
+        Onceward { token: token.map(|token| token.trim_end().into()), ..self }
     }
 
     /// How long a call may take over all nodes.

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::{
     Answer, Begin, Error, OnLeaseExpiry, Onceward, StoredResponse,
-    attempts::{Completed, NOT_KEPT, not_kept},
+    attempts::{Completed, Held, NOT_KEPT, not_kept},
     new_id,
 };
 
@@ -23,12 +23,14 @@ pub struct OnceOptions {
     pub ttl: Duration,
     /// Whether work without an outcome may run again. Default: [`OnLeaseExpiry::Hold`], so a person decides.
     pub on_lease_expiry: OnLeaseExpiry,
+    /// The lease is renewed for at most this long. By default, work that takes ten minutes only causes a warning.
+    pub renew_for: Option<Duration>,
 }
 
 impl Default for OnceOptions {
     fn default() -> OnceOptions {
         let (lease, ttl) = (Duration::from_secs(30), Duration::from_secs(24 * 3_600));
-        OnceOptions { fingerprint: "-".to_owned(), lease, ttl, on_lease_expiry: OnLeaseExpiry::Hold }
+        OnceOptions { fingerprint: "-".to_owned(), lease, ttl, on_lease_expiry: OnLeaseExpiry::Hold, renew_for: None }
     }
 }
 
@@ -42,7 +44,7 @@ pub struct Outcome<T> {
 /// Why [`Onceward::once`] has no result.
 #[derive(Debug, thiserror::Error)]
 pub enum OnceError<E> {
-    /// The work failed, and nobody knows what it did. The key follows `on_lease_expiry` when its lease ends.
+    /// The work failed. Unless `not_done` has freed it, the key follows `on_lease_expiry` when its lease ends.
     #[error("the work failed: {0}")]
     Work(E),
     #[error("an earlier attempt ended without an outcome, and a person must decide")]
@@ -61,6 +63,7 @@ impl Onceward {
     /// Returns the result of `work`, which runs at most once for this key.
     ///
     /// The result is stored as JSON. The first caller also gets it as it is read from there, so all get the same value.
+    /// The work stops if this future is dropped, so the handler of a request needs [`Onceward::once_spawned`].
     pub async fn once<T, E, W>(&self, account: &str, key: &str, work: impl FnOnce() -> W) -> Result<T, OnceError<E>>
     where
         T: Serialize + DeserializeOwned,
@@ -81,7 +84,68 @@ impl Onceward {
         T: Serialize + DeserializeOwned,
         W: Future<Output = Result<T, E>>,
     {
-        let &OnceOptions { ref fingerprint, lease, ttl, on_lease_expiry } = options;
+        self.attempt(account, key, options, work, &mut None).await
+    }
+
+    /// Like [`Onceward::once_or_free`], in a task that goes on if this future is dropped, as at a client's hang-up.
+    ///
+    /// [`Onceward::shutdown`] waits for it. The work sees none of the caller's task-locals.
+    pub async fn once_spawned<T, E, W>(
+        &self,
+        account: &str,
+        key: &str,
+        options: &OnceOptions,
+        not_done: impl FnOnce(&E) -> bool + Send + 'static,
+        work: impl FnOnce() -> W + Send + 'static,
+    ) -> Result<Outcome<T>, OnceError<E>>
+    where
+        T: Serialize + DeserializeOwned + Send + 'static,
+        E: Send + 'static,
+        W: Future<Output = Result<T, E>> + Send + 'static,
+    {
+        let (onceward, account, key, options) = (self.clone(), account.to_owned(), key.to_owned(), options.clone());
+        let once = async move { onceward.once_or_free(&account, &key, &options, not_done, work).await };
+        self.uninterrupted(once).await.ok_or_else(|| Error::Unavailable("the runtime has ended".to_owned()))?
+    }
+
+    /// Like [`Onceward::once_outcome`]. If `not_done` says that the failed work certainly did nothing, the key is free
+    /// again.
+    pub async fn once_or_free<T, E, W>(
+        &self,
+        account: &str,
+        key: &str,
+        options: &OnceOptions,
+        not_done: impl FnOnce(&E) -> bool,
+        work: impl FnOnce() -> W,
+    ) -> Result<Outcome<T>, OnceError<E>>
+    where
+        T: Serialize + DeserializeOwned,
+        W: Future<Output = Result<T, E>>,
+    {
+        let mut failed = None;
+        let outcome = self.attempt(account, key, options, work, &mut failed).await;
+        if let Some(held) =
+            failed.filter(|_| if let Err(OnceError::Work(error)) = &outcome { not_done(error) } else { false })
+        {
+            held.abandon().await;
+        }
+        outcome
+    }
+
+    /// If the work fails, `failed` gets its key. Nothing is awaited after that, so the error need not be `Send`.
+    async fn attempt<T, E, W>(
+        &self,
+        account: &str,
+        key: &str,
+        options: &OnceOptions,
+        work: impl FnOnce() -> W,
+        failed: &mut Option<Held>,
+    ) -> Result<Outcome<T>, OnceError<E>>
+    where
+        T: Serialize + DeserializeOwned,
+        W: Future<Output = Result<T, E>>,
+    {
+        let &OnceOptions { ref fingerprint, lease, ttl, on_lease_expiry, renew_for } = options;
         let attempt_id = &new_id();
         let begin = Begin { account, key, fingerprint, attempt_id, lease, ttl, on_lease_expiry };
         let answer = self.acquire(&begin, Duration::MAX).await?;
@@ -92,8 +156,11 @@ impl Onceward {
             (422, "fingerprint_mismatch") => return Err(OnceError::OtherRequest),
             _ => return Err(answer.refused().into()),
         };
-        let _renewal = held.renew(lease, Duration::MAX);
-        let written = serde_json::to_string(&work().await.map_err(OnceError::Work)?);
+        let _renewal = held.renew(lease, renew_for);
+        let written = serde_json::to_string(&work().await.map_err(|error| {
+            *failed = Some(held.clone());
+            OnceError::Work(error)
+        })?);
         let (response, value) = match written.and_then(|body| Ok((serde_json::from_str(&body)?, body))) {
             Ok((value, body)) => (json!(StoredResponse::new(200, "application/json", body)), Ok(value)),
             Err(error) => (not_kept(200), Err(error)),

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use http_body_util::BodyExt;
 use reqwest::{
-    Request,
-    header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderValue},
+    Request, Response,
+    header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderMap, HeaderValue},
 };
 
 use crate::{Answer, Error, calls::Tries, multipart, new_id, transport::Failed};
@@ -14,11 +14,47 @@ use crate::{Answer, Error, calls::Tries, multipart, new_id, transport::Failed};
 const ANSWER_MAX: Duration = Duration::from_secs(30);
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
+/// An answer whose body may be anything.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct BinaryAnswer {
+    pub status: u16,
+    pub headers: HeaderMap,
+    pub body: Vec<u8>,
+}
+
 /// Calls any API that takes an `Idempotency-Key`, and retries with the same key and bytes until a response is final.
 ///
 /// 409, 425, 429 and 5xx are retried unless they are replays, and so is a lost connection. The request keeps its own
 /// key and its own timeout, which counts for each try. A body that is a stream is read into memory first.
-pub async fn send_once(http: &reqwest::Client, mut request: Request, deadline: Duration) -> Result<Answer, Error> {
+///
+/// The answer's body is read as text, and a warning is logged if that loses bytes. [`send_once_binary`] keeps them.
+pub async fn send_once(http: &reqwest::Client, request: Request, deadline: Duration) -> Result<Answer, Error> {
+    let (text, bytes) = send(http, request, deadline).await?;
+    if text.body.contains(char::REPLACEMENT_CHARACTER) && text.body.as_bytes() != bytes {
+        tracing::warn!("the body of an answer is no text, so send_once has changed it: use send_once_binary");
+    }
+    Ok(text)
+}
+
+/// Like [`send_once`], for an API that may answer with a file or in a binary format.
+pub async fn send_once_binary(
+    http: &reqwest::Client,
+    request: Request,
+    deadline: Duration,
+) -> Result<BinaryAnswer, Error> {
+    let (Answer { status, headers, .. }, body) = send(http, request, deadline).await?;
+    Ok(BinaryAnswer { status, headers, body })
+}
+
+/// Returns the answer as reqwest decodes it, and the bytes of its body.
+async fn read(response: Response) -> reqwest::Result<(Answer, Vec<u8>)> {
+    let (head, body) = hyper::Response::from(response).into_parts();
+    let bytes = body.collect().await?.to_bytes();
+    Ok((Answer::read(hyper::Response::from_parts(head, bytes.clone()).into()).await?, bytes.into()))
+}
+
+async fn send(http: &reqwest::Client, mut request: Request, deadline: Duration) -> Result<(Answer, Vec<u8>), Error> {
     let key = HeaderValue::from_str(&new_id()).expect("hex digits are a header");
     request.headers_mut().entry("idempotency-key").or_insert(key);
     buffer_body(&mut request).await?;
@@ -26,10 +62,10 @@ pub async fn send_once(http: &reqwest::Client, mut request: Request, deadline: D
     let mut tries = Tries::new(deadline, BACKOFF_MAX, 1);
     loop {
         let request = request.try_clone().expect("the body is in memory");
-        let exchange = async { Answer::read(http.execute(request).await?).await };
+        let exchange = async { read(http.execute(request).await?).await };
         let failed = match tokio::time::timeout(tries.left().min(timeout), exchange).await {
-            Ok(Ok(answer)) if is_final(&answer) => return Ok(answer),
-            Ok(Ok(answer)) => Failed::from(&answer),
+            Ok(Ok(answer)) if is_final(&answer.0) => return Ok(answer),
+            Ok(Ok((answer, _))) => Failed::from(&answer),
             Ok(Err(error)) => Failed::try_from(error)?,
             Err(_) => Failed { retry_after: Duration::ZERO, reason: "no answer in time".to_owned() },
         };

@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 use serde_json::json;
 use sha2::Sha256;
 
-use crate::{Begin, Error, OnLeaseExpiry, Onceward, StoredResponse, new_id};
+use crate::{Begin, Error, OnLeaseExpiry, Onceward, StoredResponse, attempts::RENEW_MAX, new_id};
 
 /// The specification recommends five minutes.
 const TOLERANCE_S: u64 = 300;
@@ -23,6 +23,7 @@ pub struct Webhook<'w> {
     headers: &'w HeaderMap,
     body: &'w [u8],
     lease: Duration,
+    renew_for: Duration,
 }
 
 /// Why [`Onceward::handle_webhook`] has not handled a webhook.
@@ -46,12 +47,17 @@ pub enum WebhookError<E> {
 impl<'w> Webhook<'w> {
     /// There are several secrets during a rotation. The body is the raw bytes, as they came.
     pub fn new(secrets: &'w [&'w str], headers: &'w HeaderMap, body: &'w [u8]) -> Webhook<'w> {
-        Webhook { secrets, headers, body, lease: Duration::from_secs(30) }
+        Webhook { secrets, headers, body, lease: Duration::from_secs(30), renew_for: RENEW_MAX }
     }
 
     /// How long a retry waits after this process has died in the handler. Default: 30 s.
     pub fn lease(self, lease: Duration) -> Webhook<'w> {
         Webhook { lease, ..self }
+    }
+
+    /// After this time, the lease of a handler that hangs ends, and a retry runs it again. Default: ten minutes.
+    pub fn renew_for(self, renew_for: Duration) -> Webhook<'w> {
+        Webhook { renew_for, ..self }
     }
 
     fn verified_id<E>(self) -> Result<&'w str, WebhookError<E>> {
@@ -118,7 +124,7 @@ impl Onceward {
             200 => return Ok(false),
             _ => return Err(answer.refused().into()),
         };
-        let _renewal = held.renew(webhook.lease, Duration::MAX);
+        let _renewal = held.renew(webhook.lease, Some(webhook.renew_for));
         if let Err(error) = handler(event).await {
             held.abandon().await;
             return Err(WebhookError::Handler(error));

@@ -6,7 +6,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { Onceward } from "onceward-client";
 import { rateLimit } from "onceward-client/fetch";
 
-const OPTIONS = { deadlineMs: 30_000 };
+const OPTIONS = { deadlineMs: 30_000, token: "secret\n" };
 const told = ({ allowed }) => (allowed ? "allowed" : "denied");
 
 function actionsFor(nodes) {

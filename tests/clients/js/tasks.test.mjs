@@ -27,10 +27,21 @@ test("once renews, takes over and forgets as it is told", async () => {
   await waitUntil(() => onceward.once(account, "k", () => true));
 });
 
-test("the handler of a webhook keeps its lease", async () => {
+test("the handler of a webhook keeps its lease, until it hangs", async () => {
   const [sender, secret, now] = [randomUUID(), `whsec_${"a".repeat(32)}`, new Date()];
   const headers = { "webhook-id": "m", "webhook-timestamp": String(Math.floor(now / 1_000)), "webhook-signature": new Webhook(secret).sign("m", now, "{}") };
   assert.ok(await onceward.handleWebhook(sender, { secret, headers, body: "{}", leaseMs: 2_000 }, () => renewed(sender, "m")));
+
+  const [other, webhook] = [randomUUID(), { secret, headers, body: "{}", leaseMs: 1_000, renewForMs: 500 }];
+  await new Promise((begun) => onceward.handleWebhook(other, webhook, () => new Promise(() => begun())));
+  assert.ok(await onceward.handleWebhook(other, { ...webhook, renewForMs: undefined }, () => {}));
+});
+
+test("an integer key or account stands for its digits", async () => {
+  const id = Date.now();
+  assert.deepEqual([await onceward.once(id, 7n, () => 1), await onceward.once(`${id}`, "7", () => 2)], [1, 1]);
+  await onceward.reserve([{ policy: "tokens", key: id, cost: 5 }], () => {});
+  assert.equal((await onceward.usage("tokens", `${id}`)).remaining, 4_995);
 });
 
 test("what can't hold a receipt or a reset is refused by name", async () => {
@@ -38,7 +49,7 @@ test("what can't hold a receipt or a reset is refused by name", async () => {
   await assert.rejects(onceward.handleWebhook("billing", { database: new pg.Pool() }, assert.fail), /no option database/);
   assert.throws(() => forExpress.idempotency(onceward, { account, database: new pg.Client() }), /Pool of node-pg, not this Client/);
   assert.throws(() => forExpress.idempotency(onceward, { account, database: new pg.Pool(), onLeaseExpiry: "hold" }), /leave out onLeaseExpiry/);
-  assert.throws(() => forFetch.idempotency(onceward, { account, database: new pg.Pool() }), /no option database/);
+  assert.throws(() => forFetch.idempotency(onceward, { account, database: new pg.Client() }), /not this Client/);
   assert.throws(() => forExpress.rateLimit(onceward, "5/hour", { resets: [302] }), /needs a key/);
 });
 

@@ -9,7 +9,7 @@ from mock_node import Tasks, Threads
 
 from onceward_client import AsyncOnceward, Onceward
 
-OPTIONS = {"deadline": 30}
+OPTIONS = {"deadline": 30, "token": "secret\n"}
 threads = ThreadPoolExecutor(1_000)
 
 

@@ -18,6 +18,8 @@ import psycopg
 from onceward_client import Onceward
 
 HERE, JAVASCRIPT = Path(__file__).parent, os.environ["JAVASCRIPT_PROJECT"]
+ORMS = ["prisma", "drizzle", "kysely", "knex"]
+IN_NODE = {"express": "apps/till.mjs"} | dict.fromkeys(ORMS, "apps/till-orm.mjs")
 onceward = Onceward(os.environ["ONCEWARD_NODES"].split(), deadline=100)
 http = httpx.Client(timeout=100, trust_env=False, limits=httpx.Limits(max_keepalive_connections=0))
 
@@ -118,11 +120,12 @@ class Database:
     def options(self, kind, **more):
         """The options of a process that uses this database."""
         path = f"{os.environ['PYTHONPATH']}:{HERE}/apps"
+        more |= {"LINE": recipe(kind.title(), "receipts")} if kind in ORMS else {}
         return {"cwd": JAVASCRIPT, "env": os.environ | {"DATABASE": self.url, "KIND": kind, "PYTHONPATH": path} | more}
 
     def manage(self, kind, *arguments):
         program = [sys.executable, "-m", "till_django" if "django" in kind else "till_sqlalchemy"]
-        command = [*(["node", "apps/till.mjs"] if kind == "express" else program), *arguments]
+        command = [*(["node", IN_NODE[kind]] if kind in IN_NODE else program), *arguments]
         return subprocess.check_output(command, text=True, **self.options(kind))
 
 
@@ -136,7 +139,7 @@ class App(Process):
         if "async" in kind or "fastapi" in kind:
             server = f"uvicorn --no-access-log --lifespan off --fd {fd}"
         command = [sys.executable, "-m", *server.split(), f"till_{kind.split('-')[0]}:app"]
-        command = ["node", "apps/till.mjs", str(fd)] if kind == "express" else command
+        command = ["node", IN_NODE[kind], str(fd)] if kind in IN_NODE else command
         super().__init__(command, pass_fds=[fd], stderr=log, **database.options(kind, **variables))
 
     def pay(self, ref, path="pay", user=None, key=None, timeout=100, **orders):

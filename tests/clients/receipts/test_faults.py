@@ -45,7 +45,7 @@ def sweep(app):
         return app.sweep()
 
 
-@pytest.mark.parametrize(("kind", "isolation"), list(zip(KINDS, LEVELS * 3, strict=True)))
+@pytest.mark.parametrize(("kind", "isolation"), [*zip(KINDS, LEVELS * 3, strict=True), ("prisma", LEVELS[0])])
 def test_each_payment_exists_once_or_not_at_all(kind, isolation, postgres, started, receiver, tmp_path):
     database, accounts = postgres(kind, isolation), [name() for _ in range(7)]
     apps = [started(App(kind, database, (tmp_path / "log").open("a"))) for _ in range(2)]

@@ -112,6 +112,7 @@ def test_after_a_kill_before_the_commit_the_retry_pays(app, ref):
 @among(ON_POSTGRES)
 def test_after_a_kill_behind_the_commit_the_event_comes_with_a_retry_or_without(app):
     retried, left = name(), name()
+    app.sweep()
     with app.database.connect() as holder:
         holder.execute("SELECT pg_advisory_lock(1)")
         answers = [threads.submit(app.pay, ref, sql=at_commit(WAIT)) for ref in (retried, left)]

@@ -13,7 +13,7 @@ from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session
 from standardwebhooks import Webhook
 
-from onceward_client import AsyncOnceward, OtherRequest
+from onceward_client import AsyncOnceward, Fenced, OtherRequest
 
 NODES = os.environ["ONCEWARD_NODES"].split()
 PAY = text("INSERT INTO payments (ref) VALUES ('task') RETURNING id")
@@ -32,11 +32,30 @@ def test_once_renews_takes_over_and_forgets_as_it_is_told():
     until(lambda: onceward.once(account, "k", lambda: "again") == "again")
 
 
-def test_the_handler_of_a_webhook_keeps_its_lease():
+def test_the_handler_of_a_webhook_keeps_its_lease_until_it_hangs():
     sender, secret, now = name(), "whsec_" + "a" * 32, datetime.now(timezone.utc)
     headers = {"webhook-id": "m", "webhook-timestamp": str(int(now.timestamp()))}
     headers["webhook-signature"] = Webhook(secret).sign("m", now, "{}")
     assert onceward.handle_webhook(sender, secret, headers, "{}", lambda _: renewed(sender, "m"), lease=2)
+
+    def hang(_):
+        assert onceward.handle_webhook(other, secret, headers, "{}", print)
+
+    with pytest.raises(Fenced):
+        onceward.handle_webhook(other := name(), secret, headers, "{}", hang, lease=1, renew_for=0.5)
+
+
+def test_long_work_of_once_keeps_its_lease_with_a_warning(monkeypatch, caplog):
+    monkeypatch.setattr("onceward_client._attempts.RENEW_MAX", 0)
+    assert onceward.once(account := name(), "k", lambda: renewed(account, "k"), lease=2, on_lease_expiry="takeover")
+    assert caplog.text.count("renew_for") == 1
+
+
+def test_an_integer_key_or_account_stands_for_its_digits():
+    number = int(name()[1:], 16)
+    assert (onceward.once(number, 7, lambda: 1), onceward.once(str(number), "7", lambda: 2)) == (1, 1)
+    with onceward.reserve([("5/year", number, 5)]):
+        assert not onceward.check("5/year", str(number)).allowed
 
 
 def test_a_cancelled_task_is_rolled_back_and_a_committed_one_is_found(postgres):

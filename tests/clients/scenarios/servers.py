@@ -32,8 +32,8 @@ class Resolver(asyncio.DatagramProtocol):
 
 
 class Call:
-    def __init__(self, server, connection, writer, path, body):
-        self.server, self.writer, self.path, self.body = server, writer, path, body
+    def __init__(self, server, connection, writer, head, body):
+        self.server, self.writer, self.head, self.path, self.body = server, writer, head.lower(), head.split()[1], body
         #: Calls and connections are numbered from 0.
         self.number, self.connection = len(server.calls), connection
 
@@ -49,7 +49,7 @@ class Call:
 class Server:
     def __init__(self, address, port, behave, tls):
         self.address, self.port, self.behave, self._tls = address, port, behave, tls
-        self.url = f"http://{address}:{port}"
+        self.url = f"{'https' if tls else 'http'}://{address}:{port}"
         self.calls, self.open, self.most_open, self._numbers = [], set(), 0, count()
 
     async def start(self):
@@ -69,7 +69,7 @@ class Server:
                 head = (await reader.readuntil(b"\r\n\r\n")).decode()
                 length = re.search(r"(?i)content-length: (\d+)", head)
                 body = await reader.readexactly(int(length[1]) if length else 0)
-                self.calls.append(Call(self, number, writer, head.split()[1], json.loads(body or "{}")))
+                self.calls.append(Call(self, number, writer, head, json.loads(body or "{}")))
                 self.behave(self.calls[-1])
         self.open.remove(writer)
         writer.transport.abort()

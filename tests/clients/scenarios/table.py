@@ -158,7 +158,30 @@ async def requests_pass_without_waiting_for_a_frozen_node_until_it_thaws(is_name
         await asyncio.sleep(0.1)
 
 
+@scenarios(at_once=None, after_the_first_bytes=b"")
+async def a_balancer_that_accepts_and_closes_is_an_outage(reply, world):
+    await world.without_http(reply)
+    same(await world.in_turn(3), {200})
+
+
+@scenario
+async def the_wrong_scheme_is_no_outage(world):
+    # These are what a node answers: without TLS an error, and with it an alert.
+    await world.without_http(b"HTTP/1.1 400 x\r\n\r\n" if world.named.startswith("https") else b"\x15\3\3\0\2\2\x32")
+    same(await world.in_turn(3) | await world.at_once(5), {503})
+
+
 # Names
+
+
+@scenario
+async def an_absolute_name_gets_the_usual_headers(world):
+    server = await world.server(node)
+    world.urls = [world.named.replace(".test", ".test.")]
+    same(await world.in_turn(1) | await world.in_turn(1, "once"), {429, "done"})
+    for call in (call for call in server.calls if call.body):
+        for header in "user-agent: onceward-client", "accept-encoding: identity", "authorization: bearer secret":
+            assert f"\n{header}\r" in call.head, call.head
 
 
 @scenarios(unknown=False, silent_resolver=True)
@@ -194,7 +217,7 @@ async def a_name_is_followed_to_its_new_address(world):
 @scenarios(right=(None, 429), for_another_name=("other.test", 503))
 async def tls_needs_a_certificate_for_the_name(case, world):
     await world.server(node, certified=case[0] or world.name)
-    world.urls = [world.named.replace("http", "https")]
+    world.urls = [world.named.replace("http:", "https:")]
     same(await world.in_turn(2) | await world.at_once(5), {case[1]})
 
 

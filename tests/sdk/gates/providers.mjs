@@ -116,7 +116,7 @@ const CASES = {
   paddle: {
     type: "customer.created",
     body: (id) => json({ event_id: id, notification_id: `ntf_${id}`, event_type: "customer.created" }),
-    others: [{ fields: { notification_id: "ntf_2" } }],
+    replays: [{ fields: { notification_id: "ntf_2" } }],
     async sign(secret, body) {
       const at = (ts) => ({ "paddle-signature": `ts=${ts};h1=${createHmac("sha256", secret).update(`${ts}:${body}`).digest("hex")}` });
       assert.ok(await this.verify(secret, { body, headers: at(nowS() + TOLERANCE_S) }));
@@ -125,6 +125,7 @@ const CASES = {
     verify: (secret, { body, headers }) => new Paddle("key").webhooks.isSignatureValid(body, secret, headers["paddle-signature"]),
   },
   "twilio's forms": {
+    countsQuery: true,
     provider: "twilio",
     more: { public_url: `${PUBLIC_URL}/hooks/{name}/` },
     answer: ["text/xml", new twilio.twiml.MessagingResponse().toString()],
@@ -137,6 +138,7 @@ const CASES = {
     verify: (secret, { body, headers, url }) => twilio.validateRequest(secret, headers["x-twilio-signature"], PUBLIC_URL + url, formOf(body)),
   },
   "twilio's JSON": {
+    countsQuery: true,
     provider: "twilio",
     more: { public_url: PUBLIC_URL },
     answer: ["text/xml", new twilio.twiml.VoiceResponse().toString()],
@@ -153,6 +155,7 @@ const CASES = {
   svix: standard(SvixWebhook, "svix"),
   gitlab: standard(StandardWebhook, "webhook", { type: "Push_Hook", headers: { "x-gitlab-event": "Push Hook" } }),
   hubspot: {
+    countsQuery: true,
     more: { public_url: PUBLIC_URL },
     type: "event",
     hasNoId: true,
@@ -183,6 +186,7 @@ const CASES = {
     },
   },
   postmark: {
+    countsQuery: true,
     type: "Bounce",
     hasNoId: true,
     user: "postmark:",
@@ -191,6 +195,7 @@ const CASES = {
     verify: (secret, { headers }) => headers.authorization === `Basic ${btoa(`postmark:${secret}`)}`,
   },
   "gitlab-token": {
+    countsQuery: true,
     type: "Push_Hook",
     hasNoId: true,
     body: (id) => json({ after: id }),
@@ -199,6 +204,7 @@ const CASES = {
     others: [{ headers: { "x-gitlab-event": "System Hook" } }],
   },
   telegram: {
+    countsQuery: true,
     type: "event",
     hasNoId: true,
     body: (text) => json({ update_id: 1, message: { text } }),
@@ -209,6 +215,7 @@ const CASES = {
     },
   },
   "a scheme of one's own": {
+    countsQuery: true,
     more: { provider: undefined, scheme: { signature_header: "X-Sig", hash: "sha512", encoding: "base64", event_id: "{body.n.0}" } },
     type: "event",
     body: (id) => json({ n: [id] }),
@@ -261,7 +268,7 @@ for (const [name, its] of Object.entries(CASES)) {
       assert.deepEqual((await site.send(`whsec_${btoa("a guess")}`, id)).decision, [401, null]);
       const { decision, accepted } = await site.send(secret, id, { attempt: 1 });
       assert.deepEqual(decision, [200, "false"]);
-      assert.deepEqual((await site.send(OTHER, id, { attempt: 2 })).decision, [200, "true"]);
+      assert.deepEqual((await site.send(secret, id, { attempt: 2 })).decision, [200, "true"]);
       assert.deepEqual(await site.next(), accepted);
     }
     const inbox = (await read("/v1/gates/api/inboxes")).inboxes.find(({ name }) => name === site.inbox);
@@ -272,11 +279,17 @@ for (const [name, its] of Object.entries(CASES)) {
 
   check(`${name}: each subscriber gets the event once`, async (t) => {
     const [site, id] = [await start(t, name, its), randomUUID()];
-    for (const subscriber of [{}, { to: "/hooks/test?version=new" }, { to: "/hooks/deploy?a=b%20c" }, ...(its.others ?? [])]) {
-      const { decision, accepted } = await site.send(SECRET, id, subscriber);
+    const query = [{ to: "/hooks/test?version=new" }];
+    const subscribers = [{}, { secret: OTHER }, { to: "/hooks/deploy?a=b%20c" }, ...(its.countsQuery ? query : []), ...(its.others ?? [])];
+    for (const { secret = SECRET, ...subscriber } of subscribers) {
+      site.secret = secret;
+      const { decision, accepted } = await site.send(secret, id, subscriber);
       assert.deepEqual(decision, [200, "false"], JSON.stringify(subscriber));
       assert.deepEqual(await site.next(), accepted);
-      assert.deepEqual((await site.send(SECRET, id, { ...subscriber, attempt: 1 })).decision, [200, "true"]);
+      assert.deepEqual((await site.send(secret, id, { ...subscriber, attempt: 1 })).decision, [200, "true"]);
+    }
+    for (const copy of [...(its.countsQuery ? [] : query), ...(its.replays ?? [])]) {
+      assert.deepEqual((await site.send(SECRET, id, copy)).decision, [200, "true"], JSON.stringify(copy));
     }
   });
 }

@@ -1,7 +1,7 @@
 //! The layer that runs a handler once for each `Idempotency-Key`, and replays its response.
 
 use std::{
-    panic::AssertUnwindSafe,
+    panic::{AssertUnwindSafe, resume_unwind},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
@@ -15,7 +15,7 @@ use axum::{
 use futures::FutureExt;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use serde_json::{Value, json};
-use tracing::{Instrument, error, warn};
+use tracing::{error, warn};
 
 use super::{
     Next, OfRequest,
@@ -26,14 +26,14 @@ use super::{
 };
 use crate::{
     Answer, Begin, Error, OnLeaseExpiry, Onceward,
-    attempts::{Completed, Held, not_kept},
+    attempts::{Completed, Held, RENEW_MAX, not_kept},
     multipart, new_id,
 };
 
-/// How long a lease is renewed. After that, the key of a handler that hangs follows `on_lease_expiry`.
-const RENEW_MAX: Duration = Duration::from_secs(600);
-
 /// Runs the handler once for each `Idempotency-Key` of an account. Retries get the same response.
+///
+/// With a key, the handler runs in a task of its own, which [`Onceward::shutdown`] waits for. It has the request's span
+/// and extensions, but no task-locals of outer layers.
 ///
 /// A mistake in its options is a panic.
 #[derive(Clone)]
@@ -192,8 +192,9 @@ impl Idempotency {
             Err(problem) => return refuse(problem),
         };
         // The server drops this future if the client hangs up. The task goes on, and keeps its slots.
+        let onceward = self.onceward.clone();
         let task = async move { self.run_once(&account, &key, head, body, next, &outer).await.into_response() };
-        tokio::spawn(task.in_current_span()).await.unwrap_or_else(|_| Problem::handler_failed().into_response())
+        onceward.uninterrupted(task).await.unwrap_or_else(|| Problem::handler_failed().into_response())
     }
 
     /// The account and the key of a request. `None` if the layer leaves it alone.
@@ -260,21 +261,26 @@ impl Idempotency {
             return Ok(stored::replay(&answer.parse::<Value>().map_err(not_begun)?["response"], &head.headers));
         }
         let held = self.onceward.held(&begin, answer.token().map_err(|_| refusal(&answer))?);
-        let renewal = held.renew(lease, RENEW_MAX);
+        let renewal = held.renew(lease, Some(RENEW_MAX));
         let attempt = Attempt { held, state: Arc::default() };
         head.extensions.insert(attempt.clone());
         // A retry may come from a client that reads no compressed responses.
         head.headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("identity"));
         let handled = async { stored::capture(run(next, Request::from_parts(head, body.into())).await).await };
+        let mut panic = None;
         let (stored, response) = match AssertUnwindSafe(handled).catch_unwind().await {
             Ok(Ok(captured)) => captured,
-            _ => {
+            outcome => {
+                panic = outcome.err();
                 let failed = || Problem::handler_failed().into_response();
                 stored::capture(failed()).await.unwrap_or_else(|_| (not_kept(500), failed()))
             }
         };
         let finished = self.finish(attempt, response.status(), stored).await;
         drop(renewal);
+        if let Some(panic) = panic {
+            resume_unwind(panic);
+        }
         finished.map(|()| response)
     }
 

@@ -17,7 +17,11 @@ use std::{
 };
 
 pub use address::address_key;
-use axum::{extract::Request, http::request::Parts, response::Response};
+use axum::{
+    extract::Request,
+    http::request::Parts,
+    response::{IntoResponse, Response},
+};
 use futures::future::BoxFuture;
 pub use idempotency::{Attempt, AttemptEnded, Idempotency};
 pub use rate_limit::RateLimit;
@@ -60,7 +64,10 @@ impl<S> Layer<S> for Idempotency {
 
 impl<S> Service<Request> for Guarded<S>
 where
-    S: Service<Request, Response = Response, Error = Infallible, Future: Send + 'static> + Clone + Send + 'static,
+    S: Service<Request, Response: IntoResponse + 'static, Error = Infallible, Future: Send + 'static>
+        + Clone
+        + Send
+        + 'static,
 {
     type Response = Response;
     type Error = Infallible;
@@ -72,7 +79,8 @@ where
     }
 
     fn call(&mut self, request: Request) -> Self::Future {
-        let (guard, next) = (self.guard.clone(), Next::new(self.inner.clone()));
+        let (guard, next) =
+            (self.guard.clone(), Next::new(self.inner.clone().map_response(IntoResponse::into_response)));
         Box::pin(async move {
             Ok(match guard {
                 Guard::RateLimit(limit) => limit.answer(request, next).await,

@@ -3,7 +3,7 @@
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use axum::{
-    extract::{ConnectInfo, Request},
+    extract::{ConnectInfo, Request, connect_info::MockConnectInfo},
     http::{StatusCode, request::Parts},
     response::{IntoResponse, Response},
 };
@@ -290,7 +290,10 @@ impl RateLimit {
     }
 
     fn key_of(&self, head: &Parts) -> Result<String, Problem> {
-        let client = || head.extensions.get::<ConnectInfo<SocketAddr>>().map(|client| key_of_address(client.ip()));
+        let client = || {
+            let real = head.extensions.get::<ConnectInfo<SocketAddr>>().map(|client| client.0);
+            Some(key_of_address(real.or_else(|| Some(head.extensions.get::<MockConnectInfo<SocketAddr>>()?.0))?.ip()))
+        };
         let key = self.own_key(head).or_else(client).ok_or_else(|| {
             self.checker
                 .misconfigured("the request has no key: serve with into_make_service_with_connect_info::<SocketAddr>()")

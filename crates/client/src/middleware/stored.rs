@@ -1,12 +1,14 @@
 //! Responses of handlers: as they are kept under a key, and as they are replayed.
 
 use axum::{
-    body::Body,
+    body::{Body, Bytes, HttpBody},
     http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header},
     response::{IntoResponse, Response},
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
-use futures::{StreamExt, stream};
+use futures::{Stream, StreamExt, stream};
+use http_body_util::{BodyExt, BodyStream, StreamBody};
+use hyper::body::Frame;
 use serde_json::{Map, Value, json};
 
 use super::problem::Problem;
@@ -36,12 +38,16 @@ const CORS_PREFIX: &str = "access-control-";
 /// Reads as much of the body as is kept. Returns what to store, and the response for the client.
 pub(super) async fn capture(response: Response) -> Result<(Value, Response), axum::Error> {
     let (head, body) = response.into_parts();
-    let (status, mut rest, mut first) = (head.status.as_u16(), body.into_data_stream(), Vec::new());
-    while let Some(chunk) = rest.next().await {
-        first.extend_from_slice(&chunk?);
+    let is_sized = body.size_hint().exact().is_some();
+    let (status, mut rest, mut first) = (head.status.as_u16(), BodyStream::new(body), Vec::new());
+    let mut trailers = None;
+    while let Some(frame) = rest.next().await {
+        match frame?.into_data() {
+            Ok(chunk) => first.extend_from_slice(&chunk),
+            Err(other) => trailers = other.into_trailers().ok(),
+        }
         if first.len() > BODY_BYTES_MAX {
-            let body = Body::from_stream(stream::once(async { Ok(first.into()) }).chain(rest));
-            return Ok((not_kept(status), Response::from_parts(head, body)));
+            return Ok((not_kept(status), Response::from_parts(head, joined(first, rest))));
         }
     }
     let stored = match (kept_headers(&head.headers), str::from_utf8(&first)) {
@@ -51,7 +57,17 @@ pub(super) async fn capture(response: Response) -> Result<(Value, Response), axu
             json!({ "status": status, "headers": headers, "body": STANDARD.encode(&first), "body_encoding": "base64" })
         }
     };
-    Ok((stored, Response::from_parts(head, first.into())))
+    let body = match trailers {
+        None => first.into(),
+        Some(trailers) if is_sized => Body::new(Body::from(first).with_trailers(async { Some(Ok(trailers)) })),
+        // HTTP/1.1 sends trailers only after a body without a length.
+        Some(trailers) => joined(first, stream::iter([Ok(Frame::trailers(trailers))])),
+    };
+    Ok((stored, Response::from_parts(head, body)))
+}
+
+fn joined(first: Vec<u8>, rest: impl Stream<Item = Result<Frame<Bytes>, axum::Error>> + Send + 'static) -> Body {
+    Body::new(StreamBody::new(stream::iter([Ok(Frame::data(first.into()))]).chain(rest)))
 }
 
 /// `None` if a value is not text.

@@ -6,7 +6,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use reqwest::{Client, ClientBuilder};
+use reqwest::{
+    Client, ClientBuilder, Url,
+    header::{ACCEPT_ENCODING, HeaderValue},
+};
 
 use super::addresses::{Addresses, Resolver};
 use crate::lock;
@@ -23,6 +26,7 @@ pub(super) struct Connections {
     pub fresh: Client,
     /// The user's client looks names up by itself.
     addresses: Option<Arc<Addresses>>,
+    is_tls: bool,
     pool: Mutex<Pool>,
 }
 
@@ -33,14 +37,18 @@ struct Pool {
 }
 
 impl Connections {
-    pub(super) fn to(host: &str) -> reqwest::Result<Connections> {
-        let addresses = Addresses::of(host);
-        let fresh = builder(Resolver { addresses: addresses.clone(), takes_turns: true }).pool_max_idle_per_host(0);
-        Ok(Connections { fresh: fresh.build()?, addresses: Some(addresses), pool: Mutex::default() })
+    pub(super) fn to(url: &Url) -> reqwest::Result<Connections> {
+        let (addresses, is_tls) = (Addresses::of(url.host_str().unwrap_or_default()), url.scheme() == "https");
+        Ok(Connections {
+            fresh: client(&addresses, is_tls, true)?,
+            addresses: Some(addresses),
+            is_tls,
+            pool: Mutex::default(),
+        })
     }
 
     pub(super) fn of(http: Client) -> Connections {
-        Connections { fresh: http, addresses: None, pool: Mutex::default() }
+        Connections { fresh: http, addresses: None, is_tls: false, pool: Mutex::default() }
     }
 
     /// Returns the client that keeps its connections.
@@ -50,7 +58,7 @@ impl Connections {
         if let Some(http) = http {
             return Ok(http.clone());
         }
-        Ok(http.insert(builder(Resolver { addresses: addresses.clone(), takes_turns: false }).build()?).clone())
+        Ok(http.insert(client(addresses, self.is_tls, false)?).clone())
     }
 
     pub(super) fn close(&self) {
@@ -82,6 +90,27 @@ impl Connections {
     }
 }
 
-fn builder(resolver: Resolver) -> ClientBuilder {
-    Client::builder().no_proxy().dns_resolver(resolver).connect_timeout(CONNECT_MAX).pool_idle_timeout(IDLE_MAX)
+fn client(addresses: &Arc<Addresses>, is_tls: bool, is_fresh: bool) -> reqwest::Result<Client> {
+    let builder = || {
+        Client::builder()
+            .no_proxy()
+            .user_agent("onceward-client")
+            .default_headers([(ACCEPT_ENCODING, HeaderValue::from_static("identity"))].into_iter().collect())
+            .dns_resolver(Resolver { addresses: addresses.clone(), takes_turns: is_fresh })
+            .connect_timeout(CONNECT_MAX)
+            .pool_idle_timeout(IDLE_MAX)
+            .pool_max_idle_per_host(if is_fresh { 0 } else { usize::MAX })
+    };
+    // On a system without CAs, a client that could speak TLS can't be built.
+    builder().build().or_else(|error| if is_tls { Err(error) } else { builder().tls_certs_only([]).build() })
 }
+
+/// Any crate of a program may turn on reqwest's TLS. Its own method of this name then takes precedence.
+#[allow(dead_code)]
+trait WithoutTls: Sized {
+    fn tls_certs_only(self, _: [(); 0]) -> Self {
+        self
+    }
+}
+
+impl WithoutTls for ClientBuilder {}

@@ -56,12 +56,16 @@ impl Failure {
 impl From<reqwest::Error> for Failure {
     fn from(error: reqwest::Error) -> Failure {
         let first: &(dyn Error + 'static) = &error;
-        let chain = || successors(Some(first), |&error| error.source());
+        let chain = || successors(Some(first), |&error| behind(error));
         let io = chain().filter_map(|error| error.downcast_ref::<io::Error>()).last();
         let reason = chain().last().unwrap_or(first).to_string();
         // Only what is known to come from the other side counts against a node.
         let cause = match io.map(io::Error::kind) {
             _ if error.is_connect() && error.is_timeout() => Cause::TimedOut,
+            // Something answers, but not in HTTP, as a node with TLS does to a URL with `http://`.
+            _ if chain().filter_map(|error| error.downcast_ref()).any(hyper::Error::is_parse) => {
+                return Failure::new(Cause::Own, format!("{reason}; a node with TLS needs https://"), true);
+            }
             // A resolver that can't open a socket may report that the name doesn't exist.
             _ if error.is_dns() => match io.and_then(io::Error::raw_os_error) {
                 None if UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).is_ok() => Cause::Unreachable,
@@ -79,6 +83,14 @@ impl From<reqwest::Error> for Failure {
             None => Cause::Broken,
         };
         Failure::new(cause, reason, !(error.is_connect() || error.is_builder()))
+    }
+}
+
+/// The `source` of an `io::Error` leaves out the error that it wraps.
+fn behind<'e>(error: &'e (dyn Error + 'static)) -> Option<&'e (dyn Error + 'static)> {
+    match error.downcast_ref::<io::Error>() {
+        Some(io) => Some(io.get_ref()?),
+        None => error.source(),
     }
 }
 

@@ -67,6 +67,10 @@ impl Transport {
         self.nodes.iter().for_each(|node| node.connections.close());
     }
 
+    pub(crate) fn names(&self) -> Vec<&str> {
+        self.nodes.iter().map(|node| node.name.as_str()).collect()
+    }
+
     pub(crate) fn node_count(&self) -> usize {
         self.nodes.len()
     }

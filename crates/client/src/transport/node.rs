@@ -57,7 +57,7 @@ impl Node {
         if shared.len() >= SHARED_MAX {
             shared.retain(|_, node| Arc::strong_count(node) > 1);
         }
-        let connections = Connections::to(url.host_str().unwrap_or_default())?;
+        let connections = Connections::to(&url)?;
         let node = Node::new(url.as_str().trim_end_matches('/'), url.origin().ascii_serialization(), connections);
         Ok(shared.entry(url).or_insert(node).clone())
     }

@@ -7,6 +7,7 @@ mod layers;
 mod mock;
 mod options;
 mod outages;
+mod work;
 
 use std::time::{Duration, Instant};
 

@@ -1,16 +1,19 @@
 //! The application of `tests/clients/README.md` in axum.
 
-use std::{collections::HashMap, convert::Infallible, net::SocketAddr, thread, time::Duration};
+use std::{
+    collections::HashMap, convert::Infallible, net::SocketAddr, panic::AssertUnwindSafe, thread, time::Duration,
+};
 
 use axum::{
     Extension, Json, Router,
     body::{Body, Bytes},
-    extract::{Query, State},
+    extract::{Query, Request, State},
     http::{StatusCode, Uri, request::Parts},
+    middleware::{Next, from_fn},
     response::{IntoResponse, Response},
     routing::{get, post},
 };
-use futures::{StreamExt, stream};
+use futures::{FutureExt, StreamExt, stream};
 use onceward_client::{
     Cost, Onceward,
     middleware::{Attempt, Idempotency, RateLimit},
@@ -71,6 +74,9 @@ async fn serve(listener: TcpListener, nodes: Vec<String>, bank: String) {
         .layer(leased(paid.clone()))
         .layer(idempotency.max_body_bytes(10_000))
         .layer(leased(paid).when(|head| head.headers.contains_key("x-outer")))
+        .layer(from_fn(async |request: Request, next: Next| {
+            AssertUnwindSafe(next.run(request)).catch_unwind().await.map_err(|_| StatusCode::INTERNAL_SERVER_ERROR)
+        }))
         .with_state(Api::new(bank));
     axum::serve(listener, app.into_make_service_with_connect_info::<SocketAddr>()).await.unwrap();
 }

@@ -121,13 +121,8 @@ async fn each_way_out_frees_the_slot_before_the_client_knows(user: &User<'_>) {
         (user.post("").header("x-outer", "paid").header("x-limit", "missing"), 503, 0),
         (user.post("").header("x-outer", "paid").header("idempotency-key", ""), 400, 0),
     ] {
-        if status == 500 && user.app.name == "axum" {
-            // axum closes the connection of a handler that panics.
-            user.unless(request.send().await.is_ok(), ()).await;
-        } else {
-            let told = format!("{}: {request:?}", user.name);
-            assert_eq!(user.send(request).await.status, status, "{told}");
-        }
+        let told = format!("{}: {request:?}", user.name);
+        assert_eq!(user.send(request).await.status, status, "{told}");
         spent += cost;
         user.expect([0, spent, 0]).await;
     }

@@ -6,7 +6,6 @@ mod axum_app;
 mod balancer;
 mod bank;
 mod cases;
-mod driver;
 mod floods;
 mod kills;
 mod leases;
@@ -95,6 +94,15 @@ async fn the_client_for_javascript_does_what_its_readme_says() {
     let mut script = Command::new("node");
     script.arg("sdk/client.mjs").arg(installed("ONCEWARD_SDK_JAVASCRIPT"));
     works(script, &mut Cluster::builder().start().await).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_fakes_answer_as_a_node_does() {
+    let (cluster, project) = (Cluster::builder().nodes(1).start().await, javascript_project(ROOT.as_ref()).await);
+    let fake = onceward_client::testing::FakeCluster::start().await.unwrap();
+    let mut pytest = python(&cluster, ["pytest", "-q", "-p", "no:cacheprovider", "clients/fakes"]);
+    pytest.env("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1").env("JAVASCRIPT_PROJECT", project.path());
+    succeeds(pytest.env("RUST_FAKE", &fake.url)).await;
 }
 
 /// The tree that has the clients' tests: the checkout, or the commit that `ONCEWARD_CLIENT_TESTS` names.

@@ -25,6 +25,12 @@ async fn every_way_out_of_a_request_commits_all_or_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn handlers_do_the_same_with_a_key_as_without() {
+    let (_cluster, mut pytest, _project) = start("test_sessions.py").await;
+    succeeds(pytest.arg("clients/receipts/test_orms.py")).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_recipes_work_with_their_frameworks() {
     let (mut cluster, mut pytest, _project) = start("test_recipes.py").await;
     succeeds(pytest.arg("clients/receipts/test_tasks.py")).await;
@@ -42,8 +48,8 @@ async fn payments_in_sqlalchemy_outlast_kills_and_freezes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn payments_in_express_outlast_kills_and_freezes() {
-    payments_outlast_faults("express").await;
+async fn payments_in_node_outlast_kills_and_freezes() {
+    payments_outlast_faults("express or prisma").await;
 }
 
 /// The script disturbs the applications, and this function the nodes.

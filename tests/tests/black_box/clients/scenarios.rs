@@ -1,51 +1,74 @@
 //! One table of scenarios, `tests/clients/scenarios/table.py`, against each client and runtime.
 
-use std::{env, ffi::OsStr, path::Path, thread};
+use std::{ffi::OsStr, path::Path};
 
 use tokio::process::Command;
 
-use super::{ROOT, driver, javascript_project, succeeds};
+use super::{ROOT, javascript_project, succeeds};
 use crate::scripts::installed;
 
-/// With this variable, the test for Rust is its own driver.
-const DRIVER: &str = "ONCEWARD_TEST_DRIVER";
+const RUST_TARGET: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/driver");
 
-fn scenarios(driver: impl AsRef<OsStr>) -> Command {
+fn scenarios(scheme: &str, driver: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new(format!("{ROOT}/tests/clients/scenarios/run"));
-    command.arg(driver);
+    command.arg(driver).env("ONCEWARD_SCHEMES", scheme);
     command
 }
 
-#[tokio::test]
-async fn the_scenarios_hold_in_python() {
+fn cargo(subcommand: &str) -> Command {
+    let mut cargo = Command::new(env!("CARGO"));
+    cargo.args([subcommand, "--locked", "--target-dir", RUST_TARGET]).current_dir("clients/rust");
+    cargo
+}
+
+async fn in_python(scheme: &str) {
     for kind in ["threads", "tasks"] {
-        let mut command = scenarios(installed("ONCEWARD_SDK_PYTHON"));
+        let mut command = scenarios(scheme, installed("ONCEWARD_SDK_PYTHON"));
         command.args(["-B", "clients/python/driver.py", kind]).env("PYTHONPATH", format!("{ROOT}/clients/python/src"));
         succeeds(&mut command).await;
     }
 }
 
-#[tokio::test]
-async fn the_scenarios_hold_in_node_bun_and_deno() {
+async fn in_javascript(scheme: &str) {
     let project = javascript_project(ROOT.as_ref()).await;
     let packages = Path::new(&installed("ONCEWARD_SDK_JAVASCRIPT")).join("node_modules");
     let (bun, deno) = if cfg!(target_arch = "aarch64") { ("aarch64", "arm64") } else { ("x64-baseline", "x64") };
-    let bun = scenarios(packages.join(format!("@oven/bun-linux-{bun}/bin/bun")));
-    let mut deno = scenarios(packages.join(format!("@deno/linux-{deno}-glibc/deno")));
+    let bun = scenarios(scheme, packages.join(format!("@oven/bun-linux-{bun}/bin/bun")));
+    let mut deno = scenarios(scheme, packages.join(format!("@deno/linux-{deno}-glibc/deno")));
     deno.args(["run", "--allow-net"]).env("DENO_DIR", project.path().join(".deno"));
-    for mut command in [scenarios("node"), bun, deno] {
+    for mut command in [scenarios(scheme, "node"), bun, deno] {
         succeeds(command.arg("driver.mjs").current_dir(project.path())).await;
     }
 }
 
+async fn in_rust(scheme: &str) {
+    // With its test, so that the libraries have the same features in each build.
+    succeeds(cargo("test").args(["--test", "layers", "--no-run"])).await;
+    succeeds(&mut scenarios(scheme, format!("{RUST_TARGET}/debug/driver"))).await;
+}
+
 #[tokio::test]
-async fn the_scenarios_hold_in_rust() {
-    if env::var_os(DRIVER).is_some() {
-        return driver::run().await;
-    }
-    let mut command = scenarios(env::current_exe().unwrap());
-    command.args(["--exact", thread::current().name().unwrap(), "--nocapture"]).env(DRIVER, "1");
-    // The tests are built without the client's feature `https`.
-    let chosen = format!("^(?!tls_).*({})", env::var("ONCEWARD_SCENARIOS").unwrap_or_default());
-    succeeds(command.env("ONCEWARD_SCENARIOS", chosen)).await;
+async fn the_scenarios_hold_in_python() {
+    in_python("http").await;
+}
+
+#[tokio::test]
+async fn the_scenarios_hold_in_node_bun_and_deno() {
+    in_javascript("http").await;
+}
+
+#[tokio::test]
+async fn the_scenarios_hold_in_rust_and_its_layers_change_no_response() {
+    // As in an image without CAs.
+    let runner = "target.'cfg(all())'.runner = 'env SSL_CERT_FILE=/dev/null SSL_CERT_DIR='";
+    succeeds(cargo("test").args(["--test", "layers", "--config", runner])).await;
+    in_rust("http").await;
+}
+
+/// It runs alone, because a handshake that the machine delays is a real failure to a client.
+#[tokio::test]
+async fn the_scenarios_hold_over_tls() {
+    in_python("https").await;
+    in_javascript("https").await;
+    in_rust("https").await;
 }

@@ -17,7 +17,8 @@ struct Order {
     keys: Vec<String>,
 }
 
-pub async fn run() {
+#[tokio::main(flavor = "current_thread")]
+async fn main() {
     let mut known = None;
     for line in stdin().lines() {
         let order: Order = serde_json::from_str(&line.unwrap()).unwrap();
@@ -31,7 +32,7 @@ pub async fn run() {
 }
 
 fn client(order: &Order) -> Onceward {
-    Onceward::new(&order.nodes).unwrap().with_deadline(Duration::from_secs(30))
+    Onceward::new(&order.nodes).unwrap().with_deadline(Duration::from_secs(30)).with_token(Some("secret\n".to_owned()))
 }
 
 async fn act(onceward: &Onceward, app: &Router, order: &Order, key: &str) -> Value {

@@ -1,0 +1,92 @@
+//! Idempotency keys. Their leases and results end by the real clock.
+
+use std::{
+    collections::HashMap,
+    time::{Duration, Instant},
+};
+
+use serde_json::{Value, json};
+
+use super::{Reply, list, problem, text};
+
+#[derive(Default)]
+pub(super) struct Keys {
+    records: HashMap<(String, String), Record>,
+    tokens: HashMap<(String, String), u64>,
+}
+
+struct Record {
+    begin: Value,
+    completion: Option<Value>,
+    /// The end of the lease, or of the completion.
+    ends_at: Instant,
+}
+
+impl Keys {
+    pub(super) fn begin(&mut self, body: &Value) -> Reply {
+        let (name, now) = (name(text(&body["account"]), text(&body["key"])), Instant::now());
+        let token = self.tokens.entry(name.clone()).or_default();
+        match self.records.get(&name).filter(|known| known.completion.is_none() || now < known.ends_at) {
+            Some(known) if known.begin["fingerprint"] != body["fingerprint"] => {
+                return problem(422, "fingerprint_mismatch", "the key was used for another request");
+            }
+            Some(Record { completion: Some(completion), .. }) => {
+                return (200, json!({ "state": "completed", "response": completion["response"] }));
+            }
+            Some(known) if now < known.ends_at => {
+                if body["attempt_id"].is_null() || known.begin["attempt_id"] != body["attempt_id"] {
+                    return problem(409, "in_progress", "another attempt holds the key");
+                }
+            }
+            Some(known) if known.begin["on_lease_expiry"] == "hold" => {
+                return problem(409, "indeterminate", "an earlier attempt ended without an outcome");
+            }
+            _ => {
+                *token += 1;
+                let ends_at = after(&body["lease_ms"], 30_000);
+                self.records.insert(name, Record { begin: body.clone(), completion: None, ends_at });
+            }
+        }
+        (201, json!({ "state": "started", "token": token }))
+    }
+
+    /// Also returns the messages to publish.
+    pub(super) fn end<'b>(&mut self, call: &str, body: &'b Value) -> (Reply, &'b [Value]) {
+        let name = name(text(&body["account"]), text(&body["key"]));
+        let Some(known) = self.records.get_mut(&name).filter(|_| body["token"] == self.tokens[&name]) else {
+            return (problem(409, "fenced", "this token doesn't hold the key"), &[]);
+        };
+        let completed = (200, json!({ "state": "completed" }));
+        let reply = match (call, &known.completion) {
+            (_, Some(completion)) if completion == body => completed,
+            (_, Some(_)) => problem(409, "already_completed", "the key has another response"),
+            ("complete", None) => {
+                (known.completion, known.ends_at) = (Some(body.clone()), after(&known.begin["ttl_ms"], 86_400_000));
+                return (completed, list(&body["messages"]));
+            }
+            ("extend", None) => {
+                known.ends_at = after(&body["lease_ms"], 30_000);
+                (200, json!({}))
+            }
+            _ => {
+                self.records.remove(&name);
+                (200, json!({ "state": "abandoned" }))
+            }
+        };
+        (reply, &[])
+    }
+
+    pub(super) fn delete(&mut self, account: &str, key: &str) -> Reply {
+        self.records.remove(&name(account, key));
+        (204, Value::Null)
+    }
+}
+
+/// A key in quotes is the same as without them.
+fn name(account: &str, key: &str) -> (String, String) {
+    (account.to_owned(), key.strip_prefix('"').and_then(|key| key.strip_suffix('"')).unwrap_or(key).to_owned())
+}
+
+fn after(ms: &Value, default: u64) -> Instant {
+    Instant::now() + Duration::from_millis(ms.as_u64().unwrap_or(default))
+}

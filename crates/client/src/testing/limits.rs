@@ -1,0 +1,197 @@
+//! What keys have used and reserved.
+
+use std::collections::HashMap;
+
+use serde_json::{Value, json};
+
+use super::{
+    Reply, list, number,
+    policies::{Bucket, Name, Policies},
+    problem,
+};
+
+#[derive(Default)]
+pub(super) struct Limits {
+    used: HashMap<Name, u64>,
+    /// The admitted checks of each bucket, by their request id and whether they have a lease.
+    admitted: HashMap<Name, HashMap<(String, bool), Admitted>>,
+}
+
+#[derive(Default)]
+struct Admitted {
+    result: Value,
+    cost: u64,
+    is_leased: bool,
+    /// The cost of its settlement, or what a refund has given back.
+    ended: Option<u64>,
+}
+
+impl Limits {
+    pub(super) fn check(&mut self, policies: &Policies, body: &Value) -> Reply {
+        let has_lease = !body["lease_ms"].is_null();
+        let read =
+            |it: &Value| (policies.bucket(it), it["cost"].as_u64().unwrap_or(1), has_lease && it["reserve"] != false);
+        let items: Vec<_> = list(&body["checks"]).iter().map(read).collect();
+        let total =
+            |of: &Bucket| items.iter().filter(|it| it.0.name == of.name).fold(0, |sum, it| it.1.saturating_add(sum));
+        let mut results = HashMap::new();
+        for (bucket, _, is_leased) in &items {
+            match self.known(bucket, body, *is_leased) {
+                Some(known) if known.cost != total(bucket) => return mismatch(),
+                Some(known) if *is_leased && known.ended.is_some() => return ended(),
+                known => results.extend(known.map(|known| (&bucket.name, known.result.clone()))),
+            }
+        }
+        let peek =
+            |it: &Bucket| results.get(&it.name).cloned().unwrap_or_else(|| self.result(it, Some(total(it)), has_lease));
+        let peeked = decision(items.iter().map(|item| peek(&item.0)));
+        if peeked.0 != 200 || body["mode"] == "peek" {
+            return peeked;
+        }
+        decision(items.iter().map(|(bucket, _, is_leased)| {
+            results.entry(&bucket.name).or_insert_with(|| self.admit(bucket, body, total(bucket), *is_leased)).clone()
+        }))
+    }
+
+    fn admit(&mut self, bucket: &Bucket, body: &Value, cost: u64, is_leased: bool) -> Value {
+        self.charge(bucket, if is_leased { 0 } else { cost });
+        if let Some(id) = body["request_id"].as_str() {
+            let admitted = Admitted { cost, is_leased, ..Admitted::default() };
+            self.admitted.entry(bucket.name.clone()).or_default().insert((id.to_owned(), is_leased), admitted);
+        }
+        let result = self.result(bucket, None, !body["lease_ms"].is_null());
+        if let Some(known) = self.known(bucket, body, is_leased) {
+            known.result = result.clone();
+        }
+        result
+    }
+
+    /// A token bucket keeps its remaining tokens.
+    pub(super) fn put(&mut self, policies: &mut Policies, policy: &str, spec: &Value) -> Reply {
+        let bucket = |policies: &Policies, name: &Name| policies.bucket(&json!({ "policy": policy, "key": name.1 }));
+        let used = self.used.iter_mut().filter(|(name, used)| name.0 == policy && **used > 0);
+        let before: Vec<_> = used.map(|(name, used)| (bucket(policies, name), used)).collect();
+        let status = policies.specs.insert(policy.to_owned(), spec.clone()).map_or(201, |_| 200);
+        for (old, used) in before {
+            let new = bucket(policies, &old.name);
+            if let (Some(old), Some(new), "token_bucket") = (old.limit, new.limit, new.algorithm.as_str()) {
+                *used = used.saturating_add(new).saturating_sub(old);
+            }
+        }
+        (status, spec.clone())
+    }
+
+    pub(super) fn lease(&mut self, policies: &Policies, body: &Value, settles: bool) -> Reply {
+        let (mut refusal, mut results) = (None, Vec::new());
+        for item in list(&body["checks"]) {
+            let bucket = policies.bucket(item);
+            let Some(known) = self.known(&bucket, body, true) else {
+                refusal = Some(problem(404, "not_found", "this request_id has no lease"));
+                continue;
+            };
+            let cost = if bucket.algorithm == "concurrency" { 0 } else { item["cost"].as_u64().unwrap_or(known.cost) };
+            match (known.ended, settles) {
+                (Some(_), false) => refusal = Some(ended()),
+                (Some(settled), true) if settled != cost => refusal = Some(mismatch()),
+                (None, true) => {
+                    known.ended = Some(cost);
+                    self.charge(&bucket, cost);
+                }
+                _ => {}
+            }
+            results.push(self.result(&bucket, None, false));
+        }
+        refusal.unwrap_or_else(|| decision(results.into_iter()))
+    }
+
+    pub(super) fn refund(&mut self, bucket: &Bucket, body: &Value) -> Reply {
+        let Some(known) = self.known(bucket, body, false) else {
+            return problem(404, "not_found", "no check with this request_id was admitted");
+        };
+        let is_new = known.ended.is_none();
+        let credited = *known.ended.get_or_insert(body["cost"].as_u64().unwrap_or(1).min(known.cost));
+        if is_new && let Some(used) = self.used.get_mut(&bucket.name) {
+            *used = used.saturating_sub(credited);
+        }
+        let usage = self.usage(bucket);
+        (200, json!({ "credited": credited, "limit": usage["limit"], "remaining": usage["remaining"] }))
+    }
+
+    pub(super) fn reset(&mut self, bucket: &Bucket) -> Reply {
+        self.used.remove(&bucket.name);
+        self.admitted.remove(&bucket.name);
+        (204, Value::Null)
+    }
+
+    pub(super) fn usage(&self, bucket: &Bucket) -> Value {
+        let leases = self.admitted.get(&bucket.name).into_iter().flat_map(HashMap::values);
+        let held: u64 =
+            leases.filter(|it| it.is_leased && it.ended.is_none() && !bucket.is_exempt).map(|it| it.cost).sum();
+        let spent = bucket.limit.and(self.used.get(&bucket.name).copied()).unwrap_or(0);
+        let (used, reserved) = if bucket.algorithm == "concurrency" { (spent + held, 0) } else { (spent, held) };
+        let limit = bucket.limit.unwrap_or(0);
+        json!({
+            "algorithm": bucket.algorithm, "plan": bucket.plan, "exempt": bucket.is_exempt, "limit": limit, "used": used,
+            "reserved": reserved, "remaining": limit.saturating_sub(used).saturating_sub(reserved),
+            "debt": spent.saturating_sub(limit), "reset_after_ms": 1_000, "assignment": bucket.assignment,
+        })
+    }
+
+    fn known(&mut self, bucket: &Bucket, body: &Value, is_leased: bool) -> Option<&mut Admitted> {
+        self.admitted.get_mut(&bucket.name)?.get_mut(&(body["request_id"].as_str()?.to_owned(), is_leased))
+    }
+
+    fn charge(&mut self, bucket: &Bucket, cost: u64) {
+        let used = self.used.entry(bucket.name.clone()).or_default();
+        *used = used.saturating_add(if bucket.is_exempt { 0 } else { cost });
+    }
+
+    /// With a `cost`, it says whether that fits.
+    fn result(&self, bucket: &Bucket, cost: Option<u64>, has_lease: bool) -> Value {
+        let usage = self.usage(bucket);
+        let [limit, remaining, used] = ["limit", "remaining", "used"].map(|name| number(&usage[name]));
+        let refused = cost.filter(|cost| !bucket.is_exempt && (*cost > remaining || bucket.limit.is_none()));
+        let mut result = json!({
+            "policy": bucket.name.0, "key": bucket.name.1, "allowed": refused.is_none(), "limit": limit,
+            "remaining": remaining, "retry_after_ms": 0, "reset_after_ms": 1_000,
+        });
+        let kind = match bucket.algorithm.as_str() {
+            "calendar" => "quota",
+            "concurrency" => "slots",
+            _ => "rate",
+        };
+        let tells_more = has_lease || kind != "rate" || bucket.plan.is_some() || usage["reserved"] != 0;
+        for name in ["plan", "used", "reserved", "debt"].into_iter().filter(|name| tells_more && !usage[name].is_null())
+        {
+            result[name] = usage[name].clone();
+        }
+        if let Some(cost) = refused {
+            // A limit of 0 stands for an empty bucket.
+            let ever_passes = bucket.limit.is_some_and(|limit| cost <= limit || limit == 0 || bucket.is_refused);
+            result["retry_after_ms"] = ever_passes.then_some(1_000).into();
+            result["reason"] = bucket.limit.map_or("no_plan", |_| kind).into();
+            if tells_more && ever_passes {
+                result["denied_by"] = if cost <= limit.saturating_sub(used) { "reservations" } else { "usage" }.into();
+            }
+        }
+        result
+    }
+}
+
+fn decision(results: impl Iterator<Item = Value>) -> Reply {
+    let results: Vec<_> = results.collect();
+    match results.iter().find_map(|result| result.get("reason")) {
+        Some(reason) => {
+            (429, json!({ "allowed": false, "code": "rate_limited", "reason": reason, "results": results }))
+        }
+        None => (200, json!({ "allowed": true, "results": results })),
+    }
+}
+
+fn mismatch() -> Reply {
+    problem(422, "fingerprint_mismatch", "this request_id was used with other costs")
+}
+
+fn ended() -> Reply {
+    problem(409, "conflict", "the lease of this request_id has ended")
+}

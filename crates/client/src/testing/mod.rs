@@ -1,0 +1,209 @@
+//! A cluster in memory, for the tests of services that use Onceward.
+
+mod keys;
+mod limits;
+mod mistakes;
+mod policies;
+
+use std::{
+    collections::{HashMap, HashSet},
+    mem::take,
+    net::Ipv4Addr,
+    sync::{Arc, Mutex},
+};
+
+use axum::{
+    Json, Router,
+    body::Bytes,
+    extract::{DefaultBodyLimit, Query, State},
+    http::{Method, StatusCode, Uri},
+    response::{IntoResponse, Response},
+};
+use percent_encoding::percent_decode_str;
+use serde_json::{Value, json};
+use tokio::{net::TcpListener, task::AbortHandle};
+
+use self::{keys::Keys, limits::Limits, policies::Policies};
+use crate::lock;
+
+/// Answers limits, idempotency keys and messages as a node does, but its buckets don't refill. If it accepts what a node
+/// refuses, it warns on standard error. It stops when it is dropped.
+pub struct FakeCluster {
+    /// Pass it to [`crate::Onceward::new`].
+    pub url: String,
+    known: Arc<Mutex<Known>>,
+    serving: AbortHandle,
+}
+
+#[derive(Default)]
+struct Known {
+    policies: Policies,
+    apps: HashSet<String>,
+    limits: Limits,
+    keys: Keys,
+    messages: Vec<(String, Value)>,
+}
+
+/// A status and a body.
+type Reply = (u16, Value);
+
+impl FakeCluster {
+    pub async fn start() -> std::io::Result<FakeCluster> {
+        let known = Arc::<Mutex<Known>>::default();
+        let routes = Router::new().fallback(answer).layer(DefaultBodyLimit::disable()).with_state(known.clone());
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
+        let url = format!("http://{}", listener.local_addr()?);
+        let serving = tokio::spawn(async move { axum::serve(listener, routes).await }).abort_handle();
+        Ok(FakeCluster { url, known, serving })
+    }
+
+    /// Each key of the policy gets this many tokens. A policy without a limit admits everything.
+    pub fn limit(&self, policy: &str, tokens: u64) {
+        lock(&self.known).policies.specs.entry(policy.to_owned()).or_default()["burst"] = tokens.into();
+    }
+
+    /// Fills all buckets, and forgets leases, assignments, idempotency keys and messages. The limits, policies and
+    /// applications stay.
+    pub fn reset(&self) {
+        let mut known = lock(&self.known);
+        *known = Known { policies: take(&mut known.policies), apps: take(&mut known.apps), ..Known::default() };
+        known.policies.assignments.clear();
+    }
+
+    /// The messages that were published, each with its application.
+    pub fn messages(&self) -> Vec<(String, Value)> {
+        lock(&self.known).messages.clone()
+    }
+}
+
+impl Drop for FakeCluster {
+    fn drop(&mut self) {
+        self.serving.abort();
+    }
+}
+
+async fn answer(
+    State(known): State<Arc<Mutex<Known>>>,
+    Query(query): Query<HashMap<String, String>>,
+    method: Method,
+    uri: Uri,
+    body: Bytes,
+) -> Response {
+    let decoded: Vec<_> =
+        uri.path().split('/').skip(1).map(|part| percent_decode_str(part).decode_utf8_lossy()).collect();
+    let path: Vec<&str> = decoded.iter().map(AsRef::as_ref).collect();
+    let body = serde_json::from_slice(&body).ok().filter(Value::is_object).unwrap_or_else(|| json!(query));
+    let mut known = lock(&known);
+    let mistake = mistakes::find(&known, method.as_str(), &path, &body);
+    let (status, body) = known.answer(method.as_str(), &path, &body);
+    let mut headers = vec![(crate::FAKE, 1)];
+    if let Some(mistake) = mistake {
+        eprintln!("onceward: a real node would refuse {method} {uri}: {mistake}");
+        headers.push(("onceward-warning", 1));
+    }
+    if let Some(told) = list(&body["results"]).iter().min_by_key(|it| (it["allowed"] == true, number(&it["remaining"])))
+    {
+        headers
+            .extend([("ratelimit-limit", number(&told["limit"])), ("ratelimit-remaining", number(&told["remaining"]))]);
+        headers.extend((number(&told["retry_after_ms"]) > 0).then_some(("retry-after", 1)));
+    }
+    (StatusCode::from_u16(status).unwrap_or_default(), axum::response::AppendHeaders(headers), Json(body))
+        .into_response()
+}
+
+impl Known {
+    fn answer(&mut self, method: &str, path: &[&str], body: &Value) -> Reply {
+        let Known { policies, limits, keys, .. } = self;
+        let bucket = |policy, key| policies.bucket(&json!({ "policy": policy, "key": key, "plan": body["plan"] }));
+        match (method, path) {
+            ("POST", ["v1", "limits", "check"]) => limits.check(policies, body),
+            ("POST", ["v1", "limits", call @ ("extend" | "settle")]) => limits.lease(policies, body, *call == "settle"),
+            ("POST", ["v1", "limits", "refund"]) => limits.refund(&policies.bucket(body), body),
+            ("POST", ["v1", "limits", "reset"]) => limits.reset(&policies.bucket(body)),
+            ("DELETE", ["v1", "limits", policy, key]) => limits.reset(&bucket(policy, key)),
+            ("GET", ["v1", "limits", policy, key]) => (200, limits.usage(&bucket(policy, key))),
+            ("POST", ["v1", "policies", policy, "assignments"]) => policies.assign(policy, list(&body["assignments"])),
+            ("PUT", ["v1", "policies", policy]) => limits.put(policies, policy, body),
+            ("POST", ["v1", "idempotency", "begin"]) => keys.begin(body),
+            ("POST", ["v1", "idempotency", call @ ("extend" | "abandon" | "complete")]) => {
+                let (reply, messages) = keys.end(call, body);
+                for message in messages {
+                    // The clients create the application for these.
+                    self.apps.insert(text(&body["account"]).to_owned());
+                    self.publish(text(&body["account"]), message);
+                }
+                reply
+            }
+            ("DELETE", ["v1", "idempotency", account, key]) => keys.delete(account, key),
+            ("POST", ["api", "v1", "app"]) => {
+                let id = body["uid"].as_str().unwrap_or(text(&body["name"]));
+                (if self.apps.insert(id.to_owned()) { 201 } else { 200 }, json!({ "id": id }))
+            }
+            ("POST", ["api", "v1", "app", app, "msg"]) => self.publish(app, body),
+            _ => problem(404, "not_found", "the fake cluster doesn't know this call"),
+        }
+    }
+
+    fn publish(&mut self, app: &str, message: &Value) -> Reply {
+        let id = &message["eventId"];
+        let found = self.messages.iter().position(|(of, known)| of == app && !id.is_null() && known["eventId"] == *id);
+        let index = found.unwrap_or_else(|| {
+            self.messages.push((app.to_owned(), message.clone()));
+            self.messages.len() - 1
+        });
+        if self.messages[index].1 != *message {
+            return problem(409, "conflict", "another message has this eventId");
+        }
+        (202, json!({ "id": format!("msg_{}", index + 1) }))
+    }
+}
+
+fn problem(status: u16, code: &str, detail: &str) -> Reply {
+    (status, json!({ "status": status, "code": code, "detail": detail }))
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+fn number(value: &Value) -> u64 {
+    value.as_u64().unwrap_or_default()
+}
+
+fn list(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Limit, Onceward};
+
+    #[tokio::test]
+    async fn a_service_can_be_tested_without_a_cluster() {
+        let cluster = FakeCluster::start().await.unwrap();
+        cluster.limit("api", 1);
+        let onceward = Onceward::new([cluster.url.as_str()]).unwrap();
+        assert!(onceward.check("api", "alice").await.unwrap().allowed);
+        assert!(!onceward.check("api", "alice").await.unwrap().allowed);
+        let several = [Limit::new("5 per minute", "alice").cost(4), Limit::new("api", "bob")];
+        assert_eq!(onceward.check_all(&several, None).await.unwrap().results[0].remaining, 1);
+        assert!(!onceward.check_all(&several[..1], None).await.unwrap().allowed);
+        for n in [1, 2] {
+            let work = async || Ok::<_, &str>(n);
+            assert_eq!(onceward.once("alice", "k", work).await.unwrap(), 1);
+            onceward.publish("alice", "order.paid", "order-1", &json!({})).await.unwrap();
+        }
+        assert_eq!(cluster.messages().len(), 1);
+
+        onceward.put_policy("exports", &json!({ "algorithm": "concurrency", "limit": 1 })).await.unwrap();
+        let limits = [Limit::new("exports", "alice"), Limit::new("9/h", "alice").cost(5)];
+        for remaining in [4, 2] {
+            let reservation = onceward.reserve(&limits, std::time::Duration::from_secs(30)).await.unwrap();
+            assert_eq!(reservation.decision().results[1].remaining, remaining);
+            assert!(!onceward.check("exports", "alice").await.unwrap().allowed);
+            reservation.cost().set(2).unwrap();
+            reservation.settle().await.unwrap();
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! Which limit a key has.
+
+use std::collections::HashMap;
+
+use serde_json::{Value, json};
+
+use super::{Reply, list, text};
+
+/// A policy or a rate, and a key.
+pub(super) type Name = (String, String);
+
+#[derive(Default)]
+pub(super) struct Policies {
+    pub specs: HashMap<String, Value>,
+    pub assignments: HashMap<Name, Value>,
+}
+
+pub(super) struct Bucket {
+    pub name: Name,
+    pub algorithm: String,
+    /// `None` if the key is denied.
+    pub limit: Option<u64>,
+    pub plan: Option<String>,
+    pub is_exempt: bool,
+    pub assignment: Option<Value>,
+    /// Without plans and billing, a cost above the limit is a mistake of the caller.
+    pub is_refused: bool,
+}
+
+impl Policies {
+    pub(super) fn bucket(&self, item: &Value) -> Bucket {
+        let (key, given) = (text(&item["key"]), item["rate"].as_str());
+        let policy = given.map_or(text(&item["policy"]).to_owned(), |it| rate(it).map_or(it.to_owned(), |rate| rate.1));
+        let spec = if given.is_some() { item } else { self.specs.get(&policy).unwrap_or(&Value::Null) };
+        let name = (policy, key.to_owned());
+        let assignment = self.assignments.get(&name).cloned();
+        let plan = item["plan"].as_str().or(assignment.as_ref().and_then(|it| it["plan"].as_str()));
+        let own = spec["overrides"].get(key);
+        let plan = plan.filter(|plan| own.is_none() && spec["plans"].get(plan).is_some()).map(str::to_owned);
+        let terms = own.or(plan.as_ref().map(|plan| &spec["plans"][plan])).unwrap_or(spec);
+        let limit = terms["burst"].as_u64().or(terms["limit"].as_u64()).or(rate(text(&terms["rate"])).map(|it| it.0));
+        let limit = limit.or((terms != "deny" && terms["default"] != "deny").then_some(u64::MAX));
+        let fits = |it: &Value| text(it).strip_suffix('*').map_or(it == key, |start| key.starts_with(start));
+        let is_exempt = own.is_none_or(|own| own != "deny") && list(&spec["exempt"]).iter().any(fits);
+        let algorithm = spec["algorithm"].as_str().unwrap_or("token_bucket").to_owned();
+        let is_plain = ["plans", "keep_periods", "overage"].iter().all(|field| spec[field].is_null());
+        let is_refused = is_plain && !is_exempt && limit > Some(0) && item["cost"].as_u64() > limit;
+        Bucket { name, algorithm, limit, plan, is_exempt, assignment, is_refused }
+    }
+
+    pub(super) fn assign(&mut self, policy: &str, changes: &[Value]) -> Reply {
+        for change in changes {
+            let name = (policy.to_owned(), text(&change["key"]).to_owned());
+            let old = self.assignments.remove(&name).unwrap_or_default();
+            let [plan, anchor] = ["plan", "anchor"].map(|field| change.get(field).unwrap_or(&old[field]));
+            if !(plan.is_null() && anchor.is_null()) {
+                self.assignments.insert(name, json!({ "key": change["key"], "plan": plan, "anchor": anchor }));
+            }
+        }
+        (200, json!({ "assigned": changes.len() }))
+    }
+}
+
+/// The tokens of a rate, and one name for its usual spellings.
+pub(super) fn rate(text: &str) -> Option<(u64, String)> {
+    let text = text.to_lowercase().replace(' ', "").replace("per", "/");
+    let (amount, window) = text.split_once('/')?;
+    let amount: f64 = amount.split('r').next()?.parse().ok()?;
+    // 2.5 an hour are 5 in two hours.
+    let tokens =
+        (1..=1_000_000).map(|windows| amount * f64::from(windows)).find(|it| (it - it.round()).abs() < 1e-9)?;
+    let (every, word) = window.split_at(window.find(char::is_alphabetic)?);
+    let units = ["second", "minute", "hour", "day", "week", "month", "year", "millisecond"];
+    let word = word.replace("hr", "h").replace("msec", "ms").replace("ms", "milli");
+    let unit = units.into_iter().find(|unit| unit.starts_with(word.trim_end_matches('s')))?;
+    Some((tokens.round() as u64, format!("={amount}/{}{unit}", every.parse().unwrap_or(1))))
+}

@@ -1,0 +1,85 @@
+//! Work whose caller leaves, that fails, or that hangs.
+
+use std::{future::pending, pin::pin, sync::Arc, time::Duration};
+
+use axum::{Router, body::Body, extract::Request};
+use futures::{FutureExt, future::BoxFuture};
+use onceward_client::{
+    OnLeaseExpiry, OnceError, OnceOptions, Onceward, middleware::Idempotency, send_once_binary, testing::FakeCluster,
+};
+use serde_json::json;
+use tokio::{net::TcpListener, sync::Barrier, time::timeout};
+use tower::ServiceExt;
+
+use crate::{WAIT_MAX, client};
+
+#[tokio::test]
+async fn a_shutdown_waits_for_work_whose_caller_has_hung_up() {
+    for is_layer in [true, false] {
+        let (cluster, gate) = (FakeCluster::start().await.unwrap(), Arc::new(Barrier::new(2)));
+        let (onceward, inside, options) = (client(&[&cluster.url]), gate.clone(), OnceOptions::default());
+        let work = move || async move {
+            inside.wait().await;
+            inside.wait().await;
+            Ok::<_, ()>(())
+        };
+        let mut call: BoxFuture<()> = if is_layer {
+            let app = Router::new().fallback(work).layer(Idempotency::new(&onceward, |_| Some("ann".to_owned())));
+            app.oneshot(Request::post("/").header("idempotency-key", "k").body(Body::empty()).unwrap())
+                .map(drop)
+                .boxed()
+        } else {
+            onceward.once_spawned("ann", "k", &options, |()| false, work).map(drop).boxed()
+        };
+        tokio::select! { () = &mut call => panic!("the work has not waited"), _ = gate.wait() => {} }
+        let _unpolled = (!is_layer).then_some(call);
+        let mut shutdown = pin!(onceward.shutdown());
+        assert!(shutdown.as_mut().now_or_never().is_none());
+        timeout(WAIT_MAX, async { tokio::join!(gate.wait(), shutdown) }).await.unwrap();
+        let body = json!({ "account": "ann", "key": "k", "token": 1 });
+        let abandoned = onceward.request(reqwest::Method::POST, "/v1/idempotency/abandon", Some(&body)).await.unwrap();
+        assert!(abandoned.body.contains("already_completed"), "{abandoned:?}");
+    }
+}
+
+#[tokio::test]
+async fn only_work_that_was_not_done_runs_again() {
+    let (cluster, mut options) = (FakeCluster::start().await.unwrap(), OnceOptions::default());
+    let onceward = client(&[&cluster.url]);
+    options.lease = Duration::from_millis(100);
+    let fail = async |error| {
+        onceward.once_or_free("ann", "k", &options, |it| *it == "declined", async || Err::<(), _>(error)).await
+    };
+    assert!(matches!(fail("declined").await, Err(OnceError::Work("declined"))));
+    assert!(matches!(fail("lost").await, Err(OnceError::Work("lost"))));
+    assert!(matches!(timeout(WAIT_MAX, fail("again")).await, Ok(Err(OnceError::Indeterminate))));
+}
+
+#[tokio::test]
+async fn a_retry_takes_over_from_work_that_hangs() {
+    let (cluster, mut options) = (FakeCluster::start().await.unwrap(), OnceOptions::default());
+    let (onceward, gate) = (client(&[&cluster.url]), Barrier::new(2));
+    (options.lease, options.renew_for) = (Duration::from_secs(1), Some(Duration::from_millis(500)));
+    options.on_lease_expiry = OnLeaseExpiry::Takeover;
+    let retry = gate.wait().then(|_| onceward.once("ann", "k", async || Ok::<_, ()>(2)));
+    tokio::select! {
+        _ = onceward.once_outcome("ann", "k", &options, || gate.wait().then(|_| pending::<Result<u8, ()>>())) => panic!("it ends"),
+        retried = timeout(WAIT_MAX, retry) => assert_eq!(retried.unwrap().unwrap(), 2),
+    }
+}
+
+#[tokio::test]
+async fn a_binary_answer_keeps_its_bytes() {
+    let (listener, http) =
+        (TcpListener::bind("127.0.0.1:0").await.unwrap(), reqwest::Client::builder().no_proxy().build().unwrap());
+    let request = http.post(format!("http://{}", listener.local_addr().unwrap())).build().unwrap();
+    tokio::spawn(axum::serve(listener, Router::new().fallback(async || Vec::from_iter(0..=u8::MAX))).into_future());
+    assert_eq!(send_once_binary(&http, request, WAIT_MAX).await.unwrap().body, Vec::from_iter(0..=u8::MAX));
+}
+
+#[test]
+fn debug_shows_the_nodes_and_no_secret() {
+    let shown =
+        format!("{:?}", Onceward::new(["http://ann:secret@localhost:1"]).unwrap().with_token(Some("secret".into())));
+    assert!(shown.contains("localhost:1") && !shown.contains("secret"), "{shown}");
+}

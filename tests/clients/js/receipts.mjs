@@ -1,0 +1,79 @@
+// What receipts ask of PostgreSQL. ../receipts/test_orms.py runs this with a database.
+
+import assert from "node:assert/strict";
+import { randomUUID } from "node:crypto";
+import { after, test } from "node:test";
+import { Onceward, RECEIPTS_MIGRATION } from "onceward-client";
+import { attemptOf, idempotency } from "onceward-client/fetch";
+import pg from "pg";
+import { drizzle, knex } from "./apps/orms.mjs";
+import { logged, nodes, waitUntil } from "./kit.mjs";
+
+const [onceward, pool, { db }] = [new Onceward(nodes, { deadlineMs: 100_000 }), new pg.Pool({ connectionString: process.env.DATABASE }), await knex()];
+const count = async (query) => Number((await pool.query(`SELECT count(*) FROM (${query}) AS found`)).rows[0].count);
+const tag = (tx) => async (parts, ...values) => (await tx.raw(parts.join("?"), values)).rows;
+const post = (handler) => handler(new Request("http://app", { method: "POST", headers: { "idempotency-key": randomUUID() } }));
+after(() => Promise.all([pool.end(), db.destroy()]));
+
+test("migrations can run at once, and beside a payment", async () => {
+  for (let round = 0; round < 5; round++) {
+    await pool.query("DROP TABLE onceward_receipts");
+    await Promise.all([1, 2, 3, 4].map(() => pool.query(RECEIPTS_MIGRATION)));
+  }
+  await onceward.once(randomUUID(), "k", async () => void (await pool.query(`SET LOCAL lock_timeout = 1000; ${RECEIPTS_MIGRATION}`)), { database: pool });
+});
+
+test("events that are sent together are marked in few commits", async () => {
+  const [account, waiting] = [randomUUID(), []];
+  const together = async (url, init) => {
+    const answer = await fetch(url, init);
+    const body = await answer.text();
+    if (url.endsWith("complete") && answer.ok && waiting.length < 8) await new Promise((go) => waiting.push(go) === 8 && waiting.forEach((each) => each()));
+    return new Response(body, answer);
+  };
+  const keyed = idempotency(new Onceward(nodes, { fetch: together, deadlineMs: 100_000 }), { account: () => account, database: pool });
+  await Promise.all(Array(8).fill(keyed((request) => (attemptOf(request).publish("paid", { n: 1 }), new Response()))).map(post));
+  const marked = `xmin::text FROM onceward_receipts WHERE account = '${account}' AND unsent IS NULL`;
+  await waitUntil(async () => (await count(`SELECT ${marked}`)) === 8);
+  assert.ok((await count(`SELECT DISTINCT ${marked}`)) < 8);
+});
+
+test("a wrong function commits nothing", async (t) => {
+  logged(t);
+  const wrong = [
+    [db, /not this client/],
+    [(work) => db.transaction((tx) => work(tx, tag(db))), /must use the transaction/],
+    [(work) => db.transaction((tx) => work(tx)), /database must return/],
+    [(work) => db.transaction((tx) => work(tx, (parts, ...values) => tx.raw(parts.join("?"), values))), /the rows/],
+    [(work) => void db.transaction((tx) => work(tx, tag(tx))).catch(() => {}), /database must return/],
+    [(work) => db.transaction((tx) => work(tx, tag(tx)).then(async () => (await tx("payments")).length && assert.fail())).catch(() => {}), /pass its errors on/],
+  ];
+  for (const [database, advice] of wrong) await assert.rejects(onceward.once("wrong", randomUUID(), async (tx) => void (await tx("payments").insert({})), { database }), advice);
+  assert.equal(await count("SELECT ref FROM payments UNION SELECT key FROM onceward_receipts WHERE account = 'wrong'"), 0);
+});
+
+test("a thrown redirect doesn't pass for a success", async (t) => {
+  logged(t);
+  const keyed = idempotency(onceward, { account: () => "thrown", database: pool });
+  for (const thrown of [Response.redirect("http://app", 303), { digest: "NEXT_REDIRECT;replace" }]) assert.equal((await post(keyed(() => Promise.reject(thrown)))).status, 500);
+});
+
+test("work that hangs is rolled back at its bound", async (t) => {
+  logged(t);
+  const account = randomUUID();
+  await new Promise((begun) => onceward.once(account, "k", () => new Promise(() => begun()), { database: pool, leaseMs: 3_000, renewForMs: 2_500 }));
+  await waitUntil(() => pool.idleCount === pool.totalCount);
+  assert.equal(await onceward.once(account, "k", () => 1, { database: pool }), 1);
+});
+
+test("Drizzle writes nothing outside of its transaction", async (t) => {
+  const [{ db: pooled, sql, insert, run }, client] = [await drizzle(), await pool.connect()];
+  t.after(() => Promise.all([client.release(), pooled.$client.end()]));
+  const once = (orm, work) => onceward.once("late", randomUUID(), work, { database: (inner) => orm.transaction((tx) => inner(tx, async (...query) => (await tx.execute(sql(...query))).rows)) });
+  let late;
+  await assert.rejects(once(pooled, (tx) => Promise.all([(late = run(tx, "SELECT pg_sleep(0.1)").then(() => insert(tx, "late"))), Promise.reject(new Error())])));
+  await assert.rejects(late);
+  const single = (await import("drizzle-orm/node-postgres")).drizzle(client);
+  await assert.rejects(once(single, (tx) => assert.rejects(once(single, String), /a Pool/).then(() => insert(tx, "shared"))));
+  assert.equal((await run(single, "SELECT FROM payments")).rowCount, 0);
+});

@@ -1,0 +1,105 @@
+"""Tests as a user of Django writes them, with the fake cluster and `ATOMIC_REQUESTS`."""
+
+from __future__ import annotations
+
+import unittest
+
+from till_django import Payment, urlpatterns
+
+# isort: split
+from django.core.exceptions import PermissionDenied
+from django.core.management import call_command
+from django.db import transaction
+from django.http import HttpResponse
+from django.test import TransactionTestCase
+from django.urls import path
+from django.views.decorators.http import require_POST
+from ninja import NinjaAPI, Schema, Status
+from ninja.errors import HttpError
+from rest_framework.decorators import api_view
+from rest_framework.exceptions import ValidationError
+
+from onceward_client.django import idempotent, limit
+from onceward_client.testing import FakeCluster
+
+keyed = idempotent(account=lambda _: "ann", database="default", required=True)
+api = NinjaAPI(auth=lambda request: request.headers["x-user"])
+
+
+class Order(Schema):
+    ref: str
+
+
+def declining(error):
+    def view(request):
+        Payment.objects.create(ref="declined")
+        if "undo" in request.GET:
+            transaction.set_rollback(True)
+        if "keep" in request.GET:
+            request.onceward.keep()
+        raise error
+
+    return view
+
+
+@api.post("/pay", response={201: Order})
+@idempotent(account=lambda request: request.auth, database="default")
+def pay(request, order: Order, response: HttpResponse):
+    response["location"] = "/1"
+    return Status(201, Payment.objects.create(ref=order.ref))
+
+
+api.post("/decline")(keyed(declining(HttpError(402, "declined"))))
+for number, ours in enumerate([limit("9/s"), idempotent(account=lambda _: "ann")]):
+    api.post(f"/atomic{number}")(transaction.atomic(ours(declining(HttpError(403, "declined")))))
+    urlpatterns += [path(f"atomic{number}", transaction.atomic(require_POST(ours(declining(PermissionDenied)))))]
+urlpatterns += [
+    path("ninja/", api.urls),
+    path("decline", keyed(declining(PermissionDenied))),
+    path("inside", api_view(["POST"])(keyed(declining(ValidationError)))),
+    path("outside", keyed(api_view(["POST"])(declining(ValidationError)))),
+]
+
+
+class Cases(TransactionTestCase):
+    def setUp(self):
+        self.enterContext(self.settings(ONCEWARD={"nodes": "fake", "transport": FakeCluster()}))
+        Payment.objects.all().delete()
+
+    def post(self, url, key="k", user="ann"):
+        headers = {"x-user": user} | ({"idempotency-key": key} if key else {})
+        return self.client.post(url, {"ref": "1"}, "application/json", headers=headers)
+
+    def test_a_case_has_no_receipt_of_another(self):
+        self.assertEqual((self.post("/pay?ref=1").status_code, Payment.objects.count()), (201, 1))
+
+    test_nor_has_the_next = test_a_case_has_no_receipt_of_another
+
+    def test_the_model_needs_no_migration(self):
+        call_command("makemigrations", "onceward_receipts", check=True)
+
+    def test_only_a_kept_refusal_is_committed(self):
+        for url, status in {"/decline": 403, "/inside": 400, "/outside": 400, "/ninja/decline": 402}.items():
+            for query, expected in {"": (status, 0), "?keep": (status, 1), "?keep&undo": (500, 0)}.items():
+                self.post(url + query, url + query)
+                retry = self.post(url + query, url + query)
+                self.assertEqual((retry.status_code, Payment.objects.all().delete()[0]), expected, url)
+
+    def test_an_atomic_above_our_decorator_rolls_back(self):
+        for url in "/atomic0", "/atomic1", "/ninja/atomic0", "/ninja/atomic1":
+            for key in None, url, url:
+                self.assertEqual((self.post(url, key).status_code, Payment.objects.count()), (403, 0), url)
+
+    def test_the_user_of_ninja_is_the_account(self):
+        for key, user, payments in [(None, "ann", 1), ("k", "ann", 2), ("k", "ann", 2), ("k", "bob", 3)]:
+            answer = self.post("/ninja/pay", key, user)
+            self.assertEqual((answer.status_code, answer.json(), answer["location"]), (201, {"ref": "1"}, "/1"))
+            self.assertEqual(Payment.objects.count(), payments)
+
+    def test_an_optional_key_causes_a_warning(self):
+        with self.assertLogs("onceward") as logs:
+            idempotent(account=str, database="default")
+        self.assertIn("keep()", logs.output[0])
+
+
+unittest.main()

@@ -1,0 +1,356 @@
+"""A handler that succeeds leaves the same rows and gives the same response with a key as without."""
+
+import asyncio
+import os
+import random
+from collections import deque
+from contextlib import closing, suppress
+
+import flask
+import pytest
+from fastapi import HTTPException
+from kit import messages, name, onceward
+from sqlalchemy import create_engine, event, func, select, text
+from sqlalchemy.exc import DBAPIError, IntegrityError
+from sqlalchemy.orm import Session, scoped_session
+from wallets import KINDS, RECEIPTS, Base, Debit, Shop, Wallet
+
+UNTOUCHED = "4242", 100, []
+FIRST_SEED, SEEDS = int(os.environ.get("ONCEWARD_SEED", "0")), 400 if os.environ.get("ONCEWARD_LONG") == "1" else 25
+SERIALIZABLE = {"isolation_level": "SERIALIZABLE"}
+PAY = "CREATE FUNCTION pay(text) RETURNS int LANGUAGE sql AS 'INSERT INTO debits (wallet, amount) VALUES ($1, 7) RETURNING 1'"
+pytestmark = pytest.mark.filterwarnings("ignore::sqlalchemy.exc.SAWarning")
+
+
+@pytest.fixture(scope="module")
+def shops(postgres, tmp_path_factory):
+    database = postgres("flask")
+    with closing(Shop(database.url)) as one, closing(Shop(f"sqlite:///{tmp_path_factory.mktemp('shop')}/db")) as other:
+        database.rows(PAY)
+        yield {"postgresql": one, "sqlite": other}
+
+
+@pytest.fixture
+def shop(shops, request):
+    chosen = shops[getattr(request, "param", "postgresql")]
+    chosen.options, chosen.prepare, chosen.error = {}, lambda _: None, None
+    return chosen
+
+
+def in_block(call, begin, fails):
+    with suppress(ZeroDivisionError), begin():
+        call.pay(11)
+        call.session.flush()
+        return 1 // (not fails)
+
+
+def duplicate(call):
+    call.session.flush()
+    try:
+        call.sql("INSERT INTO wallets VALUES (:ref, '', 0)")
+    except IntegrityError:
+        call.session.rollback()
+
+
+def failed_commit(call):
+    try:
+        call.pay(None)
+        call.session.commit()
+    except IntegrityError:
+        call.session.rollback()
+
+
+def with_driver(call):
+    call.session.connection().connection.cursor().execute(f"INSERT INTO debits (wallet, amount) VALUES ('{call.ref}', 3)")
+
+
+def queue(call):
+    call.session.info.setdefault("tasks", []).append(call.pay(13))
+
+
+STEPS = {
+    "add": lambda call: call.pay(30).amount,
+    "sum": lambda call: setattr(call.wallet(), "balance", 100 - sum(debit.amount for debit in call.wallet().debits)),
+    "mask": lambda call: setattr(call.wallet(), "card", "****"),
+    "get": lambda call: [call.wallet().card, call.wallet().balance],
+    "count": lambda call: call.session.scalar(select(func.count()).where(Debit.wallet == call.ref)),
+    "delete": lambda call: [call.session.delete(debit) for debit in call.wallet().debits[:1]],
+    "merge": lambda call: call.session.merge(Wallet(id=call.ref, balance=5)).card,
+    "refresh": lambda call: call.session.refresh(call.wallet(), with_for_update=True),
+    "update": lambda call: call.sql("UPDATE wallets SET balance = balance - 1 WHERE id = :ref"),
+    "begin": lambda call: call.session.in_transaction() or in_block(call, call.session.begin, fails=False),
+    "later": lambda call: call.later and call.later(call.pay, 17),
+    "driver": with_driver,
+    "duplicate": duplicate,
+    "failed commit": failed_commit,
+    "queue": queue,
+}
+METHODS = ["flush", "commit", "rollback", "close", "reset", "expire_all", "expunge_all", "in_transaction"]
+STEPS |= {method: lambda call, method=method: getattr(call.session, method)() for method in METHODS}
+# SQLite's driver commits a savepoint that comes before the first write.
+OF_POSTGRESQL = {
+    "function": lambda call: call.sql("SELECT pay(:ref)"),
+    "savepoint": lambda call: in_block(call, call.session.begin_nested, fails=False),
+    "failed savepoint": lambda call: in_block(call, call.session.begin_nested, fails=True),
+    "serializable": lambda call: call.session.in_transaction()
+    or call.session.connection(execution_options=SERIALIZABLE).scalar(text("SHOW transaction_isolation")),
+}
+#: A receipt may refuse a handler with this step, or of this kind, with that advice.
+REFUSALS = {"serializable": "isolation level", "queue": "commit once", "later": "before you return", "once": "before you return"}
+
+
+def compare(shop, kind, steps, before=None):
+    """Returns the outcome without a key and that with one, each with the tasks of `after_commit` that have found their rows."""
+
+    def outcome(is_keyed):
+        tasks, ends = [], []
+
+        def send(session):
+            if not session.in_nested_transaction():
+                with Session(shop.books) as books:
+                    tasks.extend(bool(debit.id and books.get(Debit, debit.id)) for debit in session.info.pop("tasks", []))
+
+        def prepare(call):
+            event.listen(call.session, "after_transaction_end", lambda _, ended: ended.parent or ends.append(1))
+            if "queue" in steps:
+                event.listen(call.session, "after_commit", send)
+                event.listen(call.session, "after_rollback", lambda session: session.info.pop("tasks", None))
+            return before and STEPS[before](call)
+
+        def handler(call):
+            said = [(STEPS | OF_POSTGRESQL)[step](call) for step in steps]
+            # The receipt commits for work that never ends a transaction.
+            if not (is_keyed or ends or {"rollback", "close", "reset"} & {*steps}) and kind.endswith("closes"):
+                call.session.commit()
+            return said
+
+        shop.prepare, shop.error = prepare, None
+        return *shop.outcome(kind, handler, is_keyed), len(tasks) if "delete" in steps else tasks
+
+    return outcome(False), outcome(True)
+
+
+@pytest.mark.parametrize(
+    ("shop", "kind"),
+    [*(("postgresql", kind) for kind in KINDS), ("sqlite", "async commits"), ("sqlite", "flask closes")],
+    indirect=["shop"],
+)
+def test_generated_handlers_do_the_same(shop, kind, caplog):
+    names, equal = [*STEPS, *(OF_POSTGRESQL if shop.engine.name == "postgresql" else ()), *["add", "commit"] * 4], 0
+    for seed in range(FIRST_SEED, FIRST_SEED + SEEDS):
+        draw = random.Random(f"{kind} {seed}")
+        steps, before = draw.choices(names, k=draw.randint(1, 7)), draw.choice([None, None, "get", "update", "add"])
+        shop.options = {"autoflush": draw.random() < 0.7, "expire_on_commit": draw.random() < 0.7}
+        caplog.clear()
+        plain, keyed = compare(shop, kind, steps, before)
+        story = f"seed {seed}: {shop.options}, before {before}, {steps}: {shop.error!r}"
+        if keyed[0] != 200 and "later" not in steps:
+            assert keyed[2] == UNTOUCHED and not keyed[3], story
+        if plain[0] == 200:
+            excuses = [advice for cause, advice in REFUSALS.items() if cause in (*steps, *kind.split())]
+            is_refused = keyed[:3] == (500, None, UNTOUCHED) and any(one in f"{caplog.text}{shop.error}" for one in excuses)
+            assert is_refused or keyed == plain, story
+            equal += keyed == plain
+    assert equal >= SEEDS // 4
+
+
+@pytest.mark.parametrize(
+    ("kind", "steps"),
+    [
+        *((kind, "begin, get, rollback") for kind in ("fastapi closes", "flask closes")),
+        *((kind, "sum, add, commit, sum, commit") for kind in ("async closes", "once closes")),
+        *((kind, "add, commit, mask, count") for kind in KINDS if "begins" not in kind and "once" not in kind),
+        ("fastapi closes", "add, flush, close"),
+        ("flask closes", "queue, commit, queue, commit, get, close"),
+        ("fastapi begins", "queue"),
+        ("async closes", "get, commit, serializable, add, rollback, serializable, add, commit, get"),
+        ("fastapi begins", "add, later"),
+        ("fastapi commits", "add, commit, count, later"),
+    ],
+)
+def test_usual_handlers_are_never_refused(shop, kind, steps):
+    plain, keyed = compare(shop, kind, steps.split(", "))
+    assert keyed == plain and plain[0] == 200, shop.error
+
+
+@pytest.mark.parametrize("kind", [kind for kind in KINDS if kind.endswith(("commits", "tears"))])
+def test_what_is_committed_after_the_handler_belongs_to_the_receipt(shop, kind):
+    assert shop.outcome(kind, lambda call: [call.pay(1), call.session.commit(), call.pay(None)] and 1) == (500, None, UNTOUCHED)
+
+
+@pytest.mark.parametrize(
+    "commit",
+    [
+        lambda one: one.commit(),
+        lambda one: one.exec_driver_sql("COMMIT"),
+        lambda one: one.exec_driver_sql("SELECT ';'; COMMIT"),
+        lambda one: one.connection.commit(),
+        lambda one: [savepoint := one.begin_nested(), one.connection, savepoint.rollback(), one.connection.commit()],
+    ],
+)
+def test_no_commit_gets_past_the_receipt(shop, commit):
+    def handler(call):
+        call.sql("SELECT pay(:ref)")
+        with suppress(Exception):
+            commit(call.session.connection())
+
+    assert shop.outcome("once closes", handler) == (500, None, UNTOUCHED)
+    assert "session.commit()" in str(shop.error)
+
+
+@pytest.mark.parametrize("kind", ["fastapi closes", "fastapi commits", "fastapi begins"])
+def test_the_code_behind_a_dependency_finds_the_rows(shop, kind):
+    assert shop.outcome(kind, STEPS["add"])[2] == shop.found == ("4242", 100, [30])
+
+
+@pytest.mark.parametrize("end", ["close", "rollback"])
+def test_a_block_that_begins_after_a_read_commits(shop, end):
+    found = shop.outcome("flask closes", lambda call: [call.wallet(), in_block(call, call.session.begin, 0), STEPS[end](call)][1])
+    assert found == (200, 1, ("4242", 100, [11]))
+
+
+def test_a_late_commit_that_fails_stores_no_success(shop):
+    outcome = shop.outcome("flask catches", lambda call: [call.pay(1), call.session.commit(), call.pay(None)] and 1)
+    assert outcome == (409, None, UNTOUCHED)
+    assert onceward.once(shop.ref, "k", lambda: "free") == "free"
+
+
+def test_a_removed_session_stays_in_the_receipt(shop):
+    def handler(call):
+        shop.scoped.info["user"] = "ann"
+        shop.scoped.remove()
+        shop.scoped.add(Debit(wallet=call.ref, amount=1))
+        shop.scoped.commit()
+        flask.abort(403 + len(shop.scoped.info))
+
+    assert shop.outcome("flask closes", handler) == (403, None, UNTOUCHED)
+
+
+def test_a_removed_session_outlasts_its_receipt_only_if_it_is_used_again(shop):
+    scoped, debit = scoped_session(lambda: Session(shop.engine), str), Debit(wallet=(ref := shop.new_wallet()), amount=1)
+    onceward.once(ref, "1", lambda: scoped.remove() or scoped.add(debit) or scoped.commit(), database=scoped)
+    debit.amount = 2
+    scoped.commit()
+    onceward.once(ref, "2", scoped.remove, database=scoped)
+    assert (shop.rows(ref)[2], scoped.registry.has()) == ([2], False)
+
+
+def test_a_raised_redirect_never_hides_a_lost_commit(shop, caplog):
+    def handler(call):
+        call.pay(1)
+        call.session.commit()
+        raise HTTPException(303)
+
+    assert shop.outcome("fastapi closes", handler) == (500, None, UNTOUCHED) and "return the 303" in caplog.text
+
+
+@pytest.mark.parametrize("steps", ["get, add, commit, count, commit", "add, commit, get, count"])
+def test_a_bind_sees_what_it_has_committed(shop, steps):
+    shop.options = {"binds": {Wallet: shop.engine, Debit: shop.engine.execution_options(schema_translate_map={None: "public"})}}
+    plain, keyed = compare(shop, "flask closes", steps.split(", "))
+    assert keyed == plain and plain[0] == 200
+
+
+def test_listeners_send_the_same_tasks_or_none(shop):
+    actions = {name: STEPS[name] for name in ("commit", "rollback", "close")} | {
+        "append": lambda call: call.session.info.setdefault("tasks", deque()).append(call.pay(1).amount),
+        "replace": lambda call: call.session.info.update(tasks=deque([call.pay(1).amount])),
+        "forget": lambda call: call.session.info.pop("tasks", None),
+    }
+
+    def prepare(call):
+        event.listen(call.session, "after_commit", lambda session: tasks.extend(session.info.pop("tasks", ())))
+        event.listen(call.session, "after_rollback", lambda session: session.info.pop("tasks", None))
+
+    shop.prepare, equal = prepare, 0
+    for seed in range(FIRST_SEED, FIRST_SEED + SEEDS):
+        steps, outcomes = ["append", "commit", *random.Random(seed).choices([*actions, "commit"], k=seed % 5)], []
+        for is_keyed in (False, True):
+            tasks = []
+            outcome = shop.outcome("flask closes", lambda call, steps=steps: len([actions[one](call) for one in steps]), is_keyed)
+            outcomes.append((*outcome, tasks))
+        assert outcomes[1] in (outcomes[0], (500, None, UNTOUCHED, [])), steps
+        equal += outcomes[0] == outcomes[1]
+    assert equal >= SEEDS // 4
+
+
+def test_a_background_task_has_the_settings_of_policies(shop):
+    with shop.books.begin() as connection:
+        connection.exec_driver_sql("CREATE POLICY own ON wallets USING (id = current_setting('app.tenant'))")
+    shop.prepare = lambda call: call.sql("SELECT set_config('app.tenant', :ref, true)")
+    update = "UPDATE wallets SET balance = 1 WHERE id = current_setting('app.tenant')"
+    assert shop.outcome("fastapi begins", lambda call: call.later(call.sql, update)) == (200, None, ("4242", 1, []))
+
+
+def test_a_serializable_handler_can_try_again(shop):
+    def handler(call):
+        for tries in range(3):
+            with suppress(DBAPIError), call.session.begin():
+                call.sql("SET TRANSACTION ISOLATION LEVEL SERIALIZABLE")
+                call.wallet().balance -= 30
+                if tries == 0:
+                    with Session(shop.books) as other, other.begin():
+                        other.get(Wallet, call.ref).balance = 50
+                call.session.flush()
+                return tries
+
+    assert shop.outcome("flask closes", handler) == (200, 1, ("4242", 20, []))
+
+
+@pytest.mark.parametrize("kind", KINDS[:9])
+def test_a_kept_refusal_that_is_raised_is_committed(shop, kind):
+    def handler(call):
+        call.pay(1)
+        call.attempt.keep()
+        raise HTTPException(402)
+
+    assert shop.outcome(kind, handler) == (402, None, ("4242", 100, [1]))
+
+
+def test_more_requests_than_threads_and_connections_all_succeed(shop):
+    async def flood():
+        return await asyncio.gather(*(shop.post("fastapi closes", ref, is_keyed=number % 2) for number, ref in enumerate(refs)))
+
+    shop.handler = lambda call: call.pay(1) and call.session.commit()
+    refs = [shop.new_wallet() for _ in range(160)]
+    assert shop.loop.run_until_complete(flood()) == [(200, None)] * 160
+
+
+@pytest.mark.parametrize("way", ["translated", "search path", "listener", "binds"])
+def test_a_tenant_has_its_rows_and_its_events(postgres, way):
+    def handler(call):
+        call.pay(1)
+        call.later(call.pay, 2)
+
+    database, path = postgres("flask"), 'SET LOCAL search_path = "a b:c"'
+    database.rows('CREATE SCHEMA "a b:c"' + ("" if way == "search path" else "; DROP TABLE onceward_receipts"))
+    with closing(Shop(database.url, "a b:c")) as shop:
+        binds = {"bind": None, "binds": {Base: shop.books}}
+        shop.options = {"translated": {"bind": shop.books}, "binds": binds}.get(way, {})
+        if way == "search path":
+            shop.prepare = lambda call: call.session.connection().exec_driver_sql(path)
+        elif way == "listener":
+            shop.prepare = lambda call: event.listen(call.session, "after_begin", lambda *given: given[2].exec_driver_sql(path))
+        assert shop.outcome("fastapi begins", handler) == (200, None, ("4242", 100, [1, 2]))
+        with shop.books.begin() as connection:
+            connection.execute(RECEIPTS.update().values(unsent='[{"eventType": "paid", "eventId": "1", "payload": {"n": 1}}]'))
+        assert (onceward.sweep(Session(shop.engine)).published, messages(shop.ref)) == (1, [{"n": 1}])
+
+
+@pytest.mark.parametrize("fails", [False, True])
+def test_a_second_database_commits_with_the_receipt(shop, fails):
+    shop.options = {"bind": create_engine("sqlite://"), "binds": {Base: shop.engine}}
+    RECEIPTS.create(shop.options["bind"])
+    outcome = shop.outcome("once closes", lambda call: [call.pay(1), call.session.commit()] and 1 // (not fails))
+    assert outcome == ((500, None, UNTOUCHED) if fails else (200, 1, ("4242", 100, [1])))
+
+
+@pytest.mark.parametrize("mode", ["create_savepoint", "conditional_savepoint"])
+def test_the_transaction_of_a_test_stays_around_it(shop, mode):
+    ref = shop.new_wallet()
+    with shop.engine.connect() as connection, Session(connection, join_transaction_mode=mode) as session:
+        connection.begin()
+        for count in (1, 2):
+            onceward.once(ref, name(), lambda: session.add(Debit(wallet=ref, amount=1)) or session.commit(), database=session)
+            assert len(session.get(Wallet, ref).debits) == count
+    assert shop.rows(ref) == UNTOUCHED
