@@ -15,7 +15,11 @@ use std::{borrow::Cow, collections::BTreeMap, sync::LazyLock};
 use libfuzzer_sys::fuzz_target;
 use onceward_core::{
     codec,
-    gates::{GateName, GateSpec, HashSecret, Part, Parts, Pattern, PlanError, Spelling, Twice, form_value, json_value},
+    format::Format,
+    gates::{
+        GateName, GateSpec, HashSecret, Part, Parts, Pattern, PlanError, Spelling, Twice, bounds::LIMITS_MAX,
+        form_value, json_value,
+    },
     limits::{Policy, bounds::KEY_BYTES_MAX},
 };
 use onceward_dispatch::Vault;
@@ -82,7 +86,7 @@ fuzz_target!(|input: &[u8]| {
     LazyLock::force(&APIS);
     assert_bounded(memory_bytes_max(input.as_bytes()), || {
         let request = Request::read(request);
-        let secrets = Secrets { vault: &Vault::default(), stored: None, masks: Masks(None) };
+        let secrets = Secrets { vault: &Vault::default(), stored: None, masks: Masks(None), format: Format::NEWEST };
         if let Ok(gate) = body::parse(&APIS, secrets, &GateName::parse("shop").expect("a name"), written.as_bytes()) {
             assert!(gate.check().is_empty());
             assert_eq!(codec::decode::<GateSpec>(&codec::encode(&gate)).as_ref(), Ok(&gate));
@@ -110,12 +114,19 @@ fn pass(gate: &GateSpec, request: &Request<'_>) {
     }
     match found.plan(request, &HashSecret::new([7; 32])) {
         Ok(plan) => {
-            assert_eq!(plan.checks.len(), found.route.limits.len());
+            assert!((found.route.limits.len()..=LIMITS_MAX).contains(&plan.checks.len()));
+            assert_eq!(plan.checks.len(), plan.limits.len());
             for check in plan.checks {
                 assert!((1..=KEY_BYTES_MAX).contains(&check.key.len()), "{check:?}");
             }
         }
-        Err(PlanError::NoAccount | PlanError::Account(_) | PlanError::Twice(_)) => {}
+        Err(
+            PlanError::NoAccount
+            | PlanError::Account(_)
+            | PlanError::Twice(_)
+            | PlanError::Unreadable(..)
+            | PlanError::TooManyReadings,
+        ) => {}
     }
     if gate.paths == Spelling::Any && !found.route.exempt {
         let other = spelled_otherwise(request.path);

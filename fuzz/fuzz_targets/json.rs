@@ -210,7 +210,16 @@ fn publish(body: &[u8]) {
 }
 
 fn assert_message(message: &NewMessage) {
-    let NewMessage { event_type, event_id, channels, tags, payload, payload_retention_us, ordering_key } = message;
+    let NewMessage {
+        event_type,
+        event_id,
+        channels,
+        tags,
+        payload,
+        payload_retention_us,
+        ordering_key,
+        plain_digest: _,
+    } = message;
     assert_eq!(Name::parse(event_type.as_str()).as_ref(), Ok(event_type));
     assert!(event_id.as_ref().is_none_or(|id| Name::parse(id.as_str()).as_ref() == Ok(id)));
     assert!(channels.len() <= MESSAGE_CHANNELS_MAX && channels.iter().all(|channel| check_channel(channel).is_ok()));

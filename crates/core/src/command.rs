@@ -406,7 +406,7 @@ impl Command {
         match self {
             Command::Webhook(command) if matches!(command.action, Action::Publish(_)) => fan_out(1),
             Command::Webhook(command) if matches!(command.action, Action::Receive(_)) => {
-                ROWS_PER_MESSAGE + ROWS_PER_DELIVERY
+                ROWS_PER_MESSAGE + ROWS_PER_DELIVERY + command.action.marks()
             }
             Command::Complete(CompleteCommand { publishing, .. })
             | Command::SettleRecord(SettleRecordCommand { publishing, .. }) => {
@@ -473,7 +473,9 @@ impl Command {
                     let event = complete.publishing.event.as_ref().map_or(0, |event| FIXED_BYTES + event.bytes());
                     let response = match &complete.response {
                         StoredResponse::Plain(response) => size_of_response(response),
-                        StoredResponse::Compressed(Compressed::Lz4 { block, .. }) => FIXED_BYTES + block.len(),
+                        StoredResponse::Compressed(
+                            Compressed::Lz4 { block, .. } | Compressed::Unhashed { block, .. },
+                        ) => FIXED_BYTES + block.len(),
                     };
                     names + response + messages + event
                 }

@@ -2,7 +2,7 @@
 //! nodes, and what `apply` does.
 //!
 //! Each shard has its format in a row. `apply` asks that row and never the build, so replicas of different builds stay
-//! equal.
+//! equal. Only the modules that are named for a former format ask, and they have what only that format does.
 
 use std::fmt;
 
@@ -77,6 +77,10 @@ pub enum Capability {
     /// An inbox keeps a copy of an event for each subscriber, and knows its route and its secret. Routes have what
     /// `ReceiveSpec::needs_subscribers` names.
     Subscribers,
+    /// An inbox tells subscribers apart by their secrets, and orders the events of each. Secrets have successors.
+    SubscriberSecrets,
+    /// The failed probes of an inbox are listed, and an event that keeps failing is woken less often.
+    ListedProbes,
     /// Deliveries that wait for a retry can be woken.
     Waking,
     /// Nodes tell the console of the traffic of gates.
@@ -92,6 +96,17 @@ pub enum Capability {
     DeletedPolicies,
     /// The entries of configuration files have owners.
     Owners,
+    /// A policy exempts ranges of addresses.
+    ExemptRanges,
+    /// A quota follows its steps again when an estimate comes back, and its purchases know their order.
+    Journals,
+    /// The policies that have had one name are told apart: in lists of periods, in events, by the calls that they have
+    /// admitted, and when they are purged or restored.
+    Namesakes,
+    /// The large payloads of messages are compressed in entries and rows, and large responses are not hashed.
+    CompressedPayloads,
+    /// A data directory has blob files, which older releases neither free nor recover.
+    BlobFiles,
 }
 
 impl Capability {
@@ -134,6 +149,13 @@ impl Capability {
             | Capability::DeletedPolicies
             | Capability::Owners
             | Capability::GateTraffic => Format::FIVE,
+            Capability::ExemptRanges
+            | Capability::Journals
+            | Capability::Namesakes
+            | Capability::CompressedPayloads
+            | Capability::BlobFiles
+            | Capability::SubscriberSecrets
+            | Capability::ListedProbes => Format::SIX,
         }
     }
 }

@@ -9,8 +9,8 @@ use crate::{
     idempotency::StoredResponse,
     limits::{CheckItem, ItemOptions, LeaseAction},
     query::Query,
-    system::SystemCommand,
-    webhooks::WebhookQuery,
+    system::{Deletion, SystemCommand},
+    webhooks::{NewMessage, Verdict, WebhookQuery},
 };
 
 /// Every cluster has this format.
@@ -23,6 +23,14 @@ impl Command {
             Command::Check(check) => CheckItem::all_need(&check.items),
             Command::LapsingHold(hold) => CheckItem::all_need(&hold.items),
             Command::System(command) => command.needs(),
+            Command::Webhook(command) if command.action.message().is_some_and(NewMessage::is_compressed) => {
+                Capability::CompressedPayloads.format().max(command.action.format())
+            }
+            Command::Complete(complete)
+                if complete.response.is_unhashed() || complete.publishing.all().any(NewMessage::is_compressed) =>
+            {
+                Capability::CompressedPayloads.format()
+            }
             Command::Webhook(command) => command.action.format(),
             Command::Refund(refund) if refund.by_tenant => Capability::GuardedCosts.format(),
             Command::Lease(lease) if lease.items.iter().any(|it| matches!(it.action, LeaseAction::Reprice { .. })) => {
@@ -36,6 +44,9 @@ impl Command {
             Command::Reset(reset) if reset.only_rates => Capability::Logins.format(),
             Command::SettleRecord(settle) if !settle.publishing.is_empty() => Capability::SettledMessages.format(),
             Command::SetDate(date) if date.is_ordered => Capability::GuardedDate.format(),
+            Command::RecordOutcomes(record) if record.outcomes.iter().any(|it| it.verdict == Verdict::Probed) => {
+                Capability::ListedProbes.format()
+            }
             Command::Reencrypt(values) if values.gate.is_some() => Capability::Inboxes.format(),
             Command::Reencrypt(_) => Capability::Reencryption.format(),
             Command::Ahead(_) => Capability::AnsweringAhead.format(),
@@ -88,10 +99,12 @@ impl CheckItem {
 impl SystemCommand {
     fn needs(&self) -> Format {
         match self {
+            Self::PutPolicy { spec, .. } if spec.exempt.has_ranges() => Capability::ExemptRanges.format(),
             Self::PutPolicy { spec, .. } if spec.notify_below() > 0 => Capability::Purchases.format(),
             Self::PutPolicy { spec, .. } if spec.uses_billing() => Capability::Billing.format(),
             Self::PutPolicy { spec, .. } if !spec.is_plain_rate() => Capability::Plans.format(),
             Self::PutGate { spec, .. } => spec.needs().map_or(ANY, |(_, format)| format),
+            Self::Deletion(Deletion::Purge { .. }) => Capability::Namesakes.format(),
             Self::Deletion(_) => Capability::DeletedPolicies.format(),
             Self::SetOwner(_) => Capability::Owners.format(),
             Self::PutLayout(_) => Capability::MovingReplicas.format(),
@@ -122,6 +135,8 @@ impl Query {
             Query::Audit(_) => Capability::AuditLog.format(),
             Query::Backups | Query::Restored => Capability::Backups.format(),
             Query::Assignments(_) => Capability::Plans.format(),
+            Query::Namesakes(_) => Capability::Namesakes.format(),
+            Query::Periods(query) if query.created_revision.is_some() => Capability::Namesakes.format(),
             Query::Periods(_) => Capability::Billing.format(),
             Query::Purchases(_) => Capability::Purchases.format(),
             Query::DeletedPolicies { .. } | Query::Holdings { .. } => Capability::DeletedPolicies.format(),

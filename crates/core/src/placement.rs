@@ -3,10 +3,7 @@
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::{
-    format::{Capability, Format},
-    shard_id::ShardId,
-};
+use crate::shard_id::ShardId;
 
 /// What chooses the shard of a policy's buckets. It is fixed when the policy is created.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,11 +16,6 @@ pub enum Placement {
 }
 
 impl Placement {
-    /// Returns the placement of a policy that is created at this format.
-    pub fn at(format: Format) -> Placement {
-        if format.has(Capability::PlacementByKey) { Placement::Key } else { Placement::PolicyAndKey }
-    }
-
     pub fn other(self) -> Placement {
         match self {
             Placement::PolicyAndKey => Placement::Key,

@@ -117,6 +117,8 @@ pub enum Query {
     Owners {
         section: String,
     },
+    /// Data shard, from format 6 on.
+    Namesakes(limits::NamesakesQuery),
 }
 
 impl Query {
@@ -146,6 +148,7 @@ impl Query {
             | Query::Periods(_)
             | Query::Purchases(_)
             | Query::Holdings { .. }
+            | Query::Namesakes(_)
             | Query::Peek(_) => !shard.is_system(),
         }
     }
@@ -165,6 +168,7 @@ impl Query {
             | Query::Holdings { .. }
             | Query::DeletedPolicies { .. }
             | Query::Owners { .. }
+            | Query::Namesakes(_)
             | Query::Unsettled { .. } => true,
             Query::Webhook(query) => query.is_list(),
             Query::Policy { .. }
@@ -231,6 +235,7 @@ pub enum Answer {
     Holdings(Holdings),
     DeletedPolicies(Vec<DeletedPolicy>),
     Owners(BTreeMap<String, String>),
+    Namesakes(limits::Namesakes),
 }
 
 compile_codec_here!(Query, Answer);
@@ -259,6 +264,7 @@ answers! {
     Holdings { Answer::Holdings(holdings) => holdings }
     Vec<DeletedPolicy> { Answer::DeletedPolicies(deleted) => deleted }
     BTreeMap<String, String> { Answer::Owners(owners) => owners }
+    limits::Namesakes { Answer::Namesakes(found) => found }
     AuditPage { Answer::Audit(page) => page }
     Backups { Answer::Backups(backups) => *backups }
     Option<Restored> { Answer::Restored(restored) => restored.map(|restored| *restored) }
@@ -303,6 +309,7 @@ pub fn answer(shard: ShardId, rows: &dyn ReadRows, query: &Query) -> Result<Answ
         Query::Holdings { policy } => Answer::Holdings(Holdings::of(rows, policy.as_str())?),
         Query::DeletedPolicies { name } => Answer::DeletedPolicies(system::deleted_policies(rows, name.as_str())?),
         Query::Owners { section } => Answer::Owners(system::owners(rows, section)?),
+        Query::Namesakes(query) => Answer::Namesakes(query.answer(rows)?),
         // These use the clock in the rows. A leader knows the present time of its shard, and calls `answer` of these
         // three directly.
         Query::Peek(peek) => Answer::Peek(peek.answer(rows, &mut DecodedPolicies::default(), None, ShardTime::ZERO)?),

@@ -26,7 +26,7 @@ use crate::{
     sender::{Answered, Exchange, Post, retry_after, text_of},
     signature::{SigningKey, sign},
     stats::Stats,
-    upstreams::{self, InboxEvent},
+    upstreams::{self, InboxEvent, Unanswered},
     vault::{Use, Vault, VaultError},
     verdict::{verdict, verdict_in_inbox},
 };
@@ -57,8 +57,11 @@ pub(crate) struct Delivery {
 #[derive(Debug)]
 pub(crate) enum Ended {
     Made(Box<DeliveryOutcome>, Urgency),
-    /// A probe has failed with this status, or with 0 if there was no answer.
-    Probed(u16),
+    /// A probe has failed, and is not recorded.
+    Probed {
+        was_sent: bool,
+        status: u16,
+    },
     /// This node doesn't lead any more, or its lease has ended.
     NotLeading,
     /// The delivery isn't pending any more, or its endpoint takes no deliveries.
@@ -71,6 +74,7 @@ pub(crate) enum Ended {
 struct Found {
     target: Target,
     delivery: PendingDelivery,
+    omits_failed_probes: bool,
 }
 
 /// What a delivery needs of its endpoint, decrypted.
@@ -113,10 +117,10 @@ impl Node {
     pub(crate) async fn attempt(&self, feed: &dyn Feed, delivery: Delivery) -> Ended {
         match self.prepare(feed, delivery).await {
             Ok(ready) => {
-                let (is_ordered, is_probe) = (ready.found.delivery.is_ordered, ready.is_probe);
-                let outcome = self.send(delivery, ready).await;
-                if is_probe && outcome.verdict != Verdict::Succeeded {
-                    return Ended::Probed(outcome.answer.status_code);
+                let (is_ordered, is_omitted) = (ready.found.delivery.is_ordered, ready.found.omits_failed_probes);
+                let (outcome, was_sent) = self.send(delivery, ready).await;
+                if outcome.verdict == Verdict::Probed && (is_omitted || !was_sent) {
+                    return Ended::Probed { was_sent, status: outcome.answer.status_code };
                 }
                 let urgency = Urgency::of(outcome.verdict, is_ordered);
                 Ended::Made(Box::new(outcome), urgency)
@@ -149,7 +153,7 @@ impl Node {
     }
 
     fn outgoing(&self, message: MessageId, found: &Found, wall_ms: u64) -> Result<Outgoing, String> {
-        let Found { target, delivery: PendingDelivery { payload, .. } } = found;
+        let Found { target, delivery: PendingDelivery { payload, .. }, .. } = found;
         if let Some(inbox) = Inbox::of_url(&target.url) {
             let request = codec::decode(payload).map_err(|why| format!("its request can't be read: {why}"))?;
             return Ok(Outgoing::ToUpstream(inbox, request));
@@ -161,31 +165,35 @@ impl Node {
         Ok(Outgoing::ToEndpoint { revealed, message_id, signature })
     }
 
-    async fn hand_on(&self, inbox: &Inbox, event: InboxEvent) -> Answered {
+    /// Also returns whether the upstream may have got the event.
+    async fn hand_on(&self, inbox: &Inbox, event: InboxEvent) -> (Answered, bool) {
         let began = Instant::now();
         let response = match &self.config.upstreams {
             Some(upstreams) => upstreams.hand_on(inbox, event).await,
-            None => Err("this node has no gates".to_owned()),
+            None => Err(Unanswered::unsent("this node has no gates")),
         };
         let timed = Answered { took: began.elapsed(), ..Answered::default() };
         match response {
             Ok(response) => {
                 let (body, truncated) = text_of(response.body());
                 let retry_after = retry_after(response.headers(), self.clock.as_ref());
-                Answered { status: response.status().as_u16(), body, truncated, retry_after, ..timed }
+                (Answered { status: response.status().as_u16(), body, truncated, retry_after, ..timed }, true)
             }
-            Err(why) => Answered { failure: Some(Failure::Upstream(why)), ..timed },
+            Err(Unanswered { why, was_sent }) => {
+                (Answered { failure: Some(Failure::Upstream(why)), ..timed }, was_sent)
+            }
         }
     }
 
+    /// Also returns false if an event of an inbox has certainly not reached its upstream.
     async fn send(
         &self,
         Delivery { endpoint, item, .. }: Delivery,
-        Ready { found: Found { target, delivery }, outgoing, is_probe, started_wall_ms }: Ready,
-    ) -> DeliveryOutcome {
+        Ready { found: Found { target, delivery, .. }, outgoing, is_probe, started_wall_ms }: Ready,
+    ) -> (DeliveryOutcome, bool) {
         let span = delivery.trace.map(|trace| Span::part_of(trace, "deliver", SpanKind::Client)).unwrap_or_default();
         let (timestamp_s, is_of_inbox) = (started_wall_ms / 1_000, matches!(outgoing, Outgoing::ToUpstream(..)));
-        let answered = match outgoing {
+        let (answered, was_sent) = match outgoing {
             Outgoing::ToEndpoint { revealed, message_id, signature } => {
                 let post = Post {
                     app: endpoint.app,
@@ -199,7 +207,7 @@ impl Node {
                     headers: revealed.headers.iter().map(|(name, value)| (name.as_str(), &value[..])).collect(),
                     body: delivery.payload,
                 };
-                self.sender.post(&post).await
+                (self.sender.post(&post).await, true)
             }
             Outgoing::ToUpstream(inbox, request) => {
                 drop(delivery.payload);
@@ -209,8 +217,7 @@ impl Node {
         };
         self.stats.note_attempt(&answered);
         let own = target.retry_schedule_s.iter().flatten().map(|pause_s| Duration::from_secs((*pause_s).into()));
-        let scheduled_tries = delivery.scheduled_tries.filter(|_| !is_probe);
-        let (tries, schedule): (u16, &[Duration]) = match (scheduled_tries, &target.retry_schedule_s) {
+        let (tries, schedule): (u16, &[Duration]) = match (delivery.scheduled_tries, &target.retry_schedule_s) {
             // The next retry has its time already. Only `Retry-After` can postpone it.
             (None, _) => (0, &[Duration::ZERO]),
             (Some(tries), Some(_)) => (tries, &own.collect::<Vec<_>>()),
@@ -228,7 +235,10 @@ impl Node {
             tries_before: delivery.tries,
             asked: delivery.asked,
             nonce: for_ids[..6].try_into().expect("six of eight bytes"),
-            verdict: verdict(&answered, tries, schedule, jitter),
+            verdict: match verdict(&answered, tries, schedule, jitter) {
+                failure if is_probe && failure != Verdict::Succeeded => Verdict::Probed,
+                verdict => verdict,
+            },
             answer: receiver_answer(answered, started_wall_ms, target.url),
         };
         log(&outcome);
@@ -236,7 +246,7 @@ impl Node {
             describe(&span, &outcome);
         }
         self.failing.note(&outcome);
-        outcome
+        (outcome, was_sent)
     }
 }
 
@@ -265,7 +275,7 @@ fn log(DeliveryOutcome { app, endpoint, message, tries_before, answer, verdict, 
     }
     match verdict {
         Verdict::Succeeded => line!(debug, "succeeded"),
-        Verdict::Retry { .. } => line!(debug, "failed, will be tried again"),
+        Verdict::Retry { .. } | Verdict::Probed => line!(debug, "failed, will be tried again"),
         Verdict::Exhausted => line!(info, "failed, given up"),
         Verdict::Refused => line!(info, "refused by the receiver, given up"),
         Verdict::Gone => line!(info, "gone, the endpoint is disabled"),
@@ -278,7 +288,8 @@ fn find(feed: &dyn Feed, delivery: Delivery, now: ShardTime) -> Result<Option<Fo
             return Ok(None);
         };
         let pending = webhooks::pending_delivery(rows, delivery.endpoint, delivery.item.message)?;
-        Ok(pending.map(|delivery| Found { target, delivery }))
+        let omits_failed_probes = now < delivery.item.at && webhooks::format5::omits_failed_probes(rows)?;
+        Ok(pending.map(|delivery| Found { target, delivery, omits_failed_probes }))
     })
 }
 

@@ -50,11 +50,18 @@ pub const LANE_UNRECORDED_MAX: usize = 288;
 pub const LANE_IDLE: Duration = Duration::from_secs(60);
 /// How long an endpoint pauses after an attempt that ended without an outcome.
 pub const LANE_PAUSE: Duration = Duration::from_secs(1);
-/// How often a waiting event of an inbox is tried early, and how often that pause may double: to about an hour.
+/// How often an inbox tries a waiting event early, and how often that pause may double for one event: to about an hour.
 pub const PROBE_EVERY: Duration = Duration::from_secs(15);
 pub const PROBE_DOUBLINGS_MAX: u32 = 8;
+/// A proxy answers 502 or 503 for a crashed handler, and also while the app is down. Then the pause stops at 4 min.
+pub const PROBE_DOUBLINGS_IN_DOUBT: u32 = 4;
 /// How many endpoints with pending deliveries are loaded at once, before others get their turn.
 pub const LOAD_PAGE: usize = 256;
+/// A new leader looks for the endpoints whose last attempt failed: so many at a time, with this pause in between.
+pub const RECALL_PAGE: usize = 32;
+pub const RECALL_PAUSE: Duration = Duration::from_millis(10);
+/// How many failures in a row it counts for each.
+pub const RECALLED_FAILURES_MAX: usize = 32;
 
 /// The bytes of all payloads in flight. As many payloads of usual size fit as there are attempts, and large ones are
 /// limited. Only an application that has none in flight may exceed this, with one payload.

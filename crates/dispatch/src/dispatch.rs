@@ -92,7 +92,7 @@ impl Dispatch {
         self.node.stats.read()
     }
 
-    /// The endpoints whose last attempt from this node failed, the oldest trouble first.
+    /// The endpoints whose last attempt failed, as far as this node knows, the oldest trouble first.
     pub fn failing(&self) -> Vec<FailingEndpoint> {
         self.node.failing.list()
     }

@@ -26,7 +26,7 @@ use tracing::{debug, info};
 
 use crate::{
     attempt::{Delivery, Ended, Node, Urgency},
-    bounds::{AGAIN, CATCH_UP_TIMEOUT, LANE_IDLE, LANE_PAUSE, LEAD_PAUSE, LOAD_PAGE},
+    bounds::{AGAIN, CATCH_UP_TIMEOUT, LANE_IDLE, LANE_PAUSE, LEAD_PAUSE, LOAD_PAGE, RECALL_PAUSE},
     feed::{Feed, Touched, read},
     lane::{Lane, Rates},
     lanes::Lanes,
@@ -49,6 +49,11 @@ pub(crate) enum Signal {
     },
     /// Find the endpoints after `after` that have pending deliveries.
     Load {
+        term: u64,
+        after: Option<EndpointKey>,
+    },
+    /// Find the endpoints after `after` whose last attempt failed.
+    Recall {
         term: u64,
         after: Option<EndpointKey>,
     },
@@ -156,6 +161,7 @@ impl Actor for DispatcherActor {
             Signal::Term(term) => state.turn_to(term, &myself),
             Signal::CaughtUp { term, covered } => state.caught_up(term, covered, &myself),
             Signal::Load { term, after } => state.load(term, after, &myself)?,
+            Signal::Recall { term, after } => state.recall(term, after, &myself)?,
             Signal::Touched(touched) => state.touched(touched, &myself),
             Signal::Tick => {
                 state.timer = None;
@@ -238,6 +244,17 @@ impl Dispatcher {
         self.phase = Phase::Leading(term);
         self.leads_since = Instant::now();
         let _ = myself.cast(Signal::Load { term, after: None });
+        let _ = myself.cast(Signal::Recall { term, after: None });
+    }
+
+    /// Learns from the rows which endpoints of a page are failing, and asks for the next page.
+    fn recall(&self, term: u64, after: Option<EndpointKey>, myself: &ActorRef<Signal>) -> Result<(), RowsError> {
+        if self.phase == Phase::Leading(term)
+            && let after @ Some(_) = read(&*self.feed, |rows| self.node.failing.recall(rows, after))?
+        {
+            myself.send_after(RECALL_PAUSE, move || Signal::Recall { term, after });
+        }
+        Ok(())
     }
 
     /// Opens a lane for each endpoint of a page, and asks for the next page.
@@ -436,10 +453,9 @@ impl Dispatcher {
         self.lanes.end(delivery, Instant::now());
         match ended {
             Ended::Made(outcome, urgency) => self.made(delivery, *outcome, urgency),
-            Ended::Probed(status) => {
-                // With these, the event has probably not reached a handler.
-                if let (0 | 502 | 503, Some(lane)) = (status, self.lanes.get(delivery.endpoint)) {
-                    lane.probes.hurry();
+            Ended::Probed { was_sent, status } => {
+                if let Some(lane) = self.lanes.get(delivery.endpoint).filter(|_| was_sent) {
+                    lane.probes.back_off(delivery.item.message, status, Instant::now());
                 }
                 self.give_up(delivery, Duration::ZERO);
             }
@@ -459,11 +475,13 @@ impl Dispatcher {
             return;
         }
         if let Some(lane) = self.lanes.get(delivery.endpoint) {
-            let has_succeeded = outcome.verdict == Verdict::Succeeded;
-            lane.learn(has_succeeded);
-            // A new event has failed, or one that had failed has succeeded.
-            if has_succeeded == (outcome.tries_before > 0) {
-                lane.probes.hurry();
+            match outcome.verdict {
+                Verdict::Probed => lane.probes.back_off(outcome.message, outcome.answer.status_code, Instant::now()),
+                Verdict::Succeeded => {
+                    lane.probes.note_success();
+                    lane.learn(true);
+                }
+                _ => lane.learn(false),
             }
         }
         self.unrecorded.push(delivery, outcome, urgency);

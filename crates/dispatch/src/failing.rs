@@ -1,11 +1,16 @@
-//! The endpoints whose last attempt from this node failed, for people who look for trouble. It lies in memory alone: a
-//! new leader learns it again from its own attempts.
+//! The endpoints whose last attempt failed, for people who look for trouble. A node notes its own attempts in memory,
+//! and reads the earlier ones when it begins to lead a shard.
 
 use std::collections::HashMap;
 
-use onceward_core::webhooks::{AppId, DeliveryOutcome, EndpointId, EndpointKey, Verdict};
+use onceward_core::{
+    rows::{ReadRows, RowsError},
+    webhooks::{self, AppId, DeliveryOutcome, EndpointId, EndpointKey, ReceiverAnswer, Verdict},
+};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+
+use crate::bounds::{RECALL_PAGE, RECALLED_FAILURES_MAX};
 
 /// Endpoints that are remembered. Beyond that, the one that was tried longest ago is forgotten.
 const ENDPOINTS_MAX: usize = 500;
@@ -35,19 +40,40 @@ pub(crate) struct Failing(Mutex<HashMap<EndpointKey, FailingEndpoint>>);
 impl Failing {
     pub(crate) fn note(&self, outcome: &DeliveryOutcome) {
         let endpoint = EndpointKey { app: outcome.app, endpoint: outcome.endpoint };
-        let mut failing = self.0.lock();
         if outcome.verdict == Verdict::Succeeded {
-            failing.remove(&endpoint);
-            return;
+            self.0.lock().remove(&endpoint);
+        } else {
+            self.note_failure(endpoint, &outcome.answer);
         }
-        let answer = &outcome.answer;
+    }
+
+    /// Notes the stored failures of some endpoints after `after`. Returns where to go on, or `None` at the end.
+    pub(crate) fn recall(
+        &self,
+        rows: &dyn ReadRows,
+        after: Option<EndpointKey>,
+    ) -> Result<Option<EndpointKey>, RowsError> {
+        let page = webhooks::endpoints_after(rows, after, RECALL_PAGE)?;
+        for endpoint in &page {
+            let known_ms = self.0.lock().get(endpoint).map(|known| known.last_wall_ms);
+            for answer in webhooks::last_failures(rows, *endpoint, RECALLED_FAILURES_MAX)?.iter().rev() {
+                if known_ms < Some(answer.started_wall_ms) {
+                    self.note_failure(*endpoint, answer);
+                }
+            }
+        }
+        Ok(page.get(RECALL_PAGE - 1).copied())
+    }
+
+    fn note_failure(&self, endpoint: EndpointKey, answer: &ReceiverAnswer) {
+        let mut failing = self.0.lock();
         // The body of an answer belongs to the receiver. Without an answer, it says what went wrong.
         let error =
             if answer.status_code == 0 { answer.body.chars().take(ERROR_CHARS_MAX).collect() } else { String::new() };
         let before = failing.get(&endpoint);
         let now = FailingEndpoint {
-            app: outcome.app,
-            endpoint: outcome.endpoint,
+            app: endpoint.app,
+            endpoint: endpoint.endpoint,
             url: answer.url.clone(),
             since_wall_ms: before.map_or(answer.started_wall_ms, |before| before.since_wall_ms),
             last_wall_ms: answer.started_wall_ms,
@@ -72,7 +98,7 @@ impl Failing {
 
 #[cfg(test)]
 mod tests {
-    use onceward_core::webhooks::{MessageId, ReceiverAnswer};
+    use onceward_core::webhooks::MessageId;
 
     use super::*;
 

@@ -57,5 +57,5 @@ pub use sender::{Answered, Directive, Exchange, Post, Sender};
 pub use signature::{SigningKey, is_ed25519_pair, sign};
 pub use stats::{DispatchStats, LAG_BOUNDS_MS};
 pub use transport::{Proxy, Transport};
-pub use upstreams::{InboxEvent, InboxLimits, Upstreams};
+pub use upstreams::{InboxEvent, InboxLimits, Unanswered, Upstreams};
 pub use vault::{Use, Vault, VaultError};

@@ -1,42 +1,53 @@
 //! While the events of an inbox wait for late retries, one after the other is tried early, to notice that the upstream
-//! is back. The failure of such a probe is not recorded, and its success wakes the other events.
+//! is back. The success of such a probe wakes the other events.
+//!
+//! An event may be what its handler fails at. So each failure doubles the pause before that event's next probe, unless
+//! the upstream could not be reached.
+
+use std::collections::HashMap;
 
 use onceward_core::{
     rows::{ReadRows, RowsError},
     time::ShardTime,
-    webhooks::{self, DueDelivery, DueItem, EndpointKey},
+    webhooks::{self, DueDelivery, DueItem, EndpointKey, MessageId},
 };
 use tokio::time::Instant;
 
-use crate::bounds::{PROBE_DOUBLINGS_MAX, PROBE_EVERY};
+use crate::bounds::{PROBE_DOUBLINGS_IN_DOUBT, PROBE_DOUBLINGS_MAX, PROBE_EVERY};
 
 #[derive(Debug)]
 pub(crate) struct Probes {
     /// When the next turn is.
     pub turn_at: Instant,
-    /// The turns since the last probe.
-    turns: u32,
-    /// Each round through all events doubles the turns between probes, because the events may be at fault.
-    rounds: u32,
     pub last: Option<DueItem>,
+    /// Each turn adds one at most, and they are forgotten, so there are only some hundred.
+    backoffs: HashMap<MessageId, Backoff>,
     gate_revision: u64,
+}
+
+#[derive(Debug)]
+struct Backoff {
+    doublings: u32,
+    until: Instant,
+    /// Another event has succeeded while it failed.
+    fails_alone: bool,
 }
 
 impl Probes {
     pub(crate) fn new(now: Instant) -> Probes {
-        Probes { turn_at: now + PROBE_EVERY, turns: 0, rounds: 0, last: None, gate_revision: 0 }
+        Probes { turn_at: now + PROBE_EVERY, last: None, backoffs: HashMap::new(), gate_revision: 0 }
     }
 
     /// Returns whether it is time for a probe.
     pub(crate) fn take_turn(&mut self, now: Instant) -> bool {
-        if now < self.turn_at {
-            return false;
+        let is_time = self.turn_at <= now;
+        if is_time {
+            self.turn_at = now + PROBE_EVERY;
         }
-        (self.turn_at, self.turns) = (now + PROBE_EVERY, self.turns.saturating_add(1));
-        self.turns >= 1 << self.rounds
+        is_time
     }
 
-    /// Chooses the next of the events that are not due before the next turn.
+    /// Chooses the next of the events that are not due before the next turn, and whose pause is over.
     pub(crate) fn choose(
         &mut self,
         rows: &dyn ReadRows,
@@ -44,25 +55,39 @@ impl Probes {
         now: ShardTime,
     ) -> Result<Option<DueDelivery>, RowsError> {
         let first = Some(DueItem::before(now.plus_us(PROBE_EVERY.as_micros() as u64)));
-        let behind = |after| webhooks::due(rows, endpoint, ShardTime(u64::MAX), after, 1).map(|(mut due, _)| due.pop());
-        let mut chosen = behind(self.last.max(first))?;
-        if chosen.is_none() {
-            chosen = behind(first)?;
-            self.rounds = (self.rounds + u32::from(chosen.is_some())).min(PROBE_DOUBLINGS_MAX);
-        }
-        (self.turns, self.last) = (0, chosen.map(|due| due.item));
+        let is_rested =
+            |due: &DueDelivery| self.backoffs.get(&due.item.message).is_none_or(|it| it.until <= Instant::now());
+        let behind = |after| {
+            let found = webhooks::due(rows, endpoint, ShardTime(u64::MAX), after, self.backoffs.len() + 1);
+            found.map(|(due, _)| due.into_iter().find(is_rested))
+        };
+        let chosen = match behind(self.last.max(first))? {
+            None => behind(first)?,
+            found => found,
+        };
+        self.last = chosen.map(|due| due.item);
         Ok(chosen)
     }
 
-    /// Probes at every turn again, because something suggests that the events are not at fault.
-    pub(crate) fn hurry(&mut self) {
-        self.rounds = 0;
+    /// Notes that the upstream may have got this event in a probe, and has failed.
+    pub(crate) fn back_off(&mut self, event: MessageId, status: u16, now: Instant) {
+        let (before, fails_alone) = self.backoffs.get(&event).map_or((0, false), |it| (it.doublings, it.fails_alone));
+        let most =
+            if matches!(status, 502 | 503) && !fails_alone { PROBE_DOUBLINGS_IN_DOUBT } else { PROBE_DOUBLINGS_MAX };
+        let doublings = (before + 1).min(most);
+        self.backoffs.insert(event, Backoff { doublings, until: now + PROBE_EVERY * (1 << doublings), fails_alone });
+        self.backoffs.retain(|_, it| now < it.until + PROBE_EVERY * (1 << PROBE_DOUBLINGS_MAX));
     }
 
-    /// An edit of the gate may have mended what the events fail at.
+    /// The upstream is up, so the events that fail are at fault.
+    pub(crate) fn note_success(&mut self) {
+        self.backoffs.values_mut().for_each(|it| it.fails_alone = true);
+    }
+
+    /// An edit of the gate may have fixed what the events fail at.
     pub(crate) fn follow_gate(&mut self, revision: u64) {
         if std::mem::replace(&mut self.gate_revision, revision) != revision {
-            self.hurry();
+            self.backoffs.clear();
         }
     }
 }

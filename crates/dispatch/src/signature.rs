@@ -5,10 +5,8 @@
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
-use hmac::{Hmac, KeyInit, Mac};
 use onceward_core::webhooks::SecretKind;
-use ring::signature::Ed25519KeyPair;
-use sha2::Sha256;
+use ring::{hmac, signature::Ed25519KeyPair};
 
 /// A key that signs, in clear.
 pub struct SigningKey {
@@ -33,10 +31,10 @@ pub fn sign<'k>(keys: impl IntoIterator<Item = &'k SigningKey>, id: &str, timest
     for SigningKey { kind, key } in keys {
         match kind {
             SecretKind::Hmac => {
-                let mut mac = Hmac::<Sha256>::new_from_slice(key).expect("HMAC takes keys of any length");
+                let mut mac = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, key));
                 mac.update(head.as_bytes());
                 mac.update(body);
-                add("v1,", &mac.finalize().into_bytes());
+                add("v1,", mac.sign().as_ref());
             }
             // The API accepts only pairs.
             SecretKind::Ed25519 => {

@@ -9,11 +9,26 @@ use onceward_core::webhooks::{Inbox, MessageId, ReceivedRequest};
 
 /// The upstreams of the routes that receive.
 pub trait Upstreams: Debug + Send + Sync + 'static {
-    /// Returns `None` if no route receives for this inbox.
+    /// Returns `None` if its gate has no route that receives.
     fn limits(&self, inbox: &Inbox) -> Option<InboxLimits>;
 
     /// Signs an event and sends it. Returns the response with the beginning of its body, or says why there is none.
-    fn hand_on<'a>(&'a self, inbox: &'a Inbox, event: InboxEvent) -> BoxFuture<'a, Result<Response<Bytes>, String>>;
+    fn hand_on<'a>(&'a self, inbox: &'a Inbox, event: InboxEvent)
+    -> BoxFuture<'a, Result<Response<Bytes>, Unanswered>>;
+}
+
+/// Why an attempt has no response.
+#[derive(Debug)]
+pub struct Unanswered {
+    pub why: String,
+    /// The upstream may have got the event.
+    pub was_sent: bool,
+}
+
+impl Unanswered {
+    pub fn unsent(why: impl Into<String>) -> Unanswered {
+        Unanswered { why: why.into(), was_sent: false }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -86,6 +86,8 @@ pub struct Tuning {
     pub zone: String,
     /// The replicas of each data shard, until the layout has a number of its own.
     pub replicas: u8,
+    /// The pace at which a restored cluster copies its shards. Without one, it copies several at a time.
+    pub restore_bytes_per_s: Option<u64>,
     pub common: crate::CommonSettings,
 }
 
@@ -118,6 +120,7 @@ impl Default for Tuning {
             accepts_old_copy: false,
             zone: String::new(),
             replicas: REPLICATION_FACTOR as u8,
+            restore_bytes_per_s: None,
             common: crate::CommonSettings::default(),
         }
     }

@@ -541,6 +541,7 @@ fn publish(app: AppRef, event_id: Option<&str>) -> WebhookCall {
         payload: "{}".into(),
         payload_retention_us: None,
         ordering_key: None,
+        plain_digest: None,
     };
     WebhookCall {
         action: Action::Publish(Publish { app, message, retention_us: 1_000_000, only: None }),

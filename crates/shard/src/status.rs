@@ -132,8 +132,9 @@ fn member_readiness(router: &Router) -> Readiness {
             .awaited
             .keys()
             .map(|id| format!(". Node {id} is awaited: start it, or end the wait with `onceward drain {id}`"));
+        let (present, wanted) = layout.copies();
         Readiness::not_ready(format!(
-            "the restored shards have yet to reach the other nodes{}",
+            "the restored shards have yet to reach the other nodes: {present} of {wanted} replicas are there{}",
             awaited.collect::<String>()
         ))
     } else {

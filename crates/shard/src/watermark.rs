@@ -4,21 +4,12 @@
 //! A full disk would end the process. The room below the watermark is kept for what must continue: votes, log entries,
 //! outcomes, expiry, deletions, and the storage engine's own work.
 
-use std::{
-    collections::BTreeSet,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use bytes::Bytes;
 use futures::future::join_all;
 use onceward_consensus::aside;
 use onceward_core::cluster::NodeId;
-use onceward_storage::{Family, StorageError, Store};
-use onceward_tasks::vital;
+use onceward_storage::{StorageError, Store};
 use onceward_transport::Links;
 use tokio::time::{Instant, sleep};
 use tracing::{debug, error, info, warn};
@@ -30,15 +21,13 @@ use crate::{
     routing::router::Router,
 };
 
-/// Reclaiming takes at most one part in this many of the time, and pauses for at least this long in between.
-const RECLAIM_PAUSE: (u32, Duration) = (10, Duration::from_secs(5));
-/// How long cutting the logs takes at most. Then their old entries can be reclaimed.
-const CUT_MAX: Duration = Duration::from_secs(1);
+/// The logs are cut this often while the disk is nearly full. The store then frees their space.
+const CUT_EVERY: Duration = Duration::from_secs(6);
 
 /// Watches the disk until the node stops. `router` is `None` until the node serves.
 pub(crate) async fn watch(disk: Arc<Disk>, store: Arc<dyn Store>, router: impl Fn() -> Option<Arc<Router>>) {
     let mut pause = Duration::ZERO;
-    let reclaiming = Arc::new(AtomicBool::new(false));
+    let mut cut_at: Option<Instant> = None;
     loop {
         sleep(pause).await;
         pause = LOOK_EVERY;
@@ -48,8 +37,9 @@ pub(crate) async fn watch(disk: Arc<Disk>, store: Arc<dyn Store>, router: impl F
         if is_low && let Some(router) = router() {
             // Before anything is refused: where others have room, nobody notices.
             hand_over(&router).await;
-            if !reclaiming.swap(true, Ordering::AcqRel) {
-                tokio::spawn(vital(reclaim(disk.clone(), router, store.clone(), reclaiming.clone())));
+            if cut_at.is_none_or(|at| at.elapsed() >= CUT_EVERY) {
+                router.local_shards().for_each(|shard| shard.group.cut_log());
+                cut_at = Some(Instant::now());
             }
         }
         disk.set_low(is_low);
@@ -60,25 +50,6 @@ pub(crate) async fn watch(disk: Arc<Disk>, store: Arc<dyn Store>, router: impl F
         }
         pause = disk.pause(free_bytes);
     }
-}
-
-/// Frees what is kept without need, until there is room: old log entries, and the space of deleted rows.
-async fn reclaim(disk: Arc<Disk>, router: Arc<Router>, store: Arc<dyn Store>, reclaiming: Arc<AtomicBool>) {
-    router.local_shards().for_each(|shard| shard.group.cut_log());
-    drop(router);
-    sleep(CUT_MAX).await;
-    let began = Instant::now();
-    for family in Family::ALL {
-        let mut next = Some(Bytes::new());
-        while let Some(from) = next.filter(|_| disk.is_low()) {
-            let store = store.clone();
-            // Only the end of the runtime ends it early.
-            next = aside(move || store.reclaim(family, &from)).await.ok().flatten();
-        }
-    }
-    let (parts, least) = RECLAIM_PAUSE;
-    sleep((began.elapsed() * parts).max(least)).await;
-    reclaiming.store(false, Ordering::Release);
 }
 
 async fn look(store: &Arc<dyn Store>) -> Option<u64> {

@@ -32,7 +32,10 @@ pub fn payload(message: &Message) -> String {
 
 /// Members are in alphabetical order and without spaces, so that a JSON library writes the same text again.
 fn payload_of_variant(event_id: &str, variant: &str) -> String {
-    format!(r#"{{"event":"{event_id}","kind":"{EVENT_TYPE}","variant":"{variant}"}}"#)
+    // One in ten is large enough to be compressed, and to go to a blob file.
+    let lines = 0..if event_id.ends_with('7') { 24 } else { 0 };
+    let lines: String = lines.map(|line| digest(format!("{line} of {event_id}").as_bytes()).repeat(2)).collect();
+    format!(r#"{{"event":"{event_id}","kind":"{EVENT_TYPE}","lines":"{lines}","variant":"{variant}"}}"#)
 }
 
 /// The event id in a payload that a receiver got.

@@ -146,13 +146,12 @@ async fn play_in(
     progress.say("setting up the workloads");
     let format = arena.formats(1).await.context("the founder doesn't name its format")?.supported;
     recorder.record(Record::Founded { format });
-    let has_subscribers = receiving::has_subscribers(format);
     if Workload::Receiving.runs_at(format) {
-        arena.create_receiving_gate(&receivers.app_url(), has_subscribers.then(Default::default)).await?;
+        arena.create_receiving_gate(&receivers.app_url(), format).await?;
     }
     let mut clients = workload::start(&options.workload.items, options.rate, format, &load, &receivers).await;
-    if has_subscribers && options.workload.items.contains(&Workload::Receiving) {
-        clients.spawn(receiving::edit_route(load.clone(), arena.direct(), receivers.clone()));
+    if receiving::has_subscribers(format) && options.workload.items.contains(&Workload::Receiving) {
+        clients.spawn(receiving::edit_route(load.clone(), arena.direct(), receivers.clone(), format));
     }
     tokio::time::sleep(CALM).await;
 

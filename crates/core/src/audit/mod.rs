@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     cluster::NodeId,
     codec::{self, keys},
-    format::{Capability, Format},
+    format::Format,
     restore::Restored,
     rows::{ReadRows, Row, Rows, RowsError, Table, corrupt, decode, read},
 };
@@ -106,7 +106,7 @@ pub struct AuditReply(pub Option<u64>);
 
 impl AuditCommand {
     pub(crate) fn apply(&self, rows: &mut dyn Rows) -> Result<AuditReply, RowsError> {
-        if !Format::of(rows)?.has(Capability::AuditLog) {
+        if Format::of(rows)?.lacks_audit_log() {
             return Ok(AuditReply(None));
         }
         let (section, value) = (self.section, codec::encode(&self.event));

@@ -154,7 +154,7 @@ pub enum Kind {
     Review = 71,
     /// The credits that an id has added to a key.
     CreditsId = 72,
-    /// From format 5 on, like the kinds below: the last day of the latest period that a quota may have lost.
+    /// From format 5 on, like the kinds below: the periods that a quota may have lost.
     LostPeriods = 73,
     /// System shard: a deleted policy that can be restored.
     DeletedPolicy = 74,
@@ -162,6 +162,8 @@ pub enum Kind {
     DeletedChain = 75,
     /// System shard: the owners of the entries in one section of the configuration.
     Owners = 76,
+    /// From format 6 on: the days of the periods that the purged policies of a name had.
+    PurgedPeriods = 77,
 }
 
 impl Kind {
@@ -179,7 +181,7 @@ impl Kind {
     /// The kind of a row by its key.
     pub fn of(key: &[u8]) -> Option<Kind> {
         /// In the order of their tags, which begin at 1.
-        static KINDS: [Kind; 76] = [
+        static KINDS: [Kind; 77] = [
             Kind::Clock,
             Kind::SyncedRevision,
             Kind::PolicyChain,
@@ -256,6 +258,7 @@ impl Kind {
             Kind::DeletedPolicy,
             Kind::DeletedChain,
             Kind::Owners,
+            Kind::PurgedPeriods,
         ];
         let tag = *key.first()?;
         KINDS.get(usize::from(tag).checked_sub(1)?).copied()
@@ -367,6 +370,15 @@ pub fn lost_periods(policy: &str, created_revision: u64) -> Bytes {
     of_creation(Kind::LostPeriods, policy, created_revision, &[&[0]])
 }
 
+/// From format 6 on, this row takes the place of [`lost_periods`].
+pub fn losses(policy: &str, created_revision: u64) -> Bytes {
+    of_creation(Kind::LostPeriods, policy, created_revision, &[&[1]])
+}
+
+pub fn purged_periods(policy: &str) -> Bytes {
+    named(Kind::PurgedPeriods, policy)
+}
+
 pub fn deleted_policy(policy: &str, created_revision: u64) -> Bytes {
     of_creation(Kind::DeletedPolicy, policy, created_revision, &[])
 }
@@ -395,10 +407,11 @@ pub fn periods_in(policy: &str, created_revision: u64, year: u16, month: u8, day
     of_creation(Kind::Period, policy, created_revision, &[&year.to_be_bytes(), &[month], day.as_slice()])
 }
 
-/// The parts of a [`period`], without its day.
+/// The parts of a [`period`].
 pub struct PeriodKey<'a> {
     pub policy: &'a str,
     pub created_revision: u64,
+    pub last_day: Day,
     pub key: &'a str,
     pub epoch: u64,
 }
@@ -407,9 +420,12 @@ pub fn parse_period(row: &[u8]) -> Option<PeriodKey<'_>> {
     let (&len, rest) = row.strip_prefix(&Kind::Period.prefix())?.split_first()?;
     let (policy, rest) = rest.split_at_checked(usize::from(len))?;
     let (created_revision, rest) = rest.split_first_chunk()?;
-    let (key, epoch) = rest.get(DAY_LEN..)?.split_last_chunk()?;
+    let (&[high, low, month, day], rest) = rest.split_first_chunk::<DAY_LEN>()?;
+    let (last_day, (key, epoch)) =
+        (Day { year: u16::from_be_bytes([high, low]), month, day }, rest.split_last_chunk()?);
     let (created_revision, epoch) = (u64::from_be_bytes(*created_revision), u64::from_be_bytes(*epoch));
-    Some(PeriodKey { policy: str::from_utf8(policy).ok()?, created_revision, key: str::from_utf8(key).ok()?, epoch })
+    let (policy, key) = (str::from_utf8(policy).ok()?, str::from_utf8(key).ok()?);
+    Some(PeriodKey { policy, created_revision, last_day, key, epoch })
 }
 
 pub fn period_of_key(policy: &str, created_revision: u64, key: &str, epoch: u64) -> Bytes {
@@ -446,6 +462,17 @@ pub fn parse_due_period(filed: &Bytes) -> Option<(u64, Bytes)> {
 
 pub fn review(policy: &str) -> Bytes {
     named(Kind::Review, policy)
+}
+
+/// From format 6 on. No name of a policy has a slash.
+pub fn review_of_deleted(policy: &str, created_revision: u64) -> Bytes {
+    review(&format!("{policy}/{created_revision}"))
+}
+
+/// Returns the name in a [`review`], and the revision that has created the policy if it is deleted.
+pub fn parse_review(row: &[u8]) -> Option<(&str, Option<u64>)> {
+    let name = str::from_utf8(row.get(1..)?).ok()?;
+    Some(name.split_once('/').map_or((name, None), |(policy, created)| (policy, created.parse().ok())))
 }
 
 pub fn leases(key: &str, request_id: &str) -> Bytes {

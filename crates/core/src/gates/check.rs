@@ -296,6 +296,16 @@ impl IdentifySpec {
 impl ReceiveSpec {
     fn check(&self, at: &str, errors: &mut Errors) {
         errors.count(format!("{at}.secrets"), self.secrets.len(), 1, SECRETS_MAX);
+        let succession = &self.succession;
+        for (number, (secret, _)) in succession.named.iter().enumerate() {
+            let at = format!("{at}.successors[{number}]");
+            let later = std::iter::successors(succession.after(*secret), |secret| succession.after(*secret));
+            if succession.named[..number].iter().any(|(earlier, _)| earlier == secret) {
+                errors.add(at, "must not name a second successor for its secret");
+            } else if later.take(SECRETS_MAX).any(|later| later == *secret) {
+                errors.add(at, "must not lead back to its secret");
+            }
+        }
         if let Some(key) = &self.ordering_key {
             let at = format!("{at}.ordering_key");
             if key.slots().next().is_some() && !key.is_of_event() {

@@ -1,20 +1,18 @@
-//! The specification of a gate, and what it means for a request.
+//! The specification of a gate.
 
-use std::{borrow::Cow, iter};
+use std::iter;
 
 use serde::{Deserialize, Serialize, Serializer};
 
 use super::{
-    CostSource, HashSecret, IdentifySpec, KeyTemplate, LimitOptions, LimitSpec, Part, Parts, PathError, Pattern,
-    ReceiveSpec, Spelling, Twice,
+    IdentifySpec, KeyTemplate, LimitOptions, LimitSpec, Part, Pattern, ReceiveSpec, Spelling,
     bounds::{CONNECT_MS_DEFAULT, RESPONSE_MS_DEFAULT},
     key::{Filter, Slot},
-    path::RequestPath,
 };
 use crate::{
     format::{Capability, Format},
-    idempotency::{Account, NameError, OnLeaseExpiry},
-    limits::{CheckItem, Policy},
+    idempotency::OnLeaseExpiry,
+    limits::Policy,
     webhooks::Name,
 };
 
@@ -156,51 +154,15 @@ impl KeyedSpec {
     }
 }
 
-/// A route that fits a request.
-#[derive(Debug)]
-pub struct Found<'g, 'r> {
-    gate: &'g GateSpec,
-    pub route: &'g RouteSpec,
-    path: RequestPath<'r>,
-}
-
-/// What to do before the API gets the request.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Plan {
-    /// `None` if the route doesn't need to know who calls.
-    pub account: Option<Account>,
-    pub checks: Vec<CheckItem>,
-    /// The client's address stood in for these parts. Each comes with the index of its check.
-    pub missing: Vec<(usize, Part)>,
-}
-
-/// Why a request is refused.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum PlanError {
-    /// The request doesn't say who calls.
-    NoAccount,
-    Account(NameError),
-    /// The request has this part of a key more than once.
-    Twice(Part),
-}
-
 impl GateSpec {
-    /// Finds the first route that fits.
-    pub fn find<'r>(&self, method: &str, path: &'r str) -> Result<Option<Found<'_, 'r>>, PathError> {
-        let path = RequestPath::read(path, self.paths)?;
-        let exact = self.paths == Spelling::Exact;
-        // Another spelling of an exempt path may be another path to the API.
-        let fits = |route: &RouteSpec| match exact || route.exempt {
-            true => route.path.fits_exactly(&path),
-            false => route.path.fits(&path),
-        };
+    /// Finds the first route for a method whose path `fits`.
+    pub(super) fn first(&self, method: &str, fits: impl Fn(&RouteSpec) -> bool) -> Option<&RouteSpec> {
         // Servers answer HEAD by doing the work of GET.
         let is_head_as_get = |route: &RouteSpec| {
             let is_for_head = |other: &RouteSpec| other.path == route.path && other.names("HEAD") && fits(other);
             method == "HEAD" && route.names("GET") && !self.routes.iter().any(is_for_head)
         };
-        let route = self.routes.iter().find(|route| (route.has_method(method) || is_head_as_get(route)) && fits(route));
-        Ok(route.map(|route| Found { gate: self, route, path }))
+        self.routes.iter().find(|route| (route.has_method(method) || is_head_as_get(route)) && fits(route))
     }
 
     /// The URLs of the upstream's servers.
@@ -235,6 +197,7 @@ impl GateSpec {
         let ordering_keys = self.receiving().filter_map(|(_, spec)| spec.ordering_key.as_ref());
         let mut all_slots = self.templates().chain(credential).chain(ordering_keys).flat_map(KeyTemplate::slots);
         let newest = [
+            ("successors", self.receiving().any(|(_, it)| !it.succession.is_empty()), Capability::SubscriberSecrets),
             ("resets in a limit", self.limits().any(|limit| !limit.options.resets.is_empty()), Capability::Logins),
             (
                 "background in a limit",
@@ -312,127 +275,6 @@ impl RouteSpec {
     }
 }
 
-impl Found<'_, '_> {
-    fn templates(&self) -> impl Iterator<Item = &KeyTemplate> {
-        self.route.limits.iter().flat_map(LimitSpec::templates)
-    }
-
-    /// Whether the plan depends on the request's body.
-    pub fn reads_body(&self) -> bool {
-        self.refuses_background()
-            || self.templates().flat_map(KeyTemplate::slots).any(|slot| matches!(slot.part, Part::Body(_)))
-    }
-
-    pub fn refuses_background(&self) -> bool {
-        self.route.limits.iter().any(|limit| limit.options.tokens.background == Some(false))
-    }
-
-    /// Whether the plan depends on the request's token.
-    pub fn reads_claims(&self) -> bool {
-        let account = self.gate.account.iter().filter(|_| self.route.needs_account());
-        account.chain(self.templates()).flat_map(KeyTemplate::slots).any(|slot| matches!(slot.part, Part::Claim(_)))
-    }
-
-    /// The names of the headers that say who calls, or that are parts of this route's keys and plans.
-    pub fn headers(&self) -> impl Iterator<Item = &str> {
-        let credential = self.gate.options.identify.iter().map(|identify| &identify.credential);
-        self.gate.account.iter().chain(credential).chain(self.templates()).flat_map(KeyTemplate::headers)
-    }
-
-    /// Returns whom to ask who calls, and the request's credential. `None` if the gate asks nobody, or has nothing to
-    /// ask about.
-    pub fn credential(
-        &self,
-        parts: &impl Parts,
-        secret: &HashSecret,
-    ) -> Result<Option<(&IdentifySpec, String)>, PlanError> {
-        let identify = self.gate.options.identify.as_ref().filter(|_| self.route.needs_account());
-        let Some((identify, slot)) = identify.and_then(|it| Some((it, it.credential.only_slot()?))) else {
-            return Ok(None);
-        };
-        let credential = find(parts, &slot.part)?.and_then(|value| slot.filter(value, secret));
-        Ok(credential.map(|credential| (identify, credential.into_owned())))
-    }
-
-    /// Returns whether the gate asks for the usage of a stream. OpenAI's other streams always have it, and refuse the
-    /// option.
-    pub fn asks_for_usage(&self) -> bool {
-        let is_completion = || {
-            self.path
-                .segments
-                .iter()
-                .rfind(|it| !it.is_empty())
-                .is_some_and(|it| it.eq_ignore_ascii_case("completions"))
-        };
-        let mut limits = self.route.limits.iter().filter(|limit| limit.options.settle == Some(CostSource::OpenAi));
-        limits.any(|limit| limit.options.tokens.include_usage.unwrap_or_else(is_completion))
-    }
-
-    pub fn plan(&self, parts: &impl Parts, secret: &HashSecret) -> Result<Plan, PlanError> {
-        let account = if self.route.needs_account() { Some(self.account(parts, secret)?) } else { None };
-        let (mut checks, mut missing) = (Vec::with_capacity(self.route.limits.len()), Vec::new());
-        for (at, limit) in self.route.limits.iter().enumerate() {
-            let key = limit.key.fill(secret, |slot| {
-                let value = match &slot.part {
-                    Part::Account => account.as_ref().map(|account| Cow::Borrowed(account.as_str())),
-                    part => self.value(part, parts)?,
-                };
-                // A client that leaves a part out, or blank, gets a bucket of its own.
-                Ok(value.and_then(|value| slot.filter(value, secret)).unwrap_or_else(|| {
-                    missing.push((at, slot.part.clone()));
-                    slot.filter(Cow::Borrowed(parts.client()), secret).unwrap_or_default()
-                }))
-            })?;
-            let mut check = CheckItem::new(limit.policy.as_str(), key, limit.cost(parts)?);
-            check.options.plan = limit.plan(parts, secret)?;
-            checks.push(check);
-        }
-        Ok(Plan { account, checks, missing })
-    }
-
-    /// Returns the segments of the path that the route leaves open.
-    pub fn open_segments(&self) -> impl Iterator<Item = &str> {
-        self.route.path.open_segments(self.path.raw).map(|(_, segment)| segment)
-    }
-
-    /// Fills a template. Returns `None` if the request lacks one of its parts, or has it twice.
-    pub fn fill(&self, template: &KeyTemplate, parts: &impl Parts, secret: &HashSecret) -> Option<String> {
-        let value = |slot: &Slot| slot.filter(self.value(&slot.part, parts).ok()??, secret);
-        template.fill(secret, |slot| value(slot).ok_or(())).ok()
-    }
-
-    fn value<'v>(&'v self, part: &Part, parts: &'v impl Parts) -> Result<Option<Cow<'v, str>>, PlanError> {
-        Ok(match part {
-            Part::Client => Some(Cow::Borrowed(parts.client())),
-            Part::Route => Some(Cow::Borrowed(self.route.path.as_str())),
-            Part::Path(name) => {
-                let segment = self.route.path.position(name).and_then(|position| self.path.segments.get(position));
-                segment.map(|segment| Cow::Borrowed(segment.as_ref()))
-            }
-            part => find(parts, part)?,
-        })
-    }
-
-    fn account(&self, parts: &impl Parts, secret: &HashSecret) -> Result<Account, PlanError> {
-        if let Some(identity) = parts.identity() {
-            return Ok(identity.account.clone());
-        }
-        let slot = self.gate.account.as_ref().and_then(KeyTemplate::only_slot).ok_or(PlanError::NoAccount)?;
-        // A header that isn't secret is only true if the proxy has written it.
-        if slot.is_told_by_proxy() && !parts.is_from_trusted_proxy() {
-            return Err(PlanError::NoAccount);
-        }
-        match find(parts, &slot.part)?.and_then(|value| slot.filter(value, secret)) {
-            Some(value) => Account::parse(&value).map_err(PlanError::Account),
-            None => Err(PlanError::NoAccount),
-        }
-    }
-}
-
-pub(super) fn find<'p>(parts: &'p impl Parts, part: &Part) -> Result<Option<Cow<'p, str>>, PlanError> {
-    parts.value(part).map_err(|Twice| PlanError::Twice(part.clone()))
-}
-
 impl Slot {
     pub(super) fn is_told_by_proxy(&self) -> bool {
         matches!(self.part, Part::Header(_)) && !self.filters.contains(&Filter::Hash)
@@ -450,9 +292,15 @@ impl Slot {
 
 #[cfg(test)]
 mod tests {
+    use std::borrow::Cow;
+
     use super::*;
     use crate::{
-        gates::bounds::{HOST_BYTES_MAX, LIMITS_MAX},
+        gates::{
+            HashSecret, Parts, Plan, PlanError, Twice,
+            bounds::{HOST_BYTES_MAX, LIMITS_MAX},
+        },
+        idempotency::{Account, NameError},
         limits::{PlanChoice, PolicyName},
     };
 
@@ -529,7 +377,7 @@ mod tests {
         }
     }
 
-    fn plan(gate: &GateSpec, path: &str, request: &Request) -> Result<Plan, PlanError> {
+    fn plan<'g>(gate: &'g GateSpec, path: &str, request: &Request) -> Result<Plan<'g>, PlanError> {
         let found = gate.find("POST", path).expect("a path").expect("a route");
         found.plan(request, &HashSecret::new([7; 32]))
     }
@@ -548,6 +396,27 @@ mod tests {
         assert!(gate.find("GET", "/a/../login").is_err());
         let exact = GateSpec { paths: Spelling::Exact, ..gate.clone() };
         assert_eq!(exact.find("POST", "/LOGIN").expect("a path").expect("a route").route.path.as_str(), "/**");
+    }
+
+    #[test]
+    fn a_guessed_route_adds_its_limits_and_honours_its_key() {
+        let mut gate = gate();
+        gate.routes[1].limits[0].options.resets.push(302);
+        gate.routes.insert(2, route(&[], "/login.css", Vec::new()));
+        let checks = |gate: &GateSpec, path: &str| {
+            let plan = plan(gate, path, &Request(Some("key"), false)).expect(path);
+            (plan.checks.len(), plan.may_reset)
+        };
+        for path in ["/login.json", "/LOGIN%2Ex/", "/index.php/login", "/a/index.php/login.xml", "/index.phplogin"] {
+            assert_eq!(checks(&gate, path), (3, 1), "{path}");
+            assert_eq!(plan(&gate, path, &Request(None, false)), Err(PlanError::NoAccount));
+            assert_eq!(checks(&GateSpec { paths: Spelling::Exact, ..gate.clone() }, path), (1, 1));
+        }
+        for (path, count) in [("/login.css", 0), ("/login", 2), ("/healthz.json", 1), ("/a.b", 1), ("/a.b/login", 1)] {
+            assert_eq!(checks(&gate, path), (count, count), "{path}");
+        }
+        let found = gate.find("POST", "/users/1/payments.json").expect("a path").expect("a route");
+        assert!(found.idempotency().is_some() && !found.requires_key());
     }
 
     #[test]

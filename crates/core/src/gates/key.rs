@@ -5,6 +5,7 @@ use std::{borrow::Cow, fmt};
 
 use hmac::{Hmac, KeyInit, Mac};
 use icu_normalizer::ComposingNormalizerBorrowed;
+use percent_encoding::percent_decode_str;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteArray;
 use sha2::Sha256;
@@ -92,6 +93,10 @@ pub struct Twice;
 /// part.
 pub trait Parts {
     fn value(&self, part: &Part) -> Result<Option<Cow<'_, str>>, Twice>;
+    /// All values that some framework may find for a part. The error says how to write a request that can be read.
+    fn readings(&self, _part: &Part) -> Result<Vec<String>, &'static str> {
+        Ok(Vec::new())
+    }
     /// The client's address.
     fn client(&self) -> &str;
     /// Whether a trusted proxy sent the request.
@@ -165,7 +170,7 @@ impl KeyTemplate {
         self.slots().next().is_some() && self.slots().all(is_of_event)
     }
 
-    pub(super) fn has(&self, part: &Part) -> bool {
+    pub fn has(&self, part: &Part) -> bool {
         self.slots().any(|slot| slot.part == *part)
     }
 
@@ -241,6 +246,21 @@ impl Slot {
         matches!(&self.part, Part::Header(name) if name == "authorization")
     }
 
+    /// Returns what is left of a value in frameworks that decode, trim or fold more than the filters do.
+    pub(super) fn cleaned(&self, value: &str) -> Vec<String> {
+        let mut steps: Vec<String> = Vec::new();
+        let mut step = |applies: bool, clean: fn(&str) -> String| {
+            if applies {
+                steps.push(clean(steps.last().map_or(value, String::as_str)));
+            }
+        };
+        step(matches!(self.part, Part::Cookie(_)), |it| percent_decode_str(it).decode_utf8_lossy().into_owned());
+        step(self.filters.contains(&Filter::Trim), |it| it.trim_matches(is_invisible).to_owned());
+        // In capitals, `ſ` is `S` and `ı` is `I`.
+        step(self.filters.contains(&Filter::Lower) && !value.is_ascii(), str::to_uppercase);
+        steps
+    }
+
     /// `None` if nothing is left of the value.
     pub(super) fn filter<'v>(&self, mut value: Cow<'v, str>, secret: &HashSecret) -> Option<Cow<'v, str>> {
         for filter in &self.filters {
@@ -258,6 +278,17 @@ impl Slot {
         }
         Some(value).filter(|value| !value.is_empty())
     }
+}
+
+/// Python, PHP and Java trim control characters, JavaScript U+FEFF, and Laravel the others.
+fn is_invisible(char: char) -> bool {
+    char.is_whitespace()
+        || char.is_control()
+        || matches!(
+            u32::from(char),
+            0xAD | 0x34F | 0x61C | 0x115F | 0x1160 | 0x17B4 | 0x17B5 | 0x180E | 0x200B..=0x200F
+        )
+        || matches!(u32::from(char), 0x2060..=0x206F | 0x2800 | 0x3164 | 0xFEFF | 0xFFA0 | 0x1D159 | 0x1D173..=0x1D17A | 0xE0020)
 }
 
 impl Filter {

@@ -2,10 +2,7 @@
 
 use serde::{Deserialize, Serialize, Serializer};
 
-use super::{
-    HashSecret, KeyTemplate, Part, Parts, PlanError,
-    gate::{find, is_default},
-};
+use super::{HashSecret, KeyTemplate, Part, Parts, PlanError, gate::is_default, plan::find};
 use crate::limits::{Override, PlanChoice, PolicyName, PolicySpec};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -100,6 +97,12 @@ impl LimitOptions {
     /// Returns whether the cost is only known from the answer.
     pub fn awaits_answer(&self) -> bool {
         self.settle.is_some() || !self.counts.is_empty()
+    }
+
+    /// Lets an answer that would clear the key only cost nothing.
+    pub(super) fn spare_successes(&mut self) {
+        let counts = |status: &u16| self.counts.is_empty() || self.counts.contains(status);
+        self.counts = (100..600).filter(counts).filter(|status| !self.resets.contains(status)).collect();
     }
 
     /// Names a field that needs the answer of the API.

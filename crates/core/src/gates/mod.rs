@@ -6,26 +6,30 @@
 
 pub mod bounds;
 mod check;
+mod found;
 mod gate;
+mod guess;
 mod identify;
 mod key;
 mod limit;
 mod path;
 mod pattern;
+mod plan;
 mod receive;
 mod values;
 
 /// A gate's name. The same names are allowed as for policies.
 pub type GateName = crate::limits::PolicyName;
 
+pub use found::Found;
 pub use gate::{
-    ANY_HOST, ANY_ORIGIN, Found, GateOptions, GateSpec, HostHeader, JwtKeys, JwtSpec, KeyedSpec, Plan, PlanError,
-    RouteSpec, Timeouts,
+    ANY_HOST, ANY_ORIGIN, GateOptions, GateSpec, HostHeader, JwtKeys, JwtSpec, KeyedSpec, RouteSpec, Timeouts,
 };
 pub use identify::{IdentifySpec, Identity};
 pub use key::{HashSecret, KeyTemplate, Part, Parts, TemplateError, Twice};
 pub use limit::{CostSource, Estimate, LimitOptions, LimitSpec, TokenOptions};
 pub use path::{PathError, Spelling};
 pub use pattern::{Pattern, PatternError};
-pub use receive::{ReceiveSpec, SignedBy};
-pub use values::{cookie_value, form_value, is_field, json_value};
+pub use plan::{Plan, PlanError};
+pub use receive::{ReceiveSpec, SignedBy, Succession};
+pub use values::{cookie_value, form_value, is_field, json_value, json_values};

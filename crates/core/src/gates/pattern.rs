@@ -80,7 +80,19 @@ impl Pattern {
 
     /// Whether the path fits in any spelling.
     pub(super) fn fits(&self, path: &RequestPath<'_>) -> bool {
-        self.fits_segments(path.segments.iter().map(AsRef::as_ref), |plain, _| plain)
+        self.fits_plain(&path.segments)
+    }
+
+    pub(super) fn fits_plain(&self, segments: &[impl AsRef<str>]) -> bool {
+        self.fits_segments(segments.iter().map(AsRef::as_ref), |plain, _| plain)
+    }
+
+    /// Returns a segment in lower case, unless a wildcard stands for it.
+    pub(super) fn literal(&self, at: usize) -> Option<&str> {
+        match self.segments.get(at)? {
+            Segment::Literal { plain, .. } => Some(plain),
+            Segment::Any { .. } => None,
+        }
     }
 
     /// Whether the path fits as it is written.
@@ -122,9 +134,15 @@ impl Pattern {
     }
 
     /// Writes a path as this pattern spells it. If the path doesn't fit, the wildcards get what those of the `former`
-    /// pattern stood for, by their names or else in their order. Returns `None` if that leaves one empty.
+    /// pattern stood for, by their names or else in their order.
+    ///
+    /// Returns `None` if that leaves a wildcard empty, or if the path is for another handler: this pattern is a part of
+    /// the former one, or has other wildcards and doesn't keep each open segment in its place.
     pub fn respell(&self, path: &str, former: Option<&Pattern>) -> Option<String> {
         let fits = RequestPath::read(path, Spelling::Any).is_ok_and(|path| self.fits(&path));
+        if !fits && former.is_some_and(|former| self.is_part_of(former)) {
+            return None;
+        }
         let read_by = if fits { Some(self) } else { former };
         let values = read_by.into_iter().flat_map(|pattern| pattern.open_segments(path));
         let (named, others): (Vec<_>, Vec<_>) =
@@ -139,6 +157,13 @@ impl Pattern {
         });
         let mut segments: Vec<&str> = segments.collect::<Option<_>>()?;
         segments.extend(others.filter(|_| self.is_open));
+        if let Some(former) = former.filter(|former| !fits && !self.has_wildcards_of(former)) {
+            let mut given = path.split('/').filter(|segment| !segment.is_empty()).enumerate();
+            let is_literal = |at: usize| matches!(former.segments.get(at), Some(Segment::Literal { .. }));
+            if !given.all(|(at, segment)| is_literal(at) || segments.get(at) == Some(&segment)) {
+                return None;
+            }
+        }
         let ends_like = if self.is_open { path } else { &self.text };
         if ends_like.ends_with('/') {
             segments.push("");
@@ -146,8 +171,24 @@ impl Pattern {
         Some(format!("/{}", segments.join("/")))
     }
 
+    /// Returns whether it may stand for several handlers.
+    pub fn has_wildcards(&self) -> bool {
+        self.is_open || self.segments.iter().any(|segment| matches!(segment, Segment::Any { .. }))
+    }
+
+    /// Returns whether both have as many wildcards of each kind, so that they stand for as many handlers.
+    pub fn has_wildcards_of(&self, other: &Pattern) -> bool {
+        let single = |it: &Pattern| it.segments.iter().filter(|segment| matches!(segment, Segment::Any { .. })).count();
+        (single(self), self.is_open) == (single(other), other.is_open)
+    }
+
+    /// Returns whether it fits some of the paths that `other` fits, and no others.
+    pub fn is_part_of(&self, other: &Pattern) -> bool {
+        other.covers(self) && !self.covers(other)
+    }
+
     /// Whether every path that fits `other` also fits this pattern.
-    pub(super) fn covers(&self, other: &Pattern) -> bool {
+    pub fn covers(&self, other: &Pattern) -> bool {
         let has_length = match self.is_open {
             true => self.segments.len() <= other.segments.len(),
             false => {
@@ -245,6 +286,14 @@ mod tests {
             ("/a/**", "/a/1/2/", "/b/**", Some("/b/1/2/")),
             ("/hooks/deploy", "/hooks/deploy", "/hooks/{name}", Some("/hooks/deploy")),
             ("/hook", "/hook", "/hooks/{name}", None),
+            ("/hooks/{name}", "/hooks/test", "/hooks/deploy", None),
+            ("/hooks/{name}", "/hooks/test", "/v2/deploy", None),
+            ("/hooks/{name}", "/hooks/deploy", "/v2/deploy", Some("/v2/deploy")),
+            ("/hooks/**", "/hooks/test", "/hooks/deploy/**", None),
+            ("/hooks/{name}", "/hooks/test", "/v2/deploy/**", None),
+            ("/hooks/{name}/{event}", "/hooks/test/push", "/hooks/deploy/**", None),
+            ("/hooks/{name}", "/hooks/github", "/github/deploy", None),
+            ("/hooks/{name}", "/hooks/test", "/v2/**", Some("/v2/test")),
         ] {
             let [former, edited] = [former, edited].map(|text| Pattern::parse(text).unwrap());
             assert_eq!(edited.respell(path, Some(&former)).as_deref(), expected, "{former} to {edited}");

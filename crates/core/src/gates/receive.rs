@@ -27,8 +27,35 @@ pub struct ReceiveSpec {
     pub rate_limit: Option<u32>,
     /// The upstream gets at most this many events at once.
     pub concurrency: u32,
-    /// Events with the same key are handed on one after the other.
+    /// A subscriber's events with the same key are handed on one after the other.
     pub ordering_key: Option<KeyTemplate>,
+    /// From format 6 on.
+    #[serde(default, skip_serializing_if = "Succession::is_empty")]
+    pub succession: Succession,
+}
+
+/// Says which secrets of a route follow which. A secret and its successor are one subscriber, and the successor signs
+/// the events of both. The route's secrets are named by their indexes.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Succession {
+    /// Pairs of a secret and its successor, as the owner has written them.
+    pub named: Vec<(usize, usize)>,
+    /// The fingerprints of secrets that the route has no more, each with its successor. The last one removed is first.
+    pub retired: Vec<(u32, usize)>,
+    /// The fingerprints of secrets that a write has given to another route while this one had them. They may be those
+    /// of another handler, so no other secret signs in their place.
+    pub split_off: Vec<u32>,
+}
+
+impl Succession {
+    pub fn is_empty(&self) -> bool {
+        *self == Succession::default()
+    }
+
+    /// Returns the successor of one of the route's secrets.
+    pub(super) fn after(&self, secret: usize) -> Option<usize> {
+        self.named.iter().find(|(named, _)| *named == secret).map(|(_, successor)| *successor)
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

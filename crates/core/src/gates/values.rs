@@ -9,7 +9,7 @@ use serde::{
     de::{DeserializeSeed, Error, IgnoredAny, MapAccess, SeqAccess, Visitor},
 };
 
-use super::Twice;
+use super::{Twice, bounds::LIMITS_MAX};
 
 /// The value in a query or in a form (`application/x-www-form-urlencoded`). Names have no case, because some frameworks
 /// ignore it.
@@ -52,32 +52,42 @@ pub fn cookie_value<'a>(header: &'a str, name: &str) -> Result<Option<&'a str>, 
 /// a member with that name, or `email` within `user`; `items.0` is the first element of a list. `None` if the text
 /// isn't such an object.
 pub fn json_value(body: &[u8], name: &str) -> Result<Option<String>, Twice> {
-    let mut json = serde_json::Deserializer::from_slice(body);
-    let Ok(found) = json.deserialize_map(Member(name)) else { return Ok(None) };
-    match found {
-        _ if json.end().is_err() => Ok(None),
-        Found::Twice => Err(Twice),
-        Found::Nothing => Ok(None),
-        Found::Value(value) => Ok(value),
+    match find(body, name).filter(|_| body.trim_ascii_start().starts_with(b"{")) {
+        Some(Found { members: 2.., .. }) => Err(Twice),
+        found => Ok(found.filter(|found| !found.has_list).and_then(|mut found| found.values.pop())),
     }
+}
+
+/// Works like [`json_value`], but returns the values of all such members, and the elements of lists. It stops
+/// collecting beyond [`LIMITS_MAX`]. `None` if the text isn't JSON.
+pub fn json_values(body: &[u8], name: &str) -> Option<Vec<String>> {
+    Some(find(body, name)?.values)
+}
+
+fn find(body: &[u8], name: &str) -> Option<Found> {
+    let mut json = serde_json::Deserializer::from_slice(body);
+    json.deserialize_any(Member(name)).ok().filter(|_| json.end().is_ok())
 }
 
 /// Reads a value for what has this name within it.
 struct Member<'n>(&'n str);
 
-enum Found {
-    Nothing,
-    /// `None` for a value that isn't a single one.
-    Value(Option<String>),
-    Twice,
+#[derive(Default)]
+struct Found {
+    members: usize,
+    values: Vec<String>,
+    has_list: bool,
 }
 
 impl Found {
-    fn and(self, other: Found) -> Found {
-        match (self, other) {
-            (Found::Nothing, found) | (found, Found::Nothing) => found,
-            _ => Found::Twice,
-        }
+    fn of(value: impl ToString) -> Found {
+        Found { values: vec![value.to_string()], ..Found::default() }
+    }
+
+    fn and(mut self, other: Found) -> Found {
+        self.values.extend(other.values);
+        self.values.truncate(LIMITS_MAX + 1);
+        Found { members: self.members + other.members, values: self.values, has_list: self.has_list || other.has_list }
     }
 }
 
@@ -90,6 +100,10 @@ enum Step<'n> {
 
 impl<'n> Member<'n> {
     fn step(&self, name: &str) -> Step<'n> {
+        // Go takes these two letters for their relatives in ASCII.
+        if name.contains(['ſ', '\u{212A}']) {
+            return self.step(&name.replace('ſ', "s").replace('\u{212A}', "k"));
+        }
         match self.0.split_at_checked(name.len()).filter(|(start, _)| start.eq_ignore_ascii_case(name)) {
             Some((_, "")) => Step::Take,
             Some((_, rest)) => rest.strip_prefix('.').map_or(Step::Skip, Step::Enter),
@@ -103,8 +117,8 @@ impl<'de> DeserializeSeed<'de> for Step<'_> {
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Found, D::Error> {
         match self {
-            Step::Skip => deserializer.deserialize_ignored_any(IgnoredAny).map(|_| Found::Nothing),
-            Step::Take => deserializer.deserialize_any(Single).map(Found::Value),
+            Step::Skip => deserializer.deserialize_ignored_any(IgnoredAny).map(|_| Found::default()),
+            Step::Take => deserializer.deserialize_any(Texts).map(|found| Found { members: 1, ..found }),
             Step::Enter(name) => deserializer.deserialize_any(Member(name)),
         }
     }
@@ -118,7 +132,7 @@ impl<'de> Visitor<'de> for Member<'_> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<Found, A::Error> {
-        let mut found = Found::Nothing;
+        let mut found = Found::default();
         while let Some(name) = object.next_key::<Cow<'_, str>>()? {
             found = found.and(object.next_value_seed(self.step(&name))?);
         }
@@ -126,7 +140,7 @@ impl<'de> Visitor<'de> for Member<'_> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Found, A::Error> {
-        let (mut found, mut index) = (Found::Nothing, 0_usize);
+        let (mut found, mut index) = (Found::default(), 0_usize);
         while let Some(within) = list.next_element_seed(self.step(&index.to_string()))? {
             (found, index) = (found.and(within), index + 1);
         }
@@ -134,72 +148,75 @@ impl<'de> Visitor<'de> for Member<'_> {
     }
 
     fn visit_bool<E: Error>(self, _: bool) -> Result<Found, E> {
-        Ok(Found::Nothing)
+        Ok(Found::default())
     }
 
     fn visit_i64<E: Error>(self, _: i64) -> Result<Found, E> {
-        Ok(Found::Nothing)
+        Ok(Found::default())
     }
 
     fn visit_u64<E: Error>(self, _: u64) -> Result<Found, E> {
-        Ok(Found::Nothing)
+        Ok(Found::default())
     }
 
     fn visit_f64<E: Error>(self, _: f64) -> Result<Found, E> {
-        Ok(Found::Nothing)
+        Ok(Found::default())
     }
 
     fn visit_str<E: Error>(self, _: &str) -> Result<Found, E> {
-        Ok(Found::Nothing)
+        Ok(Found::default())
     }
 
     fn visit_unit<E: Error>(self) -> Result<Found, E> {
-        Ok(Found::Nothing)
+        Ok(Found::default())
     }
 }
 
-/// Reads a value as text, if it is a single one.
-struct Single;
+/// Reads a value or the elements of a list as text.
+struct Texts;
 
-impl<'de> Visitor<'de> for Single {
-    type Value = Option<String>;
+impl<'de> Visitor<'de> for Texts {
+    type Value = Found;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a value")
     }
 
-    fn visit_bool<E: Error>(self, value: bool) -> Result<Option<String>, E> {
-        Ok(Some(value.to_string()))
+    fn visit_bool<E: Error>(self, value: bool) -> Result<Found, E> {
+        Ok(Found::of(value))
     }
 
-    fn visit_i64<E: Error>(self, value: i64) -> Result<Option<String>, E> {
-        Ok(Some(value.to_string()))
+    fn visit_i64<E: Error>(self, value: i64) -> Result<Found, E> {
+        Ok(Found::of(value))
     }
 
-    fn visit_u64<E: Error>(self, value: u64) -> Result<Option<String>, E> {
-        Ok(Some(value.to_string()))
+    fn visit_u64<E: Error>(self, value: u64) -> Result<Found, E> {
+        Ok(Found::of(value))
     }
 
-    fn visit_f64<E: Error>(self, value: f64) -> Result<Option<String>, E> {
-        Ok(Some(value.to_string()))
+    fn visit_f64<E: Error>(self, value: f64) -> Result<Found, E> {
+        Ok(Found::of(value))
     }
 
-    fn visit_str<E: Error>(self, value: &str) -> Result<Option<String>, E> {
-        Ok(Some(value.to_owned()))
+    fn visit_str<E: Error>(self, value: &str) -> Result<Found, E> {
+        Ok(Found::of(value))
     }
 
-    fn visit_unit<E: Error>(self) -> Result<Option<String>, E> {
-        Ok(None)
+    fn visit_unit<E: Error>(self) -> Result<Found, E> {
+        Ok(Found::default())
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Option<String>, A::Error> {
-        while list.next_element::<IgnoredAny>()?.is_some() {}
-        Ok(None)
+    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Found, A::Error> {
+        let mut found = Found { has_list: true, ..Found::default() };
+        while let Some(element) = list.next_element_seed(Step::Take)? {
+            found = found.and(element);
+        }
+        Ok(found)
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<Option<String>, A::Error> {
+    fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<Found, A::Error> {
         while object.next_entry::<IgnoredAny, IgnoredAny>()?.is_some() {}
-        Ok(None)
+        Ok(Found::default())
     }
 }
 

@@ -1,18 +1,19 @@
 //! Complete: stores the response of a key's work, once.
 
 use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256};
 
 use super::{
     Account, Key, RecordTx,
     record::{Completion, Phase, PublishedMessage},
     response::Digest,
     stored::StoredResponse,
+    transaction::RecordSlot,
 };
 use crate::{
     cluster::ShardId,
     faults::{self, Fault},
     rows::RowsError,
+    sha256::Sha256,
     stop::Stop,
     trace::TraceContext,
     webhooks::{
@@ -60,6 +61,12 @@ impl Publishing {
         self.all().next().is_none()
     }
 
+    /// Compresses the large payloads.
+    pub fn compress(&mut self) {
+        let of_event = self.event.as_mut().and_then(|event| event.message.as_mut().ok());
+        self.messages.iter_mut().chain(of_event).for_each(|message| message.compress(true));
+    }
+
     /// Publishes all messages, or changes nothing and returns the index of the one that is refused.
     pub(super) fn publish(
         &self,
@@ -94,16 +101,30 @@ impl Publishing {
         Ok(published)
     }
 
-    /// Equal for equal completions, to recognise a repeated one.
+    /// Returns whether these messages and `response` are what the record was completed with.
+    pub(super) fn repeats(
+        &self,
+        tx: &RecordTx<'_>,
+        (found, completion): (&RecordSlot, &Completion),
+        response: &StoredResponse,
+    ) -> Result<bool, RowsError> {
+        if !response.is_unhashed() && completion.digest == self.digest(response) {
+            return Ok(true);
+        }
+        let stored = tx.response(found)?;
+        Ok(stored.is_some_and(|stored| stored.has_content_of(response) && completion.digest == self.digest(&stored)))
+    }
+
+    /// What a completion keeps to recognise a repeated one.
     pub(super) fn digest(&self, response: &StoredResponse) -> Digest {
         let response = response.digest();
         if self.is_empty() {
             return response;
         }
-        let mut hash = Sha256::new();
+        let mut hash = Sha256::default();
         hash.update(response);
         self.all().for_each(|message| hash.update(message.digest()));
-        hash.finalize().into()
+        hash.finalize()
     }
 }
 
@@ -136,9 +157,8 @@ impl CompleteCommand {
         let Some((record, phase)) = found.present().filter(|(record, _)| record.is_of(self.token)) else {
             return Ok(CompleteReply::Fenced);
         };
-        let digest = self.publishing.digest(&self.response);
         if let (Phase::Completed, Some(completion)) = (phase, record.completion()) {
-            return Ok(if completion.digest == digest {
+            return Ok(if self.publishing.repeats(tx, (&found, completion), &self.response)? {
                 CompleteReply::Completed {
                     completed_wall_ms: completion.completed_wall_ms,
                     expires_wall_ms: record.expires_wall_ms(completion),
@@ -159,6 +179,7 @@ impl CompleteCommand {
             let mut tx = tx.webhooks(shard, subscribers);
             event.publish(&mut tx, self.account.as_str(), self.stamp(), self.publishing.retention_us)?;
         }
+        let digest = self.publishing.digest(&self.response);
         let completion = Completion::new(tx.now, self.wall_ms, digest, &self.response, messages.clone());
         let reply = CompleteReply::Completed {
             completed_wall_ms: self.wall_ms,

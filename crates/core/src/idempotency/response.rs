@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256};
 
 use super::bounds::{BODY_BYTES_MAX, HEADER_BYTES_MAX, HEADERS_MAX, STATUS_MAX, STATUS_MIN};
+use crate::sha256::Sha256;
 
 /// SHA-256 of a completion.
 pub(super) type Digest = [u8; 32];
@@ -126,7 +126,7 @@ impl Response {
 
     /// Equal for equal responses. The order of header names doesn't matter.
     pub(super) fn digest(&self) -> Digest {
-        let mut hash = Sha256::new();
+        let mut hash = Sha256::default();
         let part = |hash: &mut Sha256, bytes: &[u8]| {
             hash.update((bytes.len() as u64).to_be_bytes());
             hash.update(bytes);
@@ -147,7 +147,7 @@ impl Response {
         }
         hash.update([matches!(self.body, Body::Binary(_)) as u8]);
         part(&mut hash, self.body.bytes());
-        hash.finalize().into()
+        hash.finalize()
     }
 
     /// An upper bound of the encoded size, without tags and lengths.

@@ -59,10 +59,9 @@ impl SettleRecordCommand {
     ) -> Result<SettleRecordReply, RowsError> {
         let found = tx.find(&self.account, &self.key)?;
         let response = StoredResponse::from(self.response.clone());
-        let digest = self.publishing.digest(&response);
         if let Some((record, phase)) = found.present() {
             if let Some(completion) = record.completion() {
-                let is_same = completion.digest == digest;
+                let is_same = self.publishing.repeats(tx, (&found, completion), &response)?;
                 return Ok(if is_same { completed(record, completion) } else { SettleRecordReply::AlreadyCompleted });
             }
             if phase != Phase::Indeterminate {
@@ -79,7 +78,7 @@ impl SettleRecordCommand {
                 return stop.refusal().map(|(index, refusal)| SettleRecordReply::MessageRefused { index, refusal });
             }
         };
-        let completion = Completion::new(tx.now, self.wall_ms, digest, &response, messages);
+        let completion = Completion::new(tx.now, self.wall_ms, self.publishing.digest(&response), &response, messages);
         let record = match found.present() {
             Some((record, _)) => record.completed(completion.clone()),
             None => Record::never_begun(completion.clone()),

@@ -1,5 +1,5 @@
-//! A response as entries and rows have it. The node that receives a large one compresses and hashes it, so that the
-//! replicas only copy bytes.
+//! A response as entries and rows have it. The node that receives a large one compresses it, so that the replicas only
+//! copy bytes.
 
 use std::fmt;
 
@@ -40,6 +40,8 @@ pub enum Compressed {
         bytes: u32,
         block: Bytes,
     },
+    /// The same from format 6 on. Hashing costs more than compressing, and only a repeated completion is compared.
+    Unhashed { bytes: u32, block: Bytes },
 }
 
 impl From<Response> for StoredResponse {
@@ -51,16 +53,25 @@ impl From<Response> for StoredResponse {
 impl StoredResponse {
     /// Compresses the response if it is large.
     pub fn compress(&mut self) {
+        self.compress_as(|_, bytes, block| Compressed::Unhashed { bytes, block });
+    }
+
+    /// Does the same for a cluster of format 5.
+    pub fn compress_and_hash(&mut self) {
+        self.compress_as(|response, bytes, block| Compressed::Lz4 { digest: response.digest(), bytes, block });
+    }
+
+    fn compress_as(&mut self, form: fn(&Response, u32, Bytes) -> Compressed) {
         let StoredResponse::Plain(response) = self else { return };
         if response.bytes() >= COMPRESSED_BYTES_MIN {
-            let (digest, encoded) = (response.digest(), codec::encode(response));
-            let (bytes, block) = (encoded.len() as u32, Bytes::copy_from_slice(&lz4_flex::block::compress(&encoded)));
-            *self = StoredResponse::Compressed(Compressed::Lz4 { digest, bytes, block });
+            let encoded = codec::encode(response);
+            let block = Bytes::copy_from_slice(&lz4_flex::block::compress(&encoded));
+            *self = StoredResponse::Compressed(form(response, encoded.len() as u32, block));
         }
     }
 
     pub fn into_plain(self) -> Result<Response, DecodeError> {
-        let Compressed::Lz4 { bytes, block, .. } = match self {
+        let (Compressed::Lz4 { bytes, block, .. } | Compressed::Unhashed { bytes, block }) = match self {
             StoredResponse::Plain(response) => return Ok(response),
             StoredResponse::Compressed(compressed) => compressed,
         };
@@ -68,19 +79,35 @@ impl StoredResponse {
         codec::decode(&encoded.map_err(|error| DecodeError::Malformed(error.to_string()))?)
     }
 
-    /// Equal for equal responses, compressed or not.
+    /// What a completion keeps of the response. It is zeros for one that is not hashed.
     pub(super) fn digest(&self) -> Digest {
         match self {
             StoredResponse::Plain(response) => response.digest(),
             StoredResponse::Compressed(Compressed::Lz4 { digest, .. }) => *digest,
+            StoredResponse::Compressed(Compressed::Unhashed { .. }) => Digest::default(),
         }
+    }
+
+    pub(crate) fn is_unhashed(&self) -> bool {
+        matches!(self, StoredResponse::Compressed(Compressed::Unhashed { .. }))
+    }
+
+    /// Returns whether both are the same response, in whatever form.
+    pub(super) fn has_content_of(&self, other: &StoredResponse) -> bool {
+        let plain = |stored: &StoredResponse| stored.clone().into_plain().ok();
+        self == other
+            || plain(self)
+                .zip(plain(other))
+                .is_some_and(|(own, other)| own.body == other.body && own.digest() == other.digest())
     }
 
     /// About the size of the plain response.
     pub(super) fn plain_bytes(&self) -> usize {
         match self {
             StoredResponse::Plain(response) => response.bytes(),
-            StoredResponse::Compressed(Compressed::Lz4 { bytes, .. }) => *bytes as usize,
+            StoredResponse::Compressed(Compressed::Lz4 { bytes, .. } | Compressed::Unhashed { bytes, .. }) => {
+                *bytes as usize
+            }
         }
     }
 }

@@ -112,6 +112,10 @@ impl<'a> RecordTx<'a> {
             }
             (None, None) => return Ok(()),
         };
+        // The completions in the rest of the log name the tokens that follow.
+        if read::<u64>(self.rows, &keys::TOKENS)?.unwrap_or_default() < record.token {
+            self.rows.put(Table::State, keys::TOKENS.clone(), codec::encode(&record.token));
+        }
         // Its due time and its entry among the indeterminate ones may be lost, too.
         self.put(RecordSlot { row: row.clone(), stored: None, now: self.now }, &record);
         Ok(())
@@ -121,6 +125,10 @@ impl<'a> RecordTx<'a> {
     pub(super) fn put_completed(&mut self, found: RecordSlot, record: &Record, response: &StoredResponse) {
         self.rows.put(Table::State, keys::response(&found.row), codec::encode(response));
         self.put(found, record);
+    }
+
+    pub(super) fn response(&self, found: &RecordSlot) -> Result<Option<StoredResponse>, RowsError> {
+        read(self.rows, &keys::response(&found.row))
     }
 
     /// Writes a record. Files its due time, unless the row is already filed at that time or earlier.

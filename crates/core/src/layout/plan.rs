@@ -8,6 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{Layout, Role, ShardLayout, VOTERS_MAX};
 use crate::cluster::{NodeId, ShardId};
 
+/// Each copy keeps up to one core of its sender busy.
+const PARALLEL_COPIES_MAX: usize = 8;
+
 /// What the nodes say of themselves at one moment.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Survey {
@@ -62,6 +65,26 @@ impl Layout {
         let useful =
             ranked.filter(|(rank, _)| !rank.only_balances || (may_balance && (rank.zones, rank.load) < (0, 0)));
         useful.min_by(|(a, _), (b, _)| a.cmp(b)).map(|(_, chosen)| chosen)
+    }
+
+    /// Returns a copy that a restored cluster may begin beside the moves under way, because it isn't ready yet.
+    pub fn next_parallel_copy(&self, survey: &Survey) -> Option<Move> {
+        if !self.is_forming || self.shards.iter().filter(|shard| shard.is_moving()).count() >= PARALLEL_COPIES_MAX {
+            return None;
+        }
+        let idle = self.shard_ids().filter(|id| survey.leaders.contains_key(id) && !self.shard(*id).is_moving());
+        let copies = idle.flat_map(|shard| self.possible_moves(shard, survey)).filter(|it| it.from.is_none());
+        copies.min_by_key(|copy| self.rank(*copy, survey))
+    }
+
+    /// Returns how many voters all shards have, and how many they need once the awaited nodes have joined.
+    pub fn copies(&self) -> (usize, usize) {
+        let wanted = (self.staying().count() + self.awaited.len()).min(self.replicas.into());
+        let present = self
+            .shards
+            .iter()
+            .map(|shard| shard.replicas.iter().filter(|it| matches!(it.role, Role::Voter | Role::Leaving)));
+        (present.map(|voters| voters.count().min(wanted)).sum(), wanted * self.shards.len())
     }
 
     /// Returns a data shard whose leader has too many, and the voter that should take it over.

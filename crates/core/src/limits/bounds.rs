@@ -54,6 +54,10 @@ pub const PURCHASES_MAX: usize = 100_000;
 /// order.
 pub const SOURCES_MAX: usize = 16;
 
+/// The steps that a quota remembers while calls are open. Each takes about 30 bytes of its row. Beyond that, the oldest
+/// charges are joined.
+pub const JOURNAL_STEPS_MAX: usize = 512;
+
 /// The length of a lease. Longer work extends it.
 pub const LEASE_MS_MIN: u64 = 100;
 pub const LEASE_MS_MAX: u64 = 86_400_000;

@@ -8,6 +8,7 @@
 pub mod bounds;
 mod commands;
 mod counter;
+mod format3;
 mod items;
 mod leader;
 mod policy;

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{PolicyReply, policies};
+use super::{PolicyReply, SetOwner, format5, owners, policies};
 use crate::{
     codec::{
         self,
@@ -29,6 +29,8 @@ pub enum Deletion {
     Undo { name: PolicyName, created_revision: u64, wall_ms: u64 },
     /// Gives up all deleted policies of this name.
     Finish { name: PolicyName },
+    /// From format 6 on: gives up one of them.
+    Purge { name: PolicyName, created_revision: u64 },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,6 +39,9 @@ pub struct DeletedPolicy {
     pub deleted_wall_ms: u64,
     /// It has made way for a policy that was restored.
     pub was_replaced: bool,
+    /// From format 6 on: no policy that had the name after it has been deleted.
+    #[serde(default, skip_serializing_if = "codec::is_default")]
+    pub is_last: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -44,14 +49,24 @@ struct Row {
     deleted: DeletedPolicy,
     policy: Policy,
     until: ShardTime,
+    /// It is empty for none, and unknown before format 6.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    owner: Option<String>,
 }
+
+/// The section of the configuration that has the owners of policies.
+const SECTION: &str = "policies";
 
 impl Deletion {
     pub(super) fn apply(&self, rows: &mut dyn Rows, now: ShardTime) -> Result<PolicyReply, RowsError> {
-        let (Deletion::Begin { name, .. } | Deletion::Undo { name, .. } | Deletion::Finish { name }) = self;
+        let (Deletion::Begin { name, .. }
+        | Deletion::Undo { name, .. }
+        | Deletion::Finish { name }
+        | Deletion::Purge { name, .. }) = self;
         match (self, policies::policy(rows, name.as_str())?) {
             (Deletion::Begin { .. }, None) => Ok(PolicyReply::NotFound),
             (&Deletion::Begin { wall_ms, .. }, Some(policy)) => {
+                note_successor(rows, name)?;
                 keep(rows, policy, (wall_ms, now), false)?;
                 policies::delete(rows, name)
             }
@@ -66,11 +81,18 @@ impl Deletion {
                 if matches!(reply, PolicyReply::Stored { .. }) {
                     row.remove(rows);
                     live.into_iter().try_for_each(|policy| keep(rows, policy, (wall_ms, now), true))?;
+                    if let Some(owner) = row.owner {
+                        let owner = Some(owner).filter(|owner| !owner.is_empty());
+                        SetOwner { section: SECTION.to_owned(), name: name.to_string(), owner }.apply(rows)?;
+                    }
                 }
                 Ok(reply)
             }
-            (Deletion::Finish { .. }, _) => {
-                let all = of_name(rows, name.as_str())?;
+            (Deletion::Finish { .. } | Deletion::Purge { .. }, _) => {
+                let mut all = of_name(rows, name.as_str())?;
+                if let &Deletion::Purge { created_revision, .. } = self {
+                    all.retain(|row| row.deleted.created_revision == created_revision);
+                }
                 if all.is_empty() {
                     return Ok(PolicyReply::NotFound);
                 }
@@ -95,10 +117,31 @@ impl Row {
 /// If the name has too many, the youngest goes. So a script that creates and deletes in turn never loses the first.
 fn keep(rows: &mut dyn Rows, policy: Policy, at: (u64, ShardTime), was_replaced: bool) -> Result<(), RowsError> {
     of_name(rows, policy.name.as_str())?.iter().skip(RESTORABLE_MAX - 1).for_each(|row| row.remove(rows));
-    let deleted = DeletedPolicy { created_revision: policy.created_revision, deleted_wall_ms: at.0, was_replaced };
-    let row = Row { deleted, policy, until: at.1.plus_us(RESTORABLE_US) };
+    let (created_revision, deleted_wall_ms) = (policy.created_revision, at.0);
+    let owner = owners(rows, SECTION)?.remove(policy.name.as_str()).unwrap_or_default();
+    let (is_last, owner) =
+        if format5::forgets_order_and_owners(rows)? { (false, None) } else { (!was_replaced, Some(owner)) };
+    let deleted = DeletedPolicy { created_revision, deleted_wall_ms, was_replaced, is_last };
+    let row = Row { deleted, policy, until: at.1.plus_us(RESTORABLE_US), owner };
     rows.put(Table::Expiry, keys::due(row.until, &row.key()), Bytes::new());
     rows.put(Table::State, row.key(), codec::encode(&row));
+    Ok(())
+}
+
+/// Deletes the policy that has a name for good.
+pub(super) fn purge_live(rows: &mut dyn Rows, name: &PolicyName) -> Result<PolicyReply, RowsError> {
+    if policies::policy(rows, name.as_str())?.is_some() {
+        note_successor(rows, name)?;
+    }
+    policies::delete(rows, name)
+}
+
+/// The policy that has this name is about to be deleted, so none of the deleted ones is the last that had it.
+fn note_successor(rows: &mut dyn Rows, name: &PolicyName) -> Result<(), RowsError> {
+    for mut row in of_name(rows, name.as_str())?.into_iter().filter(|row| row.deleted.is_last) {
+        row.deleted.is_last = false;
+        rows.put(Table::State, row.key(), codec::encode(&row));
+    }
     Ok(())
 }
 
@@ -119,7 +162,7 @@ fn of_name(rows: &dyn ReadRows, name: &str) -> Result<Vec<Row>, RowsError> {
 }
 
 /// Returns them in the order in which they were created.
-pub(crate) fn deleted_policies(rows: &dyn ReadRows, name: &str) -> Result<Vec<DeletedPolicy>, RowsError> {
+pub fn deleted_policies(rows: &dyn ReadRows, name: &str) -> Result<Vec<DeletedPolicy>, RowsError> {
     Ok(of_name(rows, name)?.into_iter().map(|row| row.deleted).collect())
 }
 

@@ -3,6 +3,7 @@
 
 mod deleted_policies;
 mod domains;
+mod format5;
 mod gate_set;
 mod gates;
 mod layout;
@@ -11,8 +12,8 @@ mod owners;
 mod policies;
 
 pub use crate::limits::bounds::POLICIES_MAX;
-pub use deleted_policies::{DeletedPolicy, Deletion};
-pub(crate) use deleted_policies::{all_restorable, deleted_policies, look_at_deleted};
+pub use deleted_policies::{DeletedPolicy, Deletion, deleted_policies};
+pub(crate) use deleted_policies::{all_restorable, look_at_deleted};
 pub use domains::Domain;
 pub use gate_set::{GateSet, gates_newer};
 pub(crate) use gates::replace_secrets as replace_gate_secrets;
@@ -129,7 +130,7 @@ impl SystemCommand {
     pub(crate) fn apply(&self, rows: &mut dyn Rows, now: ShardTime) -> Result<SystemReply, RowsError> {
         Ok(match self {
             SystemCommand::PutPolicy { name, spec } => SystemReply::Policy(policies::put(rows, name, spec)?),
-            SystemCommand::DeletePolicy { name } => SystemReply::Policy(policies::delete(rows, name)?),
+            SystemCommand::DeletePolicy { name } => SystemReply::Policy(deleted_policies::purge_live(rows, name)?),
             SystemCommand::ForgetDeletedPolicies { through } => {
                 policies::forget_deleted(rows, *through)?;
                 SystemReply::Done

@@ -285,7 +285,8 @@ impl Action {
                 return Capability::ChosenMessages.format();
             }
             Action::StartJob(StartJob { which: Which::Waiting(_), .. }) => return Capability::Waking.format(),
-            Action::Receive(Receive { subscriber: Some(_), .. }) => return Capability::Subscribers.format(),
+            Action::Receive(Receive { subscriber: Some(_), .. }) => return Capability::SubscriberSecrets.format(),
+            Action::Receive(Receive { digest: Some(_), .. }) => return Capability::Subscribers.format(),
             Action::Receive(_) => return Capability::Inboxes.format(),
             Action::PutApp(PutApp { app: AppRef::Uid(uid), uid: None, .. }) => Some(uid),
             Action::CreateApp(CreateApp { uid, .. }) | Action::PutApp(PutApp { uid, .. }) => uid.as_ref(),
@@ -317,6 +318,23 @@ impl Action {
         match self {
             Action::Publish(Publish { message, .. }) | Action::Receive(Receive { message, .. }) => Some(message),
             _ => None,
+        }
+    }
+
+    /// Compresses the payload of that message if it is large.
+    pub fn compress(&mut self) {
+        match self {
+            Action::Publish(Publish { message, .. }) => message.compress(message.event_id.is_some()),
+            Action::Receive(Receive { message, .. }) => message.compress(false),
+            _ => {}
+        }
+    }
+
+    /// Returns how many marks it stores for a received event.
+    pub(crate) fn marks(&self) -> usize {
+        match self {
+            Action::Receive(Receive { subscriber: Some(subscriber), .. }) => subscriber.marks(),
+            _ => 0,
         }
     }
 

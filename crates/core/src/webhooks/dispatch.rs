@@ -4,9 +4,11 @@ use bytes::Bytes;
 
 use super::{
     endpoint::{EndpointSpec, Headers},
-    id::{AppId, EndpointId, Id, MessageId},
+    id::{AppId, DeliveryAttemptId, EndpointId, Id, MessageId},
+    outcome::{AttemptStatus, ReceiverAnswer},
+    payload,
     restore::{Skipped, skipped_before},
-    rows::{AppRow, DeliveryRow, EndpointRow, EndpointState, Resends},
+    rows::{AppRow, AttemptRow, DeliveryRow, EndpointRow, EndpointState, Resends},
     sealed::Sealed,
     secret::Secret,
 };
@@ -23,6 +25,16 @@ use crate::{
 pub struct EndpointKey {
     pub app: AppId,
     pub endpoint: EndpointId,
+}
+
+impl EndpointKey {
+    /// Reads the key of an endpoint's row.
+    pub(super) fn of_row(key: &[u8]) -> Result<EndpointKey, RowsError> {
+        match keys::ids(key).collect::<Vec<_>>()[..] {
+            [app, endpoint] => Ok(EndpointKey { app: AppId(app), endpoint: EndpointId(endpoint) }),
+            _ => Err(corrupt(Table::State, key, "not an endpoint's key")),
+        }
+    }
 }
 
 /// A delivery and its due time. Deliveries of an endpoint are in this order.
@@ -184,8 +196,8 @@ pub fn pending_delivery(
     if delivery.due.is_none() {
         return Ok(None);
     }
-    let row = keys::payload(endpoint.app, message);
-    let payload = rows.get(Table::State, &row)?.ok_or_else(|| corrupt(Table::State, &row, "pinned, and gone"))?;
+    let gone = || corrupt(Table::State, &keys::payload(endpoint.app, message), "pinned, and gone");
+    let payload = payload::read(rows, endpoint.app, message)?.ok_or_else(gone)?;
     let Resends { tries: resent, scheduled, .. } = delivery.resends;
     Ok(Some(PendingDelivery {
         sequence: Some(delivery.sequence).filter(|_| endpoint.app != AppId::OPERATIONAL),
@@ -197,4 +209,37 @@ pub fn pending_delivery(
         payload,
         trace: delivery.trace,
     }))
+}
+
+/// Returns at most `limit` endpoints of the shard, starting after `after`.
+pub fn endpoints_after(
+    rows: &dyn ReadRows,
+    after: Option<EndpointKey>,
+    limit: usize,
+) -> Result<Vec<EndpointKey>, RowsError> {
+    let found = rows.scan(Table::State, &Kind::Endpoint.prefix(), after.map(keys::endpoint).as_deref(), limit)?;
+    found.iter().map(|(key, _)| EndpointKey::of_row(key)).collect()
+}
+
+/// Returns the answers to an endpoint's last attempts, newest first, as far as they have failed at the same URL.
+pub fn last_failures(
+    rows: &dyn ReadRows,
+    endpoint: EndpointKey,
+    limit: usize,
+) -> Result<Vec<ReceiverAnswer>, RowsError> {
+    let (mut failures, mut before) = (Vec::<ReceiverAnswer>::new(), None::<Bytes>);
+    while failures.len() < limit
+        && let Some((key, value)) =
+            rows.scan_back(Table::State, &keys::attempts_of_endpoint(endpoint), before.as_deref(), 1)?.pop()
+    {
+        let id = keys::last_id(&key).ok_or_else(|| corrupt(Table::State, &key, "names no attempt"))?;
+        let row = keys::attempt(endpoint.app, decode(&key, &value)?, DeliveryAttemptId(id));
+        let is_of_run = |attempt: &AttemptRow| {
+            attempt.status != AttemptStatus::Succeeded && failures.last().is_none_or(|it| it.url == attempt.answer.url)
+        };
+        let Some(attempt) = read(rows, &row)?.filter(is_of_run) else { break };
+        failures.push(attempt.answer);
+        before = Some(key);
+    }
+    Ok(failures)
 }

@@ -15,6 +15,7 @@ use super::{
     },
     command::{Changed, Refusal, Stamp, WebhookReply},
     dispatch::EndpointKey,
+    format2,
     id::{AppId, EndpointId},
     names::{AppRef, EndpointRef, Name},
     operational::{self, AboutEndpoint, Notice, Trigger},
@@ -25,7 +26,7 @@ use super::{
     secret::Secret,
     transaction::{StoredApp, StoredEndpoint, WebhookTx, endpoint_of_uid},
 };
-use crate::{codec::keys, format::Capability, rows::RowsError, time::ShardTime};
+use crate::{codec::keys, rows::RowsError, time::ShardTime};
 
 /// How long a deleted endpoint is shown with its messages.
 const SHOWN_US: u64 = RETENTION_DAYS_DEFAULT * 86_400 * 1_000_000;
@@ -134,7 +135,7 @@ pub fn has_authorization<'n>(names: impl IntoIterator<Item = &'n String>) -> boo
 /// Refuses credentials in a URL beside an `Authorization` header. Only calls that bring one of the two are checked, so
 /// an endpoint that was stored with both can still be changed otherwise.
 fn check_credentials<'n>(tx: &WebhookTx<'_>, url: &str, headers: impl IntoIterator<Item = &'n String>) -> Changed<()> {
-    if has_credentials(url) && has_authorization(headers) && tx.format()?.has(Capability::OneCredential) {
+    if has_credentials(url) && has_authorization(headers) && !format2::allows_two_credentials(tx)? {
         return Err(Refusal::TwoCredentials.into());
     }
     Ok(())

@@ -72,6 +72,9 @@ impl WebhookTx<'_> {
         if let Some(event_id) = &message.event_id {
             self.delete(keys::event_id(app, event_id.as_str()));
         }
+        if let Some(filing) = &message.filing {
+            filing.delete_marks(self, app);
+        }
         Ok(Verdict::Remove)
     }
 

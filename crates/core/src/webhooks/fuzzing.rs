@@ -57,8 +57,7 @@ pub fn row(kind: Kind, row: &[u8]) -> bool {
             true
         }
         Kind::Due => survives::<u32>(row).is_some(),
-        // Whatever bytes, as they came in.
-        Kind::Payload => true,
+        Kind::Payload => super::payload::plain(&row.to_vec().into()).is_some(),
         Kind::Turn | Kind::Piece => row.is_empty(),
         _ => false,
     }

@@ -7,13 +7,14 @@ use serde::{Deserialize, Serialize};
 use super::{
     app::{self, AppSpec},
     command::{Refusal, Stamp},
+    format2,
     id::AppId,
     message::NewMessage,
     names::Name,
     operational::Notice,
     transaction::WebhookTx,
 };
-use crate::{format::Capability, gates::GateName, rows::RowsError, stop::Stop};
+use crate::{gates::GateName, rows::RowsError, stop::Stop};
 
 /// An event that is published in the entry that completes a key. If it can't be published, operational endpoints are
 /// told, and the key is completed all the same.
@@ -75,9 +76,9 @@ impl GateEvent {
 /// Creates the application of an account that has none.
 fn create_app(tx: &mut WebhookTx<'_>, account: &str, stamp: Stamp) -> Result<AppId, Stop<String>> {
     let refused = |why: String| Stop::Refused(format!("the account can't have an application: its name {why}"));
-    let uid = match tx.format()?.has(Capability::AccountsAsUids) {
-        true => Name::parse_app_uid(account).map_err(|error| refused(error.to_string()))?,
-        false => Name::parse_uid(account).map_err(|error| refused(error.to_string()))?,
+    let uid = match format2::restricts_uids(tx)? {
+        false => Name::parse_app_uid(account).map_err(|error| refused(error.to_string()))?,
+        true => Name::parse_uid(account).map_err(|error| refused(error.to_string()))?,
     };
     if tx.find_app(&uid.clone().into())?.is_some() {
         return Err(refused("is the id of another account's application".to_owned()));

@@ -2,15 +2,18 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256};
+use serde_bytes::ByteArray;
 
 use super::{
     command::{Changed, Refusal, Stamp, WebhookReply},
     dispatch::EndpointKey,
     id::{AppId, DeliveryAttemptId, EndpointId, MessageId},
     inbox::Arrivals,
+    inbox_subscriber::Filing,
     names::{AppRef, EndpointRef, MessageRef, Name},
+    ordering::{Ordering, QueueId},
     outcome::DeliveryStatus,
+    payload,
     rows::{AttemptRow, DeliveryRow, Digest, EventIdRow, MessageRow},
     transaction::{WebhookTx, find_app, find_app_id, find_message},
 };
@@ -18,6 +21,7 @@ use crate::{
     codec::keys,
     faults::{self, Fault},
     rows::{ReadRows, RowsError, Table, corrupt, read},
+    sha256::Sha256,
     time::ShardTime,
 };
 
@@ -29,12 +33,15 @@ pub struct NewMessage {
     pub event_id: Option<Name>,
     pub channels: Vec<String>,
     pub tags: Vec<String>,
-    /// JSON text, exactly as received.
+    /// JSON text, exactly as received, unless [`NewMessage::compress`] has compressed it.
     pub payload: Bytes,
     /// Removes the payload earlier than the rest of the message.
     pub payload_retention_us: Option<u64>,
     /// Endpoints that order by key get messages with the same key one after the other.
     pub ordering_key: Option<String>,
+    /// From format 6 on: the digest of a message with a compressed payload, if the replicas need it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub plain_digest: Option<ByteArray<32>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -122,6 +129,18 @@ impl Publish {
 }
 
 impl NewMessage {
+    /// Compresses a large payload. With `is_compared`, it spares the replicas from hashing it.
+    pub(crate) fn compress(&mut self, is_compared: bool) {
+        if let Some(compressed) = payload::compress(&self.payload) {
+            self.plain_digest = is_compared.then(|| self.digest().into());
+            self.payload = compressed;
+        }
+    }
+
+    pub(crate) fn is_compressed(&self) -> bool {
+        payload::is_compressed(&self.payload)
+    }
+
     /// Publishes the message. If its event id was published before, it returns that message and `true`, or refuses if
     /// the content differs.
     pub(crate) fn publish(
@@ -174,11 +193,11 @@ impl NewMessage {
         stamp: Stamp,
         retention_us: u64,
         only: Option<EndpointId>,
-        received: Option<(Arrivals, Digest)>,
+        received: Option<(Arrivals, Digest, Option<Filing>)>,
     ) -> Result<MessageView, RowsError> {
         let id = MessageId(tx.next_id(stamp.nonce)?);
         let expires_at = tx.now.plus_us(retention_us);
-        let payload_bytes = u32::try_from(self.payload.len()).unwrap_or(u32::MAX);
+        let payload_bytes = payload::plain_bytes(&self.payload);
         let row = MessageRow {
             event_id: self.event_id.clone(),
             event_type: self.event_type.clone(),
@@ -189,19 +208,23 @@ impl NewMessage {
             payload_expires_at: self.payload_retention_us.map(|us| tx.now.plus_us(us)).filter(|at| *at < expires_at),
             ordering_key: self.ordering_key.clone(),
             payload_bytes: Some(payload_bytes),
-            arrivals: received.map(|(arrivals, _)| arrivals),
+            arrivals: received.as_ref().map(|(arrivals, ..)| *arrivals),
+            filing: received.as_ref().and_then(|(.., filing)| filing.clone()),
         };
         if let Some(event_id) = &self.event_id {
             // An inbox never compares contents.
-            let digest = received.map_or_else(|| self.digest(), |(_, subscriber)| subscriber);
+            let digest = received.map_or_else(|| self.digest(), |(_, digest, _)| digest);
             let known = EventIdRow { message: id, digest };
             tx.put(keys::event_id(app, event_id.as_str()), &known);
+        }
+        if let Some(filing) = &row.filing {
+            filing.put_marks(tx, app, id);
         }
         tx.rows.put(Table::State, keys::payload(app, id), self.payload.clone());
         let key = keys::message(app, id);
         tx.file(&key, row.next_expiry());
         tx.put(key, &row);
-        self.fan_out(tx, app, id, stamp, only)?;
+        self.fan_out(tx, app, (id, &row), stamp, only)?;
         Ok(row.view(id))
     }
 
@@ -209,12 +232,12 @@ impl NewMessage {
         &self,
         tx: &mut WebhookTx<'_>,
         app: AppId,
-        id: MessageId,
+        (id, row): (MessageId, &MessageRow),
         stamp: Stamp,
         only: Option<EndpointId>,
     ) -> Result<(), RowsError> {
         let subscribers = tx.subscribers.of(tx.rows, app)?;
-        let payload_bytes = u32::try_from(self.payload.len()).unwrap_or(u32::MAX);
+        let payload_bytes = payload::plain_bytes(&self.payload);
         for subscriber in subscribers.iter() {
             let spec = &subscriber.row.spec;
             let gets_it = match only {
@@ -237,7 +260,7 @@ impl NewMessage {
             let withheld = DeliveryRow::new(state.sequence, DeliveryStatus::Withheld);
             let mut delivery = DeliveryRow { trace: stamp.trace, ..withheld };
             if !spec.disabled {
-                let queue = spec.ordering.queue(self.ordering_key.as_deref());
+                let queue = row.queue(spec.ordering);
                 let (due, place) = tx.line_up(endpoint, &mut state, id, queue, payload_bytes, stamp.wall_ms)?;
                 delivery = DeliveryRow { status: DeliveryStatus::Pending, due, place, ..delivery };
             }
@@ -247,9 +270,12 @@ impl NewMessage {
         Ok(())
     }
 
-    /// SHA-256 of the content: equal for equal messages.
+    /// SHA-256 of the content: equal for equal messages, compressed or not.
     pub(crate) fn digest(&self) -> Digest {
-        let mut hash = Sha256::new();
+        if let Some(digest) = self.plain_digest {
+            return digest.into_array();
+        }
+        let mut hash = Sha256::default();
         let mut part = |bytes: &[u8]| {
             hash.update((bytes.len() as u64).to_be_bytes());
             hash.update(bytes);
@@ -260,18 +286,19 @@ impl NewMessage {
             part(&(list.len() as u64).to_be_bytes());
             list.iter().for_each(|item| part(item.as_bytes()));
         }
-        part(&self.payload);
+        part(&payload::plain(&self.payload).unwrap_or_default());
         if let Some(key) = &self.ordering_key {
             part(key.as_bytes());
         }
-        hash.finalize().into()
+        hash.finalize()
     }
 
     /// An upper bound of the encoded size, without tags and lengths.
     pub(crate) fn bytes(&self) -> usize {
         let names = self.event_type.as_str().len() + self.event_id.as_ref().map_or(0, |id| id.as_str().len());
         let lists = self.channels.iter().chain(&self.tags).map(|item| item.len() + 8).sum::<usize>();
-        names + lists + self.payload.len() + self.ordering_key.as_ref().map_or(0, String::len)
+        let digest = self.plain_digest.map_or(0, |digest| digest.len());
+        names + lists + digest + self.payload.len() + self.ordering_key.as_ref().map_or(0, String::len)
     }
 }
 
@@ -291,6 +318,14 @@ pub(crate) enum Earlier {
 }
 
 impl MessageRow {
+    /// Returns its queue at an endpoint. `None`: it waits for no other.
+    pub(super) fn queue(&self, ordering: Ordering) -> Option<QueueId> {
+        match &self.filing {
+            Some(filing) => filing.queue.map(|queue| queue.into_array()),
+            None => ordering.queue(self.ordering_key.as_deref()),
+        }
+    }
+
     /// Without its payload.
     pub(super) fn view(&self, id: MessageId) -> MessageView {
         MessageView {

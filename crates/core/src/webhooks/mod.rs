@@ -12,11 +12,15 @@ mod dispatch;
 mod endpoint;
 mod event_type;
 mod expire;
+mod format2;
+mod format4;
+pub mod format5;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
 mod gate_event;
 mod id;
 mod inbox;
+mod inbox_subscriber;
 mod job;
 mod last_answer;
 mod message;
@@ -24,6 +28,7 @@ mod names;
 mod operational;
 mod ordering;
 mod outcome;
+mod payload;
 mod pieces;
 mod polling;
 mod portal;
@@ -47,8 +52,8 @@ pub(crate) use clearing::PIECE_WORK_MAX;
 pub(crate) use command::Stamp;
 pub use command::{Action, Refusal, RequestKey, WebhookCommand, WebhookReply};
 pub use dispatch::{
-    DueDelivery, DueItem, EndpointKey, PendingDelivery, Target, due, has_jobs, is_of_inbox, pending_delivery,
-    pending_endpoints, target,
+    DueDelivery, DueItem, EndpointKey, PendingDelivery, Target, due, endpoints_after, has_jobs, is_of_inbox,
+    last_failures, pending_delivery, pending_endpoints, target,
 };
 pub use endpoint::{
     CreateEndpoint, DeleteEndpoint, EndpointPatch, EndpointSpec, EndpointView, Headers, PatchEndpoint, PutEndpoint,
@@ -58,6 +63,7 @@ pub use event_type::{EventTypeChange, EventTypePatch, EventTypeSpec, EventTypeVi
 pub use gate_event::GateEvent;
 pub use id::{AppId, DeliveryAttemptId, EndpointId, Id, JobId, MessageId, Nonce, PortalTokenId};
 pub use inbox::{Arrivals, Inbox, InboxName, InboxView, inboxes, waiting_events};
+pub use inbox_subscriber::InboxSubscriber;
 pub use job::{AHEAD_MAX, ChangeJob, JobState, JobView, PIECE_SENT_MAX, StartJob, Which};
 pub(crate) use message::Earlier;
 pub use message::{ExpungeAttempt, ExpungeMessage, MessageView, NewMessage, Publish, endpoints_of};

@@ -9,6 +9,7 @@ use super::{
     command::Stamp,
     dispatch::EndpointKey,
     endpoint::{EndpointSpec, Headers},
+    format4,
     id::{AppId, EndpointId},
     message::NewMessage,
     names::Name,
@@ -19,7 +20,6 @@ use super::{
 };
 use crate::{
     codec::keys,
-    format::{Capability, Format},
     format1,
     gates::GateName,
     limits::{Period, PeriodCount},
@@ -200,6 +200,8 @@ pub(super) enum Notice {
     #[serde(rename = "limit.period.closed", rename_all = "camelCase")]
     PeriodClosed {
         policy: String,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        policy_id: Option<u64>,
         key: String,
         plan: Option<String>,
         limit: u64,
@@ -318,6 +320,7 @@ impl Notice {
             payload: serde_json::to_vec(self).expect("strings and numbers are JSON").into(),
             payload_retention_us: None,
             ordering_key: None,
+            plain_digest: None,
         };
         message.append(tx, AppId::OPERATIONAL, stamp, retention_us, None).map(drop)
     }
@@ -343,7 +346,8 @@ pub(crate) enum LimitEvent {
         used: u64,
         period: Period,
     },
-    PeriodClosed(PeriodCount),
+    /// It has the revision that created the policy.
+    PeriodClosed(PeriodCount, Option<u64>),
     CreditsLow {
         credits: u64,
         threshold: u64,
@@ -367,21 +371,15 @@ impl LimitNotice {
                 let (period_start, period_end) = (rfc3339(period.start_ms), rfc3339(period.end_ms));
                 Notice::ThresholdReached { policy, key, plan, threshold, limit, used, period_start, period_end }
             }
-            LimitEvent::PeriodClosed(PeriodCount {
-                start_ms,
-                end_ms,
-                plan,
-                limit,
-                charged,
-                prepaid,
-                overage,
-                carried_debt,
-                ..
-            }) => {
+            LimitEvent::PeriodClosed(
+                PeriodCount { start_ms, end_ms, plan, limit, charged, prepaid, overage, carried_debt, .. },
+                policy_id,
+            ) => {
                 let (period_start, period_end) = (rfc3339(start_ms), rfc3339(end_ms));
-                let carried_debt = Format::of(tx.rows)?.has(Capability::ExactBills).then_some(carried_debt);
+                let carried_debt = (!format4::omits_carried_debt(tx)?).then_some(carried_debt);
                 Notice::PeriodClosed {
                     policy,
+                    policy_id,
                     key,
                     plan,
                     limit,

@@ -6,6 +6,7 @@ use super::{
     bounds::OPERATIONAL_ENDPOINTS_MAX,
     command::Stamp,
     dispatch::{DueItem, EndpointKey},
+    format2, format4,
     id::{AppId, DeliveryAttemptId, EndpointId, MessageId, Nonce},
     operational::{self, AboutAttempt, AboutEndpoint, LastAttempt, Notice, Trigger},
     rows::{AttemptRow, DeliveryRow, Due, EndpointState, Failing, MessageRow, QueuePosition},
@@ -14,9 +15,8 @@ use super::{
 };
 use crate::{
     codec::keys,
-    format::Capability,
     format1,
-    rows::{RowsError, Table, corrupt, read},
+    rows::{RowsError, Table, corrupt, decode, read},
 };
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -74,6 +74,8 @@ pub enum Verdict {
     Refused,
     /// The receiver asked to stop, so the endpoint is disabled.
     Gone,
+    /// From format 6 on: a probe of an inbox has failed. It is listed, and changes nothing else.
+    Probed,
 }
 
 impl Verdict {
@@ -81,7 +83,7 @@ impl Verdict {
     fn status(self) -> DeliveryStatus {
         match self {
             Verdict::Succeeded => DeliveryStatus::Succeeded,
-            Verdict::Retry { .. } => DeliveryStatus::Pending,
+            Verdict::Retry { .. } | Verdict::Probed => DeliveryStatus::Pending,
             Verdict::Exhausted | Verdict::Refused | Verdict::Gone => DeliveryStatus::Failed,
         }
     }
@@ -139,6 +141,9 @@ impl RecordOutcomes {
         let row = keys::delivery(endpoint, outcome.message);
         let Some(mut delivery) = read::<DeliveryRow>(tx.rows, &row)? else { return Ok(false) };
         let Some(due) = delivery.due else { return Ok(false) };
+        if outcome.verdict == Verdict::Probed {
+            return self.keep_probe(tx, endpoint, outcome);
+        }
         // A person has asked for one more attempt while this one ran, and gets it in any case.
         let is_overtaken = delivery.asked_from.is_some() && outcome.asked != Some(delivery.asked);
         let is_the_asked_one = delivery.asked_from.is_some() && !is_overtaken;
@@ -184,7 +189,7 @@ impl RecordOutcomes {
         if settled.is_some() && outcome.verdict != Verdict::Gone {
             return Ok(true);
         }
-        if subscriber.row.spec.is_of_inbox() && tx.format()?.has(Capability::Waking) {
+        if subscriber.row.spec.is_of_inbox() && !format4::never_wakes(tx)? {
             match outcome.verdict {
                 Verdict::Succeeded => tx.wake_after_success(endpoint, due, self.stamp(outcome))?,
                 Verdict::Retry { .. } if !is_extra => tx.note_failure(endpoint)?,
@@ -215,7 +220,7 @@ impl RecordOutcomes {
     ) -> Result<(), RowsError> {
         let scheduled = delivery.resends.scheduled.take();
         match verdict {
-            Verdict::Retry { after_us } if settled.is_none() && tx.format()?.has(Capability::SeparateResends) => {
+            Verdict::Retry { after_us } if settled.is_none() && !format2::counts_resends_as_retries(tx)? => {
                 delivery.resends.scheduled = Some(self.retry(tx, after_us, scheduled));
             }
             Verdict::Retry { .. } => {}
@@ -268,6 +273,21 @@ impl RecordOutcomes {
         Ok(())
     }
 
+    /// Lists a failed probe, unless this is a repeated report.
+    fn keep_probe(
+        &self,
+        tx: &mut WebhookTx<'_>,
+        endpoint: EndpointKey,
+        outcome: &DeliveryOutcome,
+    ) -> Result<bool, RowsError> {
+        let last = tx.rows.scan_back(Table::State, &keys::attempts_of(outcome.app, outcome.message), None, 1)?.pop();
+        let last: Option<AttemptRow> = last.map(|(key, value)| decode(&key, &value)).transpose()?;
+        if last.is_some_and(|last| last.answer == outcome.answer) {
+            return Ok(false);
+        }
+        self.keep_attempt(tx, endpoint, outcome, false).map(|_| true)
+    }
+
     fn keep_attempt(
         &self,
         tx: &mut WebhookTx<'_>,
@@ -279,6 +299,7 @@ impl RecordOutcomes {
         let status = match outcome.verdict {
             Verdict::Succeeded => AttemptStatus::Succeeded,
             Verdict::Retry { .. } if !is_last => AttemptStatus::Retrying,
+            Verdict::Probed => AttemptStatus::Retrying,
             Verdict::Retry { .. } | Verdict::Exhausted | Verdict::Refused | Verdict::Gone => AttemptStatus::Failed,
         };
         let (is_asked, answer) = (outcome.asked.is_some(), outcome.answer.clone());
@@ -302,7 +323,7 @@ impl RecordOutcomes {
         let known = state.failing.clone().filter(|known| tx.now.since_us(known.since) <= forgotten_after_us);
         let failing = match verdict {
             Verdict::Succeeded => None,
-            Verdict::Retry { .. } | Verdict::Refused => state.failing.clone(),
+            Verdict::Retry { .. } | Verdict::Refused | Verdict::Probed => state.failing.clone(),
             Verdict::Exhausted | Verdict::Gone => {
                 Some(known.unwrap_or(Failing { since: tx.now, since_wall_ms: self.wall_ms }))
             }
@@ -412,7 +433,7 @@ impl DeliveryOutcome {
             }
             Verdict::Succeeded if self.tries_before >= failing_after => Some(Notice::AttemptRecovered),
             Verdict::Exhausted | Verdict::Refused => Some(Notice::AttemptExhausted),
-            Verdict::Succeeded | Verdict::Retry { .. } | Verdict::Gone => None,
+            Verdict::Succeeded | Verdict::Retry { .. } | Verdict::Gone | Verdict::Probed => None,
         }
     }
 

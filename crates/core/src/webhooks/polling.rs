@@ -14,6 +14,7 @@ use super::{
     message::MessageView,
     names::{AppRef, EndpointRef, Name},
     outcome::DeliveryStatus,
+    payload,
     query::MessageFilter,
     rows::{DeliveryRow, EndpointRow, EndpointState, MessageRow},
     secret::Secret,
@@ -193,7 +194,7 @@ pub(super) fn poll(
             let id: MessageId = decode(&key, &value)?;
             let found: Option<MessageRow> = read(rows, &keys::message(endpoint.app, id))?;
             if let Some(found) = found.filter(|found| filter.takes(found)) {
-                let payload = rows.get(Table::State, &keys::payload(endpoint.app, id))?;
+                let payload = payload::read(rows, endpoint.app, id)?;
                 bytes += value.len() + payload.as_ref().map_or(0, |payload| payload.len());
                 messages.push(PolledMessage { number, message: MessageView { payload, ..found.view(id) } });
             }

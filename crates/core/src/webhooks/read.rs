@@ -15,6 +15,7 @@ use super::{
     names::{AppRef, EndpointRef, MessageRef},
     operational,
     outcome::{AttemptStatus, AttemptView, DeliveryStatus},
+    payload,
     polling::{self, shown_status},
     portal,
     query::{
@@ -279,11 +280,11 @@ fn find_message(rows: &dyn ReadRows, app: AppId, message: &MessageRef) -> ReadRe
 
 /// Returns the payload as JSON.
 fn payload(rows: &dyn ReadRows, app: AppId, id: MessageId, message: &MessageRow) -> Result<Option<Bytes>, RowsError> {
-    let row = keys::payload(app, id);
-    match message.arrivals {
-        Some(_) => Ok(read::<ReceivedRequest>(rows, &row)?.map(|request| request.to_json())),
-        None => rows.get(Table::State, &row),
-    }
+    let Some(plain) = payload::read(rows, app, id)? else { return Ok(None) };
+    Ok(Some(match message.arrivals {
+        Some(_) => decode::<ReceivedRequest>(&keys::payload(app, id), &plain)?.to_json(),
+        None => plain,
+    }))
 }
 
 fn message_view(rows: &dyn ReadRows, app: AppId, message: &MessageRef, with_payload: bool) -> ReadResult<MessageView> {

@@ -10,19 +10,20 @@ use super::{
     bounds::{NAME_BYTES_MAX, RECEIVED_RETENTION_US_MIN},
     command::{Changed, Refusal, Stamp, WebhookReply},
     dispatch::{DueDelivery, DueItem, EndpointKey},
+    format4, format5,
     id::{AppId, MessageId},
     inbox::{self, Arrivals, Inbox},
+    inbox_subscriber::InboxSubscriber,
     message::NewMessage,
     names::{EndpointRef, MessageRef, Name},
     outcome::DeliveryStatus,
-    received_request::ReceivedRequest,
-    rows::{Digest, EventIdRow, MessageRow},
+    payload,
+    rows::MessageRow,
     transaction::{WebhookTx, find_message},
 };
 use crate::{
-    codec::{self, keys},
+    codec::keys,
     faults::{self, Fault},
-    format::Capability,
     rows::{RowsError, Table, read},
 };
 
@@ -35,9 +36,22 @@ pub struct Receive {
     pub message: NewMessage,
     /// How long the message and its event id are kept, unless [`RECEIVED_RETENTION_US_MIN`] is longer.
     pub retention_us: u64,
-    /// From format 5 on: a hash of the event's id and of all that tells its subscribers apart.
+    /// From format 5 on: the hash by which [that format](format5) knows the event and its subscriber.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub subscriber: Option<ByteArray<32>>,
+    pub digest: Option<ByteArray<32>>,
+    /// From format 6 on, and only beside `digest`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub subscriber: Option<Box<InboxSubscriber>>,
+}
+
+/// What the inbox knows of a request.
+enum Known {
+    Duplicate(Box<(MessageId, MessageRow)>),
+    /// It gets this id, unless another subscriber's copy has that.
+    New {
+        event_id: Option<Name>,
+        is_taken: bool,
+    },
 }
 
 impl Receive {
@@ -46,24 +60,27 @@ impl Receive {
             Some(endpoint) => endpoint,
             None => inbox::create(tx, &self.inbox, stamp)?,
         };
-        let (app, event_id) = (endpoint.app, self.event_id(tx, endpoint.app)?);
-        let first = Arrivals { duplicates: 0, last_wall_ms: stamp.wall_ms, last_nonce: stamp.nonce };
-        let earlier = match event_id.clone() {
-            Some(_) if faults::active(Fault::StoreDuplicate) && tx.now.0.is_multiple_of(4) => None,
-            Some(event_id) => find_message(tx.rows, app, &MessageRef::EventId(event_id))?,
-            None => None,
-        };
-        let Some((id, mut row)) = earlier else {
-            let retention_us = self.retention_us.max(RECEIVED_RETENTION_US_MIN);
-            let received = (first, self.subscriber.unwrap_or_default().into_array());
-            let event = NewMessage { event_id, ..self.message.clone() };
-            let message = event.store(tx, app, stamp, retention_us, None, Some(received))?;
-            return Ok(WebhookReply::Published { message, repeated: false });
+        let (app, first) =
+            (endpoint.app, Arrivals { duplicates: 0, last_wall_ms: stamp.wall_ms, last_nonce: stamp.nonce });
+        let (id, mut row) = match self.look_up(tx, app)? {
+            Known::Duplicate(stored) => *stored,
+            Known::New { mut event_id, is_taken } => {
+                let key = self.message.ordering_key.as_deref();
+                let filing = self.subscriber.as_ref().map(|it| it.filing(tx, endpoint, key)).transpose()?;
+                if let Some(mark) = filing.as_ref().and_then(|it| it.marks.first()).filter(|_| is_taken) {
+                    event_id = self.message.event_id.as_ref().map(|plain| with_suffix(plain, &mark[..]));
+                }
+                let retention_us = self.retention_us.max(RECEIVED_RETENTION_US_MIN);
+                let received = (first, self.digest.unwrap_or_default().into_array(), filing);
+                let event = NewMessage { event_id, ..self.message.clone() };
+                let message = event.store(tx, app, stamp, retention_us, None, Some(received))?;
+                return Ok(WebhookReply::Published { message, repeated: false });
+            }
         };
         let arrivals = *row.arrivals.get_or_insert(first);
         if arrivals.last_nonce != stamp.nonce {
             row.arrivals = Some(Arrivals { duplicates: arrivals.duplicates.saturating_add(1), ..first });
-            if tx.format()?.has(Capability::Waking) {
+            if !format4::never_wakes(tx)? {
                 self.attempt_undelivered(tx, endpoint, (id, &mut row), stamp.wall_ms)?;
             }
         }
@@ -72,30 +89,26 @@ impl Receive {
         Ok(WebhookReply::Published { message: row.view(id), repeated })
     }
 
-    /// Returns the id under which this subscriber's copy is stored, or will be.
-    fn event_id(&self, tx: &WebhookTx<'_>, app: AppId) -> Result<Option<Name>, RowsError> {
-        let (Some(plain), Some(subscriber)) = (&self.message.event_id, self.subscriber) else {
-            return Ok(self.message.event_id.clone());
-        };
-        let known = |id: &Name| read::<EventIdRow>(tx.rows, &keys::event_id(app, id.as_str()));
-        let suffixed = with_suffix(plain, &subscriber);
-        // The first copy may have expired before this subscriber's.
-        let is_other = known(&suffixed)?.is_some()
-            || match known(plain)? {
-                Some(first) if first.digest == Digest::default() => self.differs_from(tx, app, first.message)?,
-                Some(first) => first.digest != *subscriber,
-                None => false,
-            };
-        Ok(Some(if is_other { suffixed } else { plain.clone() }))
-    }
-
-    /// Compares it with an event that was stored without its subscriber: by the type, and by the URL if that is kept.
-    fn differs_from(&self, tx: &WebhookTx<'_>, app: AppId, first: MessageId) -> Result<bool, RowsError> {
-        let row: Option<MessageRow> = read(tx.rows, &keys::message(app, first))?;
-        let request = |payload: &[u8]| codec::decode::<ReceivedRequest>(payload).ok();
-        let stored = tx.rows.get(Table::State, &keys::payload(app, first))?.and_then(|payload| request(&payload));
-        Ok(row.is_some_and(|row| row.event_type != self.message.event_type)
-            || stored.zip(request(&self.message.payload)).is_some_and(|(stored, own)| !own.has_target_of(&stored)))
+    fn look_up(&self, tx: &WebhookTx<'_>, app: AppId) -> Result<Known, RowsError> {
+        if faults::active(Fault::StoreDuplicate) && tx.now.0.is_multiple_of(4) {
+            return Ok(Known::New { event_id: self.message.event_id.clone(), is_taken: false });
+        }
+        if let Some(subscriber) = &self.subscriber
+            && let Some(id) = subscriber.find(tx, app)?
+            && let Some(row) = read(tx.rows, &keys::message(app, id))?
+        {
+            return Ok(Known::Duplicate(Box::new((id, row))));
+        }
+        // A node that has not yet heard of format 6 looks for the event under this id.
+        let event_id = format5::event_id(tx, app, self)?;
+        let stored = event_id.clone().map(|id| find_message(tx.rows, app, &MessageRef::EventId(id))).transpose()?;
+        Ok(match (stored.flatten(), &self.subscriber) {
+            (None, _) => Known::New { event_id, is_taken: false },
+            (Some(stored), Some(subscriber)) if !format5::has_stored(tx, app, &stored, subscriber)? => {
+                Known::New { event_id, is_taken: true }
+            }
+            (Some(stored), _) => Known::Duplicate(Box::new(stored)),
+        })
     }
 
     /// Starts an attempt for an event that waits for a retry, or that was given up.
@@ -114,7 +127,7 @@ impl Receive {
             let found = tx.find_endpoint(endpoint.app, &EndpointRef::Id(endpoint.endpoint))?;
             let (spec, mut state) = (found.ok_or(Refusal::NoEndpoint)?.row.spec, tx.endpoint_state(endpoint)?);
             if row.payload_bytes.is_none() {
-                row.payload_bytes = Some(u32::try_from(self.message.payload.len()).unwrap_or(u32::MAX));
+                row.payload_bytes = Some(payload::plain_bytes(&self.message.payload));
                 tx.rows.put(Table::State, keys::payload(endpoint.app, message), self.message.payload.clone());
             }
             tx.send_again(endpoint, &spec, &mut state, (message, row), Some(delivery), wall_ms)?;
@@ -124,8 +137,9 @@ impl Receive {
     }
 }
 
-fn with_suffix(id: &Name, subscriber: &Digest) -> Name {
-    let suffix = format!(".{:016x}", u64::from_be_bytes(*subscriber.first_chunk().expect("it has 32 bytes")));
+/// Appends the beginning of a hash to an id.
+pub(super) fn with_suffix(id: &Name, hash: &[u8]) -> Name {
+    let suffix = format!(".{:016x}", u64::from_be_bytes(*hash.first_chunk().expect("a hash has more than 8 bytes")));
     let kept = NAME_BYTES_MAX - suffix.len();
     // Only the uids of applications have other characters than names may have.
     Name::parse(&format!("{:.kept$}{suffix}", id.as_str())).unwrap_or_else(|_| id.clone())

@@ -7,7 +7,15 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use crate::gates::Pattern;
+use super::{
+    id::{AppId, MessageId},
+    payload,
+};
+use crate::{
+    codec,
+    gates::Pattern,
+    rows::{ReadRows, RowsError},
+};
 
 /// The values of headers with these words in their names are not shown.
 const CONFIDENTIAL_WORDS: [&str; 6] = ["auth", "cookie", "key", "password", "secret", "token"];
@@ -56,10 +64,9 @@ impl ReceivedRequest {
         self.target.split_at(self.target.find('?').unwrap_or(self.target.len()))
     }
 
-    /// Returns whether both have the same query, and the same path apart from its case and its last slash.
-    pub(super) fn has_target_of(&self, other: &ReceivedRequest) -> bool {
-        let [(path, query), (other_path, other_query)] = [self, other].map(ReceivedRequest::path_and_query);
-        query == other_query && path.trim_end_matches('/').eq_ignore_ascii_case(other_path.trim_end_matches('/'))
+    /// Reads the request of a stored event. Returns `None` if its payload is removed.
+    pub(super) fn stored(rows: &dyn ReadRows, app: AppId, event: MessageId) -> Result<Option<Self>, RowsError> {
+        Ok(payload::read(rows, app, event)?.and_then(|payload| codec::decode(&payload).ok()))
     }
 
     /// Returns it as a JSON object, because the payloads of all other messages are such objects.

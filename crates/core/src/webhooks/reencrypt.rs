@@ -6,12 +6,11 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{AppId, EndpointId, EndpointKey, Sealed, Use, operational, rows::EndpointRow, transaction::WebhookTx};
+use super::{EndpointKey, Sealed, Use, format2, operational, rows::EndpointRow, transaction::WebhookTx};
 use crate::{
     codec::keys::{self, Kind},
-    format::{Capability, Format},
     gates::GateName,
-    rows::{ReadRows, RowsError, Table, corrupt, decode, read},
+    rows::{ReadRows, RowsError, Table, decode, read},
     system,
 };
 
@@ -43,7 +42,7 @@ pub struct Replacement {
 
 impl Reencrypt {
     pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>) -> Result<Option<u32>, RowsError> {
-        if !Format::of(tx.rows)?.has(Capability::Reencryption) {
+        if format2::refuses_reencryption(tx)? {
             return Ok(None);
         }
         let mut replaced = match &self.gate {
@@ -91,11 +90,8 @@ pub fn confidential(rows: &dyn ReadRows, after: Option<EndpointKey>) -> Result<C
     let after: Option<Bytes> = after.map(keys::endpoint);
     let (mut endpoints, mut bytes) = (Vec::new(), 0);
     for (key, value) in rows.scan(Table::State, &Kind::Endpoint.prefix(), after.as_deref(), PAGE_ROWS)? {
-        let [app, endpoint] = keys::ids(&key).collect::<Vec<_>>()[..] else {
-            return Err(corrupt(Table::State, &key, "not an endpoint's key"));
-        };
         let found = values(&mut decode(&key, &value)?).map(|(of, value)| (of, value.clone())).collect();
-        endpoints.push((EndpointKey { app: AppId(app), endpoint: EndpointId(endpoint) }, found));
+        endpoints.push((EndpointKey::of_row(&key)?, found));
         bytes += value.len();
         if bytes >= PAGE_BYTES {
             break;

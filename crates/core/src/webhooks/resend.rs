@@ -9,13 +9,14 @@ use super::{
     command::{Changed, Refusal, Stamp, WebhookReply},
     dispatch::{DueItem, EndpointKey},
     endpoint::EndpointSpec,
+    format2,
     id::MessageId,
     names::{AppRef, EndpointRef, MessageRef},
     outcome::DeliveryStatus,
     rows::{DeliveryRow, Due, EndpointState, MessageRow},
     transaction::{WebhookTx, find_message},
 };
-use crate::{codec::keys, format::Capability, rows::RowsError};
+use crate::{codec::keys, rows::RowsError};
 
 /// The endpoint gets the message even if it did not match it before.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,13 +66,13 @@ impl WebhookTx<'_> {
             // It waits behind others, and is sent when its turn comes.
             Some(place) if known.due.is_none() && !place.blocks => return Ok(true),
             None if known.due.is_none() => {
-                let queue = spec.ordering.queue(row.ordering_key.as_deref());
+                let queue = row.queue(spec.ordering);
                 self.line_up(endpoint, state, message, queue, payload_bytes, wall_ms)?
             }
             place => {
                 if let Some(due) = known.due {
                     self.delete(keys::delivery_due(endpoint, DueItem { at: due.at, message }));
-                    if known.asked_from.is_none() && self.format()?.has(Capability::SeparateResends) {
+                    if known.asked_from.is_none() && !format2::counts_resends_as_retries(self)? {
                         known.resends.scheduled.get_or_insert(due);
                     }
                 }

@@ -10,6 +10,7 @@ use super::{
     event_type::EventTypeSpec,
     id::{EndpointId, JobId, MessageId},
     inbox::{Arrivals, Inbox},
+    inbox_subscriber::Filing,
     names::Name,
     ordering::QueueId,
     outcome::{AttemptStatus, DeliveryStatus, ReceiverAnswer},
@@ -125,13 +126,16 @@ pub(super) struct MessageRow {
     /// From format 4 on: it is an event in an inbox.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub arrivals: Option<Arrivals>,
+    /// From format 6 on, in inboxes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub filing: Option<Filing>,
 }
 
 /// The message of an event id.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct EventIdRow {
     pub message: MessageId,
-    /// In an inbox, it is [`super::Receive::subscriber`], or zeros if that was missing.
+    /// In an inbox, it is [`super::Receive::digest`]. It is zeros if that was missing, and in a mark.
     #[serde(with = "serde_bytes")]
     pub digest: Digest,
 }

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     command::Stamp,
     dispatch::{DueDelivery, DueItem, EndpointKey, due},
+    format5,
     id::JobId,
     job::{self, JobRow, JobState, Which},
     pieces::Progress,
@@ -26,8 +27,18 @@ pub enum WokenBy {
     /// An attempt has succeeded after others had failed. This wakes a delivery only once in each pause of its
     /// schedule, because it may be one that always fails.
     Success,
-    /// The dispatcher has tried a waiting event before its time, and that has succeeded.
+    /// The dispatcher has tried a waiting event before its time, and that has succeeded. An event that fails
+    /// after each wake is left out more and more often, because it may be what takes the upstream down.
     Probe,
+}
+
+/// Returns how long probes don't wake an event again, after so many attempts beside its schedule have failed.
+fn wake_pause_us(failures: u16) -> u64 {
+    match failures {
+        0..=2 => 0,
+        // From a minute to about an hour.
+        _ => 60_000_000 << (failures - 3).min(6),
+    }
 }
 
 impl WebhookTx<'_> {
@@ -55,12 +66,14 @@ impl WebhookTx<'_> {
     ) -> Result<Progress, RowsError> {
         let endpoint = EndpointKey { app: job.app, endpoint: job.endpoint };
         let found = self.waiting(endpoint, keys::parse_delivery_due(&job.reached).map(|(_, item)| item), room)?;
+        let backs_off = by == WokenBy::Probe && !format5::wakes_without_backoff(self)?;
         for waiting in &found {
             (job.reached, job.looked_at) = (keys::delivery_due(endpoint, waiting.item), job.looked_at + 1);
             // A failure may put a delivery ahead of the job again.
             let is_wanted = |delivery: &DeliveryRow| {
-                waiting.item.message.0.at() <= job.began_at
-                    && delivery.resends.woken_at.is_none_or(|at| by != WokenBy::Success && at < job.began_at)
+                let pause_us = if backs_off { wake_pause_us(delivery.resends.tries) } else { 0 };
+                let has_rested = |at: ShardTime| by != WokenBy::Success && at.plus_us(pause_us) < job.began_at;
+                waiting.item.message.0.at() <= job.began_at && delivery.resends.woken_at.is_none_or(has_rested)
             };
             if let Some(delivery) = self.delivery(endpoint, waiting.item.message)?.filter(is_wanted) {
                 self.wake(endpoint, *waiting, delivery, job.wall_ms(self.now));

@@ -240,3 +240,25 @@ fn orders_that_would_cost_replicas_or_a_majority_are_refused_and_change_nothing(
     assert_eq!(refused(&mut model, join(99)), OrderRefusal::TooManyNodes);
     assert_eq!(refused(&mut Model::new(1, 1, 1), drain(1)), OrderRefusal::TooFewLeft { needed: 1, left: 0 });
 }
+
+#[test]
+fn only_a_restored_cluster_copies_several_shards_at_a_time() {
+    for (nodes, is_forming) in [(3, true), (5, true), (3, false)] {
+        let mut model = Model::new(1, 16, 1);
+        model.layout.is_forming = is_forming;
+        (2..=nodes).for_each(|id| model.layout.admit(entry(id), "0".to_owned()));
+        let (mut most, mut moves) = (0, 0);
+        while !model.layout.is_settled() {
+            let (survey, layout, mut begun) = (model.survey(), &mut model.layout, BTreeSet::new());
+            while let Some(next) = layout.next_move(&survey).or_else(|| layout.next_parallel_copy(&survey)) {
+                layout.begin_move(next);
+                assert!(begun.insert(next.shard));
+            }
+            (most, moves) = (most.max(begun.len()), moves + begun.len());
+            begun.into_iter().for_each(|shard| layout.finish_move(shard));
+        }
+        assert_eq!((most, model.layout.copies()), (if is_forming { 8 } else { 1 }, (51, 51)));
+        // With five nodes, the first gives away what it has too much, and the system shard gets two more voters.
+        assert_eq!(moves, if nodes == 3 { 34 } else { 34 + 6 + 2 });
+    }
+}

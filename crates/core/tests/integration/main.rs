@@ -13,10 +13,13 @@ mod commands;
 #[cfg(not(mutants))]
 #[path = "../succession/dice.rs"]
 mod dice;
+mod formats;
 #[cfg(not(mutants))]
 mod gates;
 #[cfg(not(mutants))]
 mod golden;
+#[cfg(not(mutants))]
+mod holes;
 #[cfg(not(mutants))]
 mod hostile;
 #[cfg(not(mutants))]

@@ -15,10 +15,10 @@ use hyper::Response;
 use onceward_core::{
     command::Command,
     format::{Format, RaiseFormat},
-    webhooks::Inbox,
+    webhooks::{Inbox, inboxes, last_failures},
 };
 use onceward_core_kit::webhooks::receiving;
-use onceward_dispatch::{Dispatch, DispatchConfig, InboxEvent, InboxLimits, Upstreams};
+use onceward_dispatch::{Dispatch, DispatchConfig, Feed, InboxEvent, InboxLimits, Unanswered, Upstreams};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
@@ -26,11 +26,16 @@ use crate::kit::{Shard, dispatch};
 
 const RATE: u32 = 500;
 
-/// It answers with `status`, except to events whose bodies begin with `poison` or `hang`.
+/// It answers with `status`, except to events whose bodies begin with `poison`, `crash` or `hang`. With the status 0,
+/// it can't be reached.
 #[derive(Debug, Default)]
 struct App {
     status: AtomicU16,
     calls: Mutex<Vec<(Instant, Bytes, u16)>>,
+}
+
+fn lost(why: String) -> Unanswered {
+    Unanswered { why, was_sent: true }
 }
 
 impl Upstreams for App {
@@ -38,15 +43,22 @@ impl Upstreams for App {
         Some(InboxLimits { rate: Some(RATE), concurrency: 32, gate_revision: 1 })
     }
 
-    fn hand_on<'a>(&'a self, _: &'a Inbox, event: InboxEvent) -> BoxFuture<'a, Result<Response<Bytes>, String>> {
+    fn hand_on<'a>(&'a self, _: &'a Inbox, event: InboxEvent) -> BoxFuture<'a, Result<Response<Bytes>, Unanswered>> {
         Box::pin(async move {
             let body = event.request.body;
             if body.starts_with(b"hang") {
                 sleep(Duration::from_secs(60)).await;
-                return Err("no answer".to_owned());
+                return Err(lost("no answer".to_owned()));
             }
             let status = if body.starts_with(b"poison") { 500 } else { self.status.load(Relaxed) };
-            self.calls.lock().push((Instant::now(), body, status));
+            if status == 0 {
+                return Err(Unanswered::unsent("connection refused"));
+            }
+            self.calls.lock().push((Instant::now(), body.clone(), if body.starts_with(b"crash") { 0 } else { status }));
+            if body.starts_with(b"crash") {
+                // The wall clock doesn't skip pauses, so only this text tells a probe from a repeated report.
+                return Err(lost(format!("crash {}", self.calls.lock().len())));
+            }
             Ok(Response::builder().status(status).body(Bytes::new()).unwrap())
         })
     }
@@ -61,7 +73,7 @@ struct Site {
 impl Site {
     async fn start(status: u16) -> Site {
         let (shard, app) = (Shard::leading(), Arc::new(App { status: status.into(), ..App::default() }));
-        shard.apply(RaiseFormat { to: Format::FIVE }.into());
+        shard.apply(RaiseFormat { to: Format::NEWEST }.into());
         let config = DispatchConfig { upstreams: Some(app.clone()), ..DispatchConfig::default() };
         Site { dispatch: dispatch(&shard, config).await, shard, app }
     }
@@ -135,6 +147,39 @@ async fn an_event_that_always_fails_among_successes_keeps_its_schedule_and_is_ra
     let attempts = site.app.calls.lock().len() - 720;
     assert!((22..3 * 16).contains(&attempts), "{attempts}");
     assert_eq!(site.shard.pending(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_event_that_crashes_its_handler_is_rarely_probed_and_each_run_is_listed_while_other_events_are_probed() {
+    let site = Site::start(502).await;
+    site.receive("crash", 1);
+    sleep(Duration::from_secs(4 * 3_600)).await;
+    // The schedule has 16 attempts in these four hours.
+    let runs = site.app.calls.lock().len();
+    assert!((20..2 * 16).contains(&runs), "{runs}");
+    let mut listed = Vec::new();
+    let reading = site.shard.read(&mut |rows| {
+        listed = last_failures(rows, inboxes(rows)?[0].1, usize::MAX)?;
+        Ok(())
+    });
+    assert_eq!((reading.is_ok(), listed.len()), (true, runs));
+
+    site.app.status.store(0, Relaxed);
+    site.receive("event", 1);
+    sleep(Duration::from_secs(4 * 3_600)).await;
+    site.app.status.store(200, Relaxed);
+    site.pass(35).await;
+    assert_eq!(site.accepted().len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_quiet_inbox_soon_notices_that_its_app_is_back_behind_a_proxy() {
+    let site = Site::start(502).await;
+    site.receive("event", 1);
+    sleep(Duration::from_secs(4 * 3_600)).await;
+    site.app.status.store(200, Relaxed);
+    site.pass(260).await;
+    assert_eq!(site.accepted().len(), 1);
 }
 
 #[tokio::test(start_paused = true)]

@@ -8,7 +8,7 @@ use onceward_http::client::{is_trusted, network, of_request};
 use onceward_settings::HttpSettings;
 use serde_json::Value;
 
-use super::multipart;
+use super::{fields::Readings, multipart};
 
 /// Who sent a request.
 #[derive(Debug, Clone, Copy)]
@@ -124,6 +124,15 @@ impl Parts for RequestParts<'_> {
         };
         // An empty value is none. Otherwise all who leave it out would share a bucket.
         Ok(value.filter(|value| !value.is_empty()))
+    }
+
+    fn readings(&self, part: &Part) -> Result<Vec<String>, &'static str> {
+        let found = match part {
+            Part::Query(name) => Readings::of_parameter(self.head, self.body, name),
+            Part::Body(name) => Readings::of(self.head, self.body, name),
+            _ => return Ok(Vec::new()),
+        };
+        found.doubt.map_or(Ok(found.values), Err)
     }
 
     fn client(&self) -> &str {

@@ -23,17 +23,11 @@ static OF_THE_CONNECTION: [HeaderName; 8] = [
     header::TRANSFER_ENCODING,
     header::UPGRADE,
 ];
-/// Some frameworks believe them more than the request itself, so that another path or method would get past a limit.
+/// Some frameworks believe them more than the request itself, so that another path would get past a limit.
 /// Old CGI programs take `Proxy` for their own setting.
-const DECEIVING: [&str; 7] = [
-    "x-original-url",
-    "x-rewrite-url",
-    "x-http-method-override",
-    "x-http-method",
-    "x-method-override",
-    "http2-settings",
-    "proxy",
-];
+const DECEIVING: [&str; 4] = ["x-original-url", "x-rewrite-url", "http2-settings", "proxy"];
+/// They name the method that the client means.
+const OVERRIDES: [&str; 3] = ["x-http-method-override", "x-http-method", "x-method-override"];
 /// The gate and the API must read the same in them.
 const END_TO_END: [&str; 4] = ["host", "content-length", "authorization", "idempotency-key"];
 /// Proxies tell with them who the client is.
@@ -76,6 +70,20 @@ pub fn leave_connection(headers: &mut HeaderMap) -> Result<(), Problem> {
     Ok(())
 }
 
+/// With such a header, an API would run a handler whose limits were not checked, and without it the wrong handler.
+pub fn refuse_override(head: &Head) -> Result<(), Problem> {
+    let is_override = |name: &str| OVERRIDES.iter().any(|known| known.split('-').eq(name.split(['-', '_'])));
+    let is_other = |value: &[u8]| !value.is_empty() && !value.eq_ignore_ascii_case(head.method.as_str().as_bytes());
+    match head.headers.iter().find(|(name, value)| {
+        name.as_str().starts_with('x') && is_override(name.as_str()) && is_other(value.as_bytes())
+    }) {
+        Some((name, _)) => {
+            Err(Problem::invalid(format!("{name} names another method; send the request with that method")))
+        }
+        None => Ok(()),
+    }
+}
+
 /// Counts a hop of OPTIONS or TRACE. Returns false if the request may go no further (RFC 9110, 7.6.2).
 pub fn count_hop(head: &mut Head) -> bool {
     if !matches!(head.method, Method::OPTIONS | Method::TRACE) {
@@ -102,7 +110,7 @@ fn tells_the_client(name: &str) -> bool {
 
 fn is_always_removed(name: &str) -> bool {
     OF_THE_CONNECTION.iter().any(|other| other == name)
-        || DECEIVING.contains(&name)
+        || DECEIVING.contains(&name) || OVERRIDES.contains(&name)
         || name.starts_with(OWN)
         // The gate's own server tells the client to go on.
         || name == header::EXPECT
@@ -139,7 +147,8 @@ pub fn to_api(head: &Head, read: &[&str], sender: Sender, scheme: &'static str, 
     for (name, value) in given {
         let text = name.as_str();
         let is_forged = tells_the_client(text) && !sender.is_trusted_proxy;
-        if !(is_always_removed(text) || is_forged || is_double(text, given, read)) {
+        let is_void = name == header::CONTENT_LENGTH && given.contains_key(header::TRANSFER_ENCODING);
+        if !(is_always_removed(text) || is_void || is_forged || is_double(text, given, read)) {
             headers.append(name.clone(), value.clone());
         }
     }
@@ -164,6 +173,8 @@ pub fn frame(headers: &mut HeaderMap, method: &Method, body: &Body) {
         // Some servers insist on a length for the other methods.
         Some(0) if !matches!(*method, Method::POST | Method::PUT | Method::PATCH) => {}
         Some(length) => drop(headers.insert(header::CONTENT_LENGTH, HeaderValue::from(length))),
+        // The gate has read the start of this body.
+        None if headers.contains_key(header::CONTENT_LENGTH) => {}
         // Otherwise hyper sends a GET without its body.
         None => drop(headers.insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"))),
     }

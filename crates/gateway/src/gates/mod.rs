@@ -1,7 +1,8 @@
 //! Gates are reverse proxies. A gate checks a request's limits, then its idempotency key, and then calls the upstream.
 //!
 //! - [`routes`] has the operations that configure gates, and those that other proxies call.
-//! - [`request_context`] finds a request's route, caller and limits. [`head`] and [`multipart`] parse the request.
+//! - [`request_context`] finds a request's route, caller and limits. [`head`], [`fields`] and [`multipart`] parse the
+//!   request, and [`long_bodies`] a body that is already on its way.
 //! - [`jwt`] identifies callers by JSON Web Tokens, and [`identify`] by asking a service.
 //! - [`keyed`] handles requests with an idempotency key.
 //! - [`leases`] holds slots and estimates during a request, and [`usage`] finds what a language model has used.
@@ -13,6 +14,7 @@
 
 mod connections;
 mod cors;
+mod fields;
 mod head;
 mod headers;
 pub(crate) mod identify;
@@ -20,6 +22,7 @@ pub(crate) mod jwt;
 mod keyed;
 mod leases;
 mod limit_headers;
+mod long_bodies;
 mod multipart;
 pub mod receiving;
 mod refusal;
@@ -46,10 +49,14 @@ use axum::{
 };
 use bytes::Bytes;
 use cors::Cors;
-use futures::future::BoxFuture;
+use futures::{
+    FutureExt,
+    future::{BoxFuture, select},
+};
 use head::Sender;
 use keyed::{ApiRequest, Fingerprints, KeyedRequest};
 use leases::{Leases, Tab, Taken};
+use long_bodies::LateFields;
 use onceward_core::{
     gates::{Found, HostHeader, RouteSpec},
     idempotency::Account,
@@ -58,7 +65,7 @@ use onceward_core::{
 };
 use onceward_http::{
     Front, Listener, REPLAYED, REQUEST_ID, RequestBody,
-    call::{read_whole, require_plain},
+    call::{Peeked, peek, read_whole, require_plain},
     check_host,
     metrics::Metrics,
     problem::{Code, Problem},
@@ -233,10 +240,9 @@ impl Passage {
         if !headers::count_hop(&mut head) {
             return Ok(StatusCode::NO_CONTENT.into_response());
         }
-        let (frontend, body_bytes_max) = (&self.gateway.api.frontend, self.gateway.settings.max_body_bytes as usize);
-        let sender = Sender::new(&frontend.settings, peer, &head);
+        let sender = Sender::new(&self.gateway.api.frontend.settings, peer, &head);
         let context = RequestContext { gateway: &self.gateway, gates: &gates, gate, head: &head, sender };
-        let found = context.find()?;
+        let mut found = context.find()?;
         added.route = Some(RouteId::of(&gate.name, found.route));
         if let Some(spec) = &found.route.receive {
             let headers = headers::to_api(&head, &[], sender, self.scheme, request_id);
@@ -248,22 +254,12 @@ impl Passage {
                 }
             };
         }
-        if headers::is_upgrade(&head.headers)
-            && found.route.limits.iter().any(|limit| limit.options.lets_upgrades_go_free())
-        {
+        let (body, read, late) = self.read_fields(&context, &mut found, body).await?;
+        if headers::is_upgrade(&head.headers) && found.limits().any(|limit| limit.options.lets_upgrades_go_free()) {
             return Err(Problem::invalid(
                 "this route is charged by the usage in its answers, so it takes no WebSockets",
             ));
         }
-        let (body, read) = match found.reads_body() {
-            true => {
-                // Its parts can't be read, so it would get around their limits.
-                require_plain(&head.headers)?;
-                let read = read_whole(body, body_bytes_max.max(KEYS_BODY_BYTES_MIN), frontend).await?;
-                (Body::from(read.clone()), Some(read))
-            }
-            false => (body, None),
-        };
         let text = read.as_deref().unwrap_or_default();
         let mut plan = context.plan(&found, text).await?;
         if found.refuses_background() && usage::may_ask_for_background(text) {
@@ -278,12 +274,18 @@ impl Passage {
         }
         let Taken { leased, quotas } = taken?;
         let (tab, settlement) = leased.unzip();
-        let admitted = Admitted { request_id, account: plan.account.take(), body, read, tab };
-        let answer = self.forward(&context, &found, admitted).await;
+        let admitted = Admitted { request_id, account: plan.account.clone(), body, read, tab };
+        let answer = match late {
+            Some(late) => {
+                let refusal = Box::pin(late.refusal(&context, &mut plan, &mut added.limits).map(Err));
+                select(refusal, Box::pin(self.forward(&context, &found, admitted))).await.factor_first().0
+            }
+            None => self.forward(&context, &found, admitted).await,
+        };
         if answer.as_ref().is_err_and(|problem| problem.code == Code::Unavailable) {
             Box::pin(self.leases.give_back(&self.gateway, quotas)).await;
         }
-        let due = answer.as_ref().map(|answer| resets::due(&found, &plan, answer.status())).unwrap_or_default();
+        let due = answer.as_ref().map(|answer| resets::due(&plan, answer.status())).unwrap_or_default();
         if !due.is_empty() {
             Box::pin(resets::send(&self.gateway, due)).await;
         }
@@ -291,6 +293,39 @@ impl Passage {
             Some(settlement) => Box::pin(settlement.precede(answer)).await,
             None => answer,
         }
+    }
+
+    /// Returns the body, and its bytes or its later fields if the limits depend on them.
+    async fn read_fields(
+        &self,
+        context: &RequestContext<'_>,
+        found: &mut Found<'_, '_>,
+        mut body: Body,
+    ) -> Result<(Body, Option<Bytes>, Option<LateFields>), Problem> {
+        let (frontend, headers) = (&self.gateway.api.frontend, &context.head.headers);
+        let (bytes_max, mut read) = ((self.gateway.settings.max_body_bytes as usize).max(KEYS_BODY_BYTES_MIN), None);
+        let reads_method = context.reads_method_field(found);
+        context.follow_method_field(found, &[])?;
+        let has_fields = !body.is_end_stream()
+            && (reads_method || found.parameters().next().is_some())
+            && fields::may_be_in_body(headers);
+        if found.reads_body() {
+            body = Body::from(read.insert(read_whole(body, bytes_max, frontend).await?).clone());
+        } else if has_fields {
+            let Peeked { body: rest, start, is_whole } = Box::pin(peek(body, bytes_max, frontend)).await?;
+            if !is_whole {
+                return LateFields::watch(context, found, &start, rest).map(|(body, late)| (body, None, Some(late)));
+            }
+            (body, read) = (rest, Some(start));
+        }
+        if let Some(read) = read.as_ref().filter(|_| has_fields) {
+            context.follow_method_field(found, read)?;
+        }
+        if found.reads_body() {
+            // Its parts can't be read, so it would get around their limits.
+            require_plain(headers)?;
+        }
+        Ok((body, read, None))
     }
 
     async fn forward(
@@ -315,8 +350,8 @@ impl Passage {
             tab.usage_asked = Some(UsageAsked::default());
         }
         // Only a preflight has no account on such a route.
-        if let (Some(spec), Some(account)) = (&found.route.idempotency, account)
-            && let Some(key) = keyed::key_of(&head.headers, spec.required)?
+        if let (Some(spec), Some(account)) = (found.idempotency(), account)
+            && let Some(key) = keyed::key_of(&head.headers, found.requires_key())?
         {
             keyed::check_kind(&head.headers)?;
             let body = match read {
@@ -342,7 +377,10 @@ impl Passage {
         if let Some(asked) = tab.as_ref().and_then(|tab| tab.usage_asked.clone()) {
             body = match body.size_hint().exact().is_some_and(|length| length <= body_bytes_max as u64) {
                 true => asked.in_whole(read_whole(body, body_bytes_max, frontend).await?).into(),
-                false => asked.in_passing(body),
+                false => {
+                    headers.remove(header::CONTENT_LENGTH);
+                    asked.in_passing(body)
+                }
             };
         }
         headers::frame(&mut headers, &head.method, &body);

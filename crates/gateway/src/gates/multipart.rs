@@ -38,6 +38,46 @@ pub fn field<'b>(parts: impl Iterator<Item = &'b [u8]>, name: &str) -> Result<Op
     }
 }
 
+/// Returns the boundary, if all parsers find the same.
+pub fn plain_boundary(headers: &HeaderMap) -> Option<&str> {
+    let kind = headers.get(CONTENT_TYPE)?.to_str().ok()?;
+    let boundary = parameter(kind, "boundary")?;
+    let rest = kind.replacen(&format!("=\"{boundary}\""), "", 1).replacen(&format!("={boundary}"), "", 1);
+    (rest.to_lowercase().matches("boundary").count() == 1 && !boundary.contains([',', '"', '\\', '\t', ' ']))
+        .then_some(boundary)
+}
+
+/// Returns the head of each part in lower case, and its content. `None` unless all parsers find the same parts.
+pub fn plain_parts<'b>(headers: &HeaderMap, body: &'b [u8]) -> Option<Vec<(String, &'b [u8])>> {
+    let (boundary, pieces) = (plain_boundary(headers)?, Vec::from_iter(split(headers, body)?));
+    let [before, parts @ .., behind] = &pieces[..] else { return None };
+    let is_plain = memmem::find_iter(body, &format!("--{boundary}")).count() == parts.len() + 1
+        && !before.contains(&b':')
+        && behind.trim_ascii_end() == b"--";
+    let read = |part: &&'b [u8]| {
+        let end = memmem::find(part, b"\r\n\r\n")?;
+        let head = String::from_utf8_lossy(&part[..end]).to_lowercase();
+        let is_line =
+            |line: &str| line.starts_with(char::is_alphabetic) && line.contains(':') && !line.contains(['\r', '\n']);
+        let is_encoded = head.replace("filename*", "").contains("name*");
+        (head.strip_prefix("\r\n")?.split("\r\n").all(is_line) && !is_encoded).then(|| (head.clone(), &part[end + 4..]))
+    };
+    is_plain.then(|| parts.iter().map(read).collect())?
+}
+
+/// Returns all that some parser may take for the name of a part.
+pub fn names(head: &str) -> impl Iterator<Item = String> {
+    let pairs = head.split([';', ':', '\r']).filter_map(|pair| pair.split_once('='));
+    let named =
+        pairs.filter(|(key, _)| key.trim_matches(|it: char| !it.is_alphabetic()) == "name").map(|(_, value)| value);
+    let ids = head.split("content-id:").skip(1).filter_map(|rest| rest.lines().next());
+    named.chain(ids).flat_map(|value| {
+        let value = value.trim_start_matches([' ', '\t', '=', '"', '\'']);
+        let token = value.split(|it: char| it.is_whitespace() || "()<>,\\\"'/?=".contains(it)).next();
+        [token, value.split(['"', '\'']).next()].into_iter().flatten().map(|name| name.replace('\\', ""))
+    })
+}
+
 fn parameter<'h>(header: &'h str, name: &str) -> Option<&'h str> {
     let mut pairs = header.split(';').filter_map(|pair| pair.split_once('='));
     let (_, value) = pairs.find(|(key, _)| key.trim().eq_ignore_ascii_case(name))?;

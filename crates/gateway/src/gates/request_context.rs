@@ -2,10 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use axum::http::{HeaderMap, StatusCode, request::Parts as Head};
+use axum::http::{HeaderMap, Method, StatusCode, request::Parts as Head};
 use onceward_api::limits::{headers, refusal::refused};
 use onceward_core::{
-    gates::{Found, HashSecret, LimitSpec, Plan, PlanError},
+    gates::{Found, HashSecret, Plan, PlanError, bounds::LIMITS_MAX},
     limits::{CheckItem, Mode, Policy, Reason, Refusal},
     system::Gate,
 };
@@ -20,7 +20,9 @@ use tracing::warn;
 
 use super::{
     cors,
+    fields::{METHOD_FIELD, Readings},
     head::{RequestParts, Sender},
+    headers::refuse_override,
 };
 use crate::{Gateway, bounds::PREFLIGHTS_RATE};
 
@@ -34,6 +36,7 @@ pub struct RequestContext<'v> {
 
 impl<'v> RequestContext<'v> {
     pub fn find(&self) -> Result<Found<'v, 'v>, Problem> {
+        refuse_override(self.head)?;
         let (method, path) = (self.head.method.as_str(), self.head.uri.path());
         let find =
             |method| self.gate.spec.find(method, path).map_err(|error| Problem::invalid(format!("the path {error}")));
@@ -49,12 +52,31 @@ impl<'v> RequestContext<'v> {
         })
     }
 
+    pub fn reads_method_field(&self, found: &Found<'_, '_>) -> bool {
+        self.head.method == Method::POST && found.depends_on_method()
+    }
+
+    /// Adds the routes of the methods that the field `_method` names.
+    pub fn follow_method_field(&self, found: &mut Found<'_, '_>, body: &[u8]) -> Result<(), Problem> {
+        if !self.reads_method_field(found) {
+            return Ok(());
+        }
+        let named = Readings::of_parameter(self.head, body, METHOD_FIELD);
+        if let Some(why) = named.doubt_of_form() {
+            return Err(Problem::invalid(format!("{METHOD_FIELD} can't be read: {why}")));
+        }
+        for method in named.values.iter().map(|method| method.trim().to_uppercase()).filter(|method| method != "POST") {
+            found.add_method(&method);
+        }
+        Ok(())
+    }
+
     pub fn secret(&self) -> &'v HashSecret {
         &self.gates.head.as_ref().expect("there is a gate").secret
     }
 
     /// `body` is empty if the route doesn't read it.
-    pub async fn plan(&self, found: &Found<'_, '_>, body: &[u8]) -> Result<Plan, Problem> {
+    pub async fn plan(&self, found: &Found<'v, '_>, body: &[u8]) -> Result<Plan<'v>, Problem> {
         self.plan_with(found, body, false).await
     }
 
@@ -63,9 +85,9 @@ impl<'v> RequestContext<'v> {
     pub async fn plan_after(
         &self,
         refusal: &Problem,
-        (found, body): (&Found<'_, '_>, &[u8]),
-        refused: &Plan,
-    ) -> Result<Option<Plan>, Problem> {
+        (found, body): (&Found<'v, '_>, &[u8]),
+        refused: &Plan<'_>,
+    ) -> Result<Option<Plan<'v>>, Problem> {
         let lasts = [Reason::Quota, Reason::NoPlan].iter().any(|reason| refusal.reason == Some(reason.as_str()));
         if !lasts || self.gate.spec.options.identify.is_none() {
             return Ok(None);
@@ -73,7 +95,7 @@ impl<'v> RequestContext<'v> {
         Ok(Some(self.plan_with(found, body, true).await?).filter(|plan| plan.checks != refused.checks))
     }
 
-    async fn plan_with(&self, found: &Found<'_, '_>, body: &[u8], is_refused: bool) -> Result<Plan, Problem> {
+    async fn plan_with(&self, found: &Found<'v, '_>, body: &[u8], is_refused: bool) -> Result<Plan<'v>, Problem> {
         let is_preflight = cors::asked_method(self.head).is_some();
         if is_preflight && !found.route.has_method(self.head.method.as_str()) {
             return Ok(self.plan_preflight());
@@ -96,19 +118,23 @@ impl<'v> RequestContext<'v> {
             )),
             Err(PlanError::Account(error)) => Err(Problem::invalid(format!("the account {error}"))),
             Err(PlanError::Twice(part)) => Err(Problem::invalid(format!("the request has {part} more than once"))),
+            Err(PlanError::Unreadable(part, why)) => Err(Problem::invalid(format!("{part} can't be read: {why}"))),
+            Err(PlanError::TooManyReadings) => Err(Problem::invalid(format!(
+                "the request may mean more than {LIMITS_MAX} limits; write its path plainly, and each field once"
+            ))),
         }
     }
 
     /// A browser sends no credentials with a preflight, so it counts against a limit of its own.
-    pub fn plan_preflight(&self) -> Plan {
+    pub fn plan_preflight(&self) -> Plan<'v> {
         let policy = Policy::name_of_rate(PREFLIGHTS_RATE.parse().expect("a rate"));
         let key = format!("preflight:{}:{}", self.gate.name, network(self.sender.client));
-        Plan { account: None, checks: vec![CheckItem::new(policy, key, 1)], missing: Vec::new() }
+        Plan { checks: vec![CheckItem::new(policy, key, 1)], ..Plan::default() }
     }
 
     /// Asks the limits for a proxy, which never reports the end of a request. Their headers go to `told`, whatever they
     /// say.
-    pub async fn check_for_proxy(&self, plan: &Plan, told: &mut HeaderMap) -> Result<(), Problem> {
+    pub async fn check_for_proxy(&self, plan: &Plan<'_>, told: &mut HeaderMap) -> Result<(), Problem> {
         if plan.checks.is_empty() {
             return Ok(());
         }
@@ -151,12 +177,6 @@ impl<'v> RequestContext<'v> {
 pub async fn ask(gateway: &Gateway, mode: Mode, items: &[CheckItem], request_id: Option<&str>) -> Checked {
     let deadline = Instant::now() + Duration::from_millis(DEADLINE_MS_MAX);
     gateway.api.service.check(CheckRequest { mode, items, request_id, deadline }).await
-}
-
-/// Returns the limit of each check of a plan, or none if the plan is that of a preflight.
-pub fn limits_of<'g>(found: &Found<'g, '_>, plan: &Plan) -> &'g [LimitSpec] {
-    let is_preflight = plan.checks.first().is_some_and(|item| Policy::rate_in_name(&item.policy).is_some());
-    if is_preflight { &[] } else { &found.route.limits }
 }
 
 /// The host that a request is for. Hosts have no case, and their port doesn't count.

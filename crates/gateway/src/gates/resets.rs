@@ -5,23 +5,19 @@ use std::time::Duration;
 use axum::http::StatusCode;
 use futures::future::join_all;
 use onceward_api::limits::reset::submit;
-use onceward_core::{
-    gates::{Found, Plan},
-    limits::ResetCommand,
-};
+use onceward_core::{gates::Plan, limits::ResetCommand};
 use tokio::time::Instant;
 use tracing::warn;
 
-use super::request_context::limits_of;
 use crate::Gateway;
 
 /// The answer waits this long at most. A key that is not cleared only keeps its count.
 const WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// A key in which the client's address stands in for the user is never cleared.
-pub fn due(found: &Found<'_, '_>, plan: &Plan, status: StatusCode) -> Vec<ResetCommand> {
+pub fn due(plan: &Plan<'_>, status: StatusCode) -> Vec<ResetCommand> {
     let is_whole = |at: usize| plan.missing.iter().all(|(lacking, _)| *lacking != at);
-    let limits = limits_of(found, plan).iter().zip(&plan.checks).enumerate();
+    let limits = plan.limits.iter().zip(&plan.checks).take(plan.may_reset).enumerate();
     limits
         .filter(|(at, (limit, _))| limit.options.resets.contains(&status.as_u16()) && is_whole(*at))
         .map(|(_, (_, item))| ResetCommand { policy: item.policy.clone(), key: item.key.clone(), only_rates: true })

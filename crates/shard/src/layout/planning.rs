@@ -79,7 +79,10 @@ impl Planner<'_> {
         let drained = next.release_drained();
         self.reverse_stalled(&mut next, &survey);
         let awaits_leader = self.awaits_leader(&next, &survey);
-        let begun = next.next_move(&survey).filter(|_| !awaits_leader).inspect(|chosen| next.begin_move(*chosen));
+        // A pace is for all copies together.
+        let is_unpaced = self.node.config.tuning.restore_bytes_per_s.is_none();
+        let chosen = next.next_move(&survey).or_else(|| next.next_parallel_copy(&survey).filter(|_| is_unpaced));
+        let begun = chosen.filter(|_| !awaits_leader).inspect(|chosen| next.begin_move(*chosen));
         next.is_forming &= !next.is_settled();
         if next == *layout {
             self.note_lack_of_room(layout, &survey);

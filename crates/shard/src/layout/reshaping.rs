@@ -63,6 +63,11 @@ async fn step(router: &Router, shard: &Shard) -> Result<(), Box<dyn Error + Send
     let term = group.status().term;
     let mut layout = read(router, Instant::now() + STEP_TIMEOUT).await?;
     group.read_index().await?;
+    let tuning = &router.context.tuning;
+    group.set_move_pace(match layout.is_forming {
+        true => tuning.restore_bytes_per_s.unwrap_or(u64::MAX),
+        false => tuning.timing.move_bytes_per_s,
+    });
     let (mut voters, mut learners) = members(&layout, shard.id);
     let stays = voters.contains(&me);
     if !stays {

@@ -1,4 +1,5 @@
-//! Says why replicas don't reach a node. Only the node that tries knows the reason, so a status asks all.
+//! Says why replicas don't reach a node, and how far those of a restore have come. Only the sender knows that, so a
+//! status asks all nodes.
 
 use crate::routing::router::Router;
 
@@ -8,5 +9,12 @@ pub(crate) fn here(router: &Router) -> Vec<String> {
         let tell = move |id, node, why| format!("Shard {id} can't be sent to node {node}: {why}.");
         shard.group.postponed().into_iter().map(move |(member, why)| tell(shard.id, member.node, why))
     });
-    router.context.stats.stalls.current().into_iter().chain(postponed).collect()
+    let is_forming = router.context.layout().is_forming;
+    let copied = router.local_shards().filter(|_| is_forming).flat_map(|shard| {
+        shard.group.sent_bytes().into_iter().map(move |(member, sent)| {
+            let [sent, all] = [sent, shard.group.state_bytes().max(sent)].map(|bytes| bytes.div_ceil(1 << 20));
+            format!("Shard {} is being copied to node {}: {sent} of about {all} MiB.", shard.id, member.node)
+        })
+    });
+    router.context.stats.stalls.current().into_iter().chain(postponed).chain(copied).collect()
 }

@@ -4,6 +4,7 @@
 //! [`leaders`] notes which node answered. [`liveness`] tells a busy shard from one that is down.
 
 pub(crate) mod forward;
+mod guess;
 pub(crate) mod leaders;
 pub(crate) mod liveness;
 pub(crate) mod router;

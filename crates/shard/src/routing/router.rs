@@ -7,12 +7,11 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc,
-        atomic::{AtomicU16, AtomicUsize, Ordering},
+        atomic::{AtomicU16, Ordering},
     },
     time::Duration,
 };
 
-use arc_swap::ArcSwap;
 use onceward_core::{
     cluster::{NodeId, ShardId},
     command::{Command, Reply},
@@ -38,6 +37,7 @@ use crate::{
     },
     routing::{
         forward::{self, Check, Forwarder, not_carried_out},
+        guess::LeaderGuess,
         leaders,
         liveness::{Asked, Pulse},
     },
@@ -70,10 +70,8 @@ pub(crate) struct Router {
 /// What the answers of other nodes say about a shard.
 #[derive(Default)]
 struct RemoteView {
-    leader: ArcSwap<Option<NodeId>>,
+    guess: LeaderGuess,
     leaderless: Mutex<Option<Leaderless>>,
-    /// The voter to ask first while the leader isn't known.
-    turn: AtomicUsize,
     pulse: Pulse,
 }
 
@@ -179,7 +177,7 @@ impl Router {
         match self.local(shard) {
             Some(local) if local.is_settled() => local.live_leader(),
             Some(local) if local.leads().is_ok() => Some(me),
-            _ => self.remote.get(&shard)?.leader.load().filter(|node| *node != me),
+            _ => self.remote.get(&shard)?.guess.leader().filter(|node| *node != me),
         }
     }
 
@@ -354,8 +352,7 @@ impl Router {
                 // A voter behind bad links would take the call's whole time to say that it doesn't lead.
                 let may_lead = |voter: &NodeId| map.better_leaders(*voter, &all, all.len() / 2 + 1).is_empty();
                 let voters: Vec<NodeId> = all.iter().copied().filter(|voter| *voter != me).filter(may_lead).collect();
-                let turn = view.turn.load(Ordering::Relaxed).wrapping_add(attempt as usize);
-                voters.get(turn % voters.len().max(1)).copied().map_or(Route::Nowhere, Route::There)
+                view.guess.in_turn(&voters, attempt).map_or(Route::Nowhere, Route::There)
             }
         }
     }
@@ -426,21 +423,17 @@ impl Router {
         }
     }
 
-    /// Remembers a leader that was found by asking in turn, because any call that fails late moves the turn on.
     fn note_leader(&self, shard: ShardId, node: NodeId) {
         leaders::note(node);
-        if let Some(view) = self.remote.get(&shard).filter(|view| view.leader.load().is_none()) {
-            view.leader.store(Arc::new(Some(node)));
+        if let Some(view) = self.remote.get(&shard) {
+            view.guess.served_by(node);
         }
     }
 
-    /// `node` didn't answer a command or query for this shard, so the next one goes to another node.
     fn doubt(&self, shard: ShardId, node: NodeId) {
-        let Some(view) = self.remote.get(&shard) else { return };
-        if **view.leader.load() == Some(node) {
-            view.leader.store(Arc::new(None));
+        if let Some(view) = self.remote.get(&shard) {
+            view.guess.doubt(node);
         }
-        view.turn.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Waits before the next try, or returns the refusal if another try makes no sense or there is no time.
@@ -461,10 +454,7 @@ impl Router {
             | NotApplied::NeedsUpgrade { .. } => return Err(why),
             NotApplied::NoQuorum => self.note_leaderless(view),
             NotApplied::NotLeader { hint } => {
-                // A late answer over a bad link must not replace a leader that has been found since.
-                if !matches!((route, **view.leader.load()), (Route::There(asked), Some(known)) if *asked != known) {
-                    view.leader.store(Arc::new(hint));
-                }
+                view.guess.take_hint(if let Route::There(asked) = route { Some(*asked) } else { None }, hint);
                 match hint {
                     // Straight to the leader that was named, unless nodes keep naming each other.
                     Some(_) if tries.number <= 3 && Instant::now() < tries.deadline => return Ok(()),

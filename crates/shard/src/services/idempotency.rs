@@ -312,8 +312,12 @@ impl Idempotency {
         command.wall_ms = self.context.clock.wall_ms();
         command.publishing.nonce = draw_nonce(&self.context);
         command.trace = onceward_trace::current();
-        if self.router.cluster_format().has(Capability::CompressedResponses) {
+        let format = self.router.cluster_format();
+        if format.has(Capability::CompressedPayloads) {
             command.response.compress();
+            command.publishing.compress();
+        } else if format.has(Capability::CompressedResponses) {
+            command.response.compress_and_hash();
         }
         let (outcome, resent) = self.router.submit_until_known(shard, command, deadline).await;
         match outcome.into_result()? {

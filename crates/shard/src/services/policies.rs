@@ -52,6 +52,8 @@ pub enum Removal {
     Purge,
     /// The data of the deleted policies.
     PurgeDeleted,
+    /// The data of the deleted policy that this revision has created.
+    PurgeOne(u64),
 }
 
 /// Writes or restores a policy. `None`: there is none to restore.
@@ -93,6 +95,7 @@ pub(crate) async fn delete(
         }
         Removal::Restorable | Removal::Purge => SystemCommand::DeletePolicy { name },
         Removal::PurgeDeleted => SystemCommand::Deletion(Deletion::Finish { name }),
+        Removal::PurgeOne(created_revision) => SystemCommand::Deletion(Deletion::Purge { name, created_revision }),
     };
     match write(router, command, deadline).await? {
         PolicyReply::Deleted { revision } => Ok(Some(copy_to_all::<Policies>(router, revision, deadline).await)),

@@ -13,6 +13,7 @@ use futures::future::try_join_all;
 use onceward_core::{
     cluster::ShardId,
     codec::keys,
+    format::Capability,
     idempotency::Key,
     query::Query,
     webhooks::{
@@ -152,7 +153,10 @@ impl Webhooks {
 
     /// `None`: the id of the job or token is not from this cluster.
     pub(crate) fn prepare(&self, call: WebhookCall) -> Option<Prepared> {
-        let WebhookCall { action, request } = call;
+        let WebhookCall { mut action, request } = call;
+        if self.router.cluster_format().has(Capability::CompressedPayloads) {
+            action.compress();
+        }
         let request = request.or_else(|| self.draw_request(&action));
         let shard = self.shard_of(&action, request.as_ref())?;
         let by_event_id = action.message().is_some_and(|message| message.event_id.is_some());

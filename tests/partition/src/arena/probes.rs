@@ -23,7 +23,10 @@ use tokio::{
 };
 
 use super::{ANSWER_MAX, Arena, READY_MAX};
-use crate::wire::events::{self, Edits};
+use crate::{
+    wire::events::{self, Edits},
+    workload::receiving::{has_subscribers, has_successors},
+};
 
 pub const PROBE_POLICY: &str = "nemesis-probes";
 /// This refills so slowly that the time until it is full again shows the shard's clock.
@@ -92,8 +95,9 @@ impl Arena {
     }
 
     /// Creates the gate that receives webhooks for `upstream`.
-    pub async fn create_receiving_gate(&self, upstream: &str, edits: Option<Edits>) -> anyhow::Result<()> {
-        self.put(events::GATE, &events::gate(upstream, edits)).await
+    pub async fn create_receiving_gate(&self, upstream: &str, format: u64) -> anyhow::Result<()> {
+        let edits = has_subscribers(format).then(Edits::default);
+        self.put(events::GATE, &events::gate(upstream, edits, has_successors(format))).await
     }
 
     async fn put(&self, path: &str, body: &serde_json::Value) -> anyhow::Result<()> {

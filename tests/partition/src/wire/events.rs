@@ -1,8 +1,9 @@
 //! The webhooks that gates receive, as HTTP. They are signed as GitHub does, without a time, so wrong clocks refuse
 //! none.
 //!
-//! An event has two subscribers, which differ in the query. The first keeps its secret. The second one's is rotated,
-//! and the provider signs with all that it ever has, so a node with an older gate refuses none either.
+//! An event has three subscribers. The first keeps its secret, and the third differs from it only in the secret. The
+//! second differs in the query. Its secret is rotated, and the provider signs with all that it ever has, so a node with
+//! an older gate refuses none either.
 
 use std::collections::BTreeSet;
 
@@ -18,9 +19,15 @@ pub const GATE: &str = "/v1/gates/hooks";
 const HOST: &str = "hooks.example";
 const MESSAGE_ID: &str = "onceward-message-id";
 const KEPT: &str = "the secret of the first subscriber";
-const ROTATED: [&str; 3] = ["a secret", "the next secret", "the one after that"];
-/// The history names the second subscriber's event by the provider's id with this query.
+const OF_THIRD: &str = "the secret of the third subscriber";
+/// The last three take turns. From format 6 on, the route keeps the first and names its successor. So the subscriber
+/// stays the same even if a restore makes the route skip a rotation.
+const OF_SECOND: [&str; 4] = ["the oldest secret", "a secret", "the next secret", "the one after that"];
+/// The history names the events of these subscribers by the provider's id with this suffix.
 pub const SECOND: &str = "?to=second";
+pub const THIRD: &str = "+third";
+/// It has that suffix for the upstream. The gate doesn't read it.
+const SUBSCRIBER: &str = "x-subscriber";
 
 /// How many edits the route has had. They add a secret, remove the one before it, and change the path, in turn.
 #[derive(Debug, Clone, Copy, Default)]
@@ -33,7 +40,7 @@ impl Edits {
     }
 
     fn newest_secret(self) -> &'static str {
-        ROTATED[self.0.div_ceil(3) % ROTATED.len()]
+        OF_SECOND[1 + self.0.div_ceil(3) % 3]
     }
 
     fn path(self, event: &str) -> String {
@@ -41,21 +48,26 @@ impl Edits {
     }
 
     fn target(self, event_id: &str) -> String {
-        let (event, query) = split(event_id);
-        self.path(event) + query
+        let (event, suffix) = split(event_id);
+        self.path(event) + if suffix == SECOND { SECOND } else { "" }
     }
 }
 
 fn split(event_id: &str) -> (&str, &str) {
-    event_id.strip_suffix(SECOND).map_or((event_id, ""), |event| (event, SECOND))
+    let cut = |suffix| Some((event_id.strip_suffix(suffix)?, suffix));
+    cut(SECOND).or_else(|| cut(THIRD)).unwrap_or((event_id, ""))
 }
 
 fn secrets_of(event_id: &str) -> &'static [&'static str] {
-    if event_id.ends_with(SECOND) { &ROTATED } else { &[KEPT] }
+    match split(event_id).1 {
+        SECOND => &OF_SECOND,
+        THIRD => &[OF_THIRD],
+        _ => &[KEPT],
+    }
 }
 
 /// Without `edits`, the route has only the first subscriber.
-pub fn gate(upstream: &str, edits: Option<Edits>) -> Value {
+pub fn gate(upstream: &str, edits: Option<Edits>, has_successors: bool) -> Value {
     let rotated =
         edits.into_iter().flat_map(|edits| [edits, Edits(edits.0.saturating_sub(1))].map(Edits::newest_secret));
     let scheme = json!({
@@ -64,7 +76,18 @@ pub fn gate(upstream: &str, edits: Option<Edits>) -> Value {
         "separator": " ",
         "event_id": format!("{{header.{GITHUB_ID}}}"),
     });
-    let receive = json!({ "scheme": scheme, "secrets": rotated.chain([KEPT]).collect::<BTreeSet<_>>() });
+    let mut secrets: BTreeSet<_> = rotated.collect();
+    let mut receive = json!({ "scheme": scheme });
+    if has_successors {
+        let successor = edits.unwrap_or_default().newest_secret();
+        secrets.insert(OF_SECOND[0]);
+        let older = secrets.iter().filter(|secret| **secret != successor);
+        receive["successors"] = older.map(|secret| json!({ "secret": secret, "successor": successor })).collect();
+    }
+    // The route has this one from its start. A secret that is added later counts as the replacement of any that was
+    // removed without a successor.
+    secrets.extend(edits.map(|_| OF_THIRD));
+    receive["secrets"] = secrets.into_iter().chain([KEPT]).collect();
     let route = json!({ "path": edits.unwrap_or_default().path("{event}"), "receive": receive });
     json!({ "upstream": upstream, "hosts": [HOST], "routes": [route] })
 }
@@ -77,7 +100,8 @@ pub(super) async fn send(gate: &Api, event_id: &str, copy: u64, is_forged: bool)
     let body = body(event_id, copy).into_bytes();
     let secrets = if is_forged { &["a guess"] } else { secrets_of(event_id) };
     let signatures = Vec::from_iter(secrets.iter().map(|secret| github(secret, &body))).join(" ");
-    let headers = [("host", HOST), (GITHUB_ID, split(event_id).0), (GITHUB_SIGNATURE, &signatures)];
+    let (id, suffix) = split(event_id);
+    let headers = [("host", HOST), (GITHUB_ID, id), (SUBSCRIBER, suffix), (GITHUB_SIGNATURE, &signatures)];
     gate.send("POST", &Edits::default().target(event_id), &headers, body).await
 }
 
@@ -105,7 +129,7 @@ pub struct App {
 impl App {
     pub fn status(&mut self, got: &Delivery) -> u16 {
         let event_id = event_id(got);
-        let secret = if event_id.ends_with(SECOND) { self.edits.newest_secret() } else { KEPT };
+        let secret = if event_id.ends_with(SECOND) { self.edits.newest_secret() } else { secrets_of(&event_id)[0] };
         if got.path != self.edits.target(&event_id) {
             404
         } else if !header(got, GITHUB_SIGNATURE).contains(&github(secret, &got.body)) {
@@ -123,7 +147,7 @@ fn header<'d>(got: &'d Delivery, name: &str) -> &'d str {
 }
 
 fn event_id(got: &Delivery) -> String {
-    [header(got, GITHUB_ID), split(&got.path).1].concat()
+    [header(got, GITHUB_ID), header(got, SUBSCRIBER)].concat()
 }
 
 pub fn hand_over(at_us: u64, got: &Delivery) -> HandOver {

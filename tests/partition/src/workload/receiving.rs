@@ -1,5 +1,5 @@
 //! Webhooks from a provider: each event is sent several times through the gates of different nodes, now and then after
-//! a forgery. It has two subscribers, and meanwhile the route gets other secrets and paths.
+//! a forgery. It has three subscribers, and meanwhile the route gets other secrets and paths.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,7 +14,7 @@ use super::spawn;
 use crate::{
     load::{Client, Load, Rotation},
     receivers::Receivers,
-    wire::events::{self, Edits, SECOND},
+    wire::events::{self, Edits, SECOND, THIRD},
 };
 
 const CLIENTS: u32 = 6;
@@ -28,14 +28,20 @@ pub fn has_subscribers(format: u64) -> bool {
     format >= 5
 }
 
+pub fn has_successors(format: u64) -> bool {
+    format >= 6
+}
+
 pub fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>, receivers: &Receivers, format: u64) {
     let events = Arc::new(Rotation::new("event", EVENTS, COPIES));
     spawn(load, "receiving", CLIENTS, rate, clients, |client| send(client, events.clone(), receivers.clone(), format));
 }
 
 async fn send(mut client: Client, events: Arc<Rotation>, receivers: Receivers, format: u64) {
+    let subscribers =
+        &["", SECOND, THIRD][..1 + usize::from(has_subscribers(format)) + usize::from(has_successors(format))];
     while client.turn().await {
-        let subscriber = if has_subscribers(format) && client.draw.chance(50) { SECOND } else { "" };
+        let subscriber = *client.draw.pick(subscribers);
         let event_id = events.take(&mut client.draw, 1) + subscriber;
         if client.draw.chance(10) {
             receivers.app_state.lock().failing.insert(event_id.clone());
@@ -46,14 +52,22 @@ async fn send(mut client: Client, events: Arc<Rotation>, receivers: Receivers, f
 }
 
 /// Edits the route, and lets the app follow each edit that is stored.
-pub async fn edit_route(load: Arc<Load>, nodes: Vec<Api>, receivers: Receivers) {
+pub async fn edit_route(load: Arc<Load>, nodes: Vec<Api>, receivers: Receivers, format: u64) {
     let mut editor = load.client("editor of the route", EDITS_PER_S);
     loop {
         let is_last = !editor.turn().await;
         let next = Edits(receivers.app_state.lock().edits.0 + 1);
-        let gate = events::gate(&receivers.app_url(), Some(next));
-        let answer = timeout(EDIT_WAIT_MAX, editor.draw.pick(&nodes).try_json("PUT", events::GATE, &gate)).await;
-        if !matches!(answer, Ok(Ok(answer)) if answer.status / 100 == 2) {
+        let node = editor.draw.pick(&nodes);
+        let write = async |has_successors| {
+            let gate = events::gate(&receivers.app_url(), Some(next), has_successors);
+            Some(timeout(EDIT_WAIT_MAX, node.try_json("PUT", events::GATE, &gate)).await.ok()?.ok()?.status)
+        };
+        // Until an upgrade has reached format 6, an old node answers 400, and a new one 409.
+        let status = match write(true).await {
+            Some(400 | 409) if !has_successors(format) => write(false).await,
+            status => status,
+        };
+        if !matches!(status, Some(200..300)) {
             sleep(Duration::from_millis(100)).await;
             continue;
         }

@@ -3,7 +3,7 @@
 
 use std::{os::unix::process::ExitStatusExt, process::Stdio, time::Duration};
 
-use onceward_tests::{cluster::Cluster, node::binary};
+use onceward_tests::{cluster::Cluster, node::binary, wall_clocks::WallClocks};
 use tokio::{
     process::Command,
     time::{sleep, timeout},
@@ -14,7 +14,6 @@ use crate::{
     plans::quotas::offset_s,
     scripts::{SCRIPT_MAX, installed},
     until,
-    wall_clocks::WallClocks,
 };
 
 /// With one data shard, one node leads all buckets and keys.

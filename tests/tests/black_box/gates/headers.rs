@@ -42,7 +42,6 @@ async fn a_header_with_an_underscore_passes_unless_it_could_pose_as_another(site
         "x-forwarded_user",
         "x_real_ip",
         "x_request_id",
-        "x_http_method_override",
         "x_original_url",
         "onceward_token",
         "transfer_encoding",
@@ -51,6 +50,8 @@ async fn a_header_with_an_underscore_passes_unless_it_could_pose_as_another(site
     ] {
         passed("/", &[&format!("{name}: 1")]).await.expect_header(name, "");
     }
+    passed("/", &["x_http_method_override: post"]).await.expect_header("x_http_method_override", "");
+    gate.send("POST /", &["x_http_method_override: PUT"], "").await.expect_status(400);
 
     // The upstream must see the value that the gate has counted by, and no other.
     passed("/counted", &["api_key: 1", "api-key: 2"]).await.expect_header("api_key", "1").expect_header("api-key", "");

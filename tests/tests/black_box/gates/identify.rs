@@ -157,14 +157,31 @@ async fn made_up_keys_are_limited_before_they_cause_a_call(site: &Site) {
     assert!(statuses.contains(&429) && statuses.iter().all(|status| [401, 429, 503].contains(status)), "{statuses:?}");
     assert!((1..=20).contains(&(gate.upstream.count("/who") - asked)));
     await_status(&gate, "sk-real-0", 200).await;
+
+    let gate = asking(site, "broken", json!({"unknown_rate": "5/d"})).await;
+    says(&gate, 422, json!({}));
+    for _ in 0..20 {
+        assert_eq!(call(&gate, 1, "sk-real").await.status(), 503, "one key is one guess");
+    }
+    assert!(gate.upstream.count("/who") < 20);
+
+    let gate = asking(site, "malformed", json!({"unknown_rate": "5/d"})).await;
+    says(&gate, 422, json!({}));
+    for key in 0..20 {
+        call(&gate, 1, &format!("sk-{key}")).await;
+    }
+    assert!((1..=5).contains(&gate.upstream.count("/who")), "keys that the API can't read are guesses too");
 }
 
 async fn real_keys_are_no_guesses(site: &Site) {
     attempt("real keys", &site.cluster.apis(), async |number| {
         let gate = asking(site, &format!("real-{number}"), json!({"unknown_rate": "20/d"})).await;
-        says(&gate, 200, json!({"account": "ann"}));
-        let calls = (0..60).map(async |key| call(&gate, key % 3 + 1, &format!("sk-{key}")).await.status());
-        same(join_all(calls).await, vec![200; 60])
+        for status in [503, 200] {
+            says(&gate, status, json!({"account": "ann"}));
+            let calls = (0..60).map(async |key| call(&gate, key % 3 + 1, &format!("sk-{key}")).await.status());
+            same(join_all(calls).await, vec![status; 60])?;
+        }
+        Ok(())
     })
     .await;
 }

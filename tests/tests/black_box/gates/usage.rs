@@ -18,6 +18,8 @@ pub fn cases(site: &Site) -> Vec<Case<'_>> {
         the_estimate_comes_from_the_request,
         the_gates_own_503_uses_up_no_quota,
         only_a_client_that_avoids_the_usage_pays_its_ceiling,
+        a_call_that_is_not_read_to_its_end_pays_its_ceiling,
+        the_text_of_an_error_is_no_output,
         a_billed_quota_charges_no_replay,
         every_spelling_of_a_credential_has_the_account_of_the_usual_one,
         a_plan_below_the_estimate_gets_a_warning,
@@ -144,6 +146,28 @@ async fn only_a_client_that_avoids_the_usage_pays_its_ceiling(site: &Site) {
             paid.settles(bill).await?;
         }
         Ok(())
+    })
+    .await;
+}
+
+async fn a_call_that_is_not_read_to_its_end_pays_its_ceiling(site: &Site) {
+    attempt("reading on", &site.cluster.apis(), async |number| {
+        let limit = json!({"estimate": {"from": ["{header.x-max}"], "max": 9_000}});
+        let paid = Paid::new(site, format!("given-up-{number}"), limit, json!({"read_on_ms": 100})).await;
+        let _without_head = paid.open(1, &["x-max: 9000"]).await?.1;
+        paid.settles(9_000).await?;
+        let _streaming = paid.stream(1, &["x-max: 9000"]).await?.1;
+        paid.settles(18_000).await
+    })
+    .await;
+}
+
+async fn the_text_of_an_error_is_no_output(site: &Site) {
+    attempt("echoes", &site.cluster.apis(), async |number| {
+        let paid = Paid::new(site, format!("echo-{number}"), json!({}), json!({})).await;
+        let echo = json!({"detail": [{"input": {"content": "word".repeat(5_000)}}]}).to_string();
+        same(paid.call(1, &[], response(422, &[], &echo)).await.status(), 422)?;
+        paid.settles(ESTIMATE).await
     })
     .await;
 }

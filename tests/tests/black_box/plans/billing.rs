@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use onceward_tests::{node::Node, receiver::Receiver};
+use onceward_tests::{node::Node, receiver::Receiver, wall_clocks::WallClocks};
 
 use super::{quotas::offset_s, *};
-use crate::{command, wall_clocks::WallClocks};
+use crate::command;
 
 const IDLE_KEYS: usize = 1_500;
 const JANUARY: &str = "2032-01-01T00:00:00Z,2032-02-01T00:00:00Z";
@@ -23,6 +23,12 @@ fn export(api: &Api, options: &[&str]) -> Option<Vec<String>> {
     let mut lines: Vec<String> = String::from_utf8(output.stdout).unwrap().lines().map(str::to_owned).collect();
     lines.sort();
     output.status.success().then_some(lines)
+}
+
+/// Returns whether a command succeeds, and all that it prints.
+fn run(api: &Api, line: &str) -> (bool, String) {
+    let output = Node::run(&line.split(' ').chain(["--url", &api.url]).collect::<Vec<_>>());
+    (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
 }
 
 /// Returns the data of each message once.
@@ -104,10 +110,7 @@ async fn a_deleted_policy_comes_back_whole_after_a_kill_of_all_nodes() {
     set_day(0);
     let mut cluster = clocks.builder().data_shards(2).start().await;
     let (api, keys) = (cluster.api(1), ["ann", "bob", "cy", "di", "ed"]);
-    let run = |line: &str| {
-        let output = Node::run(&line.split(' ').chain(["--url", &api.url]).collect::<Vec<_>>());
-        (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
-    };
+    let run = |line: &str| run(&api, line);
     let says = |line: &str, words: &str| {
         let (succeeds, said) = run(line);
         assert!(succeeds && said.contains(words), "{line}: {said}");
@@ -154,8 +157,87 @@ async fn a_deleted_policy_comes_back_whole_after_a_kill_of_all_nodes() {
 
     says("policy delete tokens --purge", "deleted");
     says("policy set tokens 1/s", "starts empty");
-    (0..2).for_each(|_| says("policy delete tokens --purge", "deleted"));
+    says("policy delete tokens --purge", "deleted");
+    let (succeeds, said) = run("policy delete tokens --purge");
+    assert!(!succeeds && said.contains("--id"), "a second run reaches no earlier policy: {said}");
+    let id = &api.get("/v1/policies/tokens/deleted").await.json()["deleted"][0]["id"];
+    says(&format!("policy delete tokens --purge --id {id}"), "deleted");
     assert!(run("policy restore tokens").1.contains("no deleted policy"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_export_is_final_only_with_all_that_was_charged_under_its_name() {
+    let clocks = WallClocks::new();
+    let set_day = |days| (1..=3).for_each(|node| clocks.set(node, offset_s(days)));
+    set_day(0);
+    let mut cluster = clocks.builder().data_shards(2).start().await;
+    let api = cluster.api(1);
+    api.settle_policy("tokens", tokens(1_000)).await;
+    assign(&api, "tokens", "ann", json!({ "plan": "pro" })).await;
+    reserve(&api, "r", 600_000, json!([item("tokens", "ann", 900)])).await.expect_status(200);
+    api.settle_policy("tokens", strict(json!({ "algorithm": "calendar", "rate": "10/month" }))).await;
+    api.settle_policy("tokens", tokens(1_000)).await;
+    assert!(run(&api, "policy delete tokens").0);
+    restart(&mut cluster).await;
+    settle(&api, "r", json!([item("tokens", "ann", 700)])).await.expect_status(200);
+    set_day(13);
+    let january = "limit export tokens --period 2032-01 --final";
+    let commands = |said: &str| -> Vec<String> {
+        said.lines().filter_map(|line| line.trim().strip_prefix("onceward ")).map(str::to_owned).collect()
+    };
+    let of_deleted = commands(&run(&api, january).1).remove(0);
+    until("January is final", WAIT_MAX, async || run(&api, &of_deleted).0).await;
+
+    api.settle_policy("tokens", tokens(1_000)).await;
+    restart(&mut cluster).await;
+    let (succeeds, said) = run(&api, january);
+    let parts: Vec<_> = commands(&said).iter().map(|command| run(&api, command)).collect();
+    let has_ann = |said: &str| said.contains(&format!("ann,{JANUARY},pro,1000,700,0,0,true,0"));
+    assert!(
+        !succeeds && parts.iter().map(|(succeeds, said)| (*succeeds, has_ann(said))).eq([(true, true), (true, false)])
+    );
+    assert!(run(&api, "limit export tokens --period 2031-12 --final").0, "nothing was charged in December");
+
+    let id = of_deleted.rsplit(' ').next().unwrap();
+    assert!(run(&api, &format!("policy delete tokens --purge --id {id}")).0);
+    let (succeeds, said) = run(&api, january);
+    assert!(!succeeds && said.contains("--accept-purged"), "{said}");
+    assert!(run(&api, &format!("{january} --accept-purged")).0);
+    cluster.assert_equal_data().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_reservation_outlasts_an_upgrade_a_revocation_and_kills() {
+    let mut cluster = Cluster::builder().data_shards(1).set("node.max_format", 4).start().await;
+    let api = cluster.api(1);
+    let says = |line: &str, words: &str| {
+        let (succeeds, said) = run(&api, line);
+        assert!(succeeds && said.contains(words), "{line}: {said}");
+    };
+    for name in ["tokens", "other"] {
+        api.settle_policy(name, strict(json!({ "algorithm": "calendar", "rate": "0/month", "overage": "unlimited" })))
+            .await;
+    }
+    says("policy delete other", "can't be restored");
+    for (key, id) in [("ann", "a"), ("bob", "a"), ("bob", "b")] {
+        says(&format!("limit credit tokens {key} 1000 --id {id}"), "added");
+    }
+    reserve(&api, "r", 600_000, json!([item("tokens", "ann", 640), item("tokens", "bob", 1)])).await.expect_status(200);
+    cluster.kill_all();
+    cluster.ids().for_each(|id| cluster.set(id, "node.max_format", 6));
+    cluster.start_all();
+    cluster.wait_all_ready().await;
+    until("the upgrade is finished", WAIT_MAX, async || run(&api, "upgrade finish").0).await;
+    until("the shard has risen", WAIT_MAX, async || run(&api, "limit export tokens --period 2020-01 --id 1").0).await;
+    says("limit revoke tokens bob --id a", "is a guess");
+    says("limit revoke tokens ann --id a", "took back 360");
+    check(&api, json!([item("tokens", "ann", 80)])).await.expect_status(200);
+    restart(&mut cluster).await;
+    settle(&api, "r", json!([item("tokens", "ann", 5)])).await.expect_status(200);
+    let billing = json!({ "allowance": 0, "credits": 0, "prepaid": 5, "overage": 80 });
+    assert_eq!(usage(&api, "tokens", "ann", &["billing"]).await, json!([billing]));
+    assert_eq!(api.get("/v1/limits/tokens/ann/credits").await.json()["data"][0]["revoked"], 995);
+    cluster.assert_equal_data().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -171,4 +253,37 @@ async fn a_month_that_is_not_kept_whole_is_not_exported_as_final() {
     until("the period is gone", WAIT_MAX, async || export(&api, &["--json"]) == Some(Vec::new())).await;
     let output = Node::run(&["limit", "export", "tokens", "--period", "2032-01", "--final", "--url", &api.url]);
     assert!(!output.status.success() && String::from_utf8_lossy(&output.stderr).contains("keep_periods"), "{output:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_calls_of_a_deleted_policy_end_although_its_successor_has_another_placement() {
+    let mut cluster = Cluster::builder().nodes(1).set("node.max_format", 2).start().await;
+    let (api, keys) = (cluster.api(1), ["a", "b", "c", "d", "e", "f"]);
+    api.settle_policy("tokens", strict(json!({ "rate": "1/s" }))).await;
+    cluster.set(1, "node.max_format", 6);
+    restart(&mut cluster).await;
+    until("the upgrade is finished", WAIT_MAX, async || run(&api, "upgrade finish").0).await;
+    until("the shards have risen", WAIT_MAX, async || {
+        api.put_policy("tokens", tokens(100)).await.status < 300 && export(&api, &[]).is_some()
+    })
+    .await;
+    for key in keys {
+        reserve(&api, key, 600_000, json!([item("tokens", key, 6)])).await.expect_status(200);
+    }
+    restart(&mut cluster).await;
+    for key in keys {
+        let check = json!({ "checks": [item("tokens", key, 3)], "request_id": "refunded" });
+        call(&api, "POST", "/v1/limits/check", check).await.expect_status(200);
+    }
+    assert!(run(&api, "policy delete tokens").0);
+    api.settle_policy("tokens", tokens(100)).await;
+    for key in keys {
+        let refund = json!({ "policy": "tokens", "key": key, "cost": 3, "request_id": "refunded" });
+        call(&api, "POST", "/v1/limits/refund", refund).await.expect_status(200);
+        settle(&api, key, json!([item("tokens", key, 2), item("tokens", "no-lease", 1)])).await.expect_status(404);
+    }
+    assert!(run(&api, "policy restore tokens").0);
+    for key in keys {
+        assert_eq!(usage(&api, "tokens", key, &["used", "reserved"]).await, json!([2, 0]), "{key}");
+    }
 }

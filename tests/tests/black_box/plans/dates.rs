@@ -1,5 +1,6 @@
 //! Wall clocks that leap by years, and the command that sets the date of quotas right.
 
+use onceward_tests::wall_clocks::WallClocks;
 use std::{sync::atomic::AtomicBool, time::Duration};
 
 use futures::future::join_all;
@@ -8,7 +9,7 @@ use super::{
     quotas::{await_period, offset_s, period},
     *,
 };
-use crate::{command, wall_clocks::WallClocks};
+use crate::command;
 
 const TEN_YEARS: i64 = 3_653;
 

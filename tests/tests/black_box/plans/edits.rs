@@ -1,6 +1,6 @@
 //! Edits of a quota while it is in use, and what its usage shows afterwards.
 
-use onceward_tests::cluster::Cluster;
+use onceward_tests::{cluster::Cluster, wall_clocks::WallClocks};
 use serde_json::{Value, json};
 
 use super::{
@@ -8,7 +8,7 @@ use super::{
     quotas::{await_period, offset_s, period},
     restart, usage,
 };
-use crate::{attempts::strict, wall_clocks::WallClocks};
+use crate::attempts::strict;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_edit_keeps_the_count_of_a_key_that_nobody_asks_for_until_after_a_crash_and_midnight() {

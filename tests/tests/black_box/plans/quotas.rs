@@ -5,11 +5,11 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use onceward_tests::{client::Api, cluster::Cluster, receiver::Receiver};
+use onceward_tests::{client::Api, cluster::Cluster, receiver::Receiver, wall_clocks::WallClocks};
 use serde_json::{Value, json};
 
 use super::{assign, call, check, item, reserve, restart, settle, usage};
-use crate::{WAIT_MAX, attempts::strict, until, wall_clocks::WallClocks};
+use crate::{WAIT_MAX, attempts::strict, until};
 
 /// 2032-01-20T00:00:00Z. The year has a 29 February.
 const JANUARY_20_S: i64 = 1_958_169_600;

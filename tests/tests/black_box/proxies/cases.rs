@@ -51,7 +51,6 @@ const FORGED: &[&str] = &[
     "x-original-uri: /files/forged",
     "x-original-url: /files/forged",
     "x-rewrite-url: /files/forged",
-    "x-http-method-override: FORGED",
     "x-user: forged",
     "x_user: forged",
     "onceward-account: forged",
@@ -81,6 +80,7 @@ const CASES: &[Case] = &[
     ("PUT /orders", &["x-user: forged"], Refused(&[401])),
     ("PUT /orders", &["x_user: forged"], Refused(&[401])),
     ("POST /files/a", FORGED, Passes),
+    ("POST /files/a", &["x-http-method-override: DELETE"], BAD),
     ("GET /files/a", &["connection: upgrade, http2-settings", "upgrade: h2c", "http2-settings: AAMAAABk"], Passes),
     // Paths.
     ("GET /files/a%2Fb", &[], BAD),

@@ -2,7 +2,9 @@
 
 mod crashes;
 mod limits;
+mod model;
 mod secrets;
+mod subscribers;
 mod waiting;
 mod writing;
 

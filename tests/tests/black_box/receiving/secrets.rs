@@ -62,6 +62,14 @@ async fn a_secret_is_shown_nowhere_and_its_mask_keeps_it_through_a_rotation() {
     with(json!([masks[0]])).await.expect_status(200);
     send(gate, "/hooks", SECRET, event("3")).await.expect_status(401);
     send(gate, "/hooks", NEW, event("3")).await.expect_status(200);
+
+    let as_token = async |secret: &Value| {
+        let receive = json!({ "provider": "telegram", "secrets": [secret] });
+        put_routes(&cluster, &app, json!([{ "path": "/hooks", "receive": receive }])).await
+    };
+    assert!(as_token(&masks[0]).await.expect_status(400).body.contains("clear text"));
+    let stored = as_token(&json!("a-token-of-the-route")).await.expect_status(200).json();
+    as_token(&stored["routes"][0]["receive"]["secrets"][0]).await.expect_status(200);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -11,7 +11,14 @@ async fn a_wrong_route_is_refused_with_what_is_allowed() {
         json!([route])
     };
     let receive = |more: Value| json!([route("/hooks", more)]);
+    let following = |pairs: &[[&str; 2]]| {
+        let named = Value::from_iter(pairs.iter().map(|[old, new]| json!({ "secret": old, "successor": new })));
+        receive(json!({ "secrets": ["a", "b", "c"], "successors": named }))
+    };
     for (routes, field, words) in [
+        (following(&[["a", SECRET]]), "receive.successors[0].successor", "one of the route's secrets"),
+        (following(&[["a", "b"], ["a", "c"]]), "receive.successors[1]", "a second successor"),
+        (following(&[["a", "b"], ["b", "a"]]), "receive.successors[0]", "lead back"),
         (receive(json!({ "provider": "strip" })), "receive.provider", "must be one of github, gitlab-token"),
         (receive(json!({ "scheme": {} })), "receive", "provider or scheme, and not both"),
         (receive(json!({ "secrets": [] })), "receive.secrets", "1 to 8 entries"),

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::limits::counter::Fill;
 use crate::limits::policy::Allowance;
 use crate::limits::tx::LimitsTx;
-use crate::{format::Capability, rows::RowsError};
+use crate::rows::RowsError;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AheadCommand {
@@ -34,7 +34,7 @@ pub struct LeaderFill {
 
 impl AheadCommand {
     pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<(), RowsError> {
-        if !tx.view().format()?.has(Capability::AnsweringAhead) {
+        if tx.view().format()?.never_opens() {
             return Ok(());
         }
         let now = tx.now;

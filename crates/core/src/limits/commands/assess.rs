@@ -1,6 +1,6 @@
 //! A check, a hold and a peek begin alike: they assess every item before anything is taken.
 
-use crate::format::{Capability, Format};
+use crate::format::Format;
 use crate::limits::bounds::LEASES_OF_ID_MAX;
 use crate::limits::counter::{Claim, Counter, Ending, Purpose, Subject};
 use crate::limits::items::{CheckItem, first_items};
@@ -257,7 +257,7 @@ impl Assessment<'_> {
         by: TakenBy,
         mut take: impl FnMut(Taking<'_>),
     ) -> Result<Decision, RowsError> {
-        let (taken_at, is_listed) = (tx.now, !self.at.1.has(Capability::Ledger));
+        let (taken_at, is_listed) = (tx.now, self.at.1.lists_claims());
         for Assessed { demand: Demand { of, place, cost, .. }, standing } in &mut self.counters {
             let (Ok(counted), cost @ 1..) = (standing, *cost) else { continue };
             let (counter, terms, purpose) = (&mut counted.counter.value, &counted.terms, Purpose::Lease);

@@ -2,12 +2,12 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::codec::keys;
 use crate::limits::counter::{Counter, PlanState, Subject};
 use crate::limits::policy::{Allowance, Anchor};
 use crate::limits::results::Refusal;
 use crate::limits::tx::{Assignment, LimitsTx, Stop};
 use crate::rows::{RowsError, Table, read};
-use crate::{codec::keys, format::Capability};
 
 /// Changes the assignments of keys on this shard, all or none.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,7 +63,7 @@ impl AssignCommand {
             subjects.push(of);
         }
         // The count of a quota goes over to the new plan and anchor at the present date.
-        if let (Some(of), true) = (subjects.first(), tx.view().format()?.has(Capability::DatedQuotas)) {
+        if let (Some(of), false) = (subjects.first(), tx.view().format()?.has_undated_edits()) {
             tx.view().counter(of)?.value.expect_current(of)?;
         }
         Ok(self.changes.iter().zip(&subjects).try_for_each(|(change, of)| change.apply(tx, of))?)
@@ -92,7 +92,7 @@ impl AssignmentChange {
         let plan = if is_denied || after.plan == before.plan { found.value.plan() } else { plan }.map(str::to_owned);
         tx.view().switch(of, &mut found.value, plan.as_deref())?;
         match &mut found.value {
-            Counter::Bucket(bucket) if is_denied && tx.view().format()?.has(Capability::ExactDebits) => {
+            Counter::Bucket(bucket) if is_denied && !tx.view().format()?.has_rough_debits() => {
                 bucket.books.plan_state = PlanState::Withdrawn;
             }
             Counter::Quota(quota) => tx.view().date(of, quota, after.anchor, true)?,

@@ -9,7 +9,6 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::codec::keys::{self, Kind};
-use crate::format::Capability;
 use crate::limits::counter::{Bucket, DEFAULT_KEY, PlanState, ShardDate, Subject};
 use crate::limits::policy::{Policy, PolicyChain, PolicySpec, Zone};
 use crate::limits::tx::{Found, LimitsTx, synced_revision};
@@ -102,16 +101,22 @@ fn put_policy(
         }
         chain.note_for_debits(tx.now);
     }
-    if policy.spec.keep_periods() > earlier.as_ref().map_or(0, |chain| chain.spec().keep_periods()) {
-        let lost = earlier.as_ref().map(|chain| tx.view().lost_until(name, chain)).transpose()?.flatten();
-        tx.note_lost(name, policy.created_revision, lost)?;
+    tx.guess_before_edit(policy, earlier.as_deref())?;
+    // A new policy has lost nothing, whatever a guess would say.
+    if policy.spec.kind.calendar().or(chain.spec().kind.calendar()).is_some() {
+        tx.note_losses((name, &chain), |losses| {
+            losses.unknown_until = losses.unknown_until.filter(|_| earlier.is_some())
+        })?;
     }
     if earlier.is_some() {
-        if tx.view().format()?.has(Capability::DatedQuotas) {
+        if !tx.view().format()?.has_undated_edits() {
             chain.note_edit(policy.revision, local_times_s(tx, [chain.spec(), &policy.spec])?);
         }
         // The deletion may have ended a review.
-        if moves_periods(chain.spec(), &policy.spec) || is_restored && policy.spec.keep_periods() > 0 {
+        if moves_periods(chain.spec(), &policy.spec)
+            || is_restored && policy.spec.keep_periods() > 0
+            || [chain.spec(), &policy.spec].into_iter().any(pays_debts_unread) && !tx.view().forgets_overage_caps()?
+        {
             tx.begin_review(name, &chain)?;
         }
         chain.push(policy, tx.now);
@@ -127,6 +132,11 @@ fn moves_periods(before: &PolicySpec, after: &PolicySpec) -> bool {
         Some((calendar.unit, calendar.time_zone.clone()))
     };
     kept(after).is_some() && kept(after) != kept(before)
+}
+
+/// Returns whether overage may pay a debt in periods in which the key is not used.
+fn pays_debts_unread(spec: &PolicySpec) -> bool {
+    spec.keep_periods() == 0 && spec.billing().is_some_and(|billing| billing.has_overage())
 }
 
 /// Buckets without a row count as full at their policy's last change. So those that have not refilled a debit get a row
@@ -157,7 +167,7 @@ fn keep_debits(tx: &mut LimitsTx<'_>, chain: &Arc<PolicyChain>, next: &Policy) -
 fn keep_debit_of_key(tx: &mut LimitsTx<'_>, of: &Subject<'_>, next: &PolicySpec) -> Result<(), RowsError> {
     let (view, spec) = (tx.view(), of.spec());
     let mut plans = vec![spec.known_plan(view.assignment(of)?.plan.as_deref())];
-    if view.format()?.has(Capability::ExactDebits) && spec.kind.is_rate() {
+    if !view.format()?.has_rough_debits() && spec.kind.is_rate() {
         plans.extend(spec.plans.keys().map(|plan| Some(plan.as_str())));
     }
     let mut owing = Vec::new();

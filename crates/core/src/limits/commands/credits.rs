@@ -2,13 +2,13 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::purchases::{Purchase, PurchaseLife, purchases_of};
+use super::purchases::{ListedPurchase, purchases_of};
+use crate::codec::{self, keys};
 use crate::faults::{self, Fault};
-use crate::limits::counter::NEVER_MS;
+use crate::limits::counter::{NEVER_MS, Revocation};
 use crate::limits::results::{CreditsRefusal, Refusal};
-use crate::limits::tx::{LimitsTx, Stop};
+use crate::limits::tx::{LimitsTx, Purchase, PurchaseLife, PurchaseOrder, Stop};
 use crate::rows::{RowsError, read};
-use crate::{codec::keys, format::Capability};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AddCredits {
@@ -33,6 +33,9 @@ pub enum CreditsReply {
     Revoked {
         credits: u64,
         revoked: u64,
+        /// From format 6 on: with another order of the purchases from format 4, it would be another amount.
+        #[serde(default, skip_serializing_if = "codec::is_default")]
+        is_guessed: bool,
     },
 }
 
@@ -63,7 +66,7 @@ impl AddCredits {
         let (Some(quota), Some(calendar)) = (found.value.quota(), of.spec().kind.calendar()) else {
             return Ok(CreditsReply::NotAdded(CreditsRefusal::NoQuota));
         };
-        if !tx.view().format()?.has(Capability::Billing) {
+        if tx.view().format()?.lacks_credits() {
             return Err(Refusal::NoDate { time_zone: calendar.time_zone.clone() }.into());
         }
         let row = keys::credits_id(of.policy, of.chain.created_revision, of.key, &self.id);
@@ -79,8 +82,11 @@ impl AddCredits {
         }
         let credits = quota.credits();
         let mut life = PurchaseLife::default();
-        if tx.view().format()?.has(Capability::Purchases) {
+        if !tx.view().has_undated_purchases()? {
             life.added = quota.date().map(|(_, date_ms)| (tx.now, date_ms));
+        }
+        if !quota.lacks_journal() {
+            life.order = PurchaseOrder::Epoch(quota.last_epoch());
         }
         tx.put(row, &Purchase { units: self.units, expires_ms: self.expires_ms, life });
         tx.put_counter(of, found)?;
@@ -107,13 +113,25 @@ impl RevokeCredits {
         let (mut purchase, left) = (all[at].purchase, all[at].left);
         if purchase.life.revoked.is_none() {
             let later = all[..at].iter().filter(|it| it.purchase.expires_ms == purchase.expires_ms);
-            let spent_of_later = later.map(|it| it.purchase.in_force() - it.left).fold(0, u64::saturating_add);
-            quota
-                .revoke_credits(purchase.expires_ms.unwrap_or(NEVER_MS), [left, purchase.units - left, spent_of_later]);
+            let later = later.map(|it| it.purchase.in_force()).fold(0, u64::saturating_add);
+            let (id, expires_ms) = (self.id.clone(), purchase.expires_ms.unwrap_or(NEVER_MS));
+            quota.revoke_credits(Revocation { id, expires_ms, units: purchase.units, later, revoked: left });
+            if !quota.lacks_journal() && depends_on_order(&purchase, &all) {
+                purchase.life.order = PurchaseOrder::Guessed;
+            }
         }
         let (credits, revoked) = (quota.credits(), *purchase.life.revoked.get_or_insert(left));
         tx.put(keys::credits_id(of.policy, of.chain.created_revision, of.key, &self.id), &purchase);
         tx.put_counter(of, found)?;
-        Ok(CreditsReply::Revoked { credits, revoked })
+        Ok(CreditsReply::Revoked { credits, revoked, is_guessed: purchase.life.order == PurchaseOrder::Guessed })
     }
+}
+
+/// Returns whether another order of the purchases without a date would leave another part of this one.
+fn depends_on_order(purchase: &Purchase, all: &[ListedPurchase]) -> bool {
+    let is_alike =
+        |it: &&ListedPurchase| it.purchase.life.added.is_none() && it.purchase.expires_ms == purchase.expires_ms;
+    let sum = |part: fn(&ListedPurchase) -> u64| all.iter().filter(is_alike).map(part).fold(0, u64::saturating_add);
+    let (bought, left) = (sum(|it| it.purchase.in_force()), sum(|it| it.left));
+    purchase.life.added.is_none() && purchase.units < bought && 0 < left && left < bought
 }

@@ -4,9 +4,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::limits::counter::{Counter, Ending};
+use crate::limits::counter::{Counter, Ending, Subject};
 use crate::limits::results::{ItemResult, Refusal};
-use crate::limits::tx::{Expiry, LimitsTx, Stop};
+use crate::limits::tx::{Expiry, LimitsTx, Stop, View};
 use crate::rows::RowsError;
 
 /// Extends or settles leases on this shard. Each item takes effect by itself, so that a wrong one keeps no slot of
@@ -61,8 +61,9 @@ impl LeaseCommand {
 
 impl LeaseItem {
     fn apply(&self, tx: &mut LimitsTx<'_>, command: &LeaseCommand) -> Result<LeaseOutcome, Stop> {
-        let of = &tx.own_subject(&self.policy, &self.key)?;
         let mut leases = tx.view().leases(&self.key, &command.request_id)?;
+        let has_lease = |_: View<'_>, of: &Subject<'_>| Ok(leases.value.position(of).is_some());
+        let of = &tx.subject_of_call((&self.policy, &self.key), has_lease)?;
         let lease = leases.value.position(of).map(|at| &mut leases.value.0[at]);
         let Some(lease) = lease.filter(|lease| !(lease.is_guarded && command.by_tenant)) else {
             let exempt = of.spec().exempt.contains(of.key).then(|| ItemResult::exempt(&of.spec().terms()));

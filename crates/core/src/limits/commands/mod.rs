@@ -12,6 +12,7 @@ mod format3;
 mod hold;
 mod holdings;
 mod lease;
+mod namesakes;
 mod peek;
 mod periods;
 mod purchases;
@@ -21,5 +22,5 @@ mod set_date;
 
 pub use self::{
     ahead::*, assign::*, check::*, copy_policies::*, credits::*, decide::*, format2::*, format3::*, hold::*,
-    holdings::*, lease::*, peek::*, periods::*, purchases::*, refund::*, reset::*, set_date::*,
+    holdings::*, lease::*, namesakes::*, peek::*, periods::*, purchases::*, refund::*, reset::*, set_date::*,
 };

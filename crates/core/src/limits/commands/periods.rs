@@ -10,9 +10,9 @@ use crate::limits::bounds::PERIODS_MAX;
 use crate::limits::counter::{Counter, ShardDate, Subject, Tally};
 use crate::limits::policy::{Day, PolicyChain, Zone};
 use crate::limits::results::PeriodCount;
-use crate::limits::tx::{View, read_chain, read_succession};
+use crate::limits::tx::{Span, View, read_chain, read_deleted_chains, read_succession};
 use crate::rows::{ReadRows, RowsError, Table, corrupt, decode, read};
-use crate::{format::Capability, machine, placement::Seat, time::ShardTime};
+use crate::{machine, placement::Seat, time::ShardTime};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeriodsQuery {
@@ -23,6 +23,9 @@ pub struct PeriodsQuery {
     /// The `next` of the page before.
     pub after: Option<Bytes>,
     pub limit: u32,
+    /// From format 6 on: the revision that has created the policy, which may be deleted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub created_revision: Option<u64>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,6 +59,7 @@ struct Reader<'a> {
     query: &'a PeriodsQuery,
     view: View<'a>,
     chain: Arc<PolicyChain>,
+    is_deleted: bool,
     date_ms: u64,
     limit: usize,
 }
@@ -63,13 +67,21 @@ struct Reader<'a> {
 impl PeriodsQuery {
     /// `now` is the clock of the shard's leader.
     pub fn answer(&self, rows: &dyn ReadRows, now: ShardTime) -> Result<Option<PeriodsPage>, RowsError> {
-        let Some(chain) = read_chain(rows, &self.policy)?.filter(|chain| chain.revision() >= self.revision) else {
-            return Ok(None);
+        let is_meant = |chain: &Arc<PolicyChain>| self.created_revision.is_none_or(|it| it == chain.created_revision);
+        let live = read_chain(rows, &self.policy)?.filter(is_meant);
+        let is_deleted = live.is_none();
+        let chain = match live {
+            None if self.created_revision.is_some() => {
+                read_deleted_chains(rows, &self.policy)?.into_iter().find(is_meant)
+            }
+            live => live,
         };
+        let Some(chain) = chain.filter(|chain| chain.revision() >= self.revision) else { return Ok(None) };
         let (now, succession) = (now.max(machine::clock(rows)?), &read_succession(rows)?);
         let view = View { rows, now, seat: Seat::default(), succession, held: &BTreeMap::new(), memory: None };
         let date_ms = ShardDate::of(rows)?.map_or(0, |date| date.now_ms(now));
-        let reader = Reader { query: self, view, chain, date_ms, limit: (self.limit as usize).clamp(1, PERIODS_MAX) };
+        let limit = (self.limit as usize).clamp(1, PERIODS_MAX);
+        let reader = Reader { query: self, view, chain, is_deleted, date_ms, limit };
         Ok(Some(match self.which {
             WhichPeriods::OfKey(ref key) => reader.of_key(key)?,
             WhichPeriods::EndingIn { year, month, day } => reader.ending_in(year, month, day)?,
@@ -132,12 +144,17 @@ impl Reader<'_> {
             periods.extend(period.filter(|period| self.is_kept(period)));
         }
         let zone = self.chain.spec().kind.calendar().map(|it| read::<Zone>(rows, &keys::zone(&it.time_zone)));
-        has_lost |= self.view.lost_until(policy, &self.chain)? >= Some(Day { year, month, day: day.unwrap_or(1) });
+        let (losses, span) = (self.view.losses(policy, &self.chain)?, Span { year, month, day });
+        has_lost |= if self.chain.spec().keep_periods() > 0 { losses.has_lost(span) } else { losses.touch(span) };
         let today = zone.transpose()?.flatten().map(|zone| Day::at(zone.reached_local_s(self.date_ms)));
         let is_over = today.is_some_and(|today| today > Day { year, month, day: day.unwrap_or(u8::MAX) });
-        let is_complete = is_over && !has_lost && rows.get(Table::State, &keys::review(policy))?.is_none();
+        let review = match self.is_deleted {
+            true => keys::review_of_deleted(policy, self.chain.created_revision),
+            false => keys::review(policy),
+        };
+        let is_complete = is_over && !has_lost && rows.get(Table::State, &review)?.is_none();
         let next = found.get(self.limit).map(|_| found[self.limit - 1].0.slice(prefix.len()..));
-        let has_lost = has_lost && self.view.format()?.has(Capability::ExactBills);
+        let has_lost = has_lost && !self.view.bills_roughly()?;
         Ok(PeriodsPage { periods, next, is_complete, has_lost })
     }
 }

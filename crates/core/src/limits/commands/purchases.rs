@@ -5,29 +5,13 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::codec::{self, keys};
+use crate::codec::keys;
 use crate::limits::bounds::{PERIODS_MAX, PURCHASES_MAX};
 use crate::limits::counter::{Counter, NEVER_MS, Quota, Subject};
 use crate::limits::results::CreditsRefusal;
-use crate::limits::tx::{View, read_chain, read_succession};
+use crate::limits::tx::{Purchase, PurchaseOrder, View, read_chain, read_succession};
 use crate::rows::{ReadRows, RowsError, Table, decode};
 use crate::{machine, placement::Seat, time::ShardTime};
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Purchase {
-    pub units: u64,
-    pub expires_ms: Option<u64>,
-    #[serde(default, skip_serializing_if = "codec::is_default")]
-    pub life: PurchaseLife,
-}
-
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PurchaseLife {
-    /// The time and the date of the purchase. Format 4 has neither.
-    pub added: Option<(ShardTime, u64)>,
-    /// The units that were taken back.
-    pub revoked: Option<u64>,
-}
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListedPurchase {
@@ -53,12 +37,6 @@ pub struct PurchasesPage {
     pub credits: u64,
 }
 
-impl Purchase {
-    pub(super) fn in_force(&self) -> u64 {
-        if self.life.revoked.is_some() { 0 } else { self.units }
-    }
-}
-
 /// Returns all purchases of a key, the latest first, unless they are too many.
 pub(super) fn purchases_of(
     rows: &dyn ReadRows,
@@ -70,7 +48,9 @@ pub(super) fn purchases_of(
         let id = String::from_utf8_lossy(&row[prefix.len()..]).into_owned();
         all.push(ListedPurchase { id, purchase: decode(&row, &value)?, left: 0 });
     }
-    all.sort_by_key(|listed| listed.purchase.life.added);
+    all.sort_by_key(|ListedPurchase { purchase: Purchase { life, .. }, .. }| {
+        (life.added, if let PurchaseOrder::Epoch(epoch) = life.order { epoch } else { 0 })
+    });
     all.reverse();
     let mut credits = BTreeMap::from_iter(quota.credits_by_expiry().iter().copied());
     for ListedPurchase { purchase, left, .. } in &mut all {

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::limits::counter::{Counter, Subject};
 use crate::limits::policy::Allowance;
 use crate::limits::results::Refusal;
-use crate::limits::tx::{AdmittedId, Found, LimitsTx, Refunded, Stop};
+use crate::limits::tx::{AdmittedId, Found, LimitsTx, Refunded, Stop, View};
 use crate::{codec::keys, rows::RowsError, time::ShardTime};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,7 +54,11 @@ pub enum RefundReply {
 
 impl RefundCommand {
     pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<RefundReply, RowsError> {
-        tx.own_subject(&self.policy, &self.key).map_or_else(refused, |of| self.refund(tx, &of))
+        let has_admitted = |view: View<'_>, of: &Subject<'_>| {
+            let found = view.found::<AdmittedId>(keys::admitted_id(of.policy, of.key, &self.request_id))?;
+            Ok(found.value.is_some_and(|admitted| admitted.is_remembered(&of.chain, view.now)))
+        };
+        tx.subject_of_call((&self.policy, &self.key), has_admitted).map_or_else(refused, |of| self.refund(tx, &of))
     }
 
     fn refund(&self, tx: &mut LimitsTx<'_>, of: &Subject<'_>) -> Result<RefundReply, RowsError> {

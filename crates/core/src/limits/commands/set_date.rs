@@ -6,7 +6,7 @@ use crate::codec::{self, keys};
 use crate::limits::counter::{SetBack, ShardDate};
 use crate::limits::policy::Zone;
 use crate::limits::tx::{LimitsTx, synced_revision};
-use crate::{format::Capability, rows::RowsError, webhooks::Nonce};
+use crate::{rows::RowsError, webhooks::Nonce};
 
 /// Tells a shard the date, and the offsets of some zones.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,7 +24,7 @@ pub struct SetDate {
 impl SetDate {
     pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<(), RowsError> {
         let (before, now) = (ShardDate::of(tx.rows)?, tx.now);
-        let is_guarded = tx.view().format()?.has(Capability::GuardedDate);
+        let is_guarded = !tx.view().format()?.has_unguarded_date();
         let SetDate { wall_ms, nonce, retention_us, is_ordered, .. } = *self;
         let (term, set_back) = (tx.succession.term, is_guarded.then(SetBack::default));
         let mut date = ShardDate { term, set_at: now, wall_ms, reached_ms: 0, nonce, retention_us, set_back };

@@ -61,21 +61,20 @@ impl Counter {
         matches!(self, Counter::Bucket(bucket) if bucket.books.plan_state == PlanState::Withdrawn)
     }
 
+    /// Returns the epoch of a cost that is taken now.
     pub(crate) fn epoch(&self) -> u64 {
         match self {
-            Counter::Bucket(Bucket { epoch, .. })
-            | Counter::Quota(Quota { epoch, .. })
-            | Counter::Slots(Slots { epoch, .. }) => *epoch,
+            Counter::Bucket(Bucket { epoch, .. }) | Counter::Slots(Slots { epoch, .. }) => *epoch,
+            Counter::Quota(quota) => quota.epoch_of_charge(),
         }
     }
 
-    /// Returns the ledger that has a claim, unless the claim is one of an earlier epoch.
+    /// Returns the ledger that has a claim, unless the claim is one of an earlier count.
     pub(crate) fn ledger_of(&mut self, claim: &Claim) -> Option<&mut Ledger> {
         match self {
             Counter::Bucket(bucket) => bucket.ledger_of(claim),
-            Counter::Quota(Quota { ledger, epoch, .. }) | Counter::Slots(Slots { ledger, epoch, .. }) => {
-                (*epoch == claim.epoch).then_some(ledger)
-            }
+            Counter::Quota(quota) => quota.counts(claim.epoch).then_some(&mut quota.ledger),
+            Counter::Slots(Slots { ledger, epoch, .. }) => (*epoch == claim.epoch).then_some(ledger),
         }
     }
 

@@ -16,7 +16,7 @@ use crate::limits::commands::{
 use crate::limits::items::{CheckItem, Mode};
 use crate::limits::policy::{Allowance, PlanChoice, PolicyChain, PolicySpec};
 use crate::limits::tx::{AppliedLimits, Hold};
-use crate::{command::Command, format::Capability, time::ShardTime};
+use crate::{command::Command, time::ShardTime};
 
 /// If a change of policies has to wait for a drain, its sender must come back within this time.
 const DRAIN_US: u64 = 2_000_000;
@@ -35,7 +35,7 @@ impl LeaderBuckets {
 
     /// Returns from when on the leader sends `Open`, if it wants to.
     fn opens_at(&self) -> Option<ShardTime> {
-        let wants = !self.is_closing && !self.succession.is_open() && self.format.has(Capability::AnsweringAhead);
+        let wants = !self.is_closing && !self.succession.is_open() && !self.format.never_opens();
         wants.then(|| self.succession.opens_at())
     }
 

@@ -1,15 +1,23 @@
-//! Exemptions: the keys, and prefixes of keys, that a policy doesn't count.
+//! Exemptions: the keys, prefixes of keys and ranges of addresses that a policy doesn't count.
 
+use std::net::IpAddr;
+
+use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-/// Sorted patterns: a key, or a prefix ending in `*`. A look-up is two binary searches, however many there are.
+/// Format 6 stores this pattern, which no key can be, if ranges hold. Without it, `10.0.0.0/8` is only a key.
+const RANGES_HOLD: &str = "";
+
+/// Sorted patterns: a key, a prefix ending in `*`, or a range. A look-up is a binary search for each kind.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Vec<String>", into = "Vec<String>")]
 pub struct Exemptions {
-    patterns: Vec<String>,
+    patterns: Box<[String]>,
     /// The prefixes without their `*`, sorted, none of them the beginning of another: so of all of them only the
     /// greatest that is not above a key can be its beginning.
-    prefixes: Vec<String>,
+    prefixes: Box<[String]>,
+    /// Sorted, and none of them within another.
+    ranges: Box<[IpNet]>,
 }
 
 impl Exemptions {
@@ -20,7 +28,32 @@ impl Exemptions {
         let above = self.prefixes.partition_point(|prefix| prefix.as_str() <= key);
         let by_prefix = above.checked_sub(1).is_some_and(|at| key.starts_with(&self.prefixes[at]));
         // The pattern `a*` is no key, but the key `a*` is covered by it anyway.
-        by_prefix || self.patterns.binary_search_by(|pattern| pattern.as_str().cmp(key)).is_ok()
+        by_prefix
+            || self.is_in_range(key)
+            || self.patterns.binary_search_by(|pattern| pattern.as_str().cmp(key)).is_ok()
+    }
+
+    /// A key may also be a network, such as the /64 of a client.
+    fn is_in_range(&self, key: &str) -> bool {
+        let holds = |key: IpNet| {
+            let above = self.ranges.partition_point(|range| range.addr() <= key.addr());
+            above.checked_sub(1).is_some_and(|at| self.ranges[at].contains(&key))
+        };
+        self.has_ranges()
+            && key.parse::<IpAddr>().map_or_else(|_| key.parse(), |it| Ok(it.to_canonical().into())).is_ok_and(holds)
+    }
+
+    /// Lets the patterns that are ranges hold for their addresses.
+    pub fn read_ranges(&mut self) {
+        let mut ranges: Vec<_> =
+            self.patterns.iter().filter_map(|it| Some(it.parse::<IpNet>().ok()?.trunc())).collect();
+        ranges.sort_unstable();
+        ranges.dedup_by(|inner, outer| outer.contains(&*inner));
+        self.ranges = ranges.into();
+    }
+
+    pub fn has_ranges(&self) -> bool {
+        !self.ranges.is_empty()
     }
 
     /// As they were given, sorted, each once.
@@ -36,12 +69,35 @@ impl From<Vec<String>> for Exemptions {
         let mut prefixes: Vec<String> = patterns.iter().filter_map(|it| it.strip_suffix('*')).map(Into::into).collect();
         prefixes.sort_unstable();
         prefixes.dedup_by(|longer, shorter| longer.starts_with(shorter.as_str()));
-        Exemptions { patterns, prefixes }
+        let mut exemptions =
+            Exemptions { patterns: patterns.into(), prefixes: prefixes.into(), ranges: Box::default() };
+        if exemptions.patterns.first().is_some_and(|first| first == RANGES_HOLD) {
+            exemptions.read_ranges();
+            exemptions.patterns = exemptions.patterns[usize::from(exemptions.has_ranges())..].into();
+        }
+        exemptions
     }
 }
 
 impl From<Exemptions> for Vec<String> {
     fn from(exemptions: Exemptions) -> Vec<String> {
-        exemptions.patterns
+        exemptions.has_ranges().then(|| RANGES_HOLD.to_owned()).into_iter().chain(exemptions.patterns).collect()
+    }
+}
+
+#[test]
+fn ranges_hold_only_where_they_are_stored_as_such() {
+    let patterns = ["10.0.0.0/16", "10.1.2.3/8", "10.2.0.0/16", "fd00::/8"].map(str::to_owned).to_vec();
+    let mut exemptions = Exemptions::from(patterns.clone());
+    assert!(exemptions.contains("fd00::/8") && !exemptions.contains("10.0.0.1"));
+    exemptions.read_ranges();
+    let stored = Vec::from(exemptions);
+    assert_eq!((stored[0].as_str(), &stored[1..]), ("", &patterns[..]));
+    let exemptions = Exemptions::from(stored);
+    for key in ["10.0.0.0", "10.255.255.255", "::ffff:10.3.0.1", "FDAB::1", "fd00:1::/64"] {
+        assert!(exemptions.contains(key), "{key}");
+    }
+    for key in ["", "9.255.255.255", "11.0.0.0", "10.0.0.0/7", "10.0.0.1:a", "::10.0.0.1", "fe00::"] {
+        assert!(!exemptions.contains(key), "{key}");
     }
 }

@@ -62,6 +62,7 @@ impl AssignmentsQuery {
 impl LimitsTx<'_> {
     /// Has the rows of a policy that is gone removed piece by piece, if they are of a kind that doesn't expire.
     pub(crate) fn begin_clearing(&mut self, policy: &str, chain: &PolicyChain) -> Result<(), RowsError> {
+        self.note_purge(policy, chain)?;
         for kind in Kind::GO_WITH_POLICY {
             let prefix = keys::of_creation(kind, policy, chain.created_revision, &[]);
             if !self.rows.scan(Table::State, &prefix, None, 1)?.is_empty() {

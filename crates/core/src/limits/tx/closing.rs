@@ -7,14 +7,14 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{LimitsTx, View};
+use super::LimitsTx;
 use crate::codec::keys::{self, Kind, PeriodKey};
 use crate::limits::bounds::{BUCKET_RECHECK_US, CLOSING_PIECE};
 use crate::limits::counter::{Quota, ShardDate, Subject, Tally};
-use crate::limits::policy::{Day, PolicyChain, Zone};
+use crate::limits::policy::{Day, PolicyChain};
 use crate::limits::results::PeriodCount;
 use crate::rows::{RowsError, Table, corrupt, decode, read};
-use crate::{format::Capability, time::ShardTime, webhooks::LimitEvent};
+use crate::{time::ShardTime, webhooks::LimitEvent};
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Closer {
@@ -30,23 +30,6 @@ impl Subject<'_> {
     }
 }
 
-impl View<'_> {
-    /// Returns the last day of the latest period that a policy may have lost. If that was never noted, or the policy
-    /// keeps none, it is the latest one that is too old to be kept.
-    pub(crate) fn lost_until(&self, policy: &str, chain: &PolicyChain) -> Result<Option<Day>, RowsError> {
-        let (kept, noted) = (chain.spec().keep_periods(), keys::lost_periods(policy, chain.created_revision));
-        if let Some(noted) = read(self.rows, &noted)?.filter(|_| kept > 0) {
-            return Ok(noted);
-        }
-        let (Some(calendar), Some(date)) = (chain.spec().kind.calendar(), ShardDate::of(self.rows)?) else {
-            return Ok(None);
-        };
-        let (unit, zone) = (calendar.unit, read::<Zone>(self.rows, &keys::zone(&calendar.time_zone))?);
-        let kept_since_ms = date.now_ms(self.now).checked_sub(unit.longest_ms() * u64::from(kept));
-        Ok(zone.zip(kept_since_ms).map(|(zone, ms)| unit.last_day(None, unit.period(&zone, None, ms).number - 1)))
-    }
-}
-
 impl LimitsTx<'_> {
     /// Brings the rows of a quota's periods in line with its tallies, and closes those that nothing can change any
     /// more. Returns whether that has changed the quota.
@@ -55,11 +38,19 @@ impl LimitsTx<'_> {
             return Ok(false);
         };
         let (keep_periods, now, mut has_changed) = (of.spec().keep_periods(), self.now, false);
-        let is_final = |tally: &Tally| tally.has_ended && tally.may_change_for_us(now) == 0;
-        let mut earlier_end_ms = 0;
+        let is_final = |tally: &Tally| tally.is_final(now);
+        quota.trim_journal();
+        if keep_periods == 0 && !quota.books.tallies.is_empty() {
+            self.note_losses((of.policy, &of.chain), |losses| {
+                for tally in &quota.books.tallies {
+                    if is_final(tally) { &mut losses.lost } else { &mut losses.unlisted }.add(tally.last_day);
+                }
+            })?;
+        }
+        let (mut earlier_end_ms, shortest_ms) = (0, quota.shortest_period_ms());
         for tally in &mut quota.books.tallies {
-            if keep_periods > 0 && tally.filed.is_none() && self.view().format()?.has(Capability::ExactBills) {
-                tally.begin_after(earlier_end_ms.max(self.last_final_end_ms(of)?), date_ms);
+            if keep_periods > 0 && tally.filed.is_none() && !self.view().bills_roughly()? {
+                tally.begin_after(earlier_end_ms.max(self.last_final_end_ms(of)?), date_ms, shortest_ms);
             }
             earlier_end_ms = tally.end_ms();
             let filed = (keep_periods > 0 && !is_final(tally)).then(|| (tally.last_day, tally.due_ms(now, date_ms)));
@@ -71,7 +62,8 @@ impl LimitsTx<'_> {
                 self.put(of_key, &tally.last_day);
                 self.put(row.clone(), &Some(&count));
                 self.file(count.kept_until_ms(keep_periods), &row)?;
-                self.state.notices.push(date.notice(date_ms, of, LimitEvent::PeriodClosed(count)));
+                let policy_id = (!self.view().ignores_namesakes()?).then_some(of.chain.created_revision);
+                self.state.notices.push(date.notice(date_ms, of, LimitEvent::PeriodClosed(count, policy_id)));
             }
         }
         quota.books.tallies.retain(|tally| !is_final(tally));
@@ -83,20 +75,6 @@ impl LimitsTx<'_> {
         let Some((row, last_day)) = self.rows.scan_back(Table::State, &prefix, None, 1)?.pop() else { return Ok(0) };
         let period = of.period_row(decode(&row, &last_day)?, keys::parse_epoch(&row).unwrap_or(0));
         Ok(read::<Option<PeriodCount>>(self.rows, &period)?.flatten().map_or(0, |count| count.end_ms))
-    }
-
-    /// Notes that the periods up to this day may be lost. `None` says that none is so far.
-    pub(crate) fn note_lost(
-        &mut self,
-        policy: &str,
-        created_revision: u64,
-        last_day: Option<Day>,
-    ) -> Result<(), RowsError> {
-        let row = keys::lost_periods(policy, created_revision);
-        if self.view().format()?.has(Capability::ExactBills) && read::<Option<Day>>(self.rows, &row)? < Some(last_day) {
-            self.put(row, &last_day);
-        }
-        Ok(())
     }
 
     fn refile(&mut self, of: &Subject<'_>, tally: &mut Tally, filed: Option<(Day, u64)>) -> Result<(), RowsError> {
@@ -147,11 +125,22 @@ impl LimitsTx<'_> {
         self.wake_closer(self.time_at(due_ms)?, None)
     }
 
-    /// Has all rows of a quota looked at soon, because an edit has changed which of their periods are kept, or when
-    /// those end.
+    /// Has all rows of a quota looked at soon, because an edit has changed which of their periods are kept, when
+    /// those end, or how they pay a debt.
     pub(crate) fn begin_review(&mut self, policy: &str, chain: &PolicyChain) -> Result<(), RowsError> {
         self.put(keys::review(policy), &chain.quota_row(policy, ""));
         self.wake_closer(self.now.plus_us(1), None)
+    }
+
+    /// Lets the review of a policy go on while it is deleted.
+    pub(super) fn set_review_aside(&mut self, policy: &str, chain: &PolicyChain) -> Result<(), RowsError> {
+        if !self.view().ignores_namesakes()?
+            && let Some(after) = self.rows.get(Table::State, &keys::review(policy))?
+        {
+            self.rows.delete(Table::State, keys::review(policy));
+            self.rows.put(Table::State, keys::review_of_deleted(policy, chain.created_revision), after);
+        }
+        Ok(())
     }
 
     /// The closer comes up in the expiry table. Returns when it goes on.
@@ -188,7 +177,7 @@ impl LimitsTx<'_> {
     }
 
     fn look_at_period(&mut self, row: &Bytes, date_ms: u64) -> Result<(), RowsError> {
-        let PeriodKey { policy, created_revision, key, epoch } =
+        let PeriodKey { policy, created_revision, last_day, key, epoch } =
             keys::parse_period(row).ok_or_else(|| corrupt(Table::State, row, "not a period's key"))?;
         // The periods of a policy that is gone are removed with its assignments.
         let Some(of) = self.subject_of_creation((policy, created_revision), key)? else {
@@ -200,9 +189,9 @@ impl LimitsTx<'_> {
             }
             Some(_) => {
                 self.rows.delete(Table::State, row.clone());
-                let of_key = keys::period_of_key(policy, created_revision, key, epoch);
-                self.note_lost(policy, created_revision, read(self.rows, &of_key)?)?;
-                self.rows.delete(Table::State, of_key);
+                self.rows.delete(Table::State, keys::period_of_key(policy, created_revision, key, epoch));
+                self.note_lost_until(policy, created_revision, Some(last_day))?;
+                self.note_losses((policy, &of.chain), |losses| losses.lost.add(last_day))?;
             }
             None => {
                 self.rows.delete(Table::State, row.clone());
@@ -217,13 +206,18 @@ impl LimitsTx<'_> {
         let Some((review, after)) = self.rows.scan(Table::State, &Kind::Review.prefix(), None, 1)?.pop() else {
             return Ok(false);
         };
-        let (policy, after) = (String::from_utf8_lossy(&review[1..]), decode::<Bytes>(&review, &after)?);
-        let prefix = self.chain(&policy)?.map_or_else(|| keys::quota(&policy, ""), |it| it.quota_row(&policy, ""));
-        let after = Some(&after[..]).filter(|after| after.starts_with(&prefix));
-        let found = self.rows.scan(Table::State, &prefix, after, CLOSING_PIECE)?;
+        let (policy, deleted) =
+            keys::parse_review(&review).ok_or_else(|| corrupt(Table::State, &review, "has no name"))?;
+        let chain = match deleted {
+            Some(created_revision) => self.subject_of_creation((policy, created_revision), "")?.map(|of| of.chain),
+            None => self.chain(policy)?,
+        };
+        let prefix = chain.as_ref().map_or_else(|| keys::quota(policy, ""), |it| it.quota_row(policy, ""));
+        let after = Some(decode::<Bytes>(&review, &after)?).filter(|after| after.starts_with(&prefix));
+        let found = self.rows.scan(Table::State, &prefix, after.as_deref(), CLOSING_PIECE)?;
         for (policy, key) in found.iter().filter_map(|(row, _)| keys::parse_counter(row)) {
-            if let Some(of) = self.subject(policy, key)? {
-                self.refresh_quota(&of)?;
+            if let Some(chain) = chain.clone() {
+                self.refresh_quota(&Subject { chain, policy, key })?;
             }
         }
         match found.get(CLOSING_PIECE - 1) {

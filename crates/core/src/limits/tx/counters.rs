@@ -70,6 +70,7 @@ impl LimitsTx<'_> {
     pub(crate) fn put_counter(&mut self, of: &Subject<'_>, mut found: Found<Counter>) -> Result<(), RowsError> {
         if let Some(quota) = found.value.quota() {
             self.tell(of, quota, None);
+            self.revise_purchases(of, quota)?;
             self.file_periods(of, quota)?;
         }
         let (Found { row, exists, value }, now) = (found, self.now);

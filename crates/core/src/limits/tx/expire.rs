@@ -41,8 +41,14 @@ impl LimitsTx<'_> {
                 Ok(self.refresh_quota(&of)?.and_then(|quota| Counter::Quota(quota).kept_until(self.now)))
             }
             (Some(Kind::Quota), _) => {
-                let has_credits = quota.is_some_and(|quota| quota.books.has_credits());
-                Ok(has_credits.then(|| self.now.plus_us(BUCKET_RECHECK_US)))
+                let books = quota.map(|quota| quota.books).unwrap_or_default();
+                if books.has_credits() {
+                    return Ok(Some(self.now.plus_us(BUCKET_RECHECK_US)));
+                }
+                self.note_losses((policy, &of.chain), |it| {
+                    books.tallies.iter().for_each(|own| it.lost.add(own.last_day))
+                })?;
+                Ok(None)
             }
             (_, PolicyKind::Slots) => Ok(self.view().counter(&of)?.value.kept_until(self.now)),
             _ => Ok(None),

@@ -10,7 +10,7 @@ use crate::limits::counter::{Claim, Counter, Purpose, Subject};
 use crate::limits::items::CheckItem;
 use crate::limits::results::ItemResult;
 use crate::rows::{RowsError, Table, corrupt, read};
-use crate::{format::Capability, time::ShardTime};
+use crate::time::ShardTime;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Leases(pub(crate) Vec<Lease>);
@@ -162,7 +162,7 @@ impl LimitsTx<'_> {
             self.put(row.clone(), &leases);
         }
         // The row may get a further lease, which has to be charged before it is forgotten.
-        let latest = self.view().format()?.has(Capability::FailedCalls).then(|| self.now.plus_us(LATE_SETTLE_US / 2));
+        let latest = (!self.view().expires_at_estimates()?).then(|| self.now.plus_us(LATE_SETTLE_US / 2));
         Ok(leases.kept_until(self.now).map(|until| latest.map_or(until, |latest| until.min(latest))))
     }
 

@@ -8,9 +8,13 @@ mod closing;
 mod counters;
 mod expire;
 mod format3;
+mod format4;
+mod format5;
 mod holds;
 mod leases;
+mod losses;
 mod policies;
+mod purchases;
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -18,7 +22,7 @@ use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
 pub(crate) use self::{admitted::*, buckets::*, leases::*, policies::*};
-pub use self::{assignments::*, format3::*, holds::*};
+pub use self::{assignments::*, format3::*, holds::*, losses::Span, purchases::*};
 use crate::codec::{self, keys};
 use crate::limits::counter::{Bucket, Succession};
 use crate::limits::{policy::PolicyChain, results::Refusal};

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use super::{LimitsTx, Stop};
+use super::{LimitsTx, Stop, View};
 use crate::limits::bounds::POLICY_NAME_BYTES_MAX;
 use crate::limits::counter::Subject;
 use crate::limits::policy::{Policy, PolicyChain};
@@ -57,6 +57,15 @@ pub(crate) fn read_chain(rows: &dyn ReadRows, policy: &str) -> Result<Option<Arc
     Ok(chain.map(Arc::new))
 }
 
+/// Returns the policies of a name that can be restored.
+pub(crate) fn read_deleted_chains(rows: &dyn ReadRows, policy: &str) -> Result<Vec<Arc<PolicyChain>>, RowsError> {
+    if policy.len() > POLICY_NAME_BYTES_MAX {
+        return Ok(Vec::new());
+    }
+    let found = rows.scan(Table::State, &keys::of_any_creation(Kind::DeletedChain, policy), None, usize::MAX)?;
+    found.iter().map(|(row, value)| decode(row, value).map(Arc::new)).collect()
+}
+
 impl LimitsTx<'_> {
     pub(crate) fn chain(&mut self, policy: &str) -> Result<Option<Arc<PolicyChain>>, RowsError> {
         self.state.chains.get(&*self.rows, policy)
@@ -94,6 +103,29 @@ impl LimitsTx<'_> {
         Ok(quota.map(|chain| Subject { chain: Arc::new(chain), policy, key }))
     }
 
+    /// Returns the subject of a call that ends. If the live policy has not admitted it, a deleted quota of its name may
+    /// have.
+    pub(crate) fn subject_of_call<'s>(
+        &mut self,
+        (policy, key): (&'s str, &'s str),
+        has_admitted: impl Fn(View<'_>, &Subject<'_>) -> Result<bool, RowsError>,
+    ) -> Result<Subject<'s>, Stop> {
+        let live = match self.own_subject(policy, key) {
+            Ok(of) if has_admitted(self.view(), &of)? => return Ok(of),
+            Err(Stop::Rows(error)) => return Err(error.into()),
+            live if self.view().ignores_namesakes()? => return live,
+            live => live,
+        };
+        let deleted = read_deleted_chains(self.rows, policy)?.into_iter();
+        let quotas = deleted.filter(|chain| chain.spec().kind.calendar().is_some());
+        for of in quotas.map(|chain| Subject { chain, policy, key }) {
+            if has_admitted(self.view(), &of)? {
+                return Ok(of);
+            }
+        }
+        live
+    }
+
     /// Keeps the chains of a name that are `restorable`, and clears all others but the `live` one. Returns that one if
     /// it was deleted.
     pub(crate) fn sort_chains(
@@ -106,10 +138,13 @@ impl LimitsTx<'_> {
             return Ok(None);
         }
         let mut chains = Vec::from_iter(self.chain(policy)?.filter(|chain| Some(chain.created_revision) != live));
-        let prefix = keys::of_any_creation(Kind::DeletedChain, policy);
-        for (row, value) in self.rows.scan(Table::State, &prefix, None, usize::MAX)? {
-            chains.push(Arc::new(decode(&row, &value)?));
-            self.rows.delete(Table::State, row);
+        if let Some(chain) = chains.first().filter(|chain| restorable.contains(&chain.created_revision)) {
+            self.note_losses((policy, chain), |_| {})?;
+            self.set_review_aside(policy, chain)?;
+        }
+        for chain in read_deleted_chains(self.rows, policy)? {
+            self.rows.delete(Table::State, keys::deleted_chain(policy, chain.created_revision));
+            chains.push(chain);
         }
         let mut restored = None;
         for chain in chains {

@@ -3,7 +3,7 @@
 use onceward_core::{
     codec::keys::Kind,
     command::{Command, Reply},
-    format::Format,
+    format::{Format, RaiseFormat},
     gates::{Estimate, IdentifySpec, KeyTemplate, TokenOptions},
     limits::*,
     query::Query,
@@ -26,7 +26,14 @@ fn format_4_adds_periods_overage_and_credits() {
     lines.extend(replies.iter().map(|reply| ("Reply".to_owned(), bytes_of(reply))));
     lines.push(("PolicyReply".to_owned(), bytes_of(&PolicyReply::KeepsPeriods)));
     for which in [WhichPeriods::OfKey("k".into()), JANUARY] {
-        let query = Query::Periods(PeriodsQuery { policy: "api".into(), revision: 1, which, after: None, limit: 1 });
+        let query = Query::Periods(PeriodsQuery {
+            policy: "api".into(),
+            revision: 1,
+            which,
+            after: None,
+            limit: 1,
+            created_revision: None,
+        });
         lines.extend([("Query".to_owned(), bytes_of(&query)), ("Answer".to_owned(), bytes_of(&shard.ask(query)))]);
     }
     let is_new = |tag: u8| tag >= Kind::Period as u8 || tag == Kind::Quota as u8 || tag == Kind::PolicyChain as u8;
@@ -101,4 +108,52 @@ fn format_5_adds_purchases_deleted_policies_and_owners() {
     let tokens = TokenOptions { background: Some(false), ..TokenOptions::default() };
     lines.push(("TokenOptions".to_owned(), bytes_of(&tokens)));
     assert_golden("format-5/billing.hex", &lines);
+}
+
+#[test]
+fn format_6_adds_journals_namesakes_and_ranges() {
+    let (spec, name) = (keeping(2, "1/day+9", &[]), PolicyName::parse("api").unwrap());
+    let (mut system, mut shard, mut lines) = (Shard::system(), Shard::dated_at(Format::FOUR, spec.clone()), Vec::new());
+    ["a", "b"].into_iter().for_each(|id| _ = shard.add_credits(id, 7, None));
+    [&mut system, &mut shard].into_iter().for_each(|it| _ = it.apply(RaiseFormat { to: Format::SIX }.into()));
+    shard.reserve("r", 5, 3 * DAY_US);
+    shard.idle(DAY_US);
+    shard.add_credits("c", 7, None);
+    shard.check(2);
+    shard.idle(DAY_US);
+    shard.reset();
+    let put = || SystemCommand::PutPolicy { name: name.clone(), spec: spec.clone() }.into();
+    let delete = || SystemCommand::Deletion(Deletion::Begin { name: name.clone(), wall_ms: DATE_MS }).into();
+    let owner = SetOwner { section: "policies".into(), name: "api".into(), owner: Some("a".into()) };
+    system.apply_all(vec![SystemCommand::SetOwner(owner).into(), put(), delete(), put(), delete()]);
+    let purge: Command = SystemCommand::Deletion(Deletion::Purge { name: name.clone(), created_revision: 1 }).into();
+    let revoked = shard.apply(RevokeCredits { policy: "api".into(), key: "k".into(), id: "a".into() }.into());
+    lines.extend([("Command".to_owned(), bytes_of(&purge)), ("Reply".to_owned(), bytes_of(&revoked))]);
+    shard.policy("api", keeping(0, "1/day+9", &[]));
+    shard.check(1);
+    let rows = |shard: &Shard| {
+        let is_new = |tag: u8| tag == Kind::Quota as u8 || tag >= Kind::CreditsId as u8;
+        let rows = shard.rows.state.iter().filter(|(key, _)| is_new(key[0]));
+        Vec::from_iter(rows.map(|(key, value)| (format!("state {}", hex(key)), value.clone())))
+    };
+    lines.extend(rows(&system).into_iter().chain(rows(&shard)));
+    let periods = PeriodsQuery {
+        policy: "api".into(),
+        revision: 0,
+        which: JANUARY,
+        after: None,
+        limit: 1,
+        created_revision: Some(1),
+    };
+    let span = Span { year: 2026, month: 1, day: None };
+    for query in [Query::Periods(periods), Query::Namesakes(NamesakesQuery { policy: name.clone(), except: 3, span })] {
+        assert_eq!([query.needs(), purge.needs()], [Format::SIX; 2]);
+        lines.extend([("Query".to_owned(), bytes_of(&query)), ("Answer".to_owned(), bytes_of(&shard.ask(query)))]);
+    }
+    shard.copy("api", None);
+    shard.idle(2 * DAY_US);
+    lines.extend(rows(&shard));
+    let exempt = PolicyDraft { exempt: vec!["10.0.0.0/8".into()], ..draft("token_bucket", "1/s", &[]) };
+    lines.push(("Exemptions".to_owned(), bytes_of(&exempt.check().unwrap().exempt)));
+    assert_golden("format-6/billing.hex", &lines);
 }

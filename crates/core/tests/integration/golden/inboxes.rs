@@ -1,4 +1,4 @@
-//! The bytes of what formats 4 and 5 add for receiving webhooks.
+//! The bytes of what formats 4 to 6 add for receiving webhooks.
 
 use onceward_core::{
     command::Command,
@@ -36,6 +36,7 @@ fn format_4_adds_inboxes_and_routes_that_receive() {
             rate_limit: Some(5),
             concurrency: 2,
             ordering_key: KeyTemplate::parse("{body.id}").ok(),
+            succession: Succession::default(),
         };
         let route = RouteSpec {
             path: Pattern::parse("/hooks").unwrap(),
@@ -73,4 +74,22 @@ fn format_5_adds_subscribers_and_waking() {
     lines.extend([WokenBy::Success, WokenBy::Probe].map(|by| ("Which".to_owned(), bytes_of(&Which::Waiting(by)))));
     lines.extend(shard.rows.state.into_iter().map(|(key, value)| (format!("state {}", hex(&key)), value)));
     assert_golden("format-5/inboxes.hex", &lines);
+}
+
+#[test]
+fn format_6_adds_the_secrets_of_subscribers_and_failed_probes() {
+    let mut shard = Shard::data();
+    shard.apply(RaiseFormat { to: Format::SIX }.into());
+    let succession = Succession { named: vec![(0, 1)], retired: vec![(7, 1)], split_off: vec![8] };
+    let mut lines =
+        vec![("Succession".to_owned(), bytes_of(&succession)), ("Verdict".to_owned(), bytes_of(&Verdict::Probed))];
+    for (secrets, ordering_key) in [(&[1, 3][..], Some("key")), (&[2], None)] {
+        let receive = Command::from(shard.webhook(receiving_signed("evt", secrets, ordering_key)));
+        lines.push(("Command".to_owned(), bytes_of(&receive)));
+        shard.apply(receive);
+    }
+    let endpoint = inboxes(&shard.rows).unwrap()[0].1;
+    shard.report_one(endpoint, shard.due_now(endpoint)[0], 0, Verdict::Probed);
+    lines.extend(shard.rows.state.into_iter().map(|(key, value)| (format!("state {}", hex(&key)), value)));
+    assert_golden("format-6/inboxes.hex", &lines);
 }

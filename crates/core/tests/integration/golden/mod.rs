@@ -10,6 +10,7 @@ mod histories;
 mod inboxes;
 mod ledger;
 mod logins;
+mod payloads;
 mod plans;
 mod responses;
 mod webhooks;

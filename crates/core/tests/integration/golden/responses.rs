@@ -1,4 +1,4 @@
-//! The compressed responses of format 5, and its settlements with messages.
+//! The compressed responses of formats 5 and 6, and settlements with messages.
 
 use onceward_core::{codec, command::Command, format::Format, idempotency::*};
 
@@ -15,17 +15,26 @@ fn large(word: &str) -> Response {
 
 fn compressed(response: Response) -> StoredResponse {
     let mut stored = StoredResponse::from(response);
+    stored.compress_and_hash();
+    stored
+}
+
+fn unhashed(response: Response) -> StoredResponse {
+    let mut stored = StoredResponse::from(response);
     stored.compress();
     stored
 }
 
 #[test]
-fn format_5_compresses_large_responses() {
+fn large_responses_are_compressed() {
     let command = |response| {
         let (account, key, publishing) = (account("acme"), key("k"), Publishing::default());
         Command::from(CompleteCommand { account, key, token: 1, response, wall_ms: 2, publishing, trace: None })
     };
     assert_eq!(command(compressed(response("small"))).needs(), Format::TWO);
+    let newer = command(unhashed(large("paid")));
+    assert_eq!(newer.needs(), Format::SIX);
+    assert_golden("format-6/responses.hex", &[("Command".to_owned(), bytes_of(&newer))]);
     let command = command(compressed(large("paid")));
     assert_eq!(command.needs(), Format::FIVE);
     assert!(codec::encode(&command).len() <= command.size_estimate());
@@ -35,14 +44,23 @@ fn format_5_compresses_large_responses() {
 
 #[test]
 fn a_completion_is_recognised_whether_or_not_its_node_compressed_it() {
-    let (plain, smaller) = (StoredResponse::from(large("paid")), compressed(large("paid")));
-    for (first, again) in [(plain.clone(), smaller.clone()), (smaller, plain)] {
-        let mut shard = Shard::data();
+    let forms = [StoredResponse::from, compressed, unhashed];
+    let with_headers = |names: [&str; 2]| Response {
+        headers: names.map(|name| (name.to_owned(), HeaderValues::One("1".to_owned()))).into(),
+        ..large("paid")
+    };
+    for (first, again) in forms.into_iter().flat_map(|first| forms.map(|again| (first, again))) {
+        let (mut shard, paid) = (Shard::data(), with_headers(["a", "b"]));
         let token = shard.start(shard.beginning("a"));
-        assert_eq!(shard.complete(token, first), shard.completed_now());
-        assert_eq!(shard.complete(token, again), shard.completed_now());
-        assert_eq!(shard.complete(token, compressed(large("owed"))), CompleteReply::AlreadyCompleted);
-        assert_eq!(shard.replay("f").unwrap().response, large("paid"));
+        assert_eq!(shard.complete(token, first(paid.clone())), shard.completed_now());
+        for same in [paid.clone(), with_headers(["b", "a"])] {
+            assert_eq!(shard.complete(token, again(same)), shard.completed_now());
+        }
+        let owed = Response { body: large("owed").body, ..paid.clone() };
+        for other in [owed, with_headers(["a", "c"]), Response { status: 299, ..paid.clone() }] {
+            assert_eq!(shard.complete(token, again(other)), CompleteReply::AlreadyCompleted);
+        }
+        assert_eq!(shard.replay("f").unwrap().response, paid);
     }
 }
 

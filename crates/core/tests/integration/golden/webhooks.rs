@@ -102,6 +102,7 @@ fn new_message() -> NewMessage {
         payload: Bytes::from_static("{\"id\": \"ü\"}".as_bytes()),
         payload_retention_us: Some(DAY_US),
         ordering_key: Some("order-1".to_owned()),
+        plain_digest: None,
     }
 }
 

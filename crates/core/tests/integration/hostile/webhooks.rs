@@ -111,6 +111,7 @@ fn any_new_message() -> impl Strategy<Value = NewMessage> {
             ordering_key: Some(format!("{}", payload.len() % 2)),
             payload: payload.into(),
             payload_retention_us,
+            plain_digest: None,
         },
     )
 }
@@ -188,6 +189,7 @@ fn any_outcome() -> impl Strategy<Value = DeliveryOutcome> {
         Just(Verdict::Exhausted),
         Just(Verdict::Refused),
         Just(Verdict::Gone),
+        Just(Verdict::Probed),
     ];
     let ids = (select(KNOWN.apps.clone()), select(KNOWN.endpoints.clone()), select(KNOWN.messages.clone()));
     let tries = prop_oneof![4 => 0_u16..4, 1 => Just(u16::MAX), 1 => any::<u16>()];
@@ -434,6 +436,7 @@ fn longest_message(payload_bytes: usize) -> NewMessage {
         payload: Bytes::from(vec![b' '; payload_bytes]),
         payload_retention_us: Some(u64::MAX),
         ordering_key: Some("o".repeat(ORDERING_KEY_BYTES_MAX)),
+        plain_digest: None,
     }
 }
 

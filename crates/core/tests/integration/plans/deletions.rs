@@ -1,19 +1,20 @@
 //! A deleted policy keeps its data until it is restored or purged.
 
 use onceward_core::{
+    format::{Format, RaiseFormat},
     limits::bounds::RESTORABLE_MAX,
-    query::Query,
-    system::{DeletedPolicy, Deletion, SystemCommand},
+    query::{Answer, Query},
+    system::{DeletedPolicy, Deletion, SetOwner, SystemCommand},
 };
 
 use super::{credits::parts, *};
 
-struct Both {
-    system: Shard,
-    data: Shard,
+pub(super) struct Both {
+    pub system: Shard,
+    pub data: Shard,
 }
 
-fn name() -> PolicyName {
+pub(super) fn name() -> PolicyName {
     PolicyName::parse("api").unwrap()
 }
 
@@ -22,10 +23,20 @@ fn spec() -> PolicySpec {
 }
 
 impl Both {
+    pub fn at(format: Format) -> Both {
+        let mut both = Both { system: Shard::system(), data: Shard::dated_at(format, spec()) };
+        both.system.apply(RaiseFormat { to: format }.into());
+        both.create();
+        both
+    }
+
+    pub fn deleted(&self) -> Vec<DeletedPolicy> {
+        self.system.ask(Query::DeletedPolicies { name: name() }).try_into().unwrap()
+    }
+
     /// The key has a plan, credits, a final period and an open one.
     fn new() -> Both {
-        let mut both = Both { system: Shard::system(), data: Shard::dated(spec()) };
-        both.create();
+        let mut both = Both::at(Format::NEWEST);
         both.data.assign(Some("pro"));
         both.data.add_credits("a", 50, None);
         both.data.check(12);
@@ -38,17 +49,17 @@ impl Both {
         self.system.apply(SystemCommand::PutPolicy { name: name(), spec: spec() }.into());
     }
 
-    fn delete(&mut self) {
+    pub fn delete(&mut self) {
         self.system.apply(SystemCommand::Deletion(Deletion::Begin { name: name(), wall_ms: 0 }).into());
     }
 
-    fn restore(&mut self, created_revision: u64) {
+    pub fn restore(&mut self, created_revision: u64) {
         self.system
             .apply(SystemCommand::Deletion(Deletion::Undo { name: name(), created_revision, wall_ms: 0 }).into());
         self.copy();
     }
 
-    fn copy(&mut self) {
+    pub fn copy(&mut self) {
         let changes = self.system.ask(Query::PolicyChanges { since: self.data.revision, bytes_max: u32::MAX });
         let copy = CopyPolicies::try_from(changes).unwrap();
         self.data.revision = copy.to;
@@ -117,7 +128,7 @@ fn a_flood_of_deletions_keeps_the_first_and_nothing_stays_in_the_end() {
             both.data.add_credits("b", 1, None);
             both.delete();
         }
-        let kept = Vec::<DeletedPolicy>::try_from(both.system.ask(Query::DeletedPolicies { name: name() })).unwrap();
+        let kept = both.deleted();
         assert_eq!((kept.len(), kept[0].created_revision), (RESTORABLE_MAX, 1));
         if purges {
             both.system.apply(SystemCommand::Deletion(Deletion::Finish { name: name() }).into());
@@ -128,4 +139,26 @@ fn a_flood_of_deletions_keeps_the_first_and_nothing_stays_in_the_end() {
             assert_eq!(both.data.rows_of(kind), 0, "{kind:?}");
         }
     }
+}
+
+#[test]
+fn a_deleted_policy_knows_whether_it_was_the_last_and_gets_its_owner_back() {
+    let mut both = Both::new();
+    let set_owner = |owner: Option<&str>| {
+        let (section, name) = ("policies".into(), "api".into());
+        SystemCommand::SetOwner(SetOwner { section, name, owner: owner.map(str::to_owned) }).into()
+    };
+    both.system.apply(set_owner(Some("billing")));
+    both.delete();
+    both.system.apply(set_owner(None));
+    for is_last in [true, false] {
+        both.system.apply(SystemCommand::DeletePolicy { name: name() }.into());
+        assert_eq!(both.deleted()[0].is_last, is_last);
+        both.create();
+    }
+    both.restore(1);
+    let owners = both.system.ask(Query::Owners { section: "policies".into() });
+    assert_eq!(owners, Answer::Owners([("api".into(), "billing".into())].into()));
+    both.restore(both.deleted()[0].created_revision);
+    assert_eq!(both.system.ask(Query::Owners { section: "policies".into() }), Answer::Owners([].into()));
 }

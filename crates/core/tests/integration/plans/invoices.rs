@@ -85,6 +85,48 @@ fn without_an_allowance_the_overage_of_each_period_pays_a_debt() {
 }
 
 #[test]
+fn an_idle_key_pays_its_debt_in_each_period_even_if_none_is_kept() {
+    for is_edited in [false, true] {
+        let mut shard = Shard::dated(quota("0/day+1000", &[]));
+        shard.reserve("r", 1, SECOND);
+        shard.settle_at("r", 5_100);
+        shard.set_date(DATE_MS + 3 * DAY_US / 1_000);
+        if is_edited {
+            shard.policy("api", quota("0/day+1000", &[("pro", "1/day")]));
+        }
+        assert_eq!(parts(&mut shard), [0, 0, 1_000, 1_100]);
+    }
+}
+
+#[test]
+fn an_overage_that_was_taken_away_pays_no_debt() {
+    let mut shard = Shard::dated(quota("0/day+1000", &[]));
+    shard.reserve("r", 1, SECOND);
+    shard.settle_at("r", 5_100);
+    shard.policy("api", quota("0/day", &[]));
+    shard.idle(SECOND);
+    shard.set_date(DATE_MS + 3 * DAY_US / 1_000);
+    shard.policy("api", quota("0/day", &[("pro", "1/day")]));
+    assert_eq!(parts(&mut shard), [0, 0, 0, 4_100]);
+}
+
+#[test]
+fn each_period_of_an_idle_key_pays_its_debt_by_the_cap_that_it_ends_with() {
+    for caps in [[1_000, 1_000, 10], [10, 1_000, 10], [1_000, 10, 0], [1_000, 0, 500]] {
+        let mut shard = Shard::dated(quota("0/day+1", &[]));
+        shard.reserve("r", 1, SECOND);
+        shard.settle_at("r", 20_000);
+        for (cap, days) in caps.into_iter().zip([3, 6, 9]) {
+            shard.policy("api", quota(&format!("0/day+{cap}"), &[]));
+            shard.idle(SECOND);
+            shard.set_date(DATE_MS + days * DAY_US / 1_000);
+        }
+        shard.policy("api", quota("0/day", &[]));
+        assert_eq!(parts(&mut shard), [0, 0, 0, 20_000 - 3 * caps.iter().sum::<u64>()], "{caps:?}");
+    }
+}
+
+#[test]
 fn a_new_billing_day_begins_no_period_before_the_last_has_ended() {
     let mut shard = Shard::dated(keeping(9, "100/month", &[]));
     shard.check(5);
@@ -112,6 +154,8 @@ fn a_month_that_has_lost_a_period_is_never_complete() {
     }
     for (rate, has_lost) in [("100/day", true), ("100/month", false)] {
         let mut shard = Shard::dated(quota(rate, &[]));
+        shard.check(1);
+        shard.idle(2 * DAY_US);
         shard.policy("api", keeping(900, rate, &[]));
         shard.idle(9 * DAY_US);
         assert_eq!(state(&shard), Some((!has_lost, has_lost)));

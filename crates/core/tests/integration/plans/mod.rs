@@ -8,6 +8,7 @@ mod edits;
 mod holds;
 mod invoices;
 mod leases;
+mod namesakes;
 mod periods;
 mod purchases;
 mod quotas;

@@ -36,7 +36,7 @@ fn the_period_of_an_idle_key_is_closed_and_told_once_and_removed_in_the_end() {
     assert_eq!((charged(&shard), shard.closed().len()), (vec![(15, false)], 0));
     shard.idle(SECOND);
     let told = json!({"policy": "api", "key": "k", "plan": "pro", "limit": 10, "charged": 15, "prepaid": 2, "overage": 3,
-        "carriedDebt": 0, "periodStart": "2026-01-25T00:00:00Z", "periodEnd": "2026-01-26T00:00:00Z"});
+        "policyId": 1, "carriedDebt": 0, "periodStart": "2026-01-25T00:00:00Z", "periodEnd": "2026-01-26T00:00:00Z"});
     for _ in 0..3 {
         assert_eq!((charged(&shard), shard.closed()), (vec![(15, true)], vec![told.clone()]));
         assert_eq!([JANUARY, on_day(1, 25), on_day(1, 26)].map(|which| shard.periods(&which).len()), [1, 1, 0]);
@@ -162,7 +162,14 @@ fn what_is_kept_follows_the_policy_and_goes_with_it() {
     assert_eq!(charged(&shard), []);
     shard.idle(20 * DAY_US);
     assert_eq!((shard.rows_of_periods(), shard.closed().len()), ([0; 5], 1));
-    let ahead = PeriodsQuery { policy: "api".into(), revision: 1_000, which: JANUARY, after: None, limit: 1 };
+    let ahead = PeriodsQuery {
+        policy: "api".into(),
+        revision: 1_000,
+        which: JANUARY,
+        after: None,
+        limit: 1,
+        created_revision: None,
+    };
     assert_eq!(ahead.answer(&shard.rows, onceward_core::time::ShardTime::ZERO).unwrap(), None);
 }
 

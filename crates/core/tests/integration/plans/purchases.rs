@@ -1,6 +1,10 @@
 //! Purchases are listed and revoked, and events tell of shortages.
 
-use onceward_core::time::ShardTime;
+use onceward_core::{
+    format::{Format, RaiseFormat},
+    limits::bounds::JOURNAL_STEPS_MAX,
+    time::ShardTime,
+};
 
 use super::{credits::parts, *};
 
@@ -12,13 +16,6 @@ fn left(shard: &Shard) -> Vec<String> {
     let pages =
         std::iter::successors(Some(page(None)), |it| it.has_more.then(|| page(Some(it.purchases[1].id.clone()))));
     pages.flat_map(|page| page.purchases).map(|it| format!("{} {}", it.id, it.left)).collect()
-}
-
-fn revoke(shard: &mut Shard, id: &str) -> Option<[u64; 2]> {
-    match shard.apply(RevokeCredits { policy: "api".into(), key: "k".into(), id: id.into() }.into()) {
-        Reply::AddCredits(CreditsReply::Revoked { credits, revoked }) => Some([revoked, credits]),
-        _ => None,
-    }
 }
 
 fn buyer(purchases: &[(&str, Option<u64>)]) -> Shard {
@@ -36,7 +33,7 @@ fn only_what_is_left_of_a_purchase_is_taken_back_and_only_once() {
     let mut shard = buyer(&[("z", None), ("y", None), ("x", None), ("soon", Some(DATE_MS + 60_000))]);
     shard.check(13);
     assert_eq!(left(&shard), ["soon 0", "x 10", "y 10", "z 7"]);
-    assert_eq!(["y", "y", "other"].map(|id| revoke(&mut shard, id)), [Some([10, 17]), Some([10, 17]), None]);
+    assert_eq!(["y", "y", "other"].map(|id| shard.revoke(id)), [Some([10, 17]), Some([10, 17]), None]);
     assert_eq!(shard.add_credits("y", 10, None), CreditsReply::Added { credits: 17, is_new: false });
     shard.check(5);
     assert_eq!(left(&shard), ["soon 0", "x 10", "y 0", "z 2"]);
@@ -47,7 +44,7 @@ fn revoked_credits_do_not_return_with_a_settlement() {
     for (id, credits) in [("a", 10), ("b", 8)] {
         let mut shard = buyer(&[("a", None), ("b", None)]);
         shard.reserve("r", 15, HOUR_US);
-        revoke(&mut shard, id);
+        shard.revoke(id);
         shard.settle_at("r", 2);
         assert_eq!(parts(&mut shard), [credits, 2, 0, 0]);
     }
@@ -62,18 +59,111 @@ fn each_shortage_is_told_once_and_no_estimate_causes_one() {
     shard.reserve("r", 10, HOUR_US);
     shard.check(1);
     shard.settle_at("r", 1);
-    for (cost, expected) in [(999, [0; 3]), (5, [1, 0, 0]), (1, [1, 0, 0]), (4, [1, 1, 0]), (3, [1, 1, 0])] {
+    for (cost, expected) in [(999, [0; 3]), (5, [1, 0, 0]), (1, [1, 0, 0]), (4, [1, 1, 0]), (3, [1, 2, 0])] {
         shard.check(cost);
         assert_eq!(told(&shard), expected, "{cost}");
     }
     shard.add_credits("b", 10, None);
-    for (cost, expected) in [(11, [2, 2, 0]), (9, [2, 2, 1]), (1, [2, 2, 1])] {
+    for (cost, expected) in [(11, [2, 3, 0]), (9, [2, 3, 1]), (1, [2, 3, 1])] {
         shard.check_under("pro", cost);
         assert_eq!(told(&shard), expected, "{cost}");
     }
     shard.add_credits("c", 10, Some(DATE_MS + 60_000));
     shard.idle(2 * DAY_US);
-    assert_eq!(told(&shard), [3, 3, 1], "they have expired");
+    assert_eq!(told(&shard), [3, 4, 1], "they have expired");
     (0..3).for_each(|_| _ = shard.check_under("pro", 6));
-    assert_eq!(told(&shard), [3, 3, 2]);
+    assert_eq!(told(&shard), [3, 4, 2]);
+}
+
+#[test]
+fn a_revocation_takes_back_its_own_purchase_as_if_the_estimate_had_been_right() {
+    let mut shard = Shard::dated(keeping(9, "1000/month", &[]));
+    shard.add_credits("january", 1_000, None);
+    shard.check(2_000);
+    shard.idle(10 * DAY_US);
+    shard.add_credits("february", 1_000, None);
+    shard.reserve("r", 1_000, HOUR_US);
+    shard.revoke("january");
+    shard.check(800);
+    shard.settle_at("r", 100);
+    assert_eq!(shard.purchases(), [[0, 0], [1_000, 0]]);
+    // The second reservation is made before the upgrade.
+    for format in [Format::NEWEST, Format::FIVE] {
+        let mut shard = Shard::dated_at(format, keeping(9, "0/month+unlimited", &[]));
+        shard.add_credits("a", 100_000, None);
+        shard.reserve("r", 64_000, HOUR_US);
+        shard.apply(RaiseFormat { to: Format::NEWEST }.into());
+        shard.revoke("a");
+        shard.check(800);
+        shard.settle_at("r", 500);
+        assert_eq!((parts(&mut shard), shard.revoke("a")), ([0, 500, 800, 0], Some([99_500, 0])));
+    }
+}
+
+#[test]
+fn no_number_of_top_ups_during_a_call_leaves_overage_behind() {
+    for top_ups in [20, JOURNAL_STEPS_MAX as u64] {
+        let mut shard = Shard::dated(keeping(9, "0/month+unlimited", &[]));
+        shard.add_credits("first", 1_000, None);
+        shard.reserve("r", 64_000, HOUR_US);
+        for number in 0..top_ups {
+            shard.add_credits(&number.to_string(), 100, None);
+            shard.check(101);
+        }
+        shard.settle_at("r", 30);
+        assert_eq!(parts(&mut shard), [970 - top_ups, 101 * top_ups + 30, 0, 0]);
+    }
+}
+
+#[test]
+fn a_revocation_says_when_it_had_to_guess_the_order_of_purchases() {
+    for (spent, expected) in [(0, false), (5, true), (20, false)] {
+        let mut shard = Shard::dated_at(Format::FOUR, quota("0/day", &[]));
+        ["b", "a"].into_iter().for_each(|id| _ = shard.add_credits(id, 10, None));
+        shard.apply(RaiseFormat { to: Format::NEWEST }.into());
+        shard.add_credits("dated", 10, None);
+        shard.check(spent);
+        for (id, expected) in [("dated", false), ("a", expected), ("a", expected)] {
+            let reply = shard.apply(RevokeCredits { policy: "api".into(), key: "k".into(), id: id.into() }.into());
+            assert!(
+                matches!(reply, Reply::AddCredits(CreditsReply::Revoked { is_guessed, .. }) if is_guessed == expected)
+            );
+        }
+    }
+}
+
+#[test]
+fn a_revocation_gets_what_was_reserved_however_many_steps_follow() {
+    let (steps, expiries) = (2 * JOURNAL_STEPS_MAX as u64, [None, Some(2 * DATE_MS)]);
+    for (are_top_ups, expected) in [(false, [0, 500, steps - 1, 0]), (true, [steps, 500, 0, 0])] {
+        let mut shard = Shard::dated(keeping(9, "0/month+unlimited", &[("a", "0/month+9000"), ("b", "1/month+9000")]));
+        shard.add_credits("revoked", 100_000, None);
+        shard.reserve("r", 64_000, HOUR_US);
+        shard.revoke("revoked");
+        for number in 0..steps {
+            match are_top_ups {
+                true => _ = shard.add_credits(&number.to_string(), 1, expiries[number as usize % 2]),
+                false => _ = shard.check_under(["a", "b"][number as usize % 2], 1),
+            }
+        }
+        shard.settle_at("r", 500);
+        assert_eq!((parts(&mut shard), shard.revoke("revoked").unwrap()[0]), (expected, 99_500));
+    }
+}
+
+#[test]
+fn credits_that_a_call_of_an_earlier_count_has_reserved_are_not_exhausted() {
+    for (is_reset, cost) in [(true, 0), (false, 0), (false, 10)] {
+        let mut shard = buyer(&[("a", None)]);
+        shard.reserve("r", 10, 2 * DAY_US);
+        if is_reset {
+            _ = shard.reset()
+        } else {
+            shard.idle(DAY_US)
+        }
+        shard.check(1);
+        assert!(shard.told("limit.credits.exhausted").is_empty());
+        shard.settle_at("r", cost);
+        assert_eq!(shard.told("limit.credits.exhausted").len(), usize::from(cost > 0));
+    }
 }

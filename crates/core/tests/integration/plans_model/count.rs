@@ -34,10 +34,22 @@ pub struct Quota {
     pub taken: u64,
     /// Settles went this far beyond the limit.
     pub beyond: u64,
-    /// Each past era since the last reset has left this debt to the next one.
-    pub left_over: Vec<(u64, u64)>,
+    /// All that has led to these two.
+    pub past: Vec<Event>,
     /// Each threshold was told under this limit.
     pub told: BTreeMap<u64, u64>,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub enum Event {
+    Cost {
+        at_us: u64,
+        tokens: u64,
+        limit: Limit,
+    },
+    /// A period ends under this limit.
+    End(Limit),
+    Reset,
 }
 
 impl Limit {
@@ -59,22 +71,35 @@ impl Quota {
     /// Begins the periods that the local time has reached, each as another era.
     pub fn move_on(&mut self, local_s: i64, limit: Limit, era: &mut u64) {
         while self.periods.move_on(local_s) {
-            self.taken = self.debt(limit);
-            self.beyond = self.taken.saturating_sub(limit.limit);
+            self.note(Event::End(limit));
             self.told.clear();
-            self.left_over.push((*era, self.taken));
             *era += 1;
         }
     }
 
-    /// An earlier era has used less, so it has left less debt. Returns how much less has reached the present one.
-    pub fn correct(&mut self, era: u64, mut tokens: u64) -> u64 {
-        let Some(at) = self.left_over.iter().position(|(own, _)| *own == era) else { return 0 };
-        for (_, debt) in &mut self.left_over[at..] {
-            tokens = tokens.min(*debt);
-            *debt -= tokens;
+    fn note(&mut self, event: Event) {
+        self.past.push(event);
+        (self.taken, self.beyond) = match event {
+            Event::Cost { tokens, limit, .. } => match tokens.saturating_sub(limit.limit.saturating_sub(self.taken)) {
+                0 => (self.taken + tokens, self.beyond),
+                owed => (self.taken + tokens, self.debt(limit) + owed),
+            },
+            Event::End(limit) => (self.debt(limit), self.debt(limit).saturating_sub(limit.limit)),
+            Event::Reset => (0, 0),
+        };
+    }
+
+    /// The cost of this time was lower, and the count reads as if that had been known.
+    fn correct(&mut self, taken_at_us: u64, mut unused: u64) {
+        (self.taken, self.beyond) = (0, 0);
+        for mut event in std::mem::take(&mut self.past) {
+            if let Event::Cost { at_us, tokens, .. } = &mut event
+                && *at_us == taken_at_us
+            {
+                *tokens -= std::mem::take(&mut unused);
+            }
+            self.note(event);
         }
-        tokens
     }
 }
 
@@ -130,10 +155,7 @@ impl Count {
                 spent.push((now_us / 1_000_000, fitting as i64));
                 *debt += tokens - fitting;
             }
-            Count::Quota(quota) => {
-                quota.beyond = if fitting < tokens { quota.debt(limit) + tokens - fitting } else { quota.beyond };
-                quota.taken += tokens;
-            }
+            Count::Quota(quota) => quota.note(Event::Cost { at_us: now_us, tokens, limit }),
             Count::Slots => {}
         }
     }
@@ -158,9 +180,7 @@ impl Count {
                     (*count, left) = (*count - back, left - back);
                 }
             }
-            Count::Quota(quota) => {
-                (quota.taken, quota.beyond) = (quota.taken - tokens, quota.beyond.saturating_sub(tokens))
-            }
+            Count::Quota(quota) => quota.correct(taken_at_us, tokens),
             Count::Slots => {}
         }
     }
@@ -169,7 +189,7 @@ impl Count {
         match self {
             Count::Bucket(used) => *used = 0,
             Count::Window(..) => *self = Count::Window(Vec::new(), 0),
-            Count::Quota(quota) => (quota.taken, quota.beyond, quota.left_over) = (0, 0, Vec::new()),
+            Count::Quota(quota) => quota.note(Event::Reset),
             Count::Slots => {}
         }
     }

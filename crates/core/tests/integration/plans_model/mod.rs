@@ -3,6 +3,7 @@
 mod billing;
 mod calendar;
 mod count;
+mod credits;
 mod model;
 mod overage;
 mod steps;
@@ -81,7 +82,7 @@ impl Counting {
                 periods: Periods::new(unit, None, LOCAL_S),
                 taken: 0,
                 beyond: 0,
-                left_over: Vec::new(),
+                past: Vec::new(),
                 told: Default::default(),
             }),
             Counting::Slots => Count::Slots,
@@ -217,6 +218,7 @@ impl Trial {
                 id,
                 tokens,
                 era: model.era,
+                checked_at_us: now_us,
                 taken_at_us: now_us,
                 lease: lease_us.map(|us| end_after(now_us, us)),
                 hold: is_held.then(|| end_after(now_us, HOLD_CLAIM_US)),

@@ -40,6 +40,8 @@ pub struct Cost {
     pub id: u128,
     pub tokens: u64,
     pub era: u64,
+    pub checked_at_us: u64,
+    /// The commit of a hold moves this.
     pub taken_at_us: u64,
     /// When the lease ends.
     pub lease: Option<u64>,
@@ -149,10 +151,10 @@ impl Model {
 
     /// Gives back tokens that count as spent since this time.
     pub fn give_back(&mut self, cost: &Cost, tokens: u64, spent_at_us: u64) {
-        let tokens = match &mut self.count {
+        let tokens = match &self.count {
             Count::Window(..) if self.now_us / SECOND - spent_at_us / SECOND > WINDOW_S => 0,
+            Count::Quota(_) => return self.count.give_back(tokens, cost.checked_at_us),
             _ if cost.era == self.era => tokens,
-            Count::Quota(quota) => quota.correct(cost.era, tokens),
             _ => 0,
         };
         self.count.give_back(tokens, spent_at_us);

@@ -1,8 +1,10 @@
 //! Inboxes store each event once, and belong to no customer.
 
+use std::collections::BTreeSet;
+
 use onceward_core::{
     codec::keys::Kind,
-    command::Reply,
+    command::{Command, Reply},
     format::{Format, RaiseFormat},
     gates::GateName,
     webhooks::*,
@@ -81,6 +83,109 @@ fn each_subscriber_has_its_copy_also_of_an_event_that_format_4_has_stored() {
         let (message, repeated) = arrive(&mut shard, receiving_for(id, subscriber, target), nonce);
         assert_eq!((message.event_id.unwrap().as_str(), repeated), (stored_as, is_duplicate), "arrival {nonce}");
     }
+}
+
+#[test]
+fn a_secret_tells_subscribers_apart_also_from_those_of_format_5_and_no_mark_outlives_its_event() {
+    let mut shard = risen();
+    shard.apply(RaiseFormat { to: Format::FIVE }.into());
+    // The secret 2 has verified it.
+    let (old, _) = arrive(&mut shard, receiving_for("old", 1, "/hooks"), 0);
+    assert_eq!(shard.refused(receiving_signed("old", &[2], None)), Refusal::NotRisen);
+    shard.apply(RaiseFormat { to: Format::SIX }.into());
+    let mut stored = vec![old];
+    let arrivals: [(_, &[u32], _); 8] = [
+        ("old", &[2], 0),
+        ("old", &[3, 2], 0),
+        ("old", &[1], 1),
+        ("old", &[1], 1),
+        ("new", &[1], 2),
+        ("new", &[2], 3),
+        ("new", &[3, 2], 3),
+        ("new", &[3, 1], 2),
+    ];
+    for (nonce, (id, secrets, number)) in (1..).zip(arrivals) {
+        let (message, is_duplicate) = arrive(&mut shard, receiving_signed(id, secrets, None), nonce);
+        assert_eq!(is_duplicate, number < stored.len(), "arrival {nonce}");
+        if !is_duplicate {
+            assert!(stored.iter().all(|other| other.event_id != message.event_id));
+            stored.push(message.clone());
+        }
+        assert_eq!(message.id, stored[number].id, "arrival {nonce}");
+    }
+    let (late, _) = arrive(&mut shard, receiving_for("new", 1, "/hooks"), 9);
+    assert_eq!(late.id, stored[2].id, "a node may not have heard of format 6 yet");
+
+    let endpoint = inboxes(&shard, "api")[0].endpoint;
+    for event in stored {
+        shard.report_one(endpoint, event.id, 0, Verdict::Succeeded);
+    }
+    shard.now += RETENTION_US + DAY_US;
+    expire_all(&mut shard);
+    assert_eq!(shard.rows_of(Kind::EventId), 0);
+}
+
+#[test]
+fn each_subscriber_has_its_queue_through_a_rotation_and_behind_the_events_of_format_5() {
+    let mut shard = risen();
+    shard.apply(RaiseFormat { to: Format::FIVE }.into());
+    let Action::Receive(mut old) = receiving_for("old", 1, "/hooks") else { panic!("it receives") };
+    old.message.ordering_key = Some("bob".to_owned());
+    let old = arrive(&mut shard, Action::Receive(old), 0).0.id;
+    shard.apply(RaiseFormat { to: Format::SIX }.into());
+    let events: [(_, &[u32], _); 4] =
+        [("1", &[1], "ann"), ("1", &[2], "ann"), ("2", &[3, 1], "ann"), ("3", &[1], "bob")];
+    let [first, other, rotated, behind_old] =
+        events.map(|(id, secrets, key)| arrive(&mut shard, receiving_signed(id, secrets, Some(key)), 1).0.id);
+    let endpoint = inboxes(&shard, "api")[0].endpoint;
+    assert_eq!(shard.due_now(endpoint), [old, first, other]);
+    for event in [old, first, other] {
+        shard.report_one(endpoint, event, 0, Verdict::Succeeded);
+    }
+    assert_eq!(BTreeSet::from_iter(shard.due_now(endpoint)), [rotated, behind_old].into());
+    let (app, message) = (AppRef::Id(endpoint.app), MessageRef::Id(first));
+    shard.act(Action::Resend(Resend { app, message, endpoint: EndpointRef::Id(endpoint.endpoint) }));
+    assert!(!shard.due_now(endpoint).contains(&first));
+}
+
+#[test]
+fn a_failed_probe_is_listed_once_and_leaves_the_schedule_alone() {
+    let mut shard = risen();
+    shard.apply(RaiseFormat { to: Format::SIX }.into());
+    let (event, endpoint) = (receive(&mut shard, "evt", "", 1).0.id, inboxes(&shard, "api")[0].endpoint);
+    shard.report_one(endpoint, event, 0, Verdict::Retry { after_us: DAY_US });
+    let state = |shard: &Shard| {
+        (shard.delivery(endpoint, event).unwrap().due, pending_delivery(&shard.rows, endpoint, event).unwrap())
+    };
+    let (before, mut probe) = (state(&shard), outcome(endpoint, event, 1, Verdict::Probed));
+    probe.answer.started_wall_ms += 15_000;
+    shard.report(vec![probe.clone(), probe]);
+    assert_eq!((state(&shard), shard.rows_of(Kind::Attempt)), (before, 2));
+}
+
+#[test]
+fn an_event_that_fails_after_each_wake_is_woken_by_fewer_and_fewer_probes() {
+    let wakes_in_ten_minutes = |format| {
+        let (mut shard, late) = (risen(), Verdict::Retry { after_us: DAY_US });
+        shard.apply(RaiseFormat { to: format }.into());
+        let (fatal, endpoint) = (receive(&mut shard, "fatal", "", 1).0.id, inboxes(&shard, "api")[0].endpoint);
+        shard.report_one(endpoint, fatal, 0, late);
+        let mut wakes = 0;
+        for number in 0..30 {
+            shard.now += 20_000_000;
+            let probed = receive(&mut shard, &number.to_string(), "", 1).0.id;
+            shard.report_one(endpoint, probed, 0, late);
+            shard.report_one(endpoint, probed, 1, Verdict::Succeeded);
+            shard.now += 1;
+            shard.apply(Command::RunPieces);
+            if shard.due_now(endpoint) == [fatal] {
+                wakes += 1;
+                shard.report_one(endpoint, fatal, wakes, Verdict::Retry { after_us: 0 });
+            }
+        }
+        wakes
+    };
+    assert_eq!([Format::FIVE, Format::SIX].map(wakes_in_ten_minutes), [30, 6]);
 }
 
 #[test]

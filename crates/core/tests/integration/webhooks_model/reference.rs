@@ -288,6 +288,7 @@ impl Reference {
             delivery.status = match outcome.verdict {
                 Verdict::Succeeded => DeliveryStatus::Succeeded,
                 Verdict::Exhausted | Verdict::Refused | Verdict::Gone => DeliveryStatus::Failed,
+                Verdict::Probed => unreachable!("the model has no inboxes"),
                 Verdict::Retry { after_us } => {
                     delivery.due = Some(ShardTime(now + after_us.max(1)));
                     DeliveryStatus::Pending

@@ -26,8 +26,23 @@ impl Shard {
         }
     }
 
+    /// Returns what was taken back, and the credits that the key has then.
+    pub fn revoke(&mut self, id: &str) -> Option<[u64; 2]> {
+        match self.apply(RevokeCredits { policy: "api".into(), key: "k".into(), id: id.into() }.into()) {
+            Reply::AddCredits(CreditsReply::Revoked { credits, revoked, .. }) => Some([revoked, credits]),
+            _ => None,
+        }
+    }
+
+    /// Returns what is left and what was revoked of each purchase, the oldest first.
+    pub fn purchases(&self) -> Vec<[u64; 2]> {
+        let query = PurchasesQuery { policy: "api".into(), key: "k".into(), after: None, limit: u32::MAX };
+        let listed = query.answer(&self.rows, ShardTime(self.now)).unwrap().unwrap().purchases;
+        listed.iter().rev().map(|it| [it.left, it.purchase.life.revoked.unwrap_or(0)]).collect()
+    }
+
     pub fn periods_page(&self, which: WhichPeriods, after: Option<Bytes>, limit: u32) -> PeriodsPage {
-        let query = PeriodsQuery { policy: "api".into(), revision: 1, which, after, limit };
+        let query = PeriodsQuery { policy: "api".into(), revision: 1, which, after, limit, created_revision: None };
         query.answer(&self.rows, ShardTime(self.now)).unwrap().unwrap()
     }
 

@@ -79,6 +79,7 @@ pub fn message(payload: &str) -> NewMessage {
         payload: Bytes::copy_from_slice(payload.as_bytes()),
         payload_retention_us: None,
         ordering_key: None,
+        plain_digest: None,
     }
 }
 
@@ -100,7 +101,7 @@ pub fn answered(status_code: u16) -> ReceiverAnswer {
 pub fn outcome(endpoint: EndpointKey, message: MessageId, tries_before: u16, verdict: Verdict) -> DeliveryOutcome {
     let status_code = match verdict {
         Verdict::Succeeded => 200,
-        Verdict::Retry { .. } | Verdict::Exhausted | Verdict::Refused => 500,
+        Verdict::Retry { .. } | Verdict::Exhausted | Verdict::Refused | Verdict::Probed => 500,
         Verdict::Gone => 410,
     };
     DeliveryOutcome {
@@ -528,7 +529,22 @@ pub fn receiving_for(event_id: &str, subscriber: u8, target: &str) -> Action {
         RouteAtArrival { path: "/hooks".to_owned().try_into().unwrap(), secrets: vec![1, 2], verified_by: vec![2] };
     let request =
         ReceivedRequest { target: target.to_owned(), headers: Vec::new(), body: Bytes::new(), route: Some(route) };
-    (event.message.payload, event.subscriber) = (codec::encode(&request), Some([subscriber; 32].into()));
+    (event.message.payload, event.digest) = (codec::encode(&request), Some([subscriber; 32].into()));
+    Action::Receive(event)
+}
+
+/// An event as [`receiving_for`] makes it, from format 6 on. The first of the `secrets` has verified it, and the others
+/// are related to that. The route has the secrets 1 and 2.
+pub fn receiving_signed(event_id: &str, secrets: &[u32], ordering_key: Option<&str>) -> Action {
+    let Action::Receive(mut event) = receiving_for(event_id, 1, "/hooks") else { unreachable!("it receives") };
+    event.message.ordering_key = ordering_key.map(str::to_owned);
+    event.subscriber = Some(Box::new(onceward_core::webhooks::InboxSubscriber {
+        event: std::array::from_fn(|at| event_id.as_bytes().get(at).copied().unwrap_or_default()).into(),
+        names: [[1; 32].into(), [2; 32].into()],
+        verified_by: secrets[..1].to_vec(),
+        related: secrets[1..].to_vec(),
+        others: [1, 2].into_iter().filter(|secret| !secrets.contains(secret)).collect(),
+    }));
     Action::Receive(event)
 }
 
@@ -538,5 +554,11 @@ pub fn receiving(event_id: &str, body: &str) -> Action {
     let request = ReceivedRequest { target: "/hooks?a".to_owned(), headers, body: body.to_owned().into(), route: None };
     let message = NewMessage { payload: onceward_core::codec::encode(&request), ..message_with_id(event_id, "") };
     let [gate, name] = ["api", "stripe"].map(|name| InboxName::parse(name).unwrap());
-    Action::Receive(Receive { inbox: Inbox::new(&gate, &name), message, retention_us: RETENTION_US, subscriber: None })
+    Action::Receive(Receive {
+        inbox: Inbox::new(&gate, &name),
+        message,
+        retention_us: RETENTION_US,
+        digest: None,
+        subscriber: None,
+    })
 }

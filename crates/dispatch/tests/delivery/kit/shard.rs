@@ -164,6 +164,7 @@ impl Shard {
             payload: Bytes::copy_from_slice(payload.as_bytes()),
             payload_retention_us: None,
             ordering_key: None,
+            plain_digest: None,
         };
         match self.act(Action::Publish(Publish { app: acme(), message, retention_us: 90 * DAY_US, only: None })) {
             WebhookReply::Published { message, .. } => message.id,

@@ -14,8 +14,15 @@ use crate::{
     gates::upstreams::{Target, Upstreams, request_to},
 };
 
-/// Returns `None` if the API doesn't know the credential. The error says why it has given no answer that counts.
-pub async fn ask(upstreams: &Upstreams, url: &str, credential: &str) -> Result<Option<Identity>, String> {
+pub enum Said {
+    Known(Identity),
+    Unknown,
+    /// The API can't read the credential. That may be its own mistake, so the key is not refused as unknown.
+    Unreadable(StatusCode),
+}
+
+/// The error says why the API has given no answer that counts.
+pub async fn ask(upstreams: &Upstreams, url: &str, credential: &str) -> Result<Said, String> {
     let origin = Url::parse(url).map_err(|error| error.to_string())?.origin().ascii_serialization();
     let server = upstreams.server(&origin).map_err(|why| format!("{origin} must be {why}"))?;
     let target = Target { servers: vec![server], connect_timeout: IDENTIFY_TIMEOUT, timeout: IDENTIFY_TIMEOUT };
@@ -33,9 +40,14 @@ pub async fn ask(upstreams: &Upstreams, url: &str, credential: &str) -> Result<O
     let status = answer.status();
     let body = Limited::new(answer.into_body(), IDENTITY_BYTES_MAX).collect().await;
     match status {
-        StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN | StatusCode::NOT_FOUND | StatusCode::GONE => Ok(None),
+        StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN | StatusCode::NOT_FOUND | StatusCode::GONE => {
+            Ok(Said::Unknown)
+        }
+        StatusCode::BAD_REQUEST | StatusCode::PAYLOAD_TOO_LARGE | StatusCode::UNPROCESSABLE_ENTITY => {
+            Ok(Said::Unreadable(status))
+        }
         _ if status.is_success() => {
-            read(&body.map_err(|error| format!("its answer can't be read: {error}"))?.to_bytes()).map(Some)
+            read(&body.map_err(|error| format!("its answer can't be read: {error}"))?.to_bytes()).map(Said::Known)
         }
         _ => Err(format!("it answers {status}, and must answer 200 or 401")),
     }

@@ -1,5 +1,5 @@
-//! Limits the unknown credentials of a client. Each new one is reserved until the API has answered, and costs nothing if
-//! it is real. Further ones wait for that, so one client may use any number of real keys at once.
+//! Limits the unknown credentials of a client. Each new one is reserved until the API has answered, and counts only if the
+//! API refuses it. Further ones wait for that, so one client may use any number of real keys at once.
 
 use std::{slice, sync::Arc, time::Duration};
 
@@ -63,8 +63,8 @@ impl Guess {
         Ok(None)
     }
 
-    pub async fn end(self, gateway: Arc<Gateway>, is_real: bool) {
-        let action = LeaseAction::Settle { cost: is_real.then_some(0) };
+    pub async fn end(self, gateway: Arc<Gateway>, is_unknown: bool) {
+        let action = LeaseAction::Settle { cost: (!is_unknown).then_some(0) };
         let items = vec![LeaseItem { policy: self.item.policy, key: self.item.key, action }];
         let command = LeaseCommand { request_id: self.request_id, items, by_tenant: false };
         // If this fails, it counts as a guess.

@@ -56,6 +56,8 @@ struct Memory {
     known: Cache<Known>,
     /// When the API was asked about each.
     unknown: Cache<Instant>,
+    /// When the API could not read each.
+    unreadable: Cache<Instant>,
     asking: HashMap<Digest, Shared<BoxFuture<'static, Outcome>>>,
     logged_at: Option<Instant>,
 }
@@ -88,7 +90,13 @@ impl Identities {
         }
         all.retain(|name, _| context.gates.named(name.as_str()).is_some());
         let (known, unknown) = (Cache::new(IDENTITIES_MAX), Cache::new(UNKNOWN_CREDENTIALS_MAX));
-        let memory = Mutex::new(Memory { known, unknown, asking: HashMap::new(), logged_at: None });
+        let memory = Mutex::new(Memory {
+            known,
+            unknown,
+            unreadable: Cache::new(UNKNOWN_CREDENTIALS_MAX),
+            asking: HashMap::new(),
+            logged_at: None,
+        });
         let directory = Arc::new(Directory { url: url.to_owned(), calls: Semaphore::new(IDENTIFY_CALLS_MAX), memory });
         all.insert(context.gate.name.clone(), directory.clone());
         directory
@@ -125,6 +133,7 @@ impl Identities {
                     return Ok(Some(it.identity));
                 }
                 None if memory.unknown.get(digest).is_some_and(|at| is_recent(*at)) => return Ok(None),
+                None if memory.unreadable.get(digest).is_some_and(|at| is_recent(*at)) => return Err(unavailable()),
                 _ => {}
             }
             let question =
@@ -186,32 +195,40 @@ impl Question {
             let asked_at = Instant::now();
             let admitted = if let Some(guess) = &self.guess { guess.admit(&self.gateway).await } else { Ok(()) };
             let is_admitted = admitted.is_ok();
-            let (outcome, label) = match admitted {
+            let (outcome, label, is_guess) = match admitted {
                 Ok(()) => self.call().await,
-                Err(problem) => (Err(problem), "limited"),
+                Err(problem) => (Err(problem), "limited", false),
             };
             self.gateway.api.frontend.metrics.identified(label);
             self.directory.note(self.digest, asked_at, &outcome);
             if let Some(guess) = self.guess.filter(|_| is_admitted) {
-                tokio::spawn(guess.end(self.gateway, matches!(outcome, Ok(Some(_)))));
+                tokio::spawn(guess.end(self.gateway, is_guess));
             }
             outcome
         });
         task.map(|ended| ended.unwrap_or_else(|_| Err(unavailable()))).boxed().shared()
     }
 
-    /// Returns the outcome, and its name in the metrics.
-    async fn call(&self) -> (Outcome, &'static str) {
+    /// Returns the outcome, its name in the metrics, and whether it counts as a guess.
+    async fn call(&self) -> (Outcome, &'static str, bool) {
         let asked = timeout(IDENTIFY_TIMEOUT, async {
             let _turn = self.directory.calls.acquire().await;
             call::ask(&self.gateway.upstreams, &self.directory.url, &self.credential).await
         });
         match asked.await.unwrap_or_else(|_| Err("it didn't answer in time".to_owned())) {
-            Ok(Some(identity)) => (Ok(Some(identity)), "known"),
-            Ok(None) => (Ok(None), "unknown"),
+            Ok(call::Said::Known(identity)) => (Ok(Some(identity)), "known", false),
+            Ok(call::Said::Unknown) => (Ok(None), "unknown", true),
+            Ok(call::Said::Unreadable(status)) => {
+                self.directory.log(&format!("it answers {status}, and must answer 200 or 401"));
+                // Each counts once, so an API that can't read any locks out no client that has a few keys.
+                let mut memory = self.directory.memory();
+                let is_new = memory.unreadable.get(self.digest).is_none();
+                memory.unreadable.insert(self.digest, Instant::now());
+                (Err(unavailable()), "failed", is_new)
+            }
             Err(why) => {
                 self.directory.log(&why);
-                (Err(unavailable()), "failed")
+                (Err(unavailable()), "failed", false)
             }
         }
     }

@@ -39,6 +39,7 @@ impl KeyedRequest {
             payload: message::check_payload(body)?,
             payload_retention_us: None,
             ordering_key: None,
+            plain_digest: None,
         };
         self.gateway
             .api

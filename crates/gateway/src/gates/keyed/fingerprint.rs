@@ -2,9 +2,9 @@
 
 use onceward_core::{
     format::{Capability, Format},
+    sha256::Sha256,
     system::Gate,
 };
-use sha2::{Digest, Sha256};
 
 use super::{ApiRequest, hex};
 use crate::gates::multipart;
@@ -40,7 +40,7 @@ impl Fingerprints {
 }
 
 fn hash<'p>(parts: impl IntoIterator<Item = &'p [u8]>) -> String {
-    let mut hash = Sha256::new();
+    let mut hash = Sha256::default();
     for part in parts {
         hash.update((part.len() as u64).to_be_bytes());
         hash.update(part);

@@ -13,7 +13,7 @@ mod report;
 mod tab;
 mod task;
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{borrow::Cow, collections::BTreeSet, sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
 use axum::http::HeaderMap;
@@ -38,7 +38,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::Instrument;
 
 use super::{
-    request_context::{RequestContext, ask, limits_of},
+    request_context::{RequestContext, ask},
     secret_id,
 };
 use crate::{
@@ -75,13 +75,13 @@ impl Leases {
         &self,
         context: &RequestContext<'_>,
         found: &Found<'_, '_>,
-        plan: &Plan,
+        plan: &Plan<'_>,
         told: &mut HeaderMap,
     ) -> Result<Taken, Problem> {
         if plan.checks.is_empty() {
             return Ok(Taken::default());
         }
-        let limits = limits_of(found, plan);
+        let limits = &plan.limits;
         let mut retries = limits.iter();
         loop {
             let (checked, taken) = if limits.iter().any(|limit| self.is_leased(context.gateway, limit)) {
@@ -135,7 +135,7 @@ impl Leases {
     async fn reserve(
         &self,
         context: &RequestContext<'_>,
-        limits: &[LimitSpec],
+        limits: &[Cow<'_, LimitSpec>],
         checks: &[CheckItem],
         read_on: ReadOn,
     ) -> (Checked, Taken) {

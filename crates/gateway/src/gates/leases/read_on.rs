@@ -1,7 +1,7 @@
 //! A call with leases goes on for a while after its client has left. The API works on, and its answer has yet to tell
 //! the cost.
 
-use std::{sync::Arc, time::Duration};
+use std::{pin::pin, sync::Arc, time::Duration};
 
 use axum::body::Body;
 use http_body_util::BodyExt;
@@ -18,16 +18,22 @@ pub struct ReadOn {
 
 impl ReadOn {
     /// Reads a body to its end once it is there. It is dropped at once if the node has no place for it.
-    pub(super) fn spawn(self, report: &Report, body: impl Future<Output = Option<Body>> + Send + 'static) {
+    pub(super) fn spawn(self, report: Arc<Report>, body: impl Future<Output = Option<Body>> + Send + 'static) {
         let place = self.places.try_acquire_owned().ok().filter(|_| !self.time.is_zero());
         report.seen().is_cut_off = place.is_none();
         let (Some(place), Ok(runtime)) = (place, Handle::try_current()) else { return };
-        runtime.spawn(timeout(self.time, async move {
-            let (_place, mut body, mut bytes) = (place, body.await?, 0);
-            while bytes <= READ_ON_BYTES_MAX {
-                bytes += body.frame().await?.ok()?.data_ref().map_or(0, bytes::Bytes::len);
-            }
-            Some(())
-        }));
+        runtime.spawn(async move {
+            // The leases are settled when the call or its body is dropped.
+            let (_place, mut call, mut body, mut bytes) = (place, pin!(body), Body::empty(), 0);
+            let exceeding = async {
+                body = call.as_mut().await?;
+                while bytes <= READ_ON_BYTES_MAX {
+                    bytes += body.frame().await?.ok()?.data_ref().map_or(0, bytes::Bytes::len);
+                }
+                Some(())
+            };
+            let has_ended = timeout(self.time, exceeding).await == Ok(None);
+            report.seen().is_cut_off = !has_ended;
+        });
     }
 }

@@ -1,6 +1,9 @@
 //! What is known about a call, and what it therefore costs under each of its limits.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::{
+    borrow::Borrow,
+    sync::{Mutex, MutexGuard, PoisonError},
+};
 
 use axum::http::{HeaderMap, HeaderName, StatusCode};
 use onceward_core::{
@@ -25,7 +28,7 @@ pub struct Seen {
     pub is_sent: bool,
     /// The answer was read to its end.
     pub is_whole: bool,
-    /// The client has left, and the gate has not read on.
+    /// The client has left, and the gate has not read on to the end.
     pub is_cut_off: bool,
     status: Option<StatusCode>,
     header: Reading,
@@ -33,11 +36,12 @@ pub struct Seen {
 }
 
 impl Report {
-    pub fn new(items: &[CheckItem], limits: &[LimitSpec]) -> Report {
+    pub fn new(items: &[CheckItem], limits: &[impl Borrow<LimitSpec>]) -> Report {
         let is_leased = |item: &CheckItem| {
             items.iter().any(|other| other.options.lease_us.is_some() && other.is_on_counter_of(item))
         };
-        let lines = items.iter().zip(limits).filter(|(item, _)| is_leased(item));
+        let lines =
+            items.iter().zip(limits.iter().map(Borrow::<LimitSpec>::borrow)).filter(|(item, _)| is_leased(item));
         Report { lines: lines.map(|(item, limit)| (item.clone(), limit.clone())).collect(), seen: Mutex::default() }
     }
 
@@ -97,6 +101,10 @@ impl Seen {
         let (reading, text, is_final) = match options.settle {
             None => return estimate,
             Some(CostSource::Header) => (self.header, 0, self.status.is_some()),
+            // The text of an error is no output, and may repeat the prompt.
+            Some(source) if self.status.is_some_and(|status| !status.is_success()) => {
+                (self.body.total(source), 0, self.is_whole)
+            }
             Some(source) => (self.body.total(source), self.body.unreported(), self.is_whole),
         };
         // A prompt and a model's reasoning show only in the usage, which a client must not be able to avoid.

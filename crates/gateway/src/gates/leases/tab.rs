@@ -86,7 +86,7 @@ impl Drop for Waiting {
         if let Some((mut tab, call)) = self.0.take()
             && let Some(read_on) = tab.read_on.take()
         {
-            read_on.spawn(&tab.report.clone(), async move { Some(tab.follow(call.await).ok()?.into_body()) });
+            read_on.spawn(tab.report.clone(), async move { Some(tab.follow(call.await).ok()?.into_body()) });
         }
     }
 }
@@ -104,7 +104,7 @@ impl Drop for Watched {
         {
             let rest =
                 Watched { body: std::mem::take(&mut self.body), tab: self.tab.take(), reads_body: self.reads_body };
-            read_on.spawn(&report, async { Some(Body::new(rest)) });
+            read_on.spawn(report, async { Some(Body::new(rest)) });
         }
     }
 }

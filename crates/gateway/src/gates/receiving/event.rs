@@ -1,9 +1,4 @@
 //! Makes the event that is stored of a verified request.
-//!
-//! A request is a duplicate only if both its id and its subscriber are known. The subscriber is all that an app could
-//! tell two subscriptions apart by, and that a retry leaves as it was.
-
-use std::net::IpAddr;
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
 use bytes::Bytes;
@@ -12,22 +7,18 @@ use onceward_core::{
     codec,
     format::Capability,
     gates::KeyTemplate,
+    sha256::Sha256,
     webhooks::{
         Inbox, Name, NewMessage, Receive, ReceivedRequest, RouteAtArrival,
         bounds::{NAME_BYTES_MAX, ORDERING_KEY_BYTES_MAX},
     },
 };
-use ring::digest;
 
 use super::{
     Reception,
-    scheme::Scheme,
     signer::{Signer, hash_secret},
 };
-use crate::gates::{
-    head::RequestParts,
-    request_context::{RequestContext, host_of},
-};
+use crate::gates::{head::RequestParts, request_context::RequestContext};
 
 /// The type of an event whose provider names none.
 const UNTYPED: &str = "event";
@@ -55,8 +46,8 @@ impl Reception<'_> {
         let headers = headers.iter().filter(|(name, _)| is_kept(name)).map(owned).collect();
         let route = self.context.gateway.api.service.format().has(Capability::Subscribers).then(|| RouteAtArrival {
             path: self.found.route.path.clone(),
-            secrets: fingerprints.clone(),
-            verified_by: verified_by.iter().map(|number| fingerprints[*number]).collect(),
+            secrets: fingerprints.present.clone(),
+            verified_by: verified_by.iter().map(|number| fingerprints.present[*number]).collect(),
         });
         ReceivedRequest { target, headers, body, route }
     }
@@ -64,27 +55,30 @@ impl Reception<'_> {
     pub(super) fn event(
         &self,
         inbox: &Inbox,
-        scheme: &Scheme,
+        signer @ Signer { scheme, .. }: &Signer,
         signed_id: Option<&str>,
         request: ReceivedRequest,
     ) -> Receive {
         let RequestContext { gates, head, sender, gateway, .. } = self.context;
         let (parts, secret) = (RequestParts::new(head, *sender, &request.body, None), hash_secret(gates));
         let fill = |template: &KeyTemplate| self.found.fill(template, &parts, secret);
-        let event_id = match signed_id.map(str::to_owned).or_else(|| scheme.event_id.iter().find_map(fill)) {
-            Some(id) => Name::parse(&id).unwrap_or_else(|_| hashed([id.as_bytes()])),
-            None => {
-                let url = self.spec.public_url.iter().flat_map(|_| [request.target.as_bytes(), b" "]);
-                hashed(url.chain(without_numbers_of(scheme.attempt_member.as_deref(), &request.body)))
-            }
+        let named_id = signed_id.map(str::to_owned).or_else(|| scheme.event_id.iter().find_map(fill));
+        let body = || without_numbers_of(scheme.attempt_member.as_deref(), &request.body);
+        let event_id = match &named_id {
+            Some(id) => Name::parse(id).unwrap_or_else(|_| hashed([id.as_bytes()])),
+            None => hashed(self.spec.public_url.iter().flat_map(|_| [request.target.as_bytes(), b" "]).chain(body())),
         };
         let named_type = scheme.event_type.iter().find_map(fill);
-        let subscriber = request.route.is_some().then(|| {
-            // A balancer may call each node by its address.
-            let host = Some(host_of(head)).filter(|host| host.trim_matches(['[', ']']).parse::<IpAddr>().is_err());
-            let url = (host, Vec::from_iter(self.found.open_segments()), request.path_and_query().1);
-            let named = Vec::from_iter(scheme.subscriber.iter().map(fill));
-            sha256([&codec::encode(&(&event_id, &named_type, url, named))[..]]).into()
+        let digest = request
+            .route
+            .is_some()
+            .then(|| self.digest_of_format5(scheme, (&event_id, &named_type), &request, fill).into());
+        let has_secrets = gateway.api.service.format().has(Capability::SubscriberSecrets);
+        let subscriber = request.route.as_ref().filter(|_| has_secrets).map(|route| {
+            // The shown id has the URL as it was spelled, and a signature may fit several spellings.
+            let id =
+                if named_id.is_none() && self.spec.public_url.is_some() { hashed(body()) } else { event_id.clone() };
+            Box::new(self.subscriber(signer, (&id, &named_type), &request, &route.verified_by, fill))
         });
         let ordering_key = self.spec.ordering_key.as_ref().and_then(fill);
         let retention_us = gateway.api.webhooks.retention_us();
@@ -95,10 +89,11 @@ impl Reception<'_> {
             tags: Vec::new(),
             payload: codec::encode(&request),
             payload_retention_us: Some(retention_us),
+            plain_digest: None,
             ordering_key: ordering_key
                 .map(|key| if key.len() > ORDERING_KEY_BYTES_MAX { secret.hash(key) } else { key }),
         };
-        Receive { inbox: inbox.clone(), message, retention_us, subscriber }
+        Receive { inbox: inbox.clone(), message, retention_us, digest, subscriber }
     }
 }
 
@@ -114,14 +109,9 @@ fn without_numbers_of<'b>(member: Option<&str>, mut body: &'b [u8]) -> Vec<&'b [
     parts
 }
 
-fn sha256<'p>(parts: impl IntoIterator<Item = &'p [u8]>) -> [u8; 32] {
-    let mut context = digest::Context::new(&digest::SHA256);
-    parts.into_iter().for_each(|part| context.update(part));
-    context.finish().as_ref().try_into().expect("it has 32 bytes")
-}
-
 fn hashed<'p>(parts: impl IntoIterator<Item = &'p [u8]>) -> Name {
-    Name::parse(&format!("sha256-{}", hex::encode(sha256(parts)))).expect("it has only letters, digits and a hyphen")
+    Name::parse(&format!("sha256-{}", hex::encode(Sha256::of(parts))))
+        .expect("it has only letters, digits and a hyphen")
 }
 
 /// Writes a type such as `orders/create` or `Push Hook` with the characters that event types may have.

@@ -10,17 +10,17 @@ use bytes::{Bytes, BytesMut};
 use futures::future::BoxFuture;
 use http_body_util::BodyExt;
 use onceward_core::{
-    gates::{HostHeader, Pattern, RouteSpec},
+    gates::{HostHeader, RouteSpec},
     system::Gate,
-    webhooks::{Inbox, ReceivedRequest, bounds::ANSWER_BYTES_MAX},
+    webhooks::{Inbox, bounds::ANSWER_BYTES_MAX},
 };
-use onceward_dispatch::{InboxEvent, InboxLimits, Upstreams};
+use onceward_dispatch::{InboxEvent, InboxLimits, Unanswered, Upstreams};
 use tokio::time::timeout;
 
 use super::{
     MESSAGE_ID,
+    destination::Destination,
     signature::{Content, Wrong},
-    signer::{Signer, choose},
     token::hide,
 };
 use crate::{
@@ -45,23 +45,35 @@ impl Upstreams for GateUpstreams {
     fn limits(&self, inbox: &Inbox) -> Option<InboxLimits> {
         let (gates, (gate, name)) = (self.0.upgrade()?.api.service.gates_here()?, inbox.names());
         let gate = gates.named(gate)?;
-        let (_, spec) = gate.spec.route_of_inbox(name)?;
-        Some(InboxLimits { rate: spec.rate_limit, concurrency: spec.concurrency, gate_revision: gate.revision })
+        // The events of an inbox without a route may go to any route, so they keep to the limits of all.
+        let own = gate.spec.route_of_inbox(name).is_some();
+        let specs = || gate.spec.receiving().map(|(_, spec)| spec).filter(|spec| !own || spec.inbox.as_str() == name);
+        let rate = specs().filter_map(|spec| spec.rate_limit).min();
+        Some(InboxLimits {
+            rate,
+            concurrency: specs().map(|spec| spec.concurrency).min()?,
+            gate_revision: gate.revision,
+        })
     }
 
-    fn hand_on<'a>(&'a self, inbox: &'a Inbox, event: InboxEvent) -> BoxFuture<'a, Result<Response<Bytes>, String>> {
-        Box::pin(async move { hand_on(&*self.0.upgrade().ok_or("the node is stopping")?, inbox, event).await })
+    fn hand_on<'a>(
+        &'a self,
+        inbox: &'a Inbox,
+        event: InboxEvent,
+    ) -> BoxFuture<'a, Result<Response<Bytes>, Unanswered>> {
+        Box::pin(async move {
+            let gateway = self.0.upgrade().ok_or_else(|| Unanswered::unsent("the node is stopping"))?;
+            hand_on(&gateway, inbox, event).await
+        })
     }
 }
 
-async fn hand_on(gateway: &Gateway, inbox: &Inbox, event: InboxEvent) -> Result<Response<Bytes>, String> {
-    let (gates, (gate, name)) =
-        (gateway.api.service.gates_here().ok_or("this node doesn't know its gates yet")?, inbox.names());
-    let gate = gates.named(gate).ok_or_else(|| format!("there is no gate {gate}"))?;
-    let (route, spec) =
-        gate.spec.route_of_inbox(name).ok_or_else(|| format!("no route of the gate has the inbox {name}"))?;
-    let signer = Signer::of(spec, &gateway.api.vault, &gates)?;
-    let secrets = choose(&signer.fingerprints, event.request.route.as_ref(), event.tries);
+async fn hand_on(gateway: &Gateway, inbox: &Inbox, event: InboxEvent) -> Result<Response<Bytes>, Unanswered> {
+    let (gates, (gate, name)) = (gateway.api.service.gates_here(), inbox.names());
+    let gates = gates.ok_or_else(|| Unanswered::unsent("this node doesn't know its gates yet"))?;
+    let gate = gates.named(gate).ok_or_else(|| Unanswered::unsent(format!("there is no gate {gate}")))?;
+    let Destination { route, spec, signer, secrets, target, other_target } =
+        Destination::of(&event, (&gate.spec, name), &gateway.api.vault, &gates).map_err(Unanswered::unsent)?;
     let token = signer.scheme.token.as_ref().zip(secrets.first().map(|number| &signer.secrets[*number]));
     let keys: Vec<_> = secrets.iter().map(|number| signer.keys[*number].clone()).collect();
     let signed = |mut target: String| {
@@ -82,26 +94,14 @@ async fn hand_on(gateway: &Gateway, inbox: &Inbox, event: InboxEvent) -> Result<
         headers::frame(&mut headers, &Method::POST, &body);
         Ok::<_, String>(request_to(&Method::POST, &uri, headers, body))
     };
-    let (first, other) = targets(&event.request, &route.path);
-    let mut answer = call(gateway, gate, route, signed(first)?).await?;
-    if let Some(other) = other.filter(|_| matches!(answer.status().as_u16(), 300..400 | 404 | 405)) {
-        answer = call(gateway, gate, route, signed(other)?).await?;
+    let mut answer = call(gateway, gate, route, signed(target).map_err(Unanswered::unsent)?).await?;
+    if let Some(other) = other_target.filter(|_| matches!(answer.status().as_u16(), 300..400 | 404 | 405)) {
+        answer = call(gateway, gate, route, signed(other).map_err(Unanswered::unsent)?).await?;
     }
     if let Some((_, secret)) = token {
         hide(answer.body_mut(), secret);
     }
     Ok(answer.map(BytesMut::freeze))
-}
-
-/// Returns where an event goes, and where to try it if the upstream doesn't know that path.
-///
-/// If the route's path was edited since the event came, the event follows. Otherwise the provider's spelling is first.
-fn targets(request: &ReceivedRequest, pattern: &Pattern) -> (String, Option<String>) {
-    let ((path, query), former) = (request.path_and_query(), request.route.as_ref().map(|then| &then.path));
-    match pattern.respell(path, former).map(|path| path + query).filter(|target| *target != request.target) {
-        Some(respelled) if former.is_some_and(|former| former != pattern) => (respelled, None),
-        respelled => (request.target.clone(), respelled),
-    }
 }
 
 fn headers_of(event: &InboxEvent, gate: &Gate) -> HeaderMap {
@@ -122,12 +122,14 @@ async fn call(
     gate: &Gate,
     route: &RouteSpec,
     request: Request<Body>,
-) -> Result<Response<BytesMut>, String> {
-    let target = gateway.target(gate, route).map_err(|_| "gates.upstreams of this node doesn't allow the upstream")?;
+) -> Result<Response<BytesMut>, Unanswered> {
+    let target = gateway
+        .target(gate, route)
+        .map_err(|_| Unanswered::unsent("gates.upstreams of this node doesn't allow the upstream"))?;
     let answer = gateway.upstreams.pass(&target, request).await.map_err(|error| match error {
-        CallError::NotSent => "the upstream can't be reached; the node's log says why",
+        CallError::NotSent => Unanswered::unsent("the upstream can't be reached; the node's log says why"),
         CallError::Lost | CallError::BrokenRequest | CallError::Unmetered => {
-            "the upstream didn't answer; the node's log says why"
+            Unanswered { why: "the upstream didn't answer; the node's log says why".to_owned(), was_sent: true }
         }
     })?;
     let ((head, mut body), mut kept) = (answer.into_parts(), BytesMut::new());

@@ -2,12 +2,15 @@
 //!
 //! - [`scheme`], [`signature`], [`token`]: how providers prove who they are; `presets.json` has the known ones
 //! - [`signer`]: the secrets of a route
-//! - [`event`]: what is stored of a request, and what makes it a duplicate
+//! - [`event`]: what is stored of a request
+//! - [`subscriber`], [`format5`]: what makes it a duplicate
 //! - [`handshake`]: the requests with which providers try a URL
 //! - [`inboxes`]: what a node keeps in memory for each inbox
-//! - [`hand_on`]: the attempts to deliver stored events to the upstream
+//! - [`destination`], [`hand_on`]: the attempts to deliver stored events to the upstream
 
+mod destination;
 mod event;
+mod format5;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
 pub mod hand_on;
@@ -16,6 +19,7 @@ pub mod inboxes;
 pub(super) mod scheme;
 mod signature;
 mod signer;
+mod subscriber;
 mod token;
 
 use axum::{
@@ -39,7 +43,7 @@ use onceward_shard::WebhookCall;
 use scheme::{Handshake, Scheme, Signed};
 use signature::{Claimed, Content, Wrong};
 use signer::Signer;
-pub use signer::reveal;
+pub use signer::{Fingerprints, reveal, unique};
 use token::Token;
 use tokio::{
     task::yield_now,
@@ -206,7 +210,7 @@ impl Reception<'_> {
             return Ok(Taken::ForUpstream(body));
         }
         let request = self.request(signer, &verified_by, target, headers, body);
-        let event = self.event(inbox, scheme, signed_id, request);
+        let event = self.event(inbox, signer, signed_id, request);
         drop(turn);
         Ok(self.store(event).await?)
     }

@@ -10,6 +10,9 @@ use url::{Position, Url, form_urlencoded};
 use super::scheme::{Scheme, Signed};
 use crate::bounds::FORM_FIELDS_MAX;
 
+/// The parameter in which a URL has the hash of a body that is no form.
+pub(super) const BODY_HASH: &str = "bodySHA256";
+
 /// What is wrong with a request. Each text is a sentence for the owner of the gate.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Wrong {
@@ -147,8 +150,13 @@ impl Scheme {
     }
 
     fn url(&self, content: Content<'_>) -> String {
+        self.as_signed([content.public_url, content.target].concat())
+    }
+
+    /// Writes a URL or a part of one as it is signed.
+    pub fn as_signed(&self, url: String) -> String {
         let decode = |url: String, char: char| url.replace(&format!("%{:02X}", u32::from(char)), &char.to_string());
-        self.url_decoded.chars().fold([content.public_url, content.target].concat(), decode)
+        self.url_decoded.chars().fold(url, decode)
     }
 
     /// Returns the names and values of a form's fields, sorted and joined. Any other body has its hash in the signed
@@ -158,7 +166,7 @@ impl Scheme {
             return Ok(String::new());
         }
         let query = target.split_once('?').unwrap_or_default().1;
-        if let Some((_, hash)) = form_urlencoded::parse(query.as_bytes()).find(|(name, _)| name == "bodySHA256") {
+        if let Some((_, hash)) = form_urlencoded::parse(query.as_bytes()).find(|(name, _)| name == BODY_HASH) {
             return match hash == hex::encode(digest::digest(&digest::SHA256, body)) {
                 true => Ok(String::new()),
                 false => Err(Wrong::Secret("the body doesn't have the hash in bodySHA256".to_owned())),

@@ -1,10 +1,10 @@
 //! The scheme and the secrets of a route, and which of the secrets an event is handed on with.
 
-use std::borrow::Cow;
+use std::{borrow::Cow, iter};
 
 use bytes::Bytes;
 use onceward_core::{
-    gates::{HashSecret, ReceiveSpec},
+    gates::{HashSecret, ReceiveSpec, bounds::SECRETS_MAX},
     webhooks::{RouteAtArrival, Sealed, Use},
 };
 use onceward_dispatch::Vault;
@@ -19,8 +19,14 @@ pub(super) struct Signer {
     pub scheme: Cow<'static, Scheme>,
     pub secrets: Vec<Bytes>,
     pub keys: Vec<hmac::Key>,
-    /// They stay the same when a secret is encrypted anew.
-    pub fingerprints: Vec<u32>,
+    pub fingerprints: Fingerprints,
+}
+
+/// The secrets of a route, by names that stay the same when a secret is encrypted anew.
+pub struct Fingerprints {
+    pub present: Vec<u32>,
+    /// Pairs of a secret and its successor. The route may have lost the first, but not the second.
+    pub successors: Vec<(u32, u32)>,
 }
 
 pub fn reveal(vault: &Vault, secret: &Sealed) -> Result<Bytes, String> {
@@ -35,12 +41,10 @@ impl Signer {
     /// The error says why this node can't use the route.
     pub(super) fn of(spec: &ReceiveSpec, vault: &Vault, gates: &Gates) -> Result<Signer, String> {
         let scheme = Scheme::of(&spec.signed_by).map_err(|why| format!("the route's provider or scheme {why}"))?;
-        let secrets: Vec<Bytes> = spec.secrets.iter().map(|secret| reveal(vault, secret)).collect::<Result<_, _>>()?;
+        let secrets = reveal_all(spec, vault)?;
         let keys = secrets.iter().map(|secret| scheme.key(secret)).collect::<Result<_, _>>();
         let keys = keys.map_err(|why| format!("a secret of the route {why}"))?;
-        let fingerprint =
-            |secret| u32::from_str_radix(&hash_secret(gates).hash(secret)[..8], 16).expect("it is hexadecimal");
-        Ok(Signer { scheme, keys, fingerprints: secrets.iter().map(fingerprint).collect(), secrets })
+        Ok(Signer { scheme, keys, fingerprints: Fingerprints::new(spec, &secrets, hash_secret(gates)), secrets })
     }
 
     /// Returns the number of the secret that is this token.
@@ -50,30 +54,91 @@ impl Signer {
     }
 }
 
-/// Returns the numbers of the `present` secrets that an attempt is signed with.
-///
-/// These are the ones that have verified the event. If a rotation has removed them, they are those that were added
-/// since, or else all. Such substitutes take turns, because some SDKs read only one signature.
-pub(super) fn choose(present: &[u32], then: Option<&RouteAtArrival>, tries: u16) -> Vec<usize> {
-    let verified_by = then.into_iter().flat_map(|then| &then.verified_by);
-    let own: Vec<usize> = verified_by.filter_map(|own| present.iter().position(|secret| secret == own)).collect();
-    if !own.is_empty() {
-        return own;
-    }
-    let is_added = |number: &usize| then.is_some_and(|then| !then.secrets.contains(&present[*number]));
-    let (added, others): (Vec<_>, Vec<_>) = (0..present.len()).partition(is_added);
-    let mut substitutes = if added.is_empty() { others } else { added };
-    let turn = usize::from(tries) % substitutes.len().max(1);
-    substitutes.rotate_left(turn);
-    substitutes
+fn reveal_all(spec: &ReceiveSpec, vault: &Vault) -> Result<Vec<Bytes>, String> {
+    spec.secrets.iter().map(|secret| reveal(vault, secret)).collect()
 }
 
-#[test]
-fn another_secret_signs_only_if_the_route_has_lost_the_one_that_verified() {
-    let path = onceward_core::gates::Pattern::parse("/").unwrap();
-    let then = RouteAtArrival { path, secrets: vec![10, 20], verified_by: vec![20] };
-    for (present, expected) in [(&[10, 20][..], 1), (&[30, 10, 20], 2), (&[10, 30], 1), (&[10], 0)] {
-        assert_eq!([0, 1].map(|tries| choose(present, Some(&then), tries)), [[expected]; 2], "{present:?}");
+impl Fingerprints {
+    /// Returns `None` if this node can't decrypt the route's secrets.
+    pub fn of(spec: &ReceiveSpec, vault: &Vault, key: &HashSecret) -> Option<Fingerprints> {
+        Some(Fingerprints::new(spec, &reveal_all(spec, vault).ok()?, key))
     }
-    assert_eq!([0, 1].map(|tries| choose(&[10, 20], None, tries)), [[0, 1], [1, 0]]);
+
+    fn new(spec: &ReceiveSpec, secrets: &[Bytes], key: &HashSecret) -> Fingerprints {
+        let fingerprint = |secret| u32::from_str_radix(&key.hash(secret)[..8], 16).expect("it is hexadecimal");
+        let present: Vec<u32> = secrets.iter().map(fingerprint).collect();
+        let named = spec.succession.named.iter().filter_map(|(secret, next)| Some((*present.get(*secret)?, *next)));
+        let all = named.chain(spec.succession.retired.iter().copied());
+        let successors = all.filter_map(|(secret, next)| Some((secret, *present.get(next)?))).collect();
+        Fingerprints { present, successors }
+    }
+
+    /// Returns a secret, its successor, the successor of that, and so on.
+    pub fn line(&self, secret: u32) -> impl Iterator<Item = u32> {
+        let next = |secret: &u32| self.successors.iter().find(|(known, _)| known == secret).map(|(_, next)| *next);
+        iter::successors(Some(secret), next).take(SECRETS_MAX + 1)
+    }
+
+    pub fn number_of(&self, secret: u32) -> Option<usize> {
+        self.present.iter().position(|present| *present == secret)
+    }
+
+    /// Returns the other secrets that lead to the same successor as one of these.
+    pub(super) fn related_to(&self, secrets: &[u32]) -> Vec<u32> {
+        let is_related = |other: &u32| {
+            !secrets.contains(other) && secrets.iter().any(|own| self.line(*own).last() == self.line(*other).last())
+        };
+        unique(self.successors.iter().flat_map(|(secret, next)| [*secret, *next]).filter(is_related))
+    }
+
+    /// Returns the numbers of the secrets that sign for these: their last successors, or else they themselves.
+    pub(super) fn signing_for(&self, secrets: &[u32]) -> Vec<usize> {
+        unique(secrets.iter().filter_map(|secret| self.number_of(self.line(*secret).last()?)))
+    }
+
+    /// Returns the numbers of the secrets that sign an event whose own secret was removed without a successor.
+    ///
+    /// They are those that were added since, or else all. They take turns, because some SDKs read only one signature.
+    pub(super) fn substitutes(&self, then: Option<&RouteAtArrival>, tries: u16) -> Vec<usize> {
+        let is_added = |secret: &u32| then.is_some_and(|then| !then.secrets.contains(secret));
+        let (added, others): (Vec<_>, Vec<_>) = self.present.iter().copied().partition(is_added);
+        let mut substitutes = self.signing_for(if added.is_empty() { &others } else { &added });
+        let turn = usize::from(tries) % substitutes.len().max(1);
+        substitutes.rotate_left(turn);
+        substitutes
+    }
+}
+
+/// Returns the first of each kind, in their order.
+pub fn unique<T: PartialEq>(all: impl Iterator<Item = T>) -> Vec<T> {
+    all.fold(Vec::new(), |mut kept, item| {
+        if !kept.contains(&item) {
+            kept.push(item);
+        }
+        kept
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_successor_signs_and_all_that_lead_to_it_are_related() {
+        let route = Fingerprints { present: vec![10, 20, 30, 40], successors: vec![(20, 30), (30, 40), (5, 20)] };
+        assert_eq!([5, 20, 40, 10].map(|secret| route.signing_for(&[secret])), [[3], [3], [3], [0]]);
+        assert_eq!(route.signing_for(&[6, 20, 10, 30]), [3, 0]);
+        assert_eq!([route.related_to(&[30]), route.related_to(&[10])], [vec![20, 40, 5], vec![]]);
+    }
+
+    #[test]
+    fn the_substitutes_of_a_lost_secret_are_the_added_ones_or_else_all_in_turn() {
+        let path = onceward_core::gates::Pattern::parse("/").unwrap();
+        let then = RouteAtArrival { path, secrets: vec![10, 20], verified_by: vec![20] };
+        let with = |present: &[u32]| Fingerprints { present: present.to_vec(), successors: Vec::new() };
+        for (present, expected) in [(&[10, 30][..], 1), (&[10], 0)] {
+            assert_eq!([0, 1].map(|tries| with(present).substitutes(Some(&then), tries)), [[expected]; 2]);
+        }
+        assert_eq!([0, 1].map(|tries| with(&[10, 20]).substitutes(None, tries)), [[0, 1], [1, 0]]);
+    }
 }

@@ -22,7 +22,7 @@ use crate::{
         head::Sender,
         identify::account_header,
         refusal,
-        request_context::{RequestContext, limits_of},
+        request_context::RequestContext,
     },
 };
 
@@ -121,14 +121,18 @@ async fn decide(
         added.extend(headers);
         return Ok(());
     }
-    let found = context.find()?;
+    let mut found = context.find()?;
+    context.follow_method_field(&mut found, &[])?;
     if found.route.receive.is_some() {
         let path = &found.route.path;
         return Err(Problem::invalid(format!(
             "the route {path} receives webhooks: its requests must pass through the gate"
         )));
     }
-    if (found.route.idempotency.is_some() || found.reads_body()) && cors::asked_method(context.head).is_none() {
+    let has_key = found.idempotency().is_some() && context.head.headers.contains_key("idempotency-key");
+    if (found.route.idempotency.is_some() || has_key || found.reads_body())
+        && cors::asked_method(context.head).is_none()
+    {
         return Err(Problem::invalid(format!(
             "the route {} has idempotency, or a limit by a part of the body: its requests must pass through the gate",
             found.route.path
@@ -136,7 +140,7 @@ async fn decide(
     }
     let mut plan = context.plan(&found, &[]).await?;
     // The limit of preflights is the gate's own, whatever keys the proxy's token is bound to.
-    for (limit, item) in limits_of(&found, &plan).iter().zip(&plan.checks) {
+    for (limit, item) in plan.limits.iter().zip(&plan.checks) {
         if let Some(field) = limit.options.field_for_answer() {
             return Err(Problem::invalid(format!(
                 "the route {} has a limit with {field}, which needs the answer of the API: its requests must pass through the gate",

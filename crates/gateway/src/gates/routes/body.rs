@@ -270,7 +270,7 @@ pub fn parse(upstreams: &Upstreams, secrets: Secrets<'_>, name: &GateName, body:
     let host_headers = [("client", HostHeader::Client), ("upstream", HostHeader::Upstream)];
     let host_header = reader.either(body.host_header, "host_header", host_headers);
     let hosts = match body.hosts {
-        Field::Absent => vec![ANY_HOST.to_owned()],
+        Field::Absent | Field::Null => vec![ANY_HOST.to_owned()],
         given => reader.texts(given, "hosts", "a list of names"),
     };
     let account = reader.optional(body.account, "account", "a template like \"{header.x-api-key|hash}\"");
@@ -286,7 +286,8 @@ pub fn parse(upstreams: &Upstreams, secrets: Secrets<'_>, name: &GateName, body:
     }
     let routes = reader.required(body.routes, "routes", "a list of 1 to 200 routes");
     let routes = reader.objects(routes, "routes").into_iter().filter_map(|(at, route)| reader.route(&at, route));
-    let routes = routes.collect();
+    let mut routes: Vec<_> = routes.collect();
+    reader.remember_secrets(&mut routes);
     let upstream = servers.next();
     let identify =
         reader.optional(body.identify, "identify", "an object").and_then(|it| reader.identify(upstreams, it));
@@ -341,7 +342,11 @@ impl Reader<'_> {
     }
 
     /// The members of each object in a list, with their paths.
-    fn objects<T, const MAX: usize>(&mut self, list: Option<Elements<Object<T>, MAX>>, at: &str) -> Vec<(String, T)>
+    pub(super) fn objects<T, const MAX: usize>(
+        &mut self,
+        list: Option<Elements<Object<T>, MAX>>,
+        at: &str,
+    ) -> Vec<(String, T)>
     where
         Object<T>: for<'de> FromJson<'de>,
     {
@@ -456,17 +461,21 @@ impl Reader<'_> {
         let of_provider =
             receive.as_ref().map(|it| if it.verify_token.is_some() { &["GET", "POST"][..] } else { &["POST"] });
         let methods = match route.methods {
-            Field::Absent if of_provider.is_some() => {
+            Field::Absent | Field::Null if of_provider.is_some() => {
                 of_provider.into_iter().flatten().map(|it| (*it).to_owned()).collect()
             }
-            Field::Absent if is_keyed => vec!["POST".to_owned(), "PATCH".to_owned()],
-            given => self.texts(given, &path("methods"), "a list like [\"POST\"]"),
+            Field::Absent | Field::Null if is_keyed => vec!["POST".to_owned(), "PATCH".to_owned()],
+            given => self
+                .texts(given, &path("methods"), "a list like [\"POST\"]")
+                .iter()
+                .map(|it| it.to_ascii_uppercase())
+                .collect(),
         };
         for (number, method) in methods.iter().enumerate() {
             if !(1..=32).contains(&method.len())
                 || !method.bytes().all(|byte| byte.is_ascii_uppercase() || byte == b'-')
             {
-                self.validator.refuse(format!("{at}.methods[{number}]"), "must be a method in capitals, like POST");
+                self.validator.refuse(format!("{at}.methods[{number}]"), "must be a method like POST");
             }
         }
         if let Some(sent) = of_provider.filter(|sent| !sent.iter().eq(BTreeSet::from_iter(&methods))) {
@@ -543,7 +552,7 @@ impl Reader<'_> {
         let events = self.texts(keyed.events, &path("events"), "a list of event types");
         let events = events.iter().filter_map(|text| self.read(&path("events"), Name::parse(text))).collect();
         let frees = match keyed.frees {
-            Field::Absent => vec![401, 429],
+            Field::Absent | Field::Null => vec![401, 429],
             given => self.statuses(given, &path("frees")),
         };
         Some(KeyedSpec {

@@ -11,7 +11,7 @@ use axum::{
     http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, Uri, request::Parts as Head},
 };
 use onceward_core::{
-    gates::{CostSource, KeyedSpec},
+    gates::CostSource,
     idempotency::{Account, RecordState},
     limits::Mode,
     system::Gate,
@@ -33,7 +33,7 @@ use crate::{
         cors::Cors,
         head::Sender,
         keyed,
-        request_context::{RequestContext, ask, limits_of},
+        request_context::{RequestContext, ask},
     },
 };
 
@@ -217,7 +217,8 @@ impl Explaining<'_> {
             return Ok("the gate answers this preflight itself".to_owned());
         }
         let context = RequestContext { gateway: self.gateway, gates: self.gates, gate: self.gate, head, sender };
-        let found = context.find()?;
+        let mut found = context.find()?;
+        context.follow_method_field(&mut found, body.as_bytes())?;
         let number = self.gate.spec.routes.iter().position(|route| std::ptr::eq(route, found.route));
         said.route = number.map(|number| ExplainedRoute { number, path: found.route.path.to_string() });
         if let Some(receive) = &found.route.receive {
@@ -228,15 +229,18 @@ impl Explaining<'_> {
         }
         let plan = context.plan(&found, body.as_bytes()).await?;
         said.account = plan.account.as_ref().map(|account| account.as_str().to_owned());
-        let options = |at: usize| limits_of(&found, &plan).get(at).map(|limit| &limit.options);
+        let options = |at: usize| plan.limits.get(at).map(|limit| &limit.options);
         let limits = plan.checks.iter().enumerate().map(|(at, check)| ExplainedLimit {
             policy: check.policy.clone(),
             key: check.key.clone(),
             cost: check.cost,
             plan: None,
             settle: options(at).and_then(|more| more.settle).map(CostSource::as_str),
-            resets: options(at).map(|more| more.resets.clone()).unwrap_or_default(),
-            counts: options(at).map(|more| more.counts.clone()).unwrap_or_default(),
+            resets: options(at).filter(|_| at < plan.may_reset).map(|more| more.resets.clone()).unwrap_or_default(),
+            counts: options(at)
+                .filter(|more| at < plan.may_reset || more.resets.is_empty())
+                .map(|more| more.counts.clone())
+                .unwrap_or_default(),
             missing: plan.missing.iter().filter(|(of, _)| *of == at).map(|(_, part)| part.to_string()).collect(),
         });
         said.limits = limits.collect();
@@ -247,14 +251,14 @@ impl Explaining<'_> {
             }
             context.judge(Mode::Peek, &plan.checks, checked, &mut HeaderMap::new())?;
         }
-        match found.route.idempotency.as_ref().zip(plan.account) {
-            Some((spec, account)) => self.key(spec, account, head).await,
+        match found.idempotency().and(plan.account) {
+            Some(account) => self.key(found.requires_key(), account, head).await,
             None => Ok("the API gets the request".to_owned()),
         }
     }
 
-    async fn key(&self, spec: &KeyedSpec, account: Account, head: &Head) -> Result<String, Problem> {
-        let Some(key) = keyed::key_of(&head.headers, spec.required)? else {
+    async fn key(&self, is_required: bool, account: Account, head: &Head) -> Result<String, Problem> {
+        let Some(key) = keyed::key_of(&head.headers, is_required)? else {
             return Ok("the API gets the request, which has no Idempotency-Key".to_owned());
         };
         let record = self.gateway.api.service.record(account, key, self.deadline).await?;

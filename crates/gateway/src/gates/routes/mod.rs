@@ -8,6 +8,7 @@ pub mod inboxes;
 pub mod policies;
 pub mod receive;
 mod stored;
+mod successors;
 mod yaml;
 
 use std::sync::Arc;
@@ -73,9 +74,9 @@ pub(crate) fn numbers(nodes: Vec<NodeId>) -> Vec<u16> {
 
 /// Reads and checks a gate as JSON. It may name the secrets of the `stored` one by their masks.
 pub fn read(gateway: &Gateway, name: &GateName, stored: Option<&GateSpec>, json: &[u8]) -> Result<GateSpec, Problem> {
-    let here = gateway.api.service.gates_here();
-    let secrets = Secrets { vault: &gateway.api.vault, stored, masks: masks(here.as_deref()) };
-    let (spec, format) = (body::parse(&gateway.upstreams, secrets, name, json)?, gateway.api.service.format());
+    let (here, format) = (gateway.api.service.gates_here(), gateway.api.service.format());
+    let secrets = Secrets { vault: &gateway.api.vault, stored, masks: masks(here.as_deref()), format };
+    let spec = body::parse(&gateway.upstreams, secrets, name, json)?;
     match spec.needs().filter(|(_, needed)| *needed > format) {
         Some((feature, needed)) => Err(Problem::needs_upgrade(feature, needed, format)),
         None => Ok(spec),

@@ -3,8 +3,9 @@
 //! An answer has a mask instead of each secret. A write with such a mask keeps the secret that it stands for.
 
 use onceward_core::{
+    format::Format,
     gates::{
-        GateSpec, HashSecret, KeyTemplate, Pattern, ReceiveSpec, SignedBy,
+        GateSpec, HashSecret, KeyTemplate, Pattern, ReceiveSpec, RouteSpec, SignedBy, Succession,
         bounds::{CONCURRENCY_MAX, SECRETS_MAX},
     },
     limits::bounds::POLICY_NAME_BYTES_MAX,
@@ -17,7 +18,10 @@ use serde::Serialize;
 use url::Url;
 use utoipa::ToSchema;
 
-use super::body::Reader;
+use super::{
+    body::Reader,
+    successors::{SuccessorBody, SuccessorOut},
+};
 use crate::{
     bounds::SECRET_BYTES_MAX,
     gates::receiving::{
@@ -43,6 +47,10 @@ pub struct ReceiveBody {
     /// The secrets that the provider signs with, or its tokens. A mask from a `GET` keeps its secret.
     #[schema(value_type = Vec<String>, min_items = 1, max_items = 8)]
     secrets: Field<Elements<String, SECRETS_MAX>>,
+    /// Secrets that are being rotated. A successor signs the events that its secret has verified, and the two are one
+    /// subscriber. The route remembers that when you remove the secret and its entry here.
+    #[schema(value_type = Vec<SuccessorBody>, required = false, max_items = 8)]
+    successors: Field<Elements<Object<SuccessorBody>, SECRETS_MAX>>,
     /// The name of the inbox that keeps the events and their ids. Default: `hooks-stripe` for the path `/hooks/stripe`.
     #[schema(value_type = String, required = false)]
     inbox: Field<String>,
@@ -59,8 +67,8 @@ pub struct ReceiveBody {
     /// The most events that your API gets at once. Default: 32.
     #[schema(value_type = u32, required = false, minimum = 1, maximum = 32)]
     concurrency: Field<u64>,
-    /// Events with the same key are handed on one after the other. It is a template like `{body.data.object.customer}`.
-    /// An event that lacks a part of it waits for no other.
+    /// A subscriber's events with the same key are handed on one after the other. It is a template like
+    /// `{body.data.object.customer}`. An event that lacks a part of it waits for no other.
     #[schema(value_type = String, required = false)]
     ordering_key: Field<String>,
 }
@@ -69,6 +77,7 @@ object!(ReceiveBody {
     provider,
     scheme,
     secrets,
+    successors,
     inbox,
     verify_token,
     public_url,
@@ -87,6 +96,9 @@ pub struct ReceiveOut {
     scheme: Option<serde_json::Value>,
     /// A mask for each secret, like `****3fa9c2d1`. It has nothing of the secret.
     secrets: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schema(required = false)]
+    successors: Vec<SuccessorOut>,
     inbox: String,
     /// A mask.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -107,6 +119,7 @@ pub struct Secrets<'s> {
     /// The write may name the secrets of this gate by their masks.
     pub stored: Option<&'s GateSpec>,
     pub masks: Masks<'s>,
+    pub format: Format,
 }
 
 /// Makes the masks of secrets. Only the gates' own secret keeps people from guessing a weak secret by its mask.
@@ -127,10 +140,15 @@ impl ReceiveOut {
             SignedBy::Provider(name) => (Some(name), None),
             SignedBy::Scheme(json) => (None, serde_json::from_str(&json).ok()),
         };
+        let secrets: Vec<String> = spec.secrets.iter().map(|secret| masks.of(secret)).collect();
+        let masked = |(secret, successor): &(usize, usize)| {
+            Some(SuccessorOut { secret: secrets.get(*secret)?.clone(), successor: secrets.get(*successor)?.clone() })
+        };
         ReceiveOut {
             provider,
             scheme,
-            secrets: spec.secrets.iter().map(|secret| masks.of(secret)).collect(),
+            successors: spec.succession.named.iter().filter_map(masked).collect(),
+            secrets,
             inbox: spec.inbox.to_string(),
             verify_token: spec.verify_token.map(|token| masks.of(&token)),
             public_url: spec.public_url,
@@ -141,14 +159,32 @@ impl ReceiveOut {
     }
 }
 
-/// Says which inboxes a write has left without a route.
+/// Says which inboxes a write has left without a route, or without a part of their paths.
 pub fn left_inboxes(before: &GateSpec, after: &GateSpec) -> Vec<String> {
     let left =
         before.receiving().map(|(_, spec)| &spec.inbox).filter(|name| after.route_of_inbox(name.as_str()).is_none());
     let tell = |name| {
-        format!("no route has the inbox {name} any more, so its waiting events fail; receive.inbox gives it to a route")
+        format!(
+            "no route has the inbox {name} any more, so duplicates of its events are not recognized, and those that \
+             wait fail unless a route has their path and secret; receive.inbox gives it to a route"
+        )
     };
-    left.map(tell).collect()
+    let is_new =
+        |(route, _): &(&RouteSpec, &ReceiveSpec)| before.receiving().all(|(known, _)| known.path != route.path);
+    let split_off = after.receiving().filter(is_new).filter_map(|(route, spec)| {
+        let (_, former) = before.receiving().find(|(former, _)| route.path.is_part_of(&former.path))?;
+        let (path, name) = (&route.path, &former.inbox);
+        (*name != spec.inbox && after.route_of_inbox(name.as_str()).is_some()).then(|| {
+            format!("{path} has left the inbox {name}, so duplicates of its earlier events are not recognized")
+        })
+    });
+    left.map(tell).chain(split_off).collect()
+}
+
+/// Returns whether a gate sends this secret to its upstream.
+fn is_token(gate: Option<&GateSpec>, secret: &Sealed) -> bool {
+    let mut routes = gate.into_iter().flat_map(GateSpec::receiving).filter(|(_, spec)| spec.secrets.contains(secret));
+    routes.any(|(_, spec)| Scheme::of(&spec.signed_by).is_ok_and(|scheme| scheme.token.is_some()))
 }
 
 impl Reader<'_> {
@@ -187,7 +223,7 @@ impl Reader<'_> {
         let public_url = self.only_if(scheme.signs(&Signed::Url), body.public_url, &path("public_url"), what);
         let public_url = public_url.and_then(|text| self.read(&path("public_url"), url_before(&text, pattern)));
         let mut number = |field: Field<u64>, name: &str, max: u64| match field {
-            Field::Absent => None,
+            Field::Absent | Field::Null => None,
             given => self.validator.number(given, || path(name), 1..=max, &format!("a whole number from 1 to {max}")),
         };
         let rate_limit = number(body.rate_limit, "rate_limit", RATE_MAX).map(|rate| rate as u32);
@@ -196,10 +232,23 @@ impl Reader<'_> {
         let ordering_key =
             self.optional(body.ordering_key, &path("ordering_key"), "a template like \"{body.customer}\"");
         let ordering_key = ordering_key.and_then(|text| self.read(&path("ordering_key"), KeyTemplate::parse(&text)));
-        let inbox =
-            self.optional(body.inbox, &path("inbox"), "a name like \"stripe\"").or_else(|| pattern.map(inbox_of))?;
+        let inbox = self
+            .optional(body.inbox, &path("inbox"), "a name like \"stripe\"")
+            .or_else(|| pattern.map(Pattern::as_str).map(inbox_of))?;
         let inbox = self.read(&path("inbox"), InboxName::parse(&inbox))?;
-        Some(ReceiveSpec { inbox, signed_by, secrets, verify_token, public_url, rate_limit, concurrency, ordering_key })
+        let mut spec = ReceiveSpec {
+            inbox,
+            signed_by,
+            secrets,
+            verify_token,
+            public_url,
+            rate_limit,
+            concurrency,
+            ordering_key,
+            succession: Succession::default(),
+        };
+        self.successors(&path("successors"), body.successors, &mut spec);
+        Some(spec)
     }
 
     /// Reads a field that some providers need, and that the others can't have.
@@ -214,13 +263,20 @@ impl Reader<'_> {
     }
 
     /// Encrypts a secret, or finds the one behind a mask. No error repeats the text.
-    fn secret(&mut self, at: &str, text: &str, key_of: Option<&Scheme>) -> Option<Sealed> {
+    pub(super) fn secret(&mut self, at: &str, text: &str, key_of: Option<&Scheme>) -> Option<Sealed> {
         // A secret that was read from a file may have a byte order mark and a line end.
         let text = text.trim_start_matches('\u{feff}').trim();
-        let Secrets { vault, stored, masks } = self.secrets;
+        let Secrets { vault, stored, masks, .. } = self.secrets;
         let secret = if text.starts_with(MASK) {
-            let stored = stored.into_iter().flat_map(GateSpec::secrets).find(|secret| masks.of(secret) == text);
-            stored.cloned().ok_or("is the mask of no secret that this gate has; write the secret itself".to_owned())
+            let found = stored.into_iter().flat_map(GateSpec::secrets).find(|secret| masks.of(secret) == text);
+            match found {
+                None => Err("is the mask of no secret that this gate has; write the secret itself".to_owned()),
+                Some(secret) if key_of.is_some_and(|scheme| scheme.token.is_some()) && !is_token(stored, secret) => {
+                    Err("would reach the upstream in clear text, which it doesn't today; write the secret itself"
+                        .to_owned())
+                }
+                Some(secret) => Ok(secret.clone()),
+            }
         } else if text.is_empty() || text.len() > SECRET_BYTES_MAX || text.contains(char::is_control) {
             Err(format!("must be 1 to {SECRET_BYTES_MAX} bytes long, without control characters"))
         } else {
@@ -243,8 +299,8 @@ fn url_before(text: &str, pattern: Option<&Pattern>) -> Result<String, &'static 
     Ok(pattern.and_then(|path| text.strip_suffix(path.as_str().trim_end_matches('/'))).unwrap_or(text).to_owned())
 }
 
-fn inbox_of(path: &Pattern) -> String {
-    let words = path.as_str().split(|it: char| !it.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
+pub fn inbox_of(path: &str) -> String {
+    let words = path.split(|it: char| !it.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
     let name = words.collect::<Vec<_>>().join("-").to_ascii_lowercase();
     if name.is_empty() { "events".to_owned() } else { format!("{name:.POLICY_NAME_BYTES_MAX$}") }
 }

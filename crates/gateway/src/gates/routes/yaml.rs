@@ -10,7 +10,7 @@ use onceward_http::{
     call::{JsonBody, TextBody},
     problem::{Code, Problem},
 };
-use onceward_yaml::Node;
+use onceward_yaml::{Node, no_break_space};
 use tokio::{sync::Semaphore, task::spawn_blocking};
 
 /// RFC 9512 names the first, and lists the others as older names.
@@ -42,7 +42,10 @@ impl<S: Send + Sync> FromRequest<S> for JsonOrYaml {
 }
 
 fn to_json(yaml: &str) -> Result<Bytes, Problem> {
-    let invalid = |why| Problem::invalid(format!("the body is not valid YAML: {why}"));
+    let invalid = |why| {
+        let cause = no_break_space(yaml).map(|cause| format!("; {cause}")).unwrap_or_default();
+        Problem::invalid(format!("the body is not valid YAML: {why}{cause}"))
+    };
     let mut gate = Node::read_nested(yaml, DEPTH_MAX).map_err(invalid)?;
     gate.restore_templates();
     match gate.to_json() {

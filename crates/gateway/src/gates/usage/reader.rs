@@ -21,6 +21,8 @@ const FIELDS: [(CostSource, &[u8]); 6] = [
 ];
 /// A stream ends with an event of one of these types, or with `[DONE]`.
 const LAST_EVENTS: [&[u8]; 4] = [b"message_stop", b"response.completed", b"response.incomplete", b"response.failed"];
+/// The text in an object of these types is no output, and may repeat the prompt.
+const ERRORS: [&[u8]; 2] = [b"error", b"response.failed"];
 const DATA: &[u8] = b"data:";
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
@@ -62,6 +64,8 @@ pub struct UsageReader {
     complete: Said,
     /// The same, with the object that is being read.
     latest: Said,
+    /// What the scanner had counted before that object.
+    written_before: [u64; 2],
 }
 
 #[derive(Clone, Copy, Default)]
@@ -71,6 +75,7 @@ struct Said {
     is_last_event: bool,
     /// It has a usage, which includes all text so far.
     has_usage: bool,
+    is_error: bool,
 }
 
 /// The first byte tells JSON from events, because not every server names the right type.
@@ -105,7 +110,8 @@ impl UsageReader {
     /// Returns about how many tokens the text has that no usage includes. A stream of responses repeats its deltas in
     /// other members.
     pub fn unreported(&self) -> u64 {
-        self.scanner.written.into_iter().find(|bytes| *bytes > 0).unwrap_or(0).div_ceil(TOKEN_BYTES)
+        let written = if self.latest.is_error { self.written_before } else { self.scanner.written };
+        written.into_iter().find(|bytes| *bytes > 0).unwrap_or(0).div_ceil(TOKEN_BYTES)
     }
 
     pub fn has_last_event(&self) -> bool {
@@ -124,6 +130,7 @@ impl UsageReader {
             (_, b'\n') if is_after_cr => {}
             // An empty line ends an event, so a broken one spoils no other.
             (ReaderState::Name(0), b'\r' | b'\n') => {
+                self.end_object();
                 self.scanner.reset();
                 self.latest = self.complete;
             }
@@ -142,20 +149,33 @@ impl UsageReader {
 
     fn scan(&mut self, byte: u8) {
         let UsageReader { scanner, complete, latest, .. } = self;
+        let mut has_ended = false;
         scanner.read(byte, &mut |found| match found {
             Found::Member(names, value) => latest.note(names, value),
             Found::Word(b"DONE") => (complete.is_last_event, latest.is_last_event) = (true, true),
             Found::Word(_) => {}
-            Found::End => *complete = *latest,
+            Found::End => (*complete, has_ended) = (*latest, true),
         });
         if complete.has_usage {
             (complete.has_usage, latest.has_usage, scanner.written) = (false, false, [0; 2]);
+            self.written_before = [0; 2];
         }
+        if has_ended {
+            self.end_object();
+        }
+    }
+
+    fn end_object(&mut self) {
+        if self.latest.is_error {
+            self.scanner.written = self.written_before;
+        }
+        (self.written_before, self.latest.is_error, self.complete.is_error) = (self.scanner.written, false, false);
     }
 }
 
 impl Said {
     fn note(&mut self, names: &[&[u8]], value: Value<'_>) {
+        self.is_error |= matches!((names, value), ([b"type"], Value::Text(kind)) if ERRORS.contains(&kind));
         let members = match (names, value) {
             ([b"type"], Value::Text(kind)) => return self.is_last_event |= LAST_EVENTS.contains(&kind),
             (_, Value::Word(b"null")) => return,
@@ -249,6 +269,11 @@ mod tests {
             (events(&[r#"{"delta":"12345678"}"#, r#"{"type":"response.output_text.done","text":"12345678"}"#]), 2),
             (events(&[r#"{"message":{"usage":{"input_tokens":9}}}"#, r#"{"delta":{"text":"12345"}}"#]), 2),
             (events(&[gemini, gemini]), 0),
+            (events(&[r#"{"content":"12345","type":"error"}"#, r#"{"error":null,"detail":"auto","text":"1"}"#]), 1),
+            (events(&[r#"{"delta":"1"}"#, r#"{"type":"response.failed","response":{"text":"12345"}}"#]), 1),
+            (r#"{"errors":[{"input":{"content":"123456789"#.to_owned(), 0),
+            (r#"{"errors":[],"detail":{"text":"12345"},"choices":[{"text":"12345"}]}"#.to_owned(), 2),
+            (events(&[r#"{"text":"1234"}"#, r#"{"error":{"input":{"content":"12345"}}}"#, r#"{"text":"1"}"#]), 2),
             (r#"{"choices":[{"message":{"content":"123456789"#.to_owned(), 3),
             (r#"{"content":null,"data":[{"b64_json":"12345678"}]}"#.to_owned(), 0),
         ] {

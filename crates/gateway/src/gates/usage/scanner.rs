@@ -10,6 +10,8 @@ const TOKEN_BYTES_MAX: usize = 32;
 /// A model's output is in strings of these names, at any depth.
 const TEXTS: [&[u8]; 8] =
     [b"content", b"text", b"arguments", b"partial_json", b"thinking", b"reasoning", b"reasoning_content", b"refusal"];
+/// These outermost members describe an error, which may repeat the prompt.
+const ERRORS: [&[u8]; 3] = [b"error", b"errors", b"detail"];
 
 #[derive(Default)]
 pub struct Scanner {
@@ -107,6 +109,9 @@ impl Scanner {
 
     fn count(&mut self, byte: u8) {
         match (self.state, byte, self.counts_in) {
+            (ScannerState::Between, b':', _) if self.depth > 1 && ERRORS.contains(&&self.names[0].0[..]) => {
+                self.counts_in = None;
+            }
             (ScannerState::Between, b':', _) if self.token.0 == b"delta" => self.counts_in = Some(0),
             (ScannerState::Between, b':', _) => self.counts_in = TEXTS.contains(&&self.token.0[..]).then_some(1),
             (ScannerState::Between, b',' | b'{' | b'[', _) => self.counts_in = None,

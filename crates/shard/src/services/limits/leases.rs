@@ -21,6 +21,34 @@ impl Limits {
         deadline: Instant,
     ) -> Result<Vec<LeaseOutcome>, ServiceError> {
         let mut placing = Placing::new(&self.router, self.policies.load());
+        let mut outcomes = self.lease_as_placed(asked, &mut placing, deadline).await?;
+        let is_unknown = |outcome: &LeaseOutcome| match outcome {
+            LeaseOutcome::Done(counter) => counter.exempt,
+            LeaseOutcome::NoLease | LeaseOutcome::Refused(Refusal::PolicyNotFound { .. }) => true,
+            _ => false,
+        };
+        let unknown = asked.items.iter().zip(&mut outcomes).filter(|(_, outcome)| is_unknown(outcome));
+        let (items, outcomes_of_items): (Vec<_>, Vec<_>) =
+            unknown.filter(|(item, _)| placing.other_shard(&item.policy, &item.key).is_some()).unzip();
+        if !items.is_empty() {
+            let again = LeaseCommand { items: items.into_iter().cloned().collect(), ..asked.clone() };
+            let found = self.lease_as_placed(&again, &mut placing.reversed(), deadline).await;
+            let found = found.map_err(|error| if asked.items.len() == 1 { error } else { ServiceError::Unknown })?;
+            for (outcome, found) in outcomes_of_items.into_iter().zip(found) {
+                if !is_unknown(&found) && !matches!(found, LeaseOutcome::Refused(Refusal::Misplaced { .. })) {
+                    *outcome = found;
+                }
+            }
+        }
+        Ok(outcomes)
+    }
+
+    async fn lease_as_placed(
+        &self,
+        asked: &LeaseCommand,
+        placing: &mut Placing<'_>,
+        deadline: Instant,
+    ) -> Result<Vec<LeaseOutcome>, ServiceError> {
         let (mut outcomes, mut open) = (BTreeMap::new(), (0..asked.items.len()).collect::<Vec<_>>());
         let mut error = None;
         let mut dates = 0..DATES_MAX;

@@ -185,7 +185,17 @@ impl Limits {
     /// A check over several shards is answered before its holds are committed, so its refund may have to wait for that.
     pub(crate) async fn refund(&self, command: &RefundCommand, deadline: Instant) -> Result<RefundReply, ServiceError> {
         loop {
-            let reply = self.submit(command, (&command.policy, &command.key), RefundReply::Misplaced, deadline).await?;
+            let bucket = (command.policy.as_str(), command.key.as_str());
+            let mut reply = self.submit(command, bucket, RefundReply::Misplaced, deadline).await?;
+            let is_unknown = |reply: &_| matches!(reply, RefundReply::Forgotten | RefundReply::PolicyNotFound { .. });
+            if is_unknown(&reply)
+                && let Some(shard) = Placing::new(&self.router, self.policies.load()).other_shard(bucket.0, bucket.1)
+            {
+                let found = self.router.submit(shard, command.clone(), deadline).await.into_result()?;
+                if !is_unknown(&found) && found != RefundReply::Misplaced {
+                    reply = found;
+                }
+            }
             if reply != RefundReply::AwaitsHold || !pause_before(deadline).await {
                 return Ok(reply);
             }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use self::{format2::RowAdvance, format3::Grant};
 use super::{Claim, Fill, Purpose, Subject, Succession, ledger::Ledger};
 use crate::faults::{self, Fault};
-use crate::format::{Capability, Format};
+use crate::format::Format;
 use crate::limits::bounds::BURST_MAX;
 use crate::limits::policy::{Algorithm, Allowance, PolicyChain, Terms};
 use crate::limits::results::Verdict;
@@ -238,8 +238,7 @@ impl Bucket {
         }
         // A former leader may have admitted the advance of either plan. A key that switches to and fro pays that only
         // once.
-        let debit =
-            succession.debits_after(ShardTime::ZERO).last().copied().filter(|_| format.has(Capability::ExactDebits));
+        let debit = succession.debits_after(ShardTime::ZERO).last().copied().filter(|_| !format.has_rough_debits());
         let before = self.books.paid_at_switches.filter(|(due, _)| Some(*due) == debit).map_or(0, |(_, tokens)| tokens);
         let coming = self.coming.map_or(0, |coming| coming.tokens);
         let mut paid = self.take_up_to(&from, coming.saturating_sub(before));

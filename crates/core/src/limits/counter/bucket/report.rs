@@ -1,7 +1,7 @@
 //! What a result says of a bucket.
 
 use super::Owed;
-use crate::format::{Capability, Format};
+use crate::format::Format;
 use crate::limits::bounds::RETURN_RETRY_US;
 use crate::limits::counter::Bucket;
 use crate::limits::policy::{Allowance, Terms};
@@ -53,7 +53,7 @@ impl Bucket {
     /// What is told about the bucket as it stands; `cost` is what was asked for and, if not `allowed`, not taken.
     pub(crate) fn report(&self, terms: &Terms, cost: u64, allowed: bool, format: Format) -> ItemResult {
         let remaining = self.left(terms);
-        let has_usage = format.has(Capability::Plans);
+        let has_usage = !format.has_short_results();
         ItemResult {
             allowed,
             exempt: false,

@@ -1,11 +1,11 @@
-//! What a quota takes and gives back. A cost is paid by the allowance, then by credits, then as overage. The rest is a
-//! debt.
+//! What a quota takes and gives back. Each change is a step, which its balance follows and its journal keeps.
 
-use super::sources::Source;
-use super::{History, Quota, Tally};
+use super::balance::{Balance, Change, Revocation, Step};
+use super::sources::{Source, Sources};
+use super::{Quota, Tally, tally::settled_by};
 use crate::faults::{self, Fault};
-use crate::limits::bounds::BURST_MAX;
-use crate::limits::counter::Claim;
+use crate::limits::bounds::{ADMITTED_ID_US, BURST_MAX};
+use crate::limits::counter::{Claim, Ledger};
 use crate::limits::policy::Period;
 use crate::limits::results::CreditsRefusal;
 use crate::time::ShardTime;
@@ -17,11 +17,11 @@ impl Quota {
     }
 
     /// Returns what the credits and the overage can still pay.
-    fn left_beyond(&self) -> u64 {
-        self.books.credits.balance(self.read.date_ms).saturating_add(self.overage_left())
+    pub(super) fn left_beyond(&self) -> u64 {
+        self.credits().saturating_add(self.overage_left())
     }
 
-    fn overage_left(&self) -> u64 {
+    pub(super) fn overage_left(&self) -> u64 {
         self.read.overage_cap.saturating_sub(self.paid_by(Source::is_overage))
     }
 
@@ -38,7 +38,14 @@ impl Quota {
     /// Returns the quota as it would be if its last units came back.
     pub(super) fn without(&self, units: u64) -> Quota {
         let mut later = self.clone();
-        later.uncount(ShardTime(u64::MAX), units);
+        if self.lacks_journal() {
+            later.uncount_in_runs(ShardTime(u64::MAX), units);
+            return later;
+        }
+        let mut balance = self.balance();
+        let free = balance.uncount(units, Sources::pop_latest);
+        balance.credits.restore(free.credits());
+        later.set_balance(balance);
         later
     }
 
@@ -46,132 +53,48 @@ impl Quota {
         self.debt.min(self.taken.saturating_sub(limit))
     }
 
+    /// Returns the prepaid units that the key has.
+    pub(crate) fn credits(&self) -> u64 {
+        self.books.credits.balance(self.read.date_ms)
+    }
+
+    /// Returns the expiries and the units of the credits that the key has.
+    pub(crate) fn credits_by_expiry(&self) -> &[(u64, u64)] {
+        self.books.credits.valid(self.read.date_ms)
+    }
+
     /// Takes a cost that may not fit.
     pub(crate) fn charge(&mut self, limit: u64, cost: u64) {
         if cost == 0 {
             return;
         }
-        self.pay_debt(limit);
         if let Some(Tally { count, .. }) = self.begin_tally() {
             (count.limit, count.charged) = (limit, count.charged.saturating_add(cost));
         }
-        let included = cost.min(limit.saturating_sub(self.taken));
-        self.pay(Source::Allowance, included);
-        if let owed @ 1.. = self.pay_beyond(cost - included) {
-            self.debt = self.debt(limit).saturating_add(owed);
-            self.count(Source::Allowance, owed);
-        }
+        self.book(self.step(limit, Change::Charge(cost)));
     }
 
     /// Pays as much of the debt as the credits and the overage can, and returns whether that was any.
     pub(super) fn pay_debt(&mut self, limit: u64) -> bool {
-        if let paid @ 1.. = self.debt(limit).min(self.left_beyond())
+        if self.debt(limit).min(self.left_beyond()) > 0
             && let Some(tally) = self.begin_tally()
         {
             tally.count.limit = limit;
-            tally.sources.pop(paid, Source::is_allowance);
-            (self.debt, self.taken) = (self.debt(limit) - paid, self.taken - paid);
-            self.pay_beyond(paid);
+            self.book(self.step(limit, Change::Charge(0)));
             return true;
         }
         false
     }
 
-    /// Returns the units that neither the credits nor the overage have paid.
-    fn pay_beyond(&mut self, mut units: u64) -> u64 {
-        while let Some((expires_ms, spent)) = self.books.credits.spend(units, self.read.date_ms) {
-            self.pay(Source::Credits { expires_ms }, spent);
-            units -= spent;
-        }
-        let overage = units.min(self.overage_left());
-        self.pay(Source::Overage, overage);
-        units - overage
-    }
-
-    fn pay(&mut self, source: Source, units: u64) {
-        if let Some(tally) = self.books.present().filter(|_| units > 0 && self.read.bills_exactly()) {
-            let (sources, runs) = tally.sources_of(tally.epoch);
-            runs.follow(sources, source, self.read.now);
-        }
-        self.count(source, units);
-    }
-
-    fn count(&mut self, source: Source, units: u64) {
-        if source.is_allowance() {
-            self.taken = self.taken.saturating_add(units);
-        }
-        self.books.present().into_iter().for_each(|tally| tally.sources.push(source, units));
-    }
-
-    /// Takes units of this time off the present count, and returns how many it had. They first lower its debt.
-    fn uncount(&mut self, taken_at: ShardTime, units: u64) -> u64 {
-        let debt = if self.read.bills_exactly() { self.debt(self.read.limit).min(units) } else { 0 };
-        let free = self.books.present().map(|tally| {
-            let (sources, runs) = tally.sources_of(tally.epoch);
-            let forgiven = sources.pop(debt, Source::is_allowance).sum(Source::is_any);
-            (forgiven, sources.give_back(runs, taken_at, units - forgiven))
-        });
-        let (forgiven, free) = free.unwrap_or((units.min(self.taken), Default::default()));
-        let included = forgiven.saturating_add(free.sum(Source::is_allowance)).min(self.taken);
-        (self.taken, self.debt) = (self.taken - included, self.debt.saturating_sub(included));
-        free.credits().for_each(|credits| self.restore(credits, taken_at, false));
-        forgiven.saturating_add(free.sum(Source::is_any))
-    }
-
-    /// Gives the key credits back that were spent at this time. If that was in an earlier epoch, the present one has
-    /// lacked them, so they first pay for its overage.
-    fn restore(&mut self, (expires_ms, units): (u64, u64), taken_at: ShardTime, is_earlier: bool) {
-        let mut units = self.books.prepaid.revocations.withhold(expires_ms, taken_at, units);
-        let covers = is_earlier && self.read.bills_exactly() && expires_ms > self.read.date_ms;
-        if let Some(tally) = self.books.present().filter(|_| covers) {
-            units = tally.sources.cover_overage(Source::Credits { expires_ms }, units);
-        }
-        if units > 0 {
-            self.books.credits.add(expires_ms, units);
-        }
-    }
-
-    /// Lowers what was charged in an epoch and at a time, and returns how much of that has come back to the present
-    /// count.
-    pub(crate) fn give_back(&mut self, (epoch, taken_at): (u64, ShardTime), cost: u64) -> u64 {
-        let epoch = if faults::active(Fault::RefundToNextPeriod) { self.epoch } else { epoch };
-        let is_present = epoch == self.epoch;
-        let arriving = if is_present { cost } else { self.lower_carried(epoch, cost) };
-        for Tally { count, .. } in self.books.tallies.iter_mut().filter(|tally| tally.first_epoch > epoch) {
-            count.carried_debt = count.carried_debt.saturating_sub(arriving);
-        }
-        if let Some(tally) = self.books.tally_of(epoch) {
-            tally.count.charged = tally.count.charged.saturating_sub(cost);
-            if !is_present {
-                let (sources, runs) = tally.sources_of(epoch);
-                sources.pop(arriving, Source::is_allowance);
-                let free = sources.give_back(runs, taken_at, cost - arriving);
-                free.credits().for_each(|credits| self.restore(credits, taken_at, true));
-            }
-        }
-        self.uncount(taken_at, arriving)
-    }
-
-    /// A past period gets tokens back. Returns how much less debt it has left to the present one.
-    fn lower_carried(&mut self, epoch: u64, cost: u64) -> u64 {
-        let Some(History { carried, .. }) = &mut self.history else { return 0 };
-        let Some(at) = carried.iter().position(|(own, _)| *own == epoch) else { return 0 };
-        let given = cost.min(carried[at].1);
-        carried[at..].iter_mut().for_each(|(_, debt)| *debt = debt.saturating_sub(given));
-        let passing = carried[at].1;
-        carried[..at].iter_mut().for_each(|(_, debt)| *debt = passing.min(*debt));
-        given
-    }
-
     /// Adds prepaid units, which first pay a debt.
     pub(crate) fn add_credits(&mut self, limit: u64, units: u64, expires_ms: u64) -> Result<(), CreditsRefusal> {
-        let (credits, date_ms) = (&mut self.books.credits, self.read.date_ms);
+        let (credits, date_ms) = (&self.books.credits, self.read.date_ms);
         match () {
             () if expires_ms <= date_ms => Err(CreditsRefusal::Expired),
             () if credits.balance(date_ms).saturating_add(units) > BURST_MAX => Err(CreditsRefusal::TooMany),
             () if !credits.has_room_for(expires_ms, date_ms) => Err(CreditsRefusal::TooManyExpiries),
             () => {
-                credits.add(expires_ms, units);
+                self.book(self.step(limit, Change::Purchase { expires_ms, units }));
                 self.pay_debt(limit);
                 self.note_purchase();
                 Ok(())
@@ -179,9 +102,102 @@ impl Quota {
         }
     }
 
-    /// Returns the prepaid units that the key has.
-    pub(crate) fn credits(&self) -> u64 {
-        self.books.credits.balance(self.read.date_ms)
+    pub(crate) fn revoke_credits(&mut self, revocation: Revocation) {
+        self.book(self.step(self.read.limit, Change::Revocation(Box::new(revocation))));
+    }
+
+    /// Returns the revocations that have taken back more since the row was read.
+    pub(crate) fn take_revised(&mut self) -> Vec<Revocation> {
+        std::mem::take(&mut self.read.revised)
+    }
+
+    /// Returns the step that this change would be now.
+    pub(super) fn step(&self, limit: u64, change: Change) -> Step {
+        let (epoch, open_until) = (self.epoch, ShardTime::ZERO);
+        let (overage_cap, date_ms) = (self.read.overage_cap, self.read.date_ms);
+        let mut step = Step { epoch, change, limit, overage_cap, date_ms, open_until, fixed_payment: None };
+        if !self.lacks_journal() {
+            step.epoch = self.books.prepaid.journal.shared_epoch(&step).unwrap_or(self.next_epoch());
+        }
+        step
+    }
+
+    pub(super) fn book(&mut self, step: Step) {
+        if self.lacks_journal() {
+            return self.book_in_runs(step);
+        }
+        let (before, epoch, now) = (self.balance(), step.epoch, self.read.now);
+        let step = self.follow(step);
+        let was_empty = self.books.prepaid.journal.is_empty();
+        self.books.prepaid.journal.push(before, step);
+        // Claims that are older than the journal change the balance before its first step.
+        for tally in self.books.tallies.iter().filter(|_| was_empty) {
+            self.books.prepaid.journal.keep(epoch, now.plus_us(tally.may_change_for_us(now)));
+        }
+    }
+
+    pub(super) fn follow(&mut self, mut step: Step) -> Step {
+        let mut balance = self.balance();
+        balance.follow(&mut step);
+        if step.change.begins_count() {
+            self.ledger = Ledger::default();
+        }
+        match (self.books.present(), &step.change) {
+            (Some(tally), Change::Renewal { .. }) => tally.has_ended = true,
+            (Some(tally), _) => tally.epoch = step.epoch,
+            (None, _) => {}
+        }
+        self.set_balance(balance);
+        step
+    }
+
+    pub(super) fn balance(&self) -> Balance {
+        let present = self.books.tallies.last().filter(|tally| !tally.has_ended);
+        Balance {
+            epoch: self.epoch,
+            limit: self.read.limit,
+            taken: self.taken,
+            debt: self.debt,
+            carried: self.history.as_ref().map(|history| history.carried.clone()).unwrap_or_default(),
+            credits: self.books.credits.clone(),
+            sources: present.map_or_else(|| Sources::of_debt(self.taken), |tally| tally.sources.clone()),
+            before_reset: present.map(|tally| tally.before_reset.clone()).unwrap_or_default(),
+        }
+    }
+
+    pub(super) fn set_balance(&mut self, balance: Balance) {
+        let Balance { epoch, taken, debt, carried, credits, sources, before_reset, .. } = balance;
+        (self.epoch, self.taken, self.debt, self.books.credits) = (epoch, taken, debt, credits);
+        if let Some(history) = &mut self.history {
+            history.carried = carried;
+        }
+        if let Some(tally) = self.books.present() {
+            (tally.sources, tally.before_reset) = (sources, before_reset);
+        }
+    }
+
+    /// Lowers what was charged in an epoch and at a time, and returns how much of that has come back to the present
+    /// count. With the epoch of the next charge, the latest units come back.
+    pub(crate) fn give_back(&mut self, (epoch, taken_at): (u64, ShardTime), cost: u64) -> u64 {
+        let epoch = if faults::active(Fault::RefundToNextPeriod) { self.epoch_of_charge() } else { epoch };
+        if self.lacks_journal() {
+            return self.give_back_in_runs((epoch, taken_at), cost);
+        }
+        // The policy counted something else when it admitted this cost.
+        if epoch > self.next_epoch() {
+            return 0;
+        }
+        let (counted, mut start) = (self.counted(), self.first_balance());
+        let tally = if epoch >= self.epoch { self.books.present() } else { self.books.tally_of(epoch) };
+        tally.into_iter().for_each(|tally| tally.count.charged = tally.count.charged.saturating_sub(cost));
+        if epoch < self.next_epoch() && self.books.prepaid.journal.has_forgotten(epoch) {
+            self.give_back_forgotten(&mut start, (epoch, taken_at), cost);
+        } else {
+            let free = start.uncount(self.books.prepaid.journal.lower(epoch, cost), Sources::pop_latest);
+            start.credits.restore(self.unrevoked(&free, taken_at));
+        }
+        self.replay(start);
+        counted.saturating_sub(self.counted())
     }
 
     /// Returns the tally of the present period, with the key's plan in it. Format 3 has none.
@@ -192,7 +208,7 @@ impl Quota {
             let start_ms = self.period.start_ms.min(self.read.date_ms - self.read.date_ms % 1_000);
             let bounds = (unit, Period { start_ms, ..self.period }, unit.last_day(anchor, self.period.number));
             let mut tally = Tally::new(self.epoch, bounds, self.taken);
-            tally.count.carried_debt = if self.read.bills_exactly() { self.taken } else { 0 };
+            tally.count.carried_debt = if self.read.bills_roughly() { 0 } else { self.taken };
             self.books.tallies.push(tally);
         }
         let tally = self.books.present()?;
@@ -202,12 +218,15 @@ impl Quota {
 
     /// Keeps the period of an epoch from becoming final while a check that is admitted now can be refunded.
     pub(crate) fn await_refund(&mut self, epoch: u64, now: ShardTime) {
-        self.books.tally_of(epoch).into_iter().for_each(|tally| tally.await_refund(now));
+        let until = now.plus_us(ADMITTED_ID_US);
+        self.books.tally_of(epoch).into_iter().for_each(|tally| tally.stay_open_until(until));
+        self.books.prepaid.journal.keep(epoch, until);
     }
 
     /// Keeps the period of a claim from becoming final until [`Quota::end_claim`], or until it is too late for that.
     pub(crate) fn await_claim(&mut self, claim: &Claim) {
         self.books.tally_of(claim.epoch).into_iter().for_each(|tally| tally.await_claim(claim));
+        self.books.prepaid.journal.keep(claim.epoch, settled_by(claim));
     }
 
     pub(crate) fn end_claim(&mut self, claim: &Claim) {

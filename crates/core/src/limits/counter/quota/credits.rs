@@ -25,6 +25,11 @@ impl Credits {
         self.valid(date_ms).iter().fold(0, |sum, &(_, units)| sum.saturating_add(units))
     }
 
+    /// Returns the units that expire at this date, even if it has passed.
+    pub(super) fn with_expiry(&self, expires_ms: u64) -> u64 {
+        self.0.iter().find(|(own, _)| *own == expires_ms).map_or(0, |(_, units)| *units)
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -39,6 +44,11 @@ impl Credits {
             Ok(at) => self.0[at].1 = self.0[at].1.saturating_add(units),
             Err(at) => self.0.insert(at, (expires_ms, units)),
         }
+    }
+
+    /// Adds credits that come back.
+    pub(super) fn restore(&mut self, credits: impl Iterator<Item = (u64, u64)>) {
+        credits.filter(|(_, units)| *units > 0).for_each(|(expires_ms, units)| self.add(expires_ms, units));
     }
 
     pub(super) fn remove(&mut self, expires_ms: u64, units: u64) {

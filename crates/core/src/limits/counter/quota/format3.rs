@@ -3,7 +3,7 @@
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::History;
-use crate::format::{Capability, Format};
+use crate::format::Format;
 use crate::limits::bounds::LATE_SETTLE_US;
 use crate::limits::counter::{Quota, Schedule, SetBack};
 use crate::limits::policy::{Period, PeriodUnit, Zone};
@@ -22,7 +22,7 @@ impl Quota {
         set_back: SetBack,
         zone: impl Fn() -> Result<Option<Zone>, RowsError>,
     ) -> Result<bool, RowsError> {
-        let has_risen = Format::of(schedule.rows)?.has(Capability::DatedQuotas);
+        let has_risen = !Format::of(schedule.rows)?.has_undated_edits();
         if has_risen && self.adopt(schedule) {
             return Ok(true);
         }
@@ -55,7 +55,7 @@ impl Quota {
             }
             // Newer data on the zone may move the end of a period, which renews nothing.
             if date_ms >= self.period.end_ms {
-                self.begin_period(period.number, of.terms(self.plan.as_deref()).limit(), now);
+                self.begin_period(period.number, (of.terms(self.plan.as_deref()).limit(), 0), now);
             }
             (self.schedule, self.period) = (schedule, period);
         }

@@ -1,12 +1,15 @@
 //! A key's count under a calendar quota. No job resets it: a row catches up with the date and the edits when it is next
 //! read.
 
+mod balance;
 mod charges;
 mod credits;
 mod format3;
+mod format4;
+mod format5;
+mod journal;
 pub(super) mod periods;
 mod report;
-mod revocations;
 mod shortages;
 mod sources;
 mod tally;
@@ -14,22 +17,20 @@ mod thresholds;
 
 use serde::{Deserialize, Serialize};
 
-use self::{credits::Credits, revocations::Revocations, shortages::Shortages, sources::Source};
-pub(crate) use self::{credits::NEVER_MS, tally::Tally};
+use self::balance::{Carried, Change, Step};
+pub(crate) use self::{balance::Revocation, credits::NEVER_MS, tally::Tally};
+use self::{credits::Credits, format5::Withheld, journal::Journal, shortages::Shortages, sources::Source};
 use super::{ShardDate, Subject, ledger::Ledger};
 use crate::limits::bounds::BUCKET_RECHECK_US;
 use crate::limits::policy::{Anchor, Period, PeriodUnit, UNLIMITED};
-use crate::{
-    codec,
-    format::{Capability, Format},
-    time::ShardTime,
-};
+use crate::{codec, format::Format, time::ShardTime};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Quota {
     pub(crate) created_revision: u64,
-    /// It changes with each period and each reset. What comes back goes to the epoch that was charged.
-    pub(crate) epoch: u64,
+    /// The first epoch of the present count, which a period or a reset has begun. What comes back goes to the epoch that
+    /// was charged.
+    epoch: u64,
     pub(crate) plan: Option<String>,
     /// Format 3 has a hash of the unit, the zone and the anchor here.
     schedule: u64,
@@ -54,9 +55,7 @@ pub(crate) struct Quota {
 pub(super) struct History {
     /// The row has followed the policy up to this revision.
     revision: u64,
-    /// The epochs of past periods, each with how much of the present count is a debt that came from there or passed
-    /// through.
-    carried: Vec<(u64, u64)>,
+    carried: Carried,
     /// The date had been set back this often when the row was last brought to it.
     set_backs: u32,
     /// Each threshold in `told` has the highest limit under which it was told.
@@ -73,11 +72,13 @@ pub(crate) struct QuotaBooks {
     prepaid: Prepaid,
 }
 
-/// What a row knows of its credits besides their units.
+/// What a row knows of its credits besides their units, and of how they were spent.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Prepaid {
     shortages: Shortages,
-    revocations: Revocations,
+    withheld: Withheld,
+    #[serde(default, skip_serializing_if = "codec::is_default")]
+    journal: Journal,
 }
 
 impl QuotaBooks {
@@ -106,6 +107,8 @@ pub(super) struct Reading {
     calendar: Option<(PeriodUnit, Option<Anchor>)>,
     now: ShardTime,
     format: Format,
+    /// Unlike the format, this is known even if the row could not be brought to the date.
+    lacks_journals: bool,
     /// The allowance and the overage of the key under its plan.
     limit: u64,
     overage_cap: u64,
@@ -113,17 +116,19 @@ pub(super) struct Reading {
     has_lagged: bool,
     /// The last of those edits was before this date.
     edited_ms: u64,
+    /// These revocations have taken back more since then.
+    revised: Vec<Revocation>,
+}
+
+/// Returns the overage with which each period pays a debt even if the key is not used. An allowance that is smaller than
+/// the cap would take too long alone.
+fn idle_overage(limit: u64, cap: u64) -> u64 {
+    if limit < cap && cap < UNLIMITED { cap } else { 0 }
 }
 
 impl Reading {
-    fn bills_exactly(&self) -> bool {
-        self.format.has(Capability::ExactBills)
-    }
-
-    /// Returns whether each period pays a debt with its overage too, even if the key is not used. An allowance that is
-    /// smaller than the cap would take too long alone.
     fn overage_pays_debts(&self) -> bool {
-        self.bills_exactly() && self.limit < self.overage_cap && self.overage_cap < UNLIMITED
+        !self.bills_roughly() && idle_overage(self.limit, self.overage_cap) > 0
     }
 
     fn longest_period_ms(&self) -> u64 {
@@ -154,14 +159,45 @@ impl Quota {
     fn read_overage(&mut self, of: &Subject<'_>) {
         self.read.limit = of.terms(self.plan.as_deref()).limit();
         self.read.overage_cap = self.history.as_ref().map_or(0, |_| of.spec().overage(of.key, self.plan.as_deref()));
+        if !self.lacks_journal() {
+            self.books.prepaid.journal.idle_overage = self.unlisted_overage(of);
+        }
+    }
+
+    /// Returns the overage with which a period pays a debt although the row is not read in it. One that is kept pays
+    /// only when it is read, because its overage must have a line.
+    fn unlisted_overage(&self, of: &Subject<'_>) -> u64 {
+        let (limit, cap) = (of.terms(self.plan.as_deref()).limit(), of.spec().overage(of.key, self.plan.as_deref()));
+        if of.spec().keep_periods() == 0 { idle_overage(limit, cap) } else { 0 }
     }
 
     /// Thresholds that were told stay told, and credits stay as they are.
     pub(crate) fn reset(&mut self, now: ShardTime) {
-        let epoch = now.0.max(self.epoch.saturating_add(1));
-        (self.epoch, self.taken, self.debt, self.ledger) = (epoch, 0, 0, Ledger::default());
-        self.history.iter_mut().for_each(|history| history.carried.clear());
-        self.books.present().into_iter().for_each(|tally| tally.reset(epoch));
+        self.book(self.beginning(self.read.limit, Change::Reset, now));
+    }
+
+    /// Returns a step that begins a count.
+    fn beginning(&self, limit: u64, change: Change, now: ShardTime) -> Step {
+        Step { epoch: now.0.max(self.next_epoch()), ..self.step(limit, change) }
+    }
+
+    /// Returns the epoch of the latest step.
+    pub(crate) fn last_epoch(&self) -> u64 {
+        self.epoch.max(self.books.prepaid.journal.last_epoch)
+    }
+
+    fn next_epoch(&self) -> u64 {
+        self.last_epoch().saturating_add(1)
+    }
+
+    /// Returns the epoch that a charge would have now.
+    pub(crate) fn epoch_of_charge(&self) -> u64 {
+        self.step(self.read.limit, Change::Charge(0)).epoch
+    }
+
+    /// Returns whether an epoch belongs to the present count.
+    pub(crate) fn counts(&self, epoch: u64) -> bool {
+        (self.epoch..=self.last_epoch()).contains(&epoch)
     }
 
     /// Returns whether the row should be written anew, so that the shard needs to remember fewer edits.
@@ -170,7 +206,12 @@ impl Quota {
     }
 
     fn used(&self) -> u64 {
-        self.taken.saturating_add(self.paid_by(|it| it != Source::Allowance)).saturating_sub(self.ledger.total())
+        self.counted().saturating_sub(self.ledger.total())
+    }
+
+    /// Returns the present count, with what is reserved.
+    fn counted(&self) -> u64 {
+        self.taken.saturating_add(self.paid_by(|it| it != Source::Allowance))
     }
 
     /// Returns the time until the row is to be looked at, or `None` if the row says no more than an absent one.

@@ -4,8 +4,8 @@
 //! first time, by the unit and the anchor in force. So the calendar stands still after a move to the west, and skips
 //! ahead after one to the east. A period pays a debt by the limit that is in force when it ends.
 
-use super::Reading;
-use crate::limits::bounds::CARRIED_DEBTS_MAX;
+use super::balance::{Change, Step};
+use super::{Reading, format5};
 use crate::limits::counter::{Quota, SetBack, ShardDate, Subject};
 use crate::limits::policy::{Anchor, Calendar, PeriodUnit, Zone};
 use crate::rows::{ReadRows, RowsError, read};
@@ -29,9 +29,12 @@ impl Quota {
         let Schedule { calendar, rows, now, .. } = schedule;
         self.ledger.lapse(now);
         self.books.tallies.iter_mut().for_each(|tally| tally.lapse(now));
+        let format = Format::of(rows)?;
+        let lacks_journals = format5::lacks_journals(format);
+        self.read = Reading { now, lacks_journals, ..Reading::default() };
         let Some(date) = ShardDate::of(rows)? else { return Ok(()) };
         let date_ms = date.now_ms(now);
-        self.read = Reading { date_ms, ..Reading::default() };
+        self.read.date_ms = date_ms;
         self.books.credits.forget_expired(date_ms);
         let zone = || read::<Zone>(rows, &keys::zone(&calendar.time_zone));
         let set_back = date.set_back.unwrap_or_default();
@@ -52,12 +55,13 @@ impl Quota {
             thresholds: calendar.notify_at.iter().fold(0, |bits, &percent| bits | 1 << percent.min(100)),
             calendar: Some((calendar.unit, schedule.anchor)),
             now,
-            format: Format::of(rows)?,
+            format,
+            lacks_journals,
             has_lagged,
             ..Reading::default()
         };
         self.read_overage(schedule.of);
-        self.books.prepaid.revocations.lapse(now);
+        self.books.prepaid.withheld.lapse(now);
         self.watch_credits();
         if self.read.overage_pays_debts() {
             self.read.has_lagged |= self.pay_debt(self.read.limit);
@@ -79,7 +83,8 @@ impl Quota {
             let unit = unit_at(edits.partition_point(|edit| edit.revision <= followed));
             self.period.number = self.period.number.min(unit.number_at(anchor, back_to_s));
         }
-        let mut reached_s = None;
+        // The chain has no former caps. The row knows its own, and is reviewed after each edit that may change it.
+        let (mut reached_s, overage) = (None, self.books.prepaid.journal.idle_overage);
         for (at, edit) in edits.iter().enumerate() {
             let local_s = if edit.revision <= set_back.revision { edit.local_s.min(back_to_s) } else { edit.local_s };
             let local_s = *reached_s.insert(reached_s.map_or(local_s, |before: i64| before.max(local_s)));
@@ -88,7 +93,7 @@ impl Quota {
                     self.move_tally(edit.former_unit, &Zone::fixed(edit.former_offset_s), anchor);
                 }
                 let limit = of.chain.limit_under(of.key, self.plan.as_deref(), edit.revision - 1);
-                self.begin_period(edit.former_unit.number_at(anchor, local_s), limit, now);
+                self.begin_period(edit.former_unit.number_at(anchor, local_s), (limit, overage), now);
                 let edited_s = local_s.min(edit.local_s).saturating_sub(edit.former_offset_s.into());
                 self.read.edited_ms = u64::try_from(edited_s).map_or(0, |s| (s + 1).saturating_mul(1_000));
                 if unit_at(at + 1) != edit.former_unit {
@@ -114,7 +119,7 @@ impl Quota {
             self.period.number = number;
         }
         self.move_tally(unit, zone, anchor);
-        self.begin_period(number, of.terms(self.plan.as_deref()).limit(), now);
+        self.begin_period(number, (of.terms(self.plan.as_deref()).limit(), self.unlisted_overage(of)), now);
         // Only a damaged row is further ahead than newer data on the zone can explain.
         self.period = unit.numbered(zone, anchor, self.period.number.min(number + 1));
     }
@@ -130,20 +135,14 @@ impl Quota {
         }
     }
 
-    /// Renews the count if this period is a later one. Each period that ends pays `limit` of the debt.
-    pub(super) fn begin_period(&mut self, number: i64, limit: u64, now: ShardTime) {
+    /// Renews the count if this period is a later one. Each period that is skipped pays the limit and this overage of
+    /// the debt.
+    pub(super) fn begin_period(&mut self, number: i64, (limit, overage_cap): (u64, u64), now: ShardTime) {
         let Ok(passed @ 1..) = u64::try_from(number.saturating_sub(self.period.number)) else { return };
-        let debt = self.debt(limit).saturating_sub(limit.saturating_mul(passed - 1));
-        let (epoch, mut carried) = (self.epoch, self.history.as_ref().map(|it| it.carried.clone()).unwrap_or_default());
-        self.books.present().into_iter().for_each(|tally| tally.has_ended = true);
         self.history.iter_mut().for_each(|history| history.told_under.clear());
         self.books.prepaid.shortages.begin_period();
-        self.reset(now);
-        (self.taken, self.debt, self.told, self.period.number) = (debt, debt.saturating_sub(limit), 0, number);
-        if let Some(history) = self.history.as_mut().filter(|_| debt > 0) {
-            carried.push((epoch, debt));
-            let latest = carried.iter().skip(carried.len().saturating_sub(CARRIED_DEBTS_MAX));
-            history.carried = latest.map(|&(epoch, earlier)| (epoch, earlier.min(debt))).collect();
-        }
+        let renewal = Change::Renewal { skipped: passed - 1, forgiven: 0 };
+        self.book(Step { overage_cap, ..self.beginning(limit, renewal, now) });
+        (self.told, self.period.number) = (0, number);
     }
 }

@@ -3,8 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Quota, sources::Source};
-use crate::format::Capability;
+use super::{Quota, Tally, sources::Source};
 use crate::limits::counter::Subject;
 use crate::webhooks::{LimitEvent, LimitNotice};
 
@@ -28,11 +27,28 @@ impl Quota {
     /// Returns the credits that are left and the overage, without what is reserved.
     fn firm(&self) -> (u64, u64) {
         let of = |quota: &Quota| (quota.credits(), quota.paid_by(Source::is_overage));
-        if self.ledger.is_empty() { of(self) } else { of(&self.without(self.ledger.total())) }
+        let (credits, overage) = if self.ledger.is_empty() { of(self) } else { of(&self.without(self.ledger.total())) };
+        (credits.saturating_add(self.reserved_earlier()), overage)
+    }
+
+    /// Returns the most credits that calls from before the last reset or from earlier periods may give back.
+    fn reserved_earlier(&self) -> u64 {
+        let of_tally = |tally: &Tally| {
+            let (unsettled, before_reset) = (tally.unsettled.total(), tally.before_reset.sum(Source::can_return));
+            match tally.has_ended {
+                true => unsettled.min(before_reset.saturating_add(tally.sources.sum(Source::can_return))),
+                false => unsettled.saturating_sub(self.ledger.reserved.total()).min(before_reset),
+            }
+        };
+        if self.ignores_earlier_claims() {
+            0
+        } else {
+            self.books.tallies.iter().map(of_tally).fold(0, u64::saturating_add)
+        }
     }
 
     pub(super) fn note_purchase(&mut self) {
-        if self.read.format.has(Capability::Purchases) {
+        if !self.read.tells_no_shortages() {
             // A purchase that a debt has swallowed runs out at once.
             let (funded, shortages) = (self.firm().0.max(1), &mut self.books.prepaid.shortages);
             (shortages.funded, shortages.is_end_told) = (funded, false);
@@ -52,9 +68,9 @@ impl Quota {
         let (Shortages { funded, is_end_told, told_cap, .. }, read) = (&self.books.prepaid.shortages, &self.read);
         let untold = [*funded > 0 && !is_end_told, *told_cap < read.overage_cap];
         let is_short = untold.contains(&true)
-            && read.format.has(Capability::Purchases)
+            && !read.tells_no_shortages()
             && cost <= read.limit.saturating_add(*funded).saturating_add(read.overage_cap)
-            && !self.fits_without(read.limit, cost, self.ledger.total());
+            && !self.fits_without(read.limit, cost.saturating_sub(self.reserved_earlier()), self.ledger.total());
         untold.map(|is_untold| is_untold && is_short)
     }
 
@@ -62,17 +78,18 @@ impl Quota {
     pub(crate) fn take_shortages(&mut self, of: &Subject<'_>, refused: Option<u64>) -> Vec<LimitNotice> {
         let (cap, has_overage) = (self.read.overage_cap, self.paid_by(Source::is_overage) > 0);
         let may_be_short = self.books.prepaid.shortages.funded > 0 || has_overage || refused.is_some();
-        if !may_be_short || !self.read.format.has(Capability::Purchases) {
+        if !may_be_short || self.read.tells_no_shortages() {
             return Vec::new();
         }
         let [lacks_credits, lacks_overage] = refused.map_or([false; 2], |cost| self.shortages_at_refusal(cost));
         let ((credits, overage), threshold) = (self.firm(), of.spec().notify_below());
+        let is_end_new = credits == 0 && !self.tells_end_once();
         let (known, mut events) = (&mut self.books.prepaid.shortages, Vec::new());
         if known.funded > 0 {
             if !std::mem::replace(&mut known.is_low_told, credits < threshold) && credits < threshold {
                 events.push(LimitEvent::CreditsLow { credits, threshold });
             }
-            if (credits == 0 || lacks_credits) && !std::mem::replace(&mut known.is_end_told, true) {
+            if (credits == 0 || lacks_credits) && (!std::mem::replace(&mut known.is_end_told, true) || is_end_new) {
                 events.push(LimitEvent::CreditsExhausted { credits });
             }
             known.funded = if credits == 0 { 0 } else { known.funded };

@@ -1,14 +1,10 @@
 //! Says what has paid for the units of a count, in the order in which they were taken.
-//!
-//! They form runs, within which the sources only get dearer. A purchase or a larger plan begins the next run. Units come
-//! back from the end of their own run, and later runs trade their dearest sources for those. So an estimate that comes
-//! back leaves no overage and no spent credit behind, and it changes nothing about earlier units.
 
-use std::mem::discriminant;
+use std::{mem::discriminant, ops::Range};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{limits::bounds::SOURCES_MAX, time::ShardTime};
+use crate::limits::bounds::SOURCES_MAX;
 
 /// The cheapest comes first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -22,65 +18,73 @@ pub(super) enum Source {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Sources(Vec<(Source, u64)>);
+pub(super) struct Sources(pub(super) Vec<(Source, u64)>);
 
-/// When each run but the first began, and how many units come before it.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Runs(Vec<(ShardTime, u64)>);
+/// Stands for credits that were spent and then revoked. They have always expired, so they come back to nobody.
+const FORFEITED: Source = Source::Credits { expires_ms: 0 };
 
-impl Runs {
-    /// Begins a run if the next units have a cheaper source than some in the last one.
-    pub(super) fn follow(&mut self, sources: &Sources, next: Source, now: ShardTime) {
-        let (start, mut units) = (self.0.last().map_or(0, |(_, start)| *start), 0_u64);
-        let is_dearer = |&(source, own): &(Source, u64)| {
-            units = units.saturating_add(own);
-            units > start && source > next
-        };
-        if sources.0.iter().any(is_dearer) {
-            self.begin(now, sources.sum(Source::is_any));
-        }
-    }
-
-    fn begin(&mut self, at: ShardTime, start: u64) {
-        self.0.retain(|&(began_at, own)| began_at < at && own < start);
-        self.0.drain(..self.0.len().saturating_sub(SOURCES_MAX));
-        self.0.push((at, start));
-    }
-
-    /// Adds the runs of units that are about to be appended to `sources`.
-    pub(super) fn append(&mut self, sources: &Sources, later: Runs) {
-        later.0.into_iter().for_each(|(at, start)| self.begin(at, start.saturating_add(sources.sum(Source::is_any))));
+impl FromIterator<(Source, u64)> for Sources {
+    fn from_iter<I: IntoIterator<Item = (Source, u64)>>(parts: I) -> Sources {
+        Sources(parts.into_iter().collect())
     }
 }
 
 impl Sources {
-    /// Removes units that were taken at this time, and returns the sources that are free then.
-    pub(super) fn give_back(&mut self, runs: &mut Runs, taken_at: ShardTime, units: u64) -> Sources {
-        let mut later = Vec::new();
-        while let Some((at, start)) = runs.0.pop_if(|(at, _)| *at > taken_at) {
-            later.push((at, self.pop(self.sum(Source::is_any).saturating_sub(start), Source::is_any)));
+    /// Returns the sources of a count that has only the debt that it began with.
+    pub(super) fn of_debt(debt: u64) -> Sources {
+        (debt > 0).then_some((Source::Allowance, debt)).into_iter().collect()
+    }
+
+    /// Removes the dearest `units`, the latest first, and returns them.
+    pub(super) fn pop_dearest(&mut self, mut units: u64) -> Sources {
+        let mut free = Sources::default();
+        while let Some(dearest) = self.0.iter().map(|(source, _)| *source).max().filter(|_| units > 0) {
+            let part = self.pop(units, |source| source == dearest);
+            units -= part.sum(Source::is_any);
+            free.0.extend(part.0);
         }
-        let mut free = self.pop(units, Source::is_any);
-        for (at, mut run) in later.into_iter().rev() {
-            run.0.extend(free.0);
-            run.0.sort_unstable();
-            free = run.pop(units, Source::is_any);
-            runs.begin(at, self.sum(Source::is_any));
-            self.append(run);
-        }
-        runs.0.retain(|(_, start)| *start < self.sum(Source::is_any));
         free
     }
 
-    /// Lets a source pay for the first `units` of overage, and returns how many of them it has left.
-    pub(super) fn cover_overage(&mut self, by: Source, mut units: u64) -> u64 {
-        for (source, own) in std::mem::take(&mut self.0) {
-            let covered = if source.is_overage() { own.min(units) } else { 0 };
-            units -= covered;
-            self.push(by, covered);
-            self.push(source, own - covered);
+    /// Adds other units without their order. Unlike [`Sources::append`], it keeps each source exactly.
+    pub(super) fn merge(&mut self, other: Sources) {
+        for (source, units) in other.0 {
+            match self.0.iter_mut().find(|(own, _)| *own == source) {
+                Some((_, sum)) => *sum = sum.saturating_add(units),
+                None => self.0.push((source, units)),
+            }
         }
-        units
+    }
+
+    pub(super) fn pop_latest(&mut self, units: u64) -> Sources {
+        self.pop(units, Source::is_any)
+    }
+
+    /// Lets a source pay for the first `units` of overage, and returns how many there were.
+    pub(super) fn cover_overage(&mut self, by: Source, units: u64) -> u64 {
+        let covered = self.sum(Source::is_overage).min(units);
+        self.replace(Source::Overage, 0..units, by);
+        covered
+    }
+
+    /// Keeps `units` of the credits with this expiry from coming back. They were spent before the last `later`.
+    pub(super) fn forfeit(&mut self, expires_ms: u64, later: u64, units: u64) {
+        let credits = Source::Credits { expires_ms };
+        let end = self.sum(|source| source == credits).saturating_sub(later);
+        self.replace(credits, end.saturating_sub(units)..end, FORFEITED);
+    }
+
+    /// Gives another source to the units of one source that have these places among its units.
+    fn replace(&mut self, meant: Source, places: Range<u64>, by: Source) {
+        let mut passed = 0_u64;
+        for (source, own) in std::mem::take(&mut self.0) {
+            let replaceable = if source == meant { own } else { 0 };
+            let [start, end] = [places.start, places.end].map(|place| place.saturating_sub(passed).min(replaceable));
+            passed = passed.saturating_add(replaceable);
+            self.push(source, start);
+            self.push(by, end - start);
+            self.push(source, own - end);
+        }
     }
 
     pub(super) fn push(&mut self, source: Source, units: u64) {
@@ -96,9 +100,9 @@ impl Sources {
 
     /// Joins the first two parts that have the same kind of source.
     fn join_oldest(&mut self) {
-        let kind = |at: usize| discriminant(&self.0[at].0);
+        let kind = |at: usize| (discriminant(&self.0[at].0), self.0[at].0 == FORFEITED);
         let mut pairs = (1..self.0.len()).flat_map(|later| (0..later).map(move |earlier| (earlier, later)));
-        let (earlier, later) = pairs.find(|&(one, other)| kind(one) == kind(other)).expect("there are three kinds");
+        let (earlier, later) = pairs.find(|&(one, other)| kind(one) == kind(other)).expect("there are four kinds");
         let (_, units) = self.0.remove(later);
         self.0[earlier].1 = self.0[earlier].1.saturating_add(units);
     }
@@ -143,6 +147,11 @@ impl Source {
 
     pub(super) fn is_credits(self) -> bool {
         matches!(self, Source::Credits { .. })
+    }
+
+    /// Returns whether these are credits that the key gets back with an estimate.
+    pub(super) fn can_return(self) -> bool {
+        self.is_credits() && self != FORFEITED
     }
 
     pub(super) fn is_overage(self) -> bool {

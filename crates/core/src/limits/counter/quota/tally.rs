@@ -3,9 +3,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::sources::{Runs, Source, Sources};
+use super::format5::Runs;
+use super::sources::{Source, Sources};
 use crate::faults::{self, Fault};
-use crate::limits::bounds::{ADMITTED_ID_US, LATE_SETTLE_US};
+use crate::limits::bounds::LATE_SETTLE_US;
 use crate::limits::counter::{Claim, Ending, Purpose};
 use crate::limits::policy::{Day, Period, PeriodUnit};
 use crate::limits::results::PeriodCount;
@@ -16,18 +17,20 @@ const GRAIN_US: u64 = 300_000_000;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Tally {
-    /// The first epoch of the period names the tally. Each reset begins a further one.
+    /// The first epoch of the period names the tally. Each step begins a further one.
     pub(crate) first_epoch: u64,
+    /// Its last epoch.
     pub(super) epoch: u64,
     /// The sources have its `prepaid` and its `overage`.
     pub(super) count: PeriodCount,
     pub(crate) last_day: Day,
     pub(crate) has_ended: bool,
-    /// What counts in the last epoch, with the debt that the period began with.
+    /// What counts since the last reset, with the debt that the period began with.
     pub(super) sources: Sources,
-    before_reset: Sources,
+    /// What was charged before a reset stays charged.
+    pub(super) before_reset: Sources,
     /// The estimates of the leases that can still be settled.
-    unsettled: Ending,
+    pub(super) unsettled: Ending,
     holds: u32,
     /// Refunds are possible until then, and so is whatever format 3 has left open.
     open_until: ShardTime,
@@ -35,14 +38,12 @@ pub(crate) struct Tally {
     pub(crate) filed: Option<(Day, u64)>,
     /// The runs of `sources`, and those of `before_reset`.
     #[serde(default, skip_serializing_if = "crate::codec::is_default")]
-    runs: (Runs, Runs),
+    pub(super) runs: (Runs, Runs),
 }
 
 impl Tally {
     pub(super) fn new(epoch: u64, (unit, period, last_day): (PeriodUnit, Period, Day), debt: u64) -> Tally {
         let Period { start_ms, end_ms, .. } = period;
-        let mut sources = Sources::default();
-        sources.push(Source::Allowance, debt);
         Tally {
             first_epoch: epoch,
             epoch,
@@ -59,7 +60,7 @@ impl Tally {
             },
             last_day,
             has_ended: false,
-            sources,
+            sources: Sources::of_debt(debt),
             before_reset: Sources::default(),
             unsettled: Ending::default(),
             holds: 0,
@@ -71,8 +72,9 @@ impl Tally {
 
     /// The period has these bounds now. Its start stays, unless the date was set back before it.
     pub(super) fn follow(&mut self, (unit, period, last_day): (PeriodUnit, Period, Day)) {
+        let has_moved = self.count.end_ms != period.end_ms;
         (self.count.unit, self.count.end_ms, self.last_day) = (unit, period.end_ms, last_day);
-        if self.count.start_ms >= period.end_ms {
+        if has_moved && self.count.start_ms >= period.end_ms {
             self.count.start_ms = period.start_ms;
         }
     }
@@ -91,34 +93,16 @@ impl Tally {
         (self.first_epoch..=self.epoch).contains(&epoch)
     }
 
-    pub(super) fn sources_of(&mut self, epoch: u64) -> (&mut Sources, &mut Runs) {
-        match epoch == self.epoch {
-            true => (&mut self.sources, &mut self.runs.0),
-            false => (&mut self.before_reset, &mut self.runs.1),
-        }
-    }
-
     /// Keeps the period from overlapping the one before, unless the date was set back into that.
-    pub(crate) fn begin_after(&mut self, earlier_end_ms: u64, date_ms: u64) {
+    pub(crate) fn begin_after(&mut self, earlier_end_ms: u64, date_ms: u64, shortest_ms: u64) {
         // An edit ends a period at the next full second.
-        if earlier_end_ms <= date_ms + 1_000 && earlier_end_ms < self.count.end_ms {
+        if earlier_end_ms <= date_ms + 1_000 && earlier_end_ms + shortest_ms <= self.count.end_ms {
             self.count.start_ms = self.count.start_ms.max(earlier_end_ms);
         }
     }
 
-    /// What was charged before a reset stays charged.
-    pub(super) fn reset(&mut self, epoch: u64) {
-        self.epoch = epoch;
-        self.runs.1.append(&self.before_reset, std::mem::take(&mut self.runs.0));
-        self.before_reset.append(std::mem::take(&mut self.sources));
-    }
-
     pub(super) fn stay_open_until(&mut self, until: ShardTime) {
         self.open_until = self.open_until.max(until);
-    }
-
-    pub(super) fn await_refund(&mut self, now: ShardTime) {
-        self.stay_open_until(now.plus_us(ADMITTED_ID_US));
     }
 
     pub(super) fn await_claim(&mut self, claim: &Claim) {
@@ -148,6 +132,10 @@ impl Tally {
         if faults::active(Fault::CloseEarly) { 0 } else { us }
     }
 
+    pub(crate) fn is_final(&self, now: ShardTime) -> bool {
+        self.has_ended && self.may_change_for_us(now) == 0
+    }
+
     /// Returns a later date at which it may be final. Whole seconds keep that date the same from one command to the
     /// next.
     pub(crate) fn due_ms(&self, now: ShardTime, date_ms: u64) -> u64 {
@@ -156,6 +144,7 @@ impl Tally {
     }
 }
 
-fn settled_by(claim: &Claim) -> ShardTime {
+/// Returns a time after which a claim can't be settled any more.
+pub(super) fn settled_by(claim: &Claim) -> ShardTime {
     ShardTime(claim.ends_at.plus_us(LATE_SETTLE_US).0.div_ceil(GRAIN_US).saturating_mul(GRAIN_US))
 }

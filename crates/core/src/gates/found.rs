@@ -1,0 +1,179 @@
+//! The route of a request, and the other routes whose handlers an API may run for it.
+
+use std::{iter, ptr};
+
+use super::{
+    CostSource, GateSpec, KeyTemplate, KeyedSpec, LimitSpec, Part, PathError, RouteSpec, Spelling,
+    guess::{self, Segments},
+    key::Slot,
+    path::RequestPath,
+};
+
+/// A route that fits a request.
+#[derive(Debug)]
+pub struct Found<'g, 'r> {
+    pub(super) gate: &'g GateSpec,
+    pub route: &'g RouteSpec,
+    pub(super) path: RequestPath<'r>,
+    guessed_paths: Vec<Segments>,
+    pub(super) guesses: Vec<Guess<'g>>,
+    pub(super) has_other_method: bool,
+}
+
+/// Another reading of a request. It adds the limits of its route, and honours a key.
+#[derive(Debug)]
+pub(super) struct Guess<'g> {
+    pub route: &'g RouteSpec,
+    pub method: String,
+    /// The index in [`Found::guessed_paths`]. `None` for the request's own path.
+    path: Option<usize>,
+}
+
+impl GateSpec {
+    /// Finds the first route that fits.
+    pub fn find<'r>(&self, method: &str, path: &'r str) -> Result<Option<Found<'_, 'r>>, PathError> {
+        let path = RequestPath::read(path, self.paths)?;
+        // Another spelling of an exempt path may be another path to the API.
+        let fits = |route: &RouteSpec| match self.paths == Spelling::Exact || route.exempt {
+            true => route.path.fits_exactly(&path),
+            false => route.path.fits(&path),
+        };
+        let Some(route) = self.first(method, fits) else { return Ok(None) };
+        let mut found =
+            Found { gate: self, route, path, guessed_paths: Vec::new(), guesses: Vec::new(), has_other_method: false };
+        if found.may_guess() {
+            let segments: Vec<&str> = found.path.segments.iter().map(AsRef::as_ref).collect();
+            found.guessed_paths = self.guess_paths(&route.path, &segments);
+            found.guesses = (0..found.guessed_paths.len()).filter_map(|at| found.guess(method, Some(at))).collect();
+            // Django takes `post` for `POST`.
+            if method.contains(char::is_lowercase) {
+                found.add_method(&method.to_uppercase());
+            }
+        }
+        Ok(Some(found))
+    }
+}
+
+impl<'g> Found<'g, '_> {
+    fn may_guess(&self) -> bool {
+        self.gate.paths == Spelling::Any && self.route.receive.is_none()
+    }
+
+    fn paths(&self) -> impl Iterator<Item = Option<usize>> + use<> {
+        iter::once(None).chain((0..self.guessed_paths.len()).map(Some))
+    }
+
+    fn fits(&self, route: &RouteSpec, path: Option<usize>) -> bool {
+        path.map_or_else(|| route.path.fits(&self.path), |at| route.path.fits_plain(&self.guessed_paths[at]))
+    }
+
+    fn guess(&self, method: &str, path: Option<usize>) -> Option<Guess<'g>> {
+        let route = self.gate.first(method, |route| self.fits(route, path))?;
+        (!route.exempt && route.receive.is_none()).then(|| Guess { route, method: method.to_owned(), path })
+    }
+
+    /// Returns the methods that the routes of this path name.
+    fn named_methods(&self) -> impl Iterator<Item = &'g str> {
+        let named = self.gate.routes.iter().filter(|route| !route.methods.is_empty());
+        named.filter(|it| self.paths().any(|path| self.fits(it, path))).flat_map(|it| &it.methods).map(String::as_str)
+    }
+
+    /// Returns whether the plan could change if a field of the request named another method.
+    pub fn depends_on_method(&self) -> bool {
+        let is_new = |guess: Guess<'_>| self.routes().all(|route| !ptr::eq(route, guess.route));
+        let adds_route = |method| self.paths().filter_map(|path| self.guess(method, path)).any(is_new);
+        let is_by_method = |limit: &LimitSpec| limit.key.has(&Part::Method) || !limit.options.resets.is_empty();
+        // The empty method stands for all that no route names.
+        self.may_guess() && (self.limits().any(is_by_method) || self.named_methods().chain([""]).any(adds_route))
+    }
+
+    /// Notes that the API may take the request for one with this method.
+    pub fn add_method(&mut self, method: &str) {
+        self.has_other_method = true;
+        for path in self.paths() {
+            self.guesses.extend(self.guess(method, path));
+        }
+    }
+
+    /// Returns a named segment of the path, as the request's own route or a guess reads it.
+    pub(super) fn segment(&self, guess: Option<&Guess<'_>>, name: &str) -> Option<&str> {
+        let at = guess.map_or(self.route, |guess| guess.route).path.position(name)?;
+        let Some(path) = guess.and_then(|guess| guess.path) else { return Some(self.path.segments.get(at)?) };
+        let (stem, last) = (self.guessed_paths[path].get(at)?, self.path.segments.last()?);
+        let suffix = last.strip_prefix(stem.as_str()).and_then(|rest| rest.strip_prefix('.'));
+        let is_cut = at + 1 == self.guessed_paths[path].len();
+        Some(match suffix.filter(|_| is_cut) {
+            None | Some("json" | "xml") => stem,
+            Some(_) => guess::without_format(last, self.path.raw),
+        })
+    }
+
+    fn routes(&self) -> impl Iterator<Item = &'g RouteSpec> {
+        iter::once(self.route).chain(self.guesses.iter().map(|guess| guess.route))
+    }
+
+    pub fn limits(&self) -> impl Iterator<Item = &'g LimitSpec> {
+        self.routes().flat_map(|route| &route.limits)
+    }
+
+    pub fn idempotency(&self) -> Option<&'g KeyedSpec> {
+        self.routes().find_map(|route| route.idempotency.as_ref())
+    }
+
+    pub fn requires_key(&self) -> bool {
+        self.route.idempotency.as_ref().is_some_and(|keyed| keyed.required)
+    }
+
+    pub(super) fn needs_account(&self) -> bool {
+        self.routes().any(RouteSpec::needs_account)
+    }
+
+    fn templates(&self) -> impl Iterator<Item = &'g KeyTemplate> {
+        self.limits().flat_map(LimitSpec::templates)
+    }
+
+    fn slots(&self) -> impl Iterator<Item = &'g Slot> {
+        let account = self.gate.account.iter().filter(|_| self.needs_account());
+        account.chain(self.templates()).flat_map(KeyTemplate::slots)
+    }
+
+    /// Whether the plan depends on the request's body.
+    pub fn reads_body(&self) -> bool {
+        self.refuses_background() || self.slots().any(|slot| matches!(slot.part, Part::Body(_)))
+    }
+
+    /// The names of the parameters in its keys. Many frameworks also look for them in the body.
+    pub fn parameters(&self) -> impl Iterator<Item = &'g str> {
+        let parts = self.limits().flat_map(|limit| limit.key.slots()).map(|slot| &slot.part);
+        parts.filter_map(|part| if let Part::Query(name) = part { Some(name.as_str()) } else { None })
+    }
+
+    /// Whether the plan depends on the request's token.
+    pub fn reads_claims(&self) -> bool {
+        self.slots().any(|slot| matches!(slot.part, Part::Claim(_)))
+    }
+
+    pub fn refuses_background(&self) -> bool {
+        self.limits().any(|limit| limit.options.tokens.background == Some(false))
+    }
+
+    /// The names of the headers that say who calls, or that are parts of this route's keys and plans.
+    pub fn headers(&self) -> impl Iterator<Item = &str> {
+        let credential = self.gate.options.identify.iter().map(|identify| &identify.credential);
+        self.gate.account.iter().chain(credential).chain(self.templates()).flat_map(KeyTemplate::headers)
+    }
+
+    /// Returns whether the gate asks for the usage of a stream. OpenAI's other streams always have it, and refuse the
+    /// option.
+    pub fn asks_for_usage(&self) -> bool {
+        let name = self.path.segments.last().and_then(|last| last.split('.').next());
+        let is_completion = name.is_some_and(|name| name.eq_ignore_ascii_case("completions"));
+        let mut limits = self.limits().filter(|limit| limit.options.settle == Some(CostSource::OpenAi));
+        limits.any(|limit| limit.options.tokens.include_usage.unwrap_or(is_completion))
+    }
+
+    /// Returns the segments of the path that the route leaves open.
+    pub fn open_segments(&self) -> impl Iterator<Item = &str> {
+        self.route.path.open_segments(self.path.raw).map(|(_, segment)| segment)
+    }
+}

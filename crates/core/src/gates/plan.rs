@@ -1,0 +1,189 @@
+//! Who calls, and against which buckets a request counts.
+
+use std::borrow::Cow;
+
+use super::{
+    Found, HashSecret, IdentifySpec, KeyTemplate, LimitSpec, Part, Parts, Twice, bounds::LIMITS_MAX, found::Guess,
+    key::Slot,
+};
+use crate::{
+    idempotency::{Account, NameError},
+    limits::CheckItem,
+};
+
+/// What to do before the API gets the request.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Plan<'g> {
+    /// `None` if the route doesn't need to know who calls.
+    pub account: Option<Account>,
+    pub checks: Vec<CheckItem>,
+    /// The limit of each check. It is empty if the checks are the gate's own.
+    pub limits: Vec<Cow<'g, LimitSpec>>,
+    /// The client's address stood in for these parts. Each comes with the index of its check.
+    pub missing: Vec<(usize, Part)>,
+    /// A success may clear the keys of this many checks, from the first on. The API may not have meant the others.
+    pub may_reset: usize,
+}
+
+/// Why a request is refused.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum PlanError {
+    /// The request doesn't say who calls.
+    NoAccount,
+    Account(NameError),
+    /// The request has this part of a key more than once.
+    Twice(Part),
+    /// Frameworks may read this part in ways that the gate doesn't know. The text says what is allowed.
+    Unreadable(Part, &'static str),
+    /// All its readings together have more than [`LIMITS_MAX`] buckets.
+    TooManyReadings,
+}
+
+impl<'g> Plan<'g> {
+    /// A bucket that two readings have is charged once, as the stricter limit says.
+    fn add_guessed(&mut self, limit: &'g LimitSpec, check: CheckItem) -> Result<(), PlanError> {
+        let rank = |limit: &LimitSpec, cost| (limit.options.settle.is_some(), cost, limit.options.counts.is_empty());
+        match self.checks.iter().position(|known| known.policy == check.policy && known.key == check.key) {
+            Some(at) if rank(limit, check.cost) > rank(&self.limits[at], self.checks[at].cost) => {
+                (self.limits[at], self.checks[at], self.may_reset) = (Cow::Borrowed(limit), check, 0);
+            }
+            Some(_) => {}
+            None if self.checks.len() >= LIMITS_MAX => return Err(PlanError::TooManyReadings),
+            None => {
+                self.checks.push(check);
+                self.limits.push(Cow::Borrowed(limit));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl<'g> Found<'g, '_> {
+    /// Returns whom to ask who calls, and the request's credential. `None` if the gate asks nobody, or has nothing to
+    /// ask about.
+    pub fn credential(
+        &self,
+        parts: &impl Parts,
+        secret: &HashSecret,
+    ) -> Result<Option<(&IdentifySpec, String)>, PlanError> {
+        let identify = self.gate.options.identify.as_ref().filter(|_| self.needs_account());
+        let Some((identify, slot)) = identify.and_then(|it| Some((it, it.credential.only_slot()?))) else {
+            return Ok(None);
+        };
+        let credential = find(parts, &slot.part)?.and_then(|value| slot.filter(value, secret));
+        Ok(credential.map(|credential| (identify, credential.into_owned())))
+    }
+
+    pub fn plan(&self, parts: &impl Parts, secret: &HashSecret) -> Result<Plan<'g>, PlanError> {
+        let account = if self.needs_account() { Some(self.account(parts, secret)?) } else { None };
+        let may_reset = if self.has_other_method { 0 } else { self.route.limits.len() };
+        let (mut plan, mut guessed) = (Plan { may_reset, ..Plan::default() }, Vec::new());
+        let own = self.route.limits.iter().map(|limit| (None, limit));
+        let others = self.guesses.iter().flat_map(|it| it.route.limits.iter().map(move |limit| (Some(it), limit)));
+        for (guess, limit) in own.chain(others) {
+            // The values of each slot, with that of the gate's own reading first.
+            let mut choices = Vec::new();
+            for slot in limit.key.slots() {
+                let given = match &slot.part {
+                    Part::Account => account.as_ref().map(|account| Cow::Borrowed(account.as_str())),
+                    part => self.value(guess, part, parts)?,
+                };
+                // A client that leaves a part out, or blank, gets a bucket of its own.
+                let mut values =
+                    vec![given.clone().and_then(|value| slot.filter(value, secret)).unwrap_or_else(|| {
+                        plan.missing.extend(guess.is_none().then(|| (plan.checks.len(), slot.part.clone())));
+                        slot.filter(Cow::Borrowed(parts.client()), secret).unwrap_or_default()
+                    })];
+                let readings =
+                    parts.readings(&slot.part).map_err(|why| PlanError::Unreadable(slot.part.clone(), why))?;
+                extend(&mut values, readings.iter().filter_map(|it| slot.filter(Cow::Owned(it.clone()), secret)));
+                // The login that succeeds may be that of the other value.
+                if values.len() > 1 {
+                    plan.may_reset = 0;
+                }
+                let all = given.as_deref().into_iter().chain(readings.iter().map(String::as_str));
+                extend(
+                    &mut values,
+                    all.flat_map(|it| slot.cleaned(it)).filter_map(|it| slot.filter(it.into(), secret)),
+                );
+                choices.push(values);
+            }
+            let count = choices.iter().map(Vec::len).fold(1, usize::saturating_mul);
+            if count > LIMITS_MAX {
+                return Err(PlanError::TooManyReadings);
+            }
+            for number in 0..count {
+                let (mut rest, mut slots) = (number, choices.iter());
+                let key = limit.key.fill(secret, |_| {
+                    let values = slots.next().expect("one for each slot");
+                    let value = values[rest % values.len()].as_ref();
+                    rest /= values.len();
+                    Ok::<_, PlanError>(Cow::Borrowed(value))
+                })?;
+                let mut check = CheckItem::new(limit.policy.as_str(), key, limit.cost(parts)?);
+                check.options.plan = limit.plan(parts, secret)?;
+                if guess.is_none() && number == 0 {
+                    plan.checks.push(check);
+                    plan.limits.push(Cow::Borrowed(limit));
+                } else {
+                    guessed.push((limit, check));
+                }
+            }
+        }
+        guessed.into_iter().try_for_each(|(limit, check)| plan.add_guessed(limit, check))?;
+        if !self.has_other_method {
+            let uncleared = plan.limits.iter_mut().skip(plan.may_reset).filter(|it| !it.options.resets.is_empty());
+            uncleared.filter(|it| self.route.limits.contains(it)).for_each(|it| it.to_mut().options.spare_successes());
+        }
+        Ok(Plan { account, ..plan })
+    }
+
+    /// Fills a template. Returns `None` if the request lacks one of its parts, or has it twice.
+    pub fn fill(&self, template: &KeyTemplate, parts: &impl Parts, secret: &HashSecret) -> Option<String> {
+        let value = |slot: &Slot| slot.filter(self.value(None, &slot.part, parts).ok()??, secret);
+        template.fill(secret, |slot| value(slot).ok_or(())).ok()
+    }
+
+    fn value<'v>(
+        &'v self,
+        guess: Option<&'v Guess<'g>>,
+        part: &Part,
+        parts: &'v impl Parts,
+    ) -> Result<Option<Cow<'v, str>>, PlanError> {
+        let text = match (part, guess) {
+            (Part::Client, _) => Some(parts.client()),
+            (Part::Route, _) => Some(guess.map_or(self.route, |guess| guess.route).path.as_str()),
+            (Part::Method, Some(guess)) => Some(guess.method.as_str()),
+            (Part::Path(name), _) => self.segment(guess, name),
+            _ => return find(parts, part),
+        };
+        Ok(text.map(Cow::Borrowed))
+    }
+
+    fn account(&self, parts: &impl Parts, secret: &HashSecret) -> Result<Account, PlanError> {
+        if let Some(identity) = parts.identity() {
+            return Ok(identity.account.clone());
+        }
+        let slot = self.gate.account.as_ref().and_then(KeyTemplate::only_slot).ok_or(PlanError::NoAccount)?;
+        // A header that isn't secret is only true if the proxy has written it.
+        if slot.is_told_by_proxy() && !parts.is_from_trusted_proxy() {
+            return Err(PlanError::NoAccount);
+        }
+        match find(parts, &slot.part)?.and_then(|value| slot.filter(value, secret)) {
+            Some(value) => Account::parse(&value).map_err(PlanError::Account),
+            None => Err(PlanError::NoAccount),
+        }
+    }
+}
+
+pub(super) fn find<'p>(parts: &'p impl Parts, part: &Part) -> Result<Option<Cow<'p, str>>, PlanError> {
+    parts.value(part).map_err(|Twice| PlanError::Twice(part.clone()))
+}
+
+fn extend<'v>(values: &mut Vec<Cow<'v, str>>, more: impl Iterator<Item = Cow<'v, str>>) {
+    for value in more {
+        if !values.contains(&value) {
+            values.push(value);
+        }
+    }
+}

@@ -1,0 +1,52 @@
+//! Finds the other policies of a name that have charged something in a month or on a day.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::codec::keys;
+use crate::limits::policy::PolicyName;
+use crate::limits::tx::{Span, View, read_chain, read_deleted_chains, read_succession};
+use crate::rows::{ReadRows, RowsError, Table};
+use crate::{machine, placement::Seat};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NamesakesQuery {
+    pub policy: PolicyName,
+    /// The policy that this revision has created is left out.
+    pub except: u64,
+    pub span: Span,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Namesakes {
+    /// The revisions that have created those which can be restored.
+    pub restorable: BTreeSet<u64>,
+    /// Some are purged.
+    pub has_purged: bool,
+}
+
+impl NamesakesQuery {
+    pub(crate) fn answer(&self, rows: &dyn ReadRows) -> Result<Namesakes, RowsError> {
+        let (policy, span, succession) = (self.policy.as_str(), self.span, &read_succession(rows)?);
+        let now = machine::clock(rows)?;
+        let view = View { rows, now, seat: Seat::default(), succession, held: &BTreeMap::new(), memory: None };
+        let mut found = Namesakes { restorable: BTreeSet::new(), has_purged: view.purged(policy)?.touch(span) };
+        let chains = read_chain(rows, policy)?.into_iter().chain(read_deleted_chains(rows, policy)?);
+        for chain in chains.filter(|chain| chain.created_revision != self.except) {
+            let periods = keys::periods_in(policy, chain.created_revision, span.year, span.month, span.day);
+            if !rows.scan(Table::State, &periods, None, 1)?.is_empty() || view.losses(policy, &chain)?.touch(span) {
+                found.restorable.insert(chain.created_revision);
+            }
+        }
+        Ok(found)
+    }
+}
+
+impl Namesakes {
+    /// Adds another shard's.
+    pub fn and(mut self, other: Namesakes) -> Namesakes {
+        self.restorable.extend(other.restorable);
+        Namesakes { has_purged: self.has_purged || other.has_purged, ..self }
+    }
+}

@@ -1,0 +1,16 @@
+//! What a quota lacks up to format 4.
+
+use super::Reading;
+use crate::format::Capability;
+
+impl Reading {
+    /// Returns whether sources have no runs, periods don't know the debt that they began with, and only the allowance
+    /// pays an idle key's debt.
+    pub(super) fn bills_roughly(&self) -> bool {
+        !self.format.has(Capability::ExactBills)
+    }
+
+    pub(super) fn tells_no_shortages(&self) -> bool {
+        !self.format.has(Capability::Purchases)
+    }
+}

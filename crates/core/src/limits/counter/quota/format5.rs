@@ -1,0 +1,285 @@
+//! Up to format 5, a quota has no journal, and all charges of a count have its epoch.
+//!
+//! At format 5, its sources form runs, within which they only get dearer. A purchase or a larger plan begins the next
+//! run. Units come back from the end of their own run, and later runs trade their dearest sources for those. Runs and
+//! revocations outlast the upgrade for as long as the reservations that they are about.
+
+use serde::{Deserialize, Serialize};
+
+use super::balance::{Balance, Change, Step};
+use super::sources::{Source, Sources};
+use super::{Quota, Tally};
+use crate::format::{Capability, Format};
+use crate::limits::bounds::{CREDIT_EXPIRIES_MAX, LATE_SETTLE_US, LEASE_MS_MAX, SOURCES_MAX};
+use crate::time::ShardTime;
+
+/// When each run but the first began, and how many units come before it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Runs(Vec<(ShardTime, u64)>);
+
+/// The revoked credits that calls had reserved, which must not return with their settlements.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Withheld(Vec<Withholding>);
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Withholding {
+    at: ShardTime,
+    expires_ms: u64,
+    /// Credits come back in the reverse order of their purchases, so these come first.
+    spent_of_later: u64,
+    spent: u64,
+}
+
+pub(super) fn lacks_journals(format: Format) -> bool {
+    !format.has(Capability::Journals)
+}
+
+impl Runs {
+    /// Works like [`Runs::give_back`] for units that are older than the journal. Without runs, it frees the dearest.
+    fn give_back_late(&mut self, sources: &mut Sources, taken_at: ShardTime, units: u64) -> Sources {
+        if self.0.is_empty() { sources.pop_dearest(units) } else { self.give_back(sources, taken_at, units) }
+    }
+
+    /// Begins a run if the next units have a cheaper source than some in the last one.
+    fn follow(&mut self, sources: &Sources, next: Source, now: ShardTime) {
+        let (start, mut units) = (self.0.last().map_or(0, |(_, start)| *start), 0_u64);
+        let is_dearer = |&(source, own): &(Source, u64)| {
+            units = units.saturating_add(own);
+            units > start && source > next
+        };
+        if sources.0.iter().any(is_dearer) {
+            self.begin(now, sources.sum(Source::is_any));
+        }
+    }
+
+    fn begin(&mut self, at: ShardTime, start: u64) {
+        self.0.retain(|&(began_at, own)| began_at < at && own < start);
+        self.0.drain(..self.0.len().saturating_sub(SOURCES_MAX));
+        self.0.push((at, start));
+    }
+
+    /// Removes units that were taken at this time, and returns the sources that are free then.
+    fn give_back(&mut self, sources: &mut Sources, taken_at: ShardTime, units: u64) -> Sources {
+        let mut later = Vec::new();
+        while let Some((at, start)) = self.0.pop_if(|(at, _)| *at > taken_at) {
+            later.push((at, sources.pop(sources.sum(Source::is_any).saturating_sub(start), Source::is_any)));
+        }
+        let mut free = sources.pop(units, Source::is_any);
+        for (at, mut run) in later.into_iter().rev() {
+            run.0.extend(free.0);
+            run.0.sort_unstable();
+            free = run.pop(units, Source::is_any);
+            self.begin(at, sources.sum(Source::is_any));
+            sources.append(run);
+        }
+        self.0.retain(|(_, start)| *start < sources.sum(Source::is_any));
+        free
+    }
+}
+
+impl Withheld {
+    pub(super) fn lapse(&mut self, now: ShardTime) {
+        self.0.retain(|it| now.since_us(it.at) < LEASE_MS_MAX * 1_000 + LATE_SETTLE_US);
+    }
+
+    /// Returns how many of the credits that come back are not revoked.
+    fn withhold(&mut self, expires_ms: u64, taken_at: ShardTime, mut units: u64) -> u64 {
+        for it in self.0.iter_mut().filter(|it| it.expires_ms == expires_ms && taken_at <= it.at) {
+            let withheld = units.saturating_sub(it.spent_of_later).min(it.spent);
+            (it.spent_of_later, it.spent) = (it.spent_of_later.saturating_sub(units), it.spent - withheld);
+            units -= withheld;
+        }
+        units
+    }
+}
+
+impl Tally {
+    /// Appends the last count and its runs to those from before a reset.
+    fn join_counts(&mut self) {
+        self.join_runs();
+        self.before_reset.append(std::mem::take(&mut self.sources));
+    }
+
+    fn join_runs(&mut self) {
+        let earlier = self.before_reset.sum(Source::is_any);
+        for (at, start) in std::mem::take(&mut self.runs.0).0 {
+            self.runs.1.begin(at, start.saturating_add(earlier));
+        }
+    }
+
+    fn sources_of(&mut self, epoch: u64) -> (&mut Sources, &mut Runs) {
+        match epoch == self.epoch {
+            true => (&mut self.sources, &mut self.runs.0),
+            false => (&mut self.before_reset, &mut self.runs.1),
+        }
+    }
+}
+
+impl Quota {
+    /// A row of format 3 has none in any shard.
+    pub(crate) fn lacks_journal(&self) -> bool {
+        self.read.lacks_journals || self.history.is_none()
+    }
+
+    /// Returns whether the end of the credits is not told again when a refusal has told it already.
+    pub(super) fn tells_end_once(&self) -> bool {
+        self.lacks_journal()
+    }
+
+    /// Returns whether credits count as spent if a call from before the present count has reserved them.
+    pub(super) fn ignores_earlier_claims(&self) -> bool {
+        self.lacks_journal()
+    }
+
+    /// A period that an edit begins in its last second would be empty. It overlaps the one before instead.
+    pub(crate) fn shortest_period_ms(&self) -> u64 {
+        self.lacks_journal().into()
+    }
+
+    /// Returns the credits among the sources that come back, without those that format 5 has revoked.
+    pub(super) fn unrevoked(&mut self, free: &Sources, taken_at: ShardTime) -> std::vec::IntoIter<(u64, u64)> {
+        let withheld = &mut self.books.prepaid.withheld;
+        let left =
+            free.credits().map(|(expires_ms, units)| (expires_ms, withheld.withhold(expires_ms, taken_at, units)));
+        Vec::from_iter(left.filter(|(_, units)| *units > 0)).into_iter()
+    }
+
+    /// Gives back a cost that is older than the journal, to the balance before its first step.
+    pub(super) fn give_back_forgotten(&mut self, start: &mut Balance, (epoch, taken_at): (u64, ShardTime), cost: u64) {
+        let (mut arriving, start_epoch) = (cost, start.epoch);
+        if epoch < start.epoch {
+            arriving = start.carried.period_of(epoch).map_or(0, |first| start.carried.lower(first, cost));
+            for tally in self.books.tallies.iter_mut().filter(|it| (epoch + 1..=start.epoch).contains(&it.first_epoch))
+            {
+                tally.count.carried_debt = tally.count.carried_debt.saturating_sub(arriving);
+            }
+            let free = self.books.tally_of(epoch).map(|tally| {
+                if !tally.has(start.epoch) {
+                    tally.join_counts();
+                }
+                let sources = if tally.has(start.epoch) { &mut start.before_reset } else { &mut tally.before_reset };
+                sources.pop(arriving, Source::is_allowance);
+                tally.runs.1.give_back_late(sources, taken_at, cost - arriving)
+            });
+            let left = self.unrevoked(&free.unwrap_or_default(), taken_at).map(|(expires_ms, units)| {
+                let valid = if expires_ms > self.read.date_ms { units } else { 0 };
+                (expires_ms, units - start.sources.cover_overage(Source::Credits { expires_ms }, valid))
+            });
+            start.credits.restore(left);
+        }
+        let free = start.uncount(arriving, |sources, units| match self.books.tally_of(start_epoch) {
+            Some(tally) => tally.runs.0.give_back_late(sources, taken_at, units),
+            None => sources.pop_latest(units),
+        });
+        start.credits.restore(self.unrevoked(&free, taken_at));
+    }
+
+    pub(super) fn book_in_runs(&mut self, step: Step) {
+        match step.change {
+            Change::Charge(cost) => self.charge_in_runs(step.limit, cost),
+            Change::Revocation(it) => {
+                let (at, expires_ms, spent) = (self.read.now, it.expires_ms, it.units - it.revoked);
+                let valid = self.credits_by_expiry().iter().find(|(own, _)| *own == expires_ms);
+                let spent_of_later = it.later.saturating_sub(valid.map_or(0, |(_, units)| *units));
+                self.books.credits.remove(expires_ms, it.revoked);
+                let Withheld(all) = &mut self.books.prepaid.withheld;
+                all.extend((spent > 0).then_some(Withholding { at, expires_ms, spent_of_later, spent }));
+                all.drain(..all.len().saturating_sub(CREDIT_EXPIRIES_MAX));
+            }
+            Change::Reset => {
+                self.books.present().into_iter().for_each(Tally::join_runs);
+                self.follow(step);
+            }
+            Change::Purchase { .. } => _ = self.follow(step),
+            Change::Renewal { .. } => _ = self.follow(Step { overage_cap: 0, ..step }),
+        }
+    }
+
+    fn charge_in_runs(&mut self, limit: u64, cost: u64) {
+        if let paid @ 1.. = self.debt(limit).min(self.left_beyond())
+            && let Some(tally) = self.books.present()
+        {
+            tally.sources.pop(paid, Source::is_allowance);
+            (self.debt, self.taken) = (self.debt(limit) - paid, self.taken - paid);
+            self.pay_beyond(paid);
+        }
+        let included = cost.min(limit.saturating_sub(self.taken));
+        self.pay(Source::Allowance, included);
+        if let owed @ 1.. = self.pay_beyond(cost - included) {
+            self.debt = self.debt(limit).saturating_add(owed);
+            self.count(Source::Allowance, owed);
+        }
+    }
+
+    /// Returns the units that neither the credits nor the overage have paid.
+    fn pay_beyond(&mut self, mut units: u64) -> u64 {
+        while let Some((expires_ms, spent)) = self.books.credits.spend(units, self.read.date_ms) {
+            self.pay(Source::Credits { expires_ms }, spent);
+            units -= spent;
+        }
+        let overage = units.min(self.overage_left());
+        self.pay(Source::Overage, overage);
+        units - overage
+    }
+
+    fn pay(&mut self, source: Source, units: u64) {
+        if let Some(tally) = self.books.present().filter(|_| units > 0 && !self.read.bills_roughly()) {
+            tally.runs.0.follow(&tally.sources, source, self.read.now);
+        }
+        self.count(source, units);
+    }
+
+    fn count(&mut self, source: Source, units: u64) {
+        if source.is_allowance() {
+            self.taken = self.taken.saturating_add(units);
+        }
+        self.books.present().into_iter().for_each(|tally| tally.sources.push(source, units));
+    }
+
+    /// Takes units of this time off the present count, and returns how many it had. They first lower its debt.
+    pub(super) fn uncount_in_runs(&mut self, taken_at: ShardTime, units: u64) -> u64 {
+        let debt = if self.read.bills_roughly() { 0 } else { self.debt(self.read.limit).min(units) };
+        let free = self.books.present().map(|tally| {
+            let forgiven = tally.sources.pop(debt, Source::is_allowance).sum(Source::is_any);
+            (forgiven, tally.runs.0.give_back(&mut tally.sources, taken_at, units - forgiven))
+        });
+        let (forgiven, free) = free.unwrap_or((units.min(self.taken), Default::default()));
+        let included = forgiven.saturating_add(free.sum(Source::is_allowance)).min(self.taken);
+        (self.taken, self.debt) = (self.taken - included, self.debt.saturating_sub(included));
+        self.restore(&free, taken_at, false);
+        forgiven.saturating_add(free.sum(Source::is_any))
+    }
+
+    /// Gives the key credits back that were spent at this time. If that was in an earlier epoch, the present one has
+    /// lacked them, so they first pay for its overage.
+    fn restore(&mut self, free: &Sources, taken_at: ShardTime, is_earlier: bool) {
+        for (expires_ms, mut units) in self.unrevoked(free, taken_at) {
+            let covers = is_earlier && !self.read.bills_roughly() && expires_ms > self.read.date_ms;
+            if let Some(tally) = self.books.present().filter(|_| covers) {
+                units -= tally.sources.cover_overage(Source::Credits { expires_ms }, units);
+            }
+            if units > 0 {
+                self.books.credits.add(expires_ms, units);
+            }
+        }
+    }
+
+    pub(super) fn give_back_in_runs(&mut self, (epoch, taken_at): (u64, ShardTime), cost: u64) -> u64 {
+        let is_present = epoch == self.epoch;
+        let arriving =
+            if is_present { cost } else { self.history.as_mut().map_or(0, |it| it.carried.lower(epoch, cost)) };
+        for Tally { count, .. } in self.books.tallies.iter_mut().filter(|tally| tally.first_epoch > epoch) {
+            count.carried_debt = count.carried_debt.saturating_sub(arriving);
+        }
+        if let Some(tally) = self.books.tally_of(epoch) {
+            tally.count.charged = tally.count.charged.saturating_sub(cost);
+            if !is_present {
+                let (sources, runs) = tally.sources_of(epoch);
+                sources.pop(arriving, Source::is_allowance);
+                let free = runs.give_back(sources, taken_at, cost - arriving);
+                self.restore(&free, taken_at, true);
+            }
+        }
+        self.uncount_in_runs(taken_at, arriving)
+    }
+}

@@ -1,0 +1,203 @@
+//! The steps of a quota since the oldest charge that may still come back. What comes back lowers the cost of its own
+//! step, and the balance follows the steps again. So the books read as if no estimate had been too high.
+//!
+//! Each step has an epoch of its own, which its claims name. Charges share a step while nothing changes what can pay
+//! for them, so most journals have one step or none.
+
+use std::ops::RangeInclusive;
+
+use serde::{Deserialize, Serialize};
+
+use super::balance::{Balance, Change, Step};
+use super::{Quota, Tally};
+use crate::limits::bounds::JOURNAL_STEPS_MAX;
+use crate::time::ShardTime;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Journal {
+    /// The epoch of the latest step, even if that is forgotten.
+    pub(super) last_epoch: u64,
+    /// The cap with which a skipped period was to pay a debt when the row was written.
+    pub(super) idle_overage: u64,
+    /// The balance before the first step. `None` without steps.
+    start: Option<Box<Balance>>,
+    steps: Vec<Step>,
+}
+
+impl Journal {
+    /// Returns the epoch of the last step, if this charge would be paid just like its charges.
+    pub(super) fn shared_epoch(&self, next: &Step) -> Option<u64> {
+        let (last, start) = self.steps.last().zip(self.start.as_ref())?;
+        let bought = self.steps.iter().filter_map(|step| match step.change {
+            Change::Purchase { expires_ms, .. } => Some(expires_ms),
+            _ => None,
+        });
+        let earlier = start.credits.valid(0).iter().copied().chain(start.sources.credits());
+        let mut expiries = earlier.map(|(expires_ms, _)| expires_ms).chain(bought);
+        let is_alike = matches!((&last.change, &next.change), (Change::Charge(_), Change::Charge(_)))
+            && last.fixed_payment.is_none()
+            && (last.limit, last.overage_cap) == (next.limit, next.overage_cap)
+            && expiries.all(|expires_ms| (expires_ms > last.date_ms) == (expires_ms > next.date_ms));
+        is_alike.then_some(last.epoch)
+    }
+
+    /// Adds a step that the balance has followed from `before`.
+    pub(super) fn push(&mut self, before: Balance, step: Step) {
+        self.start.get_or_insert_with(|| Box::new(before));
+        self.last_epoch = step.epoch;
+        match (self.steps.last_mut().filter(|last| last.epoch == step.epoch), &step.change) {
+            (Some(Step { change: Change::Charge(sum), .. }), Change::Charge(cost)) => *sum = sum.saturating_add(*cost),
+            _ => self.steps.push(step),
+        }
+        if self.steps.len() > JOURNAL_STEPS_MAX {
+            self.join_purchases();
+        }
+        if self.steps.len() > JOURNAL_STEPS_MAX {
+            self.join_charges();
+        }
+    }
+
+    /// Joins the first two charges that have only purchases between them. They keep what has paid for them, so the
+    /// balance stays as it is. Without such a pair, the first step is forgotten.
+    fn join_charges(&mut self) {
+        let others = self.steps.iter().enumerate().filter(|(_, step)| !matches!(step.change, Change::Purchase { .. }));
+        let costs =
+            others.map(|(at, step)| if let Change::Charge(cost) = step.change { Some((at, cost)) } else { None });
+        let Some(((first, cost), (second, later_cost))) =
+            costs.clone().zip(costs.skip(1)).find_map(|(one, next)| one.zip(next))
+        else {
+            return self.forget(1);
+        };
+        let epoch = self.steps[first].epoch;
+        self.fix_payments(epoch..=self.steps[second].epoch);
+        let (later, joined) = (self.steps.remove(second), &mut self.steps[first]);
+        joined.change = Change::Charge(cost.saturating_add(later_cost));
+        (joined.limit, joined.open_until) = (joined.limit.max(later.limit), joined.open_until.max(later.open_until));
+        joined.fixed_payment.get_or_insert_default().merge(later.fixed_payment.unwrap_or_default());
+        self.steps[first..second].iter_mut().for_each(|step| step.epoch = epoch);
+        self.steps[first..second].rotate_left(1);
+    }
+
+    /// Joins the purchases of one expiry that have no other step between them.
+    fn join_purchases(&mut self) {
+        let expiry = |step: &Step| match step.change {
+            Change::Purchase { expires_ms, .. } => Some(expires_ms),
+            _ => None,
+        };
+        for run in self.steps.chunk_by_mut(|one, next| expiry(one).is_some() && expiry(next).is_some()) {
+            let (epoch, limit) = (run[0].epoch, run[run.len() - 1].limit);
+            let open_until = run.iter().map(|step| step.open_until).max().unwrap_or_default();
+            run.sort_by_key(expiry);
+            run.iter_mut().for_each(|step| (step.epoch, step.limit, step.open_until) = (epoch, limit, open_until));
+        }
+        self.steps.dedup_by(|later, earlier| match (&later.change, &mut earlier.change) {
+            (Change::Purchase { expires_ms, units }, Change::Purchase { expires_ms: own, units: sum })
+                if own == expires_ms =>
+            {
+                *sum = sum.saturating_add(*units);
+                true
+            }
+            _ => false,
+        });
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.steps.is_empty()
+    }
+
+    /// Returns whether the steps of this epoch are forgotten.
+    pub(super) fn has_forgotten(&self, epoch: u64) -> bool {
+        self.steps.first().is_none_or(|first| epoch < first.epoch)
+    }
+
+    /// Keeps the steps from this epoch on.
+    pub(super) fn keep(&mut self, epoch: u64, until: ShardTime) {
+        let at = self.steps.iter().rposition(|step| step.epoch <= epoch).unwrap_or(0);
+        if let Some(step) = self.steps.get_mut(at) {
+            step.open_until = step.open_until.max(until);
+        }
+    }
+
+    /// Lowers the charges of an epoch, and then the earlier ones of its count. Returns the units that are to come from
+    /// before the first step.
+    pub(super) fn lower(&mut self, epoch: u64, mut units: u64) -> u64 {
+        for step in self.steps.iter_mut().rev().filter(|step| step.epoch <= epoch) {
+            match &mut step.change {
+                Change::Charge(cost) => {
+                    let part = units.min(*cost);
+                    (*cost, units) = (*cost - part, units - part);
+                    step.fixed_payment.iter_mut().for_each(|payment| _ = payment.pop_dearest(part));
+                }
+                Change::Renewal { forgiven, .. } => *forgiven = forgiven.saturating_add(std::mem::take(&mut units)),
+                Change::Reset => units = 0,
+                Change::Purchase { .. } | Change::Revocation(_) => {}
+            }
+        }
+        units
+    }
+
+    fn forget(&mut self, steps: usize) {
+        if steps == self.steps.len() {
+            (self.start, self.steps) = (None, Vec::new());
+        } else if let Some(start) = &mut self.start {
+            self.steps.drain(..steps).for_each(|mut step| _ = start.follow(&mut step));
+        }
+    }
+
+    /// Keeps the charges of these epochs from being paid otherwise when an earlier estimate comes back.
+    fn fix_payments(&mut self, epochs: RangeInclusive<u64>) {
+        let Some(mut balance) = self.start.clone() else { return };
+        for step in self.steps.iter_mut().take_while(|step| step.epoch <= *epochs.end()) {
+            let payment = balance.follow(step);
+            if epochs.contains(&step.epoch) {
+                step.fixed_payment = Some(payment);
+            }
+        }
+    }
+}
+
+impl Quota {
+    /// Returns the balance before the first step.
+    pub(super) fn first_balance(&self) -> Balance {
+        self.books.prepaid.journal.start.as_deref().map_or_else(|| self.balance(), Balance::clone)
+    }
+
+    /// Follows all steps again from this balance, and gives the result to the count and the tallies.
+    pub(super) fn replay(&mut self, mut balance: Balance) {
+        let mut journal = std::mem::take(&mut self.books.prepaid.journal);
+        journal.start.iter_mut().for_each(|start| (**start).clone_from(&balance));
+        for step in &mut journal.steps {
+            let (before, is_renewal) = (step.change.clone(), matches!(step.change, Change::Renewal { .. }));
+            if let Some(ended) = self.books.tally_of(balance.epoch).filter(|_| is_renewal) {
+                (ended.sources, ended.before_reset) = (balance.sources.clone(), balance.before_reset.clone());
+            }
+            balance.follow(step);
+            if let Some(Tally { count, .. }) = self.books.tally_of(step.epoch).filter(|_| is_renewal) {
+                count.carried_debt = count.carried_debt.min(balance.taken);
+            }
+            if let Change::Revocation(revocation) = &step.change
+                && step.change != before
+            {
+                self.read.revised.push((**revocation).clone());
+            }
+        }
+        self.books.prepaid.journal = journal;
+        self.set_balance(balance);
+    }
+
+    /// Forgets the steps that nothing can change any more. The tallies of final periods are about to be removed.
+    pub(crate) fn trim_journal(&mut self) {
+        let (now, tallies, journal) = (self.read.now, &self.books.tallies, &mut self.books.prepaid.journal);
+        let may_change = tallies.iter().any(|tally| tally.may_change_for_us(now) > 0);
+        let is_needed = |step: &Step| match &step.change {
+            // What was spent of the purchase can be given back until the count ends.
+            Change::Revocation(it) if it.revoked < it.units && step.epoch > self.epoch => true,
+            _ => may_change && step.open_until > now,
+        };
+        journal.forget(journal.steps.iter().position(is_needed).unwrap_or(journal.steps.len()));
+        tallies
+            .iter()
+            .filter(|tally| tally.is_final(now))
+            .for_each(|tally| journal.fix_payments(tally.first_epoch..=tally.epoch));
+    }
+}

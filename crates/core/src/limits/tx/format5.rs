@@ -1,0 +1,67 @@
+//! Format 5 knows only the latest day whose periods a policy may have lost, and nothing of purged policies. Its calls
+//! can't end while their policy is deleted.
+
+use super::{LimitsTx, View};
+use crate::codec::keys;
+use crate::format::Capability;
+use crate::limits::counter::ShardDate;
+use crate::limits::policy::{Day, Policy, PolicyChain, Zone};
+use crate::rows::{RowsError, read};
+
+impl View<'_> {
+    pub(crate) fn guesses_losses(&self) -> Result<bool, RowsError> {
+        Ok(!self.format()?.has(Capability::Namesakes))
+    }
+
+    /// Returns whether a quota's row lacks the overage cap that was in force when it was written.
+    pub(crate) fn forgets_overage_caps(&self) -> Result<bool, RowsError> {
+        Ok(!self.format()?.has(Capability::Journals))
+    }
+
+    /// Returns whether only the policy that has a name now is settled, refunded and named in events.
+    pub(crate) fn ignores_namesakes(&self) -> Result<bool, RowsError> {
+        Ok(!self.format()?.has(Capability::Namesakes))
+    }
+
+    /// Returns the last day of the latest period that a policy may have lost. If that was never noted, or the policy
+    /// keeps none, it is the latest one that is too old to be kept.
+    pub(super) fn guess_lost_until(&self, policy: &str, chain: &PolicyChain) -> Result<Option<Day>, RowsError> {
+        let (kept, noted) = (chain.spec().keep_periods(), keys::lost_periods(policy, chain.created_revision));
+        if let Some(noted) = read(self.rows, &noted)?.filter(|_| kept > 0) {
+            return Ok(noted);
+        }
+        let (Some(calendar), Some(date)) = (chain.spec().kind.calendar(), ShardDate::of(self.rows)?) else {
+            return Ok(None);
+        };
+        let (unit, zone) = (calendar.unit, read::<Zone>(self.rows, &keys::zone(&calendar.time_zone))?);
+        let kept_since_ms = date.now_ms(self.now).checked_sub(unit.longest_ms() * u64::from(kept));
+        Ok(zone.zip(kept_since_ms).map(|(zone, ms)| unit.last_day(None, unit.period(&zone, None, ms).number - 1)))
+    }
+}
+
+impl LimitsTx<'_> {
+    /// Before a policy keeps more periods, notes those that it may have lost so far.
+    pub(crate) fn guess_before_edit(&mut self, next: &Policy, earlier: Option<&PolicyChain>) -> Result<(), RowsError> {
+        let name = next.name.as_str();
+        if next.spec.keep_periods() <= earlier.map_or(0, |chain| chain.spec().keep_periods()) {
+            return Ok(());
+        }
+        let lost = earlier.map(|chain| self.view().guess_lost_until(name, chain)).transpose()?.flatten();
+        self.note_lost_until(name, next.created_revision, lost)
+    }
+
+    /// Notes that the periods up to this day may be lost. `None` says that none is so far.
+    pub(super) fn note_lost_until(
+        &mut self,
+        policy: &str,
+        created_revision: u64,
+        last_day: Option<Day>,
+    ) -> Result<(), RowsError> {
+        let row = keys::lost_periods(policy, created_revision);
+        let is_format_5 = self.view().guesses_losses()? && !self.view().bills_roughly()?;
+        if is_format_5 && read::<Option<Day>>(self.rows, &row)? < Some(last_day) {
+            self.put(row, &last_day);
+        }
+        Ok(())
+    }
+}

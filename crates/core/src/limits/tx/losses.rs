@@ -1,0 +1,117 @@
+//! Notes the days that have a period which no list can show. So a list knows whether it has all that was charged.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::{LimitsTx, View};
+use crate::codec::keys::{self, Kind};
+use crate::limits::policy::{Day, Policy, PolicyChain};
+use crate::rows::{RowsError, Table, corrupt, read};
+
+/// A month, or one of its days.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Span {
+    pub year: u16,
+    pub month: u8,
+    pub day: Option<u8>,
+}
+
+/// A set of days. Each year and month has a bit for each of its days.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Days(BTreeMap<(u16, u8), u32>);
+
+/// The last days of a policy's periods that have no row.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Losses {
+    /// Periods that are gone.
+    pub(crate) lost: Days,
+    /// Periods that were open while the policy kept none. They get their rows if it begins to keep them in time.
+    pub(crate) unlisted: Days,
+    /// Periods up to this day may have gone before losses were noted.
+    pub(crate) unknown_until: Option<Day>,
+}
+
+impl Days {
+    pub(crate) fn add(&mut self, Day { year, month, day }: Day) {
+        *self.0.entry((year, month)).or_default() |= 1 << (day % 32);
+    }
+
+    fn add_all(&mut self, other: &Days) {
+        other.0.iter().for_each(|(month, days)| *self.0.entry(*month).or_default() |= days);
+    }
+
+    fn touch(&self, Span { year, month, day }: Span) -> bool {
+        self.0.get(&(year, month)).is_some_and(|days| day.is_none_or(|day| days & 1 << (day % 32) != 0))
+    }
+}
+
+impl Losses {
+    pub(crate) fn has_lost(&self, span: Span) -> bool {
+        let first = Day { year: span.year, month: span.month, day: span.day.unwrap_or(1) };
+        self.lost.touch(span) || self.unknown_until >= Some(first)
+    }
+
+    /// Returns whether a period has ever ended in the span without a row.
+    pub(crate) fn touch(&self, span: Span) -> bool {
+        self.has_lost(span) || self.unlisted.touch(span)
+    }
+}
+
+impl View<'_> {
+    pub(crate) fn losses(&self, policy: &str, chain: &PolicyChain) -> Result<Losses, RowsError> {
+        match read(self.rows, &keys::losses(policy, chain.created_revision))? {
+            Some(losses) => Ok(losses),
+            None => Ok(Losses { unknown_until: self.guess_lost_until(policy, chain)?, ..Losses::default() }),
+        }
+    }
+
+    /// Returns the periods of the purged policies of this name.
+    pub(crate) fn purged(&self, policy: &str) -> Result<Losses, RowsError> {
+        Ok(read(self.rows, &keys::purged_periods(policy))?.unwrap_or_default())
+    }
+}
+
+impl LimitsTx<'_> {
+    /// Changes the losses of a policy. From the first call on, all are noted.
+    pub(crate) fn note_losses(
+        &mut self,
+        (policy, chain): (&str, &PolicyChain),
+        change: impl FnOnce(&mut Losses),
+    ) -> Result<(), RowsError> {
+        if Policy::rate_in_name(policy).is_some() || self.view().guesses_losses()? {
+            return Ok(());
+        }
+        let row = keys::losses(policy, chain.created_revision);
+        let stored: Option<Losses> = read(self.rows, &row)?;
+        let mut losses = stored.clone().map_or_else(|| self.view().losses(policy, chain), Ok)?;
+        change(&mut losses);
+        if stored.as_ref() != Some(&losses) {
+            self.put(row, &losses);
+        }
+        Ok(())
+    }
+
+    /// The rows of a policy are about to be removed, so its name remembers the days of its periods.
+    pub(super) fn note_purge(&mut self, policy: &str, chain: &PolicyChain) -> Result<(), RowsError> {
+        if self.view().guesses_losses()? {
+            return Ok(());
+        }
+        let (own, mut purged) = (self.view().losses(policy, chain)?, self.view().purged(policy)?);
+        [&own.lost, &own.unlisted].into_iter().for_each(|days| purged.lost.add_all(days));
+        purged.unknown_until = purged.unknown_until.max(own.unknown_until);
+        let prefix = keys::of_creation(Kind::Period, policy, chain.created_revision, &[]);
+        let mut after = None;
+        while let Some((row, _)) = self.rows.scan(Table::State, &prefix, after.as_deref(), 1)?.pop() {
+            let day =
+                keys::parse_period(&row).ok_or_else(|| corrupt(Table::State, &row, "not a period's key"))?.last_day;
+            purged.lost.add(day);
+            let Some(next) = day.day.checked_add(1) else { break };
+            after = Some(keys::periods_in(policy, chain.created_revision, day.year, day.month, Some(next)));
+        }
+        if purged != Losses::default() {
+            self.put(keys::purged_periods(policy), &purged);
+        }
+        Ok(())
+    }
+}

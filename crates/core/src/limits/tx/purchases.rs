@@ -1,0 +1,57 @@
+//! The row of a purchase of credits. It stays for as long as its policy exists.
+
+use serde::{Deserialize, Serialize};
+
+use super::LimitsTx;
+use crate::codec::{self, keys};
+use crate::limits::counter::{Quota, Subject};
+use crate::rows::{RowsError, read};
+use crate::time::ShardTime;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Purchase {
+    pub units: u64,
+    pub expires_ms: Option<u64>,
+    #[serde(default, skip_serializing_if = "codec::is_default")]
+    pub life: PurchaseLife,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PurchaseLife {
+    /// The time and the date of the purchase. Format 4 has neither.
+    pub added: Option<(ShardTime, u64)>,
+    /// The units that were taken back.
+    pub revoked: Option<u64>,
+    #[serde(default, skip_serializing_if = "codec::is_default")]
+    pub order: PurchaseOrder,
+}
+
+/// What is known of a purchase's place among those of the same time.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PurchaseOrder {
+    /// Their ids decide.
+    #[default]
+    Unknown,
+    /// It is unknown, and has decided how much was revoked.
+    Guessed,
+    Epoch(u64),
+}
+
+impl Purchase {
+    pub(crate) fn in_force(&self) -> u64 {
+        if self.life.revoked.is_some() { 0 } else { self.units }
+    }
+}
+
+impl LimitsTx<'_> {
+    /// Writes how much more the revocations of a key have taken back, because estimates came back.
+    pub(super) fn revise_purchases(&mut self, of: &Subject<'_>, quota: &mut Quota) -> Result<(), RowsError> {
+        for revocation in quota.take_revised() {
+            let row = keys::credits_id(of.policy, of.chain.created_revision, of.key, &revocation.id);
+            let Some(mut purchase) = read::<Purchase>(self.rows, &row)? else { continue };
+            purchase.life.revoked = Some(revocation.revoked);
+            self.put(row, &purchase);
+        }
+        Ok(())
+    }
+}

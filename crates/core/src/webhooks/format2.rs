@@ -1,0 +1,24 @@
+//! What shards up to format 2 do differently with webhooks.
+
+use super::transaction::WebhookTx;
+use crate::{format::Capability, rows::RowsError};
+
+/// Returns whether an endpoint may have credentials both in its URL and in a header.
+pub(super) fn allows_two_credentials(tx: &WebhookTx<'_>) -> Result<bool, RowsError> {
+    Ok(!tx.format()?.has(Capability::OneCredential))
+}
+
+/// Returns whether the uid of an application may only have the characters that Svix allows.
+pub(super) fn restricts_uids(tx: &WebhookTx<'_>) -> Result<bool, RowsError> {
+    Ok(!tx.format()?.has(Capability::AccountsAsUids))
+}
+
+/// Returns whether a resend takes the place of the next retry.
+pub(super) fn counts_resends_as_retries(tx: &WebhookTx<'_>) -> Result<bool, RowsError> {
+    Ok(!tx.format()?.has(Capability::SeparateResends))
+}
+
+/// Returns whether secrets stay under the key that has encrypted them.
+pub(super) fn refuses_reencryption(tx: &WebhookTx<'_>) -> Result<bool, RowsError> {
+    Ok(!tx.format()?.has(Capability::Reencryption))
+}

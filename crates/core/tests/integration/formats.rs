@@ -1,0 +1,23 @@
+//! Today's rules don't ask for a shard's format.
+
+use std::{fs, path::Path};
+
+fn files_that_ask(folder: &Path) -> Vec<String> {
+    let mut found = Vec::new();
+    for path in fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()) {
+        if path.file_name().unwrap().to_string_lossy().starts_with("format") {
+            continue;
+        }
+        if path.is_dir() {
+            found.extend(files_that_ask(&path));
+        } else if fs::read_to_string(&path).unwrap().contains(".has(Capability::") {
+            found.push(path.display().to_string());
+        }
+    }
+    found
+}
+
+#[test]
+fn only_the_files_of_former_formats_ask_for_a_capability() {
+    assert_eq!(files_that_ask(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src")), [""; 0]);
+}

@@ -1,0 +1,323 @@
+//! What was bought is spent, left, expired or revoked, and the books read as if no estimate had been too high.
+//!
+//! The model has no reservations. It writes down what has happened, corrects a cost when it becomes known, and computes
+//! the books from the beginning, with a remainder for each purchase. It believes the shard only in whether a call was
+//! admitted, and in which periods are final.
+
+use std::collections::BTreeMap;
+
+use onceward_core::{
+    format::{Format, RaiseFormat},
+    limits::*,
+};
+use proptest::{prelude::*, sample::Index};
+
+use crate::kit::{Shard, ahead::SECOND, billing::keeping, plans::*, webhooks::DAY_US};
+
+/// Each plan has its allowance and its cap.
+const PLANS: [(&str, u64, u64); 4] = [("a", 10, UNLIMITED), ("b", 40, UNLIMITED), ("c", 0, 0), ("d", 10, 5)];
+
+#[derive(Debug, Clone, Copy)]
+enum Way {
+    Lease,
+    /// It is refunded, or costs its estimate.
+    Refund,
+    /// It is aborted.
+    Hold,
+}
+
+#[derive(Debug, Clone)]
+enum Step {
+    Buy { units: u64, lasts_us: Option<u64> },
+    Revoke(Index),
+    Call { estimate: u64, real: u64, way: Way },
+    End(Index),
+    GiveBack(u64),
+    Assign(usize),
+    Reset,
+    Wait(u64),
+}
+
+fn buy() -> impl Strategy<Value = Step> {
+    let lasts_us = prop::sample::select(&[None, None, None, Some(HOUR_US), Some(DAY_US), Some(3 * DAY_US)][..]);
+    (1_u64..60, lasts_us).prop_map(|(units, lasts_us)| Step::Buy { units, lasts_us })
+}
+
+fn call() -> impl Strategy<Value = Step> {
+    let way = prop::sample::select(&[Way::Lease, Way::Lease, Way::Lease, Way::Refund, Way::Hold][..]);
+    (1_u64..70, 0_u64..25, way).prop_map(|(estimate, real, way)| Step::Call { estimate, real, way })
+}
+
+fn step() -> impl Strategy<Value = Step> {
+    prop_oneof![
+        5 => buy(),
+        3 => any::<Index>().prop_map(Step::Revoke),
+        10 => call(),
+        6 => any::<Index>().prop_map(Step::End),
+        1 => (1_u64..30).prop_map(Step::GiveBack),
+        2 => (0..PLANS.len()).prop_map(Step::Assign),
+        1 => Just(Step::Reset),
+        4 => prop::sample::select(&[1_000, SECOND, 2 * HOUR_US, DAY_US][..]).prop_map(Step::Wait),
+    ]
+}
+
+#[derive(Debug, Clone)]
+enum Event {
+    Cost(u64),
+    Buy { units: u64, expires_us: u64 },
+    Revoke(usize),
+    Midnight,
+    Reset,
+}
+
+#[derive(Debug, Clone)]
+struct Entry {
+    event: Event,
+    at_us: u64,
+    plan: usize,
+    /// The credits that it has spent by their expiries, and its overage. They stay as they are once its day is final.
+    payment: (BTreeMap<u64, u64>, u64),
+}
+
+#[derive(Default)]
+struct Books {
+    /// Each purchase has its expiry, what is left, and what was revoked.
+    purchases: Vec<(u64, u64, u64)>,
+    /// Each day has what was charged, prepaid and overage.
+    days: BTreeMap<u64, [u64; 3]>,
+    /// What the allowance has paid since the last reset or midnight, and the part of it that is a debt.
+    used: u64,
+    owed: u64,
+    overage: u64,
+}
+
+impl Books {
+    fn debt(&self, allowance: u64) -> u64 {
+        self.owed.min(self.used.saturating_sub(allowance))
+    }
+
+    fn enter(&mut self, entry: &mut Entry, is_final: bool) {
+        let allowance = PLANS[entry.plan].1;
+        match entry.event {
+            Event::Cost(cost) => {
+                if self.used + cost > allowance && cost > 0 {
+                    self.owed = self.debt(allowance) + cost.min(self.used + cost - allowance);
+                }
+                self.used += cost;
+                self.pay(entry, cost, is_final);
+            }
+            Event::Buy { units, expires_us } => {
+                self.purchases.push((expires_us, units, 0));
+                self.pay(entry, 0, is_final);
+            }
+            Event::Revoke(which) => {
+                let (expires_us, left, revoked) = &mut self.purchases[which];
+                *revoked += if *expires_us > entry.at_us { std::mem::take(left) } else { 0 };
+            }
+            Event::Midnight => {
+                (self.used, self.overage) = (self.debt(allowance), 0);
+                self.owed = self.used.saturating_sub(allowance);
+            }
+            Event::Reset => (self.used, self.owed, self.overage) = (0, 0, 0),
+        }
+    }
+
+    fn pay(&mut self, entry: &mut Entry, cost: u64, is_final: bool) {
+        let ((_, allowance, cap), mut unpaid) = (PLANS[entry.plan], self.debt(PLANS[entry.plan].1));
+        let (mut fixed, mut spent) = (entry.payment.0.clone(), BTreeMap::new());
+        let mut valid: Vec<_> = self.purchases.iter_mut().filter(|it| it.0 > entry.at_us).collect();
+        valid.sort_by_key(|it| it.0);
+        for (expires_us, left, _) in valid {
+            let wanted = if is_final { fixed.entry(*expires_us).or_default() } else { &mut unpaid };
+            let part = (*left).min(*wanted);
+            (*left, *wanted) = (*left - part, *wanted - part);
+            *spent.entry(*expires_us).or_default() += part;
+        }
+        if !is_final {
+            entry.payment = (spent, unpaid.min(cap.saturating_sub(self.overage)));
+        }
+        let (prepaid, overage) = (entry.payment.0.values().sum::<u64>(), entry.payment.1);
+        if let paid @ 1.. = prepaid + overage {
+            (self.owed, self.used) = (self.debt(allowance).saturating_sub(paid), self.used.saturating_sub(paid));
+        }
+        self.overage += overage;
+        let day = self.days.entry(entry.at_us / DAY_US).or_default();
+        *day = [day[0] + cost, day[1] + prepaid, day[2] + overage];
+    }
+}
+
+struct Call {
+    entry: usize,
+    real: u64,
+    way: Way,
+}
+
+struct Trial {
+    shard: Shard,
+    began_us: u64,
+    plan: usize,
+    entries: Vec<Entry>,
+    open: Vec<Call>,
+    final_days: Vec<u64>,
+}
+
+/// Later purchases have earlier ids.
+fn purchase_id(number: usize) -> String {
+    (999 - number).to_string()
+}
+
+impl Trial {
+    fn new(format: Format) -> Trial {
+        let texts =
+            PLANS.map(|(_, allowance, cap)| format!("{allowance}/day+{cap}").replace(&UNLIMITED.to_string(), "all"));
+        let plans: Vec<_> = PLANS.iter().zip(&texts).map(|((name, ..), text)| (*name, text.as_str())).collect();
+        let shard = Shard::dated_at(format, keeping(90, &texts[0], &plans));
+        Trial { began_us: shard.now, shard, plan: 0, entries: Vec::new(), open: Vec::new(), final_days: Vec::new() }
+    }
+
+    fn now_us(&self) -> u64 {
+        self.shard.now - self.began_us
+    }
+
+    fn note(&mut self, event: Event) {
+        self.entries.push(Entry { event, at_us: self.now_us(), plan: self.plan, payment: Default::default() });
+    }
+
+    fn purchases(&self) -> usize {
+        self.entries.iter().filter(|it| matches!(it.event, Event::Buy { .. })).count()
+    }
+
+    fn step(&mut self, step: &Step) {
+        match *step {
+            Step::Buy { units, lasts_us } => {
+                let expires_us = lasts_us.map(|us| (self.now_us() + us).next_multiple_of(HOUR_US));
+                self.shard.add_credits(
+                    &purchase_id(self.purchases()),
+                    units,
+                    expires_us.map(|us| DATE_MS + us / 1_000),
+                );
+                self.note(Event::Buy { units, expires_us: expires_us.unwrap_or(u64::MAX) });
+            }
+            Step::Revoke(which) if self.purchases() > 0 => {
+                self.shard.revoke(&purchase_id(which.index(self.purchases()))).unwrap();
+                self.note(Event::Revoke(which.index(self.purchases())));
+            }
+            Step::Call { estimate, real, way } => self.call(estimate, real, way),
+            Step::End(which) if !self.open.is_empty() => self.end(which.index(self.open.len())),
+            Step::GiveBack(units) if self.open.is_empty() => self.give_back(units),
+            Step::Assign(plan) => {
+                self.shard.assign(Some(PLANS[plan].0));
+                self.plan = plan;
+            }
+            Step::Reset => {
+                self.shard.reset();
+                self.note(Event::Reset);
+            }
+            Step::Wait(us) => self.wait(us),
+            Step::Revoke(_) | Step::End(_) | Step::GiveBack(_) => {}
+        }
+        self.compare();
+    }
+
+    fn wait(&mut self, us: u64) {
+        let day = self.now_us() / DAY_US;
+        self.shard.now += us;
+        self.shard.expire();
+        if self.now_us() / DAY_US > day {
+            self.note(Event::Midnight);
+        }
+    }
+
+    fn call(&mut self, estimate: u64, real: u64, way: Way) {
+        let (entry, id) = (self.entries.len(), self.entries.len().to_string());
+        if self.shard.peek(0).remaining < estimate {
+            return;
+        }
+        match way {
+            Way::Lease => _ = self.shard.reserve(&id, estimate, 60 * DAY_US),
+            Way::Refund => _ = self.shard.check_with_id(estimate, &id),
+            Way::Hold => _ = self.shard.apply(holding(entry as u128, 1, item(estimate, None, Some(60 * DAY_US)))),
+        }
+        self.note(Event::Cost(estimate));
+        self.open.push(Call { entry, real, way });
+    }
+
+    fn end(&mut self, at: usize) {
+        let Call { entry, real, way } = self.open.remove(at);
+        let (Event::Cost(estimate), id) = (self.entries[entry].event.clone(), entry.to_string()) else {
+            unreachable!()
+        };
+        let real = match way {
+            Way::Lease => (self.shard.settle_at(&id, real), real).1,
+            Way::Hold => (self.shard.end_hold(entry as u128, 1, false), 0).1,
+            Way::Refund if self.now_us() - self.entries[entry].at_us >= 60 * SECOND => estimate,
+            Way::Refund => (self.shard.refund(estimate.saturating_sub(real), &id), real.min(estimate)).1,
+        };
+        self.entries[entry].event = Event::Cost(real.min(estimate));
+        if real > estimate {
+            self.note(Event::Cost(real - estimate));
+        }
+    }
+
+    /// The latest costs since the last reset or midnight are lowered.
+    fn give_back(&mut self, most: u64) {
+        let mut left = most;
+        for entry in self.entries.iter_mut().rev().take_while(|it| !matches!(it.event, Event::Midnight | Event::Reset))
+        {
+            if let Event::Cost(cost) = &mut entry.event {
+                (*cost, left) = (cost.saturating_sub(left), left.saturating_sub(*cost));
+            }
+        }
+        self.shard.apply(GiveBackCommand { policy: "api".into(), key: "k".into(), cost: most - left }.into());
+    }
+
+    fn compare(&mut self) {
+        let (mut books, now_us) = (Books::default(), self.now_us());
+        self.entries.iter_mut().for_each(|it| books.enter(it, self.final_days.contains(&(it.at_us / DAY_US))));
+        let shown =
+            |&(expires_us, left, revoked): &(u64, u64, u64)| [if expires_us > now_us { left } else { 0 }, revoked];
+        assert_eq!(self.shard.purchases(), Vec::from_iter(books.purchases.iter().map(shown)));
+        let day_of = |it: &ListedPeriod| (it.count.end_ms - DATE_MS) * 1_000 / DAY_US - 1;
+        let history = self.shard.history();
+        let days = history.iter().map(|it| (day_of(it), [it.count.charged, it.count.prepaid, it.count.overage]));
+        let is_used = |(_, sums): &(u64, [u64; 3])| *sums != [0; 3];
+        assert_eq!(
+            Vec::from_iter(days.filter(is_used)),
+            Vec::from_iter(books.days.clone().into_iter().filter(is_used))
+        );
+        assert_eq!(self.shard.peek(0).usage_or_plain().debt, books.debt(PLANS[self.plan].1));
+        self.final_days = history.iter().filter(|it| it.is_final).map(day_of).collect();
+    }
+
+    fn finish(mut self, steps: &[Step]) {
+        steps.iter().for_each(|step| self.step(step));
+        while !self.open.is_empty() {
+            self.end(0);
+            self.compare();
+        }
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: ProptestConfig::default().cases.max(1_500), ..ProptestConfig::default() })]
+
+    #[test]
+    fn the_books_read_as_if_no_estimate_had_been_too_high(steps in prop::collection::vec(step(), 1..40)) {
+        Trial::new(Format::NEWEST).finish(&steps);
+    }
+
+    #[test]
+    fn so_they_do_with_calls_that_began_before_the_upgrade(
+        purchases in prop::collection::vec(buy(), 0..3),
+        calls in prop::collection::vec(call(), 1..4),
+        steps in prop::collection::vec(step(), 1..20),
+    ) {
+        let mut trial = Trial::new(Format::FIVE);
+        for step in purchases.iter().chain(&calls) {
+            trial.wait(1_000);
+            trial.step(step);
+        }
+        trial.shard.apply(RaiseFormat { to: Format::NEWEST }.into());
+        trial.finish(&steps);
+    }
+}

@@ -1,0 +1,215 @@
+//! Finds every value that some framework may take for a field, in the query and in the body.
+
+use std::borrow::Cow;
+
+use axum::http::{HeaderMap, header::CONTENT_TYPE, request::Parts as Head};
+use memchr::memmem;
+use onceward_core::gates::{bounds::LIMITS_MAX, json_values};
+use percent_encoding::{percent_decode, percent_decode_str};
+
+use super::multipart;
+
+const ODD_CHARSET: &str = "send text in UTF-8";
+const TWO_KINDS: &str = "send one Content-Type";
+const ODD_JSON: &str = "a body in JSON must be valid, in UTF-8 without a byte order mark";
+const ODD_PARTS: &str = "a multipart body must follow RFC 7578, with one plain boundary and no encoded names or values";
+const TOO_MANY: &str = "it must have at most 16 values";
+/// The names of the character sets that leave ASCII as it is begin with these.
+const LIKE_ASCII: &str =
+    "utf-8 utf8 us-ascii ascii iso-8859- latin windows-125 cp125 shift_jis euc- gb big5 koi8 binary";
+pub const METHOD_FIELD: &str = "_method";
+
+#[derive(Default, PartialEq)]
+pub struct Readings {
+    pub values: Vec<String>,
+    /// A framework may find further values. The text says how to write a request that can be read.
+    pub doubt: Option<&'static str>,
+    is_latin: bool,
+}
+
+impl Readings {
+    pub fn of(head: &Head, body: &[u8], name: &str) -> Readings {
+        let (kind, query) = (kind_of(&head.headers), head.uri.query().unwrap_or_default());
+        let mut found = Readings { is_latin: charsets(&kind).any(|it| it == "iso-8859-1"), ..Readings::default() };
+        found.read_form(query, name);
+        if !body.trim_ascii().is_empty() {
+            found.read_body(&head.headers, essence_of(&kind), body, name);
+        }
+        let is_decoded = charsets(&kind).all(|it| ["utf-8", "utf8", "us-ascii", "iso-8859-1"].contains(&it));
+        // Django decodes the query in the character set of the body.
+        if (has_odd_charset(&kind) && (!body.is_empty() || query.contains(['%', '+', '-', '\\', '~'])))
+            || !(is_decoded || found.values.iter().all(|value| value.is_ascii()))
+        {
+            found.doubt = found.doubt_of_form().or(Some(ODD_CHARSET));
+        }
+        if head.headers.get_all(CONTENT_TYPE).iter().any(|it| it != head.headers[CONTENT_TYPE]) {
+            found.doubt = Some(TWO_KINDS);
+        }
+        found
+    }
+
+    /// Works like [`Readings::of`] for a field that most bodies have nothing to do with.
+    pub fn of_parameter(head: &Head, body: &[u8], name: &str) -> Readings {
+        let kind = kind_of(&head.headers);
+        let mut found =
+            Readings::of(head, if has_odd_charset(&kind) || may_mention(body, name) { body } else { &[] }, name);
+        let is_object = matches!(body.trim_ascii_start(), [b'{' | b'/', ..]);
+        found.doubt.take_if(|doubt| *doubt == ODD_JSON && (!is_object || essence_of(&kind).contains("/jsonl")));
+        found
+    }
+
+    pub fn doubt_of_form(&self) -> Option<&'static str> {
+        self.doubt.filter(|doubt| ![ODD_JSON, ODD_CHARSET].contains(doubt))
+    }
+
+    fn read_body(&mut self, headers: &HeaderMap, essence: &str, body: &[u8], name: &str) {
+        if essence.starts_with("multipart/") {
+            self.read_parts(headers, body, name);
+        } else if !essence.contains("json") {
+            let text = String::from_utf8_lossy(body);
+            self.read_form(&text, name);
+            if self.is_latin || matches!(text, Cow::Owned(_)) {
+                self.read_form(&latin(body), name);
+            }
+        }
+        let first = body.iter().find(|byte| byte.is_ascii_graphic());
+        if essence.ends_with("/json") || essence.ends_with("+json") || matches!(first, Some(b'{' | b'/')) {
+            self.read_json(body, name);
+        }
+    }
+
+    fn add(&mut self, value: &[u8]) {
+        let texts = [Some(String::from_utf8_lossy(value).into_owned()), self.is_latin.then(|| latin(value))];
+        for text in texts.into_iter().flatten().filter(|text| !text.is_empty()) {
+            match self.values.len() {
+                _ if self.values.contains(&text) => {}
+                LIMITS_MAX => self.doubt = Some(TOO_MANY),
+                _ => self.values.push(text),
+            }
+        }
+    }
+
+    fn read_form(&mut self, form: &str, name: &str) {
+        let decoded = |text: &str| percent_decode_str(&text.replace('+', " ")).collect::<Vec<u8>>();
+        // Rack 2 also splits at a semicolon, and drops a NUL at the end.
+        let of_rack = form.contains([';', '\0']).then(|| form.trim_end_matches('\0').split(['&', ';']));
+        let pairs = form.split('&').chain(of_rack.into_iter().flatten()).filter_map(|pair| pair.split_once('='));
+        for (field, value) in pairs.filter(|(field, _)| field.len() >= name.len()) {
+            if may_mean(&String::from_utf8_lossy(&decoded(field)), name) {
+                self.add(&decoded(value));
+            }
+        }
+    }
+
+    fn read_parts(&mut self, headers: &HeaderMap, body: &[u8], name: &str) {
+        let Some(parts) = multipart::plain_parts(headers, body) else { return self.doubt = Some(ODD_PARTS) };
+        for (head, content) in parts.iter().filter(|part| multipart::names(&part.0).any(|it| may_mean(&it, name))) {
+            let mut encodings = head.split("content-transfer-encoding").skip(1).filter_map(|rest| rest.lines().next());
+            if has_odd_charset(head) || encodings.any(|it| ![": 7bit", ": 8bit", ": binary"].contains(&it)) {
+                self.doubt = Some(ODD_PARTS);
+            }
+            self.add(content);
+        }
+    }
+
+    fn read_json(&mut self, body: &[u8], name: &str) {
+        // Rails takes `email` for `user.email` if there is no `user`.
+        let wrapped = || json_values(body, name.split_once('.')?.1);
+        match json_values(body, name).map(|it| if it.is_empty() { wrapped().unwrap_or(it) } else { it }) {
+            None => self.doubt = self.doubt.or(Some(ODD_JSON)),
+            Some(values) if values.len() > LIMITS_MAX => self.doubt = Some(TOO_MANY),
+            Some(values) => values.iter().for_each(|value| self.add(value.as_bytes())),
+        }
+    }
+}
+
+/// Returns whether frameworks look for fields in the body of such a request.
+pub fn may_be_in_body(headers: &HeaderMap) -> bool {
+    let kind = kind_of(headers);
+    essence_of(&kind).is_empty()
+        || ["/json", "+json", "/x-json", "x-www-form-urlencoded", "multipart/"].iter().any(|it| kind.contains(it))
+}
+
+/// Returns false if no spelling of the name is in these bytes.
+pub fn may_mention(bytes: &[u8], name: &str) -> bool {
+    let fold = |byte: u8| if b". +[".contains(&byte) { b'_' } else { byte.to_ascii_lowercase() };
+    let word: Vec<u8> = name.rsplit('.').next().unwrap_or(name).bytes().map(fold).collect();
+    let plain: Vec<u8> = percent_decode(bytes).filter(|byte| *byte != b'\\').map(fold).collect();
+    memmem::find_iter(&plain, &word).any(|at| !plain[..at].last().is_some_and(u8::is_ascii_alphanumeric))
+        || memmem::find(bytes, b"\\u00").is_some()
+}
+
+/// PHP also ends a media type at a space.
+pub fn essence_of(kind: &str) -> &str {
+    kind.split([';', ',', ' ']).next().unwrap_or_default()
+}
+
+pub fn kind_of(headers: &HeaderMap) -> String {
+    let kinds: Vec<_> = headers.get_all(CONTENT_TYPE).iter().map(|kind| latin(kind.as_bytes())).collect();
+    kinds.join(",").to_lowercase()
+}
+
+fn charsets(header: &str) -> impl Iterator<Item = &str> {
+    let named = header.split(';').filter_map(|parameter| parameter.trim().strip_prefix("charset"));
+    named.map(|rest| rest.trim_matches([' ', '=', '"']))
+}
+
+fn has_odd_charset(header: &str) -> bool {
+    charsets(header).any(|name| !LIKE_ASCII.split(' ').any(|start| name.starts_with(start)) || name.contains("sig"))
+}
+
+fn latin(bytes: &[u8]) -> String {
+    bytes.iter().copied().map(char::from).collect()
+}
+
+fn may_mean(field: &str, name: &str) -> bool {
+    fn words(text: &str) -> impl Iterator<Item = &str> {
+        text.split(['[', ']', '.']).filter(|word| !word.is_empty())
+    }
+    // `email[]` and `email[0]` are lists, which a query of the database takes as well.
+    let is_same = |field: &str| {
+        let mut given = words(field);
+        words(name).all(|word| given.next().is_some_and(|given| given.eq_ignore_ascii_case(word)))
+            && given.all(|index| index.trim().bytes().all(|byte| byte.is_ascii_digit()))
+    };
+    let field = field
+        .split('\0')
+        .next()
+        .unwrap_or_default()
+        .trim_matches(|it: char| it.is_whitespace() || it.is_control() || it == '\u{FEFF}');
+    // PHP writes `_` for what a variable can't have, and drops what follows the brackets.
+    let end = field.match_indices(']').map(|(at, _)| at + 1).find(|end| !field[*end..].starts_with('['));
+    let (start, nested) =
+        field.find('[').zip(end).and_then(|(at, end)| Some((&field[..at], field.get(at..end)?))).unwrap_or((field, ""));
+    is_same(field) || is_same(&(start.replace([' ', '.', '['], "_") + nested))
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::http::Request;
+
+    use super::*;
+
+    #[test]
+    fn each_value_that_a_framework_finds_is_read_or_doubted() {
+        let part = |head: &str| format!("--x\r\nContent-Disposition: form-data; {head}\r\n\r\nann\r\n--x--\r\n");
+        let (parts, json) = ("multipart/form-data; boundary=x", "application/json");
+        for (query, kind, body, expected) in [
+            ("a=1;a_b=ann", "", "a_b=bob", Ok("ann bob")),
+            ("", "", "+a.b%00x=1&[a_b]=2&a_b[0]=3&a[b=4&a_b[c]=5&ab=6", Ok("1 2 3 4")),
+            ("", "", r#"{"a_b": "bob", "c": "&a_b=ann&"}"#, Ok("ann bob")),
+            ("", json, r#"{"a_b": [["bob"]], "c": "&a_b=ann&"}"#, Ok("bob")),
+            ("", json, r#"/**/{"a_b": "ann"}"#, Err(ODD_JSON)),
+            ("", "text/plain; charset=utf-7", "a=1", Err(ODD_CHARSET)),
+            ("", parts, &part(r#"name="c"; name="a\_b""#), Ok("ann")),
+            ("", parts, &part(r#"name="c"; filename="a_b""#), Ok("")),
+            ("", parts, &part("name*=utf-8''a_b"), Err(ODD_PARTS)),
+            ("", parts, &part("name=a_b").replace('\r', ""), Err(ODD_PARTS)),
+        ] {
+            let (head, ()) =
+                Request::post(format!("/?{query}")).header(CONTENT_TYPE, kind).body(()).unwrap().into_parts();
+            let found = Readings::of(&head, body.as_bytes(), "a_b");
+            assert_eq!(found.doubt.map_or(Ok(found.values.join(" ")), Err), expected.map(str::to_owned), "{body}");
+        }
+    }
+}

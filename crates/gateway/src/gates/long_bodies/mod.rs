@@ -1,0 +1,164 @@
+//! A body that is too large or too slow to be read first is searched for fields on its way to the API. Where one adds
+//! limits, the body waits for them. If they refuse, the API never gets its end.
+
+mod excerpts;
+
+use std::future::pending;
+
+use axum::{
+    body::Body,
+    http::{HeaderMap, header::CONTENT_LENGTH},
+};
+use bytes::BytesMut;
+use excerpts::{Cutter, Excerpt, FIELD_BYTES_MAX};
+use futures::stream::try_unfold;
+use http_body_util::{BodyExt, StreamBody};
+use hyper::body::Frame;
+use onceward_core::{
+    gates::{Found, Plan, bounds::LIMITS_MAX},
+    limits::{CheckItem, PolicyKind},
+};
+use onceward_http::problem::Problem;
+use tokio::sync::{mpsc, oneshot};
+
+use super::{
+    fields::{METHOD_FIELD, Readings},
+    request_context::RequestContext,
+};
+
+const TOO_LATE: &str = "comes too late for its route; put it into the query";
+
+pub struct LateFields {
+    names: Vec<String>,
+    honours_key: bool,
+    /// The fields with these names so far.
+    seen: Vec<Vec<u8>>,
+    /// The body goes on once it is told to.
+    found: mpsc::UnboundedReceiver<(Vec<Excerpt>, oneshot::Sender<()>)>,
+}
+
+impl LateFields {
+    /// A method that is named in the `start` of the body counts as in a short one.
+    pub fn watch(
+        context: &RequestContext<'_>,
+        found: &mut Found<'_, '_>,
+        start: &[u8],
+        body: Body,
+    ) -> Result<(Body, LateFields), Problem> {
+        let (headers, method) = (&context.head.headers, context.reads_method_field(found).then_some(METHOD_FIELD));
+        let cutter = |names| {
+            Cutter::new(headers, names).ok_or_else(|| {
+                Problem::invalid("a long form needs a plain Content-Type, and at most one boundary without spaces")
+            })
+        };
+        for excerpt in cutter(vec![METHOD_FIELD.to_owned()])?.read(start, false).iter().take(LIMITS_MAX) {
+            if let Excerpt::Whole(field) = excerpt {
+                context.follow_method_field(found, field)?;
+            }
+        }
+        let (names, honours_key) =
+            (Vec::from_iter(found.parameters().chain(method).map(str::to_owned)), found.idempotency().is_some());
+        let cutter = cutter(names.clone())?;
+        let length = headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse::<usize>().ok());
+        let (tell, found) = mpsc::unbounded_channel();
+        let frames = try_unfold(
+            (body, cutter, tell, 0, BytesMut::new()),
+            move |(mut body, mut cutter, tell, before, mut held)| async move {
+                let frame = body.frame().await.transpose()?;
+                let data = frame.as_ref().and_then(|frame| frame.data_ref());
+                let passed = before + data.map_or(0, |data| data.len());
+                let excerpts = cutter.read(data.map_or(&[], |data| data), data.is_none() || Some(passed) == length);
+                if !excerpts.is_empty() {
+                    let (go_on, verdict) = oneshot::channel();
+                    drop(tell.send((excerpts, go_on)));
+                    verdict.await.map_err(axum::Error::new)?;
+                }
+                held.extend_from_slice(data.map_or(&[], |data| data));
+                let frame = match data.is_some() || !held.is_empty() {
+                    true => Some(Frame::data(held.split_to(held.len().saturating_sub(cutter.undecided())).freeze())),
+                    false => frame,
+                };
+                Ok::<_, axum::Error>(frame.map(|frame| (frame, (body, cutter, tell, passed, held))))
+            },
+        );
+        Ok((Body::new(StreamBody::new(frames)), LateFields { names, honours_key, seen: Vec::new(), found }))
+    }
+
+    /// Never ends unless the request is refused. `plan` has what it was charged so far.
+    pub async fn refusal<'v>(
+        mut self,
+        context: &RequestContext<'v>,
+        plan: &mut Plan<'v>,
+        told: &mut HeaderMap,
+    ) -> Problem {
+        while let Some((excerpts, go_on)) = self.found.recv().await {
+            for excerpt in excerpts {
+                if let Err(refusal) = self.admit(context, excerpt, plan, told).await {
+                    return refusal;
+                }
+            }
+            let _ = go_on.send(());
+        }
+        pending().await
+    }
+
+    async fn admit<'v>(
+        &mut self,
+        context: &RequestContext<'v>,
+        excerpt: Excerpt,
+        charged: &mut Plan<'v>,
+        told: &mut HeaderMap,
+    ) -> Result<(), Problem> {
+        let is_wanted = |body: &[u8]| {
+            self.names
+                .iter()
+                .any(|name| Readings::of(context.head, body, name) != Readings::of(context.head, &[], name))
+        };
+        match excerpt {
+            Excerpt::Whole(field) | Excerpt::Cut(field) if !is_wanted(&field) => return Ok(()),
+            Excerpt::Whole(field) if self.seen.len() < LIMITS_MAX => self.seen.push(field),
+            _ => {
+                return Err(self.invalid(&format!(
+                    "must be one plain field of less than {FIELD_BYTES_MAX} bytes, between plain boundaries"
+                )));
+            }
+        }
+        let mut found = context.find()?;
+        self.seen.iter().try_for_each(|field| context.follow_method_field(&mut found, field))?;
+        let drops_key = !self.honours_key && context.head.headers.contains_key("idempotency-key");
+        let has_missed = found.reads_body() || found.parameters().any(|name| self.names.iter().all(|it| it != name));
+        if has_missed || (drops_key && found.idempotency().is_some()) {
+            return Err(self.invalid(TOO_LATE));
+        }
+        for field in &self.seen {
+            let plan = context.plan(&found, field).await?;
+            let checks = add_uncharged(context, plan, charged).ok_or_else(|| self.invalid(TOO_LATE))?;
+            context.check_for_proxy(&Plan { checks, ..Plan::default() }, told).await?;
+        }
+        Ok(())
+    }
+
+    fn invalid(&self, why: &str) -> Problem {
+        Problem::invalid(format!("in a long or slow body, {} {why}", self.names.join(" or ")))
+    }
+}
+
+/// Returns what a plan costs beyond what is charged. `None` if a call that has begun can't follow it.
+fn add_uncharged(context: &RequestContext<'_>, plan: Plan<'_>, charged: &mut Plan<'_>) -> Option<Vec<CheckItem>> {
+    let before = charged.checks.len();
+    charged.may_reset = charged.may_reset.min(plan.may_reset);
+    for (check, limit) in plan.checks.into_iter().zip(plan.limits) {
+        let paid = charged.checks.iter().filter(|it| it.is_on_counter_of(&check)).map(|it| it.cost).sum();
+        let cost @ 1.. = check.cost.saturating_sub(paid) else { continue };
+        let policy = context.gateway.api.service.policy_here(&check.policy);
+        if policy.is_some_and(|it| it.spec.kind == PolicyKind::Slots)
+            || (limit.options.awaits_answer() && limit.options.resets.is_empty())
+        {
+            return None;
+        }
+        charged.checks.push(CheckItem { cost, ..check });
+    }
+    let lacks_header =
+        plan.account.is_some() && charged.account.is_none() && context.gate.spec.options.identify.is_some();
+    (!lacks_header && charged.checks.len() <= LIMITS_MAX).then(|| charged.checks[before..].to_vec())
+}

@@ -1,0 +1,212 @@
+//! What the model leaves out: order, splits that also change secrets, and events from before an upgrade.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering::Relaxed},
+};
+
+use onceward_tests::providers::paddle;
+
+use super::*;
+
+const OTHER: &str = "whsec_the-secret-of-another-subscriber";
+const NEW: &str = "whsec_the-successor";
+
+fn accepted(app: &Receiver, path: &str) -> Vec<Delivery> {
+    app.deliveries(path).into_iter().filter(|got| got.status == 200).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_subscriber_that_is_refused_blocks_no_other_and_keeps_its_order_through_a_rotation() {
+    let (cluster, app) = (builder().start().await, Receiver::start().await);
+    let gate = &cluster.gates()[1];
+    let with = async |mut more: Value| {
+        more["ordering_key"] = "{body.customer}".into();
+        assert!(put_routes(&cluster, &app, json!([route("/hooks", more)])).await.status < 300);
+    };
+    let send = async |secret, id: &str| {
+        send(gate, "/hooks", secret, json!({ "id": id, "customer": 7 }).to_string().into()).await.expect_status(200);
+    };
+    let of = |secret| {
+        let own = accepted(&app, "/hooks").into_iter().filter(|got| signed_at(got, secret).is_some());
+        let mut ids = Vec::from_iter(own.map(|got| id_of(&got)));
+        ids.dedup();
+        ids
+    };
+    let is_fixed = Arc::new(AtomicBool::new(false));
+    let fixed = is_fixed.clone();
+    app.judge_with(move |got| {
+        let is_fine = signed_at(got, NEW).is_some() && (fixed.load(Relaxed) || id_of(got) != "1");
+        if is_fine || signed_at(got, OTHER).is_some() { 200 } else { 400 }
+    });
+    with(json!({ "secrets": [SECRET, OTHER] })).await;
+    for (secret, id) in [(SECRET, "1"), (OTHER, "1"), (OTHER, "2")] {
+        send(secret, id).await;
+    }
+    until("the other subscriber has its events", WAIT_MAX, async || of(OTHER) == ["1", "2"]).await;
+    with(json!({ "secrets": [SECRET, OTHER, NEW], "successors": [{ "secret": SECRET, "successor": NEW }] })).await;
+    send(NEW, "2").await;
+    with(json!({ "secrets": [OTHER, NEW] })).await;
+    send(NEW, "3").await;
+    is_fixed.store(true, Relaxed);
+    until("the events flow", WAIT_MAX, async || of(NEW).len() == 3).await;
+    assert_eq!(of(NEW), ["1", "2", "3"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_parameter_that_names_the_event_gives_it_no_queue_of_its_own() {
+    let (cluster, app) = (builder().nodes(1).start().await, Receiver::start().await);
+    let scheme = json!({ "token": { "header": "x-proof" }, "event_id": "{query.id}" });
+    let receive = json!({ "scheme": scheme, "secrets": ["a"], "ordering_key": "{body.message.chat.id}" });
+    put_routes(&cluster, &app, json!([{ "path": "/bot", "receive": receive }])).await.expect_status(201);
+    app.script("/bot?id=1", [Behaviour::Answer(500), Behaviour::Answer(200)]);
+    for target in ["/bot?id=1", "/bot?id=2"] {
+        let body = json!({ "message": { "chat": { "id": -1_001 } } }).to_string();
+        cluster.gates()[0].send("POST", target, &[("x-proof", "a")], body.into()).await.unwrap().expect_status(200);
+    }
+    app.wait("/bot?id=2", 1, WAIT_MAX).await;
+    assert_eq!(accepted(&app, "/bot?id=1").len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_split_gives_an_event_no_other_secret_than_a_successor() {
+    let (cluster, app) = (builder().start().await, Receiver::start().await);
+    let (api, gate) = (cluster.api(1), &cluster.gates()[1]);
+    app.behave_by_default(Behaviour::Answer(500));
+    let open = route("/hooks/{name}", json!({ "secrets": [SECRET, OTHER] }));
+    put_routes(&cluster, &app, json!([open])).await.expect_status(201);
+    // The secret of `deploy` is OTHER, so the second is a copy of another handler's request.
+    for (path, id) in [("/hooks/test", "rotated"), ("/hooks/deploy", "copied"), ("/hooks/gone", "unrouted")] {
+        send(gate, path, SECRET, event(id)).await.expect_status(200);
+    }
+    let routes = json!([
+        route("/hooks/deploy", json!({ "secrets": [OTHER, "whsec_added"], "inbox": "hooks-name" })),
+        route(
+            "/hooks/test",
+            json!({ "secrets": [SECRET, NEW], "successors": [{ "secret": SECRET, "successor": NEW }] })
+        ),
+        route("/hooks/build", json!({})),
+    ]);
+    let split = put_routes(&cluster, &app, routes).await.expect_status(200);
+    assert!(split.body.contains("/hooks/test has left the inbox hooks-name"), "{split:?}");
+    let id = inbox(&api, "hooks-name").await["app_id"].take();
+    for event in ["copied", "unrouted"] {
+        says(&cluster, &["message", "attempts", id.as_str().unwrap(), event], "both the event's path and its").await;
+    }
+    let is_signed = |got: &Delivery| signed_at(got, NEW).is_some();
+    until("it has the new secret", WAIT_MAX, async || app.deliveries("/hooks/test").iter().any(is_signed)).await;
+    let is_foreign = |got: &Delivery| signed_at(got, OTHER).or(signed_at(got, "whsec_added")).is_some();
+    assert!(!app.news(&mut Default::default()).iter().any(is_foreign));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_waiting_event_is_signed_only_for_its_own_handler_whatever_the_edits() {
+    let (cluster, app) = (builder().nodes(1).start().await, Receiver::start().await);
+    let (api, gate) = (cluster.api(1), &cluster.gates()[0]);
+    // A route is its path and its secrets. With `*` it has the first route's inbox, and `S>N` names a successor.
+    let secret = |letter: &str| format!("whsec_{letter}");
+    let routes = |case: usize, text: &str| {
+        let routes = text.split("; ").enumerate().map(|(at, route_text)| {
+            let (path, secrets) = route_text.split_once(' ').unwrap();
+            let inbox = if path.ends_with('*') { format!("of-{case}") } else { format!("other-{case}-{at}") };
+            let successors =
+                secrets.split_once('>').map(|(it, next)| json!({ "secret": secret(it), "successor": secret(next) }));
+            let secrets = Vec::from_iter(secrets.split(['>', ',']).map(secret));
+            let receive = json!({ "inbox": inbox, "secrets": secrets, "successors": Vec::from_iter(successors) });
+            route(&format!("/{case}{}", path.trim_end_matches('*')), receive)
+        });
+        routes.collect::<Value>()
+    };
+    let cases: [(&[&str], _); 11] = [
+        (&["/h/{n}* S", "/h/t T; /h/d* S>D"], None),
+        (&["/h/{n}* S", "/h/t T; /h/{n}* S"], None),
+        (&["/h/{n}* S,D", "/h/t T; /h/{n}* D"], None),
+        (&["/h/{n}* S", "/h/{n}* D; /t S"], None),
+        (&["/h/{n}* S", "/v/t T; /v/{n}* D"], None),
+        (&["/h/t* S,D", "/h/t* D; /t S", "/h/t* D>N; /t S"], None),
+        (&["/h/t* S,D", "/h/t* S,D; /t S", "/h/t* D; /t T"], None),
+        (&["/h/{n}* S", "/v/t S; /v/{n}* D"], Some(("/v/t", "S"))),
+        (&["/h/t* S>N", "/h/t* N", "/v* N; /h/t T"], Some(("/v", "N"))),
+        (&["/h/t* S,N; /b S", "/h/t* N; /b S"], Some(("/h/t", "N"))),
+        (&["/h/t* S,D", "/h/t* D; /t S", "/h/t* S>N; /t S"], Some(("/h/t", "N"))),
+    ];
+    app.behave_by_default(Behaviour::Answer(500));
+    for (case, (writes, expected)) in cases.into_iter().enumerate() {
+        for (at, write) in writes.iter().enumerate() {
+            assert!(put_routes(&cluster, &app, routes(case, write)).await.status < 300, "{write}");
+            if at == 0 {
+                send(gate, &format!("/{case}/h/t"), &secret("S"), event("1")).await.expect_status(200);
+            }
+        }
+        if let Some((path, letter)) = expected {
+            let is_signed = |got: &Delivery| signed_at(got, &secret(letter)).is_some();
+            let has_arrived = async || app.deliveries(&format!("/{case}{path}")).iter().any(is_signed);
+            until(&format!("it arrives after {writes:?}"), WAIT_MAX, has_arrived).await;
+        } else {
+            let id = inbox(&api, &format!("of-{case}")).await["app_id"].take();
+            says(&cluster, &["message", "attempts", id.as_str().unwrap(), "1"], "both the event's path and its").await;
+            assert!(
+                app.news(&mut Default::default()).iter().all(|got| signed_at(got, &secret("S")).is_some()),
+                "{writes:?}"
+            );
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_event_of_format_4_follows_a_move_and_no_split() {
+    let (cluster, app) = (builder().nodes(1).set("node.max_format", 4).start().await, Receiver::start().await);
+    app.behave_by_default(Behaviour::Answer(404));
+    put_routes(&cluster, &app, json!([route("/hooks/{name}", json!({})), route("/old", json!({}))])).await;
+    for path in ["/hooks/test", "/old"] {
+        send(&cluster.gates()[0], path, SECRET, event("1")).await.expect_status(200);
+    }
+    let with = |path, inbox| route(path, json!({ "inbox": inbox, "secrets": [OTHER] }));
+    put_routes(&cluster, &app, json!([with("/hooks/deploy", "hooks-name"), with("/new", "old")]))
+        .await
+        .expect_status(200);
+    let id = inbox(&cluster.api(1), "hooks-name").await["app_id"].take();
+    says(&cluster, &["message", "attempts", id.as_str().unwrap(), "1"], "both the event's path and its").await;
+    app.wait("/new", 1, WAIT_MAX).await;
+    assert_eq!(app.count("/hooks/deploy"), 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_successor_counts_only_for_the_route_that_has_named_it() {
+    let (cluster, app) = (builder().nodes(1).start().await, Receiver::start().await);
+    let gate = cluster.gates().remove(0);
+    let named = json!({ "secrets": [SECRET, NEW], "successors": [{ "secret": SECRET, "successor": NEW }] });
+    let with = |of_a: Value, of_b: Value| json!([route("/a", of_a), route("/b", json!({ "secrets": of_b }))]);
+    put_routes(&cluster, &app, with(named, json!([SECRET, NEW]))).await.expect_status(201);
+    for path in ["/a", "/b"] {
+        send(&gate, path, SECRET, event("1")).await.expect_status(200);
+    }
+    put_routes(&cluster, &app, with(json!({ "secrets": [NEW] }), json!([NEW]))).await.expect_status(200);
+    for (path, is_duplicate) in [("/a", "true"), ("/b", "false")] {
+        assert_eq!(send(&gate, path, NEW, event("1")).await.header("onceward-duplicate"), Some(is_duplicate));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_ids_of_format_5_stay_recognized_and_successors_wait_for_the_upgrade() {
+    let (mut cluster, app) = (builder().nodes(1).set("node.max_format", 5).start().await, Receiver::start().await);
+    let with = |successors: Value| {
+        json!([route("/hooks", json!({ "provider": "paddle", "secrets": [SECRET, OTHER], "successors": successors }))])
+    };
+    let named = json!([{ "secret": SECRET, "successor": OTHER }]);
+    put_routes(&cluster, &app, with(named.clone())).await.expect_status(409);
+    put_routes(&cluster, &app, with(json!([]))).await.expect_status(201);
+    let gate = cluster.gates().remove(0);
+    let is_duplicate = async |secret| {
+        let body = json!({ "event_id": "evt_1", "notification_id": "ntf_1" }).to_string().into_bytes();
+        let signature = paddle(secret, now_s(), &body);
+        let answer = gate.send("POST", "/hooks?a", &[("paddle-signature", &signature)], body).await.unwrap();
+        answer.expect_status(200).header("onceward-duplicate") == Some("true")
+    };
+    assert!(!is_duplicate(SECRET).await);
+    crate::growing::restart_with(&mut cluster, 1, "node.max_format", 6);
+    cluster.wait_ready(1).await;
+    says(&cluster, &["upgrade", "finish"], "format 6").await;
+    assert_eq!([is_duplicate(SECRET).await, is_duplicate(OTHER).await, is_duplicate(OTHER).await], [true, false, true]);
+    put_routes(&cluster, &app, with(named)).await.expect_status(200);
+}
