@@ -79,7 +79,8 @@ def main(out):
     rule = "=" * 80
     parts = [f"{rule}\n" + "\n".join(names) + f"\n{rule}\n\n{text}\n" for text, names in license_texts(foreign).items()]
     # The licence of htmx asks for no notice.
-    parts.append(f"{rule}\nuplot\n{rule}\n\n{(ASSETS / 'uplot-LICENSE').read_text()}\n")
+    for name in "uplot", "swagger-ui":
+        parts.append(f"{rule}\n{name}\n{rule}\n\n{(ASSETS / f'{name}-LICENSE').read_text()}\n")
     (out / "THIRD-PARTY-LICENSES").write_text("Licences of the libraries in onceward.\n\n" + "\n".join(parts))
 
     locked = tomllib.loads(Path("Cargo.lock").read_text())["package"]
@@ -97,7 +98,8 @@ def main(out):
                 "licenses": [{"expression": program["license"]}],
             }
         },
-        "components": [component(crate, checksums) for crate in foreign] + [script("htmx", "htmx.org", "0BSD"), script("uplot", "uplot", "MIT")],
+        "components": [component(crate, checksums) for crate in foreign]
+        + [script("htmx", "htmx.org", "0BSD"), script("uplot", "uplot", "MIT"), script("swagger-ui", "swagger-ui-dist", "Apache-2.0")],
     }
     (out / "sbom.cdx.json").write_text(json.dumps(bom, indent=1) + "\n")
 

@@ -118,6 +118,19 @@ require_databases() {
 # require_browser: Chromium, for the pages that nodes serve.
 require_browser() { have chromium || require_packages chromium; }
 
+# require_languages: the frameworks and the generator of tests/languages. Sets ONCEWARD_GENERATOR to the latter's jar.
+require_languages() {
+  local pinned="$ROOT/tests/languages/requirements.txt" folder="$CARGO_TARGET_DIR/generator"
+  { have puma && have php && have go && have java && [ -d /usr/share/php/Symfony/Component/HttpFoundation ]; } ||
+    require_packages --no-install-recommends puma ruby-railties php-cli php-symfony-http-foundation golang-go default-jre-headless
+  if ! cmp -s "$pinned" "$folder/installed"; then
+    "$ONCEWARD_SDK_PYTHON" -m pip install --quiet --upgrade --no-deps --target "$folder" --requirement "$pinned" ||
+      die "pip could not install tests/languages/requirements.txt"
+    cp "$pinned" "$folder/installed"
+  fi
+  export ONCEWARD_GENERATOR="$folder/openapi_generator_cli/openapi-generator.jar"
+}
+
 # require_prometheus: Prometheus, for the queries of cluster/monitoring. Its service would take a port.
 require_prometheus() { have prometheus || RUNLEVEL=1 require_packages prometheus; }
 

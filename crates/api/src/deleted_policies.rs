@@ -45,13 +45,15 @@ pub struct DeletionAnswerBody {
 #[schema(as = DeletedPolicy)]
 pub struct DeletedPolicyBody {
     /// The revision that has created it.
-    id: u64,
+    pub(crate) id: u64,
     #[schema(value_type = String, format = DateTime)]
     deleted_at: instant::Instant,
     #[schema(value_type = String, format = DateTime)]
     restorable_until: instant::Instant,
     /// It was deleted because an earlier policy of its name was restored.
     replaced: bool,
+    /// No policy that had the name after it has been deleted. It is false for a deletion from before format 6.
+    last: bool,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -59,20 +61,29 @@ pub struct DeletedPolicyBody {
 pub struct DeletedPoliciesBody {
     /// The oldest comes first.
     deleted: Vec<DeletedPolicyBody>,
+    /// It is there and true while the upgrade to format 5 is not finished. No deletion can be undone then.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    #[schema(required = false)]
+    deletions_are_final: bool,
 }
 
-async fn deleted(app: &App, name: &PolicyName, deadline: Instant) -> Result<Vec<DeletedPolicyBody>, Problem> {
+pub(crate) async fn deleted(
+    app: &App,
+    name: &PolicyName,
+    deadline: Instant,
+) -> Result<Vec<DeletedPolicyBody>, Problem> {
     if !app.service.format().has(Capability::DeletedPolicies) {
         return Ok(Vec::new());
     }
     let query = query::Query::DeletedPolicies { name: name.clone() };
     let answer = app.service.query(ShardId::SYSTEM, query, deadline).await?;
     let all: Vec<DeletedPolicy> = answer.try_into().map_err(|_| ServiceError::Unknown)?;
-    let body = |DeletedPolicy { created_revision, deleted_wall_ms, was_replaced }| DeletedPolicyBody {
+    let body = |DeletedPolicy { created_revision, deleted_wall_ms, was_replaced, is_last }| DeletedPolicyBody {
         id: created_revision,
         deleted_at: instant::Instant::of_wall_ms(deleted_wall_ms),
         restorable_until: instant::Instant::of_wall_ms(deleted_wall_ms + RESTORABLE_US / 1_000),
         replaced: was_replaced,
+        last: is_last,
     };
     Ok(all.into_iter().map(body).collect())
 }
@@ -87,7 +98,7 @@ pub async fn reminder(app: &App, name: &PolicyName, deadline: Instant) -> Option
     ))
 }
 
-fn nothing_to_restore(policy: &str) -> Problem {
+pub(crate) fn nothing_to_restore(policy: &str) -> Problem {
     Problem::not_found(format!("there is no such deleted policy {policy:?}: it had no data, or that is purged"))
 }
 
@@ -101,7 +112,8 @@ async fn remove(app: &App, policy: &str, removal: Removal, deadline: Instant) ->
 
 /// Deletes a policy.
 ///
-/// If its keys have assigned plans, credits, periods or the counts of a quota, it can be restored for 30 days.
+/// If its keys have assigned plans, credits, periods or the counts of a quota, it can be restored for 30 days. Before
+/// the upgrade to format 5 is finished, every deletion is final.
 #[utoipa::path(
     delete, path = "/v1/policies/{policy}", tag = "policies",
     params(
@@ -147,7 +159,8 @@ pub async fn list_deleted_policies(
     Deadline(deadline): Deadline,
     PathSegments(policy): PathSegments<String>,
 ) -> Result<Json<DeletedPoliciesBody>, Problem> {
-    Ok(Json(DeletedPoliciesBody { deleted: deleted(&app, &name(&policy)?, deadline).await? }))
+    let deletions_are_final = !app.service.format().has(Capability::DeletedPolicies);
+    Ok(Json(DeletedPoliciesBody { deleted: deleted(&app, &name(&policy)?, deadline).await?, deletions_are_final }))
 }
 
 /// Restores a deleted policy, with its settings and its data.
@@ -201,4 +214,30 @@ pub async fn purge_deleted_policies(
 ) -> Result<Response, Problem> {
     check_format(&app, "purging a deleted policy", Capability::DeletedPolicies.format())?;
     remove(&app, &policy, Removal::PurgeDeleted, deadline).await?.ok_or_else(|| nothing_to_restore(&policy))
+}
+
+/// Removes the data of one deleted policy.
+#[utoipa::path(
+    delete, path = "/v1/policies/{policy}/deleted/{id}", tag = "policies",
+    params(("policy" = String, Path), ("id" = u64, Path)),
+    responses(
+        (status = 204, description = "purged"),
+        (
+            status = 202, description = "purged; the shards in pending_shards have no quorum, and learn of it later",
+            body = DeletionAnswerBody
+        ),
+        (status = 404, description = "not_found: no such deleted policy"),
+        (status = 409, description = "conflict: it needs an upgrade that is not finished"),
+        NotApplied,
+        SafeToRepeat,
+    )
+)]
+pub async fn purge_deleted_policy(
+    State(app): State<App>,
+    Deadline(deadline): Deadline,
+    PathSegments((policy, id)): PathSegments<(String, String)>,
+) -> Result<Response, Problem> {
+    let id = id.parse().map_err(|_| nothing_to_restore(&policy))?;
+    check_format(&app, "purging one of a name's deleted policies", Capability::Namesakes.format())?;
+    remove(&app, &policy, Removal::PurgeOne(id), deadline).await?.ok_or_else(|| nothing_to_restore(&policy))
 }

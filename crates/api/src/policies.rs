@@ -1,6 +1,6 @@
 //! `/v1/policies`: writing and reading the policies of rate limits.
 
-use std::{collections::BTreeMap, net::Ipv4Addr};
+use std::{collections::BTreeMap, net::IpAddr};
 
 use axum::{
     Json,
@@ -8,6 +8,7 @@ use axum::{
     http::StatusCode,
     response::{IntoResponse, Response},
 };
+use ipnet::IpNet;
 use onceward_core::{
     cluster::ShardId,
     format::Capability,
@@ -83,8 +84,8 @@ pub struct PolicyBody {
     /// How long a check waits for the shard before `on_unavailable` decides. Default: 250.
     #[schema(value_type = u64, minimum = 10, maximum = 2000, required = false)]
     timeout_ms: Field<u64>,
-    /// Keys that are always allowed and never counted. `*` at the end stands for any ending. A `"deny"` override takes
-    /// precedence.
+    /// Keys that are always allowed and never counted. `*` at the end stands for any ending, and a range like
+    /// `10.0.0.0/8` for the keys that are addresses in it. A `"deny"` override takes precedence.
     #[schema(value_type = Vec<String>, required = false)]
     exempt: Field<ExemptIn>,
     /// Other limits for single keys: `{"rate", "burst"}`, `{"limit"}` for concurrency, or `"deny"` to block the key. A
@@ -237,8 +238,10 @@ fn exempt(validator: &mut Validator, field: Field<ExemptIn>) -> Vec<String> {
         return Vec::new();
     };
     let keys = list.into_iter().enumerate();
-    keys.filter_map(|(at, key)| validator.required(key, || format!("exempt[{at}]"), "a key, or a prefix ending in *"))
-        .collect()
+    keys.filter_map(|(at, key)| {
+        validator.required(key.or_digits(), || format!("exempt[{at}]"), "a key, or a prefix ending in *")
+    })
+    .collect()
 }
 
 fn time_zone(validator: &mut Validator, field: Field<String>) -> Option<String> {
@@ -442,20 +445,27 @@ pub fn answer_body(policy: Policy, pending_shards: &[ShardId]) -> PolicyAnswerBo
 
 /// Names the keys that look like patterns but stand only for themselves, and an overage that nobody could bill.
 pub fn warnings(spec: &PolicySpec) -> Vec<String> {
-    let is_range = |key: &str| {
-        key.split_once('/')
-            .is_some_and(|(address, bits)| address.parse::<Ipv4Addr>().is_ok() && bits.parse::<u8>().is_ok())
-    };
+    let address_of = |key: &str| key.split_once('/')?.0.parse::<IpAddr>().ok();
+    let is_range = |key: &str| address_of(key).is_some_and(|address| address.is_ipv4() || !key.ends_with("/64"));
     let overrides = spec.overrides.keys().filter(|key| key.contains('*') || is_range(key)).map(|key| {
         format!(
             "the override {:?} holds only for the key with exactly this text: overrides have no patterns",
             shown(key)
         )
     });
-    let exempt = spec.exempt.patterns().iter();
-    let exempt = exempt.filter(|key| key.strip_suffix('*').unwrap_or(key).contains('*') || is_range(key));
-    let exempt =
-        exempt.map(|key| format!("exempt takes {:?} literally: its only pattern is one * at the end", shown(key)));
+    let exempt = spec.exempt.patterns().iter().filter_map(|key| {
+        let why = match key.parse::<IpNet>() {
+            Ok(_) if !spec.exempt.has_ranges() => "literally: write the policy again after `onceward upgrade finish`",
+            Ok(range) if range.prefix_len() > 64 => {
+                "as a range, but gates and middleware name an IPv6 client by its /64"
+            }
+            Err(_) if is_range(key) || key.strip_suffix('*').unwrap_or(key).contains('*') => {
+                "literally: its only patterns are one * at the end, and a range like 10.0.0.0/8"
+            }
+            _ => return None,
+        };
+        Some(format!("exempt takes {:?} {why}", shown(key)))
+    });
     let is_lost = spec.billing().is_some_and(|billing| billing.has_overage() && billing.keep_periods == 0);
     let overage = is_lost.then(|| "the overage of a period is forgotten when it ends: set keep_periods".to_owned());
     overage.into_iter().chain(overrides).chain(exempt).take(FIELD_ERRORS_MAX).collect()
@@ -505,8 +515,11 @@ pub async fn put_policy(
     Ok((status, Json(stored)).into_response())
 }
 
-/// Refuses a policy that needs a finished upgrade.
-pub fn check_features(app: &App, spec: &PolicySpec) -> Result<(), Problem> {
+/// Refuses a policy that needs a finished upgrade. Its ranges are only keys until then.
+pub fn fit_to_format(app: &App, spec: &mut PolicySpec) -> Result<(), Problem> {
+    if app.service.format().has(Capability::ExemptRanges) {
+        spec.exempt.read_ranges();
+    }
     if !spec.is_plain_rate() {
         expect_plans(app, "a plan, a calendar or concurrency")?;
     }
@@ -523,10 +536,10 @@ pub fn check_features(app: &App, spec: &PolicySpec) -> Result<(), Problem> {
 pub async fn put(
     app: &App,
     name: PolicyName,
-    spec: PolicySpec,
+    mut spec: PolicySpec,
     deadline: Instant,
 ) -> Result<(StatusCode, PolicyAnswerBody), Problem> {
-    check_features(app, &spec)?;
+    fit_to_format(app, &mut spec)?;
     let write = app.service.put_policy(name.clone(), spec, deadline).await?;
     let is_new = matches!(write, PolicyWrite::Stored { created: true, .. });
     let (status, mut body) = answer_write(app, write)?;

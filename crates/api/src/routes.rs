@@ -41,6 +41,7 @@ pub fn routes(app: &App) -> Routes {
         deleted_policies::list_deleted_policies => Either(Right::Limits, Right::Policies), Unaudited;
         deleted_policies::restore_policy => Unbound(Right::Policies), Change(Section::Cluster);
         deleted_policies::purge_deleted_policies => Unbound(Right::Policies), Change(Section::Cluster);
+        deleted_policies::purge_deleted_policy => Unbound(Right::Policies), Change(Section::Cluster);
         limits::batch::batch => Right::Limits, Unaudited, BATCH_BODY_BYTES_MAX;
         limits::refund::refund => Right::Limits, Unaudited, LIMITS_BODY_BYTES_MAX;
         limits::leases::extend_leases => Right::Limits, Unaudited, LIMITS_BODY_BYTES_MAX;
@@ -67,5 +68,7 @@ pub fn routes(app: &App) -> Routes {
         idempotency::delete::delete_key => Unbound(Right::Policies), Change(Section::Services);
     };
     let operations = audit::routes(app).merge(backups::routes(app)).merge(restored::routes(app));
-    check.modified(&limits::headers::Described).merge(others).merge(operations).merge(webhooks::routes(app))
+    let others = others.with_snake_case(|path| ["/v1/idempotency/complete", "/v1/idempotency/settle"].contains(&path));
+    let webhooks = webhooks::routes(app).with_snake_case(|_| true);
+    check.modified(&limits::headers::Described).merge(others).merge(operations).merge(webhooks)
 }

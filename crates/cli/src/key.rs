@@ -1,11 +1,14 @@
 //! `onceward key`: idempotency keys.
 
-use std::{process::ExitCode, time::Duration};
+use std::{collections::BTreeMap, process::ExitCode, time::Duration};
 
 use clap::{Args, Subcommand, ValueEnum};
 use hyper::Method;
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
+use serde_json::{
+    Value, json,
+    value::{RawValue, to_raw_value},
+};
 
 use crate::{
     EXIT_NO,
@@ -89,8 +92,8 @@ pub struct Response {
     #[arg(long, default_value = "", value_name = "TEXT")]
     body: String,
     /// A message to publish in the same step, like {"eventType": "order.paid", "payload": {}}. Up to 16 times.
-    #[arg(long, value_name = "JSON", value_parser = str::parse::<Value>)]
-    message: Vec<Value>,
+    #[arg(long, value_name = "JSON", value_parser = normalized)]
+    message: Vec<Box<RawValue>>,
 }
 
 #[derive(Args)]
@@ -181,12 +184,35 @@ struct Indeterminate {
 }
 
 impl Response {
-    fn added_to(self, mut call: Value) -> Value {
-        call["response"] = json!({ "status": self.status, "body": self.body });
-        if !self.message.is_empty() {
-            call["messages"] = self.message.into();
+    /// Returns the call of this name.
+    fn sent_with(self, name: &str, mut fields: Value) -> Result<ApiRequest, Failure> {
+        #[derive(Serialize)]
+        struct Outcome {
+            #[serde(flatten)]
+            fields: Value,
+            #[serde(skip_serializing_if = "Vec::is_empty")]
+            messages: Vec<Box<RawValue>>,
         }
-        call
+        fields["response"] = json!({ "status": self.status, "body": self.body });
+        ApiRequest::new(Method::POST, &["v1", "idempotency", name], None)
+            .with_body(&Outcome { fields, messages: self.message })
+    }
+}
+
+/// Sorts the members and drops the spaces, so that a repeated call is the same. Numbers keep their digits.
+fn normalized(json: &str) -> serde_json::Result<Box<RawValue>> {
+    match serde_json::from_str(json)? {
+        Value::Object(_) => {
+            let members = serde_json::from_str::<BTreeMap<String, &RawValue>>(json)?.into_iter();
+            let members = members.map(|(name, value)| normalized(value.get()).map(|value| (name, value)));
+            to_raw_value(&members.collect::<Result<BTreeMap<_, _>, _>>()?)
+        }
+        Value::Array(_) => {
+            let elements = serde_json::from_str::<Vec<&RawValue>>(json)?.into_iter();
+            to_raw_value(&elements.map(|element| normalized(element.get())).collect::<Result<Vec<_>, _>>()?)
+        }
+        Value::Number(_) => RawValue::from_string(json.to_owned()),
+        other => to_raw_value(&other),
     }
 }
 
@@ -199,16 +225,16 @@ pub async fn run(command: KeyCommand) -> Result<ExitCode, Failure> {
             return reading.show(&target.client()?, question, described).await;
         }
         KeyCommand::Complete { key: Key { account, key }, fencing_token, response, target } => {
-            let body = response.added_to(json!({ "account": account, "key": key, "token": fencing_token }));
-            (ApiRequest::post(&["v1", "idempotency", "complete"], body), target, format!("completed {key}"))
+            let fields = json!({ "account": account, "key": key, "token": fencing_token });
+            (response.sent_with("complete", fields)?, target, format!("completed {key}"))
         }
         KeyCommand::Abandon { key: Key { account, key }, fencing_token, target } => {
             let body = json!({ "account": account, "key": key, "token": fencing_token });
             (ApiRequest::post(&["v1", "idempotency", "abandon"], body), target, format!("{key} is free again"))
         }
         KeyCommand::Settle { key: Key { account, key }, response, target } => {
-            let body = response.added_to(json!({ "account": account, "key": key }));
-            (ApiRequest::post(&["v1", "idempotency", "settle"], body), target, format!("completed {key}"))
+            let fields = json!({ "account": account, "key": key });
+            (response.sent_with("settle", fields)?, target, format!("completed {key}"))
         }
         KeyCommand::Free { key: Key { account, key }, target } => {
             let question = ApiRequest::new(Method::DELETE, &["v1", "idempotency", &account, &key], None);

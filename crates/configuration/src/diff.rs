@@ -16,6 +16,7 @@ use onceward_http::{
     problem::{Code, Problem},
 };
 use onceward_settings::Right;
+use serde::de::{IgnoredAny, MapAccess, SeqAccess, Visitor};
 use tokio::{sync::Mutex, time::Instant};
 use utoipa::ToSchema;
 
@@ -43,17 +44,17 @@ pub struct Doors {
 pub struct DiffBody {
     /// The bodies of their `PUT`, by name. A section that is left out is not compared.
     #[schema(value_type = Object, required = false)]
-    policies: Field<ByName<RawObject, ENTRIES_MAX>>,
+    policies: Field<Entries<RawObject>>,
     #[schema(value_type = Object, required = false)]
-    gates: Field<ByName<RawObject, ENTRIES_MAX>>,
+    gates: Field<Entries<RawObject>>,
     #[schema(value_type = Object, required = false)]
-    event_types: Field<ByName<RawObject, ENTRIES_MAX>>,
+    event_types: Field<Entries<RawObject>>,
     /// The text of each domain.
     #[schema(value_type = BTreeMap<String, String>, required = false)]
-    envoy_domains: Field<ByName<String, ENTRIES_MAX>>,
+    envoy_domains: Field<Entries<String>>,
     /// The bodies of their `POST`, by uid.
     #[schema(value_type = Object, required = false)]
-    operational_endpoints: Field<ByName<RawObject, ENTRIES_MAX>>,
+    operational_endpoints: Field<Entries<RawObject>>,
     /// Whether the changes delete what a section doesn't list. Default: false.
     #[schema(value_type = bool, required = false)]
     prune: Field<bool>,
@@ -61,6 +62,21 @@ pub struct DiffBody {
     /// files without an owner, which is the default for all.
     #[schema(value_type = Object, required = false)]
     owners: Field<RawObject>,
+}
+
+/// An empty section prunes all, so `[]` doesn't stand for one.
+struct Entries<T>(ByName<T, ENTRIES_MAX>);
+
+impl<'de, T: FromJson<'de>> FromJson<'de> for Entries<T> {
+    const WHAT: &'static str = "an object with an entry for each name";
+
+    fn from_list<A: SeqAccess<'de>>(list: A) -> Result<Option<Self>, A::Error> {
+        IgnoredAny.visit_seq(list).map(|_| None)
+    }
+
+    fn from_object<A: MapAccess<'de>>(object: A) -> Result<Option<Self>, A::Error> {
+        Ok(ByName::from_object(object)?.map(Entries))
+    }
 }
 
 object!(DiffBody { policies, gates, event_types, envoy_domains, operational_endpoints, prune, owners });
@@ -139,15 +155,11 @@ struct Reader {
 }
 
 impl Reader {
-    fn section<T: for<'de> FromJson<'de>>(
-        &mut self,
-        section: Section,
-        field: Field<ByName<T, ENTRIES_MAX>>,
-    ) -> Option<Listed<T>> {
+    fn section<T: for<'de> FromJson<'de>>(&mut self, section: Section, field: Field<Entries<T>>) -> Option<Listed<T>> {
         let validator = &mut self.validator;
-        let given = validator.optional(field, || section.name().to_owned(), "an object with an entry for each name")?;
+        let given = validator.optional(field, || section.name().to_owned(), Entries::<T>::WHAT)?;
         self.sections.push(section);
-        let Some(given) = given.all() else {
+        let Some(given) = given.0.all() else {
             validator.refuse(section.name(), format!("must have at most {} entries", section.entries_max()));
             return None;
         };

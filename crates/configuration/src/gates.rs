@@ -15,7 +15,7 @@ use onceward_gateway::{
     },
 };
 use onceward_http::{json::RawObject, problem::Problem};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::{
     fields::{changes, secret, settings_of},
@@ -107,6 +107,10 @@ fn settings(app: &App, gate: &Gate) -> Value {
         let Some(receive) = &route.receive else { continue };
         let shown = &mut value["routes"][at]["receive"];
         shown["secrets"] = receive.secrets.iter().map(compared).collect();
+        for (at, (secret, successor)) in receive.succession.named.iter().enumerate() {
+            shown["successors"][at] =
+                json!({ "secret": shown["secrets"][secret], "successor": shown["secrets"][successor] });
+        }
         if let Some(token) = &receive.verify_token {
             shown["verify_token"] = compared(token);
         }

@@ -12,7 +12,7 @@ use onceward_http::{
 use tokio::time::Instant;
 
 use crate::{
-    fields::{changes, settings_of},
+    fields::{FieldChange, changes, settings_of},
     report::{Change, Listed, Report, Section, about_name, within},
 };
 
@@ -40,8 +40,11 @@ pub async fn compare(
         if is_unlisted {
             let mut loses = format!("{}, and the plans that keys are assigned to", counts_of(&policy.spec));
             let may_have_data = policy.spec.kind.calendar().is_some() || !policy.spec.plans.is_empty();
-            if may_have_data && app.service.format().has(Capability::DeletedPolicies) {
-                loses += &format!(", unless you run `onceward policy restore {name}` within 30 days");
+            if may_have_data {
+                loses += &match app.service.format().has(Capability::DeletedPolicies) {
+                    true => format!(", unless you run `onceward policy restore {name}` within 30 days"),
+                    false => "; it can't be restored, because `onceward upgrade finish` has not run yet".to_owned(),
+                };
             }
             report.unlisted(Change { loses: Some(loses), ..Change::delete(SECTION, name) });
         }
@@ -58,7 +61,13 @@ pub async fn compare(
         };
         let stored = before.iter().find(|stored| stored.name == policy.name);
         let settings = |policy: &Policy| settings_of(policies::answer_body(policy.clone(), &[]));
-        let fields = stored.map(|stored| changes(&settings(stored), &settings(&policy)));
+        let fields = stored.map(|stored| {
+            let mut fields = changes(&settings(stored), &settings(&policy));
+            if fields.is_empty() && stored.spec.exempt != policy.spec.exempt {
+                fields.push(FieldChange { field: "the ranges in exempt".to_owned(), before: None, after: None });
+            }
+            fields
+        });
         let loses = stored.and_then(|stored| check_edit(report, &at, &stored.spec, &policy.spec));
         report.writes.extend(Change::write(SECTION, &name, fields).map(|change| Change { loses, ..change }));
         report.warn(&at, policies::warnings(&policy.spec));
@@ -75,8 +84,8 @@ pub async fn compare(
 
 fn read(app: &App, name: &str, entry: &RawObject) -> Result<Policy, Problem> {
     let name = policies::name(name).map_err(about_name)?;
-    let spec = policies::parse(&name, within(entry.text(), POLICY_BODY_BYTES_MAX)?)?;
-    policies::check_features(app, &spec)?;
+    let mut spec = policies::parse(&name, within(entry.text(), POLICY_BODY_BYTES_MAX)?)?;
+    policies::fit_to_format(app, &mut spec)?;
     Ok(Policy { name, revision: 0, created_revision: 0, spec, placement: Default::default() })
 }
 

@@ -197,9 +197,10 @@ impl Report {
             let wanted = claims.get(&(change.section, change.name.as_str())).copied().unwrap_or_default();
             change.owner = (wanted != owners.stored(change.section, &change.name)).then(|| wanted.to_owned());
         }
+        let places = BTreeMap::from_iter(self.writes.iter().map(|it| (it.section, it.name.clone())).zip(0..));
         for (&(section, name), &wanted) in claims.iter().filter(|(at, it)| **it != owners.stored(at.0, at.1)) {
             let before = Some(owners.stored(section, name)).filter(|owner| !owner.is_empty());
-            let at = self.writes.iter().position(|it| it.section == section && it.name == name).unwrap_or_else(|| {
+            let at = places.get(&(section, name.to_owned())).copied().unwrap_or_else(|| {
                 self.writes.push(Change { action: Action::Update, ..Change::delete(section, name) });
                 self.writes.len() - 1
             });

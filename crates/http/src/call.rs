@@ -15,8 +15,9 @@ use axum::{
     http::{HeaderMap, StatusCode, header, request::Parts},
 };
 use bytes::{Bytes, BytesMut};
-use futures::FutureExt;
-use http_body_util::BodyExt;
+use futures::{FutureExt, StreamExt, stream};
+use http_body_util::{BodyExt, BodyStream, StreamBody};
+use hyper::body::Frame;
 use onceward_settings::HttpSettings;
 use serde::de::DeserializeOwned;
 use tokio::{
@@ -29,7 +30,10 @@ use crate::{
     auth::Caller,
     bounds::{BODY_BYTES_UNCOUNTED, BODY_READ_TIMEOUT, DEADLINE_MS_MAX, DOCUMENT_BYTES_MAX},
     problem::{Code, Problem},
+    snake_case::Renaming,
 };
+
+const BROKEN: &str = "the connection broke before the end of the body";
 
 /// What the edge knows about a request before it is routed. It is stored in the request's extensions.
 pub struct Context {
@@ -147,8 +151,13 @@ impl<S: Send + Sync> FromRequest<S> for CountedBody {
         }
         require_json(request.headers())?;
         require_plain(request.headers())?;
-        let body = read(request.into_body(), max, &context.frontend).await?;
+        let (mut head, body) = request.into_parts();
+        let renaming = head.extensions.remove::<Renaming>().map(|renaming| (renaming, head));
+        let mut body = read(body, max, &context.frontend).await?;
         refuse_mark(&body.bytes)?;
+        if let Some((renaming, head)) = renaming {
+            body.bytes = renaming.apply(head, body.bytes);
+        }
         Ok(body)
     }
 }
@@ -236,6 +245,38 @@ pub async fn read_within(
     })
 }
 
+pub struct Peeked {
+    /// It still has all its bytes.
+    pub body: Body,
+    pub start: Bytes,
+    pub is_whole: bool,
+}
+
+/// Reads a body, or only its start if it has more than `max` bytes or takes too long.
+pub async fn peek(mut body: Body, max: usize, frontend: &Frontend) -> Result<Peeked, Problem> {
+    let (mut start, mut room, mut trailers, size) = (BytesMut::new(), None, None, body.size_hint());
+    let max = if size.lower() > max as u64 { BODY_BYTES_UNCOUNTED } else { max };
+    let reading = async {
+        while start.len() <= max && count(&frontend.buffered, &mut room, start.len()) {
+            let Some(frame) = body.frame().await else { return Ok(true) };
+            match frame.map_err(|_| Problem::invalid(BROKEN))?.into_data() {
+                Ok(data) => start.extend_from_slice(&data),
+                Err(frame) => trailers = Some(frame),
+            }
+        }
+        Ok::<_, Problem>(false)
+    };
+    // A stream may wait for its answer.
+    let wait = if size.exact().is_some() { BODY_READ_TIMEOUT } else { Duration::from_secs(1) };
+    let is_whole = timeout(wait, reading).await.unwrap_or(Ok(false))?;
+    let start = CountedBody { bytes: start.freeze(), room }.into_bytes();
+    if is_whole && trailers.is_none() {
+        return Ok(Peeked { body: start.clone().into(), start, is_whole });
+    }
+    let first = stream::iter([Frame::data(start.clone())].into_iter().chain(trailers).map(Ok));
+    Ok(Peeked { body: Body::new(StreamBody::new(first.chain(BodyStream::new(body.fuse())))), start, is_whole })
+}
+
 /// Reads a body of at most `max` bytes.
 async fn read(body: Body, max: usize, frontend: &Frontend) -> Result<CountedBody, Problem> {
     read_counting(body, max, frontend, |_| true).await
@@ -273,7 +314,7 @@ async fn read_untimed(
         return Err(too_large(max));
     }
     while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|_| Problem::invalid("the connection broke before the end of the body"))?;
+        let frame = frame.map_err(|_| Problem::invalid(BROKEN))?;
         // Trailers are ignored.
         let Ok(data) = frame.into_data() else { continue };
         let bytes = first.len() + rest.len() + data.len();

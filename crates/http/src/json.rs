@@ -10,13 +10,13 @@
 //! Lists and objects are cut while they are read ([`Elements`], [`ByName`]), so that memory stays proportional to the
 //! size of the body.
 
-use std::{borrow::Cow, fmt, marker::PhantomData, ops::RangeInclusive};
+use std::{borrow::Cow, fmt, iter, marker::PhantomData, ops::RangeInclusive};
 
 use bytes::Bytes;
 use onceward_core::limits::{FieldError, bounds::QUOTED_CHARS_MAX};
 use serde::{
     Deserialize, Deserializer,
-    de::{Error, IgnoredAny, MapAccess, SeqAccess, Visitor},
+    de::{Error, IgnoredAny, MapAccess, SeqAccess, Visitor, value::MapDeserializer},
 };
 use serde_json::value::RawValue;
 use tokio::{
@@ -38,6 +38,16 @@ pub enum Field<T> {
     Given(T),
     /// A value of the wrong type, described in words.
     Wrong(Cow<'static, str>),
+}
+
+impl Field<String> {
+    /// Takes a whole number for its digits.
+    pub fn or_digits(self) -> Field<String> {
+        match self {
+            Field::Wrong(found) if found.parse::<i128>().is_ok() => Field::Given(found.into_owned()),
+            field => field,
+        }
+    }
 }
 
 /// A type that a [`Field`] can hold. It accepts the kinds of JSON values for which it has a function, and refuses the
@@ -62,7 +72,11 @@ pub trait FromJson<'de>: Sized {
         None
     }
 
+    /// PHP writes an empty object as `[]`.
     fn from_list<A: SeqAccess<'de>>(mut list: A) -> Result<Option<Self>, A::Error> {
+        if list.next_element::<IgnoredAny>()?.is_none() {
+            return Self::from_object(MapDeserializer::new(iter::empty::<((), ())>()));
+        }
         while list.next_element::<IgnoredAny>()?.is_some() {}
         Ok(None)
     }
@@ -520,7 +534,7 @@ impl Validator {
         }
     }
 
-    /// The value of a field that may be left out, but must not be `null`.
+    /// The value of a field that may be left out. `null` means the same.
     pub fn optional<'de, T: FromJson<'de>>(
         &mut self,
         field: Field<T>,
@@ -528,21 +542,8 @@ impl Validator {
         allowed: &str,
     ) -> Option<T> {
         match field {
-            Field::Absent => None,
+            Field::Absent | Field::Null => None,
             given => self.required(given, path, allowed),
-        }
-    }
-
-    /// The value of a field that may be left out. `null` means the same.
-    pub fn nullable<'de, T: FromJson<'de>>(
-        &mut self,
-        field: Field<T>,
-        path: impl Fn() -> String,
-        allowed: &str,
-    ) -> Option<T> {
-        match field {
-            Field::Null => None,
-            given => self.optional(given, path, allowed),
         }
     }
 

@@ -30,6 +30,7 @@ pub mod problem;
 mod request_id;
 mod routes;
 mod sampling;
+mod snake_case;
 mod stall;
 pub mod svix;
 pub mod tls;

@@ -22,7 +22,7 @@ use crate::{
     auth::{self, Access, Caller},
     call::{Context, Deadline, context},
     problem::{Code, Problem},
-    svix,
+    snake_case, svix,
 };
 
 /// Makes the [`Routes`] of handlers that share a state. Each line has a handler, what its caller needs, how it is
@@ -60,8 +60,10 @@ pub struct Operation {
 pub(crate) struct Route {
     pub operation: Operation,
     pub description: &'static OpenApi,
-    handler: Arc<dyn Fn(Request) -> BoxFuture<'static, Response> + Send + Sync>,
+    handler: ErasedHandler,
 }
+
+pub(crate) type ErasedHandler = Arc<dyn Fn(Request) -> BoxFuture<'static, Response> + Send + Sync>;
 
 /// What one or more doors serve on the node's HTTP port. An operation that isn't here cannot be reached.
 #[derive(Default)]
@@ -105,6 +107,14 @@ impl Routes {
     /// Serves the same handlers on other paths. A modifier must describe these.
     pub fn moved(mut self, to: impl Fn(&str) -> &'static str) -> Routes {
         self.routes.iter_mut().for_each(|route| route.operation.path = to(route.operation.path));
+        self
+    }
+
+    /// Lets the fields in camelCase be written in snake_case, on the paths that are `chosen`.
+    pub fn with_snake_case(mut self, chosen: fn(&str) -> bool) -> Routes {
+        for route in self.routes.iter_mut().filter(|it| it.operation.body_bytes_max > 0 && chosen(it.operation.path)) {
+            route.handler = snake_case::around(route.handler.clone(), route.description);
+        }
         self
     }
 

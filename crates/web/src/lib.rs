@@ -1,10 +1,12 @@
-//! The pages that every node serves: the console for operators, and the portal for their customers.
+//! The pages that every node serves: the console for operators, the portal for their customers, and the reference of
+//! the API.
 //!
 //! The pages call the same functions as the API's handlers, so they check, do and log the same.
 
 mod console;
 mod page;
 mod portal;
+mod reference;
 
 use std::sync::Arc;
 
@@ -12,5 +14,8 @@ pub use console::Console;
 use onceward_http::Routes;
 
 pub fn routes(console: &Arc<Console>) -> Routes {
-    console::pages().with_state(console.clone()).merge(portal::pages().with_state(console.api.clone()))
+    console::pages()
+        .with_state(console.clone())
+        .merge(portal::pages().with_state(console.api.clone()))
+        .merge(reference::routes())
 }

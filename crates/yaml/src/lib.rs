@@ -6,10 +6,12 @@
 
 pub mod aliases;
 mod json;
+mod slips;
 mod tree;
 
 pub use json::{compact, to_json};
 use serde_saphyr::{Options, options::NonFiniteFloatPolicy};
+pub use slips::no_break_space;
 pub use tree::{Content, Node, Scalar, SyntaxError};
 
 /// Keys and values. Real documents have one for every 20 bytes or more.

@@ -1,12 +1,14 @@
 //! A document as a tree. Members keep their order, and each value knows its line.
 
-use std::fmt;
+use std::{fmt, ops::Range};
 
 use serde::{
     Deserialize, Deserializer, Serialize, Serializer,
     de::{Error, MapAccess, SeqAccess, Visitor},
 };
 use serde_saphyr::Spanned;
+
+use crate::slips;
 
 /// A JSON schema may have 128 levels, and stands a few levels deep in its file.
 const DEPTH_MAX: usize = 136;
@@ -77,7 +79,8 @@ impl Node {
     fn read_within(text: &str, depth_max: usize) -> Result<Vec<Node>, SyntaxError> {
         let text = text.strip_prefix('\u{feff}').unwrap_or(text);
         let options = crate::options_for(text, depth_max).map_err(|message| SyntaxError { line: None, message })?;
-        let documents = serde_saphyr::from_multiple_with_options::<Spanned<Read>>(text, options);
+        slips::check_tags(text)?;
+        let documents = serde_saphyr::from_multiple_with_options::<Placed>(text, options);
         let documents = documents.map_err(|error| SyntaxError::of(&error, text))?;
         Ok(documents.into_iter().map(|read| Node::of(read, text)).filter(|node| !node.is_null()).collect())
     }
@@ -97,24 +100,19 @@ impl Node {
         Ok(node)
     }
 
-    fn of(read: Spanned<Read>, text: &str) -> Node {
+    fn of(read: Placed, text: &str) -> Node {
         let content = match read.value {
             Read::Scalar(scalar) => {
-                let span = read.defined.span();
-                let bytes = span.byte_offset().zip(span.byte_len());
-                let written = bytes.and_then(|(at, len)| text.get(at as usize..(at + len) as usize));
+                let written = text.get(read.bytes.start as usize..read.bytes.end as usize);
                 Content::Scalar(scalar, written.unwrap_or_default().to_owned())
             }
             Read::Text(text) => Content::Text(text),
             Read::List(elements) => Content::List(elements.into_iter().map(|read| Node::of(read, text)).collect()),
             Read::Map(members) => {
-                let member = |(name, read): (Spanned<String>, _)| {
-                    (name.value, Node { line: name.defined.line(), ..Node::of(read, text) })
-                };
-                Content::Map(members.into_iter().map(member).collect())
+                Content::Map(members.into_iter().map(|(name, it)| (name, Node::of(it, text))).collect())
             }
         };
-        Node { line: read.defined.line(), content }
+        Node { line: read.line, content }
     }
 
     pub fn text(text: impl Into<String>) -> Node {
@@ -194,6 +192,14 @@ impl Node {
         {
             self.content = Content::Text(format!("{{{name}}}"));
         }
+        // A null would switch these off or stand for all hosts, where their lines are only missing.
+        for name in ["idempotency", "receive", "jwt", "identify", "hosts"] {
+            if let Some(bare) =
+                self.get_mut(name).filter(|it| it.content == Content::Scalar(Scalar::Null, String::new()))
+            {
+                bare.content = if name == "hosts" { Content::List(Vec::new()) } else { Content::Map(Vec::new()) };
+            }
+        }
         self.children_mut().into_iter().for_each(Node::restore_templates);
     }
 
@@ -227,8 +233,23 @@ impl Serialize for Node {
 enum Read {
     Scalar(Scalar),
     Text(String),
-    List(Vec<Spanned<Read>>),
-    Map(Vec<(Spanned<String>, Spanned<Read>)>),
+    List(Box<[Placed]>),
+    Map(Box<[(String, Placed)]>),
+}
+
+/// It takes less than half the memory of a [`Spanned`].
+struct Placed {
+    line: u64,
+    bytes: Range<u32>,
+    value: Read,
+}
+
+impl<'de> Deserialize<'de> for Placed {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Placed, D::Error> {
+        let Spanned { value, defined, .. } = Spanned::deserialize(deserializer)?;
+        let (at, length) = defined.span().byte_offset().zip(defined.span().byte_len()).unwrap_or_default();
+        Ok(Placed { line: defined.line(), bytes: at as u32..(at + length) as u32, value })
+    }
 }
 
 struct Reader;
@@ -287,7 +308,11 @@ impl<'de> Visitor<'de> for Reader {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Read, A::Error> {
-        std::iter::from_fn(|| map.next_entry().transpose()).collect::<Result<_, _>>().map(Read::Map)
+        let member = |(name, value): (Spanned<String>, _)| (name.value, Placed { line: name.defined.line(), ..value });
+        std::iter::from_fn(|| map.next_entry().transpose())
+            .map(|entry| entry.map(member))
+            .collect::<Result<_, _>>()
+            .map(Read::Map)
     }
 }
 
@@ -332,7 +357,15 @@ mod tests {
 
     #[test]
     fn an_error_has_the_line_but_not_the_text() {
-        for text in ["a: 1\nb: 'whsec_1", "a: 1\na: whsec_1", "a: 1\nb: !!int whsec_1", "a: 1\nb: {a}:whsec_1"] {
+        for text in [
+            "a: 1\nb: 'whsec_1",
+            "a: 1\na: whsec_1",
+            "a: 1\nb: !!int whsec_1",
+            "a: 1\nb: {a}:whsec_1",
+            "a: 1\nb: !env whsec_1",
+            "a: 1\nb: !whsec_1",
+            "a: 1\nb: !Sub [whsec_1]",
+        ] {
             let error = Node::read(text).unwrap_err().to_string();
             assert!(error.contains("line 2") && !error.contains("whsec"), "{error}");
         }

@@ -70,11 +70,11 @@ const POLICY_FIELDS: &[(&str, &[&str])] = &[
     ("on_unavailable", &[r#""""#, r#""open""#, r#""Local""#, "1", "{}"]),
     ("timeout_ms", &["0", "9", "2001", "-1", "250.5", r#""250""#, "4294967546"]),
     ("escrow", &[r#""""#, r#""on""#, "true"]),
-    ("exempt", &[r#""x""#, "{}", "[1]", r#"[""]"#, "[null]", r#"[["a"]]"#]),
+    ("exempt", &[r#""x""#, "{}", "[1.5]", r#"[""]"#, "[null]", r#"[["a"]]"#]),
     (
         "overrides",
         &[
-            "[]",
+            "[1]",
             r#""deny""#,
             r#"{"k": "allow"}"#,
             r#"{"k": 1}"#,
@@ -140,14 +140,14 @@ fn checks() -> Vec<Wrong> {
     rows.push(post(one(json!({ "key": "k" })), "policy"));
     rows.push(post(one(json!({ "policy": "p" })), "key"));
     rows.push(post(one(json!({ "policy": "p", "key": "k", "costs": 1 })), "costs"));
-    for value in [json!(1), json!(null), json!([])] {
+    for value in [json!(1.5), json!(null), json!([])] {
         rows.push(post(one(json!({ "policy": value, "key": "k" })), "policy"));
         rows.push(post(one(json!({ "policy": "p", "key": value })), "key"));
     }
     for key in [String::new(), "k".repeat(513), "ü".repeat(257)] {
         rows.push(post(one(json!({ "policy": "p", "key": key })), "key"));
     }
-    for cost in ["0", "-1", "1.5", "\"1\"", "1e300", "1000000000001", "18446744073709551616", "null", "true"] {
+    for cost in ["0", "-1", "1.5", "\"1\"", "1e300", "1000000000001", "18446744073709551616", "false", "true"] {
         rows.push(post(format!(r#"{{"checks": [{{"policy": "p", "key": "k", "cost": {cost}}}]}}"#), "cost"));
     }
     let with =
@@ -155,7 +155,7 @@ fn checks() -> Vec<Wrong> {
     for mode in [json!(""), json!("force"), json!("Enforce"), json!(1)] {
         rows.push(post(with("mode", mode), "mode"));
     }
-    for id in [json!(""), json!("r".repeat(65)), json!(1), json!([])] {
+    for id in [json!(""), json!("r".repeat(65)), json!(1.5), json!([])] {
         rows.push(post(with("request_id", id), "request_id"));
     }
     rows.push(post(with("check", json!(1)), "check"));
@@ -173,9 +173,9 @@ fn refunds_and_resets() -> Vec<Wrong> {
     }
     let values: [(&str, &[Value]); 4] = [
         ("policy", &[json!(1)]),
-        ("key", &[json!(1), json!("")]),
+        ("key", &[json!(1.5), json!("")]),
         ("cost", &[json!(0), json!(-1), json!(1.5), json!("1"), json!(1_000_000_000_001u64)]),
-        ("request_id", &[json!(1), json!("")]),
+        ("request_id", &[json!(1.5), json!("")]),
     ];
     for (field, values) in values {
         for value in values {
@@ -196,7 +196,7 @@ fn refunds_and_resets() -> Vec<Wrong> {
 fn idempotency() -> Vec<Wrong> {
     let long = "x".repeat(256);
     let controls = json!("a\u{0}b");
-    let names = [json!(null), json!(1), json!(""), json!([]), json!(long), controls, json!("tab\t")];
+    let names = [json!(null), json!(1.5), json!(""), json!([]), json!(long), controls, json!("tab\t")];
     let begin = json!({ "account": "a", "key": "k", "fingerprint": "f" });
     let complete = json!({ "account": "a", "key": "k", "token": 1, "response": { "status": 200 } });
     let abandon = json!({ "account": "a", "key": "k", "token": 1 });
@@ -241,7 +241,7 @@ fn idempotency() -> Vec<Wrong> {
     }
     let fields: [(&str, &str, &[Value]); 7] = [
         ("begin", "fingerprint", &[json!(""), json!("f".repeat(129)), json!(1), json!(null)]),
-        ("begin", "ttl_ms", &[json!(999), json!(31_536_000_001u64), json!(-1), json!("1s"), json!(null)]),
+        ("begin", "ttl_ms", &[json!(999), json!(31_536_000_001u64), json!(-1), json!("1s"), json!(false)]),
         ("begin", "lease_ms", &[json!(99), json!(3_600_001), json!(1.5), json!([])]),
         ("begin", "on_lease_expiry", &[json!(""), json!("Hold"), json!("abandon"), json!(1)]),
         ("begin", "attempt_id", &[json!(""), json!("i".repeat(65)), json!(1)]),
@@ -268,7 +268,7 @@ fn idempotency() -> Vec<Wrong> {
     for status in [json!(99), json!(600), json!("200"), json!(null), json!(200.5)] {
         refuse(json!({ "status": status }), "status");
     }
-    for body in [json!(1), json!(null), json!({}), json!(["x"])] {
+    for body in [json!(1), json!(false), json!({}), json!(["x"])] {
         refuse(json!({ "status": 200, "body": body }), "body");
     }
     for (body, encoding) in
@@ -277,8 +277,8 @@ fn idempotency() -> Vec<Wrong> {
         refuse(json!({ "status": 200, "body": body, "body_encoding": encoding }), "body");
     }
     for headers in [
-        json!(null),
-        json!([]),
+        json!(false),
+        json!([1]),
         json!("a: b"),
         json!({ "": "x" }),
         json!({ "a b": "x" }),

@@ -127,10 +127,10 @@ async fn a_customer_gets_a_plan_reserves_and_settles() {
     }
     shell.expect("limit check tokens ann", 1, &["refused: the policy tokens blocks ann"]);
     shell.expect("limit assign ann --plan por", 3, &["no policy has the plan \"por\"; they have free, pro"]);
-    shell.expect("limit assign ann --plan pro --anchor 31.1.2026", 3, &["the anchor must be like"]);
+    shell.expect("limit assign ann --plan pro --anchor 3/1/2026", 3, &["the anchor must be like"]);
     shell.expect("limit assign ann --plan free --policy rate --policy slots", 3, &["slots has no plan \"free\""]);
     shell.expect("limit usage ann", 0, &["rate – 1 0", "tokens – denied"]);
-    let assigned = shell.expect(&format!("limit assign ann --plan pro --anchor {anchor}"), 0, &[&anchor]);
+    let assigned = shell.expect(&format!("limit assign ann --plan PRO --anchor {anchor}"), 0, &[&anchor]);
     assert_eq!(
         assigned.lines().map(|line| line.split(':').next().unwrap()).collect::<Vec<_>>(),
         ["rate", "slots", "tokens"]
@@ -282,6 +282,11 @@ async fn text_stays_text_and_numbers_keep_their_digits() {
     shell.expect(&format!("message send shop paid {payload}"), 0, &[]);
     shell.fed(&format!("\u{feff}{payload}\r\n"), "message send shop paid -", 0, &[]);
     assert!(receiver.wait("/", 2, WAIT_MAX).await.iter().all(|delivery| delivery.text() == payload));
+    let begin = json!({ "account": "shop", "key": "k", "fingerprint": "-" });
+    let token = &api.try_json("POST", "/v1/idempotency/begin", &begin).await.unwrap().json()["token"];
+    let message = format!(r#"{{"eventType":"paid","payload":{payload}}}"#);
+    shell.expect(&format!("key complete shop k --fencing-token {token} --message {message}"), 0, &[]);
+    assert_eq!(receiver.wait("/", 3, WAIT_MAX).await[2].text(), r#"{"amount":10.10,"z":123456789012345678901}"#);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -231,7 +231,7 @@ async fn an_endpoint_leaves_the_failing_ones_when_it_is_deleted_or_moved_or_answ
     api.webhooks("DELETE", &operational, &json!({})).await.expect_status(204);
     until_listed(&api, &["/stays"], &["/operational"]).await;
 
-    // The node that saw the failures doesn't see the success. It alone reports "/stays".
+    // The node that saw the failures doesn't see the success.
     let leader = cluster.leader_of_shard(1).await;
     cluster.node(leader).pause();
     let api = cluster.api(leader % 3 + 1);
@@ -241,4 +241,10 @@ async fn an_endpoint_leaves_the_failing_ones_when_it_is_deleted_or_moved_or_answ
     receiver.wait("/recovers", 2, WAIT_MAX).await;
     cluster.node(leader).resume();
     until_listed(&api, &["/stays"], &["/recovers"]).await;
+
+    // Neither of these endpoints gets another attempt.
+    cluster.kill_all();
+    cluster.start_all();
+    cluster.wait_all_ready().await;
+    until_listed(&api, &["/stays", "/disabled"], &["/recovers", "/moved", "/closed"]).await;
 }

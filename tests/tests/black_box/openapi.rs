@@ -18,6 +18,8 @@ async fn no_request_gets_an_answer_that_the_openapi_document_does_not_declare() 
     let mut command = Command::new(python);
     command.args(["-m", "schemathesis.cli", "run", &format!("{}/openapi.json", cluster.api(1).url)]);
     command.args(["--phases", "coverage", "--checks", CHECKS, "--seed", "1", "--continue-on-failure"]);
+    // A begin of the example's key may ask to wait for 30 s.
+    command.args(["--request-timeout", "40"]);
     // Otherwise it would remove nodes.
     command.args(["--exclude-path-regex", "^/v1/cluster"]);
     // It leaves files where it runs.

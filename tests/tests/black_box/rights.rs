@@ -72,6 +72,7 @@ const OPERATIONS: &[(&str, &str, Asks)] = &[
     ("DELETE", "/v1/policies/{policy}", Unbound("policies")),
     ("GET", "/v1/policies/{policy}/deleted", OneOf(&["limits", "policies", "service"])),
     ("DELETE", "/v1/policies/{policy}/deleted", Unbound("policies")),
+    ("DELETE", "/v1/policies/{policy}/deleted/{id}", Unbound("policies")),
     ("POST", "/v1/policies/{policy}/deleted/{id}/restore", Unbound("policies")),
     ("POST", "/v1/limits/check", Right("limits")),
     ("POST", "/v1/limits/batch", Right("limits")),

@@ -74,22 +74,22 @@ pub fn parse(body: &[u8], caller: &Caller, deadline: Until) -> Result<BeginReque
     let fingerprint = "a string of 1 to 128 bytes";
     let fingerprint = validator.text(body.fingerprint, path("fingerprint"), FINGERPRINT_BYTES_MAX, fingerprint);
     let ttl_ms = match body.ttl_ms {
-        Field::Absent => Some(TTL_MS_DEFAULT),
+        Field::Absent | Field::Null => Some(TTL_MS_DEFAULT),
         given => {
             validator.number(given, path("ttl_ms"), TTL_MS_MIN..=TTL_MS_MAX, "a whole number from 1000 to 31536000000")
         }
     };
     let lease_ms = match body.lease_ms {
-        Field::Absent => Some(LEASE_MS_DEFAULT),
+        Field::Absent | Field::Null => Some(LEASE_MS_DEFAULT),
         given => lease_ms(&mut validator, given),
     };
     let on_lease_expiry = on_lease_expiry(&mut validator, body.on_lease_expiry);
     let attempt_id = match body.attempt_id {
-        Field::Absent => None,
+        Field::Absent | Field::Null => None,
         given => validator.text(given, path("attempt_id"), ATTEMPT_ID_BYTES_MAX, "a string of 1 to 64 bytes"),
     };
     let wait_ms = match body.wait_ms {
-        Field::Absent => Some(0),
+        Field::Absent | Field::Null => Some(0),
         given => validator.number(given, path("wait_ms"), 0..=WAIT_MS_MAX, "a whole number from 0 to 30000"),
     };
     let request = || {

@@ -31,7 +31,8 @@ use crate::instant::Instant;
 
 /// The account in a body. A token that is bound to another account is refused at once, whatever else is wrong.
 fn account(validator: &mut Validator, caller: &Caller, field: Field<String>) -> Result<Option<Account>, Problem> {
-    let Some(name) = validator.required(field, || "account".to_owned(), "a string of 1 to 255 bytes") else {
+    let Some(name) = validator.required(field.or_digits(), || "account".to_owned(), "a string of 1 to 255 bytes")
+    else {
         return Ok(None);
     };
     caller.check_account(&name)?;
@@ -39,7 +40,7 @@ fn account(validator: &mut Validator, caller: &Caller, field: Field<String>) -> 
 }
 
 fn key(validator: &mut Validator, field: Field<String>) -> Option<Key> {
-    let name = validator.required(field, || "key".to_owned(), "a string of 1 to 255 bytes")?;
+    let name = validator.required(field.or_digits(), || "key".to_owned(), "a string of 1 to 255 bytes")?;
     match Key::parse(&name) {
         Ok(key) => return Some(key),
         Err(error @ NameError::Length(1..)) => validator.refuse_size("key", error.to_string()),

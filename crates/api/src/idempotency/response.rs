@@ -103,7 +103,7 @@ fn status(validator: &mut Validator, field: Field<u64>) -> Option<u16> {
 fn headers(validator: &mut Validator, field: Field<Headers>) -> Option<Vec<(String, HeaderValues)>> {
     let path = "response.headers";
     let given = match field {
-        Field::Absent => return Some(Vec::new()),
+        Field::Absent | Field::Null => return Some(Vec::new()),
         given => validator.required(given, || path.to_owned(), Headers::WHAT)?,
     };
     if given.count > HEADERS_MAX {
@@ -147,11 +147,11 @@ fn body(validator: &mut Validator, body: Field<String>, encoding: Field<String>)
     const ENCODING: &str = "\"base64\", or left out for text";
     let path = "response.body";
     let text = match body {
-        Field::Absent => Some(String::new()),
+        Field::Absent | Field::Null => Some(String::new()),
         given => validator.required(given, || path.to_owned(), "a string"),
     };
     let body = match encoding {
-        Field::Absent => Body::Text(text?),
+        Field::Absent | Field::Null => Body::Text(text?),
         given => {
             let path = "response.body_encoding";
             let encoding = validator.required(given, || path.to_owned(), ENCODING)?;

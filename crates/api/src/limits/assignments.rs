@@ -112,7 +112,7 @@ fn change(validator: &mut Validator, policy: &Policy, body: AssignBody, at: &str
         read: impl FnOnce(String) -> Result<T, String>,
     ) -> Change<T> {
         let is_absent = matches!(given, Field::Absent);
-        match validator.nullable(given, || path.clone(), "a string or null").map(read) {
+        match validator.optional(given, || path.clone(), "a string or null").map(read) {
             None if is_absent => return Change::Keep,
             Some(Ok(value)) => return Change::Set(value),
             Some(Err(why)) => validator.refuse(path, why),
@@ -157,7 +157,7 @@ pub async fn put(app: &App, policy: &str, key: String, body: &[u8], deadline: In
     let mut validator = Validator::default();
     let mut body: AssignBody = read_object(body, &mut validator)?;
     let named = std::mem::replace(&mut body.key, Field::Given(key.clone()));
-    if validator.optional(named, || "key".to_owned(), "a string").is_some_and(|named| named != key) {
+    if validator.optional(named.or_digits(), || "key".to_owned(), "a string").is_some_and(|named| named != key) {
         validator.refuse("key", "must be the key in the path, or left out");
     }
     let policy = policies::stored(app, policy, deadline).await?;

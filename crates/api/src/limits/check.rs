@@ -102,17 +102,17 @@ impl Check {
     pub(super) fn read(body: CheckBody, mut validator: Validator) -> Result<Check, Problem> {
         let mode = mode(&mut validator, body.mode);
         let lease = match body.lease_ms {
-            Field::Absent => None,
+            Field::Absent | Field::Null => None,
             // After a fault, any length lets the items be read.
             given => lease_us(&mut validator, given).or(Some(0)),
         };
         let request_id = match body.request_id {
-            Field::Absent if lease.is_some() => {
+            Field::Absent | Field::Null if lease.is_some() => {
                 validator
                     .refuse("request_id", "is missing; a check with lease_ms needs one, to be extended and settled");
                 None
             }
-            Field::Absent => None,
+            Field::Absent | Field::Null => None,
             given => request_id(&mut validator, given),
         };
         let items = items(&mut validator, body.checks, mode, lease);
@@ -195,7 +195,7 @@ fn item(
         _ => (1, "a whole number from 1 to 1000000000000 (0 only with mode \"peek\")"),
     };
     let cost = match check.cost {
-        Field::Absent => Some(1),
+        Field::Absent | Field::Null => Some(1),
         given => cost(validator, given, path("cost"), cost_min, cost_allowed),
     };
     let plan = plan(validator, check.plan, path("plan")).map_or(PlanChoice::Assigned, PlanChoice::Named);

@@ -56,7 +56,7 @@ fn command(policy: &Policy, key: String, body: &[u8]) -> Result<AddCredits, Prob
     let zone = &policy.spec.kind.calendar().ok_or_else(|| refused(CreditsRefusal::NoQuota))?.time_zone;
     let id = validator.text(body.id, || "id".to_owned(), ID_BYTES_MAX, "a string of 1 to 255 bytes");
     let units = cost(&mut validator, body.amount, || "amount".to_owned(), 1, "a whole number from 1 to 1000000000000");
-    let expires_ms = validator.nullable(body.expires_at, || "expires_at".to_owned(), EXPIRY).and_then(|text| {
+    let expires_ms = validator.optional(body.expires_at, || "expires_at".to_owned(), EXPIRY).and_then(|text| {
         let read = zones::anchor(text.trim(), zone);
         if read.is_none() {
             validator.refuse("expires_at", format!("must be {EXPIRY}, not {:?}", shown(&text)));

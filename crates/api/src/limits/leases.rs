@@ -77,7 +77,7 @@ fn items(validator: &mut Validator, field: Field<LeasesIn>, extension: Option<Le
         let policy = policy_or_rate(validator, lease.policy, lease.rate, path);
         let key = key(validator, lease.key, || path("key"));
         let cost = match lease.cost {
-            Field::Absent => None,
+            Field::Absent | Field::Null => None,
             given => cost(validator, given, || path("cost"), 0, "a whole number from 0 to 1000000000000"),
         };
         if cost.is_some() && extension.is_some() {

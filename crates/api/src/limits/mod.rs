@@ -71,7 +71,7 @@ fn lease_us(validator: &mut Validator, field: Field<u64>) -> Option<u64> {
 
 /// The name of a plan that may exist.
 fn plan(validator: &mut Validator, field: Field<String>, path: impl Fn() -> String) -> Option<String> {
-    let name = validator.nullable(field, &path, "the name of a plan")?;
+    let name = validator.optional(field, &path, "the name of a plan")?;
     let parsed = PolicyName::parse(&name).map_err(|error| validator.refuse(path(), error.to_string()));
     parsed.is_ok().then_some(name)
 }
@@ -102,11 +102,11 @@ fn policy_or_rate(
     path: impl Fn(&str) -> String,
 ) -> Option<String> {
     match (policy, rate) {
-        (Field::Absent, Field::Absent) => {
+        (Field::Absent | Field::Null, Field::Absent | Field::Null) => {
             validator.refuse(path("policy"), "is missing; name a policy, or give a rate like \"100/min\" instead");
         }
-        (policy, Field::Absent) => return self::policy(validator, policy, || path("policy")),
-        (Field::Absent, rate) => return self::rate(validator, rate, || path("rate")),
+        (policy, Field::Absent | Field::Null) => return self::policy(validator, policy, || path("policy")),
+        (Field::Absent | Field::Null, rate) => return self::rate(validator, rate, || path("rate")),
         _ => validator.refuse(path("rate"), "stands instead of policy: give one of them, not both"),
     }
     None
@@ -114,12 +114,12 @@ fn policy_or_rate(
 
 fn key(validator: &mut Validator, field: Field<String>, path: impl Fn() -> String) -> Option<String> {
     const _: () = assert!(KEY_BYTES_MAX == 512);
-    validator.text(field, path, KEY_BYTES_MAX, "a string of 1 to 512 bytes")
+    validator.text(field.or_digits(), path, KEY_BYTES_MAX, "a string of 1 to 512 bytes")
 }
 
 fn request_id(validator: &mut Validator, field: Field<String>) -> Option<String> {
     const _: () = assert!(REQUEST_ID_BYTES_MAX == 64);
-    validator.text(field, || "request_id".to_owned(), REQUEST_ID_BYTES_MAX, "a string of 1 to 64 bytes")
+    validator.text(field.or_digits(), || "request_id".to_owned(), REQUEST_ID_BYTES_MAX, "a string of 1 to 64 bytes")
 }
 
 /// A number of tokens, at least `min`. `allowed` says that in words.

@@ -6,10 +6,15 @@ use axum::{
 };
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use bytes::Bytes;
+use futures::future::try_join_all;
 use jiff::civil::Date;
 use onceward_core::{
     cluster::ShardId,
-    limits::{ListedPeriod, PeriodCount, PeriodsPage, PeriodsQuery, Policy, ResetCommand, WhichPeriods},
+    format::Capability,
+    limits::{
+        ListedPeriod, Namesakes, NamesakesQuery, PeriodCount, PeriodsPage, PeriodsQuery, Policy, PolicyName,
+        ResetCommand, Span, WhichPeriods,
+    },
     query,
 };
 use onceward_http::{
@@ -25,7 +30,7 @@ use tokio::time::Instant;
 use utoipa::ToSchema;
 
 use super::{data_shards, paging::Paging, reset, shard_of};
-use crate::{App, bounds::INTEGER_MAX, instant, policies};
+use crate::{App, bounds::INTEGER_MAX, capabilities::check_format, deleted_policies, instant, policies};
 
 /// What a key was charged in one period.
 #[derive(Debug, Clone, Serialize, ToSchema)]
@@ -53,21 +58,47 @@ pub struct KeyPeriodBody {
     pub carried_debt: u64,
 }
 
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Default, Serialize, ToSchema)]
 #[schema(as = KeyPeriods)]
 pub struct PeriodsBody {
     pub data: Vec<KeyPeriodBody>,
     /// Pass it as `iterator` to get the next page. Null at the end of the list.
     pub iterator: Option<String>,
     pub done: bool,
-    /// Only the list of all keys has it. If each page says true, the month or the day is over, and the list has all its
-    /// periods.
+    /// Only the list of all keys has it. If each page says true, the month or the day is over, and the list has all
+    /// that was charged in it under this name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub complete: Option<bool>,
     /// It is there and true if the policy may no longer keep some of these periods. The list is never complete then.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     #[schema(required = false)]
     pub truncated: bool,
+    /// Only the list of all keys has it: the id of the policy whose periods these are.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub policy_id: Option<u64>,
+    /// The ids of deleted policies of this name that have periods which this list lacks. It is not complete then.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schema(required = false)]
+    pub deleted: Vec<u64>,
+    /// It is there and true if a purged policy of this name had such periods. The list is complete then only with
+    /// `accept_purged`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    #[schema(required = false)]
+    pub purged: bool,
+}
+
+/// The policy whose periods are read.
+struct Source {
+    name: PolicyName,
+    id: u64,
+    /// A shard must have this revision of it.
+    revision: u64,
+}
+
+impl From<&Policy> for Source {
+    fn from(policy: &Policy) -> Source {
+        Source { name: policy.name.clone(), id: policy.created_revision, revision: policy.revision }
+    }
 }
 
 impl From<ListedPeriod> for KeyPeriodBody {
@@ -91,15 +122,9 @@ impl From<ListedPeriod> for KeyPeriodBody {
 }
 
 impl PeriodsBody {
-    fn new(periods: Vec<ListedPeriod>, next: Option<Bytes>, complete: Option<bool>) -> PeriodsBody {
+    fn new(periods: Vec<ListedPeriod>, next: Option<Bytes>) -> PeriodsBody {
         let (data, done) = (periods.into_iter().map(KeyPeriodBody::from).collect(), next.is_none());
-        PeriodsBody {
-            data,
-            iterator: next.map(|place| URL_SAFE_NO_PAD.encode(place)),
-            done,
-            complete,
-            truncated: false,
-        }
+        PeriodsBody { data, iterator: next.map(|place| URL_SAFE_NO_PAD.encode(place)), done, ..PeriodsBody::default() }
     }
 }
 
@@ -113,15 +138,40 @@ async fn keeping_periods(app: &App, policy: &str, deadline: Instant) -> Result<P
     Ok(policy)
 }
 
+/// Finds the policy of this name and id, which may be deleted.
+async fn with_id(app: &App, policy: &str, id: u64, deadline: Instant) -> Result<Source, Problem> {
+    check_format(app, "the periods of one of a name's policies", Capability::Namesakes.format())?;
+    let name = policies::name(policy)?;
+    if deleted_policies::deleted(app, &name, deadline).await?.iter().any(|deleted| deleted.id == id) {
+        return Ok(Source { name, id, revision: 0 });
+    }
+    let live = app.service.policy(name, deadline).await?.filter(|live| live.created_revision == id);
+    live.as_ref().map(Source::from).ok_or_else(|| deleted_policies::nothing_to_restore(policy))
+}
+
+/// Asks all shards what the other policies of the name have charged.
+async fn namesakes(app: &App, policy: &Source, span: Span, deadline: Instant) -> Result<Namesakes, ServiceError> {
+    if !app.service.format().has(Capability::Namesakes) {
+        return Ok(Namesakes::default());
+    }
+    let ask = async |shard| {
+        let query = query::Query::Namesakes(NamesakesQuery { policy: policy.name.clone(), except: policy.id, span });
+        Namesakes::try_from(app.service.query(ShardId(shard), query, deadline).await?)
+            .map_err(|_| ServiceError::Unknown)
+    };
+    Ok(try_join_all((1..=data_shards(app)).map(ask)).await?.into_iter().fold(Namesakes::default(), Namesakes::and))
+}
+
 async fn read(
     app: &App,
-    (policy, shard): (&Policy, ShardId),
+    (policy, shard): (&Source, ShardId),
     which: WhichPeriods,
     Paging { limit, after }: Paging<Bytes>,
     deadline: Instant,
 ) -> Result<PeriodsPage, Problem> {
     let (revision, limit) = (policy.revision, limit as u32);
-    let query = PeriodsQuery { policy: policy.name.to_string(), revision, which, after, limit };
+    let created_revision = app.service.format().has(Capability::Namesakes).then_some(policy.id);
+    let query = PeriodsQuery { policy: policy.name.to_string(), revision, which, after, limit, created_revision };
     let answer = app.service.query(shard, query::Query::Periods(query), deadline).await?;
     let page: Option<PeriodsPage> = answer.try_into().map_err(|_| ServiceError::Unknown)?;
     page.ok_or_else(|| Problem::unavailable("a shard has not got the newest revision of the policy yet"))
@@ -158,8 +208,9 @@ pub async fn list_periods_of_key(
     validator.finish(Some(()))?;
     caller.check_bucket(&policy, &key)?;
     let policy = &keeping_periods(&app, &policy, deadline).await?;
-    let page = read(&app, (policy, shard_of(&app, policy, &key)), WhichPeriods::OfKey(key), paging, deadline).await?;
-    Ok(Json(PeriodsBody::new(page.periods, page.next, None)))
+    let place = (&policy.into(), shard_of(&app, policy, &key));
+    let page = read(&app, place, WhichPeriods::OfKey(key), paging, deadline).await?;
+    Ok(Json(PeriodsBody::new(page.periods, page.next)))
 }
 
 /// Returns the latest periods of a valid key, and none if the policy keeps none.
@@ -174,17 +225,17 @@ pub async fn latest(
         return Ok(Vec::new());
     }
     let (which, paging) = (WhichPeriods::OfKey(key.to_owned()), Paging { limit, after: None });
-    let page = read(app, (policy, shard_of(app, policy, key)), which, paging, deadline).await?;
+    let page = read(app, (&policy.into(), shard_of(app, policy, key)), which, paging, deadline).await?;
     Ok(page.periods.into_iter().map(KeyPeriodBody::from).collect())
 }
 
 /// Reads a month like `2026-01`, or a day like `2026-01-31`.
-fn ending_in(text: &str) -> Option<WhichPeriods> {
+fn ending_in(text: &str) -> Option<Span> {
     let mut parts = text.trim().splitn(3, ['-', '/']);
     let year: u16 = parts.next().filter(|year| year.len() == 4)?.parse().ok()?;
     let (month, day): (u8, Option<u8>) = (parts.next()?.parse().ok()?, parts.next().map(str::parse).transpose().ok()?);
     Date::new(year.try_into().ok()?, i8::try_from(month).ok()?, i8::try_from(day.unwrap_or(1)).ok()?).ok()?;
-    Some(WhichPeriods::EndingIn { year, month, day })
+    Some(Span { year, month, day })
 }
 
 /// Lists the periods of all keys that end in a month, or on a day.
@@ -196,6 +247,8 @@ fn ending_in(text: &str) -> Option<WhichPeriods> {
     params(
         ("policy" = String, Path),
         ("period" = String, Query, description = "a month like 2026-01, or a day like 2026-01-31"),
+        ("id" = Option<u64>, Query, description = "only the policy of this name with this id, which may be deleted"),
+        ("accept_purged" = Option<bool>, Query, description = "true: the list can be complete without purged policies"),
         ("limit" = Option<u32>, Query, minimum = 1, maximum = 1000, description = "default: 100"),
         ("iterator" = Option<String>, Query, description = "from the page before"),
     ),
@@ -203,7 +256,7 @@ fn ending_in(text: &str) -> Option<WhichPeriods> {
         (status = 200, description = "a page", body = PeriodsBody),
         (status = 400, description = "invalid_request"),
         (status = 404, description = "not_found: no such policy"),
-        (status = 409, description = "conflict: the policy keeps no periods"),
+        (status = 409, description = "conflict: the policy keeps no periods, or id needs an upgrade that is not finished"),
         NoQuorum,
     )
 )]
@@ -214,9 +267,15 @@ pub async fn list_periods(
     Query(mut parameters): Query<Vec<(String, String)>>,
 ) -> Result<Json<PeriodsBody>, Problem> {
     let mut validator = Validator::default();
-    let given = parameters.iter().position(|(name, _)| name == "period").map(|at| parameters.remove(at).1);
-    let which = given.as_deref().and_then(ending_in);
-    if which.is_none() {
+    let [given, id, accepts_purged] = ["period", "id", "accept_purged"]
+        .map(|own| parameters.iter().position(|(name, _)| name == own).map(|at| parameters.remove(at).1));
+    let id =
+        id.and_then(|id| id.parse().map_err(|_| validator.refuse("id", "must be the id of a policy, like 17")).ok());
+    let accepts_purged = accepts_purged.is_some_and(|given| {
+        given.parse().map_err(|_| validator.refuse("accept_purged", "must be true or false")).unwrap_or(false)
+    });
+    let span = given.as_deref().and_then(ending_in);
+    if span.is_none() {
         let not = given.map(|text| format!(", not {:?}", shown(&text))).unwrap_or_default();
         validator.refuse("period", format!("must be a month like 2026-01 or a day like 2026-01-31{not}"));
     }
@@ -226,9 +285,13 @@ pub async fn list_periods(
         let shard = Some(u16::from_be_bytes(*shard)).filter(|shard| (1..=data_shards(&app)).contains(shard))?;
         Some((shard, Some(Bytes::copy_from_slice(after)).filter(|after| !after.is_empty())))
     };
-    let Paging { limit, after } = Paging::read(&mut validator, parameters, place, Some("period"));
-    let which = validator.finish(which)?;
-    let policy = &keeping_periods(&app, &policy, deadline).await?;
+    let Paging { limit, after } = Paging::read(&mut validator, parameters, place, Some("period, id, accept_purged"));
+    let span @ Span { year, month, day } = validator.finish(span)?;
+    let which = WhichPeriods::EndingIn { year, month, day };
+    let policy = &match id {
+        Some(id) => with_id(&app, &policy, id, deadline).await?,
+        None => Source::from(&keeping_periods(&app, &policy, deadline).await?),
+    };
     let ((mut shard, mut after), mut periods, mut is_complete) = (after.unwrap_or((1, None)), Vec::new(), true);
     let (last_shard, mut truncated) = (data_shards(&app), false);
     while shard <= last_shard && periods.len() < limit {
@@ -243,5 +306,14 @@ pub async fn list_periods(
         shard += 1;
     }
     let next = (shard <= last_shard).then(|| [&shard.to_be_bytes()[..], &after.unwrap_or_default()].concat().into());
-    Ok(Json(PeriodsBody { truncated, ..PeriodsBody::new(periods, next, Some(is_complete)) }))
+    let Namesakes { restorable, has_purged } =
+        if id.is_some() { Namesakes::default() } else { namesakes(&app, policy, span, deadline).await? };
+    Ok(Json(PeriodsBody {
+        complete: Some(is_complete && restorable.is_empty() && (accepts_purged || !has_purged)),
+        truncated,
+        policy_id: Some(policy.id),
+        deleted: restorable.into_iter().collect(),
+        purged: has_purged,
+        ..PeriodsBody::new(periods, next)
+    }))
 }

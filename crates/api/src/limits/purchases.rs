@@ -39,7 +39,7 @@ pub struct PurchaseBody {
     added_at: Option<Instant>,
     #[schema(value_type = Option<String>, format = DateTime)]
     expires_at: Option<Instant>,
-    /// What was left when it was revoked, or else null.
+    /// What was taken back, or null if it is not revoked. It grows when calls that had reserved of it are settled.
     revoked: Option<u64>,
 }
 
@@ -61,6 +61,11 @@ pub struct RevocationBody {
     revoked: u64,
     /// All prepaid units that the key has now.
     credits: u64,
+    /// It is there and true if `revoked` is a guess. Purchases from before format 5 have no date, so they count in the
+    /// order of their ids.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    #[schema(required = false)]
+    guessed: bool,
 }
 
 impl From<ListedPurchase> for PurchaseBody {
@@ -117,8 +122,8 @@ pub async fn list_purchases(
 
 /// Takes back what is left of a purchase, as after a chargeback.
 ///
-/// What was spent stays spent. What running calls have reserved of it doesn't come back to the key. The id adds no
-/// credits again.
+/// What was spent stays spent. What running calls have reserved of it and don't use is revoked when they are settled.
+/// The id adds no credits again.
 #[utoipa::path(
     delete, path = "/v1/limits/{policy}/{key}/credits/{id}", tag = "limits",
     params(
@@ -144,9 +149,9 @@ pub async fn revoke_credits(
     let shard = shard_of(&app, &policies::stored(&app, &policy, deadline).await?, &key);
     check_format(&app, "revoking credits", Capability::Purchases.format())?;
     match app.service.revoke_credits(shard, RevokeCredits { policy, key, id }, deadline).await? {
-        CreditsReply::Revoked { credits, revoked } => {
+        CreditsReply::Revoked { credits, revoked, is_guessed } => {
             audit::about("amount", revoked.to_string());
-            Ok(Json(RevocationBody { revoked, credits }))
+            Ok(Json(RevocationBody { revoked, credits, guessed: is_guessed }))
         }
         CreditsReply::NotAdded(refusal) => Err(problem_of(refusal)),
         CreditsReply::Refused(refusal) => Err(refusal.into()),

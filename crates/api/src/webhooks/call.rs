@@ -9,6 +9,7 @@ use bytes::Bytes;
 use onceward_core::{
     idempotency::Key,
     operation::OtherReply,
+    sha256::Sha256,
     webhooks::{
         Action, AppId, AppRef, DeliveryAttemptId, EndpointRef, MessageRef, Missing, Name, RequestKey, WebhookAnswer,
         WebhookQuery, WebhookReply,
@@ -20,7 +21,6 @@ use onceward_http::{
     problem::{Code, Problem, RequestPart},
 };
 use onceward_shard::WebhookCall;
-use sha2::{Digest, Sha256};
 use tokio::{sync::OwnedSemaphorePermit, time::Instant};
 
 use super::{missing, refused, unprocessable};
@@ -191,12 +191,12 @@ fn idempotency_key(headers: &HeaderMap) -> Result<Option<Key>, Problem> {
 /// Hashes each part together with its length, so that different requests never hash the same bytes.
 fn fingerprint(method: &Method, uri: &Uri, body: &[u8]) -> [u8; 32] {
     let target = uri.path_and_query().map_or("", |target| target.as_str());
-    let mut digest = Sha256::new();
+    let mut digest = Sha256::default();
     for part in [method.as_str().as_bytes(), target.as_bytes(), body] {
         digest.update((part.len() as u64).to_le_bytes());
         digest.update(part);
     }
-    digest.finalize().into()
+    digest.finalize()
 }
 
 /// Makes a change, and returns the reply to `action`. A refusal becomes a problem.

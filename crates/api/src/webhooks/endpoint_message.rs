@@ -241,7 +241,7 @@ pub async fn send_example(
     let mut validator = Validator::default();
     let body: ExampleBody = read_tolerantly(&call.body, &mut validator)?;
     let event_type = fields::name(&mut validator, body.event_type, "eventType");
-    let index = validator.nullable(body.example_index, || "exampleIndex".to_owned(), "a whole number");
+    let index = validator.optional(body.example_index, || "exampleIndex".to_owned(), "a whole number");
     let payload = Describes::Whole.kept(body.payload, |field| message::payload(&mut validator, field, "payload"));
     let event_type = validator.finish(event_type)?;
     let message = match payload {
@@ -295,7 +295,16 @@ async fn publish_to(
 
 fn new_message(event_type: Name, payload: Bytes) -> NewMessage {
     let (event_id, channels, tags, payload_retention_us) = (None, Vec::new(), Vec::new(), None);
-    NewMessage { event_type, event_id, channels, tags, payload, payload_retention_us, ordering_key: None }
+    NewMessage {
+        event_type,
+        event_id,
+        channels,
+        tags,
+        payload,
+        payload_retention_us,
+        ordering_key: None,
+        plain_digest: None,
+    }
 }
 
 /// The first example in the newest version of an event type's schema.

@@ -162,7 +162,7 @@ pub async fn import_openapi(
     let importing = IMPORTING.lock().await;
     let mut validator = Validator::default();
     let body: ImportBody = read_tolerantly(&call.body, &mut validator)?;
-    let mut flag = |field, name: &str| validator.nullable(field, || name.to_owned(), "true or false") == Some(true);
+    let mut flag = |field, name: &str| validator.optional(field, || name.to_owned(), "true or false") == Some(true);
     let (dry_run, replace_all) = (flag(body.dry_run, "dryRun"), flag(body.replace_all, "replaceAll"));
     let source = source(&mut validator, body.spec, body.spec_raw);
     let source = validator.finish(source)?;

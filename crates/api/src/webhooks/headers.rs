@@ -63,7 +63,7 @@ pub fn parse_patch(body: &[u8]) -> Result<BTreeMap<String, Option<String>>, Prob
     let body: HeadersBody = read_tolerantly(body, &mut validator)?;
     let headers = fields::headers_patch(&mut validator, body.headers, "headers");
     let path = "deleteHeaders";
-    let removed = validator.nullable(body.delete_headers, || path.to_owned(), "a list of names").unwrap_or_default();
+    let removed = validator.optional(body.delete_headers, || path.to_owned(), "a list of names").unwrap_or_default();
     let count = removed.count;
     let removed = removed.all().unwrap_or_else(|| {
         validator.refuse(path, format!("must be at most {HEADERS_MAX} names, not {count}"));

@@ -142,6 +142,7 @@ pub fn read(validator: &mut Validator, body: MessageBody, at: &str, retention_us
             None => None,
             Some(key) => Some(key?),
         },
+        plain_digest: None,
     })
 }
 

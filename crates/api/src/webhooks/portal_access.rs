@@ -83,7 +83,7 @@ pub fn parse(body: &[u8]) -> Result<PortalAccess, Problem> {
             validator.refuse(name, "is not supported: a link always allows everything that the portal can do");
         }
     }
-    validator.nullable(body.session_id, || "sessionId".to_owned(), "a string");
+    validator.optional(body.session_id, || "sessionId".to_owned(), "a string");
     let application = app::to_create(&mut validator, body.application);
     let flags = match body.feature_flags {
         // As Svix's SDKs send it.

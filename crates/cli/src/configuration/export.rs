@@ -128,8 +128,17 @@ impl Export {
             route.get_mut("idempotency").into_iter().for_each(|keys| tidy(keys, &[], &["required", "events"]));
             let Some(receive) = route.get_mut("receive") else { continue };
             let inbox = receive.get("inbox").and_then(Node::as_text).unwrap_or_default().to_owned();
+            let mut references = Vec::new();
             for secret in receive.get_mut("secrets").map(Node::children_mut).unwrap_or_default() {
-                *secret = Node::text(self.variable(&["gate", name, &inbox, "secret"]));
+                let reference = self.variable(&["gate", name, &inbox, "secret"]);
+                references.push((secret.as_text().map(str::to_owned), reference.clone()));
+                *secret = Node::text(reference);
+            }
+            let successors = receive.get_mut("successors").map(Node::children_mut).unwrap_or_default();
+            for secret in successors.into_iter().flat_map(Node::children_mut) {
+                if let Some((_, reference)) = references.iter().find(|(mask, _)| mask.as_deref() == secret.as_text()) {
+                    *secret = Node::text(reference.clone());
+                }
             }
             if let Some(token) = receive.get_mut("verify_token") {
                 *token = Node::text(self.variable(&["gate", name, &inbox, "verify_token"]));

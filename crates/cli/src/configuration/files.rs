@@ -6,12 +6,14 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use onceward_yaml::{Content, Node, SyntaxError};
+use onceward_yaml::{Content, Node, SyntaxError, no_break_space};
 
 use super::{
     domain::DomainText,
+    folders::{EXTENSIONS, files_in},
     references::{Secrets, misspelt},
     section::Section,
+    types,
 };
 use crate::{
     failure::Failure,
@@ -19,9 +21,6 @@ use crate::{
     output::note,
 };
 
-const EXTENSIONS: [&str; 3] = [".yaml", ".yml", ".json"];
-/// An editor's copy of the schema may lie among the files.
-const SCHEMA_ENDING: &str = ".schema.json";
 /// The values in all files, with their aliases expanded. Each takes about 200 bytes of memory.
 const VALUES_MAX: usize = 1_000_000;
 
@@ -49,13 +48,15 @@ pub(super) struct Entry {
 
 impl Configuration {
     /// The failure lists the mistakes of all files.
-    pub fn read(paths: &[PathBuf]) -> Result<Configuration, Failure> {
-        let (mut configuration, mut errors) = (Configuration::default(), Vec::new());
+    pub fn read(paths: &[PathBuf], prunes: bool) -> Result<Configuration, Failure> {
+        let (mut configuration, mut errors, mut seen) = (Configuration::default(), Vec::new(), BTreeSet::new());
         for path in paths {
-            let files = if path.is_dir() { files_in(path, &mut BTreeSet::new())? } else { vec![path.clone()] };
+            let mut files =
+                if path.is_dir() { files_in(path, prunes, &mut BTreeSet::new())? } else { vec![path.clone()] };
             if files.is_empty() {
                 errors.push(format!("{} has no file that ends in {}", path.display(), EXTENSIONS.join(", ")));
             }
+            files.retain(|file| seen.insert(file.canonicalize().unwrap_or_else(|_| file.clone())));
             let bytes: u64 = files.iter().flat_map(fs::metadata).map(|metadata| metadata.len()).sum();
             // A file in UTF-16 has twice the size of its text.
             if files.len() > 1 && bytes > 2 * DOCUMENT_BYTES_MAX as u64 {
@@ -87,20 +88,29 @@ impl Configuration {
         if self.is_too_large() {
             return Ok(());
         }
-        let documents = Node::read_all(&text).map_err(|SyntaxError { line, message }| {
+        let failure = |SyntaxError { line, message }| {
             Failure::new(message).at(line.map_or(file.clone(), |line| format!("{file}:{line}")))
-        })?;
+        };
+        if let Some(space) = no_break_space(&text) {
+            note(&format!("warning: {}", failure(space)));
+        }
+        let documents = Node::read_all(&text).map_err(failure)?;
         let mut refuse = |line: u64, what: String| errors.push(format!("{file}:{line}: {what}"));
         self.size.1 += documents.iter().map(values_in).sum::<usize>();
         if self.is_too_large() {
             return Ok(());
         }
-        for mut document in documents {
-            let owner = document.get("owner").map_or_else(String::new, |node| {
-                let text = node.as_text().filter(|text| !text.is_empty()).ok_or("must be a name, like billing".into());
-                let owner = text.and_then(|text| self.secrets.resolved(text, folder_of(path)));
-                owner.map_err(|why| refuse(node.line, format!("owner: {why}"))).unwrap_or_default()
-            });
+        let mut owner_in = |document: &Node| {
+            let node = document.get("owner")?;
+            let text = node.as_text().filter(|text| !text.is_empty()).ok_or("must be a name, like billing".into());
+            let owner = text.and_then(|text| self.secrets.resolved(text, folder_of(path)));
+            owner.map_err(|why| refuse(node.line, format!("owner: {why}"))).ok()
+        };
+        let named: Vec<_> = documents.iter().map(&mut owner_in).collect();
+        // A document that names none has the owner of the one before it, or else the file's first.
+        let mut owner = named.iter().flatten().next().cloned().unwrap_or_default();
+        for (mut document, named) in documents.into_iter().zip(named) {
+            owner = named.unwrap_or(owner);
             document.retain(|name, _| name != "owner");
             let Content::Map(members) = document.content else {
                 refuse(document.line, format!("a file must be a mapping with some of: {}", section_names()));
@@ -117,13 +127,14 @@ impl Configuration {
                     self.has_bare_section = true;
                     continue;
                 }
-                if !matches!(node.content, Content::Map(_)) {
+                let Content::Map(entries) = node.content else {
                     refuse(node.line, format!("{name} must be a mapping with an entry for each name"));
-                }
+                    continue;
+                };
                 self.sections.entry(section).or_default();
                 let mut names = Vec::new();
-                for (name, written) in node.members() {
-                    match self.secrets.resolved(name, folder_of(path)) {
+                for (name, written) in entries {
+                    match self.secrets.resolved(&name, folder_of(path)) {
                         Ok(name) => {
                             self.add_entry((section, &name), written, (&file, path), &mut refuse);
                             names.push(name);
@@ -140,7 +151,7 @@ impl Configuration {
     fn add_entry(
         &mut self,
         (section, name): (Section, &str),
-        written: &Node,
+        written: Node,
         (file, path): (&str, &Path),
         refuse: &mut impl FnMut(u64, String),
     ) {
@@ -148,7 +159,8 @@ impl Configuration {
         if section == Section::Gates {
             body.restore_templates();
         }
-        misspelt(written, &mut |line, name| {
+        types::complete(section, &mut body);
+        misspelt(&written, &mut |line, name| {
             note(&format!("warning: {file}:{line}: ${name} is taken as it stands; write ${{{name}}} for the variable"));
         });
         self.secrets.resolve(&mut body, &at, folder_of(path), refuse);
@@ -156,9 +168,9 @@ impl Configuration {
             let DomainText { text, lines } = DomainText::of(name, &body);
             (body, domain_lines) = (Node::text(text), lines);
         }
-        let entry = Entry { file: file.to_owned(), written: written.clone(), body, domain_lines };
+        let (line, entry) = (written.line, Entry { file: file.to_owned(), written, body, domain_lines });
         if let Some(other) = self.sections.entry(section).or_default().insert(name.to_owned(), entry) {
-            refuse(written.line, format!("{at} is also at {}:{}", other.file, other.written.line));
+            refuse(line, format!("{at} is also at {}:{}", other.file, other.written.line));
         }
     }
 
@@ -187,32 +199,4 @@ fn values_in(node: &Node) -> usize {
 
 fn section_names() -> String {
     Section::ALL.map(Section::name).join(", ")
-}
-
-/// Hidden entries are left out, because Kubernetes keeps a second copy of each file in one. Links are followed, and
-/// each folder is `seen` once.
-fn files_in(folder: &Path, seen: &mut BTreeSet<PathBuf>) -> Result<Vec<PathBuf>, Failure> {
-    let failure = |error: std::io::Error| Failure::new(error.to_string()).at(folder.display());
-    let mut files = Vec::new();
-    if !seen.insert(folder.canonicalize().map_err(failure)?) {
-        return Ok(files);
-    }
-    for entry in fs::read_dir(folder).map_err(failure)? {
-        let entry = entry.map_err(failure)?;
-        let name = entry.file_name().to_string_lossy().to_lowercase();
-        if name.starts_with('.') || name.ends_with(SCHEMA_ENDING) {
-            continue;
-        }
-        // A link that leads nowhere may stand for a folder of entries.
-        if fs::metadata(entry.path())
-            .map_err(|error| Failure::new(error.to_string()).at(entry.path().display()))?
-            .is_dir()
-        {
-            files.extend(files_in(&entry.path(), seen)?);
-        } else if EXTENSIONS.iter().any(|extension| name.ends_with(extension)) {
-            files.push(entry.path());
-        }
-    }
-    files.sort();
-    Ok(files)
 }

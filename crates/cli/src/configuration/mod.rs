@@ -12,8 +12,10 @@ mod comparison;
 mod domain;
 pub mod export;
 mod files;
+mod folders;
 mod references;
 mod section;
+mod types;
 
 use std::{
     io::{self, IsTerminal},
@@ -48,7 +50,7 @@ pub struct FileArgs {
 }
 
 pub async fn diff(FileArgs { files, prune, target }: FileArgs) -> Result<ExitCode, Failure> {
-    let configuration = Configuration::read(&files)?;
+    let configuration = Configuration::read(&files, prune)?;
     let comparison = Comparison::ask(&target.reached().await?, &configuration, prune, true).await?;
     comparison.print(&configuration)?;
     if comparison.changes.is_empty() {
@@ -59,7 +61,7 @@ pub async fn diff(FileArgs { files, prune, target }: FileArgs) -> Result<ExitCod
 }
 
 pub async fn run_apply(FileArgs { files, prune, target }: FileArgs) -> Result<ExitCode, Failure> {
-    let configuration = Configuration::read(&files)?;
+    let configuration = Configuration::read(&files, prune)?;
     apply(&target.reached().await?, &configuration, prune).await
 }
 

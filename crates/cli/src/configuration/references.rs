@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, env, path::Path};
 
 use onceward_yaml::{Content, Node};
 
+use super::types;
 use crate::input::{DOCUMENT_BYTES_MAX, Lines};
 
 const OPENING: &str = "${";
@@ -14,13 +15,6 @@ const ALLOWED: &str = "a reference is ${NAME} or ${file:PATH}; write $${ for the
 const HIDDEN_BYTES_MIN: usize = 4;
 /// A node quotes at least this much of a value that it cuts short.
 const BEGINNING_BYTES_MIN: usize = 24;
-/// These fields take numbers or flags, or lists of them, and so do those that end in `_ms`. Elsewhere, a reference is a
-/// string whatever it has.
-const NO_STRINGS: &str = "archived background burst concurrency cost counts deprecated disabled frees include_usage \
-    keep_periods limit max min notify_at notify_below overage rate_limit requests_per_unit required resets \
-    retryScheduleSeconds shadow_mode throttleRate tolerance_s unlimited validatePayloads";
-/// The members of these fields have names that a user chooses.
-const FREE_FIELDS: [&str; 3] = [".headers.", ".metadata.", ".schemas."];
 
 #[derive(Default)]
 pub struct Secrets {
@@ -31,14 +25,11 @@ pub struct Secrets {
 }
 
 impl Secrets {
-    /// Replaces the references in all names and strings of a node. Paths of files begin at `folder`.
+    /// Replaces the references in all names and strings of a node, and converts its values. Paths of files begin at
+    /// `folder`.
     pub fn resolve(&mut self, node: &mut Node, at: &str, folder: &Path, refuse: &mut impl FnMut(u64, String)) {
         match &mut node.content {
             Content::Text(text) => match self.resolved(text, folder) {
-                Ok(resolved) if resolved != *text && takes_no_string(at) => {
-                    let read = Node::read(&resolved).ok().filter(|it| matches!(it.content, Content::Scalar(..)));
-                    node.content = read.map_or(Content::Text(resolved), |read| read.content);
-                }
                 Ok(resolved) => *text = resolved,
                 Err(why) => refuse(node.line, format!("{at}: {why}")),
             },
@@ -59,6 +50,7 @@ impl Secrets {
             }
             Content::Scalar(..) => {}
         }
+        types::convert(node, at);
     }
 
     pub fn resolved(&mut self, mut rest: &str, folder: &Path) -> Result<String, String> {
@@ -99,14 +91,6 @@ impl Secrets {
             }
         })
     }
-}
-
-fn takes_no_string(at: &str) -> bool {
-    let last = at.rsplit('.').next().unwrap_or(at);
-    let field = last.split('[').next().unwrap_or(last);
-    // The `exempt` of a route is a flag, and that of a policy a list of keys.
-    (last == "exempt" || field.ends_with("_ms") || NO_STRINGS.split(' ').any(|name| name == field))
-        && !FREE_FIELDS.iter().any(|free| at.contains(free))
 }
 
 /// Finds the words that are written like `$NAME` or `$(NAME)`, and tells their lines and names.
@@ -172,19 +156,4 @@ fn references_are_resolved_once_and_escaped_text_stays() {
         assert!(!has_reference(&node));
         assert_eq!(secrets.resolved(node.as_text().unwrap(), folder.path()).unwrap(), text);
     }
-}
-
-#[test]
-fn a_reference_is_a_number_or_a_flag_wherever_the_schema_has_one() {
-    let schema: serde_json::Value =
-        serde_json::from_str(&std::fs::read_to_string("../../docs/onceward.schema.json").unwrap()).unwrap();
-    let bodies = schema["definitions"].as_object().unwrap().values();
-    for (name, field) in bodies.flat_map(|body| body["properties"].as_object().unwrap()) {
-        let (at, value) = field.get("items").map_or((name.clone(), field), |item| (format!("{name}[0]"), item));
-        let has = |kind: &str| value["type"].to_string().contains(kind);
-        if has("string") || has("integer") || has("boolean") {
-            assert_eq!(takes_no_string(&format!("gates.shop.{at}")), !has("string"), "{at}");
-        }
-    }
-    assert!(!takes_no_string("operational_endpoints.ops.headers.limit"));
 }

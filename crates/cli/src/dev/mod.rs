@@ -81,7 +81,7 @@ struct Site {
 
 pub async fn run(args: DevArgs) -> Result<ExitCode, Failure> {
     let mut stop = Stop::new()?;
-    let configuration = (!args.apply.is_empty()).then(|| Configuration::read(&args.apply)).transpose()?;
+    let configuration = (!args.apply.is_empty()).then(|| Configuration::read(&args.apply, false)).transpose()?;
     let is_exposed = args.expose;
     let place = Site::choose(args)?;
     let exposed = is_exposed.then(|| Exposed::new(&place.dir)).transpose()?;
@@ -347,6 +347,7 @@ fn welcome(urls: &[String], dir: &Path, temporary: bool, exposed: Option<&Expose
         r#"{} {nodes} ready: {}
 
   Open the console:  {first}/console
+  Try the API:       {first}/docs
 
 {notice}Try it in another terminal:
   onceward policy set api 10/min --burst 2

@@ -137,6 +137,12 @@ impl Policies {
         if let Change::Set(anchor) = &mut assignment.anchor {
             *anchor = spreadsheet::iso_date(anchor);
         }
+        // No plan has a capital in its name.
+        if let Change::Set(plan) = &mut assignment.plan
+            && self.expect(&plan.to_ascii_lowercase()).is_ok()
+        {
+            plan.make_ascii_lowercase();
+        }
         assignment.check()?;
         let plan = if let Change::Set(plan) = &assignment.plan { Some(plan) } else { None };
         if let Some(plan) = plan {

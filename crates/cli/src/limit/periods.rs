@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::spreadsheet;
 use crate::{
-    client::ApiRequest,
+    client::{ApiRequest, Client},
     escape,
     failure::Failure,
     output::{Format, Progress, counted, note, print, print_exactly, table},
@@ -36,18 +36,30 @@ pub struct HistoryArgs {
 
 #[derive(Args)]
 pub struct ExportArgs {
-    policy: String,
-    /// Lists the periods whose last day is in this month, such as 2026-01, or is this day, such as 2026-01-31.
-    #[arg(long, value_name = "MONTH|DAY")]
-    period: String,
-    /// Fails unless the list is complete and each count is final, so that nothing in it can change any more.
-    #[arg(long = "final")]
-    must_be_final: bool,
+    #[command(flatten)]
+    selection: Selection,
     /// Prints JSON lines instead of CSV.
     #[arg(long)]
     json: bool,
     #[command(flatten)]
     target: Target,
+}
+
+#[derive(Args)]
+struct Selection {
+    policy: String,
+    /// Lists the periods whose last day is in this month, such as 2026-01, or is this day, such as 2026-01-31.
+    #[arg(long, value_name = "MONTH|DAY")]
+    period: String,
+    /// Fails unless the list has all that was charged under this name, and nothing in it can change any more.
+    #[arg(long = "final")]
+    must_be_final: bool,
+    /// Exports only the policy of this name that has this id, which may be deleted.
+    #[arg(long)]
+    id: Option<u64>,
+    /// Counts the list as complete although it lacks what purged policies of this name have charged.
+    #[arg(long, conflicts_with = "id")]
+    accept_purged: bool,
 }
 
 #[derive(Deserialize)]
@@ -58,6 +70,17 @@ struct Page {
     complete: bool,
     #[serde(default)]
     truncated: bool,
+    #[serde(flatten)]
+    namesakes: Namesakes,
+}
+
+/// The other policies of the name that have charged something in the month or on the day.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Namesakes {
+    policy_id: u64,
+    deleted: Vec<u64>,
+    purged: bool,
 }
 
 #[derive(Deserialize, Serialize)]
@@ -100,33 +123,28 @@ pub async fn history(HistoryArgs { policy, key, paging, format, target }: Histor
     Ok(ExitCode::SUCCESS)
 }
 
-pub async fn export(
-    ExportArgs { policy, period, must_be_final, json, target }: ExportArgs,
-) -> Result<ExitCode, Failure> {
+pub async fn export(ExportArgs { selection, json, target }: ExportArgs) -> Result<ExitCode, Failure> {
+    let Selection { period, must_be_final, .. } = &selection;
     let (client, is_terminal) = (target.client()?, io::stdout().is_terminal());
-    let first = || {
-        ApiRequest::get(&["v1", "policies", &policy, "periods"]).query("period", &period).query("limit", PAGE_LENGTH)
+    let mut answer = match client.insist(&selection.request()).await?.succeeded() {
+        Ok(answer) => answer,
+        Err(failure) => return Err(selection.explain(failure, &client).await),
     };
-    let answer = client.insist(&first()).await?.succeeded();
-    let mut answer = answer.map_err(|failure| failure.advise("not_found", policy::unknown(&policy)))?;
     let line = |period: &Period| match json {
         true => escape::json(&serde_json::to_string(period).expect("strings and numbers are JSON")),
         false => spreadsheet::line(&period.key, &period.cells("").join(","), is_terminal),
     };
     let (mut progress, mut open, mut is_complete) = (Progress::new("period"), 0, true);
-    let (mut header, mut lost) = ((!json).then_some(COLUMNS), None);
+    let (mut header, mut lack) = ((!json).then_some(COLUMNS), None);
     loop {
-        let Page { data, iterator, complete, truncated } = answer.parse()?;
-        if truncated {
-            let why = lost.insert(format!("the policy doesn't keep all periods of {}", escape::line(&period)));
-            if must_be_final {
-                let advice = "Raise keep_periods for the next time, and leave out --final to see what is left.";
-                return Err(Failure::new(why.clone()).with_advice(advice));
-            }
+        let Page { data, iterator, complete, truncated, namesakes } = answer.parse()?;
+        lack = lack.or(selection.lack(truncated, &namesakes));
+        if let Some((why, advice)) = lack.take_if(|_| *must_be_final) {
+            return Err(Failure::new(why).with_advice(advice));
         }
         open += data.iter().filter(|period| !period.is_final).count() as u64;
         is_complete &= complete;
-        if let Some(doubt) = doubt(&period, open, is_complete).filter(|_| must_be_final) {
+        if let Some(doubt) = doubt(period, open, is_complete).filter(|_| *must_be_final) {
             return Err(
                 Failure::new(doubt).with_advice("Try again later, or leave out --final to see the counts so far.")
             );
@@ -137,12 +155,63 @@ pub async fn export(
         }
         progress.add(data.len() as u64);
         let Some(iterator) = iterator else { break };
-        let next = async { client.insist(&first().query("iterator", iterator)).await?.succeeded() };
+        let next = async { client.insist(&selection.request().query("iterator", iterator)).await?.succeeded() };
         answer = next.await.map_err(|failure| failure.after("The list is not complete."))?;
     }
-    let doubt = lost.or(doubt(&period, open, is_complete)).unwrap_or_else(|| "all are final".to_owned());
-    note(&format!("exported {}; {doubt}", counted(progress.end(), "period")));
+    let doubt = lack.map(|(why, _)| why).or(doubt(period, open, is_complete));
+    note(&format!("exported {}; {}", counted(progress.end(), "period"), doubt.as_deref().unwrap_or("all are final")));
     Ok(ExitCode::SUCCESS)
+}
+
+impl Selection {
+    fn request(&self) -> ApiRequest {
+        let request = ApiRequest::get(&["v1", "policies", &self.policy, "periods"]);
+        let request = request.query("period", &self.period).query("limit", PAGE_LENGTH);
+        match (self.id, self.accept_purged) {
+            (Some(id), _) => request.query("id", id),
+            (None, true) => request.query("accept_purged", true),
+            (None, false) => request,
+        }
+    }
+
+    /// Returns the commands that export these policies of the name, each on a line of its own.
+    fn commands(&self, ids: impl IntoIterator<Item = u64>) -> String {
+        let (policy, period) = (escape::line(&self.policy), escape::line(self.period.trim()));
+        let flag = if self.must_be_final { " --final" } else { "" };
+        let command = |id| format!("\n  onceward limit export {policy} --period {period}{flag} --id {id}");
+        ids.into_iter().map(command).collect()
+    }
+
+    /// Names the deleted policies if the name has no live one that keeps periods.
+    async fn explain(&self, failure: Failure, client: &Client) -> Failure {
+        let commands = self.commands(policy::deleted_ids(client, &self.policy).await);
+        let advice = format!("These commands export the deleted policies of this name:{commands}");
+        match (commands.is_empty(), self.id) {
+            (true, None) => failure.advise("not_found", policy::unknown(&self.policy)),
+            (true, Some(_)) => failure,
+            (false, None) => failure.advise("not_found", &advice).advise("conflict", advice),
+            (false, Some(_)) => failure.advise("not_found", advice),
+        }
+    }
+
+    /// Says what a list lacks however long one waits, and what can be done about it.
+    fn lack(&self, is_truncated: bool, namesakes: &Namesakes) -> Option<(String, String)> {
+        let (Namesakes { policy_id, deleted, purged }, period) = (namesakes, escape::line(&self.period));
+        if !deleted.is_empty() {
+            let commands = self.commands(deleted.iter().copied().chain([*policy_id]));
+            let and_purged = if *purged { ", and so had one that is purged" } else { "" };
+            let why = format!("a deleted policy of this name has periods in {period}{and_purged}");
+            Some((why, format!("Export each policy's part, of which the last is the present one's:{commands}")))
+        } else if is_truncated {
+            let advice = "Leave out --final to see what is left. A higher keep_periods keeps more from now on.";
+            Some((format!("the policy doesn't keep all periods of {period}"), advice.to_owned()))
+        } else if *purged && !self.accept_purged {
+            let why = format!("a purged policy of this name had periods in {period}");
+            Some((why, "If they need no invoice, or were exported before, add --accept-purged.".to_owned()))
+        } else {
+            None
+        }
+    }
 }
 
 /// Says why a list may still change.

@@ -9,7 +9,7 @@ use crate::{
     client::ApiRequest,
     escape,
     failure::Failure,
-    output::{Format, counted, table},
+    output::{Format, counted, note, table},
     paging::{Page, Paging, more},
     target::Target,
 };
@@ -53,6 +53,8 @@ struct Purchase {
 struct Revocation {
     revoked: u64,
     credits: u64,
+    #[serde(default)]
+    guessed: bool,
 }
 
 pub async fn list(ListArgs { policy, key, paging, format, target }: ListArgs) -> Result<ExitCode, Failure> {
@@ -75,7 +77,10 @@ pub async fn list(ListArgs { policy, key, paging, format, target }: ListArgs) ->
 pub async fn revoke(RevokeArgs { policy, key, id, format, target }: RevokeArgs) -> Result<ExitCode, Failure> {
     let question = ApiRequest::delete(&["v1", "limits", &policy, &key, "credits", &id]);
     let answer = target.reached().await?.insist(&question).await?.succeeded()?;
-    let Revocation { revoked, credits } = answer.parse()?;
+    let Revocation { revoked, credits, guessed } = answer.parse()?;
+    if guessed {
+        note("warning: the amount is a guess; purchases from before format 5 have no date, and count by their ids");
+    }
     format.print(
         &answer,
         &format!("took back {}; {} has {credits} now", counted(revoked, "credit"), escape::line(&key)),

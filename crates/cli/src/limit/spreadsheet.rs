@@ -35,19 +35,59 @@ pub fn key_of(cell: &str) -> &str {
     cell.strip_prefix('\'').filter(|key| needs_apostrophe(key)).unwrap_or(cell)
 }
 
-/// Writes a date that begins with its year as ISO 8601 does: `2026/3/15 9:30` becomes `2026-03-15 09:30`, and ` UTC`
-/// becomes `Z`. Other text stays.
+const MONTHS: [&str; 12] = [
+    "january",
+    "february",
+    "march",
+    "april",
+    "may",
+    "june",
+    "july",
+    "august",
+    "september",
+    "october",
+    "november",
+    "december",
+];
+
+/// Writes a date that has one meaning as ISO 8601 does: `15 Mar 2026 9:30` becomes `2026-03-15 09:30`, and ` UTC`
+/// becomes `Z`. Other text stays, such as `03/04/2026`.
 pub fn iso_date(text: &str) -> String {
     let converted = || {
-        let (date, time) = text.split_at(text.find([' ', 'T']).unwrap_or(text.len()));
-        let [year, month, day] = date.split(['-', '/', '.']).collect::<Vec<_>>().try_into().ok()?;
+        let end = text.find(':').map_or(Some(text.len()), |colon| text[..colon].rfind([' ', 'T']))?;
+        let (date, time) = text.split_at(end);
+        let [year, month, day] = numbers_of(&date.to_lowercase())?;
         let time = if time.find(':') == Some(2) { format!(" 0{}", &time[1..]) } else { time.to_owned() };
         let time = time.replace(" +0000 UTC", "Z").replace(" UTC", "Z").replace(" GMT", "Z");
         let time = time.replace(" +", "+").replace(" -", "-");
-        let is_date = year.len() == 4 && !month.is_empty() && !day.is_empty();
-        is_date.then(|| format!("{year}-{month:0>2}-{day:0>2}{time}"))
+        (year >= 1_000).then(|| format!("{year}-{month:0>2}-{day:0>2}{time}"))
     };
     converted().unwrap_or_else(|| text.to_owned())
+}
+
+/// Returns the year, the month and the day. Dates with dots have the day first.
+fn numbers_of(date: &str) -> Option<[usize; 3]> {
+    let words = date.split(|it: char| it.is_whitespace() || "-/.,".contains(it)).filter(|word| !word.is_empty());
+    let words: [&str; 3] = words.collect::<Vec<_>>().try_into().ok()?;
+    let named = |word: &str| Some(MONTHS.iter().position(|month| word.len() >= 3 && month.starts_with(word))? + 1);
+    match words.map(|word| word.parse::<usize>().ok()) {
+        [Some(year @ 1_000..), month, day] => Some([year, month.or(named(words[1]))?, day?]),
+        [None, day, year] => Some([year?, named(words[0])?, day?]),
+        [day, None, year] => Some([year?, named(words[1])?, day?]),
+        [Some(day), Some(month), year] if date.contains('.') || day > 12 || day == month => Some([year?, month, day]),
+        [Some(month), Some(day), year] => (day > 12).then_some([year?, month, day]),
+    }
+}
+
+#[test]
+fn a_date_is_read_if_it_has_one_meaning() {
+    for text in ["15.03.2026", "15. 3. 2026", "15 Mar 2026", "15-MAR-2026", "March 15, 2026", "3/15/2026", "2026/3/15"]
+    {
+        assert_eq!([iso_date(text), iso_date(&format!("{text} 9:30"))], ["2026-03-15", "2026-03-15 09:30"]);
+    }
+    for text in ["03/04/2026", "15.03.26", "15 Ma 2026", "46096", "2026-03-15T09"] {
+        assert_eq!(iso_date(text), text);
+    }
 }
 
 #[test]

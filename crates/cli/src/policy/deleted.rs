@@ -8,7 +8,7 @@ use serde::Deserialize;
 
 use super::{shown::described, unknown};
 use crate::{
-    client::{ApiRequest, Client},
+    client::{ApiRequest, ApiResponse, Client},
     failure::Failure,
     output::{Format, note, print, table},
     target::Target,
@@ -20,6 +20,9 @@ pub struct DeleteArgs {
     /// Removes its data at once, also if the policy is deleted already.
     #[arg(long)]
     purge: bool,
+    /// Purges this deleted policy of the name. Without it, only the last policy that had the name is purged.
+    #[arg(long, requires = "purge")]
+    id: Option<u64>,
     #[command(flatten)]
     target: Target,
 }
@@ -36,9 +39,11 @@ pub struct RestoreArgs {
     target: Target,
 }
 
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
 struct List {
     deleted: Vec<Deleted>,
+    #[serde(default)]
+    deletions_are_final: bool,
 }
 
 #[derive(Deserialize)]
@@ -47,37 +52,77 @@ struct Deleted {
     deleted_at: String,
     restorable_until: String,
     replaced: bool,
+    #[serde(default)]
+    last: bool,
 }
 
-async fn list(client: &Client, name: &str) -> Result<Vec<Deleted>, Failure> {
-    let answer = client.insist(&ApiRequest::get(&["v1", "policies", name, "deleted"])).await?;
-    Ok(answer.succeeded()?.parse::<List>()?.deleted)
+async fn list(client: &Client, name: &str) -> Result<List, Failure> {
+    client.insist(&ApiRequest::get(&["v1", "policies", name, "deleted"])).await?.succeeded()?.parse()
 }
 
-pub async fn delete(DeleteArgs { name, purge, target }: DeleteArgs) -> Result<ExitCode, Failure> {
+/// Returns the ids of the deleted policies of a name, as far as they can be read.
+pub(crate) async fn deleted_ids(client: &Client, name: &str) -> Vec<u64> {
+    list(client, name).await.unwrap_or_default().deleted.iter().map(|it| it.id).collect()
+}
+
+pub async fn delete(DeleteArgs { name, purge, id, target }: DeleteArgs) -> Result<ExitCode, Failure> {
     let client = target.client()?;
-    let mut answer = client.ask(&ApiRequest::delete(&["v1", "policies", &name]).query("purge", purge)).await?;
-    if purge && answer.status == 404 {
-        answer = client.ask(&ApiRequest::delete(&["v1", "policies", &name, "deleted"])).await?;
+    let mut answer = match id {
+        Some(id) => purge_deleted(&client, &name, Some(id)).await?,
+        None => client.ask(&ApiRequest::delete(&["v1", "policies", &name]).query("purge", purge)).await?,
+    };
+    if purge && id.is_none() && answer.status == 404 {
+        answer = purge_deleted(&client, &name, None).await?;
     }
     answer.succeeded().map_err(|failure| failure.advise("not_found", unknown(&name)))?;
-    print(&format!("deleted the policy {name}"))?;
+    print(&id.map_or(format!("deleted the policy {name}"), |id| format!("purged the deleted policy {id} of {name}")))?;
     // An older node has no such list.
-    if let Some(last) = list(&client, &name).await.unwrap_or_default().pop() {
-        let Deleted { deleted_at, restorable_until: until, .. } = last;
-        note(&format!("Until {until}, `onceward policy restore {name}` brings back the one deleted at {deleted_at}."));
+    let List { deleted, deletions_are_final } = list(&client, &name).await.unwrap_or_default();
+    if let Some(Deleted { id, deleted_at, restorable_until: until, replaced, .. }) = deleted.last() {
+        let choice = if deleted.len() > 1 || *replaced { format!(" --id {id}") } else { String::new() };
+        note(&format!(
+            "Until {until}, `onceward policy restore {name}{choice}` brings back the one deleted at {deleted_at}."
+        ));
+    }
+    if deletions_are_final && !purge {
+        note("warning: it can't be restored, because `onceward upgrade finish` has not run yet");
     }
     Ok(ExitCode::SUCCESS)
 }
 
+/// Without an id, it purges only the last policy that had the name. So a repeated command doesn't reach earlier ones.
+async fn purge_deleted(client: &Client, name: &str, id: Option<u64>) -> Result<ApiResponse, Failure> {
+    let all = list(client, name).await?.deleted;
+    let meant: Vec<_> = all.iter().filter(|it| id.map_or(it.last, |id| it.id == id)).collect();
+    match (&meant[..], all.len()) {
+        // Before format 6, a cluster can only purge all of them.
+        ([_], 1) => client.ask(&ApiRequest::delete(&["v1", "policies", name, "deleted"])).await,
+        ([only], _) => {
+            let answer =
+                client.ask(&ApiRequest::delete(&["v1", "policies", name, "deleted", &only.id.to_string()])).await?;
+            let advice = format!(
+                "Until `onceward upgrade finish`, only DELETE /v1/policies/{name}/deleted purges them, all at once."
+            );
+            if answer.status == 409 { Err(answer.failure().with_advice(advice)) } else { Ok(answer) }
+        }
+        (_, 0) if id.is_some() => Err(Failure::new(format!("nothing was purged: {name} has no deleted policy"))),
+        (_, 0) => Err(Failure::new(format!("there is no policy {name}")).with_advice(unknown(name))),
+        _ => {
+            let why =
+                id.map_or("is known to be the last that had the name".to_owned(), |id| format!("has the id {id}"));
+            Err(Failure::new(format!("nothing was purged: no deleted policy {name} {why}; {}", choice(&all))))
+        }
+    }
+}
+
 pub async fn restore(RestoreArgs { name, id, format, target }: RestoreArgs) -> Result<ExitCode, Failure> {
     let client = target.reached().await?;
-    let before = list(&client, &name).await?;
+    let before = list(&client, &name).await?.deleted;
     let id = id.map_or_else(|| only_one(&name, &before), Ok)?.to_string();
     let path = ["v1", "policies", &name, "deleted", &id, "restore"];
     let answer = client.insist(&ApiRequest::new(Method::POST, &path, None)).await?.succeeded()?;
     format.print(&answer, &described(&answer)?)?;
-    let after = list(&client, &name).await.unwrap_or_default();
+    let after = list(&client, &name).await.unwrap_or_default().deleted;
     if let Some(Deleted { id, .. }) = after.iter().find(|it| before.iter().all(|known| known.id != it.id)) {
         note(&format!(
             "The policy that had this name meanwhile is deleted, and its counts and credits are not merged. \
@@ -94,9 +139,11 @@ fn only_one(name: &str, all: &[Deleted]) -> Result<u64, Failure> {
         _ if all.is_empty() => {
             Err(Failure::new(format!("no deleted policy {name} can be restored: it had no data, or that is purged")))
         }
-        _ => {
-            let rows = all.iter().map(|it| [it.id.to_string(), it.deleted_at.clone(), it.restorable_until.clone()]);
-            Err(Failure::new(format!("choose one with --id:\n{}", table(["ID", "DELETED", "RESTORABLE UNTIL"], rows))))
-        }
+        _ => Err(Failure::new(choice(all))),
     }
+}
+
+fn choice(all: &[Deleted]) -> String {
+    let rows = all.iter().map(|it| [it.id.to_string(), it.deleted_at.clone(), it.restorable_until.clone()]);
+    format!("choose one with --id:\n{}", table(["ID", "DELETED", "RESTORABLE UNTIL"], rows))
 }

@@ -4,6 +4,8 @@ mod change;
 mod deleted;
 mod shown;
 
+pub(crate) use deleted::deleted_ids;
+
 use std::{collections::BTreeMap, process::ExitCode};
 
 use clap::{Args, Subcommand};

@@ -17,6 +17,7 @@ use onceward_core::{
     system::{SystemCommand, SystemReply},
 };
 use onceward_shard::{Service, ServiceError};
+use onceward_tasks::stderr;
 use tokio::{
     sync::{Semaphore, oneshot},
     task::JoinHandle,
@@ -61,12 +62,12 @@ impl Recorder {
         wait: Duration,
     ) -> Option<Storing> {
         if !self.service.format().has(Capability::AuditLog) {
-            log(section, &event, "not replicated: this node is no member of a cluster with format 3");
+            log(section, &event, "not replicated: this node is no member of a cluster with format 3").await;
             return None;
         }
         let lane = &self.lanes[section as usize];
         let Ok(room) = lane.backlog.clone().try_acquire_owned() else {
-            log(section, &event, "not replicated: too many events are waiting");
+            log(section, &event, "not replicated: too many events are waiting").await;
             return None;
         };
         let wait = if lane.is_late.load(Ordering::Relaxed) { Duration::ZERO } else { wait };
@@ -81,13 +82,13 @@ impl Recorder {
             }
             let number = timeout_at(until, its_lane.store(service.as_ref(), &mut command, tell)).await.ok();
             if number.is_none() {
-                log(section, &command.event, "not replicated: the system shard did not take it");
+                log(section, &command.event, "not replicated: the system shard did not take it").await;
             }
             number
         });
         if !matches!(timeout(wait, stored).await, Ok(Ok(()))) {
             lane.is_late.store(true, Ordering::Relaxed);
-            log(section, &event, "not replicated yet");
+            log(section, &event, "not replicated yet").await;
         }
         Some(storing)
     }
@@ -114,8 +115,9 @@ impl Lane {
     }
 }
 
-/// The log quotes and escapes each text, so none can forge a line.
-fn log(section: Section, event: &Event, why: &str) {
+/// Returns when the line is written, unless standard error stalls. The log quotes and escapes each text, so none can
+/// forge a line.
+async fn log(section: Section, event: &Event, why: &str) {
     warn!(
         why,
         section = section.as_str(),
@@ -131,4 +133,8 @@ fn log(section: Section, event: &Event, why: &str) {
         status = event.status,
         "audit event"
     );
+    let until = Instant::now() + stderr::FLUSH_MAX;
+    while stderr::is_writing() && Instant::now() < until {
+        sleep(Duration::from_millis(1)).await;
+    }
 }

@@ -156,6 +156,6 @@ pub fn registry(stats: &NodeStats) -> Registry {
         let bytes = store.families[family.index()].live_bytes;
         live_bytes.get_or_create(&[("family", family.name())]).set(i64::try_from(bytes).unwrap_or(i64::MAX));
     }
-    registry.register("store_live_bytes", "Estimated bytes of the rows in table files", live_bytes);
+    registry.register("store_live_bytes", "Estimated bytes of the rows in table and blob files", live_bytes);
     registry
 }

@@ -368,12 +368,12 @@ async fn wrong_queries_of_a_list_are_refused_by_name() {
 /// Bodies of each operation, and what the detail must contain.
 const REFUSED: &[(&str, &str, &[&str])] = &[
     ("begin", "", &["empty"]),
-    ("begin", "[]", &["must be a JSON object, not a list"]),
+    ("begin", "[1]", &["must be a JSON object, not a list"]),
     ("begin", "{}", &["account is missing", "key is missing", "fingerprint is missing"]),
     (
         "begin",
-        r#"{"account": 1, "key": null, "fingerprint": ["f"]}"#,
-        &["account must be", "not 1", "key must be", "not null", "fingerprint must be", "not a list"],
+        r#"{"account": 1.5, "key": null, "fingerprint": ["f"]}"#,
+        &["account must be", "not 1.5", "key must be", "not null", "fingerprint must be", "not a list"],
     ),
     (
         "begin",
@@ -400,7 +400,7 @@ const REFUSED: &[(&str, &str, &[&str])] = &[
         &["ttl_ms must be a whole number from 1000 to 31536000000, not 999"],
     ),
     ("begin", r#"{"account": "a", "key": "k", "fingerprint": "f", "ttl_ms": 31536000001}"#, &["ttl_ms must be"]),
-    ("begin", r#"{"account": "a", "key": "k", "fingerprint": "f", "ttl_ms": null}"#, &["ttl_ms must be", "not null"]),
+    ("begin", r#"{"account": "a", "key": "k", "fingerprint": "f", "ttl_ms": false}"#, &["ttl_ms must be", "not false"]),
     (
         "begin",
         r#"{"account": "a", "key": "k", "fingerprint": "f", "lease_ms": 99}"#,
@@ -481,8 +481,8 @@ const REFUSED: &[(&str, &str, &[&str])] = &[
     ("complete", r#"{"account": "a", "key": "k", "token": 1, "response": {}}"#, &["response.status is missing"]),
     (
         "complete",
-        r#"{"account": "a", "key": "k", "token": 1, "response": {"status": 200}, "messages": null}"#,
-        &["messages must be a list of at most 16 messages", "not null"],
+        r#"{"account": "a", "key": "k", "token": 1, "response": {"status": 200}, "messages": false}"#,
+        &["messages must be a list of at most 16 messages", "not false"],
     ),
     (
         "complete",
@@ -527,13 +527,13 @@ const RESPONSES: &[(&str, &[&str])] = &[
     (r#""status": 200.5"#, &["response.status must be", "not 200.5"]),
     (r#""status": 200, "code": 1"#, &["response.code is unknown", "status, headers, body, body_encoding"]),
     (r#""status": 200, "status": 201"#, &["response.status appears twice"]),
-    (r#""status": 200, "body": null"#, &["response.body must be a string, not null"]),
+    (r#""status": 200, "body": false"#, &["response.body must be a string, not false"]),
     (r#""status": 200, "body": {"a": 1}"#, &["response.body must be a string, not an object"]),
     (
         r#""status": 200, "body": "", "body_encoding": "gzip""#,
         &["response.body_encoding must be \"base64\"", "not \"gzip\""],
     ),
-    (r#""status": 200, "body": "", "body_encoding": null"#, &["response.body_encoding must be", "not null"]),
+    (r#""status": 200, "body": "", "body_encoding": false"#, &["response.body_encoding must be", "not false"]),
     (r#""status": 200, "body": "AA", "body_encoding": "base64""#, &["response.body must be base64", "padding"]),
     (r#""status": 200, "body": "AB==", "body_encoding": "base64""#, &["response.body must be base64"]),
     (r#""status": 200, "body": "AA==\n", "body_encoding": "base64""#, &["response.body must be base64"]),
@@ -542,8 +542,8 @@ const RESPONSES: &[(&str, &[&str])] = &[
         &["response.body must be base64", "standard alphabet"],
     ),
     (r#""status": 200, "body": "ü", "body_encoding": "base64""#, &["response.body must be base64"]),
-    (r#""status": 200, "headers": []"#, &["response.headers must be an object", "not a list"]),
-    (r#""status": 200, "headers": null"#, &["response.headers must be an object", "not null"]),
+    (r#""status": 200, "headers": [1]"#, &["response.headers must be an object", "not a list"]),
+    (r#""status": 200, "headers": false"#, &["response.headers must be an object", "not false"]),
     (
         r#""status": 200, "headers": {"a": 1}"#,
         &["response.headers[\"a\"] must be a string or a list of strings, not 1"],

@@ -53,8 +53,12 @@ impl Session {
 
     /// A page that lies below a link of the navigation. The navigation has only the pages that the session may open.
     pub fn page_in(&self, link: Link, title: &str, content: Markup) -> Markup {
-        let links: Vec<Link> =
-            pages::LINKS.iter().filter(|(_, right)| self.may(*right)).map(|(link, _)| *link).collect();
+        let links: Vec<Link> = pages::LINKS
+            .iter()
+            .filter(|(_, right)| self.may(*right))
+            .map(|(link, _)| *link)
+            .chain([pages::REFERENCE])
+            .collect();
         let sign_out = self.has_token.then(|| "/console/sign-out".to_owned());
         Frame { links: &links, current: link.name, sign_out, ..pages::frame(title) }.around(&content)
     }

@@ -16,6 +16,7 @@ pub const GRID: Icon = Icon("M4 4h6v6H4zM14 4h6v6h-6zM4 14h6v6H4zM14 14h6v6h-6z"
 pub const SEND: Icon = Icon("M4 4l17 8-17 8 3-8zM7 12h7");
 pub const NODES: Icon = Icon("M4 4h16v6.5H4zM4 13.5h16V20H4zM7.5 7.25h1M7.5 16.75h1");
 pub const LIST: Icon = Icon("M5 3.5h14v17H5zM9 8h6M9 12h6M9 16h3");
+pub const CODE: Icon = Icon("M8 7l-5 5 5 5M16 7l5 5-5 5");
 pub const GAUGE: Icon = Icon("M5 19a9 9 0 1 1 14 0zM12 14l4-5");
 pub const MENU: Icon = Icon("M4 6h16M4 12h16M4 18h16");
 pub const PLUS: Icon = Icon("M12 5v14M5 12h14");

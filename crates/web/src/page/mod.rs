@@ -41,6 +41,10 @@ pub const PORTAL: &str = concat!("portal-", env!("CARGO_PKG_VERSION"), ".js");
 pub const CONSOLE: &str = concat!("console-", env!("CARGO_PKG_VERSION"), ".js");
 pub const PLOT: &str = "uplot-1.6.32.js";
 pub const PLOT_STYLE: &str = "uplot-1.6.32.css";
+pub const VIEWER: &str = "swagger-ui-5.36.0.js";
+pub const VIEWER_STYLE: &str = "swagger-ui-5.36.0.css";
+pub const REFERENCE: &str = concat!("reference-", env!("CARGO_PKG_VERSION"), ".js");
+pub const REFERENCE_STYLE: &str = concat!("reference-", env!("CARGO_PKG_VERSION"), ".css");
 
 /// Only what the node itself serves may run or be shown, and no page of another site may change anything.
 pub async fn protect(request: Request, next: Next) -> Response {
@@ -69,6 +73,10 @@ pub async fn asset(PathSegments(file): PathSegments<String>) -> Result<Response,
         CONSOLE => ("text/javascript", include_str!("../../assets/console.js")),
         PLOT => ("text/javascript", include_str!("../../assets/uplot-1.6.32.min.js")),
         PLOT_STYLE => ("text/css", include_str!("../../assets/uplot-1.6.32.min.css")),
+        VIEWER => ("text/javascript", include_str!("../../assets/swagger-ui-5.36.0.min.js")),
+        VIEWER_STYLE => ("text/css", include_str!("../../assets/swagger-ui-5.36.0.min.css")),
+        REFERENCE => ("text/javascript", include_str!("../../assets/reference.js")),
+        REFERENCE_STYLE => ("text/css", include_str!("../../assets/reference.css")),
         _ => return Err(Problem::not_found("there is no such file")),
     };
     let headers = [(CONTENT_TYPE, kind), (CACHE_CONTROL, "max-age=86400"), (X_CONTENT_TYPE_OPTIONS, "nosniff")];

@@ -46,6 +46,14 @@ async fn a_file_prunes_only_the_entries_of_its_owner() {
     assert_eq!(shell.run("diff --prune", 0).0, NO_DIFFERENCE);
     assert!(shell.with(&file("owner: shop", ""), "apply --prune", 0).ends_with("Applied 7 changes.\n"));
     shell.with(&file("owner: The Shop", ""), "apply", 3);
+
+    // The owner of a file has all its documents, and a restored policy is its owner's again.
+    let documents = |policies: &str| format!("owner: billing\ngates: {{}}\n---\npolicies: {{{policies}}}\n");
+    shell.with(&documents("paid: {algorithm: calendar, rate: 9/day}"), "apply --prune", 0);
+    shell.run("limit check paid ann", 0);
+    assert!(shell.with(&documents(""), "apply --prune", 0).ends_with("Applied 1 change.\n"));
+    shell.run("policy restore paid", 0);
+    assert_eq!(shell.with(&file("", "find: {rate: 1/s}"), "apply --prune", 0), NO_DIFFERENCE);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -70,6 +78,23 @@ async fn references_work_in_numbers_and_names_and_apply_warns_of_what_is_hardly_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_successor_is_compared_and_exported_like_its_secret() {
+    let cluster = Cluster::builder().nodes(1).data_shards(1).with_gates().start().await;
+    let mut shell = Shell::new(&cluster);
+    let file = |secret: &str, successor: &str| {
+        let successors = json!([{ "secret": secret, "successor": successor }]);
+        let receive = json!({ "provider": "stripe", "secrets": ["old-4711", "new-4711"], "successors": successors });
+        let routes = json!([{ "path": "/in", "receive": receive }]);
+        json!({ "gates": { "shop": { "upstream": "http://127.0.0.1:9", "routes": routes } } }).to_string()
+    };
+    shell.with(&file("old-4711", "new-4711"), "apply", 0);
+    assert!(shell.with(&file("new-4711", "old-4711"), "diff", 1).contains("successors[0].successor changes"));
+    let exported = shell.run("export", 0).0;
+    shell.set("GATE_SHOP_IN_SECRET", "old-4711").set("GATE_SHOP_IN_SECRET_2", "new-4711");
+    assert!(!exported.contains("****") && shell.with(&exported, "diff", 0) == NO_DIFFERENCE, "{exported}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_token_that_only_reads_compares_and_one_that_applies_exports() {
     let token = |right: &str| json!({ "name": right, "secret": format!("the-token-for-{right}"), "rights": [right] });
     let admin = json!({ "name": "admin", "secret": TOKEN, "role": "admin" });
@@ -88,4 +113,42 @@ async fn a_token_that_only_reads_compares_and_one_that_applies_exports() {
     let https = shell.url.replace("http:", "https:");
     let error = shell.set("ONCEWARD_URL", &https).run("diff", 3).1;
     assert!(error.contains("[http.tls]") && !error.contains("onceward dev"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_has_one_meaning_is_the_same_as_its_clean_form() {
+    let cluster = Cluster::builder().nodes(1).data_shards(1).with_gates().start().await;
+    let shell = Shell::new(&cluster);
+    let clean = "policies:\n  a: {rate: 1/s, burst: 2000, exempt: ['42', '1.10']}\n  b: {rate: 1/s, exempt: []}\n\
+        event_types:\n  order.paid: {description: ''}\n\
+        gates:\n  shop: {upstream: 'http://127.0.0.1:9', routes: [{path: /, methods: [POST], exempt: true}]}\n";
+    shell.with(clean, "apply", 0);
+    for (old, new) in [
+        ("2000", "'2000'"),
+        ("'42', '1.10'", "42, 1.10"),
+        ("[]", ""),
+        ("''", ""),
+        ("{description: ''}", ""),
+        ("POST", "post"),
+        ("true", "'true'"),
+    ] {
+        assert_eq!(shell.with(&clean.replace(old, new), "diff", 0), NO_DIFFERENCE, "{old}");
+    }
+    for (old, new, cause) in [
+        ("''", "!env STRIPE_SECRET", "${NAME}"),
+        ("  b", "\u{a0} b", "no-break"),
+        ("rate: ", "rate:\u{a0}", "no-break"),
+        ("true", "true, idempotency: ", "on_lease_expiry"),
+    ] {
+        shell.write("onceward.yaml", &clean.replace(old, new));
+        assert!(shell.run("apply", 3).1.contains(cause), "{new}");
+    }
+
+    shell.write("all/inner/a.yaml", clean);
+    for (target, link) in [("inner", "all/again"), ("gone", "all/README.md"), ("gone", "all/result")] {
+        symlink(target, shell.dir.path().join(link)).unwrap();
+    }
+    assert_eq!(shell.run("apply -f all -f all/inner", 0).0, NO_DIFFERENCE);
+    symlink("gone", shell.dir.path().join("all/inner/shop.example.com")).unwrap();
+    assert!(shell.run("apply -f all/inner --prune", 3).1.contains("shop.example.com"));
 }

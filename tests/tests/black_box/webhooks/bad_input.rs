@@ -69,7 +69,14 @@ fn uids() -> Vec<Value> {
 
 fn metadata() -> Vec<Value> {
     let many: serde_json::Map<String, Value> = (0..65).map(|n| (format!("k{n}"), json!("v"))).collect();
-    vec![json!([]), json!("x"), json!({ "a": 1 }), json!({ "a": null }), many.into(), json!({ "a": "x".repeat(5_000) })]
+    vec![
+        json!([1]),
+        json!("x"),
+        json!({ "a": 1 }),
+        json!({ "a": null }),
+        many.into(),
+        json!({ "a": "x".repeat(5_000) }),
+    ]
 }
 
 fn rates() -> Vec<Value> {
@@ -97,7 +104,7 @@ fn app_fields() -> Fields {
 fn header_values() -> Vec<Value> {
     let many: serde_json::Map<String, Value> = (0..33).map(|n| (format!("x-{n}"), json!("v"))).collect();
     let mut values = vec![
-        json!([]),
+        json!([1]),
         json!({ "a b": "x" }),
         json!({ "": "x" }),
         json!({ "x-a\r\nx-b": "x" }),
@@ -151,7 +158,7 @@ fn event_type_fields() -> Fields {
         ("name", vec![json!(null), json!(1), json!(""), json!("a b"), json!("x".repeat(257))]),
         ("description", vec![json!(null), json!(1)]),
         ("archived", vec![json!("yes")]),
-        ("schemas", vec![json!("x"), json!([]), json!({ "1": { "type": 5 } }), json!({ "1": 7 })]),
+        ("schemas", vec![json!("x"), json!([1]), json!({ "1": { "type": 5 } }), json!({ "1": 7 })]),
         ("validatePayloads", vec![json!("yes")]),
     ]
 }
@@ -159,7 +166,7 @@ fn event_type_fields() -> Fields {
 /// Each field of a right body with each of its wrong values, one at a time. Required fields are also left out.
 fn bodies(method: &'static str, path: &str, right: &Value, fields: Fields, needed: &[&str]) -> Vec<Wrong> {
     let mut rows = Vec::new();
-    for body in ["", "[]", "null", "1", "{", "{}x"] {
+    for body in ["", "[1]", "null", "1", "{", "{}x"] {
         rows.push(wrong(method, path, body, 422, ""));
     }
     rows.push(wrong(method, path, b"{\"name\": \"\xff\xfe\"}".to_vec(), 422, ""));
@@ -279,7 +286,7 @@ fn queries() -> Vec<Wrong> {
     ] {
         rows.push(wrong("GET", &format!("{path}?{filter}=0"), "", 422, filter));
     }
-    for (job, filter) in [("recover", "channel"), ("replay-missing", "tag"), ("bulk-replay", "status_code_class")] {
+    for (job, filter) in [("recover", "channel"), ("replay-missing", "tag"), ("bulk-replay", "endpointId")] {
         let body = json!({ "since": "2999-01-01T00:00:00Z", filter: "x" }).to_string();
         rows.push(wrong("POST", &format!("/app/shop/endpoint/ep/{job}"), body, 422, filter));
     }

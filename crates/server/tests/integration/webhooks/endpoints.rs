@@ -225,7 +225,7 @@ async fn headers_are_set_changed_and_told_but_for_sensitive_values() {
         (json!({"x-a": "1", "X-A": "2"}), "twice"),
         (json!({"x-a": "v".repeat(4_094)}), "4097 bytes"),
         (many, "at most 32 headers, not 33"),
-        (json!([]), "an object of strings by name"),
+        (json!([1]), "an object of strings by name"),
         (Value::Null, "an object of strings by name"),
     ] {
         for method in ["PUT", "PATCH"] {

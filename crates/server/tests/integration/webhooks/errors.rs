@@ -82,7 +82,7 @@ async fn a_definite_no_is_503_and_an_unknown_outcome_504_on_every_operation() {
 const REFUSED: &[(&str, &str, &str, &[&str])] = &[
     ("POST", "/app", "", &["body the body is empty"]),
     ("POST", "/app", "{", &["body the body is not valid JSON", "line 1 column 1"]),
-    ("POST", "/app", "[]", &["body the body must be a JSON object, not a list"]),
+    ("POST", "/app", "[1]", &["body the body must be a JSON object, not a list"]),
     ("POST", "/app", "null", &["not null"]),
     ("POST", "/app", "{}", &["body.name is missing"]),
     ("POST", "/app", r#"{"name": "a", "name": "b"}"#, &["body.name appears twice"]),
@@ -102,7 +102,7 @@ const REFUSED: &[(&str, &str, &str, &[&str])] = &[
         ],
     ),
     ("POST", "/app", r#"{"name": "a", "uid": ""}"#, &["body.uid must be 1 to 255 bytes long, not 0"]),
-    ("POST", "/app", r#"{"name": "a", "metadata": []}"#, &["body.metadata must be an object of strings by name"]),
+    ("POST", "/app", r#"{"name": "a", "metadata": [1]}"#, &["body.metadata must be an object of strings by name"]),
     ("POST", "/app?get_if_exists=yes", r#"{"name": "a"}"#, &["query.get_if_exists must be true or false, not \"yes\""]),
     ("PATCH", "/app/acme", r#"{"name": null}"#, &["body.name must be", "not null"]),
     ("PATCH", "/app/acme", r#"{"metadata": null}"#, &["body.metadata must be", "not null"]),
@@ -215,8 +215,8 @@ const REFUSED: &[(&str, &str, &str, &[&str])] = &[
     (
         "POST",
         "/app/acme/endpoint/one/bulk-replay",
-        r#"{"since": "2026-01-01T00:00:00Z", "event_types": ["a"]}"#,
-        &["event_types is unknown"],
+        r#"{"since": "2026-01-01T00:00:00Z", "eventtypes": ["a"]}"#,
+        &["eventtypes is unknown"],
     ),
     ("GET", "/app?limit=251", "", &["query.limit must be"]),
     ("GET", "/app?limit=+5", "", &["query.limit must be"]),

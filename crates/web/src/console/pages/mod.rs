@@ -41,6 +41,7 @@ pub const APPLICATIONS: Link = link("Webhooks", "Applications", "/console/applic
 pub const DELIVERIES: Link = link("Webhooks", "Deliveries", "/console/webhooks", icon::SEND);
 pub const CLUSTER: Link = link("Operations", "Cluster", "/console/cluster", icon::NODES);
 pub const AUDIT: Link = link("Operations", "Audit log", "/console/audit", icon::LIST);
+pub const REFERENCE: Link = link("Operations", "API reference", "/docs", icon::CODE);
 
 /// The navigation, with the right that each page needs.
 pub const LINKS: [(Link, Right); 10] = [

@@ -60,7 +60,7 @@ pub fn now(activity: &Activities, list: &FailingList) -> Markup {
         (chart.card())
         (ui::card("Failing endpoints", more, html! {
             @if list.rows.is_empty() {
-                (ui::empty(icon::CHECK, "No failing endpoints", "The last attempt to each endpoint succeeded."))
+                (ui::empty(icon::CHECK, "No failing endpoints", "No endpoint is known to have failed its last attempt."))
             } @else {
                 table {
                     thead {

@@ -1,6 +1,9 @@
 //! The OpenAPI 3.1 document. It is made from the annotations of the handlers and from what all operations have in
 //! common.
 
+mod examples;
+mod generators;
+
 use std::{
     borrow::Cow,
     sync::{Arc, LazyLock, OnceLock},
@@ -13,6 +16,7 @@ use axum::{
 };
 use bytes::Bytes;
 use onceward_settings::Right;
+use serde_json::{Value, json};
 use utoipa::{
     IntoResponses, Modify, OpenApi, PartialSchema, ToSchema,
     openapi::{
@@ -50,6 +54,18 @@ pub struct SafeToRepeat;
 #[derive(OpenApi)]
 #[openapi(
     info(title = "Onceward", description = "Rate limits, idempotency keys and webhooks on a cluster of equal nodes."),
+    servers((url = "/", description = "any node")),
+    tags(
+        (name = "limits", description = "Check a limit, reserve a cost, and read what a key has used."),
+        (name = "policies", description = "Rate limits, quotas and slots."),
+        (name = "idempotency", description = "Do the work of a key once, and replay its outcome."),
+        (name = "webhooks", description = "Applications, endpoints and messages, with the API of Svix."),
+        (name = "gates", description = "Reverse proxies before your APIs."),
+        (name = "envoy", description = "The limits that Envoy asks for."),
+        (name = "configuration", description = "Compare files with the cluster."),
+        (name = "cluster", description = "Nodes, upgrades and backups."),
+        (name = "node", description = "The health and the metrics of one node."),
+    ),
     components(schemas(ProblemMembers, HttpErrorBody, ValidationErrorBody)),
     modifiers(&BearerToken)
 )]
@@ -70,10 +86,26 @@ pub(crate) fn with_document(routes: Routes) -> Routes {
         Patches.modify(&mut document);
         modifiers.into_iter().for_each(|modifier| modifier.modify(&mut document));
         InCommon(&operations).modify(&mut document);
-        document.to_json().expect("an OpenAPI document is JSON").into()
+        let mut document = json!(document);
+        generators::adapt(&mut document);
+        examples::add(&mut document);
+        document.to_string().into()
     };
     served.get_or_init(|| LazyLock::new(Box::new(make)));
     routes
+}
+
+/// Returns the values of an object, or the elements of a list.
+fn children(value: &mut Value) -> Vec<&mut Value> {
+    match value {
+        Value::Object(members) => members.values_mut().collect(),
+        Value::Array(elements) => elements.iter_mut().collect(),
+        _ => Vec::new(),
+    }
+}
+
+fn operations(document: &mut Value) -> impl Iterator<Item = &mut Value> {
+    children(&mut document["paths"]).into_iter().flat_map(children)
 }
 
 /// Returns this OpenAPI document.

@@ -1,0 +1,46 @@
+//! Finds the configuration files in folders.
+
+use std::{
+    collections::BTreeSet,
+    fs,
+    path::{Path, PathBuf},
+};
+
+use crate::{failure::Failure, output::note};
+
+pub const EXTENSIONS: [&str; 3] = [".yaml", ".yml", ".json"];
+/// A name with another ending may be that of a folder, like `shop.example.com`.
+const OF_FILES: &str = "bak crt csv env html key lock log md pdf pem pid png py rst sh sock toml txt";
+/// An editor's copy of the schema may lie among the files.
+const SCHEMA_ENDING: &str = ".schema.json";
+
+/// Hidden entries are left out, because Kubernetes keeps a second copy of each file in one. Links are followed, and
+/// each folder is `seen` once.
+pub fn files_in(folder: &Path, prunes: bool, seen: &mut BTreeSet<PathBuf>) -> Result<Vec<PathBuf>, Failure> {
+    let failure = |error: std::io::Error| Failure::new(error.to_string()).at(folder.display());
+    let mut files = Vec::new();
+    if !seen.insert(folder.canonicalize().map_err(failure)?) {
+        return Ok(files);
+    }
+    for entry in fs::read_dir(folder).map_err(failure)? {
+        let entry = entry.map_err(failure)?;
+        let name = entry.file_name().to_string_lossy().to_lowercase();
+        if name.starts_with('.') || name.ends_with(SCHEMA_ENDING) {
+            continue;
+        }
+        let (path, is_configuration) = (entry.path(), EXTENSIONS.iter().any(|extension| name.ends_with(extension)));
+        let is_file = name.rsplit_once('.').is_some_and(|(_, end)| OF_FILES.split(' ').any(|known| known == end));
+        match fs::metadata(&path) {
+            Ok(metadata) if metadata.is_dir() => files.extend(files_in(&path, prunes, seen)?),
+            _ if is_configuration => files.push(path),
+            Ok(_) => {}
+            Err(error) if prunes && !is_file => {
+                let why = format!("{error}; --prune would delete the entries of a folder that this link may stand for");
+                return Err(Failure::new(why).at(path.display()));
+            }
+            Err(error) => note(&format!("warning: {} is left out: {error}", path.display())),
+        }
+    }
+    files.sort();
+    Ok(files)
+}

@@ -1,0 +1,73 @@
+//! Gives a value the type of its field, where it has only one meaning.
+
+use onceward_yaml::{Content, Node, Scalar};
+
+use super::section::Section;
+
+/// These fields take numbers or flags, or lists of them, and so do those that end in `_ms`. Elsewhere, a reference is a
+/// string whatever it has.
+const NO_STRINGS: &str = "archived background burst concurrency cost counts deprecated disabled frees include_usage \
+    keep_periods limit max min notify_at notify_below overage rate_limit requests_per_unit required resets \
+    retryScheduleSeconds shadow_mode throttleRate tolerance_s unlimited validatePayloads";
+/// The members of these fields have names that a user chooses.
+const FREE_FIELDS: [&str; 3] = [".headers.", ".metadata.", ".schemas."];
+
+/// These fields take strings that often look like numbers.
+const STRINGS: [&str; 8] =
+    ["audience", "channels", "description", "exempt", "featureFlag", "groupName", "plan", "policy"];
+
+/// Reads a quoted number as a number, and a number in the place of a name as it is written.
+pub fn convert(node: &mut Node, at: &str) {
+    let takes_string = || {
+        let is_own = STRINGS.contains(&field_of(at)) || field_of(at) == "key";
+        let is_free = at.starts_with("operational_endpoints.") && FREE_FIELDS.iter().any(|free| at.contains(free));
+        is_free || (is_own && !takes_no_string(at) && !at.contains(".schemas.") && !at.starts_with("envoy_domains."))
+    };
+    match &node.content {
+        Content::Text(text) if takes_no_string(at) => {
+            if let Ok(Node { content: content @ Content::Scalar(..), .. }) = Node::read(text) {
+                node.content = content;
+            }
+        }
+        Content::Scalar(Scalar::Integer(_) | Scalar::Float(_), written) if takes_string() => {
+            node.content = Content::Text(written.clone());
+        }
+        _ => {}
+    }
+}
+
+/// An event type needs nothing but its name.
+pub fn complete(section: Section, entry: &mut Node) {
+    if section == Section::EventTypes && entry.get("description").is_none_or(Node::is_null) {
+        if entry.is_null() {
+            entry.content = Content::Map(Vec::new());
+        }
+        entry.set("description", Node::text(""));
+    }
+}
+
+fn field_of(at: &str) -> &str {
+    at.rsplit('.').next().and_then(|last| last.split('[').next()).unwrap_or(at)
+}
+
+fn takes_no_string(at: &str) -> bool {
+    let field = field_of(at);
+    // The `exempt` of a route is a flag, and that of a policy a list of keys.
+    (at.ends_with(".exempt") || field.ends_with("_ms") || NO_STRINGS.split(' ').any(|name| name == field))
+        && !FREE_FIELDS.iter().any(|free| at.contains(free))
+}
+
+#[test]
+fn a_reference_is_a_number_or_a_flag_wherever_the_schema_has_one() {
+    let schema: serde_json::Value =
+        serde_json::from_str(&std::fs::read_to_string("../../docs/onceward.schema.json").unwrap()).unwrap();
+    let bodies = schema["definitions"].as_object().unwrap().values();
+    for (name, field) in bodies.flat_map(|body| body["properties"].as_object().unwrap()) {
+        let (at, value) = field.get("items").map_or((name.clone(), field), |item| (format!("{name}[0]"), item));
+        let has = |kind: &str| value["type"].to_string().contains(kind);
+        if has("string") || has("integer") || has("boolean") {
+            assert_eq!(takes_no_string(&format!("gates.shop.{at}")), !has("string"), "{at}");
+        }
+    }
+    assert!(!takes_no_string("operational_endpoints.ops.headers.limit"));
+}

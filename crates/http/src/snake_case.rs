@@ -1,0 +1,164 @@
+//! Reads a field in snake_case as its relative in camelCase.
+//!
+//! These calls ignore fields that they don't know, so none may fail for such a field. A refused call has done nothing,
+//! and is made again without it.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, LazyLock, Mutex},
+};
+
+use axum::{
+    extract::Request,
+    http::{HeaderValue, request::Parts},
+    response::Response,
+};
+use bytes::Bytes;
+use onceward_core::webhooks::bounds::COMPLETION_MESSAGES_MAX;
+use serde_json::{json, value::RawValue};
+use utoipa::openapi::OpenApi;
+
+use crate::{problem::Problem, routes::ErasedHandler};
+
+/// These names stand for one setting.
+const SYNONYMS: [[&str; 2]; 4] = [
+    ["eventTypes", "filterTypes"],
+    ["throttleRate", "rateLimit"],
+    ["featureFlag", "featureFlags"],
+    ["payloadRetentionPeriod", "payloadRetentionHours"],
+];
+/// The names of the fields that a call has dropped.
+const IGNORED: &str = "onceward-ignored-fields";
+
+/// The names in camelCase, by those in snake_case.
+type Names = BTreeMap<String, String>;
+/// The path of an object, like `messages[1].`, and a name in it.
+type Place = (String, String);
+
+/// An extension of a request, which tells the reader of its body to rename fields.
+#[derive(Clone)]
+pub(crate) struct Renaming {
+    names: Arc<Names>,
+    ignored: Vec<Place>,
+    original: Arc<Mutex<Option<Original>>>,
+}
+
+struct Original {
+    head: Parts,
+    body: Bytes,
+    renamed: Vec<Place>,
+}
+
+pub(crate) fn around(handler: ErasedHandler, description: &'static OpenApi) -> ErasedHandler {
+    let names = LazyLock::new(|| Arc::new(names_in(description)));
+    Arc::new(move |request| Box::pin(answer(handler.clone(), Arc::clone(&names), request)))
+}
+
+async fn answer(handler: ErasedHandler, names: Arc<Names>, mut request: Request) -> Response {
+    let (mut renaming, mut first_refusal) = (Renaming { names, ignored: Vec::new(), original: Arc::default() }, None);
+    loop {
+        request.extensions_mut().insert(renaming.clone());
+        let mut response = handler(request).await;
+        if !response.status().is_client_error() {
+            let ignored: Vec<_> = renaming.ignored.iter().map(|(within, name)| format!("{within}{name}")).collect();
+            if let Some(ignored) = first_refusal.and_then(|_| HeaderValue::try_from(ignored.join(", ")).ok()) {
+                response.headers_mut().insert(IGNORED, ignored);
+            }
+            return response;
+        }
+        let original = renaming.original.lock().ok().and_then(|mut it| it.take());
+        // Without its type, the call would fail in any case.
+        let original = original.filter(|it| it.renamed.iter().all(|(_, name)| name != "event_type"));
+        let Some(Original { head, body, mut renamed }) = original else { return first_refusal.unwrap_or(response) };
+        let problem = response.extensions().get::<Problem>();
+        let is_blamed = |(within, name): &Place| {
+            let is_in =
+                |text: &str| text.starts_with(within.trim_end_matches('.')) && text.contains(&renaming.names[name]);
+            problem.is_some_and(|it| {
+                it.errors.iter().any(|it| is_in(&it.field)) || it.errors.is_empty() && is_in(&it.detail)
+            })
+        };
+        if renamed.iter().any(is_blamed) {
+            renamed.retain(is_blamed);
+        }
+        renaming.ignored.extend(renamed);
+        request = Request::from_parts(head, body.into());
+        first_refusal.get_or_insert(response);
+    }
+}
+
+fn names_in(description: &OpenApi) -> Names {
+    let components = json!(description.components);
+    let schemas = components["schemas"].as_object().into_iter().flatten();
+    let fields = schemas.filter_map(|(_, schema)| schema["properties"].as_object()).flat_map(|fields| fields.keys());
+    let in_snake_case = |name: &str| {
+        name.chars().flat_map(|it| it.is_uppercase().then_some('_').into_iter().chain(it.to_lowercase())).collect()
+    };
+    fields.filter(|name| name.contains(char::is_uppercase)).map(|name| (in_snake_case(name), name.clone())).collect()
+}
+
+impl Renaming {
+    /// Changes no other byte of the body.
+    pub(crate) fn apply(self, head: Parts, body: Bytes) -> Bytes {
+        let Ok(text) = str::from_utf8(&body) else { return body };
+        let mut found = Vec::new();
+        if self.may_apply_to(text) {
+            let members = self.find("", text, &mut found);
+            let messages = members.get("messages").and_then(|it| serde_json::from_str::<Vec<&RawValue>>(it.get()).ok());
+            for (at, message) in messages.iter().flatten().enumerate().take(COMPLETION_MESSAGES_MAX) {
+                self.find(&format!("messages[{at}]."), message.get(), &mut found);
+            }
+            if let Some(application) = members.get("application") {
+                self.find("application.", application.get(), &mut found);
+            }
+        }
+        if found.is_empty() {
+            return body;
+        }
+        found.sort_by_key(|(_, name)| name.as_ptr());
+        let (mut written, mut from) = (String::with_capacity(text.len()), 0);
+        for (_, name) in &found {
+            let at = name.as_ptr().addr() - text.as_ptr().addr();
+            written.extend([&text[from..at], &self.names[*name]]);
+            from = at + name.len();
+        }
+        written.push_str(&text[from..]);
+        let renamed = found.into_iter().map(|(within, name)| (within, name.to_owned())).collect();
+        if let Ok(mut original) = self.original.lock() {
+            *original = Some(Original { head, body, renamed });
+        }
+        written.into()
+    }
+
+    /// Returns whether one of the names stands before a quote. That spares most large bodies a second parse.
+    fn may_apply_to(&self, mut text: &str) -> bool {
+        let is_of_name = |byte: &u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_');
+        while let Some(at) = text.find('_') {
+            let start = at - text[..at].bytes().rev().take_while(is_of_name).count();
+            let (name, rest) = text[start..].split_at(at - start + text[at..].bytes().take_while(is_of_name).count());
+            if rest.starts_with('"') && self.names.contains_key(name) {
+                return true;
+            }
+            text = rest;
+        }
+        false
+    }
+
+    /// Adds the names to rename, as slices of the object's text, and returns its members.
+    fn find<'t>(
+        &self,
+        within: &str,
+        object: &'t str,
+        found: &mut Vec<(String, &'t str)>,
+    ) -> BTreeMap<&'t str, &'t RawValue> {
+        let members: BTreeMap<&str, &RawValue> = serde_json::from_str(object).unwrap_or_default();
+        let is_given = |name: &str| {
+            let mut synonyms = SYNONYMS.iter().filter(|names| names.contains(&name)).flatten().copied();
+            members.contains_key(name) || synonyms.any(|name| members.contains_key(name))
+        };
+        let known = members.keys().filter(|name| self.names.get(**name).is_some_and(|name| !is_given(name)));
+        let wanted = known.filter(|name| !self.ignored.iter().any(|it| it.0 == within && it.1 == **name));
+        found.extend(wanted.map(|name| (within.to_owned(), *name)));
+        members
+    }
+}

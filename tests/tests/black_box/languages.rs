@@ -1,0 +1,43 @@
+//! Programs that have none of our clients: apps behind a gate, generated clients, and plain HTTP. The cases are in
+//! `tests/languages`.
+
+use std::process::Stdio;
+
+use onceward_tests::cluster::Cluster;
+use tokio::{process::Command, time::timeout};
+
+use crate::scripts::{SCRIPT_MAX, installed};
+
+async fn passes(file: &str) {
+    let builder = Cluster::builder().data_shards(1).with_gates();
+    let mut cluster = builder
+        .set("webhooks.allow_private", vec!["127.0.0.0/8".to_owned()])
+        .set("webhooks.proxy", "http://127.0.0.1:9")
+        .start()
+        .await;
+    let gates: Vec<_> = cluster.gates().into_iter().map(|gate| gate.url).collect();
+    let mut pytest = Command::new(installed("ONCEWARD_SDK_PYTHON"));
+    pytest
+        .args(["-B", "-m", "pytest", "-q", "-p", "no:cacheprovider", file, "--basetemp"])
+        .arg(cluster.dir().join("pytest"));
+    pytest.env("ONCEWARD_NODES", cluster.api(1).url).env("GATES", gates.join(" "));
+    pytest.env("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1").stdin(Stdio::null()).kill_on_drop(true);
+    let output = timeout(SCRIPT_MAX, pytest.output()).await.expect("it ends").unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&[output.stdout, output.stderr].concat()));
+    cluster.assert_equal_state().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_gate_reads_a_request_as_rails_php_django_and_express_do() {
+    passes("languages/test_gates.py").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_api_takes_json_as_other_languages_write_it() {
+    passes("languages/test_api.py").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn generated_clients_check_replay_and_publish() {
+    passes("languages/test_generated.py").await;
+}
