@@ -76,6 +76,8 @@ use_rocksdb_sources() {
   # The path of this copy is the same for every checkout, so a new one doesn't compile RocksDB again.
   export CC=clang CXX="$CARGO_TARGET_DIR/cxx"
   ! have ccache || CC="ccache clang"
+  # Otherwise RocksDB computes its checksums in software. Only x86-64 reads this variable.
+  ! grep -qsw sse4_2 /proc/cpuinfo || export CXXFLAGS_x86_64_unknown_linux_gnu=-msse4.2
   cmp -s "$ROOT/scripts/cxx" "$CXX" || install -D "$ROOT/scripts/cxx" "$CXX"
 }
 

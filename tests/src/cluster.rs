@@ -20,6 +20,7 @@ use crate::{
     layout::Layout,
     links::{Network, NetworkKind},
     node::Node,
+    process_stats::disk_bytes,
 };
 
 /// This is generous, because a machine with two cores may also be compiling something.
@@ -230,6 +231,12 @@ impl Cluster {
         let told = std::fs::read(failpoints_file(self.dir.path(), id).with_extension("unapplied"));
         let shards = (0..).zip(told.unwrap_or_default());
         shards.filter(|(_, some)| *some != 0).map(|(shard, _)| shard).collect()
+    }
+
+    /// The size of a node's data directory, without the reserve for a full disk.
+    pub fn data_bytes(&self, id: u16) -> u64 {
+        let dir = &self.nodes[usize::from(id) - 1].data_dir;
+        disk_bytes(dir).saturating_sub(dir.join("reserve").metadata().map_or(0, |reserve| reserve.len()))
     }
 
     pub fn data_shards(&self) -> u16 {

@@ -25,4 +25,5 @@ pub mod process_stats;
 
 pub mod providers;
 pub mod receiver;
+pub mod wall_clocks;
 pub mod webhooks;

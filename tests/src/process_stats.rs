@@ -29,6 +29,12 @@ pub fn peak_resident_bytes(pid: u32) -> u64 {
     peak.and_then(|kib| kib.trim().parse::<u64>().ok()).expect("a count of kibibytes") << 10
 }
 
+/// The bytes that the process has caused to be written to disks.
+pub fn written_bytes(pid: u32) -> u64 {
+    let io = fs::read_to_string(format!("/proc/{pid}/io")).unwrap_or_default();
+    io.lines().find_map(|line| line.strip_prefix("write_bytes: ")?.parse().ok()).unwrap_or(0)
+}
+
 /// The bytes of all files in `dir`, without preallocated space. Files that disappear meanwhile count as empty.
 pub fn disk_bytes(dir: &Path) -> u64 {
     let Ok(entries) = fs::read_dir(dir) else { return 0 };

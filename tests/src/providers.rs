@@ -21,3 +21,14 @@ pub fn github(secret: &str, body: &[u8]) -> String {
 pub fn stripe(secret: &str, at_s: u64, body: &[u8]) -> String {
     format!("t={at_s},v1={}", hex_hmac(secret, &[format!("{at_s}.").as_bytes(), body]))
 }
+
+/// Returns the value of `Paddle-Signature`.
+pub fn paddle(secret: &str, at_s: u64, body: &[u8]) -> String {
+    format!("ts={at_s};h1={}", hex_hmac(secret, &[format!("{at_s}:").as_bytes(), body]))
+}
+
+/// Returns the value of `webhook-signature`.
+pub fn standard(secret: &str, id: &str, at_s: u64, body: &[u8]) -> String {
+    let signer = standardwebhooks::Webhook::new(secret).expect("the secret is base64");
+    signer.sign(id, at_s.cast_signed(), body).expect("the body is text")
+}

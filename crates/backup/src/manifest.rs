@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use onceward_core::{
     cluster::{DATA_SHARDS_MAX, ShardId},
     format::Format,
+    sha256::Sha256,
 };
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 
 use crate::{Error, name};
 
@@ -79,7 +79,7 @@ impl Manifest {
     pub(crate) fn encode(&self) -> String {
         let stored = Stored { checksum: BLANK, manifest: self };
         let text = serde_json::to_string_pretty(&stored).expect("strings and numbers are JSON") + "\n";
-        text.replacen(BLANK, &hex(&Sha256::digest(&text)), 1)
+        text.replacen(BLANK, &hex(&Sha256::of([text.as_bytes()])), 1)
     }
 
     /// `backup` is for messages.
@@ -90,7 +90,7 @@ impl Manifest {
         };
         let text = str::from_utf8(bytes).map_err(|error| damaged(&error))?;
         let Head { checksum, format, version } = serde_json::from_str(text).map_err(|error| damaged(&error))?;
-        if hex(&Sha256::digest(text.replacen(&checksum, BLANK, 1))) != checksum {
+        if hex(&Sha256::of([text.replacen(&checksum, BLANK, 1).as_bytes()])) != checksum {
             return Err(damaged(&"its checksum is wrong"));
         }
         if format > Format::NEWEST {

@@ -2,9 +2,8 @@
 
 use bytes::Bytes;
 use futures::TryStreamExt;
-use onceward_core::cluster::ShardId;
+use onceward_core::{cluster::ShardId, sha256::Sha256};
 use onceward_storage::SnapshotReader;
-use sha2::{Digest, Sha256};
 
 use crate::{Error, Location, Manifest, ShardFile, location::Parts, manifest::hex, name};
 
@@ -32,7 +31,7 @@ impl Backup {
         let (Some(expected), Some(parts)) = (expected, self.location.files.read(&self.folder, &name).await?) else {
             return Err(Error::CutOff { backup, detail: format!("{name} is missing") });
         };
-        Ok(Pieces { backup, expected, parts, reader: SnapshotReader::new(shard), sha256: Sha256::new(), bytes: 0 })
+        Ok(Pieces { backup, expected, parts, reader: SnapshotReader::new(shard), sha256: Sha256::default(), bytes: 0 })
     }
 }
 

@@ -9,9 +9,9 @@ use onceward_core::{
     backup::Secrets,
     cluster::{DATA_SHARDS_MAX, ShardId},
     format::Format,
+    sha256::Sha256,
 };
 use onceward_storage::SnapshotReader;
-use sha2::{Digest, Sha256};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::warn;
 
@@ -168,7 +168,7 @@ impl Plan<'_> {
         let broken = |why: String| Error::Unavailable(format!("shard {shard} did not arrive whole: {why}"));
         let mut file = self.location.files.create(id, &name::shard_file(shard)).await?;
         let (mut reader, mut secrets) = (SnapshotReader::new(shard), Secrets::default());
-        let (mut sha256, mut bytes) = (Sha256::new(), 0);
+        let (mut sha256, mut bytes) = (Sha256::default(), 0);
         loop {
             let piece =
                 reader.next_piece(|table, key, value| secrets.note(table, key, value).map_err(|e| e.to_string()));

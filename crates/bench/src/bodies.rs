@@ -1,4 +1,4 @@
-//! The bodies that idempotency keys store. They are invoices in JSON, and compress as the answers of an API do.
+//! The bodies of responses and messages. They are invoices in JSON, and compress as the answers of an API do.
 
 use std::sync::LazyLock;
 
@@ -10,9 +10,9 @@ const LINES: u32 = 1 << 14;
 const ID: &[u8] = b"0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
 const EMPTY: &str = r#"{"lines":[],"id":""}"#;
 
-/// The length and the escaped text of each line. They are made once, because the load generator shares the cores.
-static PREPARED: LazyLock<Vec<(usize, String)>> =
-    LazyLock::new(|| (0..LINES).map(line).map(|line| (line.len(), line.replace('"', "\\\""))).collect());
+/// Each line, plain and escaped. They are made once, because the load generator shares the cores.
+static PREPARED: LazyLock<Vec<[String; 2]>> =
+    LazyLock::new(|| (0..LINES).map(line).map(|line| [line.clone(), line.replace('"', "\\\"")]).collect());
 
 fn line(number: u32) -> String {
     let mut draw = Draw::new(u64::from(number));
@@ -34,15 +34,24 @@ fn line(number: u32) -> String {
 
 /// Returns a body of exactly this size, escaped for a string in JSON. It is the same each time.
 pub fn escaped(number: u32, bytes: usize) -> String {
-    let Some(mut left) = bytes.checked_sub(EMPTY.len()) else { return noise(number, bytes, ID) };
-    let (mut draw, mut lines) = (Draw::new(u64::from(number)), Vec::new());
+    if bytes < EMPTY.len() { noise(number, bytes, ID) } else { invoice(number, bytes, true) }
+}
+
+/// Returns the same as JSON.
+pub fn plain(number: u32, bytes: usize) -> String {
+    invoice(number, bytes, false)
+}
+
+fn invoice(number: u32, bytes: usize, is_escaped: bool) -> String {
+    let (mut left, mut draw, mut lines) = (bytes.saturating_sub(EMPTY.len()), Draw::new(u64::from(number)), Vec::new());
     loop {
-        let (length, line) = &PREPARED[draw.below(LINES) as usize];
-        let Some(rest) = left.checked_sub(length + usize::from(!lines.is_empty())) else { break };
-        lines.push(line.as_str());
+        let [plain, escaped] = &PREPARED[draw.below(LINES) as usize];
+        let Some(rest) = left.checked_sub(plain.len() + usize::from(!lines.is_empty())) else { break };
+        lines.push(if is_escaped { escaped } else { plain }.as_str());
         left = rest;
     }
-    format!(r#"{{\"lines\":[{}],\"id\":\"{}\"}}"#, lines.join(","), noise(number, left, ID))
+    let q = if is_escaped { "\\\"" } else { "\"" };
+    format!("{{{q}lines{q}:[{}],{q}id{q}:{q}{}{q}}}", lines.join(","), noise(number, left, ID))
 }
 
 #[cfg(test)]

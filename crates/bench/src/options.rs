@@ -99,6 +99,13 @@ pub struct Options {
     /// How many idempotency keys a second expire on the shard of the job in `webhooks-replay`
     #[arg(long, default_value_t = 0, help_heading = "Scenarios")]
     pub expiring: u32,
+    /// How many messages `growth` publishes
+    #[arg(long, default_value_t = 500_000, value_parser = value_parser!(u32).range(1..), help_heading = "Scenarios")]
+    pub messages: u32,
+    /// Bytes in each of these messages
+    #[arg(long, default_value_t = 4_000, help_heading = "Scenarios")]
+    #[arg(value_parser = RangedU64ValueParser::<usize>::new().range(20..=1_000_000))]
+    pub message_bytes: usize,
     /// The attacks of `neighbours` whose names contain this
     #[arg(long, default_value = "", help_heading = "Scenarios")]
     pub attack: String,

@@ -18,6 +18,8 @@ pub const KEEP_ENTRIES: u64 = 10_000;
 pub const KEEP_BYTES: u64 = 64 << 20;
 /// A purge keeps only this many bytes of the log when the disk is nearly full.
 pub(crate) const KEEP_BYTES_LOW: u64 = 1 << 20;
+/// A log rests if it grows by less than [`KEEP_BYTES_LOW`] in this time.
+pub(crate) const LOG_RESTS_AFTER: Duration = Duration::from_secs(20);
 /// A member that lags or is down may hold back this multiple of the log bytes that a purge keeps anyway. Beyond that
 /// the log is purged, and the member gets a snapshot.
 pub(crate) const HELD_BACK_MAX: u64 = 4;
@@ -58,7 +60,7 @@ pub struct Timing {
     pub append: Duration,
     /// A snapshot chunk that takes longer than this times out and is retried.
     pub snapshot_piece: Duration,
-    /// A snapshot for a replica that is moving in is sent no faster than this.
+    /// A snapshot for a replica that is moving in is sent no faster than this, until the group gets another pace.
     pub move_bytes_per_s: u64,
 }
 

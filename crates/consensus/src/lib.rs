@@ -27,6 +27,7 @@ mod log;
 mod maintenance;
 mod membership;
 mod network;
+mod outgoing;
 pub mod restore;
 mod state;
 #[cfg(test)]

@@ -6,11 +6,14 @@ use std::{io, sync::Arc, time::Duration};
 
 use onceward_core::cluster::MemberId;
 use openraft::async_runtime::watch::WatchReceiver;
-use tokio::{sync::Notify, time::timeout};
+use tokio::{
+    sync::Notify,
+    time::{sleep, timeout},
+};
 
 use crate::{
     aside::aside,
-    config::{GroupConfig, HELD_BACK_MAX, KEEP_BYTES_LOW, SMALL_STATE_BYTES},
+    config::{GroupConfig, HELD_BACK_MAX, KEEP_BYTES_LOW, LOG_RESTS_AFTER, SMALL_STATE_BYTES},
     lagging::Lagging,
     log::{Extent, Log},
     state::{Raft, ReplicaState},
@@ -43,8 +46,24 @@ fn is_enough(cut: Extent, now: Extent, config: &GroupConfig) -> bool {
         || now.index.saturating_sub(cut.index) >= config.snapshot_every_entries
 }
 
-/// Purges the log whenever it has grown enough or `asked` is notified. Returns `None` when the group stops, or an
-/// error, which is fatal.
+/// Waits until the log has almost stopped growing and is far larger than the rows, as after their expiry. A snapshot is
+/// then cheaper than the log. Returns how many bytes of it are worth keeping.
+async fn outgrown(log: &Log, state: &Arc<ReplicaState>) -> u64 {
+    loop {
+        let before = log.bytes();
+        sleep(LOG_RESTS_AFTER).await;
+        if (2 * KEEP_BYTES_LOW..before + KEEP_BYTES_LOW).contains(&log.bytes()) {
+            let state = Arc::clone(state);
+            let worth_bytes = aside(move || state.bytes_on_disk()).await.unwrap_or(u64::MAX).max(KEEP_BYTES_LOW);
+            if log.bytes() / 2 > worth_bytes {
+                return worth_bytes;
+            }
+        }
+    }
+}
+
+/// Purges the log whenever it has grown enough, has outgrown the rows, or `asked` is notified. Returns `None` when the
+/// group stops, or an error, which is fatal.
 pub(crate) async fn bound_log(
     raft: Raft,
     log: Log,
@@ -56,10 +75,12 @@ pub(crate) async fn bound_log(
     let mut grown = log.grown();
     let mut cut = log.beginning();
     loop {
-        cut = tokio::select! {
-            now = grown.wait_for(|now| is_enough(cut, *now, &config)) => *now.ok()?,
-            () = asked.notified() => cut,
-        };
+        let mut keep_bytes = config.keep_bytes;
+        tokio::select! {
+            now = grown.wait_for(|now| is_enough(cut, *now, &config)) => cut = *now.ok()?,
+            () = asked.notified() => {}
+            worth_bytes = outgrown(&log, &state) => keep_bytes = keep_bytes.min(worth_bytes),
+        }
         // openraft purges only what a snapshot covers. Building a snapshot here merely flushes the applied rows.
         let mut metrics = raft.metrics();
         let before = metrics.borrow_watched().snapshot;
@@ -77,7 +98,7 @@ pub(crate) async fn bound_log(
         let through = {
             let (log, state) = (log.clone(), Arc::clone(&state));
             let (lagging, config) = (Arc::clone(&lagging), config.clone());
-            aside(move || purge_through(&log, &state, &lagging, &config, written, &matched)).await
+            aside(move || purge_through(&log, &state, &lagging, &config, keep_bytes, written, &matched)).await
         };
         match through {
             Ok(Ok(Some(through))) => raft.trigger().purge_log(through).await.ok()?,
@@ -105,11 +126,12 @@ fn purge_through(
     state: &ReplicaState,
     lagging: &Lagging,
     config: &GroupConfig,
+    keep_bytes: u64,
     written: u64,
     matched: &[(MemberId, u64)],
 ) -> io::Result<Option<u64>> {
     let room = state.room();
-    let keep_bytes = if room.is_short() { config.keep_bytes.min(KEEP_BYTES_LOW) } else { config.keep_bytes };
+    let keep_bytes = if room.is_short() { keep_bytes.min(KEEP_BYTES_LOW) } else { keep_bytes };
     let by_entries = written.checked_sub(config.keep_entries);
     let Some(wanted) = by_entries.max(log.index_before(written, keep_bytes)?) else { return Ok(None) };
     let purged = log.purged().map_or(0, |id| id.index);

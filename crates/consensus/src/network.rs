@@ -19,7 +19,7 @@ use openraft::{
     network::{Backoff, RPCOption, stream_append_sequential},
     raft::SnapshotResponse,
 };
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::{
     aside::in_place,
@@ -32,6 +32,7 @@ use crate::{
     frames::{self, AppendResponse, Candidacy, Method, SnapshotPiece, Transfer},
     lagging::Lagging,
     lease::Lease,
+    outgoing::Outgoing,
     state::{RaftSnapshot, ReplicaState, SnapshotRows},
     types::{
         AppendRequest, AppendResult, LogId, Payload, TransferRequest, TransferResponse, Types, Vote, VoteRequest,
@@ -65,6 +66,7 @@ pub(crate) struct Network {
     pub links: Arc<dyn Links>,
     pub timing: Timing,
     pub lagging: Arc<Lagging>,
+    pub outgoing: Arc<Outgoing>,
     pub lease: Arc<Lease>,
     pub equalizer: Arc<Equalizer>,
     pub clock: Arc<GroupClock>,
@@ -179,7 +181,7 @@ impl Member {
             Ok(pieces) => pieces,
             Err(error) => return Err(self.postponed(&error).await),
         };
-        let (mut offset, began) = (0, Instant::now());
+        let (mut offset, mut due, sending) = (0, Instant::now(), self.network.outgoing.begin(self.target));
         while let Some(piece) = in_place(|| pieces.next()) {
             let bytes = match piece {
                 Ok((bytes, _)) => Bytes::from(bytes),
@@ -189,9 +191,10 @@ impl Member {
             let body = frames::snapshot_piece(self.target, &SnapshotPiece { transfer, offset, bytes });
             self.insist(Method::SnapshotPiece, body).await.map_err(failed)?;
             offset += length;
+            sending.reach(offset);
             if is_paced {
-                let due = Duration::from_secs_f64(offset as f64 / self.network.timing.move_bytes_per_s as f64);
-                sleep(due.saturating_sub(began.elapsed())).await;
+                due += self.network.outgoing.paced(length);
+                sleep_until(due).await;
             }
         }
         drop(pieces);

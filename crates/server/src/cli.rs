@@ -204,7 +204,9 @@ fn load(sources: &Sources) -> Settings {
 }
 
 pub(crate) fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
+    // A debug build needs more stack to validate a deeply nested payload.
+    let stack_bytes = if cfg!(debug_assertions) { 16 << 20 } else { 2 << 20 };
+    let runtime = tokio::runtime::Builder::new_multi_thread().thread_stack_size(stack_bytes).enable_all().build();
     runtime.map_err(|error| Failure::Start(format!("cannot start threads: {error}")))
 }
 

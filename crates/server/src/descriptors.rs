@@ -13,6 +13,8 @@ use tracing::warn;
 const OTHER_FILES: u64 = 64;
 /// RocksDB doesn't take a lower limit.
 const TABLE_FILES_MIN: u32 = 20;
+/// Each open file takes a few kilobytes of memory.
+const SPARE_TABLE_FILES_MAX: u64 = 8_000;
 /// These are the least values of `webhooks.in_flight_max` and, with it, of idle connections to receivers.
 const ATTEMPTS_MIN: u32 = 16;
 
@@ -49,7 +51,9 @@ impl Budget {
         settings.http.max_connections = budget.connections;
         settings.gates.max_open_calls = budget.gate_calls;
         settings.webhooks.in_flight_max = budget.attempts;
-        budget
+        // A scan of a shard reads from all blob files in turn, so storage also gets what nobody else needs.
+        let unused = limit.saturating_sub(budget.descriptors(settings)).min(SPARE_TABLE_FILES_MAX);
+        Budget { table_files: budget.table_files + unused as u32, ..budget }
     }
 
     fn wanted(settings: &Settings) -> Budget {

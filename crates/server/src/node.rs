@@ -75,6 +75,7 @@ pub async fn config(
             accepts_old_copy: settings.node.accept_old_copy,
             zone: settings.node.zone.clone().unwrap_or_default(),
             replicas: settings.cluster.replicas as u8,
+            restore_bytes_per_s: settings.cluster.restore_pace(),
             common: common_settings(settings),
             ..tuning(&settings.raft, settings.cluster.move_bytes_per_s)
         },

@@ -13,8 +13,8 @@ use onceward_dispatch::Proxy;
 use url::Url;
 
 use crate::{
-    PeerSecurity, Right, Role, Secret, Settings, TokenSettings, backup::check_backup, gates::is_link_local,
-    schema::InvalidSetting, webhooks::HEADER_PREFIXES_MAX,
+    MOVE_BYTES_PER_S, PeerSecurity, Right, Role, Secret, Settings, TokenSettings, backup::check_backup,
+    gates::is_link_local, schema::InvalidSetting, webhooks::HEADER_PREFIXES_MAX,
 };
 
 /// A shorter token is refused. One below [`TOKEN_BYTES_ADVISED`] gets a warning.
@@ -129,6 +129,10 @@ fn check_nodes(settings: &Settings, errors: &mut Vec<InvalidSetting>) {
         errors.push(InvalidSetting(format!(
             "node.zone must be 1 to 63 letters, digits, dots, hyphens and underscores, not {zone:?}"
         )));
+    }
+    if let Some(pace) = settings.cluster.restore_bytes_per_s.filter(|pace| !MOVE_BYTES_PER_S.contains(pace)) {
+        let (min, max) = MOVE_BYTES_PER_S.into_inner();
+        errors.push(InvalidSetting(format!("cluster.restore_bytes_per_s must be from {min} to {max}, not {pace}")));
     }
     let replicas = settings.cluster.replicas;
     if !REPLICA_COUNTS.map(u16::from).contains(&replicas) {

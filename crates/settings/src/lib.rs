@@ -168,10 +168,23 @@ section! {
         /// Used until the cluster first changes its nodes or replicas.
         replicas: u16 = REPLICATION_FACTOR as u16;
         /// A replica that moves gets its rows no faster than this.
-        move_bytes_per_s: u64 = 32 << 20, in 64 << 10..=16 << 30;
+        move_bytes_per_s: u64 = 32 << 20, in MOVE_BYTES_PER_S;
+        /// The same for a restored cluster that is not ready yet.
+        restore_bytes_per_s: Option<u64> = None;
         /// The nodes of the founding, including this one. A node that joins names only itself. If it is empty, this
         /// node is a cluster of its own.
         nodes: Vec<NodeAddress> = Vec::new();
+    }
+}
+
+const MOVE_BYTES_PER_S: std::ops::RangeInclusive<u64> = 64 << 10..=16 << 30;
+
+impl ClusterSettings {
+    /// Returns the pace that the operator has chosen for restores. The packages' file states every default, so the
+    /// default of `move_bytes_per_s` is no such choice.
+    pub fn restore_pace(&self) -> Option<u64> {
+        let of_moves = Some(self.move_bytes_per_s).filter(|pace| *pace != Self::default().move_bytes_per_s);
+        self.restore_bytes_per_s.or(of_moves)
     }
 }
 
@@ -194,7 +207,7 @@ section! {
         election_max_ms: u32 = 700, in 150..=60_000;
         /// A shard's log is cut after this many entries, or after `snapshot_bytes`.
         snapshot_entries: u64 = 100_000, in 100..=100_000_000;
-        /// This many bytes of the log are always kept, and up to four times as many for nodes that lag or are away.
+        /// This many bytes of a busy log are kept, and up to four times as many for nodes that lag or are away.
         snapshot_bytes: u64 = 64 << 20, in 16 << 10..=16 << 30;
     }
 }

@@ -104,10 +104,6 @@ impl Store for FailingStore {
         self.store.size_of(family, from, to)
     }
 
-    fn reclaim(&self, family: Family, from: &[u8]) -> Option<Bytes> {
-        self.store.reclaim(family, from)
-    }
-
     fn record_loss(&self, detail: &str) -> Result<(), StorageError> {
         self.store.record_loss(detail)
     }

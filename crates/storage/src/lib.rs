@@ -4,7 +4,6 @@
 //! once they are durable. Log entries, votes and applied positions are opaque bytes here, because this crate knows
 //! nothing of Raft or of commands. It is the only crate that imports RocksDB, and it does so in one module, [`rocks`].
 
-mod damaged_table;
 mod durations;
 mod error;
 #[cfg(feature = "faults")]

@@ -77,6 +77,21 @@ pub const WAL_BYTES_MIN: u64 = 8 << 20;
 /// and a shutdown may have to wait for it.
 pub const RECLAIM_BYTES: usize = 64 << 20;
 
+/// Fewer deleted bytes than this are not worth any work.
+pub const RECLAIM_BYTES_MIN: u64 = 1 << 20;
+
+/// A write reads at most this many of the rows that it deletes, to estimate the size of all.
+pub const DELETIONS_SAMPLED: usize = 16;
+
+/// The live rows of a blob file are written again in batches of this size. A commit may wait for one.
+pub const REWRITE_BYTES: u64 = 256 << 10;
+
+/// Rows with values of this size go to blob files. For smaller ones, a second read would cost more than it saves.
+pub const BLOB_ROW_BYTES_MIN: u64 = 1 << 10;
+
+/// The same for log entries, which are rarely read.
+pub const BLOB_ENTRY_BYTES_MIN: u64 = 256;
+
 /// By default, the engine keeps at most this many table files open. Each costs a few kilobytes of memory besides its
 /// cached blocks.
 pub const OPEN_FILES_MAX: u32 = 256;

@@ -1,8 +1,8 @@
 //! This module reads the data directory of a stopped node without changing it.
 //!
 //! The engine writes whenever it opens a directory, and a power loss may have left logs that need a repair. So it opens
-//! a stand-in, which has links to the table files and copies of the rest. The engine never changes a table file, and
-//! deletes only the link.
+//! a stand-in, which has links to the table and blob files, and copies of the rest. The engine never changes such a
+//! file, and deletes only the link.
 
 use std::{
     fs::{self, File},
@@ -14,7 +14,9 @@ use std::{
 use rustix::fs::{FlockOperation, fcntl_lock};
 
 use crate::{
-    RocksStore, StorageError, StoreOptions, private, unfinished,
+    RocksStore, StorageError, StoreOptions, private,
+    rocks::is_data_file,
+    unfinished,
     wal::{mark, opening::LOSS_FILE},
 };
 
@@ -53,11 +55,19 @@ pub fn open_stand_in(
 /// Opens the sound table files of a stand-in alone, in the new directory `dir`. A damaged block hides the rows of its
 /// range in all files, and this shows them. They may be outdated.
 pub fn open_sound_tables(stand_in: &Path, dir: &Path) -> Result<RocksStore, StorageError> {
+    let failed = |error| StorageError::io(dir, "linking table files", &error);
+    let (stand_in, sound) = (stand_in.canonicalize().map_err(failed)?, dir.join("sound"));
     private::open(dir)?;
-    let filled = stand_in.canonicalize().and_then(|stand_in| fill(&stand_in, dir, false));
-    filled.map_err(|error| StorageError::io(dir, "linking table files", &error))?;
-    RocksStore::repair(dir)?;
-    RocksStore::open_copy(dir, &StoreOptions::default())
+    private::open(&sound)?;
+    fill(&stand_in, dir, true).and_then(|()| fill(&stand_in, &sound, false)).map_err(failed)?;
+    // A repair forgets the blob files, so it only serves to find the damage.
+    RocksStore::repair(&sound)?;
+    let open = || RocksStore::open_copy(dir, &StoreOptions { accepts_loss: true, ..StoreOptions::default() });
+    let tables = open()?.table_files()?;
+    for damaged in tables.iter().filter(|table| !sound.join(table.name()).exists()) {
+        damaged.strike_out(dir).map_err(failed)?;
+    }
+    open()
 }
 
 fn newest_manifest(dir: &Path) -> io::Result<Option<String>> {
@@ -70,7 +80,7 @@ fn fill(original: &Path, dir: &Path, is_whole: bool) -> io::Result<()> {
         let entry = entry?;
         let (from, to, name) = (entry.path(), dir.join(entry.file_name()), entry.file_name());
         let name = name.to_string_lossy();
-        if name.ends_with(".sst") {
+        if is_data_file(&name) {
             symlink(from, to)?;
         } else if name == "VERSION"
             || is_whole

@@ -44,6 +44,11 @@ impl Family {
         }
     }
 
+    /// Returns the number that RocksDB gave the family when it created them all.
+    pub(crate) const fn id(self) -> u32 {
+        self as u32 + 1
+    }
+
     pub const fn index(self) -> usize {
         self as usize
     }
@@ -134,13 +139,6 @@ pub trait Store: Send + Sync + 'static {
         Ok(u64::MAX)
     }
 
-    /// Frees the disk space of deleted rows, which the engine otherwise does only gradually. One call covers some
-    /// megabytes of rows, starting at `from`, and needs a moment and a little free space. Returns the key at which to
-    /// continue, or `None` at the end.
-    fn reclaim(&self, _family: Family, _from: &[u8]) -> Option<Bytes> {
-        None
-    }
-
     /// Reserves some space if the disk has plenty, so that the next start succeeds even if the disk is full by then.
     fn keep_reserve(&self) -> Result<(), StorageError> {
         Ok(())
@@ -196,7 +194,7 @@ pub struct StoreStats {
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct FamilyStats {
-    /// This is the size of the live data in table files. It excludes data that is still only in memtables and the
+    /// This is the size of the live data in table and blob files. It excludes data that is still only in memtables and the
     /// write-ahead log.
     pub live_bytes: u64,
     pub rows_estimate: u64,

@@ -10,8 +10,8 @@ use std::{
 
 /// Lines are dropped while this many bytes wait.
 const WAITING_BYTES_MAX: usize = 1 << 20;
-/// How long a process that exits waits for its last lines.
-const FLUSH_MAX: Duration = Duration::from_secs(1);
+/// How long anybody waits for lines to be written.
+pub const FLUSH_MAX: Duration = Duration::from_secs(1);
 
 struct Queue {
     lines: VecDeque<Vec<u8>>,
@@ -51,6 +51,11 @@ pub fn write(line: impl Into<Vec<u8>>) {
 /// Waits until all lines are written, for a second at most.
 pub fn flush() {
     drop(EMPTIED.wait_timeout_while(queue(), FLUSH_MAX, |queue| queue.bytes > 0));
+}
+
+/// Returns whether lines wait, and standard error takes them.
+pub fn is_writing() -> bool {
+    !is_stalled() && queue().bytes > 0
 }
 
 /// Returns how many lines were dropped since the process started.

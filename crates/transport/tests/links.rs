@@ -256,14 +256,16 @@ async fn a_part_comes_before_the_rest_and_what_waits_without_a_place_refuses_nob
     const CALLS: usize = INBOUND_REQUESTS_MAX + 100;
     let pair = connected_pair().await;
     let parts = Arc::new(Mutex::new(Vec::new()));
-    let calls: Vec<_> = (0..CALLS)
-        .map(|_| {
+    let mut calls = Vec::new();
+    // A call has a place until its handler runs, so all at once could be too many.
+    while calls.len() < CALLS {
+        calls.extend((calls.len()..CALLS).take(INBOUND_REQUESTS_MAX / 2).map(|_| {
             let parts = parts.clone();
             let on_part: OnPart = Arc::new(move |part| parts.lock().unwrap().push(part));
             tokio::spawn(pair.one.call_in_parts(NodeId(2), request(Lane::Data, PARTS, b"ab", WAIT_MAX), on_part))
-        })
-        .collect();
-    eventually("first parts", || parts.lock().unwrap().len() == CALLS).await;
+        }));
+        eventually("first parts", || parts.lock().unwrap().len() == calls.len()).await;
+    }
     assert!(parts.lock().unwrap().iter().all(|part| part == "a"));
     assert_eq!(pair.call(Lane::Data, ECHO, b"").await, Ok(Bytes::new()));
     eventually("all held", || pair.methods.held.load(Ordering::SeqCst) == CALLS).await;

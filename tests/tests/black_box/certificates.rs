@@ -174,5 +174,5 @@ async fn gates_and_the_command_line_trust_the_cas_that_the_environment_names() {
     for (gate, status) in cluster.gates().iter().zip([200, 503, 503]) {
         gate.get("/livez").await.expect_status(status);
     }
-    assert!(cluster.node(3).log().contains("SSL_CERT_FILE: there is no certificate in it"));
+    cluster.node(3).wait_log(0, "SSL_CERT_FILE: there is no certificate in it", WAIT_MAX).await;
 }

@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use onceward_tests::{client::indexes_at_rest, cluster::Cluster};
+use onceward_tests::{client::indexes_at_rest, cluster::Cluster, wall_clocks::WallClocks};
 use serde_json::json;
 
-use crate::{attempts::strict, item, wall_clocks::WallClocks};
+use crate::{attempts::strict, item};
 
 const HOUR_S: i64 = 3600;
 

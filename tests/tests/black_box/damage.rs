@@ -2,6 +2,7 @@
 
 use std::{fs, ops::Range, path::PathBuf};
 
+use onceward_core::format::Format;
 use onceward_tests::{
     client::{Answer, Api},
     cluster::Cluster,
@@ -12,6 +13,9 @@ use onceward_tests::{
 use serde_json::json;
 
 use crate::{WAIT_MAX, old_copies::post, until};
+
+/// The first has its responses in table files.
+const FORMATS: [u16; 2] = [5, Format::NEWEST.0];
 
 async fn begin(api: &Api, key: u32) -> Answer {
     let body = json!({ "account": format!("a{key}"), "key": "k", "fingerprint": "f", "attempt_id": "one" });
@@ -38,9 +42,18 @@ async fn assert_paid(api: &Api, keys: Range<u32>) {
     }
 }
 
-/// Returns a cluster that has the keys up to 40 in table files.
+/// Returns a cluster that has the keys up to 40 in table files, and their responses in blob files.
 async fn restarted(nodes: u16, data_shards: u16) -> Cluster {
-    let mut cluster = Cluster::builder().nodes(nodes).data_shards(data_shards).start().await;
+    restarted_at(FORMATS[1], nodes, data_shards).await
+}
+
+async fn restarted_at(format: u16, nodes: u16, data_shards: u16) -> Cluster {
+    let mut cluster = Cluster::builder()
+        .nodes(nodes)
+        .data_shards(data_shards)
+        .set("node.max_format", i64::from(format))
+        .start()
+        .await;
     pay(&cluster.api(1), 0..40).await;
     cluster.stop_all().await;
     cluster.start_all();
@@ -62,9 +75,17 @@ fn table_of(node: &Node, family: &str) -> PathBuf {
     files(&node.data_dir, "sst").into_iter().rfind(has_rows).unwrap()
 }
 
-/// Flips a bit so far into the table file that has the rows, and returns its name.
+/// Flips a bit so far into the newest file that has responses, and returns its name.
 fn damage_rows(node: &Node, percent: usize) -> String {
-    flip_bit(table_of(node, "state"), percent)
+    flip_bit(values_of(node, "state"), percent)
+}
+
+/// Returns the newest file with the large values of a column family. A blob file has its number in the header.
+fn values_of(node: &Node, family: &str) -> PathBuf {
+    files(&node.data_dir, "blob")
+        .into_iter()
+        .rfind(|file| fs::read(file).unwrap()[8] == if family == "state" { 3 } else { 1 })
+        .unwrap_or_else(|| table_of(node, family))
 }
 
 fn flip_bit(table: PathBuf, percent: usize) -> String {
@@ -80,10 +101,14 @@ async fn recovered(mut old: Cluster, options: &[&str], damage: impl FnOnce(&mut 
     let id = old.api(1).get("/v1/cluster").await.json()["cluster_id"].take();
     old.stop_all().await;
     damage(&mut old);
+    recover(old, id.as_str().unwrap(), options)
+}
+
+fn recover(mut old: Cluster, id: &str, options: &[&str]) -> (Cluster, String) {
     let mut new = Cluster::builder().nodes(1).prepare();
     let config = new.node(1).config_file.display().to_string();
     let dirs: Vec<String> = old.ids().map(|node| old.node(node).data_dir.display().to_string()).collect();
-    let mut arguments = [&["recover", "--config", &config, "--confirm", id.as_str().unwrap()], options].concat();
+    let mut arguments = [&["recover", "--config", &config, "--confirm", id], options].concat();
     arguments.extend(dirs.iter().flat_map(|dir| ["--from", dir]));
     let output = Node::run(&arguments);
     let said = String::from_utf8(output.stderr).unwrap();
@@ -138,19 +163,21 @@ async fn a_follower_that_lacks_what_it_has_acknowledged_exits_and_its_leader_goe
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_read_that_meets_a_damaged_table_file_ends_the_node() {
-    let mut cluster = restarted(1, 1).await;
-    cluster.stop_all().await;
-    let table = damage_rows(cluster.node(1), 50);
-    cluster.start(1);
-    cluster.wait_ready(1).await;
-    for key in 0..40 {
-        drop(cluster.api(1).try_get(&format!("/v1/idempotency/a{key}/k")).await);
+    for format in FORMATS {
+        let mut cluster = restarted_at(format, 1, 1).await;
+        cluster.stop_all().await;
+        let table = damage_rows(cluster.node(1), 50);
+        cluster.start(1);
+        cluster.wait_ready(1).await;
+        for key in 0..40 {
+            drop(cluster.api(1).try_get(&format!("/v1/idempotency/a{key}/k")).await);
+        }
+        assert_exit(cluster.node(1), 4, &table).await;
+        cluster.start(1);
+        cluster.wait_ready(1).await;
+        until("the status names it", WAIT_MAX, async || cluster.api(1).get("/v1/cluster").await.body.contains(&table))
+            .await;
     }
-    assert_exit(cluster.node(1), 4, &table).await;
-    cluster.start(1);
-    cluster.wait_ready(1).await;
-    until("the status names it", WAIT_MAX, async || cluster.api(1).get("/v1/cluster").await.body.contains(&table))
-        .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -172,33 +199,37 @@ async fn if_all_nodes_are_damaged_recover_takes_what_is_left_and_says_that_write
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn recover_takes_each_row_from_a_replica_that_can_read_it() {
-    let in_other_blocks = |old: &mut Cluster| {
-        old.ids().for_each(|node| drop(damage_rows(old.node(node), 10 + 20 * usize::from(node))));
-    };
-    let in_other_files = |old: &mut Cluster| {
-        fs::remove_file(table_of(old.node(1), "state")).unwrap();
-        fs::write(old.node(2).data_dir.join("CURRENT"), "MANIFEST-0\n").unwrap();
-        fs::remove_file(old.node(3).data_dir.join("CURRENT")).unwrap();
-    };
-    for damage in [in_other_blocks, in_other_files] {
-        assert_paid(&recovered(restarted(3, 1).await, &[], damage).await.0.api(1), 0..40).await;
+    for format in FORMATS {
+        let in_other_blocks = |old: &mut Cluster| {
+            old.ids().for_each(|node| drop(damage_rows(old.node(node), 10 + 20 * usize::from(node))));
+        };
+        let in_other_files = |old: &mut Cluster| {
+            fs::remove_file(table_of(old.node(1), "state")).unwrap();
+            fs::write(old.node(2).data_dir.join("CURRENT"), "MANIFEST-0\n").unwrap();
+            fs::remove_file(old.node(3).data_dir.join("CURRENT")).unwrap();
+        };
+        for damage in [in_other_blocks, in_other_files] {
+            assert_paid(&recovered(restarted_at(format, 3, 1).await, &[], damage).await.0.api(1), 0..40).await;
+        }
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_wrong_bit_in_the_only_replica_costs_only_the_keys_of_its_block() {
-    for percent in [30, 48, 52, 56, 70, 90] {
-        let damage = |old: &mut Cluster| drop(damage_rows(old.node(1), percent));
-        let (new, said) = recovered(restarted(1, 2).await, &["--accept-lost-shards"], damage).await;
-        let mut statuses = Vec::new();
-        for key in 0..40 {
-            statuses.push(begin(&new.api(1), key).await.status);
+    for format in FORMATS {
+        for percent in [30, 48, 52, 56, 70, 90] {
+            let damage = |old: &mut Cluster| drop(damage_rows(old.node(1), percent));
+            let (new, said) = recovered(restarted_at(format, 1, 2).await, &["--accept-lost-shards"], damage).await;
+            let mut statuses = Vec::new();
+            for key in 0..40 {
+                statuses.push(begin(&new.api(1), key).await.status);
+            }
+            let count = |status| statuses.iter().filter(|it| **it == status).count();
+            // One block can have both rows of a few keys.
+            assert!(count(200) >= 34 && count(200) + count(409) >= 37, "{percent}: {statuses:?}\n{said}");
+            assert!(said.contains("some idempotency keys") && said.contains("at any time"), "{said}");
+            pay(&new.api(1), 40..44).await;
         }
-        let count = |status| statuses.iter().filter(|it| **it == status).count();
-        // One block can have both rows of a few keys.
-        assert!(count(200) >= 34 && count(200) + count(409) >= 37, "{percent}: {statuses:?}\n{said}");
-        assert!(said.contains("some idempotency keys") && said.contains("at any time"), "{said}");
-        pay(&new.api(1), 40..44).await;
     }
 }
 
@@ -213,54 +244,90 @@ async fn recover_passes_over_a_founder_that_has_lost_all_it_did_as_a_member() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_damaged_table_file_costs_no_key_that_another_one_has() {
-    for (family, percent) in [("state", 50), ("raft_log", 1), ("raft_log", 50), ("expiry", 1)] {
-        let mut old = restarted(1, 4).await;
-        pay(&old.api(1), 40..48).await;
-        old.stop_all().await;
-        old.start(1);
-        old.wait_ready(1).await;
-        let damage = |old: &mut Cluster| drop(flip_bit(table_of(old.node(1), family), percent));
-        let options: &[&str] = if family == "state" { &["--accept-lost-shards"] } else { &[] };
-        assert_paid(&recovered(old, options, damage).await.0.api(1), 0..40).await;
+    for format in FORMATS {
+        for (family, percent) in [("state", 50), ("raft_log", 1), ("raft_log", 50), ("expiry", 1)] {
+            let mut old = restarted_at(format, 1, 4).await;
+            // The table files need several blocks.
+            pay(&old.api(1), 40..if format == FORMATS[0] { 48 } else { 300 }).await;
+            old.stop_all().await;
+            old.start(1);
+            old.wait_ready(1).await;
+            let damage = |old: &mut Cluster| drop(flip_bit(table_of(old.node(1), family), percent));
+            let options: &[&str] = if family == "state" { &["--accept-lost-shards"] } else { &[] };
+            assert_paid(&recovered(old, options, damage).await.0.api(1), 0..40).await;
+        }
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stale_replica_neither_hides_newer_keys_nor_gives_them_its_responses() {
-    let mut old = restarted(3, 1).await;
-    old.node(3).stop().await;
-    pay(&old.api(1), 40..41).await;
-    for key in 0..41 {
-        old.api(1)
-            .send("DELETE", &format!("/v1/idempotency/a{key}/k"), &[], Vec::new())
-            .await
-            .unwrap()
-            .expect_status(204);
-    }
-    pay_with(&old.api(1), 0..60, 202).await;
-    old.node(1).stop().await;
-    old.start(1);
-    old.wait_ready(1).await;
-    let damage = |old: &mut Cluster| {
-        damage_rows(old.node(1), 40);
-        fs::write(old.node(2).data_dir.join("CURRENT"), "MANIFEST-0\n").unwrap();
-    };
-    let (new, _) = recovered(old, &[], damage).await;
-    for key in 0..60 {
-        let said = begin(&new.api(1), key).await.json();
-        assert!(said["response"]["status"] == 202 || said["code"] == "indeterminate", "{key}: {said}");
+    for format in FORMATS {
+        let mut old = restarted_at(format, 3, 1).await;
+        old.node(3).stop().await;
+        pay(&old.api(1), 40..41).await;
+        for key in 0..41 {
+            old.api(1)
+                .send("DELETE", &format!("/v1/idempotency/a{key}/k"), &[], Vec::new())
+                .await
+                .unwrap()
+                .expect_status(204);
+        }
+        pay_with(&old.api(1), 0..60, 202).await;
+        old.node(1).stop().await;
+        old.start(1);
+        old.wait_ready(1).await;
+        let damage = |old: &mut Cluster| {
+            damage_rows(old.node(1), 40);
+            fs::write(old.node(2).data_dir.join("CURRENT"), "MANIFEST-0\n").unwrap();
+        };
+        let (new, _) = recovered(old, &[], damage).await;
+        for key in 0..60 {
+            let said = begin(&new.api(1), key).await.json();
+            assert!(said["response"]["status"] == 202 || said["code"] == "indeterminate", "{key}: {said}");
+        }
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_key_with_a_message_is_replayed_although_its_shard_has_a_hole() {
-    let mut old = restarted(1, 1).await;
-    let (api, table) = (old.api(1), table_of(old.node(1), "state"));
-    post(&api, "/api/v1/app", json!({ "name": "a99", "uid": "a99" })).await.expect_status(201);
-    let completion = json!({
-        "account": "a99", "key": "k", "token": begin(&api, 99).await.json()["token"],
-        "response": { "status": 200 }, "messages": [{ "eventType": "paid", "payload": {} }],
-    });
-    post(&api, "/v1/idempotency/complete", completion).await.expect_status(200);
-    assert_paid(&recovered(old, &[], |_| drop(flip_bit(table, 40))).await.0.api(1), 99..100).await;
+    for format in FORMATS {
+        let mut old = restarted_at(format, 1, 1).await;
+        let (api, table) = (old.api(1), values_of(old.node(1), "state"));
+        post(&api, "/api/v1/app", json!({ "name": "a99", "uid": "a99" })).await.expect_status(201);
+        let completion = json!({
+            "account": "a99", "key": "k", "token": begin(&api, 99).await.json()["token"],
+            "response": { "status": 200 }, "messages": [{ "eventType": "paid", "payload": {} }],
+        });
+        post(&api, "/v1/idempotency/complete", completion).await.expect_status(200);
+        assert_paid(&recovered(old, &[], |_| drop(flip_bit(table, 40))).await.0.api(1), 99..100).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn keys_come_from_the_newest_replica_and_its_lost_webhooks_from_a_stale_one() {
+    let mut old = restarted(3, 1).await;
+    let id = old.api(1).get("/v1/cluster").await.json()["cluster_id"].take();
+    post(&old.api(1), "/api/v1/app", json!({ "name": "shop", "uid": "shop" })).await.expect_status(201);
+    old.assert_equal_state().await;
+    old.node(3).stop().await;
+    pay(&old.api(1), 40..50).await;
+    old.kill(1);
+    old.kill(2);
+    fs::remove_file(table_of(old.node(1), "state")).unwrap();
+    fs::write(old.node(2).data_dir.join("CURRENT"), "MANIFEST-0\n").unwrap();
+    let (new, _) = recover(old, id.as_str().unwrap(), &[]);
+    assert_paid(&new.api(1), 0..50).await;
+    new.api(1).get("/api/v1/app/shop").await.expect_status(200);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn damage_to_old_entries_of_the_log_costs_no_new_ones() {
+    for format in FORMATS {
+        let mut old = restarted_at(format, 1, 1).await;
+        let id = old.api(1).get("/v1/cluster").await.json()["cluster_id"].take();
+        pay(&old.api(1), 40..50).await;
+        old.kill(1);
+        flip_bit(values_of(old.node(1), "raft_log"), 1);
+        assert_paid(&recover(old, id.as_str().unwrap(), &[]).0.api(1), 0..50).await;
+    }
 }

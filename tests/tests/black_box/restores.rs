@@ -19,7 +19,7 @@ use onceward_tests::{
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
-use crate::{WAIT_MAX, command, fixed, item, until};
+use crate::{WAIT_MAX, command, fixed, item, space, until};
 
 const SECRET: &str = "a key of this test, with more than 32 bytes";
 /// The exit status of a command that refuses or fails.
@@ -352,5 +352,32 @@ async fn two_directories_of_five_make_a_cluster_of_their_most_advanced_replicas(
             }
         }
         assert!(ask(cluster, 1, &["restored"]).await.contains("held until"));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_keeps_to_a_pace_that_was_set_shows_its_progress_and_goes_on_after_a_kill() {
+    let old = builder(1).start().await;
+    let place = old.dir().join("backups");
+    for key in 0..100 {
+        space::store(&old.api(1), key, 3_600_000).await;
+    }
+    ask(&old, 1, &["backup", "--to", text(&place)]).await;
+    // At this pace, the copies would take ten minutes.
+    let mut new = builder(3).set("cluster.move_bytes_per_s", 65_536).prepare();
+    assert_says(offline(new.node(1), &["restore", "--from", text(&place)]), 0, "may be missing");
+    new.start_all();
+    let shows_progress = async || {
+        let said = command(&new, 2, &["status"]).1;
+        said.matches("is being copied to node").count() == 1 && said.contains("of 9 replicas are there")
+    };
+    until("the status shows one copy", WAIT_MAX, shows_progress).await;
+    new.kill_all();
+    new.ids().for_each(|id| new.set(id, "cluster.restore_bytes_per_s", 1 << 30));
+    new.start_all();
+    new.wait_all_ready().await;
+    new.assert_equal_state().await;
+    for key in 0..100 {
+        space::assert_stored(&new.api(3), key).await;
     }
 }

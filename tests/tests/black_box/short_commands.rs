@@ -46,7 +46,8 @@ fn short_options(command: &str) -> String {
         // The apps run on the packages of tests/sdk, which have no libraries for Redis.
         ["scripts/bench", "--aims", ..] => "--systems onceward --rounds 1 --seconds 1",
         ["scripts/bench", ..] => {
-            "--seconds 1 --rounds 1 --keys 1000 --buckets 1000 --records 1000 --pending 100 --attack sockets"
+            "--seconds 1 --rounds 1 --keys 1000 --buckets 1000 --records 1000 --pending 100 --messages 100 \
+             --attack sockets"
         }
         _ => "",
     };

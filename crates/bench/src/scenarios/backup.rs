@@ -1,5 +1,8 @@
 //! The scenario of a backup and its restore.
 
+use std::time::{Duration, Instant};
+
+use onceward_tests::{cluster::Cluster, process_stats::peak_resident_bytes};
 use tokio::time::sleep;
 
 use super::{command::run, records::light_checks, report};
@@ -7,11 +10,11 @@ use crate::{
     idempotency::{Run, make},
     measuring::{SETTLE, wait},
     options::Options,
-    systems::onceward::Target,
+    systems::onceward::{Target, Variant, builder},
     usage::resident_mib,
 };
 
-pub async fn backup(target: &Target, options: &Options) {
+pub async fn backup(target: &mut Target, options: &Options) {
     report::heading("backup", &format!("{} records with bodies of {} bytes", options.records, options.body_bytes));
     let Some(cluster) = target.own() else { return report::line("left out", "needs a cluster of its own") };
     let path = |name: &str| cluster.dir().join(name).display().to_string();
@@ -32,7 +35,29 @@ pub async fn backup(target: &Target, options: &Options) {
     let during = p99_ms(target, options, backing_up).await;
     let after = p99_ms(target, options, wait(options.length())).await;
     report::line("p99 ms of checks, before / during / after", format!("{before:.1} / {during:.1} / {after:.1}"));
-    run("restore", &["restore", "--from", &path("backups"), "--data-dir", &path("restored")]).await;
+    let backups = path("backups");
+    restore(target.own_mut().expect("it has one"), options, &backups).await;
+}
+
+/// Replaces the cluster by one that is restored.
+async fn restore(old: &mut Cluster, options: &Options, backups: &str) {
+    old.kill_all();
+    old.ids().for_each(|id| old.node(id).wipe());
+    let mut new = builder(options, Variant::Usual).prepare();
+    run("restore", &["restore", "--from", backups, "--config", &new.node(1).config_file.display().to_string()]).await;
+    let began = Instant::now();
+    new.start_all();
+    for id in new.ids() {
+        while !new.api(id).is_ready().await {
+            assert!(new.ids().all(|id| new.node(id).is_running()), "a restored node has exited");
+            sleep(Duration::from_millis(100)).await;
+        }
+    }
+    let peak_mib = new.pids().into_iter().map(peak_resident_bytes).max().unwrap_or(0) >> 20;
+    report::line(
+        "until all nodes are ready",
+        format!("{:.1} s, with at most {peak_mib} MiB", began.elapsed().as_secs_f64()),
+    );
 }
 
 /// Returns the p99 of checks that are made while `work` runs.

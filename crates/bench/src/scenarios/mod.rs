@@ -6,10 +6,12 @@ mod cluster;
 mod command;
 mod edge;
 mod envoy;
+mod growth;
 mod month_end;
 mod moves;
 mod neighbours;
 mod plans;
+mod publishing;
 mod receipts;
 mod receiver;
 mod records;
@@ -61,6 +63,8 @@ pub enum Scenario {
     WebhooksReplay,
     /// Events that gates receive and hand on take turns with messages that are published and delivered
     WebhooksReceived,
+    /// Publishes --messages in ten steps, and lets them expire: rate, latency, bytes written, memory and disk space
+    Growth,
     /// A normal account next to a hostile one that does its worst, and next to a harmless one that calls as often
     Neighbours,
     /// An API by itself, behind nginx, and behind gates with and without limits and idempotency keys
@@ -90,7 +94,7 @@ impl Scenario {
             Scenario::Receipts => receipts::receipts(options, connections).await?,
             Scenario::Records => records::records(&target().await?, options).await,
             Scenario::Restart => cluster::restart(&mut target().await?, options).await,
-            Scenario::Backup => backup::backup(&target().await?, options).await,
+            Scenario::Backup => backup::backup(&mut target().await?, options).await,
             Scenario::Moves => moves::moves(&mut target().await?, options).await?,
             Scenario::Webhooks => webhooks::webhooks(&target().await?, options, connections).await,
             Scenario::WebhooksPending => webhooks::pending(&target().await?, options, connections).await,
@@ -98,6 +102,7 @@ impl Scenario {
             Scenario::WebhooksReceived => {
                 webhooks::received(&Target::reach(options, Variant::WithGates).await?, options, connections).await?;
             }
+            Scenario::Growth => growth::growth(&mut target().await?, options, connections).await?,
             Scenario::Neighbours => neighbours::neighbours(options).await,
             Scenario::Edge => edge::edge(options, connections).await?,
         }

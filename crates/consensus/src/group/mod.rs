@@ -50,6 +50,7 @@ use crate::{
     log::Log,
     maintenance, membership,
     network::Network,
+    outgoing::Outgoing,
     state::{ApplyStats, OnMoved, Raft, ReplicaState, StateMachine},
     types::{Batch, ReplyPort, Types, member},
 };
@@ -112,6 +113,7 @@ struct Inner {
     clock: Arc<GroupClock>,
     incoming: Incoming,
     lagging: Arc<Lagging>,
+    outgoing: Arc<Outgoing>,
     lease: Arc<Lease>,
     network: Network,
     equalizer: Arc<Equalizer>,
@@ -163,6 +165,7 @@ impl Group {
             let log = Log::open(shard, me, Arc::clone(&store), writer, Arc::clone(&clock))?;
             let state = Arc::new(ReplicaState::open(&config, Arc::clone(&store))?);
             let lagging = Arc::<Lagging>::default();
+            let outgoing = Arc::new(Outgoing::new(config.timing.move_bytes_per_s));
             let equalizer = Arc::new(Equalizer::new(Arc::clone(&state)));
             let network = Network {
                 shard,
@@ -170,6 +173,7 @@ impl Group {
                 links,
                 timing: config.timing.clone(),
                 lagging: Arc::clone(&lagging),
+                outgoing: Arc::clone(&outgoing),
                 lease: Arc::clone(&lease),
                 equalizer: Arc::clone(&equalizer),
                 clock: Arc::clone(&clock),
@@ -195,6 +199,7 @@ impl Group {
                 me,
                 incoming: Incoming::new(Arc::clone(&state)),
                 lagging,
+                outgoing,
                 lease,
                 network,
                 equalizer,
@@ -634,6 +639,16 @@ impl Group {
     /// Returns the members that this one could not send a snapshot in the last seconds, each with the reason.
     pub fn postponed(&self) -> Vec<(MemberId, String)> {
         self.inner.lagging.postponed()
+    }
+
+    /// Returns the members that are being sent a snapshot, each with the bytes that it has got.
+    pub fn sent_bytes(&self) -> Vec<(MemberId, u64)> {
+        Vec::from_iter(self.inner.outgoing.sent_bytes().clone())
+    }
+
+    /// Sets the pace of snapshots for replicas that move in, also of those under way.
+    pub fn set_move_pace(&self, bytes_per_s: u64) {
+        self.inner.outgoing.set_pace(bytes_per_s);
     }
 
     /// Asks for the log to be purged now. If the disk is nearly full, very little of the log is kept.

@@ -14,10 +14,12 @@ use onceward_settings::Settings;
 use onceward_shard::{OsEntropy, Restoration};
 use onceward_storage::Unfinished;
 
-use super::{begin, check_secrets, claim, cluster_id, failed, finish, new_cluster, now_ms};
+use super::{
+    begin, check_secrets, claim, cluster_id, failed, finish, loading::load_shards, new_cluster, now_ms, unless_stopped,
+};
 use crate::{
     cli::{SettingsArgs, load_settings, runtime},
-    process::{Failure, StopSignals},
+    process::Failure,
 };
 
 const COPY_PREFIX: &str = "onceward-verify-";
@@ -108,22 +110,15 @@ fn remove_left_copies(parent: &Path) {
     }
 }
 
-/// A signal ends the work with an error, so that its files are removed.
 fn until_stopped<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     let runtime = runtime()?;
-    let done = runtime.block_on(async {
-        let mut signals = StopSignals::new().map_err(failed)?;
-        tokio::select! {
-            done = work => done,
-            () = signals.next() => Err(failed("the command was stopped")),
-        }
-    });
+    let done = runtime.block_on(unless_stopped(work));
     // A read may hang for good.
     runtime.shutdown_background();
     done
 }
 
-/// Loads all shards of a backup as they are, and compares their hashes with those that the old cluster computed.
+/// Chooses the backup, and loads it.
 async fn load(
     source: &Source,
     dir: &Unfinished,
@@ -151,25 +146,9 @@ async fn load(
     };
 
     let restoration = begin(dir, settings, manifest.data_shards)?;
-    for file in &manifest.shards {
-        let shard = file.shard;
-        let of_shard = |error| failed(format!("shard {shard} of the backup {}: {error}", manifest.id));
-        let (mut pieces, mut loading) =
-            (backup.pieces(shard).await.map_err(failed)?, restoration.load(shard).map_err(failed)?);
-        while let Some(piece) = pieces.next().await.map_err(failed)? {
-            loading.take(&piece).map_err(of_shard)?;
-        }
-        let hash = loading.finish().map_err(of_shard)?.to_string();
-        if hash != file.hash {
-            return Err(failed(format!(
-                "the backup is damaged: shard {shard} has the hash {hash}, and should have {}",
-                file.hash
-            )));
-        }
-        if checks_keys {
-            check_secrets(&restoration, shard, settings)?;
-        }
-        eprintln!("shard {shard} of {}: {} rows at entry {}, hash {hash}", manifest.data_shards, file.rows, file.index);
+    load_shards(&backup, &restoration)?;
+    for shard in restoration.shards().filter(|_| checks_keys) {
+        check_secrets(&restoration, shard, settings)?;
     }
     // The old cluster may have served while the rows were loaded.
     Ok((restoration, Restored { restored_wall_ms: now_ms(manifest.ended_ms)?, ..restored }))

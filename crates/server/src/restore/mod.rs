@@ -3,6 +3,7 @@
 
 mod from_backup;
 mod from_remains;
+mod loading;
 
 use std::{fmt::Display, path::Path, process::ExitCode, sync::Arc};
 
@@ -17,15 +18,27 @@ use onceward_core::{
 use onceward_dispatch::Use;
 use onceward_settings::Settings;
 use onceward_shard::{NewCluster, OsEntropy, PeerConfig, Restoration};
-use onceward_storage::Unfinished;
+use onceward_storage::{Store, Unfinished};
 
-use crate::{node, process::Failure};
+use crate::{
+    node,
+    process::{Failure, StopSignals},
+};
 
 /// This machine's clock may be this far behind the clocks of the old cluster.
 const CLOCK_BEHIND_MAX_MS: u64 = 300_000;
 
 fn failed(error: impl Display) -> Failure {
     Failure::Start(error.to_string())
+}
+
+/// A signal ends the work with an error, so that its files are removed.
+async fn unless_stopped<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+    let mut signals = StopSignals::new().map_err(failed)?;
+    tokio::select! {
+        done = work => done,
+        () = signals.next() => Err(failed("the command was stopped")),
+    }
 }
 
 /// Reads a cluster's id as `init` and `status` print it.
@@ -46,6 +59,8 @@ fn claim(dir: &Path) -> Result<Unfinished, Failure> {
 fn begin(dir: &Unfinished, settings: &Settings, data_shards: u16) -> Result<Restoration, Failure> {
     new_cluster(settings).expect_support(Capability::Backups.format()).map_err(failed)?;
     let store = dir.open(&node::store_options(&settings.storage)).map_err(failed)?;
+    // The format decides how the store keeps large values.
+    store.raise_format(new_cluster(settings).format).map_err(failed)?;
     Restoration::begin(Arc::new(store), data_shards, settings.storage.min_free_bytes).map_err(failed)
 }
 

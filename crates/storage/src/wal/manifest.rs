@@ -1,11 +1,12 @@
-//! Reads what RocksDB's manifest says about the write-ahead logs.
+//! Reads what RocksDB's manifest says about the write-ahead logs, and takes table files out of a copy's manifest.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 
-use super::records::read_records;
+use super::records::{append_record, read_records};
+use crate::Family;
 
 #[derive(Default)]
 pub(super) struct Manifest {
@@ -60,6 +61,33 @@ impl Manifest {
     }
 }
 
+pub(crate) struct TableFile {
+    pub family: Family,
+    pub level: u64,
+    pub number: u64,
+}
+
+impl TableFile {
+    pub(crate) fn name(&self) -> String {
+        format!("{:06}.sst", self.number)
+    }
+
+    /// Appends an edit that deletes the file to the manifest of a closed store.
+    pub(crate) fn strike_out(&self, dir: &Path) -> io::Result<()> {
+        const DELETED_FILE: u64 = 6;
+        const COLUMN_FAMILY: u64 = 200;
+        let mut edit = Vec::new();
+        for mut value in [DELETED_FILE, self.level, self.number, COLUMN_FAMILY, self.family.id().into()] {
+            while value >= 0x80 {
+                edit.push(value as u8 | 0x80);
+                value >>= 7;
+            }
+            edit.push(value as u8);
+        }
+        append_record(&mut File::options().append(true).open(dir.join(Manifest::current(dir)?))?, &edit)
+    }
+}
+
 fn prefixed<'b>(bytes: &mut &'b [u8]) -> Option<&'b [u8]> {
     let length = usize::try_from(varint(bytes)?).ok()?;
     let (content, rest) = bytes.split_at_checked(length)?;
@@ -67,7 +95,7 @@ fn prefixed<'b>(bytes: &mut &'b [u8]) -> Option<&'b [u8]> {
     Some(content)
 }
 
-fn varint(bytes: &mut &[u8]) -> Option<u64> {
+pub(crate) fn varint(bytes: &mut &[u8]) -> Option<u64> {
     let mut value = 0;
     for shift in (0..64).step_by(7) {
         let (byte, rest) = bytes.split_first()?;

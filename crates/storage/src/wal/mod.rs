@@ -4,11 +4,11 @@
 //! damage, which does. The [`mark`] tells them apart. The [`marker`] keeps it up to date while the store is open, and
 //! [`opening`] compares the logs with it.
 
-mod manifest;
+pub(crate) mod manifest;
 pub(crate) mod mark;
 pub(crate) mod marker;
 pub(crate) mod opening;
-mod records;
+pub(crate) mod records;
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};

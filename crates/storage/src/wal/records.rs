@@ -1,7 +1,7 @@
-//! Reads the records of RocksDB's write-ahead logs and of its manifest.
+//! Reads and writes the records of RocksDB's write-ahead logs and of its manifest.
 
 use std::fs::File;
-use std::io::{self, Read as _};
+use std::io::{self, Read as _, Write as _};
 
 /// The logs and the manifest share one format (RocksDB's `db/log_format.h`). A file consists of blocks of this size.
 /// Each record has a header with its checksum, length and type, and a record that doesn't fit into a block is split
@@ -79,6 +79,21 @@ pub(super) fn read_records(mut file: File, keep: usize, visit: &mut dyn FnMut(&[
     }
 }
 
+/// Appends a record that is shorter than a block.
+pub(super) fn append_record(file: &mut File, record: &[u8]) -> io::Result<()> {
+    let fragment = |kind: u8, part: &[u8]| {
+        let typed = [&[kind], part].concat();
+        [&masked(crc32c::crc32c(&typed)).to_le_bytes()[..], &(part.len() as u16).to_le_bytes(), &typed].concat()
+    };
+    let left = BLOCK - file.metadata()?.len() as usize % BLOCK;
+    let parts = match left.checked_sub(HEADER) {
+        None => [vec![0; left], fragment(FULL, record)],
+        Some(fits) if fits < record.len() => [fragment(FIRST, &record[..fits]), fragment(LAST, &record[fits..])],
+        Some(_) => [Vec::new(), fragment(FULL, record)],
+    };
+    file.write_all(&parts.concat())
+}
+
 fn is_sound(block: &[u8], at: usize) -> bool {
     let record = block.get(at + HEADER - 1..at + HEADER + length(block, at));
     record.is_some_and(|record| masked(crc32c::crc32c(record)).to_le_bytes() == block[at..at + 4])
@@ -89,7 +104,7 @@ fn length(block: &[u8], at: usize) -> usize {
 }
 
 /// Masks a checksum in the way that RocksDB does before storing it.
-fn masked(checksum: u32) -> u32 {
+pub(crate) fn masked(checksum: u32) -> u32 {
     checksum.rotate_right(15).wrapping_add(0xa282_ead8)
 }
 
@@ -101,4 +116,15 @@ fn hole(block: &[u8], at: usize) -> Option<usize> {
     let pages = (at / PAGE * PAGE..end).step_by(PAGE);
     let mut parts = pages.map(|page| (page.max(at), (page + PAGE).min(block.len())));
     parts.find(|(from, to)| block[*from..*to].iter().all(|byte| *byte == 0)).map(|(from, _)| from)
+}
+
+#[test]
+fn appended_records_are_read_again_wherever_a_block_ends() {
+    for first in BLOCK - 40..=BLOCK - HEADER {
+        let (mut file, mut read) = (tempfile::NamedTempFile::new().unwrap(), Vec::new());
+        let records = [vec![1; first], vec![2; 9], vec![3; 9]];
+        records.iter().for_each(|record| append_record(file.as_file_mut(), record).unwrap());
+        read_records(file.reopen().unwrap(), usize::MAX, &mut |record| read.push(record.to_vec())).unwrap();
+        assert_eq!(read, records);
+    }
 }

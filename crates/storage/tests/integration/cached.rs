@@ -68,7 +68,7 @@ fn a_cold_cache_gives_no_wrong_answer_and_learns_from_ordinary_reads() {
     }
 
     let store = open(many);
-    assert_eq!(store.reclaim(Family::State, &[]), None);
+    store.compact(Family::State);
     drop(store);
     let (store, mut reads) = (open(many), 0);
     for key in keys.clone().skip(1).step_by(2).map(u32::to_be_bytes) {

@@ -5,16 +5,24 @@ use std::path::Path;
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
+use onceward_core::format::Format;
 use onceward_storage::{Family, RocksStore, StorageError, Store, StoreOptions, WriteSet};
 use tempfile::tempdir;
 
 use crate::engine::{append, count, killed, newest, open};
+use crate::space::noise;
 
-/// Leaves 100 writes in table files, and 200 in the log.
+/// Leaves 100 writes in table and blob files, and 200 in the log.
 fn write_and_close(dir: &Path) {
     for indexes in [0..100, 100..300] {
         let store = open(dir).unwrap();
-        indexes.for_each(|index| append(&store, index));
+        store.raise_format(Format::NEWEST).unwrap();
+        for index in indexes {
+            let (mut set, value) = (WriteSet::new(), value_of(index));
+            set.put(Family::RaftLog, index.to_be_bytes(), &value);
+            set.put(Family::State, index.to_be_bytes(), &value);
+            store.write(&set).unwrap();
+        }
     }
 }
 
@@ -165,14 +173,41 @@ fn a_log_that_is_deleted_or_cut_under_an_open_store_is_saved_from_memory() {
 
 #[test]
 fn a_read_that_meets_damage_reports_it_whatever_its_caller_does() {
-    let dir = tempdir().unwrap();
-    write_and_close(dir.path());
-    let table = newest(dir.path(), "sst");
-    let mut bytes = fs::read(&table).unwrap();
-    bytes[5] ^= 1;
-    fs::write(&table, bytes).unwrap();
-    let (store, (report, reported)) = (open(dir.path()).unwrap(), mpsc::channel());
-    store.report_to(Arc::new(move |error| report.send(error).unwrap()));
-    assert_eq!(count_all(store).unwrap_err(), reported.try_recv().unwrap());
-    assert_eq!(open(dir.path()).unwrap().damaged_file(), table.to_str());
+    for (extension, offset) in [("sst", 5), ("blob", 500)] {
+        let dir = tempdir().unwrap();
+        write_and_close(dir.path());
+        let table = newest(dir.path(), extension);
+        let mut bytes = fs::read(&table).unwrap();
+        bytes[offset] ^= 1;
+        fs::write(&table, bytes).unwrap();
+        let (store, (report, reported)) = (open(dir.path()).unwrap(), mpsc::channel());
+        store.report_to(Arc::new(move |error| report.send(error).unwrap()));
+        assert_eq!(count_all(store).unwrap_err(), reported.try_recv().unwrap());
+        assert_eq!(open(dir.path()).unwrap().damaged_file(), table.to_str());
+    }
+}
+
+#[test]
+fn a_power_loss_among_large_values_leaves_whole_writes_although_a_blob_file_is_unfinished() {
+    let original = tempdir().unwrap();
+    write_and_close(original.path());
+    let (log, blobs) = (newest(original.path(), "log"), fs::read(newest(original.path(), "blob")).unwrap());
+    let (bytes, mut kept) = (fs::read(&log).unwrap(), 100);
+    for page in (0..bytes.len() / 4_096).step_by(3) {
+        let (dir, mut bytes) = (tempdir().unwrap(), bytes.clone());
+        killed(original.path(), dir.path());
+        bytes[page * 4_096..][..4_096].fill(0);
+        fs::write(dir.path().join(log.file_name().unwrap()), bytes).unwrap();
+        fs::write(dir.path().join("000099.blob"), &blobs[..blobs.len() / 2]).unwrap();
+        let store = open(dir.path()).unwrap();
+        let rows = store.scan(Family::State, &[], &[255], usize::MAX, usize::MAX).unwrap();
+        assert!(rows.len() >= kept && rows.len() == count(&store, Family::RaftLog), "page {page}");
+        assert!((0..).zip(&rows).all(|(index, (_, found))| *found == value_of(index)), "page {page}");
+        kept = rows.len();
+    }
+    assert!(kept > 250);
+}
+
+fn value_of(index: u64) -> Vec<u8> {
+    noise(index, if index.is_multiple_of(10) { 5_000 } else { 64 })
 }

@@ -5,9 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use bytes::Bytes;
 use onceward_core::cluster::ShardId;
-use onceward_storage::limits::RECLAIM_BYTES;
 use onceward_storage::{Family, RocksStore, StorageError, Store, StoreOptions, WriteSet, keys};
 use tempfile::tempdir;
 
@@ -294,40 +292,4 @@ fn stats_count_what_was_done() {
     assert_eq!((stats.writes, stats.syncs), (5, 1));
     assert!(stats.bytes_written > 500 && stats.memtable_bytes > 0);
     assert_eq!(stats.family(Family::RaftLog).rows_estimate, 5);
-}
-
-#[test]
-fn the_room_of_deleted_rows_comes_back_piece_by_piece() {
-    let dir = tempdir().unwrap();
-    let store = open(dir.path()).unwrap();
-    let mut seed = 1_u64;
-    let mut noise = || {
-        seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (seed >> 56) as u8
-    };
-    let row: Vec<u8> = std::iter::repeat_with(&mut noise).take(1 << 20).collect();
-    let rows = 3 * RECLAIM_BYTES as u64 / row.len() as u64;
-    let change = |index: u64, value: Option<&[u8]>| {
-        let mut set = WriteSet::new();
-        match value {
-            Some(value) => set.put(Family::State, index.to_be_bytes(), value),
-            None => set.delete(Family::State, index.to_be_bytes()),
-        }
-        store.write(&set).unwrap();
-    };
-    let reclaim = || {
-        let next = |from: &Bytes| store.reclaim(Family::State, from);
-        std::iter::successors(Some(Bytes::new()), next).count()
-    };
-    let tables = || {
-        let files = fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().path());
-        let tables = files.filter(|path| path.extension().is_some_and(|extension| extension == "sst"));
-        tables.map(|path| path.metadata().map_or(0, |file| file.len() as usize)).sum::<usize>()
-    };
-    (0..rows).for_each(|index| change(index, Some(&row)));
-    assert!(reclaim() > 1 && tables() > 2 * RECLAIM_BYTES);
-    (1..rows).for_each(|index| change(index, None));
-    reclaim();
-    assert!(tables() < RECLAIM_BYTES / 8, "{} bytes are left of one row", tables());
-    assert_eq!(count(&store, Family::State), 1);
 }

@@ -7,5 +7,6 @@ mod damage;
 mod disks;
 mod engine;
 mod snapshots;
+mod space;
 mod state;
 mod writer;

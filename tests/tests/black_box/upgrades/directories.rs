@@ -16,11 +16,12 @@ use onceward_tests::{
     cluster::Cluster,
     providers::{GITHUB_ID, GITHUB_SIGNATURE, github},
     receiver::Receiver,
+    wall_clocks::WallClocks,
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::{WAIT_MAX, command, growing, until, wall_clocks::WallClocks};
+use crate::{WAIT_MAX, command, growing, until};
 
 /// These fields count down, so they depend on the moment of the call.
 const COUNTDOWNS: [&str; 3] = ["reset_after_ms", "retry_after_ms", "reset_ms"];

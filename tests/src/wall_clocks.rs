@@ -1,5 +1,7 @@
 //! Moves the wall clocks of nodes with libfaketime, which leaves the monotonic clocks alone.
 
+#![allow(clippy::unwrap_used, reason = "a test may panic")]
+
 use std::{
     fs,
     path::{Path, PathBuf},
@@ -7,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use onceward_tests::{
+use crate::{
     cluster::{Builder, Cluster},
     prerequisites::skip,
 };
@@ -15,6 +17,12 @@ use onceward_tests::{
 /// The offsets of the nodes' wall clocks, in one file each.
 pub struct WallClocks {
     dir: tempfile::TempDir,
+}
+
+impl Default for WallClocks {
+    fn default() -> WallClocks {
+        WallClocks::new()
+    }
 }
 
 impl WallClocks {
@@ -46,7 +54,7 @@ impl WallClocks {
     }
 
     pub fn builder_of(&self, nodes: u16) -> Builder {
-        let library = library();
+        let library = library().expect("libfaketime (Debian's package of that name); scripts/test installs it");
         let mut builder = Cluster::builder().nodes(nodes);
         for node in 1..=nodes {
             builder = builder
@@ -75,6 +83,21 @@ impl WallClocks {
         for node in cluster.ids() {
             cluster.node(node).run_by(prefix.iter().map(|word| (*word).to_owned()).collect());
         }
+        true
+    }
+
+    /// Restarts a cluster with real clocks as if it had been off for so many days. Returns false if this machine can't
+    /// show that.
+    pub async fn pass_days(&self, cluster: &mut Cluster, days: u64) -> bool {
+        let Some(library) = library().filter(|_| self.power_off(cluster)) else { return false };
+        for id in cluster.ids() {
+            let node = cluster.node(id);
+            node.env("LD_PRELOAD", library.to_str().unwrap());
+            node.env("FAKETIME", &format!("+{days}d"));
+            node.env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
+        }
+        cluster.start_all();
+        cluster.wait_all_ready().await;
         true
     }
 
@@ -111,11 +134,10 @@ impl Drop for WallClocks {
     }
 }
 
-fn library() -> PathBuf {
-    let found = fs::read_dir("/usr/lib")
-        .unwrap()
+fn library() -> Option<PathBuf> {
+    fs::read_dir("/usr/lib")
+        .ok()?
         .flatten()
         .map(|entry| entry.path().join("faketime/libfaketimeMT.so.1"))
-        .find(|path| path.exists());
-    found.expect("libfaketime (Debian's package of that name); scripts/test installs it")
+        .find(|path| path.exists())
 }

@@ -1,0 +1,136 @@
+//! The scenario of messages that pile up, and then expire.
+
+use std::{
+    cell::{Cell, RefCell},
+    rc::Rc,
+    time::{Duration, Instant},
+};
+
+use anyhow::Context;
+use hdrhistogram::Histogram;
+use onceward_tests::{
+    cluster::Cluster,
+    process_stats::{cpu_time, peak_resident_bytes, written_bytes},
+    wall_clocks::WallClocks,
+};
+use tokio::{
+    task::{JoinSet, LocalSet},
+    time::sleep,
+};
+
+use super::{
+    publishing::{Apps, OUTSTANDING_MAX, Publisher, Through, drain},
+    receiver::{self, Board},
+    report,
+};
+use crate::{options::Options, systems::onceward::Target};
+
+const STEPS: u32 = 10;
+/// Longer than any retention.
+const DAYS_OFF: u64 = 3_700;
+/// The disks count as settled when they have not shrunk for this many times `--seconds`.
+const SETTLED_AFTER: u32 = 10;
+
+pub async fn growth(target: &mut Target, options: &Options, connections: usize) -> anyhow::Result<()> {
+    target.own().context("it needs a cluster of its own, without --url")?;
+    let Options { messages, message_bytes, .. } = *options;
+    report::heading(
+        "growth",
+        &format!("{messages} messages of {message_bytes} bytes, each delivered; the most of any node"),
+    );
+    println!("| stored | messages/s | p99 ms | µs of CPU each | kB written each | peak MiB of memory | MB on disk |");
+    println!("|---|---|---|---|---|---|---|");
+    let measuring = async {
+        let board = Rc::new(Board::new(1));
+        let mut apps = Apps::make(target, options.endpoints, 1, &receiver::listen(board.clone()).await?).await;
+        apps.invoice_bytes = Some(message_bytes);
+        let (apps, count) = (Rc::new(apps), messages.div_ceil(STEPS));
+        for step in 1..=STEPS {
+            println!("| {} | {} |", step * count, publish(target, connections, &apps, &board, count).await);
+        }
+        let (clocks, cluster) = (WallClocks::new(), target.own_mut().expect("it has one"));
+        if !clocks.pass_days(cluster, DAYS_OFF).await {
+            report::line("their expiry is left out", "it needs libfaketime, and root or user namespaces");
+            return Ok(());
+        }
+        let (expired, shrunk) = expire(cluster, STEPS * count, options.length() * SETTLED_AFTER).await;
+        let written_kb = most(cluster, written_bytes) as f64 / 1e3 / f64::from(STEPS * count);
+        println!("| all expired | – | – | – | {written_kb:.1} | {} |", sizes(cluster));
+        println!("| {count} again | {} |", publish(target, connections, &apps, &board, count).await);
+        report::line(
+            "expired, disks settled",
+            format!("after {:.0} s, {:.0} s", expired.as_secs_f64(), shrunk.as_secs_f64()),
+        );
+        target.own_mut().expect("it has one").kill_all();
+        Ok(())
+    };
+    LocalSet::new().run_until(measuring).await
+}
+
+/// Publishes messages as fast as they are delivered, and returns the cells of a row.
+async fn publish(target: &Target, connections: usize, apps: &Rc<Apps>, board: &Rc<Board>, count: u32) -> String {
+    let cluster = target.own().expect("it has one");
+    let used =
+        || Vec::from_iter(cluster.pids().into_iter().map(|pid| [cpu_time(pid).as_micros() as u64, written_bytes(pid)]));
+    let latency_us = Rc::new(RefCell::new(Histogram::<u64>::new(3).expect("three digits are allowed")));
+    let (before, began, left, mut publishers) = (used(), Instant::now(), Rc::new(Cell::new(count)), JoinSet::new());
+    for _ in 0..connections {
+        let (apps, board, left, latency_us) = (apps.clone(), board.clone(), left.clone(), latency_us.clone());
+        let mut publisher = Publisher::open(target, Through::Leader).await;
+        publishers.spawn_local(async move {
+            while left.replace(left.get().saturating_sub(1)) > 0 {
+                while board.outstanding() >= OUTSTANDING_MAX {
+                    board.progress().await;
+                }
+                let sent = Instant::now();
+                while !publisher.publish(&apps, &board).await {
+                    assert!(sent.elapsed() < Duration::from_secs(60), "the cluster accepts no message");
+                }
+                *latency_us.borrow_mut() += sent.elapsed().as_micros() as u64;
+            }
+        });
+    }
+    publishers.join_all().await;
+    drain(board).await;
+    let (rate, after) = (f64::from(count) / began.elapsed().as_secs_f64(), used());
+    let [cpu_us, written] = [0, 1].map(|what| {
+        before.iter().zip(&after).map(|(before, after)| after[what] - before[what]).max().unwrap_or(0) as f64
+            / f64::from(count)
+    });
+    let p99_ms = latency_us.borrow().value_at_quantile(0.99) as f64 / 1e3;
+    format!("{rate:.0} | {p99_ms:.0} | {cpu_us:.0} | {:.1} | {}", written / 1e3, sizes(cluster))
+}
+
+/// Returns how long it took until the messages had expired, and until the disks shrank for the last time.
+async fn expire(cluster: &Cluster, messages: u32, settled_after: Duration) -> (Duration, Duration) {
+    let began = Instant::now();
+    let (mut expired, mut shrunk) = ((0.0, Duration::ZERO), (u64::MAX, Duration::ZERO));
+    while began.elapsed() < expired.1.max(shrunk.1) + settled_after {
+        let mut rows = 0.0;
+        for api in cluster.apis() {
+            rows += api.metric("onceward_rows_expired_total").await;
+        }
+        if rows > expired.0 {
+            expired = (rows, began.elapsed());
+        }
+        let megabytes = disk_mb(cluster);
+        shrunk = (megabytes, if megabytes < shrunk.0 { began.elapsed() } else { shrunk.1 });
+        sleep(Duration::from_secs(1)).await;
+    }
+    if expired.0 < f64::from(messages) {
+        report::line("not counted as expired", f64::from(messages) - expired.0);
+    }
+    (expired.1, shrunk.1)
+}
+
+fn sizes(cluster: &Cluster) -> String {
+    format!("{} | {}", most(cluster, peak_resident_bytes) >> 20, disk_mb(cluster))
+}
+
+fn most(cluster: &Cluster, of_process: fn(u32) -> u64) -> u64 {
+    cluster.pids().into_iter().map(of_process).max().unwrap_or(0)
+}
+
+fn disk_mb(cluster: &Cluster) -> u64 {
+    cluster.ids().map(|id| cluster.data_bytes(id)).max().unwrap_or(0) / 1_000_000
+}

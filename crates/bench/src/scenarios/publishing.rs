@@ -1,0 +1,169 @@
+//! The applications and the publishers of the scenarios with webhooks.
+
+use std::time::{Duration, Instant, SystemTime};
+
+use onceward_tests::providers::stripe;
+use reqwest::Method;
+use serde_json::{Value, json};
+
+use super::{
+    receiver::{Board, NUMBER_MARK},
+    report,
+};
+use crate::{
+    bodies,
+    connection::{Connection, post},
+    idempotency::{noise, run_id},
+    systems::onceward::Target,
+};
+
+/// How many deliveries may be outstanding at the sustained maximum. Messages that are published faster are not
+/// sustained.
+pub const OUTSTANDING_MAX: usize = 1_000;
+/// The size of a payload without its number.
+pub const PAYLOAD_BYTES: usize = 200;
+/// Nodes close idle connections, so one that was not used for this long is opened again.
+const IDLE_MAX: Duration = Duration::from_secs(20);
+pub const SECRET: &str = "whsec_bench";
+
+/// Which node a message is sent to.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Through {
+    /// The leader of its application's shard, as the clients do.
+    Leader,
+    /// Each node in turn, as a load balancer does.
+    AnyNode,
+    /// The gates of each node in turn. The message comes as a webhook from Stripe.
+    AnyGate,
+}
+
+/// The applications that get messages in turn.
+pub struct Apps {
+    run: u64,
+    pub count: u32,
+    payload: String,
+    /// With this, each message has an event id and an invoice of this size instead.
+    pub invoice_bytes: Option<usize>,
+    /// The place of each application's leader among the nodes.
+    pub leaders: Vec<usize>,
+}
+
+/// A publisher's connections, one to each node.
+pub struct Publisher {
+    /// Each with the time of its last use.
+    connections: Vec<(Connection, Instant)>,
+    addresses: Vec<String>,
+    through: Through,
+}
+
+impl Apps {
+    pub fn path(&self, turn: usize) -> String {
+        format!("bench-{:x}-{}", self.run, turn as u32 % self.count)
+    }
+
+    /// Creates the applications, each with this many endpoints.
+    pub async fn make(target: &Target, count: u32, endpoints: u32, url: &str) -> Apps {
+        let payload = noise(1, PAYLOAD_BYTES, b"0123456789abcdefghijklmnopqrstuvwxyz");
+        let mut apps = Apps { run: run_id(), count, payload, invoice_bytes: None, leaders: Vec::new() };
+        for turn in 0..count as usize {
+            let app = apps.path(turn);
+            call(target, Method::POST, "/app", &json!({ "name": app, "uid": app })).await;
+            for copy in 0..endpoints {
+                let body = json!({ "url": format!("{url}{copy}") });
+                call(target, Method::POST, &format!("/app/{app}/endpoint"), &body).await;
+            }
+            apps.leaders.push(leader(target, &app).await);
+        }
+        apps
+    }
+
+    fn message(&self, number: usize, through: Through) -> Vec<u8> {
+        let (content, event_id) = match self.invoice_bytes {
+            Some(bytes) => (bodies::plain(number as u32, bytes), format!(",\"eventId\":\"evt_{number}\"")),
+            None => (format!("\"{}\"", self.payload), String::new()),
+        };
+        let payload = format!("{NUMBER_MARK}{number:09}\",\"text\":{content}}}");
+        if through == Through::AnyGate {
+            let event = format!("{{\"id\":\"evt_{number}\",\"type\":\"bench\",\"data\":{payload}}}");
+            let now_s = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+            let (host, signature) = (self.path(number), stripe(SECRET, now_s, event.as_bytes()));
+            let headers = format!("host: {host}\r\nstripe-signature: {signature}\r\ncontent-type: application/json");
+            return format!("POST /0 HTTP/1.1\r\n{headers}\r\ncontent-length: {}\r\n\r\n{event}", event.len())
+                .into_bytes();
+        }
+        let path = format!("/api/v1/app/{}/msg", self.path(number));
+        post(&path, &format!("{{\"eventType\":\"bench\"{event_id},\"payload\":{payload}}}"))
+    }
+}
+
+/// The place of the node that leads the shard of this application.
+async fn leader(target: &Target, app: &str) -> usize {
+    for (place, api) in target.apis.iter().enumerate() {
+        let answer = api.webhooks_get(&format!("/app/{app}")).await.expect_status(200);
+        if answer.header("onceward-leader").is_none() {
+            return place;
+        }
+    }
+    0
+}
+
+async fn connect(address: &str) -> (Connection, Instant) {
+    (Connection::open(address).await.expect("every node listens"), Instant::now())
+}
+
+impl Publisher {
+    pub async fn open(target: &Target, through: Through) -> Publisher {
+        let addresses = match (through, target.own()) {
+            (Through::AnyGate, Some(cluster)) => {
+                cluster.gates().iter().map(|gate| gate.url.trim_start_matches("http://").to_owned()).collect()
+            }
+            _ => target.addresses.clone(),
+        };
+        let mut connections = Vec::new();
+        for address in &addresses {
+            connections.push(connect(address).await);
+        }
+        Publisher { connections, addresses, through }
+    }
+
+    /// Returns whether the message was accepted.
+    pub async fn publish(&mut self, apps: &Apps, board: &Board) -> bool {
+        let number = board.publish();
+        let place = match self.through {
+            Through::Leader => apps.leaders[number % apps.leaders.len()],
+            Through::AnyNode | Through::AnyGate => number % self.connections.len(),
+        };
+        if self.connections[place].1.elapsed() > IDLE_MAX {
+            self.connections[place] = connect(&self.addresses[place]).await;
+        }
+        let (connection, used) = &mut self.connections[place];
+        *used = Instant::now();
+        let accepted = matches!(connection.call(&apps.message(number, self.through)).await, Ok(200 | 202));
+        if !accepted {
+            board.withdraw(number);
+        }
+        accepted
+    }
+}
+
+/// Changes something, without which there is nothing to measure.
+pub async fn call(target: &Target, method: Method, path: &str, body: &Value) {
+    let answer = target.client.request(method, &format!("/api/v1{path}"), Some(body)).await;
+    answer.and_then(|answer| answer.expect(&[200, 201, 202])).unwrap_or_else(|error| panic!("{path}: {error}"));
+}
+
+/// Waits until nothing is outstanding, or until it gets no less. New messages may come and go meanwhile.
+pub async fn drain(board: &Board) {
+    const SILENCE_MAX: Duration = Duration::from_secs(10);
+    while board.outstanding() > 0 {
+        let before = board.outstanding();
+        let gets_less = async {
+            while board.outstanding() >= before {
+                board.progress().await;
+            }
+        };
+        if tokio::time::timeout(SILENCE_MAX, gets_less).await.is_err() {
+            return report::line("never delivered", board.outstanding());
+        }
+    }
+}

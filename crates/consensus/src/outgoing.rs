@@ -1,0 +1,58 @@
+//! The snapshots that a leader is sending: their pace, and how far they have come.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Mutex, MutexGuard,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use onceward_core::cluster::MemberId;
+
+pub(crate) struct Outgoing {
+    move_bytes_per_s: AtomicU64,
+    sent_bytes: Mutex<BTreeMap<MemberId, u64>>,
+}
+
+/// One snapshot. It counts as under way until this is dropped.
+pub(crate) struct Sending<'o> {
+    outgoing: &'o Outgoing,
+    to: MemberId,
+}
+
+impl Outgoing {
+    pub(crate) fn new(move_bytes_per_s: u64) -> Outgoing {
+        Outgoing { move_bytes_per_s: move_bytes_per_s.into(), sent_bytes: Mutex::default() }
+    }
+
+    pub(crate) fn set_pace(&self, move_bytes_per_s: u64) {
+        self.move_bytes_per_s.store(move_bytes_per_s, Ordering::Relaxed);
+    }
+
+    /// Returns how long a move must take for this many bytes.
+    pub(crate) fn paced(&self, bytes: u64) -> Duration {
+        Duration::from_secs_f64(bytes as f64 / self.move_bytes_per_s.load(Ordering::Relaxed) as f64)
+    }
+
+    pub(crate) fn begin(&self, to: MemberId) -> Sending<'_> {
+        Sending { outgoing: self, to }
+    }
+
+    pub(crate) fn sent_bytes(&self) -> MutexGuard<'_, BTreeMap<MemberId, u64>> {
+        self.sent_bytes.lock().expect("no code panics while it holds the counts")
+    }
+}
+
+impl Sending<'_> {
+    pub(crate) fn reach(&self, offset: u64) {
+        self.outgoing.sent_bytes().insert(self.to, offset);
+    }
+}
+
+impl Drop for Sending<'_> {
+    fn drop(&mut self) {
+        self.outgoing.sent_bytes().remove(&self.to);
+    }
+}

@@ -1,0 +1,91 @@
+//! Loads the shards of a backup, one on each core, and shows the progress.
+
+use std::{
+    cmp::Reverse,
+    num::NonZero,
+    sync::{
+        OnceLock,
+        atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
+    },
+    thread,
+    time::{Duration, Instant},
+};
+
+use onceward_backup::{Backup, ShardFile};
+use onceward_shard::Restoration;
+use tokio::{runtime::Handle, task::block_in_place};
+use tokio_util::sync::CancellationToken;
+
+use super::{failed, unless_stopped};
+use crate::process::Failure;
+
+/// More threads would only wait for the store, which takes one write at a time.
+const THREADS_MAX: usize = 8;
+const PROGRESS_EVERY: Duration = Duration::from_secs(5);
+
+/// Loads all shards as they are, and compares their hashes with those that the old cluster computed. When it returns,
+/// nothing writes to the store any more.
+pub(super) fn load_shards(backup: &Backup, restoration: &Restoration) -> Result<(), Failure> {
+    let mut files = Vec::from_iter(&backup.manifest.shards);
+    files.sort_by_key(|file| Reverse(file.bytes));
+    let (taken, progress) = (AtomicUsize::new(0), Progress::new(files.iter().map(|file| file.bytes).sum()));
+    let load_some = async || {
+        while let Some(file) = files.get(taken.fetch_add(1, Relaxed)) {
+            load_shard(backup, file, restoration, &progress).await?;
+        }
+        Ok(())
+    };
+    let (runtime, others, failure) = (Handle::current(), CancellationToken::new(), OnceLock::new());
+    let work = || {
+        if let Some(Err(error)) = runtime.block_on(others.run_until_cancelled(unless_stopped(load_some()))) {
+            failure.get_or_init(|| error);
+            others.cancel();
+        }
+    };
+    let threads = thread::available_parallelism().map_or(1, NonZero::get).min(THREADS_MAX);
+    block_in_place(|| thread::scope(|scope| (0..threads).for_each(|_| drop(scope.spawn(work)))));
+    failure.into_inner().map_or(Ok(()), Err)
+}
+
+async fn load_shard(backup: &Backup, file: &ShardFile, into: &Restoration, progress: &Progress) -> Result<(), Failure> {
+    let (manifest, shard) = (&backup.manifest, file.shard);
+    let of_shard = |error| failed(format!("shard {shard} of the backup {}: {error}", manifest.id));
+    let (mut pieces, mut loading) = (backup.pieces(shard).await.map_err(failed)?, into.load(shard).map_err(failed)?);
+    while let Some(piece) = pieces.next().await.map_err(failed)? {
+        loading.take(&piece).map_err(of_shard)?;
+        progress.add(piece.len() as u64);
+    }
+    let hash = loading.finish().map_err(of_shard)?.to_string();
+    if hash != file.hash {
+        let expected = &file.hash;
+        return Err(failed(format!(
+            "the backup is damaged: shard {shard} has the hash {hash}, and should have {expected}"
+        )));
+    }
+    eprintln!("shard {shard} of {}: {} rows at entry {}, hash {hash}", manifest.data_shards, file.rows, file.index);
+    Ok(())
+}
+
+struct Progress {
+    began: Instant,
+    total_bytes: u64,
+    loaded_bytes: AtomicU64,
+    /// How many intervals had passed at the last line.
+    shown: AtomicU64,
+}
+
+impl Progress {
+    fn new(total_bytes: u64) -> Progress {
+        Progress { began: Instant::now(), total_bytes, loaded_bytes: 0.into(), shown: 0.into() }
+    }
+
+    fn add(&self, bytes: u64) {
+        let (loaded, seconds) = (self.loaded_bytes.fetch_add(bytes, Relaxed) + bytes, self.began.elapsed().as_secs());
+        let interval = seconds / PROGRESS_EVERY.as_secs();
+        if self.shown.fetch_max(interval, Relaxed) < interval {
+            let left_s = self.total_bytes.saturating_sub(loaded) / (loaded / seconds).max(1);
+            let [loaded, total] = [loaded, self.total_bytes].map(|bytes| bytes.div_ceil(1 << 20));
+            eprintln!("loaded {loaded} of {total} MiB in {seconds} s, about {left_s} s left");
+        }
+    }
+}

@@ -1,0 +1,142 @@
+//! Reads RocksDB's blob files (`db/blob/blob_log_format.h`), because it doesn't say which keys a file has.
+//!
+//! A file has a header, records in key order, and a footer. What is read here never becomes the value of a row.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::{self, BufReader, Read};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+use crate::wal::{manifest::varint, records::masked};
+use crate::{Family, StorageError};
+
+/// A file begins with this.
+const MAGIC: [u8; 4] = 2_395_959_u32.to_le_bytes();
+const HEADER_BYTES: usize = 30;
+const FOOTER_BYTES: usize = 32;
+const FRAME_BYTES: u64 = (HEADER_BYTES + FOOTER_BYTES) as u64;
+/// The lengths of key and value, an unused time, and the checksums of those three and of the rest.
+const RECORD_HEAD_BYTES: usize = 32;
+const READ_BYTES: usize = 256 << 10;
+
+/// A blob file as the engine lists it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct BlobFile {
+    pub number: u64,
+    /// The size of all records.
+    pub bytes: u64,
+    /// The size of the records that no table file refers to.
+    pub garbage_bytes: u64,
+}
+
+impl BlobFile {
+    /// Parses a line of the property `rocksdb.sstables`.
+    pub(super) fn parse(line: &str) -> Option<BlobFile> {
+        let field = |name| line.split_once(name)?.1.split(' ').next()?.parse().ok();
+        Some(BlobFile {
+            number: field("blob_file_number: ")?,
+            bytes: field("total_blob_bytes: ")?,
+            garbage_bytes: field("garbage_blob_bytes: ")?,
+        })
+    }
+
+    /// Refuses a file that is missing or cut. The engine does that only for table files.
+    pub(super) fn expect_whole(&self, dir: &Path) -> Result<(), StorageError> {
+        let (file, expected) = (path(dir, self.number), self.bytes + FRAME_BYTES);
+        let detail = match fs::metadata(&file) {
+            Ok(found) if found.len() == expected => return Ok(()),
+            Ok(found) => format!("it has {} bytes instead of {expected}", found.len()),
+            Err(error) => error.to_string(),
+        };
+        Err(StorageError::Corrupt { place: file.display().to_string(), detail })
+    }
+}
+
+pub(super) fn path(dir: &Path, number: u64) -> PathBuf {
+    dir.join(format!("{number:06}.blob"))
+}
+
+/// Returns the numbers of a directory's blob files, including those that are being written.
+pub(super) fn numbers(dir: &Path) -> io::Result<BTreeSet<u64>> {
+    let number = |entry: fs::DirEntry| entry.file_name().to_str()?.strip_suffix(".blob")?.parse().ok();
+    fs::read_dir(dir)?.filter_map(|entry| entry.map(number).transpose()).collect()
+}
+
+/// A reader of the records in one file.
+pub(super) struct Records {
+    pub family: Family,
+    is_compressed: bool,
+    rest: io::Take<BufReader<File>>,
+    buffer: Vec<u8>,
+}
+
+pub(super) struct Record<'r> {
+    pub key: &'r [u8],
+    stored: &'r [u8],
+    is_compressed: bool,
+}
+
+impl Records {
+    /// Fails if the file is damaged or still being written.
+    pub(super) fn open(dir: &Path, number: u64) -> io::Result<Records> {
+        let (mut file, mut header, mut footer) = (File::open(path(dir, number))?, [0; HEADER_BYTES], [0; FOOTER_BYTES]);
+        let bytes = file.metadata()?.len().checked_sub(FRAME_BYTES).ok_or(io::ErrorKind::InvalidData)?;
+        file.read_exact(&mut header)?;
+        file.read_exact_at(&mut footer, HEADER_BYTES as u64 + bytes)?;
+        verify(&footer[..28], &footer[28..])?;
+        let family = Family::ALL.into_iter().find(|family| header[8..12] == family.id().to_le_bytes());
+        Ok(Records {
+            family: family.filter(|_| header.starts_with(&MAGIC)).ok_or(io::ErrorKind::InvalidData)?,
+            is_compressed: header[13] != 0,
+            rest: BufReader::with_capacity(READ_BYTES, file).take(bytes),
+            buffer: Vec::new(),
+        })
+    }
+
+    pub(super) fn next(&mut self) -> io::Result<Option<Record<'_>>> {
+        if self.rest.limit() == 0 {
+            return Ok(None);
+        }
+        let mut head = [0; RECORD_HEAD_BYTES];
+        self.rest.read_exact(&mut head)?;
+        verify(&head[..24], &head[24..28])?;
+        let [key_bytes, value_bytes] = [0, 1].map(|field| u64::from_le_bytes(head.as_chunks().0[field]));
+        self.buffer.resize(key_bytes.saturating_add(value_bytes).min(self.rest.limit()) as usize, 0);
+        self.rest.read_exact(&mut self.buffer)?;
+        verify(&self.buffer, &head[28..])?;
+        let (key, stored) = self.buffer.split_at_checked(key_bytes as usize).ok_or(io::ErrorKind::InvalidData)?;
+        Ok(Some(Record { key, stored, is_compressed: self.is_compressed }))
+    }
+}
+
+impl Record<'_> {
+    /// Returns its size in the file.
+    pub(super) fn bytes(&self) -> u64 {
+        (RECORD_HEAD_BYTES + self.key.len() + self.stored.len()) as u64
+    }
+
+    /// Estimates from the start of the value how much a compression would save.
+    pub(super) fn compressible_percent(&self) -> u64 {
+        let start = &self.stored[..self.stored.len().min(8 << 10)];
+        let saved = start.len().saturating_sub(lz4_flex::block::compress(start).len());
+        (100 * saved / start.len().max(1)) as u64
+    }
+
+    pub(super) fn has_value(&self, value: &[u8]) -> bool {
+        let mut stored = self.stored;
+        if !self.is_compressed {
+            return stored == value;
+        }
+        varint(&mut stored) == Some(value.len() as u64)
+            && lz4_flex::block::decompress(stored, value.len()).is_ok_and(|plain| plain == value)
+    }
+}
+
+fn verify(bytes: &[u8], checksum: &[u8]) -> io::Result<()> {
+    if masked(crc32c::crc32c(bytes)).to_le_bytes() == checksum {
+        Ok(())
+    } else {
+        Err(io::ErrorKind::InvalidData.into())
+    }
+}

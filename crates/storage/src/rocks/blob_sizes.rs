@@ -1,0 +1,95 @@
+//! Says how many bytes each shard's rows take in blob files. The engine knows that only for table files.
+//!
+//! Each blob file is read once, while it is still in the page cache. The file `BLOB_SIZES` keeps the results.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+use std::sync::{Mutex, PoisonError};
+
+use super::{
+    blob_file::{self, Records},
+    hint,
+};
+use crate::{Family, keys::StatePrefix, limits::RECLAIM_BYTES_MIN};
+
+const FILE: &str = "BLOB_SIZES";
+/// The results are saved when one in this many is new. A restart reads the files of the new ones again.
+const SAVED_AT_ONE_IN: usize = 64;
+/// One value in this many bytes is compressed on trial.
+const SAMPLE_EVERY_BYTES: u64 = 256 << 10;
+
+type Sizes = Vec<(StatePrefix, u64)>;
+
+pub(super) struct BlobSizes {
+    files: Mutex<Files>,
+    /// The sums over all files. This lock is never held while the disk is read.
+    totals: Mutex<BTreeMap<StatePrefix, u64>>,
+}
+
+struct Files {
+    by_number: BTreeMap<u64, Sizes>,
+    unsaved: usize,
+}
+
+impl BlobSizes {
+    pub(super) fn load(dir: &Path) -> BlobSizes {
+        let by_number = hint::read(&dir.join(FILE)).unwrap_or_default();
+        BlobSizes { totals: Mutex::new(totals(&by_number)), files: Mutex::new(Files { by_number, unsaved: 0 }) }
+    }
+
+    /// Returns the bytes of the generations that begin within `from..to`, including their garbage.
+    pub(super) fn within(&self, from: &[u8], to: &[u8]) -> u64 {
+        let totals = self.totals.lock().unwrap_or_else(PoisonError::into_inner);
+        totals.iter().filter(|(prefix, _)| (from..to).contains(&&prefix[..])).map(|(_, bytes)| bytes).sum()
+    }
+
+    /// Forgets the files that are gone, and reads new ones while `goes_on`. It calls `on_compressible` for a file that a
+    /// compression would shrink by a tenth.
+    pub(super) fn refresh(&self, dir: &Path, goes_on: impl Fn() -> bool, on_compressible: impl Fn()) {
+        let Ok(present) = blob_file::numbers(dir) else { return };
+        let Files { by_number, unsaved } = &mut *self.files.lock().unwrap_or_else(PoisonError::into_inner);
+        by_number.retain(|number, _| present.contains(number));
+        for number in present {
+            if !by_number.contains_key(&number)
+                && goes_on()
+                && let Ok(records) = Records::open(dir, number)
+            {
+                by_number.insert(number, measure(records, &on_compressible).unwrap_or_default());
+                *unsaved += 1;
+            }
+        }
+        let sums = totals(by_number);
+        *self.totals.lock().unwrap_or_else(PoisonError::into_inner) = sums;
+        if *unsaved > by_number.len() / SAVED_AT_ONE_IN {
+            hint::write(&dir.join(FILE), by_number);
+            *unsaved = 0;
+        }
+    }
+}
+
+fn measure(mut records: Records, on_compressible: impl Fn()) -> io::Result<Sizes> {
+    let (mut sizes, mut read_bytes, mut samples, mut saved_percents) = (BTreeMap::new(), 0, 0, 0);
+    while records.family == Family::State
+        && let Some(record) = records.next()?
+    {
+        *sizes.entry(record.key.first_chunk().copied().unwrap_or_default()).or_default() += record.bytes();
+        read_bytes += record.bytes();
+        if read_bytes > samples * SAMPLE_EVERY_BYTES {
+            samples += 1;
+            saved_percents += record.compressible_percent();
+        }
+    }
+    if read_bytes >= RECLAIM_BYTES_MIN && saved_percents >= 10 * samples {
+        on_compressible();
+    }
+    Ok(Vec::from_iter(sizes))
+}
+
+fn totals(files: &BTreeMap<u64, Sizes>) -> BTreeMap<StatePrefix, u64> {
+    let mut totals = BTreeMap::new();
+    for (prefix, bytes) in files.values().flatten() {
+        *totals.entry(*prefix).or_default() += bytes;
+    }
+    totals
+}

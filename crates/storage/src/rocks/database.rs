@@ -1,0 +1,197 @@
+//! The open database, which the store shares with its background threads.
+
+use std::path::{Path, PathBuf};
+use std::sync::{Once, OnceLock, PoisonError, RwLock};
+
+use rocksdb::{ColumnFamily, DB, DBPinnableSlice, FlushOptions, Range, ReadOptions, WriteBatch, properties};
+
+use super::{blob_file::BlobFile, blob_sizes::BlobSizes, damaged_file, deleted::Deleted, errors::storage_error};
+use crate::limits::{DELETIONS_SAMPLED, RECLAIM_BYTES};
+use crate::{Family, Op, StorageError, WriteSet, error::OnFatal, wal::marker::Engine};
+
+pub(super) struct Database {
+    pub db: DB,
+    pub dir: PathBuf,
+    pub on_failure: OnceLock<OnFatal>,
+    pub deleted: Deleted,
+    pub blob_sizes: BlobSizes,
+    compresses_blobs: Once,
+    damaged_blob: OnceLock<PathBuf>,
+    /// Writes share this lock, and [`Database::rewrite`] holds it alone.
+    writing: RwLock<()>,
+}
+
+impl Database {
+    pub(super) fn new(db: DB, dir: &Path) -> Database {
+        Database {
+            deleted: Deleted::load(dir, db.latest_sequence_number() == 0),
+            blob_sizes: BlobSizes::load(dir),
+            db,
+            dir: dir.to_owned(),
+            on_failure: OnceLock::new(),
+            compresses_blobs: Once::new(),
+            damaged_blob: OnceLock::new(),
+            writing: RwLock::default(),
+        }
+    }
+
+    pub(super) fn family(&self, family: Family) -> &ColumnFamily {
+        self.db.cf_handle(family.name()).expect("every family was opened with the store")
+    }
+
+    /// Converts an error, and reports it.
+    pub(super) fn error(&self, error: &rocksdb::Error) -> StorageError {
+        let mut error = storage_error(&self.dir, error);
+        if let StorageError::Corrupt { detail, .. } = &mut error
+            && damaged_file::named_in(detail).is_none()
+            && detail.to_lowercase().contains("blob")
+        {
+            let file = self.damaged_blob.get_or_init(|| damaged_file::find_blob(&self.dir));
+            *detail = format!("{detail} in {}", file.display());
+        }
+        if let Some(on_failure) = self.on_failure.get() {
+            if let StorageError::Corrupt { detail, .. } = &error {
+                damaged_file::note(&self.dir, detail);
+            }
+            on_failure(error.clone());
+        }
+        error
+    }
+
+    pub(super) fn write(&self, set: &WriteSet) -> Result<(), StorageError> {
+        let mut batch = WriteBatch::with_capacity_bytes(set.bytes() + set.len() * 4);
+        let families = Family::ALL.map(|family| self.family(family));
+        let (mut deletions, mut deleted) = (Vec::new(), [0; Family::ALL.len()]);
+        for op in set.iter() {
+            match op {
+                Op::Put { family, key, value } => batch.put_cf(families[family.index()], key, value),
+                Op::Delete { family, key } => {
+                    deletions.extend((family != Family::RaftMeta).then_some((family, key)));
+                    batch.delete_cf(families[family.index()], key);
+                }
+                Op::DeleteRange { family, from, to } => {
+                    // Any blob file of the log may have entries of the range.
+                    let of_log = if family == Family::RaftLog { self.blob_bytes(family) } else { 0 };
+                    deleted[family.index()] += self.size_of(family, from, to) + of_log;
+                    batch.delete_range_cf(families[family.index()], from, to);
+                }
+            }
+        }
+        // One row stands for its neighbours. The choice varies, so that no kind of row is always missed.
+        for neighbours in deletions.chunks(deletions.len().div_ceil(DELETIONS_SAMPLED).max(1)) {
+            let (family, key) = neighbours[crc32c::crc32c(neighbours[0].1) as usize % neighbours.len()];
+            // A damaged row can still be deleted.
+            let bytes = self.get_uncached(family, key).ok().flatten().map_or(0, |value| key.len() + value.len());
+            deleted[family.index()] += (bytes * neighbours.len()) as u64;
+        }
+        let shared = self.writing.read().unwrap_or_else(PoisonError::into_inner);
+        self.db.write(batch).map_err(|error| self.error(&error))?;
+        drop(shared);
+        self.deleted.add(deleted);
+        Ok(())
+    }
+
+    /// Writes these rows again with the values that they have. Other writes wait meanwhile.
+    pub(super) fn rewrite(&self, family: Family, keys: &[Vec<u8>]) -> Result<(), rocksdb::Error> {
+        let (_alone, mut batch) = (self.writing.write().unwrap_or_else(PoisonError::into_inner), WriteBatch::default());
+        for key in keys {
+            if let Some(value) = self.get_uncached(family, key)? {
+                batch.put_cf(self.family(family), key, value);
+            }
+        }
+        self.db.write(batch)
+    }
+
+    /// Reads a row without evicting anything from the block cache.
+    pub(super) fn get_uncached(
+        &self,
+        family: Family,
+        key: &[u8],
+    ) -> Result<Option<DBPinnableSlice<'_>>, rocksdb::Error> {
+        let mut options = ReadOptions::default();
+        options.fill_cache(false);
+        self.db.get_pinned_cf_opt(self.family(family), key, &options)
+    }
+
+    /// Compacts about [`RECLAIM_BYTES`] of table files. Returns the key at which to continue, or `None` at the end.
+    pub(super) fn compact_from(&self, family: Family, from: &[u8]) -> Option<Vec<u8>> {
+        let mut files: Vec<_> = self.db.live_files().ok()?;
+        files.retain(|file| file.column_family_name == family.name() && file.end_key.as_deref() >= Some(from));
+        files.sort_by(|one, other| one.end_key.cmp(&other.end_key));
+        let mut bytes = 0;
+        let last = files.iter().position(|file| {
+            bytes += file.size;
+            bytes >= RECLAIM_BYTES
+        });
+        let through = last.filter(|last| last + 1 < files.len()).and_then(|last| files.swap_remove(last).end_key);
+        self.db.compact_range_cf(self.family(family), Some(from), through.as_deref());
+        through.map(|key| [&key[..], &[0]].concat())
+    }
+
+    /// Compresses the large rows from now on. Most are compressed on arrival, but not the responses of receivers, nor
+    /// the payloads of older formats.
+    pub(super) fn compress_blobs(&self) {
+        self.compresses_blobs.call_once(|| {
+            let option = [("blob_compression_type", "kLZ4Compression")];
+            if let Err(error) = self.db.set_options_cf(self.family(Family::State), &option) {
+                tracing::warn!(%error, "cannot compress blob files");
+            }
+        });
+    }
+
+    pub(super) fn size_of(&self, family: Family, from: &[u8], to: &[u8]) -> u64 {
+        let in_tables: u64 =
+            self.db.get_approximate_sizes_cf(self.family(family), &[Range::new(from, to)]).iter().sum();
+        in_tables + if family == Family::State { self.blob_sizes.within(from, to) } else { 0 }
+    }
+
+    /// Returns the value of a numeric property.
+    pub(super) fn number(&self, family: Family, property: &properties::PropName) -> u64 {
+        self.named_number(family, property.as_str())
+    }
+
+    fn named_number(&self, family: Family, property: &str) -> u64 {
+        self.db.property_int_value_cf(self.family(family), property).ok().flatten().unwrap_or(0)
+    }
+
+    /// Returns the size of a family's blob files.
+    pub(super) fn blob_bytes(&self, family: Family) -> u64 {
+        self.named_number(family, "rocksdb.live-blob-file-size")
+    }
+
+    /// Returns how much of that no table file refers to any more.
+    pub(super) fn blob_garbage_bytes(&self, family: Family) -> u64 {
+        self.named_number(family, "rocksdb.live-blob-file-garbage-size")
+    }
+
+    /// Returns whether a view exists that is older than the write with this sequence number.
+    pub(super) fn has_view_before(&self, sequence: u64) -> bool {
+        (1..sequence).contains(&self.named_number(Family::State, "rocksdb.oldest-snapshot-sequence"))
+    }
+
+    /// Lists a family's blob files. With many files, this delays writes.
+    pub(super) fn blob_files(&self, family: Family) -> Vec<BlobFile> {
+        let listing = self.db.property_value_cf(self.family(family), properties::SSTABLES).ok().flatten();
+        listing.unwrap_or_default().lines().filter_map(BlobFile::parse).collect()
+    }
+}
+
+impl Engine for Database {
+    fn sync_log(&self) -> Result<(), StorageError> {
+        // This syncs the log separately, because a synced write would block all other writers of the database during
+        // the fsync.
+        self.db.flush_wal(true).map_err(|error| self.error(&error))
+    }
+
+    fn retire_logs(&self) -> Result<(), StorageError> {
+        let families = Family::ALL.map(|family| self.family(family));
+        self.db.flush_cfs_opt(&families, &FlushOptions::default()).map_err(|error| self.error(&error))
+    }
+}
+
+impl Drop for Database {
+    fn drop(&mut self) {
+        self.db.cancel_all_background_work(true);
+        tracing::info!(dir = %self.dir.display(), "closing the data directory");
+    }
+}

@@ -1,0 +1,56 @@
+//! Counts the bytes that were deleted from each family since it was last compacted as a whole. The file `DELETED` keeps
+//! the counts across restarts.
+
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use super::hint;
+use crate::{Family, limits::RECLAIM_BYTES_MIN};
+
+type ByFamily = [u64; Family::ALL.len()];
+
+/// More than any store has. It stands for a count that is missing.
+const UNKNOWN: u64 = 1 << 60;
+
+pub(super) struct Deleted {
+    file: PathBuf,
+    bytes: Mutex<ByFamily>,
+}
+
+impl Deleted {
+    pub(super) fn load(dir: &Path, is_new_store: bool) -> Deleted {
+        let file = dir.join("DELETED");
+        if is_new_store {
+            hint::write(&file, &ByFamily::default());
+        }
+        Deleted { bytes: Mutex::new(hint::read(&file).unwrap_or([UNKNOWN; _])), file }
+    }
+
+    pub(super) fn of(&self, family: Family) -> u64 {
+        self.lock()[family.index()]
+    }
+
+    pub(super) fn add(&self, more: ByFamily) {
+        if more == ByFamily::default() {
+            return;
+        }
+        let mut bytes = self.lock();
+        let roughly = |bytes: ByFamily| bytes.map(|bytes| bytes / RECLAIM_BYTES_MIN);
+        let before = roughly(*bytes);
+        bytes.iter_mut().zip(more).for_each(|(bytes, more)| *bytes = bytes.saturating_add(more));
+        if roughly(*bytes) != before {
+            hint::write(&self.file, &*bytes);
+        }
+    }
+
+    /// Takes off what [`Deleted::of`] returned before a compaction.
+    pub(super) fn subtract(&self, family: Family, freed: u64) {
+        let mut bytes = self.lock();
+        bytes[family.index()] -= freed;
+        hint::write(&self.file, &*bytes);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, ByFamily> {
+        self.bytes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,67 @@
+//! Converts RocksDB's errors, and passes its warnings on.
+
+use std::path::Path;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use rocksdb::{ErrorKind, InfoLogger, LogLevel};
+
+use super::damaged_file;
+use crate::StorageError;
+
+/// This holds the first warnings that the engine has logged since it began to open.
+pub(super) type Warnings = Arc<Mutex<Vec<String>>>;
+
+/// This many warnings are kept. A failed open logs two or three, and the first of them names the file.
+const WARNINGS_MAX: usize = 4;
+
+/// Returns a logger that passes the engine's warnings on to `tracing` and keeps the first ones.
+pub(super) fn logger(warnings: &Warnings) -> InfoLogger {
+    let warnings = Arc::clone(warnings);
+    InfoLogger::new_callback_logger(LogLevel::Warn, move |level, message| {
+        let message = message.trim();
+        match level {
+            LogLevel::Error | LogLevel::Fatal => tracing::error!(target: "rocksdb", "{message}"),
+            LogLevel::Warn => tracing::warn!(target: "rocksdb", "{message}"),
+            LogLevel::Debug | LogLevel::Info | LogLevel::Header => return,
+        }
+        let mut warnings = warnings.lock().unwrap_or_else(PoisonError::into_inner);
+        if warnings.len() < WARNINGS_MAX {
+            warnings.push(message.to_owned());
+        }
+    })
+}
+
+/// If the write-ahead log is damaged, RocksDB names the file only in a warning that it gives before the error.
+pub(super) fn open_error(dir: &Path, error: &rocksdb::Error, warnings: &Warnings) -> StorageError {
+    let warnings = warnings.lock().unwrap_or_else(PoisonError::into_inner);
+    match storage_error(dir, error) {
+        StorageError::Corrupt { place, detail } if !warnings.is_empty() => {
+            let table = damaged_file::named_in(&detail).is_none().then(|| damaged_file::find_table(dir, &detail));
+            let place = table.flatten().map_or(place, |table| table.display().to_string());
+            StorageError::Corrupt { place, detail: format!("{detail} ({})", warnings.join("; ")) }
+        }
+        error => error,
+    }
+}
+
+/// Converts RocksDB's error. Some causes, such as a lock that is taken, can be recognised only by the message's text.
+pub(super) fn storage_error(dir: &Path, error: &rocksdb::Error) -> StorageError {
+    let detail = error.to_string();
+    let place = dir.display().to_string();
+    match error.kind() {
+        ErrorKind::Corruption => StorageError::Corrupt { place, detail },
+        ErrorKind::IOError if is_lock_failure(&detail) => StorageError::Locked { dir: dir.to_owned() },
+        ErrorKind::IOError if is_lost_file(&detail) => StorageError::Corrupt { place, detail },
+        _ => StorageError::Failed { place, detail },
+    }
+}
+
+fn is_lost_file(message: &str) -> bool {
+    damaged_file::named_in(message).is_some()
+        && (message.contains("No such file") || message.contains("Input/output error"))
+}
+
+fn is_lock_failure(message: &str) -> bool {
+    let lowercase = message.to_lowercase();
+    lowercase.contains("while lock file") || lowercase.contains("lock hold by current process")
+}

@@ -1,0 +1,319 @@
+//! This module is the storage engine. Each node has one RocksDB database with four column families and one write-ahead
+//! log, which is synced only on request.
+//!
+//! Callers exchange plain bytes through the [`Store`] trait, and no RocksDB type leaves this module.
+
+mod blob_file;
+mod blob_sizes;
+mod damaged_file;
+mod database;
+mod deleted;
+mod errors;
+mod hint;
+mod options;
+mod reclaimer;
+mod relocation;
+mod view;
+
+use std::fs;
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use bytes::Bytes;
+use onceward_core::{
+    format::{Capability, Format},
+    rows::Row,
+};
+use rocksdb::{Cache, ColumnFamily, ColumnFamilyDescriptor, DB, Options, ReadOptions, ReadTier, properties};
+
+pub(crate) use self::damaged_file::is_data_file;
+pub use self::options::StoreOptions;
+use self::{
+    database::Database,
+    errors::{open_error, storage_error},
+    options::{WITH_BLOBS, database_options, family_options},
+    reclaimer::Reclaimer,
+    view::{RocksView, page, page_back},
+};
+use crate::error::OnFatal;
+use crate::reserve::{Reserve, free_bytes};
+use crate::wal::{
+    manifest::TableFile,
+    marker::{Engine, Marker},
+    opening,
+};
+use crate::{Family, FamilyStats, StorageError, Store, StoreStats, StoreView, WriteSet, private, unfinished, version};
+
+/// This is a [`Store`] in its own directory. Dropping it syncs and closes it.
+pub struct RocksStore {
+    /// A copy has none.
+    reclaimer: Option<Reclaimer>,
+    marker: Marker,
+    engine: Arc<Database>,
+    loss: Option<StorageError>,
+    damaged_file: Option<String>,
+    /// A read with these options fails if it needs the disk.
+    cached_only: ReadOptions,
+    format: Mutex<Format>,
+    reserve: Reserve,
+    min_free_bytes: u64,
+    writes: AtomicU64,
+    syncs: AtomicU64,
+    bytes_written: AtomicU64,
+}
+
+impl RocksStore {
+    /// Opens the store in `dir`, and creates the directory if it doesn't exist. The store takes the directory's lock,
+    /// so only one process can use it at a time.
+    ///
+    /// If a power loss left holes in the unsynced end of the write-ahead logs, that end is cut off. Any other damage is
+    /// an error.
+    pub fn open(dir: &Path, options: &StoreOptions) -> Result<Self, StorageError> {
+        unfinished::refuse(dir)?;
+        RocksStore::open_unguarded(dir, options)
+    }
+
+    /// Works like [`RocksStore::open`], even if a restore has not finished in the directory.
+    pub(crate) fn open_unguarded(dir: &Path, options: &StoreOptions) -> Result<Self, StorageError> {
+        let mut store = RocksStore::open_with(dir, options, |_| ())?;
+        store.expect_blob_files()?;
+        store.reclaimer = Some(Reclaimer::start(store.engine.clone(), options.min_free_bytes));
+        Ok(store)
+    }
+
+    /// Opens a copy that is only read. A data file that is missing or cut fails only the reads that need it.
+    pub(crate) fn open_copy(dir: &Path, options: &StoreOptions) -> Result<Self, StorageError> {
+        RocksStore::open_with(dir, options, |options| {
+            options.set_paranoid_checks(false);
+            options.set_disable_auto_compactions(true);
+        })
+    }
+
+    /// Moves the damaged table files of a directory away.
+    pub(crate) fn repair(dir: &Path) -> Result<(), StorageError> {
+        DB::repair(&Options::default(), dir).map_err(|error| storage_error(dir, &error))
+    }
+
+    pub(crate) fn table_files(&self) -> Result<Vec<TableFile>, StorageError> {
+        let files = self.engine.db.live_files().map_err(|error| self.error(error))?;
+        let parsed = files.into_iter().filter_map(|file| {
+            let family = Family::ALL.into_iter().find(|family| family.name() == file.column_family_name)?;
+            let number = file.name.trim_start_matches('/').strip_suffix(".sst")?.parse().ok()?;
+            Some(TableFile { family, level: u64::try_from(file.level).ok()?, number })
+        });
+        Ok(parsed.collect())
+    }
+
+    fn open_with(dir: &Path, options: &StoreOptions, adjust: fn(&mut Options)) -> Result<Self, StorageError> {
+        let adjusted = |mut options| {
+            adjust(&mut options);
+            options
+        };
+        private::open(dir)?;
+        refuse_headless(dir)?;
+        let format = version::open(dir)?;
+        let reserve = Reserve::new(dir, options.reserve_bytes());
+        reserve.release_if_needed()?;
+        let loss = opening::prepare(dir, options.accepts_loss)?;
+        let cache = Cache::new_lru_cache(options.block_cache_bytes);
+        let open = |verifies_logs| {
+            let families = Family::ALL.map(|family| {
+                let options = family_options(family, &cache, options, format.has(Capability::BlobFiles));
+                ColumnFamilyDescriptor::new(family.name(), adjusted(options))
+            });
+            let warnings = Arc::default();
+            let mut options = adjusted(database_options(options, &warnings));
+            options.set_track_and_verify_wals_in_manifest(verifies_logs);
+            DB::open_cf_descriptors(&options, dir, families).map_err(|error| open_error(dir, &error, &warnings))
+        };
+        if loss.is_some() {
+            // This makes the manifest forget the logs that are lost.
+            drop(open(false)?);
+        }
+        let engine = Arc::new(Database::new(open(true)?, dir));
+        let mut cached_only = ReadOptions::default();
+        cached_only.set_read_tier(ReadTier::BlockCache);
+        Ok(RocksStore {
+            reclaimer: None,
+            marker: Marker::start(dir.to_owned(), engine.clone()),
+            engine,
+            loss,
+            damaged_file: damaged_file::noted(dir),
+            cached_only,
+            format: Mutex::new(format),
+            reserve,
+            min_free_bytes: options.min_free_bytes,
+            writes: AtomicU64::new(0),
+            syncs: AtomicU64::new(0),
+            bytes_written: AtomicU64::new(0),
+        })
+    }
+
+    /// Returns the damage that [`StoreOptions::accepts_loss`] has let pass.
+    pub fn loss(&self) -> Option<&StorageError> {
+        self.loss.as_ref()
+    }
+
+    /// Compacts all table files of a family, and returns when that is done.
+    pub fn compact(&self, family: Family) {
+        std::iter::successors(Some(Vec::new()), |from| self.engine.compact_from(family, from)).for_each(drop);
+    }
+
+    /// Reports every error of the engine to `on_failure`, whatever the caller that meets it does. Only the first call
+    /// counts.
+    pub fn report_to(&self, on_failure: OnFatal) {
+        drop(self.engine.on_failure.set(on_failure));
+    }
+
+    fn expect_blob_files(&self) -> Result<(), StorageError> {
+        let Database { db, dir, .. } = &*self.engine;
+        // A compaction may be running already.
+        db.disable_file_deletions().map_err(|error| self.error(error))?;
+        let mut files = WITH_BLOBS.into_iter().flat_map(|family| self.engine.blob_files(family));
+        files.try_for_each(|file| file.expect_whole(dir))?;
+        db.enable_file_deletions().map_err(|error| self.error(error))
+    }
+
+    fn family(&self, family: Family) -> &ColumnFamily {
+        self.engine.family(family)
+    }
+
+    fn error(&self, error: rocksdb::Error) -> StorageError {
+        self.engine.error(&error)
+    }
+}
+
+impl Store for RocksStore {
+    fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
+        let value = self.engine.db.get_pinned_cf(self.family(family), key).map_err(|error| self.error(error))?;
+        Ok(value.map(|value| Bytes::copy_from_slice(&value)))
+    }
+
+    fn get_cached(&self, family: Family, key: &[u8]) -> Option<Option<Bytes>> {
+        let value = self.engine.db.get_pinned_cf_opt(self.family(family), key, &self.cached_only).ok()?;
+        Some(value.map(|value| Bytes::copy_from_slice(&value)))
+    }
+
+    fn scan(
+        &self,
+        family: Family,
+        from: &[u8],
+        to: &[u8],
+        limit: usize,
+        bytes_max: usize,
+    ) -> Result<Vec<Row>, StorageError> {
+        let open = |options| self.engine.db.raw_iterator_cf_opt(self.family(family), options);
+        page(open, from, to, limit, bytes_max).map_err(|error| self.error(error))
+    }
+
+    fn scan_back(
+        &self,
+        family: Family,
+        from: &[u8],
+        to: &[u8],
+        limit: usize,
+        bytes_max: usize,
+    ) -> Result<Vec<Row>, StorageError> {
+        let open = |options| self.engine.db.raw_iterator_cf_opt(self.family(family), options);
+        page_back(open, from, to, limit, bytes_max).map_err(|error| self.error(error))
+    }
+
+    fn write(&self, set: &WriteSet) -> Result<(), StorageError> {
+        self.engine.write(set)?;
+        self.writes.fetch_add(1, Ordering::Relaxed);
+        self.bytes_written.fetch_add(set.bytes() as u64, Ordering::Relaxed);
+        Ok(())
+    }
+
+    fn sync(&self) -> Result<(), StorageError> {
+        self.marker.observe(|| self.engine.sync_log())?;
+        self.syncs.fetch_add(1, Ordering::Relaxed);
+        Ok(())
+    }
+
+    fn view(&self) -> Box<dyn StoreView + '_> {
+        Box::new(RocksView { store: self, snapshot: self.engine.db.snapshot() })
+    }
+
+    fn place(&self) -> String {
+        self.engine.dir.display().to_string()
+    }
+
+    fn format(&self) -> Format {
+        *self.format.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn raise_format(&self, to: Format) -> Result<(), StorageError> {
+        let mut format = self.format.lock().unwrap_or_else(PoisonError::into_inner);
+        if to > *format {
+            version::write(&self.engine.dir, to)?;
+            for family in WITH_BLOBS.into_iter().filter(|_| to.has(Capability::BlobFiles)) {
+                let changed = self.engine.db.set_options_cf(self.family(family), &[("enable_blob_files", "true")]);
+                changed.map_err(|error| self.error(error))?;
+            }
+            *format = to;
+        }
+        Ok(())
+    }
+
+    fn record_loss(&self, detail: &str) -> Result<(), StorageError> {
+        let dir = &self.engine.dir;
+        opening::record_loss(dir, detail).map_err(|error| StorageError::io(dir, "recording a loss", &error))
+    }
+
+    fn damaged_file(&self) -> Option<&str> {
+        self.damaged_file.as_deref()
+    }
+
+    fn size_of(&self, family: Family, from: &[u8], to: &[u8]) -> u64 {
+        self.engine.size_of(family, from, to)
+    }
+
+    fn free_bytes(&self) -> Result<u64, StorageError> {
+        free_bytes(&self.engine.dir)
+    }
+
+    fn keep_reserve(&self) -> Result<(), StorageError> {
+        self.reserve.keep(self.min_free_bytes.saturating_mul(2))
+    }
+
+    fn stats(&self) -> StoreStats {
+        let mut stats = StoreStats {
+            writes: self.writes.load(Ordering::Relaxed),
+            syncs: self.syncs.load(Ordering::Relaxed),
+            bytes_written: self.bytes_written.load(Ordering::Relaxed),
+            // One cache serves all families, so any of them can say how full it is.
+            block_cache_bytes: self.engine.number(Family::State, properties::BLOCK_CACHE_USAGE),
+            ..StoreStats::default()
+        };
+        for family in Family::ALL {
+            stats.memtable_bytes += self.engine.number(family, properties::SIZE_ALL_MEM_TABLES);
+            stats.families[family.index()] = FamilyStats {
+                live_bytes: self.engine.number(family, properties::ESTIMATE_LIVE_DATA_SIZE),
+                rows_estimate: self.engine.number(family, properties::ESTIMATE_NUM_KEYS),
+            };
+        }
+        stats
+    }
+}
+
+/// Refuses a directory that holds data but lacks RocksDB's `CURRENT` file. RocksDB would take it for empty and create a
+/// new database, and the node would forget its votes and everything that it has acknowledged.
+fn refuse_headless(dir: &Path) -> Result<(), StorageError> {
+    let current = dir.join("CURRENT");
+    if current.exists() {
+        return Ok(());
+    }
+    let entries = fs::read_dir(dir).map_err(|error| StorageError::io(dir, "listing the data directory", &error))?;
+    for entry in entries {
+        let path = entry.map_err(|error| StorageError::io(dir, "listing the data directory", &error))?.path();
+        if is_data_file(&path.to_string_lossy()) || path.extension().is_some_and(|extension| extension == "log") {
+            return Err(StorageError::Corrupt {
+                place: current.display().to_string(),
+                detail: format!("the file is missing, but there is data: {}", path.display()),
+            });
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,161 @@
+//! The thread that gives the space of deleted rows back to the disk.
+//!
+//! The engine compacts only as new rows arrive, so a store whose rows expire would keep its size. This thread compacts a
+//! family once enough of it was deleted to pay for that, and [empties](super::relocation) blob files. Until then, it
+//! only reads counters.
+
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use rocksdb::properties;
+
+use super::{
+    damaged_file,
+    database::Database,
+    relocation::{self, Relocation},
+};
+use crate::limits::RECLAIM_BYTES_MIN;
+use crate::{Family, reserve::free_bytes};
+
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// The pause after a round of work. Each round flushes the memtables.
+const ROUND_PAUSE: Duration = Duration::from_secs(5);
+/// After a step, the thread rests this many times as long as the step took, unless the disk is nearly full.
+const REST_FACTOR: u32 = 4;
+
+/// A handle to the thread. Dropping it waits for the current step.
+pub(super) struct Reclaimer(Option<(Sender<()>, JoinHandle<()>)>);
+
+impl Reclaimer {
+    pub(super) fn start(engine: Arc<Database>, min_free_bytes: u64) -> Reclaimer {
+        let (open, closes) = channel();
+        let worker = Worker { engine, min_free_bytes, closes, blob_bytes: [u64::MAX; 2], relocations: <_>::default() };
+        let thread = thread::Builder::new().name("reclaimer".to_owned()).spawn(move || _ = worker.run());
+        Reclaimer(Some((open, thread.expect("a process that has just started can start a thread"))))
+    }
+}
+
+impl Drop for Reclaimer {
+    fn drop(&mut self) {
+        if let Some((open, thread)) = self.0.take() {
+            drop(open);
+            drop(thread.join());
+        }
+    }
+}
+
+/// Its methods return `None` when the store closes or has failed.
+struct Worker {
+    engine: Arc<Database>,
+    min_free_bytes: u64,
+    closes: Receiver<()>,
+    /// The size of the rows' blob files at the last two looks. Files are deleted a moment after that size changes.
+    blob_bytes: [u64; 2],
+    relocations: [Relocation; Family::ALL.len()],
+}
+
+impl Worker {
+    fn run(mut self) -> Option<()> {
+        // Reading a damaged file would end the process again after each start.
+        while damaged_file::noted(&self.engine.dir).is_some() && !self.is_short() {
+            self.rest(ROUND_PAUSE)?;
+        }
+        let (mut pause, mut was_short) = (LOOK_EVERY, false);
+        loop {
+            self.rest(std::mem::replace(&mut pause, LOOK_EVERY))?;
+            let is_short = self.is_short();
+            for family in [Family::RaftLog, Family::State, Family::Expiry] {
+                // Overwritten rows are not counted, so a disk that fills up gets one compaction in any case.
+                if is_short && !was_short || self.pays_to_compact(family, is_short) {
+                    pause = ROUND_PAUSE;
+                    self.compact(family)?;
+                }
+                if self.relocate(family, is_short)? {
+                    pause = ROUND_PAUSE;
+                    self.compact(family)?;
+                }
+            }
+            was_short = is_short;
+        }
+    }
+
+    fn free_bytes(&self) -> u64 {
+        free_bytes(&self.engine.dir).unwrap_or(u64::MAX)
+    }
+
+    /// Returns whether the node refuses writes or is about to.
+    fn is_short(&self) -> bool {
+        self.free_bytes() < self.min_free_bytes.saturating_add(self.min_free_bytes / 4)
+    }
+
+    /// A compaction rewrites the table files but no blob file, so it takes fewer deleted blobs to pay for it.
+    fn pays_to_compact(&self, family: Family, is_short: bool) -> bool {
+        let deleted = self.engine.deleted.of(family);
+        deleted >= RECLAIM_BYTES_MIN && {
+            let (tables, blobs) =
+                (self.engine.number(family, properties::LIVE_SST_FILES_SIZE), self.engine.blob_bytes(family));
+            is_short || deleted >= tables / 2 + blobs / 8
+        }
+    }
+
+    fn compact(&mut self, family: Family) -> Option<()> {
+        let (deleted, mut next) = (self.engine.deleted.of(family), Some(Vec::new()));
+        // The rows that a backup still reads would survive the compaction.
+        let sequence = self.engine.db.latest_sequence_number();
+        while self.engine.has_view_before(sequence) && !self.is_short() {
+            self.rest(LOOK_EVERY)?;
+        }
+        while let Some(from) = next {
+            next = self.step(|engine| engine.compact_from(family, &from))?;
+        }
+        self.engine.deleted.subtract(family, deleted);
+        Some(())
+    }
+
+    /// Returns whether it has emptied any blob file.
+    fn relocate(&mut self, family: Family, is_short: bool) -> Option<bool> {
+        let garbage_percent = match family {
+            _ if is_short => 0,
+            // Shards cut their logs at different times, so most of these files become empty by themselves.
+            Family::RaftLog => 66,
+            _ => 25,
+        };
+        // The copies must not take a disk below its watermark, nor fill one that is there.
+        let space_bytes = self.free_bytes().saturating_sub(if is_short { 0 } else { self.min_free_bytes }) / 4;
+        let mut has_emptied = false;
+        for file in self.relocations[family.index()].choose(&self.engine, family, garbage_percent, space_bytes) {
+            has_emptied |= self.step(|engine| relocation::empty(engine, file))?.ok()?;
+        }
+        Some(has_emptied)
+    }
+
+    fn step<T>(&mut self, work: impl FnOnce(&Database) -> T) -> Option<T> {
+        let began = Instant::now();
+        let done = work(&self.engine);
+        self.rest(if self.is_short() { Duration::ZERO } else { began.elapsed() * REST_FACTOR })?;
+        Some(done)
+    }
+
+    /// Sleeps, and keeps the sizes of shards up to date meanwhile.
+    fn rest(&mut self, mut time: Duration) -> Option<()> {
+        let stays_open = |time| self.closes.recv_timeout(time) == Err(RecvTimeoutError::Timeout);
+        loop {
+            stays_open(time.min(LOOK_EVERY)).then_some(())?;
+            let blob_bytes = self.engine.blob_bytes(Family::State);
+            if self.blob_bytes != [blob_bytes; 2] {
+                self.blob_bytes = [self.blob_bytes[1], blob_bytes];
+                self.engine.blob_sizes.refresh(
+                    &self.engine.dir,
+                    || stays_open(Duration::ZERO),
+                    || self.engine.compress_blobs(),
+                );
+            }
+            time = time.saturating_sub(LOOK_EVERY);
+            if time.is_zero() {
+                return Some(());
+            }
+        }
+    }
+}

@@ -1,0 +1,89 @@
+//! Empties blob files that have much garbage, by writing their live rows again. The next compaction deletes the files.
+//!
+//! RocksDB's own collector takes the oldest files, whatever they hold. It would rewrite rows that are about to expire,
+//! and on a nearly full disk it could not reach the garbage in newer files.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use super::{
+    blob_file::{BlobFile, Records},
+    database::Database,
+};
+use crate::limits::{RECLAIM_BYTES_MIN, REWRITE_BYTES};
+use crate::{Family, StorageError, wal::marker::Engine};
+
+/// A file with less garbage is never emptied.
+const GARBAGE_PERCENT_MIN: u64 = 2;
+
+/// Chooses the files to empty in one family.
+#[derive(Default)]
+pub(super) struct Relocation {
+    /// A file can outlast an attempt, as when a backup still reads it. It is tried again once it has more garbage.
+    tried: BTreeSet<BlobFile>,
+    /// The garbage and its tolerated share when no file was left to try.
+    settled_at: (u64, u64),
+}
+
+impl Relocation {
+    /// Returns nothing while at most `percent` of all blob files is garbage. Otherwise it returns files with at least
+    /// that share, the emptiest first, whose live rows fit into `space_bytes`.
+    pub(super) fn choose(
+        &mut self,
+        engine: &Database,
+        family: Family,
+        percent: u64,
+        mut space_bytes: u64,
+    ) -> Vec<BlobFile> {
+        let garbage = engine.blob_garbage_bytes(family);
+        let tolerated = RECLAIM_BYTES_MIN.max(engine.blob_bytes(family) / 100 * percent);
+        if garbage <= tolerated || self.settled_at == (garbage, percent) {
+            return Vec::new();
+        }
+        let present = BTreeSet::from_iter(engine.blob_files(family));
+        self.tried.retain(|file| present.contains(file));
+        let share = |file: &BlobFile| file.garbage_bytes * 100 / file.bytes.max(1);
+        let mut files = Vec::from_iter(
+            present.difference(&self.tried).copied().filter(|file| share(file) >= percent.max(GARBAGE_PERCENT_MIN)),
+        );
+        if files.is_empty() {
+            self.settled_at = (garbage, percent);
+        }
+        files.sort_by_key(|file| Reverse(share(file)));
+        files.retain(|file| {
+            let left = space_bytes.checked_sub(file.bytes.saturating_sub(file.garbage_bytes));
+            left.inspect(|left| space_bytes = *left).is_some()
+        });
+        self.tried.extend(&files);
+        files
+    }
+}
+
+/// Writes the live rows of a file again, and returns whether it did.
+///
+/// A row that was overwritten with an equal value looks live here, and writing it again would only make garbage in
+/// another file. So the file stays unless at least half of its garbage is certain.
+pub(super) fn empty(engine: &Database, file: BlobFile) -> Result<bool, StorageError> {
+    // The engine may have deleted the file. Damage counts only when it reads a row.
+    let Ok(mut records) = Records::open(&engine.dir, file.number) else { return Ok(false) };
+    let (family, failed) = (records.family, |error| engine.error(&error));
+    let (mut batches, mut live_bytes) = (Vec::<Vec<Vec<u8>>>::new(), 0);
+    while let Some(record) = records.next().transpose() {
+        let Ok(record) = record else { return Ok(false) };
+        if engine.get_uncached(family, record.key).map_err(failed)?.is_some_and(|value| record.has_value(&value)) {
+            let batch = (live_bytes / REWRITE_BYTES) as usize;
+            batches.resize_with(batch + 1, Vec::new);
+            batches[batch].push(record.key.to_vec());
+            live_bytes += record.bytes();
+        }
+    }
+    if live_bytes + file.garbage_bytes / 2 > file.bytes {
+        return Ok(false);
+    }
+    for keys in batches.iter().filter(|keys| !keys.is_empty()) {
+        engine.rewrite(family, keys).map_err(failed)?;
+        // Otherwise the next commit would wait for all of them.
+        engine.sync_log()?;
+    }
+    Ok(true)
+}

@@ -1,0 +1,208 @@
+//! A store's files shrink to about what its rows need, and doing so changes no row.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::{Duration, Instant};
+use std::{fs, thread};
+
+use onceward_core::{cluster::ShardId, format::Format};
+use onceward_storage::{Family, RocksStore, Store, StoreOptions, WriteSet, keys, limits::RECLAIM_BYTES};
+use tempfile::tempdir;
+use xxhash_rust::xxh3::xxh3_128_with_seed;
+
+const MIB: u64 = 1 << 20;
+
+fn open(dir: &Path, format: Format) -> RocksStore {
+    let store = RocksStore::open(dir, &StoreOptions { memtable_bytes: 8 << 20, ..StoreOptions::default() }).unwrap();
+    store.raise_format(format).unwrap();
+    store
+}
+
+/// Returns bytes that can't be compressed.
+pub fn noise(seed: u64, bytes: u64) -> Vec<u8> {
+    Vec::from_iter((0..bytes / 16).map(|at| xxh3_128_with_seed(&at.to_be_bytes(), seed).to_be_bytes())).into_flattened()
+}
+
+/// The rows of one write are spread over the whole shard.
+fn key(shard: u8, number: u64) -> Vec<u8> {
+    [&[0, shard, 0, 0, 0, 0][..], &number.reverse_bits().to_be_bytes()].concat()
+}
+
+fn change(store: &RocksStore, rows: impl IntoIterator<Item = (Vec<u8>, Option<Vec<u8>>)>) {
+    let mut set = WriteSet::new();
+    for (key, value) in rows {
+        match value {
+            Some(value) => set.put(Family::State, key, value),
+            None => set.delete(Family::State, key),
+        }
+        if set.bytes() > 100_000 {
+            store.write(&std::mem::take(&mut set)).unwrap();
+        }
+    }
+    store.write(&set).unwrap();
+}
+
+fn files(dir: &Path, endings: &[&str]) -> BTreeMap<String, u64> {
+    let sized = |file: fs::DirEntry| Some((file.file_name().into_string().ok()?, file.metadata().ok()?.len()));
+    let all = fs::read_dir(dir).unwrap().flatten().filter_map(sized);
+    all.filter(|(name, _)| endings.iter().any(|ending| name.ends_with(ending))).collect()
+}
+
+fn bytes(dir: &Path) -> u64 {
+    files(dir, &[".sst", ".blob", ".log"]).values().sum()
+}
+
+#[track_caller]
+fn until(mut holds: impl FnMut() -> bool) {
+    let began = Instant::now();
+    while !holds() {
+        assert!(began.elapsed() < Duration::from_secs(120));
+        thread::sleep(Duration::from_millis(20));
+    }
+}
+
+#[test]
+fn the_space_of_deleted_rows_comes_back_whatever_their_size_and_whichever_stay() {
+    let case = |format, row_bytes: u64, kept_one_in: u64, restarts: bool| {
+        let (dir, numbers) = (tempdir().unwrap(), 0..16 * MIB / row_bytes);
+        let (dir, is_kept) = (dir.path(), |number: &u64| number % kept_one_in == kept_one_in - 1);
+        let mut store = open(dir, format);
+        change(&store, numbers.clone().map(|number| (key(1, number), Some(noise(number, row_bytes)))));
+        store.compact(Family::State);
+        assert_eq!(files(dir, &[".blob"]).is_empty(), format < Format::SIX || row_bytes < 1_024);
+        change(&store, numbers.clone().filter(|number| !is_kept(number)).map(|number| (key(1, number), None)));
+        if restarts {
+            drop(store);
+            if format < Format::SIX {
+                // Older releases don't count their deletions.
+                fs::remove_file(dir.join("DELETED")).unwrap();
+            }
+            store = open(dir, format);
+        }
+        until(|| bytes(dir) < 16 * MIB / kept_one_in + 2 * MIB);
+        for number in numbers {
+            let found = store.get(Family::State, &key(1, number)).unwrap().map(Vec::from);
+            assert!(found == is_kept(&number).then(|| noise(number, row_bytes)), "{number}");
+        }
+    };
+    thread::scope(|scope| {
+        for (format, row_bytes) in
+            [(Format::FIVE, 4_000), (Format::SIX, 800), (Format::SIX, 4_000), (Format::SIX, 200_000)]
+        {
+            scope.spawn(move || case(format, row_bytes, u64::MAX, true));
+            scope.spawn(move || case(format, row_bytes, 7, false));
+        }
+    });
+}
+
+#[test]
+fn table_files_of_several_steps_are_freed_to_their_end() {
+    let (dir, row, numbers) = (tempdir().unwrap(), noise(0, MIB), 0..3 * RECLAIM_BYTES as u64 / MIB);
+    let store = open(dir.path(), Format::FIVE);
+    change(&store, numbers.clone().map(|number| (number.to_be_bytes().to_vec(), Some(row.clone()))));
+    change(&store, numbers.skip(1).map(|number| (number.to_be_bytes().to_vec(), None)));
+    until(|| bytes(dir.path()) < 8 * MIB);
+    assert_eq!(crate::engine::count(&store, Family::State), 1);
+}
+
+#[test]
+fn what_a_view_has_kept_comes_back_when_it_ends() {
+    let dir = tempdir().unwrap();
+    let store = open(dir.path(), Format::SIX);
+    change(&store, (0..2_000).map(|number| (key(1, number), Some(noise(number, 8_000)))));
+    let view = store.view();
+    change(&store, (0..2_000).filter(|number| number % 20 > 0).map(|number| (key(1, number), None)));
+    // This gives a compaction time to come too early.
+    thread::sleep(Duration::from_secs(3));
+    assert_eq!(view.get(Family::State, &key(1, 1)).unwrap().unwrap(), noise(1, 8_000));
+    drop(view);
+    until(|| bytes(dir.path()) < 3 * MIB);
+}
+
+#[test]
+fn rows_that_change_while_their_files_are_emptied_keep_their_last_values() {
+    let dir = tempdir().unwrap();
+    let (store, mut model) = (open(dir.path(), Format::SIX), BTreeMap::new());
+    let mut apply = |rows: Vec<_>| {
+        change(&store, rows.clone());
+        model.extend(rows);
+    };
+    apply((0..30_000).map(|number| (key(1, number), Some(noise(number, 1_024)))).collect());
+    store.compact(Family::State);
+    let first_files = files(dir.path(), &[".blob"]);
+    apply((0..15_000).map(|number| (key(1, 2 * number), None)).collect());
+    // Each row changes once, so that no later write hides a lost one.
+    let mut numbers = (0..12_000).map(|number| 2 * (number * 7_919 % 15_000) + 1);
+    until(|| {
+        for number in numbers.by_ref().take(100) {
+            apply(vec![(key(1, number), (number % 3 == 0).then(|| noise(!number, 1_024)))]);
+            thread::sleep(Duration::from_micros(300));
+        }
+        first_files.keys().all(|name| !dir.path().join(name).exists())
+    });
+    for (key, value) in model {
+        assert!(store.get(Family::State, &key).unwrap().map(Vec::from) == value, "{key:?}");
+    }
+}
+
+#[test]
+fn a_quiet_shard_keeps_no_purged_entries_of_a_busy_one_on_disk() {
+    let (dir, mut set) = (tempdir().unwrap(), WriteSet::new());
+    let store = open(dir.path(), Format::SIX);
+    for index in 0..200 {
+        set.put(Family::RaftLog, keys::log_entry(ShardId(1), index), noise(index, 100_000));
+        set.put(Family::RaftLog, keys::log_entry(ShardId(2), index), noise(index, 800));
+        store.write(&std::mem::take(&mut set)).unwrap();
+    }
+    store.compact(Family::RaftLog);
+    assert!(files(dir.path(), &[".sst"]).values().sum::<u64>() < MIB / 10, "compactions don't rewrite entries");
+    set.delete_range(Family::RaftLog, keys::log(ShardId(1)).from, keys::log(ShardId(1)).to);
+    store.write(&set).unwrap();
+    until(|| bytes(dir.path()) < 2 * MIB);
+    for index in 0..200 {
+        assert_eq!(
+            store.get(Family::RaftLog, &keys::log_entry(ShardId(2), index)).unwrap().unwrap(),
+            noise(index, 800)
+        );
+    }
+}
+
+#[test]
+fn the_size_of_a_shard_includes_its_large_values_and_a_store_without_garbage_is_left_alone() {
+    let dir = tempdir().unwrap();
+    let store = open(dir.path(), Format::SIX);
+    let row = |shard, number, bytes| (key(shard, number), Some(noise(number, bytes)));
+    change(&store, (0..2_000).flat_map(|number| [row(1, number, 8_000), row(2, number, 800), row(3, number, 2_000)]));
+    store.compact(Family::State);
+    change(&store, [row(4, 0, 16)]);
+    drop(store);
+    for has_hint in [true, false] {
+        if !has_hint {
+            fs::write(dir.path().join("BLOB_SIZES"), "damaged").unwrap();
+        }
+        let store = open(dir.path(), Format::SIX);
+        let before = files(dir.path(), &[".sst", ".blob"]);
+        for (shard, bytes) in [(1, 8_000), (2, 800), (3, 2_000)] {
+            until(|| {
+                (bytes * 1_900..bytes * 2_200).contains(&store.size_of(Family::State, &[0, shard], &[0, shard + 1]))
+            });
+        }
+        drop(store);
+        assert_eq!(files(dir.path(), &[".sst", ".blob"]), before);
+    }
+}
+
+#[test]
+fn large_values_that_come_uncompressed_are_compressed_and_can_be_moved() {
+    let (dir, value) = (tempdir().unwrap(), |number| noise(number, 4_000).repeat(4));
+    let store = open(dir.path(), Format::SIX);
+    change(&store, (0..100).map(|number| (key(1, number), Some(value(number)))));
+    store.compact(Family::State);
+    until(|| store.size_of(Family::State, &[0, 1], &[0, 2]) > MIB);
+    change(&store, (0..2_000).map(|number| (key(1, number), Some(value(number)))));
+    store.compact(Family::State);
+    until(|| bytes(dir.path()) < 12 * MIB);
+    change(&store, (0..2_000).filter(|number| number % 20 > 0).map(|number| (key(1, number), None)));
+    until(|| bytes(dir.path()) < 2 * MIB);
+    assert_eq!(store.get(Family::State, &key(1, 20)).unwrap().unwrap(), value(20));
+}

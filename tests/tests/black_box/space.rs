@@ -1,0 +1,88 @@
+//! Large values come back as they were sent, and their space comes back when they expire.
+
+use std::time::Duration;
+
+use onceward_tests::{client::Api, cluster::Cluster, damage::files, draw::Draw, receiver::Receiver};
+use serde_json::{Value, json};
+
+use crate::{WAIT_MAX, command, old_copies::post, until};
+
+const MB: u64 = 1_000_000;
+
+async fn begin(api: &Api, key: u64, ttl_ms: u64) -> Value {
+    let body =
+        json!({ "account": format!("a{key}"), "key": "k", "fingerprint": "f", "attempt_id": "1", "ttl_ms": ttl_ms });
+    post(api, "/v1/idempotency/begin", body).await.json()
+}
+
+fn response(key: u64) -> String {
+    Draw::new(key, "body").letters(200_000)
+}
+
+pub async fn store(api: &Api, key: u64, ttl_ms: u64) {
+    let (token, response) =
+        (begin(api, key, ttl_ms).await["token"].take(), json!({ "status": 200, "body": response(key) }));
+    let body = json!({ "account": format!("a{key}"), "key": "k", "token": token, "response": response });
+    post(api, "/v1/idempotency/complete", body).await.expect_status(200);
+}
+
+pub async fn assert_stored(api: &Api, key: u64) {
+    assert!(begin(api, key, 1_000).await["response"]["body"] == response(key), "key {key}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_space_of_expired_keys_comes_back_although_all_nodes_are_killed() {
+    let mut cluster = Cluster::builder().data_shards(2).start().await;
+    for key in 0..200 {
+        store(&cluster.api(1), key, if key % 20 == 0 { 3_600_000 } else { 15_000 }).await;
+    }
+    assert!(cluster.data_bytes(1) > 20 * MB);
+    let has_expired = async || cluster.api(1).get("/v1/idempotency/a199/k").await.status == 404;
+    until("the keys expire", WAIT_MAX, has_expired).await;
+    cluster.kill_all();
+    cluster.start_all();
+    let are_small = async || cluster.ids().all(|id| cluster.data_bytes(id) < 14 * MB);
+    until("the directories shrink", Duration::from_secs(180), are_small).await;
+    for key in (0..200).step_by(20) {
+        assert_stored(&cluster.api(2), key).await;
+    }
+    cluster.assert_equal_state().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn payloads_are_compressed_only_after_an_upgrade_and_no_caller_can_tell() {
+    let builder = Cluster::builder().data_shards(1).set("webhooks.allow_private", vec!["127.0.0.0/8"]);
+    let (mut cluster, receiver) = (builder.set("node.max_format", 5).start().await, Receiver::start().await);
+    let api = cluster.api(1);
+    api.create_app("shop").await;
+    let endpoint = api.create_endpoint("shop", &receiver, "/", json!({})).await;
+    let payload = |word: &str| json!({ "noise": Draw::new(1, "noise").letters(2_000), "text": word.repeat(100_000) });
+    let publish = async |id: &str, word: &str| {
+        post(&api, "/api/v1/app/shop/msg", json!({ "eventType": "t", "eventId": id, "payload": payload(word) })).await
+    };
+    let old = publish("old", "älter").await.json()["id"].take();
+    cluster.kill_all();
+    cluster.ids().for_each(|id| cluster.set(id, "node.max_format", 6));
+    cluster.start_all();
+    cluster.wait_all_ready().await;
+    assert!(cluster.ids().all(|id| files(&cluster.node(id).data_dir, "blob").is_empty()));
+    until("the upgrade is finished", WAIT_MAX, async || command(&cluster, 1, &["upgrade", "finish"]).0 == 0).await;
+    cluster.assert_equal_state().await;
+
+    let logged = api.metric("onceward_log_bytes_total").await;
+    let new = publish("new", "jünger").await.json()["id"].take();
+    cluster.assert_equal_state().await;
+    assert!(api.metric("onceward_log_bytes_total").await < logged + 100_000.0);
+    cluster.kill_all();
+    cluster.start_all();
+    cluster.wait_all_ready().await;
+    assert!(cluster.ids().all(|id| !files(&cluster.node(id).data_dir, "blob").is_empty()));
+    until("both are delivered", WAIT_MAX, async || receiver.distinct("/") == 2).await;
+    for (id, event_id, word) in [(old, "old", "älter"), (new, "new", "jünger")] {
+        assert_eq!(publish(event_id, word).await.json()["id"], id);
+        publish(event_id, "anders").await.expect_status(409);
+        assert!(api.webhooks_get(&format!("/app/shop/msg/{event_id}")).await.json()["payload"] == payload(word));
+        let delivery = receiver.deliveries("/").into_iter().find(|delivery| delivery.id() == id).unwrap();
+        assert!(delivery.body == payload(word).to_string().as_bytes() && delivery.is_signed_with(&endpoint.secret));
+    }
+}
