@@ -3,12 +3,16 @@
 //! Other nodes and later versions read these bytes, so golden files pin the formats. Decoding accepts any input and
 //! returns a value or an error.
 
+mod decoder;
 pub mod keys;
+mod tokens;
 
 use std::cell::Cell;
 
 use bytes::Bytes;
-use serde::{Deserialize as _, Serialize, de::DeserializeOwned};
+use serde::{Serialize, de::DeserializeOwned};
+
+use self::decoder::Decoder;
 
 /// The first byte of every encoded value.
 pub const FORMAT_VERSION: u8 = 1;
@@ -57,14 +61,9 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     if version != FORMAT_VERSION {
         return Err(DecodeError::UnknownVersion(version));
     }
-    let mut deserializer = rmp_serde::Deserializer::from_read_ref(body);
-    deserializer.set_max_depth(DEPTH_MAX);
-    let value = T::deserialize(&mut deserializer).map_err(|error| DecodeError::Malformed(error.to_string()))?;
-    // A reader that borrows its input doesn't say where it is. It is at the end if no further value begins.
-    match bool::deserialize(&mut deserializer) {
-        Err(rmp_serde::decode::Error::InvalidMarkerRead(_)) => Ok(value),
-        _ => Err(DecodeError::TrailingBytes),
-    }
+    let mut decoder = Decoder::new(body);
+    let value = T::deserialize(&mut decoder).map_err(|error| DecodeError::Malformed(error.to_string()))?;
+    if decoder.finish() { Ok(value) } else { Err(DecodeError::TrailingBytes) }
 }
 
 /// Implements `Serialize` and `Deserialize` for large types that derive them with `#[serde(remote = "Self")]`.
