@@ -8,9 +8,10 @@ use crate::{
     cluster::NodeId,
     codec::{self, keys},
     rows::{ReadRows, Rows, RowsError, Table, decode, read},
+    sealed::Sealed,
     system::Gate,
     time::ShardTime,
-    webhooks::{Sealed, sealed_values},
+    webhooks::sealed_values,
 };
 
 const US_PER_S: u64 = 1_000_000;

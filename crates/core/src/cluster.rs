@@ -8,8 +8,9 @@ use serde::{Deserialize, Serialize};
 pub use crate::shard_id::ShardId;
 use crate::{
     format::Format,
+    id::{AppId, Id},
+    names::AppRef,
     placement::place,
-    webhooks::{AppId, AppRef, Id},
 };
 
 /// The default number of data shards.

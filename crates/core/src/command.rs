@@ -7,6 +7,7 @@ use crate::{
     cluster::ShardId,
     codec::{self, compile_codec_here},
     format::{Format, RaiseFormat},
+    id::AppId,
     idempotency::{
         AbandonCommand, AbandonReply, AttemptId, BeginCommand, BeginReply, CompleteCommand, CompleteReply, Compressed,
         DeleteRecordCommand, DeleteRecordReply, ExtendCommand, ExtendReply, Response, SettleRecordCommand,
@@ -18,13 +19,15 @@ use crate::{
         HoldCommand, HoldReply, LapsingHold, LeaseCommand, LeaseOutcome, NoteRefusal, RefundCommand, RefundReply,
         Refusal, ResetCommand, ResetReply, RevokeCredits, SetDate, SpendCommand,
     },
+    names::AppRef,
     operation::operations,
-    restore::{Restored, Resume},
+    restore::Resume,
+    restored::Restored,
     system::{SystemCommand, SystemReply},
     time::ShardTime,
     webhooks::{
-        Action, AppId, AppRef, CopyOperational, DeliveryOutcome, NOTICE_ROWS, NewMessage, PIECE_WORK_MAX,
-        RecordOutcomes, Reencrypt, WebhookCommand, WebhookReply,
+        Action, CopyOperational, DeliveryOutcome, NOTICE_ROWS, NewMessage, PIECE_WORK_MAX, RecordOutcomes, Reencrypt,
+        WebhookCommand, WebhookReply,
     },
 };
 

@@ -3,6 +3,7 @@
 //! The input is a command, the stamp of its log entry and the shard's rows. The output is changed rows and a reply.
 //! Nothing here knows about HTTP, Raft, RocksDB, tokio, clocks or randomness: everything that varies is an argument.
 
+mod account;
 pub mod audit;
 pub mod backup;
 pub mod cluster;
@@ -15,17 +16,21 @@ pub mod format;
 pub mod format1;
 mod format2;
 pub mod gates;
+mod id;
 pub mod idempotency;
 pub mod layout;
 pub mod limits;
 pub mod machine;
+mod names;
 mod needs;
 pub mod operation;
 pub mod paging;
 pub mod placement;
 pub mod query;
 pub mod restore;
+mod restored;
 pub mod rows;
+mod sealed;
 pub mod seams;
 pub mod sha256;
 mod shard_id;

@@ -17,7 +17,7 @@ use crate::{
     idempotency::RecordTx,
     limits::{AppliedLimits, LimitsState, LimitsTx},
     placement::Seat,
-    rows::{ReadRows, Rows, RowsError, Table, read},
+    rows::{ReadRows, Rows, RowsError, Table, read, read_clock},
     time::ShardTime,
     webhooks::{Subscribers, WebhookTx},
 };
@@ -57,7 +57,7 @@ impl Machine {
     pub fn apply(&mut self, rows: &mut dyn Rows, batch: &EntryBatch) -> Result<Vec<Reply>, RowsError> {
         let before = match self.clock {
             Some(clock) => clock,
-            None => clock(rows)?,
+            None => read_clock(rows)?,
         };
         let now = before.max(batch.stamp);
         if now > before {
@@ -191,17 +191,13 @@ impl Machine {
 
     /// The stamp that the state has reached.
     pub fn clock(&self, rows: &dyn ReadRows) -> Result<ShardTime, RowsError> {
-        self.clock.map_or_else(|| clock(rows), Ok)
+        self.clock.map_or_else(|| read_clock(rows), Ok)
     }
 
     /// When the first row of the expiry table is due.
     pub fn next_due(&self, rows: &dyn ReadRows) -> Result<Option<ShardTime>, RowsError> {
         next_due(rows)
     }
-}
-
-pub(crate) fn clock(rows: &(impl ReadRows + ?Sized)) -> Result<ShardTime, RowsError> {
-    Ok(read(rows, &keys::CLOCK)?.unwrap_or_default())
 }
 
 pub(crate) fn next_due(rows: &dyn ReadRows) -> Result<Option<ShardTime>, RowsError> {

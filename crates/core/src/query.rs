@@ -19,8 +19,8 @@ use crate::{
     },
     machine,
     operation::answers,
-    restore::Restored,
-    rows::{ReadRows, RowsError},
+    restored::Restored,
+    rows::{ReadRows, RowsError, read_clock},
     system::{self, DeletedPolicy, GatePage, GatesHead, NodeRecord},
     time::ShardTime,
     webhooks::{self, ConfidentialPage, EndpointKey, WebhookAnswer, WebhookQuery},
@@ -276,7 +276,7 @@ pub fn answer(shard: ShardId, rows: &dyn ReadRows, query: &Query) -> Result<Answ
         return Ok(Answer::Misrouted);
     }
     Ok(match query {
-        Query::Clock => Answer::Clock { clock: machine::clock(rows)?, next_due: machine::next_due(rows)? },
+        Query::Clock => Answer::Clock { clock: read_clock(rows)?, next_due: machine::next_due(rows)? },
         Query::SyncedRevision => Answer::SyncedRevision(limits::synced_revision(rows)?),
         Query::Policy { name } => Answer::Policy(system::policy(rows, name)?),
         Query::Policies { after, limit } => {

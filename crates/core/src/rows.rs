@@ -3,7 +3,10 @@
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 
-use crate::codec;
+use crate::{
+    codec::{self, keys},
+    time::ShardTime,
+};
 
 /// The tables of a shard's state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -61,4 +64,9 @@ pub(crate) fn decode<T: DeserializeOwned>(key: &[u8], bytes: &[u8]) -> Result<T,
 
 pub(crate) fn corrupt(table: Table, key: &[u8], detail: &str) -> RowsError {
     RowsError::Corrupt { table, key: key.to_vec(), detail: detail.to_owned() }
+}
+
+/// Returns the stamp that the rows have reached.
+pub(crate) fn read_clock(rows: &(impl ReadRows + ?Sized)) -> Result<ShardTime, RowsError> {
+    Ok(read(rows, &keys::CLOCK)?.unwrap_or_default())
 }

@@ -12,7 +12,7 @@ use crate::{
     cluster::NodeId,
     codec::{self, keys},
     format::Format,
-    restore::Restored,
+    restored::Restored,
     rows::{ReadRows, Row, Rows, RowsError, Table, corrupt, decode, read},
 };
 

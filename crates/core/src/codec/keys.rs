@@ -7,9 +7,10 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::{
     cluster::NodeId,
+    id::{AppId, DeliveryAttemptId, EndpointId, Id, JobId, MessageId, PortalTokenId},
     limits::{Day, HoldId},
     time::ShardTime,
-    webhooks::{AppId, DeliveryAttemptId, DueItem, EndpointId, EndpointKey, Id, JobId, MessageId, PortalTokenId},
+    webhooks::{DueItem, EndpointKey},
 };
 
 /// The kinds of rows in [`crate::rows::Table::State`]. A tag is never reused for something else.

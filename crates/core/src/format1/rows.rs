@@ -16,11 +16,11 @@ use crate::{
         keys::{self, Kind},
     },
     format::Format,
+    id::{AppId, MessageId},
     limits::{Allowance, Policy, PolicyChain, PolicyName, PolicySpec},
     placement::Placement,
     rows::{ReadRows, Row, Rows, RowsError, Table, corrupt, read},
     time::ShardTime,
-    webhooks::{AppId, MessageId},
 };
 
 /// These kinds differ, and are converted in this order. Policies come last, because converting a bucket reads its

@@ -13,7 +13,7 @@ use crate::{
     format::{Capability, Format},
     idempotency::OnLeaseExpiry,
     limits::Policy,
-    webhooks::Name,
+    names::Name,
 };
 
 /// Stands for all hosts that no other gate has.

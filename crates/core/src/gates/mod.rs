@@ -21,6 +21,9 @@ mod values;
 /// A gate's name. The same names are allowed as for policies.
 pub type GateName = crate::limits::PolicyName;
 
+/// The name of an inbox within its gate. The same names are allowed as for policies.
+pub type InboxName = crate::limits::PolicyName;
+
 pub use found::Found;
 pub use gate::{
     ANY_HOST, ANY_ORIGIN, GateOptions, GateSpec, HostHeader, JwtKeys, JwtSpec, KeyedSpec, RouteSpec, Timeouts,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize, de::IgnoredAny};
 
 use super::{GateSpec, KeyTemplate, RouteSpec};
-use crate::webhooks::{InboxName, Sealed};
+use crate::{gates::InboxName, sealed::Sealed};
 
 /// What nodes of format 4 know.
 const FORMAT_4_SECRETS: usize = 2;

@@ -1,9 +1,7 @@
 //! The limits of idempotency keys, with the reason for each number.
 
-/// An account. Its length is one byte in a row's key.
-pub const ACCOUNT_BYTES_MAX: usize = 255;
-/// A key, unquoted.
-pub const KEY_BYTES_MAX: usize = 255;
+pub use crate::account::{ACCOUNT_BYTES_MAX, KEY_BYTES_MAX};
+
 /// The caller's hash of its request: as long as a SHA-512 in hexadecimal.
 pub const FINGERPRINT_BYTES_MAX: usize = 128;
 /// An attempt_id, as long as a request_id.

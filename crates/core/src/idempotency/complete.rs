@@ -12,13 +12,15 @@ use super::{
 use crate::{
     cluster::ShardId,
     faults::{self, Fault},
+    id::{Nonce, Stamp},
+    names::AppRef,
     rows::RowsError,
     sha256::Sha256,
     stop::Stop,
     trace::TraceContext,
     webhooks::{
-        AppRef, Earlier, GateEvent, NewMessage, Nonce, Refusal, Stamp, Subscribers, WebhookTx,
-        bounds::COMPLETION_DELIVERIES_MAX, endpoints_of,
+        Earlier, GateEvent, NewMessage, Refusal, Subscribers, WebhookTx, bounds::COMPLETION_DELIVERIES_MAX,
+        endpoints_of,
     },
 };
 

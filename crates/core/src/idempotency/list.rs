@@ -9,9 +9,8 @@ use super::{
 };
 use crate::{
     codec::keys,
-    machine,
     paging::CountedRows,
-    rows::{ReadRows, RowsError, Table, corrupt, decode, read},
+    rows::{ReadRows, RowsError, Table, corrupt, decode, read, read_clock},
     time::ShardTime,
 };
 
@@ -48,7 +47,7 @@ pub struct Unsettled {
 
 /// The first indeterminate records of the shard by account and key, at most `limit`. Each waits for a person.
 pub fn unsettled(rows: &dyn ReadRows, limit: u32) -> Result<Vec<Unsettled>, RowsError> {
-    let (now, limit) = (machine::clock(rows)?, limit.clamp(1, PAGE_MAX) as usize);
+    let (now, limit) = (read_clock(rows)?, limit.clamp(1, PAGE_MAX) as usize);
     let prefix = keys::indeterminate(b"");
     let mut found = Vec::new();
     for (noted, _) in rows.scan(Table::State, &prefix, None, limit)? {
@@ -90,7 +89,7 @@ pub(crate) fn list(
 ) -> Result<RecordPage, RowsError> {
     let rows = &CountedRows::new(rows);
     let limit = limit.clamp(1, PAGE_MAX) as usize;
-    let mut page = Page { now: machine::clock(rows)?, state, limit, records: Vec::new() };
+    let mut page = Page { now: read_clock(rows)?, state, limit, records: Vec::new() };
     let next = if state == Some(RecordState::Indeterminate) {
         indeterminate(rows, account, after, &mut page)?
     } else {

@@ -11,7 +11,6 @@ mod delete;
 mod extend;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
-mod keys;
 mod list;
 mod read;
 mod record;
@@ -25,7 +24,6 @@ pub use begin::{BeginCommand, BeginReply};
 pub use complete::{CompleteCommand, CompleteReply, Publishing};
 pub use delete::{DeleteRecordCommand, DeleteRecordReply};
 pub use extend::{ExtendCommand, ExtendReply};
-pub use keys::{Account, Key, NameError};
 pub(crate) use list::list;
 pub use list::{RecordPage, RecordSummary, Unsettled, unsettled};
 pub use read::{completed_bytes, has_moved_on};
@@ -35,3 +33,5 @@ pub use response::{Body, HeaderValues, Response, ResponseError};
 pub use settle::{SettleRecordCommand, SettleRecordReply};
 pub use stored::{Compressed, StoredResponse};
 pub(crate) use transaction::RecordTx;
+
+pub use crate::account::{Account, Key, NameError};

@@ -8,8 +8,7 @@ use super::{
 };
 use crate::{
     codec::keys,
-    machine,
-    rows::{ReadRows, RowsError, Table, corrupt, read},
+    rows::{ReadRows, RowsError, Table, corrupt, read, read_clock},
     time::ShardTime,
 };
 
@@ -28,7 +27,7 @@ fn response(rows: &dyn ReadRows, record: &[u8]) -> Result<Response, RowsError> {
 }
 
 pub(crate) fn read_record(rows: &dyn ReadRows, account: &Account, key: &Key) -> Result<Option<RecordView>, RowsError> {
-    let now = machine::clock(rows)?;
+    let now = read_clock(rows)?;
     let Some((row, record)) = find(rows, account, key)? else { return Ok(None) };
     let Some(mut view) = record.view(now) else { return Ok(None) };
     if record.completion().is_some() {
@@ -44,7 +43,7 @@ pub(crate) fn replay(
     key: &Key,
     fingerprint: &str,
 ) -> Result<Option<Replay>, RowsError> {
-    let now = machine::clock(rows)?;
+    let now = read_clock(rows)?;
     let Some((row, record)) = find(rows, account, key)? else { return Ok(None) };
     match completion(&record, now) {
         Some(completion) if record.is_for(fingerprint) => {
@@ -59,7 +58,7 @@ pub(crate) fn replay(
 /// only a hint that a read will do, and how large its answer will be.
 pub fn completed_bytes(rows: &dyn ReadRows, account: &Account, key: &Key) -> Result<Option<u32>, RowsError> {
     let Some((_, record)) = find(rows, account, key)? else { return Ok(None) };
-    Ok(completion(&record, machine::clock(rows)?).map(|completion| completion.response_bytes))
+    Ok(completion(&record, read_clock(rows)?).map(|completion| completion.response_bytes))
 }
 
 /// Whether the attempt with `token` no longer owns the key in these rows. They may lag behind the leader's, and may not
@@ -68,7 +67,7 @@ pub fn has_moved_on(rows: &dyn ReadRows, account: &Account, key: &Key, token: u6
     if read::<u64>(rows, &keys::TOKENS)?.unwrap_or_default() < token {
         return Ok(false);
     }
-    let now = machine::clock(rows)?;
+    let now = read_clock(rows)?;
     let held = find(rows, account, key)?
         .is_some_and(|(_, record)| record.token == token && record.phase(now) == Phase::Leased);
     Ok(!held)

@@ -9,8 +9,9 @@ use super::{
 };
 use crate::{
     faults::{self, Fault},
+    id::MessageId,
+    names::Name,
     time::ShardTime,
-    webhooks::{MessageId, Name},
 };
 
 /// A row of [`crate::codec::keys::Kind::Record`].

@@ -9,8 +9,9 @@ use super::{
 };
 use crate::{
     cluster::ShardId,
+    id::Stamp,
     rows::RowsError,
-    webhooks::{Refusal, Stamp, Subscribers},
+    webhooks::{Refusal, Subscribers},
 };
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

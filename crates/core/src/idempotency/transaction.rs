@@ -12,7 +12,7 @@ use crate::{
     cluster::ShardId,
     codec::{self, keys},
     expire::Verdict,
-    restore::Restored,
+    restored::Restored,
     rows::{ReadRows, Rows, RowsError, Table, corrupt, decode, read},
     time::ShardTime,
     webhooks::{Subscribers, WebhookTx},

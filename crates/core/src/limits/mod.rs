@@ -11,8 +11,10 @@ mod counter;
 mod format3;
 mod items;
 mod leader;
+mod notice;
 mod policy;
 mod results;
 mod tx;
 
+pub(crate) use self::notice::{LimitEvent, LimitNotice};
 pub use self::{commands::*, counter::*, items::*, leader::*, policy::*, results::*, tx::*};

@@ -8,8 +8,7 @@ use bytes::Bytes;
 use crate::{
     codec::keys::{self, Kind},
     idempotency::RecordTx,
-    machine,
-    rows::{ReadRows, Rows, RowsError, Table},
+    rows::{ReadRows, Rows, RowsError, Table, read_clock},
 };
 
 /// Responses may have 256 KiB each.
@@ -44,7 +43,7 @@ pub fn fits_from_other_time(
     };
     Ok(match Kind::of(key) {
         Some(Kind::Record) => {
-            RecordTx::is_alive(source, key, machine::clock(rows)?)? && agrees_on(&keys::response(key))?.unwrap_or(true)
+            RecordTx::is_alive(source, key, read_clock(rows)?)? && agrees_on(&keys::response(key))?.unwrap_or(true)
         }
         Some(Kind::Response) => agrees_on(&key[1..])?.unwrap_or(false),
         _ => true,
@@ -57,7 +56,7 @@ fn is_of_keys(row: &[u8]) -> bool {
 
 /// Mends the next rows that may have lost a partner or their due time. Returns the row to go on after, if any.
 pub fn mend(rows: &mut dyn Rows, after: Option<&[u8]>, wall_ms: u64) -> Result<Option<Bytes>, RowsError> {
-    let (now, kind) = (machine::clock(rows)?, after.and_then(Kind::of).unwrap_or(MENDED[0]));
+    let (now, kind) = (read_clock(rows)?, after.and_then(Kind::of).unwrap_or(MENDED[0]));
     for next in MENDED.into_iter().skip_while(|next| *next != kind) {
         let found = rows.scan(Table::State, &next.prefix(), after.filter(|_| next == kind), PIECE_ROWS)?;
         for (key, _) in &found {

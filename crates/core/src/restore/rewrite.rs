@@ -14,14 +14,12 @@ use crate::{
         keys::{self, Kind},
     },
     faults::{self, Fault},
-    format::Capability,
-    format::RaiseFormat,
+    format::{Capability, RaiseFormat},
     idempotency::RecordTx,
     layout::Layout,
     limits::{self, LimitsState, LimitsTx, Policy},
-    machine,
     placement::Seat,
-    rows::{ReadRows, Rows, RowsError, Table, read},
+    rows::{ReadRows, Rows, RowsError, Table, read, read_clock},
     system::{self, SystemCommand},
     time::ShardTime,
     webhooks::{self, CopyOperational, Subscribers, WebhookTx},
@@ -72,7 +70,7 @@ pub fn rewrite_system(
             rows.delete(Table::State, key);
         }
     }
-    let now = machine::clock(rows)?;
+    let now = read_clock(rows)?;
     SystemCommand::RecordManifest { manifest: manifest.clone() }.apply(rows, now)?;
     SystemCommand::PutLayout(Box::new(layout.clone())).apply(rows, now)?;
 
@@ -113,7 +111,7 @@ impl DataRewrite {
         restored: &Restored,
         copies: &Copies,
     ) -> Result<DataRewrite, RowsError> {
-        let now = machine::clock(rows)?;
+        let now = read_clock(rows)?;
         RaiseFormat { to: Capability::Backups.format() }.apply(rows)?;
         if !faults::active(Fault::TokensFromBackup) {
             let newest = read::<u64>(rows, &keys::TOKENS)?.unwrap_or_default();

@@ -9,7 +9,7 @@ use crate::{
     },
     gates::{GateName, GateSpec, HashSecret, bounds::GATES_MAX},
     rows::{ReadRows, Rows, RowsError, Table, decode, read},
-    webhooks::{Replacement, Use},
+    sealed::{Replacement, Use},
 };
 
 /// The size of one page of the list, so that an answer fits into a frame between nodes.

@@ -6,15 +6,18 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    command::{Changed, Refusal, Stamp, WebhookReply},
+    command::{Changed, Refusal, WebhookReply},
     dispatch::EndpointKey,
-    id::AppId,
-    names::{AppRef, Name},
     removable,
     rows::AppRow,
     transaction::{StoredApp, WebhookTx},
 };
-use crate::{codec::keys, rows::RowsError};
+use crate::{
+    codec::keys,
+    id::{AppId, Stamp},
+    names::{AppRef, Name},
+    rows::RowsError,
+};
 
 /// The part of an application that callers set.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,8 +1,7 @@
 //! The limits of webhooks, with the reason for each number. Limits that Svix's published API names are the same here.
 
-/// A uid, an event id or the name of an event type. An application's uid is an account's name, so it has at most 255.
-pub const NAME_BYTES_MAX: usize = 256;
-pub const APP_UID_BYTES_MAX: usize = 255;
+pub use crate::names::{APP_UID_BYTES_MAX, LABEL_BYTES_MAX, NAME_BYTES_MAX};
+
 /// The display name of an application.
 pub const TITLE_BYTES_MAX: usize = 256;
 pub const DESCRIPTION_BYTES_MAX: usize = 1_024;
@@ -31,8 +30,6 @@ pub const RETRIES_MAX: usize = 32;
 pub const RETRY_PAUSE_S_MAX: u32 = 7 * 86_400;
 /// Consumers that read the messages of an endpoint.
 pub const CONSUMERS_MAX: usize = 100;
-/// A channel or a tag.
-pub const LABEL_BYTES_MAX: usize = 128;
 pub const TAGS_MAX: usize = 8;
 
 /// The payload of a message.

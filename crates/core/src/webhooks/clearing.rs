@@ -5,7 +5,6 @@ use bytes::Bytes;
 
 use super::{
     dispatch::EndpointKey,
-    id::{AppId, DeliveryAttemptId, EndpointId},
     outcome::DeliveryStatus,
     pieces::{Progress, app_of},
     rows::{AttemptRow, ClearedTo, DeliveryRow},
@@ -13,6 +12,7 @@ use super::{
 };
 use crate::{
     codec::keys::{self, Kind},
+    id::{AppId, DeliveryAttemptId, EndpointId},
     rows::{RowsError, Table, corrupt, decode},
 };
 

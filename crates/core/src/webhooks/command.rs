@@ -10,11 +10,9 @@ use super::{
     bounds::REQUEST_TTL_US,
     endpoint::{CreateEndpoint, DeleteEndpoint, EndpointView, PatchEndpoint, PutEndpoint, RotateSecret, SetHeaders},
     event_type::{EventTypeChange, EventTypeView},
-    id::{Nonce, PortalTokenId},
     inbox,
     job::{ChangeJob, JobView, StartJob, Which},
     message::{ExpungeAttempt, ExpungeMessage, MessageView, NewMessage, Publish},
-    names::{AppRef, Name},
     ordering::Skip,
     polling::MoveConsumer,
     portal::{self, CreatePortalToken},
@@ -24,9 +22,11 @@ use super::{
     transaction::{WebhookTx, find_app_id},
 };
 use crate::{
+    account::Key,
     codec::keys,
     format::{Capability, Format},
-    idempotency::Key,
+    id::{Nonce, PortalTokenId, Stamp},
+    names::{AppRef, Name},
     operation::answers,
     rows::{RowsError, read},
     stop::Stop,
@@ -356,16 +356,6 @@ impl Action {
     pub fn is_of_system(&self) -> bool {
         matches!(self, Action::EventType(_)) || self.app() == Some(&AppRef::Operational)
     }
-}
-
-/// Values for new rows that a command contains, because `apply` has no clock and no randomness.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Stamp {
-    pub nonce: Nonce,
-    /// Display time.
-    pub wall_ms: u64,
-    /// What caused it, if that is traced.
-    pub trace: Option<TraceContext>,
 }
 
 /// The result of a change, or why it was refused.

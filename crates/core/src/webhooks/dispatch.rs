@@ -4,18 +4,18 @@ use bytes::Bytes;
 
 use super::{
     endpoint::{EndpointSpec, Headers},
-    id::{AppId, DeliveryAttemptId, EndpointId, Id, MessageId},
     outcome::{AttemptStatus, ReceiverAnswer},
     payload,
     restore::{Skipped, skipped_before},
     rows::{AppRow, AttemptRow, DeliveryRow, EndpointRow, EndpointState, Resends},
-    sealed::Sealed,
     secret::Secret,
 };
 use crate::{
     codec::keys::{self, Kind},
-    restore::Restored,
+    id::{AppId, DeliveryAttemptId, EndpointId, Id, MessageId},
+    restored::Restored,
     rows::{ReadRows, RowsError, Table, corrupt, decode, read},
+    sealed::Sealed,
     time::ShardTime,
     trace::TraceContext,
 };

@@ -13,20 +13,24 @@ use super::{
         ENDPOINTS_MAX, FORMER_SECRETS_MAX, HEADER_BYTES_MAX, HEADERS_MAX, OPERATIONAL_ENDPOINTS_MAX,
         RETENTION_DAYS_DEFAULT,
     },
-    command::{Changed, Refusal, Stamp, WebhookReply},
+    command::{Changed, Refusal, WebhookReply},
     dispatch::EndpointKey,
     format2,
-    id::{AppId, EndpointId},
-    names::{AppRef, EndpointRef, Name},
     operational::{self, AboutEndpoint, Notice, Trigger},
     ordering::Ordering,
     removable,
     rows::{EndpointRow, EndpointState, FormerSecret},
-    sealed::Sealed,
     secret::Secret,
     transaction::{StoredApp, StoredEndpoint, WebhookTx, endpoint_of_uid},
 };
-use crate::{codec::keys, rows::RowsError, time::ShardTime};
+use crate::{
+    codec::keys,
+    id::{AppId, EndpointId, Stamp},
+    names::{AppRef, EndpointRef, Name},
+    rows::RowsError,
+    sealed::Sealed,
+    time::ShardTime,
+};
 
 /// How long a deleted endpoint is shown with its messages.
 const SHOWN_US: u64 = RETENTION_DAYS_DEFAULT * 86_400 * 1_000_000;

@@ -4,8 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     bounds::{EVENT_TYPES_MAX, PAGE_BYTES_MAX},
-    command::{Changed, Refusal, Stamp, WebhookReply},
-    names::Name,
+    command::{Changed, Refusal, WebhookReply},
     query::Page,
     removable,
     rows::{EventTypeRow, EventTypesRow},
@@ -13,6 +12,8 @@ use super::{
 };
 use crate::{
     codec::keys::{self, Kind},
+    id::Stamp,
+    names::Name,
     paging::CountedRows,
     rows::{ReadRows, RowsError, Table, corrupt, decode, read},
 };

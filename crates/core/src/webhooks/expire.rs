@@ -3,7 +3,6 @@
 
 use super::{
     dispatch::EndpointKey,
-    id::{AppId, EndpointId, MessageId},
     outcome::DeliveryStatus,
     pieces::app_of,
     rows::{DeliveryRow, MessageRow, RequestRow},
@@ -12,6 +11,7 @@ use super::{
 use crate::{
     codec::keys::{self, Kind},
     expire::Verdict,
+    id::{AppId, EndpointId, MessageId},
     rows::{RowsError, Table, corrupt, decode},
 };
 

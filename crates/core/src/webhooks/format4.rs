@@ -1,16 +1,12 @@
 //! What shards up to format 4 do differently with webhooks, and how the events that they have stored are recognized.
 
 use super::{
-    id::{AppId, MessageId},
-    message::NewMessage,
-    payload,
-    received_request::ReceivedRequest,
-    rows::MessageRow,
-    transaction::WebhookTx,
+    message::NewMessage, payload, received_request::ReceivedRequest, rows::MessageRow, transaction::WebhookTx,
 };
 use crate::{
     codec::{self, keys},
     format::Capability,
+    id::{AppId, MessageId},
     rows::{RowsError, read},
 };
 

@@ -5,9 +5,7 @@
 
 use super::{
     format4,
-    id::{AppId, MessageId},
     inbox_subscriber::InboxSubscriber,
-    names::Name,
     ordering::{Ordering, QueueId},
     receive::{Receive, with_suffix},
     received_request::ReceivedRequest,
@@ -17,6 +15,8 @@ use super::{
 use crate::{
     codec::keys,
     format::{Capability, Format},
+    id::{AppId, MessageId},
+    names::Name,
     rows::{ReadRows, RowsError, read},
 };
 

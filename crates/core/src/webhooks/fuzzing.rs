@@ -7,7 +7,6 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
     endpoint::EndpointView,
-    id::{AppId, MessageId},
     job::JobRow,
     outcome::DeliveryStatus,
     portal::PortalTokenRow,
@@ -16,7 +15,10 @@ use super::{
         EventTypesRow, LastId, MessageRow, QueueRow, QueuedRow, RequestRow,
     },
 };
-use crate::{codec, codec::keys::Kind};
+use crate::{
+    codec::{self, keys::Kind},
+    id::{AppId, MessageId},
+};
 
 /// Reads a row of webhooks and writes it. Returns whether it could be read.
 ///

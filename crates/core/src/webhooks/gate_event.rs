@@ -6,15 +6,19 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     app::{self, AppSpec},
-    command::{Refusal, Stamp},
+    command::Refusal,
     format2,
-    id::AppId,
     message::NewMessage,
-    names::Name,
     operational::Notice,
     transaction::WebhookTx,
 };
-use crate::{gates::GateName, rows::RowsError, stop::Stop};
+use crate::{
+    gates::GateName,
+    id::{AppId, Stamp},
+    names::Name,
+    rows::RowsError,
+    stop::Stop,
+};
 
 /// An event that is published in the entry that completes a key. If it can't be published, operational endpoints are
 /// told, and the key is completed all the same.

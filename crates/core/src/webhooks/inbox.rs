@@ -12,28 +12,25 @@ use serde::{Deserialize, Serialize};
 use super::{
     app::AppSpec,
     bounds::{INBOXES_LISTED_MAX, SECRET_BYTES_MIN, WAITING_COUNTED_MAX},
-    command::{Action, Changed, Refusal, Stamp},
+    command::{Action, Changed, Refusal},
     dispatch::EndpointKey,
     endpoint::{EndpointSpec, Headers},
-    id::{AppId, EndpointId, MessageId, Nonce},
-    names::AppRef,
     ordering::Ordering,
     rows::{AppRow, EndpointRow, EndpointState, QueuedRow},
-    sealed::Sealed,
     secret::{Secret, SecretKind},
     transaction::{WebhookTx, app_of_id},
 };
 use crate::{
     codec::keys::{self, Kind},
-    gates::GateName,
+    gates::{GateName, InboxName},
+    id::{AppId, EndpointId, MessageId, Nonce, Stamp},
+    names::AppRef,
     rows::{ReadRows, RowsError, Table, decode, read},
+    sealed::Sealed,
 };
 
 /// No other endpoint's URL begins like this.
 const URL_SCHEME: &str = "inbox:";
-
-/// The name of an inbox within its gate. The same names are allowed as for policies.
-pub type InboxName = crate::limits::PolicyName;
 
 /// Names an inbox as `gate/name`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

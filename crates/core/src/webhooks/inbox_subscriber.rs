@@ -12,13 +12,13 @@ use sha2::{Digest as _, Sha256};
 use super::{
     dispatch::EndpointKey,
     format5,
-    id::{AppId, MessageId},
     ordering::QueueId,
     rows::{Digest, EventIdRow},
     transaction::WebhookTx,
 };
 use crate::{
     codec::keys,
+    id::{AppId, MessageId},
     rows::{RowsError, Table, read},
 };
 

@@ -7,12 +7,10 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    command::{Changed, Refusal, Stamp, WebhookReply},
+    command::{Changed, Refusal, WebhookReply},
     dispatch::{DueItem, EndpointKey},
     endpoint::EndpointSpec,
-    id::{AppId, EndpointId, Id, JobId, MessageId},
     last_answer::{LastAnswer, LastAnswers},
-    names::{AppRef, EndpointRef},
     ordering::Ordering,
     outcome::DeliveryStatus,
     pieces::Progress,
@@ -25,6 +23,8 @@ use crate::{
     codec::keys::{self, Kind},
     expire::Verdict,
     faults::{self, Fault},
+    id::{AppId, EndpointId, Id, JobId, MessageId, Stamp},
+    names::{AppRef, EndpointRef},
     rows::{Row, RowsError, Table, corrupt, decode, read},
     time::ShardTime,
 };

@@ -5,9 +5,10 @@
 
 use bytes::Bytes;
 
-use super::{dispatch::EndpointKey, id::MessageId, rows::AttemptRow, transaction::WebhookTx};
+use super::{dispatch::EndpointKey, rows::AttemptRow, transaction::WebhookTx};
 use crate::{
     codec::keys,
+    id::MessageId,
     rows::{RowsError, Table, decode},
 };
 

@@ -5,12 +5,10 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::ByteArray;
 
 use super::{
-    command::{Changed, Refusal, Stamp, WebhookReply},
+    command::{Changed, Refusal, WebhookReply},
     dispatch::EndpointKey,
-    id::{AppId, DeliveryAttemptId, EndpointId, MessageId},
     inbox::Arrivals,
     inbox_subscriber::Filing,
-    names::{AppRef, EndpointRef, MessageRef, Name},
     ordering::{Ordering, QueueId},
     outcome::DeliveryStatus,
     payload,
@@ -20,6 +18,8 @@ use super::{
 use crate::{
     codec::keys,
     faults::{self, Fault},
+    id::{AppId, DeliveryAttemptId, EndpointId, MessageId, Stamp},
+    names::{AppRef, EndpointRef, MessageRef, Name},
     rows::{ReadRows, RowsError, Table, corrupt, read},
     sha256::Sha256,
     time::ShardTime,

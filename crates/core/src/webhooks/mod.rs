@@ -18,13 +18,11 @@ pub mod format5;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
 mod gate_event;
-mod id;
 mod inbox;
 mod inbox_subscriber;
 mod job;
 mod last_answer;
 mod message;
-mod names;
 mod operational;
 mod ordering;
 mod outcome;
@@ -41,7 +39,6 @@ mod removable;
 mod resend;
 mod restore;
 mod rows;
-mod sealed;
 mod secret;
 mod subscribers;
 mod transaction;
@@ -49,7 +46,6 @@ mod wake;
 
 pub use app::{AppPatch, AppSpec, AppView, CreateApp, PatchApp, PutApp};
 pub(crate) use clearing::PIECE_WORK_MAX;
-pub(crate) use command::Stamp;
 pub use command::{Action, Refusal, RequestKey, WebhookCommand, WebhookReply};
 pub use dispatch::{
     DueDelivery, DueItem, EndpointKey, PendingDelivery, Target, due, endpoints_after, has_jobs, is_of_inbox,
@@ -61,15 +57,13 @@ pub use endpoint::{
 };
 pub use event_type::{EventTypeChange, EventTypePatch, EventTypeSpec, EventTypeView, ValidatedTypes, validated_types};
 pub use gate_event::GateEvent;
-pub use id::{AppId, DeliveryAttemptId, EndpointId, Id, JobId, MessageId, Nonce, PortalTokenId};
-pub use inbox::{Arrivals, Inbox, InboxName, InboxView, inboxes, waiting_events};
+pub use inbox::{Arrivals, Inbox, InboxView, inboxes, waiting_events};
 pub use inbox_subscriber::InboxSubscriber;
 pub use job::{AHEAD_MAX, ChangeJob, JobState, JobView, PIECE_SENT_MAX, StartJob, Which};
 pub(crate) use message::Earlier;
 pub use message::{ExpungeAttempt, ExpungeMessage, MessageView, NewMessage, Publish, endpoints_of};
-pub use names::{AppRef, EndpointRef, LabelError, MessageRef, Name, NameError, check_channel, check_tag};
 pub use operational::{CopyOperational, OPERATIONAL_TYPES, OperationalEndpoint};
-pub(crate) use operational::{LimitEvent, LimitNotice, all as all_operational, revision as operational_revision};
+pub(crate) use operational::{all as all_operational, revision as operational_revision};
 pub use ordering::{Ordering, Skip};
 pub(crate) use outcome::NOTICE_ROWS;
 pub use outcome::{
@@ -86,11 +80,17 @@ pub(crate) use read::answer;
 pub use receive::Receive;
 pub use received_request::{ReceivedRequest, RouteAtArrival};
 pub(crate) use reencrypt::sealed_values;
-pub use reencrypt::{ConfidentialPage, Reencrypt, Replacement, confidential};
+pub use reencrypt::{ConfidentialPage, Reencrypt, confidential};
 pub use resend::Resend;
 pub use restore::Skipped;
-pub use sealed::{Sealed, Use};
 pub use secret::{Secret, SecretKind, SecretLength};
 pub(crate) use subscribers::Subscribers;
 pub(crate) use transaction::WebhookTx;
 pub use wake::WokenBy;
+
+pub use crate::{
+    gates::InboxName,
+    id::{AppId, DeliveryAttemptId, EndpointId, Id, JobId, MessageId, Nonce, PortalTokenId},
+    names::{AppRef, EndpointRef, LabelError, MessageRef, Name, NameError, check_channel, check_tag},
+    sealed::{Replacement, Sealed, Use},
+};

@@ -6,13 +6,10 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    command::Stamp,
     dispatch::EndpointKey,
     endpoint::{EndpointSpec, Headers},
     format4,
-    id::{AppId, EndpointId},
     message::NewMessage,
-    names::Name,
     rows::{AppRow, EndpointRow, FormerSecret},
     secret::Secret,
     subscribers::Subscribers,
@@ -22,9 +19,10 @@ use crate::{
     codec::keys,
     format1,
     gates::GateName,
-    limits::{Period, PeriodCount},
-    machine,
-    rows::{ReadRows, RowsError, read},
+    id::{AppId, EndpointId, Stamp},
+    limits::{LimitEvent, LimitNotice, PeriodCount},
+    names::Name,
+    rows::{ReadRows, RowsError, read, read_clock},
     time::ShardTime,
 };
 
@@ -111,7 +109,7 @@ pub(crate) fn revision(rows: &(impl ReadRows + ?Sized)) -> Result<u64, RowsError
 
 /// On the system shard: all operational endpoints, for copying.
 pub(crate) fn all(rows: &dyn ReadRows) -> Result<CopyOperational, RowsError> {
-    let now = machine::clock(rows)?;
+    let now = read_clock(rows)?;
     let endpoints = Subscribers::default().of(rows, AppId::OPERATIONAL)?;
     let endpoints = endpoints.iter().map(|known| OperationalEndpoint::of(known.id, known.row.clone(), now));
     Ok(CopyOperational { revision: revision(rows)?, endpoints: endpoints.collect() })
@@ -324,43 +322,6 @@ impl Notice {
         };
         message.append(tx, AppId::OPERATIONAL, stamp, retention_us, None).map(drop)
     }
-}
-
-/// What a quota tells of one of its keys.
-#[derive(Debug)]
-pub(crate) struct LimitNotice {
-    pub policy: String,
-    pub key: String,
-    pub event: LimitEvent,
-    pub stamp: Stamp,
-    pub retention_us: u64,
-}
-
-#[derive(Debug)]
-pub(crate) enum LimitEvent {
-    /// The key has used this percentage of its allowance.
-    ThresholdReached {
-        plan: Option<String>,
-        threshold: u8,
-        limit: u64,
-        used: u64,
-        period: Period,
-    },
-    /// It has the revision that created the policy.
-    PeriodClosed(PeriodCount, Option<u64>),
-    CreditsLow {
-        credits: u64,
-        threshold: u64,
-    },
-    CreditsExhausted {
-        credits: u64,
-    },
-    OverageCapped {
-        plan: Option<String>,
-        cap: u64,
-        overage: u64,
-        period: Period,
-    },
 }
 
 impl LimitNotice {

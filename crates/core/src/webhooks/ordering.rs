@@ -11,14 +11,14 @@ use sha2::{Digest as _, Sha256};
 use super::{
     command::{Changed, Refusal, WebhookReply},
     dispatch::{DueItem, EndpointKey},
-    id::MessageId,
-    names::{AppRef, EndpointRef, MessageRef},
     rows::{DeliveryRow, Due, EndpointState, QueuePosition, QueueRow, QueuedRow},
     transaction::{WebhookTx, find_message},
 };
 use crate::{
     codec::{self, keys},
     faults::{self, Fault},
+    id::MessageId,
+    names::{AppRef, EndpointRef, MessageRef},
     rows::{RowsError, Table, corrupt, decode, read},
     time::ShardTime,
 };

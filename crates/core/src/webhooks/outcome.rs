@@ -4,10 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     bounds::OPERATIONAL_ENDPOINTS_MAX,
-    command::Stamp,
     dispatch::{DueItem, EndpointKey},
     format2, format4,
-    id::{AppId, DeliveryAttemptId, EndpointId, MessageId, Nonce},
     operational::{self, AboutAttempt, AboutEndpoint, LastAttempt, Notice, Trigger},
     rows::{AttemptRow, DeliveryRow, Due, EndpointState, Failing, MessageRow, QueuePosition},
     subscribers::Subscriber,
@@ -16,6 +14,7 @@ use super::{
 use crate::{
     codec::keys,
     format1,
+    id::{AppId, DeliveryAttemptId, EndpointId, MessageId, Nonce, Stamp},
     rows::{RowsError, Table, corrupt, decode, read},
 };
 

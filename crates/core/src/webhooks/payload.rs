@@ -5,12 +5,10 @@
 
 use bytes::Bytes;
 
-use super::{
-    bounds::RECEIVED_BYTES_MAX,
-    id::{AppId, MessageId},
-};
+use super::bounds::RECEIVED_BYTES_MAX;
 use crate::{
     codec::keys,
+    id::{AppId, MessageId},
     rows::{ReadRows, RowsError, Table, corrupt},
 };
 

@@ -6,9 +6,10 @@
 
 use bytes::Bytes;
 
-use super::{id::AppId, job::PIECE_SENT_MAX, transaction::WebhookTx};
+use super::{job::PIECE_SENT_MAX, transaction::WebhookTx};
 use crate::{
     codec::keys::{self, Kind},
+    id::AppId,
     rows::{ReadRows, RowsError, Table, corrupt, decode, read},
     time::ShardTime,
 };

@@ -10,9 +10,7 @@ use super::{
     bounds::{CONSUMERS_MAX, PAGE_BYTES_MAX},
     command::{Changed, Refusal, WebhookReply},
     dispatch::EndpointKey,
-    id::{AppId, EndpointId, MessageId},
     message::MessageView,
-    names::{AppRef, EndpointRef, Name},
     outcome::DeliveryStatus,
     payload,
     query::MessageFilter,
@@ -22,9 +20,10 @@ use super::{
 };
 use crate::{
     codec::keys::{self, Kind},
-    machine,
+    id::{AppId, EndpointId, MessageId},
+    names::{AppRef, EndpointRef, Name},
     paging::CountedRows,
-    rows::{ReadRows, RowsError, Table, corrupt, decode, read},
+    rows::{ReadRows, RowsError, Table, corrupt, decode, read, read_clock},
 };
 
 /// Rows read at a time.
@@ -204,7 +203,7 @@ pub(super) fn poll(
             break;
         }
     }
-    let secrets = row.valid_secrets(machine::clock(rows)?);
+    let secrets = row.valid_secrets(read_clock(rows)?);
     Ok(PolledMessages { app: endpoint.app, endpoint: endpoint.endpoint, messages, reached, done, secrets })
 }
 

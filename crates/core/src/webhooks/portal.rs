@@ -4,13 +4,13 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     app::AppView,
-    command::{Changed, Refusal, Stamp, WebhookReply},
-    id::{AppId, PortalTokenId},
-    names::{AppRef, Name},
+    command::{Changed, Refusal, WebhookReply},
     transaction::{WebhookTx, app_of_id},
 };
 use crate::{
     codec::keys,
+    id::{AppId, PortalTokenId, Stamp},
+    names::{AppRef, Name},
     rows::{ReadRows, RowsError, read},
     time::ShardTime,
 };

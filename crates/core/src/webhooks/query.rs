@@ -6,18 +6,21 @@ use super::{
     app::AppView,
     endpoint::{EndpointView, Headers},
     event_type::EventTypeView,
-    id::{DeliveryAttemptId, EndpointId, Id, JobId, MessageId, PortalTokenId},
     inbox::InboxView,
     job::JobView,
     message::MessageView,
-    names::{AppRef, EndpointRef, MessageRef, Name},
     operational::CopyOperational,
     outcome::{AttemptStatus, AttemptView, DeliveryStatus},
     polling::{PolledMessages, ReadFrom},
     portal::PortalTokenView,
     secret::Secret,
 };
-use crate::{gates::GateName, operation::answers};
+use crate::{
+    gates::GateName,
+    id::{DeliveryAttemptId, EndpointId, Id, JobId, MessageId, PortalTokenId},
+    names::{AppRef, EndpointRef, MessageRef, Name},
+    operation::answers,
+};
 
 /// The position, direction and size of a page of a list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

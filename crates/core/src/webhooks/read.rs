@@ -7,12 +7,9 @@ use bytes::Bytes;
 use super::{
     bounds::PAGE_BYTES_MAX,
     dispatch::EndpointKey,
-    event_type,
-    id::{AppId, DeliveryAttemptId, EndpointId, Id, JobId, MessageId},
-    inbox,
+    event_type, inbox,
     job::JobRow,
     message::MessageView,
-    names::{AppRef, EndpointRef, MessageRef},
     operational,
     outcome::{AttemptStatus, AttemptView, DeliveryStatus},
     payload,
@@ -29,6 +26,8 @@ use super::{
 use crate::{
     cluster::ShardId,
     codec::keys::{self, Kind},
+    id::{AppId, DeliveryAttemptId, EndpointId, Id, JobId, MessageId},
+    names::{AppRef, EndpointRef, MessageRef},
     paging::CountedRows,
     rows::{ReadRows, RowsError, Table, corrupt, decode, read},
     stop::Stop,

@@ -8,14 +8,12 @@ use serde_bytes::ByteArray;
 
 use super::{
     bounds::{NAME_BYTES_MAX, RECEIVED_RETENTION_US_MIN},
-    command::{Changed, Refusal, Stamp, WebhookReply},
+    command::{Changed, Refusal, WebhookReply},
     dispatch::{DueDelivery, DueItem, EndpointKey},
     format4, format5,
-    id::{AppId, MessageId},
     inbox::{self, Arrivals, Inbox},
     inbox_subscriber::InboxSubscriber,
     message::NewMessage,
-    names::{EndpointRef, MessageRef, Name},
     outcome::DeliveryStatus,
     payload,
     rows::MessageRow,
@@ -24,6 +22,8 @@ use super::{
 use crate::{
     codec::keys,
     faults::{self, Fault},
+    id::{AppId, MessageId, Stamp},
+    names::{EndpointRef, MessageRef, Name},
     rows::{RowsError, Table, read},
 };
 

@@ -7,13 +7,11 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use super::{
-    id::{AppId, MessageId},
-    payload,
-};
+use super::payload;
 use crate::{
     codec,
     gates::Pattern,
+    id::{AppId, MessageId},
     rows::{ReadRows, RowsError},
 };
 

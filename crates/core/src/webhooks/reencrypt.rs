@@ -6,11 +6,12 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{EndpointKey, Sealed, Use, format2, operational, rows::EndpointRow, transaction::WebhookTx};
+use super::{EndpointKey, format2, operational, rows::EndpointRow, transaction::WebhookTx};
 use crate::{
     codec::keys::{self, Kind},
     gates::GateName,
     rows::{ReadRows, RowsError, Table, decode, read},
+    sealed::{Replacement, Sealed, Use},
     system,
 };
 
@@ -31,13 +32,6 @@ pub struct Reencrypt {
     /// From format 4 on, and only on the system shard.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gate: Option<(GateName, Vec<Replacement>)>,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Replacement {
-    pub of: Use,
-    pub old: Sealed,
-    pub new: Sealed,
 }
 
 impl Reencrypt {

@@ -6,17 +6,20 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    command::{Changed, Refusal, Stamp, WebhookReply},
+    command::{Changed, Refusal, WebhookReply},
     dispatch::{DueItem, EndpointKey},
     endpoint::EndpointSpec,
     format2,
-    id::MessageId,
-    names::{AppRef, EndpointRef, MessageRef},
     outcome::DeliveryStatus,
     rows::{DeliveryRow, Due, EndpointState, MessageRow},
     transaction::{WebhookTx, find_message},
 };
-use crate::{codec::keys, rows::RowsError};
+use crate::{
+    codec::keys,
+    id::{MessageId, Stamp},
+    names::{AppRef, EndpointRef, MessageRef},
+    rows::RowsError,
+};
 
 /// The endpoint gets the message even if it did not match it before.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,12 +6,12 @@ use serde::{Deserialize, Serialize};
 use super::{
     command::WebhookReply,
     dispatch::EndpointKey,
-    id::{AppId, EndpointId},
     rows::{EndpointState, RequestRow},
     transaction::WebhookTx,
 };
 use crate::{
     codec::keys::{self, Kind},
+    id::{AppId, EndpointId},
     rows::{ReadRows, RowsError, Table, corrupt, decode, read},
 };
 

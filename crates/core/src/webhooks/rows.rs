@@ -8,16 +8,19 @@ use super::{
     command::WebhookReply,
     endpoint::{EndpointSpec, Headers},
     event_type::EventTypeSpec,
-    id::{EndpointId, JobId, MessageId},
     inbox::{Arrivals, Inbox},
     inbox_subscriber::Filing,
-    names::Name,
     ordering::QueueId,
     outcome::{AttemptStatus, DeliveryStatus, ReceiverAnswer},
     restore::Skipped,
     secret::Secret,
 };
-use crate::{time::ShardTime, trace::TraceContext};
+use crate::{
+    id::{EndpointId, JobId, MessageId},
+    names::Name,
+    time::ShardTime,
+    trace::TraceContext,
+};
 
 /// SHA-256 of a message's content.
 pub(super) type Digest = [u8; 32];

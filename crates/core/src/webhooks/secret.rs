@@ -2,10 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{
-    bounds::{ED25519_BYTES, SECRET_BYTES_MAX, SECRET_BYTES_MIN},
-    sealed::Sealed,
-};
+use super::bounds::{ED25519_BYTES, SECRET_BYTES_MAX, SECRET_BYTES_MIN};
+use crate::sealed::Sealed;
 
 /// How a secret signs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -2,12 +2,10 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use super::{
-    id::{AppId, EndpointId},
-    rows::EndpointRow,
-};
+use super::rows::EndpointRow;
 use crate::{
     codec::keys::{self, Kind},
+    id::{AppId, EndpointId},
     rows::{ReadRows, RowsError, Table, corrupt, decode},
 };
 

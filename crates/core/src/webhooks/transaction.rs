@@ -6,8 +6,6 @@ use serde::Serialize;
 use super::{
     app::{AppSpec, AppView},
     dispatch::EndpointKey,
-    id::{AppId, EndpointId, Id, MessageId, Nonce},
-    names::{AppRef, EndpointRef, MessageRef, Name},
     rows::{AppRow, DeliveryRow, EndpointRow, EndpointState, EventIdRow, LastId, MessageRow},
     subscribers::Subscribers,
 };
@@ -15,6 +13,8 @@ use crate::{
     cluster::ShardId,
     codec::{self, keys},
     format::Format,
+    id::{AppId, EndpointId, Id, MessageId, Nonce},
+    names::{AppRef, EndpointRef, MessageRef, Name},
     rows::{ReadRows, Rows, RowsError, Table, read},
     time::ShardTime,
 };

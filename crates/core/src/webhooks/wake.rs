@@ -5,16 +5,19 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    command::Stamp,
     dispatch::{DueDelivery, DueItem, EndpointKey, due},
     format5,
-    id::JobId,
     job::{self, JobRow, JobState, Which},
     pieces::Progress,
     rows::{DeliveryRow, Due, EndpointState, Resends, Waking},
     transaction::WebhookTx,
 };
-use crate::{codec::keys, rows::RowsError, time::ShardTime};
+use crate::{
+    codec::keys,
+    id::{JobId, Stamp},
+    rows::RowsError,
+    time::ShardTime,
+};
 
 /// A delivery that is due this soon is not woken, because its attempt may begin before the entry is applied.
 const SOON_US: u64 = 2_000_000;

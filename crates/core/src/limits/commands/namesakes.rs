@@ -4,11 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::codec::keys;
-use crate::limits::policy::PolicyName;
-use crate::limits::tx::{Span, View, read_chain, read_deleted_chains, read_succession};
-use crate::rows::{ReadRows, RowsError, Table};
-use crate::{machine, placement::Seat};
+use crate::{
+    codec::keys,
+    limits::{
+        policy::PolicyName,
+        tx::{Span, View, read_chain, read_deleted_chains, read_succession},
+    },
+    placement::Seat,
+    rows::{ReadRows, RowsError, Table, read_clock},
+};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NamesakesQuery {
@@ -29,7 +33,7 @@ pub struct Namesakes {
 impl NamesakesQuery {
     pub(crate) fn answer(&self, rows: &dyn ReadRows) -> Result<Namesakes, RowsError> {
         let (policy, span, succession) = (self.policy.as_str(), self.span, &read_succession(rows)?);
-        let now = machine::clock(rows)?;
+        let now = read_clock(rows)?;
         let view = View { rows, now, seat: Seat::default(), succession, held: &BTreeMap::new(), memory: None };
         let mut found = Namesakes { restorable: BTreeSet::new(), has_purged: view.purged(policy)?.touch(span) };
         let chains = read_chain(rows, policy)?.into_iter().chain(read_deleted_chains(rows, policy)?);

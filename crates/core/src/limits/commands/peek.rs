@@ -5,11 +5,16 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::assess::assess;
-use crate::limits::items::{CheckItem, HoldId};
-use crate::limits::results::CheckReply;
-use crate::limits::tx::{Chains, Memory, View, read_succession, synced_revision};
-use crate::rows::{ReadRows, RowsError};
-use crate::{machine, placement::Seat, time::ShardTime};
+use crate::{
+    limits::{
+        items::{CheckItem, HoldId},
+        results::CheckReply,
+        tx::{Chains, Memory, View, read_succession, synced_revision},
+    },
+    placement::Seat,
+    rows::{ReadRows, RowsError, read_clock},
+    time::ShardTime,
+};
 
 /// 1–16 checks whose buckets all live on this shard.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,7 +49,7 @@ impl PeekQuery {
         if policies.synced_revision != synced_revision {
             *policies = DecodedPolicies { synced_revision, chains: Chains::default() };
         }
-        let (now, succession) = (now.max(machine::clock(rows)?), read_succession(rows)?);
+        let (now, succession) = (now.max(read_clock(rows)?), read_succession(rows)?);
         let seat = memory.map_or_else(Seat::default, Memory::seat);
         let memory = memory.filter(|memory| memory.term() == succession.term);
         let view = View { rows, now, seat, succession: &succession, held: &BTreeMap::new(), memory };

@@ -5,14 +5,19 @@ use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::codec::keys::{self, PeriodKey};
-use crate::limits::bounds::PERIODS_MAX;
-use crate::limits::counter::{Counter, ShardDate, Subject, Tally};
-use crate::limits::policy::{Day, PolicyChain, Zone};
-use crate::limits::results::PeriodCount;
-use crate::limits::tx::{Span, View, read_chain, read_deleted_chains, read_succession};
-use crate::rows::{ReadRows, RowsError, Table, corrupt, decode, read};
-use crate::{machine, placement::Seat, time::ShardTime};
+use crate::{
+    codec::keys::{self, PeriodKey},
+    limits::{
+        bounds::PERIODS_MAX,
+        counter::{Counter, ShardDate, Subject, Tally},
+        policy::{Day, PolicyChain, Zone},
+        results::PeriodCount,
+        tx::{Span, View, read_chain, read_deleted_chains, read_succession},
+    },
+    placement::Seat,
+    rows::{ReadRows, RowsError, Table, corrupt, decode, read, read_clock},
+    time::ShardTime,
+};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeriodsQuery {
@@ -77,7 +82,7 @@ impl PeriodsQuery {
             live => live,
         };
         let Some(chain) = chain.filter(|chain| chain.revision() >= self.revision) else { return Ok(None) };
-        let (now, succession) = (now.max(machine::clock(rows)?), &read_succession(rows)?);
+        let (now, succession) = (now.max(read_clock(rows)?), &read_succession(rows)?);
         let view = View { rows, now, seat: Seat::default(), succession, held: &BTreeMap::new(), memory: None };
         let date_ms = ShardDate::of(rows)?.map_or(0, |date| date.now_ms(now));
         let limit = (self.limit as usize).clamp(1, PERIODS_MAX);

@@ -5,13 +5,18 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::codec::keys;
-use crate::limits::bounds::{PERIODS_MAX, PURCHASES_MAX};
-use crate::limits::counter::{Counter, NEVER_MS, Quota, Subject};
-use crate::limits::results::CreditsRefusal;
-use crate::limits::tx::{Purchase, PurchaseOrder, View, read_chain, read_succession};
-use crate::rows::{ReadRows, RowsError, Table, decode};
-use crate::{machine, placement::Seat, time::ShardTime};
+use crate::{
+    codec::keys,
+    limits::{
+        bounds::{PERIODS_MAX, PURCHASES_MAX},
+        counter::{Counter, NEVER_MS, Quota, Subject},
+        results::CreditsRefusal,
+        tx::{Purchase, PurchaseOrder, View, read_chain, read_succession},
+    },
+    placement::Seat,
+    rows::{ReadRows, RowsError, Table, decode, read_clock},
+    time::ShardTime,
+};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListedPurchase {
@@ -70,7 +75,7 @@ impl PurchasesQuery {
         now: ShardTime,
     ) -> Result<Result<PurchasesPage, CreditsRefusal>, RowsError> {
         let Some(chain) = read_chain(rows, &self.policy)? else { return Ok(Err(CreditsRefusal::NoQuota)) };
-        let (now, succession) = (now.max(machine::clock(rows)?), &read_succession(rows)?);
+        let (now, succession) = (now.max(read_clock(rows)?), &read_succession(rows)?);
         let view = View { rows, now, seat: Seat::default(), succession, held: &BTreeMap::new(), memory: None };
         let of = Subject { chain, policy: &self.policy, key: &self.key };
         let Counter::Quota(quota) = view.counter(&of)?.value else { return Ok(Err(CreditsRefusal::NoQuota)) };

@@ -2,11 +2,16 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::codec::{self, keys};
-use crate::limits::counter::{SetBack, ShardDate};
-use crate::limits::policy::Zone;
-use crate::limits::tx::{LimitsTx, synced_revision};
-use crate::{rows::RowsError, webhooks::Nonce};
+use crate::{
+    codec::{self, keys},
+    id::Nonce,
+    limits::{
+        counter::{SetBack, ShardDate},
+        policy::Zone,
+        tx::{LimitsTx, synced_revision},
+    },
+    rows::RowsError,
+};
 
 /// Tells a shard the date, and the offsets of some zones.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -5,12 +5,17 @@
 use serde::{Deserialize, Serialize};
 
 use super::Subject;
-use crate::codec::keys::{self, Kind};
-use crate::limits::bounds::{DATE_AHEAD_MS_MAX, DATE_LEAP_MS_MAX, DATE_MS_MAX};
-use crate::limits::policy::Zone;
-use crate::rows::{ReadRows, RowsError, Table, decode, read};
-use crate::time::ShardTime;
-use crate::webhooks::{LimitEvent, LimitNotice, Nonce, Stamp};
+use crate::{
+    codec::keys::{self, Kind},
+    id::{Nonce, Stamp},
+    limits::{
+        LimitEvent, LimitNotice,
+        bounds::{DATE_AHEAD_MS_MAX, DATE_LEAP_MS_MAX, DATE_MS_MAX},
+        policy::Zone,
+    },
+    rows::{ReadRows, RowsError, Table, decode, read},
+    time::ShardTime,
+};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardDate {

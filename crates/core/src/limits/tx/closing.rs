@@ -8,13 +8,18 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::LimitsTx;
-use crate::codec::keys::{self, Kind, PeriodKey};
-use crate::limits::bounds::{BUCKET_RECHECK_US, CLOSING_PIECE};
-use crate::limits::counter::{Quota, ShardDate, Subject, Tally};
-use crate::limits::policy::{Day, PolicyChain};
-use crate::limits::results::PeriodCount;
-use crate::rows::{RowsError, Table, corrupt, decode, read};
-use crate::{time::ShardTime, webhooks::LimitEvent};
+use crate::{
+    codec::keys::{self, Kind, PeriodKey},
+    limits::{
+        LimitEvent,
+        bounds::{BUCKET_RECHECK_US, CLOSING_PIECE},
+        counter::{Quota, ShardDate, Subject, Tally},
+        policy::{Day, PolicyChain},
+        results::PeriodCount,
+    },
+    rows::{RowsError, Table, corrupt, decode, read},
+    time::ShardTime,
+};
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Closer {

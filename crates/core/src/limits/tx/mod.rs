@@ -23,11 +23,19 @@ use serde::{Serialize, de::DeserializeOwned};
 
 pub(crate) use self::{admitted::*, buckets::*, leases::*, policies::*};
 pub use self::{assignments::*, format3::*, holds::*, losses::Span, purchases::*};
-use crate::codec::{self, keys};
-use crate::limits::counter::{Bucket, Succession};
-use crate::limits::{policy::PolicyChain, results::Refusal};
-use crate::rows::{ReadRows, Rows, RowsError, Table, read};
-use crate::{format::Format, placement::Seat, time::ShardTime, webhooks::LimitNotice};
+use crate::{
+    codec::{self, keys},
+    format::Format,
+    limits::{
+        LimitNotice,
+        counter::{Bucket, Succession},
+        policy::PolicyChain,
+        results::Refusal,
+    },
+    placement::Seat,
+    rows::{ReadRows, Rows, RowsError, Table, read},
+    time::ShardTime,
+};
 
 /// What a shard's machine keeps of the limits. All of it comes from the rows, or from the entry that is being applied.
 #[derive(Debug, Default)]

@@ -4,8 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Quota, Tally, sources::Source};
-use crate::limits::counter::Subject;
-use crate::webhooks::{LimitEvent, LimitNotice};
+use crate::limits::{LimitEvent, LimitNotice, counter::Subject};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Shortages {

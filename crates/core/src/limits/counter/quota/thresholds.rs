@@ -1,8 +1,7 @@
 //! A threshold is told once in a period, and again only under a higher limit.
 
 use super::Quota;
-use crate::limits::counter::Subject;
-use crate::webhooks::{LimitEvent, LimitNotice};
+use crate::limits::{LimitEvent, LimitNotice, counter::Subject};
 
 impl Quota {
     /// Returns the policy's thresholds that can still be told under this limit, as in `told`.

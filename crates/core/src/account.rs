@@ -4,7 +4,10 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::bounds::{ACCOUNT_BYTES_MAX, KEY_BYTES_MAX};
+/// An account. Its length is one byte in a row's key.
+pub const ACCOUNT_BYTES_MAX: usize = 255;
+/// A key, unquoted.
+pub const KEY_BYTES_MAX: usize = 255;
 
 /// The account that a call is made for. Accounts never see each other's records.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -68,7 +71,7 @@ impl Key {
     }
 
     /// A key read from a row.
-    pub(super) fn stored(bare: &str) -> Key {
+    pub(crate) fn stored(bare: &str) -> Key {
         Key(bare.to_owned())
     }
 }

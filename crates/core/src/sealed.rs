@@ -37,6 +37,13 @@ pub enum Use {
     Receiving,
 }
 
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Replacement {
+    pub of: Use,
+    pub old: Sealed,
+    pub new: Sealed,
+}
+
 impl Sealed {
     /// The length of the value.
     pub fn value_len(&self) -> usize {

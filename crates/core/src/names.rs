@@ -2,14 +2,17 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{
-    bounds::{APP_UID_BYTES_MAX, LABEL_BYTES_MAX, NAME_BYTES_MAX},
+use crate::{
+    account::{self, Account},
+    format::{Capability, Format},
     id::{AppId, EndpointId, MessageId, is_id},
 };
-use crate::{
-    format::{Capability, Format},
-    idempotency::{self, Account},
-};
+
+/// A uid, an event id or the name of an event type. An application's uid is an account's name, so it has at most 255.
+pub const NAME_BYTES_MAX: usize = 256;
+pub const APP_UID_BYTES_MAX: usize = 255;
+/// A channel or a tag.
+pub const LABEL_BYTES_MAX: usize = 128;
 
 /// A uid, an event id or the name of an event type: letters, digits, `-`, `_` and `.`, as in Svix. Only the uid of an
 /// application may have other characters, because it is the name of an account.
@@ -35,7 +38,7 @@ impl Name {
     }
 
     /// The uid of an application: the name of any account.
-    pub fn parse_app_uid(text: &str) -> Result<Name, idempotency::NameError> {
+    pub fn parse_app_uid(text: &str) -> Result<Name, account::NameError> {
         Account::parse(text).map(|_| Name(text.to_owned()))
     }
 
@@ -76,9 +79,9 @@ fn has_svix_charset(text: &str) -> bool {
 
 /// Accepts a name of any kind.
 impl TryFrom<String> for Name {
-    type Error = idempotency::NameError;
+    type Error = account::NameError;
 
-    fn try_from(text: String) -> Result<Name, idempotency::NameError> {
+    fn try_from(text: String) -> Result<Name, account::NameError> {
         Name::parse(&text).or_else(|_| Name::parse_app_uid(&text))
     }
 }
@@ -135,7 +138,7 @@ pub enum MessageRef {
 }
 
 impl AppRef {
-    pub fn parse(text: &str) -> Result<AppRef, idempotency::NameError> {
+    pub fn parse(text: &str) -> Result<AppRef, account::NameError> {
         Name::try_from(text.to_owned()).map(AppRef::from)
     }
 

@@ -7,7 +7,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{shard_id::ShardId, time::ShardTime};
+use crate::{shard_id::ShardId, time::ShardTime, trace::TraceContext};
 
 const ID_LEN: usize = 20;
 /// The length of 160 bits in base62.
@@ -16,6 +16,16 @@ const DIGITS: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnop
 
 /// The random part of an id. The node that receives a call draws it.
 pub type Nonce = [u8; 6];
+
+/// Values for new rows that a command contains, because `apply` has no clock and no randomness.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Stamp {
+    pub nonce: Nonce,
+    /// Display time.
+    pub wall_ms: u64,
+    /// What caused it, if that is traced.
+    pub trace: Option<TraceContext>,
+}
 
 /// An id without its prefix.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

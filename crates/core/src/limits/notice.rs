@@ -1,0 +1,41 @@
+//! The events of quotas, which become operational webhooks.
+
+use super::{Period, PeriodCount};
+use crate::id::Stamp;
+
+/// What a quota tells of one of its keys.
+#[derive(Debug)]
+pub(crate) struct LimitNotice {
+    pub policy: String,
+    pub key: String,
+    pub event: LimitEvent,
+    pub stamp: Stamp,
+    pub retention_us: u64,
+}
+
+#[derive(Debug)]
+pub(crate) enum LimitEvent {
+    /// The key has used this percentage of its allowance.
+    ThresholdReached {
+        plan: Option<String>,
+        threshold: u8,
+        limit: u64,
+        used: u64,
+        period: Period,
+    },
+    /// It has the revision that created the policy.
+    PeriodClosed(PeriodCount, Option<u64>),
+    CreditsLow {
+        credits: u64,
+        threshold: u64,
+    },
+    CreditsExhausted {
+        credits: u64,
+    },
+    OverageCapped {
+        plan: Option<String>,
+        cap: u64,
+        overage: u64,
+        period: Period,
+    },
+}
