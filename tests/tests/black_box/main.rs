@@ -9,6 +9,7 @@ mod audit;
 mod backups;
 mod bad_input;
 mod batches;
+mod benchmarks;
 mod certificates;
 mod chart;
 mod clients;

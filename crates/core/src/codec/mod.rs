@@ -87,6 +87,7 @@ macro_rules! compile_codec_here {
         }
 
         // Generic code is compiled only if something uses it. rmp-serde has a second serializer for the items of lists.
+        #[cfg(not(test))]
         const _: () = {
             #[used]
             static USE: fn(&[u8]) -> Option<bytes::Bytes> =

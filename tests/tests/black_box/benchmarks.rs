@@ -2,12 +2,14 @@
 
 use std::{fs, process::Command};
 
+use onceward_tests::node::binary;
+
 #[test]
-fn every_system_that_is_installed_gets_its_row_and_the_plot_is_drawn() {
+fn the_benchmarks_give_every_installed_system_its_row_and_draw_the_plot() {
     let dir = tempfile::tempdir().unwrap();
     let plot = dir.path().join("plot.svg");
-    let mut comparison = Command::new(env!("CARGO_BIN_EXE_onceward-bench"));
-    // Without Onceward, which may not be built, and as short as it can be.
+    let mut comparison = Command::new(binary().with_file_name("onceward-bench"));
+    // Without Onceward, and as short as it can be.
     comparison.args(["--compare", "--systems", "redis,postgres,nothing", "--workloads", "one-key,two-shards"]);
     comparison.args(["--connections", "4", "--rates", "100", "--rounds", "1", "--seconds", "1", "--plot"]).arg(&plot);
     let output = comparison.env("TMPDIR", "/tmp").output().unwrap();
