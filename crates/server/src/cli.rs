@@ -16,10 +16,10 @@ use onceward_settings as settings;
 use onceward_settings::{Override, Settings, Sources};
 use onceward_shard::{Founded, OsEntropy, found};
 use onceward_storage::{RocksStore, StoreOptions};
-use onceward_tasks::stderr;
+use onceward_tasks::{os, stderr};
 use rustix::{
     fs::Mode,
-    process::{Pid, Signal, getppid, set_parent_process_death_signal, umask},
+    process::{Pid, getppid, umask},
 };
 
 use crate::{backup, logging, node, process, process::Failure, restore};
@@ -173,7 +173,7 @@ fn ask(command: onceward_cli::Command) -> Result<ExitCode, Failure> {
 /// Ties this process to the one that started it. If that one is killed, this one stops as on SIGTERM.
 fn stop_with(parent: i32) -> Result<(), Failure> {
     let error = |error: &dyn std::fmt::Display| Failure::Start(format!("cannot watch the process {parent}: {error}"));
-    set_parent_process_death_signal(Some(Signal::TERM)).map_err(|e| error(&e))?;
+    os::terminate_with_parent().map_err(|e| error(&e))?;
     // It may have ended before the kernel was told to watch it.
     if getppid() == Pid::from_raw(parent) { Ok(()) } else { Err(error(&"it is not the parent")) }
 }

@@ -2,7 +2,6 @@
 
 use std::{
     cell::RefCell,
-    fs,
     sync::LazyLock,
     time::{SystemTime, UNIX_EPOCH},
 };
@@ -11,13 +10,9 @@ use onceward_core::{
     seams::{Clock, Entropy},
     time::Uptime,
 };
-use rustix::time::{ClockId, clock_gettime};
+use onceward_tasks::os;
 
-/// The kernel draws this UUID at each boot. Containers see that of their host.
-static BOOT: LazyLock<Option<u128>> = LazyLock::new(|| {
-    let id = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
-    u128::from_str_radix(&id.trim().replace('-', ""), 16).ok()
-});
+static BOOT: LazyLock<Option<u128>> = LazyLock::new(os::boot_id);
 
 /// The machine's clocks.
 #[derive(Debug, Clone, Copy, Default)]
@@ -25,9 +20,7 @@ pub struct SystemClock;
 
 impl Clock for SystemClock {
     fn monotonic_us(&self) -> u64 {
-        // CLOCK_BOOTTIME counts time in suspend, which `Instant` doesn't.
-        let now = clock_gettime(ClockId::Boottime);
-        (now.tv_sec as u64).saturating_mul(1_000_000).saturating_add(now.tv_nsec as u64 / 1_000)
+        os::monotonic_us()
     }
 
     fn wall_ms(&self) -> u64 {

@@ -3,6 +3,7 @@
 //! Tokio catches the panic of a task, and goes on. A node would then serve with old policies, or without a listener,
 //! and look healthy. So every task that lasts and has no supervisor is [`vital`].
 
+pub mod os;
 pub mod stderr;
 
 use std::{

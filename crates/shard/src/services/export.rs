@@ -49,8 +49,6 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 /// A hold ends within two seconds, unless its decider is unavailable.
 const HOLDS_WAIT_MAX: Duration = Duration::from_secs(4);
 const HOLDS_LOOK_EVERY: Duration = Duration::from_millis(20);
-/// With this nice value, requests get the processor before an export does.
-const NICE: i32 = 10;
 
 const MOVED: &str = "the shard has moved to another node";
 
@@ -232,8 +230,8 @@ fn export(group: &Group, bytes_per_s: u64, demands: &mpsc::Receiver<Demand>) -> 
     if index < applied {
         return Err(MOVED.to_owned());
     }
-    // Freezing takes a lock that others wait for, so the priority falls only now. On Linux it is this thread's own.
-    let _ = rustix::process::setpriority_process(None, NICE);
+    // Freezing takes a lock that others wait for, so the priority falls only now.
+    onceward_tasks::os::lower_thread_priority();
     give(demands, Ok(Exported::Begun { term, index })).map_err(|error| error.to_string())?;
     let mut begun = Instant::now();
     let paced = frozen.pieces().try_for_each(|piece| {
