@@ -2,7 +2,7 @@
 
 use std::{
     fs,
-    io::{BufRead, BufReader},
+    io::{BufRead, BufReader, Write},
     net::TcpStream,
     path::PathBuf,
     process::{Child, ChildStdout, Command, Output, Stdio},
@@ -64,7 +64,8 @@ impl User {
     }
 
     fn dev(&self, args: &[&str]) -> Dev {
-        let mut process = self.command(&[&["dev"], args].concat()).stdout(Stdio::piped()).spawn().unwrap();
+        let mut process =
+            self.command(&[&["dev"], args].concat()).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         let output = BufReader::new(process.stdout.take().unwrap());
         let mut dev = Dev { process, output, welcome: String::new() };
         dev.welcome = dev.read_until("Ctrl-C");
@@ -298,4 +299,27 @@ fn every_command_shows_its_answer_for_people_and_for_programs() {
     assert!(lines.by_ref().take(1_000).any(|line| line.contains("1 of 2 left")));
     drop(lines);
     wait_for("it ends", || watching.try_wait().unwrap().is_some());
+}
+
+#[test]
+fn killed_nodes_can_stay_down_until_enter_is_pressed() {
+    let user = User::new();
+    let mut dev = user.dev(&["--no-restart"]);
+    let welcome = dev.welcome.clone();
+    let lines: Vec<&str> = welcome.lines().filter(|line| line.starts_with("  Node ")).collect();
+    assert_eq!(lines.len(), 3, "{welcome}");
+    for (line, signal) in lines.into_iter().zip([Signal::KILL, Signal::TERM, Signal::KILL]) {
+        let numbers: Vec<i32> = line.split([' ', ',', ':']).filter_map(|word| word.parse().ok()).collect();
+        let [node, _, gate_port, pid] = numbers[..] else { panic!("{line}") };
+        TcpStream::connect(format!("127.0.0.1:{gate_port}")).unwrap();
+        let pid = Pid::from_raw(pid).unwrap();
+        assert!(dev.nodes().contains(&pid), "{line}");
+        kill_process(pid, signal).unwrap();
+        dev.read_until(&format!("Node {node} was killed"));
+        assert_eq!(dev.nodes().len() as i32, 3 - node);
+    }
+    writeln!(dev.process.stdin.as_ref().unwrap()).unwrap();
+    dev.read_until("  Node 3");
+    wait_for("all nodes are up", || user.says(&["status"]).1.starts_with("3 of 3 nodes are up"));
+    dev.stop();
 }

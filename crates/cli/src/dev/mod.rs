@@ -3,11 +3,14 @@
 mod exposed;
 
 use std::{
+    convert::Infallible,
     env, fs,
     fs::File,
+    io,
     net::{Ipv4Addr, UdpSocket},
-    path::{Path, PathBuf},
+    path::PathBuf,
     process::{ExitCode, ExitStatus, Stdio},
+    thread,
     time::Duration,
 };
 
@@ -17,6 +20,7 @@ use tempfile::TempDir;
 use tokio::{
     process::{Child, Command},
     signal::unix::{SignalKind, signal},
+    sync::mpsc,
     task::JoinSet,
     time::{Instant, sleep, timeout},
 };
@@ -65,6 +69,9 @@ pub struct DevArgs {
     /// ONCEWARD_TOKEN, or else one that is made and printed.
     #[arg(long)]
     expose: bool,
+    /// Leaves a killed node down until you press Enter, so that you can see what a lost majority does.
+    #[arg(long)]
+    no_restart: bool,
 }
 
 /// Where the cluster keeps its data, and where it listens.
@@ -82,12 +89,12 @@ struct Site {
 pub async fn run(args: DevArgs) -> Result<ExitCode, Failure> {
     let mut stop = Stop::new()?;
     let configuration = (!args.apply.is_empty()).then(|| Configuration::read(&args.apply, false)).transpose()?;
-    let is_exposed = args.expose;
+    let (is_exposed, restarts) = (args.expose, !args.no_restart);
     let place = Site::choose(args)?;
     let exposed = is_exposed.then(|| Exposed::new(&place.dir)).transpose()?;
     let mut nodes = Nodes::new(&place, exposed)?;
     let outcome = tokio::select! {
-        failure = serve(&place, &mut nodes, configuration.as_ref()) => Err(failure),
+        Err(failure) = serve(&place, &mut nodes, configuration.as_ref(), restarts) => Err(failure),
         () = stop.told() => Ok(ExitCode::SUCCESS),
     };
     nodes.stop().await;
@@ -183,7 +190,7 @@ struct Nodes {
     ports: Vec<u16>,
     exposed: Option<Exposed>,
     /// Ends with the id of a node and why its process ended.
-    running: JoinSet<(u16, std::io::Result<ExitStatus>)>,
+    running: JoinSet<(u16, io::Result<ExitStatus>)>,
     pids: Vec<(u16, Pid)>,
 }
 
@@ -201,7 +208,7 @@ impl Nodes {
     }
 
     fn command(&self, node: u16, args: &[&str]) -> Result<Command, Failure> {
-        let error = |error: std::io::Error| Failure::new(format!("{}: {error}", self.log(node).display()));
+        let error = |error: io::Error| Failure::new(format!("{}: {error}", self.log(node).display()));
         let log = File::options().create(true).append(true).open(self.log(node)).map_err(error)?;
         let mut command = Command::new(&self.program);
         command.args(args).arg("--config").arg(local::settings_file(&self.dir, node));
@@ -238,10 +245,29 @@ impl Nodes {
     async fn next_end(&mut self) -> (u16, Option<ExitStatus>) {
         let (node, status) = match self.running.join_next().await {
             Some(Ok((node, status))) => (node, status.ok()),
-            _ => (0, None),
+            Some(Err(_)) => (0, None),
+            None => std::future::pending().await,
         };
         self.pids.retain(|(ended, _)| *ended != node);
         (node, status)
+    }
+
+    /// Waits until a node is killed or stopped by a signal. A node that fails is an error.
+    async fn next_kill(&mut self) -> Result<u16, Failure> {
+        match self.next_end().await {
+            (node, Some(status)) if status.code().is_none_or(|code| code == 0) => Ok(node),
+            (node, _) => Err(self.ended(node, &format!("node {node} has ended"))),
+        }
+    }
+
+    fn restart(&mut self, node: u16) -> Result<(), Failure> {
+        self.start(node)?;
+        self.pids.last().map_or(Ok(()), |process| print(&self.describe(process)))
+    }
+
+    fn describe(&self, &(node, pid): &(u16, Pid)) -> String {
+        let port = self.ports[usize::from(node) - 1];
+        format!("  Node {node}: API port {port}, gate port {}, process {pid}", port + local::TO_GATE_PORT)
     }
 
     async fn stop(&mut self) {
@@ -269,18 +295,12 @@ impl Nodes {
 }
 
 /// Runs the cluster until it fails.
-async fn serve(place: &Site, nodes: &mut Nodes, configuration: Option<&Configuration>) -> Failure {
-    match try_serve(place, nodes, configuration).await {
-        Ok(never) => match never {},
-        Err(failure) => failure,
-    }
-}
-
-async fn try_serve(
+async fn serve(
     place: &Site,
     nodes: &mut Nodes,
     configuration: Option<&Configuration>,
-) -> Result<std::convert::Infallible, Failure> {
+    restarts: bool,
+) -> Result<Infallible, Failure> {
     if !place.founded {
         nodes.found().await?;
     }
@@ -302,16 +322,33 @@ async fn try_serve(
         (node, _) = nodes.next_end() => return Err(nodes.ended(node, &format!("node {node} has ended"))),
     }
     let _note = Note::write(urls.clone(), token)?;
-    print(&welcome(&urls, &nodes.dir, place.temporary.is_some(), nodes.exposed.as_ref()))?;
+    print(&welcome(&urls, nodes, place.temporary.is_some()))?;
+    if restarts { restart_killed_nodes(nodes).await } else { restart_on_enter(nodes).await }
+}
+
+async fn restart_killed_nodes(nodes: &mut Nodes) -> Result<Infallible, Failure> {
     loop {
-        let (node, status) = nodes.next_end().await;
-        // One who kills a node wants to see what happens, and what happens when it comes back.
-        if status.is_none_or(|status| status.code().is_some()) {
-            return Err(nodes.ended(node, &format!("node {node} has ended")));
-        }
+        let node = nodes.next_kill().await?;
         print(&format!("Node {node} was killed. It starts again."))?;
         sleep(RESTART_PAUSE).await;
-        nodes.start(node)?;
+        nodes.restart(node)?;
+    }
+}
+
+async fn restart_on_enter(nodes: &mut Nodes) -> Result<Infallible, Failure> {
+    // A read through tokio would keep the process from exiting.
+    let (sender, mut presses) = mpsc::channel(1);
+    thread::spawn(move || io::stdin().lines().map_while(Result::ok).try_for_each(|line| sender.blocking_send(line)));
+    let mut down = Vec::new();
+    loop {
+        tokio::select! {
+            node = nodes.next_kill() => {
+                let node = node?;
+                print(&format!("Node {node} was killed. Press Enter to start it again."))?;
+                down.push(node);
+            }
+            Some(_) = presses.recv() => down.drain(..).try_for_each(|node| nodes.restart(node))?,
+        }
     }
 }
 
@@ -331,10 +368,11 @@ async fn wait_ready(url: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-fn welcome(urls: &[String], dir: &Path, temporary: bool, exposed: Option<&Exposed>) -> String {
+fn welcome(urls: &[String], nodes: &Nodes, temporary: bool) -> String {
+    let (dir, exposed) = (nodes.dir.display(), nodes.exposed.as_ref());
+    let processes: String = nodes.pids.iter().map(|process| nodes.describe(process) + "\n").collect();
     let (first, last) = (&urls[0], &urls[urls.len() - 1]);
     let nodes = if urls.len() == 1 { "node is" } else { "nodes are" };
-    let dir = dir.display();
     let end = if temporary {
         format!("Ctrl-C stops the nodes and deletes their data. Their logs are in {dir}.")
     } else {
@@ -349,6 +387,7 @@ fn welcome(urls: &[String], dir: &Path, temporary: bool, exposed: Option<&Expose
   Open the console:  {first}/console
   Try the API:       {first}/docs
 
+{processes}
 {notice}Try it in another terminal:
   onceward policy set api 10/min --burst 2
   onceward limit check api alice      # the third time, it is refused
