@@ -38,14 +38,14 @@ pub(crate) fn routes(app: &App) -> Routes {
 struct EventBody<'e> {
     /// Later events have greater numbers. There are gaps.
     number: u64,
-    /// By the clock of the node that was called.
+    /// By the called node's clock.
     #[schema(value_type = String, format = "date-time")]
     time: Instant,
     /// `cluster`, `services`, `tenants` or `forbidden`.
     section: &'static str,
-    /// The name of the caller's token. Null for a customer, and on a node without tokens.
+    /// The name of the caller's API token. Null for a customer, or on nodes without API tokens.
     token: Option<&'e str>,
-    /// Names the portal link with which a customer called.
+    /// The portal link that the customer used.
     link: Option<&'e str>,
     /// The account that the caller is bound to.
     account: Option<&'e str>,
@@ -59,7 +59,7 @@ struct EventBody<'e> {
     about: BTreeMap<&'e str, &'e str>,
     /// `started`, `done`, `refused`, `unavailable` or `unknown`.
     outcome: &'static str,
-    /// The status of the answer. Null with `started`.
+    /// The status of the response. Null with `started`.
     status: Option<u16>,
     /// The node that was called.
     node: u16,
@@ -120,7 +120,7 @@ fn parse(parameters: &[(String, String)]) -> Result<AuditQuery, Problem> {
 
 /// Returns events of the audit log as JSON lines, the oldest first.
 ///
-/// Pass the number of the last event as `after` to get the next page. An empty answer is the end.
+/// Pass the number of the last event as `after` to get the next page. An empty response marks the end.
 #[utoipa::path(
     get, path = "/v1/audit", tag = "cluster",
     params(

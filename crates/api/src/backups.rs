@@ -55,7 +55,7 @@ pub struct StatusBody {
     data_shards: u16,
     /// This node's wall clock, in milliseconds since 1970.
     now_ms: u64,
-    /// The last good backup. Null if there was none.
+    /// The last successful backup. Null if there was none.
     last: Option<BackupBody>,
 }
 
@@ -72,7 +72,7 @@ pub struct BackupBody {
     bytes: u64,
 }
 
-/// Tells what a backup of this cluster consists of, and which was the last good one.
+/// Returns what a backup of this cluster consists of, and the last successful backup.
 #[utoipa::path(
     get, path = "/v1/cluster/backup", tag = "cluster",
     responses(
@@ -94,8 +94,8 @@ pub async fn backup_status(State(app): State<App>, Deadline(deadline): Deadline)
 
 /// Streams all rows of a shard, secrets included, at one applied index.
 ///
-/// The rows have everything that was acknowledged before the call. The headers `Onceward-Cluster-Id`, `Onceward-Term`
-/// and `Onceward-Index` say where they are from. If a node fails or stops, the body ends without its footer.
+/// The rows include everything acknowledged before the call. The headers `Onceward-Cluster-Id`, `Onceward-Term` and
+/// `Onceward-Index` identify their source. If a node fails or stops, the body ends without its footer.
 #[utoipa::path(
     get, path = "/v1/cluster/backup/shards/{shard}", tag = "cluster", params(("shard" = u16, Path)),
     responses(
@@ -127,7 +127,7 @@ pub async fn export_shard(
     Ok((headers, Body::from_stream(pieces)).into_response())
 }
 
-/// Notes that a backup was stored completely. The metric of the last good backup shows its time from then on.
+/// Records a completed backup. The metric for the last successful backup then shows its time.
 #[utoipa::path(
     put, path = "/v1/cluster/backup/last", tag = "cluster", request_body = BackupBody,
     responses(

@@ -29,12 +29,12 @@ pub struct ClusterBody {
     cluster_id: Option<String>,
     node_id: u16,
     version: &'static str,
-    /// The format of the cluster. Null while this node waits to join it.
+    /// The cluster's storage format. Null while this node waits to join it.
     format: Option<u16>,
-    /// How the settings of this node contradict the cluster.
+    /// Conflicts between this node's settings and the cluster.
     warnings: Vec<String>,
-    /// What waits for a person: what a restored cluster holds back, a wrong date of quotas, a stalled move, a zone that
-    /// a shard depends on, slow links, a log that nobody reads, or a setting that differs between nodes.
+    /// What needs an operator: what a restored cluster holds back, a wrong quota date, a stalled move, a zone that a
+    /// shard depends on, slow links, a log that nobody reads, or a setting that differs between nodes.
     notices: Vec<String>,
     /// A sentence for each link that fails although both its nodes are up.
     broken_links: Vec<String>,
@@ -43,9 +43,9 @@ pub struct ClusterBody {
     /// Each data shard has this many replicas, if there are enough nodes. Null while this node waits to join its
     /// cluster.
     replicas: Option<u8>,
-    /// Whether no node joins or is being drained, and no replica has to move.
+    /// Whether no node is joining or draining, and no replica has to move.
     settled: bool,
-    /// The nodes that were told to join, and are no members yet.
+    /// Nodes that were told to join but aren't members yet.
     awaited: Vec<AwaitedNodeBody>,
 }
 
@@ -62,7 +62,7 @@ pub struct AwaitedNodeBody {
 #[schema(as = Replica)]
 pub struct ReplicaBody {
     node: u16,
-    /// No two replicas that a shard ever has on one node have the same.
+    /// Unique among all replicas that a shard has ever had on one node.
     serial: u16,
     /// `voter`, `learner`, or while a replica moves `joining` and `leaving`.
     role: &'static str,
@@ -76,17 +76,17 @@ pub struct ClusterNodeBody {
     peer_address: String,
     /// Whether this node reaches it now.
     reachable: bool,
-    /// Whether its `/readyz` answers 200. Null if it isn't reachable, or has version 0.1.0.
+    /// Whether its `/readyz` returns 200. Null if it isn't reachable, or has version 0.1.0.
     ready: Option<bool>,
     /// Why it is not ready.
     #[serde(skip_serializing_if = "Option::is_none")]
     detail: Option<String>,
-    /// A sentence that names its disk, if that is far slower than those of the other nodes.
+    /// A warning if its disk is far slower than the other nodes' disks.
     #[serde(skip_serializing_if = "Option::is_none")]
     slow_disk: Option<String>,
-    /// The version of its program. Null if it isn't reachable.
+    /// Its Onceward version. Null if it isn't reachable.
     version: Option<String>,
-    /// It supports all formats up to this one. Null if it isn't reachable.
+    /// The newest storage format it supports. Null if it isn't reachable.
     max_format: Option<u16>,
     /// How far its wall clock is ahead of this node's. Null if that isn't known.
     wall_clock_offset_ms: Option<i64>,
@@ -103,7 +103,7 @@ pub struct ClusterShardBody {
     leader: Option<u16>,
     /// The term of this node's replica. Null if this node has none.
     term: Option<u64>,
-    /// The format of this node's replica. Null if this node has none.
+    /// The storage format of this node's replica. Null if this node has none.
     format: Option<u16>,
     /// The last index in the log of this node's replica. Null if this node has none.
     last_log_index: Option<u64>,
@@ -194,8 +194,8 @@ pub(crate) fn node_id(text: &str) -> Result<NodeId, Problem> {
     get, path = "/v1/cluster", tag = "cluster",
     params((
         "state_hash" = Option<bool>, Query,
-        description = "with true, the answer includes a hash of each shard's state on this node. To compute it, the \
-            node reads all rows once for everybody who asks. `state_hash` is missing until that is done: ask again"
+        description = "with true, the response includes a hash of each shard's state on this node. To compute it, the \
+            node reads all rows once for all callers. `state_hash` is missing until that is done: call again"
     )),
     responses(
         (status = 200, description = "nodes and shards", body = ClusterBody),
@@ -224,7 +224,7 @@ pub struct ReplacementBody {
 
 /// Lets a node that lost its disk come back with an empty data directory.
 ///
-/// Call this first, then start the node. It receives its data while the cluster serves.
+/// Call this first, then start the node. It receives its data while the cluster stays online.
 #[utoipa::path(
     post, path = "/v1/cluster/nodes/{id}/replace", tag = "cluster", params(("id" = u16, Path)),
     responses(
@@ -270,9 +270,9 @@ pub struct UpgradeBody {
     format: u16,
 }
 
-/// Raises the cluster to the newest format of this node's version.
+/// Upgrades the cluster to the newest storage format that this node supports.
 ///
-/// All nodes must be up and support that format. Afterwards, no node can go back to a version that doesn't.
+/// All nodes must be up and support that format. Afterwards, no node can roll back to a version that doesn't.
 #[utoipa::path(
     post, path = "/v1/cluster/upgrade/finish", tag = "cluster",
     responses(

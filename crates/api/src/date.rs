@@ -26,14 +26,14 @@ object!(DateBody { today });
 #[derive(Serialize, ToSchema)]
 #[schema(as = Date)]
 pub struct DateAnswerBody {
-    /// The date that quotas have now.
+    /// The current quota date.
     #[schema(value_type = String, format = "date-time")]
     date: Instant,
 }
 
-/// Sets the date of quotas by the wall clocks of the nodes, also if it has to leap or go back.
+/// Sets the quota date from the nodes' wall clocks, even if it must jump forward or back.
 ///
-/// What a key has used in a period that now lies in the future counts in the present one.
+/// Usage in a period that is now in the future counts toward the current period.
 #[utoipa::path(
     post, path = "/v1/cluster/date", tag = "cluster", request_body = DateBody,
     responses(

@@ -44,7 +44,7 @@ pub struct DeletionAnswerBody {
 #[derive(Serialize, ToSchema)]
 #[schema(as = DeletedPolicy)]
 pub struct DeletedPolicyBody {
-    /// The revision that has created it.
+    /// The revision that created it.
     pub(crate) id: u64,
     #[schema(value_type = String, format = DateTime)]
     deleted_at: instant::Instant,
@@ -59,9 +59,9 @@ pub struct DeletedPolicyBody {
 #[derive(Serialize, ToSchema)]
 #[schema(as = DeletedPolicies)]
 pub struct DeletedPoliciesBody {
-    /// The oldest comes first.
+    /// Oldest first.
     deleted: Vec<DeletedPolicyBody>,
-    /// It is there and true while the upgrade to format 5 is not finished. No deletion can be undone then.
+    /// Present and true until the upgrade to format 5 is finished. Until then, deletions can't be undone.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     #[schema(required = false)]
     deletions_are_final: bool,
@@ -165,7 +165,7 @@ pub async fn list_deleted_policies(
 
 /// Restores a deleted policy, with its settings and its data.
 ///
-/// A policy that has got its name meanwhile is deleted, and can be restored in turn. Their counts are not merged.
+/// A policy that has since taken its name is deleted, and can be restored in turn. Their counts are not merged.
 #[utoipa::path(
     post, path = "/v1/policies/{policy}/deleted/{id}/restore", tag = "policies",
     params(("policy" = String, Path), ("id" = u64, Path)),

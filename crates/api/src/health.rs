@@ -18,7 +18,7 @@ pub struct AliveBody {
     alive: bool,
 }
 
-/// Answers 200 while the process runs, whatever the state of the cluster.
+/// Returns 200 while the process runs, whatever the state of the cluster.
 #[utoipa::path(
     get, path = "/livez", tag = "node",
     responses((status = 200, description = "alive", body = AliveBody))
@@ -45,11 +45,11 @@ pub struct NotReadyBody<'a> {
     waiting_shards: Vec<u16>,
 }
 
-/// Answers 200 if the node is ready for traffic.
+/// Returns 200 if the node is ready for traffic.
 ///
-/// That means: each shard on this node follows a leader, has caught up and may vote, and the disk has room. With
-/// `?for=gates`, it means that requests may pass through gates here: only a node that stops, or isn't a member of a
-/// cluster yet, is not ready for that.
+/// That means: each shard on this node follows a leader, has caught up and may vote, and the disk has free space. With
+/// `?for=gates`, it means that requests may pass through gates here: only a node that is stopping, or isn't a member of
+/// a cluster yet, is not ready for that.
 #[utoipa::path(
     get, path = "/readyz", tag = "node",
     params(("for" = Option<String>, Query, description = "gates")),

@@ -43,7 +43,7 @@ pub struct ReplicasBody {
 #[derive(ToSchema)]
 #[schema(as = DrainRequest)]
 pub struct DrainBody {
-    /// The numbers of 1 to 32 nodes.
+    /// The ids of 1 to 32 nodes.
     #[schema(value_type = Vec<u16>)]
     nodes: Field<Elements<u64, NODES_MAX>>,
 }
@@ -52,7 +52,7 @@ object!(DrainBody { nodes });
 object!(JoinBody { peer_address });
 object!(ReplicasBody { replicas });
 
-/// Where a node stands after the call. `GET /v1/cluster` shows how it goes on.
+/// A node's state after the call. `GET /v1/cluster` shows its progress.
 #[derive(Serialize, ToSchema)]
 #[schema(as = Standing)]
 pub struct StandingBody {
@@ -69,14 +69,14 @@ pub struct ReplicasAnswerBody {
 
 /// Lets a node join the cluster.
 ///
-/// The node runs with an empty data directory, before or after this call. Replicas move to it while the cluster serves.
-/// For a member, the call ends its draining, and gives it the new address if it doesn't answer at its old one.
+/// Start the node with an empty data directory, before or after this call. Replicas move to it while the cluster stays
+/// online. For a member, the call cancels its drain, and gives it the new address if it doesn't respond at its old one.
 #[utoipa::path(
     post, path = "/v1/cluster/nodes/{id}/join", tag = "cluster", params(("id" = u16, Path)), request_body = JoinBody,
     responses(
         (status = 200, description = "the node is awaited, or is a member already", body = StandingBody),
         (status = 400, description = "invalid_request"),
-        (status = 409, description = "conflict: the number or the address is taken, or the upgrade is not finished"),
+        (status = 409, description = "conflict: the id or the address is taken, or the upgrade is not finished"),
         NotApplied,
         SafeToRepeat,
     )
@@ -104,9 +104,9 @@ pub async fn join_node(
     Ok(Json(standing(node, &give(&app, Order::Join { node, peer_address }, deadline).await?)))
 }
 
-/// Moves all replicas off a node, and then takes it out of the cluster.
+/// Moves all replicas off a node, then removes it from the cluster.
 ///
-/// The node may be down. For a node that is awaited, the call ends the wait.
+/// The node may be down. For an `awaited` node, this cancels the join.
 #[utoipa::path(
     post, path = "/v1/cluster/nodes/{id}/drain", tag = "cluster", params(("id" = u16, Path)),
     responses(
@@ -171,7 +171,7 @@ pub async fn drain_nodes(
 
 /// Sets how many replicas each data shard has.
 ///
-/// Replicas are added or removed while the cluster serves.
+/// Replicas are added or removed while the cluster stays online.
 #[utoipa::path(
     put, path = "/v1/cluster/replicas", tag = "cluster", request_body = ReplicasBody,
     responses(

@@ -43,7 +43,7 @@ pub struct PolicyBody {
     #[schema(value_type = String, required = false)]
     algorithm: Field<String>,
     /// Like `2/s`, `100/min`, `1000 per day` or `5000/15min`. It is the refill rate of a token bucket, or the limit and
-    /// the window of a sliding window. Answers write it with the units ms, s, min, h and d. A calendar has a quota like
+    /// the window of a sliding window. Responses use the units ms, s, min, h and d. A calendar has a quota like
     /// `100000/month`, per day, week or month, and with `0/month` only credits pay. It is required, except for
     /// concurrency and with `default`, where it may be `none`.
     #[schema(value_type = String, required = false)]
@@ -63,7 +63,7 @@ pub struct PolicyBody {
     /// Only for a calendar: operational endpoints get `limit.credits.low` when a key has fewer credits than this.
     #[schema(value_type = u64, minimum = 0, maximum = 1_000_000_000_000_u64, required = false)]
     notify_below: Field<u64>,
-    /// Only for a calendar: each key's count is kept for so many periods after its own has ended. Default: 0.
+    /// Only for a calendar: each key's count is kept for this many periods after its own has ended. Default: 0.
     #[schema(value_type = u64, minimum = 0, maximum = 1000, required = false)]
     keep_periods: Field<u64>,
     /// Only for a calendar: the units that a key without a plan may use beyond its quota in each period, or
@@ -76,27 +76,27 @@ pub struct PolicyBody {
     /// `deny`, instead of `rate` or `limit`: keys without a plan are refused.
     #[schema(value_type = String, required = false)]
     default: Field<String>,
-    /// What decides while the shard is unavailable. `local` (default for rates; not for concurrency): each node admits
-    /// its share of the rate. `allow`: every request passes. `deny` (default for a calendar and for concurrency): every
-    /// request gets 503.
+    /// The fallback while the shard is unavailable. `local` (default for rates; not for concurrency): each node admits
+    /// its share of the rate. `allow`: every request passes (fail open). `deny` (default for a calendar and for
+    /// concurrency): every request gets 503 (fail closed).
     #[schema(value_type = String, required = false)]
     on_unavailable: Field<String>,
     /// How long a check waits for the shard before `on_unavailable` decides. Default: 250.
     #[schema(value_type = u64, minimum = 10, maximum = 2000, required = false)]
     timeout_ms: Field<u64>,
-    /// Keys that are always allowed and never counted. `*` at the end stands for any ending, and a range like
-    /// `10.0.0.0/8` for the keys that are addresses in it. A `"deny"` override takes precedence.
+    /// Keys that are always allowed and never counted. A trailing `*` matches any suffix, and a range like `10.0.0.0/8`
+    /// matches keys that are addresses in it. A `"deny"` override takes precedence.
     #[schema(value_type = Vec<String>, required = false)]
     exempt: Field<ExemptIn>,
     /// Other limits for single keys: `{"rate", "burst"}`, `{"limit"}` for concurrency, or `"deny"` to block the key. A
     /// `*` is part of the key.
     #[schema(value_type = Object, required = false)]
     overrides: Field<OverridesIn>,
-    /// `auto` (default): most checks are answered from memory, without waiting for the log. If a leader dies, a
-    /// key may lose a few tokens, but never gains one. `off`: every check waits until it is logged.
+    /// `auto` (default): most checks are served from memory, without waiting for the log. If a leader dies, a key may
+    /// lose a few tokens, but never gains one. `off`: every check waits until it is logged.
     #[schema(value_type = String, required = false)]
     escrow: Field<String>,
-    /// Must be the name in the path. This field and the next three exist so that an answer can be sent back unchanged.
+    /// Must be the name in the path. This field and the next three exist so that a response can be sent back unchanged.
     #[schema(value_type = String, required = false)]
     name: Field<String>,
     /// Ignored: the cluster assigns revisions.
@@ -357,7 +357,7 @@ pub struct PolicyAnswerBody {
     /// Shards that have no quorum now. They get the policy as soon as they have one.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pending_shards: Vec<u16>,
-    /// What is stored, but probably not meant. Only the answer to a `PUT` has it.
+    /// Settings that were stored but are probably mistakes. Only in `PUT` responses.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     warnings: Vec<String>,
 }
@@ -477,7 +477,7 @@ pub(crate) fn numbers(shards: &[ShardId]) -> Vec<u16> {
 
 /// Creates or replaces a policy.
 ///
-/// Each check that begins after the 200 or 201 uses the new policy, on any node. The answer of a `GET` can be sent back
+/// Each check that begins after the 200 or 201 uses the new policy, on any node. The `GET` response can be sent back
 /// unchanged.
 ///
 /// A token bucket that is full stays full under the new policy. Otherwise it keeps its tokens, up to the new capacity.
@@ -494,7 +494,7 @@ pub(crate) fn numbers(shards: &[ShardId]) -> Vec<u16> {
             body = PolicyAnswerBody
         ),
         (status = 400, description = "invalid_request"),
-        (status = 409, description = "conflict: a calendar that keeps periods can't get another algorithm"),
+        (status = 409, description = "conflict: a calendar that keeps periods can't change its algorithm"),
         (
             status = 413,
             description = "too_large: the policy or the body is too large, or there are too many policies"

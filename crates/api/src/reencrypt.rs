@@ -26,9 +26,9 @@ use crate::App;
 #[derive(Serialize, ToSchema)]
 #[schema(as = Reencrypted)]
 pub struct ReencryptedBody {
-    /// The id of the key that the values have now.
+    /// The id of the key that now encrypts the values.
     key: u32,
-    /// How many values were encrypted anew.
+    /// How many values were re-encrypted.
     encrypted: u32,
     /// How many values stay as they are, because no key of this node decrypts them.
     unreadable: u32,
@@ -41,7 +41,7 @@ pub struct ReencryptedBody {
 /// This includes values that were stored without a key. Repeat the call until `next` is null.
 #[utoipa::path(
     post, path = "/v1/cluster/reencrypt", tag = "cluster",
-    params(("cursor" = Option<String>, Query, description = "`next` of the last answer")),
+    params(("cursor" = Option<String>, Query, description = "`next` of the last response")),
     responses(
         (status = 200, description = "one page is done", body = ReencryptedBody),
         (status = 400, description = "invalid_request"),

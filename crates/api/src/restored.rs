@@ -45,7 +45,7 @@ pub struct RestoredBody {
     /// Where its data came from, in words.
     source: Option<String>,
     former_cluster_id: Option<String>,
-    /// What the former cluster did from this time on may be missing.
+    /// The old cluster's writes since this time may be missing.
     #[schema(value_type = Option<String>, format = "date-time")]
     lost_from: Option<Instant>,
     #[schema(value_type = Option<String>, format = "date-time")]
@@ -73,7 +73,7 @@ impl From<Restored> for RestoredBody {
     }
 }
 
-/// Says which time a restored cluster may have lost, and what it holds back.
+/// Returns the time range a restored cluster may have lost, and what it holds back.
 #[utoipa::path(
     get, path = "/v1/cluster/restored", tag = "cluster",
     responses((status = 200, description = "the latest restore, if there was one", body = RestoredBody), NotApplied)
@@ -84,7 +84,7 @@ pub async fn get_restored(State(app): State<App>, Deadline(deadline): Deadline) 
 
 /// Lets a restored cluster send webhooks.
 ///
-/// The deliveries that were pending in the backup are sent, even if the former cluster has sent them since.
+/// The deliveries that were pending in the backup are sent, even if the old cluster has sent them since.
 #[utoipa::path(
     post, path = "/v1/cluster/restored/release-deliveries", tag = "cluster",
     responses(
@@ -107,7 +107,7 @@ pub async fn release_deliveries(
 #[utoipa::path(
     post, path = "/v1/cluster/restored/trust-unknown-keys", tag = "cluster",
     responses(
-        (status = 200, description = "unknown keys can begin, from now on or since before", body = RestoredBody),
+        (status = 200, description = "unknown keys can begin, or already could", body = RestoredBody),
         (status = 409, description = "conflict: the cluster was never restored"),
         NotApplied,
         SafeToRepeat,

@@ -24,7 +24,7 @@ pub struct AuditArgs {
     /// Prints only the events of one section.
     #[arg(long, value_parser = ["cluster", "services", "tenants", "forbidden"])]
     section: Option<String>,
-    /// Goes on printing new events until Ctrl-C, also through an outage.
+    /// Keeps printing new events until Ctrl-C, even through an outage.
     #[arg(long)]
     follow: bool,
     #[command(flatten)]

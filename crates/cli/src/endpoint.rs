@@ -37,13 +37,13 @@ pub enum EndpointCommand {
         #[command(flatten)]
         target: Target,
     },
-    /// Lets a disabled endpoint get messages again.
+    /// Re-enables a disabled endpoint.
     Enable(OneEndpoint),
     /// Stops the deliveries to an endpoint.
     Disable(OneEndpoint),
-    /// Tries the messages that wait for a retry now. That uses up none of their attempts.
+    /// Immediately retries the messages that are in backoff. This uses up none of their attempts.
     Wake(OneEndpoint),
-    /// Deletes an endpoint. What was not delivered yet is not sent any more.
+    /// Deletes an endpoint and its pending deliveries.
     Delete(OneEndpoint),
 }
 

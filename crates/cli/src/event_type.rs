@@ -29,7 +29,7 @@ pub enum EventTypeCommand {
         /// Also lists the archived ones.
         #[arg(long)]
         archived: bool,
-        /// The length of a page.
+        /// The page size.
         #[arg(long, value_name = "N", default_value_t = 250, value_parser = clap::value_parser!(u32).range(1..=250))]
         limit: u32,
         /// Continues the list after an earlier page.
@@ -84,7 +84,7 @@ pub struct ImportArgs {
     /// Archives all event types that are not in the document.
     #[arg(long)]
     replace_all: bool,
-    /// Says what would change, and changes nothing.
+    /// Shows what would change, and changes nothing.
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]

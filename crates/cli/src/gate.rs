@@ -50,14 +50,14 @@ pub enum GateCommand {
         #[command(flatten)]
         target: Target,
     },
-    /// Deletes a gate, and says how many received events still wait.
+    /// Deletes a gate, and reports how many received events are still pending.
     Delete {
         name: String,
         #[command(flatten)]
         target: Target,
     },
-    /// Says what would happen to a request. It takes nothing and calls nobody. The exit status is 1 if the gate would
-    /// refuse the request.
+    /// Shows what would happen to a request. It charges no limit and calls only the gate's `identify` URL. The exit
+    /// status is 1 if the gate would refuse the request.
     Explain(ExplainArgs),
 }
 
@@ -71,7 +71,7 @@ pub struct ExplainArgs {
     /// Such as 'x-api-key: ann'. Can be repeated.
     #[arg(long = "header", short = 'H', value_name = "NAME: VALUE", value_parser = header)]
     headers: Vec<(String, String)>,
-    /// The body, if the key of a limit has a part of it.
+    /// The request body, if a limit's key uses part of it.
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     body: String,
     /// The address that sends the request.

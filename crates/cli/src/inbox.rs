@@ -39,7 +39,7 @@ pub enum InboxCommand {
         #[command(flatten)]
         target: Target,
     },
-    /// Hands an event to the upstream again, even if it has got it.
+    /// Redelivers an event to the upstream, even if it was already delivered.
     Resend {
         gate: String,
         inbox: String,
@@ -48,7 +48,7 @@ pub enum InboxCommand {
         #[command(flatten)]
         target: Target,
     },
-    /// Tries the events that wait for a retry now. That uses up none of their attempts.
+    /// Immediately retries the events that are in backoff. This uses up none of their attempts.
     Wake {
         gate: String,
         inbox: String,

@@ -23,13 +23,13 @@ use crate::{
 
 #[derive(Subcommand)]
 pub enum KeyCommand {
-    /// Starts the work of a key, or shows its stored outcome. The exit status is 0 only if you are to do the work.
+    /// Starts the work of a key, or shows its stored outcome. The exit status is 0 only if you should do the work.
     Begin(BeginArgs),
     /// Stores the outcome of the work. Every retry gets it.
     Complete {
         #[command(flatten)]
         key: Key,
-        /// The token that `begin` returned.
+        /// The fencing token from `begin`.
         #[arg(long, value_name = "N")]
         fencing_token: u64,
         #[command(flatten)]
@@ -41,13 +41,13 @@ pub enum KeyCommand {
     Abandon {
         #[command(flatten)]
         key: Key,
-        /// The token that `begin` returned.
+        /// The fencing token from `begin`.
         #[arg(long, value_name = "N")]
         fencing_token: u64,
         #[command(flatten)]
         target: Target,
     },
-    /// Shows what is known about a key.
+    /// Shows a key's record.
     Get {
         #[command(flatten)]
         key: Key,
@@ -67,7 +67,7 @@ pub enum KeyCommand {
         #[command(flatten)]
         target: Target,
     },
-    /// Deletes what is known about a key. The next retry does the work again.
+    /// Deletes a key's record. The next retry does the work again.
     Free {
         #[command(flatten)]
         key: Key,
@@ -91,7 +91,8 @@ pub struct Response {
     /// The body that retries get.
     #[arg(long, default_value = "", value_name = "TEXT")]
     body: String,
-    /// A message to publish in the same step, like {"eventType": "order.paid", "payload": {}}. Up to 16 times.
+    /// A message to publish atomically with the outcome, like {"eventType": "order.paid", "payload": {}}. Up to 16
+    /// times.
     #[arg(long, value_name = "JSON", value_parser = normalized)]
     message: Vec<Box<RawValue>>,
 }
@@ -122,7 +123,7 @@ pub struct ListArgs {
     /// Only keys in this state.
     #[arg(long, value_enum)]
     state: Option<KeyState>,
-    /// The length of a page.
+    /// The page size.
     #[arg(long, value_name = "N", requires = "account", default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=250))]
     limit: u32,
     /// Continues the list after an earlier page.
@@ -139,7 +140,7 @@ enum KeyState {
     #[value(alias = "in_progress", alias = "in progress")]
     InProgress,
     Completed,
-    /// An attempt died without an outcome, and a person must check what happened.
+    /// An attempt died without an outcome, and an operator must check what happened.
     Indeterminate,
 }
 

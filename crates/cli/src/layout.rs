@@ -58,7 +58,7 @@ pub struct ReplicasArgs {
 
 #[derive(Args)]
 struct Asking {
-    /// Returns once the cluster has the order. The cluster goes on by itself, also after Ctrl-C.
+    /// Returns once the cluster has accepted the change. It continues in the background, even after Ctrl-C.
     #[arg(long)]
     no_wait: bool,
     #[command(flatten)]

@@ -60,9 +60,9 @@ pub enum Command {
     Dev(dev::DevArgs),
     /// Shows the nodes of the cluster, and whether every shard has a leader.
     Status(status::StatusArgs),
-    /// Gives the cluster the policies, gates, event types, Envoy domains and operational endpoints of a file.
+    /// Applies a file's policies, gates, event types, Envoy domains and operational endpoints to the cluster.
     Apply(configuration::FileArgs),
-    /// Shows what `apply` would change. The exit status is 1 if that is anything.
+    /// Shows what `apply` would change. The exit status is 1 if there are changes.
     Diff(configuration::FileArgs),
     /// Prints the configuration of the cluster as a file for `apply`.
     Export(configuration::export::ExportArgs),
@@ -72,7 +72,7 @@ pub enum Command {
     /// Checks the limits of single keys, shows their usage, and assigns plans to them.
     #[command(subcommand)]
     Limit(limit::LimitCommand),
-    /// Manages the gates before your APIs, and says what they would do with a request.
+    /// Manages gates, the reverse proxies in front of your APIs, and explains how they would handle a request.
     #[command(subcommand)]
     Gate(gate::GateCommand),
     /// Shows and resends the webhooks that gates have received.
@@ -81,7 +81,7 @@ pub enum Command {
     /// Works with idempotency keys.
     #[command(subcommand)]
     Key(key::KeyCommand),
-    /// Publishes webhook messages, shows whether they arrived, and sends them again.
+    /// Publishes webhook messages, shows whether they arrived, and redelivers them.
     #[command(subcommand)]
     Message(message::MessageCommand),
     /// Lists the applications, which are the accounts that can get webhook messages.
@@ -98,20 +98,19 @@ pub enum Command {
     Portal(portal::PortalCommand),
     /// Adds a node to the cluster, and waits until it has its share of the replicas.
     Join(layout::JoinArgs),
-    /// Moves all replicas off nodes, and takes those out of the cluster.
+    /// Moves all replicas off nodes, and removes the nodes from the cluster.
     Drain(layout::DrainArgs),
-    /// Sets how many replicas each data shard has, and waits until they have.
+    /// Sets how many replicas each data shard has, and waits for the change to finish.
     Replicas(layout::ReplicasArgs),
     /// Prints the audit log as JSON lines.
     Audit(audit::AuditArgs),
-    /// Shows and ends what a restored cluster holds back.
+    /// Shows and releases what a restored cluster holds back.
     Restored(restored::RestoredArgs),
-    /// Sets the date of quotas by the clocks of the nodes, after these were wrong or the cluster was down for half a
-    /// year.
+    /// Sets the quota date from the nodes' clocks, after they were wrong or the cluster was down for half a year.
     SetDate(set_date::SetDateArgs),
     /// Lets a node that lost its disk come back with an empty data directory.
     Replace(replace::ReplaceArgs),
-    /// Finishes an upgrade, after all nodes run the new version.
+    /// Finishes a rolling upgrade, after all nodes run the new version.
     #[command(subcommand)]
     Upgrade(upgrade::UpgradeCommand),
     /// Encrypts the secrets of all endpoints with the first of webhooks.keys, so that the other keys can be removed.

@@ -26,8 +26,8 @@ pub struct LocalArgs {
     /// 1, 3 or 5.
     #[arg(long, value_name = "N", default_value = "3", value_parser = nodes)]
     nodes: u16,
-    /// The HTTP port of the first node. The others have the next ones, peers use ports that are 100 higher,
-    /// gates 200, and the service for Envoys 300.
+    /// The HTTP port of the first node. The others have the next ones, peers use ports that are 100 higher, gates 200,
+    /// and the Envoy rate limit service 300.
     #[arg(long, default_value_t = PORT, value_parser = port_range())]
     port: u16,
 }

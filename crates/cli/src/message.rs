@@ -45,9 +45,9 @@ pub enum MessageCommand {
         #[command(flatten)]
         target: Target,
     },
-    /// Sends a message again to the endpoints that have not got it. The exit status is 1 if there are none.
+    /// Redelivers a message to the endpoints that have not received it. The exit status is 1 if there are none.
     Resend(resend::OneArgs),
-    /// Sends all messages of an account again that were given up, and waits until they are queued.
+    /// Redelivers all of an account's messages whose retries are exhausted, and waits until they are queued.
     ResendFailed(resend::FailedArgs),
 }
 

@@ -18,7 +18,7 @@ use crate::{
 
 #[derive(Args)]
 pub struct Format {
-    /// Prints the node's answer as JSON.
+    /// Prints the node's response as JSON.
     #[arg(long)]
     pub json: bool,
 }
@@ -28,7 +28,7 @@ pub struct Format {
 pub struct Reading {
     #[command(flatten)]
     format: Format,
-    /// Prints it again after each DURATION, until Ctrl-C. Default: 2s.
+    /// Refreshes the output every DURATION, until Ctrl-C. Default: 2s.
     #[arg(long, value_name = "DURATION", num_args = 0..=1, require_equals = true, default_missing_value = "2")]
     #[arg(value_parser = pause)]
     watch: Option<Duration>,

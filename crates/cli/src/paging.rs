@@ -7,7 +7,7 @@ use crate::client::ApiRequest;
 
 #[derive(Args)]
 pub struct Paging {
-    /// The length of a page.
+    /// The page size.
     #[arg(long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=250))]
     limit: u32,
     /// Continues the list after an earlier page.

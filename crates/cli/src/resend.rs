@@ -26,7 +26,7 @@ pub struct OneArgs {
     account: String,
     /// The id or the event id of the message.
     message: String,
-    /// Sends it to this endpoint, even if that has got it already. Can be repeated.
+    /// Sends it to this endpoint, even if it was already delivered there. Can be repeated.
     #[arg(long = "endpoint", value_name = "ID")]
     endpoints: Vec<String>,
     #[command(flatten)]

@@ -26,7 +26,7 @@ pub struct RestoredArgs {
 
 #[derive(Clone, Copy, ValueEnum)]
 enum Action {
-    /// Sends webhooks again, also those that the former cluster may have sent.
+    /// Resumes webhook deliveries, including those that the old cluster may have sent.
     ReleaseDeliveries,
     /// Lets idempotency keys begin that have no record. Lost keys that were not settled then run again.
     TrustUnknownKeys,

@@ -18,15 +18,15 @@ const LOCAL: [&str; 3] = ["http://127.0.0.1:4001", "http://127.0.0.1:4002", "htt
 #[derive(Args)]
 #[command(next_help_heading = "Which cluster")]
 pub struct Target {
-    /// A node, such as http://10.0.0.1:4001. Can be repeated: the first node that answers is asked. Default:
-    /// ONCEWARD_URL (with commas between several), or else the nodes on this machine.
+    /// A node, such as http://10.0.0.1:4001. Can be repeated: the first node that responds is used. Default:
+    /// ONCEWARD_URL (comma-separated), or else the nodes on this machine.
     #[arg(long, value_name = "URL", value_parser = node_url)]
     url: Vec<Uri>,
-    /// The token to send. Better set ONCEWARD_TOKEN, because other users can see the command line.
+    /// The API token. Prefer ONCEWARD_TOKEN, because other users can see the command line.
     #[arg(long)]
     token: Option<String>,
-    /// For https: the certificate (PEM) of the authority that signed the nodes' certificates. Default: the public
-    /// authorities, the system's, and those in SSL_CERT_FILE.
+    /// For https: the certificate (PEM) of the CA that signed the nodes' certificates. Default: the public CAs, the
+    /// system's, and those in SSL_CERT_FILE.
     #[arg(long, value_name = "FILE")]
     ca: Option<PathBuf>,
 }

@@ -15,7 +15,7 @@ use crate::{
 
 #[derive(Subcommand)]
 pub enum UpgradeCommand {
-    /// Raises the cluster to the newest format. After that, no node can go back. The token needs the right `cluster`.
+    /// Upgrades to the newest storage format. You can't roll back afterwards. The API token needs the right `cluster`.
     Finish {
         #[command(flatten)]
         reading: Reading,

@@ -42,7 +42,7 @@ pub struct Doors {
 #[derive(ToSchema)]
 #[schema(as = ConfigurationDiffRequest)]
 pub struct DiffBody {
-    /// The bodies of their `PUT`, by name. A section that is left out is not compared.
+    /// The bodies of their `PUT`, by name. A section that is omitted is not compared.
     #[schema(value_type = Object, required = false)]
     policies: Field<Entries<RawObject>>,
     #[schema(value_type = Object, required = false)]
@@ -81,10 +81,10 @@ impl<'de, T: FromJson<'de>> FromJson<'de> for Entries<T> {
 
 object!(DiffBody { policies, gates, event_types, envoy_domains, operational_endpoints, prune, owners });
 
-/// Checks a configuration, and lists the changes that would put it in force. It changes nothing.
+/// Checks a configuration, and lists the changes that would apply it. It changes nothing.
 ///
-/// The token needs the right to change each section that the body has. With `read_only=true`, the right `diff` is
-/// enough, and so is `limits` for policies and Envoy's domains.
+/// The API token needs the right to change each section in the body. With `read_only=true`, the right `diff` is enough,
+/// and so is `limits` for policies and Envoy's domains.
 #[utoipa::path(
     post, path = "/v1/configuration/diff", tag = "configuration", request_body = DiffBody,
     params(("read_only" = Option<bool>, Query, description = "true: the caller will make none of the changes")),

@@ -104,9 +104,9 @@ pub struct OwnerBody {
 
 object!(OwnerBody { owner });
 
-/// Sets the owner of an entry, whose files alone prune it.
+/// Sets an entry's owner. Only that owner's files prune it.
 ///
-/// The token needs the right to change the section.
+/// The API token needs the right to change the section.
 #[utoipa::path(
     put, path = "/v1/configuration/owners/{section}/{name}", tag = "configuration", request_body = OwnerBody,
     params(("section" = Section, Path), ("name" = String, Path)),

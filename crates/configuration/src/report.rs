@@ -95,7 +95,7 @@ pub struct Change {
     /// What the change deletes besides the settings, in words.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub loses: Option<String>,
-    /// The owner that the entry is to get. The empty string removes the one that it has.
+    /// The entry's new owner. The empty string removes the current one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub owner: Option<String>,
 }
@@ -128,7 +128,7 @@ pub struct DiffOut {
     changes: Vec<Change>,
     /// The deletions that `prune` would add.
     unlisted: Vec<Change>,
-    /// What is allowed, but probably not meant.
+    /// Settings that are valid but probably mistakes.
     warnings: Vec<Warning>,
 }
 

@@ -43,11 +43,11 @@ pub static SCHEMA: LazyLock<Value> = LazyLock::new(|| {
         "properties": {
             "$schema": { "type": "string" },
             "owner": {
-                "description": "Whose entries these are. --prune deletes only the entries of this owner.",
+                "description": "The owner of these entries. --prune deletes only the entries of this owner.",
                 "type": "string",
             },
             "policies": section("Rate limits, quotas and slots, by name.", body(&PolicyBody::name())),
-            "gates": section("The gates before your APIs, by name.", body(&GateBody::name())),
+            "gates": section("The gates in front of your APIs, by name.", body(&GateBody::name())),
             "event_types": section("The catalogue of event types, by name.", body(&EventTypeBody::name())),
             "envoy_domains": section(
                 "The limits for Envoy, by domain. Each has its descriptors, or is the text of a file for envoyproxy/ratelimit.",

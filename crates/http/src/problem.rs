@@ -233,7 +233,7 @@ fn retry_after_seconds(retry_after_ms: u64) -> u64 {
     retry_after_ms.div_ceil(1_000).clamp(1, bounds::RETRY_AFTER_S_MAX)
 }
 
-/// The body of an error answer.
+/// The body of an error response.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Problem)]
 pub struct ProblemMembers<'a> {
@@ -248,7 +248,7 @@ pub struct ProblemMembers<'a> {
     /// The invalid fields, if the request has any.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     errors: Vec<InvalidField<'a>>,
-    /// How long to wait before you try again. Absent if waiting doesn't help.
+    /// How long to wait before retrying. Absent if waiting doesn't help.
     #[serde(skip_serializing_if = "Option::is_none")]
     retry_after_ms: Option<u64>,
     /// What has run out, if a limit refuses: `rate`, `quota`, `slots`, or `no_plan` for a key that has no plan or is

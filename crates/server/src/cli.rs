@@ -38,18 +38,18 @@ enum Command {
     Client(onceward_cli::Command),
     /// Runs a node until SIGTERM.
     Start(StartArgs),
-    /// Founds a cluster and prints its id. Run it on one of the nodes, while that is stopped. It is safe to repeat.
+    /// Bootstraps a cluster and prints its id. Run it on one node, while that node is stopped. It is safe to retry.
     Init(SettingsArgs),
-    /// Takes a backup while the cluster serves, and prints its id. It also lists and verifies backups.
+    /// Takes an online backup, and prints its id. It also lists and verifies backups.
     Backup(backup::command::BackupArgs),
-    /// Makes the first data directory of a new cluster from a backup.
+    /// Creates the first data directory of a new cluster from a backup.
     Restore(restore::RestoreArgs),
-    /// Makes a new cluster from the data directories that are left, after the majority is lost for good.
+    /// Creates a new cluster from the surviving data directories, after the majority is permanently lost.
     Recover(restore::RecoverArgs),
     /// Checks settings, and writes those of a cluster on this machine.
     #[command(subcommand)]
     Config(ConfigCommand),
-    /// Prints the script with which your shell completes the commands of onceward.
+    /// Prints a shell completion script.
     Completion { shell: Shell },
 }
 
@@ -65,7 +65,7 @@ enum ConfigCommand {
 struct StartArgs {
     #[command(flatten)]
     settings: SettingsArgs,
-    /// Stops the node when this process ends, which must have started it.
+    /// Stops the node when this process, which must be its parent, exits.
     #[arg(long, hide = true, value_name = "PID")]
     parent: Option<i32>,
 }

@@ -22,7 +22,7 @@ pub struct AbandonBody {
     account: Field<String>,
     #[schema(value_type = String)]
     key: Field<String>,
-    /// The token that `begin` returned.
+    /// The fencing token from `begin`.
     #[schema(value_type = u64, minimum = 1, maximum = 9_007_199_254_740_991_u64)]
     token: Field<u64>,
 }
@@ -46,7 +46,7 @@ pub struct AbandonedBody {
 
 /// Frees a key whose work had no effect.
 ///
-/// The next `begin` starts the work anew.
+/// The next `begin` starts the work again.
 #[utoipa::path(
     post, path = "/v1/idempotency/abandon", tag = "idempotency", request_body = AbandonBody,
     responses(
@@ -54,10 +54,10 @@ pub struct AbandonedBody {
         (status = 400, description = "invalid_request"),
         (
             status = 409,
-            description = "fenced: the token is not the newest, or there is no such key; already_completed"
+            description = "fenced: the fencing token is stale, or there is no such key; already_completed"
         ),
         NotApplied,
-        (status = 504, description = "outcome_unknown: if the key was freed, repeating the call answers fenced"),
+        (status = 504, description = "outcome_unknown: if the key was freed, a retry returns fenced"),
     )
 )]
 pub async fn abandon(

@@ -38,7 +38,7 @@ pub struct BeginBody {
     /// 1–255 bytes, no control characters. `"abc"` in quotes (RFC 8941) and `abc` name the same key.
     #[schema(value_type = String)]
     key: Field<String>,
-    /// Your hash of the request, 1–128 bytes. It tells a retry from another request with the same key.
+    /// Your hash of the request, 1–128 bytes. It distinguishes a retry from a different request with the same key.
     #[schema(value_type = String)]
     fingerprint: Field<String>,
     /// How long the outcome is kept after the completion. Default: 86400000 (a day).
@@ -47,12 +47,11 @@ pub struct BeginBody {
     /// How long the attempt owns the key, unless it calls `extend`. Default: 30000.
     #[schema(value_type = u64, minimum = 100, maximum = 3_600_000, required = false)]
     lease_ms: Field<u64>,
-    /// What happens if the lease ends without an outcome. `takeover` (default): the next `begin` gets the key. `hold`:
-    /// the key becomes `indeterminate`.
+    /// What happens if the lease expires without an outcome. `takeover` (default): the next `begin` gets the key.
+    /// `hold`: the key becomes `indeterminate`.
     #[schema(value_type = String, required = false)]
     on_lease_expiry: Field<String>,
-    /// Your id for this attempt. While the attempt has its lease, repeating the call with the same id returns the same
-    /// answer.
+    /// Your id for this attempt. While the attempt has its lease, retrying with the same id returns the same response.
     #[schema(value_type = String, min_length = 1, max_length = 64, required = false)]
     attempt_id: Field<String>,
     /// How long to wait for the outcome of another attempt, in addition to the deadline. Default: 0.
@@ -127,7 +126,7 @@ fn on_lease_expiry(validator: &mut Validator, field: Field<String>) -> OnLeaseEx
 pub struct StartedBody {
     /// Always `started`.
     state: &'static str,
-    /// Greater than all earlier tokens of this key, and below 2^53.
+    /// The fencing token: greater than this key's earlier ones, and below 2^53.
     token: u64,
     #[serde(flatten)]
     lease: LeaseBody,
@@ -166,7 +165,7 @@ pub struct CompletedBody {
         (status = 413, description = "too_large: the body or the key is too long; nothing was started"),
         (status = 422, description = "fingerprint_mismatch: the key was begun with another fingerprint"),
         NotApplied,
-        (status = 504, description = "outcome_unknown: repeat the call with the same attempt_id"),
+        (status = 504, description = "outcome_unknown: retry with the same attempt_id"),
     )
 )]
 pub async fn begin(

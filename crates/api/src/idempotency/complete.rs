@@ -28,14 +28,14 @@ pub struct CompleteBody {
     account: Field<String>,
     #[schema(value_type = String)]
     key: Field<String>,
-    /// The token that `begin` returned.
+    /// The fencing token from `begin`.
     #[schema(value_type = u64, minimum = 1, maximum = 9_007_199_254_740_991_u64)]
     token: Field<u64>,
     #[schema(value_type = ResponseIn)]
     response: Field<Object<ResponseIn>>,
-    /// Messages to publish to the account's application. They are stored together with the outcome: both or neither. At
-    /// most 16, with at most 1 MiB of payloads in all. Unknown fields inside a message are ignored. The token needs
-    /// the right `publish`, too.
+    /// Messages to publish to the account's application. They are stored atomically with the outcome (a transactional
+    /// outbox). At most 16, with at most 1 MiB of payloads in all. Unknown fields inside a message are ignored. The API
+    /// token needs the right `publish`, too.
     #[schema(value_type = Vec<MessageBody>, required = false, max_items = 16)]
     messages: Field<MessagesIn>,
 }
@@ -76,11 +76,11 @@ pub struct CompleteAnswerBody {
 
 /// Stores the outcome of a key's work.
 ///
-/// Repeating the call with the same token and content returns the same answer.
+/// Retrying with the same fencing token and content returns the same response.
 #[utoipa::path(
     post, path = "/v1/idempotency/complete", tag = "idempotency", request_body = CompleteBody,
     responses(
-        (status = 200, description = "stored, now or when the same call was made before", body = CompleteAnswerBody),
+        (status = 200, description = "stored, now or by an earlier identical call", body = CompleteAnswerBody),
         (status = 400, description = "invalid_request; the key stays held"),
         (
             status = 404,
@@ -88,7 +88,7 @@ pub struct CompleteAnswerBody {
         ),
         (
             status = 409,
-            description = "fenced: the token is not the newest; already_completed: the key has another outcome; \
+            description = "fenced: the fencing token is stale; already_completed: the key has another outcome; \
                 conflict: a message's eventId was used with other content, and the key stays held"
         ),
         (status = 413, description = "too_large: nothing was stored, and the key stays held"),

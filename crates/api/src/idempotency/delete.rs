@@ -29,7 +29,7 @@ use crate::App;
         (status = 404, description = "not_found: no such key"),
         (status = 413, description = "too_large: the key is too long"),
         NotApplied,
-        (status = 504, description = "outcome_unknown: if the key was deleted, repeating the call answers not_found"),
+        (status = 504, description = "outcome_unknown: if the key was deleted, a retry returns not_found"),
     )
 )]
 pub async fn delete_key(

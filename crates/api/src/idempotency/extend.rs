@@ -21,7 +21,7 @@ pub struct ExtendBody {
     account: Field<String>,
     #[schema(value_type = String)]
     key: Field<String>,
-    /// The token that `begin` returned.
+    /// The fencing token from `begin`.
     #[schema(value_type = u64, minimum = 1, maximum = 9_007_199_254_740_991_u64)]
     token: Field<u64>,
     /// The length of the new lease, from now on.
@@ -49,7 +49,7 @@ pub fn parse(body: &[u8], caller: &Caller) -> Result<ExtendCommand, Problem> {
 
 /// Renews the lease of an attempt.
 ///
-/// The newest token can do that even after its lease has ended, as long as no other attempt took over.
+/// The newest fencing token can renew even an expired lease, unless another attempt took over.
 #[utoipa::path(
     post, path = "/v1/idempotency/extend", tag = "idempotency", request_body = ExtendBody,
     responses(
@@ -57,7 +57,7 @@ pub fn parse(body: &[u8], caller: &Caller) -> Result<ExtendCommand, Problem> {
         (status = 400, description = "invalid_request"),
         (
             status = 409,
-            description = "fenced: the token is not the newest, or there is no such key; already_completed"
+            description = "fenced: the fencing token is stale, or there is no such key; already_completed"
         ),
         NotApplied,
         SafeToRepeat,

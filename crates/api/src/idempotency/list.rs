@@ -100,7 +100,7 @@ fn iterator(after: &Key) -> String {
 #[derive(Serialize, ToSchema)]
 #[schema(as = IdempotencyKeys)]
 pub struct RecordsBody {
-    /// May have fewer keys than `limit`, or none, although the list goes on.
+    /// May have fewer keys than `limit`, or none, even if more follow.
     data: Vec<RecordSummaryBody>,
     /// Pass it as `iterator` to get the next page. Null at the end of the list.
     iterator: Option<String>,
@@ -111,7 +111,7 @@ pub struct RecordsBody {
 #[derive(Serialize, ToSchema)]
 #[schema(as = IdempotencyKeySummary)]
 pub struct RecordSummaryBody {
-    /// Written so that it names the key in other calls: a key that begins with a quote is itself in quotes.
+    /// The key as other calls accept it: a key that begins with a quote is itself in quotes.
     key: String,
     /// `in_progress`, `completed` or `indeterminate`.
     state: &'static str,
@@ -121,11 +121,11 @@ pub struct RecordSummaryBody {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>, format = "date-time")]
     lease_expires_at: Option<Instant>,
-    /// Only of a completed key.
+    /// Only for completed keys.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>, format = "date-time")]
     completed_at: Option<Instant>,
-    /// Only of a completed key.
+    /// Only for completed keys.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>, format = "date-time")]
     expires_at: Option<Instant>,
@@ -148,7 +148,7 @@ fn summary(record: RecordSummary) -> RecordSummaryBody {
 
 /// Lists the keys of an account.
 ///
-/// Each page is read on its own: a key that comes or goes between two pages may or may not be listed. For an account
+/// Each page is read on its own: a key created or deleted between two pages may or may not be listed. For an account
 /// that is named like an operation (`begin`), percent-encode one of its letters (`%62egin`).
 #[utoipa::path(
     get, path = "/v1/idempotency/{account}", tag = "idempotency",
@@ -200,7 +200,7 @@ pub struct IndeterminateBody {
 #[schema(as = IndeterminateKey)]
 pub struct IndeterminateKeyBody {
     account: String,
-    /// Written so that it names the key in other calls.
+    /// The key as other calls accept it.
     key: String,
     #[schema(value_type = String, format = "date-time")]
     created_at: Instant,
@@ -211,7 +211,7 @@ pub struct IndeterminateKeyBody {
 
 /// Lists the indeterminate keys of all accounts.
 ///
-/// It has at most 250 keys of each shard. The next ones appear when these are settled or freed.
+/// Returns at most 250 keys per shard. The next ones appear when these are settled or freed.
 #[utoipa::path(
     get, path = "/v1/idempotency", tag = "idempotency",
     responses(

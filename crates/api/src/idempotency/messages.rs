@@ -71,7 +71,7 @@ pub(super) fn check_schemas(app: &App, publishing: &Publishing) -> Result<(), Pr
     Ok(())
 }
 
-/// A message that was published by this call, now or when it was made before.
+/// A message published by this call or an earlier identical one.
 #[derive(Serialize, ToSchema)]
 #[schema(as = PublishedMessage)]
 #[serde(rename_all = "camelCase")]

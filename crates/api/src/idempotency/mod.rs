@@ -112,8 +112,8 @@ pub struct LeaseBody {
     #[schema(value_type = String, format = "date-time")]
     lease_expires_at: Instant,
     /// Milliseconds until the lease ends, rounded down. They count from when the node received the call. So start your
-    /// timer when you send the request, not when the answer arrives. After a `begin` that waited, the lease may end at
-    /// once: extend it first.
+    /// timer when you send the request, not when the response arrives. After a `begin` that waited, the lease may end
+    /// at once: extend it first.
     lease_remaining_ms: u64,
 }
 

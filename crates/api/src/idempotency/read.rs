@@ -18,7 +18,7 @@ use crate::App;
 #[schema(as = IdempotencyKey)]
 pub struct RecordBody {
     account: String,
-    /// Written so that it names the key in other calls: a key that begins with a quote is itself in quotes.
+    /// The key as other calls accept it: a key that begins with a quote is itself in quotes.
     key: String,
     /// `in_progress`, `completed` or `indeterminate`.
     state: &'static str,
@@ -28,15 +28,15 @@ pub struct RecordBody {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>, format = "date-time")]
     lease_expires_at: Option<Instant>,
-    /// Only of a completed key.
+    /// Only for completed keys.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>, format = "date-time")]
     completed_at: Option<Instant>,
-    /// Only of a completed key.
+    /// Only for completed keys.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>, format = "date-time")]
     expires_at: Option<Instant>,
-    /// Only of a completed key.
+    /// Only for completed keys.
     #[serde(skip_serializing_if = "Option::is_none")]
     response: Option<ResponseOut>,
 }

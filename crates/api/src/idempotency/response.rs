@@ -28,7 +28,7 @@ pub struct ResponseIn {
     /// At most 256 KiB: as UTF-8, or decoded from base64. Default: empty.
     #[schema(value_type = String, required = false)]
     body: Field<String>,
-    /// `base64` (with padding) for a body that is not text. Leave it out for text.
+    /// `base64` (with padding) for a body that is not text. Omit it for text.
     #[schema(value_type = String, required = false)]
     body_encoding: Field<String>,
 }

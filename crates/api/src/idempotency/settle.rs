@@ -73,8 +73,8 @@ pub struct SettledBody {
 
 /// Stores the outcome of an `indeterminate` key whose work was done.
 ///
-/// Retries then get this response. Repeating the call with the same response returns the same answer. If the work was
-/// not done, delete the key instead. While a restored cluster doubts unknown keys, those can be settled, too.
+/// Retries then get this response. Settling again with the same response has the same result. If the work was not done,
+/// delete the key instead. While a restored cluster treats unknown keys as indeterminate, those can be settled, too.
 #[utoipa::path(
     post, path = "/v1/idempotency/settle", tag = "idempotency", request_body = SettleBody,
     responses(

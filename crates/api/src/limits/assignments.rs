@@ -30,7 +30,7 @@ use utoipa::ToSchema;
 use super::{data_shards, paging::Paging, shard_of};
 use crate::{App, capabilities::expect_plans, instant, policies};
 
-/// A field that is left out stays as it is, and `null` removes it.
+/// Omitted fields stay unchanged, and `null` removes a field.
 #[derive(ToSchema)]
 #[schema(as = AssignmentRequest)]
 pub struct AssignBody {
@@ -63,7 +63,7 @@ object!(ImportBody { assignments, dry_run });
 #[schema(as = Assignment)]
 pub struct AssignmentBody {
     pub key: String,
-    /// If the policy no longer has this plan, the default counts.
+    /// If the policy no longer has this plan, the default applies.
     pub plan: Option<String>,
     #[schema(value_type = Option<String>, format = DateTime)]
     pub anchor: Option<instant::Instant>,
@@ -130,8 +130,8 @@ fn change(validator: &mut Validator, policy: &Policy, body: AssignBody, at: &str
 
 /// Gives a key a plan, or an anchor for its periods.
 ///
-/// Each check that begins after the answer uses them. What the key has used stays used. The assignment lasts until it
-/// is removed, or until the policy is deleted.
+/// Each check that begins after the response uses them. The key's usage is kept. The assignment lasts until it is
+/// removed, or until the policy is deleted.
 #[utoipa::path(
     put, path = "/v1/limits/{policy}/{key}", tag = "limits", request_body = AssignBody,
     params(("policy" = String, Path), ("key" = String, Path, description = "percent-encoded")),
@@ -167,7 +167,7 @@ pub async fn put(app: &App, policy: &str, key: String, body: &[u8], deadline: In
 
 /// Assigns up to 1000 keys.
 ///
-/// If one assignment is not valid, none is stored. After a 504 some may be, and the call is safe to repeat.
+/// If one assignment is invalid, none is stored. After a 504 some may be, and the call is safe to retry.
 #[utoipa::path(
     post, path = "/v1/policies/{policy}/assignments", tag = "policies", request_body = ImportBody,
     params(("policy" = String, Path)),

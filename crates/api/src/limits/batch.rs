@@ -61,20 +61,20 @@ struct RawBatchBody {
 object!(BatchBody { requests, headers });
 object!(RawBatchBody { requests, headers });
 
-/// The answer to one request of a batch. It also has the other members of a problem, unless its status is 200.
+/// The response to one request of a batch. It also has the other members of a problem, unless its status is 200.
 #[derive(Serialize, ToSchema)]
 #[schema(as = BatchLine)]
 pub struct LineBody<'a> {
-    /// The place of the request in `requests`, from 0.
+    /// The index of the request in `requests`, from 0.
     index: usize,
-    /// The status that `POST /v1/limits/check` would have answered.
+    /// The status that `POST /v1/limits/check` would have returned.
     #[schema(value_type = u16, required = true)]
     #[serde(skip_serializing_if = "Option::is_none")]
     status: Option<u16>,
     #[schema(ignore)]
     #[serde(flatten)]
     problem: Option<ProblemMembers<'a>>,
-    /// It is left out if there was no decision.
+    /// Omitted if there was no decision.
     #[serde(skip_serializing_if = "Option::is_none")]
     allowed: Option<bool>,
     /// One result for each check of the request, in the same order.
@@ -139,9 +139,9 @@ fn read_requests<T: for<'de> FromJson<'de>>(
 
 /// Checks up to 1000 independent requests.
 ///
-/// The answer has a line of JSON for each request, in the order in which they are decided. No line waits longer than 5
-/// ms for the others, so read the lines as they arrive. If the answer breaks off, the outcome of the missing ones is
-/// unknown.
+/// The response has a line of JSON for each request, in the order in which they are decided. No line waits longer than
+/// 5 ms for the others, so read the lines as they arrive. If the response is cut off, the outcome of the missing ones
+/// is unknown.
 #[utoipa::path(
     post, path = "/v1/limits/batch", tag = "limits", request_body = BatchBody,
     responses(

@@ -45,16 +45,16 @@ pub struct CheckBody {
     #[schema(value_type = Vec<CheckItemBody>, min_items = 1, max_items = 16)]
     checks: Field<ChecksIn>,
     /// `enforce` (default), `peek` (takes nothing, and says whether `enforce` would allow the request) or `shadow`
-    /// (takes like `enforce`, but never answers 429).
+    /// (takes like `enforce`, but never returns 429).
     #[schema(value_type = String, required = false)]
     mode: Field<String>,
-    /// Your id for this request, so that a retry is safe: for 60 s, an admitted id gets the same answer again and takes
-    /// nothing more. It is remembered per policy and key. Generate it yourself. If a client could choose it, the client
-    /// could repeat an admitted id and pass for free.
+    /// Your id for this request, so that a retry is safe: for 60 s, an admitted id gets the same response again and
+    /// takes nothing more. It is remembered per policy and key. Generate it yourself. If a client could choose it, the
+    /// client could reuse an admitted id and pass for free.
     #[schema(value_type = String, min_length = 1, max_length = 64, required = false)]
     request_id: Field<String>,
-    /// Makes the costs reservations, and takes slots, for this long. It needs a `request_id`, under which you extend
-    /// and settle them.
+    /// Reserves the costs and holds slots for this long. It needs a `request_id`, under which you extend and settle
+    /// them.
     #[schema(value_type = u64, minimum = 100, maximum = 86_400_000, required = false)]
     lease_ms: Field<u64>,
 }
@@ -65,8 +65,8 @@ pub struct CheckItemBody {
     /// The name of a stored policy. Give either this or `rate`.
     #[schema(value_type = String, required = false)]
     policy: Field<String>,
-    /// A rate like `100/min` or `1000 per day`, instead of `policy`: a sliding window that nobody has to store. The
-    /// answer names it as the policy `=100/min`. Tokens that are bound to an account can't use it.
+    /// A rate like `100/min` or `1000 per day`, instead of `policy`: a sliding window without a stored policy. The
+    /// response names it as the policy `=100/min`. API tokens bound to an account can't use it.
     #[schema(value_type = String, required = false)]
     rate: Field<String>,
     /// 1–512 bytes.
@@ -75,8 +75,7 @@ pub struct CheckItemBody {
     /// Default: 1. 0 is allowed only with mode `peek`.
     #[schema(value_type = u64, maximum = 1_000_000_000_000_u64, required = false)]
     cost: Field<u64>,
-    /// Counts under this plan of the policy, instead of the assigned one. Tokens that are bound to an account can't use
-    /// it.
+    /// Counts under this plan of the policy, instead of the assigned one. API tokens bound to an account can't use it.
     #[schema(value_type = String, required = false)]
     plan: Field<String>,
     /// `false` in a check with `lease_ms`: this cost is final, and is not settled.
@@ -247,7 +246,7 @@ pub struct CheckRefusedBody<'a> {
         (
             status = 429,
             description = "rate_limited: denied, and nothing was taken. If a result is degraded, its shard may have \
-                taken the cost and answered too late",
+                taken the cost and responded too late",
             body = CheckRefusedBody
         ),
         (

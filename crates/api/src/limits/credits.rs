@@ -28,14 +28,14 @@ const ID_BYTES_MAX: usize = 255;
 #[derive(ToSchema)]
 #[schema(as = CreditsRequest)]
 pub struct CreditsBody {
-    /// Names the purchase, like the id of its payment. An id adds credits to a key only once, for as long as the policy
+    /// Identifies the purchase, like a payment id. An id adds credits to a key only once, for as long as the policy
     /// exists.
     #[schema(value_type = String, min_length = 1, max_length = 255)]
     id: Field<String>,
     #[schema(value_type = u64, minimum = 1, maximum = 1_000_000_000_000_u64)]
     amount: Field<u64>,
-    /// What is left of them is lost at this time. Like `2027-01-31T00:00:00Z`, or `2027-01-31` for the start of that
-    /// day in the policy's time zone. Default: never.
+    /// Unused credits expire at this time. Like `2027-01-31T00:00:00Z`, or `2027-01-31` for the start of that day in
+    /// the policy's time zone. Default: never.
     #[schema(value_type = Option<String>, required = false)]
     expires_at: Field<String>,
 }
@@ -101,11 +101,11 @@ pub(super) fn problem_of(refusal: CreditsRefusal) -> Problem {
     post, path = "/v1/limits/{policy}/{key}/credits", tag = "limits", request_body = CreditsBody,
     params(("policy" = String, Path), ("key" = String, Path, description = "percent-encoded")),
     responses(
-        (status = 200, description = "this id had added them before", body = CreditsAnswerBody),
+        (status = 200, description = "this id already added them", body = CreditsAnswerBody),
         (status = 201, description = "added", body = CreditsAnswerBody),
-        (status = 400, description = "invalid_request, or limit_reached: the key has too many credits or times of expiry"),
+        (status = 400, description = "invalid_request, or limit_reached: the key has too many credits or expiry times"),
         (status = 404, description = "not_found: no such policy"),
-        (status = 409, description = "conflict: the policy is no calendar"),
+        (status = 409, description = "conflict: the policy isn't a calendar"),
         (status = 422, description = "fingerprint_mismatch: this id has added other credits"),
         NotApplied,
         SafeToRepeat,

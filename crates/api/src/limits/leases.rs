@@ -54,7 +54,7 @@ pub struct LeaseBody {
     rate: Field<String>,
     #[schema(value_type = String)]
     key: Field<String>,
-    /// Only for a settlement: what the call has really cost. Default: the estimate. A slot is freed whatever it is.
+    /// Only for a settlement: the call's actual cost. Default: the estimate. A slot is freed regardless.
     #[schema(value_type = u64, maximum = 1_000_000_000_000_u64, required = false)]
     cost: Field<u64>,
 }
@@ -95,7 +95,7 @@ fn items(validator: &mut Validator, field: Field<LeasesIn>, extension: Option<Le
 
 /// Renews reservations and slots.
 ///
-/// Each item takes effect by itself, also if another one makes the call fail. A lease that has expired is never
+/// Each item takes effect independently, even if another one makes the call fail. A lease that has expired is never
 /// revived.
 #[utoipa::path(
     post, path = "/v1/limits/extend", tag = "limits", request_body = ExtendBody,
@@ -123,11 +123,11 @@ pub async fn extend_leases(
     submit(&app, &caller, LeaseCommand { request_id, items, by_tenant: false }, deadline).await
 }
 
-/// Puts the real costs in the place of their estimates, and frees slots.
+/// Replaces estimates with actual costs, and frees slots.
 ///
-/// What a call has cost beyond its estimate is taken even if it doesn't fit, and is a debt then. Each item takes effect
-/// by itself, also if another one makes the call fail. For 60 s, a repeated settlement gets the same answer. A lease
-/// that has expired can be settled for an hour.
+/// Cost beyond the estimate is charged even if it exceeds the limit, and then becomes debt. Each item takes effect
+/// independently, even if another one makes the call fail. For 60 s, a retried settlement gets the same response. A
+/// lease that has expired can be settled for an hour.
 #[utoipa::path(
     post, path = "/v1/limits/settle", tag = "limits", request_body = SettleBody,
     responses(

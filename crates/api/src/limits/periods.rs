@@ -43,9 +43,10 @@ pub struct KeyPeriodBody {
     pub end: instant::Instant,
     /// The plan of the period's last charge. Null for the default.
     pub plan: Option<String>,
-    /// What that plan included.
+    /// That plan's allowance.
     pub limit: u64,
-    /// All that the key's checks cost, after refunds and settlements. Until the period is final, it includes estimates.
+    /// The total cost of the key's checks, after refunds and settlements. Until the period is final, it includes
+    /// estimates.
     pub charged: u64,
     /// The credits that were spent.
     pub prepaid: u64,
@@ -54,7 +55,7 @@ pub struct KeyPeriodBody {
     /// The period has ended, and its numbers never change again.
     #[serde(rename = "final")]
     pub is_final: bool,
-    /// The debt that earlier periods have left to this one. It is paid first, and is not part of `charged`.
+    /// Debt carried over from earlier periods. It is paid first, and is not part of `charged`.
     pub carried_debt: u64,
 }
 
@@ -65,22 +66,22 @@ pub struct PeriodsBody {
     /// Pass it as `iterator` to get the next page. Null at the end of the list.
     pub iterator: Option<String>,
     pub done: bool,
-    /// Only the list of all keys has it. If each page says true, the month or the day is over, and the list has all
-    /// that was charged in it under this name.
+    /// Only when listing all keys. If each page says true, the month or the day is over, and the list has all that was
+    /// charged in it under this name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub complete: Option<bool>,
-    /// It is there and true if the policy may no longer keep some of these periods. The list is never complete then.
+    /// Present and true if the policy may no longer keep some of these periods. The list is never complete then.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     #[schema(required = false)]
     pub truncated: bool,
-    /// Only the list of all keys has it: the id of the policy whose periods these are.
+    /// Only when listing all keys: the id of the policy whose periods these are.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub policy_id: Option<u64>,
     /// The ids of deleted policies of this name that have periods which this list lacks. It is not complete then.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schema(required = false)]
     pub deleted: Vec<u64>,
-    /// It is there and true if a purged policy of this name had such periods. The list is complete then only with
+    /// Present and true if a purged policy of this name had such periods. The list is complete then only with
     /// `accept_purged`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     #[schema(required = false)]
@@ -240,8 +241,8 @@ fn ending_in(text: &str) -> Option<Span> {
 
 /// Lists the periods of all keys that end in a month, or on a day.
 ///
-/// A period is listed from its first charge on, under its last day in the policy's time zone. The list has no order,
-/// and a page may be shorter than `limit` although more follow.
+/// A period is listed from its first charge on, under its last day in the policy's time zone. The list is unordered,
+/// and a page may be shorter than `limit` even if more follow.
 #[utoipa::path(
     get, path = "/v1/policies/{policy}/periods", tag = "policies",
     params(

@@ -39,7 +39,7 @@ pub struct PurchaseBody {
     added_at: Option<Instant>,
     #[schema(value_type = Option<String>, format = DateTime)]
     expires_at: Option<Instant>,
-    /// What was taken back, or null if it is not revoked. It grows when calls that had reserved of it are settled.
+    /// The revoked amount, or null if it is not revoked. It grows when calls that reserved from it are settled.
     revoked: Option<u64>,
 }
 
@@ -61,7 +61,7 @@ pub struct RevocationBody {
     revoked: u64,
     /// All prepaid units that the key has now.
     credits: u64,
-    /// It is there and true if `revoked` is a guess. Purchases from before format 5 have no date, so they count in the
+    /// Present and true if `revoked` is a guess. Purchases from before format 5 have no date, so they count in the
     /// order of their ids.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     #[schema(required = false)]
@@ -89,7 +89,7 @@ impl From<ListedPurchase> for PurchaseBody {
         (status = 200, description = "a page", body = PurchasesBody),
         (status = 400, description = "invalid_request, or limit_reached: the key has more than 100000 purchases"),
         (status = 404, description = "not_found: no such policy"),
-        (status = 409, description = "conflict: the policy is no calendar"),
+        (status = 409, description = "conflict: the policy isn't a calendar"),
         NoQuorum,
     )
 )]
@@ -120,10 +120,10 @@ pub async fn list_purchases(
     }))
 }
 
-/// Takes back what is left of a purchase, as after a chargeback.
+/// Revokes the rest of a purchase, for example after a chargeback.
 ///
-/// What was spent stays spent. What running calls have reserved of it and don't use is revoked when they are settled.
-/// The id adds no credits again.
+/// Spent credits stay spent. Credits that running calls reserved but don't use are revoked at settlement. The id never
+/// adds credits again.
 #[utoipa::path(
     delete, path = "/v1/limits/{policy}/{key}/credits/{id}", tag = "limits",
     params(
@@ -135,7 +135,7 @@ pub async fn list_purchases(
         (status = 200, description = "revoked, now or before", body = RevocationBody),
         (status = 400, description = "invalid_request, or limit_reached: the key has more than 100000 purchases"),
         (status = 404, description = "not_found: no such policy or purchase"),
-        (status = 409, description = "conflict: the policy is no calendar"),
+        (status = 409, description = "conflict: the policy isn't a calendar"),
         NotApplied,
         SafeToRepeat,
     )

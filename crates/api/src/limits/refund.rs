@@ -30,7 +30,7 @@ pub struct RefundBody {
     rate: Field<String>,
     #[schema(value_type = String)]
     key: Field<String>,
-    /// Tokens to give back, at most as many as were admitted.
+    /// Bucket tokens to refund, at most as many as were admitted.
     #[schema(value_type = u64, minimum = 1, maximum = 1_000_000_000_000_u64)]
     cost: Field<u64>,
     #[schema(value_type = String, min_length = 1, max_length = 64)]
@@ -60,20 +60,20 @@ pub fn parse(body: &[u8]) -> Result<RefundCommand, Problem> {
 #[derive(Serialize, ToSchema)]
 #[schema(as = RefundAnswer)]
 pub struct RefundAnswerBody {
-    /// Tokens that the bucket got back, rounded up. Fewer than asked for if the bucket is full, and 0 after a reset.
+    /// Tokens that the bucket got back, rounded up. Fewer than requested if the bucket is full, and 0 after a reset.
     credited: u64,
     limit: u64,
     remaining: u64,
 }
 
-/// Gives back all or part of what was admitted under a request_id, once.
+/// Refunds all or part of what was admitted under a request_id, once.
 ///
-/// Repeating the refund returns the same answer and gives nothing more back. The next check with this request_id takes
-/// tokens again, and can be refunded again.
+/// A retry returns the same response and refunds nothing more. The next check with this request_id takes tokens again,
+/// and can be refunded again.
 #[utoipa::path(
     post, path = "/v1/limits/refund", tag = "limits", request_body = RefundBody,
     responses(
-        (status = 200, description = "the tokens were given back", body = RefundAnswerBody),
+        (status = 200, description = "the tokens were refunded", body = RefundAnswerBody),
         (status = 400, description = "invalid_request"),
         (status = 404, description = "not_found: nothing is remembered for this request_id"),
         (

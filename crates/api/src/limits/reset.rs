@@ -38,7 +38,7 @@ pub fn command(policy: String, key: String) -> Result<ResetCommand, Problem> {
     params(
         (
             "policy" = String, Path,
-            description = "as the answer of a check names it; for a rate, percent-encoded: `=100%2Fmin`"
+            description = "as a check's response names it; for a rate, percent-encoded: `=100%2Fmin`"
         ),
         ("key" = String, Path, description = "percent-encoded"),
     ),
@@ -81,9 +81,10 @@ pub struct ResetBody {
 
 object!(ResetBody { policy, rate, key });
 
-/// Clears what a key has used of a rate, for example after a login has succeeded.
+/// Resets a key's usage of a rate, for example after a successful login.
 ///
-/// A service may call this, unless its token is bound to an account. It never resets a quota or slots.
+/// The right `limits` is enough, unless the API token is bound to an account. The call is not audited. It never resets
+/// quotas or slots.
 #[utoipa::path(
     post, path = "/v1/limits/reset", tag = "limits", request_body = ResetBody,
     responses(

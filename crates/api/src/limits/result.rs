@@ -7,7 +7,7 @@ use utoipa::ToSchema;
 
 use crate::{bounds::INTEGER_MAX, instant::Instant};
 
-/// The fields from `plan` to `denied_by` are left out for a rate that has no plan, no reservation and no debt.
+/// The fields from `plan` to `denied_by` are omitted for a rate that has no plan, no reservation and no debt.
 #[derive(Serialize, ToSchema)]
 #[schema(as = CheckResult)]
 pub struct CheckResultBody<'a> {
@@ -16,17 +16,17 @@ pub struct CheckResultBody<'a> {
     allowed: bool,
     /// For a quota, it includes the credits and the overage, and is 1000000000000 if the overage is unlimited.
     limit: u64,
-    /// Whole tokens that are left after this answer, never more than `limit`. A denied check takes none.
+    /// Whole tokens that are left after this response, never more than `limit`. A denied check takes none.
     remaining: u64,
     /// After this time the cost is admitted, if nobody else takes tokens. Null if it never is (a `deny` override). If
-    /// slots or the reservations of a quota are in the way, it is at most 1000, and only a time to try again.
+    /// slots or the reservations of a quota block it, it is at most 1000, and only a hint for when to retry.
     retry_after_ms: Option<u64>,
     /// After this time the bucket is full again, or the quota is renewed.
     reset_after_ms: u64,
     /// How the request was decided although the shard was unavailable: `local`, `allowed` or `denied`. Null if the
     /// shard decided.
     degraded: Option<&'static str>,
-    /// The plan that it was counted under. It is left out for the default.
+    /// The plan that it was counted under. Omitted for the default.
     #[serde(skip_serializing_if = "Option::is_none")]
     plan: Option<&'a str>,
     /// What is spent and still counts, or the slots in use.
@@ -38,12 +38,12 @@ pub struct CheckResultBody<'a> {
     /// What has to be paid off before the next admission.
     #[serde(skip_serializing_if = "Option::is_none")]
     debt: Option<u64>,
-    /// Only a quota has it.
+    /// Only for quotas.
     #[serde(skip_serializing_if = "Option::is_none")]
     period: Option<PeriodBody>,
     #[serde(skip_serializing_if = "Option::is_none")]
     billing: Option<BillingBody>,
-    /// Only a denied result has it: `reservations` if the cost would fit once they came back, and otherwise `usage`.
+    /// Only when denied: `reservations` if the cost would fit once they were released, and otherwise `usage`.
     #[serde(skip_serializing_if = "Option::is_none")]
     denied_by: Option<&'static str>,
     /// What has run out, if a limit denies: `rate`, `quota`, `slots` or `no_plan`.
@@ -51,7 +51,7 @@ pub struct CheckResultBody<'a> {
     reason: Option<&'static str>,
 }
 
-/// The present period of a quota.
+/// The current period of a quota.
 #[derive(Debug, Clone, Copy, Serialize, ToSchema)]
 #[schema(as = Period)]
 pub struct PeriodBody {

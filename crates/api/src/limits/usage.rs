@@ -49,7 +49,7 @@ pub struct UsageBody {
     pub debt: u64,
     /// After this time the bucket is full again, or the quota is renewed.
     pub reset_after_ms: u64,
-    /// Only a quota has one.
+    /// Only for quotas.
     pub period: Option<PeriodBody>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub billing: Option<BillingBody>,
@@ -57,7 +57,7 @@ pub struct UsageBody {
     pub assignment: Option<AssignmentBody>,
 }
 
-/// Tells what a key has used of its limit.
+/// Returns a key's usage of its limit.
 ///
 /// It takes nothing.
 #[utoipa::path(
@@ -65,8 +65,8 @@ pub struct UsageBody {
     params(
         ("policy" = String, Path),
         ("key" = String, Path, description = "percent-encoded"),
-        ("plan" = Option<String>, Query, description = "tells the usage under this plan, as a check that names it would find it; \
-            a token that is bound to an account may name only the plan that the key has"),
+        ("plan" = Option<String>, Query, description = "returns the usage under this plan, as a check that names it \
+            would find it; an API token bound to an account may name only the key's own plan"),
     ),
     responses(
         (status = 200, description = "the usage", body = UsageBody),

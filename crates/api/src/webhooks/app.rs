@@ -43,7 +43,7 @@ pub struct AppBody {
     /// characters. It cannot be changed later. Without a uid, the account is named by the application's id.
     #[schema(value_type = String, required = false, max_length = 255)]
     uid: Field<String>,
-    /// The most messages a second, to all of its endpoints together.
+    /// The maximum messages per second, across all its endpoints.
     #[schema(value_type = u16, required = false, minimum = 1, rename = "throttleRate")]
     throttle_rate: Field<u64>,
     /// The older name of `throttleRate`.
@@ -139,7 +139,7 @@ fn stored((app, created): (AppView, bool)) -> Response {
 
 /// Lists all applications by age.
 ///
-/// With a filter, a page may be short or empty although the list goes on.
+/// With a filter, a page may be short or empty even if more follow.
 #[utoipa::path(
     get, path = "/api/v1/app", tag = "webhooks", operation_id = "v1.application.list",
     params(
@@ -148,15 +148,15 @@ fn stored((app, created): (AppView, bool)) -> Response {
         ("order" = Option<String>, Query, description = "ascending (default) or descending"),
         (
             "exclude_apps_with_no_endpoints" = Option<bool>, Query,
-            description = "leave out applications without endpoints; default false"
+            description = "exclude applications without endpoints; default false"
         ),
         (
             "exclude_apps_with_disabled_endpoints" = Option<bool>, Query,
-            description = "leave out applications that have endpoints, all of them disabled; default false"
+            description = "exclude applications that have endpoints, all of them disabled; default false"
         ),
         (
             "exclude_apps_with_svix_play_endpoints" = Option<bool>, Query,
-            description = "leave out applications that have endpoints, all of them at Svix Play; default false"
+            description = "exclude applications that have endpoints, all of them at Svix Play; default false"
         )
     ),
     responses(
@@ -184,7 +184,7 @@ pub async fn list_apps(
 
 /// Creates an application.
 ///
-/// If the uid is taken, the answer is 409. With `get_if_exists` it is the existing application, unchanged, with 200.
+/// If the uid is taken, the response is 409. With `get_if_exists` it is the existing application, unchanged, with 200.
 #[utoipa::path(
     post, path = "/api/v1/app", tag = "webhooks", operation_id = "v1.application.create", request_body = AppBody,
     params(
@@ -194,7 +194,7 @@ pub async fn list_apps(
         ),
         (
             "idempotency-key" = Option<String>, Header,
-            description = "1 to 255 bytes; repeating the call with the same key returns the same answer"
+            description = "1 to 255 bytes; retrying with the same key returns the same response"
         )
     ),
     responses(

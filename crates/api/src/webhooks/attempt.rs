@@ -43,15 +43,15 @@ pub struct AttemptOut {
     endpoint_id: String,
     msg_id: String,
     url: String,
-    /// The first 16 KiB of the answer's body, or what went wrong.
+    /// The first 16 KiB of the response body, or what went wrong.
     response: String,
-    /// 0 if no answer came.
+    /// 0 if no response came.
     response_status_code: u16,
     response_duration_ms: u32,
     /// 0: success, 2: fail.
     status: u8,
     status_text: &'static str,
-    /// 0: the attempt was made by the schedule, 1: a person asked for it.
+    /// 0: scheduled, 1: triggered manually.
     trigger_type: u8,
     #[schema(value_type = String, format = "date-time")]
     timestamp: Instant,
@@ -169,14 +169,14 @@ async fn messages(
         LimitQuery,
         IteratorQuery,
         ("status" = Option<u8>, Query, description = "0 (success) or 2 (fail)"),
-        ("status_code_class" = Option<u16>, Query, description = "0 (no answer), 100, 200, 300, 400 or 500"),
+        ("status_code_class" = Option<u16>, Query, description = "0 (no response), 100, 200, 300, 400 or 500"),
         ("endpoint_id" = Option<String>, Query, description = "only attempts to this endpoint, by id or uid"),
         ("event_types" = Option<String>, Query, description = "only messages of these types, separated by commas"),
         ("channel" = Option<String>, Query, description = "only messages on this channel"),
         ("tag" = Option<String>, Query, description = "only messages with this tag"),
         ("before" = Option<String>, Query, description = "before this instant (RFC 3339)"),
         ("after" = Option<String>, Query, description = "at or after this instant (RFC 3339)"),
-        ("with_content" = Option<bool>, Query, description = "include what receivers answered; default true"),
+        ("with_content" = Option<bool>, Query, description = "include the receivers' responses; default true"),
         ("with_msg" = Option<bool>, Query, description = "include the message, without its payload; default false"),
         ExpandedStatusesQuery
     ),
@@ -210,13 +210,13 @@ pub async fn list_attempts_of_message(
         LimitQuery,
         IteratorQuery,
         ("status" = Option<u8>, Query, description = "0 (success) or 2 (fail)"),
-        ("status_code_class" = Option<u16>, Query, description = "0 (no answer), 100, 200, 300, 400 or 500"),
+        ("status_code_class" = Option<u16>, Query, description = "0 (no response), 100, 200, 300, 400 or 500"),
         ("event_types" = Option<String>, Query, description = "only messages of these types, separated by commas"),
         ("channel" = Option<String>, Query, description = "only messages on this channel"),
         ("tag" = Option<String>, Query, description = "only messages with this tag"),
         ("before" = Option<String>, Query, description = "before this instant (RFC 3339)"),
         ("after" = Option<String>, Query, description = "at or after this instant (RFC 3339)"),
-        ("with_content" = Option<bool>, Query, description = "include what the receiver answered; default true"),
+        ("with_content" = Option<bool>, Query, description = "include the receiver's response; default true"),
         ("with_msg" = Option<bool>, Query, description = "include the messages, without their payloads; default false"),
         ExpandedStatusesQuery
     ),
@@ -265,10 +265,10 @@ pub async fn get_attempt(
     Ok(Json(out(found, true)))
 }
 
-/// Sends a message to an endpoint once more, whatever became of it before.
+/// Redelivers a message to an endpoint, whatever its delivery status.
 ///
-/// The endpoint gets it even if it did not match the message. If the message waits for a retry, its schedule stays as
-/// it is.
+/// The endpoint gets it even if it did not match the message. If the message waits for a retry, its schedule is
+/// unchanged.
 #[utoipa::path(
     post, path = "/api/v1/app/{app_id}/msg/{msg_id}/endpoint/{endpoint_id}/resend", tag = "webhooks",
     operation_id = "v1.message-attempt.resend",
@@ -278,7 +278,7 @@ pub async fn get_attempt(
         EndpointPath,
         (
             "idempotency-key" = Option<String>, Header,
-            description = "1 to 255 bytes; repeating the call with the same key returns the same answer"
+            description = "1 to 255 bytes; retrying with the same key returns the same response"
         )
     ),
     responses(
@@ -304,13 +304,13 @@ pub async fn resend(
     Ok((StatusCode::ACCEPTED, Json(EmptyOut {})))
 }
 
-/// Gives up a message for an endpoint. With an ordering, the next message follows.
+/// Stops delivering a message to an endpoint. On an ordered endpoint, the next message follows.
 #[utoipa::path(
     post, path = "/api/v1/app/{app_id}/msg/{msg_id}/endpoint/{endpoint_id}/skip", tag = "webhooks",
     operation_id = "v1.message-attempt.skip",
     params(AppPath, MessagePath, EndpointPath),
     responses(
-        (status = 204, description = "it is not sent any more; one that was delivered stays as it is"),
+        (status = 204, description = "it is not sent any more; one that was delivered is unchanged"),
         (
             status = 404,
             description = "not_found: no such application or endpoint, or the endpoint doesn't get this message"
@@ -336,7 +336,7 @@ pub async fn skip(
 #[schema(as = EmptyResponse)]
 pub struct EmptyOut {}
 
-/// Removes what a receiver answered.
+/// Removes a receiver's stored response.
 #[utoipa::path(
     delete, path = "/api/v1/app/{app_id}/msg/{msg_id}/attempt/{attempt_id}/content", tag = "webhooks",
     operation_id = "v1.message-attempt.expunge-content",

@@ -53,7 +53,7 @@ pub struct DeliveryOut {
     /// When the next attempt is due. Null unless the status is 3.
     #[schema(value_type = Option<String>, format = "date-time")]
     next_attempt: Option<Instant>,
-    /// The message was given up, and others wait until it is skipped or delivered.
+    /// The message's retries are exhausted, and other messages wait until it is skipped or delivered.
     blocking: bool,
     #[serde(flatten)]
     common: EndpointCommonOut,
@@ -74,7 +74,8 @@ fn out(delivery: DeliveryView) -> Option<DeliveryOut> {
 
 /// Lists the endpoints that a message matched, by age, with the state of each delivery.
 ///
-/// If an endpoint was disabled when the message came, the status is `fail`: the message is not sent by itself later.
+/// If an endpoint was disabled when the message arrived, the status is `fail`: the message is not sent automatically
+/// later.
 #[utoipa::path(
     get, path = "/api/v1/app/{app_id}/msg/{msg_id}/endpoint", tag = "webhooks",
     operation_id = "v1.message-attempt.list-attempted-destinations",

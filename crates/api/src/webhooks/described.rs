@@ -46,7 +46,7 @@ pub struct IteratorQuery {
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "it only describes the parameter")]
 pub struct ExpandedStatusesQuery {
-    /// both values give the same answer, because nothing has the status 4 (canceled)
+    /// both values give the same response, because nothing has the status 4 (canceled)
     expanded_statuses: Option<bool>,
 }
 
@@ -67,5 +67,5 @@ pub struct NoEndpoint;
 pub struct NoApp;
 
 #[derive(IntoResponses)]
-#[response(status = 504, description = "outcome_unknown: repeat the call with the same idempotency-key")]
+#[response(status = 504, description = "outcome_unknown: retry with the same idempotency-key")]
 pub struct RepeatWithKey;

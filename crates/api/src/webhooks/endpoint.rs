@@ -51,7 +51,7 @@ pub struct EndpointBody {
     description: Field<String>,
     #[schema(value_type = String, required = false, max_length = 255, pattern = "^[a-zA-Z0-9\\-_.]+$")]
     uid: Field<String>,
-    /// The most messages a second.
+    /// The maximum messages per second.
     #[schema(value_type = u16, required = false, minimum = 1, rename = "throttleRate")]
     throttle_rate: Field<u64>,
     /// The older name of `throttleRate`.
@@ -59,14 +59,14 @@ pub struct EndpointBody {
     rate_limit: Field<u64>,
     #[schema(value_type = bool, required = false)]
     disabled: Field<bool>,
-    /// The event types that the endpoint gets. They must exist. Null or left out: all.
+    /// The event types that the endpoint gets. They must exist. Null or omitted: all.
     #[schema(value_type = Vec<String>, required = false, min_items = 1, max_items = 100, rename = "eventTypes")]
     event_types: Field<SetIn<FILTER_MAX>>,
     /// The older name of `eventTypes`.
     #[schema(value_type = Vec<String>, required = false, min_items = 1, max_items = 100, rename = "filterTypes")]
     filter_types: Field<SetIn<FILTER_MAX>>,
-    /// The endpoint gets only messages on one of these channels. Null or left out: all messages. Ignored for
-    /// operational endpoints.
+    /// The endpoint gets only messages on one of these channels. Null or omitted: all messages. Ignored for operational
+    /// endpoints.
     #[schema(value_type = Vec<String>, required = false, min_items = 1, max_items = 10)]
     channels: Field<SetIn<ENDPOINT_CHANNELS_MAX>>,
     #[schema(value_type = BTreeMap<String, String>, required = false)]
@@ -79,12 +79,12 @@ pub struct EndpointBody {
     #[schema(value_type = BTreeMap<String, String>, required = false)]
     headers: Field<HeadersIn>,
     /// `best_effort` (default): each message is sent as soon as possible. `fifo`: each is sent after the one before it
-    /// was delivered. `fifo_by_key`: the same for messages with the same `orderingKey`. A change counts for messages
-    /// that are published later. Ignored for operational endpoints.
+    /// was delivered. `fifo_by_key`: the same for messages with the same `orderingKey`. A change applies to messages
+    /// published later. Ignored for operational endpoints.
     #[schema(value_type = String, required = false)]
     ordering: Field<String>,
-    /// The seconds between attempts, each from 1 to 604800. Without any, a message is tried once. Null or left out: as
-    /// the cluster is configured.
+    /// The seconds between attempts, each from 1 to 604800. Without any, a message is tried once. Null or omitted: the
+    /// cluster's schedule.
     #[schema(value_type = Vec<u32>, required = false, max_items = 32, rename = "retryScheduleSeconds")]
     retry_schedule: Field<Elements<u64, RETRIES_MAX>>,
     /// Only for new endpoints: nothing is sent, and the receiver reads its messages at
@@ -324,7 +324,7 @@ pub struct EndpointCommonOut {
     channels: Option<Vec<String>>,
     /// `best_effort`, `fifo` or `fifo_by_key`.
     ordering: &'static str,
-    /// Null: as the cluster is configured.
+    /// Null: the cluster's schedule.
     retry_schedule_seconds: Option<Vec<u32>>,
     /// Nothing is sent: the receiver reads its messages.
     polling: bool,
@@ -407,7 +407,7 @@ pub async fn list_endpoints(
         AppPath,
         (
             "idempotency-key" = Option<String>, Header,
-            description = "1 to 255 bytes; repeating the call with the same key returns the same answer"
+            description = "1 to 255 bytes; retrying with the same key returns the same response"
         )
     ),
     responses(

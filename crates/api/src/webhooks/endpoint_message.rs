@@ -41,7 +41,7 @@ const STATS_DAYS_MAX: u64 = 28;
 /// Its example needs no schema.
 pub const PING: &str = "svix.ping";
 
-/// A message of an endpoint, and what became of it.
+/// An endpoint's message, with its delivery status.
 #[derive(Serialize, ToSchema)]
 #[schema(as = EndpointMessageOut)]
 #[serde(rename_all = "camelCase")]
@@ -55,7 +55,7 @@ pub struct EndpointMessageOut {
     /// When the next attempt is due. Null unless the status is 3.
     #[schema(value_type = Option<String>, format = "date-time")]
     next_attempt: Option<Instant>,
-    /// The message was given up, and others wait until it is skipped or delivered.
+    /// The message's retries are exhausted, and other messages wait until it is skipped or delivered.
     blocking: bool,
 }
 
@@ -70,7 +70,7 @@ fn out(found: EndpointMessageView, with_content: bool) -> EndpointMessageOut {
     }
 }
 
-/// Lists the messages that an endpoint matched, newest first, and what became of each.
+/// Lists the messages that an endpoint matched, newest first, with their delivery status.
 #[utoipa::path(
     get, path = "/api/v1/app/{app_id}/endpoint/{endpoint_id}/msg", tag = "webhooks",
     operation_id = "v1.message-attempt.list-attempted-messages",
@@ -124,7 +124,7 @@ pub async fn list_endpoint_messages(
     Ok(Json(ListBody::new(found, page.backwards, text, |found| found.message.id.0, out)))
 }
 
-/// How many messages of an endpoint have which status.
+/// An endpoint's message counts by status.
 #[derive(Serialize, ToSchema)]
 #[schema(as = EndpointStats)]
 pub struct StatsOut {
@@ -133,11 +133,11 @@ pub struct StatsOut {
     pending: u64,
     fail: u64,
     sending: u64,
-    /// They came while the endpoint was disabled. `recover` sends them.
+    /// They arrived while the endpoint was disabled. `recover` sends them.
     canceled: u64,
 }
 
-/// Counts the messages of an endpoint by what became of them.
+/// Counts an endpoint's messages by delivery status.
 #[utoipa::path(
     get, path = "/api/v1/app/{app_id}/endpoint/{endpoint_id}/stats", tag = "webhooks",
     operation_id = "v1.endpoint.get-stats",
@@ -219,7 +219,7 @@ object!(ExampleBody { event_type: "eventType", example_index: "exampleIndex", pa
         EndpointPath,
         (
             "idempotency-key" = Option<String>, Header,
-            description = "1 to 255 bytes; repeating the call with the same key returns the same answer"
+            description = "1 to 255 bytes; retrying with the same key returns the same response"
         )
     ),
     responses(

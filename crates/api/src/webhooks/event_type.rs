@@ -294,7 +294,7 @@ fn behind(name: &str) -> String {
     request_body = EventTypeBody,
     params((
         "idempotency-key" = Option<String>, Header,
-        description = "1 to 255 bytes; repeating the call with the same key returns the same answer"
+        description = "1 to 255 bytes; retrying with the same key returns the same response"
     )),
     responses(
         (status = 201, description = "created", body = EventTypeOut),

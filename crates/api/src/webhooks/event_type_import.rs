@@ -66,7 +66,7 @@ pub struct ImportBody {
     /// The document as text, in YAML or JSON, instead of `spec`.
     #[schema(value_type = String, required = false, rename = "specRaw")]
     spec_raw: Field<String>,
-    /// Only say what would change. Default: false.
+    /// Only report what would change. Default: false.
     #[schema(value_type = bool, required = false, rename = "dryRun")]
     dry_run: Field<bool>,
     /// Archive all event types that are not in the document. Default: false.
@@ -136,13 +136,13 @@ struct Write {
 /// Creates or updates event types from the webhooks of an OpenAPI document.
 ///
 /// The name of a webhook is the name of its event type. The schema of its JSON body becomes version 1, with an example.
-/// What the document doesn't state stays as it is.
+/// Anything the document omits stays unchanged.
 #[utoipa::path(
     post, path = "/api/v1/event-type/import/openapi", tag = "webhooks",
     operation_id = "v1.event-type.import-openapi", request_body = ImportBody,
     params((
         "idempotency-key" = Option<String>, Header,
-        description = "1 to 255 bytes; repeating the call with the same key writes no event type twice"
+        description = "1 to 255 bytes; retrying with the same key writes no event type twice"
     )),
     responses(
         (status = 200, description = "the event types that were written, or would be", body = ImportOut),
@@ -150,7 +150,7 @@ struct Write {
         (status = 413, description = "too_large: the body"),
         InvalidOrMismatch,
         (status = 503, description = "unavailable: at least one event type was not written"),
-        (status = 504, description = "outcome_unknown: some may have been written; repeating the call is safe"),
+        (status = 504, description = "outcome_unknown: some may have been written; retrying is safe"),
     )
 )]
 pub async fn import_openapi(

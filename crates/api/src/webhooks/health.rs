@@ -2,7 +2,7 @@
 
 use axum::http::StatusCode;
 
-/// Answers 204 while the process runs, whatever the state of the cluster.
+/// Returns 204 while the process runs, whatever the state of the cluster.
 #[utoipa::path(
     get, path = "/api/v1/health", tag = "webhooks", operation_id = "v1.health.get",
     responses((status = 204, description = "alive"))

@@ -82,7 +82,7 @@ pub struct BulkBody {
     #[schema(value_type = u8, required = false)]
     status: Field<u64>,
     /// Only messages whose last attempt to this endpoint got a status code of this class: 100, 200, 300, 400 or 500. 0:
-    /// it got no answer.
+    /// it got no response.
     #[schema(value_type = u16, required = false, rename = "statusCodeClass")]
     status_code_class: Field<u64>,
 }
@@ -172,9 +172,9 @@ pub struct JobOut {
 pub struct JobData {
     app_id: String,
     endpoint_id: String,
-    /// How many messages the job has looked at.
+    /// How many messages the job has scanned.
     messages_looked_at: u64,
-    /// How many of them it sends again.
+    /// How many of them it redelivers.
     messages_sent: u64,
     /// It can be resumed.
     cancelled: bool,
@@ -221,10 +221,11 @@ async fn start(
     Ok((StatusCode::ACCEPTED, Json(out(change(app, Action::StartJob(start), request, deadline).await?))))
 }
 
-/// Sends the failed messages of an endpoint again.
+/// Redelivers an endpoint's failed messages.
 ///
-/// These are the messages that were given up, and those that came while the endpoint was disabled. Each gets one more
-/// attempt; those that were never tried are then retried by the schedule. The answer is a job, which goes on by itself.
+/// These are the messages whose retries are exhausted, and those that arrived while the endpoint was disabled. Each
+/// gets one more attempt; those that were never tried are then retried by the schedule. The response is a background
+/// job.
 #[utoipa::path(
     post, path = "/api/v1/app/{app_id}/endpoint/{endpoint_id}/recover", tag = "webhooks",
     operation_id = "v1.endpoint.recover", request_body = SinceBody,
@@ -233,7 +234,7 @@ async fn start(
         EndpointPath,
         (
             "idempotency-key" = Option<String>, Header,
-            description = "1 to 255 bytes; repeating the call with the same key returns the same answer"
+            description = "1 to 255 bytes; retrying with the same key returns the same response"
         )
     ),
     responses(
@@ -256,9 +257,9 @@ pub async fn recover(
     start(&app, owner, endpoint, (Which::Failed, filter), &call, deadline).await
 }
 
-/// Tries the messages that wait for a retry now.
+/// Immediately retries the messages that are in backoff.
 ///
-/// Each gets one attempt beside its schedule, within the endpoint's rate limit. The call has no body. The answer is
+/// Each gets one attempt outside its schedule, within the endpoint's rate limit. The call has no body. The response is
 /// a job of the kind `endpoint.recover`.
 #[utoipa::path(
     post, path = "/api/v1/app/{app_id}/endpoint/{endpoint_id}/wake", tag = "webhooks",
@@ -296,7 +297,7 @@ pub async fn wake(
         EndpointPath,
         (
             "idempotency-key" = Option<String>, Header,
-            description = "1 to 255 bytes; repeating the call with the same key returns the same answer"
+            description = "1 to 255 bytes; retrying with the same key returns the same response"
         )
     ),
     responses(
@@ -319,7 +320,7 @@ pub async fn replay_missing(
     start(&app, owner, endpoint, (Which::Missing, filter), &call, deadline).await
 }
 
-/// Sends an endpoint again what it got before, also successful messages.
+/// Redelivers an endpoint's past messages, including successful ones.
 #[utoipa::path(
     post, path = "/api/v1/app/{app_id}/endpoint/{endpoint_id}/bulk-replay", tag = "webhooks",
     operation_id = "v1.endpoint.bulk-replay", request_body = BulkBody,
@@ -328,7 +329,7 @@ pub async fn replay_missing(
         EndpointPath,
         (
             "idempotency-key" = Option<String>, Header,
-            description = "1 to 255 bytes; repeating the call with the same key returns the same answer"
+            description = "1 to 255 bytes; retrying with the same key returns the same response"
         )
     ),
     responses(
@@ -362,7 +363,7 @@ impl Segment for JobId {
 
 /// Lists jobs, newest first. They are kept for 14 days.
 ///
-/// With a filter, a page may be short or empty although the list goes on.
+/// With a filter, a page may be short or empty even if more follow.
 #[utoipa::path(
     get, path = "/api/v1/background-task", tag = "webhooks", operation_id = "v1.background-task.list",
     params(
@@ -418,7 +419,7 @@ pub async fn get_job(
     post, path = "/api/v1/background-task/{task_id}/cancel", tag = "webhooks",
     operation_id = "v1.background-task.cancel", params(("task_id" = String, Path)),
     responses(
-        (status = 200, description = "the job; one that has ended stays as it is", body = JobOut),
+        (status = 200, description = "the job; one that has ended is unchanged", body = JobOut),
         (status = 404, description = "not_found: no such task"),
         NotApplied,
         SafeToRepeat,
@@ -433,12 +434,12 @@ pub async fn cancel_job(
     Ok(Json(out(change(&app, action, None, deadline).await?)))
 }
 
-/// Lets a cancelled job go on from where it was.
+/// Resumes a cancelled job.
 #[utoipa::path(
     post, path = "/api/v1/background-task/{task_id}/resume", tag = "webhooks",
     operation_id = "v1.background-task.resume", params(("task_id" = String, Path)),
     responses(
-        (status = 200, description = "the job; one that has finished stays as it is", body = JobOut),
+        (status = 200, description = "the job; one that has finished is unchanged", body = JobOut),
         (status = 400, description = "limit_reached: 8 jobs of this endpoint are running"),
         (status = 404, description = "not_found: no such task or endpoint"),
         NotApplied,

@@ -50,7 +50,7 @@ pub struct MessageBody {
     /// Sent to endpoints byte for byte as you wrote it. At most 1 MiB, and 128 levels deep.
     #[schema(value_type = Object)]
     payload: Field<RawObject>,
-    /// Another name for `payload`. It counts if that is missing.
+    /// An alias for `payload`, used if that is missing.
     #[schema(value_type = Object, required = false)]
     data: Field<RawObject>,
     /// Your id for the message, so that a retry is safe: publishing again with the same id and content returns the
@@ -74,7 +74,7 @@ pub struct MessageBody {
     /// default.
     #[schema(value_type = u64, required = false, minimum = 1, maximum = 90, rename = "payloadRetentionPeriod")]
     payload_retention_period: Field<u64>,
-    /// The same in hours. If both are given, the hours count.
+    /// The same in hours. If both are given, the hours apply.
     #[schema(value_type = u64, required = false, minimum = 1, maximum = 2160, rename = "payloadRetentionHours")]
     payload_retention_hours: Field<u64>,
     /// Created first if the application in the path doesn't exist. That needs the right `webhooks`.
@@ -233,7 +233,7 @@ pub struct MessageOut {
     ordering_key: Option<String>,
     #[schema(value_type = String, format = "date-time")]
     timestamp: Instant,
-    /// Only for an event in the inbox of a gate: how often its provider has sent it again.
+    /// Only for an event in the inbox of a gate: how often its provider redelivered it.
     #[serde(skip_serializing_if = "Option::is_none")]
     duplicates: Option<u32>,
 }
@@ -276,7 +276,7 @@ pub(super) fn out(message: MessageView, with_content: bool) -> MessageOut {
         ("with_content" = Option<bool>, Query, description = "include the payload; default true"),
         (
             "idempotency-key" = Option<String>, Header,
-            description = "1 to 255 bytes; repeating the call with the same key returns the same answer"
+            description = "1 to 255 bytes; retrying with the same key returns the same response"
         )
     ),
     responses(
@@ -286,7 +286,7 @@ pub(super) fn out(message: MessageView, with_content: bool) -> MessageOut {
         (status = 413, description = "too_large: the payload or the body"),
         InvalidOrMismatch,
         NotApplied,
-        (status = 504, description = "outcome_unknown: repeat the call with the same eventId or idempotency-key"),
+        (status = 504, description = "outcome_unknown: retry with the same eventId or idempotency-key"),
     )
 )]
 pub async fn create_message(
@@ -419,7 +419,7 @@ pub async fn get_message(
 
 /// Removes the payload of a message.
 ///
-/// Deliveries that are still pending are given up.
+/// Pending deliveries are abandoned.
 #[utoipa::path(
     delete, path = "/api/v1/app/{app_id}/msg/{msg_id}/content", tag = "webhooks",
     operation_id = "v1.message.expunge-content",

@@ -220,7 +220,7 @@ pub fn number(text: &str) -> Option<u32> {
 #[schema(as = ListResponse)]
 #[serde(rename_all = "camelCase")]
 pub struct ListBody<T> {
-    /// May have fewer items than `limit`, or none, although the list goes on.
+    /// May have fewer items than `limit`, or none, even if more follow.
     pub data: Vec<T>,
     /// Pass it as `iterator` to get the next page.
     pub iterator: Option<String>,

@@ -53,7 +53,7 @@ impl Segment for Consumer {
 #[schema(as = PollingEndpointOut)]
 pub struct PolledOut {
     data: Vec<PolledMessageOut>,
-    /// Pass it as `iterator` to read on. A consumer thereby commits what it has read.
+    /// Pass it as `iterator` to continue. For a consumer, this commits what it has read.
     iterator: String,
     /// True if there are no further messages now.
     done: bool,
@@ -137,7 +137,7 @@ async fn read(
         AppPath,
         EndpointPath,
         LimitQuery,
-        ("iterator" = Option<String>, Query, description = "the iterator of an earlier answer: reads on behind it"),
+        ("iterator" = Option<String>, Query, description = "the iterator of an earlier response: continues after it"),
         ("after" = Option<String>, Query, description = "begins with the first message since this instant (RFC 3339)"),
         ("event_type" = Option<String>, Query, description = "only messages of this type"),
         ("channel" = Option<String>, Query, description = "only messages on this channel"),
@@ -148,7 +148,7 @@ async fn read(
     ),
     responses(
         (status = 200, description = "the messages", body = PolledOut),
-        (status = 404, description = "not_found: no such application or endpoint, or its messages are sent"),
+        (status = 404, description = "not_found: no such application or endpoint, or it isn't a polling endpoint"),
         Invalid,
         NoQuorum,
     )
@@ -173,9 +173,9 @@ pub async fn poll(
     Ok(Json(out(&app, read(&app, (owner, endpoint), from, filter, wanted, deadline).await?)?))
 }
 
-/// Reads the messages behind what a consumer has committed. A new consumer begins with the oldest message.
+/// Reads the messages after a consumer's committed offset. A new consumer begins with the oldest message.
 ///
-/// With the `iterator` of an earlier answer, the consumer commits everything up to there and reads on.
+/// With the `iterator` of an earlier response, the consumer commits everything up to there and continues.
 #[utoipa::path(
     get, path = "/api/v1/app/{app_id}/poller/{endpoint_id}/consumer/{consumer_id}", tag = "webhooks",
     operation_id = "v1.message.poller.consumer-poll",
@@ -184,7 +184,7 @@ pub async fn poll(
         EndpointPath,
         ("consumer_id" = String, Path, description = "a name that you choose; an endpoint has at most 100"),
         LimitQuery,
-        ("iterator" = Option<String>, Query, description = "the iterator of an earlier answer, once it is processed"),
+        ("iterator" = Option<String>, Query, description = "the iterator of an earlier response, once it is processed"),
         (
             "wait_ms" = Option<u32>, Query,
             description = "how long to wait if there are no messages: 0 (default) to 30000"
@@ -193,12 +193,12 @@ pub async fn poll(
     responses(
         (status = 200, description = "the messages", body = PolledOut),
         (status = 400, description = "limit_reached: the endpoint has 100 consumers"),
-        (status = 404, description = "not_found: no such application or endpoint, or its messages are sent"),
+        (status = 404, description = "not_found: no such application or endpoint, or it isn't a polling endpoint"),
         Invalid,
         NoQuorum,
         (
             status = 504,
-            description = "outcome_unknown: the commit may or may not have been applied; repeating the call is safe"
+            description = "outcome_unknown: the commit may or may not have been applied; retrying is safe"
         ),
     )
 )]
@@ -241,14 +241,14 @@ async fn go(
 #[derive(ToSchema)]
 #[schema(as = PollingCommitIn)]
 pub struct CommitBody {
-    /// Everything up to the message with this number is processed.
+    /// Everything up to this offset is processed.
     #[schema(value_type = u64)]
     offset: Field<u64>,
 }
 
 object!(CommitBody { offset });
 
-/// Says that a consumer has processed everything up to a message. It never goes back by that.
+/// Commits a consumer's offset, marking everything up to it as processed. The offset never moves backward.
 #[utoipa::path(
     post, path = "/api/v1/app/{app_id}/poller/{endpoint_id}/consumer/{consumer_id}/commit", tag = "webhooks",
     operation_id = "v1.message.poller.consumer-commit", request_body = CommitBody,
@@ -260,7 +260,7 @@ object!(CommitBody { offset });
     responses(
         (status = 204, description = "committed"),
         (status = 400, description = "limit_reached: the endpoint has 100 consumers"),
-        (status = 404, description = "not_found: no such application or endpoint, or its messages are sent"),
+        (status = 404, description = "not_found: no such application or endpoint, or it isn't a polling endpoint"),
         Invalid,
         NotApplied,
         SafeToRepeat,
@@ -285,10 +285,10 @@ pub async fn commit(
 #[derive(ToSchema)]
 #[schema(as = PollingEndpointConsumerSeekIn)]
 pub struct SeekBody {
-    /// Go on with the first message that was published at or after this instant.
+    /// Resume at the first message that was published at or after this instant.
     #[schema(value_type = String, format = "date-time", required = false)]
     after: Field<String>,
-    /// Go on behind the message with this number. 0: with the oldest message.
+    /// Resume after this offset. 0: at the oldest message.
     #[schema(value_type = u64, required = false)]
     offset: Field<u64>,
 }
@@ -317,11 +317,11 @@ fn parse_seek(body: &[u8]) -> Result<MoveTo, Problem> {
 #[derive(Serialize, ToSchema)]
 #[schema(as = PollingEndpointConsumerSeekOut)]
 pub struct SeekOut {
-    /// Where the consumer goes on.
+    /// Where the consumer resumes.
     iterator: String,
 }
 
-/// Moves a consumer to a time or a number, also back.
+/// Moves a consumer forward or back to a time or offset.
 #[utoipa::path(
     post, path = "/api/v1/app/{app_id}/poller/{endpoint_id}/consumer/{consumer_id}/seek", tag = "webhooks",
     operation_id = "v1.message.poller.consumer-seek", request_body = SeekBody,
@@ -331,13 +331,13 @@ pub struct SeekOut {
         ("consumer_id" = String, Path, description = "a name that you choose; an endpoint has at most 100"),
         (
             "idempotency-key" = Option<String>, Header,
-            description = "1 to 255 bytes; repeating the call with the same key returns the same answer"
+            description = "1 to 255 bytes; retrying with the same key returns the same response"
         )
     ),
     responses(
         (status = 200, description = "moved", body = SeekOut),
         (status = 400, description = "limit_reached: the endpoint has 100 consumers"),
-        (status = 404, description = "not_found: no such application or endpoint, or its messages are sent"),
+        (status = 404, description = "not_found: no such application or endpoint, or it isn't a polling endpoint"),
         InvalidOrMismatch,
         NotApplied,
         SafeToRepeat,

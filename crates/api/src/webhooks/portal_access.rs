@@ -102,23 +102,23 @@ pub fn parse(body: &[u8]) -> Result<PortalAccess, Problem> {
 pub struct PortalAccessOut {
     /// Opens the portal. Show it to your customer, and to nobody else.
     url: String,
-    /// The token in the link. With it, your own pages can use the operations on endpoints.
+    /// The portal token in the link. With it, your own pages can use the operations on endpoints.
     token: String,
 }
 
 /// Returns a link that opens the portal, where your customer manages the endpoints of this application.
 ///
-/// Each call makes another link, also with the same `idempotency-key`.
+/// Each call creates a new link, even with the same `idempotency-key`.
 #[utoipa::path(
     post, path = "/api/v1/auth/app-portal-access/{app_id}", tag = "webhooks",
     operation_id = "v1.authentication.app-portal-access", request_body = PortalAccessBody,
     params(AppPath),
     responses(
-        (status = 200, description = "the link, and the token in it", body = PortalAccessOut),
+        (status = 200, description = "the link and its portal token", body = PortalAccessOut),
         NoApp,
         Invalid,
         (status = 503, description = "unavailable: there is no new link"),
-        (status = 504, description = "outcome_unknown: repeat the call"),
+        (status = 504, description = "outcome_unknown: retry"),
     )
 )]
 pub async fn app_portal_access(
@@ -146,11 +146,11 @@ pub async fn app_portal_access(
     operation_id = "v1.authentication.dashboard-access",
     params(AppPath),
     responses(
-        (status = 200, description = "the link, and the token in it", body = PortalAccessOut),
+        (status = 200, description = "the link and its portal token", body = PortalAccessOut),
         NoApp,
         Invalid,
         (status = 503, description = "unavailable: there is no new link"),
-        (status = 504, description = "outcome_unknown: repeat the call"),
+        (status = 504, description = "outcome_unknown: retry"),
     )
 )]
 pub async fn dashboard_access(
@@ -177,14 +177,14 @@ fn base(app: &App, headers: &HeaderMap) -> String {
     format!("{scheme}://{host}")
 }
 
-/// Withdraws the token of the portal that the call was made with.
+/// Revokes the portal token used for this call.
 #[utoipa::path(
     post, path = "/api/v1/auth/logout", tag = "webhooks", operation_id = "v1.authentication.logout",
     responses(
-        (status = 204, description = "the token is not valid any more"),
-        (status = 400, description = "invalid_request: the token is not one of the portal"),
-        (status = 503, description = "unavailable: the token is still valid"),
-        (status = 504, description = "outcome_unknown: repeat the call"),
+        (status = 204, description = "the portal token is revoked"),
+        (status = 400, description = "invalid_request: not a portal token"),
+        (status = 503, description = "unavailable: the portal token is still valid"),
+        (status = 504, description = "outcome_unknown: retry"),
     )
 )]
 pub async fn logout(

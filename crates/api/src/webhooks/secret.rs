@@ -83,10 +83,10 @@ pub fn draw() -> SigningKey {
 #[derive(ToSchema)]
 #[schema(as = EndpointSecretRotateIn)]
 pub struct RotateBody {
-    /// `whsec_` and 24 to 75 bytes in base64, or `whsk_` and an Ed25519 key pair. Null or left out: a new `whsec_`.
+    /// `whsec_` and 24 to 75 bytes in base64, or `whsk_` and an Ed25519 key pair. Null or omitted: a new `whsec_`.
     #[schema(value_type = String, required = false)]
     key: Field<String>,
-    /// How long deliveries are also signed with the former secret. Default: 86400 (a day).
+    /// How long deliveries are also signed with the previous secret. Default: 86400 (a day).
     #[schema(value_type = u64, required = false, maximum = 604_800, rename = "gracePeriodSeconds")]
     grace_period_seconds: Field<u64>,
 }
@@ -147,8 +147,8 @@ pub async fn newest(app: &App, owner: AppRef, endpoint: EndpointRef, deadline: I
 
 /// Replaces the secret of an endpoint.
 ///
-/// Deliveries are signed with the new secret from then on. Until the grace period ends, they are signed with the former
-/// one, too.
+/// Deliveries are signed with the new secret from then on. Until the grace period ends, they are signed with the
+/// previous one, too.
 #[utoipa::path(
     post, path = "/api/v1/app/{app_id}/endpoint/{endpoint_id}/secret/rotate", tag = "webhooks",
     operation_id = "v1.endpoint.rotate-secret", request_body = RotateBody,
@@ -157,12 +157,12 @@ pub async fn newest(app: &App, owner: AppRef, endpoint: EndpointRef, deadline: I
         EndpointPath,
         (
             "idempotency-key" = Option<String>, Header,
-            description = "1 to 255 bytes; repeating the call with the same key returns the same answer"
+            description = "1 to 255 bytes; retrying with the same key returns the same response"
         )
     ),
     responses(
         (status = 200, description = "the newest secret", body = SecretOut),
-        (status = 400, description = "limit_reached: too many former secrets are still valid"),
+        (status = 400, description = "limit_reached: too many previous secrets are still valid"),
         NoEndpoint,
         InvalidOrMismatch,
         NotApplied,

@@ -42,7 +42,7 @@ pub struct FileArgs {
     /// A file in YAML or JSON, a folder of such files, or - for the standard input. Can be repeated.
     #[arg(long = "file", short = 'f', value_name = "PATH", default_value = "onceward.yaml")]
     files: Vec<PathBuf>,
-    /// Also deletes what the cluster has in the sections of the files, and the files don't list.
+    /// Also deletes entries that the files don't list, in the sections that they contain.
     #[arg(long)]
     prune: bool,
     #[command(flatten)]

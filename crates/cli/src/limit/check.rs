@@ -23,7 +23,7 @@ use crate::{
 struct Limits {
     #[command(flatten)]
     bucket: Bucket,
-    /// Another policy for the same key, perhaps with a cost: slots, or tokens=4000. Can be repeated.
+    /// Another policy for the same key, optionally with a cost: slots, or tokens=4000. Can be repeated.
     #[arg(long, value_name = "POLICY[=COST]", value_parser = further)]
     and: Vec<(String, Option<u64>)>,
 }
@@ -32,16 +32,16 @@ struct Limits {
 pub struct CheckArgs {
     #[command(flatten)]
     limits: Limits,
-    /// How many tokens to take.
+    /// How many tokens to take from the bucket.
     #[arg(long, value_name = "N", default_value_t = 1)]
     cost: u64,
     /// Counts under this plan, instead of the assigned one.
     #[arg(long, value_name = "NAME")]
     plan: Option<String>,
-    /// Makes the costs reservations, and takes slots, for this long: 60s, 15min, 2h.
+    /// Reserves the costs and holds slots for this long: 60s, 15min, 2h.
     #[arg(long, value_name = "DURATION", value_parser = duration_within("100ms", "24h"), requires = "request_id")]
     lease: Option<u64>,
-    /// Your id for this check. A repetition takes nothing more, and `extend` and `settle` find the lease by it.
+    /// Your id for this check. A retry takes nothing more, and `extend` and `settle` find the lease by it.
     #[arg(long, value_name = "ID")]
     request_id: Option<String>,
     #[command(flatten)]
@@ -54,7 +54,7 @@ pub struct CheckArgs {
 pub struct PeekArgs {
     #[command(flatten)]
     limits: Limits,
-    /// Looks under this plan, instead of the assigned one.
+    /// Uses this plan, instead of the assigned one.
     #[arg(long, value_name = "NAME")]
     plan: Option<String>,
     #[command(flatten)]
@@ -86,7 +86,7 @@ pub struct SettleArgs {
     /// The id of the check.
     #[arg(long, value_name = "ID")]
     request_id: String,
-    /// What the work has really cost. Default: the estimate.
+    /// The actual cost. Default: the estimate.
     #[arg(long, value_name = "N")]
     cost: Option<u64>,
     #[command(flatten)]

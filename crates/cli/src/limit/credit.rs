@@ -21,10 +21,10 @@ pub struct CreditArgs {
     key: String,
     /// How many units to add.
     amount: u64,
-    /// Names the purchase, like the id of its payment. Repeating it adds nothing.
+    /// Identifies the purchase, like a payment id. A retry with the same id adds nothing.
     #[arg(long)]
     id: String,
-    /// What is left is lost at this time, such as 2027-01-31 in the policy's zone or 2027-01-31T00:00:00Z. Default:
+    /// Unused credits expire at this time, such as 2027-01-31 in the policy's zone or 2027-01-31T00:00:00Z. Default:
     /// never.
     #[arg(long, value_name = "DATE")]
     expires: Option<String>,

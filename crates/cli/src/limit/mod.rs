@@ -26,9 +26,9 @@ pub enum LimitCommand {
     Peek(check::PeekArgs),
     /// Renews the reservations and slots of a check with --lease.
     Extend(check::ExtendArgs),
-    /// Ends a check with --lease: puts the real costs in the place of its estimates, and frees its slots.
+    /// Settles a check made with --lease: replaces its estimates with actual costs, and frees its slots.
     Settle(check::SettleArgs),
-    /// Makes the bucket of a key full again.
+    /// Resets a key's bucket to full.
     Reset {
         #[command(flatten)]
         bucket: Bucket,
@@ -39,7 +39,7 @@ pub enum LimitCommand {
     Usage(usage::UsageArgs),
     /// Gives a key a plan in all policies that have the plan, or an anchor for its periods.
     Assign(assign::AssignArgs),
-    /// Assigns plans and anchors to many keys, from CSV or JSON lines. It is safe to repeat.
+    /// Assigns plans and anchors to many keys, from CSV or JSON lines. It is safe to retry.
     Import(import::ImportArgs),
     /// Lists all assignments of a policy as CSV or JSON lines, which `import` reads.
     Assignments(assignments::AssignmentsArgs),
@@ -47,7 +47,7 @@ pub enum LimitCommand {
     Credit(credit::CreditArgs),
     /// Lists a key's purchases of credits, with what is left of each.
     Purchases(purchases::ListArgs),
-    /// Takes back what is left of a purchase of credits.
+    /// Revokes the unused credits of a purchase.
     Revoke(purchases::RevokeArgs),
     /// Shows what a key was charged in each period that its quota keeps.
     History(periods::HistoryArgs),
@@ -59,7 +59,7 @@ pub enum LimitCommand {
 pub struct Bucket {
     /// The name of a policy, or a rate like 100/min.
     policy: String,
-    /// Whose limit: a customer, a login, an address.
+    /// The key to limit: a customer, a login, an address.
     key: String,
 }
 

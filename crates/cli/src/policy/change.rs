@@ -8,10 +8,10 @@ use crate::times::duration_within;
 /// What to change in a policy.
 #[derive(Args, Default)]
 pub struct Change {
-    /// How many per time, such as 2/s, 100/min, "1000 per day" or 5000/15min. A calendar counts per day, week or
-    /// month. A new policy needs this, --limit or --default.
+    /// The rate, such as 2/s, 100/min, "1000 per day" or 5000/15min. A calendar counts per day, week or month. A new
+    /// policy needs this, --limit or --default.
     rate: Option<String>,
-    /// How many at once, if the bucket is full. Default: the number in the rate.
+    /// The bucket's capacity. Default: the number in the rate.
     #[arg(long, value_name = "N")]
     burst: Option<u64>,
     /// For concurrency: how many slots a key may have at once.
@@ -40,24 +40,24 @@ pub struct Change {
     /// Undoes --notify-at.
     #[arg(long, conflicts_with = "notify_at")]
     no_notify: bool,
-    /// For a calendar: keeps what each key was charged for so many periods, and sends an operational event when one is
-    /// final.
+    /// For a calendar: keeps what each key was charged for this many periods, and sends an operational event when one
+    /// is final.
     #[arg(long, value_name = "N")]
     keep_periods: Option<u64>,
-    /// For a calendar: an operational event tells when a key has fewer credits than this. 0 turns it off.
+    /// For a calendar: sends an operational event when a key has fewer credits than this. 0 turns it off.
     #[arg(long, value_name = "CREDITS")]
     notify_below: Option<u64>,
     /// For a calendar: what a key without a plan may use beyond its quota in each period. A number, or unlimited.
     #[arg(long, value_name = "UNITS", value_parser = overage, conflicts_with = "default")]
     overage: Option<Value>,
-    /// What happens while the policy's shard is unavailable. Default: local (each node admits its share), but deny for
-    /// a calendar and for concurrency.
+    /// The fallback while the policy's shard is unavailable: allow fails open, and deny fails closed. Default: local
+    /// (each node admits its share), but deny for a calendar and for concurrency.
     #[arg(long, value_enum)]
     on_unavailable: Option<OnUnavailable>,
     /// How long a check waits for the shard before --on-unavailable decides, from 10ms to 2s. Default: 250ms.
     #[arg(long, value_name = "DURATION", value_parser = duration_within("10ms", "2s"))]
     timeout: Option<u64>,
-    /// Always allows this key, or all keys that begin like it if it ends in *. Can be repeated.
+    /// Always allows this key, or all keys with this prefix if it ends in *. Can be repeated.
     #[arg(long, value_name = "KEY")]
     exempt: Vec<String>,
     /// Undoes --exempt for this key.

@@ -17,7 +17,7 @@ use crate::{
 #[derive(Args)]
 pub struct DeleteArgs {
     name: String,
-    /// Removes its data at once, also if the policy is deleted already.
+    /// Removes its data at once, even if the policy is deleted already.
     #[arg(long)]
     purge: bool,
     /// Purges this deleted policy of the name. Without it, only the last policy that had the name is purged.

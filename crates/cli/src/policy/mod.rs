@@ -42,11 +42,11 @@ pub enum PolicyCommand {
         #[command(flatten)]
         target: Target,
     },
-    /// Creates a policy, or changes what you name and keeps the rest.
+    /// Creates a policy, or changes the given options and keeps the rest.
     Set(Box<SetArgs>),
     /// Deletes a policy. Its assigned plans, credits, periods and the counts of a quota can be restored for 30 days.
     Delete(deleted::DeleteArgs),
-    /// Brings a deleted policy back with its data. A policy that has its name by now is deleted in turn.
+    /// Restores a deleted policy with its data. A policy that has since taken its name is deleted in turn.
     Restore(deleted::RestoreArgs),
 }
 

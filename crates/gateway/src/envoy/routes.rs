@@ -39,7 +39,7 @@ pub struct DomainsBody {
 pub struct DomainChangeBody {
     /// Nodes that the cluster can't reach now. They learn of the change as soon as it can.
     pending_nodes: Vec<u16>,
-    /// What the stored text contains that has no effect.
+    /// Parts of the stored text that have no effect.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     warnings: Vec<String>,
 }
@@ -70,8 +70,8 @@ pub fn read(app: &App, domain: &str, text: &str) -> Result<Domain, Problem> {
 
 /// Creates or replaces the limits of a domain for Envoy's rate limit service.
 ///
-/// The body is a configuration of envoyproxy/ratelimit, in YAML. Each question that begins after the 200 or 201 meets
-/// the new limits, on any node. A limit whose numbers have changed begins to count anew.
+/// The body is a configuration of envoyproxy/ratelimit, in YAML. Each Envoy call that begins after the 200 or 201 uses
+/// the new limits, on any node. A limit whose numbers have changed restarts from zero.
 #[utoipa::path(
     put, path = "/v1/envoy/domains/{domain}", tag = "envoy",
     request_body(content = String, content_type = "application/yaml"),
@@ -84,7 +84,7 @@ pub fn read(app: &App, domain: &str, text: &str) -> Result<Domain, Problem> {
         (status = 409, description = "conflict: only a cluster that has finished its upgrade can read this text"),
         (status = 413, description = "too_large: the body is too large, or there are too many domains"),
         NotApplied,
-        (status = 504, description = "outcome_unknown: repeating the call is safe"),
+        (status = 504, description = "outcome_unknown: retrying is safe"),
     )
 )]
 pub async fn put_domain(
@@ -113,7 +113,7 @@ pub async fn put_domain(
 
 /// Returns the limits of a domain as they were written.
 ///
-/// The answer is what this node uses.
+/// The response shows what this node uses.
 #[utoipa::path(
     get, path = "/v1/envoy/domains/{domain}", tag = "envoy", params(("domain" = String, Path)),
     responses(
@@ -140,7 +140,7 @@ pub async fn list_domains(State(app): State<App>) -> Result<Json<DomainsBody>, P
     Ok(Json(DomainsBody { domains }))
 }
 
-/// Deletes the limits of a domain. Envoys that ask about it may pass everything from then on.
+/// Deletes the limits of a domain. All Envoy requests for it are then allowed.
 #[utoipa::path(
     delete, path = "/v1/envoy/domains/{domain}", tag = "envoy", params(("domain" = String, Path)),
     responses(
@@ -148,7 +148,7 @@ pub async fn list_domains(State(app): State<App>) -> Result<Json<DomainsBody>, P
         (status = 202, description = "deleted; the nodes in pending_nodes learn of it later", body = DomainChangeBody),
         (status = 404, description = "not_found: no such domain"),
         NotApplied,
-        (status = 504, description = "outcome_unknown: repeat the call"),
+        (status = 504, description = "outcome_unknown: retry"),
     )
 )]
 pub async fn delete_domain(

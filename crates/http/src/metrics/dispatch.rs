@@ -34,7 +34,7 @@ pub fn registry(stats: &DispatchStats) -> Registry {
     }
     registry.register(
         "attempts",
-        "Attempts to deliver, by outcome; refused: webhooks may not reach the address",
+        "Delivery attempts, by outcome; refused: webhooks may not reach the address",
         attempts,
     );
     let counters = [
@@ -45,7 +45,7 @@ pub fn registry(stats: &DispatchStats) -> Registry {
         registry.register(name, help, ConstCounter::new(value));
     }
     let gauges = [
-        ("attempts_in_flight", "Attempts that are running now", stats.in_flight),
+        ("attempts_in_flight", "Delivery attempts in flight", stats.in_flight),
         ("busy_endpoints", "Endpoints that have a delivery due, or had one a moment ago", stats.lanes),
     ];
     for (name, help, value) in gauges {

@@ -100,49 +100,43 @@ impl Default for Metrics {
     fn default() -> Metrics {
         let mut registry = Registry::with_prefix("onceward");
         let requests = Family::<RequestLabels, Counter>::default();
-        registry.register("http_requests", "Requests answered, by operation and status class", requests.clone());
+        registry.register("http_requests", "Requests served, by operation and status class", requests.clone());
         let durations = Family::<OperationLabels, Histogram>::new_with_constructor(|| Histogram::new(LATENCY_BOUNDS_S));
         registry.register(
             "http_request_duration_seconds",
-            "Time from a request's head to its answer, by operation",
+            "Time from a request's head to its response, by operation",
             durations.clone(),
         );
         let checks = Family::<OutcomeLabels, Counter>::default();
         registry.register("checks", "Decisions on limits, by outcome", checks.clone());
         let degraded = Family::<DegradedLabels, Counter>::default();
-        registry.register(
-            "checks_degraded",
-            "Items of checks that on_unavailable decided, by its decision",
-            degraded.clone(),
-        );
+        registry.register("checks_degraded", "Check items decided by on_unavailable, by decision", degraded.clone());
         let begins = Family::<OutcomeLabels, Counter>::default();
-        registry.register("idempotency_begins", "Answers to begin, by outcome", begins.clone());
+        registry.register("idempotency_begins", "Responses to begin, by outcome", begins.clone());
         let completions = Family::<OutcomeLabels, Counter>::default();
-        registry.register("idempotency_completions", "Answers to complete, by outcome", completions.clone());
+        registry.register("idempotency_completions", "Responses to complete, by outcome", completions.clone());
         let messages = Family::<OutcomeLabels, Counter>::default();
-        registry.register(
-            "webhook_messages",
-            "Answers to publishing a message by itself, by outcome",
-            messages.clone(),
-        );
+        registry.register("webhook_messages", "Responses to standalone publish calls, by outcome", messages.clone());
         let gates = Family::<OutcomeLabels, Histogram>::new_with_constructor(|| Histogram::new(LATENCY_BOUNDS_S));
         registry.register(
             "gate_request_duration_seconds",
-            "Time from the head of a request at a gate to the head of its answer, by outcome: passed, replayed, received, or the \
-             code of the refusal",
+            "Time from request headers to response headers at a gate, by outcome: passed, replayed, received, or the \
+             error code",
             gates.clone(),
         );
         let gate_costs = Family::<OutcomeLabels, Counter>::default();
         registry.register(
             "gate_costs",
-            "Calls through a gate whose limit has `settle`, by outcome: reported, or why the cost is the estimate: missing, \
-             invalid or interrupted",
+            "Gate calls whose limit has `settle`, by outcome: reported, missing, invalid or interrupted. The last \
+             three cost the usage so far (counting unreported text), but at least the smaller of `cost` and the \
+             estimate. If the gate stops reading after the client disconnects, they cost at least the estimate",
             gate_costs.clone(),
         );
         let identifications = Family::<OutcomeLabels, Counter>::default();
         registry.register(
             "gate_identifications",
-            "Credentials that a gate had to ask `identify` about, by outcome: known, unknown, failed, or limited before the call",
+            "Credentials that a gate looked up with `identify`, by outcome: known, unknown, failed, or limited before \
+             the call",
             identifications.clone(),
         );
         let gate_settlements_failed = Counter::default();
@@ -167,13 +161,13 @@ impl Default for Metrics {
         let envoy = Family::<OutcomeLabels, Histogram>::new_with_constructor(|| Histogram::new(LATENCY_BOUNDS_S));
         registry.register(
             "envoy_request_duration_seconds",
-            "Time from a question of an Envoy to its answer, by outcome: ok, over_limit, too_large, overloaded or error",
+            "Latency of Envoy calls, by outcome: ok, over_limit, too_large, overloaded or error",
             envoy.clone(),
         );
         let unknown_domains = Family::default();
         registry.register(
             "envoy_unknown_domain",
-            "Questions of Envoys about a domain that has no limits here, by domain. After 32 domains, the label is empty",
+            "Envoy calls for a domain that has no limits here, by domain. After 32 domains, the label is empty",
             unknown_domains.clone(),
         );
         let refused_in_flight = Counter::default();

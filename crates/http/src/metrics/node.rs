@@ -20,31 +20,27 @@ pub fn registry(stats: &NodeStats) -> Registry {
         ("commands_proposed", "Commands in those entries", stats.commands_proposed),
         ("commands_forwarded", "Commands forwarded to another node", stats.commands_forwarded),
         ("commands_refused_overloaded", "Commands refused because a queue was full", stats.refused_overloaded),
-        (
-            "stderr_lines_dropped",
-            "Log lines that were dropped, because standard error did not take them",
-            stderr::dropped(),
-        ),
+        ("stderr_lines_dropped", "Log lines dropped because stderr did not accept them", stderr::dropped()),
         (
             "snapshots_installed",
-            "Snapshots that replicas here got, because they had missed more than their leader's log held",
+            "Snapshots received by replicas here because they had missed more than their leader's log held",
             stats.snapshots_installed,
         ),
         ("rows_expired", "Due rows that were processed by expiry, on shards that this node led", stats.rows_expired),
         (
             "checks_answered_ahead",
-            "Rate-limit checks answered from memory, without waiting for the log",
+            "Rate-limit checks served from memory, without waiting for the log",
             stats.checks_answered_ahead,
         ),
         (
             "checks_lease_lapsed",
-            "Times that a leader could not answer a check from memory, because no majority had answered it for a second",
+            "Times that a leader could not serve a check from memory, because no majority had responded for a second",
             stats.checks_lease_lapsed,
         ),
         ("checks_logged_first", "Rate-limit checks that waited for their log entry", stats.checks_logged_first),
         (
             "tokens_taken_for_former_leaders",
-            "Tokens taken off buckets after a change of leaders, for what the former leader may have admitted",
+            "Tokens taken off buckets after a leader change, for what the previous leader may have admitted",
             stats.tokens_taken_for_former,
         ),
         (
@@ -54,12 +50,13 @@ pub fn registry(stats: &NodeStats) -> Registry {
         ),
         (
             "replicas_left_behind",
-            "Times that a leader here cut its log although a replica still needed it, so that it must send a snapshot",
+            "Times that a leader here compacted its log although a replica still needed it, so that it must send a \
+             snapshot",
             stats.replicas_left_behind,
         ),
         (
             "raft_terms",
-            "Sum of the terms of this node's replicas: it grows by one with each change of a leader",
+            "Sum of the terms of this node's replicas: it grows by one with each leader change",
             stats.terms,
         ),
         ("log_rounds", "Times that the log writer drained its queue", writer.rounds),
@@ -75,7 +72,7 @@ pub fn registry(stats: &NodeStats) -> Registry {
     }
     let apply_seconds = ConstCounter::new(stats.apply_time.as_secs_f64());
     registry.register("apply_seconds", "Time spent on applying log entries, over all shards here", apply_seconds);
-    registry.register("log_fsync_seconds", "Time that an fsync of the log takes", stats.sync_times.0.clone());
+    registry.register("log_fsync_seconds", "Log fsync latency", stats.sync_times.0.clone());
     let commit = "Time from the proposal of a log entry until a majority has synced it and this leader has applied it";
     registry.register("commit_seconds", commit, stats.commit_times.0.clone());
     let late_s = ConstGauge::new(stats.expiry_late.as_secs_f64());
@@ -98,14 +95,10 @@ pub fn registry(stats: &NodeStats) -> Registry {
         ("commands_queued", "Commands that are waiting for a log entry now", stats.commands_queued),
         (
             "quota_date_wrong",
-            "1 while the date of quotas is ahead of the wall clocks, or refuses to follow their leap",
+            "1 while the quota date is ahead of the wall clocks, or refuses to follow their jump",
             u64::from(stats.is_date_wrong),
         ),
-        (
-            "moves_stalled",
-            "Moves and replacements that this node can't get on with, for example for lack of space",
-            stats.stalls,
-        ),
+        ("moves_stalled", "Moves and replacements stalled on this node, for example for lack of space", stats.stalls),
         (
             "restored_deliveries_held",
             "1 while the cluster sends no webhook, because it was restored",
@@ -123,7 +116,7 @@ pub fn registry(stats: &NodeStats) -> Registry {
         ),
         (
             "idempotency_keys_indeterminate",
-            "Idempotency keys that wait for a person, on the shards that this node leads, up to 250 of each",
+            "Idempotency keys awaiting an operator, on the shards that this node leads, up to 250 per shard",
             stats.keys_indeterminate,
         ),
         (
@@ -145,10 +138,10 @@ pub fn registry(stats: &NodeStats) -> Registry {
     }
     registry.register("build_info", "Always 1, with this node's version and the newest format that it supports", build);
     let format = ConstGauge::new(i64::from(stats.format.map_or(0, |format| format.0)));
-    registry.register("cluster_format", "The format of the cluster, or 0 while this node waits to join it", format);
+    registry.register("cluster_format", "The cluster's storage format, or 0 while this node waits to join it", format);
     registry.register(
         "backup_last_success_timestamp_seconds",
-        "When the last good backup of the cluster began, in seconds since 1970, or 0 if there was none",
+        "Unix time when the cluster's last successful backup began, or 0 if there was none",
         ConstGauge::new(stats.last_backup_ms.unwrap_or(0) as f64 / 1e3),
     );
     let live_bytes = Family::<[(&str, &str); 1], Gauge>::default();

@@ -8,7 +8,7 @@ pub(super) fn add(document: &mut Value) {
     for operation in operations(document) {
         if let Some(body) = operation["operationId"].as_str().and_then(body_of) {
             if body.get("token").is_some() {
-                operation["requestBody"]["description"] = "Use the token that `begin` has returned.".into();
+                operation["requestBody"]["description"] = "Use the fencing token from `begin`.".into();
             }
             operation["requestBody"]["content"]["application/json"]["example"] = body;
         }

@@ -55,7 +55,8 @@ fn unite_answers_of_begin(document: &mut Value) {
         responses[status]["content"]["application/json"]["schema"] = schema;
         fields.extend(own);
     }
-    fields["state"]["description"] = "`started`, with a token and a lease, or `completed`, with the response.".into();
+    fields["state"]["description"] =
+        "`started`, with a fencing token and a lease, or `completed`, with the response.".into();
     document["components"]["schemas"]["BeginAnswer"] =
         json!({ "type": "object", "required": ["state"], "properties": fields });
 }

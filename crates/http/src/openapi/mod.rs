@@ -47,7 +47,7 @@ pub struct NoQuorum;
 #[derive(IntoResponses)]
 #[response(
     status = 504,
-    description = "outcome_unknown: the change may or may not have been applied; repeating the call is safe"
+    description = "outcome_unknown: the change may or may not have been applied; retrying is safe"
 )]
 pub struct SafeToRepeat;
 
@@ -60,8 +60,8 @@ pub struct SafeToRepeat;
         (name = "policies", description = "Rate limits, quotas and slots."),
         (name = "idempotency", description = "Do the work of a key once, and replay its outcome."),
         (name = "webhooks", description = "Applications, endpoints and messages, with the API of Svix."),
-        (name = "gates", description = "Reverse proxies before your APIs."),
-        (name = "envoy", description = "The limits that Envoy asks for."),
+        (name = "gates", description = "Reverse proxies in front of your APIs."),
+        (name = "envoy", description = "The rate limit service for Envoy."),
         (name = "configuration", description = "Compare files with the cluster."),
         (name = "cluster", description = "Nodes, upgrades and backups."),
         (name = "node", description = "The health and the metrics of one node."),
@@ -176,9 +176,9 @@ impl Modify for InCommon<'_> {
 /// Errors that are answered before the handler runs.
 const WITH_TOKEN: [(&str, &str); 4] = [
     ("400", "invalid_request"),
-    ("401", "unauthorized: the token is missing or wrong"),
-    ("429", "rate_limited: too many wrong tokens from this address"),
-    ("503", "unavailable: too many requests are in flight"),
+    ("401", "unauthorized: missing or invalid API token"),
+    ("429", "rate_limited: too many invalid API tokens from this address"),
+    ("503", "unavailable: too many requests in flight"),
 ];
 const WITH_BODY: [(&str, &str); 3] = [
     ("408", "invalid_request: the body did not arrive in time"),
@@ -187,7 +187,7 @@ const WITH_BODY: [(&str, &str); 3] = [
 ];
 
 /// Why a node without tokens may answer 403.
-const WEB_PAGES: &str = "the node has no tokens, and a web page may have sent the request";
+const WEB_PAGES: &str = "the node has no API tokens, and the caller may be a web page";
 
 /// Adds which tokens may call an operation. The right goes where OpenAPI lists roles, and into the description of the
 /// 403.
@@ -196,14 +196,14 @@ fn state_access(operation: &mut Operation, access: Access) {
         Access::Open => return operation.security = Some(vec![SecurityRequirement::default()]),
         Access::AnyToken => (None, String::new()),
         Access::Right(right) | Access::Proxy(right) | Access::Customer(right) => {
-            (Some(right), format!("the token lacks the right `{}`, or ", right.as_str()))
+            (Some(right), format!("the API token lacks the right `{}`, or ", right.as_str()))
         }
         Access::Unbound(right) => {
-            (Some(right), format!("the token lacks the right `{}` or is bound to an account, or ", right.as_str()))
+            (Some(right), format!("the API token lacks the right `{}` or is bound to an account, or ", right.as_str()))
         }
         Access::Either(one, other) => {
             let rights = format!("`{}` and `{}`", one.as_str(), other.as_str());
-            (Some(one), format!("the token lacks both the rights {rights} or is bound to an account, or "))
+            (Some(one), format!("the API token lacks both rights {rights} or is bound to an account, or "))
         }
     };
     let security = operation.security.insert(vec![SecurityRequirement::new("token", right.map(Right::as_str))]);

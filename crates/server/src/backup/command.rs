@@ -46,7 +46,7 @@ pub(crate) struct BackupArgs {
 
 #[derive(Args)]
 struct StoreArgs {
-    /// The settings of a node, whose section `backup` names the way to S3.
+    /// A node's settings file, whose `backup` section configures S3 access.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
 }
@@ -59,7 +59,7 @@ impl StoreArgs {
 
 #[derive(Subcommand)]
 enum BackupCommand {
-    /// Lists the backups in a place, the oldest first. It reads their manifests and the sizes of their files.
+    /// Lists the backups in a directory or bucket, oldest first. It reads their manifests and the sizes of their files.
     List {
         /// A directory, or s3://BUCKET/PREFIX.
         #[arg(long, value_name = "PLACE")]
@@ -70,7 +70,7 @@ enum BackupCommand {
         #[command(flatten)]
         store: StoreArgs,
     },
-    /// Restores a backup beside the cluster and compares its hashes. It delivers nothing.
+    /// Restores a backup to a temporary directory and compares its hashes. It delivers nothing.
     Verify(Box<restore::VerifyArgs>),
 }
 

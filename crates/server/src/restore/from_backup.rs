@@ -47,7 +47,7 @@ pub struct RestoreArgs {
 pub struct VerifyArgs {
     #[command(flatten)]
     source: Source,
-    /// The restored copy lies in this directory for a while. Default: TMPDIR, or else /tmp.
+    /// The directory for the temporary restored copy. Default: TMPDIR, or else /tmp.
     #[arg(long, value_name = "DIR")]
     temp_dir: Option<PathBuf>,
     /// Doesn't check that webhooks.keys decrypts the secrets in the backup.

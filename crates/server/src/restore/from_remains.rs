@@ -26,8 +26,8 @@ pub struct RecoverArgs {
     /// The id of the old cluster. It confirms that no node of that cluster will run again.
     #[arg(long, value_name = "CLUSTER_ID", value_parser = cluster_id)]
     confirm: Option<u128>,
-    /// Goes on although no directory has a replica of some shards. Those begin empty, or with the idempotency
-    /// keys that are left in damaged files.
+    /// Continues even if no directory has a replica of some shards. Those begin empty, or with the idempotency keys
+    /// that are left in damaged files.
     #[arg(long)]
     accept_lost_shards: bool,
     /// Makes every idempotency key without a record indeterminate, until `onceward restored trust-unknown-keys`.

@@ -57,10 +57,10 @@ static PROXIES: [Proxy; 3] = [
     },
 ];
 
-/// Answers a proxy that asks whether a request may pass.
+/// Tells a proxy whether to allow a request (forward auth).
 ///
 /// For `auth_request` of nginx, `forward_auth` of Caddy and `ForwardAuth` of Traefik. The request counts against the
-/// limits of its route. The token goes into `Onceward-Authorization`, because `Authorization` is the client's. The
+/// limits of its route. The API token goes in `Onceward-Authorization`, because `Authorization` is the client's. The
 /// proxy must be in `http.trusted_proxies`, or all clients count as one. Routes with `idempotency`, `receive`, slots,
 /// `settle` or `counts` need a gate that requests pass through.
 #[utoipa::path(
@@ -69,9 +69,9 @@ static PROXIES: [Proxy; 3] = [
     responses(
         (status = 200, description = "the request may pass"),
         (status = 400, description = "invalid_request"),
-        (status = 401, description = "unauthorized: the request doesn't say who calls"),
+        (status = 401, description = "unauthorized: the request doesn't identify its caller"),
         (status = 403, description = "nginx: rate_limited, with Retry-After"),
-        (status = 404, description = "not_found: no such gate or proxy, or no route fits"),
+        (status = 404, description = "not_found: no such gate or proxy, or no route matches"),
         (status = 429, description = "Caddy and Traefik: rate_limited"),
         (status = 503, description = "unavailable: a policy denies while its shard is unavailable"),
     )

@@ -38,42 +38,42 @@ pub(super) const MILLISECONDS: &str = "a whole number of milliseconds";
 #[derive(ToSchema)]
 #[schema(as = GateRequest)]
 pub struct GateBody {
-    /// The server of your API, without a path: `http://127.0.0.1:8080`. `gates.upstreams` in the settings must allow
-    /// it. Required, unless there is `upstreams`.
+    /// The upstream's URL, without a path: `http://127.0.0.1:8080`. `gates.upstreams` in the settings must allow it.
+    /// Required, unless there is `upstreams`.
     #[schema(value_type = String, required = false)]
     upstream: Field<String>,
-    /// Several servers, which take turns. A request goes to the next one if nothing of it could be sent.
+    /// Several upstreams, used round-robin. A request goes to the next one if nothing of it could be sent.
     #[schema(value_type = Vec<String>, required = false, max_items = 32)]
     upstreams: Field<Elements<String, UPSTREAMS_MAX>>,
-    /// Whose name your API gets as `Host`: `client` (default) or `upstream`.
+    /// Which `Host` header the upstream gets: `client` (default) or `upstream`.
     #[schema(value_type = String, required = false)]
     host_header: Field<String>,
-    /// The names that clients use for your API, without ports. `*.example.com` stands for all names below that one.
-    /// Default: `*`, all that no other gate has.
+    /// The hostnames that clients use for your API, without ports. `*.example.com` matches all subdomains. Default:
+    /// `*`, all that no other gate has.
     #[schema(value_type = Vec<String>, required = false)]
     hosts: Field<Elements<String, HOSTS_MAX>>,
-    /// Who calls, as a template: `{header.x-api-key|hash}` for a static API key, `{claim.sub}` for a token, or a header
-    /// that an authenticating proxy writes. It must stay the same as long as the customer is the same.
+    /// The caller's identity, as a template: `{header.x-api-key|hash}` for a static API key, `{claim.sub}` for a JWT,
+    /// or a header that an authenticating proxy writes. It must stay the same as long as the customer is the same.
     #[schema(value_type = String, required = false)]
     account: Field<String>,
-    /// Instead of `account`: the gate asks your API whose API key a request has.
+    /// Instead of `account`: the gate calls your API to look up an API key's account.
     #[schema(value_type = IdentifyBody, required = false)]
     identify: Field<Object<IdentifyBody>>,
-    /// Which JSON Web Tokens count.
+    /// Which JSON Web Tokens are accepted.
     #[schema(value_type = JwtBody, required = false)]
     jwt: Field<Object<JwtBody>>,
     /// `any` (default): all spellings of a path are the same, and those that servers read in different ways are
-    /// refused. `exact`: the API distinguishes them.
+    /// refused. `exact`: the upstream distinguishes them.
     #[schema(value_type = String, required = false)]
     paths: Field<String>,
-    /// Origins of web pages that may read the answers of the gate, like `https://shop.example.com` or
+    /// Origins of web pages that may read the gate's responses, like `https://shop.example.com` or
     /// `https://*.example.com`. `*` allows all, but without cookies.
     #[schema(value_type = Vec<String>, required = false)]
     cors_origins: Field<Elements<String, ORIGINS_MAX>>,
-    /// The first route that fits a request counts.
+    /// The first matching route applies.
     #[schema(value_type = Vec<RouteBody>, min_items = 1, max_items = 200)]
     routes: Field<Elements<Object<RouteBody>, ROUTES_MAX>>,
-    /// Must be the name in the path. This field and the next three exist so that the answer of a `GET` can be sent back
+    /// Must be the name in the path. This field and the next three exist so that the `GET` response can be sent back
     /// unchanged.
     #[schema(value_type = String, required = false)]
     name: Field<String>,
@@ -97,10 +97,10 @@ pub struct JwtBody {
     /// Where the keys are, instead of `jwks`. `gates.upstreams` in the settings must allow the server.
     #[schema(value_type = String, required = false)]
     jwks_url: Field<String>,
-    /// The `iss` that tokens must have.
+    /// The `iss` that JWTs must have.
     #[schema(value_type = String, required = false)]
     issuer: Field<String>,
-    /// The `aud` that tokens must have. Without it, tokens that were made for other services count, too.
+    /// The `aud` that JWTs must have. Without it, JWTs issued for other services are accepted too.
     #[schema(value_type = String, required = false)]
     audience: Field<String>,
 }
@@ -108,7 +108,7 @@ pub struct JwtBody {
 #[derive(ToSchema)]
 #[schema(as = GateRoute)]
 pub struct RouteBody {
-    /// `/users/{id}/orders`. `*` is any segment, and `/**` at the end all that is below.
+    /// `/users/{id}/orders`. `*` matches any segment, and a trailing `/**` everything below.
     #[schema(value_type = String)]
     path: Field<String>,
     /// Default: all; with `idempotency`, POST and PATCH; with `receive`, what the provider sends. GET includes HEAD.
@@ -122,21 +122,22 @@ pub struct RouteBody {
     limits: Field<Elements<Object<LimitBody>, LIMITS_MAX>>,
     #[schema(value_type = KeyedBody, required = false)]
     idempotency: Field<Object<KeyedBody>>,
-    /// The route receives webhooks: it verifies them, stores each once, and hands them to your API until it has them.
+    /// The route receives webhooks: it verifies them, stores each once, and forwards them to the upstream, with
+    /// retries.
     #[schema(value_type = ReceiveBody, required = false)]
     receive: Field<Object<ReceiveBody>>,
-    /// How long the API may be silent before it begins to answer. Default: 60000, or `idempotency.timeout_ms` if that
-    /// is more.
+    /// How long the upstream may be idle before its response begins. Default: 60000, or `idempotency.timeout_ms` if
+    /// that is more.
     #[schema(value_type = u64, required = false, minimum = 100, maximum = 3_600_000)]
     timeout_ms: Field<u64>,
-    /// How long connecting to one server may take. Default: 5000.
+    /// The connect timeout for each upstream. Default: 5000.
     #[schema(value_type = u64, required = false, minimum = 100, maximum = 3_600_000)]
     connect_timeout_ms: Field<u64>,
-    /// How long the API may be silent within the body of its answer. Default: no limit; with a key,
-    /// `idempotency.timeout_ms`.
+    /// The idle timeout within the upstream's response body. Default: no limit; with a key, `idempotency.timeout_ms`.
     #[schema(value_type = u64, required = false, minimum = 100, maximum = 3_600_000)]
     idle_timeout_ms: Field<u64>,
-    /// How long a call with a slot or an estimate goes on after its client has left. Default: the route's `timeout_ms`.
+    /// How long a call with a slot or an estimate continues after its client disconnects. Default: the route's
+    /// `timeout_ms`.
     #[schema(value_type = u64, required = false, minimum = 0, maximum = 3_600_000)]
     read_on_ms: Field<u64>,
 }
@@ -152,32 +153,33 @@ pub struct LimitBody {
     /// missing part is replaced by the client's address.
     #[schema(value_type = String)]
     key: Field<String>,
-    /// Default: 1. With `settle`, it is the estimate, and what a call costs that reports no usage.
+    /// Default: 1. With `settle`, it is the estimate, and the cost of a call that reports no usage.
     #[schema(value_type = u64, required = false, minimum = 1, maximum = 1_000_000_000_000_u64)]
     cost: Field<u64>,
-    /// The name of a plan, a claim like `{claim.plan}`, or a header like `{header.x-plan}`, which counts only from a
-    /// trusted proxy. If it is missing or unknown, the key's assigned plan counts, or else the default.
+    /// The name of a plan, a claim like `{claim.plan}`, or a header like `{header.x-plan}`, which is accepted only from
+    /// a trusted proxy. If it is missing or unknown, the key's assigned plan applies, or else the default.
     #[schema(value_type = String, required = false)]
     plan: Field<String>,
-    /// Where the answer has the real cost: `header` (`Onceward-Cost`), or the usage of `openai`, `anthropic` or
+    /// Where the response reports the actual cost: `header` (`Onceward-Cost`), or the usage of `openai`, `anthropic` or
     /// `gemini`.
     #[schema(value_type = String, required = false)]
     settle: Field<String>,
-    /// The cost is given back if the answer has none of these statuses. Default: all statuses count.
+    /// The cost is refunded if the response has none of these statuses. Default: all statuses count.
     #[schema(value_type = Vec<u16>, required = false, min_items = 1, max_items = 64)]
     counts: Field<Elements<u64, COUNTS_MAX>>,
-    /// An answer with one of these statuses clears the key, as after a login. All other statuses count. Only for rates.
+    /// A response with one of these statuses clears the key, as after a login. All other statuses count. Only for
+    /// rates.
     #[schema(value_type = Vec<u16>, required = false, min_items = 1, max_items = 64)]
     resets: Field<Elements<u64, COUNTS_MAX>>,
     /// With `settle`: the estimate comes from the request. A request that has none of its parts reserves `cost`.
     #[schema(value_type = EstimateBody, required = false)]
     estimate: Field<Object<EstimateBody>>,
-    /// With `openai`: the gate asks for the usage of a stream, and keeps it from a client that didn't. Default: true on
+    /// With `openai`: the gate requests a stream's usage, and hides it from a client that didn't. Default: true on
     /// paths that end in `/completions`. Set it to false for a server that refuses `stream_options`.
     #[schema(value_type = bool, required = false)]
     include_usage: Field<bool>,
-    /// With `openai`: false refuses requests with `"background": true`, whose answers have no usage. Without this field
-    /// they pass, and the gate has a warning.
+    /// With `openai`: false refuses requests with `"background": true`, whose responses have no usage. Without this
+    /// field they pass, and the gate has a warning.
     #[schema(value_type = bool, required = false)]
     background: Field<bool>,
 }
@@ -185,7 +187,7 @@ pub struct LimitBody {
 #[derive(ToSchema)]
 #[schema(as = GateEstimate)]
 pub struct EstimateBody {
-    /// Parts like `{body.max_tokens}`. The greatest of them counts, and anything but a positive number counts as `max`.
+    /// Parts like `{body.max_tokens}`. The largest is used, and anything but a positive number counts as `max`.
     #[schema(value_type = Vec<String>, min_items = 1, max_items = 4)]
     from: Field<Elements<String, ESTIMATE_PARTS_MAX>>,
     /// Default: 1.
@@ -201,22 +203,22 @@ pub struct KeyedBody {
     /// Refuse requests without an `Idempotency-Key`. Default: false.
     #[schema(value_type = bool, required = false)]
     required: Field<bool>,
-    /// What happens if nobody knows whether the API did something. `hold`: a person decides, and retries get 409.
-    /// `takeover`: the next retry calls the API again, which must tolerate that.
+    /// What happens if the upstream call's outcome is unknown. `hold`: an operator decides, and retries get 409.
+    /// `takeover`: the next retry calls the upstream again, which must tolerate that.
     #[schema(value_type = String)]
     on_lease_expiry: Field<String>,
-    /// The types of events that answers may publish with the header `Onceward-Event`.
+    /// The types of events that responses may publish with the header `Onceward-Event`.
     #[schema(value_type = Vec<String>, required = false)]
     events: Field<Elements<String, EVENTS_MAX>>,
-    /// Statuses by which the API says that it did nothing: the key is free again. Default: 401 and 429. It may have
-    /// 503, but not 502 or 504. 307 and 308 always free the key.
+    /// Statuses that mean the upstream did nothing: the key is free again. Default: 401 and 429. It may include 503,
+    /// but not 502 or 504. 307 and 308 always free the key.
     #[schema(value_type = Vec<u16>, required = false)]
     frees: Field<Elements<u64, FREES_MAX>>,
-    /// How long the API may take to begin its answer, and again for a body that isn't a stream. Default: the route's
-    /// `timeout_ms`, or 30000.
+    /// How long the upstream may take to begin its response, and again for a body that isn't a stream. Default: the
+    /// route's `timeout_ms`, or 30000.
     #[schema(value_type = u64, required = false, minimum = 100, maximum = 600_000)]
     timeout_ms: Field<u64>,
-    /// How long retries get the stored answer. Default: 86400000 (a day).
+    /// How long retries get the stored response. Default: 86400000 (a day).
     #[schema(value_type = u64, required = false, minimum = 1_000, maximum = 31_536_000_000_u64)]
     ttl_ms: Field<u64>,
 }

@@ -50,7 +50,7 @@ pub struct ExplainBody {
     path: Field<String>,
     #[schema(value_type = Object, required = false)]
     headers: Field<ByName<String, HEADERS_MAX>>,
-    /// If a limit's key has a part of it.
+    /// Needed if a limit's key uses part of it.
     #[schema(value_type = String, required = false)]
     body: Field<String>,
     /// The address that sends the request. Default: 127.0.0.1.
@@ -64,28 +64,28 @@ object!(ExplainBody { method, path, headers, body, client });
 #[derive(Default, Serialize, ToSchema)]
 #[schema(as = Explanation)]
 pub struct ExplanationBody {
-    /// The route that fits.
+    /// The matching route.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub route: Option<ExplainedRoute>,
-    /// Who calls, if the route needs to know.
+    /// The caller's account, if the route needs it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub account: Option<String>,
     /// The buckets that the request would count against.
     pub limits: Vec<ExplainedLimit>,
-    /// The status that the gate itself would answer with. Absent if the API would answer.
+    /// The status that the gate itself would return. Absent if the upstream would respond.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub status: Option<u16>,
     #[serde(skip_serializing_if = "Option::is_none")]
     code: Option<&'static str>,
     pub detail: String,
-    /// What the gate does that is probably not meant.
+    /// Gate behaviour that is probably unintended.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
 }
 
 #[derive(Serialize, ToSchema)]
 pub struct ExplainedRoute {
-    /// Its place in the list, from 0.
+    /// Its index in the list, from 0.
     pub number: usize,
     pub path: String,
 }
@@ -98,13 +98,13 @@ pub struct ExplainedLimit {
     /// The plan under which the key would be counted. Absent for the default.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub plan: Option<String>,
-    /// Where the answer has the real cost. Then `cost` is an estimate.
+    /// Where the response reports the actual cost. Then `cost` is an estimate.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub settle: Option<&'static str>,
-    /// An answer with another status costs nothing.
+    /// A response with another status costs nothing.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub counts: Vec<u16>,
-    /// An answer with one of these statuses clears the key.
+    /// A response with one of these statuses clears the key.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub resets: Vec<u16>,
     /// The request lacks these parts of the key, so the client's address stands in for them.
@@ -112,10 +112,10 @@ pub struct ExplainedLimit {
     pub missing: Vec<String>,
 }
 
-/// Says what would happen to a request.
+/// Explains what would happen to a request.
 ///
-/// It names the route that fits, who calls, the buckets that the request counts against, and the answer. It takes
-/// nothing, and calls nobody but the gate's `identify`.
+/// It returns the matching route, the caller, the buckets that the request counts against, and the response. It charges
+/// no limit, and calls only the gate's `identify`.
 #[utoipa::path(
     post, path = "/v1/gates/{gate}/explain", tag = "gates", request_body = ExplainBody,
     params(("gate" = String, Path)),

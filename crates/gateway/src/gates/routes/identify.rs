@@ -18,17 +18,17 @@ const UNKNOWN_RATE_DEFAULT: &str = "100/min";
 #[derive(ToSchema)]
 #[schema(as = GateIdentify)]
 pub struct IdentifyBody {
-    /// It gets a POST with `{"credential": "…"}`, and answers `{"account": "…", "plan": "…"}` or 401. The plan is
+    /// It gets a POST with `{"credential": "…"}`, and returns `{"account": "…", "plan": "…"}` or 401. The plan is
     /// optional. `gates.upstreams` in the settings must allow the server.
     #[schema(value_type = String)]
     url: Field<String>,
     /// Where a request has its API key. Default: `{header.authorization|credential}`.
     #[schema(value_type = String, required = false)]
     credential: Field<String>,
-    /// How long a node uses an answer, and so how long a revoked key still works. Default: 60000.
+    /// How long a node caches a response, and so how long a revoked key still works. Default: 60000.
     #[schema(value_type = u64, required = false, minimum = 100, maximum = 3_600_000)]
     cache_ms: Field<u64>,
-    /// How much longer a node uses an answer while the URL gives no new one. Default: 3600000.
+    /// How much longer a node uses a stale response while the URL gives no new one. Default: 3600000.
     #[schema(value_type = u64, required = false, minimum = 0, maximum = 86_400_000)]
     outage_ms: Field<u64>,
     /// How often one client may cause a call for a key that turns out to be unknown. Default: `100/min`.

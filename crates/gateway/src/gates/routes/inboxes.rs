@@ -35,7 +35,7 @@ pub struct InboxOut {
     path: Option<String>,
     /// Its events are the messages of this application in the webhook API. Null before the first event.
     app_id: Option<String>,
-    /// This endpoint of the application stands for the gate's upstream.
+    /// This endpoint of the application represents the gate's upstream.
     endpoint_id: Option<String>,
     /// All events that it has ever stored.
     stored: u64,

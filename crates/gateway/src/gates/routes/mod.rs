@@ -103,8 +103,8 @@ fn unexpanded_secrets(gateway: &Gateway, spec: &GateSpec) -> Vec<String> {
 
 /// Creates or replaces a gate.
 ///
-/// A gate says what happens to a request before your API gets it: first its limits, then its idempotency key. Each
-/// request that begins after the 200 or 201 meets the new gate, on any node. The answer of a `GET` can be sent back
+/// A gate defines what happens to a request before the upstream gets it: first its limits, then its idempotency key.
+/// Each request that begins after the 200 or 201 uses the new gate, on any node. The `GET` response can be sent back
 /// unchanged.
 #[utoipa::path(
     put, path = "/v1/gates/{gate}", tag = "gates",
@@ -211,7 +211,7 @@ pub async fn list_gates(
         ),
         (status = 404, description = "not_found: no such gate"),
         NotApplied,
-        (status = 504, description = "outcome_unknown: repeat the call"),
+        (status = 504, description = "outcome_unknown: retry"),
     )
 )]
 pub async fn delete_gate(

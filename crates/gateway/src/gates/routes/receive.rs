@@ -41,10 +41,10 @@ pub struct ReceiveBody {
     /// `scheme`.
     #[schema(value_type = String, required = false)]
     provider: Field<String>,
-    /// How any other provider signs with HMAC, or where it sends its token.
+    /// How any other provider signs with HMAC, or where it sends its secret token.
     #[schema(value_type = Object, required = false)]
     scheme: Field<RawObject>,
-    /// The secrets that the provider signs with, or its tokens. A mask from a `GET` keeps its secret.
+    /// The secrets that the provider signs with, or its secret tokens. A mask from a `GET` keeps its secret.
     #[schema(value_type = Vec<String>, min_items = 1, max_items = 8)]
     secrets: Field<Elements<String, SECRETS_MAX>>,
     /// Secrets that are being rotated. A successor signs the events that its secret has verified, and the two are one
@@ -57,17 +57,17 @@ pub struct ReceiveBody {
     /// Required for Meta: the token that you give Meta for its handshake.
     #[schema(value_type = String, required = false)]
     verify_token: Field<String>,
-    /// Required for Twilio and HubSpot: what stands before the route's path in the URL that they call, like
+    /// Required for Twilio and HubSpot: what precedes the route's path in the URL that they call, like
     /// `https://api.example.com`.
     #[schema(value_type = String, required = false)]
     public_url: Field<String>,
-    /// The most events a second that your API gets. Default: no limit.
+    /// The maximum events per second to the upstream. Default: no limit.
     #[schema(value_type = u32, required = false, minimum = 1, maximum = 1_000_000)]
     rate_limit: Field<u64>,
-    /// The most events that your API gets at once. Default: 32.
+    /// The maximum concurrent deliveries to the upstream. Default: 32.
     #[schema(value_type = u32, required = false, minimum = 1, maximum = 32)]
     concurrency: Field<u64>,
-    /// A subscriber's events with the same key are handed on one after the other. It is a template like
+    /// A subscriber's events with the same key are forwarded one after the other. It is a template like
     /// `{body.data.object.customer}`. An event that lacks a part of it waits for no other.
     #[schema(value_type = String, required = false)]
     ordering_key: Field<String>,
@@ -94,7 +94,7 @@ pub struct ReceiveOut {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Object, required = false)]
     scheme: Option<serde_json::Value>,
-    /// A mask for each secret, like `****3fa9c2d1`. It has nothing of the secret.
+    /// A mask for each secret, like `****3fa9c2d1`. It reveals nothing of the secret.
     secrets: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schema(required = false)]

@@ -47,9 +47,9 @@ fn exposed_identify(spec: &GateSpec) -> Option<String> {
 pub struct GateAnswerBody {
     name: String,
     revision: u64,
-    /// The first server.
+    /// The first upstream.
     upstream: String,
-    /// All servers, if there are several.
+    /// All upstreams, if there are several.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     upstreams: Vec<String>,
     /// Absent if it is `client`.
@@ -68,7 +68,7 @@ pub struct GateAnswerBody {
     /// Nodes that the cluster can't reach now. They get the gate as soon as it can.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pending_nodes: Vec<u16>,
-    /// What the gate does that is probably not meant.
+    /// Gate behaviour that is probably unintended.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) warnings: Vec<String>,
 }

@@ -9,9 +9,11 @@ use crate::support::api;
 const INTRODUCTION: &str = "\
 # API reference
 
-This page is made from `GET /openapi.json`, which [generators of clients](languages.md) can read. At `/docs`, each node lets you try a call. Any node takes any request. Bodies are JSON. Durations are
-integers whose names end in `_ms`. Every answer has an `X-Request-Id`, which the log of the node repeats (for checks only at the level `debug`), and in `Onceward-Node` the number
-of the node. If that node had to ask another one, `Onceward-Leader` has the number of the other. Ask that one directly next time to save the detour.
+This page is made from `GET /openapi.json`, which [client generators](languages.md) can read. At `/docs`, each node lets
+you try a call. Any node takes any request. Bodies are JSON. Durations are integers whose names end in `_ms`. Every
+response has an `X-Request-Id`, which the node logs (for checks only at the level `debug`), and in `Onceward-Node` the
+node's id. If that node forwarded the request, `Onceward-Leader` has the other node's id. Call that one directly next
+time to save a hop.
 [Errors and retries](errors.md) explains what to do with errors. The calls below `/api/v1` are those of Svix.
 ";
 

@@ -17,8 +17,9 @@ use crate::support::{allowed, answer, api};
 const INTRODUCTION: &str = "\
 # Metrics
 
-This page is made from `GET /metrics`, which every node answers in the OpenMetrics format. A token needs the right `metrics` for it. Each node
-counts what it did itself, and a metric with labels may be missing until it has a value. [Operations](operations.md) says what to watch.
+This page is made from `GET /metrics`, which every node serves in the OpenMetrics format. An API token needs the right
+`metrics`. Each node counts its own work, and a metric with labels may be missing until it has a value.
+[Operations](operations.md) says what to watch.
 
 | metric | type | labels | meaning |
 |---|---|---|---|
