@@ -17,7 +17,7 @@ use crate::{
     idempotency::RecordTx,
     limits::{AppliedLimits, LimitsState, LimitsTx},
     placement::Seat,
-    rows::{ReadRows, Rows, RowsError, Table, read, read_clock},
+    rows::{ReadRows, Rows, RowsError, Table, read_clock},
     time::ShardTime,
     webhooks::{Subscribers, WebhookTx},
 };

@@ -7,17 +7,18 @@
 use rmp_serde::decode;
 use serde::{
     Deserialize as _, Deserializer,
-    de::{DeserializeSeed, EnumAccess, Error as _, MapAccess, SeqAccess, VariantAccess, Visitor},
-    forward_to_deserialize_any,
+    de::{
+        DeserializeSeed, EnumAccess, Error as _, MapAccess, SeqAccess, VariantAccess, Visitor, value::StrDeserializer,
+    },
 };
 
 use super::{
     DEPTH_MAX,
-    tokens::{Error, Token, Tokens},
+    parser::{self, Error, Head, Parser},
 };
 
 pub(super) struct Decoder<'de> {
-    tokens: Tokens<'de>,
+    parser: Parser<'de>,
     /// The number of open arrays and maps.
     depth: usize,
 }
@@ -25,12 +26,14 @@ pub(super) struct Decoder<'de> {
 // What the generic code calls is never inlined, so that it exists once.
 impl<'de> Decoder<'de> {
     pub(super) fn new(bytes: &'de [u8]) -> Decoder<'de> {
-        Decoder { tokens: Tokens::new(bytes), depth: 0 }
+        let mut parser = Parser::from_read_ref(bytes);
+        parser.set_max_depth(DEPTH_MAX);
+        Decoder { parser, depth: 0 }
     }
 
     /// Returns whether all bytes were read.
     pub(super) fn finish(self) -> bool {
-        self.tokens.finish()
+        parser::finish(self.parser)
     }
 
     fn open(&mut self, unread: usize) -> Result<Items<'_, 'de>, Error> {
@@ -43,51 +46,36 @@ impl<'de> Decoder<'de> {
 
     #[inline(never)]
     fn array(&mut self) -> Result<Items<'_, 'de>, Error> {
-        match self.tokens.next()? {
-            Token::Array(length) => self.open(length),
-            other => Err(other.instead_of("an array")),
-        }
+        let Head::Array(length) = parser::head(&mut self.parser)? else {
+            return Err(Error::custom("expected an array"));
+        };
+        self.open(length)
     }
 
     #[inline(never)]
-    fn name(&mut self) -> Result<&'de str, Error> {
-        match self.tokens.next()? {
-            Token::Str(name) => Ok(name),
-            other => Err(other.instead_of("a name")),
-        }
-    }
-
-    #[inline(never)]
-    fn skip_nil(&mut self) -> Result<bool, Error> {
-        let is_nil = matches!(self.tokens.peek()?, Token::Nil);
-        if is_nil {
-            self.tokens.next()?;
-        }
-        Ok(is_nil)
+    fn map(&mut self) -> Result<Items<'_, 'de>, Error> {
+        let Head::Map(length) = parser::head(&mut self.parser)? else { return Err(Error::custom("expected a map")) };
+        self.open(length)
     }
 
     /// Begins a variant, which is its name, or a map from its name to its content.
     #[inline(never)]
     fn variant(&mut self) -> Result<Variant<'_, 'de>, Error> {
-        let has_content = matches!(self.tokens.peek()?, Token::Map(1));
-        if has_content {
-            self.tokens.next()?;
-        }
-        Ok(Variant { decoder: self, has_content })
-    }
-
-    /// Reads 16 bytes, or a narrower integer.
-    #[inline(never)]
-    fn wide_integer(&mut self) -> Result<i128, Error> {
-        let token = self.tokens.next()?;
-        let value = match token {
-            Token::Unsigned(value) => Some(value.into()),
-            Token::Signed(value) => Some(value.into()),
-            Token::Bytes(bytes) => bytes.try_into().ok().map(i128::from_be_bytes),
-            _ => None,
+        let (name, has_content) = match parser::head(&mut self.parser)? {
+            Head::Name(name) => (name, false),
+            Head::Map(1) => (<&str>::deserialize(&mut self.parser)?, true),
+            Head::Map(_) | Head::Array(_) => return Err(Error::custom("expected a variant")),
         };
-        value.ok_or_else(|| token.instead_of("an integer"))
+        Ok(Variant { decoder: self, name, has_content })
     }
+}
+
+macro_rules! forward_to_parser {
+    ($($method:ident)+) => {$(
+        fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+            Ok(self.parser.$method(visitor)?)
+        }
+    )+};
 }
 
 impl<'de> Deserializer<'de> for &mut Decoder<'de> {
@@ -97,43 +85,20 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
         false
     }
 
-    #[inline(never)]
-    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        match self.tokens.next()? {
-            Token::Nil => visitor.visit_unit(),
-            Token::Bool(value) => visitor.visit_bool(value),
-            Token::Unsigned(value) => visitor.visit_u64(value),
-            Token::Signed(value) => visitor.visit_i64(value),
-            Token::Float(value) => visitor.visit_f64(value),
-            Token::Str(value) => visitor.visit_borrowed_str(value),
-            Token::Bytes(value) => visitor.visit_borrowed_bytes(value),
-            Token::Array(length) => self.open(length)?.visit_as_array(visitor),
-            Token::Map(length) => self.open(length)?.visit_as_map(visitor),
-        }
-    }
-
     // There are few visitors for these.
-    forward_to_deserialize_any! {
-        bool u8 u16 u32 u64 i8 i16 i32 i64 f32 f64 char str string bytes byte_buf unit map ignored_any
-    }
-
-    fn deserialize_i128<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        visitor.visit_i128(self.wide_integer()?)
-    }
-
-    fn deserialize_u128<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        visitor.visit_u128(self.wide_integer()?.cast_unsigned())
+    forward_to_parser! {
+        deserialize_bool deserialize_u8 deserialize_u16 deserialize_u32 deserialize_u64 deserialize_u128
+        deserialize_i8 deserialize_i16 deserialize_i32 deserialize_i64 deserialize_i128 deserialize_f32 deserialize_f64
+        deserialize_char deserialize_str deserialize_string deserialize_bytes deserialize_byte_buf
+        deserialize_unit deserialize_identifier deserialize_any deserialize_ignored_any
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        if self.skip_nil()? { visitor.visit_none() } else { visitor.visit_some(self) }
+        if parser::skip_nil(&mut self.parser)? { visitor.visit_none() } else { visitor.visit_some(self) }
     }
 
     fn deserialize_unit_struct<V: Visitor<'de>>(self, _: &str, visitor: V) -> Result<V::Value, Error> {
-        match self.tokens.next()? {
-            Token::Nil | Token::Array(0) => visitor.visit_unit(),
-            other => Err(other.instead_of("an empty array")),
-        }
+        if parser::skip_nil(&mut self.parser)? || self.array()?.close() { visitor.visit_unit() } else { Err(excess()) }
     }
 
     fn deserialize_newtype_struct<V: Visitor<'de>>(self, _: &str, visitor: V) -> Result<V::Value, Error> {
@@ -142,7 +107,15 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
 
     #[inline(never)]
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        self.array()?.visit_as_array(visitor)
+        let mut items = self.array()?;
+        let value = visitor.visit_seq(&mut items);
+        if items.close() || value.is_err() { value } else { Err(excess()) }
+    }
+
+    fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        let mut entries = self.map()?;
+        let value = visitor.visit_map(&mut entries);
+        if entries.close() || value.is_err() { value } else { Err(excess()) }
     }
 
     fn deserialize_tuple<V: Visitor<'de>>(self, _: usize, visitor: V) -> Result<V::Value, Error> {
@@ -161,10 +134,6 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
     fn deserialize_enum<V: Visitor<'de>>(self, _: &str, _: &[&str], visitor: V) -> Result<V::Value, Error> {
         visitor.visit_enum(self.variant()?)
     }
-
-    fn deserialize_identifier<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        visitor.visit_str(self.name()?)
-    }
 }
 
 /// An open array or map.
@@ -173,17 +142,7 @@ struct Items<'a, 'de> {
     unread: usize,
 }
 
-impl<'de> Items<'_, 'de> {
-    fn visit_as_array<V: Visitor<'de>>(mut self, visitor: V) -> Result<V::Value, Error> {
-        let value = visitor.visit_seq(&mut self);
-        if self.close() || value.is_err() { value } else { Err(excess()) }
-    }
-
-    fn visit_as_map<V: Visitor<'de>>(mut self, visitor: V) -> Result<V::Value, Error> {
-        let value = visitor.visit_map(&mut self);
-        if self.close() || value.is_err() { value } else { Err(excess()) }
-    }
-
+impl Items<'_, '_> {
     /// Returns whether all items were read.
     #[inline]
     fn close(self) -> bool {
@@ -231,11 +190,12 @@ impl<'de> MapAccess<'de> for &mut Items<'_, 'de> {
 
 struct Variant<'a, 'de> {
     decoder: &'a mut Decoder<'de>,
+    name: &'de str,
     has_content: bool,
 }
 
 impl<'a, 'de> Variant<'a, 'de> {
-    #[inline(never)]
+    #[inline]
     fn content(self) -> Result<&'a mut Decoder<'de>, Error> {
         if self.has_content { Ok(self.decoder) } else { Err(Error::custom("a variant lacks its content")) }
     }
@@ -246,7 +206,7 @@ impl<'de> EnumAccess<'de> for Variant<'_, 'de> {
     type Variant = Self;
 
     fn variant_seed<V: DeserializeSeed<'de>>(self, seed: V) -> Result<(V::Value, Self), Error> {
-        Ok((seed.deserialize(&mut *self.decoder)?, self))
+        Ok((seed.deserialize(StrDeserializer::<Error>::new(self.name))?, self))
     }
 }
 

@@ -5,7 +5,7 @@
 
 mod decoder;
 pub mod keys;
-mod tokens;
+mod parser;
 
 use std::cell::Cell;
 

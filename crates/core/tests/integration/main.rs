@@ -9,6 +9,8 @@ mod ahead;
 mod audit;
 #[cfg(not(mutants))]
 mod backups;
+#[cfg(not(mutants))]
+mod codec;
 mod commands;
 #[cfg(not(mutants))]
 #[path = "../succession/dice.rs"]
