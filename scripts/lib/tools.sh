@@ -62,6 +62,7 @@ require_linters() {
   require_component fmt
   require_component clippy
   have shellcheck || require_packages shellcheck
+  require_conda cargo-deny cargo-deny=0.19.0 || require_cargo_tool deny 0.19.0
 }
 
 # install_cargo_tool NAME VERSION: compiles a subcommand of cargo from crates.io into the target directory.
