@@ -43,7 +43,10 @@ pub enum DecodeError {
 pub fn encode<T: Serialize + ?Sized>(value: &T) -> Bytes {
     let mut bytes = BUFFER.take();
     bytes.push(FORMAT_VERSION);
-    rmp_serde::encode::write(&mut bytes, value).expect("our types are plain data and a Vec takes every byte");
+    // rmp-serde uses this very type for lists of unknown length, so any other writer would double the code.
+    let mut serializer = rmp_serde::Serializer::new(bytes);
+    value.serialize(&mut serializer).expect("our types are plain data and a Vec takes every byte");
+    let mut bytes = serializer.into_inner();
     if bytes.len() > BUFFER_BYTES {
         return Bytes::from(bytes);
     }
@@ -68,7 +71,7 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
 
 /// Implements `Serialize` and `Deserialize` for large types that derive them with `#[serde(remote = "Self")]`.
 ///
-/// The code for such a type has megabytes, and each crate that uses it would compile it again. So this crate compiles
+/// The code for such a type is large, and each crate that uses it would compile it again. So this crate compiles
 /// it, and the others call that copy because it is never inlined.
 macro_rules! compile_codec_here {
     ($($name:ident),+) => {$(
