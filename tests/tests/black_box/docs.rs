@@ -3,7 +3,8 @@
 //! What a code block is for stands behind its three backticks: `sh` asks the cluster of `onceward dev`, `sh checkout`
 //! needs the repository, and `tests/packages` runs the others. A block of settings has the name of its file. A block
 //! `output` shows what the `sh` block before it prints, with `…` for any text. Without one, the commands must print
-//! nothing. Only `onceward dev` runs before the examples of a page, so the page must start whatever else they need.
+//! nothing. Only `onceward dev` and the page that it continues, if any, run before the examples of a page. So the page
+//! must start whatever else they need.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,6 +21,12 @@ use crate::short_commands::Shortener;
 pub const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 /// Programs that pages of `docs/edge` run. `scripts/test` installs them.
 const PROXIES: [&str; 5] = ["nginx", "caddy", "traefik", "haproxy", "envoy"];
+/// Pages whose paths begin with the first text continue the example of the second page.
+const CONTINUATIONS: [(&str, &str); 2] =
+    [("docs/edge/", "docs/edge/proxies.md"), ("docs/runbook/shrink.md", "docs/runbook/grow.md")];
+/// Longer timeouts for `envoy.yaml`. On a busy machine, Envoy would retry a check, which then counts twice.
+const ENVOY_TIMEOUTS: [(&str, &str); 3] =
+    [("timeout: 1s\n", "timeout: 20s\n"), ("value: \"250\"", "value: \"3000\""), ("{timeout: 1s,", "{timeout: 3s,")];
 /// The benchmark can't install the packages of its apps without a network, so it gets those of the tests.
 const APP_PACKAGES: [(&str, &str); 2] =
     [("ONCEWARD_BENCH_PYTHON", "ONCEWARD_SDK_PYTHON"), ("ONCEWARD_BENCH_JAVASCRIPT", "ONCEWARD_SDK_JAVASCRIPT")];
@@ -154,12 +161,13 @@ fn of_new_user(mut shell: Command, dir: &Path) -> Command {
     shell
 }
 
-fn run(mut shell: Command, script: &str, dir: &Path) {
+/// Runs a script. If it fails, the error is its output.
+fn run(mut shell: Command, script: &str, dir: &Path) -> Result<(), String> {
     let file = dir.join("script");
     fs::write(&file, [RUNNER, script].concat()).unwrap();
     let output = shell.arg(file).output().unwrap();
     let shown = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-    assert!(output.status.success(), "{shown}");
+    if output.status.success() { Ok(()) } else { Err(shown) }
 }
 
 #[test]
@@ -168,7 +176,7 @@ fn the_examples_of_the_readme_work_on_a_new_cluster() {
     let Some(shell) = isolated(dir.path()).or_else(|| on_free_ports(dir.path())) else {
         return skip("the examples need user namespaces and the program ip, or else their ports must be free");
     };
-    run_examples("README.md", &pages()["README.md"], shell, dir.path());
+    run_examples("README.md", &pages()["README.md"], shell, dir.path()).unwrap_or_else(|shown| panic!("{shown}"));
 }
 
 #[test]
@@ -176,14 +184,31 @@ fn the_examples_of_the_manual_work_on_a_new_cluster() {
     let mut pages = pages();
     pages.retain(|name, page| name.starts_with("docs/") && split(page).1.iter().any(|(info, _)| *info == "sh"));
     assert!(pages.len() >= 8, "only {} pages have examples", pages.len());
-    for (name, page) in pages {
+    let mut failures = Vec::new();
+    for (name, page) in &pages {
+        // Such a page runs as part of those that continue it.
+        if CONTINUATIONS.iter().any(|(_, first)| *first == name.as_str()) {
+            continue;
+        }
+        let continued = CONTINUATIONS.iter().find(|(prefix, _)| name.starts_with(*prefix));
+        let before = continued.map_or("", |(_, first)| pages[*first].as_str());
         let dir = tempfile::tempdir().unwrap();
         let Some(shell) = isolated(dir.path()) else { return skip(NO_NAMESPACES) };
-        run_examples(&name, &page, shell, dir.path());
+        if let Err(shown) = run_examples(name, &format!("{before}{page}"), shell, dir.path()) {
+            failures.push(format!("=== {name} ===\n{shown}"));
+        }
     }
+    assert!(failures.is_empty(), "the examples of {} pages fail:\n{}", failures.len(), failures.join("\n"));
 }
 
-fn run_examples(name: &str, page: &str, mut shell: Command, dir: &Path) {
+fn lengthen_envoy_timeouts(settings: &str) -> String {
+    ENVOY_TIMEOUTS.into_iter().fold(settings.to_owned(), |text, (short, long)| {
+        assert!(text.contains(short), "envoy.yaml has no {short}");
+        text.replace(short, long)
+    })
+}
+
+fn run_examples(name: &str, page: &str, mut shell: Command, dir: &Path) -> Result<(), String> {
     let blocks = split(page).1;
     let examples = blocks.iter().enumerate().filter(|(_, (info, _))| *info == "sh").map(|(at, (_, block))| {
         let shown = blocks.get(at + 1).filter(|(info, _)| *info == "output").map_or("", |(_, shown)| shown);
@@ -194,6 +219,7 @@ fn run_examples(name: &str, page: &str, mut shell: Command, dir: &Path) {
     shell.current_dir(dir);
     // The files that the page shows, with their names.
     for (file, text) in blocks.iter().filter_map(|(info, text)| Some((info.split_once(' ')?.1, text))) {
+        let text = if file == "envoy.yaml" { lengthen_envoy_timeouts(text) } else { text.clone() };
         fs::write(dir.join(file), text).unwrap();
     }
     let receiver = blocks.iter().find(|(info, block)| *info == "python" && block.contains("WEBHOOK_SECRET"));
@@ -212,10 +238,10 @@ fn run_examples(name: &str, page: &str, mut shell: Command, dir: &Path) {
     let proxy = Path::new(name).file_stem().unwrap().to_str().unwrap();
     if PROXIES.contains(&proxy) && !is_installed(proxy) {
         skip(&format!("{name} needs {proxy}, which is not installed"));
-        return;
+        return Ok(());
     }
     println!("{name}");
-    run(shell, &format!("trap stop_servers EXIT\nstart_dev 'exec onceward dev'\n{commands}{received}"), dir);
+    run(shell, &format!("trap stop_servers EXIT\nstart_dev 'exec onceward dev'\n{commands}{received}"), dir)
 }
 
 /// The lines of a script that runs the commands which need the repository.
@@ -289,7 +315,7 @@ fn run_script_in_checkout(script: &str) {
         shell.envs(env::var_os(ours).map(|value| (name, value)));
     }
     shell.current_dir(ROOT);
-    run(shell, &format!("use_checkout\n{script}\n"), dir.path());
+    run(shell, &format!("use_checkout\n{script}\n"), dir.path()).unwrap_or_else(|shown| panic!("{shown}"));
 }
 
 /// The id that a heading gets, on GitHub as well as in the book.
