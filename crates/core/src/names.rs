@@ -173,7 +173,7 @@ impl MessageRef {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{cluster::ShardId, time::ShardTime, webhooks::id::Id};
+    use crate::{cluster::ShardId, id::Id, time::ShardTime};
 
     #[test]
     fn names_keep_to_the_pattern() {

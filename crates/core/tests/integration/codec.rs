@@ -65,7 +65,7 @@ proptest! {
             if let Ok(ours) = decode::<Value>(&bytes) {
                 let theirs: Value = rmp_serde::from_slice(&bytes[1..]).unwrap();
                 // NaN doesn't equal itself.
-                prop_assert!(ours == theirs || format!("{ours:?}") == format!("{theirs:?}"));
+                prop_assert!(ours == theirs || encode(&ours) == encode(&theirs));
             }
         }
     }
