@@ -59,7 +59,7 @@ pub struct EndpointBody {
     rate_limit: Field<u64>,
     #[schema(value_type = bool, required = false)]
     disabled: Field<bool>,
-    /// The event types that the endpoint gets. They must exist. Null or omitted: all.
+    /// The event types that the endpoint gets. With `webhooks.strict_event_types`, they must exist. Default: all.
     #[schema(value_type = Vec<String>, required = false, min_items = 1, max_items = 100, rename = "eventTypes")]
     event_types: Field<SetIn<FILTER_MAX>>,
     /// The older name of `eventTypes`.

@@ -62,7 +62,7 @@ static PROXIES: [Proxy; 3] = [
 /// For `auth_request` of nginx, `forward_auth` of Caddy and `ForwardAuth` of Traefik. The request counts against the
 /// limits of its route. The API token goes in `Onceward-Authorization`, because `Authorization` is the client's. The
 /// proxy must be in `http.trusted_proxies`, or all clients count as one. Routes with `idempotency`, `receive`, slots,
-/// `settle` or `counts` need a gate that requests pass through.
+/// `settle`, `resets` or `counts` need a gate that requests pass through.
 #[utoipa::path(
     get, path = "/v1/gates/{gate}/auth/{proxy}", tag = "gates",
     params(("gate" = String, Path), ("proxy" = String, Path, description = "nginx, caddy or traefik")),
