@@ -92,6 +92,9 @@ pub const BLOB_ROW_BYTES_MIN: u64 = 1 << 10;
 /// The same for log entries, which are rarely read.
 pub const BLOB_ENTRY_BYTES_MIN: u64 = 256;
 
+/// How much the log may grow when its entries move from compressed table files to plain blob files.
+pub const LOG_SWELLING_BYTES_MAX: u64 = 8 << 20;
+
 /// By default, the engine keeps at most this many table files open. Each costs a few kilobytes of memory besides its
 /// cached blocks.
 pub const OPEN_FILES_MAX: u32 = 256;

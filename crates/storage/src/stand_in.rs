@@ -15,7 +15,7 @@ use rustix::fs::{FlockOperation, fcntl_lock};
 
 use crate::{
     RocksStore, StorageError, StoreOptions, private,
-    rocks::is_data_file,
+    rocks::{copy_with_new_frame, is_data_file},
     unfinished,
     wal::{mark, opening::LOSS_FILE},
 };
@@ -81,7 +81,10 @@ fn fill(original: &Path, dir: &Path, is_whole: bool) -> io::Result<()> {
         let (from, to, name) = (entry.path(), dir.join(entry.file_name()), entry.file_name());
         let name = name.to_string_lossy();
         if is_data_file(&name) {
-            symlink(from, to)?;
+            // A file that can't be copied fails only the reads that need it.
+            if !(name.ends_with(".blob") && copy_with_new_frame(&from, &to).unwrap_or_else(|_| to.exists())) {
+                symlink(from, to)?;
+            }
         } else if name == "VERSION"
             || is_whole
                 && (name.ends_with(".log")

@@ -13,6 +13,8 @@ use crate::{Family, StorageError};
 
 /// A file begins with this.
 const MAGIC: [u8; 4] = 2_395_959_u32.to_le_bytes();
+const VERSION: [u8; 4] = 1_u32.to_le_bytes();
+const LZ4: u8 = rocksdb::DBCompressionType::Lz4 as u8;
 const HEADER_BYTES: usize = 30;
 const FOOTER_BYTES: usize = 32;
 const FRAME_BYTES: u64 = (HEADER_BYTES + FOOTER_BYTES) as u64;
@@ -63,6 +65,35 @@ pub(super) fn numbers(dir: &Path) -> io::Result<BTreeSet<u64>> {
     fs::read_dir(dir)?.filter_map(|entry| entry.map(number).transpose()).collect()
 }
 
+/// Copies a file whose header or footer is damaged, and gives the copy new ones. Returns false for any other file.
+///
+/// The engine reads nothing from such a file, although each record has its own checksums.
+pub(crate) fn copy_with_new_frame(from: &Path, to: &Path) -> io::Result<bool> {
+    let (mut file, mut found) = (File::open(from)?, [0; HEADER_BYTES]);
+    file.read_exact(&mut found)?;
+    let (family, compression) = match found[8..12] == Family::RaftLog.id().to_le_bytes() {
+        true => (Family::RaftLog, found[13] & LZ4),
+        false => (Family::State, LZ4),
+    };
+    let header = [&MAGIC[..], &VERSION, &family.id().to_le_bytes(), &[0, compression], &[0; 16]].concat();
+    if header == found && records_bytes(&file).is_ok() {
+        return Ok(false);
+    }
+    // The number of records is not checked.
+    let mut footer = [&MAGIC[..], &[0; 24]].concat();
+    footer.extend(masked(crc32c::crc32c(&footer)).to_le_bytes());
+    io::copy(&mut header.chain(file).chain(&footer[..]), &mut File::create(to)?)?;
+    Ok(true)
+}
+
+/// Verifies the footer, and returns the size of the records before it.
+fn records_bytes(file: &File) -> io::Result<u64> {
+    let mut footer = [0; FOOTER_BYTES];
+    let bytes = file.metadata()?.len().checked_sub(FRAME_BYTES).ok_or(io::ErrorKind::InvalidData)?;
+    file.read_exact_at(&mut footer, HEADER_BYTES as u64 + bytes)?;
+    verify(&footer[..28], &footer[28..]).map(|()| bytes)
+}
+
 /// A reader of the records in one file.
 pub(super) struct Records {
     pub family: Family,
@@ -80,11 +111,9 @@ pub(super) struct Record<'r> {
 impl Records {
     /// Fails if the file is damaged or still being written.
     pub(super) fn open(dir: &Path, number: u64) -> io::Result<Records> {
-        let (mut file, mut header, mut footer) = (File::open(path(dir, number))?, [0; HEADER_BYTES], [0; FOOTER_BYTES]);
-        let bytes = file.metadata()?.len().checked_sub(FRAME_BYTES).ok_or(io::ErrorKind::InvalidData)?;
+        let (mut file, mut header) = (File::open(path(dir, number))?, [0; HEADER_BYTES]);
+        let bytes = records_bytes(&file)?;
         file.read_exact(&mut header)?;
-        file.read_exact_at(&mut footer, HEADER_BYTES as u64 + bytes)?;
-        verify(&footer[..28], &footer[28..])?;
         let family = Family::ALL.into_iter().find(|family| header[8..12] == family.id().to_le_bytes());
         Ok(Records {
             family: family.filter(|_| header.starts_with(&MAGIC)).ok_or(io::ErrorKind::InvalidData)?,
@@ -114,13 +143,6 @@ impl Record<'_> {
     /// Returns its size in the file.
     pub(super) fn bytes(&self) -> u64 {
         (RECORD_HEAD_BYTES + self.key.len() + self.stored.len()) as u64
-    }
-
-    /// Estimates from the start of the value how much a compression would save.
-    pub(super) fn compressible_percent(&self) -> u64 {
-        let start = &self.stored[..self.stored.len().min(8 << 10)];
-        let saved = start.len().saturating_sub(lz4_flex::block::compress(start).len());
-        (100 * saved / start.len().max(1)) as u64
     }
 
     pub(super) fn has_value(&self, value: &[u8]) -> bool {

@@ -11,13 +11,11 @@ use super::{
     blob_file::{self, Records},
     hint,
 };
-use crate::{Family, keys::StatePrefix, limits::RECLAIM_BYTES_MIN};
+use crate::{Family, keys::StatePrefix};
 
 const FILE: &str = "BLOB_SIZES";
 /// The results are saved when one in this many is new. A restart reads the files of the new ones again.
 const SAVED_AT_ONE_IN: usize = 64;
-/// One value in this many bytes is compressed on trial.
-const SAMPLE_EVERY_BYTES: u64 = 256 << 10;
 
 type Sizes = Vec<(StatePrefix, u64)>;
 
@@ -44,9 +42,8 @@ impl BlobSizes {
         totals.iter().filter(|(prefix, _)| (from..to).contains(&&prefix[..])).map(|(_, bytes)| bytes).sum()
     }
 
-    /// Forgets the files that are gone, and reads new ones while `goes_on`. It calls `on_compressible` for a file that a
-    /// compression would shrink by a tenth.
-    pub(super) fn refresh(&self, dir: &Path, goes_on: impl Fn() -> bool, on_compressible: impl Fn()) {
+    /// Forgets the files that are gone, and reads new ones while `goes_on`.
+    pub(super) fn refresh(&self, dir: &Path, goes_on: impl Fn() -> bool) {
         let Ok(present) = blob_file::numbers(dir) else { return };
         let Files { by_number, unsaved } = &mut *self.files.lock().unwrap_or_else(PoisonError::into_inner);
         by_number.retain(|number, _| present.contains(number));
@@ -55,7 +52,7 @@ impl BlobSizes {
                 && goes_on()
                 && let Ok(records) = Records::open(dir, number)
             {
-                by_number.insert(number, measure(records, &on_compressible).unwrap_or_default());
+                by_number.insert(number, measure(records).unwrap_or_default());
                 *unsaved += 1;
             }
         }
@@ -68,20 +65,12 @@ impl BlobSizes {
     }
 }
 
-fn measure(mut records: Records, on_compressible: impl Fn()) -> io::Result<Sizes> {
-    let (mut sizes, mut read_bytes, mut samples, mut saved_percents) = (BTreeMap::new(), 0, 0, 0);
+fn measure(mut records: Records) -> io::Result<Sizes> {
+    let mut sizes = BTreeMap::new();
     while records.family == Family::State
         && let Some(record) = records.next()?
     {
         *sizes.entry(record.key.first_chunk().copied().unwrap_or_default()).or_default() += record.bytes();
-        read_bytes += record.bytes();
-        if read_bytes > samples * SAMPLE_EVERY_BYTES {
-            samples += 1;
-            saved_percents += record.compressible_percent();
-        }
-    }
-    if read_bytes >= RECLAIM_BYTES_MIN && saved_percents >= 10 * samples {
-        on_compressible();
     }
     Ok(Vec::from_iter(sizes))
 }

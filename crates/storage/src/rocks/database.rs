@@ -1,12 +1,12 @@
 //! The open database, which the store shares with its background threads.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Once, OnceLock, PoisonError, RwLock};
+use std::sync::{OnceLock, PoisonError, RwLock};
 
 use rocksdb::{ColumnFamily, DB, DBPinnableSlice, FlushOptions, Range, ReadOptions, WriteBatch, properties};
 
 use super::{blob_file::BlobFile, blob_sizes::BlobSizes, damaged_file, deleted::Deleted, errors::storage_error};
-use crate::limits::{DELETIONS_SAMPLED, RECLAIM_BYTES};
+use crate::limits::{DELETIONS_SAMPLED, LOG_SWELLING_BYTES_MAX, RECLAIM_BYTES, RECLAIM_BYTES_MIN};
 use crate::{Family, Op, StorageError, WriteSet, error::OnFatal, wal::marker::Engine};
 
 pub(super) struct Database {
@@ -15,7 +15,6 @@ pub(super) struct Database {
     pub on_failure: OnceLock<OnFatal>,
     pub deleted: Deleted,
     pub blob_sizes: BlobSizes,
-    compresses_blobs: Once,
     damaged_blob: OnceLock<PathBuf>,
     /// Writes share this lock, and [`Database::rewrite`] holds it alone.
     writing: RwLock<()>,
@@ -29,7 +28,6 @@ impl Database {
             db,
             dir: dir.to_owned(),
             on_failure: OnceLock::new(),
-            compresses_blobs: Once::new(),
             damaged_blob: OnceLock::new(),
             writing: RwLock::default(),
         }
@@ -80,9 +78,12 @@ impl Database {
         // One row stands for its neighbours. The choice varies, so that no kind of row is always missed.
         for neighbours in deletions.chunks(deletions.len().div_ceil(DELETIONS_SAMPLED).max(1)) {
             let (family, key) = neighbours[crc32c::crc32c(neighbours[0].1) as usize % neighbours.len()];
-            // A damaged row can still be deleted.
-            let bytes = self.get_uncached(family, key).ok().flatten().map_or(0, |value| key.len() + value.len());
-            deleted[family.index()] += (bytes * neighbours.len()) as u64;
+            let bytes = match self.get_uncached(family, key) {
+                Ok(value) => value.map_or(0, |value| key.len() + value.len()) as u64,
+                // A damaged row can still be deleted, and its file should go soon.
+                Err(_) => RECLAIM_BYTES_MIN,
+            };
+            deleted[family.index()] += bytes * neighbours.len() as u64;
         }
         let shared = self.writing.read().unwrap_or_else(PoisonError::into_inner);
         self.db.write(batch).map_err(|error| self.error(&error))?;
@@ -128,15 +129,16 @@ impl Database {
         through.map(|key| [&key[..], &[0]].concat())
     }
 
-    /// Compresses the large rows from now on. Most are compressed on arrival, but not the responses of receivers, nor
-    /// the payloads of older formats.
-    pub(super) fn compress_blobs(&self) {
-        self.compresses_blobs.call_once(|| {
-            let option = [("blob_compression_type", "kLZ4Compression")];
-            if let Err(error) = self.db.set_options_cf(self.family(Family::State), &option) {
-                tracing::warn!(%error, "cannot compress blob files");
-            }
-        });
+    /// Stops compressing the log's blob files, whose entries are soon deleted. It does nothing if the log's table files
+    /// have many entries: a compaction moves those of an older format to blob files, where they would swell.
+    pub(super) fn stop_compressing_log(&self) {
+        let log = self.family(Family::RaftLog);
+        let sums = self.db.property_value_cf(log, properties::AGGREGATED_TABLE_PROPERTIES).ok().flatten();
+        let plain_bytes = sums.and_then(|sums| sums.split_once("raw value size=")?.1.split(';').next()?.parse().ok());
+        if plain_bytes.is_some_and(|bytes: u64| bytes <= LOG_SWELLING_BYTES_MAX) {
+            // This only saves time, so it may fail.
+            drop(self.db.set_options_cf(log, &[("blob_compression_type", "kNoCompression")]));
+        }
     }
 
     pub(super) fn size_of(&self, family: Family, from: &[u8], to: &[u8]) -> u64 {

@@ -9,6 +9,7 @@ mod damaged_file;
 mod database;
 mod deleted;
 mod errors;
+mod free_space;
 mod hint;
 mod options;
 mod reclaimer;
@@ -27,17 +28,18 @@ use onceward_core::{
 };
 use rocksdb::{Cache, ColumnFamily, ColumnFamilyDescriptor, DB, Options, ReadOptions, ReadTier, properties};
 
-pub(crate) use self::damaged_file::is_data_file;
 pub use self::options::StoreOptions;
+pub(crate) use self::{blob_file::copy_with_new_frame, damaged_file::is_data_file};
 use self::{
     database::Database,
     errors::{open_error, storage_error},
+    free_space::FreeSpace,
     options::{WITH_BLOBS, database_options, family_options},
     reclaimer::Reclaimer,
     view::{RocksView, page, page_back},
 };
 use crate::error::OnFatal;
-use crate::reserve::{Reserve, free_bytes};
+use crate::reserve::Reserve;
 use crate::wal::{
     manifest::TableFile,
     marker::{Engine, Marker},
@@ -57,7 +59,7 @@ pub struct RocksStore {
     cached_only: ReadOptions,
     format: Mutex<Format>,
     reserve: Reserve,
-    min_free_bytes: u64,
+    space: Arc<FreeSpace>,
     writes: AtomicU64,
     syncs: AtomicU64,
     bytes_written: AtomicU64,
@@ -78,7 +80,10 @@ impl RocksStore {
     pub(crate) fn open_unguarded(dir: &Path, options: &StoreOptions) -> Result<Self, StorageError> {
         let mut store = RocksStore::open_with(dir, options, |_| ())?;
         store.expect_blob_files()?;
-        store.reclaimer = Some(Reclaimer::start(store.engine.clone(), options.min_free_bytes));
+        if store.format().has(Capability::BlobFiles) {
+            store.engine.stop_compressing_log();
+        }
+        store.reclaimer = Some(Reclaimer::start(store.engine.clone(), store.space.clone()));
         Ok(store)
     }
 
@@ -143,7 +148,7 @@ impl RocksStore {
             cached_only,
             format: Mutex::new(format),
             reserve,
-            min_free_bytes: options.min_free_bytes,
+            space: Arc::new(FreeSpace::new(dir, options.min_free_bytes)),
             writes: AtomicU64::new(0),
             syncs: AtomicU64::new(0),
             bytes_written: AtomicU64::new(0),
@@ -248,9 +253,12 @@ impl Store for RocksStore {
         let mut format = self.format.lock().unwrap_or_else(PoisonError::into_inner);
         if to > *format {
             version::write(&self.engine.dir, to)?;
-            for family in WITH_BLOBS.into_iter().filter(|_| to.has(Capability::BlobFiles)) {
-                let changed = self.engine.db.set_options_cf(self.family(family), &[("enable_blob_files", "true")]);
-                changed.map_err(|error| self.error(error))?;
+            if to.has(Capability::BlobFiles) {
+                for family in WITH_BLOBS {
+                    let changed = self.engine.db.set_options_cf(self.family(family), &[("enable_blob_files", "true")]);
+                    changed.map_err(|error| self.error(error))?;
+                }
+                self.engine.stop_compressing_log();
             }
             *format = to;
         }
@@ -271,11 +279,11 @@ impl Store for RocksStore {
     }
 
     fn free_bytes(&self) -> Result<u64, StorageError> {
-        free_bytes(&self.engine.dir)
+        self.space.bytes()
     }
 
     fn keep_reserve(&self) -> Result<(), StorageError> {
-        self.reserve.keep(self.min_free_bytes.saturating_mul(2))
+        self.reserve.keep(self.space.watermark_bytes.saturating_mul(2))
     }
 
     fn stats(&self) -> StoreStats {

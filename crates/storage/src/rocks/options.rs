@@ -127,6 +127,8 @@ pub(super) fn family_options(family: Family, cache: &Cache, sizes: &StoreOptions
     options.set_max_compaction_bytes(sizes.wal_bytes());
     options.set_max_bytes_for_level_base(sizes.wal_bytes() / 2);
     options.set_enable_blob_files(has_blobs && WITH_BLOBS.contains(&family));
+    // Most large values are compressed on arrival, but not the responses of receivers, nor the payloads of older formats.
+    options.set_blob_compression_type(DBCompressionType::Lz4);
     options.set_blob_file_size(sizes.wal_bytes() / 4);
     if family == Family::State {
         options.set_min_blob_size(BLOB_ROW_BYTES_MIN);

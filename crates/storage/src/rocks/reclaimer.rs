@@ -14,10 +14,11 @@ use rocksdb::properties;
 use super::{
     damaged_file,
     database::Database,
+    free_space::FreeSpace,
     relocation::{self, Relocation},
 };
+use crate::Family;
 use crate::limits::RECLAIM_BYTES_MIN;
-use crate::{Family, reserve::free_bytes};
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// The pause after a round of work. Each round flushes the memtables.
@@ -29,9 +30,9 @@ const REST_FACTOR: u32 = 4;
 pub(super) struct Reclaimer(Option<(Sender<()>, JoinHandle<()>)>);
 
 impl Reclaimer {
-    pub(super) fn start(engine: Arc<Database>, min_free_bytes: u64) -> Reclaimer {
+    pub(super) fn start(engine: Arc<Database>, space: Arc<FreeSpace>) -> Reclaimer {
         let (open, closes) = channel();
-        let worker = Worker { engine, min_free_bytes, closes, blob_bytes: [u64::MAX; 2], relocations: <_>::default() };
+        let worker = Worker { engine, space, closes, blob_bytes: [u64::MAX; 2], relocations: <_>::default() };
         let thread = thread::Builder::new().name("reclaimer".to_owned()).spawn(move || _ = worker.run());
         Reclaimer(Some((open, thread.expect("a process that has just started can start a thread"))))
     }
@@ -49,7 +50,7 @@ impl Drop for Reclaimer {
 /// Its methods return `None` when the store closes or has failed.
 struct Worker {
     engine: Arc<Database>,
-    min_free_bytes: u64,
+    space: Arc<FreeSpace>,
     closes: Receiver<()>,
     /// The size of the rows' blob files at the last two looks. Files are deleted a moment after that size changes.
     blob_bytes: [u64; 2],
@@ -58,36 +59,30 @@ struct Worker {
 
 impl Worker {
     fn run(mut self) -> Option<()> {
-        // Reading a damaged file would end the process again after each start.
-        while damaged_file::noted(&self.engine.dir).is_some() && !self.is_short() {
+        // Reading a damaged file would end the process again after each start. Compactions read no blob files.
+        let mut damaged = damaged_file::noted(&self.engine.dir);
+        while damaged.as_ref().is_some_and(|file| file.ends_with(".sst")) && !self.space.is_short() {
             self.rest(ROUND_PAUSE)?;
+            damaged = damaged_file::noted(&self.engine.dir);
         }
         let (mut pause, mut was_short) = (LOOK_EVERY, false);
         loop {
             self.rest(std::mem::replace(&mut pause, LOOK_EVERY))?;
-            let is_short = self.is_short();
+            let is_short = self.space.is_short();
+            damaged = damaged.and_then(|_| damaged_file::noted(&self.engine.dir));
             for family in [Family::RaftLog, Family::State, Family::Expiry] {
                 // Overwritten rows are not counted, so a disk that fills up gets one compaction in any case.
                 if is_short && !was_short || self.pays_to_compact(family, is_short) {
                     pause = ROUND_PAUSE;
                     self.compact(family)?;
                 }
-                if self.relocate(family, is_short)? {
+                if (damaged.is_none() || is_short) && self.relocate(family, is_short)? {
                     pause = ROUND_PAUSE;
                     self.compact(family)?;
                 }
             }
             was_short = is_short;
         }
-    }
-
-    fn free_bytes(&self) -> u64 {
-        free_bytes(&self.engine.dir).unwrap_or(u64::MAX)
-    }
-
-    /// Returns whether the node refuses writes or is about to.
-    fn is_short(&self) -> bool {
-        self.free_bytes() < self.min_free_bytes.saturating_add(self.min_free_bytes / 4)
     }
 
     /// A compaction rewrites the table files but no blob file, so it takes fewer deleted blobs to pay for it.
@@ -104,7 +99,7 @@ impl Worker {
         let (deleted, mut next) = (self.engine.deleted.of(family), Some(Vec::new()));
         // The rows that a backup still reads would survive the compaction.
         let sequence = self.engine.db.latest_sequence_number();
-        while self.engine.has_view_before(sequence) && !self.is_short() {
+        while self.engine.has_view_before(sequence) && !self.space.is_short() {
             self.rest(LOOK_EVERY)?;
         }
         while let Some(from) = next {
@@ -123,7 +118,8 @@ impl Worker {
             _ => 25,
         };
         // The copies must not take a disk below its watermark, nor fill one that is there.
-        let space_bytes = self.free_bytes().saturating_sub(if is_short { 0 } else { self.min_free_bytes }) / 4;
+        let kept_bytes = if is_short { 0 } else { self.space.watermark_bytes };
+        let space_bytes = self.space.bytes().unwrap_or(0).saturating_sub(kept_bytes) / 4;
         let mut has_emptied = false;
         for file in self.relocations[family.index()].choose(&self.engine, family, garbage_percent, space_bytes) {
             has_emptied |= self.step(|engine| relocation::empty(engine, file))?.ok()?;
@@ -134,7 +130,7 @@ impl Worker {
     fn step<T>(&mut self, work: impl FnOnce(&Database) -> T) -> Option<T> {
         let began = Instant::now();
         let done = work(&self.engine);
-        self.rest(if self.is_short() { Duration::ZERO } else { began.elapsed() * REST_FACTOR })?;
+        self.rest(if self.space.is_short() { Duration::ZERO } else { began.elapsed() * REST_FACTOR })?;
         Some(done)
     }
 
@@ -146,11 +142,7 @@ impl Worker {
             let blob_bytes = self.engine.blob_bytes(Family::State);
             if self.blob_bytes != [blob_bytes; 2] {
                 self.blob_bytes = [self.blob_bytes[1], blob_bytes];
-                self.engine.blob_sizes.refresh(
-                    &self.engine.dir,
-                    || stays_open(Duration::ZERO),
-                    || self.engine.compress_blobs(),
-                );
+                self.engine.blob_sizes.refresh(&self.engine.dir, || stays_open(Duration::ZERO));
             }
             time = time.saturating_sub(LOOK_EVERY);
             if time.is_zero() {

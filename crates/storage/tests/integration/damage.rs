@@ -6,7 +6,7 @@ use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use onceward_core::format::Format;
-use onceward_storage::{Family, RocksStore, StorageError, Store, StoreOptions, WriteSet};
+use onceward_storage::{Family, RocksStore, StorageError, Store, StoreOptions, WriteSet, open_stand_in};
 use tempfile::tempdir;
 
 use crate::engine::{append, count, killed, newest, open};
@@ -210,4 +210,32 @@ fn a_power_loss_among_large_values_leaves_whole_writes_although_a_blob_file_is_u
 
 fn value_of(index: u64) -> Vec<u8> {
     noise(index, if index.is_multiple_of(10) { 5_000 } else { 64 })
+}
+
+#[test]
+fn damage_at_either_end_of_a_blob_file_costs_a_recovery_only_the_rows_there() {
+    let (dir, mut set) = (tempdir().unwrap(), WriteSet::new());
+    let (store, value) = (open(dir.path()).unwrap(), |key: u8| noise(key.into(), 4_096));
+    store.raise_format(Format::SIX).unwrap();
+    (0..10).for_each(|key| set.put(Family::State, [key], value(key)));
+    store.write(&set).unwrap();
+    store.compact(Family::State);
+    drop(store);
+    let mut files = fs::read_dir(dir.path()).unwrap().map(|file| file.unwrap().path());
+    let file = files.find(|file| file.extension().is_some_and(|extension| extension == "blob")).unwrap();
+    let whole = fs::read(&file).unwrap();
+    let flipped = (0..30).chain(whole.len() - 32..whole.len()).step_by(2).chain([13]).map(|at| {
+        let mut bytes = whole.clone();
+        bytes[at] ^= 0x10;
+        (bytes, 10)
+    });
+    let (zeroed, cut) = ([&[0; 4_096], &whole[4_096..]].concat(), whole[..whole.len() - 100].to_vec());
+    for (bytes, expected) in flipped.chain([(zeroed, 9), (cut, 9)]) {
+        fs::write(&file, &bytes).unwrap();
+        let copy = tempdir().unwrap();
+        let (store, _lock) = open_stand_in(dir.path(), copy.path(), &StoreOptions::default()).unwrap();
+        let found = (0..10).filter_map(|key| Some((key, store.get(Family::State, &[key]).ok()??)));
+        assert_eq!(found.inspect(|(key, found)| assert!(*found == value(*key))).count(), expected);
+        assert!(fs::read(&file).unwrap() == bytes);
+    }
 }

@@ -150,12 +150,13 @@ fn a_quiet_shard_keeps_no_purged_entries_of_a_busy_one_on_disk() {
     let (dir, mut set) = (tempdir().unwrap(), WriteSet::new());
     let store = open(dir.path(), Format::SIX);
     for index in 0..200 {
-        set.put(Family::RaftLog, keys::log_entry(ShardId(1), index), noise(index, 100_000));
+        set.put(Family::RaftLog, keys::log_entry(ShardId(1), index), vec![0; 100_000]);
         set.put(Family::RaftLog, keys::log_entry(ShardId(2), index), noise(index, 800));
         store.write(&std::mem::take(&mut set)).unwrap();
     }
     store.compact(Family::RaftLog);
     assert!(files(dir.path(), &[".sst"]).values().sum::<u64>() < MIB / 10, "compactions don't rewrite entries");
+    assert!(files(dir.path(), &[".blob"]).values().sum::<u64>() > 19 * MIB, "entries are not compressed");
     set.delete_range(Family::RaftLog, keys::log(ShardId(1)).from, keys::log(ShardId(1)).to);
     store.write(&set).unwrap();
     until(|| bytes(dir.path()) < 2 * MIB);
@@ -196,13 +197,50 @@ fn the_size_of_a_shard_includes_its_large_values_and_a_store_without_garbage_is_
 fn large_values_that_come_uncompressed_are_compressed_and_can_be_moved() {
     let (dir, value) = (tempdir().unwrap(), |number| noise(number, 4_000).repeat(4));
     let store = open(dir.path(), Format::SIX);
-    change(&store, (0..100).map(|number| (key(1, number), Some(value(number)))));
-    store.compact(Family::State);
-    until(|| store.size_of(Family::State, &[0, 1], &[0, 2]) > MIB);
     change(&store, (0..2_000).map(|number| (key(1, number), Some(value(number)))));
     store.compact(Family::State);
-    until(|| bytes(dir.path()) < 12 * MIB);
+    assert!(files(dir.path(), &[".blob"]).values().sum::<u64>() < 9 * MIB);
     change(&store, (0..2_000).filter(|number| number % 20 > 0).map(|number| (key(1, number), None)));
     until(|| bytes(dir.path()) < 2 * MIB);
     assert_eq!(store.get(Family::State, &key(1, 20)).unwrap().unwrap(), value(20));
+}
+
+#[test]
+fn values_of_an_older_format_stay_compressed_when_a_compaction_moves_them() {
+    for restarts in [false, true] {
+        let dir = tempdir().unwrap();
+        let mut store = open(dir.path(), Format::FIVE);
+        let put_and_compact = |store: &RocksStore, numbers: &mut dyn Iterator<Item = u64>| {
+            let (mut set, families) = (WriteSet::new(), [Family::State, Family::RaftLog]);
+            for number in numbers {
+                families.iter().for_each(|family| set.put(*family, key(1, number), noise(number, 800).repeat(100)));
+            }
+            store.write(&set).unwrap();
+            families.into_iter().for_each(|family| store.compact(family));
+        };
+        put_and_compact(&store, &mut (0..200));
+        store.raise_format(Format::SIX).unwrap();
+        if restarts {
+            drop(store);
+            store = open(dir.path(), Format::SIX);
+        }
+        put_and_compact(&store, &mut (0..2));
+        let blob_bytes: u64 = files(dir.path(), &[".blob"]).values().sum();
+        assert!((MIB / 4..MIB).contains(&blob_bytes), "{blob_bytes}");
+    }
+}
+
+#[test]
+fn a_damaged_blob_file_goes_with_its_last_row() {
+    let dir = tempdir().unwrap();
+    let store = open(dir.path(), Format::SIX);
+    change(&store, (0..1_000).map(|number| (key(1, number), Some(noise(number, 8_000)))));
+    store.compact(Family::State);
+    drop(store);
+    let (name, size) = files(dir.path(), &[".blob"]).pop_first().unwrap();
+    fs::write(dir.path().join(&name), vec![0; size as usize]).unwrap();
+    fs::write(dir.path().join("DAMAGED"), name).unwrap();
+    let store = open(dir.path(), Format::SIX);
+    change(&store, (0..1_000).map(|number| (key(1, number), None)));
+    until(|| bytes(dir.path()) < MIB);
 }

@@ -1,0 +1,48 @@
+//! Watches the free space for the reclaimer. It sees the node's readings too, so it knows when the node refuses writes.
+
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use crate::{StorageError, reserve::free_bytes};
+
+pub(super) struct FreeSpace {
+    dir: PathBuf,
+    pub watermark_bytes: u64,
+    is_short: AtomicBool,
+}
+
+impl FreeSpace {
+    pub(super) fn new(dir: &Path, watermark_bytes: u64) -> FreeSpace {
+        FreeSpace { dir: dir.to_owned(), watermark_bytes, is_short: AtomicBool::new(false) }
+    }
+
+    pub(super) fn bytes(&self) -> Result<u64, StorageError> {
+        free_bytes(&self.dir).inspect(|bytes| _ = self.note(*bytes))
+    }
+
+    /// Returns true from below the watermark until a fifth above it. Any earlier, work that frees little would take
+    /// the disk below the watermark with its copies.
+    pub(super) fn is_short(&self) -> bool {
+        free_bytes(&self.dir).is_ok_and(|bytes| self.note(bytes))
+    }
+
+    fn note(&self, free_bytes: u64) -> bool {
+        match free_bytes.checked_sub(self.watermark_bytes) {
+            None => self.is_short.store(true, Ordering::Relaxed),
+            Some(above) if above >= self.watermark_bytes / 5 => self.is_short.store(false, Ordering::Relaxed),
+            Some(_) => {}
+        }
+        self.is_short.load(Ordering::Relaxed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn space_is_short_only_once_it_was_below_the_watermark() {
+        let space = FreeSpace::new(Path::new("."), 100);
+        assert_eq!([110, 99, 119, 120, 100].map(|bytes| space.note(bytes)), [false, true, true, false, false]);
+    }
+}
