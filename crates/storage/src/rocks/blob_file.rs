@@ -65,6 +65,14 @@ pub(super) fn numbers(dir: &Path) -> io::Result<BTreeSet<u64>> {
     fs::read_dir(dir)?.filter_map(|entry| entry.map(number).transpose()).collect()
 }
 
+/// Deletes an unused file that has no footer, as a crash leaves it. The engine would keep it for ever.
+pub(super) fn remove_if_unfinished(dir: &Path, number: u64) {
+    let path = path(dir, number);
+    if File::open(&path).is_ok_and(|file| records_bytes(&file).is_err()) {
+        drop(fs::remove_file(path));
+    }
+}
+
 /// Copies a file whose header or footer is damaged, and gives the copy new ones. Returns false for any other file.
 ///
 /// The engine reads nothing from such a file, although each record has its own checksums.

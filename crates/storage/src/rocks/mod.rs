@@ -16,6 +16,7 @@ mod reclaimer;
 mod relocation;
 mod view;
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -78,8 +79,9 @@ impl RocksStore {
 
     /// Works like [`RocksStore::open`], even if a restore has not finished in the directory.
     pub(crate) fn open_unguarded(dir: &Path, options: &StoreOptions) -> Result<Self, StorageError> {
+        let found = blob_file::numbers(dir).unwrap_or_default();
         let mut store = RocksStore::open_with(dir, options, |_| ())?;
-        store.expect_blob_files()?;
+        store.check_blob_files(found)?;
         if store.format().has(Capability::BlobFiles) {
             store.engine.stop_compressing_log();
         }
@@ -171,12 +173,16 @@ impl RocksStore {
         drop(self.engine.on_failure.set(on_failure));
     }
 
-    fn expect_blob_files(&self) -> Result<(), StorageError> {
+    /// Compares the blob files that were `found` before the engine opened with those that it needs.
+    fn check_blob_files(&self, mut found: BTreeSet<u64>) -> Result<(), StorageError> {
         let Database { db, dir, .. } = &*self.engine;
         // A compaction may be running already.
         db.disable_file_deletions().map_err(|error| self.error(error))?;
-        let mut files = WITH_BLOBS.into_iter().flat_map(|family| self.engine.blob_files(family));
-        files.try_for_each(|file| file.expect_whole(dir))?;
+        for file in WITH_BLOBS.into_iter().flat_map(|family| self.engine.blob_files(family)) {
+            file.expect_whole(dir)?;
+            found.remove(&file.number);
+        }
+        found.into_iter().for_each(|number| blob_file::remove_if_unfinished(dir, number));
         db.enable_file_deletions().map_err(|error| self.error(error))
     }
 

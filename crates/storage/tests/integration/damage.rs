@@ -203,6 +203,7 @@ fn a_power_loss_among_large_values_leaves_whole_writes_although_a_blob_file_is_u
         let rows = store.scan(Family::State, &[], &[255], usize::MAX, usize::MAX).unwrap();
         assert!(rows.len() >= kept && rows.len() == count(&store, Family::RaftLog), "page {page}");
         assert!((0..).zip(&rows).all(|(index, (_, found))| *found == value_of(index)), "page {page}");
+        assert!(!dir.path().join("000099.blob").exists());
         kept = rows.len();
     }
     assert!(kept > 250);
