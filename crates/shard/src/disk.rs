@@ -18,9 +18,6 @@ const WRITTEN_BYTES_PER_MS: u64 = 256 << 10;
 /// The pause while the disk is nearly full. An election may make this node a leader again; it refuses writes until it
 /// has handed the leadership over.
 const LOOK_WHILE_LOW: Duration = Duration::from_millis(200);
-/// Writes are accepted again once this many fifths of the watermark are free. Free space moves up and down with
-/// compactions.
-const ROOM_AGAIN_FIFTHS: u64 = 6;
 
 /// The free space before the first look.
 const UNKNOWN: u64 = u64::MAX;
@@ -82,7 +79,7 @@ impl Disk {
 
     /// Whether this is too little. Once it was, more must be free before it is enough again.
     pub(crate) fn judge(&self, free_bytes: u64) -> bool {
-        let again = self.min_free_bytes / 5 * ROOM_AGAIN_FIFTHS;
+        let again = self.min_free_bytes / 5 * onceward_storage::limits::ROOM_AGAIN_FIFTHS;
         free_bytes < if self.is_low() { again } else { self.min_free_bytes }
     }
 }

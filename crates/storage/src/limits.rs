@@ -73,6 +73,10 @@ pub const WAL_BYTES_MAX: u64 = 128 << 20;
 /// logs as table files before it removes them, and those files have to fit into the space that is kept free.
 pub const WAL_BYTES_MIN: u64 = 8 << 20;
 
+/// Writes are accepted again once this many fifths of the watermark are free. Free space moves up and down with
+/// compactions.
+pub const ROOM_AGAIN_FIFTHS: u64 = 6;
+
 /// One step of reclaiming the space of deleted rows compacts this many bytes of table files. That takes about a second,
 /// and a shutdown may have to wait for it.
 pub const RECLAIM_BYTES: usize = 64 << 20;

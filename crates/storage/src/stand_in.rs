@@ -81,7 +81,7 @@ fn fill(original: &Path, dir: &Path, is_whole: bool) -> io::Result<()> {
         let (from, to, name) = (entry.path(), dir.join(entry.file_name()), entry.file_name());
         let name = name.to_string_lossy();
         if is_data_file(&name) {
-            // A file that can't be copied fails only the reads that need it.
+            // After an error, a partial copy or else the link fails only the reads that need more.
             if !(name.ends_with(".blob") && copy_with_new_frame(&from, &to).unwrap_or_else(|_| to.exists())) {
                 symlink(from, to)?;
             }

@@ -50,8 +50,11 @@ pub fn recover(args: RecoverArgs) -> Result<ExitCode, Failure> {
     }
     let dir = claim(&settings.node.data_dir)?;
     let stand_in = |number: usize| dir.scratch().join(format!("{number}-stand-in"));
-    // Errors name the files of the stand-ins, and the operator knows only the originals.
+    // Errors name the files of the stand-ins, and the operator knows only the originals. Those are never written.
     let for_operator = |text: String| {
+        if text.contains("No space left on device") {
+            return format!("the disk of node.data_dir ({}) is full: {text}", settings.node.data_dir.display());
+        }
         let originals = from.iter().enumerate();
         originals.fold(text, |text, (number, old)| {
             text.replace(&*stand_in(number).to_string_lossy(), &old.to_string_lossy())

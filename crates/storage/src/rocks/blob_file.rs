@@ -59,10 +59,13 @@ pub(super) fn path(dir: &Path, number: u64) -> PathBuf {
     dir.join(format!("{number:06}.blob"))
 }
 
+pub(super) fn number(path: &Path) -> Option<u64> {
+    path.file_name()?.to_str()?.strip_suffix(".blob")?.parse().ok()
+}
+
 /// Returns the numbers of a directory's blob files, including those that are being written.
 pub(super) fn numbers(dir: &Path) -> io::Result<BTreeSet<u64>> {
-    let number = |entry: fs::DirEntry| entry.file_name().to_str()?.strip_suffix(".blob")?.parse().ok();
-    fs::read_dir(dir)?.filter_map(|entry| entry.map(number).transpose()).collect()
+    fs::read_dir(dir)?.filter_map(|entry| entry.map(|entry| number(&entry.path())).transpose()).collect()
 }
 
 /// Deletes an unused file that has no footer, as a crash leaves it. The engine would keep it for ever.
@@ -79,6 +82,7 @@ pub(super) fn remove_if_unfinished(dir: &Path, number: u64) {
 pub(crate) fn copy_with_new_frame(from: &Path, to: &Path) -> io::Result<bool> {
     let (mut file, mut found) = (File::open(from)?, [0; HEADER_BYTES]);
     file.read_exact(&mut found)?;
+    // Rows are always compressed. Entries may be, and one bit of the old header says so.
     let (family, compression) = match found[8..12] == Family::RaftLog.id().to_le_bytes() {
         true => (Family::RaftLog, found[13] & LZ4),
         false => (Family::State, LZ4),

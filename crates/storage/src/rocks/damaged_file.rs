@@ -35,7 +35,11 @@ pub(super) fn note(dir: &Path, detail: &str) {
 /// Returns the noted file, unless the engine has replaced it.
 pub(super) fn noted(dir: &Path) -> Option<String> {
     let file = dir.join(fs::read_to_string(dir.join(FILE)).ok()?);
-    (file.is_file() || file.ends_with(SOME_BLOB)).then(|| file.display().to_string())
+    may_exist(&file).then(|| file.display().to_string())
+}
+
+pub(super) fn may_exist(file: &Path) -> bool {
+    file.is_file() || file.ends_with(SOME_BLOB)
 }
 
 /// Searches for a damaged blob file, which the engine doesn't name. The oldest files come first, because the newest may

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::{StorageError, reserve::free_bytes};
+use crate::{StorageError, limits::ROOM_AGAIN_FIFTHS, reserve::free_bytes};
 
 pub(super) struct FreeSpace {
     dir: PathBuf,
@@ -16,6 +16,7 @@ impl FreeSpace {
         FreeSpace { dir: dir.to_owned(), watermark_bytes, is_short: AtomicBool::new(false) }
     }
 
+    /// Reads the free space, and remembers whether it was short.
     pub(super) fn bytes(&self) -> Result<u64, StorageError> {
         free_bytes(&self.dir).inspect(|bytes| _ = self.note(*bytes))
     }
@@ -27,10 +28,10 @@ impl FreeSpace {
     }
 
     fn note(&self, free_bytes: u64) -> bool {
-        match free_bytes.checked_sub(self.watermark_bytes) {
-            None => self.is_short.store(true, Ordering::Relaxed),
-            Some(above) if above >= self.watermark_bytes / 5 => self.is_short.store(false, Ordering::Relaxed),
-            Some(_) => {}
+        if free_bytes < self.watermark_bytes {
+            self.is_short.store(true, Ordering::Relaxed);
+        } else if free_bytes >= (self.watermark_bytes / 5).saturating_mul(ROOM_AGAIN_FIFTHS) {
+            self.is_short.store(false, Ordering::Relaxed);
         }
         self.is_short.load(Ordering::Relaxed)
     }

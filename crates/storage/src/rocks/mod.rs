@@ -173,7 +173,7 @@ impl RocksStore {
         drop(self.engine.on_failure.set(on_failure));
     }
 
-    /// Compares the blob files that were `found` before the engine opened with those that it needs.
+    /// Refuses a missing or cut blob file. Of those `found` before the engine opened, it deletes what a crash has left.
     fn check_blob_files(&self, mut found: BTreeSet<u64>) -> Result<(), StorageError> {
         let Database { db, dir, .. } = &*self.engine;
         // A compaction may be running already.
@@ -277,7 +277,7 @@ impl Store for RocksStore {
     }
 
     fn damaged_file(&self) -> Option<&str> {
-        self.damaged_file.as_deref()
+        self.damaged_file.as_deref().filter(|file| damaged_file::may_exist(Path::new(file)))
     }
 
     fn size_of(&self, family: Family, from: &[u8], to: &[u8]) -> u64 {

@@ -4,6 +4,7 @@
 //! family once enough of it was deleted to pay for that, and [empties](super::relocation) blob files. Until then, it
 //! only reads counters.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::{self, JoinHandle};
@@ -12,9 +13,10 @@ use std::time::{Duration, Instant};
 use rocksdb::properties;
 
 use super::{
-    damaged_file,
+    blob_file, damaged_file,
     database::Database,
     free_space::FreeSpace,
+    options::WITH_BLOBS,
     relocation::{self, Relocation},
 };
 use crate::Family;
@@ -32,7 +34,8 @@ pub(super) struct Reclaimer(Option<(Sender<()>, JoinHandle<()>)>);
 impl Reclaimer {
     pub(super) fn start(engine: Arc<Database>, space: Arc<FreeSpace>) -> Reclaimer {
         let (open, closes) = channel();
-        let worker = Worker { engine, space, closes, blob_bytes: [u64::MAX; 2], relocations: <_>::default() };
+        let damaged = damaged_file::noted(&engine.dir);
+        let worker = Worker { engine, space, damaged, closes, blob_bytes: [u64::MAX; 2], relocations: <_>::default() };
         let thread = thread::Builder::new().name("reclaimer".to_owned()).spawn(move || _ = worker.run());
         Reclaimer(Some((open, thread.expect("a process that has just started can start a thread"))))
     }
@@ -51,6 +54,8 @@ impl Drop for Reclaimer {
 struct Worker {
     engine: Arc<Database>,
     space: Arc<FreeSpace>,
+    /// The file in which an earlier process has met damage.
+    damaged: Option<String>,
     closes: Receiver<()>,
     /// The size of the rows' blob files at the last two looks. Files are deleted a moment after that size changes.
     blob_bytes: [u64; 2],
@@ -60,23 +65,20 @@ struct Worker {
 impl Worker {
     fn run(mut self) -> Option<()> {
         // Reading a damaged file would end the process again after each start. Compactions read no blob files.
-        let mut damaged = damaged_file::noted(&self.engine.dir);
-        while damaged.as_ref().is_some_and(|file| file.ends_with(".sst")) && !self.space.is_short() {
+        while self.damaged_file().is_some_and(|file| file.ends_with(".sst")) && !self.space.is_short() {
             self.rest(ROUND_PAUSE)?;
-            damaged = damaged_file::noted(&self.engine.dir);
         }
         let (mut pause, mut was_short) = (LOOK_EVERY, false);
         loop {
             self.rest(std::mem::replace(&mut pause, LOOK_EVERY))?;
             let is_short = self.space.is_short();
-            damaged = damaged.and_then(|_| damaged_file::noted(&self.engine.dir));
             for family in [Family::RaftLog, Family::State, Family::Expiry] {
                 // Overwritten rows are not counted, so a disk that fills up gets one compaction in any case.
                 if is_short && !was_short || self.pays_to_compact(family, is_short) {
                     pause = ROUND_PAUSE;
                     self.compact(family)?;
                 }
-                if (damaged.is_none() || is_short) && self.relocate(family, is_short)? {
+                if (self.damaged_file().is_none() || is_short) && self.relocate(family, is_short)? {
                     pause = ROUND_PAUSE;
                     self.compact(family)?;
                 }
@@ -105,8 +107,21 @@ impl Worker {
         while let Some(from) = next {
             next = self.step(|engine| engine.compact_from(family, &from))?;
         }
+        self.remove_damaged_blob_if_unused();
         self.engine.deleted.subtract(family, deleted);
         Some(())
+    }
+
+    fn remove_damaged_blob_if_unused(&self) {
+        let number = self.damaged.as_ref().and_then(|file| blob_file::number(Path::new(file)));
+        let mut used = WITH_BLOBS.into_iter().flat_map(|family| self.engine.blob_files(family));
+        if let Some(number) = number.filter(|number| used.all(|file| file.number != *number)) {
+            blob_file::remove_if_unfinished(&self.engine.dir, number);
+        }
+    }
+
+    fn damaged_file(&self) -> Option<&str> {
+        self.damaged.as_deref().filter(|file| damaged_file::may_exist(Path::new(file)))
     }
 
     /// Returns whether it has emptied any blob file.

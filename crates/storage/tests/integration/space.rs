@@ -1,7 +1,6 @@
 //! A store's files shrink to about what its rows need, and doing so changes no row.
 
 use std::collections::BTreeMap;
-use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 use std::{fs, thread};
@@ -239,10 +238,10 @@ fn a_damaged_blob_file_goes_with_its_last_row() {
     store.compact(Family::State);
     drop(store);
     let (name, size) = files(dir.path(), &[".blob"]).pop_first().unwrap();
-    let file = fs::File::options().write(true).open(dir.path().join(&name)).unwrap();
-    file.write_all_at(&vec![0; size as usize - 4_096], 0).unwrap();
+    fs::write(dir.path().join(&name), vec![0; size as usize]).unwrap();
     fs::write(dir.path().join("DAMAGED"), name).unwrap();
     let store = open(dir.path(), Format::SIX);
     change(&store, (0..1_000).map(|number| (key(1, number), None)));
     until(|| bytes(dir.path()) < MIB);
+    assert_eq!(store.damaged_file(), None);
 }
