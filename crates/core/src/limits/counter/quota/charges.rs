@@ -95,7 +95,10 @@ impl Quota {
             () if !credits.has_room_for(expires_ms, date_ms) => Err(CreditsRefusal::TooManyExpiries),
             () => {
                 self.book(self.step(limit, Change::Purchase { expires_ms, units }));
-                self.pay_debt(limit);
+                // After a downgrade, an older debt can show again when an estimate comes back. This step pays it then.
+                if !self.pay_debt(limit) && self.taken > limit && !self.lacks_journal() {
+                    self.book(self.step(limit, Change::Charge(0)));
+                }
                 self.note_purchase();
                 Ok(())
             }
