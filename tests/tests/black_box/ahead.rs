@@ -264,6 +264,9 @@ async fn a_crash_costs_a_key_at_most_its_advance_and_never_adds_a_token() {
     };
     cluster.wait_serving(minutely).await;
     println!("the shard serves again after {:.1?}", killed.elapsed());
+    // The debit comes with the first entry of the term. An admission waits for that entry, and a peek doesn't.
+    attempt("a check", &survivors, async |_| admit(&survivors[0], &[item(minutely, "first", 1)], "enforce").await)
+        .await;
 
     // Each new term can bring one debit. There is only one, unless the machine is busy.
     for (name, (policy, limit, advance, per_s)) in &table {
