@@ -127,8 +127,6 @@ class Nodes:
                 node.redirects_until, call.unclear = monotonic() + REDIRECTS_FOR, was_unclear
                 continue
             call.unclear = was_unclear or outcome.was_sent
-            if outcome.cause is Cause.SILENT:
-                node.is_suspect, node.silent_for = True, max(node.silent_for, timeout)
             if outcome.cause is not Cause.STALE or resends > RESENDS_MAX:
                 _avoid(node)
                 return outcome
