@@ -11,7 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use onceward_tests::{client::Api, loopback::rerun_in_namespace, node::binary};
+use onceward_tests::{client::Api, loopback::rerun_in_namespace, node::binary, prerequisites::skip};
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use tempfile::TempDir;
 
@@ -64,12 +64,7 @@ impl User {
     }
 
     fn dev(&self, args: &[&str]) -> Dev {
-        let mut process =
-            self.command(&[&["dev"], args].concat()).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-        let output = BufReader::new(process.stdout.take().unwrap());
-        let mut dev = Dev { process, output, welcome: String::new() };
-        dev.welcome = dev.read_until("Ctrl-C");
-        dev
+        Dev::start(&mut self.command(&[&["dev"], args].concat()))
     }
 
     fn temporary_data(&self) -> Vec<PathBuf> {
@@ -79,6 +74,14 @@ impl User {
 }
 
 impl Dev {
+    fn start(command: &mut Command) -> Dev {
+        let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        let output = BufReader::new(process.stdout.take().unwrap());
+        let mut dev = Dev { process, output, welcome: String::new() };
+        dev.welcome = dev.read_until("Ctrl-C");
+        dev
+    }
+
     /// Reads its output up to a line that begins like this.
     fn read_until(&mut self, beginning: &str) -> String {
         let mut text = String::new();
@@ -322,4 +325,25 @@ fn killed_nodes_can_stay_down_until_enter_is_pressed() {
     dev.read_until("  Node 3");
     wait_for("all nodes are up", || user.says(&["status"]).1.starts_with("3 of 3 nodes are up"));
     dev.stop();
+}
+
+#[test]
+fn a_job_in_the_background_runs_on_and_takes_enter_once_it_is_in_the_foreground() {
+    // `wait` also returns if the job is stopped. The first Ctrl-C reaches the shell, and the second one the job.
+    let shell = r#"set -m; trap 'kill -9 $!' EXIT; trap fg INT; "$PROGRAM" dev --nodes 1 --no-restart & wait $!"#;
+    let (user, mut terminal) = (User::new(), Command::new("script"));
+    terminal.args(["--quiet", "--command", shell, "/dev/null"]).env_clear().env("SHELL", "/bin/bash");
+    terminal.env("PROGRAM", binary()).env("HOME", user.home.path()).env("TMPDIR", user.home.path());
+    if Command::new("script").arg("--version").output().is_err() {
+        return skip("a terminal needs the program script of util-linux");
+    }
+    let mut dev = Dev::start(&mut terminal);
+    let mut keyboard = dev.process.stdin.take().unwrap();
+    let pid = dev.welcome.split_once(", process ").unwrap().1.lines().next().unwrap().parse().unwrap();
+    kill_process(Pid::from_raw(pid).unwrap(), Signal::KILL).unwrap();
+    dev.read_until("Node 1 was killed");
+    keyboard.write_all(b"\x03\n").unwrap();
+    dev.read_until("  Node 1");
+    keyboard.write_all(b"\x03").unwrap();
+    wait_for("the data is deleted", || user.temporary_data().is_empty());
 }

@@ -1,6 +1,7 @@
 //! `onceward dev`: a cluster on this machine for as long as the command runs.
 
 mod exposed;
+mod keyboard;
 
 use std::{
     convert::Infallible,
@@ -10,7 +11,6 @@ use std::{
     net::{Ipv4Addr, UdpSocket},
     path::PathBuf,
     process::{ExitCode, ExitStatus, Stdio},
-    thread,
     time::Duration,
 };
 
@@ -20,7 +20,6 @@ use tempfile::TempDir;
 use tokio::{
     process::{Child, Command},
     signal::unix::{SignalKind, signal},
-    sync::mpsc,
     task::JoinSet,
     time::{Instant, sleep, timeout},
 };
@@ -336,9 +335,7 @@ async fn restart_killed_nodes(nodes: &mut Nodes) -> Result<Infallible, Failure> 
 }
 
 async fn restart_on_enter(nodes: &mut Nodes) -> Result<Infallible, Failure> {
-    // A read through tokio would keep the process from exiting.
-    let (sender, mut presses) = mpsc::channel(1);
-    thread::spawn(move || io::stdin().lines().map_while(Result::ok).try_for_each(|line| sender.blocking_send(line)));
+    let mut presses = keyboard::presses();
     let mut down = Vec::new();
     loop {
         tokio::select! {
@@ -347,7 +344,7 @@ async fn restart_on_enter(nodes: &mut Nodes) -> Result<Infallible, Failure> {
                 print(&format!("Node {node} was killed. Press Enter to start it again."))?;
                 down.push(node);
             }
-            Some(_) = presses.recv() => down.drain(..).try_for_each(|node| nodes.restart(node))?,
+            Some(()) = presses.recv() => down.drain(..).try_for_each(|node| nodes.restart(node))?,
         }
     }
 }
