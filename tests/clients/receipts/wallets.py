@@ -65,7 +65,8 @@ class Call:
 
 class Shop:
     def __init__(self, url, schema=None):
-        self.engine = create_engine(url.replace("postgresql", "postgresql+psycopg"))
+        # The pool isn't fair, so one request may wait for a whole flood. The timeout only ends a deadlock.
+        self.engine = create_engine(url.replace("postgresql", "postgresql+psycopg"), pool_timeout=200)
         self.books = create_engine(self.engine.url, execution_options={"schema_translate_map": {None: schema}})
         Base.metadata.create_all(self.books)
         self._async = create_async_engine(url.replace("postgresql", "postgresql+asyncpg").replace("sqlite", "sqlite+aiosqlite"))

@@ -191,9 +191,12 @@ async fn a_disk_that_is_really_full_ends_the_process_and_nothing_acknowledged_is
     for n in 0..200 {
         tokens.push((format!("k{n}"), token(&api, &format!("k{n}")).await));
     }
-    disk.fill_up_to(0);
     let mut acknowledged = Vec::new();
     for (key, token) in &tokens {
+        // Even the first write to a full disk may fail, and the steps below need two completed keys.
+        if acknowledged.len() == 2 {
+            disk.fill_up_to(0);
+        }
         let answer = api.try_json("POST", "/v1/idempotency/complete", &complete(key, *token, &response)).await;
         match Outcome::of(&answer) {
             Outcome::Done => acknowledged.push(key),
