@@ -80,13 +80,15 @@ require_cargo_tool() {
 # require_sdk: the Python packages of tests/sdk/requirements.txt. They are installed in a virtual environment in the
 # target directory. Sets ONCEWARD_SDK_PYTHON to its interpreter.
 require_sdk() {
-  local requirements="$ROOT/tests/sdk/requirements.txt" venv="$CARGO_TARGET_DIR/sdk"
+  local requirements="$ROOT/tests/sdk/requirements.txt" venv="$CARGO_TARGET_DIR/sdk" python=/usr/bin/python3
   { have python3 && python3 -c 'import ensurepip, venv' 2>/dev/null; } || require_packages python3 python3-venv
   if ! cmp -s "$requirements" "$venv/installed" || ! "$venv/bin/python" -c 'import svix, standardwebhooks' 2>/dev/null; then
     step "installing the packages of tests/sdk into $venv"
     rm -rf "$venv"
     mkdir -p "$CARGO_TARGET_DIR"
-    python3 -m venv "$venv" || die "python3 -m venv failed"
+    # Distributions build Python with profile-guided optimisation, and version managers usually don't.
+    "$python" -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null || python=python3
+    "$python" -m venv "$venv" || die "python3 -m venv failed"
     "$venv/bin/pip" install --quiet --disable-pip-version-check --require-hashes --requirement "$requirements" ||
       die "pip could not install tests/sdk/requirements.txt: it needs Python 3.11 or newer and a Python package index"
     cp "$requirements" "$venv/installed"
