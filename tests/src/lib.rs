@@ -27,3 +27,8 @@ pub mod providers;
 pub mod receiver;
 pub mod wall_clocks;
 pub mod webhooks;
+
+/// Returns whether `ONCEWARD_LONG` asks for the long form of the tests that have one.
+pub fn is_long() -> bool {
+    std::env::var_os("ONCEWARD_LONG").is_some_and(|value| value != "0")
+}

@@ -1,6 +1,7 @@
-"""1000 payments while applications are killed and frozen. The caller does the same to the nodes."""
+"""Payments while applications are killed and frozen. The caller does the same to the nodes."""
 
 import json
+import os
 import random
 import signal
 import threading
@@ -16,9 +17,8 @@ from kit import App, at_commit, is_open, messages, name, onceward, until
 
 LEVELS = ["read committed", "repeatable read", "serializable"]
 KINDS = ["django-async", "django-atomic", "django", "flask", "fastapi", "fastapi-async", *["express"] * 3]
-PAYMENTS = 1_000
-# A fault comes after this many payments, so a slow machine gets as many as a fast one.
-FAULT_EVERY = 100
+# A fault comes after a number of payments, so a slow machine gets as many as a fast one.
+PAYMENTS, FAULT_EVERY = (1_000, 100) if os.environ.get("ONCEWARD_LONG") == "1" else (300, 50)
 # Most faults then meet some payments just before their commits, and some in them.
 SLOW = at_commit("SELECT pg_sleep(0.03)") + ", pg_sleep(0.02)"
 

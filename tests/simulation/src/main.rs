@@ -23,6 +23,7 @@ use onceward_simulation::{
     randomness::seeded,
     run::{self, Finished},
 };
+use onceward_tests::draw::Draw;
 use tokio::{
     process::Command,
     signal::unix::{SignalKind, signal},
@@ -63,6 +64,9 @@ struct Options {
     /// Inflict only faults that last, during which a sound majority must serve. Default: a quarter of the seeds end so.
     #[arg(long)]
     liveness: bool,
+    /// End no seed with faults that last. That phase takes most of its seed's time.
+    #[arg(long, conflicts_with = "liveness")]
+    no_liveness: bool,
     /// Stop at the first seed that fails.
     #[arg(long)]
     stop_at_failure: bool,
@@ -93,7 +97,13 @@ impl Options {
     fn chosen(&self) -> impl Iterator<Item = String> {
         let fault = self.fault.as_ref().map(|fault| format!("--fault={fault}"));
         let workload = self.workload.map(|workload| format!("--workload={}", workload.name()));
-        fault.into_iter().chain(workload).chain(self.liveness.then(|| "--liveness".to_owned()))
+        let liveness = self.liveness.then_some("--liveness").or(self.no_liveness.then_some("--no-liveness"));
+        fault.into_iter().chain(workload).chain(liveness.map(str::to_owned))
+    }
+
+    fn phases(&self, seed: u64) -> run::Phases {
+        let is_drawn = !self.no_liveness && Draw::new(seed, "phases").chance(25);
+        run::Phases { torment: !self.liveness, liveness: self.liveness || is_drawn }
     }
 }
 
@@ -130,7 +140,7 @@ fn alone(options: &Options) -> Result<bool> {
     }
     panics::watch();
     let (seed, again) = (options.first, options.again(options.first));
-    let finished = seeded(seed, || run::run(seed, options.workload, options.liveness, again))
+    let finished = seeded(seed, || run::run(seed, options.workload, options.phases(seed), again))
         .map_err(|_| anyhow!("the simulation itself failed"))?;
     println!("{SHOWN}{}", finished.shown().collect::<Vec<_>>().join(" "));
     println!("{} operations, {} deliveries", finished.history.operations.len(), finished.history.deliveries.len());

@@ -66,9 +66,11 @@ const LEVEL_MAX: Duration = Duration::from_secs(20);
 
 /// What is done to the cluster, in this order.
 #[derive(Clone, Copy)]
-struct Phases {
-    torment: bool,
-    liveness: bool,
+pub struct Phases {
+    /// Nemeses come and go.
+    pub torment: bool,
+    /// Faults last, as [`liveness`] describes.
+    pub liveness: bool,
 }
 
 pub struct Finished {
@@ -94,13 +96,11 @@ pub fn tells_of(output: &str, promise: &str) -> bool {
     output.contains(&format!("\n  {promise}: "))
 }
 
-/// Runs a seed. With `only`, the clients do nothing else; without it, the seed decides. Some seeds have a
-/// [`liveness`] phase, and with `only_liveness`, that is all that is done to the cluster.
+/// Runs a seed. With `only`, the clients do nothing else; without it, the seed decides.
 /// `again` is the command that repeats the run. A process must run only one seed, inside
 /// [`seeded`](crate::randomness::seeded).
-pub fn run(seed: u64, only: Option<Workload>, only_liveness: bool, again: String) -> Finished {
+pub fn run(seed: u64, only: Option<Workload>, phases: Phases, again: String) -> Finished {
     let mut draw = Draw::new(seed, "cluster");
-    let phases = Phases { torment: !only_liveness, liveness: only_liveness || Draw::new(seed, "phases").chance(25) };
     let nodes = if draw.chance(if phases.liveness { 50 } else { 20 }) { 5 } else { 3 };
     // 0: everything.
     let drawn = usize::try_from(Draw::new(seed, "workloads").below(WORKLOADS.len() as u64 + 1)).expect("few");

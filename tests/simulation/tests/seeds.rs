@@ -9,8 +9,7 @@ use std::{
 };
 
 use onceward_simulation::{calendar::MONTH_END, liveness, nemesis::Kind};
-
-const SEEDS: &str = "200";
+use onceward_tests::is_long;
 
 fn simulate(arguments: &[&str], out: &Path, logged: Option<&str>) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_simulate"));
@@ -50,7 +49,7 @@ fn some_seeds_are_clean() {
 #[test]
 fn seeds_are_clean_and_together_show_every_promise_and_every_nemesis() {
     let out = tempfile::tempdir().expect("a directory can be made");
-    let output = simulate(&["--seeds", SEEDS], out.path(), None);
+    let output = simulate(&["--seeds", if is_long() { "200" } else { "40" }], out.path(), None);
     let text = text(&output);
     assert!(output.status.success(), "{text}");
     let shown = text.lines().find_map(|line| line.strip_prefix("shown: ")).expect("it says what it showed");
@@ -122,7 +121,8 @@ fn every_seeded_fault_is_caught_by_its_checker_within_four_hundred_seeds() {
         };
         let stop_at = promises.join(",");
         // A second job would only start a seed that is then stopped.
-        let arguments = [&["--seeds", "400", "--jobs", "1", "--stop-at", &stop_at, "--fault", name], workload].concat();
+        let search = ["--seeds", "400", "--jobs", "1", "--no-liveness", "--stop-at", &stop_at, "--fault", name];
+        let arguments = [&search, workload].concat();
         let said = text(&simulate(&arguments, out.path(), None));
         assert!(promises.iter().any(|promise| tells_of(&said, promise)), "{stop_at} did not catch {name}: {said}");
         println!("{name}: {}", said.lines().last().unwrap_or_default());

@@ -12,8 +12,7 @@ fn p99(mut took: Vec<Duration>) -> Duration {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_hostile_account_takes_nothing_from_a_normal_one_in_any_mechanism() {
-    let length =
-        Duration::from_secs(if std::env::var_os("ONCEWARD_LONG").is_some_and(|value| value != "0") { 20 } else { 4 });
+    let length = Duration::from_secs(if onceward_tests::is_long() { 20 } else { 4 });
     let cluster = cluster().start().await;
     let normal = Normal::move_in(&cluster).await;
     let hostile = Hostile::move_in(&cluster, &normal).await;

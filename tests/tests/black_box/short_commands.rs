@@ -39,7 +39,7 @@ fn short_options(command: &str) -> String {
         ["scripts/partition", ..] => {
             "--order in-turn --nemesis kill-one --time 5s --nodes 3 --rate 50 --out $TMPDIR/run-$((++runs))"
         }
-        ["scripts/simulate", ..] => "--seeds 2 --out $(mktemp -d)",
+        ["scripts/simulate", ..] => "--seeds 2 --no-liveness --out $(mktemp -d)",
         ["scripts/bench", "--compare", ..] => {
             "--workloads many-keys --rates 200 --rounds 1 --seconds 1 --plot $(mktemp)"
         }

@@ -65,7 +65,6 @@ async fn the_scenarios_hold_in_rust_and_its_layers_change_no_response() {
     in_rust("http").await;
 }
 
-/// It runs alone, because a handshake that the machine delays is a real failure to a client.
 #[tokio::test]
 async fn the_scenarios_hold_over_tls() {
     in_python("https").await;

@@ -13,13 +13,14 @@ use onceward_tests::{
     client::{Answer, Api, Outcome},
     cluster::Cluster,
     draw::Draw,
+    is_long,
     receiver::Receiver,
     webhooks::{Accepted, judge},
 };
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use super::{SOON, cluster, long, schedule, until};
+use super::{SOON, cluster, schedule, until};
 
 fn begin(account: &str, key: &str) -> Value {
     json!({ "account": account, "key": key, "fingerprint": "f", "lease_ms": 3_600_000 })
@@ -121,7 +122,7 @@ struct Try {
 async fn no_kill_at_any_instant_leaves_a_completion_without_its_messages_or_messages_without_it() {
     const ACCOUNTS: usize = 4;
     const WORKERS: usize = 8;
-    let kills = if long() { 150 } else { 8 };
+    let kills = if is_long() { 150 } else { 8 };
     let mut cluster = cluster().set("webhooks.retry_schedule_ms", schedule(&[500; 20])).start().await;
     let (receiver, api) = (Receiver::start().await, cluster.api(1));
     let mut secrets = BTreeMap::new();

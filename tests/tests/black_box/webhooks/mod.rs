@@ -37,8 +37,3 @@ fn cluster() -> Builder {
 fn schedule(waits_ms: &[i64]) -> toml::Value {
     toml::Value::Array(waits_ms.iter().map(|wait_ms| (*wait_ms).into()).collect())
 }
-
-/// Whether tests that benefit from it should run for minutes.
-fn long() -> bool {
-    std::env::var_os("ONCEWARD_LONG").is_some_and(|value| value != "0")
-}

@@ -10,6 +10,7 @@ use std::{
 use onceward_tests::{
     client::Api,
     cluster::Cluster,
+    is_long,
     ports::free_port,
     process_stats::resident_bytes,
     receiver::{Behaviour, Delivery, Receiver},
@@ -18,7 +19,7 @@ use onceward_tests::{
 use serde_json::json;
 use tokio::{sync::mpsc, task::JoinSet};
 
-use super::{SOON, cluster, long, until};
+use super::{SOON, cluster, until};
 
 const BAD: usize = 20;
 const GOOD_PER_S: u32 = 100;
@@ -69,7 +70,7 @@ fn latencies(deliveries: &[Delivery], accepted: &[(Accepted, Instant)]) -> (Dura
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_healthy_endpoint_is_unmoved_by_twenty_that_hang_drip_refuse_reset_and_fail() {
-    let length = Duration::from_secs(if long() { 60 } else { 10 });
+    let length = Duration::from_secs(if is_long() { 60 } else { 10 });
     let mut cluster = cluster().start().await;
     let (receiver, apis) = (Receiver::start().await, cluster.apis());
     apis[0].create_app("shop").await;
@@ -96,7 +97,7 @@ async fn a_healthy_endpoint_is_unmoved_by_twenty_that_hang_drip_refuse_reset_and
         after.iter().map(|bytes| bytes >> 20).collect::<Vec<u64>>()
     );
     // In a short run, the machine may be busy with something else.
-    assert!(!long() || p99 < P99_MAX, "p99 is {p99:?}");
+    assert!(!is_long() || p99 < P99_MAX, "p99 is {p99:?}");
     for (before, after) in before.iter().zip(&after) {
         assert!(after.saturating_sub(*before) < GROWTH_MAX, "a node grew from {before} to {after} bytes");
     }

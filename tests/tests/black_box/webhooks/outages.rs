@@ -12,6 +12,7 @@ use std::{
 use onceward_tests::{
     client::Api,
     cluster::Cluster,
+    is_long,
     node::Node,
     receiver::{Behaviour, Delivery, Receiver},
     webhooks::{Accepted, Endpoint, judge, publish_until_known},
@@ -19,7 +20,7 @@ use onceward_tests::{
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use super::{SOON, cluster, long, schedule, until};
+use super::{SOON, cluster, schedule, until};
 
 const APPS: usize = 5;
 const WORKERS: usize = 4;
@@ -100,7 +101,7 @@ impl Publishers {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leaders_killed_every_few_seconds_lose_no_accepted_message_and_keep_sequences_whole() {
-    let length = Duration::from_secs(if long() { 120 } else { 18 });
+    let length = Duration::from_secs(if is_long() { 120 } else { 18 });
     let mut cluster = cluster().set("webhooks.retry_schedule_ms", schedule(&[500; 20])).start().await;
     let receiver = Receiver::start().await;
     let apps: Vec<String> = (0..APPS).map(|n| format!("shop-{n}")).collect();
@@ -168,7 +169,7 @@ fn fails(times: usize) -> impl Iterator<Item = Behaviour> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deliveries_pending_in_every_state_of_the_schedule_go_on_at_their_due_time_after_all_nodes_died() {
     let mut cluster = cluster().set("webhooks.retry_schedule_ms", schedule(&SCHEDULE_MS)).start().await;
-    for (round, graceful) in [false, true].into_iter().enumerate().take(if long() { 2 } else { 1 }) {
+    for (round, graceful) in [false, true].into_iter().enumerate().take(if is_long() { 2 } else { 1 }) {
         restart_with_pending(&mut cluster, &format!("shop-{round}"), graceful).await;
     }
     cluster.assert_equal_state().await;
