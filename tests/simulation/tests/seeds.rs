@@ -119,10 +119,17 @@ fn every_seeded_fault_is_caught_by_its_checker_within_four_hundred_seeds() {
             Fault::DebitOnlyRows | Fault::ForgetRefusedSpends | Fault::ChangeUndrained | Fault::GiveBackAdds => &["G1"],
             _ => MUTATIONS.iter().find(|mutation| mutation.fault == name).expect("a fault names its promises").promises,
         };
+        // The seeds before these miss the fault. If a change makes these miss it too, the search only takes longer.
+        let first = match fault {
+            Fault::SkipFsync => "13",
+            Fault::ClockFollowsWall => "19",
+            Fault::RefuseAfterHandOver => "29",
+            _ => "1",
+        };
         let stop_at = promises.join(",");
         // A second job would only start a seed that is then stopped.
-        let search = ["--seeds", "400", "--jobs", "1", "--no-liveness", "--stop-at", &stop_at, "--fault", name];
-        let arguments = [&search, workload].concat();
+        let search = ["--seeds", "400", "--jobs", "1", "--no-liveness", "--first", first];
+        let arguments = [&search[..], &["--stop-at", &stop_at, "--fault", name], workload].concat();
         let said = text(&simulate(&arguments, out.path(), None));
         assert!(promises.iter().any(|promise| tells_of(&said, promise)), "{stop_at} did not catch {name}: {said}");
         println!("{name}: {}", said.lines().last().unwrap_or_default());
