@@ -342,7 +342,8 @@ fn a_job_in_the_background_runs_on_and_takes_enter_once_it_is_in_the_foreground(
     let pid = dev.welcome.split_once(", process ").unwrap().1.lines().next().unwrap().parse().unwrap();
     kill_process(Pid::from_raw(pid).unwrap(), Signal::KILL).unwrap();
     dev.read_until("Node 1 was killed");
-    keyboard.write_all(b"\x03\n").unwrap();
+    // Ctrl-C, Ctrl-D and Enter.
+    keyboard.write_all(b"\x03\x04\n").unwrap();
     dev.read_until("  Node 1");
     keyboard.write_all(b"\x03").unwrap();
     wait_for("the data is deleted", || user.temporary_data().is_empty());

@@ -1,12 +1,12 @@
 //! Presses of Enter.
 
-use std::{
-    io::{self, BufRead},
-    thread,
-    time::Duration,
-};
+use std::{io, thread, time::Duration};
 
-use rustix::{io::ioctl_fionread, process::getpgrp, termios::tcgetpgrp};
+use rustix::{
+    io::{ioctl_fionread, read},
+    process::getpgrp,
+    termios::tcgetpgrp,
+};
 use tokio::sync::mpsc;
 
 const LOOK_EVERY: Duration = Duration::from_millis(100);
@@ -19,12 +19,17 @@ pub fn presses() -> mpsc::Receiver<()> {
     presses
 }
 
-/// Returns `false` at the end of the input.
+/// Returns `false` at the end of the input. Ctrl-D doesn't end that of a terminal.
 fn read_line() -> bool {
-    let stdin = io::stdin();
-    // A terminal stops a job that reads in the background, also if the read began in the foreground.
-    while tcgetpgrp(&stdin).is_ok_and(|foreground| foreground != getpgrp() || ioctl_fionread(&stdin) == Ok(0)) {
-        thread::sleep(LOOK_EVERY);
+    let (stdin, mut byte) = (io::stdin(), [0]);
+    while byte != *b"\n" {
+        // A terminal stops a job that reads in the background, also if the read began in the foreground.
+        while tcgetpgrp(&stdin).is_ok_and(|foreground| foreground != getpgrp() || ioctl_fionread(&stdin) == Ok(0)) {
+            thread::sleep(LOOK_EVERY);
+        }
+        if !read(&stdin, &mut byte).is_ok_and(|bytes| bytes > 0 || tcgetpgrp(&stdin).is_ok()) {
+            return false;
+        }
     }
-    stdin.lock().skip_until(b'\n').is_ok_and(|bytes| bytes > 0)
+    true
 }

@@ -341,7 +341,8 @@ async fn restart_on_enter(nodes: &mut Nodes) -> Result<Infallible, Failure> {
         tokio::select! {
             node = nodes.next_kill() => {
                 let node = node?;
-                print(&format!("Node {node} was killed. Press Enter to start it again."))?;
+                let next = if presses.is_closed() { "It stays down" } else { "Press Enter to start it again" };
+                print(&format!("Node {node} was killed. {next}."))?;
                 down.push(node);
             }
             Some(()) = presses.recv() => down.drain(..).try_for_each(|node| nodes.restart(node))?,

@@ -100,8 +100,8 @@ class Exchange:
         elif cause in OUTAGES and self.node.heard_at >= self._sent_at:
             cause = Cause.BUSY
         elif cause is Cause.SILENT:
-            # This can't wait for the callers of a batch: by the time that one of them wakes, the node may have answered.
             self.node.timed_out_at = monotonic()
+            # This can't wait for the callers of a batch: by the time that one of them wakes, the node may have answered.
             if not self.is_probe:
                 self.node.is_suspect, self.node.silent_for = True, max(self.node.silent_for, self.timeout)
         return NoAnswer(cause, f"{self.node.name}: {cause.value}" + (f" ({error!r})" if error else ""), was_sent)
