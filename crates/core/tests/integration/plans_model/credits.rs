@@ -15,7 +15,8 @@ use proptest::{prelude::*, sample::Index};
 use crate::kit::{Shard, ahead::SECOND, billing::keeping, plans::*, webhooks::DAY_US};
 
 /// Each plan has its allowance and its cap.
-const PLANS: [(&str, u64, u64); 4] = [("a", 10, UNLIMITED), ("b", 40, UNLIMITED), ("c", 0, 0), ("d", 10, 5)];
+const PLANS: [(&str, u64, u64); 6] =
+    [("a", 10, UNLIMITED), ("b", 40, UNLIMITED), ("c", 0, 0), ("d", 10, 5), ("e", 3, 8), ("f", 40, 41)];
 
 #[derive(Debug, Clone, Copy)]
 enum Way {
@@ -61,6 +62,21 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
+/// The key begins with a debt, and often changes its plan.
+fn steps_in_debt() -> impl Strategy<Value = Vec<Step>> {
+    let step = prop_oneof![
+        1 => buy(),
+        1 => any::<Index>().prop_map(Step::Revoke),
+        4 => call(),
+        2 => any::<Index>().prop_map(Step::End),
+        6 => (0..PLANS.len()).prop_map(Step::Assign),
+        1 => Just(Step::Wait(DAY_US)),
+    ];
+    (16_u64..60, any::<Index>(), prop::collection::vec(step, 1..24)).prop_map(|(real, only, steps)| {
+        [vec![Step::Assign(3), Step::Call { estimate: 1, real, way: Way::Lease }, Step::End(only)], steps].concat()
+    })
+}
+
 #[derive(Debug, Clone)]
 enum Event {
     Cost(u64),
@@ -85,6 +101,8 @@ struct Books {
     purchases: Vec<(u64, u64, u64)>,
     /// Each day has what was charged, prepaid and overage.
     days: BTreeMap<u64, [u64; 3]>,
+    /// The debts with which the days without a reset began.
+    carried_debts: BTreeMap<u64, u64>,
     /// What the allowance has paid since the last reset or midnight, and the part of it that is a debt.
     used: u64,
     owed: u64,
@@ -117,8 +135,12 @@ impl Books {
             Event::Midnight => {
                 (self.used, self.overage) = (self.debt(allowance), 0);
                 self.owed = self.used.saturating_sub(allowance);
+                self.carried_debts.insert(entry.at_us / DAY_US, self.used);
             }
-            Event::Reset => (self.used, self.owed, self.overage) = (0, 0, 0),
+            Event::Reset => {
+                (self.used, self.owed, self.overage) = (0, 0, 0);
+                self.carried_debts.remove(&(entry.at_us / DAY_US));
+            }
         }
     }
 
@@ -208,6 +230,7 @@ impl Trial {
             Step::Assign(plan) => {
                 self.shard.assign(Some(PLANS[plan].0));
                 self.plan = plan;
+                self.pay_idly();
             }
             Step::Reset => {
                 self.shard.reset();
@@ -225,6 +248,15 @@ impl Trial {
         self.shard.expire();
         if self.now_us() / DAY_US > day {
             self.note(Event::Midnight);
+            self.pay_idly();
+        }
+    }
+
+    /// A cap that exceeds the allowance pays a debt without a call.
+    fn pay_idly(&mut self) {
+        let (_, allowance, cap) = PLANS[self.plan];
+        if (allowance + 1..UNLIMITED).contains(&cap) {
+            self.note(Event::Cost(0));
         }
     }
 
@@ -286,6 +318,11 @@ impl Trial {
             Vec::from_iter(books.days.clone().into_iter().filter(is_used))
         );
         assert_eq!(self.shard.peek(0).usage_or_plain().debt, books.debt(PLANS[self.plan].1));
+        for period in history.iter().filter(|it| !it.is_final) {
+            if let Some(debt) = books.carried_debts.get(&day_of(period)) {
+                assert_eq!(period.count.carried_debt, *debt);
+            }
+        }
         self.final_days = history.iter().filter(|it| it.is_final).map(day_of).collect();
     }
 
@@ -307,6 +344,11 @@ proptest! {
     }
 
     #[test]
+    fn no_estimate_distorts_the_books_of_a_key_that_changes_its_plan_in_debt(steps in steps_in_debt()) {
+        Trial::new(Format::NEWEST).finish(&steps);
+    }
+
+    #[test]
     fn so_they_do_with_calls_that_began_before_the_upgrade(
         purchases in prop::collection::vec(buy(), 0..3),
         calls in prop::collection::vec(call(), 1..4),
@@ -319,5 +361,48 @@ proptest! {
         }
         trial.shard.apply(RaiseFormat { to: Format::NEWEST }.into());
         trial.finish(&steps);
+    }
+}
+
+/// Returns the amounts in a key's books after these steps. It owes 25 after `overrun`, and `call` costs `cost`.
+fn books_with(estimate: u64, cost: u64, steps: &str) -> impl PartialEq + std::fmt::Debug {
+    let mut shard = Trial::new(Format::NEWEST).shard;
+    shard.assign(Some("d"));
+    shard.reserve("overrun", 1, DAY_US);
+    for (number, step) in steps.split(' ').enumerate() {
+        match step {
+            "overrun" => _ = shard.settle_at(step, 40),
+            "call" => _ = shard.reserve(step, estimate, 60 * DAY_US),
+            "buy" => _ = shard.add_credits(&purchase_id(number), 50, None),
+            "wait" => shard.now += DAY_US,
+            plan => _ = shard.assign(Some(plan)),
+        }
+        shard.expire();
+    }
+    shard.settle_at("call", cost);
+    let periods = shard.history().into_iter().map(|it| it.count).filter(|it| it.charged + it.prepaid + it.overage > 0);
+    let amounts = Vec::from_iter(periods.map(|it| [it.end_ms, it.charged, it.prepaid, it.overage, it.carried_debt]));
+    (shard.purchases(), amounts, shard.peek(0))
+}
+
+#[test]
+fn what_becomes_of_a_debt_under_a_larger_plan_does_not_depend_on_an_estimate() {
+    let all = ["c", "d", "e", "f", "buy", "wait"];
+    let endings = all.map(|first| all.map(|second| all.map(|third| format!("{first} {second} {third}"))));
+    // A second wait would make a period final.
+    for ending in endings.concat().concat().iter().filter(|it| it.matches("wait").count() < 2) {
+        for (beginning, estimate, cost) in
+            [("overrun b call", 70, 0), ("overrun b call", 70, 1), ("call overrun", 14, 1)]
+        {
+            let steps = format!("{beginning} {ending}");
+            assert_eq!(books_with(estimate, cost, &steps), books_with(1, cost, &steps), "{steps}");
+        }
+    }
+}
+
+#[test]
+fn a_larger_plan_that_was_charged_nothing_forgives_no_debt() {
+    for steps in ["overrun b call d", "overrun f call d", "call overrun f d"] {
+        assert_eq!(books_with(9, 0, steps), books_with(9, 0, "call overrun"), "{steps}");
     }
 }

@@ -74,16 +74,23 @@ impl Quota {
         self.book(self.step(limit, Change::Charge(cost)));
     }
 
-    /// Pays as much of the debt as the credits and the overage can, and returns whether that was any.
+    /// Pays as much of the debt as the credits and the overage can, and returns whether that has changed the row.
+    ///
+    /// An estimate can hide a debt, or hold what would pay it. The journal then gets the step all the same, and the
+    /// period its tally, so that the debt is paid at this point when the estimate comes back.
     pub(super) fn pay_debt(&mut self, limit: u64) -> bool {
-        if self.debt(limit).min(self.left_beyond()) > 0
-            && let Some(tally) = self.begin_tally()
-        {
-            tally.count.limit = limit;
-            self.book(self.step(limit, Change::Charge(0)));
-            return true;
+        let step = self.step(limit, Change::Charge(0));
+        let pays_now = self.debt(limit).min(self.left_beyond()) > 0;
+        let is_new_step = step.epoch > self.last_epoch();
+        if !(pays_now || is_new_step && self.books.prepaid.journal.may_reveal_debt(self.read.now)) {
+            return false;
         }
-        false
+        if pays_now || self.books.present().is_none() {
+            let Some(tally) = self.begin_tally() else { return false };
+            tally.count.limit = limit;
+        }
+        self.book(step);
+        true
     }
 
     /// Adds prepaid units, which first pay a debt.
@@ -95,10 +102,7 @@ impl Quota {
             () if !credits.has_room_for(expires_ms, date_ms) => Err(CreditsRefusal::TooManyExpiries),
             () => {
                 self.book(self.step(limit, Change::Purchase { expires_ms, units }));
-                // After a downgrade, an older debt can show again when an estimate comes back. This step pays it then.
-                if !self.pay_debt(limit) && self.taken > limit && !self.lacks_journal() {
-                    self.book(self.step(limit, Change::Charge(0)));
-                }
+                self.pay_debt(limit);
                 self.note_purchase();
                 Ok(())
             }

@@ -41,6 +41,18 @@ impl Journal {
         is_alike.then_some(last.epoch)
     }
 
+    /// Returns whether an estimate may still come back, and the key has had a debt since the first step. Lower costs
+    /// can leave more of that debt, because a cost beyond a larger limit replaces the debt under a smaller one.
+    pub(super) fn may_reveal_debt(&self, now: ShardTime) -> bool {
+        let is_open = self.steps.iter().any(|step| step.open_until > now);
+        let Some(mut balance) = self.start.as_ref().filter(|_| is_open).cloned() else { return false };
+        balance.debt > 0
+            || self.steps.iter().cloned().any(|mut step| {
+                balance.follow(&mut step);
+                balance.debt > 0
+            })
+    }
+
     /// Adds a step that the balance has followed from `before`.
     pub(super) fn push(&mut self, before: Balance, step: Step) {
         self.start.get_or_insert_with(|| Box::new(before));
@@ -173,7 +185,7 @@ impl Quota {
             }
             balance.follow(step);
             if let Some(Tally { count, .. }) = self.books.tally_of(step.epoch).filter(|_| is_renewal) {
-                count.carried_debt = count.carried_debt.min(balance.taken);
+                count.carried_debt = balance.taken;
             }
             if let Change::Revocation(revocation) = &step.change
                 && step.change != before
