@@ -323,7 +323,8 @@ impl Trial {
                 assert_eq!(period.count.carried_debt, *debt);
             }
         }
-        self.final_days = history.iter().filter(|it| it.is_final).map(day_of).collect();
+        self.final_days =
+            (0..now_us / DAY_US).filter(|day| history.iter().all(|it| it.is_final || day_of(it) != *day)).collect();
     }
 
     fn finish(mut self, steps: &[Step]) {

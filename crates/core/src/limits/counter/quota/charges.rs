@@ -76,18 +76,15 @@ impl Quota {
 
     /// Pays as much of the debt as the credits and the overage can, and returns whether that has changed the row.
     ///
-    /// An estimate can hide a debt, or hold what would pay it. The journal then gets the step all the same, and the
-    /// period its tally, so that the debt is paid at this point when the estimate comes back.
+    /// An estimate can hide a debt, or hold what would pay it. The journal then gets the step all the same, so that the
+    /// debt is paid at this point when the estimate comes back.
     pub(super) fn pay_debt(&mut self, limit: u64) -> bool {
         let step = self.step(limit, Change::Charge(0));
-        let pays_now = self.debt(limit).min(self.left_beyond()) > 0;
-        let is_new_step = step.epoch > self.last_epoch();
-        if !(pays_now || is_new_step && self.books.prepaid.journal.may_reveal_debt(self.read.now)) {
-            return false;
-        }
-        if pays_now || self.books.present().is_none() {
+        if self.debt(limit).min(self.left_beyond()) > 0 {
             let Some(tally) = self.begin_tally() else { return false };
             tally.count.limit = limit;
+        } else if step.epoch == self.last_epoch() || !self.may_reveal_debt() {
+            return false;
         }
         self.book(step);
         true
@@ -132,6 +129,10 @@ impl Quota {
     pub(super) fn book(&mut self, step: Step) {
         if self.lacks_journal() {
             return self.book_in_runs(step);
+        }
+        // A period without a tally is final as soon as it ends.
+        if matches!(step.change, Change::Renewal { .. }) && self.books.present().is_none() {
+            self.books.prepaid.journal.fix_period(step.epoch);
         }
         let (before, epoch, now) = (self.balance(), step.epoch, self.read.now);
         let step = self.follow(step);

@@ -9,7 +9,7 @@ use std::ops::RangeInclusive;
 use serde::{Deserialize, Serialize};
 
 use super::balance::{Balance, Change, Step};
-use super::{Quota, Tally};
+use super::{Quota, Tally, sources::Source};
 use crate::limits::bounds::JOURNAL_STEPS_MAX;
 use crate::time::ShardTime;
 
@@ -39,18 +39,6 @@ impl Journal {
             && (last.limit, last.overage_cap) == (next.limit, next.overage_cap)
             && expiries.all(|expires_ms| (expires_ms > last.date_ms) == (expires_ms > next.date_ms));
         is_alike.then_some(last.epoch)
-    }
-
-    /// Returns whether an estimate may still come back, and the key has had a debt since the first step. Lower costs
-    /// can leave more of that debt, because a cost beyond a larger limit replaces the debt under a smaller one.
-    pub(super) fn may_reveal_debt(&self, now: ShardTime) -> bool {
-        let is_open = self.steps.iter().any(|step| step.open_until > now);
-        let Some(mut balance) = self.start.as_ref().filter(|_| is_open).cloned() else { return false };
-        balance.debt > 0
-            || self.steps.iter().cloned().any(|mut step| {
-                balance.follow(&mut step);
-                balance.debt > 0
-            })
     }
 
     /// Adds a step that the balance has followed from `before`.
@@ -156,6 +144,12 @@ impl Journal {
         }
     }
 
+    /// Fixes the payments of the period whose last step has this epoch.
+    pub(super) fn fix_period(&mut self, last_epoch: u64) {
+        let is_start = |step: &&Step| step.epoch <= last_epoch && matches!(step.change, Change::Renewal { .. });
+        self.fix_payments(self.steps.iter().rfind(is_start).map_or(0, |step| step.epoch)..=last_epoch);
+    }
+
     /// Keeps the charges of these epochs from being paid otherwise when an earlier estimate comes back.
     fn fix_payments(&mut self, epochs: RangeInclusive<u64>) {
         let Some(mut balance) = self.start.clone() else { return };
@@ -172,6 +166,24 @@ impl Quota {
     /// Returns the balance before the first step.
     pub(super) fn first_balance(&self) -> Balance {
         self.books.prepaid.journal.start.as_deref().map_or_else(|| self.balance(), Balance::clone)
+    }
+
+    /// Returns the time beyond which a step must be open to count as such. Nobody knows when a hold ends.
+    fn settled_until(&self) -> ShardTime {
+        if self.books.tallies.iter().any(Tally::has_holds) { ShardTime::ZERO } else { self.read.now }
+    }
+
+    /// Returns whether an estimate may still come back, and the key has had a debt since the first step. Lower costs
+    /// can leave more of that debt, because a cost beyond a larger limit replaces the debt under a smaller one.
+    pub(super) fn may_reveal_debt(&self) -> bool {
+        let (Journal { start, steps, .. }, settled_until) = (&self.books.prepaid.journal, self.settled_until());
+        let is_open = steps.iter().any(|step| step.open_until > settled_until);
+        let Some(mut balance) = start.as_ref().filter(|_| is_open).cloned() else { return false };
+        balance.debt > 0
+            || steps.iter().cloned().any(|mut step| {
+                balance.follow(&mut step);
+                balance.debt > 0
+            })
     }
 
     /// Follows all steps again from this balance, and gives the result to the count and the tallies.
@@ -194,22 +206,33 @@ impl Quota {
             }
         }
         self.books.prepaid.journal = journal;
+        self.begin_tally_if_paid(&balance);
         self.set_balance(balance);
+    }
+
+    /// Gives the present period a tally if it turns out to have paid a debt.
+    fn begin_tally_if_paid(&mut self, Balance { sources, before_reset, .. }: &Balance) {
+        let sum = |is_meant: fn(Source) -> bool| sources.sum(is_meant).saturating_add(before_reset.sum(is_meant));
+        let (epoch, limit) = (self.last_epoch(), self.read.limit);
+        if self.books.present().is_none()
+            && sum(|source| !source.is_allowance()) > 0
+            && let Some(tally) = self.begin_tally()
+        {
+            (tally.epoch, tally.count.limit, tally.count.carried_debt) = (epoch, limit, sum(Source::is_any));
+        }
     }
 
     /// Forgets the steps that nothing can change any more. The tallies of final periods are about to be removed.
     pub(crate) fn trim_journal(&mut self) {
+        let settled_until = self.settled_until();
         let (now, tallies, journal) = (self.read.now, &self.books.tallies, &mut self.books.prepaid.journal);
         let may_change = tallies.iter().any(|tally| tally.may_change_for_us(now) > 0);
         let is_needed = |step: &Step| match &step.change {
             // What was spent of the purchase can be given back until the count ends.
             Change::Revocation(it) if it.revoked < it.units && step.epoch > self.epoch => true,
-            _ => may_change && step.open_until > now,
+            _ => may_change && step.open_until > settled_until,
         };
         journal.forget(journal.steps.iter().position(is_needed).unwrap_or(journal.steps.len()));
-        tallies
-            .iter()
-            .filter(|tally| tally.is_final(now))
-            .for_each(|tally| journal.fix_payments(tally.first_epoch..=tally.epoch));
+        tallies.iter().filter(|tally| tally.is_final(now)).for_each(|tally| journal.fix_period(tally.epoch));
     }
 }

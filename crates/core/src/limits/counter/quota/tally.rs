@@ -121,6 +121,10 @@ impl Tally {
         }
     }
 
+    pub(super) fn has_holds(&self) -> bool {
+        self.holds > 0
+    }
+
     pub(super) fn lapse(&mut self, now: ShardTime) {
         self.unsettled.lapse(now);
     }
@@ -128,7 +132,7 @@ impl Tally {
     /// Returns for how long the count may still change once the period has ended. Nobody knows that of a hold.
     pub(crate) fn may_change_for_us(&self, now: ShardTime) -> u64 {
         let until = self.unsettled.last_end().map_or(self.open_until, |end| end.max(self.open_until));
-        let us = until.since_us(now).max(if self.holds > 0 { GRAIN_US } else { 0 });
+        let us = until.since_us(now).max(if self.has_holds() { GRAIN_US } else { 0 });
         if faults::active(Fault::CloseEarly) { 0 } else { us }
     }
 
