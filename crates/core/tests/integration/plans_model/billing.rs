@@ -267,6 +267,10 @@ impl Trial {
         if real > cost {
             let bill = self.bill();
             self.bills[bill].charged += real - cost;
+        } else if let Some(period) = self.shard.history().get(self.bills.len()) {
+            // The estimate had hidden a debt from a purchase.
+            assert!(real < cost && period.count.prepaid > 0);
+            self.bill();
         }
     }
 
