@@ -71,7 +71,7 @@ pub async fn month_end(target: &Target, options: &Options) -> anyhow::Result<()>
     for (name, keys) in quotas {
         let export = ["limit", "export", name, "--period", &last_day, "--url", &target.apis[0].url];
         let printed = run(&format!("export of {keys} keys"), &export).await;
-        let closed = printed.lines().filter(|line| line.ends_with(",1,0,0,true")).count();
+        let closed = printed.lines().filter(|line| line.contains(",1,0,0,true")).count();
         report::line("its final counts of 1", closed);
     }
     report::resident(resident_mib(target));
