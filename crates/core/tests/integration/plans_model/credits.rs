@@ -376,7 +376,7 @@ fn books_with(estimate: u64, cost: u64, steps: &str) -> impl PartialEq + std::fm
             "call" => _ = shard.reserve(step, estimate, 60 * DAY_US),
             "buy" => _ = shard.add_credits(&purchase_id(number), 50, None),
             "wait" => shard.now += DAY_US,
-            plan => _ = shard.assign(Some(plan)),
+            plan => shard.assign(Some(plan)),
         }
         shard.expire();
     }
