@@ -15,8 +15,8 @@ use proptest::{prelude::*, sample::Index};
 use crate::kit::{Shard, ahead::SECOND, billing::keeping, plans::*, webhooks::DAY_US};
 
 /// Each plan has its allowance and its cap.
-const PLANS: [(&str, u64, u64); 6] =
-    [("a", 10, UNLIMITED), ("b", 40, UNLIMITED), ("c", 0, 0), ("d", 10, 5), ("e", 3, 8), ("f", 40, 41)];
+const PLANS: [(&str, u64, u64); 7] =
+    [("a", 10, UNLIMITED), ("b", 40, UNLIMITED), ("c", 0, 0), ("d", 10, 5), ("e", 3, 8), ("f", 40, 41), ("g", 3, 8)];
 
 #[derive(Debug, Clone, Copy)]
 enum Way {
@@ -91,6 +91,8 @@ struct Entry {
     event: Event,
     at_us: u64,
     plan: usize,
+    /// It has had a cost, even if all of that has come back.
+    is_call: bool,
     /// The credits that it has spent by their expiries, and its overage. They stay as they are once its day is final.
     payment: (BTreeMap<u64, u64>, u64),
 }
@@ -101,6 +103,8 @@ struct Books {
     purchases: Vec<(u64, u64, u64)>,
     /// Each day has what was charged, prepaid and overage.
     days: BTreeMap<u64, [u64; 3]>,
+    /// Each day has the plan of its last call or payment.
+    plans: BTreeMap<u64, usize>,
     /// The debts with which the days without a reset began.
     carried_debts: BTreeMap<u64, u64>,
     /// What the allowance has paid since the last reset or midnight, and the part of it that is a debt.
@@ -162,6 +166,9 @@ impl Books {
         if let paid @ 1.. = prepaid + overage {
             (self.owed, self.used) = (self.debt(allowance).saturating_sub(paid), self.used.saturating_sub(paid));
         }
+        if entry.is_call || prepaid + overage > 0 {
+            self.plans.insert(entry.at_us / DAY_US, entry.plan);
+        }
         self.overage += overage;
         let day = self.days.entry(entry.at_us / DAY_US).or_default();
         *day = [day[0] + cost, day[1] + prepaid, day[2] + overage];
@@ -181,6 +188,8 @@ struct Trial {
     entries: Vec<Entry>,
     open: Vec<Call>,
     final_days: Vec<u64>,
+    /// A give-back is no estimate. A payment that it undoes may still give its plan to the day.
+    days_with_give_backs: Vec<u64>,
 }
 
 /// Later purchases have earlier ids.
@@ -194,7 +203,15 @@ impl Trial {
             PLANS.map(|(_, allowance, cap)| format!("{allowance}/day+{cap}").replace(&UNLIMITED.to_string(), "all"));
         let plans: Vec<_> = PLANS.iter().zip(&texts).map(|((name, ..), text)| (*name, text.as_str())).collect();
         let shard = Shard::dated_at(format, keeping(90, &texts[0], &plans));
-        Trial { began_us: shard.now, shard, plan: 0, entries: Vec::new(), open: Vec::new(), final_days: Vec::new() }
+        Trial {
+            began_us: shard.now,
+            shard,
+            plan: 0,
+            entries: Vec::new(),
+            open: Vec::new(),
+            final_days: Vec::new(),
+            days_with_give_backs: Vec::new(),
+        }
     }
 
     fn now_us(&self) -> u64 {
@@ -202,7 +219,8 @@ impl Trial {
     }
 
     fn note(&mut self, event: Event) {
-        self.entries.push(Entry { event, at_us: self.now_us(), plan: self.plan, payment: Default::default() });
+        let is_call = matches!(event, Event::Cost(1..));
+        self.entries.push(Entry { event, at_us: self.now_us(), plan: self.plan, is_call, payment: Default::default() });
     }
 
     fn purchases(&self) -> usize {
@@ -293,6 +311,7 @@ impl Trial {
 
     /// The latest costs since the last reset or midnight are lowered.
     fn give_back(&mut self, most: u64) {
+        self.days_with_give_backs.push(self.now_us() / DAY_US);
         let mut left = most;
         for entry in self.entries.iter_mut().rev().take_while(|it| !matches!(it.event, Event::Midnight | Event::Reset))
         {
@@ -318,6 +337,11 @@ impl Trial {
             Vec::from_iter(books.days.clone().into_iter().filter(is_used))
         );
         assert_eq!(self.shard.peek(0).usage_or_plain().debt, books.debt(PLANS[self.plan].1));
+        for period in history.iter().filter(|it| !self.days_with_give_backs.contains(&day_of(it))) {
+            if let Some((name, allowance, _)) = books.plans.get(&day_of(period)).map(|plan| PLANS[*plan]) {
+                assert_eq!((period.count.plan.as_deref().unwrap_or("a"), period.count.limit), (name, allowance));
+            }
+        }
         for period in history.iter().filter(|it| !it.is_final) {
             if let Some(debt) = books.carried_debts.get(&day_of(period)) {
                 assert_eq!(period.count.carried_debt, *debt);
@@ -365,8 +389,9 @@ proptest! {
     }
 }
 
-/// Returns the amounts in a key's books after these steps. It owes 25 after `overrun`, and `call` costs `cost`.
-fn books_with(estimate: u64, cost: u64, steps: &str) -> impl PartialEq + std::fmt::Debug {
+/// Returns the amounts and the lines in a key's books after these steps. It owes 25 after `overrun`, and `call` costs
+/// `cost`.
+fn books_with(estimate: u64, cost: u64, steps: &str) -> (impl PartialEq + std::fmt::Debug, Vec<PeriodCount>) {
     let mut shard = Trial::new(Format::NEWEST).shard;
     shard.assign(Some("d"));
     shard.reserve("overrun", 1, DAY_US);
@@ -382,8 +407,8 @@ fn books_with(estimate: u64, cost: u64, steps: &str) -> impl PartialEq + std::fm
     }
     shard.settle_at("call", cost);
     let periods = shard.history().into_iter().map(|it| it.count).filter(|it| it.charged + it.prepaid + it.overage > 0);
-    let amounts = Vec::from_iter(periods.map(|it| [it.end_ms, it.charged, it.prepaid, it.overage, it.carried_debt]));
-    (shard.purchases(), amounts, shard.peek(0))
+    let amounts = periods.clone().map(|it| [it.end_ms, it.charged, it.prepaid, it.overage, it.carried_debt]);
+    ((shard.purchases(), Vec::from_iter(amounts), shard.peek(0)), periods.collect())
 }
 
 #[test]
@@ -404,6 +429,6 @@ fn what_becomes_of_a_debt_under_a_larger_plan_does_not_depend_on_an_estimate() {
 #[test]
 fn a_larger_plan_that_was_charged_nothing_forgives_no_debt() {
     for steps in ["overrun b call d", "overrun f call d", "call overrun f d"] {
-        assert_eq!(books_with(9, 0, steps), books_with(9, 0, "call overrun"), "{steps}");
+        assert_eq!(books_with(9, 0, steps).0, books_with(9, 0, "call overrun").0, "{steps}");
     }
 }

@@ -22,6 +22,15 @@ pub(super) struct Balance {
     pub(super) credits: Credits,
     pub(super) sources: Sources,
     pub(super) before_reset: Sources,
+    /// The plan of the period's last cost or payment.
+    pub(super) billed_plan: Option<BilledPlan>,
+}
+
+/// A plan as a period's line shows it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct BilledPlan {
+    pub(super) name: Option<String>,
+    pub(super) limit: u64,
 }
 
 /// The first epochs of past periods, each with how much of the present count is a debt that came from there or passed
@@ -40,6 +49,9 @@ pub(super) struct Step {
     pub(super) open_until: ShardTime,
     /// The credits and the overage that it has spent, once its period is final or it is joined with another.
     pub(super) fixed_payment: Option<Sources>,
+    pub(super) plan: BilledPlan,
+    /// It has had a cost, even if all of that has come back.
+    pub(super) had_cost: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -75,6 +87,13 @@ pub(crate) struct Revocation {
 impl Change {
     pub(super) fn begins_count(&self) -> bool {
         matches!(self, Change::Renewal { .. } | Change::Reset)
+    }
+}
+
+impl Step {
+    /// Returns whether a charge with this payment gives its plan to the period.
+    pub(super) fn is_billed(&self, payment: &Sources) -> bool {
+        self.had_cost || payment.sum(Source::is_any) > 0
     }
 }
 
@@ -120,6 +139,9 @@ impl Balance {
             self.sources.pop(paid, Source::is_allowance);
             self.sources.append(payment.clone());
         }
+        if step.is_billed(&payment) {
+            self.billed_plan = Some(step.plan.clone());
+        }
         payment
     }
 
@@ -146,7 +168,7 @@ impl Balance {
     fn renew(&mut self, epoch: u64, debt: u64) {
         self.carried.pass_on(self.epoch, debt);
         (self.epoch, self.taken, self.debt) = (epoch, debt, debt.saturating_sub(self.limit));
-        (self.sources, self.before_reset) = (Sources::of_debt(debt), Sources::default());
+        (self.sources, self.before_reset, self.billed_plan) = (Sources::of_debt(debt), Sources::default(), None);
     }
 
     /// Takes units off the count, and returns the sources that are free then. They first lower its debt, and `pop`

@@ -1,6 +1,6 @@
 //! What a quota takes and gives back. Each change is a step, which its balance follows and its journal keeps.
 
-use super::balance::{Balance, Change, Revocation, Step};
+use super::balance::{Balance, BilledPlan, Change, Revocation, Step};
 use super::sources::{Source, Sources};
 use super::{Quota, Tally, tally::settled_by};
 use crate::faults::{self, Fault};
@@ -68,8 +68,8 @@ impl Quota {
         if cost == 0 {
             return;
         }
-        if let Some(Tally { count, .. }) = self.begin_tally() {
-            (count.limit, count.charged) = (limit, count.charged.saturating_add(cost));
+        if let Some(Tally { count, .. }) = self.begin_tally(limit) {
+            count.charged = count.charged.saturating_add(cost);
         }
         self.book(self.step(limit, Change::Charge(cost)));
     }
@@ -80,14 +80,14 @@ impl Quota {
     /// debt is paid at this point when the estimate comes back.
     pub(super) fn pay_debt(&mut self, limit: u64) -> bool {
         let step = self.step(limit, Change::Charge(0));
-        if self.debt(limit).min(self.left_beyond()) > 0 {
-            let Some(tally) = self.begin_tally() else { return false };
-            tally.count.limit = limit;
-        } else if step.epoch == self.last_epoch() || !self.may_reveal_debt() {
-            return false;
+        let is_needed = match self.debt(limit).min(self.left_beyond()) {
+            0 => step.epoch != self.last_epoch() && self.may_reveal_debt(),
+            _ => self.begin_tally(limit).is_some(),
+        };
+        if is_needed {
+            self.book(step);
         }
-        self.book(step);
-        true
+        is_needed
     }
 
     /// Adds prepaid units, which first pay a debt.
@@ -117,9 +117,17 @@ impl Quota {
 
     /// Returns the step that this change would be now.
     pub(super) fn step(&self, limit: u64, change: Change) -> Step {
-        let (epoch, open_until) = (self.epoch, ShardTime::ZERO);
-        let (overage_cap, date_ms) = (self.read.overage_cap, self.read.date_ms);
-        let mut step = Step { epoch, change, limit, overage_cap, date_ms, open_until, fixed_payment: None };
+        let mut step = Step {
+            epoch: self.epoch,
+            had_cost: matches!(change, Change::Charge(1..)),
+            change,
+            limit,
+            overage_cap: self.read.overage_cap,
+            date_ms: self.read.date_ms,
+            open_until: ShardTime::ZERO,
+            fixed_payment: None,
+            plan: BilledPlan { name: self.plan.clone(), limit },
+        };
         if !self.lacks_journal() {
             step.epoch = self.books.prepaid.journal.shared_epoch(&step).unwrap_or(self.next_epoch());
         }
@@ -170,17 +178,19 @@ impl Quota {
             credits: self.books.credits.clone(),
             sources: present.map_or_else(|| Sources::of_debt(self.taken), |tally| tally.sources.clone()),
             before_reset: present.map(|tally| tally.before_reset.clone()).unwrap_or_default(),
+            billed_plan: present.map(Tally::billed_plan),
         }
     }
 
     pub(super) fn set_balance(&mut self, balance: Balance) {
-        let Balance { epoch, taken, debt, carried, credits, sources, before_reset, .. } = balance;
+        let Balance { epoch, taken, debt, carried, credits, sources, before_reset, billed_plan, .. } = balance;
         (self.epoch, self.taken, self.debt, self.books.credits) = (epoch, taken, debt, credits);
         if let Some(history) = &mut self.history {
             history.carried = carried;
         }
         if let Some(tally) = self.books.present() {
             (tally.sources, tally.before_reset) = (sources, before_reset);
+            tally.bill_under(billed_plan);
         }
     }
 
@@ -208,8 +218,8 @@ impl Quota {
         counted.saturating_sub(self.counted())
     }
 
-    /// Returns the tally of the present period, with the key's plan in it. Format 3 has none.
-    pub(super) fn begin_tally(&mut self) -> Option<&mut Tally> {
+    /// Returns the tally of the present period. A new one has the key's plan. Format 3 has none.
+    pub(super) fn begin_tally(&mut self, limit: u64) -> Option<&mut Tally> {
         let (unit, anchor) = self.read.calendar.filter(|_| self.history.is_some())?;
         if self.books.present().is_none() {
             // After a move of the zone to the west, the present period may have its start yet to come.
@@ -217,11 +227,10 @@ impl Quota {
             let bounds = (unit, Period { start_ms, ..self.period }, unit.last_day(anchor, self.period.number));
             let mut tally = Tally::new(self.epoch, bounds, self.taken);
             tally.count.carried_debt = if self.read.bills_roughly() { 0 } else { self.taken };
+            (tally.count.plan, tally.count.limit) = (self.plan.clone(), limit);
             self.books.tallies.push(tally);
         }
-        let tally = self.books.present()?;
-        tally.count.plan.clone_from(&self.plan);
-        Some(tally)
+        self.books.present()
     }
 
     /// Keeps the period of an epoch from becoming final while a check that is admitted now can be refunded.

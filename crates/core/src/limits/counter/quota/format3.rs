@@ -87,9 +87,9 @@ impl Quota {
         self.note_told(self.told, limit);
         self.read.calendar = Some((unit, anchor));
         if charged > 0
-            && let Some(tally) = self.begin_tally()
+            && let Some(tally) = self.begin_tally(limit)
         {
-            (tally.count.charged, tally.count.limit) = (charged, limit);
+            tally.count.charged = charged;
             tally.stay_open_until(settled_by);
         }
     }

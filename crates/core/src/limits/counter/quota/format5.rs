@@ -176,7 +176,12 @@ impl Quota {
 
     pub(super) fn book_in_runs(&mut self, step: Step) {
         match step.change {
-            Change::Charge(cost) => self.charge_in_runs(step.limit, cost),
+            Change::Charge(cost) => {
+                if let Some(tally) = self.begin_tally(step.limit) {
+                    tally.bill_under(Some(step.plan));
+                }
+                self.charge_in_runs(step.limit, cost);
+            }
             Change::Revocation(it) => {
                 let (at, expires_ms, spent) = (self.read.now, it.expires_ms, it.units - it.revoked);
                 let valid = self.credits_by_expiry().iter().find(|(own, _)| *own == expires_ms);

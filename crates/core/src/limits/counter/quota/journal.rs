@@ -1,8 +1,8 @@
 //! The steps of a quota since the oldest charge that may still come back. What comes back lowers the cost of its own
 //! step, and the balance follows the steps again. So the books read as if no estimate had been too high.
 //!
-//! Each step has an epoch of its own, which its claims name. Charges share a step while nothing changes what can pay
-//! for them, so most journals have one step or none.
+//! Each step has an epoch of its own, which its claims name. Charges share a step while nothing changes their plan or
+//! what can pay for them, so most journals have one step or none.
 
 use std::ops::RangeInclusive;
 
@@ -36,7 +36,7 @@ impl Journal {
         let mut expiries = earlier.map(|(expires_ms, _)| expires_ms).chain(bought);
         let is_alike = matches!((&last.change, &next.change), (Change::Charge(_), Change::Charge(_)))
             && last.fixed_payment.is_none()
-            && (last.limit, last.overage_cap) == (next.limit, next.overage_cap)
+            && (&last.plan, last.overage_cap) == (&next.plan, next.overage_cap)
             && expiries.all(|expires_ms| (expires_ms > last.date_ms) == (expires_ms > next.date_ms));
         is_alike.then_some(last.epoch)
     }
@@ -46,7 +46,9 @@ impl Journal {
         self.start.get_or_insert_with(|| Box::new(before));
         self.last_epoch = step.epoch;
         match (self.steps.last_mut().filter(|last| last.epoch == step.epoch), &step.change) {
-            (Some(Step { change: Change::Charge(sum), .. }), Change::Charge(cost)) => *sum = sum.saturating_add(*cost),
+            (Some(Step { change: Change::Charge(sum), had_cost, .. }), Change::Charge(cost)) => {
+                (*sum, *had_cost) = (sum.saturating_add(*cost), *had_cost || step.had_cost);
+            }
             _ => self.steps.push(step),
         }
         if self.steps.len() > JOURNAL_STEPS_MAX {
@@ -73,6 +75,9 @@ impl Journal {
         let (later, joined) = (self.steps.remove(second), &mut self.steps[first]);
         joined.change = Change::Charge(cost.saturating_add(later_cost));
         (joined.limit, joined.open_until) = (joined.limit.max(later.limit), joined.open_until.max(later.open_until));
+        if later.fixed_payment.as_ref().is_some_and(|payment| later.is_billed(payment)) {
+            (joined.plan, joined.had_cost) = (later.plan, joined.had_cost || later.had_cost);
+        }
         joined.fixed_payment.get_or_insert_default().merge(later.fixed_payment.unwrap_or_default());
         self.steps[first..second].iter_mut().for_each(|step| step.epoch = epoch);
         self.steps[first..second].rotate_left(1);
@@ -194,6 +199,7 @@ impl Quota {
             let (before, is_renewal) = (step.change.clone(), matches!(step.change, Change::Renewal { .. }));
             if let Some(ended) = self.books.tally_of(balance.epoch).filter(|_| is_renewal) {
                 (ended.sources, ended.before_reset) = (balance.sources.clone(), balance.before_reset.clone());
+                ended.bill_under(balance.billed_plan.clone());
             }
             balance.follow(step);
             if let Some(Tally { count, .. }) = self.books.tally_of(step.epoch).filter(|_| is_renewal) {
@@ -216,9 +222,9 @@ impl Quota {
         let (epoch, limit) = (self.last_epoch(), self.read.limit);
         if self.books.present().is_none()
             && sum(|source| !source.is_allowance()) > 0
-            && let Some(tally) = self.begin_tally()
+            && let Some(tally) = self.begin_tally(limit)
         {
-            (tally.epoch, tally.count.limit, tally.count.carried_debt) = (epoch, limit, sum(Source::is_any));
+            (tally.epoch, tally.count.carried_debt) = (epoch, sum(Source::is_any));
         }
     }
 

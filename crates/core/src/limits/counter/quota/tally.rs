@@ -3,6 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::balance::BilledPlan;
 use super::format5::Runs;
 use super::sources::{Source, Sources};
 use crate::faults::{self, Fault};
@@ -83,6 +84,17 @@ impl Tally {
         let sum =
             |is_meant: fn(Source) -> bool| self.sources.sum(is_meant).saturating_add(self.before_reset.sum(is_meant));
         PeriodCount { prepaid: sum(Source::is_credits), overage: sum(Source::is_overage), ..self.count.clone() }
+    }
+
+    pub(super) fn billed_plan(&self) -> BilledPlan {
+        BilledPlan { name: self.count.plan.clone(), limit: self.count.limit }
+    }
+
+    /// Without a plan, it keeps its own.
+    pub(super) fn bill_under(&mut self, plan: Option<BilledPlan>) {
+        if let Some(BilledPlan { name, limit }) = plan {
+            (self.count.plan, self.count.limit) = (name, limit);
+        }
     }
 
     pub(crate) fn end_ms(&self) -> u64 {
