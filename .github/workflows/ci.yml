@@ -23,3 +23,6 @@ jobs:
           fetch-depth: 0
           persist-credentials: false
       - run: chown -R root . && .ci/run
+        env:
+          # A release is tested with full optimisation.
+          ONCEWARD_LIGHT_BUILD: ${{ github.ref_type == 'tag' && '0' || '1' }}

@@ -11,6 +11,11 @@ BUILD=debug
 DEBUG=(--locked --workspace --features "onceward-simulation/faults,onceward-client/axum,onceward-client/testing")
 # The simulation needs a tokio whose clock can be stopped.
 RELEASE=(--release --locked --workspace --exclude onceward-simulation)
+case ${ONCEWARD_LIGHT_BUILD:-0} in
+  0) ;;
+  1) DEBUG+=(--config "$ROOT/.config/light-build.toml") RELEASE+=(--config "$ROOT/.config/light-build.toml") ;;
+  *) die "ONCEWARD_LIGHT_BUILD must be 0 or 1" ;;
+esac
 
 # choose_build ARGUMENT…: sets BUILD to release if --release is among them, and ARGUMENTS to the others.
 choose_build() {
@@ -30,6 +35,7 @@ compiled_rocksdb() {
   local build library
   for build in "${@:2}"; do
     for library in "$CARGO_TARGET_DIR/$build"/build/librocksdb-sys-*/out/librocksdb.a; do
+      [[ ${ONCEWARD_LIGHT_BUILD:-0} == 1 || ! -e ${library%/*}/light ]] || continue
       # Cargo writes the file `output` when the build script has succeeded.
       if grep -qsF "librocksdb-sys-$(rocksdb_crate "$1")" "${library%/out/*}/output"; then
         dirname "$library"

@@ -308,7 +308,8 @@ fn run_in_checkout(programs: &[&str], is_chosen: impl Fn(&String) -> bool) {
 fn run_script_in_checkout(script: &str) {
     let dir = tempfile::tempdir().unwrap();
     let Some(mut shell) = isolated(dir.path()) else { return skip(NO_NAMESPACES) };
-    for name in ["HOME", "CARGO_TARGET_DIR", "CARGO_HOME", "RUSTUP_HOME", "RUSTFLAGS", "ROCKSDB_COMPILE", "CI"] {
+    let build_settings = ["RUSTFLAGS", "ROCKSDB_COMPILE", "ONCEWARD_LIGHT_BUILD", "CI"];
+    for name in ["HOME", "CARGO_TARGET_DIR", "CARGO_HOME", "RUSTUP_HOME"].into_iter().chain(build_settings) {
         shell.envs(env::var_os(name).map(|value| (name, value)));
     }
     for (name, ours) in APP_PACKAGES {
