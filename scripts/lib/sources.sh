@@ -16,13 +16,19 @@ copy_sources() {
   list_sources | xargs -0 cp --parents --update --preserve=timestamps --target-directory "$SOURCES" 2>/dev/null || true
 }
 
+# Says whether the file compiles to the same code as the last clone's. One that asks for its package's path does not,
+# and cargo doesn't notice that this path has changed.
+compiles_the_same() {
+  cmp -s "$1" "$SOURCES/$1" && { [[ $1 != *.rs ]] || ! grep -q CARGO_MANIFEST_ "$1"; }
+}
+
 # If another clone was built last, gives the files here the times that they would have if that one had been edited.
 date_sources() {
   local file last
   last=$(cat "$SOURCES/.clone" 2>/dev/null) || true
   if [ "${last:-$PWD}" != "$PWD" ]; then
     while IFS= read -rd '' file; do
-      if cmp -s "$file" "$SOURCES/$file"; then touch -r "$SOURCES/$file" "$file"; else touch -c "$file"; fi
+      if compiles_the_same "$file"; then touch -r "$SOURCES/$file" "$file"; else touch -c "$file"; fi
     done < <(list_sources)
   fi
   copy_sources

@@ -86,9 +86,7 @@ mod tests {
     /// A list of crates would hide the log lines of a crate that somebody forgot to add.
     #[test]
     fn every_crate_of_ours_is_heard_at_the_level_that_is_set() {
-        let manifest = concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.toml");
-        let manifest = std::fs::read_to_string(manifest).unwrap();
-        let ours = manifest
+        let ours = include_str!("../Cargo.toml")
             .lines()
             .filter_map(|line| line.split(['.', ' ']).next())
             .filter(|name| name.starts_with("onceward-"));

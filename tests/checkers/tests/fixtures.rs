@@ -300,10 +300,7 @@ fn every_fixture_is_listed() {
 
 #[test]
 fn a_saturated_machine_makes_a_missed_time_inconclusive_and_excuses_nothing_else() {
-    let read = |name: &str| {
-        let file = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/fixtures/{name}.broken.jsonl"));
-        History::read(fs::read(file).unwrap().as_slice()).unwrap()
-    };
+    let read = |name: &str| History::read(text(name, "broken").as_bytes()).unwrap();
     let is_excused = |history: History, until_us| {
         let verdicts =
             onceward_checkers::judge(&History { saturations: vec![Saturation { from_us: 0, until_us }], ..history });

@@ -4,29 +4,47 @@ use std::{fs, path::Path, process::Command};
 
 use crate::docs::ROOT;
 
-fn clone(dir: &Path, word: &str) {
+/// Makes a clone whose program prints the value of this Rust expression.
+fn clone(dir: &Path, expression: &str) {
     fs::create_dir_all(dir.join("crates")).unwrap();
     let manifest = "[package]\nname = 'word'\nedition = '2024'\n[[bin]]\nname = 'word'\npath = 'crates/main.rs'\n";
     fs::write(dir.join("Cargo.toml"), manifest).unwrap();
-    fs::write(dir.join("crates/main.rs"), format!("fn main() {{ print!({word:?}) }}")).unwrap();
+    fs::write(dir.join("crates/main.rs"), format!(r#"fn main() {{ print!("{{}}", {expression}) }}"#)).unwrap();
+}
+
+/// Returns what the clone's program prints, and whether cargo compiled it. The target directory is beside the clone.
+fn run(clone: &Path) -> (String, bool) {
+    let mut shell = Command::new("bash");
+    shell.args(["-c", r#". "$0/scripts/lib.sh" && date_sources && cargo run --offline"#, ROOT]);
+    let output = shell.env("CARGO_TARGET_DIR", clone.with_file_name("target")).current_dir(clone).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    (String::from_utf8(output.stdout).unwrap(), String::from_utf8_lossy(&output.stderr).contains("Compiling"))
 }
 
 #[test]
 fn each_clone_gets_its_own_program_and_an_equal_one_compiles_nothing() {
     let dir = tempfile::tempdir().unwrap();
-    let run = |name: &str| {
-        let mut shell = Command::new("bash");
-        shell.args(["-c", r#". "$0/scripts/lib.sh" && date_sources && cargo run --offline"#, ROOT]);
-        shell.env("CARGO_TARGET_DIR", dir.path().join("target")).current_dir(dir.path().join(name));
-        let output = shell.output().unwrap();
-        assert!(output.status.success(), "{output:?}");
-        (String::from_utf8(output.stdout).unwrap(), String::from_utf8_lossy(&output.stderr).contains("Compiling"))
-    };
-    clone(&dir.path().join("older"), "old");
-    clone(&dir.path().join("newer"), "new");
-    assert_eq!(run("newer"), ("new".to_owned(), true));
-    assert_eq!(run("older"), ("old".to_owned(), true));
-    clone(&dir.path().join("equal one"), "old");
-    assert_eq!(run("equal one"), ("old".to_owned(), false));
-    assert_eq!(run("newer"), ("new".to_owned(), true));
+    let [older, newer, equal] = ["older", "newer", "equal one"].map(|name| dir.path().join(name));
+    clone(&older, r#""old""#);
+    clone(&newer, r#""new""#);
+    assert_eq!(run(&newer), ("new".to_owned(), true));
+    assert_eq!(run(&older), ("old".to_owned(), true));
+    clone(&equal, r#""old""#);
+    assert_eq!(run(&equal), ("old".to_owned(), false));
+    assert_eq!(run(&newer), ("new".to_owned(), true));
+}
+
+#[test]
+fn a_program_that_holds_the_path_of_its_clone_is_compiled_for_each_one() {
+    for variable in ["CARGO_MANIFEST_DIR", "CARGO_MANIFEST_PATH"] {
+        let dir = tempfile::tempdir().unwrap();
+        let [first, second] = ["first", "second one"].map(|name| dir.path().canonicalize().unwrap().join(name));
+        clone(&first, &format!("env!({variable:?})"));
+        clone(&second, &format!("env!({variable:?})"));
+        for clone in [&first, &second, &first] {
+            let (path, _) = run(clone);
+            assert!(Path::new(&path).starts_with(clone), "the program of {clone:?} has the {variable} {path}");
+            assert_eq!(run(clone), (path, false));
+        }
+    }
 }

@@ -19,5 +19,5 @@ fn files_that_ask(folder: &Path) -> Vec<String> {
 
 #[test]
 fn only_the_files_of_former_formats_ask_for_a_capability() {
-    assert_eq!(files_that_ask(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src")), [""; 0]);
+    assert_eq!(files_that_ask(Path::new("src")), [""; 0]);
 }
