@@ -97,9 +97,7 @@ in_build() (
       [ "$1" = release ] || warn "with micromamba, mamba or conda, this build can download it instead"
     fi
   fi
-  date_sources
-  trap copy_sources EXIT
-  "${@:2}"
+  in_turn "${@:2}"
 )
 
 # build PROGRAM…: builds these programs in $CARGO_TARGET_DIR/$BUILD.

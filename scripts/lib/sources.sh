@@ -16,21 +16,30 @@ copy_sources() {
   list_sources | xargs -0 cp --parents --update --preserve=timestamps --target-directory "$SOURCES" 2>/dev/null || true
 }
 
-# Says whether the file compiles to the same code as the last clone's. One that asks for its package's path does not,
-# and cargo doesn't notice that this path has changed.
+# Says whether the file compiles to the same code as the last clone's. A file that names CARGO_MANIFEST_DIR or
+# CARGO_MANIFEST_PATH counts as changed, because cargo doesn't compile again when only these change.
 compiles_the_same() {
   cmp -s "$1" "$SOURCES/$1" && { [[ $1 != *.rs ]] || ! grep -q CARGO_MANIFEST_ "$1"; }
 }
 
 # If another clone was built last, gives the files here the times that they would have if that one had been edited.
 date_sources() {
-  local file last
+  local file last clone
+  # The inode tells apart clones that have had the same path.
+  clone=$(stat -c '%i %n' "$(pwd -P)")
   last=$(cat "$SOURCES/.clone" 2>/dev/null) || true
-  if [ "${last:-$PWD}" != "$PWD" ]; then
+  if [ "${last:-$clone}" != "$clone" ]; then
     while IFS= read -rd '' file; do
       if compiles_the_same "$file"; then touch -r "$SOURCES/$file" "$file"; else touch -c "$file"; fi
     done < <(list_sources)
   fi
   copy_sources
-  [ "$last" = "$PWD" ] || say "$PWD" >"$SOURCES/.clone"
+  [ "$last" = "$clone" ] || say "$clone" >"$SOURCES/.clone"
 }
+
+# in_turn COMMAND…: runs a command that compiles this clone. Files that are edited meanwhile are recorded too.
+in_turn() (
+  date_sources
+  trap copy_sources EXIT
+  "$@"
+)

@@ -1,6 +1,6 @@
 //! Clones that share the target directory of the scripts.
 
-use std::{fs, path::Path, process::Command};
+use std::{fs, os::unix::fs::symlink, path::Path, process::Command};
 
 use crate::docs::ROOT;
 
@@ -15,8 +15,8 @@ fn clone(dir: &Path, expression: &str) {
 /// Returns what the clone's program prints, and whether cargo compiled it. The target directory is beside the clone.
 fn run(clone: &Path) -> (String, bool) {
     let mut shell = Command::new("bash");
-    shell.args(["-c", r#". "$0/scripts/lib.sh" && date_sources && cargo run --offline"#, ROOT]);
-    let output = shell.env("CARGO_TARGET_DIR", clone.with_file_name("target")).current_dir(clone).output().unwrap();
+    shell.args(["-c", r#". "$0/scripts/lib.sh" && cd "$1" && in_turn cargo run --offline"#, ROOT]).arg(clone);
+    let output = shell.env("CARGO_TARGET_DIR", clone.with_file_name("target")).output().unwrap();
     assert!(output.status.success(), "{output:?}");
     (String::from_utf8(output.stdout).unwrap(), String::from_utf8_lossy(&output.stderr).contains("Compiling"))
 }
@@ -47,4 +47,22 @@ fn a_program_that_holds_the_path_of_its_clone_is_compiled_for_each_one() {
             assert_eq!(run(clone), (path, false));
         }
     }
+}
+
+#[test]
+fn a_clone_that_takes_the_place_of_another_gets_its_own_program() {
+    let dir = tempfile::tempdir().unwrap();
+    let [first, linked, moved, link] = ["first", "linked", "moved", "link"].map(|name| dir.path().join(name));
+    for dir in [&first, &linked, &moved] {
+        clone(dir, &format!("{:?}", dir.file_name().unwrap()));
+    }
+    for name in ["first", "linked"] {
+        symlink(name, &link).unwrap();
+        assert_eq!(run(&link).0, name);
+        fs::remove_file(&link).unwrap();
+    }
+    assert_eq!(run(&first).0, "first");
+    fs::remove_dir_all(&first).unwrap();
+    fs::rename(&moved, &first).unwrap();
+    assert_eq!(run(&first).0, "moved");
 }
