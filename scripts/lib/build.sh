@@ -97,7 +97,7 @@ in_build() (
       [ "$1" = release ] || warn "with micromamba, mamba or conda, this build can download it instead"
     fi
   fi
-  in_turn "${@:2}"
+  with_sources "${@:2}"
 )
 
 # build PROGRAM…: builds these programs in $CARGO_TARGET_DIR/$BUILD.

@@ -2,7 +2,7 @@
 # Lets several clones take turns at one target directory. Cargo compiles only what is newer than its last build, so an
 # older clone would get the other one's program, and a new one would compile everything.
 
-# This has the files that cargo saw last, with their times. Its file .clone says where they were.
+# This has the files that cargo saw last, with their times. Its file .clone says which clone they came from.
 SOURCES="$CARGO_TARGET_DIR/sources"
 
 list_sources() {
@@ -25,8 +25,8 @@ compiles_the_same() {
 # If another clone was built last, gives the files here the times that they would have if that one had been edited.
 date_sources() {
   local file last clone
-  # The inode tells apart clones that have had the same path.
-  clone=$(stat -c '%i %n' "$(pwd -P)")
+  # The inode and its time of birth tell apart clones that have had the same path.
+  clone=$(stat -c '%i %.9W %n' "$(pwd -P)")
   last=$(cat "$SOURCES/.clone" 2>/dev/null) || true
   if [ "${last:-$clone}" != "$clone" ]; then
     while IFS= read -rd '' file; do
@@ -37,8 +37,9 @@ date_sources() {
   [ "$last" = "$clone" ] || say "$clone" >"$SOURCES/.clone"
 }
 
-# in_turn COMMAND…: runs a command that compiles this clone. Files that are edited meanwhile are recorded too.
-in_turn() (
+# with_sources COMMAND…: sets the files' times, and runs a command that compiles them. It copies them to $SOURCES
+# again afterwards, because they may have been edited meanwhile.
+with_sources() (
   date_sources
   trap copy_sources EXIT
   "$@"

@@ -14,8 +14,14 @@ fn clone(dir: &Path, expression: &str) {
 
 /// Returns what the clone's program prints, and whether cargo compiled it. The target directory is beside the clone.
 fn run(clone: &Path) -> (String, bool) {
+    run_after("true", clone)
+}
+
+/// Like [`run`], with a shell command between the script's start and cargo's.
+fn run_after(command: &str, clone: &Path) -> (String, bool) {
+    let script = r#". "$0/scripts/lib.sh" && cd "$1" && with_sources sh -c "$2 && cargo run --offline""#;
     let mut shell = Command::new("bash");
-    shell.args(["-c", r#". "$0/scripts/lib.sh" && cd "$1" && in_turn cargo run --offline"#, ROOT]).arg(clone);
+    shell.args(["-c", script, ROOT]).arg(clone).arg(command);
     let output = shell.env("CARGO_TARGET_DIR", clone.with_file_name("target")).output().unwrap();
     assert!(output.status.success(), "{output:?}");
     (String::from_utf8(output.stdout).unwrap(), String::from_utf8_lossy(&output.stderr).contains("Compiling"))
@@ -62,7 +68,22 @@ fn a_clone_that_takes_the_place_of_another_gets_its_own_program() {
         fs::remove_file(&link).unwrap();
     }
     assert_eq!(run(&first).0, "first");
+    // A file system may give the copy the inode of the directory that was removed.
+    fs::remove_dir_all(&first).unwrap();
+    assert!(Command::new("cp").arg("-a").args([&linked, &first]).status().unwrap().success());
+    assert_eq!(run(&first).0, "linked");
     fs::remove_dir_all(&first).unwrap();
     fs::rename(&moved, &first).unwrap();
     assert_eq!(run(&first).0, "moved");
+}
+
+#[test]
+fn an_edit_during_a_build_stays_out_of_other_clones() {
+    let dir = tempfile::tempdir().unwrap();
+    let [edited, other] = ["edited", "other"].map(|name| dir.path().join(name));
+    clone(&edited, r#""old""#);
+    clone(&other, r#""old""#);
+    assert_eq!(run(&edited).0, "old");
+    assert_eq!(run_after("sed -i s/old/new/ crates/main.rs", &edited).0, "new");
+    assert_eq!(run(&other).0, "old");
 }
