@@ -23,22 +23,22 @@ compiles_the_same() {
 }
 
 # If another clone was built last, gives the files here the times that they would have if that one had been edited.
+# It does the same for a file that was replaced by an older one.
 date_sources() {
   local file last clone
-  # The inode and its time of birth tell apart clones that have had the same path.
-  clone=$(stat -c '%i %.9W %n' "$(pwd -P)")
+  # The inode and its birth time tell apart clones that have had the same path.
+  clone=$(LC_ALL=C stat -c '%i %.9W %n' "$(pwd -P)")
   last=$(cat "$SOURCES/.clone" 2>/dev/null) || true
-  if [ "${last:-$clone}" != "$clone" ]; then
-    while IFS= read -rd '' file; do
-      if compiles_the_same "$file"; then touch -r "$SOURCES/$file" "$file"; else touch -c "$file"; fi
-    done < <(list_sources)
-  fi
+  while IFS= read -rd '' file; do
+    [[ ${last:-$clone} != "$clone" || $file -ot $SOURCES/$file ]] || continue
+    if compiles_the_same "$file"; then touch -r "$SOURCES/$file" "$file"; else touch -c "$file"; fi
+  done < <(list_sources)
   copy_sources
   [ "$last" = "$clone" ] || say "$clone" >"$SOURCES/.clone"
 }
 
 # with_sources COMMAND…: sets the files' times, and runs a command that compiles them. It copies them to $SOURCES
-# again afterwards, because they may have been edited meanwhile.
+# before and after, because they may be edited meanwhile.
 with_sources() (
   date_sources
   trap copy_sources EXIT

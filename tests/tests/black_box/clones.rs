@@ -75,6 +75,9 @@ fn a_clone_that_takes_the_place_of_another_gets_its_own_program() {
     fs::remove_dir_all(&first).unwrap();
     fs::rename(&moved, &first).unwrap();
     assert_eq!(run(&first).0, "moved");
+    // Here only the files are replaced.
+    assert!(Command::new("cp").arg("-aT").args([&linked, &first]).status().unwrap().success());
+    assert_eq!(run(&first).0, "linked");
 }
 
 #[test]
