@@ -182,6 +182,12 @@ impl Pattern {
         (single(self), self.is_open) == (single(other), other.is_open)
     }
 
+    /// Returns whether both differ at most in case, in a final slash and in the names of wildcards.
+    pub fn is_spelling_of(&self, other: &Pattern) -> bool {
+        (self.segments.len(), self.is_open) == (other.segments.len(), other.is_open)
+            && (0..self.segments.len()).all(|at| self.literal(at) == other.literal(at))
+    }
+
     /// Returns whether it fits some of the paths that `other` fits, and no others.
     pub fn is_part_of(&self, other: &Pattern) -> bool {
         other.covers(self) && !self.covers(other)

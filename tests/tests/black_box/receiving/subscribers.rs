@@ -117,7 +117,7 @@ async fn a_waiting_event_is_signed_only_for_its_own_handler_whatever_the_edits()
         });
         routes.collect::<Value>()
     };
-    let cases: [(&[&str], _); 11] = [
+    let cases: [(&[&str], _); 17] = [
         (&["/h/{n}* S", "/h/t T; /h/d* S>D"], None),
         (&["/h/{n}* S", "/h/t T; /h/{n}* S"], None),
         (&["/h/{n}* S,D", "/h/t T; /h/{n}* D"], None),
@@ -125,10 +125,17 @@ async fn a_waiting_event_is_signed_only_for_its_own_handler_whatever_the_edits()
         (&["/h/{n}* S", "/v/t T; /v/{n}* D"], None),
         (&["/h/t* S,D", "/h/t* D; /t S", "/h/t* D>N; /t S"], None),
         (&["/h/t* S,D", "/h/t* S,D; /t S", "/h/t* D; /t T"], None),
+        (&["/h/{n}* S,D", "/h/{id}* D; /t S"], None),
+        (&["/h/{n}* S,D", "/{n}/t* D"], None),
         (&["/h/{n}* S", "/v/t S; /v/{n}* D"], Some(("/v/t", "S"))),
         (&["/h/t* S>N", "/h/t* N", "/v* N; /h/t T"], Some(("/v", "N"))),
         (&["/h/t* S,N; /b S", "/h/t* N; /b S"], Some(("/h/t", "N"))),
         (&["/h/t* S,D", "/h/t* D; /t S", "/h/t* S>N; /t S"], Some(("/h/t", "N"))),
+        // Another spelling of a path is no move.
+        (&["/h/{n}* S,D", "/h/{n}* N,D", "/H/{n}/* N,D"], Some(("/H/t/", "N"))),
+        (&["/h/{n}* S,D", "/h/{id}* S,D", "/h/{id}* N,D"], Some(("/h/t", "N"))),
+        (&["/h/t* S,D", "/h/t/* N,D"], Some(("/h/t/", "N"))),
+        (&["/h/t* S,N; /b/{n} S", "/h/t* N; /b/{id} S"], Some(("/h/t", "N"))),
     ];
     app.behave_by_default(Behaviour::Answer(500));
     for (case, (writes, expected)) in cases.into_iter().enumerate() {

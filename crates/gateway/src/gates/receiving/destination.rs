@@ -57,10 +57,12 @@ impl<'g> Destination<'g> {
             // A secret that the route lacks may be another handler's, and not a rotated one.
             let has_one_handler = match then {
                 Some(then) => {
+                    let is_in_place =
+                        before_edit.is_none() || at_path.is_some() && heir.path.is_spelling_of(&then.path);
                     let has_only_moved = then.secrets.len() == 1
                         && respelled.is_some()
                         && (!then.path.has_wildcards() || heir.path.has_wildcards_of(&then.path));
-                    (before_edit.is_none() || has_only_moved)
+                    (is_in_place || has_only_moved)
                         && at_path.into_iter().chain([(route, spec)]).all(|(other, _)| other.path == heir.path)
                         && !then.verified_by.iter().any(|secret| spec.succession.split_off.contains(secret))
                 }
