@@ -99,18 +99,13 @@ fn at<'r>(routes: &'r [Receiving], path: &Pattern) -> Option<&'r Receiving> {
 }
 
 impl Write {
-    /// Returns the stored route with this path, or else one whose path the write only spells differently.
-    fn stored_at(&self, path: &Pattern) -> Option<&Receiving> {
-        let is_respelled = |it: &&Receiving| it.path.is_spelling_of(path) && at(&self.written, &it.path).is_none();
-        at(&self.stored, path).or_else(|| self.stored.iter().find(is_respelled))
-    }
-
     /// Returns the stored routes with this one's path or inbox, those that were merged into it, and the one that it is
     /// split off from.
     fn formers(&self, own: &Receiving) -> impl Iterator<Item = &Receiving> {
         let is_new = at(&self.stored, &own.path).is_none();
         self.stored.iter().filter(move |Receiving { path, spec, .. }| {
-            let is_merged = at(&self.written, path).is_none() && own.path.covers(path);
+            let takes_over = own.path.covers(path) || is_new && own.path.is_spelling_of(path);
+            let is_merged = at(&self.written, path).is_none() && takes_over;
             *path == own.path || spec.inbox == own.spec.inbox || is_merged || is_new && path.covers(&own.path)
         })
     }
@@ -134,7 +129,7 @@ impl Write {
         let is_taken = |secret: &&u32| {
             let has_it = |route: &Receiving| route.secrets.present.contains(secret);
             let mut others = self.written.iter().filter(|other| other.path != own.path);
-            others.any(|other| has_it(other) && !self.stored_at(&other.path).is_some_and(has_it))
+            others.any(|other| has_it(other) && !at(&self.stored, &other.path).is_some_and(has_it))
         };
         let taken = self.formers(own).flat_map(|former| &former.secrets.present).filter(is_taken);
         let earlier = self.formers(own).flat_map(|former| &former.spec.succession.split_off);
