@@ -117,7 +117,7 @@ async fn a_waiting_event_is_signed_only_for_its_own_handler_whatever_the_edits()
         });
         routes.collect::<Value>()
     };
-    let cases: [(&[&str], _); 19] = [
+    let cases: [(&[&str], _); 20] = [
         (&["/h/{n}* S", "/h/t T; /h/d* S>D"], None),
         (&["/h/{n}* S", "/h/t T; /h/{n}* S"], None),
         (&["/h/{n}* S,D", "/h/t T; /h/{n}* D"], None),
@@ -127,6 +127,7 @@ async fn a_waiting_event_is_signed_only_for_its_own_handler_whatever_the_edits()
         (&["/h/t* S,D", "/h/t* S,D; /t S", "/h/t* D; /t T"], None),
         (&["/h/{n}* S,D", "/h/{id}* D; /t S"], None),
         (&["/h/{n}* S,D", "/{n}/t* D"], None),
+        (&["/h/{n}* S,D", "/h/{id}* D; /t T"], None),
         (&["/h/t* S", "/H/t* D; /h/t/ S"], None),
         (&["/h/t* S,D; /b S", "/h/t* D; /B S; /b/ S"], None),
         (&["/h/{n}* S", "/v/t S; /v/{n}* D"], Some(("/v/t", "S"))),
@@ -166,15 +167,14 @@ async fn a_waiting_event_is_signed_only_for_its_own_handler_whatever_the_edits()
 async fn at_format_5_an_event_follows_a_rename_with_a_rotation_and_no_split() {
     let (mut cluster, app) = (builder().set("node.max_format", 5).start().await, Receiver::start().await);
     app.behave_by_default(Behaviour::Answer(500));
-    let split = |path, secrets: &[&str]| route(path, json!({ "inbox": "split", "secrets": secrets }));
-    let with = |path, secrets: &[&str]| route(path, json!({ "secrets": secrets }));
-    let routes = json!([split("/a/{name}", &["whsec_moved", OTHER]), with("/b/{name}", &[SECRET, OTHER])]);
+    let with = |path: &str, secrets: &[&str]| route(path, json!({ "inbox": path[1..2], "secrets": secrets }));
+    let routes = json!([with("/a/{name}", &["whsec_moved", OTHER]), with("/b/{name}", &[SECRET, OTHER])]);
     put_routes(&cluster, &app, routes).await.expect_status(201);
     for (path, secret) in [("/a/t", "whsec_moved"), ("/b/t", SECRET)] {
         send(&cluster.gates()[0], path, secret, event("1")).await.expect_status(200);
     }
-    let id = inbox(&cluster.api(1), "split").await["app_id"].take();
-    let routes = json!([split("/a/{id}", &[OTHER]), with("/t", &["whsec_moved"]), with("/b/{id}", &[NEW, OTHER])]);
+    let id = inbox(&cluster.api(1), "a").await["app_id"].take();
+    let routes = json!([with("/a/{id}", &[NEW]), with("/t", &["whsec_moved"]), with("/b/{id}", &[NEW, OTHER])]);
     put_routes(&cluster, &app, routes).await.expect_status(200);
     cluster.kill_all();
     cluster.start_all();
@@ -182,7 +182,7 @@ async fn at_format_5_an_event_follows_a_rename_with_a_rotation_and_no_split() {
     until("it has the new secret", WAIT_MAX, async || is_signed("/b/t", NEW)).await;
     cluster.wait_ready(1).await;
     says(&cluster, &["message", "attempts", id.as_str().unwrap(), "1"], "both the event's path and its").await;
-    assert!(!is_signed("/a/t", OTHER) && !is_signed("/b/t", OTHER));
+    assert!(!is_signed("/a/t", NEW) && !is_signed("/b/t", OTHER));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -42,18 +42,10 @@ impl<'g> Destination<'g> {
             Some((route, route.receive.as_deref()?))
         };
         let at_path = receiving_at(path);
-        // The route that the event came by, if its pattern is only spelled differently. A default inbox changes its
-        // name with the pattern. If any route still has the event's secret, this may be a split instead.
-        let only_respelled = || {
-            let ((route, spec), former) = (at_path?, &then?.path);
-            let is_default = inbox_of(former.as_str()) == inbox && inbox_of(route.path.as_str()) == spec.inbox.as_str();
-            let is_same = route.path.is_spelling_of(former) && (spec.inbox.as_str() == inbox || is_default);
-            at_path.filter(|_| is_same && !gate.receiving().any(|(_, spec)| has_secret(spec)))
-        };
-        let (heir, spec) =
-            at_path.filter(is_heir).or_else(|| gate.route_of_inbox(inbox)).or_else(only_respelled).ok_or_else(
-                || format!("no route of the gate has the inbox {inbox}, or the event's path and its secret"),
-            )?;
+        let (heir, spec) = at_path
+            .filter(is_heir)
+            .or_else(|| gate.route_of_inbox(inbox))
+            .ok_or_else(|| format!("no route of the gate has the inbox {inbox}, or the event's path and its secret"))?;
         let respelled = heir.path.respell(path, then.map(|then| &then.path));
         let before_edit = then.filter(|then| then.path != heir.path);
 
@@ -65,11 +57,14 @@ impl<'g> Destination<'g> {
             // A secret that the route lacks may be another handler's, and not a rotated one.
             let has_one_handler = match then {
                 Some(then) => {
-                    let is_in_place = before_edit.is_none() || only_respelled().is_some();
+                    // With `paths: exact`, another spelling no longer matches the event, and is a move.
+                    let is_in_place = at_path.is_some() && heir.path.is_spelling_of(&then.path);
+                    let is_rotated = signer.fingerprints.present.iter().any(|secret| !then.secrets.contains(secret))
+                        && !gate.receiving().any(|(_, spec)| has_secret(spec));
                     let has_only_moved = then.secrets.len() == 1
                         && respelled.is_some()
                         && (!then.path.has_wildcards() || heir.path.has_wildcards_of(&then.path));
-                    (is_in_place || has_only_moved)
+                    (before_edit.is_none() || is_in_place && is_rotated || has_only_moved)
                         && at_path.into_iter().chain([(route, spec)]).all(|(other, _)| other.path == heir.path)
                         && !then.verified_by.iter().any(|secret| spec.succession.split_off.contains(secret))
                 }
