@@ -117,7 +117,7 @@ async fn a_waiting_event_is_signed_only_for_its_own_handler_whatever_the_edits()
         });
         routes.collect::<Value>()
     };
-    let cases: [(&[&str], _); 20] = [
+    let cases: [(&[&str], _); 21] = [
         (&["/h/{n}* S", "/h/t T; /h/d* S>D"], None),
         (&["/h/{n}* S", "/h/t T; /h/{n}* S"], None),
         (&["/h/{n}* S,D", "/h/t T; /h/{n}* D"], None),
@@ -128,6 +128,7 @@ async fn a_waiting_event_is_signed_only_for_its_own_handler_whatever_the_edits()
         (&["/h/{n}* S,D", "/h/{id}* D; /t S"], None),
         (&["/h/{n}* S,D", "/{n}/t* D"], None),
         (&["/h/{n}* S,D", "/h/{id}* D; /t T"], None),
+        (&["/h/{n}* S,D", "/h/{id}* D>N; /t T"], None),
         (&["/h/t* S", "/H/t* D; /h/t/ S"], None),
         (&["/h/t* S,D; /b S", "/h/t* D; /B S; /b/ S"], None),
         (&["/h/{n}* S", "/v/t S; /v/{n}* D"], Some(("/v/t", "S"))),
@@ -138,7 +139,7 @@ async fn a_waiting_event_is_signed_only_for_its_own_handler_whatever_the_edits()
         (&["/h/{n}* S,D", "/h/{n}* N,D", "/H/{n}/* N,D"], Some(("/H/t/", "N"))),
         (&["/h/{n}* S,D", "/h/{id}* S,D", "/h/{id}* N,D"], Some(("/h/t", "N"))),
         (&["/h/t* S,D", "/h/t/* N,D"], Some(("/h/t/", "N"))),
-        (&["/h/{n}* S>N", "/H/{id} N"], Some(("/H/t", "N"))),
+        (&["/h/t* S>N; /h/t/ S>D", "/H/t* N,D"], Some(("/H/t", "N"))),
     ];
     app.behave_by_default(Behaviour::Answer(500));
     for (case, (writes, expected)) in cases.into_iter().enumerate() {

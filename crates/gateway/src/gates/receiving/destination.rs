@@ -59,12 +59,14 @@ impl<'g> Destination<'g> {
                 Some(then) => {
                     // With `paths: exact`, another spelling no longer matches the event, and is a move.
                     let is_in_place = at_path.is_some() && heir.path.is_spelling_of(&then.path);
-                    let is_rotated = signer.fingerprints.present.iter().any(|secret| !then.secrets.contains(secret))
+                    let known =
+                        Vec::from_iter(then.secrets.iter().flat_map(|secret| signer.fingerprints.line(*secret)));
+                    let looks_rotated = signer.fingerprints.present.iter().any(|secret| !known.contains(secret))
                         && !gate.receiving().any(|(_, spec)| has_secret(spec));
                     let has_only_moved = then.secrets.len() == 1
                         && respelled.is_some()
                         && (!then.path.has_wildcards() || heir.path.has_wildcards_of(&then.path));
-                    (before_edit.is_none() || is_in_place && is_rotated || has_only_moved)
+                    (before_edit.is_none() || is_in_place && looks_rotated || has_only_moved)
                         && at_path.into_iter().chain([(route, spec)]).all(|(other, _)| other.path == heir.path)
                         && !then.verified_by.iter().any(|secret| spec.succession.split_off.contains(secret))
                 }

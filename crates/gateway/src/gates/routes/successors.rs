@@ -99,14 +99,13 @@ fn at<'r>(routes: &'r [Receiving], path: &Pattern) -> Option<&'r Receiving> {
 }
 
 impl Write {
-    /// Returns the stored routes with this one's path or inbox, those that it has merged or respelled, and the one that
-    /// it is split off from.
+    /// Returns the stored routes with this one's path or inbox, those that were merged into it, and the one that it is
+    /// split off from.
     fn formers(&self, own: &Receiving) -> impl Iterator<Item = &Receiving> {
         let is_new = at(&self.stored, &own.path).is_none();
         self.stored.iter().filter(move |Receiving { path, spec, .. }| {
-            let takes_over = own.path.covers(path) || is_new && own.path.is_spelling_of(path);
-            let is_replaced = at(&self.written, path).is_none() && takes_over;
-            *path == own.path || spec.inbox == own.spec.inbox || is_replaced || is_new && path.covers(&own.path)
+            let is_merged = at(&self.written, path).is_none() && own.path.covers(path);
+            *path == own.path || spec.inbox == own.spec.inbox || is_merged || is_new && path.covers(&own.path)
         })
     }
 
