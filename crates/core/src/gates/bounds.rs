@@ -29,7 +29,7 @@ pub const EVENTS_MAX: usize = 100;
 pub const INBOXES_MAX: usize = 50;
 /// The secrets of such a route. A request is verified with each of them.
 pub const SECRETS_MAX: usize = 8;
-/// The removed secrets whose successors a route remembers. That is enough for two rotations of each secret.
+/// The removed secrets that a route remembers with a successor, and those without. Each secret can be rotated twice.
 pub const RETIRED_MAX: usize = 2 * SECRETS_MAX;
 /// The events of such a route that the upstream gets at once. A dispatcher gives no endpoint more.
 pub const CONCURRENCY_MAX: u32 = 32;

@@ -61,7 +61,9 @@ impl GateSpec {
         if self.receiving().count() > INBOXES_MAX {
             errors.add("routes", format!("may have at most {INBOXES_MAX} entries with receive"));
         }
-        let bytes = codec::encode(self).len();
+        // What routes remember of former secrets has its own bounds, and their owner can't shorten it.
+        let remembered = self.receiving().map(|(_, it)| &it.succession).filter(|it| !it.is_empty());
+        let bytes = codec::encode(self).len() - remembered.map(|it| codec::encode(it).len()).sum::<usize>();
         if bytes > SPEC_BYTES_MAX {
             errors.add("routes", format!("take {bytes} bytes; at most {SPEC_BYTES_MAX} are allowed"));
         }

@@ -171,21 +171,28 @@ impl Pattern {
         Some(format!("/{}", segments.join("/")))
     }
 
-    /// Returns whether it may stand for several handlers.
-    pub fn has_wildcards(&self) -> bool {
-        self.is_open || self.segments.iter().any(|segment| matches!(segment, Segment::Any { .. }))
+    /// Returns whether `other` has a place for each handler that this pattern stands for.
+    pub fn may_move_to(&self, other: &Pattern) -> bool {
+        let is_literal = !self.is_open && self.segments.iter().all(|it| matches!(it, Segment::Literal { .. }));
+        is_literal || self.has_wildcards_of(other)
     }
 
     /// Returns whether both have as many wildcards of each kind, so that they stand for as many handlers.
-    pub fn has_wildcards_of(&self, other: &Pattern) -> bool {
+    fn has_wildcards_of(&self, other: &Pattern) -> bool {
         let single = |it: &Pattern| it.segments.iter().filter(|segment| matches!(segment, Segment::Any { .. })).count();
         (single(self), self.is_open) == (single(other), other.is_open)
     }
 
     /// Returns whether both differ at most in case, in a final slash and in the names of wildcards.
     pub fn is_spelling_of(&self, other: &Pattern) -> bool {
-        (self.segments.len(), self.is_open) == (other.segments.len(), other.is_open)
-            && (0..self.segments.len()).all(|at| self.literal(at) == other.literal(at))
+        self.covers_a_spelling_of(other) && other.covers_a_spelling_of(self)
+    }
+
+    /// Like [`covers`](Self::covers), but regardless of case and a final slash.
+    pub fn covers_a_spelling_of(&self, other: &Pattern) -> bool {
+        let (own, others) = (self.segments.len(), other.segments.len());
+        (if self.is_open { own <= others } else { own == others && !other.is_open })
+            && (0..own).all(|at| self.literal(at).is_none_or(|literal| other.literal(at) == Some(literal)))
     }
 
     /// Returns whether it fits some of the paths that `other` fits, and no others.

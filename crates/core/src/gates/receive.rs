@@ -42,9 +42,10 @@ pub struct Succession {
     pub named: Vec<(usize, usize)>,
     /// The fingerprints of secrets that the route has no more, each with its successor. The last one removed is first.
     pub retired: Vec<(u32, usize)>,
-    /// The fingerprints of secrets that a write has given to another route while this one had them. They may be those
-    /// of another handler, so no other secret signs in their place.
-    pub split_off: Vec<u32>,
+    /// Secrets, each with those that may have replaced it if it is removed without a successor. All are fingerprints.
+    /// The list is empty for a secret that was split off, and may name secrets that have gone to other routes. A secret
+    /// of the route has no entry if any other may replace it.
+    pub substitutes: Vec<(u32, Vec<u32>)>,
 }
 
 impl Succession {

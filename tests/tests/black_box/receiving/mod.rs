@@ -1,6 +1,8 @@
 //! Gates receive webhooks: they verify them, store each once, and hand them to the app until it has them.
 
 mod crashes;
+mod edit_model;
+mod edits;
 mod limits;
 mod model;
 mod secrets;
@@ -50,6 +52,17 @@ async fn put_routes(cluster: &Cluster, app: &Receiver, routes: Value) -> Answer 
     })
     .await;
     known.unwrap()
+}
+
+async fn put_on_all_nodes(cluster: &Cluster, name: &str, gate: &Value) {
+    until("all nodes have the gate", WAIT_MAX, async || {
+        let answer = cluster.api(1).try_json("PUT", &format!("/v1/gates/{name}"), gate).await;
+        answer.is_ok_and(|answer| {
+            assert!(!(400..500).contains(&answer.status), "{answer:?}");
+            matches!(answer.status, 200 | 201)
+        })
+    })
+    .await;
 }
 
 fn event(id: &str) -> Vec<u8> {

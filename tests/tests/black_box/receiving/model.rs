@@ -177,14 +177,7 @@ impl Story {
         };
         let gate =
             json!({ "upstream": self.app.url(""), "hosts": [format!("*.{}.test", self.name)], "routes": routes });
-        until("all nodes have the gate", WAIT_MAX, async || {
-            let answer = cluster.api(1).try_json("PUT", &format!("/v1/gates/{}", self.name), &gate).await;
-            answer.is_ok_and(|answer| {
-                assert!(!(400..500).contains(&answer.status), "{answer:?}");
-                matches!(answer.status, 200 | 201)
-            })
-        })
-        .await;
+        put_on_all_nodes(cluster, &self.name, &gate).await;
     }
 
     /// Returns a new delivery, or a retry or a replay of one.

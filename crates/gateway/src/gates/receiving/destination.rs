@@ -4,8 +4,10 @@ use onceward_core::gates::{GateSpec, ReceiveSpec, RouteSpec};
 use onceward_dispatch::{InboxEvent, Vault};
 use onceward_shard::Gates;
 
-use super::signer::Signer;
-use crate::gates::routes::receive::inbox_of;
+use super::{
+    format5::UnrecordedEdit,
+    signer::{Signer, in_turn},
+};
 
 const NO_SECRET: &str = "no route of the gate has both the event's path and its secret; give that secret to the route \
                          for the path, with a successor if it was rotated";
@@ -32,10 +34,14 @@ impl<'g> Destination<'g> {
         let ((path, query), then) = (event.request.path_and_query(), event.request.route.as_ref());
         let own_secrets =
             |signer: &Signer| then.map(|then| signer.fingerprints.signing_for(&then.verified_by)).unwrap_or_default();
-        let has_secret = |spec| Signer::of(spec, vault, gates).is_ok_and(|signer| !own_secrets(&signer).is_empty());
+        let can_sign = |spec| {
+            let has_substitutes = |signer: &Signer| signer.fingerprints.substitutes(then?)?.pop();
+            Signer::of(spec, vault, gates)
+                .is_ok_and(|it| !own_secrets(&it).is_empty() || has_substitutes(&it).is_some())
+        };
         // The path may have gone to a route for something else, while the inbox has moved with its own.
         let is_heir = |(_, spec): &(&RouteSpec, &'g ReceiveSpec)| {
-            spec.inbox.as_str() == inbox || then.is_none() || has_secret(spec)
+            spec.inbox.as_str() == inbox || then.is_none() || can_sign(spec)
         };
         let receiving_at = |path| {
             let route = gate.find("POST", path).ok()??.route;
@@ -50,33 +56,26 @@ impl<'g> Destination<'g> {
         let before_edit = then.filter(|then| then.path != heir.path);
 
         // Only the route that has the target may sign for it.
-        let (route, spec) = receiving_at(respelled.as_deref().unwrap_or(path)).unwrap_or((heir, spec));
+        let at_target = receiving_at(respelled.as_deref().unwrap_or(path));
+        let (route, spec) = at_target.unwrap_or((heir, spec));
         let signer = Signer::of(spec, vault, gates)?;
         let mut secrets = own_secrets(&signer);
         if secrets.is_empty() {
-            // A secret that the route lacks may be another handler's, and not a rotated one.
-            let has_one_handler = match then {
-                Some(then) => {
-                    // With `paths: exact`, another spelling no longer matches the event, and is a move.
-                    let is_in_place = at_path.is_some() && heir.path.is_spelling_of(&then.path);
-                    let known =
-                        Vec::from_iter(then.secrets.iter().flat_map(|secret| signer.fingerprints.line(*secret)));
-                    let looks_rotated = signer.fingerprints.present.iter().any(|secret| !known.contains(secret))
-                        && !gate.receiving().any(|(_, spec)| has_secret(spec));
-                    let has_only_moved = then.secrets.len() == 1
-                        && respelled.is_some()
-                        && (!then.path.has_wildcards() || heir.path.has_wildcards_of(&then.path));
-                    (before_edit.is_none() || is_in_place && looks_rotated || has_only_moved)
-                        && at_path.into_iter().chain([(route, spec)]).all(|(other, _)| other.path == heir.path)
-                        && !then.verified_by.iter().any(|secret| spec.succession.split_off.contains(secret))
+            let substitutes = match then.and_then(|then| signer.fingerprints.substitutes(then)) {
+                Some(substitutes) if at_target.is_some() || respelled.is_some() => substitutes,
+                Some(_) => Vec::new(),
+                None => UnrecordedEdit {
+                    heir,
+                    at_path: at_path.map(|(route, _)| route),
+                    at_target: respelled.is_some().then_some(route),
+                    is_secret_elsewhere: gate.receiving().any(|(_, spec)| can_sign(spec)),
                 }
-                // Format 4 has not stored the route. It had no wildcard if the inbox is named after the event's path.
-                None => at_path.is_some() || respelled.is_none() || inbox_of(path) == inbox,
+                .substitutes(&event.request, inbox, &signer.fingerprints),
             };
-            if !has_one_handler {
-                return Err(NO_SECRET.to_owned());
-            }
-            secrets = signer.fingerprints.substitutes(then, event.tries);
+            secrets = in_turn(substitutes, event.tries);
+        }
+        if secrets.is_empty() {
+            return Err(NO_SECRET.to_owned());
         }
         let respelled = respelled.map(|path| path + query);
         // After an edit of the path, the event follows. Otherwise the provider's spelling is first.

@@ -3,10 +3,11 @@
 //! - [`scheme`], [`signature`], [`token`]: how providers prove who they are; `presets.json` has the known ones
 //! - [`signer`]: the secrets of a route
 //! - [`event`]: what is stored of a request
-//! - [`subscriber`], [`format5`]: what makes it a duplicate
+//! - [`subscriber`]: what makes it a duplicate
 //! - [`handshake`]: the requests with which providers try a URL
 //! - [`inboxes`]: what a node keeps in memory for each inbox
 //! - [`destination`], [`hand_on`]: the attempts to deliver stored events to the upstream
+//! - [`format5`]: duplicates and edits in former formats
 
 mod destination;
 mod event;

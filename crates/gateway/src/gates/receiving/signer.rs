@@ -27,6 +27,7 @@ pub struct Fingerprints {
     pub present: Vec<u32>,
     /// Pairs of a secret and its successor. The route may have lost the first, but not the second.
     pub successors: Vec<(u32, u32)>,
+    substitutes: Vec<(u32, Vec<u32>)>,
 }
 
 pub fn reveal(vault: &Vault, secret: &Sealed) -> Result<Bytes, String> {
@@ -70,7 +71,7 @@ impl Fingerprints {
         let named = spec.succession.named.iter().filter_map(|(secret, next)| Some((*present.get(*secret)?, *next)));
         let all = named.chain(spec.succession.retired.iter().copied());
         let successors = all.filter_map(|(secret, next)| Some((secret, *present.get(next)?))).collect();
-        Fingerprints { present, successors }
+        Fingerprints { present, successors, substitutes: spec.succession.substitutes.clone() }
     }
 
     /// Returns a secret, its successor, the successor of that, and so on.
@@ -96,17 +97,52 @@ impl Fingerprints {
         unique(secrets.iter().filter_map(|secret| self.number_of(self.line(*secret).last()?)))
     }
 
-    /// Returns the numbers of the secrets that sign an event whose own secret was removed without a successor.
-    ///
-    /// They are those that were added since, or else all. They take turns, because some SDKs read only one signature.
-    pub(super) fn substitutes(&self, then: Option<&RouteAtArrival>, tries: u16) -> Vec<usize> {
-        let is_added = |secret: &u32| then.is_some_and(|then| !then.secrets.contains(secret));
-        let (added, others): (Vec<_>, Vec<_>) = self.present.iter().copied().partition(is_added);
-        let mut substitutes = self.signing_for(if added.is_empty() { &others } else { &added });
-        let turn = usize::from(tries) % substitutes.len().max(1);
-        substitutes.rotate_left(turn);
-        substitutes
+    /// Counts the secrets that have no successor.
+    pub fn subscribers(&self) -> usize {
+        self.signing_for(&self.present).len()
     }
+
+    /// Returns the secrets whose successors or substitutes it knows.
+    pub fn remembered(&self) -> impl Iterator<Item = u32> {
+        self.successors.iter().map(|(secret, _)| *secret).chain(self.substitutes.iter().map(|(secret, _)| *secret))
+    }
+
+    /// Returns the secrets that may replace one, or `None` if the route doesn't know it.
+    pub fn candidates(&self, secret: u32) -> Option<&[u32]> {
+        let entry = self.substitutes.iter().find(|(known, _)| *known == secret).map(|(_, list)| &list[..]);
+        entry.or_else(|| self.number_of(secret).map(|_| &self.present[..]))
+    }
+
+    /// Returns the numbers of the secrets that sign an event whose own secrets were removed without a successor.
+    ///
+    /// It is empty if another route may have the right one, and `None` if the route doesn't know the event's secrets.
+    pub(super) fn substitutes(&self, then: &RouteAtArrival) -> Option<Vec<usize>> {
+        let mut found = Vec::from_iter(then.verified_by.iter().copied().filter(|it| self.candidates(*it).is_some()));
+        // A substitute may itself have been replaced, while it belonged to another route.
+        for at in 0.. {
+            let Some(&secret) = found.get(at) else { break };
+            if self.signing_for(&[secret]).is_empty() {
+                let Some(next @ [_, ..]) = self.candidates(secret) else { return Some(Vec::new()) };
+                found = unique(found.into_iter().chain(self.likeliest(next, &then.secrets)));
+            }
+        }
+        (!found.is_empty()).then(|| self.signing_for(&found))
+    }
+
+    /// Returns the candidates that were added since the route had the `former` secrets, or else all.
+    pub(super) fn likeliest(&self, candidates: &[u32], former: &[u32]) -> Vec<u32> {
+        let is_added = |secret: &u32| former.iter().flat_map(|it| self.line(*it)).all(|known| known != *secret);
+        let (added, others): (Vec<_>, Vec<_>) = candidates.iter().copied().partition(is_added);
+        if added.is_empty() { others } else { added }
+    }
+}
+
+/// Lets substitutes take turns in the first place, because some SDKs read only one signature.
+pub(super) fn in_turn(mut substitutes: Vec<usize>, tries: u16) -> Vec<usize> {
+    let turn = usize::from(tries) % substitutes.len().max(1);
+    substitutes.sort_unstable();
+    substitutes.rotate_left(turn);
+    substitutes
 }
 
 /// Returns the first of each kind, in their order.
@@ -125,7 +161,11 @@ mod tests {
 
     #[test]
     fn the_last_successor_signs_and_all_that_lead_to_it_are_related() {
-        let route = Fingerprints { present: vec![10, 20, 30, 40], successors: vec![(20, 30), (30, 40), (5, 20)] };
+        let route = Fingerprints {
+            present: vec![10, 20, 30, 40],
+            successors: vec![(20, 30), (30, 40), (5, 20)],
+            substitutes: vec![],
+        };
         assert_eq!([5, 20, 40, 10].map(|secret| route.signing_for(&[secret])), [[3], [3], [3], [0]]);
         assert_eq!(route.signing_for(&[6, 20, 10, 30]), [3, 0]);
         assert_eq!([route.related_to(&[30]), route.related_to(&[10])], [vec![20, 40, 5], vec![]]);
@@ -135,10 +175,14 @@ mod tests {
     fn the_substitutes_of_a_lost_secret_are_the_added_ones_or_else_all_in_turn() {
         let path = onceward_core::gates::Pattern::parse("/").unwrap();
         let then = RouteAtArrival { path, secrets: vec![10, 20], verified_by: vec![20] };
-        let with = |present: &[u32]| Fingerprints { present: present.to_vec(), successors: Vec::new() };
+        let with = |present: &[u32]| Fingerprints {
+            present: present.to_vec(),
+            successors: Vec::new(),
+            substitutes: vec![(20, present.to_vec())],
+        };
         for (present, expected) in [(&[10, 30][..], 1), (&[10], 0)] {
-            assert_eq!([0, 1].map(|tries| with(present).substitutes(Some(&then), tries)), [[expected]; 2]);
+            assert_eq!([0, 1].map(|tries| in_turn(with(present).substitutes(&then).unwrap(), tries)), [[expected]; 2]);
         }
-        assert_eq!([0, 1].map(|tries| with(&[10, 20]).substitutes(None, tries)), [[0, 1], [1, 0]]);
+        assert_eq!([0, 1].map(|tries| in_turn(with(&[40, 30]).substitutes(&then).unwrap(), tries)), [[0, 1], [1, 0]]);
     }
 }

@@ -2,6 +2,7 @@
 
 pub mod auth;
 pub mod body;
+mod edit;
 pub mod explain;
 mod identify;
 pub mod inboxes;

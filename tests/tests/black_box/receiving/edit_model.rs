@@ -1,0 +1,209 @@
+//! How the routes are written changes neither whether a waiting event arrives nor whose secret signs it.
+//!
+//! Random stories test this rule. The app is down in each, while one subscriber's secret is rotated, mostly without a
+//! successor, and the routes are respelled, moved, split and merged.
+
+use futures::future::join_all;
+use onceward_tests::draw::Draw;
+
+use super::*;
+
+const STORIES: u64 = 60;
+/// All nodes are killed after the first half.
+const STEPS: usize = 14;
+/// The handler of each subscriber. The first one's secret is rotated.
+const HANDLERS: [&str; 3] = ["test", "test", "deploy"];
+
+/// The last segment and the subscribers of each route. `None` is a wildcard.
+type Layout = &'static [(Option<&'static str>, &'static [usize])];
+const LAYOUTS: [Layout; 3] = [
+    &[(None, &[0, 1, 2])],
+    &[(Some("test"), &[0, 1]), (Some("deploy"), &[2])],
+    &[(Some("test"), &[0, 1]), (None, &[2])],
+];
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Rotation {
+    Over,
+    /// The routes have the new secret and the one before it.
+    Running {
+        has_successor: bool,
+    },
+}
+
+#[derive(Debug)]
+struct Routes {
+    layout: Layout,
+    /// The first segment. The app's handlers move with it.
+    mount: &'static str,
+    is_upper_case: bool,
+    slash: &'static str,
+    wildcard: &'static str,
+    generation: usize,
+    rotation: Rotation,
+    /// Whether an unrelated route has the first subscriber's secrets, too.
+    is_shared: bool,
+}
+
+fn secret(subscriber: usize, generation: usize) -> String {
+    format!("whsec_{subscriber}_{}", if subscriber == 0 { generation } else { 0 })
+}
+
+impl Routes {
+    fn path(&self, mount: &str, segment: &str) -> String {
+        format!("/{}/{segment}{}", if self.is_upper_case { mount.to_uppercase() } else { mount.to_owned() }, self.slash)
+    }
+
+    fn route(&self, path: &str, subscribers: &[usize], inbox: Option<String>) -> Value {
+        let (mut secrets, mut successors) =
+            (Vec::from_iter(subscribers.iter().map(|it| secret(*it, self.generation))), Vec::new());
+        if let (Rotation::Running { has_successor }, [0, ..]) = (self.rotation, subscribers) {
+            let old = secret(0, self.generation - 1);
+            successors.extend(has_successor.then(|| json!({ "secret": old, "successor": secrets[0] })));
+            secrets.push(old);
+        }
+        route(path, json!({ "inbox": inbox, "secrets": secrets, "successors": successors }))
+    }
+
+    fn to_json(&self, names_inboxes: bool) -> Value {
+        let routes = self.layout.iter().rev().enumerate().rev().map(|(at, (segment, subscribers))| {
+            let path = self.path(self.mount, segment.unwrap_or(self.wildcard));
+            self.route(&path, subscribers, names_inboxes.then(|| format!("inbox-{at}")))
+        });
+        routes.chain(self.is_shared.then(|| self.route(&self.path("other", self.wildcard), &[0], None))).collect()
+    }
+}
+
+struct Story {
+    name: String,
+    draw: Draw,
+    app: Receiver,
+    /// Events follow a move only with their inbox. So a story either moves its routes, or splits and merges them.
+    moves: bool,
+    names_inboxes: bool,
+    paths: &'static str,
+    routes: Routes,
+    /// The subscriber and the handler of each event. Its index is its id.
+    sent: Vec<(usize, &'static str)>,
+    told: Vec<String>,
+}
+
+impl Story {
+    async fn begin(cluster: &Cluster, seed: u64) -> Story {
+        let (mut draw, app) = (Draw::new(seed, "edits"), Receiver::start().await);
+        app.behave_by_default(Behaviour::Answer(500));
+        let routes = Routes {
+            layout: draw.pick::<Layout>(&LAYOUTS),
+            mount: "hooks",
+            is_upper_case: false,
+            slash: "",
+            wildcard: "{name}",
+            generation: 0,
+            rotation: Rotation::Over,
+            is_shared: draw.chance(30),
+        };
+        let (name, moves) = (format!("story-{seed}"), draw.chance(40));
+        let (names_inboxes, paths) = (moves || draw.chance(50), if moves && draw.chance(50) { "exact" } else { "any" });
+        let mut story = Story { name, draw, app, moves, names_inboxes, paths, routes, sent: vec![], told: vec![] };
+        story.write_gate(cluster).await;
+        story.send(cluster, 0, HANDLERS[0]).await;
+        story
+    }
+
+    async fn write_gate(&mut self, cluster: &Cluster) {
+        let (routes, host) = (self.routes.to_json(self.names_inboxes), format!("{}.test", self.name));
+        self.told.push(format!("{:?}", self.routes));
+        let gate = json!({ "upstream": self.app.url(""), "hosts": [host], "paths": self.paths, "routes": routes });
+        put_on_all_nodes(cluster, &self.name, &gate).await;
+    }
+
+    async fn send(&mut self, cluster: &Cluster, subscriber: usize, handler: &'static str) {
+        let (path, body) = (self.routes.path(self.routes.mount, handler), event(&self.sent.len().to_string()));
+        let signature = stripe(&secret(subscriber, self.routes.generation), now_s(), &body);
+        let (gate, host) = (self.draw.pick(&cluster.gates()).clone(), format!("{}.test", self.name));
+        until("the event is stored", WAIT_MAX, async || {
+            let headers = [("stripe-signature", &*signature), ("host", &host)];
+            let answer = gate.send("POST", &path, &headers, body.clone()).await;
+            answer.ok().filter(|it| it.status < 500).map(|it| it.expect_status(200)).is_some()
+        })
+        .await;
+        self.told.push(format!("the event {} from {subscriber} to {path}", self.sent.len()));
+        self.sent.push((subscriber, handler));
+    }
+
+    async fn step(&mut self, cluster: &Cluster) {
+        let (draw, routes) = (&mut self.draw, &mut self.routes);
+        match draw.below(10) {
+            0..2 => {
+                let subscriber = draw.below(3) as usize;
+                // A route for all handlers also lets a subscriber write to another one's.
+                let handler = if routes.layout.len() == 1 { *draw.pick(&HANDLERS) } else { HANDLERS[subscriber] };
+                return self.send(cluster, subscriber, handler).await;
+            }
+            2..6 if routes.rotation == Rotation::Over => {
+                routes.generation += 1;
+                if draw.chance(50) {
+                    routes.rotation = Rotation::Running { has_successor: draw.chance(40) };
+                }
+                if self.moves {
+                    routes.mount = *draw.pick(&["hooks", "v2"]);
+                }
+            }
+            2..6 => routes.rotation = Rotation::Over,
+            6..9 if self.moves => routes.mount = *draw.pick(&["hooks", "v2", "v3"]),
+            6..9 => routes.layout = *draw.pick(&LAYOUTS),
+            _ => routes.is_shared ^= true,
+        }
+        if draw.chance(50) {
+            (routes.is_upper_case, routes.slash) = (draw.chance(50), *draw.pick(&["", "/"]));
+            routes.wildcard = *draw.pick(&["{name}", "{id}", "*"]);
+        }
+        self.write_gate(cluster).await;
+    }
+
+    /// Checks all attempts so far. Returns whether each subscriber's handler has all its events.
+    fn judge(&self, told: &str) -> bool {
+        let (newest, mut arrived) = (self.routes.generation, BTreeSet::new());
+        for got in self.app.news(&mut Default::default()) {
+            let id: usize = id_of(&got).parse().unwrap();
+            let ((subscriber, handler), path) = (self.sent[id], got.path.trim_end_matches('/').to_lowercase());
+            let has = |subscriber, generation| signed_at(&got, &secret(subscriber, generation)).is_some();
+            let signers = Vec::from_iter((0..3).filter(|it| (0..=newest).any(|generation| has(*it, generation))));
+            assert_eq!((path.rsplit('/').next(), signers), (Some(handler), vec![subscriber]), "{id} in {told}");
+            if has(subscriber, newest) && path == format!("/{}/{handler}", self.routes.mount) {
+                arrived.insert(id);
+            }
+        }
+        self.sent.iter().enumerate().all(|(id, (it, handler))| HANDLERS[*it] != *handler || arrived.contains(&id))
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_waiting_event_gets_its_subscribers_new_secret_however_the_routes_are_written() {
+    let mut cluster = builder().start().await;
+    let mut stories = join_all((0..STORIES).map(|seed| Story::begin(&cluster, seed))).await;
+    for step in 0..STEPS {
+        if step == STEPS / 2 {
+            cluster.kill_all();
+            cluster.start_all();
+            cluster.wait_all_ready().await;
+            join_all(stories.iter_mut().map(|story| story.write_gate(&cluster))).await;
+        }
+        join_all(stories.iter_mut().map(|story| story.step(&cluster))).await;
+    }
+    stories.iter_mut().for_each(|story| story.routes.rotation = Rotation::Over);
+    join_all(stories.iter_mut().map(|story| story.write_gate(&cluster))).await;
+    for Story { app, routes, .. } in &stories {
+        // An attempt may have begun before the last edit.
+        let (mount, secrets) = (format!("/{}/", routes.mount), [0, 1, 2].map(|it| secret(it, routes.generation)));
+        app.judge_with(move |got| {
+            let is_signed = secrets.iter().any(|secret| signed_at(got, secret).is_some());
+            if is_signed && got.path.to_lowercase().starts_with(&mount) { 200 } else { 400 }
+        });
+    }
+    for story @ Story { name, paths, names_inboxes, told, .. } in &stories {
+        let told = format!("{name}, paths: {paths}, named inboxes: {names_inboxes}: {told:#?}");
+        until(&format!("all events arrive in {told}"), WAIT_MAX, async || story.judge(&told)).await;
+    }
+    cluster.assert_equal_state().await;
+}

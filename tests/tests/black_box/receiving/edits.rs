@@ -1,0 +1,145 @@
+//! Edits that look alike, some of which are rotations and some splits. An event for `/h/t`, signed with `S`, waits.
+
+use futures::future::join_all;
+
+use super::*;
+
+/// The writes of a gate, and the path and the secrets that the event gets after them. With `None`, it goes on waiting.
+///
+/// A route is its path and its secrets. With `*` it has the inbox `kept`, and `S>N` names a successor.
+type Case = (&'static [&'static str], Option<(&'static str, &'static str)>);
+
+fn secret(letter: &str) -> String {
+    format!("whsec_{letter}")
+}
+
+fn routes(text: &str) -> Value {
+    let routes = text.split("; ").map(|text| {
+        let (path, secrets) = text.split_once(' ').unwrap();
+        // The default would be the same for two spellings.
+        let own = path.replace(|it: char| !it.is_alphabetic(), "-").to_lowercase();
+        let inbox = if path.ends_with('*') { "kept".to_owned() } else { format!("of{own}x") };
+        let pairs = secrets.split(',').filter_map(|it| it.split_once('>'));
+        let successors = pairs.map(|(it, next)| json!({ "secret": secret(it), "successor": secret(next) }));
+        let secrets = Vec::from_iter(secrets.split(['>', ',']).map(secret));
+        let receive = json!({ "inbox": inbox, "secrets": secrets, "successors": Vec::from_iter(successors) });
+        route(path.trim_end_matches('*'), receive)
+    });
+    routes.collect()
+}
+
+async fn check(cluster: &Cluster, number: usize, (writes, expected): Case) {
+    let (name, host, api) = (format!("case-{number}"), format!("case-{number}.test"), cluster.api(1));
+    let (app, last_app) = (Receiver::start().await, Receiver::start().await);
+    app.behave_by_default(Behaviour::Answer(500));
+    for (at, write) in writes.iter().enumerate() {
+        let upstream = if at + 1 < writes.len() { app.url("") } else { last_app.url("") };
+        put_on_all_nodes(cluster, &name, &json!({ "upstream": upstream, "hosts": [host], "routes": routes(write) }))
+            .await;
+        if at == 0 {
+            let headers = [("stripe-signature", &*stripe(&secret("S"), now_s(), &event("1"))), ("host", &host)];
+            cluster.gates()[0].send("POST", "/h/t", &headers, event("1")).await.unwrap().expect_status(200);
+        }
+    }
+    let inboxes = read(&api, &format!("/v1/gates/{name}/inboxes")).await;
+    let id = inboxes["inboxes"].as_array().unwrap().iter().find_map(|inbox| inbox["app_id"].as_str()).unwrap();
+    let refusals = async || {
+        read(&api, &format!("/api/v1/app/{id}/attempt/msg/1"))
+            .await
+            .to_string()
+            .matches("the event's path and its")
+            .count()
+    };
+    // One attempt may have begun before the last write.
+    let earlier = refusals().await + 1;
+    until(&format!("it is tried after {writes:?}"), WAIT_MAX, async || {
+        last_app.received() > 0 || refusals().await > earlier
+    })
+    .await;
+
+    let letters = |got: &Delivery| {
+        String::from_iter(('A'..='Z').filter(|letter| signed_at(got, &secret(&letter.to_string())).is_some()))
+    };
+    let got = last_app.news(&mut Default::default()).first().map(|got| (got.path.clone(), letters(got)));
+    assert_eq!(got.as_ref().map(|(path, letters)| (&**path, &**letters)), expected, "{writes:?}");
+    let allowed = |letter| letter == 'S' || letter == 'N' || expected.is_some();
+    assert!(app.news(&mut Default::default()).iter().all(|got| letters(got).chars().all(allowed)), "{writes:?}");
+}
+
+async fn check_all(builder: Builder, cases: &[Case]) {
+    let cluster = builder.nodes(1).start().await;
+    join_all(cases.iter().enumerate().map(|(number, case)| check(&cluster, number, *case))).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_waiting_event_is_signed_only_for_its_own_handler_whatever_the_edits() {
+    let cases: &[Case] = &[
+        (&["/h/{n}* S", "/h/t T; /h/d* S>D"], None),
+        (&["/h/{n}* S", "/h/t T; /h/{n}* S"], None),
+        (&["/h/{n}* S,D", "/h/t T; /h/{n}* D"], None),
+        (&["/h/{n}* S", "/h/{n}* D; /t S"], None),
+        (&["/h/{n}* S", "/v/t T; /v/{n}* D"], None),
+        (&["/h/t* S,D", "/h/t* D; /t S", "/h/t* D>N; /t S"], None),
+        (&["/h/t* S,D", "/h/t* S,D; /t S", "/h/t* D; /t T"], None),
+        (&["/h/{n}* S,D", "/h/{id}* D; /t S"], None),
+        (&["/h/{n}* S,D", "/{n}/t* D"], None),
+        (&["/h/{n}* S,D", "/h/{id}* D; /t T"], None),
+        (&["/h/{n}* S,D", "/h/{id}* D>N; /t T"], None),
+        (&["/h/t* S", "/H/t* D; /h/t/ S"], None),
+        (&["/h/t* S,D; /b S", "/h/t* D; /B S; /b/ S"], None),
+        (&["/h/{n}* S", "/v/t S; /v/{n}* D"], Some(("/v/t", "S"))),
+        (&["/h/t* S>N", "/h/t* N", "/v* N; /h/t T"], Some(("/v", "N"))),
+        (&["/h/t* S,N; /b S", "/h/t* N; /b S"], Some(("/h/t", "N"))),
+        (&["/h/t* S,D", "/h/t* D; /t S", "/h/t* S>N; /t S"], Some(("/h/t", "N"))),
+        // Another spelling of a path is no move.
+        (&["/h/{n}* S,D", "/h/{n}* N,D", "/H/{n}/* N,D"], Some(("/H/t/", "N"))),
+        (&["/h/{n}* S,D", "/h/{id}* S,D", "/h/{id}* N,D"], Some(("/h/t", "N"))),
+        (&["/h/t* S,D", "/h/t/* N,D"], Some(("/h/t/", "N"))),
+        (&["/h/t* S>N; /h/t/ S>D", "/H/t* N,D"], Some(("/H/t", "N"))),
+        (&["/h/t* S,N", "/h/t/* N"], Some(("/h/t/", "N"))),
+        (&["/h/{n} S", "/h/{id} N"], Some(("/h/t", "N"))),
+        (&["/h/{n} S>N", "/H/{id} N"], Some(("/H/t", "N"))),
+        (&["/h/t* S; /b S", "/h/t* N; /B S"], Some(("/h/t", "N"))),
+        (&["/h/t S; /b* S", "/h/t N; /c* S"], Some(("/h/t", "N"))),
+        (&["/h/{n}* S,D; /b S", "/h/{id}* N,D; /b S"], Some(("/h/t", "N"))),
+        (&["/h/t* S,D; /h/t/ T", "/h/t/* T"], None),
+        (&["/h/{n} S; /h/{id}/ D", "/h/{id}/ D"], None),
+        (&["/h/{n} S", "/z T", "/h/{id} D"], None),
+        (&["/h/{n}* S,D", "/h/{id}* N; /t T"], None),
+        // Moves.
+        (&["/h/t* S,D", "/v* N,D"], Some(("/v", "N"))),
+        (&["/h/t* S,N", "/h/t* N", "/v* N"], Some(("/v", "N"))),
+        (&["/h/t* S", "/v* S; /h/t T", "/v* N; /h/t T"], Some(("/v", "N"))),
+        (&["/h/t* S", "/v* N; /h/t T"], None),
+        (&["/h/t* S,D", "/d* D"], None),
+        (&["/h/t* S; /d D", "/d* D"], None),
+        // Splits and merges.
+        (&["/h/{n}* S,D", "/h/{n}* N,D", "/h/t D; /h/d* N"], None),
+        (&["/h/t* S,D", "/h/t* N,D", "/h/t* D; /t N"], None),
+        (&["/h/{n}* S", "/h/d* S", "/h/d* D"], None),
+        (&["/h/t* S,D", "/h/t* S,D; /t S", "/h/t* D>E; /t S"], None),
+        (&["/h/t S; /h/{n} D", "/h/{id} D"], None),
+        (&["/h/t S; /h/d D", "/h/{n} N,D"], Some(("/h/t", "N"))),
+        (&["/h/t* S; /h/d D", "/h/{n}* D"], Some(("/h/t", "D"))),
+        (&["/h/t S,N; /h/d D", "/h/{n} S,N,D", "/h/{n} N,D"], Some(("/h/t", "N"))),
+        // Rotations in several steps.
+        (&["/h/t* S,D", "/h/t* D", "/h/t* N,D"], Some(("/h/t", "N"))),
+        (&["/h/t* S", "/h/t* X", "/h/t* X,N"], Some(("/h/t", "NX"))),
+        (&["/h/t* S,D", "/h/t* N,D>E"], Some(("/h/t", "N"))),
+        (&["/h/t* S", "/h/t* S; /b S", "/h/t* N; /b N"], Some(("/h/t", "N"))),
+    ];
+    check_all(builder(), cases).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn format_5_tells_a_rotation_from_a_split_by_the_routes_as_they_are() {
+    let cases: &[Case] = &[
+        (&["/h/t* S,N", "/h/t/* N"], Some(("/h/t/", "N"))),
+        (&["/h/t* S,D", "/h/t* N,D", "/v* N,D"], Some(("/v", "N"))),
+        (&["/h/t* S,N; /b S", "/h/t* N; /b S"], Some(("/h/t", "N"))),
+        (&["/h/{n}* S,D", "/h/{id}* D; /t S"], None),
+        (&["/h/{n}* S,D", "/h/t T; /h/{n}* D"], None),
+        (&["/h/t* S,D", "/d* D; /t T"], None),
+    ];
+    check_all(builder().set("node.max_format", 5), cases).await;
+}
