@@ -1,7 +1,7 @@
 //! How the routes are written changes neither whether a waiting event arrives nor whose secret signs it.
 //!
-//! Random stories test this rule. The app is down in each, while one subscriber's secret is rotated, mostly without a
-//! successor, and the routes are respelled, moved, split and merged.
+//! Random stories test this rule. The app is down in each, while secrets are rotated and the routes are respelled,
+//! moved, split and merged.
 
 use futures::future::join_all;
 use onceward_tests::draw::Draw;
@@ -10,8 +10,8 @@ use super::*;
 
 const STORIES: u64 = 60;
 /// All nodes are killed after the first half.
-const STEPS: usize = 14;
-/// The handler of each subscriber. The first one's secret is rotated.
+const STEPS: usize = 20;
+/// The handler of each subscriber. Only the first one's secret is also rotated without a successor.
 const HANDLERS: [&str; 3] = ["test", "test", "deploy"];
 
 /// The last segment and the subscribers of each route. `None` is a wildcard.
@@ -39,28 +39,35 @@ struct Routes {
     is_upper_case: bool,
     slash: &'static str,
     wildcard: &'static str,
-    generation: usize,
-    rotation: Rotation,
+    generations: [usize; 3],
+    rotations: [Rotation; 3],
     /// Whether an unrelated route has the first subscriber's secrets, too.
     is_shared: bool,
 }
 
 fn secret(subscriber: usize, generation: usize) -> String {
-    format!("whsec_{subscriber}_{}", if subscriber == 0 { generation } else { 0 })
+    format!("whsec_{subscriber}_{generation}")
 }
 
 impl Routes {
+    fn newest(&self, subscriber: usize) -> String {
+        secret(subscriber, self.generations[subscriber])
+    }
+
     fn path(&self, mount: &str, segment: &str) -> String {
         format!("/{}/{segment}{}", if self.is_upper_case { mount.to_uppercase() } else { mount.to_owned() }, self.slash)
     }
 
     fn route(&self, path: &str, subscribers: &[usize], inbox: Option<String>) -> Value {
-        let (mut secrets, mut successors) =
-            (Vec::from_iter(subscribers.iter().map(|it| secret(*it, self.generation))), Vec::new());
-        if let (Rotation::Running { has_successor }, [0, ..]) = (self.rotation, subscribers) {
-            let old = secret(0, self.generation - 1);
-            successors.extend(has_successor.then(|| json!({ "secret": old, "successor": secrets[0] })));
-            secrets.push(old);
+        let (mut secrets, mut successors) = (Vec::new(), Vec::new());
+        for &subscriber in subscribers {
+            let new = self.newest(subscriber);
+            if let Rotation::Running { has_successor } = self.rotations[subscriber] {
+                let old = secret(subscriber, self.generations[subscriber] - 1);
+                successors.extend(has_successor.then(|| json!({ "secret": old, "successor": new })));
+                secrets.push(old);
+            }
+            secrets.push(new);
         }
         route(path, json!({ "inbox": inbox, "secrets": secrets, "successors": successors }))
     }
@@ -98,8 +105,8 @@ impl Story {
             is_upper_case: false,
             slash: "",
             wildcard: "{name}",
-            generation: 0,
-            rotation: Rotation::Over,
+            generations: [0; 3],
+            rotations: [Rotation::Over; 3],
             is_shared: draw.chance(30),
         };
         let (name, moves) = (format!("story-{seed}"), draw.chance(40));
@@ -119,7 +126,7 @@ impl Story {
 
     async fn send(&mut self, cluster: &Cluster, subscriber: usize, handler: &'static str) {
         let (path, body) = (self.routes.path(self.routes.mount, handler), event(&self.sent.len().to_string()));
-        let signature = stripe(&secret(subscriber, self.routes.generation), now_s(), &body);
+        let signature = stripe(&self.routes.newest(subscriber), now_s(), &body);
         let (gate, host) = (self.draw.pick(&cluster.gates()).clone(), format!("{}.test", self.name));
         until("the event is stored", WAIT_MAX, async || {
             let headers = [("stripe-signature", &*signature), ("host", &host)];
@@ -133,6 +140,7 @@ impl Story {
 
     async fn step(&mut self, cluster: &Cluster) {
         let (draw, routes) = (&mut self.draw, &mut self.routes);
+        let rotated = *draw.pick(&[0, 0, 0, 1, 2]);
         match draw.below(10) {
             0..2 => {
                 let subscriber = draw.below(3) as usize;
@@ -140,16 +148,16 @@ impl Story {
                 let handler = if routes.layout.len() == 1 { *draw.pick(&HANDLERS) } else { HANDLERS[subscriber] };
                 return self.send(cluster, subscriber, handler).await;
             }
-            2..6 if routes.rotation == Rotation::Over => {
-                routes.generation += 1;
-                if draw.chance(50) {
-                    routes.rotation = Rotation::Running { has_successor: draw.chance(40) };
+            2..6 if routes.rotations[rotated] == Rotation::Over => {
+                routes.generations[rotated] += 1;
+                if rotated > 0 || draw.chance(50) {
+                    routes.rotations[rotated] = Rotation::Running { has_successor: rotated > 0 || draw.chance(40) };
                 }
                 if self.moves {
                     routes.mount = *draw.pick(&["hooks", "v2"]);
                 }
             }
-            2..6 => routes.rotation = Rotation::Over,
+            2..6 => routes.rotations[rotated] = Rotation::Over,
             6..9 if self.moves => routes.mount = *draw.pick(&["hooks", "v2", "v3"]),
             6..9 => routes.layout = *draw.pick(&LAYOUTS),
             _ => routes.is_shared ^= true,
@@ -163,14 +171,14 @@ impl Story {
 
     /// Checks all attempts so far. Returns whether each subscriber's handler has all its events.
     fn judge(&self, told: &str) -> bool {
-        let (newest, mut arrived) = (self.routes.generation, BTreeSet::new());
+        let (newest, mut arrived) = (self.routes.generations, BTreeSet::new());
         for got in self.app.news(&mut Default::default()) {
             let id: usize = id_of(&got).parse().unwrap();
             let ((subscriber, handler), path) = (self.sent[id], got.path.trim_end_matches('/').to_lowercase());
             let has = |subscriber, generation| signed_at(&got, &secret(subscriber, generation)).is_some();
-            let signers = Vec::from_iter((0..3).filter(|it| (0..=newest).any(|generation| has(*it, generation))));
+            let signers = Vec::from_iter((0..3).filter(|it| (0..=newest[*it]).any(|generation| has(*it, generation))));
             assert_eq!((path.rsplit('/').next(), signers), (Some(handler), vec![subscriber]), "{id} in {told}");
-            if has(subscriber, newest) && path == format!("/{}/{handler}", self.routes.mount) {
+            if has(subscriber, newest[subscriber]) && path == format!("/{}/{handler}", self.routes.mount) {
                 arrived.insert(id);
             }
         }
@@ -191,11 +199,11 @@ async fn a_waiting_event_gets_its_subscribers_new_secret_however_the_routes_are_
         }
         join_all(stories.iter_mut().map(|story| story.step(&cluster))).await;
     }
-    stories.iter_mut().for_each(|story| story.routes.rotation = Rotation::Over);
+    stories.iter_mut().for_each(|story| story.routes.rotations = [Rotation::Over; 3]);
     join_all(stories.iter_mut().map(|story| story.write_gate(&cluster))).await;
     for Story { app, routes, .. } in &stories {
         // An attempt may have begun before the last edit.
-        let (mount, secrets) = (format!("/{}/", routes.mount), [0, 1, 2].map(|it| secret(it, routes.generation)));
+        let (mount, secrets) = (format!("/{}/", routes.mount), [0, 1, 2].map(|it| routes.newest(it)));
         app.judge_with(move |got| {
             let is_signed = secrets.iter().any(|secret| signed_at(got, secret).is_some());
             if is_signed && got.path.to_lowercase().starts_with(&mount) { 200 } else { 400 }

@@ -7,7 +7,7 @@ use super::*;
 /// The writes of a gate, and the path and the secrets that the event gets after them. With `None`, it goes on waiting.
 ///
 /// A route is its path and its secrets. With `*` it has the inbox `kept`, and `S>N` names a successor.
-type Case = (&'static [&'static str], Option<(&'static str, &'static str)>);
+type Case<'w> = (&'w [&'w str], Option<(&'static str, &'static str)>);
 
 fn secret(letter: &str) -> String {
     format!("whsec_{letter}")
@@ -16,9 +16,8 @@ fn secret(letter: &str) -> String {
 fn routes(text: &str) -> Value {
     let routes = text.split("; ").map(|text| {
         let (path, secrets) = text.split_once(' ').unwrap();
-        // The default would be the same for two spellings.
-        let own = path.replace(|it: char| !it.is_alphabetic(), "-").to_lowercase();
-        let inbox = if path.ends_with('*') { "kept".to_owned() } else { format!("of{own}x") };
+        // Two spellings in one gate would have the same default inbox.
+        let inbox = if path.ends_with('*') { Some("kept") } else { path.ends_with('/').then_some("slash") };
         let pairs = secrets.split(',').filter_map(|it| it.split_once('>'));
         let successors = pairs.map(|(it, next)| json!({ "secret": secret(it), "successor": secret(next) }));
         let secrets = Vec::from_iter(secrets.split(['>', ',']).map(secret));
@@ -28,7 +27,7 @@ fn routes(text: &str) -> Value {
     routes.collect()
 }
 
-async fn check(cluster: &Cluster, number: usize, (writes, expected): Case) {
+async fn check(cluster: &Cluster, number: usize, (writes, expected): Case<'_>) {
     let (name, host, api) = (format!("case-{number}"), format!("case-{number}.test"), cluster.api(1));
     let (app, last_app) = (Receiver::start().await, Receiver::start().await);
     app.behave_by_default(Behaviour::Answer(500));
@@ -62,11 +61,11 @@ async fn check(cluster: &Cluster, number: usize, (writes, expected): Case) {
     };
     let got = last_app.news(&mut Default::default()).first().map(|got| (got.path.clone(), letters(got)));
     assert_eq!(got.as_ref().map(|(path, letters)| (&**path, &**letters)), expected, "{writes:?}");
-    let allowed = |letter| letter == 'S' || letter == 'N' || expected.is_some();
+    let allowed = |letter| letter == 'S' || letter == 'N' && writes[1].contains('N') || expected.is_some();
     assert!(app.news(&mut Default::default()).iter().all(|got| letters(got).chars().all(allowed)), "{writes:?}");
 }
 
-async fn check_all(builder: Builder, cases: &[Case]) {
+async fn check_all(builder: Builder, cases: &[Case<'_>]) {
     let cluster = builder.nodes(1).start().await;
     join_all(cases.iter().enumerate().map(|(number, case)| check(&cluster, number, *case))).await;
 }
@@ -112,14 +111,29 @@ async fn a_waiting_event_is_signed_only_for_its_own_handler_whatever_the_edits()
         (&["/h/t* S", "/v* S; /h/t T", "/v* N; /h/t T"], Some(("/v", "N"))),
         (&["/h/t* S", "/v* N; /h/t T"], None),
         (&["/h/t* S,D", "/d* D"], None),
-        (&["/h/t* S; /d D", "/d* D"], None),
+        (&["/h/t* S", "/h/t* S; /v N", "/v* N"], Some(("/v", "N"))),
+        (&["/h/t* S; /h/{n} S", "/v* S; /h/{n} D"], Some(("/v", "S"))),
+        (&["/h/t* S; /h/{n} S", "/v* N; /h/{n} D"], Some(("/v", "N"))),
+        (&["/h/t* S,D", "/v* S; /h/t S,D", "/v* S; /h/t D"], Some(("/v", "S"))),
+        // A route with another inbox and other secrets is a new one.
+        (&["/h/t* S", "/h/t D"], None),
+        (&["/h/t S", "/h/{n} D"], None),
+        (&["/h/t S; /h/d* D", "/h/{n}* E"], None),
         // Splits and merges.
         (&["/h/{n}* S,D", "/h/{n}* N,D", "/h/t D; /h/d* N"], None),
         (&["/h/t* S,D", "/h/t* N,D", "/h/t* D; /t N"], None),
         (&["/h/{n}* S", "/h/d* S", "/h/d* D"], None),
         (&["/h/t* S,D", "/h/t* S,D; /t S", "/h/t* D>E; /t S"], None),
         (&["/h/t S; /h/{n} D", "/h/{id} D"], None),
-        (&["/h/t S; /h/d D", "/h/{n} N,D"], Some(("/h/t", "N"))),
+        (&["/h/t S,D", "/h/t N,D", "/h/t N,D; /t N", "/h/t D; /t N"], None),
+        (&["/h/{n} S,D", "/h/{n} N,D", "/h/t D; /h/d N", "/h/t E; /h/d N"], None),
+        (&["/h/t S,D", "/h/t N,D", "/h/t E; /t N"], None),
+        (&["/h/t* S; /h/d D", "/h/{n}* N,D"], Some(("/h/t", "N"))),
+        (&["/h/{n} S,D", "/h/t T; /h/{n} D", "/h/{n} T,D"], Some(("/h/t", "T"))),
+        (&["/h/{n} S,D", "/h/{n} N,E", "/h/t N; /h/d E"], Some(("/h/t", "N"))),
+        (&["/h/t S", "/h/t N", "/h/t N,D", "/h/t N; /d D"], Some(("/h/t", "N"))),
+        (&["/h/t S,N,D", "/h/t N; /d D"], Some(("/h/t", "N"))),
+        (&["/h/t S; /h/d D", "/h/{n} S,D", "/h/{n} S>M,D", "/h/{n} N,D"], Some(("/h/t", "N"))),
         (&["/h/t* S; /h/d D", "/h/{n}* D"], Some(("/h/t", "D"))),
         (&["/h/t S,N; /h/d D", "/h/{n} S,N,D", "/h/{n} N,D"], Some(("/h/t", "N"))),
         // Rotations in several steps.
@@ -142,4 +156,11 @@ async fn format_5_tells_a_rotation_from_a_split_by_the_routes_as_they_are() {
         (&["/h/t* S,D", "/d* D; /t T"], None),
     ];
     check_all(builder().set("node.max_format", 5), cases).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_number_of_rotations_makes_a_route_forget_a_split() {
+    let rotations = Vec::from_iter(('A'..='R').map(|letter| format!("/h/t {letter}; /t S")));
+    let writes = Vec::from_iter(["/h/t S,A"].into_iter().chain(rotations.iter().map(String::as_str)));
+    check_all(builder(), &[(&writes, None)]).await;
 }

@@ -34,14 +34,17 @@ impl<'g> Destination<'g> {
         let ((path, query), then) = (event.request.path_and_query(), event.request.route.as_ref());
         let own_secrets =
             |signer: &Signer| then.map(|then| signer.fingerprints.signing_for(&then.verified_by)).unwrap_or_default();
+        let has_secret = |spec| Signer::of(spec, vault, gates).is_ok_and(|signer| !own_secrets(&signer).is_empty());
         let can_sign = |spec| {
-            let has_substitutes = |signer: &Signer| signer.fingerprints.substitutes(then?)?.pop();
-            Signer::of(spec, vault, gates)
-                .is_ok_and(|it| !own_secrets(&it).is_empty() || has_substitutes(&it).is_some())
+            let substitutes = || Signer::of(spec, vault, gates).ok()?.fingerprints.substitutes(then?);
+            has_secret(spec) || substitutes().is_some_and(|all| !all.is_empty())
         };
+        let respell = |route: &RouteSpec| route.path.respell(path, then.map(|then| &then.path));
+        let of_inbox = gate.route_of_inbox(inbox);
         // The path may have gone to a route for something else, while the inbox has moved with its own.
+        let has_moved = || of_inbox.is_some_and(|(route, spec)| can_sign(spec) && respell(route).is_some());
         let is_heir = |(_, spec): &(&RouteSpec, &'g ReceiveSpec)| {
-            spec.inbox.as_str() == inbox || then.is_none() || can_sign(spec)
+            spec.inbox.as_str() == inbox || then.is_none() || has_secret(spec) || can_sign(spec) && !has_moved()
         };
         let receiving_at = |path| {
             let route = gate.find("POST", path).ok()??.route;
@@ -50,9 +53,9 @@ impl<'g> Destination<'g> {
         let at_path = receiving_at(path);
         let (heir, spec) = at_path
             .filter(is_heir)
-            .or_else(|| gate.route_of_inbox(inbox))
+            .or(of_inbox)
             .ok_or_else(|| format!("no route of the gate has the inbox {inbox}, or the event's path and its secret"))?;
-        let respelled = heir.path.respell(path, then.map(|then| &then.path));
+        let respelled = respell(heir);
         let before_edit = then.filter(|then| then.path != heir.path);
 
         // Only the route that has the target may sign for it.
@@ -70,7 +73,7 @@ impl<'g> Destination<'g> {
                     at_target: respelled.is_some().then_some(route),
                     is_secret_elsewhere: gate.receiving().any(|(_, spec)| can_sign(spec)),
                 }
-                .substitutes(&event.request, inbox, &signer.fingerprints),
+                .guess(&event.request, inbox, &signer.fingerprints),
             };
             secrets = in_turn(substitutes, event.tries);
         }

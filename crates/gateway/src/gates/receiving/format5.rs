@@ -37,7 +37,7 @@ pub(super) struct UnrecordedEdit<'g> {
 
 impl UnrecordedEdit<'_> {
     /// Returns the numbers of the secrets that sign. There are none if the edit looks like a split.
-    pub(super) fn substitutes(&self, request: &ReceivedRequest, inbox: &str, secrets: &Fingerprints) -> Vec<usize> {
+    pub(super) fn guess(&self, request: &ReceivedRequest, inbox: &str, secrets: &Fingerprints) -> Vec<usize> {
         let (path, then) = (&self.heir.path, request.route.as_ref());
         let is_rotation = match then {
             Some(then) => {

@@ -115,14 +115,17 @@ impl Fingerprints {
 
     /// Returns the numbers of the secrets that sign an event whose own secrets were removed without a successor.
     ///
-    /// It is empty if another route may have the right one, and `None` if the route doesn't know the event's secrets.
+    /// It is empty if they are all on other routes, and `None` if the route doesn't know the event's secrets.
     pub(super) fn substitutes(&self, then: &RouteAtArrival) -> Option<Vec<usize>> {
         let mut found = Vec::from_iter(then.verified_by.iter().copied().filter(|it| self.candidates(*it).is_some()));
-        // A substitute may itself have been replaced, while it belonged to another route.
+        if found.iter().any(|secret| self.candidates(*secret) == Some(&[])) {
+            return Some(Vec::new());
+        }
+        // A substitute may itself have been replaced.
         for at in 0.. {
             let Some(&secret) = found.get(at) else { break };
             if self.signing_for(&[secret]).is_empty() {
-                let Some(next @ [_, ..]) = self.candidates(secret) else { return Some(Vec::new()) };
+                let next = self.candidates(secret).unwrap_or_default();
                 found = unique(found.into_iter().chain(self.likeliest(next, &then.secrets)));
             }
         }
@@ -131,7 +134,7 @@ impl Fingerprints {
 
     /// Returns the candidates that were added since the route had the `former` secrets, or else all.
     pub(super) fn likeliest(&self, candidates: &[u32], former: &[u32]) -> Vec<u32> {
-        let is_added = |secret: &u32| former.iter().flat_map(|it| self.line(*it)).all(|known| known != *secret);
+        let is_added = |secret: &u32| former.iter().all(|it| self.line(*it).last() != self.line(*secret).last());
         let (added, others): (Vec<_>, Vec<_>) = candidates.iter().copied().partition(is_added);
         if added.is_empty() { others } else { added }
     }

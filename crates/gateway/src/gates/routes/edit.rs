@@ -9,7 +9,10 @@ use onceward_core::{
     gates::{Pattern, ReceiveSpec, RouteSpec, bounds::RETIRED_MAX},
 };
 
-use super::{body::Reader, receive::Secrets};
+use super::{
+    body::Reader,
+    receive::{Secrets, inbox_of},
+};
 use crate::gates::receiving::{Fingerprints, unique};
 
 impl Reader<'_> {
@@ -49,6 +52,10 @@ impl Route {
     fn has(&self, secret: u32) -> bool {
         self.secrets.present.contains(&secret)
     }
+
+    fn has_default_inbox(&self) -> bool {
+        self.spec.inbox.as_str() == inbox_of(self.path.as_str())
+    }
 }
 
 /// A stored route, and a written one that gets some or all of its events.
@@ -56,7 +63,7 @@ impl Route {
 struct Link<'r> {
     from: &'r Route,
     to: &'r Route,
-    /// Whether `to` serves all handlers of `from`, so that a secret which it lacks was rotated.
+    /// Whether `to` has the inbox and all handlers of `from`, so that a secret which it lacks was rotated.
     is_whole: bool,
 }
 
@@ -95,10 +102,11 @@ impl<'r> Edit<'r> {
                 let adds_route = new.iter().filter(|is_new| **is_new).count() > usize::from(is_new);
                 let serves_all = match has_path || is_new && is_merged {
                     true => from.path == to.path || keeps_all || !adds_route,
-                    false => has_inbox && is_new && with_path.is_none() && keeps_all && from.path.may_move_to(&to.path),
+                    false => with_path.is_none() && keeps_all && from.path.may_move_to(&to.path),
                 };
-                let is_heir = has_inbox || with_inbox.is_none() && from.spec.signed_by == to.spec.signed_by;
-                links.push(Link { from, to, is_whole: serves_all && is_heir });
+                // A wildcard's name is a part of the default inbox's.
+                let is_renamed = has_path && with_inbox.is_none() && from.has_default_inbox() && to.has_default_inbox();
+                links.push(Link { from, to, is_whole: serves_all && (has_inbox || is_renamed) });
             }
         }
         Edit { written, links }
@@ -130,36 +138,46 @@ impl<'r> Edit<'r> {
             before().flat_map(|it| it.present.iter().copied()).chain(before().flat_map(Fingerprints::remembered));
         let lost = known.filter(|secret| !route.has(*secret) && retired.iter().all(|(other, _)| other != secret));
         let entry = |secret: u32| {
-            let sets = changes.iter().filter_map(|change| change.substitutes(secret));
-            let all = sets.reduce(|all, more| &all | &more)?;
-            let is_default = route.has(secret) && route.secrets.present.iter().all(|it| all.contains(it));
-            (!is_default).then(|| (secret, if all.len() <= RETIRED_MAX { Vec::from_iter(all) } else { Vec::new() }))
+            let along = if route.has(secret) { Change::candidates_of_kept } else { Change::candidates_of_lost };
+            let all = changes.iter().filter_map(|change| along(change, secret)).reduce(|all, more| &all | &more)?;
+            Some((secret, if all.len() <= RETIRED_MAX { Vec::from_iter(all) } else { Vec::new() }))
         };
-        let secrets = route.secrets.present.iter().copied().chain(unique(lost).into_iter().take(RETIRED_MAX));
-        secrets.filter_map(entry).collect()
+        let present = &route.secrets.present;
+        let kept = present.iter().copied().filter_map(entry);
+        let restricted = kept.filter(|(_, list)| !present.iter().all(|secret| list.contains(secret)));
+        let (split_off, rotated): (Vec<_>, Vec<_>) =
+            unique(lost).into_iter().filter_map(entry).partition(|(_, list)| list.is_empty());
+        restricted.chain([split_off, rotated].into_iter().flat_map(|it| it.into_iter().take(RETIRED_MAX))).collect()
+    }
+
+    /// Returns the new secrets of a route that are not successors of old ones.
+    fn added(&self, route: &Route) -> Vec<u32> {
+        let present = || route.secrets.present.iter().copied();
+        let old = present().filter(|secret| self.links_to(route).any(|link| link.from.has(*secret)));
+        let with_successors = Vec::from_iter(old.flat_map(|secret| route.secrets.line(secret)));
+        present().filter(|secret| !with_successors.contains(secret)).collect()
     }
 
     fn change(&self, link @ Link { from, to, .. }: Link<'r>) -> Change<'r> {
-        let is_old = |secret| self.links_to(to).any(|link| link.from.has(secret));
-        let old = to.secrets.present.iter().copied().filter(|secret| is_old(*secret));
-        let explained = Vec::from_iter(old.flat_map(|secret| to.secrets.line(secret)));
-        let added = to.secrets.present.iter().copied().filter(|secret| !explained.contains(secret)).collect();
-
-        let mut given = Vec::new();
+        let mut change = Change { link, added: self.added(to), added_to_parts: Vec::new(), given: Vec::new() };
         for other in self.written.iter().filter(|other| link.is_whole && other.path != to.path) {
             let had = |secret| self.links_to(other).any(|link| link.from.path != from.path && link.from.has(secret));
             let secrets = from.secrets.present.iter().filter(|secret| other.has(**secret) && !had(**secret));
-            given.extend(secrets.map(|secret| (*secret, other)));
+            change.given.extend(secrets.map(|secret| (*secret, other)));
+            if self.links_to(other).any(|link| link.from.path == from.path) {
+                change.added_to_parts.extend(self.added(other));
+            }
         }
-        Change { link, added, given }
+        change
     }
 }
 
-/// What happens to the secrets along a link.
+/// What happens to the secrets along a link. A secret's candidates are those that may replace it.
 struct Change<'r> {
     link: Link<'r>,
-    /// The new secrets that are not successors of old ones.
     added: Vec<u32>,
+    /// The new secrets of the routes that take some of the paths.
+    added_to_parts: Vec<u32>,
     /// The secrets that a further route gets, each with that route.
     given: Vec<(u32, &'r Route)>,
 }
@@ -169,35 +187,50 @@ impl Change<'_> {
         self.given.iter().filter(move |(given, _)| *given == secret).map(|(_, route)| *route)
     }
 
-    fn is_rotated(&self, secret: u32) -> bool {
+    /// Returns whether the write removes a secret of the stored route, and it may be another handler's.
+    fn splits_off(&self, secret: u32) -> bool {
         let Link { from, to, is_whole } = self.link;
-        is_whole && from.has(secret) && !to.has(secret) && self.takers(secret).next().is_none()
+        let has_no_candidate = self.added.is_empty() && from.secrets.candidates(secret).is_some_and(<[_]>::is_empty);
+        !from.secrets.line(secret).any(|it| to.has(it))
+            && (!is_whole || has_no_candidate || self.takers(secret).next().is_some())
     }
 
-    /// Returns the secrets that may replace one after the write, or `None` if the link says nothing of it.
-    fn substitutes(&self, secret: u32) -> Option<BTreeSet<u32>> {
-        let Link { from, to, is_whole } = self.link;
-        let with_successors = |secret: &u32| to.secrets.line(*secret);
-        if to.has(secret) {
-            let before = from.secrets.candidates(secret).filter(|_| from.has(secret))?;
-            // A route that is given the secret shows which others belong to it.
-            let belongs = |it: &&u32| to.has(**it) && self.takers(secret).all(|to| **it != secret && to.has(**it));
-            return Some(before.iter().filter(belongs).chain(&self.added).flat_map(with_successors).collect());
-        }
+    /// Returns these candidates, the added secrets, and the successors of both.
+    fn with_added<'s>(&'s self, candidates: impl Iterator<Item = &'s u32>) -> BTreeSet<u32> {
+        candidates.chain(&self.added).flat_map(|secret| self.link.to.secrets.line(*secret)).collect()
+    }
+
+    /// Returns `None` if the stored route has neither the secret nor a predecessor of it.
+    fn candidates_of_kept(&self, secret: u32) -> Option<BTreeSet<u32>> {
+        let Link { from, to, .. } = self.link;
+        let leads_to_it = |it: &u32| to.secrets.line(*it).any(|next| next == secret);
+        let known = if from.has(secret) { secret } else { from.secrets.present.iter().copied().find(leads_to_it)? };
+        // A route that is given the secret shows which others are of the same subscriber.
+        let goes_with_it = |other: u32| self.takers(secret).all(|taker| other != secret && taker.has(other));
+        Some(self.with_added(from.secrets.candidates(known)?.iter().filter(|it| to.has(**it) && goes_with_it(**it))))
+    }
+
+    /// Returns `None` if the stored route doesn't know the secret.
+    fn candidates_of_lost(&self, secret: u32) -> Option<BTreeSet<u32>> {
+        let Link { from, to, .. } = self.link;
         let last = from.secrets.line(secret).last()?;
         let before = from.secrets.candidates(last)?;
-        let is_split_off = match from.has(last) {
-            true => !to.has(last) && !self.is_rotated(last),
-            false => before.is_empty(),
-        };
-        if is_split_off {
+        if to.has(last) {
+            return Some([last].into());
+        }
+        if (from.has(last) && self.splits_off(last)) || (!from.has(last) && before.is_empty()) {
             return Some(BTreeSet::new());
         }
-        let is_over = |it: u32| self.is_rotated(it) || !to.has(it) && from.secrets.line(it).any(|next| to.has(next));
-        let (kept, added) = (before.iter().filter(|it| !is_over(**it)), self.added.iter().filter(|_| is_whole));
-        let after = BTreeSet::from_iter(kept.chain(added).flat_map(with_successors));
+        // Once a candidate has left, the route may be another handler's, so the list takes no new secrets. It stays
+        // closed after a merge, because it also names the lost secret.
+        if !from.has(last) && before.iter().any(|it| !from.has(*it) || self.splits_off(*it)) {
+            return Some(before.iter().copied().chain([secret]).collect());
+        }
+        let mut after = self.with_added(before.iter().filter(|it| to.has(**it) || self.splits_off(**it)));
+        if before.iter().any(|it| !to.has(*it)) || from.has(last) {
+            after.extend(&self.added_to_parts);
+        }
         // Merged routes may go on with the secret of one of them.
-        let takes_any = after.is_empty() && !before.is_empty() && from.spec.inbox == to.spec.inbox;
-        Some(if takes_any { to.secrets.present.iter().copied().collect() } else { after })
+        Some(if after.is_empty() { to.secrets.present.iter().copied().collect() } else { after })
     }
 }
