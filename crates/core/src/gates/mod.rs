@@ -34,5 +34,5 @@ pub use limit::{CostSource, Estimate, LimitOptions, LimitSpec, TokenOptions};
 pub use path::{PathError, Spelling};
 pub use pattern::{Pattern, PatternError};
 pub use plan::{Plan, PlanError};
-pub use receive::{ReceiveSpec, SignedBy, Succession};
+pub use receive::{Candidates, ReceiveSpec, SignedBy, Succession};
 pub use values::{cookie_value, form_value, is_field, json_value, json_values};

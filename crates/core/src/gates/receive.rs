@@ -1,6 +1,6 @@
 //! A route that receives webhooks: whose signature it expects, and how its events are handed to the upstream.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize, de::IgnoredAny};
 
@@ -42,10 +42,47 @@ pub struct Succession {
     pub named: Vec<(usize, usize)>,
     /// The fingerprints of secrets that the route has no more, each with its successor. The last one removed is first.
     pub retired: Vec<(u32, usize)>,
-    /// Secrets, each with those that may have replaced it if it is removed without a successor. All are fingerprints.
-    /// The list is empty for a secret that was split off, and may name secrets that have gone to other routes. A secret
-    /// of the route has no entry if any other may replace it.
-    pub substitutes: Vec<(u32, Vec<u32>)>,
+    /// What may replace secrets, by their fingerprints. A secret of the route has no entry if any other may.
+    pub candidates: Vec<(u32, Candidates)>,
+}
+
+/// The fingerprints of the secrets that may sign in place of one that is removed without a successor. Some may have
+/// gone to other routes since.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Candidates {
+    /// The route's new secrets join them.
+    Open(BTreeSet<u32>),
+    /// The route's paths were split since, so its new secrets may be another handler's.
+    Closed(BTreeSet<u32>),
+    /// None, because the secret has gone to another route.
+    SplitOff,
+    /// None, because the secret went with a change of the path or the inbox. That change can be undone.
+    InDoubt,
+}
+
+impl Candidates {
+    pub fn secrets(&self) -> impl Iterator<Item = u32> {
+        let list = match self {
+            Candidates::Open(list) | Candidates::Closed(list) => Some(list),
+            Candidates::SplitOff | Candidates::InDoubt => None,
+        };
+        list.into_iter().flatten().copied()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.secrets().next().is_none()
+    }
+
+    /// Returns those of a route that two are merged into.
+    pub fn merge(self, other: Candidates) -> Candidates {
+        let all = self.secrets().chain(other.secrets()).collect();
+        match (self, other) {
+            (Candidates::Closed(_), _) | (_, Candidates::Closed(_)) => Candidates::Closed(all),
+            (Candidates::Open(_), _) | (_, Candidates::Open(_)) => Candidates::Open(all),
+            (Candidates::InDoubt, Candidates::InDoubt) => Candidates::InDoubt,
+            _ => Candidates::SplitOff,
+        }
+    }
 }
 
 impl Succession {

@@ -80,7 +80,9 @@ fn format_5_adds_subscribers_and_waking() {
 fn format_6_adds_the_secrets_of_subscribers_and_failed_probes() {
     let mut shard = Shard::data();
     shard.apply(RaiseFormat { to: Format::SIX }.into());
-    let succession = Succession { named: vec![(0, 1)], retired: vec![(7, 1)], substitutes: vec![(8, vec![9])] };
+    let kinds =
+        [Candidates::Open([5].into()), Candidates::Closed([6].into()), Candidates::SplitOff, Candidates::InDoubt];
+    let succession = Succession { named: vec![(0, 1)], retired: vec![(7, 1)], candidates: (8..).zip(kinds).collect() };
     let mut lines =
         vec![("Succession".to_owned(), bytes_of(&succession)), ("Verdict".to_owned(), bytes_of(&Verdict::Probed))];
     for (secrets, ordering_key) in [(&[1, 3][..], Some("key")), (&[2], None)] {

@@ -1,6 +1,6 @@
 //! Where a stored event goes and which secrets sign it, however its gate was edited since it came.
 
-use onceward_core::gates::{GateSpec, ReceiveSpec, RouteSpec};
+use onceward_core::gates::{Candidates, GateSpec, ReceiveSpec, RouteSpec};
 use onceward_dispatch::{InboxEvent, Vault};
 use onceward_shard::Gates;
 
@@ -43,8 +43,15 @@ impl<'g> Destination<'g> {
         let of_inbox = gate.route_of_inbox(inbox);
         // The path may have gone to a route for something else, while the inbox has moved with its own.
         let has_moved = || of_inbox.is_some_and(|(route, spec)| can_sign(spec) && respell(route).is_some());
-        let is_heir = |(_, spec): &(&RouteSpec, &'g ReceiveSpec)| {
-            spec.inbox.as_str() == inbox || then.is_none() || has_secret(spec) || can_sign(spec) && !has_moved()
+        let is_secret_in_use = || gate.receiving().any(|(_, spec)| has_secret(spec));
+        let is_heir = |(route, spec): &(&RouteSpec, &'g ReceiveSpec)| {
+            let Some(then) = then.filter(|_| spec.inbox.as_str() != inbox) else { return true };
+            // A wider route may have stood behind the event's own, with the same secret.
+            let is_within = then.path.covers_a_spelling_of(&route.path);
+            match has_secret(spec) {
+                true => is_within || !has_moved(),
+                false => can_sign(spec) && !has_moved() && (is_within || !is_secret_in_use()),
+            }
         };
         let receiving_at = |path| {
             let route = gate.find("POST", path).ok()??.route;
@@ -64,7 +71,10 @@ impl<'g> Destination<'g> {
         let signer = Signer::of(spec, vault, gates)?;
         let mut secrets = own_secrets(&signer);
         if secrets.is_empty() {
-            let substitutes = match then.and_then(|then| signer.fingerprints.substitutes(then)) {
+            let is_in_doubt = |secret: &u32| signer.fingerprints.candidates(*secret) == Some(Candidates::InDoubt);
+            let is_undone =
+                then.is_some_and(|then| then.path == route.path && then.verified_by.iter().all(is_in_doubt));
+            let substitutes = match then.filter(|_| !is_undone).and_then(|then| signer.fingerprints.substitutes(then)) {
                 Some(substitutes) if at_target.is_some() || respelled.is_some() => substitutes,
                 Some(_) => Vec::new(),
                 None => UnrecordedEdit {

@@ -24,7 +24,8 @@ impl Reception<'_> {
     }
 }
 
-/// The routes around an event whose secret has gone without a trace: before format 6, long ago, or with a deleted gate.
+/// The routes around an event, if no write has recorded what replaced its secret. The secret was removed before format 6,
+/// long ago, or in an edit that was undone, such as the deletion of its route.
 pub(super) struct UnrecordedEdit<'g> {
     /// The route that the event follows.
     pub heir: &'g RouteSpec,

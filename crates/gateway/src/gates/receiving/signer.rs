@@ -4,7 +4,7 @@ use std::{borrow::Cow, iter};
 
 use bytes::Bytes;
 use onceward_core::{
-    gates::{HashSecret, ReceiveSpec, bounds::SECRETS_MAX},
+    gates::{Candidates, HashSecret, ReceiveSpec, bounds::SECRETS_MAX},
     webhooks::{RouteAtArrival, Sealed, Use},
 };
 use onceward_dispatch::Vault;
@@ -27,7 +27,7 @@ pub struct Fingerprints {
     pub present: Vec<u32>,
     /// Pairs of a secret and its successor. The route may have lost the first, but not the second.
     pub successors: Vec<(u32, u32)>,
-    substitutes: Vec<(u32, Vec<u32>)>,
+    candidates: Vec<(u32, Candidates)>,
 }
 
 pub fn reveal(vault: &Vault, secret: &Sealed) -> Result<Bytes, String> {
@@ -71,7 +71,7 @@ impl Fingerprints {
         let named = spec.succession.named.iter().filter_map(|(secret, next)| Some((*present.get(*secret)?, *next)));
         let all = named.chain(spec.succession.retired.iter().copied());
         let successors = all.filter_map(|(secret, next)| Some((secret, *present.get(next)?))).collect();
-        Fingerprints { present, successors, substitutes: spec.succession.substitutes.clone() }
+        Fingerprints { present, successors, candidates: spec.succession.candidates.clone() }
     }
 
     /// Returns a secret, its successor, the successor of that, and so on.
@@ -102,15 +102,15 @@ impl Fingerprints {
         self.signing_for(&self.present).len()
     }
 
-    /// Returns the secrets whose successors or substitutes it knows.
+    /// Returns the secrets whose successors or candidates it knows.
     pub fn remembered(&self) -> impl Iterator<Item = u32> {
-        self.successors.iter().map(|(secret, _)| *secret).chain(self.substitutes.iter().map(|(secret, _)| *secret))
+        self.successors.iter().map(|(secret, _)| *secret).chain(self.candidates.iter().map(|(secret, _)| *secret))
     }
 
     /// Returns the secrets that may replace one, or `None` if the route doesn't know it.
-    pub fn candidates(&self, secret: u32) -> Option<&[u32]> {
-        let entry = self.substitutes.iter().find(|(known, _)| *known == secret).map(|(_, list)| &list[..]);
-        entry.or_else(|| self.number_of(secret).map(|_| &self.present[..]))
+    pub fn candidates(&self, secret: u32) -> Option<Candidates> {
+        let entry = self.candidates.iter().find(|(known, _)| *known == secret).map(|(_, it)| it.clone());
+        entry.or_else(|| self.number_of(secret).map(|_| Candidates::Open(self.present.iter().copied().collect())))
     }
 
     /// Returns the numbers of the secrets that sign an event whose own secrets were removed without a successor.
@@ -118,15 +118,15 @@ impl Fingerprints {
     /// It is empty if they are all on other routes, and `None` if the route doesn't know the event's secrets.
     pub(super) fn substitutes(&self, then: &RouteAtArrival) -> Option<Vec<usize>> {
         let mut found = Vec::from_iter(then.verified_by.iter().copied().filter(|it| self.candidates(*it).is_some()));
-        if found.iter().any(|secret| self.candidates(*secret) == Some(&[])) {
+        if found.iter().any(|secret| self.candidates(*secret).is_some_and(|it| it.is_empty())) {
             return Some(Vec::new());
         }
         // A substitute may itself have been replaced.
         for at in 0.. {
             let Some(&secret) = found.get(at) else { break };
             if self.signing_for(&[secret]).is_empty() {
-                let next = self.candidates(secret).unwrap_or_default();
-                found = unique(found.into_iter().chain(self.likeliest(next, &then.secrets)));
+                let next = Vec::from_iter(self.candidates(secret).iter().flat_map(Candidates::secrets));
+                found = unique(found.into_iter().chain(self.likeliest(&next, &then.secrets)));
             }
         }
         (!found.is_empty()).then(|| self.signing_for(&found))
@@ -167,7 +167,7 @@ mod tests {
         let route = Fingerprints {
             present: vec![10, 20, 30, 40],
             successors: vec![(20, 30), (30, 40), (5, 20)],
-            substitutes: vec![],
+            candidates: vec![],
         };
         assert_eq!([5, 20, 40, 10].map(|secret| route.signing_for(&[secret])), [[3], [3], [3], [0]]);
         assert_eq!(route.signing_for(&[6, 20, 10, 30]), [3, 0]);
@@ -181,7 +181,7 @@ mod tests {
         let with = |present: &[u32]| Fingerprints {
             present: present.to_vec(),
             successors: Vec::new(),
-            substitutes: vec![(20, present.to_vec())],
+            candidates: vec![(20, Candidates::Open(present.iter().copied().collect()))],
         };
         for (present, expected) in [(&[10, 30][..], 1), (&[10], 0)] {
             assert_eq!([0, 1].map(|tries| in_turn(with(present).substitutes(&then).unwrap(), tries)), [[expected]; 2]);

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use onceward_core::{
     format::Capability,
-    gates::{Pattern, ReceiveSpec, RouteSpec, bounds::RETIRED_MAX},
+    gates::{Candidates, Pattern, ReceiveSpec, RouteSpec, bounds::RETIRED_MAX},
 };
 
 use super::{
@@ -35,7 +35,7 @@ impl Reader<'_> {
         for route in routes {
             if let Some((own, spec)) = written.iter().find(|own| own.path == route.path).zip(route.receive.as_mut()) {
                 spec.succession.retired = edit.retired(own);
-                spec.succession.substitutes = edit.substitutes(own, &spec.succession.retired);
+                spec.succession.candidates = edit.candidates(own, &spec.succession.retired);
             }
         }
     }
@@ -130,8 +130,8 @@ impl<'r> Edit<'r> {
         found.iter().copied().filter(is_certain).take(RETIRED_MAX).collect()
     }
 
-    /// Returns a route's [`Succession::substitutes`](onceward_core::gates::Succession::substitutes).
-    fn substitutes(&self, route: &Route, retired: &[(u32, usize)]) -> Vec<(u32, Vec<u32>)> {
+    /// Returns a route's [`Succession::candidates`](onceward_core::gates::Succession::candidates).
+    fn candidates(&self, route: &Route, retired: &[(u32, usize)]) -> Vec<(u32, Candidates)> {
         let changes = Vec::from_iter(self.links_to(route).map(|link| self.change(link)));
         let before = || changes.iter().map(|change| &change.link.from.secrets);
         let known =
@@ -139,12 +139,12 @@ impl<'r> Edit<'r> {
         let lost = known.filter(|secret| !route.has(*secret) && retired.iter().all(|(other, _)| other != secret));
         let entry = |secret: u32| {
             let along = if route.has(secret) { Change::candidates_of_kept } else { Change::candidates_of_lost };
-            let all = changes.iter().filter_map(|change| along(change, secret)).reduce(|all, more| &all | &more)?;
-            Some((secret, if all.len() <= RETIRED_MAX { Vec::from_iter(all) } else { Vec::new() }))
+            let all = changes.iter().filter_map(|change| along(change, secret)).reduce(Candidates::merge)?;
+            Some((secret, if all.secrets().count() <= RETIRED_MAX { all } else { Candidates::InDoubt }))
         };
         let present = &route.secrets.present;
         let kept = present.iter().copied().filter_map(entry);
-        let restricted = kept.filter(|(_, list)| !present.iter().all(|secret| list.contains(secret)));
+        let restricted = kept.filter(|(_, list)| *list != Candidates::Open(present.iter().copied().collect()));
         let (split_off, rotated): (Vec<_>, Vec<_>) =
             unique(lost).into_iter().filter_map(entry).partition(|(_, list)| list.is_empty());
         restricted.chain([split_off, rotated].into_iter().flat_map(|it| it.into_iter().take(RETIRED_MAX))).collect()
@@ -159,12 +159,19 @@ impl<'r> Edit<'r> {
     }
 
     fn change(&self, link @ Link { from, to, .. }: Link<'r>) -> Change<'r> {
-        let mut change = Change { link, added: self.added(to), added_to_parts: Vec::new(), given: Vec::new() };
-        for other in self.written.iter().filter(|other| link.is_whole && other.path != to.path) {
+        let mut change = Change {
+            link,
+            added: self.added(to),
+            divides: !link.is_whole,
+            added_to_parts: Vec::new(),
+            given: Vec::new(),
+        };
+        for other in self.written.iter().filter(|other| other.path != to.path) {
             let had = |secret| self.links_to(other).any(|link| link.from.path != from.path && link.from.has(secret));
             let secrets = from.secrets.present.iter().filter(|secret| other.has(**secret) && !had(**secret));
             change.given.extend(secrets.map(|secret| (*secret, other)));
             if self.links_to(other).any(|link| link.from.path == from.path) {
+                change.divides = true;
                 change.added_to_parts.extend(self.added(other));
             }
         }
@@ -172,10 +179,12 @@ impl<'r> Edit<'r> {
     }
 }
 
-/// What happens to the secrets along a link. A secret's candidates are those that may replace it.
+/// What happens to the secrets along a link.
 struct Change<'r> {
     link: Link<'r>,
     added: Vec<u32>,
+    /// Whether the written route may have only some of the handlers.
+    divides: bool,
     /// The new secrets of the routes that take some of the paths.
     added_to_parts: Vec<u32>,
     /// The secrets that a further route gets, each with that route.
@@ -190,47 +199,58 @@ impl Change<'_> {
     /// Returns whether the write removes a secret of the stored route, and it may be another handler's.
     fn splits_off(&self, secret: u32) -> bool {
         let Link { from, to, is_whole } = self.link;
-        let has_no_candidate = self.added.is_empty() && from.secrets.candidates(secret).is_some_and(<[_]>::is_empty);
+        let has_no_candidate = self.added.is_empty() && from.secrets.candidates(secret).is_some_and(|it| it.is_empty());
         !from.secrets.line(secret).any(|it| to.has(it))
             && (!is_whole || has_no_candidate || self.takers(secret).next().is_some())
     }
 
     /// Returns these candidates, the added secrets, and the successors of both.
-    fn with_added<'s>(&'s self, candidates: impl Iterator<Item = &'s u32>) -> BTreeSet<u32> {
-        candidates.chain(&self.added).flat_map(|secret| self.link.to.secrets.line(*secret)).collect()
+    fn with_added(&self, candidates: impl Iterator<Item = u32>) -> BTreeSet<u32> {
+        candidates.chain(self.added.iter().copied()).flat_map(|secret| self.link.to.secrets.line(secret)).collect()
     }
 
     /// Returns `None` if the stored route has neither the secret nor a predecessor of it.
-    fn candidates_of_kept(&self, secret: u32) -> Option<BTreeSet<u32>> {
-        let Link { from, to, .. } = self.link;
+    fn candidates_of_kept(&self, secret: u32) -> Option<Candidates> {
+        let Link { from, to, is_whole } = self.link;
         let leads_to_it = |it: &u32| to.secrets.line(*it).any(|next| next == secret);
         let known = if from.has(secret) { secret } else { from.secrets.present.iter().copied().find(leads_to_it)? };
         // A route that is given the secret shows which others are of the same subscriber.
-        let goes_with_it = |other: u32| self.takers(secret).all(|taker| other != secret && taker.has(other));
-        Some(self.with_added(from.secrets.candidates(known)?.iter().filter(|it| to.has(**it) && goes_with_it(**it))))
+        let goes_with_it = |other| !is_whole || self.takers(secret).all(|taker| other != secret && taker.has(other));
+        let before = from.secrets.candidates(known)?;
+        Some(Candidates::Open(self.with_added(before.secrets().filter(|it| to.has(*it) && goes_with_it(*it)))))
     }
 
     /// Returns `None` if the stored route doesn't know the secret.
-    fn candidates_of_lost(&self, secret: u32) -> Option<BTreeSet<u32>> {
+    fn candidates_of_lost(&self, secret: u32) -> Option<Candidates> {
         let Link { from, to, .. } = self.link;
         let last = from.secrets.line(secret).last()?;
-        let before = from.secrets.candidates(last)?;
-        if to.has(last) {
-            return Some([last].into());
+        let before = match from.secrets.candidates(last)? {
+            _ if to.has(last) => return Some(Candidates::Open([last].into())),
+            Candidates::Open(before) => before,
+            settled => return Some(settled),
+        };
+        let is_removed_now = from.has(last);
+        if is_removed_now && self.splits_off(last) {
+            let is_taken = before.is_empty() || self.takers(last).next().is_some();
+            return Some(if is_taken { Candidates::SplitOff } else { Candidates::InDoubt });
         }
-        if (from.has(last) && self.splits_off(last)) || (!from.has(last) && before.is_empty()) {
-            return Some(BTreeSet::new());
+        // A candidate that has left stays in the list, so that an older secret doesn't take its place.
+        let has_left = |it: &u32| !to.has(*it) && (!from.has(*it) || self.splits_off(*it));
+        if self.divides && !is_removed_now && before.iter().any(has_left) {
+            return Some(Candidates::Closed(before));
         }
-        // Once a candidate has left, the route may be another handler's, so the list takes no new secrets. It stays
-        // closed after a merge, because it also names the lost secret.
-        if !from.has(last) && before.iter().any(|it| !from.has(*it) || self.splits_off(*it)) {
-            return Some(before.iter().copied().chain([secret]).collect());
-        }
-        let mut after = self.with_added(before.iter().filter(|it| to.has(**it) || self.splits_off(**it)));
-        if before.iter().any(|it| !to.has(*it)) || from.has(last) {
+        let mut after = self.with_added(before.iter().copied().filter(|it| to.has(*it) || has_left(it)));
+        if is_removed_now || before.iter().any(|it| !to.has(*it)) {
             after.extend(&self.added_to_parts);
         }
         // Merged routes may go on with the secret of one of them.
-        Some(if after.is_empty() { to.secrets.present.iter().copied().collect() } else { after })
+        if after.is_empty() {
+            after.extend(&to.secrets.present);
+        }
+        Some(if self.divides && after.iter().any(has_left) {
+            Candidates::Closed(after)
+        } else {
+            Candidates::Open(after)
+        })
     }
 }
