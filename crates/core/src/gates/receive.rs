@@ -52,19 +52,20 @@ pub struct Succession {
 pub enum Candidates {
     /// The route's new secrets join them.
     Open(BTreeSet<u32>),
-    /// The route's paths were split since, so its new secrets may be another handler's.
+    /// Some were split off, so the route's new secrets may be another handler's.
     Closed(BTreeSet<u32>),
     /// None, because the secret has gone to another route.
     SplitOff,
-    /// None, because the secret went with a change of the path or the inbox. That change can be undone.
-    InDoubt,
+    /// None, because the secret went with a change of the path or the inbox. This is a hash of the former two, by which
+    /// a write sees that it undoes the change.
+    InDoubt(u64),
 }
 
 impl Candidates {
     pub fn secrets(&self) -> impl Iterator<Item = u32> {
         let list = match self {
             Candidates::Open(list) | Candidates::Closed(list) => Some(list),
-            Candidates::SplitOff | Candidates::InDoubt => None,
+            Candidates::SplitOff | Candidates::InDoubt(_) => None,
         };
         list.into_iter().flatten().copied()
     }
@@ -79,7 +80,7 @@ impl Candidates {
         match (self, other) {
             (Candidates::Closed(_), _) | (_, Candidates::Closed(_)) => Candidates::Closed(all),
             (Candidates::Open(_), _) | (_, Candidates::Open(_)) => Candidates::Open(all),
-            (Candidates::InDoubt, Candidates::InDoubt) => Candidates::InDoubt,
+            (first @ Candidates::InDoubt(_), Candidates::InDoubt(_)) => first,
             _ => Candidates::SplitOff,
         }
     }

@@ -186,6 +186,15 @@ impl Story {
     }
 }
 
+/// Gives each waiting event of a gate an attempt, however long its backoff has become.
+async fn wake(api: &Api, gate: &str) {
+    for inbox in read(api, &format!("/v1/gates/{gate}/inboxes")).await["inboxes"].as_array().unwrap() {
+        if let Some((app, endpoint)) = inbox["app_id"].as_str().zip(inbox["endpoint_id"].as_str()) {
+            let _ = api.send("POST", &format!("/api/v1/app/{app}/endpoint/{endpoint}/wake"), &[], Vec::new()).await;
+        }
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_waiting_event_gets_its_subscribers_new_secret_however_the_routes_are_written() {
     let mut cluster = builder().start().await;
@@ -201,13 +210,14 @@ async fn a_waiting_event_gets_its_subscribers_new_secret_however_the_routes_are_
     }
     stories.iter_mut().for_each(|story| story.routes.rotations = [Rotation::Over; 3]);
     join_all(stories.iter_mut().map(|story| story.write_gate(&cluster))).await;
-    for Story { app, routes, .. } in &stories {
+    for Story { name, app, routes, .. } in &stories {
         // An attempt may have begun before the last edit.
         let (mount, secrets) = (format!("/{}/", routes.mount), [0, 1, 2].map(|it| routes.newest(it)));
         app.judge_with(move |got| {
             let is_signed = secrets.iter().any(|secret| signed_at(got, secret).is_some());
             if is_signed && got.path.to_lowercase().starts_with(&mount) { 200 } else { 400 }
         });
+        wake(&cluster.api(1), name).await;
     }
     for story @ Story { name, paths, names_inboxes, told, .. } in &stories {
         let told = format!("{name}, paths: {paths}, named inboxes: {names_inboxes}: {told:#?}");

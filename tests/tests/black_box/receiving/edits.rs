@@ -41,7 +41,8 @@ async fn check(cluster: &Cluster, number: usize, (writes, expected): Case<'_>) {
         }
     }
     let inboxes = read(&api, &format!("/v1/gates/{name}/inboxes")).await;
-    let id = inboxes["inboxes"].as_array().unwrap().iter().find_map(|inbox| inbox["app_id"].as_str()).unwrap();
+    let inbox = inboxes["inboxes"].as_array().unwrap().iter().find(|inbox| inbox["stored"] == 1).unwrap();
+    let [id, endpoint] = ["app_id", "endpoint_id"].map(|member| inbox[member].as_str().unwrap());
     let refusals = async || {
         read(&api, &format!("/api/v1/app/{id}/attempt/msg/1"))
             .await
@@ -52,6 +53,7 @@ async fn check(cluster: &Cluster, number: usize, (writes, expected): Case<'_>) {
     // One attempt may have begun before the last write.
     let earlier = refusals().await + 1;
     until(&format!("it is tried after {writes:?}"), WAIT_MAX, async || {
+        let _ = api.send("POST", &format!("/api/v1/app/{id}/msg/1/endpoint/{endpoint}/resend"), &[], Vec::new()).await;
         last_app.received() > 0 || refusals().await > earlier
     })
     .await;
@@ -122,11 +124,17 @@ async fn a_waiting_event_is_signed_only_for_its_own_handler_whatever_the_edits()
         (&["/h/t* S", "/h/t N", "/h/t* N"], Some(("/h/t", "N"))),
         (&["/h/{n}* S", "/w* N", "/h/{n}* N"], Some(("/h/t", "N"))),
         (&["/h/t* S,N", "/v* N", "/h/t* N"], Some(("/h/t", "N"))),
+        (&["/h/t* S", "/h/t* N", "/h/t M", "/h/t* M"], Some(("/h/t", "M"))),
+        (&["/h/t* S", "/v* S", "/v N", "/v* N"], Some(("/v", "N"))),
+        (&["/h/t* S", "/h/t N", "/h/t* N", "/h/t/* N"], Some(("/h/t/", "N"))),
+        (&["/h/t* S,D", "/d* D", "/h/t* D; /t S"], None),
         // A route with another inbox and other secrets is a new one.
         (&["/h/t* S", "/h/t D"], None),
         (&["/h/t S", "/h/{n} D"], None),
         (&["/h/t S; /h/d* D", "/h/{n}* E"], None),
         // Splits and merges.
+        (&["/h/t S,D", "/h/t N,D", "/h/t E; /t N"], None),
+        (&["/h/t S,D", "/h/t N,D", "/h/t D; /t N", "/h/t E; /t N"], None),
         (&["/h/{n}* S,D", "/h/{n}* N,D", "/h/t D; /h/d* N"], None),
         (&["/h/t* S,D", "/h/t* N,D", "/h/t* D; /t N"], None),
         (&["/h/{n}* S", "/h/d* S", "/h/d* D"], None),

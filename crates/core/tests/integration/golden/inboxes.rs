@@ -81,7 +81,7 @@ fn format_6_adds_the_secrets_of_subscribers_and_failed_probes() {
     let mut shard = Shard::data();
     shard.apply(RaiseFormat { to: Format::SIX }.into());
     let kinds =
-        [Candidates::Open([5].into()), Candidates::Closed([6].into()), Candidates::SplitOff, Candidates::InDoubt];
+        [Candidates::Open([5].into()), Candidates::Closed([6].into()), Candidates::SplitOff, Candidates::InDoubt(4)];
     let succession = Succession { named: vec![(0, 1)], retired: vec![(7, 1)], candidates: (8..).zip(kinds).collect() };
     let mut lines =
         vec![("Succession".to_owned(), bytes_of(&succession)), ("Verdict".to_owned(), bytes_of(&Verdict::Probed))];

@@ -1,6 +1,6 @@
 //! Where a stored event goes and which secrets sign it, however its gate was edited since it came.
 
-use onceward_core::gates::{Candidates, GateSpec, ReceiveSpec, RouteSpec};
+use onceward_core::gates::{GateSpec, ReceiveSpec, RouteSpec};
 use onceward_dispatch::{InboxEvent, Vault};
 use onceward_shard::Gates;
 
@@ -71,10 +71,7 @@ impl<'g> Destination<'g> {
         let signer = Signer::of(spec, vault, gates)?;
         let mut secrets = own_secrets(&signer);
         if secrets.is_empty() {
-            let is_in_doubt = |secret: &u32| signer.fingerprints.candidates(*secret) == Some(Candidates::InDoubt);
-            let is_undone =
-                then.is_some_and(|then| then.path == route.path && then.verified_by.iter().all(is_in_doubt));
-            let substitutes = match then.filter(|_| !is_undone).and_then(|then| signer.fingerprints.substitutes(then)) {
+            let substitutes = match then.and_then(|then| signer.fingerprints.substitutes(then)) {
                 Some(substitutes) if at_target.is_some() || respelled.is_some() => substitutes,
                 Some(_) => Vec::new(),
                 None => UnrecordedEdit {

@@ -24,8 +24,8 @@ impl Reception<'_> {
     }
 }
 
-/// The routes around an event, if no write has recorded what replaced its secret. The secret was removed before format 6,
-/// long ago, or in an edit that was undone, such as the deletion of its route.
+/// The routes around an event, if no write has recorded what replaced its secret. Formats up to 5 keep no such record,
+/// and later ones lose it with a deleted route or after many rotations.
 pub(super) struct UnrecordedEdit<'g> {
     /// The route that the event follows.
     pub heir: &'g RouteSpec,

@@ -44,7 +44,7 @@ use onceward_shard::WebhookCall;
 use scheme::{Handshake, Scheme, Signed};
 use signature::{Claimed, Content, Wrong};
 use signer::Signer;
-pub use signer::{Fingerprints, reveal, unique};
+pub use signer::{Fingerprints, reveal};
 use token::Token;
 use tokio::{
     task::yield_now,

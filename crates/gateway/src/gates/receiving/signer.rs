@@ -102,9 +102,10 @@ impl Fingerprints {
         self.signing_for(&self.present).len()
     }
 
-    /// Returns the secrets whose successors or candidates it knows.
-    pub fn remembered(&self) -> impl Iterator<Item = u32> {
-        self.successors.iter().map(|(secret, _)| *secret).chain(self.candidates.iter().map(|(secret, _)| *secret))
+    /// Returns the present secrets, and then those whose successors or candidates it knows. Some come twice.
+    pub fn known(&self) -> impl Iterator<Item = u32> {
+        let present = self.present.iter().copied();
+        present.chain(self.successors.iter().map(|it| it.0)).chain(self.candidates.iter().map(|it| it.0))
     }
 
     /// Returns the secrets that may replace one, or `None` if the route doesn't know it.
@@ -149,7 +150,7 @@ pub(super) fn in_turn(mut substitutes: Vec<usize>, tries: u16) -> Vec<usize> {
 }
 
 /// Returns the first of each kind, in their order.
-pub fn unique<T: PartialEq>(all: impl Iterator<Item = T>) -> Vec<T> {
+fn unique<T: PartialEq>(all: impl Iterator<Item = T>) -> Vec<T> {
     all.fold(Vec::new(), |mut kept, item| {
         if !kept.contains(&item) {
             kept.push(item);

@@ -1,0 +1,96 @@
+//! What happens to the secrets between a stored route and one that gets its events.
+
+use std::collections::BTreeSet;
+
+use onceward_core::gates::Candidates;
+
+use super::{Link, Route, Written};
+
+pub(super) struct Change<'r> {
+    pub link: Link<'r>,
+    pub own: &'r Written<'r>,
+    pub all: &'r [Written<'r>],
+}
+
+impl Change<'_> {
+    fn others(&self) -> impl Iterator<Item = &Written<'_>> {
+        self.all.iter().filter(|other| other.route.number != self.link.to.number)
+    }
+
+    /// Returns the other routes that get some of the stored route's events.
+    fn parts(&self) -> impl Iterator<Item = &Written<'_>> {
+        self.others().filter(|other| other.links.contains_key(&self.link.from.number))
+    }
+
+    /// Returns the other routes that the write gives this secret to.
+    fn takers(&self, secret: u32) -> impl Iterator<Item = &Route> {
+        let had_it = move |link: &Link| link.from.number != self.link.from.number && link.from.has(secret);
+        self.others().filter(move |it| it.route.has(secret) && !it.links.values().any(had_it)).map(|it| it.route)
+    }
+
+    /// Returns whether the write removes a secret of the stored route, and it may be another handler's.
+    fn splits_off(&self, secret: u32) -> bool {
+        let Link { from, to, is_whole } = self.link;
+        let has_no_candidate =
+            self.own.added.is_empty() && from.secrets.candidates(secret).is_some_and(|it| it.is_empty());
+        !from.secrets.line(secret).any(|it| to.has(it))
+            && (!is_whole || has_no_candidate || self.takers(secret).next().is_some())
+    }
+
+    /// Returns these candidates, the added secrets, and the successors of both.
+    fn with_added(&self, candidates: impl Iterator<Item = u32>) -> BTreeSet<u32> {
+        candidates.chain(self.own.added.iter().copied()).flat_map(|secret| self.link.to.secrets.line(secret)).collect()
+    }
+
+    /// Returns `None` if the stored route has neither the secret nor a predecessor of it.
+    pub(super) fn candidates_of_kept(&self, secret: u32) -> Option<Candidates> {
+        let Link { from, to, is_whole } = self.link;
+        let leads_to_it = |it: &u32| to.secrets.line(*it).any(|next| next == secret);
+        let known = if from.has(secret) { secret } else { from.secrets.present.iter().copied().find(leads_to_it)? };
+        // A route that is given the secret shows which others are of the same subscriber.
+        let goes_with_it = |other| !is_whole || self.takers(known).all(|taker| other != known && taker.has(other));
+        let before = from.secrets.candidates(known)?;
+        Some(Candidates::Open(self.with_added(before.secrets().filter(|it| to.has(*it) && goes_with_it(*it)))))
+    }
+
+    /// Returns `None` if the stored route doesn't know the secret.
+    pub(super) fn candidates_of_lost(&self, secret: u32) -> Option<Candidates> {
+        let Link { from, to, is_whole } = self.link;
+        let last = from.secrets.line(secret).last()?;
+        let is_taken = || self.takers(last).next().is_some();
+        let before = match from.secrets.candidates(last)? {
+            _ if to.has(last) => return Some(Candidates::Open([last].into())),
+            Candidates::Open(before) => before,
+            Candidates::InDoubt(_) if is_taken() => return Some(Candidates::SplitOff),
+            Candidates::InDoubt(place) if place == to.place() => {
+                return Some(Candidates::Open(to.secrets.present.iter().copied().collect()));
+            }
+            settled => return Some(settled),
+        };
+        let is_removed_now = from.has(last);
+        if is_removed_now && self.splits_off(last) {
+            return Some(if before.is_empty() || is_taken() {
+                Candidates::SplitOff
+            } else {
+                Candidates::InDoubt(from.place())
+            });
+        }
+        // A candidate that has left stays in the list, so that an older secret doesn't take its place.
+        let has_left = |it: &u32| !to.has(*it) && (!from.has(*it) || self.splits_off(*it));
+        let divides = !is_whole || self.parts().next().is_some();
+        // The added secrets are then for the candidate that is rotated, which has an entry of its own.
+        let rotates_one = before.iter().any(|it| !to.has(*it) && !has_left(it));
+        if (divides || rotates_one) && !is_removed_now && before.iter().any(has_left) {
+            return Some(Candidates::Closed(before));
+        }
+        let mut after = self.with_added(before.iter().copied().filter(|it| to.has(*it) || has_left(it)));
+        if is_removed_now || before.iter().any(|it| !to.has(*it)) {
+            after.extend(self.parts().flat_map(|part| &part.added));
+        }
+        // Merged routes may go on with the secret of one of them.
+        if after.is_empty() {
+            after.extend(&to.secrets.present);
+        }
+        Some(if divides && after.iter().any(has_left) { Candidates::Closed(after) } else { Candidates::Open(after) })
+    }
+}
