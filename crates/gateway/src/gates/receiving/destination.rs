@@ -15,7 +15,7 @@ const NO_SECRET: &str = "no route of the gate has both the event's path and its 
 pub(super) struct Destination<'g> {
     pub route: &'g RouteSpec,
     pub spec: &'g ReceiveSpec,
-    pub signer: Signer,
+    pub signer: Signer<'g>,
     /// The numbers of the secrets that sign.
     pub secrets: Vec<usize>,
     pub target: String,

@@ -160,7 +160,7 @@ impl Reception<'_> {
 
     async fn take(
         &self,
-        signer: &Signer,
+        signer: &Signer<'_>,
         inbox: &Inbox,
         local: &LocalInbox,
         headers: HeaderMap,

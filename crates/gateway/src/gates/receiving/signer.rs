@@ -15,19 +15,19 @@ use subtle::ConstantTimeEq;
 use super::{scheme::Scheme, signature::Wrong};
 
 /// The lists have an entry for each secret.
-pub(super) struct Signer {
+pub(super) struct Signer<'s> {
     pub scheme: Cow<'static, Scheme>,
     pub secrets: Vec<Bytes>,
     pub keys: Vec<hmac::Key>,
-    pub fingerprints: Fingerprints,
+    pub fingerprints: Fingerprints<'s>,
 }
 
 /// The secrets of a route, by names that stay the same when a secret is encrypted anew.
-pub struct Fingerprints {
+pub struct Fingerprints<'s> {
     pub present: Vec<u32>,
     /// Pairs of a secret and its successor. The route may have lost the first, but not the second.
     pub successors: Vec<(u32, u32)>,
-    candidates: Vec<(u32, Candidates)>,
+    candidates: Cow<'s, [(u32, Candidates)]>,
 }
 
 pub fn reveal(vault: &Vault, secret: &Sealed) -> Result<Bytes, String> {
@@ -38,9 +38,9 @@ pub(super) fn hash_secret(gates: &Gates) -> &HashSecret {
     &gates.head.as_ref().expect("there is a gate").secret
 }
 
-impl Signer {
+impl<'s> Signer<'s> {
     /// The error says why this node can't use the route.
-    pub(super) fn of(spec: &ReceiveSpec, vault: &Vault, gates: &Gates) -> Result<Signer, String> {
+    pub(super) fn of(spec: &'s ReceiveSpec, vault: &Vault, gates: &Gates) -> Result<Signer<'s>, String> {
         let scheme = Scheme::of(&spec.signed_by).map_err(|why| format!("the route's provider or scheme {why}"))?;
         let secrets = reveal_all(spec, vault)?;
         let keys = secrets.iter().map(|secret| scheme.key(secret)).collect::<Result<_, _>>();
@@ -59,19 +59,21 @@ fn reveal_all(spec: &ReceiveSpec, vault: &Vault) -> Result<Vec<Bytes>, String> {
     spec.secrets.iter().map(|secret| reveal(vault, secret)).collect()
 }
 
-impl Fingerprints {
+impl<'s> Fingerprints<'s> {
     /// Returns `None` if this node can't decrypt the route's secrets.
-    pub fn of(spec: &ReceiveSpec, vault: &Vault, key: &HashSecret) -> Option<Fingerprints> {
-        Some(Fingerprints::new(spec, &reveal_all(spec, vault).ok()?, key))
+    pub fn of(spec: &ReceiveSpec, vault: &Vault, key: &HashSecret) -> Option<Fingerprints<'static>> {
+        let Fingerprints { present, successors, candidates } =
+            Fingerprints::new(spec, &reveal_all(spec, vault).ok()?, key);
+        Some(Fingerprints { present, successors, candidates: candidates.into_owned().into() })
     }
 
-    fn new(spec: &ReceiveSpec, secrets: &[Bytes], key: &HashSecret) -> Fingerprints {
+    fn new(spec: &'s ReceiveSpec, secrets: &[Bytes], key: &HashSecret) -> Fingerprints<'s> {
         let fingerprint = |secret| u32::from_str_radix(&key.hash(secret)[..8], 16).expect("it is hexadecimal");
         let present: Vec<u32> = secrets.iter().map(fingerprint).collect();
         let named = spec.succession.named.iter().filter_map(|(secret, next)| Some((*present.get(*secret)?, *next)));
         let all = named.chain(spec.succession.retired.iter().copied());
         let successors = all.filter_map(|(secret, next)| Some((secret, *present.get(next)?))).collect();
-        Fingerprints { present, successors, candidates: spec.succession.candidates.clone() }
+        Fingerprints { present, successors, candidates: Cow::Borrowed(&spec.succession.candidates) }
     }
 
     /// Returns a secret, its successor, the successor of that, and so on.
@@ -168,7 +170,7 @@ mod tests {
         let route = Fingerprints {
             present: vec![10, 20, 30, 40],
             successors: vec![(20, 30), (30, 40), (5, 20)],
-            candidates: vec![],
+            candidates: Cow::default(),
         };
         assert_eq!([5, 20, 40, 10].map(|secret| route.signing_for(&[secret])), [[3], [3], [3], [0]]);
         assert_eq!(route.signing_for(&[6, 20, 10, 30]), [3, 0]);
@@ -182,7 +184,7 @@ mod tests {
         let with = |present: &[u32]| Fingerprints {
             present: present.to_vec(),
             successors: Vec::new(),
-            candidates: vec![(20, Candidates::Open(present.iter().copied().collect()))],
+            candidates: vec![(20, Candidates::Open(present.iter().copied().collect()))].into(),
         };
         for (present, expected) in [(&[10, 30][..], 1), (&[10], 0)] {
             assert_eq!([0, 1].map(|tries| in_turn(with(present).substitutes(&then).unwrap(), tries)), [[expected]; 2]);

@@ -50,7 +50,7 @@ struct Route {
     number: usize,
     path: Pattern,
     spec: ReceiveSpec,
-    secrets: Fingerprints,
+    secrets: Fingerprints<'static>,
 }
 
 impl Route {
