@@ -169,8 +169,9 @@ impl Format {
     pub const FOUR: Format = Format(4);
     pub const FIVE: Format = Format(5);
     pub const SIX: Format = Format(6);
+    pub const SEVEN: Format = Format(7);
     /// This build supports all formats up to this one.
-    pub const NEWEST: Format = Format::SIX;
+    pub const NEWEST: Format = Format::SEVEN;
 
     /// Returns the format of a shard.
     pub fn of(rows: &(impl ReadRows + ?Sized)) -> Result<Format, RowsError> {

@@ -8,6 +8,7 @@ also writes NAME-backup.tar.gz, with the directory backup, and with what it answ
 import hmac
 import itertools
 import json
+import random
 import signal
 import socket
 import subprocess
@@ -41,6 +42,7 @@ class Cluster:
         self.has_gates, self.has_format_3 = b"[gates]" in settings, b"[backup]" in settings
         self.has_format_4 = b"inbox" in subprocess.check_output([program, "--help"])
         self.has_format_5 = self.has_format_4 and b"wake" in subprocess.check_output([program, "inbox", "--help"])
+        self.has_format_6 = self.has_format_5 and b"--no-restart" in subprocess.check_output([program, "dev", "--help"])
 
     def command(self, name, node):
         http, peer, gate = self.ports[node]
@@ -287,14 +289,22 @@ def billing(cluster):
     return [*purchases, lease("settle", "open", "billed", "bob", 105), ended, *reads]
 
 
-def inboxes(cluster):
+def receive(cluster, host, event, secret=SECRET):
+    signature = "sha256=" + hmac.digest(secret.encode(), event.encode(), "sha256").hex()
+    headers = {"host": host, "x-github-delivery": event, "x-hub-signature-256": signature}
+    OPENER.open(urllib.request.Request(f"http://127.0.0.1:{cluster.ports[1][2]}/hooks", event.encode(), headers)).close()
+
+
+def put_receiving_gate(cluster, name, **secrets):
     """Nobody listens at the upstream, so the events wait."""
-    route = {"path": "/hooks", "receive": {"provider": "github", "secrets": [SECRET]}}
-    cluster.do("PUT", "/v1/gates/hooks", {"upstream": "http://127.0.0.1:9", "hosts": ["hooks.test"], "routes": [route]})
+    route = {"path": "/hooks", "receive": {"provider": "github", **secrets}}
+    cluster.do("PUT", f"/v1/gates/{name}", {"upstream": "http://127.0.0.1:9", "hosts": [f"{name}.test"], "routes": [route]})
+
+
+def inboxes(cluster):
+    put_receiving_gate(cluster, "hooks", secrets=[SECRET])
     for event in ("first", "second"):
-        signature = "sha256=" + hmac.digest(SECRET.encode(), event.encode(), "sha256").hex()
-        headers = {"host": "hooks.test", "x-github-delivery": event, "x-hub-signature-256": signature}
-        OPENER.open(urllib.request.Request(f"http://127.0.0.1:{cluster.ports[1][2]}/hooks", event.encode(), headers)).close()
+        receive(cluster, "hooks.test", event)
     return [("GET", "/v1/gates/hooks")]
 
 
@@ -358,6 +368,37 @@ def format_5(cluster):
     return [*reads, begin("late", account="settled"), ("GET", "/api/v1/app/settled/msg"), ("GET", "/v1/gates/logins")]
 
 
+def format_6(cluster):
+    """Stores large values, an exempt range, a purged policy and rotated secrets. `purchases` has left a journal."""
+    if not cluster.has_format_6:
+        return []
+    # Even compressed, this is large enough for a blob file.
+    large = random.Random(6).randbytes(2000).hex() * 3
+    application(cluster, "large")
+    reads = [("GET", publish(cluster, "large", {"text": large}))]
+    reads += payment(cluster, "in-a-blob", response={"status": 200, "body": large})
+    # A start moves the write-ahead log into table and blob files.
+    cluster.end(signal.SIGTERM)
+    cluster.start()
+    reads += payment(cluster, "in-the-log", response={"status": 200, "body": large})
+    cluster.do("PUT", "/v1/policies/ranges", {"rate": "1/365d", "exempt": ["10.0.0.0/8"], "timeout_ms": 2000})
+    quota = {"algorithm": "calendar", "rate": "100/month", "keep_periods": 3, "timeout_ms": 2000}
+    for cost, query in [(5, "?purge=true"), (6, "")]:
+        cluster.do("PUT", "/v1/policies/reused", quota)
+        cluster.do("PUT", "/v1/configuration/owners/policies/reused", {"owner": "billing"})
+        cluster.do(*check("reused", "ann", cost))
+        cluster.do("DELETE", f"/v1/policies/reused{query}")
+    cluster.do("PUT", "/v1/policies/reused", quota)
+    old, new, last = (f"the {age} secret of the route" for age in ("old", "new", "last"))
+    put_receiving_gate(cluster, "rotated", secrets=[old, new], successors=[{"secret": old, "successor": new}])
+    receive(cluster, "rotated.test", "before", old)
+    put_receiving_gate(cluster, "rotated", secrets=[last])
+    receive(cluster, "rotated.test", "after", last)
+    month = time.strftime("%Y-%m", time.gmtime())
+    paths = ["policies/reused/deleted", f"policies/reused/periods?period={month}", "gates/rotated"]
+    return [*reads, *[check("ranges", "10.1.2.3", 1)] * 2, *[("GET", f"/v1/{path}") for path in paths]]
+
+
 def under_load(cluster, reads):
     """Kills the nodes amid calls of all kinds, so that the last acknowledged ones are only in the logs."""
 
@@ -411,7 +452,7 @@ def make(program, name, ending, directory):
         cluster.run("init")
         cluster.start()
         reads = limits(cluster) + webhooks(cluster) + gates(cluster) + format_3(cluster) + format_4(cluster)
-        reads += format_5(cluster) + payment(cluster, "order-1")
+        reads += format_5(cluster) + format_6(cluster) + payment(cluster, "order-1")
         token = cluster.do(*begin("in-doubt", lease_ms=1000, on_lease_expiry="hold"))["token"]
         reads.append(("GET", "/v1/idempotency/shop/in-doubt"))
         time.sleep(1.5)

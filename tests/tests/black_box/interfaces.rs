@@ -6,7 +6,7 @@ use std::process::Command;
 use onceward_tests::node::binary;
 
 const DIRECTORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/releases/interfaces");
-const RELEASES: [&str; 5] = ["9e1fab4", "2f53880", "956aa47", "301cd3a0", "9dfae52c"];
+const RELEASES: [&str; 6] = ["9e1fab4", "2f53880", "956aa47", "301cd3a0", "9dfae52c", "d9763243"];
 
 #[test]
 fn the_openapi_document_has_all_that_a_release_had() {

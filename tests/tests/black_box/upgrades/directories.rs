@@ -292,6 +292,16 @@ async fn format_5_opens_after_a_kill_under_load() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn format_6_opens_after_a_clean_stop() {
+    opens("format-6-stopped", 6).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn format_6_opens_after_a_kill_under_load() {
+    opens("format-6-killed", 6).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_of_format_3_is_restored() {
     restored("format-3-backup").await;
 }
@@ -304,6 +314,11 @@ async fn a_backup_of_format_4_is_restored() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_of_format_5_is_restored() {
     restored("format-5-backup").await.assert_inbox().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_of_format_6_is_restored() {
+    restored("format-6-backup").await.assert_inbox().await;
 }
 
 async fn restored(name: &str) -> Stored {
