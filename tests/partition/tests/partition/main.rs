@@ -19,7 +19,11 @@ use onceward_partition::{
     summary::summary,
     workload::{self, Workload},
 };
-use onceward_tests::{config::LAST_RELEASED_FORMAT, links::namespaces::Namespaces, prerequisites::skip};
+use onceward_tests::{
+    config::LAST_RELEASED_FORMAT,
+    links::namespaces::Namespaces,
+    prerequisites::{note, skip},
+};
 
 /// With this seed, all of the nemeses act in the available time.
 const SEED: u64 = 1;
@@ -92,13 +96,36 @@ async fn kept_and_shown_without(options: &Options, lacks: fn(&History) -> Vec<St
         println!("{}", summary(&finished));
         assert!(finished.is_clean(), "again: {}", options.again());
         shortcomings = [lacks(&finished.history), finished.shortcomings].concat();
-        // These runs don't judge the times of G10.
-        shortcomings.retain(|it| !finished.verdicts.iter().any(|verdict| verdict.inconclusive.contains(it)));
+        // These runs may saturate the machine themselves. `the_times_of_g10_hold` has a load that doesn't.
+        for late in finished.verdicts.iter().flat_map(|verdict| &verdict.inconclusive) {
+            note(&format!("not judged: {late}"));
+            shortcomings.retain(|it| it != late);
+        }
         if shortcomings.is_empty() {
             return;
         }
     }
     panic!("{shortcomings:?}; again: {}", options.again());
+}
+
+/// The load is light, so only another program can saturate the machine. The test is skipped if that explains a delay.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_times_of_g10_hold() {
+    let options = Options {
+        nemesis: nemeses("kill-leader,pause-leader,leader-isolated,kill-all,cut-link,wrong-mtu,slow-disk,replace-node"),
+        order: Order::InTurn,
+        time: Duration::from_secs(120),
+        workload: Chosen::new(MIXED_WORKLOADS, workload::parse(MIXED_WORKLOADS).unwrap()),
+        rate: 40.0,
+        out: out().join("recovery"),
+        ..combined()
+    };
+    let finished = run::run(&options, &Progress::new()).await.unwrap();
+    println!("{}", summary(&finished));
+    assert!(finished.is_clean(), "again: {}", options.again());
+    let g10 = finished.verdicts.iter().find(|verdict| verdict.promise == "G10").unwrap();
+    assert!(g10.judged.iter().all(|(_, count)| *count >= 3), "too few times were measured: {:?}", g10.judged);
+    g10.inconclusive.iter().for_each(|late| skip(late));
 }
 
 /// Only root can make network namespaces. If this process can't, the test is skipped, or fails with `CI=true`.
