@@ -1,11 +1,10 @@
 # shellcheck shell=bash
-# Every script here sources this file. It sets strict mode, the root of the repository and the target directory, which
-# all scripts and checkouts share.
+# Every script here sources this file. It sets strict mode, the root of the repository and the target directory.
 
 set -euo pipefail
 
 ROOT=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
-export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-${XDG_CACHE_HOME:-$HOME/.cache}/onceward/target}"
+export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$ROOT/target}"
 [[ $CARGO_TARGET_DIR == /* ]] || CARGO_TARGET_DIR="$PWD/$CARGO_TARGET_DIR"
 SCRIPT=$(basename "$0")
 
@@ -18,9 +17,6 @@ die() {
   exit 1
 }
 
-# Says what is not tested. With CI=true, that is an error.
-skip() { if [ "${CI:-}" = true ]; then die "$*"; else warn "$*"; fi; }
-
 # Prints the comment at the start of the calling script: from its second line to the first line that is not a comment.
 usage() { awk 'NR > 1 { if (!/^#/) exit; sub(/^# ?/, ""); print }' "$0"; }
 
@@ -28,9 +24,9 @@ have() { command -v "$1" >/dev/null 2>&1; }
 
 # shellcheck source=scripts/lib/tools.sh
 . "$ROOT/scripts/lib/tools.sh"
-# shellcheck source=scripts/lib/sources.sh
-. "$ROOT/scripts/lib/sources.sh"
 # shellcheck source=scripts/lib/build.sh
 . "$ROOT/scripts/lib/build.sh"
 # shellcheck source=scripts/lib/pgo.sh
 . "$ROOT/scripts/lib/pgo.sh"
+
+find_tools

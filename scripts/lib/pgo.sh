@@ -2,20 +2,10 @@
 # The build of releases: onceward with profile-guided and link-time optimisation. It compiles everything twice more, in
 # $CARGO_TARGET_DIR/pgo: once to count what the benchmark runs, and once with those counts.
 
-# require_profdata: llvm-profdata in the version of the compiler's LLVM.
-require_profdata() {
-  local llvm tools
-  llvm=$(rustc -vV | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p')
-  tools="$(rustc --print target-libdir)/../bin"
-  if [ ! -x "$tools/llvm-profdata" ]; then
-    if from_conda "$CARGO_TARGET_DIR/llvm-$llvm" "llvm-tools=$llvm"; then
-      tools="$CARGO_TARGET_DIR/llvm-$llvm/bin"
-    else
-      rustup component add llvm-tools || die "--pgo needs llvm-profdata $llvm, from conda-forge or from rustup"
-    fi
-  fi
-  PATH="$tools:$PATH"
-}
+llvm_version() { rustc -vV | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p'; }
+
+# Prints the path of llvm-profdata in the version of the compiler's LLVM. Fails if there is none.
+profdata() { PATH="$(rustc --print target-libdir)/../bin:$CACHE/llvm-$(llvm_version)/bin" command -v llvm-profdata; }
 
 # build_with NAME FLAG…: builds onceward with these flags of rustc, and prints its path.
 build_with() (
@@ -41,14 +31,14 @@ train() (
   "${bench[@]}" many-keys two-shards all-denied batches pairs replays --body-bytes 400
   "${bench[@]}" pairs replays --body-bytes 4000
   "${bench[@]}" plans edge webhooks webhooks-received --buckets 30000 --endpoints 10
-  llvm-profdata merge --output "$2" "$counts"
+  "$(profdata)" merge --output "$2" "$counts"
 )
 
 # Builds that program, and sets OPTIMISED to its path.
 build_with_pgo() {
   local counting profile
+  profdata >/dev/null || die "llvm-profdata is missing. To install it, run: scripts/setup pgo"
   BUILD=release build onceward onceward-bench
-  require_profdata
   step "building a program that counts"
   counting=$(in_build release build_with counting -Cprofile-generate -Cllvm-args=-runtime-counter-relocation)
   # A new name makes cargo compile the libraries again.

@@ -54,11 +54,11 @@ impl WallClocks {
     }
 
     pub fn builder_of(&self, nodes: u16) -> Builder {
-        let library = library().expect("libfaketime (Debian's package of that name); scripts/test installs it");
+        let library = library().expect("the program faketime, which scripts/setup installs");
         let mut builder = Cluster::builder().nodes(nodes);
         for node in 1..=nodes {
             builder = builder
-                .env(node, "LD_PRELOAD", library.to_str().unwrap())
+                .env(node, "LD_PRELOAD", &library)
                 .env(node, "FAKETIME_TIMESTAMP_FILE", self.file(node).to_str().unwrap())
                 .env(node, "FAKETIME_NO_CACHE", "1")
                 .env(node, "FAKETIME_DONT_FAKE_MONOTONIC", "1");
@@ -92,7 +92,7 @@ impl WallClocks {
         let Some(library) = library().filter(|_| self.power_off(cluster)) else { return false };
         for id in cluster.ids() {
             let node = cluster.node(id);
-            node.env("LD_PRELOAD", library.to_str().unwrap());
+            node.env("LD_PRELOAD", &library);
             node.env("FAKETIME", &format!("+{days}d"));
             node.env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
         }
@@ -134,10 +134,8 @@ impl Drop for WallClocks {
     }
 }
 
-fn library() -> Option<PathBuf> {
-    fs::read_dir("/usr/lib")
-        .ok()?
-        .flatten()
-        .map(|entry| entry.path().join("faketime/libfaketimeMT.so.1"))
-        .find(|path| path.exists())
+/// Asks the program `faketime` for its thread-safe library, whose path differs between systems.
+fn library() -> Option<String> {
+    let output = Command::new("faketime").args(["-m", "-f", "+0", "printenv", "LD_PRELOAD"]).output().ok()?;
+    output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }

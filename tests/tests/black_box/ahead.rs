@@ -19,8 +19,10 @@ use crate::{
         LIMIT, admit, attempt, is_limited, left, same, same_left, strict, until_undisturbed, window, with_status,
     },
     disturbances::{Disturbed, Watch},
-    envoy::{Envoy, has_envoy, listening, put_domain},
-    item, until,
+    envoy::{Envoy, listening, put_domain},
+    item,
+    scripts::have,
+    until,
 };
 
 /// The advance of [`window`].
@@ -76,7 +78,7 @@ async fn checks_are_answered_from_memory_at_every_door_and_counted_exactly() {
     .await;
     let upstream = Receiver::start().await;
     attempt("a gate", &cluster.apis(), async |n| gate(&cluster, &upstream, &format!("gate-{n}")).await).await;
-    if has_envoy() {
+    if have(&["envoy"]) {
         envoy(&cluster, &upstream, &ports).await;
     }
     until_undisturbed("a peek", async |n| peek_without_followers(&mut cluster, &format!("peeked-{n}")).await).await;

@@ -50,6 +50,7 @@ async fn wait_healthy(cluster: &Cluster) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_port_takes_a_renewed_certificate_and_keeps_its_old_one_while_the_files_are_wrong() {
+    require!("openssl");
     let mut cluster = Cluster::builder().nodes(1).data_shards(1).prepare();
     let (authority, dir) = (authority(), cluster.dir().to_owned());
     let (first, _) = issue(&dir, 1, &authority, 2_100);

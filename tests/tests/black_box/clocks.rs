@@ -12,6 +12,7 @@ const HOUR_S: i64 = 3600;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_wall_clock_moved_by_an_hour_either_way_changes_no_level_and_no_expiry() {
+    require!("faketime");
     let clocks = WallClocks::new();
     let mut cluster = clocks.start_cluster().await;
     // An hour would refill the bucket. The minutes that the test takes refill at most one token each.
@@ -56,6 +57,7 @@ async fn a_wall_clock_moved_by_an_hour_either_way_changes_no_level_and_no_expiry
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_reboot_with_one_wall_clock_an_hour_ahead_refills_nothing() {
+    require!("faketime");
     let clocks = WallClocks::new();
     let mut cluster = clocks.start_cluster().await;
     let policy = json!({ "rate": "60/h", "burst": 60, "on_unavailable": "deny", "timeout_ms": 2000 });
@@ -87,6 +89,7 @@ async fn a_reboot_with_one_wall_clock_an_hour_ahead_refills_nothing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_reboot_of_a_bare_majority_refills_nothing_if_one_wall_clock_was_behind_and_the_other_is_ahead() {
+    require!("faketime");
     let clocks = WallClocks::new();
     clocks.set(1, -HOUR_S);
     let mut cluster = clocks.builder().data_shards(2).start().await;
@@ -110,6 +113,7 @@ async fn a_reboot_of_a_bare_majority_refills_nothing_if_one_wall_clock_was_behin
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_a_reboot_lets_the_wall_clocks_say_how_long_all_nodes_were_down() {
+    require!("faketime");
     for nodes in [1, 3] {
         let clocks = WallClocks::new();
         let mut cluster = clocks.builder_of(nodes).data_shards(2).start().await;
@@ -140,6 +144,7 @@ async fn only_a_reboot_lets_the_wall_clocks_say_how_long_all_nodes_were_down() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_wall_clock_moved_by_an_hour_either_way_ends_no_lease_and_forgets_no_completion() {
+    require!("faketime");
     let clocks = WallClocks::new();
     let mut cluster = clocks.start_cluster().await;
     let post = async |cluster: &Cluster, node: u16, call: &str, body: serde_json::Value| {

@@ -17,64 +17,70 @@ use crate::{
     WAIT_MAX,
     certificates::{authority, issue},
     fixed,
-    scripts::{installed, works},
+    scripts::{JAVASCRIPT, PYTHON, installed, works},
     until,
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_person_finds_a_limited_key_changes_its_policy_and_can_use_every_page_on_any_screen() {
+    require!(JAVASCRIPT, "chromium");
     let mut cluster =
         Cluster::builder().with_gates().set("webhooks.allow_private", vec!["127.0.0.0/8".to_owned()]).start().await;
     let mut script = Command::new("node");
-    script.arg("sdk/console.mjs").arg(installed("ONCEWARD_SDK_JAVASCRIPT"));
+    script.arg("sdk/console.mjs").arg(installed(JAVASCRIPT));
     works(script, &mut cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_person_sees_what_an_inbox_has_got_and_refused_and_resends_an_event() {
+    require!(JAVASCRIPT, "chromium");
     let mut cluster = Cluster::builder().data_shards(1).with_gates().start().await;
     let mut script = Command::new("node");
-    script.arg("sdk/inbox.mjs").arg(installed("ONCEWARD_SDK_JAVASCRIPT"));
+    script.arg("sdk/inbox.mjs").arg(installed(JAVASCRIPT));
     script.env("GATES", cluster.gates().into_iter().map(|gate| gate.url).collect::<Vec<_>>().join(" "));
     works(script, &mut cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn overrides_warnings_and_failing_endpoints_can_be_read_on_any_screen() {
+    require!(JAVASCRIPT, "chromium");
     let builder = Cluster::builder().nodes(1).data_shards(1).with_gates();
     let mut cluster = builder.set("webhooks.allow_private", vec!["127.0.0.0/8".to_owned()]).start().await;
     let mut script = Command::new("node");
-    script.arg("sdk/attention.mjs").arg(installed("ONCEWARD_SDK_JAVASCRIPT"));
+    script.arg("sdk/attention.mjs").arg(installed(JAVASCRIPT));
     works(script, &mut cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_person_creates_policies_of_all_kinds_and_assigns_a_plan_whose_usage_the_customer_sees() {
+    require!(JAVASCRIPT, "chromium");
     let builder = Cluster::builder().nodes(1).data_shards(2);
     let mut cluster = builder.set("webhooks.allow_private", vec!["127.0.0.0/8".to_owned()]).start().await;
     let mut script = Command::new("node");
-    script.arg("sdk/customers.mjs").arg(installed("ONCEWARD_SDK_JAVASCRIPT"));
+    script.arg("sdk/customers.mjs").arg(installed(JAVASCRIPT));
     works(script, &mut cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_audit_log_and_the_nodes_that_are_awaited_can_be_read_on_any_screen() {
+    require!(JAVASCRIPT, "chromium");
     let builder = Cluster::builder().nodes(1).data_shards(1).set("node.zone", "west-1");
     let mut cluster = builder.set("webhooks.allow_private", vec!["127.0.0.0/8".to_owned()]).start().await;
     let mut script = Command::new("node");
-    script.arg("sdk/audit.mjs").arg(installed("ONCEWARD_SDK_JAVASCRIPT"));
+    script.arg("sdk/audit.mjs").arg(installed(JAVASCRIPT));
     works(script, &mut cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_query_of_the_board_and_the_alerts_finds_data_in_a_real_prometheus() {
+    require!(PYTHON, "prometheus");
     let dir = tempfile::tempdir().unwrap();
     issue(dir.path(), 1, &authority(), 2_100);
     let file = |name: &str| dir.path().join(name).to_str().unwrap().to_owned();
     let builder =
         Cluster::builder().with_gates().set("webhooks.cert", file("1.cert")).set("webhooks.key", file("1.key"));
     let mut cluster = builder.set("webhooks.allow_private", vec!["127.0.0.0/8".to_owned()]).start().await;
-    let mut script = Command::new(installed("ONCEWARD_SDK_PYTHON"));
+    let mut script = Command::new(installed(PYTHON));
     script.arg("sdk/monitoring.py").env("GATE", &cluster.gates()[0].url);
     works(script, &mut cluster).await;
 }
@@ -88,6 +94,7 @@ async fn ask(api: &Api, token: &str, method: &str, path: &str, site: &str) -> An
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_tokens_with_the_right_open_the_console_and_no_other_site_can_use_it() {
+    require!(JAVASCRIPT, "chromium");
     let token = |name: &str, rights: &[&str]| {
         let token = json!({ "name": name, "secret": format!("the-secret-of-{name}"), "rights": rights });
         toml::Value::try_from(token).unwrap()
@@ -97,7 +104,7 @@ async fn only_tokens_with_the_right_open_the_console_and_no_other_site_can_use_i
     let cluster = Cluster::builder().nodes(1).data_shards(1).set("auth.tokens", tokens).start().await;
     let api = cluster.api(1);
     let mut script = Command::new("node");
-    script.arg("sdk/sign-in.mjs").arg(installed("ONCEWARD_SDK_JAVASCRIPT")).arg(&api.url);
+    script.arg("sdk/sign-in.mjs").arg(installed(JAVASCRIPT)).arg(&api.url);
     let output = script.kill_on_drop(true).output().await.unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let own = "same-origin";

@@ -16,10 +16,13 @@ use std::{
 
 use onceward_tests::{node::binary, prerequisites::skip};
 
-use crate::short_commands::Shortener;
+use crate::{
+    scripts::{JAVASCRIPT, PYTHON, have, installed},
+    short_commands::Shortener,
+};
 
 pub const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
-/// Programs that pages of `docs/edge` run. `scripts/test` installs them.
+/// Programs that pages of `docs/edge` run. `scripts/setup` installs them.
 const PROXIES: [&str; 5] = ["nginx", "caddy", "traefik", "haproxy", "envoy"];
 /// Pages whose paths begin with the first text continue the example of the second page.
 const CONTINUATIONS: [(&str, &str); 2] =
@@ -27,9 +30,8 @@ const CONTINUATIONS: [(&str, &str); 2] =
 /// Longer timeouts for `envoy.yaml`. On a busy machine, Envoy would retry a check, which then counts twice.
 const ENVOY_TIMEOUTS: [(&str, &str); 3] =
     [("timeout: 1s\n", "timeout: 20s\n"), ("value: \"250\"", "value: \"3000\""), ("{timeout: 1s,", "{timeout: 3s,")];
-/// The benchmark can't install the packages of its apps without a network, so it gets those of the tests.
-const APP_PACKAGES: [(&str, &str); 2] =
-    [("ONCEWARD_BENCH_PYTHON", "ONCEWARD_SDK_PYTHON"), ("ONCEWARD_BENCH_JAVASCRIPT", "ONCEWARD_SDK_JAVASCRIPT")];
+/// The apps of the benchmark get the packages of the tests.
+const APP_PACKAGES: [(&str, &str); 2] = [("ONCEWARD_BENCH_PYTHON", PYTHON), ("ONCEWARD_BENCH_JAVASCRIPT", JAVASCRIPT)];
 const NO_NAMESPACES: &str = "this needs root or user namespaces, and the program ip";
 /// Runs what stands in the blocks.
 const RUNNER: &str = include_str!("../../commands.sh");
@@ -120,10 +122,6 @@ fn expected(command: &str, comment: &str) -> String {
         return numbers.find(|number| ("200".."600").contains(number) && number.len() == 3).unwrap_or("2..").to_owned();
     }
     if comment.contains("refused") || comment.contains("exit status 1") { "1".to_owned() } else { "0".to_owned() }
-}
-
-pub fn is_installed(program: &str) -> bool {
-    env::split_paths(&env::var_os("PATH").unwrap()).any(|dir| dir.join(program).exists())
 }
 
 /// A shell in namespaces of its own, where every port is free and nothing outlives the shell. `None` if this machine
@@ -223,21 +221,12 @@ fn run_examples(name: &str, page: &str, mut shell: Command, dir: &Path) -> Resul
         fs::write(dir.join(file), text).unwrap();
     }
     let receiver = blocks.iter().find(|(info, block)| *info == "python" && block.contains("WEBHOOK_SECRET"));
-    let python = env::var("ONCEWARD_SDK_PYTHON");
-    let received = match (receiver, python) {
-        (Some((_, program)), Ok(python)) => {
-            fs::write(dir.join("receiver.py"), program).unwrap();
-            format!("try_receiver {python}\n")
-        }
-        (Some(_), Err(_)) => {
-            skip(&format!("the receiver of {name} needs ONCEWARD_SDK_PYTHON, which scripts/test --all sets"));
-            String::new()
-        }
-        (None, _) => String::new(),
-    };
+    let received = receiver.filter(|_| have(&[PYTHON])).map_or_else(String::new, |(_, program)| {
+        fs::write(dir.join("receiver.py"), program).unwrap();
+        format!("try_receiver {:?}\n", installed(PYTHON))
+    });
     let proxy = Path::new(name).file_stem().unwrap().to_str().unwrap();
-    if PROXIES.contains(&proxy) && !is_installed(proxy) {
-        skip(&format!("{name} needs {proxy}, which is not installed"));
+    if PROXIES.contains(&proxy) && !have(&[proxy]) {
         return Ok(());
     }
     println!("{name}");
@@ -266,10 +255,7 @@ fn commands_of_the_repository() -> Vec<String> {
 
 #[test]
 fn the_benchmarks_of_the_repository_work() {
-    let has_apps = APP_PACKAGES.iter().all(|(_, ours)| env::var_os(ours).is_some());
-    if !has_apps {
-        skip("the apps of --aims need ONCEWARD_SDK_PYTHON and ONCEWARD_SDK_JAVASCRIPT, which scripts/test --all sets");
-    }
+    let has_apps = have(&[PYTHON, JAVASCRIPT]);
     run_in_checkout(&["scripts/bench"], |command| {
         command.contains("scripts/bench") && (has_apps || !command.contains("--aims"))
     });
@@ -308,7 +294,7 @@ fn run_in_checkout(programs: &[&str], is_chosen: impl Fn(&String) -> bool) {
 fn run_script_in_checkout(script: &str) {
     let dir = tempfile::tempdir().unwrap();
     let Some(mut shell) = isolated(dir.path()) else { return skip(NO_NAMESPACES) };
-    let build_settings = ["RUSTFLAGS", "ROCKSDB_COMPILE", "ONCEWARD_LIGHT_BUILD", "CI"];
+    let build_settings = ["RUSTFLAGS", "ROCKSDB_COMPILE", "XDG_CACHE_HOME", "CXX", "LIBCLANG_PATH", "CI"];
     for name in ["HOME", "CARGO_TARGET_DIR", "CARGO_HOME", "RUSTUP_HOME"].into_iter().chain(build_settings) {
         shell.envs(env::var_os(name).map(|value| (name, value)));
     }
@@ -372,9 +358,7 @@ fn every_link_leads_somewhere() {
 #[test]
 fn the_book_has_every_page() {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("book");
-    if !is_installed("mdbook") {
-        return skip("mdbook is not installed");
-    }
+    require!("mdbook");
     let built =
         Command::new("mdbook").args(["build", &format!("{ROOT}/docs"), "--dest-dir"]).arg(&dir).output().unwrap();
     assert!(built.status.success(), "{}", String::from_utf8_lossy(&built.stderr));

@@ -5,37 +5,45 @@ use std::process::Command;
 
 use onceward_tests::node::binary;
 
+use crate::scripts::{JAVASCRIPT, PYTHON};
+
 const DIRECTORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/releases/interfaces");
 const RELEASES: [&str; 6] = ["9e1fab4", "2f53880", "956aa47", "301cd3a0", "9dfae52c", "d9763243"];
 
 #[test]
 fn the_openapi_document_has_all_that_a_release_had() {
+    require!("python3");
     compare("openapi");
 }
 
 #[test]
 fn the_settings_of_every_release_are_accepted() {
+    require!("python3");
     compare("settings");
 }
 
 #[test]
 fn the_command_line_has_all_that_a_release_had() {
+    require!("python3");
     compare("command-line");
 }
 
 #[test]
 fn the_metrics_of_every_release_keep_their_names_types_and_labels() {
+    require!("python3");
     compare("metrics");
 }
 
 #[test]
 fn the_clients_for_python_and_javascript_export_all_that_a_release_did() {
+    require!(PYTHON, JAVASCRIPT);
     let printed = succeeds(python().args(["clients.py", "compare", "../../../clients"]));
     assert!(RELEASES[1..].iter().all(|release| printed.contains(release)), "{printed}");
 }
 
 #[test]
 fn the_comparisons_name_each_kind_of_break() {
+    require!("python3");
     let printed = succeeds(python().args(["-m", "unittest", "test_comparisons"]).env("ONCEWARD_BIN", program()));
     assert!(!printed.contains("Ran 0 tests"), "{printed}");
 }
@@ -53,7 +61,7 @@ fn program() -> std::path::PathBuf {
 
 /// Any Python from 3.11 on will do, because only its standard library is used.
 fn python() -> Command {
-    let mut command = Command::new(std::env::var_os("ONCEWARD_SDK_PYTHON").unwrap_or_else(|| "python3".into()));
+    let mut command = Command::new(std::env::var_os(PYTHON).unwrap_or_else(|| "python3".into()));
     command.arg("-B").current_dir(DIRECTORY);
     command
 }

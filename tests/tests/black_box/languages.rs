@@ -6,7 +6,7 @@ use std::process::Stdio;
 use onceward_tests::cluster::Cluster;
 use tokio::{process::Command, time::timeout};
 
-use crate::scripts::{SCRIPT_MAX, installed};
+use crate::scripts::{JAVASCRIPT, PYTHON, SCRIPT_MAX, installed};
 
 async fn passes(file: &str) {
     let builder = Cluster::builder().data_shards(1).with_gates();
@@ -16,7 +16,7 @@ async fn passes(file: &str) {
         .start()
         .await;
     let gates: Vec<_> = cluster.gates().into_iter().map(|gate| gate.url).collect();
-    let mut pytest = Command::new(installed("ONCEWARD_SDK_PYTHON"));
+    let mut pytest = Command::new(installed(PYTHON));
     pytest
         .args(["-B", "-m", "pytest", "-q", "-p", "no:cacheprovider", file, "--basetemp"])
         .arg(cluster.dir().join("pytest"));
@@ -29,15 +29,18 @@ async fn passes(file: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_gate_reads_a_request_as_rails_php_django_and_express_do() {
+    require!(PYTHON, JAVASCRIPT, "puma", "php");
     passes("languages/test_gates.py").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_api_takes_json_as_other_languages_write_it() {
+    require!(PYTHON);
     passes("languages/test_api.py").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn generated_clients_check_replay_and_publish() {
+    require!(PYTHON, JAVASCRIPT, "java", "go", "ONCEWARD_GENERATOR");
     passes("languages/test_generated.py").await;
 }

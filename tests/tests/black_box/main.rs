@@ -3,6 +3,9 @@
 
 #![allow(clippy::unwrap_used)]
 
+#[macro_use]
+mod scripts;
+
 mod ahead;
 mod attempts;
 mod audit;
@@ -12,9 +15,9 @@ mod batches;
 mod benchmarks;
 mod certificates;
 mod chart;
+mod checkouts;
 mod clients;
 mod clocks;
-mod clones;
 mod command_line;
 mod configuration;
 mod console;
@@ -54,7 +57,6 @@ mod receiving;
 mod released;
 mod restores;
 mod rights;
-mod scripts;
 mod short_commands;
 mod snapshots;
 mod space;

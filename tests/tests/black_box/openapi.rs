@@ -5,17 +5,17 @@ use std::process::Stdio;
 use onceward_tests::cluster::Cluster;
 use tokio::process::Command;
 
-use crate::scripts::SCRIPT_MAX;
+use crate::scripts::{PYTHON, SCRIPT_MAX, installed};
 
 const CHECKS: &str = "not_a_server_error,status_code_conformance,content_type_conformance,response_schema_conformance,\
                       response_headers_conformance";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_request_gets_an_answer_that_the_openapi_document_does_not_declare() {
+    require!(PYTHON);
     // The URLs of endpoints are made up, so nothing may be sent to them: nobody listens at this proxy.
     let mut cluster = Cluster::builder().set("webhooks.proxy", "http://127.0.0.1:9").start().await;
-    let python = std::env::var_os("ONCEWARD_SDK_PYTHON").expect("scripts/test sets ONCEWARD_SDK_PYTHON");
-    let mut command = Command::new(python);
+    let mut command = Command::new(installed(PYTHON));
     command.args(["-m", "schemathesis.cli", "run", &format!("{}/openapi.json", cluster.api(1).url)]);
     command.args(["--phases", "coverage", "--checks", CHECKS, "--seed", "1", "--continue-on-failure"]);
     // A begin of the example's key may ask to wait for 30 s.

@@ -1,17 +1,42 @@
-//! Programs in other languages, which `scripts/test --all` installs and the tests run against a cluster.
+//! The tools that `scripts/setup` installs, and scripts in other languages that the tests run against a cluster.
 
-use std::{ffi::OsString, process::Stdio, time::Duration};
+use std::{env, ffi::OsString, process::Stdio, time::Duration};
 
-use onceward_tests::cluster::Cluster;
+use onceward_tests::{cluster::Cluster, prerequisites::skip};
 use tokio::process::Command;
 
 /// This only ends a program that hangs. Scripts wait themselves for what should happen, and say what doesn't. A whole
 /// suite of tests takes more than five minutes on a slow machine that is busy.
 pub const SCRIPT_MAX: Duration = Duration::from_secs(15 * 60);
 
-/// Where `scripts/test --all` has installed something.
+/// The variable that names a Python with the packages of `tests/sdk`.
+pub const PYTHON: &str = "ONCEWARD_SDK_PYTHON";
+/// The variable that names the directory with the `node_modules` of `tests/sdk`.
+pub const JAVASCRIPT: &str = "ONCEWARD_SDK_JAVASCRIPT";
+
+/// Skips the rest of a test unless the machine has these tools. See [`have`].
+macro_rules! require {
+    ($($tool:expr),+) => {
+        if !$crate::scripts::have(&[$($tool),+]) {
+            return;
+        }
+    };
+}
+
+/// Returns whether each tool is a program on the path or a variable that is set. If not, it reports a skip.
+pub fn have(tools: &[&str]) -> bool {
+    let is_on_path = |tool| env::split_paths(&env::var_os("PATH").unwrap()).any(|dir| dir.join(tool).exists());
+    let missing: Vec<_> =
+        tools.iter().copied().filter(|tool| env::var_os(tool).is_none() && !is_on_path(*tool)).collect();
+    if !missing.is_empty() {
+        skip(&format!("it needs {}: run scripts/setup", missing.join(", ")));
+    }
+    missing.is_empty()
+}
+
+/// Returns the path in a variable that the test has required.
 pub fn installed(variable: &str) -> OsString {
-    std::env::var_os(variable).unwrap_or_else(|| panic!("{variable} is not set; scripts/test --all sets it"))
+    env::var_os(variable).unwrap_or_else(|| panic!("{variable} is not set: run scripts/setup"))
 }
 
 /// Runs a script that gets the URLs of the nodes.

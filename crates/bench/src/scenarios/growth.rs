@@ -50,7 +50,7 @@ pub async fn growth(target: &mut Target, options: &Options, connections: usize) 
         }
         let (clocks, cluster) = (WallClocks::new(), target.own_mut().expect("it has one"));
         if !clocks.pass_days(cluster, DAYS_OFF).await {
-            report::line("their expiry is left out", "it needs libfaketime, and root or user namespaces");
+            report::line("their expiry is left out", "it needs faketime, and root or user namespaces");
             return Ok(());
         }
         let (expired, shrunk) = expire(cluster, STEPS * count, options.length() * SETTLED_AFTER).await;

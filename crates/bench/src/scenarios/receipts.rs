@@ -15,7 +15,7 @@ use crate::{
     options::Options,
     rounds::results::median,
     systems::{
-        apps::{APPS, install},
+        apps::{APPS, installed},
         postgres,
         process::Home,
         running::Running,
@@ -26,7 +26,7 @@ pub async fn receipts(options: &Options, connections: usize) -> anyhow::Result<(
     let (database, cluster) = (postgres::alone().await?, Cluster::builder().start().await);
     let (home, port) = (Home::new()?, free_port().to_string());
     let mut server = home.command(Path::new("node"));
-    server.args([&format!("{APPS}/payments_app.mjs"), &port, &install("javascript")?]).env("NODE_ENV", "production");
+    server.args([&format!("{APPS}/payments_app.mjs"), &port, &installed("javascript")?]).env("NODE_ENV", "production");
     server.args(database.addresses()).args(cluster.apis().into_iter().map(|api| api.url));
     let (address, mut app) = (format!("127.0.0.1:{port}"), home.start("app", &mut server, Signal::TERM)?);
     app.wait_ready(&address, &Protocol::HTTP, b"GET / HTTP/1.1\r\nhost: localhost\r\n\r\n").await?;

@@ -3,14 +3,9 @@
 //! Each is one worker process. Its environment has `LIMITER` (`onceward`, `redis` or `none`), the limiter's `ADDRESSES`
 //! with commas between them, and the `RATE`.
 
-use std::{
-    cell::OnceCell,
-    path::Path,
-    process::{Command, Stdio},
-    rc::Rc,
-};
+use std::{cell::OnceCell, path::Path, process::Command, rc::Rc};
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, bail};
 use onceward_tests::ports::free_port;
 use rustix::process::Signal;
 
@@ -55,7 +50,7 @@ impl Framework {
 
     fn server(self, home: &Home, port: &str) -> anyhow::Result<Command> {
         let python = || {
-            let mut python = home.command(Path::new(&install("python")?));
+            let mut python = home.command(Path::new(&installed("python")?));
             python.env("PYTHONPATH", format!("{APPS}:{PYTHON_CLIENT}")).args(["-B", "-m"]);
             anyhow::Ok(python)
         };
@@ -76,19 +71,19 @@ impl Framework {
             Framework::Express => {
                 server = home.command(Path::new("node"));
                 server.env("NODE_ENV", "production");
-                server.args([&format!("{APPS}/express_app.mjs"), port, &install("javascript")?]);
+                server.args([&format!("{APPS}/express_app.mjs"), port, &installed("javascript")?]);
             }
         }
         Ok(server)
     }
 }
 
-/// Installs the packages of a language unless they are there. Returns what the script prints: where they are.
-pub fn install(language: &str) -> anyhow::Result<String> {
-    let script = format!("{APPS}/install");
-    let output = Command::new(&script).arg(language).stderr(Stdio::inherit()).output().context(script)?;
-    ensure!(output.status.success(), "the app's packages could not be installed");
-    Ok(String::from_utf8(output.stdout)?.trim_end().to_owned())
+/// Returns the Python interpreter that has the apps' packages, or the directory that has their `node_modules`.
+pub fn installed(language: &str) -> anyhow::Result<String> {
+    let variable = format!("ONCEWARD_BENCH_{}", language.to_uppercase());
+    let path = std::env::var(&variable)
+        .with_context(|| format!("the apps need {variable}, which scripts/bench sets after `scripts/setup bench`"))?;
+    Ok(std::path::absolute(path)?.display().to_string())
 }
 
 /// An app that runs, until it is dropped.

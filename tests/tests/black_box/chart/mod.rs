@@ -5,25 +5,13 @@ mod release;
 
 use std::fs;
 
-use onceward_tests::{loopback::rerun_in_namespace, node::Node, prerequisites::skip};
+use onceward_tests::{loopback::rerun_in_namespace, node::Node};
 use serde_json::{Value, json};
 
-use crate::{
-    WAIT_MAX,
-    docs::{ROOT, is_installed},
-    until,
-};
+use crate::{WAIT_MAX, docs::ROOT, until};
 use release::{Release, of_kind, render, render_chart};
 
 const SETTINGS: &str = "[storage]\nmin_free_bytes = 0\n";
-
-fn lacks_helm() -> bool {
-    let lacks = !is_installed("helm");
-    if lacks {
-        skip("the chart needs helm, which scripts/test installs");
-    }
-    lacks
-}
 
 /// The values of a small release, with some more.
 fn values(more: Value) -> Value {
@@ -100,7 +88,8 @@ async fn lose_volume(release: &mut Release, pod: u16) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_release_is_installed_upgraded_scaled_and_mended() {
-    if lacks_helm() || rerun_in_namespace() {
+    require!("helm");
+    if rerun_in_namespace() {
         return;
     }
     // The nodes begin as if they ran the release before.
@@ -165,7 +154,8 @@ async fn wait_settled_with_old_volume(release: &mut Release, pod: u16) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_scheduled_backup_is_restored_into_a_new_release() {
-    if lacks_helm() || rerun_in_namespace() {
+    require!("helm");
+    if rerun_in_namespace() {
         return;
     }
     let shared = tempfile::tempdir().unwrap();
@@ -207,7 +197,8 @@ async fn a_scheduled_backup_is_restored_into_a_new_release() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_job_applies_the_configuration() {
-    if lacks_helm() || rerun_in_namespace() {
+    require!("helm");
+    if rerun_in_namespace() {
         return;
     }
     let policies =
@@ -224,9 +215,7 @@ async fn a_job_applies_the_configuration() {
 
 #[test]
 fn bad_values_are_refused_by_name_and_good_ones_fit_together() {
-    if lacks_helm() {
-        return;
-    }
+    require!("helm");
     for (bad, named) in [
         (json!({ "image": {} }), "image.repository is missing"),
         (json!({ "replicas": 2 }), "replicas"),
@@ -260,9 +249,7 @@ fn bad_values_are_refused_by_name_and_good_ones_fit_together() {
 
 #[test]
 fn the_chart_is_a_subchart_with_a_condition_names_of_its_own_and_ipv6() {
-    if lacks_helm() {
-        return;
-    }
+    require!("helm");
     let parent = tempfile::tempdir().unwrap();
     let chart = "{ apiVersion: v2, name: shop, version: 1.0.0, dependencies: [{ name: onceward, version: '*', condition: onceward.enabled }] }";
     fs::write(parent.path().join("Chart.yaml"), chart).unwrap();

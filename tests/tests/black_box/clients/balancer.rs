@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, fs, path::PathBuf, process::Stdio};
 
 use futures::future::join_all;
-use onceward_tests::{client::Api, cluster::Cluster, ports::free_port, prerequisites::skip};
+use onceward_tests::{client::Api, cluster::Cluster, ports::free_port};
 use serde_json::json;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -16,6 +16,7 @@ use super::{
     apps::{App, send},
     eventually, javascript_project, urls,
 };
+use crate::scripts::{JAVASCRIPT, PYTHON};
 
 /// Each key gets too few requests for the middleware to refuse it by itself.
 const KEYS: usize = 50;
@@ -28,7 +29,7 @@ struct HaProxy {
 
 impl HaProxy {
     /// It has no health checks, so a frozen node keeps getting its share.
-    async fn start(cluster: &Cluster) -> Option<HaProxy> {
+    async fn start(cluster: &Cluster) -> HaProxy {
         let (port, socket, file) = (free_port(), cluster.dir().join("haproxy"), cluster.dir().join("haproxy.cfg"));
         let mut settings = format!(
             "global\n maxconn 2000\n stats socket {} level admin\n set-var proc.shed int(0)\n\
@@ -42,10 +43,10 @@ impl HaProxy {
         }
         fs::write(&file, settings).unwrap();
         let mut command = Command::new("haproxy");
-        let process = command.args(["-db", "-f"]).arg(file).stdin(Stdio::null()).kill_on_drop(true).spawn().ok()?;
+        let process = command.args(["-db", "-f"]).arg(file).stdin(Stdio::null()).kill_on_drop(true).spawn().unwrap();
         let api = Api::new(format!("http://127.0.0.1:{port}"));
         eventually("HAProxy listens", async || api.try_get("/livez").await.ok()).await;
-        Some(HaProxy { url: api.url, socket, _process: process })
+        HaProxy { url: api.url, socket, _process: process }
     }
 
     async fn shed(&self, percent: u8) {
@@ -59,8 +60,9 @@ impl HaProxy {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn behind_haproxy_a_flood_passes_only_if_all_nodes_are_down() {
+    require!(PYTHON, JAVASCRIPT, "haproxy");
     let mut cluster = Cluster::builder().start().await;
-    let Some(proxy) = HaProxy::start(&cluster).await else { return skip("HAProxy is not installed") };
+    let proxy = HaProxy::start(&cluster).await;
     // No node admits a local share under this policy, so only the middleware can let a request pass.
     cluster.api(1).put_policy("scarce", crate::fixed(1)).await.expect_status(201);
     for key in 0..KEYS {

@@ -34,7 +34,7 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use crate::scripts::{SCRIPT_MAX, installed, works};
+use crate::scripts::{JAVASCRIPT, PYTHON, SCRIPT_MAX, installed, works};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 /// How long a test waits for what must happen.
@@ -42,6 +42,7 @@ const WAIT_MAX: Duration = Duration::from_secs(300);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_middleware_of_every_framework_answers_as_a_gate_does() {
+    require!(PYTHON, JAVASCRIPT);
     let mut cluster = Cluster::builder().start().await;
     let strict = json!({ "rate": "1000/s", "on_unavailable": "deny" });
     cluster.api(1).put_policy("strict", strict).await.expect_status(201);
@@ -63,6 +64,7 @@ async fn the_middleware_of_every_framework_answers_as_a_gate_does() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_client_for_python_keeps_its_promises() {
+    require!(PYTHON);
     let (cluster, repository) = (Cluster::builder().start().await, packages::repository().await);
     leases::put_policies(&cluster.api(1)).await;
     let mut pytest = python(&cluster, ["pytest", "-q", "-p", "no:cacheprovider"]);
@@ -73,6 +75,7 @@ async fn the_client_for_python_keeps_its_promises() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_client_for_javascript_keeps_its_promises() {
+    require!(JAVASCRIPT);
     let (cluster, repository) = (Cluster::builder().start().await, packages::repository().await);
     leases::put_policies(&cluster.api(1)).await;
     let project = javascript_project(&tests_root(&cluster).await).await;
@@ -84,20 +87,23 @@ async fn the_client_for_javascript_keeps_its_promises() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_client_for_python_does_what_its_readme_says() {
-    let mut script = Command::new(installed("ONCEWARD_SDK_PYTHON"));
+    require!(PYTHON);
+    let mut script = Command::new(installed(PYTHON));
     script.arg("sdk/client.py");
     works(script, &mut Cluster::builder().start().await).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_client_for_javascript_does_what_its_readme_says() {
+    require!(JAVASCRIPT);
     let mut script = Command::new("node");
-    script.arg("sdk/client.mjs").arg(installed("ONCEWARD_SDK_JAVASCRIPT"));
+    script.arg("sdk/client.mjs").arg(installed(JAVASCRIPT));
     works(script, &mut Cluster::builder().start().await).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_fakes_answer_as_a_node_does() {
+    require!(PYTHON, JAVASCRIPT);
     let (cluster, project) = (Cluster::builder().nodes(1).start().await, javascript_project(ROOT.as_ref()).await);
     let fake = onceward_client::testing::FakeCluster::start().await.unwrap();
     let mut pytest = python(&cluster, ["pytest", "-q", "-p", "no:cacheprovider", "clients/fakes"]);
@@ -119,7 +125,7 @@ fn urls(cluster: &Cluster) -> Vec<String> {
 
 /// Runs a module that finds the client and the nodes.
 fn python(cluster: &Cluster, arguments: impl IntoIterator<Item: AsRef<OsStr>>) -> Command {
-    let mut command = Command::new(installed("ONCEWARD_SDK_PYTHON"));
+    let mut command = Command::new(installed(PYTHON));
     command.arg("-m").args(arguments).env("ONCEWARD_NODES", urls(cluster).join(" "));
     command.env("PYTHONPATH", format!("{ROOT}/clients/python/src:{ROOT}/tests/clients/python/apps"));
     command.env("PYTHONDONTWRITEBYTECODE", "1");
@@ -136,7 +142,7 @@ fn node(cluster: &Cluster, project: &Path, arguments: impl IntoIterator<Item: As
 /// A copy of `tests/clients/js` with the packed client. It lies below the installed packages, so that Node.js finds
 /// them.
 async fn javascript_project(tests_root: &Path) -> TempDir {
-    let project = tempfile::tempdir_in(installed("ONCEWARD_SDK_JAVASCRIPT")).unwrap();
+    let project = tempfile::tempdir_in(installed(JAVASCRIPT)).unwrap();
     let client = project.path().join("node_modules/onceward-client");
     fs::create_dir_all(&client).unwrap();
     succeeds(Command::new("cp").arg("-r").arg(tests_root.join("tests/clients/js/.")).arg(project.path())).await;

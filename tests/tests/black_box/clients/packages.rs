@@ -33,6 +33,7 @@ const PROGRAM: &str = r#"
 
 #[tokio::test]
 async fn the_client_for_rust_installs_from_its_package_and_from_a_git_url() {
+    require!("git");
     // The libraries stay compiled here. Cargo keeps its clone of the repository in its home, so it gets one of its own.
     let cache = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("outside");
     let real_home = env::var_os("CARGO_HOME").map_or_else(|| env::home_dir().unwrap().join(".cargo"), PathBuf::from);

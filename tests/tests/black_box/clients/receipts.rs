@@ -7,6 +7,7 @@ use tempfile::TempDir;
 use tokio::{process::Command, time::sleep};
 
 use super::{ROOT, javascript_project, python, succeeds};
+use crate::scripts::{JAVASCRIPT, PYTHON};
 
 async fn start(file: &str) -> (Cluster, Command, TempDir) {
     let cluster = Cluster::builder().with_gates().set("webhooks.allow_private", vec!["127.0.0.0/8"]).start().await;
@@ -20,18 +21,21 @@ async fn start(file: &str) -> (Cluster, Command, TempDir) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_way_out_of_a_request_commits_all_or_nothing() {
+    require!(PYTHON, JAVASCRIPT, "initdb");
     let (_cluster, mut pytest, _project) = start("test_requests.py").await;
     succeeds(&mut pytest).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn handlers_do_the_same_with_a_key_as_without() {
+    require!(PYTHON, JAVASCRIPT, "initdb");
     let (_cluster, mut pytest, _project) = start("test_sessions.py").await;
     succeeds(pytest.arg("clients/receipts/test_orms.py")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_recipes_work_with_their_frameworks() {
+    require!(PYTHON, JAVASCRIPT, "redis-server", "initdb");
     let (mut cluster, mut pytest, _project) = start("test_recipes.py").await;
     succeeds(pytest.arg("clients/receipts/test_tasks.py")).await;
     cluster.assert_equal_state().await;
@@ -39,16 +43,19 @@ async fn the_recipes_work_with_their_frameworks() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn payments_in_django_outlast_kills_and_freezes() {
+    require!(PYTHON, JAVASCRIPT, "initdb");
     payments_outlast_faults("django").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn payments_in_sqlalchemy_outlast_kills_and_freezes() {
+    require!(PYTHON, JAVASCRIPT, "initdb");
     payments_outlast_faults("flask or fastapi").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn payments_in_node_outlast_kills_and_freezes() {
+    require!(PYTHON, JAVASCRIPT, "initdb");
     payments_outlast_faults("express or prisma").await;
 }
 

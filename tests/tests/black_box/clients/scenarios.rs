@@ -5,7 +5,7 @@ use std::{ffi::OsStr, path::Path};
 use tokio::process::Command;
 
 use super::{ROOT, javascript_project, succeeds};
-use crate::scripts::installed;
+use crate::scripts::{JAVASCRIPT, PYTHON, installed};
 
 const RUST_TARGET: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/driver");
 
@@ -23,7 +23,7 @@ fn cargo(subcommand: &str) -> Command {
 
 async fn in_python(scheme: &str) {
     for kind in ["threads", "tasks"] {
-        let mut command = scenarios(scheme, installed("ONCEWARD_SDK_PYTHON"));
+        let mut command = scenarios(scheme, installed(PYTHON));
         command.args(["-B", "clients/python/driver.py", kind]).env("PYTHONPATH", format!("{ROOT}/clients/python/src"));
         succeeds(&mut command).await;
     }
@@ -31,7 +31,7 @@ async fn in_python(scheme: &str) {
 
 async fn in_javascript(scheme: &str) {
     let project = javascript_project(ROOT.as_ref()).await;
-    let packages = Path::new(&installed("ONCEWARD_SDK_JAVASCRIPT")).join("node_modules");
+    let packages = Path::new(&installed(JAVASCRIPT)).join("node_modules");
     let (bun, deno) = if cfg!(target_arch = "aarch64") { ("aarch64", "arm64") } else { ("x64-baseline", "x64") };
     let bun = scenarios(scheme, packages.join(format!("@oven/bun-linux-{bun}/bin/bun")));
     let mut deno = scenarios(scheme, packages.join(format!("@deno/linux-{deno}-glibc/deno")));
@@ -49,16 +49,19 @@ async fn in_rust(scheme: &str) {
 
 #[tokio::test]
 async fn the_scenarios_hold_in_python() {
+    require!(PYTHON);
     in_python("http").await;
 }
 
 #[tokio::test]
 async fn the_scenarios_hold_in_node_bun_and_deno() {
+    require!(PYTHON, JAVASCRIPT);
     in_javascript("http").await;
 }
 
 #[tokio::test]
 async fn the_scenarios_hold_in_rust_and_its_layers_change_no_response() {
+    require!(PYTHON);
     // As in an image without CAs.
     let runner = "target.'cfg(all())'.runner = 'env SSL_CERT_FILE=/dev/null SSL_CERT_DIR='";
     succeeds(cargo("test").args(["--test", "layers", "--config", runner])).await;
@@ -67,6 +70,7 @@ async fn the_scenarios_hold_in_rust_and_its_layers_change_no_response() {
 
 #[tokio::test]
 async fn the_scenarios_hold_over_tls() {
+    require!(PYTHON, JAVASCRIPT);
     in_python("https").await;
     in_javascript("https").await;
     in_rust("https").await;

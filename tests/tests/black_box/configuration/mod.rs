@@ -10,6 +10,8 @@ use onceward_tests::{cluster::Cluster, config::TOKEN, node::binary};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
+use crate::scripts::{PYTHON, installed};
+
 const SHOP: &str = include_str!("shop.yaml");
 const STRIPE_SECRET: &str = "whsec_of-stripe-4711";
 const OPS_SECRET: &str = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw";
@@ -196,6 +198,7 @@ async fn a_host_moves_between_gates_and_a_gate_is_yaml_everywhere() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_schema_accepts_a_file_and_finds_a_misspelled_field() {
+    require!(PYTHON);
     let cluster = Cluster::builder().nodes(1).data_shards(1).start().await;
     let check = r#"
 import json, sys, jsonschema_rs, yaml
@@ -204,7 +207,7 @@ print([validator.is_valid(json.loads(json.dumps(yaml.safe_load(text)))) for text
     let quoted = SHOP.replace("key: {account}", "key: '{account}'");
     let wrong =
         [("burst", "brust"), ("on_lease_expiry", "on_expiry"), ("eventTypes", "event_types"), ("gates", "gate")];
-    let mut python = Command::new(std::env::var_os("ONCEWARD_SDK_PYTHON").expect("scripts/test sets it"));
+    let mut python = Command::new(installed(PYTHON));
     python.args(["-c", check, &cluster.api(1).get("/v1/configuration/schema").await.body, &quoted]);
     let output = python.args(wrong.map(|(right, wrong)| quoted.replace(right, wrong))).output().unwrap();
     assert_eq!(String::from_utf8_lossy(&output.stdout), "[True, False, False, False, False]\n", "{output:?}");

@@ -5,7 +5,7 @@ use std::{fs, os::unix::fs::symlink, path::Path};
 use onceward_tests::{cluster::Cluster, envoy::route, ports::free_port, receiver::Receiver};
 use serde_json::json;
 
-use super::{Envoy, has_envoy, listening, put_domain};
+use super::{Envoy, listening, put_domain};
 use crate::{WAIT_MAX, command, until};
 
 /// The release of format 2 can't read these texts. Each stands with a part of its warning, if it has one.
@@ -77,9 +77,7 @@ fn refusing(domain: &str, value: &str) -> String {
 
 #[tokio::test]
 async fn files_of_any_name_are_loaded_and_merged_and_an_unknown_domain_is_reported() {
-    if !has_envoy() {
-        return;
-    }
+    require!("envoy");
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     write(dir, "a.yaml", &refusing("a", "top"));

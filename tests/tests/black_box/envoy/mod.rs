@@ -17,7 +17,6 @@ use onceward_tests::{
     cluster::{Builder, Cluster},
     envoy,
     ports::free_port,
-    prerequisites::skip,
     receiver::Receiver,
 };
 use serde_json::{Value, json};
@@ -192,14 +191,6 @@ fn route(number: usize, (domain, descriptors, _): &Example) -> Value {
     envoy::route(&format!("/{number}"), domain, limits.collect())
 }
 
-pub fn has_envoy() -> bool {
-    let is_installed = Command::new("envoy").arg("--version").stdout(Stdio::null()).status().is_ok();
-    if !is_installed {
-        skip("envoy is not installed");
-    }
-    is_installed
-}
-
 fn port_of(api: &Receiver) -> u16 {
     api.url("").rsplit(':').next().unwrap().parse().unwrap()
 }
@@ -273,9 +264,7 @@ impl Envoy {
 
 #[tokio::test]
 async fn envoy_is_answered_as_its_own_rate_limit_service_describes_it() {
-    if !has_envoy() {
-        return;
-    }
+    require!("envoy");
     let api = Receiver::start().await;
     let configurations: Vec<&str> = include_str!("examples.yaml").split("---\n").collect();
     assert_eq!(configurations.len(), EXAMPLES.len());

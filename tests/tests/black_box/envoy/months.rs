@@ -3,16 +3,14 @@
 use onceward_tests::{cluster::Cluster, envoy::route, ports::free_port, receiver::Receiver};
 use serde_json::json;
 
-use super::{Envoy, has_envoy, listening, put_domain};
+use super::{Envoy, listening, put_domain};
 use crate::attempts::{attempt, same, with_status};
 
 const LIMITS: &str = "{domain: d, descriptors: [{key: user, rate_limit: {unit: month, requests_per_unit: 2}}]}";
 
 #[tokio::test]
 async fn a_month_is_a_calendar_month_if_the_setting_says_so_and_the_format_allows_it() {
-    if !has_envoy() {
-        return;
-    }
+    require!("envoy");
     let api = Receiver::start().await;
     for format in [3, 2] {
         let ports = [free_port()];

@@ -8,7 +8,7 @@ use onceward_tests::{client::Api, cluster::Cluster, ports::free_port, receiver::
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::sleep;
 
-use super::{Envoy, has_envoy, listening, port_of, put_domain};
+use super::{Envoy, listening, port_of, put_domain};
 use crate::{WAIT_MAX, until};
 
 /// A file of the page, in which some texts are replaced.
@@ -23,9 +23,7 @@ fn file(name: &str, changes: &[(&str, String)]) -> String {
 
 #[tokio::test]
 async fn the_settings_of_the_page_let_nobody_pass_the_limit() {
-    if !has_envoy() {
-        return;
-    }
+    require!("envoy");
     let (port, ports) = (free_port(), [free_port(), free_port(), free_port()]);
     let mut cluster = listening(Cluster::builder().data_shards(2), &ports).start().await;
     cluster.wait_linked().await;

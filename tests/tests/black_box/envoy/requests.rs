@@ -4,7 +4,7 @@ use futures::future::join_all;
 use onceward_tests::{cluster::Cluster, envoy::route, ports::free_port, receiver::Receiver};
 use serde_json::{Value, json};
 
-use super::{Envoy, has_envoy, listening, put_domain};
+use super::{Envoy, listening, put_domain};
 use crate::{WAIT_MAX, until};
 
 const LIMITS: &str = "
@@ -29,9 +29,7 @@ fn many(count: usize) -> Value {
 
 #[tokio::test]
 async fn nothing_that_a_client_sends_turns_into_an_error() {
-    if !has_envoy() {
-        return;
-    }
+    require!("envoy");
     let ports = [free_port()];
     let mut cluster = listening(Cluster::builder().data_shards(2), &ports).start().await;
     cluster.wait_linked().await;

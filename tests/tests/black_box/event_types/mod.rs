@@ -14,7 +14,7 @@ use tokio::process::Command;
 
 use crate::{
     WAIT_MAX,
-    scripts::{installed, works},
+    scripts::{PYTHON, installed, works},
     until,
 };
 
@@ -65,8 +65,9 @@ fn assert_refused(answer: Answer, says: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_parameter_of_the_svix_sdk_works_or_is_refused_by_name() {
+    require!(PYTHON);
     let (mut cluster, _) = node().await;
-    let mut script = Command::new(installed("ONCEWARD_SDK_PYTHON"));
+    let mut script = Command::new(installed(PYTHON));
     script.arg("tests/black_box/event_types/sdk.py");
     works(script, &mut cluster).await;
 }

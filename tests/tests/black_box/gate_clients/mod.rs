@@ -12,7 +12,7 @@ use tokio::{
 use crate::{
     WAIT_MAX,
     plans::quotas::offset_s,
-    scripts::{SCRIPT_MAX, installed},
+    scripts::{JAVASCRIPT, PYTHON, SCRIPT_MAX, installed},
     until,
 };
 
@@ -35,7 +35,7 @@ fn run_with(
     let mut gates: Vec<String> = cluster.gates().into_iter().map(|gate| gate.url).collect();
     gates.rotate_left(usize::from(first) - 1);
     let mut script = Command::new("node");
-    script.arg(format!("sdk/gates/{name}.mjs")).arg(installed("ONCEWARD_SDK_JAVASCRIPT")).arg(cluster.api(first).url);
+    script.arg(format!("sdk/gates/{name}.mjs")).arg(installed(JAVASCRIPT)).arg(cluster.api(first).url);
     script.env("GATES", gates.join(" ")).env("FIRST_NODE_PID", cluster.node(first).pid().to_string());
     script.envs(variables.iter().copied()).env("PROGRAM", binary()).stdin(Stdio::null()).kill_on_drop(true);
     let name = name.to_owned();
@@ -48,6 +48,7 @@ fn run_with(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_official_sdks_of_openai_anthropic_and_stripe_work_with_only_their_address_changed() {
+    require!(JAVASCRIPT);
     let mut cluster = cluster().await;
     run("openai", &mut cluster, 1).await;
     run("usage", &mut cluster, 1).await;
@@ -59,6 +60,7 @@ async fn the_official_sdks_of_openai_anthropic_and_stripe_work_with_only_their_a
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_official_sdks_of_providers_sign_what_gates_receive_and_verify_what_they_hand_on() {
+    require!(PYTHON, JAVASCRIPT);
     let mut cluster = cluster().await;
     run("providers", &mut cluster, 1).await;
     run("stripe_guide", &mut cluster, 1).await;
@@ -66,6 +68,7 @@ async fn the_official_sdks_of_providers_sign_what_gates_receive_and_verify_what_
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_guide_to_a_paid_api_ends_in_the_export_of_what_the_official_sdk_has_used() {
+    require!(JAVASCRIPT, "faketime");
     let clocks = WallClocks::new();
     (1..=3).for_each(|node| clocks.set(node, offset_s(0) + 3_600));
     let mut cluster = clocks.builder().data_shards(2).with_gates().start().await;
@@ -75,6 +78,7 @@ async fn the_guide_to_a_paid_api_ends_in_the_export_of_what_the_official_sdk_has
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn web_pages_read_what_cors_allows_them_and_websockets_pass() {
+    require!(JAVASCRIPT, "chromium");
     let mut cluster = cluster().await;
     run("websocket", &mut cluster, 1).await;
     run("cors", &mut cluster, 1).await;
@@ -83,6 +87,7 @@ async fn web_pages_read_what_cors_allows_them_and_websockets_pass() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_export_agrees_with_the_books_of_the_api_while_everything_fails() {
+    require!(JAVASCRIPT);
     let mut cluster = Cluster::builder().data_shards(3).with_gates().set("gates.stop_timeout_ms", 100).start().await;
     let calm = cluster.dir().join("calm");
     let script = run_with("books", &mut cluster, 1, &[("CALM", calm.to_str().unwrap())]);

@@ -42,6 +42,7 @@ fn cluster() -> Builder {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn gates_work_with_ordinary_clients_and_upstreams() {
+    require!("openssl");
     let site = Site::start(cluster()).await;
     // The topics that wait longest come first.
     let topics = [

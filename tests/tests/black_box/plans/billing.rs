@@ -41,6 +41,7 @@ fn told(receiver: &Receiver) -> Vec<Value> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_month_is_closed_once_for_each_key_and_its_export_never_changes() {
+    require!("faketime");
     let (clocks, receiver) = (WallClocks::new(), Receiver::start().await);
     let set_day = |days| (1..=3).for_each(|node| clocks.set(node, offset_s(days)));
     set_day(0);
@@ -105,6 +106,7 @@ async fn a_month_is_closed_once_for_each_key_and_its_export_never_changes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_deleted_policy_comes_back_whole_after_a_kill_of_all_nodes() {
+    require!("faketime");
     let clocks = WallClocks::new();
     let set_day = |days| (1..=3).for_each(|node| clocks.set(node, offset_s(days)));
     set_day(0);
@@ -167,6 +169,7 @@ async fn a_deleted_policy_comes_back_whole_after_a_kill_of_all_nodes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_export_is_final_only_with_all_that_was_charged_under_its_name() {
+    require!("faketime");
     let clocks = WallClocks::new();
     let set_day = |days| (1..=3).for_each(|node| clocks.set(node, offset_s(days)));
     set_day(0);
@@ -242,6 +245,7 @@ async fn a_reservation_outlasts_an_upgrade_a_revocation_and_kills() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_month_that_is_not_kept_whole_is_not_exported_as_final() {
+    require!("faketime");
     let clocks = WallClocks::new();
     let set_day = |days| (1..=3).for_each(|node| clocks.set(node, offset_s(days)));
     set_day(0);

@@ -12,6 +12,7 @@ use crate::attempts::strict;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_edit_keeps_the_count_of_a_key_that_nobody_asks_for_until_after_a_crash_and_midnight() {
+    require!("faketime");
     let clocks = WallClocks::new();
     let set_day = |days| (1..=3).for_each(|node| clocks.set(node, offset_s(days) + 3_600));
     set_day(0);

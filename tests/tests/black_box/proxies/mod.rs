@@ -20,13 +20,13 @@ mod wire;
 use std::{cell::RefCell, net::Ipv4Addr, sync::Arc};
 
 use futures::future::join_all;
-use onceward_tests::{client::Api, cluster::Cluster, config::TOKEN, loopback::rerun_in_namespace, prerequisites::skip};
+use onceward_tests::{client::Api, cluster::Cluster, config::TOKEN, loopback::rerun_in_namespace};
 use outages::LongCalls;
 use recipes::{Proxy, RECIPES};
 use serde_json::{Value, json};
 use upstream::Upstream;
 
-use crate::{WAIT_MAX, docs::is_installed, fixed, until};
+use crate::{WAIT_MAX, fixed, scripts::have, until};
 
 /// The origin of the web page that may call the API.
 const ORIGIN: &str = "http://localhost:8080";
@@ -48,9 +48,8 @@ impl Site {
         let upstream = Upstream::start().await;
         let mut proxies = Vec::new();
         for (number, recipe) in (1..).zip(RECIPES) {
-            match is_installed(recipe.0) {
-                true => proxies.push(Proxy::start(cluster, number, recipe)),
-                false => skip(&format!("{} is not installed", recipe.0)),
+            if have(&[recipe.0]) {
+                proxies.push(Proxy::start(cluster, number, recipe));
             }
         }
         for proxy in &proxies {
@@ -116,9 +115,8 @@ async fn every_recipe_holds_against_forged_headers_bad_paths_and_failing_nodes()
     }
 
     join_all(site.proxies.iter().map(|proxy| cases::run(&site, proxy))).await;
-    match is_installed("chromium") {
-        true => cases::run_in_browser(&site).await,
-        false => skip("Chromium is not installed"),
+    if have(&["chromium"]) {
+        cases::run_in_browser(&site).await;
     }
     let identify = json!({ "url": format!("http://{}/identify", upstream::ADDRESS) });
     site.admin.settle("/v1/gates/api", &gate_with("identify", identify)).await;

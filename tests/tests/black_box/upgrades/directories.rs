@@ -214,6 +214,7 @@ fn assert_contains(found: &Value, expected: &Value, place: &str) {
 }
 
 async fn opens(name: &str, format: u64) {
+    require!("faketime");
     let mut stored = Stored::unpack(name);
     stored.cluster.start_all();
     stored.cluster.wait_all_ready().await;
@@ -303,21 +304,25 @@ async fn format_6_opens_after_a_kill_under_load() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_of_format_3_is_restored() {
+    require!("faketime");
     restored("format-3-backup").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_of_format_4_is_restored() {
+    require!("faketime");
     restored("format-4-backup").await.assert_inbox().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_of_format_5_is_restored() {
+    require!("faketime");
     restored("format-5-backup").await.assert_inbox().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_of_format_6_is_restored() {
+    require!("faketime");
     restored("format-6-backup").await.assert_inbox().await;
 }
 
@@ -338,6 +343,7 @@ async fn restored(name: &str) -> Stored {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_conversion_waits_for_room_and_two_nodes_serve_before_the_third_is_converted() {
+    require!("faketime");
     let mut stored = Stored::unpack("format-1-killed");
     let cluster = &mut stored.cluster;
     cluster.set(1, "storage.min_free_bytes", 1_i64 << 44);
@@ -365,6 +371,7 @@ async fn a_conversion_waits_for_room_and_two_nodes_serve_before_the_third_is_con
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_counts_of_format_3_become_the_first_kept_periods() {
+    require!("faketime");
     let mut stored = Stored::unpack("format-3-killed");
     stored.cluster.start_all();
     stored.cluster.wait_all_ready().await;

@@ -11,14 +11,15 @@ use tokio::process::Command;
 use super::{SOON, cluster, schedule, until};
 use crate::{
     WAIT_MAX,
-    scripts::{installed, works},
+    scripts::{JAVASCRIPT, installed, works},
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_customer_needs_only_the_keyboard_and_can_use_every_page_on_any_screen() {
+    require!(JAVASCRIPT, "chromium");
     let mut cluster = cluster().start().await;
     let mut script = Command::new("node");
-    script.arg("sdk/portal.mjs").arg(installed("ONCEWARD_SDK_JAVASCRIPT"));
+    script.arg("sdk/portal.mjs").arg(installed(JAVASCRIPT));
     works(script, &mut cluster).await;
 }
 
@@ -129,9 +130,10 @@ async fn a_customer_gets_from_the_link_to_a_delivered_message_and_a_node_may_die
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_tab_of_one_customer_never_changes_another() {
+    require!(JAVASCRIPT, "chromium");
     let mut cluster = cluster().nodes(1).data_shards(2).start().await;
     let mut script = Command::new("node");
-    script.arg("sdk/portal_tabs.mjs").arg(installed("ONCEWARD_SDK_JAVASCRIPT"));
+    script.arg("sdk/portal_tabs.mjs").arg(installed(JAVASCRIPT));
     works(script, &mut cluster).await;
 }
 

@@ -4,10 +4,11 @@ use onceward_tests::loopback::rerun_in_namespace;
 use tokio::process::Command;
 
 use super::{cluster, schedule};
-use crate::scripts::{installed, works};
+use crate::scripts::{JAVASCRIPT, PYTHON, installed, works};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_official_svix_sdk_for_python_works_with_only_its_server_url_changed() {
+    require!(PYTHON);
     // The script tries an endpoint with a private address.
     if rerun_in_namespace() {
         return;
@@ -17,27 +18,29 @@ async fn the_official_svix_sdk_for_python_works_with_only_its_server_url_changed
         .set("webhooks.retry_schedule_ms", schedule(&[200, 200]))
         .start()
         .await;
-    let mut script = Command::new(installed("ONCEWARD_SDK_PYTHON"));
+    let mut script = Command::new(installed(PYTHON));
     script.arg("sdk/webhooks.py");
     works(script, &mut cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_official_svix_sdk_for_javascript_works_with_only_its_server_url_changed() {
+    require!(JAVASCRIPT);
     let mut cluster = cluster().set("webhooks.retry_schedule_ms", schedule(&[200, 200])).start().await;
     let mut script = Command::new("node");
-    script.arg("sdk/webhooks.mjs").arg(installed("ONCEWARD_SDK_JAVASCRIPT"));
+    script.arg("sdk/webhooks.mjs").arg(installed(JAVASCRIPT));
     works(script, &mut cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_call_and_parameter_of_the_svix_sdk_for_python_works_or_is_refused_by_name() {
+    require!(PYTHON);
     // The script stores a disabled endpoint at Svix Play, whose name the node looks up.
     if rerun_in_namespace() {
         return;
     }
     let mut cluster = cluster().data_shards(2).set("webhooks.retry_schedule_ms", schedule(&[1])).start().await;
-    let mut script = Command::new(installed("ONCEWARD_SDK_PYTHON"));
+    let mut script = Command::new(installed(PYTHON));
     script.args(["-B", "sdk/svix_calls.py"]);
     works(script, &mut cluster).await;
 }

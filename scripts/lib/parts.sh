@@ -1,0 +1,65 @@
+# shellcheck shell=bash
+# The parts of scripts/test --all. Each is a set of tests in nextest's notation, or a function part_NAME.
+
+PARTS=(lint quick releases clients sample crates simulation recovery partition apps black-box packages)
+
+# The debug build is too slow for the load of these tests, or is not the program that they are about.
+NEEDS_RELEASE='binary(black_box) & (
+  test(/^(clients::(the_middleware|receipts::(payments|handlers))|hostile_bodies|neighbours|outages|proxies|released)/)
+  | test(/flood|a_thousand|hundreds|killing_or_freezing|a_coordinator_killed|the_benchmarks/)
+) - default()'
+
+# These black-box tests take over half a minute each, which .ci/run has no time for.
+SLOW='test(/^(clients::(scenarios|packages::the_client_for|receipts::every)|docs::the_(examples|first|other)|openapi)/)
+  | test(/^(console::(a_person_(finds|creates)|only|overrides|the_audit)|languages::(a_gate|generated))/)
+  | test(/^(damage::(a_damaged_table|a_wrong_bit|recover_takes)|gate_clients::the_(export|official_sdks_of_providers))/)
+  | test(/model::|configuration::outages|a_month_is_closed|with_the_app_down|the_space_of_expired|needs_only_the_keyboard/)
+  | test(/a_job_sends_all|all_nodes_ten_times|a_restore_keeps_to_a_pace|a_node_that_is_given_more/)'
+
+# A test belongs to the first part in PARTS whose set has it, so each test runs exactly once.
+declare -A TESTS=(
+  # .config/nextest.toml has this set.
+  [quick]='default()'
+  [releases]='binary(black_box) & test(/^(interfaces|upgrades)::/)'
+  [clients]='binary(black_box) & test(/^clients::(the_client_for|the_fakes|rust)/)'
+  [sample]="binary(black_box) - ($NEEDS_RELEASE) - ($SLOW)"
+  [simulation]='binary(simulation)'
+  [recovery]='binary(partition) & test(the_times_of_g10)'
+  [partition]='binary(partition)'
+  [apps]='test(/^(clients|docs|gate_clients|languages|openapi|proxies)::/)'
+  [black-box]='all()'
+)
+
+part_lint() {
+  scripts/lint-clients
+  scripts/lint
+}
+
+# In a build of the whole workspace, a crate can use a feature of a library that only another crate has asked for.
+part_crates() {
+  local crates crate
+  crates=$(cargo tree --locked --workspace --depth 0 | cut -d ' ' -f 1)
+  for crate in $crates; do in_build debug cargo check --locked --all-targets --package "$crate"; done
+}
+
+part_packages() {
+  if [ "$(id -u)" -eq 0 ]; then scripts/package test; else skip packages "only root can install them"; fi
+}
+
+# tests_of PART: prints its set, without those of earlier parts.
+tests_of() {
+  local earlier set="(${TESTS[$1]})"
+  for earlier in "${PARTS[@]}"; do
+    [ "$earlier" != "$1" ] || break
+    set+=" - (${TESTS[$earlier]:-none()})"
+  done
+  say "$set"
+}
+
+run_part() {
+  case $1 in
+    lint | crates | packages) "part_$1" ;;
+    apps | black-box) BUILD=release run_tests "$(tests_of "$1")" ;;
+    *) run_tests "$(tests_of "$1")" ;;
+  esac
+}
