@@ -9,7 +9,26 @@ permissions:
 
 jobs:
   test:
-    uses: ./.github/workflows/ci.yml
+    uses: ./.github/workflows/nightly.yml
+    with:
+      long: true
+
+  compatibility:
+    uses: ./.github/workflows/run.yml
+    with:
+      cache: compatibility
+      command: scripts/setup semver-checks && scripts/semver-checks && scripts/upgrade-test
+
+  pgo:
+    uses: ./.github/workflows/run.yml
+    with:
+      cache: pgo
+      command: |
+        scripts/setup package pgo
+        scripts/package --pgo test
+        export ONCEWARD_BIN=$(realpath target/pgo/optimised/*/release/onceward)
+        ln -sfr target/debug/onceward-payments "$(dirname "$ONCEWARD_BIN")"
+        .ci/run releases clients sample
 
   package:
     strategy:
@@ -25,14 +44,14 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-      - run: chown -R root . && scripts/package release "$GITHUB_REF_NAME"
+      - run: chown -R root . && scripts/setup package pgo && scripts/package release "$GITHUB_REF_NAME"
       - uses: actions/upload-artifact@v4
         with:
           name: ${{ matrix.runner }}
           path: dist
 
   publish:
-    needs: [test, package]
+    needs: [test, compatibility, pgo, package]
     runs-on: ubuntu-24.04
     permissions:
       contents: write

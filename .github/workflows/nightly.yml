@@ -1,0 +1,35 @@
+name: All parts
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+  workflow_call:
+    inputs:
+      long: { type: boolean }
+
+permissions:
+  contents: read
+
+jobs:
+  list:
+    runs-on: ubuntu-24.04
+    outputs:
+      parts: ${{ steps.list.outputs.parts }}
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - id: list
+        run: echo "parts=$(jq -Rnc '[inputs]' <(scripts/test --parts))" >>"$GITHUB_OUTPUT"
+
+  test:
+    needs: list
+    strategy:
+      fail-fast: false
+      matrix:
+        part: ${{ fromJSON(needs.list.outputs.parts) }}
+    uses: ./.github/workflows/run.yml
+    with:
+      cache: ${{ contains('apps black-box packages', matrix.part) && 'optimised' || 'debug' }}
+      command: ONCEWARD_LONG=${{ inputs.long && '1' || '0' }} .ci/run ${{ matrix.part }}
