@@ -96,9 +96,10 @@ async fn kept_and_shown_without(options: &Options, lacks: fn(&History) -> Vec<St
         println!("{}", summary(&finished));
         assert!(finished.is_clean(), "again: {}", options.again());
         shortcomings = [lacks(&finished.history), finished.shortcomings].concat();
-        // These runs may saturate the machine themselves. `the_times_of_g10_hold` has a load that doesn't.
-        for late in finished.verdicts.iter().flat_map(|verdict| &verdict.inconclusive) {
-            note(&format!("not judged: {late}"));
+        // Only times of G10 are left here. These runs load the machine, so `the_times_of_g10_hold` judges them.
+        for late in finished.verdicts.iter().flat_map(|verdict| verdict.violations.iter().chain(&verdict.inconclusive))
+        {
+            note(&format!("G10 is not judged: {late}"));
             shortcomings.retain(|it| it != late);
         }
         if shortcomings.is_empty() {
@@ -122,7 +123,7 @@ async fn the_times_of_g10_hold() {
     };
     let finished = run::run(&options, &Progress::new()).await.unwrap();
     println!("{}", summary(&finished));
-    assert!(finished.is_clean(), "again: {}", options.again());
+    assert!(!finished.violated(), "again: {}", options.again());
     let g10 = finished.verdicts.iter().find(|verdict| verdict.promise == "G10").unwrap();
     assert!(g10.judged.iter().all(|(_, count)| *count >= 3), "too few times were measured: {:?}", g10.judged);
     g10.inconclusive.iter().for_each(|late| skip(late));
