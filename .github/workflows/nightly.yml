@@ -32,4 +32,5 @@ jobs:
     uses: ./.github/workflows/run.yml
     with:
       cache: ${{ contains('apps black-box packages', matrix.part) && 'optimised' || 'debug' }}
+      saves-cache: ${{ matrix.part == 'black-box' }}
       command: ONCEWARD_LONG=${{ inputs.long && '1' || '0' }} .ci/run ${{ matrix.part }}

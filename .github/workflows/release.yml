@@ -24,7 +24,7 @@ jobs:
     with:
       cache: pgo
       command: |
-        scripts/setup package pgo
+        scripts/setup package containers pgo
         scripts/package --pgo test
         export ONCEWARD_BIN=$(realpath target/pgo/optimised/*/release/onceward)
         ln -sfr target/debug/onceward-payments "$(dirname "$ONCEWARD_BIN")"
@@ -44,7 +44,7 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-      - run: chown -R root . && scripts/setup package pgo && scripts/package release "$GITHUB_REF_NAME"
+      - run: chown -R root . && scripts/setup package containers pgo && scripts/package release "$GITHUB_REF_NAME"
       - uses: actions/upload-artifact@v4
         with:
           name: ${{ matrix.runner }}

@@ -5,6 +5,7 @@ on:
     inputs:
       command: { type: string, required: true }
       cache: { type: string, required: true, description: Commands that make the same builds share this name. }
+      saves-cache: { type: boolean, default: true }
 
 jobs:
   run:
@@ -24,6 +25,7 @@ jobs:
       - uses: Swatinem/rust-cache@v2
         with:
           shared-key: ${{ inputs.cache }}
+          save-if: ${{ inputs.saves-cache }}
           cache-directories: |
             ~/.cache/onceward
             ~/.cache/ccache

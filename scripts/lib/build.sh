@@ -62,7 +62,7 @@ use_prebuilt_rocksdb() {
 in_build() (
   cd "$ROOT" || exit
   if ! { [ "$1" = debug ] && use_prebuilt_rocksdb Cargo.lock; } && ! compiled_rocksdb Cargo.lock "$1" >/dev/null; then
-    have ccache || ! can_install || from_apt ccache >&2
+    have ccache || ! can_install || from_apt ccache >&2 || true
     warn "RocksDB is compiled from source, which takes ten minutes on two cores unless ccache has it"
     [ "$1" = release ] || warn "with micromamba, mamba or conda, this build can download it instead"
   fi

@@ -2,10 +2,12 @@
 # The parts of scripts/test --all. Each is a set of tests in nextest's notation, or a function part_NAME.
 
 PARTS=(lint quick releases clients sample crates simulation recovery partition apps black-box packages)
+# The exit status of a part that this machine can't run.
+SKIPPED=77
 
 # The debug build is too slow for the load of these tests, or is not the program that they are about.
 NEEDS_RELEASE='binary(black_box) & (
-  test(/^(clients::(the_middleware|receipts::(payments|handlers))|hostile_bodies|neighbours|outages|proxies|released)/)
+  test(/^(clients::(the_middleware|receipts::(payments|handlers))|hostile_bodies|neighbours|outages::.*under_load|proxies|released)/)
   | test(/flood|a_thousand|hundreds|killing_or_freezing|a_coordinator_killed|the_benchmarks/)
 ) - default()'
 
@@ -43,7 +45,8 @@ part_crates() {
 }
 
 part_packages() {
-  if [ "$(id -u)" -eq 0 ]; then scripts/package test; else skip packages "only root can install them"; fi
+  [ "$(id -u)" -eq 0 ] || { skip packages "only root can install them"; return "$SKIPPED"; }
+  scripts/package test
 }
 
 # tests_of PART: prints its set, without those of earlier parts.

@@ -4,7 +4,8 @@
 
 use std::{env, fs::File, io::Write, thread};
 
-/// Reports that a test, or a part of one, can't run on this machine. The caller then leaves it out.
+/// Reports that a test can't run on this machine. The caller then leaves it out. If the reason begins with "a step",
+/// `scripts/test` counts the rest of the test as run.
 ///
 /// # Panics
 /// With `CI=true`, because CI must run every test.

@@ -16,7 +16,7 @@ const CLIENT: &str =
     "package.name = 'onceward-client'\nlib.path = '../main.rs'\nfeatures = { axum = [], testing = [] }";
 const TESTS: &str = r#"
     #[path = "tests/src/prerequisites.rs"] mod prerequisites;
-    #[test] fn keys_work() {}
+    #[test] fn keys_work() { prerequisites::skip("a step needs envoy") }
     #[test] fn keys_in_a_browser() { prerequisites::skip("no browser") }
     #[test] fn keys_in_a_flood() {}
     mod interfaces { #[test] fn are_broken() { panic!() } }

@@ -14,22 +14,27 @@ pub const PYTHON: &str = "ONCEWARD_SDK_PYTHON";
 /// The variable that names the directory with the `node_modules` of `tests/sdk`.
 pub const JAVASCRIPT: &str = "ONCEWARD_SDK_JAVASCRIPT";
 
-/// Skips the rest of a test unless the machine has these tools. See [`have`].
+/// Skips the rest of a test unless the machine has these tools.
 macro_rules! require {
     ($($tool:expr),+) => {
-        if !$crate::scripts::have(&[$($tool),+]) {
+        if !$crate::scripts::can_run("it", &[$($tool),+]) {
             return;
         }
     };
 }
 
-/// Returns whether each tool is a program on the path or a variable that is set. If not, it reports a skip.
+/// Returns whether the machine has the tools for one step of a test. If not, it reports the step as skipped.
 pub fn have(tools: &[&str]) -> bool {
+    can_run("a step", tools)
+}
+
+/// Returns whether each tool is a program on the path or a variable that is set. If not, it reports a skip.
+pub fn can_run(what: &str, tools: &[&str]) -> bool {
     let is_on_path = |tool| env::split_paths(&env::var_os("PATH").unwrap()).any(|dir| dir.join(tool).exists());
     let missing: Vec<_> =
         tools.iter().copied().filter(|tool| env::var_os(tool).is_none() && !is_on_path(*tool)).collect();
     if !missing.is_empty() {
-        skip(&format!("it needs {}: run scripts/setup", missing.join(", ")));
+        skip(&format!("{what} needs {}: run scripts/setup", missing.join(", ")));
     }
     missing.is_empty()
 }

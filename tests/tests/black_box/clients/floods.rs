@@ -41,7 +41,7 @@ pub fn allow_open_files() {
 /// Returns what went wrong.
 pub async fn no_flood_on_empty_buckets_is_admitted(cluster: &Cluster, apps: &[App]) -> Vec<String> {
     if getrlimit(Resource::Nofile).current.is_some_and(|limit| limit < OPEN_FILES) {
-        skip(&format!("the floods need {OPEN_FILES} open files"));
+        skip(&format!("a step with floods needs {OPEN_FILES} open files"));
         return Vec::new();
     }
     stream::iter(0..=KEYS).for_each_concurrent(50, |key| empty(cluster, key)).await;
