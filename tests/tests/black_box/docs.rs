@@ -255,10 +255,8 @@ fn commands_of_the_repository() -> Vec<String> {
 
 #[test]
 fn the_benchmarks_of_the_repository_work() {
-    let has_apps = have(&[PYTHON, JAVASCRIPT]);
-    run_in_checkout(&["scripts/bench"], |command| {
-        command.contains("scripts/bench") && (has_apps || !command.contains("--aims"))
-    });
+    require!(PYTHON, JAVASCRIPT, "initdb", "redis-server", "nginx", "faketime");
+    run_in_checkout(&["scripts/bench"], |command| command.contains("scripts/bench"));
 }
 
 #[test]

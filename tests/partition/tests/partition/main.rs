@@ -133,8 +133,7 @@ async fn the_times_of_g10_hold() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn in_network_namespaces_every_promise_is_kept_too() {
     if let Some(why) = Namespaces::unavailable() {
-        skip(&why);
-        return;
+        return skip(&format!("it needs root and the tools of scripts/setup: {why}"));
     }
     let options = Options {
         nemesis: nemeses("leader-isolated,client-links"),
