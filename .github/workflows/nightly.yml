@@ -31,6 +31,7 @@ jobs:
         part: ${{ fromJSON(needs.list.outputs.parts) }}
     uses: ./.github/workflows/run.yml
     with:
-      cache: ${{ contains('apps black-box packages', matrix.part) && 'optimised' || 'debug' }}
-      saves-cache: ${{ matrix.part == 'black-box' }}
-      command: ONCEWARD_LONG=${{ inputs.long && '1' || '0' }} .ci/run ${{ matrix.part }}
+      cache: ${{ (inputs.long || contains('apps black-box packages', matrix.part)) && 'optimised' || 'debug' }}
+      saves-cache: ${{ !inputs.long && matrix.part == 'black-box' }}
+      # Some long tests judge latencies, which only the optimised build can meet.
+      command: ${{ inputs.long && 'ONCEWARD_LONG=1 .ci/run --release' || '.ci/run' }} --part ${{ matrix.part }}

@@ -16,19 +16,21 @@ jobs:
   compatibility:
     uses: ./.github/workflows/run.yml
     with:
-      cache: compatibility
+      cache: debug
+      saves-cache: false
       command: scripts/setup semver-checks && scripts/semver-checks && scripts/upgrade-test
 
   pgo:
     uses: ./.github/workflows/run.yml
     with:
-      cache: pgo
+      cache: optimised
+      saves-cache: false
       command: |
         scripts/setup package containers pgo
         scripts/package --pgo test
         export ONCEWARD_BIN=$(realpath target/pgo/optimised/*/release/onceward)
         ln -sfr target/debug/onceward-payments "$(dirname "$ONCEWARD_BIN")"
-        .ci/run releases clients sample
+        .ci/run --part releases --part clients --part sample
 
   package:
     strategy:

@@ -66,6 +66,18 @@ impl Site {
     async fn for_all(&self, case: &str, check: impl AsyncFn(&Proxy) -> Result<(), String>) {
         join_all(self.proxies.iter().map(async |proxy| self.note(proxy, case, check(proxy).await))).await;
     }
+
+    async fn use_identify(&self) {
+        let identify = json!({ "url": format!("http://{}/identify", upstream::ADDRESS) });
+        self.admin.settle("/v1/gates/api", &gate_with("identify", identify)).await;
+    }
+
+    fn assert_no_failures(&self) {
+        let mut failures = self.failures.take();
+        failures.extend(self.upstream.repeated_posts().iter().map(|id| format!("{id}: the API got this POST twice")));
+        failures.sort();
+        assert!(failures.is_empty(), "\n{}", failures.join("\n"));
+    }
 }
 
 async fn start_cluster() -> Cluster {
@@ -102,7 +114,25 @@ async fn put_gates(admin: &Api) {
 }
 
 #[tokio::test]
-async fn every_recipe_holds_against_forged_headers_bad_paths_and_failing_nodes() {
+async fn every_recipe_holds_against_forged_headers_and_bad_paths() {
+    require!("nginx");
+    if rerun_in_namespace() {
+        return;
+    }
+    let cluster = start_cluster().await;
+    let site = Site::start(&cluster).await;
+    join_all(site.proxies.iter().map(|proxy| cases::run(&site, proxy))).await;
+    if have(&["chromium"]) {
+        cases::run_in_browser(&site).await;
+    }
+    site.use_identify().await;
+    site.for_all("identify", async |proxy| cases::the_upstream_learns_the_account(&site, proxy).await).await;
+    site.assert_no_failures();
+}
+
+#[tokio::test]
+async fn every_recipe_outlasts_failing_nodes() {
+    require!("nginx");
     if rerun_in_namespace() {
         return;
     }
@@ -113,23 +143,12 @@ async fn every_recipe_holds_against_forged_headers_bad_paths_and_failing_nodes()
         let opened = LongCalls::open(&site, proxy).await;
         long_calls.extend(site.note(proxy, "opening long calls", opened).map(|calls| (proxy, calls)));
     }
-
-    join_all(site.proxies.iter().map(|proxy| cases::run(&site, proxy))).await;
-    if have(&["chromium"]) {
-        cases::run_in_browser(&site).await;
-    }
-    let identify = json!({ "url": format!("http://{}/identify", upstream::ADDRESS) });
-    site.admin.settle("/v1/gates/api", &gate_with("identify", identify)).await;
-    site.for_all("identify", async |proxy| cases::the_upstream_learns_the_account(&site, proxy).await).await;
+    site.use_identify().await;
     outages::a_node_dies(&site, &mut cluster).await;
     outages::a_node_stops(&site, &mut cluster).await;
     // A node that wakes up works off old requests, which would confuse the search for it. So this comes last.
     outages::a_node_freezes(&site, &mut cluster).await;
     join_all(long_calls.into_iter().map(|(proxy, calls)| calls.finish(&site, proxy))).await;
     outages::all_nodes_die(&site, &mut cluster).await;
-
-    let mut failures = site.failures.take();
-    failures.extend(site.upstream.repeated_posts().iter().map(|id| format!("{id}: the API got this POST twice")));
-    failures.sort();
-    assert!(failures.is_empty(), "\n{}", failures.join("\n"));
+    site.assert_no_failures();
 }
