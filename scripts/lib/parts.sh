@@ -40,7 +40,7 @@ part_lint() {
 # In a build of the whole workspace, a crate can use a feature of a library that only another crate has asked for.
 part_crates() {
   local crates crate
-  crates=$(cargo tree --locked --workspace --depth 0 | cut -d ' ' -f 1)
+  crates=$(cargo tree --locked --workspace --depth 0 --prefix none | cut -d ' ' -f 1)
   for crate in $crates; do in_build debug cargo check --locked --all-targets --package "$crate"; done
 }
 

@@ -9,6 +9,7 @@ const MANIFEST: &str = r#"
     workspace.members = ["client"]
     package = { name = "onceward-simulation", edition = "2024" }
     features.faults = []
+    dev-dependencies.onceward-client.path = "client"
     bin = [{ name = "onceward", path = "main.rs" }, { name = "onceward-payments", path = "main.rs" }, { name = "partition", path = "main.rs" }]
     test = [{ name = "black_box", path = "tests.rs" }, { name = "simulation", path = "main.rs" }]
 "#;
@@ -79,9 +80,9 @@ fn a_run_installs_nothing_more_names_what_it_skipped_and_fails_if_it_ran_nothing
         ("scripts/test misspelled", false, &[]),
         ("CI=true scripts/test keys", false, &[]),
         (
-            "scripts/test --part lint --part releases --part quick",
+            "scripts/test --part lint --part releases --part quick --part crates",
             false,
-            &["lint: FAILED", "releases: FAILED", "quick: passed"],
+            &["lint: FAILED", "releases: FAILED", "quick: passed", "crates: passed"],
         ),
     ] {
         let (passed, said) = run(home.path(), "clone", command);
