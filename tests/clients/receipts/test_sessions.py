@@ -1,10 +1,14 @@
-"""A handler that succeeds leaves the same rows and gives the same response with a key as without."""
+"""A handler that succeeds leaves the same rows and gives the same response with a key as without.
+
+The exception is a handler that loses rows without a key, because nothing commits them. A receipt commits them or refuses it.
+"""
 
 import asyncio
 import os
 import random
 from collections import deque
 from contextlib import closing, suppress
+from itertools import product
 
 import flask
 import pytest
@@ -19,6 +23,7 @@ UNTOUCHED = "4242", 100, []
 FIRST_SEED, SEEDS = int(os.environ.get("ONCEWARD_SEED", "0")), 400 if os.environ.get("ONCEWARD_LONG") == "1" else 25
 SERIALIZABLE = {"isolation_level": "SERIALIZABLE"}
 PAY = "CREATE FUNCTION pay(text) RETURNS int LANGUAGE sql AS 'INSERT INTO debits (wallet, amount) VALUES ($1, 7) RETURNING 1'"
+NOTE = "CREATE FUNCTION note() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN INSERT INTO changes VALUES (1); RETURN NULL; END'"
 pytestmark = pytest.mark.filterwarnings("ignore::sqlalchemy.exc.SAWarning")
 
 
@@ -26,7 +31,12 @@ pytestmark = pytest.mark.filterwarnings("ignore::sqlalchemy.exc.SAWarning")
 def shops(postgres, tmp_path_factory):
     database = postgres("flask")
     with closing(Shop(database.url)) as one, closing(Shop(f"sqlite:///{tmp_path_factory.mktemp('shop')}/db")) as other:
-        database.rows(PAY)
+        database.rows(f"{PAY}; {NOTE}")
+        for shop, action in (one, "EXECUTE FUNCTION note()"), (other, "BEGIN INSERT INTO changes VALUES (1); END"):
+            with shop.books.begin() as connection:
+                connection.exec_driver_sql("CREATE TABLE changes (one int)")
+                for table, verb in product(("wallets", "debits"), ("INSERT", "UPDATE", "DELETE")):
+                    connection.exec_driver_sql(f"CREATE TRIGGER {table}_{verb} AFTER {verb} ON {table} FOR EACH ROW {action}")
         yield {"postgresql": one, "sqlite": other}
 
 
@@ -96,11 +106,27 @@ OF_POSTGRESQL = {
     or call.session.connection(execution_options=SERIALIZABLE).scalar(text("SHOW transaction_isolation")),
 }
 #: A receipt may refuse a handler with this step, or of this kind, with that advice.
-REFUSALS = {"serializable": "isolation level", "queue": "commit once", "later": "before you return", "once": "before you return"}
+REFUSALS = {"serializable": "isolation level", "queue": "commit once", "later": "before you return"}
+BOTH_WAYS_OUT = "session.commit() to keep them, or session.rollback() to drop them"
+#: After the first of these steps, PostgreSQL can't tell whether the function in the second has written.
+AMBIGUOUS = [{"refresh", "count"}, {"failed savepoint", "count"}]
+
+
+def has_uncommitted_rows(shop, session):
+    """Triggers note each change of a row, so the database tells what is flushed."""
+    if not (session.in_transaction() and session.is_active):
+        return False
+    with shop.books.connect() as books:
+        own, committed = (one.scalar(text("SELECT count(*) FROM changes")) for one in (session.connection(), books))
+    return bool(session.new or session.deleted) or own != committed
 
 
 def compare(shop, kind, steps, before=None):
-    """Returns the outcome without a key and that with one, each with the tasks of `after_commit` that have found their rows."""
+    """Returns the outcome without a key and that with one, each with the tasks of `after_commit` that have found their rows.
+
+    `shop.loses_rows` then tells whether the handler has lost rows without a key.
+    """
+    shop.loses_rows = False
 
     def outcome(is_keyed):
         tasks, ends = [], []
@@ -119,9 +145,11 @@ def compare(shop, kind, steps, before=None):
 
         def handler(call):
             said = [(STEPS | OF_POSTGRESQL)[step](call) for step in steps]
-            # The receipt commits for work that never ends a transaction.
-            if not (is_keyed or ends or {"rollback", "close", "reset"} & {*steps}) and kind.endswith("closes"):
-                call.session.commit()
+            if not is_keyed and kind.endswith("closes"):
+                # The receipt commits for `once`, and for a handler that never ends a transaction.
+                if "once" in kind or not (ends or {"rollback", "close", "reset"} & {*steps}):
+                    call.session.commit()
+                shop.loses_rows = has_uncommitted_rows(shop, call.session)
             return said
 
         shop.prepare, shop.error = prepare, None
@@ -147,9 +175,10 @@ def test_generated_handlers_do_the_same(shop, kind, caplog):
         if keyed[0] != 200 and "later" not in steps:
             assert keyed[2] == UNTOUCHED and not keyed[3], story
         if plain[0] == 200:
-            excuses = [advice for cause, advice in REFUSALS.items() if cause in (*steps, *kind.split())]
+            excuses = [advice for cause, advice in REFUSALS.items() if cause in steps]
+            excuses += [BOTH_WAYS_OUT] * (shop.loses_rows or any(pair <= {*steps} for pair in AMBIGUOUS))
             is_refused = keyed[:3] == (500, None, UNTOUCHED) and any(one in f"{caplog.text}{shop.error}" for one in excuses)
-            assert is_refused or keyed == plain, story
+            assert is_refused or (keyed == plain and not shop.loses_rows), story
             equal += keyed == plain
     assert equal >= SEEDS // 4
 
@@ -159,7 +188,10 @@ def test_generated_handlers_do_the_same(shop, kind, caplog):
     [
         *((kind, "begin, get, rollback") for kind in ("fastapi closes", "flask closes")),
         *((kind, "sum, add, commit, sum, commit") for kind in ("async closes", "once closes")),
-        *((kind, "add, commit, mask, count") for kind in KINDS if "begins" not in kind and "once" not in kind),
+        *((kind, "add, commit, count, mask") for kind in KINDS if "begins" not in kind),
+        *((kind, "add, commit, mask, count") for kind in KINDS if kind.endswith(("commits", "tears"))),
+        *(("once closes", steps) for steps in ("add, commit, add", "add, rollback, update", "queue, commit, queue")),
+        *(("flask closes", f"add, commit, {steps}") for steps in ("refresh", "failed savepoint, get", "add, flush, rollback")),
         ("fastapi closes", "add, flush, close"),
         ("flask closes", "queue, commit, queue, commit, get, close"),
         ("fastapi begins", "queue"),
@@ -171,6 +203,47 @@ def test_generated_handlers_do_the_same(shop, kind, caplog):
 def test_usual_handlers_are_never_refused(shop, kind, steps):
     plain, keyed = compare(shop, kind, steps.split(", "))
     assert keyed == plain and plain[0] == 200, shop.error
+
+
+@pytest.mark.parametrize(
+    ("shop", "kind", "steps"),
+    [
+        *(("postgresql", f"{framework} closes", "commit, add") for framework in ("fastapi", "early", "async", "flask")),
+        *(("postgresql", "flask closes", f"add, commit, {steps}") for steps in ("delete", "mask, count", "function", "driver")),
+        *((shop, "flask closes", steps) for shop in ("postgresql", "sqlite") for steps in ("rollback, update", "close, add")),
+        ("postgresql", "flask closes", "commit, savepoint, failed savepoint"),
+    ],
+    indirect=["shop"],
+)
+def test_rows_that_nothing_commits_get_no_success_and_no_event(shop, kind, steps, caplog):
+    def handler(call):
+        call.attempt.publish("paid", {"n": 1})
+        for step in steps.split(", "):
+            (STEPS | OF_POSTGRESQL)[step](call)
+
+    assert (shop.outcome(kind, handler), messages(shop.ref)) == ((500, None, UNTOUCHED), [])
+    assert BOTH_WAYS_OUT in caplog.text
+
+
+@pytest.mark.parametrize("statement", ["UPDATE wallets SET balance = 1 WHERE id = ''", "SELECT count(*) / 0 FROM wallets"])
+def test_a_statement_that_changes_no_row_needs_no_commit(shop, statement):
+    def handler(call):
+        call.pay(1)
+        call.session.commit()
+        with suppress(DBAPIError):
+            call.sql(statement)
+
+    assert shop.outcome("flask closes", handler) == (200, None, ("4242", 100, [1]))
+
+
+def test_an_attribute_that_nothing_commits_causes_one_warning(shop, caplog):
+    def handler(call):
+        debit = call.pay(1)
+        call.session.commit()
+        debit.amount = 2
+
+    for kind, amount, warnings in ("flask tears", 2, 0), ("flask closes", 1, 1), ("fastapi closes", 1, 1):
+        assert (shop.outcome(kind, handler), caplog.text.count("Debit.amount")) == ((200, None, ("4242", 100, [amount])), warnings)
 
 
 @pytest.mark.parametrize("kind", [kind for kind in KINDS if kind.endswith(("commits", "tears"))])

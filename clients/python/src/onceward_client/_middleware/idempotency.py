@@ -19,6 +19,7 @@ from .._nodes import Nodes
 from .._transport.exchange import Answer
 from ..receipts._receipt import Found, Receipt
 from ..receipts._transaction import transaction_of
+from ..receipts._versions import check_sqlalchemy
 from . import cors
 from .admission import waive
 from .attempt import IN_PROGRESS, Attempt, ReceiptedAttempt
@@ -105,6 +106,8 @@ class Keeper:
             check_function("database", self.database)
         elif not (self.database is None or callable(self.database)):
             raise TypeError("database must be an alias of Django, a scoped_session, or a function for the session of a request")
+        if callable(self.database):
+            check_sqlalchemy()
         if not (is_number(self.lease, 0.1, 3_600) and is_number(self.ttl, 1, 365 * 86_400)):
             raise ValueError("lease must be 0.1 to 3600 seconds, and ttl 1 to 31536000 seconds")
         if not (is_number(self.wait, 0) and is_number(self.max_body_bytes, 0)):

@@ -8,6 +8,7 @@ from typing import Any
 
 from .._calls import Work
 from ._table import DIALECTS
+from ._versions import check_sqlalchemy
 
 Rows = Sequence[Sequence[Any]]
 
@@ -108,9 +109,10 @@ def transaction_of(database: Any, is_async: bool, *, is_in_request: bool = False
 
         return DjangoTransaction(database, is_async, is_in_request)
     if hasattr(database, "get_bind"):
+        check_sqlalchemy()
         from ._sqlalchemy import SessionTransaction
 
-        return SessionTransaction(database() if callable(database) else database, is_async)
+        return SessionTransaction(database() if callable(database) else database, is_async, is_in_request)
     raise TypeError(f'database must be an alias of Django like "default", or a session of SQLAlchemy, not {database!r}')
 
 

@@ -15,7 +15,7 @@ from sqlalchemy.orm import Session
 
 from .._transaction import state_of
 from .connection import BUFFERED, Bind, Entry, Options, RealTransaction
-from .statements import LEVELS, Effect, effect_of, ends_transaction, level_in, normalized
+from .statements import LEVELS, Effect, effect_of, ends_transaction, level_in, normalized, savepoint_in
 
 # A savepoint that has written has a transaction id of its own, and a lock on that.
 _HAS_WRITTEN = "SELECT count(*) > 1 FROM pg_locks WHERE pid = pg_backend_pid() AND locktype = 'transactionid'"
@@ -57,6 +57,9 @@ class HeldConnection:
         self.is_active = False
         self.is_claimed = self._has_savepoint = self._is_read_only = self._is_ours = self._has_error = self._is_guarded = False
         self._effect = Effect.SETS
+        #: Like `_effect`, but without what the work has rolled back to a savepoint of its own. Each of those notes its value.
+        self._net_effect = Effect.SETS
+        self._net_effect_at: dict[str, Effect] = {}
         self._watch(real)
 
     @property
@@ -83,7 +86,7 @@ class HeldConnection:
             self.real.connection._execution_options = bind._execution_options.union(options)
         else:
             self.restart(bind, options)
-        self.is_active, self._effect = True, Effect.SETS
+        self.is_active, self._effect, self._net_effect = True, Effect.SETS, Effect.SETS
         self._is_read_only = bool(wanted.get("postgresql_readonly")) and not self.has_commits
         if self.has_commits:
             self.save()
@@ -126,6 +129,15 @@ class HeldConnection:
             with self.ours():
                 return bool(self.real.run(_HAS_WRITTEN)[0][0])
         return self._effect is Effect.WRITES
+
+    def has_changed_rows(self) -> bool:
+        """Whether a rollback would lose rows. PostgreSQL also counts the lock of a row, and other databases any write."""
+        if not (self.is_active and self._has_savepoint) or self._net_effect <= Effect.READS:
+            return False
+        if self._has_error or self._is_silent():
+            return self._net_effect is Effect.WRITES
+        with self.ours():
+            return bool(self.real.run(_HAS_WRITTEN)[0][0])
 
     def prepare(self) -> None:
         """Both phases of a commit wait."""
@@ -210,6 +222,10 @@ class HeldConnection:
             self._check_level(level_in(words), may_be_weaker=False)
         self._has_error &= not words.startswith("ROLLBACK")
         self._is_read_only |= words.startswith("SET TRANSACTION") and "READ ONLY" in words
+        if name := savepoint_in(words, "SAVEPOINT"):
+            self._net_effect_at[name] = self._net_effect
+        elif name := savepoint_in(words, "ROLLBACK TO"):
+            self._net_effect = self._net_effect_at.get(name, self._net_effect)
         effect = effect_of(words)
         # Of the other databases, none can be asked, and a SELECT writes nothing.
         self._expect(Effect.READS if self._is_silent() and words.startswith("SELECT") else effect)
@@ -222,7 +238,8 @@ class HeldConnection:
             return
         if self.is_active:
             self.save()
-            self._effect = max(self._effect, Effect.WRITES if effect is Effect.UNKNOWN and self._is_silent() else effect)
+            effect = Effect.WRITES if effect is Effect.UNKNOWN and self._is_silent() else effect
+            self._effect, self._net_effect = max(self._effect, effect), max(self._net_effect, effect)
         elif effect > Effect.READS:
             # The work uses the connection that its session is bound to.
             with self.ours():

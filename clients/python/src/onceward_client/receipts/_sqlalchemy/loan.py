@@ -14,6 +14,7 @@ from sqlalchemy.orm import Session, SessionTransactionOrigin
 from ..._connections import log
 from .connection import Bind, Options, RealTransaction, binds_of
 from .held import AUTOCOMMIT, Claim, HeldConnection
+from .leftovers import Leftovers
 from .listeners import Listeners
 
 _UNDECIDED = (
@@ -42,6 +43,8 @@ class Loan:
         self._has_ended = False
         #: The context of the work, once that has returned.
         self._returned: Context | None = None
+        #: What the handler has returned with, until that is committed.
+        self._leftovers: Leftovers | None = None
         #: The transaction of a `with session.begin():` around the work.
         self._block: Any = None
         self._held_of: dict[Bind, HeldConnection] = {}
@@ -94,19 +97,27 @@ class Loan:
 
     def end_work(self, is_final: bool) -> bool:
         """Returns whether code that runs after the work may yet commit or drop some of it."""
-        self._returned = self._returned or copy_context()
+        if self._returned is None:
+            self._returned = copy_context()
+            if self._failure is None and not self._is_to_commit():
+                self._leftovers = Leftovers(self._session, any(held.has_changed_rows() for held in self._held))
         if is_final and self._is_to_commit():
             self._commit_session()
         return self._failure is None and (self._is_to_commit() or self._has_changes())
 
-    def take_back(self) -> None:
+    def take_back(self, commits_rest: bool) -> None:
+        """`commits_rest` also commits what the work has changed since its last commit or rollback."""
         session, self.on_commit = self._session, None
         if self._is_to_commit():
             self._commit_session()
         elif self._failure is None and self._has_changes():
-            raise RuntimeError(_UNDECIDED)
+            if not commits_rest:
+                raise RuntimeError(_UNDECIDED)
+            self._commit_session()
         self._listeners.check_notes()
         self._raise_failure()
+        if self._leftovers:
+            self._leftovers.report_loss()
         if transaction := session._transaction:
             # It has only read. Unlike a rollback, this leaves its objects loaded.
             for inner in list(transaction._iterate_self_and_parents()):
@@ -210,6 +221,8 @@ class Loan:
             if not self.is_at_work:
                 self._fail(error)
             raise
+        if self._leftovers and self._leftovers.transaction is root:
+            self._leftovers = None
         self.has_own_commits |= self.is_at_work and self.home.has_commits
         if self.on_commit and self._undo:
             self.on_commit()

@@ -38,6 +38,12 @@ def ends_transaction(words: str) -> bool:
     return re.search(r"(^END|(^|; ?)(COMMIT|ABORT|ROLLBACK))\b(?![^;]* TO )", bare) is not None
 
 
+def savepoint_in(words: str, verb: str) -> str | None:
+    """The name of the savepoint, if the statement is this verb and a name."""
+    found = re.fullmatch(rf"{verb} (?:SAVEPOINT )?(\w+)", words)
+    return found[1] if found else None
+
+
 def level_in(words: str) -> str | None:
     """The isolation level that a statement asks for."""
     return next((level for level in LEVELS if level in words), None) if words.startswith("SET TRANSACTION") else None

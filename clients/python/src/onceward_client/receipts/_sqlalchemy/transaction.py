@@ -96,6 +96,10 @@ class SessionTransaction(_OwnTransaction):
     _is_open = False
     _carry_on: Callable[[], None] | None = None
 
+    def __init__(self, session: Any, is_async: bool, is_in_request: bool) -> None:
+        super().__init__(session, is_async)
+        self._is_in_request = is_in_request
+
     def _is_connected(self) -> bool:
         return self._is_open or bool(getattr(self._session.get_transaction(), "_connections", None))
 
@@ -146,7 +150,7 @@ class SessionTransaction(_OwnTransaction):
             self._carry_on = partial(_begin_with, self._session, self._binds[0], names, settings)
 
     def take_back(self) -> None:
-        self._loan.take_back()
+        self._loan.take_back(commits_rest=not self._is_in_request)
 
     def commit(self) -> None:
         self._loan.commit()

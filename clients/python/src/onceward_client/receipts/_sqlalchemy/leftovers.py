@@ -1,0 +1,43 @@
+"""What a handler has changed since its last commit or rollback. Only the code that cleans up after it can still commit that."""
+
+from __future__ import annotations
+
+from functools import cache
+
+from sqlalchemy import inspect
+from sqlalchemy.orm import Session
+
+from ..._connections import log
+
+_ROWS = (
+    "the handler has added, deleted or flushed rows since the last commit or rollback of its session, and nothing has committed "
+    "them: before you return, call session.commit() to keep them, or session.rollback() to drop them"
+)
+_ATTRIBUTE = (
+    "a handler has changed %s since the last commit or rollback of its session, and nothing has committed that: call "
+    "session.commit() if it should be saved"
+)
+
+
+class Leftovers:
+    def __init__(self, session: Session, has_flushed_rows: bool) -> None:
+        self.transaction = session.get_transaction()
+        self._has_rows = has_flushed_rows or bool(session.new or session.deleted)
+        self._attributes = [
+            f"{type(one).__name__}.{attribute.key}"
+            for one in session.dirty
+            for attribute in inspect(one).attrs
+            if attribute.history.has_changes()
+        ]
+
+    def report_loss(self) -> None:
+        """Raises for rows. An attribute causes only a warning, because handlers also change objects just for their response."""
+        if self._has_rows:
+            raise RuntimeError(_ROWS)
+        for name in self._attributes:
+            _warn_once(name)
+
+
+@cache
+def _warn_once(attribute: str) -> None:
+    log.warning(_ATTRIBUTE, attribute)
