@@ -3,6 +3,7 @@
 import asyncio
 import io
 import json
+import uuid
 
 import httpx
 import pytest
@@ -37,6 +38,30 @@ def test_several_limits_are_one_decision_with_limit_reset_and_headers(onceward, 
     assert int(second.headers["retry-after"]) >= second.retry_after > 0
     with pytest.raises(Refused, match="100/min"):
         onceward.check("5/fortnight", account)
+
+
+@pytest.mark.parametrize("make", [uuid.uuid4, lambda: uuid.uuid4().int])
+def test_a_uuid_or_an_integer_names_the_same_as_its_text(onceward, make):
+    name = make()
+    onceward.put_policy(policy := f"p{name}", algorithm="calendar", rate="10/month", keep_periods=2, timeout_ms=2_000)
+    onceward.request("POST", "/api/v1/app", {"name": "shop", "uid": str(name)}).raise_for_status()
+    messages = set()
+    for one in name, str(name):
+        assert onceward.once(one, one, lambda one=one: type(one).__name__) == type(name).__name__
+        assert onceward.add_credits(policy, one, 5, purchase_id=one) == 5
+        assert onceward.check(policy, one, request_id=one).allowed
+        with onceward.reserve([Limit(policy, one, 2)]):
+            messages.add(onceward.publish(one, "paid", {"n": 1}, event_id=one))
+    assert (onceward.usage(policy, name).used, onceward.history(policy, name)[0].charged, len(messages)) == (5, 5, 1)
+    onceward.assign(policy, name, anchor="2026-01-15T00:00:00Z")
+    assert onceward.usage(policy, str(name)).assignment.anchor.day == 15
+
+
+@both
+@pytest.mark.parametrize("key", [uuid.uuid4(), 7, 0])
+def test_a_uuid_or_an_integer_can_be_the_key_of_a_call(api, call, key):
+    call("POST", api.url, key=key)
+    assert api.requests[0].headers["idempotency-key"] == str(key)
 
 
 def test_a_node_that_asks_to_wait_does_not_keep_the_next_from_being_asked(api, nodes, account):

@@ -10,6 +10,7 @@ import httpx
 
 from ._calls import Steps, Work, problem_of, repeat, take, take_async
 from ._multipart import with_fixed_boundary
+from ._nodes import as_name
 
 # How long an API may take to answer once, unless the caller has set a timeout.
 ANSWER_MAX = 30.0
@@ -68,7 +69,7 @@ def _once(
     headers = httpx.Headers(options.pop("headers", None))
     body = {name: options.pop(name) for name in ("content", "data", "files", "json") if name in options}
     built = http.build_request(method, url, headers=headers, **body)
-    headers["idempotency-key"] = key or built.headers.get("idempotency-key") or str(uuid.uuid4())
+    headers["idempotency-key"] = as_name(key) or built.headers.get("idempotency-key") or str(uuid.uuid4())
     content: bytes = yield Work(built.read if isinstance(built.stream, httpx.SyncByteStream) else built.aread)
     if "content-type" not in headers and "content-type" in built.headers:
         content, headers["content-type"] = with_fixed_boundary(content, built.headers["content-type"])

@@ -9,6 +9,7 @@ import threading
 from collections.abc import Sequence
 from json.encoder import encode_basestring
 from typing import Any
+from uuid import UUID
 
 from ._calls import Steps, Unavailable, repeat
 from ._clock import monotonic
@@ -161,7 +162,9 @@ def to_bytes(text: str) -> bytes:
 
 
 def as_name(value: Any) -> Any:
-    """An integer stands for its digits. The node judges everything else."""
+    """An integer or a UUID stands for its text. The node judges everything else."""
+    if isinstance(value, UUID):
+        return str(value)
     return str(int(value)) if isinstance(value, int) and not isinstance(value, bool) else value
 
 
