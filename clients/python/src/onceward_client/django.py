@@ -107,7 +107,8 @@ def limit(limit: str | Sequence[str] = (), **options: Unpack[LimitOptions]) -> C
     limiter_of = _per_client(lambda onceward: Limiter.of(onceward._nodes, _adapted(onceward, {"limit": limit, **options})))
 
     def steps(onceward: Client, head: Request, inner: Inner, view: View) -> Steps[HttpResponseBase]:
-        route = f"{getattr(head.raw.resolver_match, 'view_name', view.__module__)}.{getattr(view, '__name__', '')}"
+        match = getattr(head.raw, "resolver_match", None)
+        route = f"{getattr(match, 'view_name', view.__module__)}.{getattr(view, '__name__', '')}"
         return _limited(onceward, limiter_of(onceward), head, inner, route)
 
     return partial(_decorated, steps)

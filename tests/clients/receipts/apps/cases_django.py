@@ -2,24 +2,32 @@
 
 from __future__ import annotations
 
+import json
 import unittest
+from unittest.mock import Mock
 
 from till_django import Payment, urlpatterns
 
 # isort: split
+from django.apps import apps
+from django.contrib.admin import AdminSite
+from django.core import serializers
 from django.core.exceptions import PermissionDenied
+from django.core.files.base import ContentFile
 from django.core.management import call_command
 from django.db import transaction
-from django.http import HttpResponse
+from django.http import HttpRequest, HttpResponse
 from django.test import TransactionTestCase
 from django.urls import path
 from django.views.decorators.http import require_POST
-from ninja import NinjaAPI, Schema, Status
+from ninja import NinjaAPI, Router, Schema, Status
 from ninja.errors import HttpError
+from ninja.testing import TestClient
 from rest_framework.decorators import api_view
 from rest_framework.exceptions import ValidationError
 
 from onceward_client.django import idempotent, limit
+from onceward_client.receipts.models import Receipt
 from onceward_client.testing import FakeCluster
 
 keyed = idempotent(account=lambda _: "ann", database="default", required=True)
@@ -61,6 +69,16 @@ urlpatterns += [
 ]
 
 
+class MockingClient(TestClient):
+    """Older releases of Ninja, such as 1.5, give the view a mock."""
+
+    def _call(self, view, request, arguments):
+        mock = Mock(spec=HttpRequest, body=request.body.decode())
+        for name in "method", "path", "META", "headers", "GET", "POST", "FILES", "COOKIES":
+            setattr(mock, name, getattr(request, name))
+        return super()._call(view, mock, arguments)
+
+
 class Cases(TransactionTestCase):
     def setUp(self):
         self.enterContext(self.settings(ONCEWARD={"nodes": "fake", "transport": FakeCluster()}))
@@ -77,6 +95,36 @@ class Cases(TransactionTestCase):
 
     def test_the_model_needs_no_migration(self):
         call_command("makemigrations", "onceward_receipts", check=True)
+
+    def test_the_admin_can_register_all_models(self):
+        (site := AdminSite()).register(apps.get_models())
+        self.assertTrue(site.is_registered(Receipt))
+
+    def test_the_model_tells_the_same_key_of_two_accounts_apart(self):
+        for user in "ann", "bob":
+            self.post("/ninja/pay", user=user)
+        rows = Receipt.objects.filter(key="k").order_by("account").values()
+        before, dump = list(rows.all()), serializers.serialize("json", Receipt.objects.all())
+        # Release 0.5.0 dumps a composite key.
+        former = [{"model": "onceward_receipts.receipt", "pk": ["", row["account"], "k"], "fields": row} for row in before]
+        for fixture in dump, json.dumps(former):
+            Receipt.objects.get(account="ann").delete()
+            self.assertEqual(list(rows.all()), before[1:])
+            for loaded in serializers.deserialize("json", fixture):
+                loaded.save()
+            self.assertEqual(list(rows.all()), before)
+
+    def test_the_test_client_of_ninja_meets_limits_and_keys(self):
+        bodies = [{"json": {"n": n}} for n in (1, 2)], [{"data": {"n": n}} for n in (1, 2)]
+        bodies += ([{"FILES": {"file": ContentFile(content, "a.txt")}} for content in (b"1", b"2")],)
+        for kind in TestClient, MockingClient:
+            for first, other in bodies:
+                self.setUp()
+                Receipt.objects.all().delete()
+                (router := Router()).post("/")(limit("4/hour")(keyed(lambda request: Payment.objects.create(ref="1").pk)))
+                client, sent = kind(router), [("1", first), ("1", first), ("1", other), ("2", first), ("3", first)]
+                statuses = [client.post("/", headers={"Idempotency-Key": key}, **body).status_code for key, body in sent]
+                self.assertEqual((statuses, Payment.objects.count()), ([200, 200, 422, 200, 429], 2), (kind, first))
 
     def test_only_a_kept_refusal_is_committed(self):
         for url, status in {"/decline": 403, "/inside": 400, "/outside": 400, "/ninja/decline": 402}.items():

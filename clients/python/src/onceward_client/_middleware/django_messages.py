@@ -13,6 +13,7 @@ from typing import Any
 
 from asgiref.sync import sync_to_async
 from django.http import HttpRequest, HttpResponse, QueryDict, RawPostDataException, StreamingHttpResponse, UnreadablePostError
+from django.utils.encoding import force_bytes
 
 from .._attempts import BODY_BYTES_MAX
 from .._calls import Steps
@@ -42,6 +43,11 @@ def body_of(given: Any, bytes_max: int) -> Body:
     `request.body` would refuse an upload beyond `DATA_UPLOAD_MAX_MEMORY_SIZE`, which doesn't count files without a key.
     """
     request = getattr(given, "_request", given)
+    if not hasattr(request, "_read_started"):
+        # A test has built this request without a stream, as Ninja's TestClient does.
+        fields_text = json.dumps([dict(request.GET), dict(request.POST)], default=str)
+        files = form_parts(request.FILES.items(), lambda file: (file.name, None, file))
+        return [force_bytes(getattr(request, "body", b"")), fields_text.encode(), *files]
     if not request._read_started:
         body = b""
         with suppress(UnreadablePostError):

@@ -4,16 +4,12 @@ from typing import Any
 
 from django.db import models
 
-# Django 5.2 has brought composite keys. For older ones, the model names one column, and the table keeps its own key.
-HAS_COMPOSITE_KEYS = hasattr(models, "CompositePrimaryKey")
-
 
 class Receipt(models.Model):
-    if HAS_COMPOSITE_KEYS:
-        pk: Any = models.CompositePrimaryKey("scope", "account", "key")
     scope: Any = models.TextField()
     account: Any = models.TextField()
-    key: Any = models.TextField(primary_key=not HAS_COMPOSITE_KEYS)
+    # The table's primary key has all three columns, but Django's admin refuses a model with a composite key.
+    key: Any = models.TextField(primary_key=True)
     fingerprint: Any = models.TextField()
     response: Any = models.TextField()
     unsent: Any = models.TextField(null=True)
@@ -22,7 +18,11 @@ class Receipt(models.Model):
     class Meta:
         db_table = "onceward_receipts"
         default_permissions = ()
-        unique_together = () if HAS_COMPOSITE_KEYS else (("scope", "account", "key"),)
+        unique_together = (("scope", "account", "key"),)
+
+    def delete(self, using: str | None = None, keep_parents: bool = False) -> tuple[int, dict[str, int]]:
+        """Leaves the same key of other accounts alone."""
+        return Receipt.objects.using(using or self._state.db).filter(scope=self.scope, account=self.account, key=self.key).delete()
 
     def _do_update(self, rows: Any, *arguments: Any) -> Any:
         """`loaddata` must not take the same key of another account for this row."""

@@ -3,7 +3,7 @@ from django.db.migrations.state import ModelState
 
 from onceward_client.receipts.models import Receipt
 
-# The model depends on the version of Django, and the table doesn't.
+# The table exists already, so only Django's state changes.
 state = ModelState.from_model(Receipt)
 
 
