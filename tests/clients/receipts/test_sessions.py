@@ -146,10 +146,12 @@ def compare(shop, kind, steps, before=None):
         def handler(call):
             said = [(STEPS | OF_POSTGRESQL)[step](call) for step in steps]
             if not is_keyed and kind.endswith("closes"):
-                # The receipt commits for `once`, and for a handler that never ends a transaction.
-                if "once" in kind or not (ends or {"rollback", "close", "reset"} & {*steps}):
-                    call.session.commit()
-                shop.loses_rows = has_uncommitted_rows(shop, call.session)
+                session = call.session
+                has_changes = has_uncommitted_rows(shop, session) or any(map(session.is_modified, session.dirty))
+                # The receipt commits for work that never ends a transaction, and what the work of `once` has left.
+                if not (ends or {"rollback", "close", "reset"} & {*steps}) or ("once" in kind and has_changes):
+                    session.commit()
+                shop.loses_rows = has_uncommitted_rows(shop, session)
             return said
 
         shop.prepare, shop.error = prepare, None
@@ -243,7 +245,8 @@ def test_an_attribute_that_nothing_commits_causes_one_warning(shop, caplog):
         debit.amount = 2
 
     for kind, amount, warnings in ("flask tears", 2, 0), ("flask closes", 1, 1), ("fastapi closes", 1, 1):
-        assert (shop.outcome(kind, handler), caplog.text.count("Debit.amount")) == ((200, None, ("4242", 100, [amount])), warnings)
+        assert shop.outcome(kind, handler) == (200, None, ("4242", 100, [amount]))
+        assert caplog.text.count("Debit.amount") == warnings
 
 
 @pytest.mark.parametrize("kind", [kind for kind in KINDS if kind.endswith(("commits", "tears"))])

@@ -22,7 +22,8 @@ class Receipt(models.Model):
 
     def delete(self, using: str | None = None, keep_parents: bool = False) -> tuple[int, dict[str, int]]:
         """Leaves the same key of other accounts alone."""
-        return Receipt.objects.using(using or self._state.db).filter(scope=self.scope, account=self.account, key=self.key).delete()
+        rows = Receipt.objects.using(using or self._state.db)
+        return rows.filter(scope=self.scope, account=self.account, key=self.key).delete()
 
     def _do_update(self, rows: Any, *arguments: Any) -> Any:
         """`loaddata` must not take the same key of another account for this row."""

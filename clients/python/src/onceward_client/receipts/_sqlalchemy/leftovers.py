@@ -24,10 +24,10 @@ class Leftovers:
         self.transaction = session.get_transaction()
         self._has_rows = has_flushed_rows or bool(session.new or session.deleted)
         self._attributes = [
-            f"{type(one).__name__}.{attribute.key}"
-            for one in session.dirty
-            for attribute in inspect(one).attrs
-            if attribute.history.has_changes()
+            f"{state.class_.__name__}.{attribute.key}"
+            for state in map(inspect, session.dirty)
+            for attribute in (*state.mapper.column_attrs, *state.mapper.relationships)
+            if state.attrs[attribute.key].history.has_changes()
         ]
 
     def report_loss(self) -> None:
