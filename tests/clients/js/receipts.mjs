@@ -5,11 +5,11 @@ import { randomUUID } from "node:crypto";
 import { after, test } from "node:test";
 import { Onceward, RECEIPTS_MIGRATION } from "onceward-client";
 import { attemptOf, idempotency } from "onceward-client/fetch";
-import pg from "pg";
+import { newPool } from "./apps/manual.mjs";
 import { drizzle, knex } from "./apps/orms.mjs";
 import { logged, nodes, waitUntil } from "./kit.mjs";
 
-const [onceward, pool, { db }] = [new Onceward(nodes, { deadlineMs: 100_000 }), new pg.Pool({ connectionString: process.env.DATABASE }), await knex()];
+const [onceward, pool, { db }] = [new Onceward(nodes, { deadlineMs: 100_000 }), newPool(), await knex()];
 const count = async (query) => Number((await pool.query(`SELECT count(*) FROM (${query}) AS found`)).rows[0].count);
 const tag = (tx) => async (parts, ...values) => (await tx.raw(parts.join("?"), values)).rows;
 const post = (handler) => handler(new Request("http://app", { method: "POST", headers: { "idempotency-key": randomUUID() } }));

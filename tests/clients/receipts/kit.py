@@ -1,5 +1,6 @@
 """Processes, databases and applications for the tests here."""
 
+import json
 import os
 import re
 import signal
@@ -57,9 +58,9 @@ def free_port():
             return listener.getsockname()[1]
 
 
-def recipe(heading, page="recipes"):
+def recipe(heading, page="recipes", language=r"\w+"):
     section = (HERE.parents[2] / f"docs/{page}.md").read_text().split(f"## {heading}\n")[1]
-    code = re.search(r"```\w+\n(.*?)```", section, re.DOTALL)[1]
+    code = re.search(rf"```{language}\n(.*?)```", section, re.DOTALL)[1]
     assert len(code.splitlines()) < 15
     return code
 
@@ -120,7 +121,8 @@ class Database:
     def options(self, kind, **more):
         """The options of a process that uses this database."""
         path = f"{os.environ['PYTHONPATH']}:{HERE}/apps"
-        more |= {"LINE": recipe(kind.title(), "receipts")} if kind in ORMS else {}
+        lines = {heading.lower(): recipe(heading, "receipts") for heading in ("JavaScript", *map(str.title, ORMS))}
+        more |= {"LINES": json.dumps(lines), "DATABASE_URL": self.url}
         return {"cwd": JAVASCRIPT, "env": os.environ | {"DATABASE": self.url, "KIND": kind, "PYTHONPATH": path} | more}
 
     def manage(self, kind, *arguments):

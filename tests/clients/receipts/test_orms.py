@@ -1,11 +1,13 @@
-"""The manual's line for each ORM of JavaScript, and the frameworks on Django's ORM."""
+"""The manual's lines for each ORM of JavaScript, the frameworks on Django's ORM, and the versions of SQLAlchemy."""
 
+import os
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
-from kit import ORMS, App, at_commit, messages, name
-from test_requests import DROP, assert_paid_once, assert_unpaid, forget
+from kit import HERE, IN_NODE, JAVASCRIPT, ORMS, App, at_commit, messages, name, recipe, until
+from test_requests import DROP, assert_paid_once, assert_unpaid, forget, threads
 
 
 @pytest.mark.parametrize("kind", ORMS)
@@ -36,9 +38,97 @@ def test_an_orm_commits_all_or_nothing(kind, postgres, started):
     assert (app.sweep(), len(messages(ref))) == ({"published": 1, "refused": 0, "deleted": 1}, 2)
 
 
+@pytest.mark.parametrize("kind", IN_NODE)
+def test_an_app_outlasts_a_full_pool_and_the_loss_of_all_connections(kind, postgres, started):
+    app = started(App(kind, database := postgres(kind)))
+    others = "FROM pg_stat_activity WHERE datname = current_database() AND pid <> pg_backend_pid()"
+
+    def statuses(refs, meanwhile):
+        with database.connect() as holder, holder.transaction():
+            holder.execute("LOCK payments")
+            answers = [threads.submit(app.pay, ref, then="read") for ref in refs]
+            until(lambda: len(database.has_waiter()) == len(refs))
+            holder.execute(meanwhile)
+        return [answer.result() and answer.result().status_code for answer in answers]
+
+    # Each of these pools has ten connections.
+    assert statuses([name() for _ in range(10)], "SELECT") == [201] * 10
+    # A restart of PostgreSQL ends the idle connections and the busy one in the same way.
+    ref = name()
+    assert statuses([ref], f"SELECT pg_terminate_backend(pid, 100000) {others}") == [500]
+    assert_paid_once(app, ref)
+
+
+#: The arguments of each tool, and the files of a project that has only the table `pushed`.
+PUSHES = {
+    "drizzle-kit push --force": {
+        "drizzle.config.ts": f"""export default {{
+            dialect: "postgresql", schema: "schema.ts", dbCredentials: {{ url: process.env.DATABASE_URL }},
+            {recipe("Migration tools", "receipts", "js")} }};""",
+        "schema.ts": """import { integer, pgTable } from "drizzle-orm/pg-core";
+            export const pushed = pgTable("pushed", { id: integer() });""",
+    },
+    "prisma db push --accept-data-loss --skip-generate": {
+        # Prisma would download its usual engine. This one uses the adapter, which must take the catalog's types for text.
+        "prisma.config.ts": """import { PrismaPg } from "@prisma/adapter-pg"; import pg from "pg";
+            const pool = new pg.Pool({ connectionString: process.env.DATABASE_URL, allowExitOnIdle: true });
+            const [query, AS_TEXT] = [pool.query.bind(pool), { 18: 25, 19: 25, 1003: 1009 }];
+            const retyped = (field) => ({ ...field, dataTypeID: AS_TEXT[field.dataTypeID] ?? field.dataTypeID });
+            pool.query = (...given) => query(...given).then((result) => ({ ...result, fields: result.fields?.map(retyped) }));
+            // The engine leaves a timer of a minute behind.
+            const timer = setTimeout;
+            globalThis.setTimeout = (run, ms, ...more) => (ms === 60_000 ? timer(run, ms).unref() : timer(run, ms, ...more));
+            export default { experimental: { adapter: true }, engine: "js", adapter: async () => new PrismaPg(pool) };""",
+        "schema.prisma": 'datasource db {\nprovider = "postgresql"\nurl = env("DATABASE")\n}\nmodel pushed {\nid Int @id\n}\n'
+        + recipe("Migration tools", "receipts", "prisma"),
+    },
+}
+
+
+@pytest.mark.parametrize("command", PUSHES)
+def test_a_push_of_the_schema_leaves_the_receipts_alone(command, postgres):
+    database, project = postgres("express"), Path(JAVASCRIPT, name())
+    database.rows("DROP TABLE payments; INSERT INTO onceward_receipts VALUES ('', 'ann', 'k', '', '{}', '[]', 1)")
+    indexes = "SELECT indexdef FROM pg_indexes WHERE tablename = 'onceward_receipts' ORDER BY 1"
+    before = database.rows("TABLE onceward_receipts"), database.rows(indexes)
+    project.mkdir()
+    for file, text in PUSHES[command].items():
+        (project / file).write_text(text)
+    offline = {"CHECKPOINT_DISABLE": "1", "PRISMA_SCHEMA_ENGINE_BINARY": "/bin/true", "PRISMA_QUERY_ENGINE_LIBRARY": "/bin/true"}
+    options = database.options("express", **offline) | {"cwd": project}
+    subprocess.check_call(f"../../node_modules/.bin/{command}".split(), **options)
+    assert database.rows("TABLE pushed") == []
+    assert (database.rows("TABLE onceward_receipts"), database.rows(indexes)) == before
+
+
 def test_migrations_marks_and_wrong_functions(postgres):
     subprocess.check_call(["node", "receipts.mjs"], **postgres("express").options("express"))
 
 
 def test_views_and_tests_of_django(postgres):
     subprocess.check_call([sys.executable, "-m", "cases_django"], **postgres("django").options("django-atomic"))
+
+
+def test_sessions_of_sqlalchemy_2_0(tmp_path):
+    where = ". scripts/lib.sh; pinned tests/sdk/sqlalchemy-2.0.txt"
+    packages = subprocess.check_output(["bash", "-c", where], cwd=HERE.parents[2], text=True).strip()
+    env = os.environ | {"PYTHONPATH": f"{packages}:{os.environ['PYTHONPATH']}"}
+    version = subprocess.check_output([sys.executable, "-c", "import sqlalchemy; print(sqlalchemy.__version__)"], env=env)
+    assert version.startswith(b"2.0."), "run scripts/setup clients"
+    options = ["-q", "-p", "no:cacheprovider", "--basetemp", tmp_path]
+    subprocess.check_call([sys.executable, "-m", "pytest", *options, HERE / "test_sessions.py"], env=env)
+
+
+@pytest.mark.parametrize("setup", ["wsgi.Idempotency(str, client, account=str, database=str)", "client.sweep(session)"])
+def test_a_newer_sqlalchemy_than_that_of_these_tests_causes_one_warning(setup):
+    code = f"""if True:
+        import sqlalchemy.orm, sys
+        from onceward_client import Onceward, receipts, wsgi
+        client, session = Onceward("http://fake"), sqlalchemy.orm.Session(sqlalchemy.create_engine("sqlite://"))
+        session.execute(sqlalchemy.text(receipts.MIGRATION[0]))
+        session.commit()
+        major, minor = map(int, sqlalchemy.__version__.split(".")[:2])
+        sqlalchemy.__version__ = f"{{major}}.{{minor + int(sys.argv[1])}}.99b1"
+        {setup}, {setup}"""
+    logs = [subprocess.check_output([sys.executable, "-c", code, newer], stderr=subprocess.STDOUT) for newer in ("0", "1", "10")]
+    assert [log.count(b"not tested with SQLAlchemy") for log in logs] == [0, 1, 1]

@@ -51,6 +51,33 @@ def test_a_payment(site):
     assert site.database.manage("django", "sweep_receipts") == "events published: 0, receipts deleted: 0\n"
 
 
+CARDS = """
+from textwrap import indent
+from django.core.exceptions import PermissionDenied
+from django.db.models import F
+from django.http import HttpResponseForbidden
+
+class Card(models.Model):
+    wrong_pins, has_pin = models.IntegerField(), lambda _, pin: pin == "1234"
+
+    class Meta:
+        app_label, db_table = "till", "cards"
+
+exec("def check_pin(request):\\n    card = Card.objects.get()\\n" + indent(os.environ["LINES_OF_VIEW"], "    "))
+urlpatterns = [path("pin", idempotent(**till.KEYED, database="default")(check_pin))]
+"""
+
+
+@pytest.mark.parametrize("kind", ["django", "django-atomic"])
+def test_a_wrong_pin_counts_with_a_key_and_without(postgres, started, kind):
+    database, user = postgres(kind), {"x-user": name()}
+    database.rows("CREATE TABLE cards AS SELECT 1 AS id, 0 AS wrong_pins")
+    app = started(App(kind, database, RECIPE=CARDS, LINES_OF_VIEW=recipe("Keep a refusal", page="receipts")))
+    for key, count in ({}, 1), ({"idempotency-key": "k"}, 2), ({"idempotency-key": "k"}, 2):
+        status = http.post(f"{app.url}/pin", data={"pin": "0000"}, headers=user | key).status_code
+        assert (status, database.rows("SELECT wrong_pins FROM cards")) == (403, [(count,)])
+
+
 def test_a_login(site):
     url = f"{site.url}/login"
     assert_limits_guesses(url)
@@ -152,11 +179,11 @@ def test_a_celery_task_whose_worker_is_killed(postgres, queue, started, moment):
     assert (said, amount) == (f"[{number}, {number}]\n", -42)
 
 
-IN_NODE = """
-    import { Onceward } from "onceward-client";
+IN_NODE = f"""
+    import {{ Onceward }} from "onceward-client";
     import pg from "pg";
     const onceward = new Onceward(process.env.ONCEWARD_NODES.split(" "));
-    const pool = new pg.Pool({ connectionString: process.env.DATABASE });
+    {recipe("JavaScript", page="receipts")}
 """
 
 

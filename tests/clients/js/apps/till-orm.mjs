@@ -1,16 +1,16 @@
-// The application of till.mjs with an ORM, each under another adapter. LINE is the manual's line for that ORM.
+// The application of till.mjs with an ORM, each under another adapter.
 
 import { createServer } from "node:http";
 import { Onceward, RECEIPTS_MIGRATION } from "onceward-client";
 import * as orms from "./orms.mjs";
 
-const { KIND, LINE, ONCEWARD_NODES } = process.env;
-const { db, sql, insert, run } = await orms[KIND]();
+const { KIND, ONCEWARD_NODES } = process.env;
+const { db, database, insert, run } = await orms[KIND]();
 if (process.argv[2] === "migrate") await run(db, RECEIPTS_MIGRATION).then(() => process.exit());
 
 const adapter = { prisma: "fastify", drizzle: "hono", kysely: "fetch", knex: "express" }[KIND];
 const { attemptOf, idempotency } = await import(`onceward-client/${adapter}`);
-const [onceward, database] = [new Onceward(ONCEWARD_NODES.split(" ")), new Function("db", "sql", `${LINE}; return database`)(db, sql)];
+const onceward = new Onceward(ONCEWARD_NODES.split(" "));
 const header = (request, name) => new Headers((request.req?.raw ?? request).headers).get(`x-${name}`);
 const keyed = (ttlMs) => idempotency(onceward, { account: (request) => header(request, "user"), leaseMs: 2_000, waitMs: 500, ttlMs, database });
 const ROUTES = Object.entries({ "/pay": keyed(), "/brief": keyed(1_000) });
@@ -22,6 +22,7 @@ async function pay(request, answer = (body, status) => Response.json(body, { sta
   attempt.publish(header(request, "event") ?? "payment.created", payment);
   if (then === "raise") throw new Error("the handler fails");
   if (then === "commit") await run(attempt.transaction, "COMMIT").catch(() => {});
+  if (then === "read") await run(db, "SELECT 1");
   if (then === "keep") attempt.keep();
   if (then === "die") process.kill(process.pid, "SIGKILL");
   // One of these queries comes just before the COMMIT.

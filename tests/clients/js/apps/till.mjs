@@ -3,10 +3,10 @@
 import express from "express";
 import { Onceward, RECEIPTS_MIGRATION } from "onceward-client";
 import { attemptOf, idempotency } from "onceward-client/express";
-import pg from "pg";
+import { newPool } from "./manual.mjs";
 
 const onceward = new Onceward(process.env.ONCEWARD_NODES.split(" "));
-const database = new pg.Pool({ connectionString: process.env.DATABASE }).on("error", console.error);
+const [database, usual] = [newPool(), newPool()];
 const KEYED = { account: (request) => request.get("x-user"), leaseMs: 2_000, waitMs: 500, database };
 
 async function pay(request, response) {
@@ -17,6 +17,7 @@ async function pay(request, response) {
   if (then === "break off") response.write("{");
   if (["raise", "refuse", "break off"].includes(then)) throw Object.assign(new Error("the handler fails"), { status: then === "refuse" ? 404 : 500 });
   if (then === "commit") await attempt.transaction.query("COMMIT");
+  if (then === "read") await usual.query("SELECT 1");
   if (then === "keep") attempt.keep();
   if (then === "die") process.kill(process.pid, "SIGKILL");
   response.status(Number(request.get("x-status") ?? 201)).json(payment);
