@@ -107,6 +107,12 @@ pub enum Capability {
     CompressedPayloads,
     /// A data directory has blob files, which older releases neither free nor recover.
     BlobFiles,
+    /// The owner of a gate can say how its upstream reads requests, with `guesses` and the filter `stem`.
+    StatedReadings,
+    /// A write of a policy can name the revision that it replaces.
+    ConditionalPolicies,
+    /// A period that is kept pays a debt with its overage even if the date jumps over it.
+    SkippedPeriods,
 }
 
 impl Capability {
@@ -156,6 +162,7 @@ impl Capability {
             | Capability::BlobFiles
             | Capability::SubscriberSecrets
             | Capability::ListedProbes => Format::SIX,
+            Capability::StatedReadings | Capability::ConditionalPolicies | Capability::SkippedPeriods => Format::SEVEN,
         }
     }
 }

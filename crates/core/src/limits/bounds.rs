@@ -78,6 +78,8 @@ pub const TERMS_CHANGES_MAX: usize = 32;
 pub const QUOTA_EDITS_MAX: usize = 256;
 /// Past periods whose unsettled estimates can still lower a quota's debt.
 pub const CARRIED_DEBTS_MAX: usize = 32;
+/// Periods that one jump of the date skips, and that each get a line for paying a debt. That is a year of days.
+pub const SKIPPED_PERIODS_MAX: usize = 366;
 /// Changes of one key's override that a data shard remembers.
 pub const OVERRIDE_CHANGES_MAX: usize = 8;
 /// Keys that no longer have an override, of which a data shard remembers what it was: as many as may have one.

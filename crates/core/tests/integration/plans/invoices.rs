@@ -85,6 +85,29 @@ fn without_an_allowance_the_overage_of_each_period_pays_a_debt() {
 }
 
 #[test]
+fn periods_that_the_date_jumps_over_pay_a_debt_as_those_that_pass() {
+    let idle_key = |format, (rate, cost): (&str, u64), has_jump: bool| {
+        let mut shard = Shard::dated_at(format, keeping(200, rate, &[]));
+        shard.reserve("r", 100, SECOND);
+        shard.settle_at("r", cost);
+        if has_jump {
+            shard.set_date(DATE_MS + 155 * DAY_US / 1_000);
+        } else {
+            (0..155).for_each(|_| shard.idle(DAY_US));
+        }
+        let is_allowed = shard.check(1).allowed;
+        shard.idle(2 * HOUR_US);
+        let history = Vec::from_iter(shard.history().into_iter().map(|it| it.count));
+        (is_allowed, parts(&mut shard), shard.closed().len(), history)
+    };
+    for case in [("0/month+1000", 2_100), ("0/month+1000", 9_000), ("300/week+1000", 9_000), ("0/day+100", 15_050)] {
+        assert_eq!(idle_key(Format::NEWEST, case, true), idle_key(Format::NEWEST, case, false), "{case:?}");
+    }
+    let outcome = |format| Some(idle_key(format, ("0/month+1000", 2_100), true)).map(|it| (it.0, it.1[3]));
+    assert_eq!([Format::SIX, Format::SEVEN].map(outcome), [Some((false, 100)), Some((true, 0))]);
+}
+
+#[test]
 fn an_idle_key_pays_its_debt_in_each_period_even_if_none_is_kept() {
     for is_edited in [false, true] {
         let mut shard = Shard::dated(quota("0/day+1000", &[]));

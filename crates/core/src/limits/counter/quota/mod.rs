@@ -7,6 +7,7 @@ mod credits;
 mod format3;
 mod format4;
 mod format5;
+mod format6;
 mod journal;
 pub(super) mod periods;
 mod report;

@@ -6,6 +6,7 @@
 
 use super::balance::{Change, Step};
 use super::{Reading, format5};
+use crate::limits::bounds::SKIPPED_PERIODS_MAX;
 use crate::limits::counter::{Quota, SetBack, ShardDate, Subject};
 use crate::limits::policy::{Anchor, Calendar, PeriodUnit, Zone};
 use crate::rows::{ReadRows, RowsError, read};
@@ -46,6 +47,7 @@ impl Quota {
         if self.history.is_some() && (has_lagged || has_new_anchor || date_ms >= self.period.end_ms) {
             let Some(zone) = zone()? else { return Ok(()) };
             let reached_s = self.follow_edits(schedule, set_back, &zone);
+            self.read.format = format;
             self.move_to_date(schedule, &zone, reached_s, has_new_anchor);
         }
         self.read = Reading {
@@ -119,9 +121,29 @@ impl Quota {
             self.period.number = number;
         }
         self.move_tally(unit, zone, anchor);
+        self.pay_in_skipped_periods(schedule, zone, number);
         self.begin_period(number, (of.terms(self.plan.as_deref()).limit(), self.unlisted_overage(of)), now);
         // Only a damaged row is further ahead than newer data on the zone can explain.
         self.period = unit.numbered(zone, anchor, self.period.number.min(number + 1));
+    }
+
+    /// Lets each period before the `present` one pay a debt with its overage, on a line of its own. The closer reads a
+    /// row in each period that is kept, so it skips one only if the date has jumped or the cluster was down.
+    fn pay_in_skipped_periods(&mut self, schedule: Schedule<'_>, zone: &Zone, present: i64) {
+        let Schedule { of, calendar: &Calendar { unit, .. }, anchor, now, .. } = schedule;
+        let limit = of.terms(self.plan.as_deref()).limit();
+        if self.read.skips_payments() || of.spec().keep_periods() == 0 {
+            return;
+        }
+        for number in (self.period.number.saturating_add(1)..present).take(SKIPPED_PERIODS_MAX) {
+            self.read_overage(of);
+            if self.debt(limit) == 0 || !self.read.overage_pays_debts() {
+                return;
+            }
+            self.begin_period(number, (limit, 0), now);
+            (self.period, self.read.calendar) = (unit.numbered(zone, anchor, number), Some((unit, anchor)));
+            self.pay_debt(limit);
+        }
     }
 
     /// Gives the tally the end that the present period has in this calendar. If an edit has moved that into the past,
