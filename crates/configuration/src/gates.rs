@@ -8,10 +8,7 @@ use onceward_gateway::{
     Gateway,
     gates::{
         receiving::reveal,
-        routes::{
-            self, GateAnswerBody,
-            receive::{Masks, left_inboxes},
-        },
+        routes::{self, GateAnswerBody, receive::Masks},
     },
 };
 use onceward_http::{json::RawObject, problem::Problem};
@@ -63,7 +60,8 @@ pub async fn compare(
         }
         report.warn(&at, routes::warnings(&gate.spec));
         report.warn(&at, routes::missing_port(gateway, &gate.spec).await);
-        report.warn(&at, before.into_iter().flat_map(|before| left_inboxes(&before.spec, &gate.spec)));
+        report
+            .warn(&at, before.into_iter().flat_map(|before| routes::edit_warnings(gateway, &before.spec, &gate.spec)));
         let fields = before.map(|before| changes(&settings(app, before), &settings(app, &gate)));
         steps.extend(Change::write(SECTION, &name, fields).map(|change| (change, gate.spec.hosts)));
     }

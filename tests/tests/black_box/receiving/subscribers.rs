@@ -54,6 +54,54 @@ async fn a_subscriber_that_is_refused_blocks_no_other_and_keeps_its_order_throug
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_route_whose_only_secret_is_replaced_keeps_its_order_and_its_duplicates() {
+    let (mut cluster, app) = (builder().start().await, Receiver::start().await);
+    let gate = cluster.gates().remove(1);
+    let warns = async |cluster: &Cluster, mut more: Value| {
+        more["ordering_key"] = "{body.customer}".into();
+        let answer = put_routes(cluster, &app, json!([route("/hooks", more)])).await;
+        assert!(answer.status < 300, "{answer:?}");
+        answer.json()["warnings"].to_string().contains("successors")
+    };
+    let send = async |secret, id: &str| {
+        let body = json!({ "id": id, "customer": 7 }).to_string().into();
+        send(&gate, "/hooks", secret, body).await.expect_status(200).header("onceward-duplicate") == Some("true")
+    };
+    let handled = || Vec::from_iter(accepted(&app, "/hooks").iter().map(id_of));
+    assert!(!warns(&cluster, json!({})).await);
+    send(SECRET, "paid").await;
+    until("the first event arrives", WAIT_MAX, async || handled() == ["paid"]).await;
+    let is_fixed = Arc::new(AtomicBool::new(false));
+    let fixed = is_fixed.clone();
+    app.judge_with(move |got| {
+        if signed_at(got, NEW).is_some() && (fixed.load(Relaxed) || id_of(got) != "created") { 200 } else { 500 }
+    });
+    send(SECRET, "created").await;
+    for secret in [OTHER, NEW] {
+        assert!(!warns(&cluster, json!({ "secrets": [secret] })).await);
+    }
+    cluster.kill(3);
+    assert_eq!([send(NEW, "deleted").await, send(NEW, "paid").await], [false, true]);
+    is_fixed.store(true, Relaxed);
+    until("all events arrive", WAIT_MAX, async || handled().contains(&"deleted".to_owned())).await;
+    let mut order = handled();
+    // The crash may have cut an attempt off.
+    order.dedup();
+    assert_eq!(order, ["paid", "created", "deleted"]);
+
+    let rotating = json!({ "secrets": [NEW, SECRET], "successors": [{ "secret": NEW, "successor": SECRET }] });
+    for (receive, is_unclear) in [
+        (rotating, false),
+        (json!({ "secrets": [SECRET] }), false),
+        (json!({ "secrets": [SECRET, "whsec_a-fourth"] }), true),
+        (json!({ "secrets": ["whsec_a-fourth", SECRET] }), false),
+        (json!({ "secrets": ["whsec_a-fourth"] }), true),
+    ] {
+        assert_eq!(warns(&cluster, receive.clone()).await, is_unclear, "{receive}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_parameter_that_names_the_event_gives_it_no_queue_of_its_own() {
     let (cluster, app) = (builder().nodes(1).start().await, Receiver::start().await);
     let scheme = json!({ "token": { "header": "x-proof" }, "event_id": "{query.id}" });

@@ -27,6 +27,9 @@ pub struct Fingerprints<'s> {
     pub present: Vec<u32>,
     /// Pairs of a secret and its successor. The route may have lost the first, but not the second.
     pub successors: Vec<(u32, u32)>,
+    /// Like `successors`, for the only secret of a route and its replacement. Nobody has named these pairs, and they may
+    /// be mistakes. So they share duplicates and order, but the candidates say which secret signs.
+    pub implied: Vec<(u32, u32)>,
     candidates: Cow<'s, [(u32, Candidates)]>,
 }
 
@@ -62,9 +65,9 @@ fn reveal_all(spec: &ReceiveSpec, vault: &Vault) -> Result<Vec<Bytes>, String> {
 impl<'s> Fingerprints<'s> {
     /// Returns `None` if this node can't decrypt the route's secrets.
     pub fn of(spec: &ReceiveSpec, vault: &Vault, key: &HashSecret) -> Option<Fingerprints<'static>> {
-        let Fingerprints { present, successors, candidates } =
+        let Fingerprints { present, successors, implied, candidates } =
             Fingerprints::new(spec, &reveal_all(spec, vault).ok()?, key);
-        Some(Fingerprints { present, successors, candidates: candidates.into_owned().into() })
+        Some(Fingerprints { present, successors, implied, candidates: candidates.into_owned().into() })
     }
 
     fn new(spec: &'s ReceiveSpec, secrets: &[Bytes], key: &HashSecret) -> Fingerprints<'s> {
@@ -72,8 +75,11 @@ impl<'s> Fingerprints<'s> {
         let present: Vec<u32> = secrets.iter().map(fingerprint).collect();
         let named = spec.succession.named.iter().filter_map(|(secret, next)| Some((*present.get(*secret)?, *next)));
         let all = named.chain(spec.succession.retired.iter().copied());
-        let successors = all.filter_map(|(secret, next)| Some((secret, *present.get(next)?))).collect();
-        Fingerprints { present, successors, candidates: Cow::Borrowed(&spec.succession.candidates) }
+        let is_lost = |secret: &u32| spec.succession.candidates.iter().any(|(lost, _)| lost == secret);
+        let (implied, successors) = all
+            .filter_map(|(secret, next)| Some((secret, *present.get(next)?)))
+            .partition(|(secret, _)| !present.contains(secret) && is_lost(secret));
+        Fingerprints { present, successors, implied, candidates: Cow::Borrowed(&spec.succession.candidates) }
     }
 
     /// Returns a secret, its successor, the successor of that, and so on.
@@ -86,12 +92,19 @@ impl<'s> Fingerprints<'s> {
         self.present.iter().position(|present| *present == secret)
     }
 
+    /// Returns the last successor of a secret, whether that is named or implied.
+    pub fn subscriber_of(&self, secret: u32) -> Option<u32> {
+        self.line(self.implied.iter().find(|(known, _)| *known == secret).map_or(secret, |(_, next)| *next)).last()
+    }
+
     /// Returns the other secrets that lead to the same successor as one of these.
     pub(super) fn related_to(&self, secrets: &[u32]) -> Vec<u32> {
         let is_related = |other: &u32| {
-            !secrets.contains(other) && secrets.iter().any(|own| self.line(*own).last() == self.line(*other).last())
+            !secrets.contains(other) && secrets.iter().any(|own| self.subscriber_of(*own) == self.subscriber_of(*other))
         };
-        unique(self.successors.iter().flat_map(|(secret, next)| [*secret, *next]).filter(is_related))
+        unique(
+            self.successors.iter().chain(&self.implied).flat_map(|(secret, next)| [*secret, *next]).filter(is_related),
+        )
     }
 
     /// Returns the numbers of the secrets that sign for these: their last successors, or else they themselves.
@@ -170,6 +183,7 @@ mod tests {
         let route = Fingerprints {
             present: vec![10, 20, 30, 40],
             successors: vec![(20, 30), (30, 40), (5, 20)],
+            implied: Vec::new(),
             candidates: Cow::default(),
         };
         assert_eq!([5, 20, 40, 10].map(|secret| route.signing_for(&[secret])), [[3], [3], [3], [0]]);
@@ -184,6 +198,7 @@ mod tests {
         let with = |present: &[u32]| Fingerprints {
             present: present.to_vec(),
             successors: Vec::new(),
+            implied: Vec::new(),
             candidates: vec![(20, Candidates::Open(present.iter().copied().collect()))].into(),
         };
         for (present, expected) in [(&[10, 30][..], 1), (&[10], 0)] {

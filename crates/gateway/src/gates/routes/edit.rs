@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use change::Change;
 use onceward_core::{
     format::Capability,
-    gates::{Candidates, Pattern, ReceiveSpec, RouteSpec, bounds::RETIRED_MAX},
+    gates::{Candidates, GateSpec, Pattern, ReceiveSpec, RouteSpec, bounds::RETIRED_MAX},
     sha256::Sha256,
 };
 
@@ -22,25 +22,48 @@ use crate::gates::receiving::Fingerprints;
 impl Reader<'_> {
     /// Gives each route what it remembers of the secrets of the stored routes that it comes from.
     pub(super) fn remember_secrets(&self, routes: &mut [RouteSpec]) {
-        let Secrets { vault, stored, masks, format } = self.secrets;
-        let Some((stored, key)) = stored.zip(masks.0).filter(|_| format.has(Capability::SubscriberSecrets)) else {
-            return;
-        };
-        let receiving = |routes: &[RouteSpec]| -> Vec<Route> {
-            let read = |(number, route): (usize, &RouteSpec)| {
-                let spec = route.receive.as_deref()?;
-                let secrets = Fingerprints::of(spec, vault, key)?;
-                Some(Route { number, path: route.path.clone(), spec: spec.clone(), secrets })
-            };
-            routes.iter().enumerate().filter_map(read).collect()
-        };
-        let (stored, written) = (receiving(&stored.routes), receiving(routes));
+        let Some(stored) = self.secrets.stored else { return };
+        let (stored, written) = (self.secrets.receiving(&stored.routes), self.secrets.receiving(routes));
         let written = link(&stored, &written);
         for own in &written {
             let succession = &mut routes[own.route.number].receive.as_mut().expect("it receives").succession;
-            succession.retired = own.retired();
+            succession.retired = own.retired(|from| &from.secrets.successors);
             succession.candidates = own.candidates(&written, &succession.retired);
+            let is_lost = |(secret, _): &(u32, usize)| succession.candidates.iter().any(|(lost, _)| lost == secret);
+            succession.retired.extend(own.implied(&written).into_iter().filter(is_lost).take(RETIRED_MAX));
         }
+    }
+}
+
+/// Warns of routes whose secrets a write has added or removed without saying which subscriber they belong to.
+pub(super) fn unlinked_secrets(secrets: Secrets<'_>, before: &GateSpec, after: &GateSpec) -> Vec<String> {
+    let (stored, written) = (secrets.receiving(&before.routes), secrets.receiving(&after.routes));
+    let warn = |to: &Route| {
+        let from = counterpart(&to.path, &written, &stored)?;
+        let last = |secret: &u32| to.secrets.subscriber_of(*secret);
+        let lacks_link = |of: &Route, other: &Route| {
+            of.secrets.present.iter().any(|secret| other.secrets.present.iter().all(|it| last(it) != last(secret)))
+        };
+        let what = match (lacks_link(to, from), lacks_link(from, to)) {
+            (true, _) => "gets a secret that succeeds no other, so it counts as another subscriber, with its own order",
+            (false, true) => "loses a secret that has no successor, so its subscriber's ids and order end with it",
+            (false, false) => return None,
+        };
+        Some(format!("the route {} {what}; to rotate a secret, list both and name them in successors", to.path))
+    };
+    written.iter().filter_map(warn).collect()
+}
+
+impl Secrets<'_> {
+    /// Returns the routes that receive. It is empty while the cluster's format has no successors.
+    fn receiving(self, routes: &[RouteSpec]) -> Vec<Route> {
+        let key = self.masks.0.filter(|_| self.format.has(Capability::SubscriberSecrets));
+        let read = |(number, route): (usize, &RouteSpec)| {
+            let spec = route.receive.as_deref()?;
+            let secrets = Fingerprints::of(spec, self.vault, key?)?;
+            Some(Route { number, path: route.path.clone(), spec: spec.clone(), secrets })
+        };
+        routes.iter().enumerate().filter_map(read).collect()
     }
 }
 
@@ -137,13 +160,25 @@ impl<'r> Written<'r> {
         Written { route, links, added: present().filter(|secret| !with_successors.contains(secret)).collect() }
     }
 
-    /// Returns the secrets that a route lacks, and that led to one of its own. A secret that had different successors
-    /// has none.
-    fn retired(&self) -> Vec<(u32, usize)> {
+    /// Returns the removed secrets whose successors only follow from a replacement of the route's only secret.
+    fn implied(&self, all: &[Written<'r>]) -> Vec<(u32, usize)> {
+        match Vec::from_iter(self.links.values().copied())[..] {
+            [link @ Link { from, .. }] if (Change { link, own: self, all }).replaces_only_secret() => {
+                let earlier = from.secrets.implied.iter().chain(&from.secrets.successors).map(|(secret, _)| *secret);
+                let former = from.secrets.present.iter().copied().chain(earlier);
+                former.filter(|secret| !self.route.has(*secret)).map(|secret| (secret, 0)).collect()
+            }
+            _ => self.retired(|from| &from.secrets.implied),
+        }
+    }
+
+    /// Returns the secrets that a route lacks, and that led to one of its own by these `pairs` of a stored route. A
+    /// secret that had different successors has none.
+    fn retired(&self, pairs: fn(&Route) -> &[(u32, u32)]) -> Vec<(u32, usize)> {
         let (own, mut found) = (&self.route.secrets, Vec::<(u32, usize)>::new());
-        for before in self.links.values().map(|link| &link.from.secrets) {
-            for &(secret, _) in before.successors.iter().filter(|(secret, _)| !self.route.has(*secret)) {
-                let pair = before.line(secret).find_map(|next| own.number_of(next)).map(|next| (secret, next));
+        for from in self.links.values().map(|link| link.from) {
+            for &(secret, next) in pairs(from).iter().filter(|(secret, _)| !self.route.has(*secret)) {
+                let pair = from.secrets.line(next).find_map(|next| own.number_of(next)).map(|next| (secret, next));
                 found.extend(pair.filter(|pair| !found.contains(pair)));
             }
         }

@@ -84,6 +84,13 @@ pub fn read(gateway: &Gateway, name: &GateName, stored: Option<&GateSpec>, json:
     }
 }
 
+/// Warns of what a write means for the events that a gate has received.
+pub fn edit_warnings(gateway: &Gateway, before: &GateSpec, after: &GateSpec) -> Vec<String> {
+    let (here, format) = (gateway.api.service.gates_here(), gateway.api.service.format());
+    let secrets = Secrets { vault: &gateway.api.vault, stored: Some(before), masks: masks(here.as_deref()), format };
+    [receive::left_inboxes(before, after), edit::unlinked_secrets(secrets, before, after)].concat()
+}
+
 /// Warns if a gate receives webhooks, and no node that answers has a port for them.
 pub async fn missing_port(gateway: &Gateway, spec: &GateSpec) -> Option<String> {
     spec.receiving().next().filter(|_| !gateway.has_port())?;
@@ -136,7 +143,7 @@ pub async fn put_gate(
     let before = here.as_ref().and_then(|gates| Some(&gates.named(&gate)?.spec));
     let spec = read(&gateway, &name, before, &body)?;
     let mut warnings = policies::check(&spec, &gateway.api.service.policies(deadline).await?)?;
-    warnings.extend(before.into_iter().flat_map(|before| receive::left_inboxes(before, &spec)));
+    warnings.extend(before.into_iter().flat_map(|before| edit_warnings(&gateway, before, &spec)));
     warnings.extend(unexpanded_secrets(&gateway, &spec));
     warnings.extend(missing_port(&gateway, &spec).await);
     match gateway.api.service.put_gate(name, spec, deadline).await? {

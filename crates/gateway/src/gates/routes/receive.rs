@@ -160,7 +160,7 @@ impl ReceiveOut {
 }
 
 /// Says which inboxes a write has left without a route, or without a part of their paths.
-pub fn left_inboxes(before: &GateSpec, after: &GateSpec) -> Vec<String> {
+pub(super) fn left_inboxes(before: &GateSpec, after: &GateSpec) -> Vec<String> {
     let left =
         before.receiving().map(|(_, spec)| &spec.inbox).filter(|name| after.route_of_inbox(name.as_str()).is_none());
     let tell = |name| {

@@ -37,6 +37,15 @@ impl Change<'_> {
             && (!is_whole || has_no_candidate || self.takers(secret).next().is_some())
     }
 
+    /// Returns whether the write gives a route with one secret another one, and leaves it its events.
+    pub(super) fn replaces_only_secret(&self) -> bool {
+        let Link { from, to, .. } = self.link;
+        let ([old], [new]) = (&from.secrets.present[..], &to.secrets.present[..]) else { return false };
+        let is_same =
+            (&from.path, &from.spec.inbox, &from.spec.signed_by) == (&to.path, &to.spec.inbox, &to.spec.signed_by);
+        is_same && old != new && self.parts().next().is_none() && !self.splits_off(*old)
+    }
+
     /// Returns these candidates, the added secrets, and the successors of both.
     fn with_added(&self, candidates: impl Iterator<Item = u32>) -> BTreeSet<u32> {
         candidates.chain(self.own.added.iter().copied()).flat_map(|secret| self.link.to.secrets.line(secret)).collect()
