@@ -112,7 +112,7 @@ fn pass(gate: &GateSpec, request: &Request<'_>) {
         let body = request.parts.get("body").map_or("", |values| values[0]);
         receive(&spec.signed_by, request.path, &headers, body.as_bytes());
     }
-    match found.plan(request, &HashSecret::new([7; 32])) {
+    match found.plan(request, &HashSecret::new([7; 32]), |_| false) {
         Ok(plan) => {
             assert!((found.route.limits.len()..=LIMITS_MAX).contains(&plan.checks.len()));
             assert_eq!(plan.checks.len(), plan.limits.len());

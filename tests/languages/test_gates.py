@@ -25,14 +25,14 @@ GATES = cycle(url.removeprefix("http://") for url in os.environ["GATES"].split()
 BY_CLIENT = {"policy": "open", "key": "{client}"}
 
 
-def routes(policy):
+def routes(policy, framework):
     def limited(method, path, key):
         return {"path": path, "methods": [method], "limits": [{"policy": policy, "key": key}, BY_CLIENT]}
 
     return [
         limited("POST", "/login", "{body.email|trim|nfkc}"),
         limited("POST", "/search", "{query.email|trim|nfkc}"),
-        limited("DELETE", "/items/{email}", "{path.email}"),
+        limited("DELETE", "/items/{email}", "{path.email|stem}" if framework == "rails" else "{path.email}"),
         {"path": "/payments", "idempotency": {"on_lease_expiry": "hold", "required": True}},
         {"path": "/**", "limits": [BY_CLIENT]},
     ]
@@ -68,7 +68,8 @@ def app(request, node, tmp_path_factory):
             for policy, overrides in {"open": {}, "closed": {"ann": "deny"}}.items():
                 terms = {"rate": "100000/s", "overrides": overrides, "timeout_ms": 2000}
                 node.put(f"/v1/policies/{policy}", json=terms).raise_for_status()
-                gate = {"upstream": f"http://{app.address}", "account": "{header.x-api-key|hash}", "routes": routes(policy)}
+                gate = {"upstream": f"http://{app.address}", "account": "{header.x-api-key|hash}"}
+                gate["routes"] = routes(policy, app.name)
                 node.put(f"/v1/gates/{policy}.{app.name}", json=gate | {"hosts": [f"{policy}.{app.name}"]}).raise_for_status()
             while app.send(Request("/"))[0] is None:
                 assert server.poll() is None
@@ -131,7 +132,7 @@ def test_other_readings_lock_nobody_out_and_clear_nothing(app, node):
     for name in "abc":
         for request in Request("/login", FORM, "email=weiß"), Request(f"/items/www.{name}.com"):
             assert app.send(request, "two")[0] == 200
-    requests = [Request("/items/42.1"), Request("/login?email=bob", FORM, "email=42"), *[Request("/items/42")] * 2]
+    requests = [Request("/items/42.json"), Request("/login?email=bob", FORM, "email=42"), *[Request("/items/42")] * 2]
     assert [app.send(request, "two")[0] for request in requests] == [200, 200, 200, 429]
 
 

@@ -34,6 +34,12 @@ async fn a_gate_reads_a_request_as_rails_php_django_and_express_do() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn ordinary_calls_of_a_public_api_are_billed_once() {
+    require!(PYTHON, JAVASCRIPT);
+    passes("languages/test_public_api.py").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_api_takes_json_as_other_languages_write_it() {
     require!(PYTHON);
     passes("languages/test_api.py").await;

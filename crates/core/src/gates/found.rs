@@ -4,7 +4,7 @@ use std::{iter, ptr};
 
 use super::{
     CostSource, GateSpec, KeyTemplate, KeyedSpec, LimitSpec, Part, PathError, RouteSpec, Spelling,
-    guess::{self, Segments},
+    guess::{FORMATS, GuessedPath},
     key::Slot,
     path::RequestPath,
 };
@@ -15,9 +15,13 @@ pub struct Found<'g, 'r> {
     pub(super) gate: &'g GateSpec,
     pub route: &'g RouteSpec,
     pub(super) path: RequestPath<'r>,
-    guessed_paths: Vec<Segments>,
+    guessed_paths: Vec<GuessedPath>,
     pub(super) guesses: Vec<Guess<'g>>,
+    /// Whether the parts of its keys have further readings.
+    pub(super) guesses_values: bool,
     pub(super) has_other_method: bool,
+    /// The other methods that its headers name.
+    pub overrides: Vec<String>,
 }
 
 /// Another reading of a request. It adds the limits of its route, and honours a key.
@@ -27,6 +31,8 @@ pub(super) struct Guess<'g> {
     pub method: String,
     /// The index in [`Found::guessed_paths`]. `None` for the request's own path.
     path: Option<usize>,
+    /// See [`GuessedPath::is_weak`].
+    pub is_weak: bool,
 }
 
 impl GateSpec {
@@ -39,11 +45,10 @@ impl GateSpec {
             false => route.path.fits(&path),
         };
         let Some(route) = self.first(method, fits) else { return Ok(None) };
-        let mut found =
-            Found { gate: self, route, path, guessed_paths: Vec::new(), guesses: Vec::new(), has_other_method: false };
+        let mut found = Found { guesses_values: !self.options.never_guesses, ..Found::literal(self, route, path) };
         if found.may_guess() {
             let segments: Vec<&str> = found.path.segments.iter().map(AsRef::as_ref).collect();
-            found.guessed_paths = self.guess_paths(&route.path, &segments);
+            found.guessed_paths = self.guess_paths(route, &segments);
             found.guesses = (0..found.guessed_paths.len()).filter_map(|at| found.guess(method, Some(at))).collect();
             // Django takes `post` for `POST`.
             if method.contains(char::is_lowercase) {
@@ -54,9 +59,19 @@ impl GateSpec {
     }
 }
 
-impl<'g> Found<'g, '_> {
+impl<'g, 'r> Found<'g, 'r> {
+    fn literal(gate: &'g GateSpec, route: &'g RouteSpec, path: RequestPath<'r>) -> Found<'g, 'r> {
+        let (guessed_paths, guesses, overrides) = (Vec::new(), Vec::new(), Vec::new());
+        Found { gate, route, path, guessed_paths, guesses, overrides, guesses_values: false, has_other_method: false }
+    }
+
+    /// Returns the request as its own route alone reads it. A refusal that this would not get comes from a guess.
+    pub fn without_guesses(&self) -> Found<'g, 'r> {
+        Found::literal(self.gate, self.route, self.path.clone())
+    }
+
     fn may_guess(&self) -> bool {
-        self.gate.paths == Spelling::Any && self.route.receive.is_none()
+        self.gate.paths == Spelling::Any && !self.gate.options.never_guesses && self.route.receive.is_none()
     }
 
     fn paths(&self) -> impl Iterator<Item = Option<usize>> + use<> {
@@ -64,12 +79,13 @@ impl<'g> Found<'g, '_> {
     }
 
     fn fits(&self, route: &RouteSpec, path: Option<usize>) -> bool {
-        path.map_or_else(|| route.path.fits(&self.path), |at| route.path.fits_plain(&self.guessed_paths[at]))
+        path.map_or_else(|| route.path.fits(&self.path), |at| route.path.fits_plain(&self.guessed_paths[at].segments))
     }
 
     fn guess(&self, method: &str, path: Option<usize>) -> Option<Guess<'g>> {
         let route = self.gate.first(method, |route| self.fits(route, path))?;
-        (!route.exempt && route.receive.is_none()).then(|| Guess { route, method: method.to_owned(), path })
+        let is_weak = path.is_some_and(|at| self.guessed_paths[at].is_weak);
+        (!route.exempt && route.receive.is_none()).then(|| Guess { route, method: method.to_owned(), path, is_weak })
     }
 
     /// Returns the methods that the routes of this path name.
@@ -78,13 +94,18 @@ impl<'g> Found<'g, '_> {
         named.filter(|it| self.paths().any(|path| self.fits(it, path))).flat_map(|it| &it.methods).map(String::as_str)
     }
 
-    /// Returns whether the plan could change if a field of the request named another method.
+    /// Returns whether another method has a route that asks for more, or could clear a key without a login.
     pub fn depends_on_method(&self) -> bool {
-        let is_new = |guess: Guess<'_>| self.routes().all(|route| !ptr::eq(route, guess.route));
-        let adds_route = |method| self.paths().filter_map(|path| self.guess(method, path)).any(is_new);
-        let is_by_method = |limit: &LimitSpec| limit.key.has(&Part::Method) || !limit.options.resets.is_empty();
+        let is_of_route = |slot: &Slot| matches!(slot.part, Part::Route | Part::Path(_) | Part::Method);
+        let is_new = |limit: &LimitSpec| limit.key.slots().any(is_of_route) || !self.route.limits.contains(limit);
+        let asks_more = |Guess { route, .. }: Guess<'_>| {
+            self.routes().all(|known| !ptr::eq(known, route))
+                && (route.limits.iter().any(is_new) || (route.idempotency.is_some() && self.idempotency().is_none()))
+        };
+        let adds_route = |method| self.paths().filter_map(|path| self.guess(method, path)).any(asks_more);
+        let resets = |limit: &LimitSpec| !limit.options.resets.is_empty();
         // The empty method stands for all that no route names.
-        self.may_guess() && (self.limits().any(is_by_method) || self.named_methods().chain([""]).any(adds_route))
+        self.may_guess() && (self.limits().any(resets) || self.named_methods().chain([""]).any(adds_route))
     }
 
     /// Notes that the API may take the request for one with this method.
@@ -95,17 +116,27 @@ impl<'g> Found<'g, '_> {
         }
     }
 
+    /// Notes a method that a header names. Returns false unless it has the same route in every reading.
+    pub fn add_override(&mut self, method: &str) -> bool {
+        let Ok(Some(other)) = self.gate.find(method, self.path.raw) else { return false };
+        let is_same =
+            self.route.receive.is_none() && self.routes().map(ptr::from_ref).eq(other.routes().map(ptr::from_ref));
+        if is_same {
+            self.has_other_method = true;
+            self.overrides.push(method.to_owned());
+        }
+        is_same
+    }
+
     /// Returns a named segment of the path, as the request's own route or a guess reads it.
     pub(super) fn segment(&self, guess: Option<&Guess<'_>>, name: &str) -> Option<&str> {
         let at = guess.map_or(self.route, |guess| guess.route).path.position(name)?;
         let Some(path) = guess.and_then(|guess| guess.path) else { return Some(self.path.segments.get(at)?) };
-        let (stem, last) = (self.guessed_paths[path].get(at)?, self.path.segments.last()?);
+        let segments = &self.guessed_paths[path].segments;
+        let (stem, last) = (segments.get(at)?, self.path.segments.last()?);
         let suffix = last.strip_prefix(stem.as_str()).and_then(|rest| rest.strip_prefix('.'));
-        let is_cut = at + 1 == self.guessed_paths[path].len();
-        Some(match suffix.filter(|_| is_cut) {
-            None | Some("json" | "xml") => stem,
-            Some(_) => guess::without_format(last, self.path.raw),
-        })
+        let is_cut_in_name = at + 1 == segments.len() && suffix.is_some_and(|suffix| !FORMATS.contains(&suffix));
+        Some(if is_cut_in_name { last } else { stem })
     }
 
     fn routes(&self) -> impl Iterator<Item = &'g RouteSpec> {
@@ -124,7 +155,7 @@ impl<'g> Found<'g, '_> {
         self.route.idempotency.as_ref().is_some_and(|keyed| keyed.required)
     }
 
-    pub(super) fn needs_account(&self) -> bool {
+    pub fn needs_account(&self) -> bool {
         self.routes().any(RouteSpec::needs_account)
     }
 
@@ -144,7 +175,8 @@ impl<'g> Found<'g, '_> {
 
     /// The names of the parameters in its keys. Many frameworks also look for them in the body.
     pub fn parameters(&self) -> impl Iterator<Item = &'g str> {
-        let parts = self.limits().flat_map(|limit| limit.key.slots()).map(|slot| &slot.part);
+        let limits = self.limits().filter(|_| self.guesses_values);
+        let parts = limits.flat_map(|limit| limit.key.slots()).map(|slot| &slot.part);
         parts.filter_map(|part| if let Part::Query(name) = part { Some(name.as_str()) } else { None })
     }
 

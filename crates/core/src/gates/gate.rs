@@ -43,15 +43,30 @@ pub struct GateSpec {
     pub options: GateOptions,
 }
 
-/// How a gate calls its upstream.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// What gates have had since format 3.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 pub struct GateOptions {
     /// These servers take turns with [`GateSpec::upstream`].
     pub further_upstreams: Vec<String>,
     pub host_header: HostHeader,
     /// Format 4. It stands instead of [`GateSpec::account`].
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub identify: Option<IdentifySpec>,
+    /// Format 7: a request has only one reading.
+    #[serde(default)]
+    pub never_guesses: bool,
+}
+
+/// Fields are known by their positions, so only the last ones can be left out.
+impl Serialize for GateOptions {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let GateOptions { further_upstreams, host_header, identify, never_guesses } = self;
+        match (identify, never_guesses) {
+            (None, false) => (further_upstreams, host_header).serialize(serializer),
+            (Some(_), false) => (further_upstreams, host_header, identify).serialize(serializer),
+            (_, true) => (further_upstreams, host_header, identify, never_guesses).serialize(serializer),
+        }
+    }
 }
 
 /// Whose name the upstream gets as `Host`.
@@ -192,11 +207,15 @@ impl GateSpec {
     /// Names something in this gate that only nodes of a newer format than 2 understand, and that format.
     pub fn needs(&self) -> Option<(&'static str, Format)> {
         let has_credential = |slot: &Slot| slot.filters.contains(&Filter::Credential);
-        let has_nfkc = |slot: &Slot| slot.filters.contains(&Filter::Nfkc);
-        let credential = self.options.identify.iter().map(|spec| &spec.credential);
-        let ordering_keys = self.receiving().filter_map(|(_, spec)| spec.ordering_key.as_ref());
-        let mut all_slots = self.templates().chain(credential).chain(ordering_keys).flat_map(KeyTemplate::slots);
+        let has_filter = |filter: Filter| {
+            let credential = self.options.identify.iter().map(|spec| &spec.credential);
+            let ordering_keys = self.receiving().filter_map(|(_, spec)| spec.ordering_key.as_ref());
+            let mut slots = self.templates().chain(credential).chain(ordering_keys).flat_map(KeyTemplate::slots);
+            slots.any(|slot| slot.filters.contains(&filter))
+        };
         let newest = [
+            ("guesses", self.options.never_guesses, Capability::StatedReadings),
+            ("the filter stem", has_filter(Filter::Stem), Capability::StatedReadings),
             ("successors", self.receiving().any(|(_, it)| !it.succession.is_empty()), Capability::SubscriberSecrets),
             ("resets in a limit", self.limits().any(|limit| !limit.options.resets.is_empty()), Capability::Logins),
             (
@@ -204,7 +223,7 @@ impl GateSpec {
                 self.limits().any(|it| it.options.tokens.background.is_some()),
                 Capability::FailedCalls,
             ),
-            ("the filter nfkc", all_slots.any(has_nfkc), Capability::Logins),
+            ("the filter nfkc", has_filter(Filter::Nfkc), Capability::Logins),
             (
                 "a third secret, or this provider or scheme",
                 self.receiving().any(|(_, spec)| spec.needs_subscribers()),
@@ -258,6 +277,12 @@ impl RouteSpec {
 
     pub(super) fn needs_account(&self) -> bool {
         self.idempotency.is_some() || self.limits.iter().any(|limit| limit.key.has(&Part::Account))
+    }
+
+    /// Returns whether one of its keys says that the suffix of a path parameter is no part of it.
+    pub(super) fn cuts_suffix_of(&self, name: &str) -> bool {
+        let mut slots = self.limits.iter().flat_map(|limit| limit.key.slots());
+        slots.any(|slot| matches!(&slot.part, Part::Path(own) if own == name) && slot.filters.contains(&Filter::Stem))
     }
 
     /// How long the upstream may be silent after a request without an idempotency key.
@@ -379,7 +404,7 @@ mod tests {
 
     fn plan<'g>(gate: &'g GateSpec, path: &str, request: &Request) -> Result<Plan<'g>, PlanError> {
         let found = gate.find("POST", path).expect("a path").expect("a route");
-        found.plan(request, &HashSecret::new([7; 32]))
+        found.plan(request, &HashSecret::new([7; 32]), |_| false)
     }
 
     #[test]

@@ -1,33 +1,49 @@
 //! The other paths that a framework may read in a path.
 
-use super::{GateSpec, Pattern};
-
-/// The segments of a path, decoded and in lower case.
-pub(super) type Segments = Vec<String>;
+use super::{GateSpec, Pattern, RouteSpec};
 
 const INDEX: &str = "index.php";
+/// Suffixes that are so rarely the end of a name that they count as a format, even in a path parameter.
+pub(super) const FORMATS: [&str; 2] = ["json", "xml"];
+
+/// Another path that a framework may read.
+#[derive(Debug)]
+pub(super) struct GuessedPath {
+    /// They are decoded and in lower case.
+    pub segments: Vec<String>,
+    /// An ordinary request for another handler can look like this, so the guess must not change its bill.
+    pub is_weak: bool,
+}
 
 impl GateSpec {
-    /// `own` is the pattern that the path fits as it is. A segment that it names is taken literally.
-    pub(super) fn guess_paths(&self, own: &Pattern, path: &[&str]) -> Vec<Segments> {
-        let mut paths = with_other_script(own, path);
-        let is_named = own.literal(path.len().saturating_sub(1)).is_some();
+    /// `route` is the one that the path fits as it is. A segment that it names is taken literally.
+    pub(super) fn guess_paths(&self, route: &RouteSpec, path: &[&str]) -> Vec<GuessedPath> {
+        let (own, last) = (&route.path, path.len().saturating_sub(1));
+        let mut paths = Vec::from_iter(with_other_script(own, path).into_iter().map(|path| (path, false)));
+        let is_named = own.literal(last).is_some();
         if !is_named {
-            let all = paths.iter().map(Vec::as_slice).chain([path]);
-            let stems: Vec<_> = all.flat_map(without_suffix).collect();
+            let may_have_dots = own.parameter(last).is_some_and(|name| !route.cuts_suffix_of(name));
+            let all = paths.iter().map(|(path, _)| path.as_slice()).chain([path]).flat_map(without_suffix);
+            let stems = Vec::from_iter(all.map(|(stem, suffix)| (stem, may_have_dots && !FORMATS.contains(&suffix))));
             paths.extend(stems);
         }
         let names = |pattern: &Pattern, path: &[&str]| {
             pattern.literal(path.len().saturating_sub(1)).is_some() && pattern.fits_plain(path)
         };
         let patterns = || self.routes.iter().map(|route| &route.path);
-        if !is_named && !paths.iter().any(|path| patterns().any(|pattern| names(pattern, path))) {
-            let all = || paths.iter().map(Vec::as_slice).chain([path]);
-            let dotted = patterns().filter(|pattern| *pattern != own && pattern.as_str().contains('.'));
-            let longer: Vec<_> = dotted.flat_map(|it| all().filter_map(|path| as_named_by(it, path))).collect();
-            paths.extend(longer);
+        if !is_named && !paths.iter().any(|(path, _)| patterns().any(|pattern| names(pattern, path))) {
+            let mut longer = Vec::new();
+            for pattern in patterns().filter(|pattern| *pattern != own && pattern.as_str().contains('.')) {
+                for (path, is_weak) in paths.iter().map(|(path, is_weak)| (&path[..], *is_weak)).chain([(path, false)])
+                {
+                    let adds_suffix = |longer: &[&str]| longer.len() == path.len();
+                    longer.extend(as_named_by(pattern, path).map(|it| (is_weak || adds_suffix(&it), it)));
+                }
+            }
+            paths.extend(longer.into_iter().map(|(is_weak, path)| (path, is_weak)));
         }
-        paths.into_iter().map(|path| path.into_iter().map(str::to_owned).collect()).collect()
+        let owned = |path: Vec<&str>| path.into_iter().map(str::to_owned).collect();
+        paths.into_iter().map(|(path, is_weak)| GuessedPath { segments: owned(path), is_weak }).collect()
     }
 }
 
@@ -46,19 +62,11 @@ fn with_other_script<'p>(own: &Pattern, path: &[&'p str]) -> Vec<Vec<&'p str>> {
     paths
 }
 
-/// Rails ends a name at its last dot, and others at its first.
-fn without_suffix<'p>(path: &[&'p str]) -> impl Iterator<Item = Vec<&'p str>> {
+/// Returns shorter paths, each with the suffix that it lacks. Rails ends a name at its last dot, and others at its first.
+fn without_suffix<'p>(path: &[&'p str]) -> impl Iterator<Item = (Vec<&'p str>, &'p str)> {
     let (last, before) = path.split_last().unwrap_or((&"", &[]));
     let stems = [last.split_once('.'), last.rsplit_once('.')].into_iter().flatten();
-    stems.filter(|(stem, _)| !stem.is_empty()).map(move |(stem, _)| [before, &[stem]].concat())
-}
-
-/// Cuts the suffix from a parameter that has one dot. Rails counts the dots of the `raw` path, before it decodes.
-pub(super) fn without_format<'p>(last: &'p str, raw: &str) -> &'p str {
-    let raw = raw.trim_end_matches('/').rsplit('/').next().unwrap_or(raw);
-    let [of_raw, of_last] = [raw, last].map(|text| text.split_once('.').filter(|(_, suffix)| !suffix.contains('.')));
-    let dots_before = of_raw.or(of_last).map(|(stem, _)| stem.to_lowercase().matches("%2e").count());
-    dots_before.and_then(|dots| last.match_indices('.').nth(dots)).map_or(last, |(at, _)| &last[..at])
+    stems.filter(|(stem, _)| !stem.is_empty()).map(move |(stem, suffix)| ([before, &[stem]].concat(), suffix))
 }
 
 /// Adds the `index.php` or the suffix that a pattern has.

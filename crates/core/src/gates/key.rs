@@ -64,6 +64,8 @@ pub(super) enum Filter {
     Lower,
     /// Unicode's normal form KC, in which `ａ` is `a`.
     Nfkc,
+    /// Cuts `ann.csv` to `ann`, as Rails does with a path parameter.
+    Stem,
     Trim,
 }
 
@@ -79,10 +81,12 @@ pub enum TemplateError {
          name, like header.x-api-key"
     )]
     Part(String),
-    #[error("has the filter {0:?}; it must be credential, hash, lower, nfkc or trim, and each at most once")]
+    #[error("has the filter {0:?}; it must be credential, hash, lower, nfkc, stem or trim, and each at most once")]
     Filter(String),
     #[error("must have credential as the first filter of its part, like {{header.authorization|credential|hash}}")]
     CredentialNotFirst,
+    #[error("may have the filter stem only for a part of the path, like {{path.id|stem}}")]
+    StemOutsidePath,
 }
 
 /// The request has the part more than once, so the API may use another value than the gate.
@@ -235,6 +239,9 @@ impl Slot {
         if filters.iter().skip(1).any(|filter| *filter == Filter::Credential) {
             return Err(TemplateError::CredentialNotFirst);
         }
+        if filters.contains(&Filter::Stem) && !matches!(part, Part::Path(_)) {
+            return Err(TemplateError::StemOutsidePath);
+        }
         Ok(Slot { part, filters })
     }
 
@@ -273,6 +280,10 @@ impl Slot {
                 Filter::Hash => Cow::Owned(secret.hash(value.as_bytes())),
                 Filter::Lower => Cow::Owned(value.to_lowercase()),
                 Filter::Nfkc => Cow::Owned(ComposingNormalizerBorrowed::new_nfkc().normalize(&value).into_owned()),
+                Filter::Stem => match value.find('.') {
+                    None | Some(0) => value,
+                    Some(dot) => Cow::Owned(value[..dot].to_owned()),
+                },
                 Filter::Trim => Cow::Owned(value.trim().to_owned()),
             };
         }
@@ -298,6 +309,7 @@ impl Filter {
             "hash" => Some(Filter::Hash),
             "lower" => Some(Filter::Lower),
             "nfkc" => Some(Filter::Nfkc),
+            "stem" => Some(Filter::Stem),
             "trim" => Some(Filter::Trim),
             _ => None,
         }
@@ -395,6 +407,7 @@ mod tests {
         assert_eq!(fill("{ body.email | trim | lower }", " Ann@Example.com "), "ann@example.com");
         assert_eq!(fill("{account}:{header.X-Y}", "a:b"), "a%3Ab:a%3Ab");
         assert_eq!(fill("login {query.a.b}", "x"), "login x");
+        assert_eq!(["ann", "ann.tar.gz", ".ann"].map(|id| fill("{path.id|stem}", id)), ["ann", "ann", ".ann"]);
     }
 
     #[test]
@@ -439,6 +452,7 @@ mod tests {
             "{account|}",
             "{account|upper}",
             "{account|hash|hash}",
+            "{query.id|stem}",
         ] {
             assert!(KeyTemplate::parse(text).is_err(), "{text}");
         }

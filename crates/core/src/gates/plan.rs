@@ -1,6 +1,6 @@
 //! Who calls, and against which buckets a request counts.
 
-use std::borrow::Cow;
+use std::{borrow::Cow, ptr};
 
 use super::{
     Found, HashSecret, IdentifySpec, KeyTemplate, LimitSpec, Part, Parts, Twice, bounds::LIMITS_MAX, found::Guess,
@@ -23,6 +23,8 @@ pub struct Plan<'g> {
     pub missing: Vec<(usize, Part)>,
     /// A success may clear the keys of this many checks, from the first on. The API may not have meant the others.
     pub may_reset: usize,
+    /// The indexes of the checks that a guess has added or made stricter.
+    pub guessed: Vec<usize>,
 }
 
 /// Why a request is refused.
@@ -40,16 +42,19 @@ pub enum PlanError {
 }
 
 impl<'g> Plan<'g> {
-    /// A bucket that two readings have is charged once, as the stricter limit says.
-    fn add_guessed(&mut self, limit: &'g LimitSpec, check: CheckItem) -> Result<(), PlanError> {
+    /// A bucket that two readings have is charged once, as the stricter limit says. The first `fixed` checks stay as
+    /// they are.
+    fn add_guessed(&mut self, limit: &'g LimitSpec, check: CheckItem, fixed: usize) -> Result<(), PlanError> {
         let rank = |limit: &LimitSpec, cost| (limit.options.settle.is_some(), cost, limit.options.counts.is_empty());
-        match self.checks.iter().position(|known| known.policy == check.policy && known.key == check.key) {
-            Some(at) if rank(limit, check.cost) > rank(&self.limits[at], self.checks[at].cost) => {
+        match self.checks.iter().position(|known| known.is_on_counter_of(&check)) {
+            Some(at) if at >= fixed && rank(limit, check.cost) > rank(&self.limits[at], self.checks[at].cost) => {
                 (self.limits[at], self.checks[at], self.may_reset) = (Cow::Borrowed(limit), check, 0);
+                self.guessed.push(at);
             }
             Some(_) => {}
             None if self.checks.len() >= LIMITS_MAX => return Err(PlanError::TooManyReadings),
             None => {
+                self.guessed.push(self.checks.len());
                 self.checks.push(check);
                 self.limits.push(Cow::Borrowed(limit));
             }
@@ -74,68 +79,100 @@ impl<'g> Found<'g, '_> {
         Ok(credential.map(|credential| (identify, credential.into_owned())))
     }
 
-    pub fn plan(&self, parts: &impl Parts, secret: &HashSecret) -> Result<Plan<'g>, PlanError> {
+    /// Each limit bills one key, the first that it reads. Its further readings, and the limits of weak guesses, raise no
+    /// cost, and are left out where `is_billed` says that they would charge a quota.
+    pub fn plan(
+        &self,
+        parts: &impl Parts,
+        secret: &HashSecret,
+        is_billed: impl Fn(&CheckItem) -> bool,
+    ) -> Result<Plan<'g>, PlanError> {
         let account = if self.needs_account() { Some(self.account(parts, secret)?) } else { None };
         let may_reset = if self.has_other_method { 0 } else { self.route.limits.len() };
-        let (mut plan, mut guessed) = (Plan { may_reset, ..Plan::default() }, Vec::new());
+        let mut plan = Plan { may_reset, ..Plan::default() };
+        let (mut of_other_routes, mut weak) = (Vec::<(&LimitSpec, _)>::new(), Vec::new());
         let own = self.route.limits.iter().map(|limit| (None, limit));
         let others = self.guesses.iter().flat_map(|it| it.route.limits.iter().map(move |limit| (Some(it), limit)));
         for (guess, limit) in own.chain(others) {
-            // The values of each slot, with that of the gate's own reading first.
-            let mut choices = Vec::new();
-            for slot in limit.key.slots() {
-                let given = match &slot.part {
-                    Part::Account => account.as_ref().map(|account| Cow::Borrowed(account.as_str())),
-                    part => self.value(guess, part, parts)?,
-                };
-                // A client that leaves a part out, or blank, gets a bucket of its own.
-                let mut values =
-                    vec![given.clone().and_then(|value| slot.filter(value, secret)).unwrap_or_else(|| {
-                        plan.missing.extend(guess.is_none().then(|| (plan.checks.len(), slot.part.clone())));
-                        slot.filter(Cow::Borrowed(parts.client()), secret).unwrap_or_default()
-                    })];
-                let readings =
-                    parts.readings(&slot.part).map_err(|why| PlanError::Unreadable(slot.part.clone(), why))?;
-                extend(&mut values, readings.iter().filter_map(|it| slot.filter(Cow::Owned(it.clone()), secret)));
-                // The login that succeeds may be that of the other value.
-                if values.len() > 1 {
-                    plan.may_reset = 0;
-                }
-                let all = given.as_deref().into_iter().chain(readings.iter().map(String::as_str));
-                extend(
-                    &mut values,
-                    all.flat_map(|it| slot.cleaned(it)).filter_map(|it| slot.filter(it.into(), secret)),
-                );
-                choices.push(values);
-            }
-            let count = choices.iter().map(Vec::len).fold(1, usize::saturating_mul);
-            if count > LIMITS_MAX {
-                return Err(PlanError::TooManyReadings);
-            }
-            for number in 0..count {
-                let (mut rest, mut slots) = (number, choices.iter());
-                let key = limit.key.fill(secret, |_| {
-                    let values = slots.next().expect("one for each slot");
-                    let value = values[rest % values.len()].as_ref();
-                    rest /= values.len();
-                    Ok::<_, PlanError>(Cow::Borrowed(value))
-                })?;
-                let mut check = CheckItem::new(limit.policy.as_str(), key, limit.cost(parts)?);
-                check.options.plan = limit.plan(parts, secret)?;
-                if guess.is_none() && number == 0 {
-                    plan.checks.push(check);
+            let mut checks = self.checks((guess, limit), account.as_ref(), &mut plan, parts, secret)?.into_iter();
+            let is_read = || of_other_routes.iter().any(|(other, _)| ptr::eq(*other, limit));
+            match guess {
+                None => {
+                    plan.checks.extend(checks.next());
                     plan.limits.push(Cow::Borrowed(limit));
-                } else {
-                    guessed.push((limit, check));
                 }
+                Some(guess) if guess.is_weak || ptr::eq(guess.route, self.route) || is_read() => {}
+                Some(_) => of_other_routes.extend(checks.next().map(|check| (limit, check))),
             }
+            weak.extend(checks.filter(|check| !is_billed(check)).map(|check| (limit, check)));
         }
-        guessed.into_iter().try_for_each(|(limit, check)| plan.add_guessed(limit, check))?;
+        of_other_routes.into_iter().try_for_each(|(limit, check)| plan.add_guessed(limit, check, 0))?;
+        let fixed = plan.checks.len();
+        weak.into_iter().try_for_each(|(limit, check)| plan.add_guessed(limit, check, fixed))?;
         if !self.has_other_method {
             let uncleared = plan.limits.iter_mut().skip(plan.may_reset).filter(|it| !it.options.resets.is_empty());
             uncleared.filter(|it| self.route.limits.contains(it)).for_each(|it| it.to_mut().options.spare_successes());
         }
         Ok(Plan { account, ..plan })
+    }
+
+    /// Returns a check for each reading of a limit's key, with the gate's own reading first.
+    fn checks(
+        &self,
+        (guess, limit): (Option<&Guess<'g>>, &LimitSpec),
+        account: Option<&Account>,
+        plan: &mut Plan<'_>,
+        parts: &impl Parts,
+        secret: &HashSecret,
+    ) -> Result<Vec<CheckItem>, PlanError> {
+        // The values of each slot.
+        let mut choices = Vec::new();
+        for slot in limit.key.slots() {
+            let given = match &slot.part {
+                Part::Account => account.map(|account| Cow::Borrowed(account.as_str())),
+                part => self.value(guess, part, parts)?,
+            };
+            // A client that leaves a part out, or blank, gets a bucket of its own.
+            let mut values = vec![given.clone().and_then(|value| slot.filter(value, secret)).unwrap_or_else(|| {
+                plan.missing.extend(guess.is_none().then(|| (plan.checks.len(), slot.part.clone())));
+                slot.filter(Cow::Borrowed(parts.client()), secret).unwrap_or_default()
+            })];
+            let readings = match &slot.part {
+                Part::Method => self.overrides.clone(),
+                part if self.guesses_values => {
+                    parts.readings(part).map_err(|why| PlanError::Unreadable(part.clone(), why))?
+                }
+                _ => Vec::new(),
+            };
+            extend(&mut values, readings.iter().filter_map(|it| slot.filter(Cow::Owned(it.clone()), secret)));
+            // The login that succeeds may be that of the other value.
+            if values.len() > 1 {
+                plan.may_reset = 0;
+            }
+            if self.guesses_values {
+                let all = given.as_deref().into_iter().chain(readings.iter().map(String::as_str));
+                let cleaned = all.flat_map(|it| slot.cleaned(it));
+                extend(&mut values, cleaned.filter_map(|it| slot.filter(it.into(), secret)));
+            }
+            choices.push(values);
+        }
+        let count = choices.iter().map(Vec::len).fold(1, usize::saturating_mul);
+        if count > LIMITS_MAX {
+            return Err(PlanError::TooManyReadings);
+        }
+        let check = |mut number: usize| {
+            let mut slots = choices.iter();
+            let key = limit.key.fill(secret, |_| {
+                let values = slots.next().expect("one for each slot");
+                let value = values[number % values.len()].as_ref();
+                number /= values.len();
+                Ok::<_, PlanError>(Cow::Borrowed(value))
+            })?;
+            let mut check = CheckItem::new(limit.policy.as_str(), key, limit.cost(parts)?);
+            check.options.plan = limit.plan(parts, secret)?;
+            Ok(check)
+        };
+        (0..count).map(check).collect()
     }
 
     /// Fills a template. Returns `None` if the request lacks one of its parts, or has it twice.

@@ -55,6 +55,9 @@ impl Readings {
             Readings::of(head, if has_odd_charset(&kind) || may_mention(body, name) { body } else { &[] }, name);
         let is_object = matches!(body.trim_ascii_start(), [b'{' | b'/', ..]);
         found.doubt.take_if(|doubt| *doubt == ODD_JSON && (!is_object || essence_of(&kind).contains("/jsonl")));
+        if multipart::plain_boundary(&head.headers).is_some() {
+            found.doubt.take_if(|doubt| *doubt == ODD_PARTS && !may_name_part(body, name));
+        }
         found
     }
 
@@ -136,7 +139,15 @@ pub fn may_mention(bytes: &[u8], name: &str) -> bool {
     let word: Vec<u8> = name.rsplit('.').next().unwrap_or(name).bytes().map(fold).collect();
     let plain: Vec<u8> = percent_decode(bytes).filter(|byte| *byte != b'\\').map(fold).collect();
     memmem::find_iter(&plain, &word).any(|at| !plain[..at].last().is_some_and(u8::is_ascii_alphanumeric))
-        || memmem::find(bytes, b"\\u00").is_some()
+        || memmem::find_iter(bytes, b"\\u00").any(|at| matches!(bytes.get(at + 4), Some(b'0'..=b'7')))
+}
+
+/// Returns false if no part of a multipart body has this name, wherever a parser takes the parts to begin and end.
+pub fn may_name_part(body: &[u8], name: &str) -> bool {
+    let text = String::from_utf8_lossy(body).to_lowercase();
+    // PHP joins the lines of a folded header.
+    let mut readings = [text.replace('\n', "\r\n"), text.replace(['\r', '\n'], " ")].into_iter();
+    readings.any(|text| multipart::has_encoded_name(&text) || multipart::names(&text).any(|it| may_mean(&it, name)))
 }
 
 /// PHP also ends a media type at a space.

@@ -26,7 +26,7 @@ static OF_THE_CONNECTION: [HeaderName; 8] = [
 /// Some frameworks believe them more than the request itself, so that another path would get past a limit.
 /// Old CGI programs take `Proxy` for their own setting.
 const DECEIVING: [&str; 4] = ["x-original-url", "x-rewrite-url", "http2-settings", "proxy"];
-/// They name the method that the client means.
+/// They name the method that the client means. They are forwarded only once that method is checked.
 const OVERRIDES: [&str; 3] = ["x-http-method-override", "x-http-method", "x-method-override"];
 /// The gate and the API must read the same in them.
 const END_TO_END: [&str; 4] = ["host", "content-length", "authorization", "idempotency-key"];
@@ -70,18 +70,13 @@ pub fn leave_connection(headers: &mut HeaderMap) -> Result<(), Problem> {
     Ok(())
 }
 
-/// With such a header, an API would run a handler whose limits were not checked, and without it the wrong handler.
-pub fn refuse_override(head: &Head) -> Result<(), Problem> {
+/// Returns the headers that name another method than the request's.
+pub fn overrides(head: &Head) -> impl Iterator<Item = (&HeaderName, &HeaderValue)> {
     let is_override = |name: &str| OVERRIDES.iter().any(|known| known.split('-').eq(name.split(['-', '_'])));
     let is_other = |value: &[u8]| !value.is_empty() && !value.eq_ignore_ascii_case(head.method.as_str().as_bytes());
-    match head.headers.iter().find(|(name, value)| {
+    head.headers.iter().filter(move |(name, value)| {
         name.as_str().starts_with('x') && is_override(name.as_str()) && is_other(value.as_bytes())
-    }) {
-        Some((name, _)) => {
-            Err(Problem::invalid(format!("{name} names another method; send the request with that method")))
-        }
-        None => Ok(()),
-    }
+    })
 }
 
 /// Counts a hop of OPTIONS or TRACE. Returns false if the request may go no further (RFC 9110, 7.6.2).

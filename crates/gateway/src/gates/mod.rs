@@ -75,7 +75,7 @@ use onceward_shard::OsEntropy;
 use onceward_tasks::vital;
 use onceward_trace::{Span, SpanKind};
 use receiving::{Received, Reception};
-use request_context::{RequestContext, gate_of, host_of};
+use request_context::{RequestContext, blame_guess, gate_of, host_of};
 pub(crate) use servers::Turns;
 pub use servers::causes;
 use silence::Idling;
@@ -255,15 +255,17 @@ impl Passage {
             };
         }
         let (body, read, late) = self.read_fields(&context, &mut found, body).await?;
-        if headers::is_upgrade(&head.headers) && found.limits().any(|limit| limit.options.lets_upgrades_go_free()) {
-            return Err(Problem::invalid(
-                "this route is charged by the usage in its answers, so it takes no WebSockets",
-            ));
+        let is_free = |found: &Found<'_, '_>| found.limits().any(|limit| limit.options.lets_upgrades_go_free());
+        if headers::is_upgrade(&head.headers) && is_free(&found) {
+            let problem =
+                Problem::invalid("this route is charged by the usage in its answers, so it takes no WebSockets");
+            return Err(blame_guess(!is_free(&found.without_guesses()), problem));
         }
         let text = read.as_deref().unwrap_or_default();
         let mut plan = context.plan(&found, text).await?;
         if found.refuses_background() && usage::may_ask_for_background(text) {
-            return Err(Problem::invalid("this API takes no calls with \"background\": true, and JSON only in UTF-8"));
+            let problem = Problem::invalid("this API takes no calls with \"background\": true, and JSON only in UTF-8");
+            return Err(blame_guess(!found.without_guesses().refuses_background(), problem));
         }
         let mut taken = self.leases.admit(&context, &found, &plan, &mut added.limits).await;
         if let Err(refusal) = &taken
@@ -309,8 +311,10 @@ impl Passage {
         let has_fields = !body.is_end_stream()
             && (reads_method || found.parameters().next().is_some())
             && fields::may_be_in_body(headers);
+        let blame = |found: &Found<'_, '_>, problem| blame_guess(!found.without_guesses().reads_body(), problem);
         if found.reads_body() {
-            body = Body::from(read.insert(read_whole(body, bytes_max, frontend).await?).clone());
+            let whole = read_whole(body, bytes_max, frontend).await.map_err(|problem| blame(found, problem))?;
+            body = Body::from(read.insert(whole).clone());
         } else if has_fields {
             let Peeked { body: rest, start, is_whole } = Box::pin(peek(body, bytes_max, frontend)).await?;
             if !is_whole {
@@ -323,7 +327,7 @@ impl Passage {
         }
         if found.reads_body() {
             // Its parts can't be read, so it would get around their limits.
-            require_plain(headers)?;
+            require_plain(headers).map_err(|problem| blame(found, problem))?;
         }
         Ok((body, read, None))
     }
@@ -339,6 +343,7 @@ impl Passage {
         let (frontend, body_bytes_max) = (&self.gateway.api.frontend, self.gateway.settings.max_body_bytes as usize);
         let target = self.gateway.target(gate, found.route)?;
         let mut headers = headers::to_api(head, &found.headers().collect::<Vec<_>>(), sender, self.scheme, request_id);
+        headers.extend(headers::overrides(head).map(|(name, value)| (name.clone(), value.clone())));
         if gate.spec.options.host_header == HostHeader::Upstream {
             headers.remove(header::HOST);
         }
@@ -349,14 +354,18 @@ impl Passage {
         if let Some(tab) = tab.as_mut().filter(|_| !body.is_end_stream() && found.asks_for_usage()) {
             tab.usage_asked = Some(UsageAsked::default());
         }
+        let blame = |problem: Problem| {
+            let is_of_key = matches!(problem.status.as_u16(), 400..=499);
+            blame_guess(is_of_key && found.route.idempotency.is_none(), problem)
+        };
         // Only a preflight has no account on such a route.
         if let (Some(spec), Some(account)) = (found.idempotency(), account)
-            && let Some(key) = keyed::key_of(&head.headers, found.requires_key())?
+            && let Some(key) = keyed::key_of(&head.headers, found.requires_key()).map_err(blame)?
         {
-            keyed::check_kind(&head.headers)?;
+            keyed::check_kind(&head.headers).map_err(blame)?;
             let body = match read {
                 Some(read) if read.len() <= body_bytes_max => read,
-                _ => read_whole(body, body_bytes_max, frontend).await?,
+                _ => read_whole(body, body_bytes_max, frontend).await.map_err(blame)?,
             };
             let request = ApiRequest { method: head.method.clone(), uri: head.uri.clone(), headers, body };
             let format = self.gateway.api.service.format();
@@ -367,12 +376,12 @@ impl Passage {
                 account,
                 key,
                 attempt: secret_id(),
-                fingerprints: Fingerprints::of(gate, &host_of(head), &request, format),
+                fingerprints: Fingerprints::of(gate, &host_of(head), &request, &found.overrides, format),
                 target: Target { timeout: Duration::from_millis(spec.timeout_ms), ..target },
                 idle_timeout: Duration::from_millis(found.route.timeouts.idle_ms.unwrap_or(spec.timeout_ms)),
                 request,
             };
-            return Box::pin(self.run_keyed(request, tab)).await;
+            return Box::pin(self.run_keyed(request, tab)).await.map_err(blame);
         }
         if let Some(asked) = tab.as_ref().and_then(|tab| tab.usage_asked.clone()) {
             body = match body.size_hint().exact().is_some_and(|length| length <= body_bytes_max as u64) {

@@ -59,10 +59,14 @@ pub fn plain_parts<'b>(headers: &HeaderMap, body: &'b [u8]) -> Option<Vec<(Strin
         let head = String::from_utf8_lossy(&part[..end]).to_lowercase();
         let is_line =
             |line: &str| line.starts_with(char::is_alphabetic) && line.contains(':') && !line.contains(['\r', '\n']);
-        let is_encoded = head.replace("filename*", "").contains("name*");
-        (head.strip_prefix("\r\n")?.split("\r\n").all(is_line) && !is_encoded).then(|| (head.clone(), &part[end + 4..]))
+        (head.strip_prefix("\r\n")?.split("\r\n").all(is_line) && !has_encoded_name(&head))
+            .then(|| (head.clone(), &part[end + 4..]))
     };
     is_plain.then(|| parts.iter().map(read).collect())?
+}
+
+pub fn has_encoded_name(head: &str) -> bool {
+    head.replace("filename*", "").contains("name*")
 }
 
 /// Returns all that some parser may take for the name of a part.

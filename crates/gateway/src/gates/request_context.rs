@@ -6,7 +6,7 @@ use axum::http::{HeaderMap, Method, StatusCode, request::Parts as Head};
 use onceward_api::limits::{headers, refusal::refused};
 use onceward_core::{
     gates::{Found, HashSecret, Plan, PlanError, bounds::LIMITS_MAX},
-    limits::{CheckItem, Mode, Policy, Reason, Refusal},
+    limits::{CheckItem, ItemResult, Mode, Override, Policy, Reason, Refusal},
     system::Gate,
 };
 use onceward_http::{
@@ -22,9 +22,17 @@ use super::{
     cors,
     fields::{METHOD_FIELD, Readings},
     head::{RequestParts, Sender},
-    headers::refuse_override,
+    headers::overrides,
 };
 use crate::{Gateway, bounds::PREFLIGHTS_RATE};
+
+const GUESSED: &str = "the gate guessed that the API may read another path, method or value in this request, which \
+                       \"guesses\": false in the gate turns off";
+
+/// Says so in a refusal that comes from a guess.
+pub fn blame_guess(is_guessed: bool, problem: Problem) -> Problem {
+    if is_guessed { Problem { detail: format!("{}; {GUESSED}", problem.detail), ..problem } } else { problem }
+}
 
 pub struct RequestContext<'v> {
     pub gateway: &'v Arc<Gateway>,
@@ -36,7 +44,6 @@ pub struct RequestContext<'v> {
 
 impl<'v> RequestContext<'v> {
     pub fn find(&self) -> Result<Found<'v, 'v>, Problem> {
-        refuse_override(self.head)?;
         let (method, path) = (self.head.method.as_str(), self.head.uri.path());
         let find =
             |method| self.gate.spec.find(method, path).map_err(|error| Problem::invalid(format!("the path {error}")));
@@ -44,12 +51,23 @@ impl<'v> RequestContext<'v> {
             (None, Some(asked)) => find(asked)?,
             (found, _) => found,
         };
-        found.ok_or_else(|| {
+        let mut found = found.ok_or_else(|| {
             Problem::not_found(format!(
                 "the gate {:?} has no route for this method and path; a last route with the path /** is for all others",
                 self.gate.name.as_str()
             ))
-        })
+        })?;
+        // Some APIs obey such a header, and others don't. Servers also differ in whether they read `_` as `-`.
+        for (name, value) in overrides(self.head) {
+            let method = Method::from_bytes(&value.as_bytes().to_ascii_uppercase()).ok();
+            let method = method.filter(|_| !name.as_str().contains('_'));
+            if !method.is_some_and(|method| found.add_override(method.as_str())) {
+                return Err(Problem::invalid(format!(
+                    "{name} names a method that may have another route; send the request with that method"
+                )));
+            }
+        }
+        Ok(found)
     }
 
     pub fn reads_method_field(&self, found: &Found<'_, '_>) -> bool {
@@ -63,7 +81,7 @@ impl<'v> RequestContext<'v> {
         }
         let named = Readings::of_parameter(self.head, body, METHOD_FIELD);
         if let Some(why) = named.doubt_of_form() {
-            return Err(Problem::invalid(format!("{METHOD_FIELD} can't be read: {why}")));
+            return Err(blame_guess(true, Problem::invalid(format!("{METHOD_FIELD} can't be read: {why}"))));
         }
         for method in named.values.iter().map(|method| method.trim().to_uppercase()).filter(|method| method != "POST") {
             found.add_method(&method);
@@ -101,28 +119,41 @@ impl<'v> RequestContext<'v> {
             return Ok(self.plan_preflight());
         }
         let claims = match self.gate.spec.jwt.as_ref().filter(|_| found.reads_claims()) {
-            Some(jwt) => Box::pin(self.gateway.tokens.claims(jwt, &self.head.headers)).await?,
+            Some(jwt) => Box::pin(self.gateway.tokens.claims(jwt, &self.head.headers))
+                .await
+                .map_err(|problem| blame_guess(!found.without_guesses().reads_claims(), problem))?,
             None => None,
         };
         let mut parts = RequestParts::new(self.head, self.sender, body, claims.as_ref());
         let credential = found.credential(&parts, self.secret());
         if let Ok(Some((spec, credential))) = credential.clone() {
-            parts.identity = Box::pin(self.gateway.identities.of(self, spec, credential, is_refused)).await?;
+            parts.identity = Box::pin(self.gateway.identities.of(self, spec, credential, is_refused))
+                .await
+                .map_err(|problem| blame_guess(!found.without_guesses().needs_account(), problem))?;
         }
-        match credential.and_then(|_| found.plan(&parts, self.secret())) {
-            Ok(plan) => Ok(plan),
-            Err(PlanError::NoAccount) if is_preflight => Ok(self.plan_preflight()),
-            Err(PlanError::NoAccount) => Err(Problem::new(
+        let plan = |found: &Found<'v, '_>| found.plan(&parts, self.secret(), |check| self.is_billed(check));
+        let problem = match credential.and_then(|_| plan(found)) {
+            Ok(plan) => return Ok(plan),
+            Err(PlanError::NoAccount) if is_preflight => return Ok(self.plan_preflight()),
+            Err(PlanError::NoAccount) => Problem::new(
                 Code::Unauthorized,
                 "the request doesn't say who calls, or its credentials are wrong or expired",
-            )),
-            Err(PlanError::Account(error)) => Err(Problem::invalid(format!("the account {error}"))),
-            Err(PlanError::Twice(part)) => Err(Problem::invalid(format!("the request has {part} more than once"))),
-            Err(PlanError::Unreadable(part, why)) => Err(Problem::invalid(format!("{part} can't be read: {why}"))),
-            Err(PlanError::TooManyReadings) => Err(Problem::invalid(format!(
+            ),
+            Err(PlanError::Account(error)) => Problem::invalid(format!("the account {error}")),
+            Err(PlanError::Twice(part)) => Problem::invalid(format!("the request has {part} more than once")),
+            Err(PlanError::Unreadable(part, why)) => Problem::invalid(format!("{part} can't be read: {why}")),
+            Err(PlanError::TooManyReadings) => Problem::invalid(format!(
                 "the request may mean more than {LIMITS_MAX} limits; write its path plainly, and each field once"
-            ))),
-        }
+            )),
+        };
+        Err(blame_guess(plan(&found.without_guesses()).is_ok(), problem))
+    }
+
+    /// Returns whether a check may charge a quota. One of a blocked key charges nothing.
+    fn is_billed(&self, check: &CheckItem) -> bool {
+        self.gateway.api.service.policy_here(&check.policy).is_none_or(|policy| {
+            policy.spec.kind.calendar().is_some() && policy.spec.overrides.get(&check.key) != Some(&Override::Deny)
+        })
     }
 
     /// A browser sends no credentials with a preflight, so it counts against a limit of its own.
@@ -142,18 +173,13 @@ impl<'v> RequestContext<'v> {
             Err(CheckError::Refused(Refusal::NeedsLease { policy })) => Err(Problem::invalid(format!(
                 "the policy {policy:?} counts slots, which a proxy can't free: its requests must pass through the gate"
             ))),
-            checked => self.judge(Mode::Enforce, &plan.checks, checked, told),
+            checked => self.judge(Mode::Enforce, plan, checked, told),
         }
     }
 
     /// Returns whether the request may pass. The headers of the limits go to `told`, whatever they say.
-    pub fn judge(
-        &self,
-        mode: Mode,
-        items: &[CheckItem],
-        checked: Checked,
-        told: &mut HeaderMap,
-    ) -> Result<(), Problem> {
+    pub fn judge(&self, mode: Mode, plan: &Plan<'_>, checked: Checked, told: &mut HeaderMap) -> Result<(), Problem> {
+        let items = &plan.checks;
         let (answer, unavailable) = match checked {
             Ok(answer) => (answer, false),
             Err(CheckError::DeniedUnavailable(answer)) => (answer, true),
@@ -170,7 +196,12 @@ impl<'v> RequestContext<'v> {
         told.reserve(5);
         let refuses = !answer.decision.allowed || unavailable;
         headers::write(told, items, &answer.decision.results, refuses, self.gateway.api.frontend.settings.reset_format);
-        if refuses { Err(refused(items, &answer, unavailable)) } else { Ok(()) }
+        if !refuses {
+            return Ok(());
+        }
+        let is_guessed = |(at, result): (usize, &ItemResult)| result.allowed || plan.guessed.contains(&at);
+        let is_guessed = !unavailable && answer.decision.results.iter().enumerate().all(is_guessed);
+        Err(blame_guess(is_guessed, refused(items, &answer, unavailable)))
     }
 }
 

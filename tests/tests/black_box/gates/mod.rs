@@ -15,6 +15,7 @@ mod leases;
 mod links;
 mod paid;
 mod plans;
+mod readings;
 mod reports;
 mod routes;
 mod site;
@@ -60,6 +61,11 @@ async fn gates_work_with_ordinary_clients_and_upstreams() {
         upstreams::cases,
     ];
     run_cases(&site, &topics).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_guess_harms_an_ordinary_request() {
+    run_cases(&Site::start(cluster()).await, &[readings::cases]).await;
 }
 
 async fn run_cases(site: &Site, topics: &[fn(&Site) -> Vec<Case<'_>>]) {

@@ -80,7 +80,8 @@ const CASES: &[Case] = &[
     ("PUT /orders", &["x-user: forged"], Refused(&[401])),
     ("PUT /orders", &["x_user: forged"], Refused(&[401])),
     ("POST /files/a", FORGED, Passes),
-    ("POST /files/a", &["x-http-method-override: DELETE"], BAD),
+    ("POST /login", &["x-http-method-override: DELETE"], BAD),
+    ("POST /files/a", &["x-http-method-override: DELETE"], Passes),
     ("GET /files/a", &["connection: upgrade, http2-settings", "upgrade: h2c", "http2-settings: AAMAAABk"], Passes),
     // Paths.
     ("GET /files/a%2Fb", &[], BAD),

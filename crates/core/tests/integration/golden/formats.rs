@@ -209,7 +209,7 @@ fn format_3_adds_to_gates_and_routes() {
     spec.options = GateOptions {
         further_upstreams: vec!["http://127.0.0.1:8081".into()],
         host_header: HostHeader::Upstream,
-        identify: None,
+        ..GateOptions::default()
     };
     spec.routes[0].timeouts =
         Timeouts { response_ms: Some(65_000), connect_ms: None, idle_ms: Some(100), read_on_ms: None };

@@ -1,5 +1,7 @@
 //! What makes a retry the same request as the first one with its key.
 
+use std::borrow::Cow;
+
 use onceward_core::{
     format::{Capability, Format},
     sha256::Sha256,
@@ -18,9 +20,11 @@ pub struct Fingerprints {
 }
 
 impl Fingerprints {
-    pub fn of(gate: &Gate, host: &str, request: &ApiRequest, format: Format) -> Fingerprints {
+    /// `overrides` are the other methods that its headers name.
+    pub fn of(gate: &Gate, host: &str, request: &ApiRequest, overrides: &[String], format: Format) -> Fingerprints {
         let ApiRequest { method, uri, headers, body } = request;
-        let (method, target) = (method.as_str().as_bytes(), uri.path_and_query().map_or("/", |target| target.as_str()));
+        let methods = overrides.iter().fold(Cow::Borrowed(method.as_str()), |all, it| format!("{all} {it}").into());
+        let (method, target) = (methods.as_bytes(), uri.path_and_query().map_or("/", |target| target.as_str()));
         let of_format_2 = hash([method, target.as_bytes(), body]);
         // The names below a wildcard may be different tenants. Other hosts may be names of nodes, which differ between
         // retries.

@@ -98,7 +98,7 @@ impl Leases {
                 Err(CheckError::Refused(Refusal::NeedsLease { policy })) if retries.next().is_some() => {
                     self.learn(&policy, true);
                 }
-                checked => return context.judge(Mode::Enforce, &plan.checks, checked, told).map(|()| taken),
+                checked => return context.judge(Mode::Enforce, plan, checked, told).map(|()| taken),
             }
         }
     }

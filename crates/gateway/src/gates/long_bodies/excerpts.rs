@@ -3,10 +3,10 @@
 use std::mem::take;
 
 use axum::http::HeaderMap;
-use memchr::memmem;
+use memchr::{memchr2, memmem};
 
 use crate::gates::{
-    fields::{essence_of, kind_of, may_mention},
+    fields::{essence_of, kind_of, may_mention, may_name_part},
     multipart::plain_boundary,
 };
 
@@ -28,6 +28,8 @@ pub struct Cutter {
     /// These bytes may be the start of a delimiter.
     tail: Vec<u8>,
     json: Place,
+    /// A part has begun with CRLF, so a parser may take a bare LF for a byte of its head.
+    has_crlf: bool,
     field: Vec<u8>,
     names: Vec<String>,
     found: Vec<Excerpt>,
@@ -39,6 +41,32 @@ struct Place {
     is_in_string: bool,
     is_escaped: bool,
     is_over: bool,
+}
+
+impl Place {
+    /// Returns the bytes from the first one that may end a member of the outermost object.
+    fn skip<'b>(&mut self, bytes: &'b [u8]) -> &'b [u8] {
+        let mut at = usize::from(!bytes.is_empty() && take(&mut self.is_escaped));
+        while let Some(byte) = bytes.get(at) {
+            if self.is_in_string {
+                let Some(length) = memchr2(b'"', b'\\', &bytes[at..]) else { return &[] };
+                self.is_in_string = bytes[at + length] == b'\\';
+                at += length + usize::from(self.is_in_string);
+                self.is_escaped = at == bytes.len();
+            } else {
+                match byte {
+                    b'"' => self.is_in_string = true,
+                    b'/' => break,
+                    b',' | b'}' | b']' if self.depth == 1 => break,
+                    b'{' | b'[' => self.depth += 1,
+                    b'}' | b']' => self.depth -= 1,
+                    _ => {}
+                }
+            }
+            at += 1;
+        }
+        bytes.get(at..).unwrap_or_default()
+    }
 }
 
 impl Cutter {
@@ -56,6 +84,7 @@ impl Cutter {
             names,
             tail: Vec::new(),
             json: Place::default(),
+            has_crlf: false,
             field: Vec::new(),
             found: Vec::new(),
         })
@@ -64,7 +93,7 @@ impl Cutter {
     /// Returns the fields that end with these bytes.
     pub fn read(&mut self, bytes: &[u8], is_last: bool) -> Vec<Excerpt> {
         if self.delimiter.is_empty() {
-            bytes.iter().for_each(|byte| self.read_json(*byte));
+            self.read_json(bytes);
             return take(&mut self.found);
         }
         let (bytes, delimiter, mut from) = ([&self.tail, bytes].concat(), self.delimiter.clone(), 0);
@@ -81,15 +110,27 @@ impl Cutter {
 
     /// Returns how many of the last bytes may be a wanted field that has not ended. Django reads a form that breaks off.
     pub fn undecided(&self) -> usize {
+        if self.delimiter.is_empty() || self.field.len() == FIELD_BYTES_MAX {
+            return 0;
+        }
         let open = [&self.field[..], &self.tail].concat();
-        let is_open = !self.delimiter.is_empty() && self.field.len() < FIELD_BYTES_MAX;
-        if is_open && self.names.iter().any(|name| may_mention(&open, name)) { open.len() } else { 0 }
+        if self.names.iter().any(|name| may_mention(&open, name)) { open.len() } else { 0 }
     }
 
-    fn read_json(&mut self, byte: u8) {
+    fn read_json(&mut self, mut bytes: &[u8]) {
+        while !self.json.is_over {
+            if self.field.len() == FIELD_BYTES_MAX {
+                bytes = self.json.skip(bytes);
+            }
+            let Some((byte, rest)) = bytes.split_first() else { return };
+            self.read_json_byte(*byte);
+            bytes = rest;
+        }
+    }
+
+    fn read_json_byte(&mut self, byte: u8) {
         let at = &mut self.json;
         match byte {
-            _ if at.is_over => return,
             _ if at.is_escaped => at.is_escaped = false,
             b'\\' if at.is_in_string => at.is_escaped = true,
             b'"' => at.is_in_string = !at.is_in_string,
@@ -121,6 +162,7 @@ impl Cutter {
     }
 
     fn end_field(&mut self) {
+        self.has_crlf |= self.field.starts_with(b"\r\n");
         if self.field.len() < FIELD_BYTES_MAX {
             self.found.extend(self.excerpt());
         }
@@ -141,6 +183,13 @@ impl Cutter {
         match head {
             _ if !is_cut => is_wanted.then(|| Excerpt::Whole([start, field, end].concat())),
             Some(head) if delimiter.is_empty() && field.get(head.len()) == Some(&b'{') => None,
+            _ if delimiter.len() > 1
+                && !self.has_crlf
+                && field[0] == b'\n'
+                && memmem::find(field, b"\n\n").is_some() =>
+            {
+                self.names.iter().any(|name| may_name_part(field, name)).then_some(Excerpt::Unreadable)
+            }
             _ if delimiter.len() > 1 && !(field.starts_with(b"\r\n") && field[2].is_ascii_alphabetic()) => {
                 Some(Excerpt::Unreadable)
             }
@@ -173,7 +222,7 @@ fn the_fields_are_the_same_however_the_body_arrives() {
         ("", format!("a={long}&id={long}&id=1"), "id=1"),
         (
             "application/json",
-            format!(r#" {{"a": ["\"}},{long}", {{"id": 2}}], "id": "{long}", "id" : 1}}"#),
+            format!(r#" {{"a": ["\"}},{long}\"]}},\\", {{"id": 2}}], "id": "{long}", "id" : 1}}"#),
             r#"{"id":1}"#,
         ),
         ("multipart/form-data; boundary=b", format!("--b\r\nname=id\r\n\r\n{long}\r\n{part}"), part),

@@ -23,7 +23,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::{
     fields::{METHOD_FIELD, Readings},
-    request_context::RequestContext,
+    request_context::{RequestContext, blame_guess},
 };
 
 const TOO_LATE: &str = "comes too late for its route; put it into the query";
@@ -48,7 +48,8 @@ impl LateFields {
         let (headers, method) = (&context.head.headers, context.reads_method_field(found).then_some(METHOD_FIELD));
         let cutter = |names| {
             Cutter::new(headers, names).ok_or_else(|| {
-                Problem::invalid("a long form needs a plain Content-Type, and at most one boundary without spaces")
+                let detail = "a long form needs a plain Content-Type, and at most one boundary without spaces";
+                blame_guess(true, Problem::invalid(detail))
             })
         };
         for excerpt in cutter(vec![METHOD_FIELD.to_owned()])?.read(start, false).iter().take(LIMITS_MAX) {
@@ -110,9 +111,8 @@ impl LateFields {
         told: &mut HeaderMap,
     ) -> Result<(), Problem> {
         let is_wanted = |body: &[u8]| {
-            self.names
-                .iter()
-                .any(|name| Readings::of(context.head, body, name) != Readings::of(context.head, &[], name))
+            let read = |body, name| Readings::of_parameter(context.head, body, name);
+            self.names.iter().any(|name| read(body, name) != read(&[], name))
         };
         match excerpt {
             Excerpt::Whole(field) | Excerpt::Cut(field) if !is_wanted(&field) => return Ok(()),
@@ -133,13 +133,15 @@ impl LateFields {
         for field in &self.seen {
             let plan = context.plan(&found, field).await?;
             let checks = add_uncharged(context, plan, charged).ok_or_else(|| self.invalid(TOO_LATE))?;
-            context.check_for_proxy(&Plan { checks, ..Plan::default() }, told).await?;
+            context
+                .check_for_proxy(&Plan { guessed: (0..checks.len()).collect(), checks, ..Plan::default() }, told)
+                .await?;
         }
         Ok(())
     }
 
     fn invalid(&self, why: &str) -> Problem {
-        Problem::invalid(format!("in a long or slow body, {} {why}", self.names.join(" or ")))
+        blame_guess(true, Problem::invalid(format!("in a long or slow body, {} {why}", self.names.join(" or "))))
     }
 }
 

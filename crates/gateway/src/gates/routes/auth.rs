@@ -22,7 +22,7 @@ use crate::{
         head::Sender,
         identify::account_header,
         refusal,
-        request_context::RequestContext,
+        request_context::{RequestContext, blame_guess},
     },
 };
 
@@ -133,19 +133,21 @@ async fn decide(
     if (found.route.idempotency.is_some() || has_key || found.reads_body())
         && cors::asked_method(context.head).is_none()
     {
-        return Err(Problem::invalid(format!(
+        let problem = Problem::invalid(format!(
             "the route {} has idempotency, or a limit by a part of the body: its requests must pass through the gate",
             found.route.path
-        )));
+        ));
+        return Err(blame_guess(found.route.idempotency.is_none() && !found.without_guesses().reads_body(), problem));
     }
     let mut plan = context.plan(&found, &[]).await?;
     // The limit of preflights is the gate's own, whatever keys the proxy's token is bound to.
-    for (limit, item) in plan.limits.iter().zip(&plan.checks) {
+    for (at, (limit, item)) in plan.limits.iter().zip(&plan.checks).enumerate() {
         if let Some(field) = limit.options.field_for_answer() {
-            return Err(Problem::invalid(format!(
+            let problem = Problem::invalid(format!(
                 "the route {} has a limit with {field}, which needs the answer of the API: its requests must pass through the gate",
                 found.route.path
-            )));
+            ));
+            return Err(blame_guess(plan.guessed.contains(&at), problem));
         }
         caller.check_limit_key(&item.key)?;
     }

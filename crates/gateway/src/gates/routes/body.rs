@@ -66,6 +66,10 @@ pub struct GateBody {
     /// refused. `exact`: the upstream distinguishes them.
     #[schema(value_type = String, required = false)]
     paths: Field<String>,
+    /// Default: true. With false, a request has only its own path, method and keys, and not also those that frameworks
+    /// like Rails may read in it.
+    #[schema(value_type = bool, required = false)]
+    guesses: Field<bool>,
     /// Origins of web pages that may read the gate's responses, like `https://shop.example.com` or
     /// `https://*.example.com`. `*` allows all, but without cookies.
     #[schema(value_type = Vec<String>, required = false)]
@@ -149,8 +153,8 @@ pub struct LimitBody {
     policy: Field<String>,
     /// The key in the policy, as a template of `{account}`, `{client}`, `{method}`, `{route}`, `{path.NAME}`,
     /// `{header.NAME}`, `{query.NAME}`, `{cookie.NAME}`, `{body.NAME}` and `{claim.NAME}`. Filters:
-    /// `{body.email|trim|lower}`, `|nfkc`, `|hash`, `|credential`. `{claim.org.id}` and `{body.user.email}` are nested values. A
-    /// missing part is replaced by the client's address.
+    /// `{body.email|trim|lower}`, `|nfkc`, `|hash`, `|credential`, and `{path.id|stem}`, which cuts a suffix at the
+    /// first dot. `{claim.org.id}` and `{body.user.email}` are nested values. A missing part is replaced by the client's address.
     #[schema(value_type = String)]
     key: Field<String>,
     /// Default: 1. With `settle`, it is the estimate, and the cost of a call that reports no usage.
@@ -231,6 +235,7 @@ object!(GateBody {
     account,
     jwt,
     paths,
+    guesses,
     cors_origins,
     routes,
     name,
@@ -293,7 +298,8 @@ pub fn parse(upstreams: &Upstreams, secrets: Secrets<'_>, name: &GateName, body:
     let upstream = servers.next();
     let identify =
         reader.optional(body.identify, "identify", "an object").and_then(|it| reader.identify(upstreams, it));
-    let options = GateOptions { further_upstreams: servers.collect(), host_header, identify };
+    let never_guesses = reader.optional(body.guesses, "guesses", "true or false") == Some(false);
+    let options = GateOptions { further_upstreams: servers.collect(), host_header, identify, never_guesses };
     let spec =
         upstream.map(|upstream| GateSpec { upstream, hosts, account, jwt, paths, cors_origins, routes, options });
     let spec = reader.validator.finish(spec)?;

@@ -110,6 +110,10 @@ pub struct ExplainedLimit {
     /// The request lacks these parts of the key, so the client's address stands in for them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub missing: Vec<String>,
+    /// Another reading of the request has added this limit, or raised its cost.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    #[schema(required = false)]
+    pub guessed: bool,
 }
 
 /// Explains what would happen to a request.
@@ -242,6 +246,7 @@ impl Explaining<'_> {
                 .map(|more| more.counts.clone())
                 .unwrap_or_default(),
             missing: plan.missing.iter().filter(|(of, _)| *of == at).map(|(_, part)| part.to_string()).collect(),
+            guessed: plan.guessed.contains(&at),
         });
         said.limits = limits.collect();
         if !plan.checks.is_empty() {
@@ -249,7 +254,7 @@ impl Explaining<'_> {
             for (limit, result) in said.limits.iter_mut().zip(checked.iter().flat_map(|it| &it.decision.results)) {
                 limit.plan = result.usage.as_ref().and_then(|usage| usage.plan.clone());
             }
-            context.judge(Mode::Peek, &plan.checks, checked, &mut HeaderMap::new())?;
+            context.judge(Mode::Peek, &plan, checked, &mut HeaderMap::new())?;
         }
         match found.idempotency().and(plan.account) {
             Some(account) => self.key(found.requires_key(), account, head).await,

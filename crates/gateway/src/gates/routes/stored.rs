@@ -63,6 +63,9 @@ pub struct GateAnswerBody {
     #[serde(skip_serializing_if = "Option::is_none")]
     jwt: Option<JwtOut>,
     paths: &'static str,
+    /// Absent if it is true.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    guesses: Option<bool>,
     cors_origins: Vec<String>,
     routes: Vec<RouteOut>,
     /// Nodes that the cluster can't reach now. They get the gate as soon as it can.
@@ -177,6 +180,7 @@ impl GateAnswerBody {
                 Spelling::Any => "any",
                 Spelling::Exact => "exact",
             },
+            guesses: spec.options.never_guesses.then_some(false),
             cors_origins: spec.cors_origins,
             routes: spec.routes.into_iter().map(|route| RouteOut::new(route, masks)).collect(),
             pending_nodes,

@@ -160,6 +160,7 @@ pub fn explanation(said: &ExplanationBody) -> Markup {
                 p {
                     "Counts against "
                     a href=(policy_path(&limit.policy, &[("key", &limit.key)])) { (limit.policy) " for " (limit.key) }
+                    @if limit.guessed { ", by a guess at how the API may read it" }
                     @if !limit.missing.is_empty() {
                         ". The client's address stands in for " code { (limit.missing.join(", ")) } ", which the request lacks."
                     }

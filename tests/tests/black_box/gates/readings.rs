@@ -1,0 +1,173 @@
+//! A gate's other readings of a request add limits, but a request is billed once, to the key that it names.
+
+use serde_json::{Value, json};
+
+use super::site::{ANN, Case, Site, cases, exempt, keyed, limited, limited_by_part, merged};
+use crate::fixed;
+
+const JSON: &str = "content-type: application/json";
+const GUESSED: &str = "the gate guessed";
+
+pub fn cases(site: &Site) -> Vec<Case<'_>> {
+    cases![site:
+        a_second_reading_of_a_key_meets_rates_and_blocks_but_no_quota,
+        a_name_with_a_dot_has_its_own_plan,
+        only_a_suffix_that_is_a_format_changes_the_bill,
+        an_override_passes_if_its_method_has_the_same_route,
+        an_upload_with_bare_line_feeds_passes_unless_it_names_a_method,
+        a_refusal_names_its_guess_and_the_owner_can_turn_guesses_off,
+    ]
+}
+
+fn quota(more: Value) -> Value {
+    merged(json!({"algorithm": "calendar", "rate": "1000/month", "timeout_ms": 2000}), more)
+}
+
+async fn used<const N: usize>(site: &Site, policy: &str, keys: [&str; N]) -> Vec<u64> {
+    let read = async |key| site.cluster.api(2).get(&format!("/v1/limits/{policy}/{key}")).await.json()["used"].as_u64();
+    futures::future::join_all(keys.map(read)).await.into_iter().map(Option::unwrap).collect()
+}
+
+async fn a_second_reading_of_a_key_meets_rates_and_blocks_but_no_quota(site: &Site) {
+    site.policy("billed", quota(json!({"overrides": {"eve": "deny"}}))).await;
+    site.policy("once", fixed(1)).await;
+    let routes = [
+        limited_by_part("/models/{id}", "billed", "{path.id}"),
+        limited_by_part("/rails/{id}", "billed", "{path.id|stem}"),
+        limited_by_part("/run", "billed", "{query.project}"),
+        limited_by_part("/rate/{id}", "once", "{path.id}"),
+    ];
+    let gate = site.gate("billed", json!({"routes": routes})).await;
+    for request in ["GET /models/gpt-4.1", "GET /models/ann.lee", "GET /models/ann.json", "GET /models/eve.lee"] {
+        gate.send(request, &[], "").await.expect_status(200);
+    }
+    gate.send("GET /rails/cat.csv", &[], "").await.expect_status(200);
+    gate.send("POST /run?project=dan", &[JSON], r#"{"project": "bob"}"#).await.expect_status(200);
+    let keys = ["gpt-4.1", "ann.lee", "ann.json", "cat", "dan", "gpt-4", "ann", "cat.csv", "bob"];
+    assert_eq!(used(site, "billed", keys).await, [1, 1, 1, 1, 1, 0, 0, 0, 0]);
+
+    gate.send("GET /rate/ann", &[], "").await.expect_status(200);
+    gate.send("GET /rate/ann.lee", &[], "").await.expect_status(200);
+    for (request, body) in
+        [("GET /models/eve.xml", ""), ("GET /rate/ann.json", ""), ("POST /run?project=dan", r#"{"project": "eve"}"#)]
+    {
+        assert!(gate.send(request, &[JSON], body).await.expect_status(429).text().contains(GUESSED), "{request}");
+    }
+    assert!(!gate.send("GET /rails/eve.csv", &[], "").await.expect_status(429).text().contains(GUESSED));
+    assert_eq!(used(site, "billed", ["dan"]).await, [1]);
+}
+
+async fn a_name_with_a_dot_has_its_own_plan(site: &Site) {
+    let own = |rate: &str| json!({"overrides": {"acme.com": {"rate": rate}}});
+    site.policy("small-quota", quota(merged(json!({"rate": "2/month"}), own("1000/month")))).await;
+    site.policy("small-rate", merged(fixed(2), own("1000/h"))).await;
+    let routes = ["small-quota", "small-rate"].map(|it| limited_by_part(&format!("/{it}/{{id}}"), it, "{path.id}"));
+    let gate = site.gate("dotted", json!({"routes": routes})).await;
+    for request in ["GET /small-quota/acme.com", "GET /small-rate/acme.com"].repeat(3) {
+        gate.send(request, &[], "").await.expect_status(200);
+    }
+}
+
+async fn only_a_suffix_that_is_a_format_changes_the_bill(site: &Site) {
+    site.policy("units", quota(json!({}))).await;
+    site.policy("exports", quota(json!({}))).await;
+    let costs =
+        |path: &str, cost: u64| json!({"path": path, "limits": [{"policy": "units", "key": "a", "cost": cost}]});
+    let routes = [
+        costs("/orders.csv", 100),
+        limited("/users.csv", "exports", "a"),
+        costs("/payments", 10),
+        costs("/models/gpt-4", 30),
+        costs("/models/{id}", 2),
+        costs("/**", 1),
+    ];
+    let gate = site.gate("formats", json!({"routes": routes})).await;
+    let mut total = 0;
+    for (path, cost) in [
+        ("/orders", 1),
+        ("/users", 1),
+        ("/orders.csv", 100),
+        ("/payments.json", 10),
+        ("/payments.csv", 10),
+        ("/models/gpt-4.1", 2),
+        ("/models/gpt-4.json", 30),
+    ] {
+        gate.send(&format!("GET {path}"), &[], "").await.expect_status(200);
+        total += cost;
+        assert_eq!(used(site, "units", ["a"]).await, [total], "{path}");
+    }
+    assert_eq!(used(site, "exports", ["a"]).await, [0]);
+}
+
+async fn an_override_passes_if_its_method_has_the_same_route(site: &Site) {
+    let only = |method: &str, path| merged(limited(path, "many", "{account}"), json!({"methods": [method]}));
+    let (patch, put) = ("x-http-method-override: PATCH", "x-http-method-override: PUT");
+    for paths in ["any", "exact"] {
+        let routes = [keyed("/pay"), only("PATCH", "/admin"), exempt("/**")];
+        let gate = site.gate(&format!("override-{paths}"), json!({"paths": paths, "routes": routes})).await;
+        gate.send("POST /free", &[patch], "").await.expect_status(200);
+        gate.upstream.last("/free").expect_header("x-http-method-override", "PATCH");
+        let key = gate.key("k");
+        gate.send("POST /pay", &[ANN, &key, patch], "1").await.expect_status(200);
+        gate.upstream.last("/pay").expect_header("x-http-method-override", "PATCH");
+        gate.retry("POST /pay", &[ANN, &key, patch], "1").await.expect_replay("1");
+        gate.retry("POST /pay", &[ANN, &key], "1").await.expect_problem(422, "fingerprint_mismatch");
+        for (request, header) in [("POST /admin", patch), ("POST /pay", put), ("POST /free", "x-http-method: GET, PUT")]
+        {
+            gate.send(request, &[ANN, header], "").await.expect_status(400);
+        }
+        gate.send("POST /admin.json", &[ANN, patch], "").await.expect_status(if paths == "any" { 400 } else { 200 });
+    }
+}
+
+/// Google's client for Python writes such bodies.
+async fn an_upload_with_bare_line_feeds_passes_unless_it_names_a_method(site: &Site) {
+    let routes = [merged(limited("/upload", "many", "a"), json!({"methods": ["POST"]})), limited("/**", "many", "b")];
+    let gate = site.gate("uploads", json!({"routes": routes})).await;
+    let kind = "content-type: multipart/related; boundary=\"==b==\"";
+    for lines in [1, 200_000] {
+        let body = |head: &str| {
+            let (name, text) = (r#"{"name": "caf\u00e9"}"#, "1. Method\r\n".repeat(lines));
+            format!("--==b==\nContent-Type: application/json\n\n{name}\n--==b==\n{head}\n\n{text}\n--==b==--\n")
+        };
+        let upload = body("Content-Type: text/plain");
+        gate.send("POST /upload", &[kind], &upload).await.expect_status(200);
+        assert!(gate.upstream.last("/upload").text() == upload);
+    }
+    for disposition in ["name=\"_method\"", "name=\n _method"] {
+        let field = format!("--==b==\nContent-Disposition: form-data; {disposition}\n\nPUT\n--==b==--\n");
+        assert!(gate.send("POST /upload", &[kind], &field).await.expect_status(400).text().contains(GUESSED));
+    }
+}
+
+async fn a_refusal_names_its_guess_and_the_owner_can_turn_guesses_off(site: &Site) {
+    site.policy("kept", fixed(2)).await;
+    let routes = [
+        limited("/app/**", "many", "{account}"),
+        limited_by_part("/users/{id}", "kept", "{path.id}"),
+        limited_by_part("/find", "kept", "{query.id}"),
+        exempt("/**"),
+    ];
+    let gate = site.gate("switch", json!({"routes": routes})).await;
+    assert!(gate.send("GET /app.js", &[], "").await.expect_status(401).text().contains(GUESSED));
+    assert!(!gate.send("GET /app/", &[], "").await.expect_status(401).text().contains(GUESSED));
+    gate.send("GET /users/Ann", &[], "").await.expect_status(200);
+    let explained = gate.explain(json!({"path": "/users/ann.json"})).await;
+    let guessed = explained["limits"].as_array().unwrap().iter().filter(|limit| limit["guessed"] == true);
+    assert_eq!(Vec::from_iter(guessed.map(|limit| &limit["key"])), ["ann"]);
+
+    gate.put(json!({"routes": routes, "guesses": false})).await.expect_status(200);
+    assert_eq!(gate.stored().await["guesses"], false);
+    for (request, body, status) in [
+        ("GET /app.js", "", 200),
+        ("GET /APP//", "", 401),
+        ("GET /a/../app", "", 400),
+        ("GET /Users/%41nn/", "", 200),
+        ("GET /users/ann", "", 429),
+        ("GET /users/ann.json", "", 200),
+        ("POST /find?id=bob", r#"{"id": "ann"}"#, 200),
+    ] {
+        assert_eq!(gate.send(request, &[JSON], body).await.status(), status, "{request}");
+    }
+    gate.refuses(json!({"guesses": "no"}), &["guesses", "true or false"]).await;
+}
