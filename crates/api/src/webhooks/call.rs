@@ -3,7 +3,7 @@
 
 use axum::{
     extract::{FromRequest, FromRequestParts, RawPathParams, Request},
-    http::{HeaderMap, HeaderName, Method, Uri, request::Parts},
+    http::{HeaderMap, HeaderName, Method, Uri, header::USER_AGENT, request::Parts},
 };
 use bytes::Bytes;
 use onceward_core::{
@@ -147,6 +147,7 @@ async fn segment(parts: &mut Parts, app: &App, name: &str) -> Result<Option<Stri
 /// The body of a call that changes something, not yet parsed, and the identity of the call.
 pub struct Call {
     pub body: Bytes,
+    is_from_svix_sdk: bool,
     /// Held as long as anything of the body is in memory.
     _room: Option<OwnedSemaphorePermit>,
     key: Option<Key>,
@@ -154,6 +155,18 @@ pub struct Call {
 }
 
 impl Call {
+    /// Returns what a PUT replaces, if one of Svix's SDKs has sent it. Their models lack the fields that only we have, so
+    /// those stay as they are.
+    pub async fn kept<A>(&self, app: &App, query: WebhookQuery, deadline: Instant) -> Result<Option<A>, Problem>
+    where
+        A: TryFrom<WebhookAnswer>,
+    {
+        if !self.is_from_svix_sdk {
+            return Ok(None);
+        }
+        Ok(app.service.webhook_query(query, deadline).await?.try_into().ok())
+    }
+
     /// The identity of a POST with an `idempotency-key`, by which a repetition is recognised.
     pub fn request(&self, scope: impl Into<String>) -> Option<RequestKey> {
         let key = self.key.clone()?;
@@ -170,10 +183,12 @@ impl FromRequest<App> for Call {
             _ => None,
         };
         let (method, uri) = (request.method().clone(), request.uri().clone());
+        let is_from_svix_sdk =
+            request.headers().get(USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"svix-libs/"));
         let CountedBody { bytes: body, room: _room } = CountedBody::from_request(request, app).await?;
         // The body may contain a secret, which nobody must find by trying.
         let fingerprint = if key.is_some() { app.vault.digest(fingerprint(&method, &uri, &body)) } else { [0; 32] };
-        Ok(Call { body, _room, key, fingerprint })
+        Ok(Call { body, is_from_svix_sdk, _room, key, fingerprint })
     }
 }
 

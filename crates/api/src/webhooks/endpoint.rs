@@ -211,13 +211,18 @@ fn event_types(
 
 /// Reads and checks the body of `POST` and `PUT`.
 pub fn parse(body: &[u8]) -> Result<Described, Problem> {
+    parse_keeping(body, None)
+}
+
+/// The fields that Svix lacks come from `kept` if the body omits them.
+fn parse_keeping(body: &[u8], kept: Option<&EndpointSpec>) -> Result<Described, Problem> {
     const _: () = assert!(URL_BYTES_MAX == 2_048 && FILTER_MAX == 100 && ENDPOINT_CHANNELS_MAX == 10);
     let mut validator = Validator::default();
     let mut body: EndpointBody = read_tolerantly(body, &mut validator)?;
     let polled = Describes::Whole.kept(std::mem::take(&mut body.polling), |field| {
         validator.required(field, || "polling".to_owned(), "true or false")
     });
-    let polled = polled.unwrap_or_default();
+    let polled = polled.unwrap_or(kept.is_some_and(|kept| kept.polled));
     let given = std::mem::take(&mut body.url);
     let url = if polled { Some(String::new()) } else { url(&mut validator, given, Describes::Whole) };
     let read = read(&mut validator, &mut body, Describes::Whole);
@@ -235,8 +240,8 @@ pub fn parse(body: &[u8]) -> Result<Described, Problem> {
             event_types: read.event_types.flatten(),
             channels: read.channels.flatten(),
             metadata: read.metadata.unwrap_or_default(),
-            ordering: read.ordering.unwrap_or_default(),
-            retry_schedule_s: read.retry_schedule_s.flatten(),
+            ordering: read.ordering.or(kept.map(|kept| kept.ordering)).unwrap_or_default(),
+            retry_schedule_s: read.retry_schedule_s.unwrap_or_else(|| kept?.retry_schedule_s.clone()),
             polled,
         },
         headers: headers.unwrap_or_default(),
@@ -491,7 +496,8 @@ pub async fn get_endpoint(
 
 /// Replaces an endpoint, or creates it if the path names a new uid.
 ///
-/// An existing endpoint keeps its secret and its headers.
+/// An existing endpoint keeps its secret and its headers. If `User-Agent` begins with `svix-libs/`, it also keeps
+/// `ordering`, `retryScheduleSeconds` and `polling` where they are omitted.
 #[utoipa::path(
     put, path = "/api/v1/app/{app_id}/endpoint/{endpoint_id}", tag = "webhooks", operation_id = "v1.endpoint.update",
     request_body = EndpointBody,
@@ -514,7 +520,9 @@ pub async fn put_endpoint(
     Deadline(deadline): Deadline,
     call: Call,
 ) -> Result<Response, Problem> {
-    let Described { uid, mut spec, .. } = parse(&call.body)?;
+    let query = WebhookQuery::Endpoint { app: owner.0.clone(), endpoint: endpoint.clone() };
+    let kept: Option<EndpointView> = call.kept(&app, query, deadline).await?;
+    let Described { uid, mut spec, .. } = parse_keeping(&call.body, kept.as_ref().map(|kept| &kept.spec))?;
     if let EndpointRef::Uid(named) = &endpoint
         && let Err(error) = Name::parse_uid(named.as_str())
     {

@@ -133,7 +133,7 @@ pub fn check_schemas(app: &App, schemas: Option<&str>, validates: bool) -> Resul
     validator.finish(Some(()))
 }
 
-fn whole(validator: &mut Validator, body: EventTypeBody) -> Option<EventTypeSpec> {
+fn whole(validator: &mut Validator, body: EventTypeBody, validates: bool) -> Option<EventTypeSpec> {
     let read = read(validator, body, Describes::Whole);
     Some(EventTypeSpec {
         description: read.description?,
@@ -142,7 +142,7 @@ fn whole(validator: &mut Validator, body: EventTypeBody) -> Option<EventTypeSpec
         feature_flag: read.feature_flag.flatten(),
         group_name: read.group_name.flatten(),
         schemas: read.schemas.flatten(),
-        validates: read.validates.unwrap_or_default(),
+        validates: read.validates.unwrap_or(validates),
     })
 }
 
@@ -151,15 +151,20 @@ pub fn parse(body: &[u8]) -> Result<(Name, EventTypeSpec), Problem> {
     let mut validator = Validator::default();
     let mut body: EventTypeBody = read_tolerantly(body, &mut validator)?;
     let name = fields::name(&mut validator, std::mem::take(&mut body.name), "name");
-    let spec = whole(&mut validator, body);
+    let spec = whole(&mut validator, body, false);
     validator.finish(name.zip(spec))
 }
 
 /// Reads and checks the body of `PUT`.
 pub fn parse_put(body: &[u8]) -> Result<EventTypeSpec, Problem> {
+    parse_keeping(body, false)
+}
+
+/// `validates` holds if the body omits `validatePayloads`.
+fn parse_keeping(body: &[u8], validates: bool) -> Result<EventTypeSpec, Problem> {
     let mut validator = Validator::default();
     let body: EventTypeBody = read_tolerantly(body, &mut validator)?;
-    let spec = whole(&mut validator, body);
+    let spec = whole(&mut validator, body, validates);
     validator.finish(spec)
 }
 
@@ -352,6 +357,8 @@ pub async fn get_event_type(
 }
 
 /// Replaces an event type, or creates it.
+///
+/// If `User-Agent` begins with `svix-libs/`, it keeps `validatePayloads` where that is omitted.
 #[utoipa::path(
     put, path = "/api/v1/event-type/{event_type_name}", tag = "webhooks", operation_id = "v1.event-type.update",
     request_body = EventTypeBody, params(("event_type_name" = String, Path)),
@@ -371,7 +378,8 @@ pub async fn put_event_type(
     Deadline(deadline): Deadline,
     call: Call,
 ) -> Result<Response, Problem> {
-    let spec = parse_put(&call.body)?;
+    let kept: Option<EventTypeView> = call.kept(&app, WebhookQuery::EventType { name: name.clone() }, deadline).await?;
+    let spec = parse_keeping(&call.body, kept.is_some_and(|kept| kept.spec.validates))?;
     check_schemas(&app, spec.schemas.as_deref(), spec.validates)?;
     Ok(stored(change(&app, Action::EventType(EventTypeChange::Put { name, spec }), None, deadline).await?))
 }
