@@ -30,7 +30,8 @@ use crate::{
     App,
     capabilities::check_format,
     instant,
-    policies::{PolicyAnswerBody, answer_write, name, numbers},
+    policies::{PolicyAnswerBody, answer_write, name, numbers, stored},
+    preconditions::{self, Precondition},
 };
 
 /// A deletion that has not reached all shards yet.
@@ -113,7 +114,7 @@ async fn remove(app: &App, policy: &str, removal: Removal, deadline: Instant) ->
 /// Deletes a policy.
 ///
 /// If its keys have assigned plans, credits, periods or the counts of a quota, it can be restored for 30 days. Before
-/// the upgrade to format 5 is finished, every deletion is final.
+/// the upgrade to format 5 is finished, every deletion is final. `If-Match` is compared just before it.
 #[utoipa::path(
     delete, path = "/v1/policies/{policy}", tag = "policies",
     params(
@@ -128,6 +129,7 @@ async fn remove(app: &App, policy: &str, removal: Removal, deadline: Instant) ->
         ),
         (status = 400, description = "invalid_request"),
         (status = 404, description = "not_found: no such policy"),
+        (status = 412, description = "precondition_failed: If-Match doesn't hold"),
         NotApplied,
         SafeToRepeat,
     )
@@ -137,6 +139,7 @@ pub async fn delete_policy(
     Deadline(deadline): Deadline,
     PathSegments(policy): PathSegments<String>,
     Query(parameters): Query<Vec<(String, String)>>,
+    Precondition(condition): Precondition,
 ) -> Result<Response, Problem> {
     let removal = match parameters.iter().find(|(name, _)| name == "purge").map(|(_, value)| value.as_str()) {
         None | Some("false") => Removal::Restorable,
@@ -146,6 +149,11 @@ pub async fn delete_policy(
         }
         Some(other) => return Err(Problem::invalid(format!("purge must be true or false, not {:?}", shown(other)))),
     };
+    if let Some(condition) = condition
+        && !condition.holds_for(Some(&stored(&app, &policy, deadline).await?))
+    {
+        return Err(preconditions::failed());
+    }
     remove(&app, &policy, removal, deadline).await?.ok_or_else(|| policy_not_found(&policy))
 }
 

@@ -17,6 +17,7 @@ use onceward_core::{
         PolicySpec, UNLIMITED,
         bounds::{BURST_MAX, EXEMPT_MAX, OVERRIDES_MAX, PLANS_MAX, THRESHOLDS_MAX},
     },
+    system::Condition,
 };
 use onceward_http::{
     bounds::FIELD_ERRORS_MAX,
@@ -34,6 +35,7 @@ use utoipa::ToSchema;
 use crate::{
     App,
     capabilities::{check_format, expect_plans},
+    preconditions::{self, Precondition, etag},
 };
 
 #[derive(ToSchema)]
@@ -480,6 +482,9 @@ pub(crate) fn numbers(shards: &[ShardId]) -> Vec<u16> {
 /// Each check that begins after the 200 or 201 uses the new policy, on any node. The `GET` response can be sent back
 /// unchanged.
 ///
+/// To lose nobody's edit, send the `ETag` of that `GET` as `If-Match`. If the policy has changed since, nothing is
+/// stored. `If-None-Match: *` only creates it. A write that changes nothing always succeeds, so it is safe to retry.
+///
 /// A token bucket that is full stays full under the new policy. Otherwise it keeps its tokens, up to the new capacity.
 /// A sliding window keeps its counts as long as its length stays the same, so a higher limit admits more at once. If
 /// the length or the algorithm changes, everything that still counts is treated as taken at that moment.
@@ -495,6 +500,7 @@ pub(crate) fn numbers(shards: &[ShardId]) -> Vec<u16> {
         ),
         (status = 400, description = "invalid_request"),
         (status = 409, description = "conflict: a calendar that keeps periods can't change its algorithm"),
+        (status = 412, description = "precondition_failed: If-Match or If-None-Match doesn't hold"),
         (
             status = 413,
             description = "too_large: the policy or the body is too large, or there are too many policies"
@@ -507,12 +513,13 @@ pub async fn put_policy(
     State(app): State<App>,
     Deadline(deadline): Deadline,
     PathSegments(policy): PathSegments<String>,
+    Precondition(condition): Precondition,
     JsonBody(body): JsonBody,
 ) -> Result<Response, Problem> {
     let name = name(&policy)?;
     let spec = parse(&name, &body)?;
-    let (status, stored) = put(&app, name, spec, deadline).await?;
-    Ok((status, Json(stored)).into_response())
+    let (status, stored) = put(&app, name, spec, condition, deadline).await?;
+    Ok((status, etag(&app, stored.revision), Json(stored)).into_response())
 }
 
 /// Refuses a policy that needs a finished upgrade. Its ranges are only keys until then.
@@ -537,10 +544,11 @@ pub async fn put(
     app: &App,
     name: PolicyName,
     mut spec: PolicySpec,
+    condition: Option<Condition>,
     deadline: Instant,
 ) -> Result<(StatusCode, PolicyAnswerBody), Problem> {
     fit_to_format(app, &mut spec)?;
-    let write = app.service.put_policy(name.clone(), spec, deadline).await?;
+    let write = app.service.put_policy(name.clone(), spec, condition, deadline).await?;
     let is_new = matches!(write, PolicyWrite::Stored { created: true, .. });
     let (status, mut body) = answer_write(app, write)?;
     if is_new {
@@ -570,6 +578,7 @@ pub(crate) fn answer_write(app: &App, write: PolicyWrite) -> Result<(StatusCode,
         PolicyWrite::LimitReached { what, max } => {
             Err(Problem::new(Code::TooLarge, format!("a cluster holds at most {max} {what}; nothing was stored")))
         }
+        PolicyWrite::Changed => Err(preconditions::failed()),
         PolicyWrite::KeepsPeriods => Err(Problem::new(
             Code::Conflict,
             "this policy keeps periods, which only a calendar has: create another policy, or first set keep_periods to 0",
@@ -578,6 +587,8 @@ pub(crate) fn answer_write(app: &App, write: PolicyWrite) -> Result<(StatusCode,
 }
 
 /// Returns a policy.
+///
+/// The header `ETag` has its revision, for `If-Match`. It is absent until the upgrade to format 7 is finished.
 #[utoipa::path(
     get, path = "/v1/policies/{policy}", tag = "policies", params(("policy" = String, Path)),
     responses(
@@ -590,8 +601,9 @@ pub async fn get_policy(
     State(app): State<App>,
     Deadline(deadline): Deadline,
     PathSegments(policy): PathSegments<String>,
-) -> Result<Json<PolicyAnswerBody>, Problem> {
-    get(&app, &policy, deadline).await.map(Json)
+) -> Result<Response, Problem> {
+    let found = get(&app, &policy, deadline).await?;
+    Ok((etag(&app, found.revision), Json(found)).into_response())
 }
 
 /// The policy with this name, as the API shows it.

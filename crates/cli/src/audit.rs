@@ -49,7 +49,7 @@ pub async fn run(AuditArgs { mut after, section, follow, target }: AuditArgs) ->
         is_following = follow;
         match page.lines().last() {
             Some(last) => {
-                after = ApiResponse { status: 200, text: clean(last) }.parse::<Event>()?.number;
+                after = ApiResponse { status: 200, etag: None, text: clean(last) }.parse::<Event>()?.number;
                 print(&page)?;
             }
             None if follow => tokio::time::sleep(FOLLOW_PAUSE).await,

@@ -7,7 +7,11 @@ use std::{error::Error, fmt::Display, iter::successors, path::PathBuf, time::Dur
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
-use hyper::{Method, Request, Response, Uri, body::Incoming, header};
+use hyper::{
+    Method, Request, Response, Uri,
+    body::Incoming,
+    header::{self, HeaderName},
+};
 use hyper_rustls::{HttpsConnectorBuilder, MaybeHttpsStream};
 use hyper_util::{
     client::legacy,
@@ -52,12 +56,15 @@ pub struct ApiRequest {
     target: String,
     body: Option<Bytes>,
     media_type: &'static str,
+    /// `If-Match` or `If-None-Match`, with its value.
+    condition: Option<(HeaderName, String)>,
     /// How long the node may wait before it answers, in addition to its usual time.
     waits: Duration,
 }
 
 pub struct ApiResponse {
     pub status: u16,
+    pub etag: Option<String>,
     pub text: String,
 }
 
@@ -81,7 +88,7 @@ impl ApiRequest {
     pub fn new(method: Method, path: &[&str], body: Option<Value>) -> ApiRequest {
         let target = path.iter().map(|segment| format!("/{}", encoded(segment))).collect();
         let body = body.map(|body| body.to_string().into());
-        ApiRequest { method, target, body, media_type: "application/json", waits: Duration::ZERO }
+        ApiRequest { method, target, body, media_type: "application/json", condition: None, waits: Duration::ZERO }
     }
 
     pub fn get(path: &[&str]) -> ApiRequest {
@@ -105,6 +112,10 @@ impl ApiRequest {
 
     pub fn with_yaml(self, text: &str) -> ApiRequest {
         ApiRequest { body: Some(text.to_owned().into()), media_type: "application/yaml", ..self }
+    }
+
+    pub fn only_if(self, condition: Option<(HeaderName, String)>) -> ApiRequest {
+        ApiRequest { condition, ..self }
     }
 
     pub fn query(mut self, name: &str, value: impl Display) -> ApiRequest {
@@ -167,7 +178,8 @@ impl Download {
         while let Some(part) = self.part().await? {
             body.extend_from_slice(&part);
         }
-        Ok(ApiResponse { status: self.response.status().as_u16(), text: String::from_utf8_lossy(&body).into_owned() })
+        let (status, etag) = (self.response.status().as_u16(), self.header("etag").map(str::to_owned));
+        Ok(ApiResponse { status, etag, text: String::from_utf8_lossy(&body).into_owned() })
     }
 }
 
@@ -253,6 +265,9 @@ impl Client {
             Request::builder().method(&question.method).uri(format!("{}{}", shown(node), question.target));
         if let Some(token) = &self.token {
             request = request.header(header::AUTHORIZATION, format!("Bearer {token}").into_bytes());
+        }
+        if let Some((name, value)) = &question.condition {
+            request = request.header(name, value);
         }
         let body = match &question.body {
             Some(body) => {

@@ -5,14 +5,15 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 use hyper::Method;
 use serde::Deserialize;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::{
-    client::{ApiRequest, ApiResponse},
+    client::{ApiRequest, Client},
     escape::argument,
     failure::Failure,
     message::no_account,
     output::{Reading, pairs, print, table},
+    paging::Page,
     resend,
     target::Target,
 };
@@ -22,6 +23,7 @@ pub enum EndpointCommand {
     /// Adds an endpoint to an account, and shows the secret with which it verifies messages.
     Add {
         account: String,
+        #[arg(id = "endpoint_url", value_name = "URL")]
         url: String,
         /// Sends only messages of this type. Can be repeated. Default: all types.
         #[arg(long = "type", value_name = "EVENT_TYPE")]
@@ -57,11 +59,6 @@ pub struct OneEndpoint {
 }
 
 #[derive(Deserialize)]
-struct Page {
-    data: Vec<Endpoint>,
-}
-
-#[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Endpoint {
     id: String,
@@ -79,8 +76,8 @@ pub async fn run(command: EndpointCommand) -> Result<ExitCode, Failure> {
     match command {
         EndpointCommand::Add { account, url, types, target } => add(&account, &url, types, target).await,
         EndpointCommand::List { account, reading, target } => {
-            let question = ApiRequest::get(&["api", "v1", "app", &account, "endpoint"]).query("limit", 250);
-            reading.show(&target.client()?, question, |answer| listed(answer, &account)).await
+            let client = target.client()?;
+            reading.repeat(async |json| Ok((list(&client, &account, json).await?, ExitCode::SUCCESS))).await
         }
         EndpointCommand::Enable(one) => {
             let OneEndpoint { account, endpoint, .. } = &one;
@@ -127,15 +124,30 @@ async fn add(account: &str, url: &str, types: Vec<String>, target: Target) -> Re
     Ok(ExitCode::SUCCESS)
 }
 
-fn listed(answer: &ApiResponse, account: &str) -> Result<(String, ExitCode), Failure> {
-    if !answer.is_success() {
-        return Err(answer.failure().advise("not_found", no_account(account)));
+/// Lists all endpoints. As JSON, they are one page.
+async fn list(client: &Client, account: &str, as_json: bool) -> Result<String, Failure> {
+    let (mut endpoints, mut as_sent, mut after) = (Vec::<Endpoint>::new(), Vec::<Value>::new(), None);
+    let mut last: Value = loop {
+        let first = ApiRequest::get(&["api", "v1", "app", account, "endpoint"]).query("limit", 250);
+        let answer =
+            client.ask(&after.into_iter().fold(first, |it, after: String| it.query("iterator", after))).await?;
+        let answer = answer.succeeded().map_err(|failure| failure.advise("not_found", no_account(account)))?;
+        let Page { data, iterator, done } = answer.parse()?;
+        endpoints.extend::<Vec<_>>(data);
+        as_sent.extend(answer.parse::<Page<Value>>()?.data);
+        after = iterator.filter(|_| !done);
+        if after.is_none() {
+            break answer.parse()?;
+        }
+    };
+    if as_json {
+        last["data"] = as_sent.into();
+        return Ok(last.to_string());
     }
-    let Page { data } = answer.parse()?;
-    let rows = data.into_iter().map(|endpoint| {
+    let rows = endpoints.into_iter().map(|endpoint| {
         let types = endpoint.event_types.map_or("all".to_owned(), |types| types.join(", "));
         let state = if endpoint.disabled { "disabled" } else { "enabled" };
         [endpoint.id, endpoint.url, state.to_owned(), types]
     });
-    Ok((table(["ID", "URL", "STATE", "TYPES"], rows), ExitCode::SUCCESS))
+    Ok(table(["ID", "URL", "STATE", "TYPES"], rows))
 }

@@ -3,19 +3,28 @@
 use std::{
     fmt::Display,
     fs::File,
-    io::{self, BufRead, BufReader, Cursor, Read},
+    io::{self, BufRead, BufReader, Cursor, IsTerminal, Read},
     path::Path,
 };
 
 use onceward_yaml::Node;
 use serde_json::value::RawValue;
 
-use crate::failure::Failure;
+use crate::{failure::Failure, output::note};
 
 /// No node takes a larger document.
 pub const DOCUMENT_BYTES_MAX: usize = 8 << 20;
 const CR: u16 = 13;
 const LF: u16 = 10;
+
+/// Asks a person at a terminal to type yes. A script is not asked.
+pub fn is_confirmed(question: &str) -> bool {
+    if !io::stdin().is_terminal() {
+        return true;
+    }
+    note(question);
+    io::stdin().lines().next().and_then(Result::ok).is_some_and(|line| line.trim().eq_ignore_ascii_case("yes"))
+}
 
 /// A text that is read line by line.
 pub struct Lines {

@@ -207,7 +207,7 @@ mod tests {
     #[test]
     fn what_keeps_a_cluster_from_being_healthy_is_named() {
         let waiting = json!({ "node_id": 2, "version": "0.1.0", "nodes": [], "shards": [] });
-        let (shown, code) = text(&ApiResponse { status: 200, text: waiting.to_string() }).unwrap();
+        let (shown, code) = text(&ApiResponse { status: 200, etag: None, text: waiting.to_string() }).unwrap();
         assert!(shown.starts_with("Node 2 is not a member") && code == ExitCode::from(EXIT_NO));
 
         let node = |id: u16, reachable: bool, offset: Option<i64>| {
@@ -217,7 +217,7 @@ mod tests {
         let body = json!({ "node_id": 1, "version": "0.1.0",
             "nodes": [node(1, true, Some(0)), node(2, true, Some(-3)), node(3, false, None)],
             "shards": [{ "id": 0, "leader": 2 }, { "id": 1, "leader": null }] });
-        let (text, code) = text(&ApiResponse { status: 200, text: body.to_string() }).unwrap();
+        let (text, code) = text(&ApiResponse { status: 200, etag: None, text: body.to_string() }).unwrap();
         assert_eq!(code, ExitCode::from(EXIT_NO));
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(lines[0], "2 of 3 nodes are up, no leader for shards 1 (seen from node 1, version 0.1.0)");

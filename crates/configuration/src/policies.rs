@@ -1,9 +1,9 @@
 //! The section `policies`, and the counts that its changes would lose.
 
-use onceward_api::{App, bounds::POLICY_BODY_BYTES_MAX, deleted_policies, policies};
+use onceward_api::{App, bounds::POLICY_BODY_BYTES_MAX, deleted_policies, lost_counts, policies};
 use onceward_core::{
     format::Capability,
-    limits::{Override, Policy, PolicyKind, PolicySpec},
+    limits::{Override, Policy, PolicySpec},
 };
 use onceward_http::{
     json::{RawObject, shown},
@@ -38,7 +38,7 @@ pub async fn compare(
         let name = policy.name.as_str();
         let is_unlisted = listed.as_ref().is_some_and(|listed| !listed.contains_key(name));
         if is_unlisted {
-            let mut loses = format!("{}, and the plans that keys are assigned to", counts_of(&policy.spec));
+            let mut loses = format!("{}, and the plans that keys are assigned to", lost_counts::all(&policy.spec));
             let may_have_data = policy.spec.kind.calendar().is_some() || !policy.spec.plans.is_empty();
             if may_have_data {
                 loses += &match app.service.format().has(Capability::DeletedPolicies) {
@@ -114,30 +114,14 @@ async fn side_effects(
 
 /// Returns the counts that an edit loses. Only a run that prunes may lose any.
 fn check_edit(report: &mut Report, at: &str, before: &PolicySpec, after: &PolicySpec) -> Option<String> {
-    let counter = |spec: &PolicySpec| (spec.kind.calendar().is_some(), spec.kind == PolicyKind::Slots);
-    let (field, loses) = match after.keep_periods() {
-        _ if before.keep_periods() > 0 && after.kind.calendar().is_none() => {
-            let message = "must stay calendar while the policy keeps periods; first apply keep_periods: 0";
-            report.refuse(at, "algorithm", message);
-            return None;
-        }
-        _ if counter(before) != counter(after) => ("algorithm", counts_of(before)),
-        kept if kept < before.keep_periods() => ("keep_periods", format!("the closed periods of each key but {kept}")),
-        _ => return None,
-    };
+    if before.keep_periods() > 0 && after.kind.calendar().is_none() {
+        let message = "must stay calendar while the policy keeps periods; first apply keep_periods: 0";
+        report.refuse(at, "algorithm", message);
+        return None;
+    }
+    let (field, loses) = lost_counts::of_edit(before, after)?;
     if !report.prunes {
         report.refuse(at, field, format!("would lose {loses}; only a run with --prune does that"));
     }
     Some(loses)
-}
-
-fn counts_of(spec: &PolicySpec) -> String {
-    match (&spec.kind, spec.keep_periods()) {
-        (PolicyKind::TokenBucket | PolicyKind::SlidingWindow, _) => "what each key has used of its rate".to_owned(),
-        (PolicyKind::Slots, _) => "the slots that keys hold".to_owned(),
-        (PolicyKind::Quota(_), 0) => "each key's credits and its count in this period".to_owned(),
-        (PolicyKind::Quota(_), kept) => {
-            format!("each key's credits, its count in this period and its closed periods (up to {kept})")
-        }
-    }
 }

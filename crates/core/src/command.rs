@@ -308,7 +308,10 @@ impl Command {
             Command::System(command) => {
                 matches!(
                     command,
-                    SystemCommand::PutPolicy { .. } | SystemCommand::PutGate { .. } | SystemCommand::PutDomain { .. }
+                    SystemCommand::PutPolicy { .. }
+                        | SystemCommand::PutPolicyIf { .. }
+                        | SystemCommand::PutGate { .. }
+                        | SystemCommand::PutDomain { .. }
                 )
             }
             Command::Webhook(command) => !command.action.is_removal(),

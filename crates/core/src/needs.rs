@@ -99,6 +99,7 @@ impl CheckItem {
 impl SystemCommand {
     fn needs(&self) -> Format {
         match self {
+            Self::PutPolicyIf { .. } => Capability::ConditionalPolicies.format(),
             Self::PutPolicy { spec, .. } if spec.exempt.has_ranges() => Capability::ExemptRanges.format(),
             Self::PutPolicy { spec, .. } if spec.notify_below() > 0 => Capability::Purchases.format(),
             Self::PutPolicy { spec, .. } if spec.uses_billing() => Capability::Billing.format(),

@@ -31,6 +31,7 @@ pub enum Code {
     NotFound,
     MethodNotAllowed,
     Conflict,
+    PreconditionFailed,
     InProgress,
     Fenced,
     AlreadyCompleted,
@@ -56,6 +57,7 @@ impl Code {
             Code::NotFound => "not_found",
             Code::MethodNotAllowed => "method_not_allowed",
             Code::Conflict => "conflict",
+            Code::PreconditionFailed => "precondition_failed",
             Code::InProgress => "in_progress",
             Code::Fenced => "fenced",
             Code::AlreadyCompleted => "already_completed",
@@ -88,6 +90,7 @@ impl Code {
             | Code::AnswerNotKept
             | Code::Indeterminate
             | Code::EventTypeExists => StatusCode::CONFLICT,
+            Code::PreconditionFailed => StatusCode::PRECONDITION_FAILED,
             Code::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
             Code::FingerprintMismatch => StatusCode::UNPROCESSABLE_ENTITY,
             Code::RateLimited => StatusCode::TOO_MANY_REQUESTS,

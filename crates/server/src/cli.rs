@@ -239,3 +239,9 @@ fn init(_sources: Sources, settings: Settings) -> Result<(), Failure> {
     println!("{cluster_id:032x}");
     Ok(())
 }
+
+/// An optimised build skips these assertions, and then fails on a command whose arguments have the same name.
+#[test]
+fn no_two_arguments_of_a_command_clash() {
+    Cli::command().debug_assert();
+}

@@ -162,7 +162,7 @@ async fn put_policy(node: &Node) {
     // The longest timeout, so that one slow sync doesn't decide a test.
     let draft = PolicyDraft { timeout_ms: Some(2_000), ..draft };
     let name = PolicyName::parse("p").unwrap();
-    node.put_policy(name, draft.check().unwrap(), deadline()).await.unwrap();
+    node.put_policy(name, draft.check().unwrap(), None, deadline()).await.unwrap();
 }
 
 async fn check(node: &Node, key: &str) -> CheckAnswer {
@@ -205,7 +205,7 @@ async fn a_check_waits_for_the_holds_of_others_without_writing_and_is_denied_onl
     let node = &cluster.nodes[&1];
     let draft = PolicyDraft { rate: Some("1/h".to_owned()), burst: Some(3), ..PolicyDraft::default() };
     let draft = PolicyDraft { timeout_ms: Some(1_000), ..draft };
-    node.put_policy(PolicyName::parse("p").unwrap(), draft.check().unwrap(), deadline()).await.unwrap();
+    node.put_policy(PolicyName::parse("p").unwrap(), draft.check().unwrap(), None, deadline()).await.unwrap();
     // One on each of the three shards.
     let keys = [1, 2, 3].map(|shard| {
         let manifest = &node.serving().unwrap().router.context.manifest;

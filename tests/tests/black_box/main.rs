@@ -27,6 +27,7 @@ mod dev;
 mod disks;
 mod disturbances;
 mod docs;
+mod edits;
 mod elections;
 mod envoy;
 mod event_types;

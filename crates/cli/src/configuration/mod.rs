@@ -17,11 +17,7 @@ mod references;
 mod section;
 mod types;
 
-use std::{
-    io::{self, IsTerminal},
-    path::PathBuf,
-    process::ExitCode,
-};
+use std::{path::PathBuf, process::ExitCode};
 
 use clap::Args;
 use comparison::Comparison;
@@ -31,7 +27,8 @@ use crate::{
     EXIT_NO,
     client::Client,
     failure::Failure,
-    output::{counted, note, print},
+    input::is_confirmed,
+    output::{counted, print},
     target::Target,
 };
 
@@ -73,7 +70,7 @@ pub async fn apply(client: &Client, configuration: &Configuration, prune: bool) 
         print(NO_DIFFERENCE)?;
         return Ok(ExitCode::SUCCESS);
     }
-    if changes.iter().any(comparison::Change::deletes) && !is_confirmed() {
+    if changes.iter().any(comparison::Change::deletes) && !is_confirmed("Type yes to delete this:") {
         print("Nothing was changed.")?;
         return Ok(ExitCode::from(EXIT_NO));
     }
@@ -86,13 +83,4 @@ pub async fn apply(client: &Client, configuration: &Configuration, prune: bool) 
     }
     print(&format!("Applied {all}."))?;
     Ok(ExitCode::SUCCESS)
-}
-
-/// Only a person at a terminal is asked.
-fn is_confirmed() -> bool {
-    if !io::stdin().is_terminal() {
-        return true;
-    }
-    note("Type yes to delete this:");
-    io::stdin().lines().next().and_then(Result::ok).is_some_and(|line| line.trim().eq_ignore_ascii_case("yes"))
 }

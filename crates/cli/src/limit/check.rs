@@ -256,7 +256,7 @@ mod tests {
     fn shown(status: u16, result: serde_json::Value) -> (String, ExitCode) {
         let bucket = Bucket { policy: "api".to_owned(), key: "alice".to_owned() };
         Limits { bucket, and: Vec::new() }
-            .checked(&ApiResponse { status, text: json!({ "results": [result] }).to_string() }, false)
+            .checked(&ApiResponse { status, etag: None, text: json!({ "results": [result] }).to_string() }, false)
             .unwrap()
     }
 

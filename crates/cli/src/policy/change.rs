@@ -6,7 +6,7 @@ use serde_json::{Map, Value, json};
 use crate::times::duration_within;
 
 /// What to change in a policy.
-#[derive(Args, Default)]
+#[derive(Args, Clone, Default)]
 pub struct Change {
     /// The rate, such as 2/s, 100/min, "1000 per day" or 5000/15min. A calendar counts per day, week or month. A new
     /// policy needs this, --limit or --default.

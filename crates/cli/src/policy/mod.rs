@@ -2,26 +2,23 @@
 
 mod change;
 mod deleted;
+mod set;
 mod shown;
 
 pub(crate) use deleted::deleted_ids;
 
 use std::{collections::BTreeMap, process::ExitCode};
 
-use clap::{Args, Subcommand};
-use hyper::Method;
+use clap::Subcommand;
 use serde::Deserialize;
-use serde_json::{Map, Value};
+use serde_json::Value;
 
-use self::{
-    change::Change,
-    shown::{described, listed},
-};
+use self::shown::{described, listed};
 use crate::{
     client::{ApiRequest, ApiResponse, Client},
     escape::argument,
     failure::Failure,
-    output::{Format, Reading},
+    output::Reading,
     target::Target,
 };
 
@@ -42,23 +39,12 @@ pub enum PolicyCommand {
         #[command(flatten)]
         target: Target,
     },
-    /// Creates a policy, or changes the given options and keeps the rest.
-    Set(Box<SetArgs>),
+    /// Creates a policy, or changes the given options and keeps the rest. On a terminal, it asks before it loses counts.
+    Set(Box<set::SetArgs>),
     /// Deletes a policy. Its assigned plans, credits, periods and the counts of a quota can be restored for 30 days.
     Delete(deleted::DeleteArgs),
     /// Restores a deleted policy with its data. A policy that has since taken its name is deleted in turn.
     Restore(deleted::RestoreArgs),
-}
-
-#[derive(Args)]
-pub struct SetArgs {
-    name: String,
-    #[command(flatten)]
-    change: Change,
-    #[command(flatten)]
-    format: Format,
-    #[command(flatten)]
-    target: Target,
 }
 
 #[derive(Deserialize)]
@@ -127,7 +113,7 @@ pub async fn run(command: PolicyCommand) -> Result<ExitCode, Failure> {
             };
             reading.show(&target.client()?, ApiRequest::get(&["v1", "policies", &name]), text).await
         }
-        PolicyCommand::Set(args) => set(*args).await,
+        PolicyCommand::Set(args) => set::run(*args).await,
         PolicyCommand::Delete(args) => deleted::delete(args).await,
         PolicyCommand::Restore(args) => deleted::restore(args).await,
     }
@@ -139,24 +125,4 @@ pub fn unknown(name: &str) -> String {
         "`onceward policy list` shows all policies. To create this one: onceward policy set {} 10/min",
         argument(name)
     )
-}
-
-async fn set(SetArgs { name, change, format, target }: SetArgs) -> Result<ExitCode, Failure> {
-    let path = ["v1", "policies", name.as_str()];
-    let client = target.client()?;
-    let mut policy = stored(&client, &path).await?;
-    if policy.is_empty() && !change.has_limit() {
-        let example = format!("onceward policy set {} 10/min --burst 20", argument(&name));
-        return Err(Failure::new(format!("the policy {name} is new and needs a rate")).with_advice(example));
-    }
-    change.apply(&mut policy);
-    let answer = client.ask(&ApiRequest::new(Method::PUT, &path, Some(Value::Object(policy)))).await?.succeeded()?;
-    format.print(&answer, &described(&answer)?)?;
-    Ok(ExitCode::SUCCESS)
-}
-
-/// The fields of a policy, or none if there is no such policy.
-async fn stored(client: &Client, path: &[&str]) -> Result<Map<String, Value>, Failure> {
-    let answer = client.ask(&ApiRequest::get(path)).await?;
-    if answer.status == 404 { Ok(Map::new()) } else { answer.succeeded()?.parse() }
 }

@@ -24,7 +24,7 @@ pub(crate) use nodes::nodes;
 pub use nodes::{NodeRecord, NodeReply, ReplaceState};
 pub(crate) use owners::owners;
 pub use owners::{OWNED_MAX, SetOwner};
-pub use policies::{POLICIES_BYTES_MAX, PolicyReply};
+pub use policies::{Condition, POLICIES_BYTES_MAX, PolicyReply};
 pub(crate) use policies::{policies, policies_beyond, policy, policy_changes};
 use serde::{Deserialize, Serialize};
 
@@ -101,6 +101,12 @@ pub enum SystemCommand {
     Deletion(Deletion),
     /// From format 5 on.
     SetOwner(SetOwner),
+    /// From format 7 on.
+    PutPolicyIf {
+        name: PolicyName,
+        spec: PolicySpec,
+        condition: Condition,
+    },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -130,6 +136,9 @@ impl SystemCommand {
     pub(crate) fn apply(&self, rows: &mut dyn Rows, now: ShardTime) -> Result<SystemReply, RowsError> {
         Ok(match self {
             SystemCommand::PutPolicy { name, spec } => SystemReply::Policy(policies::put(rows, name, spec)?),
+            SystemCommand::PutPolicyIf { name, spec, condition } => {
+                SystemReply::Policy(policies::put_if(rows, name, spec, condition)?)
+            }
             SystemCommand::DeletePolicy { name } => SystemReply::Policy(deleted_policies::purge_live(rows, name)?),
             SystemCommand::ForgetDeletedPolicies { through } => {
                 policies::forget_deleted(rows, *through)?;

@@ -39,6 +39,27 @@ pub enum PolicyReply {
     },
     /// A quota that keeps periods would lose them under another algorithm. Nothing was stored.
     KeepsPeriods,
+    /// From format 7 on: the [`Condition`] of the write doesn't hold. Nothing was stored.
+    Changed,
+}
+
+/// What a write expects of the policy that it replaces.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Condition {
+    Absent,
+    Present,
+    /// It has one of these revisions.
+    Revisions(Vec<u64>),
+}
+
+impl Condition {
+    pub fn holds_for(&self, stored: Option<&Policy>) -> bool {
+        match self {
+            Condition::Absent => stored.is_none(),
+            Condition::Present => stored.is_some(),
+            Condition::Revisions(revisions) => stored.is_some_and(|policy| revisions.contains(&policy.revision)),
+        }
+    }
 }
 
 /// A policy by name.
@@ -120,6 +141,20 @@ pub(super) fn put(rows: &mut dyn Rows, name: &PolicyName, spec: &PolicySpec) -> 
         _ => (revision, Placement::at(Format::of(rows)?)),
     };
     store(rows, Policy { name: name.clone(), revision, created_revision, spec: spec.clone(), placement })
+}
+
+/// A write that would change nothing succeeds whatever it expects, so it is safe to retry.
+pub(super) fn put_if(
+    rows: &mut dyn Rows,
+    name: &PolicyName,
+    spec: &PolicySpec,
+    condition: &Condition,
+) -> Result<PolicyReply, RowsError> {
+    let stored = policy(rows, name.as_str())?;
+    match condition.holds_for(stored.as_ref()) || stored.is_some_and(|policy| policy.spec == *spec) {
+        true => put(rows, name, spec),
+        false => Ok(PolicyReply::Changed),
+    }
 }
 
 /// Stores a policy under the next revision.

@@ -9,7 +9,7 @@ use onceward_core::{
         AddCredits, AssignCommand, CreditsReply, GiveBackCommand, Holdings, LeaseCommand, LeaseOutcome, Policy,
         PolicyName, PolicySpec, RefundCommand, RefundReply, Refusal, ResetCommand, ResetReply, RevokeCredits,
     },
-    system::{Deletion, SystemCommand},
+    system::{Condition, Deletion, SystemCommand},
 };
 use tokio::time::Instant;
 
@@ -39,7 +39,13 @@ pub trait LimitCalls {
     /// Adds prepaid units to a key on this shard.
     fn add_credits(&self, shard: ShardId, command: AddCredits, deadline: Instant) -> Served<'_, CreditsReply>;
     fn revoke_credits(&self, shard: ShardId, command: RevokeCredits, deadline: Instant) -> Served<'_, CreditsReply>;
-    fn put_policy(&self, name: PolicyName, spec: PolicySpec, deadline: Instant) -> Served<'_, PolicyWrite>;
+    fn put_policy(
+        &self,
+        name: PolicyName,
+        spec: PolicySpec,
+        condition: Option<Condition>,
+        deadline: Instant,
+    ) -> Served<'_, PolicyWrite>;
     /// Returns the shards that still use the policy for a moment; `None` if there was no such policy.
     fn delete_policy(&self, name: PolicyName, removal: Removal, deadline: Instant) -> Served<'_, Option<Vec<ShardId>>>;
     /// Restores the deleted policy that this revision has created; `None` if there is no such policy.
@@ -119,9 +125,18 @@ impl LimitCalls for Node {
         })
     }
 
-    fn put_policy(&self, name: PolicyName, spec: PolicySpec, deadline: Instant) -> Served<'_, PolicyWrite> {
+    fn put_policy(
+        &self,
+        name: PolicyName,
+        spec: PolicySpec,
+        condition: Option<Condition>,
+        deadline: Instant,
+    ) -> Served<'_, PolicyWrite> {
         Box::pin(async move {
-            let command = SystemCommand::PutPolicy { name, spec };
+            let command = match condition {
+                Some(condition) => SystemCommand::PutPolicyIf { name, spec, condition },
+                None => SystemCommand::PutPolicy { name, spec },
+            };
             policies::store(&self.serving()?.router, command, deadline).await?.ok_or(ServiceError::Unknown)
         })
     }

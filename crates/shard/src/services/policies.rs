@@ -41,6 +41,8 @@ pub enum PolicyWrite {
     LimitReached { what: String, max: u64 },
     /// Another algorithm would lose the periods that the policy keeps, so nothing was stored.
     KeepsPeriods,
+    /// The policy is not as the write expects it, so nothing was stored.
+    Changed,
 }
 
 /// How much of a name is deleted.
@@ -69,6 +71,7 @@ pub(crate) async fn store(
         }
         PolicyReply::LimitReached { what, max } => Some(PolicyWrite::LimitReached { what, max }),
         PolicyReply::KeepsPeriods => Some(PolicyWrite::KeepsPeriods),
+        PolicyReply::Changed => Some(PolicyWrite::Changed),
         PolicyReply::Deleted { .. } | PolicyReply::NotFound => None,
     })
 }
@@ -100,9 +103,10 @@ pub(crate) async fn delete(
     match write(router, command, deadline).await? {
         PolicyReply::Deleted { revision } => Ok(Some(copy_to_all::<Policies>(router, revision, deadline).await)),
         PolicyReply::NotFound => Ok(None),
-        PolicyReply::Stored { .. } | PolicyReply::LimitReached { .. } | PolicyReply::KeepsPeriods => {
-            Err(ServiceError::Unknown)
-        }
+        PolicyReply::Stored { .. }
+        | PolicyReply::LimitReached { .. }
+        | PolicyReply::KeepsPeriods
+        | PolicyReply::Changed => Err(ServiceError::Unknown),
     }
 }
 

@@ -15,6 +15,7 @@ mod pages;
 mod policies;
 mod policy_form;
 mod session;
+mod stale_form;
 
 use std::sync::Arc;
 

@@ -8,8 +8,12 @@ use axum::{
     response::{IntoResponse, Redirect, Response},
 };
 use maud::Markup;
-use onceward_api::{limits, now_ms, policies};
-use onceward_core::limits::{Policy, PolicyName, PolicySpec, bounds::SPEC_BYTES_MAX};
+use onceward_api::{limits, lost_counts, now_ms, policies};
+use onceward_core::{
+    format::Capability,
+    limits::{Policy, PolicyName, PolicySpec, bounds::SPEC_BYTES_MAX},
+    system::Condition,
+};
 use onceward_http::{
     audit,
     auth::Access::Unbound,
@@ -27,14 +31,16 @@ use super::{
     pages::{self, ErrorPage, policy::PolicyPage},
     policy_form,
     session::Session,
+    stale_form,
 };
 use crate::page::{
     self, Form,
     ui::{self, Tone},
 };
 
-/// The form of a policy has all keys that are exempt or denied, and a browser may send three bytes for each of theirs.
-const FORM_BYTES_MAX: usize = 4 * SPEC_BYTES_MAX;
+/// The form of a policy has all keys that are exempt or denied, as they were shown and as they are sent. A browser may
+/// send three bytes for each of theirs.
+const FORM_BYTES_MAX: usize = 8 * SPEC_BYTES_MAX;
 /// Assignments that a policy's page shows. The page *Customers* has all.
 const ASSIGNMENTS_SHOWN: usize = 10;
 
@@ -82,7 +88,7 @@ async fn store_new(console: &Console, name: &str, form: &Form, deadline: Instant
     if console.api.service.policy(name.clone(), deadline).await?.is_some() {
         return Err(Problem::new(Code::Conflict, "a policy with this name exists already"));
     }
-    policies::put(&console.api, name, spec, deadline).await.map(drop)
+    policies::put(&console.api, name, spec, condition(console, Condition::Absent), deadline).await.map(drop)
 }
 
 /// Checks a form as the API checks a body.
@@ -132,7 +138,8 @@ async fn render(
     };
     let (hour, meter, assignments) = tokio::join!(nodes::hour(console, policy.name.as_str()), meter, assignments);
     let may_change = session.may(Right::Policies);
-    let page = PolicyPage { policy, minutes: &hour.minutes, meter, assignments, form, shown, told, may_change };
+    let (minutes, original) = (&hour.minutes, &policy_form::of_policy(&as_json(policy)));
+    let page = PolicyPage { policy, minutes, meter, assignments, form, original, shown, told, may_change };
     session.page_in(pages::POLICIES, policy.name.as_str(), page.content())
 }
 
@@ -145,38 +152,61 @@ pub async fn change(
 ) -> Result<Response, ErrorPage> {
     session.check(Unbound(Right::Policies))?;
     let form = Form::read(request, FORM_BYTES_MAX).await?;
-    let before = policies::stored(&console.api, &name, deadline).await?;
-    let wanted = wanted(&before.name, &as_json(&before), &form);
-    // The audit log takes the outcome from this, because the form is shown again with the status 200.
-    let refused = wanted.as_ref().err().cloned().map(Extension);
-    let is_preview = form.one("try") == "true";
-    if is_preview {
-        audit::about("saved", "no");
-    }
-    let told = match wanted {
-        Err(problem) => ui::error(&problem),
-        Ok(wanted) if is_preview && before.spec.is_plain_rate() && wanted.is_plain_rate() => {
-            let (hour, now_ms) = (nodes::hour(&console, &name).await, now_ms());
-            pages::policy::estimate(hour.estimate(&before.spec, now_ms), hour.estimate(&wanted, now_ms))
+    let (policy, merged, told, refused) = loop {
+        let before = policies::stored(&console.api, &name, deadline).await?;
+        if let Some((merged, changes)) = stale_form::merge(&form, &policy_form::of_policy(&as_json(&before))) {
+            audit::about("saved", "no");
+            break (before, Some(merged), pages::policy::stale_warning(&changes), None);
         }
-        // The sample knows neither the plans of its keys, nor what they used before the hour, nor their leases.
-        Ok(_) if is_preview => ui::notice(Tone::Info, "Only rates without plans have a preview. Nothing is saved yet."),
-        Ok(wanted) => match dropped_plans(&console, &before, &wanted, deadline).await? {
-            Some(dropped) if dropped != form.one("drops") => {
-                audit::about("saved", "no");
-                pages::policy::drop_warning(&dropped)
-            }
-            _ => {
-                policies::put(&console.api, before.name, wanted, deadline).await?;
-                let back = pages::policy_path(&name, &[("key", form.one("key")), ("done", "changed")]);
-                // Without a fragment, the browser would keep the form's, and scroll past the confirmation.
-                return Ok(Redirect::to(&format!("{back}#main")).into_response());
-            }
-        },
+        let wanted = match wanted(&before.name, &as_json(&before), &form) {
+            Ok(wanted) => wanted,
+            // The audit log takes the outcome from this, because the form is shown again with the status 200.
+            Err(problem) => break (before, None, ui::error(&problem), Some(Extension(problem))),
+        };
+        if let Some(told) = instead_of_saving(&console, &before, &wanted, &form, deadline).await? {
+            audit::about("saved", "no");
+            break (before, None, told, None);
+        }
+        let unchanged = condition(&console, Condition::Revisions(vec![before.revision]));
+        match policies::put(&console.api, before.name, wanted, unchanged, deadline).await {
+            Err(problem) if problem.code == Code::PreconditionFailed => continue,
+            stored => stored?,
+        };
+        let back = pages::policy_path(&name, &[("key", form.one("key")), ("done", "changed")]);
+        // Without a fragment, the browser would keep the form's, and scroll past the confirmation.
+        return Ok(Redirect::to(&format!("{back}#main")).into_response());
     };
     let key = if session.may(Right::Limits) { form.one("key") } else { "" };
-    let shown = Shown { key: key.to_owned(), ..Shown::default() };
-    Ok((refused, render(&console, &session, &before, &form, &shown, Some(told), deadline).await).into_response())
+    let (shown, form) = (Shown { key: key.to_owned(), ..Shown::default() }, merged.as_ref().unwrap_or(&form));
+    Ok((refused, render(&console, &session, &policy, form, &shown, Some(told), deadline).await).into_response())
+}
+
+/// Until the upgrade is finished, a write can't have a condition.
+fn condition(console: &Console, condition: Condition) -> Option<Condition> {
+    console.api.service.format().has(Capability::ConditionalPolicies).then_some(condition)
+}
+
+/// Returns the preview that the form asks for, or a question if it would lose something.
+async fn instead_of_saving(
+    console: &Console,
+    before: &Policy,
+    wanted: &PolicySpec,
+    form: &Form,
+    deadline: Instant,
+) -> Result<Option<Markup>, Problem> {
+    if form.one("try") == "true" {
+        // The sample knows neither the plans of its keys, nor what they used before the hour, nor their leases.
+        if !(before.spec.is_plain_rate() && wanted.is_plain_rate()) {
+            return Ok(Some(ui::notice(Tone::Info, "Only rates without plans have a preview. Nothing is saved yet.")));
+        }
+        let (hour, now_ms) = (nodes::hour(console, before.name.as_str()).await, now_ms());
+        return Ok(Some(pages::policy::estimate(hour.estimate(&before.spec, now_ms), hour.estimate(wanted, now_ms))));
+    }
+    let plans = dropped_plans(console, before, wanted, deadline).await?;
+    let counts = lost_counts::of_edit(&before.spec, wanted).map(|(_, counts)| counts);
+    let all = Vec::from_iter([plans.as_deref(), counts.as_deref()].into_iter().flatten()).join("; ");
+    let is_confirmed = all.is_empty() || all == form.one("drops");
+    Ok((!is_confirmed).then(|| pages::policy::drop_warning(plans.as_deref(), counts.as_deref(), &all)))
 }
 
 /// Names the plans that an edit removes, if customers have them or may have them.

@@ -9,6 +9,10 @@ use serde_json::{Map, Value};
 
 use crate::page::Form;
 
+/// The form has these as the API shows them.
+pub const PLAIN_FIELDS: [&str; 9] =
+    ["algorithm", "rate", "limit", "default", "time_zone", "on_unavailable", "keep_periods", "notify_below", "overage"];
+
 fn text(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
@@ -29,13 +33,13 @@ fn burst(limit: &Value) -> String {
 }
 
 /// Writes one key on each line. A key that a line would change is written as a string of JSON.
-fn key_lines<'k>(keys: impl Iterator<Item = &'k str>) -> String {
+pub fn key_lines<'k>(keys: impl Iterator<Item = &'k str>) -> String {
     let is_plain = |key: &str| key.trim() == key && !key.starts_with('"') && !key.contains(char::is_control);
     let line = |key: &str| if is_plain(key) { key.to_owned() } else { Value::from(key).to_string() };
     keys.map(line).collect::<Vec<_>>().join("\n")
 }
 
-fn keys(lines: &str) -> Vec<String> {
+pub fn keys(lines: &str) -> Vec<String> {
     let lines = lines.lines().map(str::trim).filter(|line| !line.is_empty());
     lines.map(|line| serde_json::from_str(line).unwrap_or_else(|_| line.to_owned())).collect()
 }
@@ -45,18 +49,7 @@ fn keys(lines: &str) -> Vec<String> {
 pub fn of_policy(stored: &Value) -> Form {
     let list = |name: &str| stored[name].as_array().into_iter().flatten().map(text).collect::<Vec<_>>();
     let denied = stored["overrides"].as_object().into_iter().flatten().filter(|(_, value)| value.is_string());
-    let plain = [
-        "algorithm",
-        "rate",
-        "limit",
-        "default",
-        "time_zone",
-        "on_unavailable",
-        "keep_periods",
-        "notify_below",
-        "overage",
-    ];
-    let mut fields = plain.map(|name| (name, text(&stored[name]))).to_vec();
+    let mut fields = PLAIN_FIELDS.map(|name| (name, text(&stored[name]))).to_vec();
     fields.retain(|(name, value)| *name != "rate" || value != NO_RATE);
     fields.extend([
         ("burst", burst(stored)),

@@ -7,11 +7,14 @@ use onceward_http::{
 };
 use url::form_urlencoded;
 
-/// Enough for a hundred event types with the longest names.
-const FORM_BYTES_MAX: usize = 64 << 10;
+/// Enough for a hundred event types with the longest names, as they were shown and as they are sent.
+const FORM_BYTES_MAX: usize = 128 << 10;
 
 /// The value of this field is another field with its value, written as a query.
 pub(super) const ENCODED: &str = "encoded";
+
+/// This hidden field has the others as they were first shown, so that a save can tell what the person has changed.
+pub(super) const ORIGINAL: &str = "original";
 
 /// The fields of a form. A field may have several values.
 #[derive(Debug, Default)]
@@ -35,6 +38,11 @@ impl Form {
             false => vec![(name, value)],
         };
         Ok(Form(fields(&body).into_iter().flat_map(decoded).collect()))
+    }
+
+    /// Returns the form as it was first shown. A page of an older node doesn't say.
+    pub fn original(&self) -> Option<Form> {
+        serde_json::from_str(self.one(ORIGINAL)).ok().map(Form)
     }
 
     pub fn all<'f>(&'f self, name: &str) -> impl Iterator<Item = &'f str> {

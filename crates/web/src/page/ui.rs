@@ -4,7 +4,7 @@ use maud::{Markup, Render, html};
 use onceward_http::problem::Problem;
 
 use super::{
-    form::{ENCODED, query},
+    form::{ENCODED, Form, ORIGINAL, query},
     icon::{self, Icon},
     text::sentence,
 };
@@ -130,6 +130,11 @@ pub fn hidden_exactly(name: &str, value: &str) -> Markup {
         true => hidden(ENCODED, &query(&[(name, value)])),
         false => hidden(name, value),
     }
+}
+
+/// The hidden field for [`Form::original`].
+pub fn original(form: &Form) -> Markup {
+    hidden(ORIGINAL, &serde_json::json!(form.0).to_string())
 }
 
 /// A button that opens a form above the page. It is a popover, which needs no script.

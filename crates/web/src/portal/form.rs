@@ -1,10 +1,13 @@
 //! The forms of the portal.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::{
+    collections::BTreeSet,
+    time::{SystemTime, UNIX_EPOCH},
+};
 
 use onceward_api::webhooks::endpoint;
-use onceward_core::webhooks::{EndpointView, Name};
-use serde_json::json;
+use onceward_core::webhooks::EndpointView;
+use serde_json::{Map, Value, json};
 
 use crate::page::Form;
 
@@ -31,22 +34,26 @@ impl Form {
         self.one("polling") == "true"
     }
 
-    pub fn has_type(&self, name: &Name) -> bool {
-        self.all("eventTypes").any(|chosen| chosen == name.as_str())
+    pub fn has_type(&self, name: &str) -> bool {
+        self.all("eventTypes").any(|chosen| chosen == name)
     }
 
-    /// The endpoint that the form describes, as the API takes it. Without a chosen event type, it gets all.
+    /// The endpoint that the form describes, as the API takes it. It lacks the fields that are still as they were shown.
     pub fn endpoint(&self) -> Vec<u8> {
-        let types: Vec<&str> = self.all("eventTypes").collect();
-        let types = Some(types).filter(|types| !types.is_empty());
-        let mut body = json!({ "description": self.one("description").trim(), "eventTypes": types });
-        if !self.polls() {
-            body["url"] = self.one("url").trim().into();
-        }
-        if !self.one("ordering").is_empty() {
-            body["ordering"] = self.one("ordering").into();
-        }
-        body.to_string().into_bytes()
+        let (mut fields, original) = (self.fields(), self.original().map(|it| it.fields()).unwrap_or_default());
+        fields.retain(|name, value| original.get(name) != Some(value));
+        Value::from(fields).to_string().into_bytes()
+    }
+
+    /// Without a chosen event type, the endpoint gets all.
+    fn fields(&self) -> Map<String, Value> {
+        let types = Some(BTreeSet::from_iter(self.all("eventTypes"))).filter(|types| !types.is_empty());
+        // Browsers drop the line ends in an input, and replace NUL.
+        let text = |name: &str| json!(self.one(name).replace(['\r', '\n'], "").replace('\0', "\u{FFFD}").trim());
+        let mut fields = vec![("description", text("description")), ("eventTypes", json!(types))];
+        fields.extend((!self.polls()).then(|| ("url", text("url"))));
+        fields.extend((!self.one("ordering").is_empty()).then(|| ("ordering", text("ordering"))));
+        fields.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
     }
 
     /// `hours` ago, in display time.

@@ -113,7 +113,7 @@ async fn new_endpoint(
     uri: Uri,
     Deadline(deadline): Deadline,
 ) -> Result<Response, ErrorPage> {
-    form_page(&app, &session, "Add endpoint", &uri, &Form::default(), None, deadline).await
+    form_page(&app, &session, &uri, (&Form::default(), None), None, deadline).await
 }
 
 async fn create_endpoint(
@@ -129,7 +129,7 @@ async fn create_endpoint(
     };
     match made {
         Ok((endpoint, _)) => Ok(Redirect::to(&pages::endpoint_path(endpoint.id, "?done=created")).into_response()),
-        Err(problem) => form_page(&app, &session, "Add endpoint", &uri, &form, Some(&problem), deadline).await,
+        Err(problem) => form_page(&app, &session, &uri, (&form, None), Some(&problem), deadline).await,
     }
 }
 
@@ -137,14 +137,14 @@ async fn create_endpoint(
 async fn form_page(
     app: &App,
     session: &Session,
-    title: &str,
     uri: &Uri,
-    form: &Form,
+    (form, original): (&Form, Option<&Form>),
     problem: Option<&Problem>,
     deadline: Instant,
 ) -> Result<Response, ErrorPage> {
     let types = catalogue(app, session, deadline).await?;
-    let form = endpoint_form::content(title, &session.own(uri.path()), form, &types, problem);
+    let title = endpoint_form::title(original);
+    let form = endpoint_form::content(&session.own(uri.path()), (form, original), &types, problem);
     Ok((problem.map_or(StatusCode::OK, |problem| problem.status), page(Some(session), title, form)).into_response())
 }
 
@@ -169,8 +169,8 @@ async fn edit_page(
     PathSegments(endpoint): PathSegments<String>,
     Deadline(deadline): Deadline,
 ) -> Result<Response, ErrorPage> {
-    let found = one_endpoint(&app, &session, &endpoint, deadline).await?;
-    form_page(&app, &session, "Edit endpoint", &uri, &Form::of(&found), None, deadline).await
+    let form = Form::of(&one_endpoint(&app, &session, &endpoint, deadline).await?);
+    form_page(&app, &session, &uri, (&form, Some(&form)), None, deadline).await
 }
 
 async fn edit(
@@ -181,14 +181,19 @@ async fn edit(
     Deadline(deadline): Deadline,
     form: Form,
 ) -> Result<Response, ErrorPage> {
-    let endpoint = named(&endpoint)?;
     let changed = match endpoint::parse_patch(&form.endpoint()) {
-        Ok(patch) => endpoint::patch(&app, Owner(session.owner()), endpoint, patch, deadline).await,
+        Ok(patch) => endpoint::patch(&app, Owner(session.owner()), named(&endpoint)?, patch, deadline).await,
         Err(problem) => Err(problem),
     };
     match changed {
         Ok((endpoint, _)) => Ok(Redirect::to(&pages::endpoint_path(endpoint.id, "?done=changed")).into_response()),
-        Err(problem) => form_page(&app, &session, "Edit endpoint", &uri, &form, Some(&problem), deadline).await,
+        Err(problem) => {
+            let original = match form.original() {
+                Some(original) => original,
+                None => Form::of(&one_endpoint(&app, &session, &endpoint, deadline).await?),
+            };
+            form_page(&app, &session, &uri, (&form, Some(&original)), Some(&problem), deadline).await
+        }
     }
 }
 

@@ -5,6 +5,7 @@
 
 mod ahead;
 mod billing;
+mod edits;
 mod formats;
 mod histories;
 mod inboxes;

@@ -133,6 +133,11 @@ fn system_command() -> impl Strategy<Value = SystemCommand> {
     });
     prop_oneof![
         (name(), spec()).prop_map(|(name, spec)| SystemCommand::PutPolicy { name, spec }),
+        (name(), spec(), vec(number(), 0..3)).prop_map(|(name, spec, revisions)| SystemCommand::PutPolicyIf {
+            name,
+            spec,
+            condition: onceward_core::system::Condition::Revisions(revisions),
+        }),
         name().prop_map(|name| SystemCommand::DeletePolicy { name }),
         (0..3, 0..3).prop_map(|(gate, host)| crate::gates::put(&format!("g{gate}"), &format!("h{host}"))),
         name().prop_map(|name| SystemCommand::DeleteGate { name }),

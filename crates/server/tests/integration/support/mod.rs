@@ -210,7 +210,13 @@ impl LimitCalls for Fake {
         self.call(format!("{command:?}"), deadline, |_| Err(ServiceError::Unknown))
     }
 
-    fn put_policy(&self, name: PolicyName, spec: PolicySpec, deadline: Instant) -> Served<'_, PolicyWrite> {
+    fn put_policy(
+        &self,
+        name: PolicyName,
+        spec: PolicySpec,
+        _: Option<onceward_core::system::Condition>,
+        deadline: Instant,
+    ) -> Served<'_, PolicyWrite> {
         self.call(format!("put {name}"), deadline, |script| {
             script.policies.clone()?;
             Ok(match script.limit_reached {

@@ -159,7 +159,7 @@ impl CustomerPage<'_> {
                 div.field {
                     label for="anchor" { "Billing anchor" }
                     input #anchor name="anchor" type="date" aria-describedby="anchor-hint";
-                    p.hint #anchor-hint { "Optional. The periods of calendar quotas begin on this day." }
+                    p.hint #anchor-hint { "Optional. The periods of the chosen calendar quotas begin on this day." }
                 }
             }
         })

@@ -11,7 +11,7 @@ use crate::{
     console::Shown,
     page::{
         Form, icon,
-        text::{count, number, percent},
+        text::{count, number, percent, sentence},
         ui::{self, Tone},
         usage::{Meter, kind, limit_text, plan_text},
     },
@@ -19,6 +19,8 @@ use crate::{
 
 /// Overrides on one page. A policy may have a thousand.
 const OVERRIDES_SHOWN: usize = 50;
+/// The changes of somebody else that a stale form lists.
+const CHANGES_SHOWN: usize = 10;
 
 pub struct PolicyPage<'p> {
     pub policy: &'p Policy,
@@ -29,6 +31,8 @@ pub struct PolicyPage<'p> {
     /// The first assignments of a policy with plans.
     pub assignments: Option<Result<PageBody, Problem>>,
     pub form: &'p Form,
+    /// The form of the policy as it is stored.
+    pub original: &'p Form,
     pub shown: &'p Shown,
     /// What the form would have done, or why it can't be saved.
     pub told: Option<Markup>,
@@ -133,6 +137,7 @@ impl PolicyPage<'_> {
             @if let Some(told) = &self.told { (told) }
             form.policy #policy-form method="post" action={ (policy_path(name, &[])) "#settings" } {
                 (ui::hidden_exactly("key", &self.shown.key))
+                (ui::original(self.original))
                 (policy_form::fields(self.form, false))
                 div.buttons {
                     @if self.policy.spec.is_plain_rate() { button name="try" value="true" { "Preview on the last hour" } }
@@ -198,14 +203,31 @@ pub fn estimate(present: Estimate, wanted: Estimate) -> Markup {
     }
 }
 
-/// Asks before plans are removed that customers have.
-pub fn drop_warning(plans: &str) -> Markup {
+/// Asks before an edit removes plans that customers have, or loses counts. The button sends `confirmation`.
+pub fn drop_warning(plans: Option<&str>, counts: Option<&str>, confirmation: &str) -> Markup {
     ui::notice(
-        ui::Tone::Warning,
+        Tone::Warning,
         html! {
-            "Nothing is saved yet. This removes or renames " strong { (plans) } ", and its customers would get the default limit. "
-            "To keep them, add the new plan, assign it, and remove the old one afterwards. "
-            button.small form="policy-form" name="drops" value=(plans) { "Save anyway" }
+            "Nothing is saved yet. "
+            @if let Some(plans) = plans {
+                "This removes or renames " strong { (plans) } ", and its customers would get the default limit. "
+                "To keep them, add the new plan, assign it, and remove the old one afterwards. "
+            }
+            @if let Some(counts) = counts { "This loses " strong { (counts) } ". " }
+            button.small form="policy-form" name="drops" value=(confirmation) { "Save anyway" }
         },
     )
+}
+
+/// Says what somebody else has saved since the form was shown.
+pub fn stale_warning(changes: &[String]) -> Markup {
+    let text = html! {
+        p { "Nothing is saved yet, because somebody else has changed this policy:" }
+        ul {
+            @for change in changes.iter().take(CHANGES_SHOWN) { li { (sentence(change)) } }
+            @if changes.len() > CHANGES_SHOWN { li { "There are " (changes.len() - CHANGES_SHOWN) " more." } }
+        }
+        p { "The form now has your changes on top of these. Check it, and save again." }
+    };
+    html! { div role="alert" { (ui::notice(Tone::Warning, text)) } }
 }

@@ -1,5 +1,7 @@
 //! The form for a new endpoint, or for changes to one.
 
+use std::collections::BTreeSet;
+
 use maud::{Markup, html};
 use onceward_core::webhooks::EventTypeView;
 use onceward_http::problem::Problem;
@@ -13,8 +15,13 @@ const ORDERINGS: [(&str, &str); 3] = [
     ("fifo_by_key", "FIFO for each ordering key"),
 ];
 
-/// `problem` says why the form was not accepted.
-pub fn content(title: &str, action: &str, form: &Form, types: &[EventTypeView], problem: Option<&Problem>) -> Markup {
+/// `problem` says why the form was not accepted. A form without an `original` is for a new endpoint.
+pub fn content(
+    action: &str,
+    (form, original): (&Form, Option<&Form>),
+    types: &[EventTypeView],
+    problem: Option<&Problem>,
+) -> Markup {
     let wrong = |field: &str| {
         let errors = problem.into_iter().flat_map(|problem| &problem.errors);
         let of_field: Vec<&str> =
@@ -22,11 +29,16 @@ pub fn content(title: &str, action: &str, form: &Form, types: &[EventTypeView], 
         Some(of_field.join("; ")).filter(|text| !text.is_empty())
     };
     let in_fields = ["url", "description", "eventTypes"].iter().any(|field| wrong(field).is_some());
+    let mut unlisted = BTreeSet::from_iter(original.into_iter().chain([form]).flat_map(|it| it.all("eventTypes")));
+    unlisted.retain(|name| types.iter().all(|listed| listed.name.as_str() != *name));
+    let choices = types.iter().map(|it| (it.name.as_str(), it.spec.description.as_str()));
+    let choices = choices.chain(unlisted.into_iter().map(|name| (name, "It is not in the list of event types.")));
     html! {
         (ui::back("/portal", "Endpoints"))
-        (ui::heading(title, "", ""))
+        (ui::heading(title(original), "", ""))
         @if let Some(problem) = problem.filter(|_| !in_fields) { (ui::error(problem)) }
         form.card.narrow method="post" action=(action) {
+            @if let Some(original) = original { (ui::original(original)) }
             @if form.polls() {
                 (ui::hidden("polling", "true"))
             } @else {
@@ -37,11 +49,11 @@ pub fn content(title: &str, action: &str, form: &Form, types: &[EventTypeView], 
                 legend { "Event types" }
                 @if let Some(wrong) = wrong("eventTypes") { p.wrong { "It " (wrong) } }
                 div.checks {
-                    @for event_type in types {
+                    @for (name, description) in choices {
                         label {
-                            input type="checkbox" name="eventTypes" value=(event_type.name.as_str())
-                                checked[form.has_type(&event_type.name)] aria-describedby="types-hint";
-                            span { span.mono { (event_type.name.as_str()) } " " span.quiet { (event_type.spec.description) } }
+                            input type="checkbox" name="eventTypes" value=(name)
+                                checked[form.has_type(name)] aria-describedby="types-hint";
+                            span { span.mono { (name) } " " span.quiet { (description) } }
                         }
                     }
                 }
@@ -61,6 +73,10 @@ pub fn content(title: &str, action: &str, form: &Form, types: &[EventTypeView], 
             div.buttons { a.button href="/portal" { "Cancel" } button.primary { "Save" } }
         }
     }
+}
+
+pub fn title(original: Option<&Form>) -> &'static str {
+    if original.is_some() { "Edit endpoint" } else { "Add endpoint" }
 }
 
 fn field(name: &str, label: &str, hint: &str, value: &str, wrong: Option<String>) -> Markup {

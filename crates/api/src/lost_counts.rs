@@ -1,0 +1,26 @@
+//! Says what an edit or a deletion of a policy loses, so that a person can be asked first.
+
+use onceward_core::limits::{PolicyKind, PolicySpec};
+
+/// Returns the field whose edit loses counts, and what is lost.
+pub fn of_edit(before: &PolicySpec, after: &PolicySpec) -> Option<(&'static str, String)> {
+    let counter = |spec: &PolicySpec| (spec.kind.calendar().is_some(), spec.kind == PolicyKind::Slots);
+    match after.keep_periods() {
+        _ if counter(before) != counter(after) => Some(("algorithm", all(before))),
+        kept if kept < before.keep_periods() => {
+            Some(("keep_periods", format!("the closed periods of each key but {kept}")))
+        }
+        _ => None,
+    }
+}
+
+pub fn all(spec: &PolicySpec) -> String {
+    match (&spec.kind, spec.keep_periods()) {
+        (PolicyKind::TokenBucket | PolicyKind::SlidingWindow, _) => "what each key has used of its rate".to_owned(),
+        (PolicyKind::Slots, _) => "the slots that keys hold".to_owned(),
+        (PolicyKind::Quota(_), 0) => "each key's credits and its count in this period".to_owned(),
+        (PolicyKind::Quota(_), kept) => {
+            format!("each key's credits, its count in this period and its closed periods (up to {kept})")
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! Conditional writes of policies (RFC 9110, 13.1). A policy's `ETag` is its revision in quotes.
+
+use axum::{
+    extract::FromRequestParts,
+    http::{
+        HeaderName, HeaderValue,
+        header::{ETAG, IF_MATCH, IF_NONE_MATCH},
+        request::Parts,
+    },
+    response::AppendHeaders,
+};
+use onceward_core::{format::Capability, system::Condition};
+use onceward_http::{
+    json::shown,
+    problem::{Code, Problem, RequestPart},
+};
+
+use crate::{App, capabilities::check_format};
+
+const TAGS_MAX: usize = 16;
+
+/// What `If-Match` or `If-None-Match` asks for.
+pub struct Precondition(pub Option<Condition>);
+
+impl FromRequestParts<App> for Precondition {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, app: &App) -> Result<Precondition, Problem> {
+        let joined = |name: HeaderName| {
+            let values = parts.headers.get_all(name).iter().map(|it| String::from_utf8_lossy(it.as_bytes()));
+            values.map(String::from).reduce(|all, value| format!("{all},{value}"))
+        };
+        let condition = parse(joined(IF_MATCH).as_deref(), joined(IF_NONE_MATCH).as_deref())
+            .map_err(|why| Problem::invalid(why).in_place(RequestPart::Header))?;
+        if condition.is_some() {
+            check_format(app, "If-Match or If-None-Match", Capability::ConditionalPolicies.format())?;
+        }
+        Ok(Precondition(condition))
+    }
+}
+
+fn parse(if_match: Option<&str>, if_none_match: Option<&str>) -> Result<Option<Condition>, String> {
+    // A proxy that compresses a response makes its tag weak, and a shell may drop the quotes.
+    let revision = |tag: &str| tag.trim().trim_start_matches("W/").trim_matches('"').parse().ok();
+    match (if_match, if_none_match) {
+        (None, None) => Ok(None),
+        (None, Some("*")) => Ok(Some(Condition::Absent)),
+        (_, Some(_)) => Err("If-None-Match must be *, and can't be sent with If-Match".to_owned()),
+        (Some("*"), None) => Ok(Some(Condition::Present)),
+        (Some(tags), None) => match tags.split(',').map(revision).collect::<Option<Vec<u64>>>() {
+            Some(revisions) if revisions.len() <= TAGS_MAX => Ok(Some(Condition::Revisions(revisions))),
+            _ => Err(format!("If-Match must be * or up to {TAGS_MAX} ETags like \"7\", not {}", shown(tags))),
+        },
+    }
+}
+
+/// Returns the `ETag`. There is none while the cluster's format has no conditional writes.
+pub(crate) fn etag(app: &App, revision: u64) -> AppendHeaders<Option<(HeaderName, HeaderValue)>> {
+    let tag = HeaderValue::try_from(format!("\"{revision}\"")).ok();
+    AppendHeaders(tag.filter(|_| app.service.format().has(Capability::ConditionalPolicies)).map(|tag| (ETAG, tag)))
+}
+
+pub(crate) fn failed() -> Problem {
+    Problem::new(
+        Code::PreconditionFailed,
+        "somebody else has changed, created or deleted the policy, so nothing was done; read it again",
+    )
+}
+
+#[test]
+fn tags_are_read_as_proxies_and_shells_leave_them() {
+    for tags in [r#""7""#, r#"W/"7""#, "7", r#" "7" "#] {
+        assert_eq!(parse(Some(tags), None), Ok(Some(Condition::Revisions(vec![7]))), "{tags}");
+    }
+    assert_eq!(parse(Some(r#""7", "8""#), None), Ok(Some(Condition::Revisions(vec![7, 8]))));
+    for (if_match, if_none_match) in [(Some(""), None), (Some("a"), None), (None, Some("7")), (Some("7"), Some("*"))] {
+        assert!(parse(if_match, if_none_match).is_err(), "{if_match:?} {if_none_match:?}");
+    }
+}

@@ -1,0 +1,103 @@
+//! `onceward policy set`: reads a policy, changes it, and writes it back unless somebody else was faster.
+
+use std::{process::ExitCode, time::Duration};
+
+use clap::Args;
+use hyper::{
+    Method,
+    header::{IF_MATCH, IF_NONE_MATCH},
+};
+use serde_json::{Map, Value};
+use tokio::time::sleep;
+
+use super::{change::Change, shown::described};
+use crate::{
+    EXIT_NO,
+    client::{ApiRequest, ApiResponse, Client},
+    escape::argument,
+    failure::Failure,
+    input::is_confirmed,
+    output::{Format, note},
+    target::Target,
+};
+
+/// Each try that fails means that another write has succeeded, so this many commands can run at once.
+const TRIES_MAX: u32 = 200;
+/// The longest pause between two tries. It is random, so that commands which have collided don't meet again.
+const PAUSE_MS_MAX: u32 = 500;
+
+#[derive(Args)]
+pub struct SetArgs {
+    name: String,
+    #[command(flatten)]
+    change: Change,
+    #[command(flatten)]
+    format: Format,
+    #[command(flatten)]
+    target: Target,
+}
+
+pub async fn run(SetArgs { name, change, format, target }: SetArgs) -> Result<ExitCode, Failure> {
+    let (client, path) = (target.client()?, ["v1", "policies", name.as_str()]);
+    let (mut tries, mut confirmed) = (0, None);
+    let answer = loop {
+        let stored = client.ask(&ApiRequest::get(&path)).await?;
+        let (before, etag) = match stored.status {
+            404 => (Map::new(), None),
+            _ => stored.succeeded().and_then(|stored| Ok((stored.parse()?, stored.etag)))?,
+        };
+        if before.is_empty() && !change.has_limit() {
+            let example = format!("onceward policy set {} 10/min --burst 20", argument(&name));
+            return Err(Failure::new(format!("the policy {name} is new and needs a rate")).with_advice(example));
+        }
+        let mut after = before.clone();
+        change.clone().apply(&mut after);
+        if let Some(lost) = lost_counts(&before, &after).filter(|lost| confirmed.as_ref() != Some(lost)) {
+            if !is_confirmed(&format!("This loses {lost}. Type yes to go on:")) {
+                note("Nothing was changed.");
+                return Ok(ExitCode::from(EXIT_NO));
+            }
+            confirmed = Some(lost);
+        }
+        let answer = write(&client, &path, after, etag, before.is_empty()).await?;
+        tries += 1;
+        if answer.status != 412 || tries == TRIES_MAX {
+            break answer.succeeded()?;
+        }
+        let pause_ms = getrandom::u32().unwrap_or_default() % (20 * tries).min(PAUSE_MS_MAX);
+        sleep(Duration::from_millis(pause_ms.into())).await;
+    };
+    format.print(&answer, &described(&answer)?)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Until its upgrade is finished, a cluster sends no `ETag`, and refuses conditions with 409.
+async fn write(
+    client: &Client,
+    path: &[&str],
+    policy: Map<String, Value>,
+    etag: Option<String>,
+    is_new: bool,
+) -> Result<ApiResponse, Failure> {
+    let condition = if is_new { Some((IF_NONE_MATCH, "*".to_owned())) } else { etag.map(|etag| (IF_MATCH, etag)) };
+    let put = ApiRequest::new(Method::PUT, path, Some(policy.into())).only_if(condition);
+    match client.ask(&put).await? {
+        answer if is_new && answer.status == 409 => client.ask(&put.only_if(None)).await,
+        answer => Ok(answer),
+    }
+}
+
+/// Says which counts an edit loses. The two kinds of rates keep each other's.
+fn lost_counts(before: &Map<String, Value>, after: &Map<String, Value>) -> Option<String> {
+    let counts = |policy: &Map<String, Value>| match policy.get("algorithm")?.as_str()? {
+        "calendar" => Some("each key's credits and its count in this period"),
+        "concurrency" => Some("the slots that keys hold"),
+        _ => Some("what each key has used of its rate"),
+    };
+    let kept = |policy: &Map<String, Value>| policy.get("keep_periods").and_then(Value::as_u64).unwrap_or(0);
+    match counts(before).filter(|_| counts(before) != counts(after)) {
+        // The cluster refuses another algorithm for a policy that keeps periods.
+        Some(all) => (kept(before) == 0).then(|| all.to_owned()),
+        None => (kept(after) < kept(before)).then(|| format!("the closed periods of each key but {}", kept(after))),
+    }
+}

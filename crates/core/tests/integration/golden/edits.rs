@@ -1,0 +1,58 @@
+//! What format 7 adds for edits: writes of policies with a condition, and gates whose owners say how requests are read.
+
+use onceward_core::{
+    command::{Command, Reply},
+    format::Format,
+    gates::KeyTemplate,
+    limits::PolicyName,
+    system::{Condition, PolicyReply, SystemCommand, SystemReply},
+};
+
+use super::{assert_golden, bytes_of};
+use crate::kit::{Shard, as_others_read_it, token_bucket};
+
+#[test]
+fn format_7_writes_a_policy_only_if_it_is_as_expected() {
+    let put = |burst, condition| {
+        let (name, spec) = (PolicyName::parse("api").unwrap(), token_bucket("1/s", burst));
+        Command::from(SystemCommand::PutPolicyIf { name, spec, condition })
+    };
+    let (mut shard, mut lines) = (Shard::system(), Vec::new());
+    for (burst, condition, revision) in [
+        (1, Condition::Present, None),
+        (1, Condition::Revisions(vec![0]), None),
+        (1, Condition::Absent, Some(1)),
+        (2, Condition::Absent, None),
+        (2, Condition::Revisions(vec![5, 1]), Some(2)),
+        // This is a retry.
+        (2, Condition::Revisions(vec![1]), Some(2)),
+        (3, Condition::Revisions(vec![1]), None),
+        (3, Condition::Present, Some(3)),
+    ] {
+        let command = put(burst, condition);
+        assert_eq!(command.needs(), Format::SEVEN);
+        let reply = shard.apply(command.clone());
+        match &reply {
+            Reply::System(SystemReply::Policy(PolicyReply::Stored { policy, .. })) => {
+                assert_eq!((Some(policy.revision), policy.spec.burst), (revision, burst));
+            }
+            other => assert_eq!((other, revision), (&Reply::System(SystemReply::Policy(PolicyReply::Changed)), None)),
+        }
+        lines.extend([("Command".to_owned(), bytes_of(&command)), ("Reply".to_owned(), bytes_of(&reply))]);
+    }
+    assert_golden("format-7/policies.hex", &lines);
+}
+
+#[test]
+fn format_7_lets_a_gate_say_how_requests_are_read() {
+    let SystemCommand::PutGate { spec, .. } = crate::gates::put("shop", "example.com") else { panic!() };
+    let (mut literal, mut for_rails) = (spec.clone(), spec);
+    literal.options.never_guesses = true;
+    for_rails.routes[0].limits[0].key = KeyTemplate::parse("{path.id|stem}").unwrap();
+    let lines = [literal, for_rails].map(as_others_read_it).map(|spec| {
+        let (feature, format) = spec.needs().unwrap();
+        assert_eq!(format, Format::SEVEN);
+        (feature.replace(' ', "-"), bytes_of(&spec))
+    });
+    assert_golden("format-7/gates.hex", &lines);
+}

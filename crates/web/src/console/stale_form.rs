@@ -1,0 +1,121 @@
+//! Merges a policy's form with what somebody else has saved since it was shown.
+
+use std::collections::BTreeSet;
+
+use super::policy_form::{PLAIN_FIELDS, key_lines, keys, plans};
+use crate::page::Form;
+
+const PLAN: [&str; 4] = ["plan_name", "plan_limit", "plan_burst", "plan_overage"];
+const LISTS: [&str; 2] = ["exempt", "deny"];
+
+/// What can be changed by itself: a field, a key in one of the [`LISTS`], or a plan.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Setting {
+    Field(&'static str, String),
+    Key(&'static str, String),
+    Plan([String; 4]),
+}
+
+impl Setting {
+    fn is_version_of(&self, other: &Setting) -> bool {
+        match (self, other) {
+            (Setting::Field(own, _), Setting::Field(other, _)) => own == other,
+            (Setting::Plan([own, ..]), Setting::Plan([other, ..])) => own == other,
+            _ => self == other,
+        }
+    }
+
+    /// Says that it is new, or else that it is gone.
+    fn describe(&self, is_new: bool) -> String {
+        match (self, if is_new { "now" } else { "no longer" }) {
+            (Setting::Field(name, value), _) if is_new => format!("{name} is now {value}"),
+            (Setting::Field(name, _), _) => format!("{name} now has its default"),
+            (Setting::Key("deny", key), when) => format!("the key {key:?} is {when} denied"),
+            (Setting::Key(_, key), when) => format!("the key {key:?} is {when} exempt"),
+            (Setting::Plan([name, limit, burst, overage]), _) if is_new => {
+                let more = [("burst", burst), ("overage", overage)].into_iter().filter(|(_, value)| !value.is_empty());
+                more.fold(format!("the plan {name} is now {limit}"), |text, (name, value)| {
+                    format!("{text} with the {name} {value}")
+                })
+            }
+            (Setting::Plan([name, ..]), _) => format!("the plan {name} is gone"),
+        }
+    }
+}
+
+/// Returns the settings that are not empty.
+fn settings(form: &Form) -> Vec<Setting> {
+    let names = PLAIN_FIELDS.into_iter().chain(["burst", "notify_at"]).filter(|name| !form.one(name).trim().is_empty());
+    let fields = names.map(|name| Setting::Field(name, form.one(name).trim().to_owned()));
+    let listed =
+        LISTS.into_iter().flat_map(|list| keys(form.one(list)).into_iter().map(move |key| Setting::Key(list, key)));
+    fields.chain(listed).chain(plans(form).map(|row| Setting::Plan(row.map(str::to_owned)))).collect()
+}
+
+/// Returns those of `all` that `others` lacks.
+fn without<'s>(all: &'s [Setting], others: &[Setting]) -> Vec<&'s Setting> {
+    let others = BTreeSet::from_iter(others);
+    all.iter().filter(|setting| !others.contains(setting)).collect()
+}
+
+/// Returns the `stored` form with the changes that were `typed`, and a phrase for each of the other changes. It is
+/// `None` if there are no others.
+pub fn merge(typed: &Form, stored: &Form) -> Option<(Form, Vec<String>)> {
+    let original = typed.original()?;
+    let [original, mine, theirs] = [&original, typed, stored].map(settings);
+    let (added, removed) = (without(&theirs, &original), without(&original, &theirs));
+    if added.is_empty() && removed.is_empty() {
+        return None;
+    }
+    let gone = removed.into_iter().filter(|setting| !added.iter().any(|it| it.is_version_of(setting)));
+    let changes = added.iter().map(|it| it.describe(true)).chain(gone.map(|it| it.describe(false))).collect();
+
+    let (added, removed) = (without(&mine, &original), without(&original, &mine));
+    let kept = theirs.iter().filter(|setting| !added.iter().chain(&removed).any(|it| it.is_version_of(setting)));
+    let merged = Vec::from_iter(kept.chain(added.iter().copied()));
+    let mut fields = Vec::new();
+    for setting in &merged {
+        match setting {
+            Setting::Field(name, value) => fields.push(((*name).to_owned(), value.clone())),
+            Setting::Plan(row) => fields.extend(PLAN.map(str::to_owned).into_iter().zip(row.clone())),
+            Setting::Key(..) => {}
+        }
+    }
+    for list in LISTS {
+        let listed = merged.iter().filter_map(|setting| match setting {
+            Setting::Key(own, key) if *own == list => Some(key.as_str()),
+            _ => None,
+        });
+        fields.push((list.to_owned(), key_lines(listed)));
+    }
+    Some((Form(fields), changes))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::console::policy_form::{changed, of_policy};
+
+    fn policy(rate: &str, denied: &[&str], plans: &[(&str, &str)]) -> Value {
+        let overrides = Value::from_iter(denied.iter().map(|key| (*key, "deny")));
+        let plans = Value::from_iter(plans.iter().map(|(name, rate)| (*name, json!({ "rate": rate }))));
+        json!({ "algorithm": "sliding_window", "rate": rate, "exempt": [], "overrides": overrides, "plans": plans })
+    }
+
+    #[test]
+    fn both_edits_are_kept_and_the_typed_one_wins() {
+        let original = policy("5/s", &["a", "b"], &[("free", "1/s"), ("pro", "9/s")]);
+        let stored = policy("6/s", &["b", "c"], &[("free", "2/s"), ("new", "3/s")]);
+        let mut typed = of_policy(&policy("7/s", &["a", "d"], &[("free", "1/s"), ("pro", "9/s")]));
+        typed.0.push(("original".to_owned(), json!(of_policy(&original).0).to_string()));
+        assert!(merge(&typed, &of_policy(&original)).is_none());
+
+        let (merged, changes) = merge(&typed, &of_policy(&stored)).unwrap();
+        assert_eq!(changed(&stored, &merged).unwrap(), policy("7/s", &["c", "d"], &[("free", "2/s"), ("new", "3/s")]));
+        let expected = "rate is now 6/s; the key \"c\" is now denied; the plan free is now 2/s; the plan new is now 3/s; \
+                        the key \"a\" is no longer denied; the plan pro is gone";
+        assert_eq!(changes.join("; "), expected);
+    }
+}
