@@ -69,22 +69,36 @@ async function aStaleFormKeepsBothEdits() {
   const path = "/v1/policies/bucket";
   await page.goto(`${urls[1]}/console/policy/bucket`);
   await field("Burst").fill("20");
+  await field("Limit of plan 2").fill("4/s");
   await field("Denied keys").fill(`${await field("Denied keys").inputValue()}\nbob`);
   const before = await read(path);
   const theirs = { ...policies.bucket, rate: "6/s", overrides: { ...before.overrides, mallory: "deny" } };
+  theirs.plans = { ...before.plans, pro: { rate: "2/s", burst: 30 } };
   await done("PUT", path, theirs);
   await unchangedBy(path, () => save('The key "mallory" is now denied'));
-  await shown("Rate is now 6/s");
+  await shown("rate is now 6/s");
   await picture("stale-form");
   await save("The policy is saved");
   const overrides = { ...theirs.overrides, bob: "deny" };
-  assert.deepEqual({ ...(await read(path)), revision: 0 }, { ...before, rate: "6/s", burst: 20, overrides, revision: 0 });
+  const plans = { ...before.plans, pro: { rate: "4/s", burst: 30 } };
+  assert.deepEqual({ ...(await read(path)), revision: 0 }, { ...before, rate: "6/s", burst: 20, overrides, plans, revision: 0 });
+}
+
+async function aFormThatTheBrowserGoesBackToUnblocksNobody() {
+  const path = "/v1/policies/window";
+  await page.goto(`${urls[1]}/console/policy/window`);
+  await field("Denied keys").fill("ann");
+  await save("The policy is saved");
+  await done("PUT", path, { ...policies.window, overrides: { ann: "deny", bob: "deny" } });
+  await page.goBack();
+  await unchangedBy(path, () => save(/The policy is saved|somebody else/));
 }
 
 async function theConsoleAsksBeforeItLosesPeriods() {
   await page.goto(`${urls[1]}/console/policy/quota`);
   await field("Periods to keep").fill("3");
-  await unchangedBy("/v1/policies/quota", () => save("the closed periods of each key but 3"));
+  await unchangedBy("/v1/policies/quota", () => save("closed periods beyond the latest 3"));
+  await unchangedBy("/v1/policies/quota", () => Promise.all([page.waitForEvent("load"), field("Periods to keep").press("Enter")]));
   await picture("lost-periods");
   await button("Save anyway").click();
   await shown("The policy is saved");
@@ -163,6 +177,7 @@ const failures = [];
 for (const step of [
   policiesSurviveTheirForm,
   aStaleFormKeepsBothEdits,
+  aFormThatTheBrowserGoesBackToUnblocksNobody,
   theConsoleAsksBeforeItLosesPeriods,
   aPlanMovesOnlyTheBillingDayOfItsQuotas,
   webhooksSurviveTheSdk,

@@ -7,10 +7,9 @@ pub fn of_edit(before: &PolicySpec, after: &PolicySpec) -> Option<(&'static str,
     let counter = |spec: &PolicySpec| (spec.kind.calendar().is_some(), spec.kind == PolicyKind::Slots);
     match after.keep_periods() {
         _ if counter(before) != counter(after) => Some(("algorithm", all(before))),
-        kept if kept < before.keep_periods() => {
-            Some(("keep_periods", format!("the closed periods of each key but {kept}")))
-        }
-        _ => None,
+        kept if kept >= before.keep_periods() => None,
+        0 => Some(("keep_periods", "all closed periods".to_owned())),
+        kept => Some(("keep_periods", format!("each key's closed periods beyond the latest {kept}"))),
     }
 }
 

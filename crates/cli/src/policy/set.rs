@@ -98,6 +98,8 @@ fn lost_counts(before: &Map<String, Value>, after: &Map<String, Value>) -> Optio
     match counts(before).filter(|_| counts(before) != counts(after)) {
         // The cluster refuses another algorithm for a policy that keeps periods.
         Some(all) => (kept(before) == 0).then(|| all.to_owned()),
-        None => (kept(after) < kept(before)).then(|| format!("the closed periods of each key but {}", kept(after))),
+        None if kept(after) >= kept(before) => None,
+        None if kept(after) == 0 => Some("all closed periods".to_owned()),
+        None => Some(format!("each key's closed periods beyond the latest {}", kept(after))),
     }
 }

@@ -117,7 +117,7 @@ pub async fn assign(
     let is_applied = |name: &str, value: &str| value.is_empty() || changes.iter().any(|(_, it)| it.contains_key(name));
     let fault = match (is_applied("plan", plan), is_applied("anchor", anchor)) {
         (false, _) => Some("none of the chosen policies has this plan"),
-        (_, false) => Some("only a calendar quota has a billing anchor, and none of the chosen policies is one"),
+        (_, false) => Some("only a calendar quota has a billing anchor, and this changes no quota"),
         _ => changes.is_empty().then_some("choose a plan or a billing anchor"),
     };
     if let Some(fault) = fault {
@@ -140,7 +140,7 @@ fn change(policy: &Policy, plan: &str, anchor: &str) -> Map<String, Value> {
     } else if spec.plans.contains_key(plan) {
         change.insert("plan".to_owned(), plan.into());
     }
-    let lacks_plan = !["", NO_PLAN].contains(&plan) && change.is_empty();
+    let lacks_plan = !plan.is_empty() && change.is_empty();
     if !anchor.is_empty() && spec.kind.calendar().is_some() && !lacks_plan {
         change.insert("anchor".to_owned(), anchor.into());
     }

@@ -1,6 +1,6 @@
 //! Merges a policy's form with what somebody else has saved since it was shown.
 
-use std::collections::BTreeSet;
+use std::{array, collections::BTreeSet};
 
 use super::policy_form::{PLAIN_FIELDS, key_lines, keys, plans};
 use crate::page::Form;
@@ -9,7 +9,7 @@ const PLAN: [&str; 4] = ["plan_name", "plan_limit", "plan_burst", "plan_overage"
 const LISTS: [&str; 2] = ["exempt", "deny"];
 
 /// What can be changed by itself: a field, a key in one of the [`LISTS`], or a plan.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Setting {
     Field(&'static str, String),
     Key(&'static str, String),
@@ -25,11 +25,21 @@ impl Setting {
         }
     }
 
+    /// Returns a plan with `theirs` in the cells that are still as in the `original`.
+    fn on_top_of(&self, original: &[Setting], theirs: &[Setting]) -> Setting {
+        match (self, [original, theirs].map(|all| all.iter().find(|it| it.is_version_of(self)))) {
+            (Setting::Plan(mine), [Some(Setting::Plan(original)), Some(Setting::Plan(theirs))]) => {
+                Setting::Plan(array::from_fn(|at| if mine[at] == original[at] { theirs } else { mine }[at].clone()))
+            }
+            _ => self.clone(),
+        }
+    }
+
     /// Says that it is new, or else that it is gone.
     fn describe(&self, is_new: bool) -> String {
         match (self, if is_new { "now" } else { "no longer" }) {
-            (Setting::Field(name, value), _) if is_new => format!("{name} is now {value}"),
-            (Setting::Field(name, _), _) => format!("{name} now has its default"),
+            (Setting::Field(name, value), _) if is_new => format!("the field {name} is now {value}"),
+            (Setting::Field(name, _), _) => format!("the field {name} is now empty"),
             (Setting::Key("deny", key), when) => format!("the key {key:?} is {when} denied"),
             (Setting::Key(_, key), when) => format!("the key {key:?} is {when} exempt"),
             (Setting::Plan([name, limit, burst, overage]), _) if is_new => {
@@ -72,7 +82,7 @@ pub fn merge(typed: &Form, stored: &Form) -> Option<(Form, Vec<String>)> {
 
     let (added, removed) = (without(&mine, &original), without(&original, &mine));
     let kept = theirs.iter().filter(|setting| !added.iter().chain(&removed).any(|it| it.is_version_of(setting)));
-    let merged = Vec::from_iter(kept.chain(added.iter().copied()));
+    let merged = Vec::from_iter(kept.cloned().chain(added.iter().map(|it| it.on_top_of(&original, &theirs))));
     let mut fields = Vec::new();
     for setting in &merged {
         match setting {
@@ -114,7 +124,7 @@ mod tests {
 
         let (merged, changes) = merge(&typed, &of_policy(&stored)).unwrap();
         assert_eq!(changed(&stored, &merged).unwrap(), policy("7/s", &["c", "d"], &[("free", "2/s"), ("new", "3/s")]));
-        let expected = "rate is now 6/s; the key \"c\" is now denied; the plan free is now 2/s; the plan new is now 3/s; \
+        let expected = "the field rate is now 6/s; the key \"c\" is now denied; the plan free is now 2/s; the plan new is now 3/s; \
                         the key \"a\" is no longer denied; the plan pro is gone";
         assert_eq!(changes.join("; "), expected);
     }

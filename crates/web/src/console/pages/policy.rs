@@ -135,7 +135,8 @@ impl PolicyPage<'_> {
         let name = self.policy.name.as_str();
         let body = html! {
             @if let Some(told) = &self.told { (told) }
-            form.policy #policy-form method="post" action={ (policy_path(name, &[])) "#settings" } {
+            // After Back, a browser would restore what was typed beside a newer original.
+            form.policy #policy-form method="post" autocomplete="off" action={ (policy_path(name, &[])) "#settings" } {
                 (ui::hidden_exactly("key", &self.shown.key))
                 (ui::original(self.original))
                 (policy_form::fields(self.form, false))
@@ -214,6 +215,8 @@ pub fn drop_warning(plans: Option<&str>, counts: Option<&str>, confirmation: &st
                 "To keep them, add the new plan, assign it, and remove the old one afterwards. "
             }
             @if let Some(counts) = counts { "This loses " strong { (counts) } ". " }
+            // Enter in a field presses the form's first button.
+            button hidden form="policy-form" { "Save" }
             button.small form="policy-form" name="drops" value=(confirmation) { "Save anyway" }
         },
     )

@@ -37,7 +37,8 @@ pub fn content(
         (ui::back("/portal", "Endpoints"))
         (ui::heading(title(original), "", ""))
         @if let Some(problem) = problem.filter(|_| !in_fields) { (ui::error(problem)) }
-        form.card.narrow method="post" action=(action) {
+        // After Back, a browser would restore what was typed beside a newer original.
+        form.card.narrow method="post" autocomplete="off" action=(action) {
             @if let Some(original) = original { (ui::original(original)) }
             @if form.polls() {
                 (ui::hidden("polling", "true"))
