@@ -282,6 +282,7 @@ impl Limit {
         let more = self.more.iter().filter(|(name, value)| (name.as_str(), value.as_u64()) != ("cost", Some(1)));
         let more = more.map(|(name, value)| match value {
             Value::String(text) => format!(", {name} {text}"),
+            Value::Bool(true) if name == "guessed" => ", by a guess".to_owned(),
             _ => format!(", {name} {value}"),
         });
         format!("{} for {}{}", self.policy, self.key, more.collect::<String>())

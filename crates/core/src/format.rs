@@ -107,7 +107,7 @@ pub enum Capability {
     CompressedPayloads,
     /// A data directory has blob files, which older releases neither free nor recover.
     BlobFiles,
-    /// The owner of a gate can say how its upstream reads requests, with `guesses` and the filter `stem`.
+    /// The owner of a gate can say how its upstream reads requests, with `guesses`, `"paths": "rails"` and the filter `stem`.
     StatedReadings,
     /// A write of a policy can name the revision that it replaces.
     ConditionalPolicies,

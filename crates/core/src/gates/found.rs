@@ -3,10 +3,8 @@
 use std::{iter, ptr};
 
 use super::{
-    CostSource, GateSpec, KeyTemplate, KeyedSpec, LimitSpec, Part, PathError, RouteSpec, Spelling,
-    guess::{FORMATS, GuessedPath},
-    key::Slot,
-    path::RequestPath,
+    CostSource, GateSpec, KeyTemplate, KeyedSpec, LimitSpec, Part, PathError, RouteSpec, Spelling, guess::GuessedPath,
+    key::Slot, path::RequestPath,
 };
 
 /// A route that fits a request.
@@ -48,7 +46,7 @@ impl GateSpec {
         let mut found = Found { guesses_values: !self.options.never_guesses, ..Found::literal(self, route, path) };
         if found.may_guess() {
             let segments: Vec<&str> = found.path.segments.iter().map(AsRef::as_ref).collect();
-            found.guessed_paths = self.guess_paths(route, &segments);
+            found.guessed_paths = self.guess_paths(&route.path, &segments);
             found.guesses = (0..found.guessed_paths.len()).filter_map(|at| found.guess(method, Some(at))).collect();
             // Django takes `post` for `POST`.
             if method.contains(char::is_lowercase) {
@@ -71,7 +69,7 @@ impl<'g, 'r> Found<'g, 'r> {
     }
 
     fn may_guess(&self) -> bool {
-        self.gate.paths == Spelling::Any && !self.gate.options.never_guesses && self.route.receive.is_none()
+        self.gate.paths != Spelling::Exact && !self.gate.options.never_guesses && self.route.receive.is_none()
     }
 
     fn paths(&self) -> impl Iterator<Item = Option<usize>> + use<> {
@@ -108,6 +106,11 @@ impl<'g, 'r> Found<'g, 'r> {
         self.may_guess() && (self.limits().any(resets) || self.named_methods().chain([""]).any(adds_route))
     }
 
+    /// Returns whether another method has other keys on the same route.
+    pub fn counts_by_method(&self) -> bool {
+        self.may_guess() && self.limits().any(|limit| limit.key.has(&Part::Method))
+    }
+
     /// Notes that the API may take the request for one with this method.
     pub fn add_method(&mut self, method: &str) {
         self.has_other_method = true;
@@ -135,7 +138,7 @@ impl<'g, 'r> Found<'g, 'r> {
         let segments = &self.guessed_paths[path].segments;
         let (stem, last) = (segments.get(at)?, self.path.segments.last()?);
         let suffix = last.strip_prefix(stem.as_str()).and_then(|rest| rest.strip_prefix('.'));
-        let is_cut_in_name = at + 1 == segments.len() && suffix.is_some_and(|suffix| !FORMATS.contains(&suffix));
+        let is_cut_in_name = at + 1 == segments.len() && suffix.is_some_and(|suffix| !matches!(suffix, "json" | "xml"));
         Some(if is_cut_in_name { last } else { stem })
     }
 

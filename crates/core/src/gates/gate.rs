@@ -215,6 +215,7 @@ impl GateSpec {
         };
         let newest = [
             ("guesses", self.options.never_guesses, Capability::StatedReadings),
+            ("rails in paths", self.paths == Spelling::Rails, Capability::StatedReadings),
             ("the filter stem", has_filter(Filter::Stem), Capability::StatedReadings),
             ("successors", self.receiving().any(|(_, it)| !it.succession.is_empty()), Capability::SubscriberSecrets),
             ("resets in a limit", self.limits().any(|limit| !limit.options.resets.is_empty()), Capability::Logins),
@@ -277,12 +278,6 @@ impl RouteSpec {
 
     pub(super) fn needs_account(&self) -> bool {
         self.idempotency.is_some() || self.limits.iter().any(|limit| limit.key.has(&Part::Account))
-    }
-
-    /// Returns whether one of its keys says that the suffix of a path parameter is no part of it.
-    pub(super) fn cuts_suffix_of(&self, name: &str) -> bool {
-        let mut slots = self.limits.iter().flat_map(|limit| limit.key.slots());
-        slots.any(|slot| matches!(&slot.part, Part::Path(own) if own == name) && slot.filters.contains(&Filter::Stem))
     }
 
     /// How long the upstream may be silent after a request without an idempotency key.

@@ -1,10 +1,10 @@
 //! The other paths that a framework may read in a path.
 
-use super::{GateSpec, Pattern, RouteSpec};
+use super::{GateSpec, Pattern, Spelling};
 
 const INDEX: &str = "index.php";
-/// Suffixes that are so rarely the end of a name that they count as a format, even in a path parameter.
-pub(super) const FORMATS: [&str; 2] = ["json", "xml"];
+/// A path with one of these suffixes is billed as the route without it. Others may be the end of a name, as in `gpt-4.1`.
+const FORMATS: [&str; 12] = ["atom", "csv", "html", "ics", "js", "json", "pdf", "rss", "txt", "xlsx", "xml", "zip"];
 
 /// Another path that a framework may read.
 #[derive(Debug)]
@@ -16,15 +16,14 @@ pub(super) struct GuessedPath {
 }
 
 impl GateSpec {
-    /// `route` is the one that the path fits as it is. A segment that it names is taken literally.
-    pub(super) fn guess_paths(&self, route: &RouteSpec, path: &[&str]) -> Vec<GuessedPath> {
-        let (own, last) = (&route.path, path.len().saturating_sub(1));
+    /// `own` is the pattern that the path fits as it is. A segment that it names is taken literally.
+    pub(super) fn guess_paths(&self, own: &Pattern, path: &[&str]) -> Vec<GuessedPath> {
         let mut paths = Vec::from_iter(with_other_script(own, path).into_iter().map(|path| (path, false)));
-        let is_named = own.literal(last).is_some();
+        let is_named = own.literal(path.len().saturating_sub(1)).is_some();
         if !is_named {
-            let may_have_dots = own.parameter(last).is_some_and(|name| !route.cuts_suffix_of(name));
+            let is_weak = |suffix| self.paths != Spelling::Rails && !FORMATS.contains(&suffix);
             let all = paths.iter().map(|(path, _)| path.as_slice()).chain([path]).flat_map(without_suffix);
-            let stems = Vec::from_iter(all.map(|(stem, suffix)| (stem, may_have_dots && !FORMATS.contains(&suffix))));
+            let stems = Vec::from_iter(all.map(|(stem, suffix)| (stem, is_weak(suffix))));
             paths.extend(stems);
         }
         let names = |pattern: &Pattern, path: &[&str]| {

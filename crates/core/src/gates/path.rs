@@ -18,6 +18,8 @@ pub enum Spelling {
     Any,
     /// The API distinguishes all spellings, so the gate does, too, and refuses none.
     Exact,
+    /// Format 7: like `Any`, and every suffix is a format.
+    Rails,
 }
 
 /// Completes "the path …".
@@ -35,7 +37,7 @@ pub enum PathError {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct RequestPath<'a> {
     pub raw: &'a str,
-    /// The segments that aren't empty. With [`Spelling::Any`] they are decoded and in lower case.
+    /// The segments that aren't empty. Unless paths are [`Spelling::Exact`], they are decoded and in lower case.
     pub segments: Vec<Cow<'a, str>>,
 }
 
@@ -44,7 +46,7 @@ impl<'a> RequestPath<'a> {
         let rest = raw.strip_prefix('/').ok_or(PathError::Start)?;
         let segments = rest.split('/').filter(|segment| !segment.is_empty());
         let segments = match spelling {
-            Spelling::Any => segments.map(plain).collect::<Result<_, _>>()?,
+            Spelling::Any | Spelling::Rails => segments.map(plain).collect::<Result<_, _>>()?,
             Spelling::Exact => segments.map(Cow::Borrowed).collect(),
         };
         Ok(RequestPath { raw, segments })

@@ -95,14 +95,6 @@ impl Pattern {
         }
     }
 
-    /// Returns the name of the parameter that stands for a segment.
-    pub(super) fn parameter(&self, at: usize) -> Option<&str> {
-        match self.segments.get(at)? {
-            Segment::Any { name } => name.as_deref(),
-            Segment::Literal { .. } => None,
-        }
-    }
-
     /// Whether the path fits as it is written.
     pub(super) fn fits_exactly(&self, path: &RequestPath<'_>) -> bool {
         let Some(rest) = path.raw.strip_prefix('/') else { return false };

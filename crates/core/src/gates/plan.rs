@@ -25,6 +25,8 @@ pub struct Plan<'g> {
     pub may_reset: usize,
     /// The indexes of the checks that a guess has added or made stricter.
     pub guessed: Vec<usize>,
+    /// The guessed checks that are left out because they would charge a quota. Their keys may still be blocked.
+    pub unbilled: Vec<(Cow<'g, LimitSpec>, CheckItem)>,
 }
 
 /// Why a request is refused.
@@ -80,12 +82,12 @@ impl<'g> Found<'g, '_> {
     }
 
     /// Each limit bills one key, the first that it reads. Its further readings, and the limits of weak guesses, raise no
-    /// cost, and are left out where `is_billed` says that they would charge a quota.
+    /// cost, and charge no quota.
     pub fn plan(
         &self,
         parts: &impl Parts,
         secret: &HashSecret,
-        is_billed: impl Fn(&CheckItem) -> bool,
+        is_quota: impl Fn(&CheckItem) -> bool,
     ) -> Result<Plan<'g>, PlanError> {
         let account = if self.needs_account() { Some(self.account(parts, secret)?) } else { None };
         let may_reset = if self.has_other_method { 0 } else { self.route.limits.len() };
@@ -104,10 +106,16 @@ impl<'g> Found<'g, '_> {
                 Some(guess) if guess.is_weak || ptr::eq(guess.route, self.route) || is_read() => {}
                 Some(_) => of_other_routes.extend(checks.next().map(|check| (limit, check))),
             }
-            weak.extend(checks.filter(|check| !is_billed(check)).map(|check| (limit, check)));
+            for check in checks {
+                match is_quota(&check) {
+                    true => plan.unbilled.push((Cow::Borrowed(limit), check)),
+                    false => weak.push((limit, check)),
+                }
+            }
         }
         of_other_routes.into_iter().try_for_each(|(limit, check)| plan.add_guessed(limit, check, 0))?;
         let fixed = plan.checks.len();
+        plan.unbilled.retain(|(_, check)| !plan.checks.iter().any(|billed| billed.is_on_counter_of(check)));
         weak.into_iter().try_for_each(|(limit, check)| plan.add_guessed(limit, check, fixed))?;
         if !self.has_other_method {
             let uncleared = plan.limits.iter_mut().skip(plan.may_reset).filter(|it| !it.options.resets.is_empty());

@@ -76,9 +76,11 @@ impl<'v> RequestContext<'v> {
 
     /// Adds the routes of the methods that the field `_method` names.
     pub fn follow_method_field(&self, found: &mut Found<'_, '_>, body: &[u8]) -> Result<(), Problem> {
-        if !self.reads_method_field(found) {
-            return Ok(());
-        }
+        let body = match self.reads_method_field(found) {
+            true => body,
+            false if self.head.method == Method::POST && found.counts_by_method() => &[],
+            false => return Ok(()),
+        };
         let named = Readings::of_parameter(self.head, body, METHOD_FIELD);
         if let Some(why) = named.doubt_of_form() {
             return Err(blame_guess(true, Problem::invalid(format!("{METHOD_FIELD} can't be read: {why}"))));
@@ -131,9 +133,10 @@ impl<'v> RequestContext<'v> {
                 .await
                 .map_err(|problem| blame_guess(!found.without_guesses().needs_account(), problem))?;
         }
-        let plan = |found: &Found<'v, '_>| found.plan(&parts, self.secret(), |check| self.is_billed(check));
+        let plan = |found: &Found<'v, '_>| found.plan(&parts, self.secret(), |check| self.is_quota(check));
         let problem = match credential.and_then(|_| plan(found)) {
-            Ok(plan) => return Ok(plan),
+            Ok(plan) if plan.unbilled.is_empty() => return Ok(plan),
+            Ok(plan) => return Ok(Box::pin(self.with_blocks(plan)).await),
             Err(PlanError::NoAccount) if is_preflight => return Ok(self.plan_preflight()),
             Err(PlanError::NoAccount) => Problem::new(
                 Code::Unauthorized,
@@ -149,11 +152,39 @@ impl<'v> RequestContext<'v> {
         Err(blame_guess(plan(&found.without_guesses()).is_ok(), problem))
     }
 
-    /// Returns whether a check may charge a quota. One of a blocked key charges nothing.
-    fn is_billed(&self, check: &CheckItem) -> bool {
-        self.gateway.api.service.policy_here(&check.policy).is_none_or(|policy| {
-            policy.spec.kind.calendar().is_some() && policy.spec.overrides.get(&check.key) != Some(&Override::Deny)
-        })
+    fn is_quota(&self, check: &CheckItem) -> bool {
+        self.gateway.api.service.policy_here(&check.policy).is_none_or(|policy| policy.spec.kind.calendar().is_some())
+    }
+
+    /// Adds a check that the plan has left out if its key is blocked. That refuses the request, and charges nothing.
+    async fn with_blocks(&self, mut plan: Plan<'v>) -> Plan<'v> {
+        for (limit, check) in std::mem::take(&mut plan.unbilled) {
+            if self.is_blocked(&check).await {
+                return Plan {
+                    checks: vec![check],
+                    limits: vec![limit],
+                    guessed: vec![0],
+                    missing: Vec::new(),
+                    ..plan
+                };
+            }
+        }
+        plan
+    }
+
+    /// A key is blocked by an override or by its plan, which only its shard knows. One without a plan is not.
+    async fn is_blocked(&self, check: &CheckItem) -> bool {
+        let Some(policy) = self.gateway.api.service.policy_here(&check.policy) else { return false };
+        let denies = |given: &Override| *given == Override::Deny;
+        match policy.spec.overrides.get(&check.key) {
+            Some(own) => denies(own),
+            None if policy.spec.plans.values().any(denies) => {
+                let peeked = ask(self.gateway, Mode::Peek, &[CheckItem { cost: 0, ..check.clone() }], None).await;
+                let mut results = peeked.iter().flat_map(|answer| &answer.decision.results);
+                results.any(|it| it.reason() == Some(Reason::NoPlan) && it.usage_or_plain().plan.is_some())
+            }
+            None => false,
+        }
     }
 
     /// A browser sends no credentials with a preflight, so it counts against a limit of its own.

@@ -29,13 +29,16 @@ async fn used<const N: usize>(site: &Site, policy: &str, keys: [&str; N]) -> Vec
 }
 
 async fn a_second_reading_of_a_key_meets_rates_and_blocks_but_no_quota(site: &Site) {
-    site.policy("billed", quota(json!({"overrides": {"eve": "deny"}}))).await;
+    site.policy("billed", quota(json!({"overrides": {"eve": "deny"}, "plans": {"unpaid": "deny"}}))).await;
+    let unpaid = json!({"plan": "unpaid"});
+    site.cluster.api(1).try_json("PUT", "/v1/limits/billed/max", &unpaid).await.unwrap().expect_status(200);
     site.policy("once", fixed(1)).await;
     let routes = [
         limited_by_part("/models/{id}", "billed", "{path.id}"),
         limited_by_part("/rails/{id}", "billed", "{path.id|stem}"),
         limited_by_part("/run", "billed", "{query.project}"),
         limited_by_part("/rate/{id}", "once", "{path.id}"),
+        limited("/by-method", "once", "{method}"),
     ];
     let gate = site.gate("billed", json!({"routes": routes})).await;
     for request in ["GET /models/gpt-4.1", "GET /models/ann.lee", "GET /models/ann.json", "GET /models/eve.lee"] {
@@ -47,10 +50,15 @@ async fn a_second_reading_of_a_key_meets_rates_and_blocks_but_no_quota(site: &Si
     assert_eq!(used(site, "billed", keys).await, [1, 1, 1, 1, 1, 0, 0, 0, 0]);
 
     gate.send("GET /rate/ann", &[], "").await.expect_status(200);
+    gate.send("DELETE /by-method", &[], "").await.expect_status(200);
     gate.send("GET /rate/ann.lee", &[], "").await.expect_status(200);
-    for (request, body) in
-        [("GET /models/eve.xml", ""), ("GET /rate/ann.json", ""), ("POST /run?project=dan", r#"{"project": "eve"}"#)]
-    {
+    for (request, body) in [
+        ("GET /models/eve.xml", ""),
+        ("GET /models/max.json", ""),
+        ("POST /by-method?_method=delete", ""),
+        ("GET /rate/ann.json", ""),
+        ("POST /run?project=dan", r#"{"project": "eve"}"#),
+    ] {
         assert!(gate.send(request, &[JSON], body).await.expect_status(429).text().contains(GUESSED), "{request}");
     }
     assert!(!gate.send("GET /rails/eve.csv", &[], "").await.expect_status(429).text().contains(GUESSED));
@@ -79,6 +87,7 @@ async fn only_a_suffix_that_is_a_format_changes_the_bill(site: &Site) {
         costs("/payments", 10),
         costs("/models/gpt-4", 30),
         costs("/models/{id}", 2),
+        costs("/files/gpt-4", 30),
         costs("/**", 1),
     ];
     let gate = site.gate("formats", json!({"routes": routes})).await;
@@ -90,13 +99,19 @@ async fn only_a_suffix_that_is_a_format_changes_the_bill(site: &Site) {
         ("/payments.json", 10),
         ("/payments.csv", 10),
         ("/models/gpt-4.1", 2),
+        ("/files/gpt-4.1", 1),
         ("/models/gpt-4.json", 30),
+        ("/models/gpt-4.csv", 30),
     ] {
         gate.send(&format!("GET {path}"), &[], "").await.expect_status(200);
         total += cost;
         assert_eq!(used(site, "units", ["a"]).await, [total], "{path}");
     }
     assert_eq!(used(site, "exports", ["a"]).await, [0]);
+    gate.put(json!({"routes": routes, "paths": "rails"})).await.expect_status(200);
+    assert_eq!(gate.stored().await["paths"], "rails");
+    gate.send("GET /payments.1", &[], "").await.expect_status(200);
+    assert_eq!(used(site, "units", ["a"]).await, [total + 10]);
 }
 
 async fn an_override_passes_if_its_method_has_the_same_route(site: &Site) {

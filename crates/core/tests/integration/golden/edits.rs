@@ -3,7 +3,7 @@
 use onceward_core::{
     command::{Command, Reply},
     format::Format,
-    gates::KeyTemplate,
+    gates::{KeyTemplate, Spelling},
     limits::PolicyName,
     system::{Condition, PolicyReply, SystemCommand, SystemReply},
 };
@@ -46,10 +46,11 @@ fn format_7_writes_a_policy_only_if_it_is_as_expected() {
 #[test]
 fn format_7_lets_a_gate_say_how_requests_are_read() {
     let SystemCommand::PutGate { spec, .. } = crate::gates::put("shop", "example.com") else { panic!() };
-    let (mut literal, mut for_rails) = (spec.clone(), spec);
+    let [mut literal, mut for_rails, mut with_formats] = [(); 3].map(|()| spec.clone());
+    with_formats.paths = Spelling::Rails;
     literal.options.never_guesses = true;
     for_rails.routes[0].limits[0].key = KeyTemplate::parse("{path.id|stem}").unwrap();
-    let lines = [literal, for_rails].map(as_others_read_it).map(|spec| {
+    let lines = [literal, for_rails, with_formats].map(as_others_read_it).map(|spec| {
         let (feature, format) = spec.needs().unwrap();
         assert_eq!(format, Format::SEVEN);
         (feature.replace(' ', "-"), bytes_of(&spec))

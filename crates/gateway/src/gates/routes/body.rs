@@ -63,7 +63,7 @@ pub struct GateBody {
     #[schema(value_type = JwtBody, required = false)]
     jwt: Field<Object<JwtBody>>,
     /// `any` (default): all spellings of a path are the same, and those that servers read in different ways are
-    /// refused. `exact`: the upstream distinguishes them.
+    /// refused. `rails`: the same, and a path with any suffix is billed as the route without it. `exact`: the upstream distinguishes them.
     #[schema(value_type = String, required = false)]
     paths: Field<String>,
     /// Default: true. With false, a request has only its own path, method and keys, and not also those that frameworks
@@ -275,7 +275,7 @@ pub fn parse(upstreams: &Upstreams, secrets: Secrets<'_>, name: &GateName, body:
 
     let mut servers = reader.servers(upstreams, body.upstream, body.upstreams).into_iter();
     let host_headers = [("client", HostHeader::Client), ("upstream", HostHeader::Upstream)];
-    let host_header = reader.either(body.host_header, "host_header", host_headers);
+    let host_header = reader.one_of(body.host_header, "host_header", &host_headers);
     let hosts = match body.hosts {
         Field::Absent | Field::Null => vec![ANY_HOST.to_owned()],
         given => reader.texts(given, "hosts", "a list of names"),
@@ -283,7 +283,11 @@ pub fn parse(upstreams: &Upstreams, secrets: Secrets<'_>, name: &GateName, body:
     let account = reader.optional(body.account, "account", "a template like \"{header.x-api-key|hash}\"");
     let account = account.and_then(|text| reader.read("account", KeyTemplate::parse(&text)));
     let jwt = reader.optional(body.jwt, "jwt", "an object").and_then(|jwt| reader.jwt(upstreams, jwt));
-    let paths = reader.either(body.paths, "paths", [("any", Spelling::Any), ("exact", Spelling::Exact)]);
+    let paths = reader.one_of(
+        body.paths,
+        "paths",
+        &[("any", Spelling::Any), ("rails", Spelling::Rails), ("exact", Spelling::Exact)],
+    );
     let cors_origins = reader.texts(body.cors_origins, "cors_origins", "a list of origins");
     for (at, text) in cors_origins.iter().enumerate() {
         if text != ANY_ORIGIN && origin(text).is_none_or(|url| url.origin().ascii_serialization() != *text) {
@@ -367,17 +371,13 @@ impl Reader<'_> {
         objects.collect()
     }
 
-    /// Reads a field that is one of two words. The first is the default.
-    fn either<T>(&mut self, field: Field<String>, at: &str, [default, other]: [(&str, T); 2]) -> T {
-        let allowed = format!("{:?} or {:?}", default.0, other.0);
-        match self.optional(field, at, &allowed) {
-            Some(word) if word == other.0 => return other.1,
-            Some(word) if word != default.0 => {
-                self.validator.refuse(at, format!("must be {allowed}, not {:?}", shown(&word)));
-            }
-            _ => {}
-        }
-        default.1
+    /// Reads a field that is one of several words. The first is the default.
+    fn one_of<T: Copy>(&mut self, field: Field<String>, at: &str, choices: &[(&str, T)]) -> T {
+        let allowed = Vec::from_iter(choices.iter().map(|(word, _)| format!("{word:?}"))).join(" or ");
+        let Some(given) = self.optional(field, at, &allowed) else { return choices[0].1 };
+        let chosen = choices.iter().find(|(word, _)| *word == given).map(|(_, choice)| *choice);
+        self.read(at, chosen.ok_or_else(|| format!("must be {allowed}, not {:?}", shown(&given))))
+            .unwrap_or(choices[0].1)
     }
 
     /// The origins of all servers. The answer of a `GET` has both fields.

@@ -178,6 +178,7 @@ impl GateAnswerBody {
             }),
             paths: match spec.paths {
                 Spelling::Any => "any",
+                Spelling::Rails => "rails",
                 Spelling::Exact => "exact",
             },
             guesses: spec.options.never_guesses.then_some(false),
