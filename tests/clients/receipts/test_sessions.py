@@ -6,24 +6,31 @@ The exception is a handler that loses rows without a key, because nothing commit
 import asyncio
 import os
 import random
-from collections import deque
+from collections import Counter, deque
 from contextlib import closing, suppress
 from itertools import product
 
 import flask
+import httpx
 import pytest
-from fastapi import HTTPException
+from fastapi import Depends, FastAPI, HTTPException
 from kit import messages, name, onceward
+from pydantic import BaseModel
 from sqlalchemy import create_engine, event, func, select, text
 from sqlalchemy.exc import DBAPIError, IntegrityError
-from sqlalchemy.orm import Session, scoped_session
-from wallets import KINDS, RECEIPTS, Base, Debit, Shop, Wallet
+from sqlalchemy.orm import Session, scoped_session, selectinload
+from wallets import KINDS, RECEIPTS, Base, Debit, Note, Shop, Tag, Wallet
+
+from onceward_client.fastapi import Routes
+from onceward_client.receipts._sqlalchemy.leftovers import _warn_once
 
 UNTOUCHED = "4242", 100, []
 FIRST_SEED, SEEDS = int(os.environ.get("ONCEWARD_SEED", "0")), 400 if os.environ.get("ONCEWARD_LONG") == "1" else 25
 SERIALIZABLE = {"isolation_level": "SERIALIZABLE"}
 PAY = "CREATE FUNCTION pay(text) RETURNS int LANGUAGE sql AS 'INSERT INTO debits (wallet, amount) VALUES ($1, 7) RETURNING 1'"
-NOTE = "CREATE FUNCTION note() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN INSERT INTO changes VALUES (1); RETURN NULL; END'"
+NOTE = """CREATE FUNCTION note() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+    INSERT INTO changes VALUES (CASE WHEN current_query() LIKE 'SELECT%' THEN 'SELECT' ELSE TG_OP END); RETURN NULL;
+END $$"""
 pytestmark = pytest.mark.filterwarnings("ignore::sqlalchemy.exc.SAWarning")
 
 
@@ -32,11 +39,12 @@ def shops(postgres, tmp_path_factory):
     database = postgres("flask")
     with closing(Shop(database.url)) as one, closing(Shop(f"sqlite:///{tmp_path_factory.mktemp('shop')}/db")) as other:
         database.rows(f"{PAY}; {NOTE}")
-        for shop, action in (one, "EXECUTE FUNCTION note()"), (other, "BEGIN INSERT INTO changes VALUES (1); END"):
+        for shop, action in (one, "EXECUTE FUNCTION note()"), (other, "BEGIN INSERT INTO changes VALUES ('{}'); END"):
             with shop.books.begin() as connection:
-                connection.exec_driver_sql("CREATE TABLE changes (one int)")
+                connection.exec_driver_sql("CREATE TABLE changes (verb text)")
                 for table, verb in product(("wallets", "debits"), ("INSERT", "UPDATE", "DELETE")):
-                    connection.exec_driver_sql(f"CREATE TRIGGER {table}_{verb} AFTER {verb} ON {table} FOR EACH ROW {action}")
+                    trigger = f"{table}_{verb} AFTER {verb} ON {table} FOR EACH ROW {action.format(verb)}"
+                    connection.exec_driver_sql(f"CREATE TRIGGER {trigger}")
         yield {"postgresql": one, "sqlite": other}
 
 
@@ -108,17 +116,17 @@ OF_POSTGRESQL = {
 #: A receipt may refuse a handler with this step, or of this kind, with that advice.
 REFUSALS = {"serializable": "isolation level", "queue": "commit once", "later": "before you return"}
 BOTH_WAYS_OUT = "session.commit() to keep them, or session.rollback() to drop them"
-#: After the first of these steps, PostgreSQL can't tell whether the function in the second has written.
-AMBIGUOUS = [{"refresh", "count"}, {"failed savepoint", "count"}]
+#: These steps ask for an UPDATE. In other steps, only autoflush sends one.
+EXPLICIT = {"update", "flush", "savepoint", "failed savepoint"}
 
 
-def has_uncommitted_rows(shop, session):
-    """Triggers note each change of a row, so the database tells what is flushed."""
+def uncommitted(shop, session):
+    """The verbs of the statements that have changed rows since the last commit. Triggers note them."""
     if not (session.in_transaction() and session.is_active):
-        return False
+        return set()
     with shop.books.connect() as books:
-        own, committed = (one.scalar(text("SELECT count(*) FROM changes")) for one in (session.connection(), books))
-    return bool(session.new or session.deleted) or own != committed
+        own, committed = (Counter(one.scalars(text("SELECT verb FROM changes"))) for one in (session.connection(), books))
+    return {*(own - committed)}
 
 
 def compare(shop, kind, steps, before=None):
@@ -144,14 +152,20 @@ def compare(shop, kind, steps, before=None):
             return before and STEPS[before](call)
 
         def handler(call):
-            said = [(STEPS | OF_POSTGRESQL)[step](call) for step in steps]
-            if not is_keyed and kind.endswith("closes"):
-                session = call.session
-                has_changes = has_uncommitted_rows(shop, session) or any(map(session.is_modified, session.dirty))
+            said, session, updated_in = [], call.session, []
+            is_judged = not is_keyed and kind.endswith("closes")
+            for step in steps:
+                said.append((STEPS | OF_POSTGRESQL)[step](call))
+                if is_judged and step in EXPLICIT and "UPDATE" in uncommitted(shop, session):
+                    updated_in.append(session.get_transaction())
+            if is_judged:
+                is_dirty = session.new or session.deleted or any(map(session.is_modified, session.dirty))
+                has_changes = is_dirty or uncommitted(shop, session)
                 # The receipt commits for work that never ends a transaction, and what the work of `once` has left.
                 if not (ends or {"rollback", "close", "reset"} & {*steps}) or ("once" in kind and has_changes):
                     session.commit()
-                shop.loses_rows = has_uncommitted_rows(shop, session)
+                has_rows = session.new or session.deleted or uncommitted(shop, session) & {"INSERT", "DELETE"}
+                shop.loses_rows = bool(has_rows) or session.get_transaction() in updated_in
             return said
 
         shop.prepare, shop.error = prepare, None
@@ -178,7 +192,7 @@ def test_generated_handlers_do_the_same(shop, kind, caplog):
             assert keyed[2] == UNTOUCHED and not keyed[3], story
         if plain[0] == 200:
             excuses = [advice for cause, advice in REFUSALS.items() if cause in steps]
-            excuses += [BOTH_WAYS_OUT] * (shop.loses_rows or any(pair <= {*steps} for pair in AMBIGUOUS))
+            excuses += [BOTH_WAYS_OUT] * shop.loses_rows
             is_refused = keyed[:3] == (500, None, UNTOUCHED) and any(one in f"{caplog.text}{shop.error}" for one in excuses)
             assert is_refused or (keyed == plain and not shop.loses_rows), story
             equal += keyed == plain
@@ -191,9 +205,10 @@ def test_generated_handlers_do_the_same(shop, kind, caplog):
         *((kind, "begin, get, rollback") for kind in ("fastapi closes", "flask closes")),
         *((kind, "sum, add, commit, sum, commit") for kind in ("async closes", "once closes")),
         *((kind, "add, commit, count, mask") for kind in KINDS if "begins" not in kind),
-        *((kind, "add, commit, mask, count") for kind in KINDS if kind.endswith(("commits", "tears"))),
+        *((kind, "add, commit, mask, count") for kind in KINDS if "begins" not in kind),
         *(("once closes", steps) for steps in ("add, commit, add", "add, rollback, update", "queue, commit, queue")),
         *(("flask closes", f"add, commit, {steps}") for steps in ("refresh", "failed savepoint, get", "add, flush, rollback")),
+        *(("flask closes", f"add, commit, {steps}") for steps in ("refresh, count", "failed savepoint, count", "function")),
         ("fastapi closes", "add, flush, close"),
         ("flask closes", "queue, commit, queue, commit, get, close"),
         ("fastapi begins", "queue"),
@@ -211,7 +226,10 @@ def test_usual_handlers_are_never_refused(shop, kind, steps):
     ("shop", "kind", "steps"),
     [
         *(("postgresql", f"{framework} closes", "commit, add") for framework in ("fastapi", "early", "async", "flask")),
-        *(("postgresql", "flask closes", f"add, commit, {steps}") for steps in ("delete", "mask, count", "function", "driver")),
+        *(("postgresql", "flask closes", f"add, commit, {steps}") for steps in ("delete", "delete, count", "driver")),
+        *(("postgresql", f"{framework} closes", "commit, mask, flush") for framework in ("async", "flask")),
+        *((shop, "flask closes", "commit, add, add, count") for shop in ("postgresql", "sqlite")),
+        ("postgresql", "flask closes", "commit, mask, count, flush"),
         *((shop, "flask closes", steps) for shop in ("postgresql", "sqlite") for steps in ("rollback, update", "close, add")),
         ("postgresql", "flask closes", "commit, savepoint, failed savepoint"),
     ],
@@ -227,15 +245,72 @@ def test_rows_that_nothing_commits_get_no_success_and_no_event(shop, kind, steps
     assert BOTH_WAYS_OUT in caplog.text
 
 
-@pytest.mark.parametrize("statement", ["UPDATE wallets SET balance = 1 WHERE id = ''", "SELECT count(*) / 0 FROM wallets"])
-def test_a_statement_that_changes_no_row_needs_no_commit(shop, statement):
+@pytest.mark.parametrize("autoflushes", [False, True])
+@pytest.mark.parametrize("change", ["link", "unlink", "orphan"])
+def test_a_relationship_that_adds_or_deletes_a_row_needs_a_commit(shop, change, autoflushes, caplog):
     def handler(call):
-        call.pay(1)
+        wallet = call.wallet()
+        wallet.notes, wallet.tags = [Note()], [Tag()]
+        call.session.add(tag := Tag())
         call.session.commit()
-        with suppress(DBAPIError):
-            call.sql(statement)
+        if change == "link":
+            wallet.tags.append(tag)
+        else:
+            (wallet.tags if change == "unlink" else wallet.notes).pop()
+        return autoflushes and STEPS["count"](call)
 
-    assert shop.outcome("flask closes", handler) == (200, None, ("4242", 100, [1]))
+    assert shop.outcome("flask closes", handler) == (500, None, UNTOUCHED) and BOTH_WAYS_OUT in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("shop", "kind"),
+    [("postgresql", "flask closes"), ("postgresql", "async closes"), ("sqlite", "flask closes")],
+    indirect=["shop"],
+)
+def test_only_a_statement_that_changes_a_row_needs_a_commit(shop, kind):
+    def status(statement):
+        def handler(call):
+            call.pay(1)
+            call.session.commit()
+            locked = select(Wallet).where(Wallet.id.in_([call.ref, ""])).options(selectinload(Wallet.debits)).with_for_update()
+            call.session.scalars(locked).one()
+            with suppress(DBAPIError):
+                call.sql(statement)
+
+        return shop.outcome(kind, handler)[0]
+
+    update, found = "UPDATE wallets SET balance = 1 WHERE id =", "WITH found AS (SELECT id FROM wallets WHERE id = :ref)"
+    expected = {f"{update} ''": 200, "SELECT count(*) / 0 FROM wallets": 200, f"{found} SELECT * FROM found": 200}
+    expected |= {f"{update} :ref RETURNING id": 500, f"{found} {update} (SELECT id FROM found)": 500}
+    if shop.engine.name == "postgresql":
+        expected |= {f"WITH paid AS ({update} {ref} RETURNING id) TABLE paid": code for ref, code in [("''", 200), (":ref", 500)]}
+    assert {statement: status(statement) for statement in expected} == expected
+
+
+@pytest.mark.parametrize("is_lazy", [True, False])
+def test_a_mask_that_the_response_autoflushes_causes_only_a_warning(shop, is_lazy, caplog):
+    class Shown(BaseModel):
+        id: int
+        amount: int
+
+    def session():
+        with Session(shop.engine) as opened:
+            yield opened
+
+    app, routes, database, ref = FastAPI(), Routes(shop.client), Depends(session), shop.new_wallet()
+    routes.install(app)
+
+    @app.post("/", response_model=Shown, dependencies=[Depends(routes.idempotent(account=lambda _: ref, database=database))])
+    def pay(session=database):
+        session.add(debit := Debit(wallet=ref, amount=30))
+        session.commit()
+        debit.amount = 0
+        return debit if is_lazy else {"id": debit.id, "amount": debit.amount}
+
+    _warn_once.cache_clear()
+    http = httpx.AsyncClient(transport=httpx.ASGITransport(app))
+    answer = shop.loop.run_until_complete(http.post("http://app/", headers={"idempotency-key": "k"}))
+    assert (answer.json()["amount"], shop.rows(ref)[2], caplog.text.count("Debit.amount")) == (0, [30], 1)
 
 
 def test_an_attribute_that_nothing_commits_causes_one_warning(shop, caplog):
@@ -244,6 +319,7 @@ def test_an_attribute_that_nothing_commits_causes_one_warning(shop, caplog):
         call.session.commit()
         debit.amount = 2
 
+    _warn_once.cache_clear()
     for kind, amount, warnings in ("flask tears", 2, 0), ("flask closes", 1, 1), ("fastapi closes", 1, 1):
         assert shop.outcome(kind, handler) == (200, None, ("4242", 100, [amount]))
         assert caplog.text.count("Debit.amount") == warnings

@@ -8,7 +8,7 @@ import flask
 import httpx
 from fastapi import BackgroundTasks, Depends, FastAPI, Request
 from kit import name, onceward
-from sqlalchemy import ForeignKey, create_engine, text
+from sqlalchemy import Column, ForeignKey, Table, create_engine, text
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, relationship, scoped_session
 
@@ -32,6 +32,8 @@ class Wallet(Base):
     card: Mapped[str]
     balance: Mapped[int]
     debits: Mapped[list["Debit"]] = relationship(order_by="Debit.id")
+    notes: Mapped[list["Note"]] = relationship(cascade="all, delete-orphan")
+    tags: Mapped[list["Tag"]] = relationship(secondary="wallet_tags")
 
 
 class Debit(Base):
@@ -41,6 +43,18 @@ class Debit(Base):
     amount: Mapped[int]
 
 
+class Note(Base):
+    __tablename__ = "notes"
+    id: Mapped[int] = mapped_column(primary_key=True)
+    wallet: Mapped[str] = mapped_column(ForeignKey("wallets.id"))
+
+
+class Tag(Base):
+    __tablename__ = "tags"
+    id: Mapped[int] = mapped_column(primary_key=True)
+
+
+Table("wallet_tags", Base.metadata, Column("wallet", ForeignKey("wallets.id")), Column("tag", ForeignKey("tags.id")))
 RECEIPTS = receipts.table(Base.metadata)
 
 
@@ -71,7 +85,7 @@ class Shop:
         Base.metadata.create_all(self.books)
         self._async = create_async_engine(url.replace("postgresql", "postgresql+asyncpg").replace("sqlite", "sqlite+aiosqlite"))
         self.loop, self._apps = asyncio.new_event_loop(), {}
-        self._client = AsyncOnceward(os.environ["ONCEWARD_NODES"].split(), deadline=100)
+        self.client = AsyncOnceward(os.environ["ONCEWARD_NODES"].split(), deadline=100)
         #: The arguments of each session, and what happens to it before the key is checked.
         self.options, self.prepare = {}, lambda _: None
         #: The rows that FastAPI's dependency has found at its end.
@@ -80,7 +94,7 @@ class Shop:
 
     def close(self):
         self.loop.run_until_complete(self._async.dispose())
-        self.loop.run_until_complete(self._client.close())
+        self.loop.run_until_complete(self.client.close())
         self.loop.close()
         self.engine.dispose()
 
@@ -184,7 +198,7 @@ class Shop:
                 if end == "commits":
                     await session.commit()
 
-        app, routes = FastAPI(), Routes(self._client)
+        app, routes = FastAPI(), Routes(self.client)
         routes.install(app)
         database = Depends(asynchronous if framework == "async" else blocking, scope="function" if framework == "early" else None)
         keyed = Depends(routes.idempotent(**KEYED, database=database))

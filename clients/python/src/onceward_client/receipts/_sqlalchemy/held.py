@@ -15,7 +15,8 @@ from sqlalchemy.orm import Session
 
 from .._transaction import state_of
 from .connection import BUFFERED, Bind, Entry, Options, RealTransaction
-from .statements import LEVELS, Effect, effect_of, ends_transaction, level_in, normalized, savepoint_in
+from .flushes import Flushes
+from .statements import LEVELS, Change, Effect, effect_of, ends_transaction, is_write, level_in, normalized, savepoint_in
 
 # A savepoint that has written has a transaction id of its own, and a lock on that.
 _HAS_WRITTEN = "SELECT count(*) > 1 FROM pg_locks WHERE pid = pg_backend_pid() AND locktype = 'transactionid'"
@@ -49,17 +50,19 @@ class Claim(Protocol):
 class HeldConnection:
     """The session gets this object in the place of its connection's transaction."""
 
-    def __init__(self, session: Session, real: RealTransaction, fail: Callable[[Exception], object], claim: Claim | None) -> None:
-        self._session, self._fail, self._claim = session, fail, claim
+    def __init__(
+        self, session: Session, real: RealTransaction, fail: Callable[[Exception], object], claim: Claim | None, flushes: Flushes
+    ) -> None:
+        self._session, self._fail, self._claim, self._flushes = session, fail, claim, flushes
         #: Whether the session has committed writes that wait for the receipt.
         self.has_commits = real.is_inner
         #: Whether a transaction of the session is open on it.
         self.is_active = False
         self.is_claimed = self._has_savepoint = self._is_read_only = self._is_ours = self._has_error = self._is_guarded = False
         self._effect = Effect.SETS
-        #: Like `_effect`, but without what the work has rolled back to a savepoint of its own. Each of those notes its value.
-        self._net_effect = Effect.SETS
-        self._net_effect_at: dict[str, Effect] = {}
+        self._change = Change.NONE
+        #: The value of `_change` at each savepoint of the work, by name. A rollback to the savepoint restores it.
+        self._change_at: dict[str, Change] = {}
         self._watch(real)
 
     @property
@@ -86,7 +89,7 @@ class HeldConnection:
             self.real.connection._execution_options = bind._execution_options.union(options)
         else:
             self.restart(bind, options)
-        self.is_active, self._effect, self._net_effect = True, Effect.SETS, Effect.SETS
+        self.is_active, self._effect, self._change = True, Effect.SETS, Change.NONE
         self._is_read_only = bool(wanted.get("postgresql_readonly")) and not self.has_commits
         if self.has_commits:
             self.save()
@@ -131,13 +134,19 @@ class HeldConnection:
         return self._effect is Effect.WRITES
 
     def has_changed_rows(self) -> bool:
-        """Whether a rollback would lose rows. PostgreSQL also counts the lock of a row, and other databases any write."""
-        if not (self.is_active and self._has_savepoint) or self._net_effect <= Effect.READS:
+        """Whether a write statement has changed rows that a rollback would lose."""
+        if not (self.is_active and self._has_savepoint and self._change is Change.WRITTEN):
             return False
         if self._has_error or self._is_silent():
-            return self._net_effect is Effect.WRITES
+            return True
+        # A CALL or the driver's own cursor reports no row count, and may only have read.
         with self.ours():
             return bool(self.real.run(_HAS_WRITTEN)[0][0])
+
+    def note_flush(self) -> None:
+        """An explicit flush also asks for the updates that autoflush has sent before it."""
+        if self._change is Change.AUTOFLUSHED:
+            self._change = Change.WRITTEN
 
     def prepare(self) -> None:
         """Both phases of a commit wait."""
@@ -167,6 +176,7 @@ class HeldConnection:
         if vars(connection := self.real.connection).pop("_held", None):
             connection.__class__ = self._class
             event.remove(connection, "before_cursor_execute", self._before_statement)
+            event.remove(connection, "after_cursor_execute", self._after_statement)
             self.real.close()
 
     @contextmanager
@@ -211,6 +221,7 @@ class HeldConnection:
         vars(real.connection)["_held"] = self
         real.connection.__class__ = _Watched
         event.listen(real.connection, "before_cursor_execute", self._before_statement)
+        event.listen(real.connection, "after_cursor_execute", self._after_statement)
 
     def _before_statement(self, _connection: object, _cursor: object, statement: str, *_: object) -> None:
         if self._is_ours:
@@ -222,13 +233,22 @@ class HeldConnection:
             self._check_level(level_in(words), may_be_weaker=False)
         self._has_error &= not words.startswith("ROLLBACK")
         self._is_read_only |= words.startswith("SET TRANSACTION") and "READ ONLY" in words
-        if name := savepoint_in(words, "SAVEPOINT"):
-            self._net_effect_at[name] = self._net_effect
-        elif name := savepoint_in(words, "ROLLBACK TO"):
-            self._net_effect = self._net_effect_at.get(name, self._net_effect)
         effect = effect_of(words)
         # Of the other databases, none can be asked, and a SELECT writes nothing.
         self._expect(Effect.READS if self._is_silent() and words.startswith("SELECT") else effect)
+
+    def _after_statement(self, _connection: object, cursor: Any, statement: str, *_: object) -> None:
+        if self._is_ours:
+            return
+        words = normalized(statement)
+        if name := savepoint_in(words, "SAVEPOINT"):
+            self._change_at[name] = self._change
+        elif name := savepoint_in(words, "ROLLBACK TO"):
+            self._change = self._change_at.get(name, self._change)
+        # SQLite counts the rows of a RETURNING only once they are fetched.
+        elif is_write(words) and (cursor.rowcount != 0 or (self._is_silent() and cursor.description)):
+            is_attribute = self._flushes.is_autoflushing and words.startswith("UPDATE")
+            self._change = max(self._change, Change.AUTOFLUSHED if is_attribute else Change.WRITTEN)
 
     def _is_silent(self) -> bool:
         return self.real.connection.dialect.name != "postgresql"
@@ -238,8 +258,7 @@ class HeldConnection:
             return
         if self.is_active:
             self.save()
-            effect = Effect.WRITES if effect is Effect.UNKNOWN and self._is_silent() else effect
-            self._effect, self._net_effect = max(self._effect, effect), max(self._net_effect, effect)
+            self._effect = max(self._effect, Effect.WRITES if effect is Effect.UNKNOWN and self._is_silent() else effect)
         elif effect > Effect.READS:
             # The work uses the connection that its session is bound to.
             with self.ours():
@@ -248,6 +267,8 @@ class HeldConnection:
 
     def _lend_driver(self) -> None:
         self._expect(Effect.UNKNOWN)
+        if not self._is_ours:
+            self._change = Change.WRITTEN
         if self._has_savepoint and not (self._is_ours or self._has_error or self._is_silent()):
             with self.ours():
                 if not (self._is_guarded and self.real.run(_HAS_GUARD)):

@@ -13,6 +13,7 @@ from sqlalchemy.orm import Session, SessionTransactionOrigin
 
 from ..._connections import log
 from .connection import Bind, Options, RealTransaction, binds_of
+from .flushes import Flushes
 from .held import AUTOCOMMIT, Claim, HeldConnection
 from .leftovers import Leftovers
 from .listeners import Listeners
@@ -37,6 +38,7 @@ class Loan:
             raise RuntimeError("this session is already in the transaction of a receipt")
         self._session = session
         self._held: list[HeldConnection] = []
+        self._flushes = Flushes(session, self._note_flush)
         self._failure: Exception | None = None
         self._undo: list[Callable[[], object]] = []
         #: Whether the session has committed, rolled back or closed. If not, the receipt commits for it.
@@ -84,7 +86,7 @@ class Loan:
         session, self.home.is_claimed = self._session, True
         names = [name for name in ("rollback", "close", "reset") if hasattr(session, name)]
         ends = {name: partial(self._end, name, getattr(session, name)) for name in names}
-        self._patch(session, _onceward=self, begin=partial(self._begin, session.begin), **ends)
+        self._patch(session, _onceward=self, begin=partial(self._begin, session.begin), **ends, **self._flushes.methods())
         self._listeners = Listeners(session, lambda: any(held.has_commits for held in self._held), self._fail)
         self._undo.append(self._listeners.restore)
         event.listen(session, "after_transaction_create", self._follow)
@@ -100,7 +102,8 @@ class Loan:
         if self._returned is None:
             self._returned = copy_context()
             if self._failure is None and not self._is_to_commit():
-                self._leftovers = Leftovers(self._session, any(held.has_changed_rows() for held in self._held))
+                has_flushed_rows = any(held.has_changed_rows() for held in self._held)
+                self._leftovers = Leftovers(self._session, has_flushed_rows, self._flushes.attributes)
         if is_final and self._is_to_commit():
             self._commit_session()
         return self._failure is None and (self._is_to_commit() or self._has_changes())
@@ -180,6 +183,10 @@ class Loan:
         is_dirty = session.new or session.deleted or any(map(session.is_modified, session.dirty))
         return bool(is_dirty) or any(held.has_writes() for held in self._held)
 
+    def _note_flush(self) -> None:
+        for held in self._held:
+            held.note_flush()
+
     def _commit_session(self) -> None:
         session = self._session
         expires, session.expire_on_commit = session.expire_on_commit, False
@@ -257,12 +264,13 @@ class Loan:
 
     def _close(self, root: Any, invalidate: bool = False) -> None:
         self._has_ended = True
+        self._flushes.attributes.clear()
         type(root).close(root)
         if root is self._block:
             _outlast(root, self._session)
 
     def _hold(self, real: RealTransaction, claim: Claim | None) -> HeldConnection:
-        self._held.append(held := HeldConnection(self._session, real, self._fail, claim))
+        self._held.append(held := HeldConnection(self._session, real, self._fail, claim, self._flushes))
         if claim:
             self.home = held
         return held

@@ -18,6 +18,15 @@ class Effect(IntEnum):
     WRITES = 3
 
 
+class Change(IntEnum):
+    """What the statements of a transaction have done to rows."""
+
+    NONE = 0
+    #: Autoflush has updated them, perhaps with values that were set only for the response.
+    AUTOFLUSHED = 1
+    WRITTEN = 2
+
+
 def normalized(statement: str) -> str:
     """In upper case, without leading comments and without the parentheses of parameters."""
     bare = re.sub(r"\A(?:\s|--.*|(?s:/\*.*?\*/))+|%\(\w+\)s", "", statement)
@@ -30,6 +39,12 @@ def effect_of(words: str) -> Effect:
     if re.fullmatch(r"(SELECT|SAVEPOINT|RELEASE|ROLLBACK TO) [^(;]*", words) and " INTO " not in words:
         return Effect.READS
     return Effect.UNKNOWN if words.startswith(("SELECT", "WITH", "(")) else Effect.WRITES
+
+
+def is_write(words: str) -> bool:
+    """Whether the statement exists to change rows. A SELECT doesn't, even if it locks them or calls a function."""
+    verbs = "INSERT|UPDATE|DELETE|MERGE|REPLACE|TRUNCATE|CALL|DO"
+    return re.match(rf"(WITH .*[()] ?)?({verbs}) ", words) is not None
 
 
 def ends_transaction(words: str) -> bool:

@@ -1,0 +1,45 @@
+"""Tells autoflush from an explicit `flush()`. SQLAlchemy's events are the same for both."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from sqlalchemy.orm import Session
+
+from .leftovers import changed_attributes
+
+# Queries, lazy loads and expired attributes use `execute`.
+_AUTOFLUSHING_METHODS = ("execute", "scalar", "scalars", "refresh", "merge")
+
+
+class Flushes:
+    def __init__(self, session: Session, on_explicit_flush: Callable[[], None]) -> None:
+        self._session, self._on_explicit_flush = session, on_explicit_flush
+        self._is_querying = self.is_autoflushing = False
+        #: The names of the attributes that autoflush has sent in the session's present transaction.
+        self.attributes: set[str] = set()
+
+    def methods(self) -> dict[str, Callable[..., Any]]:
+        """Returns replacements for the session's methods, by name."""
+        queries = {name: partial(self._query, getattr(self._session, name)) for name in _AUTOFLUSHING_METHODS}
+        return {**queries, "flush": partial(self._flush, self._session.flush)}
+
+    def _query(self, query: Callable[..., Any], /, *arguments: Any, **named: Any) -> Any:
+        was_querying, self._is_querying = self._is_querying, True
+        try:
+            return query(*arguments, **named)
+        finally:
+            self._is_querying = was_querying
+
+    def _flush(self, flush: Callable[..., None], /, *arguments: Any, **named: Any) -> None:
+        if self._is_querying:
+            self.attributes |= changed_attributes(self._session)
+        else:
+            self._on_explicit_flush()
+        self.is_autoflushing = self._is_querying
+        try:
+            flush(*arguments, **named)
+        finally:
+            self.is_autoflushing = False
