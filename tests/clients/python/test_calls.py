@@ -47,7 +47,7 @@ def test_a_uuid_or_an_integer_names_the_same_as_its_text(onceward, make):
     onceward.request("POST", "/api/v1/app", {"name": "shop", "uid": str(name)}).raise_for_status()
     messages = set()
     for one in name, str(name):
-        assert onceward.once(one, one, lambda one=one: type(one).__name__) == type(name).__name__
+        assert onceward.once(one, one, lambda one=one: type(one).__name__, fingerprint=one) == type(name).__name__
         assert onceward.add_credits(policy, one, 5, purchase_id=one) == 5
         assert onceward.check(policy, one, request_id=one).allowed
         with onceward.reserve([Limit(policy, one, 2)]):

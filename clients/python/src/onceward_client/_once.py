@@ -48,7 +48,7 @@ def once(
 ) -> Steps[Outcome]:
     if not (renew_for is None or (type(renew_for) in (int, float) and renew_for >= 0)):
         raise ValueError("renew_for must be a number of seconds, like 600")
-    account, key = as_name(account), as_name(key)
+    account, key, fingerprint = as_name(account), as_name(key), as_name(fingerprint)
     codec, deadline = Codec(serializer), nodes.deadline if deadline is None else deadline
     begin: dict[str, Any] = {"account": account, "key": key, "fingerprint": fingerprint, "lease_ms": int(lease * 1000)}
     begin["on_lease_expiry"] = lease_expiry(on_lease_expiry, database is not None)
