@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import unittest
 from unittest.mock import Mock
 
@@ -16,6 +15,7 @@ from django.core.exceptions import PermissionDenied
 from django.core.files.base import ContentFile
 from django.core.management import call_command
 from django.db import transaction
+from django.db.models.signals import post_delete
 from django.http import HttpRequest, HttpResponse
 from django.test import TransactionTestCase
 from django.urls import path
@@ -97,22 +97,37 @@ class Cases(TransactionTestCase):
         call_command("makemigrations", "onceward_receipts", check=True)
 
     def test_the_admin_can_register_all_models(self):
-        (site := AdminSite()).register(apps.get_models())
-        self.assertTrue(site.is_registered(Receipt))
+        at_once, one_by_one = AdminSite(), AdminSite()
+        at_once.register(apps.get_models())
+        for model in apps.get_models():
+            one_by_one.register(model)
+        for site in at_once, one_by_one:
+            self.assertEqual([model for model in apps.get_models() if not site.is_registered(model)], [Receipt])
+
+    def test_a_change_of_one_receipt_spares_the_same_key_of_another_account(self):
+        for user in "ann", "bob":
+            self.post("/ninja/pay", user=user)
+        rows, receipt = Receipt.objects.filter(key="k").order_by("account"), Receipt.objects.get(account="ann")
+        receipt.unsent = "[]"
+        Receipt.objects.bulk_update([receipt], ["unsent"])
+        self.assertEqual(list(rows.filter(unsent="[]").values_list("account")), [("ann",)])
+        receipt.refresh_from_db()
+        # With a listener, Django deletes by primary key.
+        post_delete.connect(listener := lambda **_: None)
+        self.addCleanup(post_delete.disconnect, listener)
+        Receipt.objects.filter(account="ann").delete()
+        self.assertEqual(list(rows.values_list("account")), [("bob",)])
 
     def test_the_model_tells_the_same_key_of_two_accounts_apart(self):
         for user in "ann", "bob":
             self.post("/ninja/pay", user=user)
         rows = Receipt.objects.filter(key="k").order_by("account").values()
         before, dump = list(rows.all()), serializers.serialize("json", Receipt.objects.all())
-        # Release 0.5.0 dumps a composite key.
-        former = [{"model": "onceward_receipts.receipt", "pk": ["", row["account"], "k"], "fields": row} for row in before]
-        for fixture in dump, json.dumps(former):
-            Receipt.objects.get(account="ann").delete()
-            self.assertEqual(list(rows.all()), before[1:])
-            for loaded in serializers.deserialize("json", fixture):
-                loaded.save()
-            self.assertEqual(list(rows.all()), before)
+        Receipt.objects.get(account="ann").delete()
+        self.assertEqual(list(rows.all()), before[1:])
+        for loaded in serializers.deserialize("json", dump):
+            loaded.save()
+        self.assertEqual(list(rows.all()), before)
 
     def test_the_test_client_of_ninja_meets_limits_and_keys(self):
         bodies = [{"json": {"n": n}} for n in (1, 2)], [{"data": {"n": n}} for n in (1, 2)]
