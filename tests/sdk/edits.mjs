@@ -100,6 +100,7 @@ async function theConsoleAsksBeforeItLosesPeriods() {
   await unchangedBy("/v1/policies/quota", () => save("closed periods beyond the latest 3"));
   await unchangedBy("/v1/policies/quota", () => Promise.all([page.waitForEvent("load"), field("Periods to keep").press("Enter")]));
   await picture("lost-periods");
+  assert.deepEqual(await page.locator(".notice button:visible").allTextContents(), ["Save anyway"]);
   await button("Save anyway").click();
   await shown("The policy is saved");
   assert.equal((await read("/v1/policies/quota")).keep_periods, 3);

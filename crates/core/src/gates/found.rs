@@ -3,8 +3,10 @@
 use std::{iter, ptr};
 
 use super::{
-    CostSource, GateSpec, KeyTemplate, KeyedSpec, LimitSpec, Part, PathError, RouteSpec, Spelling, guess::GuessedPath,
-    key::Slot, path::RequestPath,
+    CostSource, GateSpec, KeyTemplate, KeyedSpec, LimitSpec, Part, PathError, RouteSpec, Spelling,
+    guess::{FORMATS_OF_PARAMETERS, GuessedPath},
+    key::Slot,
+    path::RequestPath,
 };
 
 /// A route that fits a request.
@@ -138,7 +140,8 @@ impl<'g, 'r> Found<'g, 'r> {
         let segments = &self.guessed_paths[path].segments;
         let (stem, last) = (segments.get(at)?, self.path.segments.last()?);
         let suffix = last.strip_prefix(stem.as_str()).and_then(|rest| rest.strip_prefix('.'));
-        let is_cut_in_name = at + 1 == segments.len() && suffix.is_some_and(|suffix| !matches!(suffix, "json" | "xml"));
+        let is_cut_in_name =
+            at + 1 == segments.len() && suffix.is_some_and(|suffix| !FORMATS_OF_PARAMETERS.contains(&suffix));
         Some(if is_cut_in_name { last } else { stem })
     }
 

@@ -4,7 +4,10 @@ use super::{GateSpec, Pattern, Spelling};
 
 const INDEX: &str = "index.php";
 /// A path with one of these suffixes is billed as the route without it. Others may be the end of a name, as in `gpt-4.1`.
-const FORMATS: [&str; 12] = ["atom", "csv", "html", "ics", "js", "json", "pdf", "rss", "txt", "xlsx", "xml", "zip"];
+const FORMATS: &[&str] =
+    &["api", "atom", "csv", "html", "ics", "js", "json", "pdf", "rss", "txt", "xlsx", "xml", "zip"];
+/// A path parameter is often the name of a file, so only these suffixes are formats there.
+pub(super) const FORMATS_OF_PARAMETERS: &[&str] = &["json", "xml"];
 
 /// Another path that a framework may read.
 #[derive(Debug)]
@@ -21,7 +24,9 @@ impl GateSpec {
         let mut paths = Vec::from_iter(with_other_script(own, path).into_iter().map(|path| (path, false)));
         let is_named = own.literal(path.len().saturating_sub(1)).is_some();
         if !is_named {
-            let is_weak = |suffix| self.paths != Spelling::Rails && !FORMATS.contains(&suffix);
+            let formats =
+                if own.has_parameter_at(path.len().saturating_sub(1)) { FORMATS_OF_PARAMETERS } else { FORMATS };
+            let is_weak = |suffix| self.paths != Spelling::Rails && !formats.contains(&suffix);
             let all = paths.iter().map(|(path, _)| path.as_slice()).chain([path]).flat_map(without_suffix);
             let stems = Vec::from_iter(all.map(|(stem, suffix)| (stem, is_weak(suffix))));
             paths.extend(stems);

@@ -95,6 +95,11 @@ impl Pattern {
         }
     }
 
+    /// Returns whether `{name}` or `*` stands for this segment.
+    pub(super) fn has_parameter_at(&self, at: usize) -> bool {
+        matches!(self.segments.get(at), Some(Segment::Any { .. }))
+    }
+
     /// Whether the path fits as it is written.
     pub(super) fn fits_exactly(&self, path: &RequestPath<'_>) -> bool {
         let Some(rest) = path.raw.strip_prefix('/') else { return false };

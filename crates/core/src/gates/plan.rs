@@ -26,7 +26,7 @@ pub struct Plan<'g> {
     /// The indexes of the checks that a guess has added or made stricter.
     pub guessed: Vec<usize>,
     /// The guessed checks that are left out because they would charge a quota. Their keys may still be blocked.
-    pub unbilled: Vec<(Cow<'g, LimitSpec>, CheckItem)>,
+    pub unbilled: Vec<CheckItem>,
 }
 
 /// Why a request is refused.
@@ -108,14 +108,14 @@ impl<'g> Found<'g, '_> {
             }
             for check in checks {
                 match is_quota(&check) {
-                    true => plan.unbilled.push((Cow::Borrowed(limit), check)),
+                    true => plan.unbilled.push(check),
                     false => weak.push((limit, check)),
                 }
             }
         }
         of_other_routes.into_iter().try_for_each(|(limit, check)| plan.add_guessed(limit, check, 0))?;
         let fixed = plan.checks.len();
-        plan.unbilled.retain(|(_, check)| !plan.checks.iter().any(|billed| billed.is_on_counter_of(check)));
+        plan.unbilled.retain(|check| !plan.checks.iter().any(|billed| billed.is_on_counter_of(check)));
         weak.into_iter().try_for_each(|(limit, check)| plan.add_guessed(limit, check, fixed))?;
         if !self.has_other_method {
             let uncleared = plan.limits.iter_mut().skip(plan.may_reset).filter(|it| !it.options.resets.is_empty());

@@ -1,12 +1,12 @@
 //! A request at its gate: which route fits, who calls, and what its limits say. Nothing here passes anything on.
 
-use std::{sync::Arc, time::Duration};
+use std::{slice, sync::Arc, time::Duration};
 
 use axum::http::{HeaderMap, Method, StatusCode, request::Parts as Head};
 use onceward_api::limits::{headers, refusal::refused};
 use onceward_core::{
     gates::{Found, HashSecret, Plan, PlanError, bounds::LIMITS_MAX},
-    limits::{CheckItem, ItemResult, Mode, Override, Policy, Reason, Refusal},
+    limits::{CheckItem, Decision, ItemResult, Mode, Override, Policy, Reason, Refusal},
     system::Gate,
 };
 use onceward_http::{
@@ -136,7 +136,7 @@ impl<'v> RequestContext<'v> {
         let plan = |found: &Found<'v, '_>| found.plan(&parts, self.secret(), |check| self.is_quota(check));
         let problem = match credential.and_then(|_| plan(found)) {
             Ok(plan) if plan.unbilled.is_empty() => return Ok(plan),
-            Ok(plan) => return Ok(Box::pin(self.with_blocks(plan)).await),
+            Ok(plan) => return Box::pin(self.unless_blocked(plan)).await,
             Err(PlanError::NoAccount) if is_preflight => return Ok(self.plan_preflight()),
             Err(PlanError::NoAccount) => Problem::new(
                 Code::Unauthorized,
@@ -156,20 +156,16 @@ impl<'v> RequestContext<'v> {
         self.gateway.api.service.policy_here(&check.policy).is_none_or(|policy| policy.spec.kind.calendar().is_some())
     }
 
-    /// Adds a check that the plan has left out if its key is blocked. That refuses the request, and charges nothing.
-    async fn with_blocks(&self, mut plan: Plan<'v>) -> Plan<'v> {
-        for (limit, check) in std::mem::take(&mut plan.unbilled) {
-            if self.is_blocked(&check).await {
-                return Plan {
-                    checks: vec![check],
-                    limits: vec![limit],
-                    guessed: vec![0],
-                    missing: Vec::new(),
-                    ..plan
-                };
+    /// Refuses the request if the key of a check that the plan has left out is blocked.
+    async fn unless_blocked(&self, plan: Plan<'v>) -> Result<Plan<'v>, Problem> {
+        for check in &plan.unbilled {
+            if self.is_blocked(check).await {
+                // A result without a limit stands for a blocked key.
+                let answer = Decision { allowed: false, results: vec![ItemResult::default()] }.into();
+                return Err(blame_guess(true, refused(slice::from_ref(check), &answer, false)));
             }
         }
-        plan
+        Ok(plan)
     }
 
     /// A key is blocked by an override or by its plan, which only its shard knows. One without a plan is not.

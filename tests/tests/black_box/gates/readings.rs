@@ -63,6 +63,24 @@ async fn a_second_reading_of_a_key_meets_rates_and_blocks_but_no_quota(site: &Si
     }
     assert!(!gate.send("GET /rails/eve.csv", &[], "").await.expect_status(429).text().contains(GUESSED));
     assert_eq!(used(site, "billed", ["dan"]).await, [1]);
+
+    // The key is unblocked and blocked again while requests name it.
+    let switch = async {
+        for plan in [Value::Null, json!("unpaid")].into_iter().cycle().take(60) {
+            let api = site.cluster.api(1);
+            api.try_json("PUT", "/v1/limits/billed/max", &json!({"plan": plan})).await.unwrap().expect_status(200);
+        }
+    };
+    let call = async || {
+        let mut passed = 0;
+        for _ in 0..60 {
+            passed +=
+                u64::from(gate.send("POST /run?project=fay", &[JSON], r#"{"project": "max"}"#).await.status() == 200);
+        }
+        passed
+    };
+    let ((), one, two, three) = tokio::join!(switch, call(), call(), call());
+    assert_eq!(used(site, "billed", ["fay", "max"]).await, [one + two + three, 0]);
 }
 
 async fn a_name_with_a_dot_has_its_own_plan(site: &Site) {
@@ -101,7 +119,8 @@ async fn only_a_suffix_that_is_a_format_changes_the_bill(site: &Site) {
         ("/models/gpt-4.1", 2),
         ("/files/gpt-4.1", 1),
         ("/models/gpt-4.json", 30),
-        ("/models/gpt-4.csv", 30),
+        ("/models/gpt-4.js", 2),
+        ("/payments.api", 10),
     ] {
         gate.send(&format!("GET {path}"), &[], "").await.expect_status(200);
         total += cost;
@@ -111,7 +130,9 @@ async fn only_a_suffix_that_is_a_format_changes_the_bill(site: &Site) {
     gate.put(json!({"routes": routes, "paths": "rails"})).await.expect_status(200);
     assert_eq!(gate.stored().await["paths"], "rails");
     gate.send("GET /payments.1", &[], "").await.expect_status(200);
-    assert_eq!(used(site, "units", ["a"]).await, [total + 10]);
+    gate.send("GET /models/gpt-4.js", &[], "").await.expect_status(200);
+    assert_eq!(used(site, "units", ["a"]).await, [total + 40]);
+    gate.refuses(json!({"paths": "rails", "guesses": false}), &["guesses", "rails"]).await;
 }
 
 async fn an_override_passes_if_its_method_has_the_same_route(site: &Site) {

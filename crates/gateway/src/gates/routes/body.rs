@@ -63,7 +63,8 @@ pub struct GateBody {
     #[schema(value_type = JwtBody, required = false)]
     jwt: Field<Object<JwtBody>>,
     /// `any` (default): all spellings of a path are the same, and those that servers read in different ways are
-    /// refused. `rails`: the same, and a path with any suffix is billed as the route without it. `exact`: the upstream distinguishes them.
+    /// refused. `rails`: the same, and a path with any suffix is billed as the route without it. `exact`: the upstream
+    /// distinguishes them.
     #[schema(value_type = String, required = false)]
     paths: Field<String>,
     /// Default: true. With false, a request has only its own path, method and keys, and not also those that frameworks
@@ -303,6 +304,9 @@ pub fn parse(upstreams: &Upstreams, secrets: Secrets<'_>, name: &GateName, body:
     let identify =
         reader.optional(body.identify, "identify", "an object").and_then(|it| reader.identify(upstreams, it));
     let never_guesses = reader.optional(body.guesses, "guesses", "true or false") == Some(false);
+    if never_guesses && paths == Spelling::Rails {
+        reader.validator.refuse("guesses", "can't be false if paths is \"rails\", which asks for more guesses");
+    }
     let options = GateOptions { further_upstreams: servers.collect(), host_header, identify, never_guesses };
     let spec =
         upstream.map(|upstream| GateSpec { upstream, hosts, account, jwt, paths, cors_origins, routes, options });
