@@ -6,7 +6,7 @@ import { after, test } from "node:test";
 import { Onceward, RECEIPTS_MIGRATION } from "onceward-client";
 import { attemptOf, idempotency } from "onceward-client/fetch";
 import { newPool } from "./apps/manual.mjs";
-import { drizzle, knex } from "./apps/orms.mjs";
+import { drizzle, knex, kysely, prisma } from "./apps/orms.mjs";
 import { logged, nodes, waitUntil } from "./kit.mjs";
 
 const [onceward, pool, { db }] = [new Onceward(nodes, { deadlineMs: 100_000 }), newPool(), await knex()];
@@ -65,6 +65,18 @@ test("work that hangs is rolled back at its bound", async (t) => {
   await waitUntil(() => pool.idleCount === pool.totalCount);
   assert.equal(await onceward.once(account, "k", () => 1, { database: pool }), 1);
 });
+
+for (const orm of [drizzle, kysely, prisma]) {
+  test(`${orm.name} releases a connection whose BEGIN fails`, async (t) => {
+    logged(t);
+    const own = newPool();
+    const { database } = await orm(own);
+    own.once("acquire", (client) => client.connection.stream.destroy());
+    await assert.rejects(database(String));
+    assert.equal(own.totalCount, own.idleCount);
+    await own.end();
+  });
+}
 
 test("Drizzle writes nothing outside of its transaction", async (t) => {
   const [{ db: pooled, sql, insert, run }, client] = [await drizzle(), await pool.connect()];

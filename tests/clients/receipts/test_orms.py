@@ -59,45 +59,71 @@ def test_an_app_outlasts_a_full_pool_and_the_loss_of_all_connections(kind, postg
     assert_paid_once(app, ref)
 
 
-#: The arguments of each tool, and the files of a project that has only the table `pushed`.
-PUSHES = {
-    "drizzle-kit push --force": {
-        "drizzle.config.ts": f"""export default {{
-            dialect: "postgresql", schema: "schema.ts", dbCredentials: {{ url: process.env.DATABASE_URL }},
-            {recipe("Migration tools", "receipts", "js")} }};""",
-        "schema.ts": """import { integer, pgTable } from "drizzle-orm/pg-core";
-            export const pushed = pgTable("pushed", { id: integer() });""",
-    },
-    "prisma db push --accept-data-loss --skip-generate": {
-        # Prisma would download its usual engine. This one uses the adapter, which must take the catalog's types for text.
-        "prisma.config.ts": """import { PrismaPg } from "@prisma/adapter-pg"; import pg from "pg";
-            const pool = new pg.Pool({ connectionString: process.env.DATABASE_URL, allowExitOnIdle: true });
-            const [query, AS_TEXT] = [pool.query.bind(pool), { 18: 25, 19: 25, 1003: 1009 }];
-            const retyped = (field) => ({ ...field, dataTypeID: AS_TEXT[field.dataTypeID] ?? field.dataTypeID });
-            pool.query = (...given) => query(...given).then((result) => ({ ...result, fields: result.fields?.map(retyped) }));
-            // The engine leaves a timer of a minute behind.
-            const timer = setTimeout;
-            globalThis.setTimeout = (run, ms, ...more) => (ms === 60_000 ? timer(run, ms).unref() : timer(run, ms, ...more));
-            export default { experimental: { adapter: true }, engine: "js", adapter: async () => new PrismaPg(pool) };""",
-        "schema.prisma": 'datasource db {\nprovider = "postgresql"\nurl = env("DATABASE")\n}\nmodel pushed {\nid Int @id\n}\n'
-        + recipe("Migration tools", "receipts", "prisma"),
-    },
+# Prisma would download its usual engine. This one uses the adapter, which must take the catalog's types for text.
+PRISMA_CONFIG = """import { PrismaPg } from "@prisma/adapter-pg"; import pg from "pg";
+    const [query, AS_TEXT] = [pg.Client.prototype.query, { 18: 25, 19: 25, 1003: 1009 }];
+    const retyped = (result) => {
+      for (const field of result?.fields ?? []) field.dataTypeID = AS_TEXT[field.dataTypeID] ?? field.dataTypeID;
+      return result;
+    };
+    pg.Client.prototype.query = function (...given) {
+      const done = typeof given.at(-1) === "function" && given.pop();
+      const result = query.apply(this, given).then(retyped);
+      return done ? result.then((rows) => done(null, rows), done) : result;
+    };
+    // The engine leaves a timer of a minute behind.
+    const timer = setTimeout;
+    globalThis.setTimeout = (run, ms, ...more) => (ms === 60_000 ? timer(run, ms).unref() : timer(run, ms, ...more));
+    const adapter = async () => new PrismaPg({ connectionString: process.env.DATABASE_URL, allowExitOnIdle: true });
+    export default { experimental: { adapter: true }, engine: "js", adapter };"""
+DRIZZLE_CONFIG = """export default { dialect: "postgresql", schema: "schema.ts", dbCredentials: { url: process.env.DATABASE_URL },
+    tablesFilter: process.env.FILTER?.split(",") };"""
+DRIZZLE_SCHEMA = """import { sql } from "drizzle-orm";
+    import { bigint, index, pgTable, primaryKey, text } from "drizzle-orm/pg-core";
+    export const shop = pgTable("shop", { id: text() });"""
+PRISMA_SCHEMA = 'datasource db {\nprovider = "postgresql"\nurl = env("DATABASE")\n}\nmodel shop {\nid Int @id\n}\n'
+SCHEMAS = {
+    "prisma.config.ts": PRISMA_CONFIG,
+    "prisma/schema.prisma": PRISMA_SCHEMA + recipe("Prisma's schema", "receipts", "prisma"),
+    "prisma/migrations/0_baseline/migration.sql": "",
+    "prisma/migrations/1_shop/migration.sql": "CREATE TABLE shop (id int PRIMARY KEY)",
+    "drizzle.config.ts": DRIZZLE_CONFIG,
+    "schema.ts": DRIZZLE_SCHEMA + recipe("Drizzle's schema", "receipts", "ts"),
+}
+#: The commands of a project, and the tables that it has afterwards beside `shop` and the receipts.
+TOOLS = {
+    "drizzle push": ("drizzle-kit push --force", []),
+    "drizzle push with a filter": ("FILTER='shop*,onceward_receipts' drizzle-kit push --force", ["payments"]),
+    "drizzle migrate": (
+        f"""mv schema.ts new.ts; echo '{DRIZZLE_SCHEMA}' > schema.ts; drizzle-kit generate; mv new.ts schema.ts
+        {recipe("Drizzle's schema", "receipts", "sh")} drizzle-kit migrate""",
+        ["payments"],
+    ),
+    "prisma push": ("prisma db push --accept-data-loss --skip-generate", []),
+    "prisma migrate": (
+        f"""prisma migrate resolve --applied 0_baseline
+        {recipe("Prisma's schema", "receipts", "sh")} prisma migrate deploy""",
+        ["_prisma_migrations", "payments"],
+    ),
 }
 
 
-@pytest.mark.parametrize("command", PUSHES)
-def test_a_push_of_the_schema_leaves_the_receipts_alone(command, postgres):
-    database, project = postgres("express"), Path(JAVASCRIPT, name())
-    database.rows("DROP TABLE payments; INSERT INTO onceward_receipts VALUES ('', 'ann', 'k', '', '{}', '[]', 1)")
+@pytest.mark.parametrize("tool", TOOLS)
+def test_a_migration_tool_leaves_the_receipts_alone(tool, postgres):
+    database, project, (commands, others) = postgres("express"), Path(JAVASCRIPT, name()), TOOLS[tool]
+    database.rows("INSERT INTO onceward_receipts VALUES ('', 'ann', 'k', '', '{}', '[]', 1)")
+    if not others:
+        database.rows("DROP TABLE payments")
     indexes = "SELECT indexdef FROM pg_indexes WHERE tablename = 'onceward_receipts' ORDER BY 1"
     before = database.rows("TABLE onceward_receipts"), database.rows(indexes)
-    project.mkdir()
-    for file, text in PUSHES[command].items():
+    for file, text in SCHEMAS.items():
+        (project / file).parent.mkdir(parents=True, exist_ok=True)
         (project / file).write_text(text)
     offline = {"CHECKPOINT_DISABLE": "1", "PRISMA_SCHEMA_ENGINE_BINARY": "/bin/true", "PRISMA_QUERY_ENGINE_LIBRARY": "/bin/true"}
-    options = database.options("express", **offline) | {"cwd": project}
-    subprocess.check_call(f"../../node_modules/.bin/{command}".split(), **options)
-    assert database.rows("TABLE pushed") == []
+    path = f"{Path(JAVASCRIPT).parent}/node_modules/.bin:{os.environ['PATH']}"
+    subprocess.check_call(["sh", "-ec", commands], **database.options("express", PATH=path, **offline) | {"cwd": project})
+    tables = database.rows("SELECT tablename FROM pg_tables WHERE schemaname = 'public'")
+    assert {table for (table,) in tables} == {"shop", "onceward_receipts", *others}
     assert (database.rows("TABLE onceward_receipts"), database.rows(indexes)) == before
 
 

@@ -7,4 +7,4 @@ const LINES = JSON.parse(process.env.LINES);
 export const newPool = () => new Function("pg", `${LINES.javascript}; return pool`)(pg);
 
 /** `names` has what the lines expect the application to have imported. */
-export const databaseOf = (orm, names) => new Function("pool", ...Object.keys(names), `${LINES[orm]}; return database`)(newPool(), ...Object.values(names));
+export const databaseOf = (orm, names, pool = newPool()) => new Function("pool", ...Object.keys(names), `${LINES[orm]}; return database`)(pool, ...Object.values(names));

@@ -4,28 +4,28 @@ import { execFileSync } from "node:child_process";
 import { existsSync } from "node:fs";
 import { databaseOf, newPool } from "./manual.mjs";
 
-export async function prisma() {
+export async function prisma(pool) {
   // With these variables, Prisma neither downloads nor reports anything.
   const env = { ...process.env, CHECKPOINT_DISABLE: "1", PRISMA_SCHEMA_ENGINE_BINARY: "/bin/true", PRISMA_QUERY_ENGINE_LIBRARY: "/bin/true" };
   if (!existsSync("node_modules/till-prisma")) execFileSync("../node_modules/.bin/prisma", ["generate", "--no-hints", "--schema", "apps/schema.prisma"], { env });
   const [{ PrismaClient }, { PrismaPg }] = [await import("till-prisma"), await import("@prisma/adapter-pg")];
-  const [db, database] = [new PrismaClient({ adapter: new PrismaPg(newPool()) }), databaseOf("prisma", { PrismaClient, PrismaPg })];
+  const [db, database] = [new PrismaClient({ adapter: new PrismaPg(newPool()) }), databaseOf("prisma", { PrismaClient, PrismaPg }, pool)];
   return { db, database, insert: (tx, ref) => tx.payments.create({ data: { ref } }), run: (tx, text) => tx.$executeRawUnsafe(text) };
 }
 
-export async function drizzle() {
+export async function drizzle(pool) {
   const [{ sql }, { pgTable, serial, text }] = [await import("drizzle-orm/sql"), await import("drizzle-orm/pg-core")];
   const [{ drizzle }, payments] = [await import("drizzle-orm/node-postgres"), pgTable("payments", { id: serial(), ref: text() })];
-  const [db, database] = [drizzle(newPool()), databaseOf("drizzle", { drizzle, sql })];
+  const [db, database] = [drizzle(newPool()), databaseOf("drizzle", { drizzle, sql }, pool)];
   return { db, database, sql, insert: async (tx, ref) => (await tx.insert(payments).values({ ref }).returning())[0], run: (tx, raw) => tx.execute(sql.raw(raw)) };
 }
 
-export async function kysely() {
+export async function kysely(pool) {
   const { Kysely, ParseJSONResultsPlugin, PostgresDialect, sql } = await import("kysely");
   function WithPlugin(options) {
     return new Kysely({ ...options, plugins: [new ParseJSONResultsPlugin()] });
   }
-  const [db, database] = [new Kysely({ dialect: new PostgresDialect({ pool: newPool() }) }), databaseOf("kysely", { Kysely: WithPlugin, PostgresDialect, sql })];
+  const [db, database] = [new Kysely({ dialect: new PostgresDialect({ pool: newPool() }) }), databaseOf("kysely", { Kysely: WithPlugin, PostgresDialect, sql }, pool)];
   return { db, database, insert: (tx, ref) => tx.insertInto("payments").values({ ref }).returning(["id", "ref"]).executeTakeFirst(), run: (tx, text) => sql.raw(text).execute(tx) };
 }
 
