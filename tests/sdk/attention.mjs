@@ -38,7 +38,7 @@ async function everyOverrideCanBeFoundAndSurvivesAChange() {
   await page.getByRole("searchbox", { name: "Key", exact: true }).fill("auth0");
   await page.keyboard.press("Enter");
   await link(odd).click();
-  await page.locator(".meter", { hasText: "50/s, burst 75" }).getByText("0 of 75 used").waitFor();
+  await page.locator(".meter", { hasText: "50/s, burst 75" }).getByText("75 of 75 tokens left").waitFor();
   await page.getByLabel("Rate", { exact: true }).fill("6/s");
   await button("Save").click();
   await shown("The policy is saved");

@@ -46,8 +46,8 @@ const rest = (limit, other) => ({
 });
 const quota = { rate: "7/month", overage: 5 };
 const policies = {
-  bucket: { algorithm: "token_bucket", rate: "5/15min", burst: 9, escrow: "off", ...rest({ rate: "9/s", burst: 3 }, { rate: "2/s", burst: 8 }) },
-  window: { algorithm: "sliding_window", rate: "5/h", ...rest({ rate: "9/h" }, { rate: "7/h" }) },
+  bucket: { algorithm: "token_bucket", rate: "5/15min", burst: 9, escrow: "off", ban_ms: 900_000, ...rest({ rate: "9/s", burst: 3 }, { rate: "2/s", burst: 8 }) },
+  window: { algorithm: "sliding_window", rate: "5/h", shadow: true, ...rest({ rate: "9/h" }, { rate: "7/h" }) },
   slots: { algorithm: "concurrency", limit: 4, ...rest({ limit: 9 }, { limit: 7 }) },
   closed: { algorithm: "calendar", default: "deny", plans: { other: quota } },
   quota: {

@@ -29,17 +29,18 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use limits::batch_permits::BatchPermits;
+use limits::{batch_permits::BatchPermits, shadows::SHADOW_TASKS_MAX};
 use onceward_core::{
-    limits::{CheckItem, Mode},
+    limits::{CheckItem, ItemResult, Mode},
     seams::Clock,
 };
 use onceward_dispatch::{Dispatch, DispatchStats, Vault};
 use onceward_http::Frontend;
 use onceward_settings::{Settings, WebhookSettings};
-use onceward_shard::{CheckAnswer, Service};
-use onceward_traffic::{CheckOutcome, Traffic};
+use onceward_shard::{CheckAnswer, Degraded, Service};
+use onceward_traffic::{CheckOutcome, Checked, Traffic};
 pub use routes::routes;
+use tokio::sync::Semaphore;
 use webhooks::{UrlGuard, schemas::Schemas};
 
 /// A handle to the state of this door.
@@ -51,7 +52,10 @@ pub struct ApiState {
     pub service: Arc<dyn Service>,
     /// What checks did lately.
     pub traffic: Traffic,
+    /// The traffic has nothing from before this time.
+    started_ms: u64,
     batch_permits: BatchPermits,
+    shadow_tasks: Arc<Semaphore>,
     pub webhooks: WebhookSettings,
     /// The schemas that messages of some types must match.
     pub schemas: Schemas,
@@ -79,7 +83,9 @@ impl App {
             frontend,
             service,
             traffic: Traffic::default(),
+            started_ms: now_ms(),
             batch_permits: BatchPermits::default(),
+            shadow_tasks: Arc::new(Semaphore::new(SHADOW_TASKS_MAX)),
             webhooks: settings.webhooks.clone(),
             schemas: Schemas::default(),
             dispatch: Arc::default(),
@@ -90,24 +96,39 @@ impl App {
         }))
     }
 
-    /// Counts the answer to a check of these items.
+    /// Counts the answer to a check of these items. Those of shadows are counted apart.
     pub fn note_check(&self, mode: Mode, items: &[CheckItem], answer: &CheckAnswer) {
         self.frontend.metrics.checked(answer);
         if mode == Mode::Peek {
             return;
         }
-        let answers =
-            answer.decision.results.iter().zip(&answer.degraded).map(|(result, degraded)| match result.allowed {
-                true => CheckOutcome::Allowed,
-                false => CheckOutcome::Denied(limits::result::reason(result, *degraded)),
-            });
-        self.traffic.note(items.iter().zip(answers), now_ms());
+        let all = items.iter().zip(&answer.decision.results).zip(&answer.degraded);
+        let own = all.filter(|((_, result), _)| !result.is_of_shadow());
+        self.traffic.note(own.map(|((item, result), degraded)| checked(item, result, *degraded, mode)), now_ms());
+    }
+
+    /// Counts what the shard of a shadow has answered, or that it has not.
+    fn note_shadow(&self, item: &CheckItem, answer: Option<&CheckAnswer>) {
+        let outcome = answer.map_or("failed", |it| if it.decision.allowed { "allowed" } else { "would_refuse" });
+        self.frontend.metrics.shadowed(&item.policy, outcome);
+        if let Some(CheckAnswer { decision, degraded }) = answer {
+            self.traffic.note_apart(checked(item, &decision.results[0], degraded[0], Mode::Shadow), now_ms());
+        }
     }
 
     /// All numbers are zero before the deliveries begin.
     pub fn dispatch_stats(&self) -> DispatchStats {
         self.dispatch.get().map(Dispatch::stats).unwrap_or_default()
     }
+}
+
+fn checked<'c>(item: &'c CheckItem, result: &'c ItemResult, degraded: Option<Degraded>, mode: Mode) -> Checked<'c> {
+    let outcome = match result.allowed {
+        true => CheckOutcome::Allowed,
+        false => CheckOutcome::Denied(limits::result::reason(result, degraded)),
+    };
+    let plan = result.usage.as_ref().and_then(|usage| usage.plan.as_deref());
+    Checked { policy: &item.policy, key: &item.key, plan, cost: item.cost, outcome, is_shadow: mode == Mode::Shadow }
 }
 
 impl Deref for App {

@@ -98,6 +98,14 @@ pub struct PolicyBody {
     /// lose a few tokens, but never gains one. `off`: every check waits until it is logged.
     #[schema(value_type = String, required = false)]
     escrow: Field<String>,
+    /// Only for a rate: it counts, but never refuses and sets no header. Results say in `would_refuse` what it would have
+    /// done. Default: false.
+    #[schema(value_type = bool, required = false)]
+    shadow: Field<bool>,
+    /// Only for a rate: a key that it refuses stays refused for this long, from 1000 on. Every check is then logged,
+    /// whatever `escrow` says. Default: 0, which bans nobody.
+    #[schema(value_type = u64, minimum = 0, maximum = 31_536_000_000_u64, required = false)]
+    ban_ms: Field<u64>,
     /// Must be the name in the path. This field and the next three exist so that a response can be sent back unchanged.
     #[schema(value_type = String, required = false)]
     name: Field<String>,
@@ -152,6 +160,8 @@ object!(PolicyBody {
     keep_periods,
     overage,
     notify_below,
+    shadow,
+    ban_ms,
 });
 object!(LimitBody { rate, burst, limit, overage });
 
@@ -227,6 +237,8 @@ pub fn parse(name: &PolicyName, body: &[u8]) -> Result<PolicySpec, Problem> {
         default: validator.optional(body.default, path("default"), "\"deny\""),
         keep_periods: validator.optional(body.keep_periods, path("keep_periods"), "a whole number from 0 to 1000"),
         notify_below: validator.optional(body.notify_below, path("notify_below"), "a whole number of credits"),
+        shadow: validator.optional(body.shadow, path("shadow"), "true or false") == Some(true),
+        ban_ms: validator.optional(body.ban_ms, path("ban_ms"), "a whole number of milliseconds"),
         overage: validator.optional(body.overage, path("overage"), Overage::WHAT).map(|it| it.0),
     };
     validator.finish(Some(draft))?.check().map_err(Problem::invalid_fields)
@@ -356,6 +368,10 @@ pub struct PolicyAnswerBody {
     #[schema(value_type = Object)]
     overrides: BTreeMap<String, OverrideAnswerBody>,
     escrow: &'static str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    shadow: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ban_ms: Option<u64>,
     /// Shards that have no quorum now. They get the policy as soon as they have one.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pending_shards: Vec<u16>,
@@ -440,6 +456,8 @@ pub fn answer_body(policy: Policy, pending_shards: &[ShardId]) -> PolicyAnswerBo
             Escrow::Auto => "auto",
             Escrow::Off => "off",
         },
+        shadow: spec.is_shadow.then_some(true),
+        ban_ms: Some(spec.ban_ms).filter(|ms| *ms > 0),
         pending_shards: numbers(pending_shards),
         warnings: Vec::new(),
     }
@@ -529,6 +547,12 @@ pub fn fit_to_format(app: &App, spec: &mut PolicySpec) -> Result<(), Problem> {
     }
     if !spec.is_plain_rate() {
         expect_plans(app, "a plan, a calendar or concurrency")?;
+    }
+    if spec.is_shadow {
+        check_format(app, "shadow", Capability::Shadows.format())?;
+    }
+    if spec.ban_ms > 0 {
+        check_format(app, "ban_ms", Capability::Bans.format())?;
     }
     if spec.notify_below() > 0 {
         check_format(app, "notify_below", Capability::Purchases.format())?;

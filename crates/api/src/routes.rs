@@ -6,7 +6,7 @@ use onceward_http::{
         Audited::{Change, Unaudited},
         Section,
     },
-    auth::Access::{Either, Open, Unbound},
+    auth::Access::{Either, Open, OrSupport, Unbound},
     routes,
 };
 use onceward_settings::Right;
@@ -47,8 +47,10 @@ pub fn routes(app: &App) -> Routes {
         limits::leases::extend_leases => Right::Limits, Unaudited, LIMITS_BODY_BYTES_MAX;
         limits::leases::settle_leases => Right::Limits, Unaudited, LIMITS_BODY_BYTES_MAX;
         limits::reset::reset_rate => Unbound(Right::Limits), Unaudited, LIMITS_BODY_BYTES_MAX;
-        limits::reset::reset => Unbound(Right::Policies), Change(Section::Services);
-        limits::usage::get_usage => Right::Limits, Unaudited;
+        limits::reset::reset => Either(Right::Policies, Right::Support), Change(Section::Services);
+        limits::ban::ban_key => Unbound(Right::Policies), Change(Section::Services), LIMITS_BODY_BYTES_MAX;
+        limits::refused::list_refusals => Unbound(Right::Support), Unaudited;
+        limits::usage::get_usage => OrSupport(Right::Limits), Unaudited;
         limits::periods::list_periods_of_key => Right::Limits, Unaudited;
         limits::periods::list_periods => Unbound(Right::Limits), Unaudited;
         limits::credits::add_credits => Unbound(Right::Policies), Change(Section::Services), LIMITS_BODY_BYTES_MAX;

@@ -14,10 +14,10 @@ use crate::{
         SettleRecordReply, StoredResponse,
     },
     limits::{
-        AddCredits, AheadCommand, AssignCommand, CheckCommand, CheckItem, CheckReply, CopyPolicies, CreditsReply,
-        DecideCommand, EndHold, EndLapsingHold, EndLapsingHoldReply, FenceCommand, ForgetOutcome, GiveBackCommand,
-        HoldCommand, HoldReply, LapsingHold, LeaseCommand, LeaseOutcome, NoteRefusal, RefundCommand, RefundReply,
-        Refusal, ResetCommand, ResetReply, RevokeCredits, SetDate, SpendCommand,
+        AddCredits, AheadCommand, AssignCommand, BanCommand, BanReply, CheckCommand, CheckItem, CheckReply,
+        CopyPolicies, CreditsReply, DecideCommand, EndHold, EndLapsingHold, EndLapsingHoldReply, FenceCommand,
+        ForgetOutcome, GiveBackCommand, HoldCommand, HoldReply, LapsingHold, LeaseCommand, LeaseOutcome, NoteRefusal,
+        RefundCommand, RefundReply, Refusal, ResetCommand, ResetReply, RevokeCredits, SetDate, SpendCommand,
     },
     names::AppRef,
     operation::operations,
@@ -101,6 +101,7 @@ pub enum Command {
     ForgetOutcome(ForgetOutcome),
     AddCredits(AddCredits),
     RevokeCredits(RevokeCredits),
+    Ban(BanCommand),
 }
 
 /// The reply to a [`Command`]. The table below says which reply belongs to which command.
@@ -158,6 +159,7 @@ pub enum Reply {
     /// Whether the attempt was admitted.
     Fence(bool),
     AddCredits(CreditsReply),
+    Ban(BanReply),
 }
 
 compile_codec_here!(Command, Reply);
@@ -174,6 +176,7 @@ operations! {
     Refund(RefundCommand) -> RefundReply { Reply::Refund(reply) => reply }
     GiveBack(GiveBackCommand) -> RefundReply { Reply::Refund(reply) => reply }
     Reset(ResetCommand) -> ResetReply { Reply::Reset(reply) => reply }
+    Ban(BanCommand) -> BanReply { Reply::Ban(reply) => reply }
     CopyPolicies(CopyPolicies) -> u64 { Reply::CopyPolicies { synced_revision } => synced_revision }
     System(SystemCommand) -> SystemReply { Reply::System(reply) => reply }
     Begin(BeginCommand) -> BeginReply { Reply::Begin(reply) => reply }
@@ -267,6 +270,7 @@ impl Command {
             | Command::Refund(_)
             | Command::GiveBack(_)
             | Command::Reset(_)
+            | Command::Ban(_)
             | Command::CopyPolicies(_)
             | Command::Begin(_)
             | Command::Complete(_)
@@ -300,6 +304,7 @@ impl Command {
             Command::Check(_)
             | Command::LapsingHold(_)
             | Command::Reset(_)
+            | Command::Ban(_)
             | Command::Assign(_)
             | Command::AddCredits(_)
             | Command::NoteRefusal(_)
@@ -355,6 +360,7 @@ impl Command {
             Command::GiveBack(gift) => Caller::of_bucket(&gift.key),
             Command::AddCredits(add) => Caller::of_bucket(&add.key),
             Command::RevokeCredits(revoke) => Caller::of_bucket(&revoke.key),
+            Command::Ban(ban) => Caller::of_bucket(&ban.key),
             Command::Reset(reset) => Caller::of_bucket(&reset.key),
             Command::Begin(begin) => Caller::Account(begin.account.as_str()),
             Command::Complete(complete) => Caller::Account(complete.account.as_str()),
@@ -456,6 +462,7 @@ impl Command {
                 }
                 Command::Spend(spend) => items(&spend.items),
                 Command::Refund(refund) => refund.policy.len() + refund.key.len() + refund.request_id.len(),
+                Command::Ban(ban) => ban.policy.len() + ban.key.len(),
                 Command::Reset(reset) => reset.policy.len() + reset.key.len(),
                 Command::GiveBack(gift) => gift.policy.len() + gift.key.len(),
                 Command::EndLapsingHold(_)

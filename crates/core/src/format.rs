@@ -113,6 +113,12 @@ pub enum Capability {
     ConditionalPolicies,
     /// A period that is kept pays a debt with its overage even if the date jumps over it.
     SkippedPeriods,
+    /// A rate's policy can be a shadow, which counts and never refuses.
+    Shadows,
+    /// A key of a rate can be banned.
+    Bans,
+    /// Nodes tell each other which keys they have refused, and a peek can ask for the plan that has counted a key.
+    Support,
 }
 
 impl Capability {
@@ -162,7 +168,12 @@ impl Capability {
             | Capability::BlobFiles
             | Capability::SubscriberSecrets
             | Capability::ListedProbes => Format::SIX,
-            Capability::StatedReadings | Capability::ConditionalPolicies | Capability::SkippedPeriods => Format::SEVEN,
+            Capability::StatedReadings
+            | Capability::ConditionalPolicies
+            | Capability::SkippedPeriods
+            | Capability::Shadows
+            | Capability::Bans
+            | Capability::Support => Format::SEVEN,
         }
     }
 }

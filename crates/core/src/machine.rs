@@ -96,6 +96,7 @@ impl Machine {
             Command::Refund(command) => Reply::Refund(command.apply(&mut self.limits_tx(rows, now))?),
             Command::GiveBack(command) => Reply::Refund(command.apply(&mut self.limits_tx(rows, now))?),
             Command::Reset(command) => Reply::Reset(command.apply(&mut self.limits_tx(rows, now))?),
+            Command::Ban(command) => Reply::Ban(command.apply(&mut self.limits_tx(rows, now))?),
             Command::Spend(command) => {
                 command.apply(&mut self.limits_tx(rows, now))?;
                 Reply::Spend

@@ -7,7 +7,7 @@ use crate::{
     command::Command,
     format::{Capability, Format},
     idempotency::StoredResponse,
-    limits::{CheckItem, ItemOptions, LeaseAction},
+    limits::{CheckItem, ItemOptions, LeaseAction, PlanChoice},
     query::Query,
     system::{Deletion, SystemCommand},
     webhooks::{NewMessage, Verdict, WebhookQuery},
@@ -59,6 +59,7 @@ impl Command {
             | Command::EndHold(_)
             | Command::Fence(_)
             | Command::ForgetOutcome(_) => Capability::DecidedHolds.format(),
+            Command::Ban(_) => Capability::Bans.format(),
             Command::AddCredits(_) => Capability::Billing.format(),
             Command::RevokeCredits(_) => Capability::Purchases.format(),
             // Its sender has asked all members.
@@ -87,6 +88,7 @@ impl CheckItem {
     /// Returns the format that the cluster must have before these items are sent.
     pub fn all_need(items: &[CheckItem]) -> Format {
         let needs = |item: &CheckItem| match &item.options {
+            options if options.plan == PlanChoice::Counted => Capability::Support.format(),
             options if options.expiry_cost.is_some() => Capability::FailedCalls.format(),
             options if options.is_guarded => Capability::GuardedCosts.format(),
             options if *options != ItemOptions::default() => Capability::Plans.format(),
@@ -100,6 +102,8 @@ impl SystemCommand {
     fn needs(&self) -> Format {
         match self {
             Self::PutPolicyIf { .. } => Capability::ConditionalPolicies.format(),
+            Self::PutPolicy { spec, .. } if spec.is_shadow => Capability::Shadows.format(),
+            Self::PutPolicy { spec, .. } if spec.ban_ms > 0 => Capability::Bans.format(),
             Self::PutPolicy { spec, .. } if spec.exempt.has_ranges() => Capability::ExemptRanges.format(),
             Self::PutPolicy { spec, .. } if spec.notify_below() > 0 => Capability::Purchases.format(),
             Self::PutPolicy { spec, .. } if spec.uses_billing() => Capability::Billing.format(),

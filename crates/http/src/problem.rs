@@ -254,7 +254,7 @@ pub struct ProblemMembers<'a> {
     /// How long to wait before retrying. Absent if waiting doesn't help.
     #[serde(skip_serializing_if = "Option::is_none")]
     retry_after_ms: Option<u64>,
-    /// What has run out, if a limit refuses: `rate`, `quota`, `slots`, or `no_plan` for a key that has no plan or is
+    /// What has run out, if a limit refuses: `rate`, `quota`, `slots`, `banned`, or `no_plan` for a key that has no plan or is
     /// blocked.
     #[serde(skip_serializing_if = "Option::is_none")]
     reason: Option<&'static str>,

@@ -61,6 +61,8 @@ choice! {
         Backups = "backups",
         /// Comparing configuration files with the cluster, which shows its settings without their secrets.
         Diff = "diff",
+        /// Helping customers: seeing their refusals and deliveries, resetting rates, lifting bans, resending.
+        Support = "support",
     }
 }
 
@@ -78,7 +80,8 @@ choice! {
 
 impl Right {
     /// Rights that a token bound to an account never has, because they concern all accounts.
-    pub const NEVER_BOUND: [Right; 5] = [Right::Policies, Right::Gates, Right::Cluster, Right::Backups, Right::Diff];
+    pub const NEVER_BOUND: [Right; 6] =
+        [Right::Policies, Right::Gates, Right::Cluster, Right::Backups, Right::Diff, Right::Support];
 }
 
 impl Role {

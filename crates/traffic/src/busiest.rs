@@ -25,8 +25,8 @@ const WINDOW_MS: u64 = 10_000;
 const BUCKETS: usize = 1_024;
 const PLACES: usize = 4;
 const DECAY: f64 = 0.9;
-const REASONS: [Option<Reason>; 5] =
-    [Some(Reason::Rate), Some(Reason::Quota), Some(Reason::Slots), Some(Reason::NoPlan), None];
+const REASONS: [Option<Reason>; 6] =
+    [Some(Reason::Rate), Some(Reason::Quota), Some(Reason::Slots), Some(Reason::NoPlan), Some(Reason::Banned), None];
 
 /// A key and how often it was checked, or refused.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

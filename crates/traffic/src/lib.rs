@@ -2,24 +2,34 @@
 //!
 //! Each node notes the checks that it answered. Its reports add up with those of the other nodes.
 //!
+//! A check only goes into the [`pending`] buffer of its thread. A thread with a full buffer counts all buffers, unless
+//! another is doing that already (flat combining). So does every reader, which therefore sees all checks.
+//!
 //! - [`busiest`]: the keys with the most checks, and those that are refused most
 //! - [`counts`]: allowed and refused checks by time
+//! - [`refusals`]: the keys that were refused in the last day
 //! - [`sample`]: all requests of some keys in the last hour, and what another policy would have done to them
 
 mod busiest;
 mod counts;
+mod pending;
+mod refusals;
 mod sample;
 
 use std::collections::{BTreeMap, HashMap};
 
-use onceward_core::limits::{CheckItem, PolicySpec, Reason};
-use parking_lot::Mutex;
+use onceward_core::limits::{PolicySpec, Reason};
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
+use thread_local::ThreadLocal;
 
 use busiest::Busiest;
 pub use busiest::{KEYS_SHOWN, KeyRate};
 use counts::Counts;
 pub use counts::Tally;
+use pending::Pending;
+use refusals::Refusals;
+pub use refusals::{REFUSALS_KEPT_MS, REFUSALS_SHOWN, RefusalList, Refused, Search};
 use sample::Sample;
 pub use sample::{Estimate, SAMPLE_S};
 
@@ -28,16 +38,27 @@ const MINUTES: usize = 60;
 /// Policies whose last hour is known. Beyond that, the one that was checked longest ago is forgotten. Each takes up to
 /// 100 kB.
 const POLICIES_MAX: usize = 200;
+/// A thread tries to count the buffers when its own has this many checks, or is this old.
+const BUFFER_FULL: usize = 128;
+const BUFFER_MS: u64 = 250;
+/// With this many, it waits for its turn.
+const BUFFER_MAX: usize = 4_096;
 
 /// What a node knows of its checks. All times are display time in ms, so that the nodes mean the same minutes.
 #[derive(Debug)]
-pub struct Traffic(Mutex<Known>);
+pub struct Traffic {
+    pending: ThreadLocal<Mutex<Pending>>,
+    known: Mutex<Known>,
+}
 
 #[derive(Debug)]
 struct Known {
     busiest: Busiest,
     seconds: Counts,
     policies: HashMap<String, OfPolicy>,
+    refusals: Refusals,
+    /// Empty buffers, which are swapped for those of the threads.
+    spares: Vec<Pending>,
 }
 
 #[derive(Debug)]
@@ -64,6 +85,18 @@ pub enum CheckOutcome {
     Denied(Option<Reason>),
 }
 
+/// One item of a check, and its answer.
+#[derive(Debug, Clone, Copy)]
+pub struct Checked<'c> {
+    pub policy: &'c str,
+    pub key: &'c str,
+    pub plan: Option<&'c str>,
+    pub cost: u64,
+    pub outcome: CheckOutcome,
+    /// A denial has not stopped the request.
+    pub is_shadow: bool,
+}
+
 /// The last hour of one policy.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Hour {
@@ -74,32 +107,60 @@ pub struct Hour {
 
 impl Default for Traffic {
     fn default() -> Traffic {
-        let known =
-            Known { busiest: Busiest::default(), seconds: Counts::new(SECONDS, 1_000), policies: HashMap::new() };
-        Traffic(Mutex::new(known))
+        let (busiest, policies, refusals, spares) = Default::default();
+        let known = Known { busiest, seconds: Counts::new(SECONDS, 1_000), policies, refusals, spares };
+        Traffic { pending: ThreadLocal::new(), known: Mutex::new(known) }
     }
 }
 
 impl Traffic {
     /// Notes the answer to each item of a request. The request is denied if any item is.
-    pub fn note<'i>(&self, items: impl IntoIterator<Item = (&'i CheckItem, CheckOutcome)>, now_ms: u64) {
-        let (mut known, mut is_allowed) = (self.0.lock(), true);
-        for (CheckItem { policy, key, cost, .. }, answer) in items {
-            is_allowed &= answer == CheckOutcome::Allowed;
-            known.busiest.note(policy, key, answer, now_ms);
-            let of_policy = match known.policies.get_mut(policy) {
-                Some(of_policy) => of_policy,
-                None => known.begin(policy),
-            };
-            of_policy.checked_at_ms = now_ms;
-            of_policy.minutes.note(answer == CheckOutcome::Allowed, now_ms);
-            of_policy.sample.note(key, *cost, now_ms);
+    pub fn note<'c>(&self, items: impl IntoIterator<Item = Checked<'c>>, now_ms: u64) {
+        self.buffer(now_ms, |pending| {
+            let mut is_allowed = true;
+            for checked in items {
+                is_allowed &= checked.outcome == CheckOutcome::Allowed;
+                pending.push_item(checked, now_ms);
+            }
+            pending.push_request(is_allowed, now_ms);
+        });
+    }
+
+    /// Notes an item that was checked apart from its request.
+    pub fn note_apart(&self, checked: Checked<'_>, now_ms: u64) {
+        self.buffer(now_ms, |pending| pending.push_item(checked, now_ms));
+    }
+
+    fn buffer(&self, now_ms: u64, push: impl FnOnce(&mut Pending)) {
+        let own = self.pending.get_or_default();
+        let mut pending = own.lock();
+        // Buffers are counted whole, in the order of their first checks. That is the order of all checks if each buffer
+        // spans only a short time.
+        let is_old = pending.since_ms.is_some_and(|since_ms| since_ms.abs_diff(now_ms) >= BUFFER_MS);
+        if is_old || pending.len() >= BUFFER_FULL {
+            let must_wait = pending.len() >= BUFFER_MAX || (is_old && pending.len() < BUFFER_FULL);
+            drop(pending);
+            if let Some(mut known) = if must_wait { Some(self.known.lock()) } else { self.known.try_lock() } {
+                known.count(&self.pending);
+            }
+            pending = own.lock();
         }
-        known.seconds.note(is_allowed, now_ms);
+        push(&mut pending);
+    }
+
+    /// Returns the counts with all checks that were noted.
+    fn known(&self) -> MutexGuard<'_, Known> {
+        let mut known = self.known.lock();
+        known.count(&self.pending);
+        known
+    }
+
+    pub fn refusals(&self, search: &Search, now_ms: u64) -> RefusalList {
+        self.known().refusals.list(search, now_ms)
     }
 
     pub fn now(&self, now_ms: u64) -> Now {
-        let known = self.0.lock();
+        let known = self.known();
         let (busiest, refused) = known.busiest.rates(now_ms);
         Now { seconds: known.seconds.until(now_ms), busiest, refused }
     }
@@ -109,12 +170,12 @@ impl Traffic {
         let total = |(name, of_policy): (&String, &OfPolicy)| {
             (name.clone(), of_policy.minutes.until(now_ms).into_iter().sum::<Tally>())
         };
-        self.0.lock().policies.iter().map(total).collect()
+        self.known().policies.iter().map(total).collect()
     }
 
     /// Empty if the policy was not checked.
     pub fn hour(&self, policy: &str, now_ms: u64) -> Hour {
-        let known = self.0.lock();
+        let known = self.known();
         known.policies.get(policy).map_or_else(Hour::default, |of_policy| Hour {
             minutes: of_policy.minutes.until(now_ms),
             sample: of_policy.sample.clone(),
@@ -123,6 +184,39 @@ impl Traffic {
 }
 
 impl Known {
+    /// Empties the buffers of all threads. Each is locked only for a swap.
+    fn count(&mut self, buffers: &ThreadLocal<Mutex<Pending>>) {
+        let mut taken = std::mem::take(&mut self.spares);
+        for (at, buffer) in buffers.iter().enumerate() {
+            if at == taken.len() {
+                taken.push(Pending::default());
+            }
+            std::mem::swap(&mut taken[at], &mut *buffer.lock());
+        }
+        taken.sort_unstable_by_key(|pending| pending.since_ms);
+        for pending in &mut taken {
+            pending.items().for_each(|(checked, at_ms)| self.count_item(checked, at_ms));
+            pending.requests().iter().for_each(|&(is_allowed, at_ms)| self.seconds.note(is_allowed, at_ms));
+            pending.clear();
+        }
+        self.spares = taken;
+    }
+
+    fn count_item(&mut self, checked: Checked<'_>, at_ms: u64) {
+        let Checked { policy, key, cost, outcome, .. } = checked;
+        self.busiest.note(policy, key, outcome, at_ms);
+        if let CheckOutcome::Denied(reason) = outcome {
+            self.refusals.note(checked, reason, at_ms);
+        }
+        let of_policy = match self.policies.get_mut(policy) {
+            Some(of_policy) => of_policy,
+            None => self.begin(policy),
+        };
+        of_policy.checked_at_ms = at_ms;
+        of_policy.minutes.note(outcome == CheckOutcome::Allowed, at_ms);
+        of_policy.sample.note(key, cost, at_ms);
+    }
+
     fn begin(&mut self, policy: &str) -> &mut OfPolicy {
         let oldest = self.policies.iter().min_by_key(|(_, known)| known.checked_at_ms).map(|(name, _)| name.clone());
         if let Some(oldest) = oldest.filter(|_| self.policies.len() >= POLICIES_MAX) {
@@ -162,14 +256,38 @@ impl Hour {
 mod tests {
     use super::*;
 
+    pub(crate) fn checked<'c>(policy: &'c str, key: &'c str, outcome: CheckOutcome) -> Checked<'c> {
+        Checked { policy, key, plan: None, cost: 1, outcome, is_shadow: false }
+    }
+
+    #[test]
+    fn checks_are_noted_while_the_counts_are_locked_and_none_is_lost() {
+        let (traffic, at) = (Traffic::default(), 1_800_000_000_000);
+        let note = |count: usize| {
+            std::thread::scope(|scope| {
+                for _ in 0..4 {
+                    scope.spawn(|| {
+                        (0..count).for_each(|_| traffic.note([checked("a", "k", CheckOutcome::Allowed)], at))
+                    });
+                }
+            });
+        };
+        let reader = traffic.known.lock();
+        // A thread may get the buffer of one that has ended.
+        note(BUFFER_MAX / 4);
+        drop(reader);
+        note(10_000);
+        assert_eq!(traffic.policies(at)["a"].allowed, BUFFER_MAX as u64 + 40_000);
+    }
+
     #[test]
     fn a_check_is_counted_for_its_key_its_second_and_its_policy() {
         let (one, other) = (Traffic::default(), Traffic::default());
         let at = 1_800_000_000_000;
-        one.note([(&CheckItem::new("api", "a/b", 1), CheckOutcome::Allowed)], at);
-        one.note([(&CheckItem::new("api", "a/b", 1), CheckOutcome::Denied(Some(Reason::Quota)))], at + 1);
-        other.note([(&CheckItem::new("api", "a/b", 1), CheckOutcome::Denied(Some(Reason::Quota)))], at + 500);
-        other.note([(&CheckItem::new("login", "x", 1), CheckOutcome::Allowed)], at + 1_000);
+        one.note([checked("api", "a/b", CheckOutcome::Allowed)], at);
+        one.note([checked("api", "a/b", CheckOutcome::Denied(Some(Reason::Quota)))], at + 1);
+        other.note([checked("api", "a/b", CheckOutcome::Denied(Some(Reason::Quota)))], at + 500);
+        other.note([checked("login", "x", CheckOutcome::Allowed)], at + 1_000);
         let mut now = one.now(at + 1_000);
         now.add(other.now(at + 1_000));
         let refused: Vec<_> = now.refused.iter().map(|rate| (rate.policy.as_str(), rate.key.as_str())).collect();
@@ -185,14 +303,14 @@ mod tests {
 
     #[test]
     fn a_request_counts_once_and_is_denied_by_any_of_its_limits() {
-        let (traffic, items) = (Traffic::default(), ["a", "b", "c", "d"].map(|policy| CheckItem::new(policy, "k", 1)));
+        let (traffic, items) = (Traffic::default(), ["a", "b", "c", "d"]);
         let answers = [
             CheckOutcome::Allowed,
             CheckOutcome::Denied(Some(Reason::Slots)),
             CheckOutcome::Denied(None),
             CheckOutcome::Allowed,
         ];
-        traffic.note(items.iter().zip(answers), 1_000_000);
+        traffic.note(items.into_iter().zip(answers).map(|(policy, it)| checked(policy, "k", it)), 1_000_000);
         let now = traffic.now(1_000_000);
         assert_eq!(now.seconds.into_iter().sum::<Tally>(), Tally { allowed: 0, refused: 1 });
         assert_eq!(
@@ -204,8 +322,7 @@ mod tests {
     #[test]
     fn the_policies_that_were_checked_last_are_known() {
         let traffic = Traffic::default();
-        (0..=POLICIES_MAX as u64)
-            .for_each(|n| traffic.note([(&CheckItem::new(n.to_string(), "k", 1), CheckOutcome::Allowed)], n));
+        (0..=POLICIES_MAX as u64).for_each(|n| traffic.note([checked(&n.to_string(), "k", CheckOutcome::Allowed)], n));
         let known = traffic.policies(300);
         assert_eq!((known.len(), known.contains_key("0"), known.contains_key("1")), (POLICIES_MAX, false, true));
     }

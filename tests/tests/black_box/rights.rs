@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 
 use crate::{WAIT_MAX, fixed, until};
 
-const RIGHTS: [&str; 10] =
-    ["limits", "keys", "publish", "webhooks", "policies", "gates", "cluster", "metrics", "backups", "diff"];
+const RIGHTS: [&str; 11] =
+    ["limits", "keys", "publish", "webhooks", "policies", "gates", "cluster", "metrics", "backups", "diff", "support"];
 
 /// What an operation requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -82,7 +82,9 @@ const OPERATIONS: &[(&str, &str, Asks)] = &[
     ("POST", "/v1/limits/settle", Right("limits")),
     ("GET", "/v1/limits/{policy}/{key}", Right("limits")),
     ("PUT", "/v1/limits/{policy}/{key}", Unbound("policies")),
-    ("DELETE", "/v1/limits/{policy}/{key}", Unbound("policies")),
+    ("DELETE", "/v1/limits/{policy}/{key}", OneOf(&["policies", "support"])),
+    ("PUT", "/v1/limits/{policy}/{key}/ban", Unbound("policies")),
+    ("GET", "/v1/refusals", Unbound("support")),
     ("GET", "/v1/limits/{policy}/{key}/periods", Right("limits")),
     ("POST", "/v1/limits/{policy}/{key}/credits", Unbound("policies")),
     ("GET", "/v1/limits/{policy}/{key}/credits", Right("limits")),
@@ -303,6 +305,7 @@ async fn each_operation_opens_to_its_right_alone_and_to_bound_tokens_for_their_o
         for name in RIGHTS.iter().chain(&["admin", "service", "acme"]) {
             let allowed = match (*name, needed) {
                 ("admin", _) => true,
+                ("support", _) if (*method, *path) == ("GET", "/v1/limits/{policy}/{key}") => true,
                 (name, None) => !matches!(asks, OneOf(rights) if !rights.contains(&name)),
                 ("service", Some(right)) => of_service.contains(&right),
                 ("acme", Some(right)) => bound.contains(&right) && !matches!(asks, Unbound(_)),

@@ -17,28 +17,28 @@ use crate::App;
 #[derive(Serialize, ToSchema)]
 #[schema(as = IdempotencyKey)]
 pub struct RecordBody {
-    account: String,
+    pub account: String,
     /// The key as other calls accept it: a key that begins with a quote is itself in quotes.
-    key: String,
+    pub key: String,
     /// `in_progress`, `completed` or `indeterminate`.
-    state: &'static str,
+    pub state: &'static str,
     #[schema(value_type = String, format = "date-time")]
-    created_at: Instant,
+    pub created_at: Instant,
     /// Absent once the key is completed.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>, format = "date-time")]
-    lease_expires_at: Option<Instant>,
+    pub lease_expires_at: Option<Instant>,
     /// Only for completed keys.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>, format = "date-time")]
-    completed_at: Option<Instant>,
+    pub completed_at: Option<Instant>,
     /// Only for completed keys.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>, format = "date-time")]
-    expires_at: Option<Instant>,
+    pub expires_at: Option<Instant>,
     /// Only for completed keys.
     #[serde(skip_serializing_if = "Option::is_none")]
-    response: Option<ResponseOut>,
+    pub response: Option<ResponseOut>,
 }
 
 fn body(account: &Account, key: &Key, record: RecordView) -> RecordBody {
@@ -76,9 +76,19 @@ pub async fn read_key(
     PathSegments((account, key)): PathSegments<(String, String)>,
     Deadline(deadline): Deadline,
 ) -> Result<Json<RecordBody>, Problem> {
-    let (account, key) = account_and_key(&caller, account, key)?;
+    read(&app, &caller, account, key, deadline).await.map(Json)
+}
+
+pub async fn read(
+    app: &App,
+    caller: &Caller,
+    account: String,
+    key: String,
+    deadline: tokio::time::Instant,
+) -> Result<RecordBody, Problem> {
+    let (account, key) = account_and_key(caller, account, key)?;
     match app.service.record(account.clone(), key.clone(), deadline).await? {
-        Some(record) => Ok(Json(body(&account, &key, record))),
+        Some(record) => Ok(body(&account, &key, record)),
         None => Err(not_found(&account, &key)),
     }
 }

@@ -9,7 +9,7 @@ use axum::{
     http::{HeaderMap, HeaderValue, StatusCode, header},
     response::Response,
 };
-use futures::stream;
+use futures::{future::join_all, stream};
 use onceward_core::faults::{self, Fault};
 use onceward_http::{
     auth::Caller,
@@ -31,6 +31,7 @@ use super::{
     batch_permits::Permit,
     check::{self, Check, CheckBody, Verdict},
     result::CheckResultBody,
+    shadows::is_denied_by_shadow,
 };
 use crate::{
     App,
@@ -196,12 +197,28 @@ async fn decide(app: App, caller: Caller, requests: Vec<Result<Check, Problem>>,
             Err(problem) => writer.write(index, Err(&problem)),
         }
     }
+    let with_shadows = Vec::from_iter(valid.extract_if(.., |(_, check)| app.has_shadow(&check.items)));
     let requests: Vec<_> = valid.iter().map(|(_, check)| check.request(deadline)).collect();
-    let on_checked = |at: usize, checked: Checked| {
-        let (index, check) = &valid[at];
-        writer.write(*index, Verdict::of(&app, check, checked).as_ref());
+    let again = Mutex::new(Vec::<usize>::new());
+    let on_checked = |at: usize, checked: Checked| match is_denied_by_shadow(&checked) {
+        true => again.lock().push(at),
+        false => writer.write(valid[at].0, Verdict::of(&app, &valid[at].1, checked).as_ref()),
     };
-    app.service.check_batch(&requests, &on_checked).await;
+    tokio::join!(app.service.check_batch(&requests, &on_checked), decide_each(&app, &with_shadows, deadline, &writer));
+    let again = Vec::from_iter(again.lock().iter().map(|&at| valid[at].clone()));
+    decide_each(&app, &again, deadline, &writer).await;
+}
+
+/// Decides checks with a shadow, which share no message to their leaders.
+async fn decide_each(app: &App, checks: &[(usize, Check)], deadline: Instant, writer: &Writer) {
+    let mut all = Vec::new();
+    for (index, check) in checks {
+        all.push(async move {
+            let checked = app.check(check.request(deadline)).await;
+            writer.write(*index, Verdict::of(app, check, checked).as_ref());
+        });
+    }
+    join_all(all).await;
 }
 
 /// The lines that are decided and not sent yet.

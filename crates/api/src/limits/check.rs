@@ -265,7 +265,7 @@ pub async fn check(
     JsonBody(body): JsonBody,
 ) -> Result<Response, Problem> {
     let check = parse(&body)?.for_caller(&app, &caller)?;
-    let verdict = Verdict::of(&app, &check, app.service.check(check.request(deadline)).await)?;
+    let verdict = Verdict::of(&app, &check, app.check(check.request(deadline)).await)?;
     let (allowed, results) = (verdict.is_allowed(), verdict.results());
     let mut response = match &verdict.refusal {
         None => {

@@ -123,14 +123,14 @@ impl Text {
     }
 }
 
-/// One result per policy, in the order of the items. Several keys may be checked with the same policy.
+/// One result per policy that is no shadow, in the order of the items. Several keys may be checked with the same policy.
 fn one_per_policy<'a>(
     items: &'a [CheckItem],
     results: &'a [ItemResult],
     precedes: Precedes,
 ) -> Vec<(&'a str, &'a ItemResult)> {
     let mut told: Vec<(&str, &ItemResult)> = Vec::with_capacity(items.len());
-    for (item, result) in items.iter().zip(results) {
+    for (item, result) in items.iter().zip(results).filter(|(_, result)| !result.is_of_shadow()) {
         match told.iter_mut().find(|(name, _)| *name == item.policy) {
             Some((_, known)) if precedes(result, known) => *known = result,
             Some(_) => {}

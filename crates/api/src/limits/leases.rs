@@ -157,7 +157,7 @@ async fn submit(app: &App, caller: &Caller, command: LeaseCommand, deadline: Ins
     command.items.iter().try_for_each(|item| caller.check_bucket(&item.policy, &item.key))?;
     expect_plans(app, "a lease")?;
     let command = LeaseCommand { by_tenant: is_tenant(app, caller) == Some(true), ..command };
-    let outcomes = app.service.lease(command.clone(), deadline).await?;
+    let outcomes = app.lease(command.clone(), deadline).await?;
     let mut results = Vec::with_capacity(outcomes.len());
     for (LeaseItem { policy, key, .. }, outcome) in command.items.iter().zip(&outcomes) {
         let on = || format!("policy {policy:?} and key {key:?}");

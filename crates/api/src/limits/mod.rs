@@ -2,6 +2,7 @@
 //! no decisions about limits.
 
 pub mod assignments;
+pub mod ban;
 pub mod batch;
 pub(crate) mod batch_permits;
 pub mod check;
@@ -13,8 +14,10 @@ pub mod periods;
 pub mod purchases;
 pub mod refund;
 pub mod refusal;
+pub mod refused;
 pub mod reset;
 pub mod result;
+pub(crate) mod shadows;
 pub mod usage;
 
 use onceward_core::{

@@ -103,6 +103,11 @@ pub async fn refund(
         RefundReply::AwaitsHold => {
             Err(Problem::unavailable("not applied: this key's shard has yet to learn how the check has ended"))
         }
+        // A shadow takes nothing if it would refuse, and its caller can't always know that.
+        RefundReply::Forgotten if app.service.is_shadow(&policy) => {
+            let limit = app.service.policy_here(&policy).map_or(0, |policy| policy.spec.burst);
+            Ok(Json(RefundAnswerBody { credited: 0, limit, remaining: 0 }).into_response())
+        }
         RefundReply::Forgotten => Err(Problem::not_found(format!(
             "nothing is remembered for request_id {request_id:?} on this policy and key: \
              it was not admitted there in the last 60 s"

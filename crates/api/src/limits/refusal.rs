@@ -29,6 +29,7 @@ fn cause(policy: &str, cost: u64, result: &ItemResult, reason: Reason) -> String
             return format!("the quota {name:?} is used up, and the key owes another {debt} for earlier calls");
         }
         Reason::NoPlan => return format!("the key has no plan under the policy {name:?}, or is blocked"),
+        Reason::Banned => return format!("the key is banned under the rate limit {name:?}"),
         Reason::Slots if result.remaining == 0 => {
             return format!("all {limit} slots of the policy {name:?} are in use");
         }

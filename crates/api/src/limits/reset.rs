@@ -3,15 +3,17 @@
 use axum::{extract::State, http::StatusCode};
 use onceward_core::limits::{Policy, ResetCommand, ResetReply};
 use onceward_http::{
+    auth::Caller,
     call::{Deadline, JsonBody, PathSegments},
     json::{Field, Validator, object, read_object},
     openapi::NotApplied,
-    problem::{Problem, policy_is_replaced, policy_not_found},
+    problem::{Code, Problem, policy_is_replaced, policy_not_found},
 };
+use onceward_settings::Right;
 use tokio::time::Instant;
 use utoipa::ToSchema;
 
-use crate::{App, capabilities::expect_plans};
+use crate::{App, capabilities::expect_plans, policies};
 
 /// Envoy's limits for calendar months have such names.
 fn is_calendar_month(name: &str) -> bool {
@@ -30,9 +32,9 @@ pub fn command(policy: String, key: String) -> Result<ResetCommand, Problem> {
     validator.finish(policy.zip(key).map(|(policy, key)| ResetCommand { policy, key, only_rates: false }))
 }
 
-/// Resets one bucket to full.
+/// Resets one bucket to full, and lifts its ban.
 ///
-/// Tokens that a check over several shards is holding at this moment stay taken.
+/// The right `support` resets only rates. Tokens that a check over several shards is holding at this moment stay taken.
 #[utoipa::path(
     delete, path = "/v1/limits/{policy}/{key}", tag = "limits",
     params(
@@ -52,18 +54,33 @@ pub fn command(policy: String, key: String) -> Result<ResetCommand, Problem> {
 )]
 pub async fn reset(
     State(app): State<App>,
+    caller: Caller,
     Deadline(deadline): Deadline,
     PathSegments((policy, key)): PathSegments<(String, String)>,
 ) -> Result<StatusCode, Problem> {
-    fill(&app, policy, key, deadline).await.map(|()| StatusCode::NO_CONTENT)
+    fill(&app, &caller, policy, key, deadline).await.map(|()| StatusCode::NO_CONTENT)
 }
 
 /// Makes the bucket of a key full.
-pub async fn fill(app: &App, policy: String, key: String, deadline: Instant) -> Result<(), Problem> {
+pub async fn fill(app: &App, caller: &Caller, policy: String, key: String, deadline: Instant) -> Result<(), Problem> {
     if is_calendar_month(&policy) {
         expect_plans(app, "a calendar month")?;
     }
-    submit(app, command(policy, key)?, deadline).await
+    let command = command(policy, key)?;
+    if caller.check_right(Right::Policies).is_err() && !named(app, &command.policy, deadline).await?.spec.kind.is_rate()
+    {
+        let detail = "the right \"support\" resets only rates; a quota or slots need the right \"policies\"";
+        return Err(Problem::new(Code::Forbidden, detail));
+    }
+    submit(app, command, deadline).await
+}
+
+/// Returns the stored policy of this name, or the one that stands for a rate.
+pub async fn named(app: &App, policy: &str, deadline: Instant) -> Result<Policy, Problem> {
+    match Policy::of_rate(policy) {
+        Some(policy) => Ok(policy),
+        None => policies::stored(app, policy, deadline).await,
+    }
 }
 
 #[derive(ToSchema)]
@@ -84,7 +101,7 @@ object!(ResetBody { policy, rate, key });
 /// Resets a key's usage of a rate, for example after a successful login.
 ///
 /// The right `limits` is enough, unless the API token is bound to an account. The call is not audited. It never resets
-/// quotas or slots.
+/// quotas or slots. It lifts a ban that `ban_ms` has begun, but none that a person has set.
 #[utoipa::path(
     post, path = "/v1/limits/reset", tag = "limits", request_body = ResetBody,
     responses(

@@ -1,6 +1,6 @@
 //! The result of one policy and key, as checks, extensions and settlements answer it.
 
-use onceward_core::limits::{Beyond, ItemResult, Metered, Period, Reason};
+use onceward_core::limits::{Beyond, ItemResult, Mark, Metered, Period, Reason};
 use onceward_shard::Degraded;
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -46,9 +46,12 @@ pub struct CheckResultBody<'a> {
     /// Only when denied: `reservations` if the cost would fit once they were released, and otherwise `usage`.
     #[serde(skip_serializing_if = "Option::is_none")]
     denied_by: Option<&'static str>,
-    /// What has run out, if a limit denies: `rate`, `quota`, `slots` or `no_plan`.
+    /// What has run out, if a limit denies: `rate`, `quota`, `slots`, `no_plan` or `banned`.
     #[serde(skip_serializing_if = "Option::is_none")]
     reason: Option<&'static str>,
+    /// Only under a policy with `shadow`, where `allowed` is always true. Omitted if the verdict has not come in time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    would_refuse: Option<bool>,
 }
 
 /// The current period of a quota.
@@ -112,6 +115,7 @@ impl<'a> CheckResultBody<'a> {
             billing: usage.and_then(|usage| usage.beyond).map(BillingBody::from),
             denied_by: denied.map(|usage| if usage.is_denied_by_reservations { "reservations" } else { "usage" }),
             reason: reason(result, degraded).map(Reason::as_str),
+            would_refuse: if let Mark::Shadow { would_refuse } = result.mark { would_refuse } else { None },
         }
     }
 }

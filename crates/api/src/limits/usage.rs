@@ -4,7 +4,7 @@ use axum::{
     Json,
     extract::{Query, State},
 };
-use onceward_core::limits::{CheckItem, Mode, PlanChoice, Policy, ResetCommand};
+use onceward_core::limits::{CheckItem, Mark, Mode, PlanChoice, Policy, ResetCommand};
 use onceward_http::{
     auth::Caller,
     call::{Deadline, PathSegments},
@@ -21,7 +21,7 @@ use super::{
     reset,
     result::{BillingBody, PeriodBody, to_ms},
 };
-use crate::{App, bounds::INTEGER_MAX, capabilities::expect_plans, policies};
+use crate::{App, bounds::INTEGER_MAX, capabilities::expect_plans};
 
 /// A read is repeated this often if its shard is silent.
 const TRIES_MAX: u32 = 8;
@@ -49,6 +49,12 @@ pub struct UsageBody {
     pub debt: u64,
     /// After this time the bucket is full again, or the quota is renewed.
     pub reset_after_ms: u64,
+    /// Only for a key that is banned: the time until its ban ends. `remaining` is 0 meanwhile.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub banned_for_ms: Option<u64>,
+    /// For the pages: after this time one more token is left.
+    #[serde(skip)]
+    pub more_after_ms: Option<u64>,
     /// Only for quotas.
     pub period: Option<PeriodBody>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -92,15 +98,13 @@ pub async fn get_usage(
     }
     validator.finish(Some(()))?;
     caller.check_bucket(&policy, &key)?;
-    let policy = match Policy::of_rate(&policy) {
-        Some(policy) => policy,
-        None => policies::stored(&app, &policy, deadline).await?,
-    };
-    if caller.bound_to().is_some() && plan.is_some() && usage(&app, &policy, &key, None, deadline).await?.plan != plan {
+    let policy = reset::named(&app, &policy, deadline).await?;
+    let read = |choice| usage(&app, &policy, &key, choice, deadline);
+    if caller.bound_to().is_some() && plan.is_some() && read(PlanChoice::LastUsed).await?.plan != plan {
         let detail = "this token is bound to one account, so it can name only the plan that the key has";
         return Err(Problem::new(Code::Forbidden, detail));
     }
-    usage(&app, &policy, &key, plan, deadline).await.map(Json)
+    read(plan.map_or(PlanChoice::LastUsed, PlanChoice::Named)).await.map(Json)
 }
 
 /// Returns the usage of a valid key. It is exact, or an error.
@@ -108,17 +112,17 @@ pub async fn usage(
     app: &App,
     policy: &Policy,
     key: &str,
-    plan: Option<String>,
+    plan: PlanChoice,
     deadline: tokio::time::Instant,
 ) -> Result<UsageBody, Problem> {
     let mut item = CheckItem::new(policy.name.as_str(), key, 0);
     let has_options = !policy.spec.is_plain_rate();
-    if let Some(plan) = plan {
-        assignments::expect_plan(policy, &plan).map_err(Problem::not_found)?;
-        item.options.plan = PlanChoice::Named(plan);
+    if let Some(name) = plan.name() {
+        assignments::expect_plan(policy, name).map_err(Problem::not_found)?;
+        item.options.plan = plan;
     } else if has_options {
         expect_plans(app, "a calendar month")?;
-        item.options.plan = PlanChoice::LastUsed;
+        item.options.plan = plan;
     }
     let items = &[item];
     // A check gives up on its shard after the policy's `timeout_ms`, and this has time for an election.
@@ -148,6 +152,8 @@ pub async fn usage(
         reserved: usage.reserved.min(INTEGER_MAX),
         debt: usage.debt.min(INTEGER_MAX),
         reset_after_ms: to_ms(result.reset_after_us),
+        banned_for_ms: if let Mark::Banned { left_us } = result.mark { Some(to_ms(left_us)) } else { None },
+        more_after_ms: result.more_after_us.map(to_ms),
         period: PeriodBody::of(usage.metered),
         billing: usage.beyond.map(BillingBody::from),
         assignment,

@@ -8,7 +8,7 @@ use super::section::Section;
 /// string whatever it has.
 const NO_STRINGS: &str = "archived background burst concurrency cost counts deprecated disabled frees guesses \
     include_usage keep_periods limit max min notify_at notify_below overage rate_limit requests_per_unit required \
-    resets retryScheduleSeconds shadow_mode throttleRate tolerance_s unlimited validatePayloads";
+    resets retryScheduleSeconds shadow shadow_mode throttleRate tolerance_s unlimited validatePayloads";
 /// The members of these fields have names that a user chooses.
 const FREE_FIELDS: [&str; 3] = [".headers.", ".metadata.", ".schemas."];
 

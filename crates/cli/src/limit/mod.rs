@@ -2,12 +2,15 @@
 
 mod assign;
 mod assignments;
+mod ban;
 mod cells;
 mod check;
 mod credit;
 mod import;
 mod periods;
 mod purchases;
+mod refused;
+mod reset;
 mod rows;
 mod spreadsheet;
 mod usage;
@@ -16,7 +19,7 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 
-use crate::{client::ApiRequest, escape, failure::Failure, output::print, policy, target::Target};
+use crate::failure::Failure;
 
 #[derive(Subcommand)]
 pub enum LimitCommand {
@@ -28,13 +31,12 @@ pub enum LimitCommand {
     Extend(check::ExtendArgs),
     /// Settles a check made with --lease: replaces its estimates with actual costs, and frees its slots.
     Settle(check::SettleArgs),
-    /// Resets a key's bucket to full.
-    Reset {
-        #[command(flatten)]
-        bucket: Bucket,
-        #[command(flatten)]
-        target: Target,
-    },
+    /// Resets a key's bucket to full, and lifts its ban.
+    Reset(reset::ResetArgs),
+    /// Refuses a key under a rate for a time.
+    Ban(ban::BanArgs),
+    /// Lists the keys that were refused in the last 24 hours, and those that a shadow would have refused.
+    Refused(refused::RefusedArgs),
     /// Shows the plan of a key in each policy, and what it has used there.
     Usage(usage::UsageArgs),
     /// Gives a key a plan in all policies that have the plan, or an anchor for its periods.
@@ -79,13 +81,9 @@ pub async fn run(command: LimitCommand) -> Result<ExitCode, Failure> {
         LimitCommand::Peek(args) => check::peek(args).await,
         LimitCommand::Extend(args) => check::extend(args).await,
         LimitCommand::Settle(args) => check::settle(args).await,
-        LimitCommand::Reset { bucket: Bucket { policy, key }, target } => {
-            let policy = in_path(&policy);
-            let answer = target.client()?.ask(&ApiRequest::delete(&["v1", "limits", &policy, &key])).await?;
-            answer.succeeded().map_err(|failure| failure.advise("not_found", policy::unknown(&policy)))?;
-            print(&format!("the bucket of {} is full again", escape::line(&key)))?;
-            Ok(ExitCode::SUCCESS)
-        }
+        LimitCommand::Reset(args) => reset::run(args).await,
+        LimitCommand::Ban(args) => ban::run(args).await,
+        LimitCommand::Refused(args) => refused::run(args).await,
         LimitCommand::Usage(args) => usage::run(args).await,
         LimitCommand::Assign(args) => assign::run(args).await,
         LimitCommand::Import(args) => import::run(args).await,

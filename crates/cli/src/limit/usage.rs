@@ -44,6 +44,7 @@ struct Usage {
     reserved: u64,
     debt: u64,
     reset_after_ms: u64,
+    banned_for_ms: Option<u64>,
     period: Option<Period>,
     billing: Option<Billing>,
     #[serde(default)]
@@ -99,6 +100,9 @@ pub async fn run(UsageArgs { key, policies, plan, reading, target }: UsageArgs) 
             if let Some(Billing { credits, prepaid, overage, .. }) = usage.billing {
                 parts +=
                     &format!("\n{policy}: {credits} credits left, {prepaid} spent in this period, {overage} overage");
+            }
+            if let Some(ms) = usage.banned_for_ms {
+                parts += &format!("\n{policy}: banned for another {}", duration(ms));
             }
             is_unsure |= usage.lacks_plan() && !usage.exempt;
             rows.push(row(usage));

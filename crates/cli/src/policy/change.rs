@@ -50,6 +50,18 @@ pub struct Change {
     /// For a calendar: what a key without a plan may use beyond its quota in each period. A number, or unlimited.
     #[arg(long, value_name = "UNITS", value_parser = overage, conflicts_with = "default")]
     overage: Option<Value>,
+    /// For a rate: counts, but refuses nothing. `onceward limit refused` shows what it would have refused.
+    #[arg(long)]
+    shadow: bool,
+    /// Undoes --shadow, and keeps the counts.
+    #[arg(long, conflicts_with = "shadow")]
+    no_shadow: bool,
+    /// For a rate: a key that it refuses stays refused for this long, from 1s to 365d.
+    #[arg(long, value_name = "DURATION", value_parser = duration_within("1s", "365d"))]
+    ban: Option<u64>,
+    /// Undoes --ban. Bans that have begun go on.
+    #[arg(long, conflicts_with = "ban")]
+    no_ban: bool,
     /// The fallback while the policy's shard is unavailable: allow fails open, and deny fails closed. Default: local
     /// (each node admits its share), but deny for a calendar and for concurrency.
     #[arg(long, value_enum)]
@@ -144,8 +156,10 @@ impl Change {
         if self.default.is_some() {
             remove(policy, &["burst", "overage"]);
         }
-        if self.no_notify {
-            policy.remove("notify_at");
+        for (is_undone, field) in [(self.no_notify, "notify_at"), (self.no_shadow, "shadow"), (self.no_ban, "ban_ms")] {
+            if is_undone {
+                policy.remove(field);
+            }
         }
         let on_unavailable = self.on_unavailable.map(|choice| match choice {
             OnUnavailable::Local => "local",
@@ -162,6 +176,8 @@ impl Change {
             ("keep_periods", self.keep_periods.map(Value::from)),
             ("notify_below", self.notify_below.map(Value::from)),
             ("overage", self.overage),
+            ("shadow", self.shadow.then_some(Value::Bool(true))),
+            ("ban_ms", self.ban.map(Value::from)),
             ("algorithm", algorithm.map(Value::from)),
             ("on_unavailable", on_unavailable.map(Value::from)),
             ("timeout_ms", self.timeout.map(Value::from)),

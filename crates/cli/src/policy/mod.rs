@@ -71,6 +71,9 @@ pub struct Policy {
     overrides: BTreeMap<String, Value>,
     escrow: String,
     #[serde(default)]
+    shadow: bool,
+    ban_ms: Option<u64>,
+    #[serde(default)]
     pending_shards: Vec<u16>,
     #[serde(default)]
     warnings: Vec<String>,

@@ -41,7 +41,8 @@ pub fn listed(answer: &ApiResponse) -> Result<(String, ExitCode), Failure> {
         let burst = policy.own.burst.map_or("–".to_owned(), |burst| burst.to_string());
         let [exempt, overrides] = [policy.exempt.len(), policy.overrides.len()].map(|count| count.to_string());
         let plans = joined(policy.plans.into_keys(), ", ").unwrap_or_else(|| "–".to_owned());
-        [policy.name, policy.algorithm, policy.own.text(), burst, policy.on_unavailable, exempt, overrides, plans]
+        let algorithm = policy.algorithm + if policy.shadow { " (shadow)" } else { "" };
+        [policy.name, algorithm, policy.own.text(), burst, policy.on_unavailable, exempt, overrides, plans]
     });
     let header = ["NAME", "ALGORITHM", "RATE", "BURST", "IF UNAVAILABLE", "EXEMPT", "OVERRIDES", "PLANS"];
     Ok((table(header, rows), ExitCode::SUCCESS))
@@ -66,6 +67,8 @@ pub fn described(answer: &ApiResponse) -> Result<String, Failure> {
         ("notify at", joined(policy.notify_at.iter().map(|percent| format!("{percent} %")), ", ")),
         ("notify below", policy.notify_below.map(|credits| counted(credits, "credit"))),
         ("keeps", policy.keep_periods.map(|periods| counted(periods, "period"))),
+        ("shadow", policy.shadow.then(|| "it counts, but refuses nothing".to_owned())),
+        ("bans for", policy.ban_ms.map(duration)),
         ("if unavailable", Some(policy.on_unavailable)),
         ("timeout", Some(duration(policy.timeout_ms))),
         ("escrow", Some(policy.escrow)),

@@ -352,6 +352,8 @@ pub(crate) fn put_policy(name: &str, burst: u64) -> Command {
         escrow: Escrow::Off,
         plans: BTreeMap::new(),
         denies_default: false,
+        is_shadow: false,
+        ban_ms: 0,
     };
     Command::System(SystemCommand::PutPolicy { name: PolicyName::parse(name).unwrap(), spec })
 }

@@ -61,6 +61,9 @@ pub const JOURNAL_STEPS_MAX: usize = 512;
 /// The length of a lease. Longer work extends it.
 pub const LEASE_MS_MIN: u64 = 100;
 pub const LEASE_MS_MAX: u64 = 86_400_000;
+/// The length of a ban: from a second to a year.
+pub const BAN_MS_MIN: u64 = 1_000;
+pub const BAN_MS_MAX: u64 = 365 * 86_400_000;
 /// A lease that has expired can be settled for this long.
 pub const LATE_SETTLE_US: u64 = 3_600_000_000;
 /// A request_id that has leases under this many policies for one key gets no further ones, because they share a row.

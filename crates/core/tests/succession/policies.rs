@@ -159,6 +159,8 @@ fn draw_spec(dice: &mut Dice) -> PolicySpec {
         escrow: Escrow::Auto,
         plans: BTreeMap::new(),
         denies_default: false,
+        is_shadow: false,
+        ban_ms: 0,
     }
 }
 

@@ -223,7 +223,11 @@ impl Limits {
             // The policy always exists, the cost fits it, and it decides locally without a quorum. Only a full queue is
             // left, or a calendar month whose shard doesn't know the date.
             let mut answer = self.app.service.check(request).await.map_err(|_| Overloaded)?;
-            self.app.note_check(mode, &items, &answer);
+            self.app.note_check(
+                if counted.is_shadow && mode == Mode::Enforce { Mode::Shadow } else { mode },
+                &items,
+                &answer,
+            );
             Ok(answer.decision.results.swap_remove(0))
         };
         if counted.gives_back && hits > 0 {

@@ -234,7 +234,7 @@ impl<'v> RequestContext<'v> {
 
 pub async fn ask(gateway: &Gateway, mode: Mode, items: &[CheckItem], request_id: Option<&str>) -> Checked {
     let deadline = Instant::now() + Duration::from_millis(DEADLINE_MS_MAX);
-    gateway.api.service.check(CheckRequest { mode, items, request_id, deadline }).await
+    gateway.api.check(CheckRequest { mode, items, request_id, deadline }).await
 }
 
 /// The host that a request is for. Hosts have no case, and their port doesn't count.

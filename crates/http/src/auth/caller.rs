@@ -30,6 +30,8 @@ pub enum Access {
     Unbound(Right),
     /// Like [`Access::Unbound`], with either of these rights.
     Either(Right, Right),
+    /// Like [`Access::Right`], with this right or with `support`.
+    OrSupport(Right),
 }
 
 impl From<Right> for Access {
@@ -128,6 +130,7 @@ impl Caller {
             }
             Access::Right(right) | Access::Proxy(right) => self.check_right(right),
             Access::Unbound(right) => self.check_right(right).and_then(|()| self.check_unbound()),
+            Access::OrSupport(right) => self.check_right(Right::Support).or_else(|_| self.check_right(right)),
             Access::Either(one, other) => {
                 self.check_access(Access::Unbound(if self.check_right(other).is_ok() { other } else { one }))
             }

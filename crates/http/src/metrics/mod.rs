@@ -65,6 +65,12 @@ struct DegradedLabels {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct ShadowLabels {
+    policy: String,
+    outcome: &'static str,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct InboxLabels {
     inbox: String,
     outcome: &'static str,
@@ -77,6 +83,7 @@ pub struct Metrics {
     durations: Family<OperationLabels, Histogram>,
     checks: Family<OutcomeLabels, Counter>,
     degraded: Family<DegradedLabels, Counter>,
+    shadows: Family<ShadowLabels, Counter>,
     begins: Family<OutcomeLabels, Counter>,
     completions: Family<OutcomeLabels, Counter>,
     messages: Family<OutcomeLabels, Counter>,
@@ -111,6 +118,12 @@ impl Default for Metrics {
         registry.register("checks", "Decisions on limits, by outcome", checks.clone());
         let degraded = Family::<DegradedLabels, Counter>::default();
         registry.register("checks_degraded", "Check items decided by on_unavailable, by decision", degraded.clone());
+        let shadows = Family::<ShadowLabels, Counter>::default();
+        registry.register(
+            "shadow_checks",
+            "Check items under a policy with `shadow`, by policy and outcome: allowed, would_refuse or failed",
+            shadows.clone(),
+        );
         let begins = Family::<OutcomeLabels, Counter>::default();
         registry.register("idempotency_begins", "Responses to begin, by outcome", begins.clone());
         let completions = Family::<OutcomeLabels, Counter>::default();
@@ -203,6 +216,7 @@ impl Default for Metrics {
             durations,
             checks,
             degraded,
+            shadows,
             begins,
             completions,
             messages,
@@ -238,6 +252,11 @@ impl Metrics {
         for degraded in answer.degraded.iter().flatten() {
             self.degraded.get_or_create(&DegradedLabels { degraded: degraded.as_str() }).inc();
         }
+    }
+
+    /// Counts the verdict of a stored policy that is a shadow.
+    pub fn shadowed(&self, policy: &str, outcome: &'static str) {
+        self.shadows.get_or_create(&ShadowLabels { policy: policy.to_owned(), outcome }).inc();
     }
 
     /// Counts an answer to `begin`.

@@ -201,15 +201,21 @@ fn state_access(operation: &mut Operation, access: Access) {
         Access::Unbound(right) => {
             (Some(right), format!("the API token lacks the right `{}` or is bound to an account, or ", right.as_str()))
         }
+        Access::OrSupport(right) => {
+            (Some(right), format!("the API token lacks both rights `{}` and `support`, or ", right.as_str()))
+        }
         Access::Either(one, other) => {
             let rights = format!("`{}` and `{}`", one.as_str(), other.as_str());
             (Some(one), format!("the API token lacks both rights {rights} or is bound to an account, or "))
         }
     };
     let security = operation.security.insert(vec![SecurityRequirement::new("token", right.map(Right::as_str))]);
-    if let Access::Either(_, other) = access {
-        security.push(SecurityRequirement::new("token", [other.as_str()]));
-    }
+    let other = match access {
+        Access::Either(_, other) => Some(other),
+        Access::OrSupport(_) => Some(Right::Support),
+        _ => None,
+    };
+    security.extend(other.map(|other| SecurityRequirement::new("token", [other.as_str()])));
     let forbidden = Response::new(format!("forbidden: {lacks}{WEB_PAGES}"));
     operation.responses.responses.insert("403".to_owned(), forbidden.into());
 }

@@ -6,8 +6,9 @@ use futures::future::BoxFuture;
 use onceward_core::{
     cluster::ShardId,
     limits::{
-        AddCredits, AssignCommand, CreditsReply, GiveBackCommand, Holdings, LeaseCommand, LeaseOutcome, Policy,
-        PolicyName, PolicySpec, RefundCommand, RefundReply, Refusal, ResetCommand, ResetReply, RevokeCredits,
+        AddCredits, AssignCommand, BanCommand, BanReply, CreditsReply, GiveBackCommand, Holdings, LeaseCommand,
+        LeaseOutcome, Policy, PolicyName, PolicySpec, RefundCommand, RefundReply, Refusal, ResetCommand, ResetReply,
+        RevokeCredits,
     },
     system::{Condition, Deletion, SystemCommand},
 };
@@ -32,6 +33,7 @@ pub trait LimitCalls {
     /// Gives tokens back that belong to no known check.
     fn give_back(&self, command: GiveBackCommand, deadline: Instant) -> Served<'_, RefundReply>;
     fn reset(&self, command: ResetCommand, deadline: Instant) -> Served<'_, ResetReply>;
+    fn ban(&self, command: BanCommand, deadline: Instant) -> Served<'_, BanReply>;
     /// Extends or settles leases, and returns an outcome for each item.
     fn lease(&self, command: LeaseCommand, deadline: Instant) -> Served<'_, Vec<LeaseOutcome>>;
     /// Changes assignments on one shard, and returns why nothing was changed.
@@ -54,6 +56,8 @@ pub trait LimitCalls {
     fn holdings(&self, name: PolicyName, deadline: Instant) -> Served<'_, Holdings>;
     /// A policy as this node knows it, which may be a little old.
     fn policy_here(&self, name: &str) -> Option<Arc<Policy>>;
+    /// Returns whether that policy is a shadow. It is cheap enough for every check.
+    fn is_shadow(&self, name: &str) -> bool;
     fn policy(&self, name: PolicyName, deadline: Instant) -> Served<'_, Option<Policy>>;
     /// All policies, by name.
     fn policies(&self, deadline: Instant) -> Served<'_, Vec<Policy>>;
@@ -101,6 +105,10 @@ impl LimitCalls for Node {
                 .submit(&command, (&command.policy, &command.key), ResetReply::Misplaced, deadline)
                 .await
         })
+    }
+
+    fn ban(&self, command: BanCommand, deadline: Instant) -> Served<'_, BanReply> {
+        Box::pin(async move { self.serving()?.limits.ban(&command, deadline).await })
     }
 
     fn lease(&self, command: LeaseCommand, deadline: Instant) -> Served<'_, Vec<LeaseOutcome>> {
@@ -161,6 +169,10 @@ impl LimitCalls for Node {
 
     fn policy_here(&self, name: &str) -> Option<Arc<Policy>> {
         self.serving().ok()?.limits.policies.load().get(name)
+    }
+
+    fn is_shadow(&self, name: &str) -> bool {
+        self.local.serving.load().as_ref().is_some_and(|serving| serving.limits.policies.is_shadow(name))
     }
 
     fn policy(&self, name: PolicyName, deadline: Instant) -> Served<'_, Option<Policy>> {

@@ -391,7 +391,7 @@ mod tests {
             reset_after_us: 500_000,
             window_us: 10_000_000,
             more_after_us: Some(500_000),
-            usage: None,
+            ..ItemResult::default()
         };
         let held = HeldAhead::Held { taken: vec![result(18)], untaken: vec![result(19)] };
         let denied = Decision { allowed: false, results: vec![ItemResult { allowed: false, ..result(0) }] };

@@ -219,8 +219,7 @@ fn untouched(terms: &Terms, allowed: bool) -> ItemResult {
         retry_after_us: Some(if allowed { 0 } else { RETRY_AFTER_US }),
         reset_after_us: if allowed { 0 } else { RETRY_AFTER_US },
         window_us: terms.fill_us(),
-        more_after_us: None,
-        usage: None,
+        ..ItemResult::default()
     }
 }
 

@@ -210,6 +210,10 @@ impl PolicyView {
         Known(self.0.load_full())
     }
 
+    pub(crate) fn is_shadow(&self, name: &str) -> bool {
+        self.0.load().get(name).is_some_and(|policy| policy.spec.is_shadow)
+    }
+
     /// Follows the replica until the group ends.
     pub(crate) async fn follow(self: Arc<Self>, system: Arc<Shard>) {
         let mut applied = system.group.applied_index();

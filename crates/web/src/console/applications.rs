@@ -32,6 +32,8 @@ use crate::{page::Form, portal};
 
 /// No index has the names, so the list reads this many pages of applications and sorts them.
 const PAGES_READ: u32 = 8;
+/// A search goes on for up to this many pages, while it has half of its time left.
+const PAGES_SEARCHED: u32 = 400;
 const APPLICATIONS_SHOWN: usize = 50;
 /// How long the portal of an application stays open.
 const PORTAL_TTL: Duration = Duration::from_secs(3_600);
@@ -73,12 +75,14 @@ pub async fn search(
 ) -> Result<(Vec<AppView>, Option<AppId>), Problem> {
     let (text, mut items) = (text.trim().to_lowercase(), Vec::new());
     let matches = |app: &AppView| [&app.spec.name, &app.account()].iter().any(|own| own.to_lowercase().contains(&text));
-    for _ in 0..PAGES_READ {
+    let half_time = deadline - deadline.saturating_duration_since(Instant::now()) / 2;
+    let goes_on = |found: usize| !text.is_empty() && found <= APPLICATIONS_SHOWN && Instant::now() < half_time;
+    for pages in 1..=PAGES_SEARCHED {
         let page = PageIn { cursor: older.map(|id| id.0), backwards: false, descending: true, limit: PAGE_MAX };
         let found = app.service.apps(page, deadline).await?;
-        older = found.cursor.filter(|_| !found.done).map(AppId);
+        older = found.cursor.map(AppId).or(found.items.last().map(|last| last.id)).filter(|_| !found.done);
         items.extend(found.items.into_iter().filter(matches));
-        if older.is_none() {
+        if older.is_none() || (pages >= PAGES_READ && !goes_on(items.len())) {
             break;
         }
     }

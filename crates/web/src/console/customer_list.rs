@@ -1,4 +1,5 @@
-//! Lists and searches customers: the keys that have an assignment, and in a search also the accounts of applications.
+//! Lists and searches customers: the keys that have an assignment. A search also finds the accounts of applications, a
+//! whole key that has used a limit, and refusals.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -7,14 +8,15 @@ use futures::future::{join_all, try_join_all};
 use maud::Markup;
 use onceward_api::{App, limits::assignments};
 use onceward_core::limits::Policy;
-use onceward_http::{call::Deadline, problem::Problem};
+use onceward_http::{auth::Access::OrSupport, call::Deadline, problem::Problem};
 use onceward_settings::Right;
 use tokio::time::Instant;
 
 use super::{
     Console, Shown, applications,
-    customers::{AT_ONCE, meter},
+    customers::{AT_ONCE, meter, meters},
     pages::{self, ErrorPage},
+    refusals,
     session::Session,
 };
 use crate::page::usage::Meter;
@@ -45,14 +47,28 @@ pub async fn list(
     Deadline(deadline): Deadline,
     Query(shown): Query<Shown>,
 ) -> Result<Markup, ErrorPage> {
-    session.check(Right::Limits)?;
-    let (app, text, sees_names) = (&console.api, shown.q.trim().to_lowercase(), session.may(Right::Webhooks));
+    session.check(OrSupport(Right::Limits))?;
+    let (app, typed, text) = (&console.api, shown.q.trim(), shown.q.trim().to_lowercase());
+    let sees_names = session.may(Right::Webhooks) || session.may(Right::Support);
     let mut policies = app.service.policies(deadline).await.map_err(Problem::from)?;
     policies.retain(|policy| !policy.spec.plans.is_empty());
     let count = if text.is_empty() && shown.plan.is_empty() { CUSTOMERS_SHOWN } else { ASSIGNMENTS_READ };
     let Customers { mut by_key, mut more_after } = assigned(app, &policies, &shown.after, count, deadline).await?;
+    let (mut refusals, mut has_unread_names) = (None, false);
+    if !text.is_empty() {
+        let (used, refused) = tokio::join!(
+            most_used(app, typed, deadline),
+            session.with(Right::Support, refusals::find(&console, &session, typed, false))
+        );
+        refusals = refused.transpose()?;
+        if let Some(meter) = used? {
+            by_key.entry(typed.to_owned()).or_default().meter = Some(meter);
+        }
+    }
     if sees_names && !text.is_empty() {
-        for found in applications::search(app, &text, None, deadline).await?.0 {
+        let (found, older) = applications::search(app, &text, None, deadline).await?;
+        has_unread_names = older.is_some();
+        for found in found.into_iter().chain(applications::find(app, typed, deadline).await?) {
             by_key.entry(found.account()).or_default().name = Some(found.spec.name.clone());
         }
     }
@@ -66,7 +82,16 @@ pub async fn list(
         more_after = by_key.keys().next_back().cloned();
     }
     join_all(by_key.iter_mut().map(|(key, customer)| customer.complete(app, key, sees_names, deadline))).await;
-    Ok(session.page(pages::CUSTOMERS, pages::customers::content(&Customers { by_key, more_after }, &policies, &shown)))
+    let (customers, refusals) = (Customers { by_key, more_after }, refusals.as_ref());
+    let content = pages::customers::content(&customers, refusals, &policies, &shown, has_unread_names);
+    Ok(session.page(pages::CUSTOMERS, content))
+}
+
+/// Returns the meter under which this exact key has the smallest share left, if it has used any.
+async fn most_used(app: &App, key: &str, deadline: Instant) -> Result<Option<Meter>, Problem> {
+    let used =
+        meters(app, key, deadline).await?.policies.into_iter().filter_map(|(_, it)| it.ok()).filter(Meter::is_used);
+    Ok(used.min_by_key(|it| u128::from(it.usage.remaining) * 1_000 / u128::from(it.usage.limit.max(1))))
 }
 
 /// Reads `count` assignments of each policy. Keys behind `more_after` may lack some of their plans.
@@ -102,7 +127,7 @@ impl Customer<'_> {
             self.name = applications::find(app, key, deadline).await.ok().flatten().map(|found| found.spec.name);
         }
         let metered = self.plans.values().flatten().copied().min_by_key(|policy| policy.spec.kind.calendar().is_none());
-        if let Some(policy) = metered {
+        if let Some(policy) = metered.filter(|_| self.meter.is_none()) {
             self.meter = meter(app, policy, key, deadline).await.ok();
         }
     }

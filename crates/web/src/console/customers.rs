@@ -18,7 +18,12 @@ use onceward_core::{
     idempotency::{Account, RecordState, RecordSummary},
     limits::Policy,
 };
-use onceward_http::{audit, auth::Access::Unbound, call::Deadline, problem::Problem};
+use onceward_http::{
+    audit,
+    auth::Access::{OrSupport, Unbound},
+    call::Deadline,
+    problem::Problem,
+};
 use onceward_settings::Right;
 use serde_json::{Map, Value};
 use tokio::time::Instant;
@@ -26,6 +31,7 @@ use tokio::time::Instant;
 use super::{
     Console, Shown, applications,
     pages::{self, ErrorPage, customer::CustomerPage},
+    refusals,
     session::Session,
 };
 use crate::page::{self, Form, usage::Meter};
@@ -46,18 +52,19 @@ pub async fn show(
     Query(shown): Query<Shown>,
 ) -> Result<Markup, ErrorPage> {
     if !session.may(Right::Keys) && !session.may(Right::Webhooks) {
-        session.check(Right::Limits)?;
+        session.check(OrSupport(Right::Limits))?;
     }
     let (app, key) = (&console.api, shown.key.as_str());
     if key.is_empty() {
         return Err(Problem::invalid("enter the key or account of a customer").into());
     }
-    let (usage, keys, application) = tokio::join!(
-        session.with(Right::Limits, meters(app, key, deadline)),
-        session.with(Right::Keys, records(app, key, deadline)),
-        session.with(Right::Webhooks, applications::with_endpoints(app, key, deadline)),
+    let (refusals, usage, keys, application) = tokio::join!(
+        session.with(Right::Support, refusals::find(&console, &session, key, true)),
+        session.about_customer(Right::Limits, meters(app, key, deadline)),
+        session.about_customer(Right::Keys, records(app, key, deadline)),
+        session.about_customer(Right::Webhooks, applications::with_endpoints(app, key, deadline)),
     );
-    let page = CustomerPage { key, usage, keys, application, may_change: session.may(Right::Policies) };
+    let page = CustomerPage { key, refusals, usage, keys, application, session: &session };
     Ok(session.page_in(pages::CUSTOMERS, key, page.content(&shown.done)))
 }
 
@@ -72,7 +79,7 @@ pub struct Usage {
     pub left_out: usize,
 }
 
-async fn meters(app: &App, key: &str, deadline: Instant) -> Result<Usage, Problem> {
+pub async fn meters(app: &App, key: &str, deadline: Instant) -> Result<Usage, Problem> {
     let mut policies = app.service.policies(deadline).await?;
     policies.sort_by_key(|policy| (policy.spec.plans.is_empty(), policy.spec.is_plain_rate()));
     let left_out = policies.len().saturating_sub(POLICIES_SHOWN);

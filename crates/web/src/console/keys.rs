@@ -1,4 +1,4 @@
-//! Lists the idempotency keys that wait for a decision, and takes the decision.
+//! Shows an idempotency key, lists those that wait for a decision, and takes the decision.
 
 use std::sync::Arc;
 
@@ -10,9 +10,9 @@ use maud::Markup;
 use onceward_api::idempotency;
 use onceward_http::{
     audit,
-    auth::Access::Unbound,
+    auth::Access::{OrSupport, Unbound},
     call::{Deadline, PathSegments},
-    problem::Problem,
+    problem::{Code, Problem},
 };
 use onceward_settings::Right;
 use serde_json::json;
@@ -33,9 +33,24 @@ pub async fn list(
     Deadline(deadline): Deadline,
     Query(shown): Query<Shown>,
 ) -> Result<Markup, ErrorPage> {
-    session.check(Right::Keys)?;
+    session.check(OrSupport(Right::Keys))?;
     let found = console.api.service.unsettled(UNSETTLED_MAX, deadline).await.map_err(Problem::from)?;
     Ok(session.page(pages::KEYS, pages::keys::content(&found, &shown.done, session.may(Right::Policies))))
+}
+
+pub async fn show(
+    State(console): State<Arc<Console>>,
+    session: Session,
+    Deadline(deadline): Deadline,
+    Query(Shown { account, key, .. }): Query<Shown>,
+) -> Result<Markup, ErrorPage> {
+    let caller = session.check(OrSupport(Right::Keys))?;
+    let found = match idempotency::read::read(&console.api, &caller, account.clone(), key.clone(), deadline).await {
+        Err(problem) if problem.code == Code::NotFound => None,
+        found => Some(found?),
+    };
+    let content = pages::key::content(&account, &key, found.as_ref(), session.may(Right::Keys));
+    Ok(session.page_in(pages::KEYS, "Idempotency key", content))
 }
 
 /// The work of a key was done, or it was not.

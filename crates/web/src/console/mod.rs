@@ -6,6 +6,7 @@ mod applications;
 mod attention;
 mod customer_list;
 mod customers;
+mod endpoint;
 mod failing;
 mod history;
 mod inbox;
@@ -14,6 +15,7 @@ mod nodes;
 mod pages;
 mod policies;
 mod policy_form;
+mod refusals;
 mod session;
 mod stale_form;
 
@@ -22,7 +24,7 @@ use std::sync::Arc;
 use axum::{
     extract::{Query, State},
     http::{HeaderMap, header::ACCEPT},
-    response::Redirect,
+    response::{IntoResponse, Redirect, Response},
     routing::{get, post},
 };
 use bytes::Bytes;
@@ -84,10 +86,14 @@ pub fn pages() -> Pages<Arc<Console>> {
         .route("/console/policies/new", post(policies::create), Change(Section::Cluster))
         .route("/console/policy/{policy}", get(policies::show), Unaudited)
         .route("/console/policy/{policy}", post(policies::change), Change(Section::Cluster))
-        .route("/console/policy/{policy}/fill", post(policies::reset), Change(Section::Cluster))
+        .route("/console/policy/{policy}/fill", post(refusals::reset), Change(Section::Cluster))
+        .route("/console/refusals", get(refusals::list), Unaudited)
         .route("/console/customers", get(customer_list::list), Unaudited)
         .route("/console/customer", get(customers::show), Unaudited)
         .route("/console/customer/plan", post(customers::assign), Change(Section::Cluster))
+        .route("/console/endpoint", get(endpoint::show), Unaudited)
+        .route("/console/endpoint/resend", post(endpoint::resend), Change(Section::Cluster))
+        .route("/console/key", get(keys::show), Unaudited)
         .route("/console/keys", get(keys::list), Unaudited)
         .route("/console/keys/{action}", post(keys::settle), Change(Section::Cluster))
         .route("/console/applications", get(applications::list), Unaudited)
@@ -125,6 +131,11 @@ async fn root(headers: HeaderMap) -> Result<Redirect, Problem> {
 pub struct Shown {
     /// A customer, or a key whose usage is shown beside its policy.
     key: String,
+    /// The account of an idempotency key.
+    account: String,
+    /// The ids of an application and of one of its endpoints.
+    app: String,
+    endpoint: String,
     /// What a list is searched for.
     q: String,
     /// Only customers with this plan are listed.
@@ -141,12 +152,16 @@ pub struct Shown {
     done: String,
 }
 
-async fn overview_page(State(console): State<Arc<Console>>, session: Session) -> Markup {
-    session.page(pages::OVERVIEW, pages::overview::content(&overview_now(&console, &session).await))
+async fn overview_page(State(console): State<Arc<Console>>, session: Session) -> Response {
+    if !session.may(Right::Cluster) {
+        return Redirect::to(pages::CUSTOMERS.address).into_response();
+    }
+    session.page(pages::OVERVIEW, pages::overview::content(&overview_now(&console, &session).await)).into_response()
 }
 
-async fn overview_part(State(console): State<Arc<Console>>, session: Session) -> Markup {
-    overview_now(&console, &session).await
+async fn overview_part(State(console): State<Arc<Console>>, session: Session) -> Result<Markup, ErrorPage> {
+    session.check(Right::Cluster)?;
+    Ok(overview_now(&console, &session).await)
 }
 
 async fn overview_now(console: &Console, session: &Session) -> Markup {
@@ -220,6 +235,7 @@ async fn audit_page(
     Deadline(deadline): Deadline,
     Query(shown): Query<Shown>,
 ) -> Result<Markup, ErrorPage> {
+    session.check(Right::Cluster)?;
     let (section, from) = (Section::parse(&shown.section), shown.before.parse().map_or(Cursor::NEWEST, Cursor::Before));
     let query = AuditQuery { section, from, limit: EVENTS_MAX as u32 + 1 };
     let mut entries = onceward_api::audit::page(&console.api, query, deadline).await?;
@@ -228,12 +244,14 @@ async fn audit_page(
     Ok(session.page(pages::AUDIT, pages::audit::content(&entries, section, older)))
 }
 
-async fn cluster_page(State(console): State<Arc<Console>>, session: Session) -> Markup {
-    session.page(pages::CLUSTER, pages::cluster::content(&cluster_now(&console).await))
+async fn cluster_page(State(console): State<Arc<Console>>, session: Session) -> Result<Markup, ErrorPage> {
+    session.check(Right::Cluster)?;
+    Ok(session.page(pages::CLUSTER, pages::cluster::content(&cluster_now(&console).await)))
 }
 
-async fn cluster_part(State(console): State<Arc<Console>>, _: Session) -> Markup {
-    cluster_now(&console).await
+async fn cluster_part(State(console): State<Arc<Console>>, session: Session) -> Result<Markup, ErrorPage> {
+    session.check(Right::Cluster)?;
+    Ok(cluster_now(&console).await)
 }
 
 async fn cluster_now(console: &Console) -> Markup {

@@ -7,7 +7,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use onceward_api::now_ms;
+use onceward_api::{limits::refused, now_ms};
 use onceward_core::{cluster::NodeId, codec, format::Capability, webhooks::Inbox};
 use onceward_dispatch::{Backlog, Dispatch, FailingEndpoint};
 use onceward_gateway::gates::{
@@ -84,6 +84,9 @@ pub struct Asked(Mutex<HashMap<Bytes, (Instant, Answers)>>);
 
 /// How this node answers another one. Empty if it doesn't know the question.
 pub fn answer(console: &Console, question: &[u8]) -> Bytes {
+    if let Some(answer) = refused::answer(&console.api, question) {
+        return answer;
+    }
     match codec::decode(question) {
         _ if question == onceward_gateway::HAS_GATE_PORT => vec![console.gateway.has_port().into()].into(),
         Ok(Question::Now) => {

@@ -1,4 +1,4 @@
-//! Lists, shows, creates and changes policies, and resets the usage of a key.
+//! Lists, shows, creates and changes policies.
 
 use std::sync::Arc;
 
@@ -34,7 +34,7 @@ use super::{
     stale_form,
 };
 use crate::page::{
-    self, Form,
+    Form,
     ui::{self, Tone},
 };
 
@@ -138,8 +138,9 @@ async fn render(
     };
     let (hour, meter, assignments) = tokio::join!(nodes::hour(console, policy.name.as_str()), meter, assignments);
     let may_change = session.may(Right::Policies);
+    let may_reset = session.may_reset(policy);
     let (minutes, original) = (&hour.minutes, &policy_form::of_policy(&as_json(policy)));
-    let page = PolicyPage { policy, minutes, meter, assignments, form, original, shown, told, may_change };
+    let page = PolicyPage { policy, minutes, meter, assignments, form, original, shown, told, may_change, may_reset };
     session.page_in(pages::POLICIES, policy.name.as_str(), page.content())
 }
 
@@ -223,22 +224,4 @@ async fn dropped_plans(
         removed.retain(|plan| !found.done || found.data.iter().any(|it| it.plan.as_deref() == Some(plan)));
     }
     Ok((!removed.is_empty()).then(|| removed.join(", ")))
-}
-
-pub async fn reset(
-    State(console): State<Arc<Console>>,
-    session: Session,
-    PathSegments(policy): PathSegments<String>,
-    Deadline(deadline): Deadline,
-    form: Form,
-) -> Result<Redirect, ErrorPage> {
-    session.check(Unbound(Right::Policies))?;
-    let key = form.one("key");
-    audit::about("key", key);
-    limits::reset::fill(&console.api, policy.clone(), key.to_owned(), deadline).await?;
-    let query = [("key", key), ("done", "filled")];
-    Ok(Redirect::to(&match form.one("back") {
-        "customer" => format!("/console/customer?{}", page::query(&query)),
-        _ => pages::policy_path(&policy, &query),
-    }))
 }

@@ -10,12 +10,24 @@ use serde_json::{Map, Value};
 use crate::page::Form;
 
 /// The form has these as the API shows them.
-pub const PLAIN_FIELDS: [&str; 9] =
-    ["algorithm", "rate", "limit", "default", "time_zone", "on_unavailable", "keep_periods", "notify_below", "overage"];
+pub const PLAIN_FIELDS: [&str; 11] = [
+    "algorithm",
+    "rate",
+    "limit",
+    "default",
+    "time_zone",
+    "on_unavailable",
+    "keep_periods",
+    "notify_below",
+    "overage",
+    "shadow",
+    "ban_ms",
+];
 
 fn text(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
+        Value::Bool(true) => "true".to_owned(),
         Value::Number(number) => number.to_string(),
         _ => String::new(),
     }
@@ -92,8 +104,11 @@ pub fn changed(stored: &Value, form: &Form) -> Result<Value, Problem> {
     for name in ["default", "time_zone", "on_unavailable"].into_iter().filter(|name| form.has(name)) {
         policy.insert(name.to_owned(), one(name).into());
     }
-    for name in ["keep_periods", "notify_below"].into_iter().filter(|name| form.has(name)) {
+    for name in ["keep_periods", "notify_below", "ban_ms"].into_iter().filter(|name| form.has(name)) {
         policy.insert(name.to_owned(), number(one(name)));
+    }
+    if form.has("shadow") {
+        policy.insert("shadow".to_owned(), if one("shadow") == "true" { true.into() } else { one("shadow").into() });
     }
     if form.has("notify_at") {
         let percentages = one("notify_at").split([',', ' ', '%']).filter(|part| !part.is_empty());
@@ -102,6 +117,7 @@ pub fn changed(stored: &Value, form: &Form) -> Result<Value, Problem> {
     policy.retain(|name, value| match name.as_str() {
         "rate" | "burst" | "limit" | "overage" => false,
         "time_zone" | "notify_at" | "notify_below" | "keep_periods" if algorithm != "calendar" => false,
+        "shadow" | "ban_ms" if matches!(algorithm, "calendar" | "concurrency") => false,
         _ => value != "",
     });
     if !policy.contains_key("default") {

@@ -1,4 +1,5 @@
-//! Who looks at the console: the holder of a configured token with the right `cluster`. The token lies in a cookie.
+//! Who looks at the console: the holder of a configured token with the right `cluster` or `support`. The token lies in a
+//! cookie.
 
 use std::sync::Arc;
 
@@ -12,6 +13,7 @@ use axum::{
     response::{IntoResponse, Redirect, Response},
 };
 use maud::Markup;
+use onceward_core::limits::Policy;
 use onceward_http::{
     audit,
     auth::{Access, Caller},
@@ -42,6 +44,15 @@ impl Session {
         self.caller.check_access(Access::Unbound(right)).is_ok()
     }
 
+    pub fn may_reset(&self, policy: &Policy) -> bool {
+        self.may(Right::Policies) || (self.may(Right::Support) && policy.spec.kind.is_rate())
+    }
+
+    /// Works like [`Session::with`] for a part of a customer's page, which the right `support` sees too.
+    pub async fn about_customer<T>(&self, right: Right, read: impl Future<Output = T>) -> Option<T> {
+        self.with(if self.may(right) { right } else { Right::Support }, read).await
+    }
+
     /// Reads a part of a page only if the session has the right for it.
     pub async fn with<T>(&self, right: Right, read: impl Future<Output = T>) -> Option<T> {
         if self.may(right) { Some(read.await) } else { None }
@@ -55,7 +66,7 @@ impl Session {
     pub fn page_in(&self, link: Link, title: &str, content: Markup) -> Markup {
         let links: Vec<Link> = pages::LINKS
             .iter()
-            .filter(|(_, right)| self.may(*right))
+            .filter(|(_, rights)| rights.iter().any(|right| self.may(*right)))
             .map(|(link, _)| *link)
             .chain([pages::REFERENCE])
             .collect();
@@ -79,7 +90,7 @@ impl FromRequestParts<Arc<Console>> for Session {
         }
         let caller = match console.api.frontend.authenticator.identify(&headers, client) {
             Ok(caller) => {
-                let access = caller.check_access(Access::Unbound(Right::Cluster));
+                let access = caller.check_access(Access::Either(Right::Cluster, Right::Support));
                 audit::identified(&caller, access.is_ok()).await;
                 access.map(|()| caller)
             }

@@ -8,7 +8,10 @@ use onceward_api::{
         usage::{UsageBody, usage},
     },
 };
-use onceward_core::limits::{Override, Policy, PolicySpec, UNLIMITED};
+use onceward_core::{
+    format::Capability,
+    limits::{Override, PlanChoice, Policy, PolicySpec, UNLIMITED},
+};
 use onceward_http::problem::Problem;
 use tokio::time::Instant;
 
@@ -69,10 +72,12 @@ pub struct Meter {
 }
 
 impl Meter {
-    /// Reads the meter of a valid key.
+    /// Reads the meter of a valid key, under the plan that has counted its last check.
     pub async fn read(app: &App, policy: &Policy, key: &str, deadline: Instant) -> Result<Meter, Problem> {
+        let plan =
+            if app.service.format().has(Capability::Support) { PlanChoice::Counted } else { PlanChoice::LastUsed };
         let (usage, periods) = tokio::try_join!(
-            usage(app, policy, key, None, deadline),
+            usage(app, policy, key, plan, deadline),
             periods::latest(app, policy, key, PERIODS_SHOWN, deadline)
         )?;
         let (spec, overage_cap) = (&policy.spec, policy.spec.overage(key, usage.plan.as_deref()));
@@ -84,7 +89,30 @@ impl Meter {
 
     pub fn is_used(&self) -> bool {
         let has_credits = self.usage.billing.is_some_and(|billing| billing.credits > 0);
-        self.usage.used > 0 || self.usage.reserved > 0 || has_credits || !self.periods.is_empty()
+        let UsageBody { used, reserved, banned_for_ms, .. } = self.usage;
+        used > 0 || reserved > 0 || banned_for_ms.is_some() || has_credits || !self.periods.is_empty()
+    }
+
+    /// Returns the assigned plan if the key's checks name another.
+    pub fn overruled_plan(&self) -> Option<&str> {
+        let (assigned, counted) = (self.usage.assignment.as_ref()?.plan.as_deref()?, self.usage.plan.as_deref()?);
+        (assigned != counted).then_some(assigned)
+    }
+
+    /// A token bucket knows only what is left. After a change of its limit, the rest is not what the key has used.
+    fn tokens(&self) -> Option<u64> {
+        let UsageBody { algorithm, limit, used, reserved, .. } = self.usage;
+        (algorithm == "token_bucket").then(|| limit.saturating_sub(used).saturating_sub(reserved))
+    }
+
+    /// Writes the state in a few words.
+    pub fn summary(&self) -> String {
+        let limit = number(self.usage.limit);
+        match self.tokens() {
+            _ if self.usage.banned_for_ms.is_some() => "Banned".to_owned(),
+            Some(tokens) => format!("{} of {limit} tokens left", number(tokens)),
+            None => format!("{} of {limit}", number(self.usage.used)),
+        }
     }
 
     /// Returns what the plan includes, or `None` if the key is denied.
@@ -105,13 +133,35 @@ impl Meter {
                 @if usage.exempt {
                     p.amount { strong { "Unlimited" } }
                     p.quiet { "Requests are not counted." }
+                } @else if let Some(ms) = usage.banned_for_ms {
+                    p.amount { strong { "Banned" } }
+                    p.quiet { "Every request is denied for another " (duration(ms)) "." }
                 } @else if let Some(allowance) = self.allowance() {
-                    (self.amounts(allowance))
+                    (self.tokens().map_or_else(|| self.amounts(allowance), |tokens| self.bucket(tokens)))
                 } @else {
                     p.amount { strong { "No access" } }
                     p.quiet { "Every request is denied." }
                 }
                 (footer)
+            }
+        }
+    }
+
+    fn bucket(&self, tokens: u64) -> Markup {
+        let UsageBody { limit, reserved, debt, more_after_ms, reset_after_ms, .. } = self.usage;
+        let is_low = u128::from(tokens) * 100 <= u128::from(limit) * u128::from(100 - WARN_AT_PERCENT);
+        let tone = if is_low { Tone::Warning } else { Tone::Info };
+        html! {
+            p.amount {
+                strong { (number(tokens)) } " of " (number(limit)) " tokens left "
+                @if tokens == 0 { (badge(Tone::Bad, "Limit reached")) }
+            }
+            (bar(&[(tone.class(), tokens), ("reserved", reserved)], limit))
+            ul.facts {
+                @if reserved > 0 { li { (number(reserved)) " reserved" } }
+                @if debt > 0 { li { (number(debt)) " over the limit" } }
+                @if let Some(ms) = more_after_ms.filter(|_| tokens < limit) { li { "Next token in " (duration(ms)) } }
+                @if reset_after_ms > 0 { li { "Full in " (duration(reset_after_ms)) } }
             }
         }
     }

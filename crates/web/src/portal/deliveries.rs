@@ -66,8 +66,12 @@ impl Deliveries<'_> {
         Ok(found.items.pop().filter(|attempt| attempt.answer.url == self.endpoint.spec.url))
     }
 
+    pub async fn latest_attempts(self, count: u32) -> Result<Vec<AttemptView>, Problem> {
+        Ok(self.attempts(AttemptFilter::default(), newest(None, count)).await?.items)
+    }
+
     pub async fn stats(self) -> Result<Stats, Problem> {
-        let attempts = self.attempts(AttemptFilter::default(), newest(None, ATTEMPTS_RATED)).await?.items;
+        let attempts = self.latest_attempts(ATTEMPTS_RATED).await?;
         let answered = attempts.iter().filter(|attempt| attempt.answer.status_code != 0);
         let mut times: Vec<u32> = answered.map(|attempt| attempt.answer.duration_ms).collect();
         times.sort_unstable();
@@ -142,7 +146,7 @@ impl Deliveries<'_> {
         }
         // The newest attempts belong to most of the newest messages, which saves a query for each.
         let recent = match before {
-            None => self.attempts(AttemptFilter::default(), newest(None, 2 * MESSAGES)).await?.items,
+            None => self.latest_attempts(2 * MESSAGES).await?,
             Some(_) => Vec::new(),
         };
         let items = try_join_all(found.items.into_iter().map(|message| self.with_attempt(message, &recent))).await?;

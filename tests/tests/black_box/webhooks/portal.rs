@@ -291,7 +291,7 @@ async fn a_customer_sees_no_secret_header_and_only_the_limits_that_are_sold_to_t
     let policies = |page: &str| {
         page.split("<h3>").skip(1).map(|rest| rest.split('<').next().unwrap().to_owned()).collect::<Vec<_>>()
     };
-    let page = browser.sees(&api, "/portal/usage?key=bob", "<strong>1</strong> of 10 used").await.body;
+    let page = browser.sees(&api, "/portal/usage?key=bob", "<strong>9</strong> of 10 tokens left").await.body;
     assert_eq!(policies(&page), ["assigned", "gated", "used"]);
     assert!(page.contains("700/d") && !page.contains("unannounced") && !page.contains("900/d"), "{page}");
 

@@ -5,7 +5,7 @@ use crate::limits::bounds::LEASES_OF_ID_MAX;
 use crate::limits::counter::{Claim, Counter, Ending, Purpose, Subject};
 use crate::limits::items::{CheckItem, first_items};
 use crate::limits::policy::{PlanChoice, PolicyKind, Terms};
-use crate::limits::results::{Beyond, CheckReply, Decision, ItemResult, Refusal, Usage, Verdict};
+use crate::limits::results::{Beyond, CheckReply, Decision, ItemResult, Mark, Refusal, Usage, Verdict};
 use crate::limits::tx::{AdmittedId, Chains, Expiry, Found, Lease, Leases, LimitsState, LimitsTx, Stop, View};
 use crate::{rows::RowsError, time::ShardTime};
 
@@ -129,9 +129,9 @@ impl<'a> Demand<'a> {
         let (of, spec, choice) = (&self.of, self.of.spec(), &self.item.options.plan);
         let assignment = view.assignment(of)?;
         let mut plan = spec.plan(choice, assignment.plan.as_deref());
-        if plan.is_none() && *choice == PlanChoice::LastUsed {
+        if (plan.is_none() && *choice == PlanChoice::LastUsed) || *choice == PlanChoice::Counted {
             let counter = view.counter(of)?.value;
-            plan = spec.known_plan(counter.plan()).filter(|_| !counter.has_lost_plan());
+            plan = spec.known_plan(counter.plan()).filter(|_| !counter.has_lost_plan()).or(plan);
         }
         let terms = match ItemResult::unless_counted(spec, of.key, plan) {
             Err(result) if result.exempt => return Ok(Err(result)),
@@ -200,7 +200,20 @@ impl<'a> Demand<'a> {
     }
 }
 
-impl Assessment<'_> {
+impl Counted {
+    fn result(&self, Demand { of, cost, .. }: &Demand<'_>, at: (ShardTime, Format)) -> ItemResult {
+        let mut result = self.counter.value.report(&self.terms, *cost, self.verdict == Verdict::Fits, at);
+        if of.spec().begins_bans()
+            && (self.verdict, result.mark) == (Verdict::Denied, Mark::None)
+            && matches!(&self.counter.value, Counter::Bucket(bucket) if bucket.is_used_up_for(&self.terms, *cost))
+        {
+            result.mark = Mark::OwesBan;
+        }
+        result.under(of.spec())
+    }
+}
+
+impl<'a> Assessment<'a> {
     fn verdict(&self) -> Verdict {
         let verdict = |it: &Assessed<'_>| it.standing.as_ref().map_or_else(ItemResult::verdict, |it| it.verdict);
         self.counters.iter().map(verdict).fold(Verdict::Fits, Verdict::max)
@@ -233,15 +246,19 @@ impl Assessment<'_> {
 
     /// Returns the standing and the cost of each item's counter.
     pub(super) fn of_items(&self) -> impl Iterator<Item = (&Result<Box<Counted>, ItemResult>, u64)> {
-        let of_item = |item| self.counters.iter().find(|it| it.demand.item.is_on_counter_of(item));
-        self.items.iter().flat_map(of_item).map(|it| (&it.standing, it.demand.cost))
+        self.assessed_items().map(|it| (&it.standing, it.demand.cost))
+    }
+
+    fn assessed_items(&self) -> impl Iterator<Item = &Assessed<'a>> {
+        self.items.iter().flat_map(|item| self.counters.iter().find(|it| it.demand.item.is_on_counter_of(item)))
     }
 
     /// Returns a result for each item, of the counters as they are now.
     fn results(&self) -> Vec<ItemResult> {
-        let report =
-            |it: &Counted, cost| it.counter.value.report(&it.terms, cost, it.verdict == Verdict::Fits, self.at);
-        self.of_items().map(|(it, cost)| it.as_ref().map_or_else(Clone::clone, |it| report(it, cost))).collect()
+        let result = |Assessed { demand, standing }: &Assessed<'_>| {
+            standing.as_ref().map_or_else(Clone::clone, |counted| counted.result(demand, self.at))
+        };
+        self.assessed_items().map(result).collect()
     }
 
     /// What is told as long as nothing is taken.

@@ -3,6 +3,7 @@
 mod ahead;
 mod assess;
 mod assign;
+mod ban;
 mod check;
 mod copy_policies;
 mod credits;
@@ -21,6 +22,6 @@ mod reset;
 mod set_date;
 
 pub use self::{
-    ahead::*, assign::*, check::*, copy_policies::*, credits::*, decide::*, format2::*, format3::*, hold::*,
+    ahead::*, assign::*, ban::*, check::*, copy_policies::*, credits::*, decide::*, format2::*, format3::*, hold::*,
     holdings::*, lease::*, namesakes::*, peek::*, periods::*, purchases::*, refund::*, reset::*, set_date::*,
 };

@@ -1,7 +1,8 @@
-//! Reset: a counter begins a new epoch, in which nothing is used.
+//! Reset: a counter begins a new epoch, in which nothing is used and nobody is banned.
 
 use serde::{Deserialize, Serialize};
 
+use crate::limits::counter::Counter;
 use crate::limits::results::Refusal;
 use crate::limits::tx::{LimitsTx, Stop};
 use crate::rows::RowsError;
@@ -10,7 +11,7 @@ use crate::rows::RowsError;
 pub struct ResetCommand {
     pub policy: String,
     pub key: String,
-    /// Format 5: a quota or slots are left as they are.
+    /// Format 5: the reset is a service's, so it leaves a quota, slots and a person's ban as they are.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub only_rates: bool,
 }
@@ -38,7 +39,14 @@ impl ResetCommand {
             return Ok(ResetReply::NotARate);
         }
         let mut counter = tx.view().counter(of)?;
+        let kept = match &counter.value {
+            Counter::Bucket(bucket) => bucket.books.ban.filter(|ban| ban.is_by_person && self.only_rates),
+            Counter::Quota(_) | Counter::Slots(_) => None,
+        };
         counter.value.reset(of.terms(counter.value.plan()), tx.now);
+        if let Counter::Bucket(bucket) = &mut counter.value {
+            bucket.books.ban = kept;
+        }
         tx.put_counter(of, counter)?;
         Ok(ResetReply::Done)
     }

@@ -76,7 +76,7 @@ impl LocalBucket {
             reset_after_us: wait_us(share.burst()).unwrap_or(u64::MAX),
             window_us: share.fill_us(),
             more_after_us: wait_us(remaining + 1),
-            usage: None,
+            ..ItemResult::default()
         }
     }
 }

@@ -96,8 +96,8 @@ impl LeaderBuckets {
     /// Returns the results of the last assessment, by the buckets as they are now.
     pub(super) fn results(&self) -> Vec<ItemResult> {
         let result = |Asked { at, cost, verdict, .. }| {
-            let CachedBucket { bucket, terms, .. } = &self.buckets[at];
-            bucket.report(terms, cost, verdict == Verdict::Fits, self.format)
+            let CachedBucket { bucket, terms, chain, .. } = &self.buckets[at];
+            bucket.report(terms, cost, verdict == Verdict::Fits, self.format).under(chain.spec())
         };
         self.assessed.iter().map(|it| it.as_ref().map_or_else(Clone::clone, |asked| result(*asked))).collect()
     }

@@ -80,7 +80,7 @@ impl CachedBucket {
     /// Returns whether an item with this choice is counted under the plan that the bucket has.
     pub(super) fn has_plan(&self, choice: &PlanChoice) -> bool {
         self.chain.unknown_plan(choice).is_none()
-            && *choice != PlanChoice::LastUsed
+            && !choice.needs_counter()
             && self.chain.spec().plan(choice, self.assigned.as_deref()) == self.bucket.plan()
     }
 

@@ -130,6 +130,7 @@ impl LeaderBuckets {
             }
             Command::Refund(refund) => self.name(&refund.policy, &refund.key, 0),
             Command::GiveBack(gift) => self.name(&gift.policy, &gift.key, 0),
+            Command::Ban(ban) => self.name(&ban.policy, &ban.key, 0),
             Command::Reset(reset) => self.name(&reset.policy, &reset.key, 0),
             other => self.name_for_lapsing_hold(other, rows),
         }
@@ -299,7 +300,7 @@ impl CachedBucket {
     /// Returns whether this policy counts the bucket of `key` as the leader does now.
     fn has_terms(&self, created_revision: u64, spec: &PolicySpec, key: &str) -> bool {
         created_revision == self.chain.created_revision
-            && spec.escrow == self.chain.spec().escrow
+            && spec.escrow_in_effect() == self.chain.spec().escrow_in_effect()
             && spec.counted(key, self.bucket.plan()) == Allowance::Limit(self.terms)
     }
 }

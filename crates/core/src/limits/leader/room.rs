@@ -11,7 +11,7 @@ use crate::faults::{self, Fault};
 use crate::limits::bounds::POLICIES_MAX;
 use crate::limits::counter::{Bucket, DEFAULT_KEY, PlanState, Subject};
 use crate::limits::items::{CheckItem, Mode};
-use crate::limits::policy::{Allowance, Escrow, PlanChoice, PolicyChain};
+use crate::limits::policy::{Allowance, Escrow, PolicyChain};
 use crate::limits::results::ItemResult;
 use crate::limits::tx::{Assignment, read_chain, read_default};
 
@@ -57,11 +57,11 @@ impl LeaderBuckets {
         let of = Subject { chain: Arc::clone(chain), policy: &item.policy, key: &item.key };
         let (spec, choice) = (chain.spec(), &item.options.plan);
         let is_elsewhere = || !self.seat.has(chain.placement(), &item.policy, &item.key);
-        if chain.unknown_plan(choice).is_some() || *choice == PlanChoice::LastUsed {
+        if chain.unknown_plan(choice).is_some() || choice.needs_counter() {
             return None;
         }
         let assigned = match chain.may_have_assignments() {
-            true if spec.escrow == Escrow::Off || is_elsewhere() => return None,
+            true if spec.escrow_in_effect() == Escrow::Off || is_elsewhere() => return None,
             true => rows.get_cached(&keys::assignment(&item.policy, chain.created_revision, &item.key))?,
             false => None,
         };
@@ -76,7 +76,7 @@ impl LeaderBuckets {
             Ok(terms) => terms,
             Err(result) => return Some(Err(result)),
         };
-        if spec.escrow == Escrow::Off || self.named.contains(self.row.as_slice()) || is_elsewhere() {
+        if spec.escrow_in_effect() == Escrow::Off || self.named.contains(self.row.as_slice()) || is_elsewhere() {
             return None;
         }
         // Buckets begin to leave before the memory is full, because those with unlogged tokens need an entry for that.

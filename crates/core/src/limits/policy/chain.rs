@@ -137,7 +137,7 @@ impl PolicyChain {
 
     /// Notes that the policy is created or changed at `stamp`, on a shard that can have debits.
     pub(crate) fn note_for_debits(&mut self, stamp: ShardTime) {
-        let escrow = Changes(vec![(Start::default(), self.newest.spec.escrow)]);
+        let escrow = Changes(vec![(Start::default(), self.newest.spec.escrow_in_effect())]);
         self.bucket_rules.for_debits.get_or_insert(ForDebits { changed_at: stamp, escrow }).changed_at = stamp;
     }
 
@@ -179,7 +179,9 @@ impl PolicyChain {
 
     /// Returns whether `escrow` is known to have been off all the time from `from` until just before `until`.
     pub(crate) fn had_escrow_off(&self, from: ShardTime, until: ShardTime) -> bool {
-        let Some(known) = &self.bucket_rules.for_debits else { return self.newest.spec.escrow == Escrow::Off };
+        let Some(known) = &self.bucket_rules.for_debits else {
+            return self.newest.spec.escrow_in_effect() == Escrow::Off;
+        };
         let last = known.escrow.0.iter().rfind(|(at, _)| at.stamp < until);
         last.is_some_and(|&(at, escrow)| escrow == Escrow::Off && at.stamp <= from)
     }
@@ -212,7 +214,7 @@ impl PolicyChain {
         let plans = push_named(&mut self.bucket_rules.plans, at, &plans_of(spec), TERMS_CHANGES_MAX, PLANS_MAX);
         self.forgotten = self.forgotten.max(overrides).max(plans);
         if let Some(known) = &mut self.bucket_rules.for_debits {
-            known.escrow.push(at, spec.escrow, TERMS_CHANGES_MAX);
+            known.escrow.push(at, spec.escrow_in_effect(), TERMS_CHANGES_MAX);
         }
         self.newest = Revision { revision, spec: spec.clone() };
     }

@@ -9,8 +9,8 @@ use super::{
 };
 use crate::codec;
 use crate::limits::bounds::{
-    BURST_MAX, EXEMPT_MAX, KEY_BYTES_MAX, OVERRIDES_MAX, PERIODS_MAX, PLANS_MAX, SPEC_BYTES_MAX, THRESHOLDS_MAX,
-    TIMEOUT_MS_DEFAULT, TIMEOUT_MS_MAX, TIMEOUT_MS_MIN,
+    BAN_MS_MAX, BAN_MS_MIN, BURST_MAX, EXEMPT_MAX, KEY_BYTES_MAX, OVERRIDES_MAX, PERIODS_MAX, PLANS_MAX,
+    SPEC_BYTES_MAX, THRESHOLDS_MAX, TIMEOUT_MS_DEFAULT, TIMEOUT_MS_MAX, TIMEOUT_MS_MIN,
 };
 
 const HAS_NO_BURST: &str = "whose limit is the amount in its rate: leave it out";
@@ -35,6 +35,8 @@ pub struct PolicyDraft {
     pub keep_periods: Option<u64>,
     pub overage: Option<u64>,
     pub notify_below: Option<u64>,
+    pub shadow: bool,
+    pub ban_ms: Option<u64>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -91,6 +93,7 @@ impl PolicyDraft {
         let on_unavailable = reader.choice("on_unavailable", self.on_unavailable.as_deref(), modes);
         let escrow = reader.choice("escrow", self.escrow.as_deref(), escrows);
         let timeout_ms = reader.timeout_ms(self.timeout_ms);
+        let (is_shadow, ban_ms) = reader.enforcement(self.shadow, self.ban_ms.unwrap_or(0));
         let exempt = reader.exemptions(self.exempt);
         let billing = Billing {
             keep_periods: reader.keep_periods(self.keep_periods),
@@ -125,6 +128,8 @@ impl PolicyDraft {
             exempt,
             overrides,
             escrow,
+            is_shadow,
+            ban_ms,
         };
         let bytes = codec::encode(&spec).len();
         if bytes > SPEC_BYTES_MAX {
@@ -165,6 +170,18 @@ impl Reader {
             self.add("timeout_ms", format!("is {TIMEOUT_MS_MIN} to {TIMEOUT_MS_MAX}, not {ms}"));
         }
         ms as u32
+    }
+
+    fn enforcement(&mut self, is_shadow: bool, ban_ms: u64) -> (bool, u64) {
+        for (field, is_given) in [("shadow", is_shadow), ("ban_ms", ban_ms > 0)] {
+            if is_given && !self.kind.is_rate() {
+                self.add(field, "is only for the algorithms token_bucket and sliding_window");
+            }
+        }
+        if ban_ms > 0 && !(BAN_MS_MIN..=BAN_MS_MAX).contains(&ban_ms) {
+            self.add("ban_ms", format!("is {BAN_MS_MIN} to {BAN_MS_MAX}, or 0 for no bans, not {ban_ms}"));
+        }
+        (is_shadow, ban_ms)
     }
 
     fn exemptions(&mut self, patterns: Vec<String>) -> Exemptions {

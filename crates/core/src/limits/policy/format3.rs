@@ -27,6 +27,15 @@ struct Options {
     meter: Meter,
     plans: BTreeMap<String, Override>,
     denies_default: bool,
+    #[serde(default, skip_serializing_if = "codec::is_default")]
+    enforcement: Enforcement,
+}
+
+/// Format 7 has added these.
+#[derive(Default, PartialEq, Serialize, Deserialize)]
+struct Enforcement {
+    is_shadow: bool,
+    ban_ms: u64,
 }
 
 #[derive(Default, PartialEq, Serialize, Deserialize)]
@@ -41,14 +50,27 @@ impl From<StoredSpec> for PolicySpec {
     fn from(stored: StoredSpec) -> PolicySpec {
         let StoredSpec { algorithm, rate, burst, on_unavailable, timeout_ms, exempt, overrides, escrow, options } =
             stored;
-        let Options { meter, plans, denies_default } = options;
+        let Options { meter, plans, denies_default, enforcement: Enforcement { is_shadow, ban_ms } } = options;
         let kind = match (meter, algorithm) {
             (Meter::Rate, Algorithm::TokenBucket) => PolicyKind::TokenBucket,
             (Meter::Rate, Algorithm::SlidingWindow) => PolicyKind::SlidingWindow,
             (Meter::Quota(calendar), _) => PolicyKind::Quota(calendar),
             (Meter::Slots, _) => PolicyKind::Slots,
         };
-        PolicySpec { kind, rate, burst, plans, denies_default, on_unavailable, timeout_ms, exempt, overrides, escrow }
+        PolicySpec {
+            kind,
+            rate,
+            burst,
+            plans,
+            denies_default,
+            on_unavailable,
+            timeout_ms,
+            exempt,
+            overrides,
+            escrow,
+            is_shadow,
+            ban_ms,
+        }
     }
 }
 
@@ -65,6 +87,8 @@ impl From<PolicySpec> for StoredSpec {
             exempt,
             overrides,
             escrow,
+            is_shadow,
+            ban_ms,
         } = spec;
         let algorithm = kind.algorithm();
         let meter = match kind {
@@ -72,7 +96,7 @@ impl From<PolicySpec> for StoredSpec {
             PolicyKind::Quota(calendar) => Meter::Quota(calendar),
             PolicyKind::Slots => Meter::Slots,
         };
-        let options = Options { meter, plans, denies_default };
+        let options = Options { meter, plans, denies_default, enforcement: Enforcement { is_shadow, ban_ms } };
         StoredSpec { algorithm, rate, burst, on_unavailable, timeout_ms, exempt, overrides, escrow, options }
     }
 }

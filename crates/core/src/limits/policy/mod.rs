@@ -95,6 +95,8 @@ impl Policy {
             exempt: Exemptions::default(),
             overrides: BTreeMap::new(),
             escrow,
+            is_shadow: false,
+            ban_ms: 0,
         };
         let name = (spelling == name).then_some(PolicyName(spelling))?;
         Some(Policy { name, revision: 0, created_revision: 0, spec, placement: Placement::PolicyAndKey })

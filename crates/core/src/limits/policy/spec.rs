@@ -23,8 +23,12 @@ pub struct PolicySpec {
     pub timeout_ms: u32,
     pub exempt: Exemptions,
     pub overrides: BTreeMap<String, Override>,
-    /// It is off for quotas and slots.
+    /// It is off for quotas and slots. See [`PolicySpec::escrow_in_effect`].
     pub escrow: Escrow,
+    /// Only for rates: the policy counts, and never refuses.
+    pub is_shadow: bool,
+    /// Only for rates: a key that the policy refuses stays refused for this long. 0 bans nobody.
+    pub ban_ms: u64,
 }
 
 /// What a policy counts.
@@ -60,9 +64,21 @@ pub enum PlanChoice {
     IfKnown(String),
     /// For a peek: the assigned plan, or else the one that the key was last counted under.
     LastUsed,
+    /// For a peek, from format 7 on: the plan that the key was last counted under, or else the assigned one.
+    Counted,
 }
 
 impl PolicySpec {
+    /// Returns whether a refusal by this policy begins a ban.
+    pub fn begins_bans(&self) -> bool {
+        self.ban_ms > 0 && !self.is_shadow
+    }
+
+    /// A policy with `ban_ms` logs every check. Otherwise a key could be banned for tokens that it has lost with a leader.
+    pub fn escrow_in_effect(&self) -> Escrow {
+        if self.ban_ms > 0 { Escrow::Off } else { self.escrow }
+    }
+
     /// What holds for a key with this plan. An override goes before an exemption if it denies, and an exemption before
     /// the rest.
     pub fn resolve(&self, key: &str, plan: Option<&str>) -> Allowance {
@@ -143,8 +159,13 @@ impl PlanChoice {
     pub fn name(&self) -> Option<&str> {
         match self {
             PlanChoice::Named(name) | PlanChoice::IfKnown(name) => Some(name),
-            PlanChoice::Assigned | PlanChoice::LastUsed => None,
+            PlanChoice::Assigned | PlanChoice::LastUsed | PlanChoice::Counted => None,
         }
+    }
+
+    /// Returns whether the plan depends on the key's counter.
+    pub(crate) fn needs_counter(&self) -> bool {
+        matches!(self, PlanChoice::LastUsed | PlanChoice::Counted)
     }
 }
 

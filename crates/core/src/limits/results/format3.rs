@@ -2,11 +2,12 @@
 
 use serde::{Serialize, Serializer, ser::SerializeTuple};
 
-use super::ItemResult;
+use super::{ItemResult, Mark};
 
 impl Serialize for ItemResult {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let length = if self.usage.is_some() { 9 } else { 7 + usize::from(self.more_after_us.is_some()) };
+        let is_given = [self.more_after_us.is_some(), self.usage.is_some(), self.mark != Mark::None];
+        let length = is_given.iter().rposition(|is_given| *is_given).map_or(7, |last| 8 + last);
         let mut fields = serializer.serialize_tuple(length)?;
         fields.serialize_element(&self.allowed)?;
         fields.serialize_element(&self.exempt)?;
@@ -20,6 +21,9 @@ impl Serialize for ItemResult {
         }
         if length > 8 {
             fields.serialize_element(&self.usage)?;
+        }
+        if length > 9 {
+            fields.serialize_element(&self.mark)?;
         }
         fields.end()
     }

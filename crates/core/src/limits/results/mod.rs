@@ -62,6 +62,25 @@ pub struct ItemResult {
     pub more_after_us: Option<u64>,
     #[serde(default)]
     pub usage: Option<Box<Usage>>,
+    #[serde(default)]
+    pub mark: Mark,
+}
+
+/// What bans and shadows add to a result, from format 7 on.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Mark {
+    #[default]
+    None,
+    /// The cost is denied, and a node that enforces this has to send a [`super::BanCommand`] before it answers.
+    OwesBan,
+    Banned {
+        left_us: u64,
+    },
+    /// The policy is a shadow. Its shard denies as usual, and the node that answers turns that into an admission.
+    /// `would_refuse` is `None` if the shard's verdict has not come in time.
+    Shadow {
+        would_refuse: Option<bool>,
+    },
 }
 
 impl ItemResult {
@@ -72,7 +91,7 @@ impl ItemResult {
             Allowance::Exempt => Err(ItemResult::exempt(&spec.terms())),
             Allowance::Deny => {
                 let usage = plan.map(|plan| Box::new(Usage { plan: Some(plan.to_owned()), ..Usage::default() }));
-                Err(ItemResult { window_us: spec.terms().fill_us(), usage, ..ItemResult::default() })
+                Err(ItemResult { window_us: spec.terms().fill_us(), usage, ..ItemResult::default() }.under(spec))
             }
         }
     }
@@ -81,6 +100,30 @@ impl ItemResult {
     pub(crate) fn exempt(terms: &Terms) -> ItemResult {
         let allowed = ItemResult { allowed: true, exempt: true, retry_after_us: Some(0), ..ItemResult::default() };
         ItemResult { limit: terms.burst(), remaining: terms.burst(), window_us: terms.fill_us(), ..allowed }
+    }
+
+    /// Marks a denial by a shadow. The node that asks may not know yet that the policy is one.
+    pub(crate) fn under(mut self, spec: &PolicySpec) -> ItemResult {
+        if spec.is_shadow && !self.allowed {
+            self.mark = Mark::Shadow { would_refuse: Some(true) };
+        }
+        self
+    }
+
+    /// Returns the result of a key whose ban lasts for this long. No wait in it is shorter.
+    pub fn banned_for(self, left_us: u64) -> ItemResult {
+        ItemResult {
+            remaining: 0,
+            retry_after_us: self.retry_after_us.map(|us| if self.allowed { us } else { us.max(left_us) }),
+            reset_after_us: self.reset_after_us.max(left_us),
+            more_after_us: Some(self.more_after_us.filter(|_| self.remaining == 0).unwrap_or(0).max(left_us)),
+            mark: Mark::Banned { left_us },
+            ..self
+        }
+    }
+
+    pub fn is_of_shadow(&self) -> bool {
+        matches!(self.mark, Mark::Shadow { .. })
     }
 
     pub(crate) fn verdict(&self) -> Verdict {
@@ -96,6 +139,7 @@ impl ItemResult {
     pub fn reason(&self) -> Option<Reason> {
         (!self.allowed).then_some(match self.usage.as_ref().map(|usage| usage.metered) {
             _ if self.is_denied_by_policy() => Reason::NoPlan,
+            _ if matches!(self.mark, Mark::Banned { .. }) => Reason::Banned,
             None | Some(Metered::Rate) => Reason::Rate,
             Some(Metered::Quota(_)) => Reason::Quota,
             Some(Metered::Slots) => Reason::Slots,
@@ -124,6 +168,7 @@ pub enum Reason {
     Slots,
     /// The policy gives the key nothing, by its default, a plan or an override.
     NoPlan,
+    Banned,
 }
 
 impl Reason {
@@ -134,6 +179,7 @@ impl Reason {
             Reason::Quota => "quota",
             Reason::Slots => "slots",
             Reason::NoPlan => "no_plan",
+            Reason::Banned => "banned",
         }
     }
 }

@@ -65,7 +65,7 @@ impl LimitsTx<'_> {
     /// A bucket is about to be written.
     pub(crate) fn prepare(&mut self, bucket: &mut Bucket, chain: &PolicyChain, allowance: Allowance) {
         if let Allowance::Limit(terms) = allowance {
-            bucket.set_row_advance(&terms, chain.spec().escrow, &self.succession);
+            bucket.set_row_advance(&terms, chain.spec().escrow_in_effect(), &self.succession);
         }
         let taken = &mut self.state.applied.taken_for_former;
         *taken = taken.saturating_add(bucket.taken_for_former);
@@ -75,8 +75,8 @@ impl LimitsTx<'_> {
     pub(crate) fn bucket_due(&self, bucket: &Bucket, allowance: Allowance) -> ShardTime {
         match allowance {
             Allowance::Limit(terms) => {
-                let full_after_us = bucket.full_after_us(&terms).saturating_add(FULL_BUCKET_SLACK_US);
-                self.now.plus_us(full_after_us.min(BUCKET_RECHECK_US))
+                let needed_for_us = bucket.full_after_us(&terms).max(bucket.ban_left_us().unwrap_or(0));
+                self.now.plus_us(needed_for_us.saturating_add(FULL_BUCKET_SLACK_US).min(BUCKET_RECHECK_US))
             }
             _ if bucket.is_full(allowance) => self.now.plus_us(FULL_BUCKET_SLACK_US),
             _ => self.now.plus_us(FROZEN_BUCKET_RECHECK_US),

@@ -4,6 +4,7 @@
 //! `ONCEWARD_WRITE_GOLDEN=1` makes the tests write them anew.
 
 mod ahead;
+mod bans;
 mod billing;
 mod edits;
 mod formats;
@@ -94,8 +95,7 @@ fn result() -> ItemResult {
         retry_after_us: Some(0),
         reset_after_us: 500_000,
         window_us: 10_000_000,
-        more_after_us: None,
-        usage: None,
+        ..ItemResult::default()
     }
 }
 

@@ -50,6 +50,8 @@ pub struct Model {
     pub epoch: u64,
     pub era: u64,
     pub lapsed: Vec<ModelGrant>,
+    /// When the last ban ends or has ended, and whether a person has set it.
+    pub ban: Option<(u64, bool)>,
 }
 
 fn sub_window(window: u64, at: u64) -> u128 {
@@ -59,7 +61,18 @@ fn sub_window(window: u64, at: u64) -> u128 {
 impl Model {
     pub fn new(limit: Limit, now: u64) -> Model {
         let measure = Model::brim(limit, 0);
-        Model { now, limit, denied: false, full: true, measure, grants: vec![], epoch: 0, era: 0, lapsed: vec![] }
+        Model {
+            now,
+            limit,
+            denied: false,
+            full: true,
+            measure,
+            grants: vec![],
+            epoch: 0,
+            era: 0,
+            lapsed: vec![],
+            ban: None,
+        }
     }
 
     fn brim(limit: Limit, outstanding: u64) -> Measure {
@@ -84,6 +97,10 @@ impl Model {
         if let Measure::Taken(taken) = &mut self.measure {
             taken.push((index, tokens));
         }
+    }
+
+    pub fn ban_left(&self) -> Option<u64> {
+        self.ban.filter(|(until, _)| *until > self.now).map(|(until, _)| until - self.now)
     }
 
     pub fn left(&self) -> u64 {

@@ -6,6 +6,7 @@
 mod exact;
 use exact::{Ledger, Limit, Model, RealWindow};
 use onceward_core::{
+    command::Reply,
     format::{Format, RaiseFormat},
     limits::*,
 };
@@ -74,7 +75,11 @@ enum Step {
         spent: bool,
     },
     Refund(usize, u64),
-    Reset,
+    Reset {
+        by_service: bool,
+    },
+    /// A person bans the key for this long.
+    Ban(u64),
     Policy(usize),
     Expire,
     Reopen,
@@ -103,7 +108,8 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         3 => (0_usize..4, cost(), lease).prop_map(|(slot, cost, lease)| Step::Hold { slot, cost, lease }),
         4 => settle,
         2 => (0_usize..3, cost()).prop_map(|(id, cost)| Step::Refund(id, cost)),
-        1 => Just(Step::Reset),
+        1 => any::<bool>().prop_map(|by_service| Step::Reset { by_service }),
+        1 => (1_u64..100_000_000).prop_map(Step::Ban),
         2 => (0..policies().len()).prop_map(Step::Policy),
         1 => Just(Step::Expire),
         1 => Just(Step::Reopen),
@@ -124,6 +130,8 @@ struct Trial {
     shard: Shard,
     model: Model,
     policy: usize,
+    /// Every policy of the trial has it.
+    ban_ms: u64,
     /// Revisions that the bucket's row has yet to follow: no more than are remembered.
     unfollowed: usize,
     admitted: [Option<Admitted>; 3],
@@ -137,16 +145,17 @@ struct Trial {
 }
 
 impl Trial {
-    fn new(policy: usize, format: Format) -> Trial {
+    fn new(policy: usize, format: Format, ban_ms: u64) -> Trial {
         let mut shard = Shard::data();
         shard.apply(RaiseFormat { to: format }.into());
-        shard.policy("api", policies()[policy].0.clone());
+        shard.policy("api", PolicySpec { ban_ms, ..policies()[policy].0.clone() });
         let mut model = Model::new(base_of(policy), shard.now);
         model.denied = policies()[policy].1.is_none();
         Trial {
             shard,
             model,
             policy,
+            ban_ms,
             unfollowed: 0,
             admitted: [None; 3],
             early: Ledger::default(),
@@ -182,6 +191,7 @@ impl Trial {
     fn expected(&self, cost: u64, allowed: bool) -> (bool, u64, u64) {
         match self.model.denied {
             true => (false, 0, 0),
+            false if self.model.ban_left().is_some() => (false, self.model.limit.burst, 0),
             false => {
                 (allowed, self.model.limit.burst, if allowed { self.model.left() - cost } else { self.model.left() })
             }
@@ -206,8 +216,9 @@ impl Trial {
         }
         let awaits_holds = matches!(reply, CheckReply::AwaitsHolds(_));
         let result = decision(reply).results.remove(0);
-        let allowed = !self.model.denied && cost <= self.model.left();
-        let fits_without_holds = !self.model.denied && cost <= self.model.left_without_holds();
+        let is_counted = !self.model.denied && self.model.ban_left().is_none();
+        let allowed = is_counted && cost <= self.model.left();
+        let fits_without_holds = is_counted && cost <= self.model.left_without_holds();
         assert_eq!(awaits_holds, !allowed && fits_without_holds);
         assert_eq!((result.allowed, result.limit, result.remaining), self.expected(cost, allowed));
         if allowed {
@@ -224,6 +235,26 @@ impl Trial {
             }
         }
         self.waits_are_exact(cost, &result);
+        let mark = match self.model.ban_left().filter(|_| !self.model.denied) {
+            Some(left_us) => Mark::Banned { left_us },
+            None if is_counted && !allowed && self.ban_ms > 0 => Mark::OwesBan,
+            None => Mark::None,
+        };
+        assert_eq!(result.mark, mark);
+        // The node of a slower refusal sends this while the key is banned already.
+        if mark != Mark::None && self.ban_ms > 0 {
+            self.ban(BanCause::Refusal);
+        }
+    }
+
+    fn ban(&mut self, cause: BanCause) {
+        match (cause, self.model.ban_left()) {
+            (BanCause::Person { for_us }, _) => self.model.ban = Some((self.model.now + for_us, true)),
+            (BanCause::Refusal, None) => self.model.ban = Some((self.model.now + self.ban_ms * 1_000, false)),
+            (BanCause::Refusal, Some(_)) => {}
+        }
+        let reply = self.shard.apply(BanCommand { policy: "api".into(), key: "k".into(), cause }.into());
+        assert_eq!(reply, Reply::Ban(BanReply::Banned { left_us: self.model.ban_left().unwrap() }));
     }
 
     /// Waiting `retry_after` admits, 1 µs less doesn't; the same for `reset_after` and the whole capacity, and for one
@@ -345,9 +376,12 @@ impl Trial {
             Step::Hold { slot, cost, lease } => self.hold(slot, self.tokens(cost), lease),
             Step::Settle { slot, attempt, spent } => self.settle(slot, attempt, spent),
             Step::Refund(id, cost) => self.refund(id, self.tokens(cost)),
-            Step::Reset => {
+            Step::Ban(for_us) => self.ban(BanCause::Person { for_us }),
+            Step::Reset { by_service } => {
                 self.close_ledgers();
-                assert_eq!(self.shard.reset(), ResetReply::Done);
+                let reset = ResetCommand { policy: "api".into(), key: "k".into(), only_rates: by_service };
+                assert_eq!(self.shard.apply(reset.into()), Reply::Reset(ResetReply::Done));
+                self.model.ban.take_if(|(_, is_by_person)| !(*is_by_person && by_service));
                 self.model.reset(base_of(self.policy));
                 self.window = RealWindow::default();
                 self.unfollowed = 0;
@@ -355,7 +389,7 @@ impl Trial {
             Step::Policy(policy) if self.unfollowed + 1 < bounds::OVERRIDE_CHANGES_MAX => {
                 self.close_ledgers();
                 let (spec, limit) = policies().swap_remove(policy);
-                self.shard.policy("api", spec);
+                self.shard.policy("api", PolicySpec { ban_ms: self.ban_ms, ..spec });
                 let before = self.model.limit;
                 self.model.change(limit);
                 if (before.sliding, before.window) != (self.model.limit.sliding, self.model.limit.window) {
@@ -382,10 +416,14 @@ proptest! {
 
     #[test]
     fn the_limiter_is_its_exact_model(policy in 0..policies().len(), steps in steps()) {
-        for format in [Format::THREE, Format::NEWEST] {
-            let mut trial = Trial::new(policy, format);
+        for (format, ban_ms) in [(Format::THREE, 0), (Format::NEWEST, 0), (Format::NEWEST, 1_500)] {
+            let mut trial = Trial::new(policy, format, ban_ms);
             // These holds lapse, and the newest format has none of them. `plans_model` has its holds.
-            let is_drawn = |step: &&Step| format == Format::THREE || !matches!(step, Step::Hold { .. });
+            let is_drawn = |step: &&Step| match step {
+                Step::Hold { .. } => format == Format::THREE,
+                Step::Ban(_) => format == Format::NEWEST,
+                _ => true,
+            };
             steps.iter().filter(is_drawn).for_each(|step| trial.step(step));
             trial.close_ledgers();
         }

@@ -1,5 +1,6 @@
 //! The rules of plans and assignments, each with an example.
 
+mod bans;
 mod crashes;
 mod credits;
 mod dates;

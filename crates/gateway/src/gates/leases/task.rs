@@ -120,7 +120,7 @@ impl Task {
                 LeaseOutcome::Refused(Refusal::NoDate { .. } | Refusal::Misplaced { .. } | Refusal::DebtWaits)
             )
         };
-        let outcomes = self.gateway.api.service.lease(command, Instant::now() + DEADLINE).await;
+        let outcomes = self.gateway.api.lease(command, Instant::now() + DEADLINE).await;
         outcomes.ok().filter(|outcomes| !outcomes.iter().any(is_open))
     }
 }

@@ -30,6 +30,7 @@ async fn the_reference_of_metrics_is_up_to_date() {
     let api = api();
     // A metric with labels shows only once it has a value.
     let metrics = &api.doors.frontend.metrics;
+    metrics.shadowed("api", "allowed");
     metrics.checked(&CheckAnswer { degraded: vec![Some(Degraded::Local)], ..answer(vec![allowed()]) });
     metrics.begun("started");
     metrics.completed("completed");

@@ -28,8 +28,8 @@ use onceward_core::{
     },
     layout::{Layout, Order, OrderRefusal},
     limits::{
-        Decision, GiveBackCommand, Holdings, ItemResult, Policy, PolicyName, PolicySpec, RefundCommand, RefundReply,
-        ResetCommand, ResetReply, RevokeCredits,
+        BanCommand, BanReply, Decision, GiveBackCommand, Holdings, ItemResult, Policy, PolicyName, PolicySpec,
+        RefundCommand, RefundReply, ResetCommand, ResetReply, RevokeCredits,
     },
     system::{Domain, Gate, GateSet, GatesHead, NodeRecord, NodeReply, ReplaceState},
     webhooks::{AppView, Page, PageIn, RecordOutcomes, ValidatedTypes, WebhookAnswer, WebhookQuery, WebhookReply},
@@ -245,6 +245,14 @@ impl LimitCalls for Fake {
 
     fn holdings(&self, _: PolicyName, _: Instant) -> Served<'_, Holdings> {
         Box::pin(std::future::ready(Ok(Holdings::default())))
+    }
+
+    fn is_shadow(&self, _: &str) -> bool {
+        false
+    }
+
+    fn ban(&self, command: BanCommand, deadline: Instant) -> Served<'_, BanReply> {
+        self.call(format!("{command:?}"), deadline, |_| Ok(BanReply::Banned { left_us: 1_000_000 }))
     }
 
     fn policy_here(&self, _: &str) -> Option<Arc<Policy>> {
@@ -598,8 +606,7 @@ pub fn allowed() -> ItemResult {
         retry_after_us: Some(0),
         reset_after_us: 500_000,
         window_us: 10_000_000,
-        more_after_us: None,
-        usage: None,
+        ..ItemResult::default()
     }
 }
 

@@ -6,11 +6,11 @@ use std::{collections::BTreeMap, sync::Arc};
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use onceward_core::{
     cluster::{NodeId, ShardId},
-    limits::{CheckCommand, CheckReply, Decision, Mode},
+    limits::{CheckCommand, CheckReply, Decision},
 };
 use tokio::time::timeout_at;
 
-use super::{CheckRequest, Limits, OnChecked, placing::Placing, shard_timeout};
+use super::{CheckRequest, Limits, OnChecked, bans, placing::Placing, reads_first, shard_timeout};
 use crate::{
     protocol::outcome::{NotApplied, Outcome},
     routing::{
@@ -38,7 +38,7 @@ impl Limits {
         let (mut here, mut elsewhere) = (Vec::new(), BTreeMap::<NodeId, Vec<Sent>>::new());
         let mut rest = FuturesUnordered::new();
         for (index, request) in requests.iter().enumerate() {
-            let shard = placing.only_shard(request.items).filter(|_| request.mode != Mode::Peek);
+            let shard = placing.only_shard(request.items).filter(|_| !reads_first(*request, &placing.policies));
             let leader_of = |shard| self.router.first_to_try(shard).filter(|_| !self.router.quorum_is_lost(shard));
             let leader = shard.and_then(|shard| *leaders.entry(shard).or_insert_with(|| leader_of(shard)));
             match shard.zip(leader) {
@@ -107,7 +107,9 @@ impl<'b> Batch<'b> {
     fn go_on(self, (index, asked): Sent, outcome: Outcome<CheckReply>) -> Option<BoxFuture<'b, ()>> {
         self.limits.router.note_outcome(asked, &outcome);
         match outcome {
-            Outcome::Applied(CheckReply::Decided(decision)) => {
+            Outcome::Applied(CheckReply::Decided(decision))
+                if !bans::are_owed(self.requests[index].mode, &decision) =>
+            {
                 self.report(index, decision);
                 None
             }

@@ -139,7 +139,8 @@ impl Run {
         Wait::new(self.wait_max, self.request.deadline)
     }
 
-    pub(super) async fn finish(self, mut parts: Vec<Part>) -> Result<CheckAnswer, CheckError> {
+    /// With `looks_first`, even a check on a single shard reads before it takes.
+    pub(super) async fn finish(self, mut parts: Vec<Part>, looks_first: bool) -> Result<CheckAnswer, CheckError> {
         if !self.attempt.lapses {
             // If possible, a shard decides that the check can't be admitted without. So every admission is recorded.
             let policies = self.limits.policies.load();
@@ -149,10 +150,10 @@ impl Run {
             parts.sort_by_key(|part| part.items.iter().any(denies));
         }
         if parts.len() == 1 || self.request.mode == Mode::Peek {
-            return self.decide(&parts).await;
+            return self.decide(&parts, looks_first).await;
         }
         // In a task of its own, so that its holds are settled even if the client disconnects.
-        match tokio::spawn(async move { self.decide(&parts).await }.in_current_span()).await {
+        match tokio::spawn(async move { self.decide(&parts, true).await }.in_current_span()).await {
             Ok(answer) => answer,
             Err(panic) => {
                 error!(%panic, "a check crashed");
@@ -161,11 +162,9 @@ impl Run {
         }
     }
 
-    async fn decide(mut self, parts: &[Part]) -> Result<CheckAnswer, CheckError> {
+    async fn decide(mut self, parts: &[Part], mut looks_first: bool) -> Result<CheckAnswer, CheckError> {
         let entropy = self.limits.context.entropy.clone();
         let mut pauses = Pauses::new(self.wait().answer_by);
-        // A check on a single shard skips the read, so the usual check costs only one entry.
-        let mut looks_first = parts.len() > 1 || self.request.mode == Mode::Peek;
         loop {
             let mut verdict = match looks_first {
                 true => self.look(parts).await.map_err(|error| told(self.given_back, error))?,

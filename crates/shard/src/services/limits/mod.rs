@@ -3,9 +3,11 @@
 //! The leader of a shard answers a check on that shard alone, from memory or after one log entry. A check on several
 //! shards is [`held`] in the memory of their leaders. What those ways don't decide is [`logged`]. If [`asking`] finds
 //! that a shard is down, the policy's `on_unavailable` decides. The checks of a [`batch`] share their first step.
+//! A refusal may begin [`bans`].
 
 mod asking;
 mod attempt;
+mod bans;
 mod batch;
 pub(crate) mod date;
 mod held;
@@ -123,7 +125,8 @@ impl Limits {
         let mut placing = Placing::new(&self.router, self.policies.load());
         let mut dates = 0..DATES_MAX;
         loop {
-            let reply = match (first.take(), placing.only_shard(items).filter(|_| mode != Mode::Peek)) {
+            let is_direct = first.is_some() || !reads_first(request, &placing.policies);
+            let reply = match (first.take(), placing.only_shard(items).filter(|_| is_direct)) {
                 (Some(reply), Some(_)) => Some(reply),
                 // A policy was created again meanwhile, so the buckets are no longer those that were asked for.
                 (Some(reply), None) if reply.may_have_counted() => return Err(overloaded(true)),
@@ -134,7 +137,7 @@ impl Limits {
                 (_, None) => None,
             };
             let answer = match reply {
-                Some(ShardReply::Decided(decision)) => return Ok(self.answered(items, decision.into())),
+                Some(ShardReply::Decided(decision)) => Ok(decision.into()),
                 // Boxed, because the usual check needs none of it.
                 reply => Box::pin(self.decide_in_steps(request, &mut placing, reply)).await,
             };
@@ -146,6 +149,9 @@ impl Limits {
                     if dates.next().is_none() || !Box::pin(join_all(set)).await.contains(&true) {
                         return Err(CheckError::Refused(Refusal::NoDate { time_zone }));
                     }
+                }
+                Ok(answer) if bans::are_owed(mode, &answer.decision) => {
+                    return Ok(self.answered(items, Box::pin(self.ban_refused(request, answer)).await));
                 }
                 answer => return answer.map(|answer| self.answered(items, answer)),
             }
@@ -237,7 +243,8 @@ impl Limits {
                 InMemory::Undecided(undecided) => undecided,
             });
         }
-        Box::pin(Run::new(self.clone(), request, wait_max, reply, undecided).finish(parts)).await
+        let looks_first = reply.is_none() && reads_first(request, &placing.policies);
+        Box::pin(Run::new(self.clone(), request, wait_max, reply, undecided).finish(parts, looks_first)).await
     }
 
     /// Returns whether it is worth asking for holds in memory.
@@ -246,7 +253,7 @@ impl Limits {
             policies.get(&item.policy).is_none_or(|policy| match policy.spec.guess(&item.key, &item.options.plan) {
                 Allowance::Limit(terms) => {
                     let may_fit = item.cost <= terms.advance() || !policy.spec.plans.is_empty();
-                    policy.spec.escrow == Escrow::Auto && may_fit
+                    policy.spec.escrow_in_effect() == Escrow::Auto && may_fit
                 }
                 Allowance::Exempt | Allowance::Deny => true,
             })
@@ -256,6 +263,13 @@ impl Limits {
             && self.router.has_format(Capability::AnsweringAhead.format())
             && request.items.iter().all(has_advance)
     }
+}
+
+/// Returns whether a check reads its counters before it asks to take anything, even on a single shard. A peek does
+/// nothing else. Under a policy that bans, the read refuses a banned key without a log entry.
+fn reads_first(request: CheckRequest<'_>, policies: &Known) -> bool {
+    let bans = |item: &CheckItem| policies.stored(&item.policy).is_some_and(|policy| policy.spec.begins_bans());
+    request.mode == Mode::Peek || request.items.iter().any(bans)
 }
 
 /// Pauses and returns true if there is time for another try.

@@ -1,4 +1,4 @@
-//! The page of one customer: plan, usage, endpoints and idempotency keys.
+//! The page of one customer: plan, refusals, usage, endpoints and idempotency keys.
 
 use std::collections::BTreeSet;
 
@@ -6,14 +6,19 @@ use maud::{Markup, html};
 use onceward_core::{
     idempotency::{RecordState, RecordSummary},
     limits::Policy,
+    webhooks::EndpointView,
 };
 use onceward_http::problem::Problem;
+use onceward_settings::Right;
 
-use super::{CUSTOMERS, KEYS, done, keys::key_of, open_portal, policy_path, reset};
+use super::{
+    Back, CUSTOMERS, KEYS, done, endpoint, key, keys::key_of, open_portal, policy_path, refusals::RefusalTable, reset,
+};
 use crate::{
     console::{
         applications::Application,
         customers::{NO_PLAN, Usage},
+        session::Session,
     },
     page::{
         history, icon, query,
@@ -29,11 +34,12 @@ type Part<T> = Option<Result<T, Problem>>;
 
 pub struct CustomerPage<'p> {
     pub key: &'p str,
+    pub refusals: Part<RefusalTable>,
     pub usage: Part<Usage>,
     /// Some idempotency keys, and whether there are more.
     pub keys: Part<(Vec<RecordSummary>, bool)>,
     pub application: Part<Option<Application>>,
-    pub may_change: bool,
+    pub session: &'p Session,
 }
 
 fn part<T>(title: &str, part: &Part<T>, show: impl Fn(&T) -> (Markup, Markup)) -> Markup {
@@ -68,7 +74,7 @@ impl CustomerPage<'_> {
         };
         html! {
             @if self.usage.is_some() { (ui::back(CUSTOMERS.address, CUSTOMERS.name)) }
-            (ui::heading(name.unwrap_or(self.key), about, html! { @if self.may_change && !assignable.is_empty() { (self.assign(&assignable)) } }))
+            (ui::heading(name.unwrap_or(self.key), about, html! { @if self.session.may(Right::Policies) && !assignable.is_empty() { (self.assign(&assignable)) } }))
             (done(what))
             @if self.is_blank() {
                 (ui::notice(Tone::Info, html! {
@@ -76,10 +82,11 @@ impl CustomerPage<'_> {
                     a href={ (CUSTOMERS.address) "?" (query(&[("q", self.key)])) } { "Search for similar customers" }
                 }))
             }
+            (part("Refusals in the last 24 hours", &self.refusals, |table| (html! {}, table.show(Back::Customer(self.key)))))
             (part("Usage", &self.usage, |usage| (html! {}, self.usage(usage))))
             (history::cards(self.usage.iter().flatten().flat_map(|usage| &usage.policies).flat_map(|(_, meter)| meter)))
-            (part("Endpoints", &self.application, |found| endpoints(found.as_ref())))
-            (part("Idempotency keys", &self.keys, |(records, has_more)| keys(records, *has_more)))
+            (part("Endpoints", &self.application, |found| endpoints(found.as_ref(), self.session.may(Right::Webhooks))))
+            (part("Idempotency keys", &self.keys, |(records, has_more)| keys(self.key, records, *has_more)))
         }
     }
 
@@ -90,6 +97,7 @@ impl CustomerPage<'_> {
             !policy.spec.overrides.contains_key(self.key) && meter.as_ref().is_ok_and(is_fresh)
         };
         matches!(&self.usage, Some(Ok(usage)) if usage.policies.iter().all(is_unused))
+            && self.refusals.iter().all(|table| table.as_ref().is_ok_and(|table| table.found.data.is_empty()))
             && self.keys.iter().all(|keys| keys.as_ref().is_ok_and(|(records, _)| records.is_empty()))
             && self.application.iter().all(|found| matches!(found, Ok(None)))
     }
@@ -100,13 +108,16 @@ impl CustomerPage<'_> {
             is_listed || !meter.as_ref().is_ok_and(|meter| !meter.is_used() && !meter.usage.exempt)
         };
         let (shown, unused): (Vec<_>, Vec<_>) = usage.policies.iter().partition(concerns);
-        let link = |policy: &Policy| html! { a href=(policy_path(policy.name.as_str(), &[("key", self.key)])) { (policy.name) } };
+        let link = |policy: &Policy| match self.session.may(Right::Limits) {
+            true => html! { a href=(policy_path(policy.name.as_str(), &[("key", self.key)])) { (policy.name) } },
+            false => html! { (policy.name) },
+        };
         html! {
             @if shown.is_empty() { (ui::empty(icon::GAUGE, "No usage", "No policy counts anything for this key right now.")) }
             div.meters {
                 @for (policy, meter) in shown {
                     @match meter {
-                        Ok(meter) => (meter.show(link(policy), self.footer(meter))),
+                        Ok(meter) => (meter.show(link(policy), self.footer(policy, meter))),
                         Err(problem) => div.meter { div.name { h3 { (link(policy)) } } p.quiet { (sentence(&problem.detail)) } },
                     }
                 }
@@ -118,12 +129,19 @@ impl CustomerPage<'_> {
         }
     }
 
-    fn footer(&self, meter: &Meter) -> Markup {
+    fn footer(&self, policy: &Policy, meter: &Meter) -> Markup {
+        let name = policy.name.as_str();
         html! {
             @if let Some(anchor) = meter.usage.assignment.as_ref().and_then(|assignment| assignment.anchor) {
                 p.quiet { "Billing anchor " (instant_in(anchor, &meter.zone)) }
             }
-            @if self.may_change && meter.is_used() { div.foot { (reset(&meter.usage.policy, self.key, "customer")) } }
+            @if let Some(assigned) = meter.overruled_plan() {
+                p.quiet { "Its checks name this plan, so the assigned plan " (badge(Tone::Neutral, assigned)) " doesn't count." }
+            }
+            @if policy.spec.is_shadow { p.quiet { "This policy is a shadow, and refuses nothing." } }
+            @if self.session.may_reset(policy) && meter.is_used() {
+                div.foot { (reset(&format!("reset/{name}"), "Reset usage", (name, self.key), Back::Customer(self.key))) }
+            }
         }
     }
 
@@ -174,25 +192,29 @@ fn takes_assignments(policy: &Policy) -> bool {
     !policy.spec.plans.is_empty() || is_quota(policy)
 }
 
-fn endpoints(application: Option<&Application>) -> (Markup, Markup) {
+fn endpoints(application: Option<&Application>, sees_secrets: bool) -> (Markup, Markup) {
     let Some(Application { view, endpoints, attempts }) = application else {
         return (
             html! {},
             ui::empty(icon::SEND, "No application", "No application has this key as its UID, so it gets no webhooks."),
         );
     };
+    let link = |it: &EndpointView| {
+        let path = endpoint::path(&view.id.to_string(), &it.id.to_string(), &[]);
+        html! { a href=(path) { (endpoint::address(it, sees_secrets)) } }
+    };
     let body = html! {
         @if endpoints.items.is_empty() {
             (ui::empty(icon::SEND, "No endpoints", "The customer can add some in the portal."))
         } @else {
-            (portal::pages::endpoints::table(&endpoints.items, attempts, false))
+            (portal::pages::endpoints::table(&endpoints.items, attempts, link))
         }
         @if !endpoints.done { div.pager { "The portal has the older endpoints." } }
     };
-    (open_portal("portal", view.id.to_string(), &view.account()), body)
+    (html! { @if sees_secrets { (open_portal("portal", view.id.to_string(), &view.account())) } }, body)
 }
 
-fn keys(records: &[RecordSummary], has_more: bool) -> (Markup, Markup) {
+fn keys(account: &str, records: &[RecordSummary], has_more: bool) -> (Markup, Markup) {
     let waits = records.iter().any(|record| record.state == RecordState::Indeterminate);
     let body = html! {
         @if records.is_empty() { (ui::empty(icon::KEY, "No idempotency keys", "Keys appear here until they expire.")) } @else {
@@ -201,7 +223,7 @@ fn keys(records: &[RecordSummary], has_more: bool) -> (Markup, Markup) {
                 tbody {
                     @for record in records {
                         tr {
-                            td.name.mono { (key_of(record)) }
+                            td.name.mono { (key_of(account, record)) }
                             td data-label="State" {
                                 (match record.state {
                                     RecordState::InProgress => badge(Tone::Info, "In progress"),
@@ -217,5 +239,8 @@ fn keys(records: &[RecordSummary], has_more: bool) -> (Markup, Markup) {
         }
         @if has_more { div.pager { span { "There are more. " code { "GET /v1/idempotency/{account}" } " lists all." } } }
     };
-    (html! { @if waits { a.button.small href=(KEYS.address) { "Review keys" } } }, body)
+    (
+        html! { @if waits { a.button.small href=(KEYS.address) { "Review keys" } } @if has_more { (key::search_in(account)) } },
+        body,
+    )
 }

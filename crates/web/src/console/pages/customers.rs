@@ -3,10 +3,9 @@
 use std::collections::BTreeSet;
 
 use maud::{Markup, html};
-use onceward_api::limits::usage::UsageBody;
 use onceward_core::limits::Policy;
 
-use super::{CUSTOMERS, customer_path};
+use super::{Back, CUSTOMERS, customer_path, done, refusals::RefusalTable};
 use crate::{
     console::{
         Shown,
@@ -14,12 +13,18 @@ use crate::{
     },
     page::{
         icon, query,
-        text::number,
         ui::{self, Tone},
     },
 };
 
-pub fn content(customers: &Customers<'_>, policies: &[Policy], shown: &Shown) -> Markup {
+/// With `has_unread_names`, the search has not reached the oldest applications.
+pub fn content(
+    customers: &Customers<'_>,
+    refusals: Option<&RefusalTable>,
+    policies: &[Policy],
+    shown: &Shown,
+    has_unread_names: bool,
+) -> Markup {
     let (text, plans) = (shown.q.trim(), policies.iter().flat_map(|it| it.spec.plans.keys()).collect::<BTreeSet<_>>());
     let filter = html! {
         @if !plans.is_empty() {
@@ -33,6 +38,10 @@ pub fn content(customers: &Customers<'_>, policies: &[Policy], shown: &Shown) ->
     let may_open = !text.is_empty() && !customers.by_key.contains_key(text);
     html! {
         (ui::heading("Customers", "Customers with an assigned plan. A search also finds any other.", search))
+        (done(&shown.done))
+        @if let Some(table) = refusals.filter(|table| !table.found.data.is_empty()) {
+            (ui::card("Refusals in the last 24 hours", "", table.show(Back::Customers(text))))
+        }
         div.card {
             @if !customers.by_key.is_empty() {
                 table {
@@ -44,6 +53,7 @@ pub fn content(customers: &Customers<'_>, policies: &[Policy], shown: &Shown) ->
             } @else {
                 (ui::empty(icon::SEARCH, "No customer found", if customers.more_after.is_some() { "The next page may have some." } else { "" }))
             }
+            @if has_unread_names { p.quiet.unused { "The names of older applications were not searched. Try a longer text, or the whole UID." } }
             @if may_open || customers.more_after.is_some() {
                 div.pager {
                     @if may_open { a href=(customer_path(text)) { "Open the key “" (text) "” as it is written" } }
@@ -71,9 +81,7 @@ fn row(key: &str, Customer { name, plans, meter }: &Customer<'_>) -> Markup {
                 }
             }
             td data-label="Usage" {
-                @if let Some(UsageBody { used, limit, policy, .. }) = meter.as_ref().map(|meter| &meter.usage) {
-                    (number(*used)) " of " (number(*limit)) " " span.quiet { (policy) }
-                }
+                @if let Some(meter) = meter { (meter.summary()) " " span.quiet { (meter.usage.policy) } }
             }
         }
     }

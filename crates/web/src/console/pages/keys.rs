@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 use onceward_core::idempotency::{RecordSummary, Unsettled};
 
-use super::{customer_path, done};
+use super::{customer_path, done, key};
 use crate::page::{
     icon,
     text::time,
@@ -14,11 +14,11 @@ pub fn content(found: &[Unsettled], what: &str, may_decide: bool) -> Markup {
     let about = "These requests began, and their outcome is unknown. Look each up in your own system, then decide here. \
                  Until then, their retries are rejected.";
     html! {
-        (ui::heading("Idempotency keys", about, ""))
+        (ui::heading("Idempotency keys", about, key::search("", "")))
         (done(what))
         div.card {
             @if found.is_empty() {
-                (ui::empty(icon::CHECK, "No key waits for a decision", "A customer's page has the keys in other states."))
+                (ui::empty(icon::CHECK, "No key waits for a decision", "A search or a customer's page finds the keys in other states."))
             } @else {
                 table {
                     thead { tr { th { "Key" } th { "Account" } th { "Started" } td {} } }
@@ -26,7 +26,7 @@ pub fn content(found: &[Unsettled], what: &str, may_decide: bool) -> Markup {
                         @for (at, Unsettled { account, record }) in found.iter().enumerate() {
                             @let key = record.key.to_string();
                             tr {
-                                td.name.mono { (key_of(record)) }
+                                td.name.mono { (key_of(account.as_str(), record)) }
                                 td data-label="Account" { a href=(customer_path(account.as_str())) { (account.as_str()) } }
                                 td.quiet data-label="Started" { (time(record.created_wall_ms)) }
                                 td.end { @if may_decide { div.actions { (decisions(at, account.as_str(), &key)) } } }
@@ -39,8 +39,9 @@ pub fn content(found: &[Unsettled], what: &str, may_decide: bool) -> Markup {
     }
 }
 
-pub(super) fn key_of(record: &RecordSummary) -> Markup {
-    html! { (record.key.to_string()) @if let Some(request) = &record.request { div.quiet { (request) } } }
+pub(super) fn key_of(account: &str, record: &RecordSummary) -> Markup {
+    let name = record.key.to_string();
+    html! { a href=(key::path(account, &name)) { (name) } @if let Some(request) = &record.request { div.quiet { (request) } } }
 }
 
 fn decisions(row: usize, account: &str, key: &str) -> Markup {

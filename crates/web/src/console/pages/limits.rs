@@ -4,7 +4,7 @@ use maud::{Markup, html};
 use onceward_core::limits::{Policy, Reason};
 use onceward_traffic::{KEYS_SHOWN, KeyRate, Now};
 
-use super::{chart::Chart, live, pause, policy_path};
+use super::{chart::Chart, live, pause, policy_path, refusals::told};
 use crate::page::{
     icon,
     text::decimal,
@@ -46,22 +46,13 @@ fn rates(id: &str, none: &str, rates: &[KeyRate]) -> Markup {
                                 // The id lets the focus stay on the link when the table is read again.
                                 @if is_stored(&rate.policy) { a id={ (id) (rate.reason.map_or("", Reason::as_str)) (path) } href=(path) { (rate.key) } } @else { (rate.key) }
                             }
-                            td { (rate.policy.trim_start_matches('=')) @if let Some(reason) = rate.reason { " " (ui::badge(Tone::Warning, told(reason))) } }
+                            td { (rate.policy.trim_start_matches('=')) @if let Some(reason) = rate.reason { " " (ui::badge(Tone::Warning, told(reason.as_str()))) } }
                             td.number { (decimal(rate.per_s)) }
                         }
                     }
                 }
             }
         }
-    }
-}
-
-fn told(reason: Reason) -> &'static str {
-    match reason {
-        Reason::Rate => "Rate exceeded",
-        Reason::Quota => "Quota used up",
-        Reason::Slots => "No free slot",
-        Reason::NoPlan => "No plan",
     }
 }
 

@@ -6,14 +6,17 @@ mod chart;
 pub mod cluster;
 pub mod customer;
 pub mod customers;
+pub mod endpoint;
 pub mod gates;
 pub mod inbox;
+pub mod key;
 pub mod keys;
 pub mod limits;
 pub mod overview;
 pub mod policies;
 pub mod policy;
 pub mod policy_form;
+pub mod refusals;
 pub mod webhooks;
 
 use axum::response::{IntoResponse, Response};
@@ -35,6 +38,7 @@ pub const OVERVIEW: Link = link("", "Overview", "/console", icon::HOME);
 pub const TRAFFIC: Link = link("Limits", "Traffic", "/console/limits", icon::PULSE);
 pub const POLICIES: Link = link("Limits", "Policies", "/console/policies", icon::SLIDERS);
 pub const CUSTOMERS: Link = link("Limits", "Customers", "/console/customers", icon::PERSON);
+pub const REFUSALS: Link = link("Limits", "Refusals", "/console/refusals", icon::ALERT);
 pub const GATES: Link = link("Requests", "Gates", "/console/gates", icon::GATE);
 pub const KEYS: Link = link("Requests", "Idempotency keys", "/console/keys", icon::KEY);
 pub const APPLICATIONS: Link = link("Webhooks", "Applications", "/console/applications", icon::GRID);
@@ -43,18 +47,19 @@ pub const CLUSTER: Link = link("Operations", "Cluster", "/console/cluster", icon
 pub const AUDIT: Link = link("Operations", "Audit log", "/console/audit", icon::LIST);
 pub const REFERENCE: Link = link("Operations", "API reference", "/docs", icon::CODE);
 
-/// The navigation, with the right that each page needs.
-pub const LINKS: [(Link, Right); 10] = [
-    (OVERVIEW, Right::Cluster),
-    (TRAFFIC, Right::Limits),
-    (POLICIES, Right::Limits),
-    (CUSTOMERS, Right::Limits),
-    (GATES, Right::Gates),
-    (KEYS, Right::Keys),
-    (APPLICATIONS, Right::Webhooks),
-    (DELIVERIES, Right::Webhooks),
-    (CLUSTER, Right::Cluster),
-    (AUDIT, Right::Cluster),
+/// The navigation. Each page needs one of its rights.
+pub const LINKS: [(Link, &[Right]); 11] = [
+    (OVERVIEW, &[Right::Cluster]),
+    (TRAFFIC, &[Right::Limits]),
+    (POLICIES, &[Right::Limits]),
+    (CUSTOMERS, &[Right::Limits, Right::Support]),
+    (REFUSALS, &[Right::Support]),
+    (GATES, &[Right::Gates]),
+    (KEYS, &[Right::Keys, Right::Support]),
+    (APPLICATIONS, &[Right::Webhooks]),
+    (DELIVERIES, &[Right::Webhooks]),
+    (CLUSTER, &[Right::Cluster]),
+    (AUDIT, &[Right::Cluster]),
 ];
 
 /// An error, as a page.
@@ -92,7 +97,7 @@ pub fn sign_in(why: Option<&Problem>) -> Markup {
     html! {
         h1 { "Sign in" }
         @if let Some(problem) = why { (ui::error(problem)) }
-        p.quiet { "Enter a token of this cluster with the right " code { "cluster" } ". It stays in this browser until you sign out." }
+        p.quiet { "Enter a token of this cluster with the right " code { "cluster" } " or " code { "support" } ". It stays in this browser until you sign out." }
         form method="post" action="/console/session" {
             div.field {
                 label for="token" { "Token" }
@@ -123,6 +128,7 @@ fn done(what: &str) -> Markup {
         "changed" => "The policy is saved. Every check from now on uses it.",
         "filled" => "The usage is reset.",
         "assigned" => "The assignment is saved. Every check from now on uses it.",
+        "resent" => "The message is sent again.",
         "settled" => "The key is completed. Its retries get the response that you entered.",
         "freed" => "The key is released. The next request with it runs again.",
         _ => return html! {},
@@ -139,20 +145,63 @@ fn pause() -> Markup {
     html! { button.live type="button" data-pause { "Pause updates" } }
 }
 
-/// The button that resets a key. `back` names the page that follows.
-fn reset(policy: &str, key: &str, back: &str) -> Markup {
+/// The page that follows a reset, with the key or the search text that it is about.
+#[derive(Clone, Copy)]
+pub enum Back<'b> {
+    Policy(&'b str),
+    Customer(&'b str),
+    Customers(&'b str),
+    Refusals(&'b str),
+}
+
+impl<'b> Back<'b> {
+    /// Reads the fields that [`reset`] has put into its form.
+    pub fn named(name: &str, about: &'b str) -> Back<'b> {
+        let others = [Back::Customer(about), Back::Customers(about), Back::Refusals(about)];
+        others.into_iter().find(|back| back.fields().0 == name).unwrap_or(Back::Policy(about))
+    }
+
+    fn fields(self) -> (&'static str, &'b str) {
+        match self {
+            Back::Policy(key) => ("policy", key),
+            Back::Customer(key) => ("customer", key),
+            Back::Customers(text) => ("customers", text),
+            Back::Refusals(text) => ("refusals", text),
+        }
+    }
+
+    pub fn path(self, policy: &str, done: &str) -> String {
+        let (name, about) = self.fields();
+        match self {
+            Back::Policy(_) => policy_path(policy, &[("key", about), ("done", done)]),
+            Back::Customer(_) => format!("/console/{name}?{}", page::query(&[("key", about), ("done", done)])),
+            Back::Customers(_) | Back::Refusals(_) => {
+                format!("/console/{name}?{}", page::query(&[("q", about), ("done", done)]))
+            }
+        }
+    }
+}
+
+/// The button that resets a key. `id` is unique on its page.
+fn reset(id: &str, opener: &str, (policy, key): (&str, &str), back: Back<'_>) -> Markup {
+    let (back, about) = back.fields();
     let dialog = Dialog {
-        id: &format!("reset/{policy}"),
-        opener: "Reset usage",
-        title: &format!("Reset the usage of {policy}?"),
-        action: &format!("/console/policy/{policy}/fill"),
+        id,
+        opener,
+        title: &format!("Reset the usage of {}?", policy.trim_start_matches('=')),
+        // The name of a rate has a slash.
+        action: &format!("/console/policy/{}/fill", policy.replace('/', "%2F")),
         confirm: "Reset",
         is_destructive: true,
     };
     dialog.around(html! {
         (ui::hidden_exactly("key", key))
         (ui::hidden("back", back))
-        p { code { (key) } " gets its whole limit again, and keeps its plan. Its reservations and slots end, even if their calls still run." }
+        (ui::hidden_exactly("about", about))
+        p {
+            code { (key) } " gets its whole limit again, and keeps its plan. A ban is lifted. "
+            "Its reservations and slots end, even if their calls still run."
+        }
     })
 }
 

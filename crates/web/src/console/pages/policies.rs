@@ -55,7 +55,7 @@ fn row(Policy { name, spec, .. }: &Policy, tally: Tally) -> Markup {
     let plans = &spec.plans;
     html! {
         tr {
-            td.name { a href=(policy_path(name.as_str(), &[])) { (name) } " " div.quiet { (kind(spec.kind.name())) } }
+            td.name { a href=(policy_path(name.as_str(), &[])) { (name) } " " div.quiet { (kind(spec.kind.name())) @if spec.is_shadow { ", shadow" } } }
             td data-label="Default limit" { (limit_text(spec, default_limit(spec))) }
             td data-label="Plans" {
                 span.tags {

@@ -6,12 +6,12 @@ use onceward_core::limits::Policy;
 use onceward_http::problem::Problem;
 use onceward_traffic::{Estimate, Tally};
 
-use super::{CUSTOMERS, POLICIES, chart::Chart, customer_path, done, policy_form, policy_path, reset, warning};
+use super::{Back, CUSTOMERS, POLICIES, chart::Chart, customer_path, done, policy_form, policy_path, reset, warning};
 use crate::{
     console::Shown,
     page::{
         Form, icon,
-        text::{count, number, percent, sentence},
+        text::{count, duration, number, percent, sentence},
         ui::{self, Tone},
         usage::{Meter, kind, limit_text, plan_text},
     },
@@ -37,6 +37,7 @@ pub struct PolicyPage<'p> {
     /// What the form would have done, or why it can't be saved.
     pub told: Option<Markup>,
     pub may_change: bool,
+    pub may_reset: bool,
 }
 
 impl PolicyPage<'_> {
@@ -45,11 +46,15 @@ impl PolicyPage<'_> {
         let about = html! {
             (kind(spec.kind.name()))
             @if let Some(calendar) = spec.kind.calendar() { ", time zone " (calendar.time_zone) }
+            @if spec.ban_ms > 0 { ", bans for " (duration(spec.ban_ms)) }
         };
         html! {
             (ui::back(POLICIES.address, POLICIES.name))
             (ui::heading(name, about, ui::search(&policy_path(name, &[]), "key", "Usage of a key", &self.shown.key, "")))
             (done(&self.shown.done))
+            @if spec.is_shadow {
+                (ui::notice(Tone::Info, "This policy is a shadow: it counts, but refuses nothing. What it shows as denied has passed."))
+            }
             @for text in warnings(spec) { (warning(&text)) }
             @if let Some(meter) = &self.meter { (self.usage(meter.as_ref())) }
             (self.last_hour())
@@ -64,7 +69,7 @@ impl PolicyPage<'_> {
         let key = &self.shown.key;
         let actions = html! {
             a.button href=(customer_path(key)) { "View customer" }
-            @if self.may_change && meter.is_ok() { (reset(self.policy.name.as_str(), key, "")) }
+            @if self.may_reset && meter.is_ok() { (reset("reset", "Reset usage", (self.policy.name.as_str(), key), Back::Policy(key))) }
         };
         ui::card("Usage", actions, meter.map_or_else(ui::error, |meter| meter.show(key, "")))
     }

@@ -75,6 +75,10 @@ pub fn fields(form: &Form, is_new: bool) -> Markup {
             div.for-calendar { (field("overage", "Overage", "Units beyond the quota, or unlimited.")) }
             div.for-slots { (field("limit", "Concurrent requests", "The slots that each key has.")) }
         }
+        div.fields.for-rate {
+            (select(form, "shadow", "Beyond the limit", &[("", "Refuse requests"), ("true", "Only count them (shadow)")]))
+            (field("ban_ms", "Ban in milliseconds", "A refused key stays refused for this long, like 900000. Default: no ban."))
+        }
         div.fields.for-calendar {
             (field("time_zone", "Time zone", "Like Europe/Berlin. Default: UTC."))
             (field("notify_at", "Notify at", "Percentages for a webhook, like 80, 100."))

@@ -23,7 +23,7 @@ pub fn content(found: &Page<EndpointView>, attempts: &[Option<AttemptView>], add
             @if found.items.is_empty() {
                 (ui::empty(icon::SEND, "No endpoints yet", "Add the URL of your server to start getting webhooks."))
             } @else {
-                (table(&found.items, attempts, true))
+                (table(&found.items, attempts, |it| html! { a href=(endpoint_path(it.id, "")) { (address(it)) } }))
             }
             @if let Some(last) = found.cursor.filter(|_| !found.done) {
                 div.pager { a.button href=(format!("/portal?before={}", EndpointId(last))) { "Older endpoints" } }
@@ -32,7 +32,11 @@ pub fn content(found: &Page<EndpointView>, attempts: &[Option<AttemptView>], add
     }
 }
 
-pub fn table(endpoints: &[EndpointView], attempts: &[Option<AttemptView>], has_links: bool) -> Markup {
+pub fn table(
+    endpoints: &[EndpointView],
+    attempts: &[Option<AttemptView>],
+    link: impl Fn(&EndpointView) -> Markup,
+) -> Markup {
     html! {
         table {
             thead { tr { th { "URL" } th { "Status" } th { "Event types" } th { "Last attempt" } } }
@@ -40,7 +44,7 @@ pub fn table(endpoints: &[EndpointView], attempts: &[Option<AttemptView>], has_l
                 @for (endpoint, attempt) in endpoints.iter().zip(attempts) {
                     tr {
                         td.name {
-                            @if has_links { a href=(endpoint_path(endpoint.id, "")) { (address(endpoint)) } } @else { (address(endpoint)) }
+                            (link(endpoint))
                             div.quiet { (endpoint.spec.description) }
                         }
                         td data-label="Status" { (status(endpoint, attempt.as_ref())) }

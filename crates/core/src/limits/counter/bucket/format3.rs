@@ -117,8 +117,12 @@ impl Bucket {
 /// Format 3 has only the first two fields.
 impl Serialize for Books {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Books { plan, listed, ledger, plan_state, paid_at_switches, claims_since, refilled_late } = self;
+        let Books { plan, listed, ledger, plan_state, paid_at_switches, claims_since, refilled_late, ban } = self;
         match (ledger.is_empty(), plan_state, paid_at_switches, claims_since) {
+            _ if ban.is_some() => {
+                (plan, listed, ledger, plan_state, paid_at_switches, claims_since, refilled_late, ban)
+                    .serialize(serializer)
+            }
             (true, PlanState::InUse, None, None) => (plan, listed).serialize(serializer),
             _ if refilled_late.is_none() => {
                 (plan, listed, ledger, plan_state, paid_at_switches, claims_since).serialize(serializer)

@@ -1,12 +1,14 @@
 //! A bucket's row has its fill and its ledger. It catches up over the shard's debits as it does over the changes of its
 //! policy.
 
+mod ban;
 pub(super) mod format2;
 pub(super) mod format3;
 mod report;
 
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::ban::Ban;
 use self::{format2::RowAdvance, format3::Grant};
 use super::{Claim, Fill, Purpose, Subject, Succession, ledger::Ledger};
 use crate::faults::{self, Fault};
@@ -72,6 +74,9 @@ pub(crate) struct Books {
     /// Late settlements have got so many of the tokens that have refilled between these times.
     #[serde(default)]
     refilled_late: Option<(ShardTime, ShardTime, u64)>,
+    /// Format 7. It ends after `as_of`.
+    #[serde(default)]
+    pub(crate) ban: Option<Ban>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -87,7 +92,7 @@ pub(crate) enum PlanState {
 impl Books {
     /// Returns whether a result has nothing to say of them. A hold lasts too short a time to change its fields.
     fn is_plain(&self) -> bool {
-        self.plan.is_none() && self.listed.is_empty() && self.ledger.reserved.total() == 0
+        self.plan.is_none() && self.listed.is_empty() && self.ledger.reserved.total() == 0 && self.ban.is_none()
     }
 
     /// Returns how many of these tokens have refilled since their lease lapsed. No refilled token stands for those of
@@ -219,6 +224,7 @@ impl Bucket {
         }
         self.pass(allowance, until);
         self.books.listed.lapse(until);
+        self.books.ban.take_if(|ban| ban.until <= self.as_of);
     }
 
     pub(crate) fn plan(&self) -> Option<&str> {
@@ -338,6 +344,7 @@ impl Bucket {
 
     pub(crate) fn verdict(&self, terms: &Terms, cost: u64) -> Verdict {
         match cost {
+            _ if self.books.ban.is_some() => Verdict::Denied,
             _ if cost <= self.left(terms) => Verdict::Fits,
             _ if cost <= terms.burst() && self.fits_without_holds(terms, cost) => Verdict::AwaitsHolds,
             _ => Verdict::Denied,
@@ -426,6 +433,7 @@ impl Bucket {
     /// Full under every policy, with nothing to come: the row says no more than an absent one.
     pub(crate) fn is_full(&self, allowance: Allowance) -> bool {
         let is_at_capacity = || allowance.terms().map_or(self.fill == Fill::Full, |it| self.full_after_us(&it) == 0);
-        self.is_settled() && self.books.listed.is_empty() && self.books.ledger.is_empty() && is_at_capacity()
+        let Books { listed, ledger, ban, .. } = &self.books;
+        self.is_settled() && listed.is_empty() && ledger.is_empty() && ban.is_none() && is_at_capacity()
     }
 }

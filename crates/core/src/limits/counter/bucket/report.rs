@@ -5,7 +5,7 @@ use crate::format::Format;
 use crate::limits::bounds::RETURN_RETRY_US;
 use crate::limits::counter::Bucket;
 use crate::limits::policy::{Allowance, Terms};
-use crate::limits::results::{ItemResult, Usage};
+use crate::limits::results::{ItemResult, Mark, Usage};
 
 impl Bucket {
     /// µs until `tokens` can be taken if nobody else asks; `None` when never. Holds count as spent now: most are
@@ -54,7 +54,7 @@ impl Bucket {
     pub(crate) fn report(&self, terms: &Terms, cost: u64, allowed: bool, format: Format) -> ItemResult {
         let remaining = self.left(terms);
         let has_usage = !format.has_short_results();
-        ItemResult {
+        let result = ItemResult {
             allowed,
             exempt: false,
             limit: terms.burst(),
@@ -64,6 +64,11 @@ impl Bucket {
             window_us: terms.fill_us(),
             more_after_us: if has_usage { self.wait_us(terms, remaining + 1) } else { None },
             usage: if has_usage { self.usage(terms, remaining, (!allowed).then_some(cost)) } else { None },
+            mark: Mark::None,
+        };
+        match self.ban_left_us() {
+            Some(left_us) => result.banned_for(left_us),
+            None => result,
         }
     }
 
@@ -73,7 +78,8 @@ impl Bucket {
             return None;
         }
         let used = (terms.burst() - remaining).saturating_add(debt).saturating_sub(reserved);
-        let is_denied_by_reservations = denied.is_some_and(|cost| used.saturating_add(cost) <= terms.burst());
+        let is_denied_by_reservations =
+            self.books.ban.is_none() && denied.is_some_and(|cost| used.saturating_add(cost) <= terms.burst());
         let plan = self.books.plan.clone();
         Some(Box::new(Usage { plan, used, reserved, debt, is_denied_by_reservations, ..Usage::default() }))
     }

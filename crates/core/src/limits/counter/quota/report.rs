@@ -66,6 +66,7 @@ impl Quota {
             window_us: self.period.end_ms.saturating_sub(self.period.start_ms).saturating_mul(1_000),
             more_after_us: self.until_renewed_us(limit, 1),
             usage: Some(Box::new(usage)),
+            ..ItemResult::default()
         }
     }
 }

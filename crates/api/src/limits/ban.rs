@@ -1,0 +1,90 @@
+//! `PUT /v1/limits/{policy}/{key}/ban`: a person refuses a key for a time.
+
+use axum::{Json, extract::State};
+use onceward_core::{
+    format::Capability,
+    limits::{
+        BanCause, BanCommand, BanReply, ResetCommand,
+        bounds::{BAN_MS_MAX, BAN_MS_MIN},
+    },
+};
+use onceward_http::{
+    audit,
+    call::{Deadline, JsonBody, PathSegments},
+    json::{Field, Validator, object, read_object},
+    openapi::{NotApplied, SafeToRepeat},
+    problem::{Code, Problem, policy_is_replaced, policy_not_found},
+};
+use onceward_shard::ServiceError;
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use super::{reset, result::to_ms};
+use crate::{App, capabilities::check_format};
+
+#[derive(ToSchema)]
+#[schema(as = BanRequest)]
+pub struct BanBody {
+    /// The ban lasts for this long from now: a second to a year.
+    #[schema(value_type = u64, minimum = 1000, maximum = 31_536_000_000_u64)]
+    ban_ms: Field<u64>,
+}
+
+object!(BanBody { ban_ms });
+
+#[derive(Serialize, ToSchema)]
+#[schema(as = Ban)]
+pub struct BanAnswerBody {
+    /// The time until the ban ends.
+    banned_for_ms: u64,
+}
+
+/// Bans a key under a rate.
+///
+/// Every check that begins after the 200 is refused until the ban ends, or the key is reset with `DELETE`. It replaces a
+/// ban that the key has.
+#[utoipa::path(
+    put, path = "/v1/limits/{policy}/{key}/ban", tag = "limits", request_body = BanBody,
+    params(("policy" = String, Path), ("key" = String, Path, description = "percent-encoded")),
+    responses(
+        (status = 200, description = "the key is banned", body = BanAnswerBody),
+        (status = 400, description = "invalid_request, also for a quota or slots"),
+        (status = 404, description = "not_found: no such policy"),
+        (
+            status = 409,
+            description = "conflict: the key is exempt, the policy is a shadow, or the cluster has not finished its upgrade"
+        ),
+        NotApplied,
+        SafeToRepeat,
+    )
+)]
+pub async fn ban_key(
+    State(app): State<App>,
+    Deadline(deadline): Deadline,
+    PathSegments((policy, key)): PathSegments<(String, String)>,
+    JsonBody(body): JsonBody,
+) -> Result<Json<BanAnswerBody>, Problem> {
+    const _: () = assert!(BAN_MS_MIN == 1_000 && BAN_MS_MAX == 31_536_000_000);
+    let ResetCommand { policy, key, .. } = reset::command(policy, key)?;
+    let mut validator = Validator::default();
+    let body: BanBody = read_object(&body, &mut validator)?;
+    let allowed = "a whole number from 1000 to 31536000000";
+    let ban_ms = validator.number(body.ban_ms, || "ban_ms".to_owned(), BAN_MS_MIN..=BAN_MS_MAX, allowed);
+    let ban_ms = validator.finish(ban_ms)?;
+    check_format(&app, "a ban", Capability::Bans.format())?;
+    audit::about("ban_ms", ban_ms);
+    let command = BanCommand { policy: policy.clone(), key, cause: BanCause::Person { for_us: ban_ms * 1_000 } };
+    let is_futile = |why: &str| Problem::new(Code::Conflict, format!("{why}, so a ban would refuse nothing"));
+    Err(match app.service.ban(command, deadline).await? {
+        BanReply::Banned { left_us } => return Ok(Json(BanAnswerBody { banned_for_ms: to_ms(left_us) })),
+        BanReply::PolicyNotFound => policy_not_found(&policy),
+        BanReply::Misplaced => policy_is_replaced(&policy),
+        BanReply::NotARate => Problem::invalid(format!(
+            "{policy:?} has a quota or slots, and only a rate has bans; block the key with the override \"deny\""
+        )),
+        BanReply::Exempt => is_futile(&format!("the key is exempt from {policy:?}")),
+        BanReply::Shadow => is_futile(&format!("{policy:?} is a shadow")),
+        BanReply::Waits => Problem::unavailable("not applied: the key's shard has just changed its leader"),
+        BanReply::BansNobody => ServiceError::Unknown.into(),
+    })
+}

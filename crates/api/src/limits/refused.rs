@@ -1,0 +1,153 @@
+//! `GET /v1/refusals`: the keys that the nodes have refused in the last day. Each node remembers its own, so this asks all.
+
+use std::collections::BTreeMap;
+
+use axum::{
+    Json,
+    extract::{Query, State},
+};
+use bytes::Bytes;
+use onceward_core::{
+    cluster::NodeId,
+    codec,
+    format::Capability,
+    limits::{Reason, bounds::KEY_BYTES_MAX},
+};
+use onceward_http::{
+    json::{Validator, shown},
+    problem::Problem,
+};
+use onceward_traffic::{REFUSALS_KEPT_MS, REFUSALS_SHOWN, RefusalList, Refused, Search};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::{App, instant::Instant, now_ms};
+
+/// The question to other nodes is this and a [`Search`]. No other question begins like it.
+const QUESTION: &[u8] = b"refusals?";
+/// The limits that a warning names.
+const LIMITS_NAMED: usize = 5;
+
+#[derive(Serialize, Deserialize)]
+struct NodeAnswer {
+    list: RefusalList,
+    started_ms: u64,
+}
+
+#[derive(Serialize, ToSchema)]
+#[schema(as = Refusals)]
+pub struct RefusalsBody {
+    /// Up to 200 rows. Keys that have the text as a whole part come first, and then the latest.
+    pub data: Vec<RefusedBody>,
+    /// A sentence for each reason why the list may lack refusals. It is empty if the list is complete.
+    pub incomplete: Vec<String>,
+}
+
+/// The refusals of one key under one limit.
+#[derive(Serialize, ToSchema)]
+#[schema(as = RefusedKey)]
+pub struct RefusedBody {
+    /// For a rate without a policy, it is like `=100/min`.
+    pub policy: String,
+    pub key: String,
+    /// The plan of the last refusal. Null for the default.
+    pub plan: Option<String>,
+    /// The reason of the last refusal: `rate`, `quota`, `slots`, `no_plan`, `banned`, or `unavailable` for an outage.
+    pub reason: &'static str,
+    /// These requests passed, because the policy or the check was a shadow.
+    pub shadow: bool,
+    /// It begins anew after a day without a refusal.
+    pub count: u64,
+    #[schema(value_type = String, format = DateTime)]
+    pub first_at: Instant,
+    #[schema(value_type = String, format = DateTime)]
+    pub last_at: Instant,
+}
+
+impl From<Refused> for RefusedBody {
+    fn from(Refused { policy, key, is_shadow, plan, reason, count, first_ms, last_ms }: Refused) -> RefusedBody {
+        let [first_at, last_at] = [first_ms, last_ms].map(Instant::of_wall_ms);
+        let reason = reason.map_or("unavailable", Reason::as_str);
+        RefusedBody { policy, key, plan, reason, shadow: is_shadow, count, first_at, last_at }
+    }
+}
+
+/// Lists the keys that were refused in the last 24 hours.
+///
+/// The nodes keep them in memory, so a restart or a flood loses some. The response says so.
+#[utoipa::path(
+    get, path = "/v1/refusals", tag = "limits",
+    params(("q" = Option<String>, Query, description = "only keys that contain this text, in any case")),
+    responses(
+        (status = 200, description = "the refusals", body = RefusalsBody),
+        (status = 400, description = "invalid_request"),
+    )
+)]
+pub async fn list_refusals(
+    State(app): State<App>,
+    Query(parameters): Query<Vec<(String, String)>>,
+) -> Result<Json<RefusalsBody>, Problem> {
+    let (mut validator, mut text) = (Validator::default(), None);
+    for (name, value) in parameters {
+        match name.as_str() {
+            "q" if text.is_none() => text = Some(value),
+            _ => validator.refuse(shown(&name), "is unknown or repeated; expected: q"),
+        }
+    }
+    validator.finish(Some(()))?;
+    list(&app, &Search { text: text.unwrap_or_default(), only_parts: false }).await.map(Json)
+}
+
+/// Returns this node's answer, if the question is about refusals.
+pub fn answer(app: &App, question: &[u8]) -> Option<Bytes> {
+    let search: Search = codec::decode(question.strip_prefix(QUESTION)?).ok()?;
+    Some(codec::encode(&answer_here(app, &search)))
+}
+
+fn answer_here(app: &App, search: &Search) -> NodeAnswer {
+    NodeAnswer { list: app.traffic.refusals(search, now_ms()), started_ms: app.started_ms }
+}
+
+pub async fn list(app: &App, search: &Search) -> Result<RefusalsBody, Problem> {
+    if search.text.len() > KEY_BYTES_MAX {
+        return Err(Problem::invalid(format!("a key has at most {KEY_BYTES_MAX} bytes, and so has the text to find")));
+    }
+    let (mut sum, mut incomplete) = (RefusalList::default(), Vec::new());
+    let mut late_starts = Vec::new();
+    for (node, answer) in ask_nodes(app, search, &mut incomplete).await {
+        if answer.started_ms + REFUSALS_KEPT_MS > now_ms() {
+            late_starts.push(format!("node {node} at {}", Instant::of_wall_ms(answer.started_ms)));
+        }
+        sum.add(answer.list, search);
+    }
+    if !late_starts.is_empty() {
+        incomplete.push(format!("a node knows no refusal from before its start: {}", late_starts.join(", ")));
+    }
+    if let Some(&latest) = sum.forgotten.values().max() {
+        let mut names = Vec::from_iter(sum.forgotten.keys().take(LIMITS_NAMED).map(|it| it.trim_start_matches('=')));
+        names.extend((sum.forgotten.len() > LIMITS_NAMED).then_some("others"));
+        let (names, latest) = (names.join(", "), Instant::of_wall_ms(latest));
+        incomplete.push(format!("too many keys were refused under {names}, so some up to {latest} are forgotten"));
+    }
+    if let Some(latest) = sum.limits_forgotten_ms.map(Instant::of_wall_ms) {
+        incomplete.push(format!("too many limits have refused keys, so some up to {latest} are forgotten"));
+    }
+    if sum.has_more {
+        incomplete.push(format!("more than {REFUSALS_SHOWN} rows match, so search for a part of a key"));
+    }
+    Ok(RefusalsBody { data: sum.rows.into_iter().map(RefusedBody::from).collect(), incomplete })
+}
+
+/// Returns the answers of the nodes, and says in `incomplete` which are missing.
+async fn ask_nodes(app: &App, search: &Search, incomplete: &mut Vec<String>) -> BTreeMap<NodeId, NodeAnswer> {
+    if !app.service.format().has(Capability::Support) {
+        incomplete.push("only this node was asked, because `onceward upgrade finish` has not run yet".to_owned());
+        return [(NodeId(app.frontend.node), answer_here(app, search))].into();
+    }
+    let question = Bytes::from([QUESTION, &codec::encode(search)[..]].concat());
+    let (answers, status) = tokio::join!(app.service.ask_all(question), app.service.cluster(false));
+    let answers = BTreeMap::from_iter(answers.iter().filter_map(|(node, it)| Some((*node, codec::decode(it).ok()?))));
+    let silent = status.nodes.iter().filter(|node| !answers.contains_key(&node.id));
+    incomplete.extend(silent.map(|node| format!("node {} did not answer", node.id)));
+    answers
+}

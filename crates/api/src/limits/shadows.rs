@@ -1,0 +1,173 @@
+//! Keeps policies with `shadow` from changing any answer. Their items are checked and settled apart from the others, each
+//! in a task of its own, so neither their refusals nor their shards' outages reach the caller.
+
+use std::time::Duration;
+
+use onceward_core::limits::{CheckItem, Decision, ItemResult, LeaseCommand, LeaseOutcome, Mark, Mode, Refusal};
+use onceward_shard::{CheckAnswer, CheckError, CheckRequest, Checked, ServiceError};
+use tokio::{
+    task::JoinHandle,
+    time::{Instant, timeout_at},
+};
+use tracing::Instrument;
+
+use crate::App;
+
+/// An answer waits for its shadows this much longer than for its other limits.
+const GRACE: Duration = Duration::from_millis(20);
+/// The tasks of shadows that a node runs at once. Beyond that, a shadow doesn't count.
+pub(crate) const SHADOW_TASKS_MAX: usize = 10_000;
+
+/// The task that asks a shadow's shard, if there was room for one. It goes on when this is dropped.
+struct Shadow(Option<JoinHandle<Option<ItemResult>>>);
+
+impl Shadow {
+    fn start(app: &App, ask: impl Future<Output = Option<ItemResult>> + Send + 'static) -> Shadow {
+        let permit = app.shadow_tasks.clone().try_acquire_owned().ok();
+        Shadow(permit.map(|permit| {
+            let task = async move {
+                let _permit = permit;
+                ask.await
+            };
+            tokio::spawn(task.in_current_span())
+        }))
+    }
+
+    /// Returns a result that allows, with the verdict if it has come by then.
+    async fn result(self, app: &App, policy: &str, by: Instant) -> ItemResult {
+        let told = match self.0 {
+            Some(task) => timeout_at(by, task).await.ok().and_then(Result::ok).flatten(),
+            None => None,
+        };
+        let mark = Mark::Shadow { would_refuse: told.as_ref().map(|result| !result.allowed) };
+        let result = told.unwrap_or_else(|| {
+            let limit = app.service.policy_here(policy).map_or(0, |policy| policy.spec.burst);
+            ItemResult { limit, remaining: limit, ..ItemResult::default() }
+        });
+        ItemResult { allowed: true, retry_after_us: Some(0), mark, ..result }
+    }
+}
+
+/// Returns the results of a decision, also of one that an outage has made.
+fn results_of(checked: &Checked) -> &[ItemResult] {
+    match checked {
+        Ok(answer) | Err(CheckError::DeniedUnavailable(answer)) => &answer.decision.results,
+        Err(CheckError::Refused(_) | CheckError::Service(_)) => &[],
+    }
+}
+
+/// Returns whether a shadow has denied a check. That happens while a node doesn't know yet that the policy is one.
+pub(super) fn is_denied_by_shadow(checked: &Checked) -> bool {
+    results_of(checked).iter().any(ItemResult::is_of_shadow)
+}
+
+impl App {
+    /// Decides a check. Every door calls this, or [`super::batch`].
+    pub async fn check(&self, request: CheckRequest<'_>) -> Checked {
+        if !self.has_shadow(request.items) {
+            let checked = self.service.check(request).await;
+            if !is_denied_by_shadow(&checked) {
+                return checked;
+            }
+        }
+        // Boxed, because the usual check needs none of it.
+        Box::pin(self.check_apart(request)).await
+    }
+
+    pub(super) fn has_shadow(&self, items: &[CheckItem]) -> bool {
+        items.iter().any(|item| self.service.is_shadow(&item.policy))
+    }
+
+    async fn check_apart(&self, request: CheckRequest<'_>) -> Checked {
+        let (mut enforced, mut shadows) = (request.items.to_vec(), Vec::<(CheckItem, Shadow)>::new());
+        let mut found: Vec<bool> = enforced.iter().map(|item| self.service.is_shadow(&item.policy)).collect();
+        // A denial takes nothing, so the others are asked again without a shadow that has denied them.
+        let checked = loop {
+            let mut is_shadow = found.into_iter();
+            for item in Vec::from_iter(enforced.extract_if(.., |_| is_shadow.next() == Some(true))) {
+                if !shadows.iter().any(|(known, _)| known.is_on_counter_of(&item)) {
+                    let shadow = self.start_check(&item, request);
+                    shadows.push((item, shadow));
+                }
+            }
+            let checked = match enforced.is_empty() {
+                true => Ok(Decision { allowed: true, results: Vec::new() }.into()),
+                false => self.service.check(CheckRequest { items: &enforced, ..request }).await,
+            };
+            found = results_of(&checked).iter().map(ItemResult::is_of_shadow).collect();
+            if !found.contains(&true) {
+                break checked;
+            }
+        };
+        let (mut answer, is_unavailable) = match checked {
+            Ok(answer) => (answer, false),
+            Err(CheckError::DeniedUnavailable(answer)) => (answer, true),
+            Err(error) => return Err(error),
+        };
+        let (by, mut told) = (Instant::now() + GRACE, Vec::new());
+        for (item, shadow) in shadows {
+            told.push((shadow.result(self, &item.policy, by).await, item));
+        }
+        for (place, item) in request.items.iter().enumerate() {
+            if let Some((result, _)) = told.iter().find(|(_, shadow)| shadow.is_on_counter_of(item)) {
+                answer.decision.results.insert(place, result.clone());
+                answer.degraded.insert(place, None);
+            }
+        }
+        if is_unavailable { Err(CheckError::DeniedUnavailable(answer)) } else { Ok(answer) }
+    }
+
+    /// Checks all items on the counter of this one. The task notes its verdict itself, so a late one counts too.
+    fn start_check(&self, item: &CheckItem, request: CheckRequest<'_>) -> Shadow {
+        let items = Vec::from_iter(request.items.iter().filter(|other| other.is_on_counter_of(item)).cloned());
+        let (app, request_id, deadline) = (self.clone(), request.request_id.map(str::to_owned), request.deadline);
+        let mode = if request.mode == Mode::Peek { Mode::Peek } else { Mode::Shadow };
+        Shadow::start(self, async move {
+            let request = CheckRequest { mode, items: &items, request_id: request_id.as_deref(), deadline };
+            let answer: Option<CheckAnswer> = match app.service.check(request).await {
+                Ok(answer) | Err(CheckError::DeniedUnavailable(answer)) => Some(answer),
+                Err(CheckError::Refused(Refusal::CostExceedsBurst { burst, .. })) => {
+                    let results = vec![ItemResult { limit: burst, ..ItemResult::default() }];
+                    Some(Decision { allowed: false, results }.into())
+                }
+                Err(CheckError::Refused(_) | CheckError::Service(_)) => None,
+            };
+            if mode != Mode::Peek {
+                app.note_shadow(&items[0], answer.as_ref());
+            }
+            answer?.decision.results.into_iter().next()
+        })
+    }
+
+    /// Extends or settles leases. A shadow has none if it would have refused the check, and its outcome is always
+    /// success.
+    pub async fn lease(&self, mut command: LeaseCommand, deadline: Instant) -> Result<Vec<LeaseOutcome>, ServiceError> {
+        let mut shadows = Vec::new();
+        for (place, item) in std::mem::take(&mut command.items).into_iter().enumerate() {
+            if !self.service.is_shadow(&item.policy) {
+                command.items.push(item);
+                continue;
+            }
+            let (app, policy) = (self.clone(), item.policy.clone());
+            let apart = LeaseCommand { items: vec![item], ..command.clone() };
+            let shadow = Shadow::start(self, async move {
+                let LeaseOutcome::Done(result) = app.service.lease(apart, deadline).await.ok()?.pop()? else {
+                    return None;
+                };
+                Some(result)
+            });
+            shadows.push((place, policy, shadow));
+        }
+        let mut outcomes = match command.items.is_empty() {
+            true => Vec::new(),
+            false => self.service.lease(command, deadline).await?,
+        };
+        let by = Instant::now() + GRACE;
+        for (place, policy, shadow) in shadows {
+            let result = shadow.result(self, &policy, by).await;
+            let result = ItemResult { mark: Mark::Shadow { would_refuse: None }, ..result };
+            outcomes.insert(place, LeaseOutcome::Done(result));
+        }
+        Ok(outcomes)
+    }
+}

@@ -1,0 +1,39 @@
+//! `onceward limit ban`: refuses a key for a time.
+
+use std::process::ExitCode;
+
+use clap::Args;
+use hyper::Method;
+use serde_json::json;
+
+use super::{Bucket, in_path};
+use crate::{
+    client::ApiRequest,
+    escape,
+    failure::Failure,
+    output::{duration, print},
+    policy,
+    target::Target,
+    times::duration_within,
+};
+
+#[derive(Args)]
+pub struct BanArgs {
+    #[command(flatten)]
+    bucket: Bucket,
+    /// How long the ban lasts, from 1s to 365d. `onceward limit reset` lifts it earlier.
+    #[arg(long = "for", value_name = "DURATION", value_parser = duration_within("1s", "365d"))]
+    ban_ms: u64,
+    #[command(flatten)]
+    target: Target,
+}
+
+pub async fn run(BanArgs { bucket: Bucket { policy, key }, ban_ms, target }: BanArgs) -> Result<ExitCode, Failure> {
+    let policy = in_path(&policy);
+    let request =
+        ApiRequest::new(Method::PUT, &["v1", "limits", &policy, &key, "ban"], Some(json!({ "ban_ms": ban_ms })));
+    let answer = target.client()?.ask(&request).await?;
+    answer.succeeded().map_err(|failure| failure.advise("not_found", policy::unknown(&policy)))?;
+    print(&format!("{} is banned for {}", escape::line(&key), duration(ban_ms)))?;
+    Ok(ExitCode::SUCCESS)
+}

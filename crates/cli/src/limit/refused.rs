@@ -1,0 +1,66 @@
+//! `onceward limit refused`: the keys that were refused in the last day.
+
+use std::process::ExitCode;
+
+use clap::Args;
+use serde::Deserialize;
+
+use crate::{
+    client::ApiRequest,
+    escape,
+    failure::Failure,
+    output::{Reading, table},
+    target::Target,
+};
+
+#[derive(Args)]
+pub struct RefusedArgs {
+    /// Shows only keys that contain this text, such as a customer's id.
+    text: Option<String>,
+    #[command(flatten)]
+    reading: Reading,
+    #[command(flatten)]
+    target: Target,
+}
+
+#[derive(Deserialize)]
+struct Refusals {
+    data: Vec<Refused>,
+    incomplete: Vec<String>,
+}
+
+#[derive(Deserialize)]
+struct Refused {
+    policy: String,
+    key: String,
+    plan: Option<String>,
+    reason: String,
+    shadow: bool,
+    count: u64,
+    first_at: String,
+    last_at: String,
+}
+
+pub async fn run(RefusedArgs { text, reading, target }: RefusedArgs) -> Result<ExitCode, Failure> {
+    let client = target.client()?;
+    let request = text.iter().fold(ApiRequest::get(&["v1", "refusals"]), |request, text| request.query("q", text));
+    let read = async |as_json: bool| {
+        let answer = client.ask(&request).await?.succeeded()?;
+        let text = if as_json { answer.text } else { described(answer.parse()?) };
+        Ok((text, ExitCode::SUCCESS))
+    };
+    reading.repeat(read).await
+}
+
+fn described(Refusals { data, incomplete }: Refusals) -> String {
+    let row = |it: Refused| {
+        let reason = it.reason + if it.shadow { " (shadow)" } else { "" };
+        let (limit, plan) = (it.policy.trim_start_matches('=').to_owned(), it.plan.unwrap_or_else(|| "–".to_owned()));
+        [limit, it.key, plan, reason, it.count.to_string(), it.first_at, it.last_at]
+    };
+    let rows = match data.is_empty() {
+        true => "no such key was refused in the last 24 hours".to_owned(),
+        false => table(["LIMIT", "KEY", "PLAN", "REASON", "COUNT", "FIRST", "LAST"], data.into_iter().map(row)),
+    };
+    incomplete.iter().fold(rows, |text, why| format!("{text}\nincomplete: {}", escape::line(why)))
+}

@@ -1,0 +1,69 @@
+//! Ban: a key of a rate is refused until a time, whatever tokens it has.
+
+use serde::{Deserialize, Serialize};
+
+use crate::limits::counter::{Ban, Counter};
+use crate::limits::policy::{Allowance, Escrow};
+use crate::limits::results::Refusal;
+use crate::limits::tx::{LimitsTx, Stop};
+use crate::rows::RowsError;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BanCommand {
+    pub policy: String,
+    pub key: String,
+    pub cause: BanCause,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BanCause {
+    /// The policy has refused a check. The ban lasts for the policy's `ban_ms`, and never prolongs one that runs.
+    Refusal,
+    /// A person bans the key for this long. That replaces a ban that runs.
+    Person { for_us: u64 },
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BanReply {
+    Banned {
+        left_us: u64,
+    },
+    PolicyNotFound,
+    /// As [`Refusal::Misplaced`].
+    Misplaced,
+    NotARate,
+    /// The key is exempt, so a ban would refuse nothing.
+    Exempt,
+    /// The policy is a shadow, so a ban would refuse nothing.
+    Shadow,
+    /// The policy has lost its `ban_ms` since the refusal.
+    BansNobody,
+    /// A former leader may still admit the key from its memory. That ends within seconds.
+    Waits,
+}
+
+impl BanCommand {
+    pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<BanReply, RowsError> {
+        let of = &match tx.own_subject(&self.policy, &self.key).map_err(Stop::refusal) {
+            Ok(of) => of,
+            Err(Ok(Refusal::PolicyNotFound { .. })) => return Ok(BanReply::PolicyNotFound),
+            Err(other) => return other.map(|_| BanReply::Misplaced),
+        };
+        let (spec, mut found) = (of.spec(), tx.view().counter(of)?);
+        let Counter::Bucket(bucket) = &mut found.value else { return Ok(BanReply::NotARate) };
+        let for_us = match (self.cause, bucket.ban_left_us()) {
+            _ if spec.is_shadow => return Ok(BanReply::Shadow),
+            _ if spec.resolve(of.key, None) == Allowance::Exempt => return Ok(BanReply::Exempt),
+            _ if spec.escrow_in_effect() == Escrow::Auto && tx.succession.is_under_way(tx.now) => {
+                return Ok(BanReply::Waits);
+            }
+            (BanCause::Refusal, Some(left_us)) => return Ok(BanReply::Banned { left_us }),
+            (BanCause::Refusal, None) if spec.ban_ms == 0 => return Ok(BanReply::BansNobody),
+            (BanCause::Refusal, None) => spec.ban_ms.saturating_mul(1_000),
+            (BanCause::Person { for_us }, _) => for_us,
+        };
+        bucket.books.ban = Some(Ban { until: tx.now.plus_us(for_us), is_by_person: self.cause != BanCause::Refusal });
+        tx.put_counter(of, found)?;
+        Ok(BanReply::Banned { left_us: for_us })
+    }
+}

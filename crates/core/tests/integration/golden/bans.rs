@@ -1,0 +1,41 @@
+//! What format 7 adds for bans and shadows.
+
+use onceward_core::{
+    codec::keys,
+    command::{Command, Reply},
+    format::Format,
+    limits::{BanCause, BanCommand, BanReply, Mark, PlanChoice, PolicyName, PolicySpec},
+    system::SystemCommand,
+};
+
+use super::{assert_golden, bytes_of};
+use crate::kit::{Shard, as_others_read_it, token_bucket};
+
+#[test]
+fn format_7_has_bans_and_shadows() {
+    let banning = PolicySpec { ban_ms: 7_200_000, ..token_bucket("1/h", 1) };
+    let shadow = PolicySpec { is_shadow: true, ..token_bucket("1/h", 1) };
+    let mut lines = vec![("PlanChoice", bytes_of(&PlanChoice::Counted))];
+    for spec in [&banning, &shadow] {
+        let put = SystemCommand::PutPolicy { name: PolicyName::parse("api").unwrap(), spec: spec.clone() };
+        assert_eq!(as_others_read_it(Command::from(put)).needs(), Format::SEVEN);
+        lines.push(("PolicySpec", bytes_of(spec)));
+    }
+    let mut shard = Shard::dated(banning);
+    shard.check(1);
+    let mut results = vec![shard.check(1)];
+    for (cause, left_us) in [(BanCause::Refusal, 7_200_000_000), (BanCause::Person { for_us: 5 }, 5)] {
+        let command = Command::from(BanCommand { policy: "api".into(), key: "k".into(), cause });
+        let reply = shard.apply(command.clone());
+        assert_eq!((command.needs(), &reply), (Format::SEVEN, &Reply::Ban(BanReply::Banned { left_us })));
+        lines.extend([("Command", bytes_of(&command)), ("Reply", bytes_of(&reply))]);
+        lines.push(("Bucket", shard.rows.state[&keys::bucket("api", "k")].clone()));
+    }
+    results.push(shard.check(1));
+    shard.policy("api", shadow);
+    results.push(shard.check(1));
+    let marks = Vec::from_iter(results.iter().map(|result| as_others_read_it(result.clone()).mark));
+    assert_eq!(marks, [Mark::OwesBan, Mark::Banned { left_us: 5 }, Mark::Shadow { would_refuse: Some(true) }]);
+    lines.extend(results.iter().map(|result| ("ItemResult", bytes_of(result))));
+    assert_golden("format-7/bans.hex", &Vec::from_iter(lines.into_iter().map(|(name, it)| (name.to_owned(), it))));
+}

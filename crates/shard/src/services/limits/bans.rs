@@ -1,0 +1,40 @@
+//! Logs bans. A shard only marks a refusal that owes one, because it doesn't know whether the check is enforced. The
+//! node then logs the ban before it answers.
+
+use futures::future::join_all;
+use onceward_core::limits::{BanCause, BanCommand, BanReply, CheckItem, Decision, ItemResult, Mark, Mode};
+use tokio::time::Instant;
+
+use super::{CheckAnswer, CheckRequest, Limits, pause_before};
+use crate::protocol::outcome::ServiceError;
+
+pub(super) fn are_owed(mode: Mode, decision: &Decision) -> bool {
+    !decision.allowed && mode == Mode::Enforce && decision.results.iter().any(|result| result.mark == Mark::OwesBan)
+}
+
+impl Limits {
+    pub(crate) async fn ban(&self, command: &BanCommand, deadline: Instant) -> Result<BanReply, ServiceError> {
+        loop {
+            let reply = self.submit(command, (&command.policy, &command.key), BanReply::Misplaced, deadline).await?;
+            if reply != BanReply::Waits || !pause_before(deadline).await {
+                return Ok(reply);
+            }
+        }
+    }
+
+    /// Bans the keys whose refusals owe that. If a shard doesn't confirm a ban in time, its result stays a plain
+    /// refusal, and the next one tries again.
+    pub(super) async fn ban_refused(&self, request: CheckRequest<'_>, mut answer: CheckAnswer) -> CheckAnswer {
+        let results = request.items.iter().zip(&mut answer.decision.results);
+        let owing = results.filter(|(_, result)| result.mark == Mark::OwesBan);
+        join_all(owing.map(|(item, result)| self.ban_key(item, result, request.deadline))).await;
+        answer
+    }
+
+    async fn ban_key(&self, item: &CheckItem, result: &mut ItemResult, deadline: Instant) {
+        let command = BanCommand { policy: item.policy.clone(), key: item.key.clone(), cause: BanCause::Refusal };
+        if let Ok(BanReply::Banned { left_us }) = self.ban(&command, deadline).await {
+            *result = std::mem::take(result).banned_for(left_us);
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! The checks that one thread has answered, and that are not counted yet. Noting one copies it into buffers that are
+//! reused, so it neither allocates nor waits for another thread's check.
+
+use crate::{CheckOutcome, Checked};
+
+#[derive(Debug, Default)]
+pub(crate) struct Pending {
+    /// The policy, the key and the plan of each item, one after the other.
+    text: String,
+    items: Vec<Item>,
+    /// Whether each request was allowed, and its time.
+    requests: Vec<(bool, u64)>,
+    /// The time of the first entry.
+    pub(crate) since_ms: Option<u64>,
+}
+
+#[derive(Debug)]
+struct Item {
+    /// The lengths of the policy, the key and the plan. No plan has an empty name.
+    lengths: [usize; 3],
+    cost: u64,
+    outcome: CheckOutcome,
+    is_shadow: bool,
+    at_ms: u64,
+}
+
+impl Pending {
+    pub(crate) fn len(&self) -> usize {
+        self.items.len().max(self.requests.len())
+    }
+
+    pub(crate) fn push_item(&mut self, checked: Checked<'_>, at_ms: u64) {
+        let Checked { policy, key, plan, cost, outcome, is_shadow } = checked;
+        let texts = [policy, key, plan.unwrap_or_default()];
+        self.text.extend(texts);
+        self.items.push(Item { lengths: texts.map(str::len), cost, outcome, is_shadow, at_ms });
+        self.since_ms.get_or_insert(at_ms);
+    }
+
+    pub(crate) fn push_request(&mut self, is_allowed: bool, at_ms: u64) {
+        self.requests.push((is_allowed, at_ms));
+        self.since_ms.get_or_insert(at_ms);
+    }
+
+    /// Returns the items with their times.
+    pub(crate) fn items(&self) -> impl Iterator<Item = (Checked<'_>, u64)> {
+        let mut rest = self.text.as_str();
+        self.items.iter().map(move |&Item { lengths, cost, outcome, is_shadow, at_ms }| {
+            let [policy, key, plan] = lengths.map(|length| {
+                let (text, after) = rest.split_at(length);
+                rest = after;
+                text
+            });
+            (Checked { policy, key, plan: Some(plan).filter(|it| !it.is_empty()), cost, outcome, is_shadow }, at_ms)
+        })
+    }
+
+    pub(crate) fn requests(&self) -> &[(bool, u64)] {
+        &self.requests
+    }
+
+    pub(crate) fn clear(&mut self) {
+        self.text.clear();
+        self.items.clear();
+        self.requests.clear();
+        self.since_ms = None;
+    }
+}

@@ -1,0 +1,69 @@
+//! Shows what became of an endpoint's messages, and resends one. The right `support` is enough, so nothing here reads a
+//! payload, a response or a secret. The portal has those.
+
+use std::sync::Arc;
+
+use axum::{
+    extract::{Query, State},
+    response::Redirect,
+};
+use maud::Markup;
+use onceward_api::webhooks::call::{ask, change};
+use onceward_core::webhooks::{
+    Action, AppId, AppRef, AppView, EndpointRef, EndpointView, MessageId, MessageRef, Resend, WebhookQuery,
+};
+use onceward_http::{audit, auth::Access::Either, call::Deadline, problem::Problem};
+use onceward_settings::Right;
+
+use super::{
+    Console, Shown,
+    pages::{self, ErrorPage, endpoint::EndpointPage},
+    session::Session,
+};
+use crate::{page::Form, portal::deliveries::Deliveries};
+
+const ATTEMPTS_SHOWN: u32 = 25;
+
+fn names(app: &str, endpoint: &str) -> Result<(AppRef, EndpointRef), Problem> {
+    let names = AppId::parse(app).map(AppRef::Id).zip(EndpointRef::parse(endpoint).ok());
+    names.ok_or_else(|| Problem::not_found("there is no such endpoint"))
+}
+
+pub async fn show(
+    State(console): State<Arc<Console>>,
+    session: Session,
+    Deadline(deadline): Deadline,
+    Query(shown): Query<Shown>,
+) -> Result<Markup, ErrorPage> {
+    session.check(Either(Right::Webhooks, Right::Support))?;
+    let (app, (owner, endpoint)) = (&console.api, names(&shown.app, &shown.endpoint)?);
+    let (owner, endpoint): (AppView, EndpointView) = tokio::try_join!(
+        ask(app, WebhookQuery::App { app: owner.clone() }, deadline),
+        ask(app, WebhookQuery::Endpoint { app: owner, endpoint }, deadline),
+    )?;
+    let deliveries = Deliveries { app, owner: owner.id, endpoint: &endpoint, deadline };
+    let before = MessageId::parse(&shown.before).map(|id| id.0);
+    let (messages, attempts) =
+        tokio::try_join!(deliveries.list(shown.q.trim(), false, before), deliveries.latest_attempts(ATTEMPTS_SHOWN))?;
+    let sees_urls = session.may(Right::Webhooks);
+    let page = EndpointPage { owner: &owner, endpoint: &endpoint, messages, attempts, shown: &shown, sees_urls };
+    Ok(session.page_in(pages::CUSTOMERS, "Endpoint", page.content()))
+}
+
+pub async fn resend(
+    State(console): State<Arc<Console>>,
+    session: Session,
+    Deadline(deadline): Deadline,
+    form: Form,
+) -> Result<Redirect, ErrorPage> {
+    session.check(Either(Right::Webhooks, Right::Support))?;
+    let [owner, endpoint, message] = ["app", "endpoint", "message"].map(|name| form.one(name));
+    for (name, value) in [("application", owner), ("endpoint", endpoint), ("message", message)] {
+        audit::about(name, value);
+    }
+    let back = pages::endpoint::path(owner, endpoint, &[("done", "resent")]);
+    let (app, endpoint) = names(owner, endpoint)?;
+    let message = MessageRef::parse(message).map_err(|_| Problem::not_found("there is no such message"))?;
+    change::<()>(&console.api, Action::Resend(Resend { app, message, endpoint }), None, deadline).await?;
+    Ok(Redirect::to(&back))
+}

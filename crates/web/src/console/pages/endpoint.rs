@@ -1,0 +1,118 @@
+//! The page of one endpoint: its messages and its latest attempts, without their contents.
+
+use maud::{Markup, html};
+use onceward_core::webhooks::{AppView, AttemptView, EndpointView, MessageId, Page};
+use url::Url;
+
+use super::{customer_path, done};
+use crate::{
+    console::Shown,
+    page::{
+        icon, query,
+        text::{NONE, number, time},
+        ui,
+    },
+    portal::{
+        deliveries::Delivery,
+        pages::{endpoints, messages},
+    },
+};
+
+pub struct EndpointPage<'p> {
+    pub owner: &'p AppView,
+    pub endpoint: &'p EndpointView,
+    pub messages: Page<Delivery>,
+    pub attempts: Vec<AttemptView>,
+    pub shown: &'p Shown,
+    pub sees_urls: bool,
+}
+
+pub fn path(app: &str, endpoint: &str, more: &[(&str, &str)]) -> String {
+    format!("/console/endpoint?{}", query(&[&[("app", app), ("endpoint", endpoint)], more].concat()))
+}
+
+/// The rest of a URL can be a secret, as a chat's is. So a session that doesn't see URLs gets only the origin.
+pub fn address(endpoint: &EndpointView, sees_urls: bool) -> String {
+    match sees_urls || endpoint.spec.polled {
+        true => endpoints::address(endpoint).to_owned(),
+        false => Url::parse(&endpoint.spec.url).map_or("…".to_owned(), |it| it.origin().ascii_serialization() + "/…"),
+    }
+}
+
+impl EndpointPage<'_> {
+    pub fn content(&self) -> Markup {
+        let search = ui::search("/console/endpoint", "q", "Message ID or event type", &self.shown.q, self.names());
+        let about =
+            html! { (endpoints::status(self.endpoint, self.attempts.first())) " " (self.endpoint.spec.description) };
+        html! {
+            (ui::back(&customer_path(&self.owner.account()), &self.owner.account()))
+            (ui::heading(&address(self.endpoint, self.sees_urls), about, search))
+            (done(&self.shown.done))
+            (ui::card("Messages", "", self.messages()))
+            (ui::card("Latest attempts", "", self.attempts()))
+        }
+    }
+
+    fn names(&self) -> Markup {
+        html! { (ui::hidden("app", &self.shown.app)) (ui::hidden("endpoint", &self.shown.endpoint)) }
+    }
+
+    fn messages(&self) -> Markup {
+        let Shown { app, endpoint, q, .. } = self.shown;
+        html! {
+            @if self.messages.items.is_empty() { (ui::empty(icon::SEND, "No messages", "")) } @else {
+                table {
+                    thead { tr { th { "Message ID" } th { "Event type" } th { "Status" } th { "Response" } th { "Created" } td {} } }
+                    tbody { @for delivery in &self.messages.items { (self.message(delivery)) } }
+                }
+            }
+            @if let Some(last) = self.messages.cursor.filter(|_| !self.messages.done) {
+                @let older = path(app, endpoint, &[("q", q), ("before", &MessageId(last).to_string())]);
+                div.pager { a.button href=(older) { "Older messages" } }
+            }
+        }
+    }
+
+    fn message(&self, delivery: &Delivery) -> Markup {
+        let (message, id) = (&delivery.message.message, delivery.message.message.id.to_string());
+        html! {
+            tr {
+                td.name.mono { (id) }
+                td data-label="Event type" { (message.event_type.as_str()) }
+                td data-label="Status" { div { (messages::status(delivery)) } }
+                td data-label="Response" {
+                    @if let Some(attempt) = &delivery.last_attempt { (ui::status_code(attempt.answer.status_code)) } @else { (NONE) }
+                }
+                td.quiet data-label="Created" { (time(message.created_wall_ms)) }
+                td.end {
+                    @if !self.endpoint.spec.polled {
+                        form method="post" action="/console/endpoint/resend" {
+                            (self.names()) (ui::hidden("message", &id))
+                            button.small aria-label={ "Resend " (id) } { "Resend" }
+                        }
+                    }
+                }
+            }
+        }
+    }
+
+    fn attempts(&self) -> Markup {
+        html! {
+            @if self.attempts.is_empty() { (ui::empty(icon::SEND, "No attempts yet", "")) } @else {
+                table {
+                    thead { tr { th { "Message ID" } th { "Response" } th.number { "Duration" } th { "Started" } } }
+                    tbody {
+                        @for AttemptView { message, answer, .. } in &self.attempts {
+                            tr {
+                                td.name.mono { (message.to_string()) }
+                                td data-label="Response" { (ui::status_code(answer.status_code)) }
+                                td.number data-label="Duration" { (number(answer.duration_ms.into())) " ms" }
+                                td.quiet data-label="Started" { (time(answer.started_wall_ms)) }
+                            }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! The page of one idempotency key, and the search for it.
+
+use maud::{Markup, html};
+use onceward_api::idempotency::read::RecordBody;
+
+use super::{KEYS, customer_path};
+use crate::page::{
+    icon, json, query,
+    text::instant,
+    ui::{self, Tone, badge},
+};
+
+const PATH: &str = "/console/key";
+
+pub fn path(account: &str, key: &str) -> String {
+    format!("{PATH}?{}", query(&[("account", account), ("key", key)]))
+}
+
+/// Looks up a key of any account.
+pub fn search(account: &str, key: &str) -> Markup {
+    let more = html! { input name="key" value=(key) placeholder="Key" aria-label="Key" spellcheck="false" required; };
+    ui::search(PATH, "account", "Account", account, more)
+}
+
+/// Looks up a key of this account.
+pub fn search_in(account: &str) -> Markup {
+    ui::search(PATH, "key", "Whole key", "", ui::hidden("account", account))
+}
+
+/// Takes a state as the API names it.
+fn state(name: &str) -> Markup {
+    match name {
+        "in_progress" => badge(Tone::Info, "In progress"),
+        "completed" => badge(Tone::Good, "Completed"),
+        _ => badge(Tone::Warning, "Needs a decision"),
+    }
+}
+
+pub fn content(account: &str, key: &str, found: Option<&RecordBody>, sees_response: bool) -> Markup {
+    html! {
+        (ui::back(KEYS.address, KEYS.name))
+        (ui::heading("Idempotency key", "", search(account, key)))
+        @if let Some(record) = found { (details(record, sees_response)) } @else {
+            div.card { (ui::empty(icon::SEARCH, "No such key", "The account has never used it, or it has expired. Both are case-sensitive.")) }
+        }
+    }
+}
+
+fn details(record: &RecordBody, sees_response: bool) -> Markup {
+    let times = [
+        ("Created", Some(record.created_at)),
+        ("Lease ends", record.lease_expires_at),
+        ("Completed", record.completed_at),
+        ("Expires", record.expires_at),
+    ];
+    let response = record.response.as_ref().map(|it| serde_json::to_value(it).expect("strings and numbers are JSON"));
+    html! {
+        dl.card.details {
+            div { dt { "Key" } dd.mono { (record.key) } }
+            div { dt { "Account" } dd { a href=(customer_path(&record.account)) { (record.account) } } }
+            div { dt { "State" } dd { (state(record.state)) } }
+            @for (name, at) in times { @if let Some(at) = at { div { dt { (name) } dd { (instant(at)) } } } }
+            @if let Some(response) = &response { div { dt { "Status code" } dd { (response["status"].to_string()) } } }
+        }
+        @if let Some(response) = response.filter(|_| sees_response) {
+            (ui::card("Stored response", "", json(response.to_string().as_bytes())))
+        }
+    }
+}

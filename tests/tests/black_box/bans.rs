@@ -1,0 +1,132 @@
+//! A key that a policy with `ban_ms` refuses, or that a person bans, stays refused.
+
+use onceward_tests::{
+    client::{Answer, applied_indexes, indexes_at_rest},
+    cluster::Cluster,
+};
+use serde_json::{Value, json};
+
+use crate::{WAIT_MAX, command, item, plenty, until};
+
+const DAY_MS: u64 = 86_400_000;
+
+fn login() -> Value {
+    json!({ "rate": "1/h", "burst": 2, "ban_ms": DAY_MS, "on_unavailable": "deny", "timeout_ms": 2000 })
+}
+
+/// Returns the wait that the refusal of a banned key names.
+#[track_caller]
+fn banned(answer: Answer) -> u64 {
+    let answer = answer.expect_status(429);
+    let wait_ms = answer.json()["retry_after_ms"].as_u64().unwrap();
+    assert_eq!(answer.json()["reason"], "banned", "{answer:?}");
+    assert_eq!(answer.header("retry-after"), Some(wait_ms.div_ceil(1_000).to_string().as_str()));
+    wait_ms
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_ban_is_logged_before_its_refusal_and_further_requests_cost_no_entry() {
+    let mut cluster = Cluster::builder().data_shards(2).start().await;
+    let api = cluster.api(1);
+    api.settle_policy("login", login()).await;
+    api.settle_policy("other", plenty()).await;
+    api.check_items(&[item("login", "eve", 2)], "enforce").await.expect_status(200);
+    let first = banned(api.check("login", "eve").await);
+    assert!((DAY_MS - 60_000..=DAY_MS).contains(&first), "{first}");
+    cluster.kill_all();
+    cluster.start_all();
+    cluster.wait_serving("other").await;
+
+    let (before, mut wait_ms) = (indexes_at_rest(&cluster.apis()).await, first);
+    let elsewhere = cluster.key_on(3 - cluster.shard_of("login", "eve"), "other", 0);
+    for (round, api) in cluster.apis().into_iter().cycle().take(30).enumerate() {
+        for other in ["eve", &elsewhere] {
+            let checks = [item("login", "eve", 1), item("other", other, 1)];
+            let next = banned(api.try_check(&json!({ "checks": checks, "request_id": round })).await.unwrap());
+            assert!(next <= wait_ms);
+            wait_ms = next;
+        }
+        let batch = json!({ "requests": [{ "checks": [item("login", "eve", 1)] }] });
+        assert_eq!(api.try_json("POST", "/v1/limits/batch", &batch).await.unwrap().json()["reason"], "banned");
+    }
+    // A shard may write a few entries of its own after a restart.
+    let entries = applied_indexes(&cluster.apis()).await.values().sum::<u64>() - before.values().sum::<u64>();
+    assert!(entries < 10, "{entries}");
+
+    let reset = json!({ "policy": "login", "key": "eve" });
+    api.try_json("POST", "/v1/limits/reset", &reset).await.unwrap().expect_status(204);
+    api.check("login", "eve").await.expect_status(200);
+    cluster.assert_equal_state().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_an_enforced_refusal_by_the_policy_itself_begins_a_ban() {
+    let cluster = Cluster::builder().nodes(1).data_shards(2).start().await;
+    let api = cluster.api(1);
+    api.settle_policy("login", login()).await;
+    api.settle_policy("closed", json!({ "rate": "1/h", "overrides": { "ann": "deny" } })).await;
+    let is_banned =
+        async |key: &str| api.get(&format!("/v1/limits/login/{key}")).await.json()["banned_for_ms"].is_u64();
+
+    api.check_items(&[item("login", "ann", 1), item("closed", "ann", 1)], "enforce").await.expect_status(429);
+    api.check_items(&[item("login", "ann", 3)], "enforce").await.expect_status(400);
+    let reservation = json!({ "checks": [item("login", "ann", 2)], "request_id": "r", "lease_ms": 600_000 });
+    api.try_check(&reservation).await.unwrap().expect_status(200);
+    api.check("login", "ann").await.expect_status(429);
+    let settlement = json!({ "checks": [item("login", "ann", 2)], "request_id": "r" });
+    api.try_json("POST", "/v1/limits/settle", &settlement).await.unwrap().expect_status(200);
+    api.check_items(&[item("login", "ann", 1)], "peek").await.expect_status(429);
+    api.check_items(&[item("login", "ann", 1)], "shadow").await.expect_status(200);
+    assert!(!is_banned("ann").await);
+    banned(api.check_items(&[item("login", "ann", 1), item("login", "bob", 1)], "enforce").await);
+    assert_eq!([is_banned("ann").await, is_banned("bob").await], [true, false]);
+
+    for (policy, field) in [
+        (json!({ "rate": "1/s", "ban_ms": 900 }), "ban_ms"),
+        (json!({ "algorithm": "calendar", "rate": "1/day", "ban_ms": 1000 }), "ban_ms"),
+        (json!({ "algorithm": "concurrency", "limit": 1, "shadow": true }), "shadow"),
+    ] {
+        assert!(api.put_policy("wrong", policy).await.expect_status(400).body.contains(field));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_persons_ban_holds_against_memory_a_crash_an_edit_and_a_services_reset() {
+    let mut cluster = Cluster::builder().data_shards(1).start().await;
+    cluster.api(1).settle_policy("api", plenty()).await;
+    for api in cluster.apis() {
+        api.check("api", "eve").await.expect_status(200);
+    }
+    let ban = ["limit", "ban", "api", "eve", "--for", "1d"];
+    until("the ban is acknowledged", WAIT_MAX, async || command(&cluster, 1, &ban).0 == 0).await;
+    for api in cluster.apis() {
+        banned(api.check("api", "eve").await);
+    }
+    let leader = cluster.leader_of("api", "eve").await;
+    cluster.kill(leader);
+    cluster.start(leader);
+    cluster.wait_serving("api").await;
+    let api = cluster.api(leader);
+    api.settle_policy("api", json!({ "rate": "5/s", "exempt": ["ops"], "timeout_ms": 2000 })).await;
+    let reset = json!({ "policy": "api", "key": "eve" });
+    api.try_json("POST", "/v1/limits/reset", &reset).await.unwrap().expect_status(204);
+    banned(api.check("api", "eve").await);
+
+    assert!(command(&cluster, 2, &["limit", "usage", "eve"]).1.contains("api: banned for another 24 h"));
+    assert!(command(&cluster, 2, &["limit", "reset", "api", "eve"]).1.contains("is lifted"));
+    api.check("api", "eve").await.expect_status(200);
+    let (status, said) = command(&cluster, 2, &["limit", "ban", "api", "ops", "--for", "1h"]);
+    assert!(status != 0 && said.contains("exempt"), "{said}");
+    cluster.assert_equal_state().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn bans_and_shadows_wait_for_the_end_of_the_upgrade() {
+    let cluster = Cluster::builder().nodes(1).data_shards(1).set("node.max_format", 6).start().await;
+    let api = cluster.api(1);
+    api.put_policy("api", login()).await.expect_status(409);
+    api.put_policy("api", json!({ "rate": "1/s", "shadow": true })).await.expect_status(409);
+    api.put_policy("api", json!({ "rate": "1/s", "shadow": false, "ban_ms": 0 })).await.expect_status(201);
+    api.try_json("PUT", "/v1/limits/api/eve/ban", &json!({ "ban_ms": 1000 })).await.unwrap().expect_status(409);
+    assert!(api.get("/v1/refusals").await.expect_status(200).body.contains("upgrade finish"));
+}

@@ -1,0 +1,90 @@
+//! A policy with `shadow` counts, and changes no answer. Its verdict is left out if it is slow, so these tests learn it
+//! from the metrics, which wait for it.
+
+use onceward_tests::{
+    client::{Api, metric},
+    cluster::Cluster,
+};
+use serde_json::{Value, json};
+
+use crate::{WAIT_MAX, command, fixed, item, until};
+
+fn shadow(burst: u64) -> Value {
+    let mut policy = fixed(burst);
+    policy["shadow"] = true.into();
+    policy
+}
+
+async fn wait_verdicts(api: &Api, allowed: f64, would_refuse: f64) {
+    until("the shadow's verdicts are counted", WAIT_MAX, async || {
+        let text = api.get("/metrics").await.body;
+        let of = |outcome: &str| {
+            let lines = Vec::from_iter(text.lines().filter(|line| line.contains(&format!("outcome=\"{outcome}\""))));
+            metric(&lines.join("\n"), "onceward_shadow_checks_total")
+        };
+        (of("allowed"), of("would_refuse")) == (allowed, would_refuse)
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_shadow_refuses_nothing_sets_no_header_and_keeps_its_counts_when_it_is_enforced() {
+    let cluster = Cluster::builder().data_shards(2).start().await;
+    let api = cluster.api(2);
+    api.settle_policy("new", shadow(2)).await;
+    api.settle_policy("old", fixed(100)).await;
+    let checks = [item("new", "ann", 1), item("old", "ann", 1)];
+    for (allowed, would_refuse) in [(1, 0), (2, 0), (2, 1)] {
+        let answer = api.check_items(&checks, "enforce").await.expect_status(200);
+        let results = &answer.json()["results"];
+        assert_eq!((&results[0]["allowed"], results[1].get("would_refuse")), (&json!(true), None));
+        assert!(results[0].get("would_refuse").is_none_or(|it| *it == (would_refuse > 0)), "{answer:?}");
+        assert!(
+            answer.header("ratelimit").unwrap().starts_with("\"old\"")
+                && !answer.headers.values().any(|it| it.to_str().unwrap().contains("new"))
+        );
+        wait_verdicts(&api, allowed.into(), would_refuse.into()).await;
+    }
+    let mut refusals = 1.0;
+    until("a verdict comes in time", WAIT_MAX, async || {
+        refusals += 1.0;
+        let alone = api.check("new", "ann").await.expect_status(200);
+        assert_eq!((alone.header("ratelimit-limit"), alone.header("retry-after")), (None, None));
+        alone.json()["results"][0]["would_refuse"] == true
+    })
+    .await;
+
+    // A batch, a cost above the burst, a reservation that the shadow has not made, and a refund.
+    let leased = json!({ "checks": checks, "request_id": "r", "lease_ms": 60_000 });
+    let batch = json!({ "requests": [leased, { "checks": [item("new", "ann", 3)] }] });
+    let lines = api.try_json("POST", "/v1/limits/batch", &batch).await.unwrap().body;
+    assert_eq!(lines.matches("\"status\":200").count(), 2, "{lines}");
+    wait_verdicts(&api, 2.0, refusals + 2.0).await;
+    let settlement = json!({ "checks": checks, "request_id": "r" });
+    api.try_json("POST", "/v1/limits/settle", &settlement).await.unwrap().expect_status(200);
+    let refund = json!({ "policy": "new", "key": "ann", "cost": 1, "request_id": "r" });
+    api.try_json("POST", "/v1/limits/refund", &refund).await.unwrap().expect_status(200);
+    assert_eq!(api.remaining("old", "ann").await, 96);
+    let listed = cluster.api(3).get("/v1/refusals?q=ann").await.json();
+    assert_eq!(
+        (&listed["data"][0]["shadow"], listed["data"][0]["count"].as_f64()),
+        (&json!(true), Some(refusals + 2.0))
+    );
+
+    assert_eq!(command(&cluster, 2, &["policy", "set", "new", "--no-shadow"]).0, 0);
+    until("the node knows of the edit", WAIT_MAX, async || api.check("new", "ann").await.status == 429).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_shadow_that_fails_closed_refuses_nothing_while_its_shard_is_down() {
+    let mut cluster = Cluster::builder().data_shards(1).start().await;
+    let api = cluster.api(1);
+    api.settle_policy("new", shadow(2)).await;
+    api.settle_policy("old", json!({ "rate": "1000/s" })).await;
+    until("the node knows the policy", WAIT_MAX, async || api.check("new", "a").await.header("ratelimit").is_none())
+        .await;
+    cluster.kill_together(&[2, 3]);
+    for checks in [&[item("new", "ann", 1)][..], &[item("new", "ann", 1), item("old", "ann", 1)]] {
+        assert_eq!(api.check_items(checks, "enforce").await.expect_status(200).json()["results"][0]["allowed"], true);
+    }
+}

@@ -1,0 +1,100 @@
+//! Given a customer's id, a person finds the limit that has refused them, and lifts it.
+
+use futures::{StreamExt, stream};
+use onceward_tests::{cluster::Cluster, config::TOKEN};
+use serde_json::json;
+use tokio::process::Command;
+
+use crate::{
+    WAIT_MAX, command, fixed,
+    scripts::{JAVASCRIPT, installed},
+    until,
+};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_support_token_explains_and_lifts_a_refusal_in_a_browser() {
+    require!(JAVASCRIPT, "chromium");
+    let tokens = [
+        json!({ "name": "admin", "secret": TOKEN, "role": "admin" }),
+        json!({ "name": "desk", "secret": "the-secret-of-desk", "rights": ["support"] }),
+    ];
+    let builder = Cluster::builder().data_shards(2).with_gates().set("http.trusted_proxies", vec!["127.0.0.0/8"]);
+    let builder = builder.set("auth.tokens", Vec::from(tokens.map(|token| toml::Value::try_from(token).unwrap())));
+    let cluster = builder.set("webhooks.allow_private", vec!["127.0.0.0/8"]).start().await;
+    let mut script = Command::new("node");
+    script.arg("sdk/support.mjs").arg(installed(JAVASCRIPT)).args(cluster.apis().into_iter().map(|api| api.url));
+    let output =
+        script.env("ADMIN", TOKEN).env("GATE", &cluster.gates()[0].url).kill_on_drop(true).output().await.unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_command_line_finds_the_key_that_was_refused_and_says_which_node_is_missing() {
+    let mut cluster = Cluster::builder().data_shards(1).start().await;
+    cluster.api(1).settle_policy("api", fixed(1)).await;
+    cluster.wait_serving("api").await;
+    let check = json!({ "checks": [{ "rate": "1/day", "key": "VIEW:cus_1" }] });
+    for (node, status) in [(1, 200), (1, 429), (2, 429), (3, 429)] {
+        cluster.api(node).try_check(&check).await.unwrap().expect_status(status);
+    }
+    let row = |cluster: &Cluster| {
+        let said = command(cluster, 1, &["limit", "refused", "cus_1"]).1;
+        (Vec::from_iter(said.lines().nth(1).unwrap().split_whitespace().take(5)).join(" "), said)
+    };
+    let (found, said) = row(&cluster);
+    assert_eq!((found.as_str(), said.contains("did not answer")), ("1/d VIEW:cus_1 – rate 3", false), "{said}");
+    assert!(command(&cluster, 1, &["limit", "reset", "1/day", "cus_1"]).1.contains("had no usage"));
+    assert!(command(&cluster, 1, &["limit", "reset", "1/d", "VIEW:cus_1"]).1.contains("full again"));
+    cluster.api(2).try_check(&check).await.unwrap().expect_status(200);
+
+    cluster.kill(3);
+    let (found, said) = row(&cluster);
+    assert!(found.ends_with("rate 2") && said.contains("incomplete: node 3 did not answer"), "{said}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_console_finds_a_customer_and_shows_what_has_counted() {
+    let cluster = Cluster::builder().nodes(1).data_shards(1).start().await;
+    let api = cluster.api(1);
+    let shows = async |page: &str, words: &str| {
+        let body = api.get(&format!("/console/{page}")).await.expect_status(200).body;
+        assert!(body.contains(words), "{page} lacks {words:?}: {body}");
+    };
+    let plans = json!({ "free": { "rate": "100/month" }, "pro": { "rate": "100000/month" } });
+    let quota = json!({ "algorithm": "calendar", "rate": "1/month", "plans": plans, "timeout_ms": 2000 });
+    api.settle_policy("calls", quota).await;
+    api.check("calls", "Spent").await.expect_status(200);
+    shows("customers?q=Spent", "1 of 1 ").await;
+
+    let named = json!({ "checks": [{ "policy": "calls", "key": "ann", "plan": "free", "cost": 100 }] });
+    api.try_check(&named).await.unwrap().expect_status(200);
+    api.try_json("PUT", "/v1/limits/calls/ann", &json!({ "plan": "pro" })).await.unwrap().expect_status(200);
+    shows("customer?key=ann", "99,900 remaining").await;
+    api.try_check(&named).await.unwrap().expect_status(429);
+    for words in ["<strong>100</strong> of 100 used", "Its checks name this plan"] {
+        shows("customer?key=ann", words).await;
+    }
+
+    api.settle_policy("daily", json!({ "rate": "10/day", "timeout_ms": 2000 })).await;
+    api.try_check(&json!({ "checks": [{ "policy": "daily", "key": "bob", "cost": 10 }] }))
+        .await
+        .unwrap()
+        .expect_status(200);
+    api.settle_policy("daily", json!({ "rate": "100/day", "timeout_ms": 2000 })).await;
+    for words in ["<strong>0</strong> of 100 tokens left", "Next token in "] {
+        shows("customer?key=bob", words).await;
+    }
+
+    let create =
+        async |name: String| drop(api.webhooks("POST", "/app", &json!({ "name": name })).await.expect_status(201));
+    create("Oldest Ltd".to_owned()).await;
+    stream::iter((1..2_100).map(|number| format!("Shop {number}"))).for_each_concurrent(64, create).await;
+    let mut found = String::new();
+    until("a search has time for all names", WAIT_MAX, async || {
+        found = api.get("/console/customers?q=oldest").await.expect_status(200).body;
+        !found.contains("were not searched")
+    })
+    .await;
+    assert!(found.contains("Oldest Ltd"), "{found}");
+    shows("applications", "Older applications").await;
+}
