@@ -134,7 +134,7 @@ def compare(shop, kind, steps, before=None):
 
     `shop.loses_rows` then tells whether the handler has lost rows without a key.
     """
-    shop.loses_rows = False
+    shop.loses_rows = shop.loses_rows_of_function = False
 
     def outcome(is_keyed):
         tasks, ends = [], []
@@ -165,6 +165,7 @@ def compare(shop, kind, steps, before=None):
                 if not (ends or {"rollback", "close", "reset"} & {*steps}) or ("once" in kind and has_changes):
                     session.commit()
                 has_rows = session.new or session.deleted or uncommitted(shop, session) & {"INSERT", "DELETE"}
+                shop.loses_rows_of_function = "SELECT" in uncommitted(shop, session)
                 shop.loses_rows = bool(has_rows) or session.get_transaction() in updated_in
             return said
 
@@ -192,7 +193,7 @@ def test_generated_handlers_do_the_same(shop, kind, caplog):
             assert keyed[2] == UNTOUCHED and not keyed[3], story
         if plain[0] == 200:
             excuses = [advice for cause, advice in REFUSALS.items() if cause in steps]
-            excuses += [BOTH_WAYS_OUT] * shop.loses_rows
+            excuses += [BOTH_WAYS_OUT] * (shop.loses_rows or shop.loses_rows_of_function)
             is_refused = keyed[:3] == (500, None, UNTOUCHED) and any(one in f"{caplog.text}{shop.error}" for one in excuses)
             assert is_refused or (keyed == plain and not shop.loses_rows), story
             equal += keyed == plain
@@ -208,7 +209,7 @@ def test_generated_handlers_do_the_same(shop, kind, caplog):
         *((kind, "add, commit, mask, count") for kind in KINDS if "begins" not in kind),
         *(("once closes", steps) for steps in ("add, commit, add", "add, rollback, update", "queue, commit, queue")),
         *(("flask closes", f"add, commit, {steps}") for steps in ("refresh", "failed savepoint, get", "add, flush, rollback")),
-        *(("flask closes", f"add, commit, {steps}") for steps in ("refresh, count", "failed savepoint, count", "function")),
+        *(("flask closes", f"add, commit, {steps}") for steps in ("refresh, count", "failed savepoint, count")),
         ("fastapi closes", "add, flush, close"),
         ("flask closes", "queue, commit, queue, commit, get, close"),
         ("fastapi begins", "queue"),
@@ -226,7 +227,7 @@ def test_usual_handlers_are_never_refused(shop, kind, steps):
     ("shop", "kind", "steps"),
     [
         *(("postgresql", f"{framework} closes", "commit, add") for framework in ("fastapi", "early", "async", "flask")),
-        *(("postgresql", "flask closes", f"add, commit, {steps}") for steps in ("delete", "delete, count", "driver")),
+        *(("postgresql", "flask closes", f"add, commit, {steps}") for steps in ("delete", "delete, count", "function", "driver")),
         *(("postgresql", f"{framework} closes", "commit, mask, flush") for framework in ("async", "flask")),
         *((shop, "flask closes", "commit, add, add, count") for shop in ("postgresql", "sqlite")),
         ("postgresql", "flask closes", "commit, mask, count, flush"),
@@ -246,15 +247,18 @@ def test_rows_that_nothing_commits_get_no_success_and_no_event(shop, kind, steps
 
 
 @pytest.mark.parametrize("autoflushes", [False, True])
-@pytest.mark.parametrize("change", ["link", "unlink", "orphan"])
+@pytest.mark.parametrize("change", ["link", "unlink", "orphan", "disown"])
 def test_a_relationship_that_adds_or_deletes_a_row_needs_a_commit(shop, change, autoflushes, caplog):
     def handler(call):
         wallet = call.wallet()
-        wallet.notes, wallet.tags = [Note()], [Tag()]
+        wallet.notes, wallet.tags = [note := Note()], [Tag()]
         call.session.add(tag := Tag())
         call.session.commit()
         if change == "link":
             wallet.tags.append(tag)
+        elif change == "disown":
+            assert note.owner is wallet
+            note.owner = None
         else:
             (wallet.tags if change == "unlink" else wallet.notes).pop()
         return autoflushes and STEPS["count"](call)
@@ -311,6 +315,21 @@ def test_a_mask_that_the_response_autoflushes_causes_only_a_warning(shop, is_laz
     http = httpx.AsyncClient(transport=httpx.ASGITransport(app))
     answer = shop.loop.run_until_complete(http.post("http://app/", headers={"idempotency-key": "k"}))
     assert (answer.json()["amount"], shop.rows(ref)[2], caplog.text.count("Debit.amount")) == (0, [30], 1)
+
+
+@pytest.mark.parametrize("query", ["dynamic", "exec"])
+def test_a_mask_before_a_query_that_flushes_by_itself_is_no_error(shop, query, monkeypatch):
+    # SQLModel's session has such a method.
+    monkeypatch.setattr(Session, "exec", Session.execute, raising=False)
+
+    def handler(call):
+        call.pay(1)
+        call.session.commit()
+        wallet = call.wallet()
+        wallet.card = "****"
+        return wallet.query_of_debits.count() if query == "dynamic" else len(call.session.exec(select(Debit.id).limit(1)).all())
+
+    assert shop.outcome("flask closes", handler) == (200, 1, ("4242", 100, [1]))
 
 
 def test_an_attribute_that_nothing_commits_causes_one_warning(shop, caplog):

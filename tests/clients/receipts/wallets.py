@@ -32,7 +32,8 @@ class Wallet(Base):
     card: Mapped[str]
     balance: Mapped[int]
     debits: Mapped[list["Debit"]] = relationship(order_by="Debit.id")
-    notes: Mapped[list["Note"]] = relationship(cascade="all, delete-orphan")
+    notes: Mapped[list["Note"]] = relationship(cascade="all, delete-orphan", back_populates="owner")
+    query_of_debits = relationship("Debit", lazy="dynamic", viewonly=True)
     tags: Mapped[list["Tag"]] = relationship(secondary="wallet_tags")
 
 
@@ -47,6 +48,7 @@ class Note(Base):
     __tablename__ = "notes"
     id: Mapped[int] = mapped_column(primary_key=True)
     wallet: Mapped[str] = mapped_column(ForeignKey("wallets.id"))
+    owner: Mapped[Wallet] = relationship(back_populates="notes")
 
 
 class Tag(Base):

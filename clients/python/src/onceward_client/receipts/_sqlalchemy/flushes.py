@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable
 from functools import partial
 from typing import Any
@@ -10,8 +11,10 @@ from sqlalchemy.orm import Session
 
 from .leftovers import changed_attributes
 
-# Queries, lazy loads and expired attributes use `execute`.
-_AUTOFLUSHING_METHODS = ("execute", "scalar", "scalars", "refresh", "merge")
+# Queries, lazy loads and expired attributes use `execute`. Only SQLModel's session has `exec`.
+_AUTOFLUSHING_METHODS = ("execute", "scalar", "scalars", "refresh", "merge", "exec")
+# A relationship with lazy="dynamic" calls `flush()` from this module before each of its queries.
+_DYNAMIC = "sqlalchemy.orm.dynamic"
 
 
 class Flushes:
@@ -23,7 +26,8 @@ class Flushes:
 
     def methods(self) -> dict[str, Callable[..., Any]]:
         """Returns replacements for the session's methods, by name."""
-        queries = {name: partial(self._query, getattr(self._session, name)) for name in _AUTOFLUSHING_METHODS}
+        names = [name for name in _AUTOFLUSHING_METHODS if hasattr(self._session, name)]
+        queries = {name: partial(self._query, getattr(self._session, name)) for name in names}
         return {**queries, "flush": partial(self._flush, self._session.flush)}
 
     def _query(self, query: Callable[..., Any], /, *arguments: Any, **named: Any) -> Any:
@@ -34,11 +38,12 @@ class Flushes:
             self._is_querying = was_querying
 
     def _flush(self, flush: Callable[..., None], /, *arguments: Any, **named: Any) -> None:
-        if self._is_querying:
+        is_automatic = self._is_querying or sys._getframe(1).f_globals.get("__name__") == _DYNAMIC
+        if is_automatic:
             self.attributes |= changed_attributes(self._session)
         else:
             self._on_explicit_flush()
-        self.is_autoflushing = self._is_querying
+        self.is_autoflushing = is_automatic
         try:
             flush(*arguments, **named)
         finally:

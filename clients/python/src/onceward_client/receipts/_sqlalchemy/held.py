@@ -16,7 +16,18 @@ from sqlalchemy.orm import Session
 from .._transaction import state_of
 from .connection import BUFFERED, Bind, Entry, Options, RealTransaction
 from .flushes import Flushes
-from .statements import LEVELS, Change, Effect, effect_of, ends_transaction, is_write, level_in, normalized, savepoint_in
+from .statements import (
+    LEVELS,
+    Change,
+    Effect,
+    effect_of,
+    ends_transaction,
+    is_write,
+    level_in,
+    locks_rows,
+    normalized,
+    savepoint_in,
+)
 
 # A savepoint that has written has a transaction id of its own, and a lock on that.
 _HAS_WRITTEN = "SELECT count(*) > 1 FROM pg_locks WHERE pid = pg_backend_pid() AND locktype = 'transactionid'"
@@ -134,12 +145,12 @@ class HeldConnection:
         return self._effect is Effect.WRITES
 
     def has_changed_rows(self) -> bool:
-        """Whether a write statement has changed rows that a rollback would lose."""
-        if not (self.is_active and self._has_savepoint and self._change is Change.WRITTEN):
+        """Whether a statement has changed rows that a rollback would lose."""
+        if not (self.is_active and self._has_savepoint) or self._change in (Change.LOCKED, Change.AUTOFLUSHED):
             return False
-        if self._has_error or self._is_silent():
-            return True
-        # A CALL or the driver's own cursor reports no row count, and may only have read.
+        if self._has_error or self._is_silent() or self._effect < Effect.UNKNOWN:
+            return self._change is Change.WRITTEN
+        # A function, a CALL or the driver's own cursor reports no row count, and may only have read.
         with self.ours():
             return bool(self.real.run(_HAS_WRITTEN)[0][0])
 
@@ -244,11 +255,13 @@ class HeldConnection:
         if name := savepoint_in(words, "SAVEPOINT"):
             self._change_at[name] = self._change
         elif name := savepoint_in(words, "ROLLBACK TO"):
-            self._change = self._change_at.get(name, self._change)
+            self._change = max(self._change_at.get(name, self._change), Change.LOCKED)
         # SQLite counts the rows of a RETURNING only once they are fetched.
         elif is_write(words) and (cursor.rowcount != 0 or (self._is_silent() and cursor.description)):
             is_attribute = self._flushes.is_autoflushing and words.startswith("UPDATE")
             self._change = max(self._change, Change.AUTOFLUSHED if is_attribute else Change.WRITTEN)
+        elif locks_rows(words):
+            self._change = max(self._change, Change.LOCKED)
 
     def _is_silent(self) -> bool:
         return self.real.connection.dialect.name != "postgresql"

@@ -49,6 +49,9 @@ def _has_related_rows(session: Session) -> bool:
             history = state.attrs[relation.key].history
             if (relation.secondary is not None and history.has_changes()) or (relation.cascade.delete_orphan and history.deleted):
                 return True
+            parents = relation.mapper.relationships
+            if [*history.added] == [None] and relation.back_populates and parents[relation.back_populates].cascade.delete_orphan:
+                return True
     return False
 
 

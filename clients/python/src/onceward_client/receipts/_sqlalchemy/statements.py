@@ -22,9 +22,11 @@ class Change(IntEnum):
     """What the statements of a transaction have done to rows."""
 
     NONE = 0
+    #: They have locked rows or undone a savepoint. PostgreSQL can't tell that from a write.
+    LOCKED = 1
     #: Autoflush has updated them, perhaps with values that were set only for the response.
-    AUTOFLUSHED = 1
-    WRITTEN = 2
+    AUTOFLUSHED = 2
+    WRITTEN = 3
 
 
 def normalized(statement: str) -> str:
@@ -45,6 +47,10 @@ def is_write(words: str) -> bool:
     """Whether the statement exists to change rows. A SELECT doesn't, even if it locks them or calls a function."""
     verbs = "INSERT|UPDATE|DELETE|MERGE|REPLACE|TRUNCATE|CALL|DO"
     return re.match(rf"(WITH .*[()] ?)?({verbs}) ", words) is not None
+
+
+def locks_rows(words: str) -> bool:
+    return re.search(r" FOR (NO KEY |KEY )?(UPDATE|SHARE)\b", words) is not None
 
 
 def ends_transaction(words: str) -> bool:
