@@ -176,7 +176,7 @@ const REFUSED: &[(&str, &[&str])] = &[
         "[[auth.tokens]]",
         &[
             "auth.tokens[0].name is missing",
-            "auth.tokens[0].rights is missing: a list of \"limits\", \"keys\", \"publish\", \"webhooks\", \"policies\", \"gates\", \"cluster\", \"metrics\", \"backups\", \"diff\"; or auth.tokens[0].role, which is \"admin\", \"service\"",
+            "auth.tokens[0].rights is missing: a list of \"limits\", \"keys\", \"publish\", \"webhooks\", \"policies\", \"gates\", \"cluster\", \"metrics\", \"backups\", \"diff\", \"support\"; or auth.tokens[0].role, which is \"admin\", \"service\"",
             "auth.tokens[0] has no secret: set one of secret, secret_file and secret_sha256",
         ],
     ),
