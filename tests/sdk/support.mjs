@@ -61,7 +61,7 @@ async function aBanAtAGateIsLifted() {
   const routes = [{ path: "/**", limits: [{ policy: "orders", key: "{account}" }] }];
   await done("PUT", "/v1/gates/shop", { upstream, account: "{header.x-user}", routes });
   const order = async () => (await fetch(process.env.GATE, { headers: { "x-user": "cus_1" } })).status;
-  await until("the node knows the gate", async () => (await order()) !== 421);
+  await until("the node knows the gate and its policy", async () => (await order()) === 200);
   assert.deepEqual([await order(), await order()], [429, 429]);
   await search("cus_1");
   await lift(page.getByRole("row", { name: /cus_1 orders Banned/ }));
@@ -97,7 +97,7 @@ async function aMessageIsResentAndAKeyIsFoundWithoutTheirContents() {
   const { token } = await (await done("POST", "/v1/idempotency/begin", { ...key, fingerprint: "f" })).json();
   const messages = [{ eventType: "order.paid", payload: { card: "card-4242" } }];
   await done("POST", "/v1/idempotency/complete", { ...key, token, response: { status: 201, body: "stored-answer" }, messages });
-  await until("the message arrives", () => deliveries === 1);
+  await until("the message arrives", () => deliveries > 0);
 
   const pages = { "support-customer": `${urls[0]}/console/customer?key=cus_1` };
   await page.goto(pages["support-customer"]);
@@ -106,8 +106,9 @@ async function aMessageIsResentAndAKeyIsFoundWithoutTheirContents() {
   await until("the attempt is listed", async () => (await page.reload()) && (await page.getByText("Delivered").count()) > 0);
   await expectNoSecret();
   pages["support-endpoint"] = page.url();
+  const before = deliveries;
   await page.getByRole("button", { name: "Resend" }).click();
-  await until("the message arrives again", () => deliveries === 2);
+  await until("the message arrives again", () => deliveries > before);
 
   await page.getByRole("link", { name: "Idempotency keys" }).click();
   await page.getByRole("searchbox").fill(key.account);

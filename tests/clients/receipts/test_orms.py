@@ -96,13 +96,13 @@ TOOLS = {
     "drizzle push with a filter": ("FILTER='shop*,onceward_receipts' drizzle-kit push --force", ["payments"]),
     "drizzle migrate": (
         f"""mv schema.ts new.ts; echo '{DRIZZLE_SCHEMA}' > schema.ts; drizzle-kit generate; mv new.ts schema.ts
-        {recipe("Drizzle's schema", "receipts", "sh")} drizzle-kit migrate""",
+        {recipe("Drizzle's schema", "receipts", "bash")} drizzle-kit migrate""",
         ["payments"],
     ),
     "prisma push": ("prisma db push --accept-data-loss --skip-generate", []),
     "prisma migrate": (
         f"""prisma migrate resolve --applied 0_baseline
-        {recipe("Prisma's schema", "receipts", "sh")} prisma migrate deploy""",
+        {recipe("Prisma's schema", "receipts", "bash")} prisma migrate deploy""",
         ["_prisma_migrations", "payments"],
     ),
 }

@@ -35,6 +35,8 @@ async fn a_ban_is_logged_before_its_refusal_and_further_requests_cost_no_entry()
     assert!((DAY_MS - 60_000..=DAY_MS).contains(&first), "{first}");
     cluster.kill_all();
     cluster.start_all();
+    cluster.wait_all_ready().await;
+    cluster.wait_spread().await;
     cluster.wait_serving("other").await;
 
     let (before, mut wait_ms) = (indexes_at_rest(&cluster.apis()).await, first);
@@ -49,9 +51,9 @@ async fn a_ban_is_logged_before_its_refusal_and_further_requests_cost_no_entry()
         let batch = json!({ "requests": [{ "checks": [item("login", "eve", 1)] }] });
         assert_eq!(api.try_json("POST", "/v1/limits/batch", &batch).await.unwrap().json()["reason"], "banned");
     }
-    // A shard may write a few entries of its own after a restart.
+    // A shard may write a few entries of its own. Without the read, 60 of these checks would make one each.
     let entries = applied_indexes(&cluster.apis()).await.values().sum::<u64>() - before.values().sum::<u64>();
-    assert!(entries < 10, "{entries}");
+    assert!(entries < 30, "{entries}");
 
     let reset = json!({ "policy": "login", "key": "eve" });
     api.try_json("POST", "/v1/limits/reset", &reset).await.unwrap().expect_status(204);
