@@ -201,7 +201,8 @@ impl Known {
 }
 
 /// The policies on this node's replica of the system shard. They may be a little old, so they only decide which shard
-/// is asked first, how long a check waits for it, and what happens when it doesn't answer.
+/// is asked first, how long a check waits for it, and what happens when it doesn't answer. They also say whether a check
+/// reads first for a ban, and which items are checked apart as shadows.
 #[derive(Default)]
 pub(crate) struct PolicyView(ArcSwap<BTreeMap<String, Arc<Policy>>>);
 

@@ -15,6 +15,7 @@ pub fn cases(site: &Site) -> Vec<Case<'_>> {
         only_a_suffix_that_is_a_format_changes_the_bill,
         an_override_passes_if_its_method_has_the_same_route,
         an_upload_with_bare_line_feeds_passes_unless_it_names_a_method,
+        a_body_is_not_searched_for_a_method_that_would_change_nothing,
         a_refusal_names_its_guess_and_the_owner_can_turn_guesses_off,
     ]
 }
@@ -173,6 +174,16 @@ async fn an_upload_with_bare_line_feeds_passes_unless_it_names_a_method(site: &S
     for disposition in ["name=\"_method\"", "name=\n _method"] {
         let field = format!("--==b==\nContent-Disposition: form-data; {disposition}\n\nPUT\n--==b==--\n");
         assert!(gate.send("POST /upload", &[kind], &field).await.expect_status(400).text().contains(GUESSED));
+    }
+}
+
+/// A search would refuse this body, as it does in the case above.
+async fn a_body_is_not_searched_for_a_method_that_would_change_nothing(site: &Site) {
+    let post = merged(limited("/upload", "many", "a"), json!({"methods": ["POST"]}));
+    let body = "--b\nContent-Disposition: form-data; name=\"_method\"\n\nPUT\n--b--\n";
+    for (name, routes) in [("alone", json!([post])), ("alike", json!([post, limited("/**", "many", "a")]))] {
+        let gate = site.gate(name, json!({"routes": routes})).await;
+        gate.send("POST /upload", &["content-type: multipart/form-data; boundary=b"], body).await.expect_status(200);
     }
 }
 
