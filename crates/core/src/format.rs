@@ -113,6 +113,8 @@ pub enum Capability {
     ConditionalPolicies,
     /// A period that is kept pays a debt with its overage even if the date jumps over it.
     SkippedPeriods,
+    /// A quota's journal keeps the steps from a debt on until the period ends.
+    JournaledDebts,
     /// A rate's policy can be a shadow, which counts and never refuses.
     Shadows,
     /// A key of a rate can be banned.
@@ -171,6 +173,7 @@ impl Capability {
             Capability::StatedReadings
             | Capability::ConditionalPolicies
             | Capability::SkippedPeriods
+            | Capability::JournaledDebts
             | Capability::Shadows
             | Capability::Bans
             | Capability::Support => Format::SEVEN,

@@ -69,6 +69,7 @@ fn steps_in_debt() -> impl Strategy<Value = Vec<Step>> {
         1 => any::<Index>().prop_map(Step::Revoke),
         4 => call(),
         2 => any::<Index>().prop_map(Step::End),
+        1 => (1_u64..30).prop_map(Step::GiveBack),
         6 => (0..PLANS.len()).prop_map(Step::Assign),
         1 => Just(Step::Wait(DAY_US)),
     ];
@@ -430,5 +431,20 @@ fn what_becomes_of_a_debt_under_a_larger_plan_does_not_depend_on_an_estimate() {
 fn a_larger_plan_that_was_charged_nothing_forgives_no_debt() {
     for steps in ["overrun b call d", "overrun f call d", "call overrun f d"] {
         assert_eq!(books_with(9, 0, steps).0, books_with(9, 0, "call overrun").0, "{steps}");
+    }
+}
+
+#[test]
+fn a_give_back_lowers_a_debt_that_a_larger_plan_has_covered_before_it_frees_overage() {
+    for later_calls in [0, 1] {
+        let mut trial = Trial::new(Format::NEWEST);
+        for plan in [4, 0] {
+            trial.step(&Step::Assign(plan));
+            if plan == 4 || later_calls > 0 {
+                trial.call(1, 12, Way::Lease);
+                trial.end(0);
+            }
+        }
+        trial.finish(&[Step::GiveBack(12 * later_calls + 1)]);
     }
 }

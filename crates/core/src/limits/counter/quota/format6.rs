@@ -8,4 +8,9 @@ impl Reading {
     pub(super) fn skips_payments(&self) -> bool {
         !self.format.has(Capability::SkippedPeriods)
     }
+
+    /// Returns whether the journal forgets a step that has left a debt as soon as no estimate can come back.
+    pub(super) fn forgets_debts(&self) -> bool {
+        !self.format.has(Capability::JournaledDebts)
+    }
 }

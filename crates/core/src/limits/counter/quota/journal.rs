@@ -149,6 +149,15 @@ impl Journal {
         }
     }
 
+    /// Returns the index of the first step from this epoch on after which the key had a debt.
+    fn first_debt(&self, from_epoch: u64) -> Option<usize> {
+        let mut balance = self.start.clone()?;
+        self.steps.iter().cloned().position(|mut step| {
+            balance.follow(&mut step);
+            balance.debt > 0 && step.epoch >= from_epoch
+        })
+    }
+
     /// Fixes the payments of the period whose last step has this epoch.
     pub(super) fn fix_period(&mut self, last_epoch: u64) {
         let is_start = |step: &&Step| step.epoch <= last_epoch && matches!(step.change, Change::Renewal { .. });
@@ -181,14 +190,9 @@ impl Quota {
     /// Returns whether an estimate may still come back, and the key has had a debt since the first step. Lower costs
     /// can leave more of that debt, because a cost beyond a larger limit replaces the debt under a smaller one.
     pub(super) fn may_reveal_debt(&self) -> bool {
-        let (Journal { start, steps, .. }, settled_until) = (&self.books.prepaid.journal, self.settled_until());
-        let is_open = steps.iter().any(|step| step.open_until > settled_until);
-        let Some(mut balance) = start.as_ref().filter(|_| is_open).cloned() else { return false };
-        balance.debt > 0
-            || steps.iter().cloned().any(|mut step| {
-                balance.follow(&mut step);
-                balance.debt > 0
-            })
+        let (journal, settled_until) = (&self.books.prepaid.journal, self.settled_until());
+        journal.steps.iter().any(|step| step.open_until > settled_until)
+            && (journal.start.as_ref().is_some_and(|start| start.debt > 0) || journal.first_debt(0).is_some())
     }
 
     /// Follows all steps again from this balance, and gives the result to the count and the tallies.
@@ -238,7 +242,10 @@ impl Quota {
             Change::Revocation(it) if it.revoked < it.units && step.epoch > self.epoch => true,
             _ => may_change && step.open_until > settled_until,
         };
-        journal.forget(journal.steps.iter().position(is_needed).unwrap_or(journal.steps.len()));
+        // A larger plan hides a debt, which a give-back without an id must lower before it frees credits or overage.
+        let debt = if self.read.forgets_debts() { None } else { journal.first_debt(self.epoch) };
+        let unneeded = debt.unwrap_or(journal.steps.len());
+        journal.forget(journal.steps[..unneeded].iter().position(is_needed).unwrap_or(unneeded));
         tallies.iter().filter(|tally| tally.is_final(now)).for_each(|tally| journal.fix_period(tally.epoch));
     }
 }
