@@ -103,6 +103,8 @@ pub enum Fault {
     CloseEarly,
     /// A call that adds credits takes effect each time that it is repeated.
     AddCreditsTwice,
+    /// The row of a full bucket is removed, although its key is banned.
+    ForgetBan,
 }
 
 /// Whether the log refuses the entry that is proposed now. openraft seldom does so while a leadership goes on, and then
@@ -177,7 +179,7 @@ mod chosen {
     }
 
     impl Fault {
-        pub const ALL: [Fault; 47] = [
+        pub const ALL: [Fault; 48] = [
             Fault::SkipFsync,
             Fault::ReadWithoutReadIndex,
             Fault::AnswerBeforeApply,
@@ -225,6 +227,7 @@ mod chosen {
             Fault::AnswerUnstored,
             Fault::CloseEarly,
             Fault::AddCreditsTwice,
+            Fault::ForgetBan,
         ];
 
         pub const fn name(self) -> &'static str {
@@ -276,6 +279,7 @@ mod chosen {
                 Fault::AnswerUnstored => "answer-unstored",
                 Fault::CloseEarly => "close-early",
                 Fault::AddCreditsTwice => "add-credits-twice",
+                Fault::ForgetBan => "forget-ban",
             }
         }
     }

@@ -161,6 +161,11 @@ pub enum Call {
         policy: String,
         key: String,
     },
+    Ban {
+        policy: String,
+        key: String,
+        ban_ms: u64,
+    },
     PutPolicy {
         policy: String,
         terms: Terms,
@@ -355,6 +360,9 @@ pub struct Terms {
     /// Other limits for single keys.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub overrides: BTreeMap<String, Override>,
+    /// A key that is refused is banned for this long.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ban_ms: Option<u64>,
 }
 
 /// The limit of one key. Its fields mean the same as those of [`Terms`].
@@ -368,8 +376,8 @@ pub struct Override {
 impl Terms {
     /// Returns a token bucket that is never answered from memory, and that refuses while its shard is unavailable.
     pub fn bucket(amount: u64, window_us: u64, burst: u64) -> Terms {
-        let (on_unavailable, overrides) = ("deny".to_owned(), BTreeMap::new());
-        Terms { algorithm: Algorithm::TokenBucket, amount, window_us, burst, on_unavailable, escrow: false, overrides }
+        let (algorithm, on_unavailable, overrides) = (Algorithm::TokenBucket, "deny".to_owned(), BTreeMap::new());
+        Terms { algorithm, amount, window_us, burst, on_unavailable, escrow: false, overrides, ban_ms: None }
     }
 
     /// Returns a sliding window that is otherwise like [`Terms::bucket`].
@@ -427,6 +435,7 @@ pub enum Reply {
     NotFound,
     Refunded,
     Reset,
+    Banned,
     /// `revision` is that of the stored policy. `pending` means 202: some shard doesn't have the policy yet.
     Policy {
         terms: Terms,
@@ -525,6 +534,9 @@ pub struct ItemResult {
     pub retry_after_ms: Option<u64>,
     /// `on_unavailable` decided. Such an answer is judged by the node's share, and not by the limit.
     pub degraded: bool,
+    /// The reason of the refusal is a ban.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub banned: bool,
 }
 
 /// A request that a receiver got.

@@ -103,10 +103,10 @@ fn buckets(history: &History) -> BTreeMap<(&str, &str), Bucket<'_>> {
             if items.len() > 1 && *mode != Mode::Peek && may_lapse && !is_calm(operation, history) {
                 bucket.taken.push((operation.invoked_us, item.cost));
             }
-            if items.len() == 1 {
-                bucket.alone.push((operation, item));
-            } else {
+            if items.len() > 1 {
                 bucket.denied_with_others += usize::from(is_denied(operation));
+            } else if !is_banned(operation) {
+                bucket.alone.push((operation, item));
             }
         }
     }
@@ -115,6 +115,11 @@ fn buckets(history: &History) -> BTreeMap<(&str, &str), Bucket<'_>> {
 
 fn is_denied(operation: &Operation) -> bool {
     matches!(operation.reply(), Some(Reply::Checked { allowed: false, results }) if results.iter().all(|result| !result.degraded))
+}
+
+/// G1 judges whether a ban had a cause.
+fn is_banned(operation: &Operation) -> bool {
+    matches!(operation.reply(), Some(Reply::Checked { results, .. }) if results.iter().any(|result| result.banned))
 }
 
 /// Whether the call may have taken its cost.

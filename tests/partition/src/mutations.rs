@@ -33,7 +33,7 @@ pub struct Mutation {
     pub promises: &'static [&'static str],
 }
 
-pub const MUTATIONS: [Mutation; 37] = [
+pub const MUTATIONS: [Mutation; 38] = [
     Mutation {
         fault: "skip-fsync",
         what: "a write is acknowledged before it has left the process",
@@ -407,6 +407,17 @@ pub const MUTATIONS: [Mutation; 37] = [
         rate: 100.0,
         old_format: None,
         promises: &["G17"],
+    },
+    Mutation {
+        fault: "forget-ban",
+        what: "a ban is forgotten with the row of its full bucket",
+        workload: "bans",
+        nemesis: "kill-leader",
+        seed: 1,
+        seconds: 30,
+        rate: 100.0,
+        old_format: None,
+        promises: &["G1"],
     },
     Mutation {
         fault: "release-any-slot",

@@ -160,6 +160,9 @@ pub fn request(targets: &Targets, call: &Call) -> (&'static str, String, Option<
             post("/v1/limits/refund", json!({ "policy": policy, "key": key, "cost": cost, "request_id": request_id }))
         }
         Call::Reset { policy, key } => ("DELETE", format!("/v1/limits/{policy}/{key}"), None),
+        Call::Ban { policy, key, ban_ms } => {
+            ("PUT", format!("/v1/limits/{policy}/{key}/ban"), Some(json!({ "ban_ms": ban_ms })))
+        }
         Call::PutPolicy { policy, terms } => ("PUT", format!("/v1/policies/{policy}"), Some(policy_body(terms))),
         Call::GetPolicy { policy } => ("GET", format!("/v1/policies/{policy}"), None),
         Call::DeletePolicy { policy } => ("DELETE", format!("/v1/policies/{policy}"), None),
@@ -276,6 +279,9 @@ fn policy_body(terms: &Terms) -> Value {
         }
         Algorithm::SlidingWindow => body["algorithm"] = "sliding_window".into(),
     }
+    if let Some(ban_ms) = terms.ban_ms {
+        body["ban_ms"] = ban_ms.into();
+    }
     for (key, own) in &terms.overrides {
         body["overrides"][key] = json!({ "rate": rate(own.amount, own.window_us), "burst": own.burst });
     }
@@ -307,6 +313,7 @@ fn reply(call: &Call, status: u16, body: &Value) -> Option<Reply> {
         Call::Check { .. }
         | Call::Refund { .. }
         | Call::Reset { .. }
+        | Call::Ban { .. }
         | Call::PutPolicy { .. }
         | Call::GetPolicy { .. }
         | Call::DeletePolicy { .. } => limits_reply(call, status, body),
@@ -336,6 +343,7 @@ fn limits_reply(call: &Call, status: u16, body: &Value) -> Option<Reply> {
         (Call::Check { .. } | Call::Refund { .. }, 422) => Some(Reply::Mismatch),
         (Call::Refund { .. }, 200) => Some(Reply::Refunded),
         (Call::Reset { .. }, 204) => Some(Reply::Reset),
+        (Call::Ban { .. }, 200) => Some(Reply::Banned),
         (Call::PutPolicy { .. }, 200..=202) | (Call::GetPolicy { .. }, 200) => {
             let revision = body["revision"].as_u64()?;
             Some(Reply::Policy { terms: terms(body)?, revision, pending: status == 202 })
@@ -354,6 +362,7 @@ fn checked(body: &Value) -> Option<Reply> {
             remaining: result["remaining"].as_u64()?,
             retry_after_ms: result["retry_after_ms"].as_u64(),
             degraded: !result["degraded"].is_null(),
+            banned: result["reason"] == "banned",
         })
     };
     let results = body["results"].as_array()?.iter().map(result).collect::<Option<Vec<_>>>()?;
@@ -378,7 +387,8 @@ fn terms(body: &Value) -> Option<Terms> {
         Some((key.clone(), Override { amount, window_us, burst: body["burst"].as_u64()? }))
     };
     let overrides = body["overrides"].as_object().into_iter().flatten().map(own).collect::<Option<_>>()?;
-    Some(Terms { algorithm, amount, window_us, burst, on_unavailable, escrow, overrides })
+    let ban_ms = body["ban_ms"].as_u64().filter(|ms| *ms > 0);
+    Some(Terms { algorithm, amount, window_us, burst, on_unavailable, escrow, overrides, ban_ms })
 }
 
 /// Reads the amount and the window of a policy or an override.

@@ -13,7 +13,7 @@ use onceward_partition::{
     run::CLUSTER,
     wire::Targets,
     workload::{
-        Workload, ahead, batches, billing, fresh, idempotency, limits, local, ordered, plans, publishing, quotas,
+        Workload, ahead, bans, batches, billing, fresh, idempotency, limits, local, ordered, plans, publishing, quotas,
         registers, reservations, slots, webhooks,
     },
 };
@@ -36,7 +36,7 @@ const TORMENT: Duration = Duration::from_secs(12);
 /// The calls per second of all clients together.
 const RATE: f64 = 90.0;
 /// What clients do, and its part of the calls if they do everything.
-pub const WORKLOADS: [(Workload, f64); 15] = [
+pub const WORKLOADS: [(Workload, f64); 16] = [
     (Workload::Limits, 0.2),
     (Workload::Idempotency, 0.2),
     (Workload::Publishing, 0.1),
@@ -52,6 +52,7 @@ pub const WORKLOADS: [(Workload, f64); 15] = [
     (Workload::Batches, 0.05),
     (Workload::Local, 0.05),
     (Workload::Billing, 0.05),
+    (Workload::Bans, 0.05),
 ];
 /// How many things are done to the cluster at the same time.
 const HANDS: u64 = 2;
@@ -223,6 +224,7 @@ async fn work(load: &Arc<Load>, only: Option<Workload>) -> JoinSet<()> {
             Workload::Quotas => quotas::start(load, rate, &mut clients).await,
             Workload::Reservations => reservations::start(load, rate, &mut clients).await,
             Workload::Billing => billing::start(load, rate, &mut clients).await,
+            Workload::Bans => bans::start(load, rate, &mut clients).await,
             Workload::Slots => slots::start(load, rate, &mut clients).await,
             Workload::Batches => batches::start(load, rate, &mut clients, true).await,
             Workload::Local => local::start(load, rate, &mut clients, true).await,

@@ -110,6 +110,7 @@ fn every_seeded_fault_is_caught_by_its_checker_within_four_hundred_seeds() {
             Fault::DateByOneClock => &["--workload", "quotas"],
             Fault::ForgetDebt | Fault::RefundToNextPeriod => &["--workload", "reservations"],
             Fault::CloseEarly | Fault::AddCreditsTwice => &["--workload", "billing"],
+            Fault::ForgetBan => &["--workload", "bans"],
             Fault::ReleaseAnySlot => &["--workload", "slots"],
             Fault::LocalShareAnew => &["--workload", "local"],
             Fault::BatchLinesSwapped => &["--workload", "batches"],

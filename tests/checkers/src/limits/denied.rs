@@ -2,7 +2,7 @@
 //!
 //! Whatever happens to a policy, a bucket has at least its smallest capacity so far, minus everything that was ever
 //! taken from it. So no clock matters here. If a policy is answered from memory, the bucket may also lack what recent
-//! crashes have cost.
+//! crashes have cost. A person's ban is a reason of its own.
 
 use super::{Bucket, terms::Policy};
 use crate::{
@@ -24,7 +24,8 @@ pub(super) fn without_cause(policy: &Policy, bucket: &Bucket<'_>, history: &Hist
         sum += *cost;
         *cost = sum;
     }
-    bucket.operations.iter().find_map(|operation| {
+    let banned_us = bucket.bans.iter().map(|ban| ban.invoked_us).min().unwrap_or(u64::MAX);
+    bucket.operations.iter().filter(|operation| operation.returned_us < banned_us).find_map(|operation| {
         let cost = denied(operation).filter(|_| !is_of_several(operation))?;
         let before = taken.partition_point(|(invoked_us, _)| *invoked_us <= operation.returned_us);
         let taken = before.checked_sub(1).map_or(0, |last| taken[last].1);

@@ -24,7 +24,8 @@ pub(super) fn judge<'a>(policy: &Policy, bucket: &Bucket<'a>) -> Option<(Judgeme
     let exists = !bucket.operations.iter().any(|operation| {
         matches!((&operation.call, operation.reply()), (Call::Check { .. } | Call::Reset { .. }, Some(Reply::NotFound)))
     });
-    if !bucket.in_company.is_empty() || !stands_still || !remembers || !exists {
+    let may_be_banned = terms.ban_ms.is_some() || !bucket.bans.is_empty();
+    if !bucket.in_company.is_empty() || may_be_banned || !stands_still || !remembers || !exists {
         return None;
     }
     let spans: Vec<Span<&Operation>> = bucket.operations.iter().map(|operation| span(operation)).collect();

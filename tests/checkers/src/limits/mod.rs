@@ -6,8 +6,9 @@
 //! by the share of their node.
 //!
 //! Limits must not lock anybody out either: a bucket denies nobody while less was taken from it than it always had,
-//! less what crashes may cost it.
+//! less what crashes may cost it. The exception are [`bans`].
 
+mod bans;
 mod denied;
 mod identified;
 mod level;
@@ -41,8 +42,10 @@ struct Bucket<'a> {
     gifts: Vec<Gift>,
     /// By request_id.
     identified: HashMap<&'a str, Identified>,
-    /// All calls on the bucket.
+    /// All calls on the bucket but `bans`.
     operations: Vec<&'a Operation>,
+    /// The calls with which a person may have banned it.
+    bans: Vec<&'a Operation>,
     /// The checks of several buckets that it took part in: when each began, and its cost here.
     in_company: Vec<(u64, u64)>,
 }
@@ -56,6 +59,7 @@ impl Checker for Limits {
         let policies = Policies::new(&history.operations);
         let mut verdict = Verdict::new(self.promise());
         let (mut admitted, mut buckets, mut levels, mut undecided, mut unknown) = (0, 0, 0, 0, 0);
+        let mut banned = 0;
         for ((policy_name, key), bucket) in gather(history) {
             let name = format!("{policy_name}/{key}");
             let Some(policy) = policies.of(policy_name, key).filter(|policy| policy.has_one_algorithm()) else {
@@ -65,6 +69,7 @@ impl Checker for Limits {
             if let Some(denied) = denied::without_cause(policy, &bucket, history) {
                 verdict.violated(format!("bucket {name}: {denied}"));
             }
+            banned += bans::judge((policy_name, key), policy, &bucket, &mut verdict);
             let exact = level::judge(policy, &bucket);
             let (admissions, gifts) = bucket.settled(policy);
             admitted += admissions.len();
@@ -86,6 +91,7 @@ impl Checker for Limits {
         verdict.judged("buckets", buckets);
         verdict.judged("admitted checks", admitted);
         verdict.judged("buckets whose level is known exactly", levels);
+        verdict.judged("checks of banned keys", banned);
         local::judge(history, &policies, &mut verdict);
         verdict.measured("buckets whose exact level was not decided", undecided.to_string());
         verdict.measured("buckets of policies that the history does not define", unknown.to_string());
@@ -128,6 +134,7 @@ fn gather(history: &History) -> BTreeMap<BucketName<'_>, Bucket<'_>> {
                     bucket.gifts.push(Gift { from_us: operation.invoked_us, until_us, amount: u64::MAX });
                 }
             }
+            Call::Ban { policy, key, .. } => buckets.entry((policy, key)).or_default().bans.push(operation),
             _ => {}
         }
     }

@@ -205,6 +205,7 @@ impl Reference {
             | Call::Settle { .. }
             | Call::GetPeriods { .. }
             | Call::AddCredits { .. }
+            | Call::Ban { .. }
             | Call::GetUsage { .. }
             | Call::Receive { .. }
             | Call::Pay { .. } => Reply::NotFound,
@@ -469,5 +470,5 @@ fn left(terms: &Terms, bucket: &Bucket) -> u64 {
 }
 
 fn result(allowed: bool, terms: &Terms, remaining: u64) -> ItemResult {
-    ItemResult { allowed, limit: terms.burst, remaining, retry_after_ms: None, degraded: false }
+    ItemResult { allowed, limit: terms.burst, remaining, retry_after_ms: None, degraded: false, banned: false }
 }

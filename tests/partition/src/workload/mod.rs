@@ -2,6 +2,7 @@
 //! until the run is over. It remembers nothing: the final reads follow from the history.
 
 pub mod ahead;
+pub mod bans;
 pub mod batches;
 pub mod billing;
 pub mod fresh;
@@ -56,10 +57,11 @@ pub enum Workload {
     Local,
     Receiving,
     Billing,
+    Bans,
 }
 
 impl Workload {
-    pub const ALL: [Workload; 20] = [
+    pub const ALL: [Workload; 21] = [
         Workload::Limits,
         Workload::Ahead,
         Workload::Fresh,
@@ -80,6 +82,7 @@ impl Workload {
         Workload::Local,
         Workload::Receiving,
         Workload::Billing,
+        Workload::Bans,
     ];
 
     pub const fn name(self) -> &'static str {
@@ -104,12 +107,14 @@ impl Workload {
             Workload::Local => "local",
             Workload::Receiving => "receiving",
             Workload::Billing => "billing",
+            Workload::Bans => "bans",
         }
     }
 
     /// Whether a cluster of this format takes its calls.
     pub const fn runs_at(self, format: u64) -> bool {
         match self {
+            Workload::Bans => format >= 7,
             Workload::Receiving | Workload::Billing => format >= 4,
             Workload::Plans | Workload::Quotas | Workload::Reservations | Workload::Slots => format >= 3,
             _ => true,
@@ -124,7 +129,7 @@ impl Workload {
             Workload::Publishing | Workload::Webhooks | Workload::Gates | Workload::Replays => 1.0,
             Workload::Plans | Workload::Quotas | Workload::Reservations | Workload::Slots => 1.0,
             Workload::Batches | Workload::Local | Workload::Receiving | Workload::Billing => 1.0,
-            Workload::Ordered | Workload::Polling => 0.5,
+            Workload::Ordered | Workload::Polling | Workload::Bans => 0.5,
             Workload::Ahead | Workload::Fresh | Workload::Registers | Workload::Hostile => 2.0,
         }
     }
@@ -181,6 +186,7 @@ pub async fn start(
             Workload::Quotas => quotas::start(load, rate, &mut clients).await,
             Workload::Reservations => reservations::start(load, rate, &mut clients).await,
             Workload::Billing => billing::start(load, rate, &mut clients).await,
+            Workload::Bans => bans::start(load, rate, &mut clients).await,
             Workload::Slots => slots::start(load, rate, &mut clients).await,
             Workload::Batches => batches::start(load, rate, &mut clients, has_format_3).await,
             Workload::Local => local::start(load, rate, &mut clients, has_format_3).await,

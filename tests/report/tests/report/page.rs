@@ -109,7 +109,8 @@ fn bucket_of_ten(admits: u64, extra: impl IntoIterator<Item = Operation>) -> His
     let put = Call::PutPolicy { policy: "p".to_owned(), terms: terms.clone() };
     let mut operations = vec![answered(0, put, Reply::Policy { terms, revision: 1, pending: false })];
     let item = Item { policy: "p".to_owned(), key: "k".to_owned(), cost: 1 };
-    let result = ItemResult { allowed: true, limit: 10, remaining: 0, retry_after_ms: None, degraded: false };
+    let result =
+        ItemResult { allowed: true, limit: 10, remaining: 0, retry_after_ms: None, degraded: false, banned: false };
     for i in 0..admits {
         let call = Call::Check { items: vec![item.clone()], mode: Mode::Enforce, request_id: None };
         operations.push(answered(i + 1, call, Reply::Checked { allowed: true, results: vec![result.clone()] }));

@@ -148,7 +148,14 @@ fn check(draw: &mut Draw, levels: &mut [u64; 8], i: u64, at_us: u64) -> (Call, R
     levels[which] = now_10ms << 32 | if allowed { level - SECOND } else { level };
     let policy = if which == 7 { "window" } else { "small" };
     let item = Item { policy: policy.to_owned(), key: format!("customer-{which}"), cost: 1 };
-    let result = ItemResult { allowed, limit: 20, remaining: level / SECOND, retry_after_ms: None, degraded: false };
+    let result = ItemResult {
+        allowed,
+        limit: 20,
+        remaining: level / SECOND,
+        retry_after_ms: None,
+        degraded: false,
+        banned: false,
+    };
     let call = Call::Check { items: vec![item], mode: Mode::Enforce, request_id: Some(format!("r{i}")) };
     (call, Reply::Checked { allowed, results: vec![result] })
 }

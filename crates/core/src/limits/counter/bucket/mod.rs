@@ -434,6 +434,7 @@ impl Bucket {
     pub(crate) fn is_full(&self, allowance: Allowance) -> bool {
         let is_at_capacity = || allowance.terms().map_or(self.fill == Fill::Full, |it| self.full_after_us(&it) == 0);
         let Books { listed, ledger, ban, .. } = &self.books;
-        self.is_settled() && listed.is_empty() && ledger.is_empty() && ban.is_none() && is_at_capacity()
+        let is_banned = ban.is_some() && !faults::active(Fault::ForgetBan);
+        self.is_settled() && listed.is_empty() && ledger.is_empty() && !is_banned && is_at_capacity()
     }
 }
