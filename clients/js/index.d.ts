@@ -75,10 +75,17 @@ export interface LimitResult {
   /** It is `reservations` if the cost would fit once they came back. */
   deniedBy?: "usage" | "reservations";
   /** What has run out, if the check is denied. */
-  reason?: "rate" | "quota" | "slots" | "no_plan";
+  reason?: "rate" | "quota" | "slots" | "no_plan" | "banned";
+  /** The policy is a shadow, so it allows everything. */
+  shadow?: true;
+  /** Whether a shadow would have refused. It is missing without a shadow, or if its verdict came too late. */
+  wouldRefuse?: boolean;
 }
 
-/** Of several limits, the numbers describe the one that refuses longest, or else the one with the smallest share left. */
+/**
+ * Of several limits, the numbers describe the one that refuses longest, or else the one with the smallest share left. They describe
+ * a shadow only if there is no other limit.
+ */
 export interface Decision extends LimitResult {
   /** The headers that tell a caller of its limit: `retry-after` and those that begin with `ratelimit`. */
   headers: Record<string, string>;

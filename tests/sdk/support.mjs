@@ -6,6 +6,8 @@ import { once } from "node:events";
 import { createServer } from "node:http";
 import { setTimeout as sleep } from "node:timers/promises";
 
+import { rateLimit } from "../../clients/js/fetch.js";
+import { Onceward } from "../../clients/js/index.js";
 import { browser, everybodyCanUse, urls, watch } from "./browser.mjs";
 
 const SECRETS = ["hook-token", "card-4242", "stored-answer", "receiver-says", "whsec_"];
@@ -68,10 +70,9 @@ async function aBanAtAGateIsLifted() {
   assert.equal(await order(), 200);
 }
 
-/** Middleware sends such a batch for a limit without a policy. */
 async function aRateWithoutAPolicyIsLifted() {
-  const requests = [{ checks: [{ rate: "1/day", key: `${MARKUP}:cus_2` }] }];
-  const check = async () => (await (await done("POST", "/v1/limits/batch", { requests })).json()).status;
+  const limit = rateLimit(new Onceward(urls, { token: process.env.ADMIN }), "1/day", { scope: MARKUP, key: () => "cus_2", timeoutMs: 30_000 });
+  const check = async () => (await limit(() => new Response())(new Request("http://shop.test/"))).status;
   assert.deepEqual([await check(), await check()], [200, 429]);
   await page.goto(`${urls[0]}/console/customer?key=cus_2`);
   const row = page.getByRole("row", { name: "1/d Rate exceeded" });

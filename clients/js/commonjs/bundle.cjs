@@ -2363,9 +2363,10 @@ __name(decide, "decide");
 function decisionOf(answer2) {
   const results = (answer2.json.results ?? []).map(resultOf);
   if (results.length === 0) return void 0;
-  const rank = /* @__PURE__ */ __name(({ allowed, retryAfterMs, remaining, limit }) => allowed ? remaining / (limit || 1) : -1 - (retryAfterMs ?? Infinity), "rank");
+  const rank = /* @__PURE__ */ __name(({ allowed, retryAfterMs, remaining, limit, shadow }) => allowed ? remaining / (limit || 1) + (shadow ? 2 : 0) : -1 - (retryAfterMs ?? Infinity), "rank");
   const told = results.reduce((best, result) => rank(result) < rank(best) ? result : best);
-  return { ...told, headers: limitHeaders(answer2), results };
+  const verdict = results.find(({ wouldRefuse }) => wouldRefuse) ?? results.find(({ wouldRefuse }) => wouldRefuse === false);
+  return { ...told, ...verdict && { wouldRefuse: verdict.wouldRefuse }, headers: limitHeaders(answer2), results };
 }
 __name(decisionOf, "decisionOf");
 function limitHeaders({ fields }) {
@@ -2375,8 +2376,9 @@ function limitHeaders({ fields }) {
 }
 __name(limitHeaders, "limitHeaders");
 function resultOf({ allowed, remaining, retry_after_ms: retryAfterMs, limit, reset_after_ms: resetAfterMs, degraded = null, ...more }) {
-  const { plan, used, reserved, debt, period, denied_by: deniedBy, reason } = more;
-  const told = Object.entries({ plan, used, reserved, debt, period: period && periodOf(period), deniedBy, reason }).filter(([, value]) => value !== void 0);
+  const { plan, used, reserved, debt, period, denied_by: deniedBy, reason, shadow, would_refuse: wouldRefuse } = more;
+  const optional = { plan, used, reserved, debt, period: period && periodOf(period), deniedBy, reason, shadow, wouldRefuse };
+  const told = Object.entries(optional).filter(([, value]) => value !== void 0);
   return { allowed, remaining, retryAfterMs, limit, resetAfterMs, degraded, ...Object.fromEntries(told) };
 }
 __name(resultOf, "resultOf");
@@ -2709,7 +2711,8 @@ async function tooMany({ retryAfterMs, headers, reason, limit }, own) {
     rate: `the rate limit of ${limit} is used up`,
     quota: `the quota of ${limit} is used up`,
     slots: `all ${limit} slots are in use`,
-    no_plan: "the key has no plan, or is blocked"
+    no_plan: "the key has no plan, or is blocked",
+    banned: "the key is banned"
   };
   const detail = `${(reason && causes[reason]) ?? "too many requests"}; ${advice(retryAfterMs)}`;
   const usual = problem(429, "rate_limited", detail, retryAfterMs ?? void 0, reason);
@@ -4433,7 +4436,34 @@ var Limits = class {
     this.#policies = policies;
   }
   /** @type {(body: Json) => Reply} */
-  check({ checks, request_id: id, lease_ms: leaseMs, mode }) {
+  check(body) {
+    return this.#besideShadows(body, (part) => this.#check(part), true);
+  }
+  /** @type {(body: Json, settles: boolean) => Reply} */
+  lease(body, settles) {
+    return this.#besideShadows(body, (part) => this.#lease(part, settles), false);
+  }
+  /**
+   * Asks about each shadow alone, and adds its result to the answer about the other limits.
+   * @type {(body: Json, ask: (part: Json) => Reply, hasVerdict: boolean) => Reply}
+   */
+  #besideShadows(body, ask, hasVerdict) {
+    const buckets = [...body.checks].map((item) => this.#policies.bucket(item));
+    const names = buckets.map(({ name, isShadow }) => isShadow ? name : "");
+    const askAbout = /* @__PURE__ */ __name((name) => ask({ ...body, checks: [...body.checks].filter((_, place) => names[place] === name) }), "askAbout");
+    const shadows = new Map([...new Set(names)].filter(Boolean).map((name) => [name, askAbout(name)[1].results?.[0]]));
+    const reply = askAbout("");
+    for (const [place, bucket] of buckets.entries()) {
+      if (!bucket.isShadow) continue;
+      const told = shadows.get(bucket.name);
+      const passed = { allowed: true, retry_after_ms: 0, reason: void 0, denied_by: void 0, shadow: true };
+      const verdict = told && hasVerdict ? { would_refuse: !told.allowed } : {};
+      reply[1].results?.splice(place, 0, { ...told ?? this.#result(bucket, false), ...passed, ...verdict });
+    }
+    return reply;
+  }
+  /** @type {(body: Json) => Reply} */
+  #check({ checks, request_id: id, lease_ms: leaseMs, mode }) {
     const hasLease = leaseMs !== void 0;
     const items = [...checks].map((item) => ({ bucket: this.#policies.bucket(item), cost: item.cost ?? 1, isLeased: hasLease && item.reserve !== false }));
     const total = /* @__PURE__ */ __name(({ name }) => items.reduce((sum, { bucket, cost }) => sum + (bucket.name === name ? cost : 0), 0), "total");
@@ -4442,6 +4472,10 @@ var Limits = class {
       const found = known.get(bucket.name);
       if (found && found.cost !== total(bucket)) return MISMATCH;
       if (found?.isLeased && found.ended !== void 0) return ENDED;
+    }
+    for (const { bucket } of mode === "peek" ? [] : items) {
+      const [state, spare] = [this.#stateOf(bucket), (bucket.limit ?? 0) - total(bucket)];
+      if (bucket.banMs && !(bucket.isShadow || bucket.exempt || known.get(bucket.name)) && spare >= 0 && spare < state.spent) state.banMs ??= bucket.banMs;
     }
     const decide2 = /* @__PURE__ */ __name(() => decision(items.map(({ bucket }) => known.get(bucket.name)?.result ?? this.#result(bucket, hasLease, total(bucket)))), "decide");
     for (const { bucket, isLeased } of decide2()[0] === 200 && mode !== "peek" ? items : []) {
@@ -4466,7 +4500,7 @@ var Limits = class {
     }
   }
   /** @type {(body: Json, settles: boolean) => Reply} */
-  lease({ checks, request_id: id }, settles) {
+  #lease({ checks, request_id: id }, settles) {
     let refusal2;
     const results = [...checks].map((item) => {
       const bucket = this.#policies.bucket(item);
@@ -4482,7 +4516,7 @@ var Limits = class {
   /** @type {(bucket: Bucket, body: Json) => Reply} */
   refund(bucket, { request_id: id, cost = 1 }) {
     const state = this.#stateOf(bucket);
-    const known = state.admitted.get(nameOf3(id, false));
+    const known = state.admitted.get(nameOf3(id, false)) ?? (bucket.isShadow ? { cost: 0, ended: 0 } : void 0);
     if (!known) return problem2(404, "not_found", "no check with this request_id was admitted");
     if (known.ended === void 0) state.spent -= known.ended = Math.min(cost, known.cost, state.spent);
     const { limit, remaining } = this.usage(bucket);
@@ -4514,7 +4548,10 @@ var Limits = class {
     const kind = { calendar: "quota", concurrency: "slots" }[bucket.algorithm] ?? "rate";
     const more = hasLease || kind !== "rate" || plan || reserved ? { plan: plan ?? void 0, used, reserved, debt } : void 0;
     const result = { policy: bucket.policy, key: bucket.key, allowed: true, limit, remaining, retry_after_ms: 0, reset_after_ms: 1e3, ...more };
-    if (cost === void 0 || bucket.exempt || bucket.limit !== void 0 && cost <= remaining) return result;
+    if (cost === void 0 || bucket.exempt) return result;
+    const { banMs } = this.#stateOf(bucket);
+    if (banMs) return { ...result, allowed: false, reason: "banned", remaining: 0, retry_after_ms: banMs };
+    if (bucket.limit !== void 0 && cost <= remaining) return result;
     const refused2 = { ...result, allowed: false, reason: bucket.limit === void 0 ? "no_plan" : kind, retry_after_ms: null };
     if (bucket.limit === void 0 || cost > limit && limit > 0 && !bucket.isRefused) return refused2;
     return { ...refused2, retry_after_ms: 1e3, denied_by: more && (cost <= limit - used ? "reservations" : "usage") };
@@ -4548,8 +4585,9 @@ ${key}`, item.rate ? item : this.specs.get(policy) ?? {}];
     const terms = own ?? (plan ? spec.plans[plan] : spec);
     const limit = terms.burst ?? terms.limit ?? rateOf(terms.rate)?.tokens ?? ([terms, terms.default].includes("deny") ? void 0 : 1e12);
     const exempt = own !== "deny" && [spec.exempt ?? []].flat().some((one) => one.endsWith("*") ? key.startsWith(one.slice(0, -1)) : key === one);
-    const isRefused = !(spec.plans || spec.keep_periods || spec.overage || exempt) && item.cost > (limit || Infinity);
-    return { isRefused, name, policy, key, algorithm: String(spec.algorithm ?? "token_bucket"), limit, plan, exempt, assignment };
+    const isRefused = !(spec.plans || spec.keep_periods || spec.overage || spec.shadow || exempt) && item.cost > (limit || Infinity);
+    const [algorithm, isShadow, banMs] = [String(spec.algorithm ?? "token_bucket"), Boolean(spec.shadow), Number(spec.ban_ms ?? 0)];
+    return { isRefused, name, policy, key, algorithm, limit, plan, exempt, assignment, isShadow, banMs };
   }
   /** @type {(policy: string, changes: Json[]) => Reply} */
   assign(policy, changes) {
@@ -4574,8 +4612,8 @@ __name(rateOf, "rateOf");
 
 // src/fake/mistakes.js
 var ALGORITHMS = ["token_bucket", "sliding_window", "calendar", "concurrency"];
-var FIELDS2 = `algorithm burst default escrow exempt keep_periods limit name notify_at notify_below
-  on_unavailable overage overrides pending_shards plans rate revision time_zone timeout_ms warnings`.split(/\s+/);
+var FIELDS2 = `algorithm ban_ms burst default escrow exempt keep_periods limit name notify_at notify_below
+  on_unavailable overage overrides pending_shards plans rate revision shadow time_zone timeout_ms warnings`.split(/\s+/);
 var isWithin = /* @__PURE__ */ __name((value, least, most) => value === void 0 || Number.isInteger(value) && Number(value) >= least && Number(value) <= most, "isWithin");
 var lengthOf3 = /* @__PURE__ */ __name((text) => typeof text === "string" ? utf8(text).length : 0, "lengthOf");
 var ofItem = /* @__PURE__ */ __name((spec, { rate, plan, key }) => [
@@ -4601,7 +4639,9 @@ var ofPolicy = /* @__PURE__ */ __name((name, spec) => [
   [
     [spec.default ?? spec, ...Object.values(spec.plans ?? {}), ...Object.values(spec.overrides ?? {})].every((terms) => terms === "deny" || (spec.algorithm === "concurrency" ? terms?.limit : rateOf(terms?.rate))),
     "a policy, a plan and an override need a rate, or for slots a limit"
-  ]
+  ],
+  [!(["calendar", "concurrency"].includes(spec.algorithm) && (spec.shadow || spec.ban_ms)), "shadow and ban_ms are only for rates"],
+  [isWithin(spec.ban_ms || void 0, 1e3, 31536e6), "a ban is a second to a year"]
 ], "ofPolicy");
 var ofMessage = /* @__PURE__ */ __name(({ eventType = "", eventId, payload }) => [
   [JSON.stringify(payload)?.startsWith("{") && lengthOf3(JSON.stringify(payload)) <= 1 << 20, "a payload is an object of at most 1 MiB"],
@@ -4642,8 +4682,9 @@ var FakeNode = class {
       console.warn(`onceward: a real node would refuse ${call2}: ${broken[1]}`);
       headers["onceward-warning"] = "1";
     }
-    const [told] = [...body.results ?? []].sort((one, other) => one.allowed - other.allowed || one.remaining - other.remaining);
-    if (told) Object.assign(headers, { "ratelimit-limit": `${told.limit}`, "ratelimit-remaining": `${told.remaining}` }, told.retry_after_ms && { "retry-after": "1" });
+    const [told] = [...body.results ?? []].filter(({ shadow }) => !shadow).sort((one, other) => one.allowed - other.allowed || one.remaining - other.remaining);
+    if (told) Object.assign(headers, { "ratelimit-limit": `${told.limit}`, "ratelimit-remaining": `${told.remaining}` });
+    if (told?.retry_after_ms) headers["retry-after"] = `${Math.ceil(told.retry_after_ms / 1e3)}`;
     return { status, body, headers };
   }
   /** @type {(call: string, body: Json) => [Reply, Rules?]} */

@@ -74,11 +74,12 @@ export function decisionOf(answer) {
   /** @type {LimitResult[]} */
   const results = (answer.json.results ?? []).map(resultOf);
   if (results.length === 0) return undefined;
-  // The limit that refuses longest comes first, and then the one with the smallest share left.
+  // The limit that refuses longest comes first, and then the one with the smallest share left. Shadows come last.
   /** @type {(result: LimitResult) => number} */
-  const rank = ({ allowed, retryAfterMs, remaining, limit }) => (allowed ? remaining / (limit || 1) : -1 - (retryAfterMs ?? Infinity));
+  const rank = ({ allowed, retryAfterMs, remaining, limit, shadow }) => (allowed ? remaining / (limit || 1) + (shadow ? 2 : 0) : -1 - (retryAfterMs ?? Infinity));
   const told = results.reduce((best, result) => (rank(result) < rank(best) ? result : best));
-  return { ...told, headers: limitHeaders(answer), results };
+  const verdict = results.find(({ wouldRefuse }) => wouldRefuse) ?? results.find(({ wouldRefuse }) => wouldRefuse === false);
+  return { ...told, ...(verdict && { wouldRefuse: verdict.wouldRefuse }), headers: limitHeaders(answer), results };
 }
 
 /**
@@ -98,8 +99,9 @@ export function limitHeaders({ fields }) {
  * @returns {LimitResult}
  */
 function resultOf({ allowed, remaining, retry_after_ms: retryAfterMs, limit, reset_after_ms: resetAfterMs, degraded = null, ...more }) {
-  const { plan, used, reserved, debt, period, denied_by: deniedBy, reason } = more;
-  const told = Object.entries({ plan, used, reserved, debt, period: period && periodOf(period), deniedBy, reason }).filter(([, value]) => value !== undefined);
+  const { plan, used, reserved, debt, period, denied_by: deniedBy, reason, shadow, would_refuse: wouldRefuse } = more;
+  const optional = { plan, used, reserved, debt, period: period && periodOf(period), deniedBy, reason, shadow, wouldRefuse };
+  const told = Object.entries(optional).filter(([, value]) => value !== undefined);
   return { allowed, remaining, retryAfterMs, limit, resetAfterMs, degraded, ...Object.fromEntries(told) };
 }
 

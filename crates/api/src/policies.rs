@@ -497,8 +497,8 @@ pub(crate) fn numbers(shards: &[ShardId]) -> Vec<u16> {
 
 /// Creates or replaces a policy.
 ///
-/// Each check that begins after the 200 or 201 uses the new policy, on any node. The `GET` response can be sent back
-/// unchanged.
+/// Each check that begins after the 200 or 201 uses the new policy, on any node. Only the end of a `shadow` may reach a
+/// node a moment later. The `GET` response can be sent back unchanged.
 ///
 /// To lose nobody's edit, send the `ETag` of that `GET` as `If-Match`. If the policy has changed since, nothing is
 /// stored. `If-None-Match: *` only creates it. A write that changes nothing always succeeds, so it is safe to retry.

@@ -22,7 +22,7 @@ pub struct Limit<'a> {
 }
 
 /// The answer to a check. Of several limits, the numbers describe the one that refuses longest, or else the one with
-/// the smallest share left.
+/// the smallest share left. They describe a shadow only if there is no other limit.
 #[derive(Debug)]
 pub struct Decision {
     pub allowed: bool,
@@ -38,6 +38,13 @@ pub struct Decision {
     pub reset_after: Duration,
     /// What each limit says, in the order of the check.
     pub results: Vec<LimitResult>,
+}
+
+impl Decision {
+    /// Whether a shadow would have refused. It is `None` without a shadow, or if its verdict came too late.
+    pub fn would_refuse(&self) -> Option<bool> {
+        self.results.iter().filter_map(|result| result.would_refuse).max()
+    }
 }
 
 /// What one limit of a check says.
@@ -64,8 +71,12 @@ pub struct LimitResult {
     pub period: Option<Period>,
     /// `reservations` if the cost would fit once they came back, or `usage`.
     pub denied_by: Option<String>,
-    /// What has run out, if the limit denies: `rate`, `quota`, `slots` or `no_plan`.
+    /// What has run out, if the limit denies: `rate`, `quota`, `slots`, `no_plan` or `banned`.
     pub reason: Option<String>,
+    /// The policy is a shadow, so it allows everything.
+    pub shadow: bool,
+    /// Whether a shadow would have refused. It is `None` for other policies, or if the verdict came too late.
+    pub would_refuse: Option<bool>,
 }
 
 /// The present period of a quota, as instants of RFC 3339.
@@ -92,6 +103,8 @@ struct ResultBody {
     period: Option<Period>,
     denied_by: Option<String>,
     reason: Option<String>,
+    shadow: bool,
+    would_refuse: Option<bool>,
 }
 
 impl From<ResultBody> for LimitResult {
@@ -110,6 +123,8 @@ impl From<ResultBody> for LimitResult {
             period: body.period,
             denied_by: body.denied_by,
             reason: body.reason,
+            shadow: body.shadow,
+            would_refuse: body.would_refuse,
         }
     }
 }
@@ -234,7 +249,9 @@ impl Answer {
         let share = |result: &&LimitResult| result.remaining as f64 / result.limit.max(1) as f64;
         let denied = results.iter().filter(|result| !result.allowed);
         let told = denied.max_by_key(|result| result.retry_after.unwrap_or(Duration::MAX));
-        let told = told.or_else(|| results.iter().min_by(|one, other| share(one).total_cmp(&share(other))))?;
+        let nearer = |one: &_, other: &_| share(one).total_cmp(&share(other));
+        let told = told.or_else(|| results.iter().filter(|result| !result.shadow).min_by(nearer));
+        let told = told.or_else(|| results.iter().min_by(nearer))?;
         let &LimitResult { allowed, limit, remaining, retry_after, reset_after, .. } = told;
         let about_limits = |name: &str| name == "retry-after" || name.starts_with("ratelimit");
         let headers = self.headers.iter().filter(|(name, _)| about_limits(name.as_str()));

@@ -66,6 +66,7 @@ def until_it_changes(call):
 
 PLANS = {"pro": {"rate": "5/year"}, "unpaid": "deny"}
 TABLE = [
+    policy("trial", rate="2/year", shadow=True),
     policy("api", rate="3/year", plans=PLANS, exempt=["health", "in:*"], overrides={"in:bad": "deny", "big": {"rate": "9/year"}}),
     *[check("api", "a", 2), check("api", "a", 2), check("api", "a", 4), check("api", "a", mode="peek"), usage("api", "a")],
     *[check("api", "a"), check("api", "a", mode="peek"), check("api", "a", plan="pro")],
@@ -92,6 +93,15 @@ TABLE = [
     *[assign("paid", "b", "pro"), check("paid", "b"), usage("paid", "b"), assign("paid", "b", None), check("paid", "b")],
     policy("burst", rate="1/year", burst=4),
     *[policy("burst", rate="1/year", burst=5), check("burst", "a"), refused(check("burst", "b", 6))],
+    *[post("/v1/limits/check", checks=[item("trial", "a"), item("1/year", "trial")])] * 3,
+    *[check("trial", "a", mode="peek"), check("trial", "b", 3), reserve("trial", "a", 1, "1"), settle("trial", "a", "1")],
+    post("/v1/limits/refund", **item("trial", "a"), cost=1, request_id="2"),
+    policy("login", rate="3/year", ban_ms=3_600_000),
+    *[check("login", "a", 2), check("login", "a", 2, mode="peek"), usage("login", "a"), check("login", "a", 2)],
+    *[check("login", "a"), post("/v1/limits/reset", **item("login", "a")), check("login", "a")],
+    *[post("/v1/limits/check", checks=[item("login", "b"), item("1/year", "login")])] * 2,
+    *[check("login", "b"), reserve("login", "c", 3, "1"), check("login", "c")],
+    *map(refused, [policy("d", rate="1/s", ban_ms=5), policy("e", algorithm="calendar", rate="1/day", shadow=True)]),
     policy("tokens", algorithm="calendar", rate="100/month"),
     *[reserve("tokens", "a", 60, "1"), reserve("tokens", "a", 60, "1"), reserve("tokens", "a", 60, "2")],
     *[extend("tokens", "a", "1"), settle("tokens", "a", "1", cost=10), settle("tokens", "a", "1", cost=10)],

@@ -7,7 +7,7 @@ import time
 import pytest
 from table import TABLE
 
-from onceward_client import Onceward
+from onceward_client import Limit, Onceward
 from onceward_client.testing import FakeCluster
 
 COMPARED = {"code", "state", "response", "allowed", "limit", "remaining", "plan", "used", "reserved", "debt", "reason"}
@@ -16,6 +16,8 @@ COMPARED |= {"denied_by", "exempt", "credited", "assigned", "assignment"}
 
 def essence(body):
     """All that doesn't depend on a clock."""
+    if body.get("shadow"):
+        return {"allowed": body["allowed"], "shadow": True}
     found = {name: body[name] for name in sorted(COMPARED & body.keys())}
     if "limit" in body and "retry_after_ms" in body:
         found["ever_passes"] = body["retry_after_ms"] is not None
@@ -65,3 +67,18 @@ def test_a_fake_answers_as_a_node_does(fake, of_node):
     rows = zip(TABLE, of_node, answers(fake), strict=True)
     wrong = [f"{str(call)[:200]}\n  node: {real}\n  fake: {faked}" for call, real, faked in rows if real != faked]
     assert len(wrong) == 0, "\n".join(wrong)
+
+
+@pytest.mark.parametrize("fake", ["python", "javascript", "rust"], indirect=True)
+def test_a_fake_tells_the_verdict_of_a_shadow_and_the_length_of_a_ban(fake):
+    fake.put_policy("new", rate="1/year", shadow=True)
+    fake.put_policy("old", rate="2/year", ban_ms=90_000)
+    decisions = [fake.check_all([Limit("new", "ann"), Limit("old", "ann")]) for _ in range(3)]
+    assert [(it.allowed, it.would_refuse, it.limit, it.headers["ratelimit-limit"]) for it in decisions] == [
+        (True, False, 2, "2"),
+        (True, True, 2, "2"),
+        (False, True, 2, "2"),
+    ]
+    assert (decisions[2].reason, decisions[2].headers["retry-after"]) == ("banned", "90")
+    fake.put_policy("new", rate="1/year")
+    assert fake.check("new", "ann").reason == "rate"

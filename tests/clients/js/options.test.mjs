@@ -79,3 +79,12 @@ test("only strings and integers name an account, a key or a plan", async () => {
     await assert.rejects(limited(onceward, { plan: () => wrong }, "api")(), /plan must return a string or an integer/);
   }
 });
+
+test("a decision tells the verdict of a shadow, and has the numbers of the other limit", async () => {
+  await onceward.putPolicy("new", { rate: "1/year", shadow: true });
+  await onceward.putPolicy("old", { rate: "2/year", ban_ms: 90_000 });
+  for (const expected of [[true, false, 2, undefined], [true, true, 2, undefined], [false, true, 2, "banned"]]) {
+    const { allowed, wouldRefuse, limit, reason } = await onceward.checkAll([{ policy: "new", key: "ann" }, { policy: "old", key: "ann" }]);
+    assert.deepEqual([allowed, wouldRefuse, limit, reason], expected);
+  }
+});

@@ -24,8 +24,11 @@ USERS = "from django.contrib.auth.models import User; [User.objects.create_user(
 def site(postgres, started):
     database = postgres("django")
     database.manage("django", "shell", "--no-imports", "-c", USERS.format(["annabel", "bob", "eve"]))
+    login = recipe("A login with a growing lockout", language="python")
+    policy = recipe("A login with a growing lockout", language="sh").split()[1:]
+    subprocess.run([os.environ["ONCEWARD_BIN"], *policy, "--url", os.environ["ONCEWARD_NODES"].split()[0]], check=True)
     paths = "urlpatterns = [path('pay', pay), path('login', login), path('bare', LoginView.as_view())]"
-    return started(App("django", database, RECIPE=recipe("A payment") + recipe("A login with a growing lockout") + paths))
+    return started(App("django", database, RECIPE=recipe("A payment") + login + paths))
 
 
 def log_in(url, user, password, address="127.0.0.1", **headers):
@@ -83,14 +86,14 @@ def test_a_login(site):
     assert_limits_guesses(url)
     assert log_in(url, "annabel", "right", "127.0.0.2").status_code == 302
 
-    def let_a_minute_pass():
-        key = "django.contrib.auth.views.LoginView.view:annabel 127.0.0.1"
-        onceward.request("POST", "/v1/limits/reset", {"rate": "5/minute", "key": key}).raise_for_status()
+    def let_the_ban_end():
+        onceward.request("POST", "/v1/limits/reset", {"policy": "login", "key": "annabel 127.0.0.1"}).raise_for_status()
         time.sleep(0.1)
 
     for _ in range(3):
-        assert int(log_in(url, "annabel", "a").headers["retry-after"]) < 120
-        let_a_minute_pass()
+        refusal = log_in(url, "annabel", "a")
+        assert (refusal.json()["reason"], 600 < int(refusal.headers["retry-after"]) <= 900) == ("banned", True)
+        let_the_ban_end()
         assert [log_in(url, "annabel", "a").status_code for _ in range(5)] == [200] * 5
     assert int(log_in(url, "annabel", "a").headers["retry-after"]) > 80_000
 

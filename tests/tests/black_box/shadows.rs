@@ -1,11 +1,13 @@
 //! A policy with `shadow` counts, and changes no answer. Its verdict is left out if it is slow, so these tests learn it
 //! from the metrics, which wait for it.
 
+use axum::Router;
 use onceward_tests::{
     client::{Api, metric},
     cluster::Cluster,
 };
 use serde_json::{Value, json};
+use tokio::net::TcpListener;
 
 use crate::{WAIT_MAX, command, fixed, item, until};
 
@@ -38,6 +40,7 @@ async fn a_shadow_refuses_nothing_sets_no_header_and_keeps_its_counts_when_it_is
         let answer = api.check_items(&checks, "enforce").await.expect_status(200);
         let results = &answer.json()["results"];
         assert_eq!((&results[0]["allowed"], results[1].get("would_refuse")), (&json!(true), None));
+        assert_eq!((&results[0]["shadow"], results[1].get("shadow")), (&json!(true), None));
         assert!(results[0].get("would_refuse").is_none_or(|it| *it == (would_refuse > 0)), "{answer:?}");
         assert!(
             answer.header("ratelimit").unwrap().starts_with("\"old\"")
@@ -87,4 +90,27 @@ async fn a_shadow_that_fails_closed_refuses_nothing_while_its_shard_is_down() {
     for checks in [&[item("new", "ann", 1)][..], &[item("new", "ann", 1), item("old", "ann", 1)]] {
         assert_eq!(api.check_items(checks, "enforce").await.expect_status(200).json()["results"][0]["allowed"], true);
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_gate_forwards_what_a_shadow_would_refuse() {
+    let cluster = Cluster::builder().nodes(1).data_shards(2).with_gates().start().await;
+    let (api, gate) = (cluster.api(1), cluster.gates().remove(0));
+    api.settle_policy("new", shadow(1)).await;
+    api.settle_policy("old", fixed(6)).await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let upstream = format!("http://{}", listener.local_addr().unwrap());
+    tokio::spawn(axum::serve(listener, Router::new().fallback(async || "done")).into_future());
+    let limits = |counts: Value| ["new", "old"].map(|it| json!({ "policy": it, "key": "{client}", "counts": counts }));
+    let routes =
+        json!([{ "path": "/a", "limits": limits(Value::Null) }, { "path": "/b", "limits": limits(json!([200])) }]);
+    let spec = json!({ "upstream": upstream, "routes": routes });
+    api.try_json("PUT", "/v1/gates/shop", &spec).await.unwrap().expect_status(201);
+    until("the node knows the gate", WAIT_MAX, async || gate.get("/a").await.status == 200).await;
+    for path in ["/b", "/a", "/b", "/a", "/b"] {
+        let answer = gate.get(path).await.expect_status(200);
+        assert_eq!((answer.body.as_str(), answer.header("ratelimit-limit")), ("done", Some("6")));
+    }
+    wait_verdicts(&api, 1.0, 5.0).await;
+    assert!(gate.get("/a").await.expect_status(429).body.contains("old"));
 }

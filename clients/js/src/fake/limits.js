@@ -6,7 +6,7 @@ import { problem } from "./replies.js";
 /** @import { Json, Reply } from "./replies.js" */
 
 /** @typedef {{ result: Json, isLeased: boolean, cost: number, ended?: number }} Admitted It has ended with a settlement or a refund of that much. */
-/** @typedef {{ spent: number, admitted: Map<unknown, Admitted> }} State */
+/** @typedef {{ spent: number, admitted: Map<unknown, Admitted>, banMs?: number }} State No time passes here, so a ban lasts until a reset. */
 
 const MISMATCH = problem(422, "fingerprint_mismatch", "this request_id was used with other costs");
 const ENDED = problem(409, "conflict", "the lease of this request_id has ended");
@@ -25,7 +25,38 @@ export class Limits {
   }
 
   /** @type {(body: Json) => Reply} */
-  check({ checks, request_id: id, lease_ms: leaseMs, mode }) {
+  check(body) {
+    return this.#besideShadows(body, (part) => this.#check(part), true);
+  }
+
+  /** @type {(body: Json, settles: boolean) => Reply} */
+  lease(body, settles) {
+    return this.#besideShadows(body, (part) => this.#lease(part, settles), false);
+  }
+
+  /**
+   * Asks about each shadow alone, and adds its result to the answer about the other limits.
+   * @type {(body: Json, ask: (part: Json) => Reply, hasVerdict: boolean) => Reply}
+   */
+  #besideShadows(body, ask, hasVerdict) {
+    const buckets = [...body.checks].map((item) => this.#policies.bucket(item));
+    const names = buckets.map(({ name, isShadow }) => (isShadow ? name : ""));
+    /** @type {(name: string) => Reply} */
+    const askAbout = (name) => ask({ ...body, checks: [...body.checks].filter((_, place) => names[place] === name) });
+    const shadows = new Map([...new Set(names)].filter(Boolean).map((name) => [name, askAbout(name)[1].results?.[0]]));
+    const reply = askAbout("");
+    for (const [place, bucket] of buckets.entries()) {
+      if (!bucket.isShadow) continue;
+      const told = shadows.get(bucket.name);
+      const passed = { allowed: true, retry_after_ms: 0, reason: undefined, denied_by: undefined, shadow: true };
+      const verdict = told && hasVerdict ? { would_refuse: !told.allowed } : {};
+      reply[1].results?.splice(place, 0, { ...(told ?? this.#result(bucket, false)), ...passed, ...verdict });
+    }
+    return reply;
+  }
+
+  /** @type {(body: Json) => Reply} */
+  #check({ checks, request_id: id, lease_ms: leaseMs, mode }) {
     const hasLease = leaseMs !== undefined;
     const items = [...checks].map((item) => ({ bucket: this.#policies.bucket(item), cost: item.cost ?? 1, isLeased: hasLease && item.reserve !== false }));
     /** @type {(bucket: Bucket) => number} */
@@ -35,6 +66,10 @@ export class Limits {
       const found = known.get(bucket.name);
       if (found && found.cost !== total(bucket)) return MISMATCH;
       if (found?.isLeased && found.ended !== undefined) return ENDED;
+    }
+    for (const { bucket } of mode === "peek" ? [] : items) {
+      const [state, spare] = [this.#stateOf(bucket), (bucket.limit ?? 0) - total(bucket)];
+      if (bucket.banMs && !(bucket.isShadow || bucket.exempt || known.get(bucket.name)) && spare >= 0 && spare < state.spent) state.banMs ??= bucket.banMs;
     }
     const decide = () => decision(items.map(({ bucket }) => known.get(bucket.name)?.result ?? this.#result(bucket, hasLease, total(bucket))));
     for (const { bucket, isLeased } of decide()[0] === 200 && mode !== "peek" ? items : []) {
@@ -60,7 +95,7 @@ export class Limits {
   }
 
   /** @type {(body: Json, settles: boolean) => Reply} */
-  lease({ checks, request_id: id }, settles) {
+  #lease({ checks, request_id: id }, settles) {
     /** @type {Reply | undefined} */
     let refusal;
     const results = [...checks].map((item) => {
@@ -78,7 +113,7 @@ export class Limits {
   /** @type {(bucket: Bucket, body: Json) => Reply} */
   refund(bucket, { request_id: id, cost = 1 }) {
     const state = this.#stateOf(bucket);
-    const known = state.admitted.get(nameOf(id, false));
+    const known = state.admitted.get(nameOf(id, false)) ?? (bucket.isShadow ? { cost: 0, ended: 0 } : undefined);
     if (!known) return problem(404, "not_found", "no check with this request_id was admitted");
     if (known.ended === undefined) state.spent -= known.ended = Math.min(cost, known.cost, state.spent);
     const { limit, remaining } = this.usage(bucket);
@@ -114,7 +149,10 @@ export class Limits {
     const kind = { calendar: "quota", concurrency: "slots" }[bucket.algorithm] ?? "rate";
     const more = hasLease || kind !== "rate" || plan || reserved ? { plan: plan ?? undefined, used, reserved, debt } : undefined;
     const result = { policy: bucket.policy, key: bucket.key, allowed: true, limit, remaining, retry_after_ms: 0, reset_after_ms: 1_000, ...more };
-    if (cost === undefined || bucket.exempt || (bucket.limit !== undefined && cost <= remaining)) return result;
+    if (cost === undefined || bucket.exempt) return result;
+    const { banMs } = this.#stateOf(bucket);
+    if (banMs) return { ...result, allowed: false, reason: "banned", remaining: 0, retry_after_ms: banMs };
+    if (bucket.limit !== undefined && cost <= remaining) return result;
     const refused = { ...result, allowed: false, reason: bucket.limit === undefined ? "no_plan" : kind, retry_after_ms: null };
     // A limit of 0 stands for an empty bucket.
     if (bucket.limit === undefined || (cost > limit && limit > 0 && !bucket.isRefused)) return refused;

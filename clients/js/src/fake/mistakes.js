@@ -9,8 +9,8 @@ import { entryOf, rateOf } from "./policies.js";
 /** @typedef {[holds: unknown, rule: string][]} Rules */
 
 const ALGORITHMS = ["token_bucket", "sliding_window", "calendar", "concurrency"];
-const FIELDS = `algorithm burst default escrow exempt keep_periods limit name notify_at notify_below
-  on_unavailable overage overrides pending_shards plans rate revision time_zone timeout_ms warnings`.split(/\s+/);
+const FIELDS = `algorithm ban_ms burst default escrow exempt keep_periods limit name notify_at notify_below
+  on_unavailable overage overrides pending_shards plans rate revision shadow time_zone timeout_ms warnings`.split(/\s+/);
 
 /** @type {(value: unknown, least: number, most: number) => boolean} */
 const isWithin = (value, least, most) => value === undefined || (Number.isInteger(value) && Number(value) >= least && Number(value) <= most);
@@ -49,6 +49,8 @@ export const ofPolicy = (name, spec) => [
     [spec.default ?? spec, ...Object.values(spec.plans ?? {}), ...Object.values(spec.overrides ?? {})].every((terms) => terms === "deny" || (spec.algorithm === "concurrency" ? terms?.limit : rateOf(terms?.rate))),
     "a policy, a plan and an override need a rate, or for slots a limit",
   ],
+  [!(["calendar", "concurrency"].includes(spec.algorithm) && (spec.shadow || spec.ban_ms)), "shadow and ban_ms are only for rates"],
+  [isWithin(spec.ban_ms || undefined, 1_000, 31_536_000_000), "a ban is a second to a year"],
 ];
 
 /** @type {(message: Json) => Rules} */

@@ -34,8 +34,9 @@ export class FakeNode {
       console.warn(`onceward: a real node would refuse ${call}: ${broken[1]}`);
       headers["onceward-warning"] = "1";
     }
-    const [told] = [...(body.results ?? [])].sort((one, other) => one.allowed - other.allowed || one.remaining - other.remaining);
-    if (told) Object.assign(headers, { "ratelimit-limit": `${told.limit}`, "ratelimit-remaining": `${told.remaining}` }, told.retry_after_ms && { "retry-after": "1" });
+    const [told] = [...(body.results ?? [])].filter(({ shadow }) => !shadow).sort((one, other) => one.allowed - other.allowed || one.remaining - other.remaining);
+    if (told) Object.assign(headers, { "ratelimit-limit": `${told.limit}`, "ratelimit-remaining": `${told.remaining}` });
+    if (told?.retry_after_ms) headers["retry-after"] = `${Math.ceil(told.retry_after_ms / 1_000)}`;
     return { status, body, headers };
   }
 

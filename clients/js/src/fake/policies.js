@@ -27,8 +27,9 @@ export class Policies {
     const limit = terms.burst ?? terms.limit ?? rateOf(terms.rate)?.tokens ?? ([terms, terms.default].includes("deny") ? undefined : 1e12);
     const exempt = own !== "deny" && [spec.exempt ?? []].flat().some((one) => (one.endsWith("*") ? key.startsWith(one.slice(0, -1)) : key === one));
     // Without plans and billing, a cost above the limit is a mistake of the caller.
-    const isRefused = !(spec.plans || spec.keep_periods || spec.overage || exempt) && item.cost > (limit || Infinity);
-    return { isRefused, name, policy, key, algorithm: String(spec.algorithm ?? "token_bucket"), limit, plan, exempt, assignment };
+    const isRefused = !(spec.plans || spec.keep_periods || spec.overage || spec.shadow || exempt) && item.cost > (limit || Infinity);
+    const [algorithm, isShadow, banMs] = [String(spec.algorithm ?? "token_bucket"), Boolean(spec.shadow), Number(spec.ban_ms ?? 0)];
+    return { isRefused, name, policy, key, algorithm, limit, plan, exempt, assignment, isShadow, banMs };
   }
 
   /** @type {(policy: string, changes: Json[]) => Reply} */

@@ -71,6 +71,7 @@ export async function tooMany({ retryAfterMs, headers, reason, limit }, own) {
     quota: `the quota of ${limit} is used up`,
     slots: `all ${limit} slots are in use`,
     no_plan: "the key has no plan, or is blocked",
+    banned: "the key is banned",
   };
   const detail = `${(reason && causes[reason]) ?? "too many requests"}; ${advice(retryAfterMs)}`;
   const usual = problem(429, "rate_limited", detail, retryAfterMs ?? undefined, reason);

@@ -47,6 +47,7 @@ class Decision:
     """The answer to a check. Two are equal if their first three fields are.
 
     Of several limits, the numbers describe the one that refuses longest, or else the one with the smallest share left.
+    They describe a shadow only if there is no other limit.
     """
 
     allowed: bool
@@ -76,8 +77,12 @@ class Decision:
     period: Period | None = field(default=None, compare=False)
     #: `reservations` if the cost would fit once they came back, or `usage`.
     denied_by: str | None = field(default=None, compare=False)
-    #: What has run out, if the check is denied: `rate`, `quota`, `slots` or `no_plan`.
+    #: What has run out, if the check is denied: `rate`, `quota`, `slots`, `no_plan` or `banned`.
     reason: str | None = field(default=None, compare=False)
+    #: The policy is a shadow, so it allows everything.
+    shadow: bool = field(default=False, compare=False)
+    #: Whether a shadow would have refused. It is `None` without a shadow, or if its verdict came too late.
+    would_refuse: bool | None = field(default=None, compare=False)
 
 
 def decide(nodes: Nodes, call: Call) -> Steps[Decision]:
@@ -150,8 +155,9 @@ def decision_of(answer: Answer) -> Decision | None:
     if denied := [result for result in results if not result.allowed]:
         told = max(denied, key=lambda result: math.inf if result.retry_after is None else result.retry_after)
     else:
-        told = min(results, key=lambda result: result.remaining / max(result.limit, 1))
-    return replace(told, headers=dict(limit_headers(answer)), results=results)
+        told = min(results, key=lambda result: (result.shadow, result.remaining / max(result.limit, 1)))
+    would_refuse = max((result.would_refuse for result in results if result.would_refuse is not None), default=None)
+    return replace(told, headers=dict(limit_headers(answer)), results=results, would_refuse=would_refuse)
 
 
 def _result(body: dict[str, Any]) -> Decision:
@@ -170,6 +176,8 @@ def _result(body: dict[str, Any]) -> Decision:
         period=period_of(body),
         denied_by=body.get("denied_by"),
         reason=body.get("reason"),
+        shadow=body.get("shadow", False),
+        would_refuse=body.get("would_refuse"),
     )
 
 

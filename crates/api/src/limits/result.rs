@@ -49,7 +49,11 @@ pub struct CheckResultBody<'a> {
     /// What has run out, if a limit denies: `rate`, `quota`, `slots`, `no_plan` or `banned`.
     #[serde(skip_serializing_if = "Option::is_none")]
     reason: Option<&'static str>,
-    /// Only under a policy with `shadow`, where `allowed` is always true. Omitted if the verdict has not come in time.
+    /// True under a policy with `shadow`, where `allowed` is always true. Omitted otherwise.
+    #[schema(required = false)]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    shadow: bool,
+    /// The verdict of a shadow. Omitted if it has not come in time.
     #[serde(skip_serializing_if = "Option::is_none")]
     would_refuse: Option<bool>,
 }
@@ -115,6 +119,7 @@ impl<'a> CheckResultBody<'a> {
             billing: usage.and_then(|usage| usage.beyond).map(BillingBody::from),
             denied_by: denied.map(|usage| if usage.is_denied_by_reservations { "reservations" } else { "usage" }),
             reason: reason(result, degraded).map(Reason::as_str),
+            shadow: result.is_of_shadow(),
             would_refuse: if let Mark::Shadow { would_refuse } = result.mark { would_refuse } else { None },
         }
     }

@@ -39,6 +39,7 @@ impl Problem {
             Some("quota") => format!("the quota of {limit} is used up"),
             Some("slots") => format!("all {limit} slots are in use"),
             Some("no_plan") => "the key has no plan, or is blocked".to_owned(),
+            Some("banned") => "the key is banned".to_owned(),
             _ => "too many requests".to_owned(),
         };
         let retry_after_ms = decision.retry_after.map(|wait| wait.as_millis() as u64);

@@ -15,6 +15,8 @@ pub(super) struct Limits {
     used: HashMap<Name, u64>,
     /// The admitted checks of each bucket, by their request id and whether they have a lease.
     admitted: HashMap<Name, HashMap<(String, bool), Admitted>>,
+    /// The length of each ban. No time passes here, so it lasts until a reset.
+    bans: HashMap<Name, u64>,
 }
 
 #[derive(Default)]
@@ -27,7 +29,42 @@ struct Admitted {
 }
 
 impl Limits {
-    pub(super) fn check(&mut self, policies: &Policies, body: &Value) -> Reply {
+    /// Checks, or with `settles`, settles or extends. It asks about each shadow alone, and adds its result to the answer
+    /// about the other limits.
+    pub(super) fn ask(&mut self, policies: &Policies, body: &Value, settles: Option<bool>) -> Reply {
+        let buckets: Vec<_> = list(&body["checks"]).iter().map(|item| policies.bucket(item)).collect();
+        let mut ask = |shadow: Option<&Name>| {
+            let items = list(&body["checks"]).iter().zip(&buckets);
+            let mut part = body.clone();
+            part["checks"] =
+                items.filter(|(_, it)| it.is_shadow.then_some(&it.name) == shadow).map(|it| it.0.clone()).collect();
+            match settles {
+                Some(settles) => self.lease(policies, &part, settles),
+                None => self.check(policies, &part),
+            }
+        };
+        let mut shadows = HashMap::new();
+        for Bucket { name, .. } in buckets.iter().filter(|it| it.is_shadow) {
+            shadows.entry(name).or_insert_with(|| ask(Some(name)).1["results"][0].clone());
+        }
+        let (status, mut answer) = ask(None);
+        for (place, bucket) in buckets.iter().enumerate().filter(|(_, it)| it.is_shadow) {
+            let Some(Value::Array(results)) = answer.get_mut("results") else { break };
+            let told = &shadows[&bucket.name];
+            let mut result = if told.is_null() { self.result(bucket, None, false) } else { told.clone() };
+            if let Some(fields) = result.as_object_mut() {
+                fields.retain(|name, _| name != "reason" && name != "denied_by");
+            }
+            if let (Some(allowed), None) = (told["allowed"].as_bool(), settles) {
+                result["would_refuse"] = (!allowed).into();
+            }
+            (result["allowed"], result["retry_after_ms"], result["shadow"]) = (true.into(), 0.into(), true.into());
+            results.insert(place, result);
+        }
+        (status, answer)
+    }
+
+    fn check(&mut self, policies: &Policies, body: &Value) -> Reply {
         let has_lease = !body["lease_ms"].is_null();
         let read =
             |it: &Value| (policies.bucket(it), it["cost"].as_u64().unwrap_or(1), has_lease && it["reserve"] != false);
@@ -40,6 +77,13 @@ impl Limits {
                 Some(known) if known.cost != total(bucket) => return mismatch(),
                 Some(known) if *is_leased && known.ended.is_some() => return ended(),
                 known => results.extend(known.map(|known| (&bucket.name, known.result.clone()))),
+            }
+        }
+        for (bucket, ..) in items.iter().filter(|(it, ..)| it.ban_ms > 0 && !it.is_shadow && !it.is_exempt) {
+            let spent = self.used.get(&bucket.name).copied().unwrap_or(0);
+            let is_used_up = bucket.limit.and_then(|it| it.checked_sub(total(bucket))).is_some_and(|it| it < spent);
+            if is_used_up && body["mode"] != "peek" && !results.contains_key(&bucket.name) {
+                self.bans.entry(bucket.name.clone()).or_insert(bucket.ban_ms);
             }
         }
         let peek =
@@ -81,7 +125,7 @@ impl Limits {
         (status, spec.clone())
     }
 
-    pub(super) fn lease(&mut self, policies: &Policies, body: &Value, settles: bool) -> Reply {
+    fn lease(&mut self, policies: &Policies, body: &Value, settles: bool) -> Reply {
         let (mut refusal, mut results) = (None, Vec::new());
         for item in list(&body["checks"]) {
             let bucket = policies.bucket(item);
@@ -105,7 +149,8 @@ impl Limits {
     }
 
     pub(super) fn refund(&mut self, bucket: &Bucket, body: &Value) -> Reply {
-        let Some(known) = self.known(bucket, body, false) else {
+        let mut of_shadow = bucket.is_shadow.then(Admitted::default);
+        let Some(known) = self.known(bucket, body, false).or(of_shadow.as_mut()) else {
             return problem(404, "not_found", "no check with this request_id was admitted");
         };
         let is_new = known.ended.is_none();
@@ -120,6 +165,7 @@ impl Limits {
     pub(super) fn reset(&mut self, bucket: &Bucket) -> Reply {
         self.used.remove(&bucket.name);
         self.admitted.remove(&bucket.name);
+        self.bans.remove(&bucket.name);
         (204, Value::Null)
     }
 
@@ -165,7 +211,10 @@ impl Limits {
         {
             result[name] = usage[name].clone();
         }
-        if let Some(cost) = refused {
+        if let Some(ban_ms) = self.bans.get(&bucket.name).filter(|_| cost.is_some() && !bucket.is_exempt) {
+            (result["allowed"], result["remaining"]) = (false.into(), 0.into());
+            (result["reason"], result["retry_after_ms"]) = ("banned".into(), (*ban_ms).into());
+        } else if let Some(cost) = refused {
             // A limit of 0 stands for an empty bucket.
             let ever_passes = bucket.limit.is_some_and(|limit| cost <= limit || limit == 0 || bucket.is_refused);
             result["retry_after_ms"] = ever_passes.then_some(1_000).into();

@@ -2,10 +2,11 @@
 
 use serde_json::{Value, json};
 
-use super::{Known, list, policies::rate, text};
+use super::{Known, list, number, policies::rate, text};
 
-const FIELDS: &str = "algorithm burst default escrow exempt keep_periods limit name notify_at notify_below \
-                      on_unavailable overage overrides pending_shards plans rate revision time_zone timeout_ms warnings";
+const FIELDS: &str = "algorithm ban_ms burst default escrow exempt keep_periods limit name notify_at notify_below \
+                      on_unavailable overage overrides pending_shards plans rate revision shadow time_zone timeout_ms \
+                      warnings";
 
 /// Returns the first rule that a call breaks.
 pub(super) fn find(known: &Known, method: &str, path: &[&str], body: &Value) -> Option<&'static str> {
@@ -62,6 +63,12 @@ pub(super) fn find(known: &Known, method: &str, path: &[&str], body: &Value) -> 
                 "the algorithm is one of token_bucket, sliding_window, calendar, concurrency",
             ),
             (has_terms(body), "a policy, a plan and an override need a rate, or for slots a limit"),
+            (
+                !["calendar", "concurrency"].contains(&text(&body["algorithm"]))
+                    || (body["shadow"] != true && number(&body["ban_ms"]) == 0),
+                "shadow and ban_ms are only for rates",
+            ),
+            (body["ban_ms"] == 0 || is_within(&body["ban_ms"], 1_000, 31_536_000_000), "a ban is a second to a year"),
         ]),
         ("POST", ["v1", "idempotency", _]) => {
             let is_name = |name: &str| (1..=255).contains(&name.len()) && !name.contains(char::is_control);

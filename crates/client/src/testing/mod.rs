@@ -101,11 +101,12 @@ async fn answer(
         eprintln!("onceward: a real node would refuse {method} {uri}: {mistake}");
         headers.push(("onceward-warning", 1));
     }
-    if let Some(told) = list(&body["results"]).iter().min_by_key(|it| (it["allowed"] == true, number(&it["remaining"])))
-    {
+    let enforced = list(&body["results"]).iter().filter(|it| it["shadow"] != true);
+    if let Some(told) = enforced.min_by_key(|it| (it["allowed"] == true, number(&it["remaining"]))) {
         headers
             .extend([("ratelimit-limit", number(&told["limit"])), ("ratelimit-remaining", number(&told["remaining"]))]);
-        headers.extend((number(&told["retry_after_ms"]) > 0).then_some(("retry-after", 1)));
+        let wait_s = number(&told["retry_after_ms"]).div_ceil(1_000);
+        headers.extend((wait_s > 0).then_some(("retry-after", wait_s)));
     }
     (StatusCode::from_u16(status).unwrap_or_default(), axum::response::AppendHeaders(headers), Json(body))
         .into_response()
@@ -116,8 +117,10 @@ impl Known {
         let Known { policies, limits, keys, .. } = self;
         let bucket = |policy, key| policies.bucket(&json!({ "policy": policy, "key": key, "plan": body["plan"] }));
         match (method, path) {
-            ("POST", ["v1", "limits", "check"]) => limits.check(policies, body),
-            ("POST", ["v1", "limits", call @ ("extend" | "settle")]) => limits.lease(policies, body, *call == "settle"),
+            ("POST", ["v1", "limits", "check"]) => limits.ask(policies, body, None),
+            ("POST", ["v1", "limits", call @ ("extend" | "settle")]) => {
+                limits.ask(policies, body, Some(*call == "settle"))
+            }
             ("POST", ["v1", "limits", "refund"]) => limits.refund(&policies.bucket(body), body),
             ("POST", ["v1", "limits", "reset"]) => limits.reset(&policies.bucket(body)),
             ("DELETE", ["v1", "limits", policy, key]) => limits.reset(&bucket(policy, key)),

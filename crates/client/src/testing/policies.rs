@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use serde_json::{Value, json};
 
-use super::{Reply, list, text};
+use super::{Reply, list, number, text};
 
 /// A policy or a rate, and a key.
 pub(super) type Name = (String, String);
@@ -25,6 +25,8 @@ pub(super) struct Bucket {
     pub assignment: Option<Value>,
     /// Without plans and billing, a cost above the limit is a mistake of the caller.
     pub is_refused: bool,
+    pub is_shadow: bool,
+    pub ban_ms: u64,
 }
 
 impl Policies {
@@ -44,8 +46,9 @@ impl Policies {
         let is_exempt = own.is_none_or(|own| own != "deny") && list(&spec["exempt"]).iter().any(fits);
         let algorithm = spec["algorithm"].as_str().unwrap_or("token_bucket").to_owned();
         let is_plain = ["plans", "keep_periods", "overage"].iter().all(|field| spec[field].is_null());
-        let is_refused = is_plain && !is_exempt && limit > Some(0) && item["cost"].as_u64() > limit;
-        Bucket { name, algorithm, limit, plan, is_exempt, assignment, is_refused }
+        let (is_shadow, ban_ms) = (spec["shadow"] == true, number(&spec["ban_ms"]));
+        let is_refused = is_plain && !is_exempt && !is_shadow && limit > Some(0) && item["cost"].as_u64() > limit;
+        Bucket { name, algorithm, limit, plan, is_exempt, assignment, is_refused, is_shadow, ban_ms }
     }
 
     pub(super) fn assign(&mut self, policy: &str, changes: &[Value]) -> Reply {

@@ -19,7 +19,7 @@ use axum::{
 };
 use futures::{future::join_all, stream};
 use onceward_client::{
-    Decision,
+    Decision, Limit,
     middleware::{Idempotency, RateLimit},
     testing::FakeCluster,
 };
@@ -62,6 +62,17 @@ async fn a_status_of_resets_clears_its_user_and_all_others_count() {
             let request = Request::post(format!("/{asked}")).header("x-user", user).extension(client);
             assert_eq!(app.clone().oneshot(request.body(Body::empty()).unwrap()).await.unwrap().status(), expected);
         }
+    }
+}
+
+#[tokio::test]
+async fn a_decision_tells_the_verdict_of_a_shadow_and_has_the_numbers_of_the_other_limit() {
+    let cluster = FakeCluster::start().await.unwrap();
+    let onceward = client(&[&cluster.url]);
+    onceward.put_policy("new", &json!({ "rate": "1/year", "shadow": true })).await.unwrap();
+    for would_refuse in [false, true] {
+        let told = onceward.check_all(&[Limit::new("new", "ann"), Limit::new("3/year", "ann")], None).await.unwrap();
+        assert_eq!((told.allowed, told.would_refuse(), told.limit), (true, Some(would_refuse), 3));
     }
 }
 

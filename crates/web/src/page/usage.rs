@@ -107,11 +107,11 @@ impl Meter {
 
     /// Writes the state in a few words.
     pub fn summary(&self) -> String {
-        let limit = number(self.usage.limit);
+        let limit = self.usage.limit;
         match self.tokens() {
             _ if self.usage.banned_for_ms.is_some() => "Banned".to_owned(),
-            Some(tokens) => format!("{} of {limit} tokens left", number(tokens)),
-            None => format!("{} of {limit}", number(self.usage.used)),
+            Some(tokens) => format!("{} of {} left", number(tokens), count(limit, "token")),
+            None => format!("{} of {}", number(self.usage.used), number(limit)),
         }
     }
 
@@ -153,7 +153,7 @@ impl Meter {
         let tone = if is_low { Tone::Warning } else { Tone::Info };
         html! {
             p.amount {
-                strong { (number(tokens)) } " of " (number(limit)) " tokens left "
+                strong { (number(tokens)) } " of " (count(limit, "token")) " left "
                 @if tokens == 0 { (badge(Tone::Bad, "Limit reached")) }
             }
             (bar(&[(tone.class(), tokens), ("reserved", reserved)], limit))

@@ -197,6 +197,21 @@ async fn a_host_moves_between_gates_and_a_gate_is_yaml_everywhere() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_file_has_shadows_and_bans_and_leaves_a_key_banned() {
+    let cluster = Cluster::builder().nodes(1).data_shards(1).start().await;
+    let (shell, api) = (Shell::new(&cluster), cluster.api(1));
+    let file = "policies: {new: {rate: 1/s, shadow: true}, login: {rate: 5/min, ban_ms: 900000, timeout_ms: 2000}}";
+    shell.with(file, "apply", 0);
+    assert_eq!(api.get("/v1/policies/new").await.json()["shadow"], true);
+    assert_eq!(api.get("/v1/policies/login").await.json()["ban_ms"], 900_000);
+    shell.run("limit ban login eve --for 1d", 0);
+    assert_eq!(shell.with(&shell.run("export", 0).0, "apply --prune", 0), NO_DIFFERENCE);
+    let without = "policies: {new: {rate: 1/s}, login: {rate: 5/min, timeout_ms: 2000}}";
+    assert!(shell.with(without, "apply", 0).ends_with("Applied 2 changes.\n"));
+    assert_eq!(api.check("login", "eve").await.json()["reason"], "banned");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_schema_accepts_a_file_and_finds_a_misspelled_field() {
     require!(PYTHON);
     let cluster = Cluster::builder().nodes(1).data_shards(1).start().await;

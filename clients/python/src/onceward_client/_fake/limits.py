@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
+from collections.abc import Callable
 from dataclasses import dataclass
 
 from . import Json, Reply, problem
@@ -27,8 +28,35 @@ class Limits:
         self._used: Counter[Name] = Counter()
         #: The admitted checks of each bucket, by their request id and whether they have a lease.
         self._admitted: dict[Name, dict[object, _Admitted]] = defaultdict(dict)
+        #: The length of each ban. No time passes here, so it lasts until a reset.
+        self._bans: dict[Name, int] = {}
 
     def check(self, body: Json) -> Reply:
+        return self._beside_shadows(body, self._check)
+
+    def lease(self, body: Json, settles: bool) -> Reply:
+        return self._beside_shadows(body, lambda part: self._lease(part, settles))
+
+    def _beside_shadows(self, body: Json, ask: Callable[[Json], Reply]) -> Reply:
+        """Asks about each shadow alone, and adds its result to the answer about the other limits."""
+        buckets = list(map(self._bucket, body["checks"]))
+        names = [bucket.name if bucket.is_shadow else None for bucket in buckets]
+
+        def part(name: Name | None) -> Json:
+            return body | {"checks": [item for item, own in zip(body["checks"], names, strict=True) if own == name]}
+
+        shadows = {name: ask(part(name))[1].get("results", [{}])[0] for name in dict.fromkeys(names) if name}
+        status, answer = ask(part(None))
+        for place, bucket in enumerate(buckets):
+            if bucket.is_shadow and "results" in answer:
+                told = shadows[bucket.name]
+                result = {name: value for name, value in told.items() if name not in ("reason", "denied_by")}
+                verdict = {"would_refuse": not told["allowed"]} if told and ask == self._check else {}
+                passed = {"allowed": True, "retry_after_ms": 0, "shadow": True}
+                answer["results"].insert(place, (result or self._result(bucket, None, has_lease=False)) | verdict | passed)
+        return status, answer
+
+    def _check(self, body: Json) -> Reply:
         request_id, has_lease, costs = body.get("request_id"), "lease_ms" in body, Counter[Name]()
         items = [(self._bucket(item), has_lease and item.get("reserve", True)) for item in body["checks"]]
         for (bucket, _), item in zip(items, body["checks"], strict=True):
@@ -37,6 +65,10 @@ class Limits:
         for name, found in known.items():
             if found.cost != costs[name] or (found.is_leased and found.ended is not None):
                 return _MISMATCH if found.cost != costs[name] else _ENDED
+
+        for bucket in (it for it, _ in items if it.ban_ms and not (it.is_shadow or it.is_exempt or it.name in known)):
+            if body.get("mode") != "peek" and 0 <= (bucket.limit or 0) - costs[bucket.name] < self._used[bucket.name]:
+                self._bans.setdefault(bucket.name, bucket.ban_ms)
 
         def decision() -> Reply:
             return _decision(
@@ -61,7 +93,7 @@ class Limits:
             if old.limit and new.limit and new.algorithm == "token_bucket":
                 self._used[new.name] = max(self._used[new.name] + new.limit - old.limit, 0)
 
-    def lease(self, body: Json, settles: bool) -> Reply:
+    def _lease(self, body: Json, settles: bool) -> Reply:
         refusal, results = None, []
         for item in body["checks"]:
             bucket = self._bucket(item)
@@ -80,6 +112,7 @@ class Limits:
 
     def refund(self, bucket: Bucket, body: Json) -> Reply:
         known = self._admitted[bucket.name].get((body.get("request_id"), False))
+        known = known or (_Admitted(0, False, {}) if bucket.is_shadow else None)
         if not known:
             return problem(404, "not_found", "no check with this request_id was admitted")
         if known.ended is None:
@@ -90,6 +123,7 @@ class Limits:
 
     def reset(self, bucket: Bucket) -> Reply:
         self._used[bucket.name], self._admitted[bucket.name] = 0, {}
+        self._bans.pop(bucket.name, None)
         return 204, {}
 
     def usage(self, bucket: Bucket) -> Json:
@@ -108,7 +142,11 @@ class Limits:
         told = ["limit", "remaining", "reset_after_ms", *(("plan", "used", "reserved", "debt") if tells_more else ())]
         result = {name: usage[name] for name in told if usage[name] is not None}
         result |= {"policy": bucket.name[0], "key": bucket.name[1], "allowed": True, "retry_after_ms": 0}
-        if cost is None or bucket.is_exempt or (bucket.limit is not None and cost <= usage["remaining"]):
+        if cost is None or bucket.is_exempt:
+            return result
+        if bucket.name in self._bans:
+            return result | {"allowed": False, "reason": "banned", "remaining": 0, "retry_after_ms": self._bans[bucket.name]}
+        if bucket.limit is not None and cost <= usage["remaining"]:
             return result
         result |= {"allowed": False, "reason": "no_plan" if bucket.limit is None else kind, "retry_after_ms": None}
         # A limit of 0 stands for an empty bucket.

@@ -15,8 +15,8 @@ Rules = Iterator[tuple[object, str]]
 
 _ALGORITHMS = ("token_bucket", "sliding_window", "calendar", "concurrency")
 _FIELDS = (
-    "algorithm burst default escrow exempt keep_periods limit name notify_at notify_below "
-    "on_unavailable overage overrides pending_shards plans rate revision time_zone timeout_ms warnings"
+    "algorithm ban_ms burst default escrow exempt keep_periods limit name notify_at notify_below "
+    "on_unavailable overage overrides pending_shards plans rate revision shadow time_zone timeout_ms warnings"
 )
 
 
@@ -47,6 +47,9 @@ def rules_of(policies: Policies, apps: Container[str], call: list[str], body: Js
             yield re.fullmatch(r"[a-z0-9_.-]{1,63}", name), "a name has 1 to 63 of a-z, 0-9, _, . and -"
             yield body.keys() <= set(_FIELDS.split()), "a policy has no such field"
             yield body.get("algorithm") in (None, *_ALGORITHMS), "the algorithm is one of " + ", ".join(_ALGORITHMS)
+            is_rate = body.get("algorithm") not in ("calendar", "concurrency")
+            yield is_rate or not (body.get("shadow") or body.get("ban_ms")), "shadow and ban_ms are only for rates"
+            yield _is_within(body.get("ban_ms") or None, 1_000, 31_536_000_000), "a ban is a second to a year"
             named = [terms for field in ("plans", "overrides") for terms in (body.get(field) or {}).values()]
             for terms in body.get("default") or body, *named:
                 given = terms if isinstance(terms, dict) else {}

@@ -32,9 +32,10 @@ class FakeNode:
             log.warning("a real node would refuse %s %r: %s", call[0], "/" + "/".join(call[1:]), broken[0])
             headers["onceward-warning"] = "1"
         status, answer = self._reply(call, body)
-        if told := min(answer.get("results", ()), key=lambda result: (result["allowed"], result["remaining"]), default=None):
+        enforced = [result for result in answer.get("results", ()) if not result.get("shadow")]
+        if told := min(enforced, key=lambda result: (result["allowed"], result["remaining"]), default=None):
             headers |= {"ratelimit-limit": str(told["limit"]), "ratelimit-remaining": str(told["remaining"])}
-            headers |= {"retry-after": "1"} if told["retry_after_ms"] else {}
+            headers |= {"retry-after": str(-(-told["retry_after_ms"] // 1000))} if told["retry_after_ms"] else {}
         return status, answer, headers
 
     def _reply(self, call: list[str], body: Json) -> Reply:

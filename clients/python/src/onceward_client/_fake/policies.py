@@ -23,9 +23,11 @@ class Bucket(NamedTuple):
     assignment: Json | None
     #: Without plans and billing, a cost above the limit is a mistake of the caller.
     is_plain: bool
+    is_shadow: bool
+    ban_ms: int
 
     def refuses(self, cost: int) -> bool:
-        return self.is_plain and not self.is_exempt and 0 < (self.limit or 0) < cost
+        return self.is_plain and not (self.is_exempt or self.is_shadow) and 0 < (self.limit or 0) < cost
 
 
 class Policies:
@@ -44,7 +46,8 @@ class Policies:
         is_exempt = any(key.startswith(one[:-1]) if one.endswith("*") else key == one for one in patterns)
         limit = _limit(own or plans.get(plan, spec))
         is_plain = not (plans or spec.get("keep_periods") or spec.get("overage"))
-        return Bucket(name, spec.get("algorithm") or "token_bucket", limit, plan, is_exempt, assignment, is_plain)
+        algorithm, is_shadow, ban_ms = spec.get("algorithm") or "token_bucket", bool(spec.get("shadow")), spec.get("ban_ms") or 0
+        return Bucket(name, algorithm, limit, plan, is_exempt, assignment, is_plain, is_shadow, ban_ms)
 
     def assign(self, policy: str, changes: list[Json]) -> Reply:
         for change in changes:

@@ -60,6 +60,7 @@ def too_many(reason: str | None, limit: int, wait_ms: int | None) -> Reply:
         "quota": f"the quota of {limit} is used up",
         "slots": f"all {limit} slots are in use",
         "no_plan": "the key has no plan, or is blocked",
+        "banned": "the key is banned",
     }
     return problem(429, "rate_limited", f"{causes.get(reason or '', 'too many requests')}; {_advice(wait_ms)}", wait_ms, reason)
 

@@ -41,7 +41,7 @@ pub fn address(endpoint: &EndpointView, sees_urls: bool) -> String {
 
 impl EndpointPage<'_> {
     pub fn content(&self) -> Markup {
-        let search = ui::search("/console/endpoint", "q", "Message ID or event type", &self.shown.q, self.names());
+        let search = ui::search("/console/endpoint", "q", "ID or event type", &self.shown.q, self.names());
         let about =
             html! { (endpoints::status(self.endpoint, self.attempts.first())) " " (self.endpoint.spec.description) };
         html! {
