@@ -4424,6 +4424,7 @@ var Keys = class {
 var MISMATCH = problem2(422, "fingerprint_mismatch", "this request_id was used with other costs");
 var ENDED = problem2(409, "conflict", "the lease of this request_id has ended");
 var nameOf3 = /* @__PURE__ */ __name((id, isLeased) => JSON.stringify([id, isLeased]), "nameOf");
+var banned = /* @__PURE__ */ __name((banMs) => ({ allowed: false, reason: "banned", remaining: 0, retry_after_ms: banMs }), "banned");
 var Limits = class {
   static {
     __name(this, "Limits");
@@ -4473,12 +4474,11 @@ var Limits = class {
       if (found && found.cost !== total(bucket)) return MISMATCH;
       if (found?.isLeased && found.ended !== void 0) return ENDED;
     }
-    for (const { bucket } of mode === "peek" ? [] : items) {
-      const [state, spare] = [this.#stateOf(bucket), (bucket.limit ?? 0) - total(bucket)];
-      if (bucket.banMs && !(bucket.isShadow || bucket.exempt || known.get(bucket.name)) && spare >= 0 && spare < state.spent) state.banMs ??= bucket.banMs;
-    }
     const decide2 = /* @__PURE__ */ __name(() => decision(items.map(({ bucket }) => known.get(bucket.name)?.result ?? this.#result(bucket, hasLease, total(bucket)))), "decide");
-    for (const { bucket, isLeased } of decide2()[0] === 200 && mode !== "peek" ? items : []) {
+    const [status, answer2] = decide2();
+    if (mode === "peek") return [status, answer2];
+    if (status !== 200) return decision(items.map(({ bucket }, place) => this.#ban(bucket, total(bucket), answer2.results[place])));
+    for (const { bucket, isLeased } of items) {
       if (known.get(bucket.name)) continue;
       const [state, admitted] = [this.#stateOf(bucket), { isLeased, cost: total(bucket), result: {} }];
       if (!isLeased && !bucket.exempt) state.spent += admitted.cost;
@@ -4487,6 +4487,13 @@ var Limits = class {
       known.set(bucket.name, admitted);
     }
     return decide2();
+  }
+  /** @type {(bucket: Bucket, cost: number, result: Json) => Json} Bans a key whose own spending has caused this result. */
+  #ban(bucket, cost, result) {
+    const [state, spare] = [this.#stateOf(bucket), result.limit - cost];
+    if (!bucket.banMs || bucket.isShadow || result.reason !== "rate" || spare < 0 || spare >= state.spent) return result;
+    state.banMs = bucket.banMs;
+    return { ...result, ...banned(state.banMs) };
   }
   /** @type {(policy: string, spec: Json) => void} A token bucket keeps its remaining tokens. */
   put(policy, spec) {
@@ -4546,11 +4553,11 @@ var Limits = class {
   #result(bucket, hasLease, cost) {
     const { limit, remaining, plan, used, reserved, debt } = this.usage(bucket);
     const kind = { calendar: "quota", concurrency: "slots" }[bucket.algorithm] ?? "rate";
-    const more = hasLease || kind !== "rate" || plan || reserved ? { plan: plan ?? void 0, used, reserved, debt } : void 0;
+    const { banMs } = this.#stateOf(bucket);
+    const more = hasLease || kind !== "rate" || plan || reserved || banMs ? { plan: plan ?? void 0, used, reserved, debt } : void 0;
     const result = { policy: bucket.policy, key: bucket.key, allowed: true, limit, remaining, retry_after_ms: 0, reset_after_ms: 1e3, ...more };
     if (cost === void 0 || bucket.exempt) return result;
-    const { banMs } = this.#stateOf(bucket);
-    if (banMs) return { ...result, allowed: false, reason: "banned", remaining: 0, retry_after_ms: banMs };
+    if (banMs) return { ...result, ...banned(banMs), denied_by: "usage" };
     if (bucket.limit !== void 0 && cost <= remaining) return result;
     const refused2 = { ...result, allowed: false, reason: bucket.limit === void 0 ? "no_plan" : kind, retry_after_ms: null };
     if (bucket.limit === void 0 || cost > limit && limit > 0 && !bucket.isRefused) return refused2;

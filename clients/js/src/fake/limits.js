@@ -14,6 +14,9 @@ const ENDED = problem(409, "conflict", "the lease of this request_id has ended")
 /** @type {(id: unknown, isLeased: boolean) => string} */
 const nameOf = (id, isLeased) => JSON.stringify([id, isLeased]);
 
+/** @type {(banMs: number) => Json} */
+const banned = (banMs) => ({ allowed: false, reason: "banned", remaining: 0, retry_after_ms: banMs });
+
 export class Limits {
   /** @type {Map<string, State>} */
   #states = new Map();
@@ -67,12 +70,11 @@ export class Limits {
       if (found && found.cost !== total(bucket)) return MISMATCH;
       if (found?.isLeased && found.ended !== undefined) return ENDED;
     }
-    for (const { bucket } of mode === "peek" ? [] : items) {
-      const [state, spare] = [this.#stateOf(bucket), (bucket.limit ?? 0) - total(bucket)];
-      if (bucket.banMs && !(bucket.isShadow || bucket.exempt || known.get(bucket.name)) && spare >= 0 && spare < state.spent) state.banMs ??= bucket.banMs;
-    }
     const decide = () => decision(items.map(({ bucket }) => known.get(bucket.name)?.result ?? this.#result(bucket, hasLease, total(bucket))));
-    for (const { bucket, isLeased } of decide()[0] === 200 && mode !== "peek" ? items : []) {
+    const [status, answer] = decide();
+    if (mode === "peek") return [status, answer];
+    if (status !== 200) return decision(items.map(({ bucket }, place) => this.#ban(bucket, total(bucket), answer.results[place])));
+    for (const { bucket, isLeased } of items) {
       if (known.get(bucket.name)) continue;
       const [state, admitted] = [this.#stateOf(bucket), { isLeased, cost: total(bucket), result: {} }];
       if (!isLeased && !bucket.exempt) state.spent += admitted.cost;
@@ -81,6 +83,14 @@ export class Limits {
       known.set(bucket.name, admitted);
     }
     return decide();
+  }
+
+  /** @type {(bucket: Bucket, cost: number, result: Json) => Json} Bans a key whose own spending has caused this result. */
+  #ban(bucket, cost, result) {
+    const [state, spare] = [this.#stateOf(bucket), result.limit - cost];
+    if (!bucket.banMs || bucket.isShadow || result.reason !== "rate" || spare < 0 || spare >= state.spent) return result;
+    state.banMs = bucket.banMs;
+    return { ...result, ...banned(state.banMs) };
   }
 
   /** @type {(policy: string, spec: Json) => void} A token bucket keeps its remaining tokens. */
@@ -147,11 +157,11 @@ export class Limits {
   #result(bucket, hasLease, cost) {
     const { limit, remaining, plan, used, reserved, debt } = this.usage(bucket);
     const kind = { calendar: "quota", concurrency: "slots" }[bucket.algorithm] ?? "rate";
-    const more = hasLease || kind !== "rate" || plan || reserved ? { plan: plan ?? undefined, used, reserved, debt } : undefined;
+    const { banMs } = this.#stateOf(bucket);
+    const more = hasLease || kind !== "rate" || plan || reserved || banMs ? { plan: plan ?? undefined, used, reserved, debt } : undefined;
     const result = { policy: bucket.policy, key: bucket.key, allowed: true, limit, remaining, retry_after_ms: 0, reset_after_ms: 1_000, ...more };
     if (cost === undefined || bucket.exempt) return result;
-    const { banMs } = this.#stateOf(bucket);
-    if (banMs) return { ...result, allowed: false, reason: "banned", remaining: 0, retry_after_ms: banMs };
+    if (banMs) return { ...result, ...banned(banMs), denied_by: "usage" };
     if (bucket.limit !== undefined && cost <= remaining) return result;
     const refused = { ...result, allowed: false, reason: bucket.limit === undefined ? "no_plan" : kind, retry_after_ms: null };
     // A limit of 0 stands for an empty bucket.

@@ -79,22 +79,30 @@ impl Limits {
                 known => results.extend(known.map(|known| (&bucket.name, known.result.clone()))),
             }
         }
-        for (bucket, ..) in items.iter().filter(|(it, ..)| it.ban_ms > 0 && !it.is_shadow && !it.is_exempt) {
-            let spent = self.used.get(&bucket.name).copied().unwrap_or(0);
-            let is_used_up = bucket.limit.and_then(|it| it.checked_sub(total(bucket))).is_some_and(|it| it < spent);
-            if is_used_up && body["mode"] != "peek" && !results.contains_key(&bucket.name) {
-                self.bans.entry(bucket.name.clone()).or_insert(bucket.ban_ms);
-            }
-        }
         let peek =
             |it: &Bucket| results.get(&it.name).cloned().unwrap_or_else(|| self.result(it, Some(total(it)), has_lease));
         let peeked = decision(items.iter().map(|item| peek(&item.0)));
-        if peeked.0 != 200 || body["mode"] == "peek" {
+        if body["mode"] == "peek" {
             return peeked;
+        }
+        if peeked.0 != 200 {
+            let told = items.iter().zip(list(&peeked.1["results"]));
+            return decision(told.map(|((bucket, ..), result)| self.ban(bucket, total(bucket), result.clone())));
         }
         decision(items.iter().map(|(bucket, _, is_leased)| {
             results.entry(&bucket.name).or_insert_with(|| self.admit(bucket, body, total(bucket), *is_leased)).clone()
         }))
+    }
+
+    /// Bans a key whose own spending has caused this result, and returns the result as it is then.
+    fn ban(&mut self, bucket: &Bucket, cost: u64, mut result: Value) -> Value {
+        let spent = self.used.get(&bucket.name).copied().unwrap_or(0);
+        let is_used_up = number(&result["limit"]).checked_sub(cost).is_some_and(|spare| spare < spent);
+        if is_used_up && result["reason"] == "rate" && bucket.ban_ms > 0 && !bucket.is_shadow {
+            self.bans.insert(bucket.name.clone(), bucket.ban_ms);
+            note_ban(&mut result, bucket.ban_ms);
+        }
+        result
     }
 
     fn admit(&mut self, bucket: &Bucket, body: &Value, cost: u64, is_leased: bool) -> Value {
@@ -206,14 +214,16 @@ impl Limits {
             "concurrency" => "slots",
             _ => "rate",
         };
-        let tells_more = has_lease || kind != "rate" || bucket.plan.is_some() || usage["reserved"] != 0;
+        let ban_ms = self.bans.get(&bucket.name);
+        let tells_more =
+            has_lease || ban_ms.is_some() || kind != "rate" || bucket.plan.is_some() || usage["reserved"] != 0;
         for name in ["plan", "used", "reserved", "debt"].into_iter().filter(|name| tells_more && !usage[name].is_null())
         {
             result[name] = usage[name].clone();
         }
-        if let Some(ban_ms) = self.bans.get(&bucket.name).filter(|_| cost.is_some() && !bucket.is_exempt) {
-            (result["allowed"], result["remaining"]) = (false.into(), 0.into());
-            (result["reason"], result["retry_after_ms"]) = ("banned".into(), (*ban_ms).into());
+        if let Some(ban_ms) = ban_ms.filter(|_| cost.is_some() && !bucket.is_exempt) {
+            note_ban(&mut result, *ban_ms);
+            result["denied_by"] = "usage".into();
         } else if let Some(cost) = refused {
             // A limit of 0 stands for an empty bucket.
             let ever_passes = bucket.limit.is_some_and(|limit| cost <= limit || limit == 0 || bucket.is_refused);
@@ -225,6 +235,11 @@ impl Limits {
         }
         result
     }
+}
+
+fn note_ban(result: &mut Value, ban_ms: u64) {
+    (result["allowed"], result["remaining"]) = (false.into(), 0.into());
+    (result["reason"], result["retry_after_ms"]) = ("banned".into(), ban_ms.into());
 }
 
 fn decision(results: impl Iterator<Item = Value>) -> Reply {

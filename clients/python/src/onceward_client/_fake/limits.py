@@ -66,16 +66,18 @@ class Limits:
             if found.cost != costs[name] or (found.is_leased and found.ended is not None):
                 return _MISMATCH if found.cost != costs[name] else _ENDED
 
-        for bucket in (it for it, _ in items if it.ban_ms and not (it.is_shadow or it.is_exempt or it.name in known)):
-            if body.get("mode") != "peek" and 0 <= (bucket.limit or 0) - costs[bucket.name] < self._used[bucket.name]:
-                self._bans.setdefault(bucket.name, bucket.ban_ms)
-
         def decision() -> Reply:
             return _decision(
                 [known[it.name].result if it.name in known else self._result(it, costs[it.name], has_lease) for it, _ in items]
             )
 
-        for bucket, is_leased in items if decision()[0] == 200 and body.get("mode") != "peek" else ():
+        status, answer = decision()
+        if body.get("mode") == "peek":
+            return status, answer
+        if status != 200:
+            told = zip(items, answer["results"], strict=True)
+            return _decision([self._ban(bucket, costs[bucket.name], result) for (bucket, _), result in told])
+        for bucket, is_leased in items:
             if bucket.name not in known:
                 self._used[bucket.name] += 0 if is_leased or bucket.is_exempt else costs[bucket.name]
                 known[bucket.name] = admitted = _Admitted(costs[bucket.name], is_leased, {})
@@ -83,6 +85,14 @@ class Limits:
                     self._admitted[bucket.name][request_id, is_leased] = admitted
                 admitted.result = self._result(bucket, None, has_lease)
         return decision()
+
+    def _ban(self, bucket: Bucket, cost: int, result: Json) -> Json:
+        """Bans a key whose own spending has caused this result, and returns the result as it is then."""
+        is_used_up = result.get("reason") == "rate" and 0 <= result["limit"] - cost < self._used[bucket.name]
+        if is_used_up and bucket.ban_ms and not bucket.is_shadow:
+            self._bans[bucket.name] = bucket.ban_ms
+            return result | _banned(bucket.ban_ms)
+        return result
 
     def put(self, policy: str, spec: Json) -> None:
         """A token bucket keeps its remaining tokens."""
@@ -138,14 +148,14 @@ class Limits:
     def _result(self, bucket: Bucket, cost: int | None, has_lease: bool) -> Json:
         """With a `cost`, it says whether that fits."""
         usage, kind = self.usage(bucket), {"calendar": "quota", "concurrency": "slots"}.get(bucket.algorithm, "rate")
-        tells_more = has_lease or kind != "rate" or bucket.plan or usage["reserved"]
+        tells_more = has_lease or kind != "rate" or bucket.plan or usage["reserved"] or bucket.name in self._bans
         told = ["limit", "remaining", "reset_after_ms", *(("plan", "used", "reserved", "debt") if tells_more else ())]
         result = {name: usage[name] for name in told if usage[name] is not None}
         result |= {"policy": bucket.name[0], "key": bucket.name[1], "allowed": True, "retry_after_ms": 0}
         if cost is None or bucket.is_exempt:
             return result
         if bucket.name in self._bans:
-            return result | {"allowed": False, "reason": "banned", "remaining": 0, "retry_after_ms": self._bans[bucket.name]}
+            return result | _banned(self._bans[bucket.name]) | {"denied_by": "usage"}
         if bucket.limit is not None and cost <= usage["remaining"]:
             return result
         result |= {"allowed": False, "reason": "no_plan" if bucket.limit is None else kind, "retry_after_ms": None}
@@ -155,6 +165,10 @@ class Limits:
             if tells_more:
                 result["denied_by"] = "reservations" if cost <= bucket.limit - usage["used"] else "usage"
         return result
+
+
+def _banned(ban_ms: int) -> Json:
+    return {"allowed": False, "reason": "banned", "remaining": 0, "retry_after_ms": ban_ms}
 
 
 def _decision(results: list[Json]) -> Reply:
