@@ -31,7 +31,7 @@ use std::{
 
 use limits::{batch_permits::BatchPermits, shadows::SHADOW_TASKS_MAX};
 use onceward_core::{
-    limits::{CheckItem, ItemResult, Mode},
+    limits::{CheckItem, ItemResult, Mode, PlanChoice},
     seams::Clock,
 };
 use onceward_dispatch::{Dispatch, DispatchStats, Vault};
@@ -128,7 +128,8 @@ fn checked<'c>(item: &'c CheckItem, result: &'c ItemResult, degraded: Option<Deg
         false => CheckOutcome::Denied(limits::result::reason(result, degraded)),
     };
     let plan = result.usage.as_ref().and_then(|usage| usage.plan.as_deref());
-    Checked { policy: &item.policy, key: &item.key, plan, cost: item.cost, outcome, is_shadow: mode == Mode::Shadow }
+    let (names_plan, is_shadow) = (item.options.plan != PlanChoice::Assigned && plan.is_some(), mode == Mode::Shadow);
+    Checked { policy: &item.policy, key: &item.key, plan, names_plan, cost: item.cost, outcome, is_shadow }
 }
 
 impl Deref for App {

@@ -91,6 +91,8 @@ pub struct Checked<'c> {
     pub policy: &'c str,
     pub key: &'c str,
     pub plan: Option<&'c str>,
+    /// The check has named its plan, so an assignment wouldn't change it.
+    pub names_plan: bool,
     pub cost: u64,
     pub outcome: CheckOutcome,
     /// A denial has not stopped the request.
@@ -257,7 +259,7 @@ mod tests {
     use super::*;
 
     pub(crate) fn checked<'c>(policy: &'c str, key: &'c str, outcome: CheckOutcome) -> Checked<'c> {
-        Checked { policy, key, plan: None, cost: 1, outcome, is_shadow: false }
+        Checked { policy, key, plan: None, names_plan: false, cost: 1, outcome, is_shadow: false }
     }
 
     #[test]

@@ -18,6 +18,7 @@ pub(crate) struct Pending {
 struct Item {
     /// The lengths of the policy, the key and the plan. No plan has an empty name.
     lengths: [usize; 3],
+    names_plan: bool,
     cost: u64,
     outcome: CheckOutcome,
     is_shadow: bool,
@@ -30,10 +31,10 @@ impl Pending {
     }
 
     pub(crate) fn push_item(&mut self, checked: Checked<'_>, at_ms: u64) {
-        let Checked { policy, key, plan, cost, outcome, is_shadow } = checked;
+        let Checked { policy, key, plan, names_plan, cost, outcome, is_shadow } = checked;
         let texts = [policy, key, plan.unwrap_or_default()];
         self.text.extend(texts);
-        self.items.push(Item { lengths: texts.map(str::len), cost, outcome, is_shadow, at_ms });
+        self.items.push(Item { lengths: texts.map(str::len), names_plan, cost, outcome, is_shadow, at_ms });
         self.since_ms.get_or_insert(at_ms);
     }
 
@@ -45,13 +46,14 @@ impl Pending {
     /// Returns the items with their times.
     pub(crate) fn items(&self) -> impl Iterator<Item = (Checked<'_>, u64)> {
         let mut rest = self.text.as_str();
-        self.items.iter().map(move |&Item { lengths, cost, outcome, is_shadow, at_ms }| {
+        self.items.iter().map(move |&Item { lengths, names_plan, cost, outcome, is_shadow, at_ms }| {
             let [policy, key, plan] = lengths.map(|length| {
                 let (text, after) = rest.split_at(length);
                 rest = after;
                 text
             });
-            (Checked { policy, key, plan: Some(plan).filter(|it| !it.is_empty()), cost, outcome, is_shadow }, at_ms)
+            let plan = Some(plan).filter(|it| !it.is_empty());
+            (Checked { policy, key, plan, names_plan, cost, outcome, is_shadow }, at_ms)
         })
     }
 

@@ -32,6 +32,7 @@ pub struct Refused {
     pub is_shadow: bool,
     /// The plan and the reason are those of the last refusal. An outage has no reason.
     pub plan: Option<String>,
+    pub names_plan: bool,
     pub reason: Option<Reason>,
     pub count: u64,
     pub first_ms: u64,
@@ -42,7 +43,7 @@ pub struct Refused {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Search {
     pub text: String,
-    /// The text must be a whole part of the key: `cus_1` is one of `view:cus_1`, but not of `cus_12`.
+    /// The text must be a whole part of the key: `cus_1` is one of `view:cus_1`, but not of `cus_12` or `cus_1_eu`.
     pub only_parts: bool,
 }
 
@@ -79,6 +80,7 @@ struct Share {
 #[derive(Debug)]
 struct Row {
     plan: Option<Box<str>>,
+    names_plan: bool,
     reason: Option<Reason>,
     count: u64,
     first_ms: u64,
@@ -146,18 +148,19 @@ impl Refusals {
         list.has_more = found.len() > REFUSALS_SHOWN;
         for (_, is_shadow, policy, key, row) in found.into_iter().take(REFUSALS_SHOWN) {
             let (policy, key, plan) = (policy.clone(), key.to_string(), row.plan.as_deref().map(str::to_owned));
-            let Row { reason, count, first_ms, last_ms, .. } = *row;
-            list.rows.push(Refused { policy, key, is_shadow, plan, reason, count, first_ms, last_ms });
+            let Row { names_plan, reason, count, first_ms, last_ms, .. } = *row;
+            list.rows.push(Refused { policy, key, is_shadow, plan, names_plan, reason, count, first_ms, last_ms });
         }
         RefusalList { limits_forgotten_ms: Some(self.limits_forgotten_ms).filter(|at| is_recent(*at, now_ms)), ..list }
     }
 }
 
 impl Share {
-    fn note(&mut self, Checked { key, plan, .. }: Checked<'_>, reason: Option<Reason>, now_ms: u64) {
+    fn note(&mut self, Checked { key, plan, names_plan, .. }: Checked<'_>, reason: Option<Reason>, now_ms: u64) {
         self.last_ms = self.last_ms.max(now_ms);
         let Some(row) = self.rows.get_mut(key) else {
-            let row = Row { plan: plan.map(Box::from), reason, count: 1, first_ms: now_ms, last_ms: now_ms };
+            let row =
+                Row { plan: plan.map(Box::from), names_plan, reason, count: 1, first_ms: now_ms, last_ms: now_ms };
             self.rows.insert(key.into(), row);
             self.bytes += bytes_of(key, plan);
             return;
@@ -169,7 +172,7 @@ impl Share {
             self.bytes = self.bytes - bytes_of(key, row.plan.as_deref()) + bytes_of(key, plan);
             row.plan = plan.map(Box::from);
         }
-        (row.reason, row.count) = (reason, row.count + 1);
+        (row.names_plan, row.reason, row.count) = (names_plan, reason, row.count + 1);
         (row.first_ms, row.last_ms) = (row.first_ms.min(now_ms), row.last_ms.max(now_ms));
     }
 
@@ -199,9 +202,8 @@ fn match_of(key: &str, text: &str) -> Option<Match> {
         return Some(Match::Within);
     }
     let key = key.to_lowercase();
-    let kind = |(at, _)| match key[..at].ends_with(char::is_alphanumeric)
-        || key[at + text.len()..].starts_with(char::is_alphanumeric)
-    {
+    let is_of_id = |char: char| char.is_alphanumeric() || "_-.@+".contains(char);
+    let kind = |(at, _)| match key[..at].ends_with(is_of_id) || key[at + text.len()..].starts_with(is_of_id) {
         true => Match::Within,
         false => Match::Part,
     };
@@ -220,6 +222,7 @@ impl RefusalList {
             (known.count, known.first_ms) = (known.count + row.count, known.first_ms.min(row.first_ms));
             if row.last_ms > known.last_ms {
                 (known.last_ms, known.plan, known.reason) = (row.last_ms, row.plan, row.reason);
+                known.names_plan = row.names_plan;
             }
         }
         let text = search.text.to_lowercase();
@@ -279,6 +282,7 @@ mod tests {
         let mut refusals = Refusals::default();
         refuse(&mut refusals, "=5/d", "View:cus_1", AT);
         (0..1_000).for_each(|n| refuse(&mut refusals, "=5/d", &format!("View:cus_1{n}"), AT + 1));
+        ["cus_1_eu", "eu-cus_1", "cus_1@b.example"].into_iter().for_each(|key| refuse(&mut refusals, "=5/d", key, AT));
         let list = refusals.list(&search("CUS_1"), AT + 1);
         assert_eq!((keys(&list)[0], list.rows.len(), list.has_more), ("View:cus_1", REFUSALS_SHOWN, true));
         assert_eq!(keys(&refusals.list(&Search { only_parts: true, ..search("cus_1") }, AT + 1)), ["View:cus_1"]);

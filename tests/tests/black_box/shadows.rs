@@ -1,7 +1,7 @@
 //! A policy with `shadow` counts, and changes no answer. Its verdict is left out if it is slow, so these tests learn it
 //! from the metrics, which wait for it.
 
-use axum::Router;
+use axum::{Router, body::Bytes, extract::DefaultBodyLimit};
 use onceward_tests::{
     client::{Api, metric},
     cluster::Cluster,
@@ -98,14 +98,26 @@ async fn a_gate_forwards_what_a_shadow_would_refuse() {
     let (api, gate) = (cluster.api(1), cluster.gates().remove(0));
     api.settle_policy("new", shadow(1)).await;
     api.settle_policy("old", fixed(6)).await;
+    api.settle_policy("wide", fixed(100)).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let upstream = format!("http://{}", listener.local_addr().unwrap());
-    tokio::spawn(axum::serve(listener, Router::new().fallback(async || "done")).into_future());
+    tokio::spawn(
+        axum::serve(listener, Router::new().fallback(async |_: Bytes| "done").layer(DefaultBodyLimit::disable()))
+            .into_future(),
+    );
     let limits = |counts: Value| ["new", "old"].map(|it| json!({ "policy": it, "key": "{client}", "counts": counts }));
-    let routes =
-        json!([{ "path": "/a", "limits": limits(Value::Null) }, { "path": "/b", "limits": limits(json!([200])) }]);
-    let spec = json!({ "upstream": upstream, "routes": routes });
-    api.try_json("PUT", "/v1/gates/shop", &spec).await.unwrap().expect_status(201);
+    let by = |key: &str| json!([{ "policy": "new", "key": key }, { "policy": "wide", "key": "{client}" }]);
+    let routes = json!([
+        { "path": "/a", "limits": limits(Value::Null) },
+        { "path": "/b", "limits": limits(json!([200])) },
+        { "path": "/body", "limits": by("{body.email}") },
+        { "path": "/query", "limits": by("{query.u}") },
+        { "path": "/account", "limits": by("{account}") },
+        { "path": "/secret", "limits": by("{header.x-api-key}") },
+    ]);
+    let spec = json!({ "upstream": upstream, "account": "{header.x-user|hash}", "routes": routes });
+    let stored = api.try_json("PUT", "/v1/gates/shop", &spec).await.unwrap().expect_status(201);
+    assert_eq!(stored.body.matches("shown to support").count(), 1, "{stored:?}");
     until("the node knows the gate", WAIT_MAX, async || gate.get("/a").await.status == 200).await;
     for path in ["/b", "/a", "/b", "/a", "/b"] {
         let answer = gate.get(path).await.expect_status(200);
@@ -113,4 +125,12 @@ async fn a_gate_forwards_what_a_shadow_would_refuse() {
     }
     wait_verdicts(&api, 1.0, 5.0).await;
     assert!(gate.get("/a").await.expect_status(429).body.contains("old"));
+
+    // None of these can be read for its shadow.
+    let (json, large) = ([("content-type", "application/json")], json!({ "email": "x".repeat(5 << 20) }).to_string());
+    for (path, body) in [("/body", "{bad"), ("/body", &large), ("/query?u=a&u=b", ""), ("/account", "")] {
+        gate.send("POST", path, &json, body.into()).await.unwrap().expect_status(200);
+    }
+    gate.send("POST", "/body", &json, r#"{"email": "ann"}"#.into()).await.unwrap().expect_status(200);
+    wait_verdicts(&api, 2.0, 6.0).await;
 }

@@ -44,6 +44,7 @@ async fn the_command_line_finds_the_key_that_was_refused_and_says_which_node_is_
     let (found, said) = row(&cluster);
     assert_eq!((found.as_str(), said.contains("did not answer")), ("1/d VIEW:cus_1 – rate 3", false), "{said}");
     assert!(command(&cluster, 1, &["limit", "reset", "1/day", "cus_1"]).1.contains("had no usage"));
+    assert!(command(&cluster, 1, &["limit", "ban", "api", "cus_2", "--for", "1h"]).1.contains("had no usage"));
     assert!(command(&cluster, 1, &["limit", "reset", "1/d", "VIEW:cus_1"]).1.contains("full again"));
     cluster.api(2).try_check(&check).await.unwrap().expect_status(200);
 
@@ -68,8 +69,10 @@ async fn the_console_finds_a_customer_and_shows_what_has_counted() {
 
     let named = json!({ "checks": [{ "policy": "calls", "key": "ann", "plan": "free", "cost": 100 }] });
     api.try_check(&named).await.unwrap().expect_status(200);
+    api.try_check(&named).await.unwrap().expect_status(429);
     api.try_json("PUT", "/v1/limits/calls/ann", &json!({ "plan": "pro" })).await.unwrap().expect_status(200);
-    shows("customer?key=ann", "99,900 remaining").await;
+    shows("customer?key=ann", "No assignment changes such checks").await;
+    shows("customers?q=nobody", "This list may be incomplete").await;
     api.try_check(&named).await.unwrap().expect_status(429);
     for words in ["<strong>100</strong> of 100 used", "Its checks name this plan"] {
         shows("customer?key=ann", words).await;

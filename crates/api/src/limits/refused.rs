@@ -37,7 +37,7 @@ struct NodeAnswer {
 #[derive(Serialize, ToSchema)]
 #[schema(as = Refusals)]
 pub struct RefusalsBody {
-    /// Up to 200 rows. Keys that have the text as a whole part come first, and then the latest.
+    /// Up to 200 rows. The latest come first. A search for `cus_1` puts `cus_1` and `view:cus_1` before `cus_12`.
     pub data: Vec<RefusedBody>,
     /// A sentence for each reason why the list may lack refusals. It is empty if the list is complete.
     pub incomplete: Vec<String>,
@@ -52,6 +52,8 @@ pub struct RefusedBody {
     pub key: String,
     /// The plan of the last refusal. Null for the default.
     pub plan: Option<String>,
+    /// The check has named that plan, so an assignment doesn't change it.
+    pub names_plan: bool,
     /// The reason of the last refusal: `rate`, `quota`, `slots`, `no_plan`, `banned`, or `unavailable` for an outage.
     pub reason: &'static str,
     /// These requests passed, because the policy or the check was a shadow.
@@ -65,10 +67,11 @@ pub struct RefusedBody {
 }
 
 impl From<Refused> for RefusedBody {
-    fn from(Refused { policy, key, is_shadow, plan, reason, count, first_ms, last_ms }: Refused) -> RefusedBody {
+    fn from(refused: Refused) -> RefusedBody {
+        let Refused { policy, key, is_shadow, plan, names_plan, reason, count, first_ms, last_ms } = refused;
         let [first_at, last_at] = [first_ms, last_ms].map(Instant::of_wall_ms);
         let reason = reason.map_or("unavailable", Reason::as_str);
-        RefusedBody { policy, key, plan, reason, shadow: is_shadow, count, first_at, last_at }
+        RefusedBody { policy, key, plan, names_plan, reason, shadow: is_shadow, count, first_at, last_at }
     }
 }
 

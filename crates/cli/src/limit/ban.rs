@@ -6,7 +6,7 @@ use clap::Args;
 use hyper::Method;
 use serde_json::json;
 
-use super::{Bucket, in_path};
+use super::{Bucket, in_path, reset::Usage};
 use crate::{
     client::ApiRequest,
     escape,
@@ -29,11 +29,15 @@ pub struct BanArgs {
 }
 
 pub async fn run(BanArgs { bucket: Bucket { policy, key }, ban_ms, target }: BanArgs) -> Result<ExitCode, Failure> {
-    let policy = in_path(&policy);
+    let (client, policy) = (target.client()?, in_path(&policy));
+    let before = Usage::of(&client, &policy, &key).await;
     let request =
         ApiRequest::new(Method::PUT, &["v1", "limits", &policy, &key, "ban"], Some(json!({ "ban_ms": ban_ms })));
-    let answer = target.client()?.ask(&request).await?;
+    let answer = client.ask(&request).await?;
     answer.succeeded().map_err(|failure| failure.advise("not_found", policy::unknown(&policy)))?;
     print(&format!("{} is banned for {}", escape::line(&key), duration(ban_ms)))?;
+    if let Some(doubt) = before.and_then(|usage| usage.doubt(&key)) {
+        print(&format!("But {doubt}"))?;
+    }
     Ok(ExitCode::SUCCESS)
 }

@@ -118,6 +118,8 @@ struct CheckResult {
     /// Only a quota has one.
     period: Option<Value>,
     denied_by: Option<String>,
+    reason: Option<String>,
+    would_refuse: Option<bool>,
 }
 
 fn further(text: &str) -> Result<(String, Option<u64>), String> {
@@ -231,6 +233,10 @@ impl CheckResult {
     fn decision(&self, policy: &str, key: &str) -> String {
         let (left, reset) = (self.left(), duration(self.reset_after_ms));
         let mut text = match (self.allowed, self.retry_after_ms) {
+            (true, _) if self.would_refuse == Some(true) => format!("allowed, but this shadow would refuse: {left}"),
+            (false, Some(ms)) if self.reason.as_deref() == Some("banned") => {
+                format!("refused: {key} is banned, and allowed again in {}", duration(ms))
+            }
             (true, _) if self.reset_after_ms == 0 => format!("allowed: {left}"),
             (true, _) if self.period.is_some() => format!("allowed: {left}, renewed in {reset}"),
             (true, _) => format!("allowed: {left}, full again in {reset}"),

@@ -7,7 +7,7 @@ use serde::Deserialize;
 
 use super::{Bucket, in_path};
 use crate::{
-    client::{ApiRequest, ApiResponse},
+    client::{ApiRequest, ApiResponse, Client},
     escape,
     failure::Failure,
     output::print,
@@ -23,32 +23,44 @@ pub struct ResetArgs {
     target: Target,
 }
 
+/// What a key had under a limit before a command changed it.
 #[derive(Deserialize)]
-struct Usage {
+pub(super) struct Usage {
     used: u64,
     reserved: u64,
     banned_for_ms: Option<u64>,
 }
 
+impl Usage {
+    /// Returns `None` if it can't be read: a token may be allowed to change a key, but not to look.
+    pub(super) async fn of(client: &Client, policy: &str, key: &str) -> Option<Usage> {
+        let answer = client.ask(&ApiRequest::get(&["v1", "limits", policy, key])).await;
+        answer.and_then(ApiResponse::succeeded).and_then(|answer| answer.parse()).ok()
+    }
+
+    /// Says that this is probably not the key that requests have, if it is unused.
+    pub(super) fn doubt(&self, key: &str) -> Option<String> {
+        let (shown, argument) = (escape::line(key), escape::argument(key));
+        matches!(self, Usage { used: 0, reserved: 0, banned_for_ms: None }).then(|| {
+            format!(
+                "the key {shown} had no usage under this limit. Middleware may add a prefix to it, and counts an IPv6 \
+                 address by its /64. To find the key that was refused, run: onceward limit refused {argument}"
+            )
+        })
+    }
+}
+
 pub async fn run(ResetArgs { bucket: Bucket { policy, key }, target }: ResetArgs) -> Result<ExitCode, Failure> {
     let (client, policy) = (target.client()?, in_path(&policy));
-    let path = ["v1", "limits", &policy, &key];
-    // A token may be allowed to reset, but not to look.
-    let before = client.ask(&ApiRequest::get(&path)).await.and_then(ApiResponse::succeeded);
-    let before: Option<Usage> = before.and_then(|answer| answer.parse()).ok();
-    let answer = client.ask(&ApiRequest::delete(&path)).await?;
+    let before = Usage::of(&client, &policy, &key).await;
+    let answer = client.ask(&ApiRequest::delete(&["v1", "limits", &policy, &key])).await?;
     answer.succeeded().map_err(|failure| failure.advise("not_found", policy::unknown(&policy)))?;
     let shown = escape::line(&key);
     print(&match before {
         Some(Usage { banned_for_ms: Some(_), .. }) => {
             format!("the ban of {shown} is lifted, and its bucket is full again")
         }
-        Some(Usage { used: 0, reserved: 0, .. }) => format!(
-            "the key {shown} had no usage under this limit. Middleware may add a prefix to it. To find the key that was \
-             refused, run: onceward limit refused {}",
-            escape::argument(&key)
-        ),
-        _ => format!("the bucket of {shown} is full again"),
+        _ => before.and_then(|it| it.doubt(&key)).unwrap_or_else(|| format!("the bucket of {shown} is full again")),
     })?;
     Ok(ExitCode::SUCCESS)
 }

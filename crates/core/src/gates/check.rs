@@ -99,6 +99,14 @@ impl GateSpec {
                 warnings.push(format!("routes[{at}] never counts, because routes[{earlier}] fits all its requests"));
             }
             warnings.extend(route.foreign_parameter().map(|problem| format!("routes[{at}].path {problem}")));
+            for (number, limit) in route.limits.iter().enumerate() {
+                warnings.extend(limit.key.slots().find(|slot| slot.shows_secret()).map(|Slot { part, .. }| {
+                    format!(
+                        "routes[{at}].limits[{number}].key is stored and shown to support as it is; if it is a secret, write \
+                         {{{part}|hash}}"
+                    )
+                }));
+            }
             let is_silent = route.limits.iter().all(|limit| limit.options.tokens.background.is_none());
             let of_openai = route.limits.iter().position(|limit| limit.options.settle == Some(CostSource::OpenAi));
             warnings.extend(of_openai.filter(|_| is_silent).map(|number| {

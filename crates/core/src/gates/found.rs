@@ -10,7 +10,7 @@ use super::{
 };
 
 /// A route that fits a request.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Found<'g, 'r> {
     pub(super) gate: &'g GateSpec,
     pub route: &'g RouteSpec,
@@ -22,10 +22,12 @@ pub struct Found<'g, 'r> {
     pub(super) has_other_method: bool,
     /// The other methods that its headers name.
     pub overrides: Vec<String>,
+    /// The limits of these policies don't apply to this request.
+    pub left_out: Vec<&'g str>,
 }
 
 /// Another reading of a request. It adds the limits of its route, and honours a key.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Guess<'g> {
     pub route: &'g RouteSpec,
     pub method: String,
@@ -61,13 +63,24 @@ impl GateSpec {
 
 impl<'g, 'r> Found<'g, 'r> {
     fn literal(gate: &'g GateSpec, route: &'g RouteSpec, path: RequestPath<'r>) -> Found<'g, 'r> {
-        let (guessed_paths, guesses, overrides) = (Vec::new(), Vec::new(), Vec::new());
-        Found { gate, route, path, guessed_paths, guesses, overrides, guesses_values: false, has_other_method: false }
+        let (guessed_paths, guesses, overrides, left_out) = Default::default();
+        let (guesses_values, has_other_method) = (false, false);
+        Found { gate, route, path, guessed_paths, guesses, overrides, left_out, guesses_values, has_other_method }
     }
 
     /// Returns the request as its own route alone reads it. A refusal that this would not get comes from a guess.
     pub fn without_guesses(&self) -> Found<'g, 'r> {
-        Found::literal(self.gate, self.route, self.path.clone())
+        Found { left_out: self.left_out.clone(), ..Found::literal(self.gate, self.route, self.path.clone()) }
+    }
+
+    /// Returns the request without the limits of these policies, or `None` if it has none of them.
+    pub fn without_policies(&self, is_left_out: impl Fn(&str) -> bool) -> Option<Found<'g, 'r>> {
+        let left_out = Vec::from_iter(self.limits().map(|limit| limit.policy.as_str()).filter(|it| is_left_out(it)));
+        (!left_out.is_empty()).then(|| Found { left_out, ..self.clone() })
+    }
+
+    pub(super) fn applies(&self, limit: &LimitSpec) -> bool {
+        !self.left_out.contains(&limit.policy.as_str())
     }
 
     fn may_guess(&self) -> bool {
@@ -150,7 +163,7 @@ impl<'g, 'r> Found<'g, 'r> {
     }
 
     pub fn limits(&self) -> impl Iterator<Item = &'g LimitSpec> {
-        self.routes().flat_map(|route| &route.limits)
+        self.routes().flat_map(|route| &route.limits).filter(|limit| self.applies(limit))
     }
 
     pub fn idempotency(&self) -> Option<&'g KeyedSpec> {
@@ -162,7 +175,7 @@ impl<'g, 'r> Found<'g, 'r> {
     }
 
     pub fn needs_account(&self) -> bool {
-        self.routes().any(RouteSpec::needs_account)
+        self.idempotency().is_some() || self.limits().any(|limit| limit.key.has(&Part::Account))
     }
 
     fn templates(&self) -> impl Iterator<Item = &'g KeyTemplate> {

@@ -90,12 +90,12 @@ impl<'g> Found<'g, '_> {
         is_quota: impl Fn(&CheckItem) -> bool,
     ) -> Result<Plan<'g>, PlanError> {
         let account = if self.needs_account() { Some(self.account(parts, secret)?) } else { None };
-        let may_reset = if self.has_other_method { 0 } else { self.route.limits.len() };
+        let own = self.route.limits.iter().filter(|limit| self.applies(limit)).map(|limit| (None, limit));
+        let may_reset = if self.has_other_method { 0 } else { own.clone().count() };
         let mut plan = Plan { may_reset, ..Plan::default() };
         let (mut of_other_routes, mut weak) = (Vec::<(&LimitSpec, _)>::new(), Vec::new());
-        let own = self.route.limits.iter().map(|limit| (None, limit));
         let others = self.guesses.iter().flat_map(|it| it.route.limits.iter().map(move |limit| (Some(it), limit)));
-        for (guess, limit) in own.chain(others) {
+        for (guess, limit) in own.chain(others.filter(|(_, limit)| self.applies(limit))) {
             let mut checks = self.checks((guess, limit), account.as_ref(), &mut plan, parts, secret)?.into_iter();
             let is_read = || of_other_routes.iter().any(|(other, _)| ptr::eq(*other, limit));
             match guess {

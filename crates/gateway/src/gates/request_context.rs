@@ -115,7 +115,25 @@ impl<'v> RequestContext<'v> {
         Ok(Some(self.plan_with(found, body, true).await?).filter(|plan| plan.checks != refused.checks))
     }
 
+    /// Returns the request without its shadows, or `None` if it has none.
+    pub fn without_shadows<'g, 'r>(&self, found: &Found<'g, 'r>) -> Option<Found<'g, 'r>> {
+        found.without_policies(|policy| self.gateway.api.service.is_shadow(policy))
+    }
+
+    /// Counts the shadows that the request can't be read for.
+    pub fn note_left_out(&self, found: &Found<'_, '_>) {
+        found.left_out.iter().for_each(|policy| self.gateway.api.frontend.metrics.shadowed(policy, "failed"));
+    }
+
+    /// A shadow refuses nothing. So a request that can't be read for its shadows goes on without them.
     async fn plan_with(&self, found: &Found<'v, '_>, body: &[u8], is_refused: bool) -> Result<Plan<'v>, Problem> {
+        let plan = self.plan_all(found, body, is_refused).await;
+        let Some(enforced) = plan.is_err().then(|| self.without_shadows(found)).flatten() else { return plan };
+        self.note_left_out(&enforced);
+        Box::pin(self.plan_all(&enforced, body, is_refused)).await
+    }
+
+    async fn plan_all(&self, found: &Found<'v, '_>, body: &[u8], is_refused: bool) -> Result<Plan<'v>, Problem> {
         let is_preflight = cors::asked_method(self.head).is_some();
         if is_preflight && !found.route.has_method(self.head.method.as_str()) {
             return Ok(self.plan_preflight());

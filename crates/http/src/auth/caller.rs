@@ -30,7 +30,7 @@ pub enum Access {
     Unbound(Right),
     /// Like [`Access::Unbound`], with either of these rights.
     Either(Right, Right),
-    /// Like [`Access::Right`], with this right or with `support`.
+    /// A token with this right or with `support`. Unlike with [`Access::Either`], it may be bound to an account.
     OrSupport(Right),
 }
 

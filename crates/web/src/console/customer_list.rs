@@ -89,8 +89,8 @@ pub async fn list(
 
 /// Returns the meter under which this exact key has the smallest share left, if it has used any.
 async fn most_used(app: &App, key: &str, deadline: Instant) -> Result<Option<Meter>, Problem> {
-    let used =
-        meters(app, key, deadline).await?.policies.into_iter().filter_map(|(_, it)| it.ok()).filter(Meter::is_used);
+    let enforced = meters(app, key, deadline).await?.policies.into_iter().filter(|(policy, _)| !policy.spec.is_shadow);
+    let used = enforced.filter_map(|(_, meter)| meter.ok()).filter(Meter::is_used);
     Ok(used.min_by_key(|it| u128::from(it.usage.remaining) * 1_000 / u128::from(it.usage.limit.max(1))))
 }
 

@@ -19,9 +19,9 @@ const AT_ONCE: usize = 8;
 /// The pages about webhooks wait no longer than this for the policies, which they need only for the navigation.
 const POLICIES_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Only these policies can have assignments.
-fn may_be_sold(policy: &Policy) -> bool {
-    !policy.spec.plans.is_empty() || policy.spec.kind.calendar().is_some()
+/// Only these policies can have assignments. A shadow limits nobody.
+fn may_be_sold(Policy { spec, .. }: &Policy) -> bool {
+    !spec.is_shadow && (!spec.plans.is_empty() || spec.kind.calendar().is_some())
 }
 
 /// False for a cluster that sells no limits, whose portal is only about webhooks.

@@ -272,11 +272,12 @@ async fn a_customer_sees_no_secret_header_and_only_the_limits_that_are_sold_to_t
     for name in ["assigned", "used", "gated", "of-others"] {
         api.put_policy(name, json!({ "rate": "10/d", "timeout_ms": 2_000, "plans": plans })).await.expect_status(201);
     }
+    api.put_policy("trial", json!({ "rate": "1/d", "plans": plans, "shadow": true })).await.expect_status(201);
     api.put_policy("logins", json!({ "rate": "10/d", "timeout_ms": 2_000 })).await.expect_status(201);
     api.put_policy("resets", json!({ "algorithm": "calendar", "rate": "10/month", "timeout_ms": 2_000 }))
         .await
         .expect_status(201);
-    let limits = ["gated", "logins", "resets"].map(|policy| json!({ "policy": policy, "key": "{account}" }));
+    let limits = ["gated", "logins", "resets", "trial"].map(|policy| json!({ "policy": policy, "key": "{account}" }));
     let gate = json!({
         "upstream": receiver.url(""), "hosts": ["api.example.com"], "account": "{header.x-user}",
         "routes": [{ "path": "/a", "limits": limits }],

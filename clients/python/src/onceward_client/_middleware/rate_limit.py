@@ -33,6 +33,11 @@ RENEW_MAX = 3_600.0
 LEASE_DEFAULT = 30.0
 CHECKS_MAX = 16
 
+SHARED_RATES = (
+    "the limit of %s names rates beside a stored policy, so its rates share their buckets with other routes; "
+    'give the policy a limit of its own, or say with scope="" that you mean this'
+)
+
 NOT_CHECKED = unavailable("the limit can't be checked now")
 NEVER_CHECKED = unavailable("this API has a limit that can't be checked; its owner finds the reason in the log")
 DENIED_WITHOUT_SHARD = unavailable("a policy denies while its shard is unavailable")
@@ -103,6 +108,7 @@ class Limiter:
         if any(map(is_rate, self._slots)):
             raise ValueError("slots must name policies with the algorithm concurrency, not rates")
         self._has_only_rates = all(map(is_rate, names))
+        self._must_warn_of_sharing = self.scope is None and any(map(is_rate, names)) and not self._has_only_rates
         if self.plan is not None and self._has_only_rates:
             raise ValueError("plan needs a stored policy, because a rate has no plans")
 
@@ -188,6 +194,9 @@ class Limiter:
 
     def _bucket(self, request: Request, chosen: object, route: str) -> str:
         key = name_of(chosen, "key") or address_key(request.client)
+        if route and self._must_warn_of_sharing:
+            self._must_warn_of_sharing = False
+            log.warning(SHARED_RATES, route)
         # A stored policy knows its keys, for example their plans. So they get no scope that the caller has not asked
         # for.
         if scope := route if self.scope is None and self._has_only_rates else self.scope:

@@ -38,7 +38,7 @@ pub enum BanReply {
     Shadow,
     /// The policy has lost its `ban_ms` since the refusal.
     BansNobody,
-    /// A former leader may still admit the key from its memory. That ends within seconds.
+    /// Not yet: a former leader may still admit the key from its memory. The node asks again, for seconds at most.
     Waits,
 }
 

@@ -129,6 +129,12 @@ impl CustomerPage<'_> {
         }
     }
 
+    /// Returns the plan that the key's last refused check under this policy has named.
+    fn named_plan(&self, policy: &str) -> Option<&str> {
+        let refused = &self.refusals.as_ref()?.as_ref().ok()?.found.data;
+        refused.iter().find(|it| it.policy == policy && it.key == self.key && it.names_plan)?.plan.as_deref()
+    }
+
     fn footer(&self, policy: &Policy, meter: &Meter) -> Markup {
         let name = policy.name.as_str();
         html! {
@@ -137,6 +143,9 @@ impl CustomerPage<'_> {
             }
             @if let Some(assigned) = meter.overruled_plan() {
                 p.quiet { "Its checks name this plan, so the assigned plan " (badge(Tone::Neutral, assigned)) " doesn't count." }
+            }
+            @if let Some(named) = self.named_plan(name).filter(|named| meter.usage.plan.as_deref() != Some(*named)) {
+                p.wrong { "Its last refused check named the plan " (badge(Tone::Neutral, named)) ". No assignment changes such checks." }
             }
             @if policy.spec.is_shadow { p.quiet { "This policy is a shadow, and refuses nothing." } }
             @if self.session.may_reset(policy) && meter.is_used() {

@@ -39,7 +39,7 @@ pub fn content(
     html! {
         (ui::heading("Customers", "Customers with an assigned plan. A search also finds any other.", search))
         (done(&shown.done))
-        @if let Some(table) = refusals.filter(|table| !table.found.data.is_empty()) {
+        @if let Some(table) = refusals.filter(|table| !(table.found.data.is_empty() && table.found.incomplete.is_empty())) {
             (ui::card("Refusals in the last 24 hours", "", table.show(Back::Customers(text))))
         }
         div.card {

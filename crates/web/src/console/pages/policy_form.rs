@@ -76,7 +76,7 @@ pub fn fields(form: &Form, is_new: bool) -> Markup {
             div.for-slots { (field("limit", "Concurrent requests", "The slots that each key has.")) }
         }
         div.fields.for-rate {
-            (select(form, "shadow", "Beyond the limit", &[("", "Refuse requests"), ("true", "Only count them (shadow)")]))
+            (select(form, "shadow", "Beyond the limit", &[("", "Refuse requests"), ("true", "Only count (shadow)")]))
             (field("ban_ms", "Ban in milliseconds", "A refused key stays refused for this long, like 900000. Default: no ban."))
         }
         div.fields.for-calendar {

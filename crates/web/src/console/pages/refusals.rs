@@ -80,7 +80,7 @@ pub(super) fn told(reason: &str) -> &'static str {
         "rate" => "Rate exceeded",
         "quota" => "Quota used up",
         "slots" => "No free slot",
-        "no_plan" => "No plan",
+        "no_plan" => "Blocked, or no plan",
         "banned" => "Banned",
         _ => "Shard unavailable",
     }
