@@ -103,7 +103,7 @@ pub enum Fault {
     CloseEarly,
     /// A call that adds credits takes effect each time that it is repeated.
     AddCreditsTwice,
-    /// The row of a full bucket is removed, although its key is banned.
+    /// A ban ends as soon as its bucket is full again.
     ForgetBan,
 }
 

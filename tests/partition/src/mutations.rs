@@ -410,7 +410,7 @@ pub const MUTATIONS: [Mutation; 38] = [
     },
     Mutation {
         fault: "forget-ban",
-        what: "a ban is forgotten with the row of its full bucket",
+        what: "a ban ends as soon as its bucket is full again",
         workload: "bans",
         nemesis: "kill-leader",
         seed: 1,

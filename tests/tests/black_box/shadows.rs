@@ -113,6 +113,8 @@ async fn a_gate_forwards_what_a_shadow_would_refuse() {
         { "path": "/body", "limits": by("{body.email}") },
         { "path": "/query", "limits": by("{query.u}") },
         { "path": "/account", "limits": by("{account}") },
+        { "path": "/counted", "limits": [{ "policy": "new", "key": "{client}", "counts": [401] }] },
+        { "path": "/mixed", "limits": [by("{body.email}")[0], by("")[1], { "policy": "wide", "key": "{query.u}" }] },
         { "path": "/secret", "limits": by("{header.x-api-key}") },
     ]);
     let spec = json!({ "upstream": upstream, "account": "{header.x-user|hash}", "routes": routes });
@@ -128,9 +130,23 @@ async fn a_gate_forwards_what_a_shadow_would_refuse() {
 
     // None of these can be read for its shadow.
     let (json, large) = ([("content-type", "application/json")], json!({ "email": "x".repeat(5 << 20) }).to_string());
-    for (path, body) in [("/body", "{bad"), ("/body", &large), ("/query?u=a&u=b", ""), ("/account", "")] {
+    for (path, body) in [("/body", "{bad"), ("/body", &large), ("/query?u=a&u=b", "")] {
         gate.send("POST", path, &json, body.into()).await.unwrap().expect_status(200);
     }
+    let form = [("content-type", "application/x-www-form-urlencoded")];
+    gate.send("POST", "/mixed", &form, format!("u=a&file={}", "x".repeat(2 << 20)).into())
+        .await
+        .unwrap()
+        .expect_status(200);
     gate.send("POST", "/body", &json, r#"{"email": "ann"}"#.into()).await.unwrap().expect_status(200);
     wait_verdicts(&api, 2.0, 6.0).await;
+
+    // A proxy sends no body and no answer. The shadow that needs neither still counts.
+    for path in ["/body", "/counted"] {
+        let asked = [("x-forwarded-method", "GET"), ("x-forwarded-uri", path), ("x-forwarded-for", "127.0.0.1")];
+        api.send("GET", "/v1/gates/shop/auth/caddy", &asked, Vec::new()).await.unwrap().expect_status(200);
+    }
+    wait_verdicts(&api, 2.0, 7.0).await;
+    // Making a limit a shadow opens no route.
+    gate.get("/account").await.expect_status(401);
 }

@@ -9,8 +9,12 @@ use super::{
     path::RequestPath,
 };
 
+/// Says whether the policy with this name is a shadow.
+pub trait Shadows: Sync {
+    fn is_shadow(&self, policy: &str) -> bool;
+}
+
 /// A route that fits a request.
-#[derive(Debug, Clone)]
 pub struct Found<'g, 'r> {
     pub(super) gate: &'g GateSpec,
     pub route: &'g RouteSpec,
@@ -22,12 +26,14 @@ pub struct Found<'g, 'r> {
     pub(super) has_other_method: bool,
     /// The other methods that its headers name.
     pub overrides: Vec<String>,
-    /// The limits of these policies don't apply to this request.
-    pub left_out: Vec<&'g str>,
+    /// Without this, all limits are enforced.
+    pub shadows: Option<&'r dyn Shadows>,
+    /// The plan gets the whole body in a form that it can read. Otherwise it leaves out the shadows that need the body.
+    pub has_body_for_shadows: bool,
 }
 
 /// Another reading of a request. It adds the limits of its route, and honours a key.
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 pub(super) struct Guess<'g> {
     pub route: &'g RouteSpec,
     pub method: String,
@@ -63,24 +69,23 @@ impl GateSpec {
 
 impl<'g, 'r> Found<'g, 'r> {
     fn literal(gate: &'g GateSpec, route: &'g RouteSpec, path: RequestPath<'r>) -> Found<'g, 'r> {
-        let (guessed_paths, guesses, overrides, left_out) = Default::default();
-        let (guesses_values, has_other_method) = (false, false);
-        Found { gate, route, path, guessed_paths, guesses, overrides, left_out, guesses_values, has_other_method }
+        Found {
+            gate,
+            route,
+            path,
+            guessed_paths: Vec::new(),
+            guesses: Vec::new(),
+            guesses_values: false,
+            has_other_method: false,
+            overrides: Vec::new(),
+            shadows: None,
+            has_body_for_shadows: false,
+        }
     }
 
     /// Returns the request as its own route alone reads it. A refusal that this would not get comes from a guess.
     pub fn without_guesses(&self) -> Found<'g, 'r> {
-        Found { left_out: self.left_out.clone(), ..Found::literal(self.gate, self.route, self.path.clone()) }
-    }
-
-    /// Returns the request without the limits of these policies, or `None` if it has none of them.
-    pub fn without_policies(&self, is_left_out: impl Fn(&str) -> bool) -> Option<Found<'g, 'r>> {
-        let left_out = Vec::from_iter(self.limits().map(|limit| limit.policy.as_str()).filter(|it| is_left_out(it)));
-        (!left_out.is_empty()).then(|| Found { left_out, ..self.clone() })
-    }
-
-    pub(super) fn applies(&self, limit: &LimitSpec) -> bool {
-        !self.left_out.contains(&limit.policy.as_str())
+        Found { shadows: self.shadows, ..Found::literal(self.gate, self.route, self.path.clone()) }
     }
 
     fn may_guess(&self) -> bool {
@@ -110,7 +115,9 @@ impl<'g, 'r> Found<'g, 'r> {
     /// Returns whether another method has a route that asks for more, or could clear a key without a login.
     pub fn depends_on_method(&self) -> bool {
         let is_of_route = |slot: &Slot| matches!(slot.part, Part::Route | Part::Path(_) | Part::Method);
-        let is_new = |limit: &LimitSpec| limit.key.slots().any(is_of_route) || !self.route.limits.contains(limit);
+        let is_new = |limit: &LimitSpec| {
+            (limit.key.slots().any(is_of_route) || !self.route.limits.contains(limit)) && !self.is_shadow(limit)
+        };
         let asks_more = |Guess { route, .. }: Guess<'_>| {
             self.routes().all(|known| !ptr::eq(known, route))
                 && (route.limits.iter().any(is_new) || (route.idempotency.is_some() && self.idempotency().is_none()))
@@ -162,8 +169,17 @@ impl<'g, 'r> Found<'g, 'r> {
         iter::once(self.route).chain(self.guesses.iter().map(|guess| guess.route))
     }
 
+    pub fn is_shadow(&self, limit: &LimitSpec) -> bool {
+        self.shadows.is_some_and(|shadows| shadows.is_shadow(limit.policy.as_str()))
+    }
+
+    /// Returns the enforced limits. Only they decide how much of a request is read, and whether it is refused for that.
     pub fn limits(&self) -> impl Iterator<Item = &'g LimitSpec> {
-        self.routes().flat_map(|route| &route.limits).filter(|limit| self.applies(limit))
+        self.routes().flat_map(|route| &route.limits).filter(|limit| !self.is_shadow(limit))
+    }
+
+    pub fn shadows_read_body(&self) -> bool {
+        self.route.limits.iter().any(|limit| limit.reads_body() && self.is_shadow(limit))
     }
 
     pub fn idempotency(&self) -> Option<&'g KeyedSpec> {
@@ -175,11 +191,12 @@ impl<'g, 'r> Found<'g, 'r> {
     }
 
     pub fn needs_account(&self) -> bool {
-        self.idempotency().is_some() || self.limits().any(|limit| limit.key.has(&Part::Account))
+        self.routes().any(RouteSpec::needs_account)
     }
 
+    /// Those of shadows are among them, so that no edit of a policy opens a route to callers without credentials.
     fn templates(&self) -> impl Iterator<Item = &'g KeyTemplate> {
-        self.limits().flat_map(LimitSpec::templates)
+        self.routes().flat_map(|route| &route.limits).flat_map(LimitSpec::templates)
     }
 
     fn slots(&self) -> impl Iterator<Item = &'g Slot> {
@@ -189,7 +206,9 @@ impl<'g, 'r> Found<'g, 'r> {
 
     /// Whether the plan depends on the request's body.
     pub fn reads_body(&self) -> bool {
-        self.refuses_background() || self.slots().any(|slot| matches!(slot.part, Part::Body(_)))
+        self.refuses_background()
+            || self.limits().any(LimitSpec::reads_body)
+            || (self.needs_account() && self.gate.account.iter().any(KeyTemplate::reads_body))
     }
 
     /// The names of the parameters in its keys. Many frameworks also look for them in the body.
@@ -226,5 +245,17 @@ impl<'g, 'r> Found<'g, 'r> {
     /// Returns the segments of the path that the route leaves open.
     pub fn open_segments(&self) -> impl Iterator<Item = &str> {
         self.route.path.open_segments(self.path.raw).map(|(_, segment)| segment)
+    }
+}
+
+impl LimitSpec {
+    pub(super) fn reads_body(&self) -> bool {
+        self.templates().any(KeyTemplate::reads_body)
+    }
+}
+
+impl KeyTemplate {
+    fn reads_body(&self) -> bool {
+        self.slots().any(|slot| matches!(slot.part, Part::Body(_)))
     }
 }

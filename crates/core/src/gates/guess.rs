@@ -10,7 +10,7 @@ const FORMATS: &[&str] =
 pub(super) const FORMATS_OF_PARAMETERS: &[&str] = &["json", "xml"];
 
 /// Another path that a framework may read.
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 pub(super) struct GuessedPath {
     /// They are decoded and in lower case.
     pub segments: Vec<String>,

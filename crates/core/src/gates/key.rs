@@ -253,10 +253,14 @@ impl Slot {
         matches!(&self.part, Part::Header(name) if name == "authorization")
     }
 
-    /// Returns whether it puts a header into a key unhashed, although its name says that it has a secret.
+    /// Returns whether it puts a part into a key unhashed, although its name says that it has a secret.
     pub(super) fn shows_secret(&self) -> bool {
-        let is_secret = |name: &str| ["authorization", "key", "secret", "token"].iter().any(|it| name.ends_with(it));
-        matches!(&self.part, Part::Header(name) if is_secret(name)) && !self.filters.contains(&Filter::Hash)
+        let is_secret = |name: &str| {
+            let endings = ["authorization", "key", "secret", "session", "token"];
+            name != "idempotency-key" && endings.iter().any(|it| name.to_lowercase().ends_with(it))
+        };
+        matches!(&self.part, Part::Header(name) | Part::Query(name) | Part::Cookie(name) if is_secret(name))
+            && !self.filters.contains(&Filter::Hash)
     }
 
     /// Returns what is left of a value in frameworks that decode, trim or fold more than the filters do.

@@ -24,7 +24,7 @@ pub type GateName = crate::limits::PolicyName;
 /// The name of an inbox within its gate. The same names are allowed as for policies.
 pub type InboxName = crate::limits::PolicyName;
 
-pub use found::Found;
+pub use found::{Found, Shadows};
 pub use gate::{
     ANY_HOST, ANY_ORIGIN, GateOptions, GateSpec, HostHeader, JwtKeys, JwtSpec, KeyedSpec, RouteSpec, Timeouts,
 };

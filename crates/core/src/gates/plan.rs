@@ -27,6 +27,8 @@ pub struct Plan<'g> {
     pub guessed: Vec<usize>,
     /// The guessed checks that are left out because they would charge a quota. Their keys may still be blocked.
     pub unbilled: Vec<CheckItem>,
+    /// The policies of the shadows that are left out, because the request can't be read for them.
+    pub unread_shadows: Vec<&'g str>,
 }
 
 /// Why a request is refused.
@@ -90,12 +92,18 @@ impl<'g> Found<'g, '_> {
         is_quota: impl Fn(&CheckItem) -> bool,
     ) -> Result<Plan<'g>, PlanError> {
         let account = if self.needs_account() { Some(self.account(parts, secret)?) } else { None };
-        let own = self.route.limits.iter().filter(|limit| self.applies(limit)).map(|limit| (None, limit));
-        let may_reset = if self.has_other_method { 0 } else { own.clone().count() };
+        let may_reset = if self.has_other_method { 0 } else { self.route.limits.len() };
         let mut plan = Plan { may_reset, ..Plan::default() };
         let (mut of_other_routes, mut weak) = (Vec::<(&LimitSpec, _)>::new(), Vec::new());
+        let own = self.route.limits.iter().map(|limit| (None, limit));
         let others = self.guesses.iter().flat_map(|it| it.route.limits.iter().map(move |limit| (Some(it), limit)));
-        for (guess, limit) in own.chain(others.filter(|(_, limit)| self.applies(limit))) {
+        for (guess, limit) in own.chain(others) {
+            if self.is_shadow(limit) {
+                if guess.is_none() {
+                    self.add_shadow(limit, account.as_ref(), &mut plan, parts, secret);
+                }
+                continue;
+            }
             let mut checks = self.checks((guess, limit), account.as_ref(), &mut plan, parts, secret)?.into_iter();
             let is_read = || of_other_routes.iter().any(|(other, _)| ptr::eq(*other, limit));
             match guess {
@@ -122,6 +130,26 @@ impl<'g> Found<'g, '_> {
             uncleared.filter(|it| self.route.limits.contains(it)).for_each(|it| it.to_mut().options.spare_successes());
         }
         Ok(Plan { account, ..plan })
+    }
+
+    /// A shadow refuses nothing. So it counts only the gate's own reading, and only if that can be read.
+    fn add_shadow(
+        &self,
+        limit: &'g LimitSpec,
+        account: Option<&Account>,
+        plan: &mut Plan<'g>,
+        parts: &impl Parts,
+        secret: &HashSecret,
+    ) {
+        let mut own = Plan::default();
+        let checks = self.checks((None, limit), account, &mut own, parts, secret).unwrap_or_default();
+        let Some(check) = checks.into_iter().next().filter(|_| self.has_body_for_shadows || !limit.reads_body()) else {
+            plan.may_reset = plan.may_reset.saturating_sub(1);
+            return plan.unread_shadows.push(limit.policy.as_str());
+        };
+        plan.missing.extend(own.missing.into_iter().map(|(_, part)| (plan.checks.len(), part)));
+        plan.checks.push(check);
+        plan.limits.push(Cow::Borrowed(limit));
     }
 
     /// Returns a check for each reading of a limit's key, with the gate's own reading first.

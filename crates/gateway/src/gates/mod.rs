@@ -255,19 +255,18 @@ impl Passage {
             };
         }
         let (body, read, late) = self.read_fields(&context, &mut found, body).await?;
-        let without_shadows = context.without_shadows(&found);
-        let enforced = without_shadows.as_ref().unwrap_or(&found);
         let is_free = |found: &Found<'_, '_>| found.limits().any(|limit| limit.options.lets_upgrades_go_free());
-        if headers::is_upgrade(&head.headers) && is_free(enforced) {
+        if headers::is_upgrade(&head.headers) && is_free(&found) {
             let problem =
                 Problem::invalid("this route is charged by the usage in its answers, so it takes no WebSockets");
-            return Err(blame_guess(!is_free(&enforced.without_guesses()), problem));
+            return Err(blame_guess(!is_free(&found.without_guesses()), problem));
         }
         let text = read.as_deref().unwrap_or_default();
         let mut plan = context.plan(&found, text).await?;
-        if enforced.refuses_background() && usage::may_ask_for_background(text) {
+        context.note_unread_shadows(&plan);
+        if found.refuses_background() && usage::may_ask_for_background(text) {
             let problem = Problem::invalid("this API takes no calls with \"background\": true, and JSON only in UTF-8");
-            return Err(blame_guess(!enforced.without_guesses().refuses_background(), problem));
+            return Err(blame_guess(!found.without_guesses().refuses_background(), problem));
         }
         let mut taken = self.leases.admit(&context, &found, &plan, &mut added.limits).await;
         if let Err(refusal) = &taken
@@ -308,17 +307,6 @@ impl Passage {
     ) -> Result<(Body, Option<Bytes>, Option<LateFields>), Problem> {
         let (frontend, headers) = (&self.gateway.api.frontend, &context.head.headers);
         let (bytes_max, mut read) = ((self.gateway.settings.max_body_bytes as usize).max(KEYS_BODY_BYTES_MIN), None);
-        if (found.reads_body() || (found.parameters().next().is_some() && fields::may_be_in_body(headers)))
-            && let Some(enforced) = context.without_shadows(found).filter(|it| !it.reads_body())
-        {
-            // A body that only shadows need must not be refused for its size or its encoding.
-            let peeked = Box::pin(peek(body, bytes_max, frontend)).await?;
-            body = peeked.body;
-            if !peeked.is_whole || require_plain(headers).is_err() {
-                context.note_left_out(&enforced);
-                *found = enforced;
-            }
-        }
         let reads_method = context.reads_method_field(found);
         context.follow_method_field(found, &[])?;
         let has_fields = !body.is_end_stream()
@@ -341,6 +329,13 @@ impl Passage {
         if found.reads_body() {
             // Its parts can't be read, so it would get around their limits.
             require_plain(headers).map_err(|problem| blame(found, problem))?;
+        }
+        if found.shadows_read_body() && require_plain(headers).is_ok() {
+            if read.is_none() {
+                let Peeked { body: rest, start, is_whole } = Box::pin(peek(body, bytes_max, frontend)).await?;
+                (body, read) = (rest, is_whole.then_some(start));
+            }
+            found.has_body_for_shadows = read.is_some();
         }
         Ok((body, read, None))
     }

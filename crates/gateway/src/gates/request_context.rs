@@ -42,6 +42,12 @@ pub struct RequestContext<'v> {
     pub sender: Sender,
 }
 
+impl onceward_core::gates::Shadows for Gateway {
+    fn is_shadow(&self, policy: &str) -> bool {
+        self.api.service.is_shadow(policy)
+    }
+}
+
 impl<'v> RequestContext<'v> {
     pub fn find(&self) -> Result<Found<'v, 'v>, Problem> {
         let (method, path) = (self.head.method.as_str(), self.head.uri.path());
@@ -57,6 +63,7 @@ impl<'v> RequestContext<'v> {
                 self.gate.name.as_str()
             ))
         })?;
+        found.shadows = Some(&**self.gateway);
         // Some APIs obey such a header, and others don't. Servers also differ in whether they read `_` as `-`.
         for (name, value) in overrides(self.head) {
             let method = Method::from_bytes(&value.as_bytes().to_ascii_uppercase()).ok();
@@ -100,6 +107,11 @@ impl<'v> RequestContext<'v> {
         self.plan_with(found, body, false).await
     }
 
+    /// Counts the shadows that the plan has left out.
+    pub fn note_unread_shadows(&self, plan: &Plan<'_>) {
+        plan.unread_shadows.iter().for_each(|policy| self.gateway.api.frontend.metrics.shadowed(policy, "failed"));
+    }
+
     /// A customer whom a quota refuses may have just upgraded, so `identify` is asked again. Returns the plan if it is
     /// another one then.
     pub async fn plan_after(
@@ -115,25 +127,7 @@ impl<'v> RequestContext<'v> {
         Ok(Some(self.plan_with(found, body, true).await?).filter(|plan| plan.checks != refused.checks))
     }
 
-    /// Returns the request without its shadows, or `None` if it has none.
-    pub fn without_shadows<'g, 'r>(&self, found: &Found<'g, 'r>) -> Option<Found<'g, 'r>> {
-        found.without_policies(|policy| self.gateway.api.service.is_shadow(policy))
-    }
-
-    /// Counts the shadows that the request can't be read for.
-    pub fn note_left_out(&self, found: &Found<'_, '_>) {
-        found.left_out.iter().for_each(|policy| self.gateway.api.frontend.metrics.shadowed(policy, "failed"));
-    }
-
-    /// A shadow refuses nothing. So a request that can't be read for its shadows goes on without them.
     async fn plan_with(&self, found: &Found<'v, '_>, body: &[u8], is_refused: bool) -> Result<Plan<'v>, Problem> {
-        let plan = self.plan_all(found, body, is_refused).await;
-        let Some(enforced) = plan.is_err().then(|| self.without_shadows(found)).flatten() else { return plan };
-        self.note_left_out(&enforced);
-        Box::pin(self.plan_all(&enforced, body, is_refused)).await
-    }
-
-    async fn plan_all(&self, found: &Found<'v, '_>, body: &[u8], is_refused: bool) -> Result<Plan<'v>, Problem> {
         let is_preflight = cors::asked_method(self.head).is_some();
         if is_preflight && !found.route.has_method(self.head.method.as_str()) {
             return Ok(self.plan_preflight());

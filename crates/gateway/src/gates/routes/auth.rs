@@ -140,9 +140,10 @@ async fn decide(
         return Err(blame_guess(found.route.idempotency.is_none() && !found.without_guesses().reads_body(), problem));
     }
     let mut plan = context.plan(&found, &[]).await?;
+    context.note_unread_shadows(&plan);
     // The limit of preflights is the gate's own, whatever keys the proxy's token is bound to.
     for (at, (limit, item)) in plan.limits.iter().zip(&plan.checks).enumerate() {
-        if let Some(field) = limit.options.field_for_answer() {
+        if let Some(field) = limit.options.field_for_answer().filter(|_| !found.is_shadow(limit)) {
             let problem = Problem::invalid(format!(
                 "the route {} has a limit with {field}, which needs the answer of the API: its requests must pass through the gate",
                 found.route.path

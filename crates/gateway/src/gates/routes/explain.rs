@@ -222,6 +222,7 @@ impl Explaining<'_> {
         }
         let context = RequestContext { gateway: self.gateway, gates: self.gates, gate: self.gate, head, sender };
         let mut found = context.find()?;
+        found.has_body_for_shadows = true;
         context.follow_method_field(&mut found, body.as_bytes())?;
         let number = self.gate.spec.routes.iter().position(|route| std::ptr::eq(route, found.route));
         said.route = number.map(|number| ExplainedRoute { number, path: found.route.path.to_string() });

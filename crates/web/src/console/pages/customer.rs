@@ -82,7 +82,7 @@ impl CustomerPage<'_> {
                     a href={ (CUSTOMERS.address) "?" (query(&[("q", self.key)])) } { "Search for similar customers" }
                 }))
             }
-            (part("Refusals in the last 24 hours", &self.refusals, |table| (html! {}, table.show(Back::Customer(self.key)))))
+            (part("Refusals in the last 24 hours", &self.refusals, |table| (self.similar_keys(), table.show(Back::Customer(self.key)))))
             (part("Usage", &self.usage, |usage| (html! {}, self.usage(usage))))
             (history::cards(self.usage.iter().flatten().flat_map(|usage| &usage.policies).flat_map(|(_, meter)| meter)))
             (part("Endpoints", &self.application, |found| endpoints(found.as_ref(), self.session.may(Right::Webhooks))))
@@ -127,6 +127,11 @@ impl CustomerPage<'_> {
             }
             @if usage.left_out > 0 { p.quiet.unused { (usage.left_out) " more policies are not shown. Look the key up on their pages." } }
         }
+    }
+
+    /// The page lists `cus_1` and `view:cus_1`. Only a person can tell whether `login_cus_1` is the same customer.
+    fn similar_keys(&self) -> Markup {
+        html! { a href={ (super::REFUSALS.address) "?" (query(&[("q", self.key)])) } { "All keys that contain this id" } }
     }
 
     /// Returns the plan that the key's last refused check under this policy has named.

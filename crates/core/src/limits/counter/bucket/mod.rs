@@ -224,7 +224,9 @@ impl Bucket {
         }
         self.pass(allowance, until);
         self.books.listed.lapse(until);
-        self.books.ban.take_if(|ban| ban.until <= self.as_of);
+        let is_forgotten =
+            faults::active(Fault::ForgetBan) && allowance.terms().is_some_and(|it| self.full_after_us(&it) == 0);
+        self.books.ban.take_if(|ban| ban.until <= self.as_of || is_forgotten);
     }
 
     pub(crate) fn plan(&self) -> Option<&str> {
@@ -434,7 +436,6 @@ impl Bucket {
     pub(crate) fn is_full(&self, allowance: Allowance) -> bool {
         let is_at_capacity = || allowance.terms().map_or(self.fill == Fill::Full, |it| self.full_after_us(&it) == 0);
         let Books { listed, ledger, ban, .. } = &self.books;
-        let is_banned = ban.is_some() && !faults::active(Fault::ForgetBan);
-        self.is_settled() && listed.is_empty() && ledger.is_empty() && !is_banned && is_at_capacity()
+        self.is_settled() && listed.is_empty() && ledger.is_empty() && ban.is_none() && is_at_capacity()
     }
 }
